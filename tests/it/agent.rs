@@ -32,8 +32,8 @@ use crate::harness::{
 const SOON: Duration = Duration::from_secs(40);
 
 fn apply(managed: &Managed) -> Result<()> {
-    let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code == 0, "apply: {said:?}");
+    let output = managed.run(&["apply", "cluster.toml"])?;
+    ensure!(output.code == 0, "apply: {output:?}");
     Ok(())
 }
 
@@ -90,11 +90,11 @@ fn second_agent_on_one_state_dir_is_refused() -> Result<()> {
     let managed = Managed::new(1, "")?;
     apply(&managed)?;
     let status = managed.status()?;
-    let folder = status["agent"]["state_dir"].as_str().context("state_dir")?;
-    let said = managed.run(&["agent", "--state-dir", folder])?;
-    assert_eq!(said.code, 7, "{said:?}");
-    ensure!(said.err.contains(folder), "the error must name the directory: {said:?}");
-    managed.ended(&["status", "--agent", &format!("{folder}/agent.sock")], 0)?;
+    let dir = status["agent"]["state_dir"].as_str().context("state_dir")?;
+    let output = managed.run(&["agent", "--state-dir", dir])?;
+    assert_eq!(output.code, 7, "{output:?}");
+    ensure!(output.err.contains(dir), "the error must name the directory: {output:?}");
+    managed.ended(&["status", "--agent", &format!("{dir}/agent.sock")], 0)?;
     assert_eq!(agent_pid(&status)?, agent_pid(&managed.status()?)?);
     Ok(())
 }
@@ -103,17 +103,17 @@ fn second_agent_on_one_state_dir_is_refused() -> Result<()> {
 fn a_new_agent_waits_until_the_last_one_has_closed_the_control_log() -> Result<()> {
     let managed = Managed::new(1, "")?;
     apply(&managed)?;
-    let folder = PathBuf::from(managed.status()?["agent"]["state_dir"].as_str().context("dir")?);
+    let dir = PathBuf::from(managed.status()?["agent"]["state_dir"].as_str().context("dir")?);
     managed.ended(&["stop", "--agent", "-f", "cluster.toml"], 0)?;
     let held = wait::until_blocking(SOON, "the log is closed", || {
-        let segment = folder.join("control/wal/0000000000000000-0000000000000000.wal");
+        let segment = dir.join("control/wal/0000000000000000-0000000000000000.wal");
         ensure!(segment.exists(), "{}", segment.display());
         Ok::<_, anyhow::Error>(RealDisk.lock(&segment)?)
     })?;
     std::thread::scope(|scope| {
         let applied = scope.spawn(|| apply(&managed));
         wait::until_blocking(SOON, "the new agent waits", || {
-            let log = std::fs::read_to_string(folder.join("agent.log"))?;
+            let log = std::fs::read_to_string(dir.join("agent.log"))?;
             ensure!(log.contains(phrases::agent::WAITING_FOR_PREVIOUS), "{log}");
             Ok::<_, anyhow::Error>(())
         })?;
@@ -127,10 +127,10 @@ fn a_port_in_use_is_named_with_its_owner() -> Result<()> {
     let managed = Managed::new(1, "[supervise]\nbackoff-min = \"50ms\"\nready-timeout = \"5s\"\n")?;
     let port = managed.ports[0].0.number();
     let _owner = TcpListener::bind(("127.0.0.1", port))?;
-    let said = managed.run(&["apply", "cluster.toml", "--timeout", "15s"])?;
-    ensure!(said.code == 1, "{said:?}");
+    let output = managed.run(&["apply", "cluster.toml", "--timeout", "15s"])?;
+    ensure!(output.code == 1, "{output:?}");
     let own = std::process::id().to_string();
-    let text = format!("{}{}", said.out, said.err);
+    let text = format!("{}{}", output.out, output.err);
     ensure!(text.contains(&port.to_string()) && text.contains(&own), "{text}");
     Ok(())
 }
@@ -166,19 +166,19 @@ fn agent_without_certificates_exits_and_check_validates_its_config() -> Result<(
     std::fs::write(managed.root().join("agent.toml"), text)?;
     for arguments in [&["agent", "--config", "agent.toml"][..], &["pki", "init", "--dir", "pki"]] {
         let code = i32::from(arguments[0] == "agent");
-        let said = managed.ended(arguments, code)?;
-        ensure!(code == 0 || said.contains("hosts/127.0.0.1/agent.pem"), "{said}");
+        let output = managed.ended(arguments, code)?;
+        ensure!(code == 0 || output.contains("hosts/127.0.0.1/agent.pem"), "{output}");
     }
     let check = ["agent", "--config", "agent.toml", "--check"];
     managed.ended(&["pki", "issue", "127.0.0.2", "--dir", "pki"], 0)?;
     let pki = managed.root().join("pki/hosts");
     std::fs::rename(pki.join("127.0.0.2"), pki.join("127.0.0.1"))?;
-    let said = managed.ended(&check, 1)?;
-    ensure!(said.contains(&phrases::access::wrong_agent_certificate("127.0.0.1")), "{said}");
+    let output = managed.ended(&check, 1)?;
+    ensure!(output.contains(&phrases::access::wrong_agent_certificate("127.0.0.1")), "{output}");
     managed.ended(&["pki", "issue", "127.0.0.1", "--renew", "--dir", "pki"], 0)?;
     managed.ended(&check, 0)?;
     std::fs::write(managed.root().join("agent.toml"), text.replace("host =", "hots ="))?;
-    let said = managed.ended(&check, 3)?;
-    ensure!(said.contains(&phrases::agent::did_you_mean("host")), "{said}");
+    let output = managed.ended(&check, 3)?;
+    ensure!(output.contains(&phrases::agent::did_you_mean("host")), "{output}");
     Ok(())
 }

@@ -20,9 +20,9 @@ fn members(status: &Value) -> Result<&Vec<Value>> {
 }
 
 fn applied(managed: &Managed) -> Result<String> {
-    let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code == 0, "apply: {said:?}");
-    Ok(said.out)
+    let printed = managed.run(&["apply", "cluster.toml"])?;
+    ensure!(printed.code == 0, "apply: {printed:?}");
+    Ok(printed.out)
 }
 
 #[test]
@@ -103,11 +103,11 @@ fn invalid_spec_is_rejected_with_its_location_and_the_cluster_keeps_running() ->
     managed
         .write_spec("[defaults.flags]\nsnapshot-cuont = 5000\nheartbeat-interval = \"soon\"\n")?;
     for command in [["apply", "cluster.toml"], ["plan", "cluster.toml"]] {
-        let said = managed.run(&command)?;
-        assert_eq!(said.code, 3, "{said:?}");
+        let printed = managed.run(&command)?;
+        assert_eq!(printed.code, 3, "{printed:?}");
         for words in ["cluster.toml:6:1", "snapshot-cuont", "snapshot-count", "heartbeat-interval"]
         {
-            ensure!(said.err.contains(words), "{words} in {}", said.err);
+            ensure!(printed.err.contains(words), "{words} in {}", printed.err);
         }
     }
     assert_eq!(pids(&managed.status()?)?, before);
@@ -132,8 +132,8 @@ fn a_killed_node_comes_back_and_is_counted() -> Result<()> {
         },
     )?;
     assert_eq!(members(&after)?[1]["restarts"], 1, "{after}");
-    let said = managed.run(&["logs", "n2"])?;
-    ensure!(said.code == 0 && !said.out.is_empty(), "{said:?}");
+    let printed = managed.run(&["logs", "n2"])?;
+    ensure!(printed.code == 0 && !printed.out.is_empty(), "{printed:?}");
     Ok(())
 }
 
@@ -144,20 +144,20 @@ fn stop_and_start_keep_members_and_data() -> Result<()> {
     ctl::ok(Version::V35, &managed.endpoints(), &["put", "kept", "1"])?;
     let list = || ctl::ok(Version::V35, &managed.endpoints(), &["member", "list"]);
     let before = list()?;
-    let said = managed.run(&["stop"])?;
-    ensure!(said.code == 0, "{said:?}");
+    let printed = managed.run(&["stop"])?;
+    ensure!(printed.code == 0, "{printed:?}");
     for member in members(&managed.status()?)? {
         ensure!(member["pid"].is_null(), "stopped: {member}");
     }
     ensure!(managed.root().join("data").exists(), "R10: data stays");
-    let said = managed.run(&["start"])?;
-    ensure!(said.code == 0, "{said:?}");
+    let printed = managed.run(&["start"])?;
+    ensure!(printed.code == 0, "{printed:?}");
     let kept = ctl::ok(Version::V35, &managed.endpoints(), &["get", "kept"])?;
     assert_eq!(kept, "kept\n1\n");
     assert_eq!(list()?, before, "R10: membership stays");
     let before = pids(&managed.status()?)?;
-    let said = managed.run(&["restart", "n1"])?;
-    ensure!(said.code == 0, "{said:?}");
+    let printed = managed.run(&["restart", "n1"])?;
+    ensure!(printed.code == 0, "{printed:?}");
     let after = pids(&managed.status()?)?;
     ensure!(before[0] != after[0] && before[1..] == after[1..], "{before:?} {after:?}");
     Ok(())
@@ -175,11 +175,11 @@ fn stock_etcd_is_supervised() -> Result<()> {
             assert_eq!(member["health"], "healthy", "{member}");
         }
         let before = pids(&managed.status()?)?;
-        let said = managed.run(&["restart", "n2"])?;
-        ensure!(said.code == 0, "{said:?}");
+        let printed = managed.run(&["restart", "n2"])?;
+        ensure!(printed.code == 0, "{printed:?}");
         ensure!(pids(&managed.status()?)?[1] != before[1], "restarted");
-        let said = managed.run(&["stop"])?;
-        ensure!(said.code == 0, "{said:?}");
+        let printed = managed.run(&["stop"])?;
+        ensure!(printed.code == 0, "{printed:?}");
         applied(&managed)?;
         assert_eq!(ctl::ok(Version::V34, &managed.endpoints(), &["get", "a"])?, "a\n1\n");
     }
@@ -228,20 +228,21 @@ fn non_local_listen_address_is_rejected_before_any_change() -> Result<()> {
     let bad = good.replace(&format!("peer-port = {port}"), &line);
     let remedy = format!("`listen-peer-urls = [\"http://0.0.0.0:{port}\"]`");
     std::fs::write(managed.spec(), &bad)?;
-    let said = managed.ended(&["apply", "cluster.toml"], 5)?;
+    let printed = managed.ended(&["apply", "cluster.toml"], 5)?;
     ensure!(
-        said.contains(&phrases::change::not_an_address("192.0.2.9")) && said.contains(&remedy),
-        "{said}"
+        printed.contains(&phrases::change::not_an_address("192.0.2.9"))
+            && printed.contains(&remedy),
+        "{printed}"
     );
     std::fs::write(managed.spec(), &good)?;
     managed.ended(&["apply", "cluster.toml"], 0)?;
     let pid = managed.status()?["members"][0]["pid"].clone();
     std::fs::write(managed.spec(), &bad)?;
-    let said = managed.ended(&["apply", "cluster.toml"], 1)?;
+    let printed = managed.ended(&["apply", "cluster.toml"], 1)?;
     ensure!(
-        said.contains(phrases::change::CANNOT_APPLY_SETTINGS) && said.contains(&remedy),
-        "{said}"
+        printed.contains(phrases::change::CANNOT_APPLY_SETTINGS) && printed.contains(&remedy),
+        "{printed}"
     );
-    ensure!(managed.status()?["members"][0]["pid"] == pid, "its node runs on");
+    ensure!(managed.status()?["members"][0]["pid"] == pid, "its node keeps running");
     Ok(())
 }

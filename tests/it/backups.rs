@@ -64,7 +64,7 @@ fn damage(backup: &Value) -> Result<()> {
 }
 
 /// Checks that backups are taken, verified and pruned automatically.
-fn come_by_themselves(kind: Kind) -> Result<()> {
+fn are_taken_automatically(kind: Kind) -> Result<()> {
     let keep = "keep-last = 2\nkeep-hourly = 0\nkeep-daily = 0\nkeep-weekly = 0\nkeep-monthly = 0\nkeep-deltas = \"1s\"";
     let binary = oracle::server(kind)?;
     let managed = Managed::new(
@@ -87,14 +87,14 @@ fn come_by_themselves(kind: Kind) -> Result<()> {
     put(&managed, 5..9)?;
     let last = verified_with(&managed, 10)?;
     ensure!(last["id"] != first["id"]);
-    wait::until_blocking(SOON, "the older ones go", || {
+    wait::until_blocking(SOON, "older backups are pruned", || {
         let all = list(&managed)?;
         ensure!(all.len() <= 3 && !all.iter().any(|it| it["id"] == first["id"]), "{all:#?}");
         Ok::<_, anyhow::Error>(())
     })?;
     if kind != Kind::Ours {
-        let said = managed.ended(&["restore", "--dry-run"], 5)?;
-        ensure!(said.contains(phrases::restore::NOT_FOR_STOCK_ETCD), "{said}");
+        let output = managed.ended(&["restore", "--dry-run"], 5)?;
+        ensure!(output.contains(phrases::restore::NOT_FOR_STOCK_ETCD), "{output}");
     }
     let status = managed.status()?;
     ensure!(status["backup"]["verified"].is_string(), "{:#}", status["backup"]);
@@ -104,13 +104,13 @@ fn come_by_themselves(kind: Kind) -> Result<()> {
 
 #[test]
 fn backups_of_etcd_node_are_taken_and_verified_automatically() -> Result<()> {
-    come_by_themselves(Kind::Ours)
+    are_taken_automatically(Kind::Ours)
 }
 
 #[test]
 fn backups_of_stock_etcd_are_taken_and_verified_automatically() -> Result<()> {
-    come_by_themselves(Kind::Real34)?;
-    come_by_themselves(Kind::Real35)
+    are_taken_automatically(Kind::Real34)?;
+    are_taken_automatically(Kind::Real35)
 }
 
 #[test]
@@ -130,10 +130,10 @@ fn cluster_that_lost_all_data_is_restored_and_backed_up_again() -> Result<()> {
     // Export needs neither an agent nor a spec.
     let from = managed.root().join("backups").display().to_string();
     managed.ended(&["backup", "export", "out.db", "--from", &from], 0)?;
-    let said = managed.ended(&["backup", "export", "out.db"], 1)?;
-    ensure!(said.contains(phrases::backup::EXPORT_EXISTS), "{said}");
-    let said = managed.ended(&["backup", "export", "other.db", "--id", "2031"], 2)?;
-    ensure!(said.contains(&phrases::backup::no_such_backup(2031)), "{said}");
+    let output = managed.ended(&["backup", "export", "out.db"], 1)?;
+    ensure!(output.contains(phrases::backup::EXPORT_EXISTS), "{output}");
+    let output = managed.ended(&["backup", "export", "other.db", "--id", "2031"], 2)?;
+    ensure!(output.contains(&phrases::backup::no_such_backup(2031)), "{output}");
     let begin = ["recover", "--yes", "--accept-loss", "any", "--from-snapshot", "out.db"];
     managed.ended(&begin, 0)?;
     let found = ctl::ok(Version::V35, &managed.endpoints(), &["get", "k", "--prefix"])?;
@@ -150,7 +150,7 @@ fn cluster_that_lost_all_data_is_restored_and_backed_up_again() -> Result<()> {
     managed.ended(&["restore", "--from-snapshot", "out.db", "--confirm", "it"], 0)?;
     let found = ctl::ok(Version::V35, &managed.endpoints(), &["get", "k", "--prefix"])?;
     assert_eq!(found.matches("kept").count(), 20, "{found}");
-    ensure!(managed.root().join("out.db").exists(), "it is the operator's");
+    ensure!(managed.root().join("out.db").exists(), "the operator's file must be kept");
     Ok(())
 }
 
@@ -170,21 +170,21 @@ fn one_command_restores_a_cluster_from_a_backup() -> Result<()> {
     let pids = || anyhow::Ok(pids_or_null(&managed.status()?));
     let before = pids()?;
     wait::until_blocking(SOON, "the possible data loss is reported", || {
-        let said = managed.ended(&["restore", "--dry-run", "--revision", "22"], 0)?;
-        ensure!(said.contains(&phrases::restore::contents(22, 1)), "{said}");
-        ensure!(said.contains(phrases::restore::POSSIBLE), "{said}");
+        let output = managed.ended(&["restore", "--dry-run", "--revision", "22"], 0)?;
+        ensure!(output.contains(&phrases::restore::contents(22, 1)), "{output}");
+        ensure!(output.contains(phrases::restore::POSSIBLE), "{output}");
         Ok::<_, anyhow::Error>(())
     })?;
     let id = kept["id"].as_str().context("a name")?;
     for arguments in [["--id", id], ["--revision", "22"]] {
-        let said = managed.ended(&[&["restore", "--dry-run"][..], &arguments].concat(), 0)?;
-        ensure!(said.contains(id), "{arguments:?}: {said}");
+        let output = managed.ended(&[&["restore", "--dry-run"][..], &arguments].concat(), 0)?;
+        ensure!(output.contains(id), "{arguments:?}: {output}");
     }
     managed.ended(&["restore", "--id", id], 5)?;
     managed.ended(&["restore", "--id", id, "--confirm", "other"], 5)?;
-    let said = managed.ended(&["restore", "--confirm", "it"], 2)?;
-    ensure!(said.contains(phrases::restore::ALREADY_LATEST), "{said}");
-    refuses_states_that_never_were(&managed)?;
+    let output = managed.ended(&["restore", "--confirm", "it"], 2)?;
+    ensure!(output.contains(phrases::restore::ALREADY_LATEST), "{output}");
+    rejects_unknown_restore_points(&managed)?;
     assert_eq!(pids()?, before, "nothing was touched");
     for round in 0..2 {
         if round == 0 {
@@ -235,32 +235,32 @@ fn ensure_archived(managed: &Managed, nodes: &[&str]) -> Result<()> {
 }
 
 fn recovered_without_a_log(managed: &Managed) -> Result<()> {
-    let said = managed.ended(&["recover", "--dry-run"], 0)?;
+    let output = managed.ended(&["recover", "--dry-run"], 0)?;
     ensure!(
-        said.contains(phrases::recovery::NO_USABLE_DATA) && said.contains("revision "),
-        "{said}"
+        output.contains(phrases::recovery::NO_USABLE_DATA) && output.contains("revision "),
+        "{output}"
     );
-    ensure!(said.contains(phrases::recovery::WOULD_RESTORE_BACKUP), "{said}");
+    ensure!(output.contains(phrases::recovery::WOULD_RESTORE_BACKUP), "{output}");
     let json = managed.run(&["recover", "--dry-run", "--output", "json"])?;
     ensure!(json.code == 5 && json.err.contains(phrases::recovery::NO_USABLE_DATA), "{json:?}");
     // An agent given by `--agent` may not be the one whose backups are here.
     let socket = managed.root().join("data/agent/agent.sock").display().to_string();
-    let said =
+    let output =
         managed.ended(&["recover", "--yes", "--accept-loss", "any", "--agent", &socket], 5)?;
-    ensure!(said.contains("etcd-manager restore"), "{said}");
+    ensure!(output.contains("etcd-manager restore"), "{output}");
     managed.ended(&["recover", "--yes", "--accept-loss", "any"], 0)?;
     Ok(())
 }
 
-fn refuses_states_that_never_were(managed: &Managed) -> Result<()> {
+fn rejects_unknown_restore_points(managed: &Managed) -> Result<()> {
     for (which, word) in [
         (["--revision", "0"], phrases::restore::REVISION_TOO_OLD),
         (["--revision", "999"], &phrases::restore::last_revision_of_epoch(1)),
         (["--at", "2020-01-01 00:00:00"], phrases::restore::TIME_TOO_OLD),
         (["--at", "2999-01-01 00:00"], phrases::restore::TIME_IN_FUTURE),
     ] {
-        let said = managed.ended(&[&["restore", "--confirm", "it"][..], &which].concat(), 2)?;
-        ensure!(said.contains(word), "{which:?}: {said}");
+        let output = managed.ended(&[&["restore", "--confirm", "it"][..], &which].concat(), 2)?;
+        ensure!(output.contains(word), "{which:?}: {output}");
     }
     Ok(())
 }
@@ -291,21 +291,27 @@ fn damaged_backup_is_reported_and_never_used() -> Result<()> {
     managed.ended(&["stop", "--agent"], 0)?;
     damage(&copies[0])?;
     let id = copies[1]["id"].as_str().context("a name")?;
-    let said = managed.ended(&["backup", "export", "out.db", "--id", id], 0)?;
-    ensure!(said.contains(phrases::backup::USED_OTHER_FILES) && said.contains("one/it-"), "{said}");
-    damage(&copies[1])?;
-    let said = managed.ended(&["backup", "export", "none.db", "--id", id], 1)?;
+    let output = managed.ended(&["backup", "export", "out.db", "--id", id], 0)?;
     ensure!(
-        said.contains(phrases::backup::DAMAGED) && !managed.root().join("none.db").exists(),
-        "{said}"
+        output.contains(phrases::backup::USED_OTHER_FILES) && output.contains("one/it-"),
+        "{output}"
+    );
+    damage(&copies[1])?;
+    let output = managed.ended(&["backup", "export", "none.db", "--id", id], 1)?;
+    ensure!(
+        output.contains(phrases::backup::DAMAGED) && !managed.root().join("none.db").exists(),
+        "{output}"
     );
     let is_damaged = |row: &Value| row["id"] == id && row["damage"].is_string();
     let read = managed.run(&["backup", "list", "--read-data", "--output", "json"])?;
     assert_eq!(documents::rows(&read, 1)?.into_iter().filter(is_damaged).count(), 2, "{read:?}");
 
     managed.ended(&["apply"], 0)?;
-    let said = managed.ended(&["backup", "verify", id], 1)?;
-    ensure!(said.contains("one/it-") && said.contains(phrases::backup::UNRESTORABLE), "{said}");
+    let output = managed.ended(&["backup", "verify", id], 1)?;
+    ensure!(
+        output.contains("one/it-") && output.contains(phrases::backup::UNRESTORABLE),
+        "{output}"
+    );
     let warned = managed.status()?["warnings"].to_string();
     ensure!(warned.contains(phrases::backup::UNRESTORABLE), "{warned}");
     ensure!(list(&managed)?.iter().any(is_damaged), "the damage must be recorded");
@@ -331,12 +337,12 @@ fn prune_works_without_an_agent() -> Result<()> {
     let none =
         "keep-last = 1\nkeep-hourly = 0\nkeep-daily = 0\nkeep-weekly = 0\nkeep-monthly = 0\n";
     managed.write_spec(&format!("{times}{none}"))?;
-    let said = managed.ended(&["backup", "prune", "--dry-run"], 0)?;
-    ensure!(said.contains(phrases::backup::PRUNED_BY_RETENTION), "{said}");
+    let output = managed.ended(&["backup", "prune", "--dry-run"], 0)?;
+    ensure!(output.contains(phrases::backup::PRUNED_BY_RETENTION), "{output}");
     assert_eq!(list(&managed)?.len(), before, "the command must not change the backups");
-    let said = managed.ended(&["backup", "prune"], 0)?;
-    ensure!(said.contains(phrases::backup::KEPT_AS_MANUAL), "{said}");
-    assert_eq!(list(&managed)?.len(), 2, "the last one, and that which was asked for");
+    let output = managed.ended(&["backup", "prune"], 0)?;
+    ensure!(output.contains(phrases::backup::KEPT_AS_MANUAL), "{output}");
+    assert_eq!(list(&managed)?.len(), 2, "the latest backup and the manual one");
     Ok(())
 }
 
@@ -346,18 +352,21 @@ fn a_full_or_unwritable_directory_is_reported_and_others_get_the_backup() -> Res
     let managed = Managed::new(1, "[backup]\nto = [\"backups\", \"small\"]\n")?;
     let small = SmallDisk::mount(&managed.root().join("small"), "64m")?;
     managed.ended(&["apply"], 0)?;
-    let said = managed.ended(&["backup", "create"], 1)?;
+    let output = managed.ended(&["backup", "create"], 1)?;
     ensure!(
-        said.contains(phrases::backup::CREATED_WITH_ERRORS) && said.contains("small/it-"),
-        "{said}"
+        output.contains(phrases::backup::CREATED_WITH_ERRORS) && output.contains("small/it-"),
+        "{output}"
     );
-    ensure!(said.contains(&phrases::backup::reserve("256.0 MiB")), "{said}");
+    ensure!(output.contains(&phrases::backup::reserve("256.0 MiB")), "{output}");
     let warned = managed.status()?["warnings"].to_string();
     ensure!(warned.contains(phrases::backup::WITH_ERRORS), "{warned}");
     ensure!(list(&managed)?.iter().all(|it| it["damage"].is_null()));
     drop(small);
     managed.ended(&["backup", "create"], 0)?;
-    ensure!(managed.status()?["warnings"] == serde_json::json!([]), "it went well since");
+    ensure!(
+        managed.status()?["warnings"] == serde_json::json!([]),
+        "a later success clears the warning"
+    );
     // Without the directory, a scheduled backup fails and a restore does not start.
     managed.write_spec("[backup]\nto = \"backups\"\nevery = \"1s\"\n")?;
     managed.ended(&["apply"], 0)?;
@@ -372,16 +381,16 @@ fn a_full_or_unwritable_directory_is_reported_and_others_get_the_backup() -> Res
         );
         Ok::<_, anyhow::Error>(())
     })?;
-    let said = managed.ended(&["restore", "--from", "away", "--confirm", "it"], 5)?;
-    ensure!(said.contains(phrases::restore::USE_NO_BACKUP), "{said}");
+    let output = managed.ended(&["restore", "--from", "away", "--confirm", "it"], 5)?;
+    ensure!(output.contains(phrases::restore::USE_NO_BACKUP), "{output}");
     // A spec with an unusable directory is rejected before any change.
     managed.write_spec("[backup]\nto = \"cluster.toml/backups\"\n")?;
     for command in ["plan", "apply"] {
-        let said = managed.ended(&[command], 5)?;
+        let output = managed.ended(&[command], 5)?;
         ensure!(
-            said.contains("[backup]: ")
-                && said.contains(&phrases::backup::not_a_directory("cluster.toml")),
-            "{command}: {said}"
+            output.contains("[backup]: ")
+                && output.contains(&phrases::backup::not_a_directory("cluster.toml")),
+            "{command}: {output}"
         );
     }
     Ok(())
@@ -399,9 +408,9 @@ fn backups_survive_a_killed_sender_or_receiver() -> Result<()> {
     }
     let log = managed.root().join("data/agent/agent.log");
     let sends = |text: &str| text.matches(phrases::backup::RECEIVING_FROM).count();
-    let begun = || {
+    let started = || {
         let before = sends(&fs::read_to_string(&log)?);
-        wait::until_blocking(SOON, "one is under way", || {
+        wait::until_blocking(SOON, "a backup is in progress", || {
             let text = fs::read_to_string(&log)?;
             ensure!(sends(&text) > before, "{text}");
             let last = text.lines().rfind(|line| line.contains(phrases::backup::RECEIVING_FROM));
@@ -411,13 +420,13 @@ fn backups_survive_a_killed_sender_or_receiver() -> Result<()> {
             word.map(str::to_owned).context("a node")
         })
     };
-    let node = begun()?;
+    let node = started()?;
     let pid = managed.status()?["members"]
         .as_array()
         .and_then(|all| all.iter().find(|member| member["name"] == *node)?["pid"].as_i64());
     kill_all(&[(i32::try_from(pid.context("its pid")?)?, String::new())]);
     verified_with(&managed, 100)?;
-    begun()?;
+    started()?;
     let agents: Vec<_> =
         managed.processes()?.into_iter().filter(|(_, line)| line.contains(" agent ")).collect();
     kill_all(&agents);
@@ -448,23 +457,23 @@ fn an_upgrade_and_the_end_of_a_cluster_have_a_backup_first() -> Result<()> {
     let (there, away) = (managed.root().join("backups"), managed.root().join("away"));
     #[expect(clippy::disallowed_methods, reason = "the operator's mistake")]
     fs::rename(&there, &away)?;
-    let said = managed.ended(&["apply"], 1)?;
+    let output = managed.ended(&["apply"], 1)?;
     ensure!(
-        said.contains(phrases::backup::PRE_UPGRADE_FAILED)
-            && said.contains(phrases::backup::DIRECTORY_GONE),
-        "{said}"
+        output.contains(phrases::backup::PRE_UPGRADE_FAILED)
+            && output.contains(phrases::backup::DIRECTORY_GONE),
+        "{output}"
     );
     let version =
         |managed: &Managed| anyhow::Ok(managed.status()?["members"][0]["version"].clone());
     assert_eq!(version(&managed)?, "3.4.23");
     #[expect(clippy::disallowed_methods, reason = "the directory is mounted again")]
     fs::rename(&away, &there)?;
-    let said = managed.ended(&["apply"], 0)?;
-    ensure!(said.contains(&phrases::backup::created_at(6)), "{said}");
+    let output = managed.ended(&["apply"], 0)?;
+    ensure!(output.contains(&phrases::backup::created_at(6)), "{output}");
     assert_eq!(version(&managed)?, Version::V35.number());
     put(&managed, 5..7)?;
-    let said = managed.ended(&["destroy", "--confirm", "it"], 0)?;
-    ensure!(said.contains(&phrases::backup::created_at(8)), "{said}");
+    let output = managed.ended(&["destroy", "--confirm", "it"], 0)?;
+    ensure!(output.contains(&phrases::backup::created_at(8)), "{output}");
     assert_eq!(list(&managed)?[0]["keys"], 7);
     Ok(())
 }
@@ -476,8 +485,8 @@ fn without_deltas_a_member_leaves_after_a_backup() -> Result<()> {
     managed.ended(&["apply"], 0)?;
     verified_with(&managed, 0)?;
     put(&managed, 0..2)?;
-    let said = managed.ended(&["member", "replace", "n3"], 0)?;
-    assert_eq!(said.matches(&phrases::backup::created_at(3)).count(), 1, "{said}");
+    let output = managed.ended(&["member", "replace", "n3"], 0)?;
+    assert_eq!(output.matches(&phrases::backup::created_at(3)).count(), 1, "{output}");
     Ok(())
 }
 
@@ -500,14 +509,14 @@ fn a_damaged_delta_after_the_last_backup_is_named_with_the_revision_before_it() 
         files.map(|it| it.path()).filter(|it| it.to_string_lossy().ends_with(".delta.zst")).max();
     OpenOptions::new().write(true).open(last.context("a delta")?)?.set_len(20)?;
     let id = backup["id"].as_str().context("an id")?;
-    let said = managed.ended(&["backup", "verify", id], 1)?;
-    ensure!(said.contains(&phrases::backup::deltas_end_at(2)), "{said}");
+    let output = managed.ended(&["backup", "verify", id], 1)?;
+    ensure!(output.contains(&phrases::backup::deltas_end_at(2)), "{output}");
     ensure!(managed.ended(&["events"], 0)?.contains(&phrases::backup::damaged(".delta.zst")));
     ensure!(list(&managed)?.last().is_some_and(|first| first["reaches_revision"] == 2));
     managed.ended(&["backup", "export", "out.db", "--revision", "2"], 0)?;
     managed.ended(&["backup", "create"], 0)?;
-    let said = managed.ended(&["backup", "verify", id], 1)?;
-    ensure!(said.contains(&phrases::backup::use_later_backup("-r3")), "{said}");
+    let output = managed.ended(&["backup", "verify", id], 1)?;
+    ensure!(output.contains(&phrases::backup::use_later_backup("-r3")), "{output}");
     let status = managed.status()?;
     ensure!(
         status["backup"]["verified"] == status["backup"]["id"],

@@ -63,13 +63,13 @@ fn accepted(managed: &Managed, arguments: &[&str], questions: usize) -> Result<(
 }
 
 fn json(managed: &Managed, arguments: &[&str]) -> Result<Value> {
-    let said = managed.run(&[arguments, &["--output", "json"]].concat())?;
-    serde_json::from_str(&said.out).with_context(|| format!("{said:?}"))
+    let printed = managed.run(&[arguments, &["--output", "json"]].concat())?;
+    serde_json::from_str(&printed.out).with_context(|| format!("{printed:?}"))
 }
 
-fn events(said: &Said) -> Result<Vec<Value>> {
-    ensure!(said.code == 0, "{said:?}");
-    said.out.lines().map(|line| Ok(serde_json::from_str(line)?)).collect()
+fn events(printed: &Said) -> Result<Vec<Value>> {
+    ensure!(printed.code == 0, "{printed:?}");
+    printed.out.lines().map(|line| Ok(serde_json::from_str(line)?)).collect()
 }
 
 fn use_editor(managed: &mut Managed, editor: &str) {
@@ -178,8 +178,8 @@ fn all_nodes_restart_with_the_leader_last_and_events_name_the_requester() -> Res
     ensure!(versions["nodes"][2]["version"].is_string(), "{versions}");
 
     let before = pids(&managed.status()?)?;
-    let said = managed.run_in(&["restart", "--all"], &[("SUDO_USER".into(), "alice".into())])?;
-    ensure!(said.code == 0, "{said:?}");
+    let printed = managed.run_in(&["restart", "--all"], &[("SUDO_USER".into(), "alice".into())])?;
+    ensure!(printed.code == 0, "{printed:?}");
     ensure!(pids(&managed.status()?)?.iter().all(|pid| !before.contains(pid)));
     let events = events(&managed.run(&["events", "--output", "json"])?)?;
     let requests: Vec<_> = events.iter().filter(|event| event["kind"] == "request").collect();

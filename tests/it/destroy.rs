@@ -13,21 +13,22 @@ use crate::harness::{
 #[test]
 fn destroy_requires_the_name_and_allows_a_new_cluster() -> Result<()> {
     let managed = Managed::new(3, "")?;
-    let said = managed.ended(&["destroy", "--confirm", "it"], 0)?;
-    ensure!(said.contains(phrases::change::NOTHING_TO_DESTROY), "{said}");
+    let output = managed.ended(&["destroy", "--confirm", "it"], 0)?;
+    ensure!(output.contains(phrases::change::NOTHING_TO_DESTROY), "{output}");
     managed.ended(&["apply"], 0)?;
     let before = managed.status()?;
     ctl::ok(Version::V35, &managed.endpoints(), &["put", "a", "old"])?;
     // Nothing changes without the correct name.
-    let said = managed.ended(&["destroy"], 5)?;
+    let output = managed.ended(&["destroy"], 5)?;
     ensure!(
-        said.contains(&phrases::change::members_healthy(3, 3)) && said.contains("--confirm NAME"),
-        "{said}"
+        output.contains(&phrases::change::members_healthy(3, 3))
+            && output.contains("--confirm NAME"),
+        "{output}"
     );
     managed.ended(&["destroy", "--confirm", "other"], 5)?;
     managed.ended(&["pause"], 0)?;
-    let said = managed.ended(&["destroy", "--confirm", "it"], 5)?;
-    ensure!(said.contains(phrases::change::RESUME_FIRST), "{said}");
+    let output = managed.ended(&["destroy", "--confirm", "it"], 5)?;
+    ensure!(output.contains(phrases::change::RESUME_FIRST), "{output}");
     managed.ended(&["resume"], 0)?;
     assert_eq!(pids(&managed.status()?)?, pids(&before)?);
 
@@ -45,8 +46,8 @@ fn destroy_requires_the_name_and_allows_a_new_cluster() -> Result<()> {
     assert_eq!(reasons, [Some(phrases::storage::ARCHIVED_BY_DESTROY); 3], "{archives:#?}");
     let events = managed.ended(&["events"], 0)?;
     ensure!(events.contains(phrases::change::DESTROYED), "{events}");
-    let said = managed.ended(&["destroy", "--confirm", "it"], 0)?;
-    ensure!(said.contains(phrases::change::NOTHING_TO_DESTROY), "{said}");
+    let output = managed.ended(&["destroy", "--confirm", "it"], 0)?;
+    ensure!(output.contains(phrases::change::NOTHING_TO_DESTROY), "{output}");
     managed.ended(&["stop"], 0)?;
 
     managed.ended(&["apply"], 0)?;

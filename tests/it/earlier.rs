@@ -31,8 +31,8 @@ async fn users_are_changed_only_when_every_member_supports_auth() -> Result<()> 
     let url = cluster.nodes[1].url();
     for change in [&["role", "add", "reader"][..], &["user", "add", "ann:ann"], &["auth", "enable"]]
     {
-        let said = ctl::run(Version::V35, &url, change)?;
-        ensure!(said.code != 0 && said.err.contains("not capable"), "{said:?}");
+        let output = ctl::run(Version::V35, &url, change)?;
+        ensure!(output.code != 0 && output.err.contains("not capable"), "{output:?}");
     }
     let node = &mut cluster.nodes[0];
     ensure!(node.is_alive(), "it was not touched");
@@ -51,10 +51,10 @@ async fn no_lease_is_reported_missing_while_an_earlier_build_leads() -> Result<(
     let api = cluster.nodes[1].api()?;
     grant(&api, 1, 300).await?;
     wait::until(READY, "the earlier build is the leader", || cluster.lead(0)).await?;
-    let told = renew(&api, 1).await;
+    let reported = renew(&api, 1).await;
     ensure!(
-        told.as_ref().is_err_and(|error| format!("{error:#}").contains("timed out")),
-        "{told:?}"
+        reported.as_ref().is_err_and(|error| format!("{error:#}").contains("timed out")),
+        "{reported:?}"
     );
     wait::until(READY, "this build is the leader", || cluster.lead(1)).await?;
     ensure!(renew(&api, 1).await? == 300);

@@ -26,9 +26,9 @@ fn etcdctl_connects_with_the_exported_endpoints() -> Result<()> {
             .current_dir(managed.root())
             .output()
             .context("run sh")?;
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
+        let printed = String::from_utf8_lossy(&output.stdout).into_owned();
         ensure!(output.status.success(), "{version:?}: {output:?}");
-        assert_eq!(said.lines().filter(|line| line.contains("started")).count(), 3, "{said}");
+        assert_eq!(printed.lines().filter(|line| line.contains("started")).count(), 3, "{printed}");
     }
     let plain = managed.run(&["endpoints", "--output", "plain"])?;
     assert_eq!(plain.out.trim_end(), managed.endpoints());

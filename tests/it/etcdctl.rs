@@ -79,8 +79,8 @@ fn script(version: Version, endpoint: &str) -> Result<Vec<(String, Said)>> {
     }
     for format in ["simple", "json"] {
         for txn in TRANSACTIONS {
-            let said = ctl::run_with_input(version, endpoint, &["txn", "-w", format], txn)?;
-            answers.push((format!("txn -w {format} {txn:?}"), said));
+            let output = ctl::run_with_input(version, endpoint, &["txn", "-w", format], txn)?;
+            answers.push((format!("txn -w {format} {txn:?}"), output));
         }
     }
     Ok(answers)
@@ -146,8 +146,8 @@ async fn move_leader_moves_the_leader() -> Result<()> {
         let listed = ctl::ok(version, &url, &["member", "list"])?;
         let row = listed.lines().find(|line| line.contains(&url)).expect("the member is listed");
         let id = row.split(',').next().expect("an id");
-        let said = ctl::run(version, &cluster.nodes[leader].url(), &["move-leader", id])?;
-        ensure!(said.code == 0 && said.out.contains("Leadership transferred"), "{said:?}");
+        let output = ctl::run(version, &cluster.nodes[leader].url(), &["move-leader", id])?;
+        ensure!(output.code == 0 && output.out.contains("Leadership transferred"), "{output:?}");
         assert_eq!(cluster.leader().await?, target);
         let refused = ctl::run(version, &cluster.nodes[leader].url(), &["move-leader", id])?;
         ensure!(

@@ -19,10 +19,11 @@ async fn one_environment_starts_etcd_node_and_stock_etcd() -> Result<()> {
         let managed = Managed::new(3, "")?;
         let mut processes = Vec::new();
         for name in ["n1", "n2", "n3"] {
-            let said = managed.run(&["env", name, "--format", "json", "--file", "cluster.toml"])?;
-            ensure!(said.code == 0, "{said:?}");
+            let output =
+                managed.run(&["env", name, "--format", "json", "--file", "cluster.toml"])?;
+            ensure!(output.code == 0, "{output:?}");
             let environment: serde_json::Map<String, serde_json::Value> =
-                serde_json::from_str(&said.out).with_context(|| said.out.clone())?;
+                serde_json::from_str(&output.out).with_context(|| output.out.clone())?;
             let environment: Vec<(String, String)> = environment
                 .into_iter()
                 .map(|(name, value)| (name, value.as_str().unwrap_or_default().to_owned()))

@@ -22,9 +22,9 @@ use crate::{
     restore::{flags, inspect, ours, run},
 };
 
-/// Collects the contents of all files under `folder`.
-fn files(folder: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) -> Result<()> {
-    for item in fs::read_dir(folder)? {
+/// Collects the contents of all files under `directory`.
+fn files(directory: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) -> Result<()> {
+    for item in fs::read_dir(directory)? {
         let path = item?.path();
         if path.is_dir() {
             files(&path, found)?;
@@ -80,8 +80,8 @@ async fn a_store_that_fails_its_checksums_is_replaced_by_a_complete_log_or_refus
 
 #[tokio::test]
 async fn entries_only_on_the_last_leader_survive_a_restore_from_its_image() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("image.db");
+    let directory = tempfile::tempdir()?;
+    let file = directory.path().join("image.db");
     let mut old = Cluster::start(Kind::Ours, 3, &[]).await?;
     let at = old.endpoints();
     let ctl = |arguments: &[&str]| ctl::ok(Version::V35, &at, arguments);
@@ -120,9 +120,9 @@ async fn entries_only_on_the_last_leader_survive_a_restore_from_its_image() -> R
     let made: Value = serde_json::from_str(&made.out)?;
     let status = ["snapshot", "status", &file.display().to_string(), "-w", "json"];
     for (version, tool) in [(Version::V35, "etcdutl"), (Version::V34, "etcdctl")] {
-        let said = run(oracle::tool(version, tool)?, &status.map(ToOwned::to_owned))?;
-        ensure!(said.code == 0, "{said:?}");
-        let status: Value = serde_json::from_str(&said.out)?;
+        let output = run(oracle::tool(version, tool)?, &status.map(ToOwned::to_owned))?;
+        ensure!(output.code == 0, "{output:?}");
+        let status: Value = serde_json::from_str(&output.out)?;
         assert_eq!(status["revision"], made["revision"], "{tool}");
     }
     come_up(&file, made["revision"].as_i64().context("a revision")?).await
@@ -135,8 +135,8 @@ async fn come_up(file: &Path, revision: i64) -> Result<()> {
     for node in &new.nodes {
         let bump = [format!("--bump-revision={BUMP}"), "--mark-compacted".to_owned()];
         let backup = vec![file.display().to_string()];
-        let said = ours(&[flags(node, &node.data_dir()), bump.to_vec(), backup].concat())?;
-        ensure!(said.code == 0, "{said:?}");
+        let output = ours(&[flags(node, &node.data_dir()), bump.to_vec(), backup].concat())?;
+        ensure!(output.code == 0, "{output:?}");
     }
     for node in &mut new.nodes {
         node.start()?;
@@ -175,8 +175,8 @@ fn invalid_arguments_are_reported() -> Result<()> {
         ),
         (text(&["--help"]), 0, ""),
     ] {
-        let said = ours_image(&arguments)?;
-        ensure!(said.code == code && said.err.contains(word), "{arguments:?}: {said:?}");
+        let output = ours_image(&arguments)?;
+        ensure!(output.code == code && output.err.contains(word), "{arguments:?}: {output:?}");
     }
     Ok(())
 }

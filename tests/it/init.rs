@@ -31,11 +31,11 @@ fn walk(shell: &str, style: &str) -> Result<()> {
         .args([shell, style])
         .output()
         .context("run unshare (needs root)")?;
-    let said = String::from_utf8_lossy(&output.stdout);
+    let printed = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(
-        output.status.success() && said.contains(&format!("walked: {shell} {style}")),
-        "{said}\n{errors}"
+        output.status.success() && printed.contains(&format!("walked: {shell} {style}")),
+        "{printed}\n{errors}"
     );
     Ok(())
 }
@@ -63,8 +63,8 @@ fn the_scripts_are_plain_sh_and_clean_to_the_checkers() -> Result<()> {
     let repo = Path::new(env!("CARGO_MANIFEST_DIR"));
     let packages = ["deb", "rpm"].map(|kind| repo.join("scripts/package").join(kind));
     let mut scripts = vec![repo.join("sysvinit/etcd")];
-    for folder in packages {
-        for script in std::fs::read_dir(folder)? {
+    for dir in packages {
+        for script in std::fs::read_dir(dir)? {
             scripts.push(script?.path());
         }
     }
@@ -119,7 +119,7 @@ impl Notified {
     }
 
     /// Waits for the next notification that contains `wanted`.
-    fn hear(&mut self, wanted: &str) -> Result<String> {
+    fn await_notification(&mut self, wanted: &str) -> Result<String> {
         let (socket, heard) = (&self.socket, &mut self.heard);
         wait::until_blocking(SOON, wanted, || {
             let mut buffer = [0; 4096];
@@ -148,14 +148,14 @@ impl Drop for Notified {
 fn agent_notifies_systemd_of_readiness_status_liveness_and_stopping() -> Result<()> {
     let managed = Managed::new(1, "")?;
     let mut agent = Notified::start(&managed)?;
-    agent.hear("READY=1")?;
-    agent.hear("WATCHDOG=1")?;
-    let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code == 0, "apply: {said:?}");
-    agent.hear(&phrases::health::running("n1"))?;
-    agent.hear("WATCHDOG=1")?;
+    agent.await_notification("READY=1")?;
+    agent.await_notification("WATCHDOG=1")?;
+    let printed = managed.run(&["apply", "cluster.toml"])?;
+    ensure!(printed.code == 0, "apply: {printed:?}");
+    agent.await_notification(&phrases::health::running("n1"))?;
+    agent.await_notification("WATCHDOG=1")?;
     agent.signal(Signal::SIGTERM)?;
-    agent.hear("STOPPING=1")?;
+    agent.await_notification("STOPPING=1")?;
     ensure!(agent.child.wait()?.success(), "a clean end");
     let nodes = managed.processes()?;
     ensure!(
@@ -165,13 +165,13 @@ fn agent_notifies_systemd_of_readiness_status_liveness_and_stopping() -> Result<
 
     // The next agent adopts the node, and stops it when the host's service stops.
     let mut agent = Notified::start(&managed)?;
-    agent.hear("READY=1")?;
-    agent.hear(&phrases::health::running("n1"))?;
+    agent.await_notification("READY=1")?;
+    agent.await_notification(&phrases::health::running("n1"))?;
     agent.signal(Signal::SIGUSR1)?;
-    agent.hear("STOPPING=1")?;
+    agent.await_notification("STOPPING=1")?;
     ensure!(agent.child.wait()?.success(), "a clean end");
     let left = managed.processes()?;
-    ensure!(!left.iter().any(|(_, line)| line.contains("etcd-node")), "the node ended: {left:?}");
+    ensure!(!left.iter().any(|(_, line)| line.contains("etcd-node")), "the node exited: {left:?}");
     Ok(())
 }
 
@@ -194,7 +194,7 @@ fn the_nodes_of_a_host_are_stopped_with_an_agent_and_without() -> Result<()> {
 
     // The stop was not permanent, so the next agent starts the node.
     let mut agent = Notified::start(&managed)?;
-    agent.hear(&phrases::health::running("n1"))?;
+    agent.await_notification(&phrases::health::running("n1"))?;
     agent.signal(Signal::SIGKILL)?;
     agent.child.wait()?;
     // An agent exits immediately on unreadable control state.
@@ -219,8 +219,8 @@ fn replacing_an_agent_keeps_its_node_running() -> Result<()> {
     ensure!(running(&managed, "etcd-manager agent")?.len() == 1, "the agent that apply started");
     managed.ended(&["agent", "--file", "cluster.toml"], 7)?;
     let mut agent = Notified::begin(&managed, &["--replace"])?;
-    agent.hear("READY=1")?;
-    agent.hear(&phrases::health::running("n1"))?;
+    agent.await_notification("READY=1")?;
+    agent.await_notification(&phrases::health::running("n1"))?;
     ensure!(running(&managed, "etcd-node")? == node, "the node was touched");
     // The new agent is not listed, because its command line does not name the directory.
     let agents = running(&managed, "etcd-manager agent")?;

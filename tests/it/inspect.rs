@@ -25,10 +25,10 @@ fn inspect(dir: &Path, json: bool) -> Result<Said> {
     Ok(command.arg("inspect").args(form).arg(dir).output().context("run inspect")?.into())
 }
 
-/// The paths and contents of all files under `folder`.
-fn content(folder: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
+/// The paths and contents of all files under `directory`.
+fn content(directory: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
     let mut found = BTreeMap::new();
-    for item in fs::read_dir(folder)? {
+    for item in fs::read_dir(directory)? {
         let path = item?.path();
         if path.is_dir() {
             found.extend(content(&path)?);
@@ -62,20 +62,20 @@ async fn directories_of_stopped_nodes_are_read_without_changes() -> Result<()> {
                 cluster.nodes[0].kill();
             }
             let before = content(&dir)?;
-            let said = inspect(&dir, true)?;
-            ensure!(said.code == 0, "{kind:?} {end}: {said:?}");
+            let output = inspect(&dir, true)?;
+            ensure!(output.code == 0, "{kind:?} {end}: {output:?}");
             ensure!(
                 content(&dir)? == before,
                 "{kind:?} {end}: the inspection changed the directory"
             );
-            let report: Value = serde_json::from_str(&said.out)?;
-            assert_eq!(report["kind"], word, "{said:?}");
-            assert_eq!(report["wal"]["integrity"]["state"], "intact", "{said:?}");
-            assert_eq!(report["membership"]["members"][0]["name"], "m0", "{said:?}");
-            assert_eq!(report["configurations"].as_array().map(Vec::len), Some(1), "{said:?}");
+            let report: Value = serde_json::from_str(&output.out)?;
+            assert_eq!(report["kind"], word, "{output:?}");
+            assert_eq!(report["wal"]["integrity"]["state"], "intact", "{output:?}");
+            assert_eq!(report["membership"]["members"][0]["name"], "m0", "{output:?}");
+            assert_eq!(report["configurations"].as_array().map(Vec::len), Some(1), "{output:?}");
             let found = report["backend"]["revision"].as_i64().context("a revision")?;
             // After a kill, the latest writes may be only in the WAL.
-            ensure!(found == revision || (end == "kill" && found < revision), "{end}: {said:?}");
+            ensure!(found == revision || (end == "kill" && found < revision), "{end}: {output:?}");
             let people = inspect(&dir, false)?;
             ensure!(
                 people.code == 0 && people.out.contains(&phrases::node::verdict("intact")),
@@ -97,9 +97,9 @@ async fn damaged_directory_gets_its_own_exit_status_and_a_full_report() -> Resul
     bytes[100] ^= 1;
     #[expect(clippy::disallowed_methods, reason = "the test damages a file")]
     fs::write(&segment, bytes)?;
-    let said = inspect(&dir, true)?;
-    let report: Value = serde_json::from_str(&said.out)?;
-    assert_eq!((said.code, &report["verdict"]), (4, &"damaged".into()), "{said:?}");
+    let output = inspect(&dir, true)?;
+    let report: Value = serde_json::from_str(&output.out)?;
+    assert_eq!((output.code, &report["verdict"]), (4, &"damaged".into()), "{output:?}");
     assert_eq!(report["wal"]["integrity"]["state"], "corrupt");
     assert_eq!(report["backend"]["integrity"]["state"], "intact");
     Ok(())

@@ -65,14 +65,14 @@ async fn frozen_learner_is_removed_at_its_limit_and_blocks_no_writes() -> Result
     managed.write_spec(&spec("6s")?)?;
     let writers = Writers::start(&urls, 2)?;
     writers.acknowledged_more(20).await?;
-    let (frozen, said) = std::thread::scope(|scope| {
+    let (frozen, output) = std::thread::scope(|scope| {
         let frozen = scope.spawn(|| freeze(&managed, "n3"));
-        let said = managed.run(&["apply", "cluster.toml", "--timeout", "8s"]);
+        let output = managed.run(&["apply", "cluster.toml", "--timeout", "8s"]);
         let frozen = frozen.join().map_err(|_panic| anyhow::anyhow!("it panicked"))?;
-        Ok::<_, anyhow::Error>((frozen?, said?))
+        Ok::<_, anyhow::Error>((frozen?, output?))
     })?;
     // `apply` timed out before the learner's limit, so the learner remains and is reported.
-    ensure!(said.code == 1 && said.err.contains(phrases::change::NOT_PROMOTED), "{said:?}");
+    ensure!(output.code == 1 && output.err.contains(phrases::change::NOT_PROMOTED), "{output:?}");
     wait::until_blocking(SOON, "the learner is reported as stalled", || {
         let seen = member(&managed, "n3")?;
         ensure!(seen["health"] == "unhealthy", "{seen:#}");
@@ -81,11 +81,14 @@ async fn frozen_learner_is_removed_at_its_limit_and_blocks_no_writes() -> Result
     ensure!(listed(&managed)? == 3);
     writers.acknowledged_more(50).await?;
     // Another `apply` does not reset the learner's limit.
-    let begun = Instant::now();
-    let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code == 1 && said.err.contains(phrases::change::LEARNER_REMOVED), "{said:?}");
-    ensure!(begun.elapsed() < LIMIT, "the timeout was restarted: {:?}", begun.elapsed());
-    ensure!(listed(&managed)? == 2, "it is no member any more");
+    let started = Instant::now();
+    let output = managed.run(&["apply", "cluster.toml"])?;
+    ensure!(
+        output.code == 1 && output.err.contains(phrases::change::LEARNER_REMOVED),
+        "{output:?}"
+    );
+    ensure!(started.elapsed() < LIMIT, "the timeout was restarted: {:?}", started.elapsed());
+    ensure!(listed(&managed)? == 2, "the learner must have been removed");
     ensure!(kill(frozen, None).is_err(), "its process is gone");
     let archives = managed.run(&["archives", "list"])?;
     ensure!(archives.out.contains("n3-"), "R4: {archives:?}");
@@ -94,8 +97,8 @@ async fn frozen_learner_is_removed_at_its_limit_and_blocks_no_writes() -> Result
     writers::all_there(&urls, &acknowledged).await?;
     // The next learner runs normally and is promoted.
     managed.write_spec(&spec("1s")?)?;
-    let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code == 0 && listed(&managed)? == 3, "{said:?}");
+    let output = managed.run(&["apply", "cluster.toml"])?;
+    ensure!(output.code == 0 && listed(&managed)? == 3, "{output:?}");
     let seen = member(&managed, "n3")?;
     ensure!(matches!(seen["role"].as_str(), Some("leader" | "follower")), "{seen}");
     Ok(())

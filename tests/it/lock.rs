@@ -66,14 +66,14 @@ fn lock(api: &Api, lease: i64) -> JoinHandle<Result<Response<LockResponse>, Stat
 async fn locks(kind: Kind) -> Result<Vec<String>> {
     let cluster = Cluster::start(kind, 1, &[]).await?;
     let api = cluster.nodes[0].api()?;
-    let mut said = Vec::new();
+    let mut output = Vec::new();
     for id in [0x10, 0x11, 0x12, -0x13] {
         grant(&api, id, 300).await?;
     }
     let first = lock(&api, 0x10).await??.into_inner();
-    said.push(format!("{:?} {:?}", first.key, first.header.map(|header| header.revision)));
+    output.push(format!("{:?} {:?}", first.key, first.header.map(|header| header.revision)));
     let again = lock(&api, 0x10).await??.into_inner();
-    said.push(format!("again {:?}", again.key));
+    output.push(format!("again {:?}", again.key));
     let second = lock(&api, 0x11);
     queue(&api, "l/", 2).await?;
     let third = lock(&api, -0x13);
@@ -88,19 +88,19 @@ async fn locks(kind: Kind) -> Result<Vec<String>> {
     queue(&api, "l/", 3).await?;
     ensure!(!second.is_finished() && !third.is_finished(), "they have to wait");
     api.clone().lock.unlock(UnlockRequest { key: first.key }).await?;
-    said.push(format!("second {:?}", second.await??.into_inner().key));
+    output.push(format!("second {:?}", second.await??.into_inner().key));
     // Revoking the lease releases the lock.
     api.clone().lease.lease_revoke(LeaseRevokeRequest { id: 0x11 }).await?;
-    said.push(format!("third {:?}", third.await??.into_inner().key));
-    said.push(refusal(lock(&api, 99).await?));
+    output.push(format!("third {:?}", third.await??.into_inner().key));
+    output.push(refusal(lock(&api, 99).await?));
     let nothing = api.clone().lock.unlock(UnlockRequest { key: "nothing".into() }).await?;
-    said.push(format!("{:?}", nothing.into_inner().header.map(|header| header.revision)));
-    said.push(refusal(api.clone().lock.unlock(UnlockRequest::default()).await));
+    output.push(format!("{:?}", nothing.into_inner().header.map(|header| header.revision)));
+    output.push(refusal(api.clone().lock.unlock(UnlockRequest::default()).await));
     // Without a lease, the server grants one.
     let other = LockRequest { name: "other".into(), lease: 0 };
     let own = api.clone().lock.lock(other).await?.into_inner();
     ensure!(own.key.starts_with(b"other/"), "{:?}", own.key);
-    Ok(said)
+    Ok(output)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -120,9 +120,9 @@ fn campaign(api: &Api, lease: i64, value: &str) -> JoinHandle<Result<LeaderKey, 
     })
 }
 
-async fn next(told: &mut tonic::Streaming<LeaderResponse>) -> Result<String> {
-    let told = tokio::time::timeout(SOON, told.message()).await??;
-    let kv = told.and_then(|told| told.kv).unwrap_or_default();
+async fn next(reported: &mut tonic::Streaming<LeaderResponse>) -> Result<String> {
+    let reported = tokio::time::timeout(SOON, reported.message()).await??;
+    let kv = reported.and_then(|reported| reported.kv).unwrap_or_default();
     Ok(format!("{:?} {:?}", kv.key, kv.value))
 }
 
@@ -130,22 +130,22 @@ async fn elections(kind: Kind) -> Result<Vec<String>> {
     let cluster = Cluster::start(kind, 1, &[]).await?;
     let api = cluster.nodes[0].api()?;
     let mut client = api.election.clone();
-    let mut said = Vec::new();
+    let mut output = Vec::new();
     let name = || LeaderRequest { name: "e".into() };
     grant(&api, 1, 300).await?;
     grant(&api, 2, 300).await?;
-    said.push(refusal(client.leader(name()).await));
-    said.push(refusal(client.proclaim(ProclaimRequest::default()).await));
-    said.push(refusal(client.resign(ResignRequest::default()).await));
-    said.push(refusal(
+    output.push(refusal(client.leader(name()).await));
+    output.push(refusal(client.proclaim(ProclaimRequest::default()).await));
+    output.push(refusal(client.resign(ResignRequest::default()).await));
+    output.push(refusal(
         client.campaign(CampaignRequest { name: "e".into(), lease: 99, value: "".into() }).await,
     ));
     // Stock etcd does not respond until there is a leader.
     let (mut observer, observed) = (api.election.clone(), name());
     let observing = tokio::spawn(async move { observer.observe(observed).await });
     let first = campaign(&api, 1, "one").await??;
-    let mut told = observing.await??.into_inner();
-    said.push(format!("{first:?} {}", next(&mut told).await?));
+    let mut reported = observing.await??.into_inner();
+    output.push(format!("{first:?} {}", next(&mut reported).await?));
     let second = campaign(&api, 2, "two");
     queue(&api, "e/", 2).await?;
     let proclaim = |leader: &LeaderKey, value: &str| ProclaimRequest {
@@ -153,19 +153,19 @@ async fn elections(kind: Kind) -> Result<Vec<String>> {
         value: value.to_owned().into(),
     };
     client.proclaim(proclaim(&first, "uno")).await?;
-    said.push(next(&mut told).await?);
+    output.push(next(&mut reported).await?);
     // Campaigning again with the same lease proclaims the new value.
     campaign(&api, 1, "eins").await??;
-    said.push(next(&mut told).await?);
+    output.push(next(&mut reported).await?);
     let leader = client.leader(name()).await?.into_inner();
-    said.push(format!("{:?}", leader.kv.map(|kv| (kv.key, kv.value, kv.version))));
+    output.push(format!("{:?}", leader.kv.map(|kv| (kv.key, kv.value, kv.version))));
     client.resign(ResignRequest { leader: Some(first.clone()) }).await?;
     let won = second.await??;
-    said.push(format!("{won:?} {}", next(&mut told).await?));
-    said.push(refusal(client.proclaim(proclaim(&first, "late")).await));
+    output.push(format!("{won:?} {}", next(&mut reported).await?));
+    output.push(refusal(client.proclaim(proclaim(&first, "late")).await));
     let late = client.resign(ResignRequest { leader: Some(first) }).await?.into_inner();
-    said.push(format!("{:?}", late.header.map(|header| header.revision)));
-    Ok(said)
+    output.push(format!("{:?}", late.header.map(|header| header.revision)));
+    Ok(output)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -52,7 +52,7 @@ async fn start(node: &mut Node, ends: u32) -> Result<()> {
         let mut again = || -> Result<()> {
             if !node.is_alive() {
                 ended += 1;
-                ensure!(ended <= ends, "it ended");
+                ensure!(ended <= ends, "the process exited");
                 node.start()?;
             }
             Ok(())
@@ -168,6 +168,6 @@ async fn lost_key_space_is_reported_if_all_peers_are_stock_etcd() -> Result<()> 
     let log = process.log_tail();
     ensure!(log.contains(phrases::node::NO_KEY_SPACE_SOURCE) && log.contains("404"), "{log}");
     let store = cluster.nodes[0].data_dir().join("member/kv/state.redb");
-    ensure!(store.exists(), "nothing takes its place, so it stays there");
+    ensure!(store.exists(), "nothing replaces it, so it must stay");
     Ok(())
 }

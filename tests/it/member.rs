@@ -17,15 +17,15 @@ use crate::harness::{
 const HEADER: &str = "# Kept by hand.\n[supervise]\nstop-timeout = \"20s\" # long enough\n";
 
 fn done(managed: &Managed, arguments: &[&str]) -> Result<String> {
-    let said = managed.run(arguments)?;
-    ensure!(said.code == 0, "{arguments:?}: {said:?}");
-    Ok(said.out)
+    let output = managed.run(arguments)?;
+    ensure!(output.code == 0, "{arguments:?}: {output:?}");
+    Ok(output.out)
 }
 
 fn refused(managed: &Managed, arguments: &[&str], code: i32, words: &str) -> Result<()> {
     let before = fs::read(managed.spec())?;
-    let said = managed.run(arguments)?;
-    ensure!(said.code == code && said.err.contains(words), "{arguments:?}: {said:?}");
+    let output = managed.run(arguments)?;
+    ensure!(output.code == code && output.err.contains(words), "{arguments:?}: {output:?}");
     ensure!(fs::read(managed.spec())? == before, "{arguments:?} wrote the spec");
     Ok(())
 }
@@ -89,13 +89,13 @@ fn a_cluster_grows_moves_and_shrinks_by_commands_and_its_comments_stay() -> Resu
     let status = managed.status()?;
     assert_eq!(status["converged"], true);
     archives_are_listed_and_purged(&managed, &status)?;
-    events_tell_what_was_decided(&managed)?;
+    events_record_the_decisions(&managed)?;
     let kept = ctl::ok(Version::V35, &managed.endpoints(), &["get", "kept"])?;
     assert_eq!(kept, "kept\n1\n");
     Ok(())
 }
 
-fn events_tell_what_was_decided(managed: &Managed) -> Result<()> {
+fn events_record_the_decisions(managed: &Managed) -> Result<()> {
     let events = |arguments: &[&str]| -> Result<Vec<Value>> {
         let all = [&["events", "--output", "json"], arguments].concat();
         documents::events(&managed.run(&all)?)
@@ -113,7 +113,7 @@ fn events_tell_what_was_decided(managed: &Managed) -> Result<()> {
     assert_eq!(events(&["--since", "1h"])?, all);
     ensure!(
         done(managed, &["events"])?.contains(&phrases::change::removed_member("n4")),
-        "for people"
+        "the text output lacks the step"
     );
     refused(managed, &["events", "--since", "soon"], 2, "10m")?;
     Ok(())
@@ -122,8 +122,8 @@ fn events_tell_what_was_decided(managed: &Managed) -> Result<()> {
 /// Covers safety rule R4 (docs/invariants.md).
 fn archives_are_listed_and_purged(managed: &Managed, status: &Value) -> Result<()> {
     let list = || -> Result<Vec<Value>> {
-        let said = done(managed, &["archives", "list", "--output", "json"])?;
-        Ok(serde_json::from_str(&said)?)
+        let output = done(managed, &["archives", "list", "--output", "json"])?;
+        Ok(serde_json::from_str(&output)?)
     };
     let found = list()?;
     assert_eq!(found.len(), 1, "{found:?}");
@@ -145,8 +145,8 @@ fn archives_are_listed_and_purged(managed: &Managed, status: &Value) -> Result<(
     }
     ensure!(done(managed, &["archives", "purge", "--keep", "0", "--dry-run"])?.contains(path));
     assert_eq!(list()?.len(), 1);
-    let said = done(managed, &["archives", "purge", name, "--yes"])?;
-    ensure!(said.contains(path), "{said}");
+    let output = done(managed, &["archives", "purge", name, "--yes"])?;
+    ensure!(output.contains(path), "{output}");
     ensure!(list()?.is_empty() && !std::path::Path::new(path).exists());
     Ok(())
 }
@@ -233,12 +233,12 @@ fn both_members_of_two_are_replaced_in_one_apply() -> Result<()> {
     let edited = spec.replace("host = \"127.0.0.1\"\n", "host = \"127.0.0.1\"\nincarnation = 2\n");
     #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
     fs::write(managed.spec(), edited)?;
-    let said = done(&managed, &["apply"])?;
+    let output = done(&managed, &["apply"])?;
     let after = managed.status()?;
     for name in ["n1", "n2"] {
-        ensure!(member(&before, name)?["id"] != member(&after, name)?["id"], "{name}: {said}");
+        ensure!(member(&before, name)?["id"] != member(&after, name)?["id"], "{name}: {output}");
     }
-    ensure!(voters(&managed)?.len() == 2, "{said}");
+    ensure!(voters(&managed)?.len() == 2, "{output}");
     assert_eq!(ctl::ok(Version::V35, &managed.endpoints(), &["get", "kept"])?, "kept\n1\n");
     documents::ensure_empty_plan(&managed)
 }

@@ -113,8 +113,8 @@ fn is(samples: &Samples, key: &str, expected: f64) -> Result<()> {
 }
 
 fn done(managed: &Managed, arguments: &[&str]) -> Result<()> {
-    let said = managed.run(arguments)?;
-    ensure!(said.code == 0, "{arguments:?}: {said:?}");
+    let output = managed.run(arguments)?;
+    ensure!(output.code == 0, "{arguments:?}: {output:?}");
     Ok(())
 }
 

@@ -63,7 +63,7 @@ async fn ours_refuses_a_go_dir_and_leaves_it_as_it_was() -> Result<()> {
 async fn a_second_process_on_one_dir_is_refused_at_once() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 1, &[]).await?;
     let (client, peer) = (Port::take()?, Port::take()?);
-    let folder = tempfile::tempdir()?;
+    let directory = tempfile::tempdir()?;
     let arguments = [
         "--name=m0".to_owned(),
         format!("--data-dir={}", cluster.nodes[0].data_dir().display()),
@@ -74,15 +74,15 @@ async fn a_second_process_on_one_dir_is_refused_at_once() -> Result<()> {
         format!("--initial-cluster=m0={}", peer.url()),
     ];
     let program = oracle::server(Kind::Ours)?;
-    let mut second = Process::start(&program, &arguments, &[], &folder.path().join("log"))?;
+    let mut second = Process::start(&program, &arguments, &[], &directory.path().join("log"))?;
     assert_eq!(second.wait(Duration::from_secs(10))?.code(), Some(1), "{}", second.log_tail());
     cluster.ready().await
 }
 
 #[test]
 fn invalid_flags_get_etcds_messages_and_exit_codes() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let dir = format!("--data-dir={}", folder.path().join("data").display());
+    let directory = tempfile::tempdir()?;
+    let dir = format!("--data-dir={}", directory.path().join("data").display());
     for (flags, code, words) in [
         (vec!["--nope"], 2, "flag provided but not defined: -nope"),
         (vec!["--election-timeout=abc"], 2, "invalid value"),
@@ -110,13 +110,13 @@ fn invalid_flags_get_etcds_messages_and_exit_codes() -> Result<()> {
     ] {
         let arguments: Vec<String> =
             flags.iter().map(|&flag| flag.to_owned()).chain([dir.clone()]).collect();
-        let log = folder.path().join("log");
+        let log = directory.path().join("log");
         drop(fs::remove_file(&log));
         let mut process = Process::start(&oracle::server(Kind::Ours)?, &arguments, &[], &log)?;
         let ended = process.wait(Duration::from_secs(10))?;
         assert_eq!(ended.code(), Some(code), "{flags:?}: {}", process.log_tail());
         ensure!(process.log().contains(words), "{flags:?}: {}", process.log_tail());
-        ensure!(!folder.path().join("data/member").exists(), "{flags:?} touched the data dir");
+        ensure!(!directory.path().join("data/member").exists(), "{flags:?} touched the data dir");
     }
     Ok(())
 }
@@ -198,7 +198,7 @@ async fn disconnected_client_does_not_prevent_the_nospace_alarm() -> Result<()> 
 }
 
 #[tokio::test]
-async fn a_full_quota_raises_nospace_and_disarming_ends_it() -> Result<()> {
+async fn a_full_quota_raises_nospace_and_disarming_clears_it() -> Result<()> {
     let mut cluster = Cluster::start(Kind::Ours, 1, &["--quota-backend-bytes=8000000"]).await?;
     let url = cluster.nodes[0].url();
     let mut api = cluster.nodes[0].api()?;

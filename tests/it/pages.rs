@@ -18,7 +18,7 @@ struct Pages {
 }
 
 #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
-fn said_by(program: &Path, arguments: &[&str]) -> Result<String> {
+fn output_of(program: &Path, arguments: &[&str]) -> Result<String> {
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).output()?;
     ensure!(output.status.success(), "{} {arguments:?}: {output:?}", program.display());
     Ok(String::from_utf8(output.stdout)?)
@@ -64,7 +64,7 @@ fn compare(pages: &Pages, words: &[String]) -> Result<usize> {
     let manager = Path::new(env!("CARGO_BIN_EXE_etcd-manager"));
     let mut arguments: Vec<&str> = words.iter().map(String::as_str).collect();
     arguments.push("--help");
-    let help = said_by(manager, &arguments)?;
+    let help = output_of(manager, &arguments)?;
     let name = [&["etcd-manager".to_owned()], words].concat().join("-");
     let page = pages.read(&format!("man1/{name}.1"))?;
     assert_eq!(options(&page), options(&help), "{name}");
@@ -88,7 +88,7 @@ fn the_managers_man_pages_name_the_options_of_its_help_and_no_others() -> Result
 #[test]
 fn the_nodes_man_page_names_the_flags_of_its_help_and_no_others() -> Result<()> {
     let pages = Pages::write()?;
-    let help = said_by(Path::new(env!("CARGO_BIN_EXE_etcd-node")), &["--help"])?;
+    let help = output_of(Path::new(env!("CARGO_BIN_EXE_etcd-node")), &["--help"])?;
     let rows = help.lines().filter(|line| line.starts_with("  --"));
     let flags: BTreeSet<String> = rows.flat_map(options).collect();
     ensure!(flags.len() > 100, "{flags:?}");
@@ -96,7 +96,7 @@ fn the_nodes_man_page_names_the_flags_of_its_help_and_no_others() -> Result<()> 
     let terms = page.lines().filter(|line| line.starts_with("\\fB\\-\\-"));
     let described: BTreeSet<String> = terms.flat_map(options).collect();
     assert_eq!(described, flags);
-    let help = said_by(Path::new(env!("CARGO_BIN_EXE_etcd-node")), &["inspect", "--help"])?;
+    let help = output_of(Path::new(env!("CARGO_BIN_EXE_etcd-node")), &["inspect", "--help"])?;
     let page = pages.read("man8/etcd-node-inspect.8")?;
     ensure!(options(&help).is_subset(&options(&page)), "{help}\n{page}");
     Ok(())
@@ -114,8 +114,8 @@ fn offered(script: &Path, words: &[&str]) -> Result<Vec<String>> {
         format_args!("'{}'", words[last]),
         format_args!("'{}'", words[last - 1]),
     );
-    let said = said_by(Path::new("/bin/bash"), &["--norc", "-c", &asked])?;
-    Ok(said.lines().map(str::to_owned).collect())
+    let printed = output_of(Path::new("/bin/bash"), &["--norc", "-c", &asked])?;
+    Ok(printed.lines().map(str::to_owned).collect())
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn bash_completes_commands_options_and_values() -> Result<()> {
 #[test]
 fn every_completion_script_lists_every_command() -> Result<()> {
     let pages = Pages::write()?;
-    let help = said_by(Path::new(env!("CARGO_BIN_EXE_etcd-manager")), &["--help"])?;
+    let help = output_of(Path::new(env!("CARGO_BIN_EXE_etcd-manager")), &["--help"])?;
     for (shell, program, file) in [
         ("bash", "/bin/bash", "bash/etcd-manager"),
         ("zsh", "/usr/bin/zsh", "zsh/_etcd-manager"),
@@ -150,7 +150,7 @@ fn every_completion_script_lists_every_command() -> Result<()> {
         if Path::new(program).exists() {
             for name in [file.to_owned(), file.replace("manager", "node")] {
                 let path = pages.path(&name);
-                said_by(Path::new(program), &["-n", path.to_str().context("a path")?])
+                output_of(Path::new(program), &["-n", path.to_str().context("a path")?])
                     .with_context(|| format!("{shell} cannot read {name}"))?;
             }
         }

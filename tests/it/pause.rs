@@ -21,17 +21,17 @@ fn while_paused_an_apply_is_only_recorded_and_resume_carries_it_out() -> Result<
     let managed = Managed::new(3, "[supervise]\nbackoff-min = \"100ms\"\n")?;
     managed.ended(&["apply"], 0)?;
     let before = pids(&managed.status()?)?;
-    let said = managed.ended(&["pause", "--reason", "moving racks"], 0)?;
-    ensure!(said.contains("moving racks") && said.contains("resume"), "{said}");
+    let output = managed.ended(&["pause", "--reason", "moving racks"], 0)?;
+    ensure!(output.contains("moving racks") && output.contains("resume"), "{output}");
     managed.write_spec(CHANGED)?;
-    let said = managed.ended(&["apply"], 6)?;
+    let output = managed.ended(&["apply"], 6)?;
     ensure!(
-        said.contains(&phrases::change::recorded(2)) && said.contains("moving racks"),
-        "{said}"
+        output.contains(&phrases::change::recorded(2)) && output.contains("moving racks"),
+        "{output}"
     );
     for command in [["stop", "n1"], ["restart", "n1"]] {
-        let said = managed.ended(&command, 5)?;
-        ensure!(said.contains("moving racks"), "{said}");
+        let output = managed.ended(&command, 5)?;
+        ensure!(output.contains("moving racks"), "{output}");
     }
     let plan = managed.ended(&["plan"], 0)?;
     ensure!(
@@ -72,8 +72,8 @@ fn while_paused_an_apply_is_only_recorded_and_resume_carries_it_out() -> Result<
     })?;
     let after = pids(&managed.status()?)?;
     ensure!(after.iter().all(|pid| !before.contains(pid) && *pid != revived), "{after:?}");
-    let said = managed.ended(&["resume"], 0)?;
-    ensure!(said.contains(phrases::change::NOT_PAUSED), "{said}");
+    let output = managed.ended(&["resume"], 0)?;
+    ensure!(output.contains(phrases::change::NOT_PAUSED), "{output}");
     let mut events = documents::events(&managed.run(&["events", "--output", "json"])?)?;
     events.retain(|event| event["kind"] == "pause");
     let reasons: Vec<_> = events.iter().filter_map(|event| event["why"].as_str()).collect();

@@ -42,9 +42,9 @@ fn data_dir(place: &Path) -> String {
 
 /// A temporary directory on another file system, if there is one.
 fn elsewhere(managed: &Managed) -> Result<Option<TempDir>> {
-    let folder = tempfile::Builder::new().prefix("em-").tempdir_in("/dev/shm")?;
-    let differs = fs::metadata(folder.path())?.dev() != fs::metadata(managed.root())?.dev();
-    Ok(Some(folder).filter(|_| differs))
+    let dir = tempfile::Builder::new().prefix("em-").tempdir_in("/dev/shm")?;
+    let differs = fs::metadata(dir.path())?.dev() != fs::metadata(managed.root())?.dev();
+    Ok(Some(dir).filter(|_| differs))
 }
 
 /// Under load, moves one data directory by renaming, one WAL out of its data directory, and one
@@ -65,9 +65,9 @@ async fn all_move(kind: Kind) -> Result<()> {
         ("n3", data_dir(&last)),
     ];
     edit(&managed, kind, &places)?;
-    let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code == 0, "{said:?}");
-    ensure!(said.out.contains(&phrases::change::move_wal("n2")), "{said:?}");
+    let output = managed.run(&["apply", "cluster.toml"])?;
+    ensure!(output.code == 0, "{output:?}");
+    ensure!(output.out.contains(&phrases::change::move_wal("n2")), "{output:?}");
     writers.acknowledged_more(50).await?;
     let before = root.join("data");
     ensure!(first.join("member/wal").exists() && !before.join("n1").exists());
@@ -79,8 +79,8 @@ async fn all_move(kind: Kind) -> Result<()> {
     }
     documents::ensure_empty_plan(&managed)?;
     edit(&managed, kind, &[("n3", data_dir(&last))])?;
-    let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = managed.run(&["apply", "cluster.toml"])?;
+    ensure!(output.code == 0, "{output:?}");
     ensure!(before.join("n2/member/wal").exists() && !log.exists());
     ensure!(before.join("n1/member/wal").exists() && !first.exists());
     let acknowledged = writers.stop().await?;
@@ -108,17 +108,17 @@ fn occupied_destination_is_rejected_and_a_failed_move_is_rolled_back() -> Result
     let taken = managed.root().join("taken");
     fs::create_dir_all(taken.join("photos"))?;
     edit(&managed, Kind::Ours, &[("n1", data_dir(&taken))])?;
-    let said = managed.ended(&["apply", "cluster.toml"], 5)?;
-    ensure!(said.contains(phrases::storage::EXISTS_NOT_EMPTY), "{said}");
+    let output = managed.ended(&["apply", "cluster.toml"], 5)?;
+    ensure!(output.contains(phrases::storage::EXISTS_NOT_EMPTY), "{output}");
     ensure!(manager::pids(&managed.status()?)? == before, "it was not touched");
     // Combine the move with a flag that prevents startup.
     let new = managed.root().join("new/n1");
     let flags = "flags = { listen-metrics-urls = \"http://203.0.113.1:9999\" }";
     edit(&managed, Kind::Ours, &[("n1", format!("{}\n{flags}", data_dir(&new)))])?;
-    let said = managed.ended(&["apply", "cluster.toml"], 1)?;
+    let output = managed.ended(&["apply", "cluster.toml"], 1)?;
 
-    ensure!(managed.status()?["last"]["rolled_back"] == "n1", "{said}");
-    ensure!(managed.root().join("data/n1/member/wal").exists() && !new.exists(), "{said}");
+    ensure!(managed.status()?["last"]["rolled_back"] == "n1", "{output}");
+    ensure!(managed.root().join("data/n1/member/wal").exists() && !new.exists(), "{output}");
     let found = ctl::ok(Version::V35, &managed.endpoints(), &["get", "key"])?;
     ensure!(found.contains("value"), "{found}");
     Ok(())
@@ -134,8 +134,8 @@ fn manually_moved_data_is_found() -> Result<()> {
     let new = managed.root().join("n1-elsewhere");
     by_hand(&managed.root().join("data/n1"), &new)?;
     edit(&managed, Kind::Ours, &[("n1", data_dir(&new))])?;
-    let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = managed.run(&["apply", "cluster.toml"])?;
+    ensure!(output.code == 0, "{output:?}");
     let found = ctl::ok(Version::V35, &managed.endpoints(), &["get", "key"])?;
     ensure!(found.contains("value"), "{found}");
     Ok(())

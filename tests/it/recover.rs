@@ -49,9 +49,9 @@ fn strike(managed: &Managed, nodes: &[&str]) -> Result<()> {
 }
 
 fn dry_run(managed: &Managed, code: i32) -> Result<Value> {
-    let said = managed.run(&["recover", "--dry-run", "--output", "json"])?;
-    ensure!(said.code == code, "{said:?}");
-    Ok(serde_json::from_str(&said.out)?)
+    let output = managed.run(&["recover", "--dry-run", "--output", "json"])?;
+    ensure!(output.code == code, "{output:?}");
+    Ok(serde_json::from_str(&output.out)?)
 }
 
 #[test]
@@ -60,8 +60,8 @@ fn a_machine_that_lost_two_of_three_data_dirs_is_brought_back_by_one_command() -
     managed.ended(&["apply"], 0)?;
     put(&managed, "a")?;
     assert_eq!(dry_run(&managed, 0)?["verdict"], "serves");
-    let said = managed.ended(&["recover", "cluster.toml"], 0)?;
-    ensure!(said.contains(phrases::recovery::NOT_NEEDED), "{said}");
+    let output = managed.ended(&["recover", "cluster.toml"], 0)?;
+    ensure!(output.contains(phrases::recovery::NOT_NEEDED), "{output}");
 
     strike(&managed, &["n2", "n3"])?;
     let shown = dry_run(&managed, 0)?;
@@ -79,13 +79,13 @@ fn a_machine_that_lost_two_of_three_data_dirs_is_brought_back_by_one_command() -
     // Without a terminal or explicit confirmation, nothing changes.
     let status = managed.status()?;
     managed.ended(&["recover"], 5)?;
-    let said = managed.ended(&["recover", "--yes"], 5)?;
-    ensure!(said.contains(&phrases::recovery::accept_loss(9)), "{said}");
+    let output = managed.ended(&["recover", "--yes"], 5)?;
+    ensure!(output.contains(&phrases::recovery::accept_loss(9)), "{output}");
     assert_eq!(pids_or_null(&managed.status()?), pids_or_null(&status));
 
     let accepted = shown["loss"]["entries"].to_string();
-    let said = managed.ended(&["recover", "--yes", "--accept-loss", &accepted], 0)?;
-    ensure!(said.contains(phrases::recovery::ALL_HEALTHY), "{said}");
+    let output = managed.ended(&["recover", "--yes", "--accept-loss", &accepted], 0)?;
+    ensure!(output.contains(phrases::recovery::ALL_HEALTHY), "{output}");
     for endpoint in managed.urls() {
         let found = ctl::ok(Version::V35, &endpoint, &["get", "a"])?;
         ensure!(found.contains("kept"), "{endpoint}: {found}");
@@ -131,9 +131,9 @@ fn an_outvoted_sole_survivor_is_not_recovered_from() -> Result<()> {
     Ok(())
 }
 
-/// Starts a recovery, and kills the agent as soon as the command prints `said`.
+/// Starts a recovery, and kills the agent as soon as the command prints `output`.
 #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
-fn kill_agent_after(managed: &Managed, said: &str) -> Result<()> {
+fn kill_agent_after(managed: &Managed, output: &str) -> Result<()> {
     let agents = managed.processes()?;
     let agents: Vec<_> = agents.into_iter().filter(|(_, line)| line.contains(" agent ")).collect();
     ensure!(agents.len() == 1, "{agents:?}");
@@ -144,15 +144,15 @@ fn kill_agent_after(managed: &Managed, said: &str) -> Result<()> {
         .stderr(Stdio::piped())
         .spawn()?;
     let lines = BufReader::new(command.stdout.take().context("its output")?).lines();
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     let has_come = lines.map_while(Result::ok).any(|line| {
-        heard.push(line);
-        heard.last().is_some_and(|line| line.contains(said))
+        received.push(line);
+        received.last().is_some_and(|line| line.contains(output))
     });
     kill_all(&agents);
-    let said_last = command.wait_with_output()?.stderr;
-    let said_last = String::from_utf8_lossy(&said_last);
-    ensure!(has_come, "the command never printed {said:?}: {heard:#?} {said_last}");
+    let last_output = command.wait_with_output()?.stderr;
+    let last_output = String::from_utf8_lossy(&last_output);
+    ensure!(has_come, "the command never printed {output:?}: {received:#?} {last_output}");
     Ok(())
 }
 
@@ -187,23 +187,23 @@ fn machine_that_lost_all_data_dirs_is_restored_from_a_backup() -> Result<()> {
     ctl::ok(Version::V35, &managed.urls()[0], &["snapshot", "save", &backup])?;
     put(&managed, "late")?;
     strike(&managed, &["n1", "n2", "n3"])?;
-    let said = managed.ended(&ANY, 5)?;
+    let output = managed.ended(&ANY, 5)?;
     ensure!(
-        said.contains(phrases::recovery::RESTORE_A_BACKUP) && said.contains("--from-snapshot"),
-        "{said}"
+        output.contains(phrases::recovery::RESTORE_A_BACKUP) && output.contains("--from-snapshot"),
+        "{output}"
     );
     let from = |file: &str, code: i32| {
         managed.ended(&[&ANY[..], &["--from-snapshot", file]].concat(), code)
     };
     from("nowhere.db", 2)?;
-    let said = from("cluster.toml", 1)?;
+    let output = from("cluster.toml", 1)?;
     ensure!(
-        said.contains(&phrases::recovery::bad_database("/"))
-            && said.contains(phrases::recovery::ABORTED),
-        "it is no backup: {said}"
+        output.contains(&phrases::recovery::bad_database("/"))
+            && output.contains(phrases::recovery::ABORTED),
+        "the file is not a backup: {output}"
     );
-    let said = from("backup.db", 0)?;
-    ensure!(said.contains(&phrases::recovery::from_snapshot("/")), "{said}");
+    let output = from("backup.db", 0)?;
+    ensure!(output.contains(&phrases::recovery::from_snapshot("/")), "{output}");
     let found =
         ctl::ok(Version::V35, &managed.endpoints(), &["get", "", "--prefix", "-w", "json"])?;
     let found: Value = serde_json::from_str(&found)?;
@@ -229,10 +229,10 @@ fn users_and_their_permissions_outlive_a_recovery_and_a_restore() -> Result<()> 
                 (["--user=ann:ann", "del", "k"], "permission denied"),
                 (["--user=", "get", "k"], "user name is empty"),
             ] {
-                let said = ctl::run(Version::V35, &url, &command)?;
+                let output = ctl::run(Version::V35, &url, &command)?;
                 ensure!(
-                    said.out.contains(words) || said.err.contains(words),
-                    "{url} {command:?}: {said:?}"
+                    output.out.contains(words) || output.err.contains(words),
+                    "{url} {command:?}: {output:?}"
                 );
             }
         }

@@ -98,17 +98,17 @@ fn first_proposals(data_dir: &Path) -> Result<Option<[String; 2]>> {
 }
 
 /// Starts new nodes until one's first proposals are in the same order as the golden data's.
-async fn begun_like_the_kept_one() -> Result<Cluster> {
+async fn created_like_the_fixture() -> Result<Cluster> {
     let kept = first_proposals(Path::new(RELEASED))?;
     for _ in 0..50 {
         let mut cluster = like_the_kept_one()?;
         cluster.nodes[0].start()?;
         cluster.ready().await?;
         let data_dir = cluster.nodes[0].data_dir();
-        let begun = wait::until(SOON, "the member has published its attributes", async || {
+        let started = wait::until(SOON, "the member has published its attributes", async || {
             first_proposals(&data_dir)?.context("not yet")
         });
-        if Some(begun.await?) == kept {
+        if Some(started.await?) == kept {
             return Ok(cluster);
         }
     }
@@ -148,7 +148,7 @@ async fn node_runs_on_a_released_builds_data() -> Result<()> {
 
 #[tokio::test]
 async fn a_node_stores_what_a_released_build_stored() -> Result<()> {
-    let mut cluster = begun_like_the_kept_one().await?;
+    let mut cluster = created_like_the_fixture().await?;
     let mut api = cluster.nodes[0].api()?;
     // The golden data has this entry from `etcdctl endpoint health`.
     api.maintenance.alarm(AlarmRequest::default()).await?;

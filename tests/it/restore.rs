@@ -46,27 +46,27 @@ pub(crate) fn flags(node: &Node, dir: &Path) -> Vec<String> {
 pub(crate) fn restore(backup: &Path, node: &Node, dir: &Path) -> Result<()> {
     let backup = backup.display().to_string();
     let words = |words: &[&str]| words.iter().map(|&word| word.to_owned()).collect::<Vec<_>>();
-    let said = match node.kind.version() {
+    let printed = match node.kind.version() {
         None => ours(&[flags(node, dir), vec![backup]].concat())?,
         Some(version) => run(
             oracle::tool(version, version.snapshot_tool())?,
             &[words(&["snapshot", "restore", &backup]), flags(node, dir)].concat(),
         )?,
     };
-    ensure!(said.code == 0, "{:?}: {said:?}", node.kind);
+    ensure!(printed.code == 0, "{:?}: {printed:?}", node.kind);
     Ok(())
 }
 
 pub(crate) fn inspect(dir: &Path) -> Result<Value> {
     let arguments = ["inspect".to_owned(), "--json".to_owned(), dir.display().to_string()];
-    let said = run(oracle::server(Kind::Ours)?, &arguments)?;
-    ensure!(said.code == 0, "{said:?}");
-    Ok(serde_json::from_str(&said.out)?)
+    let printed = run(oracle::server(Kind::Ours)?, &arguments)?;
+    ensure!(printed.code == 0, "{printed:?}");
+    Ok(serde_json::from_str(&printed.out)?)
 }
 
 /// Saves a snapshot with keys, a lease, a user and a role, and auth disabled. Returns its path and
 /// revision.
-async fn backup(kind: Kind, folder: &Path) -> Result<(PathBuf, i64)> {
+async fn backup(kind: Kind, directory: &Path) -> Result<(PathBuf, i64)> {
     let cluster = Cluster::start(kind, 1, &[]).await?;
     let at = cluster.endpoints();
     let ctl = |arguments: &[&str]| ctl::ok(Version::V35, &at, arguments);
@@ -79,7 +79,7 @@ async fn backup(kind: Kind, folder: &Path) -> Result<(PathBuf, i64)> {
     ctl(&["del", "k7"])?;
     ctl(&["role", "add", "reader"])?;
     ctl(&["user", "add", "ann:secret"])?;
-    let file = folder.join(format!("{kind:?}.snapshot"));
+    let file = directory.join(format!("{kind:?}.snapshot"));
     ctl(&["snapshot", "save", &file.display().to_string()])?;
     let header = cluster.nodes[0].api()?.get("k0").await?.header;
     Ok((file, header.context("a header")?.revision))
@@ -87,15 +87,15 @@ async fn backup(kind: Kind, folder: &Path) -> Result<(PathBuf, i64)> {
 
 #[tokio::test]
 async fn members_restored_by_etcd_node_and_stock_tools_form_one_cluster() -> Result<()> {
-    let folder = tempfile::tempdir()?;
+    let directory = tempfile::tempdir()?;
     for saver in [Kind::Ours, Kind::Real34, Kind::Real35] {
-        let (file, revision) = backup(saver, folder.path()).await?;
+        let (file, revision) = backup(saver, directory.path()).await?;
         let mut cluster = Cluster::prepare(&[Kind::Ours, Kind::Real35, Kind::Ours], &[])?;
         for node in &cluster.nodes {
             restore(&file, node, &node.data_dir())?;
         }
         // The stock tool must produce the same IDs, log and store.
-        let reference = folder.path().join(format!("reference-{saver:?}"));
+        let reference = directory.path().join(format!("reference-{saver:?}"));
         restore(&file, &cluster.nodes[1], &reference)?;
         let (own, theirs) = (inspect(&cluster.nodes[0].data_dir())?, inspect(&reference)?);
         for same in
@@ -135,15 +135,15 @@ async fn members_restored_by_etcd_node_and_stock_tools_form_one_cluster() -> Res
 /// as compacted.
 #[tokio::test]
 async fn a_bumped_revision_is_compacted_up_to_there() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let (file, revision) = backup(Kind::Real35, folder.path()).await?;
+    let directory = tempfile::tempdir()?;
+    let (file, revision) = backup(Kind::Real35, directory.path()).await?;
     let mut cluster = Cluster::prepare(&[Kind::Ours], &[])?;
     let node = &mut cluster.nodes[0];
     let bump = ["--bump-revision=1000000".to_owned(), "--mark-compacted".to_owned()];
-    let said = ours(
+    let printed = ours(
         &[flags(node, &node.data_dir()), bump.to_vec(), vec![file.display().to_string()]].concat(),
     )?;
-    ensure!(said.code == 0, "{said:?}");
+    ensure!(printed.code == 0, "{printed:?}");
     // A joining member is sent a snapshot, because the log lacks the restored state.
     node.start()?;
     cluster.ready().await?;
@@ -185,8 +185,8 @@ async fn stopped_members_dir_is_restored_including_its_wal() -> Result<()> {
         ensure!(lost.is_err(), "the write cannot be acknowledged without a quorum");
         old.nodes[leader].kill();
         for node in &mut new.nodes {
-            let said = make(node)?;
-            ensure!(said.code == 0, "{kind:?}: {said:?}");
+            let printed = make(node)?;
+            ensure!(printed.code == 0, "{kind:?}: {printed:?}");
             node.start()?;
         }
         new.ready().await?;
@@ -205,8 +205,8 @@ async fn stopped_members_dir_is_restored_including_its_wal() -> Result<()> {
 fn restored_files_belong_to_the_owner_of_the_directory_or_its_parent() -> Result<()> {
     const ACCOUNT: u32 = 54321;
     skip::unless_root()?;
-    let folder = tempfile::tempdir()?;
-    let at = |name: &str| folder.path().join(name);
+    let directory = tempfile::tempdir()?;
+    let at = |name: &str| directory.path().join(name);
     for name in ["there", "above"] {
         fs::create_dir_all(at(name))?;
         chown(at(name), Some(ACCOUNT), Some(ACCOUNT))?;
@@ -217,12 +217,12 @@ fn restored_files_belong_to_the_owner_of_the_directory_or_its_parent() -> Result
             format!("--data-dir={}", at(data).display()),
             format!("--wal-dir={}", at(wal).display()),
         ];
-        let said = ours(&[dirs.to_vec(), vec![backup.clone()]].concat())?;
-        ensure!(said.code == 0, "{said:?}");
+        let printed = ours(&[dirs.to_vec(), vec![backup.clone()]].concat())?;
+        ensure!(printed.code == 0, "{printed:?}");
     }
-    let mut folders = vec![at("there"), at("above")];
+    let mut directories = vec![at("there"), at("above")];
     let mut count = 0;
-    while let Some(next) = folders.pop() {
+    while let Some(next) = directories.pop() {
         for item in fs::read_dir(next)? {
             let (path, found) = {
                 let item = item?;
@@ -230,7 +230,7 @@ fn restored_files_belong_to_the_owner_of_the_directory_or_its_parent() -> Result
             };
             assert_eq!((found.uid(), found.gid()), (ACCOUNT, ACCOUNT), "{}", path.display());
             count += 1;
-            folders.extend(found.is_dir().then_some(path));
+            directories.extend(found.is_dir().then_some(path));
         }
     }
     ensure!(count > 15, "both dirs were made: {count}");
@@ -239,8 +239,8 @@ fn restored_files_belong_to_the_owner_of_the_directory_or_its_parent() -> Result
 
 #[test]
 fn existing_targets_and_damaged_sources_are_refused_cleanly() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let at = |name: &str| folder.path().join(name);
+    let directory = tempfile::tempdir()?;
+    let at = |name: &str| directory.path().join(name);
     let file = Path::new("src/bolt/testdata/etcd-3.5.1.snapshot");
     let backup = file.display().to_string();
     let dir = |name: &str| format!("--data-dir={}", at(name).display());
@@ -271,17 +271,21 @@ fn existing_targets_and_damaged_sources_are_refused_cleanly() -> Result<()> {
         (vec![dir("a"), "--nope".to_owned(), backup.clone()], 2, "--nope"),
         (vec![dir("a")], 2, &phrases::node::required("SOURCE")),
     ] {
-        let said = ours(&arguments)?;
-        ensure!(said.code == code && said.err.contains(word), "{arguments:?}: {said:?}");
+        let printed = ours(&arguments)?;
+        ensure!(printed.code == code && printed.err.contains(word), "{arguments:?}: {printed:?}");
         ensure!(!fs::exists(at("a"))?, "{arguments:?}: nothing is made");
     }
-    let said = ours(&[dir("bare-one"), "--skip-hash-check".to_owned(), path("bare")])?;
-    ensure!(said.code == 0, "{said:?}");
-    let said = ours(&[dir("a"), "--skip-hash-check".to_owned(), path("bare-one/member/snap/db")])?;
-    ensure!(said.code == 1 && said.err.contains(phrases::node::USE_DATA_DIRECTORY), "{said:?}");
+    let printed = ours(&[dir("bare-one"), "--skip-hash-check".to_owned(), path("bare")])?;
+    ensure!(printed.code == 0, "{printed:?}");
+    let printed =
+        ours(&[dir("a"), "--skip-hash-check".to_owned(), path("bare-one/member/snap/db")])?;
+    ensure!(
+        printed.code == 1 && printed.err.contains(phrases::node::USE_DATA_DIRECTORY),
+        "{printed:?}"
+    );
     let outside = format!("--wal-dir={}", at("wal-2").display());
-    let said = ours(&[dir("two"), outside, backup])?;
-    ensure!(said.code == 0, "{said:?}");
+    let printed = ours(&[dir("two"), outside, backup])?;
+    ensure!(printed.code == 0, "{printed:?}");
     let log = fs::read_dir(at("wal-2"))?.filter_map(Result::ok);
     ensure!(log.into_iter().any(|item| item.file_name().to_string_lossy().ends_with(".wal")));
     ensure!(!fs::exists(at("two/member/wal"))?);
@@ -301,13 +305,13 @@ async fn a_restore_takes_a_name_and_its_address_for_the_same_member() -> Result<
     for (address, code) in
         [("http://127.0.0.2", 1), ("https://127.0.0.1", 1), ("http://127.0.0.1", 0)]
     {
-        let said = ours(&[
+        let printed = ours(&[
             "--initial-cluster=default=http://localhost:2380".to_owned(),
             format!("--initial-advertise-peer-urls={address}:2380"),
             format!("--data-dir={}", node.root().join("restored").display()),
             node.data_dir().display().to_string(),
         ])?;
-        ensure!(said.code == code, "{address}: {said:?}");
+        ensure!(printed.code == code, "{address}: {printed:?}");
     }
     Ok(())
 }

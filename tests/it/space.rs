@@ -45,8 +45,8 @@ async fn write(managed: &Managed, (count, keys): (usize, usize)) -> Result<bool>
 }
 
 fn texts(managed: &Managed) -> Result<Vec<String>> {
-    let said = managed.run(&["events", "--output", "json"])?;
-    let events = said.out.lines().map(serde_json::from_str::<Value>);
+    let output = managed.run(&["events", "--output", "json"])?;
+    let events = output.out.lines().map(serde_json::from_str::<Value>);
     let text = |event: &Value, field: &str| event[field].as_str().unwrap_or_default().to_owned();
     let what = |event: Value| format!("{} {}", text(&event, "node"), text(&event, "what"));
     Ok(events.collect::<Result<Vec<_>, _>>()?.into_iter().map(what).collect())
@@ -59,7 +59,7 @@ fn leader(managed: &Managed) -> Result<String> {
     Ok(leader["name"].as_str().unwrap_or_default().to_owned())
 }
 
-async fn cured_by_itself(kind: Kind) -> Result<()> {
+async fn repaired_automatically(kind: Kind) -> Result<()> {
     let managed = Managed::new(3, &spec(kind, "[space]\nauto = true\nballast = 0")?)?;
     managed.ended(&["apply"], 0)?;
     ensure!(write(&managed, (90, 3)).await?, "old revisions fill the quota");
@@ -82,13 +82,13 @@ async fn cured_by_itself(kind: Kind) -> Result<()> {
 
 #[tokio::test]
 async fn full_quota_is_cleared_automatically() -> Result<()> {
-    cured_by_itself(Kind::Ours).await
+    repaired_automatically(Kind::Ours).await
 }
 
 #[tokio::test]
 async fn full_quota_of_stock_etcd_is_cleared_automatically() -> Result<()> {
-    cured_by_itself(Kind::Real34).await?;
-    cured_by_itself(Kind::Real35).await
+    repaired_automatically(Kind::Real34).await?;
+    repaired_automatically(Kind::Real35).await
 }
 
 /// Without `[space]` this needs a command, which reports if it cannot free enough space.
@@ -102,13 +102,16 @@ async fn one_command_clears_a_full_quota_unless_live_keys_fill_it() -> Result<()
         ensure!(warnings.contains("etcd-manager defrag --compact"), "{warnings}");
         Ok::<_, anyhow::Error>(())
     })?;
-    let said = managed.ended(&["defrag", "--compact"], 1)?;
-    ensure!(said.contains(phrases::storage::LIVE_KEYS_FILL_QUOTA), "{said}");
+    let output = managed.ended(&["defrag", "--compact"], 1)?;
+    ensure!(output.contains(phrases::storage::LIVE_KEYS_FILL_QUOTA), "{output}");
     let mut api = Api::lazy(&managed.urls()[0])?;
     let range = DeleteRangeRequest { key: "k1".into(), range_end: "k6".into(), prev_kv: false };
     api.kv.delete_range(range).await?;
-    let said = managed.ended(&["defrag"], 1)?;
-    ensure!(said.contains("etcd-manager defrag --compact"), "the history has them still: {said}");
+    let output = managed.ended(&["defrag"], 1)?;
+    ensure!(
+        output.contains("etcd-manager defrag --compact"),
+        "the history still holds the keys: {output}"
+    );
     managed.ended(&["defrag", "--compact"], 0)?;
     ensure!(!write(&managed, (1, 1)).await?);
     Ok(())
@@ -150,10 +153,10 @@ async fn members_are_defragmented_with_the_leader_last() -> Result<()> {
 async fn ballast_is_released_on_a_full_disk_and_recreated_later() -> Result<()> {
     skip::unless_root()?;
     let managed = Managed::new(1, "[space]\nballast = 67108864\n")?;
-    let folder = managed.root().join("data").join("n1");
-    let _disk = SmallDisk::mount(&folder, "320m")?;
+    let dir = managed.root().join("data").join("n1");
+    let _disk = SmallDisk::mount(&dir, "320m")?;
     managed.ended(&["apply"], 0)?;
-    let ballast = folder.join(".ballast");
+    let ballast = dir.join(".ballast");
     let is_there = |wanted: bool| {
         wait::until_blocking(SOON, "the ballast", || {
             let taken = std::fs::metadata(&ballast).map_or(0, |found| found.blocks() * 512);
@@ -162,9 +165,9 @@ async fn ballast_is_released_on_a_full_disk_and_recreated_later() -> Result<()> 
         })
     };
     is_there(true)?;
-    let filler = folder.join(".filler");
+    let filler = dir.join(".filler");
     let mut file = File::create_new(&filler)?;
-    let free = nix::sys::statvfs::statvfs(&folder)?;
+    let free = nix::sys::statvfs::statvfs(&dir)?;
     let mib = free.blocks_available() * free.fragment_size() / (1 << 20);
     for _ in 4..mib {
         file.write_all(&vec![1; 1 << 20])?;
@@ -192,12 +195,12 @@ async fn live_keys_filling_the_quota_are_reported_and_maintenance_resumes_after_
     let managed = Managed::new(3, &spec(Kind::Ours, "[space]\nauto = true\nballast = 0")?)?;
     managed.ended(&["apply"], 0)?;
     ensure!(write(&managed, (90, 90)).await?, "keys fill the quota");
-    let told = || {
+    let reported = || {
         let notes = managed.status()?["notes"].to_string();
         ensure!(notes.contains(phrases::storage::LIVE_KEYS_FILL_QUOTA), "{notes}");
         Ok::<_, anyhow::Error>(())
     };
-    wait::until_blocking(SOON, "the problem is reported", told)?;
+    wait::until_blocking(SOON, "the problem is reported", reported)?;
     let tried =
         texts(&managed)?.iter().filter(|it| it.contains(phrases::storage::COMPACTED)).count();
     assert_eq!(tried, 1);
@@ -220,8 +223,8 @@ async fn restore_of_a_full_quota_reports_the_remedy() -> Result<()> {
         ctl::shell(Version::V35, &managed.endpoints(), "etcdctl alarm list | grep NOSPACE")
     })?;
     ctl::ok(Version::V35, &managed.endpoints(), &["snapshot", "save", &file])?;
-    let said = managed.ended(&["restore", "--from-snapshot", &file, "--confirm", "it"], 0)?;
-    ensure!(said.contains(phrases::restore::REJECTS_WRITES), "{said}");
+    let output = managed.ended(&["restore", "--from-snapshot", &file, "--confirm", "it"], 0)?;
+    ensure!(output.contains(phrases::restore::REJECTS_WRITES), "{output}");
     let status = managed.status()?;
     ensure!(status["converged"] == false && status["quorum"]["healthy"] == 0, "{status:#}");
     assert_eq!(status["members"][0]["health"], "unhealthy");

@@ -32,8 +32,8 @@ fn rolling_restart_waits_for_its_window_but_starts_do_not() -> Result<()> {
     managed.write_spec(&(far_window()? + &flags(5000)))?;
     let plan = managed.ended(&["plan"], 0)?;
     ensure!(plan.contains(phrases::change::WAITS_FOR_WINDOW), "{plan}");
-    let said = managed.ended(&["apply"], 6)?;
-    ensure!(said.contains(phrases::change::WINDOW_OPENS), "{said}");
+    let output = managed.ended(&["apply"], 6)?;
+    ensure!(output.contains(phrases::change::WINDOW_OPENS), "{output}");
     let status = managed.status()?;
     assert_eq!(status["last"]["outcome"], "postponed", "{status}");
     ensure!(status["notes"].to_string().contains(phrases::change::WINDOW), "{status}");
@@ -92,8 +92,8 @@ fn postponed_steps_run_when_the_window_opens() -> Result<()> {
             },
         )?;
         ensure!(SystemTime::now() >= opens, "before the window");
-        let said = waits.join().ok().context("the thread of the apply that waits")??;
-        ensure!(SystemTime::now() >= opens && said.contains(phrases::change::WAITS), "{said}");
+        let output = waits.join().ok().context("the thread of the apply that waits")??;
+        ensure!(SystemTime::now() >= opens && output.contains(phrases::change::WAITS), "{output}");
         Ok(())
     })?;
     let after = [pids(&patient.status()?)?, pids(&brief.status()?)?];
@@ -107,8 +107,8 @@ fn apply_starts_no_step_after_its_deadline() -> Result<()> {
     managed.ended(&["apply"], 0)?;
     let before = pids(&managed.status()?)?;
     managed.write_spec(&flags(5000))?;
-    let said = managed.ended(&["apply", "--deadline", "1ms"], 6)?;
-    ensure!(said.contains(phrases::change::DEADLINE_PASSED) && said.contains("n1"), "{said}");
+    let output = managed.ended(&["apply", "--deadline", "1ms"], 6)?;
+    ensure!(output.contains(phrases::change::DEADLINE_PASSED) && output.contains("n1"), "{output}");
     assert_eq!(pids(&managed.status()?)?, before);
     // The spec can set the deadline too, and the option overrides it.
     managed.write_spec(&format!("[apply]\ndeadline = \"1ms\"\n{}", flags(5000)))?;

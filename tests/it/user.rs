@@ -33,13 +33,13 @@ fn write_secret(path: &Path, text: &str, mode: u32) -> Result<()> {
 }
 
 fn done(managed: &Managed, arguments: &[&str]) -> Result<String> {
-    let said = managed.run(arguments)?;
-    ensure!(said.code == 0, "{arguments:?}: {said:?}");
-    Ok(said.out)
+    let output = managed.run(arguments)?;
+    ensure!(output.code == 0, "{arguments:?}: {output:?}");
+    Ok(output.out)
 }
 
 /// Waits until a status note contains `words` and every member is healthy.
-fn status_says(managed: &Managed, words: &str) -> Result<()> {
+fn await_status_text(managed: &Managed, words: &str) -> Result<()> {
     wait::until_blocking(
         SOON,
         "all members are healthy, and the missing setting is reported",
@@ -47,9 +47,9 @@ fn status_says(managed: &Managed, words: &str) -> Result<()> {
             let status = managed.status()?;
             all_healthy(&status)?;
             let notes = status["notes"].as_array().context("notes")?;
-            let says =
+            let reports =
                 |note: &serde_json::Value| note.as_str().is_some_and(|it| it.contains(words));
-            ensure!(notes.iter().any(says), "{words}: {status:#}");
+            ensure!(notes.iter().any(reports), "{words}: {status:#}");
             Ok::<_, anyhow::Error>(())
         },
     )
@@ -69,21 +69,24 @@ fn flags(snapshot_count: u32) -> String {
 
 /// Without a user, membership changes fail. Restarts work only if etcd reveals the leader to
 /// anonymous clients.
-fn goes_on_without_a_user(managed: &Managed, kind: Kind) -> Result<()> {
+fn continues_without_a_user(managed: &Managed, kind: Kind) -> Result<()> {
     let nobody = phrases::access::NO_USER;
-    status_says(managed, nobody)?;
+    await_status_text(managed, nobody)?;
     managed.write_spec_of(&[0, 1, 2, 3], &spec(kind, "")?)?;
-    let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code == 1 && said.err.contains(nobody), "{said:?}");
-    ensure!(said.err.contains("[auth]"), "{said:?}");
+    let output = managed.run(&["apply", "cluster.toml"])?;
+    ensure!(output.code == 1 && output.err.contains(nobody), "{output:?}");
+    ensure!(output.err.contains("[auth]"), "{output:?}");
     managed.write_spec_of(&[0, 1, 2], &spec(kind, &flags(7000))?)?;
-    let said = managed.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
+    let output = managed.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
     if kind != Kind::Real34 {
-        ensure!(said.code == 1 && said.err.contains(phrases::access::LEADER_UNKNOWN), "{said:?}");
+        ensure!(
+            output.code == 1 && output.err.contains(phrases::access::LEADER_UNKNOWN),
+            "{output:?}"
+        );
         managed.write_spec_of(&[0, 1, 2], &spec(kind, "")?)?;
         done(managed, &["apply", "cluster.toml"])?;
     } else {
-        ensure!(said.code == 0 && said.out.contains(nobody), "{said:?}");
+        ensure!(output.code == 0 && output.out.contains(nobody), "{output:?}");
     }
     all_healthy(&managed.status()?)
 }
@@ -92,9 +95,9 @@ fn goes_on_without_a_user(managed: &Managed, kind: Kind) -> Result<()> {
 /// it to its own raft log.
 #[expect(clippy::disallowed_methods, reason = "grep reads hundreds of megabytes in no time")]
 fn is_nowhere(root: &Path, besides: &Path, kind: Kind) -> Result<()> {
-    let said = Command::new("grep").args(["-rlaF", PASSWORD]).arg(root).output()?;
-    let said = String::from_utf8(said.stdout)?;
-    let found: Vec<&Path> = said.lines().map(Path::new).collect();
+    let output = Command::new("grep").args(["-rlaF", PASSWORD]).arg(root).output()?;
+    let output = String::from_utf8(output.stdout)?;
+    let found: Vec<&Path> = output.lines().map(Path::new).collect();
     ensure!(found.contains(&besides), "grep must find the password file itself: {found:?}");
     let is_its_log = |file: &Path| file.components().any(|part| part.as_os_str() == "member");
     for file in found {
@@ -124,15 +127,18 @@ fn a_user_needs_the_role_root(
     write_secret(&file, "weak\n", 0o600)?;
     let auth = format!("[auth]\nuser = \"ann\"\npassword-file = \"{}\"\n", file.display());
     managed.write_spec_of(&[0, 1, 2], &spec(kind, &format!("{auth}{flags}"))?)?;
-    let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code == 1 && said.err.contains(&phrases::access::lacks_root("ann")), "{said:?}");
+    let output = managed.run(&["apply", "cluster.toml"])?;
+    ensure!(
+        output.code == 1 && output.err.contains(&phrases::access::lacks_root("ann")),
+        "{output:?}"
+    );
     ctl::ok(version, &url, &["--user", USER, "user", "grant-role", "ann", "root"])?;
     done(managed, &["apply", "cluster.toml"])?;
     Ok(())
 }
 
 /// Runs every kind of change on a cluster with authentication enabled.
-fn lives_through_all(kind: Kind, version: Version) -> Result<()> {
+fn survives_all(kind: Kind, version: Version) -> Result<()> {
     let managed = Managed::new(4, "")?;
     managed.write_spec_of(&[0, 1, 2], &spec(kind, "")?)?;
     done(&managed, &["apply", "cluster.toml"])?;
@@ -142,7 +148,7 @@ fn lives_through_all(kind: Kind, version: Version) -> Result<()> {
     {
         ctl::ok(version, &url, arguments)?;
     }
-    goes_on_without_a_user(&managed, kind)?;
+    continues_without_a_user(&managed, kind)?;
     let pids = crate::harness::manager::pids(&managed.status()?)?;
     let secret = managed.root().join("root.password");
     let auth = format!("[auth]\nuser = \"root\"\npassword-file = \"{}\"\n", secret.display());
@@ -151,13 +157,13 @@ fn lives_through_all(kind: Kind, version: Version) -> Result<()> {
     let same = spec(kind, &format!("{auth}{count}"))?;
     managed.write_spec_of(&[0, 1, 2], &same)?;
     write_secret(&secret, "wrong\n", 0o600)?;
-    let said = managed.run(&["apply", "cluster.toml"])?;
+    let output = managed.run(&["apply", "cluster.toml"])?;
     ensure!(
-        said.code == 1 && said.err.contains(&phrases::access::user_rejected("root")),
-        "{said:?}"
+        output.code == 1 && output.err.contains(&phrases::access::user_rejected("root")),
+        "{output:?}"
     );
     write_secret(&secret, PASSWORD, 0o644)?;
-    status_says(&managed, "chmod 600")?;
+    await_status_text(&managed, "chmod 600")?;
     write_secret(&secret, &format!("{PASSWORD}\n"), 0o600)?;
     done(&managed, &["apply", "cluster.toml"])?;
     let status = managed.status()?;
@@ -188,15 +194,15 @@ fn lives_through_all(kind: Kind, version: Version) -> Result<()> {
 
 #[test]
 fn all_changes_work_on_3_5_with_authentication() -> Result<()> {
-    lives_through_all(Kind::Real35, Version::V35)
+    survives_all(Kind::Real35, Version::V35)
 }
 
 #[test]
 fn all_changes_work_on_3_4_with_authentication() -> Result<()> {
-    lives_through_all(Kind::Real34, Version::V34)
+    survives_all(Kind::Real34, Version::V34)
 }
 
 #[test]
 fn all_changes_work_on_etcd_node_with_authentication() -> Result<()> {
-    lives_through_all(Kind::Ours, Version::V35)
+    survives_all(Kind::Ours, Version::V35)
 }

@@ -121,10 +121,10 @@ async fn metrics_count_watchers_streams_and_events() -> Result<()> {
     api.put("a", "1").await?;
     api.put("ab", "1").await?;
     // Both puts may come in one message.
-    let is_told = |replies: &[WatchResponse]| {
+    let is_reported = |replies: &[WatchResponse]| {
         replies.iter().map(|reply| reply.events.len()).sum::<usize>() == 3
     };
-    stream.until("three events", is_told).await?;
+    stream.until("three events", is_reported).await?;
     let debugging = |name: &str| metric(&url, &format!("etcd_debugging_mvcc_{name}"));
     assert_eq!(debugging("watcher_total")?, 2);
     assert_eq!(debugging("watch_stream_total")?, 1);

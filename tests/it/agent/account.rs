@@ -33,9 +33,9 @@ fn a_node_and_its_files_belong_to_the_user_of_the_spec() -> Result<()> {
     std::fs::copy(oracle::manager(), &manager)?;
     managed.write_spec("[defaults]\nuser = \"nobody\"\n")?;
     if !nix::unistd::Uid::effective().is_root() {
-        let said = managed.run(&["apply", "cluster.toml", "--timeout", "10s"])?;
-        assert_eq!(said.code, 1, "{said:?}");
-        ensure!(said.err.contains(phrases::health::CANNOT_START), "only root may: {said:?}");
+        let output = managed.run(&["apply", "cluster.toml", "--timeout", "10s"])?;
+        assert_eq!(output.code, 1, "{output:?}");
+        ensure!(output.err.contains(phrases::health::CANNOT_START), "only root may: {output:?}");
         return Ok(());
     }
     let nobody = nix::unistd::User::from_name("nobody")?
@@ -67,8 +67,8 @@ fn a_node_and_its_files_belong_to_the_user_of_the_spec() -> Result<()> {
         assert_eq!(owner(&record.join(part).display().to_string())?, nobody, "{part}");
     }
     ctl::ok(Version::V35, &managed.endpoints(), &["put", "a", "1"])?;
-    let said = managed.run(&["restart", "n1"])?;
-    assert_eq!(said.code, 0, "{said:?}");
+    let output = managed.run(&["restart", "n1"])?;
+    assert_eq!(output.code, 0, "{output:?}");
     assert_eq!(ctl::ok(Version::V35, &managed.endpoints(), &["get", "a"])?, "a\n1\n");
     Ok(())
 }
@@ -111,8 +111,8 @@ fn unknown_user_is_rejected_before_the_node_is_stopped() -> Result<()> {
     managed.ended(&["apply", "cluster.toml"], 0)?;
     let pid = pid_of(&managed.status()?["members"][0])?;
     managed.write_spec("[defaults]\nuser = \"no-such-user\"\n")?;
-    let said = managed.ended(&["apply", "cluster.toml"], 5)?;
-    ensure!(said.contains(&phrases::change::no_such_user("no-such-user")), "{said}");
+    let output = managed.ended(&["apply", "cluster.toml"], 5)?;
+    ensure!(output.contains(&phrases::change::no_such_user("no-such-user")), "{output}");
     assert_eq!(pid_of(&managed.status()?["members"][0])?, pid);
     Ok(())
 }
@@ -120,10 +120,10 @@ fn unknown_user_is_rejected_before_the_node_is_stopped() -> Result<()> {
 #[test]
 fn an_unknown_user_is_named_with_the_remedy() -> Result<()> {
     let managed = Managed::new(1, "[defaults]\nuser = \"no-such-user\"\n")?;
-    let said = managed.run(&["apply", "cluster.toml", "--timeout", "10s"])?;
-    ensure!(said.code == 1 || said.code == 3, "{said:?}");
-    ensure!(said.err.contains("no-such-user"), "{said:?}");
-    ensure!(said.err.contains("user"), "{said:?}");
+    let output = managed.run(&["apply", "cluster.toml", "--timeout", "10s"])?;
+    ensure!(output.code == 1 || output.code == 3, "{output:?}");
+    ensure!(output.err.contains("no-such-user"), "{output:?}");
+    ensure!(output.err.contains("user"), "{output:?}");
     Ok(())
 }
 
@@ -155,8 +155,8 @@ fn failed_bootstrap_is_replaced_at_a_higher_epoch() -> Result<()> {
     assert_eq!(epochs("n1")?, (1, 1));
     managed.ports.push((Port::take()?, Port::take()?));
     managed.write_spec("")?;
-    let said = managed.run(&["apply", "cluster.toml"])?;
-    assert_eq!(said.code, 0, "{said:?}");
+    let output = managed.run(&["apply", "cluster.toml"])?;
+    assert_eq!(output.code, 0, "{output:?}");
     for name in ["n1", "n2"] {
         assert_eq!(epochs(name)?, (2, 2), "{name}");
     }

@@ -9,16 +9,16 @@ use crate::harness::{manager::Managed, phrases};
 fn invalid_arguments_exit_with_2_and_change_nothing() -> Result<()> {
     let managed = Managed::new(1, "")?;
     for wrong in [&["frobnicate"][..], &["apply", "--no-such-option"], &["restart"]] {
-        let said = managed.run(wrong)?;
-        assert_eq!(said.code, 2, "{wrong:?}: {said:?}");
-        ensure!(said.out.is_empty() && !said.err.is_empty(), "{said:?}");
+        let output = managed.run(wrong)?;
+        assert_eq!(output.code, 2, "{wrong:?}: {output:?}");
+        ensure!(output.out.is_empty() && !output.err.is_empty(), "{output:?}");
     }
     apply(&managed)?;
     let before = member_pids(&managed.status()?);
     for verb in ["restart", "stop", "start"] {
-        let said = managed.run(&[verb, "nobody"])?;
-        assert_eq!(said.code, 2, "{verb}: {said:?}");
-        ensure!(said.err.contains("nobody"), "the error must name the missing user: {said:?}");
+        let output = managed.run(&[verb, "nobody"])?;
+        assert_eq!(output.code, 2, "{verb}: {output:?}");
+        ensure!(output.err.contains("nobody"), "the error must name the missing user: {output:?}");
     }
     assert_eq!(member_pids(&managed.status()?), before);
     Ok(())
@@ -36,9 +36,9 @@ fn replacing_most_voters_at_once_exits_with_5_and_changes_nothing() -> Result<()
             .push((crate::harness::ports::Port::take()?, crate::harness::ports::Port::take()?));
     }
     managed.write_spec_of(&[3, 4, 5], "")?;
-    let said = managed.run(&["apply", "cluster.toml"])?;
-    assert_eq!(said.code, 5, "{said:?}");
-    ensure!(said.err.contains(&phrases::change::replaces_voters(3, 3)), "{said:?}");
+    let output = managed.run(&["apply", "cluster.toml"])?;
+    assert_eq!(output.code, 5, "{output:?}");
+    ensure!(output.err.contains(&phrases::change::replaces_voters(3, 3)), "{output:?}");
     let (plain, verbose) = (managed.run(&["plan"])?, managed.run(&["plan", "--verbose"])?);
     ensure!(plain.code == 5 && !plain.out.contains("R6"), "{plain:?}");
     ensure!(

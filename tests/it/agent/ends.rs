@@ -19,14 +19,14 @@ fn program(managed: &Managed, script: &str) -> Result<String> {
 
 /// The output of `apply`, and the member's status, for a node that fails to start.
 fn failed_apply(managed: &Managed, cause: &str) -> Result<(Said, Value)> {
-    let said = managed.run(&["apply", "cluster.toml", "--timeout", "5s"])?;
-    assert_eq!(said.code, 1, "{said:?}");
+    let output = managed.run(&["apply", "cluster.toml", "--timeout", "5s"])?;
+    assert_eq!(output.code, 1, "{output:?}");
     let member = wait::until_blocking(SOON, "the cause is known", || {
         let member = managed.status()?["members"][0].clone();
         ensure!(member["last_exit"]["cause"] == cause, "{member}");
         Ok::<_, anyhow::Error>(member)
     })?;
-    Ok((said, member))
+    Ok((output, member))
 }
 
 #[test]
@@ -36,9 +36,9 @@ fn exit_code_is_shown_with_the_last_log_message() -> Result<()> {
     managed.write_spec(&format!(
         "[defaults]\nbinary = \"{binary}\"\n[supervise]\nbackoff-min = \"50ms\"\nready-timeout = \"4s\"\n"
     ))?;
-    let (said, _) = failed_apply(&managed, "failed")?;
+    let (output, _) = failed_apply(&managed, "failed")?;
     for words in [phrases::health::exit_code(3).as_str(), "out of cheese"] {
-        ensure!(said.err.contains(words), "{words} in {said:?}");
+        ensure!(output.err.contains(words), "{words} in {output:?}");
     }
     let looping = wait::until_blocking(SOON, "a crash loop is reported", || {
         let member = managed.status()?["members"][0].clone();
@@ -59,8 +59,8 @@ fn a_full_disk_is_named_as_such() -> Result<()> {
     let spec = "[supervise]\nbackoff-min = \"50ms\"\nready-timeout = \"4s\"\n";
     let managed = Managed::new(1, spec)?;
     let _disk = SmallDisk::mount(&managed.root().join("data").join("n1"), "256k")?;
-    let (said, member) = failed_apply(&managed, "disk-full")?;
-    ensure!(said.err.contains(phrases::storage::DISK_FULL), "{said:?}");
+    let (output, member) = failed_apply(&managed, "disk-full")?;
+    ensure!(output.err.contains(phrases::storage::DISK_FULL), "{output:?}");
     ensure!(
         member["last_exit"]["remedy"].to_string().contains(phrases::storage::FREE_DISK_SPACE),
         "{member}"
@@ -75,8 +75,8 @@ fn a_signal_from_outside_is_named() -> Result<()> {
     managed.write_spec(&format!(
         "[defaults]\nbinary = \"{binary}\"\n[supervise]\nbackoff-min = \"50ms\"\nready-timeout = \"4s\"\n"
     ))?;
-    let (said, _) = failed_apply(&managed, "killed")?;
-    ensure!(said.err.contains("SIGSEGV"), "{said:?}");
+    let (output, _) = failed_apply(&managed, "killed")?;
+    ensure!(output.err.contains("SIGSEGV"), "{output:?}");
     Ok(())
 }
 
@@ -86,12 +86,12 @@ fn flag_rejected_by_the_node_is_reported_as_bad_configuration() -> Result<()> {
         1,
         "[defaults.flags]\ntls-min-version = \"TLS1.3\"\ntls-max-version = \"TLS1.2\"\n",
     )?;
-    let (said, _) = failed_apply(&managed, "bad-configuration")?;
+    let (output, _) = failed_apply(&managed, "bad-configuration")?;
     let status = managed.run(&["status", "--wide"])?.out;
-    for told in [format!("{}{}", said.out, said.err), status] {
+    for reported in [format!("{}{}", output.out, output.err), status] {
         ensure!(
-            told.contains("greater than") && !told.contains(phrases::health::DATA_LOST),
-            "{told}"
+            reported.contains("greater than") && !reported.contains(phrases::health::DATA_LOST),
+            "{reported}"
         );
     }
     Ok(())

@@ -43,8 +43,8 @@ fn one_process_each(managed: &Managed) -> Result<()> {
 }
 
 fn completes(managed: &Managed) -> Result<()> {
-    let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = managed.run(&["apply", "cluster.toml"])?;
+    ensure!(output.code == 0, "{output:?}");
     let status = managed.status()?;
     assert_eq!(status["converged"], true, "{status}");
     one_process_each(managed)?;

@@ -42,8 +42,8 @@ fn follow_continues_across_rotation_and_restart() -> Result<()> {
     // Start following before the log exists.
     let mut follower = Process::start(&oracle::manager(), &arguments, &[], &output)?;
     apply(&managed)?;
-    let said = managed.run(&["restart", "n1"])?;
-    ensure!(said.code == 0, "{said:?}");
+    let printed = managed.run(&["restart", "n1"])?;
+    ensure!(printed.code == 0, "{printed:?}");
     let log = wait::until_blocking(SOON, "both runs were followed", || {
         let log = follower.log();
         ensure!(log.matches("line 899 of").count() == 2, "{}", log.len());
@@ -55,8 +55,8 @@ fn follow_continues_across_rotation_and_restart() -> Result<()> {
         .collect();
     let wanted: Vec<String> = (0..900).chain(0..900).map(|at: u32| at.to_string()).collect();
     assert_eq!(numbers, wanted, "each line once and in order");
-    let folder = managed.run(&["status", "--output", "json"])?;
-    ensure!(folder.out.contains("n1.log"), "{folder:?}");
+    let dir = managed.run(&["status", "--output", "json"])?;
+    ensure!(dir.out.contains("n1.log"), "{dir:?}");
     follower.signal(Signal::SIGINT)?;
     let ended = follower.wait(SOON)?;
     assert_eq!(ended.code(), Some(0), "Ctrl-C is the way to end it");

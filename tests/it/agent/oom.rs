@@ -24,9 +24,9 @@ impl Cage {
     fn new() -> Option<Self> {
         let name = format!("em-it-{}", std::process::id());
         for (root, limit) in [("memory/", "memory.limit_in_bytes"), ("", "memory.max")] {
-            let folder = Path::new("/sys/fs/cgroup").join(root).join(&name);
-            if fs::create_dir_all(&folder).is_ok() {
-                let cage = Self(folder);
+            let dir = Path::new("/sys/fs/cgroup").join(root).join(&name);
+            if fs::create_dir_all(&dir).is_ok() {
+                let cage = Self(dir);
                 if fs::write(cage.0.join(limit), LIMIT).is_ok() {
                     return Some(cage);
                 }
@@ -77,8 +77,8 @@ fn oom_kill_is_reported_and_is_not_a_crash_loop() -> Result<()> {
         "[defaults]\nbinary = \"{}\"\n[supervise]\nbackoff-min = \"50ms\"\nbackoff-max = \"100ms\"\nready-timeout = \"2s\"\nrestart-limit = 3\n",
         program.display()
     ))?;
-    let said = managed.run(&["apply", "cluster.toml", "--timeout", "4s"])?;
-    assert_eq!(said.code, 1, "it never answers: {said:?}");
+    let output = managed.run(&["apply", "cluster.toml", "--timeout", "4s"])?;
+    assert_eq!(output.code, 1, "it never answers: {output:?}");
     let status = managed.status()?;
     cage.take(agent_pid(&status)?)?;
     fs::write(&hungry, "")?;

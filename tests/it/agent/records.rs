@@ -49,34 +49,37 @@ fn damaged_control_state_exits_with_8_and_changes_nothing() -> Result<()> {
     apply(&managed)?;
     let status = managed.status()?;
     let node = pid_of(&status["members"][0])?;
-    let folder = PathBuf::from(status["agent"]["state_dir"].as_str().context("state_dir")?);
+    let dir = PathBuf::from(status["agent"]["state_dir"].as_str().context("state_dir")?);
     let agent = agent_pid(&status)?;
     kill(agent, Signal::SIGKILL)?;
     wait::until_blocking(super::SOON, "the agent is gone", || {
         ensure!(managed.run(&["status"])?.code == 4, "it answers");
         Ok::<_, anyhow::Error>(())
     })?;
-    let control = folder.join("control");
+    let control = dir.join("control");
     let whole = files(&control)?;
     damage(&control)?;
     let before = files(&control)?;
     ensure!(before != whole, "something is damaged");
-    let state_dir = folder.display().to_string();
+    let state_dir = dir.display().to_string();
     for command in [
         vec!["agent", "--state-dir", &state_dir],
         vec!["apply", "cluster.toml"],
         vec!["stop"],
         vec!["restart", "n1"],
     ] {
-        let said = managed.run(&command)?;
-        assert_eq!(said.code, 8, "{command:?}: {said:?}");
+        let output = managed.run(&command)?;
+        assert_eq!(output.code, 8, "{command:?}: {output:?}");
         let causes = [
             phrases::agent::CANNOT_READ_STATE,
             phrases::agent::CANNOT_PARSE_STATE,
             phrases::agent::STATE_INCOMPLETE,
         ];
-        ensure!(causes.iter().any(|it| said.err.contains(it)), "it names the cause: {said:?}");
-        ensure!(said.err.contains("control"), "it names the place: {said:?}");
+        ensure!(
+            causes.iter().any(|it| output.err.contains(it)),
+            "the error must give the cause: {output:?}"
+        );
+        ensure!(output.err.contains("control"), "the error must name the directory: {output:?}");
     }
     assert_eq!(files(&control)?, before, "not a byte is changed");
     kill(node, None).context("the node runs on")?;

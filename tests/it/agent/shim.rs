@@ -43,12 +43,12 @@ fn a_killed_shim_is_replaced_under_its_running_node() -> Result<()> {
     assert_eq!(running_on(&managed, "n1")?, [node]);
     let shim = parent_of(node)?;
     kill(shim, Signal::SIGKILL)?;
-    let said = |status: &serde_json::Value| {
+    let output = |status: &serde_json::Value| {
         status["journal"].to_string().contains(phrases::health::NEW_SHIM)
     };
     wait::until_blocking(super::SOON, "the agent attaches a new shim to the node", || {
         let status = managed.status()?;
-        ensure!(said(&status), "{}", status["journal"]);
+        ensure!(output(&status), "{}", status["journal"]);
         Ok::<_, anyhow::Error>(())
     })?;
     let member = healthy_when(&managed, 0, |_| true)?;
@@ -109,16 +109,16 @@ fn a_node_that_ignores_sigterm_is_killed_after_the_stop_timeout() -> Result<()> 
     let node = pid_of(&managed.status()?["members"][0])?;
     // A stopped process does not handle SIGTERM.
     kill(node, Signal::SIGSTOP)?;
-    let said = managed.run(&["stop", "n1"])?;
-    assert_eq!(said.code, 0, "{said:?}");
+    let output = managed.run(&["stop", "n1"])?;
+    assert_eq!(output.code, 0, "{output:?}");
     let member = &managed.status()?["members"][0];
     assert_eq!(member["state"], "stopped", "{member}");
     assert_eq!(member["last_exit"]["cause"], "stopped");
     let text = member["last_exit"]["text"].to_string();
     ensure!(text.contains(phrases::health::KILLED_AFTER_TIMEOUT), "{text}");
     ensure!(running_on(&managed, "n1")?.is_empty(), "it is gone");
-    let said = managed.run(&["start", "n1"])?;
-    assert_eq!(said.code, 0, "{said:?}");
+    let output = managed.run(&["start", "n1"])?;
+    assert_eq!(output.code, 0, "{output:?}");
     healthy_when(&managed, 0, |_| true)?;
     Ok(())
 }

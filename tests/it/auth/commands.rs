@@ -97,11 +97,11 @@ const COMMANDS: &[(&[&str], &str)] = &[
 fn script(version: Version, endpoint: &str) -> Result<Vec<Said>> {
     let run =
         |(command, input): &(&[&str], &str)| ctl::run_with_input(version, endpoint, command, input);
-    let mut said = COMMANDS.iter().map(run).collect::<Result<Vec<_>>>()?;
+    let mut output = COMMANDS.iter().map(run).collect::<Result<Vec<_>>>()?;
     if version == Version::V35 {
-        said.push(ctl::run(version, endpoint, &["auth", "status"])?);
+        output.push(ctl::run(version, endpoint, &["auth", "status"])?);
     }
-    Ok(said)
+    Ok(output)
 }
 
 #[tokio::test]

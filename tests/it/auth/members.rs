@@ -57,8 +57,8 @@ async fn tokens_are_everywhere(cluster: &Cluster) -> Result<()> {
 /// Each implementation verifies the other's tokens.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jwt_tokens_work_in_a_cluster_with_3_5() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let secret = folder.path().join("secret");
+    let dir = tempfile::tempdir()?;
+    let secret = dir.path().join("secret");
     std::fs::File::create(&secret)?.write_all(b"a secret that all members share")?;
     let flag = format!("--auth-token=jwt,sign-method=HS256,priv-key={},ttl=1m", secret.display());
     let kinds = [Kind::Ours, Kind::Real35, Kind::Ours];

@@ -10,10 +10,13 @@ use crate::harness::{manager::Managed, phrases, wait};
 
 /// Generates a key in the spec's directory, and returns its public key.
 pub(super) fn keygen(managed: &Managed, name: &str) -> Result<String> {
-    let said = managed.run(&["backup", "keygen", name])?;
-    ensure!(said.code == 0 && said.err.contains(phrases::backup::STORE_KEY_ELSEWHERE), "{said:?}");
+    let output = managed.run(&["backup", "keygen", name])?;
+    ensure!(
+        output.code == 0 && output.err.contains(phrases::backup::STORE_KEY_ELSEWHERE),
+        "{output:?}"
+    );
     ensure!(fs::metadata(managed.root().join(name))?.permissions().mode() & 0o777 == 0o600);
-    Ok(said.out.trim().to_owned())
+    Ok(output.out.trim().to_owned())
 }
 
 fn encrypted_to(managed: &Managed, key: &str) -> Result<()> {
@@ -34,13 +37,13 @@ fn key_loss_is_reported_and_nothing_is_written_without_a_key() -> Result<()> {
     let managed = Managed::new(1, &table("old"))?;
     let (old, new) = (keygen(&managed, "old")?, keygen(&managed, "new")?);
     managed.ended(&["backup", "keygen", "old"], 1)?;
-    let said = managed.ended(&["apply"], 0)?;
-    ensure!(said.contains("E-SPEC-25"), "{said}");
+    let output = managed.ended(&["apply"], 0)?;
+    ensure!(output.contains("E-SPEC-25"), "{output}");
     encrypted_to(&managed, &old)?;
     put(&managed, 0..3)?;
     managed.write_spec(&table("new"))?;
-    let said = managed.ended(&["apply"], 5)?;
-    ensure!(said.contains(&old), "{said}");
+    let output = managed.ended(&["apply"], 5)?;
+    ensure!(output.contains(&old), "{output}");
     managed.write_spec(&table("old"))?;
 
     let file = managed.root().join("old");
@@ -55,7 +58,7 @@ fn key_loss_is_reported_and_nothing_is_written_without_a_key() -> Result<()> {
     })?;
 
     fs::remove_file(&file)?;
-    let said = managed.ended(&["backup", "create"], 5)?;
-    ensure!(said.contains(phrases::backup::KEY_FILE), "{said}");
+    let output = managed.ended(&["backup", "create"], 5)?;
+    ensure!(output.contains(phrases::backup::KEY_FILE), "{output}");
     Ok(())
 }

@@ -38,28 +38,29 @@ async fn new_cluster_is_restored_from_an_etcdctl_backup_directory() -> Result<()
             old.nodes[0].kill();
         }
         let new = Managed::new(1, "")?;
-        let save = |folder: &str, with: &[&str]| {
+        let save = |directory: &str, with: &[&str]| {
             let data = old.nodes[0].data_dir().display().to_string();
-            let to = new.root().join(folder).display().to_string();
+            let to = new.root().join(directory).display().to_string();
             let arguments = ["backup", "--data-dir", &data, "--backup-dir", &to];
             ctl::save_folder(version, &[&arguments, with].concat())
         };
         save("saved", &["--with-v3"])?;
         save("empty", if version == Version::V34 { &[] } else { &["--with-v3=false"] })?;
-        let said = new.ended(&["restore", "--from-snapshot", "empty", "--confirm", "it"], 2)?;
-        ensure!(said.contains(phrases::restore::NEEDS_WITH_V3), "{said}");
-        for (folder, code, word) in
+        let printed = new.ended(&["restore", "--from-snapshot", "empty", "--confirm", "it"], 2)?;
+        ensure!(printed.contains(phrases::restore::NEEDS_WITH_V3), "{printed}");
+        for (directory, code, word) in
             [("empty", 1, phrases::restore::NEEDS_WITH_V3), ("saved", 0, "revision 21")]
         {
-            let (to, from) = (new.root().join(format!("{folder}.node")), new.root().join(folder));
+            let (to, from) =
+                (new.root().join(format!("{directory}.node")), new.root().join(directory));
             let arguments = [format!("--data-dir={}", to.display()), from.display().to_string()];
-            let said = crate::restore::ours(&arguments)?;
-            ensure!(said.code == code && format!("{said:?}").contains(word), "{said:?}");
+            let printed = crate::restore::ours(&arguments)?;
+            ensure!(printed.code == code && format!("{printed:?}").contains(word), "{printed:?}");
         }
-        let said = new.ended(&["restore", "--from-snapshot", "saved", "--dry-run"], 0)?;
+        let printed = new.ended(&["restore", "--from-snapshot", "saved", "--dry-run"], 0)?;
         ensure!(
-            said.contains(&phrases::restore::cluster_is_new("it")),
-            "no agent is needed: {said}"
+            printed.contains(&phrases::restore::cluster_is_new("it")),
+            "no agent is needed: {printed}"
         );
         new.ended(&["restore", "--from-snapshot", "saved", "--confirm", "it"], 0)?;
         assert_eq!(kept(&new)?, 20, "{version:?}");
@@ -76,8 +77,8 @@ async fn restore_from_a_killed_members_directory_replays_its_wal() -> Result<()>
     old.nodes[0].kill();
     let new = Managed::new(1, "")?;
     let dir = old.nodes[0].data_dir().display().to_string();
-    let said = new.ended(&["restore", "--from-snapshot", &dir, "--confirm", "it"], 0)?;
-    ensure!(said.contains(phrases::restore::APPLIES_WAL), "{said}");
+    let printed = new.ended(&["restore", "--from-snapshot", &dir, "--confirm", "it"], 0)?;
+    ensure!(printed.contains(phrases::restore::APPLIES_WAL), "{printed}");
     assert_eq!(kept(&new)?, 20);
     Ok(())
 }
@@ -94,8 +95,8 @@ fn failed_restore() -> Result<(Managed, Managed)> {
     let new = Managed::new(1, &format!("[backup]\nto = \"{to}\"\n"))?;
     let (_, peer) = new.ports.first().context("a node")?;
     let _taken = TcpListener::bind(("127.0.0.1", peer.number()))?;
-    let said = new.ended(&["restore", "--confirm", "it", "--timeout", "3s"], 1)?;
-    ensure!(said.contains(phrases::restore::RESUMABLE), "{said}");
+    let printed = new.ended(&["restore", "--confirm", "it", "--timeout", "3s"], 1)?;
+    ensure!(printed.contains(phrases::restore::RESUMABLE), "{printed}");
     Ok((old, new))
 }
 
@@ -104,8 +105,8 @@ fn failed_restore() -> Result<(Managed, Managed)> {
 async fn new_cluster_rejects_clients_until_its_restore_completes() -> Result<()> {
     let (_old, new) = failed_restore()?;
     new.ended(&["stop", "--agent"], 0)?;
-    let said = new.ended(&["apply"], 0)?;
-    ensure!(said.contains(phrases::restore::SERVES_NO_KEYS), "{said}");
+    let printed = new.ended(&["apply"], 0)?;
+    ensure!(printed.contains(phrases::restore::SERVES_NO_KEYS), "{printed}");
     let status = new.status()?;
     ensure!(status["awaits_restore"] == true && status["converged"] == false, "{status:#}");
     let url = &new.urls()[0];
@@ -127,8 +128,11 @@ async fn new_cluster_rejects_clients_until_its_restore_completes() -> Result<()>
     for (path, code) in [("/health", 503), ("/readyz", 503), ("/livez", 200)] {
         assert_eq!(http::request("GET", url, path)?.code, code, "{path}");
     }
-    let said = new.run(&["backup", "create"])?;
-    ensure!(said.code != 0 && said.err.contains(phrases::restore::SERVES_NO_KEYS), "{said:?}");
+    let printed = new.run(&["backup", "create"])?;
+    ensure!(
+        printed.code != 0 && printed.err.contains(phrases::restore::SERVES_NO_KEYS),
+        "{printed:?}"
+    );
     new.ended(&["restore", "--confirm", "it"], 0)?;
     assert_eq!(kept(&new)?, 20);
     assert_eq!(new.status()?["awaits_restore"], false);
@@ -175,8 +179,8 @@ fn the_same_restore_is_not_done_twice_unless_that_is_asked_for() -> Result<()> {
     let new = Managed::new(1, "")?;
     new.ended(&restore, 0)?;
     put(&new, 20..25)?;
-    let said = new.ended(&restore, 5)?;
-    ensure!(said.contains(phrases::restore::ALREADY_RESTORED), "{said}");
+    let printed = new.ended(&restore, 5)?;
+    ensure!(printed.contains(phrases::restore::ALREADY_RESTORED), "{printed}");
     assert_eq!(kept(&new)?, 25);
     new.ended(&[&restore[..], &["--again"]].concat(), 0)?;
     assert_eq!(kept(&new)?, 20);

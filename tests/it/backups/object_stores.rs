@@ -30,8 +30,9 @@ fn table(s3: &S3, to: &str) -> String {
 /// Waits until the store alone can restore `revision` from a verified backup.
 pub(super) fn reaches(managed: &Managed, url: &str, revision: i64) -> Result<()> {
     wait::until_blocking(2 * SOON, "the object store has the backup", || {
-        let said = managed.run(&["backup", "list", "--output", "json", "--from", url])?;
-        let all: Value = serde_json::from_str(&said.out).with_context(|| format!("{said:?}"))?;
+        let output = managed.run(&["backup", "list", "--output", "json", "--from", url])?;
+        let all: Value =
+            serde_json::from_str(&output.out).with_context(|| format!("{output:?}"))?;
         ensure!(
             all[0]["reaches_revision"] == revision && all[0]["verified_ms"].is_u64(),
             "{all:#}"
@@ -42,8 +43,8 @@ pub(super) fn reaches(managed: &Managed, url: &str, revision: i64) -> Result<()>
 
 pub(super) fn status_has(managed: &Managed, pointer: &str, words: &str) -> Result<()> {
     wait::until_blocking(SOON, words, || {
-        let told = managed.status()?.pointer(pointer).map(Value::to_string).unwrap_or_default();
-        ensure!(told.contains(words), "{told}");
+        let reported = managed.status()?.pointer(pointer).map(Value::to_string).unwrap_or_default();
+        ensure!(reported.contains(words), "{reported}");
         anyhow::Ok(())
     })
 }
@@ -68,11 +69,11 @@ fn store_credentials_and_key_suffice_to_restore_elsewhere() -> Result<()> {
     new.environment.extend(s3.variables(SECRET));
     let restore =
         ["restore", "--from", "s3://one/etcd", "--confirm", "it", "--key-file", "safe.key"];
-    let said = new.ended(&restore[..5], 2)?;
-    ensure!(said.contains(&safe) && said.contains("--key-file"), "{said}");
+    let output = new.ended(&restore[..5], 2)?;
+    ensure!(output.contains(&safe) && output.contains("--key-file"), "{output}");
     s3.fail("flip")?;
-    let said = new.ended(&restore, 1)?;
-    ensure!(said.contains(&phrases::backup::damaged("-r6")), "{said}");
+    let output = new.ended(&restore, 1)?;
+    ensure!(output.contains(&phrases::backup::damaged("-r6")), "{output}");
     s3.fail("")?;
     new.ended(&restore, 0)?;
     let found = ctl::ok(Version::V35, &new.endpoints(), &["get", "k", "--prefix"])?;
@@ -87,30 +88,30 @@ fn missing_permission_is_reported_before_the_spec_is_accepted() -> Result<()> {
     managed.write_spec(&table(&s3, "\"s3://one\""))?;
     for right in ["list", "put", "get"] {
         s3.fail(&format!("deny {right}"))?;
-        let said = managed.ended(&["plan"], 5)?;
+        let output = managed.ended(&["plan"], 5)?;
         ensure!(
-            said.contains(&phrases::backup::operation_failed("s3://one", right, "AccessDenied")),
-            "{said}"
+            output.contains(&phrases::backup::operation_failed("s3://one", right, "AccessDenied")),
+            "{output}"
         );
     }
     s3.fail("deny delete")?;
-    let said = managed.ended(&["plan"], 0)?;
-    ensure!(said.contains(&phrases::backup::deletion_denied("s3://one")), "{said}");
+    let output = managed.ended(&["plan"], 0)?;
+    ensure!(output.contains(&phrases::backup::deletion_denied("s3://one")), "{output}");
     s3.fail("")?;
-    for (secret, told) in
+    for (secret, reported) in
         [("guessed", "SignatureDoesNotMatch"), ("", phrases::backup::NO_CREDENTIALS)]
     {
         s3.write_credentials(secret)?;
-        let said = managed.ended(&["apply"], 5)?;
-        ensure!(said.contains(told) && !said.contains("guessed"), "{said}");
+        let output = managed.ended(&["apply"], 5)?;
+        ensure!(output.contains(reported) && !output.contains("guessed"), "{output}");
     }
     ensure!(managed.status()?["backup"].is_null());
     s3.write_credentials(SECRET)?;
     managed.ended(&["apply"], 0)?;
     managed.ended(&["backup", "create"], 0)?;
     s3.fail("flip")?;
-    let said = managed.ended(&["backup", "verify"], 1)?;
-    ensure!(said.contains(&phrases::backup::unrestorable("s3://one/it-")), "{said}");
+    let output = managed.ended(&["backup", "verify"], 1)?;
+    ensure!(output.contains(&phrases::backup::unrestorable("s3://one/it-")), "{output}");
     s3.fail("")?;
     reaches(&managed, "s3://one", 1)
 }
@@ -126,10 +127,10 @@ fn a_store_that_hangs_or_is_down_holds_up_no_other_and_catches_up() -> Result<()
     reaches(&managed, "s3://two", 4)?;
     status_has(&managed, "/warnings", &phrases::backup::no_answer("s3://one"))?;
     s3.fail("down")?;
-    let said = managed.ended(&["backup", "create"], 1)?;
+    let output = managed.ended(&["backup", "create"], 1)?;
     ensure!(
-        said.contains(&phrases::backup::not_uploaded("s3://one", "ServiceUnavailable")),
-        "{said}"
+        output.contains(&phrases::backup::not_uploaded("s3://one", "ServiceUnavailable")),
+        "{output}"
     );
     managed.ended(&["backup", "export", "out.db"], 0)?;
     s3.fail("")?;
@@ -179,18 +180,19 @@ fn an_agent_that_is_killed_resumes_its_upload() -> Result<()> {
 fn a_plan_without_an_agent_tries_the_store_and_its_certificate() -> Result<()> {
     let s3 = S3::with_scheme("https", "127.0.0.1")?;
     let managed = Managed::new(1, &table(&s3, "'s3://one'"))?;
-    let said = managed.ended(&["plan"], 5)?;
+    let output = managed.ended(&["plan"], 5)?;
     ensure!(
-        said.contains(&phrases::backup::cannot_list("s3://one")) && said.contains("UnknownIssuer"),
-        "{said}"
+        output.contains(&phrases::backup::cannot_list("s3://one"))
+            && output.contains("UnknownIssuer"),
+        "{output}"
     );
-    ensure!(said.contains("AWS_CA_BUNDLE"), "{said}");
+    ensure!(output.contains("AWS_CA_BUNDLE"), "{output}");
     let lines = fs::read_to_string(s3.credentials())? + "AWS_CA_BUNDLE=" + &s3.file("cert.pem");
     disk::replace(&RealDisk, s3.credentials().as_ref(), lines.as_bytes())?;
     managed.ended(&["plan"], 0)?;
     ensure!(s3.calls()?.contains("delete /one/probe-") && managed.processes()?.is_empty());
-    let said = managed.ended(&["backup", "list"], 0)?;
-    ensure!(said.contains(&phrases::backup::store_is_empty("s3://one")), "{said}");
+    let output = managed.ended(&["backup", "list"], 0)?;
+    ensure!(output.contains(&phrases::backup::store_is_empty("s3://one")), "{output}");
     Ok(())
 }
 
@@ -247,8 +249,8 @@ fn a_key_is_needed_until_the_store_is_pruned_of_its_backups() -> Result<()> {
         ensure!(all.iter().filter(|it| it["recipients"][0] == old).count() == 1, "{all:#?}");
         anyhow::Ok(())
     })?;
-    let said = apply("new", 5)?;
-    ensure!(said.contains(&old), "{said}");
+    let output = apply("new", 5)?;
+    ensure!(output.contains(&old), "{output}");
     s3.fail("")?;
     managed.ended(&["backup", "prune"], 0)?;
     apply("new", 0).map(drop)
@@ -267,15 +269,16 @@ fn a_bucket_that_needs_checksums_and_holds_foreign_and_archived_objects_works() 
     let first = managed.status()?["backup"]["id"].as_str().context("a backup")?.to_owned();
 
     s3.fail(&format!("archive {first}"))?;
-    let said = managed.ended(&["backup", "list", "--from", url], 1)?;
-    ensure!(said.contains(phrases::backup::IN_ARCHIVE_TIER), "{said}");
+    let output = managed.ended(&["backup", "list", "--from", url], 1)?;
+    ensure!(output.contains(phrases::backup::IN_ARCHIVE_TIER), "{output}");
     put(&managed, 0..1)?;
     managed.ended(&["backup", "create"], 0)?;
     status_has(&managed, "/warnings", &phrases::backup::skipped_backup(&first))?;
-    let said = managed.ended(&["backup", "export", "out.db", "--from", url], 0)?;
+    let output = managed.ended(&["backup", "export", "out.db", "--from", url], 0)?;
     ensure!(
-        said.contains(phrases::backup::SKIPPED_KEY) && said.contains(&phrases::backup::and_more(1)),
-        "{said}"
+        output.contains(phrases::backup::SKIPPED_KEY)
+            && output.contains(&phrases::backup::and_more(1)),
+        "{output}"
     );
     Ok(())
 }

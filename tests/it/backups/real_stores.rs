@@ -40,11 +40,11 @@ fn round_trip(url: &str, credentials: &str) -> Result<(Managed, String)> {
     put(&old, 0..3)?;
     reaches(&old, url, 13)?;
     let file = old.root().join("store.env").display().to_string();
-    let said =
+    let output =
         new.ended(&["restore", "--from", url, "--credentials-file", &file, "--confirm", "it"], 0)?;
     let found = ctl::ok(Version::V35, &new.endpoints(), &["get", "k", "--prefix"])?;
     assert_eq!(found.matches("kept").count(), 3);
-    Ok((old, said))
+    Ok((old, output))
 }
 
 #[test]
@@ -86,8 +86,8 @@ fn soak_the_policy_of_the_manual_suffices_with_and_without_deletion() -> Result<
             cluster(&url, &credentials)?.ended(&["plan"], 0)
         })?;
         assert_eq!(plan.contains(phrases::backup::LEFT_TO_LIFECYCLE), !may_delete, "{plan}");
-        let (_, said) = round_trip(&url, &credentials)?;
-        ensure!(said.contains(&phrases::backup::skipped_key("etcd/a\\tb")), "{said}");
+        let (_, output) = round_trip(&url, &credentials)?;
+        ensure!(output.contains(&phrases::backup::skipped_key("etcd/a\\tb")), "{output}");
     }
     Ok(())
 }
@@ -118,8 +118,8 @@ fn soak_an_azure_container_works_with_a_key_and_with_a_signature_that_cannot_del
     let azure = Azurite::start()?;
     azure.put("key//foreign")?;
     let variable = format!("AZURE_STORAGE_CONNECTION_STRING=\"{}\"", azure.connection_string(None));
-    let (_, said) = round_trip("az://one/key", &variable)?;
-    ensure!(said.contains(&phrases::backup::skipped_key("key//")), "{said}");
+    let (_, output) = round_trip("az://one/key", &variable)?;
+    ensure!(output.contains(&phrases::backup::skipped_key("key//")), "{output}");
 
     let credentials = azure.connection_string(Some("rwlc"));
     let plan = cluster("az://one/signature", &credentials)?.ended(&["plan"], 0)?;

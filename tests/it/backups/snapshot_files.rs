@@ -36,16 +36,16 @@ async fn packed_snapshots_and_copied_databases_are_restored() -> Result<()> {
         ("copied-packed", phrases::restore::ADD_SKIP_HASH_CHECK),
         ("short", phrases::restore::TRUNCATED),
     ] {
-        let said = managed.ended(&["restore", "--dry-run", "--from-snapshot", file], 2)?;
-        ensure!(said.contains(advice), "{said}");
-        let said = ours(&[path(file), format!("--data-dir={}", path("node"))])?;
+        let output = managed.ended(&["restore", "--dry-run", "--from-snapshot", file], 2)?;
+        ensure!(output.contains(advice), "{output}");
+        let output = ours(&[path(file), format!("--data-dir={}", path("node"))])?;
 
-        ensure!(said.code == 1 && said.err.contains(advice), "{said:?}");
+        ensure!(output.code == 1 && output.err.contains(advice), "{output:?}");
         ensure!(!managed.root().join("node").exists());
     }
     managed.ended(&["restore", "--dry-run", "--from-snapshot", "short", "--skip-hash-check"], 2)?;
-    let said = ours(&[path("plain-packed"), format!("--data-dir={}", path("node"))])?;
-    ensure!(said.code == 0 && fs::read_dir(path("node"))?.count() == 1, "{said:?}");
+    let output = ours(&[path("plain-packed"), format!("--data-dir={}", path("node"))])?;
+    ensure!(output.code == 0 && fs::read_dir(path("node"))?.count() == 1, "{output:?}");
     assert_eq!(inspect(path("node").as_ref())?["backend"]["revision"], 2);
     for (source, value) in [
         (&["plain-packed"][..], "in the snapshot"),

@@ -30,8 +30,8 @@ fn verifies_and_restores(kind: Kind) -> Result<()> {
     let old = Managed::new(1, &format!("[defaults]\nbinary = '{}'\n{BACKUP}", binary.display()))?;
     old.ended(&["apply"], 0)?;
     put(&old, 0..4)?;
-    let said = old.ended(&["backup", "create"], 0)?;
-    ensure!(said.contains(phrases::backup::SAME_KEYS), "never compacted: {said}");
+    let output = old.ended(&["backup", "create"], 0)?;
+    ensure!(output.contains(phrases::backup::SAME_KEYS), "never compacted: {output}");
     // The hash treats a deletion at the compacted revision specially.
     ctl::ok(Version::V35, &old.endpoints(), &["del", "k3"])?;
     ctl::ok(Version::V35, &old.endpoints(), &["compaction", "--physical", "6"])?;

@@ -70,8 +70,8 @@ impl Machine {
     }
 
     fn succeeds(&self, arguments: &[&str]) -> Result<()> {
-        let said = self.managed.run(arguments)?;
-        ensure!(said.code == 0, "{arguments:?}: {said:?}");
+        let output = self.managed.run(arguments)?;
+        ensure!(output.code == 0, "{arguments:?}: {output:?}");
         Ok(())
     }
 

@@ -35,8 +35,8 @@ fn healthy(managed: &Managed) -> Result<Value> {
 async fn no_acknowledged_write_is_lost_when_nodes_and_agent_are_killed() -> Result<()> {
     let (seed, mut random) = soak::random();
     let managed = Managed::new(3, "[supervise]\nbackoff-min = \"100ms\"\nrestart-limit = 1000\n")?;
-    let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code == 0, "apply: {said:?}");
+    let output = managed.run(&["apply", "cluster.toml"])?;
+    ensure!(output.code == 0, "apply: {output:?}");
     let urls = managed.urls();
     let writers = Writers::start(&urls, 4)?;
     for round in 0..soak::rounds(4, 12) {
@@ -54,8 +54,8 @@ async fn no_acknowledged_write_is_lost_when_nodes_and_agent_are_killed() -> Resu
             kill(victim, Signal::SIGKILL)?;
         }
         if victims.contains(&agent) {
-            let said = managed.run(&["apply", "cluster.toml"])?;
-            ensure!(said.code == 0, "seed {seed}, round {round}: apply: {said:?}");
+            let output = managed.run(&["apply", "cluster.toml"])?;
+            ensure!(output.code == 0, "seed {seed}, round {round}: apply: {output:?}");
         }
         healthy(&managed).with_context(|| format!("seed {seed}, round {round}"))?;
         writers.check_so_far().await.with_context(|| format!("seed {seed}, round {round}"))?;

@@ -105,7 +105,10 @@ async fn read(
             let number: u64 =
                 found.map_or(Ok(0), |it| String::from_utf8_lossy(&it.value).parse())?;
             let begun = shared.begun.load(Ordering::SeqCst);
-            ensure_kept!(number <= begun, "reader {reader}: {number} was read, {begun} was begun");
+            ensure_kept!(
+                number <= begun,
+                "reader {reader}: {number} was read, {begun} was started"
+            );
             shared.reads.fetch_add(1, Ordering::Relaxed);
         }
         tokio::time::sleep(pause).await;

@@ -25,8 +25,8 @@ fn a_forwarded_request_keeps_its_requester_and_every_agent_serves_metrics() -> R
     let other = hosts.numbers.iter().find(|host| **host != leader).context("a follower")?;
     let agent = format!("{}:2378", hosts.host(*other));
     for command in [&["leader", "move", "n15"][..], &["leader", "move", "n16"], &["pause"]] {
-        let said = hosts.run(&[command, &["--agent", &agent]].concat())?;
-        ensure!(said.code == 0, "{command:?}: {said:?}");
+        let output = hosts.run(&[command, &["--agent", &agent]].concat())?;
+        ensure!(output.code == 0, "{command:?}: {output:?}");
     }
     let asked = format!("{}:2378", hosts.host(leader));
     let events = events(&hosts.run(&["events", "--output", "json", "--agent", &asked])?)?;
@@ -59,8 +59,8 @@ fn a_forwarded_request_keeps_its_requester_and_every_agent_serves_metrics() -> R
 #[test]
 fn soak_an_older_agent_is_named_instead_of_being_sent_what_it_cannot_read() -> Result<()> {
     let mut hosts = Hosts::of_release(Release::Latest, 3, 0, "")?;
-    let said = hosts.run_of(Build::Released(Release::Latest), &["apply"])?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run_of(Build::Released(Release::Latest), &["apply"])?;
+    ensure!(output.code == 0, "{output:?}");
     hosts.exchange(15, Build::This)?;
     hosts.exchange(16, Build::This)?;
     let (new, old) = (format!("{}:2378", hosts.host(15)), format!("{}:2378", hosts.host(17)));
@@ -71,13 +71,16 @@ fn soak_an_older_agent_is_named_instead_of_being_sent_what_it_cannot_read() -> R
     for (command, agent) in
         [(&["apply"][..], &new), (&["apply"], &old), (&["leader", "move", "n15"], &old)]
     {
-        let said = run(&hosts, command, agent)?;
-        ensure!(said.code == 5 && said.err.contains(&hosts.host(17)), "{command:?}: {said:?}");
+        let output = run(&hosts, command, agent)?;
+        ensure!(
+            output.code == 5 && output.err.contains(&hosts.host(17)),
+            "{command:?}: {output:?}"
+        );
     }
     // The older agent reads entries that name their requester.
     hosts.write_spec("[apply]\ndeadline = \"24h\"\n")?;
-    let said = run(&hosts, &["apply"], &new)?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = run(&hosts, &["apply"], &new)?;
+    ensure!(output.code == 0, "{output:?}");
     assert_eq!(hosts.await_converged(17)?["spec_revision"], 2);
     Ok(())
 }

@@ -77,8 +77,8 @@ fn serve(socket: &UdpSocket, services: &Services) {
 
 /// Points this thread and its child processes at the mock name server.
 #[expect(clippy::disallowed_methods, reason = "the test writes its own resolv.conf")]
-fn ask_only_ours(folder: &Path) -> Result<()> {
-    let file = folder.join("resolv.conf");
+fn ask_only_ours(dir: &Path) -> Result<()> {
+    let file = dir.join("resolv.conf");
     std::fs::write(&file, "nameserver 127.0.0.1\n")?;
     unshare(CloneFlags::CLONE_NEWNS)?;
     let none: Option<&Path> = None;
@@ -97,8 +97,8 @@ fn find_by(service: &str, node: &mut Node) {
 }
 
 fn run(kinds: &[Kind], service: &'static str) -> Result<()> {
-    let folder = tempfile::Builder::new().prefix("em-dns-").tempdir()?;
-    ask_only_ours(folder.path())?;
+    let dir = tempfile::Builder::new().prefix("em-dns-").tempdir()?;
+    ask_only_ours(dir.path())?;
     let mut cluster = Cluster::prepare(kinds, &[])?;
     let mut ports = Vec::new();
     for node in &cluster.nodes {

@@ -14,7 +14,7 @@ use crate::harness::{
 /// Starts a stock etcd as the discovery service. Returns it and a token URL for `size` members.
 async fn service(size: &str) -> Result<(Cluster, String)> {
     let service = Cluster::start(Kind::Real35, 1, &["--enable-v2=true"]).await?;
-    let folder = format!("{}/v2/keys/discovery/t", service.nodes[0].url());
+    let dir = format!("{}/v2/keys/discovery/t", service.nodes[0].url());
     let rest = format!("Content-Type: application/x-www-form-urlencoded\r\n\r\nvalue={size}");
     let answer = http::request_with(
         "PUT",
@@ -23,16 +23,16 @@ async fn service(size: &str) -> Result<(Cluster, String)> {
         &rest,
     )?;
     ensure!(answer.code == 201, "{answer:?}");
-    Ok((service, folder))
+    Ok((service, dir))
 }
 
 /// Nodes that are configured only with the token URL.
-fn nodes(kinds: &[Kind], folder: &str) -> Result<Cluster> {
+fn nodes(kinds: &[Kind], dir: &str) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(kinds, &[])?;
     for node in &mut cluster.nodes {
         node.drop_flag("--initial-cluster");
         node.drop_flag("--initial-cluster-token");
-        node.set_flag("--discovery", folder);
+        node.set_flag("--discovery", dir);
         node.set_flag("--discovery-fallback", "exit");
     }
     Ok(cluster)
@@ -55,9 +55,9 @@ async fn serves(cluster: &Cluster) -> Result<Value> {
 
 #[tokio::test]
 async fn mixed_cluster_bootstraps_from_a_token_and_extra_members_are_rejected() -> Result<()> {
-    let (_service, folder) = service("3").await?;
+    let (_service, dir) = service("3").await?;
     let kinds = [Kind::Ours, Kind::Real35, Kind::Ours, Kind::Ours, Kind::Real35];
-    let mut cluster = nodes(&kinds, &folder)?;
+    let mut cluster = nodes(&kinds, &dir)?;
     let mut late = cluster.nodes.split_off(3);
     for node in &mut cluster.nodes {
         node.start()?;
@@ -84,18 +84,18 @@ async fn mixed_cluster_bootstraps_from_a_token_and_extra_members_are_rejected() 
 
 #[tokio::test]
 async fn discovery_errors_match_stock_etcd() -> Result<()> {
-    let (service, folder) = service("many").await?;
+    let (service, dir) = service("many").await?;
     let unsized_token = format!("{}/v2/keys/discovery/other", service.nodes[0].url());
     let no_service = format!("{}/v3/none", service.nodes[0].url());
-    for (folder, words) in [
-        (folder.as_str(), "failed to join discovery cluster (discovery: size key is bad)"),
+    for (dir, words) in [
+        (dir.as_str(), "failed to join discovery cluster (discovery: size key is bad)"),
         (
             &unsized_token,
             "failed to join discovery cluster (100: Key not found (/discovery/other) [",
         ),
         (&no_service, "failed to join discovery cluster (discovery: bad discovery endpoint)"),
     ] {
-        let mut cluster = nodes(&[Kind::Ours, Kind::Real35], folder)?;
+        let mut cluster = nodes(&[Kind::Ours, Kind::Real35], dir)?;
         for node in &mut cluster.nodes {
             node.start()?;
             let (code, log) = ended(node)?;
@@ -108,8 +108,8 @@ async fn discovery_errors_match_stock_etcd() -> Result<()> {
 #[tokio::test]
 async fn a_member_that_lost_its_data_does_not_register_twice() -> Result<()> {
     for kind in [Kind::Ours, Kind::Real35] {
-        let (_service, folder) = service("2").await?;
-        let mut cluster = nodes(&[kind], &folder)?;
+        let (_service, dir) = service("2").await?;
+        let mut cluster = nodes(&[kind], &dir)?;
         let node = &mut cluster.nodes[0];
         node.start()?;
         wait::until_blocking(READY, "the node waits for another member", || {

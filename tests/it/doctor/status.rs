@@ -58,12 +58,12 @@ fn status_shows_one_node_and_never_advises_starting_one_without_data() -> Result
 fn soak_a_removed_host_refers_to_a_remaining_one() -> Result<()> {
     let hosts = Hosts::with_tls(3, "")?;
     hosts.apply()?;
-    let said = hosts.run(&["member", "remove", "n17"])?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run(&["member", "remove", "n17"])?;
+    ensure!(output.code == 0, "{output:?}");
     let socket = hosts.state_dir(17).join("agent.sock").display().to_string();
     let status = wait::until_blocking(SOON, "the agent knows of its removal", || {
-        let said = hosts.run_at(17, &["status", "--agent", &socket, "--output=json"])?;
-        let status: Value = serde_json::from_str(&said.out)?;
+        let output = hosts.run_at(17, &["status", "--agent", &socket, "--output=json"])?;
+        let status: Value = serde_json::from_str(&output.out)?;
         ensure!(status["removed"] == true, "{status:#}");
         anyhow::Ok(status)
     })?;
@@ -95,8 +95,8 @@ fn soak_the_last_line_recovers_from_the_loss_of_two_hosts() -> Result<()> {
     })?;
     assert_eq!(text.matches("10.0.34.16").count(), 2, "its row and one problem: {text}");
     let consent = ["--yes", "--accept-loss", "any"];
-    let said = hosts.run_at(15, &[&next_command(&text)?[..], &consent].concat())?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run_at(15, &[&next_command(&text)?[..], &consent].concat())?;
+    ensure!(output.code == 0, "{output:?}");
     let status = hosts.status_of(15)?;
     ensure!(status["quorum"]["tolerance"].as_i64() >= Some(0), "{status:#}");
     Ok(())

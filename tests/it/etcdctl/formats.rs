@@ -81,9 +81,9 @@ fn run(version: Version, node: &Node, command: &str, words: &[&str]) -> Result<(
         [_, "passwd", ..] => "secret\n",
         _ => "",
     };
-    let said = ctl::run_with_input(version, &node.url(), words, input)?;
-    let errors: String = said.err.lines().filter(|line| line.starts_with("Error")).collect();
-    Ok((said.code, said.out + &errors))
+    let output = ctl::run_with_input(version, &node.url(), words, input)?;
+    let errors: String = output.err.lines().filter(|line| line.starts_with("Error")).collect();
+    Ok((output.code, output.out + &errors))
 }
 
 /// The stable part of an output: its words, sorted. For protobuf, only whether it is empty.

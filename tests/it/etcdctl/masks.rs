@@ -28,7 +28,7 @@ const FREE: [&str; 16] = [
 ];
 
 /// Masks a command's output, and sorts its member lists.
-pub(crate) fn masked(said: &Said, cluster: &Cluster) -> Said {
+pub(crate) fn masked(printed: &Said, cluster: &Cluster) -> Said {
     let urls = |text: &str| {
         let mut text = text.to_owned();
         for (at, node) in cluster.nodes.iter().enumerate() {
@@ -38,9 +38,9 @@ pub(crate) fn masked(said: &Said, cluster: &Cluster) -> Said {
         text
     };
     Said {
-        code: said.code,
-        out: words(&json(&urls(&said.out))),
-        err: words(&errors(&urls(&said.err))),
+        code: printed.code,
+        out: words(&json(&urls(&printed.out))),
+        err: words(&errors(&urls(&printed.err))),
     }
 }
 

@@ -23,8 +23,8 @@ fn fill(url: &str) -> Result<()> {
     for from in (0..KEYS).step_by(100) {
         let puts = (from..from + 100).map(|key| format!("put k/{key:04} \"value {key}\"\n"));
         let script = format!("\n{}\n\n", puts.collect::<String>());
-        let said = ctl::run_with_input(Version::V35, url, &["txn"], &script)?;
-        ensure!(said.code == 0 && said.out.contains("SUCCESS"), "{said:?}");
+        let output = ctl::run_with_input(Version::V35, url, &["txn"], &script)?;
+        ensure!(output.code == 0 && output.out.contains("SUCCESS"), "{output:?}");
     }
     ctl::ok(Version::V35, url, &["put", "elsewhere", "stays"])?;
     Ok(())

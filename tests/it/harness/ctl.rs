@@ -86,9 +86,9 @@ pub(crate) fn shell(version: Version, endpoints: &str, lines: &str) -> Result<St
         .env("ETCDCTL_ENDPOINTS", endpoints)
         .env("PATH", format!("{}:/usr/bin:/bin", folder.display()))
         .output()?;
-    let said = Said::from(output);
-    ensure!(said.code == 0, "{said:?}");
-    Ok(said.out)
+    let printed = Said::from(output);
+    ensure!(printed.code == 0, "{printed:?}");
+    Ok(printed.out)
 }
 
 /// Like [`run`], with `input` on standard input.
@@ -112,9 +112,15 @@ pub(crate) fn run_with_input(
 /// # Errors
 /// If it exits with a non-zero status.
 pub(crate) fn ok(version: Version, endpoints: &str, arguments: &[&str]) -> Result<String> {
-    let said = run(version, endpoints, arguments)?;
-    ensure!(said.code == 0, "etcdctl {arguments:?}: exit {} {} {}", said.code, said.out, said.err);
-    Ok(said.out)
+    let printed = run(version, endpoints, arguments)?;
+    ensure!(
+        printed.code == 0,
+        "etcdctl {arguments:?}: exit {} {} {}",
+        printed.code,
+        printed.out,
+        printed.err
+    );
+    Ok(printed.out)
 }
 
 /// A background etcdctl, with its output in files. Dropping it kills the process.

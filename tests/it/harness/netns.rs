@@ -122,11 +122,11 @@ impl Drop for Network {
 }
 
 /// Bind-mounts each source on its mount point, for this thread and its child processes only.
-pub(crate) fn with_own(folders: &[(&Path, &Path)]) -> Result<()> {
+pub(crate) fn with_own(dirs: &[(&Path, &Path)]) -> Result<()> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
     mount(None::<&str>, "/", None::<&str>, private, None::<&str>)?;
-    for (own, place) in folders {
+    for (own, place) in dirs {
         mount(Some(*own), *place, None::<&str>, MsFlags::MS_BIND, None::<&str>)
             .with_context(|| format!("{} on {}", own.display(), place.display()))?;
     }
@@ -145,7 +145,7 @@ fn ip(arguments: &[&str]) -> Result<()> {
         .env("PATH", "/usr/sbin:/sbin:/usr/bin:/bin")
         .output()
         .map_err(|error| skip::unavailable(format!("cannot run ip (package iproute2): {error}")))?;
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(output.status.success(), "ip {arguments:?}: {said}");
+    let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+    ensure!(output.status.success(), "ip {arguments:?}: {printed}");
     Ok(())
 }

@@ -26,12 +26,12 @@ impl Port {
     /// # Errors
     /// If the whole range is in use.
     pub(crate) fn take() -> Result<Self> {
-        let folder = PathBuf::from("/tmp/etcd-manager-test-ports");
-        fs::create_dir_all(&folder)?;
+        let dir = PathBuf::from("/tmp/etcd-manager-test-ports");
+        fs::create_dir_all(&dir)?;
         let start = u16::try_from(process::id() % u32::from(COUNT))?;
         for step in 0..COUNT {
             let number = FIRST + (start.wrapping_mul(7) % COUNT + step) % COUNT;
-            let lock = File::create(folder.join(number.to_string()))?;
+            let lock = File::create(dir.join(number.to_string()))?;
             if lock.try_lock().is_ok() && TcpListener::bind(("127.0.0.1", number)).is_ok() {
                 return Ok(Self { number, _lock: lock });
             }

@@ -32,13 +32,13 @@ pub(crate) fn broken(what: &str) -> anyhow::Error {
     reason = "the test runner passes the test's name in the environment"
 )]
 fn write_down(what: &str) -> Result<()> {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("broken");
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("broken");
     // Under `cargo test`, only the test's initial thread has its name.
     let test = std::env::var("NEXTEST_TEST_NAME")
         .ok()
         .or_else(|| std::thread::current().name().map(str::to_owned))
         .unwrap_or_else(|| "unnamed".to_owned());
-    fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
-    let file = folder.join(test);
+    fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
+    let file = dir.join(test);
     fs::write(&file, format!("{what}\n")).with_context(|| format!("write {}", file.display()))
 }

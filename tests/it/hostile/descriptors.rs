@@ -63,12 +63,12 @@ async fn idle_connections_to_either_port_are_evicted_for_new_clients() -> Result
     let cluster = with_few_files(&[Kind::Ours]).await?;
     let node = &cluster.nodes[0];
     let mut idle = Vec::new();
-    for (url, said) in
+    for (url, output) in
         [(node.peer_url(), b"P".as_slice()), (node.url(), b""), (node.url(), raw::HELLO)]
     {
         for _ in 0..FILES {
             let mut stream = raw::connect(&url).await?;
-            raw::flood(&mut stream, said).await?;
+            raw::flood(&mut stream, output).await?;
             idle.push(stream);
         }
         new_clients_are_served(node).await?;

@@ -62,7 +62,7 @@ async fn stalled_request_closes_the_connection() -> Result<()> {
         format!("POST {path} HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n{{").into_bytes()
     };
     let mut streams = Vec::new();
-    for (url, said) in [
+    for (url, output) in [
         (&client, Vec::new()),
         (&client, b"GET /health HTTP/1.1\r\nX-Slow: ".to_vec()),
         (&client, post("/v3/kv/put")),
@@ -76,13 +76,13 @@ async fn stalled_request_closes_the_connection() -> Result<()> {
         (&peer, post("/leases")),
     ] {
         let mut stream = raw::connect(url).await?;
-        stream.write_all(&said).await?;
-        streams.push((stream, said));
+        stream.write_all(&output).await?;
+        streams.push((stream, output));
     }
     super::call(&mut cluster.nodes[0].api()?).await?;
-    for (stream, said) in &mut streams {
+    for (stream, output) in &mut streams {
         let ended = raw::read_to_end_within(stream, Duration::from_secs(90)).await;
-        ended.with_context(|| format!("after {:?}", String::from_utf8_lossy(said)))?;
+        ended.with_context(|| format!("after {:?}", String::from_utf8_lossy(output)))?;
     }
     Ok(())
 }

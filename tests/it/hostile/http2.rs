@@ -37,8 +37,11 @@ async fn rapid_resets_close_the_connection() -> Result<()> {
                 break;
             }
         }
-        let told = raw::goaway(&raw::read_to_end(&mut stream).await?);
-        ensure!(ended || told.as_ref().is_some_and(|(code, _)| *code == raw::CALM), "{told:?}");
+        let reported = raw::goaway(&raw::read_to_end(&mut stream).await?);
+        ensure!(
+            ended || reported.as_ref().is_some_and(|(code, _)| *code == raw::CALM),
+            "{reported:?}"
+        );
         Ok(())
     })
     .await
@@ -108,8 +111,8 @@ async fn a_client_may_ping_as_often_as_it_was_allowed() -> Result<()> {
         // The connection survives: only the call fails, because of its truncated message.
         stream.write_all(&frame(raw::DATA, raw::END_STREAM, 1, &[0, 0, 0])).await?;
         stream.shutdown().await?;
-        let told = raw::read_to_end(&mut stream).await?;
-        ensure!(raw::goaway(&told).is_none_or(|(code, _)| code == 0), "cut off");
+        let reported = raw::read_to_end(&mut stream).await?;
+        ensure!(raw::goaway(&reported).is_none_or(|(code, _)| code == 0), "cut off");
         Ok(())
     })
     .await
@@ -128,9 +131,9 @@ async fn continuation_flood_closes_the_connection() -> Result<()> {
                 break;
             }
         }
-        let told = raw::goaway(&raw::read_to_end(&mut stream).await?);
+        let reported = raw::goaway(&raw::read_to_end(&mut stream).await?);
         ensure!(
-            ended || told.is_some(),
+            ended || reported.is_some(),
             "the server neither closed the connection nor reported an error"
         );
         Ok(())
@@ -150,9 +153,9 @@ async fn a_header_that_is_huge_is_refused() -> Result<()> {
             frames.extend(frame(raw::CONTINUATION, 0, 1, &[b'x'; 16 * 1024]));
         }
         let open = raw::flood(&mut stream, &frames).await?;
-        let told = raw::goaway(&raw::read_to_end(&mut stream).await?);
+        let reported = raw::goaway(&raw::read_to_end(&mut stream).await?);
         ensure!(
-            !open || told.is_some(),
+            !open || reported.is_some(),
             "the server neither closed the connection nor reported an error"
         );
         Ok(())
@@ -213,9 +216,9 @@ async fn max_concurrent_streams_is_enforced() -> Result<()> {
         }
         // The sixth is refused (REFUSED_STREAM); the others wait for their messages.
         stream.shutdown().await?;
-        let told = raw::read_to_end(&mut stream).await?;
+        let reported = raw::read_to_end(&mut stream).await?;
         let refused = frame(raw::RST_STREAM, 0, 11, &[0, 0, 0, 7]);
-        ensure!(told.windows(refused.len()).any(|part| part == refused), "{told:?}");
+        ensure!(reported.windows(refused.len()).any(|part| part == refused), "{reported:?}");
         Ok(())
     })
     .await

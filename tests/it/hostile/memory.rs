@@ -100,9 +100,9 @@ async fn loses_its_connection(window: u32, calls: fn(&mut Client)) -> Result<()>
     })
     .await?;
     let log = log_of(&cluster.nodes[0])?;
-    let said: Vec<&str> =
+    let output: Vec<&str> =
         log.lines().filter(|line| line.contains(phrases::node::TOO_MUCH_MEMORY)).collect();
-    ensure!(said.len() == 1 && said[0].contains("127.0.0.2"), "{log}");
+    ensure!(output.len() == 1 && output[0].contains("127.0.0.2"), "{log}");
     Ok(())
 }
 

@@ -30,7 +30,7 @@ macro_rules! say {
 async fn answers(kind: Kind) -> Result<Vec<String>> {
     let cluster = Cluster::start(kind, 1, &[]).await?;
     let api = cluster.nodes[0].api()?;
-    let mut said = Vec::new();
+    let mut output = Vec::new();
     for (id, ttl) in [
         (7, 100),
         (7, 100),
@@ -41,7 +41,7 @@ async fn answers(kind: Kind) -> Result<Vec<String>> {
         (10, 9_000_000_001),
     ] {
         let granted = api.clone().lease.lease_grant(LeaseGrantRequest { ttl, id }).await;
-        said.push(say!(granted, |answer: tonic::Response<_>| {
+        output.push(say!(granted, |answer: tonic::Response<_>| {
             let answer: wire::etcdserverpb::LeaseGrantResponse = answer.into_inner();
             (answer.id, answer.ttl, answer.error, answer.header.map(|header| header.revision))
         }));
@@ -50,10 +50,10 @@ async fn answers(kind: Kind) -> Result<Vec<String>> {
     put(&api, "a", 7).await?;
     put(&api, "a2", i64::MAX).await?;
     let unknown = PutRequest { key: "x".into(), lease: 99, ..Default::default() };
-    said.push(say!(api.clone().kv.put(unknown).await, |_| "put"));
+    output.push(say!(api.clone().kv.put(unknown).await, |_| "put"));
     for id in [7, 8, -3, i64::MAX, 99, 0] {
-        said.push(say!(renew(&api, id).await, |ttl| ttl));
-        said.push(say!(
+        output.push(say!(renew(&api, id).await, |ttl| ttl));
+        output.push(say!(
             time_to_live(&api, id).await,
             |mut known: wire::etcdserverpb::LeaseTimeToLiveResponse| {
                 known.keys.sort();
@@ -67,17 +67,17 @@ async fn answers(kind: Kind) -> Result<Vec<String>> {
     let lasting = listed.leases.iter().map(|lease| lease.id).filter(|id| ![8, 9].contains(id));
     let mut ids: Vec<i64> = lasting.collect();
     ids.sort_unstable();
-    said.push(format!("{ids:?} {:?}", listed.header.map(|header| header.revision)));
+    output.push(format!("{ids:?} {:?}", listed.header.map(|header| header.revision)));
     for id in [7, 7, -3, 99] {
         let revoked = api.clone().lease.lease_revoke(LeaseRevokeRequest { id }).await;
-        said.push(say!(revoked, |answer: tonic::Response<_>| {
+        output.push(say!(revoked, |answer: tonic::Response<_>| {
             let answer: wire::etcdserverpb::LeaseRevokeResponse = answer.into_inner();
             answer.header.map(|header| header.revision)
         }));
     }
     let all = RangeRequest { key: "a".into(), range_end: "z".into(), ..Default::default() };
-    said.push(format!("{:?}", api.clone().kv.range(all).await?.into_inner().kvs));
-    Ok(said)
+    output.push(format!("{:?}", api.clone().kv.range(all).await?.into_inner().kvs));
+    Ok(output)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -118,15 +118,15 @@ fn printed(version: Version, cluster: &Cluster) -> Result<Vec<String>> {
     let id = granted.split(' ').nth(1).unwrap_or_default();
     ctl::ok(version, &url, &["lease", "revoke", id])?;
     for arguments in COMMANDS {
-        let said = ctl::run(version, &url, arguments)?;
-        let errors: Vec<&str> = said.err.lines().filter(|line| !line.starts_with('{')).collect();
-        let lines = said.out.lines().filter(|line| {
+        let output = ctl::run(version, &url, arguments)?;
+        let errors: Vec<&str> = output.err.lines().filter(|line| !line.starts_with('{')).collect();
+        let lines = output.out.lines().filter(|line| {
             !["\"ClusterID\"", "\"MemberID\"", "\"RaftTerm\""]
                 .iter()
                 .any(|name| line.starts_with(name))
         });
         let out: Vec<String> = lines.map(whole_ttl).collect();
-        printed.push(format!("{} {out:?} {errors:?}", said.code));
+        printed.push(format!("{} {out:?} {errors:?}", output.code));
     }
     Ok(printed)
 }

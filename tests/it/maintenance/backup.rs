@@ -65,9 +65,9 @@ async fn stock_tools_restore_a_snapshot_that_stock_etcd_serves() -> Result<()> {
         let mut real = Cluster::prepare(&[kind], &[])?;
         let file = real.nodes[0].root().join("backup.db");
         let path = file.to_str().context("a path")?;
-        let said = ctl::ok(saver, &ours.nodes[0].url(), &["snapshot", "save", path])?;
-        ensure!(said.contains("Snapshot saved at"), "{said}");
-        ensure!(fs::metadata(&file)?.len() % 512 == 32, "the hash is behind whole pages");
+        let output = ctl::ok(saver, &ours.nodes[0].url(), &["snapshot", "save", path])?;
+        ensure!(output.contains("Snapshot saved at"), "{output}");
+        ensure!(fs::metadata(&file)?.len() % 512 == 32, "the hash follows complete pages");
         let status = ["snapshot", "status", path, "-w", "json"].map(str::to_owned);
         let status = run(oracle::tool(server, server.snapshot_tool())?, &status)?;
         ensure!(status.code == 0, "{status:?}");

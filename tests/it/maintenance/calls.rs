@@ -44,12 +44,12 @@ async fn downgrades_are_validated_enabled_and_cancelled_as_3_5_does() -> Result<
         wait::until(READY, "the cluster version is decided", || {
             let mut api = api.clone();
             async move {
-                let said = downgrade(&mut api, Validate, "3.4").await;
-                if said.contains("Ok") { Ok(()) } else { Err(said) }
+                let output = downgrade(&mut api, Validate, "3.4").await;
+                if output.contains("Ok") { Ok(()) } else { Err(output) }
             }
         })
         .await?;
-        let mut said = Vec::new();
+        let mut output = Vec::new();
         for (action, version) in [
             (Validate, "3.4"),
             (Validate, "3.4.7"),
@@ -61,15 +61,15 @@ async fn downgrades_are_validated_enabled_and_cancelled_as_3_5_does() -> Result<
             (Cancel, ""),
             (Enable, "3.6"),
         ] {
-            said.push(downgrade(&mut api, action, version).await);
+            output.push(downgrade(&mut api, action, version).await);
         }
         effective.push(downgrade(&mut api, Enable, "3.4.9").await);
-        said.push(downgrade(&mut api, Validate, "3.4").await);
-        said.push(downgrade(&mut api, Enable, "3.4").await);
+        output.push(downgrade(&mut api, Validate, "3.4").await);
+        output.push(downgrade(&mut api, Enable, "3.4").await);
         effective.push(downgrade(&mut api, Cancel, "3.4").await);
-        said.push(downgrade(&mut api, Cancel, "").await);
-        said.push(downgrade(&mut api, Validate, "3.4").await);
-        answers.push(said);
+        output.push(downgrade(&mut api, Cancel, "").await);
+        output.push(downgrade(&mut api, Validate, "3.4").await);
+        answers.push(output);
     }
     // Stock etcd performs these requests but times out (docs/compatibility.md).
     for told in &effective[..2] {
@@ -90,8 +90,8 @@ async fn downgrade_is_rejected_in_a_cluster_with_a_3_4_member() -> Result<()> {
     let refused = wait::until(READY, "the cluster version is 3.4", || {
         let mut api = api.clone();
         async move {
-            let said = downgrade(&mut api, DowngradeAction::Validate, "3.3").await;
-            if said.contains("not capable") { Ok(said) } else { Err(said) }
+            let output = downgrade(&mut api, DowngradeAction::Validate, "3.3").await;
+            if output.contains("not capable") { Ok(output) } else { Err(output) }
         }
     })
     .await?;
@@ -115,7 +115,7 @@ async fn alarm(api: &mut Api, action: AlarmAction, member: u64, kind: AlarmType)
 /// Makes every kind of call while an alarm is active.
 async fn under_alarm(cluster: &Cluster, api: &mut Api) -> Result<Vec<String>> {
     let url = cluster.nodes[0].url();
-    let mut said = Vec::new();
+    let mut output = Vec::new();
     for command in [
         &["put", "k", "v"][..],
         &["get", "k"],
@@ -127,15 +127,15 @@ async fn under_alarm(cluster: &Cluster, api: &mut Api) -> Result<Vec<String>> {
     ] {
         let answer =
             crate::etcdctl::masks::masked(&ctl::run(Version::V35, &url, command)?, cluster);
-        said.push(format!("{command:?} {answer:?}"));
+        output.push(format!("{command:?} {answer:?}"));
     }
     for txn in ["\n\nget k\n\n\n", "\n\nput k v\n\n\n", "\n\ndel nothing\n\n\n"] {
         let answer = ctl::run_with_input(Version::V35, &url, &["txn"], txn)?;
-        said.push(format!("{txn:?} {:?}", crate::etcdctl::masks::masked(&answer, cluster)));
+        output.push(format!("{txn:?} {:?}", crate::etcdctl::masks::masked(&answer, cluster)));
     }
     let status = api.maintenance.status(StatusRequest {}).await?.into_inner();
-    said.push(format!("{:?}", status.errors));
-    Ok(said)
+    output.push(format!("{:?}", status.errors));
+    Ok(output)
 }
 
 #[tokio::test]
@@ -146,20 +146,20 @@ async fn alarms_match_stock_etcd() -> Result<()> {
         let mut api = cluster.nodes[0].api()?;
         api.put("k", "1").await?;
         api.put("k", "2").await?;
-        let mut said = Vec::new();
+        let mut output = Vec::new();
         for raised in [AlarmType::Nospace, AlarmType::Corrupt] {
-            said.push(alarm(&mut api, AlarmAction::Activate, 5, raised).await);
-            said.push(alarm(&mut api, AlarmAction::Activate, 5, raised).await);
-            said.push(alarm(&mut api, AlarmAction::Get, 0, AlarmType::None).await);
-            said.push(alarm(&mut api, AlarmAction::Get, 5, raised).await);
-            said.extend(under_alarm(&cluster, &mut api).await?);
-            said.push(alarm(&mut api, AlarmAction::Deactivate, 6, raised).await);
-            said.push(alarm(&mut api, AlarmAction::Deactivate, 5, raised).await);
-            said.push(alarm(&mut api, AlarmAction::Deactivate, 5, raised).await);
-            said.push(alarm(&mut api, AlarmAction::Get, 0, AlarmType::None).await);
+            output.push(alarm(&mut api, AlarmAction::Activate, 5, raised).await);
+            output.push(alarm(&mut api, AlarmAction::Activate, 5, raised).await);
+            output.push(alarm(&mut api, AlarmAction::Get, 0, AlarmType::None).await);
+            output.push(alarm(&mut api, AlarmAction::Get, 5, raised).await);
+            output.extend(under_alarm(&cluster, &mut api).await?);
+            output.push(alarm(&mut api, AlarmAction::Deactivate, 6, raised).await);
+            output.push(alarm(&mut api, AlarmAction::Deactivate, 5, raised).await);
+            output.push(alarm(&mut api, AlarmAction::Deactivate, 5, raised).await);
+            output.push(alarm(&mut api, AlarmAction::Get, 0, AlarmType::None).await);
         }
-        said.push(format!("{:?}", told(api.put("k", "3").await)));
-        answers.push(said);
+        output.push(format!("{:?}", told(api.put("k", "3").await)));
+        answers.push(output);
     }
     for (mine, real) in answers[0].iter().zip(&answers[1]) {
         assert_eq!(mine, real);
@@ -211,7 +211,7 @@ async fn learner_responses_match_stock_etcd() -> Result<()> {
         cluster.join(0, learner, Standing::Learner).await?;
         let mut api = cluster.nodes[learner].api()?;
         let maintenance = &mut api.maintenance;
-        let mut said = vec![
+        let mut output = vec![
             told(maintenance.defragment(DefragmentRequest {}).await.map(|_| ())),
             told(maintenance.hash(HashRequest {}).await.map(|_| ())),
             told(maintenance.hash_kv(HashKvRequest { revision: 0 }).await.map(|_| ())),
@@ -220,8 +220,8 @@ async fn learner_responses_match_stock_etcd() -> Result<()> {
             told(maintenance.downgrade(DowngradeRequest::default()).await.map(|_| ())),
         ];
         let status = maintenance.status(StatusRequest {}).await?.into_inner();
-        said.push(Ok(format!("{} {:?}", status.is_learner, status.errors)));
-        answers.push(said);
+        output.push(Ok(format!("{} {:?}", status.is_learner, status.errors)));
+        answers.push(output);
     }
     assert_eq!(answers[0], answers[1]);
     Ok(())

@@ -152,9 +152,9 @@ async fn probes_report_failed_checks() -> Result<()> {
         assert_eq!((answer.code, answer.body.as_str()), (200, "ok\n"), "{path}");
         assert_eq!(answer.header("x-content-type-options"), "nosniff");
     }
-    let told = get("/readyz?verbose&exclude=non_learner")?.body;
+    let reported = get("/readyz?verbose&exclude=non_learner")?.body;
     assert_eq!(
-        told,
+        reported,
         "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\nok\n"
     );
     assert_eq!(get("/livez/nothing")?.code, 404);

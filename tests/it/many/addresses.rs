@@ -63,12 +63,12 @@ fn on_a_host_its_own_agent_is_found() -> Result<()> {
     std::fs::create_dir_all(&packaged)?;
     std::fs::copy(hosts.spec().with_file_name("agent16.toml"), packaged.join("agent.toml"))?;
     hosts.network.cut(16)?;
-    let said = joined(hosts.run_on(16, oracle::manager(), &["status", "cluster.toml"]))?;
-    ensure!(said.code == 0 && said.out.contains("n16"), "{said:?}");
+    let output = joined(hosts.run_on(16, oracle::manager(), &["status", "cluster.toml"]))?;
+    ensure!(output.code == 0 && output.out.contains("n16"), "{output:?}");
     // Read-only commands need no spec file on the host.
     let aside = hosts.spec().with_file_name("aside.toml");
     std::fs::rename(hosts.spec(), &aside)?;
-    for (looks, answer) in [
+    for (command, answer) in [
         (&["status"][..], "n16"),
         (&["spec"], "name = \"n16\""),
         (&["events"], phrases::change::FORMED),
@@ -76,14 +76,14 @@ fn on_a_host_its_own_agent_is_found() -> Result<()> {
         (&["flags", "n16"], "--snapshot-count"),
         (&["logs", "n16", "-n", "1000"], "ready to serve client requests"),
     ] {
-        let said = joined(hosts.run_on(16, oracle::manager(), looks))?;
-        ensure!(said.code == 0 && said.out.contains(answer), "{looks:?}: {said:?}");
+        let output = joined(hosts.run_on(16, oracle::manager(), command))?;
+        ensure!(output.code == 0 && output.out.contains(answer), "{command:?}: {output:?}");
     }
     std::fs::rename(&aside, hosts.spec())?;
     // Without `agent.toml`, the CLI reaches the agent by its address.
     std::fs::remove_dir_all(&packaged)?;
-    let said = joined(hosts.run_on(16, oracle::manager(), &["status", "cluster.toml"]))?;
-    ensure!(said.code == 0 && said.out.contains("n16"), "{said:?}");
+    let output = joined(hosts.run_on(16, oracle::manager(), &["status", "cluster.toml"]))?;
+    ensure!(output.code == 0 && output.out.contains("n16"), "{output:?}");
     Ok(())
 }
 
@@ -97,8 +97,8 @@ fn a_host_that_may_bind_any_address_is_still_one_host() -> Result<()> {
     let may_bind = "/proc/sys/net/ipv4/ip_nonlocal_bind";
     joined(hosts.network.on(16, move || Ok(std::fs::write(may_bind, "1")?)))?;
     let apply = ["apply", "cluster.toml", "--timeout", "5s"];
-    let said = joined(hosts.run_on(16, oracle::manager(), &apply))?;
-    ensure!(said.code == 4 && said.err.contains("10.0.34.17:2378"), "{said:?}");
+    let output = joined(hosts.run_on(16, oracle::manager(), &apply))?;
+    ensure!(output.code == 4 && output.err.contains("10.0.34.17:2378"), "{output:?}");
     let disk = hosts.spec().with_file_name("disk16");
     ensure!(std::fs::read_dir(disk)?.next().is_none(), "nothing may have been started");
     Ok(())
@@ -118,12 +118,12 @@ fn a_machine_with_another_address_keeps_its_member() -> Result<()> {
     hosts.power_off(16)?;
     hosts.network.give(16, Some("10.0.34.16/24"), "10.0.34.26/24")?;
     let ask = ["member", "move", "n16", "--host", "10.0.34.26", "--keep-data", "--timeout", "90s"];
-    let said = hosts.run(&ask)?;
-    ensure!(said.code == 5 && said.err.contains("set `host = \"10.0.34.26\"`"), "{said:?}");
+    let output = hosts.run(&ask)?;
+    ensure!(output.code == 5 && output.err.contains("set `host = \"10.0.34.26\"`"), "{output:?}");
     hosts.names.insert(16, "10.0.34.26".to_owned());
     hosts.start_agent(16)?;
-    let said = hosts.run(&ask)?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run(&ask)?;
+    ensure!(output.code == 0, "{output:?}");
     let status = hosts.await_converged(15)?;
     are_healthy(&status, 3)?;
     let after = member(&status, "n16")?;
@@ -150,15 +150,15 @@ fn a_machine_gets_another_name_while_it_runs() -> Result<()> {
     hosts.listens.insert(16, "0.0.0.0:2378".to_owned());
     hosts.start_agent(16)?;
     let ask = ["member", "move", "n16", "--host", "10.0.34.26", "--timeout", "90s"];
-    let said = hosts.run(&ask)?;
-    ensure!(said.code == 5 && said.err.contains(phrases::change::HOST_ALIAS), "{said:?}");
-    let said = hosts.run(&[&ask[..], &["--keep-data"]].concat())?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run(&ask)?;
+    ensure!(output.code == 5 && output.err.contains(phrases::change::HOST_ALIAS), "{output:?}");
+    let output = hosts.run(&[&ask[..], &["--keep-data"]].concat())?;
+    ensure!(output.code == 0, "{output:?}");
     let status = hosts.await_converged(15)?;
     are_healthy(&status, 3)?;
     ensure!(member(&status, "n16")?["id"] == before["id"], "{status:#}");
-    let said = hosts.run(&["member", "replace", "n16", "--timeout", "90s"])?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run(&["member", "replace", "n16", "--timeout", "90s"])?;
+    ensure!(output.code == 0, "{output:?}");
     are_healthy(&hosts.await_converged(15)?, 3)
 }
 
@@ -173,10 +173,10 @@ fn a_move_onto_existing_data_is_refused_before_the_member_is_removed() -> Result
             hosts.power_off(15)?;
         }
         let ask = ["member", "move", "n15", "--host", "10.0.34.18", "--timeout", "20s"];
-        let said = hosts.run(&ask)?;
+        let output = hosts.run(&ask)?;
         ensure!(
-            said.code == 5 && said.err.contains(phrases::storage::NOT_EMPTY),
-            "off: {is_off}: {said:?}"
+            output.code == 5 && output.err.contains(phrases::storage::NOT_EMPTY),
+            "off: {is_off}: {output:?}"
         );
     }
     let status = hosts.status_of(16)?;
@@ -195,23 +195,28 @@ fn a_node_goes_to_a_new_machine_with_its_name() -> Result<()> {
     hosts.apply()?;
     let load = hosts.load();
     hosts.power_off(17)?;
-    let said = hosts.run(&["member", "move", "n17", "--host", "10.0.34.19", "--timeout", "60s"])?;
+    let output =
+        hosts.run(&["member", "move", "n17", "--host", "10.0.34.19", "--timeout", "60s"])?;
     ensure!(
-        said.code == 5 && said.err.contains(&phrases::change::unreachable("10.0.34.19")),
-        "{said:?}"
+        output.code == 5 && output.err.contains(&phrases::change::unreachable("10.0.34.19")),
+        "{output:?}"
     );
-    let said =
+    let output =
         hosts.run(&["member", "move", "n17", "--host", "10.0.34.18", "--timeout", "120s"])?;
-    ensure!(said.code == 0, "{said:?}");
+    ensure!(output.code == 0, "{output:?}");
     are_healthy(&hosts.await_converged(15)?, 3)?;
     hosts.start_agent(17)?;
-    let said = hosts.run(&["member", "move", "n17", "--host", "10.0.34.17", "--timeout", "60s"])?;
-    ensure!(said.code == 5 && said.err.contains(phrases::change::CANNOT_CREATE_MEMBER), "{said:?}");
+    let output =
+        hosts.run(&["member", "move", "n17", "--host", "10.0.34.17", "--timeout", "60s"])?;
+    ensure!(
+        output.code == 5 && output.err.contains(phrases::change::CANNOT_CREATE_MEMBER),
+        "{output:?}"
+    );
     hosts.kill_agent(17);
     hosts.start_agent(19)?;
-    let said =
+    let output =
         hosts.run(&["member", "move", "n16", "--host", "10.0.34.19", "--timeout", "120s"])?;
-    ensure!(said.code == 0, "{said:?}");
+    ensure!(output.code == 0, "{output:?}");
     let status = hosts.await_converged(15)?;
     are_healthy(&status, 3)?;
     for (node, host) in [("n16", 19), ("n17", 18)] {
@@ -237,16 +242,17 @@ fn agents_may_listen_on_all_addresses() -> Result<()> {
         hosts.start_agent(number)?;
     }
     hosts.write_spec(&flags(6000))?;
-    let said = hosts.run(&["apply", "cluster.toml", "--agent", &agent(17), "--timeout", "90s"])?;
-    ensure!(said.code == 0, "{said:?}");
+    let output =
+        hosts.run(&["apply", "cluster.toml", "--agent", &agent(17), "--timeout", "90s"])?;
+    ensure!(output.code == 0, "{output:?}");
     hosts.kill_agent(16);
     hosts.listens.insert(16, "192.0.2.7:2378".to_owned());
     hosts.power_off(16)?;
     hosts.begin_agent(16)?;
     wait::until_blocking(SOON, "the required setting is reported", || {
-        let said = hosts.log_of(16);
-        ensure!(said.contains(&phrases::agent::no_such_interface("192.0.2.7")), "{said}");
-        ensure!(said.contains("set `listen = \"0.0.0.0:2378\"`"), "{said}");
+        let output = hosts.log_of(16);
+        ensure!(output.contains(&phrases::agent::no_such_interface("192.0.2.7")), "{output}");
+        ensure!(output.contains("set `listen = \"0.0.0.0:2378\"`"), "{output}");
         Ok::<_, anyhow::Error>(())
     })?;
     ensure!(hosts.node_pid(16)? > 0, "R14: its node runs");
@@ -266,8 +272,8 @@ fn a_machine_with_tls_gets_another_name() -> Result<()> {
     hosts.start_agent(16)?;
     let ask =
         ["member", "move", "n16", "--host", "other16.test", "--keep-data", "--timeout", "90s"];
-    let said = hosts.run(&ask)?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run(&ask)?;
+    ensure!(output.code == 0, "{output:?}");
     let status = hosts.await_converged(15)?;
     are_healthy(&status, 3)?;
     ensure!(member(&status, "n16")?["id"] == before["id"], "{status:#}");
@@ -286,8 +292,8 @@ fn a_node_goes_back_to_a_machine_that_was_dead() -> Result<()> {
     hosts.apply()?;
     hosts.power_off(17)?;
     for host in ["10.0.34.18", "10.0.34.17"] {
-        let said = hosts.run(&["member", "move", "n17", "--host", host, "--timeout", "90s"])?;
-        ensure!(said.code == 0, "{said:?}");
+        let output = hosts.run(&["member", "move", "n17", "--host", host, "--timeout", "90s"])?;
+        ensure!(output.code == 0, "{output:?}");
         if host == "10.0.34.18" {
             wait::until_blocking(SOON, "the host's agent is removed from the group", || {
                 let notes = hosts.status_of(15)?["notes"].to_string();

@@ -30,20 +30,20 @@ fn spec_cannot_exceed_the_allow_list() -> Result<()> {
         ("[log]\ndir = \"/var/log\"\n", 5, "`data-roots`"),
     ] {
         hosts.write_spec(extra)?;
-        let said = hosts.run(&APPLY)?;
-        ensure!(said.code == code && said.err.contains(words), "{extra}: {said:?}");
+        let output = hosts.run(&APPLY)?;
+        ensure!(output.code == code && output.err.contains(words), "{extra}: {output:?}");
     }
     ensure!(!outside.exists(), "nothing was written");
     // The spec is unchanged, but the directory is now a symlink. Its target is checked before every
     // start.
     hosts.write_spec("")?;
-    let said = hosts.run(&["stop", "n15"])?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run(&["stop", "n15"])?;
+    ensure!(output.code == 0, "{output:?}");
     let (dir, kept) = (data.join("n15"), root.join("kept"));
     fs::rename(&dir, &kept)?;
     symlink(&kept, &dir)?;
-    let said = hosts.run(&["start", "n15", "--timeout", "5s"])?;
-    ensure!(said.code != 0, "{said:?}");
+    let output = hosts.run(&["start", "n15", "--timeout", "5s"])?;
+    ensure!(output.code != 0, "{output:?}");
     let status = hosts.status_of(15)?;
     ensure!(pids(&status)[0].is_null(), "it does not run: {status:#}");
     wait::until_blocking(SOON, "the agent's log gives the cause", || {

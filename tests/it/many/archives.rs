@@ -11,9 +11,9 @@ use crate::harness::{documents, hosts::Hosts, phrases, wait};
 const AGENT: [&str; 2] = ["--agent", "10.0.34.16:2378"];
 
 fn list(hosts: &Hosts) -> Result<Vec<Value>> {
-    let said = hosts.run(&[&["archives", "list", "--output", "json"][..], &AGENT].concat())?;
-    ensure!(said.code == 0, "{said:?}");
-    serde_json::from_str(&said.out).context("a list")
+    let output = hosts.run(&[&["archives", "list", "--output", "json"][..], &AGENT].concat())?;
+    ensure!(output.code == 0, "{output:?}");
+    serde_json::from_str(&output.out).context("a list")
 }
 
 /// Three hosts with separate data directories, as if each had its own disk.
@@ -33,8 +33,8 @@ fn apart() -> Result<Hosts> {
 fn archives_of_all_hosts_are_listed_and_purged_from_anywhere() -> Result<()> {
     let mut hosts = apart()?;
     ensure!(list(&hosts)?.is_empty());
-    let said = hosts.run(&["destroy", "cluster.toml", "--confirm", "many"])?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run(&["destroy", "cluster.toml", "--confirm", "many"])?;
+    ensure!(output.code == 0, "{output:?}");
     // Each agent finds its archives through the destroyed cluster's spec.
     let found = wait::until_blocking(SOON, "all three", || {
         let found = list(&hosts)?;
@@ -54,31 +54,31 @@ fn archives_of_all_hosts_are_listed_and_purged_from_anywhere() -> Result<()> {
 
     hosts.shows = Some(hosts.person("bob"));
     ensure!(list(&hosts)?.len() == 3, "a reader can list the archives");
-    let said = hosts.run(&purge)?;
+    let output = hosts.run(&purge)?;
     ensure!(
-        said.code == 5 && said.err.contains(&phrases::access::requires_role("operator")),
-        "{said:?}"
+        output.code == 5 && output.err.contains(&phrases::access::requires_role("operator")),
+        "{output:?}"
     );
     hosts.shows = Some(hosts.person("ann"));
-    for folder in ["/etc", "/etc/archive/../../etc"] {
-        let said = hosts.run(&[&["archives", "list", "--folder", folder][..], &AGENT].concat())?;
+    for dir in ["/etc", "/etc/archive/../../etc"] {
+        let output = hosts.run(&[&["archives", "list", "--folder", dir][..], &AGENT].concat())?;
         ensure!(
-            said.code == 4 && said.err.contains(phrases::storage::FOREIGN_DIRECTORY),
-            "{said:?}"
+            output.code == 4 && output.err.contains(phrases::storage::FOREIGN_DIRECTORY),
+            "{output:?}"
         );
     }
     ensure!(fs::exists(&path)?);
-    let said = hosts.run(&purge)?;
-    ensure!(said.code == 0 && said.out.contains(&path), "{said:?}");
-    ensure!(said.out.contains("10.0.34.15"), "{said:?}");
+    let output = hosts.run(&purge)?;
+    ensure!(output.code == 0 && output.out.contains(&path), "{output:?}");
+    ensure!(output.out.contains("10.0.34.15"), "{output:?}");
     ensure!(!fs::exists(&path)? && list(&hosts)?.len() == 2);
 
     hosts.kill_agent(17);
-    let said = hosts.run(&["archives", "list", "--all-hosts", "--output", "json"])?;
-    ensure!(said.err.contains("10.0.34.17"), "{said:?}");
-    let reached = documents::rows(&said, 4)?;
+    let output = hosts.run(&["archives", "list", "--all-hosts", "--output", "json"])?;
+    ensure!(output.err.contains("10.0.34.17"), "{output:?}");
+    let reached = documents::rows(&output, 4)?;
     let is_listed = |node| documents::has_archive(&reached, node);
-    ensure!(is_listed("n16") && !is_listed("n17"), "{said:?}");
+    ensure!(is_listed("n16") && !is_listed("n17"), "{output:?}");
     // On the host itself no agent is needed.
     let local = documents::rows(&hosts.run(&["archives", "list", "--output", "json"])?, 0)?;
     ensure!(documents::has_archive(&local, "n17"), "{local:#?}");

@@ -18,10 +18,10 @@ use crate::harness::{
 
 /// The backups on a host's own disk.
 fn on(hosts: &Hosts, number: u8) -> Result<Vec<Value>> {
-    let folder = hosts.disk_of(number).join("backups").display().to_string();
-    let said = hosts.run(&["backup", "list", "--output", "json", "--from", &folder])?;
-    ensure!(said.code == 0, "{said:?}");
-    serde_json::from_str(&said.out).context("a list")
+    let dir = hosts.disk_of(number).join("backups").display().to_string();
+    let output = hosts.run(&["backup", "list", "--output", "json", "--from", &dir])?;
+    ensure!(output.code == 0, "{output:?}");
+    serde_json::from_str(&output.out).context("a list")
 }
 
 /// Waits until these hosts have the same newest backup, verified, intact and different from
@@ -55,10 +55,10 @@ fn every_host_gets_a_copy_from_any_leader_agent() -> Result<()> {
     // An operator can use any agent, from any machine.
     for number in &all {
         let agent = format!("{}:2378", hosts.host(*number));
-        let said = hosts.run(&["backup", "create", "--agent", &agent])?;
-        ensure!(said.code == 0 && said.out.contains(phrases::backup::CREATED), "{said:?}");
-        let said = hosts.run(&["backup", "verify", "--agent", &agent])?;
-        ensure!(said.code == 0 && said.out.contains(phrases::backup::VERIFIED), "{said:?}");
+        let output = hosts.run(&["backup", "create", "--agent", &agent])?;
+        ensure!(output.code == 0 && output.out.contains(phrases::backup::CREATED), "{output:?}");
+        let output = hosts.run(&["backup", "verify", "--agent", &agent])?;
+        ensure!(output.code == 0 && output.out.contains(phrases::backup::VERIFIED), "{output:?}");
     }
     Ok(())
 }
@@ -71,8 +71,8 @@ fn restore_works_with_one_host_down_but_not_two() -> Result<()> {
     let mut hosts = Hosts::formed_apart(3, 0, &format!("{}{backup}", flags(5000)))?;
     etcdctl(&hosts, &["put", "kept", "yes"])?;
     let first = everywhere(&hosts, &hosts.numbers, "")?;
-    let said = hosts.run(&["backup", "create"])?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run(&["backup", "create"])?;
+    ensure!(output.code == 0, "{output:?}");
     let kept = everywhere(&hosts, &hosts.numbers, &first)?;
     etcdctl(&hosts, &["del", "kept"])?;
     let restore = |hosts: &Hosts| {
@@ -80,10 +80,10 @@ fn restore_works_with_one_host_down_but_not_two() -> Result<()> {
         joined(hosts.run_on(15, oracle::manager(), &arguments))
     };
     hosts.power_off(17)?;
-    let said = restore(&hosts)?;
+    let output = restore(&hosts)?;
     ensure!(
-        said.code == 6 && said.err.contains(&phrases::recovery::waits_for("10.0.34.17")),
-        "{said:?}"
+        output.code == 6 && output.err.contains(&phrases::recovery::waits_for("10.0.34.17")),
+        "{output:?}"
     );
     ensure!(etcdctl(&hosts, &["get", "kept"])?.contains("yes"));
     hosts.start_agent(17)?;
@@ -91,8 +91,8 @@ fn restore_works_with_one_host_down_but_not_two() -> Result<()> {
     ensure!(status["quorum"]["voters"] == 3 && status["quorum"]["healthy"] == 3, "{status:#}");
     hosts.power_off(16)?;
     hosts.power_off(17)?;
-    let said = restore(&hosts)?;
-    ensure!([5, 9].contains(&said.code), "{said:?}");
+    let output = restore(&hosts)?;
+    ensure!([5, 9].contains(&output.code), "{output:?}");
     let node = hosts.node_pid(15)?;
     ensure!(fs::exists(format!("/proc/{node}"))?, "its node was not stopped");
     Ok(())
@@ -118,8 +118,8 @@ fn cluster_is_restored_on_new_hosts() -> Result<()> {
     let first = wait::until_blocking(2 * SOON, "an answer", || {
         etcdctl(&hosts, &["get", "kept", "--command-timeout=500ms"])
     });
-    let said = joined(restore)?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = joined(restore)?;
+    ensure!(output.code == 0, "{output:?}");
     assert_eq!(first?, "kept\nyes\n");
     everywhere(&hosts, &hosts.numbers, "")?;
     let backups = on(&hosts, 16)?;
@@ -141,8 +141,8 @@ fn next_leader_agent_continues_uploading() -> Result<()> {
     let leader = hosts.leader()?;
     let other = format!("{}:2378", hosts.host(if leader == 16 { 17 } else { 16 }));
     etcdctl(&hosts, &["put", "before", "yes"])?;
-    let said = hosts.run(&["backup", "create", "--agent", &other])?;
-    ensure!(said.code == 0 && s3.calls()?.contains("-r2.db.zst"), "{said:?}");
+    let output = hosts.run(&["backup", "create", "--agent", &other])?;
+    ensure!(output.code == 0 && s3.calls()?.contains("-r2.db.zst"), "{output:?}");
     hosts.kill_agent(leader);
     etcdctl(&hosts, &["put", "after", "yes"])?;
     wait::until_blocking(SOON, "the object store has the backup", || {

@@ -16,9 +16,9 @@ fn most_voters_at_once_are_not_replaced() -> Result<()> {
     let before = pids(&hosts.await_converged(15)?);
     hosts.numbers = vec![15, 18, 19];
     hosts.write_spec(&flags(5000))?;
-    let said = hosts.run(&["apply", "cluster.toml", "--agent", "10.0.34.15:2378"])?;
-    ensure!(said.code == 5, "{said:?}");
-    ensure!(said.err.contains(&phrases::change::replaces_voters(2, 3)), "{said:?}");
+    let output = hosts.run(&["apply", "cluster.toml", "--agent", "10.0.34.15:2378"])?;
+    ensure!(output.code == 5, "{output:?}");
+    ensure!(output.err.contains(&phrases::change::replaces_voters(2, 3)), "{output:?}");
     hosts.numbers = vec![15, 16, 17];
     hosts.write_spec(&flags(5000))?;
     hosts.apply()?;
@@ -31,25 +31,28 @@ fn most_voters_at_once_are_not_replaced() -> Result<()> {
 fn an_agent_of_another_cluster_is_left_alone() -> Result<()> {
     let mut hosts = Hosts::with_spare(3, 1, &flags(5000))?;
     hosts.apply()?;
-    let folder = hosts.spec().parent().context("the path has no parent directory")?.to_owned();
+    let dir = hosts.spec().parent().context("the path has no parent directory")?.to_owned();
     let other = format!(
         "[cluster]\nname = \"other\"\ndir = \"{}\"\n[[node]]\nname = \"o18\"\nhost = \"10.0.34.18\"\n",
-        folder.join("other-data").display()
+        dir.join("other-data").display()
     );
-    fs::write(folder.join("other.toml"), other)?;
+    fs::write(dir.join("other.toml"), other)?;
     let theirs = ["--agent", "10.0.34.18:2378"];
-    let said = hosts.run(&[&["apply", "other.toml"], &theirs[..]].concat())?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run(&[&["apply", "other.toml"], &theirs[..]].concat())?;
+    ensure!(output.code == 0, "{output:?}");
     let before = pids(&hosts.status_of(18)?);
     hosts.numbers = vec![15, 16, 17, 18];
     hosts.write_spec(&flags(5000))?;
-    let said =
+    let output =
         hosts.run(&["apply", "cluster.toml", "--agent", "10.0.34.15:2378", "--timeout", "5s"])?;
-    ensure!(said.code == 1 && said.err.contains("10.0.34.18"), "{said:?}");
-    ensure!(said.err.contains("group"), "the error must name the other control group: {said:?}");
+    ensure!(output.code == 1 && output.err.contains("10.0.34.18"), "{output:?}");
+    ensure!(
+        output.err.contains("group"),
+        "the error must name the other control group: {output:?}"
+    );
     let status = hosts.status_of(18)?;
     assert_eq!(status["cluster"], "other", "{status:#}");
-    assert_eq!(pids(&status), before, "its node runs on");
+    assert_eq!(pids(&status), before, "its node keeps running");
     hosts.numbers = vec![15, 16, 17];
     hosts.write_spec(&flags(5000))?;
     hosts.apply()?;
@@ -80,7 +83,7 @@ impl SmallDisk {
         }
     }
 
-    fn make_room(&self) -> Result<()> {
+    fn free_space(&self) -> Result<()> {
         for item in fs::read_dir(&self.0)? {
             let path = item?.path();
             let is_filling =
@@ -119,7 +122,7 @@ fn full_state_disk_stops_only_its_agent() -> Result<()> {
         count += 1;
         // Use long specs to fill the space quickly.
         hosts.write_spec(&format!("# {}\n{}", "x".repeat(100_000), flags(count)))?;
-        let said = hosts.run(&[
+        let output = hosts.run(&[
             "apply",
             "cluster.toml",
             "--agent",
@@ -127,10 +130,10 @@ fn full_state_disk_stops_only_its_agent() -> Result<()> {
             "--timeout",
             "4s",
         ])?;
-        let told = said.code == 0 || said.code == 9 || said.err.contains("10.0.34.17");
-        ensure!(told, "the error must name the missing host: {said:?}");
+        let reported = output.code == 0 || output.code == 9 || output.err.contains("10.0.34.17");
+        ensure!(reported, "the error must name the missing host: {output:?}");
         disk.fill();
-        ensure!(hosts.is_dead(17), "the agent is still running: {said:?}");
+        ensure!(hosts.is_dead(17), "the agent is still running: {output:?}");
         Ok::<_, anyhow::Error>(())
     })?;
     let log = hosts.log_of(17).to_lowercase();
@@ -138,7 +141,7 @@ fn full_state_disk_stops_only_its_agent() -> Result<()> {
     let status = hosts.status_of(15)?;
     let members = status["members"].as_array().context("members")?;
     ensure!(members[2]["state"] == "unknown", "silence is not death: {status:#}");
-    disk.make_room()?;
+    disk.free_space()?;
     hosts.start_agent(17)?;
     let status = hosts.await_converged(17)?;
     for node in ["n15", "n16", "n17"] {

@@ -38,8 +38,8 @@ fn after_a_power_cut_of_all_each_host_starts_its_own_node_and_two_serve() -> Res
     ensure!(member(&status, "n15")?["pid"] != member(&before, "n15")?["pid"], "a new process");
     ensure!(status["control_quorum_lost"] == true, "{status:#}");
     let agent = "10.0.34.15:2378";
-    let said = hosts.run(&["restart", "n15", "--agent", agent])?;
-    ensure!(said.code == 9, "{said:?}");
+    let output = hosts.run(&["restart", "n15", "--agent", agent])?;
+    ensure!(output.code == 9, "{output:?}");
     hosts.start_agent(16)?;
     wait::until_blocking(SOON, "two of three serve", || {
         let status = hosts.status_of(16)?;
@@ -88,11 +88,11 @@ fn a_host_that_promised_a_recovery_starts_nothing_after_a_power_cut() -> Result<
         ensure!(status["notes"].to_string().contains(phrases::recovery::FENCED), "{status:#}");
         Ok::<_, anyhow::Error>(())
     })?;
-    let said = hosts.run(&["start", "n15", "--timeout", "3s"])?;
-    ensure!(said.code == 1 && said.err.contains(phrases::recovery::FENCED), "R3: {said:?}");
+    let output = hosts.run(&["start", "n15", "--timeout", "3s"])?;
+    ensure!(output.code == 1 && output.err.contains(phrases::recovery::FENCED), "R3: {output:?}");
     record.write(&fence)?;
-    let said = hosts.run(&["start", "n15"])?;
-    ensure!(said.code == 0, "once it is given up: {said:?}");
+    let output = hosts.run(&["start", "n15"])?;
+    ensure!(output.code == 0, "once it is given up: {output:?}");
     hosts.await_converged(15)?;
     Ok(())
 }

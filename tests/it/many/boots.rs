@@ -43,8 +43,11 @@ fn after_a_boot_nodes_start_once_no_recovery_can_have_been_missed() -> Result<()
         hosts.start_agent(number)?;
     }
     hosts.write_spec("[supervise]\nbackoff-min = \"100ms\"\n")?;
-    let said = hosts.run(&["apply", "cluster.toml", "--timeout", "20s"])?;
-    ensure!(said.code == 1 && said.err.contains("10.0.34.17"), "it waits for that one: {said:?}");
+    let output = hosts.run(&["apply", "cluster.toml", "--timeout", "20s"])?;
+    ensure!(
+        output.code == 1 && output.err.contains("10.0.34.17"),
+        "it waits for that one: {output:?}"
+    );
     wait::until_blocking(SOON, "two of three serve", || {
         let status = hosts.status_of(15)?;
         ensure!(status["quorum"]["healthy"] == 2, "{status:#}");

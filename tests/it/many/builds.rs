@@ -60,7 +60,7 @@ fn let_lead(hosts: &mut Hosts, wanted: u8) -> Result<()> {
             let asked = if wanted == leader { 15 } else { wanted };
             let status = hosts.status_of(asked)?;
             let hosts = status["hosts"].as_array().cloned().unwrap_or_default();
-            let leads = hosts.iter().find(|host| host["role"] == "leader").context("nobody")?;
+            let leads = hosts.iter().find(|host| host["role"] == "leader").context("no agent")?;
             ensure!(leads["host"] != netns::address(leader), "still {leads}");
             Ok::<_, anyhow::Error>(())
         })?;
@@ -70,9 +70,9 @@ fn let_lead(hosts: &mut Hosts, wanted: u8) -> Result<()> {
 }
 
 fn ok(hosts: &Hosts, build: Build, arguments: &[&str]) -> Result<String> {
-    let said = hosts.run_of(build, arguments)?;
-    ensure!(said.code == 0, "{build:?} {arguments:?}: {said:?}");
-    Ok(said.out)
+    let output = hosts.run_of(build, arguments)?;
+    ensure!(output.code == 0, "{build:?} {arguments:?}: {output:?}");
+    Ok(output.out)
 }
 
 /// Checks every command through an agent of either build, with a CLI of either build.
@@ -94,8 +94,11 @@ fn everything_works(
             out.contains("leads from term") || out.contains(phrases::agent::LEADER_ELECTED),
             "{out}"
         );
-        let said = hosts.run_at_socket(number, build, &["status"])?;
-        ensure!(said.code == 0 && said.out.contains(&phrases::agent::of_agents(3)), "{said:?}");
+        let output = hosts.run_at_socket(number, build, &["status"])?;
+        ensure!(
+            output.code == 0 && output.out.contains(&phrases::agent::of_agents(3)),
+            "{output:?}"
+        );
         let out = ok(hosts, build, &["pause", "--reason", "two builds", "--agent", &asked])?;
         ensure!(out.contains("two builds"), "{out}");
         for other in [earlier, this] {
@@ -189,10 +192,13 @@ fn downgrade_is_refused(hosts: &mut Hosts, first: u8) -> Result<()> {
     hosts.write_spec(&new_keys(7000))?;
     hosts.apply()?;
     let before = pids(&hosts.await_converged(first)?);
-    let (code, said) = hosts.exchange_in_vain(first, OLDEST)?;
-    ensure!(code == 8 && said.contains("which only a newer build understands"), "{code} {said}");
+    let (code, output) = hosts.exchange_in_vain(first, OLDEST)?;
+    ensure!(
+        code == 8 && output.contains("which only a newer build understands"),
+        "{code} {output}"
+    );
     let other = if first == 15 { 16 } else { 15 };
-    ensure!(hosts.is_dead(first), "it ended");
+    ensure!(hosts.is_dead(first), "the process exited");
     hosts.install(first, Build::This)?;
     hosts.start_agent(first)?;
     hosts.await_converged(other)?;
@@ -213,28 +219,29 @@ fn refuses_what_is_new(hosts: &Hosts, (earlier, this): (u8, u8)) -> Result<()> {
     let kept = std::fs::read_to_string(hosts.spec())?;
     hosts.write_spec(&new_keys(9000))?;
     for number in [earlier, this] {
-        let said = hosts.run(&["apply", "cluster.toml", "--agent", &agent(number)])?;
+        let output = hosts.run(&["apply", "cluster.toml", "--agent", &agent(number)])?;
         // The release's agent rejects the spec while parsing it.
         let code = if number == earlier { 3 } else { 5 };
-        ensure!(said.code == code, "{number}: {said:?}");
+        ensure!(output.code == code, "{number}: {output:?}");
         let host = netns::address(earlier);
-        let is_named = said.err.contains(&host) && said.err.contains(phrases::agent::UPGRADE_FIRST);
-        ensure!(code == 3 || is_named, "{said:?}");
+        let is_named =
+            output.err.contains(&host) && output.err.contains(phrases::agent::UPGRADE_FIRST);
+        ensure!(code == 3 || is_named, "{output:?}");
     }
     let words = ["destroy", "cluster.toml", "--confirm", "many", "--agent", &agent(this)];
-    let said = hosts.run(&words)?;
-    let is_named = said.err.contains(&netns::address(earlier));
+    let output = hosts.run(&words)?;
+    let is_named = output.err.contains(&netns::address(earlier));
     ensure!(
-        said.code == 5 && is_named && said.err.contains(phrases::agent::UPGRADE_FIRST),
-        "{said:?}"
+        output.code == 5 && is_named && output.err.contains(phrases::agent::UPGRADE_FIRST),
+        "{output:?}"
     );
-    let said = hosts.run(&["defrag", "--agent", &agent(this)])?;
+    let output = hosts.run(&["defrag", "--agent", &agent(this)])?;
     // The release's nodes do not support the call either.
     let (code, why) = match hosts.leader()? == earlier {
         true => (5, phrases::agent::UPGRADE_FIRST),
         false => (1, "Defragment is not served by this version"),
     };
-    ensure!(said.code == code && said.err.contains(why), "{said:?}");
+    ensure!(output.code == code && output.err.contains(why), "{output:?}");
     let after = hosts.status_of(this)?;
     assert_eq!(after["spec_revision"], before["spec_revision"]);
     assert_eq!(pids(&after), pids(&before));
@@ -249,10 +256,10 @@ fn data_stays(hosts: &mut Hosts, asked: u8) -> Result<()> {
     hosts.write_spec(&flags(5000))?;
     let before = pids(&hosts.status_of(asked)?);
     for command in ["plan", "apply"] {
-        let said = hosts.run(&[command, "cluster.toml", "--agent", &agent(asked)])?;
+        let output = hosts.run(&[command, "cluster.toml", "--agent", &agent(asked)])?;
         let is_named =
-            said.err.contains(phrases::agent::UPGRADE_FIRST) && said.err.contains("10.0.34.");
-        ensure!(said.code == 5 && is_named, "{command}: {said:?}");
+            output.err.contains(phrases::agent::UPGRADE_FIRST) && output.err.contains("10.0.34.");
+        ensure!(output.code == 5 && is_named, "{command}: {output:?}");
     }
     assert_eq!(pids(&hosts.status_of(asked)?), before, "nothing was touched");
     hosts.data_folder = "data";

@@ -22,13 +22,11 @@ fn leader_agent_stays_leader_and_completes_every_apply_under_cpu_load() -> Resul
     let hosts = Hosts::new(3, &change(0))?;
     hosts.apply()?;
     let leader = hosts.leader()?;
-    let folder = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
     let endless_loop = ["-c".to_owned(), "while :; do :; done".to_owned()];
     let programs = 2 * std::thread::available_parallelism()?.get();
     let busy: Vec<Process> = (0..programs)
-        .map(|_| {
-            Process::start(Path::new("/bin/sh"), &endless_loop, &[], &folder.path().join("log"))
-        })
+        .map(|_| Process::start(Path::new("/bin/sh"), &endless_loop, &[], &dir.path().join("log")))
         .collect::<Result<_>>()?;
     for number in 1..=APPLIES {
         hosts.write_spec(&change(number))?;

@@ -16,8 +16,8 @@ fn a_clock_that_is_wrong_is_named_and_decides_nothing() -> Result<()> {
     for number in hosts.numbers.clone() {
         hosts.start_agent(number)?;
     }
-    let said = hosts.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
+    ensure!(output.code == 0, "{output:?}");
     let load = hosts.load();
     for asked in [15, 16, 17] {
         let status =
@@ -44,9 +44,9 @@ fn a_clock_that_is_wrong_is_named_and_decides_nothing() -> Result<()> {
     }
     // `apply` reports it too.
     hosts.write_spec(&flags(6000))?;
-    let said = hosts.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
-    ensure!(said.code == 0, "{said:?}");
-    ensure!(format!("{said:?}").contains(&phrases::agent::clock_of("10.0.34.16")), "{said:?}");
+    let output = hosts.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
+    ensure!(output.code == 0, "{output:?}");
+    ensure!(format!("{output:?}").contains(&phrases::agent::clock_of("10.0.34.16")), "{output:?}");
     hosts.kill_agent(16);
     hosts.wrong_clock = None;
     hosts.start_agent(16)?;

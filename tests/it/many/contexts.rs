@@ -25,9 +25,9 @@ fn run_with(hosts: &Hosts, machine: u8, prefix: &str, line: &str) -> Result<Said
 }
 
 fn expect(hosts: &Hosts, machine: u8, line: &str, code: i32) -> Result<Said> {
-    let said = run_with(hosts, machine, "", line)?;
-    ensure!(said.code == code, "`{line}` on {machine} should exit with {code}: {said:?}");
-    Ok(said)
+    let output = run_with(hosts, machine, "", line)?;
+    ensure!(output.code == code, "`{line}` on {machine} should exit with {code}: {output:?}");
+    Ok(output)
 }
 
 fn json_of(hosts: &Hosts, machine: u8, line: &str) -> Result<Value> {
@@ -95,8 +95,8 @@ fn commands_work_on_a_host_and_with_only_a_context() -> Result<()> {
     expect(&hosts, 16, "check /etc/etcd-manager/agent.toml", 0)?;
     // Root without its capabilities stands in for another user, who may be unable to run the build.
     std::os::unix::fs::chown(hosts.state_dir(16), Some(65534), None)?;
-    let said = run_with(&hosts, 16, "setpriv --bounding-set=-all --inh-caps=-all", "status")?;
-    ensure!(said.code == 4 && said.err.contains("sudo"), "{said:?}");
+    let output = run_with(&hosts, 16, "setpriv --bounding-set=-all --inh-caps=-all", "status")?;
+    ensure!(output.code == 4 && output.err.contains("sudo"), "{output:?}");
     // With a spec file, the context supplies only the credentials.
     expect(&hosts, OPERATOR, "plan ../cluster.toml", 0)?;
 

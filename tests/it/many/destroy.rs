@@ -25,8 +25,11 @@ fn destroy_is_blocked_by_an_unreachable_host_but_not_by_killed_leaders() -> Resu
         Ok::<_, anyhow::Error>(status)
     })?;
     hosts.kill_agent(17);
-    let said = hosts.run(&destroy("8s"))?;
-    ensure!(said.code == 1 && format!("{said:?}").contains(phrases::change::TIMED_OUT), "{said:?}");
+    let output = hosts.run(&destroy("8s"))?;
+    ensure!(
+        output.code == 1 && format!("{output:?}").contains(phrases::change::TIMED_OUT),
+        "{output:?}"
+    );
     hosts.start_agent(17)?;
     assert_eq!(pids(&hosts.await_converged(15)?), pids(&before), "nothing was touched");
 
@@ -35,12 +38,12 @@ fn destroy_is_blocked_by_an_unreachable_host_but_not_by_killed_leaders() -> Resu
         let leader =
             wait::until_blocking(SOON, "an agent is the leader", || hosts.leader_by_anyone())?;
         hosts.kill_at(leader, steps)?;
-        let somebody = hosts.numbers.iter().copied().find(|host| *host != leader).unwrap_or(15);
+        let user = hosts.numbers.iter().copied().find(|host| *host != leader).unwrap_or(15);
         wait::until_blocking(SOON, "the agent exits, or the cluster is destroyed", || {
             if hosts.is_dead(leader) {
                 return Ok(());
             }
-            let status = hosts.status_of(somebody)?;
+            let status = hosts.status_of(user)?;
             // Killing the previous leader may have lost or failed the request. A destroy is never
             // resumed automatically.
             if ending.is_finished() && status["goal"].is_null() && status["destroyed"].is_null() {
@@ -56,8 +59,8 @@ fn destroy_is_blocked_by_an_unreachable_host_but_not_by_killed_leaders() -> Resu
     }
     drop(joined(ending)?);
     wait::until_blocking(SOON, "the cluster is destroyed", || {
-        let said = hosts.run(&destroy("60s"))?;
-        ensure!(said.code == 0, "{said:?}");
+        let output = hosts.run(&destroy("60s"))?;
+        ensure!(output.code == 0, "{output:?}");
         Ok::<_, anyhow::Error>(())
     })?;
     for number in hosts.numbers.clone() {

@@ -82,12 +82,12 @@ fn place(hosts: &Hosts, number: u8) -> usize {
     hosts.numbers.iter().position(|known| *known == number).expect("a host of the spec")
 }
 
-/// Kills the victims' nodes at once, and applies `deed` to their data directories before they
+/// Kills the victims' nodes at once, and applies `fault` to their data directories before they
 /// restart.
 pub(super) fn strike(
     hosts: &Hosts,
     victims: &[u8],
-    deed: impl Fn(&std::path::Path) -> Result<()>,
+    fault: impl Fn(&std::path::Path) -> Result<()>,
 ) -> Result<()> {
     let status = hosts.status_of(hosts.numbers[0])?;
     let running = pids(&status);
@@ -96,7 +96,7 @@ pub(super) fn strike(
         kill(Pid::from_raw(i32::try_from(pid)?), Signal::SIGKILL)?;
     }
     for number in victims {
-        deed(&hosts.data_dir(*number))?;
+        fault(&hosts.data_dir(*number))?;
     }
     Ok(())
 }
@@ -134,9 +134,9 @@ pub(super) fn damage(dir: &std::path::Path) -> Result<()> {
 /// Waits until a recovery has finished, and returns its JSON report.
 pub(super) fn await_recovery(hosts: &Hosts, number: u8) -> Result<Value> {
     wait::until_blocking(SOON * 2, "the cluster has recovered itself", || {
-        let said = hosts.run(&["report", "--output", "json", "--agent", &agent(number)])?;
-        ensure!(said.code == 0, "{said:?}");
-        let report: Value = serde_json::from_str(&said.out)?;
+        let output = hosts.run(&["report", "--output", "json", "--agent", &agent(number)])?;
+        ensure!(output.code == 0, "{output:?}");
+        let report: Value = serde_json::from_str(&output.out)?;
         ensure!(report["phase"] == "closed", "{report:#}");
         Ok::<_, anyhow::Error>(report)
     })
@@ -146,11 +146,11 @@ pub(super) fn await_recovery(hosts: &Hosts, number: u8) -> Result<Value> {
 #[expect(clippy::disallowed_methods, reason = "the tests run the real etcdutl")]
 fn backed_up(backup: &std::path::Path) -> Result<i64> {
     let tool = oracle::tool(Version::V35, "etcdutl")?;
-    let said =
+    let output =
         Command::new(tool).args(["snapshot", "status", "-w", "json"]).arg(backup).output()?;
-    let complaint = String::from_utf8_lossy(&said.stderr);
-    ensure!(said.status.success(), "{}: {complaint}", backup.display());
-    let status: Value = serde_json::from_slice(&said.stdout)?;
+    let complaint = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{}: {complaint}", backup.display());
+    let status: Value = serde_json::from_slice(&output.stdout)?;
     status["revision"].as_i64().with_context(|| status.to_string())
 }
 
@@ -164,14 +164,14 @@ fn comes_back(hosts: &Hosts, before: i64) -> Result<()> {
     assert_eq!(status["quorum"]["healthy"], 3, "{status:#}");
     for number in [15, 16, 17] {
         let (pairs, revision) = read(hosts, number)?;
-        assert_eq!(pairs.len(), 50, "all that was acknowledged");
+        assert_eq!(pairs.len(), 50, "every acknowledged write");
         assert_eq!(pairs["k49"], "v49");
         ensure!(revision >= before + 1_000_000_000, "{revision} after {before}");
     }
     let place = report["built"]["n15"]["installed"].as_str().unwrap_or_default();
     let backup = place.rsplit(phrases::recovery::DATABASE_SAVED_IN).next().unwrap_or_default();
     let revision = backed_up(std::path::Path::new(backup)).with_context(|| report.to_string())?;
-    ensure!(revision >= before, "a backup of all that was there: {revision} of {before}");
+    ensure!(revision >= before, "the backup must be complete: {revision} of {before}");
     let after = put(hosts, 16, 100..101)?;
     ensure!(after > before + 1_000_000_000, "{after}");
     let text = hosts.run(&["report", "--agent", &agent(17)])?;
@@ -199,7 +199,7 @@ fn two_of_three_lost_disks_are_recovered_automatically() -> Result<()> {
     comes_back(&hosts, before)?;
     let now = hosts.status_of(16)?;
     ensure!(now["cluster_id"] != status["cluster_id"], "R9: another cluster: {now:#}");
-    ensure!(now["uuid"] == status["uuid"], "and the same one, for life: {now:#}");
+    ensure!(now["uuid"] == status["uuid"], "the UUID must not change: {now:#}");
     Ok(())
 }
 
@@ -222,17 +222,17 @@ fn two_of_three_lost_key_spaces_come_from_the_third_and_nothing_is_recovered() -
         Ok::<_, anyhow::Error>(now)
     })?;
     assert_eq!(now["cluster_id"], before["cluster_id"], "the cluster ID must not change");
-    let told = now["notes"].to_string();
+    let reported = now["notes"].to_string();
     ensure!(
-        told.contains(&phrases::health::database_was_corrupt("n17")),
-        "its disk may fail: {told}"
+        reported.contains(&phrases::health::database_was_corrupt("n17")),
+        "its disk may fail: {reported}"
     );
-    ensure!(!told.contains("n16"), "that of n16 was removed, not damaged: {told}");
+    ensure!(!reported.contains("n16"), "the database of n16 was removed, not damaged: {reported}");
     for number in [15, 16, 17] {
         assert_eq!(read(&hosts, number)?.0.len(), 50);
     }
-    let said = hosts.run(&["report", "--agent", &agent(15)])?;
-    ensure!(said.code != 0, "no recovery may have started: {said:?}");
+    let output = hosts.run(&["report", "--agent", &agent(15)])?;
+    ensure!(output.code != 0, "no recovery may have started: {output:?}");
     let archives = hosts.run(&["archives", "list", "--all-hosts", "--agent", &agent(15)])?;
     ensure!(!archives.out.contains("n1"), "no member was replaced: {archives:?}");
     Ok(())
@@ -265,30 +265,30 @@ fn one_agent_of_three_changes_nothing_and_reports_the_remedy() -> Result<()> {
     hosts.power_off(16)?;
     hosts.power_off(17)?;
     let dry = ["recover", "--dry-run", "--agent", &agent(15)];
-    let said = wait::until_blocking(SOON, "the remedy is reported", || {
-        let said = hosts.run(&dry)?;
-        ensure!(said.code == 9, "{said:?}");
+    let output = wait::until_blocking(SOON, "the remedy is reported", || {
+        let output = hosts.run(&dry)?;
+        ensure!(output.code == 9, "{output:?}");
         ensure!(
-            said.out.contains(phrases::recovery::VOTER_INTACT)
-                && said.out.contains(phrases::recovery::VOTER_UNKNOWN),
-            "{said:?}"
+            output.out.contains(phrases::recovery::VOTER_INTACT)
+                && output.out.contains(phrases::recovery::VOTER_UNKNOWN),
+            "{output:?}"
         );
-        Ok::<_, anyhow::Error>(said)
+        Ok::<_, anyhow::Error>(output)
     })?;
-    ensure!(said.out.contains(&phrases::recovery::start_agent_on("10.0.34.16")), "{said:?}");
+    ensure!(output.out.contains(&phrases::recovery::start_agent_on("10.0.34.16")), "{output:?}");
     let json = hosts.run(&[&dry[..], &["--output", "json"]].concat())?;
     let json: Value = serde_json::from_str(&json.out)?;
     assert_eq!((&json["verdict"], &json["voters"][0]["class"]), (&"wait".into(), &"LIVE".into()));
-    let said = hosts.run(&["recover", "--yes", "--agent", &agent(15)])?;
-    ensure!(said.code == 9, "{said:?}");
+    let output = hosts.run(&["recover", "--yes", "--agent", &agent(15)])?;
+    ensure!(output.code == 9, "{output:?}");
     let status = hosts.status_of(15)?;
-    assert_eq!(pids(&status)[0], pids(&before)[0], "its node runs on");
+    assert_eq!(pids(&status)[0], pids(&before)[0], "its node keeps running");
     hosts.start_agent(16)?;
     hosts.start_agent(17)?;
     hosts.await_converged(16)?;
     let healthy = pids(&hosts.status_of(16)?);
-    let said = hosts.run(&["recover", "--yes"])?;
-    ensure!(said.code == 0 && said.out.contains(phrases::recovery::HAS_QUORUM), "{said:?}");
+    let output = hosts.run(&["recover", "--yes"])?;
+    ensure!(output.code == 0 && output.out.contains(phrases::recovery::HAS_QUORUM), "{output:?}");
     assert_eq!(pids(&hosts.status_of(16)?), healthy, "no node was stopped for it");
     assert_eq!(read(&hosts, 17)?.0.len(), 50);
     Ok(())
@@ -322,17 +322,20 @@ fn unreachable_host_is_fenced_before_recovery() -> Result<()> {
     hosts.network.cut(17)?;
     strike(&hosts, &[16], wipe)?;
     wait::until_blocking(SOON, "the program's failure is reported", || {
-        let said = hosts.run(&["events", "--agent", &agent(15)])?;
-        ensure!(said.out.contains(&phrases::recovery::quorum_needs_hosts_of("n17")), "{said:?}");
+        let output = hosts.run(&["events", "--agent", &agent(15)])?;
         ensure!(
-            said.out.contains(&phrases::recovery::power_off_unconfirmed("10.0.34.17")),
-            "{said:?}"
+            output.out.contains(&phrases::recovery::quorum_needs_hosts_of("n17")),
+            "{output:?}"
         );
-        ensure!(said.out.contains("output: no switch"), "{said:?}");
+        ensure!(
+            output.out.contains(&phrases::recovery::power_off_unconfirmed("10.0.34.17")),
+            "{output:?}"
+        );
+        ensure!(output.out.contains("output: no switch"), "{output:?}");
         Ok::<_, anyhow::Error>(())
     })?;
-    let said = hosts.run(&["report", "--agent", &agent(15)])?;
-    ensure!(said.code != 0, "no recovery may have started: {said:?}");
+    let output = hosts.run(&["report", "--agent", &agent(15)])?;
+    ensure!(output.code != 0, "no recovery may have started: {output:?}");
     fs::write(&switch, "")?;
     // The next leader agent runs the fence hook immediately.
     for number in [15, 16] {
@@ -358,35 +361,35 @@ fn ask_mode_reports_the_loss_and_an_operator_recovers() -> Result<()> {
     hosts.await_converged(15)?;
     strike(&hosts, &[16, 17], wipe)?;
     wait::until_blocking(SOON, "the problem is reported", || {
-        let said = hosts.run(&["events", "--agent", &agent(15)])?;
-        ensure!(said.out.contains(phrases::recovery::QUORUM_IMPOSSIBLE), "{said:?}");
-        ensure!(said.out.contains(phrases::recovery::RECOVER_MANUALLY), "{said:?}");
+        let output = hosts.run(&["events", "--agent", &agent(15)])?;
+        ensure!(output.out.contains(phrases::recovery::QUORUM_IMPOSSIBLE), "{output:?}");
+        ensure!(output.out.contains(phrases::recovery::RECOVER_MANUALLY), "{output:?}");
         Ok::<_, anyhow::Error>(())
     })?;
     let dry_run = ["recover", "--dry-run", "--output", "json", "--agent", &agent(16)];
     let plan = documents::parse(&hosts.run(&dry_run)?, 0)?;
     ensure!(plan["verdict"] == "choose" && plan["seed"] == "n15", "{plan:#}");
     let lost = ["recover", "--confirm-lost", "10.0.34.16", "--yes"];
-    let said = hosts.run(&lost)?;
-    ensure!(said.code == 5 && said.err.contains(phrases::recovery::NOT_LOST), "{said:?}");
+    let output = hosts.run(&lost)?;
+    ensure!(output.code == 5 && output.err.contains(phrases::recovery::NOT_LOST), "{output:?}");
     let unknown = ["recover", "--confirm-lost", "10.0.34.99", "--yes"];
-    let said = hosts.run(&unknown)?;
+    let output = hosts.run(&unknown)?;
     ensure!(
-        said.code == 2 && said.err.contains(&phrases::recovery::known_hosts("10.0.34.15")),
-        "{said:?}"
+        output.code == 2 && output.err.contains(&phrases::recovery::known_hosts("10.0.34.15")),
+        "{output:?}"
     );
-    let said = hosts.run(&["recover"])?;
+    let output = hosts.run(&["recover"])?;
     ensure!(
-        said.code == 5 && said.err.contains(phrases::change::NO_TERMINAL),
-        "no terminal: {said:?}"
+        output.code == 5 && output.err.contains(phrases::change::NO_TERMINAL),
+        "no terminal: {output:?}"
     );
-    let said = hosts.run(&["recover", "--yes"])?;
+    let output = hosts.run(&["recover", "--yes"])?;
     ensure!(
-        said.code == 5 && said.err.contains(phrases::recovery::ENTRIES_MAY_BE_LOST),
-        "{said:?}"
+        output.code == 5 && output.err.contains(phrases::recovery::ENTRIES_MAY_BE_LOST),
+        "{output:?}"
     );
-    let said = hosts.run(&["recover", "--yes", "--accept-loss", "10000"])?;
-    ensure!(said.code == 0 && said.out.contains(phrases::recovery::ALL_HEALTHY), "{said:?}");
+    let output = hosts.run(&["recover", "--yes", "--accept-loss", "10000"])?;
+    ensure!(output.code == 0 && output.out.contains(phrases::recovery::ALL_HEALTHY), "{output:?}");
     comes_back(&hosts, before)
 }
 
@@ -405,23 +408,23 @@ fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
     strike(&hosts, &[16], wipe)?;
     // No agent or node runs on that host, but the machine still responds.
     let lost = ["recover", "--confirm-lost", "10.0.34.17", "--dry-run", "--agent", &agent(15)];
-    let said = hosts.run(&lost)?;
-    ensure!(said.code == 5 && said.err.contains(phrases::recovery::NOT_LOST), "{said:?}");
+    let output = hosts.run(&lost)?;
+    ensure!(output.code == 5 && output.err.contains(phrases::recovery::NOT_LOST), "{output:?}");
     hosts.network.cut(17)?;
     let plan = documents::parse(&hosts.run(&[&lost[..], &["--output", "json"]].concat())?, 0)?;
     let is_fenced = |voter: &Value| voter["host"] == "10.0.34.17" && voter["class"] == "FENCED";
     ensure!(plan["voters"].as_array().is_some_and(|all| all.iter().any(is_fenced)), "{plan:#}");
     hosts.network.heal(17)?;
     let recover = ["recover", "--yes", "--accept-loss", "any", "--agent", &agent(15)];
-    let said = wait::until_blocking(SOON, "the agents of 15 and 16 recover the cluster", || {
-        let said = hosts.run(&recover)?;
+    let output = wait::until_blocking(SOON, "the agents of 15 and 16 recover the cluster", || {
+        let output = hosts.run(&recover)?;
         ensure!(
-            said.code == 6 && said.err.contains(&phrases::recovery::waits_for("10.0.34.17")),
-            "{said:?}"
+            output.code == 6 && output.err.contains(&phrases::recovery::waits_for("10.0.34.17")),
+            "{output:?}"
         );
-        Ok::<_, anyhow::Error>(said)
+        Ok::<_, anyhow::Error>(output)
     })?;
-    ensure!(said.out.contains(&phrases::change::unreachable("n17")), "{said:?}");
+    ensure!(output.out.contains(&phrases::change::unreachable("n17")), "{output:?}");
     assert_eq!(read(&hosts, 16)?.0.len(), 60, "with two members");
     hosts.start_agent(17)?;
     let status = wait::until_blocking(SOON * 2, "the third has come back", || {
@@ -459,13 +462,13 @@ fn member_that_lost_its_data_is_replaced_automatically_once_a_day() -> Result<()
         status["cluster_id"] == before["cluster_id"],
         "the cluster ID must not change: {status:#}"
     );
-    let said = hosts.run(&["events", "--agent", &agent(15)])?;
-    ensure!(said.out.contains(phrases::recovery::AUTOMATIC_REPLACEMENT), "{said:?}");
+    let output = hosts.run(&["events", "--agent", &agent(15)])?;
+    ensure!(output.out.contains(phrases::recovery::AUTOMATIC_REPLACEMENT), "{output:?}");
     hosts.await_converged(15)?;
     strike(&hosts, &[16], wipe)?;
     wait::until_blocking(SOON, "an operator is asked to act", || {
-        let said = hosts.run(&["events", "--agent", &agent(15)])?;
-        ensure!(said.out.contains(phrases::recovery::REPLACE_AGAIN), "{said:?}");
+        let output = hosts.run(&["events", "--agent", &agent(15)])?;
+        ensure!(output.out.contains(phrases::recovery::REPLACE_AGAIN), "{output:?}");
         Ok::<_, anyhow::Error>(())
     })?;
     hosts.apply()?;

@@ -68,8 +68,8 @@ fn unusable_tokens_are_rejected_and_a_new_one_works() -> Result<()> {
     site.expect(5, 16, &format!("etcd-manager join <{own}"))?;
     site.expect(2, 15, &format!("head -c 500 {own} | etcd-manager join"))?;
     site.expect(2, 15, "etcd-manager join </dev/null")?;
-    let said = site.expect(2, 15, &format!("etcd-manager join $(cat {own})"))?;
-    ensure!(!said.err.contains("etcd-join-"), "{said:?}");
+    let output = site.expect(2, 15, &format!("etcd-manager join $(cat {own})"))?;
+    ensure!(!output.err.contains("etcd-join-"), "{output:?}");
     site.expect(0, OPERATOR, "(cd / && etcd-manager token n1 --ttl 0s) >expired.token")?;
     site.expect(5, 15, "etcd-manager join <expired.token")?;
     for machine in [15, 16] {
@@ -86,8 +86,8 @@ fn unusable_tokens_are_rejected_and_a_new_one_works() -> Result<()> {
     site.expect(0, OPERATOR, "etcd-manager token 10.0.34.15 --ttl 3s")?;
     site.join(0, 15)?;
     wait::until_blocking(Duration::from_secs(20), "the token has expired", || {
-        let said = site.run(15, "etcd-manager agent --auto --check")?;
-        ensure!(said.out.contains("expired"), "{said:?}");
+        let output = site.run(15, "etcd-manager agent --auto --check")?;
+        ensure!(output.out.contains("expired"), "{output:?}");
         Ok::<_, anyhow::Error>(())
     })?;
 
@@ -107,8 +107,8 @@ fn unusable_tokens_are_rejected_and_a_new_one_works() -> Result<()> {
 
 /// The findings of `doctor` on a machine that did not pass, for the checks of files and agents.
 fn diagnose(site: &Site, machine: u8) -> Result<Vec<Value>> {
-    let said = site.run(machine, "etcd-manager doctor --output json")?;
-    let report: Value = serde_json::from_str(&said.out).with_context(|| format!("{said:?}"))?;
+    let output = site.run(machine, "etcd-manager doctor --output json")?;
+    let report: Value = serde_json::from_str(&output.out).with_context(|| format!("{output:?}"))?;
     let mut findings = report["findings"].as_array().context("no findings")?.clone();
     let checks = ["agents", "certificates", "permissions"];
     findings
@@ -153,8 +153,8 @@ fn a_waiting_host_is_diagnosed_and_rejects_a_revoked_operator() -> Result<()> {
     site.expect(0, OPERATOR, "etcd-manager token 10.0.34.15")?;
     site.expect(0, 15, "etcd-manager join --again <pki/tokens/10.0.34.15.token")?;
     let as_ann = "--cert ann/client.pem --key ann/client-key.pem --cacert pki/ca/ca.pem";
-    let said = site.expect(5, OPERATOR, &format!("{APPLY} {as_ann}"))?;
-    ensure!(said.err.contains(phrases::access::CERTIFICATE_REJECTED), "{said:?}");
+    let output = site.expect(5, OPERATOR, &format!("{APPLY} {as_ann}"))?;
+    ensure!(output.err.contains(phrases::access::CERTIFICATE_REJECTED), "{output:?}");
     site.expect(0, OPERATOR, APPLY).map(drop)
 }
 
@@ -203,8 +203,11 @@ fn soak_hosts_are_reinstalled_added_removed_and_added_again() -> Result<()> {
 
     let add = "etcd-manager member add n4 --host 10.0.34.18 --timeout 60s";
     for _ in 0..2 {
-        let said = site.run(OPERATOR, add)?;
-        ensure!(said.code != 0 && said.err.contains("pki/tokens/10.0.34.18.token"), "{said:?}");
+        let output = site.run(OPERATOR, add)?;
+        ensure!(
+            output.code != 0 && output.err.contains("pki/tokens/10.0.34.18.token"),
+            "{output:?}"
+        );
         site.join(0, 18)?;
         site.expect(0, OPERATOR, add)?;
         site.await_healthy(4)?;

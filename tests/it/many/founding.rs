@@ -68,10 +68,10 @@ fn an_old_file_undoes_nothing(hosts: &mut Hosts, flags: &dyn Fn(u32) -> String) 
     let file = hosts.own_spec(15).display().to_string();
     let agent = format!("{}:2378", hosts.host(15));
     let verb = ["member", "move", "n15", "--zone", "a", "--file", &file, "--agent", &agent];
-    let said = hosts.run(&verb)?;
+    let output = hosts.run(&verb)?;
     ensure!(
-        said.code == 5 && said.err.contains(phrases::agent::STALE_SPEC_FILE),
-        "nor is it by a command: {said:?}"
+        output.code == 5 && output.err.contains(phrases::agent::STALE_SPEC_FILE),
+        "nor is it by a command: {output:?}"
     );
     // Once the file matches the active spec, it may be edited again.
     hosts.write_own_spec(15, &flags(6000))?;
@@ -119,8 +119,8 @@ fn a_file_counts_when_its_writer_has_closed_it(
     File::create(hosts.own_spec(15))?.write_all(&text.as_bytes()[..half])?;
     wait::until_blocking(SOON, "the removal of a member is reported", || {
         let status = hosts.status_of(16)?;
-        let told = &phrases::agent::spec_file_removes("n17");
-        ensure!(status["notes"].to_string().contains(told), "{status:#}");
+        let reported = &phrases::agent::spec_file_removes("n17");
+        ensure!(status["notes"].to_string().contains(reported), "{status:#}");
         Ok::<_, anyhow::Error>(())
     })?;
     let mut writer = File::create(hosts.own_spec(15))?;
@@ -131,7 +131,7 @@ fn a_file_counts_when_its_writer_has_closed_it(
     })?;
     writer.write_all(&text.as_bytes()[half..])?;
     drop(writer);
-    wait::until_blocking(SOON, "the whole edit is applied", || {
+    wait::until_blocking(SOON, "the complete edit is applied", || {
         let status = hosts.status_of(16)?;
         ensure!(status["spec_revision"] == 6 && status["converged"] == true, "{status:#}");
         Ok::<_, anyhow::Error>(())
@@ -169,13 +169,13 @@ fn an_old_copy_is_brought_up_to_date_by_a_command(
 ) -> Result<()> {
     let file = hosts.own_spec(16).display().to_string();
     let agent = format!("{}:2378", hosts.host(16));
-    let said =
+    let output =
         hosts.run(&["member", "move", "n16", "--zone", "b", "--file", &file, "--agent", &agent])?;
     ensure!(
-        said.code == 0 && said.err.contains(&phrases::agent::spec_file_behind(2, 8)),
-        "{said:?}"
+        output.code == 0 && output.err.contains(&phrases::agent::spec_file_behind(2, 8)),
+        "{output:?}"
     );
-    ensure!(said.out.contains("-snapshot-count = 6000\n+snapshot-count = 5700"), "{said:?}");
+    ensure!(output.out.contains("-snapshot-count = 6000\n+snapshot-count = 5700"), "{output:?}");
     let status = hosts.status_of(15)?;
     ensure!(status["spec_revision"] == 9, "{status:#}");
     assert_eq!(hosts.variable(&status, "n17", "ETCD_SNAPSHOT_COUNT")?, "5700");
@@ -186,13 +186,13 @@ fn an_old_copy_is_brought_up_to_date_by_a_command(
     let edited = |text: &str| File::create(&file)?.write_all(format!("# mine\n{text}").as_bytes());
     let verb = ["member", "move", "n16", "--zone", "c", "--dry-run", "--file", &file];
     edited(&written)?;
-    let said = hosts.run(&verb)?;
-    ensure!(said.code == 0 && said.err.contains("+# mine"), "{said:?}");
+    let output = hosts.run(&verb)?;
+    ensure!(output.code == 0 && output.err.contains("+# mine"), "{output:?}");
     // An edit of an older revision is rejected.
     hosts.write_own_spec(97, &flags(6000))?;
     edited(&std::fs::read_to_string(&file)?)?;
-    let said = hosts.run(&verb)?;
-    ensure!(said.code == 5 && said.err.contains(phrases::agent::STALE_SPEC_FILE), "{said:?}");
+    let output = hosts.run(&verb)?;
+    ensure!(output.code == 5 && output.err.contains(phrases::agent::STALE_SPEC_FILE), "{output:?}");
     of_two_edits_at_once_none_undoes_the_other(hosts)
 }
 
@@ -209,13 +209,13 @@ fn of_two_edits_at_once_none_undoes_the_other(hosts: &Hosts) -> Result<()> {
         });
         for edit in running {
             let (zone, running) = edit?;
-            let said = joined(running)?;
+            let output = joined(running)?;
             let text = hosts.run(&["spec"])?.out;
             let is_in_force = text.contains(&format!("zone = \"{zone}\""));
-            ensure!(is_in_force == (said.code != 5), "{zone}: {said:?}\n{text}");
+            ensure!(is_in_force == (output.code != 5), "{zone}: {output:?}\n{text}");
             ensure!(
-                said.code != 5 || said.err.contains(phrases::change::EDIT_REVERTED),
-                "{said:?}"
+                output.code != 5 || output.err.contains(phrases::change::EDIT_REVERTED),
+                "{output:?}"
             );
         }
     }

@@ -8,12 +8,12 @@ use anyhow::{Context, Result, ensure};
 use crate::harness::hosts::Hosts;
 
 /// The hook logs its network namespace, which identifies the host.
-const TELL: &str = "#!/bin/sh\necho \"$ETCD_MANAGER_PHASE $ETCD_MANAGER_STEP $ETCD_MANAGER_NODE $(readlink /proc/self/ns/net)\" >> ";
+const RECORD_CALL: &str = "#!/bin/sh\necho \"$ETCD_MANAGER_PHASE $ETCD_MANAGER_STEP $ETCD_MANAGER_NODE $(readlink /proc/self/ns/net)\" >> ";
 
 #[expect(clippy::disallowed_methods, reason = "simulates an operator writing a hook")]
 fn write_hook(root: &Path) -> Result<()> {
     let hook = root.join("hook");
-    fs::write(&hook, format!("{TELL}{}\n", root.join("told").display()))?;
+    fs::write(&hook, format!("{RECORD_CALL}{}\n", root.join("told").display()))?;
     fs::set_permissions(&hook, fs::Permissions::from_mode(0o755))?;
     Ok(())
 }
@@ -47,8 +47,8 @@ fn membership_hooks_run_on_the_leader_and_others_on_the_affected_host() -> Resul
     hosts.apply()?;
     ensure!(hosts.leader()? == leader, "the leader agent changed unexpectedly");
     let leads = network_of(&hosts, leader)?;
-    let told = fs::read_to_string(root.join("told"))?;
-    let lines: Vec<&str> = told.lines().collect();
+    let reported = fs::read_to_string(root.join("told"))?;
+    let lines: Vec<&str> = reported.lines().collect();
     for phase in ["before", "after"] {
         for (step, network) in [
             ("add-learner", &leads),
@@ -58,7 +58,7 @@ fn membership_hooks_run_on_the_leader_and_others_on_the_affected_host() -> Resul
             ("archive", &own),
         ] {
             let wanted = format!("{phase} {step} n17 {network}");
-            ensure!(lines.contains(&wanted.as_str()), "{wanted} is not in\n{told}");
+            ensure!(lines.contains(&wanted.as_str()), "{wanted} is not in\n{reported}");
         }
     }
     Ok(())

@@ -44,8 +44,8 @@ fn a_cluster_moves_from_three_hosts_over_five_to_three_others() -> Result<()> {
     hosts.numbers.retain(|host| *host != asked && *host != other);
     hosts.write_spec(&flags(5000))?;
     let agent = format!("10.0.34.{asked}:2378");
-    let said = hosts.run(&["apply", "cluster.toml", "--agent", &agent, "--timeout", "120s"])?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run(&["apply", "cluster.toml", "--agent", &agent, "--timeout", "120s"])?;
+    ensure!(output.code == 0, "{output:?}");
     let left = hosts.numbers.clone();
     let status = hosts.await_converged(left[0])?;
     assert_eq!(status["quorum"]["voters"], 3, "{status:#}");
@@ -85,8 +85,8 @@ fn an_agent_that_lost_its_records_comes_back_as_another_and_its_node_runs_on() -
     })?;
     let status = hosts.await_converged(leader)?;
     assert_eq!(pids(&status), pids(&before), "no node was touched, and its own is kept again");
-    let said = hosts.run(&["restart", &format!("n{lost}")])?;
-    ensure!(said.code == 0, "adopted nodes can be stopped and started: {said:?}");
+    let output = hosts.run(&["restart", &format!("n{lost}")])?;
+    ensure!(output.code == 0, "adopted nodes can be stopped and started: {output:?}");
     let after = pids(&hosts.await_converged(leader)?);
     ensure!(after[place] != pids(&before)[place], "a new process: {after:?}");
     load.check()?;
@@ -164,8 +164,8 @@ fn a_dead_host_is_replaced_by_another_and_its_agent_leaves_without_it() -> Resul
     hosts.power_off(17)?;
     hosts.numbers = vec![15, 16, 18];
     hosts.write_spec(&flags(5000))?;
-    let said = hosts.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
+    ensure!(output.code == 0, "{output:?}");
     let status = hosts.await_converged(15)?;
     assert_eq!(status["quorum"]["healthy"], 3, "{status:#}");
     assert_eq!(status["quorum"]["voters"], 3, "{status:#}");

@@ -21,7 +21,7 @@ const STEPS: u32 = 60;
 
 /// Checks that the cluster is healthy, lost no more than it declared, and needed at most `most`
 /// recoveries.
-fn ends_well(hosts: &Hosts, clients: Clients, (what, most): (&str, usize)) -> Result<()> {
+fn check_final_state(hosts: &Hosts, clients: Clients, (what, most): (&str, usize)) -> Result<()> {
     await_whole(hosts)?;
     clients.await_writes(30, SOON)?;
     let gap = clients.longest_gap();
@@ -66,11 +66,11 @@ fn recovery_continues_wherever_the_leader_agent_is_killed() -> Result<()> {
                 hosts.start_agent(leader)?;
             }
         }
-        ends_well(&hosts, clients, (&format!("{ended} leading agents ended"), 1))
+        check_final_state(&hosts, clients, (&format!("{ended} leader agents exited"), 1))
             .with_context(|| format!("seed {seed}, round {round}"))?;
         all_ended += ended;
     }
-    ensure!(all_ended > 0, "no agent ended");
+    ensure!(all_ended > 0, "no agent exited");
     Ok(())
 }
 
@@ -85,7 +85,7 @@ fn a_host_that_was_off_may_come_back_at_any_moment() -> Result<()> {
         strike(&hosts, &[16, 17, 18], wipe)?;
         let_pass(random, 12_000)?;
         hosts.start_agent(19)?;
-        ends_well(&hosts, clients, ("one was off", 1))
+        check_final_state(&hosts, clients, ("one was off", 1))
     })
 }
 
@@ -103,7 +103,7 @@ fn recovery_survives_a_second_disaster() -> Result<()> {
             let_pass(random, 2_000)?;
             hosts.start_agent(victim)?;
         }
-        ends_well(&hosts, clients, ("hosts fell in the midst of it", 3))
+        check_final_state(&hosts, clients, ("hosts failed during the change", 3))
     })
 }
 
@@ -120,11 +120,11 @@ fn a_disaster_in_a_change_of_membership_is_recovered_from() -> Result<()> {
         strike(&hosts, &[16, 17], wipe)?;
         drop(joined(apply)?);
         wait::until_blocking(SOON * 3, "an apply gets through", || {
-            let said = hosts.run(&["apply", "cluster.toml", "--timeout", "30s"])?;
-            ensure!(said.code == 0, "{said:?}");
+            let output = hosts.run(&["apply", "cluster.toml", "--timeout", "30s"])?;
+            ensure!(output.code == 0, "{output:?}");
             Ok::<_, anyhow::Error>(())
         })?;
-        ends_well(&hosts, clients, ("a node was joining", 2))
+        check_final_state(&hosts, clients, ("a node was joining", 2))
     })
 }
 
@@ -142,14 +142,14 @@ fn conflicting_confirmations_produce_one_new_cluster() -> Result<()> {
         let word = ["recover", "--yes", "--accept-loss", "any", "--timeout", "60s"];
         hosts.run_beside(&[&word[..], &["--confirm-lost", lost, "--agent", &from]].concat())
     };
-    let said = wait::until_blocking(SOON * 2, "one of the agents recovers the cluster", || {
+    let output = wait::until_blocking(SOON * 2, "one of the agents recovers the cluster", || {
         let both = [recover(15, "10.0.34.18"), recover(16, "10.0.34.19")];
         let both = both.into_iter().map(joined).collect::<Result<Vec<_>>>()?;
-        ensure!(both.iter().any(|said| matches!(said.code, 0 | 6)), "{both:?}");
+        ensure!(both.iter().any(|output| matches!(output.code, 0 | 6)), "{both:?}");
         Ok::<_, anyhow::Error>(both)
     })?;
-    note(&format!("{said:?}"));
+    note(&format!("{output:?}"));
     hosts.network.heal(18)?;
     hosts.network.heal(19)?;
-    ends_well(&hosts, clients, ("two people", 1))
+    check_final_state(&hosts, clients, ("two operators", 1))
 }

@@ -73,8 +73,8 @@ pub(super) fn change(
             });
         let has_ended = hosts.spare(leader)?;
         if let Err(error) = over {
-            let said = hosts.run(&["plan", "cluster.toml"])?;
-            return Err(error.context(format!("{name}, {step} steps; plan: {said:?}")));
+            let output = hosts.run(&["plan", "cluster.toml"])?;
+            return Err(error.context(format!("{name}, {step} steps; plan: {output:?}")));
         }
         if !has_ended {
             break;
@@ -87,8 +87,8 @@ pub(super) fn change(
     drop(crate::harness::hosts::joined(apply)?);
     // The agents may not have elected a leader yet.
     wait::until_blocking(SOON, "the change is through", || {
-        let said = hosts.run(&["apply", "cluster.toml", "--timeout", "120s"])?;
-        ensure!(said.code == 0, "{name}: {said:?}");
+        let output = hosts.run(&["apply", "cluster.toml", "--timeout", "120s"])?;
+        ensure!(output.code == 0, "{name}: {output:?}");
         Ok::<_, anyhow::Error>(())
     })?;
     hosts.all_alive()?;
@@ -105,7 +105,7 @@ pub(super) fn check(hosts: &Hosts, load: &Load, name: &str, ended: u32) -> Resul
     ensure!(members.iter().all(|member| member["health"] == "healthy"), "{name}: {status:#}");
     assert_eq!(status["quorum"]["voters"], names.len(), "{name}: {status:#}");
     let gap = load.longest_gap();
-    note(&format!("{name}: {ended} leading agents ended; longest write gap {gap:?}"));
+    note(&format!("{name}: {ended} leader agents exited; longest write gap {gap:?}"));
     Ok(gap)
 }
 
@@ -136,10 +136,10 @@ fn change_completes_wherever_leader_agents_are_killed() -> Result<()> {
     let ends = u32::try_from(soak::rounds(1, 3))?;
     let changes = &CHANGES[..soak::rounds(2, CHANGES.len())];
     let all = walk(&mut hosts, &load, (changes, ends), &mut || random.random_range(1..=STEPS))?;
-    ensure!(all >= ends, "{all} leading agents ended");
+    ensure!(all >= ends, "{all} leader agents exited");
     for step in 1..=u32::try_from(soak::rounds(0, 16))? {
         let all = walk(&mut hosts, &load, (&CHANGES, 1), &mut || step)?;
-        note(&format!("{step} writes and syncs: {all} of {} leading agents ended", CHANGES.len()));
+        note(&format!("{step} writes and syncs: {all} of {} leader agents exited", CHANGES.len()));
     }
     load.check_on(hosts.urls())?;
     Ok(())

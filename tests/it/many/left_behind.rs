@@ -18,21 +18,21 @@ fn formed(count: u8) -> Result<Hosts> {
 /// Re-forms the control group on one host, falsely confirming `lost` as off.
 fn decide_alone(hosts: &Hosts, number: u8, lost: &[u8]) -> Result<()> {
     undecided(hosts, number)?;
-    say_lost(hosts, &["control", "recover", "--yes", "--agent", &agent(number)], lost)
+    report_lost(hosts, &["control", "recover", "--yes", "--agent", &agent(number)], lost)
 }
 
 /// Recovers the etcd cluster on that host, with the same false confirmation.
 fn serve_alone(hosts: &Hosts, number: u8, lost: &[u8]) -> Result<()> {
     let own = agent(number);
-    say_lost(hosts, &["recover", "--yes", "--accept-loss", "any", "--agent", &own], lost)
+    report_lost(hosts, &["recover", "--yes", "--accept-loss", "any", "--agent", &own], lost)
 }
 
-fn say_lost(hosts: &Hosts, command: &[&str], lost: &[u8]) -> Result<()> {
+fn report_lost(hosts: &Hosts, command: &[&str], lost: &[u8]) -> Result<()> {
     let lost: Vec<String> = lost.iter().map(|number| hosts.host(*number)).collect();
     let lost = lost.iter().flat_map(|host| ["--confirm-lost", host]);
-    let said = hosts.run(&command.iter().copied().chain(lost).collect::<Vec<_>>())?;
-    note(&format!("{}{}", said.out, said.err));
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run(&command.iter().copied().chain(lost).collect::<Vec<_>>())?;
+    note(&format!("{}{}", output.out, output.err));
+    ensure!(output.code == 0, "{output:?}");
     Ok(())
 }
 
@@ -96,10 +96,10 @@ fn older_of_two_clusters_stops_and_an_operator_chooses() -> Result<()> {
         hosts.network.join(15, number)?;
     }
     stopped(&hosts)?;
-    let said = hosts.run(&["start", "--agent", &agent(16)])?;
+    let output = hosts.run(&["start", "--agent", &agent(16)])?;
     ensure!(
-        said.code == 5 && said.err.contains(phrases::agent::RECOVERED_WITHOUT_HOST),
-        "{said:?}"
+        output.code == 5 && output.err.contains(phrases::agent::RECOVERED_WITHOUT_HOST),
+        "{output:?}"
     );
     wait::until_blocking(SOON, "the other one knows", || {
         let status = hosts.status_of(15)?;
@@ -112,12 +112,15 @@ fn older_of_two_clusters_stops_and_an_operator_chooses() -> Result<()> {
         hosts.start_agent(number)?;
     }
     stopped(&hosts).context("after a restart too")?;
-    let said = hosts.run(&["control", "recover", "--yes", "--agent", &agent(16)])?;
-    note(&format!("{}{}", said.out, said.err));
-    ensure!(said.code == 0 && said.err.contains(phrases::agent::JOINING_NEWER_GROUP), "{said:?}");
+    let output = hosts.run(&["control", "recover", "--yes", "--agent", &agent(16)])?;
+    note(&format!("{}{}", output.out, output.err));
+    ensure!(
+        output.code == 0 && output.err.contains(phrases::agent::JOINING_NEWER_GROUP),
+        "{output:?}"
+    );
     hosts.await_converged(15)?;
-    let said = hosts.run(&["archives", "list", "--all-hosts", "--agent", &agent(15)])?;
-    ensure!(said.out.contains("n16") && said.out.contains("n17"), "{said:?}");
+    let output = hosts.run(&["archives", "list", "--all-hosts", "--agent", &agent(15)])?;
+    ensure!(output.out.contains("n16") && output.out.contains("n17"), "{output:?}");
     Ok(())
 }
 
@@ -163,8 +166,11 @@ fn one_of_two_recovered_halves_steps_down() -> Result<()> {
         }
     })?;
     let [ends, stays] = [stopped, 1 - stopped].map(|half: usize| halves[half][0]);
-    let said = hosts.run(&["control", "recover", "--yes", "--agent", &agent(ends)])?;
-    ensure!(said.code == 0 && said.err.contains(phrases::agent::JOINING_NEWER_GROUP), "{said:?}");
+    let output = hosts.run(&["control", "recover", "--yes", "--agent", &agent(ends)])?;
+    ensure!(
+        output.code == 0 && output.err.contains(phrases::agent::JOINING_NEWER_GROUP),
+        "{output:?}"
+    );
     let status = hosts.await_converged(stays)?;
     ensure!(status["quorum"]["healthy"] == 4, "{status:#}");
     Ok(())

@@ -33,7 +33,7 @@ fn data_dir_moves_complete_wherever_leader_agents_are_killed() -> Result<()> {
             ensure!(!root.join(was).join(&name).exists(), "{name} is not in {was} any more");
         }
     }
-    ensure!(all > 1, "{all} leading agents ended");
+    ensure!(all > 1, "{all} leader agents exited");
     load.check_on(hosts.urls())?;
     Ok(())
 }

@@ -42,8 +42,8 @@ fn losing_a_forwarding_agent_does_not_interrupt_the_request() -> Result<()> {
     let apply = hosts.run_beside(&["apply", "cluster.toml", "--agent", &agent(other)]);
     await_first_step(&hosts, &before, leader)?;
     hosts.kill_agent(other);
-    let said = joined(apply)?;
-    ensure!(said.code == 1 && said.err.contains(phrases::agent::CONNECTION_LOST), "{said:?}");
+    let output = joined(apply)?;
+    ensure!(output.code == 1 && output.err.contains(phrases::agent::CONNECTION_LOST), "{output:?}");
     hosts.start_agent(other)?;
     wait::until_blocking(SOON, "the request completes", || {
         let status = hosts.status_of(leader)?;
@@ -63,16 +63,16 @@ fn ctrl_c_through_a_forwarding_agent_stops_after_the_current_step() -> Result<()
     let processes = processes_of(std::slice::from_ref(&spec))?;
     let [(pid, _)] = processes.as_slice() else { anyhow::bail!("one command: {processes:?}") };
     kill(Pid::from_raw(*pid), Signal::SIGINT)?;
-    let said = joined(apply)?;
-    ensure!(said.code == 6 && said.err.contains(phrases::change::INTERRUPTED), "{said:?}");
+    let output = joined(apply)?;
+    ensure!(output.code == 6 && output.err.contains(phrases::change::INTERRUPTED), "{output:?}");
     let held = wait::until_blocking(SOON, "the leader agent holds the change", || {
         let status = hosts.status_of(leader)?;
         ensure!(status["last"]["outcome"] == "held", "{status:#}");
         Ok::<_, anyhow::Error>(status)
     })?;
     ensure!(pids(&held).iter().any(|pid| pids(&before).contains(pid)), "some are left: {held:#}");
-    let said = hosts.run(&["apply", &spec])?;
-    ensure!(said.code == 0, "the next command must succeed: {said:?}");
+    let output = hosts.run(&["apply", &spec])?;
+    ensure!(output.code == 0, "the next command must succeed: {output:?}");
     hosts.await_converged(other)?;
     Ok(())
 }

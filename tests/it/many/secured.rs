@@ -22,37 +22,40 @@ fn roles_are_enforced_and_unknown_clients_are_rejected() -> Result<()> {
     hosts.apply()?;
     hosts.await_converged(16)?;
     hosts.shows = Some(hosts.person("bob"));
-    let said = hosts.run(&STATUS)?;
+    let output = hosts.run(&STATUS)?;
     ensure!(
-        said.code == 0 && said.out.contains(phrases::change::CONVERGED),
-        "a reader can read the status: {said:?}"
+        output.code == 0 && output.out.contains(phrases::change::CONVERGED),
+        "a reader can read the status: {output:?}"
     );
-    let said = hosts.run(&["plan", "cluster.toml", "--agent", "10.0.34.16:2378"])?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run(&["plan", "cluster.toml", "--agent", "10.0.34.16:2378"])?;
+    ensure!(output.code == 0, "{output:?}");
     for call in [&APPLY[..], &["restart", "n15", "--agent", "10.0.34.15:2378"]] {
-        let said = hosts.run(call)?;
+        let output = hosts.run(call)?;
         ensure!(
-            said.code == 5 && said.err.contains(&phrases::access::has_role("reader")),
-            "and changes nothing: {said:?}"
+            output.code == 5 && output.err.contains(&phrases::access::has_role("reader")),
+            "a reader cannot change the cluster: {output:?}"
         );
-        ensure!(said.err.contains(&phrases::access::requires_role("operator")), "{said:?}");
+        ensure!(output.err.contains(&phrases::access::requires_role("operator")), "{output:?}");
     }
     hosts.shows = None;
-    let said = hosts.run(&STATUS)?;
-    ensure!(said.code == 4 && said.err.contains("--cert"), "no plain text: {said:?}");
+    let output = hosts.run(&STATUS)?;
+    ensure!(output.code == 4 && output.err.contains("--cert"), "no plain text: {output:?}");
     // A user with a certificate from another CA.
     let others = hosts.pki().with_file_name("others");
     for arguments in [&["pki", "init"][..], &["pki", "issue", "eve", "--for", "operator"]] {
-        let said = hosts.run(&[arguments, &["--dir", &others.display().to_string()]].concat())?;
-        ensure!(said.code == 0, "{said:?}");
+        let output = hosts.run(&[arguments, &["--dir", &others.display().to_string()]].concat())?;
+        ensure!(output.code == 0, "{output:?}");
     }
     hosts.shows = Some(others.join("people/eve"));
-    let said = hosts.run(&STATUS)?;
-    ensure!(said.code == 4 && said.err.contains("certificate"), "he does not know us: {said:?}");
+    let output = hosts.run(&STATUS)?;
+    ensure!(
+        output.code == 4 && output.err.contains("certificate"),
+        "the client does not trust our CA: {output:?}"
+    );
     // Even if that user trusts the agents' CA, the agents reject the certificate.
     fs::copy(hosts.person("ann").join("ca.pem"), others.join("people/eve/ca.pem"))?;
-    let said = hosts.run(&APPLY)?;
-    ensure!(said.code == 4, "nor do we know him: {said:?}");
+    let output = hosts.run(&APPLY)?;
+    ensure!(output.code == 4, "nor do we know him: {output:?}");
     hosts.shows = Some(hosts.person("ann"));
     hosts.await_converged(15)?;
     Ok(())
@@ -104,10 +107,10 @@ fn a_node_is_started_whatever_the_certificate_of_its_agent() -> Result<()> {
         Ok::<_, anyhow::Error>(())
     })?;
     let dir = hosts.pki().display().to_string();
-    let said = hosts.run(&["pki", "issue", "--renew", "--expiring", "--dir", &dir])?;
-    let renewed = said.out.matches(phrases::access::RENEWED).count();
-    ensure!(said.code == 0 && renewed == 1, "one of all: {said:?}");
-    ensure!(said.out.contains(&format!("hosts/{host}/ to {host}")), "{said:?}");
+    let output = hosts.run(&["pki", "issue", "--renew", "--expiring", "--dir", &dir])?;
+    let renewed = output.out.matches(phrases::access::RENEWED).count();
+    ensure!(output.code == 0 && renewed == 1, "one of all: {output:?}");
+    ensure!(output.out.contains(&format!("hosts/{host}/ to {host}")), "{output:?}");
     let status = hosts.await_converged(17)?;
     ensure!(status["members"][2]["pid"] == pid, "{status:#}");
     let shown = &status["hosts"][2]["certificate"];
@@ -144,16 +147,16 @@ fn ca_is_rotated_under_running_agents_and_nodes() -> Result<()> {
     {
         fs::copy(from.join(file), held.join(file))?;
     }
-    drop_authority(&hosts, held)?;
+    drop_ca(&hosts, held)?;
     let status = hosts.await_converged(17)?;
     assert_eq!(super::pids(&status), before, "no node was touched");
-    let said = hosts.run(&STATUS)?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run(&STATUS)?;
+    ensure!(output.code == 0, "{output:?}");
     hosts.shows = Some(old);
-    let said = hosts.run(&STATUS)?;
+    let output = hosts.run(&STATUS)?;
     ensure!(
-        said.code == 4 && said.err.contains("certificate"),
-        "the old CA must be rejected: {said:?}"
+        output.code == 4 && output.err.contains("certificate"),
+        "the old CA must be rejected: {output:?}"
     );
     hosts.shows = Some(hosts.person("ann"));
     Ok(())
@@ -161,7 +164,7 @@ fn ca_is_rotated_under_running_agents_and_nodes() -> Result<()> {
 
 /// Drops the old CA while a client with an old certificate is connected. The running agent must
 /// close that connection.
-fn drop_authority(hosts: &Hosts, held: PathBuf) -> Result<()> {
+fn drop_ca(hosts: &Hosts, held: PathBuf) -> Result<()> {
     let (connected, is_connected) = mpsc::channel();
     let (release, released) = oneshot::channel::<()>();
     std::thread::scope(|scope| {
@@ -218,17 +221,20 @@ fn a_draft_leaves_nothing_behind_and_a_readers_draft_starts_nothing() -> Result<
     hosts.write_managed_spec(&draft)?;
     let plan = ["plan", "cluster.toml", "--agent", "10.0.34.15:2378"];
     hosts.shows = Some(hosts.person("bob"));
-    let said = hosts.run(&plan)?;
-    ensure!(said.out.contains("x15") && said.out.contains("x16"), "new nodes are in it: {said:?}");
+    let output = hosts.run(&plan)?;
     ensure!(
-        (said.out + &said.err).contains(phrases::access::NEEDS_APPLY_PERMISSION),
-        "versions are not"
+        output.out.contains("x15") && output.out.contains("x16"),
+        "new nodes are in it: {output:?}"
+    );
+    ensure!(
+        (output.out + &output.err).contains(phrases::access::NEEDS_APPLY_PERMISSION),
+        "versions are not probed for a reader"
     );
     ensure!(!root.join("ran").exists(), "nothing was run for a reader");
     hosts.shows = Some(hosts.person("ann"));
-    let said = hosts.run(&plan)?;
-    ensure!(said.out.contains("x16"), "{said:?}");
-    ensure!(root.join("ran").exists(), "the version check must run for an operator: {said:?}");
+    let output = hosts.run(&plan)?;
+    ensure!(output.out.contains("x16"), "{output:?}");
+    ensure!(root.join("ran").exists(), "the version check must run for an operator: {output:?}");
     for number in [15, 16] {
         let node = format!("x{number}");
         ensure!(

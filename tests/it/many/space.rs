@@ -14,9 +14,9 @@ fn overwrite(hosts: &Hosts) -> Result<()> {
 
 /// The nodes that were defragmented, in order.
 fn defragmented(hosts: &Hosts, asked: u8) -> Result<Vec<String>> {
-    let said = hosts.run(&["events", "--output", "json", "--agent", &agent(asked)])?;
-    ensure!(said.code == 0, "{said:?}");
-    let events = said.out.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;
+    let output = hosts.run(&["events", "--output", "json", "--agent", &agent(asked)])?;
+    ensure!(output.code == 0, "{output:?}");
+    let events = output.out.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;
     let is_done = |event: &&Value| {
         event["what"].as_str().is_some_and(|it| it.starts_with(phrases::storage::DEFRAGMENTED))
     };
@@ -39,8 +39,8 @@ fn defragmentation_works_through_any_agent_and_automatically_under_any_leader() 
     let leading = hosts.leader()?;
     let asked = *hosts.numbers.iter().find(|host| **host != leading).context("a follower")?;
     let last = leader(&hosts, asked)?;
-    let said = hosts.run(&["defrag", "--compact", "--agent", &agent(asked)])?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run(&["defrag", "--compact", "--agent", &agent(asked)])?;
+    ensure!(output.code == 0, "{output:?}");
     let order = defragmented(&hosts, asked)?;
     ensure!(order.len() == 3 && order[2] == last, "{order:?}, and {last} led");
 
@@ -79,12 +79,15 @@ fn members_are_reached_without_the_files_of_their_hosts() -> Result<()> {
     std::fs::rename(hosts.pki().join("hosts"), &aside)?;
     std::fs::create_dir_all(hosts.pki().join("hosts"))?;
     std::fs::rename(aside.join(hosts.host(leading)), hosts.certificates_of(leading))?;
-    let said = hosts.run(&["defrag", "--agent", &agent(leading)])?;
-    ensure!(said.code == 0 && said.out.contains(phrases::storage::ALL_DEFRAGMENTED), "{said:?}");
-    let said = hosts.run(&["backup", "create", "--agent", &agent(leading)])?;
-    ensure!(said.code == 0 && !said.out.contains("No such file"), "{said:?}");
-    for folder in std::fs::read_dir(&aside)?.flatten() {
-        std::fs::rename(folder.path(), hosts.pki().join("hosts").join(folder.file_name()))?;
+    let output = hosts.run(&["defrag", "--agent", &agent(leading)])?;
+    ensure!(
+        output.code == 0 && output.out.contains(phrases::storage::ALL_DEFRAGMENTED),
+        "{output:?}"
+    );
+    let output = hosts.run(&["backup", "create", "--agent", &agent(leading)])?;
+    ensure!(output.code == 0 && !output.out.contains("No such file"), "{output:?}");
+    for dir in std::fs::read_dir(&aside)?.flatten() {
+        std::fs::rename(dir.path(), hosts.pki().join("hosts").join(dir.file_name()))?;
     }
     hosts.await_converged(leading)?;
     Ok(())

@@ -24,7 +24,7 @@ fn lose_all(hosts: &mut Hosts, lose: impl Fn(&mut Hosts, u8) -> Result<()>) -> R
 }
 
 /// Follows `status`, which must advise exactly one `adopt`.
-fn take_back(hosts: &Hosts, before: &Value) -> Result<Value> {
+fn readopt(hosts: &Hosts, before: &Value) -> Result<Value> {
     let followed = hosts.follow_advice(15)?;
     ensure!(followed.commands == ["adopt"], "{followed:?}");
     let after = followed.healthy.context("the data is not gone")?;
@@ -64,7 +64,7 @@ fn adopt_takes_the_running_cluster_back_and_it_can_still_be_recovered() -> Resul
             && status.contains("etcd-manager adopt"),
         "{status}"
     );
-    let after = take_back(&hosts, &before)?;
+    let after = readopt(&hosts, &before)?;
     assert_eq!((pids(&after), &after["uuid"]), (pids(&before), &before["uuid"]));
 
     let restart = hosts.run(&["restart", "n15", "--timeout", "60s"])?;
@@ -90,7 +90,7 @@ fn stock_etcd_with_tls_is_readopted_after_the_control_logs_are_lost() -> Result<
     lose_all(&mut hosts, |hosts, number| {
         Ok(fs::remove_dir_all(hosts.state_dir(number).join("control"))?)
     })?;
-    assert_eq!(pids(&take_back(&hosts, &before)?), pids(&before));
+    assert_eq!(pids(&readopt(&hosts, &before)?), pids(&before));
     let restart = hosts.run(&["restart", "n16", "--timeout", "60s"])?;
     ensure!(restart.code == 0, "{restart:?}");
     Ok(())
@@ -118,7 +118,7 @@ fn a_stopped_cluster_is_readopted_and_started() -> Result<()> {
         "{dry_run:?}"
     );
     hosts.write_spec(&flags(5000))?;
-    assert_eq!(take_back(&hosts, &before)?["uuid"], before["uuid"]);
+    assert_eq!(readopt(&hosts, &before)?["uuid"], before["uuid"]);
     assert_eq!(etcdctl(&hosts, &["get", "k", "--print-value-only"])?.trim(), "v");
     Ok(())
 }

@@ -12,16 +12,16 @@ use crate::harness::{ctl::Said, hosts::Hosts, note, phrases, wait};
 pub(super) fn undecided(hosts: &Hosts, number: u8) -> Result<()> {
     let dry = ["control", "recover", "--dry-run", "--output", "json", "--agent", &agent(number)];
     wait::until_blocking(SOON, "the agents have no majority", || {
-        let said = hosts.run(&dry)?;
-        let json: Value = serde_json::from_str(&said.out)?;
-        ensure!(json["verdict"] != "majority", "{said:?}");
+        let output = hosts.run(&dry)?;
+        let json: Value = serde_json::from_str(&output.out)?;
+        ensure!(json["verdict"] != "majority", "{output:?}");
         Ok::<_, anyhow::Error>(())
     })
 }
 
 /// Waits until none of these agents is the leader. A leader would append an `apply` to its log, and
 /// the new group would inherit it.
-fn nobody_leads(hosts: &Hosts, numbers: &[u8]) -> Result<()> {
+fn await_no_leader(hosts: &Hosts, numbers: &[u8]) -> Result<()> {
     for number in numbers {
         wait::until_blocking(SOON, "no agent is the leader", || {
             let status = hosts.status_of(*number)?;
@@ -35,15 +35,15 @@ fn nobody_leads(hosts: &Hosts, numbers: &[u8]) -> Result<()> {
 /// Runs `control recover --yes`, and adds the agents' logs to a failure. The command's default
 /// timeout is as long as the test's, which would leave no diagnostics.
 fn recover_group(hosts: &Hosts, options: &[&str]) -> Result<Said> {
-    let said =
+    let output =
         hosts.run(&[&["control", "recover", "--yes", "--timeout", "90s"], options].concat())?;
-    note(&format!("{}{}", said.out, said.err));
+    note(&format!("{}{}", output.out, output.err));
     let logs = || {
         let logs = hosts.numbers.iter().map(|it| format!("--- {it}\n{}", hosts.log_of(*it)));
         logs.collect::<Vec<_>>().join("\n")
     };
-    ensure!(said.code == 0, "{said:?}\n{}", logs());
-    Ok(said)
+    ensure!(output.code == 0, "{output:?}\n{}", logs());
+    Ok(output)
 }
 
 /// The hosts' system disks were replaced, but their data disks were kept.
@@ -61,14 +61,14 @@ fn agents_that_lost_most_state_dirs_decide_again_and_touch_no_node() -> Result<(
         hosts.start_agent(number)?;
     }
     undecided(&hosts, 19)?;
-    nobody_leads(&hosts, &[15, 19])?;
+    await_no_leader(&hosts, &[15, 19])?;
     hosts.write_spec(&flags(6000))?;
-    let said = hosts.run(&["apply", "cluster.toml", "--agent", &agent(15)])?;
-    ensure!(said.code == 9, "{said:?}");
-    let said = hosts.run(&["control", "recover", "--agent", &agent(19)])?;
-    ensure!(said.code == 5 && said.err.contains(phrases::change::NO_TERMINAL), "{said:?}");
-    let said = recover_group(&hosts, &["--agent", &agent(19)])?;
-    ensure!(said.err.contains(phrases::agent::GROUP_RECOVERED), "{said:?}");
+    let output = hosts.run(&["apply", "cluster.toml", "--agent", &agent(15)])?;
+    ensure!(output.code == 9, "{output:?}");
+    let output = hosts.run(&["control", "recover", "--agent", &agent(19)])?;
+    ensure!(output.code == 5 && output.err.contains(phrases::change::NO_TERMINAL), "{output:?}");
+    let output = recover_group(&hosts, &["--agent", &agent(19)])?;
+    ensure!(output.err.contains(phrases::agent::GROUP_RECOVERED), "{output:?}");
     let again = hosts.run(&["control", "recover", "--agent", &agent(17)])?;
     ensure!(again.code == 0 && again.out.contains(phrases::agent::NOTHING_TO_RECOVER), "{again:?}");
     // An agent gets its vote independently of taking its node over, and reports no pid until then.
@@ -93,42 +93,42 @@ fn last_host_of_three_continues_after_confirmation() -> Result<()> {
     hosts.power_off(17)?;
     undecided(&hosts, 15)?;
     let own = agent(15);
-    let said = hosts.run(&["recover", "--yes", "--agent", &own])?;
-    ensure!(said.code == 9 && said.err.contains("etcd-manager control recover"), "{said:?}");
+    let output = hosts.run(&["recover", "--yes", "--agent", &own])?;
+    ensure!(output.code == 9 && output.err.contains("etcd-manager control recover"), "{output:?}");
     let one = ["control", "recover", "--yes", "--agent", &own, "--confirm-lost", "10.0.34.16"];
     let both = [&one[..], &["--confirm-lost", "10.0.34.17"]].concat();
-    let said = hosts.run(&both)?;
+    let output = hosts.run(&both)?;
     ensure!(
-        said.code == 5 && said.err.contains(phrases::recovery::NOT_LOST),
-        "machines run: {said:?}"
+        output.code == 5 && output.err.contains(phrases::recovery::NOT_LOST),
+        "machines run: {output:?}"
     );
     hosts.network.cut(16)?;
     hosts.network.cut(17)?;
-    let said = hosts.run(&one)?;
-    ensure!(said.code == 5 && said.out.contains("--confirm-lost 10.0.34.17"), "{said:?}");
-    let said = hosts.run(&[&one[..], &["--confirm-lost", "10.0.34.99"]].concat())?;
-    ensure!(said.code == 2, "{said:?}");
-    let said = hosts.run(&both)?;
-    note(&format!("{}{}", said.out, said.err));
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run(&one)?;
+    ensure!(output.code == 5 && output.out.contains("--confirm-lost 10.0.34.17"), "{output:?}");
+    let output = hosts.run(&[&one[..], &["--confirm-lost", "10.0.34.99"]].concat())?;
+    ensure!(output.code == 2, "{output:?}");
+    let output = hosts.run(&both)?;
+    note(&format!("{}{}", output.out, output.err));
+    ensure!(output.code == 0, "{output:?}");
     let again = hosts.run(&both)?;
     ensure!(again.code == 0 && again.out.contains(phrases::agent::NOTHING_TO_RECOVER), "{again:?}");
     let lost = ["--confirm-lost", "10.0.34.16", "--confirm-lost", "10.0.34.17"];
     let recover = ["recover", "--yes", "--accept-loss", "any", "--agent", &own];
-    let said = hosts.run(&[&recover[..], &lost].concat())?;
-    note(&format!("{}{}", said.out, said.err));
-    ensure!(said.code == 0 && said.out.contains("member move NODE --host HOST"), "{said:?}");
-    another_machine_takes_a_place(&hosts)?;
+    let output = hosts.run(&[&recover[..], &lost].concat())?;
+    note(&format!("{}{}", output.out, output.err));
+    ensure!(output.code == 0 && output.out.contains("member move NODE --host HOST"), "{output:?}");
+    spare_host_replaces_a_lost_one(&hosts)?;
     an_old_machine_comes_back(&mut hosts)
 }
 
 /// The move does not wait for the other lost host.
-fn another_machine_takes_a_place(hosts: &Hosts) -> Result<()> {
+fn spare_host_replaces_a_lost_one(hosts: &Hosts) -> Result<()> {
     let own = agent(15);
     let moved = ["member", "move", "n16", "--host", "10.0.34.18", "--agent", &own];
-    let said = hosts.run(&[&moved[..], &["--timeout", "60s"]].concat())?;
-    note(&format!("{}{}", said.out, said.err));
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run(&[&moved[..], &["--timeout", "60s"]].concat())?;
+    note(&format!("{}{}", output.out, output.err));
+    ensure!(output.code == 0, "{output:?}");
     let status = hosts.status_of(18)?;
     ensure!(status["quorum"]["voters"] == 2 && status["quorum"]["healthy"] == 2, "{status:#}");
     ensure!(status["converged"] == false, "n17 is still missing: {status:#}");
@@ -152,8 +152,8 @@ fn an_old_machine_comes_back(hosts: &mut Hosts) -> Result<()> {
     wait::until_blocking(SOON, "the other group is reported", || {
         let status = hosts.status_of(15)?;
         let notes = status["notes"].to_string();
-        let told = phrases::agent::OLD_GROUP_HARMLESS;
-        ensure!(notes.contains(told), "{notes}");
+        let reported = phrases::agent::OLD_GROUP_HARMLESS;
+        ensure!(notes.contains(reported), "{notes}");
         Ok::<_, anyhow::Error>(())
     })
 }
@@ -174,8 +174,8 @@ fn with_tls_agents_that_lost_most_state_dirs_decide_again() -> Result<()> {
         hosts.start_agent(number)?;
     }
     undecided(&hosts, 17)?;
-    let said = recover_group(&hosts, &[])?;
-    ensure!(said.err.contains(phrases::agent::GROUP_RECOVERED), "{said:?}");
+    let output = recover_group(&hosts, &[])?;
+    ensure!(output.err.contains(phrases::agent::GROUP_RECOVERED), "{output:?}");
     assert_eq!(pids(&hosts.await_converged(16)?), before, "no node was touched");
     Ok(())
 }
@@ -189,8 +189,8 @@ fn soak_a_group_is_recovered_at_any_step_of_a_readmission() -> Result<()> {
     for round in 0..12 {
         hosts.await_converged(17)?;
         wait::until_blocking(SOON, "all agents vote", || {
-            let said = hosts.run(&["control", "recover", "--dry-run", "--agent", &agent(17)])?;
-            ensure!(said.out.matches(phrases::agent::ANSWERS).count() == 3, "{said:?}");
+            let output = hosts.run(&["control", "recover", "--dry-run", "--agent", &agent(17)])?;
+            ensure!(output.out.matches(phrases::agent::ANSWERS).count() == 3, "{output:?}");
             Ok(())
         })?;
         for (number, delay_ms) in [(15, round * 450), (16, 0)] {

@@ -93,9 +93,9 @@ impl OnTrial {
     fn exchange_leader(&mut self) -> Result<()> {
         self.hosts.kill_agent(self.leader);
         wait::until_blocking(SOON, "the next leader agent continues", || {
-            let said = self.hosts.run(&["events"])?;
-            let goes_on = phrases::change::resume_restart(format!("n{}", self.canary));
-            ensure!(said.out.contains(&goes_on), "{said:?}");
+            let output = self.hosts.run(&["events"])?;
+            let continues = phrases::change::resume_restart(format!("n{}", self.canary));
+            ensure!(output.out.contains(&continues), "{output:?}");
             Ok::<_, anyhow::Error>(())
         })
     }
@@ -133,7 +133,7 @@ fn next_leader_agent_confirms_a_successful_trial_and_updates_the_others() -> Res
     }
     let kept = hosts.run(&["events"])?;
     ensure!(kept.out.contains(phrases::change::CONFIRMED), "{kept:?}");
-    let at = hosts.numbers.iter().position(|it| *it == canary).context("its place")?;
+    let at = hosts.numbers.iter().position(|it| *it == canary).context("its index")?;
     assert_eq!(pids(&status)[at], tried[at], "it was not restarted for that");
     joined(apply)
 }

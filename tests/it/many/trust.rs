@@ -31,15 +31,15 @@ fn certificate_of_another_host_is_rejected_and_reported() -> Result<()> {
         fs::copy(own.join(file), own.join(format!("kept-{file}")))?;
         fs::copy(other.join(file), own.join(file))?;
     }
-    let told = &phrases::access::new_certificates_unusable("10.0.34.17");
-    let says = |wanted: bool| {
+    let reported = &phrases::access::new_certificates_unusable("10.0.34.17");
+    let reports = |wanted: bool| {
         wait::until_blocking(SOON, "the status reports the current certificates", || {
             let status = hosts.status_of(15)?;
-            ensure!(status["notes"].to_string().contains(told) == wanted, "{status:#}");
+            ensure!(status["notes"].to_string().contains(reported) == wanted, "{status:#}");
             Ok::<_, anyhow::Error>(())
         })
     };
-    says(true)?;
+    reports(true)?;
     let words = &phrases::access::not_issued_for("agent", "10.0.34.17");
     wait::until_blocking(SOON, "the log gives the cause", || {
         let log = hosts.log_of(17);
@@ -51,7 +51,7 @@ fn certificate_of_another_host_is_rejected_and_reported() -> Result<()> {
     for file in pair {
         fs::copy(own.join(format!("kept-{file}")), own.join(file))?;
     }
-    says(false)?;
+    reports(false)?;
     Ok(())
 }
 
@@ -73,16 +73,16 @@ fn expired_certificates_and_plain_text_get_specific_errors() -> Result<()> {
     issued.save(&RealDisk, &late.join("client.pem"), &late.join("client-key.pem"))?;
     fs::copy(hosts.pki().join("ca/ca.pem"), late.join("ca.pem"))?;
     hosts.shows = Some(late);
-    let said = hosts.run(&STATUS)?;
-    ensure!(said.code == 4 && said.err.to_lowercase().contains("expired"), "{said:?}");
+    let output = hosts.run(&STATUS)?;
+    ensure!(output.code == 4 && output.err.to_lowercase().contains("expired"), "{output:?}");
     // Pass the certificate in environment variables.
     hosts.shows = Some(hosts.person("bob"));
     hosts.shows_by_variables = true;
-    let said = hosts.run(&STATUS)?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run(&STATUS)?;
+    ensure!(output.code == 0, "{output:?}");
     hosts.shows = None;
-    let said = hosts.run(&STATUS)?;
-    ensure!(said.code == 4 && said.err.contains("--cert"), "plain text at TLS: {said:?}");
+    let output = hosts.run(&STATUS)?;
+    ensure!(output.code == 4 && output.err.contains("--cert"), "plain text at TLS: {output:?}");
     Ok(())
 }
 
@@ -92,8 +92,11 @@ fn tls_to_a_plain_text_agent_gets_a_specific_error() -> Result<()> {
     hosts.certify(&["init", "--spec", "cluster.toml"])?;
     hosts.certify(&["issue", "ann", "--for", "operator"])?;
     hosts.shows = Some(hosts.person("ann"));
-    let said = hosts.run(&STATUS)?;
-    ensure!(said.code == 4 && said.err.contains(phrases::access::PLAIN_TEXT_SERVER), "{said:?}");
+    let output = hosts.run(&STATUS)?;
+    ensure!(
+        output.code == 4 && output.err.contains(phrases::access::PLAIN_TEXT_SERVER),
+        "{output:?}"
+    );
     hosts.shows = None;
     hosts.apply()?;
     Ok(())
@@ -109,14 +112,14 @@ fn changed_ca_bundle_restarts_stock_etcd_one_node_at_a_time() -> Result<()> {
     let phases = [&["rotate", "trust"][..], &["rotate", "reissue", "--carried"]];
     for (phase, rolls) in phases.into_iter().zip([true, false]) {
         hosts.certify(phase)?;
-        let said = hosts.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
-        ensure!(said.code == 0, "{phase:?}: {said:?}");
+        let output = hosts.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
+        ensure!(output.code == 0, "{phase:?}: {output:?}");
         let restarts =
-            said.out.lines().filter(|line| line.contains(phrases::change::CA_CHANGED)).count();
+            output.out.lines().filter(|line| line.contains(phrases::change::CA_CHANGED)).count();
         let now = pids(&hosts.await_converged(15)?);
         let changed = now.iter().zip(&last).filter(|(now, last)| now != last).count();
         let expected = if rolls { 3 } else { 0 };
-        assert_eq!((changed, restarts >= expected), (expected, true), "{phase:?}: {}", said.out);
+        assert_eq!((changed, restarts >= expected), (expected, true), "{phase:?}: {}", output.out);
         last = now;
     }
     hosts.certify(&["rotate", "drop", "--carried"])?;

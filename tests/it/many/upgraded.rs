@@ -101,9 +101,9 @@ fn exchange_during_changes(release: Release) -> Result<()> {
         };
         hosts.exchange(leader, build).with_context(|| format!("{what}: {leader} to {build:?}"))?;
         builds.insert(leader, build);
-        let said = joined(command)?;
-        note(&format!("{what}, {leader} to {build:?}: {said:?}"));
-        ensure!(said.code == 0, "{what}: {said:?}");
+        let printed = joined(command)?;
+        note(&format!("{what}, {leader} to {build:?}: {printed:?}"));
+        ensure!(printed.code == 0, "{what}: {printed:?}");
         let applied = words == APPLY || words.contains(&"member");
         all_is_well(&hosts, usize::from(words.contains(&"stop")), applied).context(what)?;
     }

@@ -29,20 +29,23 @@ fn a_new_host_joins_while_authentication_is_on_if_it_has_the_password() -> Resul
     }
     let add = ["member", "add", "n18", "--host", "10.0.34.18"];
     wait::until_blocking(SOON, "the agents have logged in, and miss a password", || {
-        let said = hosts.run(&[&add[..], &["--dry-run"]].concat())?;
-        let told = &phrases::access::password_unreadable(
+        let output = hosts.run(&[&add[..], &["--dry-run"]].concat())?;
+        let reported = &phrases::access::password_unreadable(
             "10.0.34.18",
             "root",
             "/etc/secret: No such file",
         );
-        ensure!(said.out.contains(told), "{said:?}");
+        ensure!(output.out.contains(reported), "{output:?}");
         Ok::<_, anyhow::Error>(())
     })?;
-    let said = hosts.run(&add)?;
-    ensure!(said.code == 5 && said.err.contains(phrases::change::NOTHING_WRITTEN), "{said:?}");
+    let output = hosts.run(&add)?;
+    ensure!(
+        output.code == 5 && output.err.contains(phrases::change::NOTHING_WRITTEN),
+        "{output:?}"
+    );
     give_password(&hosts, 18)?;
-    let said = hosts.run(&add)?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = hosts.run(&add)?;
+    ensure!(output.code == 0, "{output:?}");
     let status = hosts.await_converged(18)?;
     ensure!(status["quorum"]["voters"] == 4 && status["quorum"]["healthy"] == 4, "{status:#}");
     Ok(())

@@ -59,11 +59,11 @@ async fn all(api: &mut Api) -> Result<RangeResponse> {
 /// Copies a stopped member's directory, without the files that only etcd-node reads.
 fn copy_for_go(node: &mut Node) -> Result<()> {
     let (from, to) = (node.data_dir(), node.root().join("copy"));
-    for folder in ["member/wal", "member/snap"] {
-        fs::create_dir_all(to.join(folder))?;
-        for item in fs::read_dir(from.join(folder))? {
+    for dir in ["member/wal", "member/snap"] {
+        fs::create_dir_all(to.join(dir))?;
+        for item in fs::read_dir(from.join(dir))? {
             let item = item?;
-            fs::copy(item.path(), to.join(folder).join(item.file_name()))?;
+            fs::copy(item.path(), to.join(dir).join(item.file_name()))?;
         }
     }
     fs::remove_file(to.join("member/snap/db"))?;
@@ -93,8 +93,8 @@ fn export_store(node: &Node) -> Result<()> {
     Ok(())
 }
 
-fn snaps(folder: &Path) -> Result<usize> {
-    let names = fs::read_dir(folder.join("member/snap"))?;
+fn snaps(dir: &Path) -> Result<usize> {
+    let names = fs::read_dir(dir.join("member/snap"))?;
     let names: Vec<_> = names.collect::<Result<_, _>>()?;
     Ok(names.iter().filter(|item| item.file_name().to_string_lossy().ends_with(".snap")).count())
 }
@@ -144,7 +144,7 @@ async fn served_by_3_5(cluster: &mut Cluster, keys: RangeResponse, hash: (u32, i
 /// A lone 3.4 member cannot run at cluster version 3.5, so the log comes from a cluster with 3.4
 /// members.
 #[tokio::test]
-async fn a_3_4_replays_our_log_in_the_place_of_our_member() -> Result<()> {
+async fn a_3_4_replays_our_log_instead_of_our_member() -> Result<()> {
     let kinds = [Kind::Ours, Kind::Real34, Kind::Real34];
     let mut cluster = Cluster::start_mixed(&kinds, &["--pre-vote=true"]).await?;
     let mut api = cluster.nodes[0].api()?;

@@ -88,11 +88,11 @@ fn stock_etcd_is_not_created_with_a_mount_point_as_its_wal_dir() -> Result<()> {
     let kept = log.join("archive/n1-ab/0.wal");
     fs::create_dir_all(&kept)?;
     edit(&managed, Kind::Real34, &[("n1", format!("wal-dir = \"{}\"", log.display()))])?;
-    let said = managed.ended(&["apply", "cluster.toml", "--timeout", "10s"], 5)?;
+    let output = managed.ended(&["apply", "cluster.toml", "--timeout", "10s"], 5)?;
     ensure!(
-        said.contains(phrases::storage::MOUNT_POINT)
-            && said.contains(phrases::storage::CHANGE_DATA_DIR),
-        "{said}"
+        output.contains(phrases::storage::MOUNT_POINT)
+            && output.contains(phrases::storage::CHANGE_DATA_DIR),
+        "{output}"
     );
     ensure!(kept.is_dir() && log.join("lost+found").is_dir());
     let below = log.join("n1");
@@ -111,10 +111,10 @@ fn a_log_disk_inside_the_data_dir_keeps_its_member_until_it_is_outside() -> Resu
         (managed.root().join("data/n2/member/wal"), managed.root().join("fast"));
     let disk = SmallDisk::mount(&inside, "1g")?;
     managed.ended(&["apply", "cluster.toml"], 0)?;
-    let said = managed.ended(&["member", "replace", "n2", "--timeout", "20s"], 5)?;
+    let output = managed.ended(&["member", "replace", "n2", "--timeout", "20s"], 5)?;
     ensure!(
-        said.contains(phrases::storage::MOUNTED_INSIDE) && said.contains("`wal-dir`"),
-        "{said}"
+        output.contains(phrases::storage::MOUNTED_INSIDE) && output.contains("`wal-dir`"),
+        "{output}"
     );
     all_vote(&managed, 3)?;
     managed.ended(&["stop", "n2"], 0)?;
@@ -139,8 +139,8 @@ fn no_cluster_is_formed_on_a_dangling_symlink() -> Result<()> {
     let (link, real) = (managed.root().join("data/n2"), managed.root().join("disk/etcd"));
     fs::create_dir_all(managed.root().join("data"))?;
     std::os::unix::fs::symlink(&real, &link)?;
-    let said = managed.ended(&["apply", "cluster.toml", "--timeout", "10s"], 5)?;
-    ensure!(said.contains(phrases::storage::BROKEN_LINK), "{said}");
+    let output = managed.ended(&["apply", "cluster.toml", "--timeout", "10s"], 5)?;
+    ensure!(output.contains(phrases::storage::BROKEN_LINK), "{output}");
     ensure!(!managed.root().join("data/n1").exists(), "nothing is half-done");
     fs::create_dir_all(&real)?;
     managed.ended(&["apply", "cluster.toml"], 0)?;
@@ -190,11 +190,11 @@ fn member_stays_if_its_data_cannot_be_archived() -> Result<()> {
     let file = managed.root().join("cluster.toml");
     let spec = fs::read_to_string(&file)?;
     for change in ["replace", "remove"] {
-        let said = managed.ended(&["member", change, "n2", "--timeout", "20s"], 5)?;
+        let output = managed.ended(&["member", change, "n2", "--timeout", "20s"], 5)?;
         ensure!(
-            said.contains(phrases::storage::CANNOT_ARCHIVE)
-                && said.contains(phrases::change::NOTHING_WRITTEN),
-            "{said}"
+            output.contains(phrases::storage::CANNOT_ARCHIVE)
+                && output.contains(phrases::change::NOTHING_WRITTEN),
+            "{output}"
         );
         ensure!(fs::read_to_string(&file)? == spec, "the next command must not carry it out");
     }
@@ -210,8 +210,8 @@ fn member_stays_if_its_data_cannot_be_archived() -> Result<()> {
 fn failed_apply_reports_that_the_edit_remains() -> Result<()> {
     let managed = Managed::new(3, &spec(Kind::Ours)?)?;
     managed.ended(&["apply", "cluster.toml"], 0)?;
-    let said = managed.ended(&["member", "replace", "n2", "--timeout", "1ms"], 1)?;
-    ensure!(said.contains(&phrases::change::edit_remains("cluster.toml")), "{said}");
+    let output = managed.ended(&["member", "replace", "n2", "--timeout", "1ms"], 1)?;
+    ensure!(output.contains(&phrases::change::edit_remains("cluster.toml")), "{output}");
     managed.ended(&["apply", "cluster.toml", "--timeout", "90s"], 0)?;
     all_vote(&managed, 3)
 }
@@ -225,8 +225,8 @@ fn disk_swapped_under_a_running_node_is_reported() -> Result<()> {
     managed.ended(&["apply", "cluster.toml"], 0)?;
     let pids = manager::pids(&managed.status()?)?;
     let disk = fresh_disk(&managed.root().join("data/n2"))?;
-    let said = managed.ended(&["apply", "cluster.toml", "--timeout", "90s"], 1)?;
-    ensure!(said.contains(phrases::storage::REMOVED_OR_EMPTIED), "{said}");
+    let output = managed.ended(&["apply", "cluster.toml", "--timeout", "90s"], 1)?;
+    ensure!(output.contains(phrases::storage::REMOVED_OR_EMPTIED), "{output}");
     drop(disk);
     managed.ended(&["apply", "cluster.toml", "--timeout", "90s"], 0)?;
     ensure!(manager::pids(&managed.status()?)? == pids, "it ran on");
@@ -270,9 +270,9 @@ fn node_restarts_automatically_once_its_full_disk_has_space() -> Result<()> {
     wait::until_blocking(SOON, "the restart has failed", || {
         let member = managed.status()?["members"][0].clone();
         let reason = member["reason"].to_string();
-        let is_told = reason.contains(phrases::storage::DISK_FULL)
+        let is_reported = reason.contains(phrases::storage::DISK_FULL)
             && reason.contains(phrases::health::RESTART_FAILED);
-        ensure!(member["state"] == "backing-off" && is_told, "{member:#}");
+        ensure!(member["state"] == "backing-off" && is_reported, "{member:#}");
         Ok::<_, anyhow::Error>(())
     })?;
     fs::remove_file(&filler)?;
@@ -289,9 +289,9 @@ fn node_starts_automatically_once_its_data_dir_is_unlocked() -> Result<()> {
     managed.ended(&["apply", "cluster.toml"], 0)?;
     managed.ended(&["stop", "n1"], 0)?;
     let lock = RealDisk.lock(&managed.root().join("data/n1/member/lock"))?;
-    let said = managed.run(&["start", "n1", "--timeout", "5s"])?;
+    let output = managed.run(&["start", "n1", "--timeout", "5s"])?;
     let own = format!("pid {}", std::process::id());
-    ensure!(said.code != 0 && said.err.contains(&own), "{said:?}");
+    ensure!(output.code != 0 && output.err.contains(&own), "{output:?}");
     ensure!(managed.status()?["members"][0]["state"] == "foreign");
     drop(lock);
     wait::until_blocking(SOON, "the node recovers automatically", || all_vote(&managed, 1))

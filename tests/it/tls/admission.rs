@@ -48,7 +48,7 @@ fn try_all(
         let url = node_url.replace("https", caller.scheme);
         let mut arguments: Vec<&str> = caller.arguments.iter().map(String::as_str).collect();
         arguments.extend(["put", "k", "v"]);
-        ctl::run(version, &url, &arguments).map(|said| (caller.what, said.code == 0))
+        ctl::run(version, &url, &arguments).map(|output| (caller.what, output.code == 0))
     };
     // Run them concurrently, because a rejected etcdctl waits for its timeout.
     std::thread::scope(|scope| {

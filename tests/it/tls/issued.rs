@@ -21,15 +21,15 @@ use crate::harness::{ctl, ctl::Said, manager::Managed, oracle, oracle::Version, 
 const MANAGED: &str = "[tls]\nmode = \"managed\"\n";
 
 fn done(managed: &Managed, arguments: &[&str]) -> Result<Said> {
-    let said = managed.run(arguments)?;
-    ensure!(said.code == 0, "{arguments:?}: {said:?}");
-    Ok(said)
+    let output = managed.run(arguments)?;
+    ensure!(output.code == 0, "{arguments:?}: {output:?}");
+    Ok(output)
 }
 
 fn person(managed: &Managed, name: &str) -> (PathBuf, CertificateFiles) {
-    let folder = managed.root().join("pki/people").join(name);
-    let (certificate, key) = (folder.join("client.pem"), folder.join("client-key.pem"));
-    (folder.join("ca.pem"), CertificateFiles { certificate, key })
+    let dir = managed.root().join("pki/people").join(name);
+    let (certificate, key) = (dir.join("client.pem"), dir.join("client-key.pem"));
+    (dir.join("ca.pem"), CertificateFiles { certificate, key })
 }
 
 fn etcdctl(managed: &Managed, name: &str, words: &[&str]) -> Result<Said> {
@@ -47,15 +47,15 @@ fn etcdctl(managed: &Managed, name: &str, words: &[&str]) -> Result<Said> {
 #[test]
 fn nothing_starts_before_the_certificates_are_good() -> Result<()> {
     let managed = Managed::new(1, MANAGED)?;
-    let said = managed.run(&["apply"])?;
-    ensure!(said.code == 5 && said.err.contains("hosts/127.0.0.1/server.pem"), "{said:?}");
+    let output = managed.run(&["apply"])?;
+    ensure!(output.code == 5 && output.err.contains("hosts/127.0.0.1/server.pem"), "{output:?}");
     done(&managed, &["pki", "init", "--spec", "cluster.toml"])?;
     let host = managed.root().join("pki/hosts/127.0.0.1");
     std::fs::copy(host.join("agent-key.pem"), host.join("server-key.pem"))?;
-    let said = managed.run(&["apply"])?;
-    ensure!(said.code == 5 && said.err.contains("server-key.pem"), "{said:?}");
-    let said = managed.run(&["pki", "show", "--spec", "cluster.toml"])?;
-    ensure!(said.code == 1 && said.out.contains(phrases::access::UNUSABLE), "{said:?}");
+    let output = managed.run(&["apply"])?;
+    ensure!(output.code == 5 && output.err.contains("server-key.pem"), "{output:?}");
+    let output = managed.run(&["pki", "show", "--spec", "cluster.toml"])?;
+    ensure!(output.code == 1 && output.out.contains(phrases::access::UNUSABLE), "{output:?}");
     done(&managed, &["pki", "issue", "127.0.0.1", "--renew", "--spec", "cluster.toml"])?;
     done(&managed, &["apply"])?;
     Ok(())
@@ -109,8 +109,8 @@ async fn managed_cluster_rotates_its_ca_under_write_load() -> Result<()> {
     more(&written).await?;
     stop.store(true, Ordering::Relaxed);
     writing.await??;
-    let said = etcdctl(&managed, "writer", &["get", "k0"])?;
-    ensure!(said.code == 0 && said.out.contains("k0"), "{said:?}");
+    let output = etcdctl(&managed, "writer", &["get", "k0"])?;
+    ensure!(output.code == 0 && output.out.contains("k0"), "{output:?}");
     for file in [&old.certificate, &old.key] {
         std::fs::copy(kept.join(file.file_name().context("a name")?), file)?;
     }
@@ -131,8 +131,8 @@ fn stock_etcd_runs_with_managed_certificates() -> Result<()> {
     done(&managed, &["pki", "init", "--spec", "cluster.toml"])?;
     done(&managed, &["pki", "issue", "user", "--for", "client"])?;
     done(&managed, &["apply"])?;
-    let said = etcdctl(&managed, "user", &["put", "k", "v"])?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = etcdctl(&managed, "user", &["put", "k", "v"])?;
+    ensure!(output.code == 0, "{output:?}");
     Ok(())
 }
 
@@ -149,12 +149,12 @@ fn members_of_3_4_are_not_upgraded_one_by_one_while_certificates_name_users() ->
     done(&managed, &["apply"])?;
     let user = ["user", "add", "root", "--no-password"];
     for words in [&user[..], &["user", "grant-role", "root", "root"], &["auth", "enable"]] {
-        let said = etcdctl(&managed, "root", words)?;
-        ensure!(said.code == 0, "{words:?}: {said:?}");
+        let output = etcdctl(&managed, "root", words)?;
+        ensure!(output.code == 0, "{words:?}: {output:?}");
     }
     managed.write_spec(&spec(Version::V35)?)?;
-    let said = managed.run(&["apply"])?;
-    ensure!(said.code == 5 && said.err.contains("etcdctl auth disable"), "{said:?}");
+    let output = managed.run(&["apply"])?;
+    ensure!(output.code == 5 && output.err.contains("etcdctl auth disable"), "{output:?}");
     ensure!(etcdctl(&managed, "root", &["auth", "disable"])?.code == 0, "it is switched off");
     done(&managed, &["apply"])?;
     assert_eq!(managed.status()?["members"][0]["version"], Version::V35.number());

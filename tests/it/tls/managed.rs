@@ -30,8 +30,8 @@ fn a_spec_with_tls_becomes_a_cluster_that_the_manager_reaches() -> Result<()> {
             pki.bundle()
         ),
     )?;
-    let said = managed.run(&["apply"])?;
-    ensure!(said.code == 0, "{said:?}");
+    let output = managed.run(&["apply"])?;
+    ensure!(output.code == 0, "{output:?}");
     let status = managed.run(&["status"])?;
     ensure!(status.code == 0, "{status:?}");
     let endpoints = managed.endpoints().replace("http://", "https://");
@@ -52,8 +52,8 @@ fn a_spec_with_tls_becomes_a_cluster_that_the_manager_reaches() -> Result<()> {
     // One of them is the leader, so this also transfers leadership over TLS. Each must be healthy
     // before the next.
     for node in ["n1", "n2", "n3"] {
-        let said = managed.run(&["restart", node])?;
-        ensure!(said.code == 0, "{said:?}");
+        let output = managed.run(&["restart", node])?;
+        ensure!(output.code == 0, "{output:?}");
     }
     ensure!(run(&["get", "k"])?.contains('v'), "the key is gone");
     // The manager also loads a new CA without any restart.
@@ -88,18 +88,18 @@ fn one_nodes_lost_certificate_holds_up_no_change_of_the_others() -> Result<()> {
     let lost = pki.path("n2.pem");
     std::fs::rename(&lost, lost.with_extension("aside"))?;
     managed.write_spec(&format!("{tls}[defaults.flags]\nsnapshot-count = 4321\n"))?;
-    let said = managed.ended(&["apply"], 1)?;
+    let output = managed.ended(&["apply"], 1)?;
     ensure!(
-        said.contains(phrases::change::CANNOT_APPLY_SETTINGS) && said.contains("n2.pem"),
-        "{said}"
+        output.contains(phrases::change::CANNOT_APPLY_SETTINGS) && output.contains("n2.pem"),
+        "{output}"
     );
     let after = pids(&managed.status()?)?;
     let is_same = |at: usize| before[at] == after[at];
     ensure!([0, 1, 2].map(is_same) == [false, true, false], "{before:?} {after:?}");
     // A spec that names missing files is rejected before any change.
     managed.write_spec(&tls.replace("{node}.pem", "none-{node}.pem"))?;
-    let said = managed.ended(&["apply"], 5)?;
-    ensure!(said.contains("none-n1.pem"), "{said}");
+    let output = managed.ended(&["apply"], 5)?;
+    ensure!(output.contains("none-n1.pem"), "{output}");
     ensure!(pids(&managed.status()?)? == after);
     managed.write_spec(&tls)?;
     managed.ended(&["member", "remove", "n2"], 0)?;
@@ -115,8 +115,8 @@ fn node_with_an_expired_certificate_is_unhealthy_until_renewal() -> Result<()> {
         pki.member(node)?;
     }
     let life = Duration::from_secs(20);
-    let begun = SystemClock.wall() + life - Duration::from_secs(3600);
-    pki.issue("n2", ("n2", &["127.0.0.1", "localhost"]), Purpose::Peer, begun)?;
+    let started = SystemClock.wall() + life - Duration::from_secs(3600);
+    pki.issue("n2", ("n2", &["127.0.0.1", "localhost"]), Purpose::Peer, started)?;
     let tls = format!(
         "[tls]\nmode = \"files\"\ncert-file = {:?}\nkey-file = {:?}\ntrusted-ca-file = {:?}\n",
         pki.path("{node}.pem"),
@@ -136,8 +136,8 @@ fn node_with_an_expired_certificate_is_unhealthy_until_renewal() -> Result<()> {
         Ok::<_, anyhow::Error>(())
     })?;
     managed.write_spec(&format!("{tls}[defaults.flags]\nsnapshot-count = 4321\n"))?;
-    let said = managed.ended(&["apply", "--timeout", "5s"], 1)?;
-    ensure!(said.contains("n2.pem") && said.contains("expired"), "{said}");
+    let output = managed.ended(&["apply", "--timeout", "5s"], 1)?;
+    ensure!(output.contains("n2.pem") && output.contains("expired"), "{output}");
     ensure!(pids(&managed.status()?)? == before, "nothing was restarted");
     pki.member("n2")?;
     managed.ended(&["apply"], 0)?;

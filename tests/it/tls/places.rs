@@ -65,8 +65,8 @@ fn any_command_renews_the_certificate_of_a_context_whose_ca_is_here() -> Result<
          key = {key:?}\ncacert = {bundle:?}\npki = {pki:?}\n"
     );
     disk::replace(&RealDisk, &contexts, text.as_bytes())?;
-    let said = managed.run(&["check"])?;
+    let output = managed.run(&["check"])?;
     let days = authority::inspect(&file)?[0].days_left(SystemClock.wall());
-    ensure!(said.code == 0 && days > 360, "{days} days left: {said:?}");
+    ensure!(output.code == 0 && days > 360, "{days} days left: {output:?}");
     Ok(())
 }

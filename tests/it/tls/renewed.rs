@@ -48,8 +48,8 @@ fn cluster(kind: Kind, count: u8, extra: &str) -> Result<Hosts> {
 }
 
 fn exits(hosts: &Hosts, arguments: &[&str], code: i32) -> Result<()> {
-    let said = hosts.run(arguments)?;
-    ensure!(said.code == code, "{arguments:?}: {said:?}");
+    let output = hosts.run(arguments)?;
+    ensure!(output.code == code, "{arguments:?}: {output:?}");
     Ok(())
 }
 
@@ -331,12 +331,12 @@ fn soak_every_stock_release_accepts_the_chains_and_the_revocation_list() -> Resu
         let files = [("cacert", "ca.pem"), ("cert", "client.pem"), ("key", "client-key.pem")];
         let options =
             files.map(|(option, file)| format!("--{option}={}", dir.join(file).display()));
-        let said = joined(hosts.network.on(OPERATOR, move || {
+        let output = joined(hosts.network.on(OPERATOR, move || {
             let words: Vec<&str> = options.iter().map(String::as_str).collect();
             let url = format!("https://{}:2379", netns::address(15));
             ctl::run(version, &url, &[&words[..], &["put", "k", "v"]].concat())
         }))?;
-        ensure!(said.code == 0, "{kind:?}: {said:?}");
+        ensure!(output.code == 0, "{kind:?}: {output:?}");
         let replaced = copied(&hosts, &hosts.certificates_of(16), "replaced")?;
         exits(&hosts, &["pki", "issue", &netns::address(16), "--renew"], 0)?;
         await_admission(&hosts, &replaced, 15, false).with_context(|| format!("{kind:?}"))?;

@@ -63,26 +63,26 @@ async fn ca_is_rotated_under_load_without_a_restart_or_a_failed_write() -> Resul
     let urls: Vec<String> = cluster.nodes.iter().map(secure_url).collect();
     let shared = (Arc::clone(&stop), Arc::clone(&written));
     let writing = tokio::spawn(write_on(urls, pki.bundle(), Arc::clone(&shown), shared));
-    let goes_on = async || {
+    let continues = async || {
         more(&written).await.map_err(|error| match writing.is_finished() {
             true => error.context("the writer failed"),
             false => error,
         })
     };
-    goes_on().await?;
+    continues().await?;
     // Trust both CAs, then reissue the certificates, then drop the old CA.
     pki.authority = pki.authority.succeed("second", SystemClock.wall())?;
     put(&pki.bundle(), &pki.authority.bundle())?;
-    goes_on().await?;
+    continues().await?;
     // The pair is briefly mismatched, because the key is replaced before the certificate.
     pki.member("member")?;
-    goes_on().await?;
+    continues().await?;
     let fresh = pki.client("fresh")?;
     *shown.lock() = fresh.clone();
-    goes_on().await?;
+    continues().await?;
     pki.authority.drop_older();
     put(&pki.bundle(), &pki.authority.bundle())?;
-    goes_on().await?;
+    continues().await?;
     stop.store(true, Ordering::Relaxed);
     writing.await??;
     for node in &cluster.nodes {

@@ -54,7 +54,7 @@ async fn answers(kind: Kind, pki: &Pki) -> Result<Vec<(i32, String, String)>> {
     let known = issue("root")?;
     serving(&cluster.nodes[0], &connect(&cluster.nodes[0], &pki.bundle(), Some(known))?).await?;
     let url = secure_url(&cluster.nodes[0]);
-    let mut said = Vec::new();
+    let mut output = Vec::new();
     for (who, command) in COMMANDS {
         let files = issue(who)?;
         let mut arguments = vec![
@@ -66,9 +66,9 @@ async fn answers(kind: Kind, pki: &Pki) -> Result<Vec<(i32, String, String)>> {
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
         let answer = ctl::run(Version::V35, &url, &arguments)?;
         let error = answer.err.lines().find(|line| line.starts_with("Error")).unwrap_or_default();
-        said.push((answer.code, answer.out, error.to_owned()));
+        output.push((answer.code, answer.out, error.to_owned()));
     }
-    Ok(said)
+    Ok(output)
 }
 
 #[tokio::test]

@@ -143,11 +143,11 @@ fn register(call: &Call) -> Option<i64> {
 /// Checks that no call returns a lower value than a call that finished before it started.
 fn never_back(
     calls: &[Call],
-    told: impl Fn(&Call) -> Option<i64>,
-    tells: impl Fn(&Call) -> Option<i64>,
+    reported: impl Fn(&Call) -> Option<i64>,
+    reports: impl Fn(&Call) -> Option<i64>,
 ) -> Result<()> {
     let mut by_end: Vec<(&Call, i64)> =
-        calls.iter().filter_map(|call| Some((call, told(call)?))).collect();
+        calls.iter().filter_map(|call| Some((call, reported(call)?))).collect();
     by_end.sort_unstable_by_key(|(call, _)| call.ended);
     let mut by_begin: Vec<&Call> = calls.iter().collect();
     by_begin.sort_unstable_by_key(|call| call.begun);
@@ -160,7 +160,7 @@ fn never_back(
             }
             next += 1;
         }
-        let Some(value) = tells(call) else { continue };
+        let Some(value) = reports(call) else { continue };
         ensure!(value >= floor, "{value} after {floor}: {call:?} after {teller:?}");
     }
     Ok(())

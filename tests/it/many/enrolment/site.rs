@@ -74,10 +74,14 @@ impl Site {
 
     /// Runs a command that must exit with `code`.
     pub(super) fn expect(&self, code: i32, machine: u8, script: &str) -> Result<Said> {
-        let said = self.run(machine, script)?;
+        let printed = self.run(machine, script)?;
         let log = fs::read_to_string(self.file(machine, "/var/log/etcd-manager.log"));
-        ensure!(said.code == code, "{script} on {machine}: {said:#?}\n{}", log.unwrap_or_default());
-        Ok(said)
+        ensure!(
+            printed.code == code,
+            "{script} on {machine}: {printed:#?}\n{}",
+            log.unwrap_or_default()
+        );
+        Ok(printed)
     }
 
     /// Runs `init` for these hosts. The spec gets no ballast, which would fill the test's disk.
@@ -112,8 +116,9 @@ impl Site {
     /// Waits until `status` reports a converged cluster with this many healthy voters.
     pub(super) fn await_healthy(&self, voters: u8) -> Result<()> {
         wait::until_blocking(crate::many::SOON, "all voters are healthy", || {
-            let said = self.run(OPERATOR, "etcd-manager status --output json")?;
-            let status: serde_json::Value = serde_json::from_str(&said.out).context(said.err)?;
+            let printed = self.run(OPERATOR, "etcd-manager status --output json")?;
+            let status: serde_json::Value =
+                serde_json::from_str(&printed.out).context(printed.err)?;
             ensure!(
                 status["converged"] == true && status["quorum"]["healthy"] == voters,
                 "{status:#}"

@@ -53,17 +53,17 @@ fn one_confirmation_recovers_the_control_group_and_the_cluster() -> Result<()> {
     let run = |hosts: &Hosts, more: &[&str]| hosts.run_at(17, &[&["recover"], more].concat());
     assert_eq!(run(&hosts, &["--lost", "n15,n99"])?.code, 2);
     for name in ["n15", "10.0.34.15"] {
-        let said = run(&hosts, &["--lost", name, "--yes", "--accept-loss", "any"])?;
-        ensure!(said.code == 5 && said.err.contains(phrases::recovery::NOT_LOST), "{said:?}");
+        let output = run(&hosts, &["--lost", name, "--yes", "--accept-loss", "any"])?;
+        ensure!(output.code == 5 && output.err.contains(phrases::recovery::NOT_LOST), "{output:?}");
     }
     lose(&mut hosts, 15)?;
     lose(&mut hosts, 16)?;
     let own = agent(17);
-    let said = at_terminal(&hosts, &["recover", "--lost", "n15,n16", "--agent", &own], "many")?;
-    note(&format!("{}{}", said.out, said.err));
-    ensure!(said.code == 0, "{said:?}");
-    ensure!(said.err.contains(phrases::agent::NEW_GROUP), "{said:?}");
-    ensure!(said.out.contains("member move n16 --host"), "{said:?}");
+    let output = at_terminal(&hosts, &["recover", "--lost", "n15,n16", "--agent", &own], "many")?;
+    note(&format!("{}{}", output.out, output.err));
+    ensure!(output.code == 0, "{output:?}");
+    ensure!(output.err.contains(phrases::agent::NEW_GROUP), "{output:?}");
+    ensure!(output.out.contains("member move n16 --host"), "{output:?}");
     assert_eq!(read(&hosts, 17)?.0.len(), 10);
     let report = hosts.run_at(17, &["report", "--output", "json"])?;
     assert_eq!(serde_json::from_str::<Value>(&report.out)?["phase"], "closed", "{report:?}");
@@ -79,27 +79,30 @@ fn soak_a_second_run_finishes_the_recovery_and_its_commands_restore_the_size() -
     lose(&mut hosts, 15)?;
     lose(&mut hosts, 16)?;
     let expect = |words: &str, code: i32| {
-        let said = hosts.run_at(17, &words.split(' ').collect::<Vec<_>>())?;
-        note(&format!("$ {words}\n{}{}", said.out, said.err));
-        ensure!(said.code == code, "{words}: {said:?}");
-        Ok(said)
+        let output = hosts.run_at(17, &words.split(' ').collect::<Vec<_>>())?;
+        note(&format!("$ {words}\n{}{}", output.out, output.err));
+        ensure!(output.code == code, "{words}: {output:?}");
+        Ok(output)
     };
-    let said = expect("recover --lost n15 --yes --accept-loss any", 5)?;
-    ensure!(said.err.contains("--lost 10.0.34.16"), "n16 may be running: {said:?}");
+    let output = expect("recover --lost n15 --yes --accept-loss any", 5)?;
+    ensure!(output.err.contains("--lost 10.0.34.16"), "n16 may be running: {output:?}");
     expect("recover --lost n15,n16 --dry-run --verbose", 0)?;
     expect("recover --lost n15,n16", 5)?;
-    let said = expect("recover --lost n15 10.0.34.16 --yes --output json", 5)?;
-    let plan: Value = serde_json::from_str(&said.out).with_context(|| format!("{said:?}"))?;
+    let output = expect("recover --lost n15 10.0.34.16 --yes --output json", 5)?;
+    let plan: Value = serde_json::from_str(&output.out).with_context(|| format!("{output:?}"))?;
     assert_eq!(plan["lost_hosts"], json!(["10.0.34.15", "10.0.34.16"]), "{plan:#}");
     assert_eq!(plan["control_group"]["verdict"], "successor", "{plan:#}");
 
     let own = agent(17);
     let declined = at_terminal(&hosts, &["recover", "--lost", "n15,n16", "--agent", &own], "no")?;
     ensure!(declined.code == 5, "{declined:?}");
-    let said = expect("control recover --confirm-lost 10.0.34.15 10.0.34.16 --yes", 0)?;
-    ensure!(said.err.contains(phrases::agent::STARTING_GROUP), "nothing changed before: {said:?}");
-    let said = at_terminal(&hosts, &["recover", "--lost", "n15,n16", "--agent", &own], "many")?;
-    ensure!(said.code == 0 && !said.err.contains(phrases::agent::NEW_GROUP), "{said:?}");
+    let output = expect("control recover --confirm-lost 10.0.34.15 10.0.34.16 --yes", 0)?;
+    ensure!(
+        output.err.contains(phrases::agent::STARTING_GROUP),
+        "nothing changed before: {output:?}"
+    );
+    let output = at_terminal(&hosts, &["recover", "--lost", "n15,n16", "--agent", &own], "many")?;
+    ensure!(output.code == 0 && !output.err.contains(phrases::agent::NEW_GROUP), "{output:?}");
     let again = expect("recover --lost n15,n16 --yes --accept-loss any", 0)?;
     assert_eq!(expect("report 2", 2)?.out, "", "there was only one recovery");
     for line in again.out.lines().filter_map(|line| line.strip_prefix("  etcd-manager ")) {
@@ -128,13 +131,16 @@ fn soak_a_lost_host_and_a_lost_disk_are_recovered_unattended() -> Result<()> {
     super::super::disaster::wipe(&hosts.data_dir(16))?;
     hosts.start_agent(16)?;
     let recover = ["recover", "--lost", "n15,n16", "--yes", "--accept-loss", "10000"];
-    let said = wait::until_blocking(SOON, "the cluster is recovered", || {
-        let said = hosts.run(&recover)?;
-        note(&format!("{}{}", said.out, said.err));
-        ensure!(said.code == 0, "{said:?}");
-        Ok(said)
+    let output = wait::until_blocking(SOON, "the cluster is recovered", || {
+        let output = hosts.run(&recover)?;
+        note(&format!("{}{}", output.out, output.err));
+        ensure!(output.code == 0, "{output:?}");
+        Ok(output)
     })?;
-    ensure!(said.out.contains("member move n15") && !said.out.contains("move n16"), "{said:?}");
+    ensure!(
+        output.out.contains("member move n15") && !output.out.contains("move n16"),
+        "{output:?}"
+    );
     assert_eq!(hosts.status_of(17)?["quorum"]["healthy"], 2);
     Ok(())
 }
