@@ -26,8 +26,6 @@ use crate::{
     ssh::{SshOption, adoption::Adoption},
 };
 
-/// The PID file that the replacement init script reads.
-const PID_FILE: &str = "/var/run/etcd-manager.pid";
 /// How long `--undo` waits for a host to restore its original init files.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(20);
 const UNDO_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -111,12 +109,12 @@ pub(crate) async fn adopt(
         }
         if arguments.dry_run {
             screen.error(&announcement);
-            return preview(arguments, &draft, screen).await;
+            return preview(arguments, &members, &draft, screen).await;
         }
         screen.line(&announcement);
-        let has_starters = members.iter().any(|member| !member.found.starters.is_empty());
+
         let (mut agent, mut outcome) =
-            take_over(arguments, has_starters, &draft, environment, screen).await?;
+            take_over(arguments, &members, &draft, environment, screen).await?;
         if outcome.code() == 0 && draft::was_managed(&members) {
             outcome = confirm_spec(arguments, &draft, &mut agent, screen).await?;
         }
@@ -139,9 +137,9 @@ async fn adopt_stopped(
     if arguments.dry_run {
         // Only an agent can check the data directories.
         connect::require_agent(&draft.loaded.spec, &arguments.reach).await?;
-        return preview(arguments, &draft, screen).await;
+        return preview(arguments, &[], &draft, screen).await;
     }
-    let (mut agent, outcome) = take_over(arguments, false, &draft, environment, screen).await?;
+    let (mut agent, outcome) = take_over(arguments, &[], &draft, environment, screen).await?;
     if outcome.code() != 0 {
         return Ok(outcome);
     }
@@ -194,13 +192,15 @@ async fn resume(
 /// The dry run: prints the spec and checks whether the cluster can be adopted with it.
 async fn preview(
     arguments: &Adopt,
+    members: &[Adoptee],
     draft: &Draft,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
     if draft.is_new {
         screen.print(&draft.loaded.text);
     }
-    match connect::find_agent(&draft.loaded.spec, &arguments.reach).await {
+    let agent = connect::find_agent(&draft.loaded.spec, &arguments.reach).await;
+    match agent.filter(|_| !needs_second_agent(members)) {
         Some(mut agent) => {
             let message = may_adopt(&mut agent, draft.request(arguments)).await?;
             screen.error(&message);
@@ -210,17 +210,27 @@ async fn preview(
     Ok(Outcome::Done)
 }
 
+/// Whether this machine's agent manages another cluster, so that these members need their own.
+fn needs_second_agent(members: &[Adoptee]) -> bool {
+    members.iter().any(|member| member.found.other_cluster.is_some())
+}
+
 /// Asks the agents to adopt the members. A new spec file is written only after their checks pass.
 async fn take_over(
     arguments: &Adopt,
-    has_starters: bool,
+    members: &[Adoptee],
     draft: &Draft,
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<(AgentClient<Channel>, Outcome), Failure> {
     let (spec, reach) = (&draft.loaded.spec, &arguments.reach);
-    let pid_file = has_starters.then_some(PID_FILE);
-    let mut agent = connect::find_or_start_service(spec, reach, environment, pid_file).await?;
+    let has_starters = members.iter().any(|member| !member.found.starters.is_empty());
+    let pid_file = has_starters.then(|| host::agent_pid_file(&spec.agent.state_dir, &spec.name));
+    let mut agent = if needs_second_agent(members) {
+        connect::start_agent(&spec.agent.state_dir, environment, pid_file.as_deref()).await?
+    } else {
+        connect::find_or_start_service(spec, reach, environment, pid_file.as_deref()).await?
+    };
     may_adopt(&mut agent, draft.request(arguments)).await?;
     if draft.is_new {
         draft.write(&*environment.disk)?;

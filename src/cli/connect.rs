@@ -109,12 +109,14 @@ pub(crate) async fn spec_or_applied(
 }
 
 /// Connects to a host's agent before there is a spec. Uses the socket for a packaged agent on this
-/// machine.
+/// machine, unless `port` is another agent's.
 pub(crate) async fn agent_at(
     host: &str,
+    port: Option<u16>,
     reach: &AgentOption,
 ) -> Result<AgentClient<Channel>, String> {
-    let packaged = match this_host::agent_file().filter(|_| is_local(host)) {
+    let is_meant = port.is_none_or(|port| port == agent_port());
+    let packaged = match this_host::agent_file().filter(|_| is_meant && is_local(host)) {
         Some(file) => on_socket(file.state_dir.join(SOCKET)).await,
         None => None,
     };
@@ -122,9 +124,27 @@ pub(crate) async fn agent_at(
         return Ok(link.agent.clone());
     }
     // Each loopback address of this machine may have its own agent.
-    let address = address::completed(host, None, &reach.means);
+    let address = address::completed(host, port, &reach.means);
     let dialled = Box::pin(address::by_address(Target { host, address: &address }, &reach.means));
     dialled.await.or_else(|reason| packaged.ok_or(reason)).map(|link| link.agent)
+}
+
+/// Connects to the agent with this state directory. Also returns its host, which is empty for an
+/// embedded agent.
+pub(crate) async fn agent_in(state_dir: &Path) -> Option<(AgentClient<Channel>, String)> {
+    on_socket(state_dir.join(SOCKET)).await.map(|link| (link.agent, link.host))
+}
+
+/// Connects to the agent with this state directory, and starts it if necessary.
+pub(crate) async fn start_agent(
+    state_dir: &Path,
+    environment: &Environment,
+    pid_file: Option<&str>,
+) -> Result<AgentClient<Channel>, Failure> {
+    match agent_in(state_dir).await {
+        Some((agent, _)) => Ok(agent),
+        None => start(state_dir, environment, pid_file).await,
+    }
 }
 
 /// Connects to every agent that listens on a Unix socket on this machine.

@@ -4,6 +4,7 @@ use std::{
     io::{self, IsTerminal, Write},
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use agent::{AgentError, AgentOptions, enrol::Pending};
@@ -20,6 +21,7 @@ use tracing_subscriber::{
 };
 
 use crate::{
+    connect,
     options::{Environment, SpecOption},
     outcome::{BAD_SPEC, FAILED, Failure, Outcome, TAKEN, UNREADABLE},
     screen::Screen,
@@ -28,6 +30,7 @@ use crate::{
 /// The size at which the agent's log file is rotated.
 const LOG_BYTES_MAX: u64 = 10 * 1024 * 1024;
 const LOGS_KEPT: u32 = 3;
+const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The directory in which `--auto` looks for `agent.toml` and `cluster.toml`.
 pub(crate) const CONFIG_DIR: &str = "/etc/etcd-manager";
 
@@ -65,6 +68,7 @@ const FILES_MIN: u64 = 65_536;
 /// Options that do something other than run an agent.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
+#[expect(clippy::struct_excessive_bools, reason = "each is an option of its own")]
 pub(crate) struct Instead {
     /// Validate the --config file and its certificates, then exit
     #[arg(long, requires = "configured")]
@@ -73,6 +77,25 @@ pub(crate) struct Instead {
     /// again
     #[arg(long, conflicts_with_all = ["replace", "pid_file"])]
     stop: bool,
+    /// Wait until the running agent reports that this host's nodes serve clients, then exit
+    #[arg(long, conflicts_with_all = ["replace", "pid_file"])]
+    wait: bool,
+}
+
+/// Waits until this host's nodes are healthy. The agent may start or restart meanwhile.
+async fn await_nodes(state_dir: &Path) {
+    loop {
+        if let Some((mut agent, host)) = connect::agent_in(state_dir).await
+            && let Ok(report) = connect::status(&mut agent).await
+        {
+            let members = report.members.iter();
+            let mut own = members.filter(|it| host.is_empty() || it.host.as_ref() == Some(&host));
+            if !report.members.is_empty() && own.all(|member| member.health == "healthy") {
+                return;
+            }
+        }
+        tokio::time::sleep(WAIT_POLL_INTERVAL).await;
+    }
 }
 
 /// Returns the `agent.toml` to use, if any, and the spec file that applies without one.
@@ -102,7 +125,10 @@ fn files(agent: &Agent) -> Result<(Option<PathBuf>, PathBuf), Failure> {
 pub(crate) async fn run(agent: &Agent, environment: &Environment) -> Result<Outcome, Failure> {
     let (config, spec_file) = files(agent)?;
     let config = config.as_deref();
-    let loaded = config.filter(|_| !agent.instead.stop).map(agent_file::load).transpose()?;
+    let loaded = config
+        .filter(|_| !agent.instead.stop && !agent.instead.wait)
+        .map(agent_file::load)
+        .transpose()?;
     let state_dir = match (&loaded, config, &agent.state_dir) {
         (Some((file, _)), ..) => file.state_dir.clone(),
         (None, Some(config), _) => agent_file::state_dir(config)?,
@@ -110,6 +136,10 @@ pub(crate) async fn run(agent: &Agent, environment: &Environment) -> Result<Outc
         (None, None, None) => spec::state_dir(&spec_file)?,
     };
     let state_dir: PathBuf = std::path::absolute(state_dir)?;
+    if agent.instead.wait {
+        await_nodes(&state_dir).await;
+        return Ok(Outcome::Done);
+    }
     log_to(agent.log_file.as_deref())?;
     for warning in loaded.iter().flat_map(|(_, warnings)| warnings) {
         tracing::warn!("{warning}");

@@ -3,6 +3,8 @@
 
 mod replaced;
 mod script;
+pub(crate) mod service;
+mod settings;
 mod unit;
 
 use std::{
@@ -13,11 +15,14 @@ use std::{
 
 use control::Entry;
 use nix::unistd::{AccessFlags, access};
-use spec::{DataPlace, FoundNode};
+use spec::{DataPlace, FoundNode, NodeSpec};
 use supervise::{ShimOrder, process::data_dir_owner};
 use tokio::task::spawn_blocking;
 
-use self::replaced::{Before, Replaced};
+use self::{
+    replaced::{Before, Replaced},
+    service::Service,
+};
 use crate::host::{Host, HostSettings};
 
 /// The marker file in the data directory of a managed `etcd-node`.
@@ -30,6 +35,11 @@ pub enum BootError {
     Replace { file: PathBuf, error: io::Error },
     #[error("cannot activate the new systemd units: {0}")]
     Activate(io::Error),
+    #[error(
+        "{} already starts the agent of another cluster with the same name. Undo the adoption, and adopt this cluster with another `name` in its spec",
+        file.display()
+    )]
+    ServiceTaken { file: PathBuf },
     #[error(transparent)]
     Panicked(#[from] tokio::task::JoinError),
 }
@@ -58,12 +68,38 @@ pub(crate) enum RestoreRefusal {
     VersionUnknown { reason: String },
 }
 
-/// Finds the scripts and units, other than the manager's, that start this node.
-pub(crate) fn of_others(data_dir: &Path, pid: Option<i32>) -> Vec<PathBuf> {
-    let mut files = script::of_others(data_dir);
-    let units = unit::of_others(&files, data_dir, pid);
-    files.extend(units);
-    files
+/// Finds the scripts and units, other than the manager's, that start this node. `state_dir` is that
+/// of the host's agent, if there is one.
+pub(crate) fn of_others(
+    state_dir: Option<&Path>,
+    node: &str,
+    data_dir: &Path,
+    pid: Option<i32>,
+) -> Vec<PathBuf> {
+    let find = |may_guess: bool| {
+        let mut files = script::of_others(data_dir, may_guess);
+        let units = unit::of_others(&files, data_dir, pid);
+        files.extend(units);
+        files
+    };
+    let certain = find(false);
+    let notes = state_dir.map(replaced::all).unwrap_or_default();
+    let noted = notes.iter().filter(|(_, note)| note.node == node).map(|(file, _)| file);
+    // If the node has a service of another name, a script named `etcd` may be another cluster's.
+    let has_other_name = |file: &PathBuf| {
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        let is_drop_in = unit::is_systemds(file) && unit::name(file).is_none();
+        !is_drop_in
+            && Service::of_unit(&name).is_none()
+            && name.trim_end_matches(".service") != "etcd"
+    };
+    if certain.iter().chain(noted).any(has_other_name) { certain } else { find(true) }
+}
+
+/// Describes which settings of these files' units the adoption keeps, and which it drops.
+pub(crate) fn describe_units(files: &[PathBuf]) -> Vec<String> {
+    let units = files.iter().filter_map(|file| unit::name(file));
+    units.flat_map(|name| unit::settings_of(name).describe()).collect()
 }
 
 /// Returns the reason if these scripts and units cannot be replaced, which prevents adoption.
@@ -93,44 +129,100 @@ pub(crate) async fn replace_with_agent(
         None => format!("--file {}", spec.display()),
     };
     let (settings, order) = (host.settings.clone(), order.clone());
-    spawn_blocking(move || replace_all(&settings, &order, &arguments)).await?
+    let applied = host.spec().ok().flatten();
+    let cluster = applied.as_ref().map_or_else(|| order.node.clone(), |spec| spec.name.clone());
+    let nodes = applied.iter().flat_map(|spec| &spec.nodes);
+    let local = nodes.filter(|node| host.name().is_none_or(|own| node.host == own)).cloned();
+    let agent = Agent { cluster, arguments, nodes: local.collect() };
+    spawn_blocking(move || replace_all(&settings, &order, &agent)).await?
+}
+
+/// The agent that the replacements start.
+struct Agent {
+    cluster: String,
+    arguments: String,
+    /// Its host's nodes.
+    nodes: Vec<NodeSpec>,
+}
+
+impl Agent {
+    /// The units that stand for its nodes, or will once those are adopted.
+    fn units(&self, state_dir: &Path) -> Vec<String> {
+        let pending = self.nodes.iter().flat_map(|node| {
+            let pid = data_dir_owner(&node.data_dir).map(|owner| owner.pid);
+            of_others(Some(state_dir), &node.name, &node.data_dir, pid)
+        });
+        let files = pending.chain(replaced::all(state_dir).into_iter().map(|(file, _)| file));
+        files.filter_map(|file| unit::name(&file).map(str::to_owned)).collect()
+    }
 }
 
 fn replace_all(
     settings: &HostSettings,
     order: &ShimOrder,
-    arguments: &str,
+    agent: &Agent,
 ) -> Result<Vec<PathBuf>, BootError> {
+    let (state_dir, arguments) = (settings.state_dir.as_path(), agent.arguments.as_str());
     let pid = data_dir_owner(&order.data_dir).map(|owner| owner.pid);
-    let files = of_others(&order.data_dir, pid);
-    let units = files.iter().find_map(|file| unit::name(file)).map(str::to_owned);
-    let agent = units.as_ref().and_then(|_| unit::of_agent());
-    // Replace drop-ins first: once the unit itself is replaced, a retry no longer finds it.
-    let names = files.iter().filter_map(|file| unit::name(file));
-    let additions: Vec<PathBuf> = names.flat_map(unit::additions).collect();
-    for file in additions.iter().chain(&files).chain(&agent) {
-        let own = if unit::is_systemds(file) {
-            unit::own(settings, file, units.as_deref().unwrap_or_default(), arguments)
+    let files = of_others(Some(state_dir), &order.node, &order.data_dir, pid);
+    let service =
+        unit::current_service().unwrap_or_else(|| Service::choose(state_dir, &agent.cluster));
+    if !files.is_empty()
+        && let Some(file) = service.used_by_other(state_dir)
+    {
+        return Err(BootError::ServiceTaken { file });
+    }
+    let units: Vec<&str> = files.iter().filter_map(|file| unit::name(file)).collect();
+    // The order lets a retry continue: the kept settings are written while their sources exist, and
+    // the node's own files are replaced last, because they are not found afterwards.
+    let mut replacements: Vec<(PathBuf, String)> = Vec::new();
+    for name in &units {
+        let original = unit::settings_of(name);
+        let for_agent = original.for_agent(&agent.units(state_dir));
+        let file = unit::drop_in(&service.unit(), &format!("adopted-{name}.conf"));
+        replacements.extend(for_agent.map(|text| (file, text)));
+        let for_nodes = original.for_nodes(&settings.manager);
+        replacements.extend(for_nodes.map(|text| (unit::drop_in(name, "adopted.conf"), text)));
+        if let Err(error) = unit::assume_priorities(&original) {
+            tracing::warn!(
+                "cannot take over the priorities of {name}, so nodes get them only once systemd has restarted the agent: {error}"
+            );
+        }
+    }
+    let additions = units.iter().copied().flat_map(unit::additions);
+    let agent_unit = units.first().and_then(|_| unit::of_agent(&service));
+    for file in additions.chain(agent_unit).chain(files.iter().cloned()) {
+        let own = if unit::is_systemds(&file) {
+            let nodes = units.first().copied().unwrap_or_default();
+            unit::own(settings, &service, &file, nodes, arguments)
         } else {
-            script::own(settings, file, arguments)
+            script::own(settings, &service, &file, arguments)
         };
+        replacements.push((file, own));
+    }
+    for (file, own) in replacements {
         let note = Replaced {
             node: order.node.clone(),
             place: order.place(),
             binary: order.launch.binary.clone(),
             before: Before::File,
-            was_enabled: unit::is_enabled(file),
+            was_enabled: unit::is_enabled(&file),
             is_in_force: false,
         };
-        replaced::put_own(settings, note, file, &own)
-            .map_err(|error| BootError::Replace { file: file.clone(), error })?;
+        replaced::put_own(settings, note, &file, &own)
+            .map_err(|error| BootError::Replace { file, error })?;
     }
-    activate_units(settings, &order.node, pid).map_err(BootError::Activate)?;
+    activate_units(settings, &service, &order.node, pid).map_err(BootError::Activate)?;
     Ok(files)
 }
 
 /// Reloads systemd and enables the replacement units.
-fn activate_units(settings: &HostSettings, node: &str, pid: Option<i32>) -> io::Result<()> {
+fn activate_units(
+    settings: &HostSettings,
+    service: &Service,
+    node: &str,
+    pid: Option<i32>,
+) -> io::Result<()> {
     let notes = replaced::all(&settings.state_dir).into_iter();
     let new: Vec<_> = notes
         .filter(|(file, note)| note.node == node && !note.is_in_force && unit::is_systemds(file))
@@ -139,7 +231,8 @@ fn activate_units(settings: &HostSettings, node: &str, pid: Option<i32>) -> io::
         return Ok(());
     }
     let units = new.iter().filter_map(|(file, _)| unit::name(file));
-    let units: BTreeSet<&str> = units.chain([unit::AGENT]).collect();
+    let agent = service.unit();
+    let units: BTreeSet<&str> = units.chain([agent.as_str()]).collect();
     unit::systemctl(&["daemon-reload"])?;
     unit::systemctl(&["enable"].into_iter().chain(units).collect::<Vec<_>>())?;
     if let Err(error) = unit::detach_node(settings, pid) {

@@ -14,7 +14,7 @@ use client::{ClientError, ClientOptions};
 use disk::Disk;
 use plan::{Fact, Member};
 use serde::{Deserialize, Serialize};
-use spec::{DataPlace, FoundNode, Launch, Lineage, tls::MANAGER_TRUSTS};
+use spec::{DataPlace, FoundNode, Launch, Lineage, host_and_port, tls::MANAGER_TRUSTS};
 use supervise::{
     found::{self, FoundProcess},
     process::data_dir_owner,
@@ -35,6 +35,10 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 enum DiscoveryError {
     #[error("pid {pid}: cannot read the member's WAL in {place}")]
     UnreadableWal { pid: i32, place: DataPlace },
+    #[error(
+        "etcd with pid {pid} runs in a container or a separate mount namespace, where the agent could not restart it. Move its cluster with `etcd-manager migrate --from URL cluster.toml`"
+    )]
+    Contained { pid: i32 },
     #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error("{0}")]
@@ -67,8 +71,59 @@ pub struct FoundMember {
     pub is_agent_started: bool,
     /// Why it cannot be adopted as it is.
     pub hindrance: Option<String>,
-    /// Obsolete flags of the process that a spec cannot express.
+    /// The flags, variables and configuration keys that are unknown or have no effect.
     pub left_out: Vec<String>,
+    /// Which settings of its systemd units are kept or dropped. `None` from an older agent, which
+    /// drops them all.
+    #[serde(default)]
+    pub unit_settings: Option<Vec<String>>,
+    /// The name of a different cluster that the answering agent manages.
+    #[serde(default)]
+    pub other_cluster: Option<String>,
+    /// This host's members of other clusters.
+    #[serde(default)]
+    pub neighbours: Vec<Neighbour>,
+}
+
+/// A member of another cluster on the same host.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Neighbour {
+    /// The cluster name that its token gives.
+    pub name: String,
+    pub client_urls: Vec<String>,
+}
+
+impl FoundMember {
+    /// The member that serves clients on `port`, preferring one that has `host` in its URL.
+    pub fn serving<'a>(
+        members: impl Iterator<Item = &'a Self>,
+        host: &str,
+        port: &str,
+    ) -> Option<&'a Self> {
+        let fit = |member: &Self| {
+            let urls =
+                ["listen-client-urls", "advertise-client-urls"].map(|it| member.node.urls(it));
+            let addresses = urls.iter().flatten().filter_map(|url| host_and_port(url));
+            addresses.filter(|it| it.1 == port).map(|it| it.0 == host).max()
+        };
+        let fitting = members.filter_map(|member| Some((fit(member)?, member)));
+        fitting.max_by_key(|(is_exact, _)| *is_exact).map(|(_, member)| member)
+    }
+
+    /// A name for its cluster that differs from the neighbours', even if they share its token.
+    #[must_use]
+    pub fn cluster_name(&self) -> String {
+        let plain = self.node.cluster_name("");
+        let twins = || self.neighbours.iter().filter(|it| it.name == plain);
+        if twins().next().is_none() {
+            return plain;
+        }
+        let port = format!(":{}", self.node.client_port().unwrap_or_default());
+        if twins().flat_map(|it| &it.client_urls).any(|url| url.ends_with(&port)) {
+            return self.node.cluster_name(&format!("-{:x}", self.ids.0));
+        }
+        self.node.cluster_name(&port.replace(':', "-"))
+    }
 }
 
 /// Returns the members that are running on this host, and a message for each process that could not
@@ -81,11 +136,18 @@ pub async fn find_members(
     host: Option<&Host>,
     trusted: Option<PathBuf>,
 ) -> (Vec<FoundMember>, Vec<String>) {
-    let (mut members, mut trouble) = (Vec::new(), Vec::new());
-    for pid in found::member_processes() {
+    let processes = found::member_processes();
+    let contained = |pid: i32| DiscoveryError::Contained { pid }.to_string();
+    let mut trouble: Vec<String> = processes.contained.into_iter().map(contained).collect();
+    let mut members: Vec<FoundMember> = Vec::new();
+    for pid in processes.native {
         match found::read(pid).await {
             // The process sees a different directory at that path.
-            Ok(process) if !holds(pid, &process.node.data_dir) => {}
+            Ok(process) if !holds(pid, &process.node.data_dir) => {
+                if has_own_mounts(pid) {
+                    trouble.push(contained(pid));
+                }
+            }
             Ok(process) => match member(disk, host, process, trusted.as_ref()).await {
                 Ok(member) => members.push(member),
                 Err(reason) => trouble.push(reason.to_string()),
@@ -95,7 +157,32 @@ pub async fn find_members(
             Err(reason) => trouble.push(reason.to_string()),
         }
     }
+    let neighbour = |FoundMember { ids, node, .. }: &FoundMember| {
+        let client_urls = node.urls("listen-client-urls");
+        (ids.0, Neighbour { name: node.cluster_name(""), client_urls })
+    };
+    let all: Vec<(u64, Neighbour)> = members.iter().map(neighbour).collect();
+    for member in &mut members {
+        let others = all.iter().filter(|(cluster, _)| *cluster != member.ids.0);
+        member.neighbours = others.map(|(_, neighbour)| neighbour.clone()).collect();
+        // The service may be a neighbour's.
+        member.is_agent_started &= member.neighbours.is_empty();
+    }
     (members, trouble)
+}
+
+/// Whether a running process has another mount namespace than this one.
+fn has_own_mounts(pid: i32) -> bool {
+    let of = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/mnt")).ok();
+    of(&pid.to_string()).is_some_and(|its| Some(its) != of("self"))
+}
+
+/// The name of the cluster that the agent manages, if this member does not belong to it.
+fn other_cluster(host: &Host, cluster: u64, node: &FoundNode) -> Option<String> {
+    let own = host.control.state().lineage().map(|lineage| lineage.cluster_id().get())?;
+    let spec = host.spec().ok()??;
+    let is_listed = spec.nodes.iter().any(|it| it.data_dir == node.data_dir);
+    (own != cluster && !is_listed).then(|| spec.name.clone())
 }
 
 /// Whether `pid` holds the lock of `data_dir` as this process sees it.
@@ -113,11 +200,13 @@ async fn member(
     let place = DataPlace { data_dir: node.data_dir.clone(), wal_dir: node.wal_dir.clone() };
     let (cluster, member) = data_dir::held(disk, &place)
         .ok_or(DiscoveryError::UnreadableWal { pid: process.pid, place })?;
-    let starters = boot::of_others(&node.data_dir, Some(process.pid));
+    let state_dir = host.map(|host| host.settings.state_dir.as_path());
+    let starters = boot::of_others(state_dir, &node.name, &node.data_dir, Some(process.pid));
+    let address = host.and_then(Host::name).unwrap_or("127.0.0.1");
     Ok(FoundMember {
         pid: process.pid,
         ids: (cluster.get(), member.get()),
-        members: members(&node, trusted).await.map_err(|error| error.to_string()),
+        members: members(&node, address, trusted).await.map_err(|error| error.to_string()),
         hindrance: boot::hindrance(&starters, process.pid)
             .or_else(|| host.and_then(|host| Some(host.permits_found(&node).err()?.to_string()))),
         kept_starters: match host {
@@ -135,6 +224,9 @@ async fn member(
         }),
         was_managed: found::has_shim(process.pid),
         is_agent_started: boot::is_agent_started(),
+        unit_settings: Some(boot::describe_units(&starters)),
+        other_cluster: host.and_then(|host| other_cluster(host, cluster.get(), &node)),
+        neighbours: Vec::new(),
         starters,
         node,
         left_out,
@@ -171,10 +263,14 @@ async fn kept_starters(host: &Host, node: &FoundNode) -> Result<Vec<PathBuf>, Re
 
 async fn members(
     node: &FoundNode,
+    address: &str,
     trusted: Option<&PathBuf>,
 ) -> Result<Vec<Member>, DiscoveryError> {
-    let urls = ["listen-client-urls", "advertise-client-urls"];
-    let urls = urls.map(|name| (name.to_owned(), node.urls(name).join(",")));
+    let urls = [
+        ("listen-client-urls", node.urls("listen-client-urls")),
+        ("advertise-client-urls", node.client_urls_on(address)),
+    ];
+    let urls = urls.map(|(name, urls)| (name.to_owned(), urls.join(",")));
     let flags = node.flags.clone().into_iter().chain(urls);
     let flags =
         flags.filter_map(|(name, value)| Some((flags::find(&name)?.environment_name(), value)));

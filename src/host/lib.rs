@@ -29,7 +29,7 @@ mod wanted;
 #[expect(dead_code, reason = "tests of the plan use the rest")]
 mod fixture;
 
-pub use boot::BootError;
+pub use boot::{BootError, service::agent_pid_file};
 pub use certificates::{
     CertificateError, CertificateReport, check_certificates, first_certificate_to_expire,
     needs_same_certificates, read_certificate, share_new_keys,
@@ -37,7 +37,7 @@ pub use certificates::{
 pub use compat::{StopOutcome, is_program_unasked};
 pub use discovery::local::{is_local, remote_hosts};
 pub use discovery::orphans::{Orphans, find_orphans};
-pub use discovery::{FoundMember, find_members};
+pub use discovery::{FoundMember, Neighbour, find_members};
 pub use error::{BoxError, FailureKind, InvalidSpec, NotAllowed, PathError};
 pub use host::{Host, HostSettings, ImagePieces, OtherHosts, commit_events, is_renewed};
 pub use member_client::cluster::{client_of, member_clients};

@@ -6,18 +6,26 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use base::flags::{self, Flag};
+use base::{
+    flags::{self, Flag},
+    versions::Program,
+};
 use serde::{Deserialize, Serialize};
 use toml_edit::{Array, Value};
 use uuid::Uuid;
 
 use crate::{
     ClusterSpec, Lineage,
+    address::host_and_port,
     flags::{PRODUCT_DEFAULTS, is_reserved},
     launch::{Launch, LaunchChange, launch},
-    places::AGENT_PORT,
-    tls::{CLIENT_FLAGS, FILES, MANAGER_SHOWS, MANAGER_TRUSTS, PEER_FLAGS, bare},
+    places::{AGENT_PORT, name_from},
+    tls::{CLIENT_FLAGS, MANAGER_SHOWS, MANAGER_TRUSTS, PEER_FLAGS, bare, file_keys},
 };
+
+/// The cluster name if the processes have no usable `--initial-cluster-token`.
+const NAME_OTHERWISE: &str = "etcd";
+const ADVERTISED: &str = "advertise-client-urls";
 
 /// Flags that are not compared: etcd ignores them once it has data, or they locate that data.
 const SETTLED: [&str; 7] = [
@@ -43,13 +51,25 @@ pub struct FoundNode {
     pub data_dir: PathBuf,
     /// Set if the WAL is outside the data directory.
     pub wal_dir: Option<PathBuf>,
-    /// The flags that were set by any means, with paths made absolute.
+    /// The flags that were set by any means, under their canonical names and with absolute paths.
     pub flags: BTreeMap<String, String>,
     /// The environment variables that affect its behaviour.
     pub environment: BTreeMap<String, String>,
 }
 
 impl FoundNode {
+    fn program(&self) -> Program {
+        Program::parse(&self.version, false).unwrap_or(Program::OURS)
+    }
+
+    /// Whether the process's version has this setting, as a flag or a feature gate.
+    fn has(&self, flag: &Flag) -> bool {
+        let program = self.program();
+        self.flags.contains_key(flag.name)
+            || program.name_of(flag).is_some()
+            || flag.gate().is_some_and(|gate| gate.releases.contains(program.version))
+    }
+
     /// The effective value of a flag.
     fn value<'a>(&'a self, flag: &'a Flag) -> &'a str {
         // etcd requires client certificates whenever a trusted CA file is set.
@@ -71,13 +91,60 @@ impl FoundNode {
         value.split(',').map(|url| url.trim().to_owned()).filter(|url| !url.is_empty()).collect()
     }
 
+    /// The file that a flag names.
+    fn file(&self, name: &str) -> Option<&str> {
+        self.flags.get(name).map(String::as_str).filter(|file| !file.is_empty())
+    }
+
+    /// A valid cluster name that is derived from the process's token and ends with `suffix`.
+    #[must_use]
+    pub fn cluster_name(&self, suffix: &str) -> String {
+        let token = self.flags.get("initial-cluster-token");
+        let name = token.and_then(|token| name_from(token, suffix));
+        name.unwrap_or_else(|| format!("{NAME_OTHERWISE}{suffix}"))
+    }
+
+    /// The port of the first client listener.
+    #[must_use]
+    pub fn client_port(&self) -> Option<u16> {
+        let urls = self.urls("listen-client-urls");
+        urls.iter().find_map(|url| host_and_port(url)?.1.parse().ok())
+    }
+
+    /// The first of `urls` with a wildcard address, at which no other host can reach a member.
+    #[must_use]
+    pub fn wildcard_in(urls: &[String]) -> Option<&String> {
+        urls.iter().find(|url| host_and_port(url).is_some_and(|(host, _)| is_wildcard(host)))
+    }
+
+    /// The advertised client URLs. A wildcard address becomes `host`, or the listener's address if
+    /// the process does not listen on `host`.
+    #[must_use]
+    pub fn client_urls_on(&self, host: &str) -> Vec<String> {
+        let listeners = self.urls("listen-client-urls");
+        let mut urls = Vec::new();
+        for mut url in self.urls(ADVERTISED) {
+            if let Some((any, port)) = host_and_port(&url).filter(|(at, _)| is_wildcard(at)) {
+                let bound = listeners.iter().filter_map(|url| host_and_port(url));
+                let bound: Vec<&str> = bound.filter(|it| it.1 == port).map(|it| it.0).collect();
+                let is_served = bound.iter().any(|at| *at == host || is_wildcard(at));
+                let address = bound.first().copied().filter(|_| !is_served).unwrap_or(host);
+                url = url.replacen(any, address, 1);
+            }
+            if !urls.contains(&url) {
+                urls.push(url);
+            }
+        }
+        urls
+    }
+
     /// The process's settings as a [`Launch`]. Equivalent values take the spelling of `wanted`, so
     /// any remaining difference is a reason to restart.
     #[must_use]
     pub fn launch_beside(&self, wanted: &Launch) -> Launch {
         let mut environment = self.environment.clone();
         for (name, value) in &wanted.environment {
-            let Some(flag) = flags::ALL.iter().find(|flag| flag.environment_name() == *name) else {
+            let Some(flag) = flags::settings().find(|flag| flag.environment_name() == *name) else {
                 // Only the manager reads these variables.
                 if *name == MANAGER_TRUSTS || MANAGER_SHOWS.contains(&name.as_str()) {
                     environment.insert(name.clone(), value.clone());
@@ -85,12 +152,18 @@ impl FoundNode {
                 continue;
             };
             let running = self.value(flag);
-            let is_same = SETTLED.contains(&flag.name) || flag.is_same(running, value);
+            // Agents dial the recorded URL, and a wildcard would lead each to its own host.
+            let is_unusable =
+                flag.name == ADVERTISED && Self::wildcard_in(&self.urls(ADVERTISED)).is_some();
+            let is_same = SETTLED.contains(&flag.name)
+                || is_unusable
+                || !self.has(flag)
+                || flag.is_same(running, value);
             let value = if is_same { value.clone() } else { running.to_owned() };
             environment.insert(name.clone(), value);
         }
         for (name, value) in &self.flags {
-            let Some(flag) = flags::find(name).filter(|flag| !is_reserved(flag.name)) else {
+            let Some(flag) = flags::setting(name).filter(|flag| !is_reserved(flag.name)) else {
                 continue;
             };
             if !flag.is_same(value, flag.default_of(&self.version)) {
@@ -101,18 +174,30 @@ impl FoundNode {
     }
 
     /// The flags that a spec needs to reproduce this process, except those that `[tls]` generates.
-    fn settings(&self, has_tls: bool) -> BTreeMap<&str, &str> {
+    /// They are spelled as the process's version spells them.
+    fn settings(&self, has_tls: bool) -> BTreeMap<String, String> {
         let is_of_tls =
             |name: &str| has_tls && (CLIENT_FLAGS.contains(&name) || PEER_FLAGS.contains(&name));
         let given = self.flags.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let given = given.filter(|(name, _)| !is_reserved(name) && !is_of_tls(name));
         let unset = PRODUCT_DEFAULTS.iter().filter_map(|(name, ours, _)| {
-            let flag = flags::find(name).filter(|_| !self.flags.contains_key(*name))?;
+            let flag = flags::setting(name)
+                .filter(|it| self.has(it) && !self.flags.contains_key(*name))?;
             let value = flag.default_of(&self.version);
             (!flag.is_same(value, ours)).then_some((*name, value))
         });
-        given.chain(unset).collect()
+        let all = given.chain(unset).map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let (program, canonical) = (self.program(), all.collect::<BTreeMap<_, _>>());
+        // The versions before feature gates use the canonical names.
+        if program.flag(flags::FEATURE_GATES).is_none() {
+            return canonical;
+        }
+        program.translate(&canonical).flags
     }
+}
+
+fn is_wildcard(host: &str) -> bool {
+    bare(host).parse::<std::net::IpAddr>().is_ok_and(|address| address.is_unspecified())
 }
 
 /// The changes that a spec would make to each node at its next restart. `manager` is the path of
@@ -176,8 +261,9 @@ pub fn describe(nodes: &[ListedNode], around: &Surroundings) -> Result<String, S
         named.iter().for_each(|binary| line(&mut text, "binary", &path(binary)));
         user.iter().for_each(|user| line(&mut text, "user", &quoted(user)));
     }
-    let tls = tls(nodes, around)?;
+    let (tls, per_node) = tls(nodes, around)?;
     let settings: Vec<_> = nodes.iter().map(|node| node.found.settings(tls.is_some())).collect();
+    let settings: Vec<_> = settings.iter().map(texts).collect();
     let variables: Vec<_> = nodes.iter().map(|node| texts(&node.found.environment)).collect();
     let (all_settings, all_variables) = (in_all(&settings), in_all(&variables));
     table(&mut text, "defaults.flags", &all_settings, true);
@@ -203,9 +289,12 @@ pub fn describe(nodes: &[ListedNode], around: &Surroundings) -> Result<String, S
             line(&mut text, "binary", &path(&found.binary));
         }
         line(&mut text, "listen-client-urls", &list(&found.urls("listen-client-urls")));
-        line(&mut text, "advertise-client-urls", &list(&found.urls("advertise-client-urls")));
+        line(&mut text, "advertise-client-urls", &list(&found.client_urls_on(host)));
         line(&mut text, "listen-peer-urls", &list(&found.urls("listen-peer-urls")));
         line(&mut text, "advertise-peer-urls", &list(peer_urls));
+        for key in &per_node {
+            found.file(key).iter().for_each(|file| line(&mut text, key, &quoted(file)));
+        }
         table(&mut text, "node.flags", &texts(&rest(settings, &all_settings)), true);
         table(&mut text, "node.environment", &texts(&rest(variables, &all_variables)), false);
     }
@@ -250,24 +339,26 @@ fn one_user(nodes: &[ListedNode]) -> Result<Option<&str>, String> {
     ))
 }
 
-/// Generates `[tls]` if clients are served over TLS. Peer-only TLS of upstream etcd is expressed as
-/// flags instead.
-fn tls(nodes: &[ListedNode], around: &Surroundings) -> Result<Option<String>, String> {
+/// Generates `[tls]` if clients are served over TLS, and lists the keys that must be set per node.
+/// Peer-only TLS of upstream etcd is expressed as flags instead.
+fn tls(
+    nodes: &[ListedNode],
+    around: &Surroundings,
+) -> Result<(Option<String>, Vec<&'static str>), String> {
     let is_on = |node: &ListedNode| {
         let urls =
             ["listen-client-urls", "advertise-client-urls"].map(|name| node.found.urls(name));
         urls.iter().flatten().any(|url| url.starts_with("https://"))
     };
     if !nodes.iter().any(is_on) {
-        return Ok(None);
+        return Ok((None, Vec::new()));
     }
-    let mut text = "\n[tls]\nmode = \"files\"\n".to_owned();
-    let keys = FILES.iter().map(|(key, ..)| *key).chain(["client-cert-file", "client-key-file"]);
-    for key in keys {
-        let given: Vec<(&ListedNode, &String)> =
-            nodes.iter().filter_map(|node| Some((node, node.found.flags.get(key)?))).collect();
-        if let Some(file) = one_path(key, &given)? {
+    let (mut text, mut per_node) = ("\n[tls]\nmode = \"files\"\n".to_owned(), Vec::new());
+    for key in file_keys() {
+        if let Some(file) = one_path(key, nodes) {
             line(&mut text, key, &quoted(&file));
+        } else if nodes.iter().any(|node| node.found.file(key).is_some()) {
+            per_node.push(key);
         } else if key == "trusted-ca-file" {
             let missing = "the nodes have no `trusted-ca-file`, so the manager cannot verify them. Pass \
                 --trusted-ca-file with a path that exists on each host";
@@ -281,30 +372,18 @@ fn tls(nodes: &[ListedNode], around: &Surroundings) -> Result<Option<String>, St
     if !nodes.iter().any(asks) {
         line(&mut text, "client-cert-auth", "false");
     }
-    Ok(Some(text))
+    Ok((Some(text), per_node))
 }
 
-/// Finds one path template, using `{node}` or `{host}`, that matches every node. `None` if no node
-/// sets the key.
-fn one_path(key: &str, given: &[(&ListedNode, &String)]) -> Result<Option<String>, String> {
-    if given.is_empty() {
-        return Ok(None);
-    }
-    let spellings = |(node, path): &(&ListedNode, &String)| {
+/// Finds one path template, using `{node}` or `{host}`, that matches every node.
+fn one_path(key: &str, nodes: &[ListedNode]) -> Option<String> {
+    let spellings = |node: &ListedNode| {
+        let path = node.found.file(key)?;
         let by_node = path.replace(&node.found.name, "{node}");
-        [(*path).clone(), by_node, path.replace(bare(&node.host), "{host}")]
+        Some([path.to_owned(), by_node, path.replace(bare(&node.host), "{host}")])
     };
-    let spelled: Vec<[String; 3]> = given.iter().map(spellings).collect();
-    let found = (0..3).find_map(|form| common(spelled.iter().map(|it| it.get(form).cloned()))?);
-    found.map(Some).ok_or_else(|| {
-        let paths: Vec<&str> = given.iter().map(|(_, path)| path.as_str()).collect();
-        format!(
-            "`{key}` differs between the nodes ({}), but a spec has one path for all, which may \
-             contain {{node}} and {{host}}. Link the files to such paths and restart the nodes \
-             with them",
-            paths.join(", ")
-        )
-    })
+    let spelled: Vec<[String; 3]> = nodes.iter().map(spellings).collect::<Option<_>>()?;
+    (0..3).find_map(|form| common(spelled.iter().map(|it| it.get(form).cloned()))?)
 }
 
 fn table(text: &mut String, name: &str, pairs: &BTreeMap<&str, &str>, are_flags: bool) {

@@ -88,9 +88,10 @@ pub(crate) fn draft(
     let binary = places::binary(section, context.base).unwrap_or_else(|| context.binary.clone());
     let mut resolved = flags::resolve(section, context.defaults, report);
     let at = host.as_ref().map(|host| host.value.to_string()).unwrap_or_default();
-    resolved.extend(context.tls.flags_of(&named, &at));
+    let own_tls = context.tls.of_node(section, context.base, report);
+    resolved.extend(own_tls.flags_of(&named, &at));
     let mut environment = flags::environment(section, context.defaults, report);
-    environment.extend(context.tls.environment_of(&named, &at));
+    environment.extend(own_tls.environment_of(&named, &at));
     let sections = [section, context.defaults];
     tls::check(context.tls, sections, &binary, (&client, &peer), report);
     let texts = |urls: &[Spot<Address>]| urls.iter().map(|url| url.value.to_string()).collect();

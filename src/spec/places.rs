@@ -49,6 +49,15 @@ pub(crate) fn check_socket(state_dir: &Spot<PathBuf>, report: &mut Report<'_>) {
     }
 }
 
+/// Derives a valid name from arbitrary text, leaving space for a suffix. `None` if nothing remains.
+pub(crate) fn name_from(text: &str, suffix: &str) -> Option<String> {
+    let is_legal = |c: char| c.is_ascii_alphanumeric() || ['.', '_', '-'].contains(&c);
+    let words: Vec<&str> = text.split(|c| !is_legal(c)).filter(|word| !word.is_empty()).collect();
+    let mut name = words.join("-").trim_start_matches(['.', '_', '-']).to_owned();
+    name.truncate(NAME_BYTES_MAX.saturating_sub(suffix.len()));
+    (!name.is_empty()).then(|| name + suffix)
+}
+
 /// Validates a name for use in flags, member lists, file names and tables.
 pub(crate) fn legal_name(key: &str, name: &Spot<&str>, report: &mut Report<'_>) -> Option<String> {
     let text = name.value;

@@ -54,7 +54,7 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
         .unwrap_or_else(|| Spot::new(places::resolve(base, "data"), cluster.span.clone()));
     let defaults = raw.section(Table::Defaults);
     let binary = binary(defaults, base).unwrap_or(Binary::InTree);
-    let tls = tls::read(raw.section(Table::Tls), base, report);
+    let tls = tls::read(raw.section(Table::Tls), &raw.nodes, base, report);
     let context = Context { base, dir: &dir.value, defaults, binary: &binary, tls: &tls };
     let agent = agent(raw.section(Table::Agent), &context, &dir.span);
     let log = path(raw.section(Table::Log), "dir", base)
@@ -108,6 +108,7 @@ fn entry_version(raw: &RawSpec) -> u32 {
     let added = [
         (4, raw.has(Table::Auth)),
         (13, raw.section(Table::Tls).given("renew").is_some()),
+        (14, raw.nodes.iter().any(|node| tls::file_keys().any(|key| node.given(key).is_some()))),
         (7, raw.has(Table::Recovery)),
         (9, raw.has(Table::Backup)),
         (10, raw.has(Table::Space)),

@@ -33,6 +33,9 @@ const LIFETIMES: std::ops::RangeInclusive<Duration> =
 /// The flags that `renew` sets to the agent's revocation list.
 const CRL_FLAGS: [&str; 2] = ["client-crl-file", "peer-crl-file"];
 
+/// TLS files by key, with `{node}` and `{host}` unexpanded.
+type Paths = BTreeMap<&'static str, String>;
+
 /// The parsed `[tls]` section.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Tls {
@@ -42,6 +45,8 @@ pub(crate) struct Tls {
     manager_trusts: Option<String>,
     /// The manager's client certificate and key, if they differ from the node's own.
     manager_shows: Option<[String; 2]>,
+    /// The file keys and `client-cert-auth`, in `files` mode.
+    files: Option<(Paths, bool)>,
     /// The PKI directory, in `managed` mode.
     pub(crate) managed: Option<PathBuf>,
     /// The lifetime of certificates, with `renew = true`.
@@ -49,7 +54,7 @@ pub(crate) struct Tls {
 }
 
 /// Each key of `[tls]`, its flag, and the key that supplies its default.
-pub(crate) const FILES: &[(&str, &str, Option<&str>)] = &[
+const FILES: &[(&str, &str, Option<&str>)] = &[
     ("cert-file", "cert-file", None),
     ("key-file", "key-file", None),
     ("trusted-ca-file", "trusted-ca-file", None),
@@ -91,6 +96,20 @@ impl Tls {
         self.flags.is_some()
     }
 
+    /// The settings of one node, whose own file keys override those of `[tls]`.
+    pub(crate) fn of_node(&self, node: &Section, base: &Path, report: &mut Report<'_>) -> Self {
+        let Some((shared, demanded)) = &self.files else {
+            for (key, span) in file_keys().filter_map(|key| Some((key, node.given(key)?))) {
+                let reason = format!("`{key}` requires [tls] mode \"files\"");
+                let remedy = "remove it, or set mode = \"files\" under [tls]";
+                report.error(Code::KeysConflict, span, reason, remedy);
+            }
+            return self.clone();
+        };
+        check_pairs(node, shared, report);
+        with_files(shared.clone().into_iter().chain(paths(node, base)).collect(), *demanded)
+    }
+
     /// The TLS flags of one node.
     pub(crate) fn flags_of(&self, node: &str, host: &str) -> BTreeMap<String, String> {
         let flags = self.flags.iter().flatten();
@@ -112,7 +131,12 @@ fn placed(path: &str, node: &str, host: &str) -> String {
     path.replace("{node}", node).replace("{host}", bare(host))
 }
 
-pub(crate) fn read(section: &Section, base: &Path, report: &mut Report<'_>) -> Tls {
+pub(crate) fn read(
+    section: &Section,
+    nodes: &[Section],
+    base: &Path,
+    report: &mut Report<'_>,
+) -> Tls {
     let is_managed = section.text("mode").is_some_and(|mode| mode.value == "managed");
     if let Some(on) = section.switch("renew").filter(|on| *on.value && !is_managed) {
         let remedy = "remove `renew`, or set mode = \"managed\"";
@@ -131,20 +155,49 @@ pub(crate) fn read(section: &Section, base: &Path, report: &mut Report<'_>) -> T
             return Tls::default();
         }
     }
-    let file = |key: &str| places::path(section, key, base).map(|path| path.value);
-    let mut flags = BTreeMap::new();
-    for (key, flag, otherwise) in FILES {
-        match file(key).or_else(|| file((*otherwise)?)) {
-            Some(path) => drop(flags.insert(*flag, path.display().to_string())),
-            None if otherwise.is_none() && section.given(key).is_none() => {
-                let remedy = format!("add `{key} = \"...\"` under [tls]");
-                let reason = format!("mode \"files\" requires `{key}`");
-                report.error(Code::MissingKey, &mode.span, reason, remedy);
-            }
-            None => {}
+    for key in required_keys() {
+        if section.given(key).is_some() {
+            continue;
+        }
+        let lacking: Vec<&Section> =
+            nodes.iter().filter(|node| node.given(key).is_none()).collect();
+        if lacking.len() == nodes.len() {
+            let remedy = format!("add `{key} = \"...\"` under [tls]");
+            let reason = format!("mode \"files\" requires `{key}`");
+            report.error(Code::MissingKey, &mode.span, reason, remedy);
+            continue;
+        }
+        for node in lacking {
+            let remedy = format!("add `{key} = \"...\"` to this [[node]], or under [tls]");
+            report.error(Code::MissingKey, &node.span, format!("the node has no `{key}`"), remedy);
         }
     }
-    for (one, other) in PAIRS {
+    check_pairs(section, &BTreeMap::new(), report);
+    if let Some(span) = section.given("dir") {
+        let remedy = "remove `dir`, or set mode = \"managed\"";
+        report.error(Code::KeysConflict, span, "`dir` requires mode \"managed\"", remedy);
+    }
+    let demanded = section.switch("client-cert-auth").is_none_or(|on| *on.value);
+    with_files(paths(section, base), demanded)
+}
+
+/// The keys that name TLS files, in `[tls]` and in a `[[node]]`.
+pub(crate) fn file_keys() -> impl Iterator<Item = &'static str> {
+    FILES.iter().map(|(key, ..)| *key).chain(["client-cert-file", "client-key-file"])
+}
+
+fn required_keys() -> impl Iterator<Item = &'static str> {
+    FILES.iter().filter(|(.., otherwise)| otherwise.is_none()).map(|(key, ..)| *key)
+}
+
+fn paths(section: &Section, base: &Path) -> Paths {
+    let path = |key| Some((key, places::path(section, key, base)?.value.display().to_string()));
+    file_keys().filter_map(path).collect()
+}
+
+/// Reports a key whose partner is neither in the section nor `inherited`.
+fn check_pairs(section: &Section, inherited: &Paths, report: &mut Report<'_>) {
+    for (one, other) in PAIRS.iter().filter(|(one, _)| !inherited.contains_key(one)) {
         let ((Some(span), None) | (None, Some(span))) = (section.given(one), section.given(other))
         else {
             continue;
@@ -152,11 +205,16 @@ pub(crate) fn read(section: &Section, base: &Path, report: &mut Report<'_>) -> T
         let reason = format!("`{one}` and `{other}` must be set together");
         report.error(Code::MissingKey, span, reason, "set both or neither");
     }
-    for flag in ["client-cert-file", "client-key-file"] {
-        flags.extend(file(flag).map(|path| (flag, path.display().to_string())));
+}
+
+/// The settings of `files` mode. `demanded` is `client-cert-auth`.
+fn with_files(paths: Paths, demanded: bool) -> Tls {
+    let mut flags = paths.clone();
+    for (key, flag, otherwise) in FILES {
+        let path = paths.get(key).or_else(|| paths.get((*otherwise)?));
+        flags.extend(path.map(|path| (*flag, path.clone())));
     }
     let mut manager_trusts = None;
-    let demanded = section.switch("client-cert-auth").is_none_or(|on| *on.value);
     if demanded {
         flags.insert("client-cert-auth", "true".to_owned());
     } else {
@@ -164,11 +222,7 @@ pub(crate) fn read(section: &Section, base: &Path, report: &mut Report<'_>) -> T
         manager_trusts = flags.remove("trusted-ca-file");
     }
     flags.insert("peer-client-cert-auth", "true".to_owned());
-    if let Some(span) = section.given("dir") {
-        let remedy = "remove `dir`, or set mode = \"managed\"";
-        report.error(Code::KeysConflict, span, "`dir` requires mode \"managed\"", remedy);
-    }
-    Tls { flags: Some(flags), manager_trusts, ..Tls::default() }
+    Tls { flags: Some(flags), manager_trusts, files: Some((paths, demanded)), ..Tls::default() }
 }
 
 /// Reads `renew` and `lifetime`.
@@ -192,8 +246,7 @@ fn managed(
     renewal: Option<Duration>,
     report: &mut Report<'_>,
 ) -> Tls {
-    let named = FILES.iter().map(|(key, ..)| *key).chain(["client-cert-file", "client-key-file"]);
-    for key in named {
+    for key in file_keys() {
         if let Some(span) = section.given(key) {
             let reason = format!("`{key}` requires mode \"files\"");
             let remedy = "remove it: mode \"managed\" uses the files under `dir`";
@@ -226,6 +279,7 @@ fn managed(
         flags: Some(flags),
         manager_trusts: (!demanded).then_some(bundle),
         manager_shows: demanded.then(|| [file("client.pem"), file("client-key.pem")]),
+        files: None,
         managed: Some(dir),
     }
 }

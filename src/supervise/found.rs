@@ -9,7 +9,10 @@ use std::{
     time::Duration,
 };
 
-use base::flags::{self, Given, Kind};
+use base::{
+    flags::{self, Given, Kind},
+    versions::Program,
+};
 use nix::unistd::{Uid, User};
 use spec::{ClusterSpec, FoundNode};
 
@@ -40,12 +43,6 @@ const OBEYED: [&str; 13] = [
 const KEY_SPACES: [&str; 2] = ["member/snap/db", "member/kv/state.redb"];
 /// Timeout for `--version`.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
-/// Flags of etcd 3.4 that 3.5 removed, and whether each takes a value.
-const GONE: [(&str, bool); 3] = [
-    ("debug", false),
-    ("experimental-backend-bbolt-freelist-type", true),
-    ("log-package-levels", true),
-];
 /// Prefix of the version line in the output of `--version`.
 const VERSION_MARK: &str = "etcd Version:";
 
@@ -70,7 +67,9 @@ pub enum ReadProcessError {
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
     /// A flag or variable is unknown or invalid; `problem` is in etcd's words.
-    #[error("{problem}")]
+    #[error(
+        "this etcd-manager does not support one of its settings ({problem}). Restart etcd without that setting, or upgrade etcd-manager"
+    )]
     Flags { problem: String },
     #[error("{}: {error}", file.display())]
     ReadFile { file: PathBuf, error: io::Error },
@@ -85,21 +84,42 @@ pub enum SettingsError {
 pub struct FoundProcess {
     pub process: ProcessId,
     pub node: FoundNode,
-    /// Obsolete flags of the process that a spec cannot express.
+    /// The flags, variables and configuration keys that are unknown or have no effect.
     pub left_out: Vec<String>,
 }
 
-/// Lists the visible processes that have an etcd database open. Processes in another PID or network
-/// namespace, such as containers, are skipped.
+/// The visible processes that have an etcd database open.
+#[derive(Debug, Default)]
+pub struct MemberProcesses {
+    /// Those in this host's PID and network namespaces, with its root directory.
+    pub native: Vec<i32>,
+    /// Those with a PID namespace or root directory of their own.
+    pub contained: Vec<i32>,
+}
+
+/// Lists the etcd processes. One that only has another network namespace counts as another host's.
 #[must_use]
-pub fn member_processes() -> Vec<i32> {
-    let spaces =
-        |pid: &str| ["pid", "net"].map(|kind| fs::read_link(format!("/proc/{pid}/ns/{kind}")).ok());
-    let own = spaces("self");
+pub fn member_processes() -> MemberProcesses {
+    let view = |pid: &str| {
+        let space = |kind: &str| fs::read_link(format!("/proc/{pid}/ns/{kind}")).ok();
+        let root = fs::metadata(format!("/proc/{pid}/root")).ok().map(|it| (it.dev(), it.ino()));
+        Some((space("pid"), space("net"), root?))
+    };
     let is_key_space =
         |target: &Path, _: &Path| KEY_SPACES.iter().any(|key_space| target.ends_with(key_space));
-    let is_meant = |pid: &i32| spaces(&pid.to_string()) == own && has_open(*pid, &is_key_space);
-    pids().into_iter().filter(is_meant).collect()
+    let mut found = MemberProcesses::default();
+    let Some(own) = view("self") else { return found };
+    for pid in pids() {
+        let list = match view(&pid.to_string()) {
+            Some(its) if its == own => &mut found.native,
+            Some(its) if its.0 != own.0 || its.1 == own.1 => &mut found.contained,
+            _ => continue,
+        };
+        if has_open(pid, &is_key_space) {
+            list.push(pid);
+        }
+    }
+    found
 }
 
 /// Names of the nodes that have a running shim which was started for this state directory.
@@ -118,7 +138,7 @@ pub fn nodes_with_shim(state_dir: &Path) -> BTreeSet<String> {
 /// Reads the configuration of an etcd process.
 ///
 /// # Errors
-/// The process has exited, or uses settings that etcd 3.4 and 3.5 do not have.
+/// The process has exited, or uses settings that no known version of etcd has.
 pub async fn read(pid: i32) -> Result<FoundProcess, ReadProcessError> {
     let io_error = |error: io::Error| ReadProcessError::Io { pid, error };
     let place = |name: &str| PathBuf::from(format!("/proc/{pid}/{name}"));
@@ -127,11 +147,13 @@ pub async fn read(pid: i32) -> Result<FoundProcess, ReadProcessError> {
     let words = words(&fs::read(place("cmdline")).map_err(io_error)?);
     let variables = read_environment(&fs::read(place("environ")).map_err(io_error)?);
     let uid = fs::metadata(place("")).map_err(io_error)?.uid();
-    let (given, left_out) = settings(&words, &variables, &folder)
-        .map_err(|error| ReadProcessError::Settings { pid, error })?;
+
     let exe = place("exe");
     let version = child::version_text(&exe, None, ANSWER_MAX).await.map_err(io_error)?;
+    let etcd = Program::from_version_output(&version).ok_or(ReadProcessError::NoVersion { pid })?;
     let version = version_in(&version).ok_or(ReadProcessError::NoVersion { pid })?;
+    let unsupported = |error| ReadProcessError::Settings { pid, error };
+    let (given, left_out) = settings(etcd, &words, &variables, &folder).map_err(unsupported)?;
     let absolute =
         |flag: &str| Some(given.text(flag)).filter(|it| !it.is_empty()).map(|it| folder.join(it));
     let node = FoundNode {
@@ -142,7 +164,7 @@ pub async fn read(pid: i32) -> Result<FoundProcess, ReadProcessError> {
         data_dir: absolute("data-dir")
             .unwrap_or_else(|| folder.join(format!("{}.etcd", given.text("name")))),
         wal_dir: absolute("wal-dir"),
-        flags: flags_of(&given, &folder),
+        flags: flags_of(&given, &folder).map_err(unsupported)?,
         environment: variables
             .into_iter()
             .filter(|(name, _)| OBEYED.contains(&name.as_str()))
@@ -189,65 +211,47 @@ pub fn version_in(text: &str) -> Option<String> {
     version.starts_with(|it: char| it.is_ascii_digit()).then(|| version.to_owned())
 }
 
-/// Returns the effective settings and the obsolete flags. As in etcd, a configuration file
-/// overrides everything else, and a flag overrides its variable.
+/// Returns the effective settings, and the names of those that are unknown or have no effect. As in
+/// etcd, a configuration file overrides everything else, and a flag overrides its variable.
 fn settings(
+    etcd: Program,
     words: &[String],
     variables: &BTreeMap<String, String>,
     folder: &Path,
 ) -> Result<(Given, Vec<String>), SettingsError> {
-    let (known, gone) = without_gone(words.get(1..).unwrap_or_default());
-    let read =
-        flags::read_arguments(&known).map_err(|it| SettingsError::Flags { problem: it.text })?;
-    let file = Some(read.given.text("config-file")).filter(|file| !file.is_empty());
-    if let Some(file) = file.or_else(|| variables.get("ETCD_CONFIG_FILE").map(String::as_str)) {
+    let read = flags::read_arguments_of(etcd, words.get(1..).unwrap_or_default())
+        .map_err(|it| SettingsError::Flags { problem: it.text })?;
+    let file = [read.given.text("config-file")].into_iter();
+    let mut file = file.chain(variables.get("ETCD_CONFIG_FILE").map(String::as_str));
+    if let Some(file) = file.find(|file| !file.is_empty()) {
         let file = folder.join(file);
         let text = fs::read_to_string(&file)
             .map_err(|error| SettingsError::ReadFile { file: file.clone(), error })?;
-        let (given, _) = flags::read_file(&text)
+        let (given, notes) = flags::read_file_of(etcd, &text)
             .map_err(|it| SettingsError::ParseFile { file: file.clone(), problem: it.text })?;
         if !given.client_common_names().is_empty() {
             return Err(SettingsError::AllowedClientNames { file });
         }
-        return Ok((given, Vec::new()));
+        // Each note quotes an unrecognised key.
+        let keys = notes.iter().filter_map(|note| note.split('"').nth(1));
+        return Ok((given, keys.map(str::to_owned).collect()));
     }
-    let mut given = read.given;
-    let is_open = |name: &str| {
-        let flag = flags::ALL.iter().find(|flag| flag.environment_name() == name);
-        flag.is_some_and(|flag| !given.has(flag.name))
-    };
-    let open = variables.iter().filter(|(name, _)| is_open(name));
-    let open: Vec<(String, String)> =
-        open.map(|(name, value)| (name.clone(), value.clone())).collect();
-    flags::read_variables(&mut given, &open)
-        .map_err(|it| SettingsError::Flags { problem: it.text })?;
-    Ok((given, [read.ignored, gone].concat()))
-}
-
-/// Splits the arguments into those that etcd 3.5 knows and the names of obsolete flags.
-fn without_gone(words: &[String]) -> (Vec<String>, Vec<String>) {
-    let (mut known, mut gone) = (Vec::new(), Vec::new());
-    let mut words = words.iter();
-    while let Some(word) = words.next() {
-        let (name, attached) = match word.trim_start_matches('-').split_once('=') {
-            Some((name, _)) => (name, true),
-            None => (word.trim_start_matches('-'), false),
-        };
-        match GONE.iter().find(|(flag, _)| *flag == name && word.starts_with('-')) {
-            None => known.push(word.clone()),
-            Some((flag, has_value)) => {
-                gone.push((*flag).to_owned());
-                if *has_value && !attached {
-                    words.next();
-                }
-            }
+    let (mut given, mut left_out, mut open) = (read.given, read.ignored, Vec::new());
+    for (name, value) in variables.iter().filter(|it| it.0.starts_with("ETCD_") && !it.1.is_empty())
+    {
+        match etcd.flag_of_variable(name) {
+            Some(flag) if given.has(flag.name) => {}
+            Some(_) => open.push((name.clone(), value.clone())),
+            None => left_out.push(name.clone()),
         }
     }
-    (known, gone)
+    flags::read_variables_of(etcd, &mut given, &open)
+        .map_err(|it| SettingsError::Flags { problem: it.text })?;
+    Ok((given, left_out))
 }
 
-/// Returns the flags with relative paths made absolute.
-fn flags_of(given: &Given, folder: &Path) -> BTreeMap<String, String> {
+/// Returns the flags under their canonical names, with relative paths made absolute.
+fn flags_of(given: &Given, folder: &Path) -> Result<BTreeMap<String, String>, SettingsError> {
     let placed = |kind: Kind, value: &str| {
         if kind == Kind::Path && !value.is_empty() {
             folder.join(value).to_string_lossy().into_owned()
@@ -255,7 +259,10 @@ fn flags_of(given: &Given, folder: &Path) -> BTreeMap<String, String> {
             value.to_owned()
         }
     };
-    given.iter().map(|(flag, value)| (flag.name.to_owned(), placed(flag.kind, value))).collect()
+    let all: Vec<(&str, String)> =
+        given.iter().map(|(flag, value)| (flag.name, placed(flag.kind, value))).collect();
+    flags::canonical(all.iter().map(|(name, value)| (*name, value.as_str())))
+        .map_err(|error| SettingsError::Flags { problem: error.to_string() })
 }
 
 /// The binary's path: `argv[0]` if that resolves to the running executable, otherwise the
@@ -301,6 +308,7 @@ mod tests {
     use super::*;
 
     fn read_settings(
+        version: &str,
         line: &str,
         variables: &[(&str, &str)],
         folder: &Path,
@@ -308,7 +316,7 @@ mod tests {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let variables =
             variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        settings(&words, &variables.collect(), folder)
+        settings(Program::parse(version, false).unwrap(), &words, &variables.collect(), folder)
     }
 
     #[test]
@@ -316,13 +324,15 @@ mod tests {
         let variables = [("ETCD_NAME", "other"), ("ETCD_WAL_DIR", "wal"), ("ETCDCTL_API", "3")];
         let line =
             "/usr/local/bin/etcd --name n1 --debug --log-package-levels x=DEBUG --data-dir=d";
-        let (given, left_out) = read_settings(line, &variables, Path::new("/home/x")).unwrap();
-        let flags = flags_of(&given, Path::new("/home/x"));
+        let (given, left_out) =
+            read_settings("3.4.23", line, &variables, Path::new("/home/x")).unwrap();
+        let flags = flags_of(&given, Path::new("/home/x")).unwrap();
         let flag = |name: &str| flags.get(name).map(String::as_str);
         assert_eq!(flag("name"), Some("n1"));
         assert_eq!((flag("data-dir"), flag("wal-dir")), (Some("/home/x/d"), Some("/home/x/wal")));
-        assert_eq!(left_out, ["debug", "log-package-levels"]);
-        let unknown = read_settings("etcd --quota-is-mine 3", &[], Path::new("/")).unwrap_err();
+        assert_eq!((flag("debug"), left_out.len()), (Some("true"), 0));
+        let unknown =
+            read_settings("3.4.23", "etcd --quota-is-mine 3", &[], Path::new("/")).unwrap_err();
         assert!(unknown.to_string().contains("not defined: -quota-is-mine"), "{unknown}");
     }
 
@@ -332,9 +342,28 @@ mod tests {
         #[expect(clippy::disallowed_methods, reason = "test input")]
         fs::write(folder.path().join("etcd.yml"), "name: filed\nsnapshot-count: 7\n").unwrap();
         let variables = [("ETCD_CONFIG_FILE", "etcd.yml"), ("ETCD_MAX_WALS", "9")];
-        let (given, _) = read_settings("etcd --name n1", &variables, folder.path()).unwrap();
+        let (given, _) =
+            read_settings("3.5.1", "etcd --name n1", &variables, folder.path()).unwrap();
         assert_eq!((given.text("name"), given.integer("snapshot-count")), ("filed", 7));
         assert!(!given.has("max-wals"));
+    }
+
+    #[test]
+    fn settings_are_read_as_the_running_version_reads_them() {
+        let variables = [
+            ("ETCD_EXPERIMENTAL_CORRUPT_CHECK_TIME", "1m"),
+            ("ETCD_FEATURE_GATES", "InitialCorruptCheck=true"),
+        ];
+        for (version, flag, ignored) in [
+            ("3.5.37", "experimental-corrupt-check-time", variables[1].0),
+            ("3.7.5", "experimental-initial-corrupt-check", variables[0].0),
+        ] {
+            let (given, left_out) =
+                read_settings(version, "etcd", &variables, Path::new("/")).unwrap();
+            let flags = flags_of(&given, Path::new("/")).unwrap();
+            assert_eq!(flags.keys().collect::<Vec<_>>(), [flag]);
+            assert_eq!(left_out, [ignored]);
+        }
     }
 
     #[test]

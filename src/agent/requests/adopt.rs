@@ -35,6 +35,12 @@ pub(crate) enum AdoptError {
          change it"
     )]
     AdoptedWithOtherSpec,
+    #[error(
+        "cannot adopt: this agent manages cluster {0:?}, and each cluster needs its own agents. \
+         Give the spec its own `dir` under [cluster] and, on several hosts, its own `port` under \
+         [agent] (docs/operations/adopt.md)"
+    )]
+    OtherCluster(String),
     #[error("cluster changes are paused; run `etcd-manager resume` first")]
     Paused,
     #[error("this manager has no cluster to release")]
@@ -72,6 +78,10 @@ pub(crate) async fn record(
 ) -> Result<(), AdoptError> {
     let state = cluster.control.state();
     if let Some(lineage) = state.lineage() {
+        let applied = cluster.spec().ok().flatten();
+        if let Some(other) = applied.filter(|applied| applied.name != loaded.spec.name) {
+            return Err(AdoptError::OtherCluster(other.name.clone()));
+        }
         lineage.adopted.ok_or(AdoptError::HasOwnCluster(lineage.uuid))?;
         let differs = state.spec.as_ref().is_some_and(|in_force| in_force.text != loaded.text);
         return if differs { Err(AdoptError::AdoptedWithOtherSpec) } else { Ok(()) };

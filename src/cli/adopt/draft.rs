@@ -1,23 +1,27 @@
 //! The spec for an adoption: an existing file, or one generated from the running processes.
 
 use std::{
+    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
 };
 
 use disk::{Disk, replace};
 use spec::{
-    Binary, FoundNode, LaunchChange, ListedNode, Loaded, Surroundings, describe, differences,
-    tls::bare,
+    Binary, FoundNode, LaunchChange, ListedNode, Loaded, SpecErrors, Surroundings, describe,
+    differences, tls::bare,
 };
 use wire::agentpb::AdoptRequest;
 
-use super::{Adopt, gather::Adoptee};
+use super::{
+    Adopt,
+    gather::{Adoptee, named_port},
+};
 use crate::{
     connect,
     options::Environment,
     outcome::{Failure, REFUSED},
-    ssh::adoption::{NAME_OTHERWISE, PACKAGED_DIR},
+    ssh::adoption::{PACKAGED_DIR, name_of},
 };
 
 pub(crate) struct Draft {
@@ -45,16 +49,22 @@ impl Draft {
             found: member.found.node.clone(),
         });
         let known = members.iter().find_map(|member| member.found.cluster.as_ref());
-        let token =
-            |member: &'_ Adoptee| member.found.node.flags.get("initial-cluster-token").cloned();
+        let name = known.cloned().unwrap_or_else(|| name_of(members.iter().map(|it| &it.found)));
+        let is_packaged = file.starts_with("/etc") || arguments.ssh.ssh.is_some();
+        // Clusters on the same hosts must not share logs, backups or an agent's state.
+        let is_shared = !was_managed(members)
+            && members
+                .iter()
+                .any(|it| !it.found.neighbours.is_empty() || it.found.other_cluster.is_some());
         let around = Surroundings {
-            name: known
-                .cloned()
-                .or_else(|| members.iter().find_map(token))
-                .unwrap_or_else(|| NAME_OTHERWISE.to_owned()),
-            dir: (file.starts_with("/etc") || arguments.ssh.ssh.is_some())
-                .then(|| PACKAGED_DIR.into()),
-            agent_port: connect::agent_port(),
+            dir: match (is_packaged, is_shared) {
+                (true, true) => Some(format!("{PACKAGED_DIR}/clusters/{name}").into()),
+                (true, false) => Some(PACKAGED_DIR.into()),
+                (false, true) => Some(format!("data-{name}").into()),
+                (false, false) => None,
+            },
+            name,
+            agent_port: named_port(arguments).unwrap_or_else(connect::agent_port),
             trusted: arguments.trusted_ca_file.clone(),
             default_binary: was_managed(members)
                 .then(|| Binary::InTree.resolve(&environment.manager)),
@@ -63,7 +73,7 @@ impl Draft {
             Failure::new(REFUSED, format!("cannot generate a spec for this cluster: {reason}"))
         };
         let text = describe(&nodes.collect::<Vec<_>>(), &around).map_err(refused)?;
-        let loaded = spec::parse(&file, &text).map_err(|errors| refused(errors.to_string()))?;
+        let loaded = spec::parse(&file, &text).map_err(|errors| refused(reasons(&errors)))?;
         Ok(Self { file, loaded, is_new: true })
     }
 
@@ -159,6 +169,15 @@ impl Draft {
     }
 }
 
+/// The errors in a generated spec, without positions in a file that the user does not have.
+fn reasons(errors: &SpecErrors) -> String {
+    let reasons: BTreeSet<&str> = errors.diagnostics.iter().map(|it| it.reason.as_str()).collect();
+    let reasons: String = reasons.iter().map(|reason| format!("\n  {reason}")).collect();
+    format!(
+        "a spec does not allow its settings:{reasons}\nRestart the members with other settings, one at a time, or move the data with `etcd-manager migrate --from URL cluster.toml`"
+    )
+}
+
 /// Whether a manager started any of the members.
 pub(super) fn was_managed(members: &[Adoptee]) -> bool {
     members.iter().any(|member| member.found.was_managed)
@@ -182,14 +201,32 @@ fn about(member: &Adoptee) -> String {
             "\n    {file} will start the agent instead; a copy of the original is kept"
         ));
     }
+    for line in found.unit_settings.iter().flatten() {
+        text.push_str(&format!("\n    {line}"));
+    }
+    let is_unit = |file: &PathBuf| file.extension().is_some_and(|it| it == "service");
+    if found.unit_settings.is_none() && found.starters.iter().any(is_unit) {
+        text.push_str("\n    warning: this host's agent is older and drops all settings of the unit and its drop-ins; upgrade it first to keep them");
+    }
+    if let Some(url) = FoundNode::wildcard_in(&node.urls("advertise-client-urls")) {
+        text.push_str(&format!(
+            "\n    it advertises {url} (--advertise-client-urls); from its next restart, it advertises the spec's address instead"
+        ));
+    }
+    for other in &found.neighbours {
+        let urls = other.client_urls.join(",");
+        text.push_str(&format!(
+            "\n    another cluster's member on this host ({urls}) is not affected"
+        ));
+    }
     if found.starters.is_empty() && !found.is_agent_started {
         text.push_str("\n    no init script or unit was found for it; make sure that this host's agent starts at boot (docs/service.md)");
     }
     if !found.left_out.is_empty() {
-        let flags = found.left_out.iter().map(|flag| format!("--{flag}")).collect::<Vec<_>>();
         text.push_str(&format!(
-            "\n    its next restart drops {}, which etcd 3.5 does not support",
-            flags.join(", ")
+            "\n    its next restart drops these settings, which are not known for etcd {}: {}",
+            node.version,
+            found.left_out.join(", ")
         ));
     }
     text

@@ -9,7 +9,7 @@ use std::{
 use host::{FoundMember, is_local};
 use nix::unistd::Uid;
 use plan::Member;
-use spec::host_and_port;
+use spec::{AGENT_PORT, FoundNode, host_and_port};
 use tonic::transport::Channel;
 use wire::agentpb::{FoundRequest, HelloRequest, agent_client::AgentClient};
 
@@ -22,16 +22,26 @@ use crate::{
 
 /// The advice for a host without an agent.
 const START_ONE: &str = "start an agent on that host (docs/operations/adopt.md)";
+/// The advice for a host whose agent manages another cluster.
+const START_ANOTHER: &str = "each cluster needs its own agents. Start another on each host, with its own \
+    `state-dir`, `record-dir` and `listen` port, and pass `--agent HOST:PORT` (docs/operations/adopt.md)";
 
 /// The etcd processes on one host.
 #[derive(Debug)]
 struct HostFound {
-    /// The host's name according to its agent.
+    members: Vec<Sighting>,
+    trouble: Vec<String>,
+    has_agent: bool,
+}
+
+/// A process, and the agent that manages it or can adopt it.
+#[derive(Debug, Clone)]
+struct Sighting {
+    /// The host's name according to that agent.
     host: String,
     /// `None` if this command inspected the host itself.
     agent: Option<AgentClient<Channel>>,
-    members: Vec<FoundMember>,
-    trouble: Vec<String>,
+    found: FoundMember,
 }
 
 /// A member list entry and the process that belongs to it.
@@ -59,7 +69,7 @@ pub(crate) async fn gather(
         };
         match inspect_host(host, arguments, environment).await {
             Ok(found) => {
-                let first = serving(&found, port).cloned();
+                let first = serving(&found, host, port).cloned();
                 let not_found = || Failure::failed(explain_missing(host, &found));
                 let first = first.ok_or_else(not_found)?;
                 hosts.insert(host.to_owned(), found);
@@ -98,18 +108,33 @@ async fn members(
             );
             return Err(Failure::new(REFUSED, text));
         }
+        if let Some(url) = FoundNode::wildcard_in(&member.peer_urls) {
+            let scheme = url.split(':').next().unwrap_or_default();
+            let port = url.rsplit(':').next().unwrap_or_default();
+            let text = format!(
+                "cannot adopt: member {} has the peer URL {url} (--initial-advertise-peer-urls), at which no other host can reach it. Run `etcdctl member update {} --peer-urls={scheme}://ADDRESS:{port}` with its host's address, then adopt again",
+                member.name, member.id
+            );
+            return Err(Failure::new(REFUSED, text));
+        }
         match host_of(member, first.ids.0, &mut hosts, arguments, environment).await {
             Ok(adoptee) => adoptees.push(adoptee),
             Err(reason) => missing.push(format!("{}: {reason}", member.name)),
         }
     }
-    // If all members are on one machine, the adoption starts the agent itself.
+    // If all members are on this machine, the adoption starts the agent itself.
     let places: BTreeSet<&String> = adoptees.iter().map(|adoptee| &adoptee.host).collect();
-    let unreachable = adoptees.iter().filter(|it| places.len() > 1 && it.agent.is_none());
-    missing.extend(
-        unreachable
-            .map(|it| format!("{}: no agent answers on {}; {START_ONE}", it.listed.name, it.host)),
-    );
+    let needs_agent = |it: &&Adoptee| places.len() > 1 || !is_local(&it.host);
+    for Adoptee { host, agent, listed, found } in adoptees.iter().filter(needs_agent) {
+        let name = &listed.name;
+        if let Some(other) = &found.other_cluster {
+            missing.push(format!(
+                "{name}: the agent on {host} manages cluster {other:?}; {START_ANOTHER}"
+            ));
+        } else if agent.is_none() {
+            missing.push(format!("{name}: no agent answers on {host}; {START_ONE}"));
+        }
+    }
     if missing.is_empty() { Ok(adoptees) } else { Err(Failure::new(NO_AGENT, missing.join("\n"))) }
 }
 
@@ -122,6 +147,7 @@ async fn host_of(
     environment: &Environment,
 ) -> Result<Adoptee, String> {
     let urls = member.peer_urls.iter().chain(&member.client_urls);
+    let urls = urls.filter(|url| FoundNode::wildcard_in(std::slice::from_ref(*url)).is_none());
     let places: BTreeSet<&str> =
         urls.filter_map(|url| host_and_port(url)).map(|(host, _)| host).collect();
     let mut reasons = Vec::new();
@@ -136,48 +162,40 @@ async fn host_of(
             }
         }
         let Some(there) = hosts.get(host) else { continue };
-        let is_it = |found: &&FoundMember| found.ids == (cluster, member.id.get());
-        if let Some(found) = there.members.iter().find(is_it) {
-            let (host, agent) = (there.host.clone(), there.agent.clone());
-            return Ok(Adoptee { host, agent, listed: member.clone(), found: found.clone() });
+        let is_it = |it: &&Sighting| it.found.ids == (cluster, member.id.get());
+        if let Some(Sighting { host, agent, found }) = there.members.iter().find(is_it).cloned() {
+            return Ok(Adoptee { host, agent, listed: member.clone(), found });
         }
         reasons.push(explain_missing(host, there));
     }
     Err(reasons.join("; "))
 }
 
-/// The only member on the host, or else the one that serves clients on `port`.
-fn serving<'a>(found: &'a HostFound, port: &str) -> Option<&'a FoundMember> {
-    let serves = |member: &&FoundMember| {
-        let urls = member.node.urls("listen-client-urls");
-        urls.iter().any(|url| host_and_port(url).is_some_and(|(_, it)| it == port))
-    };
-    match &found.members[..] {
-        [only] => Some(only),
-        members => members.iter().find(serves),
-    }
+/// The member that serves clients at this endpoint. If none does, the host's only member stands in,
+/// unless the endpoint may be that of a process that cannot be examined.
+fn serving<'a>(there: &'a HostFound, host: &str, port: &str) -> Option<&'a FoundMember> {
+    let all = || there.members.iter().map(|it| &it.found);
+    FoundMember::serving(all(), host, port)
+        .or_else(|| all().next().filter(|_| there.members.len() == 1 && there.trouble.is_empty()))
 }
 
 /// Explains why a member was not found on a host.
 fn explain_missing(host: &str, there: &HostFound) -> String {
-    if !there.trouble.is_empty() {
-        return format!("{host}: {}", there.trouble.join("; "));
-    }
-    let others = there.members.iter().map(|member| {
-        format!(
-            "{} serves on {}",
-            member.node.name,
-            member.node.urls("listen-client-urls").join(",")
-        )
+    let others = there.members.iter().map(|Sighting { found, .. }| {
+        let (name, urls) = (&found.node.name, found.node.urls("listen-client-urls").join(","));
+        format!("{name} of cluster {:x} serves on {urls}", found.ids.0)
     });
-    let others: Vec<String> = others.collect();
+    let others = others.collect::<Vec<_>>().join("; ");
+    let mut reasons: Vec<String> = there.trouble.iter().map(|it| format!("{host}: {it}")).collect();
     if !others.is_empty() {
-        return format!(
-            "the member was not found on {host}; other members there: {}",
-            others.join("; ")
-        );
+        reasons.push(format!(
+            "the member was not found on {host}; other members there: {others}. To adopt one of these, pass its URL with --endpoints"
+        ));
     }
-    if there.agent.is_none() && !Uid::effective().is_root() {
+    if !reasons.is_empty() {
+        return reasons.join("\n");
+    }
+    if !there.has_agent && !Uid::effective().is_root() {
         return format!(
             "no etcd process on {host} is visible to this user; run the command as root"
         );
@@ -187,30 +205,52 @@ fn explain_missing(host: &str, there: &HostFound) -> String {
     )
 }
 
-/// Asks the host's agent for its etcd processes. Inspects this machine directly if it has no agent.
+/// The agents' port, if `--agent` or an existing spec file names one.
+pub(super) fn named_port(arguments: &Adopt) -> Option<u16> {
+    let address = arguments.reach.agent.as_deref().map(|it| connect::with_port(it, 0));
+    let given = address.and_then(|it| it.rsplit_once(':')?.1.parse::<u16>().ok());
+    given.filter(|port| *port != 0).or_else(|| {
+        let file = arguments.spec.file();
+        // A pipe can be read only once.
+        let spec = file.is_file().then(|| spec::load_despite_mistakes(&file).ok()).flatten()?;
+        Some(spec.agent.port).filter(|port| *port != AGENT_PORT)
+    })
+}
+
+/// Asks the host's agent for its etcd processes. On this machine, a process that this agent cannot
+/// adopt is attributed to the agent that manages it, or else inspected directly.
 async fn inspect_host(
     host: &str,
     arguments: &Adopt,
     environment: &Environment,
 ) -> Result<HostFound, String> {
     let trusted = arguments.trusted_ca_file.clone();
-    let reason = match connect::agent_at(host, &arguments.reach).await {
-        Ok(agent) => return ask(host, agent, trusted).await,
-        Err(reason) => reason,
-    };
-    if !is_local(host) {
-        return Err(format!("no agent answers on {host}: {reason}; {START_ONE}"));
-    }
-    for agent in connect::agents_here().await {
-        let found = ask(host, agent, trusted.clone()).await;
-        if let Ok(found) = found
-            && found.members.iter().any(|member| member.is_kept)
-        {
-            return Ok(found);
+    let asked = match connect::agent_at(host, named_port(arguments), &arguments.reach).await {
+        Ok(agent) => {
+            let there = ask(host, agent, trusted.clone()).await?;
+            if !is_local(host) || there.members.iter().all(|it| it.found.other_cluster.is_none()) {
+                return Ok(there);
+            }
+            there.members
         }
+        Err(_) if is_local(host) => Vec::new(),
+        Err(reason) => return Err(format!("no agent answers on {host}: {reason}; {START_ONE}")),
+    };
+    let (direct, trouble) = host::find_members(&*environment.disk, None, trusted.clone()).await;
+    let (mut members, taken): (Vec<Sighting>, Vec<Sighting>) =
+        asked.into_iter().partition(|it| it.found.other_cluster.is_none());
+    for agent in connect::agents_here().await {
+        let there = ask(host, agent, trusted.clone()).await.map(|there| there.members);
+        members.extend(there.into_iter().flatten().filter(|it| it.found.is_kept));
     }
-    let (members, trouble) = host::find_members(&*environment.disk, None, trusted).await;
-    Ok(HostFound { host: host.to_owned(), agent: None, members, trouble })
+    for mut found in direct {
+        let seen = taken.iter().find(|it| it.found.pid == found.pid);
+        found.other_cluster = seen.and_then(|it| it.found.other_cluster.clone());
+        members.push(Sighting { host: host.to_owned(), agent: None, found });
+    }
+    let mut pids = BTreeSet::new();
+    members.retain(|it| pids.insert(it.found.pid));
+    Ok(HostFound { members, trouble, has_agent: false })
 }
 
 async fn ask(
@@ -227,9 +267,11 @@ async fn ask(
     let name = agent.hello(HelloRequest {}).await.map_err(describe)?.into_inner().host;
     let trusted = trusted.map(|file| file.to_string_lossy().into_owned()).unwrap_or_default();
     let answer = agent.found(FoundRequest { trusted }).await.map_err(describe)?.into_inner();
-    let members = serde_json::from_str(&answer.json).map_err(|error| {
+    let members: Vec<FoundMember> = serde_json::from_str(&answer.json).map_err(|error| {
         format!("cannot parse the process list from the agent on {host}: {error}")
     })?;
     let host = if name.is_empty() { host.to_owned() } else { name };
-    Ok(HostFound { host, agent: Some(agent), members, trouble: answer.trouble })
+    let sighting = |found| Sighting { host: host.clone(), agent: Some(agent.clone()), found };
+    let members = members.into_iter().map(sighting).collect();
+    Ok(HostFound { members, trouble: answer.trouble, has_agent: true })
 }

@@ -80,8 +80,11 @@ pub(super) async fn search(
 }
 
 /// The sockets of an embedded agent and, if its host is in the spec, of this host's packaged agent.
+/// The latter is another cluster's if the spec names another port, or has its own embedded agent.
 pub(super) fn sockets(spec: &ClusterSpec) -> Vec<PathBuf> {
     let packaged = this_host::agent_file()
+        .filter(|file| [AGENT_PORT, file.listen.port()].contains(&spec.agent.port))
+        .filter(|_| !has_run_embedded(spec) || !remote_hosts(spec).is_empty())
         .filter(|file| spec.nodes.iter().any(|node| node.host == file.host))
         .map(|file| file.state_dir);
     let dirs = std::iter::once(spec.agent.state_dir.clone()).chain(packaged);

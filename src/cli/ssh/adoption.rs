@@ -18,8 +18,7 @@ use crate::{
 
 /// The `[cluster] dir` of a generated spec that is stored under `/etc` or on a workstation.
 pub(crate) const PACKAGED_DIR: &str = "/var/lib/etcd-manager";
-/// The cluster name if the processes have no `--initial-cluster-token`.
-pub(crate) const NAME_OTHERWISE: &str = "etcd";
+
 /// The agents' certificates, as `init` places them.
 const PKI_DIR: &str = "/etc/etcd-manager/pki";
 
@@ -34,6 +33,15 @@ pub(crate) struct Adoption<'a> {
     pub(crate) reach: &'a AgentOption,
     pub(crate) output: Output,
     pub(crate) is_dry_run: bool,
+}
+
+/// The name of a generated spec. A member that joined later may have no token.
+pub(crate) fn name_of<'a>(members: impl Iterator<Item = &'a FoundMember>) -> String {
+    let ranked = members.map(|found| {
+        let lacks_token = !found.node.flags.contains_key("initial-cluster-token");
+        (lacks_token, found.neighbours.is_empty(), &found.node.name, found.cluster_name())
+    });
+    ranked.min().map(|(.., name)| name).unwrap_or_default()
 }
 
 fn refused(host: &str, reason: &str) -> Failure {
@@ -70,10 +78,7 @@ impl Adoption<'_> {
             return Err(Failure::new(USAGE, text));
         };
         host.clone_into(&mut session.host);
-        let serves = |found: &FoundMember| {
-            let urls = found.node.urls("listen-client-urls");
-            urls.iter().any(|url| host_and_port(url).is_some_and(|(_, it)| it == port))
-        };
+        let serves = |all: &[FoundMember]| FoundMember::serving(all.iter(), host, port).cloned();
         let first = self.find(&session, programs, serves).await.map_err(|it| refused(host, &it))?;
         let no_list = |reason| refused(host, &format!("cannot get the member list: {reason}"));
         let mut members = Vec::new();
@@ -86,7 +91,8 @@ impl Adoption<'_> {
             if member.learner {
                 return Err(refuse("it is a learner. Promote or remove it with `etcdctl member`"));
             }
-            let is_it = |found: &FoundMember| found.ids == (first.ids.0, member.id.get());
+            let ids = (first.ids.0, member.id.get());
+            let is_it = |all: &[FoundMember]| all.iter().find(|found| found.ids == ids).cloned();
             let found = self.find(&session, programs, is_it).await.map_err(|it| refuse(&it))?;
             members.push((session.host.clone(), found));
         }
@@ -97,7 +103,7 @@ impl Adoption<'_> {
         &self,
         session: &Session,
         programs: &[Programs],
-        is_wanted: impl Fn(&FoundMember) -> bool,
+        select: impl Fn(&[FoundMember]) -> Option<FoundMember>,
     ) -> Result<FoundMember, String> {
         let survey = survey(session, Path::new(PKI_DIR)).await.map_err(|it| it.to_string())?;
         let programs = decide::select(&survey, programs)?;
@@ -108,7 +114,7 @@ impl Adoption<'_> {
         let mut prober = prober.map_err(|it| it.to_string())?;
         let answer = prober.ask(&request).await.map_err(|it| it.to_string())?;
         prober.stop().await;
-        let Some(found) = answer.members.into_iter().find(is_wanted) else {
+        let Some(found) = select(&answer.members) else {
             let missing =
                 "the member's etcd process was not found. Start it, or correct --endpoints";
             return Err([vec![missing.to_owned()], answer.errors].concat().join("\n"));
@@ -126,8 +132,7 @@ impl Adoption<'_> {
         let name = if fs::metadata(self.file).is_ok_and(|found| found.len() > 0) {
             spec::load(self.file)?.spec.name
         } else {
-            let token = nodes().find_map(|node| node.flags.get("initial-cluster-token"));
-            token.map_or(NAME_OTHERWISE, String::as_str).to_owned()
+            name_of(members.iter().map(|(_, found)| found))
         };
         let mut text = format!(
             "[cluster]\nname = {}\ndir = \"{PACKAGED_DIR}\"\n[tls]\nmode = \"managed\"\ndir = \"{PKI_DIR}\"\nrenew = true\n",

@@ -5,7 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{boot::replaced::OWN_MARK, host::HostSettings};
+use crate::{
+    boot::{replaced::OWN_MARK, service::Service},
+    host::HostSettings,
+};
 
 /// Directories of init scripts. One is often a symlink to the other.
 const FOLDERS: [&str; 2] = ["/etc/init.d", "/etc/rc.d/init.d"];
@@ -21,17 +24,17 @@ const SETTINGS: &str = r#"for etc in /etc/default/etcd /etc/sysconfig/etcd /etc/
 done
 "#;
 
-/// Finds scripts, other than the manager's, that mention `data_dir`, or that are named `etcd` and
-/// mention no other data directory.
-pub(crate) fn of_others(data_dir: &Path) -> Vec<PathBuf> {
+/// Finds scripts, other than the manager's, that mention `data_dir`. With `may_guess`, also finds
+/// one that is named `etcd` and mentions no other data directory.
+pub(crate) fn of_others(data_dir: &Path, may_guess: bool) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> =
-        FOLDERS.iter().flat_map(|folder| scripts(folder, data_dir)).collect();
+        FOLDERS.iter().flat_map(|folder| scripts(folder, data_dir, may_guess)).collect();
     found.sort();
     found.dedup();
     found
 }
 
-fn scripts(folder: &str, data_dir: &Path) -> Vec<PathBuf> {
+fn scripts(folder: &str, data_dir: &Path, may_guess: bool) -> Vec<PathBuf> {
     let Ok(items) = fs::read_dir(folder) else { return Vec::new() };
     let data_dir = data_dir.to_string_lossy();
     let is_meant = |path: &PathBuf| {
@@ -42,7 +45,7 @@ fn scripts(folder: &str, data_dir: &Path) -> Vec<PathBuf> {
         };
         // The literal path may be only a prefix, as in `$DATA_DIR/etcd`.
         let may_be_it = |dir: &&str| Path::new(data_dir.as_ref()).starts_with(dir);
-        let is_open = path.ends_with("etcd") && data_dirs(&text).iter().all(may_be_it);
+        let is_open = may_guess && path.ends_with("etcd") && data_dirs(&text).iter().all(may_be_it);
         !text.contains(OWN_MARK) && (is_open || names(&text, &data_dir))
     };
     let paths = items.flatten().filter_map(|item| fs::canonicalize(item.path()).ok());
@@ -82,7 +85,12 @@ pub(crate) fn is_agent_started() -> bool {
 }
 
 /// Generates the replacement for `script`, which starts this agent's binary with `arguments`.
-pub(crate) fn own(settings: &HostSettings, script: &Path, arguments: &str) -> String {
+pub(crate) fn own(
+    settings: &HostSettings,
+    service: &Service,
+    script: &Path,
+    arguments: &str,
+) -> String {
     let name = script.file_name().unwrap_or_default().to_string_lossy();
     let own = [
         (
@@ -96,7 +104,7 @@ pub(crate) fn own(settings: &HostSettings, script: &Path, arguments: &str) -> St
         ("DAEMON=/usr/bin/etcd-manager\n", format!("DAEMON={}\n", settings.manager.display())),
         ("DAEMON_ARGS='--auto'", format!("DAEMON_ARGS='{arguments}'")),
     ];
-    own.iter().fold(OWN.to_owned(), |text, (packaged, own)| text.replace(packaged, own))
+    own.iter().fold(service.rename_in(OWN), |text, (packaged, own)| text.replace(packaged, own))
 }
 
 #[cfg(test)]
@@ -126,10 +134,12 @@ mod tests {
     #[test]
     fn our_script_starts_the_agent_that_runs() {
         let settings = settings_below(Path::new("/srv"));
-        let own = own(&settings, Path::new("/etc/init.d/etcd3"), "--file /srv/c.toml");
+        let service = Service::of_cluster("events");
+        let own = own(&settings, &service, Path::new("/etc/init.d/etcd3"), "--file /srv/c.toml");
         assert!(!own.contains("/etc/default/etcd"), "{own}");
         for line in [
             "NAME=etcd3",
+            "PIDFILE=/var/run/etcd-manager-events.pid",
             "DAEMON=/opt/em/etcd-manager",
             "DAEMON_ARGS='--file /srv/c.toml'",
             "LOCKFILE=/var/lock/subsys/etcd3",

@@ -2,7 +2,7 @@
 //! generates the manager's replacements.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
 };
@@ -14,6 +14,8 @@ use crate::{
     boot::{
         replaced::{OWN_MARK, is_own},
         script,
+        service::Service,
+        settings::UnitSettings,
     },
     host::HostSettings,
 };
@@ -33,8 +35,7 @@ const OTHERS: [&str; 6] = [
 ];
 /// The symlink that exists if the agent's unit is enabled.
 const ENABLED_AGENT: &str = "/etc/systemd/system/multi-user.target.wants/etcd-manager.service";
-/// The agent's unit. `NODES` is the unit that stands for the host's nodes.
-pub(crate) const AGENT: &str = "etcd-manager.service";
+/// The packaged unit that stands for the host's nodes.
 const NODES: &str = "etcd.service";
 /// The packaged units.
 const OWN_AGENT: &str = include_str!("../../../systemd/etcd-manager.service");
@@ -47,8 +48,8 @@ const SETTINGS: &str = "EnvironmentFile=-/etc/default/etcd\n\
 const ARGUMENTS: &str = "=--auto\"";
 const SERVICE: &str = ".service";
 /// The replacement for a drop-in of the original unit.
-const NO_SETTINGS: &str =
-    "# Emptied by etcd-manager, which replaced the unit that this drop-in belonged to.\n";
+const NO_SETTINGS: &str = "# Emptied by etcd-manager, which replaced the unit that this drop-in belonged to. The settings\n\
+     # that still apply are in the drop-ins named adopted*.conf of this unit and the agent's.\n";
 /// A temporary drop-in whose reload action makes `sleep` the unit's main process.
 const DETACH_DROP_IN: &str = "[Service]\nNotifyAccess=all\nExecReload=\n\
     ExecReload=/bin/sh -c '/bin/sleep infinity & systemd-notify MAINPID=$$!; sleep 1'\n";
@@ -68,36 +69,69 @@ pub(crate) fn of_others(scripts: &[PathBuf], data_dir: &Path, pid: Option<i32>) 
     names.iter().map(|name| Path::new(ADMIN_UNITS).join(name)).collect()
 }
 
-/// Units with "etcd" in their name that mention `data_dir`. They matter even if the running process
-/// was started by hand.
+/// Units with "etcd" in their name that pass `data_dir` to their process. They matter even if the
+/// running process was started by hand.
 fn for_data_dir(data_dir: &str) -> Vec<String> {
     let folders = [ADMIN_UNITS].into_iter().chain(OTHERS);
     let items = folders.filter_map(|folder| fs::read_dir(folder).ok()).flatten().flatten();
     let units = items.filter_map(|item| {
         let name = item.file_name().into_string().ok()?;
         let is_meant = name.contains("etcd") && name.ends_with(SERVICE);
-        let text = is_meant.then(|| fs::read_to_string(item.path()).ok()).flatten()?;
-        script::names(&text, data_dir).then_some(name)
+        let names = |value: &str| script::names(value, data_dir);
+        (is_meant && settings_of(&name).may_start_member(names)).then_some(name)
     });
     units.collect()
 }
 
+/// The possible paths of a unit and then of its template, each followed by `suffix`, in order of
+/// precedence.
+fn places(unit: &str, suffix: &str) -> Vec<PathBuf> {
+    let template = unit.split_once('@').map(|(prefix, _)| format!("{prefix}@{SERVICE}"));
+    let names = std::iter::once(unit.to_owned()).chain(template);
+    let in_folders = |name: String| {
+        let folders = [ADMIN_UNITS].into_iter().chain(OTHERS);
+        folders.map(move |folder| Path::new(folder).join(format!("{name}{suffix}")))
+    };
+    names.flat_map(in_folders).collect()
+}
+
+/// The effective drop-ins of a unit that are not the manager's, by file name.
+fn drop_ins(unit: &str) -> BTreeMap<String, PathBuf> {
+    let items = places(unit, ".d").into_iter().filter_map(|folder| fs::read_dir(folder).ok());
+    let mut files = BTreeMap::new();
+    for item in items.flatten().flatten() {
+        files.entry(item.file_name().to_string_lossy().into_owned()).or_insert_with(|| item.path());
+    }
+    files.retain(|_, file| file.extension().is_some_and(|it| it == "conf") && !is_own(file));
+    files
+}
+
+/// The settings of a unit and its drop-ins, except those that the manager wrote.
+pub(crate) fn settings_of(unit: &str) -> UnitSettings {
+    let main = places(unit, "").into_iter().find(|file| file.exists());
+    let files = main.filter(|file| !is_own(file)).into_iter().chain(drop_ins(unit).into_values());
+    let texts = files.filter_map(|file| fs::read_to_string(&file).ok().map(|text| (file, text)));
+    UnitSettings::parse(unit, &texts.collect::<Vec<_>>())
+}
+
 /// The paths under `/etc` that override each of a unit's drop-ins.
 pub(crate) fn additions(unit: &str) -> BTreeSet<PathBuf> {
-    let name = format!("{unit}.d");
-    let folders = [ADMIN_UNITS].into_iter().chain(OTHERS);
-    let items = folders.filter_map(|folder| fs::read_dir(Path::new(folder).join(&name)).ok());
-    let files = items.flatten().flatten().map(|item| item.path());
-    let files = files.filter(|file| file.extension().is_some_and(|it| it == "conf"));
-    let own =
-        files.filter_map(|file| Some(Path::new(ADMIN_UNITS).join(&name).join(file.file_name()?)));
-    own.filter(|file| !is_own(file)).collect()
+    drop_ins(unit).keys().map(|name| drop_in(unit, name)).collect()
+}
+
+/// The path of an administrator's drop-in.
+pub(crate) fn drop_in(unit: &str, name: &str) -> PathBuf {
+    Path::new(ADMIN_UNITS).join(format!("{unit}.d")).join(name)
+}
+
+/// The service that this process runs under, if that is an agent's.
+pub(crate) fn current_service() -> Option<Service> {
+    Service::of_unit(&unit("self")?)
 }
 
 /// The path at which to install the agent's unit, unless the agent is already running under it.
-pub(crate) fn of_agent() -> Option<PathBuf> {
-    let is_service = unit("self").as_deref() == Some(AGENT);
-    (!is_service && Path::new(RUNNING).is_dir()).then(|| Path::new(ADMIN_UNITS).join(AGENT))
+pub(crate) fn of_agent(service: &Service) -> Option<PathBuf> {
+    current_service().is_none().then(|| Path::new(ADMIN_UNITS).join(service.unit()))
 }
 
 /// Whether the effective unit is the manager's and uses this agent's settings.
@@ -107,13 +141,14 @@ fn is_ours(name: &str) -> bool {
         return is_own(&path);
     }
     let text = |folder: &&str| fs::read_to_string(Path::new(folder).join(name)).ok();
-    of_agent().is_none() && OTHERS.iter().find_map(text).is_some_and(|it| it.contains(OWN_MARK))
+    current_service().is_some()
+        && OTHERS.iter().find_map(text).is_some_and(|it| it.contains(OWN_MARK))
 }
 
 fn unit_of_process(pid: i32) -> Option<String> {
     // A process with a shim belongs to an agent, whichever unit it runs in.
     let unit = if has_shim(pid) { None } else { unit(&pid.to_string()) };
-    unit.filter(|unit| unit != AGENT)
+    unit.filter(|unit| Service::of_unit(unit).is_none())
 }
 
 /// Returns the reason if a process's unit cannot be replaced: it is a user unit, or may also start
@@ -179,6 +214,30 @@ pub(crate) fn detach_node(settings: &HostSettings, pid: Option<i32>) -> io::Resu
     }
 }
 
+/// Gives this process a unit's nice level and I/O class, so that the nodes that it starts have them
+/// before systemd has restarted it. Both are attributes of each thread.
+pub(crate) fn assume_priorities(original: &UnitSettings) -> io::Result<()> {
+    let (class, level) =
+        (original.last("IOSchedulingClass"), original.last("IOSchedulingPriority"));
+    let nice = original.last("Nice").map(|nice| vec!["renice", "--priority", nice]);
+    let io = class
+        .or(level)
+        .map(|_| vec!["ionice", "-c", class.unwrap_or("best-effort"), "-n", level.unwrap_or("4")]);
+    for command in [nice, io].into_iter().flatten() {
+        let run = |thread: &str| {
+            let words = command.iter().copied().chain(["-p", thread]).map(str::to_owned);
+            child::tool(Path::new("/usr/bin/env"), &words.collect::<Vec<_>>())
+        };
+        for thread in fs::read_dir("/proc/self/task")?.flatten() {
+            match run(&thread.file_name().to_string_lossy()) {
+                Err(error) if thread.path().exists() => return Err(error),
+                _ => {}
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Whether systemd starts this host's agent at boot.
 pub(crate) fn is_agent_started() -> bool {
     Path::new(ENABLED_AGENT).exists()
@@ -186,10 +245,16 @@ pub(crate) fn is_agent_started() -> bool {
 
 /// Generates the replacement for `path`. `nodes` names the unit that stands for the nodes, and
 /// `arguments` are the agent's.
-pub(crate) fn own(settings: &HostSettings, path: &Path, nodes: &str, arguments: &str) -> String {
+pub(crate) fn own(
+    settings: &HostSettings,
+    service: &Service,
+    path: &Path,
+    nodes: &str,
+    arguments: &str,
+) -> String {
     let packaged = match name(path) {
-        Some(AGENT) => OWN_AGENT.replace(NODES, nodes),
-        Some(_) => OWN_NODES.to_owned(),
+        Some(name) if name == service.unit() => service.rename_in(&OWN_AGENT.replace(NODES, nodes)),
+        Some(_) => service.rename_in(OWN_NODES),
         None => return NO_SETTINGS.to_owned(),
     };
     let lines = packaged.replace(SETTINGS, "");
@@ -232,12 +297,14 @@ mod tests {
     use super::*;
     use crate::boot::replaced::settings_below;
 
+    const AGENT: &str = "etcd-manager.service";
+
     #[test]
     fn our_units_start_the_agent_that_runs() {
         let settings = settings_below(Path::new("/srv"));
         let path = |name: &str| Path::new(ADMIN_UNITS).join(name);
-        let text =
-            |name: &str| own(&settings, &path(name), "etcd3.service", "--config /srv/agent.toml");
+        let (service, arguments) = (Service::packaged(), "--config /srv/agent.toml");
+        let text = |name: &str| own(&settings, &service, &path(name), "etcd3.service", arguments);
         for text in [text("etcd3.service"), text(AGENT)] {
             let lines = |part: &str| text.lines().filter(|it| it.contains(part)).count();
             assert_eq!(lines("Environment=\"DAEMON_ARGS=--config /srv/agent.toml\""), 1, "{text}");

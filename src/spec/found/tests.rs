@@ -96,16 +96,16 @@ fn secured(number: u8, folder: &str) -> ListedNode {
 }
 
 #[test]
-fn certificate_paths_must_fit_one_template() {
+fn certificate_paths_fit_one_template_or_are_set_per_node() {
     let nodes = [secured(1, "etcd_conf1"), secured(2, "etcd_conf2")];
     let spec = spec_of(&nodes, &around());
     assert_eq!(spec.nodes[1].flags["peer-key-file"], "/pki/etcd_conf2/server.key");
     assert_eq!(changes(&nodes, &spec), [""; 0]);
-    let refused = describe(&[secured(1, "a"), secured(2, "b")], &around()).unwrap_err();
-    assert!(
-        refused.contains("`cert-file` differs between the nodes (/pki/a/server.crt, /pki/b"),
-        "{refused}"
-    );
+    assert!(spec.entry_version < 14);
+    let nodes = [secured(1, "a"), secured(2, "b")];
+    let spec = spec_of(&nodes, &around());
+    assert_eq!(spec.nodes[1].flags["cert-file"], "/pki/b/server.crt");
+    assert_eq!((changes(&nodes, &spec).len(), spec.entry_version), (0, 14));
     let mut silent = secured(1, "a");
     silent.found.flags.remove("client-cert-auth");
     let spec = spec_of(&[silent.clone()], &around());
@@ -129,6 +129,72 @@ fn peer_auto_tls_differs_from_a_spec_with_client_tls() {
     assert!(changes_beside_clients.contains(&told), "{changes_beside_clients:?}");
     let nodes = automatic(node(1, &[]));
     assert_eq!(changes(&nodes, &spec_of(&nodes, &around())), [""; 0]);
+}
+
+#[test]
+fn a_nodes_tls_files_override_the_shared_ones_and_must_be_complete() {
+    let read = |tls: &str, second: &str| {
+        let text = format!(
+            "[cluster]\nname = 'c'\n[tls]\n{tls}\n\
+             [[node]]\nname = 'a'\nhost = '10.0.0.1'\ncert-file = 'a.pem'\nkey-file = 'a.key'\n\
+             [[node]]\nname = 'b'\nhost = '10.0.0.2'\n{second}\n"
+        );
+        let loaded = parse("/c/cluster.toml".as_ref(), &text);
+        loaded.map(|loaded| loaded.spec.nodes).map_err(|errors| errors.to_string())
+    };
+    let files = "mode = 'files'\ntrusted-ca-file = 'ca.pem'\n";
+    let shared = format!("{files}cert-file = '{{node}}-shared.pem'\nkey-file = 'shared.key'");
+    let nodes = read(&shared, "").unwrap();
+    assert_eq!(nodes[0].flags["peer-cert-file"], "/c/a.pem");
+    assert_eq!(nodes[1].flags["peer-cert-file"], "/c/b-shared.pem");
+    assert!(read(files, "key-file = 'k'").unwrap_err().contains("the node has no `cert-file`"));
+    assert!(read(&shared, "peer-key-file = 'k'").unwrap_err().contains("must be set together"));
+    for mode in ["mode = 'off'", "mode = 'managed'"] {
+        assert!(read(mode, "").unwrap_err().contains("requires [tls] mode"), "{mode}");
+    }
+}
+
+#[test]
+fn an_advertised_wildcard_becomes_an_address_that_the_process_serves() {
+    for (listen, wanted) in [
+        ("http://0.0.0.0:2379", "http://10.0.34.1:2379"),
+        ("http://127.0.0.1:2379,http://10.0.34.1:2379", "http://10.0.34.1:2379"),
+        ("http://10.9.9.9:2379", "http://10.9.9.9:2379"),
+    ] {
+        let nodes =
+            [node(1, &[("listen-client-urls", listen), (ADVERTISED, "http://0.0.0.0:2379")])];
+        let spec = spec_of(&nodes, &around());
+        assert_eq!(spec.nodes[0].advertise_client_urls, [wanted]);
+        assert_eq!(changes(&nodes, &spec), [""; 0]);
+    }
+}
+
+#[test]
+fn a_generated_spec_matches_each_version_and_uses_its_spelling() {
+    let check = [("experimental-corrupt-check-time", "1m")];
+    for (version, present, absent) in [
+        ("3.3.15", "experimental-corrupt-check-time", "logger"),
+        ("3.5.37", "experimental-corrupt-check-time", "feature-gates"),
+        ("3.6.18", "\ncorrupt-check-time", "experimental"),
+        ("3.7.5", "feature-gates = \"InitialCorruptCheck=false\"", "experimental"),
+    ] {
+        let mut nodes = [node(1, &check)];
+        version.clone_into(&mut nodes[0].found.version);
+        let text = describe(&nodes, &around()).unwrap();
+        assert!(text.contains(present) && !text.contains(absent), "{text}");
+        assert_eq!(changes(&nodes, &spec_of(&nodes, &around())), [""; 0], "{version}");
+    }
+}
+
+#[test]
+fn any_token_gives_a_valid_name() {
+    let name = |token: &str, suffix| {
+        node(1, &[("initial-cluster-token", token)]).found.cluster_name(suffix)
+    };
+    assert_eq!(name("pg cluster 1", ""), "pg-cluster-1");
+    assert_eq!(name("_k8s_etcd", "-2383"), "k8s_etcd-2383");
+    assert_eq!(name("集群", ""), "etcd");
+    assert_eq!(name(&"x".repeat(99), "-2383").len(), 63);
 }
 
 #[test]

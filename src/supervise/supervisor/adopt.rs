@@ -133,7 +133,10 @@ impl Stray {
     pub(crate) async fn of(order: &ShimOrder, pid: i32, is_adopted: bool) -> Option<Self> {
         let process = ProcessId::of(pid).ok()?;
         let environment = read_environment(&fs::read(format!("/proc/{pid}/environ")).ok()?);
-        if !is_same_node(&environment, &order.launch.environment) {
+        // An etcd that its own unit configures through variables may have the same three, but its
+        // environment is not a launch.
+        let is_foreign = is_adopted && !found::has_shim(pid);
+        if is_foreign || !is_same_node(&environment, &order.launch.environment) {
             let found = if is_adopted { found::read(pid).await.ok()? } else { return None };
             let is_it = found.process == process && found.node.name == order.node;
             return is_it.then(|| Self { process, launch: beside(&found.node, &order.launch) });
