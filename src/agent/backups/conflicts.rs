@@ -3,7 +3,10 @@
 //! The recorder marks its deltas as suspect, which triggers a backup. Each host then replaces the
 //! deltas that this backup contradicts. A disagreement that remains is a warning until it is resolved.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use backup::{BackupId, Catalog, Conflict, Manifest, Replaced, Scratch, Store};
 use tokio::time::{Instant, sleep};
@@ -89,7 +92,13 @@ pub(super) async fn before_backup(cluster: &Cluster, id: BackupId) -> Option<Con
             backups.filter(|it| it.epoch == id.epoch && it.revision < id.revision).max()?;
         catalog.first_conflict(id.epoch, before.revision, id.revision)
     });
-    conflict.await
+    conflict.await.inspect(|_| compare_members(cluster))
+}
+
+/// Has the leader agent compare the members' data now, if this is the leader agent. A wrong delta suggests a corrupt member, and the
+/// next regular comparison may be hours away.
+pub(super) fn compare_members(cluster: &Cluster) {
+    cluster.comparison.is_requested.store(true, Ordering::Relaxed);
 }
 
 async fn find(

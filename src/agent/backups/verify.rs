@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::{
     PACE,
+    conflicts::compare_members,
     error::{BackupError, Failure, Refusal, Transient},
     note, note_failure,
     places::Places,
@@ -241,6 +242,7 @@ async fn verify_deltas(
     let cause = match restored.map(|restored| difference(&this, &restored, false)) {
         Ok(None) => return Ok(()),
         Ok(Some(why)) => {
+            compare_members(cluster);
             for store in &places.stores {
                 let (wrong, base) = (store.clone(), base.id);
                 places.work(store.folder(), move || wrong.set_deltas_aside(base, id)).await?;

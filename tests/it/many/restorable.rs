@@ -262,14 +262,28 @@ fn another_host_takes_the_backups_that_the_leader_cannot() -> Result<()> {
     Ok(())
 }
 
+/// Restarts an agent until it records from its own member. A new recorder prefers that one, unless it is slow to answer.
+fn record_from_own_member(hosts: &mut Hosts, number: u8) -> Result<()> {
+    wait::until_blocking(SOON * 2, "the agent records from its own member", || {
+        hosts.kill_agent(number);
+        let earlier = hosts.log_of(number).len();
+        hosts.start_agent(number)?;
+        hosts.await_converged(number)?;
+        let node = wait::until_blocking(SOON, "the agent records", || {
+            let log = hosts.log_of(number).split_off(earlier);
+            let (_, rest) = log.rsplit_once("recording deltas from ").context("not yet")?;
+            anyhow::Ok(rest.to_owned())
+        })?;
+        ensure!(node.starts_with(&format!("n{number},")), "{node}");
+        Ok(())
+    })
+}
+
 #[test]
 fn deltas_recorded_from_an_outvoted_member_are_replaced() -> Result<()> {
     let mut hosts = Hosts::formed_apart_of(oracle::server(Kind::Real35)?, 3, &spec(""))?;
     write(&hosts, 1)?;
-    // Now that all members are healthy, a new recorder prefers the one on its own host.
-    hosts.kill_agent(17);
-    hosts.start_agent(17)?;
-    hosts.await_converged(17)?;
+    record_from_own_member(&mut hosts, 17)?;
     // Stock etcd keeps a very small key space in memory, which would hide a flip in the file.
     etcdctl(&hosts, &["put", "padding", &"v".repeat(2000)])?;
     etcdctl(&hosts, &["put", "k", GOOD])?;
@@ -287,9 +301,9 @@ fn deltas_recorded_from_an_outvoted_member_are_replaced() -> Result<()> {
     // Each member writes its own value again, as revision 4.
     etcdctl(&hosts, &["put", "k", "--ignore-value"])?;
     hosts.numbers.iter().try_for_each(|number| await_reach(&hosts, *number, 4))?;
-    // The backup may reveal the difference; otherwise the regular comparison does, a minute later.
-    // The command fails if it replays the wrong delta.
-    hosts.run(&["backup", "create"])?;
+    // The backup finds the wrong delta, so the leader agent compares the members. The regular comparison can be many minutes away
+    // on a busy machine. The command fails if it replays the wrong delta.
+    hosts.run(&["backup", "create", "--agent", &super::agent(hosts.leader()?)])?;
     wait::until_blocking(SOON * 3, "n17 is outvoted, and all deltas agree", || {
         let status = hosts.status_of(15)?;
         ensure!(status["divergent"][0] == "n17", "{status:#}");
