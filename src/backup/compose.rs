@@ -1,6 +1,8 @@
 //! Builds the snapshot of a later revision from a backup and its deltas. The result has the format
 //! of `etcdctl snapshot save` and the same rows as the cluster had.
 
+mod superseded;
+
 use std::{
     collections::BTreeMap,
     ffi::OsString,
@@ -12,17 +14,17 @@ use std::{
 use bytes::Bytes;
 use disk::{Disk, Open};
 use prost::Message;
-use wire::{
-    leasepb::Lease,
-    mvccpb::{Event, KeyValue},
-};
+use wire::{leasepb::Lease, mvccpb::KeyValue};
 
+use self::superseded::{Origin, RowKeys, Superseded};
 use crate::{
     catalog::Catalog,
-    delta::{Delta, Position, revision_of, row_of, see},
+    delta::{Position, is_deletion, revision_of, row_of},
+    delta_stream::Item,
     inventory::Source,
     leases::UNKNOWN_TTL,
     manifest::Manifest,
+    packed_delta::PackedDelta,
     snapshot::{COMPACTION, append_digest, bolt_error, damaged},
     store::{Backup, Store, if_found},
 };
@@ -120,22 +122,45 @@ impl Catalog {
             let end = ChainEnd { reached: conflict.revision - 1, cause: conflict.into() };
             return Err(io::Error::new(end.cause.kind(), end));
         }
-        let mut newest = None;
-        if history == History::Dropped {
-            let newest = newest.insert(BTreeMap::new());
-            self.for_each_delta(base, until, |delta, from| {
-                let is_new = |event: &&Event| (from + 1..=until).contains(&revision_of(event));
-                for event in delta.events().filter(is_new) {
-                    let key = event.kv.as_ref().map(|kv| kv.key.clone()).unwrap_or_default();
-                    newest.insert(key, revision_of(event));
-                }
-                Ok(())
-            })?;
-        }
+        let superseded = match history {
+            History::Kept => None,
+            History::Dropped => Some(self.superseded(disk, base, until, to)?),
+        };
         let mut changes =
-            Changes { until, position: base.position, leased: BTreeMap::new(), newest };
+            Changes { until, position: base.position, leased: BTreeMap::new(), superseded };
         self.rewrite(disk, base, to, &mut changes)?;
         append_digest(disk, to)
+    }
+
+    /// The rows that [`History::Dropped`] leaves out. Temporary files are created next to `to`.
+    fn superseded(
+        &self,
+        disk: &dyn Disk,
+        base: Base<'_>,
+        until: i64,
+        to: &Path,
+    ) -> io::Result<Superseded> {
+        let mut keys = RowKeys::new(disk, to.parent().unwrap_or(to));
+        let reader = bolt::Reader::open(disk, base.file).map_err(bolt_error)?;
+        let mut pushed = Ok(());
+        let scanned = reader.scan(b"key", &mut |_, value| {
+            let pair = KeyValue::decode(value).map_err(io::Error::from);
+            pushed = pair.and_then(|pair| keys.push(&pair.key, Origin::Snapshot));
+            if pushed.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        scanned.map_err(bolt_error)?;
+        pushed?;
+        self.for_each_delta(base, until, |delta, from| {
+            let mut stream = delta.stream()?;
+            while let Some(event) = stream.next_event()? {
+                if (from + 1..=until).contains(&revision_of(&event)) {
+                    let origin = if is_deletion(&event) { Origin::Deletion } else { Origin::Put };
+                    keys.push(&event.kv.unwrap_or_default().key, origin)?;
+                }
+            }
+            Ok(())
+        })?;
+        keys.superseded()
     }
 
     /// Visits a chain of deltas, each with the revision that has been reached before it.
@@ -143,12 +168,12 @@ impl Catalog {
         &self,
         base: Base<'_>,
         until: i64,
-        mut visit: impl FnMut(&Delta, i64) -> io::Result<()>,
+        mut visit: impl FnMut(&PackedDelta, i64) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut position = base.position;
         while position.revision < until {
             let delta = self.read_next(base.epoch, position, |store, id| {
-                Ok(Some(store.read_delta(id)?).filter(|delta| delta.follows(position)))
+                store.load_delta(id)?.following(position)
             });
             let reached = position.revision;
             let delta =
@@ -191,7 +216,7 @@ impl Catalog {
                 }
                 let new = new.remove(key);
                 match bucket.as_slice() {
-                    b"key" if !changes.keeps(value) => ControlFlow::Continue(()),
+                    b"key" if !changes.keeps_next() => ControlFlow::Continue(()),
                     b"meta" => put(key, new.as_deref().unwrap_or(value)),
                     // Keep an existing lease, because its row has the remaining TTL.
                     _ => put(key, value),
@@ -234,48 +259,49 @@ struct Changes {
     position: Position,
     /// The leases of the keys put since the backup, by key.
     leased: BTreeMap<Bytes, Lease>,
-    /// With [`History::Dropped`], the last revision of each key changed since the backup.
-    newest: Option<BTreeMap<Bytes, i64>>,
+    /// Set with [`History::Dropped`].
+    superseded: Option<Superseded>,
 }
 
 impl Changes {
     /// Appends the rows of a delta, which must continue from the current position.
-    fn append(&mut self, delta: &Delta, writer: &mut bolt::Writer) -> io::Result<()> {
-        let from = self.position;
-        let mut sub = 0_i64;
-        for part in &delta.parts {
-            for event in &part.events {
-                let revision = revision_of(event);
-                if revision <= from.revision || revision > self.until {
-                    continue;
-                }
-                sub = if revision == self.position.revision { sub + 1 } else { 0 };
-                see(&mut self.position, event);
-                let (is_deletion, value) = row_of(event);
-                let kv = event.kv.clone().unwrap_or_default();
-                let is_wanted = self
-                    .newest
-                    .as_ref()
-                    .is_none_or(|newest| !is_deletion && newest.get(&kv.key) == Some(&revision));
+    fn append(&mut self, delta: &PackedDelta, writer: &mut bolt::Writer) -> io::Result<()> {
+        let (from, mut stream, mut sub) = (self.position, delta.stream()?, 0_i64);
+        // The lease IDs of the current part, by key. Its leases follow its events.
+        let mut attached = BTreeMap::<Bytes, i64>::new();
+        while let Some(item) = stream.next_item()? {
+            let Item::Event(event) = item else {
+                let leases: BTreeMap<_, _> =
+                    stream.leases().iter().map(|it| (it.id, *it)).collect();
+                let keys = std::mem::take(&mut attached).into_iter();
+                self.leased.extend(keys.filter_map(|(key, id)| Some((key, *leases.get(&id)?))));
+                continue;
+            };
+            let revision = revision_of(&event);
+            if revision <= from.revision || revision > self.until {
+                continue;
+            }
+            sub = if revision == self.position.revision { sub + 1 } else { 0 };
+            let (is_deletion, value) = row_of(&event);
+            self.position.see(revision, (!is_deletion).then_some(&*value));
+            if self.keeps_next() {
                 let mut key = [&revision.to_be_bytes()[..], b"_", &sub.to_be_bytes()].concat();
                 key.extend(is_deletion.then_some(b't'));
-                if is_wanted {
-                    writer.put(&key, &value).map_err(bolt_error)?;
-                }
-                self.leased.remove(&kv.key);
-                if let Some(lease) = part.leases.iter().find(|it| !is_deletion && it.id == kv.lease)
-                {
-                    self.leased.insert(kv.key, *lease);
-                }
+                writer.put(&key, &value).map_err(bolt_error)?;
+            }
+            let kv = event.kv.unwrap_or_default();
+            self.leased.remove(&kv.key);
+            attached.remove(&kv.key);
+            if !is_deletion && kv.lease != 0 {
+                attached.insert(kv.key, kv.lease);
             }
         }
         Ok(())
     }
 
-    /// Whether a row of the base snapshot is kept.
-    fn keeps(&self, value: &[u8]) -> bool {
-        let Some(newest) = &self.newest else { return true };
-        KeyValue::decode(value).is_ok_and(|kv| !newest.contains_key(&kv.key))
+    /// Whether the next row of the bucket `key` is kept. Must be called once for each row.
+    fn keeps_next(&mut self) -> bool {
+        !self.superseded.as_mut().is_some_and(Superseded::skips_next)
     }
 
     /// The rows to add to a bucket or to replace in it.
@@ -287,7 +313,7 @@ impl Changes {
                 let leases = unknown.chain(self.leased.values().filter(|it| it.ttl != UNKNOWN_TTL));
                 leases.map(|it| (it.id.to_be_bytes().to_vec(), it.encode_to_vec())).collect()
             }
-            b"meta" if self.newest.is_some() => {
+            b"meta" if self.superseded.is_some() => {
                 let mut compacted = self.until.to_be_bytes().to_vec();
                 compacted.push(b'_');
                 compacted.extend([0; 8]);
@@ -304,10 +330,11 @@ mod tests {
 
     use disk::sim::SimDisk;
     use proptest::prelude::*;
+    use wire::mvccpb::Event;
 
     use super::*;
     use crate::{
-        BackupId,
+        BackupId, Delta,
         fixture::{backup, history, recorded, snapshot},
         read_snapshot,
     };

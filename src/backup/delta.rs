@@ -20,7 +20,7 @@ const AFTER: &str = ".after-";
 const ENDING: &str = ".delta.zst";
 const DIGEST_BYTES: usize = 32;
 /// The field number of `parts` in `backuppb::Delta`.
-const PARTS_FIELD: u32 = 2;
+pub(crate) const PARTS_FIELD: u32 = 2;
 /// The last second of the year 9999, the latest time that a name can hold.
 pub(crate) const AT_MS_MAX: u64 = 253_402_300_799_000;
 
@@ -107,10 +107,14 @@ pub(crate) fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
+pub(crate) fn is_deletion(event: &Event) -> bool {
+    event.r#type() == EventType::Delete
+}
+
 /// The database row of an event: whether it is a deletion, and its value.
 pub(crate) fn row_of(event: &Event) -> (bool, Vec<u8>) {
     let kv = event.kv.clone().unwrap_or_default();
-    if event.r#type() == EventType::Delete {
+    if is_deletion(event) {
         return (true, KeyValue { key: kv.key, ..KeyValue::default() }.encode_to_vec());
     }
     (false, kv.encode_to_vec())
@@ -118,8 +122,8 @@ pub(crate) fn row_of(event: &Event) -> (bool, Vec<u8>) {
 
 /// Advances a position over the next event.
 pub(crate) fn see(position: &mut Position, event: &Event) {
-    let (is_deletion, value) = row_of(event);
-    position.see(revision_of(event), (!is_deletion).then_some(&*value));
+    let put = (!is_deletion(event)).then(|| row_of(event).1);
+    position.see(revision_of(event), put.as_deref());
 }
 
 impl Delta {
@@ -179,14 +183,6 @@ impl Delta {
         (!self.parts.is_empty()).then_some(self)
     }
 
-    /// Whether it continues from this position. It may begin earlier, and must then have the same writes at that revision.
-    pub(crate) fn follows(&self, position: Position) -> bool {
-        let mut before = self.after;
-        let known = self.events().take_while(|event| revision_of(event) <= position.revision);
-        known.for_each(|event| see(&mut before, event));
-        before == position
-    }
-
     /// Returns the uncompressed file content: the protobuf message followed by its SHA-256.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -214,7 +210,7 @@ impl Delta {
         let message = backuppb::Delta::decode(body).map_err(|error| wrong(&error.to_string()))?;
         let after = Position { revision: id.after, puts: message.previous };
         let delta = Self { after, parts: message.parts };
-        if delta.parts.iter().any(|part| part.at_ms > AT_MS_MAX) {
+        if delta.parts.iter().any(|part| part.at_ms.max(part.since_ms) > AT_MS_MAX) {
             return Err(wrong("it has a time after the year 9999"));
         }
         let mut last = id.after;
@@ -266,6 +262,8 @@ pub struct Recording {
     complete: i64,
     parts: Vec<Part>,
     bytes: usize,
+    /// The share of `bytes` that the last revision takes.
+    last_bytes: usize,
     /// All writes before this time have been received.
     complete_ms: u64,
     /// The recorded position at which the current watch starts, and the same revision as the watch
@@ -287,6 +285,7 @@ impl Recording {
             complete,
             parts,
             bytes: 0,
+            last_bytes: 0,
             complete_ms,
             begun: after,
             watched: None,
@@ -357,11 +356,30 @@ impl Recording {
             if revision != last && revision != last + 1 {
                 return Err(RecordingError::OutOfOrder { last, revision });
             }
-            self.bytes += memory_of(&event);
+            let bytes = memory_of(&event);
+            self.bytes += bytes;
+            self.last_bytes = if revision == last { self.last_bytes + bytes } else { bytes };
             self.put(event, revision == last, at_ms);
         }
         self.complete = if more { self.complete.max(self.last() - 1) } else { self.last() };
         Ok(())
+    }
+
+    /// The approximate memory use of an incomplete last revision.
+    pub(crate) fn incomplete_bytes(&self) -> usize {
+        if self.last() > self.complete { self.last_bytes } else { 0 }
+    }
+
+    /// Removes the incomplete last revision, and returns it with the position that it follows. Call [`Recording::take`] first.
+    pub(crate) fn take_incomplete(&mut self) -> (Position, Part) {
+        self.bytes = 0;
+        (self.after, self.split_off().pop().unwrap_or_default())
+    }
+
+    /// Continues after a revision from [`Recording::take_incomplete`] that the caller has completed.
+    pub(crate) const fn skip_to(&mut self, end: Position) {
+        self.after = end;
+        self.complete = end.revision;
     }
 
     fn last(&self) -> i64 {

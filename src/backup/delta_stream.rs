@@ -2,20 +2,19 @@
 
 use std::{
     fmt,
-    io::{self, BufRead, BufReader, ErrorKind, Read},
+    io::{self, BufRead, ErrorKind, Read},
     time::{Duration, UNIX_EPOCH},
 };
 
 use bucket::StoreError;
 use prost::Message;
 use sha2::{Digest, Sha256};
-use wire::mvccpb::Event;
+use wire::{leasepb::Lease, mvccpb::Event};
 
 use crate::{
-    delta::{AT_MS_MAX, DeltaId, Position, revision_of},
+    delta::{AT_MS_MAX, DeltaId, Position, revision_of, see},
     keyring::NO_KEY,
     snapshot::damaged,
-    store::Store,
 };
 
 const DIGEST_BYTES: usize = 32;
@@ -34,6 +33,7 @@ const DELTA_PREVIOUS: u64 = 1 << 3 | VARINT;
 const DELTA_PART: u64 = 2 << 3 | LENGTH_DELIMITED;
 const PART_AT_MS: u64 = 1 << 3 | VARINT;
 const PART_EVENT: u64 = 2 << 3 | LENGTH_DELIMITED;
+const PART_LEASE: u64 = 3 << 3 | LENGTH_DELIMITED;
 const PART_SINCE_MS: u64 = 4 << 3 | VARINT;
 
 /// Consecutive revisions and the interval in which they were written.
@@ -71,6 +71,16 @@ pub(crate) enum Item {
     Span(TimeSpan),
 }
 
+/// The extent of a verified delta.
+pub(crate) struct Summary {
+    pub(crate) after: Position,
+    pub(crate) end: Position,
+    /// The time of the last part.
+    pub(crate) at_ms: u64,
+    /// The uncompressed size.
+    pub(crate) bytes: u64,
+}
+
 /// An open delta. Its items are unverified until [`DeltaStream::next_item`] has returned `None`.
 pub(crate) struct DeltaStream {
     id: DeltaId,
@@ -80,35 +90,45 @@ pub(crate) struct DeltaStream {
     last_revision: i64,
     /// The current part, and the offset at which it ends.
     part: Option<(TimeSpan, u64)>,
-}
-
-impl Store {
-    pub(crate) fn stream_delta(&self, id: DeltaId) -> io::Result<DeltaStream> {
-        let open = || {
-            let mut packed: Box<dyn Read> = Box::new(BufReader::new(self.reader(&id.to_string())?));
-            if id.is_encrypted {
-                packed = self.keyring().decrypt(packed)?;
-            }
-            zstd::stream::read::Decoder::new(packed)
-        };
-        let source = Box::new(open().map_err(|error| describe(id, error))?);
-        let body = Body { source, buffer: Vec::new(), start: 0, offset: 0, hash: Sha256::new() };
-        Ok(DeltaStream { id, body, previous: 0, last_revision: id.after, part: None })
-    }
-
-    /// The times of all revisions of a delta.
-    pub(crate) fn time_spans(&self, id: DeltaId) -> io::Result<Vec<TimeSpan>> {
-        let (mut stream, mut spans) = (self.stream_delta(id)?, Vec::new());
-        while let Some(item) = stream.next_item()? {
-            if let Item::Span(span) = item {
-                spans.push(span);
-            }
-        }
-        Ok(spans)
-    }
+    leases: Vec<Lease>,
 }
 
 impl DeltaStream {
+    /// Opens the decrypted content of the file named `id`.
+    pub(crate) fn new(id: DeltaId, packed: Box<dyn Read>) -> io::Result<Self> {
+        let source = Box::new(zstd::stream::read::Decoder::new(packed)?);
+        let body = Body { source, buffer: Vec::new(), start: 0, offset: 0, hash: Sha256::new() };
+        Ok(Self { id, body, previous: 0, last_revision: id.after, part: None, leases: Vec::new() })
+    }
+
+    /// Reads and verifies the whole delta.
+    pub(crate) fn summarise(mut self) -> io::Result<Summary> {
+        let (mut end, mut at_ms) = (self.after(), 0);
+        while let Some(item) = self.next_item()? {
+            match item {
+                Item::Event(event) => see(&mut end, &event),
+                Item::Span(span) => at_ms = span.at_ms,
+            }
+        }
+        let bytes = self.body.offset + DIGEST_BYTES as u64;
+        Ok(Summary { after: self.after(), end, at_ms, bytes })
+    }
+
+    /// The leases of the part that the last [`Item::Span`] has ended.
+    pub(crate) fn leases(&self) -> &[Lease] {
+        &self.leases
+    }
+
+    /// Like [`DeltaStream::next_item`], without the spans.
+    pub(crate) fn next_event(&mut self) -> io::Result<Option<Event>> {
+        while let Some(item) = self.next_item()? {
+            if let Item::Event(event) = item {
+                return Ok(Some(event));
+            }
+        }
+        Ok(None)
+    }
+
     /// The position that the delta follows. Valid once the first item has been read.
     pub(crate) const fn after(&self) -> Position {
         Position { revision: self.id.after, puts: self.previous }
@@ -140,6 +160,10 @@ impl DeltaStream {
                 PART_AT_MS => span.at_ms = self.body.varint()?,
                 PART_SINCE_MS => span.since_ms = self.body.varint()?,
                 PART_EVENT => return self.parse_event().map(|event| Some(Item::Event(event))),
+                PART_LEASE => {
+                    let length = self.body.varint()?;
+                    self.leases.push(Lease::decode(&*self.body.field(length)?)?);
+                }
                 other => self.body.skip(other)?,
             }
         }
@@ -154,6 +178,7 @@ impl DeltaStream {
                 let length = self.body.varint()?;
                 let first = self.last_revision.saturating_add(1);
                 let span = TimeSpan { first, last: first, since_ms: 0, at_ms: 0 };
+                self.leases.clear();
                 self.part = Some((span, self.body.offset.saturating_add(length)));
             }
             other => self.body.skip(other)?,
@@ -185,7 +210,7 @@ impl DeltaStream {
 }
 
 /// Adds the name of the delta to an error, and separates damage from I/O failures.
-fn describe(id: DeltaId, error: io::Error) -> io::Error {
+pub(crate) fn describe(id: DeltaId, error: io::Error) -> io::Error {
     let is_io = error.raw_os_error().is_some() || StoreError::caused(&error);
     match error.kind() {
         kind if is_io || kind == ErrorKind::NotFound => error,
@@ -274,14 +299,15 @@ mod tests {
     use disk::sim::SimDisk;
 
     use super::*;
-    use crate::fixture::{history, recorded};
+    use crate::{
+        Store,
+        fixture::{history, recorded},
+    };
 
     fn events(store: &Store, id: DeltaId) -> io::Result<Vec<Event>> {
         let (mut stream, mut events) = (store.stream_delta(id)?, Vec::new());
-        while let Some(item) = stream.next_item()? {
-            if let Item::Event(event) = item {
-                events.push(event);
-            }
+        while let Some(event) = stream.next_event()? {
+            events.push(event);
         }
         Ok(events)
     }

@@ -4,7 +4,7 @@
 //! the changes in a range of later revisions. The files are self-describing, so a restore needs no
 //! agent. [`Store`] reads and writes one cluster's files in one location. [`Catalog`] combines the
 //! listings of all locations, decides which states can be restored, and builds the snapshot of any
-//! of them. [`Recording`] turns watch events into deltas, [`judge`] applies the retention rules,
+//! of them. [`Backlog`] turns watch events into deltas, [`judge`] applies the retention rules,
 //! [`Refill`] repairs a directory from other copies, and [`Uploader`] copies files to an object
 //! store.
 //!
@@ -13,6 +13,7 @@
 //! damaged, `InvalidInput` that its key is missing. `agent::backups` schedules the work.
 
 mod activity;
+mod backlog;
 mod catalog;
 mod chain;
 mod compose;
@@ -28,6 +29,7 @@ mod keyring;
 mod leases;
 mod log_tail;
 mod manifest;
+mod packed_delta;
 mod packing;
 mod repair;
 mod replay;
@@ -40,6 +42,7 @@ mod store;
 mod upload;
 
 pub use activity::{Activity, KeyGroup, RevisionActivity, Window};
+pub use backlog::{Backlog, BacklogError, PendingDelta, RevisionTooLarge, leases_of};
 pub use bolt::Packing;
 pub use catalog::{
     Catalog, Certainty, ClockReading, Conflict, Fault, Moment, Route, StateRange, TimeError,
@@ -54,6 +57,7 @@ pub use keyring::{KeyFileError, Keyring, MissingKey, generate_key};
 pub use leases::{UNKNOWN_TTL, leases_of_unknown_ttl};
 pub use log_tail::{Chain, LogTail};
 pub use manifest::{Content, KeysHash, Manifest, Verified};
+pub use packed_delta::PackedDelta;
 pub use repair::{Refill, Refilled, Replaced};
 pub use replay::{KeyQuery, ReplayError, SortedKeys};
 pub use retention::{Candidate, Judged, Verdict, judge};

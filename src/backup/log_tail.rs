@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    hash::{DefaultHasher, Hash as _, Hasher as _},
     io,
     ops::{ControlFlow, RangeInclusive},
     path::Path,
@@ -13,13 +14,19 @@ use disk::Disk;
 use crate::{
     catalog::Catalog,
     compose::Base,
-    delta::{Delta, Position, revision_of, row_of},
+    delta::{Position, revision_of, row_of},
     manifest::Manifest,
+    packed_delta::PackedDelta,
     snapshot::{COMPACTION, bolt_error, damaged, is_tombstone, read_snapshot},
 };
 
-/// Whether a row is a deletion, and its value.
-type Row = (bool, Vec<u8>);
+/// The rows of one revision. A mass deletion has too many to hold their values.
+#[derive(Debug, Default)]
+struct Rows {
+    /// As in [`Position`].
+    puts: u32,
+    hashes: Vec<u64>,
+}
 
 /// The rows of a snapshot from the last revision that is known to be committed.
 #[derive(Debug)]
@@ -27,7 +34,7 @@ pub struct LogTail {
     revisions: RangeInclusive<i64>,
     /// Rows up to this revision may have been removed.
     compacted: i64,
-    rows: BTreeMap<i64, Vec<Row>>,
+    rows: BTreeMap<i64, Rows>,
 }
 
 /// An unbroken chain of deltas, each of which has been read.
@@ -47,10 +54,14 @@ impl LogTail {
     pub fn read(disk: &dyn Disk, path: &Path, revisions: RangeInclusive<i64>) -> io::Result<Self> {
         let reader = bolt::Reader::open(disk, path).map_err(bolt_error)?;
         let main_revision = |row: &[u8]| Revision::of_row(row).map(Revision::get);
-        let (mut rows, mut compacted) = (BTreeMap::<i64, Vec<Row>>::new(), 0);
+        let (mut rows, mut compacted) = (BTreeMap::<i64, Rows>::new(), 0);
         let scanned = reader.scan(b"key", &mut |key, value| {
             if let Some(revision) = main_revision(key).filter(|it| revisions.contains(it)) {
-                rows.entry(revision).or_default().push((is_tombstone(key), value.to_vec()));
+                let (rows, is_deletion) = (rows.entry(revision).or_default(), is_tombstone(key));
+                let mut position = Position { revision, puts: rows.puts };
+                position.see(revision, (!is_deletion).then_some(value));
+                rows.puts = position.puts;
+                rows.hashes.push(hash(is_deletion, value));
             }
             ControlFlow::Continue(())
         });
@@ -65,41 +76,49 @@ impl LogTail {
         Ok(Self { revisions, compacted, rows })
     }
 
-    fn rows_at(&self, revision: i64) -> &[Row] {
-        self.rows.get(&revision).map_or(&[], Vec::as_slice)
-    }
-
     /// `None` outside the tail, and where a compaction may have removed puts.
     fn position(&self, revision: i64) -> Option<Position> {
         if !self.revisions.contains(&revision) || revision < self.compacted {
             return None;
         }
-        let mut position = Position { revision, puts: 0 };
-        for (is_deletion, value) in self.rows_at(revision) {
-            position.see(revision, (!is_deletion).then_some(value));
-        }
-        Some(position)
+        Some(Position { revision, puts: self.rows.get(&revision).map_or(0, |rows| rows.puts) })
     }
 
-    /// The first uncommitted revision at which a delta has other rows.
-    fn contradiction(&self, delta: &Delta) -> Option<i64> {
-        let mut recorded = BTreeMap::<i64, Vec<Row>>::new();
-        for event in delta.events() {
-            let revision = revision_of(event);
-            if revision > *self.revisions.start() && revision <= *self.revisions.end() {
-                recorded.entry(revision).or_default().push(row_of(event));
+    /// The first uncommitted revision, up to `until`, at which a delta has other rows.
+    fn contradiction(&self, delta: &PackedDelta, until: i64) -> io::Result<Option<i64>> {
+        let (first, last) = (*self.revisions.start() + 1, until.min(*self.revisions.end()));
+        let (mut stream, mut recorded) = (delta.stream()?, BTreeMap::<i64, Vec<u64>>::new());
+        while let Some(event) = stream.next_event()?.filter(|it| revision_of(it) <= last) {
+            if revision_of(&event) >= first {
+                let (is_deletion, value) = row_of(&event);
+                recorded.entry(revision_of(&event)).or_default().push(hash(is_deletion, &value));
             }
         }
-        let differs = |(revision, rows): &(i64, Vec<Row>)| {
-            let own = self.rows_at(*revision);
-            if *revision <= self.compacted {
-                own.iter().any(|row| !rows.contains(row))
+        Ok(recorded.into_iter().find_map(|(revision, mut hashes)| {
+            let own = self.rows.get(&revision).map_or(&[][..], |rows| &rows.hashes);
+            let differs = if revision <= self.compacted {
+                hashes.sort_unstable();
+                own.iter().any(|row| hashes.binary_search(row).is_err())
             } else {
-                own != rows
-            }
-        };
-        recorded.into_iter().find(differs).map(|(revision, _)| revision)
+                own != hashes
+            };
+            differs.then_some(revision)
+        }))
     }
+
+    /// The position that a delta leads to, at most `until`, and its first contradiction.
+    fn compare(&self, delta: &PackedDelta, until: i64) -> io::Result<(Position, Option<i64>)> {
+        let end =
+            if until < delta.end().revision { delta.position_at(until)? } else { delta.end() };
+        Ok((end, self.contradiction(delta, until)?))
+    }
+}
+
+/// Identifies a row within this process.
+fn hash(is_deletion: bool, value: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (is_deletion, value).hash(&mut hasher);
+    hasher.finish()
 }
 
 impl Catalog {
@@ -111,16 +130,17 @@ impl Catalog {
         let anchor = tail.position(revision);
         let (from, mut is_foreign) = (anchor.unwrap_or(Position { revision, puts: 0 }), false);
         let first = self.read_next(epoch, from, |store, id| {
-            let delta = store.read_delta(id)?;
-            let follows = anchor.is_none_or(|anchor| delta.follows(anchor));
-            is_foreign |= !follows;
-            Ok(follows.then_some(delta))
+            let delta = store.load_delta(id)?;
+            if anchor.is_some() && delta.position_at(revision)? != from {
+                is_foreign = true;
+                return Ok(None);
+            }
+            tail.compare(&delta, until).map(Some)
         });
-        match first.map(|delta| delta.until(until)) {
-            Ok(None) => Chain { end: revision, contradicted: None },
-            Ok(Some(delta)) => {
-                let rest = self.follow(epoch, delta.end(), tail, until);
-                Chain { contradicted: tail.contradiction(&delta).or(rest.contradicted), ..rest }
+        match first {
+            Ok((end, contradicted)) => {
+                let rest = self.follow(epoch, end, tail, until);
+                Chain { contradicted: contradicted.or(rest.contradicted), ..rest }
             }
             Err(_) => Chain { end: revision, contradicted: is_foreign.then_some(revision) },
         }
@@ -144,11 +164,11 @@ impl Catalog {
         let mut contradicted = None;
         while from.revision < until {
             let next = self.read_next(epoch, from, |store, id| {
-                Ok(Some(store.read_delta(id)?).filter(|delta| delta.follows(from)))
+                let delta = store.load_delta(id)?.following(from)?;
+                delta.map(|delta| tail.compare(&delta, until)).transpose()
             });
-            let Some(delta) = next.ok().and_then(|delta| delta.until(until)) else { break };
-            contradicted = contradicted.or_else(|| tail.contradiction(&delta));
-            from = delta.end();
+            let Ok((end, found)) = next else { break };
+            (from, contradicted) = (end, contradicted.or(found));
         }
         Chain { end: from.revision, contradicted }
     }

@@ -24,14 +24,23 @@ pub(crate) fn pack(
     to: Box<dyn DiskFile>,
     keyring: &Keyring,
 ) -> io::Result<Content> {
-    to.set_len(0)?;
-    let mut written = Hashed::new(Sequential::new(to));
-    keyring.encrypt(&mut written, |to| {
+    let compress = |to: &mut dyn Write| {
         let mut encoder = zstd::stream::write::Encoder::new(to, LEVEL)?;
         encoder.include_checksum(true)?;
         io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, Sequential::new(from)), &mut encoder)?;
         encoder.finish().map(drop)
-    })?;
+    };
+    write_synced(to, |to| keyring.encrypt(to, compress))
+}
+
+/// Replaces the content of a file and syncs it. Returns the size and checksum of the new content.
+pub(crate) fn write_synced(
+    to: Box<dyn DiskFile>,
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> io::Result<Content> {
+    to.set_len(0)?;
+    let mut written = Hashed::new(Sequential::new(to));
+    write(&mut written)?;
     written.inner.file.sync()?;
     Ok(written.content())
 }
@@ -138,8 +147,12 @@ impl<T> Hashed<T> {
         self.bytes += piece.len() as u64;
     }
 
+    pub(crate) fn digest(&self) -> Vec<u8> {
+        self.hash.clone().finalize().to_vec()
+    }
+
     pub(crate) fn content(&self) -> Content {
-        Content { bytes: self.bytes, sha256: hex(&self.hash.clone().finalize()) }
+        Content { bytes: self.bytes, sha256: hex(&self.digest()) }
     }
 }
 

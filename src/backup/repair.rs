@@ -14,10 +14,11 @@ pub use self::contradicted::Replaced;
 use crate::{
     catalog::Catalog,
     chain::holes,
-    delta::{Delta, DeltaId, Position},
+    delta::{DeltaId, Position},
     id::BackupId,
     inventory::{FileId, Source},
     manifest::{Manifest, Verified},
+    packed_delta::PackedDelta,
     packing::{Hashed, Sequential},
     retention::{Verdict, judge},
     room::has_room,
@@ -283,13 +284,12 @@ impl Refill<'_> {
             // Whether a delta continues this history is checked whenever a chain is read.
             let from = Position { revision: after, puts: 0 };
             let read =
-                self.catalog.read_next(epoch, from, |store, id| store.read_delta(id).map(Some));
-            let delta = read.ok().and_then(|it| it.since(after)?.until(until));
-            let Some(delta) = delta else {
+                self.catalog.read_next(epoch, from, |store, id| store.load_delta(id).map(Some));
+            let Ok(Some(delta)) = read.and_then(|it| it.between(after, until)) else {
                 after = self.catalog.next_delta_start(epoch, after).unwrap_or(run.end.revision);
                 continue;
             };
-            let id = write(to, &delta, epoch, self.host)?;
+            let id = write(to, &delta, self.host)?;
             match copied.last_mut() {
                 Some(last) if last.end.revision == id.after => last.end = id.end,
                 _ => copied.push(id),
@@ -311,7 +311,7 @@ impl Refill<'_> {
     }
 }
 
-fn write(to: &Store, delta: &Delta, epoch: u64, host: &str) -> io::Result<DeltaId> {
+fn write(to: &Store, delta: &PackedDelta, host: &str) -> io::Result<DeltaId> {
     has_room(&*to.disk, to.folder(), delta.bytes())?;
-    to.write_delta(delta, epoch, host).map(|(id, _)| id)
+    to.write_packed(delta, host).map(|(id, _)| id)
 }

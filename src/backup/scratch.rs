@@ -42,15 +42,7 @@ impl Scratch {
     }
 
     pub(crate) fn file(&self) -> io::Result<Box<dyn DiskFile>> {
-        for number in 0..NAMES_MAX {
-            let path = self.directory.join(format!(".unlinked-{}-{number}", std::process::id()));
-            match self.disk.open(&path, Open::CreateNew) {
-                Ok(file) => return self.disk.remove_file(&path).map(|()| file),
-                Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Err(ErrorKind::AlreadyExists.into())
+        ScratchFile::create(&*self.disk, &self.directory).map(|it| it.file)
     }
 }
 
@@ -59,7 +51,7 @@ impl grenad::ChunkCreator for Scratch {
     type Error = io::Error;
 
     fn create(&self) -> io::Result<ScratchFile> {
-        Ok(ScratchFile { file: self.file()?, offset: 0 })
+        ScratchFile::create(&*self.disk, &self.directory)
     }
 }
 
@@ -131,6 +123,20 @@ impl fmt::Debug for SpoolReader {
 pub struct ScratchFile {
     file: Box<dyn DiskFile>,
     offset: u64,
+}
+
+impl ScratchFile {
+    pub(crate) fn create(disk: &dyn Disk, directory: &Path) -> io::Result<Self> {
+        for number in 0..NAMES_MAX {
+            let path = directory.join(format!(".unlinked-{}-{number}", std::process::id()));
+            match disk.open(&path, Open::CreateNew) {
+                Ok(file) => return disk.remove_file(&path).map(|()| Self { file, offset: 0 }),
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(ErrorKind::AlreadyExists.into())
+    }
 }
 
 impl Read for ScratchFile {

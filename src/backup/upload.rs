@@ -337,7 +337,7 @@ impl Uploader {
     }
 
     /// Sends the missing deltas. They are matched by revision, because each host splits its deltas
-    /// differently. They are encoded again with the current keys.
+    /// differently. They are encrypted again with the current keys.
     fn send_deltas(&mut self, folders: &[Listed<'_>]) -> io::Result<Step> {
         let mut step = Step::default();
         let backups: Vec<BackupId> = self.whole().map(|it| it.id).collect();
@@ -355,11 +355,12 @@ impl Uploader {
             due.sort_by_key(|(id, _)| std::cmp::Reverse(base(id)));
             step.has_more |= due.len() > DELTAS_A_STEP;
             for (id, after) in due.into_iter().take(DELTAS_A_STEP) {
-                let Some(delta) = folder.read_delta(id).ok().and_then(|it| it.since(after)) else {
+                let read = folder.load_delta(id).and_then(|it| it.between(after, i64::MAX));
+                let Ok(Some(delta)) = read else {
                     self.unreadable.insert((folder.folder().to_owned(), id));
                     continue;
                 };
-                let (new, bytes) = self.store.write_delta(&delta, id.end.epoch, "")?;
+                let (new, bytes) = self.store.write_packed(&delta, "")?;
                 self.deltas.insert(new, bytes);
                 (step.bytes, self.has_changed) = (step.bytes + 2 * bytes, true);
             }

@@ -1,11 +1,15 @@
 //! Calls that track changes in a cluster: a watch of all keys, the lease list and the auth
 //! revision.
 
+mod fragments;
+
 use base::Revision;
 use tonic::{Code, Status, Streaming};
+use tower::util::MapResponse;
 use wire::etcdserverpb::{
     AuthStatusRequest, AuthenticateRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest,
-    WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
+    WatchCreateRequest, WatchRequest, WatchResponse, watch_client::WatchClient,
+    watch_request::RequestUnion,
 };
 
 use crate::{
@@ -15,7 +19,7 @@ use crate::{
     health::HEALTH_KEY,
 };
 
-/// The largest watch response that is accepted. A larger one ends the watch with [`Code::OutOfRange`].
+/// The largest response that [`Client::watch_all`] accepts. A larger one ends the watch with [`Code::OutOfRange`].
 pub const WATCH_RESPONSE_BYTES_MAX: usize = 32 << 20;
 
 /// The state of a cluster's access control.
@@ -41,6 +45,21 @@ impl Watch {
     }
 }
 
+/// The only request of a watch of all keys.
+///
+/// The request stream must end after it. While it is open, hyper keeps the HTTP/2 stream alive even after the response is dropped, and
+/// the member keeps the watcher. etcd continues to send events on a half-closed stream.
+fn request_all(from: Revision) -> WatchRequest {
+    let all = || vec![0].into();
+    let create = WatchCreateRequest {
+        key: all(),
+        range_end: all(),
+        start_revision: from.get(),
+        ..WatchCreateRequest::default()
+    };
+    WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+}
+
 impl Client {
     /// Watches all keys, starting at revision `from`. The first response reports a missing
     /// permission. A watch cannot log in, so call [`Client::revision`] first.
@@ -48,20 +67,23 @@ impl Client {
     /// Responses are not fragmented, because etcd needs time quadratic in the number of events to
     /// split one.
     pub async fn watch_all(&self, from: Revision) -> Result<Watch, ClientError> {
-        let all = || vec![0].into();
-        let create = WatchCreateRequest {
-            key: all(),
-            range_end: all(),
-            start_revision: from.get(),
-            ..WatchCreateRequest::default()
-        };
         let call = |to: Connection| {
-            let request =
-                WatchRequest { request_union: Some(RequestUnion::CreateRequest(create.clone())) };
-            // The request stream must end. While it is open, hyper keeps the HTTP/2 stream alive even after the response is
-            // dropped, and the member keeps the watcher. etcd continues to send events on a half-closed stream.
             let mut watches = to.watches().max_decoding_message_size(WATCH_RESPONSE_BYTES_MAX);
-            async move { watches.watch(tokio_stream::once(request)).await }
+            async move { watches.watch(tokio_stream::once(request_all(from))).await }
+        };
+        Ok(Watch(self.call("watch", call).await?.0))
+    }
+
+    /// Like [`Client::watch_all`], for responses of any size. The client splits a large one into fragments of about 64 KiB as it
+    /// arrives. All but the last have `fragment` set, and only the first has a header.
+    pub async fn watch_all_in_fragments(&self, from: Revision) -> Result<Watch, ClientError> {
+        let call = |to: Connection| {
+            let (channel, bearer) = to.into_parts();
+            let channel = MapResponse::new(channel, fragments::split);
+            // Only a single event can be large, and the member's `max-request-bytes` limits that.
+            let mut watches = WatchClient::with_interceptor(channel, bearer)
+                .max_decoding_message_size(usize::MAX);
+            async move { watches.watch(tokio_stream::once(request_all(from))).await }
         };
         Ok(Watch(self.call("watch", call).await?.0))
     }

@@ -276,6 +276,11 @@ impl Connection {
         WatchClient::with_interceptor(self.channel, self.bearer)
     }
 
+    /// The channel and the token, for a call that wraps the channel.
+    pub(crate) fn into_parts(self) -> (Channel, Bearer) {
+        (self.channel, self.bearer)
+    }
+
     pub(crate) fn roles(self) -> AuthClient<Calls> {
         AuthClient::with_interceptor(self.channel, self.bearer)
     }

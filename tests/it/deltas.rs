@@ -4,6 +4,7 @@
 mod auth;
 mod continuity;
 mod leases;
+pub(crate) mod mass_delete;
 mod watchers;
 
 use std::{

@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    io::{self, ErrorKind, Read},
+    io::{self, BufReader, ErrorKind, Read, Write},
     sync::atomic::{AtomicU64, Ordering},
 };
 
@@ -13,16 +13,17 @@ use super::{NOT_READ_BACK, Store};
 use crate::{
     chain::{SMALL_BYTES, to_merge},
     delta::{Delta, DeltaId, Position, memory_of},
+    delta_stream::{DeltaStream, Item, TimeSpan, describe},
     id::BackupId,
     keyring::NO_KEY,
-    packing::LEVEL,
+    packed_delta::PackedDelta,
+    packing::{Hashed, Sequential, write_synced},
     snapshot::damaged,
 };
 
 /// The prefix of an unfinished delta. The writing host and a counter follow.
 const PART: &str = "delta.part-";
-/// The largest uncompressed delta that is read. Large deltas are merged ones or hold one large
-/// revision.
+/// The largest uncompressed delta that is decoded as a whole.
 const BYTES_MAX: u64 = 1 << 30;
 /// A merge reads no further delta once it holds this much in memory.
 const MERGED_BYTES_MAX: usize = 8 << 20;
@@ -55,7 +56,43 @@ impl Store {
         Ok(deltas_in(&self.files()?).into_iter().collect())
     }
 
-    /// Reads a delta.
+    /// Opens a delta for reading one event at a time.
+    pub(crate) fn stream_delta(&self, id: DeltaId) -> io::Result<DeltaStream> {
+        let open = || {
+            let mut packed: Box<dyn Read> = Box::new(BufReader::new(self.reader(&id.to_string())?));
+            if id.is_encrypted {
+                packed = self.keyring.decrypt(packed)?;
+            }
+            DeltaStream::new(id, packed)
+        };
+        open().map_err(|error| describe(id, error))
+    }
+
+    /// The times of all revisions of a delta.
+    pub(crate) fn time_spans(&self, id: DeltaId) -> io::Result<Vec<TimeSpan>> {
+        let (mut stream, mut spans) = (self.stream_delta(id)?, Vec::new());
+        while let Some(item) = stream.next_item()? {
+            if let Item::Span(span) = item {
+                spans.push(span);
+            }
+        }
+        Ok(spans)
+    }
+
+    /// Reads and verifies a delta, which stays compressed. Fails like [`Store::read_delta`].
+    pub(crate) fn load_delta(&self, id: DeltaId) -> io::Result<PackedDelta> {
+        let mut content = self.read_file(&id.to_string())?;
+        if id.is_encrypted {
+            let stored = std::mem::take(&mut content);
+            content.reserve(stored.len());
+            let decrypted = self.keyring.decrypt(Box::new(&*stored));
+            let read = decrypted.and_then(|mut it| it.read_to_end(&mut content));
+            read.map_err(|error| describe(id, error))?;
+        }
+        PackedDelta::verify(id, content.into())
+    }
+
+    /// Reads and decodes a whole delta. Each event takes over 200 bytes, so this does not suit a delta of unknown size.
     ///
     /// # Errors
     /// `InvalidData` if it is damaged, `InvalidInput` if its key is missing.
@@ -66,10 +103,7 @@ impl Store {
     /// Returns the uncompressed content of a delta, or its first `bytes_max` bytes.
     fn read_content(&self, id: DeltaId, bytes_max: u64) -> io::Result<Vec<u8>> {
         let stored = self.read_file(&id.to_string())?;
-        let describe = |error: io::Error| match error.kind() {
-            NO_KEY => io::Error::new(NO_KEY, format!("{id} is encrypted: {error}")),
-            _ => damaged(format!("{id} is damaged: {error}")),
-        };
+        let describe = |error| describe(id, error);
         let mut packed: Box<dyn Read> = Box::new(&*stored);
         if id.is_encrypted {
             packed = self.keyring.decrypt(packed).map_err(describe)?;
@@ -99,13 +133,19 @@ impl Store {
     ///
     /// # Errors
     /// Also fails if the directory does not exist, because a backup must come first.
-    pub fn add_delta(&self, delta: Delta, epoch: u64, host: &str) -> io::Result<()> {
-        let last = self.last_delta(epoch)?.map_or(i64::MIN, |last| last.end.revision);
+    pub fn add_packed(&self, delta: PackedDelta, host: &str) -> io::Result<()> {
+        let last = self.last_delta(delta.id().end.epoch)?;
         // Other hosts may write to a shared directory.
-        match delta.since(last) {
-            Some(new) => self.write_delta(&new, epoch, host).map(drop),
+        match delta.between(last.map_or(i64::MIN, |last| last.end.revision), i64::MAX)? {
+            Some(new) => self.write_packed(&new, host).map(drop),
             None => Ok(()),
         }
+    }
+
+    /// Like [`Store::add_packed`], for a decoded delta.
+    #[expect(clippy::needless_pass_by_value, reason = "callers have no further use for the delta")]
+    pub fn add_delta(&self, delta: Delta, epoch: u64, host: &str) -> io::Result<()> {
+        self.add_packed(delta.pack(epoch)?, host)
     }
 
     /// Whether this store ends before revision `before`, so that another directory may have deltas
@@ -122,37 +162,46 @@ impl Store {
         Ok(deltas.filter(|id| id.end.epoch == epoch).max())
     }
 
-    /// Writes a delta. Returns its name and stored size.
+    /// Like [`Store::write_packed`], for a decoded delta.
     pub(crate) fn write_delta(
         &self,
         delta: &Delta,
         epoch: u64,
         host: &str,
     ) -> io::Result<(DeltaId, u64)> {
+        self.write_packed(&delta.pack(epoch)?, host)
+    }
+
+    /// Writes a delta with this store's keys. Returns its name and stored size.
+    pub(crate) fn write_packed(
+        &self,
+        delta: &PackedDelta,
+        host: &str,
+    ) -> io::Result<(DeltaId, u64)> {
         /// Makes temporary names unique, because a hung write may still be running.
         static WRITES: AtomicU64 = AtomicU64::new(0);
-        let id = DeltaId { is_encrypted: self.keyring.encrypts(), ..delta.id(epoch) };
-        let mut packed = Vec::new();
-        self.keyring
-            .encrypt(&mut packed, |to| zstd::stream::copy_encode(&*delta.encode(), to, LEVEL))?;
-        let added = (id, packed.len() as u64);
+        let id = DeltaId { is_encrypted: self.keyring.encrypts(), ..delta.id() };
+        let encrypt =
+            |to: &mut dyn Write| self.keyring.encrypt(to, |to| to.write_all(delta.content()));
         if self.bucket.is_some() {
-            return self.replace_file(&id.to_string(), packed).map(|()| added);
+            let mut stored = Vec::new();
+            encrypt(&mut stored)?;
+            let bytes = stored.len() as u64;
+            return self.replace_file(&id.to_string(), stored).map(|()| (id, bytes));
         }
         let number = WRITES.fetch_add(1, Ordering::Relaxed);
         let part = self.folder.join(format!("{PART}{host}-{number}"));
-        let written = || -> io::Result<()> {
-            let file = self.disk.open(&part, Open::Create)?;
-            file.set_len(0)?;
-            file.write_at(&packed, 0)?;
-            file.sync()?;
-            if disk::read(&*self.disk, &part)? != packed {
+        let write = || -> io::Result<(DeltaId, u64)> {
+            let written = write_synced(self.disk.open(&part, Open::Create)?, encrypt)?;
+            let mut read = Hashed::new(Sequential::new(self.disk.open(&part, Open::Read)?));
+            io::copy(&mut read, &mut io::sink())?;
+            if read.content() != written {
                 return Err(damaged(NOT_READ_BACK));
             }
-            self.disk.rename(&part, &self.folder.join(id.to_string()))
+            self.disk.rename(&part, &self.folder.join(id.to_string()))?;
+            Ok((id, written.bytes))
         };
-        written().inspect_err(|_| self.disk.remove_file(&part).unwrap_or_default())?;
-        Ok(added)
+        write().inspect_err(|_| self.disk.remove_file(&part).unwrap_or_default())
     }
 
     /// Removes this host's unfinished deltas after a crash.
@@ -172,10 +221,10 @@ impl Store {
         for (id, _) in other.deltas()? {
             let is_new = id.end.epoch == epoch && id.end.revision <= until;
             if is_new && last.is_none_or(|last| id.end.revision > last) {
-                match other.read_delta(id) {
+                match other.load_delta(id) {
                     // A damaged delta, or one with a missing key, must not block the later ones.
                     Err(error) if [NO_KEY, ErrorKind::InvalidData].contains(&error.kind()) => {}
-                    delta => self.add_delta(delta?, epoch, host)?,
+                    delta => self.add_packed(delta?, host)?,
                 }
             }
         }
@@ -270,8 +319,8 @@ impl Store {
         let (mut ends, mut known) = (Vec::new(), None);
         if let Some((id, _)) = self.deltas()?.last() {
             known = Some(id.end);
-            match self.read_delta(*id) {
-                Ok(delta) => ends.push((id.end, delta.end())),
+            match self.stream_delta(*id).and_then(DeltaStream::summarise) {
+                Ok(summary) => ends.push((id.end, summary.end)),
                 Err(error) if [ErrorKind::InvalidData, NO_KEY].contains(&error.kind()) => {}
                 Err(error) => return Err(error),
             }

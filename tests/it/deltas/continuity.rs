@@ -62,8 +62,12 @@ async fn ensure_restorable(managed: &Managed, api: &mut Api) -> Result<()> {
 
 async fn ensure_no_gap(managed: &Managed, api: &mut Api) -> Result<()> {
     ensure_restorable(managed, api).await?;
-    let (backups, events) = (backups(managed)?, managed.ended(&["events"], 0)?);
-    ensure!(backups.len() == 1 && !events.contains("gap"), "{backups:#?}\n{events}");
+    // A gap would have triggered a second backup, and would end the first one's reach.
+    let (backups, revision) =
+        (backups(managed)?, api.get("key").await?.header.context("a header")?.revision);
+    ensure!(backups.len() == 1 && backups[0]["reaches_revision"] == revision, "{backups:#?}");
+    let events = managed.ended(&["events"], 0)?;
+    ensure!(!events.contains("gap"), "{events}");
     Ok(())
 }
 
@@ -193,14 +197,16 @@ async fn a_long_catch_up_on_stock_etcd_is_replaced_by_a_backup() -> Result<()> {
     ensure_backup_instead(&managed, &mut api, "50100 revisions behind").await
 }
 
+/// Stock etcd sends all missed revisions in one response.
 #[tokio::test]
-async fn a_response_too_large_for_the_buffer_is_replaced_by_a_backup() -> Result<()> {
+async fn a_catch_up_larger_than_the_buffer_leaves_no_gap() -> Result<()> {
     let (managed, mut api) = recording(Kind::Real35, 1).await?;
     kill_agent(&managed)?;
     for _ in 0..33 {
         api.put("key", &"x".repeat(1 << 20)).await?;
     }
-    ensure_backup_instead(&managed, &mut api, "more than 32 MiB of changes at once").await
+    managed.ended(&["apply"], 0)?;
+    ensure_no_gap(&managed, &mut api).await
 }
 
 #[tokio::test]

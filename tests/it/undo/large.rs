@@ -6,7 +6,10 @@ use serde_json::json;
 use wire::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request};
 
 use super::{BACKUP, await_revision, counts, delete_app, first, json_lines, run, start};
-use crate::harness::{note, oracle::Kind, soak};
+use crate::{
+    deltas::mass_delete::AgentMemory,
+    harness::{note, oracle::Kind, soak},
+};
 
 const MEMORY_KIB_MAX: i64 = 200 << 10;
 const KEYS_PER_TRANSACTION: usize = 1000;
@@ -46,11 +49,13 @@ async fn many_keys_are_compared_and_restored_in_bounded_memory() -> Result<()> {
     }
     let mistake = api.put("/other", "kept").await? + 1;
     run(&managed, "backup create", 0)?;
+    let agent_memory = AgentMemory::of(&managed)?;
     // Deleting a million keys can outlast etcd's request timeout, and is applied anyway.
     if let Err(error) = delete_app(&mut api).await {
         note(&format!("the deletion was not acknowledged: {error:#}"));
     }
     await_revision(&managed, mistake)?;
+    agent_memory.ensure_bounded()?;
 
     let diff = json_lines(&managed, &format!("backup diff --since {}", mistake - 1), 0)?;
     assert_eq!(first(&diff, "net")?["deleted"], count);

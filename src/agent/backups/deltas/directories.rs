@@ -2,7 +2,7 @@
 
 use std::io;
 
-use backup::{BackupId, Delta, Manifest, Position, Store, has_room};
+use backup::{BackupId, Manifest, PackedDelta, Position, Store, has_room};
 use futures::future::join_all;
 
 use crate::backups::{
@@ -44,9 +44,9 @@ pub(super) async fn coverage_of_each(
 }
 
 /// Adds a delta to every directory, and returns one message for each that fails. Such a directory is filled from another one later.
-pub(super) async fn add_to_all(places: &Places, delta: &Delta, epoch: u64) -> Vec<String> {
+pub(super) async fn add_to_all(places: &Places, delta: &PackedDelta) -> Vec<String> {
     let added = places.stores.iter().map(|store| async move {
-        let added = add(places, store, delta, epoch).await;
+        let added = add(places, store, delta).await;
         added.err().map(|why| format!("{}: {why}", store.folder().display()))
     });
     join_all(added).await.into_iter().flatten().collect()
@@ -89,8 +89,8 @@ async fn fill(places: &Places, store: &Store, epoch: u64, until: i64) -> Result<
 }
 
 /// Adds a delta to a directory, after any earlier deltas that it lacks.
-async fn add(places: &Places, store: &Store, delta: &Delta, epoch: u64) -> Result<(), BackupError> {
-    let (owned, before) = (store.clone(), delta.after.revision);
+async fn add(places: &Places, store: &Store, delta: &PackedDelta) -> Result<(), BackupError> {
+    let (owned, epoch, before) = (store.clone(), delta.id().end.epoch, delta.id().after);
     if places.work(store.folder(), move || owned.lacks_deltas(epoch, before)).await? {
         fill(places, store, epoch, before).await?;
     }
@@ -103,13 +103,13 @@ async fn add(places: &Places, store: &Store, delta: &Delta, epoch: u64) -> Resul
             return Err(io::Error::new(io::ErrorKind::NotFound, "the directory has no backup"));
         }
         has_room(&*disk, to.folder(), new.bytes() + next)?;
-        to.add_delta(new, epoch, &host)?;
+        to.add_packed(new, &host)?;
         if let Err(error) = to.merge_deltas(&host) {
             tracing::debug!("cannot merge the deltas in {}: {error}", to.folder().display());
         }
         Ok(())
     };
-    places.work(store.folder(), work).await
+    places.work_on(store.folder(), delta.bytes(), work).await
 }
 
 /// The last state that is in a delta of this host.

@@ -6,10 +6,9 @@ use std::{
     time::Duration,
 };
 
-use backup::{Delta, UNKNOWN_TTL};
+use backup::UNKNOWN_TTL;
 use client::Client;
 use futures::future::join_all;
-use wire::{leasepb::Lease, mvccpb::Event};
 
 /// The number of concurrent lookups.
 const BATCH: usize = 64;
@@ -31,10 +30,10 @@ pub(super) struct Answer {
 }
 
 impl LeaseTable {
-    /// Notes the leases of these events. Returns whether any is new.
-    pub(super) fn note(&mut self, events: &[Event]) -> bool {
+    /// Notes leases that keys are attached to. Returns whether any is new.
+    pub(super) fn note(&mut self, ids: impl IntoIterator<Item = i64>) -> bool {
         let before = self.pending.len();
-        self.pending.extend(leases_of(events).filter(|id| !self.ttls.contains_key(id)));
+        self.pending.extend(ids.into_iter().filter(|id| !self.ttls.contains_key(id)));
         self.pending.len() > before
     }
 
@@ -51,16 +50,9 @@ impl LeaseTable {
         }
     }
 
-    /// Adds to each part of the delta the leases that its keys are attached to.
-    pub(super) fn attach(&self, delta: &mut Delta) {
-        for part in &mut delta.parts {
-            let ids: BTreeSet<i64> = leases_of(&part.events).collect();
-            let lease = |id| {
-                let ttl = self.ttls.get(&id).copied().unwrap_or(UNKNOWN_TTL);
-                Lease { id, ttl, remaining_ttl: 0 }
-            };
-            part.leases = ids.into_iter().map(lease).collect();
-        }
+    /// The granted TTL of a lease, or the longest one if it is unknown.
+    pub(super) fn ttl(&self, id: i64) -> i64 {
+        self.ttls.get(&id).copied().unwrap_or(UNKNOWN_TTL)
     }
 }
 
@@ -74,34 +66,17 @@ pub(super) async fn look_up(client: Option<Client>, ids: &[i64]) -> Vec<Answer> 
     answers.filter_map(|(id, ttl)| Some(Answer { id: *id, ttl: ttl.ok()? })).collect()
 }
 
-fn leases_of(events: &[Event]) -> impl Iterator<Item = i64> {
-    events.iter().filter_map(|event| Some(event.kv.as_ref()?.lease)).filter(|id| *id != 0)
-}
-
 #[cfg(test)]
 mod tests {
-    use backup::Position;
-    use wire::{backuppb::Part, mvccpb::KeyValue};
-
     use super::*;
 
     #[test]
     fn a_lease_that_is_gone_or_was_not_looked_up_gets_the_longest_ttl() {
-        let put = |lease| Event {
-            kv: Some(KeyValue { lease, ..KeyValue::default() }),
-            ..Event::default()
-        };
-        let events = Vec::from([0, 1, 1, 2, 3].map(put));
         let mut table = LeaseTable::default();
-        assert!(table.note(&events));
+        assert!(table.note([1, 1, 2, 3]));
         table.resolve(&[Answer { id: 1, ttl: Some(3600) }, Answer { id: 2, ttl: None }]);
-        assert!(!table.note(&events));
+        assert!(!table.note([1, 2, 3]));
         assert_eq!(table.next_batch(), [3]);
-
-        let parts = vec![Part { events, ..Part::default() }];
-        let mut delta = Delta { after: Position { revision: 1, puts: 0 }, parts };
-        table.attach(&mut delta);
-        let ttls: Vec<_> = delta.parts[0].leases.iter().map(|it| (it.id, it.ttl)).collect();
-        assert_eq!(ttls, [(1, 3600), (2, UNKNOWN_TTL), (3, UNKNOWN_TTL)]);
+        assert_eq!([1, 2, 3].map(|id| table.ttl(id)), [3600, UNKNOWN_TTL, UNKNOWN_TTL]);
     }
 }

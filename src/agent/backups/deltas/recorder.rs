@@ -3,7 +3,7 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use backup::{Delta, Recording};
+use backup::{PackedDelta, PendingDelta, Recording};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -17,6 +17,7 @@ use crate::backups::{
     PACE,
     error::{BackupError, Failure},
     places::Places,
+    remote::blocking,
 };
 
 /// A delta is stored with unknown TTLs after no lookup has succeeded for this long. An election takes less.
@@ -58,7 +59,7 @@ impl<'a> Recorder<'a> {
     /// received is stored before it returns.
     ///
     /// # Errors
-    /// The last delta could not be stored in any directory.
+    /// A delta could not be compressed, or the last one could not be stored in any directory.
     pub(super) async fn run(&self) -> Result<Option<Break>, BackupError> {
         let receive = async {
             let cause = tokio::select! {
@@ -66,10 +67,10 @@ impl<'a> Recorder<'a> {
                 () = self.until_outdated() => None,
             };
             self.stopped.cancel();
-            cause
+            Ok(cause)
         };
         tokio::select! {
-            (cause, stored) = futures::future::join(receive, self.store()) => stored.map(|()| cause),
+            ended = futures::future::try_join(receive, self.store()) => ended.map(|(cause, ())| cause),
             never = self.look_up_leases() => match never {},
         }
     }
@@ -126,15 +127,23 @@ impl<'a> Recorder<'a> {
     }
 
     async fn store_buffer(&self) -> Result<(), BackupError> {
-        let (delta, leases, complete_ms) = {
+        let (deltas, mut leases, complete_ms) = {
             let mut buffer = self.watcher.buffer.lock();
-            (buffer.recording.take(), std::mem::take(&mut buffer.leases), buffer.complete_ms.take())
+            (buffer.backlog.take(), std::mem::take(&mut buffer.leases), buffer.complete_ms.take())
         };
         let revision = self.revision();
         self.watcher.drained.notify_one();
-        if let Some(mut delta) = delta {
-            self.complete(leases).await.attach(&mut delta);
-            self.store_delta(&delta).await?;
+        if !deltas.is_empty() {
+            // A revision that was incomplete last time had its first leases in the previous table.
+            leases.note(deltas.iter().flat_map(PendingDelta::leases));
+            let (leases, epoch) = (self.complete(leases).await, self.epoch);
+            let packed = blocking(move || {
+                let packed = deltas.into_iter().map(|it| it.pack(epoch, |id| leases.ttl(id)));
+                Ok(packed.collect::<Result<Vec<_>, _>>()?)
+            });
+            for delta in packed.await? {
+                self.store_delta(&delta).await?;
+            }
         }
         let mut state = self.places.cluster.backups.deltas.lock();
         (state.revision, state.epoch) = (revision, Some(self.epoch));
@@ -164,10 +173,10 @@ impl<'a> Recorder<'a> {
     }
 
     /// Tries until at least one directory has the delta, or the recorder stops.
-    async fn store_delta(&self, delta: &Delta) -> Result<(), BackupError> {
+    async fn store_delta(&self, delta: &PackedDelta) -> Result<(), BackupError> {
         let state = &self.places.cluster.backups.deltas;
         loop {
-            let errors = directories::add_to_all(self.places, delta, self.epoch).await;
+            let errors = directories::add_to_all(self.places, delta).await;
             let reason = errors.join("; ");
             if errors.len() < self.places.stores.len() {
                 state.lock().partial_failure = (!errors.is_empty()).then_some(reason);

@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
-use backup::{Recording, RecordingError};
-use client::{Client, ClientError, WATCH_RESPONSE_BYTES_MAX, Watch};
+use backup::{Backlog, BacklogError, Recording, RecordingError, RevisionTooLarge, leases_of};
+use client::{Client, ClientError, Watch};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, sleep, timeout},
 };
-use tonic::Code;
+
 use wire::mvccpb::Event;
 
 use super::{
@@ -29,8 +29,10 @@ const BUFFER_BYTES_MAX: usize = 16 << 20;
 /// The most revisions that are fetched from the history of a stock etcd. It sends 1,000 at a time, and for each batch reads all the
 /// remaining ones under its store lock. `etcd-node` reads each revision once and needs no limit.
 const CATCH_UP_MAX: i64 = 50_000;
-/// A watch that is behind and delivers nothing for this long is replaced.
-const STALL_MAX: Duration = Duration::from_secs(10);
+/// A watch that is behind and delivers nothing for this long is replaced. The time doubles for each replacement that does not catch
+/// up either, because etcd sends nothing until it has prepared a whole revision, however large.
+const STALL_MIN: Duration = Duration::from_secs(10);
+const STALL_MAX: Duration = Duration::from_secs(160);
 /// The pause between attempts to connect, and the same after an error that needs an operator.
 const RECONNECT: Duration = Duration::from_millis(200);
 const RECONNECT_SLOWLY: Duration = Duration::from_secs(3);
@@ -44,8 +46,8 @@ pub(super) enum Break {
     Compacted(i64),
     #[error("the recorder was {0} revisions behind, and catching up would have slowed etcd down")]
     FarBehind(i64),
-    #[error("etcd sent more than {} MiB of changes at once", WATCH_RESPONSE_BYTES_MAX >> 20)]
-    TooLarge,
+    #[error(transparent)]
+    TooLarge(RevisionTooLarge),
     #[error("the cluster went back to revision {0}")]
     WentBack(i64),
     #[error(transparent)]
@@ -55,13 +57,13 @@ pub(super) enum Break {
 impl Break {
     /// Whether the cluster's present state still derives from the recorded revisions.
     pub(super) const fn is_same_history(&self) -> bool {
-        matches!(self, Self::Compacted(_) | Self::FarBehind(_) | Self::TooLarge)
+        matches!(self, Self::Compacted(_) | Self::FarBehind(_) | Self::TooLarge(_))
     }
 }
 
 /// Events that are not stored yet.
 pub(super) struct Buffer {
-    pub(super) recording: Recording,
+    pub(super) backlog: Backlog,
     pub(super) leases: LeaseTable,
     /// All writes before this time have been received. Cleared when the buffer is taken.
     pub(super) complete_ms: Option<u64>,
@@ -84,6 +86,14 @@ pub(super) struct Watcher<'a> {
     pub(super) drained: Notify,
     /// The last revision received.
     received: watch::Sender<i64>,
+    stall: Mutex<Stall>,
+}
+
+/// Detects a watch that has stopped delivering.
+struct Stall {
+    /// When events last arrived, or were last not expected.
+    since: Instant,
+    limit: Duration,
 }
 
 /// Why a watch ended.
@@ -109,7 +119,8 @@ impl<'a> Watcher<'a> {
         recording: Recording,
     ) -> Self {
         let received = watch::Sender::new(recording.revision());
-        let buffer = Buffer { recording, leases: LeaseTable::default(), complete_ms: None };
+        let backlog = Backlog::new(recording);
+        let buffer = Buffer { backlog, leases: LeaseTable::default(), complete_ms: None };
         Self {
             cluster,
             endpoints,
@@ -120,6 +131,7 @@ impl<'a> Watcher<'a> {
             new_leases: Notify::new(),
             drained: Notify::new(),
             received,
+            stall: Mutex::new(Stall { since: Instant::now(), limit: STALL_MIN }),
         }
     }
 
@@ -178,8 +190,8 @@ impl<'a> Watcher<'a> {
     async fn watch(&self, connection: &Connection) -> Interruption {
         let opened = match self.checkpoint(connection).await {
             Ok(Ok(_)) => {
-                let from = self.buffer.lock().recording.resume();
-                connection.client.watch_all(from.into()).await
+                let from = self.buffer.lock().backlog.resume();
+                connection.client.watch_all_in_fragments(from.into()).await
             }
             Ok(Err(cause)) => return Interruption::Break(cause),
             Err(error) => Err(error),
@@ -219,9 +231,7 @@ impl<'a> Watcher<'a> {
                 }
                 let response = match watch.next().await {
                     Ok(response) => response,
-                    Err(status) if status.code() == Code::OutOfRange => {
-                        return Interruption::Break(Break::TooLarge);
-                    }
+
                     Err(status) => return Interruption::Lost(status.message().to_owned()),
                 };
                 if response.compact_revision != 0 {
@@ -231,8 +241,19 @@ impl<'a> Watcher<'a> {
                     let reason = format!("the watch was canceled: {}", response.cancel_reason);
                     return Interruption::Lost(reason);
                 }
-                if let Err(mismatch) = self.add(response.events) {
-                    return Interruption::Break(Break::Mismatch(mismatch));
+                match self.add(response.events, response.fragment) {
+                    // A fragment is as much work as many ordinary responses.
+                    Ok(()) if response.fragment => break,
+                    Ok(()) => {}
+                    Err(BacklogError::Mismatch(cause)) => {
+                        return Interruption::Break(Break::Mismatch(cause));
+                    }
+                    Err(BacklogError::TooLarge(cause)) => {
+                        return Interruption::Break(Break::TooLarge(cause));
+                    }
+                    Err(error @ BacklogError::Compress(_)) => {
+                        return Interruption::Lost(error.to_string());
+                    }
                 }
             }
             tokio::task::yield_now().await;
@@ -240,27 +261,30 @@ impl<'a> Watcher<'a> {
     }
 
     fn is_full(&self) -> bool {
-        self.buffer.lock().recording.bytes() > BUFFER_BYTES_MAX
+        self.buffer.lock().backlog.bytes() > BUFFER_BYTES_MAX
     }
 
-    fn add(&self, events: Vec<Event>) -> Result<(), RecordingError> {
+    fn add(&self, events: Vec<Event>, more: bool) -> Result<(), BacklogError> {
+        if !events.is_empty() {
+            self.stall.lock().since = Instant::now();
+        }
         let mut buffer = self.buffer.lock();
-        if buffer.leases.note(&events) {
+        if buffer.leases.note(leases_of(&events)) {
             self.new_leases.notify_one();
         }
-        let was_small = buffer.recording.bytes() <= FLUSH_BYTES;
-        buffer.recording.add(events, false, self.cluster.now_ms())?;
-        if was_small && buffer.recording.bytes() > FLUSH_BYTES {
+        let was_small = buffer.backlog.bytes() <= FLUSH_BYTES;
+        let added = buffer.backlog.add(events, more, self.cluster.now_ms());
+        if was_small && buffer.backlog.bytes() > FLUSH_BYTES {
             self.flush.notify_one();
         }
-        self.received.send_replace(buffer.recording.revision());
-        Ok(())
+        self.received.send_replace(buffer.backlog.revision());
+        added
     }
 
     /// Checks the member and the watch, and has the buffer stored when a delta is due.
     async fn monitor(&self, connection: &Connection) -> Interruption {
         let (mut due, mut awaited) = (Instant::now(), None);
-        let (mut seen, mut progressed) = (self.revision(), Instant::now());
+        self.stall.lock().since = Instant::now();
         loop {
             match self.checkpoint(connection).await {
                 Ok(Ok(latest)) => awaited = awaited.or(Some(latest)),
@@ -289,10 +313,9 @@ impl<'a> Watcher<'a> {
                     self.flush.notify_one();
                 }
             }
-            if awaited.is_none() || self.revision() > seen || self.is_full() {
-                (seen, progressed) = (self.revision(), Instant::now());
-            } else if progressed.elapsed() > STALL_MAX {
-                return Interruption::Lost(format!("the watch is stuck at revision {seen}"));
+            if self.is_stalled(awaited.is_some()) {
+                let revision = self.revision();
+                return Interruption::Lost(format!("the watch is stuck at revision {revision}"));
             }
             let requested = self.cluster.backups.next_delta.notified();
             if timeout(PACE.min(self.every), requested).await.is_ok() {
@@ -301,14 +324,29 @@ impl<'a> Watcher<'a> {
         }
     }
 
+    /// Whether the watch must be replaced.
+    fn is_stalled(&self, is_behind: bool) -> bool {
+        let is_waiting = is_behind && !self.is_full();
+        let mut stall = self.stall.lock();
+        if !is_waiting {
+            stall.since = Instant::now();
+        }
+        let is_stalled = stall.since.elapsed() > stall.limit;
+        if is_stalled {
+            stall.limit = STALL_MAX.min(2 * stall.limit);
+        }
+        is_stalled
+    }
+
     /// Waits briefly for the watch to reach a checkpoint. If it does, the buffer is complete up to that time.
     async fn reaches(&self, checkpoint: Checkpoint) -> bool {
         let mut received = self.received.subscribe();
         let reached = received.wait_for(|revision| *revision >= checkpoint.revision);
         let is_reached = timeout(PACE, reached).await.is_ok();
         if is_reached {
+            self.stall.lock().limit = STALL_MIN;
             let mut buffer = self.buffer.lock();
-            buffer.recording.complete_until(checkpoint.at_ms);
+            buffer.backlog.complete_until(checkpoint.at_ms);
             buffer.complete_ms = Some(checkpoint.at_ms);
         }
         is_reached
