@@ -18,6 +18,7 @@ mod render;
 pub(crate) mod restore;
 pub(crate) mod salvage;
 mod sources;
+mod stock;
 pub(crate) mod suspicion;
 pub(crate) mod view;
 
@@ -96,6 +97,8 @@ pub(crate) async fn evidence(
     if !request.restores && view.verdict != Conclusion::Serves {
         let seed = Seed::find(view.seed.as_deref(), view.seed_end, &answers);
         view.outlook = Box::pin(Outlook::of_look(cluster, &preview, seed)).await;
+        let has_v2 = backups::notes::v2_warning(&spec, Some(&observation)).is_some();
+        view.outlook.warnings.extend(has_v2.then(|| stock::V2_KEYS.to_owned()));
     }
     if request.restores {
         let known = cluster.control.all_understand(restore::entry_version(true)).await;
@@ -107,10 +110,12 @@ pub(crate) async fn evidence(
     }
     let leadership = cluster.control.leadership();
     let has_majority = matches!(leadership, Leadership::Own(_) | Leadership::Other(_));
-    let is_stock = !request.restores && view.explain_stock_etcd(&spec, &observation);
+    let is_wanted = view.verdict != Conclusion::Serves && under_way == 0;
+    let old_agents = stock::old_agents(&cluster.control.state().group, &spec, &preview);
     // Without a quorum of agents the client has its own message and exit status.
-    if is_stock && has_majority {
-        view::STOCK_ETCD.clone_into(&mut refused);
+    if let Some(reason) = old_agents.filter(|_| is_wanted && has_majority) {
+        view.block(reason.clone());
+        refused = reason;
     }
     let json = serde_json::to_string(&view).map_err(|error| Status::internal(error.to_string()))?;
     let verdict = view.verdict.as_str().to_owned();
@@ -258,12 +263,16 @@ async fn look(
     };
     let preview = preview.with_snapshot(snapshot)?;
     let observation = hosts::observe(cluster, spec).await;
-    let mut view = View::of_look(&preview, &observation);
+    let view = View::of_look(&preview, &observation);
+    let old_agents = stock::old_agents(&cluster.control.state().group, spec, &preview);
+    if let Some(reason) = old_agents.filter(|_| view.verdict != Conclusion::Serves) {
+        return Err(RecoveryError::Blocked(reason));
+    }
     if request.restores {
         restore::await_settled(cluster, &observation).await?;
         return restore::refusal(&view).map_or(Ok(preview), |why| Err(RecoveryError::Blocked(why)));
     }
-    view.explain_stock_etcd(spec, &observation);
+
     // R1: nothing is stopped to find out whether a quorum may exist.
     match view.verdict {
         Conclusion::Serves => Err(RecoveryError::NotNeeded),

@@ -45,7 +45,7 @@ pub use local_agent::{Contact, GroupProposal, GroupStatus, LocalAgent};
 pub use mark::{ControlMark, Marks};
 pub use state::{
     BootstrapPhase, ControlState, LineageRecord, NodeRecord, Replacement,
-    agents::{AgentRecord, OrderRecord},
+    agents::{AgentRecord, GroupRecord, OrderRecord},
     events::Event,
     lineage::{NOT_ARCHIVED, Settled},
 };

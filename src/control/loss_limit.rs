@@ -43,7 +43,7 @@ impl RecoveryRequest {
         let is_within = match loss {
             Loss::None => true,
             Loss::AtMost { entries, .. } => entries <= allowed,
-            Loss::Unknown => self.by_hand && allowed == ANY_AMOUNT,
+            Loss::Unknown => allowed == ANY_AMOUNT,
         };
         (!is_within).then(|| {
             if self.by_hand {

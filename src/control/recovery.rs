@@ -22,6 +22,8 @@ pub const RECOVERY_VERSION: u32 = 7;
 /// The entry version that introduced restores: recoveries that use a backup even if logs are
 /// intact.
 pub const RESTORE_VERSION: u32 = 9;
+/// The entry version of agents that can fence stock etcd.
+pub const STOCK_VERSION: u32 = 14;
 
 /// The value of [`RecoveryRequest::loss_max`] that accepts an unknown amount of loss, but still
 /// stops at objections. An older agent takes it for a number, and aborts on an unknown loss.
@@ -389,6 +391,11 @@ pub enum RecoveryEntry {
 }
 
 impl RecoveryEntry {
+    /// Whether only agents of [`STOCK_VERSION`] understand it.
+    pub(crate) fn needs_stock_version(&self) -> bool {
+        matches!(self, Self::Attested { attestation, .. } if attestation.is_stock())
+    }
+
     /// Whether only agents of [`crate::salvage::SALVAGE_VERSION`] understand it.
     pub(crate) const fn needs_salvage_version(&self) -> bool {
         match self {

@@ -38,7 +38,7 @@ use crate::{
     host::running_tasks::RunningTasks,
     probe::{self, Probe, failed_start::Inspections, programs::Programs},
     start_error::StartError,
-    storage::node_records,
+    storage::{node_records, stock_member::StockMember},
     wanted::Wanted,
 };
 
@@ -118,6 +118,10 @@ pub struct Host {
     pub(crate) inspections: Arc<Inspections>,
     pub(crate) programs: Programs,
     pub boot_check: BootCheck,
+    /// Serializes changes to the guards and records of stock etcd members.
+    pub(crate) stock_lock: Mutex<()>,
+    /// Why guards or records of stock etcd members cannot be maintained.
+    pub(crate) stock_warnings: Mutex<Vec<String>>,
 }
 
 /// The handles of one node.
@@ -156,6 +160,8 @@ impl Host {
             inspections: Arc::new(inspections),
             programs: Programs::default(),
             boot_check: BootCheck::default(),
+            stock_lock: Mutex::default(),
+            stock_warnings: Mutex::default(),
         })
     }
 
@@ -362,6 +368,24 @@ impl Host {
         };
         let HostSettings { disk, records, .. } = &self.settings;
         node_records::prepare(disk, records, &new, order.launch.user.as_deref())
+    }
+
+    pub(crate) fn stock_member<'a>(
+        &'a self,
+        state: &'a ControlState,
+        node: &str,
+        place: DataPlace,
+    ) -> Option<StockMember<'a>> {
+        StockMember::new(&self.settings.disk, &self.settings.records, state, node, place)
+    }
+
+    /// Enforces the fence and the high-water mark for a stock etcd, and removes any guard (R3, R17).
+    /// Call this last before a start.
+    pub(crate) fn admit(&self, order: &ShimOrder) -> Result<(), StartError> {
+        let _lock = self.stock_lock.lock();
+        let state = self.control.state();
+        let member = self.stock_member(&state, &order.node, order.place());
+        member.ok_or(StartError::NotBootstrapped)?.admit()
     }
 
     /// Whether a node of this host answers linearizable reads.

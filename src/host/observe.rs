@@ -36,6 +36,7 @@ use crate::{
     storage::{
         data_dir,
         node_records::{self, RecordVerdict},
+        stock_member::StockMember,
     },
     wanted,
 };
@@ -132,6 +133,7 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFa
     };
     let mut facts = facts_from(&sources, spec).await;
     facts.trouble = damaged_key_spaces(&sources, spec);
+    facts.trouble.extend(host.stock_warnings.lock().clone());
     facts.identities = crate::discovery::orphans::identities(host, spec, look.is_full_draft());
     let allow = host.wanted.rules().map(|(allow, _)| allow);
     if look != Look::Wanted {
@@ -458,7 +460,8 @@ fn record_verdicts(
         }
         let place = places(&**disk, name, process, spec, state)?;
         let verdict =
-            node_records::record_verdict(disk, root, state.lineage(), name, &place.data_dir)?;
+            node_records::record_verdict(disk, root, state.lineage(), name, &place.data_dir)
+                .or_else(|| StockMember::new(disk, root, state, name, place)?.verdict())?;
         Some((name.clone(), verdict))
     });
     verdicts.collect()

@@ -11,4 +11,5 @@ mod evidence;
 pub(crate) mod promise;
 pub(crate) mod rebuild;
 pub(crate) mod scratch_member;
+pub(crate) mod stock;
 pub(crate) mod voters;

@@ -51,4 +51,9 @@ pub enum RecordRefusal {
     /// The directory may lack entries that the member acknowledged (R17).
     #[error("the data directory is not the one that the member record belongs to")]
     OtherDataDir,
+    /// The member would break its votes and acknowledgements (R17).
+    #[error(
+        "the data directory was rolled back: its log lacks entries that the member had committed. Put the current disk back, or run `etcd-manager apply` to replace the member"
+    )]
+    RolledBack,
 }

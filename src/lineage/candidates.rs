@@ -5,6 +5,10 @@
 //! every such quorum contains a witness, that witness recorded the new configuration before
 //! acknowledging the entry, and reports it. So a configuration that no witness knows cannot be in
 //! effect, unless some quorum contains no witness (see [`crate::is_witnessed`]).
+//!
+//! A stock etcd forgets its configurations when it loses its disk. Its agent reports the voters in
+//! the control log instead, which are at most one change behind if only the manager changes them.
+//! A majority of them intersects every quorum of the next configuration.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +41,16 @@ impl Candidates {
             oldest = Some(oldest.map_or(applied, |oldest: base::Index| oldest.min(applied)));
         }
         let oldest = oldest.unwrap_or_default();
-        Self(known.into_iter().filter(|known| known.index >= oldest).cloned().collect())
+        let mut all: BTreeSet<Configuration> =
+            known.into_iter().filter(|known| known.index >= oldest).cloned().collect();
+        for voters in evidence.witnesses().filter_map(|(_, word)| word.stock_voters.as_ref()) {
+            if all.iter().all(|known| known.voters != *voters) {
+                let (index, term) = all.last().map(|it| (it.index, it.term)).unwrap_or_default();
+                let (voters, learners) = (voters.clone(), BTreeSet::new());
+                all.insert(Configuration { index, term, voters, learners });
+            }
+        }
+        Self(all)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Configuration> {

@@ -230,6 +230,7 @@ impl Step {
             mark: None,
             reservation: None,
             saw_the_end: true,
+            stock_voters: None,
         }))
     }
 }

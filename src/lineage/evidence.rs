@@ -1,7 +1,10 @@
 //! The evidence about each voter, and its classification. An unreachable voter is unknown, never
 //! assumed dead (R1, R8).
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use base::{Epoch, Index, MemberId};
 use serde::{Deserialize, Serialize};
@@ -70,6 +73,19 @@ pub struct Attestation {
     /// Whether the node exited and its log was read within the same boot of the host. The log then
     /// holds everything that was acknowledged.
     pub saw_the_end: bool,
+    /// Set if the member runs stock etcd: the voters according to the control log. Stock etcd keeps
+    /// no configurations outside its data directory, so these stand in for them. Since control
+    /// entry version 14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stock_voters: Option<BTreeSet<MemberId>>,
+}
+
+impl Attestation {
+    /// Whether the member runs stock etcd, which reserves nothing and checks nothing at its start.
+    #[must_use]
+    pub const fn is_stock(&self) -> bool {
+        self.stock_voters.is_some()
+    }
 }
 
 /// The state of the member record, which holds the fence, the configurations and the high-water

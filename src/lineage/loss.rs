@@ -42,8 +42,14 @@ impl Loss {
 /// that is not ahead of the seed's, the seed has the entry. Otherwise some quorum consists of
 /// voters without such a log. The entry's index is then at most each such voter's reservation, or
 /// the end of its log if that is complete.
+///
+/// Stock etcd has no reservation, and may have run on a rolled-back log. One such voter makes the
+/// loss unknown (R18).
 #[must_use]
 pub fn bound(candidates: &Candidates, evidence: &Evidence, seed: &LogPosition) -> Loss {
+    if evidence.witnesses().any(|(_, word)| word.is_stock()) {
+        return Loss::Unknown;
+    }
     let bounds = candidates.iter().map(|candidate| bound_in(candidate, evidence, seed));
     bounds.max().unwrap_or(Loss::Unknown)
 }

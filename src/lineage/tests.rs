@@ -56,6 +56,7 @@ pub(super) fn attested(log: LogState, configurations: &[Configuration]) -> Attes
         mark: None,
         reservation: Some(Reservation { term: Term::new(1), index: Index::new(1000) }),
         saw_the_end: true,
+        stock_voters: None,
     }
 }
 

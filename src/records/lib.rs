@@ -13,6 +13,8 @@
 //! The agent creates a record with [`Record::create`] and writes its fence. The node finds it through the [`Marker`] and
 //! locks it with [`Record::hold`] while it runs. The only thread is the [`Reserver`]'s, which writes the reservation.
 //!
+//! Stock etcd knows nothing of records. Its agent keeps a [`StockRecord`] and the fence for it, and sets no marker.
+//!
 //! Each file is one checksummed JSON value, replaced atomically and durably. A file that exists but cannot be read is
 //! *unknown*, never absent (R13). See docs/decisions/0009-records-outside-the-data-dir.md.
 
@@ -20,6 +22,7 @@ mod error;
 mod marker;
 mod record;
 mod reserve;
+mod stock;
 #[cfg(test)]
 mod tests;
 
@@ -27,3 +30,4 @@ pub use error::RecordError;
 pub use marker::Marker;
 pub use record::{BootstrapPhase, Charter, NewCharter, Part, Record, record_dir};
 pub use reserve::Reserver;
+pub use stock::{MemberMark, StockRecord};

@@ -93,6 +93,11 @@ struct Node {
 }
 
 fn start(dir: &NodeDir, order: &ShimOrder, disk: &dyn Disk, clock: &dyn Clock) -> Result<Node> {
+    // R3: the agent removes the guard before it orders a start, so this order predates a fence.
+    let guard = order.data_dir.join(disk::GUARD);
+    if guard.is_file() {
+        bail!("the member is fenced by a recovery: {} exists", guard.display());
+    }
     let account = order.launch.user.as_deref().map(Account::find).transpose()?;
     prepare_folders(order, disk, account.as_ref())?;
     let pipe = dir.output();

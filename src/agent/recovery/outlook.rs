@@ -56,6 +56,8 @@ pub(crate) struct Outlook {
     pub(crate) stopped_attempt: Option<u64>,
     /// Why the sources are not used at all.
     pub(crate) sources_unused: Option<String>,
+    /// Data that the recovered cluster will lack, whatever its source.
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Outlook {

@@ -83,6 +83,7 @@ impl View {
         for remark in self.outlook.remarks() {
             line(&mut text, &remark);
         }
+        list(&mut text, "Warning:", &self.outlook.warnings);
         list(&mut text, "Blocked because:", &self.missing);
         list(&mut text, "These nodes are left out, and join later as new members:", &self.left_out);
         list(&mut text, "To proceed, do one of the following:", &self.unblocked_by);

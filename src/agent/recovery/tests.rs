@@ -11,7 +11,7 @@ use control::{
 };
 use lineage::{Access, Attempt, Choice, EntryId, Identity, Loss, Objection};
 use plan::{DataDir, Fact, Storage};
-use spec::{Binary, RecoveryMode, RecoverySpec};
+use spec::{RecoveryMode, RecoverySpec};
 use uuid::Uuid;
 
 use crate::{
@@ -22,7 +22,7 @@ use crate::{
         outlook::Outlook,
         preview, render,
         suspicion::{PolicyRefusal, grounds, may_begin, may_replace, misses_nothing},
-        view::{Conclusion, STOCK_ETCD, View, VoterClass, VoterView},
+        view::View,
     },
 };
 
@@ -307,37 +307,6 @@ fn the_plan_reports_which_recorded_revisions_would_be_lost() {
     };
     assert!(remarks(70).contains("revisions 71 to 90 would be lost"));
     assert!(remarks(90).contains("No recorded write would be lost"));
-}
-
-#[test]
-fn a_cluster_of_stock_etcd_gets_no_advice_that_cannot_work() {
-    let blocked = |class| {
-        let (node, host, member, reason) = Default::default();
-        View {
-            voters: vec![VoterView {
-                node,
-                host,
-                member,
-                class,
-                reason,
-                runs: false,
-                reserved: None,
-            }],
-            verdict: Conclusion::Wait,
-            unblocked_by: vec!["confirm a host as lost".to_owned()],
-            ..View::of(&bounded(true, None))
-        }
-    };
-    let mut scene = without_quorum(1);
-    scene.observation.nodes[0].is_program_ours = false;
-    scene.spec.nodes[0].binary = Binary::InTree;
-    assert!(!blocked(VoterClass::Amnesiac).explain_stock_etcd(&scene.spec, &scene.observation));
-    scene.spec.nodes[0].binary = Binary::Path("/usr/bin/etcd".into());
-    assert!(!blocked(VoterClass::Lost).explain_stock_etcd(&scene.spec, &scene.observation));
-    let mut view = blocked(VoterClass::Amnesiac);
-    assert!(view.explain_stock_etcd(&scene.spec, &scene.observation));
-    assert_eq!(view.missing, [STOCK_ETCD]);
-    assert!(view.unblocked_by.is_empty());
 }
 
 /// The preview names each affected node before any node is stopped.

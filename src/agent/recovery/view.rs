@@ -11,7 +11,6 @@ use lineage::{
 };
 use plan::Observation;
 use serde::{Deserialize, Serialize};
-use spec::{Binary, ClusterSpec};
 
 use crate::recovery::{
     outlook::Outlook,
@@ -19,10 +18,6 @@ use crate::recovery::{
 };
 
 const SCHEMA: u32 = 1;
-
-/// The obstacle for a cluster of stock etcd, whose members keep no record for the agent.
-pub(crate) const STOCK_ETCD: &str = "`recover` does not support stock etcd. Follow the manual \
-    procedure in docs/recovery.md, section \"Stock etcd\"";
 
 /// The evidence and the conclusion.
 #[derive(Debug, Serialize)]
@@ -205,25 +200,11 @@ impl View {
         Self { outlook: Outlook::of(recovery), ..view }
     }
 
-    /// If the recovery is blocked because the cluster runs stock etcd, replaces the advice, none of
-    /// which could work. Returns whether it did.
-    pub(crate) fn explain_stock_etcd(
-        &mut self,
-        spec: &ClusterSpec,
-        observation: &Observation,
-    ) -> bool {
-        // Running and unreachable nodes are not asked which program they are, so check the spec too.
-        let is_ours = spec.nodes.iter().any(|node| node.binary == Binary::InTree)
-            || observation.nodes.iter().any(|node| node.is_program_ours);
-        let has = |class| self.voters.iter().any(|voter| voter.class == class);
-        let has_no_records =
-            has(VoterClass::Amnesiac) && !has(VoterClass::Live) && !has(VoterClass::Lost);
-        let is_stock = self.verdict == Conclusion::Wait && has_no_records && !is_ours;
-        if is_stock {
-            self.missing = vec![STOCK_ETCD.to_owned()];
-            self.unblocked_by.clear();
-        }
-        is_stock
+    /// Blocks the recovery for a reason that no further evidence can remove.
+    pub(crate) fn block(&mut self, reason: String) {
+        self.verdict = Conclusion::Wait;
+        self.missing = vec![reason];
+        self.unblocked_by.clear();
     }
 
     fn new(question: &RecoveryRequest, evidence: &Evidence, running: &[MemberId]) -> Self {

@@ -39,6 +39,7 @@ pub(super) struct Plan {
     /// Not parsed, because a newer agent may know more kinds.
     pub(super) objections: Vec<Value>,
     pub(super) stopped_attempt: Option<u64>,
+    pub(super) warnings: Vec<String>,
 }
 
 #[derive(Debug, Clone, Deserialize)]

@@ -47,6 +47,7 @@ impl Situation<'_> {
         });
         let left_out = plan.left_out.iter().map(|it| format!("Joins later as a new member: {it}"));
         let warnings = plan.blockers().into_iter().chain(plan.sources_unused.clone());
+        let warnings = warnings.chain(plan.warnings.clone());
         row("Warning:", warnings.chain(stopped).chain(unread).chain(left_out).collect());
         if !acts {
             row("Blocked:", plan.missing.clone());

@@ -75,6 +75,7 @@ impl Host {
         if order.launch.binary == Binary::InTree.resolve(manager) {
             self.prepare_record(&order)?;
         }
+        self.admit(&order)?;
         let variable = "ETCD_INITIAL_CLUSTER_STATE".to_owned();
         order.launch.environment.insert(variable, lineage.initial_state.as_str().to_owned());
         order.launch.environment.extend(awaited_restore(&state));

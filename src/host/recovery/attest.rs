@@ -1,7 +1,7 @@
 //! Builds a host's report for a recovery from a member's record and data directory. The promise is
 //! durable before it is reported.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{collections::BTreeSet, io::ErrorKind, path::PathBuf, sync::Arc};
 
 use base::{Epoch, ErrorChain, Index, MemberId};
 use disk::Disk;
@@ -9,13 +9,17 @@ use lineage::{
     Attestation, Configuration, EntryId, Fence, FenceOrder, HighWater, LogPosition, LogState,
     RecordState, Reservation,
 };
-use records::{Charter, Marker, Part, Record, RecordError, record_dir};
+use records::{Charter, Marker, Part, Record, RecordError, StockRecord, record_dir};
 use spec::DataPlace;
-use supervise::child;
+use supervise::{child, process::data_dir_owner};
 
-use crate::recovery::{
-    error::RecoveryError,
-    evidence::{self, Own, Seen},
+use crate::{
+    error::PathError,
+    recovery::{
+        error::RecoveryError,
+        evidence::{self, Own, Seen},
+    },
+    storage::stock_member::{log_position, place_guard},
 };
 
 /// A stopped node, with everything needed to report on it from a blocking thread.
@@ -33,6 +37,8 @@ pub(crate) struct StoppedNode {
     pub(crate) saw_the_end: bool,
     /// Whether a majority outvoted its data, which then must not seed a recovery (R7).
     pub(crate) is_divergent: bool,
+    /// Set if the node runs stock etcd: the voters according to the control state.
+    pub(crate) stock_voters: Option<BTreeSet<MemberId>>,
 }
 
 /// The content of a member record.
@@ -64,8 +70,40 @@ impl StoppedNode {
             record.write(&fence)?;
             fence
         };
+        if self.stock_voters.is_some() && remembered.state != RecordState::Unreadable {
+            self.guard()?;
+        }
         let seen = self.inspect(remembered.charter.as_ref(), order);
         Ok(self.attestation(remembered, fence, seen))
+    }
+
+    /// R3: stock etcd reads neither the fence nor the record's lock, so only the guard keeps it from
+    /// starting. It is placed after the promise, whose release removes it.
+    fn guard(&self) -> Result<(), RecoveryError> {
+        let dir = &self.place.data_dir;
+        if let Err(error) = place_guard(&*self.disk, &self.place) {
+            // A failed disk must not block the recovery: etcd cannot write there either. The agent
+            // places the guard once that is possible.
+            let has_log = wal::exists(&*self.disk, &self.place.log()).unwrap_or(false);
+            if has_log && error.kind() != ErrorKind::ReadOnlyFilesystem {
+                return Err(RecoveryError::CannotGuard(PathError::at(dir)(error)));
+            }
+            tracing::warn!(node = self.node, "cannot guard {}: {error}", dir.display());
+        }
+        match data_dir_owner(dir) {
+            Some(owner) => Err(RecoveryError::DataDirLocked { owner: owner.to_string() }),
+            None => Ok(()),
+        }
+    }
+
+    /// The position to assume for a running node that does not answer: its high-water mark, or the
+    /// end of the WAL if it is a stock etcd that has never been seen serving.
+    fn lower_bound(&self, mark: Option<HighWater>) -> Option<HighWater> {
+        mark.or_else(|| {
+            self.stock_voters.as_ref()?;
+            let log = log_position(&*self.disk, &self.place)?;
+            Some(HighWater { term: log.term, commit: log.last.index, ..HighWater::default() })
+        })
     }
 
     /// Returns what [`Self::attest`] would, without locking or writing anything. If the node is
@@ -87,7 +125,9 @@ impl StoppedNode {
         };
         let seen = match running {
             Some(seen) if self.is_divergent => outvoted(seen),
-            Some(seen) => caught_up(seen, remembered.mark.as_ref(), order.replaces),
+            Some(seen) => {
+                caught_up(seen, self.lower_bound(remembered.mark).as_ref(), order.replaces)
+            }
             None => self.inspect(remembered.charter.as_ref(), order),
         };
         Ok(self.attestation(remembered, fence, seen))
@@ -128,25 +168,39 @@ impl StoppedNode {
         fn part<P: Part + Default>(record: &Record) -> Result<P, RecordError> {
             Ok(record.read::<P>()?.unwrap_or_default())
         }
-        let charter = record.read::<Charter>()?;
         let fence = record.read::<Fence>()?;
+        if self.stock_voters.is_some() {
+            let stock = record.read::<StockRecord>()?;
+            return Ok(Remembered {
+                state: self.record_state(stock.is_some()),
+                charter: None,
+                fence: fence.unwrap_or_else(|| Fence::new(order.cluster, order.replaces)),
+                configurations: Vec::new(),
+                mark: stock.and_then(|stock| stock.mark_of(self.member)),
+                reservation: None,
+            });
+        }
+        let charter = record.read::<Charter>()?;
         if charter.is_some() && fence.is_none() {
             return Err(RecordError::NoFence { path: record.dir().to_owned() });
         }
         Ok(Remembered {
-            state: match (&charter, self.saw_the_end) {
-                (None, _) => RecordState::Absent,
-                (Some(_), true) => RecordState::Intact,
-                // R17: the node has not run since the boot, so the record may have been rolled
-                // back.
-                (Some(_), false) => RecordState::Unproven,
-            },
+            state: self.record_state(charter.is_some()),
             charter,
             fence: fence.unwrap_or_else(|| Fence::new(order.cluster, order.replaces)),
             configurations: part(record)?,
             mark: record.read()?,
             reservation: record.read()?,
         })
+    }
+
+    const fn record_state(&self, exists: bool) -> RecordState {
+        match (exists, self.saw_the_end) {
+            (false, _) => RecordState::Absent,
+            (true, true) => RecordState::Intact,
+            // R17: the node has not run since the boot, so the record may have been rolled back.
+            (true, false) => RecordState::Unproven,
+        }
     }
 
     fn inspect(&self, charter: Option<&Charter>, order: &FenceOrder) -> Seen {
@@ -179,6 +233,7 @@ impl StoppedNode {
             mark: remembered.mark,
             reservation: remembered.reservation,
             saw_the_end: self.saw_the_end,
+            stock_voters: self.stock_voters.clone(),
         }
     }
 }

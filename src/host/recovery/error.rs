@@ -83,6 +83,8 @@ pub enum RecoveryError {
     Salvage(BoxError),
     #[error("cannot archive {}: {reason}", path.display())]
     CannotArchive { path: PathBuf, reason: String },
+    #[error("cannot keep stock etcd from starting: cannot create its guard in {0}")]
+    CannotGuard(PathError),
     #[error("{reason}")]
     CannotCreate { reason: String },
     #[error("not enough disk space in {}: {free} bytes are free, up to {needed} are needed", path.display())]

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use base::MemberId;
 use control::{
-    ControlState, Entry,
+    ControlState, Entry, NodeRecord,
     recovery::{Phase, Recovery, RecoveryEntry},
 };
 use lineage::{Attempt, Choice, EntryId, Fence, FenceOrder, Hold};
@@ -17,8 +17,9 @@ use supervise::{
 };
 
 use crate::{
+    boot,
     host::{Host, Node},
-    recovery::{attest::StoppedNode, error::RecoveryError},
+    recovery::{attest::StoppedNode, error::RecoveryError, stock},
 };
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -30,6 +31,7 @@ pub(crate) async fn fence(
     order: &FenceOrder,
 ) -> Result<String, RecoveryError> {
     let (member, kept) = asked(host, name, order.attempt, Phase::Gathering)?;
+    take_over_boot(host, name).await;
     kept.supervisor.stop().await?;
     // No other task can restart the node now, because only one runs per node.
     match &kept.state.borrow().phase {
@@ -43,9 +45,13 @@ pub(crate) async fn fence(
         }
     }
     let subject = subject(host, name, member)
+        .await
         .ok_or_else(|| RecoveryError::DataDirUnknown { node: name.to_owned() })?;
     if let Some(owner) = data_dir_owner(&subject.place.data_dir) {
         return Err(RecoveryError::DataDirLocked { owner: owner.to_string() });
+    }
+    if subject.stock_voters.is_some() {
+        host.permits_archive(&subject.place.data_dir)?;
     }
     let_go(host, name).await?;
     let order = *order;
@@ -57,6 +63,23 @@ pub(crate) async fn fence(
     Ok(format!("stopped and fenced for cluster generation {}", attempt.epoch))
 }
 
+/// In an adopted cluster, makes the boot sequence start the agent instead of the node, as a restart
+/// would. The recovered cluster no longer counts as adopted, so this is the last occasion. A failure
+/// does not stop the recovery, because the guard holds against the original script too.
+async fn take_over_boot(host: &Host, name: &str) {
+    let is_adopted = host.control.state().lineage().is_some_and(|it| it.adopted.is_some());
+    let Some(spec) = host.spec().ok().flatten().filter(|_| is_adopted) else { return };
+    let last = NodeDir::of(&host.settings.state_dir, name).read_order(&*host.settings.disk);
+    let Kept::Known(order) = last else { return };
+    if let Err(error) = boot::replace_with_agent(host, &order, &spec.source).await {
+        let text = format!(
+            "the boot sequence of {name} still starts etcd instead of the agent: {error}. Replace its init script or unit after the recovery"
+        );
+        tracing::warn!("{text}");
+        drop(host.control.commit(Entry::happened(text)).await);
+    }
+}
+
 /// Durably accepts the choice and commits the acceptance.
 pub(crate) async fn accept(
     host: &Arc<Host>,
@@ -66,6 +89,13 @@ pub(crate) async fn accept(
 ) -> Result<String, RecoveryError> {
     let (member, _) = asked(host, name, attempt, Phase::Chosen)?;
 
+    // R3: a stock etcd may have been past its check of the directory when the guard was placed.
+    if let Some(place) = host.place_of(name)
+        && stock::is_stock(host, name).await
+        && let Some(owner) = data_dir_owner(&place.data_dir)
+    {
+        return Err(RecoveryError::DataDirLocked { owner: owner.to_string() });
+    }
     let settings = &host.settings;
     let folder = record_dir(&settings.records, choice.lineage.cluster, name)?;
     let record = Record::seize(settings.disk.clone(), &folder)?;
@@ -97,8 +127,15 @@ pub(crate) fn asked(
 
 /// Collects the inputs for examining a node's record and data directory. `None` if its directory is
 /// unknown.
-pub(crate) fn subject(host: &Host, name: &str, member: MemberId) -> Option<StoppedNode> {
+pub(crate) async fn subject(host: &Host, name: &str, member: MemberId) -> Option<StoppedNode> {
     let place = host.place_of(name)?;
+    let is_stock = stock::is_stock(host, name).await;
+    // The agent may have been upgraded or started only a moment ago.
+    if is_stock && let Err(error) = stock::enrol(host, name) {
+        tracing::warn!(node = name, "cannot create the member record: {error}");
+    }
+    let state = host.control.state();
+    let voters = recorded_voters(&state, state.lineage()?).map(|(_, member)| member);
     let settings = &host.settings;
     let last = NodeDir::of(&settings.state_dir, name).run(&*settings.disk);
     let boot = i32::try_from(std::process::id()).ok().and_then(|pid| ProcessId::of(pid).ok());
@@ -116,12 +153,34 @@ pub(crate) fn subject(host: &Host, name: &str, member: MemberId) -> Option<Stopp
         member,
         place,
         saw_the_end,
-        is_divergent: host.control.state().divergence(name).is_some(),
+        is_divergent: state.divergence(name).is_some(),
+        stock_voters: is_stock.then(|| voters.collect()),
     })
 }
 
-/// Keeps the fences in step with the control state, until the control group shuts down.
+/// The node and member ID of each voter, according to the control state.
+pub(crate) fn recorded_voters<'a>(
+    state: &'a ControlState,
+    lineage: &'a Lineage,
+) -> impl Iterator<Item = (&'a str, MemberId)> {
+    lineage.members().filter_map(move |node| {
+        let is_learner = lineage.joined.get(node).is_some_and(|joined| !joined.votes);
+        let seen = state.node(node).and_then(NodeRecord::member);
+        let (_, member) = seen.or_else(|| lineage.member(node)).filter(|_| !is_learner)?;
+        Some((node, member))
+    })
+}
+
+/// Keeps the fences, and the guards and records of stock etcd, in step with the control state, until
+/// the control group shuts down.
 pub async fn follow_fences(host: Arc<Host>) {
+    tokio::select! {
+        () = Box::pin(follow_states(&host)) => {}
+        () = Box::pin(stock::follow(&host)) => {}
+    }
+}
+
+async fn follow_states(host: &Arc<Host>) {
     let mut states = host.control.watch();
     // The inputs at the time when all fences were last up to date.
     let mut settled = None;
@@ -129,7 +188,7 @@ pub async fn follow_fences(host: Arc<Host>) {
         let state = states.borrow_and_update().clone();
         let inputs = inputs(&state);
         if settled != Some(inputs) {
-            settled = follow(&host, &state).await.then_some(inputs);
+            settled = follow(host, &state).await.then_some(inputs);
         }
         tokio::select! {
             changed = states.changed() => if changed.is_err() { return },
@@ -194,6 +253,14 @@ async fn follow_node(
     // A task may have changed the fence before it was locked.
     if record.read::<Fence>()?.as_ref() != Some(&fence) {
         return Err(RecoveryError::FenceChanged);
+    }
+    let _lock = host.stock_lock.lock();
+    // The guard goes first, so that its removal is repeated after a crash.
+    if next.lineage == fence.lineage
+        && next.hold == Hold::Free
+        && let Some(member) = host.place_of(name).and_then(|it| host.stock_member(state, name, it))
+    {
+        member.release()?;
     }
     record.write(&next)?;
     tracing::info!(

@@ -4,10 +4,7 @@
 use std::sync::Arc;
 
 use base::{Epoch, MemberId};
-use control::{
-    NodeRecord,
-    recovery::{Asked, RecoveryRequest},
-};
+use control::recovery::{Asked, RecoveryRequest};
 use lineage::{Attempt, Attestation, FenceOrder, LogState};
 use plan::Fact;
 use serde::{Deserialize, Serialize};
@@ -48,17 +45,14 @@ pub fn recovery_question(
 ) -> Result<RecoveryRequest, RecoveryError> {
     let state = host.control.state();
     let lineage = state.formed_lineage().ok_or(RecoveryError::NotFormed)?;
-    let voters = lineage.members().filter_map(|node| {
-        let is_learner = lineage.joined.get(node).is_some_and(|joined| !joined.votes);
-        let seen = state.node(node).and_then(NodeRecord::member);
-        let (_, member) = seen.or_else(|| lineage.member(node)).filter(|_| !is_learner)?;
+    let voters = promise::recorded_voters(&state, lineage).map(|(node, member)| {
         let recorded = || lineage.initial_cluster_of(node).iter().find(|(name, _)| name == node);
         let peer_urls = match spec.node(node) {
             Some(node) => node.advertise_peer_urls.clone(),
             None => recorded().map(|(_, urls)| urls.clone()).unwrap_or_default(),
         };
         let kept_by = host.host_of(node, Some(spec));
-        Some((member, Asked { node: node.to_owned(), host: kept_by, peer_urls }))
+        (member, Asked { node: node.to_owned(), host: kept_by, peer_urls })
     });
     Ok(RecoveryRequest {
         cluster: lineage.uuid,
@@ -101,7 +95,7 @@ pub async fn preview_voters(host: &Arc<Host>) -> Result<Vec<VoterPreview>, Recov
         // After a reboot the node may have no supervisor yet, and then it is not running.
         let kept = host.node(&asked.node);
         let kept = kept.filter(|kept| kept.state.borrow().phase.running().is_some());
-        let Some(subject) = promise::subject(host, &asked.node, *member) else { continue };
+        let Some(subject) = promise::subject(host, &asked.node, *member).await else { continue };
         let runs = kept.is_some();
         let running = kept.map(|kept| running(host, &kept, question.replaces));
         let elsewhere = host.others.as_ref().map_or(0, |others| others.epoch_elsewhere());

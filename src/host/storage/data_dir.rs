@@ -38,7 +38,8 @@ pub(crate) fn read_data_dir(
     }
     // Upstream etcd briefly creates `.touch` at each start.
     let is_foreign = |name: &String| name != "member" && name != ".touch" && !is_of_others(name);
-    let strangers = names.iter().any(is_foreign);
+    // A directory of the guard's name belongs to a v2 proxy.
+    let strangers = names.iter().any(is_foreign) || data_dir.join(disk::GUARD).is_dir();
     Fact::Known(if strangers { DataDir::Foreign } else { DataDir::Empty })
 }
 

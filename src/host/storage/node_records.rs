@@ -1,6 +1,6 @@
 //! The agent's side of member records (docs/on-disk.md): creates one before a node's first start,
-//! and checks it against the data directory at every observation. Only `etcd-node` has records;
-//! upstream etcd would ignore them.
+//! and checks it against the data directory at every observation. This file covers `etcd-node`, and
+//! `stock_member` covers stock etcd.
 
 #[cfg(test)]
 mod tests;
@@ -95,6 +95,8 @@ pub(crate) enum RecordVerdict {
     Formed,
     /// The member has had a log, but this directory lacks the `member/managed` marker file.
     Unmarked,
+    /// The WAL of a stock etcd is older than its high-water mark (R17).
+    RolledBack,
 }
 
 /// Checks a stopped node's record. `None` if there is no record, or the member has never had a log.
@@ -175,6 +177,7 @@ impl RecordVerdict {
             Self::Fenced => Some(RecordRefusal::Fenced),
             Self::Unusable(reason) => Some(RecordRefusal::Unusable { reason: reason.clone() }),
             Self::Unmarked => Some(RecordRefusal::OtherDataDir),
+            Self::RolledBack => Some(RecordRefusal::RolledBack),
         }
     }
 
@@ -191,10 +194,10 @@ impl RecordVerdict {
             (Self::Formed | Self::Unmarked | Self::Older, Fact::Known(DataDir::Empty)) => {
                 Fact::Known(DataDir::Emptied) // R2, R17
             }
-            (Self::Unmarked, Fact::Known(DataDir::Formed { .. })) if is_own => {
+            (Self::Unmarked | Self::RolledBack, Fact::Known(DataDir::Formed { .. })) if is_own => {
                 Fact::Known(DataDir::Stale) // R17
             }
-            (Self::Formed | Self::Unmarked | Self::Older, _) => found,
+            (Self::Formed | Self::Unmarked | Self::Older | Self::RolledBack, _) => found,
         }
     }
 }

@@ -70,12 +70,13 @@ impl Coordinator {
 
     /// Fences one host, which stops its node, promises and reports. Returns false if the host
     /// refuses.
-    pub(crate) fn fence(&mut self, at: usize, host: &mut Host) -> bool {
+    pub(crate) fn fence(&mut self, setting: &Setting, at: usize, host: &mut Host) -> bool {
         let order = FenceOrder { cluster: CLUSTER, replaces: OLD, attempt: self.attempt };
         let Ok(fence) = host.fence.promise(&order) else { return false };
         host.fence = fence;
         host.up = false;
         host.leads = false;
+        host.guarded = setting.stock && setting.broken != Broken::NoGuard;
         self.seen[at] = Seen::Attested(Box::new(host.clone()));
         true
     }
@@ -234,6 +235,7 @@ pub(crate) fn learn_abort(setting: &Setting, host: &mut Host, attempt: Attempt) 
         return false;
     }
     host.fence = fence;
+    host.guarded = false;
     host.up = host.disk && !host.booted && !host.off && host.record == RecordState::Intact;
     true
 }

@@ -59,6 +59,10 @@ pub(crate) enum Broken {
     TailBeatsDeltas,
     /// Deltas are appended although revisions before them are missing.
     GapIgnored,
+    /// Nothing keeps an init script from starting a fenced stock etcd (R3).
+    NoGuard,
+    /// A stock etcd counts as having reserved what the agent saw it commit (R18).
+    MarkIsReservation,
 }
 
 /// A coordinator's information about one host in the current attempt.
@@ -82,6 +86,9 @@ pub(crate) struct Setting {
     pub(crate) leader: usize,
     /// Whether agents that accepted nothing may time out and restart their node without an abort.
     pub(crate) impatient: bool,
+    /// Whether the nodes are stock etcd: they ignore the fence, reserve nothing, and record nothing
+    /// outside the data disk. An init script may start them at any time.
+    pub(crate) stock: bool,
 }
 
 pub(crate) fn member(host: usize) -> MemberId {
@@ -114,6 +121,9 @@ pub(crate) fn evidence(
             Seen::Nothing if setting.broken == Broken::SilenceIsDeath => confirmed(attempt),
             Seen::Nothing => continue,
             Seen::Confirmed(said_for) => confirmed(*said_for),
+            Seen::Attested(host_seen) if setting.stock => {
+                VoterReport::Attested(Box::new(attested_stock(setting, host_seen)))
+            }
             Seen::Attested(host_seen) => {
                 VoterReport::Attested(Box::new(attested(setting, host_seen)))
             }
@@ -159,6 +169,24 @@ fn attested(setting: &Setting, host: &Host) -> Attestation {
         mark: kept.then(|| mark(setting, host)).flatten(),
         reservation: (host.record == RecordState::Intact).then(|| reservation(host.reach)),
         saw_the_end: !host.booted || whole,
+        stock_voters: None,
+    }
+}
+
+/// The report about a stock etcd. Its agent knows only the initial voters and the commit index.
+fn attested_stock(setting: &Setting, host: &Host) -> Attestation {
+    let word = attested(setting, &Host { recorded: Vec::new(), ..host.clone() });
+    let mark = word.mark.map(|mark| HighWater { acknowledged: Index::default(), ..mark });
+    if setting.broken == Broken::MarkIsReservation {
+        let reservation = mark.map(|mark| Reservation { term: mark.term, index: mark.commit });
+        return Attestation { mark, reservation, ..word };
+    }
+    Attestation {
+        mark,
+        reservation: None,
+        configurations: if host.disk { word.configurations.clone() } else { Vec::new() },
+        stock_voters: Some(each(setting.first).map(member).collect()),
+        ..word
     }
 }
 

@@ -70,6 +70,10 @@ pub(crate) enum Action {
     RestoreAgent {
         host: usize,
     },
+    /// An init script starts a stock etcd.
+    StartByScript {
+        host: usize,
+    },
     Begin {
         coordinator: usize,
         epoch: u64,
@@ -138,6 +142,9 @@ impl Model for Explorer {
         for host in 0..state.hosts.len() {
             self.raft_actions(state, host, actions);
             fault_actions(state, host, actions);
+            if self.setting.stock {
+                actions.push(Action::StartByScript { host });
+            }
             if self.setting.impatient && state.hosts[host].fence.promised.epoch.get() > 1 {
                 actions.push(Action::LosePatience { host });
             }
@@ -299,6 +306,7 @@ impl State {
                 self.raft(explorer).replicate(leader, follower);
                 true
             }
+            Action::StartByScript { host } => self.hosts[host].start_by_script(),
             Action::LoseDisk { .. }
             | Action::RestoreDisk { .. }
             | Action::LoseAgent { .. }
@@ -345,7 +353,7 @@ impl State {
         match action {
             Action::Begin { coordinator, epoch } => coordinators[coordinator].begin(epoch),
             Action::Fence { coordinator, host } => {
-                return coordinators[coordinator].fence(host, &mut hosts[host]);
+                return coordinators[coordinator].fence(setting, host, &mut hosts[host]);
             }
             Action::ConfirmOff { coordinator, host } => {
                 let own = &mut coordinators[coordinator];

@@ -50,6 +50,7 @@ pub(crate) fn voters(first: Hosts, spare: usize, budget: Budget) -> Explorer {
             marks: true,
             leader: 0,
             impatient: false,
+            stock: false,
         },
         prelude: Vec::new(),
     }
@@ -86,6 +87,11 @@ impl Explorer {
 
     pub(crate) fn impatient(mut self) -> Self {
         self.setting.impatient = true;
+        self
+    }
+
+    pub(crate) fn stock(mut self) -> Self {
+        self.setting.stock = true;
         self
     }
 
@@ -149,5 +155,15 @@ pub(crate) fn small() -> Vec<Scenario> {
                 .epochs(3),
         ),
         scenario("impatient-agents", &[ANY], voters(THREE, 0, lost(1)).entries(2, 1).impatient()),
+        scenario(
+            "stock-disks-lost",
+            &[ANY, RESUMED],
+            voters(THREE, 0, Budget { aborts: 1, ..lost(2) }).entries(1, 1).stock(),
+        ),
+        scenario(
+            "stock-member-added",
+            &[ANY],
+            voters(TWO, 1, Budget { changes: 1, ..lost(1) }).entries(2, 1).stock(),
+        ),
     ]
 }

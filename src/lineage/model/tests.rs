@@ -88,6 +88,18 @@ scenarios! {
     a_change_behind_our_back_is_seen: "member-added-or-removed";
     confirmed_hosts_stay_off_in_every_attempt: "confirmed-off";
     impatient_agents_endanger_nothing: "impatient-agents";
+    guarded_stock_members_never_split: "stock-disks-lost";
+    one_unrecorded_change_of_stock_members_is_harmless: "stock-member-added";
+}
+
+#[test]
+fn stock_etcd_without_a_guard_splits() {
+    breaks_in("stock-disks-lost", Broken::NoGuard, ONE_LINEAGE); // R3
+}
+
+#[test]
+fn the_mark_of_a_stock_etcd_bounds_no_loss() {
+    breaks_in("stock-disks-lost", Broken::MarkIsReservation, DECLARED); // R18
 }
 
 #[test]

@@ -22,6 +22,11 @@ pub(crate) fn wide() -> Vec<Scenario> {
                 .entries(1, 1)
                 .rivals(),
         ),
+        scenario(
+            "stock-rivals",
+            &[ANY, ADOPTED],
+            voters(THREE, 0, Budget { aborts: 1, ..lost(1) }).entries(1, 1).rivals().stock(),
+        ),
         scenario("four-voters", &[NO_LOSS], voters(FOUR, 0, lost(2)).entries(2, 2)),
         scenario("four-voters-rivals", &[ANY], voters(FOUR, 0, lost(2)).entries(1, 1).rivals()),
         scenario("five-voters", &[BOUND], voters(FIVE, 0, lost(3)).entries(1, 1)),

@@ -71,6 +71,8 @@ pub(crate) struct Host {
     pub(crate) log: Vec<Entry>,
     /// The directory was rebuilt from the image of a new generation.
     pub(crate) rebuilt: bool,
+    /// The directory has the guard that keeps stock etcd from starting.
+    pub(crate) guarded: bool,
     // The process.
     pub(crate) up: bool,
     pub(crate) leads: bool,
@@ -143,6 +145,7 @@ impl Host {
             commit: 0,
             log: Vec::new(),
             rebuilt: false,
+            guarded: false,
             up: true,
             leads: false,
             record: RecordState::Intact,
@@ -339,6 +342,7 @@ impl Host {
     pub(crate) fn lose_disk(&mut self) {
         self.disk = false;
         self.rebuilt = false;
+        self.guarded = false;
         self.log.clear();
         self.term = 0;
         self.commit = 0;
@@ -372,6 +376,13 @@ impl Host {
         self.booted = true;
         self.up = starts && self.disk && !self.rebuilt;
         self.leads = false;
+    }
+
+    /// An init script starts stock etcd, which reads no fence. Returns false if it cannot start.
+    pub(crate) fn start_by_script(&mut self) -> bool {
+        let starts = self.disk && !self.rebuilt && !self.guarded && !self.up;
+        self.up |= starts;
+        starts
     }
 
     /// Powers the host off. It is wiped before it boots again.

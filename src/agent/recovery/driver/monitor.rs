@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use control::{
     ControlError, ControlState, Entry,
-    recovery::{Phase, RecoveryEntry, RecoveryRequest},
+    recovery::{ANY_AMOUNT, Phase, RecoveryEntry, RecoveryRequest},
 };
 use lineage::Attempt;
 use plan::Observation;
@@ -19,6 +19,7 @@ use crate::{
     recovery::{
         driver::RecoveryDriver,
         preview::{self, Preview},
+        stock,
         suspicion::{self, Grounds},
         view::{Conclusion, View},
     },
@@ -176,6 +177,10 @@ impl RecoveryDriver {
             Ok(preview) => preview,
             Err(reason) => return self.complain(reason.to_string()).await,
         };
+        // R18: an attempt would stop the surviving nodes, only to abort.
+        if stock::has_stock_voter(&preview) && spec.recovery.loss_max != ANY_AMOUNT {
+            return self.complain(format!("{grounds}; {}", stock::NEEDS_CONSENT)).await;
+        }
         let preview = if grounds.depends_on_silent {
             match self.switch_off(spec, grounds, preview).await {
                 Ok(preview) => preview,
@@ -190,6 +195,10 @@ impl RecoveryDriver {
             || !is_undisturbed(&self.cluster.control.state())
         {
             return Ok(());
+        }
+        let old_agents = stock::old_agents(&self.cluster.control.state().group, spec, &preview);
+        if let Some(reason) = old_agents {
+            return self.complain(format!("{grounds}; {reason}")).await;
         }
         if let (Some(seed), Conclusion::Wait) = (&view.seed, view.verdict) {
             let reasons = view.missing.join("; ");

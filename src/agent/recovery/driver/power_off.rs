@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use base::ErrorChain;
-use control::{ControlError, Entry};
+use control::{ControlError, Entry, recovery::ANY_AMOUNT};
 use futures::future::join_all;
 use host::HOOK_PATH;
 use lineage::VoterReport;
@@ -104,8 +104,7 @@ impl RecoveryDriver {
             return Err(PowerOffError::Useless { hosts: named, obstacles: view.missing });
         }
         let allowed = spec.recovery.loss_max;
-        if let Some(loss) = view.loss.filter(|loss| loss.entries.is_none_or(|most| most > allowed))
-        {
+        if let Some(loss) = view.loss.filter(|loss| loss.entries.unwrap_or(ANY_AMOUNT) > allowed) {
             return Err(PowerOffError::LossTooLarge { hosts: named, loss, allowed });
         }
         self.run_where_needed(spec, fence, &hosts)

@@ -132,6 +132,7 @@ fn attestation(state: &ControlState, epoch: u64) -> Attestation {
         mark: None,
         reservation: None,
         saw_the_end: true,
+        stock_voters: None,
     }
 }
 

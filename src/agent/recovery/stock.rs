@@ -1,0 +1,51 @@
+//! The additional conditions for recovering a cluster that has stock etcd members. Pure.
+
+use control::{GroupRecord, recovery::STOCK_VERSION};
+use lineage::{RecordState, VoterReport};
+use spec::{Binary, ClusterSpec};
+
+use crate::recovery::preview::Preview;
+
+/// Why an automatic recovery does not start although the mode is `auto`.
+pub(crate) const NEEDS_CONSENT: &str = "stock etcd cannot bound the possible data loss, and \
+    `[recovery] max-loss` is not \"any\". Run `etcd-manager recover` to review it and decide";
+
+/// The warning for a cluster that serves API v2.
+pub(crate) const V2_KEYS: &str = "API v2 is enabled, but the recovered cluster has only v3 keys. Any \
+    v2 keys remain only in the archived data directories.";
+
+/// Whether a voter's agent reports that it runs stock etcd.
+pub(crate) fn has_stock_voter(preview: &Preview) -> bool {
+    let mut words = preview.words.values();
+    words.any(|word| matches!(word, VoterReport::Attested(word) if word.is_stock()))
+}
+
+/// A refusal that names the agents that are too old to fence stock etcd (R3), if any voter runs it.
+/// Hosts that are confirmed lost do not count.
+pub(crate) fn old_agents(
+    group: &GroupRecord,
+    spec: &ClusterSpec,
+    preview: &Preview,
+) -> Option<String> {
+    let question = &preview.question;
+    let mut group = group.clone();
+    for asked in question.confirmed.iter().filter_map(|member| question.voters.get(member)) {
+        group.agents.retain(|_, agent| agent.host != asked.host);
+    }
+    // An older agent reports a stock member as one without a record.
+    let looks_stock = question.voters.iter().any(|(member, asked)| {
+        let is_old =
+            group.of_host(&asked.host).is_some_and(|it| it.1.entry_version < STOCK_VERSION);
+        let has_no_record = matches!(preview.words.get(member),
+            Some(VoterReport::Attested(word)) if word.record == RecordState::Absent);
+        let is_ours = spec.node(&asked.node).is_some_and(|node| node.binary == Binary::InTree);
+        is_old && has_no_record && !is_ours
+    });
+    let old = group.lacking(STOCK_VERSION);
+    ((looks_stock || has_stock_voter(preview)) && !old.is_empty()).then(|| {
+        format!(
+            "the cluster runs stock etcd, which these agents are too old to fence: {}. Upgrade etcd-manager there and restart the agents",
+            old.join(", ")
+        )
+    })
+}
