@@ -140,6 +140,7 @@ async fn perform(
             for dir in [data_dir, wal_dir].into_iter().flatten() {
                 host.permits_archive(Path::new(dir))?;
             }
+            crate::recovery::stock::guard_before_archiving(host, name);
             let dirs = [(data_dir, label.clone()), (wal_dir, format!("{label}-wal"))];
             let place = archive_dirs(host, name, spec.as_deref(), dirs)?;
             retire(host, name, label)?;
@@ -161,6 +162,9 @@ async fn perform(
             // Do this first, so that no reboot can start the node both directly and through the
             // agent.
             let replaced = start_agent_at_boot(host, &order, &spec.source).await?;
+            if kept.state.borrow().phase.running().is_none() {
+                host.admit(&order)?;
+            }
             kept.supervisor.start(order).await?;
             let pid = kept.state.borrow().phase.running().map(|run| run.process.pid);
             Ok(pid.map_or_else(

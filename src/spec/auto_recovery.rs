@@ -6,9 +6,6 @@ use crate::{
     raw::Section,
 };
 
-/// The value of `max-loss` that accepts a loss without a known bound.
-pub(crate) const ANY: &str = "any";
-
 /// The limit if `[recovery]` has `max-loss = "any"`. It is above every number that the key takes.
 pub(crate) fn unlimited_loss(section: &Section) -> Option<u64> {
     section.text("max-loss").map(|_| u64::MAX)
@@ -23,7 +20,8 @@ impl ClusterSpec {
             Binary::InTree => false,
             Binary::Path(path) => !path.ends_with("etcd-node"),
         };
-        let is_limited = self.recovery.mode == RecoveryMode::Auto && self.recovery.loss_max < u64::MAX;
+        let is_limited =
+            self.recovery.mode == RecoveryMode::Auto && self.recovery.loss_max < u64::MAX;
         (is_limited && self.nodes.iter().any(|node| is_stock(&node.binary))).then_some(
             "`[recovery] mode = \"auto\"` will not recover from a loss of quorum: stock etcd cannot bound the possible data loss, and `max-loss` is not \"any\"",
         )

@@ -208,6 +208,8 @@ const fn key(
 const RESTARTS: Kind = Kind::Whole { min: 1, max: 1000, unit: "restarts" };
 const LOG_BYTES: Kind = Kind::Size { min: 65_536, max: 1 << 40 };
 const COUNTED: Kind = Kind::Whole { min: 1, max: 1_000_000, unit: "incarnation" };
+/// The value of `max-loss` that accepts a loss without a known bound.
+pub(crate) const ANY_LOSS: &str = "any";
 const ENTRIES: Kind = Kind::Whole { min: 0, max: 1 << 40, unit: "log entries" };
 const PER_DAY: Kind = Kind::Whole { min: 1, max: 24, unit: "recoveries" };
 const BACKUPS: Kind = Kind::Whole { min: 0, max: 100_000, unit: "backups" };
@@ -351,7 +353,7 @@ pub(crate) const KEYS: &[Key] = &[
     key(Table::Recovery, "after", Kind::Duration, "`\"2m\"`",
         "How long the quorum must stay lost, despite normal restarts, before `mode` takes effect."),
     key(Table::Recovery, "max-loss", ENTRIES, "`10000`",
-        "With `auto`: the maximum number of log entries that may be lost. Each node reserves 10,000 entries ahead, so a lower value rarely allows automatic recovery after most disks are lost. `0` allows only recoveries that provably lose nothing."),
+        "With `auto`: the maximum number of log entries that may be lost. Each node reserves 10,000 entries ahead, so a lower value rarely allows automatic recovery after most disks are lost. `0` allows only recoveries that provably lose nothing. `\"any\"` also accepts an unknown loss, which stock etcd requires."),
     key(Table::Recovery, "cool-down", Kind::Duration, "`\"1h\"`",
         "With `auto`: the minimum time between automatic recoveries."),
     key(Table::Recovery, "per-day", PER_DAY, "`1`",

@@ -12,6 +12,7 @@ mod address;
 pub mod agent_file;
 mod allow;
 mod ancestry;
+mod auto_recovery;
 mod backup;
 mod cluster;
 mod collisions;

@@ -274,6 +274,11 @@ fn read_value(
             let text = printable(key.name, text, &span, report)?;
             Some(Value::Text(text))
         }
+        (Kind::Whole { .. }, DeValue::String(text))
+            if key.name == "max-loss" && text == crate::keys::ANY_LOSS =>
+        {
+            Some(Value::Text(text.to_string()))
+        }
         (Kind::Port, DeValue::Integer(_)) => whole(key, value, 1, 65_535, report),
         (Kind::Size { .. }, DeValue::String(text)) if units::size(text).is_none() => {
             let reason = format!("invalid size for `{}`: {text:?}", key.name);

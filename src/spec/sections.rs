@@ -80,7 +80,7 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
     metrics::check(raw.section(Table::Agent), has_several_hosts, report);
     let nodes: Vec<_> = drafts.iter().map(|draft| &draft.spec).collect();
     check_update(raw.section(Table::Update), raw, &nodes, report);
-    Some(ClusterSpec {
+    let spec = ClusterSpec {
         name: name?,
         token: token?,
         dir: dir.value,
@@ -99,7 +99,9 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
         renewal: tls.renewal,
         source: source.to_owned(),
         entry_version: entry_version(raw),
-    })
+    };
+    crate::auto_recovery::check(&spec, raw.section(Table::Recovery), report);
+    Some(spec)
 }
 
 /// The entry version needed to parse the file. It depends on which tables are present, because an
@@ -110,6 +112,7 @@ fn entry_version(raw: &RawSpec) -> u32 {
         (13, raw.section(Table::Tls).given("renew").is_some()),
         (14, raw.nodes.iter().any(|node| tls::file_keys().any(|key| node.given(key).is_some()))),
         (7, raw.has(Table::Recovery)),
+        (14, crate::auto_recovery::unlimited_loss(raw.section(Table::Recovery)).is_some()),
         (9, raw.has(Table::Backup)),
         (10, raw.has(Table::Space)),
         (10, raw.section(Table::Backup).given("jitter").is_some()),
@@ -287,6 +290,7 @@ fn read_recovery(section: &Section, base: &Path, report: &mut Report<'_>) -> Rec
         after: duration("after").unwrap_or(RECOVERY_AFTER),
         loss_max: whole("max-loss")
             .and_then(|it| u64::try_from(it).ok())
+            .or_else(|| crate::auto_recovery::unlimited_loss(section))
             .unwrap_or(RECOVERY_LOSS_MAX),
         cool_down: duration("cool-down").unwrap_or(RECOVERY_COOL_DOWN),
         per_day: whole("per-day").and_then(|it| u32::try_from(it).ok()).unwrap_or(1),

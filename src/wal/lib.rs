@@ -36,6 +36,6 @@ pub use examine::{Examination, Judgement, SegmentReport, examine, lock_shared};
 pub use identity::identity;
 pub use name::exists;
 pub use replay::Replay;
-pub use scan::{ConfChangeRecord, Summary, scan, snapshot_marks};
+pub use scan::{ConfChangeRecord, Summary, scan, scan_end, snapshot_marks};
 pub use tail::read_behind;
 pub use writer::Wal;

@@ -54,8 +54,20 @@ pub struct ConfChangeRecord {
 /// # Errors
 /// As `Wal::open`.
 pub fn scan(disk: &dyn Disk, dir: &Path) -> Result<Summary, WalError> {
+    scan_last(disk, dir, usize::MAX)
+}
+
+/// Like [`scan`] for the last two segments, which suffice for the hard state and the last entry.
+///
+/// # Errors
+/// As [`scan`].
+pub fn scan_end(disk: &dyn Disk, dir: &Path) -> Result<Summary, WalError> {
+    scan_last(disk, dir, 2)
+}
+
+fn scan_last(disk: &dyn Disk, dir: &Path, count: usize) -> Result<Summary, WalError> {
     let mut sums = Sums::default();
-    let (end, segments) = read_all(disk, dir, &mut |record| sums.take(record))?;
+    let (end, segments) = read_last(disk, dir, count, &mut |record| sums.take(record))?;
     Ok(Summary {
         metadata: decode_metadata(&end, dir)?,
         hard_state: sums.hard_state,
@@ -80,15 +92,17 @@ pub fn snapshot_marks(disk: &dyn Disk, dir: &Path) -> Result<Vec<walpb::Snapshot
     Ok(marks)
 }
 
-fn read_all(
+fn read_last(
     disk: &dyn Disk,
     dir: &Path,
+    count: usize,
     visit: &mut dyn FnMut(Record) -> Result<(), String>,
 ) -> Result<(LogEnd, usize), WalError> {
     let names = name::list(disk, dir)?;
     name::check_consecutive(dir, &names)?;
     // It is unknown whether the writer synced, so do not infer lost records from their order.
-    let end = read::read(Source { disk, dir, segments: &names, synced: false }, visit)?;
+    let segments = &names[names.len().saturating_sub(count)..];
+    let end = read::read(Source { disk, dir, segments, synced: false }, visit)?;
     Ok((end, names.len()))
 }
 

@@ -121,6 +121,7 @@ impl Outlook {
             expected_revision,
             objections,
             sources_unused,
+            warnings: Vec::new(),
         }
     }
 

@@ -7,17 +7,11 @@ use spec::{ClusterSpec, RecoveryMode};
 use crate::{
     hosts::HostAnswer,
     recovery::suspicion::{self, Grounds},
-    status::{
-        Advice, QuorumReport, StatusReport,
-        layout::quoted,
-        recovery::{STOCK_GUIDE, has_stock_etcd},
-        space::is_quota_full,
-    },
+    status::{Advice, QuorumReport, StatusReport, layout::quoted, space::is_quota_full},
 };
 
 /// Facts that the status document does not contain.
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Situation {
     /// Set if restarts cannot bring a quorum back.
     quorum_loss: Option<QuorumLoss>,
@@ -27,8 +21,6 @@ pub(super) struct Situation {
     stopped: Vec<String>,
     /// Those of them that `start` cannot bring back, because they have no usable data.
     unstartable: Vec<String>,
-    /// Whether a member runs stock etcd, which `recover` does not support.
-    has_stock_etcd: bool,
     /// Whether `apply` would change something now.
     has_steps: bool,
     /// Whether changes wait for a maintenance window.
@@ -50,8 +42,6 @@ struct QuorumLoss {
 enum Recovery {
     Automatic,
     ByCommand,
-    /// Stock etcd needs a manual recovery.
-    ByHand,
 }
 
 impl Situation {
@@ -65,9 +55,8 @@ impl Situation {
     ) -> Self {
         let members = state.formed_lineage().into_iter().flat_map(spec::Lineage::members);
         let voters: Vec<String> = members.map(str::to_owned).collect();
-        let recovery = if has_stock_etcd(observation) {
-            Recovery::ByHand
-        } else if spec.recovery.mode == RecoveryMode::Auto
+        let recovery = if spec.recovery.mode == RecoveryMode::Auto
+            && spec.auto_recovery_obstacle().is_none()
             && suspicion::may_begin(&spec.recovery, &state.recoveries, now_ms).is_ok()
         {
             Recovery::Automatic
@@ -94,7 +83,6 @@ impl Situation {
             is_handled: state.goal.is_some() || state.recovery.is_some() || state.awaits_restore,
             unstartable: stopped.iter().filter(cannot_start).cloned().collect(),
             stopped,
-            has_stock_etcd: has_stock_etcd(observation),
             without_data: suspicion::lost_beside_a_quorum(observation)
                 .into_iter()
                 .filter(lacks_data)
@@ -159,7 +147,7 @@ fn next_step(report: &StatusReport, situation: &Situation, is_current: bool) -> 
         return Some(after_removal(report));
     }
     if report.agents_lack_quorum() {
-        return Some(without_control_group(report, situation.has_stock_etcd));
+        return Some(without_control_group(report));
     }
     if !is_current || report.converged || situation.is_handled {
         return None;
@@ -251,7 +239,7 @@ fn unless_lost(arguments: &str) -> Advice {
     ))
 }
 
-pub(super) fn without_control_group(report: &StatusReport, has_stock_etcd: bool) -> Advice {
+pub(super) fn without_control_group(report: &StatusReport) -> Advice {
     let unreachable = report.hosts.iter().filter(|host| !host.answers);
     let unreachable: Vec<&String> = unreachable.map(|host| &host.host).collect();
     if unreachable.is_empty() {
@@ -259,10 +247,6 @@ pub(super) fn without_control_group(report: &StatusReport, has_stock_etcd: bool)
             "all agents are reachable, but have no quorum. Recover the control group",
             "control recover",
         );
-    }
-    if has_stock_etcd {
-        let options = unreachable.iter().map(|host| format!(" --confirm-lost {}", quoted(host)));
-        return unless_lost(&format!("control recover{}", options.collect::<String>()));
     }
     // One node identifies its host.
     let names = unreachable.into_iter().map(|host| {
@@ -284,9 +268,6 @@ fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Option<Advice>
             "the data is gone, unless a disk is only unmounted: no voter has intact data, and no backup is recorded. If you have a \
              snapshot, run `etcd-manager restore --from-snapshot FILE`. To start empty, run `etcd-manager destroy`, then `apply`",
         ),
-        (_, Recovery::ByHand) => {
-            Advice::manual(format!("mount any missing disks. Otherwise {STOCK_GUIDE}"))
-        }
         (true, _) if backup.is_some_and(|backup| backup.verified.is_none()) => Advice::run(
             "no voter has intact data, and no backup is verified. Choose one for `etcd-manager restore --id ID`",
             "backup list",
@@ -325,7 +306,7 @@ mod tests {
                 is_handled: false,
                 stopped: vec!["n1".to_owned(), "n2".to_owned()],
                 unstartable: unstartable.iter().map(|&node| node.to_owned()).collect(),
-                has_stock_etcd: false,
+
                 has_steps: false,
                 has_windows: false,
                 without_data: Vec::new(),
@@ -346,7 +327,7 @@ mod tests {
             is_handled: false,
             stopped: Vec::new(),
             unstartable: Vec::new(),
-            has_stock_etcd: false,
+
             has_steps: false,
             has_windows: false,
             without_data: Vec::new(),
@@ -376,7 +357,6 @@ mod tests {
         assert_eq!(command.as_deref(), Some("etcd-manager recover"));
         assert_eq!(advise(2, 0, Recovery::Automatic), None);
         for (lost, silent, recovery, text) in [
-            (2, 0, Recovery::ByHand, "manually"),
             (3, 0, Recovery::Automatic, "the data is gone"),
             (2, 1, Recovery::ByCommand, "recover --lost n`"),
             (1, 1, Recovery::Automatic, "recover --lost n`"),

@@ -122,6 +122,7 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     report.notes.splice(0..0, recovery_note(&state, &spec, &observation, now_ms));
     report.quorum = quorum(&spec, &observation);
     report.warnings = loss_warning(&state, now_ms).into_iter().collect();
+    report.warnings.extend(spec.auto_recovery_obstacle().map(str::to_owned));
     if let Some(wanted) = &spec.backup {
         add_backups(&mut report, cluster, wanted, &answers).await;
         report.warnings.extend(v2_warning(&spec, Some(&observation)));

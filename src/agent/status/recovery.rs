@@ -15,14 +15,6 @@ use crate::recovery::{
 /// How long `status` warns about a recovery's possible data loss.
 const LOSS_SHOWN_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// `etcd-manager recover` does not support stock etcd.
-pub(super) const STOCK_GUIDE: &str =
-    "recover this stock etcd cluster manually (docs/recovery.md, section \"Stock etcd\")";
-
-pub(super) fn has_stock_etcd(observation: &Observation) -> bool {
-    observation.nodes.iter().any(|node| node.program.known().is_some() && !node.is_program_ours)
-}
-
 /// A note about a recovery that is in progress or needed.
 pub(super) fn recovery_note(
     state: &ControlState,
@@ -43,10 +35,8 @@ pub(super) fn recovery_note(
         return None;
     }
     let grounds = suspicion::grounds(&voters, observation)?;
-    if has_stock_etcd(observation) {
-        return Some(format!("{grounds}; {STOCK_GUIDE}"));
-    }
-    let then = match spec.recovery.mode {
+    let mode = spec.auto_recovery_obstacle().map_or(spec.recovery.mode, |_| RecoveryMode::Ask);
+    let then = match mode {
         RecoveryMode::Auto if grounds.depends_on_silent && spec.recovery.fence.is_none() => {
             "if that host is permanently lost, run `etcd-manager recover --confirm-lost HOST`"
         }

@@ -264,7 +264,7 @@ fn two_hosts_down() -> StatusReport {
     }
     report.converged = false;
     report.quorum = QuorumReport { voters: 3, healthy: 1, tolerance: -1 };
-    report.advice = Some(advice::without_control_group(&report, false));
+    report.advice = Some(advice::without_control_group(&report));
     report
 }
 

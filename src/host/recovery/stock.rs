@@ -204,8 +204,16 @@ fn is_left_behind(host: &Host, state: &ControlState, name: &str) -> bool {
         && record_of(host, name).is_some_and(|it| matches!(it.read::<StockRecord>(), Ok(Some(_))))
 }
 
+/// Guards a replaced data directory while its WAL still identifies it, so that the emptied directory
+/// is never without a guard.
+pub(crate) fn guard_before_archiving(host: &Host, name: &str) {
+    if let Err(error) = guard_if_needed(host, name) {
+        tracing::warn!(node = name, "cannot guard the data directory: {error}");
+    }
+}
+
 /// Guards the node's data directory if it must not run, and then returns its directories.
-pub(crate) fn guard_if_needed(host: &Host, name: &str) -> Result<Option<DataPlace>, UpkeepError> {
+fn guard_if_needed(host: &Host, name: &str) -> Result<Option<DataPlace>, UpkeepError> {
     let _lock = host.stock_lock.lock();
     let state = host.control.state();
     let Some(place) = place_here(host, name) else { return Ok(None) };
