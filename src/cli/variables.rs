@@ -2,6 +2,7 @@
 //! prints the variables that etcdctl needs.
 
 mod identity;
+mod program;
 
 use std::{collections::BTreeMap, fs::File, path::Path};
 
@@ -14,7 +15,10 @@ use tonic::transport::Channel;
 use uuid::Uuid;
 use wire::agentpb::agent_client::AgentClient;
 
-use self::identity::{Available, Situation};
+use self::{
+    identity::{Available, Situation},
+    program::ProgramOption,
+};
 use crate::{
     connect, offline,
     options::{AgentOption, Environment, Form, SpecArgument, SpecOption, TlsOption},
@@ -33,6 +37,8 @@ pub(crate) struct Env {
     #[arg(long = "output", alias = "format", value_name = "OUTPUT", value_enum, default_value_t)]
     pub(crate) format: Form,
     #[command(flatten)]
+    program: ProgramOption,
+    #[command(flatten)]
     pub(crate) reach: AgentOption,
     #[command(flatten)]
     pub(crate) spec: SpecOption,
@@ -42,6 +48,8 @@ pub(crate) struct Env {
 pub(crate) struct Flags {
     /// Node name
     pub(crate) node: String,
+    #[command(flatten)]
+    program: ProgramOption,
     #[command(flatten)]
     pub(crate) reach: AgentOption,
     #[command(flatten)]
@@ -82,8 +90,12 @@ pub(crate) async fn environment(
 ) -> Result<Outcome, Failure> {
     let (spec, agent) = connect::spec_or_applied(&env.spec.file, &env.reach).await?;
     let node = node(&spec, &env.node)?;
-    let lineage = lineage(&spec, agent, &env.reach, environment).await?;
-    let variables = spec::environment(&spec, node, &lineage);
+    let agent = or_find(agent, &spec, &env.reach).await;
+    let lineage = lineage(&spec, agent.clone(), environment).await?;
+    let mut variables = spec::environment(&spec, node, &lineage);
+    if let Some(program) = Box::pin(env.program.resolve(&spec, node, agent, screen)).await {
+        variables = program.translate_environment(&variables);
+    }
     screen.print(&match env.format {
         Form::Shell => shell(&variables),
         Form::Systemd => systemd(&variables),
@@ -99,8 +111,10 @@ pub(crate) async fn flags(
 ) -> Result<Outcome, Failure> {
     let (spec, agent) = connect::spec_or_applied(&flags.spec.file, &flags.reach).await?;
     let node = node(&spec, &flags.node)?;
-    let lineage = lineage(&spec, agent, &flags.reach, environment).await?;
-    let words = spec::command_line(&spec, node, &lineage, &environment.manager);
+    let agent = or_find(agent, &spec, &flags.reach).await;
+    let lineage = lineage(&spec, agent.clone(), environment).await?;
+    let program = Box::pin(flags.program.resolve(&spec, node, agent, screen)).await;
+    let words = spec::command_line(&spec, node, &lineage, &environment.manager, program);
     screen.print(&command(&words));
     Ok(Outcome::Done)
 }
@@ -112,17 +126,23 @@ pub(crate) fn node<'a>(spec: &'a ClusterSpec, name: &str) -> Result<&'a NodeSpec
     })
 }
 
+async fn or_find(
+    agent: Option<AgentClient<Channel>>,
+    spec: &ClusterSpec,
+    reach: &AgentOption,
+) -> Option<AgentClient<Channel>> {
+    match agent {
+        Some(agent) => Some(agent),
+        None => connect::find_agent(spec, reach).await,
+    }
+}
+
 /// The generation record, or the one that a first apply would create.
 async fn lineage(
     spec: &ClusterSpec,
     agent: Option<AgentClient<Channel>>,
-    reach: &AgentOption,
     environment: &Environment,
 ) -> Result<Lineage, Failure> {
-    let agent = match agent {
-        Some(agent) => Some(agent),
-        None => connect::find_agent(spec, reach).await,
-    };
     let recorded = recorded(spec, agent, environment).await?;
     Ok(recorded.unwrap_or_else(|| Lineage::first(spec, Uuid::nil())))
 }
@@ -349,7 +369,8 @@ mod tests {
         let all = environment(&spec, &spec.nodes[2], &lineage);
         same_as_kept("expect/three_hosts.sh", &shell(&all));
         same_as_kept("expect/three_hosts.env", &systemd(&all));
-        let line = command_line(&spec, &spec.nodes[2], &lineage, Path::new("/opt/etcd-manager"));
+        let (manager, program) = (Path::new("/opt/etcd-manager"), base::versions::Program::OURS);
+        let line = command_line(&spec, &spec.nodes[2], &lineage, manager, Some(program));
         same_as_kept("expect/three_hosts.flags", &command(&line));
     }
 

@@ -97,7 +97,12 @@ impl Client {
             revision: header.revision.into(),
             version: answer.version,
             db_bytes: u64::try_from(answer.db_size).unwrap_or(0),
-            db_in_use_bytes: u64::try_from(answer.db_size_in_use).unwrap_or(0),
+            // etcd 3.3 does not report it, which must not look like a file of only free pages.
+            db_in_use_bytes: u64::try_from(match answer.db_size_in_use {
+                0 => answer.db_size,
+                in_use => in_use,
+            })
+            .unwrap_or(0),
             is_learner: answer.is_learner,
             errors: answer.errors.iter().map(|text| text.trim().to_owned()).collect(),
         })

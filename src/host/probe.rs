@@ -8,12 +8,14 @@ mod growth;
 pub(crate) mod key_space;
 pub(crate) mod measures;
 pub(crate) mod programs;
+pub(crate) mod stock_directories;
 
 use std::{
     sync::{Arc, Weak},
     time::Duration,
 };
 
+use base::versions::{Capability, Release};
 use client::{Client, ClientError, ClientOptions, Credential, MemberStatus};
 use futures::future::join_all;
 use plan::{Fact, NodeObservation, Process};
@@ -342,12 +344,13 @@ fn announce(subject: &Subject, publish: &watch::Sender<Probe>, probe: Probe) {
     }
 }
 
-/// Asks etcd 3.4 members whether authentication is on, before an upgrade. Nothing else reveals this
+/// Asks members before etcd 3.5 whether authentication is on, before an upgrade. Nothing else reveals this
 /// when the manager is identified by its certificate, or after the operator has disabled
 /// authentication for the upgrade.
 pub(crate) async fn ask_for_auth(nodes: &mut [NodeObservation]) {
     let is_old = |node: &&mut NodeObservation| {
-        node.status.known().is_some_and(|status| status.version.starts_with("3.4."))
+        let release = node.status.known().and_then(|status| Release::parse(&status.version));
+        release.is_some_and(|release| !release.can(Capability::AuthStatus))
     };
     let asked = nodes.iter_mut().filter(is_old).map(|node| async {
         let Fact::Known(Process::Running(run)) = &node.process else { return };

@@ -27,7 +27,7 @@ use crate::{
     error::PathError,
     host::{Host, Node},
     member_client,
-    probe::programs,
+    probe::stock_directories,
     recovery::{
         promise,
         rebuild::{self, Salvager, image},
@@ -311,19 +311,19 @@ async fn start_agent_at_boot(
     Ok(notes.collect())
 }
 
-/// R4: upstream etcd empties a WAL directory that holds no log, which in a mount point would delete
-/// archives.
+/// R4: stock etcd deletes and recreates a WAL directory that holds no log.
 async fn can_begin(host: &Host, order: &ShimOrder) -> Result<(), TaskError> {
-    let Some(wal_dir) = order.wal_dir.as_deref().filter(|dir| programs::is_immovable(dir)) else {
+    let (user, binary) = (order.launch.user.as_deref(), &order.launch.binary);
+    let Some(wal_dir) = order.wal_dir.as_deref() else { return Ok(()) };
+    let Some(problem) = stock_directories::check(&order.data_dir, wal_dir, user) else {
         return Ok(());
     };
     let has_log = wal::exists(&*host.settings.disk, wal_dir);
     let has_log = has_log.map_err(PathError::at(wal_dir))?;
-    let (user, binary) = (order.launch.user.as_deref(), &order.launch.binary);
     if has_log || host.programs.is_ours(user, binary).await == Some(true) {
         return Ok(());
     }
-    Err(TaskError::WalDirIsMountPoint { path: wal_dir.to_owned() })
+    Err(TaskError::WalDir(problem))
 }
 
 /// R3, R13, R17: prepares the member record unless the binary is known to be upstream etcd.

@@ -11,6 +11,7 @@
 
 mod action;
 mod assessment;
+mod capabilities;
 mod change;
 mod check;
 mod comparison;

@@ -18,6 +18,7 @@ use crate::{
 #[must_use]
 pub fn plan(goal: &Goal, spec: &ClusterSpec, observation: &Observation, history: &History) -> Plan {
     let mut plan = draft(goal, spec, observation, history);
+    plan.notes.extend(crate::capabilities::ignored_settings(goal, spec, observation));
     if let Goal::Converge(options) = goal
         && !options.only.is_empty()
     {

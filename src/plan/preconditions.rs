@@ -165,7 +165,8 @@ pub(crate) fn can_join(
     forecast: &mut Forecast,
     node: &str,
 ) -> Option<()> {
-    if let Some(note) = unfit(assessment, node) {
+    let unsupported = crate::capabilities::lacks_learners(assessment, node);
+    if let Some(note) = unsupported.or_else(|| unfit(assessment, node)) {
         forecast.notes.push(note);
         return None;
     }

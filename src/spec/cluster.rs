@@ -89,9 +89,11 @@ pub struct NodeSpec {
     /// A value higher than the recorded one replaces the member.
     pub incarnation: u64,
     pub binary: Binary,
-    /// etcd flags without leading dashes. `[node.flags]` overrides `[defaults.flags]`, which
+    /// etcd flags under their canonical names. `[node.flags]` overrides `[defaults.flags]`, which
     /// overrides the built-in defaults.
     pub flags: BTreeMap<String, String>,
+    /// For each flag that the spec itself sets, the key that it uses.
+    pub flag_keys: BTreeMap<String, String>,
     /// Additional environment variables. The node's own override those in `[defaults]`.
     pub environment: BTreeMap<String, String>,
 }

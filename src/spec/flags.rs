@@ -1,4 +1,8 @@
 //! Validates the `flags` and `environment` tables, and merges them with the built-in defaults.
+//! A flag may have its name in any version of etcd; the result has canonical names.
+
+#[cfg(test)]
+mod tests;
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -72,11 +76,8 @@ const RESERVED: &[(&str, &str)] = &[
         "move that file's flags here: with a config file, etcd ignores all other flags",
     ),
     ("version", "remove it: the node would print its version and exit"),
-    ("discovery", "remove it: the [[node]] tables define the members"),
-    ("discovery-proxy", "remove it: the [[node]] tables define the members"),
-    ("discovery-srv", "remove it: the [[node]] tables define the members"),
-    ("discovery-srv-name", "remove it: the [[node]] tables define the members"),
-    ("discovery-fallback", "remove it: the [[node]] tables define the members"),
+    ("ca-file", "use the keys of [tls]"),
+    ("peer-ca-file", "use the keys of [tls]"),
     ("proxy", "remove it: the manager does not run proxies"),
 ];
 
@@ -92,7 +93,15 @@ const ELECTION_MS_MAX: u64 = 50_000;
 
 /// Whether a spec may not set this flag.
 pub(crate) fn is_reserved(name: &str) -> bool {
-    RESERVED.iter().any(|(flag, _)| *flag == name)
+    reserved(name).is_some()
+}
+
+/// The alternative to a flag that a spec may not set.
+fn reserved(name: &str) -> Option<&'static str> {
+    if name.starts_with("discovery") && table::setting(name).is_some() {
+        return Some("remove it: the [[node]] tables define the members");
+    }
+    RESERVED.iter().find(|(flag, _)| *flag == name).map(|(_, instead)| *instead)
 }
 
 /// Checks `[defaults.flags]` and `[defaults.environment]`, once for all nodes.
@@ -112,8 +121,8 @@ pub(crate) fn resolve(
     let product =
         PRODUCT_DEFAULTS.iter().map(|(name, value, _)| ((*name).to_owned(), (*value).to_owned()));
     let mut flags: BTreeMap<String, String> = product.collect();
-    flags.extend(pairs(defaults, "flags"));
-    flags.extend(pairs(node, "flags"));
+    table::overlay(&mut flags, canonical(defaults));
+    table::overlay(&mut flags, canonical(node));
     check_together(&flags, node, defaults, report);
     flags
 }
@@ -135,28 +144,70 @@ fn pairs<'a>(section: &'a Section, key: &str) -> impl Iterator<Item = (String, S
     pairs.iter().map(|(name, value)| (name.value.clone(), value.value.clone()))
 }
 
+/// A section's flags under their canonical names. [`check_flags`] reports any errors.
+fn canonical(section: &Section) -> table::Settings {
+    let given: Vec<(String, String)> = pairs(section, "flags").collect();
+    let canonical = table::canonical(given.iter().map(|(name, value)| (&**name, &**value)));
+    canonical.unwrap_or_else(|_reported| given.iter().cloned().collect())
+}
+
+/// For each setting that the spec gives a node, the key that it uses.
+pub(crate) fn keys(node: &Section, defaults: &Section) -> BTreeMap<String, String> {
+    let mut keys = BTreeMap::new();
+    for (key, value) in pairs(defaults, "flags").chain(pairs(node, "flags")) {
+        let settings = table::canonical([(&*key, &*value)]).unwrap_or_default();
+        keys.extend(settings.into_keys().map(|name| (name, key.clone())));
+    }
+    keys
+}
+
+/// Whether builds before entry version 14 reject this flag or value.
+pub(crate) fn is_new(key: &str, value: &str) -> bool {
+    table::find(key).is_none() || (key, value) == ("v2-deprecation", "write-only-skip-check")
+}
+
+/// Whether any of the sections has a flag that needs entry version 14.
+pub(crate) fn has_new<'a>(mut sections: impl Iterator<Item = &'a Section>) -> bool {
+    sections.any(|section| pairs(section, "flags").any(|(key, value)| is_new(&key, &value)))
+}
+
+/// Reports a setting that one table gives different values under two names.
+fn check_names_agree(section: &Section, report: &mut Report<'_>) {
+    let given: Vec<(String, String)> = pairs(section, "flags").collect();
+    let canonical = table::canonical(given.iter().map(|(name, value)| (&**name, &**value)));
+    let Err(error) = canonical else { return };
+    let table::SettingsError::Conflict { second, .. } = &error else { return };
+    let key = second.split('=').next().unwrap_or(second);
+    let place = place(section, |name| name == key).unwrap_or_else(|| section.span.clone());
+    let remedy = "keep one of them; the manager passes the name that the binary understands";
+    report.error(Code::KeysConflict, &place, error.to_string(), remedy);
+}
+
 fn check_flags(section: &Section, report: &mut Report<'_>) {
     let Some(flags) = section.pairs("flags") else { return };
+    check_names_agree(section, report);
     for (name, value) in flags.value {
         let bare = name.value.trim_start_matches('-');
-        if let Some((_, instead)) = RESERVED.iter().find(|(flag, _)| *flag == bare) {
+        if let Some(instead) = reserved(bare) {
             let reason = format!("the flag `{bare}` cannot be set in the spec");
-            report.error(Code::ReservedFlag, &name.span, reason, *instead);
+            report.error(Code::ReservedFlag, &name.span, reason, instead);
             continue;
         }
-        match table::find(&name.value) {
-            None => unknown_flag(name, report),
-            Some(flag) => {
-                if let Err(wrong) = flag.validate(&value.value) {
-                    let reason = format!("invalid value for `{}`: {:?}", name.value, value.value);
-                    report.error(
-                        Code::FlagValue,
-                        &value.span,
-                        reason,
-                        format!("the value {wrong}"),
-                    );
-                }
+        let remedy = match table::setting(&name.value) {
+            None => {
+                unknown_flag(name, report);
+                None
             }
+            Some(flag) if flag.name == table::FEATURE_GATES => {
+                table::parse_gates(&value.value).err().map(|wrong| wrong.reason)
+            }
+            Some(flag) => {
+                flag.validate(&value.value).err().map(|wrong| format!("the value {wrong}"))
+            }
+        };
+        if let Some(remedy) = remedy {
+            let reason = format!("invalid value for `{}`: {:?}", name.value, value.value);
+            report.error(Code::FlagValue, &value.span, reason, remedy);
         }
         let risk = RISKY.iter().find(|(flag, bad, _)| *flag == bare && *bad == value.value);
         if let Some((flag, bad, risk)) = risk {
@@ -173,15 +224,15 @@ fn check_flags(section: &Section, report: &mut Report<'_>) {
 
 fn unknown_flag(name: &Spot<String>, report: &mut Report<'_>) {
     let bare = name.value.trim_start_matches('-');
-    let remedy = if table::find(bare).is_some() {
+    let remedy = if table::setting(bare).is_some() {
         format!("write it without dashes: `{bare}`")
     } else {
-        table::nearest(bare).map_or_else(
-            || "see `etcd --help` for the flags of etcd 3.5".to_owned(),
+        table::nearest_setting(bare).map_or_else(
+            || "see `etcd --help` for the flags of your version".to_owned(),
             |near| format!("did you mean `{near}`?"),
         )
     };
-    let reason = format!("etcd 3.5 has no flag `{}`", name.value);
+    let reason = format!("etcd 3.3 to 3.7 has no flag `{}`", name.value);
     report.error(Code::UnknownFlag, &name.span, reason, remedy);
 }
 
@@ -215,15 +266,21 @@ fn check_together(
     }
 }
 
-/// The span of the first of these flags that is set, preferring the node's own table.
+/// The span of the first of these flags that is set under any name, preferring the node's own
+/// table.
 pub(crate) fn given(node: &Section, defaults: &Section, flags: &[&str]) -> Range<usize> {
-    let place = |section: &Section, flag: &str| {
-        let pairs = section.pairs("flags")?;
-        pairs.value.iter().find(|(name, _)| name.value == flag).map(|(name, _)| name.span.clone())
+    let is = |name: &str, flag: &str| {
+        name == flag || table::setting(name).is_some_and(|it| it.name == flag)
     };
     [node, defaults]
         .into_iter()
         .flat_map(|section| flags.iter().map(move |flag| (section, *flag)))
-        .find_map(|(section, flag)| place(section, flag))
+        .find_map(|(section, flag)| place(section, |name| is(name, flag)))
         .unwrap_or_else(|| node.span.clone())
+}
+
+/// The span of the first key in a section's flags that matches.
+fn place(section: &Section, matches: impl Fn(&str) -> bool) -> Option<Range<usize>> {
+    let mut names = section.pairs("flags")?.value.iter().map(|(name, _)| name);
+    names.find(|name| matches(&name.value)).map(|name| name.span.clone())
 }

@@ -1,6 +1,8 @@
 //! A [`Launch`] holds everything that a node process is started with. Settings are passed as
-//! environment variables, which etcd 3.4, 3.5 and `etcd-node` all accept. The launch is recorded at
-//! each start, and a difference from the current spec is the reason for a restart.
+//! environment variables. The launch is recorded at each start, and a difference from the current
+//! spec is the reason for a restart.
+//!
+//! A launch has canonical flag names, whatever its binary. The shim translates them at the start.
 
 mod interim;
 
@@ -10,6 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use base::{flags::variable_of_name, versions::Program};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -183,22 +186,27 @@ pub fn environment(
 ) -> BTreeMap<String, String> {
     let mut environment = node.environment.clone();
     let flags = settings(spec, node, lineage);
-    environment.extend(flags.into_iter().map(|(flag, value)| (variable(&flag), value)));
+    environment.extend(flags.into_iter().map(|(flag, value)| (variable_of_name(&flag), value)));
     environment
 }
 
-/// The node's settings as a binary and flags. Omits the spec's additional variables.
+/// The node's settings as a binary and flags, with the names that `program` understands, or else the
+/// canonical ones. Omits the spec's additional variables.
 #[must_use]
 pub fn command_line(
     spec: &ClusterSpec,
     node: &NodeSpec,
     lineage: &Lineage,
     manager: &Path,
+    program: Option<Program>,
 ) -> Vec<String> {
-    let program = node.binary.resolve(manager).display().to_string();
-    let flags = settings(spec, node, lineage);
+    let binary = node.binary.resolve(manager).display().to_string();
+    let mut flags = settings(spec, node, lineage);
+    if let Some(program) = program {
+        flags = program.translate(&flags).flags;
+    }
     let flags = flags.into_iter().map(|(flag, value)| format!("--{flag}={value}"));
-    std::iter::once(program).chain(flags).collect()
+    std::iter::once(binary).chain(flags).collect()
 }
 
 /// Builds a node's launch. `manager` is the path of the running `etcd-manager`.
@@ -235,9 +243,4 @@ fn initial_cluster(members: &[(String, Vec<String>)]) -> String {
     let pairs =
         members.iter().flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")));
     pairs.collect::<Vec<_>>().join(",")
-}
-
-fn variable(flag: &str) -> String {
-    let known = base::flags::find(flag);
-    known.expect("the spec was checked against the table of flags").environment_name()
 }

@@ -21,6 +21,7 @@ pub mod edit;
 mod flags;
 mod found;
 mod goal;
+mod ignored;
 mod keys;
 mod launch;
 mod lineage;
@@ -56,6 +57,7 @@ pub use cluster::{
 pub use diagnostic::{Diagnostic, SpecErrors};
 pub use found::{FoundNode, ListedNode, Surroundings, describe, differences};
 pub use goal::{ApplyOptions, Goal};
+pub use ignored::IgnoredSetting;
 pub use launch::{Launch, LaunchChange, command_line, environment, launch};
 pub use lineage::{InitialState, Joined, Lineage, first_incarnation};
 pub use load::{Loaded, load, load_despite_mistakes, parse, parse_draft, state_dir};

@@ -1,7 +1,7 @@
 //! Rejects flag values with which a node would refuse to start. Earlier builds accepted them, so a
 //! stored spec is not checked.
 
-use base::flags::parse_bool;
+use base::{flags::parse_bool, versions::Program};
 
 use crate::{
     cluster::{Binary, NodeSpec},
@@ -59,6 +59,12 @@ pub(crate) fn check(
         let place = given(section, defaults, &[flag]);
         report.error_in_draft(Code::FlagValue, &place, reason, remedy);
     };
+    // For other binaries, `plan` reports these once their version is known.
+    if node.binary == Binary::InTree {
+        for ignored in node.ignored_settings(Program::OURS).into_iter().filter(|it| it.is_error) {
+            reject(&ignored.key, format!("{}: {}", node.name, ignored.text), ignored.remedy);
+        }
+    }
     let v2_flags = [
         ("enable-v2", parse_bool(value("enable-v2")) == Ok(true)),
         ("experimental-enable-v2v3", !value("experimental-enable-v2v3").is_empty()),
@@ -100,6 +106,9 @@ mod tests {
             ("in-tree", "enable-v2 = true", false),
             ("/opt/etcd-node", "experimental-enable-v2v3 = \"/v2\"", false),
             ("in-tree", "enable-v2 = false", true),
+            ("in-tree", "max-learners = 2", false),
+            ("in-tree", "memory-mlock = true", true),
+            ("/usr/bin/etcd", "max-learners = 2", true),
             ("/usr/bin/etcd", "enable-v2 = true", true),
             ("/usr/bin/etcd", "cipher-suites = [\"TLS_BOGUS\"]", false),
             ("in-tree", "cipher-suites = [\"TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256\"]", true),

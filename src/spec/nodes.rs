@@ -111,6 +111,7 @@ pub(crate) fn draft(
             .unwrap_or(INCARNATION_FIRST),
         binary,
         flags: resolved,
+        flag_keys: flags::keys(section, context.defaults),
         environment,
     };
     node_limits::check(&spec, section, context.defaults, report);

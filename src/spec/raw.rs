@@ -246,7 +246,7 @@ fn unknown_key(table: Table, name: &Spanned<std::borrow::Cow<'_, str>>, report: 
         .iter()
         .find(|key| key.name == dashed && near.is_none() && same_file(key.table));
     let flag =
-        base::flags::find(given).is_some() && table.keys().any(|key| key.kind == Kind::Flags);
+        base::flags::setting(given).is_some() && table.keys().any(|key| key.kind == Kind::Flags);
     let remedy = match (elsewhere, near) {
         (Some(key), _) => format!("`{dashed}` belongs under {}", key.table.header()),
         (None, _) if flag => {

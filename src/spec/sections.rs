@@ -113,6 +113,7 @@ fn entry_version(raw: &RawSpec) -> u32 {
         (14, raw.nodes.iter().any(|node| tls::file_keys().any(|key| node.given(key).is_some()))),
         (7, raw.has(Table::Recovery)),
         (14, crate::auto_recovery::unlimited_loss(raw.section(Table::Recovery)).is_some()),
+        (14, flags::has_new(raw.nodes.iter().chain([raw.section(Table::Defaults)]))),
         (9, raw.has(Table::Backup)),
         (10, raw.has(Table::Space)),
         (10, raw.section(Table::Backup).given("jitter").is_some()),

@@ -60,7 +60,7 @@ fn scaled(number: &str, unit: u64) -> Option<u64> {
 
 /// A flag's value in etcd's syntax, if it is written with a unit that etcd does not accept.
 pub(crate) fn for_etcd(name: &str, value: &str) -> Option<String> {
-    let flag = flags::find(name).filter(|flag| flag.validate(value).is_err())?;
+    let flag = flags::setting(name).filter(|flag| flag.validate(value).is_err())?;
     match flag.kind {
         FlagKind::Integer { .. } if name.ends_with("-bytes") => Some(size(value)?.to_string()),
         FlagKind::Duration | FlagKind::Retention => {

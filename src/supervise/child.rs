@@ -33,7 +33,7 @@ pub struct Account {
     pub uid: Uid,
     /// Primary group.
     pub gid: Gid,
-    groups: Vec<Gid>,
+    pub(crate) groups: Vec<Gid>,
 }
 
 impl Account {
@@ -280,16 +280,9 @@ pub fn spawn_tool_in(
     command.spawn()
 }
 
-/// Returns the output of `binary --version`, then kills the process group. `ETCD_DATA_DIR` is set
-/// to an unusable path in case the binary ignores the flag and starts serving.
-///
-/// # Errors
-/// The binary cannot be started, or does not close its stdout within `limit`.
-pub async fn version_text(
-    binary: &Path,
-    account: Option<Account>,
-    limit: Duration,
-) -> io::Result<String> {
+/// `binary --version` with a piped stdout. `ETCD_DATA_DIR` is set to an unusable path in case the
+/// binary ignores the flag and starts serving.
+pub(crate) fn version_command(binary: &Path, account: Option<Account>) -> Command {
     let mut command = Command::new(binary);
     command
         .arg("--version")
@@ -300,7 +293,19 @@ pub async fn version_text(
         .stdout(Stdio::piped())
         .stderr(Stdio::null());
     in_own_session(&mut command, account.filter(|account| !account.is_own()));
-    let mut command = tokio::process::Command::from(command);
+    command
+}
+
+/// Returns the output of `binary --version`, then kills the process group.
+///
+/// # Errors
+/// The binary cannot be started, or does not close its stdout within `limit`.
+pub async fn version_text(
+    binary: &Path,
+    account: Option<Account>,
+    limit: Duration,
+) -> io::Result<String> {
+    let mut command = tokio::process::Command::from(version_command(binary, account));
     let mut child = command.kill_on_drop(true).spawn()?;
     let group = child.id().and_then(|pid| i32::try_from(pid).ok());
     let mut text = String::new();

@@ -7,12 +7,16 @@ use std::{
     fs, io,
     os::{
         fd::{AsFd, BorrowedFd, OwnedFd},
-        unix::{ffi::OsStringExt, fs::PermissionsExt},
+        unix::{
+            ffi::OsStringExt,
+            fs::{MetadataExt, PermissionsExt},
+        },
     },
     path::{Component, Path, PathBuf},
 };
 
 use disk::{Disk, is_of_others};
+use nix::unistd::{AccessFlags, eaccess};
 use rustix::{
     fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, chownat, fstat, openat, readlinkat},
     process::{Gid, Uid},
@@ -42,6 +46,29 @@ pub fn make_private(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
         fs::set_permissions(parent, fs::Permissions::from_mode(PARENT_MODE))?;
     }
     Ok(())
+}
+
+/// Whether `account`, or else this process, will be able to list `folder` and create entries in
+/// it. A missing directory is created for this process's user. An ACL is assumed to grant access.
+#[must_use]
+pub fn may_create_in(folder: &Path, account: Option<&Account>) -> bool {
+    let Some(account) = account.filter(|account| !account.is_own()) else {
+        let mut needed = AccessFlags::W_OK | AccessFlags::X_OK;
+        needed.set(AccessFlags::R_OK, folder.exists());
+        let nearest = folder.ancestors().find(|it| it.exists());
+        return nearest.is_some_and(|nearest| eaccess(nearest, needed).is_ok());
+    };
+    let Ok(found) = fs::metadata(folder) else { return false };
+    let shift = if found.uid() == account.uid.as_raw() {
+        6
+    } else if account.groups.iter().any(|group| group.as_raw() == found.gid()) {
+        3
+    } else {
+        0
+    };
+    let has_list = rustix::fs::getxattr(folder, "system.posix_acl_access", &mut [0_u8; 0]).is_ok();
+    let may_write = account.uid.is_root() || has_list || (found.mode() >> shift) & 0o3 == 0o3;
+    may_write && account.may_read(folder).unwrap_or(false)
 }
 
 /// Recursively transfers a directory to `account`, except for top-level entries that are not the
@@ -144,7 +171,7 @@ fn give_open(
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::{MetadataExt, symlink};
+    use std::os::unix::fs::symlink;
 
     use disk::RealDisk;
 

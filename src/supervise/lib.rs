@@ -23,6 +23,7 @@ pub mod shim;
 mod state;
 mod stop;
 mod supervisor;
+mod translation;
 
 pub use compat::is_down_event;
 pub use error::SupervisorError;

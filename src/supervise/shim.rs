@@ -112,7 +112,9 @@ fn start(dir: &NodeDir, order: &ShimOrder, disk: &dyn Disk, clock: &dyn Clock) -
     // missed one.
     let binary = FileStamp::of(&order.launch.binary);
     let bundles = bundles_digest(&order.launch);
-    let child = child::spawn_node(&order.effective_launch(), account, &writer)?;
+    let launch =
+        crate::translation::for_binary(order.effective_launch(), account.as_ref(), clock, &writer);
+    let child = child::spawn_node(&launch, account, &writer)?;
     drop(writer);
     let mut node = Node {
         process: ProcessId::of(i32::try_from(child.id())?)?,

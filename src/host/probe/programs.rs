@@ -9,7 +9,6 @@ use std::{
     time::Duration,
 };
 
-use disk::Folder;
 use parking_lot::Mutex;
 use plan::{Fact, NodeObservation, Process};
 use spec::{Allow, ClusterSpec};
@@ -20,7 +19,7 @@ use supervise::{
 };
 use tokio::time::Instant;
 
-use crate::compat;
+use crate::{compat, probe::stock_directories};
 
 /// Timeout for `--version`.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
@@ -29,9 +28,6 @@ const OWN_MARK: &str = "etcd-node Version:";
 /// How long a failure is cached. Causes such as a missing user or a lack of memory go away without
 /// the file changing.
 const FAILURE_KEPT: Duration = Duration::from_secs(5);
-
-/// Why upstream etcd must not create a new WAL in a mount point.
-pub(crate) const WAL_DIR_IS_MOUNT_POINT: &str = "the WAL directory is a mount point; upstream etcd would delete its content, including archives, and then fail to start";
 
 /// The cache of `--version` results, by path.
 #[derive(Debug, Default)]
@@ -74,13 +70,15 @@ impl Programs {
             self.correct_trust(&mut seen.process, asks).await;
             let permitted = allow.map_or(Ok(()), |allow| allow.permits(spec, node));
             if let Some(storage) = &mut seen.storage
-                && node.wal_dir.as_deref().is_some_and(is_immovable)
+                && let Some(wal_dir) = &node.wal_dir
+                && let Some(problem) =
+                    stock_directories::check(&node.data_dir, wal_dir, spec.user.as_deref())
                 && permitted.is_ok()
                 && let Fact::Known(version_info) =
                     self.ask(spec.user.as_deref(), asks, &binary).await
                 && !version_info.is_ours
             {
-                storage.unfit = Some(WAL_DIR_IS_MOUNT_POINT.to_owned());
+                storage.unfit = Some(problem.to_string());
             }
             if matches!(&seen.process, Fact::Known(Process::Running(run))
                 if run.launch.binary == binary && !run.is_binary_replaced && run.launch.user == spec.user)
@@ -173,11 +171,6 @@ impl Programs {
         self.known.lock().insert(binary.to_owned(), answer);
         version_info
     }
-}
-
-/// Whether the WAL directory cannot be renamed, so that upstream etcd cannot create a WAL in it.
-pub(crate) fn is_immovable(wal_dir: &Path) -> bool {
-    Folder::find(wal_dir).is_ok_and(|folder| folder.is_immovable())
 }
 
 fn attributes_ns(path: &Path) -> i128 {

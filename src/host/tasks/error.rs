@@ -1,6 +1,6 @@
 //! Errors of the tasks that this host runs. The message becomes the task's committed outcome.
 
-use std::{io, path::PathBuf};
+use std::io;
 
 use base::ErrorChain;
 use records::RecordError;
@@ -13,7 +13,7 @@ use crate::{
     certificates::CertificateError,
     error::{FailureKind, InvalidSpec, NotAllowed, PathError},
     member_client::ConnectError,
-    probe::programs::WAL_DIR_IS_MOUNT_POINT,
+    probe::stock_directories::WalDirProblem,
     recovery::error::RecoveryError,
     start_error::StartError,
     storage::relocate::MoveError,
@@ -35,9 +35,8 @@ pub enum TaskError {
     /// The previous configuration no longer fits the node's directories or peers.
     #[error("{reason}")]
     CannotRollBack { reason: String },
-    /// R4: upstream etcd would delete the archives in the mount point.
-    #[error("{WAL_DIR_IS_MOUNT_POINT}. Set `wal-dir` to a subdirectory of {}", path.display())]
-    WalDirIsMountPoint { path: PathBuf },
+    #[error(transparent)]
+    WalDir(WalDirProblem),
     #[error("{reason}")]
     MoveTargetUnusable { reason: String },
     #[error(transparent)]
@@ -99,7 +98,7 @@ impl TaskError {
             | Self::EpochOver { .. }
             | Self::StoppedByOperator
             | Self::CannotRollBack { .. }
-            | Self::WalDirIsMountPoint { .. }
+            | Self::WalDir(_)
             | Self::MoveTargetUnusable { .. }
             | Self::NotAllowed(_)
             | Self::Certificates(_)

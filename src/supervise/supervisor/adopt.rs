@@ -145,6 +145,7 @@ impl Stray {
         // The pid must not have been reused between the reads.
         let is_still = process.is_alive().unwrap_or(false);
         let user = order.launch.user.clone();
+        let environment = crate::translation::canonical(environment);
         is_still.then_some(Self { process, launch: Launch { binary, user, environment } })
     }
 }

@@ -69,8 +69,10 @@ fn oom_kill_is_reported_and_is_not_a_crash_loop() -> Result<()> {
     };
     let managed = Managed::new(1, "")?;
     let (program, hungry) = (managed.root().join("program"), managed.root().join("hungry"));
-    let script =
-        format!("#!/bin/sh\n[ -e {} ] && exec tail /dev/zero\nexec sleep 1000\n", hungry.display());
+    let script = format!(
+        "#!/bin/sh\n[ \"$1\" = --version ] && exit\n[ -e {} ] && exec tail /dev/zero\nexec sleep 1000\n",
+        hungry.display()
+    );
     fs::write(&program, script)?;
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;
     managed.write_spec(&format!(

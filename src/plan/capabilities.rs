@@ -1,0 +1,142 @@
+//! Keeps plans within what each node's version of etcd supports: its flags, and learners.
+
+use base::versions::{Capability, Program};
+use spec::{Binary, ClusterSpec, Goal, NodeSpec};
+
+use crate::{
+    action::{Note, NoteKind, Rule},
+    assessment::Assessment,
+    observation::{Fact, NodeObservation, Observation, Process},
+};
+
+/// A note for each setting that a node's binary would ignore. Only `apply` is refused because of
+/// one, so that nodes can still be started and stopped.
+pub(crate) fn ignored_settings(
+    goal: &Goal,
+    spec: &ClusterSpec,
+    observation: &Observation,
+) -> Vec<Note> {
+    if !matches!(goal, Goal::Converge(_)) {
+        return Vec::new();
+    }
+    let mut notes = Vec::new();
+    for node in &spec.nodes {
+        let seen = observation.node(&node.name);
+        let Some(program) = seen.and_then(|seen| program(node, seen, observation)) else {
+            continue;
+        };
+        notes.extend(node.ignored_settings(program).into_iter().map(|ignored| Note {
+            kind: if ignored.is_error { NoteKind::Refused } else { NoteKind::Drift },
+            rule: None,
+            node: Some(node.name.clone()),
+            text: ignored.text,
+            remedy: ignored.remedy,
+        }));
+    }
+    notes
+}
+
+/// The binary that the spec names for the node, if its version is known.
+fn program(node: &NodeSpec, seen: &NodeObservation, observation: &Observation) -> Option<Program> {
+    if let Fact::Known(version) = &seen.program {
+        return Program::parse(version, seen.is_program_ours);
+    }
+    // A binary that is already running is not asked for its version.
+    let Process::Running(run) = seen.process.known()? else { return None };
+    if run.is_binary_replaced || run.launch.binary != node.binary.resolve(&observation.manager) {
+        return None;
+    }
+    let version = &seen.status.known()?.version;
+    Program::parse(version, seen.is_program_ours || node.binary == Binary::InTree)
+}
+
+/// R6: etcd 3.3 ignores the request for a learner and adds a voter, so no member can join while any
+/// other runs that version. A spec that asks for the new member is refused. A member that lost its
+/// data is only blocked, so that the other nodes are still looked after.
+pub(crate) fn lacks_learners(assessment: &Assessment<'_>, node: &str) -> Option<Note> {
+    let others = assessment.observation.nodes.iter().filter(|seen| seen.name != node);
+    let mut programs = others.filter_map(|seen| {
+        Some((&seen.name, Program::parse(&seen.status.known()?.version, false)?))
+    });
+    let (other, program) = programs.find(|(_, program)| !program.can(Capability::Learners))?;
+    let is_recorded = assessment.lineage().is_some_and(|it| it.members().any(|name| name == node));
+    let is_renewed = assessment.is_renewed(node);
+    let upgrade = "set `binary` to etcd 3.4 and apply that";
+    let remedy = if is_recorded {
+        format!(
+            "{}run `etcd-manager member remove {node}`, {upgrade}, then add the node again with `etcd-manager member add`",
+            if is_renewed {
+                format!("with the members unchanged, {upgrade} first. If {node} is down, ")
+            } else {
+                String::new()
+            }
+        )
+    } else {
+        format!("with the members unchanged, {upgrade} first; then add the node")
+    };
+    Some(Note {
+        kind: if is_recorded && !is_renewed { NoteKind::Blocked } else { NoteKind::Refused },
+        rule: Some(Rule(6)),
+        node: Some(node.to_owned()),
+        text: format!(
+            "cannot add a member while {other} runs {program}: that version has no learners, and adding a voter directly can cost the quorum"
+        ),
+        remedy,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        action::{Action, Plan},
+        fixture::{Scene, spec},
+        observation::DataDir,
+    };
+
+    fn running(version: &str) -> Scene {
+        let mut scene = Scene::healthy(3);
+        for name in scene.names() {
+            scene.status(&name).version = version.to_owned();
+            scene.see(&name).program = Fact::Known(version.to_owned());
+        }
+        scene
+    }
+
+    fn changes_members(plan: &Plan) -> bool {
+        let mut actions = plan.steps.iter().map(|step| &step.action);
+        actions.any(|it| matches!(it, Action::AddLearner { .. } | Action::RemoveMember { .. }))
+    }
+
+    #[test]
+    fn r6_no_member_is_replaced_without_learners() {
+        for (version, has_learners) in [("3.3.15", false), ("3.4.23", true)] {
+            let mut renewed = running(version);
+            renewed.spec.nodes[2].incarnation += 1;
+            let plan = renewed.converge();
+            assert_eq!((changes_members(&plan), plan.is_refused()), (has_learners, !has_learners));
+
+            let mut lost = running(version);
+            lost.down("n3", "killed");
+            lost.see("n3").data_dir = Fact::Known(DataDir::Empty);
+            let plan = lost.converge();
+            assert_eq!((changes_members(&plan), plan.is_refused()), (has_learners, false));
+            let is_noted = plan.notes.iter().any(|note| note.text.contains("no learners"));
+            assert_eq!(is_noted, !has_learners);
+        }
+    }
+
+    #[test]
+    fn an_ignored_setting_refuses_the_plan_or_is_reported_as_drift() {
+        for (version, flag, expected) in [
+            ("3.5.37", "max-learners = 2", Some(NoteKind::Refused)),
+            ("3.6.18", "max-learners = 2", None),
+            ("3.4.23", "socket-reuse-port = true", Some(NoteKind::Drift)),
+        ] {
+            let mut scene = running(version);
+            scene.spec = spec(3, &format!("[defaults]\nbinary = '/etcd'\nflags.{flag}"));
+            let kinds: Vec<NoteKind> = scene.converge().notes.iter().map(|it| it.kind).collect();
+            assert_eq!(kinds, expected.map_or_else(Vec::new, |kind| vec![kind; 3]), "{version}");
+        }
+    }
+}

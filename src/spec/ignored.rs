@@ -1,0 +1,63 @@
+//! Finds the settings of a node that its binary would ignore.
+
+use base::{
+    flags::{FEATURE_GATES, Flag, Gap, Ignored, setting},
+    versions::Program,
+};
+
+use crate::{cluster::NodeSpec, flags::is_new};
+
+/// Settings that have their effect whether or not the binary reads them. The manager connects with
+/// this key pair.
+const ALWAYS_EFFECTIVE: [&str; 2] = ["client-cert-file", "client-key-file"];
+
+/// A setting in the spec that will have no effect.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IgnoredSetting {
+    /// The key as the spec writes it.
+    pub key: String,
+    /// False if earlier builds accepted the setting, in which case it only causes a warning.
+    pub is_error: bool,
+    pub text: String,
+    pub remedy: String,
+}
+
+impl NodeSpec {
+    /// The flags in the spec that `program` does not honour. Built-in defaults are not reported.
+    #[must_use]
+    pub fn ignored_settings(&self, program: Program) -> Vec<IgnoredSetting> {
+        let ignored = program.translate(&self.flags).ignored.into_iter();
+        ignored
+            .filter(|ignored| !ALWAYS_EFFECTIVE.contains(&ignored.name.as_str()))
+            .filter_map(|ignored| {
+                Some(describe(program, self.flag_keys.get(&ignored.name)?, &ignored))
+            })
+            .collect()
+    }
+}
+
+fn describe(program: Program, key: &str, ignored: &Ignored) -> IgnoredSetting {
+    let Ignored { name, value, gap } = ignored;
+    let gate = setting(name).and_then(Flag::gate);
+    let what = match (key, gate) {
+        (FEATURE_GATES, Some(gate)) => format!("`{}={value}` in `{key}`", gate.name),
+        (FEATURE_GATES, None) => format!("`{value}` in `{key}`"),
+        _ if *gap == Gap::Value => format!("`{key} = {value:?}`"),
+        _ => format!("`{key}`"),
+    };
+    let (why, otherwise) = match gap {
+        Gap::AddedIn(version) => (
+            format!("etcd {version} added it"),
+            format!(", or set `binary` to stock etcd {version} or later"),
+        ),
+        Gap::Removed => ("only earlier versions of etcd have it".to_owned(), String::new()),
+        Gap::Value => ("that value is not supported".to_owned(), String::new()),
+        Gap::NoEffect => ("`etcd-node --help` gives the reason".to_owned(), String::new()),
+    };
+    IgnoredSetting {
+        key: key.to_owned(),
+        is_error: is_new(key, value),
+        text: format!("{what} has no effect on {program}: {why}"),
+        remedy: format!("remove it from this node's flags and from [defaults.flags]{otherwise}"),
+    }
+}
