@@ -118,6 +118,19 @@ impl Catalog {
         history: History,
         to: &Path,
     ) -> io::Result<()> {
+        self.advance_with_leases(disk, base, until, history, None, to)
+    }
+
+    /// Like [`Catalog::advance`]. If `leases` are given, the result has exactly those.
+    pub fn advance_with_leases(
+        &self,
+        disk: &dyn Disk,
+        base: Base<'_>,
+        until: i64,
+        history: History,
+        leases: Option<&[Lease]>,
+        to: &Path,
+    ) -> io::Result<()> {
         if let Some(conflict) = self.first_conflict(base.epoch, base.position.revision, until) {
             let end = ChainEnd { reached: conflict.revision - 1, cause: conflict.into() };
             return Err(io::Error::new(end.cause.kind(), end));
@@ -126,8 +139,8 @@ impl Catalog {
             History::Kept => None,
             History::Dropped => Some(self.superseded(disk, base, until, to)?),
         };
-        let mut changes =
-            Changes { until, position: base.position, leased: BTreeMap::new(), superseded };
+        let (position, leases) = (base.position, leases.map(<[Lease]>::to_vec));
+        let mut changes = Changes { until, position, leased: BTreeMap::new(), leases, superseded };
         self.rewrite(disk, base, to, &mut changes)?;
         append_digest(disk, to)
     }
@@ -218,6 +231,9 @@ impl Catalog {
                 match bucket.as_slice() {
                     b"key" if !changes.keeps_next() => ControlFlow::Continue(()),
                     b"meta" => put(key, new.as_deref().unwrap_or(value)),
+                    b"lease" if changes.leases.is_some() => {
+                        new.map_or(ControlFlow::Continue(()), |row| put(key, &row))
+                    }
                     // Keep an existing lease, because its row has the remaining TTL.
                     _ => put(key, value),
                 }
@@ -259,6 +275,8 @@ struct Changes {
     position: Position,
     /// The leases of the keys put since the backup, by key.
     leased: BTreeMap<Bytes, Lease>,
+    /// If set, these replace all other leases.
+    leases: Option<Vec<Lease>>,
     /// Set with [`History::Dropped`].
     superseded: Option<Superseded>,
 }
@@ -311,6 +329,8 @@ impl Changes {
                 // The later entry wins, so a TTL that any delta knows replaces an unknown one.
                 let unknown = self.leased.values().filter(|it| it.ttl == UNKNOWN_TTL);
                 let leases = unknown.chain(self.leased.values().filter(|it| it.ttl != UNKNOWN_TTL));
+                let leases = leases.filter(|_| self.leases.is_none());
+                let leases = leases.chain(self.leases.iter().flatten());
                 leases.map(|it| (it.id.to_be_bytes().to_vec(), it.encode_to_vec())).collect()
             }
             b"meta" if self.superseded.is_some() => {

@@ -227,7 +227,7 @@ fn scratch_failed(error: grenad::Error) -> ReplayError {
 }
 
 /// Keeps the record with the highest sequence number.
-struct LastVersion;
+pub(crate) struct LastVersion;
 
 impl MergeFunction for LastVersion {
     type Error = Infallible;

@@ -73,6 +73,12 @@ pub(crate) enum Command {
     /// boot is changed to start the agent instead, and a copy of the original is kept. See
     /// docs/operations/adopt.md.
     Adopt(adopt::Adopt),
+    /// Move the data of a cluster that cannot be adopted into a new cluster
+    ///
+    /// Only reads from the source. Copies a snapshot and follows later changes. The new cluster opens
+    /// once you confirm that writers are stopped, and the source no longer changes. Run the same
+    /// command to resume after an interruption. See docs/operations/migrate.md.
+    Migrate(crate::migrate::Migrate),
     /// Show the steps that `apply` would take, without changing anything
     Plan(Plan),
     /// Validate a spec file or an agent.toml

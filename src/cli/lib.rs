@@ -41,6 +41,7 @@ mod logs;
 mod member;
 mod members;
 mod meter;
+mod migrate;
 mod offline;
 mod old_agent;
 mod options;

@@ -2,6 +2,7 @@
 //! running or has lost all its data.
 
 mod announce;
+pub(crate) mod destination;
 mod form;
 mod prefix;
 mod source;

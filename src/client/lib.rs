@@ -16,7 +16,9 @@ mod error;
 mod health;
 mod keys;
 mod members;
+mod page;
 mod space;
+mod users;
 
 pub use auth::Credential;
 pub use bulk::Rejection;
@@ -26,4 +28,5 @@ pub use dial::{on_socket, tls};
 pub use error::{Advice, ClientError};
 pub use health::{HEALTH_KEY, Health};
 pub use members::{Alarm, KvHash, Member, MemberStatus};
+pub use page::page;
 pub use wire::etcdserverpb::AlarmType as AlarmKind;

@@ -59,6 +59,7 @@ mod restore;
 mod slow_leader;
 mod space;
 mod ssh;
+mod stock;
 mod timing;
 mod tls;
 mod traces;

@@ -1,0 +1,306 @@
+//! `migrate`: moves the data of a cluster that the manager does not control into a new cluster.
+//!
+//! The command keeps a copy of the source in a work directory (`workspace`), and keeps it current and verified (`session`). Once the
+//! operator confirms that writers are stopped, it restores the copy into the new cluster (`cutover`), which applies rule R9.
+
+mod activity;
+mod compare;
+mod cutover;
+mod endpoints;
+mod error;
+mod session;
+mod source;
+mod survey;
+mod target;
+mod workspace;
+
+use std::{io, path::PathBuf, time::Duration};
+
+use clap::Args;
+use serde::Serialize;
+use spec::Loaded;
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    task::{JoinHandle, spawn_blocking},
+};
+
+use self::{
+    activity::Activity,
+    cutover::Attempt,
+    endpoints::{Endpoints, SourceOptions},
+    error::MigrateError,
+    session::{Round, Session},
+    source::Source,
+    survey::Survey,
+    target::Target,
+    workspace::{Opening, Workspace},
+};
+use crate::{
+    connect,
+    meter::Meter,
+    options::{AgentOption, Environment, Output, SpecArgument},
+    outcome::{FAILED, Failure, HELD, Outcome, REFUSED},
+    restore::destination::Destination,
+    screen::Screen,
+};
+
+const INTERRUPTED: &str = "interrupted. Run the same command to resume. If the restore into the new cluster had started, it continues";
+const UNCONFIRMED: &str = "the copy is verified, and the cut-over has not started. Stop all writers of the source, then run the same command with --writers-stopped";
+const STILL_WRITABLE: &str = "warning: the source still accepts writes, and they no longer reach the new cluster. Stop the source or block its client port before you start the clients again";
+
+#[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "switches of the command line")]
+pub(crate) struct Migrate {
+    #[command(flatten)]
+    spec: SpecArgument,
+    #[command(flatten)]
+    source: SourceOptions,
+    /// Confirm that no client writes to the source any more, and open the new cluster without a
+    /// prompt. --yes does not confirm this
+    #[arg(long)]
+    writers_stopped: bool,
+    /// Without a terminal: keep following the source until interrupted, instead of exiting once the
+    /// copy is verified
+    #[arg(long, conflicts_with = "writers_stopped")]
+    follow: bool,
+    /// Check the source and the new cluster, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Directory for the copy, which needs twice the size of the source's database [default:
+    /// NAME.migration next to the spec]
+    #[arg(long, value_name = "DIR")]
+    work_dir: Option<PathBuf>,
+    /// The source must stay unchanged for at least this long before the new cluster opens
+    #[arg(long, value_name = "TIME", default_value = "3s", value_parser = humantime::parse_duration)]
+    settle: Duration,
+    /// How long to wait for the new cluster to form, and to open
+    #[arg(long, value_name = "TIME", default_value = "15m", value_parser = humantime::parse_duration)]
+    timeout: Duration,
+    /// Output format
+    #[arg(long, value_enum, default_value_t)]
+    output: Output,
+    #[command(flatten)]
+    reach: AgentOption,
+}
+
+/// The last line of `--output json`.
+#[derive(Debug, Default, Serialize)]
+struct Report {
+    exit_status: u8,
+    text: String,
+    /// Whether the new cluster is known to have opened with the source's data.
+    opened: bool,
+    /// The source's revision that was last verified, with its numbers of keys and leases.
+    revision: Option<i64>,
+    keys: Option<u64>,
+    leases: Option<usize>,
+}
+
+pub(crate) async fn migrate(
+    arguments: &Migrate,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    let mut interrupts = signal(SignalKind::interrupt())?;
+    let meter = Meter::new(arguments.output, environment.clock.clone());
+    let mut job = Job { arguments, environment, screen, meter, report: Report::default() };
+    let result = tokio::select! {
+        biased;
+        _ = interrupts.recv() => Err(Failure::new(HELD, INTERRUPTED)),
+        result = Box::pin(job.run()) => result.map_err(Failure::from),
+    };
+    let Job { mut meter, report, .. } = job;
+    if meter.is_json() {
+        let (exit_status, text) = match &result {
+            Ok(text) => (0, text.clone()),
+            Err(failure) => (failure.code, failure.text.clone()),
+        };
+        meter.json("result", Report { exit_status, text, ..report });
+    } else if let Ok(text) = &result {
+        meter.line(text);
+    }
+    result.map(|_| Outcome::Done)
+}
+
+struct Job<'a> {
+    arguments: &'a Migrate,
+    environment: &'a Environment,
+    screen: &'a mut Screen,
+    meter: Meter,
+    report: Report,
+}
+
+impl Job<'_> {
+    /// Returns the final message.
+    async fn run(&mut self) -> Result<String, MigrateError> {
+        let (arguments, environment) = (self.arguments, self.environment);
+        let endpoints = arguments.source.endpoints(&*environment.disk)?;
+        let file = arguments.spec.file();
+        let loaded = Box::pin(connect::current_spec(&file, &arguments.reach)).await?.loaded;
+        let default = || file.with_file_name(format!("{}.migration", loaded.spec.name));
+        let directory = arguments.work_dir.clone().unwrap_or_else(default);
+        let workspace = Workspace::new(environment.disk.clone(), std::path::absolute(directory)?);
+        let Migrate { reach, dry_run, timeout, output, .. } = arguments;
+        let destination = Destination::new(file, reach, *dry_run, *timeout, *output);
+        let state = workspace.state()?;
+        if let Some(state) = state.as_ref().filter(|_| !dry_run)
+            && let Some(opening) = &state.opening
+            && let Some(mut agent) = destination.agent(&loaded.spec, environment).await?
+            && target::await_restore(&mut agent, &opening.path, *timeout, *output, self.screen)
+                .await?
+        {
+            let _lock = workspace.lock()?;
+            drop(Destination::clear(&mut agent).await);
+            let source = Source::connect(endpoints, Some(state.source), &mut self.meter).await;
+            return Box::pin(self.finish(source, opening, &workspace)).await;
+        }
+        let expected = state.map(|state| state.source);
+        Box::pin(self.prepare(endpoints, expected, loaded, destination, workspace)).await
+    }
+
+    /// Checks both clusters and forms the new one, before anything is copied.
+    async fn prepare(
+        &mut self,
+        endpoints: Endpoints,
+        expected: Option<base::ClusterId>,
+        loaded: Loaded,
+        destination: Destination,
+        workspace: Workspace,
+    ) -> Result<String, MigrateError> {
+        let (arguments, environment) = (self.arguments, self.environment);
+        target::refuse_shared_urls(&loaded.spec, &endpoints.urls())?;
+        let mut source = Source::connect(endpoints, expected, &mut self.meter).await?;
+        let survey = Box::pin(Survey::of(&mut source)).await?;
+        survey.report(&loaded.spec, &mut self.meter);
+        survey.check(&loaded.spec)?;
+        workspace.check(survey.db_bytes)?;
+        let is_new = destination.is_new(&loaded, environment).await?;
+        let agent = destination.agent(&loaded.spec, environment).await?;
+        let Some(agent) = agent.filter(|_| !(is_new && arguments.dry_run)) else {
+            return Ok("dry run: the source can be read, and the new cluster can be formed. Its disk space and versions are checked once it is formed, before you are asked to stop writers".to_owned());
+        };
+        let mut target = Target::new(destination, agent, source.cluster());
+        let _lock = if arguments.dry_run { None } else { Some(workspace.lock()?) };
+        if is_new {
+            target.form(loaded, environment, self.screen).await?;
+        }
+        for warning in Box::pin(target.check(survey.data_bytes, &survey.version)).await? {
+            self.meter.note(&warning);
+        }
+        if arguments.dry_run {
+            return Ok("dry run: the migration is possible. Run the command without --dry-run to start copying".to_owned());
+        }
+        target.check_upload(survey.data_bytes).await?;
+        let mut session = Session::open(source, workspace, environment.clock.clone())?;
+        let opening = Box::pin(self.transfer(&mut session, &mut target, &survey)).await?;
+        let Session { source, workspace, .. } = session;
+        Box::pin(self.finish(Ok(source), &opening, &workspace)).await
+    }
+
+    /// Copies and follows the source, and opens the new cluster after the confirmation.
+    async fn transfer(
+        &mut self,
+        session: &mut Session,
+        target: &mut Target,
+        survey: &Survey,
+    ) -> Result<Opening, MigrateError> {
+        let Migrate { writers_stopped, settle, .. } = *self.arguments;
+        loop {
+            if !writers_stopped {
+                let copy = Box::pin(session.synchronize(Round::Early, &mut self.meter)).await?;
+                (self.report.revision, self.report.keys) = (Some(copy.revision), Some(copy.keys));
+                self.report.leases = Some(copy.leases.len());
+                Box::pin(target.check(copy.bytes, &survey.version)).await?;
+                Box::pin(self.await_confirmation(session)).await?;
+            }
+            let attempt =
+                cutover::prepare(session, target, settle, self.environment, &mut self.meter);
+            let change = match Box::pin(attempt).await? {
+                Attempt::Ready(opening, snapshot) => {
+                    session.record_opening(opening.clone())?;
+                    self.meter.clear();
+                    target.open(&snapshot, self.screen).await?;
+                    return Ok(opening);
+                }
+                Attempt::Changed(change) => change,
+            };
+            target.clear().await;
+            let text = format!("the new cluster was not opened: {change}");
+            if writers_stopped {
+                let text = format!("{text}, then run the same command again");
+                return Err(Failure::new(REFUSED, text).into());
+            }
+            self.meter.note(&text);
+        }
+    }
+
+    /// Follows the source until the operator confirms that its writers are stopped.
+    async fn await_confirmation(&mut self, session: &mut Session) -> Result<(), MigrateError> {
+        if !self.screen.can_ask() || self.screen.assumes_yes {
+            if self.arguments.follow {
+                Box::pin(session.keep_up(&|| false, &mut self.meter)).await?;
+            }
+            return Err(Failure::new(HELD, UNCONFIRMED).into());
+        }
+        loop {
+            self.meter.clear();
+            self.screen.error("The copy is verified and the new cluster is ready. Stop all clients that write to the source, then press Enter.");
+            let enter = read_line();
+            Box::pin(session.keep_up(&|| enter.is_finished(), &mut self.meter)).await?;
+            self.meter.clear();
+            self.screen.error("Later writes to the source will not reach the new cluster. Are all writers stopped? Type yes:");
+            match read_line().await.map_err(io::Error::other)?? {
+                Some(answer) if answer == "yes" => return Ok(()),
+                Some(_) => {}
+                None => return Err(Failure::new(HELD, UNCONFIRMED).into()),
+            }
+        }
+    }
+
+    /// Removes the copy, and checks whether the source changed while the new cluster opened.
+    async fn finish(
+        &mut self,
+        source: Result<Source, MigrateError>,
+        opening: &Opening,
+        workspace: &Workspace,
+    ) -> Result<String, MigrateError> {
+        let (revision, keys) = (opening.source.revision, opening.keys);
+        let leases = opening.source.leases.len();
+        (self.report.opened, self.report.revision) = (true, Some(revision));
+        (self.report.keys, self.report.leases) = (Some(keys), Some(leases));
+        if let Err(error) = workspace.remove_copy() {
+            let directory = workspace.directory().display();
+            self.meter.note(&format!("warning: cannot remove the copy in {directory}: {error}"));
+        }
+        self.meter.note(STILL_WRITABLE);
+        let opened = format!(
+            "the new cluster is open with the source's data at revision {revision}: {keys} keys and {leases} leases"
+        );
+        let activity = async { Ok::<_, MigrateError>(source?.since(&opening.source).await?.1) };
+        match Box::pin(activity).await {
+            Ok(Activity::None) => {}
+            Ok(Activity::Expiry) => self.meter.note(
+                "note: leases have ended in the source since the cut-over. In the new cluster they expire after their full TTL",
+            ),
+            Ok(Activity::Clients(change)) => {
+                let text = format!(
+                    "{opened}, but the source has changed since: {change}. The new cluster LACKS these changes. Stop the client that made them, and repeat them in the new cluster. `etcdctl watch --prefix '' --rev {}` lists the changed keys of the source",
+                    revision + 1
+                );
+                return Err(Failure::new(FAILED, text).into());
+            }
+            Err(error) => self.meter.note(&format!(
+                "warning: cannot check whether the source changed after revision {revision}: {error}"
+            )),
+        }
+        Ok(format!("{opened}. Run `etcd-manager endpoints` for the clients' new settings"))
+    }
+}
+
+/// Reads a line from standard input without blocking the runtime. Yields `None` at its end.
+fn read_line() -> JoinHandle<io::Result<Option<String>>> {
+    spawn_blocking(|| {
+        let mut line = String::new();
+        Ok((io::stdin().read_line(&mut line)? > 0).then(|| line.trim().to_owned()))
+    })
+}

@@ -1,0 +1,64 @@
+//! The cut-over: completes the copy after writers are stopped, sends it to the new cluster, and checks that the source has not changed.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::{
+    activity::Activity,
+    error::MigrateError,
+    session::{Round, Session},
+    target::Target,
+    workspace::Opening,
+};
+use crate::{meter::Meter, options::Environment, restore::destination::Uploaded};
+
+/// How often expiring leases may restart the cut-over.
+const ROUNDS_MAX: u32 = 10;
+
+pub(super) enum Attempt {
+    /// The uploaded snapshot equals the source at this moment.
+    Ready(Opening, Uploaded),
+    /// The change, and what the operator must do about it.
+    Changed(String),
+}
+
+/// The source must be the same before and after the work, and for at least `settle`.
+pub(super) async fn prepare(
+    session: &mut Session,
+    target: &mut Target,
+    settle: Duration,
+    environment: &Environment,
+    meter: &mut Meter,
+) -> Result<Attempt, MigrateError> {
+    for _ in 0..ROUNDS_MAX {
+        let before = session.source.observe().await?;
+        let started = Instant::now();
+        let copy = Box::pin(session.synchronize(Round::CutOver, meter)).await?;
+        meter.step("sending the copy to the new cluster".to_owned());
+        let snapshot = target.upload(&session.workspace.copy(), copy.bytes, environment).await?;
+        meter.step("checking that the source is unchanged".to_owned());
+        sleep(settle.saturating_sub(started.elapsed())).await;
+        target.check_empty().await?;
+        let (after, activity) = Box::pin(session.source.since(&before)).await?;
+        let is_copied = copy.revision == after.revision
+            && copy.access == after.access
+            && copy.leases.iter().map(|lease| &lease.id).eq(&after.leases);
+        match activity {
+            Activity::Clients(change) => {
+                let text = format!("the source is still in use: {change}. Stop all its writers");
+                return Ok(Attempt::Changed(text));
+            }
+            Activity::None | Activity::Expiry if is_copied => {
+                let path = snapshot.path().to_owned();
+                let opening = Opening { path, keys: copy.keys, source: after };
+                return Ok(Attempt::Ready(opening, snapshot));
+            }
+            Activity::None | Activity::Expiry => {
+                meter.note("leases have ended in the source; completing the copy again");
+            }
+        }
+    }
+    let text = "leases keep expiring in the source. Wait until they have expired, or keep them alive with `etcdctl lease keep-alive`";
+    Ok(Attempt::Changed(text.to_owned()))
+}

@@ -1,0 +1,211 @@
+//! Describes the source, and checks that the new cluster's spec can hold it.
+
+use base::{
+    ClusterId,
+    limits::QUOTA_BACKEND_BYTES_DEFAULT,
+    shown_bytes,
+    versions::{Capability, Release},
+};
+use client::AlarmKind;
+use serde::Serialize;
+use spec::ClusterSpec;
+
+use super::{error::MigrateError, source::Source};
+use crate::{
+    meter::Meter,
+    outcome::{Failure, REFUSED},
+};
+
+/// The `source` line of `--output json`.
+#[derive(Debug, Serialize)]
+pub(super) struct Survey {
+    cluster_id: ClusterId,
+    pub(super) version: String,
+    revision: i64,
+    members: usize,
+    /// The size of a snapshot.
+    pub(super) db_bytes: u64,
+    /// The same without free pages.
+    pub(super) data_bytes: u64,
+    auth_enabled: bool,
+    v2_keys: V2Keys,
+    #[serde(skip)]
+    hides_passwords: bool,
+    /// Empty unless authentication is enabled.
+    #[serde(skip)]
+    users: Vec<String>,
+    #[serde(skip)]
+    alarms: Vec<AlarmKind>,
+    #[serde(skip)]
+    url_count: usize,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+enum V2Keys {
+    Present,
+    Absent,
+    /// API v2 is off or needs a login.
+    Unknown,
+}
+
+impl Survey {
+    pub(super) async fn of(source: &mut Source) -> Result<Self, MigrateError> {
+        let status = source.read(async |member| Ok(member.status().await?)).await?;
+        let members = source.read(async |member| Ok(member.member_list(false).await?)).await?;
+        let alarms = source.read(async |member| Ok(member.alarms().await?)).await?;
+        let access = source.access().await?;
+        // Like a snapshot, this call needs the role `root`.
+        let users = source.read(async |member| Ok(member.user_names().await?)).await?;
+        let v2_keys = match Release::parse(&status.version) {
+            Some(release) if !release.can(Capability::V2Keys) => V2Keys::Absent,
+            _ => v2_keys(source.page("/v2/keys/").await),
+        };
+        let in_use = Some(status.db_in_use_bytes).filter(|bytes| *bytes > 0);
+        Ok(Self {
+            cluster_id: source.cluster(),
+            version: status.version,
+            revision: status.revision.get(),
+            members: members.len(),
+            db_bytes: status.db_bytes,
+            data_bytes: in_use.unwrap_or(status.db_bytes),
+            auth_enabled: access.is_enabled,
+            v2_keys,
+            hides_passwords: access.hides_passwords(),
+            users: if access.is_enabled { users } else { Vec::new() },
+            alarms: alarms.into_iter().map(|alarm| alarm.kind).collect(),
+            url_count: source.url_count(),
+        })
+    }
+
+    pub(super) fn report(&self, spec: &ClusterSpec, meter: &mut Meter) {
+        if meter.is_json() {
+            meter.json("source", self);
+        } else {
+            let Self { cluster_id, version, revision, members, .. } = self;
+            let (size, auth) =
+                (shown_bytes(self.db_bytes), if self.auth_enabled { "on" } else { "off" });
+            meter.note(&format!(
+                "source: cluster {cluster_id}, etcd {version}, {members} members, revision {revision}, {size}, authentication {auth}"
+            ));
+        }
+        let has_certificate = |node: &spec::NodeSpec| {
+            node.flags.get("client-cert-auth").is_some_and(|it| it == "true")
+        };
+        let has_user = spec.auth.is_some() || spec.nodes.iter().all(has_certificate);
+        let notes = [
+            (
+                self.v2_keys == V2Keys::Present,
+                "warning: the source has v2 keys, which are NOT migrated. Move their clients to API v3 first, for example with `etcdctl migrate` of etcd 3.4",
+            ),
+            (
+                self.v2_keys == V2Keys::Unknown,
+                "note: v2 keys are not migrated. The source does not list them, because its API v2 is off or needs a login",
+            ),
+            (
+                self.auth_enabled && !has_user,
+                "warning: the new cluster will have authentication enabled, but the spec gives the manager no user. Add `[auth]` to it (docs/operations/authentication.md)",
+            ),
+            (
+                self.hides_passwords,
+                "note: the source does not report password changes, so the cut-over copies the snapshot again. That lengthens the downtime",
+            ),
+            (
+                self.members > 1 && self.url_count == 1,
+                "note: --from names one URL. With several, the migration continues if that member fails",
+            ),
+        ];
+        notes.iter().filter(|(applies, _)| *applies).for_each(|(_, text)| meter.note(text));
+    }
+
+    /// Refuses a source whose data would not work in the new cluster.
+    pub(super) fn check(&self, spec: &ClusterSpec) -> Result<(), Failure> {
+        let quotas = spec.nodes.iter().map(|node| {
+            let quota = node.flags.get("quota-backend-bytes").and_then(|it| it.parse::<i64>().ok());
+            match quota {
+                None | Some(0) => QUOTA_BACKEND_BYTES_DEFAULT.unsigned_abs(),
+                Some(quota) => u64::try_from(quota).unwrap_or(u64::MAX),
+            }
+        });
+        let is_unknown = |user: &&String| self.auth_enabled && !self.users.contains(user);
+        let [oldest, .., newest] = Release::KNOWN;
+        let text = if !Release::parse(&self.version).is_some_and(|it| Release::KNOWN.contains(&it))
+        {
+            format!("it runs etcd {}, and only {oldest} to {newest} are supported", self.version)
+        } else if self.alarms.contains(&AlarmKind::Corrupt) {
+            "it has a CORRUPT alarm. Remove the damaged member and run `etcdctl alarm disarm` first"
+                .to_owned()
+        } else if let Some(quota) = quotas.min().filter(|quota| *quota < self.data_bytes) {
+            format!(
+                "it holds {}, but the new cluster's quota is {}. Raise `quota-backend-bytes` in the spec",
+                shown_bytes(self.data_bytes),
+                shown_bytes(quota)
+            )
+        } else if let Some(user) = spec.auth.as_ref().map(|auth| &auth.user).filter(is_unknown) {
+            format!(
+                "it has no user {user:?}, which `[auth]` in the spec names. The new cluster gets the source's users, so name one with the role `root`"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Failure::new(REFUSED, format!("cannot migrate the source: {text}")))
+    }
+}
+
+/// Interprets the listing of the v2 root directory.
+fn v2_keys(page: Option<(u16, String)>) -> V2Keys {
+    let body = page.filter(|(status, _)| *status == 200).map(|(_, body)| body);
+    let listing = body.and_then(|body| serde_json::from_str::<serde_json::Value>(&body).ok());
+    match listing.as_ref().and_then(|listing| listing.get("node")) {
+        Some(root) if root["nodes"].get(0).is_some() => V2Keys::Present,
+        Some(_) => V2Keys::Absent,
+        None => V2Keys::Unknown,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn survey() -> Survey {
+        Survey {
+            cluster_id: ClusterId::new(1),
+            version: "3.5.1".to_owned(),
+            revision: 1,
+            members: 1,
+            db_bytes: 4096,
+            data_bytes: 4096,
+            auth_enabled: true,
+            v2_keys: V2Keys::Absent,
+            hides_passwords: false,
+            users: vec!["root".to_owned()],
+            alarms: vec![AlarmKind::Nospace],
+            url_count: 1,
+        }
+    }
+
+    #[test]
+    fn a_source_that_would_not_work_in_the_new_cluster_is_refused() {
+        let mut spec = crate::fixture::spec(3, "");
+        spec.auth = Some(spec::AuthSpec { user: "root".to_owned(), password_file: "/p".into() });
+        assert_eq!(survey().check(&spec), Ok(()));
+        for unfit in [
+            Survey { version: "3.2.26".to_owned(), ..survey() },
+            Survey { version: "3.8.0".to_owned(), ..survey() },
+            Survey { alarms: vec![AlarmKind::Corrupt], ..survey() },
+            Survey { data_bytes: 9 << 30, ..survey() },
+            Survey { users: vec!["admin".to_owned()], ..survey() },
+        ] {
+            assert_eq!(unfit.check(&spec).map_err(|it| it.code), Err(REFUSED), "{unfit:?}");
+        }
+    }
+
+    #[test]
+    fn v2_keys_are_absent_only_if_the_source_lists_none() {
+        let listed = |status, body: &str| v2_keys(Some((status, body.to_owned())));
+        assert_eq!(listed(200, r#"{"node":{"dir":true,"nodes":[{"key":"/a"}]}}"#), V2Keys::Present);
+        assert_eq!(listed(200, r#"{"node":{"dir":true}}"#), V2Keys::Absent);
+        assert_eq!(listed(404, "404 page not found"), V2Keys::Unknown);
+        assert_eq!(v2_keys(None), V2Keys::Unknown);
+    }
+}

@@ -1,0 +1,179 @@
+//! The new cluster: checks that it is empty and able to receive the copy, and opens it.
+
+use std::{path::Path, time::Duration};
+
+use base::{ClusterId, versions::Release};
+use spec::{ClusterSpec, Loaded};
+use tonic::transport::Channel;
+use wire::agentpb::{RecoverRequest, agent_client::AgentClient};
+
+use crate::{
+    connect,
+    options::{Environment, Output},
+    outcome::{Failure, OK, Outcome, REFUSED},
+    restore::{
+        destination::{Destination, Uploaded},
+        last_recovery,
+    },
+    screen::{self, Screen},
+};
+
+/// The revision of a key space, and of an auth store, that was never written.
+const UNWRITTEN: u8 = 1;
+const IS_SOURCE: &str = "Write a spec with other hosts or ports. To manage the source in place, use `etcd-manager adopt`";
+const UNFINISHED: &str = "the restore into the new cluster has not finished. Keep the writers stopped, and run the same command to resume";
+
+pub(super) struct Target {
+    destination: Destination,
+    agent: AgentClient<Channel>,
+    source: ClusterId,
+}
+
+impl Target {
+    pub(super) const fn new(
+        destination: Destination,
+        agent: AgentClient<Channel>,
+        source: ClusterId,
+    ) -> Self {
+        Self { destination, agent, source }
+    }
+
+    pub(super) async fn form(
+        &mut self,
+        loaded: Loaded,
+        environment: &Environment,
+        screen: &mut Screen,
+    ) -> Result<(), Failure> {
+        let formed = self.destination.form(&mut self.agent, loaded, environment, screen).await?;
+        require(formed, "cannot form the new cluster. Fix the cause, then run the same command")
+    }
+
+    /// Checks that the cluster is empty, and that the agents can restore a snapshot of this size. Returns warnings.
+    pub(super) async fn check(
+        &mut self,
+        bytes: u64,
+        source_version: &str,
+    ) -> Result<Vec<String>, Failure> {
+        let status = self.check_empty().await?;
+        let found = Destination::check(&mut self.agent, bytes).await?;
+        if found.auth_enabled == Some(true) || found.auth_revision > Some(UNWRITTEN.into()) {
+            return Err(holds_data(&status.cluster, "users or roles"));
+        }
+        let mut warnings = Vec::new();
+        if !status.awaits_restore {
+            warnings.push("note: the new cluster is empty but already serves. Keep clients away from it until the migration has finished".to_owned());
+        }
+        let versions = status.members.iter().filter_map(|member| member.version.as_deref());
+        let oldest = versions.min_by_key(|version| Release::parse(version));
+        if let Some(version) =
+            oldest.filter(|version| Release::parse(version) < Release::parse(source_version))
+        {
+            warnings.push(format!(
+                "warning: the new cluster serves the API of etcd {version}, and the source that of {source_version}. Check that the clients need no newer feature"
+            ));
+        }
+        Ok(warnings)
+    }
+
+    /// Refuses a cluster that is the source, has been written to, or has a member that does not answer.
+    pub(super) async fn check_empty(&mut self) -> Result<agent::StatusReport, Failure> {
+        let status = connect::status(&mut self.agent).await?;
+        let name = &status.cluster;
+        if status.cluster_id.as_deref().and_then(|id| id.parse::<ClusterId>().ok())
+            == Some(self.source)
+        {
+            return Err(Failure::new(
+                REFUSED,
+                format!("cluster {name} is the source. {IS_SOURCE}"),
+            ));
+        }
+        let revision = status.members.iter().filter_map(|member| member.revision).max();
+        if let Some(revision) = revision.filter(|revision| *revision > i64::from(UNWRITTEN)) {
+            return Err(holds_data(name, &format!("data (revision {revision})")));
+        }
+        // A cluster that awaits a restore has never served clients.
+        let is_ready = |member: &&host::MemberReport| {
+            member.revision.is_some() || status.awaits_restore && member.pid.is_some()
+        };
+        if let Some(member) = status.members.iter().find(|member| !is_ready(member)) {
+            let text = format!(
+                "cannot migrate into cluster {name}: node {} does not answer. Check `etcd-manager status`, then run the same command",
+                member.name
+            );
+            return Err(Failure::new(REFUSED, text));
+        }
+        Ok(status)
+    }
+
+    pub(super) async fn check_upload(&mut self, bytes: u64) -> Result<(), Failure> {
+        Destination::check_upload(&mut self.agent, bytes).await
+    }
+
+    pub(super) async fn upload(
+        &mut self,
+        file: &Path,
+        bytes: u64,
+        environment: &Environment,
+    ) -> Result<Uploaded, Failure> {
+        Destination::upload(&mut self.agent, file, bytes, environment).await
+    }
+
+    /// Removes the uploaded snapshot if possible. Otherwise the next upload removes it.
+    pub(super) async fn clear(&mut self) {
+        drop(Destination::clear(&mut self.agent).await);
+    }
+
+    pub(super) async fn open(
+        &mut self,
+        snapshot: &Uploaded,
+        screen: &mut Screen,
+    ) -> Result<(), Failure> {
+        require(self.destination.restore(&mut self.agent, snapshot, screen).await?, UNFINISHED)?;
+        self.clear().await;
+        Ok(())
+    }
+}
+
+/// Whether the cluster's present data was restored from the snapshot at `path`. Follows that restore if it is in progress.
+pub(super) async fn await_restore(
+    agent: &mut AgentClient<Channel>,
+    path: &str,
+    timeout: Duration,
+    output: Output,
+    screen: &mut Screen,
+) -> Result<bool, Failure> {
+    let last = last_recovery(agent).await?;
+    let Some(last) =
+        last.filter(|it| it.question.snapshot.as_ref().is_some_and(|it| it.path == path))
+    else {
+        return Ok(false);
+    };
+    if last.ended_ms.is_none() {
+        let timeout_ms = base::millis(timeout);
+        let request = RecoverRequest { follow: last.id, timeout_ms, ..RecoverRequest::default() };
+        let lines = agent.recover(request).await?.into_inner();
+        let followed = screen::follow_with_message("interrupted", lines, output, screen);
+        return require(Box::pin(followed).await?, UNFINISHED).map(|()| true);
+    }
+    let lineage = connect::lineage(agent).await?;
+    Ok(lineage.is_some_and(|it| it.uuid == last.question.cluster && it.epoch == last.attempt.epoch))
+}
+
+/// Refuses a spec whose nodes would serve at one of the source's URLs.
+pub(super) fn refuse_shared_urls(spec: &ClusterSpec, source: &[&str]) -> Result<(), Failure> {
+    let mut urls = spec.nodes.iter().flat_map(|node| &node.advertise_client_urls);
+    let Some(url) = urls.find(|url| source.contains(&url.as_str())) else { return Ok(()) };
+    let text = format!("{url} is both the source and a node of the new cluster. {IS_SOURCE}");
+    Err(Failure::new(REFUSED, text))
+}
+
+fn holds_data(cluster: &str, content: &str) -> Failure {
+    let text = format!(
+        "cluster {cluster} already holds {content}, which a migration would replace. Use the spec of a new cluster, or archive this one with `etcd-manager destroy` first"
+    );
+    Failure::new(REFUSED, text)
+}
+
+fn require(outcome: Outcome, text: &str) -> Result<(), Failure> {
+    if outcome.code() == OK { Ok(()) } else { Err(Failure::new(outcome.code(), text)) }
+}

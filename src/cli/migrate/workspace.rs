@@ -1,0 +1,219 @@
+//! The work directory of a migration: a snapshot of the source, the deltas after it, and a state file.
+//!
+//! Files are replaced atomically, and the snapshot's revision is read from the snapshot itself, so the command can be killed at any time.
+
+use std::{
+    io::{self, ErrorKind},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use backup::{
+    Base, Catalog, History, LiveKeys, PendingDelta, Position, Scratch, Store, UNKNOWN_TTL,
+};
+use base::{ClusterId, ErrorChain};
+use disk::{Disk, DiskFile, DiskLock, Open};
+use serde::{Deserialize, Serialize};
+use wire::leasepb::Lease;
+
+use super::{
+    activity::{Access, Observation},
+    error::MigrateError,
+};
+use crate::outcome::{Failure, REFUSED, USAGE};
+
+const SCHEMA: u32 = 1;
+const STATE: &str = "migration.state";
+const LOCK: &str = "migration.lock";
+const COPY: &str = "copy.db";
+/// The next copy, until it is complete.
+const PART: &str = "copy.part";
+/// The source has no epochs, but the names of deltas need one.
+const EPOCH: u64 = 1;
+const WRITER: &str = "migrate";
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct State {
+    schema: u32,
+    pub(super) source: ClusterId,
+    /// The source's users and roles just before the snapshot. `None` while there is no usable copy.
+    pub(super) access: Option<Access>,
+    /// The revision at which the copy was last found equal to the source.
+    pub(super) verified: Option<i64>,
+    /// Recorded before the agents are asked to restore the copy.
+    pub(super) opening: Option<Opening>,
+}
+
+/// A requested restore of the copy.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Opening {
+    /// The uploaded snapshot, which identifies the restore.
+    pub(super) path: String,
+    pub(super) keys: u64,
+    pub(super) source: Observation,
+}
+
+impl State {
+    pub(super) const fn new(source: ClusterId) -> Self {
+        Self { schema: SCHEMA, source, access: None, verified: None, opening: None }
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Workspace {
+    disk: Arc<dyn Disk>,
+    directory: PathBuf,
+    deltas: Store,
+}
+
+impl Workspace {
+    pub(super) fn new(disk: Arc<dyn Disk>, directory: PathBuf) -> Self {
+        let deltas = Store::new(disk.clone(), &directory, "source", "deltas");
+        Self { disk, directory, deltas }
+    }
+
+    pub(super) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    pub(super) fn copy(&self) -> PathBuf {
+        self.directory.join(COPY)
+    }
+
+    pub(super) fn copy_bytes(&self) -> io::Result<u64> {
+        self.disk.open(&self.copy(), Open::Read)?.len()
+    }
+
+    /// Returns `None` before the first run.
+    pub(super) fn state(&self) -> Result<Option<State>, Failure> {
+        let path = self.directory.join(STATE);
+        let unusable = |cause: String| {
+            Failure::failed(format!("cannot resume: {cause}. Start again with a new --work-dir"))
+        };
+        let content = disk::read_checked(&*self.disk, &path);
+        let content = content.map_err(|error| unusable(ErrorChain(&error).to_string()))?;
+        let parse = |content: Vec<u8>| match serde_json::from_slice::<State>(&content) {
+            Ok(state) if state.schema == SCHEMA => Ok(state),
+            _ => Err(unusable(format!("{} was written by another version", path.display()))),
+        };
+        content.map(parse).transpose()
+    }
+
+    pub(super) fn save(&self, state: &State) -> io::Result<()> {
+        disk::replace_checked(&*self.disk, &self.directory.join(STATE), &serde_json::to_vec(state)?)
+    }
+
+    /// Checks, without creating anything, that the directory is free to use and has space for two snapshots of this size.
+    pub(super) fn check(&self, bytes: u64) -> Result<(), MigrateError> {
+        let (disk, directory) = (&*self.disk, &self.directory);
+        if disk.exists(directory)?
+            && !disk.exists(&directory.join(LOCK))?
+            && !disk.list(directory)?.is_empty()
+        {
+            let text = format!(
+                "{} holds other files. Name a new or empty directory with --work-dir",
+                directory.display()
+            );
+            return Err(Failure::new(USAGE, text).into());
+        }
+        let existing = directory.ancestors().find(|it| it.exists()).unwrap_or(directory);
+        let needed = (2 * bytes).saturating_sub(self.copy_bytes().unwrap_or_default());
+        backup::has_room(disk, existing, needed).map_err(|error| {
+            Failure::failed(format!("{error}. Name another directory with --work-dir")).into()
+        })
+    }
+
+    /// Creates the directory, and keeps other runs out of it.
+    pub(super) fn lock(&self) -> Result<Box<dyn DiskLock>, MigrateError> {
+        self.disk.create_dir_all(&self.directory)?;
+        let lock = self.disk.lock(&self.directory.join(LOCK)).map_err(|error| {
+            if error.kind() != ErrorKind::WouldBlock {
+                return MigrateError::Disk(error);
+            }
+            let directory = self.directory.display();
+            let text = format!("another `migrate` is using {directory}. Interrupt it first");
+            Failure::new(REFUSED, text).into()
+        })?;
+        self.disk.create_dir_all(self.deltas.folder())?;
+        Ok(lock)
+    }
+
+    /// Checks the copy. Returns its position, and that of the last delta.
+    pub(super) fn load(&self) -> io::Result<(Position, Position)> {
+        self.deltas.clear_deltas(WRITER)?;
+        let base = self.position_of(&self.copy())?;
+        let ends = self.deltas.ends()?.into_iter().map(|(_, position)| position);
+        Ok((base, ends.filter(|end| end.revision > base.revision).max().unwrap_or(base)))
+    }
+
+    fn position_of(&self, snapshot: &Path) -> io::Result<Position> {
+        let (facts, _) = backup::read_snapshot(&*self.disk, snapshot)?;
+        Ok(Position { revision: facts.revision, puts: facts.puts.unwrap_or_default() })
+    }
+
+    /// Opens an empty file for a new snapshot.
+    pub(super) fn begin(&self) -> io::Result<Box<dyn DiskFile>> {
+        let file = self.disk.open(&self.directory.join(PART), Open::Create)?;
+        file.set_len(0)?;
+        Ok(file)
+    }
+
+    /// Checks the new snapshot, and replaces the copy and its deltas with it.
+    pub(super) fn finish(&self) -> io::Result<Position> {
+        let part = self.directory.join(PART);
+        let position = self.position_of(&part)?;
+        self.disk.rename(&part, &self.copy())?;
+        self.remove_deltas()?;
+        Ok(position)
+    }
+
+    /// The delta needs no TTLs, because a merge replaces all leases.
+    pub(super) fn add(&self, delta: PendingDelta) -> io::Result<()> {
+        self.deltas.add_packed(delta.pack(EPOCH, |_| UNKNOWN_TTL)?, WRITER)
+    }
+
+    /// Merges the deltas up to `until` into the copy, which is at `position`, and replaces its leases.
+    pub(super) fn merge(
+        &self,
+        position: Position,
+        until: i64,
+        leases: &[Lease],
+    ) -> io::Result<Position> {
+        let (disk, file, part) = (&*self.disk, self.copy(), self.directory.join(PART));
+        drop(self.begin()?);
+        backup::has_room(disk, &self.directory, self.copy_bytes()?)?;
+        let deltas = backup::Source::with_backups(self.deltas.clone(), Vec::new())?;
+        let base = Base { file: &file, epoch: EPOCH, position };
+        let catalog = Catalog::new(vec![deltas]);
+        catalog.advance_with_leases(disk, base, until, History::Dropped, Some(leases), &part)?;
+        self.finish()
+    }
+
+    pub(super) fn keys(&self) -> io::Result<LiveKeys> {
+        let scratch = Scratch::new(self.disk.clone(), self.directory.clone())?;
+        LiveKeys::of(&*self.disk, &self.copy(), scratch)
+    }
+
+    fn remove_deltas(&self) -> io::Result<()> {
+        self.deltas.deltas()?.into_iter().try_for_each(|(id, _)| self.deltas.remove_delta(id))
+    }
+
+    /// Removes the keys and values. The state file stays, so that a repeated command recognises the finished migration.
+    pub(super) fn remove_copy(&self) -> io::Result<()> {
+        for file in [self.copy(), self.directory.join(PART)] {
+            if self.disk.exists(&file)? {
+                self.disk.remove_file(&file)?;
+            }
+        }
+        self.remove_deltas()
+    }
+
+    /// Runs a long operation without blocking the runtime.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let workspace = self.clone();
+        tokio::task::spawn_blocking(move || work(&workspace)).await.map_err(io::Error::other)?
+    }
+}

@@ -1,0 +1,137 @@
+//! The steps of a restore, for a command that produces the snapshot itself and decides when the cluster opens.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use spec::{ClusterSpec, Loaded};
+use tonic::transport::Channel;
+use wire::agentpb::{EvidenceResponse, StageSnapshotRequest, agent_client::AgentClient};
+
+use super::{Restore, Staged, form, may_begin, run_restore, upload};
+use crate::{
+    chosen::Which,
+    listed::Where,
+    options::{AgentOption, Environment, Output},
+    outcome::{Failure, Outcome},
+    screen::Screen,
+};
+
+/// The cluster that receives a snapshot. Its present data is not backed up.
+pub(crate) struct Destination(Restore);
+
+/// A snapshot that has been sent to an agent.
+pub(crate) struct Uploaded(Staged);
+
+impl Uploaded {
+    /// The path on the agent's host, which also appears in the recovery's report.
+    pub(crate) fn path(&self) -> &str {
+        &self.0.path
+    }
+}
+
+impl Destination {
+    pub(crate) fn new(
+        file: PathBuf,
+        reach: &AgentOption,
+        dry_run: bool,
+        timeout: Duration,
+        output: Output,
+    ) -> Self {
+        let mut place = Where::of_spec(file, reach.means.clone());
+        place.reach = reach.clone();
+        Self(Restore {
+            which: Which::default(),
+            from_snapshot: None,
+            prefix: None,
+            overwrite: false,
+            skip_hash_check: false,
+            no_backup: true,
+            again: false,
+            allow_weaker_auth: false,
+            dry_run,
+            confirm: None,
+            timeout,
+            output,
+            place,
+        })
+    }
+
+    /// Whether no cluster has served clients yet. Refuses a new cluster that cannot be formed.
+    pub(crate) async fn is_new(
+        &self,
+        loaded: &Loaded,
+        environment: &Environment,
+    ) -> Result<bool, Failure> {
+        Box::pin(form::is_new_and_formable(loaded, &self.0.place.reach, &self.0, environment)).await
+    }
+
+    /// Connects to an agent. A dry run starts none, and may return `None`.
+    pub(crate) async fn agent(
+        &self,
+        spec: &ClusterSpec,
+        environment: &Environment,
+    ) -> Result<Option<AgentClient<Channel>>, Failure> {
+        Box::pin(form::find_agent(spec, &self.0.place.reach, self.0.dry_run, environment)).await
+    }
+
+    /// Creates the cluster, closed to clients.
+    pub(crate) async fn form(
+        &self,
+        agent: &mut AgentClient<Channel>,
+        loaded: Loaded,
+        environment: &Environment,
+        screen: &mut Screen,
+    ) -> Result<Outcome, Failure> {
+        form::check_agents(agent, &loaded.spec).await?;
+        Box::pin(form::form(agent, &self.0.place.reach, loaded, &self.0, environment, screen)).await
+    }
+
+    /// Asks the agents whether they can restore a snapshot of this size.
+    pub(crate) async fn check(
+        agent: &mut AgentClient<Channel>,
+        bytes: u64,
+    ) -> Result<EvidenceResponse, Failure> {
+        may_begin(agent, bytes).await
+    }
+
+    /// Checks that the agent accepts an upload of this size.
+    pub(crate) async fn check_upload(
+        agent: &mut AgentClient<Channel>,
+        bytes: u64,
+    ) -> Result<(), Failure> {
+        upload::clear(agent).await?;
+        let empty = StageSnapshotRequest { total_bytes: bytes, ..StageSnapshotRequest::default() };
+        agent.stage_snapshot(empty).await?;
+        upload::clear(agent).await
+    }
+
+    /// Sends a snapshot to the agent, even on this machine: the agent may be unable to read the operator's files.
+    pub(crate) async fn upload(
+        agent: &mut AgentClient<Channel>,
+        file: &Path,
+        bytes: u64,
+        environment: &Environment,
+    ) -> Result<Uploaded, Failure> {
+        let host = may_begin(agent, bytes).await?.host;
+        let number = base::unix_ms(environment.clock.wall());
+        let path = upload::upload(agent, &*environment.disk, file, number).await?;
+        Ok(Uploaded(Staged { host, path, bytes }))
+    }
+
+    /// Removes the uploaded snapshot. The agent refuses while a restore may need it.
+    pub(crate) async fn clear(agent: &mut AgentClient<Channel>) -> Result<(), Failure> {
+        upload::clear(agent).await
+    }
+
+    /// Restores the snapshot, which opens the cluster to clients.
+    pub(crate) async fn restore(
+        &self,
+        agent: &mut AgentClient<Channel>,
+        snapshot: &Uploaded,
+        screen: &mut Screen,
+    ) -> Result<Outcome, Failure> {
+        Box::pin(run_restore(agent, &snapshot.0, &self.0, screen)).await
+    }
+}

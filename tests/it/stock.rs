@@ -1,0 +1,3 @@
+//! Operations that involve stock etcd 3.3 to 3.7.
+
+mod migrate;
