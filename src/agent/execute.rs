@@ -2,6 +2,7 @@
 //! waits for the committed result. Membership changes go directly to etcd. All decisions were made
 //! by the planner.
 
+mod downgrade;
 pub(crate) mod error;
 mod membership;
 mod restart;
@@ -67,11 +68,16 @@ pub(crate) async fn execute(step: &Step<'_>, action: &Action) -> Result<String, 
         }
         Action::MoveLeader { from, to } => step.move_leader(from, to).await,
         Action::RestartNode { node, soak_ms, changes } => {
-            step.restart(node, *soak_ms, !changes.is_empty()).await
+            step.restart(node, None, *soak_ms, !changes.is_empty()).await
         }
         Action::MoveData { node, relocation, soak_ms, .. } => {
             step.move_data(node, relocation, *soak_ms).await
         }
+        Action::TakeSnapshot { node, snapshot_count } => {
+            Box::pin(step.take_snapshot(node, *snapshot_count)).await
+        }
+        Action::EnableDowngrade { to } => Box::pin(step.enable_downgrade(to)).await,
+        Action::CancelDowngrade => Box::pin(step.cancel_downgrade()).await,
         // R10: stops only the process. Membership and data stay.
         Action::StopNode { node } => Ok(step.order(node, Task::Stop { for_good: true }).await?),
         Action::AddLearner { node, peer_urls } => step.add_learner(node, peer_urls).await,

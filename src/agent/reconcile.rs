@@ -7,6 +7,7 @@ mod leadership;
 mod maintain;
 mod missing_members;
 pub(crate) mod requests;
+mod switch;
 
 use std::sync::Arc;
 
@@ -89,6 +90,7 @@ pub(crate) struct Reconciler {
     /// When the last automatic start failed, and the delay before the next one.
     start_failed: Option<(Instant, Duration)>,
     restarts: maintain::Restarts,
+    switch: switch::SwitchChecks,
     /// Consecutive leadership transfers. The next one is skipped: R11 requires an attempt, not
     /// success.
     moves_tried: u32,
@@ -115,6 +117,7 @@ impl Reconciler {
             missing: missing_members::MissingMembers::default(),
             start_failed: None,
             restarts: maintain::Restarts::default(),
+            switch: switch::SwitchChecks::default(),
             moves_tried: 0,
         }
     }
@@ -268,6 +271,9 @@ impl Reconciler {
         if plan.is_refused() {
             return Ok(Turn::Over(GoalOutcome::Refused, plan.notes_of(NoteKind::Refused)));
         }
+        if let Some(turn) = self.compare_for_switch(active, &goal, &plan, &observation).await {
+            return Ok(turn);
+        }
         let late = Instant::now() >= active.deadline;
         let Some(first) = plan.steps.first() else {
             return Ok(self.end_without_steps(active, &goal, &plan, &observation, late).await);
@@ -283,30 +289,43 @@ impl Reconciler {
         // Observing an unreachable host takes time, so check that fresh facts lead to the same
         // step.
         let (again, observation) = self.observe_and_plan(&spec, &goal).await;
-        if again.steps.get(usize::from(skip)) != Some(chosen) || self.is_interrupted(active) {
+        let is_same = again.steps.get(usize::from(skip)).is_some_and(|step| step.repeats(chosen));
+        if !is_same || again.is_refused() || self.is_interrupted(active) {
             return Ok(Turn::Again);
         }
         let prospect = Prospect { plan: &again, observation: &observation, chosen: &chosen.action };
         if let Some(turn) = self.not_now(&goal, &spec, prospect, active) {
             return Ok(turn);
         }
-        let description = chosen.action.to_string();
-        if let Some(turn) = self.back_up_first(active, &goal, &chosen.action).await {
+        if let Some(turn) = self.back_up_first(active, &goal, &chosen.action, &observation).await {
             return Ok(turn);
         }
         if let Err(reason) = active.count(&chosen.action, &observation) {
-            return Ok(Turn::Over(GoalOutcome::Failed, format!("{description}: {reason}")));
+            return Ok(Turn::Over(GoalOutcome::Failed, format!("{}: {reason}", chosen.action)));
         }
+        self.switch.note(&chosen.action, &observation, &state);
+        self.run_step(active, &goal, &spec, &chosen.action, &chosen.reason).await
+    }
+
+    async fn run_step(
+        &mut self,
+        active: &Active,
+        goal: &Goal,
+        spec: &ClusterSpec,
+        action: &Action,
+        reason: &str,
+    ) -> Result<Turn, ControlError> {
+        let description = action.to_string();
         let is_superseded = || !self.requests.is_empty();
         let step = Step {
             cluster: &self.cluster,
-            spec: &spec,
+            spec,
             progress: &active.progress,
             deadline: active.deadline,
             is_superseded: &is_superseded,
         };
-        let tried_move = matches!(chosen.action, Action::MoveLeader { .. });
-        let done = carry_out(&step, &chosen.action, &description, &chosen.reason).await?;
+        let tried_move = matches!(action, Action::MoveLeader { .. });
+        let done = carry_out(&step, action, &description, reason).await?;
         self.moves_tried = if tried_move { self.moves_tried + 1 } else { 0 };
         let is_left = !self.requests.is_empty() || self.is_interrupted(active);
         Ok(match done {
@@ -314,7 +333,7 @@ impl Reconciler {
             Err(error) if !tried_move || matches!(error, StepError::Vetoed(_)) => {
                 let reason = base::ErrorChain(&error).to_string();
                 let turn = Turn::Over(GoalOutcome::Failed, format!("{description}: {reason}"));
-                self.defer(&goal, turn).await
+                self.defer(goal, turn).await
             }
             _ => Turn::Again,
         })
@@ -338,7 +357,8 @@ impl Reconciler {
                 active.progress.note(drift.to_string()).await;
             }
         }
-        self.defer(goal, without_steps(goal, plan, late)).await
+        let turn = without_steps(goal, plan, &self.cluster.control.state().lost, late);
+        self.defer(goal, turn).await
     }
 
     fn spec_for(&self, goal: &Goal) -> Result<Arc<ClusterSpec>, Turn> {

@@ -49,7 +49,7 @@ pub struct Client {
 }
 
 /// A channel that adds the token to each request.
-type Calls = InterceptedService<Channel, Bearer>;
+pub(crate) type Calls = InterceptedService<Channel, Bearer>;
 
 /// A connection to one endpoint.
 #[derive(Debug, Clone)]
@@ -252,6 +252,11 @@ impl Connection {
                 Err(ClientError::Deadline { call, endpoint: self.url.clone(), limit: self.limit })
             }
         }
+    }
+
+    /// Returns the channel itself, for a call that has no generated client.
+    pub(crate) fn calls(self) -> Calls {
+        InterceptedService::new(self.channel, self.bearer)
     }
 
     pub(crate) fn keys(self) -> KvClient<Calls> {

@@ -1,11 +1,14 @@
 //! Members and maintenance: status, member list, move-leader, alarms, hashes.
 
+mod status;
+
 use base::{ClusterId, Index, MemberId, Revision, Term};
 use tonic::Streaming;
 use wire::etcdserverpb::{
-    self, AlarmRequest, AlarmType, HashKvRequest, MemberAddRequest, MemberListRequest,
-    MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest,
-    SnapshotRequest, SnapshotResponse, StatusRequest, alarm_request::AlarmAction,
+    self, AlarmRequest, AlarmType, DowngradeRequest, HashKvRequest, MemberAddRequest,
+    MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
+    MoveLeaderRequest, SnapshotRequest, SnapshotResponse, alarm_request::AlarmAction,
+    downgrade_request::DowngradeAction,
 };
 
 use crate::{
@@ -36,6 +39,10 @@ pub struct MemberStatus {
     pub is_learner: bool,
     /// Problems that the member reports, such as alarms or a missing leader.
     pub errors: Vec<String>,
+    /// The schema version of its database. Reported from 3.6 on.
+    pub storage_version: Option<String>,
+    /// The target of an enabled downgrade. Reported from 3.6 on.
+    pub downgrade_to: Option<String>,
 }
 
 /// A member of the cluster's configuration.
@@ -72,9 +79,7 @@ impl Client {
     /// Returns the status of the first member that responds.
     pub async fn status(&self) -> Result<MemberStatus, ClientError> {
         let call = "status";
-        let answer =
-            self.call(call, |to| async move { to.maintenance().status(StatusRequest {}).await });
-        let (answer, endpoint) = answer.await?;
+        let (answer, endpoint) = self.call(call, status::call).await?;
         let Some(header) = answer.header else {
             return Err(ClientError::Malformed {
                 call,
@@ -105,6 +110,8 @@ impl Client {
             .unwrap_or(0),
             is_learner: answer.is_learner,
             errors: answer.errors.iter().map(|text| text.trim().to_owned()).collect(),
+            storage_version: Some(answer.storage_version).filter(|version| !version.is_empty()),
+            downgrade_to: answer.downgrade.filter(|it| it.enabled).map(|it| it.target_version),
         })
     }
 
@@ -183,6 +190,28 @@ impl Client {
         let request = MoveLeaderRequest { target_id: to.get() };
         self.call("move leader", |to| async move { to.maintenance().move_leader(request).await })
             .await?;
+        Ok(())
+    }
+
+    /// Enables a downgrade to `version`, such as `3.5`.
+    ///
+    /// # Errors
+    /// etcd accepts only the release below the cluster version, and one downgrade at a time.
+    pub async fn downgrade_enable(&self, version: &str) -> Result<(), ClientError> {
+        self.downgrade(DowngradeAction::Enable, version).await
+    }
+
+    /// Cancels the enabled downgrade.
+    pub async fn downgrade_cancel(&self) -> Result<(), ClientError> {
+        self.downgrade(DowngradeAction::Cancel, "").await
+    }
+
+    async fn downgrade(&self, action: DowngradeAction, version: &str) -> Result<(), ClientError> {
+        let answer = self.call("downgrade", |to| {
+            let request = DowngradeRequest { action: action.into(), version: version.to_owned() };
+            async move { to.maintenance().downgrade(request).await }
+        });
+        answer.await?;
         Ok(())
     }
 

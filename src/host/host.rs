@@ -36,6 +36,7 @@ use self::restart_policy::CommittedPolicy;
 use crate::{
     error::{BoxError, InvalidSpec, NotAllowed},
     host::running_tasks::RunningTasks,
+    observe::v2_data::V2Scans,
     probe::{self, Probe, failed_start::Inspections, programs::Programs},
     start_error::StartError,
     storage::{node_records, stock_member::StockMember},
@@ -117,6 +118,7 @@ pub struct Host {
     events: mpsc::Sender<NodeEvent>,
     pub(crate) inspections: Arc<Inspections>,
     pub(crate) programs: Programs,
+    pub(crate) v2_scans: V2Scans,
     pub boot_check: BootCheck,
     /// Serializes changes to the guards and records of stock etcd members.
     pub(crate) stock_lock: Mutex<()>,
@@ -159,6 +161,7 @@ impl Host {
             events,
             inspections: Arc::new(inspections),
             programs: Programs::default(),
+            v2_scans: V2Scans::default(),
             boot_check: BootCheck::default(),
             stock_lock: Mutex::default(),
             stock_warnings: Mutex::default(),

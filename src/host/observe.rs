@@ -1,10 +1,12 @@
 //! Collects the facts from which plans are made. Each is known, or unknown with a reason.
 
+mod compatibility;
 pub(crate) mod divergence;
 mod exits;
 mod node;
 mod place;
 pub(crate) mod report;
+pub(crate) mod v2_data;
 
 use std::{
     collections::BTreeMap,
@@ -70,6 +72,13 @@ struct Sources<'a> {
     inspected: BTreeMap<String, Fact<DataDir>>,
     /// The wall clock, for certificates.
     now: SystemTime,
+}
+
+impl Sources<'_> {
+    fn place_of(&self, name: &str, spec: &ClusterSpec) -> Option<DataPlace> {
+        let process = self.nodes.get(name).map(|(process, _)| process);
+        places(self.disk, name, process, spec, self.state)
+    }
 }
 
 /// The spec that an observation is made for.
@@ -162,6 +171,10 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFa
         probe::ask_for_auth(&mut facts.nodes).await;
     }
     note_versions(&host.settings, &mut facts.nodes);
+    // The names of v2 keys are not for read-only callers.
+    let place_of = |name: &str| sources.place_of(name, spec).filter(|_| look.asks_programs());
+    let disk = &host.settings.disk;
+    compatibility::add_v2_data(&host.v2_scans, disk, &mut facts.nodes, place_of).await;
     facts.reports = report::reports_of(&sources.nodes, &facts.nodes, sources.now);
     facts
 }
@@ -198,6 +211,9 @@ pub async fn observe_left_behind(
 
     Programs::default().add(manager, &mut facts.nodes, spec, None, true).await;
     note_versions(settings, &mut facts.nodes);
+    let (scans, place_of) =
+        (v2_data::V2Scans::default(), |name: &str| sources.place_of(name, spec));
+    compatibility::add_v2_data(&scans, disk, &mut facts.nodes, place_of).await;
     probe::ask_for_auth(&mut facts.nodes).await;
     facts
 }
@@ -231,7 +247,7 @@ fn hide(facts: &mut HostFacts, spec: &ClusterSpec, allow: Option<&Allow>) {
         let node = spec.node(&seen.name);
         if let Some(Err(reason)) = node.map(|node| allow.permits(spec, node)) {
             seen.data_dir = Fact::Unknown(reason);
-            (seen.storage, seen.bad_certificates) = (None, None);
+            (seen.storage, seen.bad_certificates, seen.compatibility) = (None, None, None);
         }
     }
 }
@@ -252,6 +268,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
                     sources.state,
                 ),
             },
+            compatibility: Some(compatibility::facts(sources.disk, places.as_ref(), Some(probe))),
             target: target(sources.disk, spec.node(name), places.as_ref()),
             storage: storage(sources.disk, spec.node(name), places.as_ref()),
             cannot_listen: spec.node(name).and_then(cannot_listen),
@@ -329,6 +346,7 @@ fn never_started(sources: &Sources<'_>, spec: &ClusterSpec, node: &NodeSpec) -> 
             Some(why) => Fact::Unknown(why.clone()),
             None => Fact::Known(Process::Stopped { ended: None }),
         },
+        compatibility: Some(compatibility::facts(sources.disk, places.as_ref(), None)),
         target: target(sources.disk, Some(node), places.as_ref()),
         storage: storage(sources.disk, Some(node), places.as_ref()),
         cannot_listen: cannot_listen(node),

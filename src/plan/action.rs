@@ -9,7 +9,7 @@ use spec::{LaunchChange, Relocation};
 use crate::observation::{Fact, Health, Observation};
 
 /// One operation of a plan. It is complete once it has taken effect. Only `AwaitHealthy`,
-/// `RestartNode`, `MoveData`, `MoveLeader`, `Promote` and `Archive` wait.
+/// restarts, downgrade steps, `MoveLeader`, `Promote` and `Archive` wait.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum Action {
@@ -55,6 +55,17 @@ pub enum Action {
         #[serde(skip_serializing_if = "Option::is_none")]
         soak_ms: Option<u64>,
     },
+    /// Restarts the node with its current settings and a `snapshot-count` that makes it take a raft
+    /// snapshot at once. The next binary then replays none of the older WAL entries.
+    TakeSnapshot { node: String, snapshot_count: usize },
+    /// Enables a downgrade in etcd, unless it is enabled already. Waits until every member has
+    /// lowered its storage version.
+    EnableDowngrade {
+        /// The release, such as `3.5`.
+        to: String,
+    },
+    /// Cancels the enabled downgrade, so that the cluster version can rise again.
+    CancelDowngrade,
     /// Stops the process. Membership and data are unchanged (R10).
     StopNode { node: String },
     /// Adds the node as a learner. A node is never added as a voter (R6).
@@ -89,7 +100,9 @@ impl Action {
     #[must_use]
     pub(crate) fn restarted(&self) -> Option<&str> {
         match self {
-            Self::RestartNode { node, .. } | Self::MoveData { node, .. } => Some(node),
+            Self::RestartNode { node, .. }
+            | Self::MoveData { node, .. }
+            | Self::TakeSnapshot { node, .. } => Some(node),
             _ => None,
         }
     }
@@ -104,6 +117,9 @@ impl Action {
             Self::MoveLeader { from, .. } => ("move-leader", from),
             Self::RestartNode { node, .. } => ("restart-node", node),
             Self::MoveData { node, .. } => ("move-data", node),
+            Self::TakeSnapshot { node, .. } => ("restart-node", node),
+            Self::EnableDowngrade { .. } => ("enable-downgrade", ""),
+            Self::CancelDowngrade => ("cancel-downgrade", ""),
             Self::StopNode { node } => ("stop-node", node),
             Self::AddLearner { node, .. } => ("add-learner", node),
             Self::Promote { node } => ("promote", node),
@@ -125,6 +141,8 @@ impl Action {
                 | Self::Promote { .. }
                 | Self::RemoveMember { .. }
                 | Self::UpdateMember { .. }
+                | Self::EnableDowngrade { .. }
+                | Self::CancelDowngrade
         )
     }
 
@@ -139,8 +157,9 @@ impl Action {
             !matches!(health, Some(Fact::Known(Health::Unhealthy(_))) | None)
         };
         match self {
-            Self::MoveLeader { .. } => true,
+            Self::MoveLeader { .. } | Self::EnableDowngrade { .. } => true,
             Self::RestartNode { node, .. }
+            | Self::TakeSnapshot { node, .. }
             | Self::MoveData { node, .. }
             | Self::StopNode { node }
             | Self::UpdateMember { node, .. }
@@ -148,6 +167,7 @@ impl Action {
             Self::StartAgent
             | Self::Bootstrap { .. }
             | Self::SealBootstrap
+            | Self::CancelDowngrade
             | Self::StartNode { .. }
             | Self::AwaitHealthy { .. }
             | Self::AddLearner { .. }
@@ -181,6 +201,20 @@ pub struct Step {
     pub reason: String,
     /// The failure tolerance around the step.
     pub tolerance: Tolerance,
+}
+
+impl Step {
+    /// Whether this step of a newer plan is the same as `earlier`. A snapshot count grows with every
+    /// write, so it is ignored.
+    #[must_use]
+    pub fn repeats(&self, earlier: &Self) -> bool {
+        match (&self.action, &earlier.action) {
+            (Action::TakeSnapshot { node, .. }, Action::TakeSnapshot { node: other, .. }) => {
+                node == other && self.tolerance == earlier.tolerance
+            }
+            _ => self == earlier,
+        }
+    }
 }
 
 /// Ordered steps, and notes. Execute only the first step, then observe the cluster and plan again.

@@ -8,7 +8,7 @@ use spec::{ClusterSpec, Launch, LaunchChange, Lineage, NodeSpec, Relocation};
 
 use crate::{
     action::{Note, NoteKind, Rule},
-    condition::{self, HealthState, NodeCondition},
+    condition::{self, DirState, HealthState, NodeCondition},
     forecast::Forecast,
     observation::{
         DataDir, Fact, Health, History, MemberStatus, NodeObservation, Observation, Process, Role,
@@ -32,6 +32,8 @@ struct AssessedNode {
     wanted: Option<Launch>,
     /// Whether the spec has a higher incarnation than the record.
     is_renewed: bool,
+    /// Whether the spec changes the node between stock etcd and `etcd-node`.
+    is_switched: bool,
 }
 
 impl<'a> Assessment<'a> {
@@ -47,13 +49,22 @@ impl<'a> Assessment<'a> {
             let condition = NodeCondition::of(node, wanted.as_ref(), observation, history);
             let recorded = lineage.and_then(|lineage| lineage.incarnation(&node.name));
             let is_renewed = recorded.is_some_and(|recorded| node.incarnation > recorded);
-            let decision = if is_renewed || history.divergent.contains(&node.name) {
+            // An adopted process is taken over before anything else happens to it.
+            let is_switched = history.nodes.contains_key(&node.name)
+                && condition.dir == DirState::Own
+                && observation.node(&node.name).is_some_and(NodeObservation::changes_format);
+            let decision = if is_switched {
+                table::decision_switched(condition)
+            } else if is_renewed || history.divergent.contains(&node.name) {
                 table::decision_renewed(condition)
             } else {
                 table::decision_amid_move(&node.name, condition, history)
                     .unwrap_or_else(|| table::decision(condition))
             };
-            (node.name.as_str(), AssessedNode { condition, decision, wanted, is_renewed })
+            (
+                node.name.as_str(),
+                AssessedNode { condition, decision, wanted, is_renewed, is_switched },
+            )
         };
         Self { spec, observation, history, nodes: spec.nodes.iter().map(look).collect() }
     }
@@ -69,6 +80,11 @@ impl<'a> Assessment<'a> {
     /// Whether the spec increments the node's incarnation, which replaces its member.
     pub(crate) fn is_renewed(&self, node: &str) -> bool {
         self.nodes.get(node).is_some_and(|node| node.is_renewed)
+    }
+
+    /// Whether the node's member is replaced because the spec's binary cannot open its data.
+    pub(crate) fn is_switched(&self, node: &str) -> bool {
+        self.nodes.get(node).is_some_and(|node| node.is_switched)
     }
 
     /// Whether the node is being replaced on another host while its old host is unreachable.
@@ -261,6 +277,10 @@ pub(crate) fn wait_note(why: WaitReason, node: &NodeSpec, seen: Option<&NodeObse
             "it is fenced by an unfinished recovery".to_owned(),
             "leave it stopped until the recovery finishes",
         ),
+        WaitReason::SwitchWithoutQuorum => (
+            format!("{}, and the member cannot be replaced without a quorum", other_format(seen)),
+            "",
+        ),
         WaitReason::Unforeseen => (
             "the planner does not handle this state, so it takes no action".to_owned(),
             "report this as a bug, with the output of `etcd-manager status`",
@@ -273,6 +293,14 @@ pub(crate) fn wait_note(why: WaitReason, node: &NodeSpec, seen: Option<&NodeObse
         _ => None,
     };
     note(NoteKind::Wait, rule, node, text, remedy)
+}
+
+/// Describes a node whose data the spec's binary cannot open.
+pub(crate) fn other_format(seen: Option<&NodeObservation>) -> String {
+    let (stock, ours) = ("stock etcd", "`etcd-node`");
+    let is_ours = seen.is_some_and(|seen| seen.is_program_ours);
+    let (next, last) = if is_ours { (ours, stock) } else { (stock, ours) };
+    format!("{next} cannot open a data directory of {last}")
 }
 
 /// The note for a node that needs an operator's help.
@@ -344,6 +372,11 @@ pub(crate) fn block_note(
                 "fix the cause. The node is then restarted automatically, or immediately with `etcd-manager restart {}`",
                 node.name
             ),
+        ),
+        BlockReason::OtherFormat => (
+            None,
+            other_format(seen),
+            "set this node's `binary` back and apply, which starts it; switch once the cluster has a quorum".to_owned(),
         ),
         BlockReason::ClusterElsewhere => (
             Some(1),

@@ -8,7 +8,7 @@ use spec::NodeSpec;
 
 use crate::{
     action::{Action, Note, NoteKind, Rule},
-    assessment::Assessment,
+    assessment::{Assessment, other_format},
     condition::DirState,
     forecast::Forecast,
     membership::{self, DroppedMember, change_waits, permitted},
@@ -84,7 +84,8 @@ fn in_order(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> 
     let leader = assessment.leader();
     leaving.sort_by_key(|it| (healthy(forecast, it), Some(it.node) == leader));
     let (ill, well): (Vec<_>, Vec<_>) = leaving.into_iter().partition(|it| !healthy(forecast, it));
-    let replaced = assessment.with(|decision| decision == NodeDecision::Replace);
+    let mut replaced = assessment.with(|decision| decision == NodeDecision::Replace);
+    let switched = replaced.extract_if(.., |node| switches_in_turn(assessment, node)).collect();
     let (renewed, lost): (Vec<_>, Vec<_>) = replaced
         .into_iter()
         .partition(|node| assessment.is_renewed(&node.name) && forecast.is_healthy(&node.name));
@@ -124,10 +125,41 @@ fn in_order(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> 
     for node in renewed {
         replace(assessment, forecast, &[node])?;
     }
+    switch(assessment, forecast, switched)?;
     peer_urls::begin(assessment, forecast, finished)?;
     for it in late {
         not_below_the_spec(assessment, forecast, it)?;
         remove(assessment, forecast, it)?;
+    }
+    Some(())
+}
+
+/// Whether the node is a running voter that is replaced only for the sake of its new binary.
+fn switches_in_turn(assessment: &Assessment<'_>, node: &NodeSpec) -> bool {
+    let name = &node.name;
+    assessment.is_switched(name)
+        && assessment.pid(name).is_some()
+        && !assessment.is_renewed(name)
+        && !assessment.history.divergent.contains(name)
+        && membership::listed(assessment, name).is_some_and(|member| !member.learner)
+}
+
+/// Replaces members in the order of a rolling restart. Each waits until its predecessor is a voter
+/// again.
+fn switch(
+    assessment: &Assessment<'_>,
+    forecast: &mut Forecast,
+    mut nodes: Vec<&NodeSpec>,
+) -> Option<()> {
+    restart::restart_order(assessment, &mut nodes, |name| forecast.is_healthy(name));
+    let wanted = i64::try_from(assessment.spec.nodes.len()).unwrap_or(i64::MAX);
+    for node in nodes {
+        if forecast.voters() < wanted {
+            let text = format!("its switch waits until all {wanted} nodes of the spec are voters");
+            forecast.notes.push(change_waits(Some(&node.name), text));
+            return None;
+        }
+        replace(assessment, forecast, &[node])?;
     }
     Some(())
 }
@@ -258,7 +290,13 @@ fn replace(
         leaving.push(replaceable(assessment, forecast, node)?);
     }
     for it in &leaving {
-        let (why, then) = if assessment.is_renewed(it.node) {
+        let switched = format!(
+            "{}, so the member is replaced; the members' hashes are compared before and after",
+            other_format(assessment.seen(it.node))
+        );
+        let (why, then) = if assessment.is_switched(it.node) {
+            (switched.as_str(), "its old data is kept, and it rejoins empty")
+        } else if assessment.is_renewed(it.node) {
             (RENEWED, "its old data is kept, and it rejoins empty")
         } else if assessment.history.divergent.contains(it.node) {
             (DIVERGENT, "its data is kept for examination, and it rejoins empty")

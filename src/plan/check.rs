@@ -2,6 +2,7 @@
 //! Each re-examines the facts instead of trusting the planner's conclusions.
 
 mod upgrades;
+mod v2;
 mod versions;
 mod voters;
 
@@ -43,10 +44,11 @@ const RULES: &[fn(&Case<'_>) -> Vec<Note>] = &[
     versions::a_new_program_is_known_before_it_is_started,
     versions::one_minor_version_at_a_time,
     versions::no_program_older_than_the_cluster,
+    versions::no_program_starts_on_the_other_format,
     upgrades::needed_patches_come_first,
     upgrades::no_empty_passwords_on_the_way_to_3_5,
     upgrades::no_log_form_that_is_gone,
-    upgrades::no_keys_of_version_2_are_left_behind,
+    v2::v2_data_is_not_left_behind,
 ];
 
 /// A plan and the facts that it was made from.

@@ -110,6 +110,7 @@ impl Forecast {
         match action {
             Action::RestartNode { node, .. }
             | Action::MoveData { node, .. }
+            | Action::TakeSnapshot { node, .. }
             | Action::StopNode { node }
             // Peers cannot reach it until it listens on its new URLs.
             | Action::UpdateMember { node, .. } => {
@@ -128,6 +129,8 @@ impl Forecast {
             Action::StartAgent
             | Action::Bootstrap { .. }
             | Action::SealBootstrap
+            | Action::EnableDowngrade { .. }
+            | Action::CancelDowngrade
             | Action::StartNode { .. }
             | Action::AwaitHealthy { .. }
             | Action::MoveLeader { .. }
@@ -140,7 +143,9 @@ impl Forecast {
 
     fn end(&mut self, action: &Action) {
         match action {
-            Action::RestartNode { node, .. } | Action::MoveData { node, .. } => self.recover(node),
+            Action::RestartNode { node, .. }
+            | Action::MoveData { node, .. }
+            | Action::TakeSnapshot { node, .. } => self.recover(node),
             Action::AwaitHealthy { nodes } => nodes.iter().for_each(|node| self.recover(node)),
             Action::Promote { node } => {
                 self.learners.remove(node);
@@ -150,6 +155,8 @@ impl Forecast {
             Action::StartAgent
             | Action::Bootstrap { .. }
             | Action::SealBootstrap
+            | Action::EnableDowngrade { .. }
+            | Action::CancelDowngrade
             | Action::StartNode { .. }
             | Action::StopNode { .. }
             | Action::MoveLeader { .. }

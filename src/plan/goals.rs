@@ -10,10 +10,11 @@ use crate::{
     assessment::{self, Assessment},
     change,
     condition::{DirState, HealthState, LineageState, ProcessState},
+    downgrade,
     forecast::Forecast,
     membership,
     observation::{Fact, Process},
-    peer_urls, preconditions, relocate, restart,
+    peer_urls, preconditions, relocate, restart, switch,
     table::{BlockReason, NodeDecision, WaitReason},
 };
 
@@ -37,6 +38,7 @@ pub(crate) fn converge(assessment: &Assessment<'_>) -> Forecast {
     forecast.notes.extend(membership::drift(assessment));
     forecast.notes.extend(relocate::refused(assessment));
     forecast.notes.extend(restart::refused(assessment));
+    forecast.notes.extend(switch::refused(assessment));
     let fresh = assessment.with(|decision| decision == NodeDecision::Fresh);
     if !fresh.is_empty() && fresh.len() == assessment.spec.nodes.len() {
         bootstrap(
@@ -50,8 +52,12 @@ pub(crate) fn converge(assessment: &Assessment<'_>) -> Forecast {
     seal(assessment, &mut forecast);
     start_and_await(assessment, &mut forecast, &assessment.spec.nodes.iter().collect::<Vec<_>>());
     notes(assessment, &mut forecast);
-    change::changes(assessment, &mut forecast);
-    restart::rolling(assessment, &mut forecast);
+    let is_ready = downgrade::prepare(assessment, &mut forecast)
+        .and_then(|()| preconditions::v2_is_known(assessment, &mut forecast));
+    if is_ready.is_some() {
+        change::changes(assessment, &mut forecast);
+        restart::rolling(assessment, &mut forecast);
+    }
     preconditions::note_missing(assessment, &mut forecast);
     forecast
 }
@@ -344,6 +350,12 @@ fn might_not_return(assessment: &Assessment<'_>, node: &NodeSpec) -> Option<Note
 
 /// The note for a node that needs a membership change, which `start` never makes.
 fn needs_apply(assessment: &Assessment<'_>, node: &NodeSpec) -> Note {
+    if assessment.is_switched(&node.name) {
+        let runs = assessment.pid(&node.name).is_some();
+        let kind = if runs { NoteKind::Drift } else { NoteKind::Blocked };
+        let text = assessment::other_format(assessment.seen(&node.name));
+        return about(&node.name, kind, text, "run `etcd-manager apply` to replace the member");
+    }
     if assessment.is_renewed(&node.name) {
         let text = "the spec increments its incarnation, so the member must be replaced".to_owned();
         let remedy = "run `etcd-manager apply` to replace it";

@@ -16,6 +16,7 @@ mod change;
 mod check;
 mod comparison;
 mod condition;
+mod downgrade;
 mod forecast;
 mod goals;
 mod membership;
@@ -23,9 +24,11 @@ mod observation;
 mod peer_urls;
 mod planner;
 mod preconditions;
+mod release;
 mod relocate;
 pub mod render;
 mod restart;
+mod switch;
 mod table;
 
 #[cfg(test)]
@@ -36,8 +39,9 @@ mod tests;
 pub use action::{Action, NoteKind, Plan};
 pub use comparison::{Answer, Digest, Majority, Verdict};
 pub use observation::{
-    AgentState, DataDir, Fact, Health, History, Member, MemberStatus, MoveTarget, NodeObservation,
-    Observation, PastNode, Process, Role, RunningProcess, Storage, program_not_asked,
+    AgentState, Compatibility, DataDir, DataFormat, Fact, Health, History, Member, MemberStatus,
+    MoveTarget, NodeObservation, Observation, PastNode, Process, Role, RunningProcess, Storage,
+    V2Data, program_not_asked,
 };
 pub use planner::plan;
 

@@ -109,6 +109,52 @@ pub struct NodeObservation {
     /// Whether that binary is `etcd-node`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_program_ours: bool,
+    /// The facts that limit a change of binary. Older agents omit this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compatibility: Option<Compatibility>,
+}
+
+/// The facts that decide which binaries can take over from a node's current one.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct Compatibility {
+    /// `None` if the data directory has no database.
+    pub format: Option<DataFormat>,
+    /// The schema version of the database, as reported by a running 3.6 or later.
+    pub storage_version: Option<String>,
+    /// The target of an enabled downgrade, as reported by a running 3.6 or later.
+    pub downgrade_to: Option<String>,
+    /// Examined only if the spec's binary affects it.
+    pub v2: Option<Fact<V2Data>>,
+}
+
+/// The program that wrote a data directory. Neither opens the other's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DataFormat {
+    Stock,
+    EtcdNode,
+}
+
+/// The API v2 data in a member's newest snapshot and the WAL after it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct V2Data {
+    /// The number of top-level keys and directories.
+    pub keys: usize,
+    /// The first few of them.
+    pub examples: Vec<String>,
+    /// The number of v2 client requests after the snapshot. Health checks count too.
+    pub requests: usize,
+    /// The number of all entries after the snapshot.
+    pub entries: usize,
+}
+
+impl V2Data {
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.keys == 0 && self.requests == 0
+    }
 }
 
 impl NodeObservation {

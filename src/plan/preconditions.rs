@@ -9,6 +9,7 @@ use crate::{
     forecast::Forecast,
     membership,
     observation::{Fact, Storage},
+    release,
     table::NodeDecision,
 };
 
@@ -77,7 +78,7 @@ pub(crate) fn note_changes(assessment: &Assessment<'_>, forecast: &mut Forecast)
     let mut dropped = membership::dropped(assessment);
     dropped.retain(|it| it.listed.is_some() || !is_list_known);
     let changed = changed.chain(dropped.into_iter().map(|it| it.node));
-    forecast.notes.extend(changed.filter_map(|node| note(assessment, node, what)));
+    forecast.notes.extend(changed.filter_map(|node| note(assessment, Some(node), what)));
 }
 
 /// The note for a fact that is unknown because of missing permissions. Newer etcd versions report
@@ -85,7 +86,7 @@ pub(crate) fn note_changes(assessment: &Assessment<'_>, forecast: &mut Forecast)
 pub(crate) fn unseen(assessment: &Assessment<'_>, node: &str, what: &str) -> Option<Note> {
     let mut healthy = assessment.observation.nodes.iter().filter(|node| node.is_healthy());
     let is_hidden = healthy.all(|node| node.status.known().is_none());
-    note(assessment, node, what).filter(|_| is_hidden)
+    note(assessment, Some(node), what).filter(|_| is_hidden)
 }
 
 /// A leader is not stopped while its host's agent lacks permission to transfer leadership (R11).
@@ -94,19 +95,32 @@ pub(crate) fn cannot_hand_over(assessment: &Assessment<'_>, node: &str) -> Optio
         return None;
     }
     let missing = assessment.seen(node)?.missing_rights.as_ref()?;
-    Some(note_of(missing, node, "it is the leader, and leadership cannot be transferred"))
+    Some(note_of(missing, Some(node), "it is the leader, and leadership cannot be transferred"))
 }
 
-fn note(assessment: &Assessment<'_>, node: &str, what: &str) -> Option<Note> {
+/// The note for an operation that missing permissions prevent.
+pub(crate) fn note(assessment: &Assessment<'_>, node: Option<&str>, what: &str) -> Option<Note> {
     Some(note_of(assessment.observation.missing_rights.as_ref()?, node, what))
 }
 
-fn note_of(missing: &Fact<String>, node: &str, what: &str) -> Note {
+fn note_of(missing: &Fact<String>, node: Option<&str>, what: &str) -> Note {
     let (kind, text) = match missing {
         Fact::Known(why) => (NoteKind::Blocked, format!("{what}: {why}")),
         Fact::Unknown(why) => (NoteKind::Wait, why.clone()),
     };
-    Note { kind, rule: None, node: Some(node.to_owned()), text, remedy: String::new() }
+    Note { kind, rule: None, node: node.map(str::to_owned), text, remedy: String::new() }
+}
+
+/// Holds back a change of binary while the API v2 data that it affects is unknown.
+pub(crate) fn v2_is_known(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> {
+    for node in &assessment.observation.nodes {
+        if let Some(Fact::Unknown(why)) = node.v2() {
+            let text = format!("it has not been checked for API v2 data yet: {why}");
+            forecast.notes.push(release::note(NoteKind::Wait, Some(&node.name), text, ""));
+            return None;
+        }
+    }
+    Some(())
 }
 
 /// Checks that the node's data can be archived, and adds a note if not. Passes if its host reports

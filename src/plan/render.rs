@@ -66,6 +66,9 @@ const fn sign(action: &Action) -> char {
         | Action::MoveData { .. }
         | Action::MoveLeader { .. }
         | Action::SealBootstrap
+        | Action::TakeSnapshot { .. }
+        | Action::EnableDowngrade { .. }
+        | Action::CancelDowngrade
         | Action::Promote { .. }
         | Action::UpdateMember { .. } => '~',
         Action::AwaitHealthy { .. } => ' ',
@@ -94,6 +97,9 @@ impl fmt::Display for Action {
                     write!(f, "move the data of {node} from {from} to {to}")
                 }
             }
+            Self::TakeSnapshot { node, .. } => write!(f, "restart {node} to take a raft snapshot"),
+            Self::EnableDowngrade { to } => write!(f, "enable the downgrade to {to}"),
+            Self::CancelDowngrade => f.write_str("cancel the downgrade"),
             Self::StopNode { node } => write!(f, "stop {node}"),
             Self::AddLearner { node, .. } => write!(f, "add {node} as a learner"),
             Self::Promote { node } => write!(f, "promote {node} to a voter"),

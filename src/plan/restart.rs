@@ -28,7 +28,20 @@ pub(crate) fn rolling(assessment: &Assessment<'_>, forecast: &mut Forecast) {
         let reason = changes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let soak = assessment.spec.update.soak.filter(|_| soaked.as_ref() == Some(&node.name));
         let soak_ms = soak.map(base::millis);
-        one(assessment, forecast, node, RestartStep { changes, reason, soak_ms });
+        let step = RestartStep { changes, reason, soak_ms };
+        if may_stop(assessment, forecast, node) {
+            snapshot_first(assessment, forecast, &node.name);
+            step.add(assessment, forecast, node);
+        }
+    }
+}
+
+/// Has a node take a snapshot if its next binary could not replay its WAL. The count is just below
+/// the number of entries that the node has after its restart, so the snapshot covers all of these.
+fn snapshot_first(assessment: &Assessment<'_>, forecast: &mut Forecast, node: &str) {
+    if let Some(found) = assessment.seen(node).and_then(NodeObservation::v2_requests_in_the_way) {
+        let action = Action::TakeSnapshot { node: node.to_owned(), snapshot_count: found.entries };
+        forecast.step(action, "its WAL holds API v2 requests, which the new binary cannot replay");
     }
 }
 
@@ -50,6 +63,12 @@ pub(crate) struct RestartStep {
     pub(crate) soak_ms: Option<u64>,
 }
 
+impl RestartStep {
+    fn add(self, assessment: &Assessment<'_>, forecast: &mut Forecast, node: &NodeSpec) {
+        forecast.step(again(assessment, node, self.changes, self.soak_ms), self.reason);
+    }
+}
+
 /// Plans one restart, or adds a note that explains why it must wait.
 pub(crate) fn one(
     assessment: &Assessment<'_>,
@@ -57,20 +76,25 @@ pub(crate) fn one(
     node: &NodeSpec,
     step: RestartStep,
 ) {
-    let name = &node.name;
-    if relocate::is_hindered(assessment, forecast, node) {
-        return;
+    if may_stop(assessment, forecast, node) {
+        step.add(assessment, forecast, node);
     }
-    if cannot_start(assessment, forecast, node) {
-        return;
+}
+
+/// Whether the node can be restarted now. Plans the leadership transfer if so, and adds a note if
+/// not.
+fn may_stop(assessment: &Assessment<'_>, forecast: &mut Forecast, node: &NodeSpec) -> bool {
+    let name = &node.name;
+    if relocate::is_hindered(assessment, forecast, node) || cannot_start(assessment, forecast, node)
+    {
+        return false;
     }
     if let Some(note) = hindrance(assessment, forecast, node) {
         forecast.notes.push(note);
-        return;
+        return false;
     }
     hand_over(assessment, forecast, name, &|other| other != name);
-    let RestartStep { changes, reason, soak_ms } = step;
-    forecast.step(again(assessment, node, changes, soak_ms), reason);
+    true
 }
 
 /// Refuses the whole spec if any node cannot use its new certificates and no node has them yet.
@@ -214,7 +238,7 @@ fn whose(ill: &[&str]) -> String {
 
 /// Sorts restarts: unhealthy nodes first, then the canary, then zone by zone. The leader's zone
 /// comes last, and the leader last within it.
-fn restart_order(
+pub(crate) fn restart_order(
     assessment: &Assessment<'_>,
     nodes: &mut [&NodeSpec],
     is_healthy: impl Fn(&str) -> bool,

@@ -49,6 +49,8 @@ pub(crate) enum WaitReason {
     Pausing,
     /// Fenced by a recovery (R3).
     Fenced,
+    /// Its binary changes between stock etcd and `etcd-node`, which needs the member list.
+    SwitchWithoutQuorum,
     /// No row of the table matches.
     Unforeseen,
 }
@@ -67,6 +69,8 @@ pub(crate) enum BlockReason {
     LostDisk,
     CrashLoop,
     ClusterElsewhere,
+    /// It is stopped, and the spec's binary cannot open its data.
+    OtherFormat,
 }
 
 pub(crate) fn decision(condition: NodeCondition) -> NodeDecision {
@@ -81,6 +85,16 @@ pub(crate) fn decision(condition: NodeCondition) -> NodeDecision {
 pub(crate) fn decision_renewed(condition: NodeCondition) -> NodeDecision {
     let row = RENEWED.iter().find(|row| row.matches(condition));
     row.map_or_else(|| decision(condition), |row| row.decision)
+}
+
+/// The decision for a member whose data the spec's binary cannot open: it is replaced, or else left
+/// as it is.
+pub(crate) fn decision_switched(condition: NodeCondition) -> NodeDecision {
+    match decision_renewed(condition) {
+        NodeDecision::Restart => wait(WaitReason::SwitchWithoutQuorum),
+        NodeDecision::StartOwn => block(BlockReason::OtherFormat),
+        other => other,
+    }
 }
 
 /// One row. It matches if each state is among those listed.

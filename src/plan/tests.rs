@@ -7,6 +7,7 @@ mod lifetimes;
 mod model;
 mod places;
 mod random;
+mod releases;
 mod rights;
 mod stories;
 mod totality;

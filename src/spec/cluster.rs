@@ -188,6 +188,8 @@ pub struct Update {
     pub learner_steady: Duration,
     /// A learner that has not caught up within this time is removed.
     pub learner_limit: Duration,
+    /// Whether a minor upgrade may start from an older patch release than etcd requires.
+    pub skip_patch_check: bool,
 }
 
 /// `[recovery]`

@@ -348,6 +348,8 @@ pub(crate) const KEYS: &[Key] = &[
         "How long a learner must keep up with the leader before it is promoted."),
     key(Table::Update, "learner-limit", Kind::Duration, "`\"10m\"`",
         "A learner that has not caught up within this time is removed and its data archived, so that it does not block other changes."),
+    key(Table::Update, "skip-patch-check", Kind::Switch, "`false`",
+        "Allows an upgrade to 3.6 from below 3.5.32, or to 3.7 from below 3.6.11. See docs/operations/upgrades.md for the risks."),
     key(Table::Recovery, "mode", Kind::Text, "`\"ask\"`",
         "Response to permanent loss of quorum. `auto` recovers from the best remaining log, within the limits below, and also replaces a single member that has lost its data. `ask` reports the loss and waits for `etcd-manager recover`. `off` does not report it. See docs/recovery.md."),
     key(Table::Recovery, "after", Kind::Duration, "`\"2m\"`",

@@ -111,6 +111,7 @@ fn entry_version(raw: &RawSpec) -> u32 {
         (4, raw.has(Table::Auth)),
         (13, raw.section(Table::Tls).given("renew").is_some()),
         (14, raw.nodes.iter().any(|node| tls::file_keys().any(|key| node.given(key).is_some()))),
+        (14, raw.section(Table::Update).given("skip-patch-check").is_some()),
         (7, raw.has(Table::Recovery)),
         (14, crate::auto_recovery::unlimited_loss(raw.section(Table::Recovery)).is_some()),
         (14, flags::has_new(raw.nodes.iter().chain([raw.section(Table::Defaults)]))),
@@ -262,6 +263,7 @@ fn read_update(section: &Section) -> Update {
         canary: section.text("canary").map(|name| name.value.to_owned()),
         soak: duration("soak"),
         learner_steady: duration("learner-steady").unwrap_or(Duration::from_secs(1)),
+        skip_patch_check: section.switch("skip-patch-check").is_some_and(|on| *on.value),
         learner_limit: duration("learner-limit").unwrap_or(Duration::from_secs(600)),
     }
 }

@@ -38,6 +38,11 @@ fn says(version: &str, then: &str) -> String {
     format!("[ \"$1\" = --version ] && echo \"etcd Version: {version}\" && exit 0\n{then}")
 }
 
+/// Like [`says`], for a script that stands in for `etcd-node`.
+fn says_ours(then: &str) -> String {
+    says("3.5.21\netcd-node Version: 0.1.0", then)
+}
+
 fn pids(managed: &Managed) -> Result<Vec<i64>> {
     manager::pids(&managed.status()?)
 }
@@ -76,7 +81,7 @@ async fn a_binary_that_does_not_start_is_rolled_back() -> Result<()> {
     managed.write_spec(&good)?;
     ensure!(managed.run(&["apply", "cluster.toml"])?.code == 0);
     let before = pids(&managed)?;
-    let bad = program(&managed, "etcd-broken", &says("3.5.21", "exit 3"))?;
+    let bad = program(&managed, "etcd-broken", &says_ours("exit 3"))?;
     managed.write_spec(&spec(&bad, ""))?;
     let said = managed.run(&["apply", "cluster.toml"])?;
     ensure!(said.code != 0 && format!("{said:?}").contains("rolled back"), "{said:?}");
@@ -178,7 +183,7 @@ async fn binary_that_exits_while_monitored_is_rolled_back() -> Result<()> {
     ensure!(managed.run(&["apply", "cluster.toml"])?.code == 0);
     let before = pids(&managed)?;
     let mortal = format!("(sleep 4; kill -9 $$) & exec {}", ours.display());
-    let bad = program(&managed, "etcd-mortal", &says("3.5.21", &mortal))?;
+    let bad = program(&managed, "etcd-mortal", &says_ours(&mortal))?;
     managed.write_spec(&spec(&bad, update))?;
     let said = managed.run(&["apply", "cluster.toml"])?;
     ensure!(said.code == 1 && format!("{said:?}").contains("; rolled back"), "{said:?}");
@@ -221,7 +226,7 @@ fn versions_that_etcd_does_not_allow_are_refused() -> Result<()> {
 /// Follows upstream's upgrade notes, even if the cluster was stopped first.
 #[test]
 fn unsafe_upgrade_is_rejected() -> Result<()> {
-    // The reference 3.5 is new enough for this upgrade; `etcd-node` reports an older patch.
+    // `etcd-node` is a 3.5 that only a stock 3.5 can replace.
     let managed = Managed::new(3, &spec(&oracle::server(Kind::Ours)?, ""))?;
     ensure!(managed.run(&["apply", "cluster.toml"])?.code == 0);
     let before = pids(&managed)?;
@@ -230,8 +235,7 @@ fn unsafe_upgrade_is_rejected() -> Result<()> {
     let is_refused = || {
         let said = managed.run(&["apply", "cluster.toml"])?;
         let text = format!("{said:?}");
-        let is_named =
-            text.contains("alongside n1 (3.5.21)") && text.contains("first apply version 3.5.32");
+        let is_named = text.contains("switch to stock etcd 3.5.32");
         ensure!(said.code == 5 && is_named, "{text}");
         Ok(())
     };

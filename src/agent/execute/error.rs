@@ -50,6 +50,8 @@ pub(crate) enum StepError {
     NoRecordedMember(String),
     #[error("invalid member ID {member}: {reason}")]
     BadMemberId { member: String, reason: String },
+    #[error("invalid etcd release {0:?}")]
+    BadRelease(String),
     #[error("member {0} has never started")]
     MemberNeverStarted(MemberId),
 
@@ -60,6 +62,8 @@ pub(crate) enum StepError {
     StatusUnknown(String),
     #[error("the member ID of the new leader is unknown")]
     TransfereeUnknown,
+    #[error("not finished: {0}; apply again to continue")]
+    Unfinished(String),
     #[error("stopped waiting for {0}")]
     WaitAbandoned(String),
     #[error("cannot confirm the restart of {node} because its state is unknown: {reason}")]

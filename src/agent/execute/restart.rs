@@ -43,10 +43,11 @@ impl From<TaskError> for Failure {
 impl Step<'_> {
     /// Restarts a node, waits until it is healthy and monitors it for `soak_ms`. If the
     /// configuration changes, the previous one is committed first as a [`Trial`], so that any later
-    /// leader can roll back.
+    /// leader can roll back. `launch` overrides the spec's configuration.
     pub(crate) async fn restart(
         &self,
         node: &str,
+        launch: Option<Launch>,
         soak_ms: Option<u64>,
         changes: bool,
     ) -> Result<String, StepError> {
@@ -64,9 +65,31 @@ impl Step<'_> {
             self.commit(Entry::Trial { node: node.to_owned(), trial }).await?;
         }
         let stopped = self.order(node, Task::Stop { for_good: false }).await?;
-        let end = self.come_up(node, None, None, soak_ms).await;
+        let end = self.come_up(node, None, launch, soak_ms).await;
         let told = self.conclude(node, before, end).await?;
         Ok(StopOutcome::decode(&stopped).annotate(told))
+    }
+
+    /// Restarts a node on its current binary with a lower `snapshot-count`, and waits until its WAL
+    /// has no API v2 request after the newest snapshot. etcd has no call that takes a raft snapshot.
+    pub(crate) async fn take_snapshot(
+        &self,
+        node: &str,
+        count: usize,
+    ) -> Result<String, StepError> {
+        let seen = self.observe_node(node).await;
+        let mut launch = seen.as_ref().and_then(launch_of).ok_or(StepError::NotObserved)?;
+        launch.environment.insert("ETCD_SNAPSHOT_COUNT".to_owned(), count.to_string());
+        let told = self.restart(node, Some(launch), None, true).await?;
+        let limit = Instant::now() + self.spec.supervise.ready_timeout;
+        loop {
+            let facts = self.observe_node(node).await.and_then(|seen| seen.compatibility?.v2);
+            if matches!(facts, Some(Fact::Known(found)) if found.requests == 0) {
+                return Ok(told);
+            }
+            self.pause_until(limit, format!("the WAL of {node} still holds API v2 requests"))
+                .await?;
+        }
     }
 
     /// Whether a rollback is possible: `before` must fit the node's current data and peers.

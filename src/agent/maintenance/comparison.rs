@@ -4,7 +4,7 @@
 pub(crate) mod confirm;
 mod decide;
 pub(crate) mod examine;
-mod poll;
+pub(crate) mod poll;
 mod scene;
 mod schedule;
 

@@ -1,9 +1,11 @@
 //! Runs one step with its hooks and journal entries. Also takes the backup before a risky step, and
 //! resumes unconfirmed restarts.
 
+use std::collections::BTreeMap;
+
 use base::ErrorChain;
 use control::{ControlError, Entry, GoalOutcome, TrialEnd};
-use plan::{Action, NoteKind, Plan};
+use plan::{Action, NoteKind, Observation, Plan};
 use spec::{Goal, LaunchChange};
 use tokio::time::Instant;
 
@@ -14,7 +16,7 @@ use crate::{
         error::{StepError, result_text},
         execute,
     },
-    reconcile::{Reconciler, Turn, active::Active},
+    reconcile::{Reconciler, Turn, active::Active, switch::is_switched},
 };
 
 /// The final line of `destroy`.
@@ -61,7 +63,13 @@ pub(crate) async fn carry_out(
     Ok(result)
 }
 
-pub(crate) fn without_steps(goal: &Goal, plan: &Plan, late: bool) -> Turn {
+/// `lost` holds the nodes on lost hosts, which the final line names.
+pub(crate) fn without_steps(
+    goal: &Goal,
+    plan: &Plan,
+    lost: &BTreeMap<String, String>,
+    late: bool,
+) -> Turn {
     if plan.is_converged() {
         let reached = match goal {
             Goal::Converge(_) => "converged",
@@ -70,7 +78,12 @@ pub(crate) fn without_steps(goal: &Goal, plan: &Plan, late: bool) -> Turn {
             Goal::Restart { .. } => "restarted",
             Goal::Destroy { .. } => DESTROYED,
         };
-        return Turn::Over(GoalOutcome::Reached, reached.to_owned());
+        let stranded = plan
+            .notes
+            .iter()
+            .filter(|note| note.node.as_ref().is_some_and(|node| lost.contains_key(node)));
+        let text = stranded.fold(reached.to_owned(), |text, note| format!("{text}; except {note}"));
+        return Turn::Over(GoalOutcome::Reached, text);
     }
     if plan.has(NoteKind::Blocked) {
         return Turn::Over(GoalOutcome::Failed, plan.notes_of(NoteKind::Blocked));
@@ -92,18 +105,25 @@ pub(crate) fn only_fatal(error: ControlError) -> Result<(), ControlError> {
 }
 
 impl Reconciler {
-    /// Takes a backup before an upgrade or a destroy and, if no deltas are recorded, before a
+    /// Takes a backup before a change of binary or a destroy and, if no deltas are recorded, before a
     /// member is removed or moved. Returns `None` if no backup is due. A failed backup blocks only
-    /// an upgrade, because the other steps may be repairs.
+    /// a change of binary, because the other steps may be repairs.
     pub(crate) async fn back_up_first(
         &self,
         active: &mut Active,
         goal: &Goal,
         action: &Action,
+        observation: &Observation,
     ) -> Option<Turn> {
         let ends = matches!(goal, Goal::Destroy { .. });
-        let is_upgrade = matches!(action, Action::RestartNode { changes, .. }
-            if changes.iter().any(LaunchChange::is_of_program));
+        let is_upgrade = match action {
+            Action::RestartNode { changes, .. } => changes.iter().any(LaunchChange::is_of_program),
+            Action::TakeSnapshot { .. } | Action::EnableDowngrade { .. } => true,
+            Action::RemoveMember { node, .. } => {
+                is_switched(observation, node) && action.is_disruptive(observation)
+            }
+            _ => false,
+        };
         let is_risky =
             matches!(
                 action,
@@ -124,6 +144,12 @@ impl Reconciler {
         // The backup does not count against the request's timeout.
         active.deadline += begun.elapsed();
         if let Err(why) = taken {
+            if matches!(action, Action::EnableDowngrade { .. }) {
+                let reason = format!(
+                    "{action}: not started because the backup failed: {why}. Fix the cause, then apply again"
+                );
+                return Some(Turn::Over(GoalOutcome::Failed, reason));
+            }
             if is_upgrade {
                 let reason = format!(
                     "{action}: not started because the pre-upgrade backup failed: {why}. Fix the \

@@ -1,21 +1,21 @@
 //! Refuses the etcd upgrades that etcd's upgrade notes describe as unsafe. Each refusal links to
 //! its source.
 
-use base::flags::parse_bool;
+use base::versions::{Release, Version};
 use spec::Binary;
 
 use crate::{
     action::Note,
     check::{
         Case,
-        versions::{Release, Version, refused, started, versions},
+        versions::{refused, started, versions},
     },
-    observation::{NodeObservation, Process},
+    observation::{DataFormat, NodeObservation},
 };
 
-const V3_5: Release = Release { major: 3, minor: 5 };
-const V3_6: Release = Release { major: 3, minor: 6 };
-const V3_7: Release = Release { major: 3, minor: 7 };
+const V3_5: Release = Release::V3_5;
+const V3_6: Release = Release::V3_6;
+const V3_7: Release = Release::V3_7;
 
 const TO_3_5: &str = "https://etcd.io/docs/v3.5/upgrades/upgrade_3_5/";
 const TO_3_6: &str = "https://etcd.io/docs/v3.6/upgrades/upgrade_3_6/";
@@ -61,15 +61,25 @@ pub(crate) fn needed_patches_come_first(case: &Case<'_>) -> Vec<Note> {
         lacking.iter().map(|(name, version)| format!("{name} ({version})")).collect();
     let text =
         format!("cannot start etcd {wanted} alongside {}: {harm} ({source})", named.join(", "));
-    let remedy = if lacking.iter().any(|(name, _)| is_in_tree(case, name)) {
-        format!("stay on {}: `etcd-node` has not been tested with {to}", least.release)
+    let remedy = if lacking.iter().any(|(name, _)| is_in_tree(case, name) || is_ours(case, name)) {
+        format!(
+            "`etcd-node` cannot run alongside {to}: switch all nodes to stock etcd {least} or a later {} first",
+            least.release
+        )
+    } else if case.spec.update.skip_patch_check {
+        return Vec::new();
     } else {
         format!(
-            "first apply version {least} or a later {} to all nodes, then upgrade to {to}",
+            "first apply version {least} or a later {} to all nodes, then upgrade to {to}. If none is available, set `skip-patch-check = true` under [update] to accept the risk",
             least.release
         )
     };
     vec![refused(None, text, &remedy)]
+}
+
+/// Whether the node's data was written by `etcd-node`.
+fn is_ours(case: &Case<'_>, node: &str) -> bool {
+    case.observation.node(node).and_then(NodeObservation::format) == Some(DataFormat::EtcdNode)
 }
 
 /// Whether the spec runs `etcd-node` for this node.
@@ -118,30 +128,6 @@ pub(crate) fn no_log_form_that_is_gone(case: &Case<'_>) -> Vec<Note> {
     started(case).into_iter().filter_map(judge).collect()
 }
 
-/// etcd 3.6 has no v2 API, and does not start if v2 keys remain.
-pub(crate) fn no_keys_of_version_2_are_left_behind(case: &Case<'_>) -> Vec<Note> {
-    let judge = |(node, wanted): (&NodeObservation, Version)| {
-        let text = format!(
-            "it serves API v2, which etcd {wanted} does not support; that version does not start if v2 keys remain ({TO_3_6})"
-        );
-        let remedy = "confirm with `etcdutl check v2store` (3.5.32 or later) that no v2 keys \
-                      remain, remove `enable-v2` from the spec and apply it with the current \
-                      binary, then upgrade";
-        (wanted.release >= V3_6 && serves_v2(case, node))
-            .then(|| refused(Some(&node.name), text, remedy))
-    };
-    let earlier = upgraded(case).filter(|(node, _)| node.version().is_some());
-    earlier.filter_map(judge).collect()
-}
-
-/// Whether the spec or the running process enables the v2 API.
-fn serves_v2(case: &Case<'_>, node: &NodeObservation) -> bool {
-    let is_on = |value: Option<&String>| value.is_some_and(|it| parse_bool(it) == Ok(true));
-    let is_running_so = matches!(node.process.known(),
-        Some(Process::Running(run)) if is_on(run.launch.environment.get("ETCD_ENABLE_V2")));
-    is_running_so || is_on(case.spec.node(&node.name).and_then(|node| node.flags.get("enable-v2")))
-}
-
 /// The nodes that the plan starts on a newer release or for the first time, with their new
 /// versions.
 fn upgraded<'a>(case: &Case<'a>) -> impl Iterator<Item = (&'a NodeObservation, Version)> {
@@ -187,6 +173,9 @@ mod tests {
         let said = refusals(&scene("3.5.31", "3.6.14"));
         assert!(said.contains("n1 (3.5.31), n2 (3.5.31)") && said.contains("version 3.5.32"));
         assert!(refusals(&scene("3.6.10", "3.7.0")).contains("version 3.6.11"));
+        let mut waived = scene("3.5.16", "3.6.14");
+        waived.spec.update.skip_patch_check = true;
+        assert_eq!(refusals(&waived), "");
         let mut one = scene("3.5.33", "3.6.14");
         one.status("n2").version = "3.5.1".to_owned();
         let said = refusals(&one);
@@ -253,7 +242,7 @@ mod tests {
     fn the_v2_api_must_be_disabled_before_3_6() {
         let mut scene = scene("3.5.33", "3.6.14");
         scene.edit("enable-v2", "1");
-        assert!(refusals(&scene).contains("etcdutl check v2store"));
+        assert!(refusals(&scene).contains("remove `enable-v2`"));
         scene.edit("enable-v2", "false");
         assert_eq!(refusals(&scene), "");
         let Fact::Known(Process::Running(run)) = &mut scene.see("n1").process else {

@@ -1,57 +1,17 @@
 //! etcd's version rules: upgrade one minor version at a time, never run below the cluster version,
 //! and never switch to a binary of unknown version.
 
-use std::fmt;
+use base::versions::{Release, Version};
+use spec::Binary;
 
 use crate::{
     action::{Action, Note, NoteKind},
+    assessment::other_format,
     check::Case,
+    downgrade,
     observation::{DataDir, Fact, NodeObservation, Process},
+    release::note,
 };
-
-/// A major and minor version, which determine etcd's compatibility.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Release {
-    pub(crate) major: u32,
-    pub(crate) minor: u32,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Version {
-    pub(crate) release: Release,
-    pub(crate) patch: u32,
-}
-
-impl Version {
-    /// Parses versions such as `3.5.1` and `3.6.0-rc.1`.
-    fn parse(version: &str) -> Option<Self> {
-        let (numbers, _) = version.split_once('-').unwrap_or((version, ""));
-        let mut numbers = numbers.split('.');
-        let mut next = || numbers.next()?.parse().ok();
-        let release = Release { major: next()?, minor: next()? };
-        Some(Self { release, patch: next().unwrap_or(0) })
-    }
-}
-
-impl fmt::Display for Release {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.major, self.minor)
-    }
-}
-
-impl fmt::Display for Version {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.release, self.patch)
-    }
-}
-
-impl NodeObservation {
-    /// The running version, or else the last one seen.
-    pub(crate) fn version(&self) -> Option<Version> {
-        let running = self.status.known().map(|status| &status.version);
-        Version::parse(running.or(self.last_version.as_ref())?)
-    }
-}
 
 /// Before a node is restarted with another binary or user, that binary must have reported its
 /// version when run as that user.
@@ -97,22 +57,65 @@ pub(crate) fn one_minor_version_at_a_time(case: &Case<'_>) -> Vec<Note> {
 
 /// A member older than the cluster version refuses to start and may be unable to read its data. The
 /// cluster version is that of the oldest member, so a rollback is possible until all members have
-/// been upgraded.
+/// been upgraded. After that, only the downgrade protocol lowers it.
 pub(crate) fn no_program_older_than_the_cluster(case: &Case<'_>) -> Vec<Note> {
-    let answering = case.observation.nodes.iter().filter(|node| node.status.known().is_some());
-    let oldest = answering.filter_map(NodeObservation::version).map(|it| it.release).min();
-    let Some(oldest) = oldest else { return Vec::new() };
+    let Some(oldest) = case.observation.oldest_release() else { return Vec::new() };
+    let enabled =
+        case.actions().fold(case.observation.downgrade_target(), |enabled, action| match action {
+            Action::EnableDowngrade { to } => Release::parse(to),
+            Action::CancelDowngrade => None,
+            _ => enabled,
+        });
     let judge = |(node, wanted): (&NodeObservation, Version)| {
         let wanted = wanted.release;
-        let text = format!(
-            "cannot downgrade to etcd {wanted}: every member runs {oldest} or later, and etcd does not start below the cluster version"
-        );
-        let remedy = format!(
-            "stay on {oldest}. To downgrade, restore a snapshot into a new {wanted} cluster, or follow etcd's manual downgrade procedure"
-        );
-        (wanted < oldest).then(|| refused(Some(&node.name), text, &remedy))
+        if wanted >= oldest
+            || enabled == Some(wanted)
+            || node.changes_format() && node.is_program_ours
+        {
+            return None;
+        }
+        let (text, remedy) = downgrade::unsupported(oldest, wanted).unwrap_or_else(|| {
+            (
+                format!("cannot start {wanted} below the cluster version {oldest} before a downgrade is enabled"),
+                format!("start all nodes on {oldest}, then change `binary` and run `etcd-manager apply`"),
+            )
+        });
+        Some(refused(Some(&node.name), text, &remedy))
     };
     started(case).into_iter().filter_map(judge).collect()
+}
+
+/// Stock etcd and `etcd-node` are never started on each other's data.
+pub(crate) fn no_program_starts_on_the_other_format(case: &Case<'_>) -> Vec<Note> {
+    let in_tree = Binary::InTree.resolve(&case.observation.manager);
+    let restarted: Vec<&str> = case.actions().filter_map(Action::restarted).collect();
+    let judge = |name: &str| {
+        let node = case.observation.node(name)?;
+        let running = match node.process.known()? {
+            // Such a start only takes over the running process.
+            process if process.is_alive() && !restarted.contains(&name) => return None,
+            Process::Running(run) => Some(&run.launch.binary),
+            _ => None,
+        };
+        if node.changes_format() {
+            let remedy = "run `etcd-manager apply`, which replaces the member";
+            return Some(refused(Some(name), other_format(Some(node)), remedy));
+        }
+        // An older agent does not report the format, so the path of the binary must do.
+        let wanted = case.spec.node(name)?;
+        let crosses = if *running? == in_tree {
+            !node.next_program()?.is_ours
+        } else {
+            wanted.binary == Binary::InTree
+        };
+        let text = format!(
+            "cannot switch between stock etcd and `etcd-node`: the agent on {} is too old",
+            wanted.host
+        );
+        (node.compatibility.is_none() && crosses)
+            .then(|| refused(Some(name), text, "upgrade etcd-manager on that host"))
+    };
+    case.started().into_iter().filter_map(judge).collect()
 }
 
 /// The oldest release of any member, which the cluster version converges to.
@@ -137,19 +140,14 @@ pub(crate) fn versions<'a>(case: &Case<'a>) -> impl Iterator<Item = (&'a str, Ve
 pub(crate) fn started<'a>(case: &Case<'a>) -> Vec<(&'a NodeObservation, Version)> {
     let nodes = case.actions().filter_map(|action| match action {
         Action::StartNode { node } => case.observation.node(node),
+        Action::TakeSnapshot { .. } => None,
         action => case.observation.node(action.restarted()?),
     });
     nodes.filter_map(|node| Some((node, Version::parse(node.program.known()?)?))).collect()
 }
 
 pub(crate) fn refused(node: Option<&str>, text: String, remedy: &str) -> Note {
-    Note {
-        kind: NoteKind::Refused,
-        rule: None,
-        node: node.map(str::to_owned),
-        text,
-        remedy: remedy.to_owned(),
-    }
+    note(NoteKind::Refused, node, text, remedy)
 }
 
 #[cfg(test)]

@@ -116,6 +116,11 @@ impl Model {
                 let found = found.ok_or_else(|| format!("{member} is no member"))?;
                 found.peer_urls.clone_from(peer_urls);
             }
+            Action::EnableDowngrade { .. }
+            | Action::CancelDowngrade
+            | Action::TakeSnapshot { .. } => {
+                return Err(format!("the model has one version only: {action}"));
+            }
             Action::Archive { node } => self.archive(node),
             Action::PutAway { node } => self.put_away(node),
             Action::EndLineage => {

@@ -62,7 +62,7 @@ fn binary_is_accepted_once_it_is_executable() -> Result<()> {
     let path = place.path().join("etcd");
     let managed = Managed::new(1, "")?;
     apply(&managed)?;
-    install(&oracle::server(Kind::Real35)?, &path)?;
+    install(&oracle::server(Kind::Ours)?, &path)?;
     let mode = |mode| fs::set_permissions(&path, fs::Permissions::from_mode(mode));
     mode(0o644)?;
     managed.write_spec(&format!("[defaults]\nbinary = \"{}\"\n", path.display()))?;

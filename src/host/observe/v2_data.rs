@@ -1,0 +1,201 @@
+//! Finds the API v2 keys and requests in a stock member's newest snapshot and in the WAL after it.
+//! The files are read because a member that has the API disabled does not reveal them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
+
+use base::{ErrorChain, Index};
+use disk::Disk;
+use parking_lot::Mutex;
+use plan::{Fact, V2Data};
+use prost::Message as _;
+use serde::{Deserialize, de::IgnoredAny};
+use spec::DataPlace;
+use tokio::{sync::watch, time::Instant};
+use wal::{WalError, snap::SnapDir};
+use wire::{
+    etcdserverpb::InternalRaftRequest,
+    raftpb::{Entry, EntryType},
+    v2pb, walpb,
+};
+
+/// How long an observation waits for a scan, which then continues in the background.
+const WAIT_MAX: Duration = Duration::from_millis(700);
+/// A busy member's result is reused for this multiple of the time that the scan took.
+const REUSE_FACTOR: u32 = 10;
+/// The number of keys that are reported by name.
+const NAMES_MAX: usize = 5;
+const METHODS: [&str; 5] = ["PUT", "POST", "DELETE", "QGET", "SYNC"];
+
+/// The latest scan of each data directory.
+#[derive(Debug, Default)]
+pub(crate) struct V2Scans(Mutex<BTreeMap<PathBuf, Scan>>);
+
+#[derive(Debug)]
+struct Scan {
+    /// The member's applied index when the scan started; `None` if it did not answer.
+    applied: Option<Index>,
+    /// The result and the time until which it may be reused; `None` while the scan runs.
+    outcome: watch::Receiver<Option<(Fact<V2Data>, Instant)>>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ScanError {
+    #[error(transparent)]
+    Wal(#[from] WalError),
+    #[error("the snapshot does not hold a v2 store")]
+    Store(#[from] serde_json::Error),
+}
+
+impl V2Scans {
+    pub(super) async fn of(
+        &self,
+        disk: &Arc<dyn Disk>,
+        place: DataPlace,
+        applied: Option<Index>,
+    ) -> Fact<V2Data> {
+        let mut outcome = self.current(disk, place, applied);
+        let waited = tokio::time::timeout(WAIT_MAX, outcome.wait_for(Option::is_some)).await;
+        let found = waited.ok().and_then(|ready| Some(ready.ok()?.as_ref()?.0.clone()));
+        found.unwrap_or_else(|| Fact::Unknown("its WAL is being read".to_owned()))
+    }
+
+    /// Returns the latest scan, after starting a new one if that is outdated.
+    fn current(
+        &self,
+        disk: &Arc<dyn Disk>,
+        place: DataPlace,
+        applied: Option<Index>,
+    ) -> watch::Receiver<Option<(Fact<V2Data>, Instant)>> {
+        let mut scans = self.0.lock();
+        let is_current = |scan: &&Scan| match &*scan.outcome.borrow() {
+            None => scan.outcome.has_changed().is_ok(),
+            Some((found, until)) => {
+                let is_idle = applied.is_some() && applied == scan.applied;
+                Instant::now() < *until || is_idle && found.known().is_some_and(V2Data::is_empty)
+            }
+        };
+        if let Some(scan) = scans.get(&place.data_dir).filter(is_current) {
+            return scan.outcome.clone();
+        }
+        let (publish, outcome) = watch::channel(None);
+        scans.insert(place.data_dir.clone(), Scan { applied, outcome: outcome.clone() });
+        let disk = disk.clone();
+        tokio::task::spawn_blocking(move || {
+            let begun = Instant::now();
+            let found = scan(&disk, &place)
+                .map_or_else(|error| Fact::Unknown(ErrorChain(&error).to_string()), Fact::Known);
+            publish.send_replace(Some((found, Instant::now() + begun.elapsed() * REUSE_FACTOR)));
+        });
+        outcome
+    }
+}
+
+/// A read that races with the member's writes may fail. The next observation repeats it.
+fn scan(disk: &Arc<dyn Disk>, place: &DataPlace) -> Result<V2Data, ScanError> {
+    let snapshots = SnapDir::new(disk.clone(), &place.data_dir.join("member/snap")).examine()?;
+    let (mut mark, mut keys) = (walpb::Snapshot::default(), BTreeSet::new());
+    if let Some(newest) = snapshots.into_iter().rev().find_map(|file| file.content.ok()) {
+        (mark.term, mark.index) = (newest.metadata.term, newest.metadata.index);
+        keys = stored_keys(&newest.data.unwrap_or_default())?;
+    }
+    let replay = wal::read_behind(&**disk, &place.log(), &mark)?;
+    Ok(summarize(keys, &replay.entries))
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Store {
+    root: Directory<Directory<IgnoredAny>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Directory<T> {
+    children: Option<BTreeMap<String, T>>,
+}
+
+/// The top-level keys and directories of a v2 store. etcd keeps them under `/1`.
+fn stored_keys(store: &[u8]) -> Result<BTreeSet<String>, serde_json::Error> {
+    let store: Store = serde_json::from_slice(store)?;
+    let keys = store.root.children.and_then(|mut all| all.remove("1")?.children);
+    Ok(keys.unwrap_or_default().into_keys().collect())
+}
+
+/// Applies the entries to the top-level keys. Every write counts as successful.
+fn summarize(mut keys: BTreeSet<String>, entries: &[Entry]) -> V2Data {
+    let mut requests = 0;
+    for request in entries.iter().filter_map(v2_request) {
+        // `/0` holds the members and the cluster version, which every 3.5 writes this way.
+        requests += usize::from(request.method != "PUT" || !request.path.starts_with("/0/"));
+        let Some(path) = request.path.strip_prefix("/1/") else { continue };
+        let (top, below) = path.split_once('/').unwrap_or((path, ""));
+        match request.method.as_str() {
+            "PUT" | "POST" if !top.is_empty() => {
+                keys.insert(top.to_owned());
+            }
+            "DELETE" if below.is_empty() => {
+                keys.remove(top);
+            }
+            _ => {}
+        }
+    }
+    V2Data {
+        keys: keys.len(),
+        examples: keys.iter().take(NAMES_MAX).map(|key| format!("/{key}")).collect(),
+        requests,
+        entries: entries.len(),
+    }
+}
+
+fn v2_request(entry: &Entry) -> Option<v2pb::Request> {
+    let payload = entry.data.clone().filter(|_| entry.r#type() == EntryType::EntryNormal)?;
+    let decode = |payload: bytes::Bytes| {
+        let request = v2pb::Request::decode(payload).ok()?;
+        METHODS.contains(&request.method.as_str()).then_some(request)
+    };
+    decode(payload.clone()).or_else(|| decode(InternalRaftRequest::decode(payload).ok()?.v2))
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::etcdserverpb::PutRequest;
+
+    use super::*;
+
+    fn entry(payload: Vec<u8>) -> Entry {
+        Entry { data: Some(payload.into()), ..Entry::default() }
+    }
+
+    fn v2(method: &str, path: &str) -> Entry {
+        let (method, path) = (method.to_owned(), path.to_owned());
+        entry(v2pb::Request { id: 1, method, path, ..Default::default() }.encode_to_vec())
+    }
+
+    #[test]
+    fn membership_entries_and_v3_writes_are_not_v2_data() {
+        let put = PutRequest { key: "k".into(), ..Default::default() };
+        let put = InternalRaftRequest { put: Some(put), ..Default::default() };
+        let entries = [v2("PUT", "/0/version"), entry(put.encode_to_vec()), Entry::default()];
+        assert!(summarize(BTreeSet::new(), &entries).is_empty());
+    }
+
+    #[test]
+    fn the_log_is_applied_to_the_keys_of_the_snapshot() {
+        let store = br#"{"Root":{"Children":{"0":{"Children":{"members":{}}},
+            "1":{"Children":{"old":{"Children":null},"gone":{"Children":null}}}}}}"#;
+        let entries = [
+            v2("DELETE", "/1/gone"),
+            v2("PUT", "/1/dir/key"),
+            v2("DELETE", "/1/dir/key"),
+            v2("QGET", ""),
+        ];
+        let found = summarize(stored_keys(store).unwrap(), &entries);
+        assert_eq!(found.examples, ["/dir", "/old"], "an emptied directory remains");
+        assert_eq!((found.keys, found.requests, found.entries), (2, 4, 4));
+    }
+}

@@ -1,0 +1,95 @@
+//! Keeps API v2 data from becoming unreachable, or from stopping a member, when the binary changes.
+
+use base::{
+    flags::parse_bool,
+    versions::{Capability, Program},
+};
+
+use crate::{
+    action::{Action, Note},
+    check::{
+        Case,
+        versions::{refused, started},
+    },
+    observation::{DataDir, NodeObservation, Process, V2Data},
+};
+
+const SOURCE: &str = "https://etcd.io/docs/v3.6/upgrades/upgrade_3_6/#v2-store";
+/// With this value of `v2-deprecation`, etcd 3.6 starts although v2 keys remain.
+const SKIP_CHECK: &str = "write-only-skip-check";
+
+/// One note at most, because all members hold the same keys.
+pub(crate) fn v2_data_is_not_left_behind(case: &Case<'_>) -> Vec<Note> {
+    let judge = |node: &NodeObservation| {
+        let (last, next) = (node.version()?.release, node.next_program()?);
+        if next.can(Capability::ApiV2) {
+            let is_disabled_by_default =
+                last.can(Capability::ApiV2ByDefault) && !next.can(Capability::ApiV2ByDefault);
+            return default_changes(case, node, next).filter(|_| is_disabled_by_default);
+        }
+        let is_new = last < next.release() || node.changes_format();
+        if !is_new || !last.can(Capability::ApiV2) {
+            return None;
+        }
+        keys_remain(case, node, next)
+            .or_else(|| is_served(case, node, next))
+            .or_else(|| requests_remain(case, node, next))
+    };
+    started(case).into_iter().find_map(|(node, _)| judge(node)).into_iter().collect()
+}
+
+fn flag<'a>(case: &Case<'a>, node: &NodeObservation, name: &str) -> Option<&'a String> {
+    case.spec.node(&node.name)?.flags.get(name)
+}
+
+fn described(found: &V2Data) -> String {
+    let more = found.keys.saturating_sub(found.examples.len());
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    format!("it holds API v2 keys ({:?}{more})", found.examples)
+}
+
+/// 3.3 serves API v2 by default, and 3.4 does not. The spec must decide if there are keys.
+fn default_changes(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
+    let holds = match node.v2().and_then(|fact| fact.known()) {
+        _ if flag(case, node, "enable-v2").is_some() => return None,
+        _ if node.data_dir.known() == Some(&DataDir::Empty) => return None,
+        Some(found) if found.keys == 0 => return None,
+        Some(found) => described(found),
+        None => "it may hold API v2 keys".to_owned(),
+    };
+    let text = format!("{holds}, and {next} does not serve that API by default");
+    let remedy = "set `enable-v2 = true` in the spec's flags to keep serving the keys, or `enable-v2 = false` if no client needs them";
+    Some(refused(Some(&node.name), text, remedy))
+}
+
+fn keys_remain(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
+    let found = node.v2()?.known().filter(|found| found.keys > 0)?;
+    let is_waived = flag(case, node, "v2-deprecation").is_some_and(|stage| stage == SKIP_CHECK);
+    if is_waived && !next.is_ours {
+        return None;
+    }
+    let text = format!("{}, and {next} has no API v2", described(found));
+    let remedy = "with the current binary and `enable-v2 = true`, copy the keys that you need to API v3 and delete them all (`curl -X DELETE 'URL/v2/keys/KEY?recursive=true'`); remove `enable-v2` and apply; then change `binary`";
+    Some(refused(Some(&node.name), text, remedy))
+}
+
+/// While any member serves API v2, even its health checks add v2 requests to the log. `etcd-node`
+/// applies those, so for it only the spec matters.
+fn is_served(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
+    let is_on = |value: Option<&String>| value.is_some_and(|it| parse_bool(it) == Ok(true));
+    let runs_so = matches!(node.process.known(),
+        Some(Process::Running(run)) if is_on(run.launch.environment.get("ETCD_ENABLE_V2")));
+    let text = format!("it serves API v2, which {next} does not support ({SOURCE})");
+    let remedy = "move its clients to API v3, remove `enable-v2` from the spec and apply it with the current binary, then change `binary`";
+    (is_on(flag(case, node, "enable-v2")) || runs_so && !next.is_ours)
+        .then(|| refused(Some(&node.name), text, remedy))
+}
+
+/// etcd 3.6 panics on a v2 request in the part of the WAL that it replays.
+fn requests_remain(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
+    node.v2_requests_in_the_way()?;
+    let is_snapshot = |action: &Action| matches!(action, Action::TakeSnapshot { node: it, .. } if *it == node.name);
+    let text = format!("its WAL holds API v2 requests, on which {next} would panic");
+    let remedy = "start the node with its previous binary, then upgrade with `etcd-manager apply`, which has it take a snapshot first";
+    (!case.actions().any(is_snapshot)).then(|| refused(Some(&node.name), text, remedy))
+}

@@ -1,0 +1,147 @@
+//! Plans etcd's downgrade protocol: enable the downgrade, wait until every member has lowered its
+//! storage version, then restart the members. etcd holds the protocol's state, so an interrupted
+//! downgrade resumes from the observation alone.
+
+use base::versions::{Capability, Release};
+
+use crate::{
+    action::{Action, Note, NoteKind},
+    assessment::Assessment,
+    forecast::Forecast,
+    membership,
+    observation::NodeObservation,
+    preconditions,
+    release::note,
+    table::NodeDecision,
+};
+
+const ENABLE: &str = "a verified backup is taken first; etcd then lowers the cluster version, and each member its storage version";
+
+/// Plans the step that enables or cancels a downgrade. Returns `None` if members must not be
+/// changed or restarted yet.
+pub(crate) fn prepare(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> {
+    let observation = assessment.observation;
+    let Some(oldest) = observation.oldest_release() else { return Some(()) };
+    let mut enabled = observation.downgrade_target();
+    if let Some(why) = enabled.and_then(|to| reason_to_cancel(assessment, to, oldest))
+        && observation.members.known().is_some()
+    {
+        forecast.step(Action::CancelDowngrade, why);
+        enabled = None;
+    }
+    // A switch to `etcd-node` has its own refusal.
+    let next = nodes(assessment).filter(|node| !node.changes_format());
+    let next = next.filter_map(NodeObservation::next_program).filter(|next| !next.is_ours);
+    let Some(to) = next.map(|next| next.release()).min().filter(|to| *to <= oldest) else {
+        return Some(());
+    };
+    let lagging = nodes(assessment).find(|node| {
+        node.wanted_release().is_some_and(|wanted| wanted == to && node.has_storage_above(to))
+    });
+    if to == oldest {
+        let Some(node) = lagging else { return Some(()) };
+        let text = format!("its restart waits until it has lowered its storage version to {to}");
+        forecast.notes.push(note(NoteKind::Wait, Some(&node.name), text, ""));
+        return None;
+    }
+    if enabled == Some(to) && lagging.is_none() && !changes_members(assessment) {
+        return Some(());
+    }
+    if let Some(note) = refusal(assessment, oldest, to).or_else(|| obstacle(assessment, forecast)) {
+        forecast.notes.push(note);
+        return None;
+    }
+    forecast.step(Action::EnableDowngrade { to: to.to_string() }, ENABLE);
+    Some(())
+}
+
+/// The observations of the spec's nodes.
+fn nodes<'a>(assessment: &'a Assessment<'_>) -> impl Iterator<Item = &'a NodeObservation> {
+    assessment.spec.nodes.iter().filter_map(|node| assessment.observation.node(&node.name))
+}
+
+/// Once one member runs the older release, it keeps the cluster version low without the protocol.
+fn reason_to_cancel(assessment: &Assessment<'_>, to: Release, oldest: Release) -> Option<String> {
+    if nodes(assessment).filter_map(NodeObservation::wanted_release).any(|wanted| wanted != to) {
+        return Some(format!("a downgrade to {to} is enabled, but the spec does not ask for {to}"));
+    }
+    let why = "etcd admits no new member while a downgrade is enabled";
+    (oldest <= to && changes_members(assessment)).then(|| why.to_owned())
+}
+
+fn changes_members(assessment: &Assessment<'_>) -> bool {
+    let joins = [NodeDecision::Join, NodeDecision::Rejoin, NodeDecision::Replace];
+    let is_changed = |node: &spec::NodeSpec| {
+        assessment.decision(&node.name).is_some_and(|decision| joins.contains(&decision))
+            || membership::listed(assessment, &node.name).is_some_and(|member| member.learner)
+            || membership::has_outdated_peer_urls(assessment, node)
+    };
+    assessment.spec.nodes.iter().any(is_changed)
+        || membership::dropped(assessment).iter().any(|it| it.listed.is_some())
+}
+
+/// Why etcd has no protocol for this downgrade, and the route that works instead.
+pub(crate) fn unsupported(from: Release, to: Release) -> Option<(String, String)> {
+    let previous = Release { minor: from.minor.saturating_sub(1), ..from };
+    let restore = format!(
+        "create a new {to} cluster and copy the data with `etcd-manager backup export` and `etcd-manager restore`"
+    );
+    let (why, remedy) = if !from.can(Capability::Downgrade) {
+        (format!("{from} has no downgrade protocol"), format!("stay on {from}, or {restore}"))
+    } else if to >= previous {
+        return None;
+    } else if (Release { minor: to.minor + 1, ..to }).can(Capability::Downgrade) {
+        let remedy = format!("downgrade to {previous} first, then to this version");
+        ("it downgrades one minor version at a time".to_owned(), remedy)
+    } else {
+        (format!("no downgrade protocol leads to {to}"), restore)
+    };
+    let text = format!(
+        "cannot downgrade from {from} to {to}: etcd does not start below the cluster version, and {why}"
+    );
+    Some((text, remedy))
+}
+
+fn refusal(assessment: &Assessment<'_>, from: Release, to: Release) -> Option<Note> {
+    let refused = |node: Option<&str>, why: &str, remedy: &str| {
+        Some(note(NoteKind::Refused, node, format!("cannot downgrade to {to}: {why}"), remedy))
+    };
+    if let Some((text, remedy)) = unsupported(from, to) {
+        return Some(note(NoteKind::Refused, None, text, &remedy));
+    }
+    if changes_members(assessment) || !membership::unknown_members(assessment).is_empty() {
+        let remedy = format!("make the members match the spec on {from} first, then downgrade");
+        return refused(None, "the members differ from the spec", &remedy);
+    }
+    let stays = |node: &&NodeObservation| node.wanted_release().is_some_and(|it| it != to);
+    if let Some(node) = nodes(assessment).find(stays) {
+        let why = "a downgrade covers the whole cluster, but this node has another version";
+        return refused(Some(&node.name), why, &format!("set `binary` to a {to} for all nodes"));
+    }
+    let is_old = |node: &&NodeObservation| node.is_healthy() && node.compatibility.is_none();
+    if let Some(node) = nodes(assessment).find(is_old) {
+        let host = assessment.spec.node(&node.name).map_or("its host", |node| &node.host);
+        let why = format!("the agent on {host} does not report storage versions");
+        return refused(Some(&node.name), &why, "upgrade etcd-manager on that host");
+    }
+    if assessment.spec.backup.is_none() {
+        let why = "a verified backup must be taken first, and the spec has no `[backup]`";
+        return refused(None, why, "add a `[backup]` section with `to = \"DIRECTORY\"`");
+    }
+    None
+}
+
+/// Every member must take part, because each lowers its own storage version.
+fn obstacle(assessment: &Assessment<'_>, forecast: &Forecast) -> Option<Note> {
+    if let Some(missing) = preconditions::note(assessment, None, "the downgrade cannot be enabled")
+    {
+        return Some(missing);
+    }
+    let is_ready = |node: &str| {
+        forecast.is_healthy(node)
+            && assessment.seen(node).is_some_and(|seen| seen.status.known().is_some())
+    };
+    let waiting = assessment.spec.nodes.iter().find(|node| !is_ready(&node.name))?;
+    let text = "the downgrade waits until this node is healthy".to_owned();
+    Some(note(NoteKind::Wait, Some(&waiting.name), text, ""))
+}

@@ -1,0 +1,103 @@
+//! Interprets the observed facts about versions: the binary that each node runs, the one that it
+//! should run, and the data that the change affects.
+
+use base::versions::{Capability, Program, Release, Version};
+
+use crate::{
+    action::{Note, NoteKind},
+    observation::{DataDir, DataFormat, Fact, NodeObservation, Observation, V2Data},
+};
+
+impl NodeObservation {
+    /// The running version, or else the last one seen.
+    pub(crate) fn version(&self) -> Option<Version> {
+        let running = self.status.known().map(|status| &status.version);
+        Version::parse(running.or(self.last_version.as_ref())?)
+    }
+
+    /// The spec's binary, unless the node already runs it.
+    pub(crate) fn next_program(&self) -> Option<Program> {
+        Program::parse(self.program.known()?, self.is_program_ours)
+    }
+
+    /// The release of the spec's binary, whether or not the node already runs it.
+    pub(crate) fn wanted_release(&self) -> Option<Release> {
+        let running = || Release::parse(&self.status.known()?.version);
+        self.next_program().map(Program::release).or_else(running)
+    }
+
+    /// The format of the member's data, if its directory holds a member.
+    pub(crate) fn format(&self) -> Option<DataFormat> {
+        let is_formed = matches!(self.data_dir, Fact::Known(DataDir::Formed { .. }));
+        self.compatibility.as_ref()?.format.filter(|_| is_formed)
+    }
+
+    /// Whether the spec's binary cannot open the member's data, because one of them is `etcd-node`'s
+    /// and the other is stock etcd's.
+    #[must_use]
+    pub fn changes_format(&self) -> bool {
+        let both = self.format().zip(self.next_program());
+        both.is_some_and(|(format, next)| next.is_ours != (format == DataFormat::EtcdNode))
+    }
+
+    /// Whether the spec's binary lacks API v2, or disables it by default, while the current one does
+    /// not. Only then is the member's v2 data examined.
+    #[must_use]
+    pub fn leaves_v2(&self) -> bool {
+        let Some((last, next)) = self.version().zip(self.next_program()) else { return false };
+        let loses = |capability| last.release.can(capability) && !next.can(capability);
+        self.format() == Some(DataFormat::Stock)
+            && (loses(Capability::ApiV2) || loses(Capability::ApiV2ByDefault))
+    }
+
+    pub(crate) fn v2(&self) -> Option<&Fact<V2Data>> {
+        self.compatibility.as_ref()?.v2.as_ref()
+    }
+
+    /// The v2 data, if the spec's binary would panic while it replays the WAL.
+    pub(crate) fn v2_requests_in_the_way(&self) -> Option<&V2Data> {
+        let replays = self.next_program()?.can(Capability::V2Keys);
+        self.v2()?.known().filter(|found| found.requests > 0 && !replays)
+    }
+
+    /// Whether the member reports a storage version that `release` cannot open.
+    #[must_use]
+    pub fn has_storage_above(&self, release: Release) -> bool {
+        let stored = self.compatibility.as_ref().and_then(|it| it.storage_version.as_deref());
+        stored.and_then(Release::parse).is_some_and(|stored| stored > release)
+    }
+
+    /// The target of the downgrade that this member reports as enabled.
+    #[must_use]
+    pub fn downgrade_target(&self) -> Option<Release> {
+        Release::parse(self.compatibility.as_ref()?.downgrade_to.as_deref()?)
+    }
+}
+
+impl Observation {
+    /// The target of the downgrade that any member reports as enabled.
+    #[must_use]
+    pub fn downgrade_target(&self) -> Option<Release> {
+        self.nodes.iter().find_map(NodeObservation::downgrade_target)
+    }
+
+    /// The oldest release of any member, which bounds the cluster version. `None` if no member
+    /// answers.
+    #[must_use]
+    pub fn oldest_release(&self) -> Option<Release> {
+        let is_member = |node: &&NodeObservation| match (&node.data_dir, self.members.known()) {
+            _ if node.status.known().is_some() => true,
+            (Fact::Known(DataDir::Formed { member, .. }), Some(all)) => {
+                all.iter().any(|it| it.id == *member)
+            }
+            _ => false,
+        };
+        let versions = self.nodes.iter().filter(is_member).filter_map(NodeObservation::version);
+        let answers = self.nodes.iter().any(|node| node.status.known().is_some());
+        versions.map(|version| version.release).min().filter(|_| answers)
+    }
+}
+
+pub(crate) fn note(kind: NoteKind, node: Option<&str>, text: String, remedy: &str) -> Note {
+    Note { kind, rule: None, node: node.map(str::to_owned), text, remedy: remedy.to_owned() }
+}
