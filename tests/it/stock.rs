@@ -1,3 +1,4 @@
 //! Operations that involve stock etcd 3.3 to 3.7.
 
 mod migrate;
+mod upgrades;
