@@ -1,46 +1,26 @@
-//! The reference versions that the differential tests do not cover: the manager runs each, and its `etcdctl` works with
-//! `etcd-node`.
+//! Every supported version of stock etcd: the table of flags matches its binary, the manager passes
+//! it the right flags and runs its whole lifecycle, and its `etcdctl` works with `etcd-node`.
 
-use anyhow::{Context, Result, ensure};
+mod directories;
+mod lifecycle;
+mod settings;
+mod table;
+
+use anyhow::Result;
 
 use crate::harness::{
     cluster::Cluster,
     ctl,
-    manager::Managed,
     oracle::{self, Kind, Version},
 };
 
-fn forms_and_restarts(kind: Kind) -> Result<()> {
-    let version = kind.version().context("a stock version")?;
-    let spec = format!("[defaults]\nbinary = \"{}\"\n", oracle::server(kind)?.display());
-    let managed = Managed::new(3, &spec)?;
-    managed.ended(&["apply", "cluster.toml"], 0)?;
-    ctl::ok(version, &managed.endpoints(), &["put", "key", "value"])?;
-    managed.ended(&["restart", "n1"], 0)?;
-
-    let status = managed.status()?;
-    let members = status["members"].as_array().context("members")?;
-    assert_eq!(members.len(), 3);
-    for member in members {
-        ensure!(member["version"] == version.number() && member["health"] == "healthy", "{member}");
-    }
-    assert_eq!(ctl::ok(version, &managed.urls()[0], &["get", "key"])?, "key\nvalue\n");
-    Ok(())
-}
-
-#[test]
-fn the_manager_runs_etcd_3_3() -> Result<()> {
-    forms_and_restarts(Kind::Real33)
-}
-
-#[test]
-fn the_manager_runs_etcd_3_6() -> Result<()> {
-    forms_and_restarts(Kind::Real36)
-}
-
-#[test]
-fn the_manager_runs_etcd_3_7() -> Result<()> {
-    forms_and_restarts(Kind::Real37)
+/// The `[defaults]` table of a spec that runs this server, followed by `flags`.
+fn spec_of(kind: Kind, flags: &str) -> Result<String> {
+    let binary = oracle::server(kind)?;
+    Ok(format!(
+        "[supervise]\nbackoff-min = \"100ms\"\n[defaults]\nbinary = \"{}\"\n[defaults.flags]\n{flags}\n",
+        binary.display()
+    ))
 }
 
 #[tokio::test]
