@@ -92,10 +92,7 @@ fn are_taken_automatically(kind: Kind) -> Result<()> {
         ensure!(all.len() <= 3 && !all.iter().any(|it| it["id"] == first["id"]), "{all:#?}");
         Ok::<_, anyhow::Error>(())
     })?;
-    if kind != Kind::Ours {
-        let output = managed.ended(&["restore", "--dry-run"], 5)?;
-        ensure!(output.contains(phrases::restore::NOT_FOR_STOCK_ETCD), "{output}");
-    }
+    managed.ended(&["restore", "--dry-run", "--revision", &last["revision"].to_string()], 0)?;
     let status = managed.status()?;
     ensure!(status["backup"]["verified"].is_string(), "{:#}", status["backup"]);
     assert_eq!(status["warnings"], serde_json::json!([]));

@@ -20,6 +20,9 @@ const MANAGER: &[&str] = &[
     "supervise",
 ];
 
+/// Texts of etcd and of the operating system that the manager's source also contains.
+const NOT_OURS: &[&str] = &["no space left", "server is stopping", "watch was canceled"];
+
 /// Prefixes of the paths in tests/it that may still quote the manager's messages.
 const UNCONVERTED: &[&str] = &[
     "deltas",
@@ -34,7 +37,7 @@ const UNCONVERTED: &[&str] = &[
     "stock",
     "undo",
     "update.rs",
-    "versions.rs",
+    "versions",
 ];
 
 /// The code in a directory without tests and comments, with continued string literals joined.
@@ -72,8 +75,9 @@ fn searched_literals(line: &str) -> Vec<&str> {
 /// Whether `literal` quotes three or more consecutive words of `source`. Commands are not prose.
 fn quotes(literal: &str, source: &str) -> bool {
     let is_command = |part: &str| part.starts_with("etcd") || part.contains("--");
+    let is_prose = |part: &str| part.split(' ').count() >= 3 && !is_command(part);
     fragments(literal)
-        .any(|part| part.split(' ').count() >= 3 && !is_command(part) && source.contains(part))
+        .any(|part| is_prose(part) && !NOT_OURS.contains(&part) && source.contains(part))
 }
 
 #[test]
@@ -99,7 +103,7 @@ fn system_tests_do_not_quote_the_managers_messages() {
         for (line, number) in read(&path).lines().zip(1..) {
             for literal in searched_literals(line).into_iter().filter(|it| quotes(it, &manager)) {
                 faults.push(format!(
-                    "{name}:{number}: \"{literal}\": assert on an exit status or JSON, or add a phrase to {CATALOGUE}"
+                    "{name}:{number}: \"{literal}\": assert on an exit status or JSON, or add a phrase to {CATALOGUE}. If the text is etcd's, add it to NOT_OURS"
                 ));
             }
         }

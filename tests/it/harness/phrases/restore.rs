@@ -2,7 +2,6 @@
 
 use std::fmt::Display;
 
-pub(crate) const NOT_FOR_STOCK_ETCD: &str = "not stock etcd";
 pub(crate) const POSSIBLE: &str = "the restore is possible";
 pub(crate) const ALREADY_LATEST: &str = "already has the latest state";
 pub(crate) const REVISION_TOO_OLD: &str = "has that revision or an earlier one";
