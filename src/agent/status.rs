@@ -9,6 +9,7 @@ pub mod layout;
 pub(crate) mod problems;
 mod recovery;
 mod restorable;
+mod restored_by_hand;
 mod space;
 pub(crate) mod table;
 mod unmanaged;

@@ -1,4 +1,6 @@
 //! Operations that involve stock etcd 3.3 to 3.7.
 
+mod directories;
 mod migrate;
+mod restore;
 mod upgrades;

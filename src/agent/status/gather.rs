@@ -133,6 +133,8 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     mark_full_quota(&mut report);
     let situation = advice::Situation::of(&state, &spec, &answers, &observation, &plan, now_ms);
     advice::add(&mut report, &situation, is_current);
+    let take_back = super::restored_by_hand::advice(&state, &spec, &observation);
+    report.advice = take_back.filter(|_| is_current).or(report.advice);
     report
 }
 

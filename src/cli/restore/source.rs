@@ -92,7 +92,7 @@ impl Source<'_> {
             Self::Folder { folder, saved, bytes } => {
                 in_scratch(spec, 3 * bytes, environment, |file| {
                     if saved.has_log {
-                        return image(folder, file, environment);
+                        return image(folder, file, spec, environment);
                     }
                     Ok(copy_as_snapshot(&*environment.disk, &saved.database, file)?)
                 })
@@ -131,12 +131,24 @@ fn extract(disk: &dyn Disk, packing: Packing, from: &Path, to: &Path) -> Result<
     extracted.map_err(|error| Failure::new(USAGE, format!("{}: {error}", from.display())))
 }
 
-/// Runs `etcd-node image` to merge a data directory's database and WAL into a snapshot.
-fn image(folder: &Path, file: &Path, environment: &Environment) -> Result<(), Failure> {
+/// Runs `etcd-node image` to merge a data directory's database and WAL into a snapshot. The
+/// directory of one of the spec's nodes may have its WAL elsewhere.
+fn image(
+    folder: &Path,
+    file: &Path,
+    spec: &ClusterSpec,
+    environment: &Environment,
+) -> Result<(), Failure> {
     let program = Binary::InTree.resolve(&environment.manager);
     let (from, to) =
         (format!("--data-dir={}", folder.display()), format!("--out={}", file.display()));
-    child::tool(&program, &["image".to_owned(), from, to])?;
+    let is_source = |dir: &Path| fs::canonicalize(dir).is_ok_and(|dir| dir == folder);
+    let node = spec.nodes.iter().find(|node| is_source(&node.data_dir));
+    let wal =
+        node.and_then(|node| node.wal_dir.as_ref()).filter(|_| !folder.join("member/wal").exists());
+    let mut arguments = vec!["image".to_owned(), from, to];
+    arguments.extend(wal.map(|dir| format!("--wal-dir={}", dir.display())));
+    child::tool(&program, &arguments)?;
     Ok(())
 }
 

@@ -1,0 +1,64 @@
+//! Tells how to take back a cluster that was restored with etcd's own tools. Pure.
+
+use base::ClusterId;
+use control::ControlState;
+use plan::{DataDir, Observation};
+use spec::ClusterSpec;
+
+use crate::status::{Advice, layout::quoted};
+
+/// The next step if the voters' data directories hold another cluster than the recorded one.
+pub(super) fn advice(
+    state: &ControlState,
+    spec: &ClusterSpec,
+    observation: &Observation,
+) -> Option<Advice> {
+    let is_idle = state.recovery.is_none() && state.goal.is_none();
+    let lineage = state.formed_lineage().filter(|_| is_idle)?;
+    let voters: Vec<&str> = lineage.members().collect();
+    let dir = |name: &&str| observation.node(name)?.data_dir.known().copied();
+    let dirs: Vec<Option<DataDir>> = voters.iter().map(dir).collect();
+    let (at, found) = replacement(lineage.cluster_id(), &dirs)?;
+    let node = spec.node(voters.get(at)?)?;
+    let path = node.data_dir.display().to_string();
+    Some(Advice::manual(format!(
+        "the data directories hold cluster {found} instead of {}, as after `etcdutl snapshot restore`. If the wrong disks are mounted, fix that. Otherwise stop any etcd that you started yourself, and take the cluster back: on the host of {}, run `etcd-manager restore --from-snapshot {}`",
+        lineage.cluster_id(),
+        node.name,
+        quoted(&path)
+    )))
+}
+
+/// The first voter that holds the other cluster, and that cluster's ID. A minority counts only if no
+/// other voter may have data, because a host that missed a recovery also holds another cluster.
+fn replacement(own: ClusterId, dirs: &[Option<DataDir>]) -> Option<(usize, ClusterId)> {
+    let held = |dir: &Option<DataDir>| match dir {
+        Some(DataDir::Formed { cluster, .. }) => Some(*cluster),
+        _ => None,
+    };
+    let is_empty = |dir: &&Option<DataDir>| matches!(dir, Some(DataDir::Empty | DataDir::Emptied));
+    let empty = dirs.iter().filter(is_empty).count();
+    let others = dirs.iter().enumerate().filter_map(|(at, dir)| Some((at, held(dir)?)));
+    others.filter(|(_, cluster)| *cluster != own).find(|(_, cluster)| {
+        let holders = dirs.iter().filter(|dir| held(dir) == Some(*cluster)).count();
+        holders > dirs.len() / 2 || holders + empty == dirs.len()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_single_stale_directory_is_not_a_manual_restore() {
+        let holds = |id: u64| Some(DataDir::Formed { cluster: id.into(), member: 1.into() });
+        let found = |dirs: [Option<DataDir>; 3]| replacement(1.into(), &dirs);
+        let empty = Some(DataDir::Empty);
+        assert_eq!(found([holds(1), holds(2), holds(2)]), Some((1, 2.into())));
+        assert_eq!(found([empty, empty, holds(2)]), Some((2, 2.into())));
+        assert_eq!(found([holds(1), holds(1), holds(1)]), None);
+        assert_eq!(found([holds(1), empty, holds(2)]), None);
+        assert_eq!(found([None, empty, holds(2)]), None);
+        assert_eq!(found([holds(3), empty, holds(2)]), None);
+    }
+}

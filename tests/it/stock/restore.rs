@@ -1,0 +1,194 @@
+//! `etcd-manager restore` on clusters of stock etcd.
+
+use std::{
+    fs,
+    net::{TcpListener, TcpStream},
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use super::directories::KINDS;
+use crate::{
+    harness::{
+        child::Process,
+        ctl,
+        manager::Managed,
+        oracle::{self, Kind, Version},
+        wait,
+    },
+    restore::run,
+};
+
+const SOON: Duration = Duration::from_secs(60);
+const RESTORE: [&str; 3] = ["restore", "--confirm", "it"];
+
+fn spec(kind: Kind, backups: &str) -> Result<String> {
+    Ok(format!(
+        "[defaults]\nbinary = \"{}\"\nflags = {{ heartbeat-interval = 50, election-timeout = 500 }}\n[backup]\nto = \"{backups}\"\n",
+        oracle::server(kind)?.display()
+    ))
+}
+
+fn etcdctl(managed: &Managed, arguments: &[&str]) -> Result<String> {
+    ctl::ok(Version::V35, &managed.endpoints(), arguments)
+}
+
+fn value(managed: &Managed) -> Result<String> {
+    Ok(etcdctl(managed, &["get", "k", "--print-value-only"])?.trim().to_owned())
+}
+
+/// Writes the key and returns the response header.
+fn put(managed: &Managed, value: &str) -> Result<Value> {
+    let response: Value =
+        serde_json::from_str(&etcdctl(managed, &["put", "k", value, "-w=json"])?)?;
+    Ok(response["header"].clone())
+}
+
+/// A cluster with a backup in which `k` is `good`.
+fn backed_up(kind: Kind, count: usize) -> Result<(Managed, Value)> {
+    let managed = Managed::new(count, &spec(kind, "backups")?)?;
+    managed.ended(&["apply"], 0)?;
+    let header = put(&managed, "good")?;
+    managed.ended(&["backup", "create"], 0)?;
+    Ok((managed, header))
+}
+
+/// Checks that the data is back, under a new cluster ID and above the revisions of `before`.
+fn check_restored(managed: &Managed, before: &Value) -> Result<()> {
+    assert_eq!(value(managed)?, "good");
+    let after = put(managed, "good")?;
+    assert_ne!(after["cluster_id"], before["cluster_id"]);
+    ensure!(after["revision"].as_i64() > before["revision"].as_i64().map(|it| it + 1000));
+    wait::until_blocking(SOON, "the cluster has converged", || {
+        let status = managed.status()?;
+        ensure!(status["converged"] == true, "{status:#}");
+        ensure!(status["quorum"]["healthy"] == managed.ports.len(), "{status:#}");
+        Ok(())
+    })
+}
+
+fn restores_running(kind: Kind, count: usize) -> Result<()> {
+    let (managed, good) = backed_up(kind, count)?;
+    let bad = put(&managed, "bad")?;
+    let revision = good["revision"].to_string();
+    let preview = managed.ended(&["restore", "--revision", &revision, "--dry-run"], 0)?;
+    assert_eq!(preview.contains("API v2"), kind == Kind::Real33, "{preview}");
+    assert_eq!(value(&managed)?, "bad");
+    let output = managed.ended(&[&RESTORE[..], &["--revision", &revision]].concat(), 0)?;
+    ensure!(output.contains("archived in"), "{output}");
+    check_restored(&managed, &bad)?;
+    managed.ended(&["backup", "create"], 0).map(drop)
+}
+
+#[test]
+fn a_running_cluster_is_restored_r9() -> Result<()> {
+    restores_running(Kind::Real35, 1)
+}
+
+#[test]
+fn soak_every_version_is_backed_up_and_restored() -> Result<()> {
+    KINDS.into_iter().try_for_each(|kind| restores_running(kind, 3).context(format!("{kind:?}")))
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "simulates lost disks")]
+fn soak_lost_data_is_restored_after_a_member_was_replaced() -> Result<()> {
+    let (managed, good) = backed_up(Kind::Real35, 3)?;
+    let text = fs::read_to_string(managed.spec())?;
+    fs::write(managed.spec(), text.replace("name = \"n2\"", "name = \"n2\"\nincarnation = 2"))?;
+    managed.ended(&["apply"], 0)?;
+    managed.ended(&["stop"], 0)?;
+    for node in ["n1", "n2", "n3"] {
+        fs::remove_dir_all(managed.root().join("data").join(node))?;
+    }
+    managed.ended(&RESTORE, 0)?;
+    check_restored(&managed, &good)
+}
+
+/// The first restore fails because a port is in use, which leaves the empty cluster running.
+fn restores_into_new_cluster(from: Kind, kind: Kind, count: usize) -> Result<()> {
+    let (old, good) = backed_up(from, 1)?;
+    old.ended(&["stop", "--agent"], 0)?;
+    let backups = old.root().join("backups").display().to_string();
+    let new = Managed::new(count, &spec(kind, &backups)?)?;
+    new.ended(&["restore", "--dry-run"], 0)?;
+    let (client, peer) = new.ports.first().context("a node")?;
+    let taken = TcpListener::bind(("127.0.0.1", peer.number()))?;
+    new.ended(&[&RESTORE[..], &["--timeout", "1s"]].concat(), 1)?;
+    drop(taken);
+    new.ended(&["stop", "--agent"], 0)?;
+    new.ended(&["apply"], 0)?;
+    let status = new.status()?;
+    ensure!(status["awaits_restore"] == true && status["quorum"]["healthy"] == count, "{status:#}");
+    ensure!(TcpStream::connect(("127.0.0.1", client.number())).is_err(), "clients can connect");
+    new.ended(&RESTORE, 0)?;
+    check_restored(&new, &good)
+}
+
+#[test]
+fn a_new_cluster_is_closed_to_clients_until_it_is_restored() -> Result<()> {
+    restores_into_new_cluster(Kind::Real37, Kind::Real35, 1)
+}
+
+#[test]
+fn soak_new_clusters_of_other_versions_are_restored() -> Result<()> {
+    restores_into_new_cluster(Kind::Ours, Kind::Real37, 3)?;
+    restores_into_new_cluster(Kind::Real36, Kind::Real33, 3)
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the operator moves the old data aside")]
+fn soak_a_cluster_restored_with_etcdutl_is_taken_back() -> Result<()> {
+    let (managed, good) = backed_up(Kind::Real35, 3)?;
+    let snapshot = managed.root().join("snapshot.db").display().to_string();
+    managed.ended(&["backup", "export", &snapshot], 0)?;
+    put(&managed, "bad")?;
+    managed.ended(&["stop"], 0)?;
+    let peers = managed.ports.iter().enumerate();
+    let peers: Vec<String> =
+        peers.map(|(at, ports)| format!("n{}={}", at + 1, ports.1.url())).collect();
+    for (name, url) in peers.iter().filter_map(|peer| peer.split_once('=')) {
+        let dir = managed.root().join("data").join(name);
+        fs::rename(&dir, managed.root().join(name))?;
+        let arguments = format!(
+            "snapshot restore {snapshot} --name {name} --data-dir {} --initial-cluster {} --initial-advertise-peer-urls {url}",
+            dir.display(),
+            peers.join(",")
+        );
+        let arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
+        let done = run(oracle::tool(Version::V35, "etcdutl")?, &arguments)?;
+        ensure!(done.code == 0, "{done:?}");
+    }
+    let command = wait::until_blocking(SOON, "status advises a restore", || {
+        let status = managed.status()?;
+        let advice = status["advice"]["text"].as_str().unwrap_or_default();
+        let command = advice.split('`').find_map(|it| it.strip_prefix("etcd-manager restore "));
+        command.map(str::to_owned).with_context(|| format!("{status:#}"))
+    })?;
+    managed.ended(&RESTORE.into_iter().chain(command.split(' ')).collect::<Vec<_>>(), 0)?;
+    check_restored(&managed, &good)
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "simulates lost disks")]
+fn soak_a_member_forced_into_a_new_cluster_is_taken_back() -> Result<()> {
+    let (managed, _) = backed_up(Kind::Real35, 3)?;
+    managed.ended(&["stop"], 0)?;
+    for node in ["n2", "n3"] {
+        fs::remove_dir_all(managed.root().join("data").join(node))?;
+    }
+    let command = managed.run(&["flags", "n1"])?.out;
+    let arguments = ["-c".to_owned(), format!("exec {} --force-new-cluster", command.trim())];
+    let log = managed.root().join("forced.log");
+    let mut forced = Process::start("/bin/sh".as_ref(), &arguments, &[], &log)?;
+    let first = &managed.urls()[0];
+    wait::until_blocking(SOON, "it serves alone", || ctl::ok(Version::V35, first, &["get", "k"]))?;
+    forced.kill();
+    managed.ended(&["start", "n1"], 0)?;
+    managed.ended(&["apply"], 0)?;
+    assert_eq!(value(&managed)?, "good");
+    assert_eq!(managed.status()?["quorum"]["healthy"], 3);
+    Ok(())
+}
