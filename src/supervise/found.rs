@@ -221,9 +221,9 @@ fn settings(
 ) -> Result<(Given, Vec<String>), SettingsError> {
     let read = flags::read_arguments_of(etcd, words.get(1..).unwrap_or_default())
         .map_err(|it| SettingsError::Flags { problem: it.text })?;
-    let file = [read.given.text("config-file")].into_iter();
-    let mut file = file.chain(variables.get("ETCD_CONFIG_FILE").map(String::as_str));
-    if let Some(file) = file.find(|file| !file.is_empty()) {
+    let variable = variables.get("ETCD_CONFIG_FILE").map_or("", String::as_str);
+    let files = [read.given.text("config-file"), variable];
+    if let Some(file) = files.iter().find(|file| !file.is_empty()) {
         let file = folder.join(file);
         let text = fs::read_to_string(&file)
             .map_err(|error| SettingsError::ReadFile { file: file.clone(), error })?;
