@@ -229,7 +229,6 @@ fn encoder() -> io::Result<Encoder<'static, Vec<u8>>> {
 mod tests {
     use disk::sim::SimDisk;
 
-    use super::*;
     use crate::fixture::{history, recorded};
 
     #[test]
