@@ -34,6 +34,7 @@ mod secured;
 mod space;
 mod state_lost;
 mod stock_flags;
+mod stock_recovery;
 mod succession;
 mod trial;
 mod trust;

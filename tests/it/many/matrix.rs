@@ -5,6 +5,7 @@
 mod advice;
 mod faults;
 mod flips;
+mod stock;
 
 use std::time::Duration;
 
@@ -18,7 +19,9 @@ use super::{SOON, agent};
 use crate::harness::{
     history::{Declared, Outcome},
     hosts::Hosts,
-    note, soak, wait,
+    note,
+    oracle::{self, Version},
+    soak, wait,
 };
 
 /// Recoveries start quickly and may repeat. Logs are compacted early, so that a lost key space
@@ -26,6 +29,10 @@ use crate::harness::{
 pub(super) const SPEC: &str = "[supervise]\nbackoff-min = \"100ms\"\n\
     [recovery]\nmode = \"auto\"\nafter = \"2s\"\ncool-down = \"1s\"\nper-day = 24\n\
     [defaults.flags]\nsnapshot-count = 100\nexperimental-snapshot-catchup-entries = 10\n";
+/// The same for stock etcd, whose possible loss has no bound.
+const STOCK_SPEC: &str = "[supervise]\nbackoff-min = \"100ms\"\n\
+    [recovery]\nmode = \"auto\"\nmax-loss = \"any\"\nafter = \"2s\"\ncool-down = \"1s\"\nper-day = 24\n\
+    [defaults.flags]\nsnapshot-count = 100\n";
 /// How long a cluster may take to become healthy.
 const WHOLE: Duration = Duration::from_secs(150);
 
@@ -89,9 +96,17 @@ pub(super) fn await_whole(hosts: &Hosts) -> Result<Value> {
 /// Runs one case on a new cluster. Transient faults last a random time. Returns the longest write
 /// gap, or `None` if writes never resume.
 fn walk(case: &Case, random: &mut StdRng) -> Result<Option<Duration>> {
+    walk_on(None, case, random)
+}
+
+/// Like [`walk`], on `etcd-node` or a release of stock etcd.
+fn walk_on(stock: Option<Version>, case: &Case, random: &mut StdRng) -> Result<Option<Duration>> {
     let mut hosts = Hosts::without_agents(u8::try_from(case.len())?, 0)?;
     let mut faults = Injected::prepare(&hosts, case)?;
-    hosts.write_spec(SPEC)?;
+    if let Some(version) = stock {
+        hosts.use_binary(oracle::tool(version, "etcd")?);
+    }
+    hosts.write_spec(if stock.is_some() { STOCK_SPEC } else { SPEC })?;
     for number in hosts.numbers.clone() {
         hosts.start_agent(number)?;
     }
@@ -121,7 +136,9 @@ fn walk(case: &Case, random: &mut StdRng) -> Result<Option<Duration>> {
     let outcome = clients.end()?.check(&declared)?;
     let Outcome { written, lost, recoveries } = outcome;
     note(&format!("{case:?}: {written} writes, {lost} lost, {recoveries} recoveries, {gap:.1?}"));
-    if whole_logs(case) >= quorum(case) {
+    // Stock etcd cannot copy a database from another member, so it loses its log with it.
+    let is_unusable = |fault: &&Fault| stock.is_some() && **fault == Fault::StoreDamaged;
+    if whole_logs(case) - case.iter().flatten().filter(is_unusable).count() >= quorum(case) {
         ensure!(lost == 0 && recoveries == 0, "no log was needed that was lost: {outcome:?}");
         ensure!(status["cluster_id"] == before["cluster_id"], "{status:#}");
     }

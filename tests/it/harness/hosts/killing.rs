@@ -46,7 +46,9 @@ impl Hosts {
         let folder = [self.data_dir(number).display().to_string()];
         wait::until_blocking(Duration::from_secs(20), "its node runs", || {
             let found = crate::harness::manager::processes_of(&folder)?;
-            let node = found.into_iter().find(|(_, line)| line.contains("etcd-node"));
+            let node = found
+                .into_iter()
+                .find(|(_, line)| line.contains("etcd-node") || line.trim_end().ends_with("/etcd"));
             node.map(|(pid, _)| pid).context("the host runs no node")
         })
     }

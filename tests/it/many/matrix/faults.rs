@@ -89,7 +89,8 @@ impl Injected {
                     match fault {
                         Fault::Wiped => wipe(&dir)?,
                         Fault::LogDamaged => damage(&dir)?,
-                        _ => damage_store(&dir)?,
+                        _ if dir.join("member/kv").exists() => damage_store(&dir)?,
+                        _ => damage_stock_store(&dir)?,
                     }
                 }
                 Fault::DiskFull => fill(&dir)?,
@@ -117,6 +118,13 @@ impl Injected {
         }
         Ok(())
     }
+}
+
+/// Overwrites every page of a stock etcd's database except the two meta pages.
+fn damage_stock_store(dir: &Path) -> Result<()> {
+    let file = fs::OpenOptions::new().write(true).open(dir.join("member/snap/db"))?;
+    let pages = usize::try_from(file.metadata()?.len())?.saturating_sub(8192);
+    Ok(file.write_all_at(&vec![0x5a; pages], 8192)?)
 }
 
 fn fill(dir: &Path) -> Result<()> {

@@ -1,0 +1,328 @@
+//! Recovery of stock etcd from a lost quorum: the result, the guard, rolled-back disks and older
+//! agents.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use super::{
+    SOON, agent,
+    disaster::{await_recovery, damage, put, read, strike, wipe},
+};
+use crate::harness::{
+    ctl::Said,
+    hosts::{Build, Hosts, copy_folder, joined},
+    oracle::{self, Version},
+    release::Release,
+    wait,
+};
+
+const VERSIONS: [Version; 5] =
+    [Version::V33, Version::V34, Version::V35, Version::V36, Version::V37];
+const ASK: &str = "[supervise]\nbackoff-min = \"100ms\"\n[recovery]\nafter = \"1s\"\n";
+const ANY_LOSS: [&str; 4] = ["recover", "--yes", "--accept-loss", "any"];
+const KEYS: u32 = 20;
+
+/// A cluster with some keys. Returns it with its status and revision.
+fn formed(version: Version, count: u8, spec: &str) -> Result<(Hosts, Value, i64)> {
+    filled(Hosts::of_binary(oracle::tool(version, "etcd")?, (count, 0), spec)?)
+}
+
+fn filled(hosts: Hosts) -> Result<(Hosts, Value, i64)> {
+    hosts.apply()?;
+    let revision = put(&hosts, 15, 0..KEYS)?;
+    let status = hosts.await_converged(15)?;
+    Ok((hosts, status, revision))
+}
+
+fn is_guarded(hosts: &Hosts, number: u8) -> bool {
+    hosts.data_dir(number).join(disk::GUARD).is_file()
+}
+
+/// Waits until a recovery is possible, and returns its plan.
+fn await_plan(hosts: &Hosts) -> Result<Value> {
+    wait::until_blocking(SOON, "a recovery is planned", || {
+        let said = hosts.run(&["recover", "--dry-run", "--output", "json"])?;
+        let plan: Value = serde_json::from_str(&said.out).with_context(|| format!("{said:?}"))?;
+        ensure!(plan["verdict"] == "choose", "{plan:#}");
+        Ok::<_, anyhow::Error>(plan)
+    })
+}
+
+/// R9: every member has every key, in a new cluster with a higher revision.
+fn check_recovered(hosts: &Hosts, before: &Value, revision: i64) -> Result<()> {
+    let report = await_recovery(hosts, 15)?;
+    assert_eq!(report["chosen"]["loss"], "unknown", "R18: {report:#}");
+    let status = hosts.await_converged(15)?;
+    assert_ne!(status["cluster_id"], before["cluster_id"]);
+    assert_eq!(status["quorum"]["healthy"], hosts.numbers.len(), "{status:#}");
+    for number in hosts.numbers.clone() {
+        let (pairs, now) = read(hosts, number)?;
+        assert_eq!(pairs.len(), usize::try_from(KEYS)?);
+        ensure!(now >= revision + 1_000_000_000, "{now} after {revision}");
+        ensure!(!is_guarded(hosts, number), "host {number} still has its guard");
+    }
+    let archives = fs::read_dir(hosts.data_dir(15).with_file_name("archive"))?;
+    let has_log = |archive: fs::DirEntry| archive.path().join("member/wal").is_dir();
+    ensure!(archives.flatten().any(has_log), "R4: the survivor's data is not archived");
+    Ok(())
+}
+
+/// Runs etcd as an init script would that still bootstraps. It is ended if it does start.
+fn run_init_script(hosts: &Hosts, number: u8, version: Version) -> Result<Said> {
+    let (etcd, host) = (oracle::tool(version, "etcd")?, hosts.host(number));
+    let arguments = format!(
+        "10 {} --name n --data-dir {} --initial-cluster-state new --initial-cluster n=http://{host}:2380 \
+         --listen-peer-urls http://{host}:2380 --initial-advertise-peer-urls http://{host}:2380 \
+         --listen-client-urls http://{host}:2379 --advertise-client-urls http://{host}:2379",
+        etcd.display(),
+        hosts.data_dir(number).display()
+    );
+    joined(hosts.run_on(number, "timeout".into(), &arguments.split(' ').collect::<Vec<_>>()))
+}
+
+/// The path, size and modification time of everything below `dir`.
+fn tree(dir: &Path) -> Result<Vec<(PathBuf, u64, std::time::SystemTime)>> {
+    let mut all = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let found = entry.metadata()?;
+        all.push((entry.path(), found.len(), found.modified()?));
+        if found.is_dir() {
+            all.extend(tree(&entry.path())?);
+        }
+    }
+    all.sort();
+    Ok(all)
+}
+
+/// R3: no release of etcd starts in the host's data directory, or changes it.
+fn check_nothing_starts(hosts: &Hosts, number: u8) -> Result<()> {
+    let before = tree(&hosts.data_dir(number))?;
+    for version in VERSIONS {
+        let said = run_init_script(hosts, number, version)?;
+        ensure!([1, 2].contains(&said.code) && said.err.contains("proxy"), "{version:?}: {said:?}");
+        assert_eq!(tree(&hosts.data_dir(number))?, before, "{version:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn no_etcd_starts_in_a_guarded_directory_r3() -> Result<()> {
+    let hosts = Hosts::without_agents(1, 0)?;
+    let dir = hosts.data_dir(15);
+    fs::create_dir_all(&dir)?;
+    drop(fs::File::create(dir.join(disk::GUARD))?);
+    check_nothing_starts(&hosts, 15)?;
+    fs::create_dir_all(dir.join("member/wal"))?;
+    check_nothing_starts(&hosts, 15)
+}
+
+/// With `auto` but a numeric `max-loss`, nothing happens until an operator accepts any loss.
+fn recovers_by_command(version: Version) -> Result<()> {
+    let (hosts, before, revision) = formed(version, 3, &format!("{ASK}mode = \"auto\"\n"))?;
+    ensure!(before["warnings"].to_string().contains("max-loss"), "{before:#}");
+    strike(&hosts, &[16, 17], wipe)?;
+    let plan = await_plan(&hosts)?;
+    assert_eq!(plan["seed"], "n15");
+    assert_eq!(plan["loss"]["kind"], "unknown");
+    wait::until_blocking(SOON, "the agents decline to recover", || {
+        let events = hosts.run(&["events", "--agent", &agent(15)])?;
+        ensure!(events.out.contains("max-loss"), "{events:?}");
+        Ok::<_, anyhow::Error>(())
+    })?;
+    assert_eq!(hosts.run(&["recover", "--yes", "--accept-loss", "10000"])?.code, 5);
+    let said = hosts.run(&ANY_LOSS)?;
+    ensure!(said.code == 0, "{said:?}");
+    check_recovered(&hosts, &before, revision)
+}
+
+#[test]
+fn stock_etcd_is_recovered_once_any_loss_is_accepted_r18() -> Result<()> {
+    recovers_by_command(Version::V35)
+}
+
+#[test]
+fn soak_recover_etcd_3_3() -> Result<()> {
+    recovers_by_command(Version::V33)
+}
+
+#[test]
+fn soak_recover_etcd_3_4() -> Result<()> {
+    recovers_by_command(Version::V34)
+}
+
+#[test]
+fn soak_recover_etcd_3_6() -> Result<()> {
+    recovers_by_command(Version::V36)
+}
+
+#[test]
+fn soak_recover_etcd_3_7() -> Result<()> {
+    recovers_by_command(Version::V37)
+}
+
+/// Host 15 survives, and the hosts in `stock` run stock 3.5 instead of `etcd-node`.
+#[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
+fn recovers_mixed(stock: &[u8]) -> Result<()> {
+    let etcd = oracle::tool(Version::V35, "etcd")?;
+    let mut hosts = Hosts::without_agents(3, 0)?;
+    hosts.allow = format!("binaries = \"{}\"", etcd.display());
+    hosts.write_spec(&format!("{ASK}mode = \"auto\"\nmax-loss = \"any\"\n"))?;
+    let spec = stock.iter().fold(fs::read_to_string(hosts.spec())?, |spec, number| {
+        let name = format!("name = \"n{number}\"\n");
+        spec.replace(&name, &format!("{name}binary = \"{}\"\n", etcd.display()))
+    });
+    fs::write(hosts.spec(), spec)?;
+    for number in [15, 16, 17] {
+        hosts.start_agent(number)?;
+    }
+    let (hosts, before, revision) = filled(hosts)?;
+    strike(&hosts, &[16, 17], wipe)?;
+    check_recovered(&hosts, &before, revision)
+}
+
+#[test]
+fn soak_a_mixed_cluster_recovers_from_a_stock_survivor() -> Result<()> {
+    recovers_mixed(&[15, 16])
+}
+
+#[test]
+fn soak_a_mixed_cluster_recovers_from_an_etcd_node() -> Result<()> {
+    recovers_mixed(&[16])
+}
+
+/// The survivor's WAL is damaged while it runs, which only the attempt itself finds.
+#[test]
+fn soak_an_aborted_recovery_removes_the_guards() -> Result<()> {
+    let (hosts, _, _) = formed(Version::V35, 3, ASK)?;
+    strike(&hosts, &[16, 17], wipe)?;
+    await_plan(&hosts)?;
+    damage(&hosts.data_dir(15))?;
+    let said = hosts.run(&ANY_LOSS)?;
+    ensure!(said.code == 1, "{said:?}");
+    wait::until_blocking(SOON, "the guards are gone", || {
+        // The guard of a wiped node was placed in a new directory.
+        ensure!(hosts.data_dir(16).is_dir(), "host 16 was never guarded");
+        ensure!([15, 16, 17].iter().all(|number| !is_guarded(&hosts, *number)), "a guard is left");
+        Ok::<_, anyhow::Error>(())
+    })
+}
+
+#[test]
+fn soak_a_host_that_missed_the_recovery_is_guarded_until_it_rejoins_r3() -> Result<()> {
+    let (mut hosts, before, revision) = formed(Version::V37, 5, ASK)?;
+    hosts.power_off(19)?;
+    strike(&hosts, &[16, 17, 18], wipe)?;
+    await_plan(&hosts)?;
+    let said = hosts.run(&ANY_LOSS)?;
+    ensure!(said.code == 6, "{said:?}");
+    assert_eq!(hosts.run(&["pause"])?.code, 0);
+    hosts.start_agent(19)?;
+    wait::until_blocking(SOON, "the old member is guarded and stopped", || {
+        let member = &hosts.status_of(19)?["members"][4];
+        ensure!(is_guarded(&hosts, 19) && member["pid"].is_null(), "{member:#}");
+        Ok::<_, anyhow::Error>(())
+    })?;
+    ensure!(hosts.data_dir(19).join("member/wal").is_dir(), "nothing is archived during a pause");
+    check_nothing_starts(&hosts, 19)?;
+    assert_eq!(hosts.run(&["resume"])?.code, 0);
+    check_recovered(&hosts, &before, revision)
+}
+
+#[test]
+fn soak_a_node_that_is_not_recreated_keeps_its_guard_r3() -> Result<()> {
+    let (mut hosts, _, _) = formed(Version::V35, 5, ASK)?;
+    hosts.power_off(19)?;
+    strike(&hosts, &[16, 17, 18], wipe)?;
+    await_plan(&hosts)?;
+    assert_eq!(hosts.run(&ANY_LOSS)?.code, 6);
+    assert_eq!(hosts.run(&["pause"])?.code, 0);
+    hosts.start_agent(19)?;
+    hosts.numbers.pop();
+    hosts.write_spec(ASK)?;
+    hosts.run(&["apply", "cluster.toml", "--timeout", "20s"])?;
+    assert_eq!(hosts.run(&["resume"])?.code, 0);
+    hosts.apply()?;
+    wait::until_blocking(SOON, "the old data is archived", || {
+        ensure!(!hosts.data_dir(19).join("member").exists(), "{}", hosts.log_of(19));
+        Ok::<_, anyhow::Error>(())
+    })?;
+    check_nothing_starts(&hosts, 19)
+}
+
+#[test]
+fn soak_lost_hosts_of_stock_etcd_are_recovered_with_one_command() -> Result<()> {
+    let (mut hosts, before, _) = formed(Version::V36, 3, ASK)?;
+    for number in [16, 17] {
+        hosts.network.cut(number)?;
+        hosts.power_off(number)?;
+    }
+    let from = agent(15);
+    let said = hosts.run(&[&ANY_LOSS[..], &["--lost", "n16,n17", "--agent", &from]].concat())?;
+    ensure!(said.code == 0, "{said:?}");
+    assert_eq!(read(&hosts, 15)?.0.len(), usize::try_from(KEYS)?);
+    assert_ne!(hosts.status_of(15)?["cluster_id"], before["cluster_id"]);
+    Ok(())
+}
+
+#[test]
+fn soak_a_rolled_back_stock_member_is_replaced_instead_of_started_r17() -> Result<()> {
+    let (hosts, before, _) = formed(Version::V35, 3, ASK)?;
+    let copy = hosts.spec().with_file_name("copy");
+    assert_eq!(hosts.run(&["stop", "n17"])?.code, 0);
+    copy_folder(&hosts.data_dir(17), &copy)?;
+    assert_eq!(hosts.run(&["start", "n17"])?.code, 0);
+    let revision = put(&hosts, 17, KEYS..KEYS + 5)?;
+    let uuid = before["uuid"].as_str().context("the cluster's UUID")?;
+    let record = hosts.spec().with_file_name("agent17-records").join(uuid).join("n17/stock");
+    wait::until_blocking(SOON, "the mark has the last write", || {
+        let text = String::from_utf8_lossy(&fs::read(&record)?).into_owned();
+        ensure!(text.contains(&format!("\"revision\":{revision}")), "{text}");
+        Ok::<_, anyhow::Error>(())
+    })?;
+    assert_eq!(hosts.run(&["stop", "n17"])?.code, 0);
+    wipe(&hosts.data_dir(17))?;
+    copy_folder(&copy, &hosts.data_dir(17))?;
+    let files = tree(&hosts.data_dir(17))?;
+    assert_ne!(hosts.run(&["start", "n17"])?.code, 0);
+    assert_eq!(tree(&hosts.data_dir(17))?, files, "etcd must not have run");
+    hosts.apply()?;
+    let now = hosts.await_converged(15)?;
+    assert_ne!(now["members"][2]["id"], before["members"][2]["id"], "{now:#}");
+    Ok(())
+}
+
+/// The members were started by agents that kept no record for them, and the quorum is lost before
+/// the upgrade.
+#[test]
+fn soak_recovery_of_stock_etcd_waits_for_the_last_old_agent() -> Result<()> {
+    let mut hosts = Hosts::of_release(Release::Latest, 3, 0, ASK)?;
+    hosts.use_binary(oracle::tool(Version::V35, "etcd")?);
+    hosts.write_spec(ASK)?;
+    for number in [15, 16, 17] {
+        hosts.exchange(number, Build::Released(Release::Latest))?;
+    }
+    let (mut hosts, before, revision) = filled(hosts)?;
+    strike(&hosts, &[16, 17], wipe)?;
+    for number in [15, 16] {
+        hosts.exchange(number, Build::This)?;
+    }
+    let from = agent(15);
+    let recover = [&ANY_LOSS[..], &["--agent", &from]].concat();
+    wait::until_blocking(SOON, "only the old agent is named", || {
+        let said = hosts.run(&recover)?;
+        let names = |number| said.err.contains(&format!("{} (", hosts.host(number)));
+        ensure!(said.code == 5 && names(17) && !names(16), "{said:?}");
+        Ok::<_, anyhow::Error>(())
+    })?;
+    hosts.exchange(17, Build::This)?;
+    await_plan(&hosts)?;
+    let said = hosts.run(&recover)?;
+    ensure!(said.code == 0, "{said:?}");
+    check_recovered(&hosts, &before, revision)
+}
