@@ -210,6 +210,7 @@ impl StoppedNode {
             epoch: order.replaces,
             member: self.member,
             claim: charter.map(|charter| charter.claim),
+            is_stock: self.stock_voters.is_some(),
         };
         match child::inspect(&self.inspector, data_dir, wal_dir.as_deref()) {
             Ok(document) if self.is_divergent => outvoted(evidence::evaluate(&document, own)),

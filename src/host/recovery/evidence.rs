@@ -62,6 +62,7 @@ pub(crate) struct Own {
     pub(crate) member: MemberId,
     /// The claim in the member record, if there is one.
     pub(crate) claim: Option<Uuid>,
+    pub(crate) is_stock: bool,
 }
 
 /// The evidence from one data directory.
@@ -164,6 +165,10 @@ fn log(document: &Document, own: Own, start: Index) -> LogState {
         let text = format!("the database is lost, and the WAL only starts after index {start}");
         return LogState::Corrupt(text);
     }
+    // Stock etcd does not rebuild a damaged database, so this log cannot be part of a quorum.
+    if own.is_stock && document.backend.integrity.state == "corrupt" {
+        return LogState::Corrupt("the database is corrupt".to_owned());
+    }
     let hard_state = document.hard_state.as_ref();
     LogState::Intact(LogPosition {
         term: hard_state.map_or(last.term, |state| state.term.max(last.term)),
@@ -183,6 +188,7 @@ mod tests {
         epoch: Epoch::new(1),
         member: MemberId::new(0xa),
         claim: Some(Uuid::from_u128(9)),
+        is_stock: false,
     };
 
     fn document() -> Value {

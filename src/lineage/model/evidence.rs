@@ -75,6 +75,7 @@ pub(crate) enum Seen {
 
 /// The parameters of a scenario.
 #[derive(Debug, Clone, Copy)]
+#[expect(clippy::struct_excessive_bools, reason = "independent parameters")]
 pub(crate) struct Setting {
     pub(crate) broken: Broken,
     /// The initial voters.
