@@ -33,6 +33,7 @@ mod salvage;
 mod secured;
 mod space;
 mod state_lost;
+mod stock_adopt;
 mod stock_flags;
 mod stock_recovery;
 mod succession;

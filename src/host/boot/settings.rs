@@ -230,7 +230,8 @@ fn expanded(value: &str, unit: &str) -> String {
     let stem = unit.trim_end_matches(".service");
     let (prefix, instance) = stem.split_once('@').unwrap_or((stem, ""));
     let unescaped = instance.replace('-', "/");
-    let names = [("%n", unit), ("%N", stem), ("%p", prefix), ("%i", instance), ("%I", &unescaped)];
+    let names =
+        [("%n", unit), ("%N", stem), ("%p", prefix), ("%i", instance), ("%I", unescaped.as_str())];
     let expand = |part: &str| {
         names.iter().fold(part.to_owned(), |part, (specifier, name)| part.replace(specifier, name))
     };
