@@ -31,7 +31,7 @@ async fn get(endpoint: &str, path: &str, tls: Option<&ClientTls>) -> io::Result<
         return Err(io::ErrorKind::InvalidInput.into());
     };
     let tls = tls.filter(|_| uri.scheme_str() == Some("https"));
-    let port = uri.port_u16().unwrap_or(if tls.is_some() { 443 } else { 80 });
+    let port = uri.port_u16().unwrap_or_else(|| if tls.is_some() { 443 } else { 80 });
     let stream = TcpStream::connect(format!("{host}:{port}")).await?;
     let stream = match tls {
         Some(tls) => tls.connect(host, stream).await?,

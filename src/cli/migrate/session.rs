@@ -74,8 +74,8 @@ impl Session {
         workspace: Workspace,
         clock: Arc<dyn Clock>,
     ) -> Result<Self, MigrateError> {
-        let state = workspace.state()?.unwrap_or_else(|| State::new(source.cluster()));
-        let state = State { opening: None, ..state };
+        let mut state = workspace.state()?.unwrap_or_else(|| State::new(source.cluster()));
+        state.opening = None;
         workspace.save(&state)?;
         let backlog = Backlog::new(Recording::unanchored(0, 0));
         let (base, unmerged_bytes, verified) = (None, 0, None);

@@ -54,7 +54,8 @@ impl Source {
         for (member, header) in clients.into_iter().zip(headers) {
             match header {
                 Ok(header) => {
-                    let cluster = *expected.get_or_insert(ClusterId::new(header.cluster_id));
+                    let cluster =
+                        *expected.get_or_insert_with(|| ClusterId::new(header.cluster_id));
                     check_cluster(&member, &header, cluster)?;
                     members.push(member);
                 }

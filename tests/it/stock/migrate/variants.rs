@@ -1,8 +1,12 @@
 //! `migrate` between versions, with TLS and authentication, and with sources that misbehave.
 
-use std::fs;
+use std::{
+    fs::{self, File},
+    io::Write,
+    process::Command,
+};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use client::{Client, Credential};
 use disk::RealDisk;
 
@@ -10,10 +14,11 @@ use super::{
     OPEN, Writer, assert_migrated, await_copied, connect, follow, is_closed, lease, migrate,
 };
 use crate::harness::{
-    cluster::Cluster,
+    cluster::{Cluster, READY},
     ctl,
     manager::Managed,
     oracle::{self, Kind, Version},
+    wait,
 };
 
 const AUTH: &str = "[auth]\nuser = \"root\"\npassword-file = \"password\"\n";
@@ -151,7 +156,7 @@ async fn soak_large_changes_a_damaged_copy_and_an_expiring_lease_are_survived() 
     await_copied(&following, old.revision().await?.get())?;
     ensure!(!super::Lines::parse(&following.log()).has("snapshot"));
     following.signal(nix::sys::signal::Signal::SIGINT)?;
-    assert_eq!(following.wait(crate::harness::cluster::READY)?.code(), Some(6));
+    assert_eq!(following.wait(READY)?.code(), Some(6));
 
     disk::replace(&RealDisk, &target.root().join("it.migration/copy.db"), b"damaged")?;
     ensure!(migrate(&target, &url, "", 6)?.has("snapshot"));
@@ -160,5 +165,42 @@ async fn soak_large_changes_a_damaged_copy_and_an_expiring_lease_are_survived() 
     lease(&source, 1, 6, "expires").await?;
     let opened = migrate(&target, &url, "--writers-stopped --settle 8s", 0)?;
     assert_eq!(opened.last("result")["leases"], 0);
+    assert_migrated(&old, &connect(&target.urls()[0])?).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[expect(clippy::disallowed_methods, reason = "the test runs the program under test")]
+async fn soak_at_a_terminal_only_a_true_confirmation_opens_the_cluster() -> Result<()> {
+    let (source, target) = (Cluster::start(Kind::Real35, 1, &[]).await?, Managed::new(3, "")?);
+    let (url, old) = (source.endpoints(), connect(&source.endpoints())?);
+    let writer = Writer::start(old.clone());
+    let (terminal, log) = (nix::pty::openpty(None, None)?, target.root().join("terminal.log"));
+    let (mut keyboard, output) = (File::from(terminal.master), File::create(&log)?);
+    let mut child = Command::new(oracle::manager())
+        .args(["migrate", "--from", &url, "--settle", "1s"])
+        .env("ETCD_MANAGER_CONTEXTS", target.root().join("contexts.toml"))
+        .current_dir(target.root())
+        .stdin(terminal.slave)
+        .stdout(output.try_clone()?)
+        .stderr(output)
+        .spawn()?;
+    let printed = || fs::read_to_string(&log).unwrap_or_default();
+    let await_prompt = |count| {
+        wait::until_blocking(READY, "the command asks", || {
+            if printed().matches("press Enter").count() == count { Ok(()) } else { Err(printed()) }
+        })
+    };
+    await_prompt(1)?;
+    keyboard.write_all(b"\nno\n")?;
+    await_prompt(2)?;
+    keyboard.write_all(b"\nyes\n")?;
+    await_prompt(3)?;
+    ensure!(is_closed(&target).await?);
+    writer.stop().await?;
+    keyboard.write_all(b"\nyes\n")?;
+    let status = wait::until_blocking(READY, "the command exits", || {
+        child.try_wait()?.with_context(printed)
+    });
+    ensure!(status?.success(), "{}", printed());
     assert_migrated(&old, &connect(&target.urls()[0])?).await
 }
