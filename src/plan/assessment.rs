@@ -16,6 +16,8 @@ use crate::{
     table::{self, BlockReason, NodeDecision, WaitReason},
 };
 
+const BINARY_BACK: &str = "set this node's `binary` back and apply, which starts it; switch once the cluster has a quorum";
+
 /// The inputs of a plan, with a decision for each node.
 #[derive(Debug)]
 pub(crate) struct Assessment<'a> {
@@ -368,16 +370,9 @@ pub(crate) fn block_note(
         BlockReason::CrashLoop => (
             None,
             format!("it is in a crash loop: {}", ended(seen)),
-            format!(
-                "fix the cause. The node is then restarted automatically, or immediately with `etcd-manager restart {}`",
-                node.name
-            ),
+            format!("fix the cause. The node is then restarted automatically, or immediately with `etcd-manager restart {}`", node.name),
         ),
-        BlockReason::OtherFormat => (
-            None,
-            other_format(seen),
-            "set this node's `binary` back and apply, which starts it; switch once the cluster has a quorum".to_owned(),
-        ),
+        BlockReason::OtherFormat => (None, other_format(seen), BINARY_BACK.to_owned()),
         BlockReason::ClusterElsewhere => (
             Some(1),
             "an unmanaged cluster answers at its address".to_owned(),

@@ -2,7 +2,7 @@
 //! storage version, then restart the members. etcd holds the protocol's state, so an interrupted
 //! downgrade resumes from the observation alone.
 
-use base::versions::{Capability, Release};
+use base::versions::{Capability, Program, Release};
 
 use crate::{
     action::{Action, Note, NoteKind},
@@ -32,7 +32,7 @@ pub(crate) fn prepare(assessment: &Assessment<'_>, forecast: &mut Forecast) -> O
     // A switch to `etcd-node` has its own refusal.
     let next = nodes(assessment).filter(|node| !node.changes_format());
     let next = next.filter_map(NodeObservation::next_program).filter(|next| !next.is_ours);
-    let Some(to) = next.map(|next| next.release()).min().filter(|to| *to <= oldest) else {
+    let Some(to) = next.map(Program::release).min().filter(|to| *to <= oldest) else {
         return Some(());
     };
     let lagging = nodes(assessment).find(|node| {
@@ -84,7 +84,7 @@ fn changes_members(assessment: &Assessment<'_>) -> bool {
 pub(crate) fn unsupported(from: Release, to: Release) -> Option<(String, String)> {
     let previous = Release { minor: from.minor.saturating_sub(1), ..from };
     let restore = format!(
-        "create a new {to} cluster and copy the data with `etcd-manager backup export` and `etcd-manager restore`"
+        "create a new {to} cluster and copy the data with `etcd-manager backup export` and `etcd-manager restore --from-snapshot`"
     );
     let (why, remedy) = if !from.can(Capability::Downgrade) {
         (format!("{from} has no downgrade protocol"), format!("stay on {from}, or {restore}"))
