@@ -258,6 +258,9 @@ impl<'a> Job<'a> {
         source: Source<'a>,
         screen: &mut Screen,
     ) -> Result<(Source<'a>, Option<Readable>), Failure> {
+        if self.arguments.dry_run {
+            source.check_stopped(self.spec, self.environment)?;
+        }
         if !matches!(source, Source::Backup(_)) {
             return Ok((source, None));
         }

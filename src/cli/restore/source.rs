@@ -117,6 +117,19 @@ impl Source<'_> {
         Ok(made)
     }
 
+    /// For a dry run: checks that no member runs on a source directory.
+    pub(super) fn check_stopped(
+        &self,
+        spec: &ClusterSpec,
+        environment: &Environment,
+    ) -> Result<(), Failure> {
+        if let Self::Folder { folder, saved: SavedFolder { has_log: true, .. }, .. } = self {
+            let program = Binary::InTree.resolve(&environment.manager);
+            child::inspect(&program, folder, outside_wal(folder, spec))?;
+        }
+        Ok(())
+    }
+
     pub(super) const fn bytes(&self) -> u64 {
         match self {
             Self::File { bytes, .. } | Self::Folder { bytes, .. } => *bytes,
@@ -131,8 +144,7 @@ fn extract(disk: &dyn Disk, packing: Packing, from: &Path, to: &Path) -> Result<
     extracted.map_err(|error| Failure::new(USAGE, format!("{}: {error}", from.display())))
 }
 
-/// Runs `etcd-node image` to merge a data directory's database and WAL into a snapshot. The
-/// directory of one of the spec's nodes may have its WAL elsewhere.
+/// Runs `etcd-node image` to merge a data directory's database and WAL into a snapshot.
 fn image(
     folder: &Path,
     file: &Path,
@@ -142,14 +154,18 @@ fn image(
     let program = Binary::InTree.resolve(&environment.manager);
     let (from, to) =
         (format!("--data-dir={}", folder.display()), format!("--out={}", file.display()));
-    let is_source = |dir: &Path| fs::canonicalize(dir).is_ok_and(|dir| dir == folder);
-    let node = spec.nodes.iter().find(|node| is_source(&node.data_dir));
-    let wal =
-        node.and_then(|node| node.wal_dir.as_ref()).filter(|_| !folder.join("member/wal").exists());
+    let wal = outside_wal(folder, spec);
     let mut arguments = vec!["image".to_owned(), from, to];
     arguments.extend(wal.map(|dir| format!("--wal-dir={}", dir.display())));
     child::tool(&program, &arguments)?;
     Ok(())
+}
+
+/// The separate WAL directory of a source that is the data directory of one of the spec's nodes.
+fn outside_wal<'a>(folder: &Path, spec: &'a ClusterSpec) -> Option<&'a Path> {
+    let is_source = |dir: &Path| fs::canonicalize(dir).is_ok_and(|dir| dir == folder);
+    let node = spec.nodes.iter().find(|node| is_source(&node.data_dir))?;
+    node.wal_dir.as_deref().filter(|_| !folder.join("member/wal").exists())
 }
 
 /// A snapshot that the agent reads.
