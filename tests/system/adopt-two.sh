@@ -12,8 +12,8 @@ kind=${package##*.}
 units=$work/root/etc/systemd/system
 reboot() { inside systemctl reboot; wait "$nspawn"; boot; }
 has_key() { inside etcdctl --endpoints "http://127.0.0.1:$1" get key | grep -q "value$1"; }
-# pid_of SPEC
-pid_of() { inside etcd-manager status -f "/etc/etcd-manager/$1.toml" --output json | grep -Eo '"pid": ?[0-9]+' | grep -Eom1 '[0-9]+'; }
+# pid_of NAME: the etcd whose data is in /var/lib/NAME
+pid_of() { for pid in $(inside pgrep -x etcd); do inside ls -l "/proc/$pid/fd" | grep -q "/var/lib/$1/member" && echo "$pid"; done; }
 is_tuned() { [ "$(inside ps -o ni= -p "$1" | tr -d ' ') $(inside ionice -p "$1")" = '-10 best-effort: prio 0' ]; }
 # write_unit NAME CLIENT_PORT
 write_unit() {
@@ -64,7 +64,7 @@ install "$package"
 inside etcd-manager adopt /etc/etcd-manager/cluster.toml --dry-run >"$work/said" 2>&1 || failed "dry run"
 { grep -q 'kept: .*Nice=-10' "$work/said" && grep -q 'dropped: ExecStartPre' "$work/said"; } || failed "the dry run lists the settings"
 inside etcd-manager adopt /etc/etcd-manager/cluster.toml --restart >"$work/said" 2>&1 || failed "adopt the main cluster"
-is_tuned "$(pid_of cluster)" || failed "the restart lost the priorities"
+is_tuned "$(pid_of etcd)" || failed "the restart lost the priorities"
 inside etcd-manager adopt /etc/etcd-manager/events.toml --endpoints http://127.0.0.1:2383 >"$work/said" 2>&1 || failed "adopt the events cluster"
 inside timeout 60 systemctl start etcd etcd-events || failed "hand the agents to systemd"
 
@@ -72,8 +72,8 @@ reboot
 seen "the main cluster is back" has_key 2379; seen "the events cluster is back" has_key 2383
 inside systemctl -q is-active app || failed "the dependent unit started too early"
 for unit in etcd etcd-events etcd-manager etcd-manager-etcd-events; do seen "$unit is active" inside systemctl -q is-active $unit; done
-main=$(pid_of cluster)
-{ is_tuned "$main" && ! is_tuned "$(pid_of events)"; } || failed "each cluster keeps its own priorities"
+main=$(pid_of etcd)
+{ is_tuned "$main" && ! is_tuned "$(pid_of etcd-events)"; } || failed "each cluster keeps its own priorities"
 inside systemctl stop etcd-events
 { [ "$(inside pgrep -x etcd)" = "$main" ] && has_key 2379; } || failed "stopping one cluster's service stops exactly that cluster"
 inside systemctl start etcd-events && has_key 2383 || failed "start returns once etcd serves"
