@@ -92,13 +92,8 @@ pub(super) async fn before_backup(cluster: &Cluster, id: BackupId) -> Option<Con
             backups.filter(|it| it.epoch == id.epoch && it.revision < id.revision).max()?;
         catalog.first_conflict(id.epoch, before.revision, id.revision)
     });
-    conflict.await.inspect(|_| compare_members(cluster))
-}
-
-/// Has the leader agent compare the members' data now, if this is the leader agent. A wrong delta suggests a corrupt member, and the
-/// next regular comparison may be hours away.
-pub(super) fn compare_members(cluster: &Cluster) {
-    cluster.comparison.is_requested.store(true, Ordering::Relaxed);
+    // A conflict suggests a corrupt member, and the next regular comparison may be hours away.
+    conflict.await.inspect(|_| cluster.comparison.is_requested.store(true, Ordering::Relaxed))
 }
 
 async fn find(

@@ -1,7 +1,11 @@
 //! Verifies a backup: restores it into an isolated test member, and compares that member's data
 //! with the values recorded from the cluster.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use backup::{BackupId, History, Manifest, Store, Verified, chain_bytes, has_room};
 use base::Revision;
@@ -12,7 +16,6 @@ use tokio::time::Instant;
 
 use super::{
     PACE,
-    conflicts::compare_members,
     error::{BackupError, Failure, Refusal, Transient},
     note, note_failure,
     places::Places,
@@ -242,7 +245,8 @@ async fn verify_deltas(
     let cause = match restored.map(|restored| difference(&this, &restored, false)) {
         Ok(None) => return Ok(()),
         Ok(Some(why)) => {
-            compare_members(cluster);
+            // The deltas may come from a corrupt member, and the next regular comparison may be hours away.
+            cluster.comparison.is_requested.store(true, Ordering::Relaxed);
             for store in &places.stores {
                 let (wrong, base) = (store.clone(), base.id);
                 places.work(store.folder(), move || wrong.set_deltas_aside(base, id)).await?;
