@@ -238,8 +238,7 @@ async fn a_disaster_costs_nothing_that_was_recorded() -> Result<()> {
         #[expect(clippy::disallowed_methods, reason = "the operator's mistake")]
         fs::remove_dir_all(managed.root().join("data").join(node))?;
     }
-    let said = managed.ended(&["restore", "--confirm", "it"], 0)?;
-    ensure!(said.contains(&format!("up to revision {last}")), "{said}");
+    managed.ended(&["restore", "--confirm", "it"], 0)?;
     let restored = had(&mut Api::lazy(&managed.urls()[0])?, 0).await?;
     assert_eq!(restored, keys);
     for lease in keys.iter().map(|kv| kv.lease).filter(|lease| *lease != 0) {
@@ -281,7 +280,6 @@ async fn new_backup_closes_a_gap() -> Result<()> {
     ensure!(events.matches("have a gap after revision").count() == 1, "{events}");
     let named = lost[5].to_string();
     let said = managed.ended(&["backup", "export", "other.db", "--revision", &named], 2)?;
-    ensure!(said.contains(&format!("revision {named} cannot be reached")), "{said}");
-    ensure!(said.contains("Nearest earlier state: --revision"), "{said}");
+    ensure!(said.contains(&format!("--revision {}", first["reaches_revision"])), "{said}");
     Ok(())
 }

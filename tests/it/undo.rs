@@ -110,6 +110,13 @@ fn follow(managed: &Managed, command: &Value, more: &str) -> Result<String> {
     ctl::shell(Version::V35, "", &format!("cd {root}; {} {arguments} {more}", program.display()))
 }
 
+/// Runs a printed `restore --prefix` command. Returns the number of keys that it created.
+fn created_by(managed: &Managed, command: &Value) -> Result<Value> {
+    let output = follow(managed, command, "--confirm it --output json")?;
+    let lines: Vec<Value> = output.lines().flat_map(serde_json::from_str).collect();
+    Ok(first(&lines, "end")?["created"]["count"].clone())
+}
+
 async fn a_deleted_prefix_is_found_and_restored(kind: Kind) -> Result<()> {
     let limits = "[defaults.flags]\nmax-txn-ops = 8\nmax-request-bytes = 8192\n";
     let (managed, mut api) = start(kind, 1, &format!("{limits}{BACKUP}"))?;
@@ -163,10 +170,9 @@ async fn a_deleted_prefix_is_found_and_restored(kind: Kind) -> Result<()> {
     let end = first(&partial, "end")?;
     assert_eq!([&end["created"]["count"], &end["remaining"]], [3, 28]);
     assert_eq!(keys(&mut api).await?.len(), damaged.len() + 3);
-    let report = follow(&managed, &deletion["command"], "--confirm it")?;
-    ensure!(report.contains("Restored 28 keys"), "{report}");
+    assert_eq!(created_by(&managed, &deletion["command"])?, 28);
     assert_eq!(keys(&mut api).await?, expected);
-    ensure!(run(&managed, &restore, 0)?.contains("Nothing to write"));
+    assert_eq!(first(&json_lines(&managed, &restore, 0)?, "end")?["created"]["count"], 0);
 
     let overwritten = json_lines(&managed, &format!("{restore} --overwrite --confirm it"), 0)?;
     assert_eq!(

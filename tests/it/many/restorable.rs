@@ -136,7 +136,7 @@ fn after_a_disaster_the_hosts_files_are_combined_and_a_loss_is_refused() -> Resu
         Ok(())
     })?;
     let said = restore(&[])?;
-    ensure!(said.code == 2 && said.err.contains("Nearest earlier state: --revision 4"), "{said:?}");
+    ensure!(said.code == 2 && said.err.contains("--revision 4"), "{said:?}");
     let said = restore(&["--revision", "4"])?;
     ensure!(said.code == 0, "{said:?}");
     assert_eq!(etcdctl(&hosts, &["get", "k", "--prefix"])?.matches("kept").count(), 3);

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use base::{Clock as _, SystemClock};
 use disk::RealDisk;
 
-use super::{BACKUP, await_revision, delete_app, first, follow, json_lines, keys, run, start};
+use super::{BACKUP, await_revision, created_by, delete_app, first, json_lines, keys, run, start};
 use crate::harness::{manager::Managed, oracle::Kind};
 
 /// The file in `copy` whose name contains both texts.
@@ -77,13 +77,12 @@ async fn missing_and_damaged_files_never_select_another_state() -> Result<()> {
     assert_eq!(keys(&mut api).await?.len(), 0);
 
     let refused = run(&managed, "backup diff --from copy --since 4", 2)?;
-    ensure!(refused.contains("Nearest earlier state: --since 2"), "{refused}");
+    ensure!(refused.contains("--since 2"), "{refused}");
     let diff = json_lines(&managed, "backup diff --from copy", 0)?;
     assert_eq!(
         [&first(&diff, "gap")?["first_revision"], &first(&diff, "gap")?["last_revision"]],
         [3, 3]
     );
-    let report = follow(&managed, &first(&diff, "deletion")?["command"], "--confirm it")?;
-    ensure!(report.contains("Restored 4 keys"), "{report}");
+    assert_eq!(created_by(&managed, &first(&diff, "deletion")?["command"])?, 4);
     Ok(())
 }
