@@ -14,8 +14,7 @@ use crate::{
     restore::{flags, inspect, ours, run},
 };
 
-pub(super) const KINDS: [Kind; 5] =
-    [Kind::Real33, Kind::Real34, Kind::Real35, Kind::Real36, Kind::Real37];
+const KINDS: [Kind; 5] = [Kind::Real33, Kind::Real34, Kind::Real35, Kind::Real36, Kind::Real37];
 const FAST: [&str; 3] = ["--heartbeat-interval=20", "--election-timeout=200", "--snapshot-count=5"];
 const BUMP: i64 = 1_000_000;
 const ROOT: &str = "--user=root:secret";
@@ -51,7 +50,8 @@ async fn killed(kind: Kind) -> Result<(Cluster, String, i64)> {
 
 /// Restores `file` for each node, with a separate WAL directory, and starts the cluster.
 async fn restored(file: &Path, kinds: &[Kind]) -> Result<Cluster> {
-    let mut cluster = Cluster::prepare(kinds, &FAST)?;
+    // On a busy machine, short timeouts would make several members change their leader.
+    let mut cluster = Cluster::prepare(kinds, if kinds.len() == 1 { &FAST } else { &[] })?;
     for node in &mut cluster.nodes {
         let wal = node.data_dir().with_extension("wal").display().to_string();
         node.set_flag("--wal-dir", &wal);

@@ -9,7 +9,6 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::directories::KINDS;
 use crate::{
     harness::{
         child::Process,
@@ -26,7 +25,7 @@ const RESTORE: [&str; 3] = ["restore", "--confirm", "it"];
 
 fn spec(kind: Kind, backups: &str) -> Result<String> {
     Ok(format!(
-        "[defaults]\nbinary = \"{}\"\nflags = {{ heartbeat-interval = 50, election-timeout = 500 }}\n[backup]\nto = \"{backups}\"\n",
+        "[defaults]\nbinary = \"{}\"\n[backup]\nto = \"{backups}\"\n",
         oracle::server(kind)?.display()
     ))
 }
@@ -88,8 +87,28 @@ fn a_running_cluster_is_restored_r9() -> Result<()> {
 }
 
 #[test]
-fn soak_every_version_is_backed_up_and_restored() -> Result<()> {
-    KINDS.into_iter().try_for_each(|kind| restores_running(kind, 3).context(format!("{kind:?}")))
+fn soak_etcd_3_3_is_backed_up_and_restored() -> Result<()> {
+    restores_running(Kind::Real33, 3)
+}
+
+#[test]
+fn soak_etcd_3_4_is_backed_up_and_restored() -> Result<()> {
+    restores_running(Kind::Real34, 3)
+}
+
+#[test]
+fn soak_etcd_3_5_is_backed_up_and_restored() -> Result<()> {
+    restores_running(Kind::Real35, 3)
+}
+
+#[test]
+fn soak_etcd_3_6_is_backed_up_and_restored() -> Result<()> {
+    restores_running(Kind::Real36, 3)
+}
+
+#[test]
+fn soak_etcd_3_7_is_backed_up_and_restored() -> Result<()> {
+    restores_running(Kind::Real37, 3)
 }
 
 #[test]
