@@ -4,21 +4,38 @@ use base::versions::{Capability, Program};
 use spec::{Binary, ClusterSpec, Goal, NodeSpec};
 
 use crate::{
-    action::{Note, NoteKind, Rule},
+    action::{Note, NoteKind, Plan, Rule},
     assessment::Assessment,
-    observation::{Fact, NodeObservation, Observation, Process},
+    observation::{Fact, History, NodeObservation, Observation, Process},
 };
 
-/// A note for each setting that a node's binary would ignore. Only `apply` is refused because of
-/// one, so that nodes can still be started and stopped.
-pub(crate) fn ignored_settings(
+/// Adds a note for everything in the spec that the nodes' versions do not support. Only `apply` is
+/// refused because of these, so that nodes can still be started and stopped.
+pub(crate) fn add_notes(
+    plan: &mut Plan,
     goal: &Goal,
     spec: &ClusterSpec,
     observation: &Observation,
-) -> Vec<Note> {
+    history: &History,
+) {
     if !matches!(goal, Goal::Converge(_)) {
-        return Vec::new();
+        return;
     }
+    plan.notes.extend(ignored_settings(spec, observation));
+    // A plan that is waiting for something else has not reached its membership changes yet. The
+    // spec must be refused now, before it is committed.
+    let assessment = Assessment::new(spec, observation, history);
+    let Some(lineage) = assessment.lineage() else { return };
+    let joins = |name: &str| assessment.is_renewed(name) || lineage.members().all(|it| it != name);
+    for node in spec.nodes.iter().filter(|node| joins(&node.name)) {
+        let note = lacks_learners(&assessment, &node.name);
+        let note = note.filter(|note| !plan.notes.contains(note));
+        plan.notes.extend(note);
+    }
+}
+
+/// A note for each setting that a node's binary would ignore.
+fn ignored_settings(spec: &ClusterSpec, observation: &Observation) -> Vec<Note> {
     let mut notes = Vec::new();
     for node in &spec.nodes {
         let seen = observation.node(&node.name);
@@ -72,7 +89,7 @@ pub(crate) fn lacks_learners(assessment: &Assessment<'_>, node: &str) -> Option<
             }
         )
     } else {
-        format!("with the members unchanged, {upgrade} first; then add the node")
+        format!("leave {node} out of the spec, {upgrade}; then add the node")
     };
     Some(Note {
         kind: if is_recorded && !is_renewed { NoteKind::Blocked } else { NoteKind::Refused },
@@ -89,7 +106,7 @@ pub(crate) fn lacks_learners(assessment: &Assessment<'_>, node: &str) -> Option<
 mod tests {
     use super::*;
     use crate::{
-        action::{Action, Plan},
+        action::Action,
         fixture::{Scene, spec},
         observation::DataDir,
     };
@@ -123,6 +140,22 @@ mod tests {
             assert_eq!((changes_members(&plan), plan.is_refused()), (has_learners, false));
             let is_noted = plan.notes.iter().any(|note| note.text.contains("no learners"));
             assert_eq!(is_noted, !has_learners);
+        }
+    }
+
+    #[test]
+    fn r6_a_new_node_is_refused_even_while_the_plan_waits() {
+        for is_waiting in [false, true] {
+            let mut scene = running("3.3.15");
+            scene.spec = spec(4, "");
+            scene.observation.nodes.push(Scene::virgin(4).observation.nodes[3].clone());
+            if is_waiting {
+                scene.ill("n2", "it hangs");
+            }
+            let notes = scene.converge().notes;
+            let refusals = notes.iter().filter(|note| note.text.contains("no learners"));
+            let refusals: Vec<NoteKind> = refusals.map(|note| note.kind).collect();
+            assert_eq!(refusals, [NoteKind::Refused], "{notes:?}");
         }
     }
 

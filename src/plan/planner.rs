@@ -18,7 +18,7 @@ use crate::{
 #[must_use]
 pub fn plan(goal: &Goal, spec: &ClusterSpec, observation: &Observation, history: &History) -> Plan {
     let mut plan = draft(goal, spec, observation, history);
-    plan.notes.extend(crate::capabilities::ignored_settings(goal, spec, observation));
+    crate::capabilities::add_notes(&mut plan, goal, spec, observation, history);
     if let Goal::Converge(options) = goal
         && !options.only.is_empty()
     {
