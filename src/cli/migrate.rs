@@ -134,7 +134,7 @@ impl Job<'_> {
     /// Returns the final message.
     async fn run(&mut self) -> Result<String, MigrateError> {
         let (arguments, environment) = (self.arguments, self.environment);
-        let endpoints = arguments.source.endpoints(&*environment.disk)?;
+        let endpoints = arguments.source.endpoints()?;
         let file = arguments.spec.file();
         let loaded = Box::pin(connect::current_spec(&file, &arguments.reach)).await?.loaded;
         let default = || file.with_file_name(format!("{}.migration", loaded.spec.name));
@@ -180,6 +180,9 @@ impl Job<'_> {
             return Ok("dry run: the source can be read, and the new cluster can be formed. Its disk space and versions are checked once it is formed, before you are asked to stop writers".to_owned());
         };
         let mut target = Target::new(destination, agent, source.cluster());
+        if !is_new {
+            target.check_empty().await?;
+        }
         let _lock = if arguments.dry_run { None } else { Some(workspace.lock()?) };
         if is_new {
             target.form(loaded, environment, self.screen).await?;

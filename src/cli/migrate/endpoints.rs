@@ -4,7 +4,6 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use clap::Args;
 use client::{Client, ClientOptions, Credential};
-use disk::Disk;
 use tls::{CertificateFiles, ClientSettings, ClientTls, Roots};
 
 use crate::outcome::{Failure, USAGE};
@@ -51,14 +50,14 @@ impl Endpoints {
 }
 
 impl SourceOptions {
-    pub(super) fn endpoints(&self, disk: &dyn Disk) -> Result<Endpoints, Failure> {
+    pub(super) fn endpoints(&self) -> Result<Endpoints, Failure> {
         let wants_tls = self.from_cacert.is_some() || self.from_cert.is_some();
         let urls = self.from.iter().map(|text| complete_url(text, wants_tls));
         let urls = urls.collect::<Result<Vec<_>, _>>().map_err(|why| Failure::new(USAGE, why))?;
         let has_tls = urls.iter().any(|url| url.starts_with("https://"));
         let tls = has_tls.then(|| self.tls(&["h2"])).transpose()?;
         let page_tls = has_tls.then(|| self.tls(&[])).transpose()?;
-        let credential = self.credential(disk)?;
+        let credential = self.credential()?;
         let connect = |url: &String| match Client::with_tls(&[url], OPTIONS, tls.as_ref()) {
             Ok(client) => Ok(client.with_credential(credential.clone())),
             Err(error) => Err(Failure::new(USAGE, format!("--from: {error}"))),
@@ -78,7 +77,7 @@ impl SourceOptions {
         })
     }
 
-    fn credential(&self, disk: &dyn Disk) -> Result<Option<Arc<Credential>>, Failure> {
+    fn credential(&self) -> Result<Option<Arc<Credential>>, Failure> {
         let (Some(user), Some(file)) = (&self.from_user, &self.from_password_file) else {
             return Ok(None);
         };
@@ -86,7 +85,8 @@ impl SourceOptions {
             let text = "--from-user takes only a name. Put the password in --from-password-file";
             return Err(Failure::new(USAGE, text));
         }
-        let content = disk::read(disk, file).map_err(|error| {
+        // The file may be a pipe.
+        let content = std::fs::read(file).map_err(|error| {
             Failure::new(USAGE, format!("cannot read --from-password-file: {error}"))
         })?;
         let password = String::from_utf8_lossy(&content).trim_end_matches(['\n', '\r']).to_owned();

@@ -48,7 +48,7 @@ async fn migrates_with_authentication(from: Kind, to: Kind, count: usize) -> Res
     let (url, target) = (source.endpoints(), target_of(to, count, AUTH)?);
     lease(&source, 1, 600, "kept").await?;
     lease(&source, 2, 700, "").await?;
-    ctl::shell(Version::V35, &url, ENABLE)?;
+    ctl::shell(Version::V35, &url, &format!("export ETCDCTL_COMMAND_TIMEOUT=30s; {ENABLE}"))?;
     let old = login(&url, "root", "secret")?;
     let writer = Writer::start(old.clone());
     migrate(&target, &url, "--dry-run", 1)?;
@@ -56,7 +56,7 @@ async fn migrates_with_authentication(from: Kind, to: Kind, count: usize) -> Res
     ensure!(is_closed(&target).await?);
     ensure!(!migrate(&target, &url, LOGIN, 6)?.has("snapshot"));
     writer.stop().await?;
-    let passwd = "echo new | etcdctl --user root:secret user passwd app --interactive=false";
+    let passwd = "echo new | etcdctl --dial-timeout 30s --command-timeout 30s --user root:secret user passwd app --interactive=false";
     ctl::shell(Version::V35, &url, passwd)?;
     migrate(&target, &url, &format!("{LOGIN} {OPEN}"), 0)?;
     let new = &target.urls()[0];
