@@ -97,16 +97,10 @@ pub(crate) async fn evidence(
     if !request.restores && view.verdict != Conclusion::Serves {
         let seed = Seed::find(view.seed.as_deref(), view.seed_end, &answers);
         view.outlook = Box::pin(Outlook::of_look(cluster, &preview, seed)).await;
-        let has_v2 = backups::notes::v2_warning(&spec, Some(&observation)).is_some();
-        view.outlook.warnings.extend(has_v2.then(|| stock::V2_KEYS.to_owned()));
+        view.outlook.warnings.extend(stock::v2_warning(&spec, &observation));
     }
     if request.restores {
-        let known = cluster.control.all_understand(restore::entry_version(true)).await;
-        refused = known
-            .err()
-            .map(|error| error.to_string())
-            .or_else(|| restore::refusal(&view))
-            .unwrap_or_default();
+        refused = restore_refusal(cluster, &view).await.unwrap_or_default();
     }
     let leadership = cluster.control.leadership();
     let has_majority = matches!(leadership, Leadership::Own(_) | Leadership::Other(_));
@@ -136,6 +130,11 @@ pub(crate) async fn evidence(
         restores: request.restores,
         serves: observation.members.known().is_some(),
     })
+}
+
+async fn restore_refusal(cluster: &Cluster, view: &View) -> Option<String> {
+    let known = cluster.control.all_understand(restore::entry_version(true)).await;
+    known.err().map(|error| error.to_string()).or_else(|| restore::refusal(view))
 }
 
 /// The error for the first host in `named` that has neither a node in the spec nor a voter.

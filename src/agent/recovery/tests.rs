@@ -22,7 +22,6 @@ use crate::{
         outlook::Outlook,
         preview, render,
         suspicion::{PolicyRefusal, grounds, may_begin, may_replace, misses_nothing},
-        view::View,
     },
 };
 

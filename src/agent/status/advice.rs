@@ -12,6 +12,7 @@ use crate::{
 
 /// Facts that the status document does not contain.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Situation {
     /// Set if restarts cannot bring a quorum back.
     quorum_loss: Option<QuorumLoss>,

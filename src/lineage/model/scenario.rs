@@ -158,7 +158,7 @@ pub(crate) fn small() -> Vec<Scenario> {
         scenario(
             "stock-disks-lost",
             &[ANY, RESUMED],
-            voters(THREE, 0, Budget { aborts: 1, ..lost(2) }).entries(1, 1).stock(),
+            voters(THREE, 0, Budget { aborts: 1, ..lost(2) }).entries(1, 2).stock(),
         ),
         scenario(
             "stock-member-added",

@@ -7,11 +7,15 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use serde_json::Value;
 
 use super::{
     SOON, agent,
-    disaster::{await_recovery, damage, put, read, strike, wipe},
+    disaster::{await_recovery, damage, put, read, wipe},
 };
 use crate::harness::{
     ctl::Said,
@@ -37,6 +41,17 @@ fn filled(hosts: Hosts) -> Result<(Hosts, Value, i64)> {
     let revision = put(&hosts, 15, 0..KEYS)?;
     let status = hosts.await_converged(15)?;
     Ok((hosts, status, revision))
+}
+
+/// Wipes the hosts' data directories while their nodes are frozen, so that no restart comes first.
+fn lose_disks(hosts: &Hosts, victims: &[u8]) -> Result<()> {
+    let nodes = victims.iter().map(|number| hosts.node_pid(*number).map(Pid::from_raw));
+    let nodes = nodes.collect::<Result<Vec<_>>>()?;
+    for (node, number) in nodes.iter().zip(victims) {
+        kill(*node, Signal::SIGSTOP)?;
+        wipe(&hosts.data_dir(*number))?;
+    }
+    Ok(nodes.into_iter().try_for_each(|node| kill(node, Signal::SIGKILL))?)
 }
 
 fn is_guarded(hosts: &Hosts, number: u8) -> bool {
@@ -126,7 +141,7 @@ fn no_etcd_starts_in_a_guarded_directory_r3() -> Result<()> {
 fn recovers_by_command(version: Version) -> Result<()> {
     let (hosts, before, revision) = formed(version, 3, &format!("{ASK}mode = \"auto\"\n"))?;
     ensure!(before["warnings"].to_string().contains("max-loss"), "{before:#}");
-    strike(&hosts, &[16, 17], wipe)?;
+    lose_disks(&hosts, &[16, 17])?;
     let plan = await_plan(&hosts)?;
     assert_eq!(plan["seed"], "n15");
     assert_eq!(plan["loss"]["kind"], "unknown");
@@ -182,7 +197,7 @@ fn recovers_mixed(stock: &[u8]) -> Result<()> {
         hosts.start_agent(number)?;
     }
     let (hosts, before, revision) = filled(hosts)?;
-    strike(&hosts, &[16, 17], wipe)?;
+    lose_disks(&hosts, &[16, 17])?;
     check_recovered(&hosts, &before, revision)
 }
 
@@ -200,7 +215,7 @@ fn soak_a_mixed_cluster_recovers_from_an_etcd_node() -> Result<()> {
 #[test]
 fn soak_an_aborted_recovery_removes_the_guards() -> Result<()> {
     let (hosts, _, _) = formed(Version::V35, 3, ASK)?;
-    strike(&hosts, &[16, 17], wipe)?;
+    lose_disks(&hosts, &[16, 17])?;
     await_plan(&hosts)?;
     damage(&hosts.data_dir(15))?;
     let said = hosts.run(&ANY_LOSS)?;
@@ -217,7 +232,7 @@ fn soak_an_aborted_recovery_removes_the_guards() -> Result<()> {
 fn soak_a_host_that_missed_the_recovery_is_guarded_until_it_rejoins_r3() -> Result<()> {
     let (mut hosts, before, revision) = formed(Version::V37, 5, ASK)?;
     hosts.power_off(19)?;
-    strike(&hosts, &[16, 17, 18], wipe)?;
+    lose_disks(&hosts, &[16, 17, 18])?;
     await_plan(&hosts)?;
     let said = hosts.run(&ANY_LOSS)?;
     ensure!(said.code == 6, "{said:?}");
@@ -238,7 +253,7 @@ fn soak_a_host_that_missed_the_recovery_is_guarded_until_it_rejoins_r3() -> Resu
 fn soak_a_node_that_is_not_recreated_keeps_its_guard_r3() -> Result<()> {
     let (mut hosts, _, _) = formed(Version::V35, 5, ASK)?;
     hosts.power_off(19)?;
-    strike(&hosts, &[16, 17, 18], wipe)?;
+    lose_disks(&hosts, &[16, 17, 18])?;
     await_plan(&hosts)?;
     assert_eq!(hosts.run(&ANY_LOSS)?.code, 6);
     assert_eq!(hosts.run(&["pause"])?.code, 0);
@@ -308,7 +323,7 @@ fn soak_recovery_of_stock_etcd_waits_for_the_last_old_agent() -> Result<()> {
         hosts.exchange(number, Build::Released(Release::Latest))?;
     }
     let (mut hosts, before, revision) = filled(hosts)?;
-    strike(&hosts, &[16, 17], wipe)?;
+    lose_disks(&hosts, &[16, 17])?;
     for number in [15, 16] {
         hosts.exchange(number, Build::This)?;
     }
