@@ -6,13 +6,18 @@ use super::{SOON, agent, flags, pids};
 use crate::harness::{
     hosts::{Build, Hosts},
     netns,
+    oracle::{self, Kind},
     release::Release,
     wait,
 };
 
 #[test]
 fn soak_new_flag_names_wait_for_the_last_agent() -> Result<()> {
-    let spec = |name: &str| format!("{}{name} = 500\n", flags(5000));
+    // Replacing the bundled `etcd-node` along with an agent would be a reason for a restart.
+    let binary = oracle::server(Kind::Real35)?;
+    let spec = |name: &str| {
+        format!("[defaults]\nbinary = \"{}\"\n{}{name} = 500\n", binary.display(), flags(5000))
+    };
     let old_name = spec("experimental-compaction-batch-limit");
     let mut hosts = Hosts::of_release(Release::Latest, 3, 0, &old_name)?;
     hosts.apply()?;

@@ -79,7 +79,8 @@ fn the_table_has_the_flags_gates_and_defaults_of_each_help_text() -> Result<()> 
         let mut count = 0;
         for line in help.lines().filter_map(|line| line.trim_start().strip_prefix("--")) {
             let name = line.split([' ', '=', ')']).next().unwrap_or_default();
-            let flag = program.flag(name).with_context(|| format!("{program} has --{name}"))?;
+            // The help of 3.7 still lists some flags that it has removed.
+            let flag = flags::setting(name).with_context(|| format!("{program} has --{name}"))?;
             count += 1;
             // Help texts are inexact, so only the defaults that changed between versions are compared.
             let default_in = |version: &str| flag.default_of(version);
