@@ -113,14 +113,10 @@ fn note_of(missing: &Fact<String>, node: Option<&str>, what: &str) -> Note {
 
 /// Holds back a change of binary while the API v2 data that it affects is unknown.
 pub(crate) fn v2_is_known(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> {
-    for node in &assessment.observation.nodes {
-        if let Some(Fact::Unknown(why)) = node.v2() {
-            let text = format!("it has not been checked for API v2 data yet: {why}");
-            forecast.notes.push(release::note(NoteKind::Wait, Some(&node.name), text, ""));
-            return None;
-        }
-    }
-    Some(())
+    let Some((node, why)) = assessment.observation.pending_v2_scan() else { return Some(()) };
+    let text = format!("it has not been checked for API v2 data yet: {why}");
+    forecast.notes.push(release::note(NoteKind::Wait, Some(node), text, ""));
+    None
 }
 
 /// Checks that the node's data can be archived, and adds a note if not. Passes if its host reports

@@ -81,6 +81,15 @@ impl Observation {
         self.nodes.iter().find_map(NodeObservation::downgrade_target)
     }
 
+    /// A node whose API v2 data matters but is not known yet, and the reason.
+    #[must_use]
+    pub fn pending_v2_scan(&self) -> Option<(&str, &str)> {
+        self.nodes.iter().find_map(|node| match node.v2()? {
+            Fact::Unknown(why) => Some((node.name.as_str(), why.as_str())),
+            Fact::Known(_) => None,
+        })
+    }
+
     /// The oldest release of any member, which bounds the cluster version. `None` if no member
     /// answers.
     #[must_use]

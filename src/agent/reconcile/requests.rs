@@ -1,7 +1,7 @@
 //! Accepts a request by committing it as the goal, or refuses it. Also decides when a step may
 //! start: before the apply's deadline and, if it is disruptive, inside a maintenance window.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use control::{ControlError, ControlState, Entry, GoalOutcome};
 use plan::{Action, NoteKind, Observation, Plan};
@@ -15,6 +15,10 @@ use crate::{
     reconcile::{GoalRequest, Reconciler, Turn, active::Active, carry::only_fatal},
     requests::{moved_nodes, requester},
 };
+
+/// How long a new spec waits for the hosts to examine their API v2 data, and the poll interval.
+const V2_SCAN_MAX: Duration = Duration::from_secs(20);
+const V2_SCAN_PAUSE: Duration = Duration::from_millis(100);
 
 /// The step that a turn is about to run, with its plan and observation.
 #[derive(Debug, Clone, Copy)]
@@ -107,7 +111,14 @@ impl Reconciler {
         if is_known || is_later {
             return None;
         }
-        let observation = hosts::observe_draft(&self.cluster, loaded, true).await;
+        let limit = Instant::now() + V2_SCAN_MAX;
+        let observation = loop {
+            let observation = hosts::observe_draft(&self.cluster, loaded, true).await;
+            if observation.pending_v2_scan().is_none() || Instant::now() >= limit {
+                break observation;
+            }
+            tokio::time::sleep(V2_SCAN_PAUSE).await;
+        };
         let mut history = host::history_for(&state, loaded);
         // An apply also starts nodes that an operator has stopped.
         history.stopped.clear();

@@ -5,10 +5,13 @@ use std::{path::Path, sync::Arc};
 
 use disk::Disk;
 use futures::future::join_all;
-use plan::{Compatibility, DataDir, DataFormat, Fact, NodeObservation};
+use plan::{Compatibility, DataDir, DataFormat, Fact, NodeObservation, Process};
 use spec::DataPlace;
 
-use crate::{observe::v2_data::V2Scans, probe::Probe};
+use crate::{
+    observe::v2_data::{Moment, V2Scans},
+    probe::Probe,
+};
 
 /// The facts that need no more than a probe result and two file lookups.
 pub(super) fn facts(
@@ -51,9 +54,13 @@ pub(super) async fn add_v2_data(
         |node: &NodeObservation| matches!(node.data_dir, Fact::Known(DataDir::Formed { .. }));
     let mut reads = Vec::new();
     for node in nodes.iter_mut().filter(|node| is_formed(node) && node.leaves_v2()) {
-        let applied = node.status.known().map(|status| status.applied);
+        let pid = match node.process.known() {
+            Some(Process::Running(run) | Process::Starting(run)) => Some(run.pid),
+            _ => None,
+        };
+        let now = Moment { pid, applied: node.status.known().map(|status| status.applied) };
         if let (Some(place), Some(facts)) = (place_of(&node.name), &mut node.compatibility) {
-            reads.push(async move { facts.v2 = Some(scans.of(disk, place, applied).await) });
+            reads.push(async move { facts.v2 = Some(scans.of(disk, place, now).await) });
         }
     }
     join_all(reads).await;

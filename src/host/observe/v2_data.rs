@@ -26,7 +26,7 @@ use wire::{
 /// How long an observation waits for a scan, which then continues in the background.
 const WAIT_MAX: Duration = Duration::from_millis(700);
 /// A busy member's result is reused for this multiple of the time that the scan took.
-const REUSE_FACTOR: u32 = 10;
+const REUSE_FACTOR: u32 = 5;
 /// The number of keys that are reported by name.
 const NAMES_MAX: usize = 5;
 const METHODS: [&str; 5] = ["PUT", "POST", "DELETE", "QGET", "SYNC"];
@@ -35,10 +35,18 @@ const METHODS: [&str; 5] = ["PUT", "POST", "DELETE", "QGET", "SYNC"];
 #[derive(Debug, Default)]
 pub(crate) struct V2Scans(Mutex<BTreeMap<PathBuf, Scan>>);
 
+/// The state of a member when it is scanned.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Moment {
+    /// `None` if it is not running.
+    pub(super) pid: Option<u32>,
+    /// `None` if it does not answer.
+    pub(super) applied: Option<Index>,
+}
+
 #[derive(Debug)]
 struct Scan {
-    /// The member's applied index when the scan started; `None` if it did not answer.
-    applied: Option<Index>,
+    begun: Moment,
     /// The result and the time until which it may be reused; `None` while the scan runs.
     outcome: watch::Receiver<Option<(Fact<V2Data>, Instant)>>,
 }
@@ -56,9 +64,9 @@ impl V2Scans {
         &self,
         disk: &Arc<dyn Disk>,
         place: DataPlace,
-        applied: Option<Index>,
+        now: Moment,
     ) -> Fact<V2Data> {
-        let mut outcome = self.current(disk, place, applied);
+        let mut outcome = self.current(disk, place, now);
         let waited = tokio::time::timeout(WAIT_MAX, outcome.wait_for(Option::is_some)).await;
         let found = waited.ok().and_then(|ready| Some(ready.ok()?.as_ref()?.0.clone()));
         found.unwrap_or_else(|| Fact::Unknown("its WAL is being read".to_owned()))
@@ -69,13 +77,14 @@ impl V2Scans {
         &self,
         disk: &Arc<dyn Disk>,
         place: DataPlace,
-        applied: Option<Index>,
+        now: Moment,
     ) -> watch::Receiver<Option<(Fact<V2Data>, Instant)>> {
         let mut scans = self.0.lock();
         let is_current = |scan: &&Scan| match &*scan.outcome.borrow() {
+            _ if scan.begun.pid != now.pid => false,
             None => scan.outcome.has_changed().is_ok(),
             Some((found, until)) => {
-                let is_idle = applied.is_some() && applied == scan.applied;
+                let is_idle = now.applied.is_some() && now.applied == scan.begun.applied;
                 Instant::now() < *until || is_idle && found.known().is_some_and(V2Data::is_empty)
             }
         };
@@ -83,7 +92,7 @@ impl V2Scans {
             return scan.outcome.clone();
         }
         let (publish, outcome) = watch::channel(None);
-        scans.insert(place.data_dir.clone(), Scan { applied, outcome: outcome.clone() });
+        scans.insert(place.data_dir.clone(), Scan { begun: now, outcome: outcome.clone() });
         let disk = disk.clone();
         tokio::task::spawn_blocking(move || {
             let begun = Instant::now();
