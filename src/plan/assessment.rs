@@ -280,7 +280,10 @@ pub(crate) fn wait_note(why: WaitReason, node: &NodeSpec, seen: Option<&NodeObse
             "leave it stopped until the recovery finishes",
         ),
         WaitReason::SwitchWithoutQuorum => (
-            format!("{}, and the member cannot be replaced without a quorum", other_format(seen)),
+            format!(
+                "{}, so the member is replaced once a quorum returns the member list",
+                other_format(seen)
+            ),
             "",
         ),
         WaitReason::Unforeseen => (
