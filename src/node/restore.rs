@@ -31,7 +31,7 @@ use prost::Message;
 use state::{LeaseOptions, Machine, MachineOptions, StateError};
 use wal::{Wal, WalConfig, WalError, snap::SnapDir};
 use wire::{
-    raftpb::{ConfChange, ConfState, Snapshot, SnapshotMetadata},
+    raftpb::{ConfChange, ConfState, Entry, Snapshot, SnapshotMetadata},
     walpb,
 };
 
@@ -87,6 +87,8 @@ pub struct RestoreOptions {
     pub bump: Option<u64>,
     /// `--for-etcd`: the stock etcd that will run on the directory, instead of `etcd-node`.
     pub stock: Option<StockVersion>,
+    /// `--bump-index`: the number of raft indexes to skip after the first entries.
+    pub index_bump: u64,
 }
 
 /// The result of a restore.
@@ -162,7 +164,7 @@ impl Work<'_> {
     fn fill_store(
         &self,
         source: &Checked<'_>,
-        RestoreOptions { bump, stock, .. }: RestoreOptions,
+        RestoreOptions { bump, stock, index_bump, .. }: RestoreOptions,
     ) -> Result<(Snapshot, i64), RestoreError> {
         let mut options = self.config.settings.backend.clone();
         // For stock etcd the store is temporary.
@@ -191,6 +193,11 @@ impl Work<'_> {
             (metadata.index, metadata.term) = (entry.index, entry.term);
             machine.apply_conf_change(&entry, &change, &metadata.conf_state)?;
         }
+        if index_bump > 0 {
+            metadata.index += index_bump;
+            let (index, term) = (metadata.index, metadata.term);
+            machine.pass_over(&Entry { index, term, ..Entry::default() })?;
+        }
         machine.finish_batch()?;
         let v2 = machine.v2_snapshot()?;
         let revision = machine.kv.revision();
@@ -217,6 +224,9 @@ impl Work<'_> {
         let mark =
             walpb::Snapshot { index: *index, term: *term, conf_state: Some(conf_state.clone()) };
         wal.mark_snapshot(&mark)?;
+        // After skipped indexes, the log looks as if a leader had sent the snapshot.
+        hard_state.commit = *index;
+        wal.append(&[], Some(&hard_state), true)?;
         Ok(())
     }
 }

@@ -40,6 +40,9 @@ Usage:
   --bump-revision N --mark-compacted
     Raise the revision by N and mark all earlier revisions as compacted, so that clients that saw newer revisions than
     SOURCE contains never see the revision go back. The two flags must be used together.
+  --bump-index N
+    Raise the first raft index by N, which must be the same for all members. An auth token names a raft index, and stock
+    etcd waits for that index before it rejects a token of the old cluster. Choose N above the old cluster's index.
 
 When run as root, the new files get the owner of the data directory, or of its parent if it does not exist yet.
 Exit status: 0 success, 1 failure, 2 invalid command line.
@@ -65,6 +68,7 @@ struct Arguments {
     bump: Option<u64>,
     mark_compacted: bool,
     stock: Option<StockVersion>,
+    index_bump: u64,
 }
 
 /// Runs the command with the arguments that follow `restore`.
@@ -103,8 +107,10 @@ impl Arguments {
                 "skip-hash-check" => parsed.skip_hash_check = switch(name, given)?,
                 "mark-compacted" => parsed.mark_compacted = switch(name, given)?,
                 _ => {
-                    let is_known = matches!(name, "bump-revision" | "for-etcd" | "source-wal-dir")
-                        || MEMBER_FLAGS.iter().any(|(known, _)| *known == name);
+                    let is_known = matches!(
+                        name,
+                        "bump-revision" | "bump-index" | "for-etcd" | "source-wal-dir"
+                    ) || MEMBER_FLAGS.iter().any(|(known, _)| *known == name);
                     if !is_known {
                         return Err(format!("unknown flag --{name}"));
                     }
@@ -133,6 +139,11 @@ impl Arguments {
                 let number = number
                     .map_err(|_error| format!("--bump-revision {value:?} is not a number"))?;
                 self.bump = Some(number);
+            }
+            "bump-index" => {
+                let number = value.parse::<i64>().ok().and_then(|it| u64::try_from(it).ok());
+                self.index_bump =
+                    number.ok_or_else(|| format!("--bump-index {value:?} is not a valid index"))?;
             }
             "for-etcd" => self.stock = Some(value.parse()?),
             "source-wal-dir" => self.source_wal = Some(PathBuf::from(value)),
@@ -172,6 +183,7 @@ impl Arguments {
             skip_hash_check: self.skip_hash_check,
             bump: self.bump,
             stock: self.stock,
+            index_bump: self.index_bump,
         };
         let restored = restore(&disk, &source, &config, options);
         let Restored { member, cluster, revision } =

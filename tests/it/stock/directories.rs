@@ -60,6 +60,7 @@ async fn restored(file: &Path, kinds: &[Kind]) -> Result<Cluster> {
         let mut arguments = flags(node, &node.data_dir());
         arguments.extend(node.kind.version().map(|it| format!("--for-etcd={}", it.number())));
         arguments.extend([format!("--wal-dir={wal}"), format!("--bump-revision={BUMP}")]);
+        arguments.push("--bump-index=2000000000000".to_owned());
         arguments.extend(["--mark-compacted".to_owned(), file.display().to_string()]);
         let done = ours(&arguments)?;
         ensure!(done.code == 0, "{done:?}");

@@ -3,6 +3,7 @@
 use std::{
     fs,
     net::{TcpListener, TcpStream},
+    os::unix::fs::PermissionsExt,
     time::Duration,
 };
 
@@ -79,6 +80,26 @@ fn restores_running(kind: Kind, count: usize) -> Result<()> {
     ensure!(output.contains("archived in"), "{output}");
     check_restored(&managed, &bad)?;
     managed.ended(&["backup", "create"], 0).map(drop)
+}
+
+/// The agent, like any client, still has a token of the old cluster, and must not hang on it.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the operator writes the password file")]
+fn clients_log_in_again_after_a_restore() -> Result<()> {
+    let auth = "[auth]\nuser = \"root\"\npassword-file = \"password\"\n";
+    let managed = Managed::new(1, &(spec(Kind::Real34, "backups")? + auth))?;
+    let password = managed.root().join("password");
+    fs::write(&password, "secret")?;
+    fs::set_permissions(&password, fs::Permissions::from_mode(0o600))?;
+    managed.ended(&["apply"], 0)?;
+    let setup = "etcdctl put k good; etcdctl user add root:secret; etcdctl auth enable";
+    ctl::shell(Version::V35, &managed.endpoints(), setup)?;
+    managed.ended(&["backup", "create"], 0)?;
+    etcdctl(&managed, &["--user=root:secret", "put", "k", "bad"])?;
+    managed.ended(&[&RESTORE[..], &["--revision", "2", "--timeout", "60s"]].concat(), 0)?;
+    ensure!(etcdctl(&managed, &["--user=root:secret", "get", "k"])?.contains("good"));
+    ensure!(value(&managed).is_err(), "authentication is off");
+    Ok(())
 }
 
 #[test]

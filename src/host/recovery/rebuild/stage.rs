@@ -8,7 +8,7 @@ use control::{
     recovery::{Phase, RecoveryEntry},
 };
 use disk::{Disk, RealDisk};
-use lineage::{Attempt, Choice};
+use lineage::{Attempt, Choice, VoterReport};
 use spec::{Binary, DataPlace};
 use supervise::{
     child::{self, Account},
@@ -38,6 +38,9 @@ const BUMP: u64 = 1_000_000_000;
 /// Revision range reserved per epoch when restoring a backup. It exceeds one generation's revisions
 /// plus the bumps of recoveries from logs.
 const LINEAGE_REVISIONS: u64 = 1000 * BUMP;
+/// Range of raft indexes reserved per epoch in a cluster that has stock members.
+const LINEAGE_INDEXES: u64 = 1_000_000_000_000;
+
 /// Builds the staged directory, replacing leftovers of an earlier attempt. The seed's host also
 /// verifies the image, if that is still pending.
 pub(crate) async fn stage(
@@ -133,6 +136,7 @@ async fn build(
     ];
     arguments.extend(site.staged.wal_dir.iter().map(|dir| format!("--wal-dir={}", dir.display())));
     arguments.extend(stock.as_ref().map(StockEtcd::restore_flag));
+    arguments.extend(index_bump(host, choice).map(|bump| format!("--bump-index={bump}")));
     arguments.push(image.display().to_string());
     let program = Binary::InTree.resolve(&host.settings.manager);
     let made = tokio::task::spawn_blocking(move || {
@@ -143,6 +147,18 @@ async fn build(
     });
     let output = made.await??;
     Ok(String::from_utf8_lossy(&output).trim().to_owned())
+}
+
+/// How far to raise the raft index of a cluster that has stock members.
+///
+/// An auth token names the index of its login. Stock etcd waits for that index before it checks the
+/// token, so a client of the old cluster would hang instead of logging in again. All hosts decide
+/// alike, because the evidence is committed.
+fn index_bump(host: &Host, choice: &Choice) -> Option<u64> {
+    let state = host.control.state();
+    let mut words = state.recovery.as_ref()?.words.values();
+    let has_stock = words.any(|word| matches!(word, VoterReport::Attested(it) if it.is_stock()));
+    has_stock.then(|| choice.lineage.epoch.get().saturating_mul(LINEAGE_INDEXES))
 }
 
 /// The highest revision that clients may have seen, if the bump has to take it into account. Every host must compute the same value,
