@@ -219,10 +219,11 @@ async fn members(
 ) -> Result<Vec<Member>, AdoptError> {
     let trusted = spec.nodes.iter().find_map(|node| node.environment.get(MANAGER_TRUSTS));
     let disk = &*cluster.host.settings.disk;
-    let (found, trouble) = host::find_members(disk, None, trusted.map(PathBuf::from)).await;
+    let host = &cluster.host;
+    let (found, trouble) = host::find_members(disk, Some(host), trusted.map(PathBuf::from)).await;
     let member = found.into_iter().find(|member| member.ids.0 == id.get());
     let Some(member) = member else {
-        let host = cluster.host.name().unwrap_or("this host").to_owned();
+        let host = host.name().unwrap_or("this host").to_owned();
         return Err(AdoptError::NoLocalMember { host, problems: trouble });
     };
     member.members.map_err(AdoptError::MemberList)
