@@ -20,6 +20,10 @@ fn soak_new_flag_names_wait_for_the_last_agent() -> Result<()> {
     };
     let old_name = spec("experimental-compaction-batch-limit");
     let mut hosts = Hosts::of_release(Release::Latest, 3, 0, &old_name)?;
+    hosts.allow = format!("binaries = \"{}\"", binary.display());
+    for number in hosts.numbers.clone() {
+        hosts.exchange(number, Build::Released(Release::Latest))?;
+    }
     hosts.apply()?;
     let before = pids(&hosts.await_converged(15)?);
     hosts.exchange(15, Build::This)?;
