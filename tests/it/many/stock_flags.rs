@@ -22,7 +22,8 @@ fn soak_new_flag_names_wait_for_the_last_agent() -> Result<()> {
     let mut hosts = Hosts::of_release(Release::Latest, 3, 0, &old_name)?;
     hosts.allow = format!("binaries = \"{}\"", binary.display());
     for number in hosts.numbers.clone() {
-        hosts.exchange(number, Build::Released(Release::Latest))?;
+        hosts.kill_agent(number);
+        hosts.start_agent(number)?;
     }
     hosts.apply()?;
     let before = pids(&hosts.await_converged(15)?);
