@@ -79,7 +79,7 @@ pub(crate) struct Instead {
     stop: bool,
     /// Wait until the running agent reports that this host's nodes serve clients, then exit
     #[arg(long, conflicts_with_all = ["replace", "pid_file"])]
-    wait: bool,
+    await_nodes: bool,
 }
 
 /// Waits until this host's nodes are healthy. The agent may start or restart meanwhile.
@@ -126,7 +126,7 @@ pub(crate) async fn run(agent: &Agent, environment: &Environment) -> Result<Outc
     let (config, spec_file) = files(agent)?;
     let config = config.as_deref();
     let loaded = config
-        .filter(|_| !agent.instead.stop && !agent.instead.wait)
+        .filter(|_| !agent.instead.stop && !agent.instead.await_nodes)
         .map(agent_file::load)
         .transpose()?;
     let state_dir = match (&loaded, config, &agent.state_dir) {
@@ -136,7 +136,7 @@ pub(crate) async fn run(agent: &Agent, environment: &Environment) -> Result<Outc
         (None, None, None) => spec::state_dir(&spec_file)?,
     };
     let state_dir: PathBuf = std::path::absolute(state_dir)?;
-    if agent.instead.wait {
+    if agent.instead.await_nodes {
         await_nodes(&state_dir).await;
         return Ok(Outcome::Done);
     }
