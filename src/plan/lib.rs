@@ -5,9 +5,9 @@
 //! members' data hashes.
 //!
 //! Planning has four stages. `condition` reduces the facts about each node to a few states, `table`
-//! maps those states to a decision, `goals` orders the decisions into steps, and `check`
-//! independently tests the result against the safety rules in docs/invariants.md. The crate is
-//! pure: it has no I/O, clock, randomness, tasks or channels.
+//! maps those states to a decision, `goals` and `destroy` order the decisions into steps, and
+//! `check` independently tests the result against the safety rules in docs/invariants.md. The crate
+//! is pure: it has no I/O, clock, randomness, tasks or channels.
 
 mod action;
 mod assessment;
@@ -16,6 +16,7 @@ mod change;
 mod check;
 mod comparison;
 mod condition;
+mod destroy;
 mod downgrade;
 mod forecast;
 mod goals;

@@ -7,7 +7,7 @@ use spec::{ClusterSpec, Goal};
 use crate::{
     action::{Action, Note, NoteKind, Plan},
     assessment::Assessment,
-    check, goals,
+    check, destroy, goals,
     observation::{AgentState, Fact, History, Observation},
 };
 
@@ -40,7 +40,7 @@ pub(crate) fn draft(
         Goal::Converge(_) => goals::converge(&assessment),
         Goal::Stop { nodes } => goals::stop(&assessment, nodes),
         Goal::Start { nodes } => goals::start(&assessment, nodes),
-        Goal::Destroy { .. } => goals::destroy(&assessment),
+        Goal::Destroy { .. } => destroy::destroy(&assessment),
         Goal::Restart { node, pid } => goals::restart(&assessment, node, *pid),
     };
     let mut plan = Plan { steps: forecast.steps, notes: forecast.notes };

@@ -82,10 +82,12 @@ fn restore() -> clap::Command {
             value("initial-advertise-peer-urls", "URLS", "The peer URLs of this member")
                 .default_value("http://localhost:2380"),
         )
+        .arg(value("for-etcd", "VERSION", "Create the directory for stock etcd of this version, 3.3 to 3.7"))
         .arg(directory("source-wal-dir", "The WAL directory of the stopped member, if it is not inside its data directory"))
         .arg(switch("skip-hash-check", "Accept a file without a trailing checksum"))
         .arg(value("bump-revision", "NUMBER", "Raise the revision; needs --mark-compacted"))
         .arg(switch("mark-compacted", "Mark all earlier revisions as compacted; needs --bump-revision"))
+        .arg(value("bump-index", "NUMBER", "Raise the first raft index, so that stock etcd rejects old auth tokens at once"))
         .arg(
             Arg::new("source")
                 .value_name("SOURCE")

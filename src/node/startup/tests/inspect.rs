@@ -154,6 +154,9 @@ fn dirs_that_hold_no_member_are_named() {
     assert_eq!(inspect_unchanged(&disk).kind, Kind::Tombstone);
     let other = SimDisk::new();
     write(&other, "/data/lost+found/x", b"x");
+    write(&other, "/data/proxy", b"");
+    assert_eq!(inspect_unchanged(&other).kind, Kind::Empty, "a mount point with a guard");
+    write(&other, "/data/notes", b"x");
     assert_eq!(inspect_unchanged(&other).kind, Kind::Unknown);
 }
 
