@@ -43,13 +43,12 @@ pub use host::{Host, HostSettings, ImagePieces, OtherHosts, commit_events, is_re
 pub use member_client::cluster::{client_of, member_clients};
 pub use member_client::{ConnectError, cluster_client, voter_launches};
 pub use observe::divergence::{ExamineError, examine_store};
+pub use observe::history::{history, history_for};
 pub use observe::report::{
     ComparisonReport, HostFacts, LastExit, MemberReport, UploadReport, health_words, serde_word,
     tells_full_quota, unknown_member,
 };
-pub use observe::{
-    Look, history, history_for, member_in_data_dir, observe_host, observe_left_behind,
-};
+pub use observe::{Look, member_in_data_dir, observe_host, observe_left_behind};
 pub use probe::Probe;
 pub use probe::measures::{SLOW_FSYNC, auth_revision_metric};
 pub use recovery::error::RecoveryError;

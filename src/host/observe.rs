@@ -3,33 +3,28 @@
 mod compatibility;
 pub(crate) mod divergence;
 mod exits;
+pub(crate) mod history;
+mod member_list;
 mod node;
 mod place;
 pub(crate) mod report;
 pub(crate) mod v2_data;
 
-use std::{
-    collections::BTreeMap,
-    path::Path,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::SystemTime};
 
 use base::{ClusterId, MemberId};
-use client::{ClientOptions, Credential};
+use client::Credential;
 use control::{ControlState, NodeRecord};
 use disk::Disk;
-use plan::{
-    DataDir, Fact, Health, History, Member, NodeObservation, PastNode, Process, program_not_asked,
-};
-use spec::{Allow, ClusterSpec, DataPlace, Launch, Lineage, Loaded, NodeSpec};
+use plan::{DataDir, Fact, Health, NodeObservation, Process, program_not_asked};
+use spec::{Allow, ClusterSpec, DataPlace, Lineage, NodeSpec};
 use supervise::{NodeDir, NodeState, RunRecord, left_behind};
 
 use crate::{
     certificates,
     host::{Host, HostSettings, Node},
-    member_client,
     observe::{
+        member_list::members,
         node::{health_fact, mismatch, of_this_life, process_fact, status_fact},
         place::{cannot_listen, places, storage, target},
         report::HostFacts,
@@ -42,11 +37,6 @@ use crate::{
     },
     wanted,
 };
-
-/// Timeout for the member list.
-const MEMBERS_MAX: Duration = Duration::from_secs(2);
-/// The timeout while fewer than a quorum of the recorded voters are running.
-const MEMBERS_FEW: Duration = Duration::from_millis(300);
 
 /// The inputs of one observation.
 struct Sources<'a> {
@@ -363,35 +353,6 @@ fn never_started(sources: &Sources<'_>, spec: &ClusterSpec, node: &NodeSpec) -> 
     }
 }
 
-/// Extracts the planner's history from the control state.
-pub fn history(state: &ControlState) -> History {
-    let recorded = state.nodes.iter().filter_map(|(name, record)| {
-        let record = PastNode {
-            formed: record.member(),
-            host: record.host.clone(),
-            data_dir: record.data_dir.as_ref()?.into(),
-            wal_dir: record.wal_dir.as_ref().map(Into::into),
-            moving: record.moving.as_ref().map(|(relocation, _)| relocation.clone()),
-        };
-        Some((name.clone(), record))
-    });
-    History {
-        lineage: Fact::Known(state.lineage().cloned()),
-        nodes: recorded.collect(),
-        stopped: state.stopped(),
-        lost: state.lost.clone(),
-        divergent: state.divergences().map(|(node, _)| node.clone()).collect(),
-        is_begun: state.spec.is_some() && state.begun_revision == state.spec_revision(),
-    }
-}
-
-/// Like [`history`] for any spec. Only the committed one can count as started.
-pub fn history_for(state: &ControlState, loaded: &Loaded) -> History {
-    let is_wanted = state.spec.as_ref().is_some_and(|spec| spec.digest == loaded.digest);
-    let history = history(state);
-    History { is_begun: history.is_begun && is_wanted, ..history }
-}
-
 fn bad_certificates(spec: &ClusterSpec, node: &NodeSpec, now: SystemTime) -> Option<String> {
     certificates::check_certificates(spec, node, now).err().map(|error| error.to_string())
 }
@@ -426,40 +387,6 @@ fn data_dir_fact(disk: &dyn Disk, place: Option<DataPlace>) -> Fact<DataDir> {
     place.map_or(Fact::Known(DataDir::Empty), |place| {
         data_dir::read_data_dir(disk, &place.data_dir, place.wal_dir.as_deref())
     })
-}
-
-fn voter(process: &NodeState, probe: &Probe) -> Option<Launch> {
-    let learner = probe.status.known().is_some_and(|status| status.is_learner);
-    (probe.read == Fact::Known(Ok(())) && !learner)
-        .then(|| process.phase.running().map(|run| run.launch.clone()))
-        .flatten()
-        .filter(|launch| member_client::client_url(launch).is_some())
-}
-
-/// Fetches a linearizable member list through a healthy local voter.
-async fn members(
-    nodes: &BTreeMap<String, (NodeState, Probe)>,
-    recorded: usize,
-    credential: Option<Arc<Credential>>,
-) -> Fact<Vec<Member>> {
-    let running = nodes.values().filter(|(process, _)| process.phase.running().is_some()).count();
-    // So few are a quorum only if others were just removed, and then they answer at once.
-    let limit = if running * 2 <= recorded { MEMBERS_FEW } else { MEMBERS_MAX };
-    let answering = nodes.values().filter_map(|(process, probe)| voter(process, probe));
-    let answering: Vec<Launch> = answering.collect();
-    if answering.is_empty() {
-        return Fact::Unknown("no member answers a linearizable read".to_owned());
-    }
-    let options = ClientOptions { request_timeout: limit, ..ClientOptions::default() };
-    let client = member_client::node_client(&answering, options);
-    let listed = match client.map(|client| client.with_credential(credential)) {
-        Ok(client) => client.member_list(true).await.map_err(|error| error.to_string()),
-        Err(error) => Err(error.to_string()),
-    };
-    match listed {
-        Err(error) => Fact::Unknown(error),
-        Ok(members) => Fact::Known(members.into_iter().map(member_client::listed).collect()),
-    }
 }
 
 /// The member records' verdicts on the directories of stopped nodes.

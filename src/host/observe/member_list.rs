@@ -1,0 +1,49 @@
+//! Fetches the cluster's member list through this host's nodes.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use client::{ClientOptions, Credential};
+use plan::{Fact, Member};
+use spec::Launch;
+use supervise::NodeState;
+
+use crate::{member_client, probe::Probe};
+
+/// Timeout for the member list.
+const MEMBERS_MAX: Duration = Duration::from_secs(2);
+/// The timeout while fewer than a quorum of the recorded voters are running.
+const MEMBERS_FEW: Duration = Duration::from_millis(300);
+
+fn voter(process: &NodeState, probe: &Probe) -> Option<Launch> {
+    let learner = probe.status.known().is_some_and(|status| status.is_learner);
+    (probe.read == Fact::Known(Ok(())) && !learner)
+        .then(|| process.phase.running().map(|run| run.launch.clone()))
+        .flatten()
+        .filter(|launch| member_client::client_url(launch).is_some())
+}
+
+/// Fetches a linearizable member list through a healthy local voter.
+pub(super) async fn members(
+    nodes: &BTreeMap<String, (NodeState, Probe)>,
+    recorded: usize,
+    credential: Option<Arc<Credential>>,
+) -> Fact<Vec<Member>> {
+    let running = nodes.values().filter(|(process, _)| process.phase.running().is_some()).count();
+    // So few are a quorum only if others were just removed, and then they answer at once.
+    let limit = if running * 2 <= recorded { MEMBERS_FEW } else { MEMBERS_MAX };
+    let answering = nodes.values().filter_map(|(process, probe)| voter(process, probe));
+    let answering: Vec<Launch> = answering.collect();
+    if answering.is_empty() {
+        return Fact::Unknown("no member answers a linearizable read".to_owned());
+    }
+    let options = ClientOptions { request_timeout: limit, ..ClientOptions::default() };
+    let client = member_client::node_client(&answering, options);
+    let listed = match client.map(|client| client.with_credential(credential)) {
+        Ok(client) => client.member_list(true).await.map_err(|error| error.to_string()),
+        Err(error) => Err(error.to_string()),
+    };
+    match listed {
+        Err(error) => Fact::Unknown(error),
+        Ok(members) => Fact::Known(members.into_iter().map(member_client::listed).collect()),
+    }
+}
