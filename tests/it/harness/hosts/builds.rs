@@ -72,6 +72,10 @@ impl Hosts {
             let new = place.with_extension("new");
             fs::hard_link(&shared, &new)?;
             fs::rename(&new, &place)?;
+            // A rename does nothing if both names link to one file, as when a build is reinstalled.
+            if new.exists() {
+                fs::remove_file(&new)?;
+            }
         }
         Ok(())
     }
