@@ -23,7 +23,7 @@ use std::{
     sync::Arc,
 };
 
-use backend::Backend;
+use backend::{Backend, Bucket};
 use base::{ClusterId, MemberId};
 use datadir::{GUARD, Layout, UNFINISHED, image::ImageError};
 use disk::Disk;
@@ -78,6 +78,10 @@ fn disk_error(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) ->
     move |source| RestoreError::Disk { what, path: path.to_owned(), source }
 }
 
+/// How many entries the source's cluster is assumed to have added, at most, after the source was
+/// made.
+const INDEX_MARGIN: u64 = 10_000_000_000;
+
 /// Options of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RestoreOptions {
@@ -87,7 +91,8 @@ pub struct RestoreOptions {
     pub bump: Option<u64>,
     /// `--for-etcd`: the stock etcd that will run on the directory, instead of `etcd-node`.
     pub stock: Option<StockVersion>,
-    /// `--bump-index`: the number of raft indexes to skip after the first entries.
+    /// `--bump-index`: the minimum number of raft indexes to skip after the first entries. Unless
+    /// it is 0, the log also starts well above the source's index.
     pub index_bump: u64,
 }
 
@@ -174,6 +179,7 @@ impl Work<'_> {
         let open = || Backend::open(Arc::clone(self.disk), store, options);
         let backend = open().map_err(StateError::from)?;
         version::forget_newer(&backend)?;
+        let source_index = applied_index(&backend)?;
         state::renew(&backend, bump)?;
         let mut machine = Machine::open(
             backend.clone(),
@@ -194,7 +200,7 @@ impl Work<'_> {
             machine.apply_conf_change(&entry, &change, &metadata.conf_state)?;
         }
         if index_bump > 0 {
-            metadata.index += index_bump;
+            metadata.index += index_bump.max(source_index + INDEX_MARGIN);
             let (index, term) = (metadata.index, metadata.term);
             machine.pass_over(&Entry { index, term, ..Entry::default() })?;
         }
@@ -229,6 +235,13 @@ impl Work<'_> {
         wal.append(&[], Some(&hard_state), true)?;
         Ok(())
     }
+}
+
+/// The index of the last entry that the source's cluster applied to the store, or 0 if it has none.
+fn applied_index(backend: &Backend) -> Result<u64, StateError> {
+    let row = backend.get(Bucket::Meta, b"consistent_index")?;
+    let index = row.and_then(|bytes| Some(i64::from_be_bytes(*bytes.first_chunk()?)));
+    Ok(index.and_then(|index| u64::try_from(index).ok()).unwrap_or(0))
 }
 
 /// As in etcd, every member has voted for the first one in the term of the first entries.

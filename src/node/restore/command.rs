@@ -41,8 +41,9 @@ Usage:
     Raise the revision by N and mark all earlier revisions as compacted, so that clients that saw newer revisions than
     SOURCE contains never see the revision go back. The two flags must be used together.
   --bump-index N
-    Raise the first raft index by N, which must be the same for all members. An auth token names a raft index, and stock
-    etcd waits for that index before it rejects a token of the old cluster. Choose N above the old cluster's index.
+    Start the raft log above index N, and at least 10000000000 above the index of SOURCE. N must be the same for all members.
+    An auth token names a raft index, and stock etcd waits for that index before it rejects a token of the old cluster.
+    Choose N above the old cluster's index.
 
 When run as root, the new files get the owner of the data directory, or of its parent if it does not exist yet.
 Exit status: 0 success, 1 failure, 2 invalid command line.

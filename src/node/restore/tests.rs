@@ -27,12 +27,20 @@ fn host() -> SimDisk {
 }
 
 fn restore_on(disk: &SimDisk, more: &[&str]) -> Result<Restored, RestoreError> {
+    restore_with(disk, more, OPTIONS)
+}
+
+fn restore_with(
+    disk: &SimDisk,
+    more: &[&str],
+    options: RestoreOptions,
+) -> Result<Restored, RestoreError> {
     let flags =
         ["--name=a", "--data-dir=/data", "--initial-advertise-peer-urls=http://127.0.0.1:1"];
     let flags: Vec<String> = flags.iter().chain(more).map(|&flag| flag.to_owned()).collect();
     let Ok(Command::Run { config, .. }) = load(&flags, &[]) else { panic!("{flags:?}") };
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    restore(&disk, &Source::Backup("/backups/one".into()), &config, OPTIONS)
+    restore(&disk, &Source::Backup("/backups/one".into()), &config, options)
 }
 
 /// Starts the member and returns all rows of its store.
@@ -119,8 +127,9 @@ fn a_running_restore_is_left_alone_and_a_failed_one_leaves_nothing() {
     restore_on(&disk, &[OUTSIDE]).unwrap();
 }
 
-/// Replaces the backup by a minimal one that records these cluster and storage versions.
-fn host_with_version(version: &str) -> SimDisk {
+/// Replaces the backup by a minimal one that records these cluster and storage versions, and this
+/// applied index.
+fn host_with(version: &str, index: u64) -> SimDisk {
     let (disk, path) = (host(), Path::new("/backups/one"));
     disk.remove_file(path).unwrap();
     let mut writer = bolt::Writer::create(&disk, path).unwrap();
@@ -128,6 +137,7 @@ fn host_with_version(version: &str) -> SimDisk {
     writer.put(b"clusterVersion", version.as_bytes()).unwrap();
     writer.bucket(b"key").unwrap();
     writer.bucket(b"meta").unwrap();
+    writer.put(b"consistent_index", &index.to_be_bytes()).unwrap();
     writer.put(b"storageVersion", version.as_bytes()).unwrap();
     writer.finish().unwrap();
     let body = disk::read(&disk, path).unwrap();
@@ -138,14 +148,28 @@ fn host_with_version(version: &str) -> SimDisk {
 }
 
 #[tokio::test]
+async fn a_bumped_index_is_above_both_the_bump_and_the_source() {
+    let (low, high) = (2_000_000_000_000, 5_000_000_000_000);
+    for (source, index_bump, first) in
+        [(high, 0, 1), (7, low, low + 1), (high, low, high + INDEX_MARGIN + 1)]
+    {
+        let disk = host_with("3.5.0", source);
+        restore_with(&disk, &[], RestoreOptions { index_bump, ..OPTIONS }).unwrap();
+        let rows = started(&disk, &[]).await.unwrap();
+        let row = rows.iter().find(|row| row.1 == b"consistent_index").unwrap();
+        assert_eq!(row.2, u64::to_be_bytes(first), "{source} bumped by {index_bump}");
+    }
+}
+
+#[tokio::test]
 async fn newer_version_rows_are_dropped_and_an_unknown_schema_is_refused() {
     for (version, rows_kept) in [("3.5.0", 2), ("3.6.0", 0), ("3.7.0", 0)] {
-        let disk = host_with_version(version);
+        let disk = host_with(version, 7);
         restore_on(&disk, &[]).unwrap();
         let rows = started(&disk, &[]).await.unwrap();
         assert_eq!(rows.iter().filter(|row| row.2 == version.as_bytes()).count(), rows_kept);
     }
-    let disk = host_with_version("3.8.0");
+    let disk = host_with("3.8.0", 7);
     let refused = restore_on(&disk, &[]).unwrap_err().to_string();
     assert!(refused.contains("storage version 3.8"), "{refused}");
     assert!(!disk.exists(Path::new("/data")).unwrap());
