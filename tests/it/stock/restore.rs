@@ -1,5 +1,7 @@
 //! `etcd-manager restore` on clusters of stock etcd.
 
+mod auth;
+
 use std::{
     fs,
     net::{TcpListener, TcpStream},
