@@ -40,6 +40,12 @@ fn without_spec_file(hosts: &Hosts, number: u8) -> Result<()> {
     Ok(fs::remove_file(hosts.spec())?)
 }
 
+/// Whether the line that reports convergence names n15 and n16 as nodes that remain to be moved.
+fn stranded(output: &Said) -> [bool; 2] {
+    let end = output.out.lines().rfind(|line| line.contains(phrases::change::CONVERGED));
+    ["n15", "n16"].map(|node| end.is_some_and(|end| end.contains(&format!("member move {node}"))))
+}
+
 fn lose(hosts: &mut Hosts, number: u8) -> Result<()> {
     hosts.network.cut(number)?;
     hosts.power_off(number)
@@ -105,10 +111,14 @@ fn soak_a_second_run_finishes_the_recovery_and_its_commands_restore_the_size() -
     ensure!(output.code == 0 && !output.err.contains(phrases::agent::NEW_GROUP), "{output:?}");
     let again = expect("recover --lost n15,n16 --yes --accept-loss any", 0)?;
     assert_eq!(expect("report 2", 2)?.out, "", "there was only one recovery");
+    let applied = expect("apply", 0)?;
+    assert_eq!(stranded(&applied), [true, true], "{applied:?}");
     for line in again.out.lines().filter_map(|line| line.strip_prefix("  etcd-manager ")) {
         // The spare hosts already run an agent.
         let line = line.replace(" --ssh root", "");
-        expect(&line.replace("NEW-HOST-1", "10.0.34.18").replace("NEW-HOST-2", "10.0.34.19"), 0)?;
+        let line = line.replace("NEW-HOST-1", "10.0.34.18").replace("NEW-HOST-2", "10.0.34.19");
+        let moved = expect(&line, 0)?;
+        assert_eq!(stranded(&moved), [false, line.contains("move n15")], "{moved:?}");
     }
     wait::until_blocking(SOON, "the cluster has its full size", || {
         let status = hosts.status_of(17)?;
