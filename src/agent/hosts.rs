@@ -259,6 +259,7 @@ fn unknown(name: &str, host: &str, reason: &str) -> NodeObservation {
         last_version: None,
         program: Fact::Unknown(text),
         is_program_ours: false,
+        reads_later_flags: None,
         compatibility: None,
     }
 }

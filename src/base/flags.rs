@@ -199,8 +199,16 @@ impl Refusal {
     }
 }
 
-/// Looks up a flag of etcd 3.5 and `etcd-node` by its name without leading dashes. [`setting`]
-/// covers every version.
+/// Every setting of this build's `etcd-node` under its canonical name, by section.
+#[must_use]
+pub fn of_ours() -> Vec<&'static Flag> {
+    let mut flags: Vec<_> = settings().filter(|it| Program::OURS.accepts(it.releases)).collect();
+    flags.sort_by_key(|flag| flag.section);
+    flags
+}
+
+/// Looks up a flag of etcd 3.5 by its name without leading dashes. [`setting`] covers every
+/// version.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static Flag> {
     ALL.iter().find(|flag| flag.name == name)

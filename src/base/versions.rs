@@ -24,7 +24,13 @@ pub struct Program {
     pub version: Version,
     /// Whether it is `etcd-node`.
     pub is_ours: bool,
+    /// Whether it is an `etcd-node` that also accepts the flags and feature gates of etcd 3.6 and
+    /// 3.7. Earlier builds report the same version, but do not.
+    pub reads_later_flags: bool,
 }
+
+/// The line in the output of `--version` that announces [`Program::reads_later_flags`].
+pub const LATER_FLAGS_LINE: &str = "Accepted Flags: etcd 3.5 to 3.7";
 
 /// A feature that only some programs have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -131,26 +137,31 @@ impl Version {
 
 impl Program {
     /// This build's `etcd-node`.
-    pub const OURS: Self =
-        Self { version: Version { release: Release::V3_5, patch: 21 }, is_ours: true };
+    pub const OURS: Self = Self {
+        version: Version { release: Release::V3_5, patch: 21 },
+        is_ours: true,
+        reads_later_flags: true,
+    };
 
     /// Returns stock etcd of this version.
     #[must_use]
     pub const fn stock(version: Version) -> Self {
-        Self { version, is_ours: false }
+        Self { version, is_ours: false, reads_later_flags: false }
     }
 
-    /// Builds a program from a version such as `3.5.1`.
+    /// Builds a program from a version such as `3.5.1`. An `etcd-node` counts as an earlier build.
     #[must_use]
     pub fn parse(version: &str, is_ours: bool) -> Option<Self> {
-        Some(Self { version: Version::parse(version)?, is_ours })
+        Some(Self { version: Version::parse(version)?, is_ours, reads_later_flags: false })
     }
 
     /// Parses the output of `--version`.
     #[must_use]
     pub fn from_version_output(text: &str) -> Option<Self> {
         let after = |mark: &str| text.lines().find_map(|line| line.trim().strip_prefix(mark));
-        Self::parse(after("etcd Version:")?.trim(), after("etcd-node Version:").is_some())
+        let is_ours = after("etcd-node Version:").is_some();
+        let program = Self::parse(after("etcd Version:")?.trim(), is_ours)?;
+        Some(Self { reads_later_flags: is_ours && after(LATER_FLAGS_LINE).is_some(), ..program })
     }
 
     #[must_use]
@@ -194,8 +205,10 @@ mod tests {
         assert_eq!(shown("3.3.10+git").as_deref(), Some("3.3.10"));
         assert_eq!(shown("3.5").as_deref(), Some("3.5.0"));
         assert_eq!([shown("3"), shown("unknown")], [None, None]);
-        let ours = "etcd Version: 3.5.21\netcd-node Version: 0.1.0\n";
-        assert_eq!(Program::from_version_output(ours), Some(Program::OURS));
+        let earlier = "etcd Version: 3.5.21\netcd-node Version: 0.1.0\n";
+        assert_eq!(Program::from_version_output(earlier), Program::parse("3.5.21", true));
+        let ours = format!("{earlier}{LATER_FLAGS_LINE}\n");
+        assert_eq!(Program::from_version_output(&ours), Some(Program::OURS));
         let stock = Program::from_version_output("etcd Version: 3.4.23\nGit SHA: x\n").unwrap();
         assert_eq!(stock.to_string(), "etcd 3.4.23");
         assert_eq!(Program::from_version_output("etcdctl version: 3.5.1"), None);

@@ -275,6 +275,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
             last_version: None,
             program: program_not_asked(),
             is_program_ours: false,
+            reads_later_flags: None,
         };
         observed.push(without_impostor(observation, recorded_member(sources.state, name)));
     }
@@ -350,6 +351,7 @@ fn never_started(sources: &Sources<'_>, spec: &ClusterSpec, node: &NodeSpec) -> 
         last_version: None,
         program: program_not_asked(),
         is_program_ours: false,
+        reads_later_flags: None,
     }
 }
 

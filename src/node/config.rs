@@ -141,6 +141,7 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Co
         notes.push(format!("loaded server configuration from {path}, other configuration command line flags and environment variables will be ignored if provided"));
         notes.extend(more);
     }
+    given.apply_gates().map_err(|error| Refusal::invalid(error.to_string()))?;
     let mut config = Config::build(&given, &mut notes)?;
     if let Some((name, value)) = environment.iter().find(|(name, _)| name == flags::AWAITS_RESTORE)
     {
@@ -279,6 +280,8 @@ fn settings(given: &Given, name: &str, notes: &mut Vec<String>) -> Result<Settin
             kept: given.switch("experimental-enable-lease-checkpoint-persist"),
         },
         housekeeping: housekeeping(given),
+        slow_request: given.duration_or("warning-unary-request-duration", SLOW_REQUEST_DEFAULT),
+        gates: disposition::effective_gates(given),
         watch_progress_interval: watch_progress_interval(given),
         backend,
         auth: auth(given, notes)?,
@@ -288,6 +291,8 @@ fn settings(given: &Given, name: &str, notes: &mut Vec<String>) -> Result<Settin
         awaits_restore: None,
     })
 }
+
+const SLOW_REQUEST_DEFAULT: Duration = Duration::from_millis(300);
 
 /// The variable that sets [`Housekeeping::scrub`].
 const SCRUB_INTERVAL: &str = "EM_SCRUB_INTERVAL";

@@ -34,6 +34,10 @@ mod watch;
 /// The etcd release whose behaviour this member claims: a compatibility level, not our version.
 pub const VERSION: &str = "3.5.21";
 
+/// The schema of the snapshots that this member writes, which etcd 3.6 calls the storage version.
+/// It is only reported: as in 3.5, no row records it.
+const STORAGE_VERSION: &str = "3.5.0";
+
 /// [`VERSION`], parsed.
 fn own_version() -> semver::Version {
     semver::Version::parse(VERSION).expect("our version is X.Y.Z: a test says so")

@@ -1,5 +1,5 @@
 //! Logs one JSON object per line with the keys of etcd's zap logger, so that tools for etcd's log
-//! work unchanged.
+//! work unchanged. `--log-format=console` selects zap's columns instead.
 
 mod journal;
 mod line;
@@ -66,7 +66,7 @@ pub fn init(config: &LogConfig, clock: Arc<dyn Clock>) -> Result<(), LoggingErro
     let filter = Targets::new()
         .with_default(libraries)
         .with_targets(ours.into_iter().map(|target| (target, level)));
-    let layer = Lines { outputs: Mutex::new(outputs), clock };
+    let layer = Lines { outputs: Mutex::new(outputs), is_console: config.is_console, clock };
     tracing_subscriber::registry()
         .with(layer.with_filter(filter))
         .try_init()
@@ -128,6 +128,7 @@ impl Output {
 #[derive(Debug)]
 struct Lines {
     outputs: Mutex<Vec<Output>>,
+    is_console: bool,
     clock: Arc<dyn Clock>,
 }
 
@@ -139,7 +140,7 @@ impl<S: Subscriber> Layer<S> for Lines {
             line.caller(file, number);
         }
         event.record(&mut line);
-        let line = line.finish();
+        let line = if self.is_console { line.columns() } else { line.json() };
         let source = metadata.file().unwrap_or_default();
         for output in self.outputs.lock().iter_mut() {
             // A failed write must not stop the member, and there is nowhere to report it.

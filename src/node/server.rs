@@ -239,11 +239,12 @@ impl Server {
         *header = Some(filled);
     }
 
-    /// `{"etcdserver":"3.5.21","etcdcluster":"3.5.0"}`.
+    /// `{"etcdserver":"3.5.21","etcdcluster":"3.5.0","storage":"3.5.0"}`.
     pub fn version_json(&self) -> String {
         let cluster = self.membership.cluster_version();
         let cluster = cluster.unwrap_or_else(|| "not_decided".to_owned());
-        format!("{{\"etcdserver\":\"{}\",\"etcdcluster\":\"{cluster}\"}}", crate::VERSION)
+        let (server, storage) = (crate::VERSION, crate::STORAGE_VERSION);
+        format!(r#"{{"etcdserver":"{server}","etcdcluster":"{cluster}","storage":"{storage}"}}"#)
     }
 
     pub fn is_leader(&self) -> bool {

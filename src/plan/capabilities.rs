@@ -42,6 +42,10 @@ fn ignored_settings(spec: &ClusterSpec, observation: &Observation) -> Vec<Note> 
         let Some(program) = seen.and_then(|seen| program(node, seen, observation)) else {
             continue;
         };
+        // A bundled binary that was not asked is of the agent's own build.
+        let reads_later_flags = seen.reads_later_flags.unwrap_or(node.binary == Binary::InTree);
+        let is_ours = program.is_ours || reads_later_flags;
+        let program = Program { is_ours, reads_later_flags, ..program };
         notes.extend(node.ignored_settings(program).into_iter().map(|ignored| Note {
             kind: if ignored.is_error { NoteKind::Refused } else { NoteKind::Drift },
             rule: None,

@@ -51,6 +51,7 @@ impl Scene {
             last_version: None,
             program: Fact::Known("3.5.21".to_owned()),
             is_program_ours: false,
+            reads_later_flags: None,
             compatibility: Some(plan::Compatibility::default()),
         });
         let observation = Observation {

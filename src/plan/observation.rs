@@ -109,6 +109,9 @@ pub struct NodeObservation {
     /// Whether that binary is `etcd-node`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_program_ours: bool,
+    /// Whether that binary is an `etcd-node` that reads the flags of etcd 3.6 and 3.7, if it was asked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reads_later_flags: Option<bool>,
     /// The facts that limit a change of binary. Older agents omit this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compatibility: Option<Compatibility>,

@@ -60,11 +60,12 @@ impl NodeObservation {
         self.v2()?.known().filter(|found| found.requests > 0 && !replays)
     }
 
-    /// Whether the member reports a storage version that `release` cannot open.
+    /// Whether the member reports a storage version that it must lower for `release`. 3.5 is the
+    /// lowest one.
     #[must_use]
     pub fn has_storage_above(&self, release: Release) -> bool {
         let stored = self.compatibility.as_ref().and_then(|it| it.storage_version.as_deref());
-        stored.and_then(Release::parse).is_some_and(|stored| stored > release)
+        stored.and_then(Release::parse).is_some_and(|stored| stored > release.max(Release::V3_5))
     }
 
     /// The target of the downgrade that this member reports as enabled.

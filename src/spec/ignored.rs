@@ -1,7 +1,7 @@
 //! Finds the settings of a node that its binary would ignore.
 
 use base::{
-    flags::{FEATURE_GATES, Flag, Gap, Ignored, setting},
+    flags::{FEATURE_GATES, Flag, Gap, Ignored, Settings, setting},
     versions::Program,
 };
 
@@ -45,7 +45,13 @@ fn describe(program: Program, key: &str, ignored: &Ignored) -> IgnoredSetting {
         _ if *gap == Gap::Value => format!("`{key} = {value:?}`"),
         _ => format!("`{key}`"),
     };
+    let alone = Settings::from([(name.clone(), value.clone())]);
+    let needs_upgrade = program.is_ours && Program::OURS.translate(&alone).ignored.is_empty();
     let (why, otherwise) = match gap {
+        Gap::AddedIn(_) if needs_upgrade => (
+            "this build is too old to read it".to_owned(),
+            ", or upgrade etcd-node on that host".to_owned(),
+        ),
         Gap::AddedIn(version) => (
             format!("etcd {version} added it"),
             format!(", or set `binary` to stock etcd {version} or later"),

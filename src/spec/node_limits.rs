@@ -108,6 +108,7 @@ mod tests {
             ("in-tree", "enable-v2 = false", true),
             ("in-tree", "max-learners = 2", false),
             ("in-tree", "memory-mlock = true", true),
+            ("in-tree", "log-format = 'console'", true),
             ("/usr/bin/etcd", "max-learners = 2", true),
             ("/usr/bin/etcd", "enable-v2 = true", true),
             ("/usr/bin/etcd", "cipher-suites = [\"TLS_BOGUS\"]", false),

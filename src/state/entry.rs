@@ -50,7 +50,9 @@ impl Command {
     }
 }
 
-fn v3_op(request: &InternalRaftRequest) -> Option<&'static str> {
+/// Returns the name of a request's operation, as used in etcd's metrics.
+#[must_use]
+pub fn v3_op(request: &InternalRaftRequest) -> Option<&'static str> {
     let ops = [
         (request.range.is_some(), "Range"),
         (request.put.is_some(), "Put"),

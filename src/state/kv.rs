@@ -14,6 +14,7 @@ mod hash;
 mod history;
 mod index;
 mod load;
+mod page;
 mod range;
 mod record;
 mod revision;
@@ -35,6 +36,7 @@ pub use self::{
     compact::CompactStep,
     events::{EventPage, EventsError},
     hash::HashKv,
+    page::RangePage,
     tally::Counts,
 };
 use self::{compact::Compaction, index::Index, tally::Tally};

@@ -24,8 +24,9 @@ pub mod validate;
 
 pub use alarm::Alarms;
 pub use auth::{Auth, AuthEvent, Identity, Password, hash_password};
+pub use entry::v3_op;
 pub use error::{ApiError, StateError};
-pub use kv::{CompactStep, Counts, EventPage, EventsError, HashKv, Kv};
+pub use kv::{CompactStep, Counts, EventPage, EventsError, HashKv, Kv, RangePage};
 pub use lease::{LeaseChange, LeaseOptions, LeaseTerms, Lessor};
 pub use machine::{Applied, Interest, Machine, MachineOptions, Response};
 pub use membership::{Attributes, Member, MemberEvent, Membership, cluster_id, member_id};

@@ -2,7 +2,7 @@
 //! bare switches.
 
 use crate::{
-    flags::{Flag, Given, IGNORED, Kind, Refusal, find, setting},
+    flags::{FEATURE_GATES, Flag, Given, IGNORED, Kind, Refusal, parse_gates, setting},
     versions::Program,
 };
 
@@ -21,7 +21,12 @@ pub struct Arguments {
 /// # Errors
 /// Returns Go's message, with exit status 2 for usage errors and 1 for positional arguments.
 pub fn read_arguments(arguments: &[String]) -> Result<Arguments, Refusal> {
-    read_with(find, arguments)
+    let read = read_arguments_of(Program::OURS, arguments)?;
+    let gates = read.given.text(FEATURE_GATES);
+    parse_gates(gates).map_err(|error| {
+        Refusal::usage(format!("invalid value {gates:?} for flag -{FEATURE_GATES}: {error}"))
+    })?;
+    Ok(read)
 }
 
 /// Parses the arguments of a running `program`. The result has canonical names. Since the program
@@ -30,13 +35,7 @@ pub fn read_arguments(arguments: &[String]) -> Result<Arguments, Refusal> {
 /// # Errors
 /// As [`read_arguments`].
 pub fn read_arguments_of(program: Program, arguments: &[String]) -> Result<Arguments, Refusal> {
-    read_with(if program.is_ours { find } else { setting }, arguments)
-}
-
-fn read_with(
-    find: fn(&str) -> Option<&'static Flag>,
-    arguments: &[String],
-) -> Result<Arguments, Refusal> {
+    let find = |name: &str| if program.is_ours { program.flag(name) } else { setting(name) };
     let mut read = Arguments { given: Given::default(), help: false, ignored: Vec::new() };
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
@@ -67,8 +66,8 @@ fn read_with(
             (None, Kind::Bool) => "true".to_owned(),
             (None, _) => rest.next().ok_or_else(|| missing(name))?.clone(),
         };
-        check(flag, &value)?;
-        read.given.set(flag, value);
+        check(name, flag, &value)?;
+        read.given.set_as(name, flag, value);
     }
     Ok(read)
 }
@@ -85,9 +84,8 @@ fn bare(argument: &str) -> Result<Option<&str>, Refusal> {
     Ok(Some(body))
 }
 
-fn check(flag: &Flag, value: &str) -> Result<(), Refusal> {
+fn check(name: &str, flag: &Flag, value: &str) -> Result<(), Refusal> {
     let Err(error) = flag.validate(value) else { return Ok(()) };
-    let name = flag.name;
     Err(match flag.kind {
         Kind::Bool => {
             Refusal::usage(format!("invalid boolean value {value:?} for -{name}: parse error"))

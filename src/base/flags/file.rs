@@ -29,6 +29,26 @@ const SECURITY: &[(&str, &str, &str)] = &[
     ("allowed-cn", CLIENT_ALLOWED_CN, "peer-cert-allowed-cn"),
 ];
 
+/// Paths of the keys for v3 discovery, with their flags.
+const DISCOVERY: &[(&str, &str)] = &[
+    ("discovery-config.token", "discovery-token"),
+    ("discovery-config.client.endpoints", "discovery-endpoints"),
+    ("discovery-config.client.dial-timeout", "discovery-dial-timeout"),
+    ("discovery-config.client.request-timeout", "discovery-request-timeout"),
+    ("discovery-config.client.keepalive-time", "discovery-keepalive-time"),
+    ("discovery-config.client.keepalive-timeout", "discovery-keepalive-timeout"),
+    ("discovery-config.client.secure.cert", "discovery-cert"),
+    ("discovery-config.client.secure.key", "discovery-key"),
+    ("discovery-config.client.secure.cacert", "discovery-cacert"),
+    ("discovery-config.client.secure.insecure-transport", "discovery-insecure-transport"),
+    (
+        "discovery-config.client.secure.insecure-skip-tls-verify",
+        "discovery-insecure-skip-tls-verify",
+    ),
+    ("discovery-config.client.auth.username", "discovery-user"),
+    ("discovery-config.client.auth.password", "discovery-password"),
+];
+
 /// Parses a configuration file, and returns the settings and warnings to log.
 ///
 /// # Errors
@@ -88,8 +108,24 @@ impl Reader {
                     _ => None,
                 })
             }
+            ("discovery-config", _) if self.program.flag("discovery-token").is_some() => {
+                self.discovery(key, value)
+            }
             _ => self.flag(key, renamed, value),
         }
+    }
+
+    fn discovery(&mut self, path: &str, value: &Value) -> Result<(), Refusal> {
+        if let Some((_, flag)) = DISCOVERY.iter().find(|row| row.0 == path) {
+            return self.flag(path, flag, value);
+        }
+        let Value::Mapping(nested) = value else {
+            self.unknown(path);
+            return Ok(());
+        };
+        nested.iter().try_for_each(|(key, value)| {
+            self.discovery(&format!("{path}.{}", text_of(key).unwrap_or_default()), value)
+        })
     }
 
     fn nested(
@@ -139,7 +175,7 @@ impl Reader {
             return Ok(());
         }
         flag.validate(&text).map_err(|error| wrong(error.to_string()))?;
-        self.given.set(flag, text);
+        self.given.set_as(name, flag, text);
         Ok(())
     }
 

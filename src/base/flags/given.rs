@@ -3,12 +3,17 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::flags::{Flag, parse_bool, parse_duration, parse_integer, setting};
+use crate::flags::{
+    FEATURE_GATES, Flag, GATES, Gate, SettingsError, canonical, parse_bool, parse_duration,
+    parse_gates, parse_integer, setting,
+};
 
 /// The explicitly set flag values.
 #[derive(Debug, Clone, Default)]
 pub struct Given {
     values: BTreeMap<&'static str, String>,
+    /// The same values under the names with which they were given.
+    spelled: BTreeMap<String, String>,
     /// `client-transport-security.allowed-cn` from a configuration file, which has no flag.
     client_common_names: Vec<String>,
 }
@@ -16,7 +21,50 @@ pub struct Given {
 impl Given {
     /// Stores a value, which must already be validated.
     pub fn set(&mut self, flag: &'static Flag, value: String) {
+        self.set_as(flag.name, flag, value);
+    }
+
+    /// Like [`Given::set`], for a value that was given under `name`. As in etcd, repeated feature
+    /// gate flags add up.
+    pub(super) fn set_as(&mut self, name: &str, flag: &'static Flag, value: String) {
+        let value = match self.values.get(flag.name) {
+            Some(earlier) if flag.name == FEATURE_GATES => format!("{earlier},{value}"),
+            _ => value,
+        };
+        self.spelled.insert(name.to_owned(), value.clone());
         self.values.insert(flag.name, value);
+    }
+
+    /// Sets the flags that the feature gates stand for. `AllAlpha` and `AllBeta` set those that have
+    /// no value of their own.
+    ///
+    /// # Errors
+    /// The gates are invalid, or a setting has different values under two names.
+    pub fn apply_gates(&mut self) -> Result<(), SettingsError> {
+        canonical(self.spelled.iter().map(|(name, value)| (name.as_str(), value.as_str())))?;
+        for gate in GATES {
+            if let Some(flag) = gate.flag.and_then(setting)
+                && let Some(is_on) = self.given_gate(gate)
+            {
+                self.values.entry(flag.name).or_insert_with(|| is_on.to_string());
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a feature gate is on, once [`Given::apply_gates`] has succeeded.
+    #[must_use]
+    pub fn gate(&self, gate: &Gate) -> bool {
+        match gate.flag {
+            Some(flag) => self.switch(flag),
+            None => self.given_gate(gate).unwrap_or_else(|| gate.is_on_by_default()),
+        }
+    }
+
+    fn given_gate(&self, gate: &Gate) -> Option<bool> {
+        let gates = parse_gates(self.text(FEATURE_GATES)).ok()?;
+        let value = |name: &str| gates.iter().find(|(it, _)| it.name == name).map(|it| it.1);
+        value(gate.name).or_else(|| value(gate.group()))
     }
 
     /// Stores the comma-separated value of `client-transport-security.allowed-cn`.

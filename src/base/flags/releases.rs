@@ -112,25 +112,46 @@ pub struct Gate {
     /// The flag that the gate replaces, which is the setting's canonical name.
     pub flag: Option<&'static str>,
     pub releases: Releases,
+    /// Whether the gate is in the beta stage rather than alpha.
+    pub is_beta: bool,
 }
 
 const fn gate(name: &'static str, flag: Option<&'static str>, first: u32) -> Gate {
-    Gate { name, flag, releases: Releases::since(first) }
+    Gate { name, flag, releases: Releases::since(first), is_beta: false }
+}
+
+impl Gate {
+    const fn beta(self) -> Self {
+        Self { is_beta: true, ..self }
+    }
+
+    /// The gate that sets every gate of this stage that has no value of its own.
+    #[must_use]
+    pub const fn group(&self) -> &'static str {
+        if self.is_beta { "AllBeta" } else { "AllAlpha" }
+    }
+
+    /// Beta features are on by default.
+    #[must_use]
+    pub fn is_on_by_default(&self) -> bool {
+        self.is_beta && self.name != self.group()
+    }
 }
 
 /// Every feature gate, sorted by name.
 pub const GATES: &[Gate] = &[
     gate("AllAlpha", None, 6),
-    gate("AllBeta", None, 6),
+    gate("AllBeta", None, 6).beta(),
     gate("CompactHashCheck", Some("experimental-compact-hash-check-enabled"), 6),
-    gate("FastLeaseKeepAlive", None, 7),
+    gate("FastLeaseKeepAlive", None, 7).beta(),
     gate("InitialCorruptCheck", Some("experimental-initial-corrupt-check"), 6),
     gate("LeaseCheckpoint", Some("experimental-enable-lease-checkpoint"), 6),
     gate("LeaseCheckpointPersist", Some("experimental-enable-lease-checkpoint-persist"), 6),
     gate("PriorityRequest", None, 7),
     gate("SetMemberLocalAddr", None, 6),
     gate("StopGRPCServiceOnDefrag", Some("experimental-stop-grpc-service-on-defrag"), 6),
-    gate("TxnModeWriteWithSharedBuffer", Some("experimental-txn-mode-write-with-shared-buffer"), 6),
+    gate("TxnModeWriteWithSharedBuffer", Some("experimental-txn-mode-write-with-shared-buffer"), 6)
+        .beta(),
 ];
 
 /// Defaults that differ from [`Flag::default`]. For a version that lacks the flag, the value
@@ -146,12 +167,13 @@ const DEFAULTS: &[(&str, &str, Releases)] = &[
     ("discovery-fallback", "exit", Releases::since(6)),
 ];
 
-/// The flags that `etcd-node` accepts and ignores.
+/// The flags that `etcd-node` accepts and ignores, then the feature gates that replace no flag.
 pub const NO_EFFECT_IN_OURS: &[&str] = &[
     "backend-bbolt-freelist-type",
     "socket-reuse-address",
     "discovery-fallback",
     "v2-deprecation",
+    "max-learners",
     "client-cert-file",
     "client-key-file",
     "enable-pprof",
@@ -161,6 +183,9 @@ pub const NO_EFFECT_IN_OURS: &[&str] = &[
     "proxy-write-timeout",
     "proxy-read-timeout",
     "experimental-txn-mode-write-with-shared-buffer",
+    "FastLeaseKeepAlive",
+    "PriorityRequest",
+    "SetMemberLocalAddr",
 ];
 
 /// Every setting of every known version, under its canonical name.
@@ -205,11 +230,16 @@ impl Flag {
 }
 
 impl Program {
+    /// Whether this program accepts a name or feature gate that the given versions have.
+    #[must_use]
+    pub fn accepts(self, releases: Releases) -> bool {
+        releases.contains(self.version) || self.reads_later_flags && releases.last >= 6
+    }
+
     /// Looks up a setting by a name that this program accepts. The result has the canonical name.
     #[must_use]
     pub fn flag(self, name: &str) -> Option<&'static Flag> {
-        let is_accepted =
-            |(it, releases): (&str, Releases)| it == name && releases.contains(self.version);
+        let is_accepted = |(it, releases): (&str, Releases)| it == name && self.accepts(releases);
         setting(name).filter(|flag| flag.names().any(is_accepted))
     }
 
@@ -220,10 +250,12 @@ impl Program {
     }
 
     /// The newest name of the setting that this program accepts. Feature gates are not considered.
+    /// `etcd-node` gets the name of 3.5 where there is one, which its earlier builds read too.
     #[must_use]
     pub fn name_of(self, flag: &Flag) -> Option<&'static str> {
-        let accepted = flag.names().filter(|(_, releases)| releases.contains(self.version));
-        accepted.max_by_key(|(_, releases)| releases.first).map(|(name, _)| name)
+        let accepted = flag.names().filter(|(_, releases)| self.accepts(*releases));
+        let rank = |releases: Releases| (releases.contains(self.version), releases.first);
+        accepted.max_by_key(|(_, releases)| rank(*releases)).map(|(name, _)| name)
     }
 
     /// The value that applies when the flag is not set.

@@ -26,7 +26,7 @@ macro_rules! table {
     };
 }
 
-/// Every flag of etcd 3.5.21 and `etcd-node`, by section, in etcd's order.
+/// Every flag of etcd 3.5.21, by section, in etcd's order.
 pub const ALL: &[Flag] = table! {
     Member {
         "name" Kind::Text, "default", FROM_3_3;
@@ -304,7 +304,7 @@ pub const NOT_IN_3_5: &[Flag] = table! {
         "discovery-cacert" Kind::Path, "", FROM_3_6;
             "CA bundle for verifying the discovery service"
         "discovery-user" Kind::Text, "", FROM_3_6;
-            "user name for the discovery service"
+            "user for the discovery service, as NAME or NAME:PASSWORD"
         "discovery-password" Kind::Text, "", FROM_3_6;
             "password for the discovery service"
     }

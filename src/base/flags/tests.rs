@@ -26,6 +26,57 @@ fn defaults_are_valid_and_names_are_unique() {
 }
 
 #[test]
+fn etcd_node_accepts_the_names_of_3_5_to_3_7_and_no_others() {
+    let stock = ["3.5.21", "3.6.14", "3.7.1"].map(|it| Program::parse(it, false).unwrap());
+    let earlier = Program::parse("3.5.21", true).unwrap();
+    for name in settings().map(|flag| flag.name).chain(ALIASES.iter().map(|alias| alias.name)) {
+        assert_eq!(Program::OURS.flag(name), stock.iter().find_map(|it| it.flag(name)), "{name}");
+        assert_eq!(earlier.flag(name), find(name), "{name}");
+    }
+}
+
+fn gated(line: &str) -> Result<Given, SettingsError> {
+    let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
+    let mut given = read_arguments(&arguments).unwrap().given;
+    given.apply_gates().map(|()| given)
+}
+
+#[test]
+fn a_gate_or_flag_overrides_its_group() {
+    let line = "--feature-gates=AllAlpha=true,LeaseCheckpoint=false --feature-gates=AllBeta=false \
+                --experimental-compact-hash-check-enabled=false";
+    let given = gated(line).unwrap();
+    let on: Vec<&str> = GATES.iter().filter(|gate| given.gate(gate)).map(|it| it.name).collect();
+    let expected = "AllAlpha InitialCorruptCheck LeaseCheckpointPersist PriorityRequest \
+                    SetMemberLocalAddr StopGRPCServiceOnDefrag";
+    assert_eq!(on.join(" "), expected);
+    assert!(given.switch("experimental-initial-corrupt-check"));
+}
+
+#[test]
+fn two_names_of_a_flag_must_have_one_value() {
+    assert!(gated("--corrupt-check-time=1m --experimental-corrupt-check-time=60s").is_ok());
+    assert!(gated("--corrupt-check-time=1m --corrupt-check-time=2m").is_ok());
+    for line in [
+        "--corrupt-check-time=1m --experimental-corrupt-check-time=2m",
+        "--feature-gates=InitialCorruptCheck=false --experimental-initial-corrupt-check",
+    ] {
+        assert!(matches!(gated(line), Err(SettingsError::Conflict { .. })), "{line}");
+    }
+}
+
+#[test]
+fn a_file_has_v3_discovery_in_nested_keys() {
+    let text = "discovery-config:\n  token: t\n  client:\n    endpoints: [a:1, b:2]\n    \
+                dial-timeout: 3000000000\n    auth: {username: u, odd: 1}\n";
+    let (given, notes) = read_file(text).unwrap();
+    assert_eq!((given.text("discovery-token"), given.text("discovery-user")), ("t", "u"));
+    assert_eq!(given.list("discovery-endpoints"), ["a:1", "b:2"]);
+    assert_eq!(given.duration("discovery-dial-timeout"), Duration::from_secs(3));
+    assert!(notes.len() == 1 && notes[0].contains("discovery-config.client.auth.odd"), "{notes:?}");
+}
+
+#[test]
 fn sections_come_in_the_order_of_the_help() {
     assert!(ALL.is_sorted_by_key(|flag| flag.section));
 }

@@ -142,14 +142,12 @@ impl Program {
         let mut translation = Translation::default();
         let mut gates = BTreeMap::new();
         for (gate, is_on) in gates_of(settings) {
-            if gate.releases.contains(self.version) {
+            if self.accepts(gate.releases) {
                 gates.insert(gate.name, is_on);
-            } else if is_on {
-                translation.ignored.push(Ignored {
-                    name: FEATURE_GATES.to_owned(),
-                    value: format!("{}=true", gate.name),
-                    gap: gate.releases.next_after(self.version).map_or(Gap::Removed, Gap::AddedIn),
-                });
+            }
+            if let Some(gap) = self.gate_gap(gate, is_on) {
+                let (name, value) = (FEATURE_GATES.to_owned(), format!("{}={is_on}", gate.name));
+                translation.ignored.push(Ignored { name, value, gap });
             }
         }
         for (name, value) in settings.iter().filter(|(name, _)| *name != FEATURE_GATES) {
@@ -196,6 +194,15 @@ impl Program {
         let flags = flags.into_iter().chain(later.map(|it| (it.name, it.value)));
         translated.extend(flags.map(|(name, value)| (variable_of_name(&name), value)));
         translated
+    }
+
+    fn gate_gap(self, gate: &Gate, is_on: bool) -> Option<Gap> {
+        if self.accepts(gate.releases) {
+            let is_ignored = self.is_ours && NO_EFFECT_IN_OURS.contains(&gate.name);
+            (is_ignored && is_on != gate.is_on_by_default()).then_some(Gap::NoEffect)
+        } else {
+            is_on.then(|| gate.releases.next_after(self.version).map_or(Gap::Removed, Gap::AddedIn))
+        }
     }
 
     fn gap(self, flag: &Flag, value: &str) -> Option<Gap> {
@@ -279,6 +286,31 @@ mod tests {
             ("3.3.15", "log-outputs=/var/log/etcd", vec![Gap::Value]),
         ] {
             assert_eq!(translated(version, line), (String::new(), gaps), "{version} {line}");
+        }
+    }
+
+    #[test]
+    fn only_an_etcd_node_that_reads_later_settings_gets_them() {
+        let earlier = Program::parse("3.5.21", true).unwrap();
+        let of = |program: Program, line| {
+            let Translation { flags, ignored } = program.translate(&read(line).unwrap());
+            (shown(&flags), ignored.iter().map(|it| it.gap).collect::<Vec<_>>())
+        };
+        for program in [earlier, Program::OURS] {
+            let (flags, gaps) = of(program, "memory-mlock=true feature-gates=LeaseCheckpoint=true");
+            let old = "experimental-enable-lease-checkpoint=true experimental-memory-mlock=true";
+            assert_eq!((flags.as_str(), gaps), (old, vec![]));
+        }
+        for (line, added, gaps) in [
+            ("log-format=console", "3.6.0", vec![]),
+            ("warning-unary-request-duration=1s", "3.6.0", vec![]),
+            ("feature-gates=AllAlpha=true", "3.6.0", vec![]),
+            ("feature-gates=FastLeaseKeepAlive=true", "3.7.0", vec![]),
+            ("feature-gates=PriorityRequest=true", "3.7.0", vec![Gap::NoEffect]),
+            ("max-learners=2", "3.6.0", vec![Gap::NoEffect]),
+        ] {
+            assert_eq!(of(Program::OURS, line), (line.to_owned(), gaps));
+            assert_eq!(of(earlier, line), (String::new(), vec![added_in(added)]), "{line}");
         }
     }
 

@@ -1,7 +1,7 @@
 //! Reads flags from `ETCD_*` environment variables, as etcd does.
 
 use crate::{
-    flags::{Given, Refusal},
+    flags::{Given, Refusal, name_of_variable},
     versions::Program,
 };
 
@@ -49,9 +49,9 @@ pub fn read_variables_of(
         }
     }
     for (name, value) in environment.iter().filter(|(_, value)| !value.is_empty()) {
-        let flag = program.flag_of_variable(name);
-        if let Some(flag) = flag.filter(|flag| flag.name != "version") {
-            given.set(flag, value.clone());
+        let Some(name) = name_of_variable(name) else { continue };
+        if let Some(flag) = program.flag(&name).filter(|flag| flag.name != "version") {
+            given.set_as(&name, flag, value.clone());
         }
     }
     Ok(notes)

@@ -9,9 +9,10 @@ use std::{
     time::Duration,
 };
 
+use base::{flags, versions::Program};
 use parking_lot::Mutex;
 use plan::{Fact, NodeObservation, Process};
-use spec::{Allow, ClusterSpec};
+use spec::{Allow, ClusterSpec, NodeSpec};
 use supervise::{
     child::{self, Account},
     found::version_in,
@@ -50,6 +51,7 @@ struct VersionInfo {
     /// The etcd version. `etcd-node` reports the one that it is compatible with.
     version: String,
     is_ours: bool,
+    reads_later_flags: bool,
 }
 
 impl Programs {
@@ -83,6 +85,10 @@ impl Programs {
             if matches!(&seen.process, Fact::Known(Process::Running(run))
                 if run.launch.binary == binary && !run.is_binary_replaced && run.launch.user == spec.user)
             {
+                if permitted.is_ok() && depends_on_build(node, seen) {
+                    let answer = self.ask(spec.user.as_deref(), asks, &binary).await;
+                    seen.reads_later_flags = answer.known().map(|it| it.reads_later_flags);
+                }
                 continue;
             }
             // The cached version may come from another user, so check separately that this one
@@ -93,6 +99,8 @@ impl Programs {
                 (Ok(()), Err(error)) => Fact::Unknown(error.to_string()),
                 (Ok(()), Ok(_)) => self.ask(spec.user.as_deref(), asks, &binary).await,
             };
+            let ours = version_info.known().filter(|it| it.is_ours);
+            seen.reads_later_flags = ours.map(|it| it.reads_later_flags);
             (seen.program, seen.is_program_ours) = match version_info {
                 Fact::Known(version_info) => {
                     (Fact::Known(version_info.version), version_info.is_ours)
@@ -173,6 +181,13 @@ impl Programs {
     }
 }
 
+/// Whether a running node may be `etcd-node`, and has a setting that only its later builds read.
+/// All builds report the same version to clients.
+fn depends_on_build(node: &NodeSpec, seen: &NodeObservation) -> bool {
+    seen.status.known().is_some_and(|status| status.version == Program::OURS.version.to_string())
+        && node.flags.keys().any(|name| flags::find(name).is_none())
+}
+
 fn attributes_ns(path: &Path) -> i128 {
     let found = fs::metadata(path);
     found.map_or(0, |it| i128::from(it.ctime()) * 1_000_000_000 + i128::from(it.ctime_nsec()))
@@ -181,7 +196,9 @@ fn attributes_ns(path: &Path) -> i128 {
 /// Parses output such as `etcd Version: 3.5.1`.
 fn parse_version(text: &str) -> Option<VersionInfo> {
     let is_ours = text.lines().any(|line| line.trim().starts_with(OWN_MARK));
-    Some(VersionInfo { version: version_in(text)?, is_ours })
+    let reads_later_flags =
+        Program::from_version_output(text).is_some_and(|program| program.reads_later_flags);
+    Some(VersionInfo { version: version_in(text)?, is_ours, reads_later_flags })
 }
 
 #[cfg(test)]
@@ -190,12 +207,15 @@ mod tests {
 
     #[test]
     fn the_version_is_parsed_from_the_version_line() {
-        let version_info =
-            |version: &str, is_ours| Some(VersionInfo { version: version.to_owned(), is_ours });
+        let version_info = |version: &str, is_ours| {
+            Some(VersionInfo { version: version.to_owned(), is_ours, reads_later_flags: false })
+        };
         let real = "etcd Version: 3.4.23\nGit SHA: Not provided\nGo Version: go1.19\n";
         assert_eq!(parse_version(real), version_info("3.4.23", false));
         let ours = "etcd Version: 3.5.21\netcd-node Version: 0.1.0\nImplementation: Rust\n";
         assert_eq!(parse_version(ours), version_info("3.5.21", true));
+        let later = format!("{ours}{}\n", base::versions::LATER_FLAGS_LINE);
+        assert!(parse_version(&later).unwrap().reads_later_flags);
         assert_eq!(parse_version("etcdctl version: 3.5.1"), None);
         assert_eq!(parse_version("etcd Version: unknown"), None);
     }

@@ -12,6 +12,7 @@ mod lock;
 mod loopback;
 mod maintenance;
 mod measure;
+mod range_stream;
 mod services;
 mod status;
 mod watch;

@@ -60,7 +60,7 @@ fn probes() -> Router<Arc<Server>> {
         .route("/readyz/{check}", any(probes::readyz))
 }
 
-/// `{"etcdserver":"3.5.21","etcdcluster":"3.5.0"}`.
+/// `{"etcdserver":"3.5.21","etcdcluster":"3.5.0","storage":"3.5.0"}`.
 async fn version(State(server): State<Arc<Server>>, method: Method) -> Response {
     if let Some(refused) = refuse_method(&method) {
         return refused;

@@ -4,7 +4,10 @@
 use base::flags::{self, Flag, Kind};
 use clap::{Arg, ArgAction, ValueHint, builder::PossibleValuesParser};
 
-use super::disposition::{self, Disposition};
+use super::{
+    disposition::{self, Disposition},
+    help::other_names,
+};
 
 const INSPECT: &str = "Report the contents and integrity of a stopped member's data directory";
 const RESTORE: &str =
@@ -18,7 +21,7 @@ pub fn command() -> clap::Command {
         .version(env!("CARGO_PKG_VERSION"))
         .about("A member of an etcd cluster")
         .long_about(
-            "A member of an etcd cluster, with the flags, ports and files of etcd 3.5.\n\n\
+            "A member of an etcd cluster, with the ports and files of etcd 3.5 and the flags of etcd 3.5 to 3.7.\n\n\
              Each flag has an environment variable: --data-dir is ETCD_DATA_DIR; the flag takes \
              precedence. With --config-file, all settings come from that YAML file.",
         )
@@ -30,7 +33,7 @@ pub fn command() -> clap::Command {
         .subcommand(inspect())
         .subcommand(restore())
         .subcommand(image())
-        .args(flags::ALL.iter().map(argument))
+        .args(flags::of_ours().into_iter().map(argument))
 }
 
 fn inspect() -> clap::Command {
@@ -135,6 +138,7 @@ fn argument(flag: &'static Flag) -> Arg {
     };
     let mut argument = Arg::new(flag.name)
         .long(flag.name)
+        .visible_aliases(other_names(flag))
         .help_heading(flag.section.title())
         .help(format!("{}{remark}", flag.help));
     if !flag.default.is_empty() {
@@ -171,7 +175,7 @@ mod tests {
         let command = command();
         command.clone().debug_assert();
         let described: Vec<&str> = command.get_arguments().filter_map(Arg::get_long).collect();
-        let table: Vec<&str> = flags::ALL.iter().map(|flag| flag.name).collect();
+        let table: Vec<&str> = flags::of_ours().iter().map(|flag| flag.name).collect();
         assert_eq!(described, table);
     }
 

@@ -1,6 +1,6 @@
 //! How this node treats each of etcd's flags. A test checks that the table has one row per flag.
 
-use base::flags::Given;
+use base::flags::{GATES, Gate, Given};
 
 use super::Refusal;
 
@@ -68,6 +68,23 @@ const TABLE: &[(&str, Disposition)] = &[
     ("auto-compaction-mode", Served),
     ("enable-v2", API_V2),
     ("v2-deprecation", NoEffect("the v2 tree is kept as etcd 3.5 keeps it by default")),
+    (
+        "max-learners",
+        NoEffect("the limit is 1, because members of 3.5 would reject a second learner"),
+    ),
+    ("discovery-endpoints", Refused("v3 discovery is not supported")),
+    ("discovery-token", Refused("v3 discovery is not supported")),
+    ("discovery-dial-timeout", Served),
+    ("discovery-request-timeout", Served),
+    ("discovery-keepalive-time", Served),
+    ("discovery-keepalive-timeout", Served),
+    ("discovery-insecure-transport", Served),
+    ("discovery-insecure-skip-tls-verify", Served),
+    ("discovery-cert", Served),
+    ("discovery-key", Served),
+    ("discovery-cacert", Served),
+    ("discovery-user", Served),
+    ("discovery-password", Served),
     ("cert-file", Served),
     ("key-file", Served),
     ("client-cert-file", SELF_CALLS),
@@ -104,6 +121,8 @@ const TABLE: &[(&str, Disposition)] = &[
     ("log-level", Served),
     ("enable-log-rotation", Served),
     ("log-rotation-config-json", Served),
+    ("log-format", Served),
+    ("warning-unary-request-duration", Served),
     ("experimental-enable-distributed-tracing", Served),
     ("experimental-distributed-tracing-address", Served),
     ("experimental-distributed-tracing-service-name", Served),
@@ -136,20 +155,43 @@ const TABLE: &[(&str, Disposition)] = &[
     ("experimental-stop-grpc-service-on-defrag", Served),
     ("experimental-bootstrap-defrag-threshold-megabytes", Served),
     ("experimental-snapshot-catchup-entries", Served),
+    ("feature-gates", Served),
     ("force-new-cluster", Served),
     ("unsafe-no-fsync", Served),
     ("config-file", Served),
     ("version", Served),
 ];
 
+/// The feature gates that replace no flag and have no effect, with the reasons.
+const IGNORED_GATES: &[(&str, &str)] = &[
+    ("FastLeaseKeepAlive", "lease renewals work as in etcd 3.5"),
+    ("PriorityRequest", "all requests share one limit on unapplied entries"),
+    ("SetMemberLocalAddr", "the system chooses the source address of peer connections"),
+];
+
+/// Returns a feature gate's disposition.
+pub(super) fn of_gate(gate: &Gate) -> Disposition {
+    let ignored = IGNORED_GATES.iter().find(|(name, _)| *name == gate.name);
+    gate.flag.map_or_else(|| ignored.map_or(Served, |(_, reason)| NoEffect(reason)), of)
+}
+
+/// Every feature gate with its value. A gate that has no effect keeps its default.
+pub(super) fn effective_gates(given: &Given) -> Vec<(&'static Gate, bool)> {
+    let value = |gate: &Gate| match of_gate(gate) {
+        Served => given.gate(gate),
+        NoEffect(_) | Refused(_) => gate.is_on_by_default(),
+    };
+    GATES.iter().map(|gate| (gate, value(gate))).collect()
+}
+
 /// Returns a flag's disposition. Unknown flags are refused.
 #[must_use]
 pub fn of(flag: &str) -> Disposition {
     let row = TABLE.iter().find(|(name, _)| *name == flag);
-    row.map_or(Refused("not a flag of etcd 3.5"), |(_, disposition)| *disposition)
+    row.map_or(Refused("not a flag of etcd 3.5 to 3.7"), |(_, disposition)| *disposition)
 }
 
-/// Applies [`of`] to every flag that differs from its default, and returns the warnings.
+/// Applies [`of`] to every flag and gate that differs from its default, and returns the warnings.
 ///
 /// # Errors
 /// One error that lists all refused flags.
@@ -164,6 +206,12 @@ pub(super) fn check(given: &Given) -> Result<Vec<String>, Refusal> {
                 notes.push(format!("--{name} has no effect: {reason}"));
             }
             Refused(reason) => refused.push(format!("--{name}={value}: {reason}")),
+        }
+    }
+    let changed = |gate: &&Gate| gate.flag.is_none() && given.gate(gate) != gate.is_on_by_default();
+    for gate in GATES.iter().filter(changed) {
+        if let NoEffect(reason) = of_gate(gate) {
+            notes.push(format!("feature gate {} has no effect: {reason}", gate.name));
         }
     }
     if refused.is_empty() {
@@ -182,7 +230,7 @@ mod tests {
     #[test]
     fn every_flag_of_etcd_has_one_row_and_no_row_is_of_another() {
         let rows: Vec<&str> = TABLE.iter().map(|(name, _)| *name).collect();
-        let flags: Vec<&str> = base::flags::ALL.iter().map(|flag| flag.name).collect();
+        let flags: Vec<&str> = base::flags::of_ours().iter().map(|flag| flag.name).collect();
         let set = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let (rows_set, flags_set): (BTreeSet<String>, BTreeSet<String>) = (set(&rows), set(&flags));
         assert_eq!(rows_set, flags_set);

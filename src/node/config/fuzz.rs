@@ -14,7 +14,10 @@ fn config_means_the_same_as_flags_and_as_a_file() {
 }
 
 fn target(input: &[u8]) -> Outcome {
-    let Ok(given) = read(&String::from_utf8_lossy(input)) else { return Outcome::Refused };
+    let Ok(mut given) = read(&String::from_utf8_lossy(input)) else { return Outcome::Refused };
+    if given.apply_gates().is_err() {
+        return Outcome::Refused;
+    }
     let mut expected = values(&given);
     let arguments: Vec<String> =
         expected.iter().map(|(name, value)| format!("--{name}={value}")).collect();

@@ -2,7 +2,10 @@
 
 use std::fmt::Write as _;
 
-use base::flags::{self, Section};
+use base::{
+    flags::{self, Flag, Gate, Section},
+    versions::{LATER_FLAGS_LINE, Program},
+};
 
 use super::disposition::{self, Disposition};
 
@@ -11,28 +14,71 @@ use super::disposition::{self, Disposition};
 pub fn help() -> String {
     let mut text = "Usage:\n\n  etcd-node [flags]\n    Start an etcd server.\n\n  etcd-node --version\n    Show the version.\n\n  etcd-node -h | --help\n    Show this text.\n\n  etcd-node inspect [--json] [--wal-dir DIR] [--hash-at REVISION] DATA-DIR\n    Report the contents and integrity of a stopped member's data directory, without modifying it.\n\n  etcd-node restore [flags] SOURCE\n    Create a data directory from a backup or a stopped member. See etcd-node restore --help.\n\n  etcd-node image [flags]\n    Write a stopped member's complete state to a backup file. See etcd-node image --help.\n\n  etcd-node --config-file FILE\n    Read all settings from a YAML file. Other flags and ETCD_ variables are ignored.\n\nEach flag has an environment variable: --data-dir is ETCD_DATA_DIR.\nEM_CLIENT_MEMORY_MIB limits the memory held for all clients. The default is half of the machine's memory.\n".to_owned();
     let mut section: Option<Section> = None;
-    for flag in flags::ALL {
+    for flag in flags::of_ours() {
         if section != Some(flag.section) {
             section = Some(flag.section);
             write!(text, "\n{}:\n", flag.section.title()).expect("writing to a String cannot fail");
         }
-        let remark = match disposition::of(flag.name) {
-            Disposition::Served => String::new(),
-            Disposition::NoEffect(reason) => format!("\n    (no effect: {reason})"),
-            Disposition::Refused(reason) => format!("\n    (refused: {reason})"),
-        };
-        writeln!(text, "  --{} '{}'\n    {}{remark}", flag.name, flag.default, flag.help)
+        let remark = remark_on(disposition::of(flag.name));
+        let description = description(flag);
+        writeln!(text, "  --{} '{}'\n    {description}{remark}", flag.name, flag.default)
+            .expect("writing to a String cannot fail");
+    }
+    text.push_str("\nFeature gates:\n");
+    for gate in flags::GATES {
+        let (name, default) = (gate.name, gate.is_on_by_default());
+        let (description, remark) = (gate_description(gate), remark_on(disposition::of_gate(gate)));
+        writeln!(text, "  {name}=true|false '{default}'\n    {description}{remark}")
             .expect("writing to a String cannot fail");
     }
     text
 }
 
+fn remark_on(disposition: Disposition) -> String {
+    match disposition {
+        Disposition::Served => String::new(),
+        Disposition::NoEffect(reason) => format!("\n    (no effect: {reason})"),
+        Disposition::Refused(reason) => format!("\n    (refused: {reason})"),
+    }
+}
+
+/// The names that etcd 3.6 and 3.7 also have for a flag.
+pub(super) fn other_names(flag: &Flag) -> impl Iterator<Item = &'static str> {
+    let aliases = flags::ALIASES.iter().filter(|alias| Program::OURS.accepts(alias.releases));
+    aliases.filter(move |alias| alias.canonical == flag.name).map(|alias| alias.name)
+}
+
+fn description(flag: &Flag) -> String {
+    let names = other_names(flag).map(|name| format!("also --{name}"));
+    let gate = flag.gate().map(|gate| format!("also feature gate {}", gate.name));
+    let parts: Vec<String> = [flag.help.to_owned()].into_iter().chain(names).chain(gate).collect();
+    parts.join("; ")
+}
+
+fn gate_description(gate: &Gate) -> String {
+    let stage = if gate.is_beta { "beta" } else { "alpha" };
+    match gate.flag {
+        Some(flag) => format!("{stage}; the same as --{flag}"),
+        None if gate.name == gate.group() => format!("sets each {stage} gate that is not given"),
+        None => stage.to_owned(),
+    }
+}
+
+#[cfg(test)]
+fn support(disposition: Disposition) -> String {
+    match disposition {
+        Disposition::Served => "served".to_owned(),
+        Disposition::NoEffect(reason) => format!("no effect: {reason}"),
+        Disposition::Refused(reason) => format!("refused: {reason}"),
+    }
+}
+
 /// Generates docs/flags.md.
 #[cfg(test)]
 fn flags_page() -> String {
-    let mut text = "# Flags of etcd-node\n\nGenerated from the flag table with `UPDATE_EXPECT=1 cargo nextest run -p node flags_page`. `etcd-node --help` prints the same information.\n\nThis page lists every flag of etcd 3.5.21:\n\n- *Served*: the flag works as in etcd.\n- *No effect*: the flag is accepted and ignored, and the log gives the reason.\n- *Refused*: the node does not start if the flag differs from its default.\n\nEach flag has an environment variable: `--data-dir` is `ETCD_DATA_DIR`. A file given with `--config-file` uses the flag names as keys.\n".to_owned();
+    let mut text = "# Flags of etcd-node\n\nGenerated from the flag table with `UPDATE_EXPECT=1 cargo nextest run -p node flags_page`. `etcd-node --help` prints the same information.\n\nThis page lists every flag and [feature gate](#feature-gates) of etcd 3.5.21, 3.6 and 3.7. The defaults are those of 3.5. A setting with several names accepts any of them, but not two different values.\n\n- *Served*: the flag works as in etcd.\n- *No effect*: the flag is accepted and ignored, and the log gives the reason.\n- *Refused*: the node does not start if the flag differs from its default.\n\nEach flag has an environment variable: `--data-dir` is `ETCD_DATA_DIR`. A file given with `--config-file` uses the flag names as keys.\n".to_owned();
     let mut section: Option<Section> = None;
-    for flag in flags::ALL {
+    for flag in flags::of_ours() {
         if section != Some(flag.section) {
             section = Some(flag.section);
             let title = flag.section.title();
@@ -44,12 +90,15 @@ fn flags_page() -> String {
         }
         let default =
             if flag.default.is_empty() { String::new() } else { format!("`{}`", flag.default) };
-        let here = match disposition::of(flag.name) {
-            Disposition::Served => "served".to_owned(),
-            Disposition::NoEffect(reason) => format!("no effect: {reason}"),
-            Disposition::Refused(reason) => format!("refused: {reason}"),
-        };
-        writeln!(text, "| `--{}` | {default} | {} | {here} |", flag.name, flag.help)
+        let here = support(disposition::of(flag.name));
+        writeln!(text, "| `--{}` | {default} | {} | {here} |", flag.name, description(flag))
+            .expect("writing to a String cannot fail");
+    }
+    text.push_str("\n## Feature gates\n\nSet gates with `--feature-gates`, for example `--feature-gates=InitialCorruptCheck=true,LeaseCheckpoint=true`.\n\n| Gate | Default | Description | Support |\n|---|---|---|---|\n");
+    for gate in flags::GATES {
+        let (name, default) = (gate.name, gate.is_on_by_default());
+        let (description, here) = (gate_description(gate), support(disposition::of_gate(gate)));
+        writeln!(text, "| `{name}` | `{default}` | {description} | {here} |")
             .expect("writing to a String cannot fail");
     }
     text
@@ -59,7 +108,7 @@ fn flags_page() -> String {
 #[must_use]
 pub fn version() -> String {
     format!(
-        "etcd Version: {}\netcd-node Version: {}\nImplementation: Rust, of the etcd-manager project; the first line is the compatibility level\nOS/Arch: {}/{}\n",
+        "etcd Version: {}\netcd-node Version: {}\nImplementation: Rust, of the etcd-manager project; the first line is the compatibility level\n{LATER_FLAGS_LINE}\nOS/Arch: {}/{}\n",
         crate::VERSION,
         env!("CARGO_PKG_VERSION"),
         std::env::consts::OS,
@@ -74,7 +123,7 @@ mod tests {
     #[test]
     fn the_help_names_every_flag_once() {
         let text = help();
-        for flag in flags::ALL {
+        for flag in flags::of_ours() {
             let line = format!("\n  --{} '", flag.name);
             assert_eq!(text.matches(&line).count(), 1, "{}", flag.name);
         }
@@ -94,7 +143,7 @@ mod tests {
     #[test]
     fn help_and_page_name_the_same_flags_with_the_same_verdicts() {
         let (help, page) = (help(), flags_page());
-        for flag in flags::ALL {
+        for flag in flags::of_ours() {
             let row = page.lines().find(|line| line.starts_with(&format!("| `--{}` |", flag.name)));
             let row = row.unwrap_or_else(|| panic!("no row of {}", flag.name));
             if let Disposition::NoEffect(why) | Disposition::Refused(why) =

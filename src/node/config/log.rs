@@ -14,6 +14,8 @@ const JOURNAL: &str = "systemd/journal";
 pub struct LogConfig {
     /// One of zap's levels.
     pub level: String,
+    /// `--log-format=console`: tab-separated columns instead of JSON.
+    pub is_console: bool,
     /// `stderr`, `stdout`, `systemd/journal` or paths.
     pub outputs: Vec<String>,
     /// Set with `--enable-log-rotation`. Applies to the single output that is a file.
@@ -65,7 +67,7 @@ impl LogConfig {
         if rotation.as_ref().is_some_and(|rotation| rotation.localtime) {
             notes.push("localtime of --log-rotation-config-json has no effect: rotated files are named in UTC".to_owned());
         }
-        Ok(Self { level, outputs, rotation })
+        Ok(Self { level, is_console: given.text("log-format") == "console", outputs, rotation })
     }
 }
 

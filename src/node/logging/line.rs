@@ -8,28 +8,39 @@ use tracing::field::{Field, Visit};
 /// A log line under construction.
 #[derive(Debug)]
 pub(super) struct Line {
-    head: String,
+    level: &'static str,
+    time: SystemTime,
+    caller: Option<String>,
     message: String,
     fields: String,
 }
 
 impl Line {
-    pub(super) fn begin(level: &str, time: SystemTime) -> Self {
-        let time = humantime::format_rfc3339_micros(time);
-        let head = format!("{{\"level\":\"{level}\",\"ts\":\"{time}\"");
-        Self { head, message: String::new(), fields: String::new() }
+    pub(super) fn begin(level: &'static str, time: SystemTime) -> Self {
+        Self { level, time, caller: None, message: String::new(), fields: String::new() }
     }
 
     /// Adds the source location, shortened to the last directory and the file name as in zap.
     pub(super) fn caller(&mut self, file: &str, line: u32) {
         let short = file.rmatch_indices('/').nth(1).and_then(|(at, _)| file.get(at + 1..));
-        let place = Value::from(format!("{}:{line}", short.unwrap_or(file)));
-        write!(self.head, ",\"caller\":{place}").expect("writing to a String cannot fail");
+        self.caller = Some(format!("{}:{line}", short.unwrap_or(file)));
     }
 
-    pub(super) fn finish(self) -> String {
-        let Self { head, message, fields } = self;
-        format!("{head},\"msg\":{}{fields}}}\n", Value::from(message))
+    pub(super) fn json(self) -> String {
+        let Self { level, time, caller, message, fields } = self;
+        let (time, message) = (humantime::format_rfc3339_micros(time), Value::from(message));
+        let caller =
+            caller.map(|it| format!(",\"caller\":{}", Value::from(it))).unwrap_or_default();
+        format!("{{\"level\":\"{level}\",\"ts\":\"{time}\"{caller},\"msg\":{message}{fields}}}\n")
+    }
+
+    /// Formats the time, level, caller, message and fields, separated by tabs.
+    pub(super) fn columns(self) -> String {
+        let Self { level, time, caller, message, fields } = self;
+        let time = humantime::format_rfc3339_micros(time);
+        let caller = caller.map(|it| it + "\t").unwrap_or_default();
+        let fields = fields.strip_prefix(',').map(|it| format!("\t{{{it}}}")).unwrap_or_default();
+        format!("{time}\t{level}\t{caller}{}{fields}\n", message.replace('\n', "\\n"))
     }
 
     fn put(&mut self, field: &Field, value: impl Into<Value>) {
@@ -84,7 +95,7 @@ mod tests {
         line.caller("src/node/server/publish.rs", 7);
         line.message = "said \"so\"\n".to_owned();
         line.fields.push_str(",\"member-id\":\"8e9e\"");
-        let text = line.finish();
+        let text = line.json();
         assert_eq!(
             text,
             "{\"level\":\"info\",\"ts\":\"1970-01-01T00:00:01.500000Z\",\"caller\":\"server/publish.rs:7\",\"msg\":\"said \\\"so\\\"\\n\",\"member-id\":\"8e9e\"}\n"
@@ -94,9 +105,20 @@ mod tests {
     }
 
     #[test]
+    fn a_console_line_has_tab_separated_columns() {
+        let mut line = Line::begin("warn", UNIX_EPOCH);
+        line.caller("src/node/run.rs", 7);
+        line.message = "two\nlines".to_owned();
+        line.fields.push_str(",\"a\":1,\"b\":2");
+        let expected =
+            "1970-01-01T00:00:00.000000Z\twarn\tnode/run.rs:7\ttwo\\nlines\t{\"a\":1,\"b\":2}\n";
+        assert_eq!(line.columns(), expected);
+    }
+
+    #[test]
     fn a_caller_at_the_top_is_not_shortened() {
         let mut line = Line::begin("warn", UNIX_EPOCH);
         line.caller("main.rs", 1);
-        assert!(line.finish().contains("\"caller\":\"main.rs:1\""));
+        assert!(line.json().contains("\"caller\":\"main.rs:1\""));
     }
 }

@@ -6,7 +6,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use state::{ApiError, Kv};
+use state::{ApiError, Kv, RangePage};
 use wire::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 
 use super::Server;
@@ -29,8 +29,27 @@ impl Server {
     /// # Errors
     /// `FutureRevision`, `Compacted`; `Other` if the backend fails.
     pub(crate) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, ApiError> {
-        let width = self.kv.range_width(&request);
-        self.evaluate(width, move |kv, canceled| kv.range_unless(canceled, &request)).await
+        let (started, width) = (self.now(), self.kv.range_width(&request));
+        let read = self.evaluate(width, move |kv, canceled| kv.range_unless(canceled, &request));
+        let response = read.await;
+        self.latencies().range(response.is_ok(), self.since(started));
+        response
+    }
+
+    /// Reads the first keys of a range inline. See [`Kv::range_page`].
+    ///
+    /// # Errors
+    /// As [`Server::range`].
+    pub(crate) fn range_page(
+        &self,
+        request: &RangeRequest,
+        keys_max: usize,
+        bytes_max: usize,
+    ) -> Result<RangePage, ApiError> {
+        let started = self.now();
+        let page = self.kv.range_page(request, keys_max.min(KEYS_AT_ONCE), bytes_max);
+        self.latencies().range(page.is_ok(), self.since(started));
+        page
     }
 
     /// Evaluates a transaction that only reads.

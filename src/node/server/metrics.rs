@@ -3,23 +3,31 @@
 mod applied;
 mod grpc;
 mod help;
+mod latencies;
 mod leases;
 mod page;
 mod probes;
 mod process;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use base::{
-    limits,
+    MemberId, limits,
     metrics::{Counter, Gauge, Histogram},
 };
 use parking_lot::Mutex;
 use peer::metrics::ReceivedFiles;
 use state::ApiError;
+use wire::etcdserverpb::AlarmType;
 
 pub(crate) use self::grpc::GrpcMetrics;
-use self::{applied::AppliedRequests, leases::LeaseCounts, page::Page, probes::Probes};
+use self::{
+    applied::AppliedRequests, latencies::Latencies, leases::LeaseCounts, page::Page, probes::Probes,
+};
 use super::Server;
 
 /// Buckets of disk latencies: 1 ms to 8.192 s.
@@ -60,6 +68,7 @@ pub struct Metrics {
     pub(super) slow_apply: Arc<Counter>,
     pub(super) leases: Arc<LeaseCounts>,
     grpc: Arc<GrpcMetrics>,
+    latencies: Arc<Latencies>,
     probes: Arc<Probes>,
     pub(super) proposals_failed: Arc<Counter>,
     pub(super) slow_read_indexes: Arc<Counter>,
@@ -118,6 +127,7 @@ impl Default for Metrics {
             slow_apply: Arc::default(),
             leases: Arc::default(),
             grpc: Arc::default(),
+            latencies: Arc::default(),
             probes: Arc::default(),
             proposals_failed: Arc::default(),
             slow_read_indexes: Arc::default(),
@@ -138,6 +148,9 @@ impl Server {
         self.store_metrics(&mut page);
         self.watch_metrics(&mut page);
         self.network_metrics(&mut page);
+        self.gate_metrics(&mut page);
+        self.member_metrics(&mut page);
+        self.metrics.latencies.show(&mut page);
         self.metrics.leases.show(&mut page);
         self.metrics.applied.show(&mut page);
         self.metrics.probes.show(&mut page);
@@ -178,6 +191,43 @@ impl Server {
         &self.metrics.grpc
     }
 
+    /// Durations of requests and watch responses.
+    pub(crate) fn latencies(&self) -> &Latencies {
+        &self.metrics.latencies
+    }
+
+    /// The time that has passed since `started`.
+    pub(crate) fn since(&self, started: Instant) -> Duration {
+        self.now().saturating_duration_since(started)
+    }
+
+    fn gate_metrics(&self, page: &mut Page) {
+        for (gate, is_on) in &self.settings.gates {
+            let stage = if gate.is_beta { "BETA" } else { "ALPHA" };
+            let labels = [("name", gate.name), ("stage", stage)];
+            page.gauge_of("etcd_server_feature_enabled", &labels, u8::from(*is_on));
+        }
+    }
+
+    /// Adds the current and removed members, and the active alarms.
+    fn member_metrics(&self, page: &mut Page) {
+        let local = self.member.to_string();
+        let current = self.membership.members().into_iter().map(|member| (member.id, 1));
+        for (id, known) in
+            current.chain(self.membership.removed_ids().into_iter().map(|id| (id, 0)))
+        {
+            let remote = id.to_string();
+            let labels = [("Local", local.as_str()), ("Remote", remote.as_str())];
+            page.gauge_of("etcd_network_known_peers", &labels, known);
+        }
+        for alarm in self.alarms.list() {
+            let kind = AlarmType::try_from(alarm.alarm).unwrap_or_default().as_str_name();
+            let member = MemberId::new(alarm.member_id).to_string();
+            let labels = [("alarm_type", kind), ("server_id", member.as_str())];
+            page.gauge_of("etcd_debugging_server_alarms", &labels, 1);
+        }
+    }
+
     fn server_metrics(&self, page: &mut Page) {
         let status = self.raft_status();
         let metrics = &self.metrics;
@@ -211,7 +261,7 @@ impl Server {
 
     /// The effective quota in bytes. As in etcd it is negative if disabled; etcd's quota alert
     /// divides by this value.
-    fn quota_bytes(&self) -> i64 {
+    pub(crate) fn quota_bytes(&self) -> i64 {
         match self.settings.quota_backend_bytes {
             0 => limits::QUOTA_BACKEND_BYTES_DEFAULT,
             bytes => bytes,

@@ -96,15 +96,25 @@ impl Server {
         let (username, auth_revision) =
             who.map_or_else(Default::default, |who| (who.user.clone(), who.revision));
         request.header = Some(RequestHeader { id, username, auth_revision });
-        self.propose_encoded(id, request.encode_to_vec().into())
+        let op = state::v3_op(&request).unwrap_or("Unknown");
+        self.propose_encoded(id, op, request.encode_to_vec().into())
     }
 
-    async fn propose_encoded(&self, id: u64, payload: Bytes) -> Result<Response, ApiError> {
+    async fn propose_encoded(
+        &self,
+        id: u64,
+        op: &'static str,
+        payload: Bytes,
+    ) -> Result<Response, ApiError> {
         if payload.len() > self.settings.max_request_bytes {
             return Err(ApiError::RequestTooLarge);
         }
+        let started = self.now();
         let propose = |server: &Self| server.raft.propose(payload.clone());
-        match self.through_the_log(id, payload.len(), propose).await? {
+        let outcome = self.through_the_log(id, payload.len(), propose).await;
+        // As in etcd, a request that was applied is a success, whatever its result.
+        self.latencies().request(op, outcome.is_ok(), self.since(started));
+        match outcome? {
             Outcome::Applied(result) => result,
             Outcome::Members(_) => Err(mismatch()),
         }

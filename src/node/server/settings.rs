@@ -84,6 +84,10 @@ pub struct Settings {
     pub lease_checkpoints: LeaseCheckpoints,
     /// Compaction and checks.
     pub housekeeping: Housekeeping,
+    /// `--warning-unary-request-duration`: slower unary calls are logged.
+    pub slow_request: Duration,
+    /// Every feature gate and whether it is on, for the metrics.
+    pub gates: Vec<(&'static base::flags::Gate, bool)>,
     /// `--experimental-watch-progress-notify-interval`, 10 minutes if that is zero, 100 ms at least.
     pub watch_progress_interval: Duration,
     /// Options with which a backend received from the leader is opened.

@@ -120,6 +120,7 @@ fn resize(scene: &mut Scene, wanted: Option<usize>) {
                 last_version: None,
                 program: Fact::Known("3.5.21".to_owned()),
                 is_program_ours: false,
+                reads_later_flags: None,
                 compatibility: Some(crate::Compatibility::default()),
             });
         }

@@ -76,12 +76,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_method_of_the_api_has_a_path_and_no_message_a_map() {
+    fn each_method_but_range_stream_has_a_path_and_no_message_a_map() {
         let pool = DescriptorPool::decode(wire::API_DESCRIPTORS).unwrap();
         let methods: usize = pool.services().map(|service| service.methods().len()).sum();
         let served: std::collections::BTreeSet<&str> =
             TABLE.values().map(|method| method.grpc_path.as_str()).collect();
-        assert_eq!(served.len(), methods);
+        assert!(!served.contains("/etcdserverpb.KV/RangeStream"));
+        assert_eq!(served.len(), methods - 1);
         let range = find("/v3/kv/range").unwrap();
         assert_eq!(range.grpc_path, "/etcdserverpb.KV/Range");
         assert!(find("/v3/kv/lease/revoke").is_some(), "an additional binding");

@@ -65,7 +65,7 @@ fn limits_first(request: &RangeRequest) -> bool {
 
 impl View<'_> {
     /// Resolves and validates the revision to read at.
-    fn revision_asked(&self, revision: i64) -> Result<i64, ApiError> {
+    pub(super) fn revision_asked(&self, revision: i64) -> Result<i64, ApiError> {
         if revision > self.revision {
             return Err(ApiError::FutureRevision);
         }

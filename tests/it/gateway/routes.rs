@@ -21,6 +21,10 @@ pub(super) fn all() -> Result<Vec<Route>> {
     let http = pool.get_extension_by_name("google.api.http").context("the option")?;
     let mut routes = Vec::new();
     for method in pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()) {
+        // As in etcd, only gRPC serves this method.
+        if method.name() == "RangeStream" {
+            continue;
+        }
         let options = method.options();
         let rule = options.get_extension(&http);
         let rule = rule.as_message().context("a rule")?;

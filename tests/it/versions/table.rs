@@ -91,7 +91,7 @@ fn the_table_has_the_flags_gates_and_defaults_of_each_help_text() -> Result<()> 
         }
         assert!(count > 50, "{program}: {help}");
         let gates = help.lines().filter_map(|line| Some(line.trim().split_once("=true|false")?.0));
-        let listed = flags::GATES.iter().filter(|gate| gate.releases.contains(program.version));
+        let listed = flags::GATES.iter().filter(|gate| program.accepts(gate.releases));
         let listed: BTreeSet<&str> = listed.map(|gate| gate.name).collect();
         assert_eq!(listed, gates.collect::<BTreeSet<_>>(), "{program}");
     }
@@ -102,8 +102,16 @@ fn the_table_has_the_flags_gates_and_defaults_of_each_help_text() -> Result<()> 
 fn the_table_lists_the_flags_that_etcd_node_ignores() -> Result<()> {
     assert_eq!(program(Kind::Ours)?, Program::OURS);
     let help = output(Kind::Ours, &["--help"], &[])?;
-    let ignored = help.split("\n  --").filter(|entry| entry.contains("(no effect: "));
-    let ignored: Vec<&str> = ignored.filter_map(|entry| entry.split(' ').next()).collect();
+    let (mut name, mut ignored) = ("", Vec::new());
+    for line in help.lines() {
+        if !line.starts_with("    ") {
+            name = line.trim_start_matches([' ', '-']).split([' ', '=']).next().unwrap_or_default();
+        } else if line.contains("(no effect: ") {
+            ignored.push(name);
+        }
+    }
+    // A gate that replaces a flag is listed under that flag.
+    ignored.retain(|name| !flags::GATES.iter().any(|it| it.name == *name && it.flag.is_some()));
     assert_eq!(ignored, flags::NO_EFFECT_IN_OURS);
     Ok(())
 }

@@ -13,6 +13,7 @@ use wire::etcdserverpb::{
 
 use super::{
     guard::{OnLearner, admit, admit_management, credentials, only_admin},
+    range_stream,
     status::{mismatch, refuse},
 };
 use crate::{auth::Credentials, server::Server};
@@ -92,6 +93,8 @@ fn is_health_probe(range: &RangeRequest) -> bool {
 
 #[tonic::async_trait]
 impl Kv for KvService {
+    type RangeStreamStream = range_stream::Responses;
+
     async fn range(
         &self,
         request: Request<RangeRequest>,
@@ -106,8 +109,20 @@ impl Kv for KvService {
         let caller = credentials(&request);
         let range = request.into_inner();
         validate::range(&range).map_err(|error| refuse(&error))?;
-        let answer = self.read_range(&caller, range).await.map_err(|error| refuse(&error))?;
-        Ok(large::answer(answer))
+        let started = self.server.now();
+        let answer = self.read_range(&caller, range).await;
+        self.server.latencies().request("Range", answer.is_ok(), self.server.since(started));
+        Ok(large::answer(answer.map_err(|error| refuse(&error))?))
+    }
+
+    async fn range_stream(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Result<Response<range_stream::Responses>, Status> {
+        admit(&self.server, &request, OnLearner::Refuses)?;
+        let caller = credentials(&request);
+        let server = Arc::clone(&self.server);
+        range_stream::open(server, &caller, request.into_inner()).await.map(Response::new)
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
@@ -145,7 +160,14 @@ impl Kv for KvService {
         let txn = request.into_inner();
         validate::txn(&txn, &self.limits()).map_err(|error| refuse(&error))?;
         let mut response = if validate::txn_is_read_only(&txn) {
-            self.read_txn(&caller, txn).await.map_err(|error| refuse(&error))?
+            let started = self.server.now();
+            let read = self.read_txn(&caller, txn).await;
+            self.server.latencies().request(
+                "ReadonlyTxn",
+                read.is_ok(),
+                self.server.since(started),
+            );
+            read.map_err(|error| refuse(&error))?
         } else {
             let written = self.write(&caller, |request| request.txn = Some(txn)).await;
             let Applied::Txn(response) = written.map_err(|error| refuse(&error))? else {

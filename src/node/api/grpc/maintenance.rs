@@ -10,10 +10,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use wire::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
-    DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
-    InternalRaftRequest, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse,
-    StatusRequest, StatusResponse, alarm_request::AlarmAction, downgrade_request::DowngradeAction,
-    maintenance_server::Maintenance,
+    DowngradeInfo, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest,
+    HashResponse, InternalRaftRequest, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest,
+    SnapshotResponse, StatusRequest, StatusResponse, alarm_request::AlarmAction,
+    downgrade_request::DowngradeAction, maintenance_server::Maintenance,
 };
 
 use super::{
@@ -59,6 +59,7 @@ impl MaintenanceService {
         }
         errors.extend(self.server.alarms().list().iter().map(Self::alarm_text));
         errors.extend(self.server.scrub_failure());
+        let downgrade = self.server.membership().downgrade_target();
         StatusResponse {
             header: Some(self.server.header()),
             version: crate::VERSION.to_owned(),
@@ -70,6 +71,12 @@ impl MaintenanceService {
             errors,
             db_size_in_use: i64::try_from(sizes.in_use_bytes).unwrap_or(i64::MAX),
             is_learner: self.server.membership().is_learner(self.server.member_id()),
+            storage_version: crate::STORAGE_VERSION.to_owned(),
+            db_size_quota: self.server.quota_bytes(),
+            downgrade_info: Some(DowngradeInfo {
+                enabled: downgrade.is_some(),
+                target_version: downgrade.unwrap_or_default(),
+            }),
         }
     }
 }
@@ -133,6 +140,7 @@ impl Maintenance for MaintenanceService {
             header: Some(header),
             hash: hash.hash,
             compact_revision: hash.compact_revision,
+            hash_revision: hash.revision,
         }))
     }
 
@@ -172,6 +180,7 @@ impl Maintenance for MaintenanceService {
                 header: None,
                 remaining_bytes: part.remaining_bytes,
                 blob: part.blob,
+                version: crate::STORAGE_VERSION.to_owned(),
             }),
             Err(error) => Err(refuse(&error)),
         });

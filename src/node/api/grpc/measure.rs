@@ -87,6 +87,12 @@ impl End {
         if let Some(counts) = self.server.grpc().method(self.place) {
             counts.handled(code, took);
         }
+        let expected = self.server.config().slow_request;
+        if took > expected
+            && let Some((service, method)) = GrpcMetrics::unary_method(self.place)
+        {
+            tracing::warn!(?took, ?expected, service, method, "request stats");
+        }
     }
 }
 

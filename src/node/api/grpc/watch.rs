@@ -150,7 +150,9 @@ async fn report(server: &Server, stream: &StreamHandle) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
+        let started = server.now();
         server.watches().report_progress(stream);
+        server.latencies().watch_progress(server.since(started));
     }
 }
 

@@ -39,6 +39,7 @@ const METHODS: &[(&str, &str, &str)] = &[
     ("etcdserverpb.KV", "DeleteRange", "unary"),
     ("etcdserverpb.KV", "Put", "unary"),
     ("etcdserverpb.KV", "Range", "unary"),
+    ("etcdserverpb.KV", "RangeStream", "server_stream"),
     ("etcdserverpb.KV", "Txn", "unary"),
     ("etcdserverpb.Lease", "LeaseGrant", "unary"),
     ("etcdserverpb.Lease", "LeaseKeepAlive", "bidi_stream"),
@@ -137,6 +138,12 @@ impl GrpcMetrics {
     pub(crate) fn place(path: &str) -> Option<usize> {
         let (service, method) = path.trim_start_matches('/').split_once('/')?;
         METHODS.iter().position(|(known, name, _)| *known == service && *name == method)
+    }
+
+    /// The service and name of the method at index `place`, unless it streams.
+    pub(crate) fn unary_method(place: usize) -> Option<(&'static str, &'static str)> {
+        let (service, method, kind) = *METHODS.get(place)?;
+        (kind == "unary").then_some((service, method))
     }
 
     /// The counters of the method at index `place`.

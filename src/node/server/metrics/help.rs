@@ -53,7 +53,27 @@ const HELP: &[(&str, &str)] = &[
     ),
     ("etcd_debugging_mvcc_watch_stream_total", "Total number of watch streams."),
     ("etcd_debugging_mvcc_watcher_total", "Total number of watchers."),
+    (
+        "etcd_debugging_server_alarms",
+        "Alarms for every member in cluster. 1 for 'server_id' label with current ID. 2 for 'alarm_type' label with type of this alarm",
+    ),
     ("etcd_debugging_server_lease_expired_total", "The total number of expired leases."),
+    (
+        "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds",
+        "The total duration in seconds of running through the send loop control stream response.",
+    ),
+    (
+        "etcd_debugging_server_watch_send_loop_progress_duration_seconds",
+        "The total duration in seconds of running through the progress loop control stream response.",
+    ),
+    (
+        "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds",
+        "The average duration in seconds of running through the send loop watch stream response, per event.",
+    ),
+    (
+        "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds",
+        "The total duration in seconds of running through the send loop watch stream response all events.",
+    ),
     (
         "etcd_debugging_snap_save_marshalling_duration_seconds",
         "The marshalling cost distributions of save called by snapshot.",
@@ -123,6 +143,7 @@ const HELP: &[(&str, &str)] = &[
         "The total number of bytes sent to grpc clients.",
     ),
     ("etcd_network_disconnected_peers_total", "The total number of disconnected peers."),
+    ("etcd_network_known_peers", "The current number of known peers."),
     ("etcd_network_peer_received_bytes_total", "The total number of bytes received from peers."),
     (
         "etcd_network_peer_received_failures_total",
@@ -153,6 +174,7 @@ const HELP: &[(&str, &str)] = &[
         "etcd_server_client_requests_total",
         "The total number of client requests per client version.",
     ),
+    ("etcd_server_feature_enabled", "Whether or not a feature is enabled. 1 is enabled, 0 is not."),
     (
         "etcd_server_go_version",
         "Which Go version server is running with. 1 for 'server_go_version' label with current version.",
@@ -186,7 +208,12 @@ const HELP: &[(&str, &str)] = &[
     ("etcd_server_proposals_failed_total", "The total number of failed proposals seen."),
     ("etcd_server_proposals_pending", "The current number of pending proposals to commit."),
     ("etcd_server_quota_backend_bytes", "Current backend storage quota size in bytes."),
+    ("etcd_server_range_duration_seconds", "The latency distributions of txn.Range"),
     ("etcd_server_read_indexes_failed_total", "The total number of failed read indexes seen."),
+    (
+        "etcd_server_request_duration_seconds",
+        "Response latency distribution in seconds for each type.",
+    ),
     (
         "etcd_server_slow_apply_total",
         "The total number of slow apply requests (likely overloaded from slow disk).",

@@ -123,7 +123,9 @@ impl Stream for Replies {
             self.server.watches().has_room(&self.stream);
         }
         let parts = matches!(&reply, Reply::Events(events) if events.fragment);
+        let started = self.server.now();
         let response = self.to_response(reply);
+        self.server.latencies().watch_response(response.events.len(), self.server.since(started));
         let limit = self.server.config().max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
         if parts && response.encoded_len() >= limit {
             self.charge.set(response.encoded_len());
