@@ -3,7 +3,6 @@
 
 use std::{ops::Bound, ops::ControlFlow};
 
-use backend::Bucket;
 use disk::sim::SimDisk;
 
 use super::*;
