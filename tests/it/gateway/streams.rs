@@ -137,16 +137,23 @@ async fn stream_deadline_error_matches_stock_etcd() -> Result<()> {
     for kind in [Kind::Ours, Kind::Real35] {
         let cluster = Cluster::start(kind, 1, &[]).await?;
         let rest = "Grpc-Timeout: 300m\r\n\r\n{\"create_request\":{\"key\":\"dw==\"}}";
-        let answer = http::request_with("POST", &cluster.nodes[0].url(), "/v3/watch", rest)?;
+        // On a busy machine the deadline can expire before the stream has started.
+        let answer = wait::until_blocking(Duration::from_secs(20), "a watch is created", || {
+            let answer = http::request_with("POST", &cluster.nodes[0].url(), "/v3/watch", rest)?;
+            ensure!(answer.body.contains("\"created\":true"), "{answer:?}");
+            Ok(answer)
+        })?;
         both.push((answer.code, masked(&answer.body)));
     }
-    // In stock etcd, the proxy and the server race to close the stream, so the error varies.
-    // etcd-node always returns the server's.
+    // In stock etcd, the proxy, the server's handler and the server's transport race to close the
+    // stream, so the error varies. etcd-node always returns the handler's.
     let by_proxy = "\"grpc_code\":2,\"http_code\":500,";
     let by_server = "\"grpc_code\":4,\"http_code\":504,";
+    let by_transport = "stream terminated by RST_STREAM with error code: CANCEL";
     assert!(both[0].1.contains(by_server), "{both:?}");
     let theirs = both[1].1.replace(by_proxy, by_server);
     let theirs = theirs.replace("Internal Server Error", "Gateway Timeout");
+    let theirs = theirs.replace(by_transport, "context deadline exceeded");
     assert_eq!(both[0], (both[1].0, theirs));
     Ok(())
 }
