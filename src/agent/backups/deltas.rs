@@ -7,6 +7,7 @@ mod audit;
 mod auth;
 mod directories;
 mod endpoints;
+mod handover;
 mod leases;
 mod outvoted;
 mod recorder;

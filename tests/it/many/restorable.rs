@@ -262,32 +262,26 @@ fn another_host_takes_the_backups_that_the_leader_cannot() -> Result<()> {
     Ok(())
 }
 
-/// Restarts an agent until it records from its own member. A new recorder prefers that one, unless it is slow to answer.
-fn record_from_own_member(hosts: &mut Hosts, number: u8) -> Result<()> {
-    wait::until_blocking(SOON * 2, "the agent records from its own member", || {
-        hosts.kill_agent(number);
-        let earlier = hosts.log_of(number).len();
-        hosts.start_agent(number)?;
-        hosts.await_converged(number)?;
-        let node = wait::until_blocking(SOON, "the agent records", || {
-            let log = hosts.log_of(number).split_off(earlier);
-            let (_, rest) = log.rsplit_once("recording deltas from ").context("not yet")?;
-            anyhow::Ok(rest.to_owned())
-        })?;
-        ensure!(node.starts_with(&format!("n{number},")), "{node}");
-        Ok(())
-    })
+/// Fails unless the latest watch of a host's agent is on its own member.
+fn records_from_own_member(hosts: &Hosts, number: u8) -> Result<()> {
+    let log = hosts.log_of(number);
+    let (_, rest) = log.rsplit_once("recording deltas from ").context("no watch yet")?;
+    ensure!(rest.starts_with(&format!("n{number},")), "{log}");
+    Ok(())
 }
 
 #[test]
 fn deltas_recorded_from_an_outvoted_member_are_replaced() -> Result<()> {
     let mut hosts = Hosts::formed_apart_of(oracle::server(Kind::Real35)?, 3, &spec(""))?;
     write(&hosts, 1)?;
-    record_from_own_member(&mut hosts, 17)?;
+    // A restarted agent first watches another host's member, because it has not checked its own yet.
+    hosts.kill_agent(17);
+    hosts.start_agent(17)?;
     // Stock etcd keeps a very small key space in memory, which would hide a flip in the file.
     etcdctl(&hosts, &["put", "padding", &"v".repeat(2000)])?;
     etcdctl(&hosts, &["put", "k", GOOD])?;
     hosts.numbers.iter().try_for_each(|number| await_reach(&hosts, *number, 3))?;
+    wait::until_blocking(SOON, "host 17 records from n17", || records_from_own_member(&hosts, 17))?;
     flip::value(&flip::store(Kind::Real35, &hosts.disk_of(17).join("n17")))?;
     wait::until_blocking(SOON, "n17 serves the flipped value", || {
         // etcd may serve a recent write from a cache until later writes. A lease makes no revision.
@@ -301,6 +295,8 @@ fn deltas_recorded_from_an_outvoted_member_are_replaced() -> Result<()> {
     // Each member writes its own value again, as revision 4.
     etcdctl(&hosts, &["put", "k", "--ignore-value"])?;
     hosts.numbers.iter().try_for_each(|number| await_reach(&hosts, *number, 4))?;
+    // The regular comparison may have outvoted n17 just before that write.
+    let has_wrong_delta = records_from_own_member(&hosts, 17).is_ok();
     // The backup finds the wrong delta, so the leader agent compares the members. The regular comparison can be many minutes away
     // on a busy machine. The command fails if it replays the wrong delta.
     hosts.run(&["backup", "create", "--agent", &super::agent(hosts.leader()?)])?;
@@ -309,6 +305,7 @@ fn deltas_recorded_from_an_outvoted_member_are_replaced() -> Result<()> {
         ensure!(status["divergent"][0] == "n17", "{status:#}");
         ended(&hosts, &["backup", "list", "--read-data"], 0)
     })?;
+    ensure!(!has_wrong_delta || !files(&hosts, 17, ".wrong")?.is_empty(), "{}", hosts.log_of(17));
     etcdctl(&hosts, &["put", "k", "--ignore-value"])?;
     hosts.numbers.iter().try_for_each(|number| await_reach(&hosts, *number, 5))?;
     ended(&hosts, &["backup", "list", "--read-data"], 0).map(drop)

@@ -119,6 +119,18 @@ impl Endpoints {
         Ok(better.await.ok().flatten().unwrap_or(first))
     }
 
+    /// Connects to a member on this host, if one answers.
+    pub(super) async fn connect_own(&self) -> Option<Connection> {
+        for endpoint in self.all() {
+            if self.cluster.host.keeps(&endpoint.node)
+                && let Ok(connection) = self.attempt(endpoint).await
+            {
+                return Some(connection);
+            }
+        }
+        None
+    }
+
     async fn attempt(&self, endpoint: Endpoint) -> Result<Connection, ConnectError> {
         let node = endpoint.node.clone();
         let client = match client_of(&self.cluster, &endpoint.launch) {

@@ -13,10 +13,11 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use wire::mvccpb::Event;
+use wire::{etcdserverpb::WatchResponse, mvccpb::Event};
 
 use super::{
     endpoints::{Connection, Endpoints},
+    handover::{Handover, to_own_member},
     leases::LeaseTable,
     outvoted::until_outvoted,
 };
@@ -101,6 +102,8 @@ enum Interruption {
     Break(Break),
     /// Another member answers, and this one does not.
     Switch(Box<Connection>),
+    /// A watch on a member of this host has caught up with this one.
+    Handover(Box<(Connection, Handover)>),
     Lost(String),
 }
 
@@ -141,7 +144,7 @@ impl<'a> Watcher<'a> {
 
     /// Watches the cluster, through any of its members, until the next revision is unavailable.
     pub(super) async fn follow(&self) -> Break {
-        let mut connection = self.connect(None).await;
+        let (mut connection, mut handover) = (self.connect(None).await, None);
         loop {
             *self.client.lock() = Some(connection.client.clone());
             let (node, started) = (connection.endpoint.node.clone(), Instant::now());
@@ -151,11 +154,16 @@ impl<'a> Watcher<'a> {
                 () = until_outvoted(self.cluster, &node) => {
                     Interruption::Lost("its data differs from the majority's".to_owned())
                 }
-                interruption = self.watch(&connection) => interruption,
+                interruption = self.watch(&connection, handover.take()) => interruption,
             };
             connection = match interruption {
                 Interruption::Break(cause) => return cause,
                 Interruption::Switch(next) => *next,
+                Interruption::Handover(next) => {
+                    let (next, watch) = *next;
+                    handover = Some(watch);
+                    next
+                }
                 Interruption::Lost(reason) => {
                     self.fail(format!("{node}: {reason}"));
                     // A member may answer reads and still reject every watch.
@@ -187,22 +195,33 @@ impl<'a> Watcher<'a> {
         self.flush.notify_one();
     }
 
-    async fn watch(&self, connection: &Connection) -> Interruption {
-        let opened = match self.checkpoint(connection).await {
-            Ok(Ok(_)) => {
-                let from = self.buffer.lock().backlog.resume();
-                connection.client.watch_all_in_fragments(from.into()).await
+    async fn watch(&self, connection: &Connection, handover: Option<Handover>) -> Interruption {
+        let (watch, first) = if let Some(Handover { watch, first }) = handover {
+            // This watch started earlier. The backlog skips the revisions before its last one.
+            self.buffer.lock().backlog.resume();
+            (watch, Some(first))
+        } else {
+            match self.open(connection).await {
+                Ok(watch) => (watch, None),
+                Err(interruption) => return interruption,
             }
-            Ok(Err(cause)) => return Interruption::Break(cause),
-            Err(error) => Err(error),
         };
-        match opened {
-            Ok(watch) => tokio::select! {
-                interruption = self.receive(watch) => interruption,
-                interruption = self.monitor(connection) => interruption,
-            },
-            Err(error) => Interruption::Lost(error.to_string()),
+        let is_own = self.cluster.host.keeps(&connection.endpoint.node);
+        tokio::select! {
+            interruption = self.receive(watch, first) => interruption,
+            interruption = self.monitor(connection) => interruption,
+            next = Box::pin(to_own_member(self.endpoints, || self.revision())), if !is_own => {
+                Interruption::Handover(Box::new(next))
+            }
         }
+    }
+
+    /// Opens a watch at the last recorded revision.
+    async fn open(&self, connection: &Connection) -> Result<Watch, Interruption> {
+        let lost = |error: ClientError| Interruption::Lost(error.to_string());
+        self.checkpoint(connection).await.map_err(lost)?.map_err(Interruption::Break)?;
+        let from = self.buffer.lock().backlog.resume();
+        connection.client.watch_all_in_fragments(from.into()).await.map_err(lost)
     }
 
     /// Reads the cluster's revision, and checks that the recording can reach it.
@@ -223,15 +242,19 @@ impl<'a> Watcher<'a> {
         })
     }
 
-    async fn receive(&self, mut watch: Watch) -> Interruption {
+    /// Buffers `first`, and then the responses of the watch.
+    async fn receive(&self, mut watch: Watch, mut first: Option<WatchResponse>) -> Interruption {
         loop {
             for _ in 0..RESPONSES_PER_TURN {
                 while self.is_full() {
                     self.drained.notified().await;
                 }
-                let response = match watch.next().await {
+                let next = match first.take() {
+                    Some(response) => Ok(response),
+                    None => watch.next().await,
+                };
+                let response = match next {
                     Ok(response) => response,
-
                     Err(status) => return Interruption::Lost(status.message().to_owned()),
                 };
                 if response.compact_revision != 0 {
