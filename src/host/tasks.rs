@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use base::MemberId;
 use client::ClientOptions;
-use control::{Entry, OrderRecord, Task};
+use control::{Entry, OrderRecord, Task, recovery::Phase};
 use disk::Folder;
 use spec::{Binary, ClusterSpec, DataPlace, Goal, Launch};
 use supervise::{NodeDir, Record, ShimOrder};
@@ -290,7 +290,12 @@ fn start_order(
     };
     host.permits(&order)?;
     certificates::prepare_files(&host.settings, spec, &order)?;
-    Ok(order)
+    // Stock members that start together each wait 7 s per peer for a hash, because none answers
+    // before its own check ends. After a recovery they all hold the same verified image.
+    let opened = state.recovery.as_ref().filter(|it| it.phase == Phase::Opened);
+    let is_rebuilt = opened.is_some_and(|it| it.built.contains_key(name));
+    let is_stock = order.launch.binary != Binary::InTree.resolve(&host.settings.manager);
+    Ok(ShimOrder { skips_initial_check: is_rebuilt && is_stock, ..order })
 }
 
 /// In an adopted cluster, makes the boot sequence start the agent instead of the node. Returns a

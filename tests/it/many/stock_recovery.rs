@@ -81,6 +81,9 @@ fn check_recovered(hosts: &Hosts, before: &Value, revision: i64) -> Result<()> {
         ensure!(now >= revision + 1_000_000_000, "{now} after {revision}");
         ensure!(!is_guarded(hosts, number), "host {number} still has its guard");
     }
+    // The initial corruption check would keep members that start together waiting for each other.
+    let log = fs::read_to_string(hosts.data_dir(15).with_file_name("log").join("n15.log"))?;
+    ensure!(!log.contains("failed hash kv request"), "{log}");
     let archives = fs::read_dir(hosts.data_dir(15).with_file_name("archive"))?;
     let has_log = |archive: fs::DirEntry| archive.path().join("member/wal").is_dir();
     ensure!(archives.flatten().any(has_log), "R4: the survivor's data is not archived");
