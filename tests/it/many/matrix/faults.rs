@@ -85,13 +85,15 @@ impl Injected {
                     self.frozen.push(node);
                 }
                 Fault::Wiped | Fault::LogDamaged | Fault::StoreDamaged => {
-                    kill(node, Signal::SIGKILL)?;
+                    // Frozen first, so that the node is not restarted before the damage is done.
+                    kill(node, Signal::SIGSTOP)?;
                     match fault {
                         Fault::Wiped => wipe(&dir)?,
                         Fault::LogDamaged => damage(&dir)?,
                         _ if dir.join("member/kv").exists() => damage_store(&dir)?,
                         _ => damage_stock_store(&dir)?,
                     }
+                    kill(node, Signal::SIGKILL)?;
                 }
                 Fault::DiskFull => fill(&dir)?,
                 Fault::Off => hosts.power_off(number)?,
