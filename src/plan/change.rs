@@ -69,11 +69,12 @@ fn in_order(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> 
     let dropped = membership::dropped(assessment);
     in_flight(assessment, forecast, &dropped)?;
     let finished = peer_urls::finish(assessment, forecast);
-    for gone in dropped.iter().filter(|it| it.listed.is_none()) {
+    let unlisted = dropped.iter().filter(|it| it.listed.is_none()).map(|it| it.node);
+    for node in unlisted.chain(membership::dropped_after_recovery(assessment)) {
         archive_former_member(
             assessment,
             forecast,
-            gone.node,
+            node,
             "it is no longer in the member list or the spec",
         );
     }

@@ -8,7 +8,7 @@ use crate::{
     action::{Note, NoteKind, Rule},
     assessment::Assessment,
     forecast::Forecast,
-    observation::Member,
+    observation::{DataDir, Fact, Member, Process},
 };
 
 /// A recorded member whose node is no longer in the spec.
@@ -36,6 +36,24 @@ pub(crate) fn dropped<'a>(assessment: &Assessment<'a>) -> Vec<DroppedMember<'a>>
             let id = assessment.member_id(node)?;
             Some(DroppedMember { node, id, listed: listed(assessment, node) })
         })
+        .collect()
+}
+
+/// The nodes that missed a recovery and have left the spec since, so that they never rejoin. Only
+/// those count whose host reports them stopped on the replaced data.
+pub(crate) fn dropped_after_recovery<'a>(assessment: &Assessment<'a>) -> Vec<&'a str> {
+    let Some(record) = assessment.lineage() else { return Vec::new() };
+    let holds_replaced_data = |node: &str| {
+        assessment.seen(node).is_some_and(|seen| {
+            matches!(seen.process, Fact::Known(Process::Stopped { .. }))
+                && seen.data_dir == Fact::Known(DataDir::Stale)
+        })
+    };
+    let recorded = assessment.history.nodes.keys().map(String::as_str);
+    recorded
+        .filter(|node| assessment.spec.node(node).is_none())
+        .filter(|node| record.members().all(|member| member != *node))
+        .filter(|node| holds_replaced_data(node))
         .collect()
 }
 

@@ -25,6 +25,20 @@ pub(crate) fn resize(scene: &mut Scene, count: usize) {
     }
 }
 
+#[test]
+fn a_node_that_missed_a_recovery_is_archived_once_the_spec_drops_it_r4() {
+    let mut before = Scene::healthy(4);
+    before.down("n4", "stopped");
+    before.see("n4").data_dir = Fact::Known(DataDir::Stale);
+    let mut scene = Scene::healthy(3);
+    scene.history.nodes.insert("n4".to_owned(), before.history.nodes["n4"].clone());
+    assert!(scene.converge().steps.is_empty(), "its host does not answer");
+    scene.observation.nodes.push(before.see("n4").clone());
+    assert_eq!(steps(&scene.converge()), ["archive the data of n4"]);
+    scene.see("n4").data_dir = Fact::Unknown("permission denied".to_owned());
+    assert!(scene.converge().steps.is_empty(), "the data is not known to be replaced");
+}
+
 /// R6: a node never joins as a voter.
 #[test]
 fn a_new_node_joins_as_a_learner_and_gets_its_vote_later() {
