@@ -63,7 +63,8 @@ fn agents_that_lost_most_state_dirs_decide_again_and_touch_no_node() -> Result<(
     undecided(&hosts, 19)?;
     await_no_leader(&hosts, &[15, 19])?;
     hosts.write_spec(&flags(6000))?;
-    let output = hosts.run(&["apply", "cluster.toml", "--agent", &agent(15)])?;
+    let output =
+        hosts.run(&["apply", "cluster.toml", "--timeout", "60s", "--agent", &agent(15)])?;
     ensure!(output.code == 9, "{output:?}");
     let output = hosts.run(&["control", "recover", "--agent", &agent(19)])?;
     ensure!(output.code == 5 && output.err.contains(phrases::change::NO_TERMINAL), "{output:?}");
@@ -180,11 +181,20 @@ fn with_tls_agents_that_lost_most_state_dirs_decide_again() -> Result<()> {
     Ok(())
 }
 
-/// The second agent loses its state at each step of the readmission of the first.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the delay is the test's input")]
 fn soak_a_group_is_recovered_at_any_step_of_a_readmission() -> Result<()> {
-    let mut hosts = Hosts::new(3, "")?;
+    recover_at_each_step_of_a_readmission(Hosts::new(3, "")?)
+}
+
+/// With TLS, each call is also authorized against a control log that may be incomplete.
+#[test]
+fn soak_with_tls_a_group_is_recovered_at_any_step_of_a_readmission() -> Result<()> {
+    recover_at_each_step_of_a_readmission(Hosts::with_tls(3, "")?)
+}
+
+/// The second agent loses its state at each step of the readmission of the first.
+#[expect(clippy::disallowed_methods, reason = "the delay is the test's input")]
+fn recover_at_each_step_of_a_readmission(mut hosts: Hosts) -> Result<()> {
     hosts.apply()?;
     for round in 0..12 {
         hosts.await_converged(17)?;
