@@ -43,7 +43,8 @@ fn ignored_settings(spec: &ClusterSpec, observation: &Observation) -> Vec<Note> 
             continue;
         };
         // A bundled binary that was not asked is of the agent's own build.
-        let reads_later_flags = seen.reads_later_flags.unwrap_or(node.binary == Binary::InTree);
+        let asked = seen.and_then(|seen| seen.reads_later_flags);
+        let reads_later_flags = asked.unwrap_or(node.binary == Binary::InTree);
         let is_ours = program.is_ours || reads_later_flags;
         let program = Program { is_ours, reads_later_flags, ..program };
         notes.extend(node.ignored_settings(program).into_iter().map(|ignored| Note {
