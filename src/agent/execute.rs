@@ -260,7 +260,7 @@ impl Step<'_> {
             // A timeout only means that it is time to poll again.
             drop(tokio::time::timeout(WAIT_PAUSE, changes.changed()).await);
             if Instant::now() >= deadline {
-                let reasons = waiting + &ends_so_far(&reports);
+                let reasons = format!("{waiting}{}", ends_so_far(&reports, &waiting));
                 return Err(StepError::Unhealthy { waited: begun.elapsed(), reasons });
             }
         }
@@ -365,11 +365,14 @@ fn reports_of<'a>(answers: &'a [HostAnswer], nodes: &[String]) -> Vec<&'a Member
     reports.filter(|report| nodes.contains(&report.name)).collect()
 }
 
-/// Describes the last exit of each node that has been restarted.
-fn ends_so_far(reports: &[&MemberReport]) -> String {
+/// Describes the last exit of each node that has been restarted, with its remedy. Omits a cause
+/// that `stated` already contains.
+fn ends_so_far(reports: &[&MemberReport], stated: &str) -> String {
     let ended = reports.iter().filter(|report| report.restarts > 0).filter_map(|report| {
         let end = report.last_exit.as_ref()?;
-        Some(format!("; {} has exited {} times: {}", report.name, report.restarts, end.text))
+        let (name, count, remedy) = (&report.name, report.restarts, &end.remedy);
+        let cause = if stated.contains(&end.text) { "" } else { &format!(": {}", end.text) };
+        Some(format!("; {name} has exited {count} times{cause} ({remedy})"))
     });
     ended.collect()
 }

@@ -233,7 +233,11 @@ async fn remove(
     if let Some(reason) = chosen.iter().find_map(|archive| archive.stays.as_ref()) {
         return Err(Failure::new(REFUSED, format!("{reason}; nothing was deleted")));
     }
-    show(&chosen, Output::Text, environment, screen)?;
+    if chosen.is_empty() && !found.archives.is_empty() {
+        screen.line("no archive matches the options; nothing was deleted");
+    } else {
+        show(&chosen, Output::Text, environment, screen)?;
+    }
     if chosen.is_empty() || purge.dry_run {
         return found.outcome();
     }

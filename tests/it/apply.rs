@@ -150,6 +150,8 @@ fn stop_and_start_keep_members_and_data() -> Result<()> {
         ensure!(member["pid"].is_null(), "stopped: {member}");
     }
     ensure!(managed.root().join("data").exists(), "R10: data stays");
+    let refused = managed.ended(&["restart", "n1"], 5)?;
+    ensure!(refused.contains("n2, n3") && refused.contains("`etcd-manager start`"), "{refused}");
     let printed = managed.run(&["start"])?;
     ensure!(printed.code == 0, "{printed:?}");
     let kept = ctl::ok(Version::V35, &managed.endpoints(), &["get", "kept"])?;
@@ -200,7 +202,7 @@ fn a_removed_member_is_never_restarted() -> Result<()> {
     let id = member["id"].as_str().context("id")?;
     crate::harness::wait::until_blocking(
         std::time::Duration::from_secs(20),
-        "etcd lets a member go",
+        "etcd accepts the removal",
         || ctl::ok(Version::V35, &managed.ports[0].0.url(), &["member", "remove", id]),
     )?;
     let gone = crate::harness::wait::until_blocking(

@@ -8,6 +8,7 @@ use spec::host_and_port;
 
 use crate::status::{
     LEGACY_NO_QUORUM_NOTE, StatusReport,
+    recovery::is_loss_warning,
     warnings::{THIN, flapping},
 };
 
@@ -67,9 +68,11 @@ impl Problems {
         Self { agents, members: grouped(members), warnings, differences }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Whether anything has a cause left to find. The data loss of a finished recovery has none.
+    pub(crate) fn needs_diagnosis(&self) -> bool {
         let Self { agents, members, warnings, differences } = self;
-        [agents, members, warnings, differences].iter().all(|list| list.is_empty())
+        [agents, members, differences].iter().any(|list| !list.is_empty())
+            || warnings.iter().any(|warning| !is_loss_warning(warning))
     }
 }
 

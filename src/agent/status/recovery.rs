@@ -15,6 +15,9 @@ use crate::recovery::{
 /// How long `status` warns about a recovery's possible data loss.
 const LOSS_SHOWN_MS: u64 = 24 * 60 * 60 * 1000;
 
+/// Precedes the recovery's ID at the end of that warning.
+pub(super) const SEE_REPORT: &str = ". See `etcd-manager report ";
+
 /// A note about a recovery that is in progress or needed.
 pub(super) fn recovery_note(
     state: &ControlState,
@@ -67,7 +70,12 @@ pub(super) fn loss_warning(state: &ControlState, now_ms: u64) -> Option<String> 
     };
     let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ended));
     let id = last.id;
-    Some(format!("recovery {id} finished at {at}; {loss}. See `etcd-manager report {id}`"))
+    Some(format!("recovery {id} finished at {at}; {loss}{SEE_REPORT}{id}`"))
+}
+
+/// Whether `warning` comes from [`loss_warning`]. The status document has no codes for warnings.
+pub(super) fn is_loss_warning(warning: &str) -> bool {
+    warning.contains(SEE_REPORT)
 }
 
 /// `None` if it is certain that nothing was lost.

@@ -77,11 +77,11 @@ fn default_advice(report: &StatusReport, problems: &Problems) -> Option<Advice> 
     if report.paused.is_some() {
         return Some(Advice::run("to allow changes again", "resume"));
     }
-    (!problems.is_empty()).then(|| Advice::run("check the hosts for the cause", "doctor"))
+    problems.needs_diagnosis().then(|| Advice::run("check the hosts for the cause", "doctor"))
 }
 
 fn add_advice(page: &mut Page, label: Option<&str>, advice: &Advice, view: &StatusView) {
-    // A command that needs the operator's judgement is only in the text, at its end.
+    // A command that needs the operator's decision is only in the text, at its end.
     let conditional = || advice.text.strip_suffix('`')?.rsplit_once(" `");
     let (text, command) = match (&advice.command, conditional()) {
         (Some(command), _) => (format!("{}:", advice.text), Some(command.as_str())),
@@ -147,7 +147,7 @@ fn add_problems(page: &mut Page, problems: &Problems) {
     }
 }
 
-/// Everything that the document says about problems, including the repetitions.
+/// All problems in the document, including the repetitions.
 fn everything(report: &StatusReport) -> Problems {
     let unknown = "reason unknown";
     let agents = report.hosts.iter().filter(|host| !host.answers).map(|host| {

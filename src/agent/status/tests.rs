@@ -83,7 +83,7 @@ fn backup() -> BackupReport {
             last_revision: 12,
             last_ms: 1_798_000_400_000,
         }),
-        failure: Some("a backup failed: no room".to_owned()),
+        failure: Some("a backup failed: disk full".to_owned()),
     }
 }
 
@@ -196,7 +196,7 @@ fn every_exit_cause_is_documented() {
     let page = include_str!("../../../docs/status-json.md");
     for row in &supervise::EXIT_TABLE {
         let serde_json::Value::String(word) = serde_json::to_value(row.cause).unwrap() else {
-            panic!("a cause is a word");
+            panic!("a cause must serialize as a string");
         };
         assert!(page.contains(&format!("`{word}`")), "docs/status-json.md lacks `{word}`");
     }
@@ -280,6 +280,16 @@ n2      10.0.34.16  running  follower  healthy  20.0 KiB  3.5.1    1
 n3      10.0.34.17  running  follower  healthy  20.0 KiB  3.5.1    1
 ";
     assert_eq!(shown(&healthy()), expected);
+}
+
+#[test]
+fn a_finished_recovery_alone_is_no_reason_to_run_doctor() {
+    let mut report = healthy();
+    report.warnings = vec![format!("recovery 1 lost revision 7{}1`", recovery::SEE_REPORT)];
+    let text = shown(&report);
+    assert!(text.contains("lost revision 7") && !text.contains("doctor"), "{text}");
+    report.warnings.push("n1: low disk space".to_owned());
+    assert!(shown(&report).ends_with("\n  etcd-manager doctor\n"), "{}", shown(&report));
 }
 
 #[test]

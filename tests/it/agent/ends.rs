@@ -3,7 +3,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::SOON;
@@ -65,6 +65,21 @@ fn a_full_disk_is_named_as_such() -> Result<()> {
         member["last_exit"]["remedy"].to_string().contains(phrases::storage::FREE_DISK_SPACE),
         "{member}"
     );
+    Ok(())
+}
+
+#[test]
+fn a_port_in_use_is_reported_once_with_its_remedy() -> Result<()> {
+    let managed = Managed::new(1, "[supervise]\nready-timeout = \"4s\"\n")?;
+    let port = managed.ports[0].0.number();
+    let _listener = std::net::TcpListener::bind(("127.0.0.1", port))?;
+    let (output, member) = failed_apply(&managed, "port-in-use")?;
+    let remedy = member["last_exit"]["remedy"].as_str().context("a remedy")?;
+    for text in [output.err, managed.ended(&["status"], 0)?] {
+        let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert_eq!(text.matches(&format!("port {port}")).count(), 1, "{text}");
+        assert_eq!(text.matches(remedy).count(), 1, "{text}");
+    }
     Ok(())
 }
 

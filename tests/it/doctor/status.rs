@@ -55,6 +55,18 @@ fn status_shows_one_node_and_never_advises_starting_one_without_data() -> Result
 }
 
 #[test]
+fn before_the_first_apply_status_advises_apply() -> Result<()> {
+    let managed = Managed::new(1, "")?;
+    // `start` is refused, but its agent leaves a state directory.
+    managed.ended(&["start"], 5)?;
+    assert_eq!(next_command(&managed.ended(&["status"], 0)?)?, ["apply"]);
+    managed.ended(&["stop", "--agent"], 0)?;
+    let text = managed.ended(&["status"], 4)?;
+    ensure!(text.contains("etcd-manager apply") && !text.contains("etcd-manager start"), "{text}");
+    Ok(())
+}
+
+#[test]
 fn soak_a_removed_host_refers_to_a_remaining_one() -> Result<()> {
     let hosts = Hosts::with_tls(3, "")?;
     hosts.apply()?;
