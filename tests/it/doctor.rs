@@ -8,7 +8,7 @@ use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt, time::Duration};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::harness::{ctl::Said, hosts::Hosts, manager::Managed, wait};
+use crate::harness::{ctl::Said, hosts::Hosts, manager::Managed, phrases, wait};
 
 const SOON: Duration = Duration::from_secs(40);
 const DOCTOR: [&str; 3] = ["doctor", "--output", "json"];
@@ -64,7 +64,7 @@ fn doctor_works_without_an_agent_and_changes_nothing() -> Result<()> {
     for check in ["agents", "cluster", "ports", "disks", "permissions"] {
         found.expect(check, "passed", "", "")?;
     }
-    found.expect("settings", "warning", "", "differs from the applied spec")?;
+    found.expect("settings", "warning", "", phrases::agent::DIFFERS_FROM_APPLIED)?;
     found.expect("backups", "warning", "", "")?;
 
     managed.write_spec("no-such-key = 1")?;
@@ -123,7 +123,7 @@ fn doctor_and_the_bundle_work_without_a_quorum_and_without_an_agent() -> Result<
     hosts.power_off(17)?;
     let found = wait::until_blocking(SOON, "the loss is seen", || {
         let found = Findings::of(&hosts.run(&DOCTOR)?, 1)?;
-        let cluster = found.expect("cluster", "problem", "", "agents have no quorum")?;
+        let cluster = found.expect("cluster", "problem", "", phrases::agent::AGENTS_LACK_QUORUM)?;
         ensure!(cluster["remedy"].to_string().contains("recover --lost n16,n17"), "{cluster}");
         anyhow::Ok(found)
     })?;

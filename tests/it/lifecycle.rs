@@ -18,9 +18,10 @@ use serde_json::Value;
 use crate::{
     crash::writers::{self, Writers},
     harness::{
-        ctl,
+        ctl, documents,
         manager::Managed,
         oracle::{self, Kind, Version},
+        phrases,
     },
 };
 
@@ -35,11 +36,7 @@ fn binary(kind: Kind) -> Result<String> {
 fn applied(managed: &Managed) -> Result<String> {
     let said = managed.run(&["apply", "cluster.toml"])?;
     ensure!(said.code == 0, "apply: {said:?}");
-    let again = managed.run(&["plan", "cluster.toml"])?;
-    ensure!(
-        again.out.starts_with("Nothing to do"),
-        "an applied spec leaves nothing to do: {again:?}"
-    );
+    documents::ensure_empty_plan(managed)?;
     Ok(said.out)
 }
 
@@ -170,8 +167,8 @@ async fn a_log_damaged_in_its_middle_is_replaced() -> Result<()> {
 
     let refused = managed.run(&["start", "n2"])?;
     ensure!(refused.code == 1, "{refused:?}");
-    let status = managed.status()?.to_string();
-    ensure!(status.contains("data directory corrupt"), "{status}");
+    let status = managed.status()?;
+    ensure!(status["members"][1]["last_exit"]["cause"] == "data-dir-damaged", "{status:#}");
     let said = applied(&managed)?;
     assert_eq!(members(&managed, 0)?, ["n1", "n2", "n3"]);
     let after = ctl::ok(Version::V35, &managed.endpoints(), &["member", "list"])?;
@@ -197,7 +194,7 @@ async fn peer_urls_move_by_the_spec() -> Result<()> {
     managed.ports[1].1 = crate::harness::ports::Port::take()?;
     managed.write_spec(&extra)?;
     let said = applied(&managed)?;
-    ensure!(said.contains("peer URLs"), "{said}");
+    ensure!(said.contains(phrases::change::PEER_URLS), "{said}");
     let listed = ctl::ok(Version::V35, &managed.endpoints(), &["member", "list"])?;
     ensure!(listed.contains(&managed.ports[1].1.number().to_string()), "{listed}");
     writers.acknowledged_more(50).await?;
@@ -225,7 +222,7 @@ async fn a_change_cut_short_is_finished_by_the_next_agent() -> Result<()> {
         });
         // This may or may not finish before the kill.
         managed.run(&["apply", "cluster.toml"])?;
-        killer.join().expect("the killer ends")?;
+        killer.join().expect("the killer thread must not panic")?;
     }
     applied(&managed)?;
     assert_eq!(members(&managed, 0)?, ["n1", "n2", "n3"]);

@@ -52,7 +52,7 @@ use crate::harness::{
     manager::pids_or_null as pids,
     netns,
     oracle::{self, Version},
-    soak, wait,
+    phrases, soak, wait,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -90,7 +90,10 @@ fn one_apply_from_elsewhere_bootstraps_and_the_next_rolls_with_the_leader_last()
     let before = hosts.await_converged(16)?;
     hosts.write_spec(&flags(6000))?;
     let stale = hosts.run(&["apply", "cluster.toml", "--expect", "7"])?;
-    ensure!(stale.code == 5 && stale.err.contains("revision 1, not 7"), "{stale:?}");
+    ensure!(
+        stale.code == 5 && stale.err.contains(&phrases::change::stale_revision(1, 7)),
+        "{stale:?}"
+    );
     let said = hosts.run(&["apply", "cluster.toml", "--expect", "1"])?;
     ensure!(said.code == 0, "{said:?}");
     let restarts: Vec<&str> = said.out.lines().filter(|line| line.contains("healthy")).collect();
@@ -169,7 +172,7 @@ fn host_that_was_down_during_an_apply_catches_up_automatically() -> Result<()> {
     let member = status["members"].as_array().into_iter().flatten();
     let states: Vec<&Value> =
         member.filter(|m| m["name"] == format!("n{down}")).map(|m| &m["state"]).collect();
-    assert_eq!(states, ["unknown"], "silence is not death");
+    assert_eq!(states, ["unknown"], "an unreachable node's state is unknown");
     hosts.start_agent(down)?;
     let status = hosts.await_converged(down)?;
     for node in ["n15", "n16", "n17"] {
@@ -190,9 +193,9 @@ fn without_an_agent_quorum_nodes_stay_supervised_and_commands_fail() -> Result<(
     let agent = "10.0.34.15:2378";
     hosts.write_spec(&flags(6000))?;
     let said = hosts.run(&["apply", "cluster.toml", "--agent", agent])?;
-    ensure!(said.code == 9 && said.err.contains("no quorum"), "{said:?}");
+    ensure!(said.code == 9 && said.err.contains(phrases::agent::NO_QUORUM), "{said:?}");
     // If this agent was the leader, the outcome is unknown, and it reports that.
-    let may_come = said.err.contains("may still be committed");
+    let may_come = said.err.contains(phrases::agent::MAY_STILL_COMMIT);
     let said = hosts.run(&["restart", "n15", "--agent", agent])?;
     ensure!(said.code == 9, "{said:?}");
     // A crashed node is still restarted.
@@ -206,15 +209,15 @@ fn without_an_agent_quorum_nodes_stay_supervised_and_commands_fail() -> Result<(
         ensure!(member["health"] == "healthy", "{member}");
         Ok::<_, anyhow::Error>(status)
     })?;
-    let notes = status["notes"].to_string();
-    ensure!(notes.contains("no quorum"), "{notes}");
+    ensure!(status["control_quorum_lost"] == true, "{status:#}");
+    ensure!(status["notes"].to_string().contains(phrases::agent::NO_QUORUM), "{status:#}");
     let after_loss = pids(&status);
     hosts.start_agent(16)?;
     hosts.start_agent(17)?;
     let status = hosts.await_converged(16)?;
     if !may_come {
-        assert_eq!(pids(&status)[0], after_loss[0], "nothing was restarted by the way back");
-        assert_eq!(pids(&status)[1..], pids(&before)[1..], "the others ran on");
+        assert_eq!(pids(&status)[0], after_loss[0], "regaining the quorum must restart nothing");
+        assert_eq!(pids(&status)[1..], pids(&before)[1..], "the other nodes must keep running");
     }
     if !may_come {
         assert_eq!(status["spec_revision"], 1, "a refused change must not be applied later");

@@ -8,9 +8,10 @@ use serde_json::Value;
 use crate::{
     crash::writers::{self, Writers},
     harness::{
-        ctl,
+        ctl, documents,
         manager::{self, Managed},
         oracle::{self, Kind, Version},
+        phrases::{self, change::LEARNER_REMOVED, update::ROLLED_BACK},
         ports::Port,
     },
 };
@@ -59,8 +60,9 @@ async fn a_cluster_of_3_4_becomes_one_of_3_5_under_load() -> Result<()> {
     let said = managed.run(&["apply", "cluster.toml"])?;
     ensure!(said.code == 0, "{said:?}");
     let at = |text: &str| said.out.find(text).with_context(|| format!("{text}: {}", said.out));
-    ensure!(at("restart n3, and watch it for 2s")? < at("restart n1")?, "{}", said.out);
-    ensure!(said.out.contains("healthy for 2s"), "{}", said.out);
+    let canary = at(&phrases::update::restart_and_watch("n3", "2s"))?;
+    ensure!(canary < at(&phrases::change::restart("n1"))?, "{}", said.out);
+    ensure!(said.out.contains(&phrases::update::healthy_for("2s")), "{}", said.out);
     writers.acknowledged_more(50).await?;
     let acknowledged = writers.stop().await?;
     writers::all_there(&managed.urls(), &acknowledged).await?;
@@ -84,13 +86,13 @@ async fn a_binary_that_does_not_start_is_rolled_back() -> Result<()> {
     let bad = program(&managed, "etcd-broken", &says_ours("exit 3"))?;
     managed.write_spec(&spec(&bad, ""))?;
     let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code != 0 && format!("{said:?}").contains("rolled back"), "{said:?}");
+    ensure!(said.code != 0 && format!("{said:?}").contains(ROLLED_BACK), "{said:?}");
     let after = pids(&managed)?;
     let same = before.iter().zip(&after).filter(|(before, after)| before == after).count();
     ensure!(same == 2, "only the first was touched: {before:?} {after:?}");
     ctl::ok(Version::V35, &managed.endpoints(), &["endpoint", "health"])?;
     let last = managed.status()?["last"].clone();
-    ensure!(last["reason"].as_str().is_some_and(|why| why.contains("rolled back")), "{last}");
+    ensure!(last["reason"].as_str().is_some_and(|why| why.contains(ROLLED_BACK)), "{last}");
     let touched = before.iter().zip(&after).position(|(before, after)| before != after);
     let touched = touched.map(|position| format!("n{}", position + 1));
     ensure!(last["outcome"] == "failed" && last["rolled_back"].as_str() == touched.as_deref());
@@ -113,8 +115,8 @@ async fn a_flag_that_no_node_can_run_with_is_rolled_back() -> Result<()> {
     let elsewhere = "[defaults.flags]\nlisten-metrics-urls = \"http://203.0.113.1:9999\"\n";
     managed.write_spec(&(good + elsewhere))?;
     let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code == 1 && said.err.contains("; rolled back"), "{said:?}");
-    ensure!(said.err.contains("203.0.113.1"), "its last words: {said:?}");
+    ensure!(said.code == 1 && said.err.contains(phrases::update::ROLLBACK_DONE), "{said:?}");
+    ensure!(said.err.contains("203.0.113.1"), "the error must include the node's own: {said:?}");
     let after = pids(&managed)?;
     let same = before.iter().zip(&after).filter(|(before, after)| before == after).count();
     ensure!(same == 2, "only the first was touched: {before:?} {after:?}");
@@ -122,10 +124,10 @@ async fn a_flag_that_no_node_can_run_with_is_rolled_back() -> Result<()> {
     Ok(())
 }
 
-/// The membership already has the new peer URLs, so the node cannot be rolled back and gets no
-/// trial. The next spec fixes it.
+/// The membership already has the new peer URLs, so no rollback is recorded for the node. The next
+/// spec fixes it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_that_cannot_roll_back_gets_no_trial_and_the_next_spec_fixes_it() -> Result<()> {
+async fn node_that_cannot_roll_back_is_fixed_by_the_next_spec() -> Result<()> {
     let managed = Managed::new(3, "")?;
     let good = spec(&oracle::server(Kind::Ours)?, "").replace("20s", "5s");
     managed.write_spec(&good)?;
@@ -139,8 +141,8 @@ async fn node_that_cannot_roll_back_gets_no_trial_and_the_next_spec_fixes_it() -
     put(&managed, &text.replace(&format!("peer-port = {port}"), &elsewhere))?;
     let said = managed.run(&["apply", "cluster.toml"])?;
     // The file is watched, so the agent may have tried the change already.
-    let is_told = ["not rolled back", "crash loop"].iter().any(|words| said.err.contains(words));
-    ensure!(said.code == 1 && is_told, "{said:?}");
+    let causes = [phrases::update::NOT_ROLLED_BACK, phrases::update::CRASH_LOOP];
+    ensure!(said.code == 1 && causes.iter().any(|cause| said.err.contains(cause)), "{said:?}");
     let status = managed.status()?;
     ensure!(status["trials"] == serde_json::json!([]), "{:#}", status["trials"]);
     ensure!(status["last"]["rolled_back"].is_null(), "{:#}", status["last"]);
@@ -162,8 +164,8 @@ async fn healthy_node_is_kept_if_apply_times_out_while_monitoring_it() -> Result
     let before = pids(&managed)?;
     managed.write_spec(&(good + "[defaults.flags]\nsnapshot-count = 5000\n"))?;
     let said = managed.run(&["apply", "cluster.toml", "--timeout", "5s"])?;
-    ensure!(said.code == 1 && said.err.contains("monitoring stopped"), "{said:?}");
-    ensure!(!said.err.contains("rolled back"), "{said:?}");
+    ensure!(said.code == 1 && said.err.contains(phrases::update::MONITORING_STOPPED), "{said:?}");
+    ensure!(!said.err.contains(ROLLED_BACK), "{said:?}");
     let after = pids(&managed)?;
     ensure!(before[0] == after[0] && before[1] != after[1] && before[2] == after[2], "{after:?}");
     let environment = fs::read(format!("/proc/{}/environ", after[1]))?;
@@ -186,14 +188,17 @@ async fn binary_that_exits_while_monitored_is_rolled_back() -> Result<()> {
     let bad = program(&managed, "etcd-mortal", &says_ours(&mortal))?;
     managed.write_spec(&spec(&bad, update))?;
     let said = managed.run(&["apply", "cluster.toml"])?;
-    ensure!(said.code == 1 && format!("{said:?}").contains("; rolled back"), "{said:?}");
+    ensure!(
+        said.code == 1 && format!("{said:?}").contains(phrases::update::ROLLBACK_DONE),
+        "{said:?}"
+    );
     let after = pids(&managed)?;
     ensure!(before[0] == after[0] && before[2] == after[2], "{before:?} {after:?}");
     ctl::ok(Version::V35, &managed.endpoints(), &["endpoint", "health"])?;
     // The old program is unchanged. The plan still lists the update, but nothing is retried
     // automatically.
-    let planned = managed.run(&["plan", "cluster.toml"])?;
-    ensure!(planned.out.contains("restart n2"), "{planned:?}");
+    let plan = documents::plan(&managed)?;
+    ensure!(documents::steps(&plan)?.iter().any(|step| step == "restart-node n2"), "{plan:#}");
     ensure!(pids(&managed)? == after, "nothing is tried again");
     Ok(())
 }
@@ -209,17 +214,17 @@ fn versions_that_etcd_does_not_allow_are_refused() -> Result<()> {
     let mute = program(&managed, "etcd-mute", "echo hello")?;
     let none = managed.root().join("etcd-none");
     for (binary, why) in [
-        (&old, "below the cluster version"),
-        (&far, "upgrade to 3.6 first"),
-        (&mute, "did not print an etcd version"),
-        (&none, "binary not found"),
+        (&old, phrases::update::BELOW_CLUSTER_VERSION),
+        (&far, phrases::update::upgrade_first("3.6").as_str()),
+        (&mute, phrases::update::NO_VERSION),
+        (&none, phrases::update::BINARY_NOT_FOUND),
     ] {
         managed.write_spec(&spec(binary, ""))?;
         let said = managed.run(&["apply", "cluster.toml"])?;
         ensure!(said.code == 5 && format!("{said:?}").contains(why), "{why}: {said:?}");
     }
     ensure!(pids(&managed)? == before, "nothing was touched");
-    assert_eq!(managed.status()?["spec_revision"], 1, "nor is any of it in force");
+    assert_eq!(managed.status()?["spec_revision"], 1, "no refused spec may be recorded");
     Ok(())
 }
 
@@ -235,7 +240,7 @@ fn unsafe_upgrade_is_rejected() -> Result<()> {
     let is_refused = || {
         let said = managed.run(&["apply", "cluster.toml"])?;
         let text = format!("{said:?}");
-        let is_named = text.contains("switch to stock etcd 3.5.32");
+        let is_named = text.contains(&phrases::update::switch_to_stock("3.5.32"));
         ensure!(said.code == 5 && is_named, "{text}");
         Ok(())
     };
@@ -261,11 +266,11 @@ async fn unresponsive_learner_is_removed() -> Result<()> {
     text += &format!("binary = \"{}\"\n", mute.display());
     put(&managed, &text)?;
     let mut said = managed.run(&["apply", "cluster.toml"])?;
-    if !format!("{said:?}").contains("It was removed") {
+    if !format!("{said:?}").contains(LEARNER_REMOVED) {
         ensure!(said.code != 0, "{said:?}");
         said = managed.run(&["apply", "cluster.toml"])?;
     }
-    ensure!(said.code != 0 && format!("{said:?}").contains("It was removed"), "{said:?}");
+    ensure!(said.code != 0 && format!("{said:?}").contains(LEARNER_REMOVED), "{said:?}");
     let first = managed.ports[0].0.url();
     let listed = ctl::ok(Version::V35, &first, &["member", "list"])?;
     ensure!(listed.lines().count() == 1, "{listed}");

@@ -20,25 +20,50 @@ const MANAGER: &[&str] = &[
     "supervise",
 ];
 
-/// Texts of etcd and of the operating system that the manager's source also contains.
-const NOT_OURS: &[&str] = &["no space left", "server is stopping", "watch was canceled"];
+/// Texts in the manager's source that cannot be reworded: they are etcd's or the operating
+/// system's, or older builds stored them.
+const FIXED_TEXTS: &[&str] = &[
+    "couldn't find local name",
+    "flag provided but not defined",
+    "no space left",
+    "server is stopping",
+    "the copy does not serve",
+    "watch was canceled",
+    "which only a newer build understands",
+];
+
+/// Functions and macros whose string arguments describe a step or a failure of the test.
+const DESCRIBERS: &[&str] = &[
+    "anyhow",
+    "assert",
+    "assert_eq",
+    "assert_ne",
+    "await_status",
+    "bail",
+    "context",
+    "ensure",
+    "ensure_kept",
+    "expect_err",
+    "until",
+    "until_blocking",
+    "with_context",
+];
+
+/// Methods that search a string for their argument.
+const SEARCHES: &[&str] = &[
+    "contains",
+    "ends_with",
+    "find",
+    "matches",
+    "rsplit_once",
+    "split_once",
+    "starts_with",
+    "strip_prefix",
+];
 
 /// Prefixes of the paths in tests/it that may still quote the manager's messages.
-const UNCONVERTED: &[&str] = &[
-    "deltas",
-    "flags.rs",
-    "harness/hosts",
-    "lifecycle",
-    "many.rs",
-    "many/adopted.rs",
-    "many/matrix",
-    "many/restorable.rs",
-    "many/stock_",
-    "stock",
-    "undo",
-    "update.rs",
-    "versions",
-];
+const UNCONVERTED: &[&str] =
+    &["deltas", "harness/hosts", "many/matrix", "many/restorable.rs", "stock/upgrades.rs", "undo"];
 
 /// The code in a directory without tests and comments, with continued string literals joined.
 fn source(directory: &str) -> String {
@@ -63,32 +88,91 @@ fn fragments(literal: &str) -> impl Iterator<Item = &str> {
     parts.map(|part| part.trim_matches([' ', '-']))
 }
 
-/// The string literals that `line` passes directly to a search method.
-fn searched_literals(line: &str) -> Vec<&str> {
-    let calls = ["contains(", "matches(", "starts_with(", "ends_with("];
-    let arguments = calls.into_iter().flat_map(|call| line.split(call).skip(1));
-    let literals =
-        arguments.filter_map(|rest| rest.trim_start_matches("&format!(").strip_prefix('"'));
-    literals.filter_map(|rest| rest.split('"').next()).collect()
+/// A string literal in a test.
+struct Literal<'a> {
+    text: &'a str,
+    /// The innermost enclosing call other than `format!`. Empty inside a tuple or an array.
+    callee: &'a str,
+    line: usize,
 }
 
-/// Whether `literal` quotes three or more consecutive words of `source`. Commands are not prose.
-fn quotes(literal: &str, source: &str) -> bool {
+/// The length of a string literal's contents, given the code after its opening quote.
+fn literal_length(rest: &str) -> usize {
+    let mut is_escaped = false;
+    let is_end = |letter| {
+        let is_end = letter == '"' && !is_escaped;
+        is_escaped = letter == '\\' && !is_escaped;
+        is_end
+    };
+    rest.find(is_end).unwrap_or(rest.len())
+}
+
+/// The string literals in `code`, except raw ones.
+fn literals(code: &str) -> Vec<Literal<'_>> {
+    let (mut found, mut callees, mut at) = (Vec::new(), Vec::new(), 0);
+    while at < code.len() {
+        let (before, rest) = code.split_at(at);
+        let through = |end: &str| rest.find(end).map_or(rest.len(), |start| start + end.len());
+        at += match rest.as_bytes() {
+            [b'/', b'/', ..] => through("\n"),
+            [b'r', b'#', b'"', ..] => through("\"#"),
+            [b'\'', b'\\', _, b'\'', ..] => 4,
+            [b'\'', _, b'\'', ..] => 3,
+            [b'"', ..] => {
+                let contents = rest.split_at(1).1;
+                let text = contents.split_at(literal_length(contents)).0;
+                let callee = callees.iter().copied().rfind(|name| *name != "format");
+                let line = before.matches('\n').count() + 1;
+                found.push(Literal { text, callee: callee.unwrap_or_default(), line });
+                text.len() + 2
+            }
+            [b'(' | b'[', ..] => {
+                let is_separator = |letter: char| !letter.is_alphanumeric() && letter != '_';
+                callees.extend(before.trim_end_matches('!').rsplit(is_separator).next());
+                1
+            }
+            [b')' | b']', ..] => {
+                callees.pop();
+                1
+            }
+            _ => rest.chars().next().map_or(1, char::len_utf8),
+        };
+    }
+    found
+}
+
+/// Whether `literal` quotes `source`. Three consecutive words suffice if the test searches for the
+/// literal. Elsewhere, as in a table of cases, a whole fragment of at least three words must match.
+fn quotes(literal: &Literal<'_>, source: &str) -> bool {
+    let is_word = |word: &&str| word.chars().all(|it| it.is_ascii_alphabetic() || it == '\'');
     let is_command = |part: &str| part.starts_with("etcd") || part.contains("--");
-    let is_prose = |part: &str| part.split(' ').count() >= 3 && !is_command(part);
-    fragments(literal)
-        .any(|part| is_prose(part) && !NOT_OURS.contains(&part) && source.contains(part))
+    let is_quote = |part: &str| {
+        let words: Vec<&str> = part.split_whitespace().collect();
+        let mut runs = words.windows(3).filter(|run| run.iter().all(is_word));
+        if SEARCHES.contains(&literal.callee) {
+            runs.any(|run| source.contains(&run.join(" ")))
+        } else {
+            runs.next().is_some() && source.contains(part)
+        }
+    };
+    !DESCRIBERS.contains(&literal.callee)
+        && fragments(literal.text)
+            .any(|part| !is_command(part) && !FIXED_TEXTS.contains(&part) && is_quote(part))
 }
 
 #[test]
 fn only_prose_from_the_source_counts_as_a_quote() {
     let source = "cannot stop {node}: the disk is full. Run `etcd-manager defrag now`";
-    let is_quote = |line| searched_literals(line).iter().any(|it| quotes(it, source));
+    let is_quote = |code| literals(code).iter().any(|it| quotes(it, source));
     assert!(is_quote(r#"out.contains("n1") && out.contains("n1: the disk is")"#));
     assert!(is_quote(r#"out.matches(&format!("{node}: the disk is full"))"#));
+    assert!(is_quote(r#"ensure!(out.split_once('"').contains("the disk is 99% full"))"#));
+    assert!(is_quote(r#"for (node, cause) in [("\"n1", "the disk is full")] {}"#));
+    assert!(is_quote(r#"await_warning(&managed, "the disk is full")"#));
     assert!(!is_quote(r#"out.contains("etcd-manager defrag now")"#));
     assert!(!is_quote(r#"out.contains("a value of the test")"#));
     assert!(!is_quote(r#"ensure!(out.contains(name), "the disk is full")"#));
+    assert!(!is_quote(r#"// out.contains("the disk is full")"#));
 }
 
 #[test]
@@ -97,15 +181,16 @@ fn system_tests_do_not_quote_the_managers_messages() {
     let mut faults = Vec::new();
     for path in files("tests/it", ".rs") {
         let name = short(&path);
-        if UNCONVERTED.iter().any(|prefix| name.starts_with(&format!("tests/it/{prefix}"))) {
+        if name.starts_with(CATALOGUE)
+            || UNCONVERTED.iter().any(|prefix| name.starts_with(&format!("tests/it/{prefix}")))
+        {
             continue;
         }
-        for (line, number) in read(&path).lines().zip(1..) {
-            for literal in searched_literals(line).into_iter().filter(|it| quotes(it, &manager)) {
-                faults.push(format!(
-                    "{name}:{number}: \"{literal}\": assert on an exit status or JSON, or add a phrase to {CATALOGUE}. If the text is etcd's, add it to NOT_OURS"
-                ));
-            }
+        let code = read(&path);
+        for Literal { text, line, .. } in literals(&code).iter().filter(|it| quotes(it, &manager)) {
+            faults.push(format!(
+                "{name}:{line}: \"{text}\": assert on an exit status or JSON, or add a phrase to {CATALOGUE}. If the text is etcd's, add it to FIXED_TEXTS"
+            ));
         }
     }
     none(&faults);

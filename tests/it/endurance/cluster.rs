@@ -177,7 +177,7 @@ fn scrape(all: &[u8], stable: &[u8]) -> Result<Progress> {
         let page = Metrics::scrape(host, AGENT_METRICS_PORT)?;
         ensure!(page.sum("etcd_manager_voters_healthy")? == 3, "a node is not healthy");
         for (what, metric) in [
-            ("last verified backup", "etcd_manager_backup_verified_timestamp_seconds"),
+            ("latest verification", "etcd_manager_backup_verified_timestamp_seconds"),
             ("last recorded delta", "etcd_manager_backup_recorded_timestamp_seconds"),
         ] {
             progress.insert(format!("agent {host}: time of the {what}"), page.sum(metric)?);

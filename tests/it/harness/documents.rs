@@ -30,9 +30,30 @@ pub(crate) fn has_archive(archives: &[Value], node: &str) -> bool {
     archives.iter().any(|archive| archive["node"] == node)
 }
 
+/// The plan that `plan --output json` prints, whatever its exit status.
+pub(crate) fn plan(managed: &Managed) -> Result<Value> {
+    let output = managed.run(&["plan", "--output", "json"])?;
+    serde_json::from_str(&output.out).with_context(|| format!("not JSON: {output:?}"))
+}
+
+/// The kind of each step of a plan, followed by its node if it has one, such as `start-node n1`.
+pub(crate) fn steps(plan: &Value) -> Result<Vec<String>> {
+    let steps = plan["steps"].as_array().context("the plan has no `steps`")?;
+    let name = |step: &Value| {
+        let parts = ["kind", "node"].map(|key| step["action"][key].as_str());
+        parts.into_iter().flatten().collect::<Vec<_>>().join(" ")
+    };
+    Ok(steps.iter().map(name).collect())
+}
+
 /// Checks that `plan` has no steps, and that nothing is refused, blocked or waiting.
 pub(crate) fn ensure_empty_plan(managed: &Managed) -> Result<()> {
-    let plan = parse(&managed.run(&["plan", "--output", "json"])?, 0)?;
+    ensure_converged(&managed.run(&["plan", "--output", "json"])?)
+}
+
+/// Like [`ensure_empty_plan`], for the output of `plan --output json`.
+pub(crate) fn ensure_converged(output: &Said) -> Result<()> {
+    let plan = parse(output, 0)?;
     let notes = plan["notes"].as_array().context("the plan has no `notes`")?;
     let has_no_steps = plan["steps"].as_array().is_some_and(Vec::is_empty);
     ensure!(has_no_steps && notes.iter().all(|note| note["kind"] == "drift"), "{plan:#}");

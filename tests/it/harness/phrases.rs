@@ -8,6 +8,7 @@
 //! message would satisfy any assertion that the phrase is absent.
 
 pub(crate) mod access;
+pub(crate) mod adoption;
 pub(crate) mod agent;
 pub(crate) mod backup;
 pub(crate) mod change;
@@ -16,3 +17,4 @@ pub(crate) mod node;
 pub(crate) mod recovery;
 pub(crate) mod restore;
 pub(crate) mod storage;
+pub(crate) mod update;

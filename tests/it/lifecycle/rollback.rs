@@ -13,9 +13,11 @@ use crate::{
     crash::writers::{self, Writers},
     harness::{
         cluster::READY,
+        documents,
         hosts::copy_folder,
         manager::Managed,
         oracle::{self, Kind},
+        phrases::health,
         wait,
     },
 };
@@ -47,9 +49,9 @@ async fn a_rolled_back_disk_never_votes_again() -> Result<()> {
     ensure!(status.contains("data-lost") && status.contains("E-NODE-04"), "{status}");
     let acknowledged = writers.stop().await?;
     ok(&managed, &["stop", "n3"])?;
-    let waits = managed.run(&["plan", "cluster.toml"])?;
-    ensure!(waits.out.contains("lacks entries that this member acknowledged"), "R1: {waits:?}");
-    ensure!(waits.out.starts_with("2 steps"), "R1: only n3 is to be started: {waits:?}");
+    let plan = documents::plan(&managed)?;
+    ensure!(plan["notes"].to_string().contains(health::LOG_LACKS_ENTRIES), "R1: {plan:#}");
+    assert_eq!(documents::steps(&plan)?, ["start-node n3", "await-healthy"], "R1: {plan:#}");
     ok(&managed, &["start", "n3"])?;
 
     let said = applied(&managed)?;
@@ -87,13 +89,12 @@ async fn a_damaged_record_blocks_its_node_and_a_lost_one_is_rebuilt() -> Result<
     let fence = fs::read(own.join("fence"))?;
     fs::write(own.join("fence"), &fence[..fence.len() / 2])?;
     let refused = managed.run(&["start", "n2", "--timeout", "3s"])?;
-    ensure!(refused.code == 1 && refused.err.contains("member record"), "{refused:?}");
+    ensure!(refused.code == 1 && refused.err.contains(health::MEMBER_RECORD), "{refused:?}");
     ensure!(managed.status()?["members"][1]["pid"].is_null(), "nothing was started");
-    let plan = managed.run(&["plan", "cluster.toml"])?;
-    ensure!(
-        plan.out.contains("member record is unusable: ") && !plan.out.contains("+ "),
-        "R13: {plan:?}"
-    );
+    let plan = documents::plan(&managed)?;
+    ensure!(plan["notes"].to_string().contains(health::RECORD_UNUSABLE), "R13: {plan:#}");
+    let only_waits = documents::steps(&plan)?.iter().all(|step| step == "await-healthy");
+    ensure!(only_waits, "R13: nothing may be started or added: {plan:#}");
 
     fs::rename(own, own.with_extension("damaged"))?;
     ok(&managed, &["start", "n2"])?;

@@ -8,9 +8,11 @@ use serde_json::Value;
 use super::{SOON, pids};
 use crate::harness::{
     ctl::Said,
+    documents,
     hosts::{Hosts, joined},
     netns::address,
     oracle::{self, Version},
+    phrases::{adoption, change},
     wait,
 };
 
@@ -121,7 +123,7 @@ fn manual_cluster_is_adopted_restarted_and_released_under_load() -> Result<()> {
     let mut by_hand = ByHand::new(3, Version::V34, false)?;
     let load = by_hand.hosts.load();
     let said = by_hand.adopt(&[])?;
-    ensure!(said.code == 4 && said.err.contains("start an agent on that host"), "{said:?}");
+    ensure!(said.code == 4 && said.err.contains(adoption::START_AN_AGENT), "{said:?}");
     for number in by_hand.hosts.numbers.clone() {
         by_hand.hosts.start_agent(number)?;
     }
@@ -131,7 +133,7 @@ fn manual_cluster_is_adopted_restarted_and_released_under_load() -> Result<()> {
         ensure!(said.code == 0, "{said:?}");
         Ok::<_, anyhow::Error>(said)
     })?;
-    ensure!(said.err.contains("its 3 members keep running"), "{said:?}");
+    ensure!(said.err.contains(&adoption::members_keep_running(3)), "{said:?}");
     ensure!(said.out.contains("snapshot-count = \"7000\""), "{said:?}");
     ensure!(said.out.contains("auto-compaction-retention = \"0\""), "{said:?}");
     ensure!(
@@ -145,8 +147,7 @@ fn manual_cluster_is_adopted_restarted_and_released_under_load() -> Result<()> {
     assert_eq!(pids(&status), before, "every process must keep running");
     assert_eq!(by_hand.adopted()?, [true; 3]);
     ensure!(status["warnings"].to_string().contains("etcd.log"), "{status:#}");
-    let plan = by_hand.hosts.run(&["plan", "cluster.toml"])?;
-    ensure!(plan.out.starts_with("Nothing to do"), "{plan:?}");
+    documents::ensure_converged(&by_hand.hosts.run(&["plan", "cluster.toml", "--output=json"])?)?;
     let own = by_hand.script_of(16)?;
     ensure!(own.contains("DAEMON_ARGS='--config ") && own.contains("agent16.toml'"), "{own}");
 
@@ -162,8 +163,8 @@ fn manual_cluster_is_adopted_restarted_and_released_under_load() -> Result<()> {
     assert_eq!(by_hand.adopted()?, [false; 3]);
 
     let said = by_hand.adopt(&["--restart"])?;
-    ensure!(said.code == 0 && said.out.contains("is already managed"), "{said:?}");
-    assert_eq!(pids(&by_hand.hosts.status_of(15)?), after, "all are the manager's own");
+    ensure!(said.code == 0 && said.out.contains(adoption::ALREADY_MANAGED), "{said:?}");
+    assert_eq!(pids(&by_hand.hosts.status_of(15)?), after, "no node may be restarted twice");
     for _ in 0..2 {
         give_back(&by_hand, &scripts)?;
         // Processes that ran under a shim can be adopted again too.
@@ -174,7 +175,7 @@ fn manual_cluster_is_adopted_restarted_and_released_under_load() -> Result<()> {
     }
     give_back(&by_hand, &scripts)?;
     let said = by_hand.hosts.run(&["status", "--agent", &format!("{}:2378", address(15))])?;
-    ensure!(said.out.contains("is no longer managed"), "{said:?}");
+    ensure!(said.out.contains(adoption::NO_LONGER_MANAGED), "{said:?}");
     for number in &by_hand.hosts.numbers {
         let pid = after.get(usize::from(number - 15)).and_then(Value::as_i64).context("a pid")?;
         // The script finds the process through its pid file.
@@ -188,7 +189,7 @@ fn manual_cluster_is_adopted_restarted_and_released_under_load() -> Result<()> {
 /// Undoes the adoption. The processes keep running, and the scripts are restored.
 fn give_back(by_hand: &ByHand, scripts: &str) -> Result<()> {
     let said = by_hand.adopt(&["--undo"])?;
-    ensure!(said.code == 0 && said.out.contains("restored /etc/init.d/etcd"), "{said:?}");
+    ensure!(said.code == 0 && said.out.contains(&adoption::restored(SCRIPT)), "{said:?}");
     assert_eq!(by_hand.script_of(16)?, scripts);
     Ok(())
 }
@@ -229,10 +230,11 @@ fn one_machine_without_an_agent_gets_one_and_its_configuration_file_is_read() ->
     let spec = draft.replace("snapshot-count = \"7000\"", "snapshot-count = \"5000\"");
     write_spec(&by_hand, &spec.replace("[defaults]\nbinary", "[defaults]\n# binary"))?;
     let said = run(&["adopt"])?;
-    ensure!(said.code == 5 && said.err.contains("names a different binary"), "{said:?}");
+    ensure!(said.code == 5 && said.err.contains(adoption::DIFFERENT_BINARY), "{said:?}");
     write_spec(&by_hand, &spec)?;
     let said = run(&["adopt"])?;
-    ensure!(said.code == 0 && said.out.contains("changes snapshot-count 7000 -> 5000"), "{said:?}");
+    let pending = adoption::restart_changes("snapshot-count 7000 -> 5000");
+    ensure!(said.code == 0 && said.out.contains(&pending), "{said:?}");
     let status = || {
         Ok::<Value, anyhow::Error>(serde_json::from_str(
             &run(&["status", "--output", "json"])?.out,
@@ -240,14 +242,14 @@ fn one_machine_without_an_agent_gets_one_and_its_configuration_file_is_read() ->
     };
     assert_eq!(pids(&status()?), started(&by_hand)?);
     let said = run(&["apply"])?;
-    ensure!(said.code == 0 && said.out.contains("restart conf15"), "{said:?}");
+    ensure!(said.code == 0 && said.out.contains(&change::restart("conf15")), "{said:?}");
     ensure!(status()?["converged"] == true, "{:#}", status()?);
     let said = run(&["adopt", "--undo"])?;
-    ensure!(said.code == 0 && said.out.contains("restored /etc/init.d/etcd"), "{said:?}");
+    ensure!(said.code == 0 && said.out.contains(&adoption::restored(SCRIPT)), "{said:?}");
     let pid = run(&["adopt", "other.toml", "--dry-run"])?.err;
     let pid = pid.split_once("pid ").and_then(|(_, rest)| rest.split_once(',')).context("a pid")?.0;
     end_and_start(&by_hand, 15, pid.parse()?)?;
-    ensure!(run(&["stop", "--agent"])?.code == 0, "its agent ends");
+    ensure!(run(&["stop", "--agent"])?.code == 0, "the agent must stop");
     Ok(())
 }
 
@@ -271,12 +273,12 @@ fn undo_after_an_upgrade_requires_the_old_script_to_start_the_new_version() -> R
     let said = run(&["apply"])?;
     ensure!(said.code == 0, "{said:?}");
     let said = run(&["adopt", "--undo"])?;
-    ensure!(said.code == 5 && said.err.contains("which is etcd 3.4.23"), "{said:?}");
-    ensure!(by_hand.script_of(15)?.contains("DAEMON_ARGS="), "nothing was given back");
+    ensure!(said.code == 5 && said.err.contains(&adoption::script_starts("3.4.23")), "{said:?}");
+    ensure!(by_hand.script_of(15)?.contains("DAEMON_ARGS="), "the script must not be restored");
     fs::copy(&next, &etcd)?;
     let said = run(&["adopt", "--undo"])?;
-    ensure!(said.code == 0 && said.out.contains(": restored /"), "{said:?}");
-    ensure!(run(&["stop", "--agent"])?.code == 0, "its agent ends");
+    ensure!(said.code == 0 && said.out.contains(&adoption::restored_on_host("/")), "{said:?}");
+    ensure!(run(&["stop", "--agent"])?.code == 0, "the agent must stop");
     Ok(())
 }
 

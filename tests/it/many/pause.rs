@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 
 use super::{SOON, flags, pids};
-use crate::harness::{hosts::Hosts, wait};
+use crate::harness::{hosts::Hosts, phrases, wait};
 
 #[test]
 fn pause_applies_to_all_hosts_and_survives_the_leader_agent() -> Result<()> {
@@ -33,7 +33,7 @@ fn pause_applies_to_all_hosts_and_survives_the_leader_agent() -> Result<()> {
     }
     let output = hosts.run(&["resume"])?;
     ensure!(output.code == 0, "{output:?}");
-    wait::until_blocking(SOON, "the recorded spec is carried out", || {
+    wait::until_blocking(SOON, "the recorded spec is applied", || {
         let status = hosts.status_of(15).map_err(|error| format!("{error:#}"))?;
         let is_new = !pids(&status).iter().any(|pid| before.contains(pid));
         if is_new && status["converged"] == true { Ok(()) } else { Err(status.to_string()) }
@@ -41,7 +41,7 @@ fn pause_applies_to_all_hosts_and_survives_the_leader_agent() -> Result<()> {
     hosts.write_spec(&format!("[hooks]\nbefore = \"/bin/true\"\n{}", flags(6000)))?;
     let output = hosts.run(&["apply", "cluster.toml", "--timeout", "60s"])?;
     ensure!(
-        output.code == 5 && output.err.contains("/bin/true is not among the `hooks`"),
+        output.code == 5 && output.err.contains(&phrases::agent::not_allowed("/bin/true", "hooks")),
         "{output:?}"
     );
     Ok(())

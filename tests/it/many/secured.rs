@@ -55,7 +55,7 @@ fn roles_are_enforced_and_unknown_clients_are_rejected() -> Result<()> {
     // Even if that user trusts the agents' CA, the agents reject the certificate.
     fs::copy(hosts.person("ann").join("ca.pem"), others.join("people/eve/ca.pem"))?;
     let output = hosts.run(&APPLY)?;
-    ensure!(output.code == 4, "nor do we know him: {output:?}");
+    ensure!(output.code == 4, "the agent must reject the certificate: {output:?}");
     hosts.shows = Some(hosts.person("ann"));
     hosts.await_converged(15)?;
     Ok(())
@@ -109,8 +109,11 @@ fn a_node_is_started_whatever_the_certificate_of_its_agent() -> Result<()> {
     let dir = hosts.pki().display().to_string();
     let output = hosts.run(&["pki", "issue", "--renew", "--expiring", "--dir", &dir])?;
     let renewed = output.out.matches(phrases::access::RENEWED).count();
-    ensure!(output.code == 0 && renewed == 1, "one of all: {output:?}");
-    ensure!(output.out.contains(&format!("hosts/{host}/ to {host}")), "{output:?}");
+    ensure!(output.code == 0 && renewed == 1, "exactly one must be renewed: {output:?}");
+    ensure!(
+        output.out.contains(&phrases::access::copy_to(format!("hosts/{host}"), &host)),
+        "{output:?}"
+    );
     let status = hosts.await_converged(17)?;
     ensure!(status["members"][2]["pid"] == pid, "{status:#}");
     let shown = &status["hosts"][2]["certificate"];
@@ -179,7 +182,10 @@ fn drop_ca(hosts: &Hosts, held: PathBuf) -> Result<()> {
             })
         });
         let dropped = || {
-            ensure!(is_connected.recv_timeout(SOON)?, "it was let in before");
+            ensure!(
+                is_connected.recv_timeout(SOON)?,
+                "the client must connect before the rotation"
+            );
             hosts.certify(&["rotate", "drop", "--carried"])?;
             wait::until_blocking(SOON, "connections that use the old CA are closed", || {
                 let log = hosts.log_of(17);

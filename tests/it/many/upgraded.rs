@@ -35,7 +35,7 @@ const CHANGES: [(&str, Edit); 8] = [
         APPLY
     }),
     ("a node is restarted", |_| &["restart", "n18"]),
-    ("a node is stopped", |_| &["stop", "n18"]),
+    ("one node is stopped", |_| &["stop", "n18"]),
     ("a node is started", |_| &["start", "n18"]),
     // This must come last: it edits the spec, which the test rewrites for all other changes.
     ("a member is replaced", |_| &["member", "replace", "n16"]),
@@ -54,7 +54,7 @@ fn steps(hosts: &Hosts, number: u8) -> Result<usize> {
 /// because the upgrade also replaced the node's program, which only the next `apply` starts.
 fn all_is_well(hosts: &Hosts, stopped: usize, applied: bool) -> Result<()> {
     let number = hosts.numbers[0];
-    wait::until_blocking(SOON, "all is well", || {
+    wait::until_blocking(SOON, "the cluster is healthy", || {
         let status = hosts.status_of(number)?;
         let members = status["members"].as_array().context("members")?;
         let healthy = members.iter().filter(|member| member["health"] == "healthy").count();

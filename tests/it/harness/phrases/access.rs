@@ -18,6 +18,10 @@ pub(crate) fn requires_role(role: impl Display) -> String {
     format!("requires role {role}")
 }
 
+pub(crate) fn copy_to(directory: impl Display, host: impl Display) -> String {
+    format!("{directory}/ to {host}")
+}
+
 pub(crate) fn has_role(role: impl Display) -> String {
     format!("role {role}")
 }

@@ -29,6 +29,10 @@ pub(crate) const RECOVERED_WITHOUT_HOST: &str = "was recovered without this host
 pub(crate) const MAY_HOLD_UNIQUE_CHANGES: &str = "It may hold changes that exist nowhere else";
 pub(crate) const BOTH_SIDES_SERVED: &str = "both sides have served clients";
 pub(crate) const OLD_GROUP_HARMLESS: &str = "It is harmless, and the spec does not list it";
+pub(crate) const NO_QUORUM: &str = "no quorum";
+pub(crate) const AGENTS_LACK_QUORUM: &str = "agents have no quorum";
+pub(crate) const MAY_STILL_COMMIT: &str = "may still be committed";
+pub(crate) const DIFFERS_FROM_APPLIED: &str = "differs from the applied spec";
 pub(crate) const ANSWERS: &str = "answers: ";
 pub(crate) const APPLY_ON_OPERATOR_MACHINE: &str = "`etcd-manager apply` on the";
 
@@ -42,6 +46,10 @@ pub(crate) fn no_such_interface(address: impl Display) -> String {
 
 pub(crate) fn hosts_unreachable(hosts: impl Display) -> String {
     format!("the agents on {hosts} are unreachable")
+}
+
+pub(crate) fn not_allowed(program: impl Display, key: impl Display) -> String {
+    format!("{program} is not among the `{key}`")
 }
 
 pub(crate) fn of_agents(count: impl Display) -> String {

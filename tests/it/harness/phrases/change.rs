@@ -39,6 +39,8 @@ pub(crate) const NOT_PAUSED: &str = "was not paused";
 pub(crate) const RESUME_FIRST: &str = "`etcd-manager resume` first";
 pub(crate) const NOTHING_TO_DESTROY: &str = "there is no cluster to destroy";
 pub(crate) const DESTROYED: &str = "destroyed the cluster";
+pub(crate) const PEER_URLS: &str = "peer URLs";
+pub(crate) const PRESS_ENTER: &str = "press Enter";
 pub(crate) const WRONG_KIND_OF_ETCD: &str = "not the kind of etcd";
 
 pub(crate) fn restart(node: impl Display) -> String {
@@ -99,6 +101,10 @@ pub(crate) fn no_such_user(name: impl Display) -> String {
 
 pub(crate) fn recorded(revision: impl Display) -> String {
     format!("revision {revision} is recorded")
+}
+
+pub(crate) fn stale_revision(actual: impl Display, expected: impl Display) -> String {
+    format!("revision {actual}, not {expected}")
 }
 
 pub(crate) fn hook_exited(status: impl Display) -> String {

@@ -18,7 +18,7 @@ use crate::harness::{
     ctl,
     manager::Managed,
     oracle::{self, Kind, Version},
-    wait,
+    phrases, wait,
 };
 
 const AUTH: &str = "[auth]\nuser = \"root\"\npassword-file = \"password\"\n";
@@ -187,7 +187,11 @@ async fn soak_at_a_terminal_only_a_true_confirmation_opens_the_cluster() -> Resu
     let printed = || fs::read_to_string(&log).unwrap_or_default();
     let await_prompt = |count| {
         wait::until_blocking(READY, "the command asks", || {
-            if printed().matches("press Enter").count() == count { Ok(()) } else { Err(printed()) }
+            if printed().matches(phrases::change::PRESS_ENTER).count() == count {
+                Ok(())
+            } else {
+                Err(printed())
+            }
         })
     };
     await_prompt(1)?;
