@@ -275,7 +275,7 @@ mod tests {
     #[test]
     fn the_watchdog_detects_an_overdue_round() {
         let watchdog = Watchdog::default();
-        assert!(watchdog.is_in_time(Instant::now()), "no round was begun yet");
+        assert!(watchdog.is_in_time(Instant::now()), "no round has started yet");
         let later = Instant::now() + Duration::from_secs(10) + GRACE;
         watchdog.expect_round(Duration::from_secs(9));
         assert!(watchdog.is_in_time(later - Duration::from_secs(2)), "late, within the grace");

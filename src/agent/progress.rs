@@ -26,7 +26,7 @@ pub(crate) const AWAITS_RESTORE: &str = "the cluster serves no keys until `etcd-
 /// The error for a request that needs a spec. An agent that has lost its state has none either.
 pub(crate) const NO_SPEC: &str = "no spec has been applied yet. For a new cluster, run \
     `etcd-manager apply cluster.toml`. If members already exist, `etcd-manager status` shows how to \
-    take them back with `adopt`";
+    manage them again with `adopt`";
 
 /// Capacity of the queue to a client. When it is full, `Waiting` lines are dropped.
 pub(crate) const PROGRESS_QUEUE_MAX: usize = 64;

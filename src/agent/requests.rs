@@ -312,7 +312,7 @@ impl RequestRouter {
         Ok(Box::pin(ReceiverStream::new(lines).map(Ok)))
     }
 
-    /// Tells the leader agent that the client has interrupted a goal.
+    /// Notifies the leader agent that the client has interrupted a goal.
     pub(crate) async fn interrupt(&self, goal: u64) -> Result<(), PeerError> {
         let cluster = &self.cluster;
         let member = match cluster.control.leadership() {

@@ -177,7 +177,7 @@ pub(crate) fn load_unwritten(file: &Path) -> Option<Result<Loaded, SpecErrors>> 
     (!is_written(&held) && !is_written(&disk::open_unwritten(file))).then_some(loaded)
 }
 
-/// Loads the file. The error tells whether and why to retry.
+/// Loads the file. The error shows whether and why to retry.
 fn read(cluster: &Cluster, source: &Path, last_seen: &mut Seen) -> Result<Loaded, Option<Again>> {
     let Some(loaded) = load_unwritten(source) else {
         last_seen.forget_removal();

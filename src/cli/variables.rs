@@ -378,7 +378,7 @@ mod tests {
     fn a_shell_reads_back_what_was_written() {
         let nasty = r#"it's "$HOME" `id` \ & ; * ~ # %s é"#;
         let all: BTreeMap<String, String> = [("X".to_owned(), nasty.to_owned())].into();
-        #[expect(clippy::disallowed_methods, reason = "a real shell is the judge")]
+        #[expect(clippy::disallowed_methods, reason = "a real shell verifies the quoting")]
         let told = std::process::Command::new("sh")
             .arg("-c")
             .arg(shell(&all) + "printf %s \"$X\"")

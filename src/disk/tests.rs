@@ -38,7 +38,7 @@ on_both_disks!(
     a_read_only_file_refuses_writes,
     folders_list_their_names_in_order,
     a_rename_replaces_files_but_never_folders,
-    a_folder_moves_with_its_content,
+    a_directory_moves_with_its_content,
     only_an_empty_folder_is_removed,
     missing_things_are_not_found,
     a_lock_is_exclusive_until_dropped_and_survives_a_rename,
@@ -100,8 +100,8 @@ fn folders_list_their_names_in_order(disk: &dyn Disk, root: &Path) {
     assert!(disk.exists(&root.join("b/inner")).unwrap());
     disk.remove_file(&root.join("B")).unwrap();
     assert!(!disk.exists(&root.join("B")).unwrap());
-    assert!(disk.remove_file(&root.join("b")).is_err(), "a folder is not a file");
-    assert!(disk.create_dir_all(&root.join("c/d")).is_err(), "a file is not a folder");
+    assert!(disk.remove_file(&root.join("b")).is_err(), "a directory is not a file");
+    assert!(disk.create_dir_all(&root.join("c/d")).is_err(), "a file is not a directory");
     disk.sync_dir(root).unwrap();
 }
 
@@ -119,7 +119,7 @@ fn a_rename_replaces_files_but_never_folders(disk: &dyn Disk, root: &Path) {
     }
 }
 
-fn a_folder_moves_with_its_content(disk: &dyn Disk, root: &Path) {
+fn a_directory_moves_with_its_content(disk: &dyn Disk, root: &Path) {
     disk.create_dir_all(&root.join("x/y")).unwrap();
     disk.create_dir_all(&root.join("z")).unwrap();
     replace(disk, &root.join("x/y/f"), b"deep").unwrap();

@@ -383,10 +383,10 @@ mod tests {
             matches!(&refused, RestoreRefusal::DataMoved { now, .. } if now.data_dir == Path::new("/ssd/etcd")),
             "{refused}"
         );
-        #[expect(clippy::disallowed_methods, reason = "somebody else's edit")]
-        fs::write(&script, "of somebody else\n").unwrap();
+        #[expect(clippy::disallowed_methods, reason = "simulates an operator's edit")]
+        fs::write(&script, "edited\n").unwrap();
         assert!(restore_file(&settings, &script, &files[0].1).is_err());
-        assert_eq!(fs::read_to_string(&script).unwrap(), "of somebody else\n");
+        assert_eq!(fs::read_to_string(&script).unwrap(), "edited\n");
         #[expect(clippy::disallowed_methods, reason = "and back")]
         fs::write(&script, own).unwrap();
         for (file, note) in files {

@@ -37,7 +37,7 @@ impl PathError {
     }
 }
 
-/// A refusal by the `[allow]` section of this host's `agent.toml`, as `spec::Allow` words it.
+/// A refusal by the `[allow]` section of this host's `agent.toml`. `spec::Allow` writes the text.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct NotAllowed(pub(crate) String);

@@ -81,6 +81,6 @@ mod tests {
         let text = format!("# a note\n{SECOND}");
         let judged = ancestry(&text, FIRST, [(1, SECOND)].into_iter());
         assert_eq!(judged, outdated("it still contains `name = \"n2\"`"));
-        assert_eq!(ancestry(&text, FIRST, std::iter::empty()), Ancestry::Newest, "nobody knows");
+        assert_eq!(ancestry(&text, FIRST, std::iter::empty()), Ancestry::Newest, "no history");
     }
 }

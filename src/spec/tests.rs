@@ -22,7 +22,7 @@ fn root() -> PathBuf {
 
 fn bad_specs() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/bad");
-    let items = std::fs::read_dir(folder).expect("the folder of bad specs");
+    let items = std::fs::read_dir(folder).expect("the directory of bad specs");
     let mut found: Vec<PathBuf> = items.map(|item| item.expect("an item").path()).collect();
     found.retain(|path| path.extension().is_some_and(|ending| ending == "toml"));
     found.sort();
@@ -78,12 +78,12 @@ fn every_code_is_shown_by_some_bad_spec_and_has_its_page() {
 
 #[test]
 fn an_unreadable_file_is_named_with_the_reason() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let missing = folder.path().join("cluster.toml");
     let said = load(&missing).expect_err("missing").to_string();
     assert!(said.contains("No such file"), "{said}");
     assert!(said.ends_with("`etcd-manager explain E-SPEC-01`."), "{said}");
-    assert!(load(folder.path()).is_err(), "a folder is no spec");
+    assert!(load(folder.path()).is_err(), "a directory is not a spec");
     #[expect(clippy::disallowed_methods, reason = "a test's own file")]
     std::fs::write(&missing, [b'[', 0xff]).expect("write");
     let said = load(&missing).expect_err("binary").to_string();
@@ -96,7 +96,7 @@ fn an_unreadable_file_is_named_with_the_reason() {
 
 #[test]
 fn the_state_dir_of_a_spec_with_mistakes_is_still_found() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let path = folder.path().join("cluster.toml");
     let text = "[cluster]\nname = \"c\"\ndir = \"/srv\"\ntypo = 1\n[[node]]\nname = \"n1\"\nhost = \"h\"\n";
     #[expect(clippy::disallowed_methods, reason = "a test's own file")]
@@ -105,7 +105,7 @@ fn the_state_dir_of_a_spec_with_mistakes_is_still_found() {
     assert_eq!(state_dir(&path).expect("the state dir"), Path::new("/srv/agent"));
     #[expect(clippy::disallowed_methods, reason = "a test's own file")]
     std::fs::write(&path, format!("{text}[")).expect("write");
-    assert!(state_dir(&path).is_err(), "what cannot be parsed may say anything");
+    assert!(state_dir(&path).is_err(), "an unparsable file has no known state directory");
 }
 
 #[test]
@@ -196,8 +196,8 @@ fn the_reference_of_all_keys_is_in_the_documentation() {
     let page = root().join("docs/spec.md");
     let text = std::fs::read_to_string(&page).expect("docs/spec.md");
     let (begin, end) = ("<!-- generated: keys -->\n", "<!-- end of generated -->\n");
-    let (before, rest) = text.split_once(begin).expect("the begin mark");
-    let (_, after) = rest.split_once(end).expect("the end mark");
+    let (before, rest) = text.split_once(begin).expect("the start marker");
+    let (_, after) = rest.split_once(end).expect("the end marker");
     same_as_kept("../../docs/spec.md", &format!("{before}{begin}\n{}\n{end}{after}", reference()));
 }
 
@@ -425,7 +425,7 @@ fn a_sealed_record_stays_sealed() {
     let sealed = record(&spec).sealed();
     assert_eq!(sealed.sealed().initial_state, InitialState::Existing);
     let given_up = std::panic::catch_unwind(|| sealed.after_abort(&spec));
-    assert!(given_up.is_err(), "a formed cluster was given up");
+    assert!(given_up.is_err(), "a formed cluster's bootstrap must not be aborted");
 }
 
 #[test]

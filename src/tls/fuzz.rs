@@ -41,7 +41,7 @@ fn certificate_is_accepted_only_if_signed_valid_and_without_a_role() {
 }
 
 fn target(fields: &[u8]) -> Outcome {
-    assert!(!is_accepted(&fields.into()), "nobody has signed it");
+    assert!(!is_accepted(&fields.into()), "a forged certificate was accepted");
     let der = sign(fields, &TRUSTED);
     let parsed = Certificate::parse(&der);
     if let Ok(parsed) = &parsed {

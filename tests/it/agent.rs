@@ -81,7 +81,7 @@ fn a_killed_agent_leaves_the_nodes_running_and_the_next_adopts_them() -> Result<
     assert_eq!((&old[0], &old[2]), (&new[0], &new[2]), "adopted, not restarted");
     ensure!(old[1] != new[1], "the dead one was started again");
     let member = &after["members"][1];
-    ensure!(member["last_exit"].to_string().contains("SIGKILL"), "its end is known: {member}");
+    ensure!(member["last_exit"].to_string().contains("SIGKILL"), "its exit is recorded: {member}");
     Ok(())
 }
 

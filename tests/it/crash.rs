@@ -54,7 +54,7 @@ async fn no_acknowledged_write_is_lost_when_nodes_are_killed() -> Result<()> {
     }
     cluster.ready().await?;
     let acknowledged = writers.stop().await?;
-    ensure!(acknowledged.len() > rounds, "the writers hardly wrote: {}", acknowledged.len());
+    ensure!(acknowledged.len() > rounds, "too few writes: {}", acknowledged.len());
     writers::all_there(&urls, &acknowledged).await?;
     same_hash_everywhere(&cluster).await
 }

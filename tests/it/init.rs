@@ -129,7 +129,7 @@ impl Notified {
             ensure!(text.contains(wanted), "heard {text:?}");
             Ok::<_, anyhow::Error>(text)
         })
-        .with_context(|| format!("heard so far: {:?}", self.heard))
+        .with_context(|| format!("received so far: {:?}", self.heard))
     }
 
     fn signal(&self, signal: Signal) -> Result<()> {
@@ -160,7 +160,7 @@ fn agent_notifies_systemd_of_readiness_status_liveness_and_stopping() -> Result<
     let nodes = managed.processes()?;
     ensure!(
         nodes.iter().any(|(_, line)| line.contains("etcd-node")),
-        "the node runs on: {nodes:?}"
+        "the node must keep running: {nodes:?}"
     );
 
     // The next agent adopts the node, and stops it when the host's service stops.

@@ -224,6 +224,6 @@ async fn a_received_snapshot_that_the_log_has_overtaken_is_removed() -> Result<(
         Ok::<_, anyhow::Error>(())
     })
     .await?;
-    ensure!(ahead.exists(), "one that raft may yet take stays");
+    ensure!(ahead.exists(), "a snapshot that raft may still apply must be kept");
     Ok(())
 }

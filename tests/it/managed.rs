@@ -43,7 +43,7 @@ async fn managed_node_records_acknowledged_writes_and_honours_its_fence() -> Res
     ensure!(reserved.index.get() > 50 && reserved.term.get() >= 1, "{reserved:?}");
     let all: Vec<Configuration> = record.read()?.context("configurations")?;
     ensure!(all.len() == 1 && all[0].voters.len() == 1, "{all:?}");
-    let charter: Charter = record.read()?.context("a charter")?;
+    let charter: Charter = record.read()?.context("a member record header")?;
     assert_eq!(charter.bootstrap, BootstrapPhase::Formed);
     wait::until(READY, "the mark follows", || async {
         let mark: Option<HighWater> = record.read()?;

@@ -50,7 +50,7 @@ fn split_sample(line: &str) -> Result<Sample> {
                         match chars.next().context("no character follows the backslash")?.1 {
                             'n' => text.push('\n'),
                             escaped @ ('\\' | '"') => text.push(escaped),
-                            other => bail!("\\{other} is no escape: {line}"),
+                            other => bail!("\\{other} is not a valid escape: {line}"),
                         }
                     }
                     (_, plain) => text.push(plain),
@@ -73,7 +73,7 @@ fn parse(text: &str) -> Result<Samples> {
     let mut types: BTreeMap<String, String> = BTreeMap::new();
     let mut helped = BTreeSet::new();
     let mut samples = Samples::new();
-    ensure!(text.ends_with('\n'), "the last line ends");
+    ensure!(text.ends_with('\n'), "the last line must end with a newline");
     for line in text.lines() {
         if let Some(rest) = line.strip_prefix("# HELP ") {
             let (name, help) = rest.split_once(' ').context("help")?;

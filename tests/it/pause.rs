@@ -65,7 +65,7 @@ fn while_paused_an_apply_is_only_recorded_and_resume_carries_it_out() -> Result<
     let environment = String::from_utf8_lossy(&environment).into_owned();
     ensure!(!environment.contains("SNAPSHOT_COUNT=5000"), "{environment}");
     managed.ended(&["resume"], 0)?;
-    wait::until_blocking(Duration::from_secs(60), "the recorded spec is carried out", || {
+    wait::until_blocking(Duration::from_secs(60), "the recorded spec is applied", || {
         let status = managed.status().map_err(|error| error.to_string())?;
         let is_over = status["converged"] == true && status["paused"].is_null();
         if is_over { Ok(()) } else { Err(status.to_string()) }

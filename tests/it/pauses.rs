@@ -49,7 +49,7 @@ async fn no_request_is_left_without_an_answer_by_a_planned_stop() -> Result<()> 
 
 /// Without a quorum its pending requests cannot complete, so it fails them and exits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[expect(clippy::disallowed_methods, reason = "system tests live in real time")]
+#[expect(clippy::disallowed_methods, reason = "system tests use real time")]
 async fn last_member_to_stop_does_not_wait_for_a_quorum() -> Result<()> {
     let mut cluster = Cluster::start(Kind::Ours, 3, &[]).await?;
     let last = (cluster.leader().await? + 1) % 3;

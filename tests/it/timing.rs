@@ -14,7 +14,7 @@ fn flags(count: u32) -> String {
 }
 
 /// A one-minute window that opens in twelve hours.
-#[expect(clippy::disallowed_methods, reason = "system tests live in real time")]
+#[expect(clippy::disallowed_methods, reason = "system tests use real time")]
 fn far_window() -> Result<String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() / 60;
     let opens = (now + 12 * 60) % (24 * 60);
@@ -53,7 +53,7 @@ fn rolling_restart_waits_for_its_window_but_starts_do_not() -> Result<()> {
 
 /// A two-minute window that opens at the first full minute at least ten seconds away. Returns that
 /// time and the spec section.
-#[expect(clippy::disallowed_methods, reason = "system tests live in real time")]
+#[expect(clippy::disallowed_methods, reason = "system tests use real time")]
 fn near_window() -> Result<(SystemTime, String)> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     let opens = (now + 10) / 60 + 1;
@@ -65,7 +65,7 @@ fn near_window() -> Result<(SystemTime, String)> {
 
 /// One `apply` waits for the window, and the other times out before it opens.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "system tests live in real time")]
+#[expect(clippy::disallowed_methods, reason = "system tests use real time")]
 fn postponed_steps_run_when_the_window_opens() -> Result<()> {
     let (patient, brief) = (Managed::new(1, "")?, Managed::new(1, "")?);
     for managed in [&patient, &brief] {

@@ -93,7 +93,7 @@ fn continues_without_a_user(managed: &Managed, kind: Kind) -> Result<()> {
 
 /// Checks that no file of the agent, shims or nodes contains the password. etcd 3.4 always writes
 /// it to its own raft log.
-#[expect(clippy::disallowed_methods, reason = "grep reads hundreds of megabytes in no time")]
+#[expect(clippy::disallowed_methods, reason = "grep searches hundreds of megabytes quickly")]
 fn is_nowhere(root: &Path, besides: &Path, kind: Kind) -> Result<()> {
     let output = Command::new("grep").args(["-rlaF", PASSWORD]).arg(root).output()?;
     let output = String::from_utf8(output.stdout)?;
@@ -182,7 +182,7 @@ fn survives_all(kind: Kind, version: Version) -> Result<()> {
     ensure!(listed.lines().count() == 3, "{listed}");
     // With auth disabled again, no user is needed and the last token is harmless.
     ctl::ok(version, &url, &["--user", USER, "auth", "disable"])?;
-    wait::until_blocking(SOON, "all is well without authentication", || {
+    wait::until_blocking(SOON, "the cluster is healthy without authentication", || {
         let status = managed.status()?;
         let members = status["members"].as_array().context("members")?;
         ensure!(members.iter().all(|member| member["health"] == "healthy"), "{status:#}");

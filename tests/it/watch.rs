@@ -55,7 +55,7 @@ async fn only_streams_that_require_a_leader_close_without_one() -> Result<()> {
         cluster.nodes[1].start()?;
         cluster.ready().await?;
         cluster.nodes[1].api()?.put("a", "1").await?;
-        patient.until("it goes on", |replies| replies.len() == 2).await?;
+        patient.until("the watch resumes", |replies| replies.len() == 2).await?;
     }
     assert_eq!(ends[0], ends[1]);
     Ok(())

@@ -18,7 +18,7 @@
 //! running.
 #![expect(
     clippy::unwrap_in_result,
-    reason = "a note that cannot be made ends the process; an error would reach the program under test"
+    reason = "a failure to record a change aborts the process; an error would reach the program under test"
 )]
 
 mod content;

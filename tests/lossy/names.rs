@@ -65,7 +65,7 @@ impl Change {
 
     fn decode(bytes: &[u8]) -> Self {
         let mut words = bytes.split(|&byte| byte == 0).map(<[u8]>::to_vec);
-        let mut next = || words.next().expect("a note on a name has four words");
+        let mut next = || words.next().expect("a record of a name change has four fields");
         let (word, first, second) = (next(), next(), next());
         let path = |bytes: Vec<u8>| PathBuf::from(OsString::from_vec(bytes));
         match word.as_slice() {
@@ -100,7 +100,10 @@ impl Change {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "nothing here is durable: the kernel lives on")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "no sync is needed, because the power cut is simulated"
+)]
 fn move_name(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)
 }

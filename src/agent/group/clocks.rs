@@ -125,9 +125,9 @@ mod tests {
         assert_eq!(
             reading(100_000, 6000, 100_010, 105_900),
             Some(0),
-            "a long look is no difference"
+            "a slow observation is not skew"
         );
-        assert_eq!(reading(100_000, 6000, 105_000, 105_010), Some(0), "nor is a long way there");
+        assert_eq!(reading(100_000, 6000, 105_000, 105_010), Some(0), "a slow request is not skew");
         assert_eq!(reading(100_000, 20, 105_010, 105_015), Some(4995));
         assert_eq!(reading(100_000, 20, 95_010, 95_015), Some(-4990));
         assert_eq!(reading(100_000, 20, 0, 0), None, "an earlier build");
@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn the_clock_that_differs_from_most_is_named() {
         assert!(judged(&[]).is_empty());
-        assert!(judged(&[("b", 1000), ("c", -1000)]).is_empty(), "a second is not worth a word");
+        assert!(judged(&[("b", 1000), ("c", -1000)]).is_empty(), "one second is not reported");
         let one = judged(&[("b", 5040), ("c", 10)]);
         assert_eq!(one.len(), 1);
         assert!(one[0].contains("the clock of b is 5s ahead of the other hosts"), "{one:?}");

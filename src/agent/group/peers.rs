@@ -165,7 +165,7 @@ impl Peers {
         refusal(answer.refused)
     }
 
-    /// Tells an agent that all have promised, so that it can start the group.
+    /// Notifies an agent that all founders have promised, so that it can start the group.
     pub(crate) async fn begin(
         &self,
         target: Target<'_>,
@@ -177,7 +177,7 @@ impl Peers {
         refusal(answer.refused)
     }
 
-    /// Tells an agent that the group has admitted it.
+    /// Notifies an agent that the group has admitted it.
     pub(crate) async fn enlist(
         &self,
         target: Target<'_>,
@@ -199,7 +199,7 @@ impl Peers {
         bounded(POST_MAX, self.client(target)?.post(request)).await.map(drop)
     }
 
-    /// Tells the leader agent that the client has interrupted a goal.
+    /// Notifies the leader agent that the client has interrupted a goal.
     pub(crate) async fn interrupt(
         &self,
         target: Target<'_>,

@@ -41,7 +41,7 @@ pub(crate) struct Superseded {
     pub(crate) told: Told,
     pub(crate) heard: LastHeard,
     findings: Mutex<Findings>,
-    /// Whether nodes were running here before a successor was discovered.
+    /// Whether nodes were running here before a newer group or generation was discovered.
     pub(crate) runs_on: AtomicBool,
     pub(crate) has_asked: watch::Sender<bool>,
 }
@@ -73,7 +73,7 @@ pub(crate) struct Findings {
     /// Hosts that were unreachable while this group committed entries.
     #[serde(default)]
     pub(crate) decided_without: BTreeSet<String>,
-    /// One of those hosts has a successor, so an operator must choose which side to keep.
+    /// One of those hosts has a newer group or generation, so an operator must choose a side.
     pub(crate) must_choose: bool,
 }
 
@@ -141,7 +141,7 @@ impl Told {
         });
     }
 
-    /// The greetings that show a successor of this side.
+    /// The greetings that show a newer group or generation than this side's.
     fn successors(&self, own: &Own<'_>) -> Vec<(Successor, GreetResponse)> {
         let told = self.0.lock();
         told.values().filter_map(|told| Some((own.successor(told)?, told.clone()))).collect()
@@ -174,7 +174,7 @@ impl Own<'_> {
     }
 }
 
-/// The successor that counts: a later epoch before a new group alone, and one that serves before
+/// Chooses the side to join. A later epoch outranks a new group alone, and a serving side outranks
 /// one that does not.
 fn decisive(successors: Vec<(Successor, GreetResponse)>) -> Option<(Successor, GreetResponse)> {
     successors.into_iter().max_by_key(|(successor, told)| (*successor, told.serves))
@@ -232,7 +232,7 @@ impl Superseded {
         drop(self.has_asked.subscribe().wait_for(|has_asked| *has_asked).await);
     }
 
-    /// The greetings that show a successor of this side.
+    /// The greetings that show a newer group or generation than this side's.
     fn successors(&self) -> Vec<(Successor, GreetResponse)> {
         let state = self.control.state();
         let (Some((_, group)), Some(lineage)) = (self.control.membership(), state.lineage()) else {
@@ -242,7 +242,7 @@ impl Superseded {
         self.told.successors(&Own { group, is_turned_away, lineage })
     }
 
-    /// The successor that counts, and the greeting that showed it.
+    /// The side to join, and the greeting that showed it.
     pub(crate) fn successor(&self) -> Option<(Successor, GreetResponse)> {
         decisive(self.successors())
     }
@@ -418,7 +418,7 @@ mod tests {
         assert_eq!(own.successor(&told(2, &lineage(3, 1))), Some(Successor::Lineage));
         assert_eq!(own.successor(&told(1, &lineage(3, 1))), Some(Successor::Ahead));
         assert_eq!(let_go.successor(&told(1, &lineage(3, 1))), Some(Successor::Lineage));
-        assert_eq!(own.successor(&told(2, &lineage(1, 3))), None, "the earlier one gives way");
+        assert_eq!(own.successor(&told(2, &lineage(1, 3))), None, "an earlier epoch never wins");
         let same_epoch = lineage(2, 1);
         let other = Own { group: 2, lineage: &same_epoch, ..own };
         let give_way =
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn a_successor_counts_until_its_host_is_wiped() {
+    fn a_newer_group_is_remembered_until_its_host_is_wiped() {
         let (known, lineage_1) = (Told::default(), lineage(1, 3));
         let own = Own { group: 1, is_turned_away: false, lineage: &lineage_1 };
         let hear = |told| known.hear(told);

@@ -284,7 +284,7 @@ fn gives_way(state: &ControlState, greeting: &GreetResponse, number: u64) -> boo
     greeting.group != number && (is_left_behind || state.group.former.contains(&greeting.group))
 }
 
-/// Tells an agent in the abandoned group `former` that the group `number` has replaced it.
+/// Notifies an agent in the abandoned group `former` that the group `number` has replaced it.
 async fn dissolve(group: &AgentGroup, target: Target<'_>, former: u64, number: u64) {
     let reason = format!("replaced by group {number:x}");
     if let Err(refused) = group.peers.give_up(target, former, &reason, false).await {

@@ -67,7 +67,7 @@ pub(crate) async fn look_again(cluster: &Arc<Cluster>, group: &AgentGroup) {
     judge(cluster, group).await;
 }
 
-/// Acts on the latest poll, and returns the successor that it found.
+/// Acts on the latest poll, and returns the newer group or generation that it found.
 async fn judge(cluster: &Arc<Cluster>, group: &AgentGroup) -> Option<Successor> {
     let own = &group.superseded;
     let runs = cluster.host.runs_a_node();

@@ -45,7 +45,7 @@ impl AgentGroup {
     }
 }
 
-/// Whether a greeting lists `subject` in the group `number` or in a successor of it. `applied` is
+/// Whether a greeting lists `subject` in the group `number` or in a later one. `applied` is
 /// the local applied index.
 fn vouches(greeting: &GreetResponse, number: u64, applied: u64, subject: &VouchedAgent) -> bool {
     let (host, member) = subject;

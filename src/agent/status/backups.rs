@@ -192,8 +192,8 @@ mod tests {
             late,
             ["a backup has been overdue since 1970-01-01T01:00:00Z; the last one is a"]
         );
-        let reason = "no room".to_owned();
+        let reason = "disk full".to_owned();
         record.failure = Some(BackupFailure { id: None, reason, at_ms: 1, is_inconclusive: false });
-        assert_eq!(backup_warnings(&record, &spec, at(1)), ["a backup failed: no room"]);
+        assert_eq!(backup_warnings(&record, &spec, at(1)), ["a backup failed: disk full"]);
     }
 }

@@ -1,4 +1,4 @@
-//! Tells how to take back a cluster that was restored with etcd's own tools. Pure.
+//! Advises how to adopt a cluster again after it was restored with etcd's own tools. Pure.
 
 use base::ClusterId;
 use control::ControlState;

@@ -134,7 +134,7 @@ mod tests {
         members[0].quota_full_s = Some(30 * 3600);
         assert!(space_warnings(&members, false)[0].contains("full in 30 hours"));
         members[0].quota_full_s = Some(8 * 86_400);
-        assert_eq!(space_warnings(&members, false).len(), 1, "that is far off");
+        assert_eq!(space_warnings(&members, false).len(), 1, "the quota is not near");
         members[0].quota_bytes = Some(0);
         assert_eq!(near(&members), None, "it has no limit");
     }

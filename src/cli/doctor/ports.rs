@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_firewall_is_told_from_a_missing_listener() {
+    fn a_firewall_is_distinguished_from_a_missing_listener() {
         let (open, refused) = (&Connection::Open, &Connection::Refused);
         let lost = &Connection::Failed("timed out".to_owned());
         let blocked = || Symptom::Blocked { from: vec!["b"] };

@@ -116,7 +116,7 @@ impl Store {
         let current = leaf(&self.dir.join(AUTHORITY).join(spec::tls::BUNDLE_FILE))?;
         let name = current.common_name.split(" CA ").next().unwrap_or("etcd").to_owned();
         let mut name = self.authority_name(&name);
-        // Names have whole seconds, and must tell the two CAs apart.
+        // The names of the two CAs must differ, and their timestamps have whole seconds.
         if current.common_name.starts_with(&name) {
             name = format!("{}+", current.common_name);
         }

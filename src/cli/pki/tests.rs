@@ -152,7 +152,10 @@ fn only_expiring_certificates_are_renewed() {
     drop(store);
     let mut late = folder.open();
     late.now += 9 * year;
-    assert!(late.authority_warning().unwrap().is_some(), "it ends before what it signs");
+    assert!(
+        late.authority_warning().unwrap().is_some(),
+        "the CA expires before a new certificate would"
+    );
     late.now += 2 * year;
     let text = refusal(late.renew(&folder.path("people/ann/client.pem"), None));
     assert!(text.contains("rotate trust"), "{text}");

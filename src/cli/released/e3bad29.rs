@@ -165,7 +165,7 @@ fn the_state_of_three_hosts_has_its_recoveries_backups_and_members() {
 }
 
 #[test]
-fn released_and_destroyed_clusters_stay_ended() {
+fn released_and_destroyed_clusters_stay_unmanaged() {
     let released = state_of("adopted");
     assert_eq!((released.entry_version, released.lineage), (8, None));
     let destroyed = state_of("restored");

@@ -258,7 +258,7 @@ impl Tree {
     fn names(&self, folder: NodeId) -> &BTreeMap<String, NodeId> {
         match &self.nodes[&folder] {
             Node::Folder { now, .. } => now,
-            Node::File(_) => unreachable!("ids of folders come from folder() and place()"),
+            Node::File(_) => unreachable!("directory IDs come from folder() and place()"),
         }
     }
 
@@ -269,7 +269,7 @@ impl Tree {
     ) -> (&mut BTreeMap<String, NodeId>, &mut BTreeMap<String, NodeId>) {
         match self.nodes.get_mut(&folder) {
             Some(Node::Folder { now, durable }) => (now, durable),
-            _ => unreachable!("ids of folders come from folder() and place()"),
+            _ => unreachable!("directory IDs come from folder() and place()"),
         }
     }
 

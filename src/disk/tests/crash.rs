@@ -69,7 +69,7 @@ fn a_crash_invalidates_handles_and_locks() {
     assert!(file.sync().is_err());
     let new = disk.lock(&root.join("f")).unwrap();
     drop(lock);
-    assert!(disk.lock(&root.join("f")).is_err(), "the old lock's end does not release the new one");
+    assert!(disk.lock(&root.join("f")).is_err(), "dropping the old lock must keep the new one");
     drop(new);
 }
 
@@ -95,7 +95,7 @@ fn a_full_disk_writes_only_the_sectors_that_fit() {
     file.write_at(&[1; 600], 0).unwrap();
     assert_eq!(disk.free_bytes(root).unwrap(), 400);
     assert_eq!(file.write_at(&[2; 600], 600).unwrap_err().kind(), ErrorKind::StorageFull);
-    assert_eq!(file.len().unwrap(), 600, "the next sector does not fit whole");
+    assert_eq!(file.len().unwrap(), 600, "only part of the next sector fits");
     assert_eq!(file.write_at(&[2; 1200], 0).unwrap_err().kind(), ErrorKind::StorageFull);
     assert_eq!(file.len().unwrap(), 600);
     assert_eq!(read(&disk, &root.join("f")).unwrap()[..512], [2; 512]);

@@ -77,7 +77,7 @@ fn an_archive_that_the_spec_uses_is_protected() {
     assert!(in_use(&found[0], &spec(root.path(), "live")).is_some());
     assert!(in_use(&found[0], &spec(root.path(), "data/n1")).is_none());
     purge(&found[0]).unwrap();
-    assert_eq!(fs::read_dir(&folder).unwrap().count(), 0, "its note goes along");
+    assert_eq!(fs::read_dir(&folder).unwrap().count(), 0, "its metadata file is deleted too");
 }
 
 #[test]
@@ -101,7 +101,11 @@ fn an_archive_is_counted_once_and_forgotten_when_it_is_gone() {
 fn the_archive_of_an_interrupted_attempt_is_found_by_member() {
     let root = tempfile::tempdir().unwrap();
     let folder = root.path().join("data/archive");
-    assert_eq!(of_member(&RealDisk, &folder, "n1-ab").unwrap(), None, "no folder at all");
+    assert_eq!(
+        of_member(&RealDisk, &folder, "n1-ab").unwrap(),
+        None,
+        "the directory does not exist"
+    );
     for name in ["n1-ab", "n1-ab.1", "n1-cd-wal", "n1-unknown"] {
         put(&folder, name, 1000);
     }

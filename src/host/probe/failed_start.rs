@@ -227,7 +227,7 @@ mod tests {
             lost["start"] = start;
             evaluate(lost.to_string().as_bytes())
         };
-        assert_eq!(lost(serde_json::Value::Null), Outcome::NotDamaged, "the log makes it anew");
+        assert_eq!(lost(serde_json::Value::Null), Outcome::NotDamaged, "the log can rebuild it");
         assert_eq!(lost(serde_json::json!({ "term": 2, "index": 7 })), Outcome::Damaged);
     }
 

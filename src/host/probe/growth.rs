@@ -99,7 +99,7 @@ mod tests {
             revision: u64::from(look),
             compacted: 0,
         };
-        assert_eq!(grown(0, growing).reaches(1 << 30), None, "one look is no growth");
+        assert_eq!(grown(0, growing).reaches(1 << 30), None, "one sample shows no growth");
         let left = grown(10, growing).reaches(240_000_000).unwrap();
         assert!(left.abs_diff(HOUR * 10) < Duration::from_secs(1), "{left:?}");
         assert_eq!(grown(10, growing).reaches(1 << 40), None, "too far ahead");

@@ -194,11 +194,15 @@ mod tests {
 
     #[test]
     fn the_mean_is_that_of_the_newest_syncs() {
-        assert_eq!(mean_since(None, told(100.0, 10.0)), None, "one look tells of the whole past");
+        assert_eq!(
+            mean_since(None, told(100.0, 10.0)),
+            None,
+            "the first sample covers the whole uptime"
+        );
         let mean = mean_since(told(100.0, 10.0), told(101.0, 30.0));
         assert_eq!(mean, Some(Duration::from_millis(50)));
         assert_eq!(mean_since(told(101.0, 30.0), told(101.0, 30.0)), None, "none since");
-        assert_eq!(mean_since(told(101.0, 30.0), told(0.5, 2.0)), None, "it was started anew");
+        assert_eq!(mean_since(told(101.0, 30.0), told(0.5, 2.0)), None, "the node was restarted");
         assert_eq!(mean_since(told(101.0, 30.0), None), None);
         assert_eq!(total_of("etcd_other 1\n"), None);
     }

@@ -109,7 +109,10 @@ fn certificate_paths_fit_one_template_or_are_set_per_node() {
     let mut silent = secured(1, "a");
     silent.found.flags.remove("client-cert-auth");
     let spec = spec_of(&[silent.clone()], &around());
-    assert_eq!(spec.nodes[0].flags["client-cert-auth"], "true", "an authority alone demands them");
+    assert_eq!(
+        spec.nodes[0].flags["client-cert-auth"], "true",
+        "a CA file alone requires certificates"
+    );
     assert_eq!(changes(&[silent], &spec), [""; 0]);
     let mut nameless = secured(1, "a");
     nameless.found.flags.remove("trusted-ca-file");

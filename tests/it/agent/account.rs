@@ -35,7 +35,7 @@ fn a_node_and_its_files_belong_to_the_user_of_the_spec() -> Result<()> {
     if !nix::unistd::Uid::effective().is_root() {
         let output = managed.run(&["apply", "cluster.toml", "--timeout", "10s"])?;
         assert_eq!(output.code, 1, "{output:?}");
-        ensure!(output.err.contains(phrases::health::CANNOT_START), "only root may: {output:?}");
+        ensure!(output.err.contains(phrases::health::CANNOT_START), "this needs root: {output:?}");
         return Ok(());
     }
     let nobody = nix::unistd::User::from_name("nobody")?
@@ -148,7 +148,7 @@ fn failed_bootstrap_is_replaced_at_a_higher_epoch() -> Result<()> {
     let records = managed.root().join("data/agent-records").join(&uuid);
     let epochs = |node: &str| -> Result<(u64, u64)> {
         let record = Record::look(Arc::new(RealDisk), &records.join(node));
-        let charter: Charter = record.read()?.context("a charter")?;
+        let charter: Charter = record.read()?.context("a member record header")?;
         let fence: Fence = record.read()?.context("a fence")?;
         Ok((charter.identity.epoch.get(), fence.lineage.get()))
     };

@@ -59,6 +59,6 @@ fn follow_continues_across_rotation_and_restart() -> Result<()> {
     ensure!(dir.out.contains("n1.log"), "{dir:?}");
     follower.signal(Signal::SIGINT)?;
     let ended = follower.wait(SOON)?;
-    assert_eq!(ended.code(), Some(0), "Ctrl-C is the way to end it");
+    assert_eq!(ended.code(), Some(0), "Ctrl-C is the normal way to stop it");
     Ok(())
 }

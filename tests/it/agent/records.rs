@@ -82,11 +82,11 @@ fn damaged_control_state_exits_with_8_and_changes_nothing() -> Result<()> {
         ensure!(output.err.contains("control"), "the error must name the directory: {output:?}");
     }
     assert_eq!(files(&control)?, before, "not a byte is changed");
-    kill(node, None).context("the node runs on")?;
+    kill(node, None).context("the node must keep running")?;
     ctl::ok(Version::V35, &managed.endpoints(), &["put", "still", "here"])?;
     // Once the files are restored, the agent starts normally.
     for (path, content) in whole {
-        #[expect(clippy::disallowed_methods, reason = "the operator brings a backup back")]
+        #[expect(clippy::disallowed_methods, reason = "the operator restores a backup")]
         fs::write(path, content)?;
     }
     apply(&managed)?;

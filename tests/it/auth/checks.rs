@@ -124,7 +124,7 @@ async fn restarts_keep_users_and_invalidate_simple_tokens() -> Result<()> {
     cluster.nodes[0].kill();
     cluster.nodes[0].start()?;
     let ready =
-        crate::harness::wait::until(crate::harness::cluster::READY, "ann is let in", || {
+        crate::harness::wait::until(crate::harness::cluster::READY, "ann can log in", || {
             Session::of(&cluster.nodes[0], "ann", "ann")
         });
     let again = ready.await?;

@@ -19,7 +19,7 @@ fn put(key: &str) -> PutRequest {
 
 /// Checks that a member knows the user, who may write `k` but not `z`.
 async fn knows(node: &Node, user: &str, password: &str) -> Result<Session> {
-    let session = wait::until(READY, "the user is let in", || Session::of(node, user, password));
+    let session = wait::until(READY, "the user can log in", || Session::of(node, user, password));
     let mut session = session.await.with_context(|| format!("{:?} {}", node.kind, node.name))?;
     wait::until(READY, "the user writes its key", || {
         let (mut kv, request) = (session.api.kv.clone(), session.call(user, put("k")));

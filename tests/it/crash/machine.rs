@@ -128,7 +128,7 @@ fn a_machine_that_lost_power_at_any_step_has_all_that_was_acknowledged() -> Resu
         lost += machine.cut_power(random.random()).with_context(context)?;
     }
     note(&format!("{lost:?}"));
-    ensure!(lost.sectors > 0, "no power cut ever took anything: {lost:?}");
+    ensure!(lost.sectors > 0, "no power cut discarded any data: {lost:?}");
     machine.succeeds(&["start"])?;
     machine.check(&known)
 }

@@ -83,8 +83,8 @@ async fn no_acknowledged_write_is_lost_on_power_loss() -> Result<()> {
     let acknowledged = writers.stop().await?;
     let puts = bulk.await??;
     note(&format!("{lost:?}, {puts} large puts, {} small", acknowledged.len()));
-    ensure!(acknowledged.len() > ROUNDS, "the writers hardly wrote: {}", acknowledged.len());
-    ensure!(lost.sectors > 0, "no power cut ever took anything: {lost:?}");
+    ensure!(acknowledged.len() > ROUNDS, "too few writes: {}", acknowledged.len());
+    ensure!(lost.sectors > 0, "no power cut discarded any data: {lost:?}");
     writers::all_there(&urls, &acknowledged).await?;
     same_hash_everywhere(&cluster).await
 }

@@ -59,7 +59,7 @@ async fn a_member_starts_after_a_power_cut_at_any_step_of_a_start() -> Result<()
         }
     }
     note(&format!("{lost:?}"));
-    ensure!(lost.sectors > 0 && lost.names > 0, "no power cut ever took anything: {lost:?}");
+    ensure!(lost.sectors > 0 && lost.names > 0, "no power cut discarded any data: {lost:?}");
     Ok(())
 }
 
@@ -76,7 +76,7 @@ async fn without_syncs_a_power_cut_loses_what_was_acknowledged() -> Result<()> {
             api.put(&format!("k{number}"), "v").await?;
         }
         let lost = cluster.nodes[0].cut_power(seed)?;
-        ensure!(lost.sectors_at_stake > 0, "it does not sync, but nothing is at stake");
+        ensure!(lost.sectors_at_stake > 0, "expected unsynced sectors without fsync");
         cluster.nodes[0].start()?;
         let node = &cluster.nodes[0];
         let kept = wait::until(READY, "the node refuses to start, or serves", || kept(node))
@@ -86,7 +86,7 @@ async fn without_syncs_a_power_cut_loses_what_was_acknowledged() -> Result<()> {
             return Ok(());
         }
     }
-    anyhow::bail!("twenty power cuts took nothing from a member that does not sync")
+    anyhow::bail!("a member that does not sync lost no data in twenty power cuts")
 }
 
 /// Counts the surviving keys out of twenty. Returns zero if the member refuses to start.
@@ -129,7 +129,7 @@ async fn no_acknowledged_write_is_lost_by_a_power_cut_at_any_step() -> Result<()
         lost += node.cut_power(random.random())?;
     }
     note(&format!("{lost:?}, {number} large puts"));
-    ensure!(lost.sectors > 0, "no power cut ever took anything: {lost:?}");
+    ensure!(lost.sectors > 0, "no power cut discarded any data: {lost:?}");
     Ok(())
 }
 

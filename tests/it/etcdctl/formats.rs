@@ -136,7 +136,7 @@ async fn compare(version: Version) -> Result<()> {
     }
     let failed: Vec<_> =
         expected.iter().filter(|it| it.contains("simple:") && !it.contains("exit 0")).collect();
-    ensure!(failed.len() == 2, "only the promotion and a stranger's read fail: {failed:#?}");
+    ensure!(failed.len() == 2, "only the promotion and an unauthorized read fail: {failed:#?}");
     Ok(())
 }
 

@@ -41,7 +41,7 @@ fn mirrored(version: Version, from: &str, to: &str) -> Result<()> {
         ensure!(!copy.is_empty() && copy == source, "{}", mirror.err());
         Ok::<_, anyhow::Error>(())
     };
-    wait::until_blocking(Duration::from_secs(60), "all is copied", is_same)?;
+    wait::until_blocking(Duration::from_secs(60), "all keys are copied", is_same)?;
     ctl::ok(version, from, &["put", "k/0001", "another"])?;
     ctl::ok(version, from, &["put", "k/new", "one"])?;
     ctl::ok(version, from, &["put", "k", "not below the prefix"])?;

@@ -20,7 +20,7 @@ pub(crate) use ensure_kept;
 
 /// Records a safety violation in `target/broken/TEST`, and returns the error to fail with.
 pub(crate) fn broken(what: &str) -> anyhow::Error {
-    let error = anyhow!("broken promise: {what}");
+    let error = anyhow!("safety violation: {what}");
     match write_down(what) {
         Ok(()) => error,
         Err(failed) => error.context(format!("cannot record the violation: {failed:#}")),

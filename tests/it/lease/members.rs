@@ -80,7 +80,7 @@ async fn leases_work_under_any_leader_in_a_cluster_with_3_4() -> Result<()> {
 
 /// After the leader is killed, one lease is renewed through another member and the other is not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[expect(clippy::disallowed_methods, reason = "system tests live in real time")]
+#[expect(clippy::disallowed_methods, reason = "system tests use real time")]
 async fn leases_survive_a_killed_leader_and_still_expire() -> Result<()> {
     let mut cluster = Cluster::start(Kind::Ours, 3, &[]).await?;
     let leader = cluster.leader().await?;
@@ -123,7 +123,7 @@ async fn resumed_leader_does_not_expire_a_renewed_lease() -> Result<()> {
     put(&api, "other", 2).await?;
     let process = cluster.nodes[leader].process.as_ref().context("a process")?;
     process.signal(Signal::SIGSTOP)?;
-    wait::until(READY, "the other lease is over", async || {
+    wait::until(READY, "the other lease has expired", async || {
         renew(&api, 1).await?;
         ensure!(api.clone().get("other").await?.count == 0, "it is still there");
         Ok(())
@@ -134,7 +134,7 @@ async fn resumed_leader_does_not_expire_a_renewed_lease() -> Result<()> {
     let thawed = cluster.nodes[leader].api()?;
     wait::until(READY, "the thawed member follows", async || {
         ensure!(renew(&api, 1).await? == 3, "it is gone");
-        ensure!(renew(&thawed, 1).await? == 3, "it is gone there");
+        ensure!(renew(&thawed, 1).await? == 3, "the lease is missing on the thawed member");
         ensure!(cluster.leader().await? != leader, "the old leader has not stepped down");
         Ok(())
     })

@@ -99,7 +99,7 @@ async fn downgrade_is_rejected_in_a_cluster_with_a_3_4_member() -> Result<()> {
     let refused = downgrade(&mut api, DowngradeAction::Enable, "3.3").await;
     ensure!(refused.contains("not capable"), "{refused}");
     api.put("after", "it").await?;
-    ensure!(cluster.nodes[2].is_alive(), "the old member lives");
+    ensure!(cluster.nodes[2].is_alive(), "the old member must keep running");
     Ok(())
 }
 

@@ -120,7 +120,7 @@ async fn metric_names_types_labels_and_help_match_stock_etcd() -> Result<()> {
     }
     ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
     for (name, mine) in &ours {
-        ensure!(real.contains_key(name), "{name} is none of etcd's: {mine:?}");
+        ensure!(real.contains_key(name), "etcd has no metric {name}: {mine:?}");
         ensure!(!mine.help.is_empty() || name.starts_with("process_"), "{name} has no help");
     }
     for name in [

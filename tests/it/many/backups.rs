@@ -123,7 +123,7 @@ fn cluster_is_restored_on_new_hosts() -> Result<()> {
     assert_eq!(first?, "kept\nyes\n");
     everywhere(&hosts, &hosts.numbers, "")?;
     let backups = on(&hosts, 16)?;
-    ensure!(backups.iter().all(|it| it["keys"] == 1), "none is of an empty cluster: {backups:#?}");
+    ensure!(backups.iter().all(|it| it["keys"] == 1), "a backup is empty: {backups:#?}");
     Ok(())
 }
 

@@ -140,7 +140,7 @@ fn full_state_disk_stops_only_its_agent() -> Result<()> {
     ensure!(log.contains("no space left"), "the log must give the cause: {log}");
     let status = hosts.status_of(15)?;
     let members = status["members"].as_array().context("members")?;
-    ensure!(members[2]["state"] == "unknown", "silence is not death: {status:#}");
+    ensure!(members[2]["state"] == "unknown", "an unreachable node's state is unknown: {status:#}");
     disk.free_space()?;
     hosts.start_agent(17)?;
     let status = hosts.await_converged(17)?;

@@ -50,7 +50,10 @@ fn after_a_power_cut_of_all_each_host_starts_its_own_node_and_two_serve() -> Res
         Ok::<_, anyhow::Error>(())
     })?;
     let third = hosts.status_of(16)?;
-    ensure!(member(&third, "n17")?["state"] == "unknown", "silence is not death: {third:#}");
+    ensure!(
+        member(&third, "n17")?["state"] == "unknown",
+        "an unreachable node's state is unknown: {third:#}"
+    );
     hosts.start_agent(17)?;
     hosts.await_converged(17)?;
     load.check()?;
@@ -92,7 +95,7 @@ fn a_host_that_promised_a_recovery_starts_nothing_after_a_power_cut() -> Result<
     ensure!(output.code == 1 && output.err.contains(phrases::recovery::FENCED), "R3: {output:?}");
     record.write(&fence)?;
     let output = hosts.run(&["start", "n15"])?;
-    ensure!(output.code == 0, "once it is given up: {output:?}");
+    ensure!(output.code == 0, "the node must start once the fence is lifted: {output:?}");
     hosts.await_converged(15)?;
     Ok(())
 }

@@ -89,7 +89,7 @@ fn everything_works(
         let members = status["members"].as_array().context("members")?;
         ensure!(members.iter().all(|member| member["health"] == "healthy"), "{status:#}");
         let out = ok(hosts, build, &["events", "--agent", &asked])?;
-        // Each build words the events that it applies.
+        // Each build writes its own text for the events that it applies.
         ensure!(
             out.contains("leads from term") || out.contains(phrases::agent::LEADER_ELECTED),
             "{out}"
@@ -202,7 +202,7 @@ fn downgrade_is_refused(hosts: &mut Hosts, first: u8) -> Result<()> {
     hosts.install(first, Build::This)?;
     hosts.start_agent(first)?;
     hosts.await_converged(other)?;
-    wait::until_blocking(SOON, "all nodes are seen to have run on", || {
+    wait::until_blocking(SOON, "all nodes are reported as still running", || {
         ran_on(hosts, &hosts.await_converged(first)?, &before, Some(first))
     })
 }

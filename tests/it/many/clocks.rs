@@ -79,11 +79,14 @@ fn an_agent_whose_certificate_is_not_yet_valid_keeps_its_node_and_reports_it() -
         Ok::<_, anyhow::Error>(())
     })?;
     let status = wait::until_blocking(SOON, "the others answer", || hosts.status_of(15))?;
-    assert_eq!(status["members"][2]["state"], "unknown", "silence is not death: {status:#}");
+    assert_eq!(
+        status["members"][2]["state"], "unknown",
+        "an unreachable node's state is unknown: {status:#}"
+    );
     hosts.kill_agent(17);
     hosts.wrong_clock = None;
     hosts.start_agent(17)?;
     let after = hosts.await_converged(17)?;
-    assert_eq!(super::pids(&after), super::pids(&before), "its node ran on");
+    assert_eq!(super::pids(&after), super::pids(&before), "its node must keep running");
     Ok(())
 }

@@ -71,11 +71,11 @@ fn an_old_file_undoes_nothing(hosts: &mut Hosts, flags: &dyn Fn(u32) -> String) 
     let output = hosts.run(&verb)?;
     ensure!(
         output.code == 5 && output.err.contains(phrases::agent::STALE_SPEC_FILE),
-        "nor is it by a command: {output:?}"
+        "a command must refuse the stale file too: {output:?}"
     );
     // Once the file matches the active spec, it may be edited again.
     hosts.write_own_spec(15, &flags(6000))?;
-    wait::until_blocking(SOON, "the file is as new as any", || {
+    wait::until_blocking(SOON, "the file is no longer stale", || {
         let status = hosts.status_of(16)?;
         ensure!(!status["notes"].to_string().contains(refused), "{status:#}");
         Ok::<_, anyhow::Error>(())

@@ -84,7 +84,7 @@ fn an_agent_that_lost_its_records_comes_back_as_another_and_its_node_runs_on() -
         Ok::<_, anyhow::Error>(())
     })?;
     let status = hosts.await_converged(leader)?;
-    assert_eq!(pids(&status), pids(&before), "no node was touched, and its own is kept again");
+    assert_eq!(pids(&status), pids(&before), "every node must keep its process");
     let output = hosts.run(&["restart", &format!("n{lost}")])?;
     ensure!(output.code == 0, "adopted nodes can be stopped and started: {output:?}");
     let after = pids(&hosts.await_converged(leader)?);

@@ -85,7 +85,7 @@ fn a_host_that_was_off_may_come_back_at_any_moment() -> Result<()> {
         strike(&hosts, &[16, 17, 18], wipe)?;
         let_pass(random, 12_000)?;
         hosts.start_agent(19)?;
-        check_final_state(&hosts, clients, ("one was off", 1))
+        check_final_state(&hosts, clients, ("one host was powered off", 1))
     })
 }
 
@@ -119,7 +119,7 @@ fn a_disaster_in_a_change_of_membership_is_recovered_from() -> Result<()> {
         let_pass(random, 3_000)?;
         strike(&hosts, &[16, 17], wipe)?;
         drop(joined(apply)?);
-        wait::until_blocking(SOON * 3, "an apply gets through", || {
+        wait::until_blocking(SOON * 3, "an apply succeeds", || {
             let output = hosts.run(&["apply", "cluster.toml", "--timeout", "30s"])?;
             ensure!(output.code == 0, "{output:?}");
             Ok::<_, anyhow::Error>(())

@@ -86,7 +86,7 @@ pub(super) fn change(
     // recorded.
     drop(crate::harness::hosts::joined(apply)?);
     // The agents may not have elected a leader yet.
-    wait::until_blocking(SOON, "the change is through", || {
+    wait::until_blocking(SOON, "the change is complete", || {
         let output = hosts.run(&["apply", "cluster.toml", "--timeout", "120s"])?;
         ensure!(output.code == 0, "{name}: {output:?}");
         Ok::<_, anyhow::Error>(())

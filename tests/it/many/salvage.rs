@@ -244,7 +244,7 @@ fn a_missing_key_is_reported_in_advance_and_stops_a_manual_recovery() -> Result<
     hosts.start_agent(17)?;
     let secret = fs::read(&key)?;
     fs::remove_file(&key)?;
-    wait::until_blocking(SOON, "the dry run objects", || {
+    wait::until_blocking(SOON, "the dry run has an objection", || {
         let plan = hosts.run(&["recover", "--dry-run", "--output", "json"])?.out;
         let plan: Value = serde_json::from_str(&plan)?;
         let is_short = plan["expected_revision"].as_i64() < Some(last);
@@ -255,7 +255,7 @@ fn a_missing_key_is_reported_in_advance_and_stops_a_manual_recovery() -> Result<
     let stopped = hosts.run(&recover)?;
     ensure!(stopped.code != 0 && stopped.err.contains("--accept-loss any"), "{stopped:?}");
     fs::File::options().create_new(true).write(true).mode(0o600).open(&key)?.write_all(&secret)?;
-    wait::until_blocking(SOON, "the dry run objects no more", || {
+    wait::until_blocking(SOON, "the dry run has no objection", || {
         let plan = hosts.run(&["recover", "--dry-run", "--output", "json"])?.out;
         let plan: Value = serde_json::from_str(&plan)?;
         ensure!(plan["objections"] == json!([]) && plan["stopped_attempt"] == 1, "{plan:#}");

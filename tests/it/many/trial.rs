@@ -1,4 +1,4 @@
-//! Unconfirmed restarts (trials). Any leader agent continues to monitor the node and rolls it back
+//! Unconfirmed restarts. Any leader agent continues to monitor the node and rolls it back
 //! on failure, even if its host was off meanwhile.
 
 use std::thread::JoinHandle;
@@ -89,7 +89,7 @@ impl OnTrial {
         Ok(Self { hosts, leader, canary, before, apply })
     }
 
-    /// Kills the leader agent, and waits until the next one resumes the trial.
+    /// Kills the leader agent, and waits until the next one resumes monitoring the node.
     fn exchange_leader(&mut self) -> Result<()> {
         self.hosts.kill_agent(self.leader);
         wait::until_blocking(SOON, "the next leader agent continues", || {
@@ -102,7 +102,7 @@ impl OnTrial {
 }
 
 #[test]
-fn next_leader_agent_rolls_back_a_failed_trial() -> Result<()> {
+fn next_leader_agent_rolls_back_a_failed_restart() -> Result<()> {
     let mut trial = OnTrial::watched_for("20s")?;
     trial.exchange_leader()?;
     let OnTrial { mut hosts, leader, canary, before, apply } = trial;
@@ -120,7 +120,7 @@ fn next_leader_agent_rolls_back_a_failed_trial() -> Result<()> {
 }
 
 #[test]
-fn next_leader_agent_confirms_a_successful_trial_and_updates_the_others() -> Result<()> {
+fn next_leader_agent_confirms_a_successful_restart_and_updates_the_others() -> Result<()> {
     let mut trial = OnTrial::watched_for("12s")?;
     let tried = pids(&trial.hosts.status_of(trial.canary)?);
     trial.exchange_leader()?;
@@ -139,7 +139,7 @@ fn next_leader_agent_confirms_a_successful_trial_and_updates_the_others() -> Res
 }
 
 #[test]
-fn node_is_rolled_back_if_its_host_was_off_during_the_trial() -> Result<()> {
+fn node_is_rolled_back_if_its_host_was_off_during_the_soak_period() -> Result<()> {
     let OnTrial { mut hosts, leader, canary, before, apply } = OnTrial::watched_for("20s")?;
     wait::until_blocking(SOON, "the leader has seen the node healthy for a while", || {
         let status = hosts.status_of(leader)?;

@@ -28,7 +28,7 @@ fn a_new_host_joins_while_authentication_is_on_if_it_has_the_password() -> Resul
         etcdctl(&hosts, arguments)?;
     }
     let add = ["member", "add", "n18", "--host", "10.0.34.18"];
-    wait::until_blocking(SOON, "the agents have logged in, and miss a password", || {
+    wait::until_blocking(SOON, "the agents report the missing password", || {
         let output = hosts.run(&[&add[..], &["--dry-run"]].concat())?;
         let reported = &phrases::access::password_unreadable(
             "10.0.34.18",

@@ -196,7 +196,7 @@ fn member_stays_if_its_data_cannot_be_archived() -> Result<()> {
                 && output.contains(phrases::change::NOTHING_WRITTEN),
             "{output}"
         );
-        ensure!(fs::read_to_string(&file)? == spec, "the next command must not carry it out");
+        ensure!(fs::read_to_string(&file)? == spec, "the next command must not apply the edit");
     }
     all_vote(&managed, 3)?;
     ensure!(manager::pids(&managed.status()?)? == pids, "nothing was touched");
@@ -229,7 +229,7 @@ fn disk_swapped_under_a_running_node_is_reported() -> Result<()> {
     ensure!(output.contains(phrases::storage::REMOVED_OR_EMPTIED), "{output}");
     drop(disk);
     managed.ended(&["apply", "cluster.toml", "--timeout", "90s"], 0)?;
-    ensure!(manager::pids(&managed.status()?)? == pids, "it ran on");
+    ensure!(manager::pids(&managed.status()?)? == pids, "the node must keep running");
     Ok(())
 }
 

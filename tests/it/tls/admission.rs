@@ -85,11 +85,11 @@ async fn certificates_decide(kind: Kind) -> Result<()> {
     let mut plain = caller("http to the https port", &pki, None, false);
     plain.scheme = "http";
     let callers = [
-        caller("a certificate of the authority", &pki, Some(&good), true),
+        caller("a certificate from the trusted CA", &pki, Some(&good), true),
         caller("no certificate", &pki, None, false),
-        caller("a certificate of another authority", &pki, Some(&foreign.client("x")?), false),
+        caller("a certificate from another CA", &pki, Some(&foreign.client("x")?), false),
         caller("an expired certificate", &pki, Some(&pki.expired("old")?), false),
-        caller("a client that trusts another authority", &foreign, Some(&good), false),
+        caller("a client that trusts another CA", &foreign, Some(&good), false),
         plain,
     ];
     admits(kind, &pki, &[], &callers).await

@@ -37,11 +37,11 @@ fn issuers(now: SystemTime) -> Vec<(&'static str, Vec<CertificateParams>, bool)>
     let early = changed("early", &|params| params.not_before = (now + DAY / 2).into());
     let usages = changed("usages", &|params| params.key_usages = vec![KeyUsagePurpose::CrlSign]);
     vec![
-        ("an authority", vec![valid("valid")], true),
-        ("an expired authority", vec![expired("expired")], false),
-        ("an authority that is not valid yet", vec![early], false),
-        ("a renewed authority", vec![expired("renewed"), valid("renewed")], true),
-        ("an authority without keyCertSign", vec![usages], false),
+        ("a CA", vec![valid("valid")], true),
+        ("an expired CA", vec![expired("expired")], false),
+        ("a CA that is not valid yet", vec![early], false),
+        ("a renewed CA", vec![expired("renewed"), valid("renewed")], true),
+        ("a CA without keyCertSign", vec![usages], false),
         ("a certificate with CA:FALSE", vec![draft("false", IsCa::ExplicitNoCa, now)], false),
         ("a certificate without basic constraints", vec![draft("none", IsCa::NoCa, now)], false),
     ]
@@ -64,7 +64,7 @@ async fn only_valid_authorities_issue(kind: Kind) -> Result<()> {
     let foreign = Pki::new("foreign")?;
     for (what, files) in [
         ("a pinned self-signed leaf", pki.save("own", &own.pem(), &leaf_key.serialize_pem())?),
-        ("a pinned leaf of another authority", foreign.client("pinned")?),
+        ("a pinned leaf from another CA", foreign.client("pinned")?),
     ] {
         bundle += &std::fs::read_to_string(&files.certificate)?;
         callers.push(caller(what, &pki, Some(&files), true));

@@ -197,10 +197,7 @@ async fn settled(ours: &Side, real: &Side, start: i64) -> Result<()> {
         }
         let newest = format!("mod_revision: {}", real.revision);
         let arrived = |told: &Told| matches!(told, Told::Event(text) if text.contains(&newest));
-        ensure!(
-            real.revision == start || expected[&100].iter().any(arrived),
-            "not all has arrived"
-        );
+        ensure!(real.revision == start || expected[&100].iter().any(arrived), "events are missing");
         Ok(())
     })
     .await
@@ -383,11 +380,11 @@ async fn a_large_revision_comes_in_the_same_fragments() -> Result<()> {
             })
         };
         // A lagging watcher may get several revisions in one message.
-        stream.until("all is put", |replies| both_know(replies, EventType::Put, 130)).await?;
+        stream.until("all puts arrive", |replies| both_know(replies, EventType::Put, 130)).await?;
         let delete = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
         api.kv.delete_range(delete).await?;
         let all_deleted = |replies: &[WatchResponse]| both_know(replies, EventType::Delete, 120);
-        let replies = stream.until("all is deleted", all_deleted).await?;
+        let replies = stream.until("all deletes arrive", all_deleted).await?;
         let deletes = replies.iter().filter(|reply| reply.events.iter().any(|e| e.r#type == 1));
         let mut shape: Vec<_> =
             deletes.map(|reply| (reply.watch_id, reply.events.len(), reply.fragment)).collect();

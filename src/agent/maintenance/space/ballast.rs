@@ -245,7 +245,7 @@ mod tests {
             let judged = next_step(free * MIB, there * MIB, wanted);
             assert_eq!(judged, step, "{free} MiB free, {there} MiB there");
         }
-        assert_eq!(next_step(MIB, 0, 0), Step::Keep, "none is wanted");
+        assert_eq!(next_step(MIB, 0, 0), Step::Keep, "no ballast is configured");
         assert_eq!(next_step(1000 * MIB, 5 * MIB, 0), Step::Remove);
     }
 

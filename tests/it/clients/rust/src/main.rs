@@ -149,7 +149,7 @@ async fn locks(client: &mut Client, seen: &mut Seen) -> Result<()> {
     let first = observed.message().await?.context("an observation")?;
     seen.say("observed", &first.kv().context("a key")?.value_str()?);
     client.resign(Some(ResignOptions::new().with_leader(leader))).await?;
-    seen.fails("nobody leads", client.leader("boss").await);
+    seen.fails("no leader", client.leader("boss").await);
     Ok(())
 }
 
@@ -168,7 +168,7 @@ async fn users(client: &mut Client, seen: &mut Seen, url: &str) -> Result<()> {
     let mut eve = Client::connect([url], Some(right)).await?;
     seen.say("may read", &eve.get("k/1", None).await?.count());
     seen.fails("may not write", eve.put("k/1", "x", None).await);
-    seen.fails("may not look elsewhere", eve.get("l/1", None).await);
+    seen.fails("may not read other keys", eve.get("l/1", None).await);
     let top = ConnectOptions::new().with_user("root", "top");
     let mut root = Client::connect([url], Some(top)).await?;
     seen.say("users", &root.user_list().await?.users().to_vec());
@@ -197,5 +197,5 @@ async fn main() -> Result<()> {
     for line in &seen.0 {
         println!("{line}");
     }
-    ended.context("the walk takes too long")?
+    ended.context("the scenario timed out")?
 }
