@@ -35,9 +35,12 @@ fn etcd_node_accepts_the_names_of_3_5_to_3_7_and_no_others() {
     }
 }
 
+fn parsed(line: &str) -> Given {
+    read_arguments(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()).unwrap().given
+}
+
 fn gated(line: &str) -> Result<Given, SettingsError> {
-    let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
-    let mut given = read_arguments(&arguments).unwrap().given;
+    let mut given = parsed(line);
     given.apply_gates().map(|()| given)
 }
 
