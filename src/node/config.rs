@@ -8,6 +8,7 @@ mod command;
 mod disposition;
 mod help;
 mod log;
+mod registry;
 mod tls;
 mod traces;
 mod urls;
@@ -29,6 +30,7 @@ pub use self::{
     disposition::{Disposition, of as disposition_of},
     help::{help, version},
     log::{LogConfig, Rotation},
+    registry::{Login, Registry, RegistryEndpoint},
     tls::{Side, TlsConfig, is_https},
 };
 use crate::{

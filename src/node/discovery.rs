@@ -1,8 +1,9 @@
-//! Finds the members of a new cluster through a discovery service (`--discovery`) or SRV records
-//! (`--discovery-srv`). Only a member without a log uses it. Follows the v2discovery and srv
-//! packages of etcd 3.5.1.
+//! Finds the members of a new cluster through a discovery service (`--discovery` for API v2,
+//! `--discovery-endpoints` for v3) or SRV records (`--discovery-srv`). Only a member without a log
+//! uses it.
 
 mod ask;
+mod registry;
 mod service;
 mod srv;
 #[cfg(test)]
@@ -45,6 +46,9 @@ pub(crate) async fn resolve(
         Source::Service { url, proxy } => {
             let own = (!has_registered).then(|| cluster.to_string());
             service::Service::new(url, proxy, member)?.join(own.as_deref()).await?
+        }
+        Source::Registry(settings) => {
+            Box::pin(registry::join(settings, member, &cluster.to_string())).await?
         }
         Source::Srv { domain, service } => srv::members(domain, service, name, peer_urls).await?,
     };

@@ -180,7 +180,7 @@ async fn discovered<'a>(
         (Source::Named, _) => false,
         (_, Found::Formed) => is_cut_short,
         (Source::Srv { .. }, Found::Nothing) => true,
-        (Source::Service { .. }, Found::Nothing) => is_new,
+        (Source::Service { .. } | Source::Registry(_), Found::Nothing) => is_new,
     };
     if !asks {
         return Ok(Cow::Borrowed(config));

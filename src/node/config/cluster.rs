@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 
 use base::flags::{self, Given};
 
-use super::Refusal;
+use super::{
+    Refusal,
+    registry::{self, Registry},
+};
 
 /// Whether this member forms a cluster or joins one. Ignored once it has a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +31,8 @@ pub enum Source {
         /// `--discovery-proxy`, or empty.
         proxy: String,
     },
+    /// `--discovery-endpoints`: a discovery service with API v3.
+    Registry(Box<Registry>),
     /// `--discovery-srv`: SRV records.
     Srv {
         domain: String,
@@ -52,11 +57,11 @@ pub struct InitialCluster {
 
 /// Checks that at most one source of members is set.
 pub(super) fn check_one_source(given: &Given) -> Result<(), Refusal> {
-    let sources = ["initial-cluster", "discovery", "discovery-srv"];
+    let sources = ["initial-cluster", "discovery", "discovery-endpoints", "discovery-srv"];
     let set = sources.iter().filter(|name| !given.text(name).is_empty()).count();
     if set > 1 {
         return Err(Refusal::invalid(
-            "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"discovery\" or \"discovery-srv\""
+            "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"discovery\", \"discovery-endpoints\" or \"discovery-srv\""
                 .to_owned(),
         ));
     }
@@ -95,11 +100,13 @@ impl InitialCluster {
             "existing" => InitialState::Existing,
             _ => InitialState::New,
         };
-        let source = source(given);
+        let registry = registry::build(given)?.map(Box::new);
+        let source = registry.map_or_else(|| source(given), Source::Registry);
         let token = match &source {
             // As in etcd, the discovery URL is the token, so different URLs give different
             // clusters.
             Source::Service { url, .. } => url.clone(),
+            Source::Registry(registry) => registry.token.clone(),
             Source::Named | Source::Srv { .. } => given.text("initial-cluster-token").to_owned(),
         };
         Ok(Self { source, members, token, state, is_forced: given.switch("force-new-cluster") })

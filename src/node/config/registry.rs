@@ -124,7 +124,7 @@ mod tests {
 
     fn read(flags: &str) -> Result<Option<Registry>, Refusal> {
         let flags = flags.split(' ').map(|flag| format!("--discovery-{flag}"));
-        build(&base::flags::read_arguments(&flags.collect::<Vec<_>>()).unwrap().given)
+        build(&base::flags::read_arguments(&flags.collect::<Vec<_>>())?.given)
     }
 
     #[test]

@@ -176,7 +176,7 @@ fn conflicting_settings_are_refused_with_etcds_messages() {
         ),
         (
             &["--initial-cluster=a=http://h:1", "--discovery=http://h:1/x"],
-            "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"discovery\" or \"discovery-srv\"",
+            "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"discovery\", \"discovery-endpoints\" or \"discovery-srv\"",
         ),
         (&["--logger=capnslog"], "--logger=capnslog is removed in v3.5"),
         (

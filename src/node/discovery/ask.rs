@@ -25,7 +25,7 @@ const REDIRECTS_MAX: usize = 10;
 /// A request got no usable response. A retry may succeed.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct Unanswered(String);
+pub(super) struct Unanswered(pub(super) String);
 
 impl From<io::Error> for Unanswered {
     fn from(error: io::Error) -> Self {

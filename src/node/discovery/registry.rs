@@ -38,7 +38,8 @@ pub(super) async fn join(
 ) -> Result<Members, ServiceError> {
     let is_secure = registry.endpoints.iter().any(|endpoint| endpoint.is_secure);
     let tls = is_secure.then(|| ClientTls::new(registry.tls.clone())).transpose();
-    let tls = tls.map_err(|error| ServiceError::Refused(format!("discovery: {}", causes(&error))))?;
+    let tls =
+        tls.map_err(|error| ServiceError::Refused(format!("discovery: {}", causes(&error))))?;
     let mut tries = 0;
     loop {
         for endpoint in &registry.endpoints {
@@ -186,7 +187,7 @@ fn failed(status: &Status) -> Trouble {
 
 /// Formats an error and its sources.
 fn causes(error: &(dyn std::error::Error + 'static)) -> String {
-    let chain = std::iter::successors(Some(error), |error| error.source());
+    let chain = std::iter::successors(Some(error), |&error| error.source());
     let mut texts: Vec<String> = chain.map(ToString::to_string).collect();
     texts.dedup();
     texts.join(": ")
@@ -245,7 +246,10 @@ mod tests {
         let of = |size, own| progress(Some(&row("", size, 1)), rows.clone(), own);
         let first_two = parse("b=http://h:2,c=http://h:3").unwrap();
         assert_eq!(of("2", "c"), Ok(Progress::Complete(first_two)));
-        assert_eq!([of("2", "a"), of("4", "x")], [Err(ServiceError::Full), Err(ServiceError::Full)]);
+        assert_eq!(
+            [of("2", "a"), of("4", "x")],
+            [Err(ServiceError::Full), Err(ServiceError::Full)]
+        );
         assert_eq!(of("4", "a"), Err(ServiceError::DuplicateName));
         assert_eq!(of("5", "a"), Ok(Progress::Waiting { found: 4, needed: 1 }));
         assert_eq!(of("5", "x"), Ok(Progress::Unregistered));

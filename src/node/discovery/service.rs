@@ -18,7 +18,7 @@ const LIMIT: Duration = Duration::from_secs(5);
 /// How long to wait for the next member before reading the list again.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The retry delay doubles up to 2 to this power, in seconds.
-const DOUBLINGS_MAX: u32 = 8;
+pub(super) const DOUBLINGS_MAX: u32 = 8;
 
 /// A permanent discovery failure, with etcd's text.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -31,6 +31,9 @@ pub enum ServiceError {
     /// `_config/size` is not a number.
     #[error("discovery: size key is bad")]
     BadSize,
+    /// The token has no `_config/size`.
+    #[error("discovery: size key not found")]
+    NoSize,
     /// The server is not a discovery service.
     #[error("discovery: bad discovery endpoint")]
     NoService,
@@ -96,9 +99,15 @@ const EXISTS: u64 = 105;
 
 /// A failure that is either retried or permanent.
 #[derive(Debug)]
-enum Trouble {
+pub(super) enum Trouble {
     Again(Unanswered),
     End(ServiceError),
+}
+
+impl Trouble {
+    pub(super) fn again(cause: String) -> Self {
+        Self::Again(Unanswered(cause))
+    }
 }
 
 impl From<Unanswered> for Trouble {

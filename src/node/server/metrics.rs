@@ -140,6 +140,23 @@ impl Default for Metrics {
     }
 }
 
+/// Hides the arguments that may hold the discovery password, because anyone can read /debug/vars.
+fn without_passwords(arguments: impl Iterator<Item = String>) -> Vec<String> {
+    let mut is_value = false;
+    let hide = |argument: String| {
+        if std::mem::take(&mut is_value) {
+            return "hidden".to_owned();
+        }
+        let name = argument.split('=').next().unwrap_or_default();
+        if !["discovery-user", "discovery-password"].contains(&name.trim_start_matches('-')) {
+            return argument;
+        }
+        is_value = name == argument;
+        if is_value { argument } else { format!("{name}=hidden") }
+    };
+    arguments.map(hide).collect()
+}
+
 impl Server {
     /// Renders /metrics in the Prometheus text format.
     pub fn metrics_text(&self) -> String {
@@ -168,8 +185,8 @@ impl Server {
     pub(crate) fn variables_json(&self) -> String {
         let status = self.raft_status();
         let role = if self.is_leader() { "StateLeader" } else { "StateFollower" };
-        let arguments: Vec<String> =
-            std::env::args_os().map(|text| text.to_string_lossy().into_owned()).collect();
+        let arguments = std::env::args_os().map(|text| text.to_string_lossy().into_owned());
+        let arguments = without_passwords(arguments);
         let leader = status.leader.map_or_else(|| "0".to_owned(), |leader| leader.to_string());
         serde_json::json!({
             "cmdline": arguments,
