@@ -36,8 +36,9 @@ fn flags_in(help: &str) -> Vec<&str> {
 #[test]
 fn help_lists_every_stock_flag() -> Result<()> {
     let (_, ours) = run_to_end(Kind::Ours, &["--help".to_owned()])?;
+    let ours = ours.replace("; also --", "\n--");
     let ours = flags_in(&ours);
-    for kind in [Kind::Real34, Kind::Real35] {
+    for kind in [Kind::Real34, Kind::Real35, Kind::Real36, Kind::Real37] {
         let (_, help) = run_to_end(kind, &["--help".to_owned()])?;
         let theirs = flags_in(&help);
         ensure!(theirs.len() > 60, "{kind:?}: {help}");

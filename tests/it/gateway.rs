@@ -226,7 +226,7 @@ fn compare(ours: &Cluster, real: &Cluster, kind: Kind, path: &str, body: &str) -
 }
 
 fn same(mine: &Answer, theirs: &Answer, kind: Kind, what: &str) -> Result<()> {
-    let (my_body, their_body) = (masked(&mine.body), masked(&theirs.body));
+    let (my_body, their_body) = (masked(&without_later_fields(&mine.body)), masked(&theirs.body));
     // 3.4 writes the fields of an error in another order, and has other names for enums.
     let enums = ["for enum", "EnumNumber"].iter().any(|words| my_body.contains(words));
     let close = kind == Kind::Real34 && (enums || sorted(&my_body) == sorted(&their_body));
@@ -250,6 +250,18 @@ fn same(mine: &Answer, theirs: &Answer, kind: Kind, what: &str) -> Result<()> {
         assert_eq!(mine.header(name), theirs.header(name), "{what}: {name}");
     }
     Ok(())
+}
+
+/// Removes the fields that etcd 3.6 added. `versions::additions` compares those with 3.6.
+fn without_later_fields(text: &str) -> String {
+    let mut text = text.replace(",\"downgradeInfo\":{}", "");
+    for name in ["storageVersion", "dbSizeQuota", "hash_revision"] {
+        let field = format!(",\"{name}\":");
+        if let Some((before, value)) = text.split_once(&field) {
+            text = format!("{before}{}", value.get(value_length(value)..).unwrap_or_default());
+        }
+    }
+    text
 }
 
 /// Masks the values of fields that differ between members.

@@ -1,8 +1,11 @@
 //! Every supported version of stock etcd: the table of flags matches its binary, the manager passes
 //! it the right flags and runs its whole lifecycle, and its `etcdctl` works with `etcd-node`.
 
+mod additions;
 mod directories;
+mod discovery;
 mod lifecycle;
+mod range_stream;
 mod settings;
 mod table;
 

@@ -50,7 +50,8 @@ for event in (next(events) for _ in range(3)):
 cancel()
 lock = client.lock("mutex", ttl=30)
 say("lock", lock.acquire(), lock.is_acquired(), client.lock("mutex").acquire(), lock.release(), lock.is_acquired())
-say("status", sorted(client.status()), sorted(client.members()[0]))
+ADDED_IN_3_6 = {"storageVersion", "dbSizeQuota", "downgradeInfo"}
+say("status", sorted(set(client.status()) - ADDED_IN_3_6), sorted(client.members()[0]))
 
 
 def post(path, body):

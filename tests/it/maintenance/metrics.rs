@@ -93,7 +93,7 @@ async fn metric_names_types_labels_and_help_match_stock_etcd() -> Result<()> {
     let mut pages = Vec::new();
     let mut calls = Vec::new();
     let mut texts = Vec::new();
-    for kind in [Kind::Ours, Kind::Real35] {
+    for kind in [Kind::Ours, Kind::Real35, Kind::Real37] {
         let cluster = Cluster::start(kind, 1, &["--metrics=extensive"]).await?;
         load(&cluster)?;
         let text = http::request("GET", &cluster.nodes[0].url(), "/metrics")?.body;
@@ -108,7 +108,7 @@ async fn metric_names_types_labels_and_help_match_stock_etcd() -> Result<()> {
         pages.push(parse(&text));
         texts.push(text);
     }
-    let [ours, real] = pages.try_into().expect("two pages");
+    let [ours, real, latest] = pages.try_into().expect("three pages");
     let is_excused = |name: &str| NOT_OURS.iter().any(|start| name.starts_with(start));
     let mut wrong = Vec::new();
     for (name, expected) in &real {
@@ -120,7 +120,8 @@ async fn metric_names_types_labels_and_help_match_stock_etcd() -> Result<()> {
     }
     ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
     for (name, mine) in &ours {
-        ensure!(real.contains_key(name), "etcd has no metric {name}: {mine:?}");
+        let later = latest.get(name);
+        ensure!(real.contains_key(name) || later == Some(mine), "{name}: {mine:?}, not {later:?}");
         ensure!(!mine.help.is_empty() || name.starts_with("process_"), "{name} has no help");
     }
     for name in [

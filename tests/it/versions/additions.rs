@@ -156,11 +156,13 @@ fn new_fields(node: &Node) -> Result<Value> {
         anyhow::Ok(all[0].clone())
     };
     let posted = |path: &str| {
-        let body = http::request_with("POST", &node.url(), path, "\r\n{}")?.body;
+        let body = http::request_with("POST", &node.url(), path, "Accept: */*\r\n\r\n{}")?.body;
         anyhow::Ok(serde_json::from_str::<Value>(&body)?)
     };
-    let versions: Value = serde_json::from_str(&http::request("GET", &node.url(), "/version")?.body)?;
-    let of_status = |it: &Value| json!([it["storageVersion"], it["dbSizeQuota"], it["downgradeInfo"]]);
+    let versions: Value =
+        serde_json::from_str(&http::request("GET", &node.url(), "/version")?.body)?;
+    let of_status =
+        |it: &Value| json!([it["storageVersion"], it["dbSizeQuota"], it["downgradeInfo"]]);
     Ok(json!({
         "status": of_status(&printed("endpoint status")?["Status"]),
         "gateway": of_status(&posted("/v3/maintenance/status")?),
@@ -202,7 +204,8 @@ async fn status_shows_an_enabled_downgrade() -> Result<()> {
         async move { api.maintenance.downgrade(DowngradeRequest { action, version }).await }
     })
     .await?;
-    let status = ctl::ok(Version::V37, &cluster.endpoints(), &["endpoint", "status", "-w", "json"])?;
+    let status =
+        ctl::ok(Version::V37, &cluster.endpoints(), &["endpoint", "status", "-w", "json"])?;
     let status: Value = serde_json::from_str(&status)?;
     let expected = json!({"enabled": true, "targetVersion": "3.4.0"});
     assert_eq!(status[0]["Status"]["downgradeInfo"], expected);

@@ -59,7 +59,9 @@ async fn a_mixed_cluster_forms_and_errors_match_etcd_3_6() -> Result<()> {
     cluster.ready().await?;
     assert_eq!(cluster.nodes[1].api()?.members().await?.len(), 3);
 
-    for (token, words) in [("t", "cluster is full"), ("bad", "size key is bad"), ("none", "size key not found")] {
+    for (token, words) in
+        [("t", "cluster is full"), ("bad", "size key is bad"), ("none", "size key not found")]
+    {
         let words = format!("failed to join discovery cluster (discovery: {words})");
         for node in &mut nodes(&[Kind::Ours, Kind::Real36], &service.endpoints(), token)?.nodes {
             fails_with(node, &words)?;
@@ -82,7 +84,8 @@ async fn a_mixed_cluster_forms_and_errors_match_etcd_3_6() -> Result<()> {
 async fn the_service_may_need_tls_and_a_password() -> Result<()> {
     let mut service = Cluster::prepare(&[Kind::Real37], &["--bcrypt-cost=4"])?;
     let (server, secure) = (&mut service.nodes[0], Port::take()?);
-    let (directory, address) = (server.root().join("pki"), format!("127.0.0.1:{}", secure.number()));
+    let (directory, address) =
+        (server.root().join("pki"), format!("127.0.0.1:{}", secure.number()));
     certificates(&directory)?;
     let file = |name: &str| directory.join(name).display().to_string();
     server.set_flag("--listen-client-urls", &format!("{},https://{address}", server.url()));

@@ -50,7 +50,10 @@ async fn merged(mut stream: Streaming<RangeStreamResponse>) -> Result<RangeRespo
     Ok(whole)
 }
 
-async fn outcome(node: &Node, request: &RangeRequest) -> Result<Result<RangeResponse, (Code, String)>> {
+async fn outcome(
+    node: &Node,
+    request: &RangeRequest,
+) -> Result<Result<RangeResponse, (Code, String)>> {
     let mut api = node.api()?;
     let read = async { merged(api.kv.range_stream(request.clone()).await?.into_inner()).await };
     Ok(read.await.map_err(|status| (status.code(), status.message().to_owned())))
