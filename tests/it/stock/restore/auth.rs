@@ -216,7 +216,8 @@ async fn soak_a_new_cluster_rejects_the_tokens_of_a_restored_source() -> Result<
     write_password(old.root())?;
     old.ended(&["apply"], 0)?;
     old.ended(&["backup", "create"], 0)?;
-    old.ended(&restore, 0)?;
+    ctl::ok(Version::V35, &old.endpoints(), &["put", "k", "bad"])?;
+    old.ended(&[&restore[..], &["--revision", "1"]].concat(), 0)?;
     let mut api = Api::lazy(&old.urls()[0])?;
     for number in 0..500 {
         api.put("k", &number.to_string()).await?;
