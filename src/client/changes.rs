@@ -3,7 +3,10 @@
 
 mod fragments;
 
-use base::Revision;
+use base::{
+    Revision,
+    versions::{Capability, Release},
+};
 use tonic::{Code, Status, Streaming};
 use tower::util::MapResponse;
 use wire::etcdserverpb::{
@@ -111,9 +114,18 @@ impl Client {
         }
     }
 
-    /// The state of access control, or `None` if the member has no `AuthStatus` call (etcd 3.4). If the member rejects this
+    /// The state of access control, or `None` unless every member has the `AuthStatus` call. If the member rejects this
     /// client's user, authentication is enabled and the revision is unknown.
-    pub async fn auth_state(&self) -> Result<Option<AuthState>, ClientError> {
+    ///
+    /// `oldest` is the release of the cluster's oldest member, if known. Stock etcd 3.5 writes the call to its log, and a 3.4
+    /// member panics on that entry at every start.
+    pub async fn auth_state(
+        &self,
+        oldest: Option<Release>,
+    ) -> Result<Option<AuthState>, ClientError> {
+        if !oldest.is_some_and(|release| release.can(Capability::AuthStatus)) {
+            return Ok(None);
+        }
         let call =
             |to: Connection| async move { to.roles().auth_status(AuthStatusRequest {}).await };
         match self.call("auth status", call).await {

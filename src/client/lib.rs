@@ -28,5 +28,5 @@ pub use dial::{on_socket, tls};
 pub use error::{Advice, ClientError};
 pub use health::{HEALTH_KEY, Health};
 pub use members::{Alarm, KvHash, Member, MemberStatus};
-pub use page::page;
+pub use page::{cluster_release, page};
 pub use wire::etcdserverpb::AlarmType as AlarmKind;

@@ -2,6 +2,7 @@
 
 use std::{io, time::Duration};
 
+use base::versions::Release;
 use bytes::Bytes;
 use http::{Request, Uri};
 use http_body_util::{BodyExt, Empty, Limited};
@@ -23,6 +24,14 @@ pub async fn page(
     tls: Option<&ClientTls>,
 ) -> io::Result<(u16, String)> {
     tokio::time::timeout(ANSWER_MAX, Box::pin(get(endpoint, path, tls))).await?
+}
+
+/// The cluster version, which is at most that of the oldest member. `None` if `endpoint` does not serve
+/// `/version`, or the cluster has not decided its version yet.
+pub async fn cluster_release(endpoint: &str, tls: Option<&ClientTls>) -> Option<Release> {
+    let (_, body) = page(endpoint, "/version", tls).await.ok()?;
+    let versions: serde_json::Value = serde_json::from_str(&body).ok()?;
+    Release::parse(versions["etcdcluster"].as_str()?)
 }
 
 async fn get(endpoint: &str, path: &str, tls: Option<&ClientTls>) -> io::Result<(u16, String)> {

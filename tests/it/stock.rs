@@ -2,5 +2,6 @@
 
 mod directories;
 mod migrate;
+mod mixed;
 mod restore;
 mod upgrades;

@@ -228,7 +228,8 @@ async fn access(
     tls: Option<&ClientTls>,
 ) -> Result<Access, MigrateError> {
     revision(member, cluster).await?;
-    let (is_enabled, revision) = if let Some(state) = member.auth_state().await? {
+    let oldest = client::cluster_release(&url(member), tls).await;
+    let (is_enabled, revision) = if let Some(state) = member.auth_state(oldest).await? {
         (state.enabled, state.revision)
     } else {
         let metrics = client::page(&url(member), "/metrics", tls).await.ok();

@@ -2,6 +2,7 @@
 
 use std::{io, time::Duration};
 
+use base::versions::Release;
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::{Request, Uri, client::conn::http1};
 use hyper_util::rt::TokioIo;
@@ -137,6 +138,12 @@ pub async fn auth_revision_metric(launch: &Launch) -> io::Result<u64> {
     whole(&page, "etcd_debugging_auth_revision ").ok_or_else(|| {
         io::Error::other(format!("{url}/metrics lacks etcd_debugging_auth_revision"))
     })
+}
+
+/// Reads the cluster version from a node on any host.
+pub async fn cluster_release(launch: &Launch) -> Option<Release> {
+    let tls = member_client::page_tls(launch).ok()?;
+    client::cluster_release(&member_client::advertised_url(launch)?, tls.as_ref()).await
 }
 
 async fn page(launch: &Launch) -> io::Result<String> {

@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use backup::SnapshotFacts;
+use base::versions::Release;
 use client::{AuthState, Client, ClientError};
+use futures::future::join_all;
 use plan::Observation;
 use spec::Launch;
 use tokio::time::sleep;
@@ -29,9 +31,11 @@ struct Observed {
 /// The cluster's access control now or, if no member answers, when it was last observed.
 pub(crate) async fn auth_state(cluster: &Cluster, observation: &Observation) -> Option<AuthState> {
     let last = cluster.backups.deltas.lock().auth;
-    for launch in host::voter_launches(observation, "") {
-        if let Ok(client) = client_of(cluster, &launch)
-            && let Ok(observed) = observe(&client, &launch, last).await
+    let launches = host::voter_launches(observation, "");
+    for launch in &launches {
+        if let Ok(client) = client_of(cluster, launch)
+            && let oldest = oldest_release(cluster, &client, launch, &launches).await
+            && let Ok(observed) = observe(&client, launch, oldest, last).await
         {
             return Some(observed.state);
         }
@@ -59,7 +63,11 @@ pub(super) async fn poll(cluster: &Cluster, endpoints: &Endpoints) {
             _ => client_of(cluster, launch),
         };
         let observed = match &client {
-            Ok(client) => observe(client, launch, last).await.map_err(BackupError::member),
+            Ok(client) => {
+                let launches: Vec<Launch> = all.iter().map(|it| it.launch.clone()).collect();
+                let oldest = oldest_release(cluster, client, launch, &launches).await;
+                observe(client, launch, oldest, last).await.map_err(BackupError::member)
+            }
             Err(error) => Err(BackupError::member(error)),
         };
         let pause = if observed.is_ok() {
@@ -88,12 +96,35 @@ fn publish(cluster: &Cluster, observed: Result<Observed, BackupError>) {
     state.auth_failure = reason.map(|reason| Failure { since_ms, reason });
 }
 
+/// The release of the oldest member, or `None` if that is unknown. `client` is connected to `launch`.
+async fn oldest_release(
+    cluster: &Cluster,
+    client: &Client,
+    launch: &Launch,
+    all: &[Launch],
+) -> Option<Release> {
+    if let Some(release) = host::cluster_release(launch).await {
+        return Some(release);
+    }
+    // With `listen-client-http-urls`, the client URL serves only gRPC, so every member must answer.
+    let members = client.member_list(false).await.ok()?;
+    let clients: Vec<Client> = all.iter().filter_map(|it| client_of(cluster, it).ok()).collect();
+    let statuses = join_all(clients.iter().map(Client::status)).await;
+    let releases = members.iter().map(|member| {
+        let status = statuses.iter().flatten().find(|status| status.member == member.id)?;
+        Release::parse(&status.version)
+    });
+    // `None` sorts first.
+    releases.min()?
+}
+
 async fn observe(
     client: &Client,
     launch: &Launch,
+    oldest: Option<Release>,
     last: Option<AuthState>,
 ) -> Result<Observed, ClientError> {
-    if let Some(state) = client.auth_state().await? {
+    if let Some(state) = client.auth_state(oldest).await? {
         let limitation = state.revision.is_none().then(|| NO_REVISION.to_owned());
         return Ok(Observed { state, limitation });
     }
