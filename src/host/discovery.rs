@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use spec::{DataPlace, FoundNode, Launch, Lineage, host_and_port, tls::MANAGER_TRUSTS};
 use supervise::{
     found::{self, FoundProcess},
-    process::data_dir_owner,
+    process::{FileStamp, data_dir_owner},
 };
 
 use crate::{
@@ -83,6 +83,9 @@ pub struct FoundMember {
     /// This host's members of other clusters.
     #[serde(default)]
     pub neighbours: Vec<Neighbour>,
+    /// Whether its binary's path now leads to another file.
+    #[serde(default)]
+    pub is_binary_replaced: bool,
 }
 
 /// A member of another cluster on the same host.
@@ -227,6 +230,8 @@ async fn member(
         unit_settings: Some(boot::describe_units(&starters)),
         other_cluster: host.and_then(|host| other_cluster(host, cluster.get(), &node)),
         neighbours: Vec::new(),
+        is_binary_replaced: FileStamp::of(Path::new(&format!("/proc/{}/exe", process.pid)))
+            .is_some_and(|running| running.was_replaced(&node.binary)),
         starters,
         node,
         left_out,

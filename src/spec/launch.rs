@@ -173,6 +173,7 @@ fn restarts(variable: &str) -> bool {
 fn spelled(variable: &str) -> String {
     variable
         .strip_prefix("ETCD_")
+        .filter(|_| variable != crate::variables::UNSUPPORTED_ARCH)
         .map_or_else(|| variable.to_owned(), |rest| rest.to_lowercase().replace('_', "-"))
 }
 

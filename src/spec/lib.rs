@@ -65,4 +65,5 @@ pub use metrics::MetricsAddress;
 pub use nodes::INCARNATION_FIRST;
 pub use places::AGENT_PORT;
 pub use store_url::{StoreService, StoreUrl};
+pub use variables::UNSUPPORTED_ARCH;
 pub use window::{Window, closed_until};

@@ -115,6 +115,7 @@ fn entry_version(raw: &RawSpec) -> u32 {
         (7, raw.has(Table::Recovery)),
         (14, crate::auto_recovery::unlimited_loss(raw.section(Table::Recovery)).is_some()),
         (14, flags::has_new(raw.nodes.iter().chain([raw.section(Table::Defaults)]))),
+        (14, raw.nodes.iter().chain([raw.section(Table::Defaults)]).any(crate::variables::has_new)),
         (9, raw.has(Table::Backup)),
         (10, raw.has(Table::Space)),
         (10, raw.section(Table::Backup).given("jitter").is_some()),

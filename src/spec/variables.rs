@@ -8,6 +8,10 @@ use crate::{
     tls::{MANAGER_SHOWS, MANAGER_TRUSTS},
 };
 
+/// The only `ETCD_*` variable that is not a flag. etcd refuses to start without it on a CPU that its
+/// release does not support, such as arm64 before 3.5.
+pub const UNSUPPORTED_ARCH: &str = "ETCD_UNSUPPORTED_ARCH";
+
 /// Variables grouped by the component that reads them. A trailing `*` matches any suffix.
 struct Obeyed {
     by: &'static str,
@@ -99,6 +103,12 @@ pub(crate) fn is_managers(name: &str) -> bool {
     name == MANAGER_TRUSTS || MANAGER_SHOWS.contains(&name)
 }
 
+/// Whether the section sets a variable that builds before entry version 14 reject.
+pub(crate) fn has_new(section: &Section) -> bool {
+    let variables = section.pairs("environment");
+    variables.is_some_and(|it| it.value.iter().any(|(name, _)| name.value == UNSUPPORTED_ARCH))
+}
+
 /// Checks the `environment` table of a section.
 pub(crate) fn check(section: &Section, report: &mut Report<'_>) {
     let Some(variables) = section.pairs("environment") else { return };
@@ -110,7 +120,8 @@ pub(crate) fn check(section: &Section, report: &mut Report<'_>) {
             let reason = format!("invalid value for `{text}`: {:?}", value.value);
             report.error(Code::IllegalVariable, &value.span, reason, remedy);
         }
-        let (reason, remedy) = if let Some(flag) = text.strip_prefix("ETCD_") {
+        let flag = text.strip_prefix("ETCD_").filter(|_| text != UNSUPPORTED_ARCH);
+        let (reason, remedy) = if let Some(flag) = flag {
             let flag = flag.to_lowercase().replace('_', "-");
             let remedy = format!("set `{flag}` under `flags` instead, where it is validated");
             (format!("`{text}` is an etcd flag"), remedy)

@@ -271,6 +271,7 @@ pub fn spawn_tool_in(
     command
         .args(arguments)
         .env_clear()
+        .env(spec::UNSUPPORTED_ARCH, go_architecture())
         .current_dir(directory)
         .stdin(Stdio::null())
         .stdout(output.try_clone()?)
@@ -278,6 +279,18 @@ pub fn spawn_tool_in(
     in_own_session(&mut command, account);
     end_with_parent(&mut command);
     command.spawn()
+}
+
+/// This machine's CPU as Go names it. On arm64, etcd before 3.5 prints not even its version unless
+/// [`spec::UNSUPPORTED_ARCH`] has this value.
+fn go_architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "aarch64" => "arm64",
+        "loongarch64" => "loong64",
+        "x86" => "386",
+        "x86_64" => "amd64",
+        same => same,
+    }
 }
 
 /// `binary --version` with a piped stdout. `ETCD_DATA_DIR` is set to an unusable path in case the
@@ -288,6 +301,7 @@ pub(crate) fn version_command(binary: &Path, account: Option<Account>) -> Comman
         .arg("--version")
         .env_clear()
         .env("ETCD_DATA_DIR", "/dev/null/none")
+        .env(spec::UNSUPPORTED_ARCH, go_architecture())
         .current_dir("/")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

@@ -22,9 +22,10 @@ use crate::{
     record::NodeDir,
 };
 
-/// Variables that affect the Go runtime or etcd's HTTP client. The rest of a login shell's
-/// environment is dropped.
-const OBEYED: [&str; 13] = [
+/// Variables that affect the Go runtime, etcd's CPU check or its HTTP client. The rest of a login
+/// shell's environment is dropped.
+const OBEYED: [&str; 14] = [
+    spec::UNSUPPORTED_ARCH,
     "GODEBUG",
     "GOGC",
     "GOMAXPROCS",
@@ -242,6 +243,7 @@ fn settings(
         match etcd.flag_of_variable(name) {
             Some(flag) if given.has(flag.name) => {}
             Some(_) => open.push((name.clone(), value.clone())),
+            None if OBEYED.contains(&name.as_str()) => {}
             None => left_out.push(name.clone()),
         }
     }

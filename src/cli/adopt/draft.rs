@@ -195,6 +195,13 @@ fn about(member: &Adoptee) -> String {
         node.version,
         node.data_dir.display()
     );
+    if found.is_binary_replaced {
+        text.push_str(&format!(
+            "\n    warning: {} was replaced after this process started, and any restart runs the new file, even after a crash. Check its `--version`. Unless you intend that upgrade, reinstall etcd {} first",
+            node.binary.display(),
+            node.version
+        ));
+    }
     for file in &found.starters {
         let file = file.display();
         text.push_str(&format!(

@@ -207,3 +207,17 @@ fn a_spec_has_one_user() {
     let refused = describe(&[node(1, &[]), other], &around()).unwrap_err();
     assert!(refused.contains("etcd_conf1 as the agent's user, etcd_conf2 as etcd"), "{refused}");
 }
+
+#[test]
+fn the_variable_for_an_unsupported_cpu_reaches_the_restarted_node() {
+    let mut listed = node(15, &[]);
+    assert!(spec_of(std::slice::from_ref(&listed), &around()).entry_version < 14);
+    listed.found.environment.insert(crate::UNSUPPORTED_ARCH.to_owned(), "arm64".to_owned());
+    let spec = spec_of(std::slice::from_ref(&listed), &around());
+    assert_eq!(spec.entry_version, 14);
+    assert_eq!(differences(&[&listed.found], &spec, MANAGER.as_ref()), []);
+    let wanted =
+        launch(&spec, &spec.nodes[0], &Lineage::first(&spec, Uuid::nil()), MANAGER.as_ref());
+    let started = listed.found.program().translate_environment(&wanted.environment);
+    assert_eq!(started[crate::UNSUPPORTED_ARCH], "arm64");
+}

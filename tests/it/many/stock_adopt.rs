@@ -140,6 +140,23 @@ fn a_container_is_refused_even_next_to_an_adoptable_member() -> Result<()> {
 }
 
 #[test]
+fn a_replaced_binary_is_reported_and_the_cpu_variable_is_kept() -> Result<()> {
+    let site = Site::new(1, Version::V34)?;
+    site.shell(15, "cp $ETCD $DISK/etcd")?;
+    site.daemon(15, &format!("ETCD_UNSUPPORTED_ARCH=arm64 $DISK/etcd {}", alone("e", 2379)))?;
+    let said = site.until(0, "adopt --dry-run")?;
+    ensure!(!said.err.contains("was replaced") && !said.err.contains("ARCH"), "{said:?}");
+    site.shell(15, "cp $ETCD $DISK/new; mv $DISK/new $DISK/etcd")?;
+    let said = site.run("adopt --dry-run")?;
+    ensure!(said.err.contains("was replaced"), "{said:?}");
+    site.run("adopt cluster.toml --restart")?;
+    let variables = environment(&site.converged("cluster.toml")?)?;
+    ensure!(variables.contains("ETCD_UNSUPPORTED_ARCH=arm64"), "{variables}");
+    ensure!(variables.contains("ETCD_DATA_DIR="), "the manager started it: {variables}");
+    Ok(())
+}
+
+#[test]
 fn soak_each_version_is_adopted_from_flags_variables_and_a_file() -> Result<()> {
     for (version, check) in [
         (Version::V33, "experimental-corrupt-check-time"),
