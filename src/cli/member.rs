@@ -2,6 +2,7 @@
 //! if the new spec is valid and the planner accepts it.
 
 mod edits;
+mod urls;
 
 use std::{
     io::ErrorKind,

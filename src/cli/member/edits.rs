@@ -1,5 +1,4 @@
-//! Translates the options of `member` into a spec edit. Refuses an edit that the node's existing
-//! keys would override.
+//! Translates the options of `member` into a spec edit.
 
 use std::collections::BTreeSet;
 
@@ -8,13 +7,12 @@ use spec::{
     edit::{self, Edit, Setting},
 };
 
+use super::urls::{self, Keys};
 use crate::{
     member::{MemberAdd, MemberMove, MemberRemove, MemberReplace, Place},
     outcome::{Failure, REFUSED, USAGE},
     variables,
 };
-
-type Keys = Vec<(&'static str, Setting)>;
 
 pub(crate) fn add(add: &MemberAdd) -> Result<Edit, Failure> {
     let mut keys = vec![("host", Setting::Text(add.host.clone()))];
@@ -67,22 +65,8 @@ pub(crate) fn relocate(arguments: &MemberMove, before: &Loaded) -> Result<Edit, 
         );
         return Err(Failure::new(USAGE, text));
     }
-    let sets = |key: &str| keys.iter().any(|(set, _)| *set == key);
-    let sides = [("peer-port", "peer"), ("client-port", "client")];
-    for (port, side) in sides {
-        for urls in [format!("listen-{side}-urls"), format!("advertise-{side}-urls")] {
-            let stale = given.contains(&urls) && !sets(&urls);
-            let (because, name) = if sets("host") { (true, "host") } else { (sets(port), port) };
-            if stale && because {
-                let option = urls.trim_start_matches("advertise-").trim_end_matches('s');
-                let text = format!(
-                    "the spec sets `{urls}` for {}, and a new {name} alone would not change it; pass --{option} as well",
-                    node.name
-                );
-                return Err(Failure::new(REFUSED, text));
-            }
-        }
-    }
+    let followers = urls::follow(node, &given, &keys);
+    keys.extend(followers.map_err(|text| Failure::new(REFUSED, text))?);
     Ok(Edit::Set { name: node.name.clone(), keys })
 }
 
