@@ -19,8 +19,8 @@ use wire::agentpb::{
     progress::{Kind, Outcome},
 };
 
-/// The notice for a cluster that was created for a restore that has not finished.
-pub(crate) const AWAITS_RESTORE: &str = "the cluster serves no keys until `etcd-manager restore` loads a backup. To start empty \
+/// The notice for a cluster that was created for a restore or migration that has not finished.
+pub(crate) const AWAITS_RESTORE: &str = "the cluster serves no keys until `etcd-manager restore` or `etcd-manager migrate` has loaded its data. To start empty \
      instead, run `etcd-manager destroy` and apply again";
 
 /// The error for a request that needs a spec. An agent that has lost its state has none either.

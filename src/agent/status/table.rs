@@ -77,6 +77,10 @@ fn default_advice(report: &StatusReport, problems: &Problems) -> Option<Advice> 
     if report.paused.is_some() {
         return Some(Advice::run("to allow changes again", "resume"));
     }
+    if report.awaits_restore && problems.agents.is_empty() {
+        let text = "let the `migrate` or `restore` that created the cluster finish. If it has exited, run it again";
+        return Some(Advice::manual(text));
+    }
     problems.needs_diagnosis().then(|| Advice::run("check the hosts for the cause", "doctor"))
 }
 

@@ -293,6 +293,16 @@ fn a_finished_recovery_alone_is_no_reason_to_run_doctor() {
 }
 
 #[test]
+fn a_cluster_that_awaits_its_data_advises_finishing_the_migration() {
+    let mut report = healthy();
+    report.awaits_restore = true;
+    report.notes = vec![crate::progress::AWAITS_RESTORE.to_owned()];
+    let text = shown(&report);
+    let (_, next) = text.split_once("Next:").unwrap();
+    assert!(next.contains("`migrate`") && !next.contains("doctor"), "{text}");
+}
+
+#[test]
 fn each_failed_host_is_stated_once_and_the_command_comes_last() {
     let expected = "\
 cluster local: 1 of 3 voters healthy (2 unknown), NO QUORUM
