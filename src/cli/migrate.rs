@@ -8,6 +8,7 @@ mod compare;
 mod cutover;
 mod endpoints;
 mod error;
+mod manager_user;
 mod session;
 mod source;
 mod survey;
@@ -173,13 +174,15 @@ impl Job<'_> {
         let survey = Box::pin(Survey::of(&mut source)).await?;
         survey.report(&loaded.spec, &mut self.meter);
         survey.check(&loaded.spec)?;
+        Box::pin(survey.check_user(&loaded.spec, &mut source, &mut self.meter)).await?;
         workspace.check(survey.db_bytes)?;
         let is_new = destination.is_new(&loaded, environment).await?;
         let agent = destination.agent(&loaded.spec, environment).await?;
         let Some(agent) = agent.filter(|_| !(is_new && arguments.dry_run)) else {
             return Ok("dry run: the source can be read, and the new cluster can be formed. Its disk space and versions are checked once it is formed, before you are asked to stop writers".to_owned());
         };
-        let mut target = Target::new(destination, agent, source.cluster());
+        let mut target =
+            Target::new(destination, agent, source.cluster(), environment.manager.clone());
         if !is_new {
             target.check_empty().await?;
         }

@@ -4,10 +4,12 @@ use wire::{
     authpb::Permission,
     etcdserverpb::{
         AuthRoleGetRequest, AuthRoleListRequest, AuthUserGetRequest, AuthUserListRequest,
+        AuthenticateRequest,
     },
 };
 
 use crate::{
+    auth::REFUSES,
     connection::{Client, Connection},
     error::ClientError,
 };
@@ -27,6 +29,24 @@ impl Client {
             async move { to.roles().user_get(request).await }
         });
         Ok(answer.await?.0.roles)
+    }
+
+    /// Whether the cluster accepts this password. The client keeps its own user.
+    pub async fn accepts_login(&self, user: &str, password: &str) -> Result<bool, ClientError> {
+        let answer = self.call("authenticate", |to| {
+            let request =
+                AuthenticateRequest { name: user.to_owned(), password: password.to_owned() };
+            async move { to.users().authenticate(request).await }
+        });
+        match answer.await {
+            Ok(_) => Ok(true),
+            Err(ClientError::Refused { message, .. })
+                if REFUSES.iter().any(|refusal| message.contains(refusal)) =>
+            {
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// The names of all roles.

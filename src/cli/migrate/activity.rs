@@ -38,18 +38,18 @@ pub(super) struct Observation {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Activity {
     None,
-    /// Leases ended, and keys were at most deleted. This is expected once their owners are stopped.
+    /// Leases ended, and only their keys were deleted. This is expected once their owners are stopped.
     Expiry,
     /// A client made the described change.
     Clients(String),
 }
 
-/// `has_puts` is whether a key may have been written between the observations.
-pub(super) fn between(before: &Observation, after: &Observation, has_puts: bool) -> Activity {
+/// `has_writes` is whether a key may have changed between the observations, other than by the end of its lease.
+pub(super) fn between(before: &Observation, after: &Observation, has_writes: bool) -> Activity {
     let (from, to) = (before.revision, after.revision);
     // The end of a lease deletes its keys in one revision.
     let ended = i64::try_from(before.leases.difference(&after.leases).count()).unwrap_or(i64::MAX);
-    if has_puts || !(0..=ended).contains(&(to - from)) {
+    if has_writes || !(0..=ended).contains(&(to - from)) {
         Activity::Clients(format!("its revision went from {from} to {to}"))
     } else if before.access != after.access {
         Activity::Clients("its users, roles or authentication setting changed".to_owned())
@@ -74,11 +74,11 @@ mod tests {
     #[test]
     fn every_change_except_an_expiry_shows_an_active_client() {
         let before = observation(9, &[1, 2], 4);
-        let since = |after: Observation, has_puts| between(&before, &after, has_puts);
+        let since = |after: Observation, has_writes| between(&before, &after, has_writes);
         assert_eq!(since(observation(9, &[1, 2], 4), false), Activity::None);
         assert_eq!(since(observation(9, &[1], 4), false), Activity::Expiry);
         assert_eq!(since(observation(11, &[], 4), false), Activity::Expiry);
-        for (after, has_puts) in [
+        for (after, has_writes) in [
             (observation(10, &[1], 4), true),
             (observation(10, &[1, 2], 4), false),
             (observation(11, &[1], 4), false),
@@ -86,7 +86,7 @@ mod tests {
             (observation(9, &[1, 3], 4), false),
             (observation(9, &[1, 2], 5), false),
         ] {
-            assert!(matches!(since(after.clone(), has_puts), Activity::Clients(_)), "{after:?}");
+            assert!(matches!(since(after.clone(), has_writes), Activity::Clients(_)), "{after:?}");
         }
     }
 }

@@ -2,36 +2,36 @@
 
 use backup::{KeyDigest, LiveKeys};
 use client::{Client, ClientError};
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+
 use wire::{etcdserverpb::RangeRequest, mvccpb::KeyValue};
 
-use super::{
-    error::MigrateError,
-    source::{CONCURRENT_READS, Source},
-};
+use super::{error::MigrateError, source::Source};
 use crate::meter::Meter;
 
 /// Limits of one range request, which the source builds in memory.
 const BATCH_KEYS: usize = 4000;
 const BATCH_BYTES: u64 = 4 << 20;
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
-/// If more keys of a batch need a check, one range request is faster than reading each.
-const SINGLE_READS_MAX: usize = 200;
+
 /// As a start, the lowest key. As an end, no limit.
 const UNBOUNDED: [u8; 1] = [0];
 
 /// Returns the number of keys.
 ///
-/// `verified` is an earlier revision at which the copy was equal to the source. Then only the later changes, the first batch and the
-/// first key of every other batch are read, and the total is compared. The sample exposes a source that was replaced in the meantime.
+/// Every key is read, even if an earlier revision was verified. A source that is restored from an older snapshot keeps its cluster ID
+/// and reuses its revisions, so any key may differ while the revisions and the number of keys agree.
 pub(super) async fn compare(
     mut keys: LiveKeys,
     revision: i64,
-    verified: Option<i64>,
+
     source: &mut Source,
     meter: &mut Meter,
 ) -> Result<u64, MigrateError> {
     let (mut start, mut next, mut count) = (UNBOUNDED.to_vec(), keys.next_key()?, 0_u64);
+    // A revision bump leaves a row with an empty key, which no client can read or write.
+    if next.as_ref().is_some_and(|first| first.key.is_empty()) {
+        next = keys.next_key()?;
+    }
     loop {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while let Some(key) = next.take_if(|_| batch.len() < BATCH_KEYS && bytes < BATCH_BYTES) {
@@ -40,11 +40,8 @@ pub(super) async fn compare(
             next = keys.next_key()?;
         }
         let end = next.as_ref().map_or_else(|| UNBOUNDED.to_vec(), |next| next.key.clone());
-        let selected = verified.filter(|_| count > 0).and_then(|since| select(&batch, since));
-        let compared = source.read(async |member| match &selected {
-            Some(selected) => compare_each(member, selected, revision).await,
-            None => compare_range(member, &start, &end, &batch, revision).await,
-        });
+        let compared =
+            source.read(async |member| compare_range(member, &start, &end, &batch, revision).await);
         compared.await.map_err(|error| if_compacted(error, revision))?;
         count += batch.len() as u64;
         meter.update(|| format!("{count} keys"));
@@ -60,25 +57,6 @@ pub(super) async fn compare(
         return Err(MigrateError::Differs { revision, what });
     }
     Ok(count)
-}
-
-/// The keys of a batch to read one by one, or `None` if there are too many.
-fn select(batch: &[KeyDigest], verified: i64) -> Option<Vec<&KeyDigest>> {
-    let wanted = batch.iter().enumerate().filter(|(at, key)| *at == 0 || key.revision >= verified);
-    let selected: Vec<&KeyDigest> = wanted.map(|(_, key)| key).collect();
-    (selected.len() <= SINGLE_READS_MAX).then_some(selected)
-}
-
-async fn compare_each(
-    member: &Client,
-    keys: &[&KeyDigest],
-    revision: i64,
-) -> Result<(), MigrateError> {
-    let reads = keys
-        .iter()
-        .map(|&key| compare_range(member, &key.key, &[], std::slice::from_ref(key), revision));
-    let reads: Vec<_> = reads.collect();
-    stream::iter(reads).buffer_unordered(CONCURRENT_READS).try_collect().await
 }
 
 /// Checks that the source has exactly the `expected` keys from `start` to `end`.
@@ -139,12 +117,5 @@ mod tests {
         assert_eq!(differs(&[pair("a", 2), KeyValue { lease: 7, ..pair("c", 3) }]).unwrap(), b"c");
         let changed = KeyValue { value: "w".into(), ..pair("a", 2) };
         assert_eq!(differs(&[changed, pair("c", 3)]).unwrap(), b"a");
-    }
-
-    #[test]
-    fn later_changes_and_a_sample_are_selected() {
-        let batch = [pair("a", 2), pair("b", 3), pair("c", 9)].each_ref().map(KeyDigest::of);
-        assert_eq!(select(&batch, 5).unwrap(), [&batch[0], &batch[2]]);
-        assert_eq!(select(&vec![batch[2].clone(); SINGLE_READS_MAX + 1], 5), None);
     }
 }

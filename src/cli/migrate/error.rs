@@ -28,7 +28,7 @@ pub(super) enum MigrateError {
     #[error("the source compacted revision {0} while the copy was compared with it")]
     Compacted(i64),
     #[error(
-        "the copy differs from the source at revision {revision}: {what}. Run the same command to take a new copy. If that differs too, compare the source's members with `etcdctl endpoint hashkv --cluster`"
+        "the copy differs from the source at revision {revision}: {what}. The source may have been restored since it was copied. Run the same command to take a new copy. If that differs too, compare the source's members with `etcdctl endpoint hashkv --cluster`"
     )]
     Differs { revision: i64, what: String },
     #[error("cannot use the work directory: {0}")]

@@ -141,15 +141,18 @@ impl Session {
         }
         let (revision, leases) = (self.backlog.revision(), self.source.leases().await?);
         let is_current = |copy: &&Verified| copy.revision == revision && copy.leases == leases;
-        if let Some(verified) = self.verified.as_ref().filter(is_current) {
-            return Ok(verified.clone());
+        let unchanged = self.verified.as_ref().filter(is_current).cloned();
+        let is_merged = unchanged.is_some();
+        // The cut-over always compares, because a restored source can reach the same revision again.
+        if let Some(verified) = unchanged.filter(|_| round == Round::Early) {
+            return Ok(verified);
         }
         meter.step(format!("verifying the copy at revision {revision} against the source"));
-        self.merge(leases.clone()).await?;
+        if !is_merged {
+            self.merge(leases.clone()).await?;
+        }
         let keys = self.workspace.run(Workspace::keys).await.map_err(stale_if_damaged)?;
-        let keys = compare(keys, revision, self.state.verified, &mut self.source, meter).await?;
-        self.state.verified = Some(revision);
-        self.workspace.save(&self.state)?;
+        let keys = compare(keys, revision, &mut self.source, meter).await?;
         let count = leases.len();
         let text = format!("verified at revision {revision}: {keys} keys and {count} leases");
         let fields = json!({ "revision": revision, "keys": keys, "leases": count });
@@ -219,7 +222,7 @@ impl Session {
             self.source.read(async |member| receive(member, cluster, workspace, meter).await);
         let bytes = received.await?;
         let base = self.workspace.run(Workspace::finish).await.map_err(stale_if_damaged)?;
-        (self.state.access, self.state.verified) = (Some(access), None);
+        self.state.access = Some(access);
         self.workspace.save(&self.state)?;
         (self.base, self.backlog) = (Some(base), Backlog::new(Recording::new(base, 0)));
         (self.unmerged_bytes, self.verified) = (0, None);

@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 use tls::ClientTls;
 use tokio::time::{Instant, sleep, timeout};
 use wire::{
-    etcdserverpb::ResponseHeader,
+    etcdserverpb::{RangeRequest, ResponseHeader},
     leasepb::Lease,
     mvccpb::{Event, event::EventType},
 };
@@ -27,7 +27,7 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The timeout of a read that only shows whether a member serves.
 const PROBE_MAX: Duration = Duration::from_secs(8);
-pub(super) const CONCURRENT_READS: usize = 32;
+const CONCURRENT_READS: usize = 32;
 const AUTH_REVISION_METRIC: &str = "etcd_debugging_auth_revision ";
 
 pub(super) struct Source {
@@ -182,10 +182,9 @@ impl Source {
         before: &Observation,
     ) -> Result<(Observation, Activity), MigrateError> {
         let after = self.observe().await?;
-        let only_deletions = only_deletions(&self.members[0], before.revision, after.revision);
-        let has_puts = after.revision > before.revision
-            && timeout(PROBE_MAX, Box::pin(only_deletions)).await != Ok(Some(true));
-        let activity = activity::between(before, &after, has_puts);
+        let has_writes = after.revision > before.revision
+            && Box::pin(only_expiries(&self.members[0], before, &after)).await != Some(true);
+        let activity = activity::between(before, &after, has_writes);
         Ok((after, activity))
     }
 }
@@ -266,18 +265,37 @@ pub(super) fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |pair| pair.mod_revision)
 }
 
-/// Whether the revisions after `after`, up to `until`, only delete keys. `None` if they cannot be read.
-async fn only_deletions(member: &Client, after: i64, until: i64) -> Option<bool> {
-    let mut watch = member.watch_all_in_fragments((after + 1).into()).await.ok()?;
+/// Whether the revisions between the observations only delete keys of leases that have ended. `None` if they cannot be read.
+async fn only_expiries(member: &Client, before: &Observation, after: &Observation) -> Option<bool> {
+    let has_ended = |lease: &i64| before.leases.contains(lease) && !after.leases.contains(lease);
+    let mut watch = member.watch_all_in_fragments((before.revision + 1).into()).await.ok()?;
     loop {
-        let response = watch.next().await.ok().filter(|response| !response.canceled)?;
-        if response.events.iter().any(|event| event.r#type() == EventType::Put) {
+        let response = timeout(PROBE_MAX, watch.next()).await.ok()?;
+        let response = response.ok().filter(|response| !response.canceled)?;
+        let events = response.events.iter().filter(|it| revision_of(it) <= after.revision);
+        if events.clone().any(|event| event.r#type() == EventType::Put) {
             return Some(false);
         }
-        if !response.fragment && response.events.last().map(revision_of) >= Some(until) {
+        let lookups: Vec<_> = events.map(|event| lease_before(member, event)).collect();
+        let leases: Vec<Option<i64>> =
+            stream::iter(lookups).buffer_unordered(CONCURRENT_READS).collect().await;
+        if !leases.into_iter().collect::<Option<Vec<i64>>>()?.iter().all(has_ended) {
+            return Some(false);
+        }
+        if !response.fragment && response.events.last().map(revision_of) >= Some(after.revision) {
             return Some(true);
         }
     }
+}
+
+/// The lease that a key had just before it was deleted, or 0 if it had none.
+async fn lease_before(member: &Client, deletion: &Event) -> Option<i64> {
+    let request = RangeRequest {
+        key: deletion.kv.as_ref()?.key.clone(),
+        revision: revision_of(deletion) - 1,
+        ..RangeRequest::default()
+    };
+    Some(member.range(request).await.ok()?.kvs.first()?.lease)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use client::AlarmKind;
 use serde::Serialize;
 use spec::ClusterSpec;
 
-use super::{error::MigrateError, source::Source};
+use super::{error::MigrateError, manager_user, source::Source};
 use crate::{
     meter::Meter,
     outcome::{Failure, REFUSED},
@@ -89,11 +89,13 @@ impl Survey {
                 "source: cluster {cluster_id}, etcd {version}, {members} members, revision {revision}, {size}, authentication {auth}"
             ));
         }
-        let has_certificate = |node: &spec::NodeSpec| {
-            node.flags.get("client-cert-auth").is_some_and(|it| it == "true")
-        };
-        let has_user = spec.auth.is_some() || spec.nodes.iter().all(has_certificate);
+        let has_user =
+            spec.auth.is_some() || spec.nodes.iter().all(manager_user::reads_certificates);
         let notes = [
+            (
+                self.alarms.contains(&AlarmKind::Nospace),
+                "warning: the source has a NOSPACE alarm, so it rejects writes. The alarm is not carried over. Check that `quota-backend-bytes` in the spec leaves space to grow",
+            ),
             (
                 self.v2_keys == V2Keys::Present,
                 "warning: the source has v2 keys, which are NOT migrated. Move their clients to API v3 first, for example with `etcdctl migrate` of etcd 3.4",
@@ -118,6 +120,19 @@ impl Survey {
         notes.iter().filter(|(applies, _)| *applies).for_each(|(_, text)| meter.note(text));
     }
 
+    /// Refuses a source whose users would lock the manager out of the new cluster.
+    pub(super) async fn check_user(
+        &self,
+        spec: &ClusterSpec,
+        source: &mut Source,
+        meter: &mut Meter,
+    ) -> Result<(), MigrateError> {
+        if !self.auth_enabled {
+            return Ok(());
+        }
+        manager_user::check(spec, &self.users, source, meter).await
+    }
+
     /// Refuses a source whose data would not work in the new cluster.
     pub(super) fn check(&self, spec: &ClusterSpec) -> Result<(), Failure> {
         let quotas = spec.nodes.iter().map(|node| {
@@ -127,7 +142,7 @@ impl Survey {
                 Some(quota) => u64::try_from(quota).unwrap_or(u64::MAX),
             }
         });
-        let is_unknown = |user: &&String| self.auth_enabled && !self.users.contains(user);
+
         let [oldest, .., newest] = Release::KNOWN;
         let text = if !Release::parse(&self.version).is_some_and(|it| Release::KNOWN.contains(&it))
         {
@@ -140,10 +155,6 @@ impl Survey {
                 "it holds {}, but the new cluster's quota is {}. Raise `quota-backend-bytes` in the spec",
                 shown_bytes(self.data_bytes),
                 shown_bytes(quota)
-            )
-        } else if let Some(user) = spec.auth.as_ref().map(|auth| &auth.user).filter(is_unknown) {
-            format!(
-                "it has no user {user:?}, which `[auth]` in the spec names. The new cluster gets the source's users, so name one with the role `root`"
             )
         } else {
             return Ok(());
@@ -186,15 +197,13 @@ mod tests {
 
     #[test]
     fn a_source_that_would_not_work_in_the_new_cluster_is_refused() {
-        let mut spec = crate::fixture::spec(3, "");
-        spec.auth = Some(spec::AuthSpec { user: "root".to_owned(), password_file: "/p".into() });
+        let spec = crate::fixture::spec(3, "");
         assert_eq!(survey().check(&spec), Ok(()));
         for unfit in [
             Survey { version: "3.2.26".to_owned(), ..survey() },
             Survey { version: "3.8.0".to_owned(), ..survey() },
             Survey { alarms: vec![AlarmKind::Corrupt], ..survey() },
             Survey { data_bytes: 9 << 30, ..survey() },
-            Survey { users: vec!["admin".to_owned()], ..survey() },
         ] {
             assert_eq!(unfit.check(&spec).map_err(|it| it.code), Err(REFUSED), "{unfit:?}");
         }

@@ -1,9 +1,13 @@
 //! The new cluster: checks that it is empty and able to receive the copy, and opens it.
 
-use std::{path::Path, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use base::{ClusterId, versions::Release};
-use spec::{ClusterSpec, Loaded};
+use client::ClientOptions;
+use spec::{ClusterSpec, Launch, Loaded};
 use tonic::transport::Channel;
 use wire::agentpb::{RecoverRequest, agent_client::AgentClient};
 
@@ -27,6 +31,8 @@ pub(super) struct Target {
     destination: Destination,
     agent: AgentClient<Channel>,
     source: ClusterId,
+    /// The path of this program.
+    manager: PathBuf,
 }
 
 impl Target {
@@ -34,8 +40,9 @@ impl Target {
         destination: Destination,
         agent: AgentClient<Channel>,
         source: ClusterId,
+        manager: PathBuf,
     ) -> Self {
-        Self { destination, agent, source }
+        Self { destination, agent, source, manager }
     }
 
     pub(super) async fn form(
@@ -62,6 +69,11 @@ impl Target {
         let mut warnings = Vec::new();
         if !status.awaits_restore {
             warnings.push("note: the new cluster is empty but already serves. Keep clients away from it until the migration has finished".to_owned());
+            if let Err(reason) = Box::pin(self.leases()).await {
+                warnings.push(format!(
+                    "warning: cannot list the new cluster's leases, which the migration would remove: {reason}"
+                ));
+            }
         }
         let versions = status.members.iter().filter_map(|member| member.version.as_deref());
         let oldest = versions.min_by_key(|version| Release::parse(version));
@@ -102,7 +114,26 @@ impl Target {
             );
             return Err(Failure::new(REFUSED, text));
         }
+        if !status.awaits_restore && Box::pin(self.leases()).await.is_ok_and(|count| count > 0) {
+            return Err(holds_data(name, "leases"));
+        }
         Ok(status)
+    }
+
+    /// Counts the cluster's leases, which change no revision. The agents do not report them, so this asks a member.
+    async fn leases(&mut self) -> Result<usize, String> {
+        let lineage = connect::lineage(&mut self.agent).await.map_err(|it| it.text)?;
+        let applied = connect::applied_spec(&mut self.agent, "").await.map_err(|it| it.text)?;
+        let (Some(lineage), Some(applied)) = (lineage, applied) else { return Ok(0) };
+        let loaded = spec::parse(applied.source.as_ref(), &applied.text);
+        let spec = loaded.map_err(|it| it.to_string())?.spec;
+        let launch = |node| spec::launch(&spec, node, &lineage, &self.manager);
+        let launches: Vec<Launch> = spec.nodes.iter().map(launch).collect();
+        let client = host::cluster_client(&launches, ClientOptions::default());
+        let client = client.map_err(|it| it.to_string())?;
+        // A member lists leases from its own state, which this read brings up to date.
+        client.revision().await.map_err(|it| it.to_string())?;
+        client.leases().await.map(|leases| leases.len()).map_err(|it| it.to_string())
     }
 
     pub(super) async fn check_upload(&mut self, bytes: u64) -> Result<(), Failure> {

@@ -38,8 +38,7 @@ pub(super) struct State {
     pub(super) source: ClusterId,
     /// The source's users and roles just before the snapshot. `None` while there is no usable copy.
     pub(super) access: Option<Access>,
-    /// The revision at which the copy was last found equal to the source.
-    pub(super) verified: Option<i64>,
+
     /// Recorded before the agents are asked to restore the copy.
     pub(super) opening: Option<Opening>,
 }
@@ -55,7 +54,7 @@ pub(super) struct Opening {
 
 impl State {
     pub(super) const fn new(source: ClusterId) -> Self {
-        Self { schema: SCHEMA, source, access: None, verified: None, opening: None }
+        Self { schema: SCHEMA, source, access: None, opening: None }
     }
 }
 

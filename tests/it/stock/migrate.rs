@@ -1,5 +1,6 @@
 //! `migrate` from unmanaged clusters: under load, across interruptions, and against sources that change in other ways.
 
+mod restored;
 mod variants;
 
 use std::{
@@ -20,6 +21,7 @@ use wire::{
 };
 
 use crate::harness::{
+    api::Api,
     child::Process,
     cluster::{Cluster, READY},
     ctl,
@@ -206,6 +208,10 @@ async fn a_compaction_or_a_new_user_needs_a_new_snapshot_and_another_cluster_is_
     migrate(&target, &target.endpoints(), "--dry-run", 5)?;
     migrate(&target, &target.endpoints().replace("127.0.0.1", "localhost"), "--dry-run", 5)?;
     migrate(&target, &format!("{from},{}", other.endpoints()), "--dry-run", 5)?;
+    let mut leases = Api::with_timeout(&target.urls()[0], READY)?.lease;
+    leases.lease_grant(LeaseGrantRequest { id: 1, ttl: 600 }).await?;
+    migrate(&target, &from, "--dry-run", 5).context("a lease counts as data")?;
+    leases.lease_revoke(LeaseRevokeRequest { id: 1 }).await?;
     migrate(&target, &from, "--work-dir data", 2)?;
     ensure!(migrate(&target, &from, "--yes", 6)?.has("snapshot"));
     migrate(&target, &other.endpoints(), OPEN, 5)?;

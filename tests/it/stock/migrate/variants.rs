@@ -208,3 +208,43 @@ async fn soak_at_a_terminal_only_a_true_confirmation_opens_the_cluster() -> Resu
     ensure!(status?.success(), "{}", printed());
     assert_migrated(&old, &connect(&target.urls()[0])?).await
 }
+
+/// etcd 3.4 crashes on log entries of calls that only 3.5 has.
+#[tokio::test(flavor = "multi_thread")]
+async fn soak_a_source_in_the_middle_of_an_upgrade_keeps_all_its_members() -> Result<()> {
+    let mut source = Cluster::start_mixed(&[Kind::Real35, Kind::Real34, Kind::Real34], &[]).await?;
+    let (url, target) = (source.nodes[0].url(), target_of(Kind::Ours, 1, AUTH)?);
+    lease(&source, 1, 600, "kept").await?;
+    ctl::shell(Version::V35, &url, &format!("export ETCDCTL_COMMAND_TIMEOUT=30s; {ENABLE}"))?;
+    migrate(&target, &url, &format!("{LOGIN} {OPEN}"), 0)?;
+    let new = login(&target.urls()[0], "root", "secret")?;
+    assert_migrated(&login(&url, "root", "secret")?, &new).await?;
+    ensure!(source.nodes.iter_mut().all(crate::harness::cluster::Node::is_alive));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_manager_that_could_not_log_in_to_the_new_cluster_is_refused() -> Result<()> {
+    let source = Cluster::start(Kind::Real35, 1, &["--bcrypt-cost=4"]).await?;
+    let (url, target) = (source.endpoints(), target_of(Kind::Ours, 1, AUTH)?);
+    ctl::shell(Version::V35, &url, &format!("export ETCDCTL_COMMAND_TIMEOUT=30s; {ENABLE}"))?;
+    let check = |extra: &str, code| {
+        target.write_spec(extra)?;
+        migrate(&target, &url, &format!("{LOGIN} --dry-run"), code).map(drop)
+    };
+    disk::replace(&RealDisk, &target.root().join("old"), b"old\n")?;
+    check(AUTH, 0)?;
+    for user in ["root", "app", "absent"] {
+        check(&format!("[auth]\nuser = \"{user}\"\npassword-file = \"old\"\n"), 5)?;
+    }
+    for (name, code) in [("root", 0), ("app", 5), ("absent", 5)] {
+        let issue = format!(
+            "cd {}; openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout n.key -out n.pem -subj /CN={name} -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE",
+            target.root().display()
+        );
+        ctl::shell(Version::V35, "", &issue)?;
+        let files = "cert-file = \"n.pem\"\nkey-file = \"n.key\"\ntrusted-ca-file = \"n.pem\"";
+        check(&format!("[tls]\nmode = \"files\"\n{files}\n"), code)?;
+    }
+    Ok(())
+}
