@@ -1,4 +1,4 @@
-//! `backup diff`: compares the keys at two points, and lists the revisions between them. It reads backups only.
+//! `backup diff`: compares the keys at two points, and lists the revisions between them. It reads keys from backups only.
 
 mod deletions;
 mod net;
@@ -11,10 +11,12 @@ use std::{
 
 use backup::{Activity, BackupId, Window};
 use clap::Args;
+use spec::ClusterSpec;
 
 use self::{deletions::Deletions, net::NetChange};
 use crate::{
     chosen::{Which, moment},
+    connect,
     exact::{self, State},
     key_text::{Prefix, escape},
     listed::{Known, Where, listed_of_one, spec_of},
@@ -103,10 +105,12 @@ pub(crate) async fn diff(
     environment: &Environment,
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
+    let spec = spec_of(&arguments.place).await.ok();
+    // Ask before the listing, which has the agent store all earlier writes.
+    let current = Box::pin(current_revision(arguments, spec.as_ref())).await;
     let known = listed_of_one(&arguments.place, environment, screen).await?;
     let mut comparison = Comparison::locate(arguments, &known, environment.clock.wall())?;
     let Comparison { since, until, prefix, .. } = &mut comparison;
-    let spec = spec_of(&arguments.place).await.ok();
     let scratch = exact::scratch(spec.as_ref(), since.bytes + until.bytes, environment)?;
     let mut meter = Meter::new(arguments.output, environment.clock.clone());
     let mut old =
@@ -114,7 +118,11 @@ pub(crate) async fn diff(
     let mut new =
         until.read(prefix, &scratch, &mut meter).map_err(|it| for_option("--until", it))?;
     print::range(since, until, prefix, &mut meter);
-    if let Some(note) = until.note.as_ref().filter(|_| arguments.until.is_none()) {
+    let unrecorded = current.filter(|current| *current > until.revision).map(|current| {
+        let last = until.revision;
+        format!("The cluster is at revision {current}; writes after revision {last} are not recorded yet and are not shown")
+    });
+    if let Some(note) = until.note.clone().or(unrecorded).filter(|_| arguments.until.is_none()) {
         meter.note(&format!(
             "{note}. Run `etcd-manager backup create` to include the current state."
         ));
@@ -137,6 +145,14 @@ pub(crate) async fn diff(
     comparison.suggest_restores(history, &net, &mut meter);
     print::end(&mut meter);
     Ok(Outcome::Done)
+}
+
+/// The revision of the running cluster, if the comparison should end at its latest state and an agent answers.
+async fn current_revision(arguments: &Diff, spec: Option<&ClusterSpec>) -> Option<i64> {
+    let spec = spec.filter(|_| arguments.until.is_none() && arguments.place.from.is_none())?;
+    let mut agent = connect::find_agent(spec, &arguments.place.reach).await?;
+    let status = connect::status(&mut agent).await.ok()?;
+    status.members.iter().filter_map(|member| member.revision).max()
 }
 
 /// The result of reading the deltas between the two states.

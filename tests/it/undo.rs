@@ -192,9 +192,27 @@ async fn a_deleted_prefix_is_found_and_restored_on_etcd_node() -> Result<()> {
 
 #[tokio::test]
 async fn a_deleted_prefix_is_found_and_restored_on_stock_etcd() -> Result<()> {
-    for kind in [Kind::Real34, Kind::Real35, Kind::Real36, Kind::Real37] {
+    for kind in [Kind::Real33, Kind::Real34, Kind::Real35, Kind::Real36, Kind::Real37] {
         a_deleted_prefix_is_found_and_restored(kind).await.with_context(|| format!("{kind:?}"))?;
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_diff_reports_writes_that_are_not_recorded() -> Result<()> {
+    let managed = Managed::new(1, "[backup]\nto = \"backups\"\ndeltas = false\nverify = false\n")?;
+    managed.ended(&["apply"], 0)?;
+    await_revision(&managed, 1)?;
+    let revision = Api::with_timeout(&managed.urls()[0], SOON)?.put("/app/1", "new").await?;
+    let diff = json_lines(&managed, "backup diff", 0)?;
+    assert_eq!(first(&diff, "range")?["until"]["revision"], 1);
+    let note = first(&diff, "note")?.to_string();
+    ensure!(note.contains(&format!("revision {revision}")), "{note}");
+
+    run(&managed, "backup create", 0)?;
+    let diff = json_lines(&managed, "backup diff", 0)?;
+    assert_eq!(first(&diff, "net")?["created"], 1);
+    ensure!(first(&diff, "note").is_err(), "{diff:#?}");
     Ok(())
 }
 
