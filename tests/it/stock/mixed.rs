@@ -13,6 +13,7 @@ use crate::harness::{
 
 /// etcd 3.4 panics on the log entry that 3.5 writes for an `AuthStatus` call.
 #[test]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator editing the spec")]
 fn polling_access_control_does_not_crash_a_3_4_member_next_to_3_5() -> Result<()> {
     let binary = |kind| anyhow::Ok(format!("binary = \"{}\"\n", oracle::server(kind)?.display()));
     let backup = "[backup]\nto = \"backups\"\nevery = \"9h\"\ndelta-every = \"1s\"\n";
