@@ -59,6 +59,12 @@ pub(crate) struct Adopt {
     /// CA file, on each host, for members that serve TLS without a trusted CA of their own
     #[arg(long, value_name = "FILE")]
     trusted_ca_file: Option<PathBuf>,
+    /// etcd user with the root role, for the generated spec of a cluster with authentication
+    #[arg(long, value_name = "NAME", requires = "password_file", conflicts_with_all = ["undo", "stopped"])]
+    user: Option<String>,
+    /// File, on each host, with that user's password
+    #[arg(long, value_name = "FILE", requires = "user")]
+    password_file: Option<PathBuf>,
     /// Time limit; with --restart, for each node
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
     timeout: Duration,

@@ -2,19 +2,15 @@
 //! configuration, their cluster's member list, and the files that start them at boot.
 
 pub(crate) mod local;
+mod member_list;
 pub(crate) mod orphans;
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::path::{Path, PathBuf};
 
-use base::flags;
-use client::{ClientError, ClientOptions};
 use disk::Disk;
 use plan::{Fact, Member};
 use serde::{Deserialize, Serialize};
-use spec::{DataPlace, FoundNode, Launch, Lineage, host_and_port, tls::MANAGER_TRUSTS};
+use spec::{DataPlace, FoundNode, Lineage, host_and_port};
 use supervise::{
     found::{self, FoundProcess},
     process::{FileStamp, data_dir_owner},
@@ -23,14 +19,12 @@ use supervise::{
 use crate::{
     boot::{self, RestoreRefusal},
     host::Host,
-    member_client::{self, ConnectError},
     storage::data_dir,
 };
 
-/// Timeout for a request to a member.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+pub use member_list::{MemberListError, check_login};
 
-/// Why a running member, or the member list of its cluster, cannot be read.
+/// Why a running member cannot be read.
 #[derive(Debug, thiserror::Error)]
 enum DiscoveryError {
     #[error("pid {pid}: cannot read the member's WAL in {place}")]
@@ -39,10 +33,6 @@ enum DiscoveryError {
         "etcd with pid {pid} runs in a container or a separate mount namespace, where the agent could not restart it. Move its cluster with `etcd-manager migrate --from URL cluster.toml`"
     )]
     Contained { pid: i32 },
-    #[error(transparent)]
-    Connect(#[from] ConnectError),
-    #[error("{0}")]
-    Request(Box<ClientError>),
 }
 
 /// A running etcd member on this host.
@@ -86,6 +76,12 @@ pub struct FoundMember {
     /// Whether its binary's path now leads to another file.
     #[serde(default)]
     pub is_binary_replaced: bool,
+    /// Whether it lists the members only to a client that logs in.
+    #[serde(default)]
+    pub needs_login: bool,
+    /// Its configuration file, if that was modified after the process started.
+    #[serde(default)]
+    pub edited_file: Option<PathBuf>,
 }
 
 /// A member of another cluster on the same host.
@@ -199,17 +195,20 @@ async fn member(
     process: FoundProcess,
     trusted: Option<&PathBuf>,
 ) -> Result<FoundMember, DiscoveryError> {
-    let FoundProcess { process, node, left_out } = process;
+    let FoundProcess { process, node, left_out, edited_file } = process;
     let place = DataPlace { data_dir: node.data_dir.clone(), wal_dir: node.wal_dir.clone() };
     let (cluster, member) = data_dir::held(disk, &place)
         .ok_or(DiscoveryError::UnreadableWal { pid: process.pid, place })?;
     let state_dir = host.map(|host| host.settings.state_dir.as_path());
     let starters = boot::of_others(state_dir, &node.name, &node.data_dir, Some(process.pid));
     let address = host.and_then(Host::name).unwrap_or("127.0.0.1");
+    let (members, needs_login) = member_list::read(&node, address, trusted).await;
     Ok(FoundMember {
         pid: process.pid,
         ids: (cluster.get(), member.get()),
-        members: members(&node, address, trusted).await.map_err(|error| error.to_string()),
+        members: members.map_err(|error| error.to_string()),
+        needs_login,
+        edited_file,
         hindrance: boot::hindrance(&starters, process.pid)
             .or_else(|| host.and_then(|host| Some(host.permits_found(&node).err()?.to_string()))),
         kept_starters: match host {
@@ -264,32 +263,4 @@ async fn kept_starters(host: &Host, node: &FoundNode) -> Result<Vec<PathBuf>, Re
         files.push(file);
     }
     Ok(files)
-}
-
-async fn members(
-    node: &FoundNode,
-    address: &str,
-    trusted: Option<&PathBuf>,
-) -> Result<Vec<Member>, DiscoveryError> {
-    let urls = [
-        ("listen-client-urls", node.urls("listen-client-urls")),
-        ("advertise-client-urls", node.client_urls_on(address)),
-    ];
-    let urls = urls.map(|(name, urls)| (name.to_owned(), urls.join(",")));
-    let flags = node.flags.clone().into_iter().chain(urls);
-    let flags =
-        flags.filter_map(|(name, value)| Some((flags::find(&name)?.environment_name(), value)));
-    let trusted = trusted.map(|file| (MANAGER_TRUSTS.to_owned(), file.display().to_string()));
-    let launch = Launch {
-        binary: node.binary.clone(),
-        user: None,
-        environment: flags.chain(trusted).collect(),
-    };
-    let options = ClientOptions { request_timeout: ANSWER_MAX, ..ClientOptions::default() };
-    let client = member_client::node_client(&[launch], options)?;
-    // etcd 3.4 answers a member list from local state, so first check that the member has a quorum.
-    client.health().await.map_err(|error| DiscoveryError::Request(error.into()))?;
-    let members =
-        client.member_list(true).await.map_err(|error| DiscoveryError::Request(error.into()))?;
-    Ok(members.into_iter().map(member_client::listed).collect())
 }

@@ -87,6 +87,8 @@ pub struct FoundProcess {
     pub node: FoundNode,
     /// The flags, variables and configuration keys that are unknown or have no effect.
     pub left_out: Vec<String>,
+    /// Its configuration file, if that was modified after the process started.
+    pub edited_file: Option<PathBuf>,
 }
 
 /// The visible processes that have an etcd database open.
@@ -155,6 +157,10 @@ pub async fn read(pid: i32) -> Result<FoundProcess, ReadProcessError> {
     let version = version_in(&version).ok_or(ReadProcessError::NoVersion { pid })?;
     let unsupported = |error| ReadProcessError::Settings { pid, error };
     let (given, left_out) = settings(etcd, &words, &variables, &folder).map_err(unsupported)?;
+    let edited_file = flags::read_arguments_of(etcd, words.get(1..).unwrap_or_default())
+        .ok()
+        .and_then(|read| config_file(&read.given, &variables, &folder))
+        .filter(|file| is_newer(file, &process));
     let absolute =
         |flag: &str| Some(given.text(flag)).filter(|it| !it.is_empty()).map(|it| folder.join(it));
     let node = FoundNode {
@@ -175,7 +181,7 @@ pub async fn read(pid: i32) -> Result<FoundProcess, ReadProcessError> {
     if !process.is_alive().unwrap_or(false) {
         return Err(ReadProcessError::Exited { pid });
     }
-    Ok(FoundProcess { process, node, left_out })
+    Ok(FoundProcess { process, node, left_out, edited_file })
 }
 
 /// The regular file that receives a process's stdout or stderr. `None` for a pipe, as under a shim.
@@ -212,6 +218,22 @@ pub fn version_in(text: &str) -> Option<String> {
     version.starts_with(|it: char| it.is_ascii_digit()).then(|| version.to_owned())
 }
 
+fn config_file(
+    arguments: &Given,
+    variables: &BTreeMap<String, String>,
+    folder: &Path,
+) -> Option<PathBuf> {
+    let variable = variables.get("ETCD_CONFIG_FILE").map_or("", String::as_str);
+    let files = [arguments.text("config-file"), variable];
+    files.iter().find(|file| !file.is_empty()).map(|file| folder.join(file))
+}
+
+/// Whether a file was modified after a process started. The start time is only approximate.
+fn is_newer(file: &Path, process: &ProcessId) -> bool {
+    let age = fs::metadata(file).and_then(|it| it.modified()).ok().and_then(|it| it.elapsed().ok());
+    age.zip(process.uptime()).is_some_and(|(age, uptime)| age + Duration::from_secs(1) < uptime)
+}
+
 /// Returns the effective settings, and the names of those that are unknown or have no effect. As in
 /// etcd, a configuration file overrides everything else, and a flag overrides its variable.
 fn settings(
@@ -222,10 +244,7 @@ fn settings(
 ) -> Result<(Given, Vec<String>), SettingsError> {
     let read = flags::read_arguments_of(etcd, words.get(1..).unwrap_or_default())
         .map_err(|it| SettingsError::Flags { problem: it.text })?;
-    let variable = variables.get("ETCD_CONFIG_FILE").map_or("", String::as_str);
-    let files = [read.given.text("config-file"), variable];
-    if let Some(file) = files.iter().find(|file| !file.is_empty()) {
-        let file = folder.join(file);
+    if let Some(file) = config_file(&read.given, variables, folder) {
         let text = fs::read_to_string(&file)
             .map_err(|error| SettingsError::ReadFile { file: file.clone(), error })?;
         let (given, notes) = flags::read_file_of(etcd, &text)

@@ -56,6 +56,8 @@ pub(crate) enum AdoptError {
     NoLocalMember { host: String, problems: Vec<String> },
     #[error("{0}")]
     MemberList(String),
+    #[error("cannot log in to the cluster: {0}")]
+    Login(#[from] host::MemberListError),
     #[error("{}", .0.join("; "))]
     MembersDiffer(Vec<String>),
     /// The plan to start the adopted nodes is refused or blocked.
@@ -220,12 +222,16 @@ async fn members(
     let trusted = spec.nodes.iter().find_map(|node| node.environment.get(MANAGER_TRUSTS));
     let disk = &*cluster.host.settings.disk;
     let host = &cluster.host;
-    let (found, trouble) = host::find_members(disk, Some(host), trusted.map(PathBuf::from)).await;
+    let trusted = trusted.map(PathBuf::from);
+    let (found, trouble) = host::find_members(disk, Some(host), trusted.clone()).await;
     let member = found.into_iter().find(|member| member.ids.0 == id.get());
     let Some(member) = member else {
         let host = host.name().unwrap_or("this host").to_owned();
         return Err(AdoptError::NoLocalMember { host, problems: trouble });
     };
+    if member.needs_login {
+        host::check_login(host, &member.node, trusted.as_ref(), spec.auth.as_ref()).await?;
+    }
     member.members.map_err(AdoptError::MemberList)
 }
 

@@ -38,9 +38,17 @@ impl Draft {
         environment: &Environment,
     ) -> Result<Self, Failure> {
         let file = std::path::absolute(arguments.spec.file())?;
+        let needs_login = members.iter().any(|member| member.found.needs_login);
         // An empty file counts as absent: `adopt --dry-run > cluster.toml` creates one.
         if fs::metadata(&file).is_ok_and(|found| found.len() > 0) {
             let loaded = spec::load(&file)?;
+            if loaded.spec.auth.is_none() && (needs_login || arguments.user.is_some()) {
+                let text = format!(
+                    "cannot adopt: {} is used unchanged, and names no etcd user. Set `user` and `password-file` under [auth] in it (docs/operations/authentication.md)",
+                    file.display()
+                );
+                return Err(Failure::new(REFUSED, text));
+            }
             return Ok(Self { file, loaded, is_new: false });
         }
         let nodes = members.iter().map(|member| ListedNode {
@@ -72,7 +80,8 @@ impl Draft {
         let refused = |reason: String| {
             Failure::new(REFUSED, format!("cannot generate a spec for this cluster: {reason}"))
         };
-        let text = describe(&nodes.collect::<Vec<_>>(), &around).map_err(refused)?;
+        let text = describe(&nodes.collect::<Vec<_>>(), &around).map_err(refused)?
+            + &auth_table(arguments, needs_login)?;
         let loaded = spec::parse(&file, &text).map_err(|errors| refused(reasons(&errors)))?;
         Ok(Self { file, loaded, is_new: true })
     }
@@ -169,6 +178,17 @@ impl Draft {
     }
 }
 
+/// The `[auth]` table of a generated spec.
+fn auth_table(arguments: &Adopt, needs_login: bool) -> Result<String, Failure> {
+    let Some((user, file)) = arguments.user.as_deref().zip(arguments.password_file.as_ref()) else {
+        let text = "cannot adopt: the cluster has authentication enabled. Write the password of a user with the root role to a file on each host, with mode 600, and pass --user NAME --password-file FILE";
+        return if needs_login { Err(Failure::new(REFUSED, text)) } else { Ok(String::new()) };
+    };
+    let file = std::path::absolute(file)?;
+    let (user, file) = (toml::Value::from(user), toml::Value::from(&*file.to_string_lossy()));
+    Ok(format!("\n[auth]\nuser = {user}\npassword-file = {file}\n"))
+}
+
 /// The errors in a generated spec, without positions in a file that the user does not have.
 fn reasons(errors: &SpecErrors) -> String {
     let reasons: BTreeSet<&str> = errors.diagnostics.iter().map(|it| it.reason.as_str()).collect();
@@ -200,6 +220,12 @@ fn about(member: &Adoptee) -> String {
             "\n    warning: {} was replaced after this process started, and any restart runs the new file, even after a crash. Check its `--version`. Unless you intend that upgrade, reinstall etcd {} first",
             node.binary.display(),
             node.version
+        ));
+    }
+    if let Some(file) = &found.edited_file {
+        text.push_str(&format!(
+            "\n    warning: {} was modified after this process started. The spec follows the file, so the next restart may change settings. Check that you intend those in the file",
+            file.display()
         ));
     }
     for file in &found.starters {

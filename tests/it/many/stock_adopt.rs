@@ -128,6 +128,27 @@ fn two_clusters_with_one_token_are_adopted_separately() -> Result<()> {
 }
 
 #[test]
+fn a_cluster_with_passwords_is_adopted_with_a_working_login_only() -> Result<()> {
+    let site = Site::new(1, Version::V37)?;
+    site.shell(15, "printf 'data-dir: %s/main\\nbcrypt-cost: 4\\n' $DISK >$DISK/etcd.yml")?;
+    site.daemon(15, "$ETCD --config-file $DISK/etcd.yml")?;
+    let is_edited = |said: &Said| said.err.contains("etcd.yml");
+    ensure!(!is_edited(&site.until(0, "adopt --dry-run")?));
+    site.shell(
+        15,
+        "${ETCD}ctl user add root:secret; ${ETCD}ctl auth enable; cd $DISK; umask 077
+         echo secret >right; echo guess >wrong; sleep 1; touch etcd.yml",
+    )?;
+    let login = |file| format!("--user root --password-file {}", site.disk.join(file).display());
+    site.until(5, "adopt main.toml --dry-run")?;
+    ensure!(is_edited(&site.run(&format!("adopt main.toml {} --dry-run", login("right")))?));
+    site.until(5, &format!("adopt main.toml {}", login("wrong")))?;
+    site.adopt("main.toml", &login("right"))?;
+    site.run("adopt main.toml --undo")?;
+    Ok(())
+}
+
+#[test]
 fn a_container_is_refused_even_next_to_an_adoptable_member() -> Result<()> {
     let site = Site::new(1, Version::V35)?;
     site.daemon(15, &format!("$ETCD {}", alone("native", 2383)))?;
