@@ -58,7 +58,9 @@ pub use tasks::error::TaskError;
 pub use tasks::leader::{LeaderTransferError, MOVE_LEADER_MAX, MOVE_LEADER_PAUSE, hand_over};
 
 pub use recovery::promise::follow_fences;
-pub use recovery::rebuild::{ImageFacts, LogImage, Salvager, SeedLog, image_pieces, rebuild_bytes};
+pub use recovery::rebuild::{
+    ImageFacts, LogImage, Salvager, SeedLog, image_pieces, rebuild_bytes, recovery_token,
+};
 pub use recovery::scratch_member::{Restored, StoreFacts, try_backup};
 pub use recovery::voters::{
     VoterPreview, attempt_author, pretended_attempt, preview_voters, recovery_question,

@@ -80,7 +80,7 @@ fn disk_error(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) ->
 
 /// How many entries the source's cluster is assumed to have added, at most, after the source was
 /// made.
-const INDEX_MARGIN: u64 = 10_000_000_000;
+const INDEX_MARGIN: u64 = 1_000_000_000_000;
 
 /// Options of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

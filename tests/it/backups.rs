@@ -2,6 +2,7 @@
 //! files and unusable directories.
 
 mod encrypted;
+mod identity;
 mod load;
 mod new;
 mod object_stores;

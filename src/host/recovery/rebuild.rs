@@ -11,6 +11,7 @@
 mod fetch;
 mod image;
 mod install;
+mod numbering;
 mod seed_log;
 mod stage;
 
@@ -28,6 +29,7 @@ pub(crate) use fetch::StageOrder;
 pub use fetch::image_pieces;
 pub(crate) use image::image;
 pub(crate) use install::install;
+pub use numbering::recovery_token;
 pub use seed_log::{ImageFacts, LogImage, Salvager, SeedLog};
 
 pub(crate) use stage::stage;

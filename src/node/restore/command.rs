@@ -41,7 +41,7 @@ Usage:
     Raise the revision by N and mark all earlier revisions as compacted, so that clients that saw newer revisions than
     SOURCE contains never see the revision go back. The two flags must be used together.
   --bump-index N
-    Start the raft log above index N, and at least 10000000000 above the index of SOURCE. N must be the same for all members.
+    Start the raft log above index N, and at least 1000000000000 above the index of SOURCE. N must be the same for all members.
     An auth token names a raft index, and stock etcd waits for that index before it rejects a token of the old cluster.
     Choose N above the old cluster's index.
 

@@ -38,7 +38,7 @@ impl RecoveryDriver {
         let lineage = || Identity {
             cluster: evidence.cluster,
             epoch: recovery.attempt.epoch,
-            token: format!("{}-{}", spec.token, recovery.attempt.epoch),
+            token: host::recovery_token(&spec.token, &self.cluster.control.state(), &recovery),
             cluster_id: None,
         };
         if let Some((_, seed)) = recovery.question.begins_with_snapshot(&evidence) {

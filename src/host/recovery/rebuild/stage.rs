@@ -26,18 +26,13 @@ use crate::{
             self, Site,
             fetch::{StageOrder, fetch},
             is_accepted,
+            numbering::{self, BUMP},
         },
         scratch_member::{ScratchMember, stock::StockEtcd},
     },
     storage::scratch::clear,
 };
 
-/// Minimum increase of the revision, so that clients never see it go back even if acknowledged
-/// writes were lost.
-const BUMP: u64 = 1_000_000_000;
-/// Revision range reserved per epoch when restoring a backup. It exceeds one generation's revisions
-/// plus the bumps of recoveries from logs.
-const LINEAGE_REVISIONS: u64 = 1000 * BUMP;
 /// Range of raft indexes reserved per epoch in a cluster that has stock members.
 const LINEAGE_INDEXES: u64 = 1_000_000_000_000;
 
@@ -124,6 +119,9 @@ async fn build(
     let state = host.control.state();
     let image_made = state.recovery.as_ref().and_then(|recovery| recovery.image.as_ref());
     let revision = image_made.map_or(0, |image| image.revision);
+    let least = numbering::least_revision(choice, revision, numbering::earlier(&state));
+    let raise = bump(choice, revision, seen(host, choice, revision))
+        .max(least.saturating_sub(revision.unsigned_abs()));
     let mut arguments = vec![
         "restore".to_owned(),
         format!("--name={name}"),
@@ -131,12 +129,12 @@ async fn build(
         format!("--initial-cluster={}", urls.join(",")),
         format!("--initial-cluster-token={}", choice.lineage.token),
         format!("--initial-advertise-peer-urls={}", own.join(",")),
-        format!("--bump-revision={}", bump(choice, revision, seen(host, choice, revision))),
+        format!("--bump-revision={raise}"),
         "--mark-compacted".to_owned(),
     ];
     arguments.extend(site.staged.wal_dir.iter().map(|dir| format!("--wal-dir={}", dir.display())));
     arguments.extend(stock.as_ref().map(StockEtcd::restore_flag));
-    arguments.extend(index_bump(host, choice).map(|bump| format!("--bump-index={bump}")));
+    arguments.extend(index_bump(host, choice, least).map(|bump| format!("--bump-index={bump}")));
     arguments.push(image.display().to_string());
     let program = Binary::InTree.resolve(&host.settings.manager);
     let made = tokio::task::spawn_blocking(move || {
@@ -153,12 +151,14 @@ async fn build(
 ///
 /// An auth token names the index of its login. Stock etcd waits for that index before it checks the
 /// token, so a client of the old cluster would hang instead of logging in again. All hosts decide
-/// alike, because the evidence is committed.
-fn index_bump(host: &Host, choice: &Choice) -> Option<u64> {
+/// alike, because the evidence is committed. The index follows `least_revision`, which stays above
+/// the generations that came from another cluster's image.
+fn index_bump(host: &Host, choice: &Choice, least_revision: u64) -> Option<u64> {
     let state = host.control.state();
     let mut words = state.recovery.as_ref()?.words.values();
     let has_stock = words.any(|word| matches!(word, VoterReport::Attested(it) if it.is_stock()));
-    has_stock.then(|| choice.lineage.epoch.get().saturating_mul(LINEAGE_INDEXES))
+    has_stock
+        .then(|| choice.lineage.epoch.get().saturating_mul(LINEAGE_INDEXES).max(least_revision))
 }
 
 /// The highest revision that clients may have seen, if the bump has to take it into account. Every host must compute the same value,
@@ -183,8 +183,7 @@ fn unreached(choice: &Choice, revision: i64, highest: i64) -> i64 {
 /// target grows with the epoch, because an aborted generation may lie in between, and a backup may
 /// predate recoveries that bumped too.
 fn bump(choice: &Choice, revision: i64, seen: i64) -> u64 {
-    let of_a_lineage = if choice.is_of_snapshot() { LINEAGE_REVISIONS } else { BUMP };
-    let from = choice.lineage.epoch.get().saturating_mul(of_a_lineage);
+    let from = choice.lineage.epoch.get().saturating_mul(numbering::stride(choice));
     let above = u64::try_from(seen).unwrap_or(0).saturating_add(BUMP);
     from.max(above).saturating_sub(u64::try_from(revision).unwrap_or(0)).max(BUMP)
 }
