@@ -3,10 +3,15 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use control::recovery::{Phase, Recovery};
+use host::MemberReport;
 use lineage::VoterReport;
 use wire::agentpb::progress::Outcome;
 
-use crate::{cluster::Cluster, hosts, progress::ProgressSender};
+use crate::{
+    cluster::Cluster,
+    hosts::{self, HostAnswer},
+    progress::ProgressSender,
+};
 
 /// Poll interval.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
@@ -68,7 +73,8 @@ enum Served {
 
 async fn served(cluster: &Cluster, recovery: &Recovery) -> Served {
     let Ok(Some(spec)) = cluster.spec() else { return Served::NotYet };
-    let observation = hosts::observe(cluster, &spec).await;
+    let answers = hosts::ask_all_hosts(cluster, &spec, None).await;
+    let observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, &spec);
     // Do not rely on the member list: a restored backup may have users that exclude the manager.
     if !observation.nodes.iter().any(plan::NodeObservation::is_healthy) {
         return Served::NotYet;
@@ -97,6 +103,12 @@ async fn served(cluster: &Cluster, recovery: &Recovery) -> Served {
     if *phase != Phase::Closed {
         return Served::NotYet;
     }
+    if answers.iter().flat_map(HostAnswer::reports).any(rejects_writes) {
+        return Served::ByAll(format!(
+            "the cluster serves reads, but its space quota is full, so it rejects writes. Run \
+             `etcd-manager defrag --compact`. See `{report}`"
+        ));
+    }
     let lost = recovery.question.confirmed.iter();
     let lost = lost.filter_map(|member| recovery.question.voters.get(member));
     let lost: Vec<&str> = lost.map(|asked| asked.node.as_str()).collect();
@@ -117,6 +129,12 @@ async fn served(cluster: &Cluster, recovery: &Recovery) -> Served {
          member move NODE --host HOST`; to remove it, run `etcd-manager member remove NODE`",
         lost.join(", ")
     ))
+}
+
+/// Whether the member's quota is full. etcd raises its alarm only at the next write.
+fn rejects_writes(member: &MemberReport) -> bool {
+    let sizes = member.db_bytes.zip(member.quota_bytes.filter(|quota| *quota > 0));
+    host::tells_full_quota(&member.errors) || sizes.is_some_and(|(size, quota)| size >= quota)
 }
 
 /// A learner answers reads, but adds no fault tolerance. The role is unknown if a restored backup locks the manager out.
@@ -152,5 +170,23 @@ fn late(cluster: &Cluster, id: u64, timeout: Duration) -> String {
              finishes; run the same command to follow it",
             held.join(", ")
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_with_a_full_quota_is_not_called_healthy() {
+        let rejects = |db_bytes, quota_bytes, errors: &[&str]| {
+            let errors = errors.iter().map(|error| (*error).to_owned()).collect();
+            let unknown = host::unknown_member("n1");
+            rejects_writes(&MemberReport { db_bytes, quota_bytes, errors, ..unknown })
+        };
+        assert!(rejects(Some(10), Some(100), &["memberID:1 alarm:NOSPACE"]));
+        assert!(rejects(Some(100), Some(100), &[]), "no write has raised the alarm yet");
+        assert!(!rejects(Some(99), Some(100), &[]));
+        assert!(!rejects(Some(99), Some(0), &[]) && !rejects(Some(99), None, &[]));
     }
 }

@@ -225,7 +225,7 @@ pub(crate) fn report(recovery: &Recovery) -> String {
     }
     for (node, built) in &recovery.built {
         if let Built::Installed(place) = built {
-            line(&mut text, &format!("old data of {node}: {place}"));
+            line(&mut text, &format!("{node}: {place}"));
         }
     }
     line(&mut text, "\ntimeline:");

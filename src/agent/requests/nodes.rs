@@ -28,8 +28,8 @@ pub(crate) fn stopped_quorum(state: &ControlState, starting: &BTreeSet<String>) 
         .collect();
     (!stopped.is_empty() && 2 * stopped.len() >= voters.len()).then(|| {
         format!(
-            "the cluster has no quorum because an operator stopped {}. Run `etcd-manager start` \
-             to start all nodes",
+            "an operator stopped {}. If they are still members, the cluster has no quorum without \
+             them: run `etcd-manager start` to start all nodes",
             stopped.join(", ")
         )
     })

@@ -70,7 +70,9 @@ pub(super) fn loss_warning(state: &ControlState, now_ms: u64) -> Option<String> 
     };
     let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ended));
     let id = last.id;
-    Some(format!("recovery {id} finished at {at}; {loss}{SEE_REPORT}{id}`"))
+    Some(format!(
+        "recovery {id} finished at {at}; {loss}. This warning clears after 24 hours{SEE_REPORT}{id}`"
+    ))
 }
 
 /// Whether `warning` comes from [`loss_warning`]. The status document has no codes for warnings.

@@ -7,7 +7,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use base::{Epoch, MemberId};
-use lineage::{Attempt, VoterReport};
+use lineage::{Attempt, Class, VoterReport};
 use spec::{ApplyOptions, Goal, Lineage};
 
 use crate::{
@@ -263,7 +263,14 @@ fn timeline_text(recovery: &Recovery, entry: &RecoveryEntry) -> Option<String> {
             let mut words = recovery.words.clone();
             words.insert(*member, VoterReport::Attested(attestation.clone()));
             let after = Recovery { words, ..recovery.clone() }.evidence();
-            format!("{} is stopped and fenced: {}", name(member), after.class(*member))
+            let data = match after.class(*member) {
+                Class::Live(log) => {
+                    let (term, index) = (log.last.term, log.last.index);
+                    format!("its log is intact and ends at term {term}, index {index}")
+                }
+                class => class.to_string(),
+            };
+            format!("{} is stopped and fenced: {data}", name(member))
         }
         RecoveryEntry::Silent { member, reason, .. } => match recovery.words.get(member) {
             Some(_) => return None,
