@@ -3,11 +3,12 @@
 use base::ClusterId;
 use control::ControlState;
 use plan::{DataDir, Observation};
-use spec::ClusterSpec;
+use spec::{Binary, ClusterSpec};
 
 use crate::status::{Advice, layout::quoted};
 
-/// The next step if the voters' data directories hold another cluster than the recorded one.
+/// The next step if the voters' data directories hold another cluster than the recorded one, or most
+/// are older than recorded. `etcdutl` keeps the cluster ID if it gets the same token and peer URLs.
 pub(super) fn advice(
     state: &ControlState,
     spec: &ClusterSpec,
@@ -18,7 +19,15 @@ pub(super) fn advice(
     let voters: Vec<&str> = lineage.members().collect();
     let dir = |name: &&str| observation.node(name)?.data_dir.known().copied();
     let dirs: Vec<Option<DataDir>> = voters.iter().map(dir).collect();
-    let (at, found) = replacement(lineage.cluster_id(), &dirs)?;
+    let Some((at, found)) = replacement(lineage.cluster_id(), &dirs) else {
+        let node = spec.node(voters.get(outdated(&dirs)?)?);
+        let node = node.filter(|node| node.binary != Binary::InTree)?;
+        return Some(Advice::manual(format!(
+            "most data directories are older than recorded. If the wrong disks are mounted, fix that. If you ran `etcdutl snapshot restore` and want to keep that data, stop any etcd that you started yourself, and on the host of {}, run `etcd-manager restore --from-snapshot {}`. Otherwise run `etcd-manager recover`",
+            node.name,
+            quoted(&node.data_dir.display().to_string())
+        )));
+    };
     let node = spec.node(voters.get(at)?)?;
     let path = node.data_dir.display().to_string();
     Some(Advice::manual(format!(
@@ -27,6 +36,13 @@ pub(super) fn advice(
         node.name,
         quoted(&path)
     )))
+}
+
+/// The first voter whose data is older than recorded, if that is so for a majority.
+fn outdated(dirs: &[Option<DataDir>]) -> Option<usize> {
+    let is_stale = |dir: &Option<DataDir>| *dir == Some(DataDir::Stale);
+    let count = dirs.iter().filter(|dir| is_stale(dir)).count();
+    dirs.iter().position(is_stale).filter(|_| count > dirs.len() / 2)
 }
 
 /// The first voter that holds the other cluster, and that cluster's ID. A minority counts only if no
@@ -48,6 +64,13 @@ fn replacement(own: ClusterId, dirs: &[Option<DataDir>]) -> Option<(usize, Clust
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_majority_of_outdated_directories_suggests_a_manual_restore() {
+        let (stale, empty) = (Some(DataDir::Stale), Some(DataDir::Empty));
+        assert_eq!(outdated(&[empty, stale, stale]), Some(1));
+        assert_eq!(outdated(&[empty, stale, None]), None);
+    }
 
     #[test]
     fn a_single_stale_directory_is_not_a_manual_restore() {
