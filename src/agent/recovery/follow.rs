@@ -162,12 +162,12 @@ fn late(cluster: &Cluster, id: u64, timeout: Duration) -> String {
              see `etcd-manager status`"
         ),
         Phase::Opened => format!(
-            "recovery {id} is still in progress after {timeout:?}; run the same command to \
-             follow it"
+            "recovery {id} is still in progress after {timeout:?}; run `etcd-manager recover` \
+             to follow it"
         ),
         _ => format!(
             "recovery {id} is still in progress after {timeout:?}, and {} stay stopped until it \
-             finishes; run the same command to follow it",
+             finishes; run `etcd-manager recover` to follow it",
             held.join(", ")
         ),
     }
