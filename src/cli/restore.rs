@@ -27,7 +27,7 @@ use wire::agentpb::{
 };
 
 use self::{
-    announce::{Target, announcement},
+    announce::{Target, announcement, unknown_voters},
     source::{Readable, Source, check_room},
     warnings::{confirm_weaker_auth, lost_v2_keys, weaker_auth, weaker_auth_than_cluster},
 };
@@ -122,7 +122,7 @@ async fn restore_cluster(
     let Some(mut agent) = form::find_agent(&spec, reach, arguments.dry_run, environment).await?
     else {
         let (source, _) = job.read(source, screen)?;
-        let lines = announcement(&source, &spec, Target::NewCluster, environment);
+        let lines = announcement(&source, &spec, Target::NewCluster, &[], environment);
         let auth = weaker_auth(&source, None, &known);
         lines.iter().map(String::as_str).chain(auth).for_each(|line| screen.error(line));
         return Ok(Outcome::Done);
@@ -236,7 +236,10 @@ impl<'a> Job<'a> {
             check_time(chosen.state, arguments.which.at, last.map(|it| it.begun_ms))?;
             screen.error(&text);
         }
-        for line in announcement(&source, spec, Target::new(is_new, arguments), environment) {
+        let evidence = found.as_ref().ok().and_then(Option::as_ref);
+        let left_out = evidence.map(|it| unknown_voters(&it.json)).unwrap_or_default();
+        let target = Target::new(is_new, arguments);
+        for line in announcement(&source, spec, target, &left_out, environment) {
             screen.error(&line);
         }
         let auth_warning = match found? {
@@ -259,7 +262,7 @@ impl<'a> Job<'a> {
         screen: &mut Screen,
     ) -> Result<(Source<'a>, Option<Readable>), Failure> {
         if self.arguments.dry_run {
-            source.check_stopped(self.spec, self.environment)?;
+            source.check_member(self.environment)?;
         }
         if !matches!(source, Source::Backup(_)) {
             return Ok((source, None));
@@ -361,7 +364,7 @@ async fn run_restore(
         }
         Err(status) => Err(status.into()),
     };
-    // A snapshot includes its alarms, as in etcd.
+    // Older agents keep a snapshot's alarms, and a client's write may have raised one again.
     if matches!(done, Ok(Outcome::Verdict(Verdict::Converged)))
         && let Ok(status) = connect::status(agent).await
         && status.members.iter().any(|member| host::tells_full_quota(&member.errors))

@@ -159,6 +159,10 @@ pub struct Image {
     /// Since version 12.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unverified: bool,
+    /// Whether the members are built without the file's alarms. All hosts must do the same, or the
+    /// members would apply different writes. Since version 14.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub clears_alarms: bool,
 }
 
 /// The state of a node's data directory for the new generation.
@@ -394,6 +398,7 @@ impl RecoveryEntry {
     /// Whether only agents of [`STOCK_VERSION`] understand it.
     pub(crate) fn needs_stock_version(&self) -> bool {
         matches!(self, Self::Attested { attestation, .. } if attestation.is_stock())
+            || matches!(self, Self::Imaged { image, .. } if image.clears_alarms)
     }
 
     /// Whether only agents of [`crate::salvage::SALVAGE_VERSION`] understand it.

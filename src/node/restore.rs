@@ -1,12 +1,13 @@
 //! `etcd-node restore`: builds the data directory for one member of a new cluster. The source is a
 //! backup (`etcdctl snapshot save`) or a stopped member's data directory, ours or a Go etcd's.
-//! Keys, leases, users and alarms are kept; the members, cluster ID and log are new. See
+//! Keys, leases, users and, by default, alarms are kept; the members, cluster ID and log are new. See
 //! docs/etcd-behaviour.md, "Hashes and snapshots". The directory is for `etcd-node` or stock etcd.
 //!
 //! Everything is built under temporary names, synced, and then renamed: first the log if it is in a
 //! separate directory, then `member`. If the restore is interrupted before the last rename, a node
 //! refuses to start and the next restore removes the remains (docs/on-disk.md).
 
+mod alarms;
 pub mod command;
 mod file;
 mod owner;
@@ -35,6 +36,7 @@ use wire::{
     walpb,
 };
 
+pub use self::alarms::Alarms;
 use self::{owner::Owner, source::Checked, staging::Staging, unpacked::Unpacked};
 pub use self::{source::Source, stock::StockVersion};
 use crate::{
@@ -54,6 +56,10 @@ pub enum RestoreError {
     /// The backup is damaged or unusable.
     #[error("{0}")]
     Backup(String),
+    #[error(
+        "a CORRUPT alarm names member {member}, the source of this data. Restore a backup with `etcd-manager restore`. To use this data anyway, stop the member and pass its data directory to `etcd-manager restore --from-snapshot`"
+    )]
+    CorruptSource { member: MemberId },
     /// The stopped member's state cannot be read. Its directory is unchanged.
     #[error("read the stopped member")]
     Member(#[from] ImageError),
@@ -94,11 +100,15 @@ pub struct RestoreOptions {
     /// `--bump-index`: the minimum number of raft indexes to skip after the first entries. Unless
     /// it is 0, the log also starts well above the source's index.
     pub index_bump: u64,
+    /// `--clear-alarms` and `--source-member`.
+    pub alarms: Alarms,
 }
 
 /// The result of a restore.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
+    /// Notes for the operator, one line each.
+    pub notes: Vec<String>,
     pub member: MemberId,
     pub cluster: ClusterId,
     /// The revision of the restored key space.
@@ -138,7 +148,7 @@ pub fn restore(
             .map_err(disk_error("write", &unfinished.guard))?;
     }
     let work = Work { disk, new: &new, at: unfinished, config };
-    let (snapshot, revision) = work.fill_store(&source, options)?;
+    let (snapshot, revision, notes) = work.fill_store(&source, options)?;
     work.make_log(&snapshot)?;
     drop(source);
     drop(unpacked);
@@ -146,7 +156,7 @@ pub fn restore(
     let made = std::iter::once(unfinished.member.as_path()).chain(staging.outside_wal());
     give(&made.collect::<Vec<_>>())?;
     staging.commit()?;
-    Ok(Restored { member: new.member, cluster: new.cluster, revision })
+    Ok(Restored { notes, member: new.member, cluster: new.cluster, revision })
 }
 
 fn unfinished_path(path: &Path) -> PathBuf {
@@ -165,12 +175,12 @@ struct Work<'a> {
 
 impl Work<'_> {
     /// Imports the keys, removes the old cluster's membership, and applies the new log's first
-    /// entries. Returns the resulting snapshot and the revision.
+    /// entries. Returns the resulting snapshot, the revision and notes for the operator.
     fn fill_store(
         &self,
         source: &Checked<'_>,
-        RestoreOptions { bump, stock, index_bump, .. }: RestoreOptions,
-    ) -> Result<(Snapshot, i64), RestoreError> {
+        RestoreOptions { bump, stock, index_bump, alarms, .. }: RestoreOptions,
+    ) -> Result<(Snapshot, i64, Vec<String>), RestoreError> {
         let mut options = self.config.settings.backend.clone();
         // For stock etcd the store is temporary.
         options.sync &= stock.is_none();
@@ -179,6 +189,7 @@ impl Work<'_> {
         let open = || Backend::open(Arc::clone(self.disk), store, options);
         let backend = open().map_err(StateError::from)?;
         version::forget_newer(&backend)?;
+        let notes = alarms.apply(&backend)?;
         let source_index = applied_index(&backend)?;
         state::renew(&backend, bump)?;
         let mut machine = Machine::open(
@@ -212,7 +223,7 @@ impl Work<'_> {
             Some(stock) => stock.convert(&**self.disk, &backend, self.at)?,
             None => backend.close().map_err(StateError::from)?,
         }
-        Ok((Snapshot { data: Some(v2.into()), metadata }, revision))
+        Ok((Snapshot { data: Some(v2.into()), metadata }, revision, notes))
     }
 
     /// Creates a log with a snapshot after its first entries, so that members who join later

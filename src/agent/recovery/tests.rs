@@ -254,8 +254,7 @@ fn recovered_revisions_count_against_the_bound_and_weaker_access_needs_consent_t
 #[test]
 fn the_outcome_separates_recovered_known_lost_and_possibly_lost() {
     let mut recovery = bounded(true, None);
-    let (host, sha256) = (String::new(), String::new());
-    recovery.image = Some(Image { host, sha256, bytes: 1, revision: 70, is_unverified: false });
+    recovery.image = Some(image_at(70));
     let sources = vec![SourceReach { highest: Some(90), ..SourceReach::default() }];
     let dated = Some(Dated { revision: 70, at_ms: HOUR });
     recovery.salvage = Some(Salvage { sources, dated, ..salvaged(70, vec![]) });
@@ -272,7 +271,14 @@ fn the_outcome_separates_recovered_known_lost_and_possibly_lost() {
 }
 
 fn image_at(revision: i64) -> Image {
-    Image { host: String::new(), sha256: String::new(), bytes: 1, revision, is_unverified: false }
+    Image {
+        host: String::new(),
+        sha256: String::new(),
+        bytes: 1,
+        revision,
+        is_unverified: false,
+        clears_alarms: false,
+    }
 }
 
 #[test]

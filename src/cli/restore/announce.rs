@@ -6,6 +6,7 @@ use std::{
 };
 
 use backup::{Manifest, SnapshotFacts};
+use serde::Deserialize;
 use spec::ClusterSpec;
 
 use super::source::Source;
@@ -28,11 +29,31 @@ impl Target {
     }
 }
 
+/// A voter in the agent's evidence (docs/recovery.md).
+#[derive(Debug, Deserialize)]
+pub(super) struct Voter {
+    node: String,
+    host: String,
+    class: String,
+    reason: String,
+}
+
+/// The voters whose state is unknown, usually because their agent is down.
+pub(super) fn unknown_voters(evidence: &str) -> Vec<Voter> {
+    #[derive(Deserialize)]
+    struct Evidence {
+        voters: Vec<Voter>,
+    }
+    let voters = serde_json::from_str(evidence).map(|it: Evidence| it.voters).unwrap_or_default();
+    voters.into_iter().filter(|voter| voter.class == "UNKNOWN").collect()
+}
+
 /// Describes the state that will be restored and the data that will be lost.
 pub(super) fn announcement(
     source: &Source<'_>,
     spec: &ClusterSpec,
     target: Target,
+    left_out: &[Voter],
     environment: &Environment,
 ) -> Vec<String> {
     let (mut lines, since) = match source {
@@ -64,10 +85,16 @@ pub(super) fn announcement(
     } else {
         ""
     };
+    let nodes = if left_out.is_empty() { "All nodes" } else { "The reachable nodes" };
     lines.push(format!(
-        "All nodes of cluster {} will be stopped, and everything written {since} will be discarded. The old data directories will be archived{before}.",
+        "{nodes} of cluster {} will be stopped, and everything written {since} will be discarded. The old data directories will be archived{before}.",
         spec.name
     ));
+    lines.extend(left_out.iter().map(|Voter { node, host, reason, .. }| {
+        format!(
+            "warning: {node} may keep running: {reason}. It would accept no writes, but serializable reads and watches there would still return the discarded data. Start the agent on {host} first, or stop etcd there. Once its agent is back, {node} joins the restored cluster."
+        )
+    }));
     lines
 }
 

@@ -24,7 +24,7 @@ use crate::{
 /// A file or directory saved by etcd's tools, or a state from the backups.
 pub(super) enum Source<'a> {
     File { file: PathBuf, facts: SnapshotFacts, bytes: u64, form: Form },
-    Folder { folder: PathBuf, saved: SavedFolder, bytes: u64 },
+    Folder { folder: PathBuf, saved: SavedFolder, wal_dir: Option<PathBuf>, bytes: u64 },
     Backup(Chosen<'a>),
 }
 
@@ -50,7 +50,8 @@ impl Source<'_> {
             let saved = look_into(disk, &path).map_err(to_failure)?;
             check_storage_version(disk, &saved.database).map_err(to_failure)?;
             let bytes = disk.open(&saved.database, Open::Read)?.len()?;
-            return Ok(Self::Folder { folder: path, saved, bytes });
+            let wal_dir = if saved.has_log { outside_wal(disk, &path, spec)? } else { None };
+            return Ok(Self::Folder { folder: path, saved, wal_dir, bytes });
         }
         let read = |file: &Path| -> io::Result<_> {
             check_storage_version(disk, file)?;
@@ -89,10 +90,10 @@ impl Source<'_> {
                 }
                 if form.skip_hash_check { Ok(seal_database(disk, to)?) } else { Ok(()) }
             }),
-            Self::Folder { folder, saved, bytes } => {
+            Self::Folder { folder, saved, wal_dir, bytes } => {
                 in_scratch(spec, 3 * bytes, environment, |file| {
                     if saved.has_log {
-                        return image(folder, file, spec, environment);
+                        return image(folder, wal_dir.as_deref(), file, environment);
                     }
                     Ok(copy_as_snapshot(&*environment.disk, &saved.database, file)?)
                 })
@@ -117,17 +118,22 @@ impl Source<'_> {
         Ok(made)
     }
 
-    /// For a dry run: checks that no member runs on a source directory.
-    pub(super) fn check_stopped(
-        &self,
-        spec: &ClusterSpec,
-        environment: &Environment,
-    ) -> Result<(), Failure> {
-        if let Self::Folder { folder, saved: SavedFolder { has_log: true, .. }, .. } = self {
-            let program = Binary::InTree.resolve(&environment.manager);
-            child::inspect(&program, folder, outside_wal(folder, spec))?;
+    /// For a dry run: checks that no member runs on a source directory, and that its WAL is readable.
+    pub(super) fn check_member(&self, environment: &Environment) -> Result<(), Failure> {
+        let Self::Folder { folder, saved: SavedFolder { has_log: true, .. }, wal_dir, .. } = self
+        else {
+            return Ok(());
+        };
+        let program = Binary::InTree.resolve(&environment.manager);
+        let report = child::inspect(&program, folder, wal_dir.as_deref())?;
+        let report: serde_json::Value = serde_json::from_slice(&report).map_err(io::Error::from)?;
+        if report["wal"]["integrity"]["state"] != "corrupt" {
+            return Ok(());
         }
-        Ok(())
+        Err(Failure::failed(format!(
+            "cannot restore from {}: its WAL is corrupt. Run `etcd-node inspect` for details, and restore from another member or a backup",
+            folder.display()
+        )))
     }
 
     pub(super) const fn bytes(&self) -> u64 {
@@ -147,25 +153,52 @@ fn extract(disk: &dyn Disk, packing: Packing, from: &Path, to: &Path) -> Result<
 /// Runs `etcd-node image` to merge a data directory's database and WAL into a snapshot.
 fn image(
     folder: &Path,
+    wal: Option<&Path>,
     file: &Path,
-    spec: &ClusterSpec,
     environment: &Environment,
 ) -> Result<(), Failure> {
     let program = Binary::InTree.resolve(&environment.manager);
     let (from, to) =
         (format!("--data-dir={}", folder.display()), format!("--out={}", file.display()));
-    let wal = outside_wal(folder, spec);
     let mut arguments = vec!["image".to_owned(), from, to];
     arguments.extend(wal.map(|dir| format!("--wal-dir={}", dir.display())));
     child::tool(&program, &arguments)?;
     Ok(())
 }
 
-/// The separate WAL directory of a source that is the data directory of one of the spec's nodes.
-fn outside_wal<'a>(folder: &Path, spec: &'a ClusterSpec) -> Option<&'a Path> {
+/// Finds the WAL of a data directory that does not contain it: the `wal-dir` of the node that uses
+/// the directory, or the archive that was made together with this one.
+fn outside_wal(
+    disk: &dyn Disk,
+    folder: &Path,
+    spec: &ClusterSpec,
+) -> Result<Option<PathBuf>, Failure> {
+    if wal::exists(disk, &folder.join("member/wal"))? {
+        return Ok(None);
+    }
     let is_source = |dir: &Path| fs::canonicalize(dir).is_ok_and(|dir| dir == folder);
-    let node = spec.nodes.iter().find(|node| is_source(&node.data_dir))?;
-    node.wal_dir.as_deref().filter(|_| !folder.join("member/wal").exists())
+    let node = spec.nodes.iter().find(|node| is_source(&node.data_dir));
+    let name = wal_archive(&folder.file_name().unwrap_or_default().to_string_lossy());
+    let roots = folder.parent().map(Path::to_owned).into_iter();
+    let archived = roots.chain(host::archives::folders(spec)).map(|root| root.join(&name));
+    let candidates: Vec<PathBuf> =
+        node.map_or_else(|| archived.collect(), |node| node.wal_dir.iter().cloned().collect());
+    let found = candidates.into_iter().find(|dir| wal::exists(disk, dir).unwrap_or(false));
+    found.map(Some).ok_or_else(|| {
+        let text = format!(
+            "{}: cannot find this member's WAL. If it is in another directory, run `etcd-node image --data-dir DIR --wal-dir WAL-DIR --out FILE`, and restore from FILE",
+            folder.display()
+        );
+        Failure::new(USAGE, text)
+    })
+}
+
+/// The name of the WAL's archive, given that of the data directory's. A numeric suffix stays last.
+fn wal_archive(name: &str) -> String {
+    match name.rsplit_once('.') {
+        Some((label, number)) if number.parse::<u32>().is_ok() => format!("{label}-wal.{number}"),
+        _ => format!("{name}-wal"),
+    }
 }
 
 /// A snapshot that the agent reads.

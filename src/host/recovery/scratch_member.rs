@@ -17,6 +17,7 @@ use std::{
 
 use base::Revision;
 use client::{Client, ClientError, ClientOptions, KvHash};
+use control::recovery::STOCK_VERSION;
 use disk::{Disk, RealDisk};
 use nix::libc::SIGKILL;
 use serde::Deserialize;
@@ -44,11 +45,20 @@ const PEER_URL: &str = "http://127.0.0.1:1";
 const NAME: &str = "--name=verify";
 const KEY: &[u8] = b"etcd-manager/recovery";
 
+/// The member rejects every request, and waiting does not help.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the data holds a CORRUPT alarm, which older agents cannot clear. Upgrade etcd-manager on every host, or restore an earlier backup"
+)]
+struct CorruptAlarm;
+
 /// The paths of a temporary member.
 #[derive(Debug)]
 pub(crate) struct ScratchMember {
     program: PathBuf,
     stock: Option<StockEtcd>,
+    /// Whether the snapshot's alarms are cleared, as a restore by these agents would clear them.
+    clears_alarms: bool,
     data_dir: PathBuf,
     socket: PathBuf,
     log: PathBuf,
@@ -81,6 +91,7 @@ impl ScratchMember {
         Self {
             program: Binary::InTree.resolve(&host.settings.manager),
             stock: None,
+            clears_alarms: host.control.state().group.understands(STOCK_VERSION),
             data_dir,
             socket: state_dir.join(format!("{name}.sock")),
             log: state_dir.join(format!("{name}.log")),
@@ -149,6 +160,7 @@ impl ScratchMember {
             snapshot.display().to_string(),
         ];
         restore.extend(self.stock.as_ref().map(StockEtcd::restore_flag));
+        restore.extend(self.clears_alarms.then(|| "--clear-alarms".to_owned()));
         let result = child::tool(&self.program, &restore).and_then(|_| work());
         clear_member(&self.data_dir).and(result)
     }
@@ -215,6 +227,9 @@ impl ScratchMember {
             let answer = timeout(ANSWER_MAX, write_and_read(socket)).await;
             let answer = answer.unwrap_or_else(|_elapsed| Err("no response".into()));
             let Err(reason) = answer else { return Ok(()) };
+            if reason.is::<CorruptAlarm>() {
+                return Err(io::Error::other(reason));
+            }
             if let Some(status) = node.try_wait()? {
                 let killed = status.signal() == Some(SIGKILL);
                 let kind = if killed { io::ErrorKind::Interrupted } else { io::ErrorKind::Other };
@@ -280,7 +295,20 @@ fn answered<T>(answer: Result<T, Status>) -> Result<(), BoxError> {
             | Code::Unauthenticated
             | Code::PermissionDenied
             | Code::ResourceExhausted => Ok(()),
+            Code::DataLoss => Err(CorruptAlarm.into()),
             _ => Err(status.message().into()),
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_corrupt_alarm_ends_the_wait_for_the_member() {
+        let is_final = |status| answered::<()>(Err(status)).unwrap_err().is::<CorruptAlarm>();
+        assert!(is_final(Status::data_loss("etcdserver: corrupt cluster")));
+        assert!(!is_final(Status::unavailable("etcdserver: no leader")));
     }
 }

@@ -90,6 +90,8 @@ fn restore() -> clap::Command {
         .arg(switch("skip-hash-check", "Accept a file without a trailing checksum"))
         .arg(value("bump-revision", "NUMBER", "Raise the revision; needs --mark-compacted"))
         .arg(switch("mark-compacted", "Mark all earlier revisions as compacted; needs --bump-revision"))
+        .arg(switch("clear-alarms", "Remove the old cluster's NOSPACE and CORRUPT alarms"))
+        .arg(value("source-member", "ID", "With --clear-alarms: fail if a CORRUPT alarm names this member"))
         .arg(value("bump-index", "NUMBER", "Raise the first raft index, so that stock etcd rejects old auth tokens at once"))
         .arg(
             Arg::new("source")

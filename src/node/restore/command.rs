@@ -40,6 +40,10 @@ Usage:
   --bump-revision N --mark-compacted
     Raise the revision by N and mark all earlier revisions as compacted, so that clients that saw newer revisions than
     SOURCE contains never see the revision go back. The two flags must be used together.
+  --clear-alarms
+    Remove the old cluster's NOSPACE and CORRUPT alarms, and print a line for each kind. Pass it for all members or none.
+  --source-member ID
+    With --clear-alarms: the hexadecimal ID of the member whose data SOURCE holds. Fail if a CORRUPT alarm names it.
   --bump-index N
     Start the raft log above index N, and at least 1000000000000 above the index of SOURCE. N must be the same for all members.
     An auth token names a raft index, and stock etcd waits for that index before it rejects a token of the old cluster.
@@ -70,6 +74,8 @@ struct Arguments {
     mark_compacted: bool,
     stock: Option<StockVersion>,
     index_bump: u64,
+    clear_alarms: bool,
+    source_member: Option<base::MemberId>,
 }
 
 /// Runs the command with the arguments that follow `restore`.
@@ -106,11 +112,16 @@ impl Arguments {
             };
             match name {
                 "skip-hash-check" => parsed.skip_hash_check = switch(name, given)?,
+                "clear-alarms" => parsed.clear_alarms = switch(name, given)?,
                 "mark-compacted" => parsed.mark_compacted = switch(name, given)?,
                 _ => {
                     let is_known = matches!(
                         name,
-                        "bump-revision" | "bump-index" | "for-etcd" | "source-wal-dir"
+                        "bump-revision"
+                            | "bump-index"
+                            | "for-etcd"
+                            | "source-member"
+                            | "source-wal-dir"
                     ) || MEMBER_FLAGS.iter().any(|(known, _)| *known == name);
                     if !is_known {
                         return Err(format!("unknown flag --{name}"));
@@ -127,6 +138,9 @@ impl Arguments {
             (1.., false) => {
                 Err("--bump-revision needs --mark-compacted: otherwise watchers would not notice the lost revisions"
                     .to_owned())
+            }
+            _ if parsed.source_member.is_some() && !parsed.clear_alarms => {
+                Err("--source-member requires --clear-alarms".to_owned())
             }
             _ if parsed.source.is_none() => Err("SOURCE is required: a backup or a data directory".to_owned()),
             _ => Ok(parsed),
@@ -145,6 +159,10 @@ impl Arguments {
                 let number = value.parse::<i64>().ok().and_then(|it| u64::try_from(it).ok());
                 self.index_bump =
                     number.ok_or_else(|| format!("--bump-index {value:?} is not a valid index"))?;
+            }
+            "source-member" => {
+                let invalid = |_error| format!("--source-member {value:?} is not a member ID");
+                self.source_member = Some(value.parse().map_err(invalid)?);
             }
             "for-etcd" => self.stock = Some(value.parse()?),
             "source-wal-dir" => self.source_wal = Some(PathBuf::from(value)),
@@ -185,15 +203,21 @@ impl Arguments {
             bump: self.bump,
             stock: self.stock,
             index_bump: self.index_bump,
+            alarms: if self.clear_alarms {
+                super::Alarms::Clear { source: self.source_member }
+            } else {
+                super::Alarms::Keep
+            },
         };
         let restored = restore(&disk, &source, &config, options);
-        let Restored { member, cluster, revision } =
+        let Restored { notes, member, cluster, revision } =
             restored.map_err(|error| ErrorChain(&error).to_string())?;
-        Ok(format!(
+        let summary = format!(
             "restored {} into {}: member {member} of cluster {cluster}, revision {revision}\n",
             path.display(),
             config.data_dir.display()
-        ))
+        );
+        Ok(notes.iter().fold(summary, |text, note| text + note + "\n"))
     }
 }
 

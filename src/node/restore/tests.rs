@@ -13,8 +13,13 @@ use crate::{
 
 const BACKUP: &[u8] = include_bytes!("../../bolt/testdata/etcd-3.5.1.snapshot");
 const OUTSIDE: &str = "--wal-dir=/log/a";
-const OPTIONS: RestoreOptions =
-    RestoreOptions { skip_hash_check: false, bump: Some(1000), stock: None, index_bump: 0 };
+const OPTIONS: RestoreOptions = RestoreOptions {
+    skip_hash_check: false,
+    bump: Some(1000),
+    stock: None,
+    index_bump: 0,
+    alarms: Alarms::Keep,
+};
 
 type Row = (Bucket, Vec<u8>, Vec<u8>);
 

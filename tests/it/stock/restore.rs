@@ -1,6 +1,7 @@
 //! `etcd-manager restore` on clusters of stock etcd.
 
 mod auth;
+mod obstacles;
 
 use std::{
     fs,

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::{ErrorChain, MemberId};
 use control::{
     ControlError, Task,
-    recovery::{Built, Image, Recovery, RecoveryEntry},
+    recovery::{Built, Image, Recovery, RecoveryEntry, STOCK_VERSION},
 };
 use futures::future::join_all;
 use host::ImageFacts;
@@ -148,7 +148,8 @@ impl RecoveryDriver {
         match made {
             Ok(ImageFacts { sha256, bytes, revision, is_unverified }) => {
                 let host = asked.host.clone();
-                let image = Image { host, sha256, bytes, revision, is_unverified };
+                let clears_alarms = self.cluster.control.state().group.understands(STOCK_VERSION);
+                let image = Image { host, sha256, bytes, revision, is_unverified, clears_alarms };
                 self.commit_recovery(RecoveryEntry::Imaged { attempt, image }).await?;
                 Ok(Next::Again)
             }
@@ -193,7 +194,11 @@ impl RecoveryDriver {
         let mut next = Next::Again;
         for (node, done) in join_all(orders).await {
             match done {
-                Ok(_) => {
+                Ok(output) => {
+                    // The lines after the summary are notes, which are the same on every host.
+                    for note in output.lines().skip(1) {
+                        self.tell(recovery, note.to_owned()).await?;
+                    }
                     let with = with.clone();
                     let entry = RecoveryEntry::Staged { attempt, node, with };
                     self.commit_recovery(entry).await?;

@@ -129,8 +129,9 @@ impl RecoveryDriver {
             return Ok(Next::Beside);
         }
         let (attempt, epoch) = (recovery.attempt, lineage.epoch);
+        let so_far = if healthy < members { " healthy so far" } else { "" };
         let serves = format!(
-            "the recovered cluster (epoch {epoch}) is serving, with {healthy} of {members} members"
+            "the recovered cluster (epoch {epoch}) is serving, with {healthy} of {members} members{so_far}"
         );
         let outcome = Outcome::of(recovery).into_iter().flat_map(|outcome| outcome.lines());
         let text = [serves].into_iter().chain(outcome).collect::<Vec<_>>().join("; ");

@@ -104,7 +104,14 @@ fn no_generation_opens_before_its_image_is_verified() {
     )
     .unwrap();
     let (host, sha256) = (String::new(), String::new());
-    let image = crate::recovery::Image { host, sha256, bytes: 1, revision: 1, is_unverified: true };
+    let image = crate::recovery::Image {
+        host,
+        sha256,
+        bytes: 1,
+        revision: 1,
+        is_unverified: true,
+        clears_alarms: false,
+    };
     let imaged = Entry::Recovery(RecoveryEntry::Imaged { attempt, image });
     assert_eq!(imaged.version(), 12, "an earlier build would open it");
     add(&mut state, imaged).unwrap();

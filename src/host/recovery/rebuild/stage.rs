@@ -135,6 +135,11 @@ async fn build(
     arguments.extend(site.staged.wal_dir.iter().map(|dir| format!("--wal-dir={}", dir.display())));
     arguments.extend(stock.as_ref().map(StockEtcd::restore_flag));
     arguments.extend(index_bump(host, choice, least).map(|bump| format!("--bump-index={bump}")));
+    if image_made.is_some_and(|image| image.clears_alarms) {
+        arguments.push("--clear-alarms".to_owned());
+        let seed = Some(choice.seed).filter(|_| !choice.is_of_snapshot());
+        arguments.extend(seed.map(|seed| format!("--source-member={seed}"))); // R5
+    }
     arguments.push(image.display().to_string());
     let program = Binary::InTree.resolve(&host.settings.manager);
     let made = tokio::task::spawn_blocking(move || {
