@@ -224,9 +224,14 @@ async fn restore_of_a_full_quota_reports_the_remedy() -> Result<()> {
     })?;
     ctl::ok(Version::V35, &managed.endpoints(), &["snapshot", "save", &file])?;
     let output = managed.ended(&["restore", "--from-snapshot", &file, "--confirm", "it"], 0)?;
-    ensure!(output.contains(phrases::restore::REJECTS_WRITES), "{output}");
-    let status = managed.status()?;
-    ensure!(status["converged"] == false && status["quorum"]["healthy"] == 0, "{status:#}");
+    ensure!(output.contains(phrases::restore::QUOTA_REMEDY), "{output}");
+    assert_eq!(ctl::ok(Version::V35, &managed.endpoints(), &["alarm", "list"])?, "");
+    ensure!(write(&managed, (90, 3)).await?, "the quota still applies");
+    let status = wait::until_blocking(SOON, "the alarm is raised again", || {
+        let status = managed.status()?;
+        ensure!(status["converged"] == false && status["quorum"]["healthy"] == 0, "{status:#}");
+        Ok(status)
+    })?;
     assert_eq!(status["members"][0]["health"], "unhealthy");
     assert_eq!(status["advice"]["command"], "etcd-manager defrag --compact");
     ensure!(managed.ended(&["status"], 0)?.contains(phrases::health::NO_WRITES));

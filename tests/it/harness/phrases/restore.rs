@@ -15,7 +15,7 @@ pub(crate) const SERVES_NO_KEYS: &str = "serves no keys until";
 pub(crate) const ALREADY_RESTORED: &str = "has already been restored";
 pub(crate) const ADD_SKIP_HASH_CHECK: &str = "add --skip-hash-check";
 pub(crate) const TRUNCATED: &str = "is truncated";
-pub(crate) const REJECTS_WRITES: &str = "rejects writes. Run `etcd-manager defrag --compact`";
+pub(crate) const QUOTA_REMEDY: &str = "raises it again: then run `etcd-manager defrag --compact`";
 
 pub(crate) fn contents(revision: impl Display, leases: impl Display) -> String {
     format!("revision {revision}, {leases} leases")
