@@ -2,6 +2,7 @@
 //! waits for the committed result. Membership changes go directly to etcd. All decisions were made
 //! by the planner.
 
+mod crashes;
 mod downgrade;
 pub(crate) mod error;
 mod membership;
@@ -69,6 +70,10 @@ pub(crate) async fn execute(step: &Step<'_>, action: &Action) -> Result<String, 
         Action::MoveLeader { from, to } => step.move_leader(from, to).await,
         Action::RestartNode { node, soak_ms, changes } => {
             step.restart(node, None, *soak_ms, !changes.is_empty()).await
+        }
+        Action::Relaunch { node, .. } => {
+            step.order(node, Task::Stop { for_good: false }).await?;
+            step.start(node, None, None).await
         }
         Action::MoveData { node, relocation, soak_ms, .. } => {
             step.move_data(node, relocation, *soak_ms).await

@@ -3,6 +3,7 @@
 
 mod active;
 pub(crate) mod carry;
+mod exits;
 mod leadership;
 mod maintain;
 mod missing_members;
@@ -187,6 +188,9 @@ impl Reconciler {
         let is_superseded = self.cluster.superseded().is_some();
         let waiting = self.active.as_ref().map(|active| &active.progress);
         if !is_superseded && let Some(pause) = self.recovery.advance(waiting).await? {
+            if let Some(active) = &mut self.active {
+                active.exits.before_recovery();
+            }
             return Ok(Some(pause));
         }
         if self.active.is_some() {
@@ -267,6 +271,7 @@ impl Reconciler {
             return Ok(over);
         }
         let (plan, observation) = self.observe_and_plan(&spec, &goal).await;
+        active.exits.observe(&observation);
         active.tell_of_clocks(&self.cluster).await;
         if plan.is_refused() {
             return Ok(Turn::Over(GoalOutcome::Refused, plan.notes_of(NoteKind::Refused)));
@@ -303,6 +308,8 @@ impl Reconciler {
         if let Err(reason) = active.count(&chosen.action, &observation) {
             return Ok(Turn::Over(GoalOutcome::Failed, format!("{}: {reason}", chosen.action)));
         }
+        active.exits.observe(&observation);
+        active.exits.before_step(&chosen.action);
         self.switch.note(&chosen.action, &observation, &state);
         self.run_step(active, &goal, &spec, &chosen.action, &chosen.reason).await
     }
@@ -357,7 +364,12 @@ impl Reconciler {
                 active.progress.note(drift.to_string()).await;
             }
         }
-        let turn = without_steps(goal, plan, &self.cluster.control.state().lost, late);
+        let turn = match without_steps(goal, plan, &self.cluster.control.state().lost, late) {
+            Turn::Over(GoalOutcome::Reached, line) if matches!(goal, Goal::Converge(_)) => {
+                Turn::Over(GoalOutcome::Reached, active.exits.annotate(line))
+            }
+            turn => turn,
+        };
         self.defer(goal, turn).await
     }
 

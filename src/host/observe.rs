@@ -202,7 +202,7 @@ pub async fn observe_left_behind(
     Programs::default().add(manager, &mut facts.nodes, spec, None, true).await;
     note_versions(settings, &mut facts.nodes);
     let (scans, place_of) =
-        (v2_data::V2Scans::default(), |name: &str| sources.place_of(name, spec));
+        (v2_data::V2Scans::for_one_observation(), |name: &str| sources.place_of(name, spec));
     compatibility::add_v2_data(&scans, disk, &mut facts.nodes, place_of).await;
     probe::ask_for_auth(&mut facts.nodes).await;
     facts

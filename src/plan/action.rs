@@ -44,6 +44,9 @@ pub enum Action {
         #[serde(skip_serializing_if = "Option::is_none")]
         soak_ms: Option<u64>,
     },
+    /// Restarts the node with the spec's settings, without waiting for it and without a rollback.
+    /// Used only while the cluster has no quorum.
+    Relaunch { node: String, changes: Vec<LaunchChange> },
     /// Stops the node, moves its data without deleting any (R4), starts it and waits until it has
     /// caught up. On failure, moves the data back, restarts the node there and fails the step.
     MoveData {
@@ -56,7 +59,8 @@ pub enum Action {
         soak_ms: Option<u64>,
     },
     /// Restarts the node with its current settings and a `snapshot-count` that makes it take a raft
-    /// snapshot at once. The next binary then replays none of the older WAL entries.
+    /// snapshot at once, then once more without that count. The next binary then replays none of the
+    /// older WAL entries.
     TakeSnapshot { node: String, snapshot_count: usize },
     /// Enables a downgrade in etcd, unless it is enabled already. Waits until every member has
     /// lowered its storage version.
@@ -101,6 +105,7 @@ impl Action {
     pub(crate) fn restarted(&self) -> Option<&str> {
         match self {
             Self::RestartNode { node, .. }
+            | Self::Relaunch { node, .. }
             | Self::MoveData { node, .. }
             | Self::TakeSnapshot { node, .. } => Some(node),
             _ => None,
@@ -115,7 +120,7 @@ impl Action {
             Self::Bootstrap { .. } => ("bootstrap", ""),
             Self::StartNode { node } => ("start-node", node),
             Self::MoveLeader { from, .. } => ("move-leader", from),
-            Self::RestartNode { node, .. } => ("restart-node", node),
+            Self::RestartNode { node, .. } | Self::Relaunch { node, .. } => ("restart-node", node),
             Self::MoveData { node, .. } => ("move-data", node),
             Self::TakeSnapshot { node, .. } => ("restart-node", node),
             Self::EnableDowngrade { .. } => ("enable-downgrade", ""),
@@ -159,6 +164,7 @@ impl Action {
         match self {
             Self::MoveLeader { .. } | Self::EnableDowngrade { .. } => true,
             Self::RestartNode { node, .. }
+            | Self::Relaunch { node, .. }
             | Self::TakeSnapshot { node, .. }
             | Self::MoveData { node, .. }
             | Self::StopNode { node }

@@ -1,6 +1,6 @@
 //! Keeps plans within what each node's version of etcd supports: its flags, and learners.
 
-use base::versions::{Capability, Program};
+use base::versions::{Capability, Program, Release};
 use spec::{Binary, ClusterSpec, Goal, NodeSpec};
 
 use crate::{
@@ -47,6 +47,14 @@ fn ignored_settings(spec: &ClusterSpec, observation: &Observation) -> Vec<Note> 
         let reads_later_flags = asked.unwrap_or(node.binary == Binary::InTree);
         let is_ours = program.is_ours || reads_later_flags;
         let program = Program { is_ours, reads_later_flags, ..program };
+        // Starting a binary with a logger that it lacks has its own refusal.
+        let mut node = node.clone();
+        if seen
+            .and_then(NodeObservation::next_program)
+            .is_some_and(|it| it.release() >= Release::V3_5)
+        {
+            node.flags.retain(|name, value| name != "logger" || value != "capnslog");
+        }
         notes.extend(node.ignored_settings(program).into_iter().map(|ignored| Note {
             kind: if ignored.is_error { NoteKind::Refused } else { NoteKind::Drift },
             rule: None,

@@ -47,6 +47,7 @@ const RULES: &[fn(&Case<'_>) -> Vec<Note>] = &[
     versions::no_program_starts_on_the_other_format,
     upgrades::needed_patches_come_first,
     upgrades::no_empty_passwords_on_the_way_to_3_5,
+    upgrades::no_agent_crashes_3_4_members,
     upgrades::no_log_form_that_is_gone,
     v2::v2_data_is_not_left_behind,
 ];
@@ -99,7 +100,9 @@ impl<'a> Case<'a> {
                     emptied.insert(node.as_str());
                 }
                 Action::StartNode { node } if emptied.contains(node.as_str()) => {}
-                Action::StartNode { node } | Action::RestartNode { node, .. } => {
+                Action::StartNode { node }
+                | Action::RestartNode { node, .. }
+                | Action::Relaunch { node, .. } => {
                     nodes.insert(node.as_str());
                 }
                 // During a move, neither directory shows the final state.
@@ -394,6 +397,7 @@ fn r14_what_is_unknown_is_not_stopped(case: &Case<'_>) -> Vec<Note> {
         .filter_map(|action| match action {
             Action::StopNode { node }
             | Action::RestartNode { node, .. }
+            | Action::Relaunch { node, .. }
             | Action::MoveData { node, .. }
                 if unknown(node) =>
             {
@@ -429,7 +433,9 @@ fn r17_a_node_starts_where_its_data_is(case: &Case<'_>) -> Vec<Note> {
             Action::Archive { node } => {
                 archived.insert(node.as_str());
             }
-            Action::StartNode { node } | Action::RestartNode { node, .. }
+            Action::StartNode { node }
+            | Action::RestartNode { node, .. }
+            | Action::Relaunch { node, .. }
                 if !archived.contains(node.as_str()) && elsewhere(case, node).is_some() =>
             {
                 let text = "it would start in one directory while its data is in another";

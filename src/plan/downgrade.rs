@@ -9,7 +9,7 @@ use crate::{
     assessment::Assessment,
     forecast::Forecast,
     membership,
-    observation::NodeObservation,
+    observation::{NodeObservation, Process},
     preconditions,
     release::note,
     table::NodeDecision,
@@ -47,6 +47,12 @@ pub(crate) fn prepare(assessment: &Assessment<'_>, forecast: &mut Forecast) -> O
     if enabled == Some(to) && lagging.is_none() && !changes_members(assessment) {
         return Some(());
     }
+    if let Some(note) = overwritten(assessment, oldest).filter(|_| enabled.is_none()) {
+        // The node's other notes describe symptoms of this.
+        forecast.notes.retain(|other| other.node != note.node);
+        forecast.notes.push(note);
+        return None;
+    }
     if let Some(note) = refusal(assessment, oldest, to).or_else(|| obstacle(assessment, forecast)) {
         forecast.notes.push(note);
         return None;
@@ -78,6 +84,28 @@ fn changes_members(assessment: &Assessment<'_>) -> bool {
     };
     assessment.spec.nodes.iter().any(is_changed)
         || membership::dropped(assessment).iter().any(|it| it.listed.is_some())
+}
+
+/// A node whose supervisor keeps starting an older release that was installed over its binary. It
+/// cannot become healthy, so the downgrade could never start.
+fn overwritten(assessment: &Assessment<'_>, from: Release) -> Option<Note> {
+    assessment.spec.nodes.iter().find_map(|node| {
+        let seen = assessment.seen(&node.name).filter(|seen| seen.status.known().is_none())?;
+        let launch = match seen.process.known()? {
+            Process::BackingOff { launch, .. } | Process::CrashLoop { launch, .. } => launch,
+            Process::Starting(run) if !run.is_binary_replaced => &run.launch,
+            _ => return None,
+        };
+        let next = seen.next_program().filter(|next| !next.is_ours && next.release() < from)?;
+        let last = seen.version().filter(|last| last.release >= from)?;
+        let path = launch.binary.display();
+        let text = format!("it cannot start, because {path} is now {next}, below the cluster version {from}");
+        let remedy = format!(
+            "reinstall etcd {last} at {path} on every host, then run `etcd-manager apply`. To downgrade afterwards, install the older release at another path and set `binary` to it"
+        );
+        (launch.binary == node.binary.resolve(&assessment.observation.manager))
+            .then(|| note(NoteKind::Refused, Some(&node.name), text, &remedy))
+    })
 }
 
 /// Why etcd has no protocol for this downgrade, and the route that works instead.

@@ -66,6 +66,7 @@ impl Scene {
             nodes: [].into(),
             stopped: [].into(),
             lost: [].into(),
+            agents_calling_auth_status: Vec::new(),
             divergent: [].into(),
             is_begun: false,
         };

@@ -111,6 +111,7 @@ impl Forecast {
             Action::RestartNode { node, .. }
             | Action::MoveData { node, .. }
             | Action::TakeSnapshot { node, .. }
+            | Action::Relaunch { node, .. }
             | Action::StopNode { node }
             // Peers cannot reach it until it listens on its new URLs.
             | Action::UpdateMember { node, .. } => {
@@ -158,6 +159,7 @@ impl Forecast {
             | Action::EnableDowngrade { .. }
             | Action::CancelDowngrade
             | Action::StartNode { .. }
+            | Action::Relaunch { .. }
             | Action::StopNode { .. }
             | Action::MoveLeader { .. }
             | Action::AddLearner { .. }

@@ -14,7 +14,7 @@ use crate::{
     forecast::Forecast,
     membership,
     observation::{Fact, Process},
-    peer_urls, preconditions, relocate, restart, switch,
+    outage, peer_urls, preconditions, relocate, restart, switch,
     table::{BlockReason, NodeDecision, WaitReason},
 };
 
@@ -50,9 +50,13 @@ pub(crate) fn converge(assessment: &Assessment<'_>) -> Forecast {
     }
     forecast.notes.extend(fresh.iter().map(|node| not_alone(node)));
     seal(assessment, &mut forecast);
-    start_and_await(assessment, &mut forecast, &assessment.spec.nodes.iter().collect::<Vec<_>>());
+    let relaunched = outage::relaunch(assessment, &mut forecast);
+    let nodes: Vec<&NodeSpec> = assessment.spec.nodes.iter().collect();
+    let starting = start_stopped(assessment, &mut forecast, &nodes);
+    let awaited = relaunched.map(|nodes| await_healthy(&mut forecast, [nodes, starting].concat()));
     notes(assessment, &mut forecast);
-    let is_ready = downgrade::prepare(assessment, &mut forecast)
+    let is_ready = awaited
+        .and_then(|()| downgrade::prepare(assessment, &mut forecast))
         .and_then(|()| preconditions::v2_is_known(assessment, &mut forecast));
     if is_ready.is_some() {
         change::changes(assessment, &mut forecast);
@@ -132,9 +136,13 @@ fn seal(assessment: &Assessment<'_>, forecast: &mut Forecast) {
     }
 }
 
-/// Starts those of `nodes` that are stopped and can start. Waits for them and for any that are
-/// already starting.
-fn start_and_await(assessment: &Assessment<'_>, forecast: &mut Forecast, nodes: &[&NodeSpec]) {
+/// Starts those of `nodes` that are stopped and can start. Returns them and any that are already
+/// starting.
+fn start_stopped(
+    assessment: &Assessment<'_>,
+    forecast: &mut Forecast,
+    nodes: &[&NodeSpec],
+) -> Vec<String> {
     let mut awaited = Vec::new();
     for node in nodes {
         match assessment.decision(&node.name) {
@@ -183,9 +191,12 @@ fn start_and_await(assessment: &Assessment<'_>, forecast: &mut Forecast, nodes: 
             _ => {}
         }
     }
-    if !awaited.is_empty() {
-        let reason = "each node must answer a linearizable read and catch up";
-        forecast.step(Action::AwaitHealthy { nodes: awaited }, reason);
+    awaited
+}
+
+fn await_healthy(forecast: &mut Forecast, nodes: Vec<String>) {
+    if !nodes.is_empty() {
+        forecast.step(Action::AwaitHealthy { nodes }, AWAITED);
     }
 }
 
@@ -273,7 +284,8 @@ pub(crate) fn start(assessment: &Assessment<'_>, names: &BTreeSet<String>) -> Fo
             _ => forecast.notes.extend(waiting_note(assessment, node)),
         }
     }
-    start_and_await(assessment, &mut forecast, &nodes);
+    let starting = start_stopped(assessment, &mut forecast, &nodes);
+    await_healthy(&mut forecast, starting);
     forecast
 }
 
@@ -301,13 +313,16 @@ pub(crate) fn restart(assessment: &Assessment<'_>, name: &str, pid: Option<u32>)
         forecast.step(Action::AwaitHealthy { nodes: vec![name.to_owned()] }, AWAITED);
         return forecast;
     }
-    if running.is_none() || running != pid {
+    // A supervisor's restart after a crash changes the PID too, but keeps the old settings.
+    let is_pending = assessment.decision(name) == Some(NodeDecision::Restart)
+        && assessment.seen(name).is_some_and(|seen| !seen.is_healthy());
+    if running.is_none() || running != pid && !is_pending {
         return start(assessment, &only);
     }
     let mut forecast = assessment.forecast();
     if let Some(note) = might_not_return(assessment, node) {
         forecast.notes.push(note);
-    } else {
+    } else if preconditions::v2_is_known(assessment, &mut forecast).is_some() {
         let changes = assessment.changes(name);
         let reason = "requested by an operator".to_owned();
         restart::one(

@@ -22,6 +22,7 @@ mod forecast;
 mod goals;
 mod membership;
 mod observation;
+mod outage;
 mod peer_urls;
 mod planner;
 mod preconditions;

@@ -147,6 +147,8 @@ pub struct V2Data {
     pub keys: usize,
     /// The first few of them.
     pub examples: Vec<String>,
+    /// The v2 users and roles, as `users/NAME` and `roles/NAME`.
+    pub accounts: Vec<String>,
     /// The number of v2 client requests after the snapshot. Health checks count too.
     pub requests: usize,
     /// The number of all entries after the snapshot.
@@ -156,7 +158,7 @@ pub struct V2Data {
 impl V2Data {
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.keys == 0 && self.requests == 0
+        self.keys == 0 && self.accounts.is_empty() && self.requests == 0
     }
 }
 
@@ -364,6 +366,9 @@ pub struct History {
     pub stopped: BTreeSet<String>,
     /// The nodes on hosts confirmed lost, mapped to those hosts. No step waits for them.
     pub lost: BTreeMap<String, String>,
+    /// The host and build of each agent whose delta recorder calls `AuthStatus` even while a member
+    /// runs etcd 3.4.
+    pub agents_calling_auth_status: Vec<String>,
     /// Nodes whose member was outvoted in a comparison of hashes. The next apply replaces them (R5).
     pub divergent: BTreeSet<String>,
     /// Whether a step has already run for this spec. The spec was checked as a whole before that,

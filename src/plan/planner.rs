@@ -25,6 +25,12 @@ pub fn plan(goal: &Goal, spec: &ClusterSpec, observation: &Observation, history:
         confine(&mut plan, &options.only);
     }
     plan.notes.extend(check::check(&plan, spec, observation, history));
+    // The steps that wait for a scan of API v2 data may be refused whatever it finds.
+    if let Some(assumed) = observation.assuming_empty_v2_scans() {
+        let mut later = self::plan(goal, spec, &assumed, history).notes;
+        later.retain(|note| note.kind == NoteKind::Refused && !plan.notes.contains(note));
+        plan.notes.splice(0..0, later);
+    }
     plan
 }
 

@@ -115,7 +115,7 @@ fn note_of(missing: &Fact<String>, node: Option<&str>, what: &str) -> Note {
 pub(crate) fn v2_is_known(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> {
     let Some((node, why)) = assessment.observation.pending_v2_scan() else { return Some(()) };
     let text = format!("it has not been checked for API v2 data yet: {why}");
-    forecast.notes.push(release::note(NoteKind::Wait, Some(node), text, ""));
+    forecast.notes.push(release::note(NoteKind::Wait, Some(node), text, "the remaining steps are planned after that check; run `etcd-manager plan` again to see them"));
     None
 }
 

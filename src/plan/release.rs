@@ -91,6 +91,18 @@ impl Observation {
         })
     }
 
+    /// This observation as if the pending scans had found no API v2 data. `None` if none is pending.
+    pub(crate) fn assuming_empty_v2_scans(&self) -> Option<Self> {
+        self.pending_v2_scan()?;
+        let mut assumed = self.clone();
+        let scans =
+            assumed.nodes.iter_mut().filter_map(|it| it.compatibility.as_mut()?.v2.as_mut());
+        for scan in scans.filter(|scan| scan.known().is_none()) {
+            *scan = Fact::Known(V2Data::default());
+        }
+        Some(assumed)
+    }
+
     /// The oldest release of any member, which bounds the cluster version. `None` if no member
     /// answers.
     #[must_use]

@@ -66,6 +66,7 @@ const fn sign(action: &Action) -> char {
         | Action::MoveData { .. }
         | Action::MoveLeader { .. }
         | Action::SealBootstrap
+        | Action::Relaunch { .. }
         | Action::TakeSnapshot { .. }
         | Action::EnableDowngrade { .. }
         | Action::CancelDowngrade
@@ -97,6 +98,7 @@ impl fmt::Display for Action {
                     write!(f, "move the data of {node} from {from} to {to}")
                 }
             }
+            Self::Relaunch { node, .. } => write!(f, "restart {node} without waiting for it"),
             Self::TakeSnapshot { node, .. } => write!(f, "restart {node} to take a raft snapshot"),
             Self::EnableDowngrade { to } => write!(f, "enable the downgrade to {to}"),
             Self::CancelDowngrade => f.write_str("cancel the downgrade"),

@@ -27,9 +27,9 @@ use crate::{
     backups,
     group::connection::{self, Target},
     group_membership::{calls::Caller, current, succession},
-    hosts,
     maintenance::archives,
     progress::{self, ProgressStream, forwarded, precondition},
+    reconcile::requests::plan_draft,
     recovery,
     requests::{Call, Origin, RequestRouter, load_draft, moved_nodes, requester},
     spec_watch,
@@ -124,15 +124,11 @@ impl Agent for Service {
         let version = version.map_err(precondition)?;
         let known = cluster.control.all_understand(version).await;
         known.map_err(precondition)?;
-        let observation = hosts::observe_draft(cluster, &loaded, asks_programs).await;
+        let goal = Goal::Converge(ApplyOptions::default());
+        let (plan, observation) = plan_draft(cluster, &goal, &loaded, asks_programs).await;
         let v2 = backups::notes::v2_warning(&loaded.spec, Some(&observation));
         backup_notes
             .extend(loaded.spec.backup.as_ref().and(v2).map(|it| format!("warning: {it}\n")));
-        // Plan as `apply` does: it also starts nodes that an operator has stopped.
-        let mut history = host::history_for(&cluster.control.state(), &loaded);
-        history.stopped.clear();
-        let goal = Goal::Converge(ApplyOptions::default());
-        let plan = plan::plan(&goal, &loaded.spec, &observation, &history);
         let mut text = plan::render::text(&plan);
         let current = cluster.spec().ok().flatten();
         let is_new = |it: &ClusterSpec| {

@@ -121,6 +121,11 @@ pub(crate) enum StepError {
     MoveRolledBack { failure: String, node: String },
     #[error("{failure}; not rolled back yet: another node is not healthy")]
     RollbackDeferred { failure: String },
+    #[error(
+        "{failure}; not rolled back: the cluster has no quorum, because other nodes keep exiting \
+         ({crashed}). Check their logs. To start them with the spec's binary and settings, apply again"
+    )]
+    OthersCrashed { failure: String, crashed: String },
     #[error("{failure}; not rolled back: an agent is too old to support rollbacks")]
     RollbackUnsupported { failure: String },
     #[error("{failure}; not rolled back")]

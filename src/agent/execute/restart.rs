@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::{
     execute::{
-        Step, WAIT_PAUSE,
+        START_MAX, Step, WAIT_PAUSE,
         error::{StepError, TaskError},
     },
     hosts,
@@ -72,20 +72,38 @@ impl Step<'_> {
 
     /// Restarts a node on its current binary with a lower `snapshot-count`, and waits until its WAL
     /// has no API v2 request after the newest snapshot. etcd has no call that takes a raft snapshot.
+    /// The count is then restored, so that a later rollback does not return to it.
     pub(crate) async fn take_snapshot(
         &self,
         node: &str,
         count: usize,
     ) -> Result<String, StepError> {
         let seen = self.observe_node(node).await;
-        let mut launch = seen.as_ref().and_then(launch_of).ok_or(StepError::NotObserved)?;
+        let original = seen.as_ref().and_then(launch_of).ok_or(StepError::NotObserved)?;
+        let mut launch = original.clone();
         launch.environment.insert("ETCD_SNAPSHOT_COUNT".to_owned(), count.to_string());
-        let told = self.restart(node, Some(launch), None, true).await?;
+        self.restart(node, Some(launch), None, true).await?;
+        let taken = self.await_snapshot(node).await;
+        // R5: the node is healthy again, so it is not restarted while another member is unhealthy.
+        let (late, state) = (self.late(), self.cluster.control.state());
+        let is_member = |name: &String| state.node(name).is_some_and(|it| it.member().is_some());
+        let names = self.spec.nodes.iter().map(|it| it.name.clone());
+        let members: Vec<String> = names.filter(is_member).collect();
+        if let Err(error) = late.await_healthy(&members, &|| self.should_leave()).await {
+            let why = ErrorChain(&error);
+            let text = format!("{node} still runs with `snapshot-count = {count}`: {why}");
+            return Err(StepError::Unfinished(text));
+        }
+        let told = late.restart(node, Some(original), None, true).await?;
+        taken.map(|()| told)
+    }
+
+    async fn await_snapshot(&self, node: &str) -> Result<(), StepError> {
         let limit = Instant::now() + self.spec.supervise.ready_timeout;
         loop {
             let facts = self.observe_node(node).await.and_then(|seen| seen.compatibility?.v2);
             if matches!(facts, Some(Fact::Known(found)) if found.requests == 0) {
-                return Ok(told);
+                return Ok(());
             }
             self.pause_until(limit, format!("the WAL of {node} still holds API v2 requests"))
                 .await?;
@@ -107,12 +125,16 @@ impl Step<'_> {
         node: &str,
         trial: &Trial,
     ) -> Result<String, StepError> {
-        let seen = self.observe_node(node).await.ok_or(StepError::NotObserved)?;
-        if let Fact::Unknown(reason) = &seen.process {
-            return Err(StepError::RestartUnconfirmed {
-                node: node.to_owned(),
-                reason: reason.clone(),
-            });
+        let seen = self.observe_after_task(node).await?;
+        // Neither binary could be confirmed. The plan starts the crashed nodes on the spec's.
+        let manager = &self.cluster.host.settings.manager;
+        if self.spec.node(node).is_some_and(|it| it.binary.resolve(manager) != trial.before.binary)
+            && let Some(crashed) = self.crashed_majority(node).await
+        {
+            self.end_trial(node, TrialEnd::Void).await?;
+            return Ok(format!(
+                "cancelled: there is no quorum, because other nodes keep exiting ({crashed})"
+            ));
         }
         if let Some(failure) = &trial.failure {
             return self.roll_back(node, trial.before.clone(), failure.clone()).await;
@@ -129,6 +151,23 @@ impl Step<'_> {
         self.conclude(node, Some(trial.before.clone()), end).await
     }
 
+    /// Observes a node once its host has finished any task of the interrupted restart.
+    async fn observe_after_task(&self, node: &str) -> Result<NodeObservation, StepError> {
+        let limit = Instant::now() + self.spec.supervise.stop_timeout + START_MAX;
+        loop {
+            let seen = self.observe_node(node).await.ok_or(StepError::NotObserved)?;
+            let Fact::Unknown(reason) = &seen.process else { return Ok(seen) };
+            // An unreachable host reports no data directory either, and is not awaited.
+            let is_reachable = seen.data_dir.known().is_some();
+            if !is_reachable
+                || self.pause_until(limit, format!("waiting for {node}: {reason}")).await.is_err()
+            {
+                let (node, reason) = (node.to_owned(), reason.clone());
+                return Err(StepError::RestartUnconfirmed { node, reason });
+            }
+        }
+    }
+
     async fn conclude(
         &self,
         node: &str,
@@ -143,7 +182,16 @@ impl Step<'_> {
             Err(Failure::Cut(reason)) => return Err(reason),
             Err(Failure::Node(failure)) => failure,
         };
-        let failed = self.observe_node(node).await.as_ref().and_then(launch_of);
+        let seen = self.observe_node(node).await;
+        let is_alive =
+            seen.as_ref().and_then(|it| it.process.known()).is_some_and(Process::is_alive);
+        // The node may be the only one that works, and no rollback can succeed without a quorum.
+        if is_alive && let Some(crashed) = self.crashed_majority(node).await {
+            self.end_trial(node, TrialEnd::Void).await?;
+            let failure = ErrorChain(&failure).to_string();
+            return Err(StepError::OthersCrashed { failure, crashed });
+        }
+        let failed = seen.as_ref().and_then(launch_of);
         let Some(before) =
             before.filter(|before| failed.is_none_or(|failed| !failed.changes(before).is_empty()))
         else {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use plan::{Action, Fact, Observation, Process};
 use tokio::time::{Duration, Instant};
 
-use crate::{cluster::Cluster, progress::ProgressSender};
+use crate::{cluster::Cluster, progress::ProgressSender, reconcile::exits::Exits};
 
 /// The most starts of one node for one request.
 const STARTS_MAX: u32 = 3;
@@ -36,6 +36,7 @@ pub(crate) struct Active {
     starts: BTreeMap<String, u32>,
     /// Whether the backup before the request succeeded; `None` if none was attempted.
     pub(crate) backed_up: Option<bool>,
+    pub(crate) exits: Exits,
 }
 
 impl Active {
@@ -48,6 +49,7 @@ impl Active {
             has_told_of_clocks: false,
             starts: BTreeMap::new(),
             backed_up: None,
+            exits: Exits::default(),
         }
     }
 
@@ -77,7 +79,9 @@ impl Active {
         action: &Action,
         observation: &Observation,
     ) -> Result<(), KeepsExiting> {
-        let Action::StartNode { node } = action else { return Ok(()) };
+        let (Action::StartNode { node } | Action::Relaunch { node, .. }) = action else {
+            return Ok(());
+        };
         let starts = self.starts.entry(node.to_owned()).or_default();
         *starts += 1;
         if *starts <= STARTS_MAX {

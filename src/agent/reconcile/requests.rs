@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use wire::agentpb::progress::Outcome;
 
 use crate::{
+    cluster::Cluster,
     hosts,
     progress::{AWAITS_RESTORE, commit_failure, superseded_by, waits_for_window},
     reconcile::{GoalRequest, Reconciler, Turn, active::Active, carry::only_fatal},
@@ -111,18 +112,7 @@ impl Reconciler {
         if is_known || is_later {
             return None;
         }
-        let limit = Instant::now() + V2_SCAN_MAX;
-        let observation = loop {
-            let observation = hosts::observe_draft(&self.cluster, loaded, true).await;
-            if observation.pending_v2_scan().is_none() || Instant::now() >= limit {
-                break observation;
-            }
-            tokio::time::sleep(V2_SCAN_PAUSE).await;
-        };
-        let mut history = host::history_for(&state, loaded);
-        // An apply also starts nodes that an operator has stopped.
-        history.stopped.clear();
-        let plan = plan::plan(&request.goal, &loaded.spec, &observation, &history);
+        let (plan, _) = plan_draft(&self.cluster, &request.goal, loaded, true).await;
         plan.is_refused().then(|| plan.notes_of(NoteKind::Refused))
     }
 
@@ -271,6 +261,28 @@ impl Reconciler {
     fn is_past(&self, options: &ApplyOptions) -> bool {
         let now = base::unix_ms(self.cluster.host.settings.clock.wall());
         options.deadline_ms.is_some_and(|deadline| now >= deadline)
+    }
+}
+
+/// Plans a spec that is not committed. Waits a bounded time for the hosts to examine their API v2
+/// data, unless the plan is refused anyway.
+pub(crate) async fn plan_draft(
+    cluster: &Cluster,
+    goal: &Goal,
+    loaded: &Loaded,
+    asks_programs: bool,
+) -> (Plan, Observation) {
+    let limit = Instant::now() + V2_SCAN_MAX;
+    loop {
+        let observation = hosts::observe_draft(cluster, loaded, asks_programs).await;
+        let mut history = host::history_for(&cluster.control.state(), loaded);
+        // An apply also starts nodes that an operator has stopped.
+        history.stopped.clear();
+        let plan = plan::plan(goal, &loaded.spec, &observation, &history);
+        if observation.pending_v2_scan().is_none() || plan.is_refused() || Instant::now() >= limit {
+            return (plan, observation);
+        }
+        tokio::time::sleep(V2_SCAN_PAUSE).await;
     }
 }
 

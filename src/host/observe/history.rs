@@ -4,6 +4,9 @@ use control::ControlState;
 use plan::{Fact, History, PastNode};
 use spec::Loaded;
 
+/// Agents before this entry version call `AuthStatus` even while a member runs etcd 3.4.
+const SAFE_AUTH_STATUS_VERSION: u32 = 14;
+
 /// Extracts the planner's history from the control state.
 pub fn history(state: &ControlState) -> History {
     let recorded = state.nodes.iter().filter_map(|(name, record)| {
@@ -21,6 +24,7 @@ pub fn history(state: &ControlState) -> History {
         nodes: recorded.collect(),
         stopped: state.stopped(),
         lost: state.lost.clone(),
+        agents_calling_auth_status: state.group.lacking(SAFE_AUTH_STATUS_VERSION),
         divergent: state.divergences().map(|(node, _)| node.clone()).collect(),
         is_begun: state.spec.is_some() && state.begun_revision == state.spec_revision(),
     }

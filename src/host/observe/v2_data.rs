@@ -1,5 +1,5 @@
-//! Finds the API v2 keys and requests in a stock member's newest snapshot and in the WAL after it.
-//! The files are read because a member that has the API disabled does not reveal them.
+//! Finds the API v2 keys, users, roles and requests in a stock member's newest snapshot and in the
+//! WAL after it. The files are read because a member that has the API disabled does not reveal them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,6 +25,8 @@ use wire::{
 
 /// How long an observation waits for a scan, which then continues in the background.
 const WAIT_MAX: Duration = Duration::from_millis(700);
+/// The same limit if no further observation follows.
+const SINGLE_WAIT_MAX: Duration = Duration::from_secs(20);
 /// A busy member's result is reused for this multiple of the time that the scan took.
 const REUSE_FACTOR: u32 = 5;
 /// The number of keys that are reported by name.
@@ -33,7 +35,19 @@ const METHODS: [&str; 5] = ["PUT", "POST", "DELETE", "QGET", "SYNC"];
 
 /// The latest scan of each data directory.
 #[derive(Debug, Default)]
-pub(crate) struct V2Scans(Mutex<BTreeMap<PathBuf, Scan>>);
+pub(crate) struct V2Scans {
+    latest: Mutex<BTreeMap<PathBuf, Scan>>,
+    is_single: bool,
+}
+
+/// The names in a v2 store that matter for a change of binary.
+#[derive(Debug, Default)]
+struct Names {
+    /// The top-level keys and directories.
+    keys: BTreeSet<String>,
+    /// `users/NAME` and `roles/NAME`.
+    accounts: BTreeSet<String>,
+}
 
 /// The state of a member when it is scanned.
 #[derive(Debug, Clone, Copy)]
@@ -60,6 +74,11 @@ enum ScanError {
 }
 
 impl V2Scans {
+    /// Scans for a command that observes only once, and so must wait for them.
+    pub(super) fn for_one_observation() -> Self {
+        Self { is_single: true, ..Self::default() }
+    }
+
     pub(super) async fn of(
         &self,
         disk: &Arc<dyn Disk>,
@@ -67,7 +86,8 @@ impl V2Scans {
         now: Moment,
     ) -> Fact<V2Data> {
         let mut outcome = self.current(disk, place, now);
-        let waited = tokio::time::timeout(WAIT_MAX, outcome.wait_for(Option::is_some)).await;
+        let limit = if self.is_single { SINGLE_WAIT_MAX } else { WAIT_MAX };
+        let waited = tokio::time::timeout(limit, outcome.wait_for(Option::is_some)).await;
         let found = waited.ok().and_then(|ready| Some(ready.ok()?.as_ref()?.0.clone()));
         found.unwrap_or_else(|| Fact::Unknown("its WAL is being read".to_owned()))
     }
@@ -79,7 +99,7 @@ impl V2Scans {
         place: DataPlace,
         now: Moment,
     ) -> watch::Receiver<Option<(Fact<V2Data>, Instant)>> {
-        let mut scans = self.0.lock();
+        let mut scans = self.latest.lock();
         let is_current = |scan: &&Scan| match &*scan.outcome.borrow() {
             _ if scan.begun.pid != now.pid => false,
             None => scan.outcome.has_changed().is_ok(),
@@ -107,19 +127,19 @@ impl V2Scans {
 /// A read that races with the member's writes may fail. The next observation repeats it.
 fn scan(disk: &Arc<dyn Disk>, place: &DataPlace) -> Result<V2Data, ScanError> {
     let snapshots = SnapDir::new(disk.clone(), &place.data_dir.join("member/snap")).examine()?;
-    let (mut mark, mut keys) = (walpb::Snapshot::default(), BTreeSet::new());
+    let (mut mark, mut names) = (walpb::Snapshot::default(), Names::default());
     if let Some(newest) = snapshots.into_iter().rev().find_map(|file| file.content.ok()) {
         (mark.term, mark.index) = (newest.metadata.term, newest.metadata.index);
-        keys = stored_keys(&newest.data.unwrap_or_default())?;
+        names = stored_names(&newest.data.unwrap_or_default())?;
     }
     let replay = wal::read_behind(&**disk, &place.log(), &mark)?;
-    Ok(summarize(keys, &replay.entries))
+    Ok(summarize(names, &replay.entries))
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Store {
-    root: Directory<Directory<IgnoredAny>>,
+    root: Directory<Directory<Directory<IgnoredAny>>>,
 }
 
 #[derive(Deserialize)]
@@ -128,19 +148,35 @@ struct Directory<T> {
     children: Option<BTreeMap<String, T>>,
 }
 
-/// The top-level keys and directories of a v2 store. etcd keeps them under `/1`.
-fn stored_keys(store: &[u8]) -> Result<BTreeSet<String>, serde_json::Error> {
+/// etcd keeps keys under `/1`, and users and roles in two directories under `/2`.
+fn stored_names(store: &[u8]) -> Result<Names, serde_json::Error> {
     let store: Store = serde_json::from_slice(store)?;
-    let keys = store.root.children.and_then(|mut all| all.remove("1")?.children);
-    Ok(keys.unwrap_or_default().into_keys().collect())
+    let mut root = store.root.children.unwrap_or_default();
+    let mut below = |name: &str| root.remove(name).and_then(|it| it.children).unwrap_or_default();
+    let keys = below("1").into_keys().collect();
+    let accounts = below("2").into_iter().flat_map(|(kind, all)| {
+        all.children.unwrap_or_default().into_keys().map(move |name| format!("{kind}/{name}"))
+    });
+    Ok(Names { keys, accounts: accounts.collect() })
 }
 
-/// Applies the entries to the top-level keys. Every write counts as successful.
-fn summarize(mut keys: BTreeSet<String>, entries: &[Entry]) -> V2Data {
+/// Applies the entries to the names. Every write counts as successful.
+fn summarize(names: Names, entries: &[Entry]) -> V2Data {
+    let Names { mut keys, mut accounts } = names;
     let mut requests = 0;
     for request in entries.iter().filter_map(v2_request) {
         // `/0` holds the members and the cluster version, which every 3.5 writes this way.
         requests += usize::from(request.method != "PUT" || !request.path.starts_with("/0/"));
+        let is_account = |path: &&str| path.split_once('/').is_some_and(|(_, it)| !it.is_empty());
+        match (request.method.as_str(), request.path.strip_prefix("/2/").filter(is_account)) {
+            ("PUT", Some(account)) => {
+                accounts.insert(account.to_owned());
+            }
+            ("DELETE", Some(account)) => {
+                accounts.remove(account);
+            }
+            _ => {}
+        }
         let Some(path) = request.path.strip_prefix("/1/") else { continue };
         let (top, below) = path.split_once('/').unwrap_or((path, ""));
         match request.method.as_str() {
@@ -156,6 +192,7 @@ fn summarize(mut keys: BTreeSet<String>, entries: &[Entry]) -> V2Data {
     V2Data {
         keys: keys.len(),
         examples: keys.iter().take(NAMES_MAX).map(|key| format!("/{key}")).collect(),
+        accounts: accounts.into_iter().take(NAMES_MAX).collect(),
         requests,
         entries: entries.len(),
     }
@@ -190,7 +227,21 @@ mod tests {
         let put = PutRequest { key: "k".into(), ..Default::default() };
         let put = InternalRaftRequest { put: Some(put), ..Default::default() };
         let entries = [v2("PUT", "/0/version"), entry(put.encode_to_vec()), Entry::default()];
-        assert!(summarize(BTreeSet::new(), &entries).is_empty());
+        assert!(summarize(Names::default(), &entries).is_empty());
+    }
+
+    #[test]
+    fn users_and_roles_count_but_their_directories_do_not() {
+        let store = br#"{"Root":{"Children":{"2":{"Children":{"enabled":{"Children":null},
+            "users":{"Children":{"app":{},"gone":{}}},"roles":{"Children":{}}}}}}}"#;
+        let entries = [
+            v2("PUT", "/2/roles/"),
+            v2("PUT", "/2/enabled"),
+            v2("PUT", "/2/roles/guest"),
+            v2("DELETE", "/2/users/gone"),
+        ];
+        let found = summarize(stored_names(store).unwrap(), &entries);
+        assert_eq!(found.accounts, ["roles/guest", "users/app"]);
     }
 
     #[test]
@@ -203,7 +254,7 @@ mod tests {
             v2("DELETE", "/1/dir/key"),
             v2("QGET", ""),
         ];
-        let found = summarize(stored_keys(store).unwrap(), &entries);
+        let found = summarize(stored_names(store).unwrap(), &entries);
         assert_eq!(found.examples, ["/dir", "/old"], "an emptied directory remains");
         assert_eq!((found.keys, found.requests, found.entries), (2, 4, 4));
     }

@@ -32,6 +32,7 @@ pub(crate) fn v2_data_is_not_left_behind(case: &Case<'_>) -> Vec<Note> {
             return None;
         }
         keys_remain(case, node, next)
+            .or_else(|| accounts_remain(case, node, next))
             .or_else(|| is_served(case, node, next))
             .or_else(|| requests_remain(case, node, next))
     };
@@ -64,12 +65,27 @@ fn default_changes(case: &Case<'_>, node: &NodeObservation, next: Program) -> Op
 
 fn keys_remain(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
     let found = node.v2()?.known().filter(|found| found.keys > 0)?;
-    let is_waived = flag(case, node, "v2-deprecation").is_some_and(|stage| stage == SKIP_CHECK);
-    if is_waived && !next.is_ours {
+    if is_waived(case, node) && !next.is_ours {
         return None;
     }
     let text = format!("{}, and {next} has no API v2", described(found));
     let remedy = "with the current binary and `enable-v2 = true`, copy the keys that you need to API v3 and delete them all (`curl -X DELETE 'URL/v2/keys/KEY?recursive=true'`); remove `enable-v2` and apply; then change `binary`";
+    Some(refused(Some(&node.name), text, remedy))
+}
+
+fn is_waived(case: &Case<'_>, node: &NodeObservation) -> bool {
+    flag(case, node, "v2-deprecation").is_some_and(|stage| stage == SKIP_CHECK)
+}
+
+/// etcd 3.6 does not start with v2 users or roles. `etcd-node` does.
+fn accounts_remain(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
+    let accounts = &node.v2()?.known()?.accounts;
+    if accounts.is_empty() || next.is_ours || is_waived(case, node) {
+        return None;
+    }
+    let text =
+        format!("it holds API v2 users or roles ({accounts:?}), with which {next} does not start");
+    let remedy = "with the current binary and `enable-v2 = true`, disable v2 authentication if it is enabled (`curl -u root -X DELETE URL/v2/auth/enable`) and delete each of them (`curl -X DELETE URL/v2/auth/users/NAME`, or `roles/NAME`); remove `enable-v2` and apply; then change `binary`";
     Some(refused(Some(&node.name), text, remedy))
 }
 
@@ -90,6 +106,19 @@ fn requests_remain(case: &Case<'_>, node: &NodeObservation, next: Program) -> Op
     node.v2_requests_in_the_way()?;
     let is_snapshot = |action: &Action| matches!(action, Action::TakeSnapshot { node: it, .. } if *it == node.name);
     let text = format!("its WAL holds API v2 requests, on which {next} would panic");
-    let remedy = "start the node with its previous binary, then upgrade with `etcd-manager apply`, which has it take a snapshot first";
+    // The snapshot needs a restart, which would run whatever is now at the binary's path.
+    if let Some(Process::Running(run) | Process::Starting(run)) = node.process.known()
+        && run.is_binary_replaced
+    {
+        let (path, last) = (run.launch.binary.display(), node.version()?);
+        let text = format!(
+            "{text}. A snapshot prevents that, but needs etcd {last}, and {path} was replaced"
+        );
+        let remedy = format!(
+            "reinstall etcd {last} at {path} on every host and apply with `binary` set to that path; then install {next} at another path, set `binary` to it and apply again"
+        );
+        return Some(refused(Some(&node.name), text, &remedy));
+    }
+    let remedy = "start the node with its previous binary, reinstalling that if it was replaced, then upgrade with `etcd-manager apply`, which has it take a snapshot first";
     (!case.actions().any(is_snapshot)).then(|| refused(Some(&node.name), text, remedy))
 }

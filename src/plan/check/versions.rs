@@ -77,7 +77,7 @@ pub(crate) fn no_program_older_than_the_cluster(case: &Case<'_>) -> Vec<Note> {
         let (text, remedy) = downgrade::unsupported(oldest, wanted).unwrap_or_else(|| {
             (
                 format!("cannot start {wanted} below the cluster version {oldest} before a downgrade is enabled"),
-                format!("start all nodes on {oldest}, then change `binary` and run `etcd-manager apply`"),
+                format!("start all nodes on {oldest}, reinstalling it if it was replaced; then change `binary` and run `etcd-manager apply`"),
             )
         });
         Some(refused(Some(&node.name), text, &remedy))

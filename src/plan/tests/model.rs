@@ -91,7 +91,9 @@ impl Model {
             }
             Action::Bootstrap { nodes } => self.bootstrap(nodes),
             Action::SealBootstrap => self.edit_lineage(|lineage| *lineage = lineage.sealed()),
-            Action::StartNode { node } | Action::RestartNode { node, .. } => self.start(node),
+            Action::StartNode { node }
+            | Action::RestartNode { node, .. }
+            | Action::Relaunch { node, .. } => self.start(node),
             Action::MoveData { node, relocation, .. } => {
                 let record = self.scene.history.nodes.get(node).expect("a recorded node");
                 assert_eq!(record.place(), relocation.from, "R17: {node}");

@@ -6,7 +6,7 @@ use std::path::Path;
 use spec::{Binary, Goal};
 
 use crate::{
-    Compatibility, DataFormat, Fact, NoteKind, Process, V2Data,
+    Compatibility, DataFormat, Fact, Health, NoteKind, Process, V2Data,
     fixture::{self, Scene, steps},
     program_not_asked,
 };
@@ -62,7 +62,8 @@ fn enable(scene: &mut Scene, to: &str) {
 
 fn with_v2(scene: &mut Scene, keys: usize, requests: usize) {
     for name in scene.names() {
-        let found = V2Data { keys, examples: vec!["/k".to_owned(); keys], requests, entries: 40 };
+        let examples = vec!["/k".to_owned(); keys];
+        let found = V2Data { keys, examples, accounts: Vec::new(), requests, entries: 40 };
         facts(scene, &name).v2 = Some(Fact::Known(found));
     }
 }
@@ -211,6 +212,7 @@ fn v2_keys_block_programs_without_that_api() {
         let mut scene = scene(3, "3.5.33", to);
         with_v2(&mut scene, 1, 0);
         assert_refused(&scene, "\"/k\"");
+        with_v2(&mut scene, 0, 0);
         facts(&mut scene, "n3").v2 = Some(Fact::Unknown("being read".to_owned()));
         assert!(planned(&scene).is_empty());
     }
@@ -223,4 +225,127 @@ fn v2_requests_are_put_behind_a_snapshot_before_3_6() {
     assert_eq!(planned(&scene)[..2], ["restart n2 to take a raft snapshot", "restart n2"]);
     scene.down("n2", "stopped");
     assert_refused(&scene, "would panic");
+}
+
+#[test]
+fn no_snapshot_is_planned_if_the_old_binary_was_replaced() {
+    let mut scene = scene(3, "3.5.33", "3.6.14");
+    with_v2(&mut scene, 0, 2);
+    let Fact::Known(Process::Running(run)) = &mut scene.see("n3").process else {
+        unreachable!("it runs")
+    };
+    run.is_binary_replaced = true;
+    assert_refused(&scene, "reinstall etcd 3.5.33 at /opt/3.5.33");
+    with_v2(&mut scene, 0, 0);
+    assert_eq!(planned(&scene).len(), 4);
+}
+
+#[test]
+fn v2_users_block_only_stock_3_6() {
+    for (to, is_refused) in [("3.6.14", true), (OURS, false)] {
+        let mut scene = scene(3, "3.5.33", to);
+        let found = V2Data { accounts: vec!["users/app".to_owned()], ..V2Data::default() };
+        facts(&mut scene, "n2").v2 = Some(Fact::Known(found));
+        let refusals = scene.converge().notes_of(NoteKind::Refused);
+        assert_eq!(refusals.contains("users/app"), is_refused, "{refusals}");
+    }
+}
+
+#[test]
+fn a_skipped_version_is_refused_before_the_v2_data_is_known() {
+    let mut scene = scene(3, "3.4.23", "3.6.14");
+    facts(&mut scene, "n1").v2 = Some(Fact::Unknown("being read".to_owned()));
+    assert_refused(&scene, "upgrade to 3.5 first");
+}
+
+#[test]
+fn a_logger_that_is_refused_is_not_also_reported_as_ignored() {
+    let mut scene = scene(3, "3.4.23", "3.5.33");
+    scene.spec = fixture::spec(3, "[defaults]\nbinary = '/opt/3.5.33'\nflags.logger = 'capnslog'");
+    let plan = scene.converge();
+    assert!(plan.is_refused() && !plan.has(NoteKind::Drift), "{:?}", plan.notes);
+}
+
+#[test]
+fn older_agents_prevent_stock_3_5_next_to_3_4_while_deltas_are_recorded() {
+    let with_old_agent = |count, from, to| {
+        let mut scene = scene(count, from, to);
+        scene.history.agents_calling_auth_status = vec!["h2 (0.1.0)".to_owned()];
+        scene
+    };
+    let mut scene = with_old_agent(3, "3.4.23", "3.5.33");
+    assert_refused(&scene, "the agent on h2");
+    let mut begun = scene.clone();
+    runs(&mut begun, "n2", "3.5.33");
+    wants(&mut begun, "3.5.33");
+    scene.spec.backup.as_mut().expect("a backup section").deltas = None;
+    for allowed in [
+        scene,
+        begun,
+        with_old_agent(1, "3.4.23", "3.5.33"),
+        with_old_agent(3, "3.4.23", OURS),
+        with_old_agent(3, "3.5.33", "3.6.14"),
+    ] {
+        assert!(!planned(&allowed).is_empty());
+    }
+}
+
+/// Makes a running node one that keeps exiting: in a crash loop, or else just started again.
+fn crashes(scene: &mut Scene, name: &str, is_looping: bool) {
+    let Fact::Known(Process::Running(run)) = scene.see(name).process.clone() else {
+        unreachable!("it runs")
+    };
+    scene.down(name, "panicked");
+    scene.see(name).process = Fact::Known(if is_looping {
+        Process::CrashLoop { launch: run.launch, ended: "panicked".to_owned() }
+    } else {
+        Process::Starting(run)
+    });
+}
+
+#[test]
+fn an_older_release_installed_in_place_must_be_replaced_again() {
+    let mut scene = scene(3, "3.6.14", "3.6.14");
+    for name in scene.names() {
+        scene.see(&name).program = Fact::Known("3.5.33".to_owned());
+    }
+    crashes(&mut scene, "n2", true);
+    assert_refused(&scene, "reinstall etcd 3.6.14 at /opt/3.6.14");
+    assert!(!scene.converge().has(NoteKind::Blocked));
+}
+
+/// n1 is in a crash loop, n2 runs without a quorum, and n3 has just been started again.
+fn outage() -> Scene {
+    let mut scene = scene(3, "3.4.23", "3.5.33");
+    scene.observation.members = Fact::Unknown("no quorum".to_owned());
+    crashes(&mut scene, "n1", true);
+    scene.ill("n2", "no leader");
+    crashes(&mut scene, "n3", false);
+    scene
+}
+
+#[test]
+fn crashing_members_all_get_the_new_binary_before_any_is_awaited() {
+    let mut scene = outage();
+    let (n2, n3) = ("restart n2 without waiting for it", "restart n3 without waiting for it");
+    assert_eq!(planned(&scene), [n2, n3, "start n1", "wait until healthy: n2, n3, n1"]);
+    scene.see("n3").health = Fact::Unknown("it has just started".to_owned());
+    assert_eq!(planned(&scene), [n2, "start n1"]);
+    scene.see("n3").health = Fact::Known(Health::Unhealthy("it does not answer".to_owned()));
+    scene.see("n1").data_dir = Fact::Unknown("it is being inspected".to_owned());
+    assert_eq!(planned(&scene), [n2, n3]);
+}
+
+#[test]
+fn members_that_only_fail_their_health_checks_are_restarted_one_at_a_time() {
+    let mut scene = scene(3, "3.4.23", "3.5.33");
+    scene.observation.members = Fact::Unknown("no answer".to_owned());
+    scene.names().iter().for_each(|name| scene.ill(name, "bad certificate"));
+    assert_eq!(planned(&scene), ["restart n2"]);
+}
+
+#[test]
+fn a_restart_by_the_supervisor_does_not_complete_a_requested_restart() {
+    let plan = outage().plan(&Goal::Restart { node: "n3".to_owned(), pid: Some(7) });
+    assert_eq!(steps(&plan), ["restart n3"]);
 }

@@ -206,3 +206,59 @@ fn soak_an_interrupted_switch_is_rolled_back_or_resumed() -> Result<()> {
     }
     Ok(())
 }
+
+/// A client's `AuthStatus` call to the first 3.5 member crashes the 3.4 members at every start.
+#[test]
+fn a_second_apply_finishes_an_upgrade_that_crashed_the_3_4_members() -> Result<()> {
+    let managed = started(3, Kind::Real34, BACKUP)?;
+    ctl::ok(Version::V34, &managed.endpoints(), &["put", "key", "value"])?;
+    managed.write_spec(&(spec(Kind::Real35, BACKUP)? + "canary = \"n2\"\nsoak = \"60s\"\n"))?;
+    let first = managed.urls().swap_remove(1);
+    let client = std::thread::spawn(move || {
+        wait::until_blocking(Duration::from_secs(60), "n2 serves with 3.5", || {
+            let text = http::request("GET", &first, "/version")?.body;
+            ensure!(serde_json::from_str::<Value>(&text)?["etcdserver"] == Version::V35.number());
+            ctl::ok(Version::V35, &first, &["get", "key"])
+        })?;
+        // The call fails if the leader crashes before it reports the commit.
+        ctl::run(Version::V35, &first, &["auth", "status"]).map(drop)
+    });
+    let said = managed.ended(&["apply"], 1)?;
+    client.join().ok().context("the client panicked")??;
+    ensure!(managed.status()?["trials"] == serde_json::json!([]), "{said}");
+    let pid = &managed.status()?["members"][1]["pid"];
+    let binary = fs::read_link(format!("/proc/{pid}/exe"))?;
+    assert_eq!(binary, oracle::server(Kind::Real35)?.canonicalize()?, "{said}");
+
+    managed.ended(&["apply"], 0)?;
+    assert_eq!(running(&managed, Kind::Real35)?, 3);
+    for url in managed.urls() {
+        assert_eq!(ctl::ok(Version::V35, &url, &["get", "key"])?, "key\nvalue\n");
+    }
+    Ok(())
+}
+
+#[test]
+fn soak_v2_users_are_refused_and_a_rollback_restores_the_snapshot_count() -> Result<()> {
+    let managed = started(1, Kind::Real35, V2_ON)?;
+    let (url, path, user) =
+        (&managed.urls()[0], "/v2/auth/users/app", r#"{"user":"app","password":"x"}"#);
+    let rest = format!("Content-Type: application/json\r\n\r\n{user}");
+    assert_eq!(http::request_with("PUT", url, path, &rest)?.code, 201);
+    change(&managed, Kind::Real35, "")?;
+    managed.write_spec(&spec(Kind::Real36, "")?)?;
+    ensure!(managed.ended(&["plan"], 5)?.contains("users/app"));
+    change(&managed, Kind::Real35, V2_ON)?;
+    assert_eq!(http::request("DELETE", url, path)?.code, 200);
+    change(&managed, Kind::Real35, "")?;
+
+    let taken = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let bad =
+        format!("[defaults.flags]\nlisten-metrics-urls = \"http://{}\"\n", taken.local_addr()?);
+    ensure!(apply(&managed, Kind::Real36, &bad, 1)?.contains("raft snapshot"));
+    let status = managed.status()?;
+    assert_eq!(status["last"]["rolled_back"], "n1");
+    let variables = fs::read_to_string(format!("/proc/{}/environ", status["members"][0]["pid"]))?;
+    ensure!(variables.contains("ETCD_SNAPSHOT_COUNT=10000\0"), "{variables}");
+    change(&managed, Kind::Real36, "").map(drop)
+}
