@@ -9,7 +9,14 @@ pub(crate) mod refusal;
 pub(crate) mod superseded;
 pub(crate) mod transport;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use control::{Contact, Control, ControlError, ControlState, LocalAgent};
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture};
@@ -83,6 +90,8 @@ pub(crate) struct AgentGroup {
     local_agent: Mutex<LocalAgent>,
     /// The members at the time when this agent joined.
     contacts: parking_lot::Mutex<Vec<Contact>>,
+    /// Whether this process has joined a group, and has not applied its own admission yet.
+    is_joining: AtomicBool,
     pub(crate) vouchers: Vouchers,
     pub(crate) superseded: Superseded,
     pub(crate) clones: Clones,
@@ -129,6 +138,7 @@ impl AgentGroup {
             raft_transport,
             local_agent: Mutex::new(local_agent),
             contacts,
+            is_joining: AtomicBool::new(false),
             vouchers,
             superseded,
             clones: Clones::default(),
@@ -145,6 +155,11 @@ impl AgentGroup {
     /// The members at the time when this agent joined.
     pub(crate) fn first_contacts(&self) -> Vec<Contact> {
         self.contacts.lock().clone()
+    }
+
+    /// The members that admitted this agent, while they are newer than those in its control log. Otherwise empty.
+    pub(crate) fn admitting_members(&self) -> Vec<Contact> {
+        if self.is_joining.load(Ordering::Acquire) { self.first_contacts() } else { Vec::new() }
     }
 
     /// Whether the other agents reject this one as a non-member.
@@ -181,16 +196,23 @@ impl AgentGroup {
         }
         self.raft_transport.learn(changed.contacts().iter().cloned());
         *self.contacts.lock() = changed.contacts().to_vec();
+        if local.group().is_none() && changed.group().is_some() {
+            self.is_joining.store(true, Ordering::Release);
+        }
         control.join_group(&changed, self.raft_transport.clone())?;
         *local = changed;
         Ok(())
     }
 
-    /// Keeps the Raft transport's addresses in line with the control log.
+    /// Keeps the Raft transport's addresses in line with the control log, and notices this agent's admission in it.
     pub(crate) async fn follow_addresses(self: Arc<Self>, control: Control) {
         let mut states = control.watch();
         loop {
             let contacts = contacts(&states.borrow_and_update());
+            let own = control.membership().map(|(own, _)| own);
+            if contacts.iter().any(|contact| Some(contact.member) == own) {
+                self.is_joining.store(false, Ordering::Release);
+            }
             self.raft_transport.learn(contacts);
             if states.changed().await.is_err() {
                 return;

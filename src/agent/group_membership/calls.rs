@@ -266,6 +266,12 @@ pub(crate) async fn judge(
 ) -> Result<(), Status> {
     let Some(caller) = caller else { return Ok(()) };
     let host = caller.host()?;
+    // A joining agent replays earlier memberships, which may lack the leader that must send it the rest of the log.
+    let is_caller =
+        |it: &Contact| bare(&it.host) == host && member.is_none_or(|id| id == it.member);
+    if group.admitting_members().iter().any(is_caller) {
+        return Ok(());
+    }
     let membership = membership(cluster, group, host);
     match verdict(&format!("/agentpb.Peers/{call}"), membership) {
         Verdict::Yes => {}

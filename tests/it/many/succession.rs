@@ -181,6 +181,39 @@ fn with_tls_agents_that_lost_most_state_dirs_decide_again() -> Result<()> {
     Ok(())
 }
 
+/// The other agents receive the log in several messages. The first one ends before the survivor's admission, and no other agent can
+/// vouch for the survivor.
+#[test]
+fn soak_with_tls_a_survivor_that_joined_late_readmits_the_others() -> Result<()> {
+    let mut hosts = Hosts::with_tls(3, "")?;
+    hosts.apply()?;
+    for letter in 'a'..='l' {
+        let output = hosts.run(&["pause", "--reason", &letter.to_string().repeat(100_000)])?;
+        ensure!(output.code == 0, "{}", output.err);
+    }
+    ensure!(hosts.run(&["resume"])?.code == 0);
+    for lost in [&[17][..], &[15, 16]] {
+        await_all_voting(&hosts)?;
+        for number in lost {
+            hosts.kill_agent(*number);
+            hosts.lose_state(*number)?;
+        }
+        lost.iter().try_for_each(|number| hosts.start_agent(*number))?;
+    }
+    undecided(&hosts, 17)?;
+    recover_group(&hosts, &["--agent", &agent(17)])?;
+    await_all_voting(&hosts)
+}
+
+/// Waits until the agent on host 17 counts three reachable voters, one of which is itself.
+fn await_all_voting(hosts: &Hosts) -> Result<()> {
+    wait::until_blocking(SOON, "all agents vote", || {
+        let output = hosts.run(&["control", "recover", "--dry-run", "--agent", &agent(17)])?;
+        ensure!(output.out.matches(phrases::agent::ANSWERS).count() == 3, "{output:?}");
+        Ok(())
+    })
+}
+
 #[test]
 fn soak_a_group_is_recovered_at_any_step_of_a_readmission() -> Result<()> {
     recover_at_each_step_of_a_readmission(Hosts::new(3, "")?)
@@ -198,11 +231,7 @@ fn recover_at_each_step_of_a_readmission(mut hosts: Hosts) -> Result<()> {
     hosts.apply()?;
     for round in 0..12 {
         hosts.await_converged(17)?;
-        wait::until_blocking(SOON, "all agents vote", || {
-            let output = hosts.run(&["control", "recover", "--dry-run", "--agent", &agent(17)])?;
-            ensure!(output.out.matches(phrases::agent::ANSWERS).count() == 3, "{output:?}");
-            Ok(())
-        })?;
+        await_all_voting(&hosts)?;
         for (number, delay_ms) in [(15, round * 450), (16, 0)] {
             hosts.kill_agent(number);
             hosts.lose_state(number)?;
