@@ -33,7 +33,7 @@ use crate::harness::{
     api::Api,
     manager::{Managed, kill_all},
     oracle::{self, Kind},
-    wait,
+    phrases, wait,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -185,7 +185,7 @@ async fn any_revision_can_be_had_again(kind: Kind) -> Result<()> {
     assert_eq!(latest.1, had(&mut api, 0).await?);
     // The next backup verifies that the deltas lead up to it.
     let said = managed.ended(&["backup", "create"], 0)?;
-    ensure!(said.contains("verifying the deltas from backup "), "{said}");
+    ensure!(said.contains(phrases::deltas::VERIFYING), "{said}");
     let status = managed.status()?;
     ensure!(status["backup"]["failure"].is_null(), "{:#}", status["backup"]);
     Ok(())
@@ -275,9 +275,9 @@ async fn new_backup_closes_a_gap() -> Result<()> {
         listed[0]["revision"] == revision && listed[0]["reaches_revision"] == last,
         "{listed:#?}"
     );
-    await_warning(&managed, "was compacted before it was recorded")?;
+    await_warning(&managed, phrases::deltas::COMPACTED_TOO_EARLY)?;
     let events = managed.ended(&["events"], 0)?;
-    ensure!(events.matches("have a gap after revision").count() == 1, "{events}");
+    ensure!(events.matches(phrases::deltas::GAP).count() == 1, "{events}");
     let named = lost[5].to_string();
     let said = managed.ended(&["backup", "export", "other.db", "--revision", &named], 2)?;
     ensure!(said.contains(&format!("--revision {}", first["reaches_revision"])), "{said}");

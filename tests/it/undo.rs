@@ -18,7 +18,7 @@ use crate::harness::{
     ctl,
     manager::{Managed, pids},
     oracle::{self, Kind, Version},
-    wait,
+    phrases, wait,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -161,7 +161,10 @@ async fn a_deleted_prefix_is_found_and_restored(kind: Kind) -> Result<()> {
         json!({ "create": 31, "keep_changed": 1, "lease_expired": 1 })
     );
     let unconfirmed = run(&managed, &restore, 5)?;
-    ensure!(unconfirmed.contains("not atomic") && !unconfirmed.contains('\x1b'), "{unconfirmed}");
+    ensure!(
+        unconfirmed.contains(phrases::restore::NOT_ATOMIC) && !unconfirmed.contains('\x1b'),
+        "{unconfirmed}"
+    );
     run(&managed, &format!("{restore} --confirm other"), 5)?;
     assert_eq!(keys(&mut api).await?, damaged);
 
@@ -225,7 +228,7 @@ fn invalid_arguments_are_refused_before_anything_is_read() -> Result<()> {
         ("restore --prefix /app/ --from-snapshot file", "cannot be used with"),
         ("restore --prefix /app/ --revision 3 --again", "cannot be used with"),
         (r"restore --prefix /app\n --revision 3", "invalid escape"),
-        ("backup diff --since yesterday", "expected a revision"),
+        ("backup diff --since yesterday", phrases::restore::EXPECTED_REVISION),
     ] {
         let output = run(&managed, line, 2)?;
         ensure!(output.contains(expected), "{line}: {output}");

@@ -25,6 +25,7 @@ const MANAGER: &[&str] = &[
 const FIXED_TEXTS: &[&str] = &[
     "couldn't find local name",
     "flag provided but not defined",
+    "has already been bootstrapped",
     "no space left",
     "server is stopping",
     "the copy does not serve",
@@ -60,10 +61,6 @@ const SEARCHES: &[&str] = &[
     "starts_with",
     "strip_prefix",
 ];
-
-/// Prefixes of the paths in tests/it that may still quote the manager's messages.
-const UNCONVERTED: &[&str] =
-    &["deltas", "harness/hosts", "many/matrix", "many/restorable.rs", "stock/upgrades.rs", "undo"];
 
 /// The code in a directory without tests and comments, with continued string literals joined.
 fn source(directory: &str) -> String {
@@ -181,9 +178,7 @@ fn system_tests_do_not_quote_the_managers_messages() {
     let mut faults = Vec::new();
     for path in files("tests/it", ".rs") {
         let name = short(&path);
-        if name.starts_with(CATALOGUE)
-            || UNCONVERTED.iter().any(|prefix| name.starts_with(&format!("tests/it/{prefix}")))
-        {
+        if name.starts_with(CATALOGUE) {
             continue;
         }
         let code = read(&path);

@@ -17,10 +17,9 @@ use crate::harness::{
     ctl::{self, Said},
     manager::Managed,
     oracle::{self, Kind, Version},
+    phrases::{self, restore::DISABLES_AUTH},
     wait,
 };
-
-const DISABLES: &str = "this restore DISABLES AUTHENTICATION";
 
 fn etcdctl(managed: &Managed, arguments: &str) -> Result<()> {
     let arguments: Vec<&str> = arguments.split(' ').collect();
@@ -114,9 +113,9 @@ async fn a_locked_out_recorder_warns_and_so_does_a_restore_that_disables_auth() 
 
     add_root(&managed)?;
     etcdctl(&managed, "auth enable")?;
-    await_warning(&managed, "are not recorded: n1: authentication is enabled")?;
-    await_warning(&managed, "no backup has the changes to users, roles or authentication")?;
-    ensure!(managed.ended(&dry_run, 0)?.contains(DISABLES));
+    await_warning(&managed, &phrases::deltas::recorder_lacks_login("n1"))?;
+    await_warning(&managed, phrases::deltas::AUTH_NOT_BACKED_UP)?;
+    ensure!(managed.ended(&dry_run, 0)?.contains(DISABLES_AUTH));
 
     let declined = at_terminal(&managed, &restore, "no\n")?;
     ensure!(declined.code == 5 && declined.err.contains("--allow-weaker-auth"), "{declined:?}");
@@ -125,6 +124,6 @@ async fn a_locked_out_recorder_warns_and_so_does_a_restore_that_disables_auth() 
     // The agent remembers the state of a cluster that no longer answers, and a script is not asked.
     managed.ended(&["stop"], 0)?;
     let output = managed.ended(&restore, 0)?;
-    ensure!(output.contains(DISABLES), "{output}");
+    ensure!(output.contains(DISABLES_AUTH), "{output}");
     Ok(())
 }

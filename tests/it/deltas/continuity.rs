@@ -19,7 +19,7 @@ use crate::harness::{
     http,
     manager::{Managed, pids},
     oracle::Kind,
-    wait,
+    phrases, wait,
 };
 
 async fn recording(kind: Kind, count: usize) -> Result<(Managed, Api)> {
@@ -215,7 +215,7 @@ async fn a_missing_delta_is_a_gap_when_the_agent_starts() -> Result<()> {
     put_and_record(&managed, &mut api).await?;
     kill_agent(&managed)?;
     remove_backup_files(&managed, ".after-1.delta.zst")?;
-    ensure_backup_instead(&managed, &mut api, "no delta has the next revision").await
+    ensure_backup_instead(&managed, &mut api, phrases::deltas::NEXT_REVISION_MISSING).await
 }
 
 #[tokio::test]
@@ -223,11 +223,11 @@ async fn files_deleted_under_a_running_agent_are_a_gap() -> Result<()> {
     let (managed, mut api) = recording(Kind::Ours, 1).await?;
     put_and_record(&managed, &mut api).await?;
     remove_backup_files(&managed, ".after-1.delta.zst")?;
-    await_warning(&managed, "a backup or delta file is missing")?;
+    await_warning(&managed, phrases::deltas::FILE_MISSING)?;
     ensure_restorable(&managed, &mut api).await?;
 
     remove_backup_files(&managed, ".json")?;
-    await_warning(&managed, "the backup files are missing")?;
+    await_warning(&managed, phrases::deltas::ALL_FILES_MISSING)?;
     ensure_restorable(&managed, &mut api).await
 }
 

@@ -6,7 +6,7 @@ use wire::etcdserverpb::{
 };
 
 use super::{SOON, await_recorded, kill_agent, managed_with};
-use crate::harness::{api::Api, http, oracle::Kind, wait};
+use crate::harness::{api::Api, http, oracle::Kind, phrases, wait};
 
 const KNOWN: i64 = 0x11;
 const UNKNOWN: i64 = 0x22;
@@ -48,10 +48,10 @@ async fn a_lease_is_never_restored_with_a_shorter_ttl() -> Result<()> {
 
     let revision = revision.to_string();
     let output = managed.ended(&["backup", "export", "at.db", "--revision", &revision], 0)?;
-    ensure!(output.contains("will not expire: 0000000000000022."), "{output}");
+    ensure!(output.contains(&phrases::deltas::will_not_expire("0000000000000022")), "{output}");
     let output = managed
         .ended(&["restore", "--revision", &revision, "--no-backup", "--confirm", "it"], 0)?;
-    ensure!(output.contains("will not expire: 0000000000000022."), "{output}");
+    ensure!(output.contains(&phrases::deltas::will_not_expire("0000000000000022")), "{output}");
     let mut api = Api::lazy(url)?;
     for (id, expected) in [(KNOWN, 3600), (UNKNOWN, 9_000_000_000)] {
         let lease =

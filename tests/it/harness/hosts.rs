@@ -23,7 +23,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use nix::sys::signal::Signal;
 use tempfile::TempDir;
 
-use super::{child::Process, manager, netns, netns::Network, wait};
+use super::{child::Process, manager, netns, netns::Network, phrases, wait};
 pub(crate) use builds::Build;
 pub(crate) use load::Load;
 pub(crate) use programs::Programs;
@@ -220,7 +220,7 @@ impl Hosts {
 
     /// Starts a host's agent and waits until it serves.
     pub(crate) fn start_agent(&mut self, number: u8) -> Result<()> {
-        let serves = |text: String| text.matches("other agents on ").count();
+        let serves = |text: String| text.matches(phrases::agent::LISTENING).count();
         let before = serves(self.log_of(number));
         self.begin_agent(number)?;
         let up = wait::until_blocking(Duration::from_secs(20), "the agent serves", || {

@@ -12,6 +12,7 @@ pub(crate) mod adoption;
 pub(crate) mod agent;
 pub(crate) mod backup;
 pub(crate) mod change;
+pub(crate) mod deltas;
 pub(crate) mod health;
 pub(crate) mod node;
 pub(crate) mod recovery;

@@ -21,7 +21,7 @@ use crate::harness::{
     hosts::Hosts,
     note,
     oracle::{self, Version},
-    soak, wait,
+    phrases, soak, wait,
 };
 
 /// Recoveries start quickly and may repeat. Logs are compacted early, so that a lost key space
@@ -159,7 +159,7 @@ fn stays_down(hosts: &Hosts, before: &Value) -> Result<()> {
     let from = agent(hosts.numbers[0]);
     wait::until_blocking(SOON, "the remedy is reported", || {
         let said = hosts.run(&["recover", "--dry-run", "--agent", &from])?;
-        ensure!(said.out.contains("- restore a backup"), "{said:?}");
+        ensure!(said.out.contains(phrases::recovery::RESTORE_A_BACKUP), "{said:?}");
         Ok::<_, anyhow::Error>(())
     })?;
     let status = hosts.status_of(hosts.numbers[0])?;

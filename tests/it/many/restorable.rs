@@ -12,6 +12,7 @@ use crate::harness::{
     flip::{self, FLIPPED, GOOD},
     hosts::{Hosts, OPERATOR, joined},
     oracle::{self, Kind, Version},
+    phrases::{self, deltas},
     wait,
 };
 
@@ -89,18 +90,18 @@ fn lost_files_are_refilled_and_a_workstation_restores_from_all_hosts() -> Result
     })?;
 
     let listed = ended(&hosts, &["backup", "list"], 0)?;
-    ensure!(listed.contains("10.0.34.17:/") && listed.contains("up to revision 5 "), "{listed}");
-    ensure!(ended(&hosts, &["backup", "verify"], 0)?.contains("intact up to revision 5"));
+    ensure!(listed.contains("10.0.34.17:/") && listed.contains(&deltas::up_to(5)), "{listed}");
+    ensure!(ended(&hosts, &["backup", "verify"], 0)?.contains(&deltas::intact_up_to(5)));
     etcdctl(&hosts, &["del", "k", "--prefix"])?;
     ended(&hosts, &["restore", "--prefix", "k", "--revision", "5", "--confirm", "many"], 0)?;
     assert_eq!(etcdctl(&hosts, &["get", "k", "--prefix"])?.matches("kept").count(), 4);
     hosts.kill_agent(15);
     let restore = ["restore", "--revision", "4", "--confirm", "many", "--timeout", "90s"];
     let said = ended(&hosts, &[&restore[..3], &["--dry-run"]].concat(), 0)?;
-    ensure!(said.contains("cannot list the backups on 10.0.34.15"), "{said}");
+    ensure!(said.contains(&phrases::backup::cannot_list_on("10.0.34.15")), "{said}");
     hosts.start_agent(15)?;
     hosts.await_converged(15)?;
-    ensure!(ended(&hosts, &restore, 0)?.contains("sending the snapshot to 10.0.34.15"));
+    ensure!(ended(&hosts, &restore, 0)?.contains(&phrases::restore::sending_to("10.0.34.15")));
     assert_eq!(etcdctl(&hosts, &["get", "k", "--prefix"])?.matches("kept").count(), 3);
     ensure!(files(&hosts, 15, ".db")?.iter().all(|it| !it.to_string_lossy().contains("upload-")));
     Ok(())
@@ -132,7 +133,7 @@ fn after_a_disaster_the_hosts_files_are_combined_and_a_loss_is_refused() -> Resu
     };
     wait::until_blocking(SOON, "status admits the loss", || {
         let warnings = hosts.status_of(16)?["warnings"].to_string();
-        ensure!(warnings.contains("5 was recorded, but only revision 4 can be"), "{warnings}");
+        ensure!(warnings.contains(&deltas::only_restorable(5, 4)), "{warnings}");
         Ok(())
     })?;
     let said = restore(&[])?;
@@ -159,11 +160,11 @@ fn deleted_deltas_are_a_loss_while_an_agent_remembers_them() -> Result<()> {
         Ok(())
     })?;
     let said = ended(&hosts, &["backup", "export", "out.db"], 2)?;
-    ensure!(said.contains("revision 3 of epoch 1, cannot be reached"), "{said}");
-    ensure!(ended(&hosts, &["backup", "verify"], 1)?.contains("Revision 3 cannot be restored"));
+    ensure!(said.contains(&deltas::unreachable(3, 1)), "{said}");
+    ensure!(ended(&hosts, &["backup", "verify"], 1)?.contains(&deltas::unrestorable(3)));
     wait::until_blocking(SOON, "status admits the loss", || {
         let warnings = hosts.status_of(15)?["warnings"].to_string();
-        ensure!(warnings.contains("3 was recorded, but only revision 1 can be"), "{warnings}");
+        ensure!(warnings.contains(&deltas::only_restorable(3, 1)), "{warnings}");
         Ok(())
     })
 }
@@ -208,7 +209,7 @@ fn a_host_whose_clock_is_behind_does_not_select_a_later_state() -> Result<()> {
     hosts.apply()?;
     let times = write(&hosts, 4)?;
     let said = ended(&hosts, &["restore", "--dry-run", "--at", &times[1]], 2)?;
-    let reading = |host| said.lines().rfind(|line| line.contains(&format!("clock of {host}:")));
+    let reading = |host| said.lines().rfind(|line| line.contains(&deltas::by_clock_of(host)));
     ensure!(reading("10.0.34.15").is_some_and(|it| it.ends_with("--revision 2")), "{said}");
     ensure!(reading("10.0.34.16").is_some_and(|it| it.ends_with("--revision 4")), "{said}");
     Ok(())
@@ -233,7 +234,7 @@ fn a_shared_directory_is_one_copy_with_one_clock() -> Result<()> {
     })?;
     let now = humantime::format_rfc3339_millis(SystemClock.wall()).to_string();
     let said = ended(&hosts, &["backup", "export", "out.db", "--at", &now], 2)?;
-    ensure!(said.contains("the clock of 10.0.34.16 is 2m behind"), "{said}");
+    ensure!(said.contains(&phrases::agent::clock_differs("10.0.34.16", "2m", "behind")), "{said}");
     Ok(())
 }
 
@@ -258,14 +259,15 @@ fn another_host_takes_the_backups_that_the_leader_cannot() -> Result<()> {
     })?;
     assert_eq!(hosts.leader()?, leader);
     let said = ended(&hosts, &["backup", "create", "--agent", &super::agent(leader)], 0)?;
-    ensure!(said.contains("; trying ") && said.contains("is verified"), "{said}");
+    ensure!(said.contains(phrases::backup::TRYING_ANOTHER_HOST), "{said}");
+    ensure!(said.contains(phrases::backup::VERIFIED), "{said}");
     Ok(())
 }
 
 /// Fails unless the latest watch of a host's agent is on its own member.
 fn records_from_own_member(hosts: &Hosts, number: u8) -> Result<()> {
     let log = hosts.log_of(number);
-    let (_, rest) = log.rsplit_once("recording deltas from ").context("no watch yet")?;
+    let (_, rest) = log.rsplit_once(deltas::RECORDING_FROM).context("no watch yet")?;
     ensure!(rest.starts_with(&format!("n{number},")), "{log}");
     Ok(())
 }

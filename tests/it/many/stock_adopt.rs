@@ -12,6 +12,7 @@ use crate::harness::{
     hosts::{Hosts, joined},
     netns::address,
     oracle::{self, Version},
+    phrases::change::BINARY_REPLACED,
     wait,
 };
 
@@ -166,10 +167,10 @@ fn a_replaced_binary_is_reported_and_the_cpu_variable_is_kept() -> Result<()> {
     site.shell(15, "cp $ETCD $DISK/etcd")?;
     site.daemon(15, &format!("ETCD_UNSUPPORTED_ARCH=arm64 $DISK/etcd {}", alone("e", 2379)))?;
     let said = site.until(0, "adopt --dry-run")?;
-    ensure!(!said.err.contains("was replaced") && !said.err.contains("ARCH"), "{said:?}");
+    ensure!(!said.err.contains(BINARY_REPLACED) && !said.err.contains("ARCH"), "{said:?}");
     site.shell(15, "cp $ETCD $DISK/new; mv $DISK/new $DISK/etcd")?;
     let said = site.run("adopt --dry-run")?;
-    ensure!(said.err.contains("was replaced"), "{said:?}");
+    ensure!(said.err.contains(BINARY_REPLACED), "{said:?}");
     site.run("adopt cluster.toml --restart")?;
     let variables = environment(&site.converged("cluster.toml")?)?;
     ensure!(variables.contains("ETCD_UNSUPPORTED_ARCH=arm64"), "{variables}");

@@ -19,7 +19,7 @@ use crate::{
         ctl,
         manager::Managed,
         oracle::{self, Kind, Version},
-        wait,
+        phrases, wait,
     },
     restore::run,
 };
@@ -80,7 +80,7 @@ fn restores_running(kind: Kind, count: usize) -> Result<()> {
     assert_eq!(preview.contains("API v2"), kind == Kind::Real33, "{preview}");
     assert_eq!(value(&managed)?, "bad");
     let output = managed.ended(&[&RESTORE[..], &["--revision", &revision]].concat(), 0)?;
-    ensure!(output.contains("archived in"), "{output}");
+    ensure!(output.contains(phrases::restore::ARCHIVED_IN), "{output}");
     check_restored(&managed, &bad)?;
     managed.ended(&["backup", "create"], 0).map(drop)
 }

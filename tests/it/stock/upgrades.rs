@@ -12,6 +12,7 @@ use crate::{
         ctl, http,
         manager::{self, Managed},
         oracle::{self, Kind, Version},
+        phrases::{backup, update},
         ports::Port,
         wait,
     },
@@ -112,7 +113,7 @@ fn v2_keys_stay_reachable_until_they_are_deleted_for_3_6() -> Result<()> {
     apply(&managed, Kind::Real36, fast, 5)?;
     change(&managed, Kind::Real35, fast)?;
     // 3.6 would panic on the deletion in the WAL.
-    ensure!(change(&managed, Kind::Real36, fast)?.contains("raft snapshot"));
+    ensure!(change(&managed, Kind::Real36, fast)?.contains(update::RAFT_SNAPSHOT));
     Ok(())
 }
 
@@ -126,7 +127,7 @@ async fn a_cluster_of_3_7_is_downgraded_under_load_after_a_backup() -> Result<()
     assert_eq!(manager::pids(&managed.status()?)?, before);
     let said = under_load(&managed, &[Kind::Real36], BACKUP).await?.concat();
     let at = |text: &str| said.find(text).with_context(|| format!("{text}: {said}"));
-    ensure!(at("created: revision")? < at("enable the downgrade")?, "{said}");
+    ensure!(at(backup::CREATED)? < at(update::ENABLE_DOWNGRADE)?, "{said}");
     await_cluster_version(&managed, "3.6")
 }
 
@@ -138,7 +139,7 @@ fn a_single_member_is_switched_with_the_help_of_a_second_node() -> Result<()> {
     apply(&managed, Kind::Ours, "", 5)?;
     managed.ports.push((Port::take()?, Port::take()?));
     let said = change(&managed, Kind::Ours, "")?;
-    assert_eq!(said.matches("hashes at revision").count(), 2, "{said}");
+    assert_eq!(said.matches(update::HASHES_COMPARED).count(), 2, "{said}");
     assert_eq!(ctl::ok(Version::V35, &managed.urls()[0], &["get", "key"])?, "key\nvalue\n");
     Ok(())
 }
@@ -158,7 +159,7 @@ async fn soak_3_4_is_switched_to_etcd_node_and_on_to_3_6_under_load() -> Result<
     http::request("GET", &managed.urls()[0], "/health")?;
     let route = [Kind::Ours, Kind::Real35, Kind::Real36];
     for said in &under_load(&managed, &route, "").await?[..2] {
-        assert_eq!(said.matches("hashes at revision").count(), 4, "{said}");
+        assert_eq!(said.matches(update::HASHES_COMPARED).count(), 4, "{said}");
     }
     Ok(())
 }
@@ -176,7 +177,7 @@ fn soak_an_interrupted_downgrade_is_cancelled_or_resumed() -> Result<()> {
         Ok(())
     };
     interrupt()?;
-    ensure!(change(&managed, Kind::Real36, BACKUP)?.contains("cancel the downgrade"));
+    ensure!(change(&managed, Kind::Real36, BACKUP)?.contains(update::CANCEL_DOWNGRADE));
     await_cluster_version(&managed, "3.6")?;
     interrupt()?;
     let agents = managed.processes()?.into_iter().filter(|(_, line)| line.contains(" agent"));
@@ -255,7 +256,7 @@ fn soak_v2_users_are_refused_and_a_rollback_restores_the_snapshot_count() -> Res
     let taken = std::net::TcpListener::bind("127.0.0.1:0")?;
     let bad =
         format!("[defaults.flags]\nlisten-metrics-urls = \"http://{}\"\n", taken.local_addr()?);
-    ensure!(apply(&managed, Kind::Real36, &bad, 1)?.contains("raft snapshot"));
+    ensure!(apply(&managed, Kind::Real36, &bad, 1)?.contains(update::RAFT_SNAPSHOT));
     let status = managed.status()?;
     assert_eq!(status["last"]["rolled_back"], "n1");
     let variables = fs::read_to_string(format!("/proc/{}/environ", status["members"][0]["pid"]))?;

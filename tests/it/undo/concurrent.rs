@@ -20,7 +20,7 @@ use crate::harness::{
     api::Api,
     manager::{Managed, pids},
     oracle::{self, Kind},
-    wait,
+    phrases, wait,
 };
 
 /// A restore that has shown its plan.
@@ -43,7 +43,7 @@ impl Prompt {
             .stderr(output)
             .spawn()?;
         let prompt = Self { child, terminal: terminal.master.into(), log };
-        prompt.await_output("Type the cluster's name")?;
+        prompt.await_output(phrases::restore::NAME_PROMPT)?;
         Ok(prompt)
     }
 

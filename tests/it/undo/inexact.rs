@@ -7,7 +7,7 @@ use base::{Clock as _, SystemClock};
 use disk::RealDisk;
 
 use super::{BACKUP, await_revision, created_by, delete_app, first, json_lines, keys, run, start};
-use crate::harness::{manager::Managed, oracle::Kind};
+use crate::harness::{manager::Managed, oracle::Kind, phrases};
 
 /// The file in `copy` whose name contains both texts.
 fn file(managed: &Managed, texts: [&str; 2]) -> Result<PathBuf> {
@@ -55,7 +55,7 @@ async fn missing_and_damaged_files_never_select_another_state() -> Result<()> {
     assert_eq!(plan(&at(4))?["revision"], 4);
     ensure!(
         run(&managed, "restore --prefix /app/ --revision 6 --confirm it", 2)?
-            .contains("no key has the prefix")
+            .contains(phrases::restore::NO_KEY_HAS_PREFIX)
     );
 
     // An earlier backup and its deltas stand in for a damaged snapshot.

@@ -10,6 +10,7 @@ use crate::harness::{
     ctl,
     manager::Managed,
     oracle::{self, Kind, Version},
+    phrases,
 };
 
 /// The manager authenticates with its certificate, or with the password in `[auth]`.
@@ -46,7 +47,7 @@ fn restores_with(kind: Kind, security: &str) -> Result<()> {
     run(&managed, "backup keygen wrong", 0)?;
     let refused =
         run(&managed, "restore --prefix /my --revision 3 --key-file wrong --confirm it", 2)?;
-    ensure!(refused.contains("is encrypted"), "{refused}");
+    ensure!(refused.contains(phrases::backup::ENCRYPTED), "{refused}");
     let diff = json_lines(&managed, "backup diff --from backups --key-file key", 0)?;
     let command = &first(&diff, "deletion")?["command"];
     assert_eq!(

@@ -17,6 +17,7 @@ use crate::harness::{
     ctl, http,
     manager::Managed,
     oracle::{self, Kind, Version},
+    phrases::node::NO_EFFECT,
     ports::Port,
     release::Release,
     wait,
@@ -115,7 +116,7 @@ async fn new_flags_and_variables_take_effect_or_say_that_they_have_none() -> Res
         ensure!(on.iter().any(|line| line.ends_with(" 1")), "{on:?}");
     }
     let log = log_of(&cluster.nodes[0]);
-    let ignored: Vec<&str> = log.lines().filter(|line| line.contains("has no effect")).collect();
+    let ignored: Vec<&str> = log.lines().filter(|line| line.contains(NO_EFFECT)).collect();
     let [learners, priority] = ignored.as_slice() else { anyhow::bail!("{log}") };
     ensure!(learners.contains("--max-learners") && priority.contains("PriorityRequest"), "{log}");
     Ok(())

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use super::{Hosts, joined};
-use crate::harness::{ctl::Said, note, wait};
+use crate::harness::{ctl::Said, note, phrases::recovery::DATA_GONE, wait};
 
 /// How long the cluster may take to become healthy.
 const LIMIT: Duration = Duration::from_secs(150);
@@ -34,7 +34,7 @@ impl Hosts {
                 return Ok(Ok(Some(status)));
             }
             let advice = &status["advice"];
-            if advice["text"].as_str().is_some_and(|text| text.starts_with("the data is gone")) {
+            if advice["text"].as_str().is_some_and(|text| text.starts_with(DATA_GONE)) {
                 return Ok(Ok(None));
             }
             let command = advice["command"].as_str().with_context(|| format!("{status:#}"))?;

@@ -33,6 +33,7 @@ pub(crate) const NO_QUORUM: &str = "no quorum";
 pub(crate) const AGENTS_LACK_QUORUM: &str = "agents have no quorum";
 pub(crate) const MAY_STILL_COMMIT: &str = "may still be committed";
 pub(crate) const DIFFERS_FROM_APPLIED: &str = "differs from the applied spec";
+pub(crate) const LISTENING: &str = "other agents on ";
 pub(crate) const ANSWERS: &str = "answers: ";
 pub(crate) const APPLY_ON_OPERATOR_MACHINE: &str = "`etcd-manager apply` on the";
 

@@ -21,6 +21,8 @@ pub(crate) const FAILED: &str = "a backup failed: ";
 pub(crate) const PRE_UPGRADE_FAILED: &str = "the pre-upgrade backup failed";
 pub(crate) const DIRECTORY_GONE: &str = "has disappeared";
 pub(crate) const STORE_KEY_ELSEWHERE: &str = "outside the cluster's hosts";
+pub(crate) const ENCRYPTED: &str = "is encrypted";
+pub(crate) const TRYING_ANOTHER_HOST: &str = "; trying ";
 pub(crate) const KEY_FILE: &str = "key file";
 pub(crate) const EARLIER_CLUSTER: &str = "earlier cluster";
 pub(crate) const ONLY_V3_KEYS: &str = "only v3 keys";
@@ -73,6 +75,10 @@ pub(crate) fn needs_private_key(recipient: impl Display) -> String {
 
 pub(crate) fn cannot_list(store: impl Display) -> String {
     format!("{store}: cannot list")
+}
+
+pub(crate) fn cannot_list_on(host: impl Display) -> String {
+    format!("cannot list the backups on {host}")
 }
 
 pub(crate) fn operation_failed(

@@ -10,6 +10,7 @@ pub(crate) const DATA_LOST: &str = "is lost";
 pub(crate) const LOG_LACKS_ENTRIES: &str = "lacks entries that this member acknowledged";
 pub(crate) const MEMBER_RECORD: &str = "member record";
 pub(crate) const RECORD_UNUSABLE: &str = "member record is unusable: ";
+pub(crate) const KEY_SPACE: &str = "key space";
 pub(crate) const NEW_SHIM: &str = "starting a new one";
 pub(crate) const KILLED_AFTER_TIMEOUT: &str = "did not stop in time and was killed";
 pub(crate) const RESTART_FAILED: &str = "the restart failed";

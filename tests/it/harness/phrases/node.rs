@@ -19,6 +19,7 @@ pub(crate) const JOINING: &str = "joining a cluster";
 pub(crate) const RECEIVING_SNAPSHOT: &str = "receiving a snapshot";
 pub(crate) const APPLYING_SNAPSHOT: &str = "applying the leader's snapshot";
 pub(crate) const APPLIED_SNAPSHOT: &str = "applied the leader's snapshot";
+pub(crate) const NO_EFFECT: &str = "has no effect";
 pub(crate) const DAMAGED: &str = "is damaged";
 pub(crate) const IN_USE: &str = "in use";
 pub(crate) const NOT_EMPTY: &str = "not empty";

@@ -14,6 +14,12 @@ pub(crate) const RESUMABLE: &str = "run the same command to resume";
 pub(crate) const SERVES_NO_KEYS: &str = "serves no keys until";
 pub(crate) const ALREADY_RESTORED: &str = "has already been restored";
 pub(crate) const ADD_SKIP_HASH_CHECK: &str = "add --skip-hash-check";
+pub(crate) const DISABLES_AUTH: &str = "this restore DISABLES AUTHENTICATION";
+pub(crate) const NAME_PROMPT: &str = "Type the cluster's name";
+pub(crate) const NO_KEY_HAS_PREFIX: &str = "no key has the prefix";
+pub(crate) const NOT_ATOMIC: &str = "not atomic";
+pub(crate) const EXPECTED_REVISION: &str = "expected a revision";
+pub(crate) const ARCHIVED_IN: &str = "archived in";
 pub(crate) const TRUNCATED: &str = "is truncated";
 pub(crate) const QUOTA_REMEDY: &str = "raises it again: then run `etcd-manager defrag --compact`";
 
@@ -23,6 +29,10 @@ pub(crate) fn contents(revision: impl Display, leases: impl Display) -> String {
 
 pub(crate) fn last_revision_of_epoch(epoch: impl Display) -> String {
     format!("the last recorded revision of epoch {epoch} is ")
+}
+
+pub(crate) fn sending_to(host: impl Display) -> String {
+    format!("sending the snapshot to {host}")
 }
 
 pub(crate) fn cluster_is_new(name: impl Display) -> String {

@@ -8,6 +8,10 @@ pub(crate) const NOT_ROLLED_BACK: &str = "not rolled back";
 pub(crate) const CRASH_LOOP: &str = "crash loop";
 pub(crate) const MONITORING_STOPPED: &str = "monitoring stopped";
 pub(crate) const BELOW_CLUSTER_VERSION: &str = "below the cluster version";
+pub(crate) const RAFT_SNAPSHOT: &str = "raft snapshot";
+pub(crate) const ENABLE_DOWNGRADE: &str = "enable the downgrade";
+pub(crate) const CANCEL_DOWNGRADE: &str = "cancel the downgrade";
+pub(crate) const HASHES_COMPARED: &str = "hashes at revision";
 pub(crate) const NO_VERSION: &str = "did not print an etcd version";
 pub(crate) const BINARY_NOT_FOUND: &str = "binary not found";
 

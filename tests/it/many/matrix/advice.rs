@@ -7,7 +7,7 @@ use super::{
     faults::{Fault, Injected},
 };
 use crate::{
-    harness::{hosts::Hosts, note, soak, wait},
+    harness::{hosts::Hosts, note, phrases, soak, wait},
     many::SOON,
 };
 
@@ -46,7 +46,7 @@ fn walk(case: &Case, has_backup: bool) -> Result<Vec<String>> {
             ensure!(has_exited || !LASTING[1..].contains(fault), "{status:#}");
             // Until the node has read its store, no dry run can know of the damage.
             let is_known = member["role"].is_string()
-                || member["reason"].to_string().contains("key space")
+                || member["reason"].to_string().contains(phrases::health::KEY_SPACE)
                 || member["last_exit"]["cause"] == "key-space-lost";
             ensure!(is_known || *fault != Some(Fault::StoreDamaged), "{status:#}");
         }
