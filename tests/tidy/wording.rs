@@ -20,10 +20,11 @@ const MANAGER: &[&str] = &[
     "supervise",
 ];
 
-/// Texts in the manager's source that cannot be reworded: they are etcd's or the operating
-/// system's, or older builds stored them.
+/// Texts that resemble the manager's but cannot be reworded: they come from etcd, gRPC, the
+/// operating system or an older build.
 const FIXED_TEXTS: &[&str] = &[
     "couldn't find local name",
+    "does not have permission",
     "flag provided but not defined",
     "has already been bootstrapped",
     "no space left",

@@ -20,6 +20,7 @@ pub(crate) const NO_KEY_HAS_PREFIX: &str = "no key has the prefix";
 pub(crate) const NOT_ATOMIC: &str = "not atomic";
 pub(crate) const EXPECTED_REVISION: &str = "expected a revision";
 pub(crate) const ARCHIVED_IN: &str = "archived in";
+pub(crate) const ALL_NODES: &str = "All nodes";
 pub(crate) const TRUNCATED: &str = "is truncated";
 pub(crate) const QUOTA_REMEDY: &str = "raises it again: then run `etcd-manager defrag --compact`";
 
@@ -33,6 +34,10 @@ pub(crate) fn last_revision_of_epoch(epoch: impl Display) -> String {
 
 pub(crate) fn sending_to(host: impl Display) -> String {
     format!("sending the snapshot to {host}")
+}
+
+pub(crate) fn may_keep_running(node: impl Display) -> String {
+    format!("warning: {node} may keep running")
 }
 
 pub(crate) fn cluster_is_new(name: impl Display) -> String {

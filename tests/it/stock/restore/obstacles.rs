@@ -16,7 +16,7 @@ use crate::harness::{
     hosts::Hosts,
     manager::{self, Managed},
     oracle::{self, Kind},
-    wait,
+    phrases, wait,
 };
 
 const RECOVER: [&str; 6] = ["recover", "--yes", "--accept-loss", "any", "--timeout", "2m"];
@@ -137,12 +137,16 @@ fn soak_a_restore_warns_about_a_node_that_it_cannot_stop() -> Result<()> {
             Ok(said.err)
         })
     };
-    let warned =
-        |text: &str, node: &str| text.contains(&format!("warning: {node} may keep running"));
+    let warned = |text: &str, node: &str| text.contains(&phrases::restore::may_keep_running(node));
     let text = preview(&hosts)?;
-    ensure!(text.contains("All nodes") && !warned(&text, "n17"), "{text}");
+    ensure!(text.contains(phrases::restore::ALL_NODES) && !warned(&text, "n17"), "{text}");
     hosts.kill_agent(17);
     let text = preview(&hosts)?;
-    ensure!(!text.contains("All nodes") && warned(&text, "n17") && !warned(&text, "n16"), "{text}");
+    ensure!(
+        !text.contains(phrases::restore::ALL_NODES)
+            && warned(&text, "n17")
+            && !warned(&text, "n16"),
+        "{text}"
+    );
     Ok(())
 }
