@@ -149,12 +149,13 @@ advertise-peer-urls = ["http://10.0.0.1:31380"]
     /// Moves the node to another machine, and returns its four lists.
     fn moved(text: &str, host: &str, mut keys: Keys) -> Result<[String; 4], String> {
         let source = std::path::Path::new("/c/cluster.toml");
-        let node = spec::parse(source, text).unwrap().spec.nodes.remove(0);
+        let node = spec::parse(source, text).map_err(|it| it.to_string())?.spec.nodes.remove(0);
         keys.push(("host", Setting::Text(host.to_owned())));
         keys.push(("incarnation", Setting::Number(2)));
         let followers = follow(&node, &edit::keys_of(text, "n1"), &keys)?;
         keys.extend(followers);
-        let after = edit::edit(source, text, &Edit::Set { name: node.name, keys }).unwrap();
+        let after = edit::edit(source, text, &Edit::Set { name: node.name, keys });
+        let after = after.map_err(|it| it.to_string())?;
         Ok(lists(&after.spec.nodes[0]).map(|list| list.urls.join(",")))
     }
 

@@ -162,7 +162,7 @@ fn a_container_is_refused_even_next_to_an_adoptable_member() -> Result<()> {
 }
 
 #[test]
-fn a_replaced_binary_is_reported_and_the_cpu_variable_is_kept() -> Result<()> {
+fn soak_a_replaced_binary_is_reported_and_the_cpu_variable_is_kept() -> Result<()> {
     let site = Site::new(1, Version::V34)?;
     site.shell(15, "cp $ETCD $DISK/etcd")?;
     site.daemon(15, &format!("ETCD_UNSUPPORTED_ARCH=arm64 $DISK/etcd {}", alone("e", 2379)))?;

@@ -224,7 +224,7 @@ async fn soak_a_source_in_the_middle_of_an_upgrade_keeps_all_its_members() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_manager_that_could_not_log_in_to_the_new_cluster_is_refused() -> Result<()> {
+async fn soak_a_manager_that_could_not_log_in_to_the_new_cluster_is_refused() -> Result<()> {
     let source = Cluster::start(Kind::Real35, 1, &["--bcrypt-cost=4"]).await?;
     let (url, target) = (source.endpoints(), target_of(Kind::Ours, 1, AUTH)?);
     ctl::shell(Version::V35, &url, &format!("export ETCDCTL_COMMAND_TIMEOUT=30s; {ENABLE}"))?;
