@@ -173,7 +173,7 @@ fn outside_wal(
     folder: &Path,
     spec: &ClusterSpec,
 ) -> Result<Option<PathBuf>, Failure> {
-    if wal::exists(disk, &folder.join("member/wal"))? {
+    if has_wal(disk, &folder.join("member/wal"))? {
         return Ok(None);
     }
     let is_source = |dir: &Path| fs::canonicalize(dir).is_ok_and(|dir| dir == folder);
@@ -183,7 +183,7 @@ fn outside_wal(
     let archived = roots.chain(host::archives::folders(spec)).map(|root| root.join(&name));
     let candidates: Vec<PathBuf> =
         node.map_or_else(|| archived.collect(), |node| node.wal_dir.iter().cloned().collect());
-    let found = candidates.into_iter().find(|dir| wal::exists(disk, dir).unwrap_or(false));
+    let found = candidates.into_iter().find(|dir| has_wal(disk, dir).unwrap_or(false));
     found.map(Some).ok_or_else(|| {
         let text = format!(
             "{}: cannot find this member's WAL. If it is in another directory, run `etcd-node image --data-dir DIR --wal-dir WAL-DIR --out FILE`, and restore from FILE",
@@ -191,6 +191,11 @@ fn outside_wal(
         );
         Failure::new(USAGE, text)
     })
+}
+
+fn has_wal(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+    let is_segment = |path: &Path| path.extension().is_some_and(|it| it == "wal");
+    Ok(disk.exists(dir)? && disk.list(dir)?.iter().any(|item| is_segment(&item.path)))
 }
 
 /// The name of the WAL's archive, given that of the data directory's. A numeric suffix stays last.

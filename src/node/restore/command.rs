@@ -64,6 +64,7 @@ const MEMBER_FLAGS: [(&str, &str); 6] = [
 ];
 
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "switches of the command line")]
 struct Arguments {
     source: Option<PathBuf>,
     source_wal: Option<PathBuf>,
