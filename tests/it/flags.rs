@@ -29,7 +29,7 @@ fn run_to_end(kind: Kind, arguments: &[String]) -> Result<(Option<i32>, String)>
 
 fn flags_in(help: &str) -> Vec<&str> {
     let lines = help.lines().map(str::trim_start);
-    let words = lines.filter_map(|line| line.strip_prefix("--")?.split([' ', '=']).next());
+    let words = lines.filter_map(|line| line.strip_prefix("--")?.split([' ', '=', ')']).next());
     words.filter(|word| !word.is_empty()).collect()
 }
 

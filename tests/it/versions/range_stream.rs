@@ -119,7 +119,9 @@ async fn streams_and_their_errors_match_etcd_3_7() -> Result<()> {
         let (mine, theirs) = (mine?, theirs?);
         assert_eq!(mine.code == 0, succeeds, "{command}: {}", mine.err);
         ensure!(mine.out == theirs.out, "{command}");
-        assert_eq!(mine.err.lines().last(), theirs.err.lines().last(), "{command}");
+        let errors =
+            [&mine.err, &theirs.err].map(|it| it.lines().find(|it| it.starts_with("Error")));
+        assert_eq!((errors[0], errors[0].is_none()), (errors[1], succeeds), "{command}");
     }
     Ok(())
 }
