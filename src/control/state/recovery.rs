@@ -263,14 +263,14 @@ fn timeline_text(recovery: &Recovery, entry: &RecoveryEntry) -> Option<String> {
             let mut words = recovery.words.clone();
             words.insert(*member, VoterReport::Attested(attestation.clone()));
             let after = Recovery { words, ..recovery.clone() }.evidence();
-            let data = match after.class(*member) {
+            let evidence = match after.class(*member) {
                 Class::Live(log) => {
                     let (term, index) = (log.last.term, log.last.index);
                     format!("its log is intact and ends at term {term}, index {index}")
                 }
                 class => class.to_string(),
             };
-            format!("{} is stopped and fenced: {data}", name(member))
+            format!("{} is stopped and fenced: {evidence}", name(member))
         }
         RecoveryEntry::Silent { member, reason, .. } => match recovery.words.get(member) {
             Some(_) => return None,

@@ -220,7 +220,7 @@ fn a_report_applies_only_to_its_attempt_and_survives_unreachability() {
     step(&mut state, attested(2)).unwrap();
     step(&mut state, silent()).unwrap();
     let recovery = state.recovery.as_ref().unwrap();
-    assert!(matches!(recovery.evidence().class(member), lineage::Class::Live(_)));
+    assert!(matches!(recovery.evidence().class(member), Class::Live(_)));
     let told: Vec<&str> = recovery.timeline.iter().map(|told| told.text.as_str()).collect();
     assert_eq!(told.len(), 3, "{told:?}");
     assert!(told[2].contains("is stopped and fenced:"), "{told:?}");
@@ -260,7 +260,7 @@ fn a_confirmation_comes_with_the_voters_of_the_managers_record() {
     question.confirmed.insert(member);
     step(&mut state, RecoveryEntry::Begin { attempt: attempt(2), question }).unwrap();
     let evidence = state.recovery.as_ref().unwrap().evidence();
-    assert_eq!(evidence.class(member), lineage::Class::Fenced);
+    assert_eq!(evidence.class(member), Class::Fenced);
     assert_eq!(evidence.listed.unwrap().voters.len(), 3);
 }
 
