@@ -20,6 +20,8 @@ const CALL: &str = "authenticate";
 /// etcd's errors for a token that is missing, unknown, or older than the last change of users.
 const WANTS_TOKEN: [&str; 3] =
     ["user name is empty", "invalid auth token", "revision of auth store is old"];
+/// etcd's errors for a user that may not make a call.
+const DENIES_USER: [&str; 2] = ["permission denied", "user name not found"];
 /// etcd's error for a login while authentication is disabled.
 pub(crate) const WANTS_NONE: &str = "authentication is not enabled";
 /// etcd's errors for a wrong user name or password.
@@ -159,6 +161,13 @@ impl Credential {
 pub(crate) fn wants_token(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused { message, .. }
         if WANTS_TOKEN.iter().any(|words| message.contains(words)))
+}
+
+/// Whether the member rejected a call other than a login because its user is unknown or lacks a permission.
+pub(crate) fn denies_user(call: &str, error: &ClientError) -> bool {
+    call != CALL
+        && matches!(error, ClientError::Refused { message, .. }
+            if DENIES_USER.iter().any(|words| message.contains(words)))
 }
 
 /// Whether the member rejected the call because it is a learner.

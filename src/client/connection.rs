@@ -15,7 +15,7 @@ use wire::etcdserverpb::{
 };
 
 use crate::{
-    auth::{Bearer, Credential, Token, is_of_learner, wants_token},
+    auth::{Bearer, Credential, Token, denies_user, is_of_learner, wants_token},
     dial::{Dialer, on_socket},
     error::{Advice, ClientError, from_status},
 };
@@ -181,6 +181,11 @@ impl Client {
         for _ in 0..RENEWALS_MAX {
             match connection.call(name, request(connection.bearing(token.clone()))).await {
                 Err(error) if wants_token(&error) => {}
+                // Without a token, etcd takes the user from the client's certificate.
+                Err(error)
+                    if token.is_none()
+                        && self.credential.is_some()
+                        && denies_user(name, &error) => {}
                 answer => return answer,
             }
             token = self.renew(connection, token.as_ref()).await?;

@@ -22,6 +22,7 @@ use crate::harness::{
 };
 
 const AUTH: &str = "[auth]\nuser = \"root\"\npassword-file = \"password\"\n";
+const TLS: &str = "[tls]\nmode = \"files\"\ncert-file = \"n.pem\"\nkey-file = \"n.key\"\ntrusted-ca-file = \"ca.pem\"\n";
 const LOGIN: &str = "--from-user root --from-password-file password";
 const ENABLE: &str = "etcdctl user add root:secret; etcdctl role add root; etcdctl user grant-role root root
     etcdctl user add app:old; etcdctl role add app; etcdctl role grant-permission --prefix app read key/
@@ -239,12 +240,18 @@ async fn soak_a_manager_that_could_not_log_in_to_the_new_cluster_is_refused() ->
     }
     for (name, code) in [("root", 0), ("app", 5), ("absent", 5)] {
         let issue = format!(
-            "cd {}; openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout n.key -out n.pem -subj /CN={name} -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE",
+            "cd {}; new='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 99'
+            $new -keyout ca.key -out ca.pem -subj /CN=ca
+            $new -keyout n.key -out n.pem -subj /CN={name} -CA ca.pem -CAkey ca.key -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE",
             target.root().display()
         );
         ctl::shell(Version::V35, "", &issue)?;
-        let files = "cert-file = \"n.pem\"\nkey-file = \"n.key\"\ntrusted-ca-file = \"n.pem\"";
-        check(&format!("[tls]\nmode = \"files\"\n{files}\n"), code)?;
+        check(TLS, code)?;
     }
-    Ok(())
+    // `[auth]` makes up for a certificate whose name is no user.
+    let binary = format!("[defaults]\nbinary = \"{}\"\n", oracle::server(Kind::Real36)?.display());
+    target.write_spec(&format!("{binary}{TLS}{AUTH}[backup]\nto = \"backups\"\n"))?;
+    migrate(&target, &url, &format!("{LOGIN} {OPEN}"), 0)?;
+    target.ended(&["backup", "create"], 0)?;
+    target.ended(&["apply"], 0).map(drop)
 }
