@@ -32,8 +32,9 @@ fn polling_access_control_does_not_crash_a_3_4_member_next_to_3_5() -> Result<()
         ensure!(newest[0]["id"] != before[0]["id"], "{newest:?}");
         Ok(())
     })?;
-    // This compares access control with the running cluster's.
-    managed.ended(&["restore", "--dry-run"], 0)?;
+    // A dry run compares access control with the running cluster's.
+    ctl::ok(Version::V34, &managed.endpoints(), &["put", "key", "first"])?;
+    managed.ended(&["restore", "--revision", "1", "--dry-run"], 0)?;
 
     ctl::ok(Version::V34, &managed.urls()[2], &["put", "key", "value"])?;
     assert_eq!(manager::pids(&managed.status()?)?, pids);
