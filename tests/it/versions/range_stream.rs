@@ -137,7 +137,7 @@ fn memory_mib(node: &Node) -> Result<u64> {
 /// Each client has its own connection and reads one message. Buffering their ranges would take
 /// 512 MiB.
 #[tokio::test]
-async fn stalled_streams_hold_little_memory_and_keep_their_revision() -> Result<()> {
+async fn soak_stalled_streams_hold_little_memory_and_keep_their_revision() -> Result<()> {
     const KEYS: usize = 128;
     let cluster = Cluster::start(Kind::Ours, 1, &[]).await?;
     let (node, mut api) = (&cluster.nodes[0], cluster.nodes[0].api()?);
