@@ -205,11 +205,14 @@ fn soak_with_tls_a_survivor_that_joined_late_readmits_the_others() -> Result<()>
     await_all_voting(&hosts)
 }
 
-/// Waits until the agent on host 17 counts three reachable voters, one of which is itself.
+/// Waits until every agent counts three reachable voters. One agent is not enough: without a log, it takes all members for voters.
 fn await_all_voting(hosts: &Hosts) -> Result<()> {
-    wait::until_blocking(SOON, "all agents vote", || {
-        let output = hosts.run(&["control", "recover", "--dry-run", "--agent", &agent(17)])?;
-        ensure!(output.out.matches(phrases::agent::ANSWERS).count() == 3, "{output:?}");
+    wait::until_blocking(SOON * 2, "all agents vote", || {
+        for number in &hosts.numbers {
+            let output =
+                hosts.run(&["control", "recover", "--dry-run", "--agent", &agent(*number)])?;
+            ensure!(output.out.matches(phrases::agent::ANSWERS).count() == 3, "{output:?}");
+        }
         Ok(())
     })
 }
