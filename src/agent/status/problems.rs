@@ -9,7 +9,7 @@ use spec::host_and_port;
 use crate::status::{
     LEGACY_NO_QUORUM_NOTE, StatusReport,
     recovery::is_loss_warning,
-    warnings::{THIN, flapping},
+    warnings::{ADOPTED, THIN, flapping},
 };
 
 /// The problems of a cluster, as sentences.
@@ -68,11 +68,13 @@ impl Problems {
         Self { agents, members: grouped(members), warnings, differences }
     }
 
-    /// Whether anything has a cause left to find. The data loss of a finished recovery has none.
+    /// Whether anything has a cause left to find. A finished recovery or adoption has none.
     pub(crate) fn needs_diagnosis(&self) -> bool {
         let Self { agents, members, warnings, differences } = self;
         [agents, members, differences].iter().any(|list| !list.is_empty())
-            || warnings.iter().any(|warning| !is_loss_warning(warning))
+            || warnings
+                .iter()
+                .any(|warning| !is_loss_warning(warning) && !warning.starts_with(ADOPTED))
     }
 }
 

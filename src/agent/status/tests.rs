@@ -283,11 +283,13 @@ n3      10.0.34.17  running  follower  healthy  20.0 KiB  3.5.1    1
 }
 
 #[test]
-fn a_finished_recovery_alone_is_no_reason_to_run_doctor() {
+fn a_finished_recovery_or_adoption_is_no_reason_to_run_doctor() {
     let mut report = healthy();
     report.warnings = vec![format!("recovery 1 lost revision 7{}1`", recovery::SEE_REPORT)];
     let text = shown(&report);
     assert!(text.contains("lost revision 7") && !text.contains("doctor"), "{text}");
+    report.warnings.push(format!("{}: n1", super::warnings::ADOPTED));
+    assert!(!shown(&report).contains("doctor"), "{}", shown(&report));
     report.warnings.push("n1: low disk space".to_owned());
     assert!(shown(&report).ends_with("\n  etcd-manager doctor\n"), "{}", shown(&report));
 }

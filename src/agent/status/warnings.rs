@@ -51,6 +51,9 @@ fn unsound(report: &StatusReport) -> Option<String> {
     })
 }
 
+/// The start of the warning about adopted processes.
+pub(crate) const ADOPTED: &str = "adopted without a restart";
+
 /// Warns about adopted processes, whose exit status the manager cannot observe.
 fn adopted(report: &StatusReport) -> Option<String> {
     let adopted = report.members.iter().filter(|member| member.adopted);
@@ -62,7 +65,7 @@ fn adopted(report: &StatusReport) -> Option<String> {
         .collect();
     (!each.is_empty()).then(|| {
         format!(
-            "adopted without a restart, so the manager cannot see their exit status: {}. Run `etcd-manager adopt --restart` to restart them one at a time",
+            "{ADOPTED}, so the manager cannot see their exit status: {}. Run `etcd-manager adopt --restart` to restart them one at a time",
             each.join(", ")
         )
     })
