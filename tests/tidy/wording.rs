@@ -1,6 +1,6 @@
 //! Checks that system tests take the manager's wording from tests/it/harness/phrases, and that those phrases are current.
 
-use std::path::Path;
+use std::{collections::HashSet, path::Path};
 
 use super::{files, none, read, short};
 
@@ -46,6 +46,7 @@ const DESCRIBERS: &[&str] = &[
     "ensure",
     "ensure_kept",
     "expect_err",
+    "unavailable",
     "until",
     "until_blocking",
     "with_context",
@@ -139,18 +140,36 @@ fn literals(code: &str) -> Vec<Literal<'_>> {
     found
 }
 
+fn is_letter(letter: char) -> bool {
+    letter.is_ascii_alphabetic() || letter == '\''
+}
+
+/// Source code with an index, because searching all of it for each literal takes too long.
+struct Indexed<'a> {
+    text: &'a str,
+    /// Every three consecutive words, ignoring punctuation.
+    runs: HashSet<Vec<&'a str>>,
+}
+
+impl<'a> Indexed<'a> {
+    fn new(text: &'a str) -> Self {
+        let words = text.split(|letter| !is_letter(letter)).filter(|word| !word.is_empty());
+        Self { text, runs: words.collect::<Vec<_>>().windows(3).map(<[_]>::to_vec).collect() }
+    }
+}
+
 /// Whether `literal` quotes `source`. Three consecutive words suffice if the test searches for the
 /// literal. Elsewhere, as in a table of cases, a whole fragment of at least three words must match.
-fn quotes(literal: &Literal<'_>, source: &str) -> bool {
-    let is_word = |word: &&str| word.chars().all(|it| it.is_ascii_alphabetic() || it == '\'');
-    let is_command = |part: &str| part.starts_with("etcd") || part.contains("--");
+fn quotes(literal: &Literal<'_>, source: &Indexed<'_>) -> bool {
+    let is_command =
+        |part: &str| part.starts_with("etcd") || part.starts_with("ctl ") || part.contains("--");
     let is_quote = |part: &str| {
         let words: Vec<&str> = part.split_whitespace().collect();
-        let mut runs = words.windows(3).filter(|run| run.iter().all(is_word));
+        let mut runs = words.windows(3).filter(|run| source.runs.contains(*run));
         if SEARCHES.contains(&literal.callee) {
-            runs.any(|run| source.contains(&run.join(" ")))
+            runs.any(|run| source.text.contains(&run.join(" ")))
         } else {
-            runs.next().is_some() && source.contains(part)
+            runs.next().is_some() && source.text.contains(part)
         }
     };
     !DESCRIBERS.contains(&literal.callee)
@@ -160,8 +179,9 @@ fn quotes(literal: &Literal<'_>, source: &str) -> bool {
 
 #[test]
 fn only_prose_from_the_source_counts_as_a_quote() {
-    let source = "cannot stop {node}: the disk is full. Run `etcd-manager defrag now`";
-    let is_quote = |code| literals(code).iter().any(|it| quotes(it, source));
+    let source =
+        Indexed::new("cannot stop {node}: the disk is full. Run `etcd-manager defrag now`");
+    let is_quote = |code| literals(code).iter().any(|it| quotes(it, &source));
     assert!(is_quote(r#"out.contains("n1") && out.contains("n1: the disk is")"#));
     assert!(is_quote(r#"out.matches(&format!("{node}: the disk is full"))"#));
     assert!(is_quote(r#"ensure!(out.split_once('"').contains("the disk is 99% full"))"#));
@@ -176,6 +196,7 @@ fn only_prose_from_the_source_counts_as_a_quote() {
 #[test]
 fn system_tests_do_not_quote_the_managers_messages() {
     let manager: String = MANAGER.iter().map(|name| source(&format!("src/{name}"))).collect();
+    let manager = Indexed::new(&manager);
     let mut faults = Vec::new();
     for path in files("tests/it", ".rs") {
         let name = short(&path);

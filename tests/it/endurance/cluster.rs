@@ -180,7 +180,7 @@ fn scrape(all: &[u8], stable: &[u8]) -> Result<Progress> {
             ("latest verification", "etcd_manager_backup_verified_timestamp_seconds"),
             ("last recorded delta", "etcd_manager_backup_recorded_timestamp_seconds"),
         ] {
-            progress.insert(format!("agent {host}: time of the {what}"), page.sum(metric)?);
+            progress.insert(format!("agent {host}: {what}"), page.sum(metric)?);
         }
     }
     // A restart resets the counters of a node.

@@ -40,7 +40,7 @@ impl History {
                 parts.push(Vec::new());
             }
             let own = self.calls.iter().filter(|call| call.cluster == *id);
-            parts.last_mut().expect("there is one").extend(own);
+            parts.last_mut().expect("at least one exists").extend(own);
         }
         for part in &parts {
             never_back(part, register, register)?;
