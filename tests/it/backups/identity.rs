@@ -24,7 +24,8 @@ fn a_new_cluster_reuses_nothing_of_a_lost_one_that_was_restored_r9() -> Result<(
     managed.ended(&["apply"], 0)?;
     put(&managed, 0..2)?;
     managed.ended(&["backup", "create"], 0)?;
-    managed.ended(&restore, 0)?;
+    put(&managed, 2..3)?;
+    managed.ended(&[&restore[..], &["--revision", "3"]].concat(), 0)?;
     put(&managed, 2..4)?;
     managed.ended(&["backup", "create"], 0)?;
     let lost = identity(&managed)?;
