@@ -95,7 +95,7 @@ fn only_archive(parent: PathBuf) -> Result<PathBuf> {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor and a faulty disk")]
-fn an_archive_is_restored_with_its_separate_wal() -> Result<()> {
+fn soak_an_archive_is_restored_with_its_separate_wal() -> Result<()> {
     use std::os::unix::fs::FileExt;
     let managed = Managed::new(1, &spec(Kind::Real35, "backups")?)?;
     let wal_dir = managed.root().join("logs/n1");
