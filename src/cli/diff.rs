@@ -107,7 +107,7 @@ pub(crate) async fn diff(
 ) -> Result<Outcome, Failure> {
     let spec = spec_of(&arguments.place).await.ok();
     // Ask before the listing, which has the agent store all earlier writes.
-    let current = Box::pin(current_revision(arguments, spec.as_ref())).await;
+    let running = Box::pin(running_cluster(arguments, spec.as_ref())).await;
     let known = listed_of_one(&arguments.place, environment, screen).await?;
     let mut comparison = Comparison::locate(arguments, &known, environment.clock.wall())?;
     let Comparison { since, until, prefix, .. } = &mut comparison;
@@ -118,10 +118,7 @@ pub(crate) async fn diff(
     let mut new =
         until.read(prefix, &scratch, &mut meter).map_err(|it| for_option("--until", it))?;
     print::range(since, until, prefix, &mut meter);
-    let unrecorded = current.filter(|current| *current > until.revision).map(|current| {
-        let last = until.revision;
-        format!("The cluster is at revision {current}; writes after revision {last} are not recorded yet and are not shown")
-    });
+    let unrecorded = running.and_then(|running| running.unrecorded_after(until.revision));
     if let Some(note) = until.note.clone().or(unrecorded).filter(|_| arguments.until.is_none()) {
         meter.note(&format!(
             "{note}. Run `etcd-manager backup create` to include the current state."
@@ -147,12 +144,38 @@ pub(crate) async fn diff(
     Ok(Outcome::Done)
 }
 
-/// The revision of the running cluster, if the comparison should end at its latest state and an agent answers.
-async fn current_revision(arguments: &Diff, spec: Option<&ClusterSpec>) -> Option<i64> {
+/// An agent's view of the running cluster.
+struct RunningCluster {
+    /// From the members' last health check, so it may lack the latest writes.
+    revision: i64,
+    is_recorded: bool,
+}
+
+impl RunningCluster {
+    /// A note if the cluster has, or may have, writes after the last recorded revision.
+    fn unrecorded_after(&self, last: i64) -> Option<String> {
+        let current = self.revision;
+        if current > last {
+            return Some(format!(
+                "The cluster has reached revision {current}; writes after revision {last} are not recorded and are not shown"
+            ));
+        }
+        (!self.is_recorded).then(|| {
+            format!(
+                "Deltas are not being recorded, so any writes after revision {last} are not shown"
+            )
+        })
+    }
+}
+
+/// Asks an agent, if the comparison should end at the cluster's latest state.
+async fn running_cluster(arguments: &Diff, spec: Option<&ClusterSpec>) -> Option<RunningCluster> {
     let spec = spec.filter(|_| arguments.until.is_none() && arguments.place.from.is_none())?;
     let mut agent = connect::find_agent(spec, &arguments.place.reach).await?;
     let status = connect::status(&mut agent).await.ok()?;
-    status.members.iter().filter_map(|member| member.revision).max()
+    let revision = status.members.iter().filter_map(|member| member.revision).max()?;
+    let is_recorded = status.backup.is_some_and(|backup| backup.recorded_ms.is_some());
+    Some(RunningCluster { revision, is_recorded })
 }
 
 /// The result of reading the deltas between the two states.

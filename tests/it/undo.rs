@@ -209,10 +209,15 @@ async fn a_diff_reports_writes_that_are_not_recorded() -> Result<()> {
     let revision = Api::with_timeout(&managed.urls()[0], SOON)?.put("/app/1", "new").await?;
     let diff = json_lines(&managed, "backup diff", 0)?;
     assert_eq!(first(&diff, "range")?["until"]["revision"], 1);
-    let note = first(&diff, "note")?.to_string();
-    ensure!(note.contains(&format!("revision {revision}")), "{note}");
+    first(&diff, "note")?;
+    wait::until_blocking(SOON, "the note has the cluster's revision", || {
+        let note = first(&json_lines(&managed, "backup diff", 0)?, "note")?.to_string();
+        ensure!(note.contains(&format!("revision {revision}")), "{note}");
+        anyhow::Ok(())
+    })?;
 
-    run(&managed, "backup create", 0)?;
+    let (managed, mut api) = start(Kind::Ours, 1, BACKUP)?;
+    api.put("/app/1", "new").await?;
     let diff = json_lines(&managed, "backup diff", 0)?;
     assert_eq!(first(&diff, "net")?["created"], 1);
     ensure!(first(&diff, "note").is_err(), "{diff:#?}");
