@@ -29,6 +29,8 @@ use crate::{
 pub(crate) const RESUMED_MAX: Duration = Duration::from_secs(300);
 /// Poll interval while waiting for a node.
 const WAIT_PAUSE: Duration = Duration::from_millis(250);
+/// While a node is awaited, the cluster commits an entry this often.
+const ENTRY_PAUSE: Duration = Duration::from_secs(5);
 /// Time limit for starting a node, excluding [`ORDER_MARGIN`].
 const START_MAX: Duration = Duration::from_secs(30);
 /// Time limit for creating a recovery image, or a data directory from it.
@@ -234,6 +236,7 @@ impl Step<'_> {
         let patience = Instant::now() + self.spec.supervise.ready_timeout;
         let deadline = patience.min(self.deadline);
         let begun = Instant::now();
+        let mut last_entry = begun;
         let mut changes = self.cluster.host.changes.subscribe();
         loop {
             changes.borrow_and_update();
@@ -262,12 +265,30 @@ impl Step<'_> {
                 return Err(StepError::WaitAbandoned(waiting));
             }
             self.progress.waiting(format!("waiting for {waiting}"));
+            if last_entry.elapsed() >= ENTRY_PAUSE {
+                Box::pin(self.commit_harmless_entry(&observation)).await;
+                last_entry = Instant::now();
+            }
             // A timeout only means that it is time to poll again.
             drop(tokio::time::timeout(WAIT_PAUSE, changes.changed()).await);
             if Instant::now() >= deadline {
                 let reasons = format!("{waiting}{}", ends_so_far(&reports, &waiting));
                 return Err(StepError::Unhealthy { waited: begun.elapsed(), reasons });
             }
+        }
+    }
+
+    /// Lists the alarms, which goes through raft and changes nothing.
+    ///
+    /// After a snapshot, stock etcd advances its applied index only with the next entry. Until then
+    /// it can reject its own registration as "too many requests", so in an idle cluster a new member
+    /// would never become ready.
+    async fn commit_harmless_entry(&self, observation: &Observation) {
+        let voters = host::voter_launches(observation, "");
+        let options = client::ClientOptions::default();
+        if let Ok(client) = host::client_of(&self.cluster.host, &voters, options) {
+            // A failure is retried with the next entry.
+            drop(tokio::time::timeout(Duration::from_secs(1), client.alarms()).await);
         }
     }
 
