@@ -125,7 +125,7 @@ fn rendered() -> String {
         if all.len() == count { "any".to_owned() } else { all.join(" / ") }
     };
     let mut text = String::from(
-        "| record | data dir | member list | fence | bootstrap | spec | what is done |\n|---|---|---|---|---|---|---|\n",
+        "| record | data dir | member list | fence | bootstrap | spec | action |\n|---|---|---|---|---|---|---|\n",
     );
     for row in ROWS {
         let cells = [
