@@ -33,7 +33,7 @@ fn check(buckets: &Buckets) {
         let status = run(tool, &["snapshot", "status", file, "-w", "json"]);
         let status = String::from_utf8_lossy(&status.stdout).into_owned();
         for part in &expected {
-            assert!(status.contains(part), "{name} says {status}, which lacks {part}");
+            assert!(status.contains(part), "{name} reports {status}, which lacks {part}");
         }
         let restored = folder.path().join(name);
         let target = restored.to_str().unwrap();
