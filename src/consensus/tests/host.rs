@@ -182,7 +182,7 @@ impl Host for SimHost {
             if message.r#type() == raftpb::MessageType::MsgSnap {
                 let requested = message.snapshot.metadata.index;
                 message.snapshot = outside.machine.snapshot();
-                assert!(message.snapshot.metadata.index >= requested, "asked for what is applied");
+                assert!(message.snapshot.metadata.index >= requested, "the index is applied");
             }
             outside.sent.push(message);
         }
@@ -239,7 +239,7 @@ impl SimHost {
         let accepted = outside.machine.change(&change);
         let (reply, answer) = crossbeam_channel::bounded(1);
         let verdict = ChangeApplied { change: accepted.then_some(change), reply };
-        self.changes.try_send(verdict).expect("room for the verdict");
+        self.changes.try_send(verdict).expect("the channel has capacity");
         outside.order.push("change");
         outside.verdicts.push((outside.machine.conf_state(), answer));
     }

@@ -148,7 +148,7 @@ impl Run {
         for member in self.cluster.members.values() {
             for read in member.outside.lock().reads.drain(..) {
                 let acknowledged = self.reads[&read.context];
-                assert!(read.index.get() >= acknowledged, "a read misses what was acknowledged");
+                assert!(read.index.get() >= acknowledged, "a read misses an acknowledged write");
                 self.answered += 1;
             }
         }

@@ -14,7 +14,7 @@ fn answers(cluster: &Cluster, at: u64) -> Vec<ReadState> {
 }
 
 #[test]
-fn a_read_anywhere_sees_what_was_acknowledged_before() {
+fn a_read_on_any_member_sees_earlier_acknowledged_writes() {
     let mut cluster = Cluster::led(3, 30);
     for _ in 0..10 {
         cluster.propose(1);

@@ -93,7 +93,7 @@ fn a_full_apply_queue_neither_blocks_the_owner_nor_loses_entries() {
     outside.lock().crowded = true;
     let values: Vec<u64> = (0..20).map(|_| cluster.propose(1)).collect();
     cluster.settle();
-    assert!(holds(values[19])(&cluster.members[&2]), "the others go on");
+    assert!(holds(values[19])(&cluster.members[&2]), "the other members make progress");
     assert_eq!(cluster.members[&1].machine().values.len(), 0);
     // Entries waiting for the apply queue stay in memory despite a compaction request.
     let applied = outside.lock().machine.index;
@@ -118,7 +118,7 @@ fn a_configuration_change_is_delivered_despite_a_full_queue() {
     let value = cluster.propose(1);
     assert!(!holds(value)(&cluster.members[&1]));
     cluster.propose_change(1, wire::raftpb::ConfChangeType::ConfChangeAddLearnerNode, 2);
-    assert!(holds(value)(&cluster.members[&1]), "what came before the change came too");
+    assert!(holds(value)(&cluster.members[&1]), "entries before the change are applied too");
     assert_eq!(cluster.members[&1].machine().members.get(&2), Some(&true));
 }
 

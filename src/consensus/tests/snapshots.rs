@@ -119,7 +119,7 @@ fn a_snapshot_at_a_commit_index_that_was_never_written_is_used_after_a_crash() {
 }
 
 #[test]
-fn a_restart_from_a_snapshot_replays_only_what_follows() {
+fn a_restart_from_a_snapshot_replays_only_later_entries() {
     let mut cluster = Cluster::led(3, 54);
     for round in 0..5 {
         for _ in 0..50 {

@@ -137,10 +137,10 @@ fn apply_all(raft: &Raft, work: &Receiver<Apply>, events: &Sender<Event>) {
 #[test]
 fn a_single_member_serves_proposals_reads_and_changes_until_stopped() {
     let node = Node::start();
-    node.raft.propose(Bytes::from_static(b"first")).expect("room");
+    node.raft.propose(Bytes::from_static(b"first")).expect("the queue has capacity");
     let entry = node.wait_applied(b"first");
     assert!(node.raft.commit().get() >= entry.index);
-    node.raft.read_index(Bytes::from_static(b"context1")).expect("room");
+    node.raft.read_index(Bytes::from_static(b"context1")).expect("the queue has capacity");
     let read = loop {
         if let Event::Read(read) = node.next() {
             break read;
@@ -152,7 +152,7 @@ fn a_single_member_serves_proposals_reads_and_changes_until_stopped() {
         node_id: 2,
         ..raftpb::ConfChange::default()
     };
-    node.raft.propose_conf_change(change.clone()).expect("room");
+    node.raft.propose_conf_change(change.clone()).expect("the queue has capacity");
     node.wait_applied(&change.encode_to_vec());
     let status = node.raft.status().borrow().clone();
     assert_eq!((status.role, status.leader), (Role::Leader, Some(MemberId::new(1))));
@@ -191,10 +191,10 @@ fn thousands_of_proposals_share_syncs_and_come_out_in_order() {
 #[test]
 fn a_failed_sync_stops_the_thread_with_the_error() {
     let node = Node::start();
-    node.raft.propose(Bytes::from_static(b"first")).expect("room");
+    node.raft.propose(Bytes::from_static(b"first")).expect("the queue has capacity");
     node.wait_applied(b"first");
     node.disk.fail_sync(1, Fault::Eio);
-    node.raft.propose(Bytes::from_static(b"lost")).expect("room");
+    node.raft.propose(Bytes::from_static(b"lost")).expect("the queue has capacity");
     loop {
         match node.next() {
             Event::Applied(entry) => assert_ne!(entry.data.as_deref(), Some(b"lost".as_slice())),

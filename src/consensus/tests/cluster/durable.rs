@@ -37,7 +37,7 @@ impl Cluster {
     ) {
         let disk = SimDisk::new();
         let shared: Arc<dyn disk::Disk> = Arc::new(disk.clone());
-        shared.create_dir_all(Path::new(SNAPS)).expect("folder");
+        shared.create_dir_all(Path::new(SNAPS)).expect("snapshot directory");
         let metadata = walpb::Metadata { node_id: id, cluster_id: 7 };
         let mut wal =
             Wal::create(shared, Path::new(WAL), metadata, wal_config()).expect("a new log");
