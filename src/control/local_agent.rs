@@ -249,12 +249,12 @@ mod tests {
         b.promise(one.clone(), "h1").unwrap();
         // Both have promised the first; then b promises the second.
         b.promise(two.clone(), "h1").unwrap();
-        assert!(a.stands_by(&one) && !b.stands_by(&one), "b would not begin the first");
+        assert!(a.stands_by(&one) && !b.stands_by(&one), "b would not form the first group");
         a.begin(one.clone()).unwrap();
-        assert!(a.promise(two, "h0").is_err(), "it has begun: the second is never promised by all");
+        assert!(a.promise(two, "h0").is_err(), "a has joined, so it refuses the second proposal");
         assert!(b.promise(one.clone(), "h1").is_err(), "promises never go back");
         b.begin(one).unwrap();
-        assert_eq!((a.group(), b.group()), (Some(11), Some(11)), "it follows who has begun");
+        assert_eq!((a.group(), b.group()), (Some(11), Some(11)), "b joins the group that a formed");
     }
 
     #[test]

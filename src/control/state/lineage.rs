@@ -65,7 +65,7 @@ impl ControlState {
     }
 }
 
-/// Ends the place in an [`Entry::Left`] whose host could not be reached to archive the data.
+/// Location suffix in an [`Entry::Left`] whose host could not be reached to archive the data.
 pub const NOT_ARCHIVED: &str = ", which is unreachable";
 
 /// Describes where a departed node's data is, for the journal and the events.

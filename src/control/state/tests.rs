@@ -266,7 +266,7 @@ fn a_data_move_stays_pending_until_resolved() {
     let mut state = fold(&[started("n1", "/old/n1"), order(task.clone())]);
     assert_eq!(end(&mut state, false, false), (Some(place("/old")), true), "it may be anywhere");
     state.apply(&envelope(order(task.clone()))).unwrap();
-    assert_eq!(end(&mut state, false, true), (Some(place("/old")), false), "not begun");
+    assert_eq!(end(&mut state, false, true), (Some(place("/old")), false), "not started");
     state.apply(&envelope(order(task.clone()))).unwrap();
     assert_eq!(end(&mut state, true, false), (Some(place("/new")), false));
     let state = fold(&[started("n1", "/old/n1"), order(task), started("n1", "/old/n1")]);
