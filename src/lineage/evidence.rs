@@ -67,8 +67,8 @@ pub struct Attestation {
     /// Every configuration in the member's log or record, including uncommitted ones.
     pub configurations: Vec<Configuration>,
     pub mark: Option<HighWater>,
-    /// Upper bound on what the node acknowledged. Only the member's own reservation is valid: a
-    /// peer's copy could lag.
+    /// Upper bound on the acknowledged term and index. Only the member's own reservation is valid:
+    /// a peer's copy could lag.
     pub reservation: Option<Reservation>,
     /// Whether the node exited and its log was read within the same boot of the host. The log then
     /// holds everything that was acknowledged.

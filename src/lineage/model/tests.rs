@@ -56,7 +56,7 @@ fn breaks(explorer: Explorer, broken: Broken, property: &'static str) {
     let checker = checker.finish_when(HasDiscoveries::AnyFailures).symmetry_fn(representative);
     let checker = checker.spawn_dfs().join();
     let path = checker.discovery(property);
-    let path = path.unwrap_or_else(|| panic!("{broken:?} broken, and nobody saw: {property}"));
+    let path = path.unwrap_or_else(|| panic!("{broken:?} broken, but no violation of: {property}"));
     println!("{broken:?}: {} steps to: not {property}", path.into_actions().len());
 }
 
@@ -136,7 +136,7 @@ fn the_longest_log_is_not_the_best() {
 }
 
 #[test]
-fn an_uncommitted_change_left_out_hides_who_votes() {
+fn omitting_an_uncommitted_change_hides_voters() {
     breaks_in("member-added-or-removed", Broken::CommittedOnly, DECLARED);
 }
 

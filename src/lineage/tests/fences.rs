@@ -30,7 +30,7 @@ fn a_promise_fences_the_generation_until_the_attempt_is_aborted_or_opened() {
     let opened = promised.accept(attempt(2), &choice(2)).unwrap().open(&choice(2));
     assert!(matches!(opened.permits(&identity(1)), Err(Refusal::OtherLineage { .. })), "R3");
     assert_eq!(opened.permits(&identity(2)), Ok(()));
-    assert_eq!(opened.open(&choice(2)), opened, "told twice");
+    assert_eq!(opened.open(&choice(2)), opened, "idempotent");
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn an_aborted_bootstrap_never_returns() {
     let second = fresh().succeed(CLUSTER, Epoch::new(2)).unwrap();
     assert!(matches!(second.permits(&identity(1)), Err(Refusal::OtherLineage { .. })), "R3");
     assert_eq!(second.permits(&identity(2)), Ok(()));
-    assert_eq!(second.succeed(CLUSTER, Epoch::new(2)), Ok(second.clone()), "told twice");
+    assert_eq!(second.succeed(CLUSTER, Epoch::new(2)), Ok(second.clone()), "idempotent");
     assert!(matches!(second.succeed(CLUSTER, Epoch::new(1)), Err(Refusal::Spent { .. })));
     let spent = second.promise(&order_of(2, attempt(5))).unwrap().abort(attempt(5));
     assert!(matches!(spent.succeed(CLUSTER, Epoch::new(5)), Err(Refusal::Spent { .. })), "R9");
