@@ -182,7 +182,7 @@ mod tests {
         ] {
             assert_eq!(tokens.holder(text, now).is_some(), valid, "{text:?}");
         }
-        assert_eq!(index_of("short.7"), None, "nobody waits for such an index");
+        assert_eq!(index_of("short.7"), None, "a malformed token has no index");
     }
 
     #[test]

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn the_version_begins_like_etcd_s() {
+    fn the_version_output_starts_with_the_etcd_version_line() {
         assert!(version().starts_with("etcd Version: 3.5.21\n"));
     }
 }

@@ -9,7 +9,7 @@ fn target(host: &str, port: u16, address: Option<&str>) -> Target {
 }
 
 #[test]
-fn a_record_that_resolves_to_what_is_advertised_is_this_member() {
+fn a_record_that_resolves_to_the_advertised_address_is_this_member() {
     let own =
         BTreeMap::from([("10.0.0.2:2380".parse().unwrap(), "http://10.0.0.2:2380".to_owned())]);
     let targets = [

@@ -127,9 +127,9 @@ fn new_leader_resets_leases_to_ttl_plus_grace() {
     assert!(world.ended().is_empty());
     world.lead(2);
     world.now += GRACE;
-    assert_eq!(world.ended(), [7], "the same term goes on");
+    assert_eq!(world.ended(), [7], "the same term keeps the deadline");
     world.lead(3);
-    assert!(world.ended().is_empty(), "another one begins anew");
+    assert!(world.ended().is_empty(), "a new term resets the deadline");
     world.expiry.follow_leadership(|| None, world.now, GRACE);
     assert_eq!(world.renew(7), Renewal::NotPrimary);
 }

@@ -80,7 +80,7 @@ mod tests {
     fn a_line_is_a_message_with_its_priority_and_a_new_journald_is_found() {
         let directory = tempfile::tempdir().unwrap();
         let place = directory.path().join("socket");
-        assert!(Journal::open(&place).is_err(), "nobody listens");
+        assert!(Journal::open(&place).is_err(), "there is no listener");
         let journald = UnixDatagram::bind(&place).unwrap();
         let mut journal = Journal::open(&place).unwrap();
         journal.write(Level::WARN, "server/raft.rs", b"{\"msg\":\"a\"}\n").unwrap();

@@ -189,7 +189,7 @@ fn confirmed_record_writes_survive_a_power_cut_at_any_operation() {
 }
 
 #[test]
-fn a_record_that_cannot_be_written_ends_the_acknowledging() {
+fn a_failed_record_write_stops_acknowledgements() {
     let disk = SimDisk::new();
     let record = Arc::new(manage(&disk));
     let reserver = Reserver::start(Arc::clone(&record), 50, false).unwrap();

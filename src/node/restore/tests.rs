@@ -70,10 +70,13 @@ async fn cut(step: u64, more: &[&str], whole: &[Row]) -> bool {
     disk.crash(step);
     let at = format!("step {step}, {more:?}");
     if disk.exists(Path::new("/data/member")).unwrap() {
-        assert!(started(&disk, more).await.unwrap() == whole, "{at}: what has its name is whole");
+        assert!(
+            started(&disk, more).await.unwrap() == whole,
+            "{at}: the renamed member is complete"
+        );
         return false;
     }
-    assert!(restored.is_err(), "{at}: what was told to be there is");
+    assert!(restored.is_err(), "{at}: a successful restore must be durable");
     if !disk.exists(Path::new("/data/member.restoring")).unwrap() {
         return false;
     }
@@ -96,7 +99,7 @@ async fn cut(step: u64, more: &[&str], whole: &[Row]) -> bool {
 /// Tests all of the first and last steps, and every seventh of those in between, which write rows
 /// to one file.
 #[tokio::test]
-async fn a_restore_cut_off_at_any_step_leaves_a_whole_member_or_nothing_that_starts() {
+async fn an_interrupted_restore_leaves_a_complete_member_or_nothing_that_starts() {
     for more in [&[][..], &[OUTSIDE]] {
         let disk = host();
         let before = disk.operations();

@@ -215,7 +215,7 @@ async fn a_store_that_does_not_fit_its_log_is_refused() {
     end(started);
     let error = start_on(&behind, &[]).await.unwrap_err();
     assert!(error.to_string().contains("the entries in between are lost"), "{error}");
-    // R17: the log lost what had been acknowledged.
+    // R17: the log lost acknowledged entries.
     let ahead = SimDisk::new();
     let mut started = start_on(&ahead, &[]).await.unwrap();
     grow(&mut started, 5, false);
@@ -300,5 +300,5 @@ async fn a_leader_s_snapshot_that_was_being_taken_is_taken_at_the_next_start() {
         end(started);
     }
     let received = Path::new("/data/member/snap/0000000000000005.snap.db");
-    assert!(!disk.exists(received).unwrap(), "what was taken is swept");
+    assert!(!disk.exists(received).unwrap(), "the installed snapshot file is removed");
 }

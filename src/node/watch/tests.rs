@@ -298,7 +298,7 @@ impl Seen {
         let first = plain(&events.events[0]);
         let last = self.events.last().map_or(0, |(revision, ..)| *revision);
         assert!(first.0 > last, "a revision is never split");
-        assert!(first.0 > self.progress, "nothing comes that was said to have been sent");
+        assert!(first.0 > self.progress, "no event at or below the reported progress");
         self.events.extend(events.events.iter().map(plain));
         assert!(self.events.last().is_some_and(|(last, ..)| *last <= events.revision));
     }
@@ -391,7 +391,7 @@ fn unread_stream_uses_bounded_memory() {
     }
     assert!(bench.hub.events().0 < 100, "{:?}", bench.hub.events());
     assert_eq!(bench.hub.census(), Census { streams: 2, watchers: 2, slow: 1 });
-    assert_eq!(bench.watchers[&(1, 2)].events.len(), 2000, "others go on");
+    assert_eq!(bench.watchers[&(1, 2)].events.len(), 2000, "other watchers continue");
     bench.settle();
     bench.check();
 }

@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_name_is_what_stands_before_the_port() {
+    fn the_host_name_excludes_the_port() {
         for (given, name) in [
             ("a:1", "a"),
             ("a", "a"),

@@ -144,7 +144,7 @@ async fn an_image_includes_uncommitted_entries_and_leaves_the_source_unchanged()
     assert_eq!(content.len() as u64, image.bytes);
     let left: Vec<String> =
         disk.list(Path::new("/out")).unwrap().into_iter().map(|item| item.name).collect();
-    assert_eq!(left, ["image.db"], "nothing is left beside it");
+    assert_eq!(left, ["image.db"], "no other files are left");
     // A second image is identical.
     assert_eq!(make(&disk, 3, 6).unwrap(), image);
 }

@@ -59,7 +59,7 @@ async fn a_torn_tail_is_reported_with_its_length() {
 }
 
 #[tokio::test]
-async fn a_flipped_bit_within_the_log_is_damage_with_its_place() {
+async fn a_flipped_bit_in_the_log_is_reported_with_its_path_and_offset() {
     let disk = stopped().await;
     change(&disk, FIRST_SEGMENT, |bytes| bytes[200] ^= 4);
     let report = inspect_unchanged(&disk);
@@ -69,8 +69,8 @@ async fn a_flipped_bit_within_the_log_is_damage_with_its_place() {
     );
     assert_eq!(report.wal.integrity.path.as_deref(), Some(FIRST_SEGMENT));
     assert!(report.wal.integrity.offset.is_some_and(|offset| offset <= 200), "{report:?}");
-    assert!(report.member_id.is_some(), "whose log it is can still be read");
-    assert_eq!(report.backend.integrity.state, Condition::Intact, "judged apart");
+    assert!(report.member_id.is_some(), "the member ID is still readable");
+    assert_eq!(report.backend.integrity.state, Condition::Intact, "checked separately");
 }
 
 #[test]
@@ -135,7 +135,7 @@ async fn snapshots_and_backend_are_checked_separately() {
 }
 
 #[tokio::test]
-async fn a_log_that_lost_what_was_applied_is_named() {
+async fn a_log_that_lost_applied_entries_is_reported() {
     let (disk, started) = member_with_a_pending_change().await;
     set_consistent(&started, 9);
     end(started);
