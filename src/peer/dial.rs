@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_chunked_answer_opens_the_stream_and_keeps_what_came_with_it() {
+    async fn a_chunked_response_opens_the_stream_and_keeps_buffered_body_bytes() {
         let mut answer = head("200 OK\r\nX-Server-Version: 3.4.23\r\nTransfer-Encoding: chunked");
         answer.extend_from_slice(b"1\r\n\0\r\n");
         let stream = parse_response(&answer).await.unwrap();

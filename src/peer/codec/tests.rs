@@ -290,7 +290,7 @@ proptest! {
     }
 
     #[test]
-    fn a_message_stream_gives_back_what_was_put_in(
+    fn a_message_stream_round_trips(
         messages in prop::collection::vec(any_append(), 0..10),
         step in 1_usize..100,
     ) {

@@ -84,7 +84,7 @@ async fn link_heartbeats_keep_a_stream_open_and_are_not_delivered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_that_trickles_inside_a_frame_is_not_silent() {
+async fn a_stream_that_trickles_inside_a_frame_is_not_idle() {
     let (io, mut peer) = duplex(1024);
     let mut frame = BytesMut::new();
     Encoder::Messages.encode(&heartbeat(), &mut frame);
@@ -101,7 +101,7 @@ async fn a_stream_that_trickles_inside_a_frame_is_not_silent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_chunk_ends_a_stream_in_good_order() {
+async fn the_last_chunk_closes_a_stream_cleanly() {
     let (io, mut peer) = duplex(1024);
     let mut frame = BytesMut::new();
     Encoder::Messages.encode(&heartbeat(), &mut frame);

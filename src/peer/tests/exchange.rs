@@ -40,7 +40,7 @@ async fn appends_and_other_messages_arrive_once_and_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_large_message_arrives_whole() {
+async fn a_large_message_arrives_intact() {
     let (a, b) = pair().await;
     let payload: Vec<u8> = (0..24 << 20).map(|at: u32| at.to_le_bytes()[1]).collect();
     let payload = Bytes::from(payload);

@@ -182,7 +182,7 @@ async fn follow(version: Version) {
     puppet.node.transport.remove_peer(their_id);
     let mut real = real;
     let status = timeout(Duration::from_secs(20), real.child.wait()).await;
-    assert!(status.expect("it stops by itself").unwrap().success());
+    assert!(status.expect("the removed member exits").unwrap().success());
     puppet.node.stop().await;
 }
 

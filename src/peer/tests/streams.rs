@@ -109,7 +109,7 @@ async fn a_full_queue_drops_and_reports_and_a_stalled_connection_ends() {
     for index in 0..fits {
         node.transport.send(vec![append(node.id, PEER, index, payload.clone())]);
     }
-    assert_eq!(node.unreachable(), 0, "the queue holds as many as it says");
+    assert_eq!(node.unreachable(), 0, "the queue holds its stated capacity");
     // The connection drains the queue until the socket is full.
     let mut index = fits;
     until("the queue is full", || {
