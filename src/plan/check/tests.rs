@@ -99,7 +99,7 @@ fn a_members_data_is_not_archived() {
     assert_eq!(broken(&scene, vec![archive("n3")]), [4]);
     assert_eq!(broken(&scene, vec![remove(&scene, "n3"), archive("n3")]), NONE);
     scene.observation.members = Fact::Unknown("nobody answers".to_owned());
-    assert_eq!(broken(&scene, vec![archive("n3")]), [4], "nobody says that it is no member");
+    assert_eq!(broken(&scene, vec![archive("n3")]), [4], "its removal is unconfirmed");
 }
 
 fn put_away(node: &str) -> Action {
@@ -115,7 +115,7 @@ fn destroy_archives_only_a_whole_stopped_cluster() {
     for name in ["n1", "n2"] {
         scene.down(name, "stopped");
     }
-    assert_eq!(broken(&scene, all()), [4], "somebody answers");
+    assert_eq!(broken(&scene, all()), [4], "a member still responds");
     scene.observation.members = Fact::Unknown("nobody answers".to_owned());
     assert_eq!(broken(&scene, all()), NONE);
     assert_eq!(broken(&scene, vec![put_away("n1"), Action::EndLineage]), [2], "n2 is left");
@@ -125,7 +125,7 @@ fn destroy_archives_only_a_whole_stopped_cluster() {
         "not the last step"
     );
     let start = Action::StartNode { node: "n2".to_owned() };
-    assert_eq!(broken(&scene, vec![put_away("n1"), start]), [2], "a start beside it");
+    assert_eq!(broken(&scene, vec![put_away("n1"), start]), [2], "a start in the same plan");
     scene.see("n1").data_dir = Fact::Known(DataDir::Foreign);
     assert_eq!(broken(&scene, all()), [4], "not its own");
     scene.see("n1").data_dir = Fact::Unknown("input/output error".to_owned());

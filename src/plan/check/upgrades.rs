@@ -235,7 +235,7 @@ mod tests {
         for name in scene.names() {
             scene.see(&name).data_dir = Fact::Known(DataDir::Empty);
         }
-        assert!(!refusals(&scene).contains("(3.5.1)"), "what is gone needs no patch");
+        assert!(!refusals(&scene).contains("(3.5.1)"), "an empty member needs no patch");
     }
 
     #[test]
@@ -258,7 +258,7 @@ mod tests {
         for name in scene.names() {
             scene.see(&name).is_program_ours = true;
         }
-        assert_eq!(refusals(&scene), "", "ours tells them the password");
+        assert_eq!(refusals(&scene), "", "etcd-node sends them the password");
         for name in scene.names() {
             scene.see(&name).is_program_ours = false;
         }

@@ -67,7 +67,7 @@ fn peer_urls_are_updated_even_if_the_node_was_down() {
     scene.see("n3").process = Fact::Known(Process::Stopped { ended: None });
     assert_eq!(steps(&scene.converge())[..2], [told, "start n3"]);
     scene.ill("n2", "deadline exceeded");
-    assert_eq!(steps(&scene.converge())[0], "start n3", "R5: a start waits for nobody");
+    assert_eq!(steps(&scene.converge())[0], "start n3", "R5: a start waits for no other node");
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn a_node_that_cannot_restart_is_skipped() {
     assert!(scene.converge().is_refused(), "{:?}", scene.converge());
     scene.run("n1");
     let plan = scene.converge();
-    assert!(!plan.is_refused() && plan.has(NoteKind::Blocked), "it has begun: {plan:?}");
+    assert!(!plan.is_refused() && plan.has(NoteKind::Blocked), "already in progress: {plan:?}");
 }
 
 /// R5: the failure tolerance is reduced until the unreachable member has been replaced.

@@ -44,7 +44,7 @@ fn the_generation_ends_after_all_nodes_are_archived() {
     assert_eq!(steps(&plan), wanted);
     assert!(!plan.is_refused(), "{plan:?}");
     scene.history.nodes.remove("n1");
-    assert_eq!(steps(&scene.plan(&destroy())), wanted[1..], "what was done is not done again");
+    assert_eq!(steps(&scene.plan(&destroy())), wanted[1..], "finished steps are not repeated");
     scene.history.lineage = Fact::Known(None);
     assert!(scene.plan(&destroy()).is_converged(), "nothing to destroy");
 }

@@ -80,7 +80,7 @@ fn a_password_that_is_missing_on_one_host_holds_up_no_change_elsewhere() {
     };
     scene.spec = named(10000);
     scene.see("n2").bad_password = Some(missing.to_owned());
-    assert!(scene.converge().is_converged(), "nobody has asked for it");
+    assert!(scene.converge().is_converged(), "the password is not needed yet");
     scene.see("n1").missing_rights = Some(Fact::Known(missing.to_owned()));
     scene.see("n1").status = Fact::Unknown(missing.to_owned());
     assert!(says(&scene.converge(), NoteKind::Blocked, missing), "{:?}", scene.converge());
@@ -100,7 +100,7 @@ fn no_host_joins_without_the_password_once_authentication_is_on() {
     let mut scene = Scene::healthy(3);
     resize(&mut scene, 4);
     scene.see("n4").bad_password = Some("/p: No such file".to_owned());
-    assert_eq!(steps(&scene.converge())[0], "add n4 as a learner", "nobody asks for it");
+    assert_eq!(steps(&scene.converge())[0], "add n4 as a learner", "authentication is off");
     scene.see("n1").has_auth = true;
     let plan = scene.converge();
     assert!(

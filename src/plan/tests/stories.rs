@@ -134,7 +134,7 @@ fn a_replaced_binary_rolls_like_a_changed_flag() {
         .collect();
     let why = "the binary at /opt/etcd-node was replaced";
     let wanted = [("restart n3".to_owned(), why), ("restart n2".to_owned(), why)];
-    assert_eq!(restarts, wanted, "n1 runs what lies there; the leader goes last");
+    assert_eq!(restarts, wanted, "n1 runs the installed binary; the leader goes last");
 }
 
 #[test]

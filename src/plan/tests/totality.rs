@@ -180,7 +180,7 @@ fn membership_changes_need_a_member_list() {
 }
 
 #[test]
-fn only_what_runs_is_kept_or_restarted() {
+fn only_running_nodes_are_kept_or_restarted() {
     for condition in all() {
         match table::decision(condition) {
             NodeDecision::Keep => {

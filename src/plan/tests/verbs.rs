@@ -65,7 +65,7 @@ fn stop_works_without_any_health_or_record() {
 }
 
 #[test]
-fn start_starts_only_what_is_down_and_restarts_nothing() {
+fn start_starts_only_stopped_nodes_and_restarts_nothing() {
     let mut scene = Scene::healthy(3);
     scene.down("n3", "stopped");
     scene.edit("snapshot-count", "50000");
@@ -121,7 +121,7 @@ fn restart_waits_for_other_unhealthy_nodes_but_not_for_its_own() {
 }
 
 #[test]
-fn restart_starts_what_is_down_and_ends_a_crash_loop() {
+fn restart_starts_stopped_nodes_and_clears_a_crash_loop() {
     let mut scene = Scene::healthy(3);
     scene.down("n3", "stopped");
     let goal = restart("n3", None);

@@ -32,7 +32,7 @@ fn new_nodes_join_the_smallest_zone_first() {
 }
 
 #[test]
-fn a_rolling_restart_ends_one_zone_before_it_begins_another_and_the_leaders_is_last() {
+fn a_rolling_restart_finishes_one_zone_at_a_time_with_the_leaders_zone_last() {
     let mut scene = Scene::healthy(5);
     place(&mut scene, &["a", "b", "c", "b", "a"]);
     scene.edit("snapshot-count", "1");
