@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_count_from_the_begin_of_their_call_until_they_are_read() {
+    fn frames_count_from_the_start_of_their_call_until_they_are_read() {
         let unread = Unread::default();
         unread.arrived(1024 * frame_bytes(15));
         assert_eq!(charged(&unread), 0);

@@ -30,7 +30,7 @@ pub(crate) fn check(frames: &[u8]) -> Outcome {
     let onward = rewritten([&sent[..]]);
     assert_eq!(rewritten(fuzzer::pieces(&sent)), onward, "the cuts matter");
     if !frames.starts_with(PREFACE) {
-        assert_eq!(rewritten(fuzzer::pieces(frames)), frames, "what is no HTTP/2 was changed");
+        assert_eq!(rewritten(fuzzer::pieces(frames)), frames, "non-HTTP/2 input was changed");
     }
 
     let (mut ours, mut theirs) = (Decoder::new(), loona_hpack::Decoder::new());

@@ -143,7 +143,7 @@ fn where_the_bytes_are_cut_changes_nothing() {
 }
 
 #[test]
-fn padding_goes_and_priority_and_the_end_of_the_stream_stay() {
+fn padding_is_removed_and_the_priority_and_end_stream_flags_are_kept() {
     let block = block(&mut Encoder::new(), b"http://a:1");
     let (first, rest) = block.split_at(10);
     let payload = [&[3, 0x80, 0, 0, 0, 15], first, &[0; 3]].concat();

@@ -89,7 +89,7 @@ async fn slow_calls_take_one_turn_each() {
 }
 
 #[tokio::test]
-async fn calls_end_with_their_connection_whether_they_have_begun_or_not() {
+async fn calls_are_dropped_with_their_connection_whether_started_or_not() {
     for have_begun in [false, true] {
         let held = Arc::new(());
         let calls = Calls::default();
@@ -105,6 +105,6 @@ async fn calls_end_with_their_connection_whether_they_have_begun_or_not() {
             }
         };
         calls.run(connection).await;
-        assert_eq!(Arc::strong_count(&held), 1, "begun: {have_begun}");
+        assert_eq!(Arc::strong_count(&held), 1, "started: {have_begun}");
     }
 }
