@@ -178,7 +178,7 @@ fn retiring_archives_the_record_and_keeps_the_fence() {
     let copy = Record::look(shared(&full), &place);
     assert_eq!(copy.read::<Charter>().unwrap().unwrap().bootstrap, BootstrapPhase::Formed);
     assert_eq!(copy.read::<HighWater>().unwrap().unwrap().commit, Index::new(9));
-    assert_eq!(retire(&full).unwrap(), None, "told twice");
+    assert_eq!(retire(&full).unwrap(), None, "idempotent");
     for cut in 0..=full.operations() - first {
         let disk = SimDisk::new();
         let promised = prepare(&disk);
