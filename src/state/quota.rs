@@ -96,7 +96,7 @@ mod tests {
         assert!(Quota::new(-1).allows(u64::MAX, i64::MAX));
         assert!(!Quota::new(1000).allows(743, 257), "reaching the quota is too much");
         assert!(Quota::new(1000).allows(742, 257));
-        assert!(Quota::new(1).allows(5000, 0), "what costs nothing always passes");
+        assert!(Quota::new(1).allows(5000, 0), "a zero-cost request always passes");
     }
 
     #[test]

@@ -102,7 +102,7 @@ mod tests {
         let stored = Password::stored(hash.into());
         assert!(stored.is("secret") && !stored.is("Secret") && !stored.is(""));
         assert_eq!(format!("{stored:?}"), "Password(…)");
-        assert!(!Password::stored(Bytes::new()).is(""), "no hash lets nobody in");
+        assert!(!Password::stored(Bytes::new()).is(""), "an empty hash matches no password");
     }
 
     #[test]

@@ -44,7 +44,7 @@ impl World {
         let plain = PlainText { cost: 4, cluster: 1, index: self.index };
         let mut batch = WriteBatch::new();
         let outcome = self.auth.apply(request, plain, &mut batch).unwrap();
-        assert!(outcome.is_ok() || batch.is_empty(), "what is refused writes nothing");
+        assert!(outcome.is_ok() || batch.is_empty(), "a refused request writes nothing");
         assert!(self.backend.write(batch).is_ok());
         outcome
     }

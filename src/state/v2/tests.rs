@@ -84,7 +84,7 @@ fn logged_requests_of_go_peers_change_the_tree() {
     assert_eq!(
         code(apply(&mut store, &put("/1/a", ""))),
         102,
-        "a folder is not replaced by a file"
+        "a directory is not replaced by a file"
     );
 }
 

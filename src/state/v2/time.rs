@@ -15,7 +15,7 @@ pub(super) fn format(nanos: i64) -> String {
         .to_string()
 }
 
-/// Parses what Go wrote, in any zone. The outer None is an error, the inner one Go's zero time.
+/// Parses a Go timestamp in any zone. The outer None is an error, the inner one Go's zero time.
 pub(super) fn parse(text: &str) -> Option<Option<i64>> {
     if text == NEVER {
         return Some(None);
