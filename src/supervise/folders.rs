@@ -190,7 +190,7 @@ mod tests {
         assert_eq!(mode(&folder), 0o700);
         assert_eq!(mode(&root.path().join("a/b")), 0o755);
         assert_eq!(mode(&root.path().join("a")), 0o755);
-        assert_eq!(mode(root.path()), before, "what was there is left alone");
+        assert_eq!(mode(root.path()), before, "an existing directory is unchanged");
         make_private(&RealDisk, &folder).unwrap();
         assert_eq!(mode(&folder), 0o700);
     }

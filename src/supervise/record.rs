@@ -121,7 +121,7 @@ pub struct ExitRecord {
     pub tail: Vec<String>,
 }
 
-/// Whether a stop had been requested when the node exited, and what it took.
+/// Whether a stop had been requested when the node exited, and which signal was needed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StopRecord {

@@ -283,7 +283,7 @@ impl Task {
         }
     }
 
-    /// R13: takes no action until it is known what is running.
+    /// R13: takes no action until the process state is known.
     fn mark_unknown(&mut self, reason: String) {
         self.live = Live::unknown();
         self.set_phase(Phase::Unknown { reason });

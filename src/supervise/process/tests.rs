@@ -130,7 +130,7 @@ fn ca_bundles_are_compared_by_content() {
 }
 
 #[test]
-fn a_zombie_has_not_ended_while_other_threads_are_left() {
+fn a_zombie_has_not_exited_while_other_threads_remain() {
     let has_ended = |state: char, threads: u64| {
         let line =
             format!("7 (etcd) {state} 1 7 7 0 -1 4 9 0 0 0 3 2 0 0 20 0 {threads} 0 555 0 0");

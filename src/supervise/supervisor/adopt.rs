@@ -253,7 +253,7 @@ mod tests {
         assert_eq!(variables("t").get("A").map(String::as_str), Some("b=c"));
         assert!(is_same_node(&variables("t"), &variables("t")));
         assert!(!is_same_node(&variables("t"), &variables("t-2")), "R3: another lineage");
-        assert!(!is_same_node(&BTreeMap::new(), &BTreeMap::new()), "it must say who it is");
+        assert!(!is_same_node(&BTreeMap::new(), &BTreeMap::new()), "an identity is required");
     }
 
     #[test]
