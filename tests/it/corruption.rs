@@ -217,9 +217,12 @@ fn soak_the_regular_comparison_names_a_member_of_etcd_3_3() -> Result<()> {
 fn without_a_majority_nothing_is_replaced_and_no_backup_is_verified() -> Result<()> {
     let managed = Managed::new(2, &format!("{}{AUTO}{BACKUP}", binary(Kind::Real35)?))?;
     managed.ended(&["apply"], 0)?;
+    // A compaction before the recorder runs would leave a gap, and trigger a backup before the flip.
+    await_status(&managed, "the first backup", |it| it["backup"]["verified"].is_string())?;
     fill(&managed)?;
-    let before = await_status(&managed, "the first backup is verified", |it| {
-        it["backup"]["verified"].is_string()
+    managed.ended(&["backup", "create"], 0)?;
+    let before = await_status(&managed, "the data is in a verified backup", |it| {
+        it["backup"]["verified"].as_str().is_some_and(|id| id.ends_with("-r6"))
     })?;
     let victim = first_follower(&before);
     flip_in_running_etcd(&managed, victim, &[])?;
