@@ -97,7 +97,9 @@ fn lost_files_are_refilled_and_a_workstation_restores_from_all_hosts() -> Result
     assert_eq!(etcdctl(&hosts, &["get", "k", "--prefix"])?.matches("kept").count(), 4);
     hosts.kill_agent(15);
     let restore = ["restore", "--revision", "4", "--confirm", "many", "--timeout", "90s"];
-    let said = ended(&hosts, &[&restore[..3], &["--dry-run"]].concat(), 0)?;
+    let said = wait::until_blocking(SOON, "the other agents have a leader", || {
+        ended(&hosts, &[&restore[..3], &["--dry-run"]].concat(), 0)
+    })?;
     ensure!(said.contains(&phrases::backup::cannot_list_on("10.0.34.15")), "{said}");
     hosts.start_agent(15)?;
     hosts.await_converged(15)?;
