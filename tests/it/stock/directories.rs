@@ -1,6 +1,6 @@
 //! `etcd-node image`, `inspect` and `restore --for-etcd` on the data directories of real etcd.
 
-use std::{fs, os::unix::fs::MetadataExt, path::Path};
+use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -8,8 +8,9 @@ use serde_json::Value;
 use crate::{
     harness::{
         cluster::{Cluster, Node},
-        ctl,
+        ctl, http,
         oracle::{self, Kind, Version},
+        wait,
     },
     restore::{flags, inspect, ours, run},
 };
@@ -36,6 +37,14 @@ fn image(node: &Node, out: &Path) -> Result<Value> {
 async fn killed(kind: Kind) -> Result<(Cluster, String, i64)> {
     let mut cluster = Cluster::start(kind, 1, &FAST).await?;
     let node = &mut cluster.nodes[0];
+    if kind == Kind::Real37 {
+        // etcd records its storage version shortly after it starts serving.
+        wait::until_blocking(Duration::from_secs(20), "the storage version", || {
+            let body = http::request("GET", &node.url(), "/version")?.body;
+            ensure!(serde_json::from_str::<Value>(&body)?["storage"] == "3.7.0", "{body}");
+            Ok(())
+        })?;
+    }
     let granted = etcdctl(node, &["lease", "grant", "3600"])?;
     let lease = granted.split_whitespace().nth(1).context("a lease")?.to_owned();
     etcdctl(node, &["put", "leased", "1", "--lease", &lease])?;
