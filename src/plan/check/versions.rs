@@ -106,7 +106,8 @@ pub(crate) fn no_program_starts_on_the_other_format(case: &Case<'_>) -> Vec<Note
         let crosses = if *running? == in_tree {
             !node.next_program()?.is_ours
         } else {
-            wanted.binary == Binary::InTree
+            // Another host may have `etcd-node` in another directory.
+            wanted.binary == Binary::InTree && running?.file_name() != in_tree.file_name()
         };
         let text = format!(
             "cannot switch between stock etcd and `etcd-node`: the agent on {} is too old",
