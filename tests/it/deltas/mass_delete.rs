@@ -1,6 +1,6 @@
 //! A revision of any ordinary size is recorded in bounded memory, and one above the limit is a gap that a backup closes.
 
-use std::{fs, time::Duration};
+use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use rand::{RngExt as _, SeedableRng, rngs::SmallRng};
@@ -44,12 +44,8 @@ impl AgentMemory {
         );
         note(&text);
         ensure!(now.peak_kib <= self.peak_kib.max(self.resident_kib + PEAK_KIB), "{text}");
-        // The delta is listed before the agent has finished with it.
-        wait::until_blocking(Duration::from_secs(20), "the memory is released", || {
-            let resident_kib = Self::read(self.pid)?.resident_kib;
-            ensure!(resident_kib <= self.resident_kib + RETAINED_KIB, "{text}, now {resident_kib}");
-            Ok(())
-        })
+        ensure!(now.resident_kib <= self.resident_kib + RETAINED_KIB, "{text}");
+        Ok(())
     }
 }
 
