@@ -332,7 +332,7 @@ mod tests {
         // A state that is being replayed after a restart may not have reached the attempt yet.
         assert_eq!(next(&fence, &state(1, 2), &lineage(1)), None);
         let next = next(&fence, &state(1, 3), &lineage(1)).unwrap();
-        assert_eq!((next.hold, next.promised.epoch), (Hold::Free, Epoch::new(3)), "spent for good");
+        assert_eq!((next.hold, next.promised.epoch), (Hold::Free, Epoch::new(3)), "never reused");
     }
 
     #[test]
