@@ -276,6 +276,7 @@ pub(crate) fn start(assessment: &Assessment<'_>, names: &BTreeSet<String>) -> Fo
                 let text = "its running settings differ from the spec".to_owned();
                 let remedy = "run `etcd-manager plan` to see the differences";
                 forecast.notes.push(about(&node.name, NoteKind::Drift, text, remedy));
+                forecast.notes.extend(unhealthy_note(assessment, node));
             }
             Some(NodeDecision::Wait(WaitReason::Starting)) => {}
             Some(NodeDecision::Join | NodeDecision::Rejoin | NodeDecision::Replace) => {
@@ -287,6 +288,16 @@ pub(crate) fn start(assessment: &Assessment<'_>, names: &BTreeSet<String>) -> Fo
     let starting = start_stopped(assessment, &mut forecast, &nodes);
     await_healthy(&mut forecast, starting);
     forecast
+}
+
+/// The note for a running node that is not known to be healthy.
+fn unhealthy_note(assessment: &Assessment<'_>, node: &NodeSpec) -> Option<Note> {
+    let why = match assessment.condition(&node.name)?.health_state {
+        HealthState::Healthy => return None,
+        HealthState::Unhealthy => WaitReason::NotHealthy,
+        HealthState::Unknown => WaitReason::HealthUnknown,
+    };
+    Some(assessment::wait_note(why, node, assessment.seen(&node.name)))
 }
 
 /// Restarts the node if it still has the PID from the time of the request. Starts it if it is

@@ -74,6 +74,17 @@ fn start_starts_only_stopped_nodes_and_restarts_nothing() {
     assert!(plan.has(NoteKind::Drift), "{plan:?}");
 }
 
+#[test]
+fn start_waits_for_an_unhealthy_node_whose_settings_are_outdated() {
+    let mut scene = Scene::healthy(3);
+    scene.edit("snapshot-count", "50000");
+    let start = Goal::Start { nodes: names(&["n3"]) };
+    assert!(scene.plan(&start).is_converged());
+    scene.ill("n3", "deadline exceeded");
+    let plan = scene.plan(&start);
+    assert!(!plan.is_converged() && plan.has(NoteKind::Wait), "{plan:?}");
+}
+
 /// Covers safety rule R2 (docs/invariants.md).
 #[test]
 fn start_never_forms_a_cluster() {
