@@ -35,6 +35,8 @@ pub(crate) struct DeltaState {
     pub(crate) failure: Option<String>,
     /// Why some of the directories did not get the last delta.
     pub(crate) partial_failure: Option<String>,
+    /// This host's healthy node, while the recorder repeatedly fails to move back to it.
+    pub(crate) unreached: Option<String>,
     /// The cluster's access control when it was last observed.
     pub(crate) auth: Option<AuthState>,
     /// Since when the latest backup has lacked that state, in milliseconds since 1970.
@@ -143,6 +145,11 @@ impl DeltaState {
             ));
         }
         warnings.extend(self.conflict.clone());
+        if let Some(node) = &self.unreached {
+            warnings.push(format!(
+                "deltas are recorded from another host's member, because a watch on {node} does not catch up. Check the load and the log of {node}"
+            ));
+        }
         if let Some(reason) = &self.partial_failure {
             warnings.push(format!("some backup directories lack deltas: {reason}"));
         }
@@ -225,6 +232,12 @@ mod tests {
         assert_eq!(deltas.until_ms, Some(CLOSED_GAP_SHOWN_MS));
         assert!(deltas.warnings(CLOSED_GAP_SHOWN_MS - 1).concat().contains("-r21 closed it"));
         assert_eq!(deltas.warnings(CLOSED_GAP_SHOWN_MS), [""; 0]);
+    }
+
+    #[test]
+    fn failing_to_return_to_the_local_member_is_a_warning() {
+        let deltas = DeltaState { unreached: Some("n1".to_owned()), ..started() };
+        assert!(deltas.warnings(0).concat().contains("a watch on n1 does not catch up"));
     }
 
     #[test]

@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 use wire::etcdserverpb::WatchResponse;
 
 use super::endpoints::{Connection, Endpoints};
+use crate::cluster::Cluster;
 
 /// The pause before an attempt. It doubles after each watch that does not catch up, because a watch from history is expensive.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
@@ -24,18 +25,39 @@ pub(super) struct Handover {
     pub(super) first: WatchResponse,
 }
 
+/// Withdraws the warning about failed attempts when they end.
+struct Warning<'a>(&'a Cluster);
+
+impl Warning<'_> {
+    fn set(&self, node: Option<String>) {
+        self.0.backups.deltas.lock().unreached = node;
+    }
+}
+
+impl Drop for Warning<'_> {
+    fn drop(&mut self) {
+        self.set(None);
+    }
+}
+
 /// Returns once a watch on a member of this host has caught up. `recorded` returns the last revision that the current watch delivered.
 pub(super) async fn to_own_member(
+    cluster: &Cluster,
     endpoints: &Endpoints,
     recorded: impl Fn() -> i64,
 ) -> (Connection, Handover) {
-    let mut pause = PAUSE_MIN;
+    let (mut pause, warning) = (PAUSE_MIN, Warning(cluster));
     loop {
         sleep(pause).await;
-        let Some(connection) = endpoints.connect_own().await else { continue };
+        let Some(connection) = endpoints.connect_own().await else {
+            // `status` reports an unhealthy member anyway.
+            warning.set(None);
+            continue;
+        };
         if let Ok(Some(handover)) = timeout(CATCH_UP_MAX, catch_up(&connection, &recorded)).await {
             return (connection, handover);
         }
+        warning.set((pause == PAUSE_MAX).then_some(connection.endpoint.node));
         pause = PAUSE_MAX.min(2 * pause);
     }
 }

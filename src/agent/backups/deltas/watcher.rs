@@ -210,7 +210,7 @@ impl<'a> Watcher<'a> {
         tokio::select! {
             interruption = self.receive(watch, first) => interruption,
             interruption = self.monitor(connection) => interruption,
-            next = Box::pin(to_own_member(self.endpoints, || self.revision())), if !is_own => {
+            next = Box::pin(to_own_member(self.cluster, self.endpoints, || self.revision())), if !is_own => {
                 Interruption::Handover(Box::new(next))
             }
         }
