@@ -4,19 +4,13 @@
 pub(crate) mod clocks;
 pub(crate) mod clone_state;
 pub mod connection;
+pub(crate) mod joining;
 pub(crate) mod peers;
 pub(crate) mod refusal;
 pub(crate) mod superseded;
 pub(crate) mod transport;
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use control::{Contact, Control, ControlError, ControlState, LocalAgent};
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture};
@@ -31,6 +25,7 @@ use wire::agentpb::ImageRequest;
 use crate::group::{
     clone_state::Clones,
     connection::Target,
+    joining::Joining,
     peers::Peers,
     superseded::Superseded,
     transport::{RaftTransport, TransportThread},
@@ -90,8 +85,7 @@ pub(crate) struct AgentGroup {
     local_agent: Mutex<LocalAgent>,
     /// The members at the time when this agent joined.
     contacts: parking_lot::Mutex<Vec<Contact>>,
-    /// Whether this process has joined a group, and has not applied its own admission yet.
-    is_joining: AtomicBool,
+    joining: Joining,
     pub(crate) vouchers: Vouchers,
     pub(crate) superseded: Superseded,
     pub(crate) clones: Clones,
@@ -127,6 +121,7 @@ impl AgentGroup {
         peers: Arc<Peers>,
         raft_transport: Arc<RaftTransport>,
         superseded: Superseded,
+        joining: Joining,
     ) -> Self {
         raft_transport.learn(local_agent.contacts().iter().cloned());
         let contacts = parking_lot::Mutex::new(local_agent.contacts().to_vec());
@@ -138,7 +133,7 @@ impl AgentGroup {
             raft_transport,
             local_agent: Mutex::new(local_agent),
             contacts,
-            is_joining: AtomicBool::new(false),
+            joining,
             vouchers,
             superseded,
             clones: Clones::default(),
@@ -159,7 +154,7 @@ impl AgentGroup {
 
     /// The members that admitted this agent, while they are newer than those in its control log. Otherwise empty.
     pub(crate) fn admitting_members(&self) -> Vec<Contact> {
-        if self.is_joining.load(Ordering::Acquire) { self.first_contacts() } else { Vec::new() }
+        if self.joining.is_set() { self.first_contacts() } else { Vec::new() }
     }
 
     /// Whether the other agents reject this one as a non-member.
@@ -197,7 +192,7 @@ impl AgentGroup {
         self.raft_transport.learn(changed.contacts().iter().cloned());
         *self.contacts.lock() = changed.contacts().to_vec();
         if local.group().is_none() && changed.group().is_some() {
-            self.is_joining.store(true, Ordering::Release);
+            self.joining.begin();
         }
         control.join_group(&changed, self.raft_transport.clone())?;
         *local = changed;
@@ -211,7 +206,7 @@ impl AgentGroup {
             let contacts = contacts(&states.borrow_and_update());
             let own = control.membership().map(|(own, _)| own);
             if contacts.iter().any(|contact| Some(contact.member) == own) {
-                self.is_joining.store(false, Ordering::Release);
+                self.joining.end();
             }
             self.raft_transport.learn(contacts);
             if states.changed().await.is_err() {

@@ -32,6 +32,7 @@ use crate::{
     group::{
         AgentGroup,
         connection::Dialer,
+        joining::Joining,
         peers::Peers,
         superseded::Superseded,
         transport::{RaftTransport, TransportThread},
@@ -270,7 +271,9 @@ async fn open_control(
     }
     let superseded =
         Superseded::new(control.clone(), raft_transport.clone(), options.disk.clone(), state_dir);
-    let group = AgentGroup::new(file, local_agent, transport, peers, raft_transport, superseded);
+    let joining = Joining::read(options.disk.clone(), state_dir);
+    let group =
+        AgentGroup::new(file, local_agent, transport, peers, raft_transport, superseded, joining);
     Ok((control, Some(Arc::new(group))))
 }
 
