@@ -59,6 +59,15 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// # Errors
     /// `AlreadyExists` if `to` is a directory. After other errors, a crash may leave either name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    /// Gives the file `from` the second name `to`, and syncs its parent. A file system without hard
+    /// links keeps this default, which fails.
+    ///
+    /// # Errors
+    /// `AlreadyExists` if `to` exists, `Unsupported`, or another I/O error.
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let _ = (from, to);
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Removes a file and syncs its parent.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     /// Removes an empty directory and syncs its parent.

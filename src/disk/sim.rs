@@ -172,6 +172,13 @@ impl Disk for SimDisk {
         state.sync_names(tree::parent(from))
     }
 
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut state = self.state();
+        state.faults.change()?;
+        state.tree.link(from, to)?;
+        state.sync_names(tree::parent(to))
+    }
+
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state();
         state.faults.change()?;

@@ -131,6 +131,16 @@ impl Tree {
         self.create(path, new_folder())
     }
 
+    pub(super) fn link(&mut self, from: &Path, to: &Path) -> io::Result<()> {
+        let node = self.file(from)?;
+        if self.exists(to)? {
+            return Err(ErrorKind::AlreadyExists.into());
+        }
+        let to = Some(self.place(to)?);
+        self.change(NameChange { node, from: None, to });
+        Ok(())
+    }
+
     pub(super) fn remove_file(&mut self, path: &Path) -> io::Result<()> {
         let node = self.file(path)?;
         let from = Some(self.place(path)?);
