@@ -48,6 +48,8 @@ const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("client", &["base", "tls", "wire"]),
+    // It can add voters, so no crate of the manager may import it (R6).
+    ("ctl", &["base", "disk", "tls", "wire", "bolt"]),
     ("spec", &["base", "disk", "lineage"]),
     ("bucket", &["disk", "spec"]),
     ("backup", &["base", "disk", "bolt", "wire", "spec", "bucket"]),
