@@ -83,6 +83,12 @@ impl Reader {
         Ok(Self { path: path.to_owned(), file, meta })
     }
 
+    /// The size of the database, without preallocated space and trailing bytes.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.meta.high_water.saturating_mul(u64::try_from(self.meta.page_bytes).unwrap_or(u64::MAX))
+    }
+
     /// The names of all buckets, ascending.
     ///
     /// # Errors
