@@ -2,7 +2,7 @@
 //! [`Program::can`] instead of comparing numbers. The flags of each version are in
 //! [`flags`](crate::flags).
 
-use std::{fmt, ops::RangeInclusive};
+use std::{fmt, ops::RangeInclusive, str::FromStr};
 
 /// A major and minor version, which determine etcd's compatibility.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -18,6 +18,14 @@ pub struct Version {
     pub patch: u32,
 }
 
+/// A version of etcd that `etcd-node` can report and follow: a value of `--etcd-version`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum NodeVersion {
+    V3_5,
+    V3_6,
+    V3_7,
+}
+
 /// A server binary: stock etcd, or `etcd-node` with the version that it is compatible with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Program {
@@ -27,10 +35,18 @@ pub struct Program {
     /// Whether it is an `etcd-node` that also accepts the flags and feature gates of etcd 3.6 and
     /// 3.7. Earlier builds report the same version, but do not.
     pub reads_later_flags: bool,
+    /// Whether it is an `etcd-node` that has `--etcd-version`.
+    pub has_version_setting: bool,
 }
 
 /// The line in the output of `--version` that announces [`Program::reads_later_flags`].
 pub const LATER_FLAGS_LINE: &str = "Accepted Flags: etcd 3.5 to 3.7";
+
+/// The line in the output of `--version` that announces [`Program::has_version_setting`].
+pub const VERSION_SETTING_LINE: &str = "Selectable Versions: etcd 3.5 to 3.7";
+
+/// The environment variable of `--etcd-version`. etcd reserves `ETCD_VERSION`.
+pub const VERSION_SETTING_VARIABLE: &str = "ETCD_ETCD_VERSION";
 
 /// A feature that only some programs have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,7 +87,7 @@ pub enum Capability {
 
 impl Capability {
     /// The table: the minor versions of stock etcd that have the capability, and whether
-    /// `etcd-node` has it.
+    /// `etcd-node` has it as version 3.5.
     const fn support(self) -> (RangeInclusive<u32>, bool) {
         const NEVER: RangeInclusive<u32> = 0..=0;
         match self {
@@ -135,24 +151,83 @@ impl Version {
     }
 }
 
+impl NodeVersion {
+    /// Every version, oldest first.
+    pub const ALL: [Self; 3] = [Self::V3_5, Self::V3_6, Self::V3_7];
+
+    /// Returns `None` if `etcd-node` cannot follow `release`.
+    #[must_use]
+    pub fn of(release: Release) -> Option<Self> {
+        Self::ALL.into_iter().find(|version| version.release() == release)
+    }
+
+    /// Like [`NodeVersion::of`], but an earlier release gives 3.5 and a later one gives 3.7.
+    #[must_use]
+    pub fn nearest(release: Release) -> Self {
+        Self::ALL.into_iter().find(|version| version.release() >= release).unwrap_or(Self::V3_7)
+    }
+
+    #[must_use]
+    pub const fn release(self) -> Release {
+        self.version().release
+    }
+
+    /// The reported version. Each patch number is one from which etcd allows the next upgrade.
+    #[must_use]
+    pub const fn version(self) -> Version {
+        match self {
+            Self::V3_5 => Version { release: Release::V3_5, patch: 32 },
+            Self::V3_6 => Version { release: Release::V3_6, patch: 14 },
+            Self::V3_7 => Version { release: Release::V3_7, patch: 1 },
+        }
+    }
+
+    /// [`NodeVersion::version`] as text.
+    #[must_use]
+    pub const fn full(self) -> &'static str {
+        match self {
+            Self::V3_5 => "3.5.32",
+            Self::V3_6 => "3.6.14",
+            Self::V3_7 => "3.7.1",
+        }
+    }
+}
+
+impl FromStr for NodeVersion {
+    type Err = &'static str;
+
+    /// Accepts exactly `3.5`, `3.6` and `3.7`.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let found = Self::ALL.into_iter().find(|version| version.to_string() == text);
+        found.ok_or("must be one of 3.5, 3.6, 3.7")
+    }
+}
+
 impl Program {
-    /// This build's `etcd-node`.
+    /// This build's `etcd-node`, as version 3.5.
     pub const OURS: Self = Self {
-        version: Version { release: Release::V3_5, patch: 21 },
+        version: NodeVersion::V3_5.version(),
         is_ours: true,
         reads_later_flags: true,
+        has_version_setting: true,
     };
+
+    /// This program when it follows `version`. A program without `--etcd-version` is unchanged.
+    #[must_use]
+    pub const fn following(self, version: NodeVersion) -> Self {
+        if self.has_version_setting { Self { version: version.version(), ..self } } else { self }
+    }
 
     /// Returns stock etcd of this version.
     #[must_use]
     pub const fn stock(version: Version) -> Self {
-        Self { version, is_ours: false, reads_later_flags: false }
+        Self { version, is_ours: false, reads_later_flags: false, has_version_setting: false }
     }
 
     /// Builds a program from a version such as `3.5.1`. An `etcd-node` counts as an earlier build.
     #[must_use]
     pub fn parse(version: &str, is_ours: bool) -> Option<Self> {
-        Some(Self { version: Version::parse(version)?, is_ours, reads_later_flags: false })
+        Some(Self { is_ours, ..Self::stock(Version::parse(version)?) })
     }
 
     /// Parses the output of `--version`.
@@ -161,7 +236,11 @@ impl Program {
         let after = |mark: &str| text.lines().find_map(|line| line.trim().strip_prefix(mark));
         let is_ours = after("etcd-node Version:").is_some();
         let program = Self::parse(after("etcd Version:")?.trim(), is_ours)?;
-        Some(Self { reads_later_flags: is_ours && after(LATER_FLAGS_LINE).is_some(), ..program })
+        Some(Self {
+            reads_later_flags: is_ours && after(LATER_FLAGS_LINE).is_some(),
+            has_version_setting: is_ours && after(VERSION_SETTING_LINE).is_some(),
+            ..program
+        })
     }
 
     #[must_use]
@@ -171,7 +250,13 @@ impl Program {
 
     #[must_use]
     pub fn can(self, capability: Capability) -> bool {
-        if self.is_ours { capability.support().1 } else { self.release().can(capability) }
+        let goes_by_release =
+            matches!(capability, Capability::Downgrade | Capability::StorageVersion);
+        if self.is_ours && !goes_by_release {
+            capability.support().1
+        } else {
+            self.release().can(capability)
+        }
     }
 }
 
@@ -184,6 +269,13 @@ impl fmt::Display for Release {
 impl fmt::Display for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.release, self.patch)
+    }
+}
+
+/// `3.6`.
+impl fmt::Display for NodeVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.release().fmt(f)
     }
 }
 
@@ -207,11 +299,28 @@ mod tests {
         assert_eq!([shown("3"), shown("unknown")], [None, None]);
         let earlier = "etcd Version: 3.5.21\netcd-node Version: 0.1.0\n";
         assert_eq!(Program::from_version_output(earlier), Program::parse("3.5.21", true));
-        let ours = format!("{earlier}{LATER_FLAGS_LINE}\n");
+        let later =
+            Program::from_version_output(&format!("{earlier}{LATER_FLAGS_LINE}\n")).unwrap();
+        assert!(later.reads_later_flags && !later.has_version_setting);
+        let ours =
+            format!("{earlier}{LATER_FLAGS_LINE}\n{VERSION_SETTING_LINE}\n").replace("21", "32");
         assert_eq!(Program::from_version_output(&ours), Some(Program::OURS));
         let stock = Program::from_version_output("etcd Version: 3.4.23\nGit SHA: x\n").unwrap();
         assert_eq!(stock.to_string(), "etcd 3.4.23");
         assert_eq!(Program::from_version_output("etcdctl version: 3.5.1"), None);
+    }
+
+    #[test]
+    fn etcd_node_follows_three_versions() {
+        for version in NodeVersion::ALL {
+            assert_eq!(version.full(), version.version().to_string());
+            assert_eq!(version.to_string().parse(), Ok(version));
+            let can_downgrade = Program::OURS.following(version).can(Capability::Downgrade);
+            assert_eq!(can_downgrade, version > NodeVersion::V3_5);
+        }
+        assert!(["3.4", "3.8", "3.6.0", ""].iter().all(|it| it.parse::<NodeVersion>().is_err()));
+        let nearest = [0, 6, 8].map(|minor| NodeVersion::nearest(Release::v3(minor)));
+        assert_eq!(nearest, NodeVersion::ALL);
     }
 
     #[test]

@@ -266,6 +266,7 @@ fn settings(given: &Given, name: &str, notes: &mut Vec<String>) -> Result<Settin
         name: name.to_owned(),
         client_urls: given.urls("advertise-client-urls"),
         peer_urls: given.urls("initial-advertise-peer-urls"),
+        etcd_version: given.text("etcd-version").parse().ok(),
         heartbeat,
         election,
         snapshot_count: given.unsigned("snapshot-count"),

@@ -32,7 +32,7 @@ pub mod traces;
 mod watch;
 
 /// The etcd release whose behaviour this member claims: a compatibility level, not our version.
-pub const VERSION: &str = "3.5.21";
+pub const VERSION: &str = base::versions::NodeVersion::V3_5.full();
 
 /// The schema of the snapshots that this member writes, which etcd 3.6 calls the storage version.
 /// It is only reported: as in 3.5, no row records it.

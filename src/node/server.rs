@@ -53,7 +53,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use backend::Backend;
-use base::{Clock, ClusterId, Index, MemberId};
+use base::{Clock, ClusterId, Index, MemberId, versions::NodeVersion};
 use consensus::{Raft, Status};
 use crossbeam_channel::Sender;
 use disk::Disk;
@@ -239,7 +239,17 @@ impl Server {
         *header = Some(filled);
     }
 
-    /// `{"etcdserver":"3.5.21","etcdcluster":"3.5.0","storage":"3.5.0"}`.
+    /// The version of etcd that this member reports and follows.
+    pub fn version(&self) -> NodeVersion {
+        self.settings.etcd_version.unwrap_or(NodeVersion::V3_5)
+    }
+
+    /// The schema of this member's snapshots, such as `3.6.0`. `None` until it is known.
+    pub fn storage_version(&self) -> Option<String> {
+        self.membership.cluster_version().map(|_| crate::STORAGE_VERSION.to_owned())
+    }
+
+    /// `{"etcdserver":"3.5.32","etcdcluster":"3.5.0","storage":"3.5.0"}`.
     pub fn version_json(&self) -> String {
         let cluster = self.membership.cluster_version();
         let cluster = cluster.unwrap_or_else(|| "not_decided".to_owned());

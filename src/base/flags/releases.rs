@@ -5,7 +5,7 @@
 
 use crate::{
     flags::{ALL, Flag, NOT_IN_3_5},
-    versions::{Program, Release, Version},
+    versions::{NodeVersion, Program, Release, Version},
 };
 
 /// The versions that accept a name.
@@ -21,6 +21,9 @@ pub struct Releases {
 }
 
 impl Releases {
+    /// No version of stock etcd: the name exists only in `etcd-node`.
+    pub(super) const ONLY_OURS: Self = Self::since(0).until(0);
+
     /// From 3.`first` to the latest known release.
     pub(super) const fn since(first: u32) -> Self {
         Self { first, last: 7, v3_5_patch: 0, v3_4_patch: None }
@@ -173,7 +176,6 @@ pub const NO_EFFECT_IN_OURS: &[&str] = &[
     "socket-reuse-address",
     "discovery-fallback",
     "v2-deprecation",
-    "max-learners",
     "client-cert-file",
     "client-key-file",
     "enable-pprof",
@@ -233,7 +235,11 @@ impl Program {
     /// Whether this program accepts a name or feature gate that the given versions have.
     #[must_use]
     pub fn accepts(self, releases: Releases) -> bool {
-        releases.contains(self.version) || self.reads_later_flags && releases.last >= 6
+        let is_always_ours =
+            releases == Releases::ONLY_OURS || releases.contains(NodeVersion::V3_5.version());
+        releases.contains(self.version)
+            || self.reads_later_flags && releases.last >= 6
+            || self.has_version_setting && is_always_ours
     }
 
     /// Looks up a setting by a name that this program accepts. The result has the canonical name.
@@ -274,6 +280,7 @@ impl Program {
             ("log-outputs", outputs) => {
                 minor == 3 && !["default", "stdout", "stderr"].contains(&outputs)
             }
+            ("v2-deprecation", _) if self.has_version_setting => false,
             ("v2-deprecation", "not-yet") => minor >= 6,
             ("v2-deprecation", "write-only-skip-check") => {
                 minor == 5 && patch < 32 || minor == 6 && patch < 13

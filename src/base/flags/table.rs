@@ -276,11 +276,13 @@ pub const ALL: &[Flag] = table! {
     }
 };
 
-/// The settings that only earlier or later versions have.
+/// The settings that only earlier or later versions have, or only `etcd-node`.
 pub const NOT_IN_3_5: &[Flag] = table! {
     Clustering {
+        "etcd-version" Kind::OneOf(&["", "3.5", "3.6", "3.7"]), "", Releases::ONLY_OURS;
+            "version of etcd to report and follow: 3.5, 3.6 or 3.7 (default: the cluster's version, or 3.5 for a new cluster)"
         "max-learners" SIGNED, "1", FROM_3_6;
-            "maximum number of learners in the cluster"
+            "maximum number of learners, once the cluster version is 3.6 or later; until then the limit is 1"
         "discovery-endpoints" Kind::List, "", FROM_3_6;
             "endpoints of the v3 discovery service"
         "discovery-token" Kind::Text, "", FROM_3_6;

@@ -26,11 +26,15 @@ fn defaults_are_valid_and_names_are_unique() {
 }
 
 #[test]
-fn etcd_node_accepts_the_names_of_3_5_to_3_7_and_no_others() {
+fn etcd_node_accepts_the_names_of_3_5_to_3_7_and_its_own() {
     let stock = ["3.5.21", "3.6.14", "3.7.1"].map(|it| Program::parse(it, false).unwrap());
     let earlier = Program::parse("3.5.21", true).unwrap();
     for name in settings().map(|flag| flag.name).chain(ALIASES.iter().map(|alias| alias.name)) {
-        assert_eq!(Program::OURS.flag(name), stock.iter().find_map(|it| it.flag(name)), "{name}");
+        let own = setting(name).filter(|_| name == "etcd-version");
+        let expected = stock.iter().find_map(|it| it.flag(name)).or(own);
+        for version in crate::versions::NodeVersion::ALL {
+            assert_eq!(Program::OURS.following(version).flag(name), expected, "{name}");
+        }
         assert_eq!(earlier.flag(name), find(name), "{name}");
     }
 }

@@ -8,7 +8,7 @@ use crate::{
         FEATURE_GATES, Flag, GATES, Gate, InvalidValue, NO_EFFECT_IN_OURS, name_of_variable,
         parse_bool, setting, variable_of_name,
     },
-    versions::{Program, Version},
+    versions::{Program, Release, Version},
 };
 
 /// Flag names without dashes, and their values.
@@ -205,13 +205,19 @@ impl Program {
         }
     }
 
+    /// Whether this `etcd-node` ignores a flag that it accepts.
+    fn has_no_effect(self, flag: &Flag) -> bool {
+        NO_EFFECT_IN_OURS.contains(&flag.name)
+            || flag.name == "max-learners" && self.release() < Release::V3_6
+    }
+
     fn gap(self, flag: &Flag, value: &str) -> Option<Gap> {
         if flag.is_same(value, self.default_of(flag)) {
             None
         } else if self.name_of(flag).is_none() {
             let added = flag.names().filter_map(|(_, releases)| releases.next_after(self.version));
             Some(added.min().map_or(Gap::Removed, Gap::AddedIn))
-        } else if self.is_ours && NO_EFFECT_IN_OURS.contains(&flag.name) {
+        } else if self.is_ours && self.has_no_effect(flag) {
             Some(Gap::NoEffect)
         } else {
             self.rejects(flag, value).then_some(Gap::Value)

@@ -68,10 +68,8 @@ const TABLE: &[(&str, Disposition)] = &[
     ("auto-compaction-mode", Served),
     ("enable-v2", API_V2),
     ("v2-deprecation", NoEffect("the v2 tree is kept as etcd 3.5 keeps it by default")),
-    (
-        "max-learners",
-        NoEffect("the limit is 1, because members of 3.5 would reject a second learner"),
-    ),
+    ("etcd-version", Served),
+    ("max-learners", Served),
     ("discovery-endpoints", Served),
     ("discovery-token", Served),
     ("discovery-dial-timeout", Served),

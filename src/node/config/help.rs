@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use base::{
     flags::{self, Flag, Gate, Section},
-    versions::{LATER_FLAGS_LINE, Program},
+    versions::{LATER_FLAGS_LINE, Program, VERSION_SETTING_LINE},
 };
 
 use super::disposition::{self, Disposition};
@@ -108,8 +108,8 @@ fn flags_page() -> String {
 #[must_use]
 pub fn version() -> String {
     format!(
-        "etcd Version: {}\netcd-node Version: {}\nImplementation: Rust, of the etcd-manager project; the first line is the compatibility level\n{LATER_FLAGS_LINE}\nOS/Arch: {}/{}\n",
-        crate::VERSION,
+        "etcd Version: {}\netcd-node Version: {}\nImplementation: Rust, of the etcd-manager project; the first line is the compatibility level\n{LATER_FLAGS_LINE}\n{VERSION_SETTING_LINE}\nOS/Arch: {}/{}\n",
+        Program::OURS.version,
         env!("CARGO_PKG_VERSION"),
         std::env::consts::OS,
         std::env::consts::ARCH,
@@ -156,6 +156,6 @@ mod tests {
 
     #[test]
     fn the_version_output_starts_with_the_etcd_version_line() {
-        assert!(version().starts_with("etcd Version: 3.5.21\n"));
+        assert!(version().starts_with("etcd Version: 3.5.32\n"));
     }
 }

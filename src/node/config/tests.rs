@@ -283,7 +283,6 @@ fn help_and_version_win_over_settings() {
     let ask = |argument: &str| load(&[argument.to_owned()], &[]).unwrap();
     assert!(matches!(ask("--version"), Command::Version));
     assert!(matches!(ask("-h"), Command::Help));
-    assert_eq!(semver::Version::parse(crate::VERSION).unwrap().to_string(), crate::VERSION);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::versions::NodeVersion;
 use peer::Timeouts;
 
 use crate::auth::AuthSettings;
@@ -57,6 +58,8 @@ pub struct Settings {
     pub client_urls: Vec<String>,
     /// `--initial-advertise-peer-urls`.
     pub peer_urls: Vec<String>,
+    /// `--etcd-version`. Use [`Server::version`](super::Server::version) for the version in effect.
+    pub etcd_version: Option<NodeVersion>,
     /// `--heartbeat-interval`.
     pub heartbeat: Duration,
     /// `--election-timeout`.
