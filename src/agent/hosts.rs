@@ -260,6 +260,7 @@ fn unknown(name: &str, host: &str, reason: &str) -> NodeObservation {
         program: Fact::Unknown(text),
         is_program_ours: false,
         reads_later_flags: None,
+        has_version_setting: false,
         compatibility: None,
     }
 }

@@ -93,6 +93,10 @@ pub struct RecoveryRequest {
     /// A backup to use if no log is intact.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<SnapshotFile>,
+    /// The version that `etcd-node` keeps, such as `3.7`, whatever the version of the data's source.
+    /// Absent for 3.5. Since version 14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etcd_version: Option<String>,
 }
 
 /// A snapshot file on a voter's host, in the format of `etcdctl snapshot save`.

@@ -276,6 +276,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
             program: program_not_asked(),
             is_program_ours: false,
             reads_later_flags: None,
+            has_version_setting: false,
         };
         observed.push(without_impostor(observation, recorded_member(sources.state, name)));
     }
@@ -352,6 +353,7 @@ fn never_started(sources: &Sources<'_>, spec: &ClusterSpec, node: &NodeSpec) -> 
         program: program_not_asked(),
         is_program_ours: false,
         reads_later_flags: None,
+        has_version_setting: false,
     }
 }
 

@@ -1,12 +1,13 @@
 //! Keeps plans within what each node's version of etcd supports: its flags, and learners.
 
 use base::versions::{Capability, Program, Release};
-use spec::{Binary, ClusterSpec, Goal, NodeSpec};
+use spec::{Binary, ClusterSpec, Goal};
 
 use crate::{
     action::{Note, NoteKind, Plan, Rule},
     assessment::Assessment,
-    observation::{Fact, History, NodeObservation, Observation, Process},
+    etcd_version,
+    observation::{History, NodeObservation, Observation},
 };
 
 /// Adds a note for everything in the spec that the nodes' versions do not support. Only `apply` is
@@ -25,6 +26,8 @@ pub(crate) fn add_notes(
     // A plan that is waiting for something else has not reached its membership changes yet. The
     // spec must be refused now, before it is committed.
     let assessment = Assessment::new(spec, observation, history);
+    let refusals = etcd_version::refusals(&assessment);
+    plan.notes.splice(0..0, refusals);
     let Some(lineage) = assessment.lineage() else { return };
     let joins = |name: &str| assessment.is_renewed(name) || lineage.members().all(|it| it != name);
     for node in spec.nodes.iter().filter(|node| joins(&node.name)) {
@@ -39,14 +42,16 @@ fn ignored_settings(spec: &ClusterSpec, observation: &Observation) -> Vec<Note> 
     let mut notes = Vec::new();
     for node in &spec.nodes {
         let seen = observation.node(&node.name);
-        let Some(program) = seen.and_then(|seen| program(node, seen, observation)) else {
+        let Some(program) = seen.and_then(|seen| seen.spec_program(node, &observation.manager))
+        else {
             continue;
         };
         // A bundled binary that was not asked is of the agent's own build.
         let asked = seen.and_then(|seen| seen.reads_later_flags);
         let reads_later_flags = asked.unwrap_or(node.binary == Binary::InTree);
         let is_ours = program.is_ours || reads_later_flags;
-        let program = Program { is_ours, reads_later_flags, ..program };
+        let has_version_setting = is_ours && program.version >= Program::OURS.version;
+        let program = Program { is_ours, reads_later_flags, has_version_setting, ..program };
         // Starting a binary with a logger that it lacks has its own refusal.
         let mut node = node.clone();
         if seen
@@ -64,20 +69,6 @@ fn ignored_settings(spec: &ClusterSpec, observation: &Observation) -> Vec<Note> 
         }));
     }
     notes
-}
-
-/// The binary that the spec names for the node, if its version is known.
-fn program(node: &NodeSpec, seen: &NodeObservation, observation: &Observation) -> Option<Program> {
-    if let Fact::Known(version) = &seen.program {
-        return Program::parse(version, seen.is_program_ours);
-    }
-    // A binary that is already running is not asked for its version.
-    let Process::Running(run) = seen.process.known()? else { return None };
-    if run.is_binary_replaced || run.launch.binary != node.binary.resolve(&observation.manager) {
-        return None;
-    }
-    let version = &seen.status.known()?.version;
-    Program::parse(version, seen.is_program_ours || node.binary == Binary::InTree)
 }
 
 /// R6: etcd 3.3 ignores the request for a learner and adds a voter, so no member can join while any
@@ -121,7 +112,7 @@ mod tests {
     use crate::{
         action::Action,
         fixture::{Scene, spec},
-        observation::DataDir,
+        observation::{DataDir, Fact},
     };
 
     fn running(version: &str) -> Scene {

@@ -7,6 +7,7 @@ use base::versions::{Capability, Program, Release};
 use crate::{
     action::{Action, Note, NoteKind},
     assessment::Assessment,
+    etcd_version,
     forecast::Forecast,
     membership,
     observation::{NodeObservation, Process},
@@ -29,9 +30,14 @@ pub(crate) fn prepare(assessment: &Assessment<'_>, forecast: &mut Forecast) -> O
         forecast.step(Action::CancelDowngrade, why);
         enabled = None;
     }
-    // A switch to `etcd-node` has its own refusal.
+    if let Some(note) = etcd_version::pending_upgrade(assessment) {
+        forecast.notes.push(note);
+        return None;
+    }
+    // A switch, and an `etcd-node` that is too old for the cluster, have their own refusals.
     let next = nodes(assessment).filter(|node| !node.changes_format());
-    let next = next.filter_map(NodeObservation::next_program).filter(|next| !next.is_ours);
+    let next = next.filter(|node| node.has_version_setting || !node.is_program_ours);
+    let next = next.filter_map(NodeObservation::next_program);
     let Some(to) = next.map(Program::release).min().filter(|to| *to <= oldest) else {
         return Some(());
     };
@@ -144,7 +150,10 @@ fn refusal(assessment: &Assessment<'_>, from: Release, to: Release) -> Option<No
     let stays = |node: &&NodeObservation| node.wanted_release().is_some_and(|it| it != to);
     if let Some(node) = nodes(assessment).find(stays) {
         let why = "a downgrade covers the whole cluster, but this node has another version";
-        return refused(Some(&node.name), why, &format!("set `binary` to a {to} for all nodes"));
+        let remedy = format!(
+            "set `binary` to a {to} for all stock nodes, and `etcd-version = \"{to}\"` for `etcd-node`"
+        );
+        return refused(Some(&node.name), why, &remedy);
     }
     let is_old = |node: &&NodeObservation| node.is_healthy() && node.compatibility.is_none();
     if let Some(node) = nodes(assessment).find(is_old) {

@@ -52,6 +52,7 @@ impl Scene {
             program: Fact::Known("3.5.21".to_owned()),
             is_program_ours: false,
             reads_later_flags: None,
+            has_version_setting: false,
             compatibility: Some(plan::Compatibility::default()),
         });
         let observation = Observation {

@@ -18,6 +18,7 @@ mod comparison;
 mod condition;
 mod destroy;
 mod downgrade;
+mod etcd_version;
 mod forecast;
 mod goals;
 mod membership;

@@ -103,7 +103,8 @@ pub struct NodeObservation {
     /// The last version that it reported, kept while it is stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_version: Option<String>,
-    /// The version reported by the spec's binary. Not queried if that binary is already running.
+    /// The version reported by the spec's binary. Not queried if that binary is already running
+    /// with the spec's `etcd-version`.
     #[serde(default = "program_not_asked")]
     pub program: Fact<String>,
     /// Whether that binary is `etcd-node`.
@@ -112,6 +113,9 @@ pub struct NodeObservation {
     /// Whether that binary is an `etcd-node` that reads the flags of etcd 3.6 and 3.7, if it was asked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reads_later_flags: Option<bool>,
+    /// Whether that binary is an `etcd-node` whose version `etcd-version` selects.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_version_setting: bool,
     /// The facts that limit a change of binary. Older agents omit this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compatibility: Option<Compatibility>,

@@ -7,7 +7,7 @@ use spec::{ClusterSpec, Goal};
 use crate::{
     action::{Action, Note, NoteKind, Plan},
     assessment::Assessment,
-    check, destroy, goals,
+    check, destroy, etcd_version, goals,
     observation::{AgentState, Fact, History, Observation},
 };
 
@@ -17,6 +17,7 @@ use crate::{
 /// are then dropped before the check.
 #[must_use]
 pub fn plan(goal: &Goal, spec: &ClusterSpec, observation: &Observation, history: &History) -> Plan {
+    let observation = &etcd_version::resolve(spec, observation);
     let mut plan = draft(goal, spec, observation, history);
     crate::capabilities::add_notes(&mut plan, goal, spec, observation, history);
     if let Goal::Converge(options) = goal

@@ -1,11 +1,14 @@
 //! Interprets the observed facts about versions: the binary that each node runs, the one that it
 //! should run, and the data that the change affects.
 
+use std::path::Path;
+
 use base::versions::{Capability, Program, Release, Version};
+use spec::{Binary, NodeSpec};
 
 use crate::{
     action::{Note, NoteKind},
-    observation::{DataDir, DataFormat, Fact, NodeObservation, Observation, V2Data},
+    observation::{DataDir, DataFormat, Fact, NodeObservation, Observation, Process, V2Data},
 };
 
 impl NodeObservation {
@@ -18,6 +21,20 @@ impl NodeObservation {
     /// The spec's binary, unless the node already runs it.
     pub(crate) fn next_program(&self) -> Option<Program> {
         Program::parse(self.program.known()?, self.is_program_ours)
+    }
+
+    /// The spec's binary, whether or not the node already runs it. `manager` locates the bundled one.
+    pub(crate) fn spec_program(&self, node: &NodeSpec, manager: &Path) -> Option<Program> {
+        if self.program.known().is_some() {
+            return self.next_program();
+        }
+        // A binary that is already running is not asked for its version.
+        let Process::Running(run) = self.process.known()? else { return None };
+        if run.is_binary_replaced || run.launch.binary != node.binary.resolve(manager) {
+            return None;
+        }
+        let is_ours = node.binary == Binary::InTree || self.format() == Some(DataFormat::EtcdNode);
+        Program::parse(&self.status.known()?.version, is_ours)
     }
 
     /// The release of the spec's binary, whether or not the node already runs it.
@@ -64,8 +81,11 @@ impl NodeObservation {
     /// lowest one.
     #[must_use]
     pub fn has_storage_above(&self, release: Release) -> bool {
-        let stored = self.compatibility.as_ref().and_then(|it| it.storage_version.as_deref());
-        stored.and_then(Release::parse).is_some_and(|stored| stored > release.max(Release::V3_5))
+        self.storage_version().is_some_and(|stored| stored > release.max(Release::V3_5))
+    }
+
+    pub(crate) fn storage_version(&self) -> Option<Release> {
+        Release::parse(self.compatibility.as_ref()?.storage_version.as_deref()?)
     }
 
     /// The target of the downgrade that this member reports as enabled.
@@ -117,6 +137,13 @@ impl Observation {
         let versions = self.nodes.iter().filter(is_member).filter_map(NodeObservation::version);
         let answers = self.nodes.iter().any(|node| node.status.known().is_some());
         versions.map(|version| version.release).min().filter(|_| answers)
+    }
+
+    /// Like [`Self::oldest_release`]. If no member answers, it uses the versions that they last ran.
+    pub(crate) fn last_release(&self) -> Option<Release> {
+        let formed = self.nodes.iter().filter(|node| node.format().is_some());
+        let last = formed.filter_map(NodeObservation::version).map(|version| version.release);
+        self.oldest_release().or_else(|| last.min())
     }
 }
 

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use base::versions::NodeVersion;
 use serde::{Deserialize, Serialize};
 
 use crate::{backup::BackupSpec, metrics::MetricsAddress, window::Window};
@@ -21,6 +22,8 @@ pub struct ClusterSpec {
     pub token: String,
     /// The root of all files on disk. Absolute if the spec's path is.
     pub dir: PathBuf,
+    /// `None` leaves `etcd-node` at the cluster's version, and stock etcd at its own.
+    pub etcd_version: Option<NodeVersion>,
     /// The nodes in file order. Never empty.
     pub nodes: Vec<NodeSpec>,
     pub agent: AgentSpec,

@@ -70,6 +70,7 @@ const RESERVED: &[(&str, &str)] = &[
         "remove it: the manager sets it, and uses `new` only for the first bootstrap",
     ),
     ("initial-cluster-token", "use `token` under [cluster]"),
+    ("etcd-version", "use `etcd-version` under [cluster]"),
     ("force-new-cluster", "remove it: it would drop all other members at every start"),
     (
         "config-file",

@@ -8,7 +8,7 @@ use std::{
 
 use base::{
     flags::{self, Flag},
-    versions::Program,
+    versions::{Program, Release},
 };
 use serde::{Deserialize, Serialize};
 use toml_edit::{Array, Value};
@@ -17,6 +17,7 @@ use uuid::Uuid;
 use crate::{
     ClusterSpec, Lineage,
     address::host_and_port,
+    etcd_version::ETCD_VERSION,
     flags::{PRODUCT_DEFAULTS, is_reserved},
     launch::{Launch, LaunchChange, launch},
     places::{AGENT_PORT, name_from},
@@ -151,6 +152,11 @@ impl FoundNode {
                 }
                 continue;
             };
+            if flag.name == ETCD_VERSION {
+                let running = Release::parse(&self.version).map(|it| it.to_string());
+                environment.extend(running.map(|running| (name.clone(), running)));
+                continue;
+            }
             let running = self.value(flag);
             // Agents dial the recorded URL, and a wildcard would lead each to its own host.
             let is_unusable =
@@ -253,6 +259,9 @@ pub fn describe(nodes: &[ListedNode], around: &Surroundings) -> Result<String, S
     if let Some(dir) = &around.dir {
         line(&mut text, "dir", &path(dir));
     }
+    if let Some(version) = etcd_version(nodes)? {
+        line(&mut text, ETCD_VERSION, &quoted(&version.to_string()));
+    }
     let binary = common(nodes.iter().map(|node| &node.found.binary));
     let user = one_user(nodes)?;
     let named = binary.filter(|binary| Some(*binary) != around.default_binary.as_ref());
@@ -318,6 +327,16 @@ fn in_all<'a>(each: &[BTreeMap<&'a str, &'a str>]) -> BTreeMap<&'a str, &'a str>
 fn common<T: PartialEq>(mut values: impl Iterator<Item = T>) -> Option<T> {
     let first = values.next()?;
     values.all(|value| value == first).then_some(first)
+}
+
+/// The version of all processes, if any of them selects one.
+fn etcd_version(nodes: &[ListedNode]) -> Result<Option<Release>, String> {
+    if !nodes.iter().any(|node| node.found.flags.contains_key(ETCD_VERSION)) {
+        return Ok(None);
+    }
+    common(nodes.iter().map(|node| Release::parse(&node.found.version))).ok_or_else(|| {
+        "the nodes run different minor versions, but a spec has only one `etcd-version`. Restart each `etcd-node` with the same --etcd-version first".to_owned()
+    })
 }
 
 fn one_user(nodes: &[ListedNode]) -> Result<Option<&str>, String> {

@@ -2,7 +2,7 @@
 
 use base::{
     flags::{FEATURE_GATES, Flag, Gap, Ignored, Settings, setting},
-    versions::Program,
+    versions::{NodeVersion, Program},
 };
 
 use crate::{cluster::NodeSpec, flags::is_new};
@@ -46,9 +46,11 @@ fn describe(program: Program, key: &str, ignored: &Ignored) -> IgnoredSetting {
         _ => format!("`{key}`"),
     };
     let alone = Settings::from([(name.clone(), value.clone())]);
-    let needs_upgrade = program.is_ours && Program::OURS.translate(&alone).ignored.is_empty();
+    let is_honoured =
+        |it: &NodeVersion| Program::OURS.following(*it).translate(&alone).ignored.is_empty();
+    let honoured_from = NodeVersion::ALL.into_iter().find(is_honoured).filter(|_| program.is_ours);
     let (why, otherwise) = match gap {
-        Gap::AddedIn(_) if needs_upgrade => (
+        Gap::AddedIn(_) if honoured_from.is_some() => (
             "this build is too old to read it".to_owned(),
             ", or upgrade etcd-node on that host".to_owned(),
         ),
@@ -58,7 +60,13 @@ fn describe(program: Program, key: &str, ignored: &Ignored) -> IgnoredSetting {
         ),
         Gap::Removed => ("only earlier versions of etcd have it".to_owned(), String::new()),
         Gap::Value => ("that value is not supported".to_owned(), String::new()),
-        Gap::NoEffect => ("`etcd-node --help` gives the reason".to_owned(), String::new()),
+        Gap::NoEffect => match honoured_from {
+            Some(version) => (
+                format!("it needs version {version}"),
+                format!(", or set `etcd-version` to \"{version}\" or later"),
+            ),
+            None => ("`etcd-node --help` gives the reason".to_owned(), String::new()),
+        },
     };
     IgnoredSetting {
         key: key.to_owned(),

@@ -228,6 +228,8 @@ pub(crate) const KEYS: &[Key] = &[
         "Initial cluster token. etcd derives the cluster and member IDs from it, so clusters that could reach each other need different tokens. A recovered cluster gets a new token automatically, and this key is then ignored."),
     key(Table::Cluster, "dir", Kind::Path, "`\"data\"`",
         "Root directory for the manager's files on each host, unless other keys override it."),
+    key(Table::Cluster, "etcd-version", Kind::Text, "the cluster's version; 3.5 for a new cluster",
+        "The version of etcd that `etcd-node` reports and behaves as: `\"3.5\"`, `\"3.6\"` or `\"3.7\"`. Changing it upgrades or downgrades the cluster by one minor version. A stock `binary` must have this version. See docs/operations/upgrades.md."),
     key(Table::Defaults, "binary", Kind::Path, "`\"in-tree\"`",
         "The node's executable: `in-tree` for the `etcd-node` in the same directory as `etcd-manager`, or the path of any etcd, such as `/usr/bin/etcd`."),
     key(Table::Defaults, "user", Kind::Text, "the agent's user",

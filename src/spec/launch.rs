@@ -12,12 +12,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use base::{flags::variable_of_name, versions::Program};
+use base::{
+    flags::variable_of_name,
+    versions::{NodeVersion, Program, VERSION_SETTING_VARIABLE},
+};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::{
     cluster::{ClusterSpec, NodeSpec},
+    etcd_version::ETCD_VERSION,
     lineage::Lineage,
 };
 
@@ -62,6 +66,12 @@ impl Launch {
         base::hex(&hash.finalize())
     }
 
+    /// The `etcd-version` of the spec that it was made from. Stock etcd is started without it.
+    #[must_use]
+    pub fn etcd_version(&self) -> Option<NodeVersion> {
+        self.environment.get(VERSION_SETTING_VARIABLE)?.parse().ok()
+    }
+
     /// This launch as a rollback from `wanted`. Bootstrap variables come from `wanted`, so the node
     /// never starts as `new` again (R2).
     ///
@@ -101,7 +111,10 @@ impl Launch {
         names.dedup();
         for name in names.into_iter().filter(|name| restarts(name)) {
             let value = |launch: &Self| launch.environment.get(name).cloned();
-            differ(ChangeKind::Configuration, &spelled(name), value(self), value(wanted));
+            let what = spelled(name);
+            let kind =
+                if what == ETCD_VERSION { ChangeKind::Program } else { ChangeKind::Configuration };
+            differ(kind, &what, value(self), value(wanted));
         }
         changes
     }
@@ -123,14 +136,14 @@ pub struct LaunchChange {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ChangeKind {
-    /// The executable has another path, or its file was replaced.
+    /// The executable has another path or `etcd-version`, or its file was replaced.
     Program,
     /// A flag, a variable, the user or the CA bundle.
     Configuration,
 }
 
 impl LaunchChange {
-    /// Whether the executable changes, as opposed to its configuration.
+    /// Whether the executable or its version changes, as opposed to its configuration.
     #[must_use]
     pub fn is_of_program(&self) -> bool {
         self.kind == ChangeKind::Program
@@ -228,6 +241,9 @@ fn settings(spec: &ClusterSpec, node: &NodeSpec, lineage: &Lineage) -> BTreeMap<
     set("data-dir", node.data_dir.display().to_string());
     if let Some(dir) = &node.wal_dir {
         set("wal-dir", dir.display().to_string());
+    }
+    if let Some(version) = spec.etcd_version {
+        set(ETCD_VERSION, version.to_string());
     }
     set("listen-client-urls", node.listen_client_urls.join(","));
     set("advertise-client-urls", node.advertise_client_urls.join(","));

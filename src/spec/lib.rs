@@ -18,6 +18,7 @@ mod cluster;
 mod collisions;
 mod diagnostic;
 pub mod edit;
+mod etcd_version;
 mod flags;
 mod found;
 mod goal;

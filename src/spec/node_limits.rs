@@ -1,7 +1,10 @@
 //! Rejects flag values with which a node would refuse to start. Earlier builds accepted them, so a
 //! stored spec is not checked.
 
-use base::{flags::parse_bool, versions::Program};
+use base::{
+    flags::parse_bool,
+    versions::{NodeVersion, Program},
+};
 
 use crate::{
     cluster::{Binary, NodeSpec},
@@ -46,6 +49,7 @@ const OR_STOCK: &str = "or set `binary` to the path of a stock etcd";
 
 pub(crate) fn check(
     node: &NodeSpec,
+    etcd_version: Option<NodeVersion>,
     section: &Section,
     defaults: &Section,
     report: &mut Report<'_>,
@@ -61,7 +65,8 @@ pub(crate) fn check(
     };
     // For other binaries, `plan` reports these once their version is known.
     if node.binary == Binary::InTree {
-        for ignored in node.ignored_settings(Program::OURS).into_iter().filter(|it| it.is_error) {
+        let program = Program::OURS.following(etcd_version.unwrap_or(NodeVersion::V3_5));
+        for ignored in node.ignored_settings(program).into_iter().filter(|it| it.is_error) {
             reject(&ignored.key, format!("{}: {}", node.name, ignored.text), ignored.remedy);
         }
     }

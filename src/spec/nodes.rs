@@ -6,6 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use base::versions::NodeVersion;
+
 use crate::{
     address::{Address, Host, Purpose, Urls},
     cluster::{Binary, NodeSpec},
@@ -114,7 +116,7 @@ pub(crate) fn draft(
         flag_keys: flags::keys(section, context.defaults),
         environment,
     };
-    node_limits::check(&spec, section, context.defaults, report);
+    node_limits::check(&spec, context.etcd_version, section, context.defaults, report);
     let flag_spans = section
         .pairs("flags")
         .map_or_else(Vec::new, |pairs| pairs.value.iter().map(|(name, _)| name.clone()).collect());
@@ -226,6 +228,8 @@ pub(crate) struct Context<'a> {
     pub(crate) defaults: &'a Section,
     /// `[defaults] binary`
     pub(crate) binary: &'a Binary,
+    /// `[cluster] etcd-version`
+    pub(crate) etcd_version: Option<NodeVersion>,
     /// `[tls]`
     pub(crate) tls: &'a Tls,
 }

@@ -16,6 +16,7 @@ use crate::{
     },
     collisions,
     diagnostic::{Code, Report, nearest},
+    etcd_version::{self, ETCD_VERSION},
     flags,
     keys::Table,
     metrics,
@@ -55,7 +56,9 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
     let defaults = raw.section(Table::Defaults);
     let binary = binary(defaults, base).unwrap_or(Binary::InTree);
     let tls = tls::read(raw.section(Table::Tls), &raw.nodes, base, report);
-    let context = Context { base, dir: &dir.value, defaults, binary: &binary, tls: &tls };
+    let etcd_version = etcd_version::read(cluster, report);
+    let context =
+        Context { base, dir: &dir.value, defaults, binary: &binary, tls: &tls, etcd_version };
     let agent = agent(raw.section(Table::Agent), &context, &dir.span);
     let log = path(raw.section(Table::Log), "dir", base)
         .unwrap_or_else(|| Spot::new(dir.value.join("log"), dir.span.clone()));
@@ -84,6 +87,7 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
         name: name?,
         token: token?,
         dir: dir.value,
+        etcd_version,
         nodes: drafts.into_iter().map(|draft| draft.spec).collect(),
         agent: agent.0,
         supervise,
@@ -112,6 +116,7 @@ fn entry_version(raw: &RawSpec) -> u32 {
         (13, raw.section(Table::Tls).given("renew").is_some()),
         (14, raw.nodes.iter().any(|node| tls::file_keys().any(|key| node.given(key).is_some()))),
         (14, raw.section(Table::Update).given("skip-patch-check").is_some()),
+        (14, raw.section(Table::Cluster).given(ETCD_VERSION).is_some()),
         (7, raw.has(Table::Recovery)),
         (14, crate::auto_recovery::unlimited_loss(raw.section(Table::Recovery)).is_some()),
         (14, flags::has_new(raw.nodes.iter().chain([raw.section(Table::Defaults)]))),

@@ -11,7 +11,7 @@ use std::{
 
 use base::{
     flags::{self, Given, Kind},
-    versions::Program,
+    versions::{NodeVersion, Program},
 };
 use nix::unistd::{Uid, User};
 use spec::{ClusterSpec, FoundNode};
@@ -157,6 +157,11 @@ pub async fn read(pid: i32) -> Result<FoundProcess, ReadProcessError> {
     let version = version_in(&version).ok_or(ReadProcessError::NoVersion { pid })?;
     let unsupported = |error| ReadProcessError::Settings { pid, error };
     let (given, left_out) = settings(etcd, &words, &variables, &folder).map_err(unsupported)?;
+    // `etcd-node` reports the version that it was told to follow.
+    let version = given
+        .text("etcd-version")
+        .parse::<NodeVersion>()
+        .map_or(version, |it| it.full().to_owned());
     let edited_file = flags::read_arguments_of(etcd, words.get(1..).unwrap_or_default())
         .ok()
         .and_then(|read| config_file(&read.given, &variables, &folder))

@@ -4,7 +4,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use base::{Epoch, MemberId};
+use base::{
+    Epoch, MemberId,
+    versions::{NodeVersion, Release},
+};
 use control::recovery::{RecoveryRequest, SnapshotFile};
 use futures::future::join_all;
 use host::{VoterPreview, rebuild_bytes};
@@ -141,7 +144,19 @@ pub(crate) async fn ask_all_hosts(
     }
     let store_bytes = told.values().flatten().flatten().map(|voter| voter.store_bytes).max();
     let store_bytes = store_bytes.unwrap_or(0);
+    let etcd_version = kept_version(spec, told.values().flatten().flatten());
+    let question = RecoveryRequest { etcd_version, ..question };
     Ok(Preview { question, attempt, words, running, store_bytes, next_epoch })
+}
+
+/// The value of [`RecoveryRequest::etcd_version`]: the spec's, or else the oldest voter's.
+fn kept_version<'a>(
+    spec: &ClusterSpec,
+    voters: impl Iterator<Item = &'a VoterPreview>,
+) -> Option<String> {
+    let oldest = voters.filter_map(|voter| Release::parse(voter.version.as_ref()?)).min();
+    let version = spec.etcd_version.or_else(|| oldest.map(NodeVersion::nearest))?;
+    (version > NodeVersion::V3_5).then(|| version.to_string())
 }
 
 async fn ask_host(

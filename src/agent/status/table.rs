@@ -247,7 +247,7 @@ fn cell(member: &MemberReport, column: &str) -> String {
         "INDEX" => number(member.index),
         "LAG" => number(member.lag),
         "DB SIZE" => member.db_bytes.map(shown_bytes),
-        "VERSION" => member.version.clone(),
+        "VERSION" => member.shown_version(),
         "PID" => member.pid.map(|pid| pid.to_string()),
         "UPTIME" => member.uptime_s.map(duration),
         "RESTARTS" => number(Some(member.restarts).filter(|_| member.state != "unknown")),

@@ -29,6 +29,7 @@ fn member(name: &str) -> MemberReport {
         uncompacted: None,
         fsync_ms: Some(2),
         version: Some("3.5.1".to_owned()),
+        program: Some("etcd".to_owned()),
         errors: Vec::new(),
         pid: Some(4711),
         uptime_s: Some(61),

@@ -166,7 +166,7 @@ impl Draft {
         let listed = listed.collect::<Vec<_>>().join(", ");
         if changes.iter().any(|(_, change)| change.is_of_program()) {
             return refused(format!(
-                "cannot adopt: {file} names a different binary from the running one: {listed}. Set `binary` to the running one, and change it with `apply` after the adoption"
+                "cannot adopt: {file} names a different binary or version from the running one: {listed}. Name the running one, and change it with `apply` after the adoption"
             ));
         }
         if self.is_new && !changes.is_empty() {

@@ -50,7 +50,8 @@ impl ProgramOption {
             ));
             return None;
         };
-        for ignored in node.ignored_settings(program) {
+        let following = spec.etcd_version.map_or(program, |version| program.following(version));
+        for ignored in node.ignored_settings(following) {
             screen.error(&format!("warning: {name}: {}; {}", ignored.text, ignored.remedy));
         }
         Some(program)
@@ -74,5 +75,8 @@ async fn running(node: &NodeSpec, agent: Option<AgentClient<Channel>>) -> Option
     }
     let members = connect::status(&mut agent).await.ok()?.members;
     let member = members.into_iter().find(|member| member.name == node.name)?;
+    if member.program.as_deref() == Some(host::ETCD_NODE) {
+        return Some(Program::OURS);
+    }
     Program::parse(&member.version?, false)
 }

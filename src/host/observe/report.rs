@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf, time::SystemTime};
 
-use plan::{Fact, Health, Member, NodeObservation, Process, Role};
+use plan::{DataFormat, Fact, Health, Member, NodeObservation, Process, Role};
 use serde::{Deserialize, Serialize};
 use supervise::{NodeState, Phase, found};
 
@@ -10,6 +10,9 @@ use crate::{
     certificates::{CertificateReport, first_certificate_to_expire},
     probe::{Probe, measures::Measures},
 };
+
+/// The value of [`MemberReport::program`] for `etcd-node`.
+pub const ETCD_NODE: &str = "etcd-node";
 
 /// One agent's observation of its host.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -144,6 +147,9 @@ pub struct MemberReport {
     pub fsync_ms: Option<u64>,
     /// etcd server version.
     pub version: Option<String>,
+    /// `etcd-node`, or `etcd` for stock etcd; absent while it does not answer, and for older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub program: Option<String>,
     /// Alarms and errors from the member's status response.
     pub errors: Vec<String>,
     pub pid: Option<i32>,
@@ -160,6 +166,16 @@ pub struct MemberReport {
     /// and it keeps its original log file.
     #[serde(default)]
     pub adopted: bool,
+}
+
+impl MemberReport {
+    /// The version for a table, such as `3.6.4` or `etcd-node 3.7.1`.
+    #[must_use]
+    pub fn shown_version(&self) -> Option<String> {
+        let version = self.version.as_ref()?;
+        let is_ours = self.program.as_deref() == Some(ETCD_NODE);
+        Some(if is_ours { format!("{ETCD_NODE} {version}") } else { version.clone() })
+    }
 }
 
 /// Whether a member's errors include etcd's NOSPACE alarm, which blocks writes on all members.
@@ -283,6 +299,7 @@ pub fn unknown_member(name: &str) -> MemberReport {
         disk_free_bytes: None,
         fsync_ms: None,
         version: None,
+        program: None,
         errors: Vec::new(),
         pid: None,
         uptime_s: None,
@@ -313,6 +330,13 @@ fn answered(member: &mut MemberReport, probe: &Probe, seen: &NodeObservation) {
     member.revision = Some(status.revision.get());
     member.db_bytes = Some(status.db_bytes);
     member.version = Some(status.version.clone());
+    member.program = seen.compatibility.as_ref().and_then(|it| it.format).map(|format| {
+        match format {
+            DataFormat::EtcdNode => ETCD_NODE,
+            DataFormat::Stock => "etcd",
+        }
+        .to_owned()
+    });
     let Measures { fsync, quota, full_in, uncompacted } = probe.measures;
     member.fsync_ms = fsync.map(base::millis);
     (member.quota_bytes, member.uncompacted) = (quota, uncompacted);

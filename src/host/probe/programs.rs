@@ -11,7 +11,7 @@ use std::{
 
 use base::{flags, versions::Program};
 use parking_lot::Mutex;
-use plan::{Fact, NodeObservation, Process};
+use plan::{DataFormat, Fact, NodeObservation, Process};
 use spec::{Allow, ClusterSpec, NodeSpec};
 use supervise::{
     child::{self, Account},
@@ -52,6 +52,7 @@ struct VersionInfo {
     version: String,
     is_ours: bool,
     reads_later_flags: bool,
+    has_version_setting: bool,
 }
 
 impl Programs {
@@ -83,7 +84,8 @@ impl Programs {
                 storage.unfit = Some(problem.to_string());
             }
             if matches!(&seen.process, Fact::Known(Process::Running(run))
-                if run.launch.binary == binary && !run.is_binary_replaced && run.launch.user == spec.user)
+                if run.launch.binary == binary && !run.is_binary_replaced && run.launch.user == spec.user
+                    && run.launch.etcd_version() == spec.etcd_version)
             {
                 if permitted.is_ok() && depends_on_build(node, seen) {
                     let answer = self.ask(spec.user.as_deref(), asks, &binary).await;
@@ -101,6 +103,7 @@ impl Programs {
             };
             let ours = version_info.known().filter(|it| it.is_ours);
             seen.reads_later_flags = ours.map(|it| it.reads_later_flags);
+            seen.has_version_setting = ours.is_some_and(|it| it.has_version_setting);
             (seen.program, seen.is_program_ours) = match version_info {
                 Fact::Known(version_info) => {
                     (Fact::Known(version_info.version), version_info.is_ours)
@@ -181,10 +184,10 @@ impl Programs {
     }
 }
 
-/// Whether a running node may be `etcd-node`, and has a setting that only its later builds read.
-/// All builds report the same version to clients.
+/// Whether a running node is `etcd-node`, and has a setting that only its later builds read.
+/// The version that it reports to clients does not identify the build.
 fn depends_on_build(node: &NodeSpec, seen: &NodeObservation) -> bool {
-    seen.status.known().is_some_and(|status| status.version == Program::OURS.version.to_string())
+    seen.compatibility.as_ref().is_some_and(|it| it.format == Some(DataFormat::EtcdNode))
         && node.flags.keys().any(|name| flags::find(name).is_none())
 }
 
@@ -196,9 +199,13 @@ fn attributes_ns(path: &Path) -> i128 {
 /// Parses output such as `etcd Version: 3.5.1`.
 fn parse_version(text: &str) -> Option<VersionInfo> {
     let is_ours = text.lines().any(|line| line.trim().starts_with(OWN_MARK));
-    let reads_later_flags =
-        Program::from_version_output(text).is_some_and(|program| program.reads_later_flags);
-    Some(VersionInfo { version: version_in(text)?, is_ours, reads_later_flags })
+    let program = Program::from_version_output(text);
+    Some(VersionInfo {
+        version: version_in(text)?,
+        is_ours,
+        reads_later_flags: program.is_some_and(|it| it.reads_later_flags),
+        has_version_setting: program.is_some_and(|it| it.has_version_setting),
+    })
 }
 
 #[cfg(test)]
@@ -208,7 +215,12 @@ mod tests {
     #[test]
     fn the_version_is_parsed_from_the_version_line() {
         let version_info = |version: &str, is_ours| {
-            Some(VersionInfo { version: version.to_owned(), is_ours, reads_later_flags: false })
+            Some(VersionInfo {
+                version: version.to_owned(),
+                is_ours,
+                reads_later_flags: false,
+                has_version_setting: false,
+            })
         };
         let real = "etcd Version: 3.4.23\nGit SHA: Not provided\nGo Version: go1.19\n";
         assert_eq!(parse_version(real), version_info("3.4.23", false));

@@ -9,7 +9,7 @@ use lineage::{Attempt, Attestation, FenceOrder, LogState};
 use plan::Fact;
 use serde::{Deserialize, Serialize};
 use spec::ClusterSpec;
-use supervise::Cause;
+use supervise::{Cause, NodeDir};
 use uuid::Uuid;
 
 use crate::{
@@ -33,6 +33,9 @@ pub struct VoterPreview {
     /// Size of the database on disk.
     #[serde(default)]
     pub store_bytes: u64,
+    /// The last version that the node reported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
 }
 
 /// Builds the request for a manual recovery of the current generation, listing its voters.
@@ -63,6 +66,7 @@ pub fn recovery_question(
         voters: voters.collect(),
         confirmed: [].into(),
         restart_failed: true,
+        etcd_version: None,
         snapshot: None,
     })
 }
@@ -109,7 +113,9 @@ pub async fn preview_voters(host: &Arc<Host>) -> Result<Vec<VoterPreview>, Recov
         let word = stock.map_err(|error| error.to_string()).and(word);
         let store = host.place_of(&asked.node).map(|it| it.data_dir.join(store));
         let store_bytes = store.and_then(|store| disk::folder_bytes(&store).ok()).unwrap_or(0);
-        voters.push(VoterPreview { member: *member, word, epoch, runs, store_bytes });
+        let version =
+            NodeDir::of(&host.settings.state_dir, &asked.node).version(&*host.settings.disk);
+        voters.push(VoterPreview { member: *member, word, epoch, runs, store_bytes, version });
     }
     Ok(voters)
 }

@@ -61,9 +61,9 @@ pub(crate) fn needed_patches_come_first(case: &Case<'_>) -> Vec<Note> {
         lacking.iter().map(|(name, version)| format!("{name} ({version})")).collect();
     let text =
         format!("cannot start etcd {wanted} alongside {}: {harm} ({source})", named.join(", "));
-    let remedy = if lacking.iter().any(|(name, _)| is_in_tree(case, name) || is_ours(case, name)) {
+    let remedy = if lacking.iter().any(|(name, _)| is_ours(case, name)) {
         format!(
-            "`etcd-node` cannot run alongside {to}: switch all nodes to stock etcd {least} or a later {} first",
+            "upgrade etcd-manager and etcd-node on all hosts, apply with the version left at {}, then upgrade to {to}",
             least.release
         )
     } else if case.spec.update.skip_patch_check {

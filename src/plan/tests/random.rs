@@ -121,6 +121,7 @@ fn resize(scene: &mut Scene, wanted: Option<usize>) {
                 program: Fact::Known("3.5.21".to_owned()),
                 is_program_ours: false,
                 reads_later_flags: None,
+                has_version_setting: false,
                 compatibility: Some(crate::Compatibility::default()),
             });
         }

@@ -47,6 +47,23 @@ fn spec_of(nodes: &[ListedNode], around: &Surroundings) -> ClusterSpec {
         .spec
 }
 
+#[test]
+fn the_version_that_etcd_node_was_started_with_becomes_the_key() {
+    let node = |number, version: &str, flags: &[(&str, &str)]| {
+        let mut node = node(number, flags);
+        node.found.version = version.to_owned();
+        node
+    };
+    let selects = node(1, "3.7.1", &[("etcd-version", "3.7")]);
+    let nodes = [selects.clone(), node(2, "3.7.5", &[])];
+    let mut spec = spec_of(&nodes, &around());
+    assert_eq!(spec.etcd_version, Some(base::versions::NodeVersion::V3_7));
+    assert_eq!(changes(&nodes, &spec).len(), 0);
+    spec.etcd_version = Some(base::versions::NodeVersion::V3_6);
+    assert_eq!(changes(&nodes, &spec).len(), 2);
+    assert!(describe(&[selects, node(2, "3.6.18", &[])], &around()).is_err());
+}
+
 /// The differences that would make a later apply restart nodes.
 fn changes(nodes: &[ListedNode], spec: &ClusterSpec) -> Vec<String> {
     let nodes: Vec<&FoundNode> = nodes.iter().map(|node| &node.found).collect();

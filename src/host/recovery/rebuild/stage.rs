@@ -4,7 +4,7 @@
 use std::{io, path::PathBuf, sync::Arc};
 
 use control::{
-    Entry,
+    ControlState, Entry,
     recovery::{Phase, RecoveryEntry},
 };
 use disk::{Disk, RealDisk};
@@ -133,7 +133,7 @@ async fn build(
         "--mark-compacted".to_owned(),
     ];
     arguments.extend(site.staged.wal_dir.iter().map(|dir| format!("--wal-dir={}", dir.display())));
-    arguments.extend(stock.as_ref().map(StockEtcd::restore_flag));
+    arguments.extend(version_flag(&state, stock.as_ref()));
     arguments.extend(index_bump(host, choice, least).map(|bump| format!("--bump-index={bump}")));
     if image_made.is_some_and(|image| image.clears_alarms) {
         arguments.push("--clear-alarms".to_owned());
@@ -150,6 +150,13 @@ async fn build(
     });
     let output = made.await??;
     Ok(String::from_utf8_lossy(&output).trim().to_owned())
+}
+
+/// The flag that sets the version of the staged directory. Without one, it is `etcd-node` as 3.5.
+fn version_flag(state: &ControlState, stock: Option<&StockEtcd>) -> Option<String> {
+    let kept = state.recovery.as_ref().and_then(|it| it.question.etcd_version.as_ref());
+    let ours = || kept.map(|version| format!("--etcd-version={version}"));
+    stock.map(StockEtcd::restore_flag).or_else(ours)
 }
 
 /// How far to raise the raft index of a cluster that has stock members.

@@ -1,0 +1,154 @@
+//! The rules of `etcd-version`. The version of an `etcd-node` is a setting, so it is first resolved
+//! to the version that the node will report. The rules for upgrades and downgrades then treat it
+//! like a stock binary of that version.
+
+use base::versions::{NodeVersion, Program, Release};
+use spec::{ClusterSpec, NodeSpec};
+
+use crate::{
+    action::{Note, NoteKind},
+    assessment::Assessment,
+    observation::{DataFormat, Fact, NodeObservation, Observation, Process},
+    release::note,
+};
+
+/// The observation with the version that each `etcd-node` would report once it is started. Without
+/// the key, that is the cluster's, which an enabled downgrade has already lowered.
+pub(crate) fn resolve(spec: &ClusterSpec, observation: &Observation) -> Observation {
+    let cluster = observation.downgrade_target().or_else(|| observation.last_release());
+    let followed = cluster.map_or(NodeVersion::V3_5, NodeVersion::nearest);
+    let version = spec.etcd_version.unwrap_or(followed);
+    let mut resolved = observation.clone();
+    for node in resolved.nodes.iter_mut().filter(|node| node.has_version_setting) {
+        node.program = Fact::Known(version.full().to_owned());
+    }
+    resolved
+}
+
+/// The reasons why the nodes cannot run the version that the spec asks for.
+pub(crate) fn refusals(assessment: &Assessment<'_>) -> Vec<Note> {
+    let refusal = |node: &NodeSpec| {
+        let seen = assessment.seen(&node.name)?;
+        let (text, remedy) = unknown_binary(assessment, node, seen)
+            .or_else(|| old_build(assessment, node, seen))
+            .or_else(|| mismatch(assessment, node, seen))
+            .or_else(|| switch_changes_version(assessment, seen))
+            .or_else(|| stopped_downgrade(assessment, seen))?;
+        Some(note(NoteKind::Refused, Some(&node.name), text, &remedy))
+    };
+    assessment.spec.nodes.iter().filter_map(refusal).collect()
+}
+
+/// A note while the cluster version still trails an upgrade that has just finished. A node that is
+/// restarted now would follow the previous version, or skip one.
+pub(crate) fn pending_upgrade(assessment: &Assessment<'_>) -> Option<Note> {
+    let observation = assessment.observation;
+    let oldest = observation.oldest_release().filter(|oldest| *oldest > Release::V3_5)?;
+    let trails = |node: &&NodeObservation| {
+        node.is_healthy()
+            && node.format() == Some(DataFormat::EtcdNode)
+            && changes_setting(assessment, node)
+            && node.storage_version().is_none_or(|stored| stored < oldest)
+    };
+    let node = observation.nodes.iter().find(trails)?;
+    let text = format!("its restart waits until etcd has raised the cluster version to {oldest}");
+    let note = note(NoteKind::Wait, Some(&node.name), text, "");
+    observation.downgrade_target().is_none().then_some(note)
+}
+
+/// The text and the remedy of a refusal.
+type Refusal = (String, String);
+
+/// Whether the node runs with another `etcd-version` than the spec's.
+fn changes_setting(assessment: &Assessment<'_>, seen: &NodeObservation) -> bool {
+    matches!(seen.process.known(), Some(Process::Running(run))
+        if run.launch.etcd_version() != assessment.spec.etcd_version)
+}
+
+/// No other rule could check the change. A binary that changes too has its own refusal.
+fn unknown_binary(
+    assessment: &Assessment<'_>,
+    node: &NodeSpec,
+    seen: &NodeObservation,
+) -> Option<Refusal> {
+    let Fact::Unknown(reason) = &seen.program else { return None };
+    let Process::Running(run) = seen.process.known()? else { return None };
+    let is_same = run.launch.binary == node.binary.resolve(&assessment.observation.manager);
+    (is_same && !run.is_binary_replaced && changes_setting(assessment, seen)).then(|| {
+        let text = format!("cannot check its binary against `etcd-version`: {reason}");
+        (text, "make sure that the node's user can run the binary, then apply again".to_owned())
+    })
+}
+
+/// Earlier builds of `etcd-node` ignore the setting, and are always a 3.5.
+fn old_build(
+    assessment: &Assessment<'_>,
+    node: &NodeSpec,
+    seen: &NodeObservation,
+) -> Option<Refusal> {
+    let next = seen.next_program().filter(|next| next.is_ours && !seen.has_version_setting)?;
+    let wanted = assessment.spec.etcd_version.map(NodeVersion::release);
+    let needed = wanted.or_else(|| assessment.observation.last_release())?;
+    (needed > next.release()).then(|| {
+        let text = format!("the `etcd-node` on {} is too old to run as etcd {needed}", node.host);
+        (text, "upgrade etcd-manager and etcd-node on that host".to_owned())
+    })
+}
+
+/// The key does not change a stock binary's version, so the two must agree.
+fn mismatch(
+    assessment: &Assessment<'_>,
+    node: &NodeSpec,
+    seen: &NodeObservation,
+) -> Option<Refusal> {
+    let wanted = assessment.spec.etcd_version?.release();
+    let program = seen.spec_program(node, &assessment.observation.manager)?;
+    let Program { version, is_ours, .. } = program;
+    if version.release == wanted {
+        return None;
+    }
+    Some(if is_ours {
+        let text = format!("`etcd-version` is {wanted}, but the node was started as {version}");
+        (text, format!("apply `etcd-version = \"{}\"` first, then change it", version.release))
+    } else {
+        let text = format!("`etcd-version` is {wanted}, but the node's binary is {program}");
+        let remedy = format!(
+            "set `binary` to an etcd {wanted}, or remove `etcd-version` to run the binary's version"
+        );
+        (text, remedy)
+    })
+}
+
+/// A switch between stock etcd and `etcd-node` keeps the minor version. The exceptions are the
+/// upgrade to 3.5, which is the lowest version of `etcd-node`, and its rollback.
+fn switch_changes_version(assessment: &Assessment<'_>, seen: &NodeObservation) -> Option<Refusal> {
+    let next = seen.next_program().filter(|_| seen.changes_format())?;
+    let own = seen.version().map(|version| version.release);
+    let runs = own.or_else(|| assessment.observation.last_release())?;
+    let (kept, wanted) = (runs.max(Release::V3_5), next.release());
+    if wanted.max(Release::V3_5) == kept {
+        return None;
+    }
+    let (to, first) = if next.is_ours {
+        ("`etcd-node`", format!("set `etcd-version = \"{kept}\"` for the switch"))
+    } else {
+        ("stock etcd", format!("switch to stock etcd {kept} first"))
+    };
+    let text = format!("cannot switch to {to} and change from {runs} to {wanted} in one apply");
+    Some((text, format!("{first}, then change one minor version at a time")))
+}
+
+/// Only a running cluster can enable a downgrade. One that was interrupted may be resumed.
+fn stopped_downgrade(assessment: &Assessment<'_>, seen: &NodeObservation) -> Option<Refusal> {
+    let observation = assessment.observation;
+    let wanted = assessment.spec.etcd_version?.release();
+    let last = observation.last_release().filter(|last| *last > wanted)?;
+    let is_stopped = observation.oldest_release().is_none();
+    (is_stopped && seen.format().is_some() && !assessment.history.is_begun).then(|| {
+        let text = format!("cannot downgrade from {last} to {wanted} while no member answers");
+        (text, format!("start the cluster with `etcd-version = \"{last}\"`, then downgrade"))
+    })
+}
+
+#[cfg(test)]
+mod tests;
