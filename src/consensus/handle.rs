@@ -77,7 +77,11 @@ impl Raft {
     /// # Errors
     /// See [`Busy`].
     pub fn step(&self, message: raftpb::Message) -> Result<(), Busy> {
-        self.offer(Input::Step(Box::new(message)))
+        let bytes = message.encoded_len();
+        if !self.shared.reserve_inbox(bytes) {
+            return Err(Busy::Full);
+        }
+        self.offer(Input::Step(Box::new(message))).inspect_err(|_| self.shared.release_inbox(bytes))
     }
 
     /// Requests a leadership transfer, forwarding the request if this member is not the leader.

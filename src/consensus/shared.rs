@@ -3,13 +3,16 @@
 
 use std::{
     collections::BTreeMap,
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
 };
 
 use bytes::Bytes;
 use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 use wire::{raftpb, walpb};
+
+/// The size of the peers' messages that may wait for the owner, for example behind a slow disk.
+pub(crate) const INBOX_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// A message in the owner's inbox. Kept small, because the inbox is preallocated.
 #[derive(Debug)]
@@ -53,6 +56,8 @@ pub(crate) struct Shared {
     wants_room: AtomicBool,
     stopping: AtomicBool,
     errands: Mutex<Errands>,
+    /// The size of the peers' messages in the inbox.
+    queued_bytes: AtomicUsize,
 }
 
 /// Deferred requests to the owner. Unlike inputs, they are never dropped.
@@ -67,6 +72,21 @@ pub(crate) struct Errands {
 }
 
 impl Shared {
+    /// Counts a message that is about to enter the inbox. Returns false if it does not fit. A single
+    /// message always fits.
+    pub(crate) fn reserve_inbox(&self, bytes: usize) -> bool {
+        let add = |queued: usize| {
+            Some(queued + bytes).filter(|total| queued == 0 || *total <= INBOX_BYTES_MAX)
+        };
+        self.queued_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+    }
+
+    pub(crate) fn release_inbox(&self, bytes: usize) {
+        let subtract = |queued: usize| Some(queued.saturating_sub(bytes));
+        let updated = self.queued_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+        debug_assert!(updated.is_ok());
+    }
+
     pub(crate) fn applied(&self) -> u64 {
         self.applied.load(Ordering::Acquire)
     }

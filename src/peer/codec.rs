@@ -118,7 +118,8 @@ pub(crate) fn take_framed<M: Message + Default>(
     M::decode(frame).map(Some).map_err(FrameError::Malformed)
 }
 
-fn take_length_prefixed(from: &mut BytesMut) -> Result<Option<Bytes>, FrameError> {
+/// Like [`take_framed`], without decoding the message.
+pub(crate) fn take_length_prefixed(from: &mut BytesMut) -> Result<Option<Bytes>, FrameError> {
     let Some(bytes) = peek_u64(from, 0) else { return Ok(None) };
     let length = checked_length(bytes)?;
     if from.len() - LENGTH_BYTES < length {

@@ -18,6 +18,7 @@
 //! listener. [`fetch::Fetcher`] makes single requests to other members, such as for their member list or version.
 
 mod body;
+mod budget;
 mod chunked;
 mod codec;
 mod connect;

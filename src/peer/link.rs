@@ -17,6 +17,7 @@ use crate::{
     body::SnapshotBody,
     connect::Connector,
     events::PeerEvents,
+    budget::Budget,
     headers::{
         CLUSTER_ID, MIN_CLUSTER_VERSION, MIN_VERSION, PEER_URLS, SERVER_FROM, SERVER_VERSION,
     },
@@ -69,6 +70,8 @@ pub(crate) struct Shared {
     pub(crate) runtime: Handle,
     pub(crate) tasks: TaskTracker,
     pub(crate) cancel: CancellationToken,
+    /// Limits the memory of incoming POST requests.
+    pub(crate) posted: Budget,
     /// Limits concurrent incoming snapshots.
     pub(crate) receiving: Semaphore,
     /// Limits concurrent downloads of `/members/snapshot`.
@@ -97,6 +100,7 @@ impl Shared {
             runtime: Handle::current(),
             tasks: TaskTracker::new(),
             cancel: CancellationToken::new(),
+            posted: Budget::new(),
             receiving: Semaphore::new(SNAPSHOTS_RECEIVED_MAX),
             giving: Arc::new(Semaphore::new(SNAPSHOTS_GIVEN_MAX)),
             counters: Mutex::new(Vec::new()),

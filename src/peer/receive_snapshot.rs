@@ -5,19 +5,19 @@ use std::{sync::Arc, time::Duration};
 
 use axum::body::Body;
 use base::{ErrorChain, MemberId};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http::StatusCode;
 use tokio::time::Instant;
 use wire::raftpb::{self, MessageType};
 
 use crate::{
-    body::next_chunk, codec::take_framed, link::Shared, metrics::PeerCounters, refusal::Refusal,
+    budget::{self, Buffer}, codec::take_length_prefixed, link::Shared, metrics::PeerCounters, refusal::Refusal,
 };
 
 /// Receives one snapshot from a request body.
 pub(crate) async fn run(shared: &Arc<Shared>, mut body: Body) -> Result<(), Refusal> {
     let started = Instant::now();
-    let mut start = BytesMut::new();
+    let mut start = shared.posted.buffer();
     let message = read_message(&mut body, &mut start, shared.config.timeouts.read).await.map_err(
         |reason| {
             shared.counters(MemberId::default()).snapshot_receive.failures.add(1);
@@ -27,7 +27,7 @@ pub(crate) async fn run(shared: &Arc<Shared>, mut body: Body) -> Result<(), Refu
     )?;
     let from = MemberId::new(message.from);
     let counters = shared.counters(from);
-    let result = take(shared, message, start.freeze(), body, &counters).await;
+    let result = take(shared, message, start.bytes.split().freeze(), body, &counters).await;
     match &result {
         Ok(()) => {
             counters.snapshot_receive.success.add(1);
@@ -44,17 +44,16 @@ pub(crate) async fn run(shared: &Arc<Shared>, mut body: Body) -> Result<(), Refu
 /// Reads the leading message of a body. Any bytes after it remain in `start`.
 pub(crate) async fn read_message(
     body: &mut Body,
-    start: &mut BytesMut,
+    start: &mut Buffer<'_>,
     limit: Duration,
 ) -> Result<raftpb::Message, String> {
     loop {
-        let taken = take_framed(start).map_err(|error| ErrorChain(&error).to_string())?;
+        let taken = take_length_prefixed(&mut start.bytes).map_err(|error| ErrorChain(&error).to_string())?;
         if let Some(message) = taken {
-            return Ok(message);
+            return budget::decode(message);
         }
-        match next_chunk(body, limit).await? {
-            Some(chunk) => start.extend_from_slice(&chunk),
-            None => return Err("unexpected EOF".to_owned()),
+        if !start.fill(body, limit).await? {
+            return Err("unexpected EOF".to_owned());
         }
     }
 }

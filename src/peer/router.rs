@@ -12,16 +12,14 @@ use axum::{
     response::{IntoResponse, Response},
     routing::any,
 };
-use base::{MemberId, limits::PEER_MESSAGE_BYTES_MAX};
-use bytes::{Bytes, BytesMut};
+use base::MemberId;
+use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Method, StatusCode, header};
 use http_body::Body as _;
-use prost::Message;
-use wire::raftpb;
 
 use crate::{
     Inner,
-    body::next_chunk,
+    budget::{self, Buffer, POSTED_BYTES_MAX},
     codec::{StreamKind, is_link_heartbeat, wide},
     directory::Directory,
     give_snapshot,
@@ -62,16 +60,18 @@ async fn take_message_checked(inner: &Inner, request: Request) -> Result<(), Ref
     inner.add_remote_from(request.headers());
     let sender = sender_of(request.headers());
     let counters = shared.counters(sender);
-    let unreadable = |text: &str| {
+    let unreadable = |text: &str, reason: &str| {
         counters.received_failures.add(1);
+        tracing::warn!(%sender, reason, "refused a posted message");
         Refusal::new(StatusCode::BAD_REQUEST, text)
     };
-    let body = read_body(request.into_body(), shared.config.timeouts.read)
+    let mut buffer = shared.posted.buffer();
+    let body = read_body(request.into_body(), &mut buffer, shared.config.timeouts.read)
         .await
-        .ok_or_else(|| unreadable("error reading raft message"))?;
+        .map_err(|reason| unreadable("error reading raft message", &reason))?;
     let bytes = wide(body.len());
-    let message = raftpb::Message::decode(body)
-        .map_err(|_bad| unreadable("error unmarshalling raft message"))?;
+    let message = budget::decode(body)
+        .map_err(|reason| unreadable("error unmarshalling raft message", &reason))?;
     if is_link_heartbeat(&message) {
         return Ok(());
     }
@@ -90,20 +90,18 @@ async fn take_message_checked(inner: &Inner, request: Request) -> Result<(), Ref
     Ok(())
 }
 
-/// Reads a whole body. Returns `None` if it breaks off, stalls or is too long. A declared length is
+/// Reads a whole body. Fails if it breaks off, stalls or exceeds the budget. A declared length is
 /// checked before reading.
-async fn read_body(mut body: Body, limit: Duration) -> Option<Bytes> {
-    if body.size_hint().lower() > PEER_MESSAGE_BYTES_MAX {
-        return None;
+async fn read_body(
+    mut body: Body,
+    buffer: &mut Buffer<'_>,
+    limit: Duration,
+) -> Result<Bytes, String> {
+    if body.size_hint().lower() > wide(POSTED_BYTES_MAX) {
+        return Err(format!("the message exceeds {POSTED_BYTES_MAX} bytes"));
     }
-    let mut all = BytesMut::new();
-    while let Some(chunk) = next_chunk(&mut body, limit).await.ok()? {
-        all.extend_from_slice(&chunk);
-        if wide(all.len()) > PEER_MESSAGE_BYTES_MAX {
-            return None;
-        }
-    }
-    Some(all.freeze())
+    while buffer.fill(&mut body, limit).await? {}
+    Ok(buffer.bytes.split().freeze())
 }
 
 async fn take_snapshot(State(inner): State<Arc<Inner>>, request: Request) -> Response {

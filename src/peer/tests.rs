@@ -1,5 +1,6 @@
 //! Tests complete transports over loopback: against each other, raw HTTP requests and a real etcd.
 
+mod budget;
 mod exchange;
 mod puppet;
 mod real_etcd;

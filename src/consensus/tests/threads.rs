@@ -16,7 +16,7 @@ use wal::{Wal, WalConfig, snap::SnapDir};
 use wire::{raftpb, raftpb::EntryType, walpb};
 
 use super::cluster::config;
-use crate::{Apply, Busy, ConsensusError, Durable, Host, Raft, ReadState, Role, bootstrap_entries};
+use crate::{Apply, Busy, ConsensusError, Durable, Host, Raft, ReadState, Role, bootstrap_entries, shared::INBOX_BYTES_MAX};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -210,4 +210,27 @@ fn a_failed_sync_stops_the_thread_with_the_error() {
 
 fn within(started: Instant) -> bool {
     SystemClock.now().duration_since(started) < PATIENCE
+}
+
+#[test]
+fn waiting_messages_are_limited_by_size_and_handled_ones_do_not_count() {
+    let node = Node::start();
+    let entry = raftpb::Entry { data: Some(vec![0; 1 << 20].into()), ..Default::default() };
+    let large = raftpb::Message { entries: vec![entry], ..Default::default() };
+    let fitting = INBOX_BYTES_MAX / large.encoded_len();
+
+    let (inbox, _unread) = crossbeam_channel::bounded(2 * fitting);
+    let stalled = Raft { inbox, shared: Arc::default(), ..node.raft.clone() };
+    assert_eq!((0..).take_while(|_| stalled.step(large.clone()).is_ok()).count(), fitting);
+    drop(stalled);
+
+    let started = SystemClock.now();
+    for _ in 0..3 * fitting {
+        while node.raft.step(large.clone()).is_err() {
+            assert!(SystemClock.now() - started < PATIENCE, "the owner does not free the inbox");
+            thread::yield_now();
+        }
+    }
+    node.raft.stop();
+    node.end();
 }

@@ -4,13 +4,14 @@ use std::{io, time::Duration};
 
 use axum::body::Body;
 use base::{ClusterId, Index, MemberId};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http::{Request, header};
 use http_body_util::{BodyExt, Full, Limited};
 use wire::raftpb;
 
 use super::{ERROR_TEXT_BYTES_MAX, FetchError, Fetcher, unexpected};
 use crate::{
+    budget::Budget,
     SnapshotDirectory,
     headers::{CLUSTER_ID, MIN_CLUSTER_VERSION, MIN_VERSION, SERVER_FROM, SERVER_VERSION},
     receive_snapshot::read_message,
@@ -54,7 +55,8 @@ impl Fetcher {
         })??;
         let failed = |reason: String| FetchError::Snapshot { url: url.clone(), reason };
         check_space(directory, bytes).map_err(|error| failed(error.to_string()))?;
-        let mut start = BytesMut::new();
+        let budget = Budget::new();
+        let mut start = budget.buffer();
         let message = read_message(&mut body, &mut start, STALL_LIMIT).await;
         let snapshot = message.map_err(|reason| unexpected(&url, &reason))?.snapshot;
         let index = snapshot.metadata.index;
@@ -65,7 +67,7 @@ impl Fetcher {
             );
             return Err(unexpected(&url, &reason));
         }
-        directory.save(index, start.freeze(), body, STALL_LIMIT).await.map_err(failed)?;
+        directory.save(index, start.bytes.split().freeze(), body, STALL_LIMIT).await.map_err(failed)?;
         Ok(snapshot)
     }
 
