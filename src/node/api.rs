@@ -9,8 +9,8 @@ mod v2;
 use std::sync::Arc;
 
 use axum::Router;
-use base::limits;
-use port::{compat, gateway};
+use base::{limits, versions::NodeVersion};
+use port::{compat, gateway::{self, Dialect}};
 
 use self::grpc::Services;
 use crate::{
@@ -63,7 +63,14 @@ pub(crate) fn routes(server: &Arc<Server>, settings: &ClientPort, options: PortO
     let mut plain = http::router(server);
     if settings.gateway {
         let called = services.clone().fallback(compat::fallback);
-        plain = plain.merge(gateway::router(called, largest));
+        let calls_max = settings.keep_alive.streams_max;
+        let limits = gateway::Limits { message_bytes_max: largest, calls_max };
+        let server = Arc::clone(server);
+        let dialect = move || match server.version() >= NodeVersion::V3_6 {
+            true => Dialect::V2,
+            false => Dialect::V1,
+        };
+        plain = plain.merge(gateway::router(called, limits, dialect));
     }
     let fallback = Router::new().fallback(compat::fallback).layer(control());
     let plain = plain.layer(control());

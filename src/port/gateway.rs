@@ -2,14 +2,17 @@
 //! etcd does.
 //!
 //! The API's descriptors map paths to methods ([`table`]) and drive the conversion of messages
-//! ([`read`], [`mod@write`]). Methods are called in-process ([`call`]). The gateway names no method
-//! itself, so an unimplemented one returns its gRPC error as JSON.
+//! ([`read`] or [`protojson`], depending on the [`Dialect`], and [`mod@write`]). Methods are called
+//! in-process ([`call`]). The gateway names no method itself, so an unimplemented one returns its
+//! gRPC error as JSON.
 
 mod call;
+mod dialect;
 mod errors;
 #[cfg(test)]
 mod fuzz;
 mod metadata;
+mod protojson;
 mod read;
 mod scan;
 mod split;
@@ -18,13 +21,13 @@ mod table;
 mod tests;
 mod write;
 
-use std::{pin::Pin, time::Duration};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
 use axum::{
     Router,
     body::{Body, BodyDataStream},
-    extract::{Request, State},
-    http::{HeaderMap, Method as HttpMethod, StatusCode, Uri, header},
+    extract::Request,
+    http::{HeaderMap, Method as HttpMethod, Uri, header},
     response::{IntoResponse, Response},
     routing::any,
 };
@@ -32,16 +35,21 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use prost::Message;
 use prost_reflect::{DynamicMessage, MessageDescriptor};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::{Instant, timeout, timeout_at},
+};
 use tonic::{Code, Status, Streaming};
 
+pub use self::dialect::Dialect;
 use self::{
     split::{SplitError, Values},
     table::Method,
+    write::Escapes,
 };
 use crate::{
     admission::Account,
-    compat::{moved, plain, redirect},
+    compat::{moved, redirect},
 };
 
 /// How many times larger than its message a JSON text may be. Base64 adds a third, and there may be
@@ -54,43 +62,64 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// have sent everything.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The limits of the services behind the gateway.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// The size of a request message.
+    pub message_bytes_max: usize,
+    /// `--max-concurrent-streams`; zero means no limit. etcd's gateway makes all its calls over one
+    /// gRPC connection, so further calls wait.
+    pub calls_max: u32,
+}
+
 #[derive(Debug, Clone)]
 struct Gateway {
     /// The node's gRPC services.
     services: Router,
     /// Largest JSON text of one message, in bytes.
     text_bytes_max: usize,
+    /// One permit per call in progress.
+    calls: Arc<Semaphore>,
+    dialect: Dialect,
 }
 
-/// Builds the gateway's routes in front of `services`, which accept messages of up to
-/// `message_bytes_max` bytes.
-pub fn router(services: Router, message_bytes_max: usize) -> Router {
-    let text_bytes_max = message_bytes_max.saturating_mul(TEXT_PER_MESSAGE);
+/// Builds the gateway's routes in front of `services`. `dialect` is called for each request.
+pub fn router(
+    services: Router,
+    limits: Limits,
+    dialect: impl Fn() -> Dialect + Clone + Send + Sync + 'static,
+) -> Router {
+    let text_bytes_max = limits.message_bytes_max.saturating_mul(TEXT_PER_MESSAGE);
+    let given = usize::try_from(limits.calls_max).ok().filter(|calls| *calls > 0);
+    let calls = Arc::new(Semaphore::new(given.unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS)));
+    let handler = any(move |request: Request| {
+        let (services, calls) = (services.clone(), Arc::clone(&calls));
+        serve(Gateway { services, text_bytes_max, calls, dialect: dialect() }, request)
+    });
     Router::new()
         .route("/v3", any(async |uri: Uri| moved(&uri, "/v3/")))
-        .route("/v3/", any(serve))
-        .route("/v3/{*rest}", any(serve))
-        .route("/v3beta/", any(serve))
-        .route("/v3beta/{*rest}", any(serve))
-        .with_state(Gateway { services, text_bytes_max })
+        .route("/v3/", handler.clone())
+        .route("/v3/{*rest}", handler.clone())
+        .route("/v3beta/", handler.clone())
+        .route("/v3beta/{*rest}", handler)
 }
 
-async fn serve(State(gateway): State<Gateway>, request: Request) -> Response {
-    let path = request.uri().path();
+async fn serve(gateway: Gateway, request: Request) -> Response {
+    let (path, dialect) = (request.uri().path(), gateway.dialect);
     let current = path.strip_prefix("/v3beta/").map(|rest| format!("/v3/{rest}"));
     let path = current.as_deref().unwrap_or(path);
     let Some(method) = table::find(path) else {
         if let Some(elsewhere) = redirect(request.uri(), path) {
             return elsewhere;
         }
-        return plain(StatusCode::NOT_FOUND, "Not Found");
+        return errors::not_found(dialect);
     };
     if *request.method() != HttpMethod::POST {
-        return plain(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+        return errors::wrong_method(dialect);
     }
     match gateway.answer(method, request).await {
         Ok(response) => response,
-        Err(status) => errors::refuse(&status),
+        Err(status) => errors::refuse(dialect, &status),
     }
 }
 
@@ -100,20 +129,23 @@ impl Gateway {
         let deadline = limit.map(|limit| Instant::now() + limit);
         let (mut parts, body) = request.into_parts();
         let values = Values::new(body.into_data_stream(), self.text_bytes_max);
-        let call =
-            Call { method, headers: parts.headers, account: parts.extensions.remove(), deadline };
+        let account = parts.extensions.remove();
+        let call = Call { method, headers: parts.headers, account, deadline };
         if method.gives_many { self.many(call, values).await } else { self.one(call, values).await }
     }
 
     /// Calls a unary method.
     async fn one(self, call: Call, mut values: Values<BodyDataStream>) -> Result<Response, Status> {
+        let dialect = self.dialect;
         let answered = in_time(call.deadline, async {
-            let message = first(call.method, &mut values).await?.unwrap_or_default();
+            let message = first(dialect, call.method, &mut values).await?.unwrap_or_default();
             let request = call.request(message)?;
+            let _turn = turn(self.calls).await?;
             call::unary(self.services, call.method, request).await
         });
         let (answer_metadata, message, _) = answered.await?.into_parts();
-        let mut response = json(&call.method.output, message)?.into_response();
+        let escapes = if dialect == Dialect::V1 { Escapes::Html } else { Escapes::Minimal };
+        let mut response = json(&call.method.output, message, escapes)?.into_response();
         set_headers(&mut response, Some(&answer_metadata));
         Ok(response)
     }
@@ -121,16 +153,21 @@ impl Gateway {
     /// Calls a streaming method and responds with one message per line. As in etcd, the response
     /// headers wait for the first message.
     async fn many(self, call: Call, values: Values<BodyDataStream>) -> Result<Response, Status> {
-        let method = call.method;
+        let (method, dialect) = (call.method, self.dialect);
         let begun = in_time(call.deadline, async {
-            let request = call.request(ask(method, values).await?)?;
-            Ok(begin(self.services, method, request).await)
+            let request = call.request(ask(dialect, method, values).await?)?;
+            let turn = turn(self.calls).await?;
+            Ok((turn, begin(self.services, method, request).await))
         });
-        let Begun { head, first, messages } = match begun.await? {
+        let (turn, begun) = begun.await?;
+        let Begun { head, first, messages } = match begun {
             Ok(begun) => begun,
-            Err(status) => return Ok(errors::refuse_stream(&status)),
+            Err(status) => return Ok(errors::refuse_stream(dialect, &status)),
         };
-        let lines = lines(method, first, messages, call.deadline);
+        let lines = lines(dialect, method, first, messages, call.deadline).inspect(move |_| {
+            // The call lasts as long as its response.
+            let _turn = &turn;
+        });
         let mut response = Response::new(Body::from_stream(lines));
         set_headers(&mut response, head.as_ref());
         Ok(response)
@@ -156,6 +193,11 @@ impl Call {
         }
         Ok(request)
     }
+}
+
+/// Waits until fewer than [`Limits::calls_max`] calls are in progress.
+async fn turn(calls: Arc<Semaphore>) -> Result<OwnedSemaphorePermit, Status> {
+    calls.acquire_owned().await.map_err(|closed| Status::internal(closed.to_string()))
 }
 
 /// Runs `work` until the client's deadline, if it set one.
@@ -201,15 +243,15 @@ struct Asked {
 
 /// Reads the first request message and streams the rest as they arrive. As in etcd, a later
 /// malformed message only ends the stream.
-async fn ask(method: &'static Method, mut values: Values<BodyDataStream>) -> Result<Asked, Status> {
-    let first = first(method, &mut values).await;
+async fn ask(dialect: Dialect, method: &'static Method, mut values: Values<BodyDataStream>) -> Result<Asked, Status> {
+    let first = first(dialect, method, &mut values).await;
     if !method.takes_many {
         let message = first?.unwrap_or_default();
         return Ok(Asked { messages: Box::pin(stream::iter([message])), headed: true });
     }
-    // etcd passes this decoding error to the client without a status code.
+    // etcd 3.5 passes this decoding error to the client without a status code. Later versions drop it.
     let first = first.map_err(|status| match status.code() {
-        Code::InvalidArgument => Status::unknown(status.message()),
+        Code::InvalidArgument if dialect == Dialect::V1 => Status::unknown(status.message()),
         _ => status,
     })?;
     let Some(message) = first else {
@@ -217,13 +259,14 @@ async fn ask(method: &'static Method, mut values: Values<BodyDataStream>) -> Res
     };
     let rest = stream::unfold(values, async move |mut values| {
         let text = values.next().await.ok().flatten()?;
-        Some((encode(&method.input, &text).ok()?, values))
+        Some((encode(dialect, &method.input, &text).ok()?, values))
     });
     Ok(Asked { messages: Box::pin(stream::iter([message]).chain(rest)), headed: true })
 }
 
 /// Reads the first message of a body and encodes it as protobuf. Returns `None` for an empty body.
 async fn first(
+    dialect: Dialect,
     method: &Method,
     values: &mut Values<BodyDataStream>,
 ) -> Result<Option<Bytes>, Status> {
@@ -237,21 +280,26 @@ async fn first(
         SplitError::TooLarge(_) => Status::resource_exhausted(error.to_string()),
         _ => Status::invalid_argument(error.to_string()),
     })?;
-    text.map(|text| encode(&method.input, &text)).transpose().map_err(Status::invalid_argument)
+    text.map(|text| encode(dialect, &method.input, &text)).transpose().map_err(Status::invalid_argument)
 }
 
-fn encode(kind: &MessageDescriptor, text: &str) -> Result<Bytes, String> {
-    read::message(kind, text).map(|message| message.encode_to_vec().into())
+fn encode(dialect: Dialect, kind: &MessageDescriptor, text: &str) -> Result<Bytes, String> {
+    let message = match dialect {
+        Dialect::V1 => read::message(kind, text),
+        Dialect::V2 => protojson::message(kind, text),
+    };
+    message.map(|message| message.encode_to_vec().into())
 }
 
-fn json(kind: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status> {
+fn json(kind: &MessageDescriptor, message: Bytes, escapes: Escapes) -> Result<Vec<u8>, Status> {
     let message = DynamicMessage::decode(kind.clone(), message)
         .map_err(|error| Status::internal(error.to_string()))?;
-    write::message(&message).map_err(|error| Status::internal(error.to_string()))
+    write::message(&message, escapes).map_err(|error| Status::internal(error.to_string()))
 }
 
 /// Builds the body of a streamed response.
 fn lines(
+    dialect: Dialect,
     method: &'static Method,
     first: Option<Bytes>,
     messages: Streaming<Bytes>,
@@ -266,10 +314,10 @@ fn lines(
         }
     });
     first.chain(rest).map(move |message: Result<Bytes, Status>| {
-        let line = message.and_then(|message| json(&method.output, message));
+        let line = message.and_then(|message| json(&method.output, message, Escapes::Html));
         Ok(match line {
             Ok(json) => [br#"{"result":"#.as_slice(), &json, b"}\n"].concat().into(),
-            Err(status) => errors::chunk(&status).into(),
+            Err(status) => errors::chunk(dialect, &status).into(),
         })
     })
 }

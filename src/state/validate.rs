@@ -7,7 +7,7 @@ use std::{
 };
 
 use wire::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, range_request::{SortOrder, SortTarget}, request_op::Request,
 };
 
 use crate::error::ApiError;
@@ -17,20 +17,28 @@ use crate::error::ApiError;
 pub struct Limits {
     /// The maximum number of operations in a transaction, including nested ones (`--max-txn-ops`).
     pub max_txn_ops: usize,
+    /// Whether an unknown sort order or target is an error, as from etcd 3.6 on.
+    pub checks_sort_options: bool,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { max_txn_ops: 128 }
+        Self { max_txn_ops: 128, checks_sort_options: false }
     }
 }
 
-/// Checks a range read. Unknown sort options are accepted, as in etcd 3.5.
+/// Checks a range read.
 ///
 /// # Errors
-/// `EmptyKey`.
-pub fn range(request: &RangeRequest) -> Result<(), ApiError> {
-    key(&request.key)
+/// `EmptyKey`, `InvalidSortOption`.
+pub fn range(request: &RangeRequest, limits: &Limits) -> Result<(), ApiError> {
+    key(&request.key)?;
+    let is_known = SortOrder::try_from(request.sort_order).is_ok()
+        && SortTarget::try_from(request.sort_target).is_ok();
+    if limits.checks_sort_options && !is_known {
+        return Err(ApiError::InvalidSortOption);
+    }
+    Ok(())
 }
 
 /// Checks a put.
@@ -62,7 +70,7 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), ApiError> {
 /// `TooManyOps`, `EmptyKey`, `KeyNotFound` for an empty operation, `DuplicateKey`, or an error from
 /// an operation's own check.
 pub fn txn(request: &TxnRequest, limits: &Limits) -> Result<(), ApiError> {
-    operations(request, limits.max_txn_ops)?;
+    operations(request, limits)?;
     branch(&request.success)?;
     branch(&request.failure)?;
     Ok(())
@@ -90,18 +98,19 @@ fn key(key: &[u8]) -> Result<(), ApiError> {
     if key.is_empty() { Err(ApiError::EmptyKey) } else { Ok(()) }
 }
 
-fn operations(request: &TxnRequest, budget: usize) -> Result<(), ApiError> {
+fn operations(request: &TxnRequest, limits: &Limits) -> Result<(), ApiError> {
     let count = request.compare.len().max(request.success.len()).max(request.failure.len());
-    let nested = budget.checked_sub(count).ok_or(ApiError::TooManyOps)?;
+    let max_txn_ops = limits.max_txn_ops.checked_sub(count).ok_or(ApiError::TooManyOps)?;
+    let nested = Limits { max_txn_ops, ..*limits };
     for compare in &request.compare {
         key(&compare.key)?;
     }
     for op in both(request) {
         match &op.request {
-            Some(Request::RequestRange(request)) => range(request)?,
+            Some(Request::RequestRange(request)) => range(request, limits)?,
             Some(Request::RequestPut(request)) => put(request)?,
             Some(Request::RequestDeleteRange(request)) => delete_range(request)?,
-            Some(Request::RequestTxn(request)) => operations(request, nested)?,
+            Some(Request::RequestTxn(request)) => operations(request, &nested)?,
             None => return Err(ApiError::KeyNotFound),
         }
     }

@@ -6,6 +6,7 @@ mod cluster;
 mod election;
 mod guard;
 mod health;
+mod keys_only;
 mod kv;
 mod lease;
 mod lock;

@@ -10,7 +10,7 @@ use fuzzer::{Outcome, split_line};
 use prost_reflect::MessageDescriptor;
 use serde::de::IgnoredAny;
 
-use super::{encode, json, metadata, scan, split::Values, table};
+use super::{Dialect, encode, json, metadata, scan, split::Values, table, write::Escapes};
 
 /// Low enough for inputs to reach it.
 const VALUE_BYTES_MAX: usize = 4096;
@@ -35,7 +35,8 @@ fn target(input: &[u8]) -> Outcome {
     assert_eq!(split(fuzzer::pieces(body)), (values.clone(), error.clone()), "the cuts matter");
     for value in &values {
         assert!(is_json(value), "{value}");
-        is_accepted &= check_message(&method.input, value);
+        is_accepted &= check_message(Dialect::V1, &method.input, value)
+ | check_message(Dialect::V2, &method.input, value);
     }
     Outcome::accepted_if(is_accepted && error.is_none())
 }
@@ -75,9 +76,9 @@ fn split<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<String>, Option
 
 /// Returns whether `text` is a valid message of this kind. If so, asserts that it survives a round
 /// trip.
-fn check_message(kind: &MessageDescriptor, text: &str) -> bool {
-    let Ok(message) = encode(kind, text) else { return false };
-    let written = String::from_utf8(json(kind, message.clone()).unwrap()).unwrap();
-    assert_eq!(encode(kind, &written), Ok(message), "{written}");
+fn check_message(dialect: Dialect, kind: &MessageDescriptor, text: &str) -> bool {
+    let Ok(message) = encode(dialect, kind, text) else { return false };
+    let written = String::from_utf8(json(kind, message.clone(), Escapes::Html).unwrap()).unwrap();
+    assert_eq!(encode(dialect, kind, &written), Ok(message), "{written}");
     true
 }

@@ -1,5 +1,5 @@
 //! Parses JSON into a protobuf message, with the rules and error texts of golang/protobuf's
-//! `jsonpb`, which etcd's gateway uses. Unknown fields are ignored, names may be original or
+//! `jsonpb`, which the gateway of etcd 3.5 uses. Unknown fields are ignored, names may be original or
 //! camelCase, numbers may be quoted, and bytes are padded standard base64.
 //! docs/decisions/0022-json-gateway.md explains why no library is used.
 
@@ -17,7 +17,7 @@ use serde_json::value::RawValue;
 use super::scan;
 
 /// Maximum nesting of messages, the same as in a protobuf decoder.
-const DEPTH_MAX: usize = 100;
+pub(super) const DEPTH_MAX: usize = 100;
 
 /// Go's base64: padding is required and trailing bits are ignored.
 const BASE64: GeneralPurpose = GeneralPurpose::new(

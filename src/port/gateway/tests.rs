@@ -1,5 +1,6 @@
 //! Tests streaming calls through the gateway against a stub Watch service.
 
+use axum::http::StatusCode;
 use http_body_util::BodyExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -42,7 +43,8 @@ impl Watch for Echo {
 }
 
 fn gateway() -> Router {
-    router(Routes::new(WatchServer::new(Echo)).prepare().into_axum_router(), 1000)
+    let services = Routes::new(WatchServer::new(Echo)).prepare().into_axum_router();
+    router(services, Limits { message_bytes_max: 1000, calls_max: 0 }, || Dialect::V1)
 }
 
 async fn ask(body: Body, token: &str) -> (StatusCode, String) {

@@ -35,7 +35,7 @@ fn check(success: Vec<RequestOp>) -> Result<(), ApiError> {
 
 #[test]
 fn empty_keys_are_refused_everywhere() {
-    assert_eq!(range(&RangeRequest::default()), Err(ApiError::EmptyKey));
+    assert_eq!(range(&RangeRequest::default(), &Limits::default()), Err(ApiError::EmptyKey));
     assert_eq!(put(&PutRequest::default()), Err(ApiError::EmptyKey));
     assert_eq!(delete_range(&DeleteRangeRequest::default()), Err(ApiError::EmptyKey));
     assert_eq!(check(vec![put_op("")]), Err(ApiError::EmptyKey));
@@ -64,7 +64,7 @@ fn an_operation_without_content_is_key_not_found() {
 
 #[test]
 fn the_budget_of_operations_is_shared_with_nested_transactions() {
-    let limits = Limits { max_txn_ops: 3 };
+    let limits = Limits { max_txn_ops: 3, ..Limits::default() };
     let outer = |nested: usize| TxnRequest {
         success: vec![txn_op(vec![range_op("k", false); nested], vec![]), range_op("k", false)],
         ..Default::default()

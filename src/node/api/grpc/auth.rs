@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use base::versions::NodeVersion;
 use state::{ApiError, Response as Applied};
 use tonic::{Request, Response, Status};
 use wire::etcdserverpb::{
@@ -21,7 +22,7 @@ use wire::etcdserverpb::{
 
 use super::{
     guard::{OnLearner, admit, credentials},
-    status::{mismatch, refuse},
+    status::{mismatch, refuse, refuse_as},
 };
 use crate::{auth::Credentials, server::Server};
 
@@ -47,7 +48,8 @@ impl AuthService {
             self.server.all_know_users(enables).await?;
             self.server.propose_as(who.as_ref(), request).await
         };
-        let Applied::Auth { header, .. } = outcome.await.map_err(|error| refuse(&error))? else {
+        let applied = outcome.await.map_err(|error| refuse_as(self.server.version(), &error))?;
+        let Applied::Auth { header, .. } = applied else {
             return Err(mismatch());
         };
         let mut header = Some(header);
@@ -205,7 +207,9 @@ impl AuthService {
         request: Request<AuthStatusRequest>,
     ) -> Result<Response<AuthStatusResponse>, Status> {
         let answer = self.read(&request, |auth, who| {
-            auth.is_admin(who)?;
+            if self.server.version() < NodeVersion::V3_7 {
+                auth.is_admin(who)?;
+            }
             Ok((auth.is_enabled(), auth.revision()))
         });
         let (header, (enabled, auth_revision)) = answer.await?;

@@ -1,10 +1,11 @@
 //! Checks that precede every call: the `hasleader` metadata, restrictions on learners, and the
 //! caller's identity.
 
+use base::versions::NodeVersion;
 use state::ApiError;
 use tonic::{Request, Status};
 
-use super::status::refuse;
+use super::status::{refuse, refuse_as};
 use crate::{api::AWAITS_RESTORE, auth::Credentials, server::Server};
 
 /// Whether a learner serves a call.
@@ -37,14 +38,20 @@ pub(super) fn admit<T>(
 ///
 /// # Errors
 /// `no leader` if the metadata has `hasleader: true` and no leader is known. `rpc not supported for
-/// learner` on a learner.
+/// learner` on a learner. From 3.6 on, `invalid client api version` if that is not UTF-8.
 pub(super) fn admit_management<T>(
     server: &Server,
     request: &Request<T>,
     on_learner: OnLearner,
 ) -> Result<(), Status> {
     if on_learner == OnLearner::Refuses && server.membership().is_learner(server.member_id()) {
-        return Err(refuse(&ApiError::NotSupportedForLearner));
+        return Err(refuse_as(server.version(), &ApiError::NotSupportedForLearner));
+    }
+    let client_version = request.metadata().get("client-api-version");
+    if client_version.is_some_and(|version| str::from_utf8(version.as_bytes()).is_err())
+        && server.version() >= NodeVersion::V3_6
+    {
+        return Err(refuse(&ApiError::InvalidClientApiVersion));
     }
     if wants_leader(request) && server.raft_status().leader.is_none() {
         return Err(refuse(&ApiError::NoLeader));
@@ -76,17 +83,18 @@ pub(super) async fn only_admin(server: &Server, caller: &Credentials) -> Result<
     server.identify_admin(caller).await.map(drop).map_err(|error| refuse(&error))
 }
 
-/// Like [`only_admin`], with the auth store's raw errors. etcd does not map them to gRPC codes for
-/// four maintenance calls.
+/// Like [`only_admin`], with the auth store's raw errors at version 3.5, which does not map them
+/// to gRPC codes for four maintenance calls.
 ///
 /// # Errors
-/// As [`only_admin`], with code Unknown.
+/// As [`only_admin`], with code Unknown at version 3.5.
 pub(super) async fn only_admin_with_store_errors(
     server: &Server,
     caller: &Credentials,
 ) -> Result<(), Status> {
     let admitted = server.identify_admin(caller).await;
     admitted.map(drop).map_err(|error| match error {
+        error if server.version() >= NodeVersion::V3_6 => refuse(&error),
         ApiError::InvalidAuthToken => Status::unknown("auth: invalid auth token"),
         ApiError::UserEmpty => Status::unknown("auth: user name is empty"),
         ApiError::UserNotFound => Status::unknown("auth: user not found"),

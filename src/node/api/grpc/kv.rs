@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use base::versions::NodeVersion;
 use port::large;
 use state::{ApiError, Response as Applied, quota, validate};
 use tonic::{Request, Response, Status};
@@ -13,7 +14,7 @@ use wire::etcdserverpb::{
 
 use super::{
     guard::{OnLearner, admit, admit_management, credentials, only_admin},
-    range_stream,
+    keys_only, range_stream,
     status::{mismatch, refuse},
 };
 use crate::{auth::Credentials, server::Server};
@@ -50,7 +51,7 @@ impl KvService {
     }
 
     fn limits(&self) -> validate::Limits {
-        validate::Limits { max_txn_ops: self.server.config().max_txn_ops }
+        validate::Limits { max_txn_ops: self.server.config().max_txn_ops, checks_sort_options: self.server.version() >= NodeVersion::V3_6 }
     }
 
     async fn read_txn(
@@ -78,7 +79,11 @@ impl KvService {
         }
         let (who, auth) = (self.server.identify(caller).await?, self.server.auth());
         auth.may_range(who.as_ref(), &request.key, &request.range_end)?;
+        let omits_leases = keys_only::omits_leases(self.server.version(), &request);
         let mut response = self.server.range(request).await?;
+        if omits_leases {
+            keys_only::remove_leases(&mut response);
+        }
         auth.is_current(who.as_ref())?;
         self.server.fill(&mut response.header);
         Ok(response)
@@ -108,7 +113,7 @@ impl Kv for KvService {
         }
         let caller = credentials(&request);
         let range = request.into_inner();
-        validate::range(&range).map_err(|error| refuse(&error))?;
+        validate::range(&range, &self.limits()).map_err(|error| refuse(&error))?;
         let started = self.server.now();
         let answer = self.read_range(&caller, range).await;
         self.server.latencies().request("Range", answer.is_ok(), self.server.since(started));
@@ -159,6 +164,8 @@ impl Kv for KvService {
         let caller = credentials(&request);
         let txn = request.into_inner();
         validate::txn(&txn, &self.limits()).map_err(|error| refuse(&error))?;
+        let version = self.server.version();
+        let without_leases = keys_only::txn_omits_leases(version, &txn).then(|| txn.clone());
         let mut response = if validate::txn_is_read_only(&txn) {
             let started = self.server.now();
             let read = self.read_txn(&caller, txn).await;
@@ -175,6 +182,9 @@ impl Kv for KvService {
             };
             response
         };
+        if let Some(txn) = without_leases {
+            keys_only::remove_txn_leases(version, &txn, &mut response);
+        }
         self.server.fill(&mut response.header);
         Ok(large::answer(response))
     }

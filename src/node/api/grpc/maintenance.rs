@@ -21,7 +21,7 @@ use super::{
         OnLearner, admit, admit_management, credentials, only_admin, only_admin_with_store_errors,
         only_authenticated,
     },
-    status::{mismatch, refuse},
+    status::{mismatch, refuse, refuse_as},
 };
 use crate::server::Server;
 
@@ -62,7 +62,7 @@ impl MaintenanceService {
         let downgrade = self.server.membership().downgrade_target();
         StatusResponse {
             header: Some(self.server.header()),
-            version: crate::VERSION.to_owned(),
+            version: self.server.version().full().to_owned(),
             db_size: i64::try_from(sizes.total_bytes).unwrap_or(i64::MAX),
             leader: raft.leader.map_or(0, MemberId::get),
             raft_index: self.server.commit().get(),
@@ -71,7 +71,7 @@ impl MaintenanceService {
             errors,
             db_size_in_use: i64::try_from(sizes.in_use_bytes).unwrap_or(i64::MAX),
             is_learner: self.server.membership().is_learner(self.server.member_id()),
-            storage_version: crate::STORAGE_VERSION.to_owned(),
+            storage_version: self.server.storage_version().unwrap_or_default(),
             db_size_quota: self.server.quota_bytes(),
             downgrade_info: Some(DowngradeInfo {
                 enabled: downgrade.is_some(),
@@ -175,12 +175,13 @@ impl Maintenance for MaintenanceService {
         admit(&self.server, &request, OnLearner::Answers)?;
         only_admin_with_store_errors(&self.server, &credentials(&request)).await?;
         let parts = self.server.backup().await.map_err(|error| refuse(&error))?;
-        let answers = ReceiverStream::new(parts).map(|part| match part {
+        let version = self.server.storage_version().unwrap_or_default();
+        let answers = ReceiverStream::new(parts).map(move |part| match part {
             Ok(part) => Ok(SnapshotResponse {
                 header: None,
                 remaining_bytes: part.remaining_bytes,
                 blob: part.blob,
-                version: crate::STORAGE_VERSION.to_owned(),
+                version: version.clone(),
             }),
             Err(error) => Err(refuse(&error)),
         });
@@ -200,7 +201,7 @@ impl Maintenance for MaintenanceService {
             Ok(DowngradeAction::Cancel) => self.server.cancel_downgrade().await,
             Err(_) => return Err(Status::unknown("etcdserver: unknown method")),
         };
-        let version = outcome.map_err(|error| refuse(&error))?;
+        let version = outcome.map_err(|error| refuse_as(self.server.version(), &error))?;
         Ok(Response::new(DowngradeResponse { header: Some(self.server.header()), version }))
     }
 }

@@ -12,7 +12,7 @@ use wire::etcdserverpb::{
     range_request::{SortOrder, SortTarget},
 };
 
-use super::status::refuse;
+use super::{keys_only, status::refuse};
 use crate::{auth::Credentials, server::Server};
 
 /// A page ends with the record that reaches this size.
@@ -57,7 +57,8 @@ pub(super) async fn open(
 
 /// The texts are etcd's.
 fn check(request: &RangeRequest) -> Result<(), Status> {
-    validate::range(request).map_err(|error| refuse(&error))?;
+    let limits = validate::Limits { checks_sort_options: true, ..validate::Limits::default() };
+    validate::range(request, &limits).map_err(|error| refuse(&error))?;
     let filters = [
         request.min_mod_revision,
         request.max_mod_revision,
@@ -65,9 +66,6 @@ fn check(request: &RangeRequest) -> Result<(), Status> {
         request.max_create_revision,
     ];
     match (SortOrder::try_from(request.sort_order), SortTarget::try_from(request.sort_target)) {
-        (Err(_), _) | (_, Err(_)) => {
-            Err(Status::invalid_argument("etcdserver: invalid sort option"))
-        }
         (Ok(SortOrder::None | SortOrder::Ascend), Ok(SortTarget::Key)) if filters == [0; 4] => {
             Ok(())
         }
@@ -112,6 +110,9 @@ impl Cursor {
         self.left -= page.kvs.len();
         self.sent += page.kvs.len();
         let mut response = RangeResponse { kvs: page.kvs, ..RangeResponse::default() };
+        if keys_only::omits_leases(self.server.version(), &self.rest) {
+            keys_only::remove_leases(&mut response);
+        }
         if page.more && self.left > 0 {
             return Ok((response, Some(self)));
         }
