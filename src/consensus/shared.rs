@@ -83,7 +83,8 @@ impl Shared {
 
     pub(crate) fn release_inbox(&self, bytes: usize) {
         let subtract = |queued: usize| Some(queued.saturating_sub(bytes));
-        let updated = self.queued_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+        let updated =
+            self.queued_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
         debug_assert!(updated.is_ok());
     }
 

@@ -10,7 +10,10 @@ use std::sync::Arc;
 
 use axum::Router;
 use base::{limits, versions::NodeVersion};
-use port::{compat, gateway::{self, Dialect}};
+use port::{
+    compat,
+    gateway::{self, Dialect},
+};
 
 use self::grpc::Services;
 use crate::{

@@ -15,9 +15,9 @@ use wire::raftpb;
 
 use crate::{
     body::SnapshotBody,
+    budget::Budget,
     connect::Connector,
     events::PeerEvents,
-    budget::Budget,
     headers::{
         CLUSTER_ID, MIN_CLUSTER_VERSION, MIN_VERSION, PEER_URLS, SERVER_FROM, SERVER_VERSION,
     },

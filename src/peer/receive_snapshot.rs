@@ -11,7 +11,11 @@ use tokio::time::Instant;
 use wire::raftpb::{self, MessageType};
 
 use crate::{
-    budget::{self, Buffer}, codec::take_length_prefixed, link::Shared, metrics::PeerCounters, refusal::Refusal,
+    budget::{self, Buffer},
+    codec::take_length_prefixed,
+    link::Shared,
+    metrics::PeerCounters,
+    refusal::Refusal,
 };
 
 /// Receives one snapshot from a request body.
@@ -48,7 +52,8 @@ pub(crate) async fn read_message(
     limit: Duration,
 ) -> Result<raftpb::Message, String> {
     loop {
-        let taken = take_length_prefixed(&mut start.bytes).map_err(|error| ErrorChain(&error).to_string())?;
+        let taken = take_length_prefixed(&mut start.bytes)
+            .map_err(|error| ErrorChain(&error).to_string())?;
         if let Some(message) = taken {
             return budget::decode(message);
         }

@@ -243,7 +243,11 @@ struct Asked {
 
 /// Reads the first request message and streams the rest as they arrive. As in etcd, a later
 /// malformed message only ends the stream.
-async fn ask(dialect: Dialect, method: &'static Method, mut values: Values<BodyDataStream>) -> Result<Asked, Status> {
+async fn ask(
+    dialect: Dialect,
+    method: &'static Method,
+    mut values: Values<BodyDataStream>,
+) -> Result<Asked, Status> {
     let first = first(dialect, method, &mut values).await;
     if !method.takes_many {
         let message = first?.unwrap_or_default();
@@ -280,7 +284,9 @@ async fn first(
         SplitError::TooLarge(_) => Status::resource_exhausted(error.to_string()),
         _ => Status::invalid_argument(error.to_string()),
     })?;
-    text.map(|text| encode(dialect, &method.input, &text)).transpose().map_err(Status::invalid_argument)
+    text.map(|text| encode(dialect, &method.input, &text))
+        .transpose()
+        .map_err(Status::invalid_argument)
 }
 
 fn encode(dialect: Dialect, kind: &MessageDescriptor, text: &str) -> Result<Bytes, String> {

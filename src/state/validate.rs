@@ -7,7 +7,9 @@ use std::{
 };
 
 use wire::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, range_request::{SortOrder, SortTarget}, request_op::Request,
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    range_request::{SortOrder, SortTarget},
+    request_op::Request,
 };
 
 use crate::error::ApiError;

@@ -14,7 +14,7 @@ use proptest::{
 };
 use tokio::runtime::Runtime;
 
-use crate::harness::{cluster::Cluster, oracle::Kind};
+use crate::harness::{cluster::Cluster, oracle::Kind, reference};
 use calls::{Call, Step};
 use session::Session;
 
@@ -90,7 +90,7 @@ fn random_calls_equal(real: Kind) -> Result<()> {
         TestRunner::new(config).run(&prop::collection::vec(calls::step(real), 1..60), |random| {
             let mut steps = beginning();
             steps.extend(random);
-            if real == Kind::Real35 {
+            if real != Kind::Real34 {
                 steps.push(Step { who: "root", call: Call::Status });
             }
             pair.compare(&steps).map_err(TestCaseError::fail)
@@ -99,8 +99,8 @@ fn random_calls_equal(real: Kind) -> Result<()> {
 }
 
 #[test]
-fn every_answer_equals_that_of_3_5() -> Result<()> {
-    random_calls_equal(Kind::Real35)
+fn every_answer_matches_stock_etcd() -> Result<()> {
+    random_calls_equal(reference::kind())
 }
 
 #[test]

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use crate::harness::{
     cluster::Cluster,
     oracle::{self, Kind},
+    reference,
 };
 
 /// Timeout of one program, in seconds.
@@ -61,7 +62,7 @@ impl Program {
 /// Each cluster has one member, so that the numbers match.
 async fn sees_no_difference(program: Program, further: &[&str], count: usize) -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
-    let real = Cluster::start(Kind::Real35, 1, &[]).await?;
+    let real = Cluster::start(reference::kind(), 1, &[]).await?;
     let expected = program.says(&real.nodes[0].url(), further)?;
     ensure!(expected.len() >= count, "the program printed too few lines: {expected:#?}");
     let seen = program.says(&ours.nodes[0].url(), further)?;

@@ -6,7 +6,7 @@
 
 mod access;
 mod routes;
-mod streams;
+pub(crate) mod streams;
 mod users;
 mod wrong;
 
@@ -16,6 +16,7 @@ use crate::harness::{
     cluster::Cluster,
     http::{self, Answer},
     oracle::Kind,
+    reference,
 };
 
 /// Valid requests. Later ones depend on earlier ones.
@@ -121,11 +122,9 @@ const UNKNOWN_TO_34: [&str; 2] = ["linearizable", "hashedPassword"];
 
 #[tokio::test]
 async fn responses_match_stock_etcd() -> Result<()> {
-    let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
-    for kind in [Kind::Real35, Kind::Real34] {
+    for kind in reference::kinds() {
         let real = Cluster::start(kind, 1, &[]).await?;
-        let ours =
-            if kind == Kind::Real35 { &ours } else { &Cluster::start(Kind::Ours, 1, &[]).await? };
+        let ours = &Cluster::start(Kind::Ours, 1, &[]).await?;
         let mut compared = 0;
         for (path, body) in UNDERSTOOD {
             if kind == Kind::Real34 && *body == NEVER_ANSWERED_BY_34 {
@@ -141,12 +140,20 @@ async fn responses_match_stock_etcd() -> Result<()> {
 #[tokio::test]
 async fn errors_for_malformed_bodies_match_stock_etcd() -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
-    for kind in [Kind::Real35, Kind::Real34] {
+    for kind in reference::kinds() {
         let real = Cluster::start(kind, 1, &[]).await?;
         let mut compared = 0;
         for route in routes::all()? {
-            for body in wrong::bodies(&route) {
+            for body in wrong::bodies(&route, is_second_gateway(kind)) {
                 if kind == Kind::Real34 && UNKNOWN_TO_34.iter().any(|name| body.contains(name)) {
+                    continue;
+                }
+                // The stock gateway drops this error, and may never respond (docs/compatibility.md).
+                if route.takes_many && is_second_gateway(kind) {
+                    let rest = format!("X: y\r\n\r\n{body}");
+                    let mine =
+                        http::request_with("POST", &ours.nodes[0].url(), &route.path, &rest)?;
+                    ensure!(mine.code == 400, "{body}: {mine:?}");
                     continue;
                 }
                 compared += usize::from(compare(&ours, &real, kind, &route.path, &body)?);
@@ -160,7 +167,7 @@ async fn errors_for_malformed_bodies_match_stock_etcd() -> Result<()> {
 #[tokio::test]
 async fn paths_methods_and_headers_match_stock_etcd() -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
-    let real = Cluster::start(Kind::Real35, 1, &[]).await?;
+    let real = Cluster::start(reference::kind(), 1, &[]).await?;
     let json = "Content-Type: application/json\r\n\r\n{\"key\":\"YQ==\"}";
     for (method, path, rest) in [
         ("GET", "/v3/kv/range", ""),
@@ -187,14 +194,18 @@ async fn paths_methods_and_headers_match_stock_etcd() -> Result<()> {
     ] {
         let ask =
             |cluster: &Cluster| http::request_with(method, &cluster.nodes[0].url(), path, rest);
-        same(&ask(&ours)?, &ask(&real)?, Kind::Real35, &format!("{method} {path} {rest}"))?;
+        same(&ask(&ours)?, &ask(&real)?, reference::kind(), &format!("{method} {path} {rest}"))?;
     }
     let large = format!("\r\n\r\n{{\"key\":\"{}\"}}", "YWFh".repeat(800_000));
     let ask = |cluster: &Cluster| {
         http::request_with("POST", &cluster.nodes[0].url(), "/v3/kv/put", &format!("X: y{large}"))
     };
     let (mine, theirs) = (ask(&ours)?, ask(&real)?);
-    assert_eq!((mine.code, &mine.body), (theirs.code, &theirs.body), "a message over the limit");
+    assert_eq!(
+        (mine.code, masked(&mine.body)),
+        (theirs.code, masked(&theirs.body)),
+        "a message over the limit"
+    );
     let huge = format!("X: y\r\n\r\n{{\"key\":\"{}\"}}", "YWFh".repeat(8_000_000));
     let mine = http::request_with("POST", &ours.nodes[0].url(), "/v3/kv/put", &huge)?;
     assert_eq!(mine.code, theirs.code, "a text over the limit, which is sent to its end");
@@ -226,7 +237,11 @@ fn compare(ours: &Cluster, real: &Cluster, kind: Kind, path: &str, body: &str) -
 }
 
 fn same(mine: &Answer, theirs: &Answer, kind: Kind, what: &str) -> Result<()> {
-    let (my_body, their_body) = (masked(&without_later_fields(&mine.body)), masked(&theirs.body));
+    let my_body = match is_second_gateway(kind) {
+        true => masked(&mine.body),
+        false => masked(&without_later_fields(&mine.body)),
+    };
+    let their_body = masked(&theirs.body);
     // 3.4 writes the fields of an error in another order, and has other names for enums.
     let enums = ["for enum", "EnumNumber"].iter().any(|words| my_body.contains(words));
     let close = kind == Kind::Real34 && (enums || sorted(&my_body) == sorted(&their_body));
@@ -246,10 +261,16 @@ fn same(mine: &Answer, theirs: &Answer, kind: Kind, what: &str) -> Result<()> {
         "access-control-allow-methods",
         "x-content-type-options",
         "location",
+        "www-authenticate",
     ] {
         assert_eq!(mine.header(name), theirs.header(name), "{what}: {name}");
     }
     Ok(())
+}
+
+/// Whether this stock etcd has version 2 of grpc-gateway.
+fn is_second_gateway(kind: Kind) -> bool {
+    matches!(kind, Kind::Real36 | Kind::Real37)
 }
 
 /// Removes the fields that etcd 3.6 added. `versions::additions` compares those with 3.6.
@@ -265,8 +286,9 @@ fn without_later_fields(text: &str) -> String {
 }
 
 /// Masks the values of fields that differ between members.
-fn masked(text: &str) -> String {
-    let mut text = text.to_owned();
+pub(crate) fn masked(text: &str) -> String {
+    // Go's `protojson` varies its spaces from build to build.
+    let mut text = text.replace('\u{a0}', " ").replace(", \"", ",\"").replace(", {", ",{");
     for name in [
         "cluster_id",
         "member_id",

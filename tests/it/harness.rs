@@ -19,6 +19,7 @@ pub(crate) mod oracle;
 pub(crate) mod phrases;
 pub(crate) mod ports;
 pub(crate) mod promise;
+pub(crate) mod reference;
 pub(crate) mod release;
 pub(crate) mod s3;
 pub(crate) mod skip;

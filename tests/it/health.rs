@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use tonic::transport::Endpoint;
 use wire::healthpb::{HealthCheckRequest, health_client::HealthClient};
 
-use crate::harness::{cluster::Cluster, oracle::Kind};
+use crate::harness::{cluster::Cluster, oracle::Kind, reference};
 
 /// The result of Check for a service, and the first status from Watch.
 async fn asked(cluster: &Cluster, service: &str) -> Result<String> {
@@ -25,7 +25,7 @@ async fn asked(cluster: &Cluster, service: &str) -> Result<String> {
 #[tokio::test]
 async fn the_server_as_a_whole_serves_and_no_other_service_is_known() -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
-    for kind in [Kind::Real34, Kind::Real35] {
+    for kind in [Kind::Real34, reference::kind()] {
         let real = Cluster::start(kind, 1, &[]).await?;
         for service in ["", "etcdserverpb.KV", "grpc.health.v1.Health"] {
             let (mine, theirs) = (asked(&ours, service).await?, asked(&real, service).await?);

@@ -1,4 +1,4 @@
-//! Sends random KV call sequences to stock etcd 3.5 and etcd-node. All responses must match except
+//! Sends random KV call sequences to stock etcd and etcd-node. All responses must match except
 //! for IDs and terms, and so must `HashKV` at every compared revision.
 
 mod calls;
@@ -9,7 +9,7 @@ use anyhow::Result;
 use proptest::{prelude::*, test_runner::Config};
 use tokio::runtime::Runtime;
 
-use crate::harness::{api::Api, cluster::Cluster, oracle::Kind, soak};
+use crate::harness::{api::Api, cluster::Cluster, oracle::Kind, reference, soak};
 use calls::{Answer, Call};
 
 /// The two servers, at the same revision before and after each case.
@@ -84,7 +84,7 @@ async fn current(api: &mut Api) -> Result<i64, String> {
 
 #[test]
 fn every_kv_answer_matches_stock_etcd() {
-    let pair = pair(Kind::Real35).expect("both servers start");
+    let pair = pair(reference::kind()).expect("both servers start");
     let cases = u32::try_from(soak::rounds(64, 1024)).expect("a number of cases");
     let config = Config { cases, max_shrink_iters: 200, ..Config::default() };
     let mut runner = proptest::test_runner::TestRunner::new(config);

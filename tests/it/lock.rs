@@ -18,7 +18,7 @@ use wire::{
 
 use crate::{
     auth::{CHEAP, checks::prepare, session::Session},
-    harness::{api::Api, cluster::Cluster, http, oracle::Kind, wait},
+    harness::{api::Api, cluster::Cluster, http, oracle::Kind, reference, wait},
     lease::grant,
 };
 
@@ -106,7 +106,7 @@ async fn locks(kind: Kind) -> Result<Vec<String>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locks_match_stock_etcd() -> Result<()> {
     let ours = locks(Kind::Ours).await.context("ours")?;
-    assert_eq!(ours, locks(Kind::Real35).await.context("3.5")?);
+    assert_eq!(ours, locks(reference::kind()).await.context("the reference version")?);
     assert_eq!(ours, locks(Kind::Real34).await.context("3.4")?);
     Ok(())
 }
@@ -171,7 +171,7 @@ async fn elections(kind: Kind) -> Result<Vec<String>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn elections_match_stock_etcd() -> Result<()> {
     let ours = elections(Kind::Ours).await?;
-    assert_eq!(ours, elections(Kind::Real35).await?);
+    assert_eq!(ours, elections(reference::kind()).await?);
     assert_eq!(ours, elections(Kind::Real34).await?);
     Ok(())
 }

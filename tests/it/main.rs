@@ -12,6 +12,7 @@ mod crash;
 mod daily;
 mod deltas;
 mod destroy;
+mod differential;
 mod discovery;
 mod doctor;
 mod earlier;

@@ -14,7 +14,7 @@ use wire::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchResponse, watch_request::RequestUnion,
 };
 
-use crate::harness::{cluster::Cluster, http, oracle::Kind, wait};
+use crate::harness::{cluster::Cluster, http, oracle::Kind, reference, wait};
 use stream::Watching;
 
 fn on(key: &str, range_end: &str) -> WatchCreateRequest {
@@ -33,7 +33,7 @@ fn metric(url: &str, name: &str) -> Result<i64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_streams_that_require_a_leader_close_without_one() -> Result<()> {
     let mut ends = Vec::new();
-    for kind in [Kind::Ours, Kind::Real35] {
+    for kind in [Kind::Ours, reference::kind()] {
         let mut cluster = Cluster::start(kind, 3, &[]).await?;
         let api = cluster.nodes[0].api()?;
         let wanting = Watching::open(&api, true);

@@ -37,9 +37,9 @@ impl<H: Host> Owner<H> {
                 });
             }
             Input::Step(message) => {
- self.shared.release_inbox(prost::Message::encoded_len(&*message));
- self.receive(*message)?;
- }
+                self.shared.release_inbox(prost::Message::encoded_len(&*message));
+                self.receive(*message)?;
+            }
             Input::TransferLeader(to) => self.raw.transfer_leader(to),
             Input::Unreachable(id) => self.raw.report_unreachable(id),
             Input::Campaign => self.campaign()?,

@@ -16,7 +16,10 @@ use wal::{Wal, WalConfig, snap::SnapDir};
 use wire::{raftpb, raftpb::EntryType, walpb};
 
 use super::cluster::config;
-use crate::{Apply, Busy, ConsensusError, Durable, Host, Raft, ReadState, Role, bootstrap_entries, shared::INBOX_BYTES_MAX};
+use crate::{
+    Apply, Busy, ConsensusError, Durable, Host, Raft, ReadState, Role, bootstrap_entries,
+    shared::INBOX_BYTES_MAX,
+};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 

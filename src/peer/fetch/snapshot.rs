@@ -11,8 +11,8 @@ use wire::raftpb;
 
 use super::{ERROR_TEXT_BYTES_MAX, FetchError, Fetcher, unexpected};
 use crate::{
-    budget::Budget,
     SnapshotDirectory,
+    budget::Budget,
     headers::{CLUSTER_ID, MIN_CLUSTER_VERSION, MIN_VERSION, SERVER_FROM, SERVER_VERSION},
     receive_snapshot::read_message,
     urls::PeerUrl,
@@ -67,7 +67,10 @@ impl Fetcher {
             );
             return Err(unexpected(&url, &reason));
         }
-        directory.save(index, start.bytes.split().freeze(), body, STALL_LIMIT).await.map_err(failed)?;
+        directory
+            .save(index, start.bytes.split().freeze(), body, STALL_LIMIT)
+            .await
+            .map_err(failed)?;
         Ok(snapshot)
     }
 

@@ -36,7 +36,7 @@ fn target(input: &[u8]) -> Outcome {
     for value in &values {
         assert!(is_json(value), "{value}");
         is_accepted &= check_message(Dialect::V1, &method.input, value)
- | check_message(Dialect::V2, &method.input, value);
+            | check_message(Dialect::V2, &method.input, value);
     }
     Outcome::accepted_if(is_accepted && error.is_none())
 }

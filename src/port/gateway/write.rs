@@ -19,7 +19,10 @@ pub(super) enum Escapes {
 ///
 /// # Errors
 /// None in practice: JSON can represent every message of the API.
-pub(super) fn message(message: &DynamicMessage, escapes: Escapes) -> Result<Vec<u8>, serde_json::Error> {
+pub(super) fn message(
+    message: &DynamicMessage,
+    escapes: Escapes,
+) -> Result<Vec<u8>, serde_json::Error> {
     let options = SerializeOptions::new()
         .use_proto_field_name(true)
         .skip_default_fields(true)
@@ -63,6 +66,9 @@ impl Formatter for Escapes {
 mod tests {
     #[test]
     fn html_characters_are_escaped_as_in_go() {
-        assert_eq!(super::text("a<b>&\u{2028}\"\n", super::Escapes::Html), r#""a\u003cb\u003e\u0026\u2028\"\n""#);
+        assert_eq!(
+            super::text("a<b>&\u{2028}\"\n", super::Escapes::Html),
+            r#""a\u003cb\u003e\u0026\u2028\"\n""#
+        );
     }
 }

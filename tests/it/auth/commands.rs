@@ -10,6 +10,7 @@ use crate::{
         cluster::Cluster,
         ctl::{self, Said},
         oracle::{Kind, Version},
+        reference,
     },
 };
 
@@ -108,7 +109,7 @@ fn script(version: Version, endpoint: &str) -> Result<Vec<Said>> {
 async fn auth_command_output_matches_stock_etcd() -> Result<()> {
     for version in Version::ALL {
         let ours = Cluster::start(Kind::Ours, 1, &[CHEAP]).await?;
-        let real = Cluster::start(Kind::Real35, 1, &[CHEAP]).await?;
+        let real = Cluster::start(reference::kind(), 1, &[CHEAP]).await?;
         let (one, other) = (ours.nodes[0].url(), real.nodes[0].url());
         let (mine, expected) = std::thread::scope(|scope| {
             let mine = scope.spawn(|| script(version, &one));

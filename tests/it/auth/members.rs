@@ -10,7 +10,7 @@ use super::{CHEAP, checks::prepare, session::Session};
 use crate::harness::{
     cluster::{Cluster, Node, READY},
     oracle::Kind,
-    wait,
+    reference, wait,
 };
 
 fn put(key: &str) -> PutRequest {
@@ -56,12 +56,12 @@ async fn tokens_are_everywhere(cluster: &Cluster) -> Result<()> {
 
 /// Each implementation verifies the other's tokens.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn jwt_tokens_work_in_a_cluster_with_3_5() -> Result<()> {
+async fn jwt_tokens_work_in_a_mixed_cluster() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let secret = dir.path().join("secret");
     std::fs::File::create(&secret)?.write_all(b"a secret that all members share")?;
     let flag = format!("--auth-token=jwt,sign-method=HS256,priv-key={},ttl=1m", secret.display());
-    let kinds = [Kind::Ours, Kind::Real35, Kind::Ours];
+    let kinds = [Kind::Ours, reference::kind(), Kind::Ours];
     let cluster = Cluster::start_mixed(&kinds, &[CHEAP, &flag]).await?;
     prepare(&mut Session::open(&cluster.nodes[0])?).await?;
     tokens_are_everywhere(&cluster).await
@@ -92,8 +92,8 @@ async fn mixed(kinds: &[Kind]) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_and_tokens_work_in_a_cluster_with_3_5() -> Result<()> {
-    mixed(&[Kind::Ours, Kind::Real35, Kind::Ours]).await
+async fn users_and_tokens_work_in_a_mixed_cluster() -> Result<()> {
+    mixed(&[Kind::Ours, reference::kind(), Kind::Ours]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

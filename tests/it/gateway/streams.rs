@@ -9,16 +9,16 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-use super::masked;
+use super::{is_second_gateway, masked};
 use crate::harness::{
     cluster::{Cluster, READY},
     http,
     oracle::Kind,
-    wait,
+    reference, wait,
 };
 
 /// A request with a streaming response.
-pub(super) struct Lines {
+pub(crate) struct Lines {
     stream: TcpStream,
     bytes: Vec<u8>,
 }
@@ -28,7 +28,7 @@ impl Lines {
         Self::begin_as(cluster, None, path, body)
     }
 
-    pub(super) fn begin_as(
+    pub(crate) fn begin_as(
         cluster: &Cluster,
         token: Option<&str>,
         path: &str,
@@ -48,7 +48,7 @@ impl Lines {
     }
 
     /// The next line of JSON. Skips the headers and chunk lengths.
-    pub(super) fn next(&mut self) -> Result<String> {
+    pub(crate) fn next(&mut self) -> Result<String> {
         let mut part = [0; 4096];
         loop {
             while let Some(end) = self.bytes.iter().position(|byte| *byte == b'\n') {
@@ -117,7 +117,7 @@ fn told(cluster: &Cluster) -> Result<Vec<String>> {
 async fn watches_match_stock_etcd_and_close_with_their_connection() -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
     let mine = told(&ours)?;
-    for kind in [Kind::Real34, Kind::Real35] {
+    for kind in reference::kinds() {
         let real = Cluster::start(kind, 1, &[]).await?;
         let theirs = told(&real)?;
         assert_eq!(mine, theirs, "{kind:?}");
@@ -134,7 +134,7 @@ async fn watches_match_stock_etcd_and_close_with_their_connection() -> Result<()
 #[tokio::test]
 async fn stream_deadline_error_matches_stock_etcd() -> Result<()> {
     let mut both = Vec::new();
-    for kind in [Kind::Ours, Kind::Real35] {
+    for kind in [Kind::Ours, reference::kind()] {
         let cluster = Cluster::start(kind, 1, &[]).await?;
         let rest = "Grpc-Timeout: 300m\r\n\r\n{\"create_request\":{\"key\":\"dw==\"}}";
         // On a busy machine the deadline can expire before the stream has started.
@@ -147,8 +147,10 @@ async fn stream_deadline_error_matches_stock_etcd() -> Result<()> {
     }
     // In stock etcd, the proxy, the server's handler and the server's transport race to close the
     // stream, so the error varies. etcd-node always returns the handler's.
-    let by_proxy = "\"grpc_code\":2,\"http_code\":500,";
-    let by_server = "\"grpc_code\":4,\"http_code\":504,";
+    let (by_proxy, by_server) = match is_second_gateway(reference::kind()) {
+        true => ("\"code\":2,", "\"code\":4,"),
+        false => ("\"grpc_code\":2,\"http_code\":500,", "\"grpc_code\":4,\"http_code\":504,"),
+    };
     let by_transport = "stream terminated by RST_STREAM with error code: CANCEL";
     assert!(both[0].1.contains(by_server), "{both:?}");
     let theirs = both[1].1.replace(by_proxy, by_server);

@@ -5,7 +5,7 @@
 use anyhow::{Result, ensure};
 
 use super::{
-    same,
+    is_second_gateway, same,
     streams::{Lines, post},
 };
 use crate::{
@@ -14,6 +14,7 @@ use crate::{
         cluster::Cluster,
         http::{self, Answer},
         oracle::Kind,
+        reference,
     },
 };
 
@@ -64,7 +65,7 @@ fn first_line(cluster: &Cluster, token: Option<&str>, call: &str, body: &str) ->
 
 #[tokio::test]
 async fn permission_checks_match_stock_etcd() -> Result<()> {
-    for kind in [Kind::Real35, Kind::Real34] {
+    for kind in reference::kinds() {
         let ((ours, my_tokens), (real, their_tokens)) =
             (start(Kind::Ours).await?, start(kind).await?);
         for (caller, (mine, theirs)) in my_tokens.iter().zip(&their_tokens).enumerate() {
@@ -72,18 +73,24 @@ async fn permission_checks_match_stock_etcd() -> Result<()> {
             for (call, body, code) in CALLS {
                 let (answer, what) =
                     (ask(&ours, mine, call, body)?, format!("{kind:?} {mine:?} {call} {body}"));
+                // Until 3.6, this call's auth errors have no gRPC code.
+                let has_code = *call == "maintenance/snapshot" && is_second_gateway(kind);
                 ensure!(
-                    if is_user { answer.code == *code } else { answer.code != 200 },
+                    if is_user {
+                        answer.code == if has_code { 403 } else { *code }
+                    } else {
+                        answer.code != 200
+                    },
                     "{what}: {answer:?}"
                 );
                 same(&answer, &ask(&real, theirs, call, body)?, kind, &what)?;
             }
-            // Only 3.5 requires a user for the member list (docs/compatibility.md).
+            // etcd 3.5 and later require a user for the member list (docs/compatibility.md).
             if is_user || kind == Kind::Real34 {
                 let list = "cluster/member/list";
                 same(&ask(&ours, mine, list, "{}")?, &ask(&real, theirs, list, "{}")?, kind, list)?;
             }
-            if !is_user && kind == Kind::Real35 {
+            if !is_user && kind != Kind::Real34 {
                 let (call, body) = ("lease/keepalive", r#"{"ID":9}"#);
                 same(&ask(&ours, mine, call, body)?, &ask(&real, theirs, call, body)?, kind, call)?;
             }

@@ -25,8 +25,11 @@ const BROKEN: [&str; 17] = [
     "{'a':1}",
 ];
 
+/// Values that only the gateway of 3.5 and earlier refuses. `differential::changes` has such cases.
+const VALID_LATER: [&str; 7] = ["\"YQ\"", "\"a_-=\"", "\"NOPE\"", "\"1\"", "1.0", "1e0", "\"1.0\""];
+
 /// All invalid bodies for a route.
-pub(super) fn bodies(route: &Route) -> Vec<String> {
+pub(super) fn bodies(route: &Route, is_second_gateway: bool) -> Vec<String> {
     let mut bodies: Vec<String> = BROKEN.iter().map(|&body| body.to_owned()).collect();
     if route.takes_many {
         // Without a complete message, stock etcd waits for the service's first response.
@@ -35,6 +38,9 @@ pub(super) fn bodies(route: &Route) -> Vec<String> {
     for field in route.input.fields() {
         let name = field.name();
         for value in values(&field) {
+            if is_second_gateway && VALID_LATER.contains(&value.trim_matches(['[', ']'])) {
+                continue;
+            }
             bodies.push(format!("{{\"{name}\":{value}}}"));
         }
     }

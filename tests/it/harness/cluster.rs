@@ -21,6 +21,7 @@ use super::{
     oracle::{self, Kind},
     ports::Port,
     promise::ensure_kept,
+    reference,
     release::Release,
     wait,
 };
@@ -98,7 +99,8 @@ impl Node {
             Some(release) => release.program("etcd-node")?,
             None => oracle::server(self.kind)?,
         };
-        self.process = Some(Process::start(&program, &self.arguments, environment, &log)?);
+        let arguments = reference::adapt(self.kind, &self.arguments);
+        self.process = Some(Process::start(&program, &arguments, environment, &log)?);
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use tonic::{
 };
 
 use super::call;
-use crate::harness::{cluster::Cluster, oracle::Kind};
+use crate::harness::{cluster::Cluster, oracle::Kind, reference};
 
 /// A codec that passes raw bytes through.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ fn http_path(path: &'static str) -> Result<tonic::codegen::http::uri::PathAndQue
 #[tokio::test]
 async fn invalid_protobuf_gets_the_same_code_as_in_stock_etcd() -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
-    let real = Cluster::start(Kind::Real35, 1, &[]).await?;
+    let real = Cluster::start(reference::kind(), 1, &[]).await?;
     for path in
         ["/etcdserverpb.KV/Range", "/etcdserverpb.KV/Txn", "/etcdserverpb.Cluster/MemberAdd"]
     {

@@ -6,7 +6,7 @@ use wire::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op::Request,
 };
 
-use crate::harness::{cluster::Cluster, oracle::Kind};
+use crate::harness::{cluster::Cluster, oracle::Kind, reference};
 
 async fn refusals(kind: Kind) -> Result<Vec<(i32, String)>> {
     let cluster = Cluster::start(kind, 1, &["--max-txn-ops=4"]).await?;
@@ -47,7 +47,7 @@ async fn refusals(kind: Kind) -> Result<Vec<(i32, String)>> {
 
 #[tokio::test]
 async fn rare_refusals_have_the_same_code_and_text() -> Result<()> {
-    let real = refusals(Kind::Real35).await?;
+    let real = refusals(reference::kind()).await?;
     let ours = refusals(Kind::Ours).await?;
     assert_eq!(ours, real);
     Ok(())

@@ -14,6 +14,7 @@ use crate::{
         cluster::Cluster,
         ctl,
         oracle::{Kind, Version},
+        reference,
     },
 };
 
@@ -83,7 +84,7 @@ async fn answers(kind: Kind) -> Result<Vec<String>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_responses_match_stock_etcd() -> Result<()> {
     let ours = answers(Kind::Ours).await?;
-    assert_eq!(ours, answers(Kind::Real35).await?);
+    assert_eq!(ours, answers(reference::kind()).await?);
     assert_eq!(ours, answers(Kind::Real34).await?);
     Ok(())
 }
@@ -134,7 +135,7 @@ fn printed(version: Version, cluster: &Cluster) -> Result<Vec<String>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_output_matches_stock_etcd() -> Result<()> {
     let mut clusters = Vec::new();
-    for kind in [Kind::Ours, Kind::Real35] {
+    for kind in [Kind::Ours, reference::kind()] {
         clusters.push(Cluster::start(kind, 1, &[]).await?);
     }
     for version in Version::ALL {

@@ -16,6 +16,7 @@ use crate::{
         cluster::Cluster,
         ctl, http,
         oracle::{self, Kind, Version},
+        reference,
     },
     restore::{restore, run},
 };
@@ -127,7 +128,7 @@ pub(super) async fn stream_of(api: &mut Api) -> Result<Vec<(u64, Vec<u8>)>> {
 
 #[tokio::test]
 async fn snapshot_stream_counts_down_and_ends_with_the_hash() -> Result<()> {
-    for kind in [Kind::Ours, Kind::Real35] {
+    for kind in [Kind::Ours, reference::kind()] {
         let cluster = Cluster::start(kind, 1, &[]).await?;
         let mut api = cluster.nodes[0].api()?;
         for number in 0..20 {

@@ -14,7 +14,7 @@ use crate::harness::{
     ctl,
     grow::Standing,
     oracle::{Kind, Version},
-    wait,
+    reference, wait,
 };
 
 /// A result in comparable form.
@@ -141,7 +141,7 @@ async fn under_alarm(cluster: &Cluster, api: &mut Api) -> Result<Vec<String>> {
 #[tokio::test]
 async fn alarms_match_stock_etcd() -> Result<()> {
     let mut answers = Vec::new();
-    for kind in [Kind::Ours, Kind::Real35] {
+    for kind in [Kind::Ours, reference::kind()] {
         let cluster = Cluster::start(kind, 1, &[]).await?;
         let mut api = cluster.nodes[0].api()?;
         api.put("k", "1").await?;
@@ -205,7 +205,7 @@ async fn documented_commands_clear_a_full_quota() -> Result<()> {
 #[tokio::test]
 async fn learner_responses_match_stock_etcd() -> Result<()> {
     let mut answers = Vec::new();
-    for kind in [Kind::Ours, Kind::Real35] {
+    for kind in [Kind::Ours, reference::kind()] {
         let mut cluster = Cluster::start(kind, 1, &[]).await?;
         let learner = cluster.reserve(kind)?;
         cluster.join(0, learner, Standing::Learner).await?;

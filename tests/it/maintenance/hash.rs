@@ -11,7 +11,7 @@ use crate::harness::{
     cluster::{Cluster, Node, READY},
     ctl, http,
     oracle::{Kind, Version},
-    wait,
+    reference, wait,
 };
 
 /// Each changes the store: its keys, leases, roles or users.
@@ -71,7 +71,7 @@ async fn agreed(cluster: &Cluster) -> Result<u32> {
 
 #[tokio::test]
 async fn hash_matches_stock_etcd_and_follows_every_change() -> Result<()> {
-    let cluster = Cluster::start_mixed(&[Kind::Ours, Kind::Ours, Kind::Real35], &[]).await?;
+    let cluster = Cluster::start_mixed(&[Kind::Ours, Kind::Ours, reference::kind()], &[]).await?;
     let url = cluster.nodes[0].url();
     wait::until(READY, "the cluster version is 3.5", async || {
         let versions = http::request("GET", &url, "/version")?.body;

@@ -1,4 +1,4 @@
-//! Compares /metrics, /livez, /readyz and /debug/vars with stock 3.5 after the same load.
+//! Compares /metrics, /livez, /readyz and /debug/vars with stock etcd after the same load.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,6 +8,7 @@ use crate::harness::{
     cluster::Cluster,
     ctl, http,
     oracle::{Kind, Version},
+    reference,
 };
 
 /// Prefixes of the stock metrics that etcd-node omits. docs/compatibility.md has the reasons.
@@ -93,7 +94,7 @@ async fn metric_names_types_labels_and_help_match_stock_etcd() -> Result<()> {
     let mut pages = Vec::new();
     let mut calls = Vec::new();
     let mut texts = Vec::new();
-    for kind in [Kind::Ours, Kind::Real35, Kind::Real37] {
+    for kind in [Kind::Ours, reference::kind(), Kind::Real37] {
         let cluster = Cluster::start(kind, 1, &["--metrics=extensive"]).await?;
         load(&cluster)?;
         let text = http::request("GET", &cluster.nodes[0].url(), "/metrics")?.body;

@@ -12,7 +12,7 @@ use crate::harness::{
     cluster::{Cluster, READY},
     http,
     oracle::Kind,
-    wait,
+    reference, wait,
 };
 
 /// URLs with no listener, shared by both clusters.
@@ -173,7 +173,7 @@ async fn alone(kind: Kind) -> Result<Vec<String>> {
 #[tokio::test]
 async fn single_member_responses_match_stock_etcd() -> Result<()> {
     let mine = alone(Kind::Ours).await?;
-    let expected = alone(Kind::Real35).await?;
+    let expected = alone(reference::kind()).await?;
     for (mine, expected) in mine.iter().zip(&expected) {
         assert_eq!(mine, expected);
     }
@@ -217,7 +217,7 @@ async fn with_one_down(kind: Kind) -> Result<Vec<String>> {
 #[tokio::test]
 async fn quorum_checks_match_stock_etcd() -> Result<()> {
     let mine = with_one_down(Kind::Ours).await?;
-    let expected = with_one_down(Kind::Real35).await?;
+    let expected = with_one_down(reference::kind()).await?;
     assert_eq!(mine, expected);
     Ok(())
 }
@@ -249,7 +249,7 @@ async fn on_the_peer_port(kind: Kind) -> Result<Vec<String>> {
 
 #[tokio::test]
 async fn peer_port_promotion_errors_match_stock_etcd() -> Result<()> {
-    let expected = on_the_peer_port(Kind::Real35).await?;
+    let expected = on_the_peer_port(reference::kind()).await?;
     assert_eq!(on_the_peer_port(Kind::Ours).await?, expected);
     Ok(())
 }

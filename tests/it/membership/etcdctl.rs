@@ -8,6 +8,7 @@ use crate::{
         cluster::Cluster,
         ctl::{self, Said},
         oracle::{Kind, Version},
+        reference,
     },
 };
 
@@ -87,7 +88,7 @@ fn unordered(said: Said) -> Said {
 async fn member_command_output_matches_stock_etcd() -> Result<()> {
     for version in Version::ALL {
         let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
-        let real = Cluster::start(Kind::Real35, 1, &[]).await?;
+        let real = Cluster::start(reference::kind(), 1, &[]).await?;
         let mine = script(version, &ours)?;
         let expected = script(version, &real)?;
         assert_eq!(mine.len(), expected.len());

@@ -7,6 +7,7 @@ use super::{pki::Pki, *};
 use crate::harness::{
     ctl,
     oracle::{Kind, Version},
+    reference,
 };
 
 /// The certificate's common names, and the command to run. With two names, the last one counts.
@@ -74,7 +75,8 @@ async fn answers(kind: Kind, pki: &Pki) -> Result<Vec<(i32, String, String)>> {
 #[tokio::test]
 async fn certificate_users_match_stock_etcd() -> Result<()> {
     let pki = Pki::new("users")?;
-    let (mine, expected) = (answers(Kind::Ours, &pki).await?, answers(Kind::Real35, &pki).await?);
+    let (mine, expected) =
+        (answers(Kind::Ours, &pki).await?, answers(reference::kind(), &pki).await?);
     for (at, (mine, expected)) in mine.iter().zip(&expected).enumerate() {
         assert_eq!(mine, expected, "{:?}", COMMANDS[at]);
     }

@@ -127,3 +127,30 @@ async fn the_service_may_need_tls_and_a_password() -> Result<()> {
     ensure!(variables.contains("--discovery-password") && !variables.contains("secret"));
     Ok(())
 }
+
+/// The first endpoint accepts connections but stays silent, so only a timeout gets past it.
+#[tokio::test]
+async fn a_silent_endpoint_is_abandoned_after_the_configured_timeouts() -> Result<()> {
+    let service = Cluster::start(Kind::Ours, 1, &[]).await?;
+    let port = Port::take()?;
+    let _silent = std::net::TcpListener::bind(("127.0.0.1", port.number()))?;
+    for (token, scheme, flags, words) in [
+        ("a", "https", &["dial-timeout"][..], "no connection within 250ms"),
+        ("b", "http", &["request-timeout"], "no response within 250ms"),
+        ("c", "http", &["keepalive-time", "keepalive-timeout"], "failed to use the discovery"),
+    ] {
+        service.nodes[0].api()?.put(&format!("/_etcd/registry/{token}/_config/size"), "1").await?;
+        let endpoints = format!("{scheme}://127.0.0.1:{},{}", port.number(), service.endpoints());
+        let mut cluster = nodes(&[Kind::Ours], &endpoints, token)?;
+        let node = &mut cluster.nodes[0];
+        node.set_flag("--discovery-insecure-skip-tls-verify", "true");
+        for flag in ["dial-timeout", "request-timeout", "keepalive-time", "keepalive-timeout"] {
+            let value = if flags.contains(&flag) { "250ms" } else { "1h" };
+            node.set_flag(&format!("--discovery-{flag}"), value);
+        }
+        node.start()?;
+        logs(node, words)?;
+        cluster.ready().await?;
+    }
+    Ok(())
+}

@@ -18,7 +18,7 @@ use wire::{
 };
 
 use super::{metric, on, stream::Watching};
-use crate::harness::{api::Api, cluster::Cluster, oracle::Kind, wait};
+use crate::harness::{api::Api, cluster::Cluster, oracle::Kind, reference, wait};
 
 const KEYS: [&str; 6] = ["a", "ab", "abc", "b", "b\0", "c"];
 const ENDS: [&str; 6] = ["", "", "\0", "b", "c", "d"];
@@ -232,7 +232,7 @@ fn watch_responses_match_stock_etcd() {
     let clusters = runtime
         .block_on(async {
             let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
-            anyhow::Ok([ours, Cluster::start(Kind::Real35, 1, &[]).await?])
+            anyhow::Ok([ours, Cluster::start(reference::kind(), 1, &[]).await?])
         })
         .expect("both servers start");
     let config = Config { cases: 30, max_shrink_iters: 60, ..Config::default() };
@@ -286,7 +286,7 @@ fn odd_requests() -> Vec<RequestUnion> {
 async fn odd_requests_are_answered_as_by_both_versions() -> Result<()> {
     let clusters = [
         Cluster::start(Kind::Ours, 1, &[]).await?,
-        Cluster::start(Kind::Real35, 1, &[]).await?,
+        Cluster::start(reference::kind(), 1, &[]).await?,
         Cluster::start(Kind::Real34, 1, &[]).await?,
     ];
     let mut sides = Vec::new();
@@ -331,9 +331,9 @@ async fn odd_requests_are_answered_as_by_both_versions() -> Result<()> {
 
 /// 3.4 creates such a watcher.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_negative_start_revision_is_refused_as_by_3_5() -> Result<()> {
+async fn a_negative_start_revision_is_refused_as_by_stock_etcd() -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
-    let real = Cluster::start(Kind::Real35, 1, &[]).await?;
+    let real = Cluster::start(reference::kind(), 1, &[]).await?;
     let (mut ours, mut real) = (Side::new(&ours).await?, Side::new(&real).await?);
     for side in [&mut ours, &mut real] {
         for start_revision in [-1, -9, i64::MIN] {
@@ -349,7 +349,7 @@ async fn a_negative_start_revision_is_refused_as_by_3_5() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_revision_comes_in_the_same_fragments() -> Result<()> {
     let mut shapes = Vec::new();
-    for kind in [Kind::Ours, Kind::Real35] {
+    for kind in [Kind::Ours, reference::kind()] {
         let cluster = Cluster::start(kind, 1, &["--max-request-bytes=100000"]).await?;
         let mut api = cluster.nodes[0].api()?;
         let stream = Watching::open(&api, false);

@@ -10,7 +10,7 @@ use crate::harness::{
     cluster::Cluster,
     ctl::{self, Running},
     oracle::{Kind, Version},
-    wait,
+    reference, wait,
 };
 
 /// Masks the values that may differ between clusters.
@@ -105,7 +105,7 @@ async fn outputs(version: Version, kind: Kind) -> Result<Vec<String>> {
 async fn watch_output_matches_stock_etcd() -> Result<()> {
     for version in Version::ALL {
         let ours = outputs(version, Kind::Ours).await?;
-        let real = outputs(version, Kind::Real35).await?;
+        let real = outputs(version, reference::kind()).await?;
         assert_eq!(ours, real, "etcdctl {version:?}");
     }
     Ok(())

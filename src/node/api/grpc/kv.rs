@@ -51,7 +51,10 @@ impl KvService {
     }
 
     fn limits(&self) -> validate::Limits {
-        validate::Limits { max_txn_ops: self.server.config().max_txn_ops, checks_sort_options: self.server.version() >= NodeVersion::V3_6 }
+        validate::Limits {
+            max_txn_ops: self.server.config().max_txn_ops,
+            checks_sort_options: self.server.version() >= NodeVersion::V3_6,
+        }
     }
 
     async fn read_txn(
