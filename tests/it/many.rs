@@ -23,6 +23,7 @@ mod hooks;
 mod hosts;
 mod interrupted;
 mod killed;
+mod kubernetes;
 mod left_behind;
 mod matrix;
 mod pause;
