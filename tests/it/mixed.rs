@@ -1,8 +1,14 @@
 //! Clusters that mix stock etcd and etcd-node. Every member takes writes, and all have the same
 //! `HashKV`.
 
+mod auth;
+mod churn;
+mod faults;
 mod our_log;
+mod partition;
+mod rig;
 pub(crate) mod snapshots;
+mod upgrade;
 
 use anyhow::Result;
 

@@ -47,7 +47,7 @@ pub(crate) async fn lags_behind_in(cluster: &mut Cluster, entries: usize) -> Res
 }
 
 /// Writes from many concurrent clients, each to its own keys.
-async fn write(node: &Node, prefix: &str, entries: usize) -> Result<()> {
+pub(super) async fn write(node: &Node, prefix: &str, entries: usize) -> Result<()> {
     const CLIENTS: usize = 50;
     let mut clients = Vec::new();
     for client in 0..CLIENTS {

@@ -1,5 +1,5 @@
 //! The clients that produce a history: writers that add keys, and a register with one writer and
-//! two readers. They run on the operator's machine and rotate through all members.
+//! two readers. They rotate through all members.
 
 use std::{
     collections::BTreeMap,
@@ -56,15 +56,19 @@ impl Hosts {
     pub(crate) fn clients(&self) -> Clients {
         let shared = Arc::new(Shared::default());
         let (seen, urls) = (Arc::clone(&shared), self.urls());
-        let thread = self.network.on(OPERATOR, move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(run(&seen, &urls))
-        });
+        let thread = self.network.on(OPERATOR, move || run_blocking(&seen, &urls));
         Clients { shared, thread }
     }
 }
 
 impl Clients {
+    /// Starts clients of members on loopback, which run until they are stopped.
+    pub(crate) fn start(urls: Vec<String>) -> Self {
+        let shared = Arc::new(Shared::default());
+        let seen = Arc::clone(&shared);
+        Self { shared, thread: std::thread::spawn(move || run_blocking(&seen, &urls)) }
+    }
+
     /// Number of writes acknowledged so far.
     pub(crate) fn written(&self) -> usize {
         self.shared.writes.lock().len()
@@ -101,6 +105,11 @@ impl Clients {
         self.shared.is_lost.store(true, Ordering::SeqCst);
         self.end()
     }
+}
+
+fn run_blocking(shared: &Arc<Shared>, urls: &[String]) -> Result<History> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(run(shared, urls))
 }
 
 async fn run(shared: &Arc<Shared>, urls: &[String]) -> Result<History> {

@@ -1,0 +1,93 @@
+//! Partitions a cluster on loopback. Each member's advertised peer port is a proxy, which closes the
+//! connections to and from the isolated member.
+
+use std::io;
+
+use anyhow::Result;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    sync::watch,
+    task::JoinSet,
+};
+
+use crate::harness::{cluster::Node, ports::Port};
+
+/// The proxies of one cluster. Dropping this stops them.
+#[derive(Debug, Default)]
+pub(super) struct Proxies {
+    /// The peer URL of the isolated member.
+    isolated: watch::Sender<Option<String>>,
+    listeners: JoinSet<()>,
+    ports: Vec<Port>,
+}
+
+impl Proxies {
+    /// Moves a node's peer listener behind a proxy. Call this before its first start.
+    pub(super) async fn insert(&mut self, node: &mut Node) -> Result<()> {
+        let (url, port) = (node.peer_url(), Port::take()?);
+        let listener = TcpListener::bind(url.trim_start_matches("http://")).await?;
+        node.set_flag("--listen-peer-urls", &port.url());
+        let (target, isolated) = (port.number(), self.isolated.subscribe());
+        self.ports.push(port);
+        self.listeners.spawn(async move {
+            let mut connections = JoinSet::new();
+            while let Ok((caller, _)) = listener.accept().await {
+                connections.spawn(forward(caller, target, url.clone(), isolated.clone()));
+                while connections.try_join_next().is_some() {}
+            }
+        });
+        Ok(())
+    }
+
+    /// Blocks raft traffic to and from a node. Clients still reach it.
+    pub(super) fn isolate(&self, node: &Node) {
+        self.isolated.send_replace(Some(node.peer_url()));
+    }
+
+    pub(super) fn heal(&self) {
+        self.isolated.send_replace(None);
+    }
+}
+
+/// Forwards a connection until it ends, or until one of its members is isolated.
+async fn forward(
+    mut caller: TcpStream,
+    target: u16,
+    url: String,
+    mut isolated: watch::Receiver<Option<String>>,
+) -> io::Result<()> {
+    let mut callee = TcpStream::connect(("127.0.0.1", target)).await?;
+    caller.set_nodelay(true)?;
+    callee.set_nodelay(true)?;
+    let (mut requests, mut to_caller) = caller.split();
+    let (mut responses, mut to_callee) = callee.split();
+    let send = async {
+        let (mut ends, mut buffer) = (vec![url], vec![0; 1 << 16]);
+        loop {
+            let count = tokio::select! {
+                count = requests.read(&mut buffer) => count?,
+                _ = isolated.wait_for(|it| it.as_ref().is_some_and(|it| ends.contains(it))) => 0,
+            };
+            // A probe may precede the first raft request on a connection.
+            if ends.len() == 1 {
+                ends.extend(sender(&buffer[..count]));
+            }
+            let is_cut = isolated.borrow().as_ref().is_some_and(|it| ends.contains(it));
+            if count == 0 || is_cut {
+                return io::Result::Ok(());
+            }
+            to_callee.write_all(&buffer[..count]).await?;
+        }
+    };
+    tokio::select! {
+        sent = send => sent,
+        received = tokio::io::copy(&mut responses, &mut to_caller) => received.map(drop),
+    }
+}
+
+/// The peer URL that a raft request names as its origin.
+fn sender(request: &[u8]) -> Option<String> {
+    let text = String::from_utf8_lossy(request).to_lowercase();
+    text.lines().find_map(|line| line.strip_prefix("x-peerurls: ")).map(str::to_owned)
+}
