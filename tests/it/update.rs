@@ -231,7 +231,7 @@ fn versions_that_etcd_does_not_allow_are_refused() -> Result<()> {
 /// Follows upstream's upgrade notes, even if the cluster was stopped first.
 #[test]
 fn unsafe_upgrade_is_rejected() -> Result<()> {
-    // `etcd-node` is a 3.5 that only a stock 3.5 can replace.
+    // `etcd-node` runs as 3.5 here, so only a stock 3.5 can replace it.
     let managed = Managed::new(3, &spec(&oracle::server(Kind::Ours)?, ""))?;
     ensure!(managed.run(&["apply", "cluster.toml"])?.code == 0);
     let before = pids(&managed)?;
@@ -240,7 +240,7 @@ fn unsafe_upgrade_is_rejected() -> Result<()> {
     let is_refused = || {
         let said = managed.run(&["apply", "cluster.toml"])?;
         let text = format!("{said:?}");
-        let is_named = text.contains(&phrases::update::switch_to_stock("3.5.32"));
+        let is_named = text.contains(&phrases::update::switch_to_stock("3.5"));
         ensure!(said.code == 5 && is_named, "{text}");
         Ok(())
     };

@@ -4,6 +4,7 @@
 mod additions;
 mod directories;
 mod discovery;
+mod etcd_version;
 mod lifecycle;
 mod range_stream;
 mod settings;

@@ -129,6 +129,18 @@ fn two_clusters_with_one_token_are_adopted_separately() -> Result<()> {
 }
 
 #[test]
+fn soak_etcd_node_is_adopted_with_its_version() -> Result<()> {
+    let mut site = Site::new(1, Version::V37)?;
+    site.etcd = oracle::server(oracle::Kind::Ours)?;
+    site.hosts.allow = format!("binaries = \"{}\"", site.etcd.display());
+    site.daemon(15, &format!("$ETCD {} --etcd-version 3.7", alone("main", 2379)))?;
+    let status = site.adopt("main.toml", "--endpoints http://127.0.0.1:2379")?;
+    assert_eq!(status["members"][0]["version"], base::versions::NodeVersion::V3_7.full());
+    ensure!(environment(&status)?.contains("ETCD_ETCD_VERSION=3.7"));
+    Ok(())
+}
+
+#[test]
 fn a_cluster_with_passwords_is_adopted_with_a_working_login_only() -> Result<()> {
     let site = Site::new(1, Version::V37)?;
     site.shell(15, "printf 'data-dir: %s/main\\nbcrypt-cost: 4\\n' $DISK >$DISK/etcd.yml")?;

@@ -13,6 +13,8 @@ pub(crate) const ENABLE_DOWNGRADE: &str = "enable the downgrade";
 pub(crate) const CANCEL_DOWNGRADE: &str = "cancel the downgrade";
 pub(crate) const HASHES_COMPARED: &str = "hashes at revision";
 pub(crate) const NO_VERSION: &str = "did not print an etcd version";
+pub(crate) const NODE_TOO_OLD: &str = "is too old to run as etcd";
+pub(crate) const AGENT_TOO_OLD: &str = "is too old to read it";
 pub(crate) const BINARY_NOT_FOUND: &str = "binary not found";
 
 pub(crate) fn restart_and_watch(node: impl Display, time: impl Display) -> String {
