@@ -261,7 +261,7 @@ async fn ask(
     let Some(message) = first else {
         return Ok(Asked { messages: Box::pin(stream::empty()), headed: false });
     };
-    let rest = stream::unfold(values, async move |mut values| {
+    let rest = stream::unfold(values, move |mut values| async move {
         let text = values.next().await.ok().flatten()?;
         Some((encode(dialect, &method.input, &text).ok()?, values))
     });
