@@ -67,6 +67,7 @@ pub enum AgentState {
 
 /// All facts about one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts that agents exchange")]
 pub struct NodeObservation {
     pub name: String,
     /// Its process, according to its shim's record.

@@ -24,8 +24,6 @@ use crate::{compat, probe::stock_directories};
 
 /// Timeout for `--version`.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
-/// A line prefix that only `etcd-node` prints.
-const OWN_MARK: &str = "etcd-node Version:";
 /// How long a failure is cached. Causes such as a missing user or a lack of memory go away without
 /// the file changing.
 const FAILURE_KEPT: Duration = Duration::from_secs(5);
@@ -48,11 +46,9 @@ struct Answer {
 /// The parsed output of `--version`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct VersionInfo {
-    /// The etcd version. `etcd-node` reports the one that it is compatible with.
+    /// The etcd version as printed, with any suffix. `etcd-node` prints its default one.
     version: String,
-    is_ours: bool,
-    reads_later_flags: bool,
-    has_version_setting: bool,
+    program: Program,
 }
 
 impl Programs {
@@ -79,7 +75,7 @@ impl Programs {
                 && permitted.is_ok()
                 && let Fact::Known(version_info) =
                     self.ask(spec.user.as_deref(), asks, &binary).await
-                && !version_info.is_ours
+                && !version_info.program.is_ours
             {
                 storage.unfit = Some(problem.to_string());
             }
@@ -89,7 +85,7 @@ impl Programs {
             {
                 if permitted.is_ok() && depends_on_build(node, seen) {
                     let answer = self.ask(spec.user.as_deref(), asks, &binary).await;
-                    seen.reads_later_flags = answer.known().map(|it| it.reads_later_flags);
+                    seen.reads_later_flags = answer.known().map(|it| it.program.reads_later_flags);
                 }
                 continue;
             }
@@ -101,12 +97,12 @@ impl Programs {
                 (Ok(()), Err(error)) => Fact::Unknown(error.to_string()),
                 (Ok(()), Ok(_)) => self.ask(spec.user.as_deref(), asks, &binary).await,
             };
-            let ours = version_info.known().filter(|it| it.is_ours);
-            seen.reads_later_flags = ours.map(|it| it.reads_later_flags);
-            seen.has_version_setting = ours.is_some_and(|it| it.has_version_setting);
+            let ours = version_info.known().filter(|it| it.program.is_ours);
+            seen.reads_later_flags = ours.map(|it| it.program.reads_later_flags);
+            seen.has_version_setting = ours.is_some_and(|it| it.program.has_version_setting);
             (seen.program, seen.is_program_ours) = match version_info {
                 Fact::Known(version_info) => {
-                    (Fact::Known(version_info.version), version_info.is_ours)
+                    (Fact::Known(version_info.version), version_info.program.is_ours)
                 }
                 Fact::Unknown(why) => (Fact::Unknown(why), false),
             };
@@ -117,7 +113,7 @@ impl Programs {
     /// must have checked that it may be run as `user`.
     pub(crate) async fn is_ours(&self, user: Option<&str>, binary: &Path) -> Option<bool> {
         match self.ask(user, true, binary).await {
-            Fact::Known(version_info) => Some(version_info.is_ours),
+            Fact::Known(version_info) => Some(version_info.program.is_ours),
             Fact::Unknown(_) => None,
         }
     }
@@ -138,7 +134,7 @@ impl Programs {
             && let Fact::Known(version_info) =
                 self.ask(run.launch.user.as_deref(), asks, &run.launch.binary).await
         {
-            run.is_trust_replaced = !version_info.is_ours;
+            run.is_trust_replaced = !version_info.program.is_ours;
         }
     }
 
@@ -198,14 +194,7 @@ fn attributes_ns(path: &Path) -> i128 {
 
 /// Parses output such as `etcd Version: 3.5.1`.
 fn parse_version(text: &str) -> Option<VersionInfo> {
-    let is_ours = text.lines().any(|line| line.trim().starts_with(OWN_MARK));
-    let program = Program::from_version_output(text);
-    Some(VersionInfo {
-        version: version_in(text)?,
-        is_ours,
-        reads_later_flags: program.is_some_and(|it| it.reads_later_flags),
-        has_version_setting: program.is_some_and(|it| it.has_version_setting),
-    })
+    Some(VersionInfo { version: version_in(text)?, program: Program::from_version_output(text)? })
 }
 
 #[cfg(test)]
@@ -217,9 +206,7 @@ mod tests {
         let version_info = |version: &str, is_ours| {
             Some(VersionInfo {
                 version: version.to_owned(),
-                is_ours,
-                reads_later_flags: false,
-                has_version_setting: false,
+                program: Program::parse(version, is_ours)?,
             })
         };
         let real = "etcd Version: 3.4.23\nGit SHA: Not provided\nGo Version: go1.19\n";
@@ -227,7 +214,7 @@ mod tests {
         let ours = "etcd Version: 3.5.21\netcd-node Version: 0.1.0\nImplementation: Rust\n";
         assert_eq!(parse_version(ours), version_info("3.5.21", true));
         let later = format!("{ours}{}\n", base::versions::LATER_FLAGS_LINE);
-        assert!(parse_version(&later).unwrap().reads_later_flags);
+        assert!(parse_version(&later).unwrap().program.reads_later_flags);
         assert_eq!(parse_version("etcdctl version: 3.5.1"), None);
         assert_eq!(parse_version("etcd Version: unknown"), None);
     }
