@@ -28,6 +28,7 @@ pub enum NodeVersion {
 
 /// A server binary: stock etcd, or `etcd-node` with the version that it is compatible with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a line of `--version`")]
 pub struct Program {
     pub version: Version,
     /// Whether it is `etcd-node`.
@@ -37,6 +38,8 @@ pub struct Program {
     pub reads_later_flags: bool,
     /// Whether it is an `etcd-node` that has `--etcd-version`.
     pub has_version_setting: bool,
+    /// Whether it is an `etcd-node` that converts data directories from and to stock etcd.
+    pub converts: bool,
 }
 
 /// The line in the output of `--version` that announces [`Program::reads_later_flags`].
@@ -44,6 +47,9 @@ pub const LATER_FLAGS_LINE: &str = "Accepted Flags: etcd 3.5 to 3.7";
 
 /// The line in the output of `--version` that announces [`Program::has_version_setting`].
 pub const VERSION_SETTING_LINE: &str = "Selectable Versions: etcd 3.5 to 3.7";
+
+/// The line in the output of `--version` that announces [`Program::converts`].
+pub const CONVERSION_LINE: &str = "Converts Data Directories: etcd 3.3 to 3.7";
 
 /// The environment variable of `--etcd-version`. etcd reserves `ETCD_VERSION`.
 pub const VERSION_SETTING_VARIABLE: &str = "ETCD_ETCD_VERSION";
@@ -210,6 +216,7 @@ impl Program {
         is_ours: true,
         reads_later_flags: true,
         has_version_setting: true,
+        converts: true,
     };
 
     /// This program when it follows `version`. A program without `--etcd-version` is unchanged.
@@ -221,7 +228,13 @@ impl Program {
     /// Returns stock etcd of this version.
     #[must_use]
     pub const fn stock(version: Version) -> Self {
-        Self { version, is_ours: false, reads_later_flags: false, has_version_setting: false }
+        Self {
+            version,
+            is_ours: false,
+            reads_later_flags: false,
+            has_version_setting: false,
+            converts: false,
+        }
     }
 
     /// Builds a program from a version such as `3.5.1`. An `etcd-node` counts as an earlier build.
@@ -239,6 +252,7 @@ impl Program {
         Some(Self {
             reads_later_flags: is_ours && after(LATER_FLAGS_LINE).is_some(),
             has_version_setting: is_ours && after(VERSION_SETTING_LINE).is_some(),
+            converts: is_ours && after(CONVERSION_LINE).is_some(),
             ..program
         })
     }
@@ -303,7 +317,8 @@ mod tests {
             Program::from_version_output(&format!("{earlier}{LATER_FLAGS_LINE}\n")).unwrap();
         assert!(later.reads_later_flags && !later.has_version_setting);
         let ours =
-            format!("{earlier}{LATER_FLAGS_LINE}\n{VERSION_SETTING_LINE}\n").replace("21", "32");
+            format!("{earlier}{LATER_FLAGS_LINE}\n{VERSION_SETTING_LINE}\n{CONVERSION_LINE}\n")
+                .replace("21", "32");
         assert_eq!(Program::from_version_output(&ours), Some(Program::OURS));
         let stock = Program::from_version_output("etcd Version: 3.4.23\nGit SHA: x\n").unwrap();
         assert_eq!(stock.to_string(), "etcd 3.4.23");

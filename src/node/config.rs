@@ -14,13 +14,18 @@ mod traces;
 mod urls;
 
 use std::{
+    collections::BTreeMap,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 pub use base::flags::Refusal;
-use base::flags::{self, Given};
+use base::{
+    flags::{self, Given},
+    versions::{NodeVersion, Program},
+};
 use peer::Timeouts;
+use state::membership::LEARNERS_MAX;
 
 pub(crate) use self::traces::endpoint as traces_endpoint;
 pub use self::{
@@ -253,6 +258,14 @@ impl Config {
 
 fn settings(given: &Given, name: &str, notes: &mut Vec<String>) -> Result<Settings, Refusal> {
     let (heartbeat, election) = timing(given)?;
+    let etcd_version = given.text("etcd-version").parse().ok();
+    let max_learners = size(given.unsigned("max-learners"));
+    if max_learners != LEARNERS_MAX && etcd_version < Some(NodeVersion::V3_6) {
+        notes.push(
+            "--max-learners has no effect: the limit is 1 until the cluster version is 3.6"
+                .to_owned(),
+        );
+    }
     let backend = backend::Options {
         flush_interval: given.duration_or("backend-batch-interval", Duration::from_millis(100)),
         flush_rows: match given.unsigned("backend-batch-limit") {
@@ -266,10 +279,11 @@ fn settings(given: &Given, name: &str, notes: &mut Vec<String>) -> Result<Settin
         name: name.to_owned(),
         client_urls: given.urls("advertise-client-urls"),
         peer_urls: given.urls("initial-advertise-peer-urls"),
-        etcd_version: given.text("etcd-version").parse().ok(),
+        etcd_version,
+        max_learners,
         heartbeat,
         election,
-        snapshot_count: given.unsigned("snapshot-count"),
+        snapshot_count: by_version(given, "snapshot-count"),
         strict_reconfig: given.switch("strict-reconfig-check"),
         catch_up_entries: given.unsigned("experimental-snapshot-catchup-entries"),
         max_snapshots: size(given.unsigned("max-snapshots")),
@@ -293,6 +307,17 @@ fn settings(given: &Given, name: &str, notes: &mut Vec<String>) -> Result<Settin
         lease_questions: port::admission::LEASE_QUESTIONS_MIN,
         awaits_restore: None,
     })
+}
+
+/// Returns the value of an integer flag whose default depends on the version.
+fn by_version(given: &Given, name: &str) -> BTreeMap<NodeVersion, u64> {
+    let value = |version| {
+        let flag = flags::setting(name).filter(|_| !given.has(name));
+        let default =
+            flag.and_then(|it| Program::OURS.following(version).default_of(it).parse().ok());
+        (version, default.unwrap_or_else(|| given.unsigned(name)))
+    };
+    NodeVersion::ALL.into_iter().map(value).collect()
 }
 
 const SLOW_REQUEST_DEFAULT: Duration = Duration::from_millis(300);

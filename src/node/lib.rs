@@ -22,6 +22,7 @@ pub mod auth;
 pub mod config;
 pub mod discovery;
 mod expiry;
+mod following;
 pub mod logging;
 pub mod managed;
 pub mod restore;
@@ -31,14 +32,7 @@ pub mod startup;
 pub mod traces;
 mod watch;
 
-/// The etcd release whose behaviour this member claims: a compatibility level, not our version.
-pub const VERSION: &str = base::versions::NodeVersion::V3_5.full();
-
-/// The schema of the snapshots that this member writes, which etcd 3.6 calls the storage version.
-/// It is only reported: as in 3.5, no row records it.
-const STORAGE_VERSION: &str = "3.5.0";
-
-/// [`VERSION`], parsed.
+/// The version to which a restore lowers newer version rows.
 fn own_version() -> semver::Version {
-    semver::Version::parse(VERSION).expect("our version is X.Y.Z: a test says so")
+    semver::Version::new(3, 5, 0)
 }

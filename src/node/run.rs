@@ -115,7 +115,7 @@ pub fn run(config: &Config, notes: &[String], signals: &Signals) -> Result<Ended
 
 fn announce(config: &Config, notes: &[String]) {
     tracing::info!(
-        etcd_version = crate::VERSION,
+        etcd_version = config.settings.etcd_version.map(base::versions::NodeVersion::full),
         etcd_node_version = env!("CARGO_PKG_VERSION"),
         name = config.settings.name,
         data_dir = %config.data_dir.display(),

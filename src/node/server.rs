@@ -60,7 +60,7 @@ use disk::Disk;
 use parking_lot::Mutex;
 use peer::{Transport, fetch::Fetcher};
 use state::{Alarms, Kv, Lessor, Membership, quota::Quota};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use wire::etcdserverpb::ResponseHeader;
 
 pub use self::{
@@ -80,6 +80,10 @@ pub struct Server {
     settings: Settings,
     member: MemberId,
     cluster: ClusterId,
+    /// [`Parts::version`].
+    initial_version: NodeVersion,
+    /// Notified by the apply thread when the cluster version or the downgrade state changes.
+    versions_changed: Notify,
     clock: Arc<dyn Clock>,
     disk: Arc<dyn Disk>,
     snap_dir: PathBuf,
@@ -239,21 +243,31 @@ impl Server {
         *header = Some(filled);
     }
 
-    /// The version of etcd that this member reports and follows.
+    /// The version of etcd that this member reports and follows. Without `--etcd-version`, it rises
+    /// with the cluster version, and falls only at a restart.
     pub fn version(&self) -> NodeVersion {
-        self.settings.etcd_version.unwrap_or(NodeVersion::V3_5)
+        self.settings.etcd_version.unwrap_or_else(|| {
+            let cluster = self.membership.cluster_release().map(NodeVersion::nearest);
+            cluster.map_or(self.initial_version, |cluster| cluster.max(self.initial_version))
+        })
     }
 
-    /// The schema of this member's snapshots, such as `3.6.0`. `None` until it is known.
+    /// The schema of this member's snapshots, such as `3.6.0`. A store without a storage version
+    /// counts as 3.5. `None` while a member of 3.6 or later waits for the first cluster version.
     pub fn storage_version(&self) -> Option<String> {
-        self.membership.cluster_version().map(|_| crate::STORAGE_VERSION.to_owned())
+        let is_decided =
+            self.version() == NodeVersion::V3_5 || self.membership.cluster_release().is_some();
+        let stored = self.membership.storage_version();
+        let release = stored.or_else(|| is_decided.then_some(NodeVersion::V3_5.release()))?;
+        Some(format!("{release}.0"))
     }
 
     /// `{"etcdserver":"3.5.32","etcdcluster":"3.5.0","storage":"3.5.0"}`.
     pub fn version_json(&self) -> String {
         let cluster = self.membership.cluster_version();
         let cluster = cluster.unwrap_or_else(|| "not_decided".to_owned());
-        let (server, storage) = (crate::VERSION, crate::STORAGE_VERSION);
+        let storage = self.storage_version().unwrap_or_else(|| "unknown".to_owned());
+        let server = self.version().full();
         format!(r#"{{"etcdserver":"{server}","etcdcluster":"{cluster}","storage":"{storage}"}}"#)
     }
 

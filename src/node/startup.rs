@@ -21,7 +21,7 @@ mod store;
 
 use std::{borrow::Cow, sync::Arc};
 
-use base::{Clock, ClusterId, Index, MemberId, Term};
+use base::{Clock, ClusterId, Index, MemberId, Term, versions::NodeVersion};
 use consensus::Durable;
 use datadir::Layout;
 use disk::{Disk, DiskLock};
@@ -71,6 +71,8 @@ pub struct Started {
 struct Begun {
     member: MemberId,
     cluster: ClusterId,
+    /// The version that the member follows.
+    version: NodeVersion,
     durable: Durable,
     opened: store::Opened,
     remotes: Vec<(MemberId, Vec<String>)>,
@@ -145,11 +147,13 @@ pub async fn start(config: &Config, around: &Surroundings) -> Result<Started, St
         managed.formed()?;
     }
     start.note_running();
+    tracing::info!(etcd_version = begun.version.full(), "following this version of etcd");
     let parts = Parts {
         disk: Arc::clone(&around.disk),
         clock: Arc::clone(&around.clock),
         member: begun.member,
         cluster: begun.cluster,
+        version: begun.version,
         snap_dir: layout.snap.clone(),
         backend: begun.opened.backend,
         machine: begun.opened.machine,

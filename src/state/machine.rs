@@ -4,11 +4,12 @@
 mod apply;
 mod auth;
 mod configuration;
+mod versions;
 
 use std::sync::Arc;
 
 use backend::{Backend, Bucket};
-use base::{ClusterId, Index, MemberId, Term};
+use base::{ClusterId, Index, MemberId, Term, versions::Release};
 use bytes::Bytes;
 use wire::{
     etcdserverpb::{
@@ -16,7 +17,7 @@ use wire::{
         LeaseGrantResponse, LeaseRevokeResponse, PutResponse, RangeResponse, ResponseHeader,
         TxnResponse,
     },
-    raftpb::{ConfChange, Entry},
+    raftpb::Entry,
 };
 
 use crate::{
@@ -25,7 +26,7 @@ use crate::{
     error::{ApiError, StateError},
     kv::{Kv, Store, write::Writer},
     lease::{LeaseChange, LeaseOptions, Lessor},
-    membership::{self, Membership, Roster},
+    membership::{Membership, Roster},
     quota::Quota,
     v2::{self, V2Error},
 };
@@ -77,6 +78,11 @@ pub struct Machine {
     moved: bool,
     /// Size of the backend when the batch began.
     size_bytes: u64,
+    /// See [`Machine::with_learners_max`].
+    learners_max: usize,
+    obsolete: versions::Obsolete,
+    /// See [`Machine::needs_alignment`].
+    is_aligned: bool,
 }
 
 /// Returns whether a client on this member is waiting for the request with the given ID. If not,
@@ -134,6 +140,7 @@ pub enum Response {
 struct Opened {
     store: Arc<Store>,
     roster: Roster,
+    storage_version: Option<Release>,
     consistent: Index,
     term: Term,
 }
@@ -152,6 +159,7 @@ impl Opened {
         Ok(Self {
             store,
             roster: Roster::from_backend(backend)?,
+            storage_version: versions::stored_version(backend)?,
             consistent: Index::new(meta_number(backend, CONSISTENT_INDEX)?),
             term: Term::new(meta_number(backend, TERM)?),
         })
@@ -183,6 +191,7 @@ impl Machine {
         let opened = Opened::read(&backend, &lessor, &alarms, &auth)?;
         let membership = Membership::default();
         membership.publish(opened.roster.clone());
+        membership.publish_storage_version(opened.storage_version);
         Ok(Self {
             kv: Arc::new(Kv::new(Arc::clone(&opened.store))),
             membership: Arc::new(membership),
@@ -202,6 +211,9 @@ impl Machine {
             applied: Index::new(0),
             lease_changes: Vec::new(),
             moved: false,
+            learners_max: usize::MAX,
+            obsolete: versions::Obsolete::default(),
+            is_aligned: false,
         })
     }
 
@@ -230,6 +242,8 @@ impl Machine {
         self.stored_roster = opened.roster;
         (self.consistent, self.term) = (opened.consistent, opened.term);
         (self.applied, self.moved) = (Index::new(0), false);
+        self.membership.publish_storage_version(opened.storage_version);
+        self.is_aligned = false;
         Ok(())
     }
 
@@ -242,6 +256,7 @@ impl Machine {
         self.roster = Roster::from_v2(&store)?;
         self.roster.downgrade.clone_from(&self.stored_roster.downgrade);
         self.v2 = store;
+        self.adopt_stored_version()?;
         let mut visible = self.stored_roster.clone();
         if visible.members.is_empty() {
             visible = self.roster.clone();
@@ -263,14 +278,6 @@ impl Machine {
     #[must_use]
     pub fn consistent_term(&self) -> Term {
         self.term
-    }
-
-    /// Checks a configuration change against the membership as of the last applied entry.
-    ///
-    /// # Errors
-    /// Returns etcd's error for the client.
-    pub fn validate_conf_change(&self, change: &ConfChange) -> Result<(), ApiError> {
-        membership::check(&self.roster, change).map(drop)
     }
 
     /// Marks an entry as applied without executing it. Used to build a copy of the state with

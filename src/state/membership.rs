@@ -11,7 +11,7 @@ mod roster;
 
 use std::sync::Arc;
 
-use base::MemberId;
+use base::{MemberId, versions::Release};
 use parking_lot::RwLock;
 
 pub use self::{
@@ -20,17 +20,18 @@ pub use self::{
     projection::{Projection, describe},
 };
 pub(crate) use self::{
-    change::{Changer, check, check_version},
+    change::{Changer, check, check_version, v2_store_of},
     roster::Roster,
 };
 
-/// The maximum number of learners in a cluster.
+/// The maximum number of learners while the cluster version is below 3.6.
 pub const LEARNERS_MAX: usize = 1;
 
 /// The membership as readers see it.
 #[derive(Debug, Default)]
 pub struct Membership {
     current: RwLock<Arc<Roster>>,
+    storage_version: RwLock<Option<Release>>,
 }
 
 impl Membership {
@@ -40,6 +41,10 @@ impl Membership {
 
     pub(crate) fn publish(&self, roster: Roster) {
         *self.current.write() = Arc::new(roster);
+    }
+
+    pub(crate) fn publish_storage_version(&self, version: Option<Release>) {
+        *self.storage_version.write() = version;
     }
 
     /// All members, by id.
@@ -83,6 +88,18 @@ impl Membership {
     #[must_use]
     pub fn cluster_version(&self) -> Option<String> {
         self.current.read().version.clone()
+    }
+
+    /// [`Membership::cluster_version`], parsed.
+    #[must_use]
+    pub fn cluster_release(&self) -> Option<Release> {
+        self.current.read().release()
+    }
+
+    /// Returns the storage version in this member's backend. Only 3.6 and later record one.
+    #[must_use]
+    pub fn storage_version(&self) -> Option<Release> {
+        *self.storage_version.read()
     }
 
     /// Returns the target version of a downgrade in progress.

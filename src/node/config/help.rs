@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use base::{
     flags::{self, Flag, Gate, Section},
-    versions::{LATER_FLAGS_LINE, Program, VERSION_SETTING_LINE},
+    versions::{CONVERSION_LINE, LATER_FLAGS_LINE, Program, VERSION_SETTING_LINE},
 };
 
 use super::disposition::{self, Disposition};
@@ -12,7 +12,7 @@ use super::disposition::{self, Disposition};
 /// Returns the output of `--help`: every flag, with the reason if it is ignored or refused.
 #[must_use]
 pub fn help() -> String {
-    let mut text = "Usage:\n\n  etcd-node [flags]\n    Start an etcd server.\n\n  etcd-node --version\n    Show the version.\n\n  etcd-node -h | --help\n    Show this text.\n\n  etcd-node inspect [--json] [--wal-dir DIR] [--hash-at REVISION] DATA-DIR\n    Report the contents and integrity of a stopped member's data directory, without modifying it.\n\n  etcd-node restore [flags] SOURCE\n    Create a data directory from a backup or a stopped member. See etcd-node restore --help.\n\n  etcd-node image [flags]\n    Write a stopped member's complete state to a backup file. See etcd-node image --help.\n\n  etcd-node --config-file FILE\n    Read all settings from a YAML file. Other flags and ETCD_ variables are ignored.\n\nEach flag has an environment variable: --data-dir is ETCD_DATA_DIR.\nEM_CLIENT_MEMORY_MIB limits the memory held for all clients. The default is half of the machine's memory.\n".to_owned();
+    let mut text = "Usage:\n\n  etcd-node [flags]\n    Start an etcd server.\n\n  etcd-node --version\n    Show the version.\n\n  etcd-node -h | --help\n    Show this text.\n\n  etcd-node inspect [--json] [--wal-dir DIR] [--hash-at REVISION] DATA-DIR\n    Report the contents and integrity of a stopped member's data directory, without modifying it.\n\n  etcd-node restore [flags] SOURCE\n    Create a data directory from a backup or a stopped member. See etcd-node restore --help.\n\n  etcd-node image [flags]\n    Write a stopped member's complete state to a backup file. See etcd-node image --help.\n\n  etcd-node export [flags]\n    Convert a stopped member's data directory for stock etcd. See etcd-node export --help.\n\n  etcd-node --config-file FILE\n    Read all settings from a YAML file. Other flags and ETCD_ variables are ignored.\n\nEach flag has an environment variable: --data-dir is ETCD_DATA_DIR.\nEM_CLIENT_MEMORY_MIB limits the memory held for all clients. The default is half of the machine's memory.\n".to_owned();
     let mut section: Option<Section> = None;
     for flag in flags::of_ours() {
         if section != Some(flag.section) {
@@ -76,7 +76,7 @@ fn support(disposition: Disposition) -> String {
 /// Generates docs/flags.md.
 #[cfg(test)]
 fn flags_page() -> String {
-    let mut text = "# Flags of etcd-node\n\nGenerated from the flag table with `UPDATE_EXPECT=1 cargo nextest run -p node flags_page`. `etcd-node --help` prints the same information.\n\nThis page lists every flag and [feature gate](#feature-gates) of etcd 3.5.21, 3.6 and 3.7. The defaults are those of 3.5. A setting with several names accepts any of them, but not two different values.\n\n- *Served*: the flag works as in etcd.\n- *No effect*: the flag is accepted and ignored, and the log gives the reason.\n- *Refused*: the node does not start if the flag differs from its default.\n\nEach flag has an environment variable: `--data-dir` is `ETCD_DATA_DIR`. A file given with `--config-file` uses the flag names as keys.\n".to_owned();
+    let mut text = "# Flags of etcd-node\n\nGenerated from the flag table with `UPDATE_EXPECT=1 cargo nextest run -p node flags_page`. `etcd-node --help` prints the same information.\n\nThis page lists every flag and [feature gate](#feature-gates) of etcd 3.5.21, 3.6 and 3.7. The defaults are those of 3.5; see [Versions of etcd-node](node-versions.md) for `--etcd-version`. A setting with several names accepts any of them, but not two different values.\n\n- *Served*: the flag works as in etcd.\n- *No effect*: the flag is accepted and ignored, and the log gives the reason.\n- *Refused*: the node does not start if the flag differs from its default.\n\nEach flag has an environment variable: `--data-dir` is `ETCD_DATA_DIR`. A file given with `--config-file` uses the flag names as keys.\n".to_owned();
     let mut section: Option<Section> = None;
     for flag in flags::of_ours() {
         if section != Some(flag.section) {
@@ -108,7 +108,7 @@ fn flags_page() -> String {
 #[must_use]
 pub fn version() -> String {
     format!(
-        "etcd Version: {}\netcd-node Version: {}\nImplementation: Rust, of the etcd-manager project; the first line is the compatibility level\n{LATER_FLAGS_LINE}\n{VERSION_SETTING_LINE}\nOS/Arch: {}/{}\n",
+        "etcd Version: {}\netcd-node Version: {}\nImplementation: Rust, of the etcd-manager project; the first line is the compatibility level\n{LATER_FLAGS_LINE}\n{VERSION_SETTING_LINE}\n{CONVERSION_LINE}\nOS/Arch: {}/{}\n",
         Program::OURS.version,
         env!("CARGO_PKG_VERSION"),
         std::env::consts::OS,

@@ -107,6 +107,7 @@ impl Applier {
                 self.server.accounts.tokens.follow(event, self.server.clock.now());
             }
             Ok(Response::Version(version)) => self.announce_version(Some(version.clone())),
+            Ok(Response::Downgrade(_)) => self.server.versions_changed.notify_one(),
             _ => {}
         }
         if applied.request_id != 0 {
@@ -120,7 +121,35 @@ impl Applier {
         if version != self.announced_version {
             tracing::info!(cluster_version = version, "enabled capabilities for version");
             self.announced_version = version;
+            self.server.versions_changed.notify_one();
         }
+    }
+
+    /// Replaces obsolete entries with a snapshot, on disk and for joining members, and then updates
+    /// the storage version. A lowered storage version thus confirms that the log is safe too.
+    pub(super) fn follow_cluster_version(&mut self) -> Result<(), StateError> {
+        if self.index < self.machine.consistent_index().get() {
+            return Ok(());
+        }
+        let obsolete = self.machine.obsolete_through().get();
+        if obsolete > self.snapshot_index {
+            snapshot::save(self)?;
+        }
+        // Keep the last entry, as in `housekeeping`.
+        let through = obsolete.min(self.index.saturating_sub(1));
+        if through > self.compacted_log {
+            self.compacted_log = through;
+            self.server.raft.compact_log(Index::new(through));
+        }
+        if self.machine.needs_alignment() {
+            self.machine.align_backend()?;
+            if self.machine.withholds_v2_content() {
+                tracing::warn!(
+                    "etcd 3.6 has no API v2: this member's v2 keys and users are left out of the snapshots that it sends"
+                );
+            }
+        }
+        Ok(())
     }
 
     /// Once a leader applies the first entry of its term, it has applied everything that earlier
@@ -152,7 +181,9 @@ impl Applier {
             // A full channel means that a wake-up is already pending.
             self.server.compaction_wanted.try_send(()).unwrap_or_default();
         }
-        if self.index - self.snapshot_index > self.server.settings.snapshot_count {
+        self.follow_cluster_version()?;
+        let snapshot_count = self.server.settings.snapshot_count[&self.server.version()];
+        if self.index - self.snapshot_index > snapshot_count {
             snapshot::save(self)?;
         }
         // Keep at least one entry, or every lost message would cost the follower a snapshot.

@@ -15,7 +15,7 @@ impl Applier {
     /// Applies an `EntryConfChange` entry.
     pub(super) fn conf_change(&mut self, entry: &raftpb::Entry) -> Result<(), StateError> {
         let change = decode_change(entry)?;
-        let verdict = self.machine.validate_conf_change(&change);
+        let verdict = self.machine.validate_conf_change(entry, &change);
         let accepted = verdict.is_ok().then(|| change.clone());
         let Ok(conf_state) = self.server.raft.conf_change_applied(accepted) else {
             // The raft owner has stopped and has reported the reason.

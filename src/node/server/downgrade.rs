@@ -1,20 +1,19 @@
-//! Cluster downgrades, as in etcd 3.5. A target one minor version lower is recorded through the
-//! log. A client can cancel the downgrade, and the leader does so once all members report the
-//! target version.
+//! Cluster downgrades. A target one minor version lower is recorded through the log. From 3.6 on,
+//! the leader then lowers the cluster version (see `version`). A client can cancel the downgrade,
+//! and the leader does so once all members have reached the target.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
+use base::versions::{NodeVersion, Release};
 use semver::Version;
 use state::{ApiError, Response};
 use wire::{etcdserverpb::InternalRaftRequest, membershippb::DowngradeInfoSetRequest};
 
-use super::{Server, propose::mismatch};
+use super::{Server, propose::mismatch, version::INTERVAL};
 
 /// The first version that can decode a downgrade entry. An older member with one in its log could
 /// never start again.
 const FIRST_CAPABLE: Version = Version::new(3, 5, 0);
-/// Timeout for one member's response.
-const LIMIT: Duration = Duration::from_secs(4);
 
 impl Server {
     /// Checks that a downgrade to `target` is possible. Returns the cluster version.
@@ -39,7 +38,7 @@ impl Server {
         if self.membership.downgrade_target().is_some() {
             return Err(ApiError::DowngradeInProgress);
         }
-        Ok(text)
+        Ok(self.shown(text))
     }
 
     /// Enables a downgrade. Returns the cluster version, which has not changed yet.
@@ -56,14 +55,22 @@ impl Server {
     /// Cancels the downgrade. Returns the cluster version.
     ///
     /// # Errors
-    /// `NoInflightDowngrade`; as [`Server::propose`].
+    /// `NoInflightDowngrade`, only as version 3.5; as [`Server::propose`].
     pub async fn cancel_downgrade(&self) -> Result<String, ApiError> {
         self.linearizable_read().await?;
-        if self.membership.downgrade_target().is_none() {
+        if self.membership.downgrade_target().is_some() {
+            self.announce_downgrade(DowngradeInfoSetRequest::default()).await?;
+        } else if self.version() == NodeVersion::V3_5 {
             return Err(ApiError::NoInflightDowngrade);
         }
-        self.announce_downgrade(DowngradeInfoSetRequest::default()).await?;
-        self.membership.cluster_version().ok_or(ApiError::ClusterVersionUnavailable)
+        let version = self.membership.cluster_version();
+        version.map(|text| self.shown(text)).ok_or(ApiError::ClusterVersionUnavailable)
+    }
+
+    /// From 3.6 on, responses show the cluster version without its patch number.
+    fn shown(&self, version: String) -> String {
+        let short = Release::parse(&version).filter(|_| self.version() > NodeVersion::V3_5);
+        short.map_or(version, |release| release.to_string())
     }
 
     async fn announce_downgrade(&self, change: DowngradeInfoSetRequest) -> Result<(), ApiError> {
@@ -76,10 +83,14 @@ impl Server {
         }
     }
 
-    /// Whether every member reports `target` as the cluster version.
+    /// Whether every member runs `target`. For 3.4, which follows 3.5's protocol, it is enough that
+    /// every member reports it as the cluster version.
     async fn all_are_at(&self, target: &str) -> bool {
         if self.membership.cluster_version().as_deref() != Some(target) {
             return false;
+        }
+        if let Some(target) = Release::parse(target).filter(|it| *it >= Release::V3_5) {
+            return self.poll_versions(INTERVAL).await.all_are(target);
         }
         for member in self.membership.members() {
             if member.id != self.member && !self.is_at(&member.peer_urls, target).await {
@@ -91,7 +102,7 @@ impl Server {
 
     async fn is_at(&self, urls: &[String], target: &str) -> bool {
         for url in urls {
-            if let Ok(version) = self.fetcher.version(url, LIMIT).await {
+            if let Ok(version) = self.fetcher.version(url, INTERVAL).await {
                 return version.cluster == target;
             }
         }

@@ -71,7 +71,7 @@ impl Server {
         if standing == Standing::Voter && !rules::may_add_voter(&voters) {
             return Err(ApiError::NotEnoughStarted);
         }
-        if self.connected_long_enough(&voters) == voters.len() {
+        if rules::keeps_quorum_after_add(voters.len(), self.connected_long_enough(&voters)) {
             Ok(())
         } else {
             Err(ApiError::Unhealthy)

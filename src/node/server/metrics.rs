@@ -254,7 +254,7 @@ impl Server {
         page.gauge("etcd_server_is_learner", u64::from(learner));
         page.counter("etcd_server_leader_changes_seen_total", metrics.leader_changes.get());
         page.labelled_gauge("etcd_server_id", "server_id", &self.member.to_string());
-        page.labelled_gauge("etcd_server_version", "server_version", crate::VERSION);
+        page.labelled_gauge("etcd_server_version", "server_version", self.version().full());
         if let Some(version) = self.membership.cluster_version() {
             let minor = version.rsplit_once('.').map_or(version.as_str(), |(minor, _)| minor);
             page.labelled_gauge("etcd_cluster_version", "cluster_version", minor);

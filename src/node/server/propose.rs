@@ -120,8 +120,22 @@ impl Server {
         }
     }
 
-    /// Proposes a v2 request, which is how etcd publishes member attributes and the cluster
-    /// version.
+    /// Proposes this member's attributes or the cluster version. `--max-request-bytes` does not
+    /// apply.
+    ///
+    /// # Errors
+    /// As [`Server::propose`].
+    pub(super) async fn propose_own(
+        &self,
+        request: InternalRaftRequest,
+    ) -> Result<Response, ApiError> {
+        let id = self.ids.next();
+        let header = Some(RequestHeader { id, ..Default::default() });
+        let payload = InternalRaftRequest { header, ..request }.encode_to_vec();
+        self.propose_unlimited(id, payload.into()).await
+    }
+
+    /// Like [`Server::propose_own`], in the format that etcd 3.4 needs.
     ///
     /// # Errors
     /// As [`Server::propose`].
@@ -129,7 +143,10 @@ impl Server {
         let id = self.ids.next();
         let request =
             v2pb::Request { id, method: "PUT".to_owned(), path, val, ..Default::default() };
-        let payload: Bytes = request.encode_to_vec().into();
+        self.propose_unlimited(id, request.encode_to_vec().into()).await
+    }
+
+    async fn propose_unlimited(&self, id: u64, payload: Bytes) -> Result<Response, ApiError> {
         let propose = |server: &Self| server.raft.propose(payload.clone());
         match self.through_the_log(id, payload.len(), propose).await? {
             Outcome::Applied(result) => result,
@@ -187,7 +204,7 @@ impl Server {
 
     /// Holds a request back until there is a leader. In raft's queue it could be applied after its
     /// client has given up, and overwrite a newer write by that client.
-    async fn wait_for_leader(&self, bytes: usize) -> Result<(), ApiError> {
+    pub(super) async fn wait_for_leader(&self, bytes: usize) -> Result<(), ApiError> {
         let bytes = bytes.clamp(WAITING_BYTES_LEAST, WAITING_BYTES_MAX);
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         let room = self.leaderless.try_acquire_many(bytes);

@@ -1,6 +1,6 @@
 //! The server's settings, as validated values derived from the flags.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use base::versions::NodeVersion;
 use peer::Timeouts;
@@ -64,8 +64,10 @@ pub struct Settings {
     pub heartbeat: Duration,
     /// `--election-timeout`.
     pub election: Duration,
-    /// `--snapshot-count`: entries between two .snap files.
-    pub snapshot_count: u64,
+    /// `--snapshot-count`: entries between two .snap files, for every version.
+    pub snapshot_count: BTreeMap<NodeVersion, u64>,
+    /// `--max-learners`.
+    pub max_learners: usize,
     /// `--strict-reconfig-check`: refuse membership changes that endanger the quorum.
     pub strict_reconfig: bool,
     /// `--experimental-snapshot-catchup-entries`: entries kept in memory for slow followers; up to twice as

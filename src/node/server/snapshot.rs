@@ -38,7 +38,10 @@ impl Applier {
             );
             return Err(SnapshotError::new(text));
         }
-        let v2 = self.machine.v2_snapshot().map_err(|error| failed("write the v2 store", error))?;
+        let v2 = self
+            .machine
+            .v2_snapshot_to_send()
+            .map_err(|error| failed("write the v2 store", error))?;
         let view = self.server.backend.load().view();
         let view = view.map_err(|error| failed("open a view of the store", error))?;
         Ok(MergedState { v2, metadata: self.metadata(), view })
@@ -76,6 +79,7 @@ impl Applier {
         self.snapshot_index = index;
         self.compacted_log = index;
         self.follow_all();
+        self.follow_cluster_version()?;
         self.announce_version(server.membership.cluster_version());
         server.watches().applied();
         server.applied.send_replace(index);

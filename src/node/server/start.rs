@@ -10,7 +10,10 @@ use std::{
 
 use arc_swap::ArcSwap;
 use backend::Backend;
-use base::{Clock, ClusterId, MemberId, limits};
+use base::{
+    Clock, ClusterId, MemberId, limits,
+    versions::{NodeVersion, Version},
+};
 use consensus::{Config, ConsensusError, Durable, Raft};
 use crossbeam_channel::Receiver;
 use disk::Disk;
@@ -19,7 +22,7 @@ use peer::{
     Connector, SnapshotDirectory, Transport, TransportConfig, fetch::Fetcher, urls::PeerUrlError,
 };
 use state::{Machine, quota::Quota};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use wire::raftpb;
 
 use super::{
@@ -51,6 +54,8 @@ pub struct Parts {
     pub member: MemberId,
     /// The cluster ID from the WAL metadata.
     pub cluster: ClusterId,
+    /// The version that this member follows at the start.
+    pub version: NodeVersion,
     /// `DATA/member/snap`.
     pub snap_dir: PathBuf,
     /// The opened store.
@@ -98,20 +103,13 @@ impl Server {
         let (readers, waiting) = mpsc::channel(read::READERS_MAX);
         let (renewals, to_renew) = mpsc::channel(leases::batch::WAITING_MAX);
         let (compaction_wanted, compactions) = crossbeam_channel::bounded(1);
-        let (stop, transport) = (watch::Sender::new(None), Arc::new(OnceLock::new()));
-        let outlets = Outlets {
-            transport: Arc::clone(&transport),
-            apply: apply.clone(),
-            reads: read_states,
-            stop: stop.clone(),
-            heartbeats: Heartbeats::new(&parts.clock, &parts.metrics, settings.heartbeat),
-            record_writer: parts.managed.as_ref().map(Managed::record_writer).transpose()?,
-        };
+        let outlets = outlets(&settings, &parts, apply.clone(), read_states)?;
+        let (stop, transport) = (outlets.stop.clone(), Arc::clone(&outlets.transport));
         let (snapshot, applied) = (parts.durable.snapshot.clone(), parts.durable.applied.get());
         let first_election = parts.raft.fast_forward_election.then_some(parts.raft.election_ticks);
         let (raft, _owner) =
             Raft::start(parts.raft, parts.durable, outlets).map_err(StartError::Raft)?;
-        let machine = parts.machine;
+        let machine = parts.machine.with_learners_max(settings.max_learners);
         let server = Arc::new(Self {
             fetcher: Fetcher::new(connector(&settings)),
             quota: Quota::new(settings.quota_backend_bytes),
@@ -122,6 +120,8 @@ impl Server {
             ids: Ids::new(parts.member.get(), milliseconds(parts.clock.as_ref())),
             member: parts.member,
             cluster: parts.cluster,
+            initial_version: parts.version,
+            versions_changed: Notify::new(),
             clock: parts.clock,
             disk: parts.disk,
             snap_dir: parts.snap_dir,
@@ -196,11 +196,16 @@ impl Server {
     }
 
     fn meet_peers(self: &Arc<Self>, remotes: &[(MemberId, Vec<String>)]) -> Result<(), StartError> {
+        let Version { release, patch } = self.version().version();
         let config = TransportConfig {
             member: self.member,
             cluster: self.cluster,
             urls: self.settings.peer_urls.clone(),
-            server_version: crate::own_version(),
+            server_version: semver::Version::new(
+                release.major.into(),
+                release.minor.into(),
+                patch.into(),
+            ),
             connector: connector(&self.settings),
             timeouts: self.settings.peer_timeouts,
             snapshots: SnapshotDirectory {
@@ -261,6 +266,22 @@ impl Server {
     pub(super) fn kv_path(&self) -> PathBuf {
         self.snap_dir.with_file_name("kv").join("state.redb")
     }
+}
+
+fn outlets(
+    settings: &Settings,
+    parts: &Parts,
+    apply: crossbeam_channel::Sender<Input>,
+    reads: mpsc::Sender<consensus::ReadState>,
+) -> Result<Outlets, StartError> {
+    Ok(Outlets {
+        transport: Arc::new(OnceLock::new()),
+        apply,
+        reads,
+        stop: watch::Sender::new(None),
+        heartbeats: Heartbeats::new(&parts.clock, &parts.metrics, settings.heartbeat),
+        record_writer: parts.managed.as_ref().map(Managed::record_writer).transpose()?,
+    })
 }
 
 /// Milliseconds since the Unix epoch.

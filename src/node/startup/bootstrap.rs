@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use base::{ClusterId, ErrorChain, Index, MemberId};
+use base::{ClusterId, ErrorChain, Index, MemberId, versions::NodeVersion};
 use consensus::{Durable, bootstrap_entries};
 use state::membership::{Member, cluster_id};
 use wal::{Wal, snap::SnapDir};
@@ -143,5 +143,6 @@ pub(super) fn fill(start: &Start<'_>, mut wal: Wal, opened: Opened) -> Result<Be
         entries,
         applied: Index::new(0),
     };
-    Ok(Begun { member, cluster, durable, opened, remotes: Vec::new() })
+    let version = start.config.settings.etcd_version.unwrap_or(NodeVersion::V3_5);
+    Ok(Begun { member, cluster, version, durable, opened, remotes: Vec::new() })
 }

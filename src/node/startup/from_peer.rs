@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use base::{ErrorChain, Index, MemberId};
+use base::{ErrorChain, Index, MemberId, versions::NodeVersion};
 use http::StatusCode;
 use peer::{
     SnapshotDirectory,
@@ -69,7 +69,8 @@ pub(super) async fn take(start: &Start<'_>, log: Log, lost: &str) -> Result<(), 
 /// refuses the request.
 fn others(log: &Log) -> Vec<(MemberId, Vec<String>)> {
     let v2 = log.newest.as_ref().and_then(|snapshot| snapshot.data.as_deref()).unwrap_or_default();
-    let Ok(mut members) = Projection::from_snapshot(v2) else { return Vec::new() };
+    let Ok(members) = Projection::from_snapshot(v2) else { return Vec::new() };
+    let mut members = members.without_learner_limit();
     let changes =
         log.replay.entries.iter().filter(|entry| entry.r#type() == EntryType::EntryConfChange);
     for entry in changes {
@@ -100,7 +101,7 @@ async fn ask(
         let requester = Requester {
             member: log.member,
             cluster: log.cluster,
-            server_version: crate::VERSION,
+            server_version: start.config.settings.etcd_version.unwrap_or(NodeVersion::V3_5).full(),
             log_start: Index::new(log.begins()),
             begin_timeout: BEGIN_TIMEOUT * 2_u32.pow(round.min(5)),
         };

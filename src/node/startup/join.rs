@@ -8,13 +8,17 @@ use std::{
     time::Duration,
 };
 
-use base::{ClusterId, ErrorChain, Index, MemberId, flags};
+use base::{
+    ClusterId, ErrorChain, Index, MemberId, flags,
+    versions::{NodeVersion, Release},
+};
 use consensus::Durable;
 use peer::fetch::{FetchedMember, FetchedMembers};
 use wal::{Wal, snap::SnapDir};
 use wire::{raftpb, walpb};
 
 use super::{Begun, Start, StartupError};
+use crate::following::{self, Recorded};
 
 /// Time limit for fetching the member list from one member.
 const LIMIT: Duration = Duration::from_secs(10);
@@ -26,6 +30,7 @@ const VERSION_LIMIT: Duration = Duration::from_secs(5);
 pub(super) struct Joined {
     member: MemberId,
     cluster: ClusterId,
+    version: NodeVersion,
     remotes: Vec<(MemberId, Vec<String>)>,
 }
 
@@ -35,14 +40,14 @@ pub(super) async fn check(start: &Start<'_>) -> Result<Joined, StartupError> {
     start.config.cluster.verify_listed(name)?;
     let running = ask(start, name).await?;
     let member = match_members(start, name, &running).await?;
-    check_versions(start, member, &running.members).await?;
+    let version = check_versions(start, member, &running.members).await?;
     let remotes = running
         .members
         .into_iter()
         .filter(|other| other.id != member.get())
         .map(|other| (MemberId::new(other.id), other.peer_urls))
         .collect();
-    Ok(Joined { member, cluster: running.cluster, remotes })
+    Ok(Joined { member, cluster: running.cluster, version, remotes })
 }
 
 /// Returns the member list of the first listed member that responds.
@@ -129,33 +134,35 @@ fn resolve(urls: &[String]) -> Option<BTreeSet<(&str, SocketAddr)>> {
 }
 
 /// Checks that at least one member responds, and that all which do have a compatible cluster
-/// version.
+/// version. Returns the version that this member follows.
 async fn check_versions(
     start: &Start<'_>,
     member: MemberId,
     running: &[FetchedMember],
-) -> Result<(), StartupError> {
-    let own = crate::own_version();
-    let mut compatible = false;
+) -> Result<NodeVersion, StartupError> {
+    let settings = &start.config.settings;
+    let mut cluster = None;
     for other in running.iter().filter(|other| other.id != member.get()) {
-        let Some(version) = cluster_version(start, other).await else { continue };
-        if version.major != own.major || version.minor > own.minor {
-            tracing::warn!(member = %MemberId::new(other.id), %version, "the member's cluster version is incompatible");
-            return Err(incompatible());
-        }
-        compatible = true;
+        cluster = cluster.max(cluster_version(start, other).await);
     }
-    if compatible { Ok(()) } else { Err(incompatible()) }
+    let incompatible = |reason: &str| {
+        StartupError::Cluster(format!("incompatible with current running cluster: {reason}"))
+    };
+    let release = cluster.ok_or_else(|| incompatible("no member reports a cluster version"))?;
+    let recorded = Recorded { cluster, storage: None };
+    let version = recorded.choose(settings.etcd_version).map_err(|_too_old| {
+        incompatible(&format!("its version is {release}. {}", following::advice(release)))
+    })?;
+    let learners = running.iter().filter(|it| it.is_learner).count();
+    let checked = recorded.check_learners(learners, settings.max_learners);
+    checked.map_err(|mismatch| StartupError::Settings(mismatch.to_string()))?;
+    Ok(version)
 }
 
-fn incompatible() -> StartupError {
-    StartupError::Cluster("incompatible with current running cluster".to_owned())
-}
-
-async fn cluster_version(start: &Start<'_>, member: &FetchedMember) -> Option<semver::Version> {
+async fn cluster_version(start: &Start<'_>, member: &FetchedMember) -> Option<Release> {
     for url in &member.peer_urls {
         match start.around.fetcher.version(url, VERSION_LIMIT).await {
-            Ok(answer) => return semver::Version::parse(&answer.cluster).ok(),
+            Ok(answer) => return Release::parse(&answer.cluster),
             Err(error) => {
                 tracing::warn!(url, error = %ErrorChain(&error), "failed to get the member's version");
             }
@@ -166,7 +173,7 @@ async fn cluster_version(start: &Start<'_>, member: &FetchedMember) -> Option<se
 
 /// Creates an empty log and then the store.
 pub(super) fn begin(start: &Start<'_>, joined: Joined) -> Result<Begun, StartupError> {
-    let Joined { member, cluster, remotes } = joined;
+    let Joined { member, cluster, version, remotes } = joined;
     let metadata = walpb::Metadata { node_id: member.get(), cluster_id: cluster.get() };
     let disk = Arc::clone(&start.around.disk);
     let wal = Wal::create(Arc::clone(&disk), &start.layout.wal, metadata, start.wal_config())
@@ -181,5 +188,5 @@ pub(super) fn begin(start: &Start<'_>, joined: Joined) -> Result<Begun, StartupE
         entries: Vec::new(),
         applied: Index::new(0),
     };
-    Ok(Begun { member, cluster, durable, opened, remotes })
+    Ok(Begun { member, cluster, version, durable, opened, remotes })
 }

@@ -1,14 +1,14 @@
 //! Restarts a member from its log: loads the newest snapshot, the store and the entries that raft
 //! will apply. A lost store is first fetched from another member.
 
-use base::{Index, MemberId};
+use base::{Index, MemberId, versions::NodeVersion};
 use consensus::Durable;
 use state::Machine;
 use wal::Replay;
 use wire::raftpb::{self, Snapshot};
 
 use super::{Begun, Start, StartupError, bootstrap, force, from_peer, log::Log, store::Opened};
-use crate::managed::Managed;
+use crate::{following::Recorded, managed::Managed};
 
 pub(super) async fn restart(
     start: &Start<'_>,
@@ -52,7 +52,7 @@ fn resume(start: &Start<'_>, log: Log, mut opened: Opened) -> Result<Begun, Star
     if let Some(snapshot) = &newest {
         opened.machine.restore(snapshot.data.as_deref().unwrap_or_default())?;
     }
-    check_membership(&opened.machine, member)?;
+    let version = check_membership(start, &opened.machine, member)?;
     if start.config.cluster.is_forced {
         force::force(
             &mut wal,
@@ -82,7 +82,7 @@ fn resume(start: &Start<'_>, log: Log, mut opened: Opened) -> Result<Begun, Star
         entries: replay.entries,
         applied: Index::new(from),
     };
-    Ok(Begun { member, cluster, durable, opened, remotes: Vec::new() })
+    Ok(Begun { member, cluster, version, durable, opened, remotes: Vec::new() })
 }
 
 /// Whether the log has no state: its bootstrap was interrupted, or the member joined and never
@@ -105,19 +105,22 @@ fn check_log_end(machine: &Machine, replay: &Replay, snapshot: u64) -> Result<()
     Ok(())
 }
 
-fn check_membership(machine: &Machine, member: MemberId) -> Result<(), StartupError> {
+/// Checks that this member may run in its cluster. Returns the version that it follows.
+fn check_membership(
+    start: &Start<'_>,
+    machine: &Machine,
+    member: MemberId,
+) -> Result<NodeVersion, StartupError> {
     if machine.membership.is_removed(member) {
         return Err(StartupError::Removed(member));
     }
-    let own = crate::own_version();
-    let decided = machine.membership.cluster_version();
-    let decided = decided.and_then(|text| semver::Version::parse(&text).ok());
-    match decided {
-        Some(decided) if (decided.major, decided.minor) > (own.major, own.minor) => {
-            Err(StartupError::DataDir(format!(
-                "invalid downgrade; server version is lower than determined cluster version (server {own}, cluster {decided})"
-            )))
-        }
-        _ => Ok(()),
+    let (settings, recorded) = (&start.config.settings, Recorded::of(&machine.membership));
+    // Forcing a new cluster removes the learners.
+    if !start.config.cluster.is_forced {
+        let learners = machine.membership.members().iter().filter(|it| it.is_learner).count();
+        let checked = recorded.check_learners(learners, settings.max_learners);
+        checked.map_err(|mismatch| StartupError::Settings(mismatch.to_string()))?;
     }
+    let chosen = recorded.choose(settings.etcd_version);
+    chosen.map_err(|mismatch| StartupError::DataDir(mismatch.to_string()))
 }

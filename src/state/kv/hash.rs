@@ -13,7 +13,7 @@ use super::{Kv, Store, revision::Rev};
 use crate::error::{ApiError, StateError};
 
 /// Meta rows that `Hash` skips, because they differ even between consistent members.
-const UNHASHED: [&[u8]; 2] = [b"consistent_index", b"term"];
+const UNHASHED: [&[u8]; 3] = [b"consistent_index", b"term", b"storageVersion"];
 /// Histories visited under one lock of the index.
 const WALK_STEPS: usize = 4096;
 

@@ -1,6 +1,6 @@
 //! Applies normal entries: decodes each one, checks alarms and permissions, and dispatches it.
 
-use base::{Index, MemberId};
+use base::{Index, MemberId, versions::Release};
 use wire::{
     etcdserverpb::{
         AlarmType, CompactionResponse, InternalRaftRequest, LeaseCheckpointResponse,
@@ -13,7 +13,7 @@ use super::{Applied, Interest, Machine, Response};
 use crate::{
     entry::{self, Command},
     error::{ApiError, StateError},
-    lease::LeaseChange,
+    lease::{LeaseChange, LeaseOptions},
     membership::{Attributes, Changer, check_version},
     quota, v2,
 };
@@ -41,6 +41,7 @@ impl Machine {
         let (request_id, answer, membership_changed) = match command {
             Command::Empty => (0, Ok(Response::None), false),
             Command::V2(request) => {
+                self.obsolete.v2 = Index::new(entry.index);
                 let response = self.apply_v2(entry, &request, unseen)?;
                 let changed = !matches!(response, Response::V2(_));
                 (request.id, Ok(response), changed)
@@ -64,7 +65,7 @@ impl Machine {
         Ok(Applied { request_id, op, response: answer, raise_alarm, compaction, leases })
     }
 
-    fn changer(&mut self, unseen: bool) -> Changer<'_> {
+    pub(super) fn changer(&mut self, unseen: bool) -> Changer<'_> {
         Changer {
             store: &mut self.v2,
             roster: &mut self.roster,
@@ -116,7 +117,7 @@ impl Machine {
             self.changer(unseen).set_downgrade(target.clone());
             return Ok(Some(Response::Downgrade(target)));
         }
-        Ok(None)
+        Ok(request.downgrade_version_test.as_ref().map(|_| Response::None))
     }
 
     fn set_attributes(
@@ -142,7 +143,12 @@ impl Machine {
             index: Index::new(entry.index),
             reason: format!("{version:?} is not a valid cluster version"),
         })?;
+        let before = self.roster.release();
         self.changer(unseen).set_version(version.clone())?;
+        if before >= Some(Release::V3_6) && self.roster.release() < before {
+            self.obsolete.downgrade = Index::new(entry.index);
+        }
+        self.is_aligned = false;
         Ok(Response::Version(version))
     }
 
@@ -222,10 +228,14 @@ impl Machine {
             return Ok(Ok(Response::LeaseRevoke(LeaseRevokeResponse { header })));
         }
         if let Some(checkpoints) = &request.lease_checkpoint {
+            // From cluster version 3.6 on, etcd always persists checkpoints.
+            let persist_checkpoints =
+                self.options.leases.persist_checkpoints || self.roster.is_at_least(Release::V3_6);
+            let options = LeaseOptions { persist_checkpoints, ..self.options.leases };
             for checkpoint in &checkpoints.checkpoints {
                 let (id, remaining) = (checkpoint.id, checkpoint.remaining_ttl);
                 let batch = &mut self.writer.batch;
-                let noted = self.lessor.checkpoint(id, remaining, &self.options.leases, batch);
+                let noted = self.lessor.checkpoint(id, remaining, &options, batch);
                 if let Err(error) = noted {
                     return Ok(Err(error));
                 }

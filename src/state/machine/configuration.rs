@@ -2,14 +2,15 @@
 //! "Members", "The log's entries" and "The store's buckets".
 
 use backend::Bucket;
+use base::{Index, MemberId, versions::Release};
 use serde::Serialize;
 use wire::raftpb::{ConfChange, ConfState, Entry};
 
 use super::Machine;
 use crate::{
-    error::StateError,
+    error::{ApiError, StateError},
     gojson,
-    membership::{self, Changer, MemberEvent},
+    membership::{self, Changer, LEARNERS_MAX, MemberEvent},
 };
 
 /// Meta row: raft's configuration.
@@ -34,6 +35,37 @@ fn is_empty(list: &&[u64]) -> bool {
 }
 
 impl Machine {
+    /// Sets `--max-learners`, which applies once the cluster version is 3.6. The default is no
+    /// limit.
+    #[must_use]
+    pub fn with_learners_max(self, learners_max: usize) -> Self {
+        Self { learners_max, ..self }
+    }
+
+    /// Checks `change`, the content of `entry`, against the membership as of the last applied entry.
+    ///
+    /// # Errors
+    /// Returns etcd's error for the client.
+    pub fn validate_conf_change(&self, entry: &Entry, change: &ConfChange) -> Result<(), ApiError> {
+        membership::check(&self.roster, change, self.learners_max_for(entry, change)).map(drop)
+    }
+
+    fn learners_max_for(&self, entry: &Entry, change: &ConfChange) -> usize {
+        if !self.roster.is_at_least(Release::V3_6) {
+            return LEARNERS_MAX;
+        }
+        if Index::new(entry.index) > self.consistent {
+            return self.learners_max;
+        }
+        // The flag may have changed since this entry was first applied. Repeat that decision.
+        let (id, stored) = (MemberId::new(change.node_id), &self.stored_roster);
+        if stored.members.contains_key(&id) || stored.removed.contains(&id) {
+            usize::MAX
+        } else {
+            0
+        }
+    }
+
     /// Applies a committed configuration change. `change` is the entry's content, and `conf_state`
     /// is raft's resulting configuration. A change that fails [`Machine::validate_conf_change`] is
     /// rejected here too, and must not have been applied to raft.
@@ -47,21 +79,22 @@ impl Machine {
         conf_state: &ConfState,
     ) -> Result<MemberEvent, StateError> {
         let unseen = self.begin(entry)?;
-        let event = match membership::check(&self.roster, change) {
-            Err(error) => MemberEvent::Rejected(error),
-            Ok(change) => {
-                if unseen {
-                    let row = conf_state_json(conf_state);
-                    self.writer.batch.put(Bucket::Meta, CONF_STATE, row);
+        let event =
+            match membership::check(&self.roster, change, self.learners_max_for(entry, change)) {
+                Err(error) => MemberEvent::Rejected(error),
+                Ok(change) => {
+                    if unseen {
+                        let row = conf_state_json(conf_state);
+                        self.writer.batch.put(Bucket::Meta, CONF_STATE, row);
+                    }
+                    let mut changer = Changer {
+                        store: &mut self.v2,
+                        roster: &mut self.roster,
+                        batch: unseen.then_some(&mut self.writer.batch),
+                    };
+                    changer.apply(change)?
                 }
-                let mut changer = Changer {
-                    store: &mut self.v2,
-                    roster: &mut self.roster,
-                    batch: unseen.then_some(&mut self.writer.batch),
-                };
-                changer.apply(change)?
-            }
-        };
+            };
         self.end(entry, !matches!(event, MemberEvent::Rejected(_)));
         Ok(event)
     }

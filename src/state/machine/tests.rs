@@ -1,5 +1,7 @@
 //! Tests of the whole machine: replay after a crash, snapshots, alarms, and entries of every kind.
 
+mod versions;
+
 use std::{path::Path, time::Duration};
 
 use backend::Options;
@@ -12,7 +14,7 @@ use wire::{
         alarm_request::AlarmAction,
     },
     membershippb,
-    raftpb::{ConfChangeType, ConfState, EntryType},
+    raftpb::{ConfChange, ConfChangeType, ConfState, EntryType},
     v2pb,
 };
 
@@ -261,7 +263,10 @@ fn a_configuration_change_that_became_invalid_is_rejected_and_counts_as_applied(
     feed(&mut machine, &add(1, 1));
     let entry = add(2, 1);
     let again = ConfChange::decode(entry.data.clone().unwrap()).unwrap();
-    assert_eq!(machine.validate_conf_change(&again), Err(ApiError::MemberExists));
+    assert_eq!(
+        machine.validate_conf_change(&conf(99, &again), &again),
+        Err(ApiError::MemberExists)
+    );
     let event = machine.apply_conf_change(&entry, &again, &ConfState::default()).unwrap();
     assert_eq!(event, MemberEvent::Rejected(ApiError::MemberExists));
     assert_eq!(machine.consistent_index(), Index::new(2));

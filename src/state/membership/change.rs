@@ -8,7 +8,6 @@ use base::MemberId;
 use wire::raftpb::{ConfChange, ConfChangeType};
 
 use super::{
-    LEARNERS_MAX,
     member::{Attributes, ChangeContext, Member, RaftAttributes},
     roster::{
         CLUSTER_VERSION_ROW, DOWNGRADE_ROW, Downgrade, MEMBERS, REMOVED_MEMBERS, Roster, VERSION,
@@ -46,12 +45,7 @@ pub(crate) enum Change {
 
 /// Decodes a configuration change and validates it against the membership. A context that would
 /// make a Go member panic is rejected, identically on all our members.
-pub(crate) fn check(roster: &Roster, change: &ConfChange) -> Result<Change, ApiError> {
-    check_with_limit(roster, change, LEARNERS_MAX)
-}
-
-/// Like [`check`], with another limit on the number of learners.
-pub(super) fn check_with_limit(
+pub(crate) fn check(
     roster: &Roster,
     change: &ConfChange,
     learners_max: usize,
@@ -234,6 +228,24 @@ impl Changer<'_> {
         }
         self.roster.members.insert(member.id, member.clone());
     }
+}
+
+/// Builds a v2 store that holds only the membership and the cluster version.
+pub(crate) fn v2_store_of(roster: &Roster) -> Result<v2::Store, StateError> {
+    let mut store = v2::Store::default();
+    for id in &roster.removed {
+        kept(store.create(&format!("{REMOVED_MEMBERS}/{id}"), Some(""), None))?;
+    }
+    let mut changer = Changer { store: &mut store, roster: &mut Roster::default(), batch: None };
+    for member in roster.members.values() {
+        changer.add(member.clone())?;
+        let Member { id, name, client_urls, .. } = member.clone();
+        changer.set_attributes(id, Attributes { name, client_urls })?;
+    }
+    if let Some(version) = &roster.version {
+        changer.set_version(version.clone())?;
+    }
+    Ok(store)
 }
 
 fn raft_attributes(member: &Member) -> String {

@@ -8,7 +8,7 @@ use wire::raftpb::{ConfChange, ConfChangeType, ConfState};
 
 use super::{
     LEARNERS_MAX, Member,
-    change::{Change, check_with_limit},
+    change::{Change, check},
     member::ChangeContext,
     roster::Roster,
 };
@@ -57,7 +57,7 @@ impl Projection {
     /// Fails, without any effect, if a member would reject the change.
     pub fn follow(&mut self, change: &ConfChange) -> Result<(), ApiError> {
         let learners_max = if self.has_no_learner_limit { usize::MAX } else { LEARNERS_MAX };
-        let change = check_with_limit(&self.roster, change, learners_max)?;
+        let change = check(&self.roster, change, learners_max)?;
         let Roster { members, removed, .. } = &mut self.roster;
         match change {
             Change::Add(member) => {

@@ -6,8 +6,8 @@ use std::{
     ops::{Bound, ControlFlow},
 };
 
-use backend::{Backend, Bucket};
-use base::MemberId;
+use backend::{Backend, Bucket, WriteBatch};
+use base::{MemberId, versions::Release};
 use serde::{Deserialize, Serialize};
 
 use super::member::{Attributes, Member, RaftAttributes};
@@ -80,6 +80,37 @@ impl Roster {
         }
         roster.downgrade = downgrade(backend)?;
         Ok(roster)
+    }
+
+    /// The cluster version, parsed.
+    pub(crate) fn release(&self) -> Option<Release> {
+        Release::parse(self.version.as_deref()?)
+    }
+
+    /// Whether the cluster version is `release` or later.
+    pub(crate) fn is_at_least(&self, release: Release) -> bool {
+        self.release() >= Some(release)
+    }
+
+    /// Adds the changes that make the backend's rows, read as `stored`, match this roster. Returns
+    /// whether there are any. etcd 3.6 takes its members from these rows, but early releases of 3.5
+    /// left them outdated, and snapshots pass them on.
+    pub(crate) fn repair_rows(&self, stored: &Self, batch: &mut WriteBatch) -> bool {
+        if self.members.is_empty() {
+            return false;
+        }
+        let mut wanted = self.clone();
+        wanted.complete_from(stored);
+        for id in stored.members.keys().filter(|id| !wanted.members.contains_key(id)) {
+            batch.delete(Bucket::Members, id.to_string());
+        }
+        for member in wanted.members.values().filter(|it| stored.members.get(&it.id) != Some(it)) {
+            batch.put(Bucket::Members, member.id.to_string(), member.to_json());
+        }
+        for id in wanted.removed.difference(&stored.removed) {
+            batch.put(Bucket::MembersRemoved, id.to_string(), "removed");
+        }
+        wanted.members != stored.members || !wanted.removed.is_subset(&stored.removed)
     }
 
     /// Fills in missing names, client URLs and the cluster version from `other`.

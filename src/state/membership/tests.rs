@@ -63,7 +63,7 @@ impl Cluster {
     }
 
     fn apply(&mut self, change: &ConfChange) -> Result<MemberEvent, ApiError> {
-        let change = check(&self.roster, change)?;
+        let change = check(&self.roster, change, LEARNERS_MAX)?;
         let Ok(event) = self.changer().apply(change) else { panic!("a checked change applies") };
         // The v2 store must always agree with the roster.
         assert_eq!(

@@ -26,6 +26,12 @@ pub(super) fn may_add_voter(voters: &[Member]) -> bool {
     (started == 1 && after == 2) || started >= quorum(after)
 }
 
+/// Whether the connected voters are a quorum even if the new member never starts. A single member
+/// may always add a second.
+pub(super) fn keeps_quorum_after_add(voters: usize, connected: usize) -> bool {
+    voters == 1 || connected >= quorum(voters + 1)
+}
+
 /// Whether removing `id` leaves a quorum of started voters.
 pub(super) fn may_remove_voter(voters: &[Member], id: MemberId) -> bool {
     let others = || voters.iter().filter(|member| member.id != id);
@@ -98,6 +104,15 @@ mod tests {
             [(3, 3, true), (3, 2, false), (2, 2, true), (2, 1, false), (5, 4, true), (5, 3, false)]
         {
             assert_eq!(leaves_quorum(all, connected), allowed, "{connected} of {all}");
+        }
+    }
+
+    #[test]
+    fn a_member_is_added_if_a_quorum_of_the_larger_cluster_is_connected() {
+        for (all, connected, allowed) in
+            [(1, 0, true), (2, 1, false), (3, 2, false), (4, 3, true), (5, 4, true), (5, 3, false)]
+        {
+            assert_eq!(keeps_quorum_after_add(all, connected), allowed, "{connected} of {all}");
         }
     }
 
