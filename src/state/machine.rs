@@ -4,6 +4,7 @@
 mod apply;
 mod auth;
 mod configuration;
+mod offline;
 mod versions;
 
 use std::sync::Arc;

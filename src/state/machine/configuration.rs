@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Meta row: raft's configuration.
-const CONF_STATE: &str = "confState";
+pub(super) const CONF_STATE: &str = "confState";
 
 /// `raftpb.ConfState` in JSON, as Go writes it.
 #[derive(Serialize)]
@@ -100,7 +100,7 @@ impl Machine {
     }
 }
 
-fn conf_state_json(state: &ConfState) -> String {
+pub(super) fn conf_state_json(state: &ConfState) -> String {
     gojson::to_string(&StoredConfState {
         voters: &state.voters,
         learners: &state.learners,
