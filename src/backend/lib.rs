@@ -38,4 +38,5 @@ pub use inspection::{InspectError, Inspection, is_inspecting};
 pub use merge::Visit;
 pub use options::{CommitHook, FailureHook, Options, Sizes};
 pub use scrub::{ScrubError, Throttle};
+pub use store::row_bytes;
 pub use view::View;

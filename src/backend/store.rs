@@ -20,6 +20,7 @@ use redb::{
 
 pub(crate) use self::compact::CompactFailure;
 use self::sizes::Usage;
+pub use self::sizes::row_bytes;
 use crate::{
     BackendError, Bucket, Options, Sizes, error::from_io, layer::BucketLayer, layer::Layer,
     storage::Storage,

@@ -1,5 +1,5 @@
-//! `etcd-node`: an etcd member, and the offline commands `inspect`, `image` and `restore`. A member
-//! exits as etcd does: by the signal that it received, with status 0 if it was removed, and with
+//! `etcd-node`: an etcd member, and the offline commands `inspect`, `image`, `restore`,
+//! `convert` and `export`. A member exits as etcd does: by the signal that it received, with status 0 if it was removed, and with
 //! status 1 if it failed.
 
 use std::{
@@ -17,7 +17,7 @@ use datadir::{
 };
 use node::{
     config::{self, Command, Config},
-    logging, restore,
+    convert, logging, restore,
     run::{self, Ended, Signals},
 };
 
@@ -30,6 +30,8 @@ fn main() -> ExitCode {
             "inspect" => return finish(&command::run(rest)),
             "image" => return finish(&image::command::run(rest)),
             "restore" => return finish(&restore::command::run(rest)),
+            "convert" => return finish(&convert::run(convert::Command::Convert, rest)),
+            "export" => return finish(&convert::run(convert::Command::Export, rest)),
             _ => {}
         }
     }

@@ -3,7 +3,7 @@
 
 use std::{io, ops::Bound, ops::ControlFlow, path::Path};
 
-use backend::{Bucket, View};
+use backend::{Bucket, Inspection, View, Visit};
 use bolt::{BoltError, Layout, Sink, Writer};
 use disk::Disk;
 
@@ -12,22 +12,26 @@ use disk::Disk;
 /// # Errors
 /// The writer's errors, or `Read` if the store cannot be read.
 fn fill(writer: &mut Writer, view: &View) -> Result<(), BoltError> {
+    fill_from(writer, |bucket, visit| {
+        view.scan(bucket, Bound::Unbounded, Bound::Unbounded, visit).map_err(io::Error::other)
+    })
+}
+
+fn fill_from(
+    writer: &mut Writer,
+    scan: impl Fn(Bucket, &mut Visit<'_>) -> io::Result<()>,
+) -> Result<(), BoltError> {
     for bucket in Bucket::ALL {
         writer.bucket(bucket.name().as_bytes())?;
         let mut failure = None;
-        view.scan(bucket, Bound::Unbounded, Bound::Unbounded, &mut |key, value| match writer
-            .put(key, value)
-        {
+        scan(bucket, &mut |key, value| match writer.put(key, value) {
             Ok(()) => ControlFlow::Continue(()),
             Err(error) => {
                 failure = Some(error);
                 ControlFlow::Break(())
             }
         })
-        .map_err(|error| BoltError::Read {
-            path: bucket.name().into(),
-            source: io::Error::other(error),
-        })?;
+        .map_err(|source| BoltError::Read { path: bucket.name().into(), source })?;
         if let Some(error) = failure {
             return Err(error);
         }
@@ -52,6 +56,13 @@ pub fn to_file(disk: &dyn Disk, view: &View, path: &Path) -> Result<(), BoltErro
 pub fn measure(view: &View) -> Result<Layout, BoltError> {
     let mut writer = Writer::measure();
     fill(&mut writer, view)?;
+    writer.finish()
+}
+
+/// Like [`measure`], for the store of a stopped member.
+pub(crate) fn measure_stopped(store: &Inspection) -> Result<Layout, BoltError> {
+    let mut writer = Writer::measure();
+    fill_from(&mut writer, |bucket, visit| store.scan(bucket, visit).map_err(io::Error::other))?;
     writer.finish()
 }
 

@@ -7,7 +7,6 @@
 //! defines the members. See docs/decisions/0024-a-recovery-builds-one-image.md.
 
 pub mod command;
-mod replayed_auth;
 
 use std::{
     ffi::OsString,
@@ -18,30 +17,26 @@ use std::{
 
 use aws_lc_rs::digest;
 use backend::{Backend, BackendError, Inspection, Options};
-use base::{ClusterId, ErrorChain, MemberId};
+use base::ErrorChain;
 use bolt::BoltError;
 use disk::{Disk, DiskLock, Open};
 use lineage::{Access, EntryId, Point, SeedState};
 use prost::Message;
-use state::{LeaseOptions, Machine, MachineOptions, StateError};
-use wal::{Replay, WalError, snap::SnapDir};
-use wire::{
-    raftpb::{ConfChange, ConfState, Entry, EntryType, Snapshot, SnapshotMetadata},
-    walpb,
-};
+use state::{Machine, StateError};
+use wal::WalError;
+use wire::raftpb::{ConfChange, ConfState, Entry, EntryType};
 
-use self::replayed_auth::ReplayedAuth;
 use crate::{
     Layout, export, import_snapshot_db,
     inspect::{self, InspectError},
+    replayed_auth::ReplayedAuth,
     stock,
+    stopped_log::StoppedLog,
 };
 
 const CHUNK_BYTES: usize = 1024 * 1024;
 /// The number of entries applied per write batch.
 const BATCH_ENTRIES: usize = 1000;
-/// The default of `--bcrypt-cost`.
-const BCRYPT_COST: u32 = 10;
 
 /// Why an image could not be built. The data directory is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -117,8 +112,8 @@ pub fn image(
 ) -> Result<Image, ImageError> {
     let Extent { end, until_revision } = extent;
     let source = Source::open(disk, layout)?;
-    if let Some(wanted) = end.filter(|end| *end != source.end()) {
-        return Err(ImageError::OtherEnd { found: source.end(), wanted });
+    if let Some(wanted) = end.filter(|end| *end != source.log.end()) {
+        return Err(ImageError::OtherEnd { found: source.log.end(), wanted });
     }
     let copy = with_suffix(out, ".store");
     let draft = with_suffix(out, ".unfinished");
@@ -155,8 +150,7 @@ fn remove(disk: &dyn Disk, path: &Path) -> Result<(), ImageError> {
 pub struct Source {
     layout: Layout,
     _locks: Vec<Box<dyn DiskLock>>,
-    snapshot: Option<Snapshot>,
-    replay: Replay,
+    log: StoppedLog,
 }
 
 impl Source {
@@ -178,38 +172,11 @@ impl Source {
         if let Some(text) = stock::too_new(&**disk, &layout.guard) {
             return Err(ImageError::Unfit(text));
         }
-        let marks = wal::snapshot_marks(&**disk, &layout.wal)?;
-        let snapshot = if stock::ignores_snap_files(&**disk, &layout.guard) {
-            newest_marked(&marks)
-        } else {
-            newest(disk, layout, &marks)?
-        };
-        let from = snapshot.as_ref().map_or_else(walpb::Snapshot::default, |snapshot| {
-            let (index, term) = (snapshot.metadata.index, snapshot.metadata.term);
-            walpb::Snapshot { index, term, conf_state: None }
-        });
-        let replay = wal::read_behind(&**disk, &layout.wal, &from)?;
-        let source = Self { layout: layout.clone(), _locks: locks, snapshot, replay };
-        let (commit, last) = (source.replay.hard_state.commit, source.end().index.get());
-        if commit > last {
-            let text =
-                format!("entry {commit} was known to be committed, but the log ends at {last}");
+        let log = StoppedLog::read(disk, layout)?;
+        if let Some(text) = log.missing_entries(0) {
             return Err(ImageError::Unfit(text)); // R17
         }
-        Ok(source)
-    }
-
-    fn begins(&self) -> u64 {
-        self.snapshot.as_ref().map_or(0, |snapshot| snapshot.metadata.index)
-    }
-
-    fn end(&self) -> EntryId {
-        let (term, index) = match (self.replay.entries.last(), &self.snapshot) {
-            (Some(entry), _) => (entry.term, entry.index),
-            (None, Some(snapshot)) => (snapshot.metadata.term, snapshot.metadata.index),
-            (None, None) => (0, 0),
-        };
-        EntryId { term: term.into(), index: index.into() }
+        Ok(Self { layout: layout.clone(), _locks: locks, log })
     }
 
     /// Builds a store at `store` that holds the complete state.
@@ -261,8 +228,8 @@ impl Source {
     ) -> Result<Backend, ImageError> {
         let layout = &self.layout;
         remove(&**disk, copy)?;
-        let begins = self.begins();
-        let received = layout.snap.join(format!("{begins:016x}.snap.db"));
+        let begins = self.log.begins();
+        let received = layout.received(begins);
         let exists = |path: &Path| disk.exists(path).map_err(disk_error("look for", path));
         let is_of_go =
             layout.guard(&**disk).map_err(disk_error("read", &layout.guard))? == Some(false);
@@ -300,17 +267,6 @@ impl Source {
         Ok(Backend::open(Arc::clone(disk), copy, options)?)
     }
 
-    fn machine(&self, backend: &Backend) -> Result<Machine, ImageError> {
-        let options = MachineOptions {
-            member: MemberId::new(self.replay.metadata.node_id),
-            cluster: ClusterId::new(self.replay.metadata.cluster_id),
-            quota_bytes: -1,
-            leases: LeaseOptions::default(),
-            bcrypt_cost: BCRYPT_COST,
-        };
-        Ok(Machine::open(backend.clone(), options)?)
-    }
-
     /// Applies the committed entries, and at most `tail_max` of the others.
     fn catch_up(&self, backend: &Backend, tail_max: usize) -> Result<SeedState, ImageError> {
         let (mut machine, mut auth, tail) = self.apply_committed(backend)?;
@@ -345,21 +301,17 @@ impl Source {
         &self,
         backend: &Backend,
     ) -> Result<(Machine, ReplayedAuth, &[Entry]), ImageError> {
-        let mut machine = self.machine(backend)?;
+        let mut machine = self.log.machine(backend)?;
         let mut auth = ReplayedAuth::new(&machine);
         let consistent = machine.consistent_index().get();
-        let end = self.end().index.get();
-        if consistent > end {
-            let text = format!(
-                "the store has applied entry {consistent} but the log ends at {end}: acknowledged entries are missing from it"
-            );
+        if let Some(text) = self.log.missing_entries(consistent) {
             return Err(ImageError::Unfit(text)); // R17
         }
-        if let Some(v2) = self.snapshot.as_ref().and_then(|snapshot| snapshot.data.as_deref()) {
+        let StoppedLog { snapshot, replay } = &self.log;
+        if let Some(v2) = snapshot.as_ref().and_then(|snapshot| snapshot.data.as_deref()) {
             machine.restore(v2)?;
         }
-        let (entries, commit) =
-            (&self.replay.entries, self.replay.hard_state.commit.max(consistent));
+        let (entries, commit) = (&replay.entries, replay.hard_state.commit.max(consistent));
         let (committed, tail) = entries.split_at(entries.partition_point(|it| it.index <= commit));
         apply_all(&mut machine, &mut auth, committed, consistent)?;
         Ok((machine, auth, tail))
@@ -422,28 +374,6 @@ fn apply(
         reason: ErrorChain(&error).to_string(),
     })?;
     machine.apply_conf_change(entry, &change, &ConfState::default()).map(drop)
-}
-
-/// Returns the snapshot that a start would use: the newest one that is intact and marked in the
-/// log.
-fn newest(
-    disk: &Arc<dyn Disk>,
-    layout: &Layout,
-    marks: &[walpb::Snapshot],
-) -> Result<Option<Snapshot>, ImageError> {
-    let is_marked = |term, index| marks.iter().any(|mark| (mark.term, mark.index) == (term, index));
-    let reports = SnapDir::new(Arc::clone(disk), &layout.snap).examine()?;
-    let marked = reports.into_iter().filter(|report| is_marked(report.term, report.index));
-    Ok(marked.filter_map(|report| report.content.ok()).last())
-}
-
-/// Returns the position of the newest snapshot in the log, without a v2 store. The image needs no
-/// members, so the entries that change them have no effect.
-fn newest_marked(marks: &[walpb::Snapshot]) -> Option<Snapshot> {
-    let mark = marks.iter().filter(|mark| mark.index > 0).max_by_key(|mark| mark.index)?;
-    let metadata =
-        SnapshotMetadata { index: mark.index, term: mark.term, conf_state: ConfState::default() };
-    Some(Snapshot { data: None, metadata })
 }
 
 /// Appends the SHA-256 of the content, as `etcdctl snapshot save` does, and syncs the file. Returns

@@ -9,7 +9,7 @@ use disk::Disk;
 use state::StateError;
 
 /// The key of the meta row that holds the index of the last applied entry.
-const CONSISTENT_INDEX: &[u8] = b"consistent_index";
+pub(crate) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 /// Rows imported in one batch.
 const IMPORT_ROWS: usize = 10_000;
 
@@ -55,14 +55,18 @@ pub fn import_snapshot_db(
         backend.write(batch)?;
     }
     let consistent = backend.get(Bucket::Meta, CONSISTENT_INDEX)?;
-    let consistent = consistent.and_then(|bytes| Some(u64::from_be_bytes(*bytes.first_chunk()?)));
-    if consistent.unwrap_or(0) < index {
+    if index_of(consistent.as_deref()) < index {
         let mut batch = WriteBatch::default();
         batch.put(Bucket::Meta, CONSISTENT_INDEX, index.to_be_bytes().to_vec());
         backend.write(batch)?;
     }
     backend.close()?;
     Ok(())
+}
+
+/// Decodes the row [`CONSISTENT_INDEX`]. A missing row means 0.
+pub(crate) fn index_of(row: Option<&[u8]>) -> u64 {
+    row.and_then(|bytes| bytes.first_chunk()).map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
 /// The error for a file operation that failed while the store was being replaced.

@@ -78,6 +78,28 @@ impl Layout {
         self.kv.join("lost")
     }
 
+    /// The database of a leader's snapshot at `index`, from its arrival until it is installed.
+    #[must_use]
+    pub fn received(&self, index: u64) -> PathBuf {
+        self.snap.join(format!("{index:016x}.snap.db"))
+    }
+
+    /// Holds the databases that a conversion or an export has replaced.
+    #[must_use]
+    pub fn archive(&self) -> PathBuf {
+        self.member.join("archive")
+    }
+
+    /// The store, while a conversion builds it.
+    pub(crate) fn converting(&self) -> PathBuf {
+        self.member.join("converting.redb")
+    }
+
+    /// The next content of `member/snap/db`, while it is written. A start removes `tmp*` files.
+    pub(crate) fn next_guard(&self) -> PathBuf {
+        self.snap.join("tmp.db")
+    }
+
     /// Returns whether `member/snap/db` is the [`GUARD`] file, or `None` if it does not exist.
     pub fn guard(&self, disk: &dyn Disk) -> io::Result<Option<bool>> {
         match read_start(disk, &self.guard) {

@@ -3,14 +3,18 @@
 //! [`Layout`] names the paths in a data directory. [`inspect`] reports its contents and any damage, and [`image`] writes
 //! its complete state to one snapshot file. Both read the data directories of Go etcd too, change nothing in them, and
 //! hold a shared lock so that the member cannot start meanwhile. [`export`] and [`import_snapshot_db`] convert between
-//! the store and the bbolt format of snapshots and backups; a running node uses them as well.
+//! the store and the bbolt format of snapshots and backups; a running node uses them as well. [`convert`] hands a whole
+//! directory from stock etcd to `etcd-node`, and back.
 
+pub mod convert;
 pub mod export;
 pub mod image;
 mod import;
 pub mod inspect;
 mod layout;
+mod replayed_auth;
 pub mod stock;
+mod stopped_log;
 
 pub use self::{
     import::{import_snapshot_db, received_index, replace_failed},

@@ -1,8 +1,10 @@
-//! What differs between the data directories of stock etcd versions when they are read.
+//! What differs between the data directories of stock etcd versions.
 
 use std::{ops::ControlFlow, path::Path};
 
-use backend::Bucket;
+use backend::{Bucket, WriteBatch};
+use base::versions::{Capability, Release};
+use bolt::BoltError;
 use disk::Disk;
 
 /// The first storage version that starts from the WAL's snapshot record and ignores `.snap` files.
@@ -10,17 +12,40 @@ const WITHOUT_SNAP_FILES: (u64, u64) = (3, 7);
 /// The newest storage version whose rows and log entries this build knows.
 pub const NEWEST_KNOWN: (u64, u64) = (3, 7);
 
+/// The row of the `cluster` bucket that holds the cluster version.
+pub const CLUSTER_VERSION: &[u8] = b"clusterVersion";
+/// The row of the `meta` bucket that holds the storage version.
+pub const STORAGE_VERSION: &[u8] = b"storageVersion";
+
 /// The storage version of a bbolt file. `None` before etcd 3.6, or if the file cannot be read.
 pub fn storage_version(disk: &dyn Disk, database: &Path) -> Option<(u64, u64)> {
-    let mut found = None;
     let reader = bolt::Reader::open(disk, database).ok()?;
-    let scanned = reader.scan(Bucket::Meta.name().as_bytes(), &mut |key, value| {
-        if key == b"storageVersion" {
-            found = major_minor(value);
+    major_minor(&meta_row(&reader, STORAGE_VERSION).ok()??)
+}
+
+pub(crate) fn meta_row(reader: &bolt::Reader, name: &[u8]) -> Result<Option<Vec<u8>>, BoltError> {
+    let mut found = None;
+    reader.scan(Bucket::Meta.name().as_bytes(), &mut |key, value| {
+        if key == name {
+            found = Some(value.to_vec());
         }
         ControlFlow::Continue(())
-    });
-    scanned.ok().and(found)
+    })?;
+    Ok(found)
+}
+
+/// Adds the changes that give a store the `meta` rows of `release`.
+pub fn set_schema(release: Release, batch: &mut WriteBatch) {
+    if !release.can(Capability::RaftStateInBackend) {
+        // These versions would never update the rows, and a later upgrade would trust them.
+        batch.delete(Bucket::Meta, "term".as_bytes());
+        batch.delete(Bucket::Meta, "confState".as_bytes());
+    }
+    if release.can(Capability::StorageVersion) {
+        batch.put(Bucket::Meta, STORAGE_VERSION, format!("{release}.0"));
+    } else {
+        batch.delete(Bucket::Meta, STORAGE_VERSION);
+    }
 }
 
 /// Whether the member that owns this database starts without its `.snap` files.

@@ -20,6 +20,7 @@ pub mod allocator;
 mod api;
 pub mod auth;
 pub mod config;
+pub mod convert;
 pub mod discovery;
 mod expiry;
 mod following;

@@ -25,7 +25,7 @@ use std::{
 };
 
 use backend::{Backend, Bucket};
-use base::{ClusterId, MemberId};
+use base::{ClusterId, MemberId, versions::NodeVersion};
 use datadir::{GUARD, Layout, UNFINISHED, image::ImageError};
 use disk::Disk;
 use prost::Message;
@@ -97,6 +97,8 @@ pub struct RestoreOptions {
     pub bump: Option<u64>,
     /// `--for-etcd`: the stock etcd that will run on the directory, instead of `etcd-node`.
     pub stock: Option<StockVersion>,
+    /// `--etcd-version`: the version of the new cluster.
+    pub version: Option<NodeVersion>,
     /// `--bump-index`: the minimum number of raft indexes to skip after the first entries. Unless
     /// it is 0, the log also starts well above the source's index.
     pub index_bump: u64,
@@ -179,7 +181,7 @@ impl Work<'_> {
     fn fill_store(
         &self,
         source: &Checked<'_>,
-        RestoreOptions { bump, stock, index_bump, alarms, .. }: RestoreOptions,
+        RestoreOptions { bump, stock, version: chosen, index_bump, alarms, .. }: RestoreOptions,
     ) -> Result<(Snapshot, i64, Vec<String>), RestoreError> {
         let mut options = self.config.settings.backend.clone();
         // For stock etcd the store is temporary.
@@ -188,7 +190,10 @@ impl Work<'_> {
         source.import(self.disk, store, options.clone())?;
         let open = || Backend::open(Arc::clone(self.disk), store, options);
         let backend = open().map_err(StateError::from)?;
-        version::forget_newer(&backend)?;
+        match chosen {
+            Some(chosen) => version::record(&backend, chosen)?,
+            None => version::forget_newer(&backend)?,
+        }
         let notes = alarms.apply(&backend)?;
         let source_index = applied_index(&backend)?;
         state::renew(&backend, bump)?;

@@ -1,5 +1,5 @@
 //! Prepares a member to run: examines the data directory, then bootstraps a cluster, joins one or
-//! restarts from the log. Every possible check is done before anything is modified.
+//! restarts from the log. The directory of a stock etcd is converted first. Every possible check is done before anything is modified.
 //!
 //! | log | `--initial-cluster-state` | what happens |
 //! |---|---|---|
@@ -9,6 +9,7 @@
 //! | none | `existing` | `join`: ids come from the running members, the log from the leader |
 
 mod bootstrap;
+mod convert;
 mod damage;
 mod data_dir;
 mod error;
@@ -117,6 +118,9 @@ pub async fn start(config: &Config, around: &Surroundings) -> Result<Started, St
     let mut managed = Managed::open(&around.disk, &config.data_dir)?;
     if managed.is_some() && config.cluster.is_forced {
         return Err(config.refuse_to_force().into()); // R1
+    }
+    if data_dir::is_of_stock(&layout, &*around.disk)? {
+        convert::convert(config, &layout, around, managed.as_ref()).await?;
     }
     if let (Found::Nothing, Some(managed)) = (found, &managed) {
         managed.may_begin(&layout.wal)?;

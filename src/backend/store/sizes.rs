@@ -22,17 +22,18 @@ pub(super) struct Usage {
 
 impl Usage {
     pub(super) fn add(&mut self, key: usize, value: usize) {
-        self.in_use_bytes = self.in_use_bytes.saturating_add(tree_bytes(key, value));
+        self.in_use_bytes = self.in_use_bytes.saturating_add(row_bytes(key, value));
     }
 
     pub(super) fn subtract(&mut self, key: usize, value: usize) {
-        self.in_use_bytes = self.in_use_bytes.saturating_sub(tree_bytes(key, value));
+        self.in_use_bytes = self.in_use_bytes.saturating_sub(row_bytes(key, value));
     }
 }
 
 /// Estimates a row's share of the tree's pages, with a few percent for branches. redb fills each
 /// page with as many rows as fit. A row larger than a page gets a power of two of pages.
-fn tree_bytes(key: usize, value: usize) -> u64 {
+#[must_use]
+pub fn row_bytes(key: usize, value: usize) -> u64 {
     let length = u64::try_from(key.saturating_add(value)).unwrap_or(u64::MAX / 4);
     let length = length + ROW_HEADER_BYTES;
     match (PAGE_BYTES - LEAF_HEADER_BYTES) / length {

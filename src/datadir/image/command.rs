@@ -9,7 +9,10 @@ use lineage::EntryId;
 use super::{Extent, Image, ImageError, image};
 use crate::{
     Layout,
-    inspect::{InspectError, command::Outcome},
+    inspect::{
+        InspectError,
+        command::{Outcome, split_flag},
+    },
 };
 
 pub const USAGE: &str = "\
@@ -78,12 +81,7 @@ impl Arguments {
         let mut until = None;
         let mut rest = arguments.iter();
         while let Some(argument) = rest.next() {
-            let flag = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'));
-            let flag = flag.ok_or_else(|| format!("unexpected argument {argument:?}"))?;
-            let (name, given) = match flag.split_once('=') {
-                Some((name, value)) => (name, Some(value)),
-                None => (flag, None),
-            };
+            let (name, given) = split_flag(argument)?;
             let place = match name {
                 "data-dir" => &mut data_dir,
                 "wal-dir" => &mut wal,

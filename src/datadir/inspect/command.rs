@@ -45,6 +45,16 @@ impl Outcome {
     }
 }
 
+/// Splits `--name` or `--name=value`. As in Go, one dash is enough.
+///
+/// # Errors
+/// If the argument is not a flag.
+pub fn split_flag(argument: &str) -> Result<(&str, Option<&str>), String> {
+    let flag = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'));
+    let flag = flag.ok_or_else(|| format!("unexpected argument {argument:?}"))?;
+    Ok(flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value))))
+}
+
 /// Runs the command with the arguments that follow `inspect`.
 #[must_use]
 pub fn run(arguments: &[String]) -> Outcome {

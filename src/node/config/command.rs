@@ -12,6 +12,8 @@ use super::{
 const INSPECT: &str = "Report the contents and integrity of a stopped member's data directory";
 const RESTORE: &str =
     "Create the data directory for one member of a new cluster from a backup or a stopped member";
+const CONVERT: &str = "Convert the data directory of a stopped stock etcd for etcd-node";
+const EXPORT: &str = "Convert the data directory of a stopped etcd-node for stock etcd";
 const IMAGE: &str = "Write a stopped member's complete state to a backup file";
 
 /// Describes all flags by section, and the offline subcommands.
@@ -26,13 +28,15 @@ pub fn command() -> clap::Command {
              precedence. With --config-file, all settings come from that YAML file.",
         )
         .override_usage(
-            "etcd-node [flags]\netcd-node --config-file FILE\netcd-node inspect [--json] [--wal-dir DIR] [--hash-at REVISION] DATA-DIR\netcd-node restore [flags] BACKUP\netcd-node image --data-dir DIR --end TERM/INDEX --out FILE",
+            "etcd-node [flags]\netcd-node --config-file FILE\netcd-node inspect [--json] [--wal-dir DIR] [--hash-at REVISION] DATA-DIR\netcd-node restore [flags] BACKUP\netcd-node image --data-dir DIR --end TERM/INDEX --out FILE\netcd-node convert --data-dir DIR [flags]\netcd-node export --data-dir DIR [flags]",
         )
         .disable_version_flag(true)
         .disable_help_subcommand(true)
         .subcommand(inspect())
         .subcommand(restore())
         .subcommand(image())
+        .subcommand(in_place("convert", CONVERT).arg(switch("all-members-stopped", "Confirm that no member runs etcd 3.3 any more")))
+        .subcommand(in_place("export", EXPORT).arg(value("for-etcd", "VERSION", "Fail unless this version of etcd can run in the cluster")))
         .args(flags::of_ours().into_iter().map(argument))
 }
 
@@ -86,6 +90,7 @@ fn restore() -> clap::Command {
                 .default_value("http://localhost:2380"),
         )
         .arg(value("for-etcd", "VERSION", "Create the directory for stock etcd of this version, 3.3 to 3.7"))
+        .arg(value("etcd-version", "VERSION", "The version of the new cluster: 3.5, 3.6 or 3.7"))
         .arg(directory("source-wal-dir", "The WAL directory of the stopped member, if it is not inside its data directory"))
         .arg(switch("skip-hash-check", "Accept a file without a trailing checksum"))
         .arg(value("bump-revision", "NUMBER", "Raise the revision; needs --mark-compacted"))
@@ -118,6 +123,14 @@ fn image() -> clap::Command {
                 .required(true)
                 .value_hint(ValueHint::FilePath),
         )
+}
+
+fn in_place(name: &'static str, about: &'static str) -> clap::Command {
+    clap::Command::new(name)
+        .about(about)
+        .long_about(format!("{about}, in place. The member keeps its ID, its log and its vote."))
+        .arg(directory("data-dir", "The data directory of a stopped member").required(true))
+        .arg(directory("wal-dir", "The WAL directory, if it is not inside the data directory"))
 }
 
 fn directory(name: &'static str, help: &'static str) -> Arg {
@@ -188,6 +201,8 @@ mod tests {
         for (name, usage) in [
             ("inspect", datadir::inspect::command::USAGE),
             ("restore", crate::restore::command::USAGE),
+            ("convert", crate::convert::CONVERT_USAGE),
+            ("export", crate::convert::EXPORT_USAGE),
             ("image", datadir::image::command::USAGE),
         ] {
             let command = described.find_subcommand(name).unwrap();

@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use base::ErrorChain;
+use base::{ErrorChain, versions::NodeVersion};
 use datadir::{Layout, inspect::command::Outcome};
 use disk::{Disk, RealDisk};
 
@@ -33,6 +33,9 @@ Usage:
     The peer URLs of this member.
   --for-etcd VERSION
     Create the directory for stock etcd of this version, 3.3 to 3.7, instead of etcd-node. SOURCE may be of any version.
+  --etcd-version VERSION
+    The version of the new cluster: 3.5, 3.6 or 3.7, whatever the version of SOURCE. Pass it for all members or none.
+    Without it, the cluster has the version that its members are started with, by default 3.5.
   --source-wal-dir DIR
     The WAL directory of the stopped member, if it is not inside its data directory.
   --skip-hash-check
@@ -74,6 +77,7 @@ struct Arguments {
     bump: Option<u64>,
     mark_compacted: bool,
     stock: Option<StockVersion>,
+    version: Option<NodeVersion>,
     index_bump: u64,
     clear_alarms: bool,
     source_member: Option<base::MemberId>,
@@ -121,6 +125,7 @@ impl Arguments {
                         "bump-revision"
                             | "bump-index"
                             | "for-etcd"
+                            | "etcd-version"
                             | "source-member"
                             | "source-wal-dir"
                     ) || MEMBER_FLAGS.iter().any(|(known, _)| *known == name);
@@ -142,6 +147,9 @@ impl Arguments {
             }
             _ if parsed.source_member.is_some() && !parsed.clear_alarms => {
                 Err("--source-member requires --clear-alarms".to_owned())
+            }
+            _ if parsed.stock.is_some() && parsed.version.is_some() => {
+                Err("--etcd-version is for etcd-node, and cannot be used with --for-etcd".to_owned())
             }
             _ if parsed.source.is_none() => Err("SOURCE is required: a backup or a data directory".to_owned()),
             _ => Ok(parsed),
@@ -166,6 +174,10 @@ impl Arguments {
                 self.source_member = Some(value.parse().map_err(invalid)?);
             }
             "for-etcd" => self.stock = Some(value.parse()?),
+            "etcd-version" => {
+                let invalid = |reason| format!("--etcd-version {value:?} {reason}");
+                self.version = Some(value.parse::<NodeVersion>().map_err(invalid)?);
+            }
             "source-wal-dir" => self.source_wal = Some(PathBuf::from(value)),
             _ => self.member.push((name.to_owned(), value.to_owned())),
         }
@@ -203,6 +215,7 @@ impl Arguments {
             skip_hash_check: self.skip_hash_check,
             bump: self.bump,
             stock: self.stock,
+            version: self.version,
             index_bump: self.index_bump,
             alarms: if self.clear_alarms {
                 super::Alarms::Clear { source: self.source_member }

@@ -7,15 +7,15 @@
 use std::{fmt, str::FromStr};
 
 use backend::{Backend, Bucket, WriteBatch};
-use base::versions::{Capability, Release};
-use datadir::{Layout, export};
+use base::versions::Release;
+use datadir::{
+    Layout, export,
+    stock::{self, CLUSTER_VERSION},
+};
 use disk::{Disk, Open};
 use state::StateError;
 
-use super::{
-    RestoreError, disk_error,
-    version::{CLUSTER_VERSION, DOWNGRADE, STORAGE_VERSION},
-};
+use super::{RestoreError, disk_error, version::DOWNGRADE};
 
 /// A minor version of stock etcd, such as 3.5.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,22 +42,18 @@ impl fmt::Display for StockVersion {
 }
 
 impl StockVersion {
+    #[must_use]
+    pub const fn release(self) -> Release {
+        self.0
+    }
+
     /// The changes that make a restored store what this version would have written. The cluster
     /// version is left to the first leader, which knows the versions of all members.
     fn rows(self) -> WriteBatch {
         let mut batch = WriteBatch::default();
         batch.delete(Bucket::Cluster, CLUSTER_VERSION);
         batch.delete(Bucket::Cluster, DOWNGRADE);
-        if !self.0.can(Capability::RaftStateInBackend) {
-            // These versions would never update the rows, and a later upgrade would trust them.
-            batch.delete(Bucket::Meta, "term".as_bytes());
-            batch.delete(Bucket::Meta, "confState".as_bytes());
-        }
-        if self.0.can(Capability::StorageVersion) {
-            batch.put(Bucket::Meta, STORAGE_VERSION, format!("{self}.0"));
-        } else {
-            batch.delete(Bucket::Meta, STORAGE_VERSION);
-        }
+        stock::set_schema(self.0, &mut batch);
         batch
     }
 

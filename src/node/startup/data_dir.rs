@@ -12,7 +12,7 @@ use super::StartupError;
 pub(super) enum Found {
     /// No log: the member never ran here.
     Nothing,
-    /// A log written by `etcd-node`.
+    /// A log, written by `etcd-node` or stock etcd.
     Formed,
 }
 
@@ -41,12 +41,13 @@ pub(super) fn examine(layout: &Layout, disk: &dyn Disk) -> Result<Found, Startup
             unfinished.display()
         )));
     }
-    let guarded = is_guarded(layout, disk)?;
+    // The guard is also missing once an operator has removed a stale database from its path.
+    let has_database = exists(&layout.guard)? || exists(&layout.store)?;
     let formed = wal::exists(disk, &layout.wal)
         .map_err(StartupError::disk("look for a log in", &layout.wal))?;
-    if formed && !guarded {
+    if formed && !has_database {
         return Err(StartupError::DataDir(format!(
-            "there is a log in {} but no {}: this data directory was not created by etcd-node; nothing was modified",
+            "there is a log in {} but no {}: the database is lost, or the log belongs to another data directory (--wal-dir); nothing was modified",
             layout.wal.display(),
             layout.guard.display()
         )));
@@ -67,16 +68,13 @@ pub(super) fn require_no_store(layout: &Layout, disk: &dyn Disk) -> Result<(), S
     )))
 }
 
-/// Whether the guard file exists. A Go etcd's database at its path is an error.
-fn is_guarded(layout: &Layout, disk: &dyn Disk) -> Result<bool, StartupError> {
-    match layout.guard(disk).map_err(StartupError::disk("read", &layout.guard))? {
-        None => Ok(false),
-        Some(true) => Ok(true),
-        Some(false) => Err(StartupError::DataDir(format!(
-            "{} is the database of a Go etcd: use `etcd-node restore` to create an etcd-node data directory from this one; nothing was modified",
-            layout.guard.display()
-        ))),
-    }
+/// Whether a stock etcd's database is at the guard file's path.
+pub(super) fn is_of_stock(layout: &Layout, disk: &dyn Disk) -> Result<bool, StartupError> {
+    Ok(guard(layout, disk)? == Some(false))
+}
+
+fn guard(layout: &Layout, disk: &dyn Disk) -> Result<Option<bool>, StartupError> {
+    layout.guard(disk).map_err(StartupError::disk("read", &layout.guard))
 }
 
 /// Creates the subdirectories, locks the directory against other processes, and writes the guard
@@ -90,9 +88,16 @@ pub(super) fn acquire(layout: &Layout, disk: &dyn Disk) -> Result<Box<dyn DiskLo
         io::ErrorKind::WouldBlock => StartupError::InUse { path: layout.lock.clone() },
         _ => StartupError::disk("lock", &layout.lock)(error),
     })?;
-    if !is_guarded(layout, disk)? {
-        disk::replace(disk, &layout.guard, GUARD.as_bytes())
-            .map_err(StartupError::disk("write", &layout.guard))?;
+    match guard(layout, disk)? {
+        Some(true) => {}
+        None => disk::replace(disk, &layout.guard, GUARD.as_bytes())
+            .map_err(StartupError::disk("write", &layout.guard))?,
+        Some(false) => {
+            return Err(StartupError::DataDir(format!(
+                "{} was handed to stock etcd while this member was starting; nothing was modified",
+                layout.data.display()
+            )));
+        }
     }
     Ok(lock)
 }

@@ -134,21 +134,17 @@ async fn settings_are_checked_before_anything_is_touched() {
 }
 
 #[tokio::test]
-async fn a_go_etcd_s_dir_is_refused_and_left_alone() {
+async fn a_stock_directory_that_lacks_its_log_or_its_database_is_refused() {
     let disk = SimDisk::new();
     write(&disk, "/data/member/snap/db", &[0; 8192]);
-    write(&disk, "/data/member/wal/0000000000000000-0000000000000000.wal", &[0; 512]);
     let before = disk.operations();
     let error = start_on(&disk, &[]).await.unwrap_err();
-    assert!(
-        error.to_string().contains("/data/member/snap/db is the database of a Go etcd"),
-        "{error}"
-    );
+    assert!(error.to_string().contains("/data/member/wal holds no log"), "{error}");
     assert_eq!(disk.operations(), before, "something was written");
     let no_db = SimDisk::new();
     write(&no_db, "/data/member/wal/0000000000000000-0000000000000000.wal", &[0; 512]);
     let error = start_on(&no_db, &[]).await.unwrap_err();
-    assert!(error.to_string().contains("was not created by etcd-node"), "{error}");
+    assert!(error.to_string().contains("the database is lost"), "{error}");
 }
 
 #[tokio::test]

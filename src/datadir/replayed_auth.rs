@@ -5,13 +5,14 @@
 //! auth revision again. Every following write would then be rejected for its old auth revision,
 //! although the cluster acknowledged it.
 
+use backend::{Bucket, WriteBatch};
 use prost::Message;
 use state::{Machine, StateError};
 use wire::{etcdserverpb::InternalRaftRequest, raftpb::Entry};
 
 /// Tracks how far repeated changes have raised the auth revision.
 #[derive(Debug, Default)]
-pub(super) struct ReplayedAuth {
+pub(crate) struct ReplayedAuth {
     /// The database's auth revision. Zero if its consistent index is exact.
     stored: u64,
     drift: u64,
@@ -19,14 +20,25 @@ pub(super) struct ReplayedAuth {
 
 impl ReplayedAuth {
     /// Must be called before any entry is applied.
-    pub(super) fn new(machine: &Machine) -> Self {
+    pub(crate) fn new(machine: &Machine) -> Self {
         // The versions that record the term also record every applied index.
         let is_exact = machine.consistent_term().get() > 0;
         Self { stored: if is_exact { 0 } else { machine.auth.revision() }, drift: 0 }
     }
 
+    /// Returns the change that undoes the drift in the store. A member that stays in its cluster
+    /// needs the auth revision that the other members have.
+    pub(crate) fn correction(&self, machine: &Machine) -> WriteBatch {
+        let mut batch = WriteBatch::default();
+        if self.drift > 0 {
+            let revision = machine.auth.revision().saturating_sub(self.drift);
+            batch.put(Bucket::Auth, "authRevision".as_bytes(), revision.to_be_bytes().to_vec());
+        }
+        batch
+    }
+
     /// Applies a normal entry.
-    pub(super) fn apply(&mut self, machine: &mut Machine, entry: &Entry) -> Result<(), StateError> {
+    pub(crate) fn apply(&mut self, machine: &mut Machine, entry: &Entry) -> Result<(), StateError> {
         let payload = entry.data.clone().filter(|_| self.stored > 0);
         let request = payload.and_then(|payload| InternalRaftRequest::decode(payload).ok());
         let Some(mut request) = request.filter(|request| request.v2.is_empty()) else {
