@@ -163,6 +163,8 @@ fn spec_text(name: &str, hosts: &[String]) -> String {
 
 [cluster]
 name = "{name}"
+# The version of etcd that etcd-node runs as. Change it by one minor version at a time.
+etcd-version = "3.7"
 # Data and logs on each host.
 dir = "/var/lib/etcd-manager/{name}{suffix}"
 
@@ -285,6 +287,7 @@ mod tests {
             let loaded = spec::parse(Path::new("/w/cluster.toml"), &spec_text(name, &hosts));
             let spec::Loaded { spec, warnings, .. } = loaded.unwrap();
             assert!(warnings.is_empty(), "{warnings:?}");
+            assert_eq!(spec.etcd_version, base::versions::NodeVersion::ALL.last().copied());
             assert!(spec.nodes.iter().map(|node| &node.host).eq(&hosts));
             assert!(spec.backup.unwrap().verify && spec.space.auto && spec.pki.is_some());
             assert!(!spec.dir.starts_with("/var/lib/etcd-manager/agent"));
