@@ -11,7 +11,7 @@ mod restart;
 use std::{sync::Arc, time::Duration};
 
 use control::{ControlError, ControlState, Entry, HookCall, Task};
-use host::{MOVE_LEADER_MAX, MOVE_LEADER_PAUSE, MemberReport, hook_of, run_hook};
+use host::{CONVERSION_MAX, MOVE_LEADER_MAX, MOVE_LEADER_PAUSE, MemberReport, hook_of, run_hook};
 use plan::{Action, Fact, Health, Observation};
 use spec::{ClusterSpec, DataPlace, Launch, Lineage};
 use supervise::hook;
@@ -83,6 +83,8 @@ pub(crate) async fn execute(step: &Step<'_>, action: &Action) -> Result<String, 
         Action::TakeSnapshot { node, snapshot_count } => {
             Box::pin(step.take_snapshot(node, *snapshot_count)).await
         }
+        Action::Convert { node, soak_ms, .. } => Box::pin(step.convert(node, *soak_ms)).await,
+        Action::ConvertStopped { nodes, .. } => Box::pin(step.convert_stopped(nodes)).await,
         Action::EnableDowngrade { to } => Box::pin(step.enable_downgrade(to)).await,
         Action::CancelDowngrade => Box::pin(step.cancel_downgrade()).await,
         // R10: stops only the process. Membership and data stay.
@@ -118,6 +120,9 @@ impl Step<'_> {
             Task::Start { .. } | Task::StartUnchecked => START_MAX,
             Task::Stop { .. } | Task::Archive { .. } => self.spec.supervise.stop_timeout,
             Task::Move { .. } => self.spec.supervise.stop_timeout + MOVE_DATA_MAX,
+            Task::Convert { .. } => {
+                self.spec.supervise.stop_timeout + INSPECTION_MAX + CONVERSION_MAX
+            }
             Task::MoveLeader { .. } => 2 * MOVE_LEADER_MAX,
             Task::Fence { .. } => self.spec.supervise.stop_timeout + INSPECTION_MAX,
             Task::Accept { .. } => Duration::ZERO,

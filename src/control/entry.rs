@@ -20,6 +20,8 @@ use crate::{
 pub const ENTRY_VERSION: u32 = 14;
 /// The entry version that introduced [`Trial`].
 pub const TRIAL_VERSION: u32 = 6;
+/// The entry version that introduced [`Task::Convert`].
+pub const CONVERSION_VERSION: u32 = 14;
 /// The entry version that every compatible build understands.
 pub(crate) const ENTRY_VERSION_LEAST: u32 = 3;
 
@@ -309,6 +311,15 @@ pub enum Task {
         /// The name of the archive.
         label: String,
     },
+    /// Stop the node and give its data the format of the spec's binary. The node is not restarted
+    /// before its next [`Task::Start`]. Since version 14.
+    Convert {
+        /// The epoch that the task is valid for.
+        epoch: u64,
+        /// The previous configuration, if the data returns to the format of its binary.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        launch: Option<Launch>,
+    },
     /// Stop the node, fence it for a recovery attempt and report the state of its data. Since
     /// version 7.
     Fence { order: FenceOrder },
@@ -379,6 +390,7 @@ impl Entry {
             Self::Divergence { .. } | Self::Order { task: Task::StartUnchecked, .. } => 12,
             Self::Recovery(entry) if entry.needs_stock_version() => STOCK_VERSION,
             Self::Recovery(entry) if entry.needs_salvage_version() => SALVAGE_VERSION,
+            Self::Order { task: Task::Convert { .. }, .. } => CONVERSION_VERSION,
             Self::Trust(_) => TRUST_VERSION,
             Self::RestoreAwaited => 10,
             Self::Backup(_) => 9,

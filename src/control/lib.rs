@@ -37,7 +37,8 @@ pub use applier::Transport;
 pub use backup::{BackupEntry, BackupFailure, BackupRecord, TakenBackup};
 pub use divergence::{DIVERGENCE_VERSION, Divergence, DivergenceEntry, Finding};
 pub use entry::{
-    ENTRY_VERSION, Entry, Envelope, GoalOutcome, HookCall, TRIAL_VERSION, Task, Trial, TrialEnd,
+    CONVERSION_VERSION, ENTRY_VERSION, Entry, Envelope, GoalOutcome, HookCall, TRIAL_VERSION, Task,
+    Trial, TrialEnd,
 };
 pub use error::ControlError;
 pub use group::{Control, Leadership, commit::keep_mark};
@@ -45,7 +46,7 @@ pub use local_agent::{Contact, GroupProposal, GroupStatus, LocalAgent};
 pub use mark::{ControlMark, Marks};
 pub use state::{
     BootstrapPhase, ControlState, LineageRecord, NodeRecord, Replacement,
-    agents::{AgentRecord, GroupRecord, OrderRecord},
+    agents::{AgentRecord, Conversion, GroupRecord, OrderRecord},
     events::Event,
     lineage::{NOT_ARCHIVED, Settled},
 };

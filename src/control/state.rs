@@ -25,7 +25,7 @@ use crate::{
     entry::{ENTRY_VERSION, Entry, Envelope, Trial, is_zero},
     recovery::Recovery,
     state::{
-        agents::{GroupRecord, OrderEnd, OrderRecord, Pause},
+        agents::{Conversion, GroupRecord, OrderEnd, OrderRecord, Pause},
         events::Event,
         lineage::{Destroyed, Settled},
     },
@@ -210,6 +210,9 @@ pub struct NodeRecord {
     /// The node's unconfirmed restart, if any. Since version 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trial: Option<Trial>,
+    /// The latest conversion of the node's data. Since version 14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conversion: Option<Conversion>,
 }
 
 impl NodeRecord {

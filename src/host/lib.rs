@@ -54,6 +54,8 @@ pub use probe::measures::{SLOW_FSYNC, auth_revision_metric, cluster_release};
 pub use recovery::error::RecoveryError;
 pub use start_error::StartError;
 pub use storage::scratch::clear_member;
+pub use storage::stock_member::UpkeepError;
+pub use tasks::convert::CONVERSION_MAX;
 pub use tasks::error::TaskError;
 pub use tasks::leader::{LeaderTransferError, MOVE_LEADER_MAX, MOVE_LEADER_PAUSE, hand_over};
 

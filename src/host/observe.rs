@@ -1,6 +1,6 @@
 //! Collects the facts from which plans are made. Each is known, or unknown with a reason.
 
-mod compatibility;
+pub(crate) mod compatibility;
 pub(crate) mod divergence;
 mod exits;
 pub(crate) mod history;
@@ -161,6 +161,9 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFa
         probe::ask_for_auth(&mut facts.nodes).await;
     }
     note_versions(&host.settings, &mut facts.nodes);
+    let asks = look.asks_programs();
+    compatibility::add_conversions(&host.settings, &host.programs, &mut facts.nodes, spec, asks)
+        .await;
     // The names of v2 keys are not for read-only callers.
     let place_of = |name: &str| sources.place_of(name, spec).filter(|_| look.asks_programs());
     let disk = &host.settings.disk;
@@ -199,7 +202,9 @@ pub async fn observe_left_behind(
     };
     let mut facts = facts_from(&sources, spec).await;
 
-    Programs::default().add(manager, &mut facts.nodes, spec, None, true).await;
+    let programs = Programs::default();
+    programs.add(manager, &mut facts.nodes, spec, None, true).await;
+    compatibility::add_conversions(settings, &programs, &mut facts.nodes, spec, true).await;
     note_versions(settings, &mut facts.nodes);
     let (scans, place_of) =
         (v2_data::V2Scans::for_one_observation(), |name: &str| sources.place_of(name, spec));

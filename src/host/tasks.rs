@@ -2,6 +2,7 @@
 //! outcomes. A task that was withdrawn meanwhile gets no outcome; the leader agent observes the
 //! node again.
 
+pub(crate) mod convert;
 pub(crate) mod error;
 pub(crate) mod hooks;
 pub(crate) mod leader;
@@ -155,22 +156,14 @@ async fn perform(
             let place =
                 DataPlace { data_dir: data_dir.into(), wal_dir: wal_dir.as_ref().map(Into::into) };
             let order = start_order(host, &spec, name, &place, *epoch, launch.as_ref())?;
-            if kept.state.borrow().phase.running().is_none() {
-                can_begin(host, &order).await?;
-                prepare(host, &order).await?;
-            }
-            // Do this first, so that no reboot can start the node both directly and through the
-            // agent.
-            let replaced = start_agent_at_boot(host, &order, &spec.source).await?;
-            if kept.state.borrow().phase.running().is_none() {
-                host.admit(&order)?;
-            }
-            kept.supervisor.start(order).await?;
-            let pid = kept.state.borrow().phase.running().map(|run| run.process.pid);
-            Ok(pid.map_or_else(
-                || "the process exited immediately".to_owned(),
-                |pid| format!("pid {pid}{replaced}"),
-            ))
+            start(host, &kept, order, &spec).await
+        }
+        Task::Convert { epoch, launch } => {
+            let spec = spec.ok_or(TaskError::NoSpec)?;
+            let place = host.place_of(name);
+            let place = place.ok_or_else(|| TaskError::NotInSpec { node: name.to_owned() })?;
+            let order = start_order(host, &spec, name, &place, *epoch, launch.as_ref())?;
+            Box::pin(convert::convert(host, &order)).await
         }
         Task::StartUnchecked => start_unchecked(host, name).await,
         Task::Image { attempt, choice } => Ok(image(host, name, *attempt, choice, salvager).await?),
@@ -193,6 +186,32 @@ async fn perform(
         }
         Task::MoveLeader { to } => move_leader(host, &kept()?, *to).await,
     }
+}
+
+/// Starts a node, or takes over its running process.
+async fn start(
+    host: &Host,
+    kept: &Node,
+    order: ShimOrder,
+    spec: &ClusterSpec,
+) -> Result<String, TaskError> {
+    if kept.state.borrow().phase.running().is_none() {
+        can_begin(host, &order).await?;
+        convert::before_start(host, &order).await?;
+        prepare(host, &order).await?;
+    }
+    // Do this first, so that no reboot can start the node both directly and through the
+    // agent.
+    let replaced = start_agent_at_boot(host, &order, &spec.source).await?;
+    if kept.state.borrow().phase.running().is_none() {
+        host.admit(&order)?;
+    }
+    kept.supervisor.start(order).await?;
+    let pid = kept.state.borrow().phase.running().map(|run| run.process.pid);
+    Ok(pid.map_or_else(
+        || "the process exited immediately".to_owned(),
+        |pid| format!("pid {pid}{replaced}"),
+    ))
 }
 
 /// Stops a node. If it is to be started again under `restart_spec`, first checks that this will be possible.

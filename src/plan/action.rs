@@ -9,7 +9,7 @@ use spec::{LaunchChange, Relocation};
 use crate::observation::{Fact, Health, Observation};
 
 /// One operation of a plan. It is complete once it has taken effect. Only `AwaitHealthy`,
-/// restarts, downgrade steps, `MoveLeader`, `Promote` and `Archive` wait.
+/// restarts, conversions, downgrade steps, `MoveLeader`, `Promote` and `Archive` wait.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum Action {
@@ -62,6 +62,22 @@ pub enum Action {
     /// snapshot at once, then once more without that count. The next binary then replays none of the
     /// older WAL entries.
     TakeSnapshot { node: String, snapshot_count: usize },
+    /// Stops the node, converts its data between stock etcd and `etcd-node`, starts it and waits until
+    /// it has caught up. On failure, returns it to its previous format and settings, and fails the
+    /// step.
+    Convert {
+        node: String,
+        /// The new program, such as `etcd-node` or `etcd 3.5.33`.
+        to: String,
+        /// As for a restart.
+        changes: Vec<LaunchChange>,
+        /// As for a restart.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        soak_ms: Option<u64>,
+    },
+    /// Stops all these nodes, then converts their data and leaves them stopped. On failure, restarts
+    /// those that were healthy with their previous format and settings, and fails the step.
+    ConvertStopped { nodes: Vec<String>, to: String },
     /// Enables a downgrade in etcd, unless it is enabled already. Waits until every member has
     /// lowered its storage version.
     EnableDowngrade {
@@ -107,8 +123,19 @@ impl Action {
             Self::RestartNode { node, .. }
             | Self::Relaunch { node, .. }
             | Self::MoveData { node, .. }
+            | Self::Convert { node, .. }
             | Self::TakeSnapshot { node, .. } => Some(node),
             _ => None,
+        }
+    }
+
+    /// The nodes whose data this action converts.
+    #[must_use]
+    pub fn converted(&self) -> &[String] {
+        match self {
+            Self::Convert { node, .. } => std::slice::from_ref(node),
+            Self::ConvertStopped { nodes, .. } => nodes,
+            _ => &[],
         }
     }
 
@@ -122,7 +149,11 @@ impl Action {
             Self::MoveLeader { from, .. } => ("move-leader", from),
             Self::RestartNode { node, .. } | Self::Relaunch { node, .. } => ("restart-node", node),
             Self::MoveData { node, .. } => ("move-data", node),
-            Self::TakeSnapshot { node, .. } => ("restart-node", node),
+            Self::TakeSnapshot { node, .. } | Self::Convert { node, .. } => ("restart-node", node),
+            Self::ConvertStopped { nodes, .. } => match nodes.as_slice() {
+                [node] => ("convert-data", node),
+                _ => ("convert-data", ""),
+            },
             Self::EnableDowngrade { .. } => ("enable-downgrade", ""),
             Self::CancelDowngrade => ("cancel-downgrade", ""),
             Self::StopNode { node } => ("stop-node", node),
@@ -163,7 +194,9 @@ impl Action {
         };
         match self {
             Self::MoveLeader { .. } | Self::EnableDowngrade { .. } => true,
+            Self::ConvertStopped { nodes, .. } => nodes.iter().any(|node| serves(node)),
             Self::RestartNode { node, .. }
+            | Self::Convert { node, .. }
             | Self::Relaunch { node, .. }
             | Self::TakeSnapshot { node, .. }
             | Self::MoveData { node, .. }

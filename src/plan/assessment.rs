@@ -8,11 +8,12 @@ use spec::{ClusterSpec, Launch, LaunchChange, Lineage, NodeSpec, Relocation};
 
 use crate::{
     action::{Note, NoteKind, Rule},
-    condition::{self, DirState, HealthState, NodeCondition},
+    condition::{self, DirState, HealthState, Listed, NodeCondition},
     forecast::Forecast,
     observation::{
         DataDir, Fact, Health, History, MemberStatus, NodeObservation, Observation, Process, Role,
     },
+    route,
     table::{self, BlockReason, NodeDecision, WaitReason},
 };
 
@@ -34,8 +35,16 @@ struct AssessedNode {
     wanted: Option<Launch>,
     /// Whether the spec has a higher incarnation than the record.
     is_renewed: bool,
-    /// Whether the spec changes the node between stock etcd and `etcd-node`.
-    is_switched: bool,
+    /// Set if the spec changes the node between stock etcd and `etcd-node`.
+    switch: Option<Switch>,
+}
+
+/// How a node changes between stock etcd and `etcd-node`.
+#[derive(Debug, PartialEq, Eq)]
+enum Switch {
+    Convert,
+    /// The member is replaced, for this reason.
+    Replace(String),
 }
 
 impl<'a> Assessment<'a> {
@@ -55,18 +64,23 @@ impl<'a> Assessment<'a> {
             let is_switched = history.nodes.contains_key(&node.name)
                 && condition.dir == DirState::Own
                 && observation.node(&node.name).is_some_and(NodeObservation::changes_format);
-            let decision = if is_switched {
+            let is_replaced = is_renewed || history.divergent.contains(&node.name);
+            let switch = is_switched.then(|| {
+                if is_replaced || condition.listed == Listed::Out {
+                    return Switch::Replace("it needs a new member in any case".to_owned());
+                }
+                let obstacle = route::obstacle(node, wanted.as_ref(), observation, history);
+                obstacle.map_or(Switch::Convert, Switch::Replace)
+            });
+            let decision = if matches!(switch, Some(Switch::Replace(_))) {
                 table::decision_switched(condition)
-            } else if is_renewed || history.divergent.contains(&node.name) {
+            } else if is_replaced {
                 table::decision_renewed(condition)
             } else {
                 table::decision_amid_move(&node.name, condition, history)
                     .unwrap_or_else(|| table::decision(condition))
             };
-            (
-                node.name.as_str(),
-                AssessedNode { condition, decision, wanted, is_renewed, is_switched },
-            )
+            (node.name.as_str(), AssessedNode { condition, decision, wanted, is_renewed, switch })
         };
         Self { spec, observation, history, nodes: spec.nodes.iter().map(look).collect() }
     }
@@ -86,7 +100,20 @@ impl<'a> Assessment<'a> {
 
     /// Whether the node's member is replaced because the spec's binary cannot open its data.
     pub(crate) fn is_switched(&self, node: &str) -> bool {
-        self.nodes.get(node).is_some_and(|node| node.is_switched)
+        self.why_not_converted(node).is_some()
+    }
+
+    /// Why the node switches between stock etcd and `etcd-node` by being replaced, if it does.
+    pub(crate) fn why_not_converted(&self, node: &str) -> Option<&str> {
+        match self.nodes.get(node)?.switch.as_ref()? {
+            Switch::Replace(why) => Some(why),
+            Switch::Convert => None,
+        }
+    }
+
+    /// Whether the node's data must be converted before the spec's binary can start on it.
+    pub(crate) fn is_converted(&self, node: &str) -> bool {
+        self.nodes.get(node).is_some_and(|node| node.switch == Some(Switch::Convert))
     }
 
     /// Whether the node is being replaced on another host while its old host is unreachable.
@@ -305,7 +332,7 @@ pub(crate) fn other_format(seen: Option<&NodeObservation>) -> String {
     let (stock, ours) = ("stock etcd", "`etcd-node`");
     let is_ours = seen.is_some_and(|seen| seen.is_program_ours);
     let (next, last) = if is_ours { (ours, stock) } else { (stock, ours) };
-    format!("{next} cannot open a data directory of {last}")
+    format!("its data is in the format of {last}, but its binary is {next}")
 }
 
 /// The note for a node that needs an operator's help.

@@ -292,8 +292,9 @@ fn replace(
     }
     for it in &leaving {
         let switched = format!(
-            "{}, so the member is replaced; the members' hashes are compared before and after",
-            other_format(assessment.seen(it.node))
+            "{}, and {}, so the member is replaced; the members' hashes are compared before and after",
+            other_format(assessment.seen(it.node)),
+            assessment.why_not_converted(it.node).unwrap_or_default()
         );
         let (why, then) = if assessment.is_switched(it.node) {
             (switched.as_str(), "its old data is kept, and it rejoins empty")

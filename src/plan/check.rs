@@ -1,6 +1,7 @@
 //! Checks a plan against the safety rules before any step runs. There is one function per rule.
 //! Each re-examines the facts instead of trusting the planner's conclusions.
 
+mod conversions;
 mod upgrades;
 mod v2;
 mod versions;
@@ -37,6 +38,7 @@ const RULES: &[fn(&Case<'_>) -> Vec<Note>] = &[
     r10_stopping_does_nothing_else,
     voters::r11_a_leader_is_asked_to_hand_over_first,
     voters::r11_a_restart_keeps_the_quorum,
+    conversions::r11_only_a_cluster_of_3_3_is_stopped_as_a_whole,
     r13_an_unreadable_record_starts_nothing,
     r14_what_is_unknown_is_not_stopped,
     r17_a_lost_disk_is_not_started,
@@ -45,6 +47,7 @@ const RULES: &[fn(&Case<'_>) -> Vec<Note>] = &[
     versions::one_minor_version_at_a_time,
     versions::no_program_older_than_the_cluster,
     versions::no_program_starts_on_the_other_format,
+    conversions::etcd_node_never_runs_alongside_3_3,
     upgrades::needed_patches_come_first,
     upgrades::no_empty_passwords_on_the_way_to_3_5,
     upgrades::no_agent_crashes_3_4_members,
@@ -102,6 +105,7 @@ impl<'a> Case<'a> {
                 Action::StartNode { node } if emptied.contains(node.as_str()) => {}
                 Action::StartNode { node }
                 | Action::RestartNode { node, .. }
+                | Action::Convert { node, .. }
                 | Action::Relaunch { node, .. } => {
                     nodes.insert(node.as_str());
                 }
@@ -393,23 +397,15 @@ fn r14_what_is_unknown_is_not_stopped(case: &Case<'_>) -> Vec<Note> {
         let seen = case.observation.node(node);
         seen.is_none_or(|seen| matches!(seen.process, Fact::Unknown(_)))
     };
-    case.actions()
-        .filter_map(|action| match action {
-            Action::StopNode { node }
-            | Action::RestartNode { node, .. }
-            | Action::Relaunch { node, .. }
-            | Action::MoveData { node, .. }
-                if unknown(node) =>
-            {
-                Some(Case::refuse(
-                    14,
-                    Some(node),
-                    "it would be stopped although the state of its process is unknown",
-                ))
-            }
-            _ => None,
-        })
-        .collect()
+    let stopped = case.actions().flat_map(|action| match action {
+        Action::StopNode { node }
+        | Action::RestartNode { node, .. }
+        | Action::Relaunch { node, .. }
+        | Action::MoveData { node, .. } => std::slice::from_ref(node),
+        other => other.converted(),
+    });
+    let text = "it would be stopped although the state of its process is unknown";
+    stopped.filter(|node| unknown(node)).map(|node| Case::refuse(14, Some(node), text)).collect()
 }
 
 /// R17: a member whose disk is empty or lacks acknowledged entries must not vote again under its
@@ -435,6 +431,7 @@ fn r17_a_node_starts_where_its_data_is(case: &Case<'_>) -> Vec<Note> {
             }
             Action::StartNode { node }
             | Action::RestartNode { node, .. }
+            | Action::Convert { node, .. }
             | Action::Relaunch { node, .. }
                 if !archived.contains(node.as_str()) && elsewhere(case, node).is_some() =>
             {

@@ -68,6 +68,7 @@ impl Scene {
             stopped: [].into(),
             lost: [].into(),
             agents_calling_auth_status: Vec::new(),
+            agents_without_conversion: Vec::new(),
             divergent: [].into(),
             is_begun: false,
         };

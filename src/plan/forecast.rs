@@ -111,12 +111,14 @@ impl Forecast {
             Action::RestartNode { node, .. }
             | Action::MoveData { node, .. }
             | Action::TakeSnapshot { node, .. }
+            | Action::Convert { node, .. }
             | Action::Relaunch { node, .. }
             | Action::StopNode { node }
             // Peers cannot reach it until it listens on its new URLs.
             | Action::UpdateMember { node, .. } => {
                 self.healthy.remove(node);
             }
+            Action::ConvertStopped { nodes, .. } => self.healthy.retain(|it| !nodes.contains(it)),
             Action::RemoveMember { node, .. } => {
                 self.healthy.remove(node);
                 self.leaving.remove(node);
@@ -146,6 +148,7 @@ impl Forecast {
         match action {
             Action::RestartNode { node, .. }
             | Action::MoveData { node, .. }
+            | Action::Convert { node, .. }
             | Action::TakeSnapshot { node, .. } => self.recover(node),
             Action::AwaitHealthy { nodes } => nodes.iter().for_each(|node| self.recover(node)),
             Action::Promote { node } => {
@@ -160,6 +163,7 @@ impl Forecast {
             | Action::CancelDowngrade
             | Action::StartNode { .. }
             | Action::Relaunch { .. }
+            | Action::ConvertStopped { .. }
             | Action::StopNode { .. }
             | Action::MoveLeader { .. }
             | Action::AddLearner { .. }

@@ -10,7 +10,7 @@ use crate::{
     assessment::{self, Assessment},
     change,
     condition::{DirState, HealthState, LineageState, ProcessState},
-    downgrade,
+    conversion, downgrade,
     forecast::Forecast,
     membership,
     observation::{Fact, Process},
@@ -50,6 +50,9 @@ pub(crate) fn converge(assessment: &Assessment<'_>) -> Forecast {
     }
     forecast.notes.extend(fresh.iter().map(|node| not_alone(node)));
     seal(assessment, &mut forecast);
+    if conversion::first(assessment, &mut forecast).is_none() {
+        return forecast;
+    }
     let relaunched = outage::relaunch(assessment, &mut forecast);
     let nodes: Vec<&NodeSpec> = assessment.spec.nodes.iter().collect();
     let starting = start_stopped(assessment, &mut forecast, &nodes);
@@ -160,6 +163,7 @@ fn start_stopped(
                     relocate::resting(assessment, forecast, node, relocation);
                     continue;
                 }
+                conversion::before_start(assessment, forecast, &node.name);
                 peer_urls::before_start(assessment, forecast, node);
                 let action = Action::StartNode { node: node.name.clone() };
                 forecast.step(action, assessment.start_reason(node));
@@ -267,8 +271,10 @@ pub(crate) fn stop(assessment: &Assessment<'_>, nodes: &BTreeSet<String>) -> For
 /// Starts stopped nodes with the spec's current settings. Running nodes are unchanged.
 pub(crate) fn start(assessment: &Assessment<'_>, names: &BTreeSet<String>) -> Forecast {
     let mut forecast = assessment.forecast();
-    let nodes: Vec<&NodeSpec> =
-        assessment.spec.nodes.iter().filter(|node| names.contains(&node.name)).collect();
+    let nodes = assessment.spec.nodes.iter().filter(|node| names.contains(&node.name));
+    let (unconverted, nodes): (Vec<&NodeSpec>, Vec<&NodeSpec>) =
+        nodes.partition(|node| assessment.is_converted(&node.name));
+    forecast.notes.extend(unconverted.into_iter().map(|node| needs_apply(assessment, node)));
     for node in &nodes {
         match assessment.decision(&node.name) {
             Some(NodeDecision::Fresh) => forecast.notes.push(unborn(node)),
@@ -374,13 +380,15 @@ fn might_not_return(assessment: &Assessment<'_>, node: &NodeSpec) -> Option<Note
     }
 }
 
-/// The note for a node that needs a membership change, which `start` never makes.
+/// The note for a node that needs a membership change or a conversion, which `start` never makes.
 fn needs_apply(assessment: &Assessment<'_>, node: &NodeSpec) -> Note {
-    if assessment.is_switched(&node.name) {
+    if assessment.is_switched(&node.name) || assessment.is_converted(&node.name) {
         let runs = assessment.pid(&node.name).is_some();
         let kind = if runs { NoteKind::Drift } else { NoteKind::Blocked };
         let text = assessment::other_format(assessment.seen(&node.name));
-        return about(&node.name, kind, text, "run `etcd-manager apply` to replace the member");
+        let remedy =
+            "run `etcd-manager apply` to switch the member, or set `binary` back and apply";
+        return about(&node.name, kind, text, remedy);
     }
     if assessment.is_renewed(&node.name) {
         let text = "the spec increments its incarnation, so the member must be replaced".to_owned();

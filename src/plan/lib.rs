@@ -16,6 +16,7 @@ mod change;
 mod check;
 mod comparison;
 mod condition;
+mod conversion;
 mod destroy;
 mod downgrade;
 mod etcd_version;
@@ -31,6 +32,7 @@ mod release;
 mod relocate;
 pub mod render;
 mod restart;
+mod route;
 mod switch;
 mod table;
 

@@ -134,9 +134,12 @@ pub struct Compatibility {
     pub downgrade_to: Option<String>,
     /// Examined only if the spec's binary affects it.
     pub v2: Option<Fact<V2Data>>,
+    /// Whether the data can be converted in place. Examined only if the spec's binary has the other
+    /// format.
+    pub converts: bool,
 }
 
-/// The program that wrote a data directory. Neither opens the other's.
+/// The program that wrote a data directory. The other one needs a conversion to open it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DataFormat {
@@ -374,6 +377,8 @@ pub struct History {
     /// The host and build of each agent whose delta recorder calls `AuthStatus` even while a member
     /// runs etcd 3.4.
     pub agents_calling_auth_status: Vec<String>,
+    /// The host and build of each agent that cannot convert a data directory.
+    pub agents_without_conversion: Vec<String>,
     /// Nodes whose member was outvoted in a comparison of hashes. The next apply replaces them (R5).
     pub divergent: BTreeSet<String>,
     /// Whether a step has already run for this spec. The spec was checked as a whole before that,

@@ -7,6 +7,7 @@ use crate::{
     action::{Action, NoteKind},
     assessment::Assessment,
     condition::{DirState, HealthState},
+    conversion,
     forecast::Forecast,
     observation::{NodeObservation, Process},
     release::note,
@@ -34,7 +35,12 @@ pub(crate) fn relaunch(
                 let changes = assessment.changes(name);
                 let listed: Vec<String> = changes.iter().map(ToString::to_string).collect();
                 let reason = format!("too few members run to form a quorum; {}", listed.join(", "));
-                forecast.step(Action::Relaunch { node: name.clone(), changes }, reason);
+                if assessment.is_converted(name) {
+                    conversion::before_start(assessment, forecast, name);
+                    forecast.step(Action::StartNode { node: name.clone() }, reason);
+                } else {
+                    forecast.step(Action::Relaunch { node: name.clone(), changes }, reason);
+                }
                 nodes.push(name.clone());
             }
             // It may be serving, for example if its agent has only just started.

@@ -15,6 +15,8 @@ use crate::{
 
 /// The minimum space that a member needs in addition to its database: one WAL segment.
 const LOG_BYTES: u64 = 64 * 1024 * 1024;
+/// The space that a conversion needs in addition to 110% of the database.
+const CONVERSION_MARGIN_BYTES: u64 = 8 * MIB;
 const OUTSIDE: &str = "stop the node, mount that file system outside the data directory, set `wal-dir` to it, then apply again";
 const FREE_SPACE: &str =
     "free disk space (`etcd-manager archives list` shows archived data), then apply again";
@@ -192,6 +194,19 @@ pub(crate) fn can_join(
     );
     forecast.notes.push(blocked(node, text, FREE_SPACE));
     None
+}
+
+/// The note for a member whose disk lacks the space for a converted copy of its database.
+pub(crate) fn no_space_to_convert(assessment: &Assessment<'_>, node: &str) -> Option<Note> {
+    let db_bytes = assessment.seen(node)?.status.known()?.db_bytes;
+    let needed = db_bytes.saturating_add(db_bytes / 10).saturating_add(CONVERSION_MARGIN_BYTES);
+    let free = storage(assessment, node)?.free_bytes.filter(|free| *free < needed)?;
+    let text = format!(
+        "converting its data needs up to {} MiB of disk space, but only {} MiB are free",
+        needed.div_ceil(MIB),
+        free / MIB
+    );
+    Some(blocked(node, text, FREE_SPACE))
 }
 
 fn storage<'a>(assessment: &Assessment<'a>, node: &str) -> Option<&'a Storage> {

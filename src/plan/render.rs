@@ -68,6 +68,8 @@ const fn sign(action: &Action) -> char {
         | Action::SealBootstrap
         | Action::Relaunch { .. }
         | Action::TakeSnapshot { .. }
+        | Action::Convert { .. }
+        | Action::ConvertStopped { .. }
         | Action::EnableDowngrade { .. }
         | Action::CancelDowngrade
         | Action::Promote { .. }
@@ -100,6 +102,10 @@ impl fmt::Display for Action {
             }
             Self::Relaunch { node, .. } => write!(f, "restart {node} without waiting for it"),
             Self::TakeSnapshot { node, .. } => write!(f, "restart {node} to take a raft snapshot"),
+            Self::Convert { node, to, .. } => write!(f, "convert {node} to {to}"),
+            Self::ConvertStopped { nodes, to } => {
+                write!(f, "stop {} and convert the data to {to}", nodes.join(", "))
+            }
             Self::EnableDowngrade { to } => write!(f, "enable the downgrade to {to}"),
             Self::CancelDowngrade => f.write_str("cancel the downgrade"),
             Self::StopNode { node } => write!(f, "stop {node}"),

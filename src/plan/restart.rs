@@ -8,6 +8,7 @@ use spec::{LaunchChange, NodeSpec};
 use crate::{
     action::{Action, Note, NoteKind, Rule},
     assessment::Assessment,
+    conversion,
     forecast::Forecast,
     membership,
     observation::NodeObservation,
@@ -18,7 +19,10 @@ use crate::{
 /// Restarts every node whose settings differ from the spec. Nodes with new peer URLs are handled by
 /// `peer_urls` instead.
 pub(crate) fn rolling(assessment: &Assessment<'_>, forecast: &mut Forecast) {
-    let done = |name: &str| forecast.steps.iter().any(|step| step.action.restarted() == Some(name));
+    let done = |name: &String| {
+        let mut actions = forecast.steps.iter().map(|step| &step.action);
+        actions.any(|it| it.restarted() == Some(name.as_str()) || it.converted().contains(name))
+    };
     let mut nodes = assessment.with(|decision| decision == NodeDecision::Restart);
     nodes.retain(|node| !done(&node.name) && !membership::has_outdated_peer_urls(assessment, node));
     restart_order(assessment, &mut nodes, |name| forecast.is_healthy(name));
@@ -29,7 +33,14 @@ pub(crate) fn rolling(assessment: &Assessment<'_>, forecast: &mut Forecast) {
         let soak = assessment.spec.update.soak.filter(|_| soaked.as_ref() == Some(&node.name));
         let soak_ms = soak.map(base::millis);
         let step = RestartStep { changes, reason, soak_ms };
-        if may_stop(assessment, forecast, node) {
+        if assessment.is_converted(&node.name) {
+            if let Some((action, why)) =
+                conversion::running(assessment, forecast, &node.name, soak_ms)
+                && may_stop(assessment, forecast, node)
+            {
+                forecast.step(action, why);
+            }
+        } else if may_stop(assessment, forecast, node) {
             snapshot_first(assessment, forecast, &node.name);
             step.add(assessment, forecast, node);
         }

@@ -1,32 +1,49 @@
-//! Checks a switch between stock etcd and `etcd-node` before its first step. Neither opens the
-//! other's data directory, so `change` replaces the members one at a time.
+//! Checks a switch between stock etcd and `etcd-node` before its first step. `route` chooses for each
+//! member whether `conversion` converts its data or `change` replaces it. `etcd_version` decides
+//! which versions can be switched.
 
-use base::versions::{Program, Release};
 use spec::NodeSpec;
 
 use crate::{
     action::{Note, NoteKind, Rule},
     assessment::{Assessment, other_format},
+    conversion,
     observation::{NodeObservation, Process},
     preconditions,
     release::note,
 };
 
-const ADD_A_NODE: &str = "add a second [[node]] in the same edit, which holds the data while this member is replaced; remove it afterwards with `etcd-manager member remove`";
+const ADD_A_NODE: &str = "remove that cause, or add a second [[node]] in the same edit, which holds the data while this member is replaced; remove it afterwards with `etcd-manager member remove`";
 
 /// The reasons why the switch could not be completed.
 pub(crate) fn refused(assessment: &Assessment<'_>) -> Vec<Note> {
+    let mut notes = replacements(assessment);
+    // Halfway, a member without space fails its own step and is rolled back.
+    if !assessment.history.is_begun {
+        let converted = conversion::converted(assessment);
+        notes.extend(
+            converted.filter_map(|it| preconditions::no_space_to_convert(assessment, &it.name)),
+        );
+    }
+    notes.into_iter().map(|note| Note { kind: NoteKind::Refused, ..note }).collect()
+}
+
+/// The obstacles to replacing the members that cannot be converted.
+fn replacements(assessment: &Assessment<'_>) -> Vec<Note> {
     let nodes = assessment.spec.nodes.iter().filter(|node| assessment.is_switched(&node.name));
     let nodes: Vec<&NodeSpec> = nodes.collect();
     let seen = || nodes.iter().filter_map(|node| assessment.seen(&node.name));
     let Some(first) = seen().next() else { return Vec::new() };
-    if let Some(note) = seen().find_map(|node| incompatible(assessment, node)) {
-        return vec![note];
+    let cause = assessment.why_not_converted(&first.name).unwrap_or_default();
+    let why = format!("{}, and {cause}", other_format(Some(first)));
+    let refused = |text, remedy| note(NoteKind::Refused, Some(&first.name), text, remedy);
+    if assessment.observation.nodes.iter().any(NodeObservation::has_3_3_data) {
+        let text = format!("cannot replace a member of etcd 3.3, which has no learners: {why}");
+        return vec![refused(text, "remove that cause, or upgrade to stock etcd 3.4 first")];
     }
     let mut scratch = assessment.forecast();
     if scratch.voters() == 1 && assessment.spec.nodes.len() == 1 {
-        let text = format!("cannot replace the only voter: {}", other_format(Some(first)));
-        let note = note(NoteKind::Refused, Some(&first.name), text, ADD_A_NODE);
+        let note = refused(format!("cannot replace the only voter: {why}"), ADD_A_NODE);
         return vec![Note { rule: Some(Rule(6)), ..note }];
     }
     if assessment.history.is_begun {
@@ -34,37 +51,12 @@ pub(crate) fn refused(assessment: &Assessment<'_>) -> Vec<Note> {
     }
     let runs = |node: &NodeObservation| node.process.known().is_none_or(Process::is_alive);
     if nodes.len() == assessment.spec.nodes.len() && !seen().any(runs) {
-        let text = format!("cannot switch a stopped cluster: {}", other_format(Some(first)));
+        let text = format!("cannot replace the members of a stopped cluster: {why}");
         let remedy = "set `binary` back and apply, which starts the cluster; then switch";
-        return vec![note(NoteKind::Refused, None, text, remedy)];
+        return vec![refused(text, remedy)];
     }
     for node in &nodes {
         preconditions::can_return(assessment, &mut scratch, &node.name);
     }
-    scratch.notes.into_iter().map(|note| Note { kind: NoteKind::Refused, ..note }).collect()
-}
-
-/// `etcd-node` is a 3.5. It can join a cluster of 3.4 or 3.5, and only those can replace it.
-fn incompatible(assessment: &Assessment<'_>, node: &NodeObservation) -> Option<Note> {
-    let (next, ours) = (node.next_program()?, Program::OURS.release());
-    let refused = |why: String, remedy: String| {
-        let text = format!("cannot switch to {next}: `etcd-node` is compatible with {ours}, {why}");
-        Some(note(NoteKind::Refused, Some(&node.name), text, &remedy))
-    };
-    if !next.is_ours {
-        let remedy = format!(
-            "switch to stock etcd {ours}.32 or a later {ours} first, then upgrade one minor version at a time"
-        );
-        let why = "and cannot be upgraded in place".to_owned();
-        return refused(why, remedy).filter(|_| next.release() > ours);
-    }
-    let answering = assessment.observation.nodes.iter().filter(|it| it.status.known().is_some());
-    let releases = answering.chain([node]).filter_map(NodeObservation::version);
-    let runs = releases.map(|it| it.release).find(|it| !(Release::V3_4..=ours).contains(it))?;
-    let route = if runs > ours {
-        format!("downgrade to stock etcd {ours} first, one minor version at a time")
-    } else {
-        format!("upgrade to stock etcd {} first", Release::V3_4)
-    };
-    refused(format!("and cannot join a cluster that runs {runs}"), format!("{route}; then switch"))
+    scratch.notes
 }

@@ -52,6 +52,8 @@ pub(crate) enum StepError {
     BadMemberId { member: String, reason: String },
     #[error("invalid etcd release {0:?}")]
     BadRelease(String),
+    #[error("an agent is too old to convert data; upgrade all agents")]
+    ConversionUnsupported,
     #[error("member {0} has never started")]
     MemberNeverStarted(MemberId),
 
@@ -119,6 +121,14 @@ pub(crate) enum StepError {
     RolledBack { failure: String, node: String },
     #[error("{failure}; rolled back: {node} runs from its previous directory")]
     MoveRolledBack { failure: String, node: String },
+    #[error(
+        "{failure}; rolled back: the previous binary runs on {nodes}. Fix the cause and apply \
+         again, or set `binary` back and apply. To replace a member whose data is damaged, run \
+         `etcd-manager member replace`"
+    )]
+    ConversionRolledBack { failure: String, nodes: String },
+    #[error("{failure}. Fix the cause and apply again, or set `binary` back and apply")]
+    NotConverted { failure: String },
     #[error("{failure}; not rolled back yet: another node is not healthy")]
     RollbackDeferred { failure: String },
     #[error(

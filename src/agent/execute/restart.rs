@@ -1,6 +1,8 @@
 //! Restarts a node or moves its data. If the node does not become healthy, it is rolled back to its
 //! previous configuration or directory.
 
+mod convert;
+
 use std::time::Duration;
 
 use base::ErrorChain;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use base::ErrorChain;
 use control::{ControlError, Entry, GoalOutcome, TrialEnd};
-use plan::{Action, NoteKind, Observation, Plan};
+use plan::{Action, NodeObservation, NoteKind, Observation, Plan};
 use spec::{Goal, LaunchChange};
 use tokio::time::Instant;
 
@@ -122,7 +122,11 @@ impl Reconciler {
             Action::RemoveMember { node, .. } => {
                 is_switched(observation, node) && action.is_disruptive(observation)
             }
-            _ => false,
+            // A backup may be impossible until a member that is down has been converted.
+            other => other
+                .converted()
+                .iter()
+                .any(|node| observation.node(node).is_some_and(NodeObservation::is_healthy)),
         };
         let is_risky =
             matches!(
@@ -144,7 +148,7 @@ impl Reconciler {
         // The backup does not count against the request's timeout.
         active.deadline += begun.elapsed();
         if let Err(why) = taken {
-            if matches!(action, Action::EnableDowngrade { .. }) {
+            if matches!(action, Action::EnableDowngrade { .. } | Action::ConvertStopped { .. }) {
                 let reason = format!(
                     "{action}: not started because the backup failed: {why}. Fix the cause, then apply again"
                 );

@@ -32,8 +32,9 @@ impl Exits {
         }
     }
 
-    /// Stops watching the node that this step may stop.
+    /// Stops watching the nodes that this step may stop.
     pub(crate) fn before_step(&mut self, action: &Action) {
+        self.watched.retain(|node, _| !action.converted().contains(node));
         match (action, action.subject()) {
             (Action::MoveLeader { .. }, _) | (_, None) => {}
             (Action::RemoveMember { node, .. }, _) => {

@@ -1,11 +1,11 @@
-//! Compares the members' hashes during a switch between stock etcd and `etcd-node`: after each new
-//! member is promoted, and before the next old one is removed.
+//! Compares the members' hashes during a switch between stock etcd and `etcd-node`: before and after
+//! each member is converted or replaced.
 
 use std::collections::BTreeSet;
 
 use base::MemberId;
 use control::{ControlState, GoalOutcome};
-use plan::{Action, NodeObservation, Observation, Plan};
+use plan::{Action, Answer, Digest, NodeObservation, Observation, Plan};
 use spec::Goal;
 use tokio::time::{Duration, Instant};
 
@@ -20,13 +20,31 @@ const INCONCLUSIVE_MAX: Duration = Duration::from_secs(60);
 /// The leader's memory of a switch. A leader that lacks it compares more often, never less.
 #[derive(Debug, Default)]
 pub(crate) struct SwitchChecks {
-    /// The goal, and the voters that were last found to agree during it.
-    agreed: Option<(u64, BTreeSet<MemberId>)>,
+    /// The state in which the voters were last found to agree, and their hash.
+    agreed: Option<(Stage, Hash)>,
+    /// The hash from before all voters were converted at once, and that conversion's spec revision.
+    /// No other member can vouch for the result.
+    original: Option<(u64, Hash)>,
     /// The nodes that this leader has removed for other reasons than a switch.
     unrelated: BTreeSet<String>,
     /// Whether a member has been promoted that may have been switched, and was not compared yet.
     is_due: bool,
     inconclusive_since: Option<Instant>,
+}
+
+/// How far a switch has come. Any change calls for a new comparison.
+#[derive(Debug, PartialEq, Eq)]
+struct Stage {
+    goal: u64,
+    members: BTreeSet<MemberId>,
+    /// The sequence number of the latest conversion task.
+    conversion: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Hash {
+    revision: i64,
+    digest: Digest,
 }
 
 impl SwitchChecks {
@@ -48,22 +66,54 @@ impl SwitchChecks {
                 let is_replacement = state.lineage().is_some_and(|it| it.left.contains(node));
                 self.is_due |= is_replacement && !self.unrelated.contains(node);
             }
+            Action::Convert { .. } | Action::ConvertStopped { .. } => {
+                let agreed = self.agreed.as_ref().filter(|(stage, _)| {
+                    stage.goal == state.goal_number
+                        && stage.members.len() == action.converted().len()
+                });
+                if let Some((_, hash)) = agreed {
+                    self.original = Some((state.spec_revision(), *hash));
+                }
+            }
             _ => {}
         }
     }
+}
+
+/// Whether data was converted for a spec that has not been applied completely. The control state
+/// records this, so the last comparison of a switch survives a change of leader.
+fn has_converted(state: &ControlState) -> bool {
+    let revision = state.spec_revision();
+    let mut conversions = state.nodes.values().filter_map(|node| node.conversion);
+    state.reached_revision < revision && conversions.any(|it| it.revision == revision)
 }
 
 pub(crate) fn is_switched(observation: &Observation, node: &str) -> bool {
     observation.node(node).is_some_and(NodeObservation::changes_format)
 }
 
-/// The healthy member that the plan is about to remove for a switch.
-fn next_to_leave<'a>(plan: &'a Plan, observation: &Observation) -> Option<&'a str> {
+/// The members that the plan is about to convert or remove for a switch, if all are healthy.
+fn next_to_switch<'a>(plan: &'a Plan, observation: &Observation) -> &'a [String] {
     let mut actions = plan.steps.iter().map(|step| &step.action);
-    let next = actions.find(|action| !matches!(action, Action::MoveLeader { .. }))?;
-    let Action::RemoveMember { node, .. } = next else { return None };
-    let is_healthy = observation.node(node).is_some_and(NodeObservation::is_healthy);
-    (is_healthy && is_switched(observation, node)).then_some(node)
+    let nodes: &[String] = match actions.find(|it| !matches!(it, Action::MoveLeader { .. })) {
+        Some(Action::RemoveMember { node, .. }) => std::slice::from_ref(node),
+        Some(action) => action.converted(),
+        None => &[],
+    };
+    let is_ready = |node: &String| {
+        observation.node(node).is_some_and(|it| it.is_healthy() && it.changes_format())
+    };
+    if nodes.iter().all(is_ready) { nodes } else { &[] }
+}
+
+/// Whether the answers contradict the hash from before a conversion. `None` if a compaction since
+/// then makes them incomparable.
+fn has_changed(original: Digest, after: &Comparison) -> Option<bool> {
+    after.answers.values().find_map(|answer| match answer {
+        Answer::Hash(now) if now.compacted == original.compacted => Some(now.hash != original.hash),
+        Answer::Behind => Some(true),
+        Answer::Hash(_) | Answer::Unavailable(_) => None,
+    })
 }
 
 /// Whether all voters agree. The member that leaves next may differ, so that a faulty new member
@@ -86,16 +136,22 @@ impl Reconciler {
     ) -> Option<Turn> {
         let members = observation.members.known().filter(|_| matches!(goal, Goal::Converge(_)))?;
         let state = self.cluster.control.state();
-        let now = Some((state.goal_number, members.iter().map(|member| member.id).collect()));
+        let now = Stage {
+            goal: state.goal_number,
+            members: members.iter().map(|member| member.id).collect(),
+            conversion: state.nodes.values().filter_map(|node| Some(node.conversion?.order)).max(),
+        };
         let voters = Voters::of(observation, &state);
-        let leaving = next_to_leave(plan, observation);
+        let next = next_to_switch(plan, observation);
+        let leaving = next.first().filter(|_| next.len() == 1).map(String::as_str);
         // Repairs come first: an unhealthy member would make the comparison inconclusive.
-        let is_due =
-            self.switch.is_due && voters.nodes.iter().all(|node| node.status.known().is_some());
-        if members.iter().any(|member| member.learner) || !is_due && leaving.is_none() {
-            return None;
-        }
-        if self.switch.agreed == now {
+        let all_answer =
+            voters.nodes.iter().all(|it| it.is_healthy() || it.status.known().is_some());
+        let is_due = (self.switch.is_due || plan.steps.is_empty() && has_converted(&state))
+            && all_answer
+            || !next.is_empty() && (all_answer || leaving.is_some());
+        let is_compared = self.switch.agreed.as_ref().is_some_and(|(stage, _)| *stage == now);
+        if members.iter().any(|member| member.learner) || !is_due || is_compared {
             return None;
         }
         active.progress.waiting("comparing the members' hashes".to_owned());
@@ -109,19 +165,50 @@ impl Reconciler {
             return Some(Turn::Wait(format!("the members' hashes are not comparable: {answers}")));
         }
         (self.switch.inconclusive_since, self.switch.is_due) = (None, false);
-        if is_agreed {
-            self.switch.agreed = now;
+        if let Some(majority) = comparison.verdict.majority().filter(|_| is_agreed) {
             active.progress.note(format!("hashes at revision {revision}: {answers}")).await;
+            if next.is_empty()
+                && let Some(reason) = Box::pin(self.compare_with_original(active, &voters)).await
+            {
+                return Some(Turn::Over(GoalOutcome::Failed, reason));
+            }
+            self.switch.agreed = Some((now, Hash { revision, digest: majority.digest }));
             return Some(Turn::Again);
         }
         let reason = if differs {
             format!(
-                "the members' data differs at revision {revision} ({answers}), so no further member is replaced. Replace the member that differs with `etcd-manager member replace`"
+                "the members' data differs at revision {revision} ({answers}), so the switch stops. Replace the member that differs with `etcd-manager member replace`"
             )
         } else {
             format!("cannot compare the members' data ({answers}). Fix the cause, then apply again")
         };
         Some(Turn::Over(GoalOutcome::Failed, reason))
+    }
+
+    /// Compares members that were all converted at once with their hash from before. Returns the
+    /// reason if the switch has failed.
+    async fn compare_with_original(&self, active: &Active, voters: &Voters<'_>) -> Option<String> {
+        let spec_revision = self.cluster.control.state().spec_revision();
+        let (_, Hash { revision, digest }) =
+            self.switch.original.filter(|(converted_in, _)| *converted_in == spec_revision)?;
+        let scope = Scope::Confirm { node: &voters.nodes.first()?.name, revision: Some(revision) };
+        let after = voters.compare(&self.cluster, scope).await;
+        let (before, answers) = (Answer::Hash(digest), after.lines().join(", "));
+        let note = match has_changed(digest, &after) {
+            Some(true) => {
+                return Some(format!(
+                    "the conversion changed the data at revision {revision} (before: {before}; {answers}). Set `binary` back and apply, then restore a backup with `etcd-manager restore`"
+                ));
+            }
+            Some(false) => {
+                format!("the hash of revision {revision} is the same as before the conversion")
+            }
+            None => format!(
+                "the hash of revision {revision} cannot be compared with the one from before the conversion (before: {before}; {answers})"
+            ),
+        };
+        active.progress.note(note).await;
+        None
     }
 }
 
@@ -129,7 +216,7 @@ impl Reconciler {
 mod tests {
     use std::collections::BTreeMap;
 
-    use plan::{Answer, Digest, Verdict};
+    use plan::Verdict;
 
     use super::*;
 
@@ -150,5 +237,17 @@ mod tests {
         assert!(!agrees(&outvoted, None) && !agrees(&outvoted, Some("n2")));
         assert!(agrees(&outvoted, Some("n1")), "the faulty member may be switched back");
         assert!(!agrees(&comparison([None, Some(1), Some(1)]), Some("n2")));
+    }
+
+    #[test]
+    fn a_conversion_of_all_voters_is_checked_against_the_hash_from_before() {
+        let before = |compacted, hash| Digest { compacted, hash };
+        let after = comparison([None, Some(1), Some(1)]);
+        assert_eq!(has_changed(before(0, 1), &after), Some(false));
+        assert_eq!(has_changed(before(0, 2), &after), Some(true));
+        assert_eq!(has_changed(before(5, 2), &after), None, "compacted at another revision");
+        let mut shorter = comparison([None; 3]);
+        shorter.answers.insert("n1".to_owned(), Answer::Behind);
+        assert_eq!(has_changed(before(0, 1), &shorter), Some(true));
     }
 }

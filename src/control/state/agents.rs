@@ -63,6 +63,17 @@ pub struct OrderRecord {
     pub task: Task,
 }
 
+/// A [`Task::Convert`] that was assigned, whatever its result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Conversion {
+    /// The task's sequence number.
+    pub order: u64,
+    /// The spec revision at that time. Hashes are compared before that revision counts as reached.
+    pub revision: u64,
+    /// Whether no start has been assigned since. The last binary may not fit the data meanwhile.
+    pub awaits_start: bool,
+}
+
 /// The result of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderEnd {
@@ -174,9 +185,16 @@ impl ControlState {
         let record =
             OrderRecord { id: self.order_number, host: host.to_owned(), task: task.clone() };
         self.orders.insert(node.to_owned(), record);
+        let (order, revision) = (self.order_number, self.spec_revision());
         let record = self.node_mut(node);
         match task {
+            Task::Convert { .. } => {
+                record.conversion = Some(Conversion { order, revision, awaits_start: true });
+            }
             Task::Start { data_dir, wal_dir, .. } => {
+                if let Some(conversion) = &mut record.conversion {
+                    conversion.awaits_start = false;
+                }
                 record.wanted = Some(true);
                 record.data_dir = Some(data_dir.clone());
                 record.wal_dir.clone_from(wal_dir);

@@ -54,6 +54,9 @@ impl Host {
     /// as after a lost disk or an interrupted move (R17), or if the member record forbids it.
     pub(crate) fn restart_order(&self, last: &ShimOrder) -> Result<ShimOrder, StartError> {
         let state = self.control.state();
+        if state.node(&last.node).and_then(|it| it.conversion).is_some_and(|it| it.awaits_start) {
+            return Err(StartError::Unconverted);
+        }
         let mut order = ShimOrder { skips_initial_check: false, ..last.clone() };
         let before = state.goes_back_to(&last.node).and_then(|it| it.again(&last.launch).ok());
         order.launch = before.unwrap_or(order.launch);

@@ -1,16 +1,23 @@
-//! Collects the facts that decide whether a node can change its binary: the format of its data, its
-//! storage version and its API v2 data.
+//! Collects the facts that decide whether a node can change its binary: the format of its data,
+//! whether that can be converted, its storage version and its API v2 data.
 
-use std::{path::Path, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
+use base::versions::Program;
 use disk::Disk;
 use futures::future::join_all;
-use plan::{Compatibility, DataDir, DataFormat, Fact, NodeObservation, Process};
-use spec::DataPlace;
+use plan::{Compatibility, DataDir, Fact, NodeObservation, Process};
+use spec::{Binary, ClusterSpec, DataPlace};
+use supervise::{NodeDir, Record};
 
 use crate::{
+    host::HostSettings,
     observe::v2_data::{Moment, V2Scans},
-    probe::Probe,
+    probe::{Probe, programs::Programs},
+    storage::data_dir,
 };
 
 /// The facts that need no more than a probe result and two file lookups.
@@ -21,27 +28,54 @@ pub(super) fn facts(
 ) -> Compatibility {
     let status = probe.and_then(|probe| probe.status.known());
     Compatibility {
-        format: place.and_then(|place| format_of(disk, &place.data_dir)),
+        format: place.and_then(|place| data_dir::format_of(disk, &place.data_dir)),
         storage_version: status.and_then(|status| status.storage_version.clone()),
         downgrade_to: status.and_then(|status| status.downgrade_to.clone()),
         v2: None,
+        converts: false,
     }
 }
 
-/// `etcd-node` keeps a placeholder at the path of stock etcd's database, so its own directory is
-/// tested first.
-fn format_of(disk: &dyn Disk, data_dir: &Path) -> Option<DataFormat> {
-    if disk.exists(&data_dir.join("member/kv")).ok()? {
-        return Some(DataFormat::EtcdNode);
+/// The `etcd-node` that converts a node's data for `binary`: that binary, or else the one
+/// that wrote the data, or else the bundled one. If `asks` is false, no binary is run.
+pub(crate) async fn converter(
+    settings: &HostSettings,
+    programs: &Programs,
+    node: &str,
+    (binary, user): (&Path, Option<&str>),
+    asks: bool,
+) -> PathBuf {
+    let is_ours = |program: Option<Program>| program.is_some_and(|it| it.is_ours);
+    if is_ours(programs.program(user, asks, binary).await) {
+        return binary.to_owned();
     }
-    let files = disk.list(&data_dir.join("member/snap")).ok()?;
-    let database = files.into_iter().find(|file| file.name == "db")?;
-    let bytes = std::fs::metadata(database.path).ok()?.len();
-    (bytes >= BBOLT_BYTES_MIN).then_some(DataFormat::Stock)
+    if let Record::Known(last) = NodeDir::of(&settings.state_dir, node).run(&*settings.disk)
+        && is_ours(programs.program(last.launch.user.as_deref(), asks, &last.launch.binary).await)
+    {
+        return last.launch.binary;
+    }
+    Binary::InTree.resolve(&settings.manager)
 }
 
-/// A bbolt file has at least four pages. The placeholder of `etcd-node` is far smaller.
-const BBOLT_BYTES_MIN: u64 = 4 * 4096;
+/// Notes for each node that changes its format whether its data can be converted. The binaries of such
+/// a node are allowed on this host, because the spec's one has been asked for its version.
+pub(super) async fn add_conversions(
+    settings: &HostSettings,
+    programs: &Programs,
+    nodes: &mut [NodeObservation],
+    spec: &ClusterSpec,
+    asks: bool,
+) {
+    for seen in nodes {
+        let Some(node) = spec.node(&seen.name).filter(|_| seen.changes_format()) else { continue };
+        let (next, user) = (node.binary.resolve(&settings.manager), spec.user.as_deref());
+        let binary = converter(settings, programs, &node.name, (&next, user), asks).await;
+        let program = programs.program(user, asks, &binary).await;
+        if let Some(facts) = &mut seen.compatibility {
+            facts.converts = program.is_some_and(|it| it.converts);
+        }
+    }
+}
 
 /// Adds the API v2 data of each node whose next binary may be unable to keep it.
 pub(super) async fn add_v2_data(

@@ -1,6 +1,6 @@
 //! The planner's view of the control state: the recorded cluster, nodes and operator decisions.
 
-use control::ControlState;
+use control::{CONVERSION_VERSION, ControlState};
 use plan::{Fact, History, PastNode};
 use spec::Loaded;
 
@@ -25,6 +25,7 @@ pub fn history(state: &ControlState) -> History {
         stopped: state.stopped(),
         lost: state.lost.clone(),
         agents_calling_auth_status: state.group.lacking(SAFE_AUTH_STATUS_VERSION),
+        agents_without_conversion: state.group.lacking(CONVERSION_VERSION),
         divergent: state.divergences().map(|(node, _)| node.clone()).collect(),
         is_begun: state.spec.is_some() && state.begun_revision == state.spec_revision(),
     }

@@ -66,7 +66,7 @@ struct Scan {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum ScanError {
+pub(crate) enum ScanError {
     #[error(transparent)]
     Wal(#[from] WalError),
     #[error("the snapshot does not hold a v2 store")]
@@ -125,7 +125,7 @@ impl V2Scans {
 }
 
 /// A read that races with the member's writes may fail. The next observation repeats it.
-fn scan(disk: &Arc<dyn Disk>, place: &DataPlace) -> Result<V2Data, ScanError> {
+pub(crate) fn scan(disk: &Arc<dyn Disk>, place: &DataPlace) -> Result<V2Data, ScanError> {
     let snapshots = SnapDir::new(disk.clone(), &place.data_dir.join("member/snap")).examine()?;
     let (mut mark, mut names) = (walpb::Snapshot::default(), Names::default());
     if let Some(newest) = snapshots.into_iter().rev().find_map(|file| file.content.ok()) {

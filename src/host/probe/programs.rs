@@ -118,6 +118,17 @@ impl Programs {
         }
     }
 
+    /// The binary's program, if it is known. The caller must have checked that it may be run as
+    /// `user`. If `asks` is false, only a cached result is used.
+    pub(crate) async fn program(
+        &self,
+        user: Option<&str>,
+        asks: bool,
+        binary: &Path,
+    ) -> Option<Program> {
+        self.ask(user, asks, binary).await.known().map(|it| it.program)
+    }
+
     /// The etcd version that the binary reports when it is run as `user`.
     pub(crate) async fn version(&self, user: Option<&str>, binary: &Path) -> Fact<String> {
         match self.ask(user, true, binary).await {

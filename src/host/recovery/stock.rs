@@ -10,6 +10,7 @@ use std::{
 use base::Index;
 use control::ControlState;
 use lineage::HighWater;
+use plan::DataFormat;
 use records::{Charter, MemberMark, Record, StockRecord, record_dir};
 use spec::{Binary, DataPlace};
 use supervise::{NodeDir, Record as Kept, process::data_dir_owner};
@@ -18,6 +19,7 @@ use tokio::time::Instant;
 use crate::{
     host::Host,
     storage::{
+        data_dir,
         node_records::RecordVerdict,
         stock_member::{StockMember, UpkeepError},
     },
@@ -35,6 +37,13 @@ struct Reported {
 
 /// Whether the node runs stock etcd, judged by the binary of its last run, or else of the spec.
 pub(crate) async fn is_stock(host: &Host, name: &str) -> bool {
+    // R3: exported data needs a guard even before stock etcd has run on it.
+    let format = |place: DataPlace| data_dir::format_of(&*host.settings.disk, &place.data_dir);
+    if host.place_of(name).and_then(format) == Some(DataFormat::Stock)
+        && has_only_stock_record(host, name)
+    {
+        return true;
+    }
     let launch = match NodeDir::of(&host.settings.state_dir, name).run(&*host.settings.disk) {
         Kept::Known(run) => Some(run.launch),
         Kept::Absent | Kept::Unreadable(_) => host.spec().ok().flatten().and_then(|spec| {
@@ -47,11 +56,15 @@ pub(crate) async fn is_stock(host: &Host, name: &str) -> bool {
     match host.programs.is_ours(launch.user.as_deref(), &launch.binary).await {
         Some(is_ours) => !is_ours,
         // The binary may have been lost with the disk.
-        None => record_of(host, name).is_some_and(|record| {
-            matches!(record.read::<Charter>(), Ok(None))
-                && matches!(record.read::<StockRecord>(), Ok(Some(_)))
-        }),
+        None => has_only_stock_record(host, name),
     }
+}
+
+fn has_only_stock_record(host: &Host, name: &str) -> bool {
+    record_of(host, name).is_some_and(|record| {
+        matches!(record.read::<Charter>(), Ok(None))
+            && matches!(record.read::<StockRecord>(), Ok(Some(_)))
+    })
 }
 
 fn record_of(host: &Host, name: &str) -> Option<Record> {

@@ -5,9 +5,12 @@ use std::path::{Path, PathBuf};
 
 use base::ErrorChain;
 use disk::{Disk, Folder, is_of_others};
-use plan::{DataDir, Fact};
+use plan::{DataDir, DataFormat, Fact};
 use spec::DataPlace;
 use wal::WalError;
+
+/// A bbolt file has at least four pages. The guard file of `etcd-node` is far smaller.
+const BBOLT_BYTES_MIN: u64 = 4 * 4096;
 
 pub(crate) fn read_data_dir(
     disk: &dyn Disk,
@@ -41,6 +44,16 @@ pub(crate) fn read_data_dir(
     // A directory of the guard's name belongs to a v2 proxy.
     let strangers = names.iter().any(is_foreign) || data_dir.join(disk::GUARD).is_dir();
     Fact::Known(if strangers { DataDir::Foreign } else { DataDir::Empty })
+}
+
+/// The program that can open a data directory. Only `member/snap/db` decides, because an interrupted
+/// conversion in either direction can leave `member/kv` next to a database of stock etcd.
+pub(crate) fn format_of(disk: &dyn Disk, data_dir: &Path) -> Option<DataFormat> {
+    let bytes = std::fs::metadata(data_dir.join("member/snap/db")).ok()?.len();
+    if bytes >= BBOLT_BYTES_MIN {
+        return Some(DataFormat::Stock);
+    }
+    disk.exists(&data_dir.join("member/kv")).ok()?.then_some(DataFormat::EtcdNode)
 }
 
 /// The corrupt database files that the node has renamed and kept.
@@ -176,6 +189,20 @@ mod tests {
         let other = tempfile::tempdir().unwrap();
         drop(fs::File::create(other.path().join("holiday.jpg")).unwrap());
         assert_eq!(look_at(other.path()), Fact::Known(DataDir::Foreign));
+    }
+
+    #[test]
+    fn the_leftovers_of_a_conversion_do_not_change_the_format() {
+        let dir = dir_with_log(b"log");
+        for name in ["snap", "kv", "archive"] {
+            fs::create_dir_all(dir.path().join("member").join(name)).unwrap();
+        }
+        assert_eq!(format_of(&RealDisk, dir.path()), None);
+        let database = fs::File::create(dir.path().join("member/snap/db")).unwrap();
+        for (bytes, format) in [(200, DataFormat::EtcdNode), (BBOLT_BYTES_MIN, DataFormat::Stock)] {
+            database.set_len(bytes).unwrap();
+            assert_eq!(format_of(&RealDisk, dir.path()), Some(format));
+        }
     }
 
     /// R13: unreadable is not the same as empty.

@@ -12,7 +12,7 @@ use std::{io, path::Path, sync::Arc};
 use base::{ClusterId, ErrorChain, Index, MemberId, Term};
 use control::{ControlState, recovery::Phase};
 use disk::Disk;
-use lineage::{EntryId, Fence, Hold, LogPosition};
+use lineage::{EntryId, Fence, HighWater, Hold, LogPosition};
 use records::{Marker, MemberMark, Record, RecordError, StockRecord, record_dir};
 use spec::{DataPlace, Lineage};
 use supervise::folders::make_private;
@@ -25,7 +25,7 @@ use crate::{
 
 /// Why the record or the guard of a stock etcd cannot be updated.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum UpkeepError {
+pub enum UpkeepError {
     #[error("{}", ErrorChain(.0))]
     Record(RecordError),
     #[error(transparent)]
@@ -153,6 +153,31 @@ impl<'a> StockMember<'a> {
             self.record.write(&Fence::new(self.lineage.uuid, self.lineage.epoch))?;
         }
         Ok(())
+    }
+
+    /// Takes over from the `etcd-node` whose data was exported: keeps its high-water mark (R17),
+    /// archives its record and removes its marker. The fence stays (R3). Can be repeated after a
+    /// crash, because the marker goes last. `root` is the directory of all member records.
+    pub(crate) fn inherit(&self, root: &Path, node: &str) -> Result<(), UpkeepError> {
+        let (disk, marker) = (&**self.disk, Marker::path(&self.place.data_dir));
+        if !disk.exists(&marker).map_err(PathError::at(&marker))? {
+            return Ok(());
+        }
+        let Some((_, member)) = self.held().filter(|_| !self.holds_another_cluster()) else {
+            return Ok(());
+        };
+        let kept = self.record.read::<StockRecord>()?.and_then(|stock| stock.mark_of(member));
+        let reached = self.record.read::<HighWater>()?.or(kept);
+        let mark = reached.map(|reached| MemberMark { member, reached });
+        let dir = self.record.dir();
+        if !disk.exists(dir).map_err(PathError::at(dir))? {
+            make_private(disk, dir).map_err(PathError::at(dir))?;
+        }
+        self.record.write(&StockRecord { mark, ..self.new_record() })?;
+        Record::retire(disk, root, self.lineage.uuid, node, &format!("{node}-{member}-exported"))?;
+        let removed = disk.remove_file(&marker);
+        let synced = removed.and_then(|()| disk.sync_dir(&self.place.data_dir.join("member")));
+        Ok(synced.map_err(PathError::at(&marker))?)
     }
 
     /// Stores the high-water mark of a running member of the current generation.

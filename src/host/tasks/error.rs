@@ -1,6 +1,6 @@
 //! Errors of the tasks that this host runs. The message becomes the task's committed outcome.
 
-use std::io;
+use std::{io, path::PathBuf};
 
 use base::ErrorChain;
 use records::RecordError;
@@ -16,7 +16,7 @@ use crate::{
     probe::stock_directories::WalDirProblem,
     recovery::error::RecoveryError,
     start_error::StartError,
-    storage::relocate::MoveError,
+    storage::{relocate::MoveError, stock_member::UpkeepError},
     tasks::leader::LeaderTransferError,
 };
 
@@ -39,6 +39,13 @@ pub enum TaskError {
     WalDir(WalDirProblem),
     #[error("{reason}")]
     MoveTargetUnusable { reason: String },
+    #[error("cannot convert the data: `{} --version` prints no etcd version", binary.display())]
+    UnknownProgram { binary: PathBuf },
+    #[error(
+        "the member holds API v2 keys ({examples:?}), which `etcd-node` does not serve. Copy them \
+         to API v3 and delete them"
+    )]
+    V2Keys { examples: Vec<String> },
     #[error(transparent)]
     NotAllowed(#[from] NotAllowed),
     #[error(transparent)]
@@ -59,6 +66,12 @@ pub enum TaskError {
     WrongMemberAfterMove { place: DataPlace },
     #[error("{}", ErrorChain(.0))]
     ArchiveRecord(RecordError),
+    #[error("cannot check the member for API v2 keys: {0}")]
+    V2Unknown(String),
+    #[error("cannot convert the data of {node}: {reason}")]
+    Conversion { node: String, reason: String },
+    #[error("cannot update the member record: {0}")]
+    StockRecord(#[from] UpkeepError),
     #[error(transparent)]
     Move(#[from] MoveError),
     #[error(transparent)]
@@ -100,6 +113,8 @@ impl TaskError {
             | Self::CannotRollBack { .. }
             | Self::WalDir(_)
             | Self::MoveTargetUnusable { .. }
+            | Self::UnknownProgram { .. }
+            | Self::V2Keys { .. }
             | Self::NotAllowed(_)
             | Self::Certificates(_)
             | Self::Start(_) => FailureKind::Refused,

@@ -7,7 +7,7 @@ use spec::Binary;
 use crate::{
     action::{Action, Note, NoteKind},
     assessment::other_format,
-    check::Case,
+    check::{Case, conversions},
     downgrade,
     observation::{DataDir, Fact, NodeObservation, Process},
     release::note,
@@ -50,7 +50,9 @@ pub(crate) fn one_minor_version_at_a_time(case: &Case<'_>) -> Vec<Note> {
             "cannot run etcd {wanted} in a {oldest} cluster: etcd upgrades one minor version at a time"
         );
         let remedy = format!("upgrade to {next} first, then to this version");
-        (wanted > next).then(|| refused(Some(&node.name), text, &remedy))
+        // A cluster of 3.3 is converted as a whole, which has its own rule.
+        let is_converted = node.is_program_ours && wanted == Release::V3_5;
+        (wanted > next && !is_converted).then(|| refused(Some(&node.name), text, &remedy))
     };
     started(case).into_iter().filter_map(judge).collect()
 }
@@ -85,12 +87,13 @@ pub(crate) fn no_program_older_than_the_cluster(case: &Case<'_>) -> Vec<Note> {
     started(case).into_iter().filter_map(judge).collect()
 }
 
-/// Stock etcd and `etcd-node` are never started on each other's data.
+/// Stock etcd and `etcd-node` are never started on each other's data before it is converted.
 pub(crate) fn no_program_starts_on_the_other_format(case: &Case<'_>) -> Vec<Note> {
     let in_tree = Binary::InTree.resolve(&case.observation.manager);
     let restarted: Vec<&str> = case.actions().filter_map(Action::restarted).collect();
+    let converted = conversions::converted(case);
     let judge = |name: &str| {
-        let node = case.observation.node(name)?;
+        let node = case.observation.node(name).filter(|_| !converted.contains(name))?;
         let running = match node.process.known()? {
             // Such a start only takes over the running process.
             process if process.is_alive() && !restarted.contains(&name) => return None,
@@ -98,7 +101,7 @@ pub(crate) fn no_program_starts_on_the_other_format(case: &Case<'_>) -> Vec<Note
             _ => None,
         };
         if node.changes_format() {
-            let remedy = "run `etcd-manager apply`, which replaces the member";
+            let remedy = "run `etcd-manager apply`, which switches the member";
             return Some(refused(Some(name), other_format(Some(node)), remedy));
         }
         // An older agent does not report the format, so the path of the binary must do.

@@ -64,12 +64,17 @@ impl<'a> Voters<'a> {
             Action::StopNode { node } => {
                 self.healthy.remove(node.as_str());
             }
+            Action::ConvertStopped { nodes, .. } => {
+                self.healthy.retain(|it| nodes.iter().all(|node| node != it));
+            }
             Action::AwaitHealthy { nodes } => {
                 let awaited = nodes.iter().map(String::as_str);
                 let votes: Vec<_> = awaited.filter(|it| !self.learners.contains(it)).collect();
                 self.healthy.extend(votes);
             }
-            Action::RestartNode { node, .. } | Action::MoveData { node, .. }
+            Action::RestartNode { node, .. }
+            | Action::MoveData { node, .. }
+            | Action::Convert { node, .. }
                 if !self.learners.contains(node.as_str()) =>
             {
                 self.healthy.insert(node);

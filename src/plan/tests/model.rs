@@ -120,6 +120,8 @@ impl Model {
             }
             Action::EnableDowngrade { .. }
             | Action::CancelDowngrade
+            | Action::Convert { .. }
+            | Action::ConvertStopped { .. }
             | Action::TakeSnapshot { .. } => {
                 return Err(format!("the model has one version only: {action}"));
             }

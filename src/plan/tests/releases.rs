@@ -1,6 +1,8 @@
 //! Changes of binary that need more than a restart: downgrades, switches between stock etcd and
 //! `etcd-node`, and upgrades that affect API v2 data.
 
+mod conversions;
+
 use std::path::Path;
 
 use spec::{Binary, Goal};
@@ -173,9 +175,8 @@ fn no_second_member_leaves_while_the_first_is_out() {
 #[test]
 fn an_impossible_switch_is_refused_with_a_route() {
     assert_refused(&scene(1, "3.5.33", OURS), "add a second [[node]]");
-    assert_refused(&scene(3, "3.6.14", OURS), "downgrade to stock etcd 3.5 first");
     assert_refused(&scene(3, "3.3.15", OURS), "upgrade to stock etcd 3.4 first");
-    assert_refused(&scene(3, OURS, "3.6.14"), "switch to stock etcd 3.5.32");
+    assert_refused(&scene(3, OURS, "3.6.14"), "switch to stock etcd 3.5 first");
     assert_refused(&scene(3, OURS, "3.4.23"), "no downgrade protocol");
     let mut full = scene(3, "3.5.33", OURS);
     full.see("n1").storage = Some(crate::Storage { free_bytes: Some(1), ..Default::default() });

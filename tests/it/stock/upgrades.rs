@@ -1,5 +1,6 @@
-//! Changes of `binary` with real programs: upgrades, downgrades, and switches between stock etcd and
-//! `etcd-node`.
+//! Changes of `binary` with real programs: upgrades and downgrades. `switch` covers `etcd-node`.
+
+mod switch;
 
 use std::{fs, path::Path, time::Duration};
 
@@ -13,7 +14,6 @@ use crate::{
         manager::{self, Managed},
         oracle::{self, Kind, Version},
         phrases::{backup, update},
-        ports::Port,
         wait,
     },
 };
@@ -22,9 +22,12 @@ const BACKUP: &str = "[backup]\nto = \"backups\"\nevery = \"9h\"\n";
 const V2_ON: &str = "[defaults.flags]\nenable-v2 = true\n";
 
 fn spec(kind: Kind, extra: &str) -> Result<String> {
-    let binary = oracle::server(kind)?;
+    Ok(spec_of(&oracle::server(kind)?, extra))
+}
+
+fn spec_of(binary: &Path, extra: &str) -> String {
     let update = "[update]\nlearner-steady = \"100ms\"\n";
-    Ok(format!("[defaults]\nbinary = \"{}\"\n{extra}\n{update}", binary.display()))
+    format!("[defaults]\nbinary = \"{}\"\n{extra}\n{update}", binary.display())
 }
 
 fn started(count: usize, kind: Kind, extra: &str) -> Result<Managed> {
@@ -123,25 +126,11 @@ async fn a_cluster_of_3_7_is_downgraded_under_load_after_a_backup() -> Result<()
     let before = manager::pids(&managed.status()?)?;
     apply(&managed, Kind::Real36, "", 5)?;
     apply(&managed, Kind::Real35, BACKUP, 5)?;
-    apply(&managed, Kind::Ours, BACKUP, 5)?;
     assert_eq!(manager::pids(&managed.status()?)?, before);
     let said = under_load(&managed, &[Kind::Real36], BACKUP).await?.concat();
     let at = |text: &str| said.find(text).with_context(|| format!("{text}: {said}"));
     ensure!(at(backup::CREATED)? < at(update::ENABLE_DOWNGRADE)?, "{said}");
     await_cluster_version(&managed, "3.6")
-}
-
-/// The route that the refusal names for a single member: a second node holds the data meanwhile.
-#[test]
-fn a_single_member_is_switched_with_the_help_of_a_second_node() -> Result<()> {
-    let mut managed = started(1, Kind::Real35, "")?;
-    ctl::ok(Version::V35, &managed.endpoints(), &["put", "key", "value"])?;
-    apply(&managed, Kind::Ours, "", 5)?;
-    managed.ports.push((Port::take()?, Port::take()?));
-    let said = change(&managed, Kind::Ours, "")?;
-    assert_eq!(said.matches(update::HASHES_COMPARED).count(), 2, "{said}");
-    assert_eq!(ctl::ok(Version::V35, &managed.urls()[0], &["get", "key"])?, "key\nvalue\n");
-    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -151,17 +140,6 @@ async fn soak_3_3_is_upgraded_to_3_7_and_downgraded_to_3_5_under_load() -> Resul
     let route = [&up[..], &[Kind::Real36, Kind::Real35, Kind::Real36]].concat();
     under_load(&managed, &route, BACKUP).await?;
     await_cluster_version(&managed, "3.6")
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn soak_3_4_is_switched_to_etcd_node_and_on_to_3_6_under_load() -> Result<()> {
-    let managed = started(3, Kind::Real34, "")?;
-    http::request("GET", &managed.urls()[0], "/health")?;
-    let route = [Kind::Ours, Kind::Real35, Kind::Real36];
-    for said in &under_load(&managed, &route, "").await?[..2] {
-        assert_eq!(said.matches(update::HASHES_COMPARED).count(), 4, "{said}");
-    }
-    Ok(())
 }
 
 #[test]
@@ -184,27 +162,6 @@ fn soak_an_interrupted_downgrade_is_cancelled_or_resumed() -> Result<()> {
     manager::kill_all(&agents.collect::<Vec<_>>());
     change(&managed, Kind::Real35, BACKUP)?;
     assert_eq!(ctl::ok(Version::V35, &managed.endpoints(), &["get", "key"])?, "key\nvalue\n");
-    Ok(())
-}
-
-#[test]
-fn soak_an_interrupted_switch_is_rolled_back_or_resumed() -> Result<()> {
-    let managed = started(3, Kind::Real35, V2_ON)?;
-    assert_eq!(v2(&managed, "PUT", "/key?value=1")?, 201);
-    ctl::ok(Version::V35, &managed.endpoints(), &["put", "key", "value"])?;
-    ensure!(apply(&managed, Kind::Ours, "", 5)?.contains("/key"));
-    assert_eq!(v2(&managed, "DELETE", "/key")?, 200);
-    change(&managed, Kind::Real35, "")?;
-    for (step, back) in [("promote", true), ("archive", true), ("promote", false)] {
-        managed.ended(&["leader", "move", "n1"], 0)?;
-        apply(&managed, Kind::Ours, &veto(&managed, step, "n3")?, 1)?;
-        ensure!(running(&managed, Kind::Ours)? > 0 && running(&managed, Kind::Real35)? > 0);
-        let said = change(&managed, if back { Kind::Real35 } else { Kind::Ours }, "")?;
-        ensure!(!said.contains("damaged") && !said.contains("corrupt"), "{said}");
-        for url in managed.urls() {
-            assert_eq!(ctl::ok(Version::V35, &url, &["get", "key"])?, "key\nvalue\n");
-        }
-    }
     Ok(())
 }
 

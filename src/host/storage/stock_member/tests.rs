@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use base::Epoch;
 use control::{BootstrapPhase, LineageRecord};
 use disk::RealDisk;
-use lineage::{Attempt, FenceOrder, HighWater};
+use lineage::{Attempt, FenceOrder};
 use tempfile::TempDir;
 use uuid::Uuid;
 use wal::{Wal, WalConfig};
@@ -121,4 +121,23 @@ fn a_stock_log_behind_its_own_mark_does_not_start_r17() {
     member.note(MemberMark { member: MEMBER, reached }).unwrap();
     assert_eq!(site.refusal(), Some(RecordRefusal::RolledBack));
     assert_eq!(member.verdict(), Some(RecordVerdict::RolledBack));
+}
+
+#[test]
+fn an_exported_member_keeps_the_mark_and_the_fence_of_its_etcd_node_r17() {
+    let site = Site::new();
+    let (member, root) = (site.member(), site.root.path().join("records"));
+    let identity = site.state.lineage().unwrap().identity();
+    let new = records::NewCharter { identity, node: "n1".to_owned(), data_dir: site.dir() };
+    let record = Record::create(site.disk.clone(), &root, &new).unwrap();
+    record.write(&HighWater { commit: Index::new(5), ..HighWater::default() }).unwrap();
+    let marker = Marker::read(&*site.disk, &site.dir()).unwrap().unwrap();
+    member.inherit(&root, "n1").unwrap();
+    // A crash before the last step leaves the marker.
+    marker.write(&*site.disk, &site.dir()).unwrap();
+    member.inherit(&root, "n1").unwrap();
+    assert_eq!(Marker::read(&*site.disk, &site.dir()).unwrap(), None);
+    assert_eq!(record.read::<records::Charter>().unwrap(), None);
+    assert!(record.read::<Fence>().unwrap().is_some());
+    assert_eq!(site.refusal(), Some(RecordRefusal::RolledBack));
 }
