@@ -1,0 +1,219 @@
+//! The commands that read files instead of a server. `etcd-node` reads and writes data directories
+//! for them, its own and those of stock etcd.
+
+use std::{
+    ffi::OsString,
+    fs::{File, TryLockError},
+    ops::ControlFlow,
+    path::{Path, PathBuf},
+};
+
+use base::ErrorChain;
+use clap::Args;
+use disk::RealDisk;
+use tokio::process::Command;
+
+use crate::{
+    console,
+    context::Environment,
+    failure::Failure,
+    go,
+    output::{Report, Table, Text, json::Object},
+};
+
+const NODE: &str = "etcd-node";
+
+#[derive(Debug, Args)]
+pub(crate) struct Restore {
+    /// A snapshot, or the data directory of a stopped member
+    source: PathBuf,
+    /// The name of this member
+    #[arg(long, default_value = "default")]
+    name: OsString,
+    /// The directory to create [default: NAME.etcd]
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<OsString>,
+    /// The WAL directory, if it is not inside the data directory
+    #[arg(long, value_name = "DIR")]
+    wal_dir: Option<OsString>,
+    /// All members of the new cluster
+    #[arg(long, value_name = "MEMBERS", default_value = "default=http://localhost:2380")]
+    initial_cluster: OsString,
+    /// A token that distinguishes the new cluster from the old one
+    #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
+    initial_cluster_token: OsString,
+    /// The peer URLs of this member
+    #[arg(long, value_name = "URLS", default_value = "http://localhost:2380")]
+    initial_advertise_peer_urls: OsString,
+    /// Accept a file without a checksum, such as one copied from a data directory
+    #[arg(long)]
+    skip_hash_check: bool,
+    /// Raise the revision by this much; requires --mark-compacted
+    #[arg(long, value_name = "N", default_value = "0")]
+    bump_revision: u64,
+    /// Mark all earlier revisions as compacted; requires --bump-revision
+    #[arg(long)]
+    mark_compacted: bool,
+    /// Create the directory for stock etcd of this version, 3.3 to 3.7, instead of etcd-node
+    #[arg(long, value_name = "VERSION")]
+    for_etcd: Option<OsString>,
+    /// Accepted for compatibility; it has no effect
+    #[arg(long = "initial-memory-map-size", value_name = "BYTES")]
+    _initial_memory_map_size: Option<u64>,
+}
+
+impl Restore {
+    pub(crate) async fn run(&self, environment: &Environment) -> Result<(), Failure> {
+        if (self.bump_revision > 0) != self.mark_compacted {
+            return Err(Failure::arguments(
+                "--bump-revision and --mark-compacted must be given together",
+            ));
+        }
+        let mut command = node(environment);
+        command.arg("restore").arg(&self.source);
+        for (flag, value) in [
+            ("--name", Some(&self.name)),
+            ("--data-dir", self.data_dir.as_ref()),
+            ("--wal-dir", self.wal_dir.as_ref()),
+            ("--initial-cluster", Some(&self.initial_cluster)),
+            ("--initial-cluster-token", Some(&self.initial_cluster_token)),
+            ("--initial-advertise-peer-urls", Some(&self.initial_advertise_peer_urls)),
+            ("--for-etcd", self.for_etcd.as_ref()),
+        ] {
+            if let Some(value) = value {
+                command.arg(flag).arg(value);
+            }
+        }
+        command.arg(format!("--skip-hash-check={}", self.skip_hash_check));
+        if self.mark_compacted {
+            command.arg(format!("--bump-revision={}", self.bump_revision)).arg("--mark-compacted");
+        }
+        console::warn(complete(&mut command, "restoring").await?.trim_end());
+        Ok(())
+    }
+}
+
+/// `etcd-node` next to this program, or in the `bin` directory of its package, or else in the `PATH`.
+pub(crate) fn node(environment: &Environment) -> Command {
+    let near = ["", "../../bin"].map(|path| environment.program.with_file_name(path).join(NODE));
+    Command::new(near.into_iter().find(|path| path.is_file()).unwrap_or_else(|| NODE.into()))
+}
+
+/// Runs `etcd-node` and returns its standard output.
+pub(crate) async fn complete(
+    command: &mut Command,
+    activity: &'static str,
+) -> Result<String, Failure> {
+    let _spinner = console::progress("{spinner} {msg}, {elapsed}", 0).with_message(activity);
+    let output = command.output().await.map_err(|error| {
+        Failure::failed(format!(
+            "cannot run {NODE}: {error}. Install it next to this program or in the PATH"
+        ))
+    })?;
+    if !output.status.success() {
+        let text = String::from_utf8_lossy(&output.stderr);
+        let text = text.trim().trim_start_matches("etcd-node: ");
+        return Err(Failure::failed(if text.is_empty() {
+            format!("{NODE} failed: {}", output.status)
+        } else {
+            text.to_owned()
+        }));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// The result of `snapshot status`, as etcd 3.5 computes it.
+#[derive(Debug, Default)]
+pub(crate) struct Summary {
+    hash: u32,
+    revision: u64,
+    /// The rows of all buckets, which include old revisions and metadata.
+    rows: u64,
+    bytes: u64,
+}
+
+pub(crate) async fn status(source: &Path, environment: &Environment) -> Result<Summary, Failure> {
+    // In a directory of etcd-node, `member/snap/db` is only a placeholder.
+    let ours = source.ancestors().nth(3).filter(|directory| {
+        source.ends_with("member/snap/db") && directory.join("member/kv/state.redb").exists()
+    });
+    let Some(directory) = ours.or_else(|| source.is_dir().then_some(source)) else {
+        return summarize(source);
+    };
+    let temporary = tempfile::tempdir().map_err(|error| {
+        Failure::failed(format!("cannot create a temporary directory: {error}"))
+    })?;
+    let image = temporary.path().join("image");
+    let mut command = node(environment);
+    command
+        .args(["image", "--data-dir"])
+        .arg(Path::new(".").join(directory))
+        .arg("--out")
+        .arg(&image);
+    complete(&mut command, "reading the data directory").await?;
+    summarize(&image)
+}
+
+fn summarize(path: &Path) -> Result<Summary, Failure> {
+    let name = path.display();
+    let file = File::open(path)
+        .map_err(|error| Failure::failed(format!("cannot open {name}: {error}")))?;
+    if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+        return Err(Failure::failed(format!(
+            "a running member uses {name}. Stop it, or use `snapshot save`"
+        )));
+    }
+    let damaged = |error: bolt::BoltError| Failure::failed(ErrorChain(&error).to_string());
+    let reader = bolt::Reader::open(&RealDisk, path).map_err(damaged)?;
+    let mut summary = Summary { bytes: reader.bytes(), ..Summary::default() };
+    let bar = console::progress("{spinner} {bytes} read", 0);
+    for bucket in reader.buckets().map_err(damaged)? {
+        summary.hash = crc32c::crc32c_append(summary.hash, &bucket);
+        let scanned = reader.scan(&bucket, &mut |key, value| {
+            summary.hash = crc32c::crc32c_append(crc32c::crc32c_append(summary.hash, key), value);
+            summary.rows += 1;
+            if bucket == b"key"
+                && let Some(revision) = key.first_chunk()
+            {
+                summary.revision = u64::from_be_bytes(*revision);
+            }
+            bar.inc((key.len() + value.len()) as u64);
+            ControlFlow::Continue(())
+        });
+        scanned.map_err(damaged)?;
+    }
+    Ok(summary)
+}
+
+impl Report for Summary {
+    fn simple(&self, text: &mut Text) {
+        self.table().iter().for_each(|table| text.rows(table));
+    }
+
+    fn json(&self, _: bool) -> String {
+        Object::default()
+            .always("hash", self.hash)
+            .always("revision", self.revision)
+            .always("totalKey", self.rows)
+            .always("totalSize", self.bytes)
+            .end()
+    }
+
+    fn fields(&self, text: &mut Text) -> bool {
+        text.field("Hash", self.hash);
+        text.field("Revision", self.revision);
+        text.field("Keys", self.rows);
+        text.field("Size", self.bytes);
+        true
+    }
+
+    fn table(&self) -> Option<Table> {
+        let row = vec![
+            format!("{:x}", self.hash),
+            self.revision.to_string(),
+            self.rows.to_string(),
+            go::size(self.bytes),
+        ];
+        Some(Table { titles: &["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"], rows: vec![row] })
+    }
+}

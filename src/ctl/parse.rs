@@ -1,0 +1,137 @@
+//! Makes clap read command lines as Go's flag libraries do, and splits the lines of interactive
+//! commands into words.
+
+use std::{
+    ffi::{OsStr, OsString},
+    os::unix::ffi::{OsStrExt, OsStringExt},
+};
+
+use base::flags::{self, InvalidValue};
+use bytes::Bytes;
+use clap::{
+    Arg, ArgAction, Command,
+    error::{ContextKind, ErrorKind},
+};
+
+use crate::{
+    console,
+    failure::{BAD_ARGUMENTS, FAILED, Failure, INVALID_INPUT, UNSUPPORTED},
+    go,
+};
+
+/// Allows `--switch=false`, repeated flags, values that start with a dash, and abbreviated commands.
+pub(crate) fn like_go(command: Command) -> Command {
+    command
+        .infer_subcommands(true)
+        .args_override_self(true)
+        .max_term_width(100)
+        .mut_args(flag_like_go)
+        .mut_subcommands(like_go)
+}
+
+fn flag_like_go(flag: Arg) -> Arg {
+    if flag.is_positional() {
+        return flag;
+    }
+    if !matches!(flag.get_action(), ArgAction::SetTrue) {
+        return flag.allow_hyphen_values(true);
+    }
+    let flag = match flag.get_default_values() {
+        [] => flag.default_value("false").hide_default_value(true),
+        _ => flag,
+    };
+    flag.action(ArgAction::Set)
+        .num_args(0..=1)
+        .require_equals(true)
+        .default_missing_value("true")
+        .value_name("BOOL")
+        .value_parser(flags::parse_bool)
+}
+
+/// Prints the help that was asked for, or converts the error.
+pub(crate) fn help_or_failure(error: &clap::Error) -> Result<(), Failure> {
+    match error.kind() {
+        ErrorKind::DisplayHelp
+        | ErrorKind::DisplayVersion
+        | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            console::write(error.to_string().as_bytes())
+        }
+        _ => Err(failure(error)),
+    }
+}
+
+/// Upstream exits with 128 for wrong operands, and with 1 for wrong flags and commands.
+pub(crate) fn failure(error: &clap::Error) -> Failure {
+    let subject = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+    let is_operand = subject.is_some_and(|subject| !subject.starts_with('-'));
+    let is_missing = error.kind() == ErrorKind::MissingRequiredArgument;
+    let status = if is_operand || is_missing { BAD_ARGUMENTS } else { FAILED };
+    Failure::new(status, error.to_string().trim_start_matches("error: ").trim_end())
+}
+
+pub(crate) fn integer(text: &str) -> Result<i64, InvalidValue> {
+    flags::parse_integer(text, i64::MIN, i64::MAX)
+}
+
+pub(crate) fn lease_id(text: &str) -> Result<i64, String> {
+    i64::from_str_radix(text, 16).map_err(|_error| "a lease ID is a hexadecimal number".to_owned())
+}
+
+pub(crate) fn member_id(text: &str) -> Result<u64, String> {
+    u64::from_str_radix(text, 16)
+        .map_err(|_error| "a member ID is a hexadecimal number; see `member list`".to_owned())
+}
+
+/// Reads the value of `--consistency`.
+pub(crate) fn is_serializable(consistency: &str) -> Result<bool, Failure> {
+    match consistency {
+        "l" => Ok(false),
+        "s" => Ok(true),
+        other => {
+            Err(Failure::new(UNSUPPORTED, format!("--consistency must be l or s, not {other:?}")))
+        }
+    }
+}
+
+/// An argument as a key or value, which need not be UTF-8.
+pub(crate) fn bytes(argument: &OsStr) -> Bytes {
+    Bytes::copy_from_slice(argument.as_bytes())
+}
+
+/// Splits a line at white space. A word in double quotes may have Go's escapes; a word in single
+/// quotes is literal.
+pub(crate) fn words(line: &[u8]) -> Result<Vec<OsString>, Failure> {
+    let malformed = || {
+        let line = String::from_utf8_lossy(line);
+        Failure::new(INVALID_INPUT, format!("unclosed quote or invalid escape in: {line}"))
+    };
+    let (mut words, mut rest) = (Vec::new(), line.trim_ascii());
+    while let Some((first, inside)) = rest.split_first() {
+        let (word, after) = match first {
+            b'"' => go::unquote(rest).ok_or_else(malformed)?,
+            b'\'' => {
+                let end = inside.iter().position(|byte| *byte == b'\'').ok_or_else(malformed)?;
+                (inside[..end].to_vec(), &inside[end + 1..])
+            }
+            _ => {
+                let end = rest.iter().position(u8::is_ascii_whitespace).unwrap_or(rest.len());
+                (rest[..end].to_vec(), &rest[end..])
+            }
+        };
+        words.push(OsString::from_vec(word));
+        rest = after.trim_ascii_start();
+    }
+    Ok(words)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quotes_group_words() {
+        let found = words(br#" put "a \"b\"\n"  'c \n' d"e "" "#).unwrap();
+        assert_eq!(found, ["put", "a \"b\"\n", "c \\n", "d\"e", ""]);
+        assert_eq!(words(b"put 'a").unwrap_err().status, INVALID_INPUT);
+    }
+}
