@@ -8,6 +8,10 @@ use wire::etcdserverpb::{InternalRaftRequest, PutRequest, RequestOp, TxnRequest,
 const KEY_OVERHEAD_BYTES: i64 = 256;
 /// The cost of a lease.
 const LEASE_BYTES: i64 = 64;
+/// The size of etcd's backend with a few small keys.
+const STOCK_EMPTY_BYTES: u64 = 20 * 1024;
+/// How much larger our backend file is with the same keys. The quota does not count this.
+const FILE_OVERHEAD_BYTES: u64 = 104 * 1024;
 
 /// Upper bound of the backend's size.
 #[derive(Debug, Clone, Copy)]
@@ -32,7 +36,9 @@ impl Quota {
     #[must_use]
     pub fn allows(&self, size_bytes: u64, cost_bytes: i64) -> bool {
         let Some(max) = self.bytes_max else { return true };
-        let size = i64::try_from(size_bytes).unwrap_or(i64::MAX);
+        let counted =
+            size_bytes.saturating_sub(FILE_OVERHEAD_BYTES).max(size_bytes.min(STOCK_EMPTY_BYTES));
+        let size = i64::try_from(counted).unwrap_or(i64::MAX);
         cost_bytes == 0 || size.saturating_add(cost_bytes) < max
     }
 }
@@ -91,8 +97,8 @@ mod tests {
 
     #[test]
     fn zero_is_the_default_and_negative_is_off() {
-        assert!(Quota::new(0).allows(2_147_483_000, 257));
-        assert!(!Quota::new(0).allows(2_147_483_647, 1));
+        assert!(Quota::new(0).allows(2_147_483_000 + FILE_OVERHEAD_BYTES, 257));
+        assert!(!Quota::new(0).allows(2_147_483_647 + FILE_OVERHEAD_BYTES, 1));
         assert!(Quota::new(-1).allows(u64::MAX, i64::MAX));
         assert!(!Quota::new(1000).allows(743, 257), "reaching the quota is too much");
         assert!(Quota::new(1000).allows(742, 257));

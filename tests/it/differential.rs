@@ -17,7 +17,6 @@ use crate::harness::{
 /// The tests that the suite repeats.
 const SAMPLE: &[&str] = &[
     "gateway::responses_match_stock_etcd",
-    "gateway::paths_methods_and_headers_match_stock_etcd",
     "gateway::users::permission_checks_match_stock_etcd",
     "maintenance::calls::learner_responses_match_stock_etcd",
 ];
@@ -35,6 +34,7 @@ const REST: &[&str] = &[
     "gateway::access::cors_and_host_whitelist_match_stock_etcd",
     "gateway::access::without_the_gateway_its_paths_are_unknown",
     "gateway::errors_for_malformed_bodies_match_stock_etcd",
+    "gateway::paths_methods_and_headers_match_stock_etcd",
     "gateway::streams::stream_deadline_error_matches_stock_etcd",
     "gateway::streams::watches_match_stock_etcd_and_close_with_their_connection",
     "health::the_server_as_a_whole_serves_and_no_other_service_is_known",

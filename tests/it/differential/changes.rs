@@ -92,7 +92,8 @@ async fn ranges(api: &mut Api) -> Result<Vec<String>> {
         RangeRequest { keys_only: true, ..plain() },
         RangeRequest { keys_only: true, sort_target: 4, ..plain() },
         RangeRequest { sort_order: 9, ..plain() },
-        RangeRequest { sort_target: 9, count_only: true, ..plain() },
+        // With a valid order, an unknown target crashes stock 3.5.
+        RangeRequest { sort_order: 9, sort_target: 9, ..plain() },
     ] {
         answers.push(outcome(api.kv.range(range.clone()).await, |it| it.kvs));
         let success = [plain(), range].map(request_op::Request::RequestRange).map(op).to_vec();

@@ -1,10 +1,16 @@
 //! Compares the effect of small limits with stock etcd.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use tonic::Code;
 
 use crate::{
     gateway::streams::Lines,
-    harness::{cluster::Cluster, http, oracle::Kind, reference},
+    harness::{
+        cluster::{Cluster, READY},
+        http,
+        oracle::Kind,
+        reference, wait,
+    },
 };
 
 #[tokio::test]
@@ -24,8 +30,26 @@ async fn gateway_calls_beyond_max_concurrent_streams_wait() -> Result<()> {
             watches.push(watch);
         }
         assert_eq!(read("300m")?.code, 504, "{kind:?}");
-        watches.pop();
+        drop(watches.pop());
         assert_eq!(read("8S")?.code, 200, "{kind:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_tiny_quota_admits_the_first_puts_and_is_still_enforced() -> Result<()> {
+    for kind in [Kind::Ours, reference::kind()] {
+        let cluster = Cluster::start(kind, 1, &["--quota-backend-bytes=65536"]).await?;
+        let mut api = cluster.nodes[0].api()?;
+        for _ in 0..3 {
+            api.put("small", "1").await.with_context(|| format!("{kind:?}"))?;
+        }
+        let refusal = wait::until(READY, "the quota is reached", || {
+            let mut api = api.clone();
+            async move { api.put("large", &"v".repeat(4000)).await.err().context("accepted") }
+        })
+        .await?;
+        assert_eq!(refusal.code(), Code::ResourceExhausted, "{kind:?}: {refusal}");
     }
     Ok(())
 }
