@@ -6,3 +6,4 @@ mod crash;
 mod etcdctl;
 mod grow;
 mod v2;
+mod versions;
