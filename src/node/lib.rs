@@ -32,8 +32,3 @@ pub mod server;
 pub mod startup;
 pub mod traces;
 mod watch;
-
-/// The version to which a restore lowers newer version rows.
-fn own_version() -> semver::Version {
-    semver::Version::new(3, 5, 0)
-}

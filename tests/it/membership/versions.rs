@@ -188,9 +188,13 @@ async fn downgrade_requests_are_answered_like_stock_etcd() -> Result<()> {
             };
             settled(version)?;
             let mut seen = Vec::new();
-            for (action, target) in
-                [(Validate, "x"), (Validate, "3.4"), (Validate, lower), (Cancel, ""), (Enable, lower)]
-            {
+            for (action, target) in [
+                (Validate, "x"),
+                (Validate, "3.4"),
+                (Validate, lower),
+                (Cancel, ""),
+                (Enable, lower),
+            ] {
                 seen.push(downgrade(node, action, target).await?);
             }
             settled(lower)?;
