@@ -194,7 +194,7 @@ pub const EXIT_TABLE: [Row; 21] = [
                 "found bad file",
                 "file corrupt",
                 node_log::WAL_CORRUPT,
-            ])
+            ]) || facts.logged(&DAMAGED_PAGE)
         },
     },
     Row {
@@ -258,6 +258,14 @@ pub const EXIT_TABLE: [Row; 21] = [
 /// An exit with less free space than this counts as a full disk.
 const FREE_BYTES_MIN: u64 = 1024 * 1024;
 const PORT_IN_USE: [&str; 2] = ["address already in use", "address in use"];
+/// The panics of bbolt on a page with the wrong content.
+const DAMAGED_PAGE: [&str; 5] = [
+    "page expected to be",
+    "has unexpected type/flags",
+    "invalid page type",
+    "invalid freelist page",
+    "failed to get all reachable pages",
+];
 const BAD_CONFIGURATION: [&str; 9] = [
     "flag provided but not defined",
     "error verifying flags",

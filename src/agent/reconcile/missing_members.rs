@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use control::{
     ControlError, ControlState, Entry, Finding, GoalOutcome, Settled, recovery::RECOVERY_VERSION,
 };
-use plan::{DataDir, Observation};
+use plan::{Action, DataDir, Observation};
 use spec::{ApplyOptions, ClusterSpec, Goal, RecoveryMode};
 use tokio::time::{Duration, Instant};
 
@@ -100,7 +100,10 @@ impl Reconciler {
         let revision = self.cluster.control.state().spec_revision();
         let goal = Goal::Converge(ApplyOptions { revision, only, ..ApplyOptions::default() });
         let plan = self.plan_anew(spec, &goal).await;
-        if plan.steps.is_empty() || plan.is_refused() {
+        // A node in a crash loop is starting now and then. Waiting for it would use up an attempt.
+        let only_waits =
+            plan.steps.iter().all(|it| matches!(it.action, Action::AwaitHealthy { .. }));
+        if only_waits || plan.is_refused() {
             return Ok(());
         }
         let pause = self.missing.tried.map_or(PAUSE, |(_, pause)| (pause * 2).min(PAUSE_MAX));

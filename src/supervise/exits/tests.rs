@@ -33,6 +33,14 @@ fn examples() -> Vec<(ExitFacts, Cause, ExitAction)> {
         (ExitFacts { free_bytes: Some(100), ..exited(1, &[]) }, Cause::DiskFull, ExitAction::Retry),
         (exited(1, &[listen]), Cause::PortInUse, ExitAction::Retry),
         (exited(1, &["wal: file already locked"]), Cause::DataDirInUse, ExitAction::Retry),
+        (
+            exited(
+                2,
+                &["panic: assertion failed: Page expected to be: 13, but self identifies as 9"],
+            ),
+            Cause::DataDirDamaged,
+            ExitAction::StayDown,
+        ),
         (exited(2, &["panic: walpb: crc mismatch"]), Cause::DataDirDamaged, ExitAction::StayDown),
         (
             exited(2, &["panic: tocommit(9) is out of range [lastIndex(4)]", "goroutine 1"]),
