@@ -216,10 +216,15 @@ impl Fetcher {
         &self,
         url: &str,
         learner: MemberId,
+        token: Option<&str>,
         limit: Duration,
     ) -> Result<Vec<FetchedMember>, FetchError> {
         let path = format!("/members/promote/{}", learner.get());
-        let question = FetchRequest { method: Method::POST, ..FetchRequest::get(limit) };
+        let question = FetchRequest {
+            method: Method::POST,
+            token: token.map(str::to_owned),
+            ..FetchRequest::get(limit)
+        };
         self.ask(url, &path, question).await?.json()
     }
 
@@ -241,6 +246,9 @@ impl Fetcher {
         let mut request = Request::builder().method(question.method).uri(url);
         if let Some(cluster) = question.cluster {
             request = request.header("X-Etcd-Cluster-ID", cluster.to_string());
+        }
+        if let Some(token) = question.token {
+            request = request.header(header::AUTHORIZATION, token);
         }
         if !question.body.is_empty() {
             request = request.header(header::CONTENT_TYPE, question.kind);
@@ -268,6 +276,8 @@ struct FetchRequest {
     /// The content type of `body`.
     kind: &'static str,
     cluster: Option<ClusterId>,
+    /// The token of the client on whose behalf the request is made.
+    token: Option<String>,
     limit: Duration,
 }
 
@@ -277,6 +287,7 @@ impl FetchRequest {
             method: Method::GET,
             body: Bytes::new(),
             kind: "application/json",
+            token: None,
             cluster: None,
             limit,
         }

@@ -75,7 +75,7 @@ async fn errors_describe_the_unexpected_response() {
     let error = fetcher.version(&no_json, LIMIT).await.unwrap_err();
     assert!(matches!(error, FetchError::Answer { .. }), "{error:?}");
     let refused = peer(answer("412 Precondition Failed", "not now\n")).await;
-    let error = fetcher.promote(&refused, MemberId::new(1), LIMIT).await.unwrap_err();
+    let error = fetcher.promote(&refused, MemberId::new(1), None, LIMIT).await.unwrap_err();
     assert!(error.to_string().ends_with("answered 412 Precondition Failed: not now"), "{error}");
     let unclear = peer(answer("200 OK", "maybe")).await;
     let error = fetcher.downgrade_enabled(&unclear, LIMIT).await.unwrap_err();

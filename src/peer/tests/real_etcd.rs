@@ -210,7 +210,7 @@ async fn expect_answers(version: Version, real: &RealEtcd, id: MemberId) {
         }
         other => panic!("{other}"),
     }
-    let learner = fetcher.promote(url, MemberId::new(1), LIMIT).await.unwrap_err();
+    let learner = fetcher.promote(url, MemberId::new(1), None, LIMIT).await.unwrap_err();
     assert!(matches!(learner, FetchError::Status { status, .. } if status.as_u16() == 404));
     let downgrade = fetcher.downgrade_enabled(url, LIMIT).await;
     match version {

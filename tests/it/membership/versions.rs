@@ -10,9 +10,10 @@ use crate::{
     crash::same_hash_everywhere,
     harness::{
         cluster::{Cluster, Node, READY},
+        ctl,
         grow::Standing,
         http,
-        oracle::Kind,
+        oracle::{Kind, Version},
         ports::Port,
         release::Release,
         wait,
@@ -207,6 +208,20 @@ async fn downgrade_requests_are_answered_like_stock_etcd() -> Result<()> {
         assert_eq!(answers[1], answers[0], "{version}");
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn a_promotion_reaches_a_stock_leader_with_the_token_of_the_caller() -> Result<()> {
+    let mut cluster = Cluster::start_mixed(&[Kind::Real36, Kind::Ours], &[]).await?;
+    cluster.lead(0).await?;
+    let learner = cluster.reserve(Kind::Ours)?;
+    cluster.join(0, learner, Standing::Learner).await?;
+    let id = format!("{:x}", cluster.id_of(0, learner).await?);
+    let run = |arguments: &[&str]| ctl::ok(Version::V36, &cluster.nodes[1].url(), arguments);
+    run(&["user", "add", "root:secret"])?;
+    run(&["auth", "enable"])?;
+    let promote = ["--user=root:secret", "member", "promote", &id];
+    wait::until_blocking(READY, "the learner is promoted", || run(&promote)).map(drop)
 }
 
 /// Released builds write v2 entries, on which stock 3.7 panics.

@@ -118,7 +118,8 @@ impl Cluster for ClusterService {
         admit_management(&self.server, &request, OnLearner::Refuses)?;
         only_admin(&self.server, &credentials(&request)).await?;
         let id = MemberId::new(request.get_ref().id);
-        let promoted = self.server.promote_member(id).await;
+        let caller = credentials(&request);
+        let promoted = self.server.promote_member(id, caller.token().flatten()).await;
         let members = all_shown(promoted.map_err(|error| refuse(&error))?);
         Ok(Response::new(MemberPromoteResponse { header: self.header(), members }))
     }

@@ -18,15 +18,20 @@ const APPLY_LIMIT: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(100);
 
 impl Server {
-    /// Promotes a learner through the leader. Returns the new member list.
+    /// Promotes a learner through the leader. Returns the new member list. `token` is the caller's,
+    /// which a stock leader checks again.
     ///
     /// # Errors
     /// `MemberNotFound`, `MemberNotLearner`, `LearnerNotReady`, `NotEnoughStarted`; `NoLeader`; as
     /// [`Server::propose`].
-    pub async fn promote_member(&self, id: MemberId) -> Result<Vec<Member>, ApiError> {
+    pub async fn promote_member(
+        &self,
+        id: MemberId,
+        token: Option<&str>,
+    ) -> Result<Vec<Member>, ApiError> {
         let result = match self.promote_as_leader(id).await {
             Err(ApiError::NotLeader) => {
-                let forwarded = self.promote_by_leader(id);
+                let forwarded = self.promote_by_leader(id, token);
                 match tokio::time::timeout(self.settings.request_timeout(), forwarded).await {
                     Ok(answer) => answer,
                     Err(_) if self.raft_status.borrow().leader.is_none() => Err(ApiError::NoLeader),
@@ -101,7 +106,11 @@ impl Server {
     }
 
     /// Retries against the current leader until it gives a final response.
-    async fn promote_by_leader(&self, id: MemberId) -> Result<Vec<Member>, ApiError> {
+    async fn promote_by_leader(
+        &self,
+        id: MemberId,
+        token: Option<&str>,
+    ) -> Result<Vec<Member>, ApiError> {
         loop {
             let leader = self.raft_status.borrow().leader;
             if leader == Some(self.member) {
@@ -111,7 +120,7 @@ impl Server {
                 }
             } else if let Some(leader) = leader.and_then(|leader| self.membership.member(leader)) {
                 for url in &leader.peer_urls {
-                    if let Some(answer) = self.ask_to_promote(url, id).await {
+                    if let Some(answer) = self.ask_to_promote(url, id, token).await {
                         return answer;
                     }
                 }
@@ -128,9 +137,10 @@ impl Server {
         &self,
         url: &str,
         id: MemberId,
+        token: Option<&str>,
     ) -> Option<Result<Vec<Member>, ApiError>> {
         let limit = self.settings.request_timeout();
-        let error = match self.fetcher.promote(url, id, limit).await {
+        let error = match self.fetcher.promote(url, id, token, limit).await {
             Ok(members) => return Some(Ok(members.into_iter().map(member).collect())),
             Err(error) => error,
         };
