@@ -7,6 +7,7 @@ mod apply;
 mod auth;
 mod backups;
 mod clients;
+mod convert;
 mod corruption;
 mod crash;
 mod daily;

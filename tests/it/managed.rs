@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::harness::{
     cluster::{Cluster, READY},
-    oracle::Kind,
+    oracle::{self, Kind},
     phrases, wait,
 };
 
@@ -60,14 +60,27 @@ async fn managed_node_records_acknowledged_writes_and_honours_its_fence() -> Res
     let order = FenceOrder { cluster: fence.cluster, replaces: Epoch::new(1), attempt };
     record.write(&fence.promise(&order)?)?;
     refused(&mut cluster, 8, "E-NODE-02")?;
+    export_is_refused(&dir, 8)?;
     record.write(&fence)?;
     RealDisk.rename(record.dir(), &root.join("away"))?;
     refused(&mut cluster, 9, "E-NODE-03")?;
+    export_is_refused(&dir, 9)?;
     RealDisk.rename(&root.join("away"), record.dir())?;
+    let mark: HighWater = record.read()?.context("a mark")?;
+    record.write(&HighWater { commit: u64::from(u32::MAX).into(), ..mark })?;
+    export_is_refused(&dir, 10)?;
     for item in fs::read_dir(dir.join("member/wal"))? {
         fs::remove_file(item?.path())?;
     }
     refused(&mut cluster, 10, "E-NODE-04")
+}
+
+/// Stock etcd would run the directory without reading its record (R3, R17).
+fn export_is_refused(dir: &Path, status: i32) -> Result<()> {
+    let arguments = ["export".to_owned(), format!("--data-dir={}", dir.display())];
+    let printed = crate::restore::run(oracle::server(Kind::Ours)?, &arguments)?;
+    ensure!(printed.code == status && dir.join("member/kv/state.redb").exists(), "{printed:?}");
+    Ok(())
 }
 
 fn refused(cluster: &mut Cluster, status: i32, code: &str) -> Result<()> {
