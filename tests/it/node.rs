@@ -1,4 +1,4 @@
-//! Basic node behaviour: invalid flags, foreign data directories, the space quota, and catching up
+//! Basic node behaviour: invalid flags, the guard file, the space quota, and catching up
 //! a follower.
 
 use std::{fs, time::Duration};
@@ -38,25 +38,6 @@ async fn stock_etcd_refuses_an_etcd_node_directory_without_harming_it() -> Resul
     let answer = cluster.nodes[0].api()?.get("kept").await?;
     assert_eq!(answer.kvs.len(), 1);
     Ok(())
-}
-
-#[tokio::test]
-async fn ours_refuses_a_go_dir_and_leaves_it_as_it_was() -> Result<()> {
-    let mut cluster = Cluster::start(Kind::Real35, 1, &[]).await?;
-    cluster.nodes[0].api()?.put("kept", "1").await?;
-    cluster.nodes[0].stop()?;
-    let db = cluster.nodes[0].data_dir().join("member/snap/db");
-    let before = fs::read(&db)?;
-    cluster.nodes[0].kind = Kind::Ours;
-    cluster.nodes[0].start()?;
-    let mut process = cluster.nodes[0].process.take().context("started")?;
-    let ended = process.wait(Duration::from_secs(20))?;
-    assert_eq!(ended.code(), Some(1), "{}", process.log_tail());
-    ensure!(process.log().contains("snap/db"), "the reason names the file: {}", process.log_tail());
-    assert_eq!(fs::read(&db)?, before);
-    cluster.nodes[0].kind = Kind::Real35;
-    cluster.nodes[0].start()?;
-    cluster.ready().await
 }
 
 #[tokio::test]

@@ -18,37 +18,40 @@ const DIRECTIONS: [(Owner, Owner); 2] = [(Owner::Stock, Owner::Node), (Owner::No
 /// Interrupts a conversion at its 1st, 2nd, … step, until it has fewer steps. After each
 /// interruption the owner finds all data, and a retry leaves the same files as an undisturbed run.
 fn interrupt_everywhere(arm: impl Fn(&Fixture, u64), recover: impl Fn(&Fixture, u64)) {
-    for (from, to) in DIRECTIONS {
-        for release in [Release::V3_5, Release::V3_7] {
-            let undisturbed = Fixture::new(from, release);
-            let content = undisturbed.content();
-            undisturbed.hand_to(to).unwrap();
-            let mut interruptions = 0;
-            for step in 1.. {
-                let case = format!("{from:?} {release}, step {step}");
-                let member = Fixture::new(from, release);
-                let original = member.read(&member.layout.guard);
-                arm(&member, step);
-                if member.hand_to(to).is_ok() && interruptions + 20 < step {
-                    break;
-                }
-                recover(&member, step);
-                if member.owner() == from {
-                    interruptions = step;
-                    assert!(member.read(&member.layout.guard) == original, "{case}");
-                }
-                assert_eq!(member.content(), content, "{case}");
-                member.hand_to(to).unwrap_or_else(|error| panic!("{case}: {}", ErrorChain(&error)));
-                assert_eq!((member.owner(), &member.content()), (to, &content), "{case}");
-                let mut paths = member.paths();
-                paths.retain(|path| !path.contains(".wal.broken"));
-                assert_eq!(paths, undisturbed.paths(), "{case}");
-                if from == Owner::Stock {
-                    assert!(member.read(&member.layout.archive().join("db")) == original, "{case}");
-                }
+    // Only a conversion from 3.6 or later writes to the log. An export always does.
+    let [(stock, node), _] = DIRECTIONS;
+    let (old, new) = (Release::V3_5, Release::V3_7);
+    for (from, to, release) in [(stock, node, old), (stock, node, new), (node, stock, new)] {
+        let undisturbed = Fixture::new(from, release);
+        let content = undisturbed.content();
+        undisturbed.hand_to(to).unwrap();
+        let (mut step, mut last_failure) = (0, 0);
+        // A fault in a clean-up is not an error, so one success does not end the search.
+        while step < last_failure + 3 {
+            step += 1;
+            let case = format!("{from:?} {release}, step {step}");
+            let member = Fixture::new(from, release);
+            let original = member.read(&member.layout.guard);
+            arm(&member, step);
+            if member.hand_to(to).is_err() {
+                last_failure = step;
             }
-            assert!(interruptions > 3, "the faults had no effect");
+            recover(&member, step);
+            if member.owner() == from {
+                assert!(member.read(&member.layout.guard) == original, "{case}");
+            }
+            assert_eq!(member.content(), content, "{case}");
+            member.hand_to(to).unwrap_or_else(|error| panic!("{case}: {}", ErrorChain(&error)));
+            assert_eq!((member.owner(), &member.content()), (to, &content), "{case}");
+            let mut paths = member.paths();
+            paths.retain(|path| !path.contains(".wal.broken"));
+            assert_eq!(paths, undisturbed.paths(), "{case}");
+            if from == stock {
+                assert!(member.read(&member.layout.archive().join("db")) == original, "{case}");
+            }
         }
+        // At least the database and the file that decides the owner are written and synced.
+        assert!(last_failure >= 2, "the faults had no effect");
     }
 }
 

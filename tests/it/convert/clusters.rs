@@ -4,7 +4,9 @@ use std::{fs, ops::ControlFlow};
 
 use anyhow::{Context, Result, ensure};
 
-use super::{await_cluster_version, database, exits, fill, offline, refused_start, start_as, visible};
+use super::{
+    await_cluster_version, database, exits, fill, offline, refused_start, start_as, visible,
+};
 use crate::harness::{
     cluster::{Cluster, Node, READY},
     ctl,
@@ -116,7 +118,8 @@ async fn the_auth_revision_of_a_3_3_member_does_not_change() -> Result<()> {
     for line in ["user add root:secret", "role add app", "auth enable"] {
         ctl::ok(Version::V33, &url, &line.split(' ').collect::<Vec<_>>())?;
     }
-    for line in ["put k v", "role grant-permission app read a", "role grant-permission app read b"] {
+    for line in ["put k v", "role grant-permission app read a", "role grant-permission app read b"]
+    {
         root(line)?;
     }
     let node = &mut cluster.nodes[0];

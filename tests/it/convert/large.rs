@@ -9,7 +9,14 @@ use anyhow::{Context, Result, ensure};
 use wire::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op::Request};
 
 use super::{database, exits, offline, start_as};
-use crate::harness::{api::Api, child::Process, cluster::Cluster, note, oracle::{self, Kind}, wait};
+use crate::harness::{
+    api::Api,
+    child::Process,
+    cluster::Cluster,
+    note,
+    oracle::{self, Kind},
+    wait,
+};
 
 const KEYS: usize = 1_000_000;
 const KEYS_PER_TXN: usize = 125;
