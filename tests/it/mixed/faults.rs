@@ -3,6 +3,7 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
+use tokio::time::Instant;
 use wire::etcdserverpb::{RangeRequest, StatusRequest};
 
 use super::{
@@ -64,11 +65,7 @@ impl Run {
             }
             Episode::BySnapshot(side) => {
                 let (follower, leader) = (self.pick(side), self.pick(side.other()));
-                self.rig.lead(leader).await?;
-                self.rig.cluster.nodes[follower].kill();
-                self.outrun_log(leader).await?;
-                self.rig.cluster.nodes[follower].start()?;
-                self.await_snapshot(follower, leader).await
+                self.by_snapshot(follower, leader).await
             }
             Episode::Learner(side) => self.learner(side).await,
             Episode::KillLeader(side) => {
@@ -101,7 +98,7 @@ impl Run {
     /// Writes until the leader has discarded the entries that it holds now.
     async fn outrun_log(&self, leader: usize) -> Result<()> {
         let leader = &self.rig.cluster.nodes[leader];
-        let write = || snapshots::write(leader, "filler", rig::log_length_max(leader));
+        let write = || snapshots::write(leader, "filler", rig::LOG_LENGTH_MAX);
         wait::until(READY, "the log has moved on", write).await
     }
 
@@ -143,6 +140,23 @@ impl Run {
             }
         }
         bail!("the member needed a snapshot after each short absence")
+    }
+
+    async fn by_snapshot(&mut self, member: usize, leader: usize) -> Result<()> {
+        // A stock leader keeps its whole log for 30 s after it has sent a snapshot.
+        let deadline = Instant::now() + READY;
+        loop {
+            let is_last_try = Instant::now() > deadline;
+            self.rig.lead(leader).await?;
+            self.rig.cluster.nodes[member].kill();
+            self.outrun_log(leader).await?;
+            self.rig.cluster.nodes[member].start()?;
+            self.await_keys(member, leader).await?;
+            if self.rig.cluster.nodes[member].snapshots_received()? > 0 {
+                return Ok(());
+            }
+            ensure!(!is_last_try, "the member caught up without a snapshot");
+        }
     }
 
     async fn learner(&mut self, side: Side) -> Result<()> {

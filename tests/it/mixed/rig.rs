@@ -20,9 +20,14 @@ use crate::harness::{
     wait,
 };
 
-/// The number of entries that a leader keeps for slow followers. Stock 3.5 always keeps 5000.
-const KEPT_ENTRIES: usize = 1000;
+/// The number of entries that a leader keeps for slow followers. etcd-node keeps up to twice as many.
+const KEPT_ENTRIES: usize = 500;
 const SNAPSHOT_COUNT: usize = 200;
+/// After this many writes, a leader has normally discarded the entries from before them.
+pub(super) const LOG_LENGTH_MAX: usize = 2 * KEPT_ENTRIES + SNAPSHOT_COUNT;
+/// Marks of the log lines that every slow or refused request produces.
+const NOISE: [&str; 6] =
+    ["request stats", "took too long", "traceutil", "failed to apply", "read index", "mvcc/"];
 
 /// An implementation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,15 +58,11 @@ pub(super) fn install(node: &mut Node, side: Side, stock: Kind) {
     if side == Side::Ours {
         node.set_flag("--etcd-version", minor(stock));
     }
-    node.drop_flag("--snapshot-catchup-entries");
-    if node.kind != Kind::Real35 {
-        node.set_flag("--snapshot-catchup-entries", &KEPT_ENTRIES.to_string());
+    let names = ["--experimental-snapshot-catchup-entries", "--snapshot-catchup-entries"];
+    for name in names {
+        node.drop_flag(name);
     }
-}
-
-/// The number of writes after which a leader has discarded the entries from before them.
-pub(super) fn log_length_max(leader: &Node) -> usize {
-    2 * SNAPSHOT_COUNT + if leader.kind == Kind::Real35 { 5000 } else { KEPT_ENTRIES }
+    node.set_flag(names[usize::from(stock != Kind::Real35)], &KEPT_ENTRIES.to_string());
 }
 
 /// Waits until a node reports the cluster version of `stock`, and has stored it.
@@ -150,7 +151,8 @@ impl Rig {
             if let Some(line) = log.lines().find(|line| signs.iter().any(|it| line.contains(it))) {
                 return Err(broken(&format!("{} ({:?}) panicked: {line}", node.name, node.kind)));
             }
-            let lines: Vec<&str> = log.lines().collect();
+            let is_noise = |line: &str| NOISE.iter().any(|mark| line.contains(mark));
+            let lines: Vec<&str> = log.lines().filter(|line| !is_noise(line)).collect();
             let tail = lines[lines.len().saturating_sub(40)..].join("\n");
             tails.push(format!("--- {} ({:?}):\n{tail}", node.name, node.kind));
         }
