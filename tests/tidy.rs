@@ -49,7 +49,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     ("client", &["base", "tls", "wire"]),
     // It can add voters, so no crate of the manager may import it (R6).
-    ("ctl", &["base", "disk", "tls", "wire", "bolt"]),
+    ("ctl", &["base", "disk", "tls", "wire", "wal", "bolt"]),
     ("spec", &["base", "disk", "lineage"]),
     ("bucket", &["disk", "spec"]),
     ("backup", &["base", "disk", "bolt", "wire", "spec", "bucket"]),
@@ -248,6 +248,7 @@ const WITHOUT_CIRCLES: &[&str] = &[
     "peer",
     "datadir",
     "node",
+    "ctl",
     "spec",
     "plan",
     "supervise",

@@ -228,7 +228,7 @@ impl Load<'_> {
                 match client.call_within(CALL_LIMIT, self.put()).await {
                     Ok(_) => results.borrow_mut().latencies.push(sent.elapsed().as_secs_f64()),
                     Err(error) => {
-                        *results.borrow_mut().errors.entry(error.to_string()).or_default() += 1
+                        *results.borrow_mut().errors.entry(error.to_string()).or_default() += 1;
                     }
                 }
                 bar.inc(1);

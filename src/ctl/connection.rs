@@ -111,7 +111,7 @@ pub(crate) fn is_transient(status: &Status) -> bool {
 
 fn was_never_sent(status: &Status) -> bool {
     let mut causes = std::iter::successors(status.source(), |cause| (*cause).source());
-    causes.any(|cause| cause.is::<tonic::ConnectError>())
+    causes.any(<dyn Error>::is::<tonic::ConnectError>)
 }
 
 /// A connection to whichever endpoint answers first. It reconnects after a failure.

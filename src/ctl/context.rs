@@ -1,6 +1,12 @@
 //! The global flags, and the clients and printer that they describe.
 
-use std::{collections::BTreeMap, ffi::OsString, path::PathBuf, rc::Rc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    ffi::OsString,
+    path::{Path, PathBuf},
+    rc::Rc,
+    time::Duration,
+};
 
 use base::flags::parse_duration;
 use clap::Args;
@@ -56,6 +62,9 @@ pub(crate) struct Globals {
     /// Password of --user, whose name may then contain a colon
     #[arg(long = "password", value_name = "PASSWORD")]
     login_password: Option<String>,
+    /// Read the password of --user from this file
+    #[arg(long, value_name = "FILE", conflicts_with = "login_password")]
+    password_file: Option<PathBuf>,
     /// Send this token instead of logging in
     #[arg(long, value_name = "TOKEN")]
     auth_jwt_token: Option<String>,
@@ -174,13 +183,13 @@ impl<'a> Context<'a> {
             is_required: !globals.insecure_transport,
             skips_verification: globals.insecure_skip_tls_verify,
         };
+        let password = match &globals.password_file {
+            Some(path) => Some(read_password(path)?),
+            None => globals.login_password.clone(),
+        };
         let credential = match given(globals.auth_jwt_token.as_deref()) {
             Some(token) => Credential::Token(token.to_owned()),
-            None => credential(
-                globals.login.as_deref(),
-                globals.login_password.as_deref(),
-                "Password: ",
-            )?,
+            None => credential(globals.login.as_deref(), password.as_deref(), "Password: ")?,
         };
         let limit = |flag: Option<usize>| flag.filter(|bytes| *bytes > 0);
         let settings = Rc::new(Settings {
@@ -208,6 +217,17 @@ fn file(flag: &str, value: Option<&OsString>) -> Result<Option<PathBuf>, Failure
     match value {
         Some(path) if path.is_empty() => Err(Failure::arguments(format!("--{flag} is empty"))),
         _ => Ok(value.map(PathBuf::from)),
+    }
+}
+
+/// The content of a file without its final line break.
+fn read_password(path: &Path) -> Result<String, Failure> {
+    let unusable =
+        |cause: &str| Failure::arguments(format!("--password-file {}: {cause}", path.display()));
+    let content = std::fs::read_to_string(path).map_err(|error| unusable(&error.to_string()))?;
+    match content.trim_end_matches(['\n', '\r']) {
+        "" => Err(unusable("the file is empty")),
+        password => Ok(password.to_owned()),
     }
 }
 

@@ -4,7 +4,8 @@
 //! [`run`] parses the arguments (`commands`), and runs one command on a single-threaded runtime.
 //! A command gets a `Client` from its `Context`, sends requests (`rpc`), and hands the response to
 //! a `Printer`, which knows the five output formats. Each command's module has its flags and its
-//! output. Offline commands that need a data directory run `etcd-node`.
+//! output. Offline commands that need a data directory run `etcd-node`. `v2` has the commands of
+//! `ETCDCTL_API=2`.
 
 mod auth;
 mod check;
@@ -29,6 +30,7 @@ mod parse;
 mod rpc;
 mod snapshot;
 mod txn;
+mod v2;
 mod watch;
 mod watcher;
 
@@ -56,7 +58,10 @@ fn try_run(arguments: &[OsString], environment: &Environment) -> Result<(), Fail
     let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
     let result = match environment.variable("ETCDCTL_API").as_deref() {
         None | Some("3") => runtime.block_on(Box::pin(commands::run(arguments, environment))),
-        Some(other) => Err(Failure::failed(format!("ETCDCTL_API is {other:?}, but must be 3"))),
+        Some("2") => runtime.block_on(Box::pin(v2::run(arguments, environment))),
+        Some(other) => {
+            Err(Failure::failed(format!("ETCDCTL_API is {other:?}, but must be 2 or 3")))
+        }
     };
     // A name lookup or a read of standard input may still be blocked.
     runtime.shutdown_background();

@@ -11,6 +11,7 @@ use std::{
 use base::ErrorChain;
 use clap::Args;
 use disk::RealDisk;
+use tempfile::TempDir;
 use tokio::process::Command;
 
 use crate::{
@@ -94,16 +95,13 @@ impl Restore {
 }
 
 /// `etcd-node` next to this program, or in the `bin` directory of its package, or else in the `PATH`.
-pub(crate) fn node(environment: &Environment) -> Command {
+fn node(environment: &Environment) -> Command {
     let near = ["", "../../bin"].map(|path| environment.program.with_file_name(path).join(NODE));
     Command::new(near.into_iter().find(|path| path.is_file()).unwrap_or_else(|| NODE.into()))
 }
 
 /// Runs `etcd-node` and returns its standard output.
-pub(crate) async fn complete(
-    command: &mut Command,
-    activity: &'static str,
-) -> Result<String, Failure> {
+async fn complete(command: &mut Command, activity: &'static str) -> Result<String, Failure> {
     let _spinner = console::progress("{spinner} {msg}, {elapsed}", 0).with_message(activity);
     let output = command.output().await.map_err(|error| {
         Failure::failed(format!(
@@ -132,37 +130,66 @@ pub(crate) struct Summary {
     bytes: u64,
 }
 
-pub(crate) async fn status(source: &Path, environment: &Environment) -> Result<Summary, Failure> {
-    // In a directory of etcd-node, `member/snap/db` is only a placeholder.
-    let ours = source.ancestors().nth(3).filter(|directory| {
-        source.ends_with("member/snap/db") && directory.join("member/kv/state.redb").exists()
-    });
-    let Some(directory) = ours.or_else(|| source.is_dir().then_some(source)) else {
-        return summarize(source);
-    };
-    let temporary = tempfile::tempdir().map_err(|error| {
-        Failure::failed(format!("cannot create a temporary directory: {error}"))
-    })?;
-    let image = temporary.path().join("image");
-    let mut command = node(environment);
-    command
-        .args(["image", "--data-dir"])
-        .arg(Path::new(".").join(directory))
-        .arg("--out")
-        .arg(&image);
-    complete(&mut command, "reading the data directory").await?;
-    summarize(&image)
+pub(crate) fn is_of_node(directory: &Path) -> bool {
+    let has_database = bolt::Reader::open(&RealDisk, &directory.join("member/snap/db")).is_ok();
+    !has_database && directory.join("member/kv/state.redb").exists()
 }
 
-fn summarize(path: &Path) -> Result<Summary, Failure> {
-    let name = path.display();
-    let file = File::open(path)
+/// A temporary snapshot of a stopped member, with all entries of its log applied.
+pub(crate) struct Image(TempDir);
+
+impl Image {
+    pub(crate) async fn of(
+        directory: &Path,
+        wal: Option<&Path>,
+        environment: &Environment,
+    ) -> Result<Self, Failure> {
+        let failed =
+            |error| Failure::failed(format!("cannot create a temporary directory: {error}"));
+        let image = Self(tempfile::tempdir().map_err(failed)?);
+        let mut command = node(environment);
+        command
+            .args(["image", "--data-dir"])
+            .arg(Path::new(".").join(directory))
+            .arg("--out")
+            .arg(image.path());
+        if let Some(wal) = wal {
+            command.arg("--wal-dir").arg(wal);
+        }
+        complete(&mut command, "reading the data directory").await?;
+        Ok(image)
+    }
+
+    pub(crate) fn path(&self) -> PathBuf {
+        self.0.path().join("image")
+    }
+}
+
+/// Keeps stock etcd from opening a database until the result is dropped.
+pub(crate) fn lock(database: &Path) -> Result<File, Failure> {
+    let name = database.display();
+    let file = File::open(database)
         .map_err(|error| Failure::failed(format!("cannot open {name}: {error}")))?;
     if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
         return Err(Failure::failed(format!(
             "a running member uses {name}. Stop it, or use `snapshot save`"
         )));
     }
+    Ok(file)
+}
+
+pub(crate) async fn status(source: &Path, environment: &Environment) -> Result<Summary, Failure> {
+    // In a directory of etcd-node, `member/snap/db` is only a placeholder.
+    let ours =
+        source.ancestors().nth(3).filter(|it| source.ends_with("member/snap/db") && is_of_node(it));
+    match ours.or_else(|| source.is_dir().then_some(source)) {
+        Some(directory) => summarize(&Image::of(directory, None, environment).await?.path()),
+        None => summarize(source),
+    }
+}
+
+fn summarize(path: &Path) -> Result<Summary, Failure> {
+    let _lock = lock(path)?;
     let damaged = |error: bolt::BoltError| Failure::failed(ErrorChain(&error).to_string());
     let reader = bolt::Reader::open(&RealDisk, path).map_err(damaged)?;
     let mut summary = Summary { bytes: reader.bytes(), ..Summary::default() };

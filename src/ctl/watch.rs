@@ -230,10 +230,11 @@ impl Report for WatchResponse {
         };
         Object::default()
             .always("Header", Object::header(self.header.unwrap_or_default()).end())
-            .always("Events", json::array(&self.events, event))
+            .always("Events", json::array_or_null(&self.events, event))
             .always("CompactRevision", self.compact_revision)
             .always("Canceled", self.canceled)
             .always("Created", self.created)
+            .always("CancelReason", json::string(&self.cancel_reason))
             .end()
     }
 
