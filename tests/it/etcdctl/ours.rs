@@ -41,7 +41,8 @@ impl Shell {
     fn new(etcdctl: &Path, endpoints: &str) -> Result<Self> {
         let programs = etcdctl.parent().context("the directory of etcdctl")?;
         let path = format!("{}:/usr/bin:/bin", programs.display());
-        let variables: [(_, OsString); 2] = [("PATH", path.into()), ("ETCDCTL_ENDPOINTS", endpoints.into())];
+        let variables: [(_, OsString); 2] =
+            [("PATH", path.into()), ("ETCDCTL_ENDPOINTS", endpoints.into())];
         Ok(Self { directory: tempfile::tempdir()?, variables: variables.into() })
     }
 
@@ -61,7 +62,8 @@ impl Shell {
 
     /// Runs a script in which every command must succeed, and stops its background jobs.
     fn check(&self, script: &str) -> Result<()> {
-        let strict = format!("set -euxo pipefail; trap 'kill $(jobs -p) 2>&- || true' EXIT\n{script}");
+        let strict =
+            format!("set -euxo pipefail; trap 'kill $(jobs -p) 2>&- || true' EXIT\n{script}");
         let output = self.command(&strict).output()?;
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Ok(())
@@ -108,7 +110,8 @@ fn comparable(case: &Case, output: &Output) -> (Option<i32>, String, Option<Stri
         let text = String::from_utf8_lossy(&output.stdout);
         let words = text.split(|letter: char| !letter.is_alphanumeric() && letter != '.');
         let words = words.filter(|word| !word.is_empty());
-        let masked = words.map(|word| if word.contains(|it: char| it.is_ascii_digit()) { "N" } else { word });
+        let masked = words
+            .map(|word| if word.contains(|it: char| it.is_ascii_digit()) { "N" } else { word });
         masked.collect::<Vec<_>>().join(" ")
     };
     (output.status.code(), printed, error.map(str::to_owned))
@@ -156,10 +159,18 @@ async fn compare(kind: Kind, upstream: Version, table: &str) -> Result<()> {
         if found != expected || case.status.is_some_and(|status| found.0 != Some(status)) {
             let errors = String::from_utf8_lossy(&mine.stderr);
             let (script, status) = (&case.script, case.status);
-            faults.push(format!("{script} ({status:?})\n  upstream: {expected:?}\n  ours:     {found:?}\n  {errors}"));
+            faults.push(format!(
+                "{script} ({status:?})\n  upstream: {expected:?}\n  ours:     {found:?}\n  {errors}"
+            ));
         }
     }
-    ensure!(faults.is_empty(), "{} of {} differ:\n{}", faults.len(), cases.len(), faults.join("\n"));
+    ensure!(
+        faults.is_empty(),
+        "{} of {} differ:\n{}",
+        faults.len(),
+        cases.len(),
+        faults.join("\n")
+    );
     Ok(())
 }
 

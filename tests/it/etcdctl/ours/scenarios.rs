@@ -50,9 +50,12 @@ async fn snapshots_and_data_directories_are_restored_for_both_servers() -> Resul
 #[tokio::test]
 async fn stock_etcd_starts_from_a_v2_backup() -> Result<()> {
     // With the lower count, the log before the snapshot is not needed.
-    for (kind, count) in [(Kind::Real33, "--snapshot-count=8"), (Kind::Real34, "--snapshot-count=1000")] {
+    for (kind, count) in
+        [(Kind::Real33, "--snapshot-count=8"), (Kind::Real34, "--snapshot-count=1000")]
+    {
         let mut cluster = Cluster::start(kind, 1, &["--enable-v2", count]).await?;
-        let shell = Shell::new(&ours(), &cluster.endpoints())?.with("DATA", cluster.nodes[0].data_dir());
+        let shell =
+            Shell::new(&ours(), &cluster.endpoints())?.with("DATA", cluster.nodes[0].data_dir());
         shell.check(
             r#"for i in $(seq 12); do ETCDCTL_API=2 etcdctl set /k/$i $i; done; etcdctl put three 3
             export ETCDCTL_API=2; etcdctl member list >old
@@ -61,7 +64,9 @@ async fn stock_etcd_starts_from_a_v2_backup() -> Result<()> {
             status 1 etcdctl backup --data-dir "$DATA" --backup-dir both --with-v3; [ ! -e both ]"#,
         )?;
         cluster.nodes[0].stop()?;
-        shell.check(r#"ETCDCTL_API=2 etcdctl backup --data-dir "$DATA" --backup-dir both --with-v3"#)?;
+        shell.check(
+            r#"ETCDCTL_API=2 etcdctl backup --data-dir "$DATA" --backup-dir both --with-v3"#,
+        )?;
         cluster.nodes[0].set_flag("--force-new-cluster", "true");
         for (backup, v3) in [("only-v2", ""), ("both", "three 3")] {
             shell.check(&format!(r#"mv "$DATA" before-{backup}; cp -r {backup} "$DATA""#))?;
@@ -81,7 +86,8 @@ async fn stock_etcd_starts_from_a_v2_backup() -> Result<()> {
 #[tokio::test]
 async fn v2_member_commands_and_backup_work_with_etcd_node() -> Result<()> {
     let mut cluster = Cluster::start(Kind::Ours, 1, &[]).await?;
-    let shell = Shell::new(&ours(), &cluster.endpoints())?.with("DATA", cluster.nodes[0].data_dir());
+    let shell =
+        Shell::new(&ours(), &cluster.endpoints())?.with("DATA", cluster.nodes[0].data_dir());
     shell.check(
         "etcdctl put k v; export ETCDCTL_API=2
         etcdctl member list | grep ' name=m0 .* isLeader=true'
@@ -171,7 +177,9 @@ fn the_manager_supplies_endpoints_certificates_and_the_password() -> Result<()> 
 async fn soak_the_checks_write_their_load_and_clean_up() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 1, &[]).await?;
     let shell = Shell::new(&ours(), &cluster.endpoints())?;
-    shell.check("etcdctl check datascale --auto-compact --auto-defrag | grep '^PASS: Approximate'")?;
+    shell.check(
+        "etcdctl check datascale --auto-compact --auto-defrag | grep '^PASS: Approximate'",
+    )?;
     // The verdict depends on the machine's load.
     let output = shell.command("etcdctl check perf").output()?;
     let report = String::from_utf8(output.stdout)?;
