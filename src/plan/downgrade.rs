@@ -7,7 +7,6 @@ use base::versions::{Capability, Program, Release};
 use crate::{
     action::{Action, Note, NoteKind},
     assessment::Assessment,
-    etcd_version,
     forecast::Forecast,
     membership,
     observation::{NodeObservation, Process},
@@ -29,10 +28,6 @@ pub(crate) fn prepare(assessment: &Assessment<'_>, forecast: &mut Forecast) -> O
     {
         forecast.step(Action::CancelDowngrade, why);
         enabled = None;
-    }
-    if let Some(note) = etcd_version::pending_upgrade(assessment) {
-        forecast.notes.push(note);
-        return None;
     }
     // A switch, and an `etcd-node` that is too old for the cluster, have their own refusals.
     let next = nodes(assessment).filter(|node| !node.changes_format());

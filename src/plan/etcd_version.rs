@@ -6,7 +6,7 @@ use base::versions::{NodeVersion, Program, Release};
 use spec::{ClusterSpec, NodeSpec};
 
 use crate::{
-    action::{Note, NoteKind},
+    action::{Action, Note, NoteKind, Plan},
     assessment::Assessment,
     observation::{DataFormat, Fact, NodeObservation, Observation, Process},
     release::note,
@@ -32,37 +32,45 @@ pub(crate) fn refusals(assessment: &Assessment<'_>) -> Vec<Note> {
         let (text, remedy) = unknown_binary(assessment, node, seen)
             .or_else(|| old_build(assessment, node, seen))
             .or_else(|| mismatch(assessment, node, seen))
-            .or_else(|| switch_changes_version(assessment, seen))
-            .or_else(|| stopped_downgrade(assessment, seen))?;
+            .or_else(|| switch_changes_version(assessment, seen))?;
         Some(note(NoteKind::Refused, Some(&node.name), text, &remedy))
     };
-    assessment.spec.nodes.iter().filter_map(refusal).collect()
+    assessment.spec.nodes.iter().filter_map(refusal).chain(stopped_downgrade(assessment)).collect()
 }
 
-/// A note while the cluster version still trails an upgrade that has just finished. A node that is
-/// restarted now would follow the previous version, or skip one.
-pub(crate) fn pending_upgrade(assessment: &Assessment<'_>) -> Option<Note> {
-    let observation = assessment.observation;
-    let oldest = observation.oldest_release().filter(|oldest| *oldest > Release::V3_5)?;
-    let trails = |node: &&NodeObservation| {
+/// Drops the restarts from a plan while the cluster version trails an upgrade that has just finished.
+/// A node that is restarted now would follow the previous version, or skip one. The plan must have
+/// been checked, so that a spec is refused at once and not after the wait.
+pub(crate) fn await_cluster_version(plan: &mut Plan, spec: &ClusterSpec, observation: &Observation) {
+    let oldest = observation.oldest_release().filter(|oldest| *oldest > Release::V3_5);
+    let Some(oldest) = oldest.filter(|_| observation.downgrade_target().is_none()) else { return };
+    let trails = |node: &NodeObservation| {
         node.is_healthy()
             && node.format() == Some(DataFormat::EtcdNode)
-            && changes_setting(assessment, node)
+            && changes_setting(spec, node)
             && node.storage_version().is_none_or(|stored| stored < oldest)
     };
-    let node = observation.nodes.iter().find(trails)?;
-    let text = format!("its restart waits until etcd has raised the cluster version to {oldest}");
-    let note = note(NoteKind::Wait, Some(&node.name), text, "");
-    observation.downgrade_target().is_none().then_some(note)
+    let first = plan.steps.iter().position(|step| {
+        step.action.restarted().is_some()
+            || matches!(step.action, Action::EnableDowngrade { .. } | Action::MoveLeader { .. })
+    });
+    if let Some(first) = first
+        && !plan.is_refused()
+        && observation.nodes.iter().any(trails)
+    {
+        plan.steps.truncate(first);
+        let text = format!("restarts wait until etcd has raised the cluster version to {oldest}");
+        plan.notes.push(note(NoteKind::Wait, None, text, ""));
+    }
 }
 
 /// The text and the remedy of a refusal.
 type Refusal = (String, String);
 
 /// Whether the node runs with another `etcd-version` than the spec's.
-fn changes_setting(assessment: &Assessment<'_>, seen: &NodeObservation) -> bool {
+fn changes_setting(spec: &ClusterSpec, seen: &NodeObservation) -> bool {
     matches!(seen.process.known(), Some(Process::Running(run))
-        if run.launch.etcd_version() != assessment.spec.etcd_version)
+        if run.launch.etcd_version() != spec.etcd_version)
 }
 
 /// No other rule could check the change. A binary that changes too has its own refusal.
@@ -74,7 +82,7 @@ fn unknown_binary(
     let Fact::Unknown(reason) = &seen.program else { return None };
     let Process::Running(run) = seen.process.known()? else { return None };
     let is_same = run.launch.binary == node.binary.resolve(&assessment.observation.manager);
-    (is_same && !run.is_binary_replaced && changes_setting(assessment, seen)).then(|| {
+    (is_same && !run.is_binary_replaced && changes_setting(assessment.spec, seen)).then(|| {
         let text = format!("cannot check its binary against `etcd-version`: {reason}");
         (text, "make sure that the node's user can run the binary, then apply again".to_owned())
     })
@@ -139,14 +147,14 @@ fn switch_changes_version(assessment: &Assessment<'_>, seen: &NodeObservation) -
 }
 
 /// Only a running cluster can enable a downgrade. One that was interrupted may be resumed.
-fn stopped_downgrade(assessment: &Assessment<'_>, seen: &NodeObservation) -> Option<Refusal> {
+fn stopped_downgrade(assessment: &Assessment<'_>) -> Option<Note> {
     let observation = assessment.observation;
     let wanted = assessment.spec.etcd_version?.release();
     let last = observation.last_release().filter(|last| *last > wanted)?;
-    let is_stopped = observation.oldest_release().is_none();
-    (is_stopped && seen.format().is_some() && !assessment.history.is_begun).then(|| {
+    (observation.oldest_release().is_none() && !assessment.history.is_begun).then(|| {
         let text = format!("cannot downgrade from {last} to {wanted} while no member answers");
-        (text, format!("start the cluster with `etcd-version = \"{last}\"`, then downgrade"))
+        let remedy = format!("start the cluster with `etcd-version = \"{last}\"`, then downgrade");
+        note(NoteKind::Refused, None, text, &remedy)
     })
 }
 

@@ -26,6 +26,9 @@ pub fn plan(goal: &Goal, spec: &ClusterSpec, observation: &Observation, history:
         confine(&mut plan, &options.only);
     }
     plan.notes.extend(check::check(&plan, spec, observation, history));
+    if matches!(goal, Goal::Converge(_)) {
+        etcd_version::await_cluster_version(&mut plan, spec, observation);
+    }
     // The steps that wait for a scan of API v2 data may be refused whatever it finds.
     if let Some(assumed) = observation.assuming_empty_v2_scans() {
         let mut later = self::plan(goal, spec, &assumed, history).notes;

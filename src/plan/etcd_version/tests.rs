@@ -155,6 +155,9 @@ fn a_further_change_waits_until_the_cluster_version_has_risen() {
         facts(&mut scene, "n3").storage_version = Some("3.5.0".to_owned());
         assert!(planned(&scene).is_empty() && scene.converge().has(NoteKind::Wait));
     }
+    let mut skips = scene(V3_7, Some(V3_5));
+    facts(&mut skips, "n3").storage_version = Some("3.6.0".to_owned());
+    assert_refused(&skips, "downgrade to 3.6 first");
 }
 
 #[test]
