@@ -45,8 +45,8 @@ pub use member_client::{ConnectError, cluster_client, voter_launches};
 pub use observe::divergence::{ExamineError, examine_store};
 pub use observe::history::{history, history_for};
 pub use observe::report::{
-    ComparisonReport, ETCD_NODE, HostFacts, LastExit, MemberReport, UploadReport, health_words,
-    serde_word, tells_full_quota, unknown_member,
+    ComparisonReport, HostFacts, LastExit, MemberReport, UploadReport, health_words, serde_word,
+    tells_full_quota, unknown_member,
 };
 pub use observe::{Look, member_in_data_dir, observe_host, observe_left_behind};
 pub use probe::Probe;

@@ -41,7 +41,11 @@ pub(crate) fn refusals(assessment: &Assessment<'_>) -> Vec<Note> {
 /// Drops the restarts from a plan while the cluster version trails an upgrade that has just finished.
 /// A node that is restarted now would follow the previous version, or skip one. The plan must have
 /// been checked, so that a spec is refused at once and not after the wait.
-pub(crate) fn await_cluster_version(plan: &mut Plan, spec: &ClusterSpec, observation: &Observation) {
+pub(crate) fn await_cluster_version(
+    plan: &mut Plan,
+    spec: &ClusterSpec,
+    observation: &Observation,
+) {
     let oldest = observation.oldest_release().filter(|oldest| *oldest > Release::V3_5);
     let Some(oldest) = oldest.filter(|_| observation.downgrade_target().is_none()) else { return };
     let trails = |node: &NodeObservation| {

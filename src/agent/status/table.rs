@@ -177,7 +177,7 @@ fn add_table(page: &mut Page, members: &[MemberReport], view: &StatusView) {
         return;
     }
     let width_of = |column: &&str| {
-        let cells = members.iter().map(|member| cell(member, column).chars().count());
+        let cells = members.iter().map(|member| marked_cell(member, column).chars().count());
         cells.fold(column.len(), usize::max)
     };
     let mut columns = if view.is_wide { WIDE_COLUMNS.to_vec() } else { COLUMNS.to_vec() };
@@ -198,18 +198,28 @@ fn add_table(page: &mut Page, members: &[MemberReport], view: &StatusView) {
     page.line(&columns.iter().map(|it| padded(it, it)).collect::<Vec<_>>().join("  "));
     for member in members {
         let cells = columns.iter().map(|column| {
-            let text = cell(member, column);
+            let text = marked_cell(member, column);
             let tone = if *column == "HEALTH" { tone_of(member) } else { Tone::Plain };
             padded(&text, column).replacen(&text, &page.paint(&text, tone), 1)
         });
         let row = cells.collect::<Vec<_>>().join("  ");
         page.line(&row);
     }
+    if columns.contains(&"VERSION") && members.iter().any(MemberReport::is_etcd_node) {
+        page.line("* etcd-node");
+    }
+}
+
+/// A cell of the table. A footnote names `etcd-node`, because a longer cell would displace a column.
+fn marked_cell(member: &MemberReport, column: &str) -> String {
+    let mark = if column == "VERSION" && member.is_etcd_node() { "*" } else { "" };
+    cell(member, column) + mark
 }
 
 fn add_details(page: &mut Page, member: &MemberReport) {
     let columns = WIDE_COLUMNS.iter().map(|it| (it.to_lowercase(), cell(member, it)));
     let more = [
+        ("program", member.program.clone()),
         ("zone", member.zone.clone()),
         ("client urls", Some(member.client_urls.join(" "))),
         ("peer urls", Some(member.peer_urls.join(" "))),
@@ -247,7 +257,7 @@ fn cell(member: &MemberReport, column: &str) -> String {
         "INDEX" => number(member.index),
         "LAG" => number(member.lag),
         "DB SIZE" => member.db_bytes.map(shown_bytes),
-        "VERSION" => member.shown_version(),
+        "VERSION" => member.version.clone(),
         "PID" => member.pid.map(|pid| pid.to_string()),
         "UPTIME" => member.uptime_s.map(duration),
         "RESTARTS" => number(Some(member.restarts).filter(|_| member.state != "unknown")),

@@ -284,6 +284,20 @@ n3      10.0.34.17  running  follower  healthy  20.0 KiB  3.5.1    1
 }
 
 #[test]
+fn members_of_etcd_node_are_marked_without_losing_a_column() {
+    let mut report = healthy();
+    report.members[1].version = Some("3.6.14".to_owned());
+    report.members[1].program = Some("etcd-node".to_owned());
+    let expected = "
+n1      10.0.34.15  running  leader    healthy  20.0 KiB  3.5.1    1
+n2      10.0.34.16  running  follower  healthy  20.0 KiB  3.6.14*  1
+n3      10.0.34.17  running  follower  healthy  20.0 KiB  3.5.1    1
+* etcd-node
+";
+    assert!(shown(&report).ends_with(expected), "{}", shown(&report));
+}
+
+#[test]
 fn a_finished_recovery_or_adoption_is_no_reason_to_run_doctor() {
     let mut report = healthy();
     report.warnings = vec![format!("recovery 1 lost revision 7{}1`", recovery::SEE_REPORT)];

@@ -75,7 +75,7 @@ async fn running(node: &NodeSpec, agent: Option<AgentClient<Channel>>) -> Option
     }
     let members = connect::status(&mut agent).await.ok()?.members;
     let member = members.into_iter().find(|member| member.name == node.name)?;
-    if member.program.as_deref() == Some(host::ETCD_NODE) {
+    if member.is_etcd_node() {
         return Some(Program::OURS);
     }
     Program::parse(&member.version?, false)

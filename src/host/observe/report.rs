@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The value of [`MemberReport::program`] for `etcd-node`.
-pub const ETCD_NODE: &str = "etcd-node";
+const ETCD_NODE: &str = "etcd-node";
 
 /// One agent's observation of its host.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -169,12 +169,9 @@ pub struct MemberReport {
 }
 
 impl MemberReport {
-    /// The version for a table, such as `3.6.4` or `etcd-node 3.7.1`.
     #[must_use]
-    pub fn shown_version(&self) -> Option<String> {
-        let version = self.version.as_ref()?;
-        let is_ours = self.program.as_deref() == Some(ETCD_NODE);
-        Some(if is_ours { format!("{ETCD_NODE} {version}") } else { version.clone() })
+    pub fn is_etcd_node(&self) -> bool {
+        self.program.as_deref() == Some(ETCD_NODE)
     }
 }
 
