@@ -20,6 +20,8 @@ pub(crate) struct AgentMemory {
     pid: u64,
     resident_kib: u64,
     peak_kib: u64,
+    /// The part of the resident set that is not mapped from a file. It helps to explain a failure.
+    anonymous_kib: u64,
 }
 
 impl AgentMemory {
@@ -33,14 +35,24 @@ impl AgentMemory {
             let line = status.lines().find_map(|line| line.strip_prefix(name)).context(name)?;
             Ok(line.trim_end_matches("kB").trim().parse()?)
         };
-        Ok(Self { pid, resident_kib: kib("VmRSS:")?, peak_kib: kib("VmHWM:")? })
+        Ok(Self {
+            pid,
+            resident_kib: kib("VmRSS:")?,
+            peak_kib: kib("VmHWM:")?,
+            anonymous_kib: kib("RssAnon:")?,
+        })
     }
 
     pub(crate) fn ensure_bounded(&self) -> Result<()> {
         let now = Self::read(self.pid)?;
         let text = format!(
-            "agent memory: {} KiB (peak {}) before, {} KiB (peak {}) after",
-            self.resident_kib, self.peak_kib, now.resident_kib, now.peak_kib
+            "agent memory: {} KiB (peak {}, anonymous {}) before, {} KiB (peak {}, anonymous {}) after",
+            self.resident_kib,
+            self.peak_kib,
+            self.anonymous_kib,
+            now.resident_kib,
+            now.peak_kib,
+            now.anonymous_kib
         );
         note(&text);
         ensure!(now.peak_kib <= self.peak_kib.max(self.resident_kib + PEAK_KIB), "{text}");
@@ -141,11 +153,23 @@ async fn soak_a_million_keys_are_deleted_on_etcd_node() -> Result<()> {
 }
 
 #[tokio::test]
-async fn soak_a_million_keys_are_deleted_on_stock_etcd() -> Result<()> {
-    for kind in [Kind::Real34, Kind::Real35, Kind::Real36, Kind::Real37] {
-        is_recorded(kind, 1_000_000, 0).await?;
-    }
-    Ok(())
+async fn soak_a_million_keys_are_deleted_on_3_4() -> Result<()> {
+    is_recorded(Kind::Real34, 1_000_000, 0).await.map(drop)
+}
+
+#[tokio::test]
+async fn soak_a_million_keys_are_deleted_on_3_5() -> Result<()> {
+    is_recorded(Kind::Real35, 1_000_000, 0).await.map(drop)
+}
+
+#[tokio::test]
+async fn soak_a_million_keys_are_deleted_on_3_6() -> Result<()> {
+    is_recorded(Kind::Real36, 1_000_000, 0).await.map(drop)
+}
+
+#[tokio::test]
+async fn soak_a_million_keys_are_deleted_on_3_7() -> Result<()> {
+    is_recorded(Kind::Real37, 1_000_000, 0).await.map(drop)
 }
 
 /// Random keys do not compress.
