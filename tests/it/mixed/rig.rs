@@ -188,7 +188,9 @@ impl State {
             let user = api.auth.user_get(AuthUserGetRequest { name: name.clone() }).await?;
             rows.push(format!("{name}: {:?}", user.into_inner().roles));
         }
-        for role in api.auth.role_list(AuthRoleListRequest {}).await?.into_inner().roles {
+        let roles = api.auth.role_list(AuthRoleListRequest {}).await?.into_inner().roles;
+        // From 3.6 on, the role `root` is reported with a permission that is not stored.
+        for role in roles.into_iter().filter(|role| role != "root") {
             let found = api.auth.role_get(AuthRoleGetRequest { role: role.clone() }).await?;
             rows.push(format!("{role}: {:?}", found.into_inner().perm));
         }
