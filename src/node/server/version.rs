@@ -1,10 +1,7 @@
 //! The cluster version. The leader polls all members and proposes changes, and every member stops
 //! if the cluster version rises above its own. See docs/node-versions.md.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use base::versions::{NodeVersion, Release};
 use futures::future::join_all;
@@ -76,10 +73,14 @@ impl Server {
 pub(super) async fn run(server: Arc<Server>) {
     let mut status = server.raft_status.clone();
     let mut stop = server.stop.subscribe();
+    let mut caught_up_in = None;
     loop {
         stop_if_outdated(&server).await;
         let leads = server.is_leader();
-        if leads && has_caught_up(&server).await {
+        let term = Some(server.raft_status.borrow().term);
+        // A new leader knows all members and the cluster version only after it has caught up.
+        if leads && (caught_up_in == term || server.linearizable_read().await.is_ok()) {
+            caught_up_in = term;
             update(&server).await;
         }
         let begins = status.wait_for(|now| !leads && now.leader == Some(server.member));
@@ -102,15 +103,6 @@ async fn stop_if_outdated(server: &Server) {
     {
         StopReason::failed(&server.stop, mismatch.to_string());
     }
-}
-
-/// Waits until this leader has applied the entries of earlier terms, and so knows all members and
-/// the cluster version.
-async fn has_caught_up(server: &Server) -> bool {
-    let term = server.raft_status.borrow().term.get();
-    let mut applied = server.applied.subscribe();
-    let caught_up = applied.wait_for(|_| server.applied_term.load(Ordering::Acquire) >= term);
-    tokio::time::timeout(INTERVAL, caught_up).await.is_ok_and(|waited| waited.is_ok())
 }
 
 async fn update(server: &Server) {
