@@ -4,8 +4,9 @@
 use anyhow::{Result, ensure};
 use tonic::{Request, Response, Status, metadata::MetadataMap};
 use wire::etcdserverpb::{
-    AuthStatusRequest, DefragmentRequest, HashKvRequest, HashRequest, LeaseGrantRequest,
-    PutRequest, RangeRequest, RequestOp, SnapshotRequest, StatusRequest, TxnRequest, request_op,
+    AuthRoleAddRequest, AuthRoleGetRequest, AuthStatusRequest, DefragmentRequest, HashKvRequest,
+    HashRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, SnapshotRequest,
+    StatusRequest, TxnRequest, request_op,
 };
 
 use crate::{
@@ -63,6 +64,9 @@ async fn answers(node: &Node) -> Result<Vec<String>> {
         let answer = http::request_with("POST", &node.url(), &format!("/v3/{call}"), &rest)?;
         answers.push(format!("{body}: {} {}", answer.code, crate::gateway::masked(&answer.body)));
     }
+    api.auth.role_add(AuthRoleAddRequest { name: "root".to_owned() }).await?;
+    let root = api.auth.role_get(AuthRoleGetRequest { role: "root".to_owned() }).await;
+    answers.push(outcome(root, |it| it.perm));
     prepare(&mut Session::open(node)?).await?;
     let mut session = Session::of(node, "ann", "ann").await?;
     session.set_token("forger", "x.1");

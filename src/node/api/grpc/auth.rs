@@ -6,6 +6,7 @@ use std::sync::Arc;
 use base::versions::NodeVersion;
 use state::{ApiError, Response as Applied};
 use tonic::{Request, Response, Status};
+use wire::authpb::{Permission, permission};
 use wire::etcdserverpb::{
     AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse,
     AuthRoleAddRequest, AuthRoleAddResponse, AuthRoleDeleteRequest, AuthRoleDeleteResponse,
@@ -248,7 +249,13 @@ impl AuthService {
         let role = &request.get_ref().role;
         let answer = self.read(&request, |auth, who| {
             auth.may_see_role(who, role)?;
-            auth.permissions_of(role)
+            let stored = auth.permissions_of(role)?;
+            if role != "root" || self.server.version() < NodeVersion::V3_6 {
+                return Ok(stored);
+            }
+            // Later versions report the role's effective permission: everything.
+            let perm_type = permission::Type::Readwrite.into();
+            Ok(vec![Permission { perm_type, key: "".into(), range_end: "\0".into() }])
         });
         let (header, perm) = answer.await?;
         Ok(Response::new(AuthRoleGetResponse { header, perm }))
