@@ -8,7 +8,7 @@ use wire::etcdserverpb::{
 };
 
 use crate::{
-    connection::Client,
+    connection::{Client, RpcError},
     console,
     context::Context,
     failure::{BAD_ARGUMENTS, FAILED, Failure},
@@ -69,46 +69,49 @@ impl Endpoint {
         if endpoints.is_empty() {
             return Err(Failure::failed("there are no endpoints to ask"));
         }
-        let answered = match self.query {
-            Query::Health => return health(context, &endpoints).await,
+        match self.query {
+            Query::Health => health(context, &endpoints).await,
             Query::Status => {
-                let responses = ask_each(context, &endpoints, "status", StatusRequest {}).await?;
+                let (responses, error) =
+                    ask_each(context, &endpoints, "status", StatusRequest {}).await?;
                 context.printer.print(&responses)?;
-                responses.len()
+                error.map_or(Ok(()), |_| Err(Failure::silent(FAILED)))
             }
             Query::Hashkv { rev } => {
                 let request = HashKvRequest { revision: rev.unwrap_or(0) };
-                let responses = ask_each(context, &endpoints, "hash", request).await?;
+                let (responses, error) = ask_each(context, &endpoints, "hash", request).await?;
                 context.printer.print(&responses)?;
-                responses.len()
+                error.map_or(Ok(()), |error| Err(error.into()))
             }
-        };
-        if answered == endpoints.len() { Ok(()) } else { Err(Failure::silent(FAILED)) }
+        }
     }
 }
 
-/// Returns the responses with their endpoints, and prints the errors.
+/// Returns the responses with their endpoints, and the last error. Prints all errors.
 async fn ask_each<R: Rpc + Copy>(
     context: &Context<'_>,
     endpoints: &[String],
     subject: &str,
     request: R,
-) -> Result<Vec<(String, R::Response)>, Failure> {
+) -> Result<(Vec<(String, R::Response)>, Option<RpcError>), Failure> {
     context.settings()?;
     let calls = endpoints.iter().map(|endpoint| async move {
         Ok::<_, Failure>(context.client_of(endpoint).await?.call(request).await)
     });
     let results = futures::future::join_all(calls).await;
-    let mut responses = Vec::new();
+    let (mut responses, mut last_error) = (Vec::new(), None);
     for (endpoint, result) in endpoints.iter().zip(results) {
         match result? {
             Ok(response) => responses.push((endpoint.clone(), response)),
-            Err(error) => console::warn(format_args!(
-                "Failed to get the {subject} of endpoint {endpoint} ({error})"
-            )),
+            Err(error) => {
+                console::warn(format_args!(
+                    "Failed to get the {subject} of endpoint {endpoint} ({error})"
+                ));
+                last_error = Some(error);
+            }
         }
     }
-    Ok(responses)
+    Ok((responses, last_error))
 }
 
 struct Health {

@@ -103,7 +103,8 @@ fn cases(table: &str) -> Result<Vec<Case>> {
 /// The exit status, the output, and the error if it is the server's.
 fn comparable(case: &Case, output: &Output) -> (Option<i32>, String, Option<String>) {
     let errors = String::from_utf8_lossy(&output.stderr);
-    let error = errors.lines().last().filter(|line| line.contains("etcdserver: "));
+    let error =
+        errors.lines().rfind(|line| line.starts_with("Error: ") && line.contains("etcdserver: "));
     let printed = if case.is_exact {
         output.stdout.escape_ascii().to_string()
     } else {
