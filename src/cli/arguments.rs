@@ -136,6 +136,11 @@ pub(crate) enum Command {
     Events(events::Events),
     /// Print the environment variables that connect etcdctl to the cluster
     Endpoints(variables::Endpoints),
+    /// Run etcdctl with the cluster's endpoints and credentials
+    ///
+    /// The options below must come first; everything after them goes to etcdctl. `ctl help` lists
+    /// its commands. Exits with etcdctl's status. See docs/etcdctl.md.
+    Ctl(variables::etcdctl::Ctl),
     /// List, add, remove, replace or move nodes
     ///
     /// A change edits the spec file, preserving its comments, and applies it.

@@ -128,6 +128,7 @@ async fn dispatch(
         Command::Endpoints(arguments) => {
             variables::endpoints(&arguments, environment, screen).await
         }
+        Command::Ctl(ctl) => variables::etcdctl::run(&ctl, environment, screen).await,
         Command::Destroy(arguments) => destroy::destroy(&arguments, environment, screen).await,
         Command::Recover(arguments) => recover::recover(&arguments, environment, screen).await,
         Command::Control(arguments) => control::control(&arguments, screen).await,

@@ -1,6 +1,7 @@
 //! `env` and `flags` print a node's settings, using the generation record if there is one. `endpoints`
 //! prints the variables that etcdctl needs.
 
+pub(crate) mod etcdctl;
 mod identity;
 mod program;
 
@@ -178,7 +179,13 @@ pub(crate) async fn endpoints(
     let (spec, _) = connect::spec_or_applied(&arguments.spec.file(), &arguments.reach).await?;
     let mut variables = etcdctl(&spec, is_readable);
     if arguments.output != EndpointsForm::Plain {
-        let note = set_identity(&mut variables, &spec, arguments, environment)?;
+        let note = set_identity(
+            &mut variables,
+            &spec,
+            arguments.client.as_deref(),
+            &arguments.reach,
+            environment,
+        )?;
         note.iter().for_each(|note| screen.error(note));
     }
     match arguments.output {
@@ -205,15 +212,15 @@ fn is_readable(file: &Path) -> bool {
 fn set_identity(
     variables: &mut BTreeMap<String, String>,
     spec: &ClusterSpec,
-    arguments: &Endpoints,
+    wanted: Option<&str>,
+    reach: &AgentOption,
     environment: &Environment,
 ) -> Result<Option<String>, Failure> {
-    let wanted = arguments.client.as_deref();
     if spec.pki.is_none() {
         let text = "--client requires `mode = \"managed\"` in the spec's [tls] section";
         return wanted.map_or(Ok(None), |_| Err(Failure::new(USAGE, text)));
     }
-    let context = connect::context_of(spec, &arguments.reach.means)?;
+    let context = connect::context_of(spec, &reach.means)?;
     let available = Available::find(spec, context.as_ref(), environment.clock.wall());
     let is_usable = |name: &str| variables.get(name).is_none_or(|file| is_readable(file.as_ref()));
     let has_root = TLS_VARIABLES.into_iter().all(is_usable);

@@ -71,8 +71,9 @@ fn run(managed: &Managed, commands: &str) -> Result<String> {
     let (manager, etcdctl) = (oracle::manager(), oracle::tool(Version::V35, "etcdctl")?);
     let path = format!(
         "{}:{}:/usr/bin:/bin",
-        manager.parent().context("the manager's directory")?.display(),
-        etcdctl.parent().context("etcdctl's directory")?.display()
+        // First, because the manager's directory has the in-tree etcdctl.
+        etcdctl.parent().context("etcdctl's directory")?.display(),
+        manager.parent().context("the manager's directory")?.display()
     );
     let root = managed.root().display().to_string();
     let script = format!("cd '{root}'\n{commands}");

@@ -60,6 +60,8 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("events", "Show the last hour and keep following", "events --since 1h --follow"),
     ("endpoints", "Print shell commands that configure etcdctl; pass them to eval", "endpoints"),
     ("endpoints", "Print only the client URLs", "endpoints --output plain"),
+    ("ctl", "Write a key", "ctl put greeting hello"),
+    ("ctl", "List the keys of the cluster in prod.toml", "ctl -f prod.toml get / --prefix --keys-only"),
     ("member", "Add a node", "member add n4 --host 10.0.0.4"),
     ("member", "Remove a node", "member remove n1"),
     ("member add", "Add a node on another host", "member add n4 --host 10.0.0.4"),
