@@ -58,12 +58,13 @@ impl Server {
     /// `NoInflightDowngrade`, only as version 3.5; as [`Server::propose`].
     pub async fn cancel_downgrade(&self) -> Result<String, ApiError> {
         self.linearizable_read().await?;
+        // Read it first, because the leader raises it as soon as the downgrade is canceled.
+        let version = self.membership.cluster_version();
         if self.membership.downgrade_target().is_some() {
             self.announce_downgrade(DowngradeInfoSetRequest::default()).await?;
         } else if self.version() == NodeVersion::V3_5 {
             return Err(ApiError::NoInflightDowngrade);
         }
-        let version = self.membership.cluster_version();
         version.map(|text| self.shown(text)).ok_or(ApiError::ClusterVersionUnavailable)
     }
 
