@@ -102,8 +102,9 @@ done"#
     /// Starts the API server, and waits until it is ready.
     pub(super) fn start_api_server(&self) -> Result<Process> {
         let server = self.start_pod("kube-apiserver", Path::new("kube-apiserver"))?;
-        let listens = format!("exec 3<>/dev/tcp/{}/6443", netns::address(OPERATOR));
-        for check in [listens.as_str(), "kubectl get --raw /readyz", "kubectl get ns default"] {
+        let url = format!("https://{}:6443/readyz", netns::address(OPERATOR));
+        let probe = format!("curl -fsS --cacert /etc/kubernetes/pki/ca.crt {url}");
+        for check in [probe.as_str(), "kubectl get --raw /api/v1/namespaces/default"] {
             wait::until_blocking(SOON, check, || self.run(check))
                 .with_context(|| server.log_tail())?;
         }
