@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use clap::{Arg, ArgMatches, Args, FromArgMatches, Subcommand, parser::ValueSource};
+use clap::{ArgMatches, Args, FromArgMatches, Subcommand, parser::ValueSource};
 use clap_complete::Shell;
 use futures::{FutureExt, future::LocalBoxFuture};
 
@@ -18,7 +18,7 @@ use crate::{
 const UPSTREAM_VERSION: &str = "3.7.5";
 
 /// The commands whose surplus operands upstream ignores.
-const LENIENT: [&str; 11] = [
+const LENIENT: [&str; 12] = [
     "get",
     "put",
     "defrag",
@@ -30,6 +30,7 @@ const LENIENT: [&str; 11] = [
     "endpoint hashkv",
     "downgrade cancel",
     "role grant-permission",
+    "role revoke-permission",
 ];
 
 const EPILOGUE: &str = "\
@@ -155,18 +156,7 @@ fn grammar() -> clap::Command {
         )
         .subcommand_required(true)
         .arg_required_else_help(true);
-    parse::like_go(LENIENT.iter().fold(root, |root, path| ignore_surplus(root, path)))
-}
-
-fn ignore_surplus(command: clap::Command, path: &str) -> clap::Command {
-    if path.is_empty() {
-        let surplus = Arg::new("surplus").num_args(1..).value_parser(clap::value_parser!(OsString));
-        return command.arg(surplus.action(clap::ArgAction::Append).hide(true));
-    }
-    let (name, rest) = path.split_once(' ').unwrap_or((path, ""));
-    command.mut_subcommands(|child| {
-        if child.get_name() == name { ignore_surplus(child, rest) } else { child }
-    })
+    parse::like_go(LENIENT.iter().fold(root, |root, path| parse::ignore_surplus(root, path)))
 }
 
 /// Turns the `ETCDCTL_` variables into flags. As upstream, a flag may not be given in both ways.
@@ -269,7 +259,8 @@ mod tests {
     use super::*;
 
     fn shadowed(command: &clap::Command, globals: &clap::Command) -> Vec<String> {
-        let is_global = |own: &&Arg| globals.get_arguments().any(|it| it.get_id() == own.get_id());
+        let is_global =
+            |own: &&clap::Arg| globals.get_arguments().any(|it| it.get_id() == own.get_id());
         let own = command.get_arguments().filter(is_global).map(|own| own.get_id().to_string());
         own.chain(command.get_subcommands().flat_map(|child| shadowed(child, globals))).collect()
     }

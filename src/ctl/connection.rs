@@ -376,7 +376,7 @@ impl Client {
             async move { address.connect().await.map(TokioIo::new) }
         });
         let channel = endpoint.connect_with_connector(connector).await.map_err(|error| {
-            ErrorChain(&error).to_string().trim_start_matches("transport error: ").to_owned()
+            error.source().map_or_else(|| error.to_string(), ToString::to_string)
         })?;
         let link = Link { channel, token: None, address: index };
         // The kernel accepts connections for a frozen member too. Any reply shows that it runs.

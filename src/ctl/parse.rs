@@ -48,6 +48,18 @@ fn flag_like_go(flag: Arg) -> Arg {
         .value_parser(flags::parse_bool)
 }
 
+/// Makes the subcommand at `path`, such as `lease list`, accept more operands than it uses.
+pub(crate) fn ignore_surplus(command: Command, path: &str) -> Command {
+    if path.is_empty() {
+        let surplus = Arg::new("surplus").num_args(1..).value_parser(clap::value_parser!(OsString));
+        return command.arg(surplus.action(ArgAction::Append).hide(true));
+    }
+    let (name, rest) = path.split_once(' ').unwrap_or((path, ""));
+    command.mut_subcommands(|child| {
+        if child.get_name() == name { ignore_surplus(child, rest) } else { child }
+    })
+}
+
 /// Prints the help that was asked for, or converts the error.
 pub(crate) fn help_or_failure(error: &clap::Error) -> Result<(), Failure> {
     match error.kind() {

@@ -72,7 +72,8 @@ impl Txn {
 
 async fn operations(lines: &[Vec<u8>]) -> Result<Vec<RequestOp>, Failure> {
     let grammar = Operation::augment_subcommands(clap::Command::new("txn").no_binary_name(true));
-    let mut grammar = parse::like_go(grammar);
+    let mut grammar =
+        parse::like_go(["get", "put"].into_iter().fold(grammar, parse::ignore_surplus));
     let mut requests = Vec::new();
     for line in lines {
         let words = parse::words(line)?;

@@ -4,7 +4,7 @@
 mod formats;
 pub(crate) mod masks;
 mod mirror;
-mod ours;
+pub(crate) mod ours;
 
 use anyhow::{Result, ensure};
 use masks::masked;

@@ -31,7 +31,7 @@ use crate::harness::{
 
 const DOMAIN: &str = "cluster.test";
 
-/// Peer ports by service. Member N's host is `mN.cluster.test`, which resolves to 127.0.0.1.
+/// Ports by service. Member N's host is `mN.cluster.test`, which resolves to 127.0.0.1.
 type Services = BTreeMap<&'static str, Vec<u16>>;
 
 fn answers(asked: &Name, kind: RecordType, services: &Services) -> Vec<Record> {
@@ -96,6 +96,17 @@ fn find_by(service: &str, node: &mut Node) {
     }
 }
 
+/// The in-tree etcdctl finds the cluster too, unless it must use TLS.
+#[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
+fn list_through_records(expected: &str) -> Result<()> {
+    let mut etcdctl = std::process::Command::new(crate::etcdctl::ours::program());
+    let found = etcdctl.env_clear().args(["member", "list", "-d", DOMAIN]).output()?;
+    ensure!(found.stdout == expected.as_bytes(), "{found:?}");
+    let refused = etcdctl.arg("--insecure-discovery=false").output()?;
+    ensure!(refused.status.code() == Some(1) && refused.stdout.is_empty(), "{refused:?}");
+    Ok(())
+}
+
 fn run(kinds: &[Kind], service: &'static str) -> Result<()> {
     let dir = tempfile::Builder::new().prefix("em-dns-").tempdir()?;
     ask_only_ours(dir.path())?;
@@ -106,7 +117,8 @@ fn run(kinds: &[Kind], service: &'static str) -> Result<()> {
         ports.push(url.rsplit(':').next().context("a port")?.parse()?);
     }
     let socket = UdpSocket::bind("127.0.0.1:53")?;
-    let services = Services::from([(service, ports.clone())]);
+    let client_port = cluster.nodes[0].url().rsplit(':').next().context("a port")?.parse()?;
+    let services = Services::from([(service, ports.clone()), ("etcd-client", vec![client_port])]);
     std::thread::spawn(move || serve(&socket, &services));
     for (at, node) in cluster.nodes.iter_mut().enumerate() {
         find_by(service, node);
@@ -124,6 +136,7 @@ fn run(kinds: &[Kind], service: &'static str) -> Result<()> {
     for (at, port) in ports.iter().enumerate() {
         ensure!(listed.contains(&format!("http://m{at}.{DOMAIN}:{port}")), "{listed}");
     }
+    list_through_records(&listed)?;
     // A member that is not in any record.
     let strangers = Cluster::prepare(&kinds[..2], &[])?;
     for mut node in strangers.nodes {

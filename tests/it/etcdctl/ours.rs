@@ -27,7 +27,7 @@ await() { until grep -qs -- "$2" "$1"; do sleep 0.05; done; }
 status() { local code=0; "${@:2}" || code=$?; [ $code = "$1" ] || { echo "status $code: ${*:2}" >&2; return 1; }; }
 "#;
 
-fn ours() -> PathBuf {
+pub(crate) fn program() -> PathBuf {
     PathBuf::from(env!("CARGO_BIN_EXE_etcd-manager")).with_file_name("etcdctl")
 }
 
@@ -142,7 +142,7 @@ async fn compare(kind: Kind, upstream: Version, table: &str) -> Result<()> {
     let (cases, unused) = (cases(table)?, Port::take()?);
     let mut cluster = Cluster::prepare(&[kind], flags)?;
     let mut results = Vec::new();
-    for etcdctl in [oracle::tool(upstream, "etcdctl")?, ours()] {
+    for etcdctl in [oracle::tool(upstream, "etcdctl")?, program()] {
         cluster.nodes[0].start()?;
         cluster.ready().await?;
         prepare(&cluster, table.contains("alarm disarm")).await?;

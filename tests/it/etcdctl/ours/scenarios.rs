@@ -2,7 +2,7 @@
 
 use anyhow::{Result, anyhow, ensure};
 
-use super::{Shell, ours};
+use super::{Shell, program};
 use crate::harness::{
     cluster::Cluster,
     manager::Managed,
@@ -14,7 +14,7 @@ use crate::harness::{
 async fn snapshots_and_data_directories_are_restored_for_both_servers() -> Result<()> {
     for (kind, target) in [(Kind::Ours, ""), (Kind::Real37, "--for-etcd 3.7")] {
         let mut cluster = Cluster::start(kind, 1, &[]).await?;
-        let shell = Shell::new(&ours(), &cluster.endpoints())?
+        let shell = Shell::new(&program(), &cluster.endpoints())?
             .with("UPSTREAM", oracle::tool(Version::V35, "etcdctl")?)
             .with("DATA", cluster.nodes[0].data_dir())
             .with("PEER", cluster.nodes[0].peer_url())
@@ -55,7 +55,7 @@ async fn stock_etcd_starts_from_a_v2_backup() -> Result<()> {
     {
         let mut cluster = Cluster::start(kind, 1, &["--enable-v2", count]).await?;
         let shell =
-            Shell::new(&ours(), &cluster.endpoints())?.with("DATA", cluster.nodes[0].data_dir());
+            Shell::new(&program(), &cluster.endpoints())?.with("DATA", cluster.nodes[0].data_dir());
         shell.check(
             r#"for i in $(seq 12); do ETCDCTL_API=2 etcdctl set /k/$i $i; done; etcdctl put three 3
             export ETCDCTL_API=2; etcdctl member list >old
@@ -87,7 +87,7 @@ async fn stock_etcd_starts_from_a_v2_backup() -> Result<()> {
 async fn v2_member_commands_and_backup_work_with_etcd_node() -> Result<()> {
     let mut cluster = Cluster::start(Kind::Ours, 1, &[]).await?;
     let shell =
-        Shell::new(&ours(), &cluster.endpoints())?.with("DATA", cluster.nodes[0].data_dir());
+        Shell::new(&program(), &cluster.endpoints())?.with("DATA", cluster.nodes[0].data_dir());
     shell.check(
         "etcdctl put k v; export ETCDCTL_API=2
         etcdctl member list | grep ' name=m0 .* isLeader=true'
@@ -104,7 +104,7 @@ async fn v2_member_commands_and_backup_work_with_etcd_node() -> Result<()> {
 async fn a_watch_a_lock_and_a_mirror_survive_a_restart() -> Result<()> {
     let mut source = Cluster::start(Kind::Ours, 1, &[]).await?;
     let copy = Cluster::start(Kind::Real37, 1, &[]).await?;
-    let shell = Shell::new(&ours(), &source.endpoints())?
+    let shell = Shell::new(&program(), &source.endpoints())?
         .with("UPSTREAM", oracle::tool(Version::V37, "etcdctl")?)
         .with("COPY", copy.endpoints());
     std::thread::scope(|scope| {
@@ -140,7 +140,7 @@ async fn unresponsive_endpoints_are_skipped_and_leadership_moves() -> Result<()>
     // Like a frozen member, this accepts connections and never answers.
     let (frozen, closed) = (std::net::TcpListener::bind("127.0.0.1:0")?, Port::take()?);
     let endpoints = format!("{},{},{}", frozen.local_addr()?, closed.url(), cluster.endpoints());
-    let shell = Shell::new(&ours(), &endpoints)?.with("MEMBERS", cluster.endpoints());
+    let shell = Shell::new(&program(), &endpoints)?.with("MEMBERS", cluster.endpoints());
     shell.check(
         r#"for i in 1 2 3; do etcdctl put k $i; done
         status 1 etcdctl endpoint health --command-timeout 1s 2>errors; [ "$(grep -c 'is unhealthy' errors)" -ge 2 ]
@@ -154,14 +154,14 @@ async fn unresponsive_endpoints_are_skipped_and_leadership_moves() -> Result<()>
 fn the_manager_supplies_endpoints_certificates_and_the_password() -> Result<()> {
     let auth = "[auth]\nuser = \"admin\"\npassword-file = \"password\"\n";
     let managed = Managed::new(1, &format!("[tls]\nmode = \"managed\"\n{auth}"))?;
-    let shell = Shell::new(&ours(), "unix:stale")?.with("ROOT", managed.root());
+    let shell = Shell::new(&program(), "unix:stale")?.with("ROOT", managed.root());
     shell.check(r#"umask 077; echo 'sec ret' >"$ROOT/password""#)?;
     managed.ended(&["apply"], 0)?;
     shell.check(
         r#"cd "$ROOT"; export ETCDCTL_CACERT=/no/such/file HOME=$ROOT
         ctl() { etcd-manager ctl "$@"; }
         ctl put k v; [ "$(ctl -w fields get k | grep -c '"Value" : "v"')" = 1 ]
-        status 128 ctl get; ctl get --help | grep -e --prefix
+        status 7 ctl lock l -- sh -c 'exit 7'; status 128 ctl get; ctl get --help | grep -e --prefix
         ctl user add root:other; ctl user add 'admin:sec ret'; ctl user add guest:guest
         ctl role add root; ctl user grant-role admin root; ctl user grant-role root root; ctl auth enable
         ctl put k w; status 1 ctl --user guest:guest put k x
@@ -176,7 +176,7 @@ fn the_manager_supplies_endpoints_certificates_and_the_password() -> Result<()> 
 #[tokio::test]
 async fn soak_the_checks_write_their_load_and_clean_up() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 1, &[]).await?;
-    let shell = Shell::new(&ours(), &cluster.endpoints())?;
+    let shell = Shell::new(&program(), &cluster.endpoints())?;
     shell.check(
         "etcdctl check datascale --auto-compact --auto-defrag | grep '^PASS: Approximate'",
     )?;
