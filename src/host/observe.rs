@@ -141,31 +141,29 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFa
             probe::forget_rights(&mut facts.nodes);
         }
     }
-    if !look.asks_programs() {
+    let asks = look.asks_programs();
+    if !asks {
         // A draft can name any file, so read-only callers must not learn what one contains.
         for bad in facts.nodes.iter_mut().filter_map(|node| node.bad_certificates.as_mut()) {
             *bad = "the node's certificates cannot be used".to_owned();
         }
     }
-    host.programs
-        .add(&host.settings.manager, &mut facts.nodes, spec, allow, look.asks_programs())
-        .await;
+    host.programs.add(&host.settings.manager, &mut facts.nodes, spec, allow, asks).await;
     let is_upgrade = |node: &NodeObservation| {
         let status = node.status.known();
         let wanted = node.program.known();
         status.zip(wanted).is_some_and(|(status, wanted)| status.version != *wanted)
     };
     // Only when needed: with authentication on, each request adds a line to the member's log.
-    let is_draft = look != Look::Wanted && look.asks_programs();
+    let is_draft = look != Look::Wanted && asks;
     if is_draft || *host.hot.borrow() && facts.nodes.iter().any(is_upgrade) {
         probe::ask_for_auth(&mut facts.nodes).await;
     }
     note_versions(&host.settings, &mut facts.nodes);
-    let asks = look.asks_programs();
     compatibility::add_conversions(&host.settings, &host.programs, &mut facts.nodes, spec, asks)
         .await;
     // The names of v2 keys are not for read-only callers.
-    let place_of = |name: &str| sources.place_of(name, spec).filter(|_| look.asks_programs());
+    let place_of = |name: &str| sources.place_of(name, spec).filter(|_| asks);
     let disk = &host.settings.disk;
     compatibility::add_v2_data(&host.v2_scans, disk, &mut facts.nodes, place_of).await;
     facts.reports = report::reports_of(&sources.nodes, &facts.nodes, sources.now);

@@ -135,8 +135,12 @@ async fn soak_a_restore_keeps_the_version_whatever_the_source() -> Result<()> {
             apply(&managed, key, "", 0)?;
             snapshots.iter().try_for_each(|file| restore(&managed, file, version))?;
         }
+        let put: Value =
+            serde_json::from_str(&etcdctl(&managed, &["put", "k", "good", "-w=json"])?)?;
         managed.ended(&["backup", "create"], 0)?;
-        managed.ended(&["restore", "--confirm", "it"], 0)?;
+        etcdctl(&managed, &["put", "k", "bad"])?;
+        let revision = put["header"]["revision"].to_string();
+        managed.ended(&["restore", "--confirm", "it", "--revision", &revision], 0)?;
         await_ours(&managed, version)?;
         assert_value(&managed, "good")?;
     }
