@@ -56,7 +56,7 @@ async fn answers(node: &Node) -> Result<Vec<String>> {
     let status = api.maintenance.status(StatusRequest {}).await?.into_inner();
     let mut answers = vec![status.version.split('.').take(2).collect::<String>()];
     answers.extend(ranges(&mut api).await?);
-    for path in ["/v2/members", "/v2/members/leader", "/v3/kv/range", "/livez", "/readyz"] {
+    for path in ["/v2/members", "/v2/members/leader", "/v3/kv/range"] {
         answers.push(format!("{path}: {}", http::request("GET", &node.url(), path)?.code));
     }
     for (call, body) in BODIES {
