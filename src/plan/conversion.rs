@@ -156,7 +156,7 @@ fn obstacle(assessment: &Assessment<'_>) -> Option<Note> {
             Some(note(kind, Some(name), text, remedy))
         };
         let is_known =
-            |it: &&NodeObservation| it.process.known().and(it.data_dir.known()).is_some();
+            |it: &&NodeObservation| it.process.known().zip(it.data_dir.known()).is_some();
         let Some(seen) = seen.filter(is_known) else {
             let remedy = "check that its host and agent are reachable";
             return about(NoteKind::Wait, "the state of this node is unknown", remedy);

@@ -130,8 +130,8 @@ fn soak_3_3_is_converted_in_an_outage_after_a_backup() -> Result<()> {
     let managed = started(3, Kind::Real33, "")?;
     let status = managed.status()?;
     put(&managed.endpoints(), "value")?;
-    apply(&managed, Kind::Ours, "", 5)?;
     assert_eq!(v2(&managed, "PUT", "/old?value=1")?, 201);
+    ensure!(apply(&managed, Kind::Ours, "", 5)?.contains("[backup]"));
     ensure!(apply(&managed, Kind::Ours, BACKUP, 5)?.contains("/old"));
     assert_eq!(manager::pids(&managed.status()?)?, manager::pids(&status)?);
     assert_eq!(v2(&managed, "DELETE", "/old")?, 200);
