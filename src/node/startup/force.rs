@@ -94,25 +94,28 @@ fn ids(
     Ok(ids)
 }
 
-/// Builds the changes. If this member is missing, it is added first, because raft cannot run
-/// without a voter.
+/// Builds the changes. If this member is missing, as after `etcdctl backup`, it is added first,
+/// because raft cannot run without a voter. It gets etcd's default peer URL only at the end, because
+/// an old member may have that URL.
 fn changes(ids: &BTreeSet<u64>, member: MemberId) -> Vec<ConfChange> {
-    let own = (!ids.contains(&member.get())).then(|| {
-        let peer_urls = vec!["http://localhost:2380".to_owned()];
+    let own = |kind: ConfChangeType, url: &str| {
+        let peer_urls = vec![url.to_owned()];
         let context = Member { id: member, peer_urls, ..Member::default() }.to_json();
-        ConfChange {
-            r#type: ConfChangeType::ConfChangeAddNode.into(),
+        (!ids.contains(&member.get())).then(|| ConfChange {
+            r#type: kind.into(),
             node_id: member.get(),
             context: Some(context.into()),
             ..ConfChange::default()
-        }
-    });
+        })
+    };
     let others = ids.iter().filter(|id| **id != member.get()).map(|id| ConfChange {
         r#type: ConfChangeType::ConfChangeRemoveNode.into(),
         node_id: *id,
         ..ConfChange::default()
     });
-    own.into_iter().chain(others).collect()
+    let add = own(ConfChangeType::ConfChangeAddNode, "http://forced.invalid:2380");
+    let update = own(ConfChangeType::ConfChangeUpdateNode, "http://localhost:2380");
+    add.into_iter().chain(others).chain(update).collect()
 }
 
 #[cfg(test)]
@@ -144,7 +147,8 @@ mod tests {
         };
         let (add, remove) = (Add as i32, Remove as i32);
         assert_eq!(kinds(5), [(remove, 4), (remove, 7)]);
-        assert_eq!(kinds(3), [(add, 3), (remove, 4), (remove, 5), (remove, 7)], "itself first");
+        let added = [(add, 3), (remove, 4), (remove, 5), (remove, 7), (Update as i32, 3)];
+        assert_eq!(kinds(3), added, "itself first");
         let unknown = Entry {
             data: Some(ConfChange { r#type: 77, ..ConfChange::default() }.encode_to_vec().into()),
             ..change(9, Add, 1)

@@ -54,9 +54,14 @@ async fn a_directory_from_snapshot_restore_is_served_and_can_be_exported() -> Re
 
 #[tokio::test]
 async fn a_directory_from_etcdctl_backup_is_served_as_a_forced_cluster() -> Result<()> {
-    let cases = [(Kind::Real34, Version::V34), (Kind::Real35, Version::V35)];
+    let cases =
+        [(Kind::Real33, Version::V33), (Kind::Real34, Version::V34), (Kind::Real35, Version::V35)];
     for ((kind, version), count) in cases.into_iter().flat_map(|it| [(it, "10"), (it, "1000")]) {
-        let mut cluster = Cluster::start(kind, 1, &[&format!("--snapshot-count={count}")]).await?;
+        let mut cluster = Cluster::prepare(&[kind], &[&format!("--snapshot-count={count}")])?;
+        // The forced member gets this URL too.
+        cluster.nodes[0].set_flag("--initial-advertise-peer-urls", "http://localhost:2380");
+        cluster.nodes[0].set_flag("--initial-cluster", "m0=http://localhost:2380");
+        start_as(&mut cluster, 0, kind).await?;
         let node = &mut cluster.nodes[0];
         fill(node).await?;
         let before = visible(node).await?;

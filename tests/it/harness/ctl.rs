@@ -64,10 +64,10 @@ pub(crate) fn run(version: Version, endpoints: &str, arguments: &[&str]) -> Resu
     run_with_input(version, endpoints, arguments, "")
 }
 
-/// Runs `etcdctl backup` (3.4) or `etcdutl backup` (3.5) on the data directory of a stopped member.
+/// Runs `etcdctl backup` (3.3, 3.4) or `etcdutl backup` (3.5) on the data directory of a stopped member.
 #[expect(clippy::disallowed_methods, reason = "the tests start the programs under test")]
 pub(crate) fn save_folder(version: Version, arguments: &[&str]) -> Result<()> {
-    let name = if version == Version::V34 { "etcdctl" } else { "etcdutl" };
+    let name = if matches!(version, Version::V33 | Version::V34) { "etcdctl" } else { "etcdutl" };
     let mut tool = Command::new(oracle::tool(version, name)?);
     let output = tool.env_clear().env("ETCDCTL_API", "2").args(arguments).output()?;
     ensure!(output.status.success(), "{output:?}");
