@@ -112,7 +112,7 @@ fn convert(disk: &Arc<dyn Disk>, arguments: &Arguments) -> Result<String, Failur
     let stopped = locked.read()?;
     let member = stopped.member();
     let staged = stopped.stage()?;
-    if !staged.must_be_stopped.is_empty() && !arguments.are_all_stopped {
+    if !staged.must_be_stopped().is_empty() && !arguments.are_all_stopped {
         let text = "etcd-node cannot run alongside etcd 3.3. Stop all members of the cluster, then pass --all-members-stopped";
         return Err(ConvertError::Version(text.to_owned()).into());
     }

@@ -220,6 +220,20 @@ async fn an_export_can_be_the_first_step_of_an_upgrade() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_start_below_the_cluster_version_leaves_the_directory_to_stock_etcd() -> Result<()> {
+    let mut cluster = Cluster::start(Kind::Real37, 1, &[]).await?;
+    let node = &mut cluster.nodes[0];
+    await_cluster_version(node, "3.7").await?;
+    node.stop()?;
+    let original = fs::read(database(node))?;
+    node.set_flag("--etcd-version", "3.6");
+    let log = refused_start(node)?;
+    ensure!(log.contains("invalid downgrade"), "{log}");
+    ensure!(fs::read(database(node))? == original, "the database changed");
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_start_on_the_directory_of_a_running_etcd_is_refused() -> Result<()> {
     for kind in [Kind::Real33, Kind::Real37] {
         let mut cluster = Cluster::start(kind, 1, &[]).await?;

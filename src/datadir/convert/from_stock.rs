@@ -8,7 +8,7 @@ use std::{
 
 use backend::{Backend, Bucket, Options, WriteBatch};
 use base::versions::{Capability, Release};
-use state::Member;
+use state::{Member, Membership};
 use wire::raftpb::Snapshot;
 
 use super::{ConvertError, Stopped, directory::Draft, loaded::Loaded};
@@ -28,9 +28,8 @@ pub struct Staged {
     stopped: Stopped,
     /// A snapshot to record, if the existing one may lack the membership that `etcd-node` needs.
     snapshot: Option<Snapshot>,
-    /// The other members, if the cluster may still have members of etcd 3.3. `etcd-node` cannot
-    /// run alongside those, so all must be stopped. Empty for a later cluster.
-    pub must_be_stopped: Vec<Member>,
+    /// The members and versions that the store records.
+    pub membership: Arc<Membership>,
 }
 
 impl Stopped {
@@ -56,13 +55,11 @@ impl Stopped {
             None
         };
         loaded.save_membership()?;
-        let is_old = loaded.cluster_version().is_some_and(|version| version <= Release::V3_3);
-        let mut must_be_stopped = loaded.machine.membership.members();
-        must_be_stopped.retain(|member| is_old && member.id != self.member());
+        let membership = Arc::clone(&loaded.machine.membership);
         drop(loaded);
         backend.close()?;
         store.finish(&self.dir)?;
-        Ok(Staged { store, stopped: self, snapshot, must_be_stopped })
+        Ok(Staged { store, stopped: self, snapshot, membership })
     }
 
     /// Returns the database that stock etcd would start with.
@@ -145,6 +142,16 @@ impl Stopped {
 }
 
 impl Staged {
+    /// The other members, if the cluster may still have members of etcd 3.3. `etcd-node` cannot
+    /// run alongside those, so all must be stopped. Empty for a later cluster.
+    #[must_use]
+    pub fn must_be_stopped(&self) -> Vec<Member> {
+        let is_old = self.membership.cluster_release().is_some_and(|it| it <= Release::V3_3);
+        let mut members = self.membership.members();
+        members.retain(|member| is_old && member.id != self.stopped.member());
+        members
+    }
+
     /// Archives the original database and hands the directory to `etcd-node`. Returns the path of
     /// the archived file.
     ///

@@ -192,7 +192,7 @@ fn only_a_3_3_cluster_has_members_that_must_be_stopped() {
         let member = Fixture::new(Owner::Stock, release);
         let before = member.files();
         let stopped = Locked::new(&member.disk, &member.layout).unwrap().read().unwrap();
-        assert_eq!(stopped.stage().unwrap().must_be_stopped.len(), others);
+        assert_eq!(stopped.stage().unwrap().must_be_stopped().len(), others);
         assert!(member.files() == before, "an abandoned conversion leaves files");
     }
 }

@@ -10,7 +10,7 @@ use datadir::{
 use peer::fetch::Fetcher;
 use state::Member;
 
-use super::{StartupError, Surroundings};
+use super::{StartupError, Surroundings, restart::check_membership};
 use crate::{config::Config, managed::Managed};
 
 /// Time limit for fetching a version from one peer URL.
@@ -41,10 +41,12 @@ pub(super) async fn convert(
     if let Some(managed) = managed {
         managed.compare(&stopped.position(), stopped.cluster())?; // R17
     }
+    let member = stopped.member();
     let staged = blocking(move || stopped.stage()).await.map_err(failed)?;
+    check_membership(config, &staged.membership, member)?;
     // A forced cluster has no other members.
     if !config.cluster.is_forced {
-        require_stopped(&around.fetcher, &staged.must_be_stopped).await.map_err(failed)?;
+        require_stopped(&around.fetcher, &staged.must_be_stopped()).await.map_err(failed)?;
     }
     let archived = blocking(move || staged.commit()).await.map_err(failed)?;
     tracing::info!(

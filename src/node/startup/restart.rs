@@ -3,12 +3,12 @@
 
 use base::{Index, MemberId, versions::NodeVersion};
 use consensus::Durable;
-use state::Machine;
+use state::{Machine, Membership};
 use wal::Replay;
 use wire::raftpb::{self, Snapshot};
 
 use super::{Begun, Start, StartupError, bootstrap, force, from_peer, log::Log, store::Opened};
-use crate::{following::Recorded, managed::Managed};
+use crate::{config::Config, following::Recorded, managed::Managed};
 
 pub(super) async fn restart(
     start: &Start<'_>,
@@ -52,7 +52,7 @@ fn resume(start: &Start<'_>, log: Log, mut opened: Opened) -> Result<Begun, Star
     if let Some(snapshot) = &newest {
         opened.machine.restore(snapshot.data.as_deref().unwrap_or_default())?;
     }
-    let version = check_membership(start, &opened.machine, member)?;
+    let version = check_membership(start.config, &opened.machine.membership, member)?;
     if start.config.cluster.is_forced {
         force::force(
             &mut wal,
@@ -106,18 +106,18 @@ fn check_log_end(machine: &Machine, replay: &Replay, snapshot: u64) -> Result<()
 }
 
 /// Checks that this member may run in its cluster. Returns the version that it follows.
-fn check_membership(
-    start: &Start<'_>,
-    machine: &Machine,
+pub(super) fn check_membership(
+    config: &Config,
+    membership: &Membership,
     member: MemberId,
 ) -> Result<NodeVersion, StartupError> {
-    if machine.membership.is_removed(member) {
+    if membership.is_removed(member) {
         return Err(StartupError::Removed(member));
     }
-    let (settings, recorded) = (&start.config.settings, Recorded::of(&machine.membership));
+    let (settings, recorded) = (&config.settings, Recorded::of(membership));
     // Forcing a new cluster removes the learners.
-    if !start.config.cluster.is_forced {
-        let learners = machine.membership.members().iter().filter(|it| it.is_learner).count();
+    if !config.cluster.is_forced {
+        let learners = membership.members().iter().filter(|it| it.is_learner).count();
         let checked = recorded.check_learners(learners, settings.max_learners);
         checked.map_err(|mismatch| StartupError::Settings(mismatch.to_string()))?;
     }
