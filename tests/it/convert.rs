@@ -11,16 +11,16 @@ use anyhow::{Context, Result, ensure};
 use disk::{Disk, RealDisk};
 use serde_json::Value;
 use wire::etcdserverpb::{
-    AuthUserListRequest, CompactionRequest, LeaseGrantRequest, LeaseLeasesRequest, PutRequest,
-    RangeRequest, StatusRequest,
+    AuthRoleAddRequest, AuthRoleListRequest, CompactionRequest, LeaseGrantRequest,
+    LeaseLeasesRequest, PutRequest, RangeRequest, StatusRequest,
 };
 
 use crate::{
     harness::{
         cluster::{Cluster, Node, READY},
-        ctl::{self, Said},
+        ctl::Said,
         http,
-        oracle::{self, Kind, Version},
+        oracle::{self, Kind},
         wait,
     },
     restore::run,
@@ -34,7 +34,7 @@ struct Visible {
     /// Each key with its value, revisions and lease.
     keys: Vec<String>,
     leases: Vec<i64>,
-    users: Vec<String>,
+    roles: Vec<String>,
     /// The ID, peer URLs and learner flag of each member.
     members: Vec<(u64, Vec<String>, bool)>,
 }
@@ -52,12 +52,12 @@ async fn visible(node: &Node) -> Result<Visible> {
         revision: header.revision,
         keys: all.kvs.iter().map(|key| format!("{key:?}")).collect(),
         leases: leases.iter().map(|lease| lease.id).collect(),
-        users: api.auth.user_list(AuthUserListRequest {}).await?.into_inner().users,
+        roles: api.auth.role_list(AuthRoleListRequest {}).await?.into_inner().roles,
         members: members.map(|it| (it.id, it.peer_ur_ls, it.is_learner)).collect(),
     })
 }
 
-/// Writes keys, a compaction, a lease and a user.
+/// Writes keys, a compaction, a lease and a role.
 async fn fill(node: &Node) -> Result<()> {
     let mut api = node.api()?;
     let id = api.lease.lease_grant(LeaseGrantRequest { ttl: 3600, id: 0 }).await?.into_inner().id;
@@ -67,7 +67,7 @@ async fn fill(node: &Node) -> Result<()> {
         api.put(&format!("k{}", number % 10), &number.to_string()).await?;
     }
     api.kv.compact(CompactionRequest { revision: 10, physical: true }).await?;
-    ctl::ok(Version::V35, &node.url(), &["user", "add", "ann:secret"])?;
+    api.auth.role_add(AuthRoleAddRequest { name: "app".to_owned() }).await?;
     api.put("last", "v").await?;
     Ok(())
 }

@@ -112,7 +112,9 @@ async fn the_auth_revision_of_a_3_3_member_does_not_change() -> Result<()> {
     let mut cluster = Cluster::start(Kind::Real33, 1, &[]).await?;
     let url = cluster.nodes[0].url();
     let root = |line: &str| {
-        let arguments: Vec<&str> = line.split(' ').chain(["--user=root:secret"]).collect();
+        // The login, which hashes the password, counts as dialling.
+        let flags = ["--user=root:secret", "--dial-timeout=20s", "--command-timeout=20s"];
+        let arguments: Vec<&str> = line.split(' ').chain(flags).collect();
         ctl::ok(Version::V35, &url, &arguments)
     };
     for line in ["user add root:secret", "role add app", "auth enable"] {

@@ -43,9 +43,10 @@ async fn soak_a_million_keys_are_converted_within_the_aim() -> Result<()> {
     let (program, log) = (oracle::server(Kind::Ours)?, node.root().join("convert.log"));
     let began = Instant::now();
     let mut process = Process::start(&program, &arguments, &[], &log)?;
-    let mut peak_kib = 0;
+    let (mut peak_kib, mut cpu) = (0, Duration::ZERO);
     wait::until_blocking(Duration::from_secs(900), "the conversion has finished", || {
         peak_kib = peak_of(&process).unwrap_or(peak_kib);
+        cpu = cpu_time_of(&process).unwrap_or(cpu);
         if process.is_alive() { Err("still running") } else { Ok(()) }
     })?;
     let took = began.elapsed();
@@ -54,7 +55,7 @@ async fn soak_a_million_keys_are_converted_within_the_aim() -> Result<()> {
     let began = Instant::now();
     exits(0, &offline(node, "export", &[])?);
     note(&format!(
-        "{KEYS} keys, {megabytes} MB, debug assertions {}: converted in {took:.1?} and {} MiB, exported in {:.1?}",
+        "{KEYS} keys, {megabytes} MB, debug assertions {}: converted in {took:.1?} ({cpu:.1?} of CPU time) and {} MiB, exported in {:.1?}",
         cfg!(debug_assertions),
         peak_kib / 1024,
         began.elapsed()
@@ -79,4 +80,12 @@ fn peak_of(process: &Process) -> Result<u64> {
     let status = fs::read_to_string(format!("/proc/{}/status", process.pid()))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("VmHWM")?;
     Ok(line.trim_end_matches("kB").trim().parse()?)
+}
+
+/// The user and system time of all threads of a process.
+fn cpu_time_of(process: &Process) -> Result<Duration> {
+    let stat = fs::read_to_string(format!("/proc/{}/stat", process.pid()))?;
+    let fields = stat.rsplit_once(") ").context("the fields after the name")?.1.split(' ');
+    let ticks = fields.skip(11).take(2).map(str::parse::<u64>).sum::<Result<u64, _>>()?;
+    Ok(Duration::from_millis(ticks * 10))
 }

@@ -73,7 +73,7 @@ async fn a_directory_from_etcdctl_backup_is_served_as_a_forced_cluster() -> Resu
         node.set_flag("--force-new-cluster", "true");
         start_as(&mut cluster, 0, Kind::Ours).await?;
         let after = visible(&cluster.nodes[0]).await?;
-        assert_eq!((&after.keys, &after.users), (&before.keys, &before.users), "{kind:?} {count}");
+        assert_eq!((&after.keys, &after.roles), (&before.keys, &before.roles), "{kind:?} {count}");
         assert_eq!(after.members.len(), 1, "{kind:?} {count}");
         assert_eq!(cluster.nodes[0].api()?.put("k", "v").await?, before.revision + 1);
     }
