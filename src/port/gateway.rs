@@ -164,12 +164,16 @@ impl Gateway {
             Ok(begun) => begun,
             Err(status) => return Ok(errors::refuse_stream(dialect, &status)),
         };
+        let is_empty = first.is_none();
         let lines = lines(dialect, method, first, messages, call.deadline).inspect(move |_| {
             // The call lasts as long as its response.
             let _turn = &turn;
         });
         let mut response = Response::new(Body::from_stream(lines));
         set_headers(&mut response, head.as_ref());
+        if is_empty && dialect == Dialect::V2 {
+            response.headers_mut().remove(header::CONTENT_TYPE);
+        }
         Ok(response)
     }
 }
