@@ -9,6 +9,11 @@ pub(crate) const VARIABLE: &str = "REFERENCE_VERSION";
 pub(crate) const ALL: [(&str, Kind); 3] =
     [("3.5", Kind::Real35), ("3.6", Kind::Real36), ("3.7", Kind::Real37)];
 
+/// The selected version, for example `3.5`.
+pub(crate) fn version() -> &'static str {
+    selected().map_or("3.5", |(version, _)| version)
+}
+
 /// The stock etcd to compare with.
 pub(crate) fn kind() -> Kind {
     selected().map_or(Kind::Real35, |(_, kind)| kind)

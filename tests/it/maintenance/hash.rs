@@ -45,7 +45,9 @@ async fn hashes(node: &Node) -> Result<Hashes> {
     for bucket in reader.buckets()? {
         let mut bytes = bucket.clone();
         reader.scan(&bucket, &mut |key, value| {
-            if bucket != b"meta" || !matches!(key, b"consistent_index" | b"term") {
+            if bucket != b"meta"
+                || !matches!(key, b"consistent_index" | b"term" | b"storageVersion")
+            {
                 bytes.extend([key, value].concat());
             }
             ControlFlow::Continue(())
@@ -73,9 +75,12 @@ async fn agreed(cluster: &Cluster) -> Result<u32> {
 async fn hash_matches_stock_etcd_and_follows_every_change() -> Result<()> {
     let cluster = Cluster::start_mixed(&[Kind::Ours, Kind::Ours, reference::kind()], &[]).await?;
     let url = cluster.nodes[0].url();
-    wait::until(READY, "the cluster version is 3.5", async || {
+    wait::until(READY, "the cluster version is final", async || {
         let versions = http::request("GET", &url, "/version")?.body;
-        ensure!(versions.contains("\"etcdcluster\":\"3.5.0\""), "{versions}");
+        ensure!(
+            versions.contains(&format!("\"etcdcluster\":\"{}.0\"", reference::version())),
+            "{versions}"
+        );
         Ok(())
     })
     .await?;

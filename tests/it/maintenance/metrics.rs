@@ -15,6 +15,7 @@ use crate::harness::{
 const NOT_OURS: &[&str] = &[
     "go_",
     "promhttp_",
+    "process_network_",
     "etcd_grpc_proxy_",
     "etcd_server_go_version",
     "etcd_debugging_disk_backend_commit_",

@@ -3,7 +3,7 @@
 
 use std::{pin::Pin, sync::Arc};
 
-use base::MemberId;
+use base::{MemberId, versions::NodeVersion};
 use futures::{Stream, StreamExt};
 use state::{ApiError, Response as Applied};
 use tokio_stream::wrappers::ReceiverStream;
@@ -35,8 +35,8 @@ impl MaintenanceService {
         Self { server }
     }
 
-    /// Formats an alarm as Go does, including the trailing space.
-    fn alarm_text(alarm: &AlarmMember) -> String {
+    /// Formats an alarm as Go does, which adds a trailing space before 3.7.
+    fn alarm_text(&self, alarm: &AlarmMember) -> String {
         let kind = AlarmType::try_from(alarm.alarm).unwrap_or_default();
         let member = if alarm.member_id == 0 {
             String::new()
@@ -47,7 +47,8 @@ impl MaintenanceService {
             AlarmType::None => String::new(),
             kind => format!("alarm:{} ", kind.as_str_name()),
         };
-        member + &kind
+        let text = member + &kind;
+        if self.server.version() < NodeVersion::V3_7 { text } else { text.trim_end().to_owned() }
     }
 
     fn status_now(&self) -> StatusResponse {
@@ -57,7 +58,7 @@ impl MaintenanceService {
         if raft.leader.is_none() {
             errors.push(ApiError::NoLeader.to_string());
         }
-        errors.extend(self.server.alarms().list().iter().map(Self::alarm_text));
+        errors.extend(self.server.alarms().list().iter().map(|alarm| self.alarm_text(alarm)));
         errors.extend(self.server.scrub_failure());
         let downgrade = self.server.membership().downgrade_target();
         StatusResponse {
