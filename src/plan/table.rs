@@ -91,6 +91,10 @@ pub(crate) fn decision_renewed(condition: NodeCondition) -> NodeDecision {
 /// as it is.
 pub(crate) fn decision_switched(condition: NodeCondition) -> NodeDecision {
     match decision_renewed(condition) {
+        // The member list can be late just after the switch has removed the member.
+        NodeDecision::Block(BlockReason::Removed) if condition.listed == Listed::Unknown => {
+            wait(WaitReason::SwitchWithoutQuorum)
+        }
         NodeDecision::Restart => wait(WaitReason::SwitchWithoutQuorum),
         NodeDecision::StartOwn => block(BlockReason::OtherFormat),
         other => other,

@@ -170,6 +170,9 @@ fn no_second_member_leaves_while_the_first_is_out() {
     assert_eq!(planned(&scene)[0], "archive the data of n2");
     scene.see("n2").process = Fact::Unknown("it is stopping".to_owned());
     assert_eq!(planned(&scene), Vec::<String>::new());
+    scene.see("n2").process = Fact::Known(Process::Removed);
+    scene.observation.members = Fact::Unknown("no answer yet".to_owned());
+    assert!(!scene.converge().has(NoteKind::Blocked), "a late member list fails no switch");
 }
 
 #[test]

@@ -233,6 +233,15 @@ fn soak_a_conversion_that_a_crash_interrupts_is_resumed_or_reverted() -> Result<
     Ok(())
 }
 
+/// Runs `etcdctl` in a host's network namespace, outside of which its address does not exist.
+fn etcdctl_on(hosts: &Hosts, number: u8, arguments: &[&str]) -> Result<String> {
+    let endpoint = format!("--endpoints=http://{}:2379", hosts.host(number));
+    let arguments = [&[endpoint.as_str()], arguments].concat();
+    let said = joined(hosts.run_on(number, oracle::tool(Version::V35, "etcdctl")?, &arguments))?;
+    ensure!(said.code == 0, "{said:?}");
+    Ok(said.out)
+}
+
 /// The leader agent's host loses power during each switch. The member records must follow the data,
 /// or the recovery at the end would find no witness.
 #[test]
@@ -242,7 +251,7 @@ fn soak_a_switch_of_three_hosts_survives_a_power_cut_and_can_be_recovered() -> R
     let mut hosts = Hosts::of_binary(stock.clone(), (3, 0), "")?;
     hosts.apply()?;
     let before = ids(&hosts.await_converged(15)?)?;
-    put(&hosts.urls()[0], "value")?;
+    etcdctl_on(&hosts, 15, &["put", "key", "value"])?;
     for (binary, is_ours) in [(ours, true), (stock.clone(), false)] {
         let leader = hosts.leader()?;
         hosts.use_binary(binary);
@@ -260,8 +269,8 @@ fn soak_a_switch_of_three_hosts_survives_a_power_cut_and_can_be_recovered() -> R
         joined(apply)?;
         hosts.apply()?;
         assert_eq!(ids(&hosts.await_converged(15)?)?, before);
-        expect(&hosts.urls(), "value")?;
         for number in 15..18 {
+            assert_eq!(etcdctl_on(&hosts, number, &["get", "key"])?, "key\nvalue\n");
             assert_eq!(hosts.data_dir(number).join("member/managed").exists(), is_ours);
         }
     }
@@ -276,7 +285,8 @@ fn soak_a_switch_of_three_hosts_survives_a_power_cut_and_can_be_recovered() -> R
         Ok(())
     })?;
     hosts.await_converged(15)?;
-    expect(&hosts.urls(), "value")
+    assert_eq!(etcdctl_on(&hosts, 17, &["get", "key"])?, "key\nvalue\n");
+    Ok(())
 }
 
 /// The route that the refusal names for a single member: a second node holds the data meanwhile.
