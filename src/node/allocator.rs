@@ -7,13 +7,22 @@
 /// Must be called before any other thread starts. Does nothing without glibc.
 pub fn share_one_arena() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    set_one_arena();
+    set(libc::M_ARENA_MAX, 1);
+}
+
+/// Makes `free` return blocks of 1 MiB or more to the system. By default glibc raises that limit to
+/// the largest block freed so far, up to 32 MiB, and then keeps such blocks in its heap.
+///
+/// Must be called before any other thread starts. Does nothing without glibc.
+pub fn release_large_blocks() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    set(libc::M_MMAP_THRESHOLD, 1 << 20);
 }
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 #[expect(unsafe_code, reason = "mallopt has no safe wrapper")]
-fn set_one_arena() {
+fn set(parameter: libc::c_int, value: libc::c_int) {
     // SAFETY: mallopt only sets a number in the allocator, and no other thread runs yet.
-    let accepted = unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
-    debug_assert_eq!(accepted, 1, "M_ARENA_MAX is known to every glibc since 2.10");
+    let accepted = unsafe { libc::mallopt(parameter, value) };
+    debug_assert_eq!(accepted, 1, "every glibc since 2.10 knows parameter {parameter}");
 }
