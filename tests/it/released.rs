@@ -64,7 +64,7 @@ fn snapshots(data_dir: &Path) -> Result<BTreeMap<String, Vec<u8>>> {
     Ok(found)
 }
 
-/// The WAL entries, with the random request IDs zeroed.
+/// The WAL entries, with the random request IDs zeroed and [`as_v2`] applied.
 fn entries(data_dir: &Path) -> Result<Vec<Entry>> {
     let copy = tempfile::tempdir()?;
     copy_folder(&data_dir.join("member/wal"), copy.path())?;
@@ -122,7 +122,20 @@ fn without_id(payload: &[u8]) -> Result<Vec<u8>> {
         return Ok(v2pb::Request { id: 0, ..request }.encode_to_vec());
     };
     request.header.as_mut().context("a header")?.id = 0;
-    Ok(request.encode_to_vec())
+    Ok(as_v2(&request).map_or_else(|| request.encode_to_vec(), |v2| v2.encode_to_vec()))
+}
+
+/// The v2 request that the release wrote where this build writes a v3 request with the same effect.
+fn as_v2(request: &InternalRaftRequest) -> Option<v2pb::Request> {
+    let (path, val) = if let Some(set) = &request.cluster_version_set {
+        ("/0/version".to_owned(), set.ver.clone())
+    } else {
+        let set = request.cluster_member_attr_set.as_ref()?;
+        let given = set.member_attributes.as_ref()?;
+        let val = format!(r#"{{"name":{:?},"clientURLs":{:?}}}"#, given.name, given.client_urls);
+        (format!("/0/members/{:x}/attributes", set.member_id), val)
+    };
+    Some(v2pb::Request { method: "PUT".to_owned(), path, val, ..Default::default() })
 }
 
 #[tokio::test]
