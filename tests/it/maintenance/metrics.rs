@@ -123,7 +123,12 @@ async fn metric_names_types_labels_and_help_match_stock_etcd() -> Result<()> {
     ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
     for (name, mine) in &ours {
         let later = latest.get(name);
-        ensure!(real.contains_key(name) || later == Some(mine), "{name}: {mine:?}, not {later:?}");
+        // etcd 3.6 removed this one (docs/compatibility.md).
+        let is_kept = name == "etcd_debugging_mvcc_range_total";
+        ensure!(
+            is_kept || real.contains_key(name) || later == Some(mine),
+            "{name}: {mine:?}, not {later:?}"
+        );
         ensure!(!mine.help.is_empty() || name.starts_with("process_"), "{name} has no help");
     }
     for name in [
