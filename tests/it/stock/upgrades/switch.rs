@@ -245,25 +245,24 @@ fn etcdctl_on(hosts: &Hosts, number: u8, arguments: &[&str]) -> Result<String> {
 /// The leader agent's host loses power during each switch. The member records must follow the data,
 /// or the recovery at the end would find no witness.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "simulates the loss of two disks")]
+#[expect(clippy::disallowed_methods, reason = "simulates an editor and the loss of two disks")]
 fn soak_a_switch_of_three_hosts_survives_a_power_cut_and_can_be_recovered() -> Result<()> {
-    let (stock, ours) = (oracle::server(Kind::Real35)?, oracle::server(Kind::Ours)?);
-    let mut hosts = Hosts::of_binary(stock.clone(), (3, 0), "")?;
+    let mut hosts = Hosts::of_binary(oracle::server(Kind::Real35)?, (3, 0), "")?;
+    let stock = fs::read_to_string(hosts.spec())?;
+    let ours = stock.replace("\nbinary = ", "\n# binary = ");
     hosts.apply()?;
     let before = ids(&hosts.await_converged(15)?)?;
     etcdctl_on(&hosts, 15, &["put", "key", "value"])?;
-    for (binary, is_ours) in [(ours, true), (stock.clone(), false)] {
+    for (spec, is_ours) in [(ours, true), (stock, false)] {
         let leader = hosts.leader()?;
-        hosts.use_binary(binary);
-        hosts.write_spec("")?;
-        // The agent that is restarted must still allow the stock binary.
-        hosts.use_binary(stock.clone());
-        let apply = hosts.run_beside(&["apply"]);
+        fs::write(hosts.spec(), spec)?;
+        let apply = hosts.run_beside(&["apply", "cluster.toml"]);
         let is_switched =
             |number: &u8| hosts.data_dir(*number).join("member/kv/state.redb").exists() == is_ours;
-        wait::until_blocking(SOON, "a member is converted", || {
-            (15..18).find(is_switched).context("none yet")
-        })?;
+        let first = || (15..18).find(is_switched).context("none yet");
+        if let Err(error) = wait::until_blocking(SOON, "a member is converted", first) {
+            return Err(error.context(format!("{:?}", joined(apply)?)));
+        }
         hosts.power_off(leader)?;
         hosts.start_agent(leader)?;
         joined(apply)?;
