@@ -21,7 +21,7 @@ use crate::{
         ctl::Said,
         http,
         oracle::{self, Kind},
-        wait,
+        phrases, wait,
     },
     restore::run,
 };
@@ -240,7 +240,7 @@ async fn a_start_on_the_directory_of_a_running_etcd_is_refused() -> Result<()> {
         let (second, dir) = (cluster.reserve(Kind::Ours)?, cluster.nodes[0].data_dir());
         cluster.nodes[second].set_flag("--data-dir", &dir.display().to_string());
         let log = refused_start(&mut cluster.nodes[second])?;
-        ensure!(log.contains("data dir is in use"), "{log}");
+        ensure!(log.contains(phrases::node::IN_USE), "{log}");
         ensure!(fs::read_dir(dir.join("member"))?.count() == 2, "files were created");
         cluster.nodes[0].api()?.put("still", "serving").await?;
     }

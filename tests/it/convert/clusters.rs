@@ -12,7 +12,7 @@ use crate::harness::{
     ctl,
     grow::Standing,
     oracle::{Kind, Version},
-    wait,
+    phrases, wait,
 };
 
 /// Writes through the first `voters` nodes, and compares their hashes.
@@ -85,7 +85,7 @@ async fn a_3_3_cluster_is_converted_only_with_all_members_stopped() -> Result<()
     node.kill();
     let original = fs::read(database(node))?;
     let log = refused_start(node)?;
-    ensure!(log.contains(&format!("etcd 3.3 is still running at {running},")), "{log}");
+    ensure!(log.contains(&phrases::node::old_member_runs_at(&running)), "{log}");
     exits(6, &offline(node, "convert", &[])?);
     ensure!(fs::read(database(node))? == original, "the database changed");
 
