@@ -21,8 +21,10 @@ use crate::harness::{
     ports::Port,
 };
 
-/// Functions for the scripts. `await FILE TEXT` is bounded by the script's time limit.
+/// Stops leftover background jobs, which would keep the output open. `await FILE TEXT` is bounded
+/// by the script's time limit.
 const PRELUDE: &str = r#"
+trap 'kill $(jobs -p) 2>&- || true' EXIT
 await() { until grep -qs -- "$2" "$1"; do sleep 0.05; done; }
 status() { local code=0; "${@:2}" || code=$?; [ $code = "$1" ] || { echo "status $code: ${*:2}" >&2; return 1; }; }
 "#;
@@ -60,10 +62,9 @@ impl Shell {
         command
     }
 
-    /// Runs a script in which every command must succeed, and stops its background jobs.
+    /// Runs a script in which every command must succeed.
     fn check(&self, script: &str) -> Result<()> {
-        let strict =
-            format!("set -euxo pipefail; trap 'kill $(jobs -p) 2>&- || true' EXIT\n{script}");
+        let strict = format!("set -euxo pipefail; {script}");
         let output = self.command(&strict).output()?;
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Ok(())
