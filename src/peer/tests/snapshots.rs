@@ -36,14 +36,16 @@ fn byte_at(offset: u64) -> u8 {
 /// Generates a file whose bytes depend on their offset, and counts the bytes consumed in `taken`.
 fn synthetic(bytes: u64, taken: Arc<AtomicU64>) -> Content {
     Box::new(move |mut sink| {
-        let mut piece = Vec::new();
-        for offset in 0..bytes {
-            piece.push(byte_at(offset));
-            if piece.len() == 100_000 || offset + 1 == bytes {
-                sink(&piece)?;
-                taken.fetch_add(codec::wide(piece.len()), Ordering::Relaxed);
-                piece.clear();
-            }
+        // The content repeats after this many bytes. Computing each byte is slow on a busy machine.
+        let period: Vec<u8> = (0..4096 * 251).map(byte_at).collect();
+        let mut left = usize::try_from(bytes).unwrap();
+        let mut pieces = period.chunks(100_000).cycle();
+        while left > 0 {
+            let piece = pieces.next().unwrap();
+            let piece = &piece[..piece.len().min(left)];
+            sink(piece)?;
+            taken.fetch_add(codec::wide(piece.len()), Ordering::Relaxed);
+            left -= piece.len();
         }
         Ok(())
     })
