@@ -13,6 +13,7 @@ use nix::{
 
 use crate::{
     harness::{
+        child::Process,
         hosts::{Hosts, OPERATOR, Programs},
         netns,
         oracle::{self, Kind},
@@ -86,21 +87,24 @@ fn kill_leader(hosts: &Hosts) -> Result<()> {
 }
 
 /// Takes a backup, changes objects, and restores the backup while the API server runs or is stopped.
-fn restore(hosts: &Hosts, plane: &ControlPlane<'_>, is_stopped: bool) -> Result<()> {
+/// Returns the API server that runs afterwards.
+fn restore(
+    hosts: &Hosts,
+    plane: &ControlPlane<'_>,
+    server: Process,
+    is_stopped: bool,
+) -> Result<Process> {
     let manage = |arguments: &[&str]| {
         let output = hosts.run(arguments)?;
         ensure!(output.code == 0, "{arguments:?}: {output:?}");
         Ok(())
     };
-    let mut server = Some(plane.start_api_server()?);
     let (saved, revision) = plane.list()?;
     manage(&["backup", "create"])?;
     plane.write(&names("discarded", 5), "later")?;
     plane.run("kubectl delete configmap leader-2")?;
     let (_, discarded) = plane.list()?;
-    if is_stopped {
-        server = None;
-    }
+    let server = (!is_stopped).then_some(server);
     manage(&["restore", "--revision", &revision.to_string(), "--confirm", "many"])?;
     let server = server.map_or_else(|| plane.start_api_server(), Ok)?;
     wait::until_blocking(SOON, "the objects are those of the backup", || {
@@ -110,7 +114,8 @@ fn restore(hosts: &Hosts, plane: &ControlPlane<'_>, is_stopped: bool) -> Result<
     })
     .with_context(|| server.log_tail())?;
     plane.watch(discarded)?.check_expired()?;
-    watch_through(plane, &format!("restored-{is_stopped}"), || Ok(()))
+    watch_through(plane, &format!("restored-{is_stopped}"), || Ok(()))?;
+    Ok(server)
 }
 
 #[test]
@@ -132,12 +137,10 @@ fn soak_the_api_server_follows_external_etcd_through_a_leader_kill_and_restores(
     assert_eq!(plane.run(&guide("Connect the API server", "sh")?)?, "ok");
     watch_through(&plane, "leader", || kill_leader(&hosts)).with_context(|| server.log_tail())?;
     hosts.await_converged(15)?;
-    drop(server);
 
-    // The restores then run with renewed certificates.
+    let server = restore(&hosts, &plane, server, false).context("under a running API server")?;
+    // The next restore restarts all nodes and the API server, with renewed certificates.
     plane.run(&format!("rm kubeadm/apiserver-etcd-client.*\n{certify}"))?;
-    for is_stopped in [true, false] {
-        restore(&hosts, &plane, is_stopped).with_context(|| format!("stopped: {is_stopped}"))?;
-    }
+    restore(&hosts, &plane, server, true).context("with the API server stopped")?;
     hosts.await_converged(15).map(drop)
 }
