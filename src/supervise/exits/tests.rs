@@ -33,14 +33,6 @@ fn examples() -> Vec<(ExitFacts, Cause, ExitAction)> {
         (ExitFacts { free_bytes: Some(100), ..exited(1, &[]) }, Cause::DiskFull, ExitAction::Retry),
         (exited(1, &[listen]), Cause::PortInUse, ExitAction::Retry),
         (exited(1, &["wal: file already locked"]), Cause::DataDirInUse, ExitAction::Retry),
-        (
-            exited(
-                2,
-                &["panic: assertion failed: Page expected to be: 13, but self identifies as 9"],
-            ),
-            Cause::DataDirDamaged,
-            ExitAction::StayDown,
-        ),
         (exited(2, &["panic: walpb: crc mismatch"]), Cause::DataDirDamaged, ExitAction::StayDown),
         (
             exited(2, &["panic: tocommit(9) is out of range [lastIndex(4)]", "goroutine 1"]),
@@ -287,4 +279,11 @@ proptest! {
         prop_assert!(pause >= policy().backoff_min / 2);
         prop_assert!(pause <= policy().backoff_max);
     }
+}
+
+#[test]
+fn a_panic_on_a_damaged_page_is_not_a_bug_in_etcd() {
+    let line = "panic: assertion failed: Page expected to be: 13, but self identifies as 9";
+    let row = classify(&exited(2, &[line, "goroutine 1 [running]:"]));
+    assert_eq!((row.cause, row.action), (Cause::DataDirDamaged, ExitAction::StayDown));
 }
