@@ -147,6 +147,12 @@ fn switch_changes_version(assessment: &Assessment<'_>, seen: &NodeObservation) -
         ("stock etcd", format!("switch to stock etcd {kept} first"))
     };
     let text = format!("cannot switch to {to} and change from {runs} to {wanted} in one apply");
+    if !next.is_ours && (Release::V3_5..kept).contains(&wanted) {
+        let remedy = format!(
+            "set `binary` back, lower `etcd-version` to \"{wanted}\" with one apply per minor version, then set `binary` again; or {first}"
+        );
+        return Some((text, remedy));
+    }
     Some((text, format!("{first}, then change one minor version at a time")))
 }
 

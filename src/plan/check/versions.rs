@@ -34,7 +34,7 @@ pub(crate) fn a_new_program_is_known_before_it_is_started(case: &Case<'_>) -> Ve
             Some(refused(
                 Some(&node.name),
                 text,
-                "set `binary` to an etcd that supports `--version` and `user` to a user who can run it, then apply again",
+                "set `binary` to the path of an etcd that supports `--version`, or remove it for the bundled `etcd-node`; check that `user` can run it, then apply again",
             ))
         })
         .collect()
@@ -70,10 +70,9 @@ pub(crate) fn no_program_older_than_the_cluster(case: &Case<'_>) -> Vec<Note> {
         });
     let judge = |(node, wanted): (&NodeObservation, Version)| {
         let wanted = wanted.release;
-        if wanted >= oldest
-            || enabled == Some(wanted)
-            || node.changes_format() && node.is_program_ours
-        {
+        // `etcd_version` refuses such a switch, and names the route.
+        let is_switch = node.changes_format() && (node.is_program_ours || oldest > Release::V3_5);
+        if wanted >= oldest || enabled == Some(wanted) || is_switch {
             return None;
         }
         let (text, remedy) = downgrade::unsupported(oldest, wanted).unwrap_or_else(|| {

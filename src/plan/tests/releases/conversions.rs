@@ -109,6 +109,16 @@ fn members_that_cannot_be_converted_are_replaced() {
 }
 
 #[test]
+fn a_switch_to_an_older_stock_release_names_only_routes_that_work() {
+    let mut scene = scene(3, OURS, "3.6.18");
+    scene.names().iter().for_each(|name| scene.status(name).version = "3.7.1".to_owned());
+    let plan = scene.converge();
+    let mut refusals = plan.notes.iter().filter(|note| note.kind == NoteKind::Refused);
+    let names_route = refusals.all(|it| it.remedy.contains("lower `etcd-version` to \"3.6\""));
+    assert!(plan.is_refused() && names_route, "{:?}", plan.notes);
+}
+
+#[test]
 fn a_full_disk_or_v2_keys_refuse_the_conversion() {
     let good = scene(3, "3.5.33", OURS);
     let full = Storage { free_bytes: Some(1), ..Storage::default() };

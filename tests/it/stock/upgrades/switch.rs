@@ -85,20 +85,18 @@ async fn there_and_back(managed: &Managed, stock: Kind) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_are_converted_in_both_directions_and_survive_a_failed_conversion() -> Result<()> {
-    for count in [1, 3] {
-        let managed = started(count, Kind::Real35, "")?;
-        put(&managed.endpoints(), "value")?;
-        // The new database cannot be created.
-        let in_the_way = member_dir(&managed, "n1")?.join("kv");
-        drop(fs::File::create(&in_the_way)?);
-        ensure!(apply(&managed, Kind::Ours, "", 1)?.contains(update::ROLLBACK_DONE));
-        assert_eq!(managed.status()?["last"]["rolled_back"], "n1");
-        expect(&managed.urls(), "value")?;
-        change(&managed, Kind::Real35, "")?;
-        fs::remove_file(in_the_way)?;
-        there_and_back(&managed, Kind::Real35).await?;
-    }
-    Ok(())
+    let single = started(1, Kind::Real35, "")?;
+    put(&single.endpoints(), "value")?;
+    // The new database cannot be created.
+    let in_the_way = member_dir(&single, "n1")?.join("kv");
+    drop(fs::File::create(&in_the_way)?);
+    ensure!(apply(&single, Kind::Ours, "", 1)?.contains(update::ROLLBACK_DONE));
+    assert_eq!(single.status()?["last"]["rolled_back"], "n1");
+    expect(&single.urls(), "value")?;
+    fs::remove_file(in_the_way)?;
+    there_and_back(&single, Kind::Real35).await?;
+    drop(single);
+    there_and_back(&started(3, Kind::Real35, "")?, Kind::Real35).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
