@@ -51,6 +51,10 @@ pub(crate) enum Command {
     /// The spec has production defaults: TLS with automatic renewal, hourly verified backups, space
     /// maintenance and metrics. The CA is created in the directory `pki` next to it. No host is
     /// contacted and no file is overwritten, so it is safe to run this again.
+    ///
+    /// The cluster is added to your contexts file, and becomes the current context.
+    ///
+    /// For a trial on one machine, see docs/first-cluster.md instead.
     Init(crate::init::Init),
     /// Prepare this machine as a host of a cluster, using a join token
     ///

@@ -162,7 +162,7 @@ fn path_from(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
     })
 }
 
-fn path() -> Option<PathBuf> {
+pub(crate) fn path() -> Option<PathBuf> {
     std::path::absolute(path_from(|name| std::env::var_os(name))?).ok()
 }
 

@@ -79,6 +79,10 @@ pub(crate) fn init(
         }
     }
 
+    if let Some(contexts) = context::path() {
+        screen.line(&format!("{:8} {:32} your contexts", "updated", shown(&contexts)));
+    }
+
     screen.line(&next_steps(&name, &hosts[0], &init.spec.file, &ledger));
     Ok(Outcome::Done)
 }
@@ -271,7 +275,8 @@ fn next_steps(name: &str, host: &str, file: &Path, ledger: &Ledger) -> String {
          etcd-manager apply{file} --ssh root\n\n\
          Without SSH, install etcd-manager on each host and pass it its token within 24 hours:\n\n    \
          etcd-manager join --token-file {}\n\n\
-         Then run `etcd-manager apply{file}` here.",
+         Then run `etcd-manager apply{file}` here.\n\n\
+         For a trial on one machine, without SSH or root, follow docs/first-cluster.md instead.",
         ledger.token_file(host).file_name().unwrap_or_default().to_string_lossy()
     )
 }
