@@ -75,6 +75,8 @@ pub struct BeforeServing {
     pub defrag_threshold_bytes: u64,
     /// `--experimental-memory-mlock`.
     pub lock_memory: bool,
+    /// `--v2-deprecation=write-only-skip-check`.
+    pub skip_v2_check: bool,
 }
 
 /// Leader election settings.
@@ -249,6 +251,7 @@ impl Config {
                 initial_corrupt_check: given.switch("experimental-initial-corrupt-check"),
                 defrag_threshold_bytes: megabytes.saturating_mul(1024 * 1024),
                 lock_memory: given.switch("experimental-memory-mlock"),
+                skip_v2_check: given.text("v2-deprecation") == "write-only-skip-check",
             },
             sync: !given.switch("unsafe-no-fsync"),
             log: LogConfig::build(given, notes)?,

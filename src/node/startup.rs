@@ -19,6 +19,7 @@ mod join;
 mod log;
 mod restart;
 mod store;
+mod v2_data;
 
 use std::{borrow::Cow, sync::Arc};
 

@@ -58,10 +58,13 @@ impl NodeObservation {
     }
 
     /// Whether the spec's binary lacks API v2, or disables it by default, while the current one does
-    /// not. Only then is the member's v2 data examined.
+    /// not, or `etcd_version` raises an `etcd-node` to 3.6. Only then is the member's v2 data examined.
     #[must_use]
-    pub fn leaves_v2(&self) -> bool {
+    pub fn leaves_v2(&self, etcd_version: Option<Release>) -> bool {
         let Some((last, next)) = self.version().zip(self.next_program()) else { return false };
+        if self.format() == Some(DataFormat::EtcdNode) {
+            return last.release < Release::V3_6 && etcd_version >= Some(Release::V3_6);
+        }
         let loses = |capability| last.release.can(capability) && !next.can(capability);
         self.format() == Some(DataFormat::Stock)
             && (loses(Capability::ApiV2) || loses(Capability::ApiV2ByDefault))

@@ -33,4 +33,5 @@ pub use membership::{Attributes, Member, MemberEvent, Membership, cluster_id, me
 pub use renewal::renew;
 pub use v2::{
     Action as V2Action, Event as V2Event, Expiration as V2Expiration, NodeView as V2Node, V2Error,
+    v2_content,
 };

@@ -2,6 +2,7 @@
 //! version. Its JSON is the content of `.snap` files. It is driven only by the log and has no
 //! clock. See docs/etcd-behaviour.md, "The log's entries" and "Files".
 
+mod content;
 mod event;
 mod node;
 mod request;
@@ -13,8 +14,11 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::event::{Action, Event, Expiration, NodeView};
 pub(crate) use self::request::{METHODS, Request};
+pub use self::{
+    content::v2_content,
+    event::{Action, Event, Expiration, NodeView},
+};
 use self::{
     event::History,
     node::{Content, Node, clean, join},

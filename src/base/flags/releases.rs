@@ -175,7 +175,6 @@ pub const NO_EFFECT_IN_OURS: &[&str] = &[
     "backend-bbolt-freelist-type",
     "socket-reuse-address",
     "discovery-fallback",
-    "v2-deprecation",
     "client-cert-file",
     "client-key-file",
     "enable-pprof",

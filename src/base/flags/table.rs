@@ -116,7 +116,7 @@ pub const ALL: &[Flag] = table! {
         "enable-v2" Kind::Bool, "false", FROM_3_3.until(5);
             "serve API v2"
         "v2-deprecation" Kind::OneOf(&["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"]), "not-yet", FROM_3_5;
-            "deprecation stage of API v2"
+            "deprecation stage of API v2; in etcd-node, write-only-skip-check allows an upgrade to 3.6 with v2 data, and the other stages are equivalent"
     }
     Security {
         "cert-file" Kind::Path, "", FROM_3_3;

@@ -27,8 +27,8 @@ pub fn read_variables_of(
     environment: &[(String, String)],
 ) -> Result<Vec<String>, Refusal> {
     let mut notes = Vec::new();
-    let ours = environment.iter().filter(|(name, _)| name.starts_with("ETCD_"));
-    for (name, value) in ours {
+    let is_etcds = |name: &str| name.starts_with("ETCD_") && !name.starts_with("ETCD_MANAGER_");
+    for (name, value) in environment.iter().filter(|(name, _)| is_etcds(name)) {
         let Some(flag) = program.flag_of_variable(name) else {
             notes.push(format!("unrecognized environment variable {name}={value}"));
             continue;

@@ -142,6 +142,16 @@ impl Stopped {
 }
 
 impl Staged {
+    /// The names of the member's API v2 keys, users and roles.
+    ///
+    /// # Errors
+    /// Fails if the newest snapshot does not hold a v2 store.
+    pub fn v2_content(&self) -> Result<Vec<String>, state::StateError> {
+        let log = &self.stopped.log;
+        let snapshot = log.snapshot.as_ref().and_then(|snapshot| snapshot.data.as_deref());
+        state::v2_content(snapshot, &log.replay.entries, log.replay.hard_state.commit)
+    }
+
     /// The other members, if the cluster may still have members of etcd 3.3. `etcd-node` cannot
     /// run alongside those, so all must be stopped. Empty for a later cluster.
     #[must_use]

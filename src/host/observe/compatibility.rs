@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use base::versions::Program;
+use base::versions::{NodeVersion, Program};
 use disk::Disk;
 use futures::future::join_all;
 use plan::{Compatibility, DataDir, Fact, NodeObservation, Process};
@@ -82,12 +82,14 @@ pub(super) async fn add_v2_data(
     scans: &V2Scans,
     disk: &Arc<dyn Disk>,
     nodes: &mut [NodeObservation],
+    spec: &ClusterSpec,
     place_of: impl Fn(&str) -> Option<DataPlace>,
 ) {
+    let version = spec.etcd_version.map(NodeVersion::release);
     let is_formed =
         |node: &NodeObservation| matches!(node.data_dir, Fact::Known(DataDir::Formed { .. }));
     let mut reads = Vec::new();
-    for node in nodes.iter_mut().filter(|node| is_formed(node) && node.leaves_v2()) {
+    for node in nodes.iter_mut().filter(|node| is_formed(node) && node.leaves_v2(version)) {
         let pid = match node.process.known() {
             Some(Process::Running(run) | Process::Starting(run)) => Some(run.pid),
             _ => None,

@@ -1,4 +1,4 @@
-//! Finds the API v2 keys, users, roles and requests in a stock member's newest snapshot and in the
+//! Finds the API v2 keys, users, roles and requests in a member's newest snapshot and in the
 //! WAL after it. The files are read because a member that has the API disabled does not reveal them.
 
 use std::{

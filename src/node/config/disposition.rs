@@ -67,7 +67,7 @@ const TABLE: &[(&str, Disposition)] = &[
     ("auto-compaction-retention", Served),
     ("auto-compaction-mode", Served),
     ("enable-v2", API_V2),
-    ("v2-deprecation", NoEffect("the v2 tree is kept as etcd 3.5 keeps it by default")),
+    ("v2-deprecation", Served),
     ("etcd-version", Served),
     ("max-learners", Served),
     ("discovery-endpoints", Served),

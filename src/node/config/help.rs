@@ -108,7 +108,7 @@ fn flags_page() -> String {
 #[must_use]
 pub fn version() -> String {
     format!(
-        "etcd Version: {}\netcd-node Version: {}\nImplementation: Rust, of the etcd-manager project; the first line is the compatibility level\n{LATER_FLAGS_LINE}\n{VERSION_SETTING_LINE}\n{CONVERSION_LINE}\nOS/Arch: {}/{}\n",
+        "etcd Version: {}\netcd-node Version: {}\nImplementation: Rust, of the etcd-manager project; the first line is the default; --etcd-version or the cluster selects the version that a member runs as\n{LATER_FLAGS_LINE}\n{VERSION_SETTING_LINE}\n{CONVERSION_LINE}\nOS/Arch: {}/{}\n",
         Program::OURS.version,
         env!("CARGO_PKG_VERSION"),
         std::env::consts::OS,

@@ -29,6 +29,13 @@ fn without_any_flag_a_member_has_etcd_s_defaults() {
 }
 
 #[test]
+fn the_managers_variables_cause_no_warning() {
+    let environment = ["ETCD_MANAGER_CONTEXTS", "ETCD_NOPE"].map(|it| (it.into(), "1".into()));
+    let Ok(Command::Run { notes, .. }) = load(&[], &environment) else { panic!("refused") };
+    assert_eq!(notes, ["unrecognized environment variable ETCD_NOPE=1"]);
+}
+
+#[test]
 fn the_memory_for_clients_is_a_number_of_mib() {
     let given = |value: &str| match load(&[], &[("EM_CLIENT_MEMORY_MIB".into(), value.into())]) {
         Ok(Command::Run { config, .. }) => Ok(config.client_port.memory_bytes),

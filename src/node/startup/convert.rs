@@ -10,7 +10,7 @@ use datadir::{
 use peer::fetch::Fetcher;
 use state::Member;
 
-use super::{StartupError, Surroundings, restart::check_membership};
+use super::{StartupError, Surroundings, restart::check_membership, v2_data};
 use crate::{config::Config, managed::Managed};
 
 /// Time limit for fetching a version from one peer URL.
@@ -43,7 +43,8 @@ pub(super) async fn convert(
     }
     let member = stopped.member();
     let staged = blocking(move || stopped.stage()).await.map_err(failed)?;
-    check_membership(config, &staged.membership, member)?;
+    let version = check_membership(config, &staged.membership, member)?;
+    v2_data::check(config, version, &staged.membership, || staged.v2_content())?;
     // A forced cluster has no other members.
     if !config.cluster.is_forced {
         require_stopped(&around.fetcher, &staged.must_be_stopped()).await.map_err(failed)?;

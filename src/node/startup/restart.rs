@@ -7,7 +7,9 @@ use state::{Machine, Membership};
 use wal::Replay;
 use wire::raftpb::{self, Snapshot};
 
-use super::{Begun, Start, StartupError, bootstrap, force, from_peer, log::Log, store::Opened};
+use super::{
+    Begun, Start, StartupError, bootstrap, force, from_peer, log::Log, store::Opened, v2_data,
+};
 use crate::{config::Config, following::Recorded, managed::Managed};
 
 pub(super) async fn restart(
@@ -53,6 +55,10 @@ fn resume(start: &Start<'_>, log: Log, mut opened: Opened) -> Result<Begun, Star
         opened.machine.restore(snapshot.data.as_deref().unwrap_or_default())?;
     }
     let version = check_membership(start.config, &opened.machine.membership, member)?;
+    v2_data::check(start.config, version, &opened.machine.membership, || {
+        let snapshot = newest.as_ref().and_then(|snapshot| snapshot.data.as_deref());
+        state::v2_content(snapshot, &replay.entries, replay.hard_state.commit)
+    })?;
     if start.config.cluster.is_forced {
         force::force(
             &mut wal,

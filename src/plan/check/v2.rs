@@ -2,7 +2,7 @@
 
 use base::{
     flags::parse_bool,
-    versions::{Capability, Program},
+    versions::{Capability, Program, Release},
 };
 
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
         Case,
         versions::{refused, started},
     },
-    observation::{DataDir, NodeObservation, Process, V2Data},
+    observation::{DataDir, DataFormat, NodeObservation, Process, V2Data},
 };
 
 const SOURCE: &str = "https://etcd.io/docs/v3.6/upgrades/upgrade_3_6/#v2-store";
@@ -65,28 +65,38 @@ fn default_changes(case: &Case<'_>, node: &NodeObservation, next: Program) -> Op
 
 fn keys_remain(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
     let found = node.v2()?.known().filter(|found| found.keys > 0)?;
-    if is_waived(case, node) && !next.is_ours {
+    if is_waived(case, node) && next.release() >= Release::V3_6 {
         return None;
     }
     let text = format!("{}, and {next} has no API v2", described(found));
     let remedy = "with the current binary and `enable-v2 = true`, copy the keys that you need to API v3 and delete them all (`curl -X DELETE 'URL/v2/keys/KEY?recursive=true'`); remove `enable-v2` and apply; then change `binary`";
-    Some(refused(Some(&node.name), text, remedy))
+    Some(refused(Some(&node.name), text, &remedy_for(node, remedy)))
+}
+
+/// Returns `on_stock`, unless the member runs `etcd-node`, which cannot serve or delete v2 data.
+fn remedy_for(node: &NodeObservation, on_stock: &str) -> String {
+    if node.format() != Some(DataFormat::EtcdNode) {
+        return on_stock.to_owned();
+    }
+    format!(
+        "to abandon them, set `v2-deprecation = \"{SKIP_CHECK}\"` in the spec's flags; to save them, first switch to stock etcd 3.5 (\"API v2 data\" in docs/operations/upgrades.md)"
+    )
 }
 
 fn is_waived(case: &Case<'_>, node: &NodeObservation) -> bool {
     flag(case, node, "v2-deprecation").is_some_and(|stage| stage == SKIP_CHECK)
 }
 
-/// etcd 3.6 does not start with v2 users or roles. `etcd-node` does.
+/// etcd 3.6 does not start with v2 users or roles. `etcd-node` does as 3.5.
 fn accounts_remain(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
     let accounts = &node.v2()?.known()?.accounts;
-    if accounts.is_empty() || next.is_ours || is_waived(case, node) {
+    if accounts.is_empty() || next.release() < Release::V3_6 || is_waived(case, node) {
         return None;
     }
     let text =
         format!("it holds API v2 users or roles ({accounts:?}), with which {next} does not start");
     let remedy = "with the current binary and `enable-v2 = true`, disable v2 authentication if it is enabled (`curl -u root -X DELETE URL/v2/auth/enable`) and delete each of them (`curl -X DELETE URL/v2/auth/users/NAME`, or `roles/NAME`); remove `enable-v2` and apply; then change `binary`";
-    Some(refused(Some(&node.name), text, remedy))
+    Some(refused(Some(&node.name), text, &remedy_for(node, remedy)))
 }
 
 /// While any member serves API v2, even its health checks add v2 requests to the log. `etcd-node`

@@ -4,7 +4,7 @@ use base::versions::NodeVersion::{self, V3_5, V3_6, V3_7};
 use spec::Binary;
 
 use crate::{
-    Compatibility, DataDir, DataFormat, Fact, NoteKind, Process,
+    Compatibility, DataDir, DataFormat, Fact, NoteKind, Process, V2Data,
     fixture::{self, Scene, steps},
     program_not_asked,
 };
@@ -91,6 +91,27 @@ fn planned(scene: &Scene) -> Vec<String> {
 fn assert_refused(scene: &Scene, words: &str) {
     let refusals = scene.converge().notes_of(NoteKind::Refused);
     assert!(refusals.contains(words), "{refusals}");
+}
+
+#[test]
+fn v2_data_is_examined_only_for_an_upgrade_from_3_5() {
+    for (from, to, expected) in [(V3_5, V3_6, true), (V3_6, V3_7, false), (V3_6, V3_5, false)] {
+        let mut scene = scene(from, Some(to));
+        assert_eq!(scene.see("n1").leaves_v2(Some(to.release())), expected, "{from} to {to}");
+    }
+}
+
+#[test]
+fn v2_data_stops_an_upgrade_to_3_6_unless_it_is_waived() {
+    let keys = V2Data { keys: 1, examples: vec!["/k".to_owned()], ..V2Data::default() };
+    let users = V2Data { accounts: vec!["users/app".to_owned()], ..V2Data::default() };
+    for found in [keys, users] {
+        let mut scene = scene(V3_5, Some(V3_6));
+        facts(&mut scene, "n2").v2 = Some(Fact::Known(found));
+        assert_refused(&scene, "`v2-deprecation = \"write-only-skip-check\"`");
+        scene.edit("v2-deprecation", "write-only-skip-check");
+        assert_eq!(planned(&scene), ROLLING);
+    }
 }
 
 #[test]

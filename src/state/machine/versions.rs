@@ -12,8 +12,6 @@ use crate::{
 
 /// The meta row that holds the storage version, such as `3.6.0`. etcd 3.5 has no such row.
 const STORAGE_VERSION: &[u8] = b"storageVersion";
-/// The directories of the v2 store that hold the keys and users of API v2.
-const V2_CONTENT: [&str; 3] = ["/1", "/2/users", "/2/roles"];
 
 /// The latest applied entries that some version of etcd cannot apply. Zero means none.
 #[derive(Debug, Default)]
@@ -93,8 +91,7 @@ impl Machine {
     /// Whether [`Machine::v2_snapshot_to_send`] leaves out keys, users or roles of API v2.
     #[must_use]
     pub fn withholds_v2_content(&self) -> bool {
-        self.roster.is_at_least(Release::V3_6)
-            && V2_CONTENT.iter().any(|directory| !self.v2.list(directory).is_empty())
+        self.roster.is_at_least(Release::V3_6) && !self.v2.content().is_empty()
     }
 
     /// From 3.6 on, etcd reads the cluster version from the backend. The v2 store of a restored
