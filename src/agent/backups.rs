@@ -290,9 +290,11 @@ fn set_warning(cluster: &Cluster, trouble: Option<String>) {
 }
 
 /// Takes a backup before a change that is hard to undo, if backups are configured and the cluster
-/// is serving. One stored copy is enough.
+/// is serving. One stored copy is enough. With `must_verify`, the backup must also pass the test
+/// restore, unless the spec disables verification.
 pub(crate) async fn take_first(
     cluster: &Arc<Cluster>,
+    must_verify: bool,
     progress: &ProgressSender,
 ) -> Result<(), BackupError> {
     let spec = cluster.spec().map_err(BackupError::invalid_spec)?;
@@ -302,12 +304,19 @@ pub(crate) async fn take_first(
     {
         return Ok(());
     }
+    let verifies = must_verify && spec.backup.as_ref().is_some_and(|backup| backup.verify);
     cluster.watchdog.extend(FIRST_MAX);
     let taken = timeout(FIRST_MAX, async {
-        match take::take(cluster, true, progress).await {
-            Ok(taken) => Ok(taken.somewhere()),
-            Err(cause) => Box::pin(delegate(cluster, Job::Create, cause, progress)).await,
-        }
+        let text = match take::take(cluster, true, progress).await {
+            Ok(taken) => taken.somewhere(),
+            // The other host verifies its own backup.
+            Err(cause) => return Box::pin(delegate(cluster, Job::Create, cause, progress)).await,
+        };
+        let record = cluster.control.state().backup.clone().and_then(|record| record.taken);
+        let Some((last, _)) = record.filter(|_| verifies) else { return Ok(text) };
+        progress.note(text).await;
+        let id = last.id.parse()?;
+        Box::pin(verify::verify(cluster, id, Copies::Local, progress)).await
     });
     let taken = taken.await;
     let taken = taken.unwrap_or_else(|_elapsed| Err(Transient::BackupTimeout(FIRST_MAX).into()));

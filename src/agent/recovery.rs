@@ -215,7 +215,7 @@ async fn carry_out(
     progress.note("checking all hosts".to_owned()).await;
     let mut preview = look(cluster, &spec, &request).await?;
     if request.restores && !request.no_backup {
-        backups::take_first(cluster, progress)
+        backups::take_first(cluster, false, progress)
             .await
             .map_err(|error| RecoveryError::NoSafetyBackup(Box::new(error)))?;
         // The backup took time, so collect the evidence again.

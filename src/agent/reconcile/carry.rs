@@ -140,7 +140,10 @@ impl Reconciler {
             return None;
         }
         let begun = Instant::now();
-        let taken = Box::pin(backups::take_first(&self.cluster, &active.progress)).await;
+        let is_required =
+            matches!(action, Action::EnableDowngrade { .. } | Action::ConvertStopped { .. });
+        let taken =
+            Box::pin(backups::take_first(&self.cluster, is_required, &active.progress)).await;
         active.backed_up = Some(taken.is_ok());
         if ends && taken.is_ok() {
             Box::pin(backups::upload_last(&self.cluster, &active.progress)).await;
@@ -148,7 +151,7 @@ impl Reconciler {
         // The backup does not count against the request's timeout.
         active.deadline += begun.elapsed();
         if let Err(why) = taken {
-            if matches!(action, Action::EnableDowngrade { .. } | Action::ConvertStopped { .. }) {
+            if is_required {
                 let reason = format!(
                     "{action}: not started because the backup failed: {why}. Fix the cause, then apply again"
                 );

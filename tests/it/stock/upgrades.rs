@@ -130,6 +130,7 @@ async fn a_cluster_of_3_7_is_downgraded_under_load_after_a_backup() -> Result<()
     let said = under_load(&managed, &[Kind::Real36], BACKUP).await?.concat();
     let at = |text: &str| said.find(text).with_context(|| format!("{text}: {said}"));
     ensure!(at(backup::CREATED)? < at(update::ENABLE_DOWNGRADE)?, "{said}");
+    ensure!(at(backup::VERIFIED)? < at(update::ENABLE_DOWNGRADE)?, "{said}");
     await_cluster_version(&managed, "3.6")
 }
 
