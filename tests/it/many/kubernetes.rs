@@ -129,8 +129,10 @@ fn soak_the_api_server_follows_external_etcd_through_a_leader_kill_and_restores(
     }
     let certify = format!("{SSH}\n{}", guide("Create the certificates", "sh")?);
     plane.run(&certify)?;
-    let settings = guide("Create the etcd cluster", "toml")?.replace("[cluster]\n", "");
-    hosts.write_spec(&format!("{settings}[backup]\nto = \"data/backups\"\n"))?;
+    let settings = guide("Create the etcd cluster", "toml")?;
+    hosts.write_spec(&format!(
+        "etcd-version = \"3.7\"\n{settings}[backup]\nto = \"data/backups\"\n"
+    ))?;
     hosts.apply()?;
     plane.configure(&guide("Connect the API server", "yaml")?)?;
     let server = plane.start_api_server()?;
