@@ -117,7 +117,8 @@ fn address(text: &str) -> Result<String, String> {
 pub(crate) fn check(file: &Path, screen: &mut Screen) -> Result<Outcome, Failure> {
     let loaded = load(file, screen)?;
     let nodes = loaded.spec.nodes.len();
-    screen.line(&format!("{}: cluster {:?}, {nodes} nodes", file.display(), loaded.spec.name));
+    let noun = if nodes == 1 { "node" } else { "nodes" };
+    screen.line(&format!("{}: cluster {:?}, {nodes} {noun}", file.display(), loaded.spec.name));
     Ok(Outcome::Done)
 }
 

@@ -178,7 +178,7 @@ fn explain(error: &TlsError) -> String {
     match error {
         TlsError::Unreadable { .. } => {
             format!(
-                "{error} (create it with `etcd-manager pki issue` and copy it to this host; see docs/pki.md)"
+                "{error} (copy it to this host, or correct its path in the spec; with the manager's CA, create it with `etcd-manager pki issue`; see docs/pki.md)"
             )
         }
         TlsError::LacksHost { file, host, .. } => {

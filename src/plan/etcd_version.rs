@@ -3,7 +3,7 @@
 //! like a stock binary of that version.
 
 use base::versions::{NodeVersion, Program, Release};
-use spec::{ClusterSpec, NodeSpec};
+use spec::{Binary, ClusterSpec, NodeSpec};
 
 use crate::{
     action::{Action, Note, NoteKind, Plan},
@@ -65,6 +65,26 @@ pub(crate) fn await_cluster_version(
         plan.steps.truncate(first);
         let text = format!("restarts wait until etcd has raised the cluster version to {oldest}");
         plan.notes.push(note(NoteKind::Wait, None, text, ""));
+    }
+}
+
+/// The addition to a restart's reason if the key upgrades the node. The change of the setting does
+/// not show that if the key was unset.
+pub(crate) fn upgrade_remark(assessment: &Assessment<'_>, node: &NodeSpec) -> Option<String> {
+    let spec = assessment.spec;
+    let seen = assessment.seen(&node.name).filter(|seen| changes_setting(spec, seen))?;
+    let (from, to) = (seen.version()?.release, spec.etcd_version?.release());
+    let backup = if spec.backup.is_some() { "" } else { ", without a backup" };
+    (from < to).then(|| format!(" (upgrade from {from} to {to}{backup})"))
+}
+
+/// The addition to the reason for a bootstrap if the bundled `etcd-node` gets its default version.
+pub(crate) fn default_remark(spec: &ClusterSpec) -> &'static str {
+    let is_bundled = spec.nodes.iter().any(|node| node.binary == Binary::InTree);
+    if is_bundled && spec.etcd_version.is_none() {
+        "; without `etcd-version`, it runs as etcd 3.5"
+    } else {
+        ""
     }
 }
 

@@ -103,6 +103,7 @@ fn bootstrap(assessment: &Assessment<'_>, forecast: &mut Forecast, reason: &str)
         return;
     }
     let nodes: Vec<String> = assessment.spec.nodes.iter().map(|node| node.name.clone()).collect();
+    let reason = format!("{reason}{}", crate::etcd_version::default_remark(assessment.spec));
     forecast.step(Action::Bootstrap { nodes: nodes.clone() }, reason);
     forecast.step(Action::AwaitHealthy { nodes }, "each node must answer a linearizable read");
     forecast.step(

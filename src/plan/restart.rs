@@ -8,7 +8,7 @@ use spec::{LaunchChange, NodeSpec};
 use crate::{
     action::{Action, Note, NoteKind, Rule},
     assessment::Assessment,
-    conversion,
+    conversion, etcd_version,
     forecast::Forecast,
     membership,
     observation::NodeObservation,
@@ -29,7 +29,8 @@ pub(crate) fn rolling(assessment: &Assessment<'_>, forecast: &mut Forecast) {
     let soaked = soaked(assessment, &nodes).map(str::to_owned);
     for node in nodes {
         let changes = assessment.changes(&node.name);
-        let reason = changes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        let reason = changes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+            + &etcd_version::upgrade_remark(assessment, node).unwrap_or_default();
         let soak = assessment.spec.update.soak.filter(|_| soaked.as_ref() == Some(&node.name));
         let soak_ms = soak.map(base::millis);
         let step = RestartStep { changes, reason, soak_ms };

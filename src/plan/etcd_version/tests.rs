@@ -115,6 +115,15 @@ fn v2_data_stops_an_upgrade_to_3_6_unless_it_is_waived() {
 }
 
 #[test]
+fn the_plan_names_an_upgrade_and_a_missing_backup() {
+    let mut scene = scene(V3_6, Some(V3_7));
+    let reason = |scene: &Scene| scene.converge().steps[0].reason.clone();
+    assert!(reason(&scene).ends_with("(upgrade from 3.6 to 3.7)"), "{}", reason(&scene));
+    scene.spec.backup = None;
+    assert!(reason(&scene).ends_with("3.7, without a backup)"), "{}", reason(&scene));
+}
+
+#[test]
 fn an_upgrade_is_a_rolling_restart_by_one_minor_version() {
     assert_eq!(planned(&scene(V3_5, Some(V3_6))), ROLLING);
     assert_eq!(planned(&scene(V3_6, Some(V3_7))), ROLLING);
