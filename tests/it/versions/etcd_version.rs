@@ -102,6 +102,21 @@ async fn etcd_node_is_upgraded_to_3_7_and_downgraded_under_writes() -> Result<()
 }
 
 #[test]
+fn soak_a_v2_user_stops_the_upgrade_of_etcd_node_until_it_is_waived() -> Result<()> {
+    let stock = binary(Kind::Real35)?;
+    let managed = started(1, "", &format!("{stock}[defaults.flags]\nenable-v2 = true\n"))?;
+    let rest = "Content-Type: application/json\r\n\r\n{\"user\":\"app\",\"password\":\"x\"}";
+    let created = http::request_with("PUT", &managed.urls()[0], "/v2/auth/users/app", rest)?;
+    assert_eq!(created.code, 201);
+    apply(&managed, "", "", 0)?;
+    await_ours(&managed, "3.5")?;
+    ensure!(apply(&managed, "3.6", "", 5)?.contains("users/app"));
+    apply(&managed, "3.6", "[defaults.flags]\nv2-deprecation = 'write-only-skip-check'\n", 0)?;
+    await_ours(&managed, "3.6")?;
+    apply(&managed, "3.6", "", 0).map(drop)
+}
+
+#[test]
 fn a_stock_binary_of_another_version_is_refused() -> Result<()> {
     let managed = Managed::new(1, &spec("3.7", &binary(Kind::Real36)?))?;
     ensure!(managed.ended(&["apply"], 5)?.contains(Version::V36.number()));
