@@ -146,6 +146,10 @@ fn missed(
     let mut text = match denial {
         Some(denial) if is_embedded || tried.is_empty() => denial,
         Some(denial) => format!("{denial}. No agent answers on {tried}"),
+        None if is_embedded && spec.renewal.is_some() && !has_run_embedded(spec) => format!(
+            "no agent answers on {socket}; run `etcd-manager apply` to start one. For a new \
+             cluster from `init`, add `--ssh root`, or run `etcd-manager join` on the host first"
+        ),
         None if is_embedded || tried.is_empty() => {
             let command = if has_run_embedded(spec) { "start" } else { "apply" };
             format!("no agent answers on {socket}; run `etcd-manager {command}` to start one")

@@ -105,7 +105,8 @@ pub(crate) async fn complete(
     let Some(code) = failures.iter().map(|failure| failure.code).max() else { return Ok(()) };
     let texts: Vec<String> = failures.into_iter().map(|failure| failure.text).collect();
     let last = "The spec was not applied. Afterwards, run this command again.";
-    Err(Failure::new(code, format!("{}\n{last}", texts.join("\n"))))
+    let ssh = if code == NO_AGENT { " `apply --ssh root` can also join the hosts." } else { "" };
+    Err(Failure::new(code, format!("{}\n{last}{ssh}", texts.join("\n"))))
 }
 
 impl<'a> Enroller<'a> {
