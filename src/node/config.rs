@@ -68,6 +68,7 @@ pub struct Config {
 
 /// Optional steps during startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "one independent flag each")]
 pub struct BeforeServing {
     /// `--experimental-initial-corrupt-check`.
     pub initial_corrupt_check: bool,
