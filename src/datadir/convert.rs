@@ -22,4 +22,5 @@ pub use self::{
     directory::{Locked, Owner, Stopped},
     error::ConvertError,
     from_stock::Staged,
+    to_stock::Exported,
 };

@@ -307,7 +307,7 @@ impl Source {
         if let Some(text) = self.log.missing_entries(consistent) {
             return Err(ImageError::Unfit(text)); // R17
         }
-        let StoppedLog { snapshot, replay } = &self.log;
+        let StoppedLog { snapshot, replay, .. } = &self.log;
         if let Some(v2) = snapshot.as_ref().and_then(|snapshot| snapshot.data.as_deref()) {
             machine.restore(v2)?;
         }

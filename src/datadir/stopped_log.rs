@@ -1,6 +1,6 @@
 //! Reads a stopped member's log from the snapshot that a start would use, without modifying it.
 
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 use backend::Backend;
 use base::{ClusterId, MemberId};
@@ -24,6 +24,7 @@ pub(crate) struct StoppedLog {
     /// Has neither a v2 store nor members if the owner ignores its `.snap` files.
     pub(crate) snapshot: Option<Snapshot>,
     pub(crate) replay: Replay,
+    pub(crate) dir: PathBuf,
 }
 
 impl StoppedLog {
@@ -36,7 +37,7 @@ impl StoppedLog {
             newest(disk, layout, &marks)?
         };
         let replay = wal::read_behind(&**disk, &layout.wal, &mark_of(snapshot.as_ref()))?;
-        Ok(Self { snapshot, replay })
+        Ok(Self { snapshot, replay, dir: layout.wal.clone() })
     }
 
     /// The record of the snapshot that the log starts after.

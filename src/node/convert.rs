@@ -6,7 +6,7 @@ use std::{path::PathBuf, sync::Arc};
 use base::{ErrorChain, versions::Release};
 use datadir::{
     Layout,
-    convert::{ConvertError, Locked, Owner},
+    convert::{ConvertError, Exported, Locked, Owner},
     inspect::command::Outcome,
 };
 use disk::{Disk, RealDisk};
@@ -54,6 +54,9 @@ Exit status: 0 success or nothing to do, 1 failure, 2 invalid command line, 3 a 
 4 damaged, 5 not enough disk space, 6 VERSION cannot run in this cluster, 8 the member is fenced,
 9 its member record is unusable, 10 its log is older than its member record.
 ";
+
+/// The warning for a converted member that has content in its v2 store.
+pub(crate) const V2_NOT_SERVED: &str = "this member has API v2 keys or users, which etcd-node does not serve. To read them, run `etcd-node export` and start stock etcd before the cluster version reaches 3.6";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Command {
@@ -116,8 +119,10 @@ fn convert(disk: &Arc<dyn Disk>, arguments: &Arguments) -> Result<String, Failur
         let text = "etcd-node cannot run alongside etcd 3.3. Stop all members of the cluster, then pass --all-members-stopped";
         return Err(ConvertError::Version(text.to_owned()).into());
     }
+    let warning =
+        if staged.has_v2_content() { format!("\nwarning: {V2_NOT_SERVED}") } else { String::new() };
     let archived = staged.commit()?;
-    Ok(format!("converted member {member} for etcd-node; archived {}", archived.display()))
+    Ok(format!("converted member {member} for etcd-node; archived {}{warning}", archived.display()))
 }
 
 fn export(disk: &Arc<dyn Disk>, arguments: &Arguments) -> Result<String, Failure> {
@@ -133,8 +138,13 @@ fn export(disk: &Arc<dyn Disk>, arguments: &Arguments) -> Result<String, Failure
         managed.compare(&stopped.position(), stopped.cluster())?; // R17
     }
     let member = stopped.member();
-    let release = stopped.export(arguments.program)?;
-    Ok(format!("exported member {member} for etcd {release}"))
+    let Exported { release, lacks_v2_content } = stopped.export(arguments.program)?;
+    let warning = if lacks_v2_content {
+        "\nwarning: the member's API v2 keys and users were left out, because etcd 3.6 and later do not support them"
+    } else {
+        ""
+    };
+    Ok(format!("exported member {member} for etcd {release}{warning}"))
 }
 
 impl Failure {
@@ -144,6 +154,7 @@ impl Failure {
             Self::Convert(error) => match error {
                 ConvertError::InUse { .. } => 3,
                 ConvertError::Damaged(_)
+                | ConvertError::ShortLog { .. }
                 | ConvertError::Stale { .. }
                 | ConvertError::Unrepaired { .. } => 4,
                 ConvertError::Space { .. } => 5,

@@ -40,6 +40,11 @@ pub enum ConvertError {
         store.display()
     )]
     Unrepaired { store: PathBuf, fault: String },
+    #[error(
+        "{what}. The log was read from {}: if the member keeps its log elsewhere, set --wal-dir. Otherwise replace the member",
+        path.display()
+    )]
+    ShortLog { what: String, path: PathBuf },
     /// The archived database was copied back, and the log has moved on (R17).
     #[error(
         "{} is stale: it has applied entry {applied}, but the log begins after entry {begins}. Remove that file and start etcd-node, which uses {}. To return to stock etcd, run `etcd-node export`",

@@ -142,6 +142,12 @@ impl Stopped {
 }
 
 impl Staged {
+    /// Whether [`Staged::v2_content`] finds any.
+    #[must_use]
+    pub fn has_v2_content(&self) -> bool {
+        self.v2_content().is_ok_and(|names| !names.is_empty())
+    }
+
     /// The names of the member's API v2 keys, users and roles.
     ///
     /// # Errors

@@ -27,9 +27,7 @@ impl<'a> Loaded<'a> {
     /// Loads the store, and the v2 store of the newest snapshot.
     pub(super) fn open(log: &'a StoppedLog, backend: &Backend) -> Result<Self, ConvertError> {
         let mut machine = log.machine(backend)?;
-        if let Some(text) = log.missing_entries(machine.consistent_index().get()) {
-            return Err(ConvertError::Damaged(text)); // R17
-        }
+        require_complete(log, machine.consistent_index().get())?;
         let Snapshot { data: v2, metadata } = log.snapshot.clone().unwrap_or_default();
         if let Some(v2) = v2 {
             machine.restore(&v2)?;
@@ -96,6 +94,14 @@ impl<'a> Loaded<'a> {
         let term = entry.map_or_else(|| self.log.mark().term, |entry| entry.term);
         let metadata = SnapshotMetadata { conf_state: self.conf_state.clone(), index, term };
         Ok(Snapshot { data: Some(self.machine.v2_snapshot_to_send()?.into()), metadata })
+    }
+}
+
+/// Fails if the log lacks entries that were committed or `applied` (R17).
+pub(super) fn require_complete(log: &StoppedLog, applied: u64) -> Result<(), ConvertError> {
+    match log.missing_entries(applied) {
+        Some(what) => Err(ConvertError::ShortLog { what, path: log.dir.clone() }),
+        None => Ok(()),
     }
 }
 

@@ -5,7 +5,11 @@ use std::{ops::ControlFlow, path::Path, sync::Arc};
 use backend::{Backend, Bucket, InspectError, Inspection, Options, WriteBatch};
 use base::versions::Release;
 
-use super::{ConvertError, Locked, Stopped, directory::Draft, loaded::Loaded};
+use super::{
+    ConvertError, Locked, Stopped,
+    directory::Draft,
+    loaded::{Loaded, require_complete},
+};
 use crate::{
     export,
     import::{CONSISTENT_INDEX, index_of},
@@ -13,13 +17,22 @@ use crate::{
     stock,
 };
 
+/// The result of an export.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Exported {
+    /// The version that the database was written for.
+    pub release: Release,
+    /// Whether keys, users or roles of API v2 were left out, because etcd 3.6 refuses them.
+    pub lacks_v2_content: bool,
+}
+
 impl Stopped {
-    /// Writes the database for stock etcd, hands the directory over and archives the store. Returns
-    /// the version that the database was written for. `program` is the etcd that will run, if known.
+    /// Writes the database for stock etcd, hands the directory over and archives the store.
+    /// `program` is the etcd that will run, if known.
     ///
     /// # Errors
     /// See [`ConvertError`].
-    pub fn export(mut self, program: Option<Release>) -> Result<Release, ConvertError> {
+    pub fn export(mut self, program: Option<Release>) -> Result<Exported, ConvertError> {
         let (disk, layout) = (Arc::clone(&self.dir.disk), self.dir.layout.clone());
         let database = Draft::new(&self.dir, layout.next_guard())?;
         let (inspection, imported) = self.current_store()?;
@@ -36,6 +49,7 @@ impl Stopped {
         loaded.replay(loaded.machine.consistent_index().get(), &mut ReplayedAuth::default())?;
         loaded.save_membership()?;
         let snapshot = loaded.snapshot()?;
+        let lacks_v2_content = loaded.machine.withholds_v2_content();
         drop(loaded);
         let mut batch = WriteBatch::default();
         stock::set_schema(release, &mut batch);
@@ -50,7 +64,7 @@ impl Stopped {
         let _log = self.record_snapshot(&snapshot)?;
         self.dir.rename(&database.path, &layout.guard)?;
         self.dir.archive_store()?;
-        Ok(release)
+        Ok(Exported { release, lacks_v2_content })
     }
 
     /// Verifies the store that a start would use. If the member stopped while it installed a
@@ -62,9 +76,7 @@ impl Stopped {
             Ok(inspection) => {
                 let applied = row(&inspection, store, Bucket::Meta, CONSISTENT_INDEX)?;
                 let applied = index_of(applied.as_deref());
-                if let Some(text) = self.log.missing_entries(applied) {
-                    return Err(ConvertError::Damaged(text)); // R17
-                }
+                require_complete(&self.log, applied)?;
                 if applied >= begins {
                     return Ok((inspection, None));
                 }

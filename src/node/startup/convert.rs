@@ -11,7 +11,7 @@ use peer::fetch::Fetcher;
 use state::Member;
 
 use super::{StartupError, Surroundings, restart::check_membership, v2_data};
-use crate::{config::Config, managed::Managed};
+use crate::{config::Config, convert::V2_NOT_SERVED, managed::Managed};
 
 /// Time limit for fetching a version from one peer URL.
 const VERSION_LIMIT: Duration = Duration::from_secs(3);
@@ -48,6 +48,9 @@ pub(super) async fn convert(
     // A forced cluster has no other members.
     if !config.cluster.is_forced {
         require_stopped(&around.fetcher, &staged.must_be_stopped()).await.map_err(failed)?;
+    }
+    if staged.has_v2_content() {
+        tracing::warn!("{V2_NOT_SERVED}");
     }
     let archived = blocking(move || staged.commit()).await.map_err(failed)?;
     tracing::info!(

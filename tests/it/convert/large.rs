@@ -52,14 +52,13 @@ async fn soak_a_million_keys_are_converted_within_the_aim() -> Result<()> {
     let took = began.elapsed();
     ensure!(process.wait(TIME_MAX)?.success(), "{}", process.log_tail());
 
-    let began = Instant::now();
-    exits(0, &offline(node, "export", &[])?);
     note(&format!(
-        "{KEYS} keys, {megabytes} MB, debug assertions {}: converted in {took:.1?} ({cpu:.1?} of CPU time) and {} MiB, exported in {:.1?}",
+        "{KEYS} keys, {megabytes} MB, debug assertions {}: converted in {took:.1?} ({cpu:.1?} of CPU time) and {} MiB",
         cfg!(debug_assertions),
-        peak_kib / 1024,
-        began.elapsed()
+        peak_kib / 1024
     ));
+
+    exits(0, &offline(node, "export", &[])?);
     start_as(&mut cluster, 0, Kind::Real35).await?;
     let mut api = Api::with_timeout(&cluster.nodes[0].url(), Duration::from_secs(120))?;
     assert_eq!(api.hash_kv(0).await?, hash);
