@@ -72,7 +72,7 @@ fn reason_to_cancel(assessment: &Assessment<'_>, to: Release, oldest: Release) -
     if nodes(assessment).filter_map(NodeObservation::wanted_release).any(|wanted| wanted != to) {
         return Some(format!("a downgrade to {to} is enabled, but the spec does not ask for {to}"));
     }
-    let why = "etcd admits no new member while a downgrade is enabled";
+    let why = "stock etcd admits no new member while a downgrade is enabled";
     (oldest <= to && changes_members(assessment)).then(|| why.to_owned())
 }
 
@@ -139,7 +139,9 @@ fn refusal(assessment: &Assessment<'_>, from: Release, to: Release) -> Option<No
         return Some(note(NoteKind::Refused, None, text, &remedy));
     }
     if changes_members(assessment) || !membership::unknown_members(assessment).is_empty() {
-        let remedy = format!("make the members match the spec on {from} first, then downgrade");
+        let remedy = format!(
+            "make the members match the spec on {from} first: set `binary` or `etcd-version` back and apply, then downgrade"
+        );
         return refused(None, "the members differ from the spec", &remedy);
     }
     let stays = |node: &&NodeObservation| node.wanted_release().is_some_and(|it| it != to);

@@ -50,7 +50,8 @@ impl Step<'_> {
             // Only these members are known to implement the call.
             observation.nodes.retain(|node| node.downgrade_target().is_some());
             let Some(waiting) = observation.nodes.first() else {
-                return Ok("no downgrade is enabled".to_owned());
+                let result = if is_cancelled { "cancelled" } else { "it had already ended" };
+                return Ok(result.to_owned());
             };
             let mut reason = format!("{} still reports the downgrade", waiting.name);
             if !is_cancelled {
