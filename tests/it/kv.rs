@@ -5,12 +5,9 @@ mod calls;
 mod concurrency;
 mod texts;
 
-use std::{cell::RefCell, collections::BTreeSet};
-
 use anyhow::Result;
 use proptest::{prelude::*, test_runner::Config};
 use tokio::runtime::Runtime;
-use wire::etcdserverpb::RangeRequest;
 
 use crate::harness::{api::Api, cluster::Cluster, oracle::Kind, reference, soak};
 use calls::{Answer, Call};
@@ -20,8 +17,6 @@ struct Pair {
     runtime: Runtime,
     ours: Cluster,
     real: Cluster,
-    /// The revisions at which a transaction may have deleted a key and put it again.
-    recreated: RefCell<BTreeSet<i64>>,
 }
 
 fn pair(other: Kind) -> Result<Pair> {
@@ -34,7 +29,7 @@ fn pair(other: Kind) -> Result<Pair> {
             Cluster::start(other, 1, &flags).await?,
         ))
     })?;
-    Ok(Pair { runtime, ours, real, recreated: RefCell::default() })
+    Ok(Pair { runtime, ours, real })
 }
 
 impl Pair {
@@ -50,12 +45,6 @@ impl Pair {
             }
             let start = revision;
             for (at, call) in sequence.iter().enumerate() {
-                // etcd would lose the recreated key (docs/compatibility.md).
-                if let Call::Compact { behind } = call
-                    && self.recreated.borrow().contains(&(revision - behind))
-                {
-                    continue;
-                }
                 let expected = calls::run(&mut real, call, revision).await;
                 let answer = calls::run(&mut ours, call, revision).await;
                 if answer != expected {
@@ -66,9 +55,6 @@ impl Pair {
                 if let Answer::Ok { revision: now, .. } = expected
                     && now > 0
                 {
-                    if now > revision && matches!(call, Call::Txn(txn) if calls::may_recreate(txn)) {
-                        self.recreated.borrow_mut().insert(now);
-                    }
                     revision = now;
                 }
             }
@@ -81,11 +67,6 @@ impl Pair {
                 if matches!(expected, Answer::Ok { .. }) && at <= compacted {
                     continue;
                 }
-                // etcd overlooks a key that was recreated at this revision (docs/compatibility.md).
-                let is_recreated = self.recreated.borrow().contains(&at);
-                if is_recreated && has_only_keys_of(&mut real, at).await {
-                    continue;
-                }
                 let answer = calls::hash(&mut ours, at).await;
                 if answer != expected {
                     return Err(format!("HashKV({at}): ours {answer:?}, real {expected:?}"));
@@ -94,13 +75,6 @@ impl Pair {
             Ok(())
         })
     }
-}
-
-/// Whether every key that exists at a revision was created by it.
-async fn has_only_keys_of(api: &mut Api, revision: i64) -> bool {
-    let (key, range_end) = ("\0".into(), "\0".into());
-    let all = api.kv.range(RangeRequest { key, range_end, revision, ..Default::default() }).await;
-    all.is_ok_and(|all| all.get_ref().kvs.iter().all(|it| it.create_revision == revision))
 }
 
 async fn current(api: &mut Api) -> Result<i64, String> {
