@@ -41,7 +41,8 @@ pub use self::{
 };
 use self::{compact::Compaction, index::Index, tally::Tally};
 pub(crate) use self::{
-    compact::FINISHED_COMPACTION, load::stored_revision, revision::Rev, write::SCHEDULED_COMPACTION,
+    compact::FINISHED_COMPACTION, load::stored_revision, revision::Rev, txn::CheckOrder,
+    write::SCHEDULED_COMPACTION,
 };
 use crate::error::{ApiError, StateError};
 

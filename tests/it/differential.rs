@@ -18,6 +18,7 @@ use crate::harness::{
 const SAMPLE: &[&str] = &[
     "gateway::responses_match_stock_etcd",
     "gateway::users::permission_checks_match_stock_etcd",
+    "kv::rare_transactions_match_stock_etcd",
     "maintenance::calls::learner_responses_match_stock_etcd",
 ];
 

@@ -5,9 +5,15 @@ mod calls;
 mod concurrency;
 mod texts;
 
+use std::{cell::RefCell, collections::BTreeSet};
+
 use anyhow::Result;
 use proptest::{prelude::*, test_runner::Config};
 use tokio::runtime::Runtime;
+use wire::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    request_op::Request,
+};
 
 use crate::harness::{api::Api, cluster::Cluster, oracle::Kind, reference, soak};
 use calls::{Answer, Call};
@@ -17,6 +23,8 @@ struct Pair {
     runtime: Runtime,
     ours: Cluster,
     real: Cluster,
+    /// The revisions at which a transaction may have deleted a key and put it again.
+    recreated: RefCell<BTreeSet<i64>>,
 }
 
 fn pair(other: Kind) -> Result<Pair> {
@@ -29,10 +37,22 @@ fn pair(other: Kind) -> Result<Pair> {
             Cluster::start(other, 1, &flags).await?,
         ))
     })?;
-    Ok(Pair { runtime, ours, real })
+    Ok(Pair { runtime, ours, real, recreated: RefCell::default() })
 }
 
 impl Pair {
+    /// Moves a compaction back from a revision that recreated a key, which stock etcd would lose.
+    /// `only_stock_etcd_loses_a_key_recreated_at_the_compacted_revision` covers that case.
+    fn survivable(&self, call: &Call, revision: i64) -> Call {
+        let mut call = call.clone();
+        while let Call::Compact { behind } = &mut call
+            && self.recreated.borrow().contains(&(revision - *behind))
+        {
+            *behind += 1;
+        }
+        call
+    }
+
     /// Runs the calls on both servers, and returns the first difference as an error.
     fn compare(&self, sequence: &[Call]) -> Result<(), String> {
         self.runtime.block_on(async {
@@ -45,6 +65,7 @@ impl Pair {
             }
             let start = revision;
             for (at, call) in sequence.iter().enumerate() {
+                let call = &self.survivable(call, revision);
                 let expected = calls::run(&mut real, call, revision).await;
                 let answer = calls::run(&mut ours, call, revision).await;
                 if answer != expected {
@@ -55,6 +76,9 @@ impl Pair {
                 if let Answer::Ok { revision: now, .. } = expected
                     && now > 0
                 {
+                    if now > revision && matches!(call, Call::Txn(txn) if calls::may_recreate(txn)) {
+                        self.recreated.borrow_mut().insert(now);
+                    }
                     revision = now;
                 }
             }
@@ -94,4 +118,48 @@ fn every_kv_answer_matches_stock_etcd() {
     if let Err(error) = outcome {
         panic!("{error}");
     }
+}
+
+fn put_request() -> PutRequest {
+    PutRequest { key: "a".into(), value: "1".into(), ..Default::default() }
+}
+
+fn txn(ops: [Request; 2]) -> Call {
+    let success = ops.map(|request| RequestOp { request: Some(request) }).to_vec();
+    Call::Txn(TxnRequest { success, ..Default::default() })
+}
+
+/// Deletes all keys and puts one again.
+fn recreate() -> Call {
+    let all = DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), prev_kv: false };
+    txn([Request::RequestDeleteRange(all), Request::RequestPut(put_request())])
+}
+
+#[test]
+fn rare_transactions_match_stock_etcd() -> Result<()> {
+    let future = RangeRequest { key: "a".into(), revision: -1, ..Default::default() };
+    let no_lease = PutRequest { lease: 77, ..put_request() };
+    let calls = [
+        Call::Put(put_request()),
+        txn([Request::RequestRange(future), Request::RequestPut(no_lease)]),
+        Call::Compact { behind: 0 },
+        recreate(),
+    ];
+    pair(reference::kind())?.compare(&calls).map_err(anyhow::Error::msg)
+}
+
+#[test]
+fn only_stock_etcd_loses_a_key_recreated_at_the_compacted_revision() -> Result<()> {
+    let pair = pair(reference::kind())?;
+    pair.compare(&[Call::Put(put_request()), recreate()]).map_err(anyhow::Error::msg)?;
+    let survives = async |cluster: &Cluster| {
+        let mut api = cluster.nodes[0].api()?;
+        let revision = current(&mut api).await.map_err(anyhow::Error::msg)?;
+        api.kv.compact(CompactionRequest { revision, physical: true }).await?;
+        // Stock etcd exits when it misses the row.
+        anyhow::Ok(api.get("a").await.is_ok_and(|answer| answer.kvs.len() == 1))
+    };
+    assert!(pair.runtime.block_on(survives(&pair.ours))?);
+    assert!(!pair.runtime.block_on(survives(&pair.real))?);
+    Ok(())
 }

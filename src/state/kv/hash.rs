@@ -9,7 +9,7 @@ use std::{
 use backend::{Bucket, View};
 use base::Revision;
 
-use super::{Kv, Store, revision::Rev};
+use super::{Kv, Store, history::History, revision::Rev};
 use crate::error::{ApiError, StateError};
 
 /// Meta rows that `Hash` skips, because they differ even between consistent members.
@@ -107,24 +107,25 @@ impl Store {
     /// compaction at `revision` would keep.
     ///
     /// If that compaction would keep nothing, etcd hashes every row that it finds. Once its last
-    /// compaction has finished, these are the rows that it kept.
+    /// compaction has finished, these are the rows that it kept. etcd overlooks a key that was
+    /// recreated at `revision` when it decides this.
     fn kept(&self, revision: i64, compact_revision: i64) -> Vec<Rev> {
         let mut any = false;
         let mut kept = Vec::new();
-        self.each_kept(revision, &mut |rev| {
-            any = true;
+        self.each_kept(revision, &mut |rev, history| {
+            any = any || !history.is_recreated(revision);
             if rev.main <= compact_revision {
                 kept.push(rev);
             }
         });
         if !any {
-            self.each_kept(compact_revision, &mut |rev| kept.push(rev));
+            self.each_kept(compact_revision, &mut |rev, _| kept.push(rev));
         }
         kept.sort_unstable();
         kept
     }
 
-    fn each_kept(&self, at: i64, visit: &mut dyn FnMut(Rev)) {
+    fn each_kept(&self, at: i64, visit: &mut dyn FnMut(Rev, &History)) {
         let mut after: Option<Box<[u8]>> = None;
         loop {
             after = self.index.read().kept(at, after.as_deref(), WALK_STEPS, visit);

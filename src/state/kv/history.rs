@@ -149,6 +149,13 @@ impl History {
         self.rev(generation, position)
     }
 
+    /// Whether the transaction at `at` deleted the key and put it again.
+    pub(crate) fn is_recreated(&self, at: i64) -> bool {
+        let Self::Many(generations) = self else { return false };
+        let is_at = |rev: Option<&Rev>| rev.is_some_and(|rev| rev.main == at);
+        generations.windows(2).any(|pair| is_at(pair[0].revs.last()) && is_at(pair[1].revs.first()))
+    }
+
     /// Returns the first generation that does not end before `at`, and the position of its last
     /// revision up to `at`.
     fn survivor(&self, at: i64) -> (usize, Option<usize>) {

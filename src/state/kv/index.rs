@@ -266,12 +266,12 @@ impl Index {
         at: i64,
         after: Option<&[u8]>,
         steps: usize,
-        visit: &mut dyn FnMut(Rev),
+        visit: &mut dyn FnMut(Rev, &History),
     ) -> Option<Box<[u8]>> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         for (passed, entry) in (1..).zip(self.between((from, Bound::Unbounded))) {
             if let Some(rev) = entry.history.kept(at) {
-                visit(rev);
+                visit(rev, &entry.history);
             }
             if passed == steps {
                 return Some(entry.key.clone());

@@ -305,7 +305,10 @@ impl Model {
         }
         let revision = if revision <= 0 { self.revision } else { revision };
         let mut keep = self.live_at(revision);
-        if keep.is_empty() {
+        let deleted = self.changes.iter().filter(|it| it.main == revision && it.after.is_none());
+        let deleted: BTreeSet<&Bytes> = deleted.map(|change| &change.key).collect();
+        let mut live = self.changes.iter().filter(|it| keep.contains(&(it.main, it.sub)));
+        if live.all(|change| deleted.contains(&change.key)) {
             keep = self.live_at(self.compacted);
         }
         let mut bytes = b"key".to_vec();

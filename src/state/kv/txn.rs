@@ -14,6 +14,15 @@ use crate::{error::ApiError, lease::Lessor};
 #[derive(Debug)]
 pub(crate) struct Path(Vec<bool>);
 
+/// Which error a transaction reports if several of its operations are invalid.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum CheckOrder {
+    /// That of any put before that of any range, as up to etcd 3.5.
+    PutsFirst,
+    /// That of the first operation, as from etcd 3.6 on.
+    AsWritten,
+}
+
 /// A cursor over a [`Path`].
 #[derive(Debug)]
 pub(crate) struct Steps<'p>(std::slice::Iter<'p, bool>);
@@ -53,16 +62,24 @@ impl View<'_> {
         Ok(())
     }
 
-    /// Finds any error before the first write. As in etcd, all puts on the path are checked before
-    /// all ranges.
+    /// Finds any error before the first write.
     pub(crate) fn check(
         &self,
         request: &TxnRequest,
         path: &Path,
         lessor: &Lessor,
+        order: CheckOrder,
     ) -> Result<(), ApiError> {
-        each(request, &mut path.steps(), &mut |op| self.check_put(op, lessor))?;
-        self.check_ranges(request, path)
+        match order {
+            CheckOrder::PutsFirst => {
+                each(request, &mut path.steps(), &mut |op| self.check_put(op, lessor))?;
+                self.check_ranges(request, path)
+            }
+            CheckOrder::AsWritten => each(request, &mut path.steps(), &mut |op| {
+                self.check_put(op, lessor)?;
+                self.check_range(op)
+            }),
+        }
     }
 
     fn check_ranges(&self, request: &TxnRequest, path: &Path) -> Result<(), ApiError> {

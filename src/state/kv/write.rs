@@ -21,7 +21,7 @@ use super::{
     index::Span,
     record,
     revision::Rev,
-    txn::{Path, Steps},
+    txn::{CheckOrder, Path, Steps},
 };
 use crate::{
     error::{ApiError, StateError},
@@ -154,13 +154,14 @@ impl Writer {
         &mut self,
         request: &TxnRequest,
         lessor: &Lessor,
+        order: CheckOrder,
         wanted: bool,
     ) -> Result<Result<TxnResponse, ApiError>, StateError> {
         let path = match refusal(self.view().path(request))? {
             Ok(path) => path,
             Err(error) => return Ok(Err(error)),
         };
-        if let Err(error) = self.view().check(request, &path, lessor) {
+        if let Err(error) = self.view().check(request, &path, lessor, order) {
             return Ok(Err(error));
         }
         let mut transaction = Transaction::begin(self, lessor, wanted);

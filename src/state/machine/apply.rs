@@ -13,6 +13,7 @@ use super::{Applied, Interest, Machine, Response};
 use crate::{
     entry::{self, Command},
     error::{ApiError, StateError},
+    kv::CheckOrder,
     lease::{LeaseChange, LeaseOptions},
     membership::{Attributes, Changer, check_version},
     quota, v2,
@@ -177,7 +178,12 @@ impl Machine {
             }));
         }
         if let Some(txn) = &request.txn {
-            let answer = self.writer.txn(txn, &self.lessor, wanted)?;
+            let order = if self.roster.is_at_least(Release::V3_6) {
+                CheckOrder::AsWritten
+            } else {
+                CheckOrder::PutsFirst
+            };
+            let answer = self.writer.txn(txn, &self.lessor, order, wanted)?;
             return Ok(answer.map(|mut response| {
                 self.kv.tally.txn(&response);
                 self.kv.tally.put_bytes(self.writer.take_put_bytes());

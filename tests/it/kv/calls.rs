@@ -159,6 +159,19 @@ fn deletes(txn: &TxnRequest) -> bool {
     })
 }
 
+/// Whether the transaction may delete a key and put it again. etcd refuses that unless the deletion
+/// has no upper bound.
+pub(super) fn may_recreate(txn: &TxnRequest) -> bool {
+    fn any(txn: &TxnRequest, matches: fn(&Request) -> bool) -> bool {
+        all_ops(txn).any(|request| match request {
+            Request::RequestTxn(inner) => any(inner, matches),
+            other => matches(other),
+        })
+    }
+    any(txn, |it| matches!(it, Request::RequestDeleteRange(it) if *it.range_end == [0]))
+        && any(txn, |it| matches!(it, Request::RequestPut(_)))
+}
+
 /// Clears `ignore_value` and `ignore_lease`. Stock etcd panics if they refer to a key deleted
 /// earlier in the same transaction (docs/compatibility.md).
 fn keep_nothing(txn: &mut TxnRequest) {
