@@ -23,6 +23,7 @@ use tokio::{
 use crate::{
     backups::delta_state::DeltaState,
     group::{AgentGroup, clocks::Clocks},
+    history::History,
 };
 
 /// How long the reconcile loop may overrun its own deadline before it counts as stuck.
@@ -46,6 +47,8 @@ pub(crate) struct Cluster {
     pub(crate) backups: Backups,
     pub(crate) space: Space,
     pub(crate) comparison: Comparisons,
+    /// Recent samples of this host's nodes.
+    pub(crate) history: Mutex<History>,
     /// Why this host's certificates or revocation list are not kept up to date.
     pub(crate) renewal_warnings: Mutex<Vec<String>>,
     /// Why an issuer or a revocation has not been recorded in the control log.
@@ -78,6 +81,7 @@ impl Cluster {
             backups: Backups { variables, ..Backups::default() },
             space: Space::default(),
             comparison: Comparisons::default(),
+            history: Mutex::default(),
             renewal_warnings: Mutex::default(),
             revocation_warning: Mutex::default(),
         })

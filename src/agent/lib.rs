@@ -26,6 +26,7 @@ mod error;
 mod execute;
 mod group;
 mod group_membership;
+pub mod history;
 mod hosts;
 mod init;
 mod maintenance;

@@ -50,7 +50,9 @@ pub use observe::report::{
 };
 pub use observe::{Look, member_in_data_dir, observe_host, observe_left_behind};
 pub use probe::Probe;
-pub use probe::measures::{SLOW_FSYNC, auth_revision_metric, cluster_release};
+pub use probe::measures::{
+    Counters, SLOW_FSYNC, auth_revision_metric, cluster_release, read_counters,
+};
 pub use recovery::error::RecoveryError;
 pub use start_error::StartError;
 pub use storage::scratch::clear_member;

@@ -27,7 +27,7 @@ use crate::{
     backups,
     group::connection::{self, Target},
     group_membership::{calls::Caller, current, succession},
-    maintenance::archives,
+    maintenance::{archives, sampling},
     progress::{self, ProgressStream, forwarded, precondition},
     reconcile::requests::plan_draft,
     recovery,
@@ -215,6 +215,16 @@ impl Agent for Service {
         let newer: Vec<_> = state.events.iter().filter(|event| event.number > after).collect();
         let json = serde_json::to_string(&newer).map_err(|e| Status::internal(e.to_string()))?;
         Ok(Response::new(EventsResponse { json }))
+    }
+
+    async fn history(
+        &self,
+        request: Request<wire::agentpb::HistoryRequest>,
+    ) -> Result<Response<wire::agentpb::HistoryResponse>, Status> {
+        let origin = Origin::of(&request);
+        sampling::answer(&self.router.cluster, request.into_inner(), origin)
+            .await
+            .map(Response::new)
     }
 
     async fn evidence(

@@ -25,13 +25,14 @@ use crate::{
 };
 
 /// The read-only calls of the operator service. All others need the operator role.
-const READ_ONLY: [&str; 11] = [
+const READ_ONLY: [&str; 12] = [
     "Hello",
     "Plan",
     "Spec",
     "Status",
     "ReadLogs",
     "Events",
+    "History",
     "Archives",
     "Evidence",
     "Majority",
@@ -342,6 +343,7 @@ mod tests {
             ("/agentpb.Agent/Plan", Role::Reader),
             ("/agentpb.Agent/Spec", Role::Reader),
             ("/agentpb.Agent/Events", Role::Reader),
+            ("/agentpb.Agent/History", Role::Reader),
             ("/agentpb.Agent/Archives", Role::Reader),
             ("/agentpb.Agent/PurgeArchive", Role::Operator),
             ("/agentpb.Agent/Evidence", Role::Reader),

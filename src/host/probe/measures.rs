@@ -47,6 +47,50 @@ struct Total {
     count: f64,
 }
 
+/// One scrape of a node's load. A field is `None` if the node does not export its metric.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Counters {
+    /// Calls to the KV service since the node started.
+    pub requests: Option<f64>,
+    pub db_bytes: Option<u64>,
+    pub quota_bytes: Option<u64>,
+    /// The commit index.
+    pub committed: Option<u64>,
+    /// The applied index.
+    pub applied: Option<u64>,
+    syncs: Option<Total>,
+}
+
+impl Counters {
+    /// Parses a page in Prometheus's text format.
+    pub fn parse(page: &str) -> Self {
+        let calls = page.lines().filter(|line| {
+            line.starts_with("grpc_server_started_total{")
+                && line.contains("grpc_service=\"etcdserverpb.KV\"")
+        });
+        let calls = calls.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+        Self {
+            requests: calls.reduce(|sum, count| sum + count),
+            db_bytes: whole(page, "etcd_mvcc_db_total_size_in_bytes "),
+            quota_bytes: whole(page, "etcd_server_quota_backend_bytes "),
+            committed: whole(page, "etcd_server_proposals_committed_total "),
+            applied: whole(page, "etcd_server_proposals_applied_total "),
+            syncs: total_of(page),
+        }
+    }
+
+    /// The mean duration of the WAL syncs since `earlier`; `None` if there were none.
+    pub fn fsync_since(&self, earlier: &Self) -> Option<Duration> {
+        mean_since(earlier.syncs, self.syncs)
+    }
+}
+
+/// Scrapes a node of this host once. `None` if it does not answer in time.
+pub async fn read_counters(launch: &Launch) -> Option<Counters> {
+    let page = tokio::time::timeout(ANSWER_MAX, page(launch)).await.ok()?.ok()?;
+    Some(Counters::parse(&page)).filter(|counters| *counters != Counters::default())
+}
+
 /// Spawns the task that scrapes the node periodically and after each start. It exits when all
 /// receivers are dropped.
 pub(crate) fn begin(mut node: watch::Receiver<NodeState>) -> watch::Receiver<Measures> {

@@ -1,0 +1,104 @@
+//! Samples the load of this host's nodes, and answers the `History` call with the samples of all hosts.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures::future::join_all;
+use host::Counters;
+use tokio::time::Instant;
+use tonic::{Code, Status};
+use wire::agentpb::{HistoryRequest, HistoryResponse, SilentHost};
+
+use crate::{
+    cluster::Cluster,
+    group::{
+        AgentGroup,
+        connection::{self, Target},
+    },
+    history::{History, INTERVAL_MS, Sample},
+    progress::forwarded,
+    requests::Origin,
+};
+
+/// The timeout for the samples of another host.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+
+/// One scrape of a node's metrics.
+struct Scrape {
+    /// Identifies the process, whose counters start at zero.
+    run: u64,
+    at: Instant,
+    counters: Counters,
+}
+
+/// Takes a sample of each running node at every multiple of the interval.
+pub(crate) async fn run(cluster: Arc<Cluster>) {
+    let mut previous: BTreeMap<String, Scrape> = BTreeMap::new();
+    loop {
+        let pause_ms = INTERVAL_MS - cluster.now_ms() % INTERVAL_MS;
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        let at_ms = (cluster.now_ms() + INTERVAL_MS / 2) / INTERVAL_MS * INTERVAL_MS;
+        let scrapes = cluster.host.nodes().into_iter().map(|(name, node)| async move {
+            let run = node.state.borrow().phase.running().cloned()?;
+            let counters = host::read_counters(&run.launch).await?;
+            Some((name, Scrape { run: run.run, at: Instant::now(), counters }))
+        });
+        let scrapes: BTreeMap<_, _> = join_all(scrapes).await.into_iter().flatten().collect();
+        let samples = scrapes.iter().map(|(name, scrape)| {
+            let before = previous.get(name).filter(|before| before.run == scrape.run);
+            let before = before.map(|before| (before.counters, scrape.at - before.at));
+            (name.clone(), vec![Sample::new(at_ms, &scrape.counters, before)])
+        });
+        let newest = History { nodes: samples.collect(), ..History::default() };
+        previous = scrapes;
+        let mut history = cluster.history.lock();
+        history.merge(newest);
+        history.trim(at_ms);
+    }
+}
+
+/// Returns the samples of all hosts, or only the local ones for a forwarded request.
+///
+/// # Errors
+/// `Internal` if the samples cannot be encoded. Hosts that fail are listed in the response.
+pub(crate) async fn answer(
+    cluster: &Cluster,
+    request: HistoryRequest,
+    origin: Origin,
+) -> Result<HistoryResponse, Status> {
+    let first_ms = cluster.now_ms().saturating_sub(request.window_ms);
+    let mut history = cluster.history.lock().since(first_ms);
+    let mut silent = Vec::new();
+    if let Some(group) = cluster.group.as_ref().filter(|_| origin == Origin::Operator) {
+        let state = cluster.control.state();
+        let others = state.group.agents.values().filter(|agent| agent.host != group.file.host);
+        let asked = others.map(|agent| async move {
+            (agent.host.clone(), ask(group, Target::of_record(agent), request).await)
+        });
+        for (host, answer) in join_all(asked).await {
+            match answer {
+                Ok(theirs) => history.merge(theirs),
+                Err(reason) => silent.push(SilentHost { host, reason }),
+            }
+        }
+    }
+    history.compute_lag();
+    let json = serde_json::to_string(&history).map_err(|e| Status::internal(e.to_string()))?;
+    Ok(HistoryResponse { json, silent })
+}
+
+async fn ask(
+    group: &AgentGroup,
+    target: Target<'_>,
+    request: HistoryRequest,
+) -> Result<History, String> {
+    let mut agent = group.peers.agent(target).map_err(|error| error.to_string())?;
+    match tokio::time::timeout(ANSWER_MAX, agent.history(forwarded(request))).await {
+        Ok(Ok(answer)) => serde_json::from_str(&answer.into_inner().json)
+            .map_err(|error| format!("cannot parse its response: {error}")),
+        Ok(Err(status)) if status.code() == Code::Unimplemented => {
+            Err("its agent runs an older build that keeps no history".to_owned())
+        }
+        Ok(Err(status)) => Err(connection::reason(&status)),
+        Err(_) => Err(format!("no response within {} s", ANSWER_MAX.as_secs())),
+    }
+}
