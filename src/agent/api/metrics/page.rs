@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use base::metrics::Page;
@@ -14,10 +14,12 @@ use host::{
     archives::{self, Sizes},
 };
 use parking_lot::Mutex;
+use spec::BackupSpec;
 
 use crate::{
+    backups::delta_state::Gap,
     cluster::Cluster,
-    status::{StatusReport, gather::gather},
+    status::{StatusReport, gather::gather, problems::certificate_warnings},
 };
 
 /// The node states listed in docs/status-json.md.
@@ -42,6 +44,7 @@ pub(crate) async fn render(cluster: &Arc<Cluster>, sizes: &Arc<Mutex<Sizes>>) ->
     agents(&mut page, cluster, &state);
     let now = cluster.host.settings.clock.wall();
     nodes(&mut page, &report, now);
+    node_states(&mut page, &report);
     databases(&mut page, &report);
     comparison(&mut page, &report);
     agent_certificates(&mut page, &report, now);
@@ -50,6 +53,10 @@ pub(crate) async fn render(cluster: &Arc<Cluster>, sizes: &Arc<Mutex<Sizes>>) ->
     backups(&mut page, &report, &state);
     events(&mut page, &state);
     if let Ok(Some(spec)) = cluster.spec() {
+        if let Some((wanted, backup)) = spec.backup.as_ref().zip(report.backup.as_ref()) {
+            backup_schedule(&mut page, wanted, backup.at_ms);
+            gap(&mut page, cluster.backups.deltas.lock().gap.as_ref(), base::unix_ms(now));
+        }
         // Walking a large directory must not block the other tasks of this thread.
         let sizes = sizes.clone();
         let count = move || sizes.lock().total(&archives::folders(&spec));
@@ -82,11 +89,6 @@ fn agents(page: &mut Page, cluster: &Cluster, state: &ControlState) {
 }
 
 fn nodes(page: &mut Page, report: &StatusReport, now: SystemTime) {
-    page.head("nodes", "gauge", "Nodes by state.");
-    for word in STATES {
-        let count = report.members.iter().filter(|member| member.state == word).count();
-        page.sample("nodes", &[("state", word)], count);
-    }
     page.head(
         "node_healthy",
         "gauge",
@@ -101,7 +103,8 @@ fn nodes(page: &mut Page, report: &StatusReport, now: SystemTime) {
         "counter",
         "Restarts after unexpected exits since the node's last planned start.",
     );
-    for member in &report.members {
+    // A 0 for an unreachable host would look like a counter reset, and its return like new restarts.
+    for member in report.members.iter().filter(|member| member.state != "unknown") {
         page.sample("node_restarts_total", &[("node", &member.name)], member.restarts);
     }
     page.head(
@@ -126,6 +129,23 @@ fn nodes(page: &mut Page, report: &StatusReport, now: SystemTime) {
         "Number of warnings shown by `etcd-manager status`.",
         crate::status::table::all_warnings(report).len(),
     );
+    page.gauge(
+        "certificate_warnings",
+        "Number of those warnings that are about the certificate of a node or an agent.",
+        certificate_warnings(report).len(),
+    );
+}
+
+fn node_states(page: &mut Page, report: &StatusReport) {
+    page.head("nodes", "gauge", "Nodes by state.");
+    for word in STATES {
+        let count = report.members.iter().filter(|member| member.state == word).count();
+        page.sample("nodes", &[("state", word)], count);
+    }
+    page.head("node_state", "gauge", "Always 1; gives the node's state.");
+    for member in &report.members {
+        page.sample("node_state", &[("node", &member.name), ("state", &member.state)], 1_u8);
+    }
 }
 
 fn comparison(page: &mut Page, report: &StatusReport) {
@@ -183,6 +203,12 @@ fn databases(page: &mut Page, report: &StatusReport) {
         "Estimated time until the space quota is full, at the last day's growth rate.",
     );
     each(page, "node_quota_full_seconds", |it| it.quota_full_s);
+    page.head("node_quota_exceeded", "gauge", "Whether the node reports the NOSPACE alarm.");
+    each(page, "node_quota_exceeded", |it| {
+        it.db_bytes.map(|_| u64::from(host::tells_full_quota(&it.errors)))
+    });
+    page.head("node_disk_free_bytes", "gauge", "Free space on the node's data disk.");
+    each(page, "node_disk_free_bytes", |it| it.disk_free_bytes);
 }
 
 fn agent_certificates(page: &mut Page, report: &StatusReport, now: SystemTime) {
@@ -239,7 +265,7 @@ fn duration(state: &ControlState) -> Option<f64> {
     let mut newest = state.events.iter().rev();
     let ended = newest.find(|event| event.kind == "settled")?;
     let begun = newest.find(|event| event.kind == "request")?;
-    let took = std::time::Duration::from_millis(ended.at_ms.saturating_sub(begun.at_ms));
+    let took = Duration::from_millis(ended.at_ms.saturating_sub(begun.at_ms));
     Some(took.as_secs_f64())
 }
 
@@ -306,6 +332,32 @@ fn backups(page: &mut Page, report: &StatusReport, state: &ControlState) {
             u8::from(store.failure.is_some()),
         );
     }
+}
+
+/// Lets alert rules follow the spec instead of assuming its defaults.
+fn backup_schedule(page: &mut Page, wanted: &BackupSpec, last_ms: Option<u64>) {
+    let due = last_ms.map(|at_ms| wanted.next_after(UNIX_EPOCH + Duration::from_millis(at_ms)));
+    page.gauge(
+        "backup_due_timestamp_seconds",
+        "Unix time at which the next backup is due; 0 before the first.",
+        due.map_or(0, base::unix_ms) / 1000,
+    );
+    if let Some(every) = wanted.deltas {
+        page.gauge(
+            "backup_delta_interval_seconds",
+            "Interval at which deltas are stored.",
+            every.as_secs_f64(),
+        );
+    }
+}
+
+/// A backup closes a gap within seconds, so a gauge for an open gap would rarely be scraped.
+fn gap(page: &mut Page, gap: Option<&Gap>, now_ms: u64) {
+    page.gauge(
+        "backup_gap_timestamp_seconds",
+        "Unix time at which this host's deltas last had an open gap; 0 if there is none.",
+        gap.map_or(0, |gap| gap.closed.map_or(now_ms, |closed| closed.at_ms)) / 1000,
+    );
 }
 
 fn events(page: &mut Page, state: &ControlState) {
