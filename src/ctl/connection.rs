@@ -23,14 +23,17 @@ use tonic::{
     metadata::AsciiMetadataValue,
     transport::{Channel, Endpoint},
 };
-use wire::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use wire::{
+    Encoded,
+    etcdserverpb::{AuthenticateRequest, AuthenticateResponse},
+};
 
 use crate::{
     console,
     dial::{Address, Security},
     failure::{BAD_CONNECTION, Failure},
     go,
-    rpc::{self, Encoded, Method, Rpc},
+    rpc::{self, Method, Rpc},
 };
 
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);

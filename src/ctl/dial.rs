@@ -1,9 +1,6 @@
 //! Finds endpoints, and opens TCP, TLS and Unix connections to them.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-};
+use std::{io, path::PathBuf};
 
 use base::ErrorChain;
 use hickory_resolver::{
@@ -69,38 +66,30 @@ pub(crate) struct Address {
 }
 
 impl Address {
-    /// Parses `host:port`, an HTTP or HTTPS URL, or `unix:PATH`. `protocol` is offered through ALPN.
+    /// Parses `host:port`, an HTTP or HTTPS URL, `unix:PATH` or `unixs:PATH`. `protocol` is offered
+    /// through ALPN.
     pub(crate) fn new(text: &str, security: &Security, protocol: &str) -> Result<Self, Failure> {
-        let invalid =
-            |reason: &str| Failure::failed(format!("invalid endpoint {text:?}: {reason}"));
-        if let Some(path) = text.strip_prefix("unix://").or_else(|| text.strip_prefix("unix:")) {
-            let (authority, socket) = ("localhost".to_owned(), Some(Path::new(path).to_owned()));
-            return Ok(Self { text: text.to_owned(), authority, socket, tls: None });
-        }
-        let (is_secure, rest) = match text.split_once("://") {
-            Some(("https", rest)) => (true, rest),
-            Some(("http", rest)) => (false, rest),
-            Some(_) => return Err(invalid("the scheme must be http, https or unix")),
-            None => (security.is_configured(), text),
-        };
-        let given = rest.split('/').next().unwrap_or_default();
-        let given =
-            if given.starts_with(':') { format!("localhost{given}") } else { given.to_owned() };
-        let parsed = given
-            .parse::<http::uri::Authority>()
-            .map_err(|_error| invalid("expected HOST:PORT"))?;
-        let authority = match parsed.port_u16() {
-            Some(_) => given,
-            None if parsed.host() == given => {
-                format!("{given}:{}", if is_secure { 443 } else { 80 })
+        let (is_secure, authority, host, socket) = match text.split_once(':') {
+            Some((scheme @ ("unix" | "unixs"), rest)) => {
+                let path = rest.strip_prefix("//").unwrap_or(rest);
+                // As in etcd's client, the server must prove the file's name, without a `:port`.
+                let file = path.rsplit('/').next().unwrap_or(path);
+                let host = file.split(':').next().unwrap_or(file).to_owned();
+                let is_secure = scheme == "unixs" || security.is_configured();
+                (is_secure, "localhost".to_owned(), host, Some(PathBuf::from(path)))
             }
-            None => return Err(invalid("the port must be a number up to 65535")),
+            _ => {
+                let (is_secure, authority, host) = tcp(text, security).map_err(|reason| {
+                    Failure::failed(format!("invalid endpoint {text:?}: {reason}"))
+                })?;
+                (is_secure, authority, host, None)
+            }
         };
         // Loaded for plain endpoints too, so that a wrong file name is always reported.
         let tls = (is_secure || security.is_configured()).then(|| security.load(protocol));
-        let name = security.server_name.clone().unwrap_or_else(|| parsed.host().to_owned());
+        let name = security.server_name.clone().unwrap_or(host);
         let tls = tls.transpose()?.filter(|_| is_secure).map(|tls| (tls, name));
-        Ok(Self { text: text.to_owned(), authority, socket: None, tls })
+        Ok(Self { text: text.to_owned(), authority, socket, tls })
     }
 
     pub(crate) fn origin(&self) -> String {
@@ -109,7 +98,11 @@ impl Address {
 
     pub(crate) async fn connect(&self) -> io::Result<TlsIo> {
         if let Some(socket) = &self.socket {
-            return UnixStream::connect(socket).await.map(TlsIo::Unix);
+            let stream = UnixStream::connect(socket).await?;
+            return match &self.tls {
+                Some((tls, name)) => Box::pin(tls.connect_unix(name, stream)).await,
+                None => Ok(TlsIo::Unix(stream)),
+            };
         }
         let stream = TcpStream::connect(self.authority.as_str()).await?;
         stream.set_nodelay(true)?;
@@ -118,6 +111,25 @@ impl Address {
             None => Ok(TlsIo::Plain(stream)),
         }
     }
+}
+
+/// Whether a TCP endpoint uses TLS, its `host:port`, and its host.
+fn tcp(text: &str, security: &Security) -> Result<(bool, String, String), &'static str> {
+    let (is_secure, rest) = match text.split_once("://") {
+        Some(("https", rest)) => (true, rest),
+        Some(("http", rest)) => (false, rest),
+        Some(_) => return Err("the scheme must be http, https, unix or unixs"),
+        None => (security.is_configured(), text),
+    };
+    let given = rest.split('/').next().unwrap_or_default();
+    let given = if given.starts_with(':') { format!("localhost{given}") } else { given.to_owned() };
+    let parsed = given.parse::<http::uri::Authority>().map_err(|_error| "expected HOST:PORT")?;
+    let authority = match parsed.port_u16() {
+        Some(_) => given,
+        None if parsed.host() == given => format!("{given}:{}", if is_secure { 443 } else { 80 }),
+        None => return Err("the port must be a number up to 65535"),
+    };
+    Ok((is_secure, authority, parsed.host().to_owned()))
 }
 
 /// Looks up the client URLs in the SRV records of `domain`. `service` is an optional suffix.
@@ -168,6 +180,8 @@ mod tests {
         assert_eq!(origin("http://[::1]:1/", &secure).unwrap(), "http://[::1]:1");
         assert_eq!(origin("https://a", &secure).unwrap(), "https://a:443");
         assert_eq!(origin(":1", &plain).unwrap(), "http://localhost:1");
+        assert_eq!(origin("unix:///run/a", &plain).unwrap(), "http://localhost");
+        assert_eq!(origin("unix:a", &secure).unwrap(), "https://localhost");
         for text in ["", "ftp://a:1", "a:65536", "a b:1"] {
             origin(text, &plain).unwrap_err();
         }

@@ -8,8 +8,11 @@ use rustls::{
     pki_types::{CertificateDer, ServerName},
     sign::SingleCertAndKey,
 };
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::{TcpStream, UnixStream},
+};
+use tokio_rustls::{TlsConnector, TlsStream};
 
 use crate::{
     error::TlsError,
@@ -65,13 +68,27 @@ impl ClientTls {
     /// Fails if the server's certificate is rejected, or if the server rejects this client or does
     /// not speak TLS.
     pub async fn connect(&self, host: &str, io: TcpStream) -> io::Result<TlsIo> {
+        Ok(TlsIo::Tls(self.handshake(host, io).await?))
+    }
+
+    /// Like [`Self::connect`], on a Unix socket.
+    ///
+    /// # Errors
+    /// As [`Self::connect`].
+    pub async fn connect_unix(&self, host: &str, io: UnixStream) -> io::Result<TlsIo> {
+        Ok(TlsIo::UnixTls(self.handshake(host, io).await?))
+    }
+
+    async fn handshake<S>(&self, host: &str, io: S) -> io::Result<Box<TlsStream<S>>>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
         let name = name_of(host)?;
         let connector = TlsConnector::from(Arc::clone(&self.parts.current().config));
         let io = connector.connect(name, io).await.map_err(verify::explain)?;
-        let io = TlsIo::Tls(Box::new(io.into()));
-        let validated = not_revoked(self.revoked.as_deref(), io.peer_certificates());
-        validated.map_err(io::Error::other)?;
-        Ok(io)
+        let chain = io.get_ref().1.peer_certificates().unwrap_or_default();
+        not_revoked(self.revoked.as_deref(), chain).map_err(io::Error::other)?;
+        Ok(Box::new(io.into()))
     }
 
     /// Verifies the server chain of an open connection again, against the current files and time.

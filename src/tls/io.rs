@@ -23,6 +23,8 @@ pub enum TlsIo {
     Tls(Box<TlsStream<TcpStream>>),
     /// For a `unix` URL.
     Unix(UnixStream),
+    /// For a `unixs` URL, after the handshake.
+    UnixTls(Box<TlsStream<UnixStream>>),
 }
 
 impl TlsIo {
@@ -43,6 +45,7 @@ impl TlsIo {
         match self {
             Self::Plain(_) | Self::Unix(_) => None,
             Self::Tls(io) => Some(io.get_ref().1),
+            Self::UnixTls(io) => Some(io.get_ref().1),
         }
     }
 }
@@ -56,6 +59,7 @@ impl AsyncRead for TlsIo {
         match self.get_mut() {
             Self::Plain(io) => Pin::new(io).poll_read(context, buffer),
             Self::Tls(io) => Pin::new(io).poll_read(context, buffer),
+            Self::UnixTls(io) => Pin::new(io).poll_read(context, buffer),
             Self::Unix(io) => Pin::new(io).poll_read(context, buffer),
         }
     }
@@ -70,6 +74,7 @@ impl AsyncWrite for TlsIo {
         match self.get_mut() {
             Self::Plain(io) => Pin::new(io).poll_write(context, buffer),
             Self::Tls(io) => Pin::new(io).poll_write(context, buffer),
+            Self::UnixTls(io) => Pin::new(io).poll_write(context, buffer),
             Self::Unix(io) => Pin::new(io).poll_write(context, buffer),
         }
     }
@@ -78,6 +83,7 @@ impl AsyncWrite for TlsIo {
         match self.get_mut() {
             Self::Plain(io) => Pin::new(io).poll_flush(context),
             Self::Tls(io) => Pin::new(io).poll_flush(context),
+            Self::UnixTls(io) => Pin::new(io).poll_flush(context),
             Self::Unix(io) => Pin::new(io).poll_flush(context),
         }
     }
@@ -86,6 +92,7 @@ impl AsyncWrite for TlsIo {
         match self.get_mut() {
             Self::Plain(io) => Pin::new(io).poll_shutdown(context),
             Self::Tls(io) => Pin::new(io).poll_shutdown(context),
+            Self::UnixTls(io) => Pin::new(io).poll_shutdown(context),
             Self::Unix(io) => Pin::new(io).poll_shutdown(context),
         }
     }
@@ -98,6 +105,7 @@ impl AsyncWrite for TlsIo {
         match self.get_mut() {
             Self::Plain(io) => Pin::new(io).poll_write_vectored(context, slices),
             Self::Tls(io) => Pin::new(io).poll_write_vectored(context, slices),
+            Self::UnixTls(io) => Pin::new(io).poll_write_vectored(context, slices),
             Self::Unix(io) => Pin::new(io).poll_write_vectored(context, slices),
         }
     }
@@ -106,6 +114,7 @@ impl AsyncWrite for TlsIo {
         match self {
             Self::Plain(io) => io.is_write_vectored(),
             Self::Tls(io) => io.is_write_vectored(),
+            Self::UnixTls(io) => io.is_write_vectored(),
             Self::Unix(io) => io.is_write_vectored(),
         }
     }

@@ -8,6 +8,9 @@
 //! storing it for long.
 
 mod codec;
+mod encoded;
+
+pub use self::encoded::Encoded;
 
 macro_rules! package {
     ($(#[$doc:meta])* $module:ident, $file:literal) => {
