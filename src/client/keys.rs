@@ -1,8 +1,8 @@
-//! Key-value calls: put, range, delete, transactions and compaction.
+//! Key-value calls: put, range, delete, transactions, lease grants and compaction.
 
 use bytes::Bytes;
 use wire::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
+    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, PutRequest, PutResponse,
     RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
 
@@ -79,6 +79,14 @@ impl Client {
             async move { to.keys().txn(request).await }
         });
         Ok(answer.await?.0)
+    }
+
+    /// Grants a lease of `ttl` seconds, and returns its ID.
+    pub async fn grant_lease(&self, ttl: i64) -> Result<i64, ClientError> {
+        let grant = LeaseGrantRequest { ttl, id: 0 };
+        let granted =
+            self.call("lease grant", |to| async move { to.leases().lease_grant(grant).await });
+        Ok(granted.await?.0.id)
     }
 
     /// Compacts the history before `revision`. With `physical`, waits until the responding member

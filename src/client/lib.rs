@@ -19,6 +19,7 @@ mod members;
 mod page;
 mod space;
 mod users;
+mod v2;
 
 pub use auth::Credential;
 pub use bulk::Rejection;
@@ -29,4 +30,5 @@ pub use error::{Advice, ClientError};
 pub use health::{HEALTH_KEY, Health};
 pub use members::{Alarm, KvHash, Member, MemberStatus};
 pub use page::{cluster_release, page};
+pub use v2::{V2Connection, V2Error};
 pub use wire::etcdserverpb::AlarmType as AlarmKind;

@@ -1,6 +1,6 @@
 //! Defragmentation, and a test write that checks the space quota.
 
-use wire::etcdserverpb::{DefragmentRequest, LeaseGrantRequest, LeaseRevokeRequest};
+use wire::etcdserverpb::{DefragmentRequest, LeaseRevokeRequest};
 
 use crate::{connection::Client, error::ClientError};
 
@@ -26,10 +26,7 @@ impl Client {
     /// # Errors
     /// Fails if the space quota is exhausted, among other causes.
     pub async fn try_write(&self) -> Result<(), ClientError> {
-        let grant = LeaseGrantRequest { ttl: LEASE_TTL, id: 0 };
-        let granted =
-            self.call("lease grant", |to| async move { to.leases().lease_grant(grant).await });
-        let revoke = LeaseRevokeRequest { id: granted.await?.0.id };
+        let revoke = LeaseRevokeRequest { id: self.grant_lease(LEASE_TTL).await? };
         let revoked =
             self.call("lease revoke", |to| async move { to.leases().lease_revoke(revoke).await });
         revoked.await.map(drop)
