@@ -57,15 +57,15 @@ impl NodeObservation {
         both.is_some_and(|(format, next)| next.is_ours != (format == DataFormat::EtcdNode))
     }
 
-    /// Whether the spec's binary lacks API v2, or disables it by default, while the current one does
-    /// not, or `etcd_version` raises an `etcd-node` to 3.6. Only then is the member's v2 data examined.
+    /// Whether the spec's binary may stop serving API v2 where the current one can serve it, or
+    /// `etcd_version` raises an `etcd-node` to 3.6. Only then is the member's v2 data examined.
     #[must_use]
     pub fn leaves_v2(&self, etcd_version: Option<Release>) -> bool {
         let Some((last, next)) = self.version().zip(self.next_program()) else { return false };
         if self.format() == Some(DataFormat::EtcdNode) {
             return last.release < Release::V3_6 && etcd_version >= Some(Release::V3_6);
         }
-        let loses = |capability| last.release.can(capability) && !next.can(capability);
+        let loses = |capability| last.release.can(capability) && (next.is_ours || !next.can(capability));
         self.format() == Some(DataFormat::Stock)
             && (loses(Capability::ApiV2) || loses(Capability::ApiV2ByDefault))
     }
@@ -74,10 +74,14 @@ impl NodeObservation {
         self.compatibility.as_ref()?.v2.as_ref()
     }
 
-    /// The v2 data, if the spec's binary would panic while it replays the WAL.
+    /// The v2 data, if the member needs a snapshot before it runs the spec's binary. Stock 3.6 panics on
+    /// a v2 request, whether from its own WAL or from the log of an `etcd-node` that it joins.
     pub(crate) fn v2_requests_in_the_way(&self) -> Option<&V2Data> {
-        let replays = self.next_program()?.can(Capability::V2Keys);
-        self.v2()?.known().filter(|found| found.requests > 0 && !replays)
+        let (next, found) = (self.next_program()?, self.v2()?.known()?);
+        // Abandoned keys with a TTL add requests for as long as the member runs as 3.5.
+        let is_optional = next.is_ours && found.keys > 0;
+        (found.requests > 0 && !next.release().can(Capability::V2Keys) && !is_optional)
+            .then_some(found)
     }
 
     /// Whether the member reports a storage version that it must lower for `release`. 3.5 is the

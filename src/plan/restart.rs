@@ -48,12 +48,12 @@ pub(crate) fn rolling(assessment: &Assessment<'_>, forecast: &mut Forecast) {
     }
 }
 
-/// Has a node take a snapshot if its next binary could not replay its WAL. The count is just below
+/// Has a node take a snapshot if its WAL has requests that etcd 3.6 cannot replay. The count is just below
 /// the number of entries that the node has after its restart, so the snapshot covers all of these.
 fn snapshot_first(assessment: &Assessment<'_>, forecast: &mut Forecast, node: &str) {
     if let Some(found) = assessment.seen(node).and_then(NodeObservation::v2_requests_in_the_way) {
         let action = Action::TakeSnapshot { node: node.to_owned(), snapshot_count: found.entries };
-        forecast.step(action, "its WAL holds API v2 requests, which the new binary cannot replay");
+        forecast.step(action, "its WAL holds API v2 requests, which etcd 3.6 cannot replay");
     }
 }
 

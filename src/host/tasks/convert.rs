@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use base::{Clock, ErrorChain, versions::Program};
+use base::{Clock, ErrorChain, flags::parse_bool, versions::Program};
 use plan::DataFormat;
 use spec::DataPlace;
 use supervise::{
@@ -48,7 +48,8 @@ pub(super) async fn convert(host: &Arc<Host>, order: &ShimOrder) -> Result<Strin
     keep_record_for_stock(host, order)?;
     // R3, R17: data that may not be started is not converted either.
     host.admit(order)?;
-    if next.is_ours {
+    let enable_v2 = launch.environment.get("ETCD_ENABLE_V2");
+    if next.is_ours && enable_v2.is_none_or(|value| parse_bool(value) != Ok(true)) {
         refuse_v2_keys(host, &place).await?;
     }
     let files = NodeDir::of(&host.settings.state_dir, name);

@@ -42,8 +42,8 @@ pub enum TaskError {
     #[error("cannot convert the data: `{} --version` prints no etcd version", binary.display())]
     UnknownProgram { binary: PathBuf },
     #[error(
-        "the member holds API v2 keys ({examples:?}), which `etcd-node` does not serve. Copy them \
-         to API v3 and delete them"
+        "the member holds API v2 keys ({examples:?}), which `etcd-node` does not serve by default. Set \
+         `enable-v2 = true` in the spec's flags, or move them with `etcd-manager migrate-v2`"
     )]
     V2Keys { examples: Vec<String> },
     #[error(transparent)]

@@ -17,12 +17,13 @@ use crate::{
 const SOURCE: &str = "https://etcd.io/docs/v3.6/upgrades/upgrade_3_6/#v2-store";
 /// With this value of `v2-deprecation`, etcd 3.6 starts although v2 keys remain.
 const SKIP_CHECK: &str = "write-only-skip-check";
+const MIGRATE: &str = "on the current version with `enable-v2 = true`, run `etcd-manager migrate-v2 --prefix PREFIX --delete` to move them to API v3 (docs/operations/migrate-v2.md), then remove `enable-v2`, apply, and repeat this change";
 
 /// One note at most, because all members hold the same keys.
 pub(crate) fn v2_data_is_not_left_behind(case: &Case<'_>) -> Vec<Note> {
     let judge = |node: &NodeObservation| {
         let (last, next) = (node.version()?.release, node.next_program()?);
-        if next.can(Capability::ApiV2) {
+        if !next.is_ours && next.can(Capability::ApiV2) {
             let is_disabled_by_default =
                 last.can(Capability::ApiV2ByDefault) && !next.can(Capability::ApiV2ByDefault);
             return default_changes(case, node, next).filter(|_| is_disabled_by_default);
@@ -59,28 +60,34 @@ fn default_changes(case: &Case<'_>, node: &NodeObservation, next: Program) -> Op
         None => "it may hold API v2 keys".to_owned(),
     };
     let text = format!("{holds}, and {next} does not serve that API by default");
-    let remedy = "set `enable-v2 = true` in the spec's flags to keep serving the keys, or `enable-v2 = false` if no client needs them";
+    let remedy = "set `enable-v2 = true` in the spec's flags to keep serving the keys, or `enable-v2 = false` if no client needs them; `etcd-manager migrate-v2` moves them to API v3";
     Some(refused(Some(&node.name), text, remedy))
 }
 
 fn keys_remain(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
     let found = node.v2()?.known().filter(|found| found.keys > 0)?;
-    if is_waived(case, node) && next.release() >= Release::V3_6 {
+    let (cause, remedy) = if next.release() >= Release::V3_6 {
+        if is_waived(case, node) {
+            return None;
+        }
+        let abandon = format!("to abandon them instead, set `v2-deprecation = \"{SKIP_CHECK}\"`");
+        (format!("{next} has no API v2"), format!("{MIGRATE}; {abandon}"))
+    } else if !node.has_version_setting {
+        (format!("this build of {next} has no API v2"), MIGRATE.to_owned())
+    } else if node.has_auth || !found.accounts.is_empty() {
+        let cause = "`etcd-node` does not serve them in a cluster with authentication or v2 users";
+        (cause.to_owned(), MIGRATE.to_owned())
+    } else if is_on(flag(case, node, "enable-v2")) {
         return None;
-    }
-    let text = format!("{}, and {next} has no API v2", described(found));
-    let remedy = "with the current binary and `enable-v2 = true`, copy the keys that you need to API v3 and delete them all (`curl -X DELETE 'URL/v2/keys/KEY?recursive=true'`); remove `enable-v2` and apply; then change `binary`";
-    Some(refused(Some(&node.name), text, &remedy_for(node, remedy)))
+    } else {
+        let keep = "set `enable-v2 = true` in the spec's flags to keep serving them";
+        (format!("{next} does not serve them by default"), format!("{keep}; or {MIGRATE}"))
+    };
+    Some(refused(Some(&node.name), format!("{}, and {cause}", described(found)), &remedy))
 }
 
-/// Returns `on_stock`, unless the member runs `etcd-node`, which cannot serve or delete v2 data.
-fn remedy_for(node: &NodeObservation, on_stock: &str) -> String {
-    if node.format() != Some(DataFormat::EtcdNode) {
-        return on_stock.to_owned();
-    }
-    format!(
-        "to abandon them, set `v2-deprecation = \"{SKIP_CHECK}\"` in the spec's flags; to save them, first switch to stock etcd 3.5 (\"API v2 data\" in docs/operations/upgrades.md)"
-    )
+fn is_on(value: Option<&String>) -> bool {
+    value.is_some_and(|it| parse_bool(it) == Ok(true))
 }
 
 fn is_waived(case: &Case<'_>, node: &NodeObservation) -> bool {
@@ -96,25 +103,41 @@ fn accounts_remain(case: &Case<'_>, node: &NodeObservation, next: Program) -> Op
     let text =
         format!("it holds API v2 users or roles ({accounts:?}), with which {next} does not start");
     let remedy = "with the current binary and `enable-v2 = true`, disable v2 authentication if it is enabled (`curl -u root -X DELETE URL/v2/auth/enable`) and delete each of them (`curl -X DELETE URL/v2/auth/users/NAME`, or `roles/NAME`); remove `enable-v2` and apply; then change `binary`";
-    Some(refused(Some(&node.name), text, &remedy_for(node, remedy)))
+    let remedy = if node.format() == Some(DataFormat::EtcdNode) {
+        &format!(
+            "to abandon them, set `v2-deprecation = \"{SKIP_CHECK}\"` in the spec's flags; to delete them, first switch to stock etcd 3.5 (\"API v2 data\" in docs/operations/upgrades.md)"
+        )
+    } else {
+        remedy
+    };
+    Some(refused(Some(&node.name), text, remedy))
 }
 
-/// While any member serves API v2, even its health checks add v2 requests to the log. `etcd-node`
-/// applies those, so for it only the spec matters.
+/// While any member serves API v2, clients can create v2 keys, and even health checks add v2
+/// requests to the log.
 fn is_served(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
-    let is_on = |value: Option<&String>| value.is_some_and(|it| parse_bool(it) == Ok(true));
     let runs_so = matches!(node.process.known(),
         Some(Process::Running(run)) if is_on(run.launch.environment.get("ETCD_ENABLE_V2")));
     let text = format!("it serves API v2, which {next} does not support ({SOURCE})");
-    let remedy = "move its clients to API v3, remove `enable-v2` from the spec and apply it with the current binary, then change `binary`";
-    (is_on(flag(case, node, "enable-v2")) || runs_so && !next.is_ours)
-        .then(|| refused(Some(&node.name), text, remedy))
+    let remedy = "move its clients to API v3 and any keys with `etcd-manager migrate-v2`, remove `enable-v2` from the spec and apply it with the current version, then repeat this change";
+    let is_wanted = is_on(flag(case, node, "enable-v2"));
+    let is_refused = if next.release() >= Release::V3_6 {
+        is_wanted || runs_so
+    } else {
+        is_wanted && !node.has_version_setting
+    };
+    is_refused.then(|| refused(Some(&node.name), text, remedy))
 }
 
 /// etcd 3.6 panics on a v2 request in the part of the WAL that it replays.
 fn requests_remain(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
     node.v2_requests_in_the_way()?;
     let is_snapshot = |action: &Action| matches!(action, Action::TakeSnapshot { node: it, .. } if *it == node.name);
+    if next.is_ours {
+        let text = "its WAL holds API v2 requests, and only a running member can take the snapshot that etcd 3.6 requires".to_owned();
+        let remedy = "set `etcd-version` back to \"3.5\", apply and start the node, then raise the version again";
+        return (!case.actions().any(is_snapshot)).then(|| refused(Some(&node.name), text, remedy));
+    }
     let text = format!("its WAL holds API v2 requests, on which {next} would panic");
     // The snapshot needs a restart, which would run whatever is now at the binary's path.
     if let Some(Process::Running(run) | Process::Starting(run)) = node.process.known()

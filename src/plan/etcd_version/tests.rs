@@ -115,6 +115,18 @@ fn v2_data_stops_an_upgrade_to_3_6_unless_it_is_waived() {
 }
 
 #[test]
+fn every_member_takes_a_snapshot_after_its_v2_keys_were_deleted() {
+    let mut scene = scene(V3_5, Some(V3_6));
+    for name in scene.names() {
+        let found = V2Data { requests: 2, entries: 40, ..V2Data::default() };
+        facts(&mut scene, &name).v2 = Some(Fact::Known(found));
+    }
+    let steps = planned(&scene);
+    assert_eq!(steps[..2], ["restart n2 to take a raft snapshot", "restart n2"]);
+    assert_eq!(steps.iter().filter(|step| step.ends_with("raft snapshot")).count(), 3);
+}
+
+#[test]
 fn the_plan_names_an_upgrade_and_a_missing_backup() {
     let mut scene = scene(V3_6, Some(V3_7));
     let reason = |scene: &Scene| scene.converge().steps[0].reason.clone();

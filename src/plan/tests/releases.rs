@@ -223,6 +223,23 @@ fn v2_keys_block_programs_without_that_api() {
 }
 
 #[test]
+fn a_switch_keeps_v2_keys_if_etcd_node_will_serve_them() {
+    let switch = |change: fn(&mut Scene)| {
+        let mut scene = scene(3, "3.5.33", OURS);
+        with_v2(&mut scene, 1, 3);
+        scene.names().iter().for_each(|name| scene.see(name).has_version_setting = true);
+        scene.edit("enable-v2", "true");
+        change(&mut scene);
+        scene
+    };
+    let plan = switch(|_| {}).converge();
+    assert!(!plan.is_refused() && !plan.steps.is_empty(), "{:?}", plan.notes);
+    assert_refused(&switch(|it| it.edit("enable-v2", "false")), "`enable-v2 = true` in the spec");
+    assert_refused(&switch(|it| it.see("n2").has_auth = true), "with authentication");
+    assert_refused(&switch(|it| it.see("n2").has_version_setting = false), "this build");
+}
+
+#[test]
 fn v2_requests_are_put_behind_a_snapshot_before_3_6() {
     let mut scene = scene(3, "3.5.33", "3.6.14");
     with_v2(&mut scene, 0, 2);
