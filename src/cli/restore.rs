@@ -4,7 +4,7 @@
 mod announce;
 pub(crate) mod destination;
 mod form;
-mod prefix;
+pub(crate) mod prefix;
 mod source;
 mod upload;
 mod warnings;

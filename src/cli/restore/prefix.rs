@@ -1,11 +1,11 @@
 //! `restore --prefix`: writes the keys of an earlier state back into the running cluster. Reads that state, compares it with the cluster,
 //! shows the plan, asks, and then writes the plan in guarded batches.
 
-mod cluster;
-mod plan;
+pub(crate) mod cluster;
+pub(crate) mod plan;
 mod preview;
-mod report;
-mod write;
+pub(crate) mod report;
+pub(crate) mod write;
 
 use std::time::Duration;
 

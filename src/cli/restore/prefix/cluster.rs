@@ -1,4 +1,4 @@
-//! The connection of a prefix restore to the running cluster. It uses the applied spec, checks the cluster ID of each member
+//! The connection of `restore --prefix` and `migrate-v2` to the running cluster. It uses the applied spec, checks the cluster ID of each member
 //! before using it, and moves to the next member after a transient error.
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
@@ -22,7 +22,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const CONCURRENT_LEASE_LOOKUPS: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ClusterError {
+pub(crate) enum ClusterError {
     #[error(transparent)]
     Client(#[from] ClientError),
     #[error("{endpoint} belongs to cluster {found:x}, not to {expected:x}")]
@@ -31,10 +31,11 @@ pub(super) enum ClusterError {
     Inconsistent,
 }
 
-pub(super) struct Cluster {
-    pub(super) spec: ClusterSpec,
-    pub(super) lineage: Lineage,
-    pub(super) limits: BatchLimits,
+#[derive(Clone)]
+pub(crate) struct Cluster {
+    pub(crate) spec: ClusterSpec,
+    pub(crate) lineage: Lineage,
+    pub(crate) limits: BatchLimits,
     id: u64,
     /// One client per member. The first is in use.
     members: Vec<Client>,
@@ -46,7 +47,7 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// Connects, so that a cluster that cannot be used is reported before a backup is read.
-    pub(super) async fn connect(
+    pub(crate) async fn connect(
         file: &Path,
         reach: &AgentOption,
         environment: &Environment,
@@ -58,7 +59,7 @@ impl Cluster {
         let (lineage, applied_spec) =
             (connect::lineage(&mut agent).await?, connect::applied_spec(&mut agent, "").await?);
         let (Some(id), Some(lineage), Some(applied_spec)) = (id, lineage, applied_spec) else {
-            let text = "`restore --prefix` needs a running cluster; nothing was written. Check `etcd-manager status`. To rebuild a lost cluster, run `restore` without --prefix.";
+            let text = "this command needs a running cluster; nothing was written. Check `etcd-manager status`. To rebuild a lost cluster, run `restore` without --prefix.";
             return Err(Failure::new(REFUSED, text));
         };
         let spec = spec::parse(applied_spec.source.as_ref(), &applied_spec.text)?.spec;
@@ -79,7 +80,7 @@ impl Cluster {
     }
 
     /// The member to send the next request to.
-    pub(super) async fn member(&mut self) -> Result<Client, ClusterError> {
+    pub(crate) async fn member(&mut self) -> Result<Client, ClusterError> {
         loop {
             let member = self.members.first().ok_or(ClientError::NoEndpoints)?.clone();
             if self.is_identified {
@@ -104,12 +105,12 @@ impl Cluster {
     }
 
     /// Ends a series of errors.
-    pub(super) const fn record_success(&mut self) {
+    pub(crate) const fn record_success(&mut self) {
         self.failing_since = None;
     }
 
     /// Moves to the next member. Returns the error if a retry is pointless or retries have lasted too long.
-    pub(super) async fn fail_over(&mut self, error: ClientError) -> Result<(), ClientError> {
+    pub(crate) async fn fail_over(&mut self, error: ClientError) -> Result<(), ClientError> {
         let is_transient = match error.rejection() {
             Some(rejection) => rejection == Rejection::Learner,
             None => error.advice() != Advice::Correct,
@@ -126,7 +127,7 @@ impl Cluster {
     }
 
     /// Makes a read-only call, with retries.
-    pub(super) async fn read<T>(
+    pub(crate) async fn read<T>(
         &mut self,
         call: impl AsyncFn(&Client) -> Result<T, ClientError>,
     ) -> Result<T, ClusterError> {

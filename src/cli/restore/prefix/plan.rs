@@ -41,7 +41,7 @@ pub(super) enum Current {
 
 /// The restore's effect on a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Action {
+pub(crate) enum Action {
     Create,
     Overwrite { mod_revision: i64 },
     KeepChanged,
@@ -90,13 +90,13 @@ pub(super) const fn decide(
 
 /// A number of keys and the first few of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub(super) struct Tally {
-    pub(super) count: u64,
-    pub(super) examples: Vec<String>,
+pub(crate) struct Tally {
+    pub(crate) count: u64,
+    pub(crate) examples: Vec<String>,
 }
 
 impl Tally {
-    pub(super) fn add(&mut self, key: &[u8]) {
+    pub(crate) fn add(&mut self, key: &[u8]) {
         self.count += 1;
         if self.examples.len() < EXAMPLES_MAX {
             self.examples.push(escape(key));
@@ -106,7 +106,7 @@ impl Tally {
 
 /// The keys of the earlier state, by action.
 #[derive(Debug, Clone, Default, Serialize)]
-pub(super) struct Summary {
+pub(crate) struct Summary {
     pub(super) create: Tally,
     pub(super) overwrite: Tally,
     pub(super) keep_changed: Tally,
@@ -115,7 +115,7 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    pub(super) fn add(&mut self, action: Action, key: &[u8]) {
+    pub(crate) fn add(&mut self, action: Action, key: &[u8]) {
         match action {
             Action::Create => self.create.add(key),
             Action::Overwrite { .. } => self.overwrite.add(key),
@@ -145,8 +145,8 @@ pub(super) fn planned_write(action: Action, earlier: KeyValue) -> Option<KeyValu
 
 /// The size of a batch. A single write is always attempted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct BatchLimits {
-    pub(super) operations: usize,
+pub(crate) struct BatchLimits {
+    pub(crate) operations: usize,
     pub(super) bytes: usize,
 }
 

@@ -27,21 +27,21 @@ pub(super) struct Origin {
 
 /// The result for every key of the earlier state. Each key is in exactly one tally, or counted in `remaining`.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Report {
+pub(crate) struct Report {
     created: Tally,
     overwritten: Tally,
     /// Another client wrote the key after the preview.
     pub(super) conflicts: Tally,
     kept_changed: Tally,
     pub(super) lease_expired: Tally,
-    pub(super) too_large: Tally,
+    pub(crate) too_large: Tally,
     /// Sent without a definite response.
     pub(super) unknown: Tally,
     unchanged: Tally,
     /// The number of writes in the plan.
     pub(super) planned: u64,
     /// Planned writes without a result.
-    pub(super) remaining: u64,
+    pub(crate) remaining: u64,
     first_revision: Option<i64>,
     last_revision: Option<i64>,
 }
@@ -58,7 +58,7 @@ pub(super) enum Ending {
 }
 
 impl Report {
-    pub(super) fn new(summary: &Summary) -> Self {
+    pub(crate) fn new(summary: &Summary) -> Self {
         Self {
             kept_changed: summary.keep_changed.clone(),
             lease_expired: summary.lease_expired.clone(),

@@ -15,7 +15,7 @@ use super::{
 };
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum WriteError {
+pub(crate) enum WriteError {
     #[error("cannot write to the cluster: {0}. Check `etcd-manager status`")]
     Cluster(#[from] ClusterError),
     #[error(
@@ -26,7 +26,7 @@ pub(super) enum WriteError {
     Spool(#[from] io::Error),
 }
 
-pub(super) struct Writer {
+pub(crate) struct Writer {
     cluster: Cluster,
     report: Report,
     /// Writes that were read from the plan and have no result yet. The next batch is taken from the front.
@@ -36,11 +36,11 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) const fn new(cluster: Cluster, report: Report) -> Self {
+    pub(crate) const fn new(cluster: Cluster, report: Report) -> Self {
         Self { cluster, report, pending: Vec::new(), unconfirmed: BTreeSet::new() }
     }
 
-    pub(super) const fn report(&self) -> &Report {
+    pub(crate) const fn report(&self) -> &Report {
         &self.report
     }
 
@@ -53,7 +53,7 @@ impl Writer {
     }
 
     /// Sends one transaction and handles its result. The report stays accurate if this is cancelled.
-    pub(super) async fn write_batch(&mut self, writes: &mut SpoolReader) -> Result<(), WriteError> {
+    pub(crate) async fn write_batch(&mut self, writes: &mut SpoolReader) -> Result<(), WriteError> {
         self.refill(writes)?;
         let length = self.cluster.limits.batch_length(self.pending.iter());
         let member = self.cluster.member().await?;
