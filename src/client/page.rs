@@ -23,7 +23,8 @@ pub async fn page(
     path: &str,
     tls: Option<&ClientTls>,
 ) -> io::Result<(u16, String)> {
-    let get = async { Http1::open(endpoint, tls).await?.send(Method::GET, path, String::new()).await };
+    let get =
+        async { Http1::open(endpoint, tls).await?.send(Method::GET, path, String::new()).await };
     tokio::time::timeout(ANSWER_MAX, Box::pin(get)).await?
 }
 
@@ -59,7 +60,11 @@ impl Http1 {
         };
         let (sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        Ok(Self { authority: authority.to_string(), sender, connection: Some(Box::new(connection)) })
+        Ok(Self {
+            authority: authority.to_string(),
+            sender,
+            connection: Some(Box::new(connection)),
+        })
     }
 
     /// Returns the status code and the body. `form` is the URL-encoded request body, and may be empty.

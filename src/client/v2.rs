@@ -76,7 +76,9 @@ impl V2Connection {
         }
         let value = encode(deleted["value"].as_str().unwrap_or_default());
         let ttl = deleted["ttl"].as_i64().map(|ttl| format!("&ttl={ttl}")).unwrap_or_default();
-        self.send(Method::PUT, key, "prevExist=false", format!("value={value}{ttl}")).await.map(drop)
+        self.send(Method::PUT, key, "prevExist=false", format!("value={value}{ttl}"))
+            .await
+            .map(drop)
     }
 
     /// Returns the event, or null if a condition was not met.

@@ -65,7 +65,8 @@ impl NodeObservation {
         if self.format() == Some(DataFormat::EtcdNode) {
             return last.release < Release::V3_6 && etcd_version >= Some(Release::V3_6);
         }
-        let loses = |capability| last.release.can(capability) && (next.is_ours || !next.can(capability));
+        let loses =
+            |capability| last.release.can(capability) && (next.is_ours || !next.can(capability));
         self.format() == Some(DataFormat::Stock)
             && (loses(Capability::ApiV2) || loses(Capability::ApiV2ByDefault))
     }

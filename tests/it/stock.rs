@@ -1,5 +1,6 @@
 //! Operations that involve stock etcd 3.3 to 3.7.
 
+mod by_hand;
 mod directories;
 mod migrate;
 mod mixed;
