@@ -95,6 +95,13 @@ impl Raft {
         self.notify(Input::Unreachable(id.get()));
     }
 
+    /// Reports that member `id` has started or stopped refusing connections. If it is the leader
+    /// and stays silent, this member votes and campaigns before the election timeout. Report a start
+    /// only after passing all messages received from that member to [`Raft::step`].
+    pub fn report_refusing(&self, id: MemberId, is_refusing: bool) {
+        self.notify(Input::Refusing(id.get(), is_refusing));
+    }
+
     /// Reports the result of sending a `MsgSnap`. Must be called once for each such message.
     pub fn report_snapshot(&self, id: MemberId, ok: bool) {
         self.shared.leave_errand(|errands| {

@@ -5,6 +5,7 @@
 
 mod changes;
 mod external_record;
+mod failover;
 mod inputs;
 mod proposals;
 mod ready;
@@ -16,6 +17,8 @@ mod start;
 use std::sync::Arc;
 
 use crossbeam_channel::Receiver;
+#[cfg(test)]
+pub(crate) use failover::{LEASE_STEPS, STEPS_PER_TICK};
 use raft::RawNode;
 pub(crate) use run::start;
 #[cfg(test)]
@@ -24,7 +27,7 @@ use tokio::sync::watch;
 use wal::{Wal, snap::SnapDir};
 use wire::raftpb::{self, HardState};
 
-use self::{changes::Farewell, proposals::Proposals, report::Leadership};
+use self::{changes::Farewell, failover::Failover, proposals::Proposals, report::Leadership};
 use crate::{
     ConsensusError, Status,
     log::MemoryLog,
@@ -42,6 +45,7 @@ pub(crate) struct Owner<H> {
     changes: Receiver<ChangeApplied>,
     proposals: Proposals,
     farewell: Farewell,
+    failover: Failover,
     /// Term, vote and commit as last written to the log.
     saved: HardState,
     /// Committed entries waiting for space in the apply queue.

@@ -29,6 +29,8 @@ pub(crate) enum Input {
     TransferLeader(u64),
     /// A message to this member was lost.
     Unreachable(u64),
+    /// This member has started or stopped refusing connections.
+    Refusing(u64, bool),
     /// Start an election.
     Campaign,
     /// Advance the clock by this many ticks.

@@ -25,6 +25,17 @@ pub struct Status {
     pub progress: Vec<(MemberId, Index)>,
     /// The target of a leadership transfer in progress.
     pub transferee: Option<MemberId>,
+    /// The term of a leader that refused connections and has sent nothing since. It remains set
+    /// during the term of the next leader. Published on every change.
+    pub suspected_term: Option<Term>,
+}
+
+impl Status {
+    /// Whether a leader is known and not suspected to be dead.
+    #[must_use]
+    pub fn has_responsive_leader(&self) -> bool {
+        self.leader.is_some() && self.suspected_term != Some(self.term)
+    }
 }
 
 /// A member's raft role.

@@ -3,6 +3,7 @@
 mod cluster;
 mod elections;
 mod external_record;
+mod failover;
 mod faults;
 mod history;
 mod host;

@@ -19,6 +19,10 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// Reports that messages to a peer were lost.
     fn report_unreachable(&self, id: MemberId);
 
+    /// Reports that all URLs of a peer have started to refuse connections, after the last message of
+    /// its streams was delivered. Called with `false` when a stream opens again.
+    fn report_refusing(&self, id: MemberId, is_refusing: bool);
+
     /// Reports whether a snapshot reached a peer.
     fn report_snapshot(&self, id: MemberId, ok: bool);
 

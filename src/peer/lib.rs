@@ -29,6 +29,7 @@ pub mod fetch;
 mod give_snapshot;
 mod headers;
 mod link;
+mod listening;
 pub mod metrics;
 mod outgoing;
 mod pipeline;

@@ -21,6 +21,7 @@ use crate::{
     headers::{
         CLUSTER_ID, MIN_CLUSTER_VERSION, MIN_VERSION, PEER_URLS, SERVER_FROM, SERVER_VERSION,
     },
+    listening::Listening,
     metrics::PeerCounters,
     snapshot_directory::SnapshotDirectory,
     status::PeerStatus,
@@ -155,6 +156,7 @@ pub(crate) struct Link {
     pub(crate) id: MemberId,
     pub(crate) urls: UrlPicker,
     pub(crate) status: PeerStatus,
+    pub(crate) listening: Listening,
     /// The server version that the member reported when a stream was last opened.
     pub(crate) version: Mutex<Option<semver::Version>>,
     pub(crate) counters: Arc<PeerCounters>,
@@ -169,6 +171,7 @@ impl Link {
             id,
             urls: UrlPicker::new(urls),
             status: PeerStatus::new(id, shared.config.clock.clone(), counters.clone()),
+            listening: Listening::default(),
             version: Mutex::default(),
             counters,
             cancel: shared.cancel.child_token(),

@@ -18,8 +18,12 @@ use crate::{
     link::{Link, Shared},
 };
 
-/// Minimum time between two dials.
+/// The usual minimum time between two dials.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval and number of the first dials after a lasting stream has ended. A dying process may
+/// close its listener last, and failover waits for a refused connection.
+const REDIAL_INTERVAL_QUICK: Duration = Duration::from_millis(10);
+const QUICK_REDIALS: u32 = 4;
 /// The interval after the peer reported that this member was removed, when the server is about to
 /// stop.
 const REDIAL_INTERVAL_REMOVED: Duration = Duration::from_secs(2);
@@ -33,13 +37,21 @@ pub(crate) async fn run(shared: Arc<Shared>, link: Arc<Link>, kind: StreamKind) 
     let cancelled = link.cancel.clone();
     let work = async {
         let mut quiet = false;
+        let mut quick_redials = 0;
         loop {
             let dialled = Instant::now();
             let (opened, error) = run_once(&shared, &link, kind).await;
             report(&shared, &link, kind, &error, quiet && !opened);
             quiet = true;
+            if opened && dialled.elapsed() >= REDIAL_INTERVAL {
+                quick_redials = QUICK_REDIALS;
+            }
             let pause = match error {
                 StreamError::Removed => REDIAL_INTERVAL_REMOVED,
+                _ if quick_redials > 0 => {
+                    quick_redials -= 1;
+                    REDIAL_INTERVAL_QUICK
+                }
                 _ => REDIAL_INTERVAL,
             };
             sleep_until(dialled + pause).await;
@@ -55,15 +67,20 @@ async fn run_once(shared: &Shared, link: &Link, kind: StreamKind) -> (bool, Stre
         Ok(stream) => stream,
         Err(error) => {
             link.urls.unreachable(&url);
+            let report = || shared.events.report_refusing(link.id, true);
+            link.listening.failed((&url, &link.urls), &error, report);
             return (false, error);
         }
     };
     *link.version.lock() = Some(stream.version.clone());
     link.status.activate();
+    link.listening.opened(|| shared.events.report_refusing(link.id, false));
     tracing::info!(peer = %link.id, stream = kind.segment(), url = url.authority(), "stream from the peer is open");
     let mut decoder = decoder(kind, shared.config.member, link.id);
     let mut gate = Gate::new(shared, link);
-    (true, read_stream(stream, &mut decoder, &mut gate, shared.config.timeouts.read).await)
+    let error = read_stream(stream, &mut decoder, &mut gate, shared.config.timeouts.read).await;
+    link.listening.closed();
+    (true, error)
 }
 
 fn decoder(kind: StreamKind, local: MemberId, remote: MemberId) -> Decoder {

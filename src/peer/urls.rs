@@ -95,6 +95,10 @@ impl UrlPicker {
         state.urls.get(state.at).cloned()
     }
 
+    pub(crate) fn all(&self) -> Vec<PeerUrl> {
+        self.state.lock().urls.clone()
+    }
+
     /// Moves on to the next URL if `url` is still the picked one.
     pub(crate) fn unreachable(&self, url: &PeerUrl) {
         let mut state = self.state.lock();

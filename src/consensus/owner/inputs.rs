@@ -1,10 +1,11 @@
 //! Handles the owner's inputs, ticks and deferred requests.
 
+use bytes::Bytes;
 use raft::SnapshotStatus;
 use raft::eraftpb::{self, Entry, EntryType};
 use wire::raftpb::{self, MessageType};
 
-use super::{Owner, Step};
+use super::{Owner, Step, failover};
 use crate::{
     ConsensusError, Host,
     inbound::{self, Receiver, Verdict},
@@ -28,20 +29,14 @@ impl<H: Host> Owner<H> {
                 let entry = Entry { entry_type, context: change, ..Entry::default() };
                 self.proposals.add(entry, self.ticks);
             }
-            Input::ReadIndex(context) => {
-                let entry = Entry { data: context, ..Entry::default() };
-                self.step(eraftpb::Message {
-                    msg_type: eraftpb::MessageType::MsgReadIndex,
-                    entries: vec![entry].into(),
-                    ..eraftpb::Message::default()
-                });
-            }
+            Input::ReadIndex(context) => self.read_index(context),
             Input::Step(message) => {
                 self.shared.release_inbox(prost::Message::encoded_len(&*message));
                 self.receive(*message)?;
             }
             Input::TransferLeader(to) => self.raw.transfer_leader(to),
             Input::Unreachable(id) => self.raw.report_unreachable(id),
+            Input::Refusing(id, is_refusing) => self.set_refusing(id, is_refusing),
             Input::Campaign => self.campaign()?,
             Input::AdvanceTicks(ticks) => {
                 for _ in 0..ticks.min(self.raw.raft.election_timeout()) {
@@ -74,7 +69,7 @@ impl<H: Host> Owner<H> {
     }
 
     /// Starts an election if this member is a voter, which raft-rs does not check itself.
-    fn campaign(&mut self) -> Step {
+    pub(super) fn campaign(&mut self) -> Step {
         self.settle()?;
         if self.raw.raft.promotable()
             && let Err(error) = self.raw.campaign()
@@ -82,6 +77,15 @@ impl<H: Host> Owner<H> {
             tracing::debug!(%error, "cannot start an election");
         }
         Ok(())
+    }
+
+    pub(super) fn read_index(&mut self, context: Bytes) {
+        let entry = Entry { data: context, ..Entry::default() };
+        self.step(eraftpb::Message {
+            msg_type: eraftpb::MessageType::MsgReadIndex,
+            entries: vec![entry].into(),
+            ..eraftpb::Message::default()
+        });
     }
 
     /// Makes all pending state durable. This is required before an election starts or finishes.
@@ -125,6 +129,10 @@ impl<H: Host> Owner<H> {
     }
 
     fn receive_proper(&mut self, message: raftpb::Message) -> Step {
+        self.observe_message(&message);
+        if failover::answers_probe(&message) {
+            return Ok(());
+        }
         let kind = message.r#type();
         match kind {
             MessageType::MsgProp => {

@@ -13,10 +13,12 @@ pub(super) struct Leadership {
     leader: u64,
     role: Role,
     transferee: u64,
+    suspected_term: Option<u64>,
 }
 
 impl<H: Host> Owner<H> {
     pub(super) fn publish(&mut self) {
+        self.follow_succession();
         let raft = &self.raw.raft;
         self.shared.set_commit(raft.raft_log.committed);
         let leadership = Leadership {
@@ -24,6 +26,7 @@ impl<H: Host> Owner<H> {
             leader: raft.leader_id,
             role: role(raft.state),
             transferee: raft.lead_transferee.unwrap_or_default(),
+            suspected_term: self.failover.suspected_term(),
         };
         if leadership == self.leadership && !self.sample {
             return;
@@ -60,6 +63,7 @@ impl<H: Host> Owner<H> {
             last_term: Term::new(raft.raft_log.last_term()),
             progress,
             transferee: member(leadership.transferee),
+            suspected_term: leadership.suspected_term.map(Term::new),
         }
     }
 }

@@ -13,7 +13,7 @@ use base::{Clock, limits};
 use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError};
 use tokio::sync::watch;
 
-use super::{Halt, Owner, Step, start::Wires};
+use super::{Halt, Owner, Step, failover::STEPS_PER_TICK, start::Wires};
 use crate::{
     Config, ConsensusError, Durable, Host, Raft, Status,
     shared::{Input, Shared},
@@ -50,6 +50,8 @@ struct Pace {
     clock: Arc<dyn Clock>,
     tick: Duration,
     next: Instant,
+    /// When the next step of a failover is due, if one is in progress.
+    step: Option<Instant>,
     fast_forward: bool,
 }
 
@@ -57,7 +59,13 @@ impl Pace {
     fn new(config: &Config) -> Self {
         let clock = Arc::clone(&config.clock);
         let next = clock.now() + config.tick;
-        Self { clock, tick: config.tick, next, fast_forward: config.fast_forward_election }
+        Self {
+            clock,
+            tick: config.tick,
+            next,
+            step: None,
+            fast_forward: config.fast_forward_election,
+        }
     }
 
     /// Whether a tick is due. Ticks missed during a stall are skipped: the leader's heartbeats are
@@ -72,6 +80,24 @@ impl Pace {
             self.next = now + self.tick;
         }
         true
+    }
+
+    /// Whether a step of a failover is due. As with ticks, a stall counts as one step.
+    fn step_due(&mut self, is_failing_over: bool) -> bool {
+        if !is_failing_over {
+            self.step = None;
+            return false;
+        }
+        let now = self.clock.now();
+        let is_due = self.step.is_some_and(|step| step <= now);
+        if is_due || self.step.is_none() {
+            self.step = Some(now + self.tick / STEPS_PER_TICK);
+        }
+        is_due
+    }
+
+    fn deadline(&self) -> Instant {
+        self.step.map_or(self.next, |step| step.min(self.next))
     }
 }
 
@@ -109,7 +135,7 @@ fn rounds<H: Host>(
         if pace.fast_forward && !more {
             pace.fast_forward = false;
             owner.campaign_if_alone()?;
-        } else if let Some(first) = next(inputs, more, pace.next)? {
+        } else if let Some(first) = next(inputs, more, pace.deadline())? {
             owner.handle(first)?;
             for input in inputs.try_iter().take(INPUTS_PER_ROUND_MAX) {
                 owner.handle(input)?;
@@ -118,12 +144,15 @@ fn rounds<H: Host>(
         if pace.due() {
             owner.tick()?;
         }
+        if pace.step_due(owner.is_failing_over()) {
+            owner.step_failover()?;
+        }
         more = owner.work()?;
     }
 }
 
-/// Waits for the next input until the tick is due. Does not wait if `more` work is pending.
-fn next(inputs: &Receiver<Input>, more: bool, tick: Instant) -> Step<Option<Input>> {
+/// Waits for the next input until `deadline`. Does not wait if `more` work is pending.
+fn next(inputs: &Receiver<Input>, more: bool, deadline: Instant) -> Step<Option<Input>> {
     if more {
         return match inputs.try_recv() {
             Ok(input) => Ok(Some(input)),
@@ -131,7 +160,7 @@ fn next(inputs: &Receiver<Input>, more: bool, tick: Instant) -> Step<Option<Inpu
             Err(TryRecvError::Disconnected) => Err(Halt::Stopped),
         };
     }
-    match inputs.recv_deadline(tick) {
+    match inputs.recv_deadline(deadline) {
         Ok(input) => Ok(Some(input)),
         Err(RecvTimeoutError::Timeout) => Ok(None),
         Err(RecvTimeoutError::Disconnected) => Err(Halt::Stopped),

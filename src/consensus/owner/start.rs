@@ -8,7 +8,9 @@ use raft::{RawNode, ReadOnlyOption};
 use tokio::sync::watch;
 use wire::raftpb::{Entry, HardState, SnapshotMetadata};
 
-use super::{Keep, Owner, changes::Farewell, proposals::Proposals, report::Leadership};
+use super::{
+    Keep, Owner, changes::Farewell, failover::Failover, proposals::Proposals, report::Leadership,
+};
 use crate::{
     Config, ConsensusError, Durable, Host, Status, inbound,
     log::MemoryLog,
@@ -56,6 +58,7 @@ impl<H: Host> Owner<H> {
             changes,
             proposals: Proposals::default(),
             farewell: Farewell::default(),
+            failover: Failover::new(config.clock.as_ref()),
             saved: hard_state,
             backlog: Vec::new(),
             backlog_bytes: 0,

@@ -8,7 +8,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use wire::raftpb::{ConfChangeType, MessageType};
 
 use super::cluster::Cluster;
-use crate::shared::Input;
+use crate::{owner::Owner, shared::Input};
 
 /// Above this many messages in flight, the oldest are delivered first.
 const WIRE_MAX: usize = 200;
@@ -18,6 +18,8 @@ struct Run {
     random: StdRng,
     voters: u64,
     changes: bool,
+    /// Whether members get reports of refused connections, true or not.
+    refusals: bool,
     /// For each read context, the highest index applied anywhere when the read was requested.
     reads: BTreeMap<Bytes, u64>,
     answered: u64,
@@ -38,6 +40,7 @@ impl Run {
             random,
             voters,
             changes,
+            refusals: false,
             reads: BTreeMap::new(),
             answered: 0,
             next_member: voters + 1,
@@ -76,10 +79,25 @@ impl Run {
             _ if self.changes => self.change_members(id),
             _ => self.deliver(),
         }
+        if self.refusals {
+            self.suspect(id);
+        }
         while self.cluster.wire.len() > WIRE_MAX {
             self.cluster.deliver(0);
         }
         self.collect_reads();
+    }
+
+    /// Reports random refusals, and runs failovers much faster than the network.
+    fn suspect(&mut self, id: u64) {
+        if self.random.random_bool(0.3) {
+            let other = self.any_member();
+            let is_refusing = self.cluster.leader() == Some(other);
+            self.cluster.input(id, Input::Refusing(other, is_refusing));
+        }
+        for id in self.cluster.ids() {
+            self.cluster.act(id, Owner::step_failover);
+        }
     }
 
     /// Delivers a few messages, mostly in order.
@@ -241,6 +259,23 @@ fn membership_changes_keep_rafts_safety_properties() {
     // Regression seed: a removed leader whose final messages were lost.
     run_seeds(3, 30_350..30_351, true);
     run_seeds(3, 2000..2100, true);
+}
+
+#[test]
+fn false_reports_of_a_dead_leader_keep_rafts_safety_properties() {
+    let (mut answered, mut committed) = (0, 0);
+    for seed in 4000..4060 {
+        println!("seed {seed}");
+        let mut run = Run::new(if seed % 4 == 0 { 5 } else { 3 }, seed, seed % 4 == 1);
+        run.refusals = true;
+        for _ in 0..800 {
+            run.step();
+        }
+        let (reads, entries) = run.finish();
+        answered += reads;
+        committed += entries;
+    }
+    assert!(committed > 0 && answered > 0, "the runs did something");
 }
 
 #[test]

@@ -50,7 +50,7 @@ pub(super) fn run(mut applier: Applier, inputs: &Receiver<Input>) {
 impl Applier {
     fn entries(&mut self, entries: &[raftpb::Entry]) -> Result<(), StateError> {
         let mut answers = Vec::with_capacity(entries.len());
-        let mut last = self.index;
+        let (mut last, earlier_term) = (self.index, self.term);
         for entry in entries {
             // Skip queued entries that an installed snapshot already covers.
             if entry.index <= self.index {
@@ -80,6 +80,9 @@ impl Applier {
         self.server.applied.send_replace(last);
         for (id, outcome) in answers {
             self.server.waiters.complete(id, outcome);
+        }
+        if self.term != earlier_term {
+            self.server.fail_lost_proposals(self.term);
         }
         self.server.raft.applied(Index::new(last));
         self.housekeeping()

@@ -192,7 +192,11 @@ impl Server {
             let applied = self.applied_term.load(Ordering::Acquire);
             self.is_leader_of(applied).then_some(applied)
         };
-        self.expiry.follow_leadership(term, self.now(), self.settings.election);
+        // A stock leader that is cut off renews leases until it steps down. An early election does
+        // not wait for that, so the skipped election timeout is added to the grace period.
+        let is_early = self.raft_status.borrow().suspected_term.is_some();
+        let grace = self.settings.election * if is_early { 2 } else { 1 };
+        self.expiry.follow_leadership(term, self.now(), grace);
     }
 
     /// Updates metrics and deadlines. The apply thread calls this for each lease change.

@@ -29,6 +29,10 @@ impl PeerEvents for Events {
         self.0.raft.report_unreachable(id);
     }
 
+    fn report_refusing(&self, id: MemberId, is_refusing: bool) {
+        self.0.raft.report_refusing(id, is_refusing);
+    }
+
     fn report_snapshot(&self, id: MemberId, ok: bool) {
         self.0.raft.report_snapshot(id, ok);
     }

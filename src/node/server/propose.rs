@@ -7,7 +7,7 @@ use std::{
 
 use base::{MemberId, limits};
 use bytes::Bytes;
-use consensus::Busy;
+use consensus::{Busy, Status};
 use prost::Message;
 use state::{ApiError, Identity, Response, membership::Member};
 use wire::{
@@ -17,7 +17,10 @@ use wire::{
     raftpb, v2pb,
 };
 
-use super::{Server, waiters::Outcome};
+use super::{
+    Server,
+    waiters::{LeaderFailed, Outcome},
+};
 
 /// Total size of the requests that may wait for a leader.
 pub(super) const WAITING_BYTES_MAX: usize = 128 * 1024 * 1024;
@@ -182,10 +185,11 @@ impl Server {
         let start = self.clock.now();
         let pending = Pending::new(self);
         let outcome = async {
-            if self.raft_status.borrow().leader.is_none() {
+            if !self.raft_status.borrow().has_responsive_leader() {
                 Box::pin(self.wait_for_leader(bytes)).await?;
             }
-            let mut ticket = self.waiters.register(id);
+            let term = self.raft_status.borrow().term;
+            let mut ticket = self.waiters.register(id, term);
             loop {
                 match propose(self) {
                     Ok(()) => break,
@@ -193,7 +197,8 @@ impl Server {
                     Err(Busy::Stopped) => return Err(ApiError::Stopped),
                 }
             }
-            (&mut ticket.outcome).await.map_err(|_abandoned| ApiError::Stopped)
+            let outcome = (&mut ticket.outcome).await.map_err(|_abandoned| ApiError::Stopped)?;
+            outcome.map_err(|LeaderFailed| ApiError::TimeoutLeaderFail)
         };
         let waited = tokio::time::timeout(self.settings.request_timeout(), outcome).await;
         if matches!(waited, Ok(Ok(_))) {
@@ -210,8 +215,19 @@ impl Server {
         let room = self.leaderless.try_acquire_many(bytes);
         let _room = room.map_err(|_full| ApiError::TooManyRequests)?;
         let mut status = self.raft_status.clone();
-        let known = status.wait_for(|status| status.leader.is_some()).await;
+        let known = status.wait_for(Status::has_responsive_leader).await;
         known.map(|_status| ()).map_err(|_gone| ApiError::Stopped)
+    }
+
+    /// Fails the requests that were sent to a dead leader, once an entry of a later term is applied
+    /// and the earlier entries have completed their waiters. The requests are not proposed again:
+    /// a leader that was only cut off may still forward them. After other leader changes it usually
+    /// does, so those requests keep waiting.
+    pub(super) fn fail_lost_proposals(&self, applied_term: u64) {
+        let suspected = self.raft_status.borrow().suspected_term;
+        if let Some(term) = suspected.filter(|term| term.get() < applied_term) {
+            self.waiters.fail_through(term);
+        }
     }
 
     /// Rejects proposals if too many committed entries are unapplied, or the server is stopping.

@@ -1,10 +1,14 @@
 //! Linearizable reads. One read-index round runs at a time, and serves all readers that queued
 //! before it started.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use consensus::ReadState;
+use consensus::{ReadState, Status};
 use state::ApiError;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -17,9 +21,10 @@ pub(super) type Waiting = oneshot::Sender<Result<u64, ApiError>>;
 pub(super) const READERS_MAX: usize = 65_536;
 /// Capacity of the read state queue. The round loop discards stale states.
 pub(super) const READ_STATES_MAX: usize = 64;
-/// An unanswered round is retried after this long. A leader drops the request until its first
-/// commit.
+/// An unanswered round is retried after this long, or when the leadership changes.
 const RETRY: Duration = Duration::from_millis(500);
+/// A round accepts the response to any of its last attempts, up to this many.
+const ATTEMPTS_MAX: usize = 256;
 
 impl Server {
     /// Returns once local reads see everything that was acknowledged before the call.
@@ -87,44 +92,80 @@ async fn round(
     answers: &mut mpsc::Receiver<ReadState>,
     batch: &[Waiting],
 ) -> Option<Result<u64, ApiError>> {
-    let context = Bytes::copy_from_slice(&server.ids.next().to_be_bytes());
-    let mut leader = server.raft_status.clone();
+    let mut contexts = VecDeque::new();
+    let mut status = server.raft_status.clone();
     loop {
         if batch.iter().all(oneshot::Sender::is_closed) {
             return None;
         }
-        if server.raft.read_index(context.clone()).is_err() {
+        // Each attempt has its own context. Otherwise a late acknowledgement of an earlier attempt
+        // could confirm a deposed leader for all reads that it queued in between.
+        let context = Bytes::copy_from_slice(&server.ids.next().to_be_bytes());
+        contexts.truncate(ATTEMPTS_MAX - 1);
+        contexts.push_front(context.clone());
+        let asked = Leadership::of(server, &status.borrow_and_update());
+        if server.raft.read_index(context).is_err() {
             server.metrics.slow_read_indexes.add(1);
         }
-        match tokio::time::timeout(RETRY, answer(answers, &context, &mut leader)).await {
+        let attempt = async {
+            tokio::select! {
+                biased;
+                index = answer(answers, &contexts) => index,
+                () = asked.changed(server, &mut status) => None,
+            }
+        };
+        match tokio::time::timeout(RETRY, attempt).await {
             Ok(Some(index)) => return Some(Ok(index)),
-            // The leader changed and the request is lost, so retry immediately.
+            // The request is probably lost, so retry immediately.
             Ok(None) => tokio::task::yield_now().await,
             Err(_) => server.metrics.slow_read_indexes.add(1),
         }
     }
 }
 
-/// Waits for the index for `context`. Returns `None` if the leader changes first.
+/// Waits for the index for one of `contexts`. Returns `None` if the raft owner has stopped.
 async fn answer(
     answers: &mut mpsc::Receiver<ReadState>,
-    context: &Bytes,
-    status: &mut watch::Receiver<consensus::Status>,
+    contexts: &VecDeque<Bytes>,
 ) -> Option<u64> {
-    let leader = status.borrow_and_update().leader;
     loop {
-        let changed = async {
-            let other = status.wait_for(|now| now.leader.is_some() && now.leader != leader);
-            drop(other.await);
+        let state = answers.recv().await?;
+        if contexts.contains(&state.context) {
+            return Some(state.index.get());
+        }
+    }
+}
+
+/// The leadership under which a read index was requested.
+#[derive(Debug, Clone, Copy)]
+struct Leadership {
+    term: u64,
+    is_responsive: bool,
+    /// Whether an entry of `term` was applied. A leader drops requests until its first commit.
+    has_committed: bool,
+}
+
+impl Leadership {
+    fn of(server: &Server, status: &Status) -> Self {
+        let term = status.term.get();
+        let has_committed = server.applied_term.load(Ordering::Acquire) >= term;
+        Self { term, is_responsive: status.has_responsive_leader(), has_committed }
+    }
+
+    /// Resolves when a new request has a better chance than the one made under this leadership.
+    async fn changed(self, server: &Server, status: &mut watch::Receiver<Status>) {
+        let is_new = |now: &Status| {
+            now.has_responsive_leader() && (!self.is_responsive || now.term.get() != self.term)
+        };
+        let elected = async { drop(status.wait_for(is_new).await) };
+        let committed = async {
+            let has_committed = |_: &u64| server.applied_term.load(Ordering::Acquire) >= self.term;
+            let mut applied = server.applied.subscribe();
+            drop(applied.wait_for(has_committed).await);
         };
         tokio::select! {
-            state = answers.recv() => match state {
-                Some(state) if state.context == *context => return Some(state.index.get()),
-                Some(_) => {}
-                // The raft owner has stopped. The round loop exits when the server stops.
-                None => return None,
-            },
-            () = changed => return None,
+            () = elected => {}
+            () = committed, if !self.has_committed => {}
         }
     }
 }

@@ -130,3 +130,15 @@ async fn a_full_queue_drops_and_reports_and_a_stalled_connection_ends() {
     drop(io);
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_peer_that_stops_is_reported_as_refusing() {
+    let (node, peer) = (Node::start(0xa).await, Node::start(PEER.get()).await);
+    peer.transport.add_peer(node.id, std::slice::from_ref(&node.url));
+    node.transport.add_peer(PEER, std::slice::from_ref(&peer.url));
+    until("attached", || peer.is_attached(node.id, StreamKind::Messages)).await;
+    assert!(node.events.refusing.lock().is_empty());
+    peer.stop().await;
+    until("reported", || *node.events.refusing.lock() == [(PEER, true)]).await;
+    node.stop().await;
+}

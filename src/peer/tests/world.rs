@@ -42,6 +42,7 @@ pub(super) struct Recorder {
     pub(super) messages: Mutex<Vec<raftpb::Message>>,
     pub(super) removed: Mutex<BTreeSet<u64>>,
     pub(super) unreachable: AtomicU64,
+    pub(super) refusing: Mutex<Vec<(MemberId, bool)>>,
     pub(super) was_removed: AtomicBool,
     /// Reports about snapshots sent.
     pub(super) sent_snapshots: Mutex<Vec<(MemberId, bool)>>,
@@ -63,6 +64,10 @@ impl PeerEvents for Recorder {
 
     fn report_unreachable(&self, _id: MemberId) {
         self.unreachable.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn report_refusing(&self, id: MemberId, is_refusing: bool) {
+        self.refusing.lock().push((id, is_refusing));
     }
 
     fn report_snapshot(&self, id: MemberId, ok: bool) {
