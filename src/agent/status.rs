@@ -105,7 +105,8 @@ const LEGACY_NO_QUORUM_NOTE: &str = "the agents have no quorum: nodes run on and
 
 impl StatusReport {
     /// Like `control_quorum_lost`, but also understands the reports of older agents.
-    pub(crate) fn agents_lack_quorum(&self) -> bool {
+    #[must_use]
+    pub fn agents_lack_quorum(&self) -> bool {
         self.control_quorum_lost || self.notes.iter().any(|note| note == LEGACY_NO_QUORUM_NOTE)
     }
 }

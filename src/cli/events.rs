@@ -116,7 +116,7 @@ fn show(event: &Event, output: Output, screen: &mut Screen) -> Result<bool, Fail
     Ok(screen.copy(format!("{line}\n").as_bytes()))
 }
 
-fn as_text(event: &Event) -> String {
+pub(crate) fn as_text(event: &Event) -> String {
     let at = UNIX_EPOCH + Duration::from_millis(event.at_ms);
     let at = humantime::format_rfc3339_millis(at);
     let place: Vec<&str> = [&event.host, &event.node]

@@ -7,9 +7,9 @@
 //! `backup` and `restore` also read or write files directly, and `restore --prefix` writes to etcd
 //! as a client. `agent` and the internal `shim` command run the long-lived processes.
 //!
-//! A command runs on a single-threaded Tokio runtime and uses no channels of its own. Commands that
-//! read backups from other hosts start a second runtime to drive that connection while the main
-//! thread blocks on file reads.
+//! A command runs on a single-threaded Tokio runtime. Commands that read backups from other hosts
+//! start a second runtime to drive that connection while the main thread blocks on file reads. The
+//! live views also have a second runtime, on which `overview` polls the agents.
 
 mod adopt;
 mod agent_check;
@@ -46,6 +46,7 @@ mod offline;
 mod old_agent;
 mod options;
 mod outcome;
+mod overview;
 mod pki;
 mod recover;
 mod requests;

@@ -104,7 +104,7 @@ async fn dispatch(
         Command::Check(check) => requests::check(&check.spec.file(), screen),
         Command::Explain(arguments) => explain::explain(&arguments, screen),
         Command::Spec(spec) => requests::spec(&spec, screen).await,
-        Command::Status(status) => status::status(&status, screen).await,
+        Command::Status(status) => status::status(&status, environment, screen).await,
         Command::Doctor(doctor) => crate::doctor::doctor(&doctor, environment, screen).await,
         Command::SupportBundle(bundle) => {
             crate::support::bundle(&bundle, environment, screen).await

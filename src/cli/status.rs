@@ -1,5 +1,7 @@
 //! The `status` command.
 
+mod watch;
+
 use std::path::{Path, PathBuf};
 
 use agent::{StatusReport, StatusView, layout::quoted};
@@ -9,8 +11,9 @@ use spec::NodeSpec;
 
 use crate::{
     connect,
-    options::{AgentOption, Output},
+    options::{AgentOption, Environment, Output},
     outcome::{Failure, Outcome, USAGE},
+    overview::Collector,
     screen::Screen,
 };
 
@@ -25,6 +28,9 @@ pub(crate) struct Status {
     /// Show all columns and notes, and do not wrap lines
     #[arg(long)]
     wide: bool,
+    /// Keep running, and print changes and events as plain text (docs/operations/top.md)
+    #[arg(long)]
+    watch: bool,
     #[command(flatten)]
     pub(crate) reach: AgentOption,
     /// Output format; docs/status-json.md describes the JSON
@@ -44,32 +50,48 @@ impl Status {
     }
 }
 
-pub(crate) async fn status(status: &Status, screen: &mut Screen) -> Result<Outcome, Failure> {
+pub(crate) async fn status(
+    status: &Status,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
     let (file, node) = status.file_and_node();
-    let default = Path::new(connect::DEFAULT);
-    let found = connect::agent_for(file.unwrap_or(default), &status.reach).await;
-    let mut agent = found.map_err(|failure| with_missing_data(failure, file.unwrap_or(default)))?;
+    let file = file.unwrap_or_else(|| Path::new(connect::DEFAULT));
+    let found = connect::agent_for(file, &status.reach).await;
+    let mut agent = found.map_err(|failure| with_missing_data(failure, file))?;
     let mut report = connect::status(&mut agent).await?;
     let members = node.map(|name| members_named(&report, name)).transpose()?.unwrap_or_default();
-    if status.output == Output::Json {
-        report.members.retain(|member| members.is_empty() || members.contains(&member.name));
-        screen.json(&report)?;
-        return Ok(Outcome::Done);
-    }
-    let file = file.filter(|file| *file != default);
-    let options = [("--agent", &status.reach.agent), ("--context", &status.reach.means.context)];
-    let options = options.into_iter().filter_map(|(option, value)| {
-        Some(format!("{option} {}", quoted(value.as_ref().filter(|it| !it.is_empty())?)))
-    });
     let view = StatusView {
         is_wide: status.wide,
         has_colour: screen.has_colour(),
         members,
-        file_option: file.map(|file| format!("--file {}", quoted(&file.to_string_lossy()))),
-        options: options.collect(),
+        ..view_for(file, &status.reach)
     };
+    if status.watch {
+        let collector = Collector::start(file, &status.reach, environment).await?;
+        return watch::watch(collector, &view, status.output, screen).await;
+    }
+    if status.output == Output::Json {
+        report.members.retain(|it| view.members.is_empty() || view.members.contains(&it.name));
+        screen.json(&report)?;
+        return Ok(Outcome::Done);
+    }
     screen.print(&agent::status_table(&report, &view));
     Ok(Outcome::Done)
+}
+
+/// A plain view whose suggested commands select the same cluster as `file` and `reach`.
+pub(crate) fn view_for(file: &Path, reach: &AgentOption) -> StatusView {
+    let file = Some(file).filter(|file| *file != Path::new(connect::DEFAULT));
+    let options = [("--agent", &reach.agent), ("--context", &reach.means.context)];
+    let options = options.into_iter().filter_map(|(option, value)| {
+        Some(format!("{option} {}", quoted(value.as_ref().filter(|it| !it.is_empty())?)))
+    });
+    StatusView {
+        file_option: file.map(|file| format!("--file {}", quoted(&file.to_string_lossy()))),
+        options: options.collect(),
+        ..StatusView::default()
+    }
 }
 
 /// Corrects the advice to run `start` if a node has no data to start with.

@@ -91,16 +91,36 @@ pub fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
+/// Formats seconds as `3d 4h`, `4h 5m`, `5m 6s` or `6s`.
+#[must_use]
+pub fn duration(seconds: u64) -> String {
+    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
+    match (days, hours, minutes) {
+        (0, 0, 0) => format!("{seconds}s"),
+        (0, 0, _) => format!("{minutes}m {}s", seconds % 60),
+        (0, ..) => format!("{hours}h {}m", minutes % 60),
+        _ => format!("{days}d {}h", hours % 24),
+    }
+}
+
+/// Replaces the characters that control a terminal or reorder its text with spaces. Messages quote
+/// logs, which may contain escape sequences.
+#[must_use]
+pub fn printable(text: &str) -> String {
+    let is_layout = |it| matches!(it, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    text.replace(|it: char| it.is_control() || is_layout(it), " ")
+}
+
 fn columns(text: &str) -> usize {
     text.chars().count()
 }
 
 /// Wraps prose after `prefix`, and indents the continuation lines. Text in backticks stays on one
 /// line, or is laid out as a shell command if it is longer than a line.
-fn wrap(text: &str, prefix: &str, width: usize) -> Vec<String> {
+#[must_use]
+pub fn wrap(text: &str, prefix: &str, width: usize) -> Vec<String> {
     const INDENT: &str = "  ";
-    // Messages quote logs, which may contain terminal escape sequences.
-    let text = text.replace(char::is_control, " ");
+    let text = printable(text);
     let (mut lines, mut line) = (Vec::new(), prefix.to_owned());
     for word in split_outside(&text, '`') {
         if columns(&line) + columns(&word) > width && !line.trim().is_empty() {
@@ -179,6 +199,14 @@ mod tests {
         let file = quoted("/a b/it's here");
         let lines = wrap(&format!("run `tool apply {file} --now`."), "", 26);
         assert_eq!(lines, ["run", "  tool apply \\", r"    '/a b/it'\''s here' \", "    --now"]);
+    }
+
+    #[test]
+    fn durations_read_well() {
+        assert_eq!(duration(59), "59s");
+        assert_eq!(duration(61), "1m 1s");
+        assert_eq!(duration(7_260), "2h 1m");
+        assert_eq!(duration(90_000), "1d 1h");
     }
 
     #[test]

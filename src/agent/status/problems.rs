@@ -14,14 +14,30 @@ use crate::status::{
 
 /// The problems of a cluster, as sentences.
 #[derive(Debug, Default)]
-pub(crate) struct Problems {
+pub struct Problems {
     /// Unreachable agents, and the loss of their quorum.
-    pub(crate) agents: Vec<String>,
+    pub agents: Vec<String>,
     /// Unhealthy members on reachable hosts.
-    pub(crate) members: Vec<String>,
-    pub(crate) warnings: Vec<String>,
+    pub members: Vec<String>,
+    pub warnings: Vec<String>,
     /// The remaining notes.
-    pub(crate) differences: Vec<String>,
+    pub differences: Vec<String>,
+}
+
+/// The start of a note that describes a step of the plan.
+const STEP: &str = "to do: ";
+
+impl StatusReport {
+    /// Each problem of the cluster, stated once.
+    #[must_use]
+    pub fn problems(&self) -> Problems {
+        Problems::of(self)
+    }
+
+    /// The steps that would make the cluster match its spec, each with its reason.
+    pub fn planned_steps(&self) -> impl Iterator<Item = &str> {
+        self.notes.iter().filter_map(|note| note.strip_prefix(STEP))
+    }
 }
 
 impl Problems {
@@ -62,7 +78,7 @@ impl Problems {
         let mut warnings = grouped(certificate_warnings(report));
         warnings.extend(report.warnings.iter().filter(is_new).cloned());
         let (steps, notes): (Vec<&str>, Vec<&str>) =
-            notes.into_iter().partition(|note| note.starts_with("to do: "));
+            notes.into_iter().partition(|note| note.starts_with(STEP));
         let notes = notes.iter().map(|note| without_advice(note, report));
         let differences = notes.chain(first_step(&steps)).collect();
         Self { agents, members: grouped(members), warnings, differences }

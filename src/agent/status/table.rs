@@ -7,7 +7,7 @@ use host::MemberReport;
 
 use crate::status::{
     Advice, BackupReport, StatusReport, TrialReport,
-    layout::{Page, Tone, WIDTH},
+    layout::{Page, Tone, WIDTH, duration, printable},
     problems::{Problems, certificate_warnings, host_of},
     space::is_quota_full,
 };
@@ -263,7 +263,7 @@ fn cell(member: &MemberReport, column: &str) -> String {
         "RESTARTS" => number(Some(member.restarts).filter(|_| member.state != "unknown")),
         _ => None,
     };
-    text.unwrap_or_else(|| "-".to_owned())
+    printable(text.as_deref().unwrap_or("-"))
 }
 
 fn trial_line(trial: &TrialReport) -> String {
@@ -364,28 +364,4 @@ fn backup_lines(backup: &BackupReport) -> Vec<String> {
         line.extend(store.deletion_denied.then(|| format!("; {}", bucket::Caveat::DeletionDenied)));
     }
     line.lines().map(str::to_owned).collect()
-}
-
-/// `3d 4h`, `4h 5m`, `5m 6s`, `6s`
-fn duration(seconds: u64) -> String {
-    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
-    match (days, hours, minutes) {
-        (0, 0, 0) => format!("{seconds}s"),
-        (0, 0, _) => format!("{minutes}m {}s", seconds % 60),
-        (0, ..) => format!("{hours}h {}m", minutes % 60),
-        _ => format!("{days}d {}h", hours % 24),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn durations_read_well() {
-        assert_eq!(duration(59), "59s");
-        assert_eq!(duration(61), "1m 1s");
-        assert_eq!(duration(7_260), "2h 1m");
-        assert_eq!(duration(90_000), "1d 1h");
-    }
 }

@@ -29,6 +29,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("status", "Show the cluster's health", "status"),
     ("status", "Get the same information for a script", "status --output json"),
     ("status", "Show one node, with all columns", "status n1 --wide"),
+    ("status", "Keep printing changes and events", "status --watch"),
     ("doctor", "Check every host of the cluster", "doctor"),
     ("doctor", "Check only this host, and list the checks that passed", "doctor --local --verbose"),
     ("support-bundle", "Write an archive to attach to a bug report", "support-bundle report.tar.gz"),

@@ -1,0 +1,236 @@
+//! One line for each of an operator's questions: is the cluster healthy, what is it doing, and what
+//! would be lost if it failed now? Pure.
+
+use agent::{StatusReport, layout::Tone};
+use host::{UploadReport, tells_full_quota};
+use serde::Serialize;
+
+use super::{
+    operation::Operation,
+    text::{counted, elapsed},
+};
+
+/// Writes that have waited this long for a backup are a warning.
+const UNSAVED_MAX_MS: u64 = 5 * 60 * 1000;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(crate) struct Answers {
+    pub(crate) health: Answer,
+    pub(crate) activity: Answer,
+    pub(crate) loss: Answer,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(crate) struct Answer {
+    pub(crate) level: Level,
+    /// One or two words in capitals, or a duration. Conveys the level without colour.
+    pub(crate) label: String,
+    pub(crate) text: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Level {
+    Good,
+    Busy,
+    Warning,
+    Bad,
+    Unknown,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(crate) struct Problem {
+    /// `Bad` or `Warning`.
+    pub(crate) level: Level,
+    pub(crate) text: String,
+}
+
+impl Answers {
+    /// The answers while the status is stale.
+    pub(super) fn unknown(age_ms: Option<u64>, is_connected: bool) -> Self {
+        let unknown = |text: &str| answer(Level::Unknown, "UNKNOWN", text);
+        let age = elapsed(0, age_ms.unwrap_or(0));
+        let cause = if is_connected { "the agent is waiting for hosts" } else { "reconnecting" };
+        Self {
+            health: unknown(&format!("no status for {age}; {cause}")),
+            activity: unknown("no current status"),
+            loss: unknown("no current status"),
+        }
+    }
+
+    /// Each answer with its heading.
+    pub(crate) fn headed(&self) -> [(&'static str, &Answer); 3] {
+        [("Health", &self.health), ("Activity", &self.activity), ("At risk", &self.loss)]
+    }
+}
+
+impl Level {
+    pub(crate) fn tone(self) -> Tone {
+        match self {
+            Self::Good => Tone::Good,
+            Self::Busy => Tone::Strong,
+            Self::Warning | Self::Unknown => Tone::Warning,
+            Self::Bad => Tone::Bad,
+        }
+    }
+}
+
+fn answer(level: Level, label: &str, text: impl Into<String>) -> Answer {
+    Answer { level, label: label.to_owned(), text: text.into() }
+}
+
+/// The answer to every question if the agent cannot describe a cluster.
+fn without_cluster(report: &StatusReport) -> Option<Answer> {
+    if report.removed {
+        return Some(answer(Level::Unknown, "UNKNOWN", "this agent was removed from the cluster"));
+    }
+    let text = match &report.destroyed {
+        Some(it) if it.released => format!("cluster {} is no longer managed", it.cluster),
+        Some(it) => format!("cluster {} was destroyed", it.cluster),
+        None => "the agent manages no cluster".to_owned(),
+    };
+    report.members.is_empty().then(|| answer(Level::Unknown, "NO CLUSTER", text))
+}
+
+pub(super) fn health(report: &StatusReport) -> Answer {
+    if let Some(answer) = without_cluster(report) {
+        return answer;
+    }
+    let (quorum, members) = (report.quorum, &report.members);
+    let unknown = match members.iter().filter(|member| member.health == "unknown").count() {
+        0 => String::new(),
+        count => format!(" ({count} unknown)"),
+    };
+    let voters = format!("{} of {} voters healthy{unknown}", quorum.healthy, quorum.voters);
+    if members.iter().all(|member| member.state == "stopped") {
+        return answer(Level::Bad, "STOPPED", "no node is running");
+    }
+    let Ok(tolerance) = u64::try_from(quorum.tolerance) else {
+        let needed = quorum.voters / 2 + 1;
+        return answer(Level::Bad, "NO QUORUM", format!("{voters}, {needed} needed"));
+    };
+    if members.iter().any(|member| tells_full_quota(&member.errors)) {
+        return answer(Level::Bad, "NO WRITES", "the space quota is full");
+    }
+    if !report.divergent.is_empty() {
+        let nodes = report.divergent.join(", ");
+        return answer(Level::Bad, "DIVERGED", format!("the data of {nodes} differs; {voters}"));
+    }
+    if report.awaits_restore {
+        return answer(Level::Warning, "NOT SERVING", "no keys are served until a restore");
+    }
+    let text = match tolerance {
+        0 => format!("{voters}, survives no failure"),
+        more => format!("{voters}, survives {}", counted(more, "failure")),
+    };
+    let is_degraded = members.iter().any(|member| member.health != "healthy")
+        || quorum.healthy < quorum.voters
+        || report.hosts.iter().any(|host| !host.answers)
+        || report.agents_lack_quorum();
+    if is_degraded {
+        answer(Level::Warning, "DEGRADED", text)
+    } else {
+        answer(Level::Good, "HEALTHY", text)
+    }
+}
+
+pub(super) fn activity(
+    report: &StatusReport,
+    operation: Option<&Operation>,
+    now_ms: u64,
+) -> Answer {
+    if let Some(answer) = without_cluster(report) {
+        return answer;
+    }
+    if report.agents_lack_quorum() {
+        return answer(Level::Bad, "BLOCKED", "the agents have no quorum; nothing can be changed");
+    }
+    if let Some(Operation { kind, title, since_ms, step, .. }) = operation {
+        let label = match kind.as_str() {
+            "recovery" => "RECOVERING",
+            "restore" => "RESTORING",
+            _ => "WORKING",
+        };
+        let time = since_ms.map(|it| format!(" ({})", elapsed(it, now_ms))).unwrap_or_default();
+        let step = step.as_ref().map(|step| format!(": {step}")).unwrap_or_default();
+        return answer(Level::Busy, label, format!("{title}{time}{step}"));
+    }
+    if let Some(pause) = &report.paused {
+        let reason = if pause.reason.is_empty() { "no reason given" } else { &pause.reason };
+        let text = format!("for {}: {reason}", elapsed(pause.since_ms, now_ms));
+        return answer(Level::Warning, "PAUSED", text);
+    }
+    let revision = report.spec_revision;
+    if report.converged {
+        return answer(Level::Good, "IDLE", format!("matches spec revision {revision}"));
+    }
+    match report.last.as_ref().map(|last| (last.outcome.as_str(), last)) {
+        Some(("deferred" | "postponed", last)) => answer(Level::Warning, "WAITING", &*last.reason),
+        Some(("failed" | "refused" | "held", last)) => {
+            let text = format!("the last request did not finish: {}", last.reason);
+            answer(Level::Warning, "IDLE", text)
+        }
+        _ => answer(Level::Warning, "IDLE", format!("does not match spec revision {revision}")),
+    }
+}
+
+/// The writes that a restore would lack if every member lost its data. `epoch` is the cluster's
+/// generation, and `observed_ms` is the time of the report.
+pub(super) fn loss(report: &StatusReport, epoch: Option<u64>, observed_ms: u64) -> Answer {
+    if let Some(answer) = without_cluster(report) {
+        return answer;
+    }
+    let Some(backup) = &report.backup else {
+        return answer(Level::Warning, "ALL DATA", "the spec has no [backup] section");
+    };
+    let Some(range) = backup.restorable else {
+        return match &backup.id {
+            Some(_) => answer(Level::Bad, "ALL DATA", "the agent finds no restorable backup"),
+            None => answer(Level::Warning, "ALL DATA", "no backup has been taken yet"),
+        };
+    };
+    if epoch.is_some_and(|epoch| range.epoch < epoch) {
+        return answer(
+            Level::Warning,
+            "NEW WRITES",
+            "no backup since the last recovery or restore",
+        );
+    }
+    // Without a quorum, an unreachable member may have a later revision.
+    let revision = report.members.iter().filter_map(|member| member.revision).max();
+    let revision = revision.filter(|_| report.quorum.tolerance >= 0);
+    let unsaved = revision.map(|it| u64::try_from(it - range.last_revision).unwrap_or(0));
+    let saved_ms = backup.recorded_ms.unwrap_or(0).max(range.last_ms);
+    let time = elapsed(saved_ms, observed_ms);
+    let (label, text) = match unsaved {
+        Some(0) => ("0 REVISIONS".to_owned(), "backups are up to date".to_owned()),
+        Some(count) => {
+            (format!("LAST {time}"), format!("{} not saved", counted(count, "revision")))
+        }
+        None => (format!("LAST {time}"), format!("saved up to revision {}", range.last_revision)),
+    };
+    let is_late = unsaved != Some(0) && observed_ms.saturating_sub(saved_ms) > UNSAVED_MAX_MS;
+    let is_failing =
+        backup.failure.is_some() || backup.uploads.iter().any(|it| it.failure.is_some());
+    let level =
+        if is_late || is_failing || unsaved.is_none() { Level::Warning } else { Level::Good };
+    answer(level, &label, format!("{text}; {}", off_site(&backup.uploads, observed_ms)))
+}
+
+/// The state of the copy that survives the loss of all hosts.
+fn off_site(uploads: &[UploadReport], observed_ms: u64) -> String {
+    match uploads.iter().filter_map(|store| store.uploaded_ms).max() {
+        Some(at_ms) => format!("object store {} behind", elapsed(at_ms, observed_ms)),
+        None if uploads.is_empty() => "no object store".to_owned(),
+        None => "no confirmed upload".to_owned(),
+    }
+}
+
+pub(super) fn problems(report: &StatusReport) -> Vec<Problem> {
+    let found = report.problems();
+    // During an operation, the differences from the spec are its remaining work.
+    let differences = found.differences.into_iter().filter(|_| report.goal.is_none());
+    let bad = found.agents.into_iter().chain(found.members).map(|text| (Level::Bad, text));
+    let warnings = found.warnings.into_iter().chain(differences).map(|text| (Level::Warning, text));
+    bad.chain(warnings).map(|(level, text)| Problem { level, text }).collect()
+}

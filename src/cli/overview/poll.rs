@@ -1,0 +1,215 @@
+//! The collector's thread. Polls one agent until a call fails, and then asks `failover` for another.
+//!
+//! Events are cheap, so they are polled often and also show that the agent is alive. A status makes
+//! every agent observe its nodes and list its backups, so it is polled at a pace that depends on its
+//! cost, and after new events.
+
+use std::{collections::VecDeque, convert::Infallible, sync::Arc, time::Duration};
+
+use agent::StatusReport;
+use base::Clock;
+use control::Event;
+use tokio::{
+    sync::{Notify, oneshot, watch},
+    time::{sleep, timeout},
+};
+use tonic::transport::Channel;
+use wire::agentpb::{EventsRequest, HistoryRequest, ReportRequest, agent_client::AgentClient};
+
+use super::{
+    Collected, Fetched, Moment,
+    failover::{Selection, Source, has_majority, parse, within},
+};
+use crate::outcome::Failure;
+
+const EVENTS_PAUSE: Duration = Duration::from_secs(1);
+/// The time limit of calls that the agent answers from memory.
+const ANSWER_MAX: Duration = Duration::from_secs(3);
+/// The number of events kept, as in the agents.
+const EVENTS_MAX: usize = 500;
+
+/// The least time between two status calls, however many events arrive.
+const STATUS_GAP: Duration = Duration::from_secs(1);
+const STATUS_PAUSE_MIN: Duration = Duration::from_secs(2);
+const STATUS_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// The pause after a status call, as a multiple of its duration.
+const STATUS_PAUSE_FACTOR: u32 = 100;
+/// The number of calls whose shortest duration estimates the cost of a status.
+const STATUS_CALLS_KEPT: usize = 5;
+/// How late the next status may be if the last one was healthy. A delay then suggests that a host
+/// has failed.
+const LATE_HEALTHY: Duration = Duration::from_secs(3);
+/// The same if the agent is known to wait for a host or a member.
+const LATE_DEGRADED: Duration = Duration::from_secs(15);
+
+/// The agents take one sample in this time.
+const HISTORY_PAUSE: Duration = Duration::from_secs(10);
+const HISTORY_MAX: Duration = Duration::from_secs(15);
+const HISTORY_WINDOW_MS: u64 = 5 * 60 * 1000;
+
+/// The pause between searches while no agent answers.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The pause between searches while the agent in use has no quorum.
+const MAJORITY_PAUSE: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(super) struct Poller {
+    pub(super) selection: Selection,
+    pub(super) collected: watch::Sender<Collected>,
+    pub(super) clock: Arc<dyn Clock>,
+}
+
+impl Poller {
+    /// Reports the result of the first connection to `started`, and polls until no reader is left.
+    pub(super) async fn run(self, started: oneshot::Sender<Result<(), Failure>>) {
+        let mut agent = match self.selection.connect(None).await {
+            Ok(source) => self.publish(source, STATUS_PAUSE_MIN),
+            Err(failure) => return drop(started.send(Err(failure))),
+        };
+        drop(started.send(Ok(())));
+        let polling = async {
+            loop {
+                let source = match Box::pin(self.follow(agent.clone())).await {
+                    Ok(better) => better,
+                    Err(failure) => Box::pin(self.fail_over(failure)).await,
+                };
+                agent = self.publish(source, STATUS_PAUSE_MIN);
+            }
+        };
+        tokio::select! {
+            () = polling => {}
+            () = self.collected.closed() => {}
+        }
+    }
+
+    /// Polls one agent until it fails, or a better one is found.
+    async fn follow(&self, agent: AgentClient<Channel>) -> Result<Source, Failure> {
+        let has_news = Notify::new();
+        tokio::select! {
+            Err(failure) = self.poll_status(agent.clone(), &has_news) => Err(failure),
+            Err(failure) = self.poll_events(agent.clone(), &has_news) => Err(failure),
+            never = self.poll_history(agent) => match never {},
+            better = self.await_majority() => Ok(better),
+        }
+    }
+
+    async fn fail_over(&self, mut failure: Failure) -> Source {
+        loop {
+            self.collected.send_modify(|collected| {
+                collected.agent = None;
+                collected.connection_error = Some(failure.text);
+            });
+            // Also limits the rate of searches if an agent fails right after each one.
+            sleep(RETRY_PAUSE).await;
+            match self.selection.replace(&self.last_report()).await {
+                Ok(source) => return source,
+                Err(next) => failure = next,
+            }
+        }
+    }
+
+    async fn await_majority(&self) -> Source {
+        loop {
+            sleep(MAJORITY_PAUSE).await;
+            let last = self.last_report();
+            if !has_majority(&last)
+                && let Some(source) = self.selection.find_majority(&last).await
+            {
+                return source;
+            }
+        }
+    }
+
+    async fn poll_status(
+        &self,
+        agent: AgentClient<Channel>,
+        has_news: &Notify,
+    ) -> Result<Infallible, Failure> {
+        let (mut pause, mut durations) = (STATUS_PAUSE_MIN, VecDeque::new());
+        loop {
+            sleep(STATUS_GAP).await;
+            timeout(pause - STATUS_GAP, has_news.notified()).await.unwrap_or_default();
+            let asked = self.clock.now();
+            let source = Source::ask(agent.clone()).await?.of_same_cluster(&self.last_report())?;
+            // In a degraded cluster, the duration is mostly time spent waiting.
+            if is_healthy(&source.report) {
+                durations.truncate(STATUS_CALLS_KEPT - 1);
+                durations.push_front(self.clock.now().saturating_duration_since(asked));
+                let cost = durations.iter().min().copied().unwrap_or_default();
+                pause = (cost * STATUS_PAUSE_FACTOR).clamp(STATUS_PAUSE_MIN, STATUS_PAUSE_MAX);
+            }
+            self.publish(source, pause);
+        }
+    }
+
+    /// Starts from the first event, because numbers can differ between control groups.
+    async fn poll_events(
+        &self,
+        mut agent: AgentClient<Channel>,
+        has_news: &Notify,
+    ) -> Result<Infallible, Failure> {
+        let mut events: Vec<Event> = Vec::new();
+        let mut needs_report = false;
+        loop {
+            let after = events.last().map_or(0, |event| event.number);
+            let answer = within(ANSWER_MAX, agent.events(EventsRequest { after })).await?;
+            let newer: Vec<Event> = parse(&answer.json, "events")?;
+            if after > 0 && !newer.is_empty() {
+                has_news.notify_one();
+            }
+            needs_report |= after == 0 || newer.iter().any(|event| event.kind == "recovery");
+            if needs_report {
+                // The call fails if there has been no recovery.
+                let report = within(ANSWER_MAX, agent.report(ReportRequest { id: 0 })).await;
+                let recovery: Option<control::recovery::Recovery> =
+                    report.and_then(|it| parse(&it.json, "report")).ok();
+                needs_report = recovery.as_ref().is_some_and(|it| it.ended_ms.is_none());
+                self.collected.send_modify(|collected| collected.recovery = recovery);
+            }
+            events.extend(newer);
+            events.drain(..events.len().saturating_sub(EVENTS_MAX));
+            let fetched = self.fetched(events.clone(), EVENTS_PAUSE + ANSWER_MAX);
+            self.collected.send_modify(|collected| collected.events = Some(fetched));
+            sleep(EVENTS_PAUSE).await;
+        }
+    }
+
+    /// A failure only makes the rates stale. Older agents keep no history.
+    async fn poll_history(&self, mut agent: AgentClient<Channel>) -> Infallible {
+        loop {
+            let request = HistoryRequest { window_ms: HISTORY_WINDOW_MS };
+            let answer = within(HISTORY_MAX, agent.history(request)).await;
+            if let Ok(history) = answer.and_then(|it| parse(&it.json, "history")) {
+                let fetched = self.fetched(history, HISTORY_PAUSE + HISTORY_MAX);
+                self.collected.send_modify(|collected| collected.history = Some(fetched));
+            }
+            sleep(HISTORY_PAUSE).await;
+        }
+    }
+
+    /// Publishes a status whose successor is requested after `pause`, and returns its agent.
+    fn publish(&self, source: Source, pause: Duration) -> AgentClient<Channel> {
+        let Source { agent, report, epoch } = source;
+        let late = if is_healthy(&report) { LATE_HEALTHY } else { LATE_DEGRADED };
+        let fetched = self.fetched(report, pause + late);
+        self.collected.send_modify(|collected| {
+            (collected.agent, collected.connection_error) = (Some(agent.clone()), None);
+            (collected.status, collected.epoch) = (Some(fetched), epoch);
+        });
+        agent
+    }
+
+    fn fetched<T>(&self, value: T, fresh_for: Duration) -> Fetched<T> {
+        Fetched { value, at: Moment::now(&*self.clock), fresh_for }
+    }
+
+    fn last_report(&self) -> StatusReport {
+        let collected = self.collected.borrow();
+        collected.status.as_ref().expect("`run` publishes a status first").value.clone()
+    }
+}
+
+fn is_healthy(report: &StatusReport) -> bool {
+    report.hosts.iter().all(|host| host.answers)
+        && report.members.iter().all(|member| member.health == "healthy")
+}
