@@ -1,4 +1,10 @@
 //! Parses the agent's metrics as Prometheus text, before and after changes to the cluster.
+//! The submodules test the files in `config/monitoring`.
+
+mod alerts;
+mod files;
+mod prometheus;
+mod queries;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -159,6 +165,7 @@ fn metrics_reflect_the_cluster_and_the_port_follows_the_spec() -> Result<()> {
     let samples = read(port.number())?;
     is(&samples, "nodes state=stopped", 1.0)?;
     is(&samples, "node_healthy node=n3", 0.0)?;
+    is(&samples, "node_state node=n3 state=stopped", 1.0)?;
     is(&samples, "voters_healthy", 2.0)?;
     is(&samples, "paused", 1.0)?;
     is(&samples, "last_request goal=stop outcome=reached", 1.0)?;

@@ -1,0 +1,29 @@
+# Scrapes a cluster whose nodes serve their metrics over plain HTTP. See docs/operations/monitoring.md.
+#
+# Replace the addresses, the cluster's name and the nodes' names. Keep the job names and the
+# label names: alerts.yml and dashboard.json use them.
+
+global:
+  evaluation_interval: 15s
+
+rule_files:
+  - alerts.yml
+
+scrape_configs:
+  - job_name: etcd-manager
+    # An agent polls every host for each scrape, which takes longer while one is unreachable.
+    scrape_interval: 30s
+    scrape_timeout: 25s
+    static_configs:
+      - targets: ["10.0.0.1:2377", "10.0.0.2:2377", "10.0.0.3:2377"]
+        labels: { cluster: prod }
+
+  - job_name: etcd
+    scrape_interval: 15s
+    static_configs:
+      - targets: ["10.0.0.1:2379"]
+        labels: { cluster: prod, node: n1 }
+      - targets: ["10.0.0.2:2379"]
+        labels: { cluster: prod, node: n2 }
+      - targets: ["10.0.0.3:2379"]
+        labels: { cluster: prod, node: n3 }
