@@ -169,9 +169,6 @@ async fn datascale(
     if !results.errors.is_empty() {
         return Ok((results.error_lines(), false));
     }
-    if results.latencies.len() < size.keys as usize {
-        return Err(Failure::failed("interrupted"));
-    }
     let megabytes = (resident_bytes(context).await? - before) / f64::from(1 << 20);
     Ok((vec![format!("PASS: Approximate system memory used : {megabytes:.2} MB.")], true))
 }
@@ -201,7 +198,7 @@ struct Load<'a> {
 }
 
 impl Load<'_> {
-    /// A signal ends the load early, after the writes in flight.
+    /// A signal is an error. The writes in flight finish first, so that their keys can be deleted.
     async fn write(&self, context: &Context<'_>, count: usize) -> Result<Results, Failure> {
         let mut clients: Vec<Client> = Vec::new();
         for _ in 0..count {
@@ -240,6 +237,7 @@ impl Load<'_> {
             () = interrupts.next() => {
                 next.set(self.writes);
                 writers.await;
+                return Err(Failure::failed("interrupted before the check was complete"));
             }
         }
         Ok(Results { seconds: start.elapsed().as_secs_f64(), ..results.take() })

@@ -142,6 +142,12 @@ fn read(arguments: &[OsString], environment: &Environment) -> Result<(Globals, C
     Ok((globals, Command::from_arg_matches(&matches).map_err(Unread::Syntax)?))
 }
 
+/// The command line, for man pages and completions. Unlike `--help`, it shows the global options.
+#[must_use]
+pub fn command() -> clap::Command {
+    grammar().mut_args(|flag| flag.hide(false)).after_help(EPILOGUE)
+}
+
 fn global_options() -> clap::Command {
     Globals::augment_args(clap::Command::new("etcdctl"))
         .mut_args(|flag| flag.global(true).hide_default_value(true).help_heading("Global options"))
@@ -241,7 +247,7 @@ fn completion(shell: &str) -> Result<(), Failure> {
     let mut script = Vec::new();
     clap_complete::generate(
         shell,
-        &mut grammar().mut_args(|flag| flag.hide(false)),
+        &mut command(),
         "etcdctl",
         &mut script,
     );

@@ -30,7 +30,7 @@ use wire::{
 
 use crate::{
     console,
-    dial::{Address, Security},
+    dial::{Address, Security, with_advice},
     failure::{BAD_CONNECTION, Failure},
     go,
     rpc::{self, Method, Rpc},
@@ -101,7 +101,7 @@ impl From<RpcError> for Failure {
 
 pub(crate) fn describe(status: &Status) -> String {
     match status.source() {
-        Some(source) => format!("the connection failed: {}", ErrorChain(source)),
+        Some(source) => format!("the connection failed: {}", with_advice(ErrorChain(source))),
         None if status.message().starts_with("etcdserver: ") => status.message().to_owned(),
         None => format!("rpc error: code = {:?} desc = {}", status.code(), status.message()),
     }
@@ -228,6 +228,11 @@ impl Client {
         }
     }
 
+    /// The endpoint and the cause of the last failed attempt to connect, if there is no connection.
+    pub(crate) fn obstacle(&self) -> Option<String> {
+        self.problem.borrow().clone().filter(|_| self.link.borrow().is_none())
+    }
+
     /// Whether a new login may cure the error with this text.
     pub(crate) fn needs_login(&self, error: &str) -> bool {
         self.has_password() && TOKEN_ERRORS.iter().any(|known| error.ends_with(known))
@@ -326,6 +331,9 @@ impl Client {
             match Box::pin(self.token(&link)).await {
                 Ok(token) => {
                     link.token = token;
+                    // Another endpoint's problem does not explain a timeout on this one.
+                    let endpoint = format!("{}: ", self.addresses[link.address].text);
+                    self.problem.borrow_mut().take_if(|problem| !problem.starts_with(&endpoint));
                     self.link.replace(Some(link.clone()));
                     return Ok(link);
                 }
@@ -379,7 +387,7 @@ impl Client {
             async move { address.connect().await.map(TokioIo::new) }
         });
         let channel = endpoint.connect_with_connector(connector).await.map_err(|error| {
-            error.source().map_or_else(|| error.to_string(), ToString::to_string)
+            error.source().map_or_else(|| error.to_string(), with_advice)
         })?;
         let link = Link { channel, token: None, address: index };
         // The kernel accepts connections for a frozen member too. Any reply shows that it runs.

@@ -91,14 +91,26 @@ pub(crate) fn progress(template: &str, length: u64) -> ProgressBar {
     bar
 }
 
+/// Runs `work`, and treats SIGINT as its successful end. SIGTERM still kills the process.
+pub(crate) async fn until_control_c(
+    work: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    let mut interrupt = catch(SignalKind::interrupt())?;
+    tokio::select! {
+        result = work => result,
+        _ = interrupt.recv() => Ok(()),
+    }
+}
+
+fn catch(kind: SignalKind) -> Result<Signal, Failure> {
+    signal(kind).map_err(|error| Failure::failed(format!("cannot catch signals: {error}")))
+}
+
 /// SIGINT and SIGTERM. Once this exists, they no longer end the process.
 pub(crate) struct Interrupts([Signal; 2]);
 
 impl Interrupts {
     pub(crate) fn catch() -> Result<Self, Failure> {
-        let catch = |kind| {
-            signal(kind).map_err(|error| Failure::failed(format!("cannot catch signals: {error}")))
-        };
         Ok(Self([catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?]))
     }
 

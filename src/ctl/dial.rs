@@ -1,6 +1,6 @@
 //! Finds endpoints, and opens TCP, TLS and Unix connections to them.
 
-use std::{io, path::PathBuf};
+use std::{fmt::Display, io, path::PathBuf};
 
 use base::ErrorChain;
 use hickory_resolver::{
@@ -110,6 +110,20 @@ impl Address {
             Some((tls, name)) => Box::pin(tls.connect(name, stream)).await,
             None => Ok(TlsIo::Plain(stream)),
         }
+    }
+}
+
+/// Adds the next step to the TLS errors that a wrong flag causes.
+pub(crate) fn with_advice(cause: impl Display) -> String {
+    let cause = cause.to_string();
+    let advice = [
+        ("UnknownIssuer", "Pass the CA that signed the server's certificate"),
+        ("CertificateRequired", "Pass a client certificate and its key"),
+        ("InvalidContentType", "The server does not use TLS; connect without it"),
+    ];
+    match advice.iter().find(|(name, _)| cause.contains(name)) {
+        Some((_, advice)) => format!("{cause}. {advice}"),
+        None => cause,
     }
 }
 

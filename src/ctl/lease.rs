@@ -25,6 +25,9 @@ use crate::{
     parse,
 };
 
+/// The longest TTL that etcd grants.
+const TTL_MAX: Duration = Duration::from_secs(9_000_000_000);
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum Lease {
     /// Create a lease
@@ -97,7 +100,7 @@ impl Lease {
             }
             Self::KeepAlive { id, once: false } => {
                 let mut renewals = Renewals::new(&client, id, context.settings()?.command_timeout);
-                while let Some(response) = renewals.next().await {
+                while let Some(response) = renewals.next().await? {
                     printer.print(&response)?;
                 }
                 if printer.format == Format::Simple {
@@ -125,17 +128,18 @@ impl<'a> Renewals<'a> {
         Self { client, id, due: now, deadline: now + patience }
     }
 
-    /// Waits for the next renewal. `None` if the lease is gone, or could not be renewed in time.
-    pub(crate) async fn next(&mut self) -> Option<LeaseKeepAliveResponse> {
+    /// Waits for the next renewal. `None` if the server reports that the lease is gone. Fails if no
+    /// renewal succeeds in time; the lease may then still exist.
+    pub(crate) async fn next(&mut self) -> Result<Option<LeaseKeepAliveResponse>, Failure> {
         sleep_until(self.due).await;
         // A member that does not answer leaves time to try another.
         let attempt_limit = (self.deadline - self.due) / 2;
-        let mut problem = "no response".to_owned();
+        let mut problem = None;
         let attempts = async {
             loop {
                 match timeout(attempt_limit, self.renew()).await {
                     Ok(Ok(response)) => return response,
-                    Ok(Err(status)) => problem = connection::describe(&status),
+                    Ok(Err(status)) => problem = Some(connection::describe(&status)),
                     Err(_) => {}
                 }
                 self.client.disconnect();
@@ -143,16 +147,29 @@ impl<'a> Renewals<'a> {
             }
         };
         let Ok(response) = timeout_at(self.deadline, Box::pin(attempts)).await else {
-            console::warn(format_args!(
-                "Warning: cannot renew lease {}: {problem}",
-                lease_id(self.id)
-            ));
-            return None;
+            let problem = problem.or_else(|| self.client.obstacle());
+            let problem = problem.as_deref().unwrap_or("no response");
+            let text = format!("cannot renew lease {}: {problem}", lease_id(self.id));
+            return Err(Failure::new(BAD_CONNECTION, text));
         };
-        let ttl = Duration::from_secs(u64::try_from(response.ttl).ok().filter(|ttl| *ttl > 0)?);
+        if response.ttl <= 0 {
+            return Ok(None);
+        }
+        let ttl = Duration::from_secs(response.ttl.unsigned_abs()).min(TTL_MAX);
         let now = Instant::now();
-        (self.due, self.deadline) = (now.checked_add(ttl / 3)?, now.checked_add(ttl)?);
-        Some(response)
+        (self.due, self.deadline) = (now + ttl / 3, now + ttl);
+        Ok(Some(response))
+    }
+
+    /// Renews the lease until it is lost, and returns the reason.
+    pub(crate) async fn until_lost(mut self) -> String {
+        loop {
+            match self.next().await {
+                Ok(Some(_)) => {}
+                Ok(None) => return "the lease expired or was revoked".to_owned(),
+                Err(failure) => return failure.text,
+            }
+        }
     }
 
     async fn renew(&self) -> Result<LeaseKeepAliveResponse, Status> {

@@ -36,8 +36,8 @@ mod watcher;
 
 use std::ffi::OsString;
 
-pub use self::context::Environment;
 use self::failure::Failure;
+pub use self::{commands::command, context::Environment};
 
 /// Runs one command and returns its exit status. `arguments` starts with the program's name.
 #[must_use]

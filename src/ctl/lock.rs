@@ -122,18 +122,17 @@ impl Claim<'_> {
         printer: Printer,
     ) -> Result<(), Failure> {
         let mut interrupts = Interrupts::catch()?;
-        let mut renewals = Renewals::new(client, lease, ttl);
-        let mut expired = pin!(async { while renewals.next().await.is_some() {} }.fuse());
+        let mut expired = pin!(Renewals::new(client, lease, ttl).until_lost().fuse());
         let key = Bytes::from([&self.prefix[..], format!("{lease:x}").as_bytes()].concat());
         let own = tokio::select! {
             own = Box::pin(self.acquire(client, &key, lease)) => own?,
-            () = &mut expired => return Err(session_expired()),
+            cause = &mut expired => return Err(session_expired(&cause)),
             () = interrupts.next() => return Err(Failure::failed("interrupted while waiting")),
         };
         let Some((program, arguments)) = self.command.split_first() else {
             printer.print(&own)?;
             return tokio::select! {
-                () = &mut expired => Err(session_expired()),
+                cause = &mut expired => Err(session_expired(&cause)),
                 () = interrupts.next() => Ok(()),
             };
         };
@@ -144,7 +143,9 @@ impl Claim<'_> {
         let status = loop {
             tokio::select! {
                 status = &mut running => break status,
-                () = &mut expired => console::warn("Warning: the lock is lost, but the command is still running"),
+                cause = &mut expired => console::warn(format_args!(
+                    "Warning: the lock is lost, but the command is still running: {cause}"
+                )),
             }
         };
         match status {
@@ -190,12 +191,12 @@ impl Claim<'_> {
             changed(Watcher::new(client, request).next().await.map(drop))?;
         }
         let own = client.call(RangeRequest { key: key.clone(), ..RangeRequest::default() }).await?;
-        if own.kvs.is_empty() { Err(session_expired()) } else { Ok(own) }
+        if own.kvs.is_empty() { Err(session_expired("its key was deleted")) } else { Ok(own) }
     }
 }
 
-fn session_expired() -> Failure {
-    Failure::failed("session expired")
+fn session_expired(cause: &str) -> Failure {
+    Failure::failed(format!("session expired: {cause}"))
 }
 
 /// Compaction counts as a change, because the caller reads the keys again.

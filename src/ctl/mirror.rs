@@ -1,6 +1,6 @@
 //! `make-mirror`: copies a prefix to another cluster, and then follows its changes.
 
-use std::{cell::Cell, ffi::OsString, path::PathBuf, rc::Rc, time::Duration};
+use std::{cell::Cell, ffi::OsString, fmt::Display, path::PathBuf, rc::Rc, time::Duration};
 
 use bytes::Bytes;
 use clap::Args;
@@ -19,6 +19,7 @@ use crate::{
     dial::Security,
     failure::Failure,
     kv, parse,
+    rpc::Rpc,
     watcher::Watcher,
 };
 
@@ -95,6 +96,7 @@ impl MakeMirror {
         let mirror = Mirror {
             destination: Box::pin(Client::new(settings, std::slice::from_ref(&self.destination)))
                 .await?,
+            destination_name: self.destination.clone(),
             source: context.client().await?,
             prefix,
             replacement,
@@ -111,6 +113,7 @@ impl MakeMirror {
 struct Mirror {
     source: Client,
     destination: Client,
+    destination_name: String,
     prefix: Bytes,
     replacement: Bytes,
     changes_max: usize,
@@ -118,44 +121,59 @@ struct Mirror {
     written: Cell<usize>,
 }
 
+fn unreadable(cause: impl Display) -> String {
+    format!("cannot read the source: {cause}")
+}
+
 impl Mirror {
     async fn run(&self, start: Option<i64>) -> Result<(), Failure> {
         let start_revision = match start {
             Some(revision) => revision,
-            None => self.copy().await? + 1,
+            None => self.copy().await.map_err(|cause| {
+                Failure::failed(format!("{cause}\nThe initial copy is incomplete"))
+            })? + 1,
         };
         let (key, range_end) = kv::prefix_range(self.prefix.clone());
         let request =
             WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() };
         let mut watcher = Watcher::new(&self.source, request);
-        let revision = |event: &Event| event.kv.as_ref().map(|pair| pair.mod_revision);
+        let revision = |event: &Event| event.kv.as_ref().map_or(0, |pair| pair.mod_revision);
         loop {
-            let response =
-                watcher.next().await.map_err(|canceled| Failure::failed(canceled.reason))?;
+            let response = watcher.next().await;
+            let response = response.map_err(|canceled| Failure::failed(unreadable(canceled.reason)))?;
             let revisions = response.events.chunk_by(|one, other| revision(one) == revision(other));
             for events in revisions.flat_map(|events| events.chunks(self.changes_max)) {
                 let success =
                     events.iter().map(|event| RequestOp { request: self.change(event) }).collect();
-                self.destination
-                    .call_within(None, TxnRequest { success, ..TxnRequest::default() })
-                    .await?;
+                // A write that failed may still be applied, so a retry could reorder the changes.
+                self.write(TxnRequest { success, ..TxnRequest::default() }).await.map_err(|cause| {
+                    Failure::failed(format!(
+                        "{cause}\nTo resume without missing a deletion, run the command again with --rev {}",
+                        revision(&events[0])
+                    ))
+                })?;
                 self.written.set(self.written.get() + events.len());
             }
         }
     }
 
+    async fn write(&self, request: impl Rpc) -> Result<(), String> {
+        let result = self.destination.call_within(None, request).await;
+        result.map(drop).map_err(|error| format!("cannot write to {}: {error}", self.destination_name))
+    }
+
     /// Copies the keys of one revision, and returns that revision.
-    async fn copy(&self) -> Result<i64, Failure> {
+    async fn copy(&self) -> Result<i64, String> {
         let mut request = RangeRequest { limit: PAGE_KEYS, ..kv::under(&self.prefix) };
         let bar = console::progress("{wide_bar} {pos} of {len} keys, {eta} left", 0);
         loop {
-            let page = self.source.call_within(None, request.clone()).await?;
+            let page = self.source.call_within(None, request.clone()).await.map_err(unreadable)?;
             if request.revision == 0 {
                 request.revision = page.header.unwrap_or_default().revision;
                 bar.set_length(page.count.unsigned_abs());
             }
             for pair in &page.kvs {
-                self.destination.call_within(None, self.put(pair)).await?;
+                self.write(self.put(pair)).await?;
                 self.written.set(self.written.get() + 1);
                 bar.inc(1);
             }

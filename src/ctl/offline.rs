@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use tokio::process::Command;
 
 use crate::{
-    console,
+    console::{self, Interrupts},
     context::Environment,
     failure::Failure,
     go,
@@ -146,6 +146,7 @@ impl Image {
     ) -> Result<Self, Failure> {
         let failed =
             |error| Failure::failed(format!("cannot create a temporary directory: {error}"));
+        let mut interrupts = Interrupts::catch()?;
         let image = Self(tempfile::tempdir().map_err(failed)?);
         let mut command = node(environment);
         command
@@ -156,8 +157,13 @@ impl Image {
         if let Some(wal) = wal {
             command.arg("--wal-dir").arg(wal);
         }
-        complete(&mut command, "reading the data directory").await?;
-        Ok(image)
+        // Returning deletes the image, which is as large as the database.
+        tokio::select! {
+            result = complete(command.kill_on_drop(true), "reading the data directory") => {
+                result.map(|_| image)
+            }
+            () = interrupts.next() => Err(Failure::failed("interrupted")),
+        }
     }
 
     pub(crate) fn path(&self) -> PathBuf {

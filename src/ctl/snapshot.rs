@@ -1,13 +1,17 @@
 //! `snapshot`, and the download behind `snapshot save`.
 
 use std::{
+    ffi::OsStr,
+    fs::{self, File},
     io::{self, Write},
+    os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
 };
 
 use clap::Subcommand;
 use disk::{Disk, RealDisk};
 use sha2::{Digest, Sha256};
+use tempfile::NamedTempFile;
 use tonic::Status;
 use wire::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 
@@ -21,6 +25,8 @@ use crate::{
 };
 
 const CHECKSUM_BYTES: usize = 32;
+const PARTIAL: &str = ".part";
+const RANDOM_BYTES: usize = 6;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Snapshot {
@@ -65,20 +71,26 @@ impl Snapshot {
 
 /// Returns the storage version, which etcd reports from 3.6 on. `path` changes only on success.
 async fn save(path: &Path, context: &Context<'_>) -> Result<String, Failure> {
-    let [endpoint] = context.endpoints().await? else {
-        return Err(Failure::failed(
-            "a snapshot comes from one member: pass exactly one endpoint in --endpoints",
-        ));
+    let endpoints = context.endpoints().await?;
+    let [endpoint] = endpoints else {
+        return Err(Failure::failed(format!(
+            "a snapshot comes from one member: pass exactly one of {} in --endpoints",
+            endpoints.join(", ")
+        )));
     };
-    let client = context.client_of(endpoint).await?;
-    client.ready().await?;
     let unwritable =
         |error: io::Error| Failure::failed(format!("cannot write {}: {error}", path.display()));
     let directory =
         path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
+    // The rename would replace a pipe or a device, or the link /dev/stdout.
+    let is_special = directory == Path::new("/dev") || path.metadata().is_ok_and(|it| !it.is_file());
+    let Some(name) = path.file_name().filter(|_| !is_special) else {
+        return Err(unwritable(io::Error::other("it is not a regular file. Pass a file's name")));
+    };
+    let client = context.client_of(endpoint).await?;
+    client.ready().await?;
     let mut interrupts = Interrupts::catch()?;
-    let mut partial =
-        tempfile::Builder::new().suffix(".part").tempfile_in(directory).map_err(unwritable)?;
+    let mut partial = partial_file(directory, name).map_err(unwritable)?;
     let transfer =
         client.within(context.explicit_timeout(), download(&client, partial.as_file_mut()));
     let version = tokio::select! {
@@ -89,6 +101,31 @@ async fn save(path: &Path, context: &Context<'_>) -> Result<String, Failure> {
     partial.persist(path).map_err(|error| unwritable(error.error))?;
     RealDisk.sync_dir(directory).map_err(unwritable)?;
     Ok(version)
+}
+
+/// Creates and locks `NAME.RANDOM.part`. Such files that are not locked were left by a killed
+/// process, and are removed.
+fn partial_file(directory: &Path, name: &OsStr) -> io::Result<NamedTempFile> {
+    let prefix = [name.as_bytes(), b"."].concat();
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let found = entry.file_name();
+        let rest = found.as_bytes().strip_prefix(prefix.as_slice());
+        let random = rest.and_then(|rest| rest.strip_suffix(PARTIAL.as_bytes()));
+        if random.is_some_and(|it| it.len() == RANDOM_BYTES && it.iter().all(u8::is_ascii_alphanumeric))
+            && entry.metadata().is_ok_and(|it| it.is_file())
+            && File::open(entry.path()).is_ok_and(|file| file.try_lock_shared().is_ok())
+        {
+            drop(fs::remove_file(entry.path()));
+        }
+    }
+    let partial = tempfile::Builder::new()
+        .prefix(OsStr::from_bytes(&prefix))
+        .rand_bytes(RANDOM_BYTES)
+        .suffix(PARTIAL)
+        .tempfile_in(directory)?;
+    // A file system without locks can still hold the snapshot.
+    drop(partial.as_file().try_lock());
+    Ok(partial)
 }
 
 /// The inner error is that of the file.
@@ -139,6 +176,22 @@ impl Checksum {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_abandoned_partial_files_are_removed() {
+        let directory = tempfile::tempdir().unwrap();
+        let (directory, name) = (directory.path(), OsStr::new("s.db"));
+        let running = partial_file(directory, name).unwrap();
+        let others = ["s.db", "s.db.part", "t.db.abcdef.part"].map(|it| directory.join(it));
+        for other in &others {
+            File::create(other).unwrap();
+        }
+        let (file, abandoned) = partial_file(directory, name).unwrap().keep().unwrap();
+        drop(file);
+        partial_file(directory, name).unwrap();
+        assert!(!abandoned.exists());
+        assert!(running.path().exists() && others.iter().all(|other| other.exists()));
+    }
 
     #[test]
     fn a_damaged_or_truncated_stream_fails_the_checksum() {

@@ -8,7 +8,7 @@ mod members;
 
 use std::ffi::OsString;
 
-use clap::{Args, FromArgMatches, Subcommand};
+use clap::{Args, FromArgMatches, Subcommand, error::ErrorKind};
 
 use self::client::{Client, Options};
 use crate::{
@@ -16,6 +16,8 @@ use crate::{
     failure::{FAILED, Failure},
     parse,
 };
+
+const UNKNOWN_COMMAND: u8 = 3;
 
 #[derive(Debug, Subcommand)]
 enum Command {
@@ -56,7 +58,11 @@ pub(crate) async fn run(arguments: &[OsString], environment: &Environment) -> Re
     });
     let (options, command) = match parsed {
         Ok(parsed) => parsed,
-        Err(error) => return parse::help_or_failure(&error).map_err(|it| it.with_status(FAILED)),
+        Err(error) => {
+            let is_unknown = error.kind() == ErrorKind::InvalidSubcommand;
+            let status = if is_unknown { UNKNOWN_COMMAND } else { FAILED };
+            return parse::help_or_failure(&error).map_err(|it| it.with_status(status));
+        }
     };
     match command {
         Command::Backup(backup) => backup.run(environment).await,

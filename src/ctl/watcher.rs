@@ -7,10 +7,12 @@ use wire::etcdserverpb::{
     watch_request::RequestUnion,
 };
 
-use crate::connection::{self, Client, RETRY_PAUSE, Stream};
+use crate::{connection::{self, Client, RETRY_PAUSE, Stream}, console};
 
 pub(crate) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 const NO_LEADER: &str = "etcdserver: no leader";
+/// A watch that fails this often in a row prints a warning.
+const QUIET_FAILURES: usize = 20;
 
 pub(crate) struct Watcher<'a> {
     client: &'a Client,
@@ -47,16 +49,20 @@ impl<'a> Watcher<'a> {
 
     /// The next events or progress notification. Waits for an unreachable cluster without a limit.
     pub(crate) async fn next(&mut self) -> Result<WatchResponse, Canceled> {
+        let mut failures = 0;
         loop {
-            let reason = match Box::pin(self.receive()).await {
+            let problem = match Box::pin(self.receive()).await {
                 Ok(response) if !response.canceled && response.compact_revision == 0 => {
                     self.advance(&response);
                     if response.created {
+                        failures = 0;
                         continue;
                     }
                     return Ok(response);
                 }
-                Ok(response) if self.client.needs_login(&response.cancel_reason) => None,
+                Ok(response) if self.client.needs_login(&response.cancel_reason) => {
+                    response.cancel_reason
+                }
                 Ok(response) => {
                     let reason = if response.compact_revision == 0 {
                         response.cancel_reason.as_str()
@@ -68,12 +74,16 @@ impl<'a> Watcher<'a> {
                         response: Box::new(response),
                     });
                 }
-                Err(status) => (!self.may_resume(&status)).then(|| connection::describe(&status)),
+                Err(status) if self.may_resume(&status) => connection::describe(&status),
+                Err(status) => {
+                    let response =
+                        Box::new(WatchResponse { canceled: true, ..WatchResponse::default() });
+                    return Err(Canceled { reason: connection::describe(&status), response });
+                }
             };
-            if let Some(reason) = reason {
-                let response =
-                    Box::new(WatchResponse { canceled: true, ..WatchResponse::default() });
-                return Err(Canceled { reason, response });
+            failures += 1;
+            if failures == QUIET_FAILURES {
+                console::warn(format_args!("Warning: cannot watch, still trying: {problem}"));
             }
             self.stream = None;
             self.client.disconnect();

@@ -2,6 +2,7 @@
 //! identity and membership. Stock etcd starts from the copy with `--force-new-cluster`.
 
 use std::{
+    io,
     ops::ControlFlow,
     path::{Path, PathBuf},
     sync::Arc,
@@ -19,7 +20,7 @@ use wire::{
     v2pb, walpb,
 };
 
-use crate::{context::Environment, failure::Failure, offline};
+use crate::{console, context::Environment, failure::Failure, offline};
 
 const MEMBERSHIP_BUCKETS: [&[u8]; 3] = [b"cluster", b"members", b"members_removed"];
 
@@ -74,11 +75,16 @@ impl Backup {
             log.hard_state.commit =
                 log.entries.last().map_or(log.hard_state.commit, |last| last.index);
         }
-        let snap = target.join("snap");
-        let created = RealDisk.create_dir_all(&snap);
-        created.map_err(|error| {
-            Failure::failed(format!("cannot create {}: {error}", snap.display()))
-        })?;
+        // Until it is complete, the copy has another name, and a failure removes it.
+        let unwritable = |error: io::Error| {
+            Failure::failed(format!("cannot create {}: {error}", target.display()))
+        };
+        RealDisk.create_dir_all(&self.backup_dir).map_err(unwritable)?;
+        let stage = tempfile::Builder::new().prefix("partial-").tempdir_in(&self.backup_dir);
+        let stage = stage.map_err(unwritable)?;
+        let member = stage.path().join("member");
+        let snap = member.join("snap");
+        RealDisk.create_dir_all(&snap).map_err(unwritable)?;
         let written = if self.with_v3 {
             copy_database(&database, &snap.join("db"))
         } else {
@@ -86,8 +92,16 @@ impl Backup {
         };
         written.map_err(|error| failed(&error))?;
         RealDisk.sync_dir(&snap).map_err(|error| failed(&error))?;
-        let wal = self.backup_wal_dir.clone().unwrap_or_else(|| target.join("wal"));
-        write(snapshot.as_ref(), &log, &snap, &wal).map_err(|error| failed(&error))
+        let wal = self.backup_wal_dir.clone().unwrap_or_else(|| member.join("wal"));
+        write(snapshot.as_ref(), &log, &snap, &wal).map_err(|error| failed(&error))?;
+        RealDisk.rename(&member, &target).map_err(unwritable)?;
+        RealDisk.sync_dir(&self.backup_dir).map_err(unwritable)?;
+        if !self.with_v3 {
+            console::warn(
+                "Warning: this backup has no v3 keys. To include them, pass --with-v3, or use `snapshot save` of API v3",
+            );
+        }
+        Ok(())
     }
 }
 
@@ -109,7 +123,6 @@ fn read(snap: &Path, wal: &Path) -> Result<(Option<Snapshot>, Replay), WalError>
     Ok((snapshot, log))
 }
 
-/// Writes the log last, because a directory without one is not mistaken for a complete backup.
 fn write(
     snapshot: Option<&Snapshot>,
     log: &Replay,

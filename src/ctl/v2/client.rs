@@ -1,6 +1,6 @@
 //! The global flags of API v2, and a client that tries the endpoints in order.
 
-use std::{path::PathBuf, time::Duration};
+use std::{cell::Cell, path::PathBuf, time::Duration};
 
 use base::flags::parse_duration;
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -93,6 +93,8 @@ pub(super) struct Client<'a> {
     options: &'a Options,
     security: Security,
     addresses: Vec<Address>,
+    /// The index of the address that answered last.
+    answered: Cell<usize>,
     authorization: Option<String>,
 }
 
@@ -132,7 +134,7 @@ impl<'a> Client<'a> {
             }
             Credential::None | Credential::Token(_) => None,
         };
-        Self { options, security, addresses: Vec::new(), authorization }.at(&endpoints)
+        Self { options, security, addresses: Vec::new(), answered: Cell::new(0), authorization }.at(&endpoints)
     }
 
     /// A client with the same settings for other endpoints.
@@ -143,6 +145,7 @@ impl<'a> Client<'a> {
             options: self.options,
             security: self.security.clone(),
             addresses: addresses.map_err(|failure| failure.with_status(FAILED))?,
+            answered: Cell::new(0),
             authorization: self.authorization.clone(),
         })
     }
@@ -158,7 +161,14 @@ impl<'a> Client<'a> {
         let members = list["members"].as_array().into_iter().flatten();
         let urls: Vec<String> = members.flat_map(|member| texts(&member["clientURLs"])).collect();
         // Without a list, the command itself reports what is wrong with these endpoints.
-        if urls.is_empty() { Ok(self) } else { self.at(&urls) }
+        if urls.is_empty() {
+            return Ok(self);
+        }
+        // A write gets one attempt, so start with the member that has just answered.
+        let live = &self.addresses[self.answered.get()].authority;
+        let mut synced = self.at(&urls)?;
+        synced.addresses.sort_by_key(|address| address.authority != *live);
+        Ok(synced)
     }
 
     pub(super) async fn send(&self, call: &Call) -> Result<Response<Bytes>, Failure> {
@@ -182,7 +192,7 @@ impl<'a> Client<'a> {
     async fn try_each(&self, call: &Call, problems: &mut Vec<String>) -> Option<Response<Bytes>> {
         let is_read = call.method == Method::GET;
         let limit = Some(self.options.timeout).filter(|it| !it.is_zero()).unwrap_or(Duration::MAX);
-        for address in &self.addresses {
+        for (index, address) in self.addresses.iter().enumerate() {
             if self.options.debug {
                 console::warn(format_args!("{} {}{}", call.method, address.origin(), call.path));
             }
@@ -192,7 +202,7 @@ impl<'a> Client<'a> {
             {
                 Ok(stream) => stream,
                 Err(error) => {
-                    problems.push(format!("{}: {error}", address.text));
+                    problems.push(format!("{}: {}", address.text, dial::with_advice(error)));
                     continue;
                 }
             };
@@ -204,7 +214,10 @@ impl<'a> Client<'a> {
                 .await
                 .unwrap_or_else(|elapsed| Err(elapsed.into()))
             {
-                Ok(response) => return Some(response),
+                Ok(response) => {
+                    self.answered.set(index);
+                    return Some(response);
+                }
                 Err(error) => problems.push(format!("{}: {error}", address.text)),
             }
             if !is_read {

@@ -11,7 +11,7 @@ use url::form_urlencoded::byte_serialize;
 use super::client::{Call, Client, Output, SERVER_ERROR, json_of, text, unexpected};
 use crate::{
     connection::RETRY_PAUSE,
-    console::{self, Interrupts},
+    console,
     failure::Failure,
     output::json::{self, Object},
 };
@@ -201,11 +201,7 @@ impl Keys {
     pub(super) async fn run(&self, client: &Client<'_>, output: Output) -> Result<(), Failure> {
         let query = match self {
             Self::Watch(watch) => {
-                let mut interrupts = Interrupts::catch()?;
-                return tokio::select! {
-                    result = Box::pin(watch.run(client, output)) => result,
-                    () = interrupts.next() => Ok(()),
-                };
+                return console::until_control_c(Box::pin(watch.run(client, output))).await;
             }
             Self::Get { key, read } => Query::read(key, read),
             Self::Ls { key, read, recursive, .. } => {

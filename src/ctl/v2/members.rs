@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::client::{Call, Client, json_of, text, texts, unexpected};
 use crate::{
-    console::{self, Interrupts},
+    console,
     failure::Failure,
     go,
 };
@@ -142,11 +142,7 @@ pub(super) async fn health(client: &Client<'_>, repeats: bool) -> Result<(), Fai
             Err(Failure::silent(NOT_HEALTHY))
         };
     }
-    let mut interrupts = Interrupts::catch()?;
-    tokio::select! {
-        result = Box::pin(keep_checking(client, &members)) => result,
-        () = interrupts.next() => Ok(()),
-    }
+    console::until_control_c(Box::pin(keep_checking(client, &members))).await
 }
 
 async fn keep_checking(client: &Client<'_>, members: &[Value]) -> Result<(), Failure> {

@@ -1,6 +1,7 @@
 //! Tests the in-tree etcdctl. The tables in `ours/` run with upstream's etcdctl and then with ours,
 //! each time against a new member with the same IDs, and the results must be equal.
 
+mod accidents;
 mod scenarios;
 
 use std::{
