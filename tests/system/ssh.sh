@@ -4,7 +4,7 @@
 #
 # Usage, as root: ssh.sh SCENARIO PROGRAMS ETCD [COMMANDS]
 #
-# SCENARIO is tutorial, faults or adopt. PROGRAMS is the directory of etcd-manager and etcd-node, and ETCD that of a stock
+# SCENARIO is tutorial, faults or adopt. PROGRAMS is the directory of our three programs, and ETCD that of a stock
 # etcd and etcdctl. COMMANDS is the tutorial's script. The containers are removed on exit.
 set -u
 scenario=$1 programs=$(realpath "$2") etcd=$(realpath "$3") commands=${4:-}
@@ -78,6 +78,7 @@ start() {
     home=$work/9/root/root bin=$work/9/root/usr/local/bin
     install -D -m 600 -t "$home/.ssh" "$work/id_ed25519" "$work/known_hosts"
     for name in etcd-manager etcd-node; do strip -o "$bin/$name" "$programs/$name"; done
+    mkdir -p "$bin/../lib/etcd-manager"; strip -o "$bin/../lib/etcd-manager/etcdctl" "$programs/etcdctl"
     cp "$etcd/etcdctl" "$bin"
 }
 # build VERSION: copies the programs to /root/VERSION on the workstation, with that version number in them.
@@ -118,6 +119,7 @@ tutorial() {
     [ "$(grep -o '"actions":\[\]' "$work/output" | wc -l)" = 3 ] || failed "work remains"
     # Without a spec file.
     on 1 etcd-manager plan >"$work/output" 2>&1 || failed "plan on a host"
+    on 1 etcd-manager ctl endpoint health >"$work/output" 2>&1 || failed "ctl on a host"
     on 1 etcd-manager member replace n3 >"$work/output" 2>&1 || failed "member replace on a host"
     eventually "the cluster is healthy" healthy 3
 }

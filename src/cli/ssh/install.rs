@@ -5,8 +5,8 @@ use super::{
     session::{COPY_MAX, SCRIPT_MAX, Session, SshError, quote},
 };
 
-/// Creates `$stage` in the directory `$1`, and defines `receive NAME BYTES SHA256`, which stores a
-/// program there. The stage is removed on exit.
+/// Creates `$stage` in the directory `$1`, and defines `receive NAME BYTES SHA256 [ARGUMENT]`,
+/// which stores a program there and tries it. The stage is removed on exit.
 pub(super) const STAGE: &str = r#"
 stage=$1/.etcd-manager-stage.$$.$(date +%s)
 mkdir -m 700 "$stage"
@@ -16,21 +16,30 @@ receive() {
     timeout 900 head -c "$2" >"$stage/$1"
     [ "$(sha256sum <"$stage/$1")" = "$3  -" ] || { echo "the copy of $1 has a wrong checksum" >&2; exit 1; }
     chmod 755 "$stage/$1"
-    "$stage/$1" --version </dev/null >/dev/null || { echo "$1 does not run on this host" >&2; exit 1; }
+    "$stage/$1" "${4:---version}" </dev/null >/dev/null || { echo "$1 does not run on this host" >&2; exit 1; }
 }"#;
 
 /// Replaces `etcd-manager` last, so that an interrupted upgrade still reports the old version. The
-/// first line removes stages that a crash left behind.
+/// first line removes stages that a crash left behind. etcdctl goes where the packages put it, so
+/// that it never replaces upstream's.
 const INSTALL: &str = r#"
 find "$1" -maxdepth 1 -name '.etcd-manager-stage.*' -mmin +120 -exec rm -rf {} +
-receive etcd-manager "$2" "$3"
-receive etcd-node "$4" "$5"
+receive etcd-manager "$3" "$4"
+receive etcd-node "$5" "$6"
+if [ -n "${7:-}" ]; then
+    receive etcdctl "$7" "$8" --help
+    sync "$stage/etcdctl"
+    lib=$1/../lib/etcd-manager
+    mkdir -p "$lib"
+    mv -f "$stage/etcdctl" "$lib/etcdctl"
+    ! command -v restorecon >/dev/null || restorecon "$lib/etcdctl" || true
+fi
 sync "$stage/etcd-manager" "$stage/etcd-node"
 if [ -e "$1/etcd-manager" ] && [ ! -e "$1/.etcd-manager-unconfirmed" ]; then
     for name in etcd-node etcd-manager; do
         [ ! -e "$1/$name" ] || [ "$1/$name" -ef "$1/$name.previous" ] || ln -f "$1/$name" "$1/$name.previous"
     done
-    [ "$6" = no ] || : >"$1/.etcd-manager-unconfirmed"
+    [ "$2" = no ] || : >"$1/.etcd-manager-unconfirmed"
 fi
 for name in etcd-node etcd-manager; do
     mv -f "$stage/$name" "$1/$name"
@@ -59,12 +68,13 @@ pub(super) async fn programs(
     programs: &Programs,
     has_agent: bool,
 ) -> Result<(), SshError> {
-    let Programs { manager, node, .. } = programs;
-    let sizes = [manager, node].map(|program| program.bytes.len().to_string());
-    let has_agent = if has_agent { "yes" } else { "no" };
-    let arguments = [dir, &sizes[0], &manager.sha256, &sizes[1], &node.sha256, has_agent];
-    let script = format!("{STAGE}{INSTALL}");
-    session.run(&script, &arguments, &[&manager.bytes, &node.bytes], COPY_MAX).await.map(drop)
+    let sizes: Vec<String> = programs.all().map(|it| it.bytes.len().to_string()).collect();
+    let mut arguments = vec![dir, if has_agent { "yes" } else { "no" }];
+    for (program, size) in programs.all().zip(&sizes) {
+        arguments.extend([size.as_str(), program.sha256.as_str()]);
+    }
+    let input: Vec<&[u8]> = programs.all().map(|program| program.bytes.as_slice()).collect();
+    session.run(&format!("{STAGE}{INSTALL}"), &arguments, &input, COPY_MAX).await.map(drop)
 }
 
 /// Records that the installed programs work.

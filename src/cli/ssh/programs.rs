@@ -5,7 +5,7 @@ use std::{fmt, fs, path::Path};
 
 use sha2::{Digest, Sha256};
 
-use crate::outcome::Failure;
+use crate::{outcome::Failure, variables::etcdctl};
 
 /// `e_machine` values, and their names in `uname -m`.
 const MACHINES: [(usize, &str); 4] =
@@ -39,7 +39,7 @@ pub(super) struct Program {
     pub(super) sha256: String,
 }
 
-/// `etcd-manager` and `etcd-node` from one directory.
+/// The programs of one installation.
 #[derive(Default)]
 pub(super) struct Programs {
     pub(super) machine: &'static str,
@@ -47,13 +47,16 @@ pub(super) struct Programs {
     pub(super) glibc: Option<Glibc>,
     pub(super) manager: Program,
     pub(super) node: Program,
+    /// Hosts work without it, and older builds have none.
+    pub(super) etcdctl: Option<Program>,
 }
 
 impl Programs {
-    /// Reads the given `etcd-manager` and the `etcd-node` in the same directory.
+    /// Reads the given `etcd-manager` and the programs that are installed with it.
     pub(super) fn read(manager: &Path) -> Result<Self, Failure> {
         let dir = manager.parent().unwrap_or(manager);
         let (node, node_machine, node_glibc) = read(&dir.join("etcd-node"))?;
+        let etcdctl = etcdctl::near(manager).and_then(|file| read(&file).ok());
         let (manager, machine, glibc) = read(manager)?;
         if machine != node_machine {
             return Err(Failure::failed(format!(
@@ -61,12 +64,29 @@ impl Programs {
                 dir.display()
             )));
         }
-        Ok(Self { machine, glibc: glibc.max(node_glibc), manager, node })
+        let glibc = glibc.max(node_glibc);
+        let etcdctl = etcdctl
+            .filter(|(program, its_machine, its_glibc)| {
+                *its_machine == machine && *its_glibc <= glibc && is_ours(&program.bytes)
+            })
+            .map(|(program, ..)| program);
+        Ok(Self { machine, glibc, manager, node, etcdctl })
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        (self.manager.bytes.len() + self.node.bytes.len()) as u64
+        self.all().map(|program| program.bytes.len() as u64).sum()
     }
+
+    /// `etcd-manager`, `etcd-node` and, if there is one, `etcdctl`.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Program> {
+        [&self.manager, &self.node].into_iter().chain(&self.etcdctl)
+    }
+}
+
+/// Upstream's etcdctl may be in the same directory. Only ours mentions the manager, in its help.
+fn is_ours(etcdctl: &[u8]) -> bool {
+    const NAME: &[u8] = b"etcd-manager";
+    etcdctl.windows(NAME.len()).any(|window| window == NAME)
 }
 
 fn read(file: &Path) -> Result<(Program, &'static str, Option<Glibc>), Failure> {
@@ -130,6 +150,25 @@ mod tests {
         let name = format!("GLIBC_{needed}");
         assert!(elf.windows(name.len()).any(|window| window == name.as_bytes()));
         assert!(needed > Glibc(2, 3), "{needed} is not the newest version");
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test creates an installation")]
+    fn only_our_etcdctl_is_copied() {
+        let (dir, elf) = (tempfile::tempdir().unwrap(), fs::read("/bin/sh").unwrap());
+        let count = || Programs::read(&dir.path().join("bin/etcd-manager")).unwrap().all().count();
+        let add = |file: &str, ending: &[u8]| {
+            let path = dir.path().join(file);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, [&elf[..], ending].concat()).unwrap();
+        };
+        add("bin/etcd-manager", b"");
+        add("bin/etcd-node", b"");
+        assert_eq!(count(), 2);
+        add("bin/etcdctl", b"upstream");
+        assert_eq!(count(), 2);
+        add("lib/etcd-manager/etcdctl", b"etcd-manager");
+        assert_eq!(count(), 3);
     }
 
     #[test]

@@ -64,7 +64,7 @@ pub(crate) async fn run(
         variables.insert(variable("user"), auth.user.clone());
         variables.insert(variable("password-file"), auth.password_file.display().to_string());
     }
-    let program = program(&environment.manager);
+    let program = near(&environment.manager).unwrap_or_else(|| "etcdctl".into());
     let error = command(&program, ctl, variables).exec();
     Err(Failure::failed(format!(
         "cannot run {}: {error}. Install the etcd-manager package, or put etcdctl in the PATH (docs/etcdctl.md)",
@@ -76,10 +76,11 @@ fn variable(option: &str) -> String {
     format!("ETCDCTL_{}", option.to_uppercase().replace('-', "_"))
 }
 
-/// Packages keep etcdctl out of `bin`, where a distribution's package may have upstream's.
-fn program(manager: &Path) -> PathBuf {
+/// The etcdctl that is installed with `manager`. Packages keep it out of `bin`, where a
+/// distribution's package may have upstream's.
+pub(crate) fn near(manager: &Path) -> Option<PathBuf> {
     let near = ["../lib/etcd-manager/etcdctl", "etcdctl"].map(|path| manager.with_file_name(path));
-    near.into_iter().find(|path| path.is_file()).unwrap_or_else(|| "etcdctl".into())
+    near.into_iter().find(|path| path.is_file())
 }
 
 #[expect(clippy::disallowed_methods, reason = "it replaces this process, and starts no child")]
