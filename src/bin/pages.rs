@@ -1,4 +1,4 @@
-//! Generates man pages and shell completions for both programs from their `--help` definitions.
+//! Generates man pages and shell completions for the programs from their `--help` definitions.
 //! `etcd-pages` and its tests share this file.
 
 use std::{fmt::Write as _, io, path::Path};
@@ -10,19 +10,22 @@ use disk::RealDisk;
 /// A program to document. `ending` is appended to each of its man pages.
 struct Program {
     command: clap::Command,
+    /// A digit, and optionally a suffix.
     section: &'static str,
     ending: String,
 }
 
-/// Writes the files of both programs under `dir`.
+/// Writes the files of all programs under `dir`.
 pub(crate) fn write(dir: &Path) -> io::Result<()> {
     programs().into_iter().try_for_each(|program| write_all(program, dir))
 }
 
-fn programs() -> [Program; 2] {
+fn programs() -> [Program; 3] {
     [
         Program { command: cli::command(), section: "1", ending: exit_status() + MANAGER_ENDING },
         Program { command: node::config::command(), section: "8", ending: NODE_ENDING.to_owned() },
+        // With the suffix, the files do not conflict with those of a distribution's etcdctl.
+        Program { command: ctl::command(), section: "1em", ending: CTL_ENDING.to_owned() },
     ]
 }
 
@@ -43,7 +46,8 @@ fn write_all(mut program: Program, dir: &Path) -> io::Result<()> {
             .replace(&name.replace('-', "__subcmd__"), &name.replace('-', "__"));
         store(&dir.join(file), script.as_bytes())?;
     }
-    let directory = dir.join(format!("man{}", program.section));
+    let directory =
+        dir.join(format!("man{}", program.section.trim_end_matches(char::is_alphabetic)));
     write_pages(&program, program.command.clone().disable_help_subcommand(true), &directory)
 }
 
@@ -107,6 +111,18 @@ Documentation and example specs.
 .SH \"SEE ALSO\"
 .BR etcd\\-manager (1),
 .BR etcd\\-node (8)
+";
+
+const CTL_ENDING: &str = ".SH FILES
+.TP
+\\fI/usr/lib/etcd\\-manager/etcdctl\\fR
+This program. Run it with \\fBetcd\\-manager ctl\\fR, or link it into the PATH.
+.TP
+\\fI/usr/share/doc/etcd\\-manager/docs/etcdctl.md\\fR
+Exit statuses, the commands of API v2, and the differences from upstream.
+.SH \"SEE ALSO\"
+.BR etcdctl (1em),
+.BR etcd\\-manager (1)
 ";
 
 const NODE_ENDING: &str = ".SH \"EXIT STATUS\"

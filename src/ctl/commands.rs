@@ -245,12 +245,7 @@ fn completion(shell: &str) -> Result<(), Failure> {
     let unknown = |_error| Failure::new(FAILED, "the shell must be bash, zsh, fish or powershell");
     let shell: Shell = shell.parse().map_err(unknown)?;
     let mut script = Vec::new();
-    clap_complete::generate(
-        shell,
-        &mut command(),
-        "etcdctl",
-        &mut script,
-    );
+    clap_complete::generate(shell, &mut command(), "etcdctl", &mut script);
     console::write(&script)
 }
 

@@ -386,9 +386,10 @@ impl Client {
             let address = address.clone();
             async move { address.connect().await.map(TokioIo::new) }
         });
-        let channel = endpoint.connect_with_connector(connector).await.map_err(|error| {
-            error.source().map_or_else(|| error.to_string(), with_advice)
-        })?;
+        let channel = endpoint
+            .connect_with_connector(connector)
+            .await
+            .map_err(|error| error.source().map_or_else(|| error.to_string(), with_advice))?;
         let link = Link { channel, token: None, address: index };
         // The kernel accepts connections for a frozen member too. Any reply shows that it runs.
         if self.addresses.len() > 1

@@ -129,9 +129,11 @@ impl Mirror {
     async fn run(&self, start: Option<i64>) -> Result<(), Failure> {
         let start_revision = match start {
             Some(revision) => revision,
-            None => self.copy().await.map_err(|cause| {
-                Failure::failed(format!("{cause}\nThe initial copy is incomplete"))
-            })? + 1,
+            None => {
+                self.copy().await.map_err(|cause| {
+                    Failure::failed(format!("{cause}\nThe initial copy is incomplete"))
+                })? + 1
+            }
         };
         let (key, range_end) = kv::prefix_range(self.prefix.clone());
         let request =
@@ -140,7 +142,8 @@ impl Mirror {
         let revision = |event: &Event| event.kv.as_ref().map_or(0, |pair| pair.mod_revision);
         loop {
             let response = watcher.next().await;
-            let response = response.map_err(|canceled| Failure::failed(unreadable(canceled.reason)))?;
+            let response =
+                response.map_err(|canceled| Failure::failed(unreadable(canceled.reason)))?;
             let revisions = response.events.chunk_by(|one, other| revision(one) == revision(other));
             for events in revisions.flat_map(|events| events.chunks(self.changes_max)) {
                 let success =
@@ -159,7 +162,9 @@ impl Mirror {
 
     async fn write(&self, request: impl Rpc) -> Result<(), String> {
         let result = self.destination.call_within(None, request).await;
-        result.map(drop).map_err(|error| format!("cannot write to {}: {error}", self.destination_name))
+        result
+            .map(drop)
+            .map_err(|error| format!("cannot write to {}: {error}", self.destination_name))
     }
 
     /// Copies the keys of one revision, and returns that revision.

@@ -83,7 +83,8 @@ async fn save(path: &Path, context: &Context<'_>) -> Result<String, Failure> {
     let directory =
         path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
     // The rename would replace a pipe or a device, or the link /dev/stdout.
-    let is_special = directory == Path::new("/dev") || path.metadata().is_ok_and(|it| !it.is_file());
+    let is_special =
+        directory == Path::new("/dev") || path.metadata().is_ok_and(|it| !it.is_file());
     let Some(name) = path.file_name().filter(|_| !is_special) else {
         return Err(unwritable(io::Error::other("it is not a regular file. Pass a file's name")));
     };
@@ -111,7 +112,8 @@ fn partial_file(directory: &Path, name: &OsStr) -> io::Result<NamedTempFile> {
         let found = entry.file_name();
         let rest = found.as_bytes().strip_prefix(prefix.as_slice());
         let random = rest.and_then(|rest| rest.strip_suffix(PARTIAL.as_bytes()));
-        if random.is_some_and(|it| it.len() == RANDOM_BYTES && it.iter().all(u8::is_ascii_alphanumeric))
+        if random
+            .is_some_and(|it| it.len() == RANDOM_BYTES && it.iter().all(u8::is_ascii_alphanumeric))
             && entry.metadata().is_ok_and(|it| it.is_file())
             && File::open(entry.path()).is_ok_and(|file| file.try_lock_shared().is_ok())
         {

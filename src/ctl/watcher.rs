@@ -7,7 +7,10 @@ use wire::etcdserverpb::{
     watch_request::RequestUnion,
 };
 
-use crate::{connection::{self, Client, RETRY_PAUSE, Stream}, console};
+use crate::{
+    connection::{self, Client, RETRY_PAUSE, Stream},
+    console,
+};
 
 pub(crate) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 const NO_LEADER: &str = "etcdserver: no leader";

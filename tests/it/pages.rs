@@ -79,7 +79,8 @@ fn compare(pages: &Pages, words: &[String]) -> Result<usize> {
 fn the_managers_man_pages_name_the_options_of_its_help_and_no_others() -> Result<()> {
     let pages = Pages::write()?;
     let compared = compare(&pages, &[])?;
-    let written = std::fs::read_dir(pages.path("man1"))?.count();
+    let files = std::fs::read_dir(pages.path("man1"))?.flatten();
+    let written = files.filter(|file| file.path().extension().is_some_and(|it| it == "1")).count();
     assert_eq!(compared, written, "one page for each command of the help");
     ensure!(written > 10, "{written} pages");
     Ok(())
@@ -99,6 +100,24 @@ fn the_nodes_man_page_names_the_flags_of_its_help_and_no_others() -> Result<()> 
     let help = output_of(Path::new(env!("CARGO_BIN_EXE_etcd-node")), &["inspect", "--help"])?;
     let page = pages.read("man8/etcd-node-inspect.8")?;
     ensure!(options(&help).is_subset(&options(&page)), "{help}\n{page}");
+    Ok(())
+}
+
+#[test]
+fn etcdctl_has_a_man_page_for_each_command_and_completions() -> Result<()> {
+    let (pages, etcdctl) = (Pages::write()?, Path::new(env!("CARGO_BIN_EXE_etcdctl")));
+    let global = options(&output_of(etcdctl, &["options"])?);
+    ensure!(global.is_subset(&options(&pages.read("man1/etcdctl.1em")?)), "{global:?}");
+    let names = commands(&output_of(etcdctl, &["--help"])?);
+    ensure!(names.len() > 20, "{names:?}");
+    for name in names {
+        let own = options(&output_of(etcdctl, &[&name, "--help"])?);
+        let page = pages.read(&format!("man1/etcdctl-{name}.1em"))?;
+        ensure!(own.is_subset(&options(&page)), "{name}");
+    }
+    let script = pages.path("bash/etcdctl");
+    assert_eq!(offered(&script, &["etcdctl", "snapshot", "sa"])?, ["save"]);
+    assert_eq!(offered(&script, &["etcdctl", "get", "--endp"])?, ["--endpoints"]);
     Ok(())
 }
 

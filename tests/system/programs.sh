@@ -3,7 +3,7 @@
 # PID namespaces.
 #
 # Usage: programs.sh directory BIN_DIR
-#        programs.sh deb PACKAGE
+#        programs.sh deb PACKAGE ETCD_CLIENT_PACKAGE
 #        programs.sh old-system ROOT OLD_KERNEL GLIBC_VERSION
 #        programs.sh emulated BIN_DIR SYSROOT LIBGCC_DIR
 set -euo pipefail
@@ -32,7 +32,7 @@ put_and_get() {
     echo "ok: put on $1, get on $2"
 }
 
-# cluster BIN_DIR [DEFAULTS]: starts three nodes, takes a verified backup, and kills a node.
+# cluster BIN_DIR [DEFAULTS]: starts three nodes, takes a verified backup, uses etcdctl, and kills a node.
 cluster() {
     local manager=("${enter[@]}" "$1/etcd-manager") spec=/mnt/cluster/cluster.toml number
     mkdir -p "$root/mnt/cluster"
@@ -46,6 +46,10 @@ cluster() {
     "${manager[@]}" apply "$spec" >/dev/null || failed "apply"
     put_and_get http://127.0.0.1:12379 http://127.0.0.1:32379 first
     "${manager[@]}" backup create -f "$spec" >/dev/null || failed "backup"
+    local ctl=("${manager[@]}" ctl -f "$spec")
+    # Only our etcdctl has `snapshot restore --for-etcd`, for which it must find etcd-node.
+    "${ctl[@]}" snapshot save /mnt/cluster/saved.db --endpoints 127.0.0.1:12379 &&
+        "${ctl[@]}" snapshot restore /mnt/cluster/saved.db --data-dir /mnt/cluster/restored --for-etcd 3.5 || failed "etcdctl"
     kill -9 "$(pgrep -ox etcd-node)"
     for number in 1 2 3; do put_and_get http://127.0.0.1:${number}2379 http://127.0.0.1:${number}2379 "after a crash $number"; done
     "${manager[@]}" status -f "$spec" || :
@@ -66,7 +70,8 @@ deb)
     mount -t overlay overlay -o lowerdir=/,upperdir=/mnt/up,workdir=/mnt/work $root
     mount_system
     cp "$2" $root/run/package.deb
-    chroot $root dpkg -i /run/package.deb || failed "dpkg -i"
+    cp "$3" $root/run/etcd-client.deb
+    chroot $root dpkg -i /run/etcd-client.deb /run/package.deb || failed "dpkg -i"
     cluster /usr/bin 'user = "etcd"'
     ;;
 old-system)

@@ -134,7 +134,8 @@ impl<'a> Client<'a> {
             }
             Credential::None | Credential::Token(_) => None,
         };
-        Self { options, security, addresses: Vec::new(), answered: Cell::new(0), authorization }.at(&endpoints)
+        Self { options, security, addresses: Vec::new(), answered: Cell::new(0), authorization }
+            .at(&endpoints)
     }
 
     /// A client with the same settings for other endpoints.

@@ -7,11 +7,7 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::client::{Call, Client, json_of, text, texts, unexpected};
-use crate::{
-    console,
-    failure::Failure,
-    go,
-};
+use crate::{console, failure::Failure, go};
 
 const NOT_HEALTHY: u8 = 5;
 const HEALTH_INTERVAL: Duration = Duration::from_secs(10);
