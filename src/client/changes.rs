@@ -10,7 +10,7 @@ use base::{
 use tonic::{Code, Status, Streaming};
 use tower::util::MapResponse;
 use wire::etcdserverpb::{
-    AuthStatusRequest, AuthenticateRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest,
+    AuthStatusRequest, AuthenticateRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
     WatchCreateRequest, WatchRequest, WatchResponse, watch_client::WatchClient,
     watch_request::RequestUnion,
 };
@@ -105,10 +105,19 @@ impl Client {
 
     /// The granted TTL of a lease in seconds, or `None` if the lease no longer exists.
     pub async fn lease_ttl(&self, id: i64) -> Result<Option<i64>, ClientError> {
+        Ok(self.lease(id).await?.map(|lease| lease.granted_ttl))
+    }
+
+    /// The seconds until a lease expires, or `None` if it no longer exists.
+    pub async fn lease_remaining(&self, id: i64) -> Result<Option<i64>, ClientError> {
+        Ok(self.lease(id).await?.map(|lease| lease.ttl))
+    }
+
+    async fn lease(&self, id: i64) -> Result<Option<LeaseTimeToLiveResponse>, ClientError> {
         let request = LeaseTimeToLiveRequest { id, keys: false };
         let call = |to: Connection| async move { to.leases().lease_time_to_live(request).await };
         match self.call("lease time to live", call).await {
-            Ok((answer, _)) => Ok((answer.granted_ttl > 0).then_some(answer.granted_ttl)),
+            Ok((answer, _)) => Ok((answer.granted_ttl > 0).then_some(answer)),
             Err(ClientError::Refused { code: Code::NotFound, .. }) => Ok(None),
             Err(error) => Err(error),
         }
