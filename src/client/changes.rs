@@ -10,9 +10,9 @@ use base::{
 use tonic::{Code, Status, Streaming};
 use tower::util::MapResponse;
 use wire::etcdserverpb::{
-    AuthStatusRequest, AuthenticateRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    WatchCreateRequest, WatchRequest, WatchResponse, watch_client::WatchClient,
-    watch_request::RequestUnion,
+    AuthStatusRequest, AuthenticateRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+    watch_client::WatchClient, watch_request::RequestUnion,
 };
 
 use crate::{

@@ -22,7 +22,15 @@ const MIGRATE: &str = "on the current version with `enable-v2 = true`, run `etcd
 /// One note at most, because all members hold the same keys.
 pub(crate) fn v2_data_is_not_left_behind(case: &Case<'_>) -> Vec<Note> {
     let judge = |node: &NodeObservation| {
-        let (last, next) = (node.version()?.release, node.next_program()?);
+        let next = node.next_program()?;
+        if next.is_ours && !node.has_version_setting && is_on(flag(case, node, "enable-v2")) {
+            let host = &case.spec.node(&node.name)?.host;
+            let text =
+                format!("the `etcd-node` on {host} is an earlier build, which has no API v2");
+            let remedy = "install this release of etcd-manager on that host, or remove `enable-v2`";
+            return Some(refused(Some(&node.name), text, remedy));
+        }
+        let last = node.version()?.release;
         if !next.is_ours && next.can(Capability::ApiV2) {
             let is_disabled_by_default =
                 last.can(Capability::ApiV2ByDefault) && !next.can(Capability::ApiV2ByDefault);
@@ -120,12 +128,8 @@ fn is_served(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option<N
         Some(Process::Running(run)) if is_on(run.launch.environment.get("ETCD_ENABLE_V2")));
     let text = format!("it serves API v2, which {next} does not support ({SOURCE})");
     let remedy = "move its clients to API v3 and any keys with `etcd-manager migrate-v2`, remove `enable-v2` from the spec and apply it with the current version, then repeat this change";
-    let is_wanted = is_on(flag(case, node, "enable-v2"));
-    let is_refused = if next.release() >= Release::V3_6 {
-        is_wanted || runs_so
-    } else {
-        is_wanted && !node.has_version_setting
-    };
+    let is_refused =
+        next.release() >= Release::V3_6 && (runs_so || is_on(flag(case, node, "enable-v2")));
     is_refused.then(|| refused(Some(&node.name), text, remedy))
 }
 

@@ -236,7 +236,7 @@ fn a_switch_keeps_v2_keys_if_etcd_node_will_serve_them() {
     assert!(!plan.is_refused() && !plan.steps.is_empty(), "{:?}", plan.notes);
     assert_refused(&switch(|it| it.edit("enable-v2", "false")), "`enable-v2 = true` in the spec");
     assert_refused(&switch(|it| it.see("n2").has_auth = true), "with authentication");
-    assert_refused(&switch(|it| it.see("n2").has_version_setting = false), "this build");
+    assert_refused(&switch(|it| it.see("n2").has_version_setting = false), "is an earlier build");
 }
 
 #[test]
