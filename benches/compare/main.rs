@@ -6,6 +6,7 @@
 
 mod backups;
 mod calls;
+mod failover;
 mod load;
 mod managed;
 mod million;
@@ -58,6 +59,12 @@ struct Options {
     /// one with `keys` keys; 0 skips both.
     #[arg(long, default_value_t = 10)]
     recoveries: usize,
+    /// Number of times that the leader is killed, for each server; 0 skips this.
+    #[arg(long, default_value_t = 5)]
+    failovers: usize,
+    /// Measure only failovers.
+    #[arg(long)]
+    only_failovers: bool,
     /// Measure only recoveries.
     #[arg(long)]
     only_recoveries: bool,
@@ -92,6 +99,9 @@ fn main() -> Result<()> {
 async fn run(options: &Options) -> Result<()> {
     let ours = PathBuf::from(env!("CARGO_BIN_EXE_etcd-node"));
     let (real, against) = (|| options.against.program("etcd"), options.against.number());
+    if options.only_failovers {
+        return failover::measure(&ours, (&real()?, against), options.failovers).await;
+    }
     if options.only_recoveries {
         return recovery::measure((&real()?, against), (options.recoveries, options.keys)).await;
     }
@@ -110,6 +120,9 @@ async fn run(options: &Options) -> Result<()> {
             table.ours(name, one(&ours, load, options).await?);
         }
         table.print_load(name);
+    }
+    if options.failovers > 0 && !options.only_ours {
+        failover::measure(&ours, (&real()?, against), options.failovers).await?;
     }
     let keys = options.keys;
     for leases in [0, options.leases].into_iter().filter(|_| keys > 0) {

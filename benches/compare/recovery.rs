@@ -59,8 +59,8 @@ pub(crate) async fn measure(real: (&Path, &str), (rounds, keys): (usize, u64)) -
         let longest = |times: &[Duration]| times.iter().max().copied().unwrap_or_default();
         let (most, most_by_hand) = (longest(&ours), longest(&theirs));
         let name = format!("{keys} keys, median of {rounds}");
-        print(&name, median(ours), median(theirs));
-        print(&format!("{keys} keys, longest"), most, most_by_hand);
+        report::times(&name, median(ours), median(theirs));
+        report::times(&format!("{keys} keys, longest"), most, most_by_hand);
     }
     let mut outages = Vec::new();
     for round in 0..rounds {
@@ -117,12 +117,6 @@ fn lose_majority(cluster: &Managed, members: &[Value]) -> Result<()> {
         lose(&cluster.root().join(dir))?;
     }
     Ok(())
-}
-
-fn print(name: &str, ours: Duration, real: Duration) {
-    let (ours, real) = (ours.as_secs_f64(), real.as_secs_f64());
-    let ratio = format!("{:.2}", ours / real);
-    report::row_of(&[name, &format!("{ours:.2}"), &format!("{real:.2}"), &ratio]);
 }
 
 /// Times both methods on the same data.

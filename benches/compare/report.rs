@@ -1,7 +1,7 @@
 //! Collects the rounds and prints medians and ratios as a Markdown table.
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "this module prints the report")]
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use crate::load::Measured;
 
@@ -104,6 +104,13 @@ pub(crate) fn progress(line: &str) {
 /// Prints a table row.
 pub(crate) fn row_of(cells: &[&str]) {
     println!("| {} |", cells.join(" | "));
+}
+
+/// Prints a row with the seconds of etcd-node and of stock etcd, and their ratio.
+pub(crate) fn times(name: &str, ours: Duration, real: Duration) {
+    let (ours, real) = (ours.as_secs_f64(), real.as_secs_f64());
+    let ratio = format!("{:.2}", ours / real);
+    row_of(&[name, &format!("{ours:.2}"), &format!("{real:.2}"), &ratio]);
 }
 
 /// Prints a row with a name and a value.

@@ -80,6 +80,12 @@ impl Servers {
         self.peers.iter().enumerate().map(member).collect::<Vec<_>>().join(",")
     }
 
+    /// Sends SIGKILL to the node with this client URL.
+    pub(crate) fn kill(&mut self, url: &str) -> Result<()> {
+        let at = self.urls.iter().position(|other| other == url).context("no such node")?;
+        Ok(self.children[at].kill()?)
+    }
+
     /// Kills all nodes and restarts them on their existing data.
     pub(crate) async fn restart(&mut self) -> Result<()> {
         for mut child in self.children.drain(..) {

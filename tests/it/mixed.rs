@@ -3,6 +3,7 @@
 
 mod auth;
 mod churn;
+mod failover;
 mod faults;
 mod our_log;
 mod partition;

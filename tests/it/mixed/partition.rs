@@ -1,7 +1,7 @@
 //! Partitions a cluster on loopback. Each member's advertised peer port is a proxy, which closes the
 //! connections to and from the isolated member.
 
-use std::io;
+use std::{io, time::Duration};
 
 use anyhow::Result;
 use tokio::{
@@ -19,17 +19,34 @@ pub(super) struct Proxies {
     /// The peer URL of the isolated member.
     isolated: watch::Sender<Option<String>>,
     listeners: JoinSet<()>,
-    ports: Vec<Port>,
+    /// Each advertised peer URL, and the port behind it.
+    routes: Vec<(String, Port)>,
 }
 
 impl Proxies {
     /// Moves a node's peer listener behind a proxy. Call this before its first start.
     pub(super) async fn insert(&mut self, node: &mut Node) -> Result<()> {
         let (url, port) = (node.peer_url(), Port::take()?);
-        let listener = TcpListener::bind(url.trim_start_matches("http://")).await?;
         node.set_flag("--listen-peer-urls", &port.url());
-        let (target, isolated) = (port.number(), self.isolated.subscribe());
-        self.ports.push(port);
+        self.listen(url.clone(), port.number()).await?;
+        self.routes.push((url, port));
+        Ok(())
+    }
+
+    /// Closes all connections of all proxies, and refuses new ones during `outage`.
+    pub(super) async fn restart(&mut self, outage: Duration) -> Result<()> {
+        self.listeners.shutdown().await;
+        tokio::time::sleep(outage).await;
+        for (url, port) in std::mem::take(&mut self.routes) {
+            self.listen(url.clone(), port.number()).await?;
+            self.routes.push((url, port));
+        }
+        Ok(())
+    }
+
+    async fn listen(&mut self, url: String, target: u16) -> Result<()> {
+        let listener = TcpListener::bind(url.trim_start_matches("http://")).await?;
+        let isolated = self.isolated.subscribe();
         self.listeners.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((caller, _)) = listener.accept().await {
