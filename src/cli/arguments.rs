@@ -98,6 +98,11 @@ pub(crate) enum Command {
     Edit(crate::edit::Edit),
     /// Show members, roles and health
     Status(Status),
+    /// Show a live, full-screen view of health, activity, load and backups
+    ///
+    /// Keys open a member's log, the plan and the events; press ? for a list. Nothing is changed.
+    /// `status --watch` is the plain-text equivalent. See docs/operations/top.md.
+    Top(crate::top::Top),
     /// Check ports, clocks, disks, permissions, certificates, backups and settings
     ///
     /// Checks every host of the cluster, and prints a remedy for each finding. Works without a

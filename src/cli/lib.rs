@@ -57,6 +57,7 @@ mod screen;
 mod ssh;
 mod status;
 mod support;
+mod top;
 mod variables;
 mod version;
 

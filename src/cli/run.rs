@@ -105,6 +105,7 @@ async fn dispatch(
         Command::Explain(arguments) => explain::explain(&arguments, screen),
         Command::Spec(spec) => requests::spec(&spec, screen).await,
         Command::Status(status) => status::status(&status, environment, screen).await,
+        Command::Top(top) => Box::pin(crate::top::top(&top, environment, screen)).await,
         Command::Doctor(doctor) => crate::doctor::doctor(&doctor, environment, screen).await,
         Command::SupportBundle(bundle) => {
             crate::support::bundle(&bundle, environment, screen).await

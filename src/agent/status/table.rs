@@ -27,6 +27,8 @@ const WIDE_COLUMNS: [&str; 14] = [
 pub struct StatusView {
     /// Show every column and note, and do not wrap lines.
     pub is_wide: bool,
+    /// The width at which prose is wrapped, if not the default.
+    pub width: Option<usize>,
     pub has_colour: bool,
     /// Show the details of these members instead of the table.
     pub members: Vec<String>,
@@ -39,7 +41,7 @@ pub struct StatusView {
 /// Renders a summary, one row per member, the problems, and the next step.
 #[must_use]
 pub fn status_table(report: &StatusReport, view: &StatusView) -> String {
-    let width = if view.is_wide { usize::MAX } else { WIDTH };
+    let width = if view.is_wide { usize::MAX } else { view.width.unwrap_or(WIDTH) };
     let mut page = Page::new(width, view.has_colour);
     // An unmanaged cluster, a cloned machine, or a removed host.
     if let Some(advice) = &report.advice

@@ -30,6 +30,8 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("status", "Get the same information for a script", "status --output json"),
     ("status", "Show one node, with all columns", "status n1 --wide"),
     ("status", "Keep printing changes and events", "status --watch"),
+    ("top", "Watch the cluster", "top"),
+    ("top", "Watch a saved cluster from a workstation", "top --context prod"),
     ("doctor", "Check every host of the cluster", "doctor"),
     ("doctor", "Check only this host, and list the checks that passed", "doctor --local --verbose"),
     ("support-bundle", "Write an archive to attach to a bug report", "support-bundle report.tar.gz"),

@@ -1,0 +1,159 @@
+//! The first page: members, problems, the operation in progress, backups and the newest events.
+//! Sections that need attention get their space first. Pure.
+
+use agent::StatusReport;
+use ratatui::{
+    Frame,
+    layout::{Constraint, Layout, Rect},
+    text::{Line, Text},
+    widgets::TableState,
+};
+
+use super::{
+    members, pages,
+    theme::{BOLD, DIM, PLAIN, labelled, span},
+    view::{Scene, View},
+};
+use crate::overview::{
+    Level, Operation,
+    text::{clock_time, counted, elapsed},
+};
+
+/// Sections are separated by an empty line if the page has this many rows.
+const SPACIOUS_ROWS: u16 = 20;
+/// The rows that a long list of members leaves for the other sections.
+const OTHER_ROWS_MIN: u16 = 4;
+const PROBLEM_LINES_MAX: usize = 2;
+
+struct Section {
+    title: &'static str,
+    note: String,
+    lines: Vec<Line<'static>>,
+}
+
+pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, scene: Scene<'_>, view: &View) {
+    let Some(report) = &scene.overview.status.value else { return };
+    let count = u16::try_from(report.members.len()).unwrap_or(u16::MAX);
+    let rows = count.min(area.height.saturating_sub(OTHER_ROWS_MIN + 2).max(3));
+    let rows_with_heading =
+        [Constraint::Length(1), Constraint::Length(rows + 1), Constraint::Fill(1)];
+    let [heading, table, rest] = Layout::vertical(rows_with_heading).areas(area);
+    let note = if rows < count { format!("({rows} of {count} shown)") } else { String::new() };
+    frame.render_widget(scene.theme.heading("Members", &note, area.width), heading);
+    let mut state = TableState::new().with_selected(view.selection(&report.members));
+    frame.render_stateful_widget(members::table(scene, area.width), table, &mut state);
+
+    let is_current = !scene.overview.status.is_stale;
+    let operation = scene.overview.operation.as_ref().filter(|_| is_current);
+    let sections = [
+        operation.map(|operation| progress(operation, scene)),
+        Some(problems(scene, report, area.width)),
+        is_current.then(|| backups(scene, report)),
+        Some(events(scene, rest.height)),
+    ];
+    let is_calm = is_current && operation.is_none() && scene.overview.problems.is_empty();
+    let gap = usize::from(is_calm || area.height >= SPACIOUS_ROWS);
+    let mut lines = Vec::new();
+    for section in sections.into_iter().flatten().filter(|section| !section.lines.is_empty()) {
+        let left = usize::from(rest.height).saturating_sub(lines.len() + gap + 1);
+        if left > 0 {
+            lines.extend(std::iter::repeat_n(Line::default(), gap));
+            lines.push(scene.theme.heading(section.title, &section.note, area.width));
+            let shown = section.lines.into_iter().take(left);
+            lines.extend(shown.map(|line| scene.theme.fit(line, area.width)));
+        }
+    }
+    frame.render_widget(Text::from(lines), rest);
+}
+
+fn progress(operation: &Operation, scene: Scene<'_>) -> Section {
+    let (done, planned) = (operation.finished.len(), operation.planned.len());
+    let planned = if planned == 0 { String::new() } else { format!(", {planned} planned") };
+    let row = |label: &str, level: Level, text: &String| {
+        Line::from(vec![span(&format!("{label:9}"), scene.theme.style(level)), span(text, PLAIN)])
+    };
+    let last = operation.finished.last().map(|step| {
+        let (label, level) = pages::step_outcome(step.has_failed);
+        row(label, level, &step.text)
+    });
+    let now = operation.step.as_ref().map(|step| row("now", Level::Busy, step));
+    let next = operation.planned.first().map(|step| row("next", Level::Busy, step));
+    Section {
+        title: "Operation",
+        note: format!("({done} finished{planned}; p shows all)"),
+        lines: [last, now, next].into_iter().flatten().collect(),
+    }
+}
+
+/// The start of each problem, and the next step. The details page has the full texts.
+fn problems(scene: Scene<'_>, report: &StatusReport, width: u16) -> Section {
+    const SHOWN_MAX: usize = 2;
+    let (overview, theme) = (scene.overview, scene.theme);
+    let entry = |label: &str, style, text: &str| {
+        let mut lines = labelled(&span(&format!("{label:9}"), style), text, width);
+        let rest = lines.split_off(lines.len().min(PROBLEM_LINES_MAX));
+        // The overlong last line is cut and marked when it is drawn.
+        if let (Some(last), Some(next)) = (lines.last_mut(), rest.into_iter().next()) {
+            last.push_span(span(" ", PLAIN));
+            last.spans.extend(next.spans.into_iter().skip(1));
+        }
+        lines
+    };
+    if overview.status.is_stale {
+        let error = overview.connection_error.iter();
+        let lines = error.flat_map(|error| entry("problem", theme.style(Level::Bad), error));
+        return Section { title: "Connection", note: String::new(), lines: lines.collect() };
+    }
+    let mut lines = Vec::new();
+    for problem in overview.problems.iter().take(SHOWN_MAX) {
+        let label = if problem.level == Level::Bad { "problem" } else { "warning" };
+        lines.extend(entry(label, theme.style(problem.level), &problem.text));
+    }
+    if let Some(advice) = &report.advice {
+        lines.extend(entry("next", BOLD, &advice.text));
+    }
+    let note = match overview.problems.len().saturating_sub(SHOWN_MAX) {
+        0 => "(d shows details)".to_owned(),
+        more => format!("({more} more; d shows all)"),
+    };
+    Section { title: "Problems", note, lines }
+}
+
+fn backups(scene: Scene<'_>, report: &StatusReport) -> Section {
+    let now_ms = scene.overview.now_ms;
+    let row = |label: &str, text: &str| {
+        Line::from(vec![span(&format!("{label:12}"), DIM), span(text, PLAIN)])
+    };
+    let mut lines = Vec::new();
+    if let Some(backup) = &report.backup {
+        lines.extend(backup.restorable.map(|range| {
+            let until_ms = backup.recorded_ms.unwrap_or(0).max(range.last_ms);
+            let (from, until) = (clock_time(range.first_ms, now_ms), clock_time(until_ms, now_ms));
+            let (first, last) = (range.first_revision, range.last_revision);
+            row("restorable", &format!("{from} to {until}, revisions {first} to {last}"))
+        }));
+        lines.extend(backup.at_ms.map(|at_ms| {
+            let verified = if backup.verified == backup.id { "verified" } else { "not verified" };
+            let size = backup.bytes.map(|it| format!(", {}", base::shown_bytes(it)));
+            let mut text =
+                format!("{} ago{}, {verified}", elapsed(at_ms, now_ms), size.unwrap_or_default());
+            let stores = backup.uploads.iter().filter(|store| store.backup == backup.id).count();
+            if stores > 0 {
+                text += &format!(", in {}", counted(stores as u64, "object store"));
+            }
+            row("last backup", &text)
+        }));
+    }
+    Section { title: "Backups", note: String::new(), lines }
+}
+
+fn events(scene: Scene<'_>, rows: u16) -> Section {
+    let part = &scene.overview.events;
+    let newest = part.value.iter().flatten().rev().take(rows.into());
+    let lines = newest.map(|event| {
+        let (time, text) = pages::event_parts(event, scene);
+        Line::from(vec![time, text])
+    });
+    let note = if part.is_stale { "(stale)" } else { "" };
+    Section { title: "Events", note: note.to_owned(), lines: lines.collect() }
+}

@@ -1,0 +1,124 @@
+//! Renders `top` into a buffer, at many sizes and with unusual data.
+
+use agent::StatusView;
+use ratatui::{
+    Terminal,
+    backend::TestBackend,
+    buffer::Buffer,
+    crossterm::event::{KeyCode, KeyEvent},
+    style::Color,
+};
+
+use super::{logs::Log, *};
+use crate::overview::{
+    Overview,
+    tests::{events, overview, report},
+};
+
+const THEME: Theme = Theme { has_colour: false, has_unicode: false };
+/// The keys that open each page.
+const PAGES: [&str; 6] = ["", "d", "p", "e", "l", "?"];
+
+/// The screen after typing `keys`, with a frame drawn before each.
+fn render(overview: &Overview, log: &Log, keys: &str, (width, height): (u16, u16)) -> Buffer {
+    let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
+    let (mut view, options) = (View::default(), StatusView::default());
+    let scene = Scene { overview, log: Some(log), theme: THEME, options: &options };
+    for key in keys.chars() {
+        terminal.draw(|frame| draw::draw(frame, scene, &mut view)).unwrap();
+        view.press(KeyEvent::from(KeyCode::Char(key)), overview);
+    }
+    terminal.draw(|frame| draw::draw(frame, scene, &mut view)).unwrap().buffer.clone()
+}
+
+fn text(buffer: &Buffer) -> String {
+    let rows = buffer.content.chunks(usize::from(buffer.area.width).max(1));
+    let rows = rows.map(|row| row.iter().map(ratatui::buffer::Cell::symbol).collect::<String>());
+    rows.map(|row| row.trim_end().to_owned() + "\n").collect()
+}
+
+fn log_of(text: &str) -> Log {
+    let mut log = Log::default();
+    log.append(text.as_bytes());
+    log
+}
+
+#[test]
+fn the_summary_fits_80_by_24_in_ascii_without_colour() {
+    let overview = overview(report(), events(&[("backup", "backup b is taken", "done")]), 0);
+    let buffer = render(&overview, &Log::default(), "", (80, 24));
+    let screen = text(&buffer);
+    let wanted = ["HEALTHY", "IDLE", "LAST 4s", "LAG", "REQ/S", "SYNC", "108.0 KiB", "10%"];
+    for wanted in
+        wanted.into_iter().chain(["10.0.34.18", "revisions 2 to 40", "b is taken", "quit"])
+    {
+        assert!(screen.contains(wanted), "no {wanted:?} in\n{screen}");
+    }
+    assert!(screen.is_ascii(), "{screen}");
+    assert!(buffer.content.iter().all(|cell| (cell.fg, cell.bg) == (Color::Reset, Color::Reset)));
+}
+
+#[test]
+fn no_page_shows_stale_data_as_healthy() {
+    let stale = overview(report(), Vec::new(), 90_000);
+    for keys in PAGES {
+        for size in [(80, 24), (200, 50), (30, 5)] {
+            let screen = text(&render(&stale, &Log::default(), keys, size));
+            assert!(screen.contains("UNKNOWN"), "{screen}");
+            assert!(!screen.to_lowercase().contains("healthy"), "{screen}");
+        }
+    }
+}
+
+#[test]
+fn every_page_survives_any_size_and_removes_control_characters() {
+    let odd = "a\x1b[2J\x07\r\u{9b}31m\u{202e}漢字".repeat(20);
+    let mut report = report();
+    (report.cluster, report.agent.host) = (odd.clone(), odd.clone());
+    (report.goal, report.notes) = (Some(odd.clone()), vec![format!("to do: {odd}")]);
+    report.warnings = vec![odd.clone()];
+    let member = &mut report.members[0];
+    (member.name, member.state, member.health) = (odd.clone(), odd.clone(), odd.clone());
+    (member.host, member.version, member.role) =
+        (Some(odd.clone()), Some(odd.clone()), Some(odd.clone()));
+    let overview = overview(report, events(&[("step", &odd, "begun")]), 0);
+    let log = Log { error: Some(odd.clone()), ..log_of(&odd) };
+    for keys in PAGES {
+        for size in [(0, 0), (1, 1), (39, 12), (40, 12), (41, 13), (80, 24), (300, 80)] {
+            let screen =
+                text(&render(&overview, &log, &format!("{keys}Gg"), size)).replace('\n', "");
+            assert!(!screen.contains(|it: char| it.is_control() || it == '\u{202e}'), "{screen:?}");
+        }
+    }
+}
+
+#[test]
+fn the_selection_stays_visible_in_a_long_table() {
+    let mut report = report();
+    let member = |at| host::MemberReport { name: format!("m{at}"), ..report.members[0].clone() };
+    report.members = (1..=30).map(member).collect();
+    let screen = text(&render(&overview(report, Vec::new(), 0), &Log::default(), "k", (80, 24)));
+    assert!(screen.contains("> m30") && screen.contains("of 30 shown"), "{screen}");
+}
+
+#[test]
+fn a_log_shows_its_end_and_scrolls_back_to_its_start() {
+    let lines: Vec<String> = (1..=100).map(|number| format!("line {number}.\n")).collect();
+    let (overview, log) = (overview(report(), Vec::new(), 0), log_of(&lines.concat()));
+    let shown = |keys| text(&render(&overview, &log, keys, (80, 24)));
+    assert!(shown("l").contains("line 99.\n line 100."), "{}", shown("l"));
+    assert!(shown("lg").contains("line 1.") && shown("lg").contains("paused"), "{}", shown("lg"));
+    assert!(!shown("lgj").contains("line 1."));
+    assert_eq!(shown("lgG"), shown("l"));
+}
+
+#[test]
+fn a_log_is_bounded_and_joins_split_lines() {
+    let mut log = log_of("one\ntw");
+    log.append(b"o\n");
+    assert_eq!(log.lines, [b"one".to_vec(), b"two".to_vec(), Vec::new()]);
+    log.append("x\n".repeat(5000).as_bytes());
+    log.append(&[b'y'; 3000]);
+    log.append(&[b'y'; 3000]);
+    assert_eq!((log.lines.len(), log.lines.back().unwrap().len()), (1000, 4096));
+}
