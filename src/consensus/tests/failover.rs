@@ -41,6 +41,8 @@ impl Run {
 
     fn kill(&mut self, id: u64) {
         self.cluster.crash(id, 0);
+        // The transport delivers a member's last messages before it reports refusals.
+        self.cluster.settle();
         self.report(&self.cluster.ids(), id, true);
     }
 

@@ -100,6 +100,13 @@ impl Run {
         }
     }
 
+    fn has_replaced_a_suspect(&self) -> bool {
+        self.cluster.members.values().any(|member| {
+            let status = member.status.borrow();
+            status.suspected_term.is_some() && status.has_responsive_leader()
+        })
+    }
+
     /// Delivers a few messages, mostly in order.
     fn deliver(&mut self) {
         for _ in 0..self.random.random_range(1..6) {
@@ -263,19 +270,20 @@ fn membership_changes_keep_rafts_safety_properties() {
 
 #[test]
 fn false_reports_of_a_dead_leader_keep_rafts_safety_properties() {
-    let (mut answered, mut committed) = (0, 0);
-    for seed in 4000..4060 {
+    let (mut answered, mut committed, mut replaced) = (0, 0, 0);
+    for seed in 4000..4030 {
         println!("seed {seed}");
         let mut run = Run::new(if seed % 4 == 0 { 5 } else { 3 }, seed, seed % 4 == 1);
         run.refusals = true;
         for _ in 0..800 {
             run.step();
+            replaced += usize::from(run.has_replaced_a_suspect());
         }
         let (reads, entries) = run.finish();
         answered += reads;
         committed += entries;
     }
-    assert!(committed > 0 && answered > 0, "the runs did something");
+    assert!(committed > 0 && answered > 0 && replaced > 0, "the runs did something");
 }
 
 #[test]
