@@ -69,21 +69,18 @@ impl Address {
     /// Parses `host:port`, an HTTP or HTTPS URL, `unix:PATH` or `unixs:PATH`. `protocol` is offered
     /// through ALPN.
     pub(crate) fn new(text: &str, security: &Security, protocol: &str) -> Result<Self, Failure> {
-        let (is_secure, authority, host, socket) = match text.split_once(':') {
-            Some((scheme @ ("unix" | "unixs"), rest)) => {
-                let path = rest.strip_prefix("//").unwrap_or(rest);
-                // As in etcd's client, the server must prove the file's name, without a `:port`.
-                let file = path.rsplit('/').next().unwrap_or(path);
-                let host = file.split(':').next().unwrap_or(file).to_owned();
-                let is_secure = scheme == "unixs" || security.is_configured();
-                (is_secure, "localhost".to_owned(), host, Some(PathBuf::from(path)))
-            }
-            _ => {
-                let (is_secure, authority, host) = tcp(text, security).map_err(|reason| {
-                    Failure::failed(format!("invalid endpoint {text:?}: {reason}"))
-                })?;
-                (is_secure, authority, host, None)
-            }
+        let unix = text.split_once(':').filter(|(scheme, _)| ["unix", "unixs"].contains(scheme));
+        let (is_secure, authority, host, socket) = if let Some((scheme, rest)) = unix {
+            let path = rest.strip_prefix("//").unwrap_or(rest);
+            // As in etcd's client, the server must prove the file's name, without a `:port`.
+            let file = path.rsplit('/').next().unwrap_or(path);
+            let host = file.split(':').next().unwrap_or(file).to_owned();
+            let is_secure = scheme == "unixs" || security.is_configured();
+            (is_secure, "localhost".to_owned(), host, Some(PathBuf::from(path)))
+        } else {
+            let invalid = |reason| Failure::failed(format!("invalid endpoint {text:?}: {reason}"));
+            let (is_secure, authority, host) = tcp(text, security).map_err(invalid)?;
+            (is_secure, authority, host, None)
         };
         // Loaded for plain endpoints too, so that a wrong file name is always reported.
         let tls = (is_secure || security.is_configured()).then(|| security.load(protocol));
