@@ -2,6 +2,8 @@
 //! event.
 
 mod hosts;
+mod tmux;
+mod top;
 
 use std::{
     fs::{self, File},

@@ -123,7 +123,7 @@ fn key_line(scene: Scene<'_>, page: Page, width: u16) -> Line<'static> {
             keys.extend([("Esc", "back"), (vertical, "scroll"), ("Tab", "next member")]);
         }
         Page::Plan | Page::Events | Page::Help => {
-            keys.extend([("Esc", "back"), (vertical, "scroll")])
+            keys.extend([("Esc", "back"), (vertical, "scroll")]);
         }
     }
     let pages = [(Page::Log, "l", "log"), (Page::Plan, "p", "plan"), (Page::Events, "e", "events")];

@@ -14,6 +14,7 @@ pub(crate) mod backup;
 pub(crate) mod change;
 pub(crate) mod deltas;
 pub(crate) mod health;
+pub(crate) mod live;
 pub(crate) mod node;
 pub(crate) mod recovery;
 pub(crate) mod restore;
