@@ -284,6 +284,7 @@ fn settings(given: &Given, name: &str, notes: &mut Vec<String>) -> Result<Settin
         client_urls: given.urls("advertise-client-urls"),
         peer_urls: given.urls("initial-advertise-peer-urls"),
         etcd_version,
+        enable_v2: enable_v2(given, etcd_version)?,
         max_learners,
         heartbeat,
         election,
@@ -311,6 +312,21 @@ fn settings(given: &Given, name: &str, notes: &mut Vec<String>) -> Result<Settin
         lease_questions: port::admission::LEASE_QUESTIONS_MIN,
         awaits_restore: None,
     })
+}
+
+/// `--enable-v2`, unless another flag rules it out.
+fn enable_v2(given: &Given, version: Option<NodeVersion>) -> Result<bool, Refusal> {
+    let stage = given.text("v2-deprecation");
+    match version {
+        _ if !given.switch("enable-v2") => Ok(false),
+        Some(version) if version > NodeVersion::V3_5 => Err(Refusal::invalid(format!(
+            "--enable-v2 needs --etcd-version=3.5: etcd {version} has no API v2"
+        ))),
+        _ if stage != "not-yet" => Err(Refusal::invalid(format!(
+            "--enable-v2 and --v2-deprecation={stage} are mutually exclusive"
+        ))),
+        _ => Ok(true),
+    }
 }
 
 /// Returns the value of an integer flag whose default depends on the version.

@@ -56,7 +56,7 @@ Exit status: 0 success or nothing to do, 1 failure, 2 invalid command line, 3 a 
 ";
 
 /// The warning for a converted member that has content in its v2 store.
-pub(crate) const V2_NOT_SERVED: &str = "this member has API v2 keys or users, which etcd-node does not serve. To read them, run `etcd-node export` and start stock etcd before the cluster version reaches 3.6";
+pub(crate) const V2_NOT_SERVED: &str = "this member has API v2 keys or users. etcd-node serves the keys only with --enable-v2, at version 3.5 and without authentication. `etcd-manager migrate-v2` copies them to API v3";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Command {

@@ -8,6 +8,7 @@
 //!   publish, version, corrupt, auto_compact: background tasks that make proposals
 //! ```
 
+mod appends;
 mod applier;
 mod apply;
 mod auth;
@@ -38,6 +39,7 @@ mod settings;
 mod snapshot;
 mod start;
 mod stop;
+mod v2;
 mod version;
 mod waiters;
 mod watchers;
@@ -93,6 +95,7 @@ pub struct Server {
     membership: Arc<Membership>,
     alarms: Arc<Alarms>,
     lessor: Arc<Lessor>,
+    v2: v2::V2,
     expiry: Expiry,
     accounts: Accounts,
     quota: Quota,

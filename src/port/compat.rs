@@ -59,7 +59,7 @@ pub async fn fallback(request: Request) -> Response {
 }
 
 /// Returns a redirect to the canonical form of `path`, unless it is already canonical.
-pub(crate) fn redirect(uri: &Uri, path: &str) -> Option<Response> {
+pub fn redirect(uri: &Uri, path: &str) -> Option<Response> {
     let clean = cleaned(path);
     (clean != path).then(|| moved(uri, &clean))
 }
@@ -74,7 +74,7 @@ pub(crate) fn moved(uri: &Uri, path: &str) -> Response {
 }
 
 /// Canonicalises a path as Go's router does: no repeated slashes, `.` or `..`.
-fn cleaned(path: &str) -> String {
+pub fn cleaned(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {
         match part {

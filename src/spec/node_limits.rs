@@ -47,6 +47,18 @@ const TLS_13_SUITES: &[&str] =
     &["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
 const OR_STOCK: &str = "or set `binary` to the path of a stock etcd";
 
+/// Whether the node is an `etcd-node` with `enable-v2`, which builds before entry version 14 refuse.
+pub(crate) fn serves_v2_with_etcd_node(node: &NodeSpec) -> bool {
+    is_etcd_node(node) && node.flags.get("enable-v2").is_some_and(|it| parse_bool(it) == Ok(true))
+}
+
+fn is_etcd_node(node: &NodeSpec) -> bool {
+    match &node.binary {
+        Binary::InTree => true,
+        Binary::Path(path) => path.ends_with("etcd-node"),
+    }
+}
+
 pub(crate) fn check(
     node: &NodeSpec,
     etcd_version: Option<NodeVersion>,
@@ -54,10 +66,7 @@ pub(crate) fn check(
     defaults: &Section,
     report: &mut Report<'_>,
 ) {
-    let is_ours = match &node.binary {
-        Binary::InTree => true,
-        Binary::Path(path) => path.ends_with("etcd-node"),
-    };
+    let is_ours = is_etcd_node(node);
     let value = |flag: &str| node.flags.get(flag).map_or("", String::as_str);
     let mut reject = |flag: &str, reason: String, remedy: String| {
         let place = given(section, defaults, &[flag]);
@@ -70,13 +79,17 @@ pub(crate) fn check(
             reject(&ignored.key, format!("{}: {}", node.name, ignored.text), ignored.remedy);
         }
     }
-    let v2_flags = [
-        ("enable-v2", parse_bool(value("enable-v2")) == Ok(true)),
-        ("experimental-enable-v2v3", !value("experimental-enable-v2v3").is_empty()),
-    ];
-    for (flag, _) in v2_flags.into_iter().filter(|(_, is_set)| is_ours && *is_set) {
-        let reason = format!("`etcd-node` does not serve API v2, and does not start with `{flag}`");
-        reject(flag, reason, format!("remove the flag, {OR_STOCK}"));
+    if is_ours && !value("experimental-enable-v2v3").is_empty() {
+        let reason = "`etcd-node` does not emulate API v2 on v3 keys".to_owned();
+        reject("experimental-enable-v2v3", reason, format!("remove the flag, {OR_STOCK}"));
+    }
+    let serves_v2 = serves_v2_with_etcd_node(node);
+    if let Some(version) = etcd_version.filter(|it| serves_v2 && *it > NodeVersion::V3_5) {
+        let remedy = "copy the v2 keys with `etcd-manager migrate-v2`, then remove `enable-v2`";
+        reject("enable-v2", format!("etcd {version} has no API v2"), remedy.to_owned());
+    } else if serves_v2 && !["", "not-yet"].contains(&value("v2-deprecation")) {
+        let reason = "`enable-v2` and `v2-deprecation` are mutually exclusive".to_owned();
+        reject("enable-v2", reason, "remove one of them".to_owned());
     }
     let suites = value("cipher-suites").split(',').map(str::trim);
     let suites: Vec<&str> = suites.filter(|suite| !suite.is_empty()).collect();
@@ -108,7 +121,8 @@ mod tests {
     fn flags_that_prevent_a_start_are_rejected_in_a_draft_but_not_in_a_stored_spec() {
         let legacy = "cipher-suites = [\"TLS_RSA_WITH_AES_128_CBC_SHA\"]";
         for (binary, flags, is_accepted) in [
-            ("in-tree", "enable-v2 = true", false),
+            ("in-tree", "enable-v2 = true", true),
+            ("in-tree", "enable-v2 = true\nv2-deprecation = 'write-only'", false),
             ("/opt/etcd-node", "experimental-enable-v2v3 = \"/v2\"", false),
             ("in-tree", "enable-v2 = false", true),
             ("in-tree", "max-learners = 2", false),
@@ -136,5 +150,21 @@ mod tests {
         let texts = include_str!("../tls/provider.rs").split('"');
         let known: Vec<&str> = texts.filter(|text| text.starts_with("TLS_")).collect();
         assert_eq!(known, [MODERN_SUITES, LEGACY_SUITES, TLS_13_SUITES].concat());
+    }
+
+    #[test]
+    fn api_v2_on_etcd_node_needs_version_3_5_and_entry_version_14() {
+        let entry_version = |version: &str, binary: &str| {
+            let text = format!(
+                "[cluster]\nname = 'c'\n{version}\n[[node]]\nname = 'n1'\nhost = '127.0.0.1'\n\
+                 binary = '{binary}'\nflags = {{ enable-v2 = true }}\n"
+            );
+            parse_draft("/c.toml".as_ref(), &text).ok().map(|it| it.spec.entry_version)
+        };
+        assert_eq!(entry_version("", "/usr/bin/etcd"), Some(1));
+        assert_eq!(entry_version("", "in-tree"), Some(14));
+        assert_eq!(entry_version("", "/opt/etcd-node"), Some(14));
+        assert_eq!(entry_version("etcd-version = '3.5'", "in-tree"), Some(14));
+        assert_eq!(entry_version("etcd-version = '3.6'", "in-tree"), None);
     }
 }

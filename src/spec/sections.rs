@@ -83,6 +83,7 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
     metrics::check(raw.section(Table::Agent), has_several_hosts, report);
     let nodes: Vec<_> = drafts.iter().map(|draft| &draft.spec).collect();
     check_update(raw.section(Table::Update), raw, &nodes, report);
+    let entry_version = entry_version(raw, &nodes);
     let spec = ClusterSpec {
         name: name?,
         token: token?,
@@ -102,7 +103,7 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
         pki: tls.managed,
         renewal: tls.renewal,
         source: source.to_owned(),
-        entry_version: entry_version(raw),
+        entry_version,
     };
     crate::auto_recovery::check(&spec, raw.section(Table::Recovery), report);
     Some(spec)
@@ -110,7 +111,7 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
 
 /// The entry version needed to parse the file. It depends on which tables are present, because an
 /// older build rejects an unknown table even if it is empty.
-fn entry_version(raw: &RawSpec) -> u32 {
+fn entry_version(raw: &RawSpec, nodes: &[&NodeSpec]) -> u32 {
     let added = [
         (4, raw.has(Table::Auth)),
         (13, raw.section(Table::Tls).given("renew").is_some()),
@@ -121,6 +122,7 @@ fn entry_version(raw: &RawSpec) -> u32 {
         (14, crate::auto_recovery::unlimited_loss(raw.section(Table::Recovery)).is_some()),
         (14, flags::has_new(raw.nodes.iter().chain([raw.section(Table::Defaults)]))),
         (14, raw.nodes.iter().chain([raw.section(Table::Defaults)]).any(crate::variables::has_new)),
+        (14, nodes.iter().copied().any(crate::node_limits::serves_v2_with_etcd_node)),
         (9, raw.has(Table::Backup)),
         (10, raw.has(Table::Space)),
         (10, raw.section(Table::Backup).given("jitter").is_some()),

@@ -12,8 +12,8 @@ pub(crate) fn to_vec(value: &impl Serialize) -> serde_json::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// As [`to_vec`], for values that cannot fail: strings, numbers, lists of them.
-pub(crate) fn to_string(value: &impl Serialize) -> String {
+/// Encodes as Go does, for values that cannot fail: strings, numbers, lists of them.
+pub fn to_string(value: &impl Serialize) -> String {
     let bytes = to_vec(value).expect("plain values serialize");
     String::from_utf8(bytes).expect("the serializer writes UTF-8")
 }

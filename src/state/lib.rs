@@ -26,12 +26,14 @@ pub use alarm::Alarms;
 pub use auth::{Auth, AuthEvent, Identity, Password, hash_password};
 pub use entry::v3_op;
 pub use error::{ApiError, StateError};
+pub use gojson::to_string as to_go_json;
 pub use kv::{CompactStep, Counts, EventPage, EventsError, HashKv, Kv, RangePage};
 pub use lease::{LeaseChange, LeaseOptions, LeaseTerms, Lessor};
 pub use machine::{Applied, Interest, Machine, MachineOptions, Response};
 pub use membership::{Attributes, Member, MemberEvent, Membership, cluster_id, member_id};
 pub use renewal::renew;
 pub use v2::{
-    Action as V2Action, Event as V2Event, Expiration as V2Expiration, NodeView as V2Node, V2Error,
-    v2_content,
+    Action as V2Action, DEPTH_MAX as V2_DEPTH_MAX, Event as V2Event, Expiration as V2Expiration,
+    NodeView as V2Node, Sink as V2Sink, Stats as V2Stats, V2Error, V2Store, Watch as V2Watch,
+    WatchOptions as V2WatchOptions, text_of as v2_text, v2_content,
 };

@@ -59,11 +59,11 @@ pub struct Machine {
     pub alarms: Arc<Alarms>,
     pub lessor: Arc<Lessor>,
     pub auth: Arc<Auth>,
+    pub v2: Arc<v2::V2Store>,
     options: MachineOptions,
     quota: Quota,
     backend: Backend,
     writer: Writer,
-    v2: v2::Store,
     /// The membership as of the last applied entry.
     roster: Roster,
     /// The membership in the backend's buckets when it was opened.
@@ -204,7 +204,7 @@ impl Machine {
             size_bytes: backend.sizes().total_bytes,
             backend,
             writer: Writer::new(opened.store),
-            v2: v2::Store::default(),
+            v2: Arc::default(),
             roster: Roster::default(),
             stored_roster: opened.roster,
             consistent: opened.consistent,
@@ -238,7 +238,6 @@ impl Machine {
         self.writer = Writer::new(opened.store);
         self.size_bytes = backend.sizes().total_bytes;
         self.backend = backend;
-        self.v2 = v2::Store::default();
         self.roster = Roster::default();
         self.stored_roster = opened.roster;
         (self.consistent, self.term) = (opened.consistent, opened.term);
@@ -256,7 +255,7 @@ impl Machine {
         let store = v2::Store::recover(snapshot_data)?;
         self.roster = Roster::from_v2(&store)?;
         self.roster.downgrade.clone_from(&self.stored_roster.downgrade);
-        self.v2 = store;
+        self.v2.replace(store);
         self.adopt_stored_version()?;
         let mut visible = self.stored_roster.clone();
         if visible.members.is_empty() {
@@ -316,7 +315,7 @@ impl Machine {
     /// # Errors
     /// `Snapshot`.
     pub fn v2_snapshot(&self) -> Result<Vec<u8>, StateError> {
-        self.v2.save()
+        self.v2.read().save()
     }
 
     /// Checks that `entry` is in order. Returns true if it has not been applied to the backend yet.

@@ -1,23 +1,30 @@
 //! The v2 store: a tree of files in which etcd 3.4 and 3.5 keep the membership and the cluster
-//! version. Its JSON is the content of `.snap` files. It is driven only by the log and has no
-//! clock. See docs/etcd-behaviour.md, "The log's entries" and "Files".
+//! version, and the keys of API v2. Its JSON is the content of `.snap` files. Only the log changes
+//! it. See docs/etcd-behaviour.md, "The log's entries" and "Files".
 
 mod content;
 mod event;
 mod node;
 mod request;
 mod save;
+mod shared;
+mod size;
 mod time;
 mod tree;
+mod watchers;
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
+use base::versions::Release;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::request::{METHODS, Request};
 pub use self::{
     content::v2_content,
     event::{Action, Event, Expiration, NodeView},
+    request::{DEPTH_MAX, text_of},
+    shared::{V2Store, Watch},
+    watchers::{Sink, WatchOptions},
 };
 use self::{
     event::History,
@@ -37,12 +44,25 @@ pub(crate) struct Store {
     stats: Stats,
     /// The expiry time and path of each expiring node, earliest first.
     expiries: BTreeSet<(i64, String)>,
+    /// An upper bound for the tree's size in a snapshot.
+    bytes: usize,
+    /// The time from which the `ttl` field of new events is computed.
+    now: Option<i64>,
+    /// Collects the changes of the request being applied, if watchers need them.
+    changes: Option<Vec<Change>>,
+}
+
+#[derive(Debug)]
+struct Change {
+    event: Arc<Event>,
+    /// The subtree that the event removed.
+    removed: Option<Node>,
 }
 
 /// Counts of successful and failed operations. Part of the snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Stats {
+pub struct Stats {
     pub(crate) gets_success: u64,
     pub(crate) gets_fail: u64,
     pub(crate) sets_success: u64,
@@ -62,17 +82,27 @@ pub(crate) struct Stats {
 }
 
 /// A rejected v2 operation, in the form of API v2's error body.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, thiserror::Error)]
 #[error("{code}: {message} ({cause}) [{index}]")]
 pub struct V2Error {
     /// The API v2 error code.
+    #[serde(rename = "errorCode")]
     pub code: u16,
     /// The API v2 message for the code.
     pub message: &'static str,
     /// Usually the path.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub cause: String,
     /// The store's index.
     pub index: u64,
+}
+
+impl V2Error {
+    /// etcd's error for every failure that is not the store's own.
+    #[must_use]
+    pub const fn internal(cause: String) -> Self {
+        Self { code: 300, message: "Raft Internal Error", cause, index: 0 }
+    }
 }
 
 /// When a node is to expire.
@@ -115,6 +145,7 @@ const NOT_FOLDER: (u16, &str) = (104, "Not a directory");
 const EXISTS: (u16, &str) = (105, "Key already exists");
 const ROOT: (u16, &str) = (107, "Root is read only");
 const NOT_EMPTY: (u16, &str) = (108, "Directory not empty");
+const HISTORY_CLEARED: (u16, &str) = (401, "The event in requested index is outdated and cleared");
 
 impl Default for Store {
     /// Creates a store with etcd's two namespaces, `/0` and `/1`.
@@ -125,6 +156,9 @@ impl Default for Store {
             children.insert("1".to_owned(), Node::folder(0));
         }
         Self {
+            bytes: size::of_tree("/", &root),
+            now: None,
+            changes: None,
             root,
             index: 0,
             history: History::default(),
@@ -157,11 +191,16 @@ impl Store {
 
     /// Reads a node and its children.
     pub(crate) fn get(&mut self, path: &str, recursive: bool) -> Result<Event, V2Error> {
+        let mut event = self.view(path, recursive);
+        count(&mut self.stats.gets_success, &mut self.stats.gets_fail, event.is_ok());
+        event.iter_mut().for_each(|event| event.set_ttls(self.now));
+        event
+    }
+
+    fn view(&self, path: &str, recursive: bool) -> Result<Event, V2Error> {
         let path = clean(path);
-        let found = self.find(&path).map(|node| node.view_with_children(&path, recursive));
-        count(&mut self.stats.gets_success, &mut self.stats.gets_fail, found.is_ok());
-        let index = self.index;
-        found.map(|node| Event { store_index: index, ..event(Action::Get, node) })
+        let node = self.find(&path)?.view_with_children(&path, recursive);
+        Ok(Event { store_index: self.index, ..event(Action::Get, node) })
     }
 
     /// Creates a file, or a directory if `value` is `None`, along with any missing parents.
@@ -174,7 +213,7 @@ impl Store {
         let creation = Creation { action: Action::Create, content: value, replace: false, expires };
         let result = self.place(path, &creation);
         count(&mut self.stats.create_success, &mut self.stats.create_fail, result.is_ok());
-        result.inspect(|event| self.history.push(event.clone()))
+        result.map(|event| self.record(event, None))
     }
 
     /// Like [`Store::create`], but names the node after the next index, forming an ordered queue.
@@ -217,18 +256,35 @@ impl Store {
         };
         let creation =
             Creation { action: Action::Set, content, replace: true, expires: ttl.expires };
-        let mut event = self.place(path, &creation)?;
-        event.refresh = ttl.refresh;
-        self.history.push(event.clone());
-        Ok(event)
+        let event = self.place(path, &creation)?;
+        Ok(self.record(Event { refresh: ttl.refresh, ..event }, None))
     }
 
-    /// Updates a file in place. As in etcd since 3.3, directories cannot be updated.
+    /// Updates a file, or the TTL of a directory, in place.
     pub(crate) fn update(&mut self, path: &str, value: &str, ttl: Ttl) -> Result<Event, V2Error> {
         let path = clean(path);
-        let result = self.change(Action::Update, &path, value, ttl);
+        let result = self
+            .check_writable(&path)
+            .and_then(|()| self.check_updatable(&path, value))
+            .and_then(|()| self.change(Action::Update, &path, value, ttl));
         count(&mut self.stats.update_success, &mut self.stats.update_fail, result.is_ok());
         result
+    }
+
+    /// etcd 3.4 updates a directory's TTL, and 3.5 fails with an internal error. The cluster version
+    /// decides, so that the members of either version agree with this store.
+    fn check_updatable(&self, path: &str, value: &str) -> Result<(), V2Error> {
+        if !self.find(path)?.is_folder() {
+            return Ok(());
+        }
+        if !value.is_empty() {
+            return Err(self.error(NOT_FILE, path));
+        }
+        let release = self.value("/0/version").and_then(Release::parse);
+        if release.is_some_and(|release| release < Release::V3_5) {
+            return Ok(());
+        }
+        Err(V2Error::internal(format!("nodePath {path} : Not a file ()")))
     }
 
     /// Updates a file in place if it matches `previous`.

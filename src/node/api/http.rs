@@ -1,5 +1,5 @@
 //! Plain HTTP on the client port, with etcd's response bodies: /version, /health, /livez, /readyz,
-//! /metrics, /debug/vars and, at version 3.5, /v2/members.
+//! /metrics, /debug/vars and, at version 3.5, API v2.
 
 pub(super) mod access;
 mod health;
@@ -10,16 +10,14 @@ use std::{sync::Arc, time::Duration};
 use axum::{
     Router,
     extract::{Request, State},
-    handler::Handler,
     http::{Method, StatusCode, header},
     middleware::{self, Next},
     response::{IntoResponse, Response},
     routing::any,
 };
-use base::versions::NodeVersion;
-use port::compat::{fallback, plain, refuse_method};
+use port::compat::{plain, refuse_method};
 
-use super::v2::members;
+use super::v2;
 use crate::server::Server;
 
 /// The plain HTTP endpoints.
@@ -30,19 +28,9 @@ pub(super) fn router(server: &Arc<Server>) -> Router {
         .route("/metrics", any(metrics))
         .merge(probes())
         .route("/debug/vars", any(probes::variables))
-        .route("/v2/members", any(v2_members))
-        .route("/v2/members/", any(v2_members))
-        .route("/v2/members/{*rest}", any(v2_members))
+        .merge(v2::router(server))
         .layer(middleware::from_fn(in_time))
         .with_state(Arc::clone(server))
-}
-
-/// etcd 3.6 removed API v2.
-async fn v2_members(server: State<Arc<Server>>, request: Request) -> Response {
-    if server.version() >= NodeVersion::V3_6 {
-        return fallback(request).await;
-    }
-    Handler::call(members::serve, request, server.0).await
 }
 
 /// Time limit for a request, including its body. Longer than any membership change takes.

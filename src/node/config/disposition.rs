@@ -19,7 +19,6 @@ use Disposition::{NoEffect, Refused, Served};
 
 const SELF_CALLS: Disposition = NoEffect("this member does not call itself over its client port");
 const NO_PROXY: Disposition = NoEffect("there is no proxy mode");
-const API_V2: Disposition = Refused("API v2 is not served yet");
 
 const TABLE: &[(&str, Disposition)] = &[
     ("name", Served),
@@ -66,7 +65,7 @@ const TABLE: &[(&str, Disposition)] = &[
     ("pre-vote", Served),
     ("auto-compaction-retention", Served),
     ("auto-compaction-mode", Served),
-    ("enable-v2", API_V2),
+    ("enable-v2", Served),
     ("v2-deprecation", Served),
     ("etcd-version", Served),
     ("max-learners", Served),
@@ -136,7 +135,7 @@ const TABLE: &[(&str, Disposition)] = &[
     ("experimental-corrupt-check-time", Served),
     ("experimental-compact-hash-check-enabled", Served),
     ("experimental-compact-hash-check-time", Served),
-    ("experimental-enable-v2v3", API_V2),
+    ("experimental-enable-v2v3", Refused("API v2 is not emulated on v3 keys")),
     ("experimental-enable-lease-checkpoint", Served),
     ("experimental-enable-lease-checkpoint-persist", Served),
     ("experimental-compaction-batch-limit", Served),

@@ -199,10 +199,20 @@ fn conflicting_settings_are_refused_with_etcds_messages() {
 }
 
 #[test]
+fn api_v2_needs_version_3_5_and_no_deprecation() {
+    assert!(run(&["--enable-v2", "--etcd-version=3.5"]).is_ok());
+    for other in ["--etcd-version=3.6", "--v2-deprecation=write-only"] {
+        assert!(run(&["--enable-v2=false", other]).is_ok(), "{other}");
+        let refusal = run(&["--enable-v2", other]).unwrap_err();
+        assert!(refusal.text.contains("--enable-v2"), "{}", refusal.text);
+    }
+}
+
+#[test]
 fn unsupported_flags_are_refused_and_ignored_flags_are_noted() {
     for (arguments, word) in [
         (&["--proxy=on"][..], "--proxy=on"),
-        (&["--enable-v2"], "--enable-v2=true"),
+        (&["--experimental-enable-v2v3=/v2"], "--experimental-enable-v2v3=/v2"),
         (&["--listen-metrics-urls=unixs://x"], "unixs://x"),
         (&["--listen-peer-urls=unix://x"], "unix://x"),
     ] {

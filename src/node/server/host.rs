@@ -11,7 +11,7 @@ use peer::Transport;
 use tokio::sync::{mpsc, watch};
 use wire::raftpb;
 
-use super::{applier::Input, heartbeats::Heartbeats, stop::StopReason};
+use super::{appends::Appends, applier::Input, heartbeats::Heartbeats, stop::StopReason};
 use crate::managed::RecordWriter;
 
 /// The parts of the server that the owner thread uses.
@@ -22,6 +22,7 @@ pub(super) struct Outlets {
     pub(super) reads: mpsc::Sender<ReadState>,
     pub(super) stop: watch::Sender<Option<StopReason>>,
     pub(super) heartbeats: Heartbeats,
+    pub(super) appends: Option<Arc<Appends>>,
     /// In a managed data directory, records log positions before they are acknowledged.
     pub(super) record_writer: Option<RecordWriter>,
 }
@@ -29,6 +30,9 @@ pub(super) struct Outlets {
 impl Host for Outlets {
     fn send(&mut self, messages: Vec<raftpb::Message>) {
         self.heartbeats.look_at(&messages);
+        if let Some(appends) = &self.appends {
+            appends.count_sent(&messages);
+        }
         if let Some(transport) = self.transport.get() {
             transport.send(messages);
         }

@@ -15,6 +15,9 @@ pub(super) struct Events(pub(super) Arc<Server>);
 
 impl PeerEvents for Events {
     fn step(&self, message: raftpb::Message) {
+        if let Some(appends) = &self.0.v2.appends {
+            appends.count_received(&message);
+        }
         if let Err(busy) = self.0.raft.step(message) {
             // Raft retransmits dropped messages.
             tracing::debug!(%busy, "a peer's message was dropped");
@@ -26,6 +29,9 @@ impl PeerEvents for Events {
     }
 
     fn report_unreachable(&self, id: MemberId) {
+        if let Some(appends) = &self.0.v2.appends {
+            appends.count_failure(id);
+        }
         self.0.raft.report_unreachable(id);
     }
 

@@ -149,7 +149,11 @@ impl Server {
         self.propose_unlimited(id, request.encode_to_vec().into()).await
     }
 
-    async fn propose_unlimited(&self, id: u64, payload: Bytes) -> Result<Response, ApiError> {
+    pub(super) async fn propose_unlimited(
+        &self,
+        id: u64,
+        payload: Bytes,
+    ) -> Result<Response, ApiError> {
         let propose = |server: &Self| server.raft.propose(payload.clone());
         match self.through_the_log(id, payload.len(), propose).await? {
             Outcome::Applied(result) => result,

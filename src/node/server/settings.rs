@@ -51,6 +51,7 @@ pub struct LeaseCheckpoints {
 
 /// Settings of a running member.
 #[derive(Debug, Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "one independent flag each")]
 pub struct Settings {
     /// `--name`.
     pub name: String,
@@ -60,6 +61,8 @@ pub struct Settings {
     pub peer_urls: Vec<String>,
     /// `--etcd-version`. Use [`Server::version`](super::Server::version) for the version in effect.
     pub etcd_version: Option<NodeVersion>,
+    /// `--enable-v2`.
+    pub enable_v2: bool,
     /// `--heartbeat-interval`.
     pub heartbeat: Duration,
     /// `--election-timeout`.

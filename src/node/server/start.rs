@@ -27,6 +27,7 @@ use wire::raftpb;
 
 use super::{
     Metrics, Server, Settings,
+    appends::Appends,
     applier::{Applier, Input},
     apply, auto_compact, backup, compact, corrupt, downgrade, evaluate, first_election,
     heartbeats::Heartbeats,
@@ -34,7 +35,7 @@ use super::{
     ids::Ids,
     leader, leases, marks,
     peers::Events,
-    propose, publish, read, scrub, version,
+    propose, publish, read, scrub, v2, version,
     waiters::Waiters,
     watchers::{self, Watches},
 };
@@ -105,6 +106,7 @@ impl Server {
         let (compaction_wanted, compactions) = crossbeam_channel::bounded(1);
         let outlets = outlets(&settings, &parts, apply.clone(), read_states)?;
         let (stop, transport) = (outlets.stop.clone(), Arc::clone(&outlets.transport));
+        let v2 = v2::V2::new(&parts.machine.v2, outlets.appends.clone(), &parts.clock);
         let (snapshot, applied) = (parts.durable.snapshot.clone(), parts.durable.applied.get());
         let first_election = parts.raft.fast_forward_election.then_some(parts.raft.election_ticks);
         let (raft, _owner) =
@@ -130,6 +132,7 @@ impl Server {
             membership: Arc::clone(&machine.membership),
             alarms: Arc::clone(&machine.alarms),
             lessor: Arc::clone(&machine.lessor),
+            v2,
             raft_status: raft.status(),
             raft,
             transport,
@@ -249,6 +252,7 @@ impl Server {
         tokio::spawn(corrupt::run(Arc::clone(self)));
         tokio::spawn(scrub::run(Arc::clone(self)));
         tokio::spawn(downgrade::run(Arc::clone(self)));
+        tokio::spawn(v2::expire_keys(Arc::clone(self)));
     }
 
     /// Starts the optional tasks: high-water marks for a managed data directory, and the fast first
@@ -280,6 +284,7 @@ fn outlets(
         reads,
         stop: watch::Sender::new(None),
         heartbeats: Heartbeats::new(&parts.clock, &parts.metrics, settings.heartbeat),
+        appends: settings.enable_v2.then(|| Appends::new(&parts.clock)),
         record_writer: parts.managed.as_ref().map(Managed::record_writer).transpose()?,
     })
 }

@@ -49,7 +49,7 @@ pub(super) async fn convert(
     if !config.cluster.is_forced {
         require_stopped(&around.fetcher, &staged.must_be_stopped()).await.map_err(failed)?;
     }
-    if staged.has_v2_content() {
+    if staged.has_v2_content() && !config.settings.enable_v2 {
         tracing::warn!("{V2_NOT_SERVED}");
     }
     let archived = blocking(move || staged.commit()).await.map_err(failed)?;

@@ -66,12 +66,17 @@ impl Machine {
         Ok(Applied { request_id, op, response: answer, raise_alarm, compaction, leases })
     }
 
-    pub(super) fn changer(&mut self, unseen: bool) -> Changer<'_> {
-        Changer {
-            store: &mut self.v2,
+    pub(super) fn change<T>(
+        &mut self,
+        unseen: bool,
+        change: impl FnOnce(&mut Changer<'_>) -> T,
+    ) -> T {
+        let mut store = self.v2.write();
+        change(&mut Changer {
+            store: &mut store,
             roster: &mut self.roster,
             batch: unseen.then_some(&mut self.writer.batch),
-        }
+        })
     }
 
     /// Applies a v2 request. Plain PUTs of member attributes or the cluster version also update the
@@ -115,7 +120,7 @@ impl Machine {
         }
         if let Some(set) = &request.downgrade_info_set {
             let target = set.enabled.then(|| set.ver.clone());
-            self.changer(unseen).set_downgrade(target.clone());
+            self.change(unseen, |it| it.set_downgrade(target.clone()));
             return Ok(Some(Response::Downgrade(target)));
         }
         Ok(request.downgrade_version_test.as_ref().map(|_| Response::None))
@@ -128,7 +133,7 @@ impl Machine {
         attributes: Attributes,
         unseen: bool,
     ) -> Result<Response, StateError> {
-        if self.changer(unseen).set_attributes(member, attributes)? {
+        if self.change(unseen, |it| it.set_attributes(member, attributes))? {
             return Ok(Response::Attributes(member));
         }
         Err(StateError::UnknownMember { index: Index::new(entry.index), member })
@@ -145,7 +150,7 @@ impl Machine {
             reason: format!("{version:?} is not a valid cluster version"),
         })?;
         let before = self.roster.release();
-        self.changer(unseen).set_version(version.clone())?;
+        self.change(unseen, |it| it.set_version(version.clone()))?;
         if before >= Some(Release::V3_6) && self.roster.release() < before {
             self.obsolete.downgrade = Index::new(entry.index);
         }

@@ -10,7 +10,7 @@ use super::Machine;
 use crate::{
     error::{ApiError, StateError},
     gojson,
-    membership::{self, Changer, LEARNERS_MAX, MemberEvent},
+    membership::{self, LEARNERS_MAX, MemberEvent},
 };
 
 /// Meta row: raft's configuration.
@@ -87,12 +87,7 @@ impl Machine {
                         let row = conf_state_json(conf_state);
                         self.writer.batch.put(Bucket::Meta, CONF_STATE, row);
                     }
-                    let mut changer = Changer {
-                        store: &mut self.v2,
-                        roster: &mut self.roster,
-                        batch: unseen.then_some(&mut self.writer.batch),
-                    };
-                    changer.apply(change)?
+                    self.change(unseen, |it| it.apply(change))?
                 }
             };
         self.end(entry, !matches!(event, MemberEvent::Rejected(_)));

@@ -29,7 +29,7 @@ impl Machine {
     pub fn save_membership(&mut self, conf_state: &ConfState) -> Result<(), StateError> {
         let stored = membership::Roster::from_backend(&self.backend)?;
         if let (None, Some(version)) = (&stored.version, self.roster.version.clone()) {
-            self.changer(true).set_version(version)?;
+            self.change(true, |it| it.set_version(version))?;
         }
         let batch = &mut self.writer.batch;
         self.roster.repair_rows(&stored, batch);

@@ -84,14 +84,14 @@ impl Machine {
         if self.roster.is_at_least(Release::V3_6) {
             membership::v2_store_of(&self.roster)?.save()
         } else {
-            self.v2.save()
+            self.v2_snapshot()
         }
     }
 
     /// Whether [`Machine::v2_snapshot_to_send`] leaves out keys, users or roles of API v2.
     #[must_use]
     pub fn withholds_v2_content(&self) -> bool {
-        self.roster.is_at_least(Release::V3_6) && !self.v2.content().is_empty()
+        self.roster.is_at_least(Release::V3_6) && !self.v2.read().content().is_empty()
     }
 
     /// From 3.6 on, etcd reads the cluster version from the backend. The v2 store of a restored
@@ -100,7 +100,7 @@ impl Machine {
         let is_missing =
             self.roster.version.is_none() && self.stored_roster.is_at_least(Release::V3_6);
         match self.stored_roster.version.clone().filter(|_| is_missing) {
-            Some(version) => self.changer(false).set_version(version),
+            Some(version) => self.change(false, |it| it.set_version(version)),
             None => Ok(()),
         }
     }

@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::time;
+use super::{size, time};
 
 /// The capacity of the history.
 pub(super) const HISTORY_EVENTS: usize = 1000;
+/// The history's share of a snapshot. Large values make it hold fewer events than etcd's.
+pub(super) const HISTORY_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The kind of a v2 event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +49,26 @@ pub struct Event {
     pub store_index: u64,
 }
 
-/// A node as clients see it. The API layer computes the remaining TTL, because that needs a clock.
+impl Event {
+    /// An upper bound for the size of a change in JSON.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let of_view = |it: &NodeView| size::of_node(&it.key, it.value.as_deref().unwrap_or(""));
+        of_view(&self.node) + self.prev_node.as_ref().map_or(0, of_view)
+    }
+
+    /// Computes the remaining TTLs at `now`, in nanoseconds since 1970.
+    pub(super) fn set_ttls(&mut self, now: Option<i64>) {
+        let Some(now) = now else { return };
+        self.prev_node.iter_mut().chain([&mut self.node]).for_each(|node| node.set_ttls(now));
+    }
+
+    pub(super) fn removes_directory(&self) -> bool {
+        matches!(self.action, Action::Delete | Action::Expire) && self.node.dir
+    }
+}
+
+/// A node as clients see it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeView {
@@ -61,7 +82,7 @@ pub struct NodeView {
     pub dir: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expiration: Option<Expiration>,
-    /// The seconds remaining at the time of the event. Set only in snapshots written by Go members.
+    /// The seconds remaining at the time of the event, rounded up.
     #[serde(skip_serializing_if = "is_no_ttl")]
     pub ttl: i64,
     /// The directory's children.
@@ -73,6 +94,16 @@ pub struct NodeView {
     /// Store index of its creation.
     #[serde(rename = "createdIndex", skip_serializing_if = "is_zero")]
     pub created_index: u64,
+}
+
+impl NodeView {
+    fn set_ttls(&mut self, now: i64) {
+        if let Some(Expiration(at)) = self.expiration {
+            let left = at.saturating_sub(now);
+            self.ttl = left / time::NANOS + i64::from(left % time::NANOS > 0);
+        }
+        self.nodes.iter_mut().for_each(|node| node.set_ttls(now));
+    }
 }
 
 /// Nanoseconds since 1970; RFC 3339 in JSON.
@@ -103,26 +134,37 @@ pub(super) struct History {
     pub(super) back: usize,
     pub(super) start_index: u64,
     pub(super) last_index: u64,
+    /// The size of the events. Not part of the snapshot.
+    pub(super) bytes: usize,
 }
 
 impl Default for History {
     fn default() -> Self {
         let slots = vec![None; HISTORY_EVENTS];
-        Self { slots, size: 0, front: 0, back: 0, start_index: 0, last_index: 0 }
+        Self { slots, size: 0, front: 0, back: 0, start_index: 0, last_index: 0, bytes: 0 }
     }
 }
 
 impl History {
-    pub(super) fn push(&mut self, event: Event) {
+    /// The events with at least this index, oldest first.
+    pub(super) fn since(&self, index: u64) -> impl Iterator<Item = &Arc<Event>> {
+        let count = if index > self.last_index { 0 } else { self.size };
+        let slots = (0..count).map(|at| &self.slots[(self.front + at) % self.slots.len()]);
+        slots.flatten().filter(move |event| event.node.modified_index >= index)
+    }
+
+    pub(super) fn push(&mut self, event: Arc<Event>) {
         let capacity = self.slots.len();
-        self.last_index = event.node.modified_index;
-        self.slots[self.back] = Some(Arc::new(event));
-        self.back = (self.back + 1) % capacity;
-        if self.size == capacity {
+        self.bytes += event.bytes();
+        while self.size == capacity || self.size > 0 && self.bytes > HISTORY_BYTES_MAX {
+            self.bytes -= self.slots[self.front].take().as_deref().map_or(0, Event::bytes);
             self.front = (self.front + 1) % capacity;
-        } else {
-            self.size += 1;
+            self.size -= 1;
         }
+        self.last_index = event.node.modified_index;
+        self.slots[self.back] = Some(event);
+        self.back = (self.back + 1) % capacity;
+        self.size += 1;
         self.start_index =
             self.slots[self.front].as_ref().map_or(0, |event| event.node.modified_index);
     }

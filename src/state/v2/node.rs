@@ -47,6 +47,11 @@ impl Node {
         }
     }
 
+    /// Whether a node exists at a path relative to this one.
+    pub(super) fn contains(&self, path: &str) -> bool {
+        names(path).try_fold(self, |node, name| node.children()?.get(name)).is_some()
+    }
+
     /// Returns the file's value, or an empty string for a directory, as in Go.
     pub(super) fn value(&self) -> &str {
         match &self.content {

@@ -9,10 +9,9 @@ use super::{Event, Previous, Removal, Store, Ttl, V2Error, node::names};
 /// The methods that appear in logs.
 pub(crate) const METHODS: [&str; 5] = ["PUT", "POST", "DELETE", "QGET", "SYNC"];
 /// The maximum path depth. A deeper tree could not be saved and recovered.
-pub(crate) const DEPTH_MAX: usize = 500;
+pub const DEPTH_MAX: usize = 500;
 
-/// The fields of a request that affect applying it. Go does not validate UTF-8, so invalid bytes
-/// are replaced as Go's JSON encoder does when it saves the store.
+/// The fields of a request that affect applying it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags of API v2")]
 pub(crate) struct Request {
@@ -75,11 +74,7 @@ impl Request {
             6 => &mut self.prev_value,
             _ => return,
         };
-        target.clear();
-        for chunk in content.utf8_chunks() {
-            target.push_str(chunk.valid());
-            target.extend(chunk.invalid().iter().map(|_| '\u{fffd}'));
-        }
+        *target = text_of(content);
     }
 
     /// Whether this is an unconditional PUT, the only kind that can update the membership.
@@ -106,6 +101,18 @@ impl Request {
     fn content(&self) -> Option<&str> {
         (!self.dir).then_some(self.value.as_str())
     }
+}
+
+/// Converts a key or value to text. Go does not validate UTF-8, so invalid bytes are replaced as its
+/// JSON encoder does in responses and snapshots.
+#[must_use]
+pub fn text_of(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().iter().map(|_| '\u{fffd}'));
+    }
+    text
 }
 
 impl Store {

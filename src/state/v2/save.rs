@@ -12,7 +12,7 @@ use super::{
     Stats, Store,
     event::{Event, History},
     node::{Content, Node, join},
-    time,
+    size, time,
 };
 use crate::{error::StateError, gojson};
 
@@ -174,7 +174,8 @@ impl Store {
         if !root.is_folder() {
             return Err(StateError::Snapshot("the root is not a directory".to_owned()));
         }
-        let mut store = Self { root, index: loaded.current_index, ..Self::default() };
+        let bytes = size::of_tree("/", &root);
+        let mut store = Self { root, bytes, index: loaded.current_index, ..Self::default() };
         store.stats = loaded.stats;
         store.history = loaded.watcher_hub.event_history.into_history();
         let expiries = &mut store.expiries;
@@ -216,8 +217,9 @@ impl LoadedHistory {
             return History::default();
         }
         let LoadedQueue { events, size, front, back, .. } = queue;
+        let bytes = events.iter().flatten().map(Event::bytes).sum();
         let slots = events.into_iter().map(|event| event.map(Arc::new)).collect();
-        History { slots, size, front, back, start_index, last_index }
+        History { slots, size, front, back, start_index, last_index, bytes }
     }
 }
 

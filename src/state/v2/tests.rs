@@ -35,7 +35,7 @@ fn every_successful_change_counts_one_and_failures_none() {
     assert_eq!(store.create("/0/members/1/raftAttributes", Some("x"), None).unwrap_err().code, 105);
     assert!(store.set("/0/version", Some("3.5.0"), Ttl::default()).is_ok());
     assert!(store.update("/0/version", "3.5.1", Ttl::default()).is_ok());
-    assert_eq!(store.update("/0/members", "", Ttl::default()).unwrap_err().code, 102);
+    assert_eq!(store.update("/0/members", "x", Ttl::default()).unwrap_err().code, 102);
     assert_eq!(store.delete("/0/members/1", Removal::File).unwrap_err().code, 102);
     assert_eq!(store.delete("/0/members/1", Removal::EmptyFolder).unwrap_err().code, 108);
     assert!(store.delete("/0/members/1", Removal::Tree).is_ok());

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 
-const NANOS: i64 = 1_000_000_000;
+pub(super) const NANOS: i64 = 1_000_000_000;
 /// Go's zero time: a node that does not expire.
 pub(super) const NEVER: &str = "0001-01-01T00:00:00Z";
 /// Expirations before the year 2000 mean none, as in etcd.

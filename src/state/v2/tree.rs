@@ -1,11 +1,13 @@
 //! The tree primitives of the v2 store: finding, inserting, updating and removing nodes.
 
+use std::sync::Arc;
+
 use super::{
-    COMPARE_FAILED, Creation, EXISTS, NOT_EMPTY, NOT_FILE, NOT_FOLDER, NOT_FOUND, Previous,
+    COMPARE_FAILED, Change, Creation, EXISTS, NOT_EMPTY, NOT_FILE, NOT_FOLDER, NOT_FOUND, Previous,
     READ_ONLY, ROOT, Removal, Store, Ttl, V2Error,
     event::{Action, Event, NodeView},
     node::{Content, Node, clean, join, names},
-    time,
+    size, time,
 };
 
 impl Store {
@@ -34,7 +36,18 @@ impl Store {
         names(path).try_fold(&mut self.root, |node, name| node.children_mut()?.get_mut(name))
     }
 
-    /// Creates a node. The caller adds the returned event to the history.
+    /// Completes an event and adds it to the history.
+    pub(super) fn record(&mut self, mut event: Event, removed: Option<Node>) -> Event {
+        event.set_ttls(self.now);
+        let shared = Arc::new(event.clone());
+        self.history.push(Arc::clone(&shared));
+        if let Some(changes) = &mut self.changes {
+            changes.push(Change { event: shared, removed });
+        }
+        event
+    }
+
+    /// Creates a node. The caller records the returned event.
     pub(super) fn place(&mut self, path: &str, creation: &Creation<'_>) -> Result<Event, V2Error> {
         let path = clean(path);
         self.check_writable(&path)?;
@@ -60,6 +73,7 @@ impl Store {
         }
         let event =
             Event { prev_node, store_index: next, ..event(creation.action, node.view(&path)) };
+        self.bytes += self.growth(&path, node.value());
         self.insert(&path, node);
         self.index = next;
         Ok(event)
@@ -80,7 +94,7 @@ impl Store {
         }
     }
 
-    /// Writes a file's value and time to live in place.
+    /// Writes a node's TTL in place, and its value and modification index if it is a file.
     pub(super) fn change(
         &mut self,
         action: Action,
@@ -88,19 +102,18 @@ impl Store {
         value: &str,
         ttl: Ttl,
     ) -> Result<Event, V2Error> {
-        self.check_writable(path)?;
         let next = self.index + 1;
         let node = self.find(path)?;
-        if node.is_folder() {
-            return Err(self.error(NOT_FILE, path));
-        }
         let (prev_node, old_expiry) = (node.view(path), node.expires);
         let value = if ttl.refresh { node.value() } else { value }.to_owned();
+        self.bytes = self.bytes + size::escaped(&value) - size::escaped(node.value());
         let Some(node) = self.find_mut(path) else { return Err(self.error(NOT_FOUND, path)) };
-        node.content = Content::File(value);
-        node.modified = next;
+        if !node.is_folder() {
+            node.content = Content::File(value);
+            node.modified = next;
+        }
         node.expires = ttl.expires;
-        let view = node.view(path);
+        let view = NodeView { modified_index: next, ..node.view(path) };
         if let Some(at) = old_expiry {
             self.expiries.remove(&(at, path.to_owned()));
         }
@@ -114,8 +127,7 @@ impl Store {
             refresh: ttl.refresh,
             ..event(action, view)
         };
-        self.history.push(event.clone());
-        Ok(event)
+        Ok(self.record(event, None))
     }
 
     pub(super) fn check_removable(&self, path: &str, removal: Removal) -> Result<(), V2Error> {
@@ -142,14 +154,14 @@ impl Store {
             ..NodeView::default()
         };
         let event = Event { prev_node: Some(prev), store_index: self.index, ..event(action, view) };
-        self.history.push(event.clone());
-        Ok(event)
+        Ok(self.record(event, Some(node)))
     }
 
     /// Detaches a subtree and removes its nodes from `expiries`.
     fn take(&mut self, path: &str) -> Option<Node> {
         let (folder, name) = path.rsplit_once('/')?;
         let node = self.find_mut(folder)?.children_mut()?.remove(name)?;
+        self.bytes -= size::of_tree(path, &node);
         let expiries = &mut self.expiries;
         node.each_expiring(path, &mut |at, path| {
             expiries.remove(&(at, path.to_owned()));

@@ -43,7 +43,7 @@ struct Members {
 }
 
 /// Handles every method on `/v2/members` and its subpaths.
-pub(in crate::api) async fn serve(
+pub(super) async fn serve(
     State(server): State<Arc<Server>>,
     request: Parts,
     body: Bytes,
