@@ -25,6 +25,7 @@ mod standby;
 mod take;
 mod upload;
 pub(crate) mod upload_reports;
+pub(crate) mod v2_keys;
 mod verify;
 
 use std::{

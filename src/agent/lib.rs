@@ -47,6 +47,7 @@ mod fixture;
 pub use backups::{
     catalog::AgentFiles,
     notes::{earlier_backups, v2_warning},
+    v2_keys::read_v2_keys,
 };
 pub use error::AgentError;
 pub use group::connection;

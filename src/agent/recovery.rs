@@ -128,6 +128,7 @@ pub(crate) async fn evidence(
         has_majority,
         host,
         restores: request.restores,
+        has_v2_keys: request.has_v2_keys,
         serves: observation.members.known().is_some(),
     })
 }

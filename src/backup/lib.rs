@@ -41,6 +41,7 @@ mod snapshot;
 mod storage_version;
 mod store;
 mod upload;
+mod v2_keys;
 
 pub use activity::{Activity, KeyGroup, RevisionActivity, Window};
 pub use backlog::{Backlog, BacklogError, PendingDelta, RevisionTooLarge, leases_of};
@@ -74,3 +75,4 @@ pub use store::{
     Backup, PIECE_BYTES, RemoteFiles, Store, Survey, cluster_of, stores_at, stores_in,
 };
 pub use upload::{Step, Uploaded, Uploader};
+pub use v2_keys::{V2Facts, read_v2_keys, set_v2_keys};

@@ -1,7 +1,7 @@
 //! The JSON documents stored with each backup: its manifest and its verification result. See
 //! docs/on-disk.md.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 use crate::{delta::Position, id::BackupId, keyring::ENCRYPTED, snapshot::SnapshotFacts};
 
@@ -11,11 +11,17 @@ pub(crate) const PACKED: &str = ".db.zst";
 pub(crate) const SCHEMA: u32 = 1;
 /// The schema version of the manifest of an encrypted backup.
 pub(crate) const SCHEMA_ENCRYPTED: u32 = 2;
+/// The schema version of the manifest of a backup with API v2 content, encrypted or not.
+pub(crate) const SCHEMA_V2: u32 = 3;
+/// How [`SCHEMA_V2`] is stored. Earlier builds accept any number, and would restore the backup
+/// without its v2 keys. A string makes them fail, with an error that quotes it. Do not reword it.
+const SCHEMA_V2_TEXT: &str = "3: this backup has API v2 keys; upgrade etcd-manager to read it";
 
 /// Describes a backup, with the checksums needed to verify it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// 1, or 2 if it has recipients.
+    /// 3 if it has API v2 content, else 2 if it has recipients, else 1.
+    #[serde(serialize_with = "write_schema", deserialize_with = "read_schema")]
     pub schema: u32,
     pub id: BackupId,
     /// The cluster's name.
@@ -59,6 +65,24 @@ impl Manifest {
     #[must_use]
     pub fn position(&self) -> Option<Position> {
         Some(Position { revision: self.facts.revision, puts: self.facts.puts? })
+    }
+}
+
+fn write_schema<S: Serializer>(schema: &u32, serializer: S) -> Result<S::Ok, S::Error> {
+    match *schema {
+        SCHEMA_V2 => serializer.serialize_str(SCHEMA_V2_TEXT),
+        number => serializer.serialize_u32(number),
+    }
+}
+
+fn read_schema<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
+    match serde_json::Value::deserialize(deserializer)? {
+        stored if stored == SCHEMA => Ok(SCHEMA),
+        stored if stored == SCHEMA_ENCRYPTED => Ok(SCHEMA_ENCRYPTED),
+        stored if stored == SCHEMA_V2_TEXT => Ok(SCHEMA_V2),
+        stored => Err(D::Error::custom(format!(
+            "unknown backup format {stored}; upgrade etcd-manager to read it"
+        ))),
     }
 }
 

@@ -11,7 +11,11 @@ use disk::{Disk, DiskFile, Open};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::{delta::Position, manifest::Content};
+use crate::{
+    delta::Position,
+    manifest::Content,
+    v2_keys::{V2Facts, keys_in},
+};
 
 /// The length of a bbolt file is a multiple of this.
 const SECTOR_BYTES: u64 = 512;
@@ -40,6 +44,9 @@ pub struct SnapshotFacts {
     /// Whether authentication is enabled; `None` in manifests of builds that did not record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auth_enabled: Option<bool>,
+    /// The content of API v2, if there is any. Deltas do not record changes to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub v2: Option<V2Facts>,
 }
 
 /// Checks a snapshot file's checksum, pages and rows, and summarises it.
@@ -179,6 +186,7 @@ fn read_database(disk: &dyn Disk, path: &Path) -> io::Result<SnapshotFacts> {
         })
         .map_err(bolt_error)?;
     (facts.revision, facts.puts) = (last.revision, Some(last.puts));
+    facts.v2 = keys_in(&reader)?.as_ref().and_then(V2Facts::of);
     if has_invalid_row {
         return Err(damaged("a row of its key space has no revision"));
     }

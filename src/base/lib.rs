@@ -13,6 +13,7 @@ pub mod limits;
 pub mod metrics;
 mod size;
 mod table;
+pub mod v2;
 pub mod versions;
 
 pub use clock::{Clock, SystemClock, millis, unix_ms};

@@ -1,4 +1,4 @@
-//! `etcd-node`: an etcd member, and the offline commands `inspect`, `image`, `restore`,
+//! `etcd-node`: an etcd member, and the offline commands `inspect`, `image`, `v2-keys`, `restore`,
 //! `convert` and `export`. A member exits as etcd does: by the signal that it received, with status 0 if it was removed, and with
 //! status 1 if it failed.
 
@@ -14,6 +14,7 @@ use base::SystemClock;
 use datadir::{
     Layout, image,
     inspect::{self, command},
+    v2_keys,
 };
 use node::{
     config::{self, Command, Config},
@@ -29,6 +30,7 @@ fn main() -> ExitCode {
         match word.as_str() {
             "inspect" => return finish(&command::run(rest)),
             "image" => return finish(&image::command::run(rest)),
+            "v2-keys" => return finish(&v2_keys::command::run(rest)),
             "restore" => return finish(&restore::command::run(rest)),
             "convert" => return finish(&convert::run(convert::Command::Convert, rest)),
             "export" => return finish(&convert::run(convert::Command::Export, rest)),

@@ -44,9 +44,14 @@ fn fill_from(
 /// # Errors
 /// `Write` if the disk fails, or `Read` if the store cannot be read.
 pub fn to_file(disk: &dyn Disk, view: &View, path: &Path) -> Result<(), BoltError> {
+    begin_file(disk, view, path)?.finish().map(|_layout| ())
+}
+
+/// Like [`to_file`], but leaves the file open for further buckets.
+pub(crate) fn begin_file(disk: &dyn Disk, view: &View, path: &Path) -> Result<Writer, BoltError> {
     let mut writer = Writer::create(disk, path)?;
     fill(&mut writer, view)?;
-    writer.finish().map(|_layout| ())
+    Ok(writer)
 }
 
 /// Computes the layout of the bbolt file for `view`. Scans the whole view but writes nothing.

@@ -16,8 +16,8 @@ use std::{
 };
 
 use aws_lc_rs::digest;
-use backend::{Backend, BackendError, Inspection, Options};
-use base::ErrorChain;
+use backend::{Backend, BackendError, Bucket, Inspection, Options};
+use base::{ErrorChain, v2::V2Keys, versions::Release};
 use bolt::BoltError;
 use disk::{Disk, DiskLock, Open};
 use lineage::{Access, EntryId, Point, SeedState};
@@ -27,11 +27,14 @@ use wal::WalError;
 use wire::raftpb::{ConfChange, ConfState, Entry, EntryType};
 
 use crate::{
-    Layout, export, import_snapshot_db,
+    Layout, export,
+    import::CONSISTENT_INDEX,
+    import_snapshot_db,
     inspect::{self, InspectError},
     replayed_auth::ReplayedAuth,
     stock,
     stopped_log::StoppedLog,
+    v2_keys,
 };
 
 const CHUNK_BYTES: usize = 1024 * 1024;
@@ -179,7 +182,7 @@ impl Source {
         Ok(Self { layout: layout.clone(), _locks: locks, log })
     }
 
-    /// Builds a store at `store` that holds the complete state.
+    /// Builds a store at `store` that holds the complete state, and returns the keys of API v2.
     ///
     /// # Errors
     /// See [`ImageError`].
@@ -188,10 +191,11 @@ impl Source {
         disk: &Arc<dyn Disk>,
         store: &Path,
         options: Options,
-    ) -> Result<(), ImageError> {
+    ) -> Result<V2Keys, ImageError> {
         let backend = self.copy_store(disk, store, options)?;
-        self.catch_up(&backend, usize::MAX)?;
-        Ok(backend.close()?)
+        let (_, v2) = self.catch_up(&backend, usize::MAX)?;
+        backend.close()?;
+        Ok(v2)
     }
 
     fn make(
@@ -211,8 +215,15 @@ impl Source {
             backend.close()?;
         }
         let backend = self.copy_store(disk, copy, options)?;
-        let log = self.catch_up(&backend, tail_max)?;
-        export::to_file(&**disk, &backend.view()?, draft)?;
+        let (log, v2) = self.catch_up(&backend, tail_max)?;
+        let mut writer = export::begin_file(&**disk, &backend.view()?, draft)?;
+        if !v2.is_empty() {
+            let index = backend.get(Bucket::Meta, CONSISTENT_INDEX)?.unwrap_or_default();
+            let json =
+                serde_json::to_vec(&v2).map_err(|it| StateError::Snapshot(it.to_string()))?;
+            bolt::v2_bucket::write(&mut writer, &index, &json)?;
+        }
+        writer.finish()?;
         backend.close()?;
         let (sha256, bytes) = seal(&**disk, draft)?;
         Ok(Image { sha256, bytes, revision: log.end.revision, log })
@@ -267,13 +278,23 @@ impl Source {
         Ok(Backend::open(Arc::clone(disk), copy, options)?)
     }
 
-    /// Applies the committed entries, and at most `tail_max` of the others.
-    fn catch_up(&self, backend: &Backend, tail_max: usize) -> Result<SeedState, ImageError> {
+    /// Applies the committed entries, and at most `tail_max` of the others. Also returns the keys of
+    /// API v2 after the same entries.
+    fn catch_up(
+        &self,
+        backend: &Backend,
+        tail_max: usize,
+    ) -> Result<(SeedState, V2Keys), ImageError> {
         let (mut machine, mut auth, tail) = self.apply_committed(backend)?;
         let committed = point(&machine);
         apply_all(&mut machine, &mut auth, &tail[..tail_max.min(tail.len())], 0)?;
         backend.flush()?;
-        Ok(SeedState { committed, end: point(&machine) })
+        let v2 = if machine.membership.cluster_release() < Some(Release::V3_6) {
+            v2_keys::replay(&self.log, machine.consistent_index().get())?
+        } else {
+            V2Keys::default()
+        };
+        Ok((SeedState { committed, end: point(&machine) }, v2))
     }
 
     /// Counts the uncommitted entries that can be applied without exceeding `revision`.

@@ -4,7 +4,7 @@
 //! its complete state to one snapshot file. Both read the data directories of Go etcd too, change nothing in them, and
 //! hold a shared lock so that the member cannot start meanwhile. [`export`] and [`import_snapshot_db`] convert between
 //! the store and the bbolt format of snapshots and backups; a running node uses them as well. [`convert`] hands a whole
-//! directory from stock etcd to `etcd-node`, and back.
+//! directory from stock etcd to `etcd-node`, and back. [`v2_keys`] also reads the files of a running member.
 
 pub mod convert;
 pub mod export;
@@ -15,6 +15,7 @@ mod layout;
 mod replayed_auth;
 pub mod stock;
 mod stopped_log;
+pub mod v2_keys;
 
 pub use self::{
     import::{import_snapshot_db, received_index, replace_failed},

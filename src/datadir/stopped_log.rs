@@ -40,6 +40,17 @@ impl StoppedLog {
         Ok(Self { snapshot, replay, dir: layout.wal.clone() })
     }
 
+    /// Like [`Self::read`], for a member that may be running. Tries the newest intact `.snap` file
+    /// first, which saves a pass over the whole log.
+    pub(crate) fn read_unlocked(disk: &Arc<dyn Disk>, layout: &Layout) -> Result<Self, WalError> {
+        let reports = SnapDir::new(Arc::clone(disk), &layout.snap).examine()?;
+        let snapshot = reports.into_iter().rev().find_map(|report| report.content.ok());
+        match wal::read_behind(&**disk, &layout.wal, &mark_of(snapshot.as_ref())) {
+            Ok(replay) => Ok(Self { snapshot, replay, dir: layout.wal.clone() }),
+            Err(_) => Self::read(disk, layout),
+        }
+    }
+
     /// The record of the snapshot that the log starts after.
     pub(crate) fn mark(&self) -> walpb::Snapshot {
         mark_of(self.snapshot.as_ref())

@@ -7,3 +7,4 @@ pub(crate) mod relocate;
 pub(crate) mod scratch;
 pub(crate) mod stock_member;
 pub(crate) mod transfer;
+pub(crate) mod v2_keys;

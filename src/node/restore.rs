@@ -1,6 +1,6 @@
 //! `etcd-node restore`: builds the data directory for one member of a new cluster. The source is a
 //! backup (`etcdctl snapshot save`) or a stopped member's data directory, ours or a Go etcd's.
-//! Keys, leases, users and, by default, alarms are kept; the members, cluster ID and log are new. See
+//! Keys of both APIs, leases, users and, by default, alarms are kept; the members, cluster ID and log are new. See
 //! docs/etcd-behaviour.md, "Hashes and snapshots". The directory is for `etcd-node` or stock etcd.
 //!
 //! Everything is built under temporary names, synced, and then renamed: first the log if it is in a
@@ -17,6 +17,7 @@ mod stock;
 #[cfg(test)]
 mod tests;
 mod unpacked;
+mod v2_keys;
 mod version;
 
 use std::{
@@ -25,7 +26,10 @@ use std::{
 };
 
 use backend::{Backend, Bucket};
-use base::{ClusterId, MemberId, versions::NodeVersion};
+use base::{
+    ClusterId, MemberId,
+    versions::{NodeVersion, Release},
+};
 use datadir::{GUARD, Layout, UNFINISHED, image::ImageError};
 use disk::Disk;
 use prost::Message;
@@ -60,6 +64,12 @@ pub enum RestoreError {
         "a CORRUPT alarm names member {member}, the source of this data. Restore a backup with `etcd-manager restore`. To use this data anyway, stop the member and pass its data directory to `etcd-manager restore --from-snapshot`"
     )]
     CorruptSource { member: MemberId },
+    #[error(
+        "the source has keys, users or roles of API v2, which etcd {0} does not support. Restore it as 3.5 and run `etcd-manager migrate-v2` before you upgrade, or add --discard-v2-keys to restore only the v3 data"
+    )]
+    V2Unsupported(Release),
+    #[error("read the keys of API v2")]
+    V2Keys(#[from] datadir::v2_keys::V2KeysError),
     /// The stopped member's state cannot be read. Its directory is unchanged.
     #[error("read the stopped member")]
     Member(#[from] ImageError),
@@ -104,6 +114,8 @@ pub struct RestoreOptions {
     pub index_bump: u64,
     /// `--clear-alarms` and `--source-member`.
     pub alarms: Alarms,
+    /// `--discard-v2-keys`.
+    pub discard_v2_keys: bool,
 }
 
 /// The result of a restore.
@@ -181,20 +193,23 @@ impl Work<'_> {
     fn fill_store(
         &self,
         source: &Checked<'_>,
-        RestoreOptions { bump, stock, version: chosen, index_bump, alarms, .. }: RestoreOptions,
+        wanted: RestoreOptions,
     ) -> Result<(Snapshot, i64, Vec<String>), RestoreError> {
+        let RestoreOptions { bump, stock, version: chosen, index_bump, alarms, .. } = wanted;
         let mut options = self.config.settings.backend.clone();
         // For stock etcd the store is temporary.
         options.sync &= stock.is_none();
         let store = &self.at.store;
-        source.import(self.disk, store, options.clone())?;
+        let v2_keys = source.import(self.disk, store, options.clone())?;
+        let v2_note = v2_keys::check(&v2_keys, wanted)?;
         let open = || Backend::open(Arc::clone(self.disk), store, options);
         let backend = open().map_err(StateError::from)?;
         match chosen {
             Some(chosen) => version::record(&backend, chosen)?,
             None => version::forget_newer(&backend)?,
         }
-        let notes = alarms.apply(&backend)?;
+        let mut notes = alarms.apply(&backend)?;
+        notes.extend(v2_note);
         let source_index = applied_index(&backend)?;
         state::renew(&backend, bump)?;
         let mut machine = Machine::open(
@@ -221,8 +236,8 @@ impl Work<'_> {
             machine.pass_over(&Entry { index, term, ..Entry::default() })?;
         }
         machine.finish_batch()?;
-        let v2 = machine.v2_snapshot()?;
         let revision = machine.kv.revision();
+        let v2 = v2_keys::add(machine.v2_snapshot()?, &v2_keys, revision, wanted)?;
         drop(machine);
         match stock {
             Some(stock) => stock.convert(&**self.disk, &backend, self.at)?,

@@ -35,5 +35,5 @@ pub use renewal::renew;
 pub use v2::{
     Action as V2Action, DEPTH_MAX as V2_DEPTH_MAX, Event as V2Event, Expiration as V2Expiration,
     NodeView as V2Node, Sink as V2Sink, Stats as V2Stats, V2Error, V2Store, Watch as V2Watch,
-    WatchOptions as V2WatchOptions, text_of as v2_text, v2_content,
+    WatchOptions as V2WatchOptions, text_of as v2_text, v2_content, v2_keys, with_v2_keys,
 };

@@ -5,6 +5,7 @@
 mod content;
 mod event;
 mod node;
+mod portable;
 mod request;
 mod save;
 mod shared;
@@ -22,6 +23,7 @@ pub(crate) use self::request::{METHODS, Request};
 pub use self::{
     content::v2_content,
     event::{Action, Event, Expiration, NodeView},
+    portable::{v2_keys, with_v2_keys},
     request::{DEPTH_MAX, text_of},
     shared::{V2Store, Watch},
     watchers::{Sink, WatchOptions},

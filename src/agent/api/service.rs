@@ -63,6 +63,7 @@ impl Agent for Service {
     type VerifyBackupStream = ProgressStream;
     type DefragmentStream = ProgressStream;
     type ReadLogsStream = LogStream;
+    type ReadV2KeysStream = backups::v2_keys::V2KeysStream;
 
     async fn apply(
         &self,
@@ -428,6 +429,14 @@ impl Agent for Service {
         request: Request<CheckBackupsRequest>,
     ) -> Result<Response<CheckBackupsResponse>, Status> {
         backups::check_files(&self.router.cluster, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn read_v2_keys(
+        &self,
+        request: Request<wire::agentpb::V2KeysRequest>,
+    ) -> Result<Response<Self::ReadV2KeysStream>, Status> {
+        let node = request.into_inner().node;
+        backups::v2_keys::answer(&self.router.cluster, &node).await.map(Response::new)
     }
 
     async fn stage_snapshot(

@@ -141,7 +141,8 @@ pub(super) fn other_hosts(cluster: &Cluster) -> Vec<String> {
 /// A client for another host of the cluster.
 pub(super) fn agent_of(cluster: &Cluster, host: &str) -> Result<AgentClient<Channel>, Status> {
     let spec = cluster.spec().ok().flatten();
-    let is_known = other_hosts(cluster).iter().any(|it| it == host);
+    let hosts = spec.as_ref().map(|spec| cluster.hosts(spec)).unwrap_or_default();
+    let is_known = cluster.host.name() != Some(host) && hosts.iter().any(|it| it == host);
     let address = cluster.host.address_of(host, spec.as_deref()).filter(|_| is_known);
     let (group, address) =
         cluster.group.as_ref().zip(address).ok_or_else(|| {

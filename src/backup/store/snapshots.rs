@@ -14,7 +14,7 @@ use super::{
 use crate::{
     id::BackupId,
     keyring::ENCRYPTED,
-    manifest::{Manifest, PACKED, SCHEMA, SCHEMA_ENCRYPTED},
+    manifest::{Manifest, PACKED, SCHEMA, SCHEMA_ENCRYPTED, SCHEMA_V2},
     packing::{Sequential, pack, unpack},
 };
 
@@ -30,7 +30,11 @@ impl Store {
         let packed = || -> io::Result<Manifest> {
             let from = self.disk.open(snapshot, Open::Read)?;
             let stored = pack(from, self.disk.open(&part, Open::Create)?, &self.keyring)?;
-            let schema = if self.keyring.encrypts() { SCHEMA_ENCRYPTED } else { SCHEMA };
+            let schema = match draft.facts.v2 {
+                Some(_) => SCHEMA_V2,
+                None if self.keyring.encrypts() => SCHEMA_ENCRYPTED,
+                None => SCHEMA,
+            };
             let recipients = self.keyring.recipients().to_vec();
             let manifest = Manifest { schema, stored, recipients, ..draft };
             let written = Sequential::new(self.disk.open(&part, Open::Read)?);

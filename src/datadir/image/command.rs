@@ -21,7 +21,7 @@ Usage:
   etcd-node image --data-dir DIR --out FILE [--end TERM/INDEX] [--until-revision N] [--wal-dir DIR]
     Write a stopped member's complete state to FILE, in the format of `etcdctl snapshot save`. The image contains the
     store and every log entry, committed or not. The data directory is not modified. Unapplied membership changes are
-    ignored, because `etcd-node restore` defines the members.
+    ignored, because `etcd-node restore` defines the members. Keys of API v2 are included, but etcdutl ignores them.
 
   --data-dir DIR
     The member's data directory.
@@ -104,7 +104,7 @@ impl Arguments {
         Ok(Self {
             layout: Layout::new(&data_dir, &wal),
             extent: Extent {
-                end: end.as_deref().map(entry).transpose()?,
+                end: end.as_deref().map(|text| entry("end", text)).transpose()?,
                 until_revision: until.map(revision).transpose()?,
             },
             out: PathBuf::from(out.ok_or("--out is required")?),
@@ -113,12 +113,12 @@ impl Arguments {
 }
 
 /// Parses `TERM/INDEX`.
-fn entry(text: &str) -> Result<EntryId, String> {
+pub(crate) fn entry(flag: &str, text: &str) -> Result<EntryId, String> {
     let numbers = || {
         let (term, index) = text.split_once('/')?;
         Some((term.parse::<u64>().ok()?, index.parse::<u64>().ok()?))
     };
     let (term, index) =
-        numbers().ok_or_else(|| format!("--end {text:?} is not of the form TERM/INDEX"))?;
+        numbers().ok_or_else(|| format!("--{flag} {text:?} is not of the form TERM/INDEX"))?;
     Ok(EntryId { term: term.into(), index: index.into() })
 }

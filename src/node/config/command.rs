@@ -28,13 +28,14 @@ pub fn command() -> clap::Command {
              precedence. With --config-file, all settings come from that YAML file.",
         )
         .override_usage(
-            "etcd-node [flags]\netcd-node --config-file FILE\netcd-node inspect [--json] [--wal-dir DIR] [--hash-at REVISION] DATA-DIR\netcd-node restore [flags] BACKUP\netcd-node image --data-dir DIR --end TERM/INDEX --out FILE\netcd-node convert --data-dir DIR [flags]\netcd-node export --data-dir DIR [flags]",
+            "etcd-node [flags]\netcd-node --config-file FILE\netcd-node inspect [--json] [--wal-dir DIR] [--hash-at REVISION] DATA-DIR\netcd-node restore [flags] BACKUP\netcd-node image --data-dir DIR --end TERM/INDEX --out FILE\netcd-node v2-keys --data-dir DIR [flags]\netcd-node convert --data-dir DIR [flags]\netcd-node export --data-dir DIR [flags]",
         )
         .disable_version_flag(true)
         .disable_help_subcommand(true)
         .subcommand(inspect())
         .subcommand(restore())
         .subcommand(image())
+        .subcommand(v2_keys())
         .subcommand(in_place("convert", CONVERT).arg(switch("all-members-stopped", "Confirm that no member runs etcd 3.3 any more")))
         .subcommand(in_place("export", EXPORT).arg(value("for-etcd", "VERSION", "Fail unless this version of etcd can run in the cluster")))
         .args(flags::of_ours().into_iter().map(argument))
@@ -95,6 +96,7 @@ fn restore() -> clap::Command {
         .arg(switch("skip-hash-check", "Accept a file without a trailing checksum"))
         .arg(value("bump-revision", "NUMBER", "Raise the revision; needs --mark-compacted"))
         .arg(switch("mark-compacted", "Mark all earlier revisions as compacted; needs --bump-revision"))
+        .arg(switch("discard-v2-keys", "Leave out the keys, users and roles of API v2"))
         .arg(switch("clear-alarms", "Remove the old cluster's NOSPACE and CORRUPT alarms"))
         .arg(value("source-member", "ID", "With --clear-alarms: fail if a CORRUPT alarm names this member"))
         .arg(value("bump-index", "NUMBER", "Raise the first raft index, so that stock etcd rejects old auth tokens at once"))
@@ -123,6 +125,14 @@ fn image() -> clap::Command {
                 .required(true)
                 .value_hint(ValueHint::FilePath),
         )
+}
+
+fn v2_keys() -> clap::Command {
+    clap::Command::new("v2-keys")
+        .about("Print the API v2 keys of a stopped or running member as JSON, including hidden keys")
+        .arg(directory("data-dir", "The member's data directory").required(true))
+        .arg(directory("wal-dir", "The WAL directory, if it is not inside the data directory"))
+        .arg(value("commit", "TERM/INDEX", "The raft term and index that the running member reports"))
 }
 
 fn in_place(name: &'static str, about: &'static str) -> clap::Command {
@@ -204,6 +214,7 @@ mod tests {
             ("convert", crate::convert::CONVERT_USAGE),
             ("export", crate::convert::EXPORT_USAGE),
             ("image", datadir::image::command::USAGE),
+            ("v2-keys", datadir::v2_keys::command::USAGE),
         ] {
             let command = described.find_subcommand(name).unwrap();
             let longs = command.get_arguments().filter_map(Arg::get_long);

@@ -43,6 +43,9 @@ Usage:
   --bump-revision N --mark-compacted
     Raise the revision by N and mark all earlier revisions as compacted, so that clients that saw newer revisions than
     SOURCE contains never see the revision go back. The two flags must be used together.
+  --discard-v2-keys
+    Leave out the keys, users and roles of API v2. A SOURCE that has any needs this flag for version 3.6 and later.
+    They are in data directories and in backups of etcd-manager, but never in a file from `etcdctl snapshot save`.
   --clear-alarms
     Remove the old cluster's NOSPACE and CORRUPT alarms, and print a line for each kind. Pass it for all members or none.
   --source-member ID
@@ -80,6 +83,7 @@ struct Arguments {
     version: Option<NodeVersion>,
     index_bump: u64,
     clear_alarms: bool,
+    discard_v2_keys: bool,
     source_member: Option<base::MemberId>,
 }
 
@@ -118,6 +122,7 @@ impl Arguments {
             match name {
                 "skip-hash-check" => parsed.skip_hash_check = switch(name, given)?,
                 "clear-alarms" => parsed.clear_alarms = switch(name, given)?,
+                "discard-v2-keys" => parsed.discard_v2_keys = switch(name, given)?,
                 "mark-compacted" => parsed.mark_compacted = switch(name, given)?,
                 _ => {
                     let is_known = matches!(
@@ -217,6 +222,7 @@ impl Arguments {
             stock: self.stock,
             version: self.version,
             index_bump: self.index_bump,
+            discard_v2_keys: self.discard_v2_keys,
             alarms: if self.clear_alarms {
                 super::Alarms::Clear { source: self.source_member }
             } else {

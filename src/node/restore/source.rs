@@ -6,7 +6,8 @@ use std::{
 };
 
 use backend::Options;
-use datadir::{Layout, image, import_snapshot_db};
+use base::v2::V2Keys;
+use datadir::{Layout, image, import_snapshot_db, v2_keys};
 use disk::Disk;
 
 use super::{RestoreError, file, version};
@@ -22,6 +23,8 @@ pub enum Source {
 /// A [`Source`] that has passed its checks.
 pub(super) enum Checked<'a> {
     Backup(&'a Path),
+    /// The output of `etcdctl backup` 3.4 or earlier.
+    Etcdctl(&'a Layout),
     Member(Box<image::Source>),
 }
 
@@ -40,9 +43,7 @@ impl Source {
                 file::verify(&**disk, path, skip_hash_check)?;
                 Ok(Checked::Backup(path))
             }
-            Self::Member(layout) if is_of_etcdctl(&**disk, layout)? => {
-                Ok(Checked::Backup(&layout.guard))
-            }
+            Self::Member(layout) if is_of_etcdctl(&**disk, layout)? => Ok(Checked::Etcdctl(layout)),
             Self::Member(layout) => {
                 Ok(Checked::Member(Box::new(image::Source::open(disk, layout)?)))
             }
@@ -73,17 +74,23 @@ fn is_of_etcdctl(disk: &dyn Disk, layout: &Layout) -> Result<bool, RestoreError>
 }
 
 impl Checked<'_> {
-    /// Builds a store from the source.
+    /// Builds a store from the source, and returns its keys of API v2.
     pub(super) fn import(
         &self,
         disk: &Arc<dyn Disk>,
         store: &Path,
         options: Options,
-    ) -> Result<(), RestoreError> {
-        match self {
-            Self::Backup(path) => import_snapshot_db(disk, path, 0, store, options)?,
+    ) -> Result<V2Keys, RestoreError> {
+        Ok(match self {
+            Self::Backup(path) => {
+                import_snapshot_db(disk, path, 0, store, options)?;
+                v2_keys::in_snapshot(&**disk, path)?.unwrap_or_default()
+            }
+            Self::Etcdctl(layout) => {
+                import_snapshot_db(disk, &layout.guard, 0, store, options)?;
+                v2_keys::read(disk, layout, None)?
+            }
             Self::Member(member) => member.make_store(disk, store, options)?,
-        }
-        Ok(())
+        })
     }
 }

@@ -20,6 +20,7 @@ const OPTIONS: RestoreOptions = RestoreOptions {
     stock: None,
     index_bump: 0,
     alarms: Alarms::Keep,
+    discard_v2_keys: false,
 };
 
 type Row = (Bucket, Vec<u8>, Vec<u8>);
