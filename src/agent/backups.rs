@@ -348,12 +348,6 @@ pub(crate) async fn create(
         Err(error) => return Err(error.into()),
     };
     Ok(in_task(move |progress| async move {
-        if let Ok(Some(spec)) = cluster.spec()
-            && let Some(warning) =
-                notes::v2_warning(&spec, Some(&hosts::observe(&cluster, &spec).await))
-        {
-            progress.note(format!("warning: {warning}")).await;
-        }
         let taken = match take::take(&cluster, true, &progress).await {
             Err(cause) if may_delegate => {
                 let result = delegate(&cluster, Job::Create, cause, &progress).await;

@@ -20,6 +20,7 @@ pub(crate) mod salvage;
 mod sources;
 mod stock;
 pub(crate) mod suspicion;
+mod v2_keys;
 pub(crate) mod view;
 
 #[cfg(test)]
@@ -97,10 +98,13 @@ pub(crate) async fn evidence(
     if !request.restores && view.verdict != Conclusion::Serves {
         let seed = Seed::find(view.seed.as_deref(), view.seed_end, &answers);
         view.outlook = Box::pin(Outlook::of_look(cluster, &preview, seed)).await;
-        view.outlook.warnings.extend(stock::v2_warning(&spec, &observation));
+        view.outlook.warnings.extend(v2_keys::warning(&spec, &observation));
     }
     if request.restores {
         refused = restore_refusal(cluster, &view).await.unwrap_or_default();
+    }
+    if refused.is_empty() && (request.has_v2_keys || v2_keys::are_in(cluster, &view, file).await) {
+        refused = v2_keys::refusal(cluster, &spec, &observation).await.unwrap_or_default();
     }
     let leadership = cluster.control.leadership();
     let has_majority = matches!(leadership, Leadership::Own(_) | Leadership::Other(_));

@@ -163,15 +163,24 @@ impl Catalog {
     /// The best route to exactly this revision: from a verified backup if possible, then from the latest.
     #[must_use]
     pub fn route_to(&self, epoch: u64, revision: i64) -> Option<Route<'_>> {
-        let leads_there = |route: &Route<'_>| {
-            route.state.epoch == epoch
-                && (route.manifest.id.revision..=route.state.revision).contains(&revision)
-        };
-        let routes = self.routes().into_iter().filter(leads_there);
+        let routes = self.routes().into_iter().filter(|route| route.passes(epoch, revision));
         let best = routes.max_by_key(|route| (route.is_verified, route.manifest.id))?;
         let state =
             if revision == best.manifest.id.revision { best.manifest.id } else { best.state };
         Some(Route { state: BackupId { revision, ..state }, ..best })
+    }
+
+    /// Another route to the same state, if that of `route` may have API v2 keys from after `at_ms`. Writes of API v2 change no
+    /// revision, so backups of one revision can differ.
+    #[must_use]
+    pub fn route_with_v2_keys_of(&self, route: Route<'_>, at_ms: u64) -> Option<Route<'_>> {
+        // The time in a name is rounded down.
+        let is_earlier = |it: &Route<'_>| (it.manifest.id.at_s + 1) * 1000 <= at_ms;
+        let BackupId { epoch, revision, .. } = route.state;
+        let routes = self.routes().into_iter().filter(|it| it.passes(epoch, revision));
+        let best = routes.filter(is_earlier).max_by_key(|it| (it.is_verified, it.manifest.id))?;
+        let has_v2 = [route.manifest, best.manifest].iter().any(|it| it.facts.v2.is_some());
+        (has_v2 && !is_earlier(&route)).then_some(Route { state: route.state, ..best })
     }
 
     /// The route to the state of one backup, even if that has failed its verification.
@@ -279,6 +288,14 @@ impl Catalog {
             findings.usable_deltas().filter(|(_, id)| id.contains(epoch, revision)).collect();
         found.sort_by_key(|(index, id)| (*index, Reverse(id.end.revision)));
         found
+    }
+}
+
+impl Route<'_> {
+    /// Whether a revision lies between the backup and the state.
+    fn passes(&self, epoch: u64, revision: i64) -> bool {
+        self.state.epoch == epoch
+            && (self.manifest.id.revision..=self.state.revision).contains(&revision)
     }
 }
 

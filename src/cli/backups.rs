@@ -185,6 +185,9 @@ async fn write(
     chosen.note.iter().for_each(|note| screen.error(note));
     let (id, revision) = (chosen.manifest.id, chosen.state.revision);
     report_unknown_ttls(&*environment.disk, &export.out, screen);
+    if let Some(content) = chosen.manifest.facts.v2 {
+        screen.error(&format!("warning: the file has {content}, as of backup {id}. etcdutl and earlier builds of etcd-node and etcd-manager restore it WITHOUT them."));
+    }
     let out = export.out.display();
     screen.line(&if revision == id.revision {
         format!("exported backup {id} to {out}")

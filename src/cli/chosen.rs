@@ -262,7 +262,11 @@ fn by_time<'a>(
             time(state.taken())
         )),
     };
-    exactly(catalog, state, note).map(|chosen| Chosen { state, is_timed: true, ..chosen })
+    let mut chosen = exactly(catalog, state, note)?;
+    if let Some(route) = catalog.route_with_v2_keys_of(chosen.route(), base::unix_ms(at)) {
+        chosen = Chosen::new(catalog, route, chosen.note);
+    }
+    Ok(Chosen { state, is_timed: true, ..chosen })
 }
 
 fn latest<'a>(catalog: &'a Catalog, request: Request<'_>) -> Result<Chosen<'a>, Failure> {

@@ -13,6 +13,7 @@ mod session;
 mod source;
 mod survey;
 mod target;
+mod v2_keys;
 mod workspace;
 
 use std::{io, path::PathBuf, time::Duration};
@@ -34,6 +35,7 @@ use self::{
     source::Source,
     survey::Survey,
     target::Target,
+    v2_keys::V2Options,
     workspace::{Opening, Workspace},
 };
 use crate::{
@@ -41,7 +43,7 @@ use crate::{
     meter::Meter,
     options::{AgentOption, Environment, Output, SpecArgument},
     outcome::{FAILED, Failure, HELD, Outcome, REFUSED},
-    restore::destination::Destination,
+    restore::{destination::Destination, v2_keys::check_version},
     screen::Screen,
 };
 
@@ -56,6 +58,8 @@ pub(crate) struct Migrate {
     spec: SpecArgument,
     #[command(flatten)]
     source: SourceOptions,
+    #[command(flatten)]
+    v2: V2Options,
     /// Confirm that no client writes to the source any more, and open the new cluster without a
     /// prompt. --yes does not confirm this
     #[arg(long)]
@@ -171,9 +175,10 @@ impl Job<'_> {
         let (arguments, environment) = (self.arguments, self.environment);
         target::refuse_shared_urls(&loaded.spec, &endpoints.urls())?;
         let mut source = Source::connect(endpoints, expected, &mut self.meter).await?;
-        let survey = Box::pin(Survey::of(&mut source)).await?;
+        let survey = Box::pin(Survey::of(&mut source, &arguments.v2, environment)).await?;
         survey.report(&loaded.spec, &mut self.meter);
         survey.check(&loaded.spec)?;
+        check_version(survey.v2_content, &loaded.spec)?;
         Box::pin(survey.check_user(&loaded.spec, &mut source, &mut self.meter)).await?;
         workspace.check(survey.db_bytes)?;
         let is_new = destination.is_new(&loaded, environment).await?;
@@ -190,7 +195,7 @@ impl Job<'_> {
         if is_new {
             target.form(loaded, environment, self.screen).await?;
         }
-        for warning in Box::pin(target.check(survey.data_bytes, &survey.version)).await? {
+        for warning in Box::pin(target.check(survey.data_bytes, &survey)).await? {
             self.meter.note(&warning);
         }
         if arguments.dry_run {
@@ -211,16 +216,24 @@ impl Job<'_> {
         survey: &Survey,
     ) -> Result<Opening, MigrateError> {
         let Migrate { writers_stopped, settle, .. } = *self.arguments;
+        let (v2, had_v2_keys) = (&self.arguments.v2, survey.v2_content.is_some());
         loop {
             if !writers_stopped {
                 let copy = Box::pin(session.synchronize(Round::Early, &mut self.meter)).await?;
                 (self.report.revision, self.report.keys) = (Some(copy.revision), Some(copy.keys));
                 self.report.leases = Some(copy.leases.len());
-                Box::pin(target.check(copy.bytes, &survey.version)).await?;
+                Box::pin(target.check(copy.bytes, survey)).await?;
                 Box::pin(self.await_confirmation(session)).await?;
             }
-            let attempt =
-                cutover::prepare(session, target, settle, self.environment, &mut self.meter);
+            let attempt = cutover::prepare(
+                session,
+                target,
+                settle,
+                v2,
+                had_v2_keys,
+                self.environment,
+                &mut self.meter,
+            );
             let change = match Box::pin(attempt).await? {
                 Attempt::Ready(opening, snapshot) => {
                     session.record_opening(opening.clone())?;

@@ -269,6 +269,7 @@ impl Job<'_> {
         let restore = Restore {
             which: Which::latest_restorable(),
             from_snapshot: None,
+            discard_v2_keys: false,
             prefix: None,
             overwrite: false,
             skip_hash_check: false,

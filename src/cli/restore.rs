@@ -7,6 +7,7 @@ mod form;
 pub(crate) mod prefix;
 mod source;
 mod upload;
+pub(crate) mod v2_keys;
 mod warnings;
 
 use std::{
@@ -14,7 +15,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use backup::BackupId;
+use backup::{BackupId, V2Facts};
 use clap::Args;
 use control::recovery::{Phase, Recovery};
 use disk::Open;
@@ -29,7 +30,7 @@ use wire::agentpb::{
 use self::{
     announce::{Target, announcement, unknown_voters},
     source::{Readable, Source, check_room},
-    warnings::{confirm_weaker_auth, lost_v2_keys, weaker_auth, weaker_auth_than_cluster},
+    warnings::{confirm_weaker_auth, weaker_auth, weaker_auth_than_cluster},
 };
 use crate::{
     chosen::{Request, TimeRule, Which, choose, choose_and_read, fault_lines},
@@ -67,6 +68,9 @@ pub(crate) struct Restore {
     /// Accept a --from-snapshot file without a correct checksum, such as a copy of member/snap/db
     #[arg(long, requires = "from_snapshot")]
     pub(crate) skip_hash_check: bool,
+    /// Restore without the keys, users and roles of API v2. A cluster at 3.6 or later needs this if the state has any
+    #[arg(long, conflicts_with = "prefix")]
+    pub(crate) discard_v2_keys: bool,
     /// Do not back up the current state first
     #[arg(long)]
     pub(crate) no_backup: bool,
@@ -119,10 +123,12 @@ async fn restore_cluster(
         Some(file) => Source::saved(file, arguments.skip_hash_check, &spec, environment)?,
         None => Source::Backup(choose(&known, job.request())?),
     };
+    v2_keys::check_version(job.v2(&source), &spec)?;
     let Some(mut agent) = form::find_agent(&spec, reach, arguments.dry_run, environment).await?
     else {
         let (source, _) = job.read(source, screen)?;
-        let lines = announcement(&source, &spec, Target::NewCluster, &[], environment);
+        let mut lines = announcement(&source, &spec, Target::NewCluster, &[], environment);
+        lines.extend(v2_keys::announcement(&source, arguments.discard_v2_keys));
         let auth = weaker_auth(&source, None, &known);
         lines.iter().map(String::as_str).chain(auth).for_each(|line| screen.error(line));
         return Ok(Outcome::Done);
@@ -205,6 +211,11 @@ impl<'a> Job<'a> {
         Request { which, needs_verified: true, time, now }
     }
 
+    /// The content of API v2 that is to be restored.
+    fn v2(&self, source: &Source<'_>) -> Option<V2Facts> {
+        source.v2().filter(|_| !self.arguments.discard_v2_keys)
+    }
+
     /// Checks the cluster, reads the files and shows what will happen.
     async fn prepare(
         &self,
@@ -218,7 +229,7 @@ impl<'a> Job<'a> {
         let found = if is_new {
             may_form(agent, spec).await.map(|()| None)
         } else {
-            may_begin(agent, source.bytes()).await.and_then(|found| {
+            may_begin(agent, source.bytes(), self.v2(&source).is_some()).await.and_then(|found| {
                 if found.serves && is_latest && matches!(source, Source::Backup(_)) {
                     return Err(Failure::new(USAGE, HAS_LATEST));
                 }
@@ -239,14 +250,17 @@ impl<'a> Job<'a> {
         let evidence = found.as_ref().ok().and_then(Option::as_ref);
         let left_out = evidence.map(|it| unknown_voters(&it.json)).unwrap_or_default();
         let target = Target::new(is_new, arguments);
-        for line in announcement(&source, spec, target, &left_out, environment) {
+        let v2 = v2_keys::announcement(&source, arguments.discard_v2_keys);
+        for line in
+            announcement(&source, spec, target, &left_out, environment).into_iter().chain(v2)
+        {
             screen.error(&line);
         }
         let auth_warning = match found? {
             Some(found) => weaker_auth_than_cluster(&source, &found, lineage.as_ref(), known),
             None => weaker_auth(&source, None, known),
         };
-        if !is_new && let Some(warning) = lost_v2_keys(agent, spec).await {
+        if !is_new && let Some(warning) = v2_keys::removal_warning(&source, agent, spec).await {
             screen.error(warning);
         }
         file.iter().for_each(|file| report_unknown_ttls(&*environment.disk, &file.file, screen));
@@ -270,7 +284,10 @@ impl<'a> Job<'a> {
         let Self { arguments, spec, known, environment, .. } = *self;
         let (chosen, file) = choose_and_read(known, self.request(), |chosen| {
             if !arguments.dry_run {
-                return Source::Backup(chosen.clone()).as_file(known, spec, environment).map(Some);
+                let source = Source::Backup(chosen.clone());
+                return source
+                    .as_file(known, spec, arguments.discard_v2_keys, environment)
+                    .map(Some);
             }
             check_room(spec, chosen, &*environment.disk)?;
             Ok(known.catalog.check(&chosen.route()).map(|()| None)?)
@@ -283,7 +300,12 @@ impl<'a> Job<'a> {
 
     /// Turns a file or directory of `--from-snapshot` into a plain snapshot.
     fn write(&self, source: &Source<'_>, screen: &mut Screen) -> Result<Readable, Failure> {
-        let file = source.as_file(self.known, self.spec, self.environment)?;
+        let file = source.as_file(
+            self.known,
+            self.spec,
+            self.arguments.discard_v2_keys,
+            self.environment,
+        )?;
         report_unknown_ttls(&*self.environment.disk, &file.file, screen);
         Ok(file)
     }
@@ -316,7 +338,8 @@ async fn last_check(
     if !arguments.again {
         refuse_repetition(agent, file, environment).await?;
     }
-    may_begin(agent, bytes).await
+    let has_v2_keys = backup::read_v2_keys(&*environment.disk, file)?.is_some();
+    may_begin(agent, bytes, has_v2_keys).await
 }
 
 /// Refuses to restore the same snapshot twice. The agents finish a restore whose command was
@@ -423,13 +446,21 @@ async fn may_form(agent: &mut AgentClient<Channel>, spec: &ClusterSpec) -> Resul
 async fn may_begin(
     agent: &mut AgentClient<Channel>,
     bytes: u64,
+    has_v2_keys: bool,
 ) -> Result<EvidenceResponse, Failure> {
-    let request =
-        EvidenceRequest { restores: true, snapshot_bytes: bytes, ..EvidenceRequest::default() };
+    let request = EvidenceRequest {
+        restores: true,
+        snapshot_bytes: bytes,
+        has_v2_keys,
+        ..EvidenceRequest::default()
+    };
     let found = agent.evidence(request).await?.into_inner();
     let refused = |text: String| Err(Failure::new(REFUSED, format!("nothing was changed: {text}")));
     if !found.restores {
         return refused("the agent is too old to restore backups; upgrade it first".to_owned());
+    }
+    if has_v2_keys && !found.has_v2_keys {
+        return refused("the agent is too old to restore API v2 keys; upgrade it first".to_owned());
     }
     if found.under_way != 0 {
         let id = found.under_way;

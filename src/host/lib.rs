@@ -70,6 +70,6 @@ pub use recovery::voters::{
     VoterPreview, attempt_author, pretended_attempt, preview_voters, recovery_question,
 };
 pub use storage::transfer::{Pieces, TransferError, read_pieces, write_pieces};
-pub use storage::v2_keys::{node_v2_keys, running_v2_keys, v2_keys_in};
+pub use storage::v2_keys::{cluster_in, node_v2_keys, running_v2_keys, v2_keys_in};
 pub use tasks::carry_out_orders;
 pub use tasks::hooks::{HOOK_PATH, hook_of, run_hook};

@@ -68,7 +68,7 @@ pub enum RestoreError {
         "the source has keys, users or roles of API v2, which etcd {0} does not support. Restore it as 3.5 and run `etcd-manager migrate-v2` before you upgrade, or add --discard-v2-keys to restore only the v3 data"
     )]
     V2Unsupported(Release),
-    #[error("read the keys of API v2")]
+    #[error("cannot read the keys of API v2 (--discard-v2-keys restores without them)")]
     V2Keys(#[from] datadir::v2_keys::V2KeysError),
     /// The stopped member's state cannot be read. Its directory is unchanged.
     #[error("read the stopped member")]
@@ -200,7 +200,7 @@ impl Work<'_> {
         // For stock etcd the store is temporary.
         options.sync &= stock.is_none();
         let store = &self.at.store;
-        let v2_keys = source.import(self.disk, store, options.clone())?;
+        let v2_keys = source.import(self.disk, store, options.clone(), wanted.discard_v2_keys)?;
         let v2_note = v2_keys::check(&v2_keys, wanted)?;
         let open = || Backend::open(Arc::clone(self.disk), store, options);
         let backend = open().map_err(StateError::from)?;

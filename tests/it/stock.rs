@@ -6,3 +6,4 @@ mod migrate;
 mod mixed;
 mod restore;
 mod upgrades;
+mod v2_keys;

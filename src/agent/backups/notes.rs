@@ -1,4 +1,4 @@
-//! Warnings for `plan`, `apply`, `adopt` and `status`: about backups that a new cluster would ignore, and data that backups omit.
+//! Warnings for `plan`, `apply` and `adopt`: about backups that a new cluster would ignore, and data that deltas omit.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -52,7 +52,7 @@ pub fn v2_warning(spec: &ClusterSpec, observation: Option<&Observation>) -> Opti
     let names: Vec<&str> = serving.map(|node| node.name.as_str()).collect();
     (!names.is_empty()).then(|| {
         format!(
-            "API v2 is enabled on {}, but backups contain only v3 keys. Save any v2 keys separately, or set `enable-v2 = false` if there are none",
+            "API v2 is enabled on {}, and its keys are only in full backups, not in deltas. A restore loses the v2 writes since the backup. `etcd-manager migrate-v2` moves the keys to API v3",
             names.join(", ")
         )
     })

@@ -145,7 +145,8 @@ impl Places {
 
     /// Removes the temporary files of an earlier attempt. The caller must hold `backups.turn`.
     pub(super) async fn clear_temporary(&self) -> Result<(), BackupError> {
-        let files = ["snapshot.db", "verified.db"].map(|name| self.temporary(name));
+        let files =
+            ["snapshot.db", "snapshot.db.v2", "verified.db"].map(|name| self.temporary(name));
         let (disk, member) = (self.disk(), self.temporary("verified"));
         self.work(&self.scratch, move || {
             for file in &files {

@@ -7,8 +7,11 @@ use std::{
     time::Duration,
 };
 
-use backup::{BackupId, Content, KeysHash, Manifest, SnapshotFacts, has_room, read_snapshot, room};
-use base::{ErrorChain, Revision, shown_bytes};
+use backup::{
+    BackupId, Content, KeysHash, Manifest, SnapshotFacts, has_room, read_snapshot, room,
+    set_v2_keys,
+};
+use base::{ErrorChain, Revision, shown_bytes, v2::V2Keys};
 use bytes::Bytes;
 use client::{Client, ClientOptions};
 use control::{BackupEntry, ControlError, TakenBackup};
@@ -24,6 +27,7 @@ use super::{
     note,
     places::Places,
     sources::sources,
+    v2_keys,
 };
 use crate::{
     cluster::Cluster, maintenance::comparison::confirm::confirm_source, progress::ProgressSender,
@@ -53,7 +57,7 @@ struct Received {
 pub(super) struct Taken {
     /// The summary for the operator.
     pub(super) text: String,
-    /// Why some directories, or the control log, lack the backup.
+    /// Why some directories or the control log lack the backup, or why it lacks the API v2 keys.
     faults: Vec<String>,
 }
 
@@ -92,8 +96,19 @@ pub(super) async fn take(
     let last = record.and_then(|(last, _)| last.id.parse().ok());
     let last = last.max(last_recorded(&places).await);
     let taken = async {
-        let received = receive_from_any(&places, progress).await?;
-        store(&places, received, last, by_hand, progress).await
+        let (received, v2) = tokio::join!(
+            Box::pin(receive_from_any(&places, progress)),
+            Box::pin(v2_keys::read(cluster, None))
+        );
+        let received = received?;
+        let (v2, fault) = match v2 {
+            Ok(keys) => (keys, None),
+            Err(cause) => (V2Keys::default(), Box::pin(v2_keys::fault(&places, &cause)).await),
+        };
+        let received = with_v2_keys(&places, received, v2).await?;
+        let (manifest, mut faults) = store(&places, received, last, by_hand, progress).await?;
+        faults.extend(fault);
+        Ok::<_, BackupError>((manifest, faults))
     };
     let taken = taken.await;
     places.clear_temporary().await?;
@@ -102,8 +117,29 @@ pub(super) async fn take(
         None => error,
     })?;
     let (id, bytes, revision) = (manifest.id, manifest.stored.bytes, manifest.facts.revision);
-    let text = format!("backup {id} created: revision {revision}, {}", shown_bytes(bytes));
+    let v2 = manifest.facts.v2.map(|content| format!(", with {content}")).unwrap_or_default();
+    let text = format!("backup {id} created: revision {revision}, {}{v2}", shown_bytes(bytes));
     Ok(Taken { text, faults })
+}
+
+/// Adds the API v2 keys to a snapshot whose checksum has been verified.
+async fn with_v2_keys(
+    places: &Places,
+    received: Received,
+    keys: V2Keys,
+) -> Result<Received, BackupError> {
+    if keys.is_empty() && received.facts.v2.is_none() {
+        return Ok(received);
+    }
+    let (disk, file, scratch) = (places.disk(), received.file.clone(), places.scratch.clone());
+    let bytes = received.content.bytes;
+    let added = places.work_on(&places.scratch, 2 * bytes, move || {
+        has_room(&*disk, &scratch, bytes)?;
+        set_v2_keys(&*disk, &file, &keys)?;
+        read_snapshot(&*disk, &file)
+    });
+    let (facts, content) = added.await.map_err(|it| it.context("cannot add the API v2 keys"))?;
+    Ok(Received { facts, content, ..received })
 }
 
 /// Tries each healthy node until one sends a usable snapshot.

@@ -17,9 +17,11 @@ use wire::agentpb::{V2KeysChunk, V2KeysRequest, agent_client::AgentClient};
 use super::{
     catalog::{agent_of, describe},
     error::{BackupError, Failure, Transient},
+    notes::v2_warning,
+    places::Places,
     sources::sources,
 };
-use crate::{cluster::Cluster, progress::forwarded};
+use crate::{cluster::Cluster, hosts, progress::forwarded};
 
 /// The timeout for one member. Its log may hold gigabytes.
 const READ_MAX: Duration = Duration::from_secs(5 * 60);
@@ -76,6 +78,24 @@ pub(super) async fn read(cluster: &Cluster, only: Option<&str>) -> Result<V2Keys
     } else {
         Failure::AllHosts(causes).into()
     })
+}
+
+/// The fault of a backup whose v2 keys could not be read. It is only logged if the cluster does not serve API v2 and its last backup
+/// had no such keys.
+pub(super) async fn fault(places: &Places, cause: &BackupError) -> Option<String> {
+    let fault = format!("it lacks any API v2 keys, because they cannot be read: {cause}");
+    let had_keys = places.manifests().await.first().is_some_and(|last| last.facts.v2.is_some());
+    let serves = match places.cluster.spec() {
+        Ok(Some(spec)) => {
+            v2_warning(&spec, Some(&hosts::observe(&places.cluster, &spec).await)).is_some()
+        }
+        _ => false,
+    };
+    if had_keys || serves {
+        return Some(fault);
+    }
+    tracing::warn!("new backup: {fault}");
+    None
 }
 
 async fn read_node(cluster: &Cluster, node: &str, launch: &Launch) -> Result<V2Keys, BackupError> {

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use backup::{BackupId, History, Manifest, Store, Verified, chain_bytes, has_room};
+use backup::{BackupId, History, Manifest, Store, V2Facts, Verified, chain_bytes, has_room};
 use base::Revision;
 use client::KvHash;
 use control::BackupEntry;
@@ -371,15 +371,20 @@ fn difference(manifest: &Manifest, restored: &Restored, is_same: bool) -> Option
         ("number of keys", manifest.keys, keys),
         ("hash of the keys", then, hash),
     ];
-    pairs.into_iter().find_map(|(what, then, now)| {
+    let found = pairs.into_iter().find_map(|(what, then, now)| {
         let (then, now) = (then?, now?);
         (then != now).then(|| format!("its {what} is {now}, and the cluster's was {then}"))
-    })
+    });
+    // Deltas do not lead from one backup's v2 keys to the next one's.
+    let v2 = V2Facts::of(&restored.v2).map(|it| it.hash);
+    let has_other_v2 = is_same && v2 != facts.v2.map(|it| it.hash);
+    found.or_else(|| has_other_v2.then(|| "its API v2 keys differ from the cluster's".to_owned()))
 }
 
 #[cfg(test)]
 mod tests {
     use backup::{Content, KeysHash, SnapshotFacts};
+    use base::v2::V2Keys;
     use client::ClientError;
     use host::StoreFacts;
 
@@ -405,7 +410,9 @@ mod tests {
         };
         let store = StoreFacts { revision: 9, key_rows: 8, leases: 2 };
         let hash = KvHash { hash: 77, compact_revision: 3, current: Revision::from(10) };
-        let with = |store, keys| difference(&manifest, &Restored { store, keys }, true);
+        let with = |store, keys| {
+            difference(&manifest, &Restored { store, keys, v2: V2Keys::default() }, true)
+        };
         assert_eq!(with(store, Ok((5, hash))), None);
         assert_eq!(with(store, Err(ClientError::NoUser)), None);
         assert_eq!(with(store, Ok((5, KvHash { hash: 1, compact_revision: 4, ..hash }))), None);
@@ -421,5 +428,10 @@ mod tests {
         for (found, word) in found.into_iter().zip(words) {
             assert!(found.as_ref().is_some_and(|found| found.contains(word)), "{word}: {found:?}");
         }
+        let v2 = Some(V2Facts { keys: 1, has_users: false, raft_index: 4, hash: 1 });
+        let with_v2 = Manifest { facts: SnapshotFacts { v2, ..manifest.facts }, ..manifest };
+        let restored = Restored { store, keys: Ok((5, hash)), v2: V2Keys::default() };
+        assert!(difference(&with_v2, &restored, true).unwrap().contains("API v2"));
+        assert_eq!(difference(&with_v2, &restored, false), None);
     }
 }

@@ -23,6 +23,7 @@ use crate::{
     recovery::{
         flush,
         sources::{Sources, point_of},
+        v2_keys,
     },
 };
 
@@ -78,7 +79,11 @@ async fn make_image(
         sources,
         seed,
     });
-    let (mut salvage, made) = work.run(&recovery, log, file).await?;
+    let (mut salvage, mut made) = work.run(&recovery, log, file).await?;
+    if let Ok(image) = &mut made {
+        let note = work.update_v2_keys(&recovery, &salvage, image).await;
+        salvage.warnings.extend(note);
+    }
     salvage.warnings.extend(warnings);
     let entry = RecoveryEntry::Salvaged { attempt, salvage: Box::new(salvage) };
     cluster.control.commit(Entry::Recovery(entry)).await?;
@@ -142,6 +147,30 @@ impl Work {
                 }
                 Err(error) => failure = Some(error.to_string()),
             }
+        }
+    }
+
+    /// Replaces the image's API v2 keys if a backup of the same history has later ones. Returns a note if it did, or could not.
+    async fn update_v2_keys(
+        self: &Arc<Self>,
+        recovery: &Recovery,
+        salvage: &Salvage,
+        image: &mut ImageFacts,
+    ) -> Option<String> {
+        if salvage.objections.iter().any(|it| matches!(it, Objection::Conflict { .. })) {
+            return None;
+        }
+        let end = recovery.choice()?.image_end.index.get();
+        let taken = self.blocking(move |work| {
+            v2_keys::take_from_backup(&*work.disk, &work.sources, end, &work.draft)
+        });
+        match taken.await {
+            Ok(taken) => {
+                let (content, note) = taken?;
+                (image.sha256, image.bytes) = (content.sha256, content.bytes);
+                Some(note)
+            }
+            Err(error) => Some(format!("cannot use the API v2 keys of the last backup: {error}")),
         }
     }
 

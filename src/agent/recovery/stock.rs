@@ -2,20 +2,13 @@
 
 use control::{GroupRecord, recovery::STOCK_VERSION};
 use lineage::{RecordState, VoterReport};
-use plan::Observation;
 use spec::{Binary, ClusterSpec};
 
-use crate::{backups::notes, recovery::preview::Preview};
+use crate::recovery::preview::Preview;
 
 /// Why an automatic recovery does not start although the mode is `auto`.
 pub(crate) const NEEDS_CONSENT: &str = "stock etcd cannot bound the possible data loss, and \
     `[recovery] max-loss` is not \"any\". Run `etcd-manager recover` to review it and decide";
-
-/// The warning for a cluster that serves API v2.
-pub(crate) fn v2_warning(spec: &ClusterSpec, observation: &Observation) -> Option<String> {
-    let text = "API v2 is enabled, but the recovered cluster has only v3 keys. Any v2 keys remain only in the archived data directories.";
-    notes::v2_warning(spec, Some(observation)).map(|_| text.to_owned())
-}
 
 /// Whether a voter's agent reports that it runs stock etcd.
 pub(crate) fn has_stock_voter(preview: &Preview) -> bool {

@@ -9,7 +9,7 @@ use spec::{ApplyOptions, BackupSpec, ClusterSpec, Goal, NodeSpec};
 use wire::agentpb::StoreListing;
 
 use crate::{
-    backups::{catalog, notes::v2_warning, upload_reports::uploads},
+    backups::{catalog, upload_reports::uploads},
     cluster::Cluster,
     group::refusal::GroupRefusal,
     group_membership::current,
@@ -125,7 +125,6 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     report.warnings.extend(spec.auto_recovery_obstacle().map(str::to_owned));
     if let Some(wanted) = &spec.backup {
         add_backups(&mut report, cluster, wanted, &answers).await;
-        report.warnings.extend(v2_warning(&spec, Some(&observation)));
     }
     report.warnings.extend(warnings::warnings(&report));
     report.warnings.extend(space_warnings(&report.members, spec.space.auto));

@@ -45,6 +45,7 @@ struct Row<'a> {
     node: Option<&'a str>,
     keys: Option<u64>,
     leases: Option<u64>,
+    v2_keys: Option<u64>,
     bytes: Option<u64>,
     snapshot_bytes: Option<u64>,
     recipients: Option<&'a [String]>,
@@ -134,6 +135,7 @@ fn row<'a>(source: &'a Source, backup: &'a Backup, reach: BackupId) -> Row<'a> {
         node: whole.map(|it| it.node.as_str()),
         keys: whole.and_then(|it| it.keys),
         leases: whole.map(|it| it.facts.leases),
+        v2_keys: whole.map(|it| it.facts.v2.map_or(0, |content| content.keys)),
         bytes: whole.map(|it| it.stored.bytes),
         snapshot_bytes: whole.map(|it| it.snapshot.bytes),
         recipients: whole.map(|it| &*it.recipients),
@@ -159,6 +161,9 @@ fn print(catalog: &Catalog, now_ms: u64, screen: &mut Screen) {
     let encrypted = backups.iter().filter(|it| it[0].recipients.is_some_and(|it| !it.is_empty()));
     if let count @ 1.. = encrypted.count() {
         screen.line(&format!("{count} of {} encrypted", backups.len()));
+    }
+    if let count @ 1.. = backups.iter().filter(|it| it[0].v2_keys > Some(0)).count() {
+        screen.line(&format!("{count} of {} with API v2 keys", backups.len()));
     }
     for Row { id, folder, damage, .. } in &rows {
         if let Some(damage) = damage {

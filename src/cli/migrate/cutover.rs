@@ -9,6 +9,7 @@ use super::{
     error::MigrateError,
     session::{Round, Session},
     target::Target,
+    v2_keys::{self, V2Options},
     workspace::Opening,
 };
 use crate::{meter::Meter, options::Environment, restore::destination::Uploaded};
@@ -28,19 +29,29 @@ pub(super) async fn prepare(
     session: &mut Session,
     target: &mut Target,
     settle: Duration,
+    v2: &V2Options,
+    had_v2_keys: bool,
     environment: &Environment,
     meter: &mut Meter,
 ) -> Result<Attempt, MigrateError> {
     for _ in 0..ROUNDS_MAX {
         let before = session.source.observe().await?;
+        let v2_before = v2.read_again(&mut session.source, had_v2_keys, environment).await?;
         let started = Instant::now();
         let copy = Box::pin(session.synchronize(Round::CutOver, meter)).await?;
         meter.step("sending the copy to the new cluster".to_owned());
-        let snapshot = target.upload(&session.workspace.copy(), copy.bytes, environment).await?;
+        let keys = v2_before.clone();
+        let bytes = session.workspace.run(move |it| it.set_v2_keys(&keys)).await?;
+        let snapshot = target.upload(&session.workspace.copy(), bytes, environment).await?;
         meter.step("checking that the source is unchanged".to_owned());
         sleep(settle.saturating_sub(started.elapsed())).await;
         target.check_empty().await?;
-        let (after, activity) = Box::pin(session.source.since(&before)).await?;
+        let v2_after = v2.read_again(&mut session.source, had_v2_keys, environment).await?;
+        let (after, mut activity) = Box::pin(session.source.since(&before)).await?;
+        let now_ns = base::unix_ms(environment.clock.wall()).saturating_mul(1_000_000);
+        if let Some(change) = v2_keys::change(&v2_before, &v2_after, now_ns.cast_signed()) {
+            activity = Activity::Clients(change);
+        }
         let is_copied = copy.revision == after.revision
             && copy.access == after.access
             && copy.leases.iter().map(|lease| &lease.id).eq(&after.leases);

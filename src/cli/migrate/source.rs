@@ -1,7 +1,7 @@
 //! The connection to the source. It makes only calls that read, checks each member's cluster ID before using it, and moves to the next
 //! member after a transient error.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use base::ClusterId;
 use client::{Client, ClientError, HEALTH_KEY};
@@ -127,8 +127,8 @@ impl Source {
     }
 
     /// Reads an HTTP page from the member in use.
-    pub(super) async fn page(&self, path: &str) -> Option<(u16, String)> {
-        client::page(&url(&self.members[0]), path, self.page_tls.as_ref()).await.ok()
+    pub(super) async fn page(&self, path: &str) -> io::Result<(u16, String)> {
+        client::page(&url(&self.members[0]), path, self.page_tls.as_ref()).await
     }
 
     /// All leases with their granted TTLs, ordered by ID.

@@ -1,18 +1,15 @@
 //! Describes the source, and checks that the new cluster's spec can hold it.
 
-use base::{
-    ClusterId,
-    limits::QUOTA_BACKEND_BYTES_DEFAULT,
-    shown_bytes,
-    versions::{Capability, Release},
-};
+use backup::V2Facts;
+use base::{ClusterId, limits::QUOTA_BACKEND_BYTES_DEFAULT, shown_bytes, versions::Release};
 use client::AlarmKind;
 use serde::Serialize;
 use spec::ClusterSpec;
 
-use super::{error::MigrateError, manager_user, source::Source};
+use super::{error::MigrateError, manager_user, source::Source, v2_keys::V2Options};
 use crate::{
     meter::Meter,
+    options::Environment,
     outcome::{Failure, REFUSED},
 };
 
@@ -30,6 +27,10 @@ pub(super) struct Survey {
     auth_enabled: bool,
     v2_keys: V2Keys,
     #[serde(skip)]
+    pub(super) v2_content: Option<V2Facts>,
+    #[serde(skip)]
+    v2_warning: Option<String>,
+    #[serde(skip)]
     hides_passwords: bool,
     /// Empty unless authentication is enabled.
     #[serde(skip)]
@@ -45,21 +46,29 @@ pub(super) struct Survey {
 enum V2Keys {
     Present,
     Absent,
-    /// API v2 is off or needs a login.
+    /// API v2 is off or needs a login, or the keys are discarded.
     Unknown,
 }
 
 impl Survey {
-    pub(super) async fn of(source: &mut Source) -> Result<Self, MigrateError> {
+    pub(super) async fn of(
+        source: &mut Source,
+        options: &V2Options,
+        environment: &Environment,
+    ) -> Result<Self, MigrateError> {
         let status = source.read(async |member| Ok(member.status().await?)).await?;
         let members = source.read(async |member| Ok(member.member_list(false).await?)).await?;
         let alarms = source.read(async |member| Ok(member.alarms().await?)).await?;
         let access = source.access().await?;
         // Like a snapshot, this call needs the role `root`.
         let users = source.read(async |member| Ok(member.user_names().await?)).await?;
-        let v2_keys = match Release::parse(&status.version) {
-            Some(release) if !release.can(Capability::V2Keys) => V2Keys::Absent,
-            _ => v2_keys(source.page("/v2/keys/").await),
+        let v2 = Box::pin(options.read(source, environment)).await?;
+        let v2_warning = options.warning(v2.as_ref(), &status.version);
+        let v2_content = v2.as_ref().and_then(V2Facts::of);
+        let v2_keys = match (&v2, v2_content) {
+            (_, Some(_)) => V2Keys::Present,
+            (Some(_), None) if !options.discard_v2_keys => V2Keys::Absent,
+            _ => V2Keys::Unknown,
         };
         let in_use = Some(status.db_in_use_bytes).filter(|bytes| *bytes > 0);
         Ok(Self {
@@ -71,6 +80,8 @@ impl Survey {
             data_bytes: in_use.unwrap_or(status.db_bytes),
             auth_enabled: access.is_enabled,
             v2_keys,
+            v2_content,
+            v2_warning,
             hides_passwords: access.hides_passwords(),
             users: if access.is_enabled { users } else { Vec::new() },
             alarms: alarms.into_iter().map(|alarm| alarm.kind).collect(),
@@ -97,14 +108,6 @@ impl Survey {
                 "warning: the source has a NOSPACE alarm, so it rejects writes. The alarm is not carried over. Check that `quota-backend-bytes` in the spec leaves space to grow",
             ),
             (
-                self.v2_keys == V2Keys::Present,
-                "warning: the source has v2 keys, which are NOT migrated. Move their clients to API v3 first, for example with `etcdctl migrate` of etcd 3.4",
-            ),
-            (
-                self.v2_keys == V2Keys::Unknown,
-                "note: v2 keys are not migrated. The source does not list them, because its API v2 is off or needs a login",
-            ),
-            (
                 self.auth_enabled && !has_user,
                 "warning: the new cluster will have authentication enabled, but the spec gives the manager no user. Add `[auth]` to it (docs/operations/authentication.md)",
             ),
@@ -118,6 +121,10 @@ impl Survey {
             ),
         ];
         notes.iter().filter(|(applies, _)| *applies).for_each(|(_, text)| meter.note(text));
+        if let Some(content) = self.v2_content {
+            meter.note(&format!("the source also has {content}. The new cluster serves them only with `enable-v2`, or as etcd 3.3"));
+        }
+        self.v2_warning.iter().for_each(|warning| meter.note(warning));
     }
 
     /// Refuses a source whose users would lock the manager out of the new cluster.
@@ -163,17 +170,6 @@ impl Survey {
     }
 }
 
-/// Interprets the listing of the v2 root directory.
-fn v2_keys(page: Option<(u16, String)>) -> V2Keys {
-    let body = page.filter(|(status, _)| *status == 200).map(|(_, body)| body);
-    let listing = body.and_then(|body| serde_json::from_str::<serde_json::Value>(&body).ok());
-    match listing.as_ref().and_then(|listing| listing.get("node")) {
-        Some(root) if root["nodes"].get(0).is_some() => V2Keys::Present,
-        Some(_) => V2Keys::Absent,
-        None => V2Keys::Unknown,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -188,6 +184,8 @@ mod tests {
             data_bytes: 4096,
             auth_enabled: true,
             v2_keys: V2Keys::Absent,
+            v2_content: None,
+            v2_warning: None,
             hides_passwords: false,
             users: vec!["root".to_owned()],
             alarms: vec![AlarmKind::Nospace],
@@ -207,14 +205,5 @@ mod tests {
         ] {
             assert_eq!(unfit.check(&spec).map_err(|it| it.code), Err(REFUSED), "{unfit:?}");
         }
-    }
-
-    #[test]
-    fn v2_keys_are_absent_only_if_the_source_lists_none() {
-        let listed = |status, body: &str| v2_keys(Some((status, body.to_owned())));
-        assert_eq!(listed(200, r#"{"node":{"dir":true,"nodes":[{"key":"/a"}]}}"#), V2Keys::Present);
-        assert_eq!(listed(200, r#"{"node":{"dir":true}}"#), V2Keys::Absent);
-        assert_eq!(listed(404, "404 page not found"), V2Keys::Unknown);
-        assert_eq!(v2_keys(None), V2Keys::Unknown);
     }
 }

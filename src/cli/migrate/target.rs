@@ -11,6 +11,7 @@ use spec::{ClusterSpec, Launch, Loaded};
 use tonic::transport::Channel;
 use wire::agentpb::{RecoverRequest, agent_client::AgentClient};
 
+use super::survey::Survey;
 use crate::{
     connect,
     options::{Environment, Output},
@@ -59,10 +60,11 @@ impl Target {
     pub(super) async fn check(
         &mut self,
         bytes: u64,
-        source_version: &str,
+        survey: &Survey,
     ) -> Result<Vec<String>, Failure> {
+        let source_version = &survey.version;
         let status = self.check_empty().await?;
-        let found = Destination::check(&mut self.agent, bytes).await?;
+        let found = Destination::check(&mut self.agent, bytes, survey.v2_content.is_some()).await?;
         if found.auth_enabled == Some(true) || found.auth_revision > Some(UNWRITTEN.into()) {
             return Err(holds_data(&status.cluster, "users or roles"));
         }

@@ -11,7 +11,7 @@ use std::{
 use backup::{
     Base, Catalog, History, LiveKeys, PendingDelta, Position, Scratch, Store, UNKNOWN_TTL,
 };
-use base::{ClusterId, ErrorChain};
+use base::{ClusterId, ErrorChain, v2::V2Keys};
 use disk::{Disk, DiskFile, DiskLock, Open};
 use serde::{Deserialize, Serialize};
 use wire::leasepb::Lease;
@@ -28,6 +28,8 @@ const LOCK: &str = "migration.lock";
 const COPY: &str = "copy.db";
 /// The next copy, until it is complete.
 const PART: &str = "copy.part";
+/// The same while API v2 keys are being added.
+const V2_PART: &str = "copy.db.v2";
 /// The source has no epochs, but the names of deltas need one.
 const EPOCH: u64 = 1;
 const WRITER: &str = "migrate";
@@ -188,6 +190,12 @@ impl Workspace {
         self.finish()
     }
 
+    /// Gives the copy exactly these API v2 keys, and returns its new size.
+    pub(super) fn set_v2_keys(&self, keys: &V2Keys) -> io::Result<u64> {
+        backup::set_v2_keys(&*self.disk, &self.copy(), keys)?;
+        self.copy_bytes()
+    }
+
     pub(super) fn keys(&self) -> io::Result<LiveKeys> {
         let scratch = Scratch::new(self.disk.clone(), self.directory.clone())?;
         LiveKeys::of(&*self.disk, &self.copy(), scratch)
@@ -199,7 +207,7 @@ impl Workspace {
 
     /// Removes the keys and values. The state file stays, so that a repeated command recognises the finished migration.
     pub(super) fn remove_copy(&self) -> io::Result<()> {
-        for file in [self.copy(), self.directory.join(PART)] {
+        for file in [COPY, PART, V2_PART].map(|name| self.directory.join(name)) {
             if self.disk.exists(&file)? {
                 self.disk.remove_file(&file)?;
             }

@@ -47,6 +47,7 @@ impl Destination {
             prefix: None,
             overwrite: false,
             skip_hash_check: false,
+            discard_v2_keys: false,
             no_backup: true,
             again: false,
             allow_weaker_auth: false,
@@ -92,8 +93,9 @@ impl Destination {
     pub(crate) async fn check(
         agent: &mut AgentClient<Channel>,
         bytes: u64,
+        has_v2_keys: bool,
     ) -> Result<EvidenceResponse, Failure> {
-        may_begin(agent, bytes).await
+        may_begin(agent, bytes, has_v2_keys).await
     }
 
     /// Checks that the agent accepts an upload of this size.
@@ -114,7 +116,8 @@ impl Destination {
         bytes: u64,
         environment: &Environment,
     ) -> Result<Uploaded, Failure> {
-        let host = may_begin(agent, bytes).await?.host;
+        let has_v2_keys = backup::read_v2_keys(&*environment.disk, file)?.is_some();
+        let host = may_begin(agent, bytes, has_v2_keys).await?.host;
         let number = base::unix_ms(environment.clock.wall());
         let path = upload::upload(agent, &*environment.disk, file, number).await?;
         Ok(Uploaded(Staged { host, path, bytes }))

@@ -7,11 +7,12 @@ use std::{
 };
 
 use backup::{
-    History, Packing, SavedFolder, SnapshotFacts, check_storage_version, copy_as_snapshot,
-    has_room, look_into, read_saved_file, room, seal_database,
+    History, Packing, SavedFolder, SnapshotFacts, V2Facts, check_storage_version, copy_as_snapshot,
+    has_room, look_into, read_saved_file, room, seal_database, set_v2_keys,
 };
+use base::v2::V2Keys;
 use disk::{Disk, Open};
-use spec::{Binary, ClusterSpec};
+use spec::{Binary, ClusterSpec, DataPlace};
 use supervise::child;
 
 use crate::{
@@ -23,8 +24,19 @@ use crate::{
 
 /// A file or directory saved by etcd's tools, or a state from the backups.
 pub(super) enum Source<'a> {
-    File { file: PathBuf, facts: SnapshotFacts, bytes: u64, form: Form },
-    Folder { folder: PathBuf, saved: SavedFolder, wal_dir: Option<PathBuf>, bytes: u64 },
+    File {
+        file: PathBuf,
+        facts: SnapshotFacts,
+        bytes: u64,
+        form: Form,
+    },
+    Folder {
+        folder: PathBuf,
+        saved: SavedFolder,
+        wal_dir: Option<PathBuf>,
+        bytes: u64,
+        v2: Option<V2Facts>,
+    },
     Backup(Chosen<'a>),
 }
 
@@ -51,7 +63,10 @@ impl Source<'_> {
             check_storage_version(disk, &saved.database).map_err(to_failure)?;
             let bytes = disk.open(&saved.database, Open::Read)?.len()?;
             let wal_dir = if saved.has_log { outside_wal(disk, &path, spec)? } else { None };
-            return Ok(Self::Folder { folder: path, saved, wal_dir, bytes });
+            // An unreadable log is reported when the snapshot is built.
+            let v2 = v2_keys(&path, wal_dir.clone(), environment).ok();
+            let v2 = v2.as_ref().and_then(V2Facts::of);
+            return Ok(Self::Folder { folder: path, saved, wal_dir, bytes, v2 });
         }
         let read = |file: &Path| -> io::Result<_> {
             check_storage_version(disk, file)?;
@@ -76,10 +91,14 @@ impl Source<'_> {
         &self,
         known: &Known,
         spec: &ClusterSpec,
+        discards_v2: bool,
         environment: &Environment,
     ) -> Result<Readable, Failure> {
+        let is_edited = discards_v2 && self.v2().is_some();
         let made = match self {
-            Self::File { file, form: Form { packing: None, skip_hash_check: false }, .. } => {
+            Self::File { file, form: Form { packing: None, skip_hash_check: false }, .. }
+                if !is_edited =>
+            {
                 return Ok(Readable { file: file.clone(), owner: None });
             }
             Self::File { file, bytes, form, .. } => in_scratch(spec, *bytes, environment, |to| {
@@ -90,7 +109,7 @@ impl Source<'_> {
                 }
                 if form.skip_hash_check { Ok(seal_database(disk, to)?) } else { Ok(()) }
             }),
-            Self::Folder { folder, saved, wal_dir, bytes } => {
+            Self::Folder { folder, saved, wal_dir, bytes, .. } => {
                 in_scratch(spec, 3 * bytes, environment, |file| {
                     if saved.has_log {
                         return image(folder, wal_dir.as_deref(), file, environment);
@@ -115,7 +134,27 @@ impl Source<'_> {
         check_storage_version(&*environment.disk, &made.file).map_err(|error| {
             Failure::new(USAGE, format!("nothing was changed: cannot restore this state: {error}"))
         })?;
+        match self {
+            _ if discards_v2 => set_v2_keys(&*environment.disk, &made.file, &V2Keys::default())?,
+            Self::Folder { folder, saved: SavedFolder { has_log: false, .. }, .. } => {
+                let keys = v2_keys(folder, None, environment).map_err(|error| {
+                    let cause = error.to_string();
+                    Failure::failed(format!("nothing was changed: cannot read the API v2 keys: {}. Pass --discard-v2-keys to restore without them", cause.trim_end()))
+                })?;
+                set_v2_keys(&*environment.disk, &made.file, &keys)?;
+            }
+            _ => {}
+        }
         Ok(made)
+    }
+
+    /// The content of API v2, if there is any.
+    pub(super) const fn v2(&self) -> Option<V2Facts> {
+        match self {
+            Self::File { facts, .. } => facts.v2,
+            Self::Folder { v2, .. } => *v2,
+            Self::Backup(chosen) => chosen.manifest.facts.v2,
+        }
     }
 
     /// For a dry run: checks that no member runs on a source directory, and that its WAL is readable.
@@ -148,6 +187,15 @@ fn extract(disk: &dyn Disk, packing: Packing, from: &Path, to: &Path) -> Result<
     let free = room(disk, to.parent().unwrap_or(to))?;
     let extracted = packing.extract(disk, from, to, free);
     extracted.map_err(|error| Failure::new(USAGE, format!("{}: {error}", from.display())))
+}
+
+fn v2_keys(
+    folder: &Path,
+    wal_dir: Option<PathBuf>,
+    environment: &Environment,
+) -> io::Result<V2Keys> {
+    let place = DataPlace { data_dir: folder.to_owned(), wal_dir };
+    host::v2_keys_in(&Binary::InTree.resolve(&environment.manager), &place, None)
 }
 
 /// Runs `etcd-node image` to merge a data directory's database and WAL into a snapshot.

@@ -1,14 +1,11 @@
-//! Warns before a restore weakens access control or drops API v2 keys.
+//! Warns before a restore weakens access control.
 
 use backup::{Manifest, SnapshotFacts};
-use base::versions::{Capability, Release};
-use spec::{ClusterSpec, Lineage};
-use tonic::transport::Channel;
-use wire::agentpb::{EvidenceResponse, agent_client::AgentClient};
+use spec::Lineage;
+use wire::agentpb::EvidenceResponse;
 
 use super::{Restore, source::Source};
 use crate::{
-    connect,
     listed::Known,
     outcome::{Failure, REFUSED},
     screen::Screen,
@@ -18,24 +15,6 @@ const DISABLES: &str = "warning: this restore DISABLES AUTHENTICATION: every cli
 const MAY_DISABLE: &str = "warning: this restore may disable authentication or bring back other users, roles and passwords: its source does not record whether authentication was enabled. Afterwards, check with `etcdctl user list`.";
 const REVERTS: &str = "warning: this restore replaces users, roles and passwords with those of the restored state. Deleted users, revoked permissions and old passwords may become valid again. Afterwards, repeat those changes.";
 const UNREPORTED: &str = "warning: this restore may disable authentication or bring back other users, roles and passwords: the agent does not report the current ones, for example because it is an older version. Afterwards, check with `etcdctl user list`.";
-
-const DROPS_V2: &str = "warning: this cluster serves API v2, and a restore brings back only v3 keys. Any v2 keys will remain only in the archived data directories: export them first.";
-
-/// A warning if the cluster may hold keys of API v2, which no snapshot contains.
-pub(super) async fn lost_v2_keys(
-    agent: &mut AgentClient<Channel>,
-    spec: &ClusterSpec,
-) -> Option<&'static str> {
-    if agent::v2_warning(spec, None).is_some() {
-        return Some(DROPS_V2);
-    }
-    if spec.nodes.iter().all(|node| node.flags.contains_key("enable-v2")) {
-        return None;
-    }
-    let status = connect::status(agent).await.ok()?;
-    let mut releases = status.members.iter().filter_map(|it| Release::parse(it.version.as_ref()?));
-    releases.any(|release| release.can(Capability::ApiV2ByDefault)).then_some(DROPS_V2)
-}
 
 /// The access control of a cluster or a snapshot. `None` means unknown.
 #[derive(Debug, Clone, Default)]

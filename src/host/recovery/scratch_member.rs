@@ -15,13 +15,13 @@ use std::{
     time::Duration,
 };
 
-use base::Revision;
+use base::{Revision, v2::V2Keys};
 use client::{Client, ClientError, ClientOptions, KvHash};
-use control::recovery::STOCK_VERSION;
+use control::recovery::{Recovery, STOCK_VERSION};
 use disk::{Disk, RealDisk};
 use nix::libc::SIGKILL;
 use serde::Deserialize;
-use spec::Binary;
+use spec::{Binary, DataPlace};
 use supervise::child;
 use tokio::{
     runtime::Handle,
@@ -31,7 +31,11 @@ use tonic::{Code, Status};
 use wire::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 
 use self::stock::StockEtcd;
-use crate::{error::BoxError, host::Host, storage::scratch::clear_member};
+use crate::{
+    error::BoxError,
+    host::Host,
+    storage::{scratch::clear_member, v2_keys::v2_keys_in},
+};
 
 /// Startup timeout. A million keys take a few seconds.
 const SERVES_MAX: Duration = Duration::from_secs(240);
@@ -43,6 +47,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A placeholder that is never dialled, because the member has no peers.
 const PEER_URL: &str = "http://127.0.0.1:1";
 const NAME: &str = "--name=verify";
+pub(crate) const DISCARD_V2_KEYS: &str = "--discard-v2-keys";
 const KEY: &[u8] = b"etcd-manager/recovery";
 
 /// The member rejects every request, and waiting does not help.
@@ -59,6 +64,7 @@ pub(crate) struct ScratchMember {
     stock: Option<StockEtcd>,
     /// Whether the snapshot's alarms are cleared, as a restore by these agents would clear them.
     clears_alarms: bool,
+    discards_v2_keys: bool,
     data_dir: PathBuf,
     socket: PathBuf,
     log: PathBuf,
@@ -81,6 +87,8 @@ pub struct Restored {
     /// The key count and hash at the requested revision. An error if, for example, the member
     /// refuses the manager's user.
     pub keys: Result<(u64, KvHash), ClientError>,
+    /// The API v2 keys in the member's files before it started, so none has expired.
+    pub v2: V2Keys,
 }
 
 impl ScratchMember {
@@ -92,6 +100,7 @@ impl ScratchMember {
             program: Binary::InTree.resolve(&host.settings.manager),
             stock: None,
             clears_alarms: host.control.state().group.understands(STOCK_VERSION),
+            discards_v2_keys: abandons_v2_keys(host),
             data_dir,
             socket: state_dir.join(format!("{name}.sock")),
             log: state_dir.join(format!("{name}.log")),
@@ -126,7 +135,7 @@ impl ScratchMember {
         snapshot: &Path,
         runtime: &Handle,
         ask: impl AsyncFnOnce(&Path) -> T,
-    ) -> io::Result<(StoreFacts, T)> {
+    ) -> io::Result<(StoreFacts, V2Keys, T)> {
         /// The fields needed from the inspection.
         #[derive(Deserialize)]
         struct Inspected {
@@ -135,7 +144,9 @@ impl ScratchMember {
         self.with_data_dir(snapshot, || {
             let known = child::inspect(&self.program, &self.restored_dir(), None)?;
             let known: Inspected = serde_json::from_slice(&known)?;
-            Ok((known.backend, self.start_and_ask(runtime, ask)?))
+            let place = DataPlace { data_dir: self.restored_dir(), wal_dir: None };
+            let v2 = v2_keys_in(&self.program, &place, None)?;
+            Ok((known.backend, v2, self.start_and_ask(runtime, ask)?))
         })
     }
 
@@ -161,6 +172,7 @@ impl ScratchMember {
         ];
         restore.extend(self.stock.as_ref().map(StockEtcd::restore_flag));
         restore.extend(self.clears_alarms.then(|| "--clear-alarms".to_owned()));
+        restore.extend(self.discards_v2_keys.then(|| DISCARD_V2_KEYS.to_owned()));
         let result = child::tool(&self.program, &restore).and_then(|_| work());
         clear_member(&self.data_dir).and(result)
     }
@@ -244,6 +256,17 @@ impl ScratchMember {
     }
 }
 
+/// Whether a recovery from a log is in progress while the spec abandons the keys of API v2 for an
+/// upgrade to 3.6. A restore never drops them for that reason.
+pub(crate) fn abandons_v2_keys(host: &Host) -> bool {
+    let state = host.control.state();
+    let choice = state.recovery.as_ref().and_then(Recovery::choice);
+    let Ok(Some(spec)) = host.spec() else { return false };
+    let mut stages = spec.nodes.iter().filter_map(|node| node.flags.get("v2-deprecation"));
+    choice.is_some_and(|choice| !choice.is_of_snapshot())
+        && stages.any(|stage| stage == "write-only-skip-check")
+}
+
 /// Test-restores a backup's snapshot in `folder`, and counts and hashes its keys at `revision`. The
 /// member is first compacted to `compacted` if necessary, because the hash depends on that.
 ///
@@ -272,8 +295,8 @@ pub async fn try_backup(
             Ok((keys, client.hash_kv(revision).await?))
         })
     });
-    let (store, keys) = made.await.map_err(io::Error::other)??;
-    Ok(Restored { store, keys })
+    let (store, v2, keys) = made.await.map_err(io::Error::other)??;
+    Ok(Restored { store, keys, v2 })
 }
 
 async fn write_and_read(socket: &Path) -> Result<(), BoxError> {

@@ -2,16 +2,22 @@
 
 use std::{io, path::Path, time::Duration};
 
-use base::v2::V2Keys;
+use base::{ClusterId, v2::V2Keys};
 use client::MemberStatus;
+use disk::Disk;
 use spec::{Binary, DataPlace};
 use supervise::child;
 
-use crate::host::Host;
+use crate::{host::Host, storage::data_dir};
 
 /// A read of a running member's files can race with its writes, or precede them.
 const TRIES: u32 = 4;
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
+
+/// The cluster that wrote the WAL at `place`, if that can be read.
+pub fn cluster_in(disk: &dyn Disk, place: &DataPlace) -> Option<ClusterId> {
+    data_dir::held(disk, place).map(|(cluster, _)| cluster)
+}
 
 /// Reads the keys of a stopped member, or of a running one up to the commit index in `status`.
 /// Blocks.

@@ -129,10 +129,16 @@ fn image() -> clap::Command {
 
 fn v2_keys() -> clap::Command {
     clap::Command::new("v2-keys")
-        .about("Print the API v2 keys of a stopped or running member as JSON, including hidden keys")
+        .about(
+            "Print the API v2 keys of a stopped or running member as JSON, including hidden keys",
+        )
         .arg(directory("data-dir", "The member's data directory").required(true))
         .arg(directory("wal-dir", "The WAL directory, if it is not inside the data directory"))
-        .arg(value("commit", "TERM/INDEX", "The raft term and index that the running member reports"))
+        .arg(value(
+            "commit",
+            "TERM/INDEX",
+            "The raft term and index that the running member reports",
+        ))
 }
 
 fn in_place(name: &'static str, about: &'static str) -> clap::Command {

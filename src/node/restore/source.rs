@@ -80,6 +80,7 @@ impl Checked<'_> {
         disk: &Arc<dyn Disk>,
         store: &Path,
         options: Options,
+        discards_v2_keys: bool,
     ) -> Result<V2Keys, RestoreError> {
         Ok(match self {
             Self::Backup(path) => {
@@ -88,7 +89,10 @@ impl Checked<'_> {
             }
             Self::Etcdctl(layout) => {
                 import_snapshot_db(disk, &layout.guard, 0, store, options)?;
-                v2_keys::read(disk, layout, None)?
+                match v2_keys::read(disk, layout, None) {
+                    Err(_) if discards_v2_keys => V2Keys::default(),
+                    keys => keys?,
+                }
             }
             Self::Member(member) => member.make_store(disk, store, options)?,
         })

@@ -231,7 +231,7 @@ fn a_first_apply_names_the_backups_of_an_earlier_cluster() -> Result<()> {
 }
 
 #[test]
-fn api_v2_is_a_warning_because_backups_lack_its_keys() -> Result<()> {
+fn plan_warns_that_deltas_lack_the_keys_of_api_v2() -> Result<()> {
     let binary = crate::harness::oracle::server(Kind::Real35)?.display().to_string();
     let spec = |is_on: bool| {
         format!(
@@ -240,13 +240,13 @@ fn api_v2_is_a_warning_because_backups_lack_its_keys() -> Result<()> {
     };
     let managed = Managed::new(1, &spec(true))?;
     let warns = |command: &[&str]| {
-        anyhow::Ok(managed.ended(command, 0)?.contains(phrases::backup::ONLY_V3_KEYS))
+        anyhow::Ok(managed.ended(command, 0)?.contains(phrases::backup::V2_NOT_IN_DELTAS))
     };
     ensure!(warns(&["plan"])?, "without an agent");
     managed.ended(&["apply"], 0)?;
-    ensure!(warns(&["plan"])? && warns(&["status", "--wide"])? && warns(&["backup", "create"])?);
+    ensure!(warns(&["plan"])? && !warns(&["status", "--wide"])?);
     managed.write_spec(&spec(false))?;
     managed.ended(&["apply"], 0)?;
-    ensure!(!warns(&["status", "--wide"])?);
+    ensure!(!warns(&["plan"])?);
     Ok(())
 }

@@ -28,7 +28,7 @@ use crate::{
             is_accepted,
             numbering::{self, BUMP},
         },
-        scratch_member::{ScratchMember, stock::StockEtcd},
+        scratch_member::{DISCARD_V2_KEYS, ScratchMember, abandons_v2_keys, stock::StockEtcd},
     },
     storage::scratch::clear,
 };
@@ -140,6 +140,7 @@ async fn build(
         let seed = Some(choice.seed).filter(|_| !choice.is_of_snapshot());
         arguments.extend(seed.map(|seed| format!("--source-member={seed}"))); // R5
     }
+    arguments.extend(abandons_v2_keys(host).then(|| DISCARD_V2_KEYS.to_owned()));
     arguments.push(image.display().to_string());
     let program = Binary::InTree.resolve(&host.settings.manager);
     let made = tokio::task::spawn_blocking(move || {

@@ -1,0 +1,63 @@
+//! Describes what a restore does to the keys of API v2, and refuses to lose them unasked.
+
+use backup::V2Facts;
+use base::versions::{Capability, Release};
+use spec::ClusterSpec;
+use tonic::transport::Channel;
+use wire::agentpb::agent_client::AgentClient;
+
+use super::source::Source;
+use crate::{
+    connect,
+    outcome::{Failure, REFUSED},
+};
+
+const NONE_IN_SOURCE: &str = "warning: this cluster serves API v2, and the restored state has no v2 keys. Any present v2 keys will be removed. A file from `etcdctl snapshot save` or a backup of an earlier build never has any.";
+
+/// The line for the announcement, if the source has v2 content.
+pub(super) fn announcement(source: &Source<'_>, discards: bool) -> Option<String> {
+    let content = source.v2()?;
+    if discards {
+        return Some(format!("warning: {content} will NOT be restored (--discard-v2-keys)."));
+    }
+    let age = match source {
+        Source::Backup(chosen) => format!(
+            ", as of the full backup at {}: deltas do not record API v2",
+            humantime::format_rfc3339_seconds(chosen.manifest.id.taken())
+        ),
+        Source::File { .. } | Source::Folder { .. } => String::new(),
+    };
+    Some(format!(
+        "Also restored: {content}{age}. Only etcd 3.3, and 3.4 or 3.5 with `enable-v2`, serve them."
+    ))
+}
+
+/// Refuses a spec whose `etcd-version` cannot hold the content. The agents check stock binaries.
+pub(crate) fn check_version(content: Option<V2Facts>, spec: &ClusterSpec) -> Result<(), Failure> {
+    let version = spec.etcd_version.filter(|it| !it.release().can(Capability::V2Keys));
+    let Some((content, version)) = content.zip(version) else { return Ok(()) };
+    let text = format!(
+        "nothing was changed: the data has {content}, which etcd {version} does not support. Use a cluster with `etcd-version = \"3.5\"`, and run `etcd-manager migrate-v2` there before you upgrade. To keep only the v3 data, pass --discard-v2-keys"
+    );
+    Err(Failure::new(REFUSED, text))
+}
+
+/// A warning if the cluster may hold v2 keys and the source has none.
+pub(super) async fn removal_warning(
+    source: &Source<'_>,
+    agent: &mut AgentClient<Channel>,
+    spec: &ClusterSpec,
+) -> Option<&'static str> {
+    if source.v2().is_some() {
+        return None;
+    }
+    if agent::v2_warning(spec, None).is_some() {
+        return Some(NONE_IN_SOURCE);
+    }
+    if spec.nodes.iter().all(|node| node.flags.contains_key("enable-v2")) {
+        return None;
+    }
+    let status = connect::status(agent).await.ok()?;
+    let mut releases = status.members.iter().filter_map(|it| Release::parse(it.version.as_ref()?));
+    releases.any(|release| release.can(Capability::ApiV2ByDefault)).then_some(NONE_IN_SOURCE)
+}
