@@ -61,8 +61,18 @@ impl Program {
 /// Checks that the program prints the same lines for both servers, and at least `count` of them.
 /// Each cluster has one member, so that the numbers match.
 async fn sees_no_difference(program: Program, further: &[&str], count: usize) -> Result<()> {
-    let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
-    let real = Cluster::start(reference::kind(), 1, &[]).await?;
+    sees_no_difference_with(&[], program, further, count).await
+}
+
+/// Like [`sees_no_difference`], with `flags` for both servers.
+async fn sees_no_difference_with(
+    flags: &[&str],
+    program: Program,
+    further: &[&str],
+    count: usize,
+) -> Result<()> {
+    let ours = Cluster::start(Kind::Ours, 1, flags).await?;
+    let real = Cluster::start(reference::kind(), 1, flags).await?;
     let expected = program.says(&real.nodes[0].url(), further)?;
     ensure!(expected.len() >= count, "the program printed too few lines: {expected:#?}");
     let seen = program.says(&ours.nodes[0].url(), further)?;
@@ -86,6 +96,11 @@ async fn pythons_aetcd_with_many_calls_at_once_sees_no_difference() -> Result<()
 #[tokio::test]
 async fn pythons_etcd3gw_sees_no_difference_in_json() -> Result<()> {
     sees_no_difference(Program::Python("gateway.py"), &["v3"], 25).await
+}
+
+#[tokio::test]
+async fn python_etcd_sees_no_difference_in_api_v2() -> Result<()> {
+    sees_no_difference_with(&["--enable-v2=true"], Program::Python("python_etcd.py"), &[], 30).await
 }
 
 #[tokio::test]

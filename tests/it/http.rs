@@ -1,5 +1,7 @@
 //! Compares the client port's HTTP endpoints with stock etcd 3.5 with the v2 API enabled.
 
+mod v2;
+
 use anyhow::{Result, ensure};
 
 use crate::harness::{cluster::Cluster, http, oracle::Kind};

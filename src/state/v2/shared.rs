@@ -167,3 +167,6 @@ impl V2Store {
         self.clock.get().map(|nanos| nanos())
     }
 }
+
+#[cfg(test)]
+mod tests;
