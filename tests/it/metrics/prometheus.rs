@@ -73,7 +73,7 @@ impl Prometheus {
         // The soak tests drop packets, which makes scrapes slow.
         let scrape = if soak::is_soak() { "10s" } else { "4s" };
         let intervals = [
-            ("evaluation_interval:", "1s"),
+            ("evaluation_interval:", "2s"),
             ("scrape_interval:", scrape),
             ("scrape_timeout:", scrape),
         ];
@@ -125,15 +125,15 @@ impl Prometheus {
     /// by its node or instance if it has one.
     pub(super) fn await_alerts(&self, hosts: &Hosts, expected: &[&str]) -> Result<()> {
         let expected: BTreeSet<String> = expected.iter().map(|it| (*it).to_owned()).collect();
-        wait::until_blocking(LIMIT, &format!("the alerts are {expected:?}"), || {
-            self.rules(hosts)?;
+        let reached = wait::until_blocking(LIMIT, &format!("the alerts are {expected:?}"), || {
             let found = self.get(hosts, "alerts")?;
             let alerts = found["alerts"].as_array().context("alerts")?;
             let active: BTreeSet<String> = alerts.iter().map(describe).collect();
-            ensure!(active == expected, "{active:?}\n{}", hosts.run(&["status"])?.out);
+            ensure!(active == expected, "{active:?}");
             ensure!(alerts.iter().all(|alert| alert["state"] == "firing"), "{found:#}");
-            Ok(())
-        })
+            self.rules(hosts).map(drop)
+        });
+        reached.with_context(|| hosts.run(&["status"]).map(|said| said.out).unwrap_or_default())
     }
 
     /// Waits until all targets are scraped and no alert fires or is pending.
