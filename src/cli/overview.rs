@@ -20,7 +20,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use agent::{StatusReport, history::History};
+use agent::{
+    StatusReport,
+    history::{History, Sample},
+};
 use base::Clock;
 use control::{Event, recovery::Recovery};
 use host::MemberReport;
@@ -80,7 +83,7 @@ pub(crate) struct Rates {
     pub(crate) requests_per_s: Option<f64>,
     /// The mean duration of a WAL sync; absent while there are no writes.
     pub(crate) fsync_ms: Option<f64>,
-    /// The recent values of `requests_per_s`, oldest first.
+    /// `requests_per_s` in each recent interval, oldest first; absent where there is no sample.
     pub(crate) recent_requests: Vec<Option<f64>>,
 }
 
@@ -226,9 +229,23 @@ fn rates(history: &History) -> BTreeMap<String, Rates> {
         let rates = Rates {
             requests_per_s: last.requests_per_s,
             fsync_ms: last.fsync_ms,
-            recent_requests: samples.iter().map(|sample| sample.requests_per_s).collect(),
+            recent_requests: request_series(samples, history.interval_ms),
         };
         Some((node.clone(), rates))
     });
     nodes.collect()
+}
+
+fn request_series(samples: &[Sample], interval_ms: u64) -> Vec<Option<f64>> {
+    /// Bounds a gap that a change of the host's clock has caused.
+    const GAP_MAX: u64 = 30;
+    let (mut series, mut previous_ms) = (Vec::new(), u64::MAX);
+    for sample in samples {
+        let apart_ms = sample.at_ms.saturating_sub(previous_ms).saturating_add(interval_ms / 2);
+        let intervals = apart_ms.checked_div(interval_ms).unwrap_or(0);
+        series.extend((1..intervals.min(GAP_MAX)).map(|_| None));
+        series.push(sample.requests_per_s);
+        previous_ms = sample.at_ms;
+    }
+    series
 }

@@ -38,6 +38,19 @@ pub struct StatusView {
     pub options: Vec<String>,
 }
 
+impl StatusView {
+    /// Adds the options that direct a suggested command at the same cluster.
+    #[must_use]
+    pub fn with_options(&self, command: &str) -> String {
+        let words: Vec<&str> = command.split(' ').collect();
+        let has_file = matches!(words[..], [_, "apply" | "adopt", _, ..]);
+        let options = self.file_option.iter().filter(|_| !has_file).chain(&self.options);
+        let is_new =
+            |option: &&String| !words.contains(&option.split(' ').next().unwrap_or_default());
+        options.filter(is_new).fold(command.to_owned(), |all, it| all + " " + it)
+    }
+}
+
 /// Renders a summary, one row per member, the problems, and the next step.
 #[must_use]
 pub fn status_table(report: &StatusReport, view: &StatusView) -> String {
@@ -101,11 +114,7 @@ fn add_advice(page: &mut Page, label: Option<&str>, advice: &Advice, view: &Stat
         None => page.paragraph(&text, Tone::Plain),
     }
     let Some(command) = command else { return };
-    let words: Vec<&str> = command.split(' ').collect();
-    let has_file = matches!(words[..], [_, "apply" | "adopt", _, ..]);
-    let options = view.file_option.iter().filter(|_| !has_file).chain(&view.options);
-    let is_new = |option: &&String| !words.contains(&option.split(' ').next().unwrap_or_default());
-    page.command(&options.filter(is_new).fold(command.to_owned(), |all, it| all + " " + it));
+    page.command(&view.with_options(command));
 }
 
 fn add_summary(page: &mut Page, report: &StatusReport, view: &StatusView) {

@@ -170,7 +170,7 @@ pub(super) fn activity(
             let text = format!("the last request did not finish: {}", last.reason);
             answer(Level::Warning, "IDLE", text)
         }
-        _ => answer(Level::Warning, "IDLE", format!("does not match spec revision {revision}")),
+        _ => answer(Level::Warning, "IDLE", format!("not converged at spec revision {revision}")),
     }
 }
 

@@ -4,6 +4,9 @@ use agent::StatusReport;
 use control::{Event, recovery::Recovery};
 use serde::Serialize;
 
+/// The first words of the events that start a request with steps.
+const GOALS: [&str; 5] = ["converge", "stop", "start", "restart", "destroy"];
+
 /// A request, recovery or restore that has not finished.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Operation {
@@ -63,7 +66,11 @@ impl Operation {
         // A new leader agent cancels the step of its predecessor.
         let step = open.iter().rfind(|event| event.kind == "step" || event.kind == "leader");
         let step = step.filter(|event| event.kind == "step" && event.outcome == "begun");
-        let Some(goal) = &report.goal else {
+        // The events can be newer than the status.
+        let mut requests = open.iter().rev().filter(|event| event.kind == "request");
+        let announced =
+            requests.find_map(|event| GOALS.into_iter().find(|it| event.what.starts_with(it)));
+        let Some(goal) = report.goal.as_deref().or_else(|| step.and(announced)) else {
             return step.map(|step| Self {
                 kind: "repair".to_owned(),
                 title: "automatic repair".to_owned(),
@@ -84,10 +91,10 @@ impl Operation {
         let title = if is_converging {
             format!("apply spec revision {}", report.spec_revision)
         } else {
-            request.map_or(goal, |event| &event.what).trim_end().to_owned()
+            request.map_or(goal, |event| event.what.as_str()).trim_end().to_owned()
         };
         Some(Self {
-            kind: goal.clone(),
+            kind: goal.to_owned(),
             title,
             since_ms: request.map(|event| event.at_ms),
             step: step.map(|event| event.what.clone()),

@@ -2,7 +2,7 @@
 //!
 //! Events are cheap, so they are polled often and also show that the agent is alive. A status makes
 //! every agent observe its nodes and list its backups, so it is polled at a pace that depends on its
-//! cost, and after new events.
+//! cost. A new event, or a host that stops or starts sending samples, brings the next status forward.
 
 use std::{collections::VecDeque, convert::Infallible, sync::Arc, time::Duration};
 
@@ -31,14 +31,15 @@ const EVENTS_MAX: usize = 500;
 /// The least time between two status calls, however many events arrive.
 const STATUS_GAP: Duration = Duration::from_secs(1);
 const STATUS_PAUSE_MIN: Duration = Duration::from_secs(2);
-const STATUS_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// The pause after a status call, as a multiple of its duration.
-const STATUS_PAUSE_FACTOR: u32 = 100;
+const STATUS_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The pause after a status call, as a multiple of its duration. This keeps the calls below 2% of a
+/// core even if they list a day of deltas.
+const STATUS_PAUSE_FACTOR: u32 = 75;
 /// The number of calls whose shortest duration estimates the cost of a status.
 const STATUS_CALLS_KEPT: usize = 5;
 /// How late the next status may be if the last one was healthy. A delay then suggests that a host
 /// has failed.
-const LATE_HEALTHY: Duration = Duration::from_secs(3);
+const LATE_HEALTHY: Duration = Duration::from_secs(4);
 /// The same if the agent is known to wait for a host or a member.
 const LATE_DEGRADED: Duration = Duration::from_secs(15);
 
@@ -88,7 +89,7 @@ impl Poller {
         tokio::select! {
             Err(failure) = self.poll_status(agent.clone(), &has_news) => Err(failure),
             Err(failure) = self.poll_events(agent.clone(), &has_news) => Err(failure),
-            never = self.poll_history(agent) => match never {},
+            never = self.poll_history(agent, &has_news) => match never {},
             better = self.await_majority() => Ok(better),
         }
     }
@@ -129,12 +130,18 @@ impl Poller {
         loop {
             sleep(STATUS_GAP).await;
             timeout(pause - STATUS_GAP, has_news.notified()).await.unwrap_or_default();
-            let asked = self.clock.now();
+            let asked = Moment::now(&*self.clock);
+            self.collected.send_modify(|collected| {
+                if let Some(last) = &mut collected.status {
+                    last.fresh_for =
+                        last.fresh_for.min(asked.since(last.at) + lateness(&last.value));
+                }
+            });
             let source = Source::ask(agent.clone()).await?.of_same_cluster(&self.last_report())?;
             // In a degraded cluster, the duration is mostly time spent waiting.
             if is_healthy(&source.report) {
                 durations.truncate(STATUS_CALLS_KEPT - 1);
-                durations.push_front(self.clock.now().saturating_duration_since(asked));
+                durations.push_front(Moment::now(&*self.clock).since(asked));
                 let cost = durations.iter().min().copied().unwrap_or_default();
                 pause = (cost * STATUS_PAUSE_FACTOR).clamp(STATUS_PAUSE_MIN, STATUS_PAUSE_MAX);
             }
@@ -175,10 +182,16 @@ impl Poller {
     }
 
     /// A failure only makes the rates stale. Older agents keep no history.
-    async fn poll_history(&self, mut agent: AgentClient<Channel>) -> Infallible {
+    async fn poll_history(&self, mut agent: AgentClient<Channel>, has_news: &Notify) -> Infallible {
+        let mut unreachable = 0;
         loop {
             let request = HistoryRequest { window_ms: HISTORY_WINDOW_MS };
             let answer = within(HISTORY_MAX, agent.history(request)).await;
+            if let Ok(answer) = &answer
+                && std::mem::replace(&mut unreachable, answer.silent.len()) != answer.silent.len()
+            {
+                has_news.notify_one();
+            }
             if let Ok(history) = answer.and_then(|it| parse(&it.json, "history")) {
                 let fetched = self.fetched(history, HISTORY_PAUSE + HISTORY_MAX);
                 self.collected.send_modify(|collected| collected.history = Some(fetched));
@@ -190,8 +203,8 @@ impl Poller {
     /// Publishes a status whose successor is requested after `pause`, and returns its agent.
     fn publish(&self, source: Source, pause: Duration) -> AgentClient<Channel> {
         let Source { agent, report, epoch } = source;
-        let late = if is_healthy(&report) { LATE_HEALTHY } else { LATE_DEGRADED };
-        let fetched = self.fetched(report, pause + late);
+        let fresh_for = pause + lateness(&report);
+        let fetched = self.fetched(report, fresh_for);
         self.collected.send_modify(|collected| {
             (collected.agent, collected.connection_error) = (Some(agent.clone()), None);
             (collected.status, collected.epoch) = (Some(fetched), epoch);
@@ -207,6 +220,11 @@ impl Poller {
         let collected = self.collected.borrow();
         collected.status.as_ref().expect("`run` publishes a status first").value.clone()
     }
+}
+
+/// How long the call after this report may take before the report is stale.
+fn lateness(report: &StatusReport) -> Duration {
+    if is_healthy(report) { LATE_HEALTHY } else { LATE_DEGRADED }
 }
 
 fn is_healthy(report: &StatusReport) -> bool {

@@ -156,6 +156,20 @@ fn a_node_whose_samples_have_stopped_has_no_rates() {
 }
 
 #[test]
+fn missing_samples_leave_a_gap_in_the_series() {
+    let sample = |at_ms| Sample { at_ms, requests_per_s: Some(1.0), ..Sample::default() };
+    let series = request_series(&[0, 11_000, 40_500].map(sample), 10_000);
+    assert_eq!(series, [Some(1.0), Some(1.0), None, None, Some(1.0)]);
+}
+
+#[test]
+fn a_step_belongs_to_a_request_that_the_status_does_not_show_yet() {
+    let title = |rows| overview(report(), events(rows), 0).operation.unwrap().title;
+    let rows = [("request", "restart n2", "begun"), ("step", "stop n2", "begun")];
+    assert_eq!([title(&rows[..]), title(&rows[1..])], ["restart n2", "automatic repair"]);
+}
+
+#[test]
 fn numbers_stay_short() {
     let rates = [0.0, 9.96, 999.4, 999.6, 35_400.0].map(text::rate);
     assert_eq!(rates, ["0.0", "10", "999", "1.0k", "35k"]);

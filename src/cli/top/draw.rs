@@ -118,16 +118,20 @@ fn key_line(scene: Scene<'_>, page: Page, width: u16) -> Line<'static> {
     let vertical = scene.theme.pick("↑↓", "j/k");
     let mut keys = vec![("q", "quit"), ("?", "help")];
     match page {
-        Page::Summary => keys.extend([(vertical, "select"), ("d", "details")]),
+        Page::Summary => keys.extend([("d", "details")]),
         Page::Details | Page::Log => {
             keys.extend([("Esc", "back"), (vertical, "scroll"), ("Tab", "next member")]);
         }
-        Page::Plan | Page::Events | Page::Help => {
-            keys.extend([("Esc", "back"), (vertical, "scroll")]);
-        }
+        _ => keys.extend([("Esc", "back"), (vertical, "scroll")]),
     }
-    let pages = [(Page::Log, "l", "log"), (Page::Plan, "p", "plan"), (Page::Events, "e", "events")];
+    let pages = [
+        (Page::Log, "l", "log"),
+        (Page::Plan, "p", "plan"),
+        (Page::Events, "e", "events"),
+        (Page::Status, "s", "status"),
+    ];
     keys.extend(pages.into_iter().filter(|it| it.0 != page).map(|(_, key, name)| (key, name)));
+    keys.extend((page == Page::Summary).then_some((vertical, "select")));
     let mut line = Line::default();
     for (key, name) in keys {
         let key = span(&format!(" {key} "), PLAIN.add_modifier(Modifier::REVERSED));

@@ -142,7 +142,8 @@ fn cell(scene: Scene<'_>, member: &MemberReport, column: Column) -> Line<'static
         Column::Size => plain(member.db_bytes.map(shown_bytes)),
         Column::Quota => quota_percent(member).map(|percent| {
             let level = Some(quota_level(percent)).filter(|level| *level != Level::Good);
-            span(&format!("{percent}%"), level.map_or(PLAIN, |it| theme.style(it))).into()
+            let text = if percent == 0 { "<1%".to_owned() } else { format!("{percent}%") };
+            span(&text, level.map_or(PLAIN, |it| theme.style(it))).into()
         }),
         Column::QuotaBar => quota_percent(member).map(|percent| {
             let (filled, empty) = theme.bar(percent, QUOTA_CELLS);

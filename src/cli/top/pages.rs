@@ -1,8 +1,9 @@
-//! The content of the scrolling pages: details, plan, events, log and help. Pure.
+//! The content of the scrolling pages: status, details, plan, events, log and help. Pure.
 
 use agent::{StatusReport, StatusView, layout::printable};
 use control::Event;
 use ratatui::text::{Line, Span};
+use serde_json::{Map, Value};
 
 use super::{
     theme::{BOLD, DIM, PLAIN, labelled, pieces, span},
@@ -13,8 +14,9 @@ use crate::overview::{
     text::{clock_time, event_summary},
 };
 
-const HELP: [(&str, &str); 13] = [
-    ("d, Enter", "Details of the selected member, with all problems and the next step"),
+const HELP: [(&str, &str); 14] = [
+    ("d, Enter", "Details of the selected member"),
+    ("s", "The full status, with all problems and the next step"),
     ("l", "Follow the log of the selected member"),
     ("p", "The finished, current and planned steps"),
     ("e", "All events, with their reasons and results"),
@@ -46,9 +48,11 @@ pub(super) fn content<'a>(scene: Scene<'a>, view: &View, width: u16) -> Content<
     let report = overview.status.value.as_ref().filter(|_| !overview.status.is_stale);
     let mut notes = Vec::new();
     let (title, lines): (String, Lines<'a>) = match view.page {
-        Page::Details => {
-            let lines = report.map(|report| details(scene, report, node, width));
-            (of_node("Details"), Box::new(lines.unwrap_or_else(|| stale(scene, width)).into_iter()))
+        Page::Status | Page::Details => {
+            let node = node.filter(|_| view.page == Page::Details);
+            let title = if node.is_some() { of_node("Details") } else { "Status".to_owned() };
+            let lines = report.map(|report| status(scene, report, node, width));
+            (title, Box::new(lines.unwrap_or_else(|| stale(scene, width)).into_iter()))
         }
         Page::Plan => {
             let lines = report.map(|report| plan(scene, report, width));
@@ -88,8 +92,8 @@ fn stale(scene: Scene<'_>, width: u16) -> Vec<Line<'static>> {
     labelled(&span("stale  ", scene.theme.style(Level::Unknown)), cause, width)
 }
 
-/// The output of `status NODE`.
-fn details(
+/// The output of `status`, or of `status NODE` without its summary.
+fn status(
     scene: Scene<'_>,
     report: &StatusReport,
     node: Option<&str>,
@@ -108,6 +112,7 @@ fn details(
         Line::from(vec![span(label, style), span(" ", PLAIN), span(rest, PLAIN)])
     };
     let text = agent::status_table(report, &view);
+    let text = text.split_once("\n\n").filter(|_| node.is_some()).map_or(&*text, |it| it.1);
     // A command keeps a long argument intact, which would otherwise be cut off.
     let rows = |line: &str| {
         let rows: Vec<String> = pieces(line, width.into()).collect();
@@ -168,9 +173,32 @@ fn log(scene: Scene<'_>, width: u16) -> Lines<'_> {
         None => Vec::new(),
     };
     let rows = log.lines.iter().rev().flat_map(move |line| {
-        let text = printable(&String::from_utf8_lossy(line));
-        let rows: Vec<String> = pieces(&text, width.into()).collect();
-        rows.into_iter().rev().map(|row| Line::from(span(&row, PLAIN)))
+        let line = String::from_utf8_lossy(line);
+        structured(&line, scene, width)
+            .unwrap_or_else(|| {
+                let text = printable(&line);
+                pieces(&text, width.into()).map(|row| Line::from(span(&row, PLAIN))).collect()
+            })
+            .into_iter()
+            .rev()
     });
     Box::new(notice.into_iter().rev().chain(rows))
+}
+
+/// A line in etcd's JSON format as its time, level, message and other fields.
+fn structured(line: &str, scene: Scene<'_>, width: u16) -> Option<Vec<Line<'static>>> {
+    let mut fields: Map<String, Value> = serde_json::from_str(line).ok()?;
+    let plain = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let mut take = |name: &str| fields.remove(name).as_ref().map(plain);
+    let (time, level, message) = (take("ts")?, take("level")?, take("msg")?);
+    fields.remove("caller");
+    let style = match level.as_str() {
+        "debug" | "info" => DIM,
+        "warn" => scene.theme.style(Level::Warning),
+        _ => scene.theme.style(Level::Bad),
+    };
+    // `12-27 13:08:47` from RFC 3339.
+    let label = format!("{} {level:5.5} ", time.get(5..19)?.replace('T', " "));
+    let rest = fields.iter().map(|(name, value)| format!(" {name}={}", plain(value)));
+    Some(labelled(&span(&label, style), &(message + &rest.collect::<String>()), width))
 }

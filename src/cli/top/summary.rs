@@ -2,6 +2,7 @@
 //! Sections that need attention get their space first. Pure.
 
 use agent::StatusReport;
+use control::Event;
 use ratatui::{
     Frame,
     layout::{Constraint, Layout, Rect},
@@ -19,8 +20,8 @@ use crate::overview::{
     text::{clock_time, counted, elapsed},
 };
 
-/// Sections are separated by an empty line if the page has this many rows.
-const SPACIOUS_ROWS: u16 = 20;
+/// Sections are separated by empty lines if that leaves room for this many events.
+const EVENT_ROWS_MIN: usize = 2;
 /// The rows that a long list of members leaves for the other sections.
 const OTHER_ROWS_MIN: u16 = 4;
 const PROBLEM_LINES_MAX: usize = 2;
@@ -49,12 +50,14 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, scene: Scene<'_>, view: &V
         operation.map(|operation| progress(operation, scene)),
         Some(problems(scene, report, area.width)),
         is_current.then(|| backups(scene, report)),
-        Some(events(scene, rest.height)),
     ];
-    let is_calm = is_current && operation.is_none() && scene.overview.problems.is_empty();
-    let gap = usize::from(is_calm || area.height >= SPACIOUS_ROWS);
+    let mut sections: Vec<Section> = sections.into_iter().flatten().collect();
+    sections.retain(|section| !section.lines.is_empty());
+    let spacious: usize = sections.iter().map(|section| section.lines.len() + 2).sum();
+    let gap = usize::from(spacious + 2 + EVENT_ROWS_MIN <= usize::from(rest.height));
+    sections.push(events(scene, rest.height));
     let mut lines = Vec::new();
-    for section in sections.into_iter().flatten().filter(|section| !section.lines.is_empty()) {
+    for section in sections {
         let left = usize::from(rest.height).saturating_sub(lines.len() + gap + 1);
         if left > 0 {
             lines.extend(std::iter::repeat_n(Line::default(), gap));
@@ -85,7 +88,7 @@ fn progress(operation: &Operation, scene: Scene<'_>) -> Section {
     }
 }
 
-/// The start of each problem, and the next step. The details page has the full texts.
+/// The start of each problem, and the next step. The status page has the full texts.
 fn problems(scene: Scene<'_>, report: &StatusReport, width: u16) -> Section {
     const SHOWN_MAX: usize = 2;
     let (overview, theme) = (scene.overview, scene.theme);
@@ -104,17 +107,22 @@ fn problems(scene: Scene<'_>, report: &StatusReport, width: u16) -> Section {
         let lines = error.flat_map(|error| entry("problem", theme.style(Level::Bad), error));
         return Section { title: "Connection", note: String::new(), lines: lines.collect() };
     }
+    let shown = overview.problems.len().min(if report.advice.is_some() { 1 } else { SHOWN_MAX });
     let mut lines = Vec::new();
-    for problem in overview.problems.iter().take(SHOWN_MAX) {
+    for problem in &overview.problems[..shown] {
         let label = if problem.level == Level::Bad { "problem" } else { "warning" };
         lines.extend(entry(label, theme.style(problem.level), &problem.text));
     }
     if let Some(advice) = &report.advice {
         lines.extend(entry("next", BOLD, &advice.text));
+        let command = advice.command.as_ref().map(|it| scene.options.with_options(it));
+        let command = command.map(|it| Line::from(span(&format!("{:9}{it}", ""), BOLD)));
+        // A command that is cut off could select another cluster.
+        lines.extend(command.filter(|line| line.width() <= usize::from(width)));
     }
-    let note = match overview.problems.len().saturating_sub(SHOWN_MAX) {
-        0 => "(d shows details)".to_owned(),
-        more => format!("({more} more; d shows all)"),
+    let note = match overview.problems.len() - shown {
+        0 => "(s shows details)".to_owned(),
+        more => format!("({more} more; s shows all)"),
     };
     Section { title: "Problems", note, lines }
 }
@@ -149,7 +157,9 @@ fn backups(scene: Scene<'_>, report: &StatusReport) -> Section {
 
 fn events(scene: Scene<'_>, rows: u16) -> Section {
     let part = &scene.overview.events;
-    let newest = part.value.iter().flatten().rev().take(rows.into());
+    // The result of a step replaces its start, and the operation's section has the current step.
+    let is_shown = |event: &&Event| event.kind != "step" || event.outcome != "begun";
+    let newest = part.value.iter().flatten().rev().filter(is_shown).take(rows.into());
     let lines = newest.map(|event| {
         let (time, text) = pages::event_parts(event, scene);
         Line::from(vec![time, text])

@@ -1,6 +1,12 @@
 //! Renders `top` into a buffer, at many sizes and with unusual data.
 
+use std::fs::File;
+
 use agent::StatusView;
+use nix::{
+    pty::{OpenptyResult, Winsize, openpty},
+    sys::termios::tcgetattr,
+};
 use ratatui::{
     Terminal,
     backend::TestBackend,
@@ -17,7 +23,7 @@ use crate::overview::{
 
 const THEME: Theme = Theme { has_colour: false, has_unicode: false };
 /// The keys that open each page.
-const PAGES: [&str; 6] = ["", "d", "p", "e", "l", "?"];
+const PAGES: [&str; 7] = ["", "s", "d", "p", "e", "l", "?"];
 
 /// The screen after typing `keys`, with a frame drawn before each.
 fn render(overview: &Overview, log: &Log, keys: &str, (width, height): (u16, u16)) -> Buffer {
@@ -82,7 +88,8 @@ fn every_page_survives_any_size_and_removes_control_characters() {
     (member.host, member.version, member.role) =
         (Some(odd.clone()), Some(odd.clone()), Some(odd.clone()));
     let overview = overview(report, events(&[("step", &odd, "begun")]), 0);
-    let log = Log { error: Some(odd.clone()), ..log_of(&odd) };
+    let entry = serde_json::json!({ "ts": "2026-12-27T13:08:47Z", "level": odd, "msg": odd });
+    let log = Log { error: Some(odd.clone()), ..log_of(&format!("{odd}\n{entry}")) };
     for keys in PAGES {
         for size in [(0, 0), (1, 1), (39, 12), (40, 12), (41, 13), (80, 24), (300, 80)] {
             let screen =
@@ -121,4 +128,66 @@ fn a_log_is_bounded_and_joins_split_lines() {
     log.append(&[b'y'; 3000]);
     log.append(&[b'y'; 3000]);
     assert_eq!((log.lines.len(), log.lines.back().unwrap().len()), (1000, 4096));
+}
+
+#[test]
+fn a_json_log_line_is_shown_as_text() {
+    let line =
+        r#"{"level":"warn","ts":"2026-12-27T13:08:47.5Z","caller":"a:1","msg":"slow","took":3}"#;
+    let screen = text(&render(&overview(report(), Vec::new(), 0), &log_of(line), "l", (80, 24)));
+    assert!(screen.contains(" 12-27 13:08:47 warn  slow took=3\n"), "{screen}");
+}
+
+#[test]
+fn an_advised_command_selects_the_same_cluster_and_is_never_cut() {
+    let mut report = report();
+    let advice = serde_json::json!({ "text": "recover", "command": "etcd-manager recover" });
+    report.advice = serde_json::from_value(advice).unwrap();
+    let overview = overview(report, Vec::new(), 0);
+    let options =
+        StatusView { options: vec!["--context prod".to_owned()], ..StatusView::default() };
+    let scene = Scene { overview: &overview, log: None, theme: THEME, options: &options };
+    let screen = |width| {
+        let mut terminal = Terminal::new(TestBackend::new(width, 24)).unwrap();
+        text(terminal.draw(|frame| draw::draw(frame, scene, &mut View::default())).unwrap().buffer)
+    };
+    assert!(screen(80).contains("etcd-manager recover --context prod\n"), "{}", screen(80));
+    assert!(!screen(44).contains("etcd-manager recover"), "{}", screen(44));
+}
+
+/// Runs itself again on a pseudo-terminal, where a background thread panics.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the panic needs a process of its own")]
+fn a_panic_restores_the_terminal_before_its_message() {
+    const CHILD: &str = "TOP_TEST_CHILD";
+    if std::env::var_os(CHILD).is_some() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let _context = runtime.enter();
+        let mut session = Session::start(terminal::block_stop_signal().unwrap()).unwrap();
+        session.draw(|_| {}).unwrap();
+        assert!(std::thread::spawn(|| panic!("the expected panic")).join().is_err());
+        assert!(session.draw(|_| {}).is_err());
+        return;
+    }
+    let size = Winsize { ws_row: 24, ws_col: 80, ws_xpixel: 0, ws_ypixel: 0 };
+    let OpenptyResult { master, slave } = openpty(Some(&size), None).unwrap();
+    let before = tcgetattr(&master).unwrap().local_flags;
+    let name = "top::tests::a_panic_restores_the_terminal_before_its_message";
+    let mut child = std::process::Command::new(std::env::current_exe().unwrap())
+        .args(["--exact", name, "--nocapture"])
+        .env(CHILD, "1")
+        .stdin(slave.try_clone().unwrap())
+        .stdout(slave.try_clone().unwrap())
+        .stderr(slave)
+        .spawn()
+        .unwrap();
+    let (mut master, mut output) = (File::from(master), Vec::new());
+    // The end of a terminal's output is an error.
+    drop(std::io::copy(&mut master, &mut output));
+    let output = String::from_utf8_lossy(&output);
+    assert!(child.wait().unwrap().success(), "{output}");
+    let order = ["\x1b[?1049h", "\x1b[?1049l\x1b[?25h", "the expected panic"];
+    let order = order.map(|text| output.find(text).expect(text));
+    assert!(order.is_sorted(), "{output:?}");
+    assert_eq!(tcgetattr(&master).unwrap().local_flags, before);
 }

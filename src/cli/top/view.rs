@@ -22,6 +22,8 @@ pub(super) struct Scene<'a> {
 pub(super) enum Page {
     #[default]
     Summary,
+    /// The output of `status`.
+    Status,
     /// The output of `status` for the selected member.
     Details,
     Plan,
@@ -71,6 +73,7 @@ impl View {
             KeyCode::Char('q') => return Some(Action::Quit),
             KeyCode::Esc | KeyCode::Backspace => self.toggle(Page::Summary),
             KeyCode::Enter | KeyCode::Char('d') => self.toggle(Page::Details),
+            KeyCode::Char('s') => self.toggle(Page::Status),
             KeyCode::Char('p') => self.toggle(Page::Plan),
             KeyCode::Char('e') => self.toggle(Page::Events),
             KeyCode::Char('l') => self.toggle(Page::Log),

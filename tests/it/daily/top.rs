@@ -20,6 +20,10 @@ fn row<'a>(screen: &'a str, node: &str) -> Vec<&'a str> {
     rows.map(Iterator::collect::<Vec<_>>).find(|row| row.first() == Some(&node)).unwrap_or_default()
 }
 
+fn has_log_lines(screen: &str) -> bool {
+    screen.contains(" info ") || screen.contains(" warn ")
+}
+
 #[test]
 fn top_shows_the_cluster_and_outlives_its_agent() -> Result<()> {
     let mut hosts = Hosts::with_tls(3, BACKUP)?;
@@ -39,7 +43,7 @@ fn top_shows_the_cluster_and_outlives_its_agent() -> Result<()> {
     tmux.resize(80, 24)?;
     tmux.press("Down")?;
     tmux.press("l")?;
-    tmux.shows(&["Log of n16", "\"msg\""])?;
+    tmux.shows_that("the log of n16", |it| it.contains("Log of n16") && has_log_lines(it))?;
     tmux.press("p")?;
     tmux.shows(&[live::NO_OPERATION])?;
     tmux.press("p")?;
@@ -126,7 +130,7 @@ fn soak_top_follows_a_partition_a_lost_quorum_and_the_recovery() -> Result<()> {
     tmux.press("l")?;
     tmux.shows(&[live::LOG_FAILED])?;
     (15..=17).try_for_each(|host| hosts.signal_agent(host, Signal::SIGCONT))?;
-    tmux.shows(&[live::HEALTHY, "\"msg\""])?;
+    tmux.shows_that("the log", |it| it.contains(live::HEALTHY) && has_log_lines(it))?;
     tmux.press("l")?;
 
     hosts.power_off(16)?;
