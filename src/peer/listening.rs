@@ -1,14 +1,11 @@
 //! Detects that a peer's process is gone: no stream from it is open, and all its URLs refuse
 //! connections. A timeout, a reset or an HTTP error is no such evidence.
 
-use std::io;
+use std::io::ErrorKind;
 
 use parking_lot::Mutex;
 
-use crate::{
-    dial::StreamError,
-    urls::{PeerUrl, UrlPicker},
-};
+use crate::urls::{PeerUrl, UrlPicker};
 
 /// The results of the dials to one peer. Changes are reported under the lock, so that the reports
 /// of the two stream readers stay in order.
@@ -46,14 +43,13 @@ impl Listening {
     pub(crate) fn failed(
         &self,
         (url, urls): (&PeerUrl, &UrlPicker),
-        error: &StreamError,
+        connect_error: Option<ErrorKind>,
         report: impl FnOnce(),
     ) {
         let urls = urls.all();
         let mut state = self.state.lock();
         state.refused.retain(|other| other != url && urls.contains(other));
-        let StreamError::Connect { source, .. } = error else { return };
-        if source.kind() != io::ErrorKind::ConnectionRefused {
+        if connect_error != Some(ErrorKind::ConnectionRefused) {
             return;
         }
         state.refused.push(url.clone());
@@ -66,7 +62,7 @@ impl Listening {
 
 #[cfg(test)]
 mod tests {
-    use io::ErrorKind::{ConnectionRefused, ConnectionReset, HostUnreachable, TimedOut};
+    use ErrorKind::{ConnectionRefused, ConnectionReset, HostUnreachable, TimedOut};
 
     use super::*;
 
@@ -75,11 +71,10 @@ mod tests {
     }
 
     /// Whether a failed dial to one of `ports` is reported.
-    fn fail(listening: &Listening, ports: &[u16], port: u16, kind: io::ErrorKind) -> bool {
+    fn fail(listening: &Listening, ports: &[u16], port: u16, kind: ErrorKind) -> bool {
         let urls = UrlPicker::new(ports.iter().copied().map(url).collect());
-        let error = StreamError::Connect { authority: String::new(), source: kind.into() };
         let mut is_reported = false;
-        listening.failed((&url(port), &urls), &error, || is_reported = true);
+        listening.failed((&url(port), &urls), Some(kind), || is_reported = true);
         is_reported
     }
 

@@ -68,7 +68,11 @@ async fn run_once(shared: &Shared, link: &Link, kind: StreamKind) -> (bool, Stre
         Err(error) => {
             link.urls.unreachable(&url);
             let report = || shared.events.report_refusing(link.id, true);
-            link.listening.failed((&url, &link.urls), &error, report);
+            let connect_error = match &error {
+                StreamError::Connect { source, .. } => Some(source.kind()),
+                _ => None,
+            };
+            link.listening.failed((&url, &link.urls), connect_error, report);
             return (false, error);
         }
     };
