@@ -68,13 +68,17 @@ pub(super) async fn programs(
     programs: &Programs,
     has_agent: bool,
 ) -> Result<(), SshError> {
-    let sizes: Vec<String> = programs.all().map(|it| it.bytes.len().to_string()).collect();
-    let mut arguments = vec![dir, if has_agent { "yes" } else { "no" }];
-    for (program, size) in programs.all().zip(&sizes) {
-        arguments.extend([size.as_str(), program.sha256.as_str()]);
-    }
+    let arguments = arguments(dir, programs, has_agent);
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let input: Vec<&[u8]> = programs.all().map(|program| program.bytes.as_slice()).collect();
     session.run(&format!("{STAGE}{INSTALL}"), &arguments, &input, COPY_MAX).await.map(drop)
+}
+
+/// The arguments of [`INSTALL`].
+fn arguments(dir: &str, programs: &Programs, has_agent: bool) -> Vec<String> {
+    let first = [dir, if has_agent { "yes" } else { "no" }].map(str::to_owned);
+    let files = programs.all().flat_map(|it| [it.bytes.len().to_string(), it.sha256.clone()]);
+    first.into_iter().chain(files).collect()
 }
 
 /// Records that the installed programs work.
@@ -96,4 +100,56 @@ pub(super) fn rollback_command(dir: &str) -> String {
         "cd {} && mv etcd-node.previous etcd-node && mv etcd-manager.previous etcd-manager && rm -f .etcd-manager-unconfirmed && service etcd restart",
         quote(dir)
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        fs,
+        io::Write,
+        process::{Command, Stdio},
+    };
+
+    use sha2::{Digest, Sha256};
+
+    use super::*;
+    use crate::ssh::programs::Program;
+
+    fn script(body: &str) -> Program {
+        let bytes = format!("#!/bin/sh\n{body}\n").into_bytes();
+        Program { sha256: base::hex(&Sha256::digest(&bytes)), bytes }
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the test runs the script without SSH")]
+    fn install(dir: &str, programs: &Programs) {
+        let mut shell = Command::new("sh");
+        shell.args(["-euc", &format!("{STAGE}{INSTALL}"), "sh"]);
+        shell.args(arguments(dir, programs, true)).stdin(Stdio::piped());
+        let mut shell = shell.spawn().unwrap();
+        for program in programs.all() {
+            shell.stdin.as_mut().unwrap().write_all(&program.bytes).unwrap();
+        }
+        assert!(shell.wait().unwrap().success());
+    }
+
+    #[test]
+    fn etcdctl_is_optional_and_stays_out_of_bin() {
+        let root = tempfile::tempdir().unwrap();
+        let (bin, lib) = (root.path().join("bin"), root.path().join("lib/etcd-manager"));
+        fs::create_dir_all(&bin).unwrap();
+        let mut programs = Programs {
+            manager: script(": manager"),
+            node: script(": node"),
+            ..Programs::default()
+        };
+        install(bin.to_str().unwrap(), &programs);
+        assert!(!lib.exists() && !bin.join(".etcd-manager-unconfirmed").exists());
+
+        // Like upstream's, it has no `--version`.
+        let etcdctl = programs.etcdctl.insert(script("[ $1 = --help ]")).bytes.clone();
+        install(bin.to_str().unwrap(), &programs);
+        assert_eq!(fs::read(lib.join("etcdctl")).unwrap(), etcdctl);
+        assert_eq!(fs::read(bin.join("etcd-node")).unwrap(), programs.node.bytes);
+        assert!(!bin.join("etcdctl").exists() && bin.join(".etcd-manager-unconfirmed").exists());
+    }
 }

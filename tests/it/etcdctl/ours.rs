@@ -137,6 +137,7 @@ async fn prepare(cluster: &Cluster, has_alarm: bool) -> Result<()> {
 
 async fn compare(kind: Kind, upstream: Version, table: &str) -> Result<()> {
     let flags: &[&str] = match kind {
+        Kind::Ours if upstream == Version::V33 => &["--enable-v2"],
         Kind::Ours => &["--bcrypt-cost=4", "--etcd-version=3.7"],
         Kind::Real33 => &[],
         _ => &["--bcrypt-cost=4"],
@@ -200,4 +201,9 @@ async fn cluster_commands_match_upstream_against_etcd_node() -> Result<()> {
 #[tokio::test]
 async fn v2_commands_match_upstream_3_3() -> Result<()> {
     compare(Kind::Real33, Version::V33, include_str!("ours/v2.txt")).await
+}
+
+#[tokio::test]
+async fn v2_commands_match_upstream_against_etcd_node() -> Result<()> {
+    compare(Kind::Ours, Version::V33, include_str!("ours/v2.txt")).await
 }
