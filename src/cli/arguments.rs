@@ -103,6 +103,11 @@ pub(crate) enum Command {
     /// Keys open a member's log, the plan and the events; press ? for a list. Nothing is changed.
     /// `status --watch` is the plain-text equivalent. See docs/operations/top.md.
     Top(crate::top::Top),
+    /// Serve a read-only web page with health, charts, restorable points and events
+    ///
+    /// Listens on 127.0.0.1 and prints a URL with a random token. The page shows what your
+    /// credentials can read, so keep the URL private. See docs/operations/dashboard.md.
+    Dashboard(crate::dashboard::Dashboard),
     /// Check ports, clocks, disks, permissions, certificates, backups and settings
     ///
     /// Checks every host of the cluster, and prints a remedy for each finding. Works without a

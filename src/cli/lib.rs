@@ -22,6 +22,7 @@ mod confirm;
 mod connect;
 mod context;
 mod control;
+mod dashboard;
 mod defrag;
 mod destroy;
 mod diff;

@@ -106,6 +106,9 @@ async fn dispatch(
         Command::Spec(spec) => requests::spec(&spec, screen).await,
         Command::Status(status) => status::status(&status, environment, screen).await,
         Command::Top(top) => Box::pin(crate::top::top(&top, environment, screen)).await,
+        Command::Dashboard(it) => {
+            Box::pin(crate::dashboard::dashboard(&it, environment, screen)).await
+        }
         Command::Doctor(doctor) => crate::doctor::doctor(&doctor, environment, screen).await,
         Command::SupportBundle(bundle) => {
             crate::support::bundle(&bundle, environment, screen).await

@@ -11,6 +11,7 @@ mod convert;
 mod corruption;
 mod crash;
 mod daily;
+mod dashboard;
 mod deltas;
 mod destroy;
 mod differential;

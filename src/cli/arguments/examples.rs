@@ -32,6 +32,8 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("status", "Keep printing changes and events", "status --watch"),
     ("top", "Watch the cluster", "top"),
     ("top", "Watch a saved cluster from a workstation", "top --context prod"),
+    ("dashboard", "Serve the page on a free port, and print its URL", "dashboard"),
+    ("dashboard", "Use a fixed port, for an SSH tunnel", "dashboard --port 8380"),
     ("doctor", "Check every host of the cluster", "doctor"),
     ("doctor", "Check only this host, and list the checks that passed", "doctor --local --verbose"),
     ("support-bundle", "Write an archive to attach to a bug report", "support-bundle report.tar.gz"),

@@ -94,9 +94,8 @@ async fn overview(State(backend): Shared) -> Response {
 }
 
 async fn history(State(backend): Shared, Query(Window { window_ms }): Query<Window>) -> Answer {
-    let call = async {
-        Ok(backend.agent()?.history(HistoryRequest { window_ms }).await?.into_inner())
-    };
+    let call =
+        async { Ok(backend.agent()?.history(HistoryRequest { window_ms }).await?.into_inner()) };
     let answer = backend.bounded(call).await?;
     let History { interval_ms, nodes } = serde_json::from_str(&answer.json)?;
     let problems = answer.silent.iter().map(|it| format!("{}: {}", it.host, it.reason));

@@ -30,6 +30,9 @@ pub(super) fn routes(root: &str) -> Router {
     let redirect = Redirect::temporary(root);
     let router = Router::new().route(root.trim_end_matches('/'), get(|| async { redirect }));
     FILES.iter().fold(router, |router, &(path, kind, content)| {
-        router.route(&format!("{root}{path}"), get(move || async move { ([(CONTENT_TYPE, kind)], content) }))
+        router.route(
+            &format!("{root}{path}"),
+            get(move || async move { ([(CONTENT_TYPE, kind)], content) }),
+        )
     })
 }

@@ -128,7 +128,9 @@ pub(super) fn select(catalog: &Catalog, at_ms: u64) -> Selection {
             exactly(catalog, state, &format!("the last state known to precede this time: {error}"))
         }
         Err(error) => {
-            let text = format!("The state at this time is unknown: {error}. Find the revision with `etcd-manager backup diff --all`.");
+            let text = format!(
+                "The state at this time is unknown: {error}. Find the revision with `etcd-manager backup diff --all`."
+            );
             Selection { option: None, text }
         }
     }
@@ -173,9 +175,10 @@ mod tests {
 
     #[test]
     fn each_gap_has_its_cause() {
-        let ranges = [(1, 5, 5), (1, 10, 20), (1, 30, 30), (2, 40, 50)].map(
-            |(epoch, first, last)| StateRange { first: state(epoch, first), last: state(epoch, last) },
-        );
+        let ranges =
+            [(1, 5, 5), (1, 10, 20), (1, 30, 30), (2, 40, 50)].map(|(epoch, first, last)| {
+                StateRange { first: state(epoch, first), last: state(epoch, last) }
+            });
         let found = |recorded| {
             let gaps = gaps(&ranges, Some(recorded)).into_iter();
             gaps.map(|gap| (gap.first_ms, gap.last_ms, gap.cause)).collect::<Vec<_>>()

@@ -119,7 +119,10 @@ const TIMEOUT_MS = 15_000;
 export async function get(name, query) {
   const signal = AbortSignal.timeout(name === "overview" ? OVERVIEW_TIMEOUT_MS : TIMEOUT_MS);
   const response = await fetch(`api/${name}?${new URLSearchParams(query)}`, { signal }).catch((cause) => {
-    throw new Error("etcd-manager dashboard is not responding. If it has exited, start it and open its new URL", { cause });
+    throw new Error(
+      "etcd-manager dashboard is not responding. If it has exited, start it and open its new URL",
+      { cause },
+    );
   });
   if (!response.ok) throw new Error((await response.text()).trim().replace(/\.$/, ""));
   return response.json();

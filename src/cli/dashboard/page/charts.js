@@ -12,7 +12,9 @@ const KEPT_MS = 6 * HOUR_MS;
 const OVERLAP_MS = 20_000;
 const HEIGHT = 128;
 const BINARY_STEPS = Array.from({ length: 44 }, (_, power) => 2 ** power);
-const WHOLE_STEPS = Array.from({ length: 12 }, (_, power) => [1, 2, 5].map((step) => step * 10 ** power)).flat();
+const WHOLE_STEPS = Array.from({ length: 12 }, (_, power) =>
+  [1, 2, 5].map((step) => step * 10 ** power),
+).flat();
 
 /**
  * @typedef {object} Measure
@@ -43,15 +45,26 @@ let lastPoll = { atMs: 0, problems: 0 };
 let quotaBytes = 0;
 
 export function initCharts() {
-  periodButtons("load-span", { "15 min": 15 * MINUTE_MS, "1 h": HOUR_MS, "6 h": KEPT_MS }, spanMs, (chosen) => {
-    spanMs = chosen;
-    draw();
-  });
+  periodButtons(
+    "load-span",
+    { "15 min": 15 * MINUTE_MS, "1 h": HOUR_MS, "6 h": KEPT_MS },
+    spanMs,
+    (chosen) => {
+      spanMs = chosen;
+      draw();
+    },
+  );
   for (const measure of MEASURES) {
-    const [area, values, quota] = [element("div", "plot"), element("div", "values"), element("span", "muted")];
+    const [area, values, quota] = [
+      element("div", "plot"),
+      element("div", "values"),
+      element("span", "muted"),
+    ];
     const chart = { measure, area, values, quota, plot: /** @type {uPlot | undefined} */ (undefined) };
     charts.push(chart);
-    byId("charts").append(element("figure", "", element("figcaption", "", measure.title, quota), values, area));
+    byId("charts").append(
+      element("figure", "", element("figcaption", "", measure.title, quota), values, area),
+    );
     area.tabIndex = 0;
     area.setAttribute("role", "img");
     area.setAttribute("aria-label", `${measure.title}. The arrow keys select a sample.`);
@@ -97,7 +110,8 @@ export async function pollHistory() {
     if (kept.size === 0) samples.delete(name);
   }
   const notices = history.problems.map((problem) => `No samples from ${problem}.`);
-  if (samples.size === 0) notices.push("No samples yet. Each agent samples its running nodes every 10 seconds.");
+  if (samples.size === 0)
+    notices.push("No samples yet. Each agent samples its running nodes every 10 seconds.");
   setNotice("load", notices.join(" "));
   draw();
 }
@@ -106,12 +120,17 @@ function draw() {
   const newest = Math.max(0, ...[...samples.values()].map((kept) => Math.max(...kept.keys())));
   // The axis follows the clock, so that missing samples show as a gap.
   const last = Math.max(newest, (Math.floor(Date.now() / intervalMs) - 2) * intervalMs);
-  const times = Array.from({ length: spanMs / intervalMs + 1 }, (_, index) => last - spanMs + index * intervalMs);
+  const times = Array.from(
+    { length: spanMs / intervalMs + 1 },
+    (_, index) => last - spanMs + index * intervalMs,
+  );
   const quotas = names.map((name) => samples.get(name)?.get(newest)?.quota_bytes || Infinity);
   quotaBytes = Number.isFinite(Math.min(...quotas)) ? Math.min(...quotas) : 0;
   for (const { measure, plot, quota } of charts) {
     /** @type {(number | null)[][]} */
-    const series = names.map((name) => times.map((atMs) => samples.get(name)?.get(atMs)?.[measure.field] ?? null));
+    const series = names.map((name) =>
+      times.map((atMs) => samples.get(name)?.get(atMs)?.[measure.field] ?? null),
+    );
     if (measure.field === "db_bytes") {
       // A distant quota would flatten the lines, so it is drawn only once a quarter is used.
       const isNear = series.some((sizes) => sizes.some((size) => size !== null && size > quotaBytes / 4));
@@ -134,14 +153,20 @@ function options({ measure, area, values }) {
     area.style.color = `var(${name})`;
     return style.color;
   };
-  const axis = { stroke: colour("--muted"), font: `11px ${style.fontFamily}`, ticks: { show: false }, gap: 4 };
+  const axis = {
+    stroke: colour("--muted"),
+    font: `11px ${style.fontFamily}`,
+    ticks: { show: false },
+    gap: 4,
+  };
   /** @type {uPlot.Series[]} */
   const series = names.map((_, index) => ({
     stroke: colour(colourOf(index)),
     width: 1.5,
     points: { show: false, size: 4, width: 0, fill: colour(colourOf(index)), filter: isolatedPoints },
   }));
-  if (measure.field === "db_bytes") series.push({ stroke: colour("--bad"), dash: [4, 4], points: { show: false } });
+  if (measure.field === "db_bytes")
+    series.push({ stroke: colour("--bad"), dash: [4, 4], points: { show: false } });
   /** @param {uPlot} plot */
   const show = (plot) => showValues(plot, measure, values);
   return {
@@ -154,7 +179,13 @@ function options({ measure, area, values }) {
     cursor: { y: false, drag: { x: false, y: false }, points: { size: 7 } },
     scales: { y: { range: (_plot, _least, most) => [0, Math.max((most ?? 0) * 1.1, measure.leastTop)] } },
     axes: [
-      { ...axis, size: 22, space: 60, grid: { show: false }, values: (_plot, ticks, _axis, _space, step) => ticks.map((ms) => tick(ms, step)) },
+      {
+        ...axis,
+        size: 22,
+        space: 60,
+        grid: { show: false },
+        values: (_plot, ticks, _axis, _space, step) => ticks.map((ms) => tick(ms, step)),
+      },
       {
         ...axis,
         ...(measure.steps && { incrs: measure.steps }),
@@ -209,7 +240,14 @@ function moveCursor(plot, event) {
   const last = plot.data[0].length - 1;
   const now = plot.cursor.idx ?? last + 1;
   /** @type {Record<string, number | undefined>} */
-  const targets = { ArrowLeft: now - 1, ArrowRight: now + 1, PageUp: now - 30, PageDown: now + 30, Home: 0, End: last };
+  const targets = {
+    ArrowLeft: now - 1,
+    ArrowRight: now + 1,
+    PageUp: now - 30,
+    PageDown: now + 30,
+    Home: 0,
+    End: last,
+  };
   const target = targets[event.key];
   if (target === undefined) return;
   event.preventDefault();

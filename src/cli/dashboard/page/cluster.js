@@ -84,7 +84,9 @@ function renderOperation(operation) {
   /** @type {(level: string, state: string, text: string) => HTMLElement} */
   const step = (level, state, text) => element("li", "", element("span", `badge ${level}`, state), text);
   const steps = operation && [
-    ...operation.finished.slice(-FINISHED_SHOWN).map(({ text, has_failed }) => (has_failed ? step("bad", "failed", text) : step("good", "done", text))),
+    ...operation.finished
+      .slice(-FINISHED_SHOWN)
+      .map(({ text, has_failed }) => (has_failed ? step("bad", "failed", text) : step("good", "done", text))),
     ...(operation.step ? [step("busy", "now", operation.step)] : []),
     ...operation.planned.map((text) => step("unknown", "next", text)),
   ];
@@ -97,8 +99,11 @@ function renderOperation(operation) {
 function renderQuorum({ voters, healthy, tolerance }) {
   if (voters === 0) return fill(byId("quorum"));
   const level = tolerance > 0 ? "good" : tolerance === 0 ? "warning" : "bad";
-  const text = tolerance < 0 ? "No quorum" : `Survives ${tolerance ? count(tolerance, "failure") : "no failure"}`;
-  const votes = Array.from({ length: voters }, (_, index) => element("span", index < healthy ? `vote ${level}` : "vote"));
+  const text =
+    tolerance < 0 ? "No quorum" : `Survives ${tolerance ? count(tolerance, "failure") : "no failure"}`;
+  const votes = Array.from({ length: voters }, (_, index) =>
+    element("span", index < healthy ? `vote ${level}` : "vote"),
+  );
   const needed = `${healthy} of ${voters} voters, ${Math.floor(voters / 2) + 1} needed`;
   fill(byId("quorum"), ...votes, element("span", "muted", needed), element("span", `badge ${level}`, text));
 }
@@ -112,7 +117,9 @@ function renderTopology(members) {
   const others = cards.filter((_, index) => members[index] !== leader);
   fill(
     byId("topology"),
-    leader ? cards[members.indexOf(leader)] : element("p", "member absent", members.length ? "No leader" : "No members"),
+    leader
+      ? cards[members.indexOf(leader)]
+      : element("p", "member absent", members.length ? "No leader" : "No members"),
     others.length > 0 && element("ul", "followers", ...others.map((card) => element("li", "", card))),
   );
 }
@@ -124,7 +131,7 @@ function renderTopology(members) {
 function memberCard(member, index) {
   const { db_bytes: size, quota_bytes: quota, lag, uptime_s: uptime } = member;
   const level = HEALTH_LEVELS[member.health];
-  const share = size !== null && quota ? ` · ${Math.round((100 * size) / quota)}% of quota` : "";
+  const share = size !== null && quota ? ` · ${Math.round((100 * size) / quota) || "<1"}% of quota` : "";
   const facts = [
     ["Database", size !== null && bytes(size) + share],
     ["Lag", lag !== null && count(lag, "entry", "entries")],
@@ -146,6 +153,12 @@ function memberCard(member, index) {
     ),
     member.reason && element("p", "reason", member.reason),
     facts.length > 0 &&
-      element("dl", "", ...facts.map(([name, value]) => element("div", "", element("dt", "", name), element("dd", "", value)))),
+      element(
+        "dl",
+        "",
+        ...facts.map(([name, value]) =>
+          element("div", "", element("dt", "", name), element("dd", "", value)),
+        ),
+      ),
   );
 }

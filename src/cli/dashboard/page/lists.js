@@ -59,7 +59,9 @@ export async function pollRecoveries() {
   if (reports.length === 0) return fill(byId("reports"), element("p", "empty", "This cluster has had none."));
   // Existing elements are updated in place, so that they stay open and keep the focus.
   const items = reports.map((report) => {
-    const details = document.getElementById(`recovery-${report.id}`) ?? element("details", "", element("summary", ""), element("pre", ""));
+    const details =
+      document.getElementById(`recovery-${report.id}`) ??
+      element("details", "", element("summary", ""), element("pre", ""));
     details.id = `recovery-${report.id}`;
     const [level, label] = PHASES[report.phase] ?? ["busy", "in progress"];
     fill(
@@ -100,7 +102,11 @@ export function renderCertificates({ members, hosts }) {
     const label = days === null ? "unreadable" : days < 0 ? "expired" : count(days, "day");
     const name = element("span", "", owner, warning && element("span", "detail muted", warning));
     name.title = file;
-    return [name, expires && element("time", "muted", dateTime(Date.parse(expires)).slice(0, 10)), element("span", `badge ${level}`, label)];
+    return [
+      name,
+      expires && element("time", "muted", dateTime(Date.parse(expires)).slice(0, 10)),
+      element("span", `badge ${level}`, label),
+    ];
   });
   const empty = element("p", "empty", "No reachable node or agent uses TLS.");
   fill(byId("expiry"), rows.length ? table(["Certificate", "Expires", "Left"], rows) : empty);

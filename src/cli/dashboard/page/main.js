@@ -14,6 +14,8 @@ const STATUS_PANELS = ["attention", "operation", "members", "certificates"];
 
 /** @type {number | null} When the status on the page was current. */
 let statusMs = null;
+/** Whether the server answered the last poll of the overview. */
+let isServed = true;
 
 /**
  * Runs a poll repeatedly. A hidden page does not poll, and catches up as soon as it is shown.
@@ -42,7 +44,7 @@ function keepPanel(id, pauseMs, poll) {
   repeat(pauseMs, async () => {
     try {
       await poll();
-      byId(id).classList.remove("stale");
+      byId(id).classList.toggle("stale", !isServed);
     } catch (error) {
       byId(id).classList.add("stale");
       setNotice(id, `Cannot update: ${reason(error)}.`);
@@ -53,8 +55,14 @@ function keepPanel(id, pauseMs, poll) {
 async function pollOverview() {
   try {
     render(await get("overview"));
+    isServed = true;
   } catch (error) {
-    const unknown = { level: /** @type {const} */ ("unknown"), label: "Unknown", text: "There is no current data." };
+    isServed = false;
+    const unknown = {
+      level: /** @type {const} */ ("unknown"),
+      label: "Unknown",
+      text: "There is no current data.",
+    };
     renderAnswers({ health: unknown, activity: unknown, loss: unknown });
     showFreshness(reason(error));
     for (const id of ["events", "load", "backups", "recoveries"]) byId(id).classList.add("stale");
@@ -88,7 +96,8 @@ function showFreshness(cause) {
   byId("stale").hidden = !isStale;
   if (!isStale) return;
   document.title = "Stale · etcd-manager";
-  const since = statusMs === null ? "No data has arrived." : `This data is from ${time(statusMs, Date.now())} UTC.`;
+  const since =
+    statusMs === null ? "No data has arrived." : `This data is from ${time(statusMs, Date.now())} UTC.`;
   fill(byId("stale"), `${since} ${cause.startsWith("etcd") ? cause : capitalise(cause)}.`);
 }
 

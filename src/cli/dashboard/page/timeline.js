@@ -54,7 +54,10 @@ export function setBackupStatus(report) {
 export async function pollBackups() {
   const listing = await get("backups");
   timeline = listing.timeline;
-  setNotice("backups", listing.problems.length ? `The timeline may be incomplete: ${listing.problems.join("; ")}` : "");
+  setNotice(
+    "backups",
+    listing.problems.length ? `The timeline may be incomplete: ${listing.problems.join("; ")}` : "",
+  );
   draw();
 }
 
@@ -62,8 +65,13 @@ function draw() {
   const isEmpty = !timeline?.ranges.length;
   byId("timeline").hidden = isEmpty;
   byId("no-backups").hidden = !isEmpty;
-  const empty = timeline ? "There is no restorable backup. Run etcd-manager backup create." : "Listing the backups…";
-  fill(byId("no-backups"), backup === null ? "Backups are off. Add a [backup] section to the spec to enable them." : empty);
+  const empty = timeline
+    ? "There is no restorable backup. Run etcd-manager backup create."
+    : "Listing the backups…";
+  fill(
+    byId("no-backups"),
+    backup === null ? "Backups are off. Add a [backup] section to the spec to enable them." : empty,
+  );
   if (!timeline || isEmpty) return;
 
   const { ranges, gaps, backups } = timeline;
@@ -88,7 +96,9 @@ function draw() {
       mark("range", "", first_ms, index === ranges.length - 1 ? Math.max(last_ms, confirmedMs) : last_ms),
     ),
     ...gaps.filter(isUnexpected).flatMap((gap) => mark("gap", "", gap.first_ms, gap.last_ms ?? endMs)),
-    ...backups.flatMap((it) => mark(it.is_verified ? "point verified" : "point", `Backup ${it.id}`, it.at_ms)),
+    ...backups.flatMap((it) =>
+      mark(it.is_verified ? "point verified" : "point", `Backup ${it.id}`, it.at_ms),
+    ),
   );
   fill(byId("ticks"), ...ticks(startMs, endMs).flatMap(({ atMs, label }) => mark("tick", label, atMs)));
   const listed = gaps.filter((gap) => isUnexpected(gap) && (gap.last_ms ?? endMs) >= startMs);
@@ -159,7 +169,8 @@ function select(atMs) {
  * @param {string} text
  */
 function showSelection(command, text) {
-  const advice = " Run the command in the directory where you started the dashboard. It asks before it replaces any data.";
+  const advice =
+    " Run the command in the directory where you started the dashboard. It asks before it replaces any data.";
   byId("command-box").hidden = command === null;
   fill(byId("command"), command);
   fill(byId("copy"), "Copy");
