@@ -199,12 +199,20 @@ impl Collected {
         now: Moment,
         convert: impl FnOnce(&T) -> U,
     ) -> Part<U> {
-        let is_overdue = fetched.is_none_or(|it| now.since(it.at) > it.fresh_for);
+        // Events are polled most often, so they are the first sign that the agent has stopped.
+        let is_agent_late = self.events.as_ref().is_some_and(|it| it.is_overdue(now));
+        let is_overdue = is_agent_late || fetched.is_none_or(|it| it.is_overdue(now));
         Part {
             value: fetched.map(|it| convert(&it.value)),
             age_ms: fetched.map(|it| base::millis(now.since(it.at))),
             is_stale: is_overdue || self.connection_error.is_some(),
         }
+    }
+}
+
+impl<T> Fetched<T> {
+    fn is_overdue(&self, now: Moment) -> bool {
+        now.since(self.at) > self.fresh_for
     }
 }
 

@@ -50,7 +50,7 @@ impl Answers {
     pub(super) fn unknown(age_ms: Option<u64>, is_connected: bool) -> Self {
         let unknown = |text: &str| answer(Level::Unknown, "UNKNOWN", text);
         let age = elapsed(0, age_ms.unwrap_or(0));
-        let cause = if is_connected { "the agent is waiting for hosts" } else { "reconnecting" };
+        let cause = if is_connected { "waiting for the agent" } else { "reconnecting" };
         Self {
             health: unknown(&format!("no status for {age}; {cause}")),
             activity: unknown("no current status"),

@@ -102,8 +102,7 @@ impl Source {
         if is_same_cluster(last, &self.report) {
             return Ok(self);
         }
-        let host = &self.report.agent.host;
-        let host = if host.is_empty() { "this machine" } else { host };
+        let host = agent_host(&self.report);
         let text = format!("the agent on {host} does not manage cluster {:?}", last.cluster);
         Err(Failure::new(NO_AGENT, text))
     }
@@ -112,6 +111,11 @@ impl Source {
 pub(super) fn is_same_cluster(last: &StatusReport, next: &StatusReport) -> bool {
     let was_destroyed = next.destroyed.as_ref().is_some_and(|it| it.cluster == last.cluster);
     last.cluster.is_empty() || next.cluster == last.cluster || was_destroyed
+}
+
+/// The host of the agent that sent the report.
+pub(super) fn agent_host(report: &StatusReport) -> &str {
+    if report.agent.host.is_empty() { "this machine" } else { &report.agent.host }
 }
 
 pub(super) fn has_majority(report: &StatusReport) -> bool {

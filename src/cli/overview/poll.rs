@@ -18,13 +18,15 @@ use wire::agentpb::{EventsRequest, HistoryRequest, ReportRequest, agent_client::
 
 use super::{
     Collected, Fetched, Moment,
-    failover::{Selection, Source, has_majority, parse, within},
+    failover::{Selection, Source, agent_host, has_majority, parse, within},
 };
 use crate::outcome::Failure;
 
 const EVENTS_PAUSE: Duration = Duration::from_secs(1);
-/// The time limit of calls that the agent answers from memory.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+/// How late a call that the agent answers from memory may be before all data is stale.
+const LATE_ANSWER: Duration = Duration::from_secs(3);
+/// The time limit of such a call. It is longer, because a failover adds load to slow agents.
+const ANSWER_MAX: Duration = Duration::from_secs(8);
 /// The number of events kept, as in the agents.
 const EVENTS_MAX: usize = 500;
 
@@ -48,8 +50,9 @@ const HISTORY_PAUSE: Duration = Duration::from_secs(10);
 const HISTORY_MAX: Duration = Duration::from_secs(15);
 const HISTORY_WINDOW_MS: u64 = 5 * 60 * 1000;
 
-/// The pause between searches while no agent answers.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The pause between searches while no agent answers. It doubles up to the maximum.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(4);
 /// The pause between searches while the agent in use has no quorum.
 const MAJORITY_PAUSE: Duration = Duration::from_secs(5);
 
@@ -95,14 +98,18 @@ impl Poller {
     }
 
     async fn fail_over(&self, mut failure: Failure) -> Source {
+        let last = self.last_report();
+        failure.text = format!("lost the agent on {}: {}", agent_host(&last), failure.text);
+        let mut pause = RETRY_PAUSE_MIN;
         loop {
             self.collected.send_modify(|collected| {
                 collected.agent = None;
                 collected.connection_error = Some(failure.text);
             });
             // Also limits the rate of searches if an agent fails right after each one.
-            sleep(RETRY_PAUSE).await;
-            match self.selection.replace(&self.last_report()).await {
+            sleep(pause).await;
+            pause = (pause * 2).min(RETRY_PAUSE_MAX);
+            match self.selection.replace(&last).await {
                 Ok(source) => return source,
                 Err(next) => failure = next,
             }
@@ -175,7 +182,7 @@ impl Poller {
             }
             events.extend(newer);
             events.drain(..events.len().saturating_sub(EVENTS_MAX));
-            let fetched = self.fetched(events.clone(), EVENTS_PAUSE + ANSWER_MAX);
+            let fetched = self.fetched(events.clone(), EVENTS_PAUSE + LATE_ANSWER);
             self.collected.send_modify(|collected| collected.events = Some(fetched));
             sleep(EVENTS_PAUSE).await;
         }

@@ -111,6 +111,8 @@ fn stale_data_answers_nothing() {
     let clock_set_back =
         Moment { monotonic: moment().monotonic + Duration::from_secs(61), wall_ms: 0 };
     assert!(is_unknown(&collected.overview(clock_set_back)));
+    collected.events.as_mut().unwrap().fresh_for = Duration::from_secs(4);
+    assert!(is_unknown(&collected.overview(Moment { wall_ms: NOW_MS + 5000, ..moment() })));
     collected.connection_error = Some("connection refused".to_owned());
     assert!(is_unknown(&collected.overview(moment())));
 }

@@ -43,7 +43,8 @@ pub(crate) fn event_summary(event: &Event) -> String {
     let is_about_agent = ["agent", "leader"].contains(&event.kind.as_str());
     let subject = if is_about_agent { &event.host } else { &event.node };
     let subject = if subject.is_empty() { String::new() } else { format!("{subject}: ") };
-    let is_implied = event.outcome == "done" && event.kind != "step";
+    let is_implied =
+        event.outcome == "done" && event.kind != "step" || event.what.ends_with(&event.outcome);
     let outcome = if is_implied { String::new() } else { format!(": {}", event.outcome) };
     format!("{subject}{}{outcome}", event.what.trim_end())
 }

@@ -26,13 +26,13 @@ fn has_log_lines(screen: &str) -> bool {
 
 #[test]
 fn top_shows_the_cluster_and_outlives_its_agent() -> Result<()> {
-    let mut hosts = Hosts::with_tls(3, BACKUP)?;
+    let mut hosts = Hosts::with_tls(3, "")?;
     hosts.apply()?;
     hosts.shows = Some(hosts.person("bob"));
     assert_eq!(hosts.run(&["top"])?.code, 2, "there is no terminal");
     let tmux = Tmux::open(&mut hosts)?;
     tmux.enter("em top --agent 10.0.34.15; echo exit=$?")?;
-    let screen = tmux.shows(&[live::HEALTHY, live::ALL_SAVED, "via 10.0.34.15", "leader"])?;
+    let screen = tmux.shows(&[live::HEALTHY, live::ALL_AT_RISK, "leader"])?;
     assert_eq!(row(&screen, "n17").get(1), Some(&"10.0.34.17"), "{screen}");
     assert!(tmux.has_colour()? && !screen.contains("VERSION"), "{screen}");
 
@@ -48,10 +48,13 @@ fn top_shows_the_cluster_and_outlives_its_agent() -> Result<()> {
     tmux.shows(&[live::NO_OPERATION])?;
     tmux.press("p")?;
 
-    hosts.power_off(15)?;
+    let screen = tmux.shows(&[live::HEALTHY])?;
+    let in_use = (15..=17).find(|host| screen.contains(&format!("via 10.0.34.{host}")));
+    let in_use = in_use.context("the title names no agent")?;
+    hosts.power_off(in_use)?;
     let screen = tmux.shows(&[live::DEGRADED, "2 of 3"])?;
-    assert!(row(&screen, "n15").contains(&"unknown"), "{screen}");
-    assert!(!screen.contains("via 10.0.34.15"), "{screen}");
+    assert!(row(&screen, &format!("n{in_use}")).contains(&"unknown"), "{screen}");
+    assert!(!screen.contains(&format!("via 10.0.34.{in_use}")), "{screen}");
     tmux.press("q")?;
     tmux.shows(&["exit=0"])?;
     tmux.await_restored()
@@ -112,6 +115,7 @@ fn soak_top_follows_a_partition_a_lost_quorum_and_the_recovery() -> Result<()> {
         ["n15", "n16", "n17"].into_iter().filter_map(rate).sum::<f64>() > 20.0
     })?;
     load.check()?;
+    tmux.shows(&[live::ALL_SAVED])?;
 
     // The agent in use is in the minority, so its view of the cluster is wrong.
     hosts.network.part(15, 16)?;

@@ -6,6 +6,7 @@ pub(crate) const UNKNOWN: &str = "UNKNOWN";
 pub(crate) const STALE: &str = "STALE";
 pub(crate) const PAUSED: &str = "PAUSED";
 pub(crate) const RECOVERING: &str = "RECOVERING";
+pub(crate) const ALL_AT_RISK: &str = "ALL DATA";
 pub(crate) const ALL_SAVED: &str = "0 REVISIONS";
 pub(crate) const NO_OPERATION: &str = "no operation is in progress";
 pub(crate) const TOO_SMALL: &str = "smaller than";
