@@ -21,6 +21,10 @@ use crate::{
 
 /// The timeout for the samples of another host.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// The timeout for a scrape. It is long, because the samples of an overloaded node matter most.
+const SCRAPE_MAX: Duration = Duration::from_secs(8);
+/// A commit index that is read later than this would make the other nodes seem to lag.
+const COMPARABLE_MAX: Duration = Duration::from_secs(1);
 
 /// One scrape of a node's metrics.
 struct Scrape {
@@ -39,7 +43,9 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         let at_ms = (cluster.now_ms() + INTERVAL_MS / 2) / INTERVAL_MS * INTERVAL_MS;
         let scrapes = cluster.host.nodes().into_iter().map(|(name, node)| async move {
             let run = node.state.borrow().phase.running().cloned()?;
-            let counters = host::read_counters(&run.launch).await?;
+            let start = Instant::now();
+            let mut counters = host::read_counters(&run.launch, SCRAPE_MAX).await?;
+            counters.committed.take_if(|_| start.elapsed() > COMPARABLE_MAX);
             Some((name, Scrape { run: run.run, at: Instant::now(), counters }))
         });
         let scrapes: BTreeMap<_, _> = join_all(scrapes).await.into_iter().flatten().collect();

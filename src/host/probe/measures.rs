@@ -85,9 +85,9 @@ impl Counters {
     }
 }
 
-/// Scrapes a node of this host once. `None` if it does not answer in time.
-pub async fn read_counters(launch: &Launch) -> Option<Counters> {
-    let page = tokio::time::timeout(ANSWER_MAX, page(launch)).await.ok()?.ok()?;
+/// Scrapes a node of this host once. `None` if it does not answer within `limit`.
+pub async fn read_counters(launch: &Launch, limit: Duration) -> Option<Counters> {
+    let page = tokio::time::timeout(limit, page(launch)).await.ok()?.ok()?;
     Some(Counters::parse(&page)).filter(|counters| *counters != Counters::default())
 }
 
