@@ -164,8 +164,7 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFa
         .await;
     // The names of v2 keys are not for read-only callers.
     let place_of = |name: &str| sources.place_of(name, spec).filter(|_| asks);
-    let disk = &host.settings.disk;
-    compatibility::add_v2_data(&host.v2_scans, disk, &mut facts.nodes, spec, place_of).await;
+    compatibility::add_v2_data(&host.v2_scans, &host.settings, &mut facts.nodes, spec, place_of).await;
     facts.reports = report::reports_of(&sources.nodes, &facts.nodes, sources.now);
     facts
 }
@@ -206,7 +205,7 @@ pub async fn observe_left_behind(
     note_versions(settings, &mut facts.nodes);
     let (scans, place_of) =
         (v2_data::V2Scans::for_one_observation(), |name: &str| sources.place_of(name, spec));
-    compatibility::add_v2_data(&scans, disk, &mut facts.nodes, spec, place_of).await;
+    compatibility::add_v2_data(&scans, settings, &mut facts.nodes, spec, place_of).await;
     probe::ask_for_auth(&mut facts.nodes).await;
     facts
 }

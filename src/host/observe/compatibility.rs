@@ -1,10 +1,7 @@
 //! Collects the facts that decide whether a node can change its binary: the format of its data,
 //! whether that can be converted, its storage version and its API v2 data.
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::path::{Path, PathBuf};
 
 use base::versions::{NodeVersion, Program};
 use disk::Disk;
@@ -80,7 +77,7 @@ pub(super) async fn add_conversions(
 /// Adds the API v2 data of each node whose next binary may be unable to keep it.
 pub(super) async fn add_v2_data(
     scans: &V2Scans,
-    disk: &Arc<dyn Disk>,
+    settings: &HostSettings,
     nodes: &mut [NodeObservation],
     spec: &ClusterSpec,
     place_of: impl Fn(&str) -> Option<DataPlace>,
@@ -96,7 +93,7 @@ pub(super) async fn add_v2_data(
         };
         let now = Moment { pid, applied: node.status.known().map(|status| status.applied) };
         if let (Some(place), Some(facts)) = (place_of(&node.name), &mut node.compatibility) {
-            reads.push(async move { facts.v2 = Some(scans.of(disk, place, now).await) });
+            reads.push(async move { facts.v2 = Some(scans.of(settings, place, now).await) });
         }
     }
     join_all(reads).await;

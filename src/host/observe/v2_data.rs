@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use plan::{Fact, V2Data};
 use prost::Message as _;
 use serde::{Deserialize, de::IgnoredAny};
-use spec::DataPlace;
+use spec::{Binary, DataPlace};
 use tokio::{sync::watch, time::Instant};
 use wal::{WalError, snap::SnapDir};
 use wire::{
@@ -22,6 +22,8 @@ use wire::{
     raftpb::{Entry, EntryType},
     v2pb, walpb,
 };
+
+use crate::{host::HostSettings, storage::v2_keys::v2_keys_in};
 
 /// How long an observation waits for a scan, which then continues in the background.
 const WAIT_MAX: Duration = Duration::from_millis(700);
@@ -81,11 +83,11 @@ impl V2Scans {
 
     pub(super) async fn of(
         &self,
-        disk: &Arc<dyn Disk>,
+        settings: &HostSettings,
         place: DataPlace,
         now: Moment,
     ) -> Fact<V2Data> {
-        let mut outcome = self.current(disk, place, now);
+        let mut outcome = self.current(settings, place, now);
         let limit = if self.is_single { SINGLE_WAIT_MAX } else { WAIT_MAX };
         let waited = tokio::time::timeout(limit, outcome.wait_for(Option::is_some)).await;
         let found = waited.ok().and_then(|ready| Some(ready.ok()?.as_ref()?.0.clone()));
@@ -95,7 +97,7 @@ impl V2Scans {
     /// Returns the latest scan, after starting a new one if that is outdated.
     fn current(
         &self,
-        disk: &Arc<dyn Disk>,
+        settings: &HostSettings,
         place: DataPlace,
         now: Moment,
     ) -> watch::Receiver<Option<(Fact<V2Data>, Instant)>> {
@@ -113,10 +115,10 @@ impl V2Scans {
         }
         let (publish, outcome) = watch::channel(None);
         scans.insert(place.data_dir.clone(), Scan { begun: now, outcome: outcome.clone() });
-        let disk = disk.clone();
+        let (disk, manager) = (settings.disk.clone(), settings.manager.clone());
         tokio::task::spawn_blocking(move || {
             let begun = Instant::now();
-            let found = scan(&disk, &place)
+            let found = scan(&disk, &manager, &place)
                 .map_or_else(|error| Fact::Unknown(ErrorChain(&error).to_string()), Fact::Known);
             publish.send_replace(Some((found, Instant::now() + begun.elapsed() * REUSE_FACTOR)));
         });
@@ -125,7 +127,7 @@ impl V2Scans {
 }
 
 /// A read that races with the member's writes may fail. The next observation repeats it.
-pub(crate) fn scan(disk: &Arc<dyn Disk>, place: &DataPlace) -> Result<V2Data, ScanError> {
+pub(crate) fn scan(disk: &Arc<dyn Disk>, manager: &Path, place: &DataPlace) -> Result<V2Data, ScanError> {
     let snapshots = SnapDir::new(disk.clone(), &place.data_dir.join("member/snap")).examine()?;
     let (mut mark, mut names) = (walpb::Snapshot::default(), Names::default());
     if let Some(newest) = snapshots.into_iter().rev().find_map(|file| file.content.ok()) {
@@ -133,7 +135,20 @@ pub(crate) fn scan(disk: &Arc<dyn Disk>, place: &DataPlace) -> Result<V2Data, Sc
         names = stored_names(&newest.data.unwrap_or_default())?;
     }
     let replay = wal::read_behind(&**disk, &place.log(), &mark)?;
-    Ok(summarize(names, &replay.entries))
+    let mut found = summarize(names, &replay.entries);
+    // Only a replay shows which writes failed and which keys have expired. Without `etcd-node`, the
+    // estimate stands.
+    let changes_keys = |it: v2pb::Request| it.method == "SYNC" || it.path.starts_with("/1/");
+    if replay.entries.iter().filter_map(v2_request).any(changes_keys)
+        && let Ok(exact) = v2_keys_in(&Binary::InTree.resolve(manager), place, None)
+    {
+        let top = exact.nodes.iter().filter_map(|node| node.key.split('/').nth(1));
+        let names = Names { keys: top.map(str::to_owned).collect(), ..Names::default() };
+        let replayed = replay.entries.partition_point(|entry| entry.index <= exact.raft_index);
+        let V2Data { keys, examples, .. } = summarize(names, &replay.entries[replayed..]);
+        (found.keys, found.examples) = (keys, examples);
+    }
+    Ok(found)
 }
 
 #[derive(Deserialize)]

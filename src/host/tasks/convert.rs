@@ -106,7 +106,8 @@ fn keep_record_for_stock(host: &Host, order: &ShimOrder) -> Result<(), TaskError
 /// The plan has checked the running member, but a client may have written a key since.
 async fn refuse_v2_keys(host: &Host, place: &DataPlace) -> Result<(), TaskError> {
     let (disk, place) = (host.settings.disk.clone(), place.clone());
-    let found = tokio::task::spawn_blocking(move || v2_data::scan(&disk, &place)).await?;
+    let manager = host.settings.manager.clone();
+    let found = tokio::task::spawn_blocking(move || v2_data::scan(&disk, &manager, &place)).await?;
     let found = found.map_err(|error| TaskError::V2Unknown(ErrorChain(&error).to_string()))?;
     if found.keys > 0 {
         return Err(TaskError::V2Keys { examples: found.examples });
