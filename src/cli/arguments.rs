@@ -83,6 +83,12 @@ pub(crate) enum Command {
     /// once you confirm that writers are stopped, and the source no longer changes. Run the same
     /// command to resume after an interruption. See docs/operations/migrate.md.
     Migrate(crate::migrate::Migrate),
+    /// Copy the API v2 keys into v3, and optionally delete them
+    ///
+    /// Includes hidden keys, and turns TTLs into leases. An existing v3 key that differs stops the
+    /// copy. The command can be repeated at any time. See docs/operations/migrate-v2.md.
+    #[command(name = "migrate-v2")]
+    MigrateV2(crate::migrate_v2::MigrateV2),
     /// Show the steps that `apply` would take, without changing anything
     Plan(Plan),
     /// Validate a spec file or an agent.toml

@@ -43,6 +43,7 @@ mod member;
 mod members;
 mod meter;
 mod migrate;
+mod migrate_v2;
 mod offline;
 mod old_agent;
 mod options;

@@ -96,6 +96,7 @@ async fn dispatch(
         }
         Command::Adopt(arguments) => adopt::adopt(&arguments, environment, screen).await,
         Command::Migrate(it) => Box::pin(crate::migrate::migrate(&it, environment, screen)).await,
+        Command::MigrateV2(it) => crate::migrate_v2::run(&it, environment, screen).await,
         Command::Plan(plan) => apply::plan(&plan, environment, screen).await,
         Command::Context(arguments) => context::command::run(&arguments, screen).await,
         Command::Check(check) if agent_check::is_agent_file(&check.spec.file()) => {

@@ -41,7 +41,7 @@ pub use discovery::{FoundMember, MemberListError, Neighbour, check_login, find_m
 pub use error::{BoxError, FailureKind, InvalidSpec, NotAllowed, PathError};
 pub use host::{Host, HostSettings, ImagePieces, OtherHosts, commit_events, is_renewed};
 pub use member_client::cluster::{client_of, member_clients};
-pub use member_client::{ConnectError, cluster_client, voter_launches};
+pub use member_client::{ConnectError, cluster_client, page_tls, voter_launches};
 pub use observe::divergence::{ExamineError, examine_store};
 pub use observe::history::{history, history_for};
 pub use observe::report::{

@@ -130,7 +130,7 @@ fn first_tls(launches: &[Launch]) -> Result<Option<ClientTls>, ConnectError> {
 }
 
 /// TLS settings for a node's HTTP/1.1 endpoints; `None` if the launch names no CA.
-pub(crate) fn page_tls(launch: &Launch) -> Result<Option<ClientTls>, ConnectError> {
+pub fn page_tls(launch: &Launch) -> Result<Option<ClientTls>, ConnectError> {
     let Some((trusted, identity)) = files_of(launch) else { return Ok(None) };
     let mut settings = ClientSettings::new(identity, Roots::File(trusted));
     settings.protocols = vec!["http/1.1".to_owned()];

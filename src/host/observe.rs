@@ -164,7 +164,8 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFa
         .await;
     // The names of v2 keys are not for read-only callers.
     let place_of = |name: &str| sources.place_of(name, spec).filter(|_| asks);
-    compatibility::add_v2_data(&host.v2_scans, &host.settings, &mut facts.nodes, spec, place_of).await;
+    compatibility::add_v2_data(&host.v2_scans, &host.settings, &mut facts.nodes, spec, place_of)
+        .await;
     facts.reports = report::reports_of(&sources.nodes, &facts.nodes, sources.now);
     facts
 }

@@ -127,7 +127,11 @@ impl V2Scans {
 }
 
 /// A read that races with the member's writes may fail. The next observation repeats it.
-pub(crate) fn scan(disk: &Arc<dyn Disk>, manager: &Path, place: &DataPlace) -> Result<V2Data, ScanError> {
+pub(crate) fn scan(
+    disk: &Arc<dyn Disk>,
+    manager: &Path,
+    place: &DataPlace,
+) -> Result<V2Data, ScanError> {
     let snapshots = SnapDir::new(disk.clone(), &place.data_dir.join("member/snap")).examine()?;
     let (mut mark, mut names) = (walpb::Snapshot::default(), Names::default());
     if let Some(newest) = snapshots.into_iter().rev().find_map(|file| file.content.ok()) {

@@ -1,5 +1,7 @@
-//! Changes of `binary` with real programs: upgrades and downgrades. `switch` covers `etcd-node`.
+//! Changes of `binary` with real programs: upgrades and downgrades. `switch` covers `etcd-node`,
+//! and `leave_v2` covers `migrate-v2`.
 
+mod leave_v2;
 mod switch;
 
 use std::{fs, path::Path, time::Duration};

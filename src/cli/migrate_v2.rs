@@ -1,0 +1,295 @@
+//! `migrate-v2`: copies the cluster's API v2 keys into v3, verifies the copies, and optionally deletes the
+//! v2 data after a backup.
+//!
+//! The command keeps no state. Each run reads the v2 keys (`source`), compares them with v3 (`copy`) and
+//! does what is left (`plan`), so it can be interrupted and repeated at any point.
+
+mod copy;
+mod delete;
+mod plan;
+mod source;
+
+use std::time::Duration;
+
+use base::v2::V2Keys;
+use clap::Args;
+use serde::Serialize;
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::{
+    delete::Deleter,
+    plan::{Action, Pair, Policy, Summary, listed},
+    source::Source,
+};
+use crate::{
+    key_text::{Prefix, escape},
+    meter::Meter,
+    options::{AgentOption, Environment, Output, SpecOption},
+    outcome::{Failure, HELD, Outcome, REFUSED},
+    restore::prefix::{cluster::Cluster, plan::Tally},
+    screen::Screen,
+};
+
+const INTERRUPTED: &str = "interrupted. Run the same command to resume";
+const HAS_USERS: &str = "warning: the cluster has v2 users or roles. They are neither copied nor deleted, and they stop an upgrade to 3.6. See \"API v2 data\" in docs/operations/upgrades.md";
+const NEXT_STEPS: &str = "To upgrade to 3.6, first remove `enable-v2` from the spec and apply it";
+
+#[derive(Debug, Args)]
+pub(crate) struct MigrateV2 {
+    /// Put this before each v2 path to form its v3 key. / keeps the names
+    #[arg(long, value_name = "PREFIX", value_parser = Prefix::parse)]
+    prefix: Prefix,
+    /// Replace v3 keys that differ from their v2 keys, instead of refusing to copy
+    #[arg(long)]
+    overwrite: bool,
+    /// Verify the copies, take a backup, and then delete the v2 keys and directories
+    #[arg(long)]
+    delete: bool,
+    /// The v2 index that an earlier run printed. Keys that are unchanged since then are not copied
+    /// again, whatever v3 clients have done with their copies
+    #[arg(long, value_name = "INDEX")]
+    copied_at: Option<u64>,
+    /// Show what would be copied and deleted, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// The cluster's name, to confirm --delete or --overwrite without a prompt
+    #[arg(long, value_name = "NAME")]
+    confirm: Option<String>,
+    /// Time limit, from the first write
+    #[arg(long, value_name = "TIME", default_value = "30m", value_parser = humantime::parse_duration)]
+    timeout: Duration,
+    /// Output format
+    #[arg(long, value_enum, default_value_t)]
+    output: Output,
+    #[command(flatten)]
+    reach: AgentOption,
+    #[command(flatten)]
+    spec: SpecOption,
+}
+
+/// The `plan` line of `--output json`.
+#[derive(Serialize)]
+struct PlanLine<'a> {
+    cluster: &'a str,
+    prefix: String,
+    keys: usize,
+    directories: usize,
+    #[serde(flatten)]
+    summary: &'a Summary,
+}
+
+/// The last line of `--output json`.
+#[derive(Debug, Default, Serialize)]
+struct Report {
+    exit_status: u8,
+    text: String,
+    /// The value for `--copied-at`. Set once all copies are verified.
+    copied_at: Option<u64>,
+    /// The backup that holds the deleted keys.
+    backup: Option<String>,
+    /// The v2 keys and directories that remain after `--delete`.
+    remaining: Option<Tally>,
+}
+
+pub(crate) async fn run(
+    arguments: &MigrateV2,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    let mut meter = Meter::new(arguments.output, environment.clock.clone());
+    let mut report = Report::default();
+    let result = Box::pin(async {
+        let (file, reach) = (&arguments.spec.file, &arguments.reach);
+        let cluster = Cluster::connect(file, reach, environment).await?;
+        let source = Source::connect(file, reach).await?;
+        let (meter, report) = (&mut meter, &mut report);
+        Box::pin(Job { arguments, environment, cluster, source, meter, report }.run(screen)).await
+    });
+    let result = result.await;
+    if meter.is_json() {
+        (report.exit_status, report.text) = match &result {
+            Ok(text) => (0, text.clone()),
+            Err(failure) => (failure.code, failure.text.clone()),
+        };
+        meter.json("result", report);
+    } else if let Ok(text) = &result {
+        meter.line(text);
+    }
+    result.map(|_| Outcome::Done)
+}
+
+struct Job<'a> {
+    arguments: &'a MigrateV2,
+    environment: &'a Environment,
+    cluster: Cluster,
+    source: Source,
+    meter: &'a mut Meter,
+    report: &'a mut Report,
+}
+
+impl Job<'_> {
+    /// Returns the final message.
+    async fn run(&mut self, screen: &mut Screen) -> Result<String, Failure> {
+        let arguments = self.arguments;
+        self.meter.step("Reading the v2 keys".to_owned());
+        let keys = self.source.current().await?;
+        if !keys.auth.is_empty() {
+            self.meter.note(HAS_USERS);
+        }
+        let pairs = plan::pairs(&keys.nodes, &arguments.prefix.0);
+        let actions = self.compare("Comparing with v3", &pairs, arguments.overwrite).await?;
+        let summary = Summary::of(&pairs, &actions);
+        self.print_plan(pairs.len(), keys.nodes.len() - pairs.len(), &summary);
+        if keys.nodes.is_empty() {
+            return Ok("The cluster has no v2 keys.".to_owned());
+        }
+        self.check(&summary, keys.index)?;
+        let deleter = if arguments.delete { Some(self.deleter().await?) } else { None };
+        if arguments.dry_run {
+            return Ok("Dry run: nothing was changed.".to_owned());
+        }
+        if arguments.delete || summary.overwrite.count > 0 {
+            let action = if arguments.delete { "delete the v2 keys" } else { "overwrite v3 keys" };
+            screen.confirm_name(&self.cluster.spec.name, arguments.confirm.as_ref(), action)?;
+        }
+        let mut interrupts = signal(SignalKind::interrupt())?;
+        tokio::select! {
+            _ = interrupts.recv() => Err(Failure::new(HELD, INTERRUPTED)),
+            () = tokio::time::sleep(arguments.timeout) => {
+                Err(Failure::failed("reached --timeout. Run the same command to resume"))
+            }
+            result = Box::pin(self.execute(&keys, &pairs, &actions, deleter)) => result,
+        }
+    }
+
+    async fn compare(
+        &mut self,
+        step: &str,
+        pairs: &[Pair],
+        overwrite: bool,
+    ) -> Result<Vec<Action>, Failure> {
+        self.meter.step(step.to_owned());
+        let policy = Policy { overwrite, copied_at: self.arguments.copied_at };
+        copy::compare(&mut self.cluster, pairs, policy, self.environment, self.meter).await
+    }
+
+    fn print_plan(&mut self, keys: usize, directories: usize, summary: &Summary) {
+        let (cluster, prefix) = (&self.cluster.spec.name, &self.arguments.prefix);
+        if self.meter.is_json() {
+            let prefix = escape(&prefix.0);
+            self.meter.json("plan", PlanLine { cluster, prefix, keys, directories, summary });
+            return;
+        }
+        self.meter.line(&format!(
+            "Cluster {cluster}, prefix {prefix}. v2 keys: {keys}, v2 directories: {directories}"
+        ));
+        for (label, tally) in [
+            ("create", &summary.create),
+            ("overwrite", &summary.overwrite),
+            ("already copied", &summary.unchanged),
+            ("changed in v3", &summary.changed_in_v3),
+            ("deleted in v3", &summary.deleted_in_v3),
+            ("expired", &summary.expired),
+            ("conflict", &summary.conflicts),
+        ] {
+            if tally.count > 0 {
+                self.meter.line(&format!("  {label:<15} {}", listed(tally)));
+            }
+        }
+    }
+
+    fn check(&self, summary: &Summary, index: u64) -> Result<(), Failure> {
+        if let Some(given) = self.arguments.copied_at.filter(|given| *given > index) {
+            return Err(Failure::new(
+                REFUSED,
+                format!(
+                    "--copied-at {given} is beyond the cluster's v2 index {index}; nothing was changed. Pass the index that an earlier run printed for this cluster"
+                ),
+            ));
+        }
+        if summary.conflicts.count > 0 {
+            return Err(Failure::new(
+                REFUSED,
+                format!(
+                    "v3 has a different value or lease for {}; nothing was changed. Choose another --prefix, or pass --overwrite to replace them. If v3 clients have changed the copies of an earlier run, pass the --copied-at that it printed",
+                    listed(&summary.conflicts)
+                ),
+            ));
+        }
+        // Without this check, a mistyped prefix would let --delete remove keys that have no copy.
+        let has_copies = summary.unchanged.count + summary.changed_in_v3.count > 0;
+        if summary.deleted_in_v3.count > 0 && !has_copies {
+            return Err(Failure::new(
+                REFUSED,
+                format!(
+                    "no copy from an earlier run exists under the prefix {}; nothing was changed. Pass the --prefix of that run, or leave out --copied-at to copy the keys again",
+                    self.arguments.prefix
+                ),
+            ));
+        }
+        Ok(())
+    }
+
+    async fn deleter(&self) -> Result<Deleter, Failure> {
+        if self.cluster.spec.backup.is_none() {
+            let text = "--delete takes a backup first, but the spec has no `[backup]` section; nothing was changed. Add one and apply it (docs/operations/backup.md)";
+            return Err(Failure::new(REFUSED, text));
+        }
+        Deleter::connect(self.cluster.clone(), self.environment).await
+    }
+
+    async fn execute(
+        &mut self,
+        keys: &V2Keys,
+        pairs: &[Pair],
+        actions: &[Action],
+        deleter: Option<Deleter>,
+    ) -> Result<String, Failure> {
+        copy::write(&mut self.cluster, pairs, actions, self.environment, self.meter).await?;
+        let verified = self.compare("Verifying the copies", pairs, false).await?;
+        let Summary { create, conflicts, .. } = Summary::of(pairs, &verified);
+        if let Some(tally) = [conflicts, create].iter().find(|tally| tally.count > 0) {
+            return Err(Failure::failed(format!(
+                "a v3 client has changed or deleted {} during the copy. No v2 key was deleted. Stop that client, then run the same command",
+                listed(tally)
+            )));
+        }
+        let copied_at = keys.index;
+        self.report.copied_at = Some(copied_at);
+        match deleter {
+            Some(deleter) => Box::pin(self.delete(keys, pairs, &verified, deleter)).await,
+            None => Ok(format!(
+                "The copy is complete and verified up to v2 index {copied_at}. To delete the v2 keys, run the command with `--delete --copied-at {copied_at}`."
+            )),
+        }
+    }
+
+    async fn delete(
+        &mut self,
+        keys: &V2Keys,
+        pairs: &[Pair],
+        verified: &[Action],
+        mut deleter: Deleter,
+    ) -> Result<String, Failure> {
+        self.meter.step("Taking a backup".to_owned());
+        let backup = Box::pin(self.source.back_up(keys, &self.cluster.lineage, self.meter)).await?;
+        self.report.backup = Some(backup.to_string());
+        // A deletion's condition covers the key, but not the TTLs of its directories.
+        let saved = plan::pairs(&self.source.current().await?.nodes, &self.arguments.prefix.0);
+        self.meter.step("Deleting the v2 keys".to_owned());
+        deleter.keys(&plan::deletable(pairs, verified, &saved), self.meter).await?;
+        deleter.directories(&self.source.current().await?.nodes, &keys.nodes).await?;
+        let mut left = self.source.current().await?.nodes;
+        // Keys come first, because they are the reason why their directories remain.
+        left.sort_by_key(|node| node.value.is_none());
+        let remaining = self.report.remaining.insert(Tally::default());
+        left.iter().for_each(|node| remaining.add(node.key.as_bytes()));
+        if !left.is_empty() {
+            return Err(Failure::failed(format!(
+                "kept {} in v2 that changed after the copy or have yet to expire. All others are deleted, and are in backup {backup}. Stop the v2 clients, then run the same command",
+                listed(remaining)
+            )));
+        }
+        Ok(format!("The v2 keys are copied and deleted. Backup {backup} holds them. {NEXT_STEPS}."))
+    }
+}
