@@ -106,8 +106,7 @@ pub(crate) async fn evidence(
     if refused.is_empty() && (request.has_v2_keys || v2_keys::are_in(cluster, &view, file).await) {
         refused = v2_keys::refusal(cluster, &spec, &observation).await.unwrap_or_default();
     }
-    let leadership = cluster.control.leadership();
-    let has_majority = matches!(leadership, Leadership::Own(_) | Leadership::Other(_));
+    let has_majority = has_majority(cluster);
     let is_wanted = view.verdict != Conclusion::Serves && under_way == 0;
     let old_agents = stock::old_agents(&cluster.control.state().group, &spec, &preview);
     // Without a quorum of agents the client has its own message and exit status.
@@ -116,7 +115,6 @@ pub(crate) async fn evidence(
         refused = reason;
     }
     let json = serde_json::to_string(&view).map_err(|error| Status::internal(error.to_string()))?;
-    let verdict = view.verdict.as_str().to_owned();
     let auth = match request.restores {
         true => backups::auth_state(cluster, &observation).await,
         false => None,
@@ -126,7 +124,7 @@ pub(crate) async fn evidence(
         auth_revision: auth.and_then(|auth| auth.revision),
         text: view.text(),
         json,
-        verdict,
+        verdict: view.verdict.as_str().to_owned(),
         refused,
         under_way,
         has_majority,
@@ -135,6 +133,10 @@ pub(crate) async fn evidence(
         has_v2_keys: request.has_v2_keys,
         serves: observation.members.known().is_some(),
     })
+}
+
+fn has_majority(cluster: &Cluster) -> bool {
+    matches!(cluster.control.leadership(), Leadership::Own(_) | Leadership::Other(_))
 }
 
 async fn restore_refusal(cluster: &Cluster, view: &View) -> Option<String> {

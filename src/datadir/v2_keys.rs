@@ -59,7 +59,7 @@ pub fn read(
 pub(crate) fn replay(log: &StoppedLog, until: u64) -> Result<V2Keys, StateError> {
     let none = V2Keys { raft_index: until, ..V2Keys::default() };
     let snapshot = log.snapshot.as_ref().and_then(|snapshot| snapshot.data.as_deref());
-    let snapshot = snapshot.filter(|data| !data.is_empty());
+    let snapshot = snapshot.filter(|store| !store.is_empty());
     if snapshot.is_none() && log.begins() > 0 {
         return Ok(none);
     }

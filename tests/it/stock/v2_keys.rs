@@ -157,7 +157,8 @@ fn a_released_build_reads_backups_without_v2_keys_and_refuses_the_others() -> Re
         let export = ["backup", "export", "--from", "backups", "--id", &id, file];
         let printed = managed.run_program(&released, &export, &[])?;
         assert_eq!(managed.root().join(file).exists(), !has_keys, "{printed:?}");
-        assert_eq!(printed.err.contains("API v2 keys"), has_keys, "{printed:?}");
+        let list = managed.run_program(&released, &["backup", "list", "--from", "backups"], &[])?;
+        assert_eq!(list.out.contains("API v2 keys"), has_keys, "{list:?}");
     }
     Ok(())
 }
