@@ -119,11 +119,7 @@ async fn restore_cluster(
     let is_new = form::is_new_and_formable(&loaded, reach, arguments, environment).await?;
     let known = backups(arguments, is_new, environment, screen).await?;
     let job = Job { arguments, spec: &spec, known: &known, is_new, environment };
-    let source = match &arguments.from_snapshot {
-        Some(file) => Source::saved(file, arguments.skip_hash_check, &spec, environment)?,
-        None => Source::Backup(choose(&known, job.request())?),
-    };
-    v2_keys::check_version(job.v2(&source), &spec)?;
+    let source = job.select()?;
     let Some(mut agent) = form::find_agent(&spec, reach, arguments.dry_run, environment).await?
     else {
         let (source, _) = job.read(source, screen)?;
@@ -209,6 +205,17 @@ impl<'a> Job<'a> {
         let is_own = !self.is_new && self.arguments.place.from.is_none();
         let time = if is_own { TimeRule::LastOfAnyEpoch } else { TimeRule::LastKnown };
         Request { which, needs_verified: true, time, now }
+    }
+
+    /// Selects the state to restore, without reading any backup.
+    fn select(&self) -> Result<Source<'a>, Failure> {
+        let Self { arguments, spec, known, environment, .. } = *self;
+        let source = match &arguments.from_snapshot {
+            Some(file) => Source::saved(file, arguments.skip_hash_check, spec, environment)?,
+            None => Source::Backup(choose(known, self.request())?),
+        };
+        v2_keys::check_version(self.v2(&source), spec)?;
+        Ok(source)
     }
 
     /// The content of API v2 that is to be restored.
