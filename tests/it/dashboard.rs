@@ -27,7 +27,7 @@ use crate::harness::{
 const BACKUP: &str = "[backup]\nto = \"backups\"\ndelta-every = \"1s\"\n";
 const SOON: Duration = Duration::from_secs(60);
 /// A value above a chart. Unknown values are dashes.
-const NUMBER: &str = r#".values > span:text-matches("[0-9]")"#;
+const NUMBER: &str = ".values > span:not(:has-text('–'))";
 
 fn put(managed: &Managed, value: &str) -> Result<()> {
     ctl::ok(Version::V35, &managed.endpoints(), &["put", "key", value]).map(drop)
