@@ -90,7 +90,13 @@ impl Run {
 
     /// Reports random refusals, and runs failovers much faster than the network.
     fn suspect(&mut self, id: u64) {
-        if self.random.random_bool(0.3) {
+        if let Some(leader) = self.cluster.leader().filter(|_| self.random.random_bool(0.02)) {
+            // The leader keeps running, and returns when the links are restored.
+            self.cluster.isolate(leader);
+            for follower in self.cluster.ids().into_iter().filter(|id| *id != leader) {
+                self.cluster.input(follower, Input::Refusing(leader, true));
+            }
+        } else if self.random.random_bool(0.3) {
             let other = self.any_member();
             let is_refusing = self.cluster.leader() == Some(other);
             self.cluster.input(id, Input::Refusing(other, is_refusing));
@@ -283,7 +289,8 @@ fn false_reports_of_a_dead_leader_keep_rafts_safety_properties() {
         answered += reads;
         committed += entries;
     }
-    assert!(committed > 0 && answered > 0 && replaced > 0, "the runs did something");
+    let counts = [committed > 0, answered > 0, replaced > 0];
+    assert_eq!(counts, [true; 3], "entries were committed, reads answered and leaders replaced");
 }
 
 #[test]
