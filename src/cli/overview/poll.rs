@@ -30,12 +30,12 @@ const ANSWER_MAX: Duration = Duration::from_secs(8);
 /// The number of events kept, as in the agents.
 const EVENTS_MAX: usize = 500;
 
-/// The least time between two status calls, however many events arrive.
-const STATUS_GAP: Duration = Duration::from_secs(1);
+/// Events shorten the pause between status calls at most by this factor.
+const STATUS_SPEEDUP_MAX: u32 = 3;
 const STATUS_PAUSE_MIN: Duration = Duration::from_secs(2);
 const STATUS_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// The pause after a status call, as a multiple of its duration. This keeps the calls below 2% of a
-/// core even if they list a day of deltas.
+/// The pause after a status call, as a multiple of its duration. The aim is less than 2% of a
+/// core.
 const STATUS_PAUSE_FACTOR: u32 = 75;
 /// The number of calls whose shortest duration estimates the cost of a status.
 const STATUS_CALLS_KEPT: usize = 5;
@@ -135,8 +135,9 @@ impl Poller {
     ) -> Result<Infallible, Failure> {
         let (mut pause, mut durations) = (STATUS_PAUSE_MIN, VecDeque::new());
         loop {
-            sleep(STATUS_GAP).await;
-            timeout(pause - STATUS_GAP, has_news.notified()).await.unwrap_or_default();
+            let gap = pause / STATUS_SPEEDUP_MAX;
+            sleep(gap).await;
+            timeout(pause - gap, has_news.notified()).await.unwrap_or_default();
             let asked = Moment::now(&*self.clock);
             self.collected.send_modify(|collected| {
                 if let Some(last) = &mut collected.status {

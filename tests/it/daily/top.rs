@@ -137,14 +137,18 @@ fn soak_top_follows_a_partition_a_lost_quorum_and_the_recovery() -> Result<()> {
     tmux.shows_that("the log", |it| it.contains(live::HEALTHY) && has_log_lines(it))?;
     tmux.press("l")?;
 
-    hosts.power_off(16)?;
-    hosts.power_off(17)?;
+    for host in [16, 17] {
+        hosts.network.cut(host)?;
+        hosts.power_off(host)?;
+    }
     tmux.shows(&[NO_QUORUM, "via 10.0.34.15"])?;
-    let recover =
-        hosts.run_beside(&["recover", "--lost", "n16,n17", "--yes", "--accept-loss", "any"]);
-    tmux.shows(&[live::RECOVERING])?;
+    let recover = "recover --lost n16,n17 --yes --accept-loss any --agent 10.0.34.15";
+    let recover = hosts.run_beside(&recover.split(' ').collect::<Vec<_>>());
+    // The control group is recovered first, which can take most of one wait.
+    let shown = tmux.shows(&[live::RECOVERING]).or_else(|_| tmux.shows(&[live::RECOVERING]));
     let output = joined(recover)?;
     ensure!(output.code == 0, "{output:?}");
+    shown?;
     tmux.shows(&["1 of 1"]).map(drop)
 }
 
