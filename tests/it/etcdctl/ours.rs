@@ -205,5 +205,9 @@ async fn v2_commands_match_upstream_3_3() -> Result<()> {
 
 #[tokio::test]
 async fn v2_commands_match_upstream_against_etcd_node() -> Result<()> {
-    compare(Kind::Ours, Version::V33, include_str!("ours/v2.txt")).await
+    // Unlike 3.3, etcd 3.5 answers an update of a directory with an error, and so does etcd-node.
+    let update = "etcdctl -o extended updatedir";
+    let table =
+        include_str!("ours/v2.txt").replace(&format!("0~ {update}"), &format!("4 {update}"));
+    compare(Kind::Ours, Version::V33, &table).await
 }
