@@ -34,6 +34,8 @@ const EVENTS_MAX: usize = 500;
 const STATUS_SPEEDUP_MAX: u32 = 3;
 const STATUS_PAUSE_MIN: Duration = Duration::from_secs(2);
 const STATUS_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The pause until the cost is known, if the cluster has been degraded from the start.
+const STATUS_PAUSE_UNMEASURED: Duration = Duration::from_secs(6);
 /// The pause after a status call, as a multiple of its duration. The aim is less than 2% of a
 /// core.
 const STATUS_PAUSE_FACTOR: u32 = 75;
@@ -152,6 +154,8 @@ impl Poller {
                 durations.push_front(Moment::now(&*self.clock).since(asked));
                 let cost = durations.iter().min().copied().unwrap_or_default();
                 pause = (cost * STATUS_PAUSE_FACTOR).clamp(STATUS_PAUSE_MIN, STATUS_PAUSE_MAX);
+            } else if durations.is_empty() {
+                pause = STATUS_PAUSE_UNMEASURED;
             }
             self.publish(source, pause);
         }
