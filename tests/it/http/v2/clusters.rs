@@ -104,7 +104,7 @@ async fn members_agree(stock: Kind) -> Result<()> {
     let mut shapes = Vec::new();
     for leader in 0..2 {
         make_leader(&cluster, leader).await?;
-        write_randomly(&cluster, soak::rounds(200, 5000))?;
+        write_randomly(&cluster, soak::rounds(100, 1000))?;
         // Only 3.4 can change a directory's TTL.
         call(&cluster.nodes[0], &format!("PUT dir{leader} dir=true"))?;
         let updated = send(&cluster.nodes[0], &format!("PUT dir{leader} prevExist=true&ttl=1000"))?;

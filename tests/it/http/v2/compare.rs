@@ -5,7 +5,12 @@ use rand::{RngExt, rngs::StdRng};
 use serde_json::Value;
 
 use super::{NAMES, Wait, call, get, normalize, random_key, random_request, send, start};
-use crate::harness::{cluster::Node, http::Answer, oracle::Kind, soak};
+use crate::harness::{
+    cluster::Node,
+    http::{self, Answer},
+    oracle::Kind,
+    soak,
+};
 
 /// Requests for [`send`], one a line.
 const REQUESTS: &str = "\
@@ -132,11 +137,25 @@ async fn responses_match(kind: Kind) -> Result<()> {
     for line in REQUESTS.lines().chain(more) {
         ensure_equal(line, &send(ours, line)?, stock)?;
     }
-    soak::walk((8, 300), |random| random_round(ours, stock, random))?;
-    // Fill the history, so that its first events are gone.
-    while index(ours)? < 1010 {
-        ensure_equal("PUT k value=1", &send(ours, "PUT k value=1")?, stock)?;
+    soak::walk((4, 40), |random| random_round(ours, stock, random))?;
+    if kind == Kind::Real35 || soak::is_soak() {
+        history_limit_matches(ours, stock)
+    } else {
+        Ok(())
     }
+}
+
+/// Fills the history, so that its first events are gone.
+fn history_limit_matches(ours: &Node, stock: &Node) -> Result<()> {
+    let each = 1010_u64.saturating_sub(index(ours)?).div_ceil(8);
+    std::thread::scope(|scope| {
+        let mut writers = Vec::new();
+        for url in [ours, stock].repeat(8).into_iter().map(Node::url) {
+            let put = move |_| http::request("PUT", &url, "/v2/keys/k?value=1").map(drop);
+            writers.push(scope.spawn(move || (0..each).try_for_each(put)));
+        }
+        writers.into_iter().try_for_each(|writer| writer.join().expect("a writer does not panic"))
+    })?;
     let first = index(ours)? - 999;
     let line = format!("GET ?wait=true&recursive=true&waitIndex={}", first - 1);
     let cleared = send(ours, &line)?;

@@ -109,7 +109,8 @@ async fn requests_that_could_harm_the_cluster_are_refused() -> Result<()> {
     assert_eq!(refusal(node, &put(1, 160_000))?.0, 300);
     assert_eq!(refusal(node, &put(1, 450_000))?.0, 210);
     let stored = (1..12).take_while(|key| call(node, &put(*key, 100_000)).is_ok()).count();
-    ensure!((5..10).contains(&stored), "{stored} values fit");
+    // The paths of the deep key's directories take about 590,000 bytes.
+    assert_eq!(stored, 4);
     let (code, cause) = refusal(node, &put(20, 100_000))?;
     ensure!(code == 300 && cause.contains("1000000 bytes"), "{cause}");
     call(node, &put(1, 100_000))?;
@@ -138,13 +139,21 @@ async fn waits_end_with_the_client_the_memory_limit_and_the_member() -> Result<(
     drop(waits);
     await_watchers(node, |count| count == 0)?;
 
-    // This client reads nothing, so its events accumulate until it is evicted.
-    let _stalled = Wait::open(node, "k", "stream=true")?;
+    // These clients read nothing, so their events accumulate until some are evicted.
     let mut idle = Wait::open(node, "other", "")?;
-    let line = format!("PUT k?noValueOnSuccess=true value={}", "v".repeat(500_000));
-    for _ in 0..60 {
-        call(node, &line)?;
-    }
+    let stalled: Result<Vec<Wait>> =
+        (0..200).map(|_| Wait::open(node, "k", "stream=true")).collect();
+    let stalled = stalled?;
+    await_watchers(node, |count| count == 201)?;
+    let line = format!("PUT k?noValueOnSuccess=true value={}", "v".repeat(300_000));
+    wait::until_blocking(READY, "a client is evicted", || {
+        // The writer may be evicted too.
+        drop(send(node, &line));
+        let stats = get(node, "/v2/stats/store")?;
+        ensure!(stats["watchers"].as_u64().is_some_and(|count| count < 201), "{stats}");
+        Ok(())
+    })?;
+    drop(stalled);
     await_watchers(node, |count| count == 1)?;
     cluster.nodes[0].stop()?;
     assert_eq!(idle.event()?, None);
