@@ -35,6 +35,7 @@ const HAS_USERS: &str = "warning: the cluster has v2 users or roles. They are ne
 const NEXT_STEPS: &str = "To upgrade to 3.6, first remove `enable-v2` from the spec and apply it";
 
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "switches of the command line")]
 pub(crate) struct MigrateV2 {
     /// Put this before each v2 path to form its v3 key. / keeps the names
     #[arg(long, value_name = "PREFIX", value_parser = Prefix::parse)]

@@ -28,15 +28,14 @@ impl Source {
 
     /// All v2 keys, including hidden ones and every write that was acknowledged before the call.
     pub(super) async fn current(&mut self) -> Result<V2Keys, Failure> {
-        agent::read_v2_keys(&mut self.0).await.map_err(|status| match status.code() {
-            Code::Unimplemented => Failure::new(
-                REFUSED,
-                "the agent is too old to read v2 keys. Upgrade etcd-manager on its host first",
-            ),
-            _ => {
-                let Failure { code, text } = status.into();
-                Failure::new(code, format!("cannot read the v2 keys: {text}"))
+        agent::read_v2_keys(&mut self.0).await.map_err(|status| {
+            if status.code() == Code::Unimplemented {
+                let text =
+                    "the agent is too old to read v2 keys. Upgrade etcd-manager on its host first";
+                return Failure::new(REFUSED, text);
             }
+            let Failure { code, text } = status.into();
+            Failure::new(code, format!("cannot read the v2 keys: {text}"))
         })
     }
 

@@ -6,15 +6,15 @@ use std::path::{Path, PathBuf};
 use base::versions::{NodeVersion, Program};
 use disk::Disk;
 use futures::future::join_all;
-use plan::{Compatibility, DataDir, Fact, NodeObservation, Process};
+use plan::{Compatibility, DataDir, Fact, NodeObservation, Process, V2Data};
 use spec::{Binary, ClusterSpec, DataPlace};
 use supervise::{NodeDir, Record};
 
 use crate::{
     host::HostSettings,
-    observe::v2_data::{Moment, V2Scans},
+    observe::v2_data::{self, Moment, ScanError, V2Scans},
     probe::{Probe, programs::Programs},
-    storage::data_dir,
+    storage::{data_dir, v2_keys::v2_keys_in},
 };
 
 /// The facts that need no more than a probe result and two file lookups.
@@ -93,8 +93,20 @@ pub(super) async fn add_v2_data(
         };
         let now = Moment { pid, applied: node.status.known().map(|status| status.applied) };
         if let (Some(place), Some(facts)) = (place_of(&node.name), &mut node.compatibility) {
-            reads.push(async move { facts.v2 = Some(scans.of(settings, place, now).await) });
+            reads.push(async move {
+                let read = v2_scan(settings, place.clone());
+                facts.v2 = Some(scans.of(&place.data_dir, read, now).await);
+            });
         }
     }
     join_all(reads).await;
+}
+
+/// Returns a blocking function that reads a member's API v2 data.
+pub(crate) fn v2_scan(
+    settings: &HostSettings,
+    place: DataPlace,
+) -> impl FnOnce() -> Result<V2Data, ScanError> + Send + use<> {
+    let (disk, program) = (settings.disk.clone(), Binary::InTree.resolve(&settings.manager));
+    move || v2_data::scan(&disk, &place, || v2_keys_in(&program, &place, None).ok())
 }

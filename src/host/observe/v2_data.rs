@@ -8,13 +8,13 @@ use std::{
     time::Duration,
 };
 
-use base::{ErrorChain, Index};
+use base::{ErrorChain, Index, v2::V2Keys};
 use disk::Disk;
 use parking_lot::Mutex;
 use plan::{Fact, V2Data};
 use prost::Message as _;
 use serde::{Deserialize, de::IgnoredAny};
-use spec::{Binary, DataPlace};
+use spec::DataPlace;
 use tokio::{sync::watch, time::Instant};
 use wal::{WalError, snap::SnapDir};
 use wire::{
@@ -22,8 +22,6 @@ use wire::{
     raftpb::{Entry, EntryType},
     v2pb, walpb,
 };
-
-use crate::{host::HostSettings, storage::v2_keys::v2_keys_in};
 
 /// How long an observation waits for a scan, which then continues in the background.
 const WAIT_MAX: Duration = Duration::from_millis(700);
@@ -83,11 +81,11 @@ impl V2Scans {
 
     pub(super) async fn of(
         &self,
-        settings: &HostSettings,
-        place: DataPlace,
+        data_dir: &Path,
+        read: impl FnOnce() -> Result<V2Data, ScanError> + Send + 'static,
         now: Moment,
     ) -> Fact<V2Data> {
-        let mut outcome = self.current(settings, place, now);
+        let mut outcome = self.current(data_dir, read, now);
         let limit = if self.is_single { SINGLE_WAIT_MAX } else { WAIT_MAX };
         let waited = tokio::time::timeout(limit, outcome.wait_for(Option::is_some)).await;
         let found = waited.ok().and_then(|ready| Some(ready.ok()?.as_ref()?.0.clone()));
@@ -97,8 +95,8 @@ impl V2Scans {
     /// Returns the latest scan, after starting a new one if that is outdated.
     fn current(
         &self,
-        settings: &HostSettings,
-        place: DataPlace,
+        data_dir: &Path,
+        read: impl FnOnce() -> Result<V2Data, ScanError> + Send + 'static,
         now: Moment,
     ) -> watch::Receiver<Option<(Fact<V2Data>, Instant)>> {
         let mut scans = self.latest.lock();
@@ -110,15 +108,14 @@ impl V2Scans {
                 Instant::now() < *until || is_idle && found.known().is_some_and(V2Data::is_empty)
             }
         };
-        if let Some(scan) = scans.get(&place.data_dir).filter(is_current) {
+        if let Some(scan) = scans.get(data_dir).filter(is_current) {
             return scan.outcome.clone();
         }
         let (publish, outcome) = watch::channel(None);
-        scans.insert(place.data_dir.clone(), Scan { begun: now, outcome: outcome.clone() });
-        let (disk, manager) = (settings.disk.clone(), settings.manager.clone());
+        scans.insert(data_dir.to_owned(), Scan { begun: now, outcome: outcome.clone() });
         tokio::task::spawn_blocking(move || {
             let begun = Instant::now();
-            let found = scan(&disk, &manager, &place)
+            let found = read()
                 .map_or_else(|error| Fact::Unknown(ErrorChain(&error).to_string()), Fact::Known);
             publish.send_replace(Some((found, Instant::now() + begun.elapsed() * REUSE_FACTOR)));
         });
@@ -129,8 +126,8 @@ impl V2Scans {
 /// A read that races with the member's writes may fail. The next observation repeats it.
 pub(crate) fn scan(
     disk: &Arc<dyn Disk>,
-    manager: &Path,
     place: &DataPlace,
+    replayed_keys: impl FnOnce() -> Option<V2Keys>,
 ) -> Result<V2Data, ScanError> {
     let snapshots = SnapDir::new(disk.clone(), &place.data_dir.join("member/snap")).examine()?;
     let (mut mark, mut names) = (walpb::Snapshot::default(), Names::default());
@@ -144,7 +141,7 @@ pub(crate) fn scan(
     // estimate stands.
     let changes_keys = |it: v2pb::Request| it.method == "SYNC" || it.path.starts_with("/1/");
     if replay.entries.iter().filter_map(v2_request).any(changes_keys)
-        && let Ok(exact) = v2_keys_in(&Binary::InTree.resolve(manager), place, None)
+        && let Some(exact) = replayed_keys()
     {
         let top = exact.nodes.iter().filter_map(|node| node.key.split('/').nth(1));
         let names = Names { keys: top.map(str::to_owned).collect(), ..Names::default() };

@@ -19,7 +19,7 @@ use supervise::{
 
 use crate::{
     host::Host,
-    observe::{compatibility, v2_data},
+    observe::compatibility,
     start_error::StartError,
     storage::{data_dir, node_records},
     tasks::error::TaskError,
@@ -105,9 +105,8 @@ fn keep_record_for_stock(host: &Host, order: &ShimOrder) -> Result<(), TaskError
 
 /// The plan has checked the running member, but a client may have written a key since.
 async fn refuse_v2_keys(host: &Host, place: &DataPlace) -> Result<(), TaskError> {
-    let (disk, place) = (host.settings.disk.clone(), place.clone());
-    let manager = host.settings.manager.clone();
-    let found = tokio::task::spawn_blocking(move || v2_data::scan(&disk, &manager, &place)).await?;
+    let scan = compatibility::v2_scan(&host.settings, place.clone());
+    let found = tokio::task::spawn_blocking(scan).await?;
     let found = found.map_err(|error| TaskError::V2Unknown(ErrorChain(&error).to_string()))?;
     if found.keys > 0 {
         return Err(TaskError::V2Keys { examples: found.examples });
