@@ -23,6 +23,7 @@ const OBJECT_STORE: [&str; 3] = [
     "etcd_manager_backup_uploaded_timestamp_seconds",
     "Object store delay",
 ];
+const KINDS: [Kind; 2] = [Kind::Ours, Kind::Real36];
 const NODE_17: &str = "EtcdMemberDown n17";
 const AGENT_17: &str = "EtcdAgentDown 10.0.34.17:2377";
 
@@ -161,14 +162,6 @@ impl Monitored {
     }
 }
 
-fn every_fault(kind: Kind) -> Result<()> {
-    let mut cluster = Monitored::new(kind)?;
-    ensure_answered(&cluster.prometheus, &cluster.hosts, &OBJECT_STORE)?;
-    cluster.fill_the_quota()?;
-    cluster.lose_members_and_agents()?;
-    cluster.leave_a_gap()
-}
-
 #[test]
 fn a_healthy_cluster_has_no_alert_and_a_lost_host_has_two() -> Result<()> {
     let mut cluster = Monitored::new(Kind::Ours)?;
@@ -179,18 +172,23 @@ fn a_healthy_cluster_has_no_alert_and_a_lost_host_has_two() -> Result<()> {
 }
 
 #[test]
-fn soak_faults_fire_their_alerts_on_etcd_node() -> Result<()> {
-    every_fault(Kind::Ours)
+fn soak_lost_members_and_agents_fire_their_alerts() -> Result<()> {
+    KINDS.into_iter().try_for_each(|kind| Monitored::new(kind)?.lose_members_and_agents())
 }
 
 #[test]
-fn soak_faults_fire_their_alerts_on_stock_etcd() -> Result<()> {
-    every_fault(Kind::Real36)
+fn soak_a_filling_quota_fires_its_alerts() -> Result<()> {
+    KINDS.into_iter().try_for_each(|kind| Monitored::new(kind)?.fill_the_quota())
 }
 
 #[test]
-fn soak_the_other_stock_versions_have_every_metric() -> Result<()> {
-    for kind in [Kind::Real34, Kind::Real35, Kind::Real37] {
+fn soak_a_backup_gap_fires_its_alert() -> Result<()> {
+    KINDS.into_iter().try_for_each(|kind| Monitored::new(kind)?.leave_a_gap())
+}
+
+#[test]
+fn soak_stock_etcd_has_every_metric() -> Result<()> {
+    for kind in [Kind::Real34, Kind::Real35, Kind::Real36, Kind::Real37] {
         let cluster = Monitored::new(kind)?;
         ensure_answered(&cluster.prometheus, &cluster.hosts, &OBJECT_STORE)
             .with_context(|| format!("{kind:?}"))?;

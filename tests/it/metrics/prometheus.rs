@@ -70,8 +70,8 @@ impl Prometheus {
                 .replace(&format!("10.0.0.{example}:"), &format!("{}:", hosts.host(*number)))
                 .replace(&format!("node: n{example} "), &format!("node: n{number} "));
         }
-        // The soak tests drop packets, which makes scrapes slow.
-        let scrape = if soak::is_soak() { "10s" } else { "4s" };
+        // The soak tests drop packets, which makes scrapes slow, so they keep the agents' real timeout.
+        let scrape = if soak::is_soak() { "25s" } else { "4s" };
         let intervals = [
             ("evaluation_interval:", "2s"),
             ("scrape_interval:", scrape),
