@@ -51,8 +51,7 @@ pub struct Event {
 
 impl Event {
     /// An upper bound for the size of a change in JSON.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         let of_view = |it: &NodeView| size::of_node(&it.key, it.value.as_deref().unwrap_or(""));
         of_view(&self.node) + self.prev_node.as_ref().map_or(0, of_view)
     }

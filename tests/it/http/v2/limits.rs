@@ -18,10 +18,10 @@ fn refusal(node: &Node, line: &str) -> Result<(u64, String)> {
     Ok((code, error["cause"].to_string()))
 }
 
-fn await_watchers(node: &Node, is_expected: impl Fn(u64) -> bool) -> Result<()> {
-    wait::until_blocking(READY, "the waits have ended", || {
+fn await_watchers(node: &Node, count: u64) -> Result<()> {
+    wait::until_blocking(READY, "the number of waits is as expected", || {
         let stats = get(node, "/v2/stats/store")?;
-        ensure!(stats["watchers"].as_u64().is_some_and(&is_expected), "{stats}");
+        ensure!(stats["watchers"] == count, "{stats}");
         Ok(())
     })
 }
@@ -128,34 +128,31 @@ async fn requests_that_could_harm_the_cluster_are_refused() -> Result<()> {
 }
 
 #[tokio::test]
-async fn waits_end_with_the_client_the_memory_limit_and_the_member() -> Result<()> {
+async fn waits_end_with_the_client_and_with_the_member() -> Result<()> {
+    let mut cluster = start(&[Kind::Ours], &[]).await?;
+    let node = &cluster.nodes[0];
+    let mut idle = Wait::open(node, "other", "")?;
+    let waits = (0..20).map(|_| Wait::open(node, "k", "")).collect::<Result<Vec<_>>>()?;
+    await_watchers(node, 21)?;
+    drop(waits);
+    await_watchers(node, 1)?;
+    cluster.nodes[0].stop()?;
+    assert_eq!(idle.event()?, None);
+    Ok(())
+}
+
+#[tokio::test]
+async fn soak_unread_events_count_against_the_memory_limit() -> Result<()> {
     let mut cluster = Cluster::prepare(&[Kind::Ours], &["--enable-v2=true"])?;
     cluster.nodes[0].start_in(&[(CLIENT_MEMORY.to_owned(), "32".to_owned())])?;
     cluster.ready().await?;
     let node = &cluster.nodes[0];
-    let waits: Result<Vec<Wait>> = (0..20).map(|_| Wait::open(node, "k", "")).collect();
-    let waits = waits?;
-    await_watchers(node, |count| count == 20)?;
-    drop(waits);
-    await_watchers(node, |count| count == 0)?;
-
-    // These clients read nothing, so their events accumulate until some are evicted.
-    let mut idle = Wait::open(node, "other", "")?;
-    let stalled: Result<Vec<Wait>> =
-        (0..200).map(|_| Wait::open(node, "k", "stream=true")).collect();
-    let stalled = stalled?;
-    await_watchers(node, |count| count == 201)?;
-    let line = format!("PUT k?noValueOnSuccess=true value={}", "v".repeat(300_000));
-    wait::until_blocking(READY, "a client is evicted", || {
-        // The writer may be evicted too.
-        drop(send(node, &line));
-        let stats = get(node, "/v2/stats/store")?;
-        ensure!(stats["watchers"].as_u64().is_some_and(|count| count < 201), "{stats}");
-        Ok(())
-    })?;
-    drop(stalled);
-    await_watchers(node, |count| count == 1)?;
-    cluster.nodes[0].stop()?;
-    assert_eq!(idle.event()?, None);
-    Ok(())
+    let (_stalled, _idle) = (Wait::open(node, "k", "stream=true")?, Wait::open(node, "other", "")?);
+    await_watchers(node, 2)?;
+    // Each event holds the new and the previous value.
+    let line = format!("PUT k?noValueOnSuccess=true value={}", "v".repeat(500_000));
+    for _ in 0..60 {
+        call(node, &line)?;
+    }
+    await_watchers(node, 1)
 }

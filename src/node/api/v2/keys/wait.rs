@@ -35,7 +35,7 @@ pub(super) fn start(
     let path = charge(2 * request.path.len());
     let (queue, events) = mpsc::channel(QUEUE_MAX);
     let sink = move |event: &Arc<V2Event>| {
-        queue.try_send((Arc::clone(event), charge(event.bytes()))).is_ok()
+        queue.try_send((Arc::clone(event), charge(bytes(event)))).is_ok()
     };
     let v2pb::Request { recursive, stream, since, .. } = *request;
     let options = V2WatchOptions { recursive, stream, since };
@@ -43,6 +43,14 @@ pub(super) fn start(
     let headers = index_headers(&server, watch.start_index);
     let wait = Wait { server, events, _watch: watch, _path: path };
     Ok((headers, Body::from_stream(futures::stream::unfold(wait, Wait::next))).into_response())
+}
+
+/// The memory that an event holds. This runs on the apply thread once per watcher, so it must not
+/// scan the values.
+fn bytes(event: &V2Event) -> usize {
+    let nodes = event.prev_node.iter().chain([&event.node]);
+    let texts = nodes.map(|node| node.key.len() + node.value.as_ref().map_or(0, String::len));
+    size_of::<V2Event>() + texts.sum::<usize>()
 }
 
 impl Wait {
