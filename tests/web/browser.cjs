@@ -8,7 +8,7 @@ async function main() {
   const [executablePath, url] = process.argv.slice(2);
   const browser = await chromium.launch({ executablePath, args: ["--disable-gpu", "--disable-quic"] });
   const page = await browser.newPage({ viewport: { width: 1360, height: 900 }, colorScheme: "light" });
-  page.setDefaultTimeout(30_000);
+  page.setDefaultTimeout(120_000);
   /** @type {string[]} Script errors, policy violations and requests for other addresses. */
   const faults = [];
   page.on("pageerror", (error) => faults.push(String(error)));

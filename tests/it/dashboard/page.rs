@@ -55,7 +55,9 @@ impl Page {
             .spawn()
             .context("start the browser")?;
         let answers = BufReader::new(driver.stdout.take().context("the browser's output")?);
-        Ok(Self { url, server, driver, answers, _scratch: scratch })
+        let mut page = Self { url, server, driver, answers, _scratch: scratch };
+        page.shows(1, "#freshness.good")?;
+        Ok(page)
     }
 
     /// Runs a command of the driver.
