@@ -2,6 +2,7 @@
 //! metrics endpoint.
 
 pub(crate) mod listen;
+mod logs;
 pub(crate) mod metrics;
 pub(crate) mod peer_service;
 pub(crate) mod service;

@@ -3,6 +3,7 @@
 
 mod announce;
 pub(crate) mod destination;
+mod epoch;
 mod form;
 pub(crate) mod prefix;
 mod source;
@@ -12,14 +13,14 @@ mod warnings;
 
 use std::{
     path::{Path, PathBuf},
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
-use backup::{BackupId, V2Facts};
+use backup::V2Facts;
 use clap::Args;
 use control::recovery::{Phase, Recovery};
 use disk::Open;
-use spec::{ClusterSpec, Lineage};
+use spec::ClusterSpec;
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::{Code, transport::Channel};
 use wire::agentpb::{
@@ -29,6 +30,7 @@ use wire::agentpb::{
 
 use self::{
     announce::{Target, announcement, unknown_voters},
+    epoch::{check_epoch, check_time},
     source::{Readable, Source, check_room},
     warnings::{confirm_weaker_auth, weaker_auth, weaker_auth_than_cluster},
 };
@@ -404,45 +406,6 @@ async fn run_restore(
     done
 }
 
-/// Returns a notice if the state predates the last recovery or restore. Such a state must be
-/// selected explicitly, because it may be the one that the operator has just abandoned.
-fn check_epoch(
-    state: BackupId,
-    lineage: &Lineage,
-    is_latest: bool,
-) -> Result<Option<String>, Failure> {
-    let now = lineage.epoch.get();
-    if now <= state.epoch {
-        return Ok(None);
-    }
-    if is_latest {
-        let text = format!(
-            "the last verified backup, {state}, predates the last recovery or restore; select a backup with `--id`"
-        );
-        return Err(Failure::new(USAGE, text));
-    }
-    let then = state.epoch;
-    Ok(Some(format!(
-        "this state is from epoch {then}, and the cluster is in epoch {now}: it has been recovered or restored since"
-    )))
-}
-
-/// Refuses an `--at` after the start of the last recovery, for which only a state of an earlier epoch was found.
-fn check_time(
-    state: BackupId,
-    at: Option<SystemTime>,
-    begun_ms: Option<u64>,
-) -> Result<(), Failure> {
-    if at.zip(begun_ms).is_none_or(|(at, begun_ms)| base::unix_ms(at) <= begun_ms) {
-        return Ok(());
-    }
-    let text = format!(
-        "no state is recorded for that time: the cluster was being recovered or restored, or had no backup of its new epoch yet. Choose a later time, or an earlier one for a state of epoch {}",
-        state.epoch
-    );
-    Err(Failure::new(USAGE, text))
-}
-
 /// Checks that a new cluster can be formed for the restore.
 async fn may_form(agent: &mut AgentClient<Channel>, spec: &ClusterSpec) -> Result<(), Failure> {
     form::check_agents(agent, spec).await?;
@@ -501,32 +464,5 @@ pub(crate) async fn last_recovery(
             Ok(None)
         }
         Err(status) => Err(status.into()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_backup_of_an_earlier_epoch_must_be_selected_explicitly() {
-        let spec = crate::fixture::spec(3, "");
-        let lineage = Lineage { epoch: 2.into(), ..Lineage::first(&spec, uuid::Uuid::nil()) };
-        let id = |epoch| BackupId { epoch, revision: 9, at_s: 5 };
-        assert!(check_epoch(id(2), &lineage, true).unwrap().is_none());
-        assert_eq!(check_epoch(id(1), &lineage, true).unwrap_err().code, USAGE);
-        let told = check_epoch(id(1), &lineage, false).unwrap();
-        assert!(
-            told.is_some_and(|told| told.contains("from epoch 1, and the cluster is in epoch 2"))
-        );
-    }
-
-    #[test]
-    fn a_moment_after_a_recovery_began_is_not_taken_from_the_epoch_before() {
-        let state = BackupId { epoch: 1, revision: 9, at_s: 5 };
-        let at = |seconds| Some(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds));
-        assert!(check_time(state, at(6), Some(7000)).is_ok());
-        assert!(check_time(state, None, Some(7000)).is_ok());
-        assert_eq!(check_time(state, at(8), Some(7000)).unwrap_err().code, USAGE);
     }
 }

@@ -6,7 +6,7 @@ use std::{path::PathBuf, pin::Pin};
 use control::Leadership;
 use plan::NoteKind;
 use spec::{Ancestry, ApplyOptions, ClusterSpec, Goal};
-use supervise::{LogReader, found};
+use supervise::found;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
@@ -23,6 +23,7 @@ use wire::agentpb::{
     StopRequest, VerifyBackupRequest, agent_server::Agent, progress::Outcome,
 };
 
+use super::logs::send_log;
 use crate::{
     backups,
     group::connection::{self, Target},
@@ -474,32 +475,5 @@ impl Agent for Service {
     ) -> Result<Response<ShutdownResponse>, Status> {
         self.shutdown.send_replace(true);
         Ok(Response::new(ShutdownResponse {}))
-    }
-}
-
-/// Streams a log from its last `lines` lines, until it ends or the reader disconnects.
-async fn send_log(
-    path: PathBuf,
-    lines: usize,
-    follow: bool,
-    reader: mpsc::Sender<Result<LogChunk, Status>>,
-) {
-    let told = |error| Status::failed_precondition(format!("{}: {error}", path.display()));
-    let mut log = match LogReader::open(&path, lines, follow) {
-        Ok(log) => log,
-        // The send fails only if the reader has disconnected.
-        Err(error) => return drop(reader.send(Err(told(error))).await),
-    };
-    loop {
-        let piece = tokio::select! {
-            piece = log.next() => piece.map_err(told).transpose(),
-            () = reader.closed() => None,
-        };
-        let Some(piece) = piece else { return };
-        let is_last = piece.is_err();
-        let chunk = piece.map(|text| LogChunk { text: text.into() });
-        if reader.send(chunk).await.is_err() || is_last {
-            return;
-        }
     }
 }
