@@ -79,7 +79,7 @@ fn keys_remain(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option
             return None;
         }
         let abandon = format!("to abandon them instead, set `v2-deprecation = \"{SKIP_CHECK}\"`");
-        (format!("{next} has no API v2"), format!("{MIGRATE}; {abandon}"))
+        (format!("etcd {} has no API v2", next.release()), format!("{MIGRATE}; {abandon}"))
     } else if !node.has_version_setting {
         (format!("this build of {next} has no API v2"), MIGRATE.to_owned())
     } else if node.has_auth || !found.accounts.is_empty() {
@@ -126,7 +126,8 @@ fn accounts_remain(case: &Case<'_>, node: &NodeObservation, next: Program) -> Op
 fn is_served(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
     let runs_so = matches!(node.process.known(),
         Some(Process::Running(run)) if is_on(run.launch.environment.get("ETCD_ENABLE_V2")));
-    let text = format!("it serves API v2, which {next} does not support ({SOURCE})");
+    let text =
+        format!("it serves API v2, which etcd {} does not support ({SOURCE})", next.release());
     let remedy = "move its clients to API v3 and any keys with `etcd-manager migrate-v2`, remove `enable-v2` from the spec and apply it with the current version, then repeat this change";
     let is_refused =
         next.release() >= Release::V3_6 && (runs_so || is_on(flag(case, node, "enable-v2")));
