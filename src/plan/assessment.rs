@@ -276,7 +276,7 @@ pub(crate) fn wait_note(why: WaitReason, node: &NodeSpec, seen: Option<&NodeObse
             let why = reason(seen.and_then(|seen| unknown(&seen.process)));
             (
                 format!("cannot determine whether it is running: {why}"),
-                "check that its host and agent are reachable",
+                "if this persists, check that its host and agent are reachable",
             )
         }
         WaitReason::RecordUnknown => (
