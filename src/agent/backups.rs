@@ -22,6 +22,7 @@ mod scrub;
 mod sources;
 mod stage;
 mod standby;
+pub(crate) mod summaries;
 mod take;
 mod upload;
 pub(crate) mod upload_reports;

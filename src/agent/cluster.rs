@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use crate::{
-    backups::delta_state::DeltaState,
+    backups::{delta_state::DeltaState, summaries::Summaries},
     group::{AgentGroup, clocks::Clocks},
     history::History,
 };
@@ -192,6 +192,8 @@ pub(crate) struct Backups {
     pub(crate) trouble: Mutex<Option<String>>,
     /// Limits concurrent operations on each backup directory.
     pub(crate) folders: Mutex<BTreeMap<PathBuf, Arc<Semaphore>>>,
+    /// The summaries of large backup directories.
+    pub(crate) summaries: Arc<Summaries>,
     /// The state of the delta recorder.
     pub(crate) deltas: Mutex<DeltaState>,
     /// Wakes the recorder to store a delta now.

@@ -45,7 +45,7 @@ mod status;
 mod fixture;
 
 pub use backups::{
-    catalog::AgentFiles,
+    catalog::{AgentFiles, for_summary},
     notes::{earlier_backups, v2_warning},
     v2_keys::read_v2_keys,
 };

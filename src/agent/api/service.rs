@@ -415,7 +415,7 @@ impl Agent for Service {
                 "listing a given directory requires the operator role",
             ));
         }
-        backups::catalog::list(&self.router.cluster, request.into_inner()).await.map(Response::new)
+        backups::catalog::list(&self.router.cluster, request).await.map(Response::new)
     }
 
     async fn read_backup_file(

@@ -8,12 +8,13 @@ use std::{sync::Arc, time::Duration};
 use backup::{Catalog, Source};
 use futures::future::join_all;
 use tokio::{runtime::Handle, time::timeout};
-use tonic::{Code, Status, transport::Channel};
+use tonic::{Code, Request, Status, metadata::MetadataValue, transport::Channel};
 use wire::agentpb::{
     BackupLocation, ListBackupsRequest, ListBackupsResponse, ReadBackupFileRequest,
     ReadBackupFileResponse, StoreListing, agent_client::AgentClient,
 };
 
+pub(crate) use self::local::Detail;
 pub use self::remote::AgentFiles;
 use super::places::keyring;
 use crate::{
@@ -28,6 +29,9 @@ use crate::{
 /// The longest wait for another host's listing. Its own wait for a directory is shorter.
 const LIST_MAX: Duration = Duration::from_secs(7);
 
+/// The header that asks `ListBackups` for a summary. Older agents ignore it and list every file.
+const SUMMARY: &str = "etcd-manager-summary";
+
 /// The listings of this cluster's backups.
 #[derive(Debug)]
 pub(crate) struct Gathered {
@@ -37,9 +41,25 @@ pub(crate) struct Gathered {
     pub(crate) problems: Vec<String>,
 }
 
+/// Marks a request whose caller needs only the restorable ranges. Its listings have one entry for
+/// each unbroken run of deltas, so no delta can be read through them.
+#[must_use]
+pub fn for_summary(mut request: Request<ListBackupsRequest>) -> Request<ListBackupsRequest> {
+    request.metadata_mut().insert(SUMMARY, MetadataValue::from_static("1"));
+    request
+}
+
+/// A request to another agent.
+fn with_detail(request: ListBackupsRequest, detail: Detail) -> Request<ListBackupsRequest> {
+    match detail {
+        Detail::Files => forwarded(request),
+        Detail::Summary => for_summary(forwarded(request)),
+    }
+}
+
 /// Lists all hosts. `StoreListing::Fresh` queries the object stores directly, which may be slow.
 pub(crate) async fn gather(cluster: &Cluster, stores: StoreListing) -> Gathered {
-    gather_from(cluster, &other_hosts(cluster), stores).await
+    gather_from(cluster, &other_hosts(cluster), stores, Detail::Files).await
 }
 
 /// Lists this host and the named others.
@@ -47,9 +67,10 @@ pub(crate) async fn gather_from(
     cluster: &Cluster,
     hosts: &[String],
     stores: StoreListing,
+    detail: Detail,
 ) -> Gathered {
     let (own, others) =
-        tokio::join!(local::list(cluster, stores, None), ask(cluster, hosts, stores));
+        tokio::join!(local::list(cluster, stores, detail, None), ask(cluster, hosts, stores, detail));
     let (mut sources, mut problems) = own;
     let spec = cluster.spec().ok().flatten();
     let keys = match spec.as_ref().and_then(|spec| spec.backup.as_ref()) {
@@ -80,21 +101,23 @@ pub(crate) async fn gather_from(
 /// Answers `ListBackups`, with the backups of all clusters that have this cluster's name.
 pub(crate) async fn list(
     cluster: &Cluster,
-    request: ListBackupsRequest,
+    request: Request<ListBackupsRequest>,
 ) -> Result<ListBackupsResponse, Status> {
+    let detail = if request.metadata().contains_key(SUMMARY) { Detail::Summary } else { Detail::Files };
+    let request = request.into_inner();
     let (received_ms, stores) = (cluster.now_ms(), request.stores());
     let own_name = cluster.host.name().unwrap_or_default();
     let hosts = match request.host.clone() {
         Some(host) if host != own_name => {
-            let request = forwarded(ListBackupsRequest { host: Some(host.clone()), ..request });
+            let request = with_detail(ListBackupsRequest { host: Some(host.clone()), ..request }, detail);
             return Ok(agent_of(cluster, &host)?.list_backups(request).await?.into_inner());
         }
         Some(_) => Vec::new(),
         None => other_hosts(cluster),
     };
     let (own, others) = tokio::join!(
-        local::list(cluster, stores, request.directories.as_ref()),
-        ask(cluster, &hosts, stores)
+        local::list(cluster, stores, detail, request.directories.as_ref()),
+        ask(cluster, &hosts, stores, detail)
     );
     let (sources, mut problems) = own;
     let mut locations = Vec::new();
@@ -168,11 +191,11 @@ struct Answer {
     listing: ListBackupsResponse,
 }
 
-async fn ask(cluster: &Cluster, hosts: &[String], stores: StoreListing) -> Vec<Answer> {
+async fn ask(cluster: &Cluster, hosts: &[String], stores: StoreListing, detail: Detail) -> Vec<Answer> {
     // Only the agent that received the request queries the object stores.
     let stores = if stores == StoreListing::Cached { stores } else { StoreListing::Omitted };
     let answers = hosts.iter().map(|host| async move {
-        ask_one(cluster, host, stores).await.unwrap_or_else(|status| {
+        ask_one(cluster, host, stores, detail).await.unwrap_or_else(|status| {
             let problem = format!("cannot list the backups on {host}: {}", describe(&status));
             let listing = ListBackupsResponse { problems: vec![problem], ..Default::default() };
             Answer { agent: None, listing }
@@ -181,7 +204,7 @@ async fn ask(cluster: &Cluster, hosts: &[String], stores: StoreListing) -> Vec<A
     join_all(answers).await
 }
 
-async fn ask_one(cluster: &Cluster, host: &str, stores: StoreListing) -> Result<Answer, Status> {
+async fn ask_one(cluster: &Cluster, host: &str, stores: StoreListing, detail: Detail) -> Result<Answer, Status> {
     let mut agent = agent_of(cluster, host)?;
     let request = ListBackupsRequest {
         host: Some(host.to_owned()),
@@ -192,7 +215,7 @@ async fn ask_one(cluster: &Cluster, host: &str, stores: StoreListing) -> Result<
     let (asked_ms, begun) = (cluster.now_ms(), clock.now());
     let late = |_elapsed| Status::deadline_exceeded(format!("no answer within {LIST_MAX:?}"));
     let listing =
-        timeout(LIST_MAX, agent.list_backups(forwarded(request))).await.map_err(late)??;
+        timeout(LIST_MAX, agent.list_backups(with_detail(request, detail))).await.map_err(late)??;
     let listing = listing.into_inner();
     let ListBackupsResponse { received_ms, answered_ms, .. } = listing;
     let took = clock.now().saturating_duration_since(begun);

@@ -105,9 +105,10 @@ impl Directory {
 
     async fn round(&mut self, places: &Places, store: &Store) -> Result<(), BackupError> {
         let recorded = recorded(places);
-        let listed = store.clone();
+        let (listed, cluster) = (store.clone(), places.cluster.clone());
         let listing = places.work(store.folder(), move || {
-            let source = Source::list(listed)?;
+            let now = cluster.host.settings.clock.now();
+            let source = cluster.backups.summaries.list(listed, now)?;
             Ok((stamps(&source)?, source))
         });
         let (stamps, source) =

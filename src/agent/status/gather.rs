@@ -9,7 +9,7 @@ use spec::{ApplyOptions, BackupSpec, ClusterSpec, Goal, NodeSpec};
 use wire::agentpb::StoreListing;
 
 use crate::{
-    backups::{catalog, upload_reports::uploads},
+    backups::{catalog::{self, Detail}, upload_reports::uploads},
     cluster::Cluster,
     group::refusal::GroupRefusal,
     group_membership::current,
@@ -45,7 +45,7 @@ async fn add_backups(
     let own = cluster.host.name().unwrap_or_default();
     let others = answers.iter().filter(|answer| answer.host != own && answer.facts.is_ok());
     let others: Vec<String> = others.map(|answer| answer.host.clone()).collect();
-    let found = catalog::gather_from(cluster, &others, StoreListing::Cached).await;
+    let found = catalog::gather_from(cluster, &others, StoreListing::Cached, Detail::Summary).await;
     let is_complete = found.problems.is_empty() && answers.iter().all(|it| it.facts.is_ok());
     let mut reported = backup_report(&record, recorded_ms, uploads(wanted, answers));
     let restorable = add_restorable(&mut reported, &record, &found.catalog, revision, is_complete);

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use agent::{AgentFiles, history::History, layout::quoted};
+use agent::{AgentFiles, for_summary, history::History, layout::quoted};
 use axum::{
     Json, Router,
     extract::{Query, State},
@@ -15,7 +15,7 @@ use disk::Disk;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::{runtime::Handle, sync::Semaphore, task::JoinError};
-use tonic::{Code, Status, transport::Channel};
+use tonic::{Code, Request, Status, transport::Channel};
 use wire::agentpb::{
     HistoryRequest, ListBackupsRequest, ReportRequest, StoreListing, agent_client::AgentClient,
 };
@@ -104,13 +104,13 @@ async fn history(State(backend): Shared, Query(Window { window_ms }): Query<Wind
 }
 
 async fn backups(State(backend): Shared) -> Answer {
-    let Listed { catalog, problems } = backend.bounded(backend.list()).await?;
+    let Listed { catalog, problems } = backend.bounded(backend.list(for_summary(listing()))).await?;
     Ok(Json(json!({ "timeline": Timeline::of(&catalog), "problems": problems })))
 }
 
 async fn restore(State(backend): Shared, Query(Moment { at_ms }): Query<Moment>) -> Answer {
     let call = async {
-        let catalog = backend.list().await?.catalog;
+        let catalog = backend.list(listing()).await?.catalog;
         // Reading a delta blocks until this runtime has fetched it from the agent.
         Ok(tokio::task::spawn_blocking(move || timeline::select(&catalog, at_ms)).await?)
     };
@@ -120,6 +120,11 @@ async fn restore(State(backend): Shared, Query(Moment { at_ms }): Query<Moment>)
         format!("etcd-manager restore {}", words.collect::<Vec<_>>().join(" "))
     });
     Ok(Json(json!({ "command": command, "text": selection.text })))
+}
+
+/// A request for the backups of all hosts, which contacts no object store.
+fn listing() -> Request<ListBackupsRequest> {
+    Request::new(ListBackupsRequest { stores: StoreListing::Cached.into(), ..Default::default() })
 }
 
 /// The recovery reports, newest first.
@@ -178,11 +183,9 @@ impl Backend {
         tokio::time::timeout(ANSWER_MAX, limited).await.unwrap_or(Err(ApiError::Timeout))
     }
 
-    async fn list(&self) -> Result<Listed, ApiError> {
+    async fn list(&self, request: Request<ListBackupsRequest>) -> Result<Listed, ApiError> {
         let mut agent = self.agent()?;
         let status = self.collector.overview().status.value.ok_or(ApiError::NoAgent)?;
-        let request =
-            ListBackupsRequest { stores: StoreListing::Cached.into(), ..Default::default() };
         let answer = agent.list_backups(request).await?.into_inner();
         let mut sources = Vec::new();
         for listed in &answer.locations {

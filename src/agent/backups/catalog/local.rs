@@ -19,11 +19,21 @@ use crate::{
         error::BackupError,
         places::{CHECK_MAX, in_folder},
         remote,
+        summaries::summarise,
     },
     cluster::Cluster,
 };
 
 const READ_MAX: Duration = Duration::from_secs(60);
+
+/// How a listing describes the deltas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Detail {
+    /// One entry for each file, as it is now.
+    Files,
+    /// One entry for each unbroken run. The deltas cannot be read, and earlier clusters may be omitted.
+    Summary,
+}
 
 /// The locations to list.
 struct Scope {
@@ -59,6 +69,7 @@ impl Scope {
 pub(super) async fn list(
     cluster: &Cluster,
     stores: StoreListing,
+    detail: Detail,
     given: Option<&BackupDirectories>,
 ) -> (Vec<Source>, Vec<String>) {
     let Some(scope) = Scope::of(cluster, given) else { return Default::default() };
@@ -66,7 +77,7 @@ pub(super) async fn list(
     let recorded = cluster.backups.deltas.lock().recorded();
     let host = cluster.host.name().map(|host| format!(" on {host}")).unwrap_or_default();
     let directories = scope.directories.iter().map(|to| async {
-        let listed = list_directory(cluster, to, &scope.cluster).await;
+        let listed = list_directory(cluster, to, &scope.cluster, detail).await;
         listed.map_err(|why| format!("cannot list {}{host}: {why}", to.display()))
     });
     let mut fresh = Vec::new();
@@ -88,7 +99,11 @@ pub(super) async fn list(
         inventory.recorded = recorded.filter(|_| is_own && store.is_local());
     }
     if stores == StoreListing::Cached {
-        sources.extend(cluster.backups.store_listings.lock().values().cloned());
+        let listings = cluster.backups.store_listings.lock();
+        sources.extend(listings.values().map(|listing| match detail {
+            Detail::Files => listing.clone(),
+            Detail::Summary => summarise(listing),
+        }));
     }
     (sources, problems)
 }
@@ -97,14 +112,29 @@ async fn list_directory(
     cluster: &Cluster,
     to: &Path,
     name: &str,
+    detail: Detail,
 ) -> Result<Vec<Source>, BackupError> {
     let (host, directory, name) = (cluster.host.clone(), to.to_owned(), name.to_owned());
+    let uuid = cluster.control.state().formed_lineage().map(|it| it.uuid.to_string());
+    let own = uuid.map(|uuid| Store::new(host.settings.disk.clone(), to, &name, &uuid));
+    let summaries = cluster.backups.summaries.clone();
     in_folder(cluster, to, CHECK_MAX, move || {
         host.wanted.permits_backup(&directory).map_err(io::Error::other)?;
-        match stores_in(&host.settings.disk, &directory) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-            stores => list_named(stores?, &name),
+        let now = host.settings.clock.now();
+        if detail == Detail::Summary
+            && let Some(cached) = own.and_then(|own| summaries.cached(own, now))
+        {
+            return Ok(vec![cached]);
         }
+        let stores = match stores_in(&host.settings.disk, &directory) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            stores => stores?,
+        };
+        if detail == Detail::Files {
+            return list_named(stores, &name);
+        }
+        let named = stores.into_iter().filter(|store| store.is_named(&name));
+        named.map(|store| Ok(summarise(&summaries.list(store, now)?))).collect()
     })
     .await
 }

@@ -98,12 +98,13 @@ async fn add(places: &Places, store: &Store, delta: &PackedDelta) -> Result<(), 
     // Leave space for the next backup: without it, no delta can be pruned.
     let record = places.cluster.control.state().backup.clone().and_then(|record| record.taken);
     let next = record.map_or(0, |(last, _)| last.bytes);
+    let summaries = places.cluster.backups.summaries.clone();
     let work = move || {
         if !disk.exists(to.folder())? {
             return Err(io::Error::new(io::ErrorKind::NotFound, "the directory has no backup"));
         }
         has_room(&*disk, to.folder(), new.bytes() + next)?;
-        to.add_packed(new, &host)?;
+        summaries.add(to.folder(), (new.id(), new.bytes()), || to.add_packed(new, &host))?;
         if let Err(error) = to.merge_deltas(&host) {
             tracing::debug!("cannot merge the deltas in {}: {error}", to.folder().display());
         }

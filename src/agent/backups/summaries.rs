@@ -1,0 +1,203 @@
+//! Short listings of the backup directories, for callers that poll and read no file: `status`, the metrics and the dashboard.
+//!
+//! A summary has one entry for each unbroken run of deltas, so its size does not depend on their number. The summary of a large
+//! directory is cached. The repair task lists the directory every few seconds anyway and renews it, and the recorder extends it.
+//! `verify`, `restore`, recovery and repair always list the files themselves.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use backup::{DeltaId, Inventory, Source, Store};
+use parking_lot::Mutex;
+
+/// A directory with fewer deltas is cheap to list, and is not cached.
+const CACHED_DELTAS_MIN: usize = 200;
+/// The longest time for which a summary can hide a change that leaves the directory's stamp intact,
+/// such as a truncated file. It covers one round of the repair task.
+const AGE_MAX: Duration = Duration::from_secs(6);
+
+/// The cached summaries, by directory.
+#[derive(Debug, Default)]
+pub(crate) struct Summaries(Mutex<BTreeMap<PathBuf, Cached>>);
+
+#[derive(Debug)]
+struct Cached {
+    inventory: Inventory,
+    stamp: Stamp,
+    /// When the listing started.
+    listed: Instant,
+}
+
+/// Changes when a file in a directory is created, renamed or deleted, or the directory's permissions change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Stamp {
+    inode: u64,
+    changed: (i64, i64),
+}
+
+impl Stamp {
+    fn of(directory: &Path) -> Option<Self> {
+        let found = fs::metadata(directory).ok()?;
+        Some(Self { inode: found.ino(), changed: (found.ctime(), found.ctime_nsec()) })
+    }
+}
+
+impl Summaries {
+    /// The cached summary of a directory, if it is current. Blocks.
+    pub(super) fn cached(&self, store: Store, now: Instant) -> Option<Source> {
+        let stamp = Stamp::of(store.folder())?;
+        let all = self.0.lock();
+        let cached = all.get(store.folder())?;
+        let is_current = cached.stamp == stamp && now.duration_since(cached.listed) < AGE_MAX;
+        is_current.then(|| Source { store, inventory: cached.inventory.clone() })
+    }
+
+    /// Lists all files of a directory, and renews its summary. Blocks.
+    pub(super) fn list(&self, store: Store, now: Instant) -> io::Result<Source> {
+        // Read the stamp first, so that a change during the listing invalidates the summary.
+        let (directory, stamp) = (store.folder().to_owned(), Stamp::of(store.folder()));
+        let listed = Source::list(store);
+        let large = listed.as_ref().ok().filter(|it| it.inventory.deltas.len() >= CACHED_DELTAS_MIN);
+        let renewed = large.zip(stamp).map(|(source, stamp)| Cached {
+            inventory: summarise(source).inventory,
+            stamp,
+            listed: now,
+        });
+        let mut all = self.0.lock();
+        all.retain(|path, it| *path != directory && now.duration_since(it.listed) < AGE_MAX);
+        all.extend(renewed.map(|it| (directory, it)));
+        listed
+    }
+
+    /// Calls `write`, which stores `delta` in the directory, and adds the delta to the summary. Blocks.
+    pub(super) fn add(
+        &self,
+        directory: &Path,
+        delta: (DeltaId, u64),
+        write: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
+        let before = Stamp::of(directory);
+        write()?;
+        let after = Stamp::of(directory);
+        let mut all = self.0.lock();
+        if let Some((cached, after)) = all.get_mut(directory).zip(after)
+            && Some(cached.stamp) == before
+            && let Some(last) = cached.inventory.deltas.last_mut()
+            && extend(last, delta)
+        {
+            cached.stamp = after;
+        } else {
+            all.remove(directory);
+        }
+        Ok(())
+    }
+}
+
+/// Replaces each unbroken run of deltas with one entry, which names no file. The same states are restorable.
+pub(super) fn summarise(source: &Source) -> Source {
+    let mut inventory = source.inventory.clone();
+    inventory.deltas.dedup_by(|next, run| extend(run, *next));
+    inventory.deltas.shrink_to_fit();
+    Source { store: source.store.clone(), inventory }
+}
+
+/// Adds a delta to a run if it continues the run. An empty file continues nothing.
+fn extend((run, run_bytes): &mut (DeltaId, u64), (next, bytes): (DeltaId, u64)) -> bool {
+    let continues = *run_bytes > 0
+        && bytes > 0
+        && run.end.epoch == next.end.epoch
+        && (next.after..=next.end.revision).contains(&run.end.revision);
+    if continues {
+        *run = DeltaId { after: run.after.min(next.after), ..next };
+        *run_bytes += bytes;
+    }
+    continues
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the tests need real files and their times")]
+mod tests {
+    use std::sync::Arc;
+
+    use backup::{BackupId, Catalog};
+
+    use super::*;
+
+    fn state(revision: i64) -> BackupId {
+        BackupId { epoch: 1, revision, at_s: revision.unsigned_abs() }
+    }
+
+    fn delta(after: i64, revision: i64) -> DeltaId {
+        DeltaId { end: state(revision), after, is_encrypted: false }
+    }
+
+    fn write(store: &Store, id: DeltaId, content: &str) -> io::Result<()> {
+        fs::write(store.folder().join(id.to_string()), content)
+    }
+
+    /// A directory with one delta for each revision from 1 to 300.
+    fn directory() -> (tempfile::TempDir, Store) {
+        let to = tempfile::tempdir().unwrap();
+        let store = Store::new(Arc::new(disk::RealDisk), to.path(), "shop", "990344ff");
+        fs::create_dir(store.folder()).unwrap();
+        (0..300).for_each(|after| write(&store, delta(after, after + 1), "x").unwrap());
+        (to, store)
+    }
+
+    fn runs(summaries: &Summaries, store: &Store, now: Instant) -> Vec<(i64, i64)> {
+        // File times have the precision of a timer tick, so the next change must be later.
+        std::thread::sleep(Duration::from_millis(30));
+        let listed = || summarise(&summaries.list(store.clone(), now).unwrap());
+        let deltas = summaries.cached(store.clone(), now).unwrap_or_else(listed).inventory.deltas;
+        deltas.iter().filter(|it| it.1 > 0).map(|(id, _)| (id.after, id.end.revision)).collect()
+    }
+
+    #[test]
+    fn a_summary_reaches_the_same_states() {
+        let (_to, store) = directory();
+        fs::remove_file(store.folder().join(delta(50, 51).to_string())).unwrap();
+        write(&store, delta(99, 100), "").unwrap();
+        write(&store, delta(149, 150), "").unwrap();
+        write(&store, delta(120, 180), "merged").unwrap();
+        write(&store, DeltaId { end: BackupId { epoch: 2, ..state(310) }, ..delta(300, 310) }, "x")
+            .unwrap();
+        let source = Source::list(store).unwrap();
+        let summary = summarise(&source);
+        assert_eq!(summary.inventory.deltas.len(), 7);
+        let (full, short) = (Catalog::new(vec![source]), Catalog::new(vec![summary]));
+        assert_eq!(short.last_recorded(), full.last_recorded());
+        for start in (0..=301).map(state) {
+            assert_eq!(short.reach_from(start), full.reach_from(start));
+        }
+    }
+
+    #[test]
+    fn a_deleted_delta_shows_at_once_even_if_another_is_added() {
+        let ((_to, store), summaries, now) = (directory(), Summaries::default(), Instant::now());
+        let remove = |id: DeltaId| fs::remove_file(store.folder().join(id.to_string())).unwrap();
+        assert_eq!(runs(&summaries, &store, now), [(0, 300)]);
+        remove(delta(10, 11));
+        assert_eq!(runs(&summaries, &store, now), [(0, 10), (11, 300)]);
+        remove(delta(20, 21));
+        let next = delta(300, 301);
+        summaries.add(store.folder(), (next, 1), || write(&store, next, "x")).unwrap();
+        assert_eq!(runs(&summaries, &store, now), [(0, 10), (11, 20), (21, 301)]);
+    }
+
+    #[test]
+    fn a_summary_outlasts_a_new_delta_but_not_its_time_limit() {
+        let ((_to, store), summaries, now) = (directory(), Summaries::default(), Instant::now());
+        assert_eq!(runs(&summaries, &store, now), [(0, 300)]);
+        // Only a new listing can find a truncated file.
+        write(&store, delta(10, 11), "").unwrap();
+        let next = delta(300, 301);
+        summaries.add(store.folder(), (next, 1), || write(&store, next, "x")).unwrap();
+        assert_eq!(runs(&summaries, &store, now), [(0, 301)]);
+        assert_eq!(runs(&summaries, &store, now + AGE_MAX), [(0, 10), (11, 301)]);
+    }
+}
