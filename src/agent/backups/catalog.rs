@@ -69,8 +69,10 @@ pub(crate) async fn gather_from(
     stores: StoreListing,
     detail: Detail,
 ) -> Gathered {
-    let (own, others) =
-        tokio::join!(local::list(cluster, stores, detail, None), ask(cluster, hosts, stores, detail));
+    let (own, others) = tokio::join!(
+        local::list(cluster, stores, detail, None),
+        ask(cluster, hosts, stores, detail)
+    );
     let (mut sources, mut problems) = own;
     let spec = cluster.spec().ok().flatten();
     let keys = match spec.as_ref().and_then(|spec| spec.backup.as_ref()) {
@@ -103,13 +105,15 @@ pub(crate) async fn list(
     cluster: &Cluster,
     request: Request<ListBackupsRequest>,
 ) -> Result<ListBackupsResponse, Status> {
-    let detail = if request.metadata().contains_key(SUMMARY) { Detail::Summary } else { Detail::Files };
+    let detail =
+        if request.metadata().contains_key(SUMMARY) { Detail::Summary } else { Detail::Files };
     let request = request.into_inner();
     let (received_ms, stores) = (cluster.now_ms(), request.stores());
     let own_name = cluster.host.name().unwrap_or_default();
     let hosts = match request.host.clone() {
         Some(host) if host != own_name => {
-            let request = with_detail(ListBackupsRequest { host: Some(host.clone()), ..request }, detail);
+            let request =
+                with_detail(ListBackupsRequest { host: Some(host.clone()), ..request }, detail);
             return Ok(agent_of(cluster, &host)?.list_backups(request).await?.into_inner());
         }
         Some(_) => Vec::new(),
@@ -191,7 +195,12 @@ struct Answer {
     listing: ListBackupsResponse,
 }
 
-async fn ask(cluster: &Cluster, hosts: &[String], stores: StoreListing, detail: Detail) -> Vec<Answer> {
+async fn ask(
+    cluster: &Cluster,
+    hosts: &[String],
+    stores: StoreListing,
+    detail: Detail,
+) -> Vec<Answer> {
     // Only the agent that received the request queries the object stores.
     let stores = if stores == StoreListing::Cached { stores } else { StoreListing::Omitted };
     let answers = hosts.iter().map(|host| async move {
@@ -204,7 +213,12 @@ async fn ask(cluster: &Cluster, hosts: &[String], stores: StoreListing, detail: 
     join_all(answers).await
 }
 
-async fn ask_one(cluster: &Cluster, host: &str, stores: StoreListing, detail: Detail) -> Result<Answer, Status> {
+async fn ask_one(
+    cluster: &Cluster,
+    host: &str,
+    stores: StoreListing,
+    detail: Detail,
+) -> Result<Answer, Status> {
     let mut agent = agent_of(cluster, host)?;
     let request = ListBackupsRequest {
         host: Some(host.to_owned()),
@@ -214,8 +228,9 @@ async fn ask_one(cluster: &Cluster, host: &str, stores: StoreListing, detail: De
     let clock = &cluster.host.settings.clock;
     let (asked_ms, begun) = (cluster.now_ms(), clock.now());
     let late = |_elapsed| Status::deadline_exceeded(format!("no answer within {LIST_MAX:?}"));
-    let listing =
-        timeout(LIST_MAX, agent.list_backups(with_detail(request, detail))).await.map_err(late)??;
+    let listing = timeout(LIST_MAX, agent.list_backups(with_detail(request, detail)))
+        .await
+        .map_err(late)??;
     let listing = listing.into_inner();
     let ListBackupsResponse { received_ms, answered_ms, .. } = listing;
     let took = clock.now().saturating_duration_since(begun);

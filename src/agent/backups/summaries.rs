@@ -62,7 +62,8 @@ impl Summaries {
         // Read the stamp first, so that a change during the listing invalidates the summary.
         let (directory, stamp) = (store.folder().to_owned(), Stamp::of(store.folder()));
         let listed = Source::list(store);
-        let large = listed.as_ref().ok().filter(|it| it.inventory.deltas.len() >= CACHED_DELTAS_MIN);
+        let large =
+            listed.as_ref().ok().filter(|it| it.inventory.deltas.len() >= CACHED_DELTAS_MIN);
         let renewed = large.zip(stamp).map(|(source, stamp)| Cached {
             inventory: summarise(source).inventory,
             stamp,

@@ -9,7 +9,10 @@ use spec::{ApplyOptions, BackupSpec, ClusterSpec, Goal, NodeSpec};
 use wire::agentpb::StoreListing;
 
 use crate::{
-    backups::{catalog::{self, Detail}, upload_reports::uploads},
+    backups::{
+        catalog::{self, Detail},
+        upload_reports::uploads,
+    },
     cluster::Cluster,
     group::refusal::GroupRefusal,
     group_membership::current,

@@ -104,7 +104,8 @@ async fn history(State(backend): Shared, Query(Window { window_ms }): Query<Wind
 }
 
 async fn backups(State(backend): Shared) -> Answer {
-    let Listed { catalog, problems } = backend.bounded(backend.list(for_summary(listing()))).await?;
+    let Listed { catalog, problems } =
+        backend.bounded(backend.list(for_summary(listing()))).await?;
     Ok(Json(json!({ "timeline": Timeline::of(&catalog), "problems": problems })))
 }
 

@@ -12,6 +12,8 @@ use super::{
 
 /// Writes that have waited this long for a backup are a warning.
 const UNSAVED_MAX_MS: u64 = 5 * 60 * 1000;
+/// The same while the status has warnings, as it does if the recorder is failing.
+const UNSAVED_WARNED_MAX_MS: u64 = 30 * 1000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Answers {
@@ -120,6 +122,8 @@ pub(super) fn health(report: &StatusReport) -> Answer {
         return answer(Level::Warning, "NOT SERVING", "no keys are served until a restore");
     }
     let text = match tolerance {
+        // A member whose agent is down may well be healthy.
+        0 if !unknown.is_empty() => format!("{voters}, may survive no failure"),
         0 => format!("{voters}, survives no failure"),
         more => format!("{voters}, survives {}", counted(more, "failure")),
     };
@@ -199,7 +203,9 @@ pub(super) fn loss(report: &StatusReport, epoch: Option<u64>, observed_ms: u64) 
     // Without a quorum, an unreachable member may have a later revision.
     let revision = report.members.iter().filter_map(|member| member.revision).max();
     let revision = revision.filter(|_| report.quorum.tolerance >= 0);
-    let unsaved = revision.map(|it| u64::try_from(it - range.last_revision).unwrap_or(0));
+    // The members are observed before the backups are listed. If the backups are ahead, writes
+    // are arriving, and the number of unsaved ones is unknown.
+    let unsaved = revision.and_then(|it| u64::try_from(it - range.last_revision).ok());
     let saved_ms = backup.recorded_ms.unwrap_or(0).max(range.last_ms);
     let time = elapsed(saved_ms, observed_ms);
     let (label, text) = match unsaved {
@@ -209,11 +215,14 @@ pub(super) fn loss(report: &StatusReport, epoch: Option<u64>, observed_ms: u64) 
         }
         None => (format!("LAST {time}"), format!("saved up to revision {}", range.last_revision)),
     };
-    let is_late = unsaved != Some(0) && observed_ms.saturating_sub(saved_ms) > UNSAVED_MAX_MS;
+    let waited_ms = observed_ms.saturating_sub(saved_ms);
+    let max_ms = if report.warnings.is_empty() { UNSAVED_MAX_MS } else { UNSAVED_WARNED_MAX_MS };
+    // Without `recorded_ms`, deltas are off or have a gap, and only a backup will save the writes.
+    let is_late = unsaved != Some(0) && (backup.recorded_ms.is_none() || waited_ms > max_ms);
     let is_failing =
         backup.failure.is_some() || backup.uploads.iter().any(|it| it.failure.is_some());
     let level =
-        if is_late || is_failing || unsaved.is_none() { Level::Warning } else { Level::Good };
+        if is_late || is_failing || revision.is_none() { Level::Warning } else { Level::Good };
     answer(level, &label, format!("{text}; {}", off_site(&backup.uploads, observed_ms)))
 }
 

@@ -33,7 +33,8 @@ const EVENTS_MAX: usize = 500;
 /// Events shorten the pause between status calls at most by this factor.
 const STATUS_SPEEDUP_MAX: u32 = 3;
 const STATUS_PAUSE_MIN: Duration = Duration::from_secs(2);
-const STATUS_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Bounds the time for which a frozen node, which causes no event, is shown as healthy.
+const STATUS_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The pause until the cost is known, if the cluster has been degraded from the start.
 const STATUS_PAUSE_UNMEASURED: Duration = Duration::from_secs(6);
 /// The pause after a status call, as a multiple of its duration. The aim is less than 2% of a

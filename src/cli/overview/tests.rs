@@ -100,6 +100,35 @@ fn the_loss_is_measured_against_the_restorable_range() {
 }
 
 #[test]
+fn writes_that_no_delta_will_save_are_a_warning() {
+    let gap = answers_after(|it| it.backup.as_mut().unwrap().recorded_ms = None);
+    assert_eq!(gap.loss.level, Level::Warning);
+    let mut report = StatusReport { warnings: Vec::new(), ..report() };
+    assert_eq!(answers::loss(&report, Some(1), NOW_MS + 60_000).level, Level::Good);
+    report.warnings.push("writes are not recorded".to_owned());
+    assert_eq!(answers::loss(&report, Some(1), NOW_MS + 60_000).level, Level::Warning);
+}
+
+#[test]
+fn backups_that_overtake_the_observation_are_not_up_to_date() {
+    let loss = answers_after(|it| it.members.iter_mut().for_each(|it| it.revision = Some(39))).loss;
+    assert_eq!((loss.level, &*loss.label), (Level::Good, "LAST 4s"));
+}
+
+#[test]
+fn an_unknown_member_makes_the_tolerance_uncertain() {
+    let text = |health: &str| {
+        let change = |it: &mut StatusReport| {
+            (it.quorum.healthy, it.quorum.tolerance) = (2, 0);
+            it.members[0].health = health.to_owned();
+        };
+        answers_after(change).health.text
+    };
+    assert_eq!(text("unhealthy"), "2 of 3 voters healthy, survives no failure");
+    assert_eq!(text("unknown"), "2 of 3 voters healthy (1 unknown), may survive no failure");
+}
+
+#[test]
 fn stale_data_answers_nothing() {
     let is_unknown = |it: &Overview| {
         it.status.is_stale && it.answers.headed().iter().all(|it| it.1.level == Level::Unknown)
