@@ -45,7 +45,7 @@ use crate::{
     screen::{self, Screen},
 };
 
-const HAS_LATEST: &str = "nothing was changed: the cluster is running and already has the latest state. Select an earlier one with --at, --revision or --id";
+const HAS_LATEST: &str = "nothing was changed: the cluster is running and already has the latest state of its v3 keys. Select an earlier one with --at, --revision or --id. To get v2 keys back, name a backup with --id";
 const INTERRUPTED: &str =
     "interrupted before anything was restored; run the same command to resume";
 const UNDER_WAY: &str = "nothing was changed: a restore is already in progress. Run `etcd-manager recover` to follow it";

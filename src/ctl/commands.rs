@@ -153,12 +153,13 @@ fn global_options() -> clap::Command {
         .mut_args(|flag| flag.global(true).hide_default_value(true).help_heading("Global options"))
 }
 
-fn grammar() -> clap::Command {
+pub(crate) fn grammar() -> clap::Command {
     // As upstream, only `options` lists the global flags: they would bury each command's own.
     let root = Command::augment_subcommands(global_options().mut_args(|flag| flag.hide(true)))
         .about("A command-line client for etcd")
         .after_help(
-            "`etcdctl options` lists the global options, such as --endpoints and --write-out.",
+            "`etcdctl options` lists the global options, such as --endpoints and --write-out.\n\
+             These commands use API v3. Set ETCDCTL_API=2 for those of API v2.",
         )
         .subcommand_required(true)
         .arg_required_else_help(true);

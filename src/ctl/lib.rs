@@ -57,8 +57,12 @@ fn try_run(arguments: &[OsString], environment: &Environment) -> Result<(), Fail
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
     let result = match environment.variable("ETCDCTL_API").as_deref() {
-        None | Some("3") => runtime.block_on(Box::pin(commands::run(arguments, environment))),
-        Some("2") => runtime.block_on(Box::pin(v2::run(arguments, environment))),
+        None | Some("3") => runtime
+            .block_on(Box::pin(commands::run(arguments, environment)))
+            .map_err(|it| with_api_hint(it, arguments, commands::grammar(), &v2::grammar(), 2)),
+        Some("2") => runtime
+            .block_on(Box::pin(v2::run(arguments, environment)))
+            .map_err(|it| with_api_hint(it, arguments, v2::grammar(), &commands::grammar(), 3)),
         Some(other) => {
             Err(Failure::failed(format!("ETCDCTL_API is {other:?}, but must be 2 or 3")))
         }
@@ -66,4 +70,40 @@ fn try_run(arguments: &[OsString], environment: &Environment) -> Result<(), Fail
     // A name lookup or a read of standard input may still be blocked.
     runtime.shutdown_background();
     result
+}
+
+/// Explains a command that only the `other` grammar, that of `api`, has. The default of etcdctl 3.3
+/// was API v2, so its scripts do not set the variable.
+fn with_api_hint(
+    failure: Failure,
+    arguments: &[OsString],
+    own: clap::Command,
+    other: &clap::Command,
+    api: u8,
+) -> Failure {
+    let Some(name) = parse::command_of_other(arguments, own, other) else { return failure };
+    let text = format!(
+        "`{name}` is a command of API v{api}. Run `ETCDCTL_API={api} etcdctl {name} ...`. The two APIs have separate keys"
+    );
+    Failure::new(failure.status, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_of_the_other_api_is_recognized() {
+        let find = |line: &str, own: fn() -> clap::Command, other: fn() -> clap::Command| {
+            let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            parse::command_of_other(&arguments, own(), &other())
+        };
+        let in_v3 = |line| find(line, commands::grammar, v2::grammar);
+        assert_eq!(in_v3("etcdctl --endpoints h:1 ls /").as_deref(), Some("ls"));
+        assert_eq!(in_v3("etcdctl cluster-health").as_deref(), Some("cluster-health"));
+        for line in ["etcdctl get k", "etcdctl member ls", "etcdctl nonsense"] {
+            assert_eq!(in_v3(line), None, "{line}");
+        }
+        assert_eq!(find("etcdctl put k v", v2::grammar, commands::grammar).as_deref(), Some("put"));
+    }
 }

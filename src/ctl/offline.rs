@@ -58,6 +58,9 @@ pub(crate) struct Restore {
     /// Create the directory for stock etcd of this version, 3.3 to 3.7, instead of etcd-node
     #[arg(long, value_name = "VERSION")]
     for_etcd: Option<OsString>,
+    /// Leave out the keys, users and roles of API v2, which etcd 3.6 and later cannot hold
+    #[arg(long)]
+    discard_v2_keys: bool,
     /// Accepted for compatibility; it has no effect
     #[arg(long = "initial-memory-map-size", value_name = "BYTES")]
     _initial_memory_map_size: Option<u64>,
@@ -86,6 +89,9 @@ impl Restore {
             }
         }
         command.arg(format!("--skip-hash-check={}", self.skip_hash_check));
+        if self.discard_v2_keys {
+            command.arg("--discard-v2-keys");
+        }
         if self.mark_compacted {
             command.arg(format!("--bump-revision={}", self.bump_revision)).arg("--mark-compacted");
         }
@@ -178,7 +184,7 @@ pub(crate) fn lock(database: &Path) -> Result<File, Failure> {
         .map_err(|error| Failure::failed(format!("cannot open {name}: {error}")))?;
     if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
         return Err(Failure::failed(format!(
-            "a running member uses {name}. Stop it, or use `snapshot save`"
+            "a running member uses {name}. Stop it, or run `ETCDCTL_API=3 etcdctl snapshot save`, which saves no v2 keys"
         )));
     }
     Ok(file)

@@ -72,6 +72,21 @@ pub(crate) fn help_or_failure(error: &clap::Error) -> Result<(), Failure> {
     }
 }
 
+/// The command that `own` rejects and `other` has, if `arguments` name one.
+pub(crate) fn command_of_other(
+    arguments: &[OsString],
+    mut own: Command,
+    other: &Command,
+) -> Option<String> {
+    let error = own.try_get_matches_from_mut(arguments).err()?;
+    let name = error.get(ContextKind::InvalidSubcommand)?.to_string();
+    // In `member ls`, the unknown word follows a known command.
+    let mut before = arguments.iter().skip(1).take_while(|word| **word != *name);
+    let is_first = before.all(|word| own.find_subcommand(word).is_none());
+    let is_unknown = is_first && error.kind() == ErrorKind::InvalidSubcommand;
+    (is_unknown && other.find_subcommand(&name).is_some()).then_some(name)
+}
+
 /// Upstream exits with 128 for wrong operands, and with 1 for wrong flags and commands.
 pub(crate) fn failure(error: &clap::Error) -> Failure {
     let subject = error.get(ContextKind::InvalidArg).map(ToString::to_string);

@@ -36,7 +36,7 @@ enum Command {
     Backup(backup::Backup),
 }
 
-fn grammar() -> clap::Command {
+pub(crate) fn grammar() -> clap::Command {
     let root = Options::augment_args(clap::Command::new("etcdctl"))
         .mut_args(|flag| flag.global(true).help_heading("Global options"));
     let root = Command::augment_subcommands(root)

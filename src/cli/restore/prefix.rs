@@ -50,7 +50,7 @@ pub(super) async fn restore(
         return Err(Failure::new(
             USAGE,
             format!(
-                "no key has the prefix {prefix} at {}; nothing was written. Check the prefix, or find the revision before the deletion with `etcd-manager backup diff`.",
+                "no key has the prefix {prefix} at {}; nothing was written. Check the prefix, or find the revision before the deletion with `etcd-manager backup diff`. --prefix does not restore keys of API v2.",
                 state.describe()
             ),
         ));

@@ -64,6 +64,11 @@ pub(crate) async fn run(
         variables.insert(variable("user"), auth.user.clone());
         variables.insert(variable("password-file"), auth.password_file.display().to_string());
     }
+    if std::env::var_os("ETCDCTL_API").is_some_and(|api| api == "2") {
+        screen.error(
+            "warning: `ctl` ignores ETCDCTL_API=2, and does not see v2 keys. For those, run etcdctl directly (docs/etcdctl.md)",
+        );
+    }
     let program = near(&environment.manager).unwrap_or_else(|| "etcdctl".into());
     let error = command(&program, ctl, variables).exec();
     Err(Failure::failed(format!(

@@ -65,7 +65,9 @@ async fn stock_etcd_starts_from_a_v2_backup() -> Result<()> {
         )?;
         cluster.nodes[0].stop()?;
         shell.check(
-            r#"ETCDCTL_API=2 etcdctl backup --data-dir "$DATA" --backup-dir both --with-v3"#,
+            r#"ETCDCTL_API=2 etcdctl backup --data-dir "$DATA" --backup-dir both --with-v3
+            status 1 etcdctl snapshot restore both --data-dir new --for-etcd 3.7
+            etcdctl snapshot restore both --data-dir new --for-etcd 3.7 --discard-v2-keys"#,
         )?;
         cluster.nodes[0].set_flag("--force-new-cluster", "true");
         for (backup, v3) in [("only-v2", ""), ("both", "three 3")] {
@@ -89,7 +91,8 @@ async fn v2_member_commands_and_backup_work_with_etcd_node() -> Result<()> {
     let shell =
         Shell::new(&program(), &cluster.endpoints())?.with("DATA", cluster.nodes[0].data_dir());
     shell.check(
-        "etcdctl put k v; export ETCDCTL_API=2
+        "etcdctl put k v; status 1 etcdctl cluster-health 2>errors; grep ETCDCTL_API=2 errors
+        export ETCDCTL_API=2
         etcdctl member list | grep ' name=m0 .* isLeader=true'
         etcdctl cluster-health | grep -x 'cluster is healthy'",
     )?;
@@ -162,6 +165,7 @@ fn the_manager_supplies_endpoints_certificates_and_the_password() -> Result<()> 
         r#"cd "$ROOT"; export ETCDCTL_CACERT=/no/such/file HOME=$ROOT
         ctl() { etcd-manager ctl "$@"; }
         ctl put k v; [ "$(ctl -w fields get k | grep -c '"Value" : "v"')" = 1 ]
+        ETCDCTL_API=2 ctl get k 2>errors | grep -x v; grep '^warning: .*ETCDCTL_API=2' errors
         status 7 ctl lock l -- sh -c 'exit 7'; status 128 ctl get; ctl get --help | grep -e --prefix
         ctl user add root:other; ctl user add 'admin:sec ret'; ctl user add guest:guest
         ctl role add root; ctl user grant-role admin root; ctl user grant-role root root; ctl auth enable
