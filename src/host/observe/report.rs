@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf, time::SystemTime};
 
 use plan::{DataFormat, Fact, Health, Member, NodeObservation, Process, Role};
 use serde::{Deserialize, Serialize};
-use supervise::{NodeState, Phase, found};
+use supervise::{NodeState, Phase, found, process::ProcessId};
 
 use crate::{
     certificates::{CertificateReport, first_certificate_to_expire},
@@ -231,6 +231,11 @@ pub fn health_words(seen: &NodeObservation) -> (String, Option<String>) {
     }
 }
 
+/// An exited process has no output and so no shim, but that does not make it an adopted one.
+fn runs_without_shim(process: &ProcessId) -> bool {
+    !found::has_shim(process.pid) && process.is_alive().unwrap_or(true)
+}
+
 /// Fills in the fields that the supervisor knows.
 fn processed(name: &str, state: &NodeState, seen: &NodeObservation) -> MemberReport {
     let run = state.phase.running();
@@ -262,7 +267,7 @@ fn processed(name: &str, state: &NodeState, seen: &NodeObservation) -> MemberRep
             at_ms: end.at_ms,
         }),
         data_dir: run.map(|run| run.data_dir.display().to_string()),
-        adopted: run.is_some_and(|run| !found::has_shim(run.process.pid)),
+        adopted: run.is_some_and(|run| runs_without_shim(&run.process)),
         log: run
             .and_then(|run| found::log_file(run.process.pid))
             .map(|file| file.display().to_string()),
@@ -341,5 +346,24 @@ fn answered(member: &mut MemberReport, probe: &Probe, seen: &NodeObservation) {
     if let Some(own) = probe.status.known() {
         member.db_in_use_bytes = Some(own.db_in_use_bytes);
         member.errors.clone_from(&own.errors);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test needs a process that has no shim")]
+    fn an_exited_process_is_not_reported_as_adopted() {
+        let mut child =
+            Command::new("cat").stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+        let process = ProcessId::of(child.id().try_into().unwrap()).unwrap();
+        assert!(runs_without_shim(&process));
+        // `wait` closes the input of `cat`.
+        child.wait().unwrap();
+        assert!(!runs_without_shim(&process));
     }
 }
