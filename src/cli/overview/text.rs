@@ -2,6 +2,7 @@
 
 use agent::layout::duration;
 use control::Event;
+use host::MemberReport;
 use jiff::Timestamp;
 
 /// The time from `from_ms` to `to_ms`, such as `5m 6s`; `0s` if it is negative.
@@ -32,9 +33,28 @@ pub(crate) fn rate(per_s: f64) -> String {
     }
 }
 
-/// `0.4ms`, `17ms`, `1.2s`
+/// `<0.1ms`, `0.4ms`, `17ms`, `1.2s`
 pub(crate) fn latency(ms: f64) -> String {
-    if ms < 999.5 { format!("{}ms", rate(ms)) } else { format!("{}s", rate(ms / 1000.0)) }
+    match ms {
+        ..0.05 => "<0.1ms".to_owned(),
+        ..999.5 => format!("{}ms", rate(ms)),
+        _ => format!("{}s", rate(ms / 1000.0)),
+    }
+}
+
+/// The member's health, or its process state if that explains why it is not healthy.
+pub(crate) fn condition(member: &MemberReport) -> &str {
+    let is_explained = member.health != "healthy" && member.state != "running";
+    if is_explained { &member.state } else { &member.health }
+}
+
+/// The outcome of a step or request in everyday terms. The stored words are part of the JSON output.
+pub(crate) fn outcome_label(outcome: &str) -> &str {
+    match outcome {
+        "begun" => "started",
+        "reached" => "completed",
+        other => other,
+    }
 }
 
 /// The event's subject, description and outcome. The usual outcome of a single occurrence, `done`,
@@ -45,6 +65,34 @@ pub(crate) fn event_summary(event: &Event) -> String {
     let subject = if subject.is_empty() { String::new() } else { format!("{subject}: ") };
     let is_implied =
         event.outcome == "done" && event.kind != "step" || event.what.ends_with(&event.outcome);
-    let outcome = if is_implied { String::new() } else { format!(": {}", event.outcome) };
+    let outcome =
+        if is_implied { String::new() } else { format!(": {}", outcome_label(&event.outcome)) };
     format!("{subject}{}{outcome}", event.what.trim_end())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::overview::tests::{events, report};
+
+    #[test]
+    fn a_fast_sync_is_not_shown_as_zero() {
+        assert_eq!([0.002, 0.06].map(latency), ["<0.1ms", "0.1ms"]);
+    }
+
+    #[test]
+    fn a_stopped_member_is_shown_as_stopped() {
+        let mut member = report().members.remove(0);
+        member.health = "unhealthy".to_owned();
+        assert_eq!(condition(&member), "unhealthy");
+        member.state = "stopped".to_owned();
+        assert_eq!(condition(&member), "stopped");
+    }
+
+    #[test]
+    fn a_request_is_started_and_completed() {
+        let rows = [("request", "stop n3", "begun"), ("settled", "stop n3", "reached")];
+        let summaries: Vec<String> = events(&rows).iter().map(event_summary).collect();
+        assert_eq!(summaries, ["stop n3: started", "stop n3: completed"]);
+    }
 }

@@ -16,7 +16,7 @@ use crate::{
     outcome::{Failure, Outcome},
     overview::{
         Collector, Overview,
-        text::{clock_time, latency, rate},
+        text::{clock_time, condition, latency, rate},
     },
     screen::Screen,
 };
@@ -137,7 +137,7 @@ fn summary(overview: &Overview, report: Option<&StatusReport>, view: &StatusView
         let quota = member.quota_bytes.filter(|quota| *quota > 0);
         let quota = quota.map(|quota| format!(" of {}", shown_bytes(quota))).unwrap_or_default();
         let parts = [
-            Some(member.health.clone()),
+            Some(condition(member).to_owned()),
             member.lag.map(|lag| format!("lag {lag}")),
             rates.and_then(|it| it.requests_per_s).map(|it| format!("{} requests/s", rate(it))),
             rates.and_then(|it| it.fsync_ms).map(|ms| format!("sync {}", latency(ms))),

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::overview::{
     Level,
-    text::{latency, rate},
+    text::{condition, latency, rate},
 };
 
 /// Longer names are cut; the details page shows them in full.
@@ -163,8 +163,7 @@ fn health(member: &MemberReport, theme: Theme) -> Line<'static> {
         "unhealthy" => Level::Bad,
         _ => Level::Warning,
     };
-    let is_explained = level != Level::Good && member.state != "running";
-    span(if is_explained { &member.state } else { &member.health }, theme.style(level)).into()
+    span(condition(member), theme.style(level)).into()
 }
 
 fn trend(values: &[Option<f64>], theme: Theme) -> Line<'static> {

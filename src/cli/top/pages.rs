@@ -11,7 +11,7 @@ use super::{
 };
 use crate::overview::{
     Level,
-    text::{clock_time, event_summary},
+    text::{clock_time, event_summary, outcome_label},
 };
 
 const HELP: [(&str, &str); 14] = [
@@ -134,7 +134,8 @@ fn plan(scene: Scene<'_>, report: &StatusReport, width: u16) -> Vec<Line<'static
             &format!("no operation is in progress; {}", scene.overview.answers.activity.text),
         );
         if let Some(last) = &report.last {
-            add("Last", BOLD, &format!("{} {}: {}", last.goal, last.outcome, last.reason));
+            let outcome = outcome_label(&last.outcome);
+            add("Last", BOLD, &format!("{}: {outcome}; {}", last.goal, last.reason));
         }
         report.planned_steps().for_each(|step| add("pending", busy, step));
         return lines;
@@ -158,7 +159,8 @@ fn event(event: &Event, scene: Scene<'_>, width: u16) -> Vec<Line<'static>> {
     let (time, summary) = event_parts(event, scene);
     let requester = event.requester.as_ref().map(|name| format!("requested by {name}"));
     let parts = [&*summary.content, &event.why, &event.result, requester.as_deref().unwrap_or("")];
-    let parts: Vec<&str> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+    let is_informative = |part: &&str| !part.is_empty() && *part != event.outcome;
+    let parts: Vec<&str> = parts.into_iter().filter(is_informative).collect();
     let lines = labelled(&time, &parts.join("; "), width);
     lines.into_iter().map(|line| line.style(summary.style)).collect()
 }

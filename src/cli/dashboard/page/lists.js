@@ -7,6 +7,8 @@ import { count, dateTime, time } from "./format.js";
 
 /** @type {Record<string, string | undefined>} */
 const OUTCOME_LEVELS = { begun: "busy", done: "good", reached: "good", failed: "bad", refused: "bad" };
+/** @type {Record<string, string | undefined>} Everyday terms for the stored kinds and outcomes. */
+const LABELS = { settled: "request", lineage: "cluster", begun: "started", reached: "completed" };
 /** @type {Record<string, [string, string] | undefined>} The level and label of each final phase. */
 const PHASES = { closed: ["good", "completed"], aborted: ["warning", "aborted"] };
 
@@ -28,21 +30,23 @@ export function renderEvents(all) {
   shownEvents = key;
   /** @param {ClusterEvent} event */
   const matches = ({ kind, node, what, why, outcome, result }) =>
-    [kind, node, what, why, outcome, result].join(" ").toLowerCase().includes(filter);
+    [kind, LABELS[kind], node, what, why, outcome, LABELS[outcome], result].join(" ").toLowerCase().includes(filter);
   const rows = all
     .filter(matches)
     .reverse()
     .map((event) => [
       element("time", "muted", time(event.at_ms, Date.now())),
-      element("span", "kind", event.kind),
+      element("span", "kind", LABELS[event.kind] ?? event.kind),
       element(
         "span",
         "",
         event.node && !event.what.includes(event.node) && `${event.node}: `,
         event.what,
-        ...[event.result || event.why].filter(Boolean).map((text) => element("span", "detail muted", text)),
+        ...[(event.result !== event.outcome && event.result) || event.why]
+          .filter(Boolean)
+          .map((text) => element("span", "detail muted", text)),
       ),
-      element("span", `badge ${OUTCOME_LEVELS[event.outcome] ?? "warning"}`, event.outcome),
+      element("span", `badge ${OUTCOME_LEVELS[event.outcome] ?? "warning"}`, LABELS[event.outcome] ?? event.outcome),
     ]);
   const empty = element("p", "empty", filter ? "No event matches the filter." : "No events yet.");
   fill(byId("event-list"), rows.length ? table(["Time", "Kind", "Event", "Outcome"], rows) : empty);
