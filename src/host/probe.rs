@@ -344,15 +344,17 @@ fn announce(subject: &Subject, publish: &watch::Sender<Probe>, probe: Probe) {
     }
 }
 
-/// Asks members before etcd 3.5 whether authentication is on, before an upgrade. Nothing else reveals this
-/// when the manager is identified by its certificate, or after the operator has disabled
-/// authentication for the upgrade.
+/// Asks whether authentication is on, before an upgrade from 3.4 or earlier, or a switch to `etcd-node`.
+/// Nothing else reveals this when the manager is identified by its certificate, or after the operator
+/// has disabled authentication for the upgrade.
 pub(crate) async fn ask_for_auth(nodes: &mut [NodeObservation]) {
-    let is_old = |node: &&mut NodeObservation| {
+    let matters = |node: &&mut NodeObservation| {
         let release = node.status.known().and_then(|status| Release::parse(&status.version));
-        release.is_some_and(|release| !release.can(Capability::AuthStatus))
+        // With authentication, `etcd-node` would no longer serve the member's v2 keys.
+        let switches = node.is_program_ours && node.changes_format();
+        release.is_some_and(|it| !it.can(Capability::AuthStatus) || switches && it.can(Capability::V2Keys))
     };
-    let asked = nodes.iter_mut().filter(is_old).map(|node| async {
+    let asked = nodes.iter_mut().filter(matters).map(|node| async {
         let Fact::Known(Process::Running(run)) = &node.process else { return };
         let Ok(client) = member_client::probe_client(&run.launch, &[], OPTIONS) else { return };
         // The request fails during an election, so retry.
