@@ -78,6 +78,14 @@ fn keys_remain(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option
         if is_waived(case, node) {
             return None;
         }
+        if has_missed_deletion(case, node) {
+            let text = format!("{}, which the running members have deleted", described(found));
+            let remedy = format!(
+                "run `etcd-manager start {}` so that it catches up on the current version, then repeat this change",
+                node.name
+            );
+            return Some(refused(Some(&node.name), text, &remedy));
+        }
         let abandon = format!("to abandon them instead, set `v2-deprecation = \"{SKIP_CHECK}\"`");
         (format!("etcd {} has no API v2", next.release()), format!("{MIGRATE}; {abandon}"))
     } else if !node.has_version_setting {
@@ -92,6 +100,15 @@ fn keys_remain(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option
         (format!("{next} does not serve them by default"), format!("{keep}; or {MIGRATE}"))
     };
     Some(refused(Some(&node.name), format!("{}, and {cause}", described(found)), &remedy))
+}
+
+/// Whether the node does not answer, and a member that does has no v2 keys.
+fn has_missed_deletion(case: &Case<'_>, node: &NodeObservation) -> bool {
+    let has_none = |other: &NodeObservation| {
+        other.status.known().is_some()
+            && other.v2().and_then(|fact| fact.known()).is_some_and(|found| found.keys == 0)
+    };
+    node.status.known().is_none() && case.observation.nodes.iter().any(has_none)
 }
 
 fn is_on(value: Option<&String>) -> bool {

@@ -273,6 +273,18 @@ fn v2_users_block_only_stock_3_6() {
 }
 
 #[test]
+fn a_member_that_missed_the_deletion_of_v2_keys_must_catch_up() {
+    let mut scene = scene(3, "3.5.33", "3.6.14");
+    with_v2(&mut scene, 1, 0);
+    scene.down("n3", "stopped");
+    assert_refused(&scene, "migrate-v2");
+    for name in ["n1", "n2"] {
+        facts(&mut scene, name).v2 = Some(Fact::Known(V2Data::default()));
+    }
+    assert_refused(&scene, "etcd-manager start n3");
+}
+
+#[test]
 fn a_skipped_version_is_refused_before_the_v2_data_is_known() {
     let mut scene = scene(3, "3.4.23", "3.6.14");
     facts(&mut scene, "n1").v2 = Some(Fact::Unknown("being read".to_owned()));
