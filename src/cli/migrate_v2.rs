@@ -22,7 +22,7 @@ use self::{
     source::Source,
 };
 use crate::{
-    key_text::{Prefix, escape},
+    key_text::{Prefix, escape, key_count},
     meter::Meter,
     options::{AgentOption, Environment, Output, SpecOption},
     outcome::{Failure, HELD, Outcome, REFUSED},
@@ -275,10 +275,15 @@ impl Job<'_> {
         self.meter.step("Taking a backup".to_owned());
         let backup = Box::pin(self.source.back_up(keys, &self.cluster.lineage, self.meter)).await?;
         self.report.backup = Some(backup.to_string());
+        // Printed before the first deletion, so that the name survives any interruption.
+        self.meter.note(&format!(
+            "Note the name of backup {backup}. If you repeat the command, its next backup lacks the v2 keys that this run deletes."
+        ));
         // A deletion's condition covers the key, but not the TTLs of its directories.
         let saved = plan::pairs(&self.source.current().await?.nodes, &self.arguments.prefix.0);
         self.meter.step("Deleting the v2 keys".to_owned());
-        deleter.keys(&plan::deletable(pairs, verified, &saved), self.meter).await?;
+        let deletable = plan::deletable(pairs, verified, &saved);
+        deleter.keys(&deletable, self.meter).await?;
         deleter.directories(&self.source.current().await?.nodes, &keys.nodes).await?;
         let mut left = self.source.current().await?.nodes;
         // Keys come first, because they are the reason why their directories remain.
@@ -287,10 +292,21 @@ impl Job<'_> {
         left.iter().for_each(|node| remaining.add(node.key.as_bytes()));
         if !left.is_empty() {
             return Err(Failure::failed(format!(
-                "kept {} in v2 that changed after the copy or have yet to expire. All others are deleted, and are in backup {backup}. Stop the v2 clients, then run the same command",
+                "kept {} in v2 that changed after the copy or have yet to expire. Backup {backup} holds the keys that this run deleted. Stop the v2 clients, then run the same command",
                 listed(remaining)
             )));
         }
-        Ok(format!("The v2 keys are copied and deleted. Backup {backup} holds them. {NEXT_STEPS}."))
+        // `left` comes from a replay of the log, which can differ from a stock member's own state.
+        deleter.served().await?.iter().for_each(|name| remaining.add(name.as_bytes()));
+        if remaining.count > 0 {
+            return Err(Failure::failed(format!(
+                "the cluster still serves {} in v2. Backup {backup} holds the keys that this run deleted. Stop the v2 clients and run the same command. If it finds no v2 keys, see \"Names that are not UTF-8\" in docs/operations/migrate-v2.md",
+                listed(remaining)
+            )));
+        }
+        Ok(format!(
+            "The v2 keys are copied and deleted. Backup {backup} holds the {} that this run deleted. {NEXT_STEPS}.",
+            key_count(deletable.len() as u64)
+        ))
     }
 }

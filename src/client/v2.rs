@@ -51,6 +51,16 @@ impl V2Connection {
         Ok(connection)
     }
 
+    /// The top-level keys and directories, except hidden ones, from a linearizable read.
+    ///
+    /// # Errors
+    /// See [`V2Error`].
+    pub async fn top_level(&mut self) -> Result<Vec<String>, V2Error> {
+        let event = self.send(Method::GET, "/", "quorum=true", String::new()).await?;
+        let nodes = event["node"]["nodes"].as_array().into_iter().flatten();
+        Ok(nodes.filter_map(|node| node["key"].as_str()).map(str::to_owned).collect())
+    }
+
     /// Deletes a key if it was last modified at `index`, and otherwise does nothing.
     ///
     /// # Errors

@@ -352,7 +352,9 @@ pub(crate) async fn ask_for_auth(nodes: &mut [NodeObservation]) {
         let release = node.status.known().and_then(|status| Release::parse(&status.version));
         // With authentication, `etcd-node` would no longer serve the member's v2 keys.
         let switches = node.is_program_ours && node.changes_format();
-        release.is_some_and(|it| !it.can(Capability::AuthStatus) || switches && it.can(Capability::V2Keys))
+        release.is_some_and(|it| {
+            !it.can(Capability::AuthStatus) || switches && it.can(Capability::V2Keys)
+        })
     };
     let asked = nodes.iter_mut().filter(matters).map(|node| async {
         let Fact::Known(Process::Running(run)) = &node.process else { return };

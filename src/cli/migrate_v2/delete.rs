@@ -77,6 +77,15 @@ impl Deleter {
         Ok(())
     }
 
+    /// The top-level names that a member still serves.
+    pub(super) async fn served(&mut self) -> Result<Vec<String>, Failure> {
+        let member = self.cluster.member().await.map_err(|error| unavailable(&error))?;
+        let endpoint: String = member.endpoints().collect();
+        let names =
+            async { V2Connection::open(&endpoint, self.tls.as_ref()).await?.top_level().await };
+        Box::pin(names).await.map_err(|error| unavailable(&error))
+    }
+
     /// Sends the deletions to one member, and to the next if that one is unavailable.
     async fn send(&mut self, batch: &[Deletion<'_>]) -> Result<(), Failure> {
         loop {

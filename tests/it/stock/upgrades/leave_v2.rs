@@ -144,6 +144,16 @@ async fn migrate_v2_loses_neither_a_v3_value_nor_a_changed_v2_key() -> Result<()
 }
 
 #[test]
+fn migrate_v2_reports_a_key_that_stock_etcd_did_not_delete() -> Result<()> {
+    let managed = started(1, Kind::Real35, &flags(true))?;
+    assert_eq!(v2(&managed, "PUT", "/raw%FE?value=1")?, 201);
+    let (_, result) = migrate(&managed, "--prefix /old --delete --confirm it", 1)?;
+    assert_eq!(result["remaining"]["count"], 1);
+    assert_eq!(v2(&managed, "DELETE", "/raw%FE")?, 200);
+    Ok(())
+}
+
+#[test]
 fn soak_stock_3_6_starts_after_migrate_v2() -> Result<()> {
     let managed = started(3, Kind::Real35, &flags(true))?;
     create_v2_keys(&managed)?;
