@@ -145,7 +145,7 @@ mod tests {
     fn directory() -> (tempfile::TempDir, Store) {
         let to = tempfile::tempdir().unwrap();
         let store = Store::new(Arc::new(disk::RealDisk), to.path(), "shop", "990344ff");
-        fs::create_dir(store.folder()).unwrap();
+        fs::create_dir_all(store.folder()).unwrap();
         (0..300).for_each(|after| write(&store, delta(after, after + 1), "x").unwrap());
         (to, store)
     }

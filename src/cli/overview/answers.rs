@@ -156,7 +156,8 @@ pub(super) fn activity(
             _ => "WORKING",
         };
         let time = since_ms.map(|it| format!(" ({})", elapsed(it, now_ms))).unwrap_or_default();
-        let step = step.as_ref().map(|step| format!(": {step}")).unwrap_or_default();
+        let step = step.as_ref().filter(|step| *step != title);
+        let step = step.map(|step| format!(": {step}")).unwrap_or_default();
         return answer(Level::Busy, label, format!("{title}{time}{step}"));
     }
     if let Some(pause) = &report.paused {

@@ -60,7 +60,7 @@ export function renderCluster(overview, status) {
   fill(byId("identity"), identity.filter(Boolean).join(" · "));
   renderProblems(overview.problems, status.advice);
   renderOperation(overview.operation);
-  renderQuorum(status.quorum);
+  renderQuorum(status);
   renderTopology(status.members);
 }
 
@@ -95,12 +95,14 @@ function renderOperation(operation) {
   fill(byId("steps"), ...(steps ?? []));
 }
 
-/** @param {Status["quorum"]} quorum */
-function renderQuorum({ voters, healthy, tolerance }) {
+/** @param {Status} status */
+function renderQuorum({ quorum: { voters, healthy, tolerance }, members }) {
   if (voters === 0) return fill(byId("quorum"));
   const level = tolerance > 0 ? "good" : tolerance === 0 ? "warning" : "bad";
-  const text =
-    tolerance < 0 ? "No quorum" : `Survives ${tolerance ? count(tolerance, "failure") : "no failure"}`;
+  // A member whose agent is down may well be healthy.
+  const isUncertain = members.some((member) => member.health === "unknown");
+  const none = isUncertain ? "May survive no failure" : "Survives no failure";
+  const text = tolerance < 0 ? "No quorum" : tolerance ? `Survives ${count(tolerance, "failure")}` : none;
   const votes = Array.from({ length: voters }, (_, index) =>
     element("span", index < healthy ? `vote ${level}` : "vote"),
   );
