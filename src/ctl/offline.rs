@@ -25,6 +25,7 @@ use crate::{
 const NODE: &str = "etcd-node";
 
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "switches of the command line")]
 pub(crate) struct Restore {
     /// A snapshot, or the data directory of a stopped member
     source: PathBuf,
