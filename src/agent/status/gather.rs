@@ -56,6 +56,10 @@ async fn add_backups(
     report.warnings.extend(upload_warnings(&reported, wanted, answers, base::unix_ms(now)));
     report.warnings.extend(backup_warnings(&record, wanted, now));
     report.warnings.extend(restorable);
+    if reported.restorable.is_none() {
+        // The backups may be intact in a location that could not be listed.
+        report.warnings.extend(found.problems);
+    }
     report.warnings.extend(recorder_warnings(answers));
     report.backup = Some(reported);
 }
