@@ -30,7 +30,10 @@ export function renderEvents(all) {
   shownEvents = key;
   /** @param {ClusterEvent} event */
   const matches = ({ kind, node, what, why, outcome, result }) =>
-    [kind, LABELS[kind], node, what, why, outcome, LABELS[outcome], result].join(" ").toLowerCase().includes(filter);
+    [kind, LABELS[kind], node, what, why, outcome, LABELS[outcome], result]
+      .join(" ")
+      .toLowerCase()
+      .includes(filter);
   const rows = all
     .filter(matches)
     .reverse()
@@ -46,7 +49,11 @@ export function renderEvents(all) {
           .filter(Boolean)
           .map((text) => element("span", "detail muted", text)),
       ),
-      element("span", `badge ${OUTCOME_LEVELS[event.outcome] ?? "warning"}`, LABELS[event.outcome] ?? event.outcome),
+      element(
+        "span",
+        `badge ${OUTCOME_LEVELS[event.outcome] ?? "warning"}`,
+        LABELS[event.outcome] ?? event.outcome,
+      ),
     ]);
   const empty = element("p", "empty", filter ? "No event matches the filter." : "No events yet.");
   fill(byId("event-list"), rows.length ? table(["Time", "Kind", "Event", "Outcome"], rows) : empty);
