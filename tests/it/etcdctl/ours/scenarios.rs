@@ -66,8 +66,8 @@ async fn stock_etcd_starts_from_a_v2_backup() -> Result<()> {
         cluster.nodes[0].stop()?;
         shell.check(
             r#"ETCDCTL_API=2 etcdctl backup --data-dir "$DATA" --backup-dir both --with-v3
-            status 1 etcdctl snapshot restore both --data-dir new --for-etcd 3.7
-            etcdctl snapshot restore both --data-dir new --for-etcd 3.7 --discard-v2-keys"#,
+            status 1 etcdctl snapshot restore both --data-dir v3-only --for-etcd 3.7
+            etcdctl snapshot restore both --data-dir v3-only --for-etcd 3.7 --discard-v2-keys"#,
         )?;
         cluster.nodes[0].set_flag("--force-new-cluster", "true");
         for (backup, v3) in [("only-v2", ""), ("both", "three 3")] {
