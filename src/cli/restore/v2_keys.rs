@@ -28,7 +28,7 @@ pub(super) fn announcement(source: &Source<'_>, discards: bool) -> Option<String
         Source::File { .. } | Source::Folder { .. } => String::new(),
     };
     Some(format!(
-        "Also restored: {content}{age}. Only etcd 3.3, and 3.4 or 3.5 with `enable-v2`, serve them."
+        "Also restored: {content}{age}. etcd 3.3 serves them; 3.4, 3.5 and `etcd-node` as 3.5 do so with `enable-v2`."
     ))
 }
 
