@@ -118,8 +118,11 @@ impl<H: Host> Owner<H> {
         let ticks = takeover.steps / STEPS_PER_TICK as usize;
         // If most voters refuse connections, the likely cause is the network or a shared proxy.
         // When that returns, a pre-vote could overtake the heartbeat of a healthy leader.
-        let has_quorum = survivors.len() > self.raw.store().conf_state().voters.len() / 2;
-        if !has_quorum || ticks >= self.raw.raft.election_timeout() {
+        if survivors.len() <= self.raw.store().conf_state().voters.len() / 2 {
+            tracing::info!("too many voters refuse connections for an early election");
+            return Ok(());
+        }
+        if ticks >= self.raw.raft.election_timeout() {
             return Ok(());
         }
         if self.raw.raft.term != takeover.term {
@@ -135,7 +138,9 @@ impl<H: Host> Owner<H> {
         if takeover.steps < LEASE_STEPS {
             self.probe_leader();
         } else if takeover.steps == LEASE_STEPS {
-            tracing::info!("the leader does not respond; starting an early election");
+            // The response to this last probe can still arrive before the first pre-vote.
+            self.probe_leader();
+            tracing::info!("the leader does not respond; allowing an early election");
             // Unlike `become_follower`, this keeps the election timer running.
             self.raw.raft.leader_id = INVALID_ID;
         } else if is_turn {

@@ -286,7 +286,7 @@ fn a_short_outage_of_all_the_leaders_links_does_not_depose_it() {
         let mut run = Run::new(voters, 13);
         for _ in 0..10 {
             run.cut_from_leader(&run.followers());
-            run.pass(LEASE_STEPS - 2);
+            run.pass(LEASE_STEPS - 1);
             run.heal();
             run.pass(2);
         }

@@ -140,6 +140,46 @@ async fn a_read_in_flight_is_retried_and_a_write_fails_without_being_repeated() 
     Ok(())
 }
 
+/// A killed leader cannot serve a stale read. This one keeps running, and still considers itself the
+/// leader while its successor accepts writes.
+async fn cut_off_the_leader_under_traffic(leader: Side) -> Result<()> {
+    let mut cluster = prepare(&[leader, Ours, Ours])?;
+    let (mut inbound, mut outbound) = (Proxies::default(), Proxies::default());
+    inbound.insert(&mut cluster.nodes[0]).await?;
+    for node in &mut cluster.nodes[1..] {
+        outbound.insert(node).await?;
+    }
+    start(&mut cluster, Duration::from_millis(100)).await?;
+    let clients = Clients::start(cluster.nodes.iter().map(Node::url).collect());
+    clients.await_writes(20, READY)?;
+    let first_term = term(&cluster.nodes[0]).await?;
+
+    outbound.isolate(&cluster.nodes[0]);
+    inbound.stop().await;
+    clients.await_writes(10, READY)?;
+    ensure!(term(&cluster.nodes[1]).await? > first_term, "the leader was not replaced");
+    let mut old = Api::with_timeout(&cluster.nodes[0].url(), Duration::from_secs(1))?;
+    ensure!(old.get("key").await.is_err(), "the old leader served a linearizable read");
+    ensure!(term(&cluster.nodes[0]).await? == first_term, "the old leader was not cut off");
+
+    outbound.heal();
+    inbound.resume().await?;
+    cluster.ready().await?;
+    clients.await_writes(20, READY)?;
+    note(&format!("{:?}", clients.end()?.check(&[])?));
+    same_hash_everywhere(&cluster).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_history_is_linearizable_while_a_replaced_leader_keeps_running() -> Result<()> {
+    cut_off_the_leader_under_traffic(Ours).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn soak_the_history_is_linearizable_while_a_replaced_stock_leader_runs() -> Result<()> {
+    cut_off_the_leader_under_traffic(Stock).await
+}
+
 /// The cluster is idle, so the leader has only its heartbeats to notice the broken streams.
 async fn restart_the_leaders_proxy(leader: Side) -> Result<()> {
     let heartbeat = Duration::from_secs(1);
@@ -149,7 +189,9 @@ async fn restart_the_leaders_proxy(leader: Side) -> Result<()> {
     start(&mut cluster, heartbeat).await?;
     let first_term = term(&cluster.nodes[0]).await?;
     for outage in [heartbeat * 2, heartbeat / 10] {
-        proxies.restart(outage).await?;
+        proxies.stop().await;
+        tokio::time::sleep(outage).await;
+        proxies.resume().await?;
         // Let the followers reconnect, and let any election that they started finish.
         tokio::time::sleep(heartbeat / 2).await;
     }

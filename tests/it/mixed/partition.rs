@@ -1,7 +1,7 @@
 //! Partitions a cluster on loopback. Each member's advertised peer port is a proxy, which closes the
 //! connections to and from the isolated member.
 
-use std::{io, time::Duration};
+use std::io;
 
 use anyhow::Result;
 use tokio::{
@@ -33,10 +33,12 @@ impl Proxies {
         Ok(())
     }
 
-    /// Closes all connections of all proxies, and refuses new ones during `outage`.
-    pub(super) async fn restart(&mut self, outage: Duration) -> Result<()> {
+    /// Closes all connections of all proxies, and refuses new ones until [`Proxies::resume`].
+    pub(super) async fn stop(&mut self) {
         self.listeners.shutdown().await;
-        tokio::time::sleep(outage).await;
+    }
+
+    pub(super) async fn resume(&mut self) -> Result<()> {
         for (url, port) in std::mem::take(&mut self.routes) {
             self.listen(url.clone(), port.number()).await?;
             self.routes.push((url, port));
