@@ -14,17 +14,20 @@ use base::{Clock as _, SystemClock};
 use serde_json::Value;
 
 use crate::{
-    load::{Load, drive_at},
+    fill::Contents,
+    load::{Load, drive},
     managed::Managed,
-    million, report, servers,
+    report::{self, median},
+    servers::{QUOTA_BYTES, READY_MAX},
+    usage,
 };
 
 const WITHOUT: &str =
     "[backup]\nto = \"backups\"\nevery = \"9h\"\ndeltas = false\nverify = false\n";
 const WITH: &str = "[backup]\nto = \"backups\"\nevery = \"9h\"\nverify = false\n";
 
-/// Runs the measurements and prints the results.
-pub(crate) async fn measure((rounds, length): (usize, Duration), keys: u64) -> Result<()> {
+/// Measures and prints the throughput of puts with and without deltas.
+pub(crate) async fn deltas(rounds: usize, length: Duration) -> Result<()> {
     let (mut plain, mut recorded, mut behind) = (Vec::new(), Vec::new(), 0);
     let mut agent_peak_bytes = 0;
     for round in 0..rounds {
@@ -44,15 +47,7 @@ pub(crate) async fn measure((rounds, length): (usize, Duration), keys: u64) -> R
         "largest RSS of the recording agent, MiB",
         &(agent_peak_bytes >> 20).to_string(),
     );
-    if keys > 0 {
-        large(keys).await?;
-    }
     Ok(())
-}
-
-fn median(mut speeds: Vec<f64>) -> f64 {
-    speeds.sort_by(f64::total_cmp);
-    speeds[speeds.len() / 2]
 }
 
 fn seconds(ms: u64) -> f64 {
@@ -77,11 +72,11 @@ struct Puts {
 }
 
 async fn puts(backup: &str, length: Duration) -> Result<Puts> {
-    let cluster = Managed::with(backup)?;
+    let cluster = Managed::with(3, backup)?;
     cluster.apply()?;
     // Wait for the first backup to finish.
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let measured = drive_at(&urls(&status(&cluster)?), Load::named("put-100")?, length).await?;
+    let measured = drive(&urls(&status(&cluster)?), Load::named("put-100")?, length).await?;
     let after = status(&cluster)?;
     let now = base::unix_ms(SystemClock.wall());
     let operations = f64::from(u32::try_from(measured.operations)?);
@@ -91,42 +86,42 @@ async fn puts(backup: &str, length: Duration) -> Result<Puts> {
     Ok(Puts {
         per_second: operations / measured.elapsed.as_secs_f64(),
         behind_ms: after["backup"]["recorded_ms"].as_u64().map(|until| now.saturating_sub(until)),
-        agent_peak_bytes: servers::peak_bytes(pid)?,
+        agent_peak_bytes: usage::peak_bytes(pid)?,
     })
 }
 
-/// Times a backup of `keys` keys, its verification and its restore.
+/// Times a backup of a large store on `members` nodes, its verification and its restore.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
-async fn large(keys: u64) -> Result<()> {
-    report::progress(&format!("a backup of {keys} keys"));
-    let cluster = Managed::with(WITHOUT)?;
+pub(crate) async fn large(contents: Contents, members: usize) -> Result<()> {
+    report::header(&[&format!("backup of {contents}, {members} members"), ""]);
+    let limits = format!(
+        "[defaults.flags]\nquota-backend-bytes = {QUOTA_BYTES}\n[supervise]\nready-timeout = \"{}s\"\n",
+        READY_MAX.as_secs()
+    );
+    let cluster = Managed::with(members, &(limits + WITHOUT))?;
     cluster.apply()?;
     let before = status(&cluster)?;
-    million::fill(&urls(&before)[0], keys, 0).await?;
+    contents.fill(&urls(&before)[0], 0).await?;
     let timed = |arguments: &[&str]| {
         let start = Instant::now();
         tokio::task::block_in_place(|| cluster.run(arguments))?;
         anyhow::Ok(start.elapsed())
     };
     let pid = u32::try_from(before["agent"]["pid"].as_u64().context("the agent's pid")?)?;
-    let taken = timed(&["backup", "create"])?;
-    let peak = servers::peak_bytes(pid)?;
-    let verified = timed(&["backup", "verify"])?;
+    let time = |name, time: Duration| report::figure(name, &report::number(time.as_secs_f64()));
+    let size = |name, bytes| report::figure(name, &report::number(report::mib(bytes)));
+    time("`backup create`, s", timed(&["backup", "create"])?);
+    size("largest RSS of the agent, MiB", usage::peak_bytes(pid)?);
     let listed: Value =
         serde_json::from_str(&cluster.run(&["backup", "list", "--output", "json"])?)?;
+    size("snapshot, MiB", listed[0]["snapshot_bytes"].as_u64().context("a backup")?);
+    size("compressed backup, MiB", listed[0]["bytes"].as_u64().context("a backup")?);
+    time("`backup verify`, s", timed(&["backup", "verify"])?);
     let id = listed[0]["id"].as_str().context("a backup")?;
     let (restored, largest) =
         with_peak(pid, || timed(&["restore", "--id", id, "--no-backup", "--confirm", "bench"]))?;
-    let figure =
-        |name: &str, value: String| report::figure(&format!("{keys} keys: {name}"), &value);
-    let mib = |bytes: u64| (bytes >> 20).to_string();
-    figure("snapshot, MiB", mib(listed[0]["snapshot_bytes"].as_u64().unwrap_or(0)));
-    figure("compressed backup, MiB", mib(listed[0]["bytes"].as_u64().unwrap_or(0)));
-    figure("`backup create`, s", format!("{:.1}", taken.as_secs_f64()));
-    figure("largest RSS of the agent, MiB", mib(peak));
-    figure("`backup verify`, s", format!("{:.1}", verified.as_secs_f64()));
-    figure("`restore`, to all members serving, s", format!("{:.1}", restored.as_secs_f64()));
-    figure("`restore`, largest RSS of one process, MiB", mib(largest));
+    time("`restore`, to all members serving, s", restored);
+    size("`restore`, largest RSS of one process, MiB", largest);
     Ok(())
 }
 
@@ -148,7 +143,7 @@ fn with_peak<T>(agent: u32, work: impl FnOnce() -> Result<T>) -> Result<(T, u64)
             while ended.recv_timeout(Duration::from_millis(50)) == Err(RecvTimeoutError::Timeout) {
                 let new =
                     processes().into_iter().filter(|pid| *pid == agent || !before.contains(pid));
-                *peak = new.filter_map(|pid| servers::peak_bytes(pid).ok()).fold(*peak, u64::max);
+                *peak = new.filter_map(|pid| usage::peak_bytes(pid).ok()).fold(*peak, u64::max);
             }
         });
         let done = work();

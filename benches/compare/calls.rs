@@ -17,7 +17,9 @@ use wire::etcdserverpb::{
 /// Number of keys that reads choose from.
 pub(crate) const KEYS: u64 = 1000;
 /// Long enough that no lease expires during a measurement.
-const LEASE_SECONDS: i64 = 3600;
+pub(crate) const LEASE_SECONDS: i64 = 3600;
+/// The value of every put of a load.
+pub(crate) const VALUE: &[u8] = &[b'v'; 256];
 
 /// The request that a client repeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +44,6 @@ pub(crate) enum Call {
 #[derive(Debug)]
 pub(crate) struct Caller {
     call: Call,
-    value: Bytes,
     kv: KvClient<Channel>,
     lease: LeaseClient<Channel>,
     kept: Option<Kept>,
@@ -62,7 +63,7 @@ pub(crate) fn key(number: u64) -> Vec<u8> {
 
 impl Caller {
     /// Creates a client. For keep-alives it also grants a lease and opens the stream.
-    pub(crate) async fn new(channel: Channel, call: Call, value: Bytes) -> Result<Self> {
+    pub(crate) async fn new(channel: Channel, call: Call) -> Result<Self> {
         let (kv, mut lease) = (KvClient::new(channel.clone()), LeaseClient::new(channel));
         let kept = if call == Call::KeepAlive {
             let (asks, queue) = mpsc::channel(1);
@@ -78,14 +79,14 @@ impl Caller {
             None
         };
         let kv = kv.max_decoding_message_size(usize::MAX);
-        Ok(Self { call, value, kv, lease, kept })
+        Ok(Self { call, kv, lease, kept })
     }
 
     /// Sends one request and checks the response.
     pub(crate) async fn call(&mut self, number: u64) -> Result<()> {
         match self.call {
             Call::Put => {
-                let (key, value) = (key(number).into(), self.value.clone());
+                let (key, value) = (key(number).into(), Bytes::from_static(VALUE));
                 self.kv.put(PutRequest { key, value, ..Default::default() }).await?;
             }
             Call::Txn => self.put_if_new(key(number).into()).await?,
@@ -124,7 +125,7 @@ impl Caller {
             target_union: Some(TargetUnion::CreateRevision(0)),
             ..Default::default()
         };
-        let value = self.value.clone();
+        let value = Bytes::from_static(VALUE);
         let put = Request::RequestPut(PutRequest { key, value, ..Default::default() });
         let request = TxnRequest {
             compare: vec![is_new],

@@ -2,7 +2,6 @@
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 
 use std::{
-    path::Path,
     sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
@@ -16,9 +15,8 @@ use tonic::transport::Channel;
 use wire::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 
 use crate::{
-    managed::median,
-    report,
-    servers::{self, Servers},
+    report::{self, median},
+    servers::{self, Program, Servers},
 };
 
 /// The number of writers, and of readers, on each follower.
@@ -33,15 +31,14 @@ const OUTAGE_MAX: Duration = Duration::from_secs(60);
 const ROWS: [&str; 2] = ["write pause", "longest wait of a request in flight"];
 
 /// Measures `rounds` failovers of each program, alternately, and prints the medians and maximums.
-pub(crate) async fn measure(ours: &Path, real: (&Path, &str), rounds: usize) -> Result<()> {
+pub(crate) async fn measure(stock: &Program, rounds: usize) -> Result<()> {
     let (mut own, mut theirs) = (Vec::new(), Vec::new());
     for round in 0..rounds {
         report::progress(&format!("failover {} of {rounds}", round + 1));
-        theirs.push(once(real.0).await.context("stock etcd")?);
-        own.push(once(ours).await.context("etcd-node")?);
+        theirs.push(once(stock).await.context("stock etcd")?);
+        own.push(once(&Program::Ours).await.context("etcd-node")?);
     }
-    report::row_of(&["kill -9 of the leader, s", "ours", real.1, "ratio"]);
-    report::row_of(&["---"; 4]);
+    report::comparison_header("kill -9 of the leader, s", Some(stock));
     for (row, name) in ROWS.iter().enumerate() {
         let column = |all: &[[Duration; 2]]| all.iter().map(|one| one[row]).collect::<Vec<_>>();
         let (own, theirs) = (column(&own), column(&theirs));
@@ -53,11 +50,11 @@ pub(crate) async fn measure(ours: &Path, real: (&Path, &str), rounds: usize) -> 
 }
 
 /// Kills the leader of a new cluster, and returns the figures of [`ROWS`].
-async fn once(program: &Path) -> Result<[Duration; 2]> {
+async fn once(program: &Program) -> Result<[Duration; 2]> {
     let mut servers = Servers::start(program, 3).await?;
     let leader = servers.leader().await?;
     let mut followers = Vec::new();
-    for url in servers.urls.iter().filter(|url| **url != leader) {
+    for url in servers.urls().iter().filter(|url| **url != leader) {
         followers.push(KvClient::new(servers::connect(url).await?));
     }
     let killed = Arc::new(OnceLock::new());

@@ -8,23 +8,26 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, bail};
-use bytes::Bytes;
+use anyhow::{Context, Result, bail, ensure};
 use hdrhistogram::Histogram;
+use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
 use crate::{
-    calls::{Call, Caller, KEYS, key},
+    calls::{Call, Caller, KEYS},
     servers::{self, Servers},
     watch,
 };
 
-pub(crate) const VALUE_BYTES: usize = 256;
+/// Connections of a load, at most. A fixed rate needs only one per member.
+const CONNECTIONS_MAX: usize = 100;
+const STEADY_CONNECTIONS: usize = 3;
 
 /// One workload.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {
     what: What,
+    /// The number of clients, or of puts per second for [`What::Steady`].
     clients: usize,
     connections: usize,
     /// Whether all connections go to the leader. Otherwise they are spread over the members.
@@ -35,6 +38,8 @@ pub(crate) struct Load {
 enum What {
     /// Each client sends its next request when it gets a response.
     Calls(Call),
+    /// Puts of new keys start at even intervals, whether or not earlier ones have finished.
+    Steady,
     /// One client puts a key that the others watch. Event delivery is timed.
     Watchers,
     /// One client puts while the others watch unrelated keys. The puts are timed.
@@ -53,8 +58,8 @@ pub(crate) struct Measured {
 }
 
 impl Load {
-    /// Parses `CALL-N`, where N is the number of clients. The suffix `-leader` sends all requests
-    /// to the leader. See docs/performance.md.
+    /// Parses `CALL-N`, where N is the number of clients, or the rate of `steady`. The suffix
+    /// `-leader` sends all requests to the leader. See docs/performance.md.
     pub(crate) fn named(name: &str) -> Result<Self> {
         let (base, leader_only) = match name.strip_suffix("-leader") {
             Some(base) => (base, true),
@@ -64,6 +69,7 @@ impl Load {
             base.rsplit_once('-').context("a load has the form KIND-N, such as put-100")?;
         let what = match what {
             "put" => What::Calls(Call::Put),
+            "steady" => What::Steady,
             "txn" => What::Calls(Call::Txn),
             "get" => What::Calls(Call::Get),
             "sget" => What::Calls(Call::SerializableGet),
@@ -73,44 +79,50 @@ impl Load {
             "watch" => What::Watchers,
             "bystanders" => What::Bystanders,
             other => bail!(
-                "unknown load {other:?}: use put, txn, get, sget, range, grant, keepalive, watch or bystanders"
+                "unknown load {other:?}: use put, steady, txn, get, sget, range, grant, keepalive, watch or bystanders"
             ),
         };
-        let clients = clients.parse().context("number of clients")?;
+        let clients: usize = clients.parse().with_context(|| format!("the number in {name:?}"))?;
+        ensure!(clients > 0, "the number in {name:?} must be at least 1");
+        if what == What::Steady {
+            return Ok(Self { what, clients, connections: STEADY_CONNECTIONS, leader_only });
+        }
         // A single client matches upstream's "1 client, leader" benchmark.
         let leader_only = leader_only || clients == 1;
-        Ok(Self { what, clients, connections: clients.min(100), leader_only })
+        Ok(Self { what, clients, connections: clients.min(CONNECTIONS_MAX), leader_only })
     }
 
-    /// The keys that must exist first.
-    pub(crate) fn keys_to_read(self) -> Option<impl Iterator<Item = Vec<u8>>> {
-        let is_read = matches!(
-            self.what,
-            What::Calls(Call::Get | Call::SerializableGet | Call::RangeThousand)
-        );
-        is_read.then(|| (0..KEYS).map(key))
+    /// Whether [`crate::floor`] answers this load's requests.
+    pub(crate) fn has_floor(self) -> bool {
+        match self.what {
+            What::Calls(call) => !matches!(call, Call::Txn | Call::RangeThousand),
+            What::Steady => true,
+            What::Watchers | What::Bystanders => false,
+        }
     }
 
-    /// A value to write.
-    pub(crate) fn value(self) -> Bytes {
-        Bytes::from(vec![b'v'; VALUE_BYTES])
+    /// Writes the keys that the load reads. Returns the URLs to send it to.
+    pub(crate) async fn prepare(self, servers: &Servers) -> Result<Vec<String>> {
+        if let What::Calls(Call::Get | Call::SerializableGet | Call::RangeThousand) = self.what {
+            let mut caller =
+                Caller::new(servers::connect(&servers.url()).await?, Call::Put).await?;
+            for number in 0..KEYS {
+                caller.call(number).await?;
+            }
+        }
+        Ok(if self.leader_only { vec![servers.leader().await?] } else { servers.urls() })
     }
 }
 
-/// Runs the workload for `length`.
-pub(crate) async fn drive(servers: &Servers, load: Load, length: Duration) -> Result<Measured> {
-    let urls = if load.leader_only { vec![servers.leader().await?] } else { servers.urls.clone() };
-    drive_at(&urls, load, length).await
-}
-
-/// Runs the workload against members that are already running.
-pub(crate) async fn drive_at(urls: &[String], load: Load, length: Duration) -> Result<Measured> {
+/// Runs the workload against these members for `length`.
+pub(crate) async fn drive(urls: &[String], load: Load, length: Duration) -> Result<Measured> {
     let mut channels = Vec::new();
     for at in 0..load.connections {
         channels.push(servers::connect(&urls[at % urls.len()]).await?);
     }
     match load.what {
         What::Calls(call) => drive_calls(&channels, call, load, length).await,
+        What::Steady => drive_steadily(&channels, load.clients.try_into()?, length).await,
         What::Watchers => watch::watchers(&channels, load.clients, length).await,
         What::Bystanders => watch::bystanders(&channels, load.clients, length).await,
     }
@@ -128,7 +140,7 @@ async fn drive_calls(
     let mut callers = Vec::new();
     for at in 0..load.clients {
         let channel = channels[at % channels.len()].clone();
-        callers.push(Caller::new(channel, call, load.value()).await?);
+        callers.push(Caller::new(channel, call).await?);
     }
     let start = Instant::now();
     let clients: Vec<_> = callers
@@ -142,6 +154,30 @@ async fn drive_calls(
         latency_us.add(client.await??)?;
     }
     Ok(Measured { operations: latency_us.len(), elapsed: start.elapsed(), latency_us })
+}
+
+/// Starts `rate` puts per second. A put's latency counts from the time at which it was due.
+#[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
+async fn drive_steadily(channels: &[Channel], rate: u32, length: Duration) -> Result<Measured> {
+    let (start, interval) = (Instant::now(), Duration::from_secs(1) / rate);
+    let mut puts = JoinSet::new();
+    // Tokio's timers have a resolution of 1 ms, which would start the puts in bursts.
+    tokio::task::block_in_place(|| {
+        let numbers = (0..u32::MAX).take_while(|number| interval * *number < length);
+        for (number, channel) in numbers.zip(channels.iter().cycle().cloned()) {
+            let due = start + interval * number;
+            std::thread::sleep(due.saturating_duration_since(Instant::now()));
+            puts.spawn(async move {
+                Caller::new(channel, Call::Put).await?.call(number.into()).await?;
+                anyhow::Ok(due.elapsed())
+            });
+        }
+    });
+    let mut latency_us = Histogram::new(3)?;
+    while let Some(latency) = puts.join_next().await {
+        latency_us.record(u64::try_from(latency??.as_micros())?.max(1))?;
+    }
+    Ok(Measured { operations: latency_us.len(), elapsed: start.elapsed().max(length), latency_us })
 }
 
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]

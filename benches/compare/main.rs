@@ -7,33 +7,38 @@
 mod backups;
 mod calls;
 mod failover;
+mod fill;
+mod floor;
+mod large;
 mod load;
 mod managed;
-mod million;
 mod recovery;
 mod report;
 mod servers;
+mod usage;
 mod watch;
 
-use std::{path::PathBuf, time::Duration};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Parser;
 use oracle::Version;
 
+use large::Large;
 use load::Load;
-use report::{Outcome, Table};
-use servers::Servers;
+use report::Outcome;
+use servers::{Program, Servers};
 
 /// Compares etcd-node with stock etcd under the same load.
 #[derive(Debug, Parser)]
 #[expect(clippy::struct_excessive_bools, reason = "the fields are command-line switches")]
 struct Options {
-    /// Loads to run, comma-separated.
+    /// Loads to run, comma-separated: KIND-N has N clients, and steady-N has N puts per second.
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "put-1,put-100,put-1000,txn-100,get-100,get-1000,sget-100,sget-1000,range-10,grant-100,\
+        default_value = "put-1,put-100,put-1000,steady-100,steady-1000,txn-100,get-100,get-1000,\
+            sget-100,sget-1000,range-10,grant-100,\
             keepalive-100,watch-1,watch-100,watch-1000,bystanders-1,bystanders-1000"
     )]
     loads: Vec<String>,
@@ -43,18 +48,20 @@ struct Options {
     /// Rounds; medians are reported.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// The reference version to compare with: 3.5, 3.6 or 3.7; 3.4 with `--recoveries 0`.
+    /// The reference version to compare with: 3.5, 3.6 or 3.7; 3.4 without recoveries and restores.
     #[arg(long, default_value = "3.7", value_parser = reference_version)]
     against: Version,
     /// Measure only etcd-node (for profiling).
     #[arg(long)]
     only_ours: bool,
-    /// Number of keys for the memory, restart and snapshot measurements; 0 skips them.
-    #[arg(long, default_value_t = 1_000_000)]
-    keys: u64,
-    /// Number of leases that the keys are spread over in a second run.
-    #[arg(long, default_value_t = 1000)]
-    leases: u64,
+    /// Also run the loads against a bare gRPC server that stores nothing, where it can answer.
+    #[arg(long)]
+    floor: bool,
+    #[command(flatten)]
+    large: Large,
+    /// Number of members whose large store is backed up and restored by the manager.
+    #[arg(long, default_value_t = 3)]
+    backup_members: usize,
     /// Number of recoveries of a small cluster that lost two of three data directories, followed by
     /// one with `keys` keys; 0 skips both.
     #[arg(long, default_value_t = 10)]
@@ -62,18 +69,27 @@ struct Options {
     /// Number of times that the leader is killed, for each server; 0 skips this.
     #[arg(long, default_value_t = 5)]
     failovers: usize,
+    /// Measure only the loads.
+    #[arg(long)]
+    only_loads: bool,
+    /// Measure only the large store on one node.
+    #[arg(long)]
+    only_large: bool,
     /// Measure only failovers.
     #[arg(long)]
     only_failovers: bool,
     /// Measure only recoveries.
     #[arg(long)]
     only_recoveries: bool,
-    /// Measure only the cost of backups, and their duration with `keys` keys.
+    /// Measure only the cost of deltas, unless `rounds` is 0, and a backup of the large store.
     #[arg(long)]
     only_backups: bool,
     /// Skip the startup time of `apply` and the idle cost of the agent.
     #[arg(long)]
     no_manager: bool,
+    /// Serve the floor on this port instead of measuring.
+    #[arg(long, hide = true)]
+    serve_floor: Option<u16>,
     /// Passed by cargo; ignored.
     #[arg(long, hide = true)]
     bench: bool,
@@ -91,70 +107,75 @@ fn reference_version(text: &str) -> Result<Version> {
 
 fn main() -> Result<()> {
     let options = Options::parse();
+    // Two workers, like the client runtime of a node, which the floor must match.
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    runtime.block_on(run(&options))
+    match options.serve_floor {
+        Some(port) => runtime.block_on(runtime.spawn(floor::serve(port)))?,
+        None => runtime.block_on(Box::pin(run(&options))),
+    }
 }
 
 async fn run(options: &Options) -> Result<()> {
-    let ours = PathBuf::from(env!("CARGO_BIN_EXE_etcd-node"));
-    let (real, against) = (|| options.against.program("etcd"), options.against.number());
-    if options.only_failovers {
-        return failover::measure(&ours, (&real()?, against), options.failovers).await;
+    let Options { only_loads, only_large, only_failovers, only_recoveries, only_backups, .. } =
+        *options;
+    let all = !(only_loads || only_large || only_failovers || only_recoveries || only_backups);
+    let (version, contents) = (options.against.number(), options.large.contents);
+    let stock = || anyhow::Ok(Program::Stock { path: options.against.program("etcd")?, version });
+    let compared = || (!options.only_ours).then(stock).transpose();
+    if all || only_loads {
+        loads(options, compared()?).await?;
     }
-    if options.only_recoveries {
-        return recovery::measure((&real()?, against), (options.recoveries, options.keys)).await;
+    if (all && !options.only_ours || only_failovers) && options.failovers > 0 {
+        failover::measure(&stock()?, options.failovers).await?;
     }
-    if options.only_backups {
-        let length = Duration::from_secs(options.seconds);
-        return backups::measure((options.rounds, length), options.keys).await;
+    if (all || only_large) && contents.keys > 0 {
+        options.large.measure(compared()?.as_ref()).await?;
     }
-    let mut table = Table::new(against);
-    for name in &options.loads {
-        let load = Load::named(name)?;
-        for round in 0..options.rounds {
-            report::progress(&format!("{name}: round {} of {}", round + 1, options.rounds));
-            if !options.only_ours {
-                table.real(name, one(&real()?, load, options).await?);
-            }
-            table.ours(name, one(&ours, load, options).await?);
-        }
-        table.print_load(name);
+    if all && options.recoveries > 0 || only_recoveries {
+        recovery::measure(&stock()?, options.recoveries, contents).await?;
     }
-    if options.failovers > 0 && !options.only_ours {
-        failover::measure(&ours, (&real()?, against), options.failovers).await?;
+    let with_manager = all && !options.no_manager;
+    if (with_manager || only_backups) && options.rounds > 0 {
+        backups::deltas(options.rounds, Duration::from_secs(options.seconds)).await?;
     }
-    let keys = options.keys;
-    for leases in [0, options.leases].into_iter().filter(|_| keys > 0) {
-        report::progress(&format!("one node with {keys} keys on {leases} leases"));
-        let measure = async |program: &PathBuf| {
-            let seen = million::measure(program, keys, leases).await;
-            seen.with_context(|| program.display().to_string())
-        };
-        let theirs = match options.only_ours {
-            false => Some((against, measure(&real()?).await?)),
-            true => None,
-        };
-        million::print((keys, leases), measure(&ours).await?, theirs);
+    if (with_manager || only_backups) && contents.keys > 0 {
+        backups::large(contents, options.backup_members).await?;
     }
-    if options.recoveries > 0 {
-        recovery::measure((&real()?, against), (options.recoveries, keys)).await?;
-    }
-    if !options.no_manager {
-        let length = Duration::from_secs(options.seconds);
-        backups::measure((options.rounds, length), keys).await?;
+    if with_manager {
         report::progress("start-up of bare nodes and of `apply`, cost of the idle agent");
-        managed::measure(&ours, options.rounds).await?;
+        managed::measure(options.rounds).await?;
     }
     Ok(())
 }
 
-/// Runs one workload on fresh servers, and measures their CPU and memory use.
-async fn one(program: &std::path::Path, load: Load, options: &Options) -> Result<Outcome> {
+/// Runs each load against the programs alternately, and prints its rows.
+async fn loads(options: &Options, stock: Option<Program>) -> Result<()> {
+    let loads: Vec<Load> =
+        options.loads.iter().map(|name| Load::named(name)).collect::<Result<_>>()?;
+    let length = Duration::from_secs(options.seconds);
+    report::load_header();
+    for (name, load) in options.loads.iter().zip(loads) {
+        let floor = (options.floor && load.has_floor()).then_some(&Program::Floor);
+        let programs = [Some(&Program::Ours), stock.as_ref(), floor].into_iter().flatten();
+        let mut rounds: Vec<_> = programs.map(|program| (program, Vec::new())).collect();
+        for round in 0..options.rounds {
+            report::progress(&format!("{name}: round {} of {}", round + 1, options.rounds));
+            for (program, outcomes) in &mut rounds {
+                outcomes.push(one(program, load, length).await.with_context(|| program.name())?);
+            }
+        }
+        report::load(name, &rounds);
+    }
+    Ok(())
+}
+
+/// Runs one load on fresh servers, and measures their resource use.
+async fn one(program: &Program, load: Load, length: Duration) -> Result<Outcome> {
     let servers = Servers::start(program, 3).await?;
-    servers.prepare(load).await?;
-    let cpu_before = servers.cpu_seconds()?;
-    let measured = load::drive(&servers, load, Duration::from_secs(options.seconds)).await?;
-    let cpu = servers.cpu_seconds()? - cpu_before;
-    Ok(Outcome::new(&measured, cpu, servers.rss_bytes()?))
+    let (urls, pids) = (load.prepare(&servers).await?, servers.pids());
+    let work = Box::pin(load::drive(&urls, load, length));
+    let (measured, used) = usage::during(&pids, servers.root(), work).await?;
+    let rss_bytes: Vec<u64> = pids.into_iter().map(usage::rss_bytes).collect::<Result<_>>()?;
+    Ok(Outcome::new(&measured, used, rss_bytes.into_iter().max().unwrap_or(0)))
 }

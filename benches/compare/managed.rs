@@ -12,20 +12,21 @@ use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 
 use crate::{
-    report,
-    servers::{self, Servers},
+    report::{self, median},
+    servers::{self, Program, Servers},
+    usage,
 };
 
 /// How long the idle agent is measured.
 const IDLE: Duration = Duration::from_secs(20);
 
 /// Runs the measurements and prints the results.
-pub(crate) async fn measure(node: &Path, rounds: usize) -> Result<()> {
+pub(crate) async fn measure(rounds: usize) -> Result<()> {
     let mut bare = Vec::new();
     let mut managed = Vec::new();
     let mut idle = (0, 0.0);
     for round in 0..rounds {
-        bare.push(bare_start(node).await?);
+        bare.push(bare_start().await?);
         let cluster = Managed::new()?;
         managed.push(cluster.apply()?);
         if round + 1 == rounds {
@@ -48,35 +49,30 @@ pub(crate) async fn measure(node: &Path, rounds: usize) -> Result<()> {
     Ok(())
 }
 
-pub(crate) fn median(mut times: Vec<Duration>) -> Duration {
-    times.sort();
-    times[times.len() / 2]
-}
-
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
-async fn bare_start(node: &Path) -> Result<Duration> {
+async fn bare_start() -> Result<Duration> {
     let start = Instant::now();
-    let servers = Servers::start(node, 3).await?;
+    let servers = Servers::start(&Program::Ours, 3).await?;
     let elapsed = start.elapsed();
     drop(servers);
     Ok(elapsed)
 }
 
-/// Three nodes on one machine, and their agent.
+/// Nodes on one machine, and their agent.
 pub(crate) struct Managed {
     root: TempDir,
 }
 
 impl Managed {
     pub(crate) fn new() -> Result<Self> {
-        Self::with("")
+        Self::with(3, "")
     }
 
-    /// Creates a cluster with `more` added to its spec.
+    /// Creates a cluster of `members` nodes, with `more` added to its spec.
     #[expect(clippy::disallowed_methods, reason = "a benchmark's scratch file")]
-    pub(crate) fn with(more: &str) -> Result<Self> {
+    pub(crate) fn with(members: usize, more: &str) -> Result<Self> {
         let root = tempfile::Builder::new().prefix("em-bench-").tempdir()?;
-        let ports = servers::free_ports(6)?;
+        let ports = servers::free_ports(members * 2)?;
         let mut spec = format!("[cluster]\nname = \"bench\"\ndir = \"data\"\n{more}");
         for (at, pair) in ports.chunks(2).enumerate() {
             spec += &format!(
@@ -118,10 +114,10 @@ impl Managed {
             serde_json::from_str(&self.run(&["status", "--output", "json"])?)?;
         let pid = status["agent"]["pid"].as_u64().context("the status has no agent pid")?;
         let pid = u32::try_from(pid)?;
-        let before = servers::cpu_seconds(pid)?;
+        let before = usage::cpu_time(pid)?;
         tokio::time::sleep(IDLE).await;
-        let used = servers::cpu_seconds(pid)? - before;
-        Ok((servers::rss_bytes(pid)?, used / IDLE.as_secs_f64() * 100.0))
+        let used = usage::cpu_time(pid)? - before;
+        Ok((usage::rss_bytes(pid)?, used.div_duration_f64(IDLE) * 100.0))
     }
 }
 

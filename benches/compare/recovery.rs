@@ -4,7 +4,6 @@
 
 use std::{
     fs,
-    io::Write,
     path::Path,
     time::{Duration, Instant},
 };
@@ -16,14 +15,13 @@ use nix::{
 };
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
-use wire::etcdserverpb::{
-    PutRequest, SnapshotRequest, kv_client::KvClient, maintenance_client::MaintenanceClient,
-};
+use wire::etcdserverpb::{PutRequest, kv_client::KvClient};
 
 use crate::{
-    managed::{Managed, median},
-    million, report,
-    servers::{self, Servers},
+    fill::Contents,
+    managed::Managed,
+    report::{self, median},
+    servers::{self, Program, Servers},
 };
 
 /// Number of keys in the small cluster.
@@ -36,23 +34,19 @@ const WRITE_PAUSE: Duration = Duration::from_millis(20);
 /// An automatic recovery that takes longer has failed.
 const OUTAGE_MAX: Duration = Duration::from_secs(120);
 
-/// Measures and prints `rounds` recoveries of a small cluster, and one with `keys` keys.
-pub(crate) async fn measure(real: (&Path, &str), (rounds, keys): (usize, u64)) -> Result<()> {
-    report::row_of(&[
-        "two of three data dirs lost, to all members serving, s",
-        "ours",
-        real.1,
-        "ratio",
-    ]);
-    report::row_of(&["---"; 4]);
-    for (keys, rounds) in [(FEW, rounds), (keys, 1)] {
+/// Measures and prints `rounds` recoveries of a small cluster, and one of a `large` one.
+pub(crate) async fn measure(stock: &Program, rounds: usize, large: Contents) -> Result<()> {
+    let title = "two of three data dirs lost, to all members serving, s";
+    report::comparison_header(title, Some(stock));
+    for (contents, rounds) in [(Contents::plain(FEW), rounds), (large, 1)] {
+        let keys = contents.keys;
         if keys == 0 {
             continue;
         }
         let (mut ours, mut theirs) = (Vec::new(), Vec::new());
         for round in 0..rounds {
             report::progress(&format!("recovery {} of {rounds} with {keys} keys", round + 1));
-            let (own, by_hand) = once(real.0, keys).await?;
+            let (own, by_hand) = once(stock, contents).await?;
             ours.push(own);
             theirs.push(by_hand);
         }
@@ -72,7 +66,7 @@ pub(crate) async fn measure(real: (&Path, &str), (rounds, keys): (usize, u64)) -
             [(&*format!("median of {rounds}"), median(outages)), ("longest", longest)]
         {
             let name = format!("automatic, loss to first write less `after`, {name}");
-            report::row_of(&[&name, &format!("{:.2}", time.as_secs_f64()), "", ""]);
+            report::compared(&name, time.as_secs_f64(), f64::NAN);
         }
     }
     Ok(())
@@ -82,8 +76,9 @@ pub(crate) async fn measure(real: (&Path, &str), (rounds, keys): (usize, u64)) -
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 async fn automatic() -> Result<Duration> {
     let after = AFTER.as_secs();
-    let cluster = Managed::with(&format!("[recovery]\nmode = \"auto\"\nafter = \"{after}s\"\n"))?;
-    let (url, members) = filled(&cluster, FEW).await?;
+    let cluster =
+        Managed::with(3, &format!("[recovery]\nmode = \"auto\"\nafter = \"{after}s\"\n"))?;
+    let (url, members) = filled(&cluster, Contents::plain(FEW)).await?;
     let start = Instant::now();
     lose_majority(&cluster, &members)?;
     let write = async || {
@@ -99,12 +94,12 @@ async fn automatic() -> Result<Duration> {
 }
 
 /// Starts the cluster and writes keys. Returns the first member's client URL, and the members as `status` lists them.
-async fn filled(cluster: &Managed, keys: u64) -> Result<(String, Vec<Value>)> {
+async fn filled(cluster: &Managed, contents: Contents) -> Result<(String, Vec<Value>)> {
     cluster.apply()?;
     let status: Value = serde_json::from_str(&cluster.run(&["status", "--output", "json"])?)?;
     let members = status["members"].as_array().context("members")?;
     let url = members[0]["client_urls"][0].as_str().context("a client URL")?;
-    million::fill(url, keys, 0).await?;
+    contents.fill(url, 0).await?;
     Ok((url.to_owned(), members.clone()))
 }
 
@@ -121,12 +116,12 @@ fn lose_majority(cluster: &Managed, members: &[Value]) -> Result<()> {
 
 /// Times both methods on the same data.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
-async fn once(real: &Path, keys: u64) -> Result<(Duration, Duration)> {
+async fn once(stock: &Program, contents: Contents) -> Result<(Duration, Duration)> {
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("backup.db");
     let cluster = Managed::new()?;
-    let (url, members) = filled(&cluster, keys).await?;
-    save(&url, &backup).await?;
+    let (url, members) = filled(&cluster, contents).await?;
+    servers::save_snapshot(&url, &backup).await?;
     lose_majority(&cluster, &members)?;
     // Wait for the agent to notice the loss.
     let shown = || cluster.run(&["recover", "--dry-run"]);
@@ -136,27 +131,16 @@ async fn once(real: &Path, keys: u64) -> Result<(Duration, Duration)> {
     let word = ["recover", "--yes", "--accept-loss", "any"];
     tokio::task::block_in_place(|| cluster.run(&word))?;
     let own = start.elapsed();
-    if keys > FEW {
+    if contents.keys > FEW {
         // The report's timeline shows where the time goes.
         report::progress(&cluster.run(&["report"])?);
     }
     drop(cluster);
     let start = Instant::now();
-    let servers = Servers::restored(real, &backup, 3).await?;
+    let servers = Servers::restored(stock, &backup, 3).await?;
     let by_hand = start.elapsed();
     drop(servers);
     Ok((own, by_hand))
-}
-
-/// Saves a snapshot, like `etcdctl snapshot save`.
-async fn save(url: &str, file: &Path) -> Result<()> {
-    let mut maintenance = MaintenanceClient::new(servers::connect(url).await?);
-    let mut chunks = maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
-    let mut file = fs::File::create(file)?;
-    while let Some(chunk) = chunks.message().await? {
-        file.write_all(&chunk.blob)?;
-    }
-    Ok(file.sync_all()?)
 }
 
 /// Deletes a data directory. Retries, because the node may be restarting.

@@ -1,99 +1,69 @@
-//! Collects the rounds and prints medians and ratios as a Markdown table.
+//! Prints figures, medians and ratios as Markdown tables.
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "this module prints the report")]
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use crate::load::Measured;
+use crate::{load::Measured, servers::Program, usage::Usage};
 
-/// One round's figures.
+const COLUMNS: [&str; 8] = [
+    "ops/s",
+    "p50 ms",
+    "p99 ms",
+    "server CPU µs/op",
+    "context switches/op",
+    "write_bytes/op",
+    "device bytes/op",
+    "RSS MiB (largest node)",
+];
+
+/// One round's figures, in the order of [`COLUMNS`]. An unknown figure is NaN.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Outcome {
-    ops_per_second: f64,
-    p50_ms: f64,
-    p99_ms: f64,
-    cpu_seconds_per_100k: f64,
-    rss_mib: f64,
-}
+pub(crate) struct Outcome([f64; COLUMNS.len()]);
 
 impl Outcome {
     /// Combines the clients' measurements with the servers' resource use.
     #[expect(clippy::cast_precision_loss, reason = "figures for people")]
-    pub(crate) fn new(measured: &Measured, cpu_seconds: f64, rss_bytes: u64) -> Self {
+    pub(crate) fn new(measured: &Measured, usage: Usage, rss_bytes: u64) -> Self {
         let operations = measured.operations as f64;
-        Self {
-            ops_per_second: operations / measured.elapsed.as_secs_f64(),
-            p50_ms: measured.latency_us.value_at_quantile(0.5) as f64 / 1000.0,
-            p99_ms: measured.latency_us.value_at_quantile(0.99) as f64 / 1000.0,
-            cpu_seconds_per_100k: cpu_seconds / operations * 100_000.0,
-            rss_mib: rss_bytes as f64 / 1_048_576.0,
+        let latency_ms = |quantile| measured.latency_us.value_at_quantile(quantile) as f64 / 1000.0;
+        let each = |total: u64| total as f64 / operations;
+        Self([
+            operations / measured.elapsed.as_secs_f64(),
+            latency_ms(0.5),
+            latency_ms(0.99),
+            usage.cpu.as_secs_f64() * 1e6 / operations,
+            each(usage.context_switches),
+            each(usage.write_bytes),
+            usage.device_bytes.map_or(f64::NAN, each),
+            mib(rss_bytes),
+        ])
+    }
+}
+
+/// Prints the head of the table that [`load`] continues.
+pub(crate) fn load_header() {
+    header(&[&["load", "server"], COLUMNS.as_slice()].concat());
+}
+
+/// Prints each program's medians for a load, and the ratios of etcd-node to stock etcd.
+pub(crate) fn load(name: &str, rounds: &[(&Program, Vec<Outcome>)]) {
+    let row = |server: &str, figures: [f64; COLUMNS.len()]| {
+        row_of(&[name, server, &figures.map(number).join(" | ")]);
+    };
+    let (mut ours, mut stock) = (None, None);
+    for (program, outcomes) in rounds {
+        let medians =
+            std::array::from_fn(|at| median(outcomes.iter().map(|it| it.0[at]).collect()));
+        row(&program.name(), medians);
+        match program {
+            Program::Ours => ours = Some(medians),
+            Program::Stock { .. } => stock = Some(medians),
+            Program::Floor => {}
         }
     }
-
-    fn figures(self) -> [f64; 5] {
-        [self.ops_per_second, self.p50_ms, self.p99_ms, self.cpu_seconds_per_100k, self.rss_mib]
+    if let Some((ours, stock)) = ours.zip(stock) {
+        row("ratio", std::array::from_fn(|at| ours[at] / stock[at]));
     }
-}
-
-/// All rounds of all loads.
-#[derive(Debug)]
-pub(crate) struct Table {
-    against: String,
-    rounds: BTreeMap<String, (Vec<Outcome>, Vec<Outcome>)>,
-    header_printed: bool,
-}
-
-impl Table {
-    pub(crate) fn new(against: &str) -> Self {
-        Self { against: against.to_owned(), rounds: BTreeMap::new(), header_printed: false }
-    }
-
-    /// Records a round of etcd-node.
-    pub(crate) fn ours(&mut self, load: &str, outcome: Outcome) {
-        self.rounds.entry(load.to_owned()).or_default().0.push(outcome);
-    }
-
-    /// Records a round of stock etcd.
-    pub(crate) fn real(&mut self, load: &str, outcome: Outcome) {
-        self.rounds.entry(load.to_owned()).or_default().1.push(outcome);
-    }
-
-    /// Prints the medians of a load.
-    pub(crate) fn print_load(&mut self, load: &str) {
-        if !self.header_printed {
-            println!(
-                "| load | server | ops/s | p50 ms | p99 ms | server CPU s per 100k ops | RSS MiB (largest node) |"
-            );
-            println!("|---|---|---|---|---|---|---|");
-            self.header_printed = true;
-        }
-        let Some((ours, real)) = self.rounds.get(load) else { return };
-        let (ours, real) = (medians(ours), medians(real));
-        row(load, "ours", ours);
-        if real[0] > 0.0 {
-            row("", &self.against, real);
-            let mut ratio = [0.0; 5];
-            for (at, slot) in ratio.iter_mut().enumerate() {
-                *slot = ours[at] / real[at];
-            }
-            row("", "ratio", ratio);
-        }
-    }
-}
-
-fn row(load: &str, server: &str, figures: [f64; 5]) {
-    let [ops, p50, p99, cpu, rss] = figures;
-    let digits = usize::from(ops < 100.0) * 2;
-    println!("| {load} | {server} | {ops:.digits$} | {p50:.2} | {p99:.2} | {cpu:.2} | {rss:.2} |");
-}
-
-fn medians(outcomes: &[Outcome]) -> [f64; 5] {
-    let mut result = [0.0; 5];
-    for (at, slot) in result.iter_mut().enumerate() {
-        let mut column: Vec<f64> = outcomes.iter().map(|outcome| outcome.figures()[at]).collect();
-        column.sort_by(f64::total_cmp);
-        *slot = column.get(column.len() / 2).copied().unwrap_or(0.0);
-    }
-    result
 }
 
 /// Prints a progress line to standard error.
@@ -101,19 +71,50 @@ pub(crate) fn progress(line: &str) {
     eprintln!("{line}");
 }
 
-/// Prints a table row.
-pub(crate) fn row_of(cells: &[&str]) {
-    println!("| {} |", cells.join(" | "));
+/// Prints the head of a table.
+pub(crate) fn header(cells: &[&str]) {
+    row_of(cells);
+    row_of(&vec!["---"; cells.len()]);
 }
 
-/// Prints a row with the seconds of etcd-node and of stock etcd, and their ratio.
-pub(crate) fn times(name: &str, ours: Duration, real: Duration) {
-    let (ours, real) = (ours.as_secs_f64(), real.as_secs_f64());
-    let ratio = format!("{:.2}", ours / real);
-    row_of(&[name, &format!("{ours:.2}"), &format!("{real:.2}"), &ratio]);
+/// Prints the head of the table that [`compared`] and [`times`] continue.
+pub(crate) fn comparison_header(title: &str, stock: Option<&Program>) {
+    header(&[title, &Program::Ours.name(), &stock.map(Program::name).unwrap_or_default(), "ratio"]);
+}
+
+/// Prints a row with the figures of etcd-node and of stock etcd, and their ratio.
+pub(crate) fn compared(name: &str, ours: f64, stock: f64) {
+    row_of(&[name, &number(ours), &number(stock), &number(ours / stock)]);
+}
+
+/// Like [`compared`], in seconds.
+pub(crate) fn times(name: &str, ours: Duration, stock: Duration) {
+    compared(name, ours.as_secs_f64(), stock.as_secs_f64());
 }
 
 /// Prints a row with a name and a value.
 pub(crate) fn figure(name: &str, value: &str) {
     row_of(&[name, value]);
+}
+
+fn row_of(cells: &[&str]) {
+    println!("| {} |", cells.join(" | "));
+}
+
+/// Formats a figure. An unknown one is empty.
+pub(crate) fn number(figure: f64) -> String {
+    let digits = if figure < 100.0 { 2 } else { 0 };
+    if figure.is_finite() { format!("{figure:.digits$}") } else { String::new() }
+}
+
+/// The middle value, or the default if there is none.
+pub(crate) fn median<T: Copy + Default + PartialOrd>(mut values: Vec<T>) -> T {
+    values.sort_by(|one, other| one.partial_cmp(other).unwrap_or(std::cmp::Ordering::Equal));
+    values.get(values.len() / 2).copied().unwrap_or_default()
+}
+
+/// Converts bytes to MiB.
+#[expect(clippy::cast_precision_loss, reason = "figures for people")]
+pub(crate) fn mib(bytes: u64) -> f64 {
+    bytes as f64 / 1_048_576.0
 }

@@ -1,8 +1,8 @@
-//! Unmanaged nodes on loopback that run for one round, and their resource use from /proc.
+//! Starts, restarts, extends and restores the unmanaged loopback nodes of one round.
 
 use std::{
-    fs,
-    fs::File,
+    fs::{self, File},
+    io::Write,
     net::TcpListener,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
@@ -11,165 +11,325 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
+use tokio::time::sleep;
 use tonic::transport::{Channel, Endpoint};
 use wire::etcdserverpb::{
-    PutRequest, RangeRequest, StatusRequest, kv_client::KvClient,
+    MemberAddRequest, MemberRemoveRequest, RangeRequest, SnapshotRequest, StatusRequest,
+    StatusResponse, cluster_client::ClusterClient, kv_client::KvClient,
     maintenance_client::MaintenanceClient,
 };
 
-use crate::load::Load;
+use crate::usage;
 
-/// Running nodes.
+/// The space quota of all nodes: twice the largest store that is measured, and its free pages.
+pub(crate) const QUOTA_BYTES: u64 = 32 << 30;
+/// Entries between snapshots: the default of etcd 3.6 and of the manager.
+pub(crate) const SNAPSHOT_COUNT: u64 = 10_000;
+/// A node that takes longer to serve has failed.
+pub(crate) const READY_MAX: Duration = Duration::from_secs(900);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Lines of a failed process's log that the error quotes.
+const LOG_LINES: usize = 10;
+
+/// A server to measure.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Program {
+    /// `etcd-node`.
+    Ours,
+    /// Stock etcd, with `etcdutl` in the same directory.
+    Stock { path: PathBuf, version: &'static str },
+    /// This benchmark, running [`crate::floor`].
+    Floor,
+}
+
+/// Running nodes. Dropping them deletes their data.
 #[derive(Debug)]
 pub(crate) struct Servers {
-    program: PathBuf,
-    children: Vec<Child>,
-    /// Client URLs.
-    pub(crate) urls: Vec<String>,
-    /// Peer ports.
-    peers: Vec<u16>,
+    program: Program,
+    /// Declared before `root`, so that the processes exit before their data is deleted.
+    nodes: Vec<Node>,
     root: TempDir,
 }
 
-impl Servers {
-    /// Starts `count` nodes on empty dirs and waits until each answers a linearizable read.
-    pub(crate) async fn start(program: &Path, count: usize) -> Result<Self> {
-        let mut servers = Self::prepare_places(program, count)?;
-        servers.launch().await?;
-        Ok(servers)
+#[derive(Debug)]
+struct Node {
+    name: String,
+    client_port: u16,
+    peer_port: u16,
+    /// The member ID, if the node was added to the running cluster as a learner.
+    learner_id: Option<u64>,
+    process: Option<Process>,
+}
+
+/// A child process that is killed when dropped.
+#[derive(Debug)]
+struct Process {
+    child: Child,
+    log: PathBuf,
+}
+
+impl Program {
+    /// The name in reports.
+    pub(crate) fn name(&self) -> String {
+        match self {
+            Self::Ours => "etcd-node".to_owned(),
+            Self::Stock { version, .. } => format!("etcd {version}"),
+            Self::Floor => "floor".to_owned(),
+        }
     }
 
-    /// Starts nodes from a backup, restored in parallel by the `etcdutl` next to `program`.
-    #[expect(clippy::disallowed_methods, reason = "the benchmark runs the tool it measures")]
-    pub(crate) async fn restored(program: &Path, backup: &Path, count: usize) -> Result<Self> {
-        let mut servers = Self::prepare_places(program, count)?;
-        let initial = servers.initial_cluster();
-        let mut restores = Vec::new();
-        for (at, peer) in servers.peers.iter().enumerate() {
-            let dir = servers.root.path().join(format!("b{at}"));
-            let mut tool = Command::new(program.with_file_name("etcdutl"));
-            tool.args(["snapshot", "restore"]).arg(backup);
-            tool.arg(format!("--name=b{at}")).arg(format!("--data-dir={}", dir.display()));
-            tool.arg(format!("--initial-advertise-peer-urls=http://127.0.0.1:{peer}"));
-            tool.arg(format!("--initial-cluster={initial}"));
-            restores.push(tool.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
-        }
-        for mut restore in restores {
-            let ended = restore.wait()?;
-            ensure!(ended.success(), "etcdutl snapshot restore: {ended}");
-        }
-        servers.launch().await?;
-        Ok(servers)
-    }
-
-    fn prepare_places(program: &Path, count: usize) -> Result<Self> {
-        let root = tempfile::Builder::new().prefix("etcd-bench-").tempdir()?;
-        let ports = free_ports(count * 2)?;
-        let (clients, peers) = ports.split_at(count);
-        Ok(Self {
-            program: program.to_owned(),
-            children: Vec::new(),
-            urls: clients.iter().map(|port| format!("http://127.0.0.1:{port}")).collect(),
-            peers: peers.to_vec(),
-            root,
+    fn path(&self) -> Result<PathBuf> {
+        Ok(match self {
+            Self::Ours => env!("CARGO_BIN_EXE_etcd-node").into(),
+            Self::Stock { path, .. } => path.clone(),
+            Self::Floor => std::env::current_exe()?,
         })
     }
 
-    fn initial_cluster(&self) -> String {
-        let member = |(at, port): (usize, &u16)| format!("b{at}=http://127.0.0.1:{port}");
-        self.peers.iter().enumerate().map(member).collect::<Vec<_>>().join(",")
+    /// The program and the subcommand that restore a snapshot.
+    fn restore_tool(&self) -> Result<(PathBuf, Vec<String>)> {
+        Ok(match self {
+            Self::Ours => (self.path()?, vec!["restore".into()]),
+            Self::Stock { path, .. } => {
+                (path.with_file_name("etcdutl"), vec!["snapshot".into(), "restore".into()])
+            }
+            Self::Floor => bail!("the floor stores nothing"),
+        })
+    }
+}
+
+impl Servers {
+    /// Starts `count` nodes on empty directories and waits until each answers a linearizable read.
+    pub(crate) async fn start(program: &Program, count: usize) -> Result<Self> {
+        let mut servers = Self::new(program, count)?;
+        servers.restart().await?;
+        Ok(servers)
+    }
+
+    /// Restores `count` nodes from a snapshot in parallel, and starts them. Also returns the peak
+    /// RSS of the restore tool.
+    pub(crate) async fn restored(
+        program: &Program,
+        snapshot: &Path,
+        count: usize,
+    ) -> Result<(Self, u64)> {
+        let mut servers = Self::new(program, count)?;
+        let mut tools = Vec::new();
+        for node in &servers.nodes {
+            let (tool, mut arguments) = program.restore_tool()?;
+            arguments.extend(servers.identity(node));
+            arguments.push(snapshot.display().to_string());
+            tools.push(Process::start(&tool, &arguments, servers.log(node))?);
+        }
+        let mut peak_bytes = 0;
+        for mut tool in tools {
+            peak_bytes = peak_bytes.max(tool.finish().await.context("restore")?);
+        }
+        servers.restart().await?;
+        Ok((servers, peak_bytes))
+    }
+
+    fn new(program: &Program, count: usize) -> Result<Self> {
+        let root = tempfile::Builder::new().prefix("etcd-bench-").tempdir()?;
+        let ports = free_ports(count * 2)?;
+        let nodes = ports.chunks(2).enumerate().map(|(at, ports)| Node::new(at, ports)).collect();
+        Ok(Self { program: program.clone(), nodes, root })
+    }
+
+    /// Kills all nodes, starts them on their existing data and waits until they serve.
+    pub(crate) async fn restart(&mut self) -> Result<()> {
+        for node in &mut self.nodes {
+            node.process = None;
+        }
+        for at in 0..self.nodes.len() {
+            self.launch(at)?;
+        }
+        for node in &mut self.nodes {
+            node.wait_for_revision(0).await?;
+        }
+        Ok(())
     }
 
     /// Sends SIGKILL to the node with this client URL.
     pub(crate) fn kill(&mut self, url: &str) -> Result<()> {
-        let at = self.urls.iter().position(|other| other == url).context("no such node")?;
-        Ok(self.children[at].kill()?)
+        let node = self.nodes.iter_mut().find(|node| node.url() == url);
+        Ok(node.and_then(|node| node.process.as_mut()).context("no such node")?.child.kill()?)
     }
 
-    /// Kills all nodes and restarts them on their existing data.
-    pub(crate) async fn restart(&mut self) -> Result<()> {
-        for mut child in self.children.drain(..) {
-            child.kill()?;
-            child.wait()?;
-        }
-        self.launch().await
+    /// Adds a learner with an empty directory, and waits until it serves the current revision.
+    pub(crate) async fn add_learner(&mut self) -> Result<()> {
+        let (url, at) = (self.url(), self.nodes.len());
+        let revision = revision(&url).await?;
+        let mut node = Node::new(at, &free_ports(2)?);
+        let request =
+            MemberAddRequest { peer_ur_ls: vec![loopback(node.peer_port)], is_learner: true };
+        let added = ClusterClient::new(connect(&url).await?).member_add(request).await?;
+        node.learner_id = Some(added.into_inner().member.context("the new member")?.id);
+        self.nodes.push(node);
+        self.launch(at)?;
+        self.nodes[at].wait_for_revision(revision).await
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the benchmark starts the servers it measures")]
-    async fn launch(&mut self) -> Result<()> {
-        let initial = self.initial_cluster();
-        for (at, peer) in self.peers.iter().enumerate() {
-            let folder = self.root.path();
-            let log = File::create(folder.join(format!("b{at}.log")))?;
-            let child = Command::new(&self.program)
-                .arg(format!("--name=b{at}"))
-                .arg(format!("--data-dir={}", folder.join(format!("b{at}")).display()))
-                .arg(format!("--listen-client-urls={}", self.urls[at]))
-                .arg(format!("--advertise-client-urls={}", self.urls[at]))
-                .arg(format!("--listen-peer-urls=http://127.0.0.1:{peer}"))
-                .arg(format!("--initial-advertise-peer-urls=http://127.0.0.1:{peer}"))
-                .arg(format!("--initial-cluster={initial}"))
-                .stdin(Stdio::null())
-                .stdout(log.try_clone()?)
-                .stderr(log)
-                .spawn()
-                .with_context(|| {
-                    format!("start {} (run scripts/oracle?)", self.program.display())
-                })?;
-            self.children.push(child);
-        }
-        self.ready().await
+    /// Removes the learner that was added last, and deletes its data.
+    #[expect(clippy::disallowed_methods, reason = "a benchmark's scratch directory")]
+    pub(crate) async fn remove_learner(&mut self) -> Result<()> {
+        let node = self.nodes.pop().context("no nodes")?;
+        let (id, directory) = (node.learner_id.context("no learner")?, self.data_directory(&node));
+        drop(node);
+        let mut cluster = ClusterClient::new(connect(&self.url()).await?);
+        cluster.member_remove(MemberRemoveRequest { id }).await?;
+        Ok(fs::remove_dir_all(directory)?)
     }
 
-    async fn ready(&self) -> Result<()> {
-        for url in &self.urls {
-            ready(url).await?;
-        }
-        Ok(())
+    /// Client URL of the first node.
+    pub(crate) fn url(&self) -> String {
+        self.nodes[0].url()
     }
 
-    /// Writes the keys that the workload reads.
-    pub(crate) async fn prepare(&self, load: Load) -> Result<()> {
-        let Some(keys) = load.keys_to_read() else { return Ok(()) };
-        let mut kv = KvClient::new(connect(&self.urls[0]).await?);
-        for key in keys {
-            kv.put(PutRequest { key: key.into(), value: load.value(), ..Default::default() })
-                .await?;
-        }
-        Ok(())
+    /// Client URLs of all nodes.
+    pub(crate) fn urls(&self) -> Vec<String> {
+        self.nodes.iter().map(Node::url).collect()
     }
 
-    /// Client URL of the leader.
+    /// Client URL of the leader. The floor's processes are all alike.
     pub(crate) async fn leader(&self) -> Result<String> {
-        for url in &self.urls {
-            let mut maintenance = MaintenanceClient::new(connect(url).await?);
-            let status = maintenance.status(StatusRequest {}).await?.into_inner();
+        if self.program == Program::Floor {
+            return Ok(self.url());
+        }
+        for url in self.urls() {
+            let status = status(&url).await?;
             if status.header.is_some_and(|header| header.member_id == status.leader) {
-                return Ok(url.clone());
+                return Ok(url);
             }
         }
         bail!("no leader")
     }
 
-    /// User and system time of all nodes so far, in seconds.
-    pub(crate) fn cpu_seconds(&self) -> Result<f64> {
-        self.children.iter().map(|child| cpu_seconds(child.id())).sum()
+    /// Process IDs, in the order of [`Self::urls`].
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        self.nodes.iter().filter_map(|node| Some(node.process.as_ref()?.child.id())).collect()
     }
 
-    /// Largest resident set among the nodes, in bytes.
-    pub(crate) fn rss_bytes(&self) -> Result<u64> {
-        let each: Result<Vec<u64>> =
-            self.children.iter().map(|child| rss_bytes(child.id())).collect();
-        Ok(each?.into_iter().max().unwrap_or(0))
+    /// The directory that holds all data and logs.
+    pub(crate) fn root(&self) -> &Path {
+        self.root.path()
+    }
+
+    fn launch(&mut self, at: usize) -> Result<()> {
+        let node = &self.nodes[at];
+        let arguments = match self.program {
+            Program::Floor => vec![format!("--serve-floor={}", node.client_port)],
+            Program::Ours | Program::Stock { .. } => self.flags(node),
+        };
+        let process = Process::start(&self.program.path()?, &arguments, self.log(node))?;
+        self.nodes[at].process = Some(process);
+        Ok(())
+    }
+
+    fn flags(&self, node: &Node) -> Vec<String> {
+        let state = if node.learner_id.is_some() { "existing" } else { "new" };
+        let mut flags = vec![
+            format!("--listen-client-urls={}", node.url()),
+            format!("--advertise-client-urls={}", node.url()),
+            format!("--listen-peer-urls={}", loopback(node.peer_port)),
+            format!("--initial-cluster-state={state}"),
+            format!("--quota-backend-bytes={QUOTA_BYTES}"),
+            format!("--snapshot-count={SNAPSHOT_COUNT}"),
+        ];
+        flags.extend(self.identity(node));
+        flags
+    }
+
+    /// The flags that a node and its restore tool share.
+    fn identity(&self, node: &Node) -> [String; 4] {
+        let member = |node: &Node| format!("{}={}", node.name, loopback(node.peer_port));
+        let members: Vec<String> = self.nodes.iter().map(member).collect();
+        [
+            format!("--name={}", node.name),
+            format!("--data-dir={}", self.data_directory(node).display()),
+            format!("--initial-advertise-peer-urls={}", loopback(node.peer_port)),
+            format!("--initial-cluster={}", members.join(",")),
+        ]
+    }
+
+    fn data_directory(&self, node: &Node) -> PathBuf {
+        self.root().join(&node.name)
+    }
+
+    fn log(&self, node: &Node) -> PathBuf {
+        self.root().join(format!("{}.log", node.name))
     }
 }
 
-impl Drop for Servers {
-    fn drop(&mut self) {
-        for child in &mut self.children {
-            drop(child.kill());
-            drop(child.wait());
+impl Node {
+    fn new(at: usize, ports: &[u16]) -> Self {
+        let (client_port, peer_port) = (ports[0], ports[1]);
+        Self { name: format!("b{at}"), client_port, peer_port, learner_id: None, process: None }
+    }
+
+    fn url(&self) -> String {
+        loopback(self.client_port)
+    }
+
+    /// Waits for a read at `revision` or later. It is linearizable, except on a learner, which
+    /// refuses those.
+    #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
+    async fn wait_for_revision(&mut self, revision: i64) -> Result<()> {
+        let (url, limit) = (self.url(), Instant::now() + READY_MAX);
+        let endpoint = Endpoint::from_shared(url.clone())?.timeout(Duration::from_secs(2));
+        let mut kv = KvClient::new(endpoint.connect_lazy());
+        let serializable = self.learner_id.is_some();
+        let request = RangeRequest { key: "health".into(), serializable, ..Default::default() };
+        let process = self.process.as_mut().context("the node was not started")?;
+        loop {
+            let header = kv.range(request.clone()).await.map(|answer| answer.into_inner().header);
+            if matches!(&header, Ok(Some(header)) if header.revision >= revision) {
+                return Ok(());
+            }
+            ensure!(
+                process.child.try_wait()?.is_none() && Instant::now() < limit,
+                "{url} does not serve: {header:?}\n{}",
+                process.log_tail()
+            );
+            sleep(POLL_INTERVAL).await;
         }
+    }
+}
+
+impl Process {
+    #[expect(clippy::disallowed_methods, reason = "the benchmark starts the programs it measures")]
+    fn start(program: &Path, arguments: &[String], log: PathBuf) -> Result<Self> {
+        let output = File::create(&log)?;
+        let mut command = Command::new(program);
+        command.args(arguments).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+        let child = command.spawn().with_context(|| format!("start {}", program.display()))?;
+        Ok(Self { child, log })
+    }
+
+    /// Waits for a successful exit. Returns the last peak RSS that was observed before it.
+    async fn finish(&mut self) -> Result<u64> {
+        let mut peak_bytes = 0;
+        loop {
+            peak_bytes = usage::peak_bytes(self.child.id()).unwrap_or(peak_bytes);
+            if let Some(status) = self.child.try_wait()? {
+                ensure!(status.success(), "{status}\n{}", self.log_tail());
+                return Ok(peak_bytes);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn log_tail(&self) -> String {
+        let log = fs::read_to_string(&self.log).unwrap_or_default();
+        let lines: Vec<&str> = log.lines().collect();
+        lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
     }
 }
 
@@ -179,47 +339,26 @@ pub(crate) async fn connect(url: &str) -> Result<Channel> {
     endpoint.connect().await.with_context(|| format!("connect {url}"))
 }
 
-/// Waits for a linearizable read through this member.
-#[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
-pub(crate) async fn ready(url: &str) -> Result<()> {
-    let limit = Instant::now() + Duration::from_secs(60);
-    let channel =
-        Endpoint::from_shared(url.to_owned())?.timeout(Duration::from_secs(2)).connect_lazy();
-    let mut kv = KvClient::new(channel);
-    loop {
-        let request = RangeRequest { key: b"health".to_vec().into(), ..Default::default() };
-        match kv.range(request).await {
-            Ok(_) => return Ok(()),
-            Err(status) if Instant::now() > limit => bail!("{url} does not answer: {status}"),
-            Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
-        }
+/// Calls `Maintenance.Status`.
+pub(crate) async fn status(url: &str) -> Result<StatusResponse> {
+    let mut maintenance = MaintenanceClient::new(connect(url).await?);
+    Ok(maintenance.status(StatusRequest {}).await?.into_inner())
+}
+
+/// The member's current revision.
+pub(crate) async fn revision(url: &str) -> Result<i64> {
+    Ok(status(url).await?.header.context("the status has no header")?.revision)
+}
+
+/// Saves a snapshot, like `etcdctl snapshot save`.
+pub(crate) async fn save_snapshot(url: &str, file: &Path) -> Result<()> {
+    let mut maintenance = MaintenanceClient::new(connect(url).await?);
+    let mut chunks = maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
+    let mut file = File::create(file)?;
+    while let Some(chunk) = chunks.message().await? {
+        file.write_all(&chunk.blob)?;
     }
-}
-
-/// User and system time of a process, in seconds.
-pub(crate) fn cpu_seconds(pid: u32) -> Result<f64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let fields = stat.rsplit(") ").next().context("stat")?;
-    let ticks: Vec<f64> =
-        fields.split(' ').skip(11).take(2).map(str::parse).collect::<Result<_, _>>()?;
-    Ok(ticks.iter().sum::<f64>() / 100.0)
-}
-
-/// Resident set of a process, in bytes.
-pub(crate) fn rss_bytes(pid: u32) -> Result<u64> {
-    memory(pid, "VmRSS")
-}
-
-/// Peak resident set of a process, in bytes.
-pub(crate) fn peak_bytes(pid: u32) -> Result<u64> {
-    memory(pid, "VmHWM")
-}
-
-fn memory(pid: u32, what: &'static str) -> Result<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find(|line| line.starts_with(what)).context(what)?;
-    let kib: u64 = line.split_whitespace().nth(1).context(what)?.parse()?;
-    Ok(kib * 1024)
+    Ok(file.sync_all()?)
 }
 
 /// Currently unused loopback ports, below the ephemeral range.
@@ -229,8 +368,10 @@ pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>> {
         .filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
         .take(count)
         .collect();
-    if free.len() < count {
-        bail!("no {count} free ports");
-    }
+    ensure!(free.len() == count, "no {count} free ports");
     Ok(free)
+}
+
+fn loopback(port: u16) -> String {
+    format!("http://127.0.0.1:{port}")
 }

@@ -18,7 +18,7 @@ use wire::etcdserverpb::{
     watch_client::WatchClient, watch_request::RequestUnion,
 };
 
-use crate::load::{Measured, VALUE_BYTES};
+use crate::{calls::VALUE, load::Measured};
 
 /// The key that is put.
 const KEY: &[u8] = b"/compare/watched";
@@ -48,8 +48,7 @@ impl Watcher {
 }
 
 async fn put(kv: &mut KvClient<Channel>) -> Result<()> {
-    let request =
-        PutRequest { key: KEY.into(), value: vec![b'v'; VALUE_BYTES].into(), ..Default::default() };
+    let request = PutRequest { key: KEY.into(), value: VALUE.into(), ..Default::default() };
     kv.put(request).await?;
     Ok(())
 }
