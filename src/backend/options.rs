@@ -7,7 +7,8 @@ use base::{Clock, SystemClock};
 /// Settings of a backend.
 #[derive(Clone)]
 pub struct Options {
-    /// The longest time that a write stays in memory before its commit starts.
+    /// The longest time that a write stays in memory before its commit starts. The commit starts
+    /// early if a tenth of this time passes without a write.
     pub flush_interval: Duration,
     /// A commit starts early once this many rows are buffered.
     pub flush_rows: usize,
@@ -36,7 +37,7 @@ pub type FailureHook = Arc<dyn Fn(&str) + Send + Sync>;
 impl Default for Options {
     fn default() -> Self {
         Self {
-            flush_interval: Duration::from_millis(100),
+            flush_interval: Duration::from_secs(1),
             flush_rows: 10_000,
             flush_bytes: 2 << 20,
             buffer_bytes_max: 8 << 20,

@@ -137,6 +137,8 @@ pub trait DiskFile: Debug + Send + Sync {
     /// # Errors
     /// After an error, unsynced data may be lost and the handle must not be used again.
     fn sync(&self) -> io::Result<()>;
+    /// Asks the kernel to drop the file's synced pages from its cache. This is only a hint.
+    fn uncache(&self) {}
 }
 
 /// A held lock; dropping it releases the file.

@@ -271,7 +271,7 @@ fn settings(given: &Given, name: &str, notes: &mut Vec<String>) -> Result<Settin
         );
     }
     let backend = backend::Options {
-        flush_interval: given.duration_or("backend-batch-interval", Duration::from_millis(100)),
+        flush_interval: given.duration_or("backend-batch-interval", Duration::from_secs(1)),
         flush_rows: match given.unsigned("backend-batch-limit") {
             0 => 10_000,
             rows => size(rows),

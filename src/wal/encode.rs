@@ -66,6 +66,11 @@ impl Encoder {
         &self.out
     }
 
+    /// Appends zeroes, which read as the end of the log. No record may follow them.
+    pub(crate) fn pad(&mut self, bytes: u64) {
+        self.out.put_bytes(0, usize::try_from(bytes).unwrap_or_default());
+    }
+
     pub(crate) fn clear(&mut self) {
         self.out.clear();
         self.out.shrink_to(BUFFER_KEPT_BYTES);

@@ -96,7 +96,8 @@ fn position(disk: &dyn Disk, path: &Path, end: &LogEnd) -> Result<WriteTail, Wal
     file.sync().map_err(io_error("sync", path))?;
     let dir = path.parent().unwrap_or(path);
     disk.sync_dir(dir).map_err(io_error("sync", dir))?;
-    Ok(WriteTail { path: path.to_owned(), file, offset: end.offset, zeroed_to, dirty: false })
+    let (path, offset) = (path.to_owned(), end.offset);
+    Ok(WriteTail { path, file, offset, zeroed_to, dirty: false, has_cached_zeroes: true })
 }
 
 /// Rewrites the end of the log so that the next sync really persists it. After a failed sync, the

@@ -23,6 +23,8 @@ use crate::{
 
 /// A segment that was not zero-filled in advance is extended with this many zeroes at a time.
 const AHEAD_BYTES: u64 = 4 * 1024 * 1024;
+/// The block size of common file systems.
+const BLOCK_BYTES: u64 = 4096;
 
 /// A log open for appending. There is only one writer.
 ///
@@ -58,6 +60,9 @@ pub(crate) struct WriteTail {
     pub(crate) zeroed_to: u64,
     /// Whether something was written since the last sync.
     pub(crate) dirty: bool,
+    /// Whether the zeroes may be in the page cache. Linux caches bulk reads and writes in large
+    /// folios, and charges a whole folio to the process's `write_bytes` for each small append.
+    pub(crate) has_cached_zeroes: bool,
 }
 
 impl Wal {
@@ -191,6 +196,11 @@ impl Wal {
         }
         let end = self.tail.offset + widen(bytes.len());
         self.lay_zeroes(end)?;
+        // Write a new block in full, or the kernel would first read its zeroes from the disk.
+        let block_end = end.next_multiple_of(BLOCK_BYTES);
+        if block_end - self.tail.offset >= BLOCK_BYTES && block_end <= self.tail.zeroed_to {
+            self.encoder.pad(block_end - end);
+        }
         let started = self.config.clock.now();
         let written = self.tail.file.write_at(self.encoder.bytes(), self.tail.offset);
         written.map_err(io_error("write", &self.tail.path))?;
@@ -216,6 +226,7 @@ impl Wal {
             written.map_err(io_error("extend", &self.tail.path))?;
         }
         self.tail.zeroed_to = to;
+        self.tail.has_cached_zeroes |= to > end;
         Ok(())
     }
 
@@ -272,6 +283,9 @@ impl Wal {
         if let Some(on_sync) = &self.config.on_sync {
             on_sync(self.config.clock.now().saturating_duration_since(started));
         }
+        if std::mem::take(&mut self.tail.has_cached_zeroes) {
+            self.tail.file.uncache();
+        }
         Ok(())
     }
 }
@@ -279,6 +293,6 @@ impl Wal {
 impl WriteTail {
     fn new(prepared: Prepared) -> Self {
         let Prepared { path, file, zeroed_to } = prepared;
-        Self { path, file, offset: 0, zeroed_to, dirty: false }
+        Self { path, file, offset: 0, zeroed_to, dirty: false, has_cached_zeroes: true }
     }
 }

@@ -13,6 +13,10 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::{BackendError, Options, Sizes};
 
+/// How often in a flush interval the thread checks whether writes have paused. A commit writes about
+/// ten pages whatever its size, so steady writes share one.
+const WAITS_PER_INTERVAL: u32 = 10;
+
 /// Coordinates callers and the backend thread.
 #[derive(Debug)]
 pub(super) struct Control {
@@ -166,9 +170,9 @@ impl Control {
     /// Blocks the backend's thread until there is something to do.
     pub(super) fn next_job(&self) -> Job {
         let mut state = self.state.lock();
-        let mut due = false;
+        let mut waits_left = WAITS_PER_INTERVAL;
         loop {
-            if state.rows > 0 && (due || self.is_urgent(&state)) {
+            if state.rows > 0 && (waits_left == 0 || self.is_urgent(&state)) {
                 return Job::Flush;
             }
             if state.stopping {
@@ -178,9 +182,10 @@ impl Control {
                 return Job::Compact;
             }
             if state.rows > 0 {
+                let (before, wait) = (state.written, self.limits.flush_interval / WAITS_PER_INTERVAL);
                 // Anything that ends this wait early also needs a flush.
-                self.work.wait_for(&mut state, self.limits.flush_interval);
-                due = true;
+                let is_woken = !self.work.wait_for(&mut state, wait).timed_out();
+                waits_left = if is_woken || state.written == before { 0 } else { waits_left - 1 };
             } else {
                 self.work.wait(&mut state);
             }

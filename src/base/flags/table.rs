@@ -58,7 +58,7 @@ pub const ALL: &[Flag] = table! {
         "backend-bbolt-freelist-type" Kind::Text, "map", FROM_3_5;
             "type of bbolt's freelist: array or map"
         "backend-batch-interval" Kind::Duration, "0s", FROM_3_4;
-            "maximum time before the backend commits (0: 100ms)"
+            "maximum time before the backend commits (0: 1s)"
         "backend-batch-limit" SIGNED, "0", FROM_3_4;
             "maximum number of changes before the backend commits (0: 10000)"
         "max-txn-ops" UNSIGNED, "128", FROM_3_3;
