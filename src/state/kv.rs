@@ -36,6 +36,7 @@ pub use self::{
     compact::CompactStep,
     events::{EventPage, EventsError},
     hash::HashKv,
+    load::LoadedKeys,
     page::RangePage,
     tally::Counts,
 };

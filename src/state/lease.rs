@@ -182,6 +182,26 @@ impl Lessor {
         batch.delete(Bucket::Lease, row_key(id));
     }
 
+    /// Attaches all keys after [`Self::load`]. Each key must appear once, with its lease's ID. As in
+    /// [`Self::bind`], a lease that does not exist is ignored.
+    pub(crate) fn bind_all<'k>(&self, keys: impl Iterator<Item = (&'k [u8], i64)> + Clone) {
+        let mut attached: HashMap<i64, Vec<Arc<[u8]>>> =
+            self.inner.read().leases.keys().map(|id| (*id, Vec::new())).collect();
+        let mut by_key = HashMap::with_capacity(keys.clone().count());
+        for (key, id) in keys {
+            if let Some(list) = attached.get_mut(&id) {
+                let key: Arc<[u8]> = Arc::from(key);
+                list.push(Arc::clone(&key));
+                by_key.insert(key, id);
+            }
+        }
+        let mut inner = self.inner.write();
+        inner.by_key = by_key;
+        for (id, lease) in &mut inner.leases {
+            lease.keys = attached.remove(id).unwrap_or_default().into_iter().collect();
+        }
+    }
+
     /// Attaches a key to lease `id`, detaching it from any other. Zero only detaches it.
     pub(crate) fn bind(&self, key: &[u8], id: i64) {
         if id == 0 && self.inner.read().by_key.is_empty() {

@@ -27,7 +27,7 @@ pub use auth::{Auth, AuthEvent, Identity, Password, hash_password};
 pub use entry::v3_op;
 pub use error::{ApiError, StateError};
 pub use gojson::to_string as to_go_json;
-pub use kv::{CompactStep, Counts, EventPage, EventsError, HashKv, Kv, RangePage};
+pub use kv::{CompactStep, Counts, EventPage, EventsError, HashKv, Kv, LoadedKeys, RangePage};
 pub use lease::{LeaseChange, LeaseOptions, LeaseTerms, Lessor};
 pub use machine::{Applied, Interest, Machine, MachineOptions, Response};
 pub use membership::{Attributes, Member, MemberEvent, Membership, cluster_id, member_id};

@@ -25,7 +25,7 @@ use crate::{
     alarm::Alarms,
     auth::{Auth, AuthEvent},
     error::{ApiError, StateError},
-    kv::{Kv, Store, write::Writer},
+    kv::{Kv, LoadedKeys, Store, write::Writer},
     lease::{LeaseChange, LeaseOptions, Lessor},
     membership::{Membership, Roster},
     quota::Quota,
@@ -152,11 +152,12 @@ impl Opened {
         lessor: &Lessor,
         alarms: &Alarms,
         auth: &Auth,
+        keys: Option<LoadedKeys>,
     ) -> Result<Self, StateError> {
         lessor.load(backend)?;
         alarms.load(backend)?;
         auth.load(backend)?;
-        let store = Arc::new(Store::load(backend.clone(), lessor)?);
+        let store = Arc::new(Store::load(backend.clone(), lessor, keys)?);
         Ok(Self {
             store,
             roster: Roster::from_backend(backend)?,
@@ -188,8 +189,20 @@ impl Machine {
     /// # Errors
     /// A backend error, or `Damaged`.
     pub fn open(backend: Backend, options: MachineOptions) -> Result<Self, StateError> {
+        Self::open_with(backend, options, None)
+    }
+
+    /// Like [`Machine::open`], but does not read the `key` bucket if `keys` has its content.
+    ///
+    /// # Errors
+    /// As [`Machine::open`].
+    pub fn open_with(
+        backend: Backend,
+        options: MachineOptions,
+        keys: Option<LoadedKeys>,
+    ) -> Result<Self, StateError> {
         let (lessor, alarms, auth) = (Lessor::default(), Alarms::default(), Auth::default());
-        let opened = Opened::read(&backend, &lessor, &alarms, &auth)?;
+        let opened = Opened::read(&backend, &lessor, &alarms, &auth, keys)?;
         let membership = Membership::default();
         membership.publish(opened.roster.clone());
         membership.publish_storage_version(opened.storage_version);
@@ -233,7 +246,7 @@ impl Machine {
     /// # Errors
     /// A backend error, or `Damaged`. The machine is then unusable.
     pub fn reopen(&mut self, backend: Backend) -> Result<(), StateError> {
-        let opened = Opened::read(&backend, &self.lessor, &self.alarms, &self.auth)?;
+        let opened = Opened::read(&backend, &self.lessor, &self.alarms, &self.auth, None)?;
         self.kv.replace(Arc::clone(&opened.store));
         self.writer = Writer::new(opened.store);
         self.size_bytes = backend.sizes().total_bytes;

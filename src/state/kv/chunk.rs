@@ -30,6 +30,14 @@ impl Chunk {
     /// The maximum number of keys in a chunk.
     pub(super) const KEYS_MAX: usize = 256;
 
+    /// Creates a chunk from at most [`Self::KEYS_MAX`] entries in key order.
+    pub(super) fn new(entries: Vec<Entry>) -> Self {
+        let histories = entries.iter().map(|entry| &entry.history);
+        let living = histories.clone().filter(|history| history.lives()).count();
+        let changed = histories.map(History::changed).max().unwrap_or(0);
+        Self { entries, living, changed }
+    }
+
     pub(super) fn entries(&self) -> &[Entry] {
         &self.entries
     }

@@ -117,6 +117,19 @@ impl History {
         }
     }
 
+    /// Returns the main revision from which [`Self::lives`] holds unchanged: that of the key's
+    /// deletion, or of the oldest known put since its creation.
+    pub(crate) fn changed(&self) -> i64 {
+        let rev = match self {
+            Self::One { main, .. } => return main.get(),
+            Self::Many(generations) => match generations.as_slice() {
+                [.., ended, last] if last.revs.is_empty() => ended.revs.last(),
+                all => all.last().and_then(|last| last.revs.first()),
+            },
+        };
+        rev.map_or(0, |rev| rev.main)
+    }
+
     /// Drops the revisions that a compaction at `at` makes unreadable, and adds the surviving row
     /// to `keep`. Returns true if nothing is left and the key can be removed.
     pub(crate) fn compact(&mut self, at: i64, keep: &mut Vec<Rev>) -> bool {

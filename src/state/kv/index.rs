@@ -72,6 +72,19 @@ fn up_to(key: &[u8]) -> Bounds<'_> {
 }
 
 impl Index {
+    /// Builds an index of full chunks. The keys must be distinct and ascending.
+    pub(super) fn from_sorted(mut entries: impl Iterator<Item = Entry>) -> Self {
+        let mut chunks = Vec::new();
+        while let Some(first) = entries.next() {
+            let least = if chunks.is_empty() { Box::default() } else { first.key.clone() };
+            let mut chunk = Vec::with_capacity(Chunk::KEYS_MAX);
+            chunk.push(first);
+            chunk.extend(entries.by_ref().take(Chunk::KEYS_MAX - 1));
+            chunks.push((least, Chunk::new(chunk)));
+        }
+        Self { chunks: chunks.into_iter().collect() }
+    }
+
     /// The chunk into which a key belongs.
     fn chunk(&self, key: &[u8]) -> Option<&Chunk> {
         let (_, chunk) = self.chunks.range::<[u8], _>(up_to(key)).next_back()?;
@@ -109,51 +122,25 @@ impl Index {
     }
 
     pub(crate) fn put(&mut self, key: &[u8], rev: Rev) -> Found {
+        let chunk = self.chunk_mut(key);
+        let position = match chunk.position(key) {
+            Ok(position) => return chunk.put(position, rev),
+            Err(position) => position,
+        };
         let first = Found { modified: rev, created: rev.main, version: 1 };
-        self.upsert(key, rev, || History::new(first)).unwrap_or(first)
+        let entry = Entry { key: Box::from(key), history: History::new(first) };
+        if let Some(behind) = chunk.insert(position, entry, rev)
+            && let Some(least) = behind.entries().first()
+        {
+            self.chunks.insert(least.key.clone(), behind);
+        }
+        first
     }
 
     /// Records a deletion. Returns false if the key does not exist.
     pub(crate) fn tombstone(&mut self, key: &[u8], rev: Rev) -> bool {
         let chunk = self.chunk_mut(key);
         chunk.position(key).is_ok_and(|position| chunk.tombstone(position, rev))
-    }
-
-    /// Adds a stored row while loading. Rows must arrive in revision order; `found` holds the row's
-    /// own fields.
-    pub(crate) fn restore(&mut self, key: &[u8], found: Found) {
-        self.upsert(key, found.modified, || History::new(found));
-    }
-
-    /// As [`Index::restore`], for a tombstone.
-    pub(crate) fn restore_tombstone(&mut self, key: &[u8], rev: Rev) {
-        let chunk = self.chunk_mut(key);
-        match chunk.position(key) {
-            Ok(position) => _ = chunk.tombstone(position, rev),
-            Err(position) => self.insert(key, position, History::new_tombstone(rev), rev),
-        }
-    }
-
-    /// Records a put and returns an existing key's new state. A new key gets the history from
-    /// `begin`.
-    fn upsert(&mut self, key: &[u8], rev: Rev, begin: impl FnOnce() -> History) -> Option<Found> {
-        let chunk = self.chunk_mut(key);
-        match chunk.position(key) {
-            Ok(position) => Some(chunk.put(position, rev)),
-            Err(position) => {
-                self.insert(key, position, begin(), rev);
-                None
-            }
-        }
-    }
-
-    fn insert(&mut self, key: &[u8], position: usize, history: History, rev: Rev) {
-        let entry = Entry { key: Box::from(key), history };
-        if let Some(behind) = self.chunk_mut(key).insert(position, entry, rev)
-            && let Some(first) = behind.entries().first()
-        {
-            self.chunks.insert(first.key.clone(), behind);
-        }
     }
 
     /// Calls `visit` in key order for each key within the bounds that exists at `at`, examining at

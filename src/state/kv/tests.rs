@@ -352,3 +352,4 @@ proptest! {
 }
 
 mod quirks;
+mod reload;
