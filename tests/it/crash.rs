@@ -6,6 +6,7 @@ mod machine;
 mod managed;
 mod power;
 pub(crate) mod register;
+mod replay;
 mod steps;
 pub(crate) mod writers;
 

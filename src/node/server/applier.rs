@@ -33,6 +33,10 @@ pub(super) struct Applier {
     pub(super) conf_state: raftpb::ConfState,
     /// Index of the last .snap.
     pub(super) snapshot_index: u64,
+    /// The size of the v2 store in the last .snap that this process saved.
+    pub(super) snapshot_bytes: usize,
+    /// The size of the entries applied since the last .snap.
+    pub(super) replay_bytes: usize,
     /// The in-memory log starts after this index.
     pub(super) compacted_log: u64,
     /// The last compaction revision seen.

@@ -8,6 +8,7 @@ use std::{
 };
 
 use base::Index;
+use bytes::Bytes;
 use consensus::Apply;
 use crossbeam_channel::Receiver;
 use prost::Message;
@@ -71,6 +72,7 @@ impl Applier {
                 }
             }
             last = entry.index;
+            self.replay_bytes += entry.data.as_ref().map_or(0, Bytes::len);
             self.term = entry.term;
         }
         self.machine.finish_batch()?;
@@ -175,8 +177,8 @@ impl Applier {
         }
     }
 
-    /// Wakes the compaction worker, saves a .snap every `snapshot_count` entries, and trims the
-    /// in-memory log to the entries that slow followers may need.
+    /// Wakes the compaction worker, saves a .snap when one is due, and trims the in-memory log
+    /// to the entries that slow followers may need.
     fn housekeeping(&mut self) -> Result<(), StateError> {
         let compacted = self.server.kv.compacted();
         if compacted != self.compacted_revision {
@@ -185,8 +187,7 @@ impl Applier {
             self.server.compaction_wanted.try_send(()).unwrap_or_default();
         }
         self.follow_cluster_version()?;
-        let snapshot_count = self.server.settings.snapshot_count[&self.server.version()];
-        if self.index - self.snapshot_index > snapshot_count {
+        if self.is_snapshot_due() {
             snapshot::save(self)?;
         }
         // Keep at least one entry, or every lost message would cost the follower a snapshot.

@@ -5,6 +5,7 @@ use std::{io, path::Path, sync::Arc};
 
 use backend::Backend;
 use base::{ErrorChain, Index};
+use bytes::Bytes;
 use datadir::{export, import_snapshot_db, received_index, replace_failed};
 use disk::Disk;
 use peer::{OutgoingSnapshot, SnapshotError};
@@ -18,7 +19,19 @@ use super::{
     applier::{Applier, Input, MergedState},
 };
 
+/// A .snap is saved after this many bytes of entries, however few they are. A start reads all entries
+/// after the last .snap into memory.
+const REPLAY_BYTES_MAX: usize = 64 << 20;
+
 impl Applier {
+    /// Whether enough entries, by number or by size, were applied since the last .snap. A large v2
+    /// store raises the size limit, so that saving it never writes more than the log did.
+    pub(super) fn is_snapshot_due(&self) -> bool {
+        let snapshot_count = self.server.settings.snapshot_count[&self.server.version()];
+        self.index - self.snapshot_index > snapshot_count
+            || self.replay_bytes > REPLAY_BYTES_MAX.max(self.snapshot_bytes)
+    }
+
     fn metadata(&self) -> raftpb::SnapshotMetadata {
         raftpb::SnapshotMetadata {
             conf_state: self.conf_state.clone(),
@@ -77,6 +90,7 @@ impl Applier {
         self.term = snapshot.metadata.term;
         self.conf_state = snapshot.metadata.conf_state.clone();
         self.snapshot_index = index;
+        self.replay_bytes = 0;
         self.compacted_log = index;
         self.follow_all();
         self.follow_cluster_version()?;
@@ -123,6 +137,8 @@ pub(super) fn save(applier: &mut Applier) -> Result<(), StateError> {
     })?;
     server.metrics.snap_fsync.observe(server.clock.now().saturating_duration_since(started));
     applier.snapshot_index = mark.index;
+    applier.snapshot_bytes = snapshot.data.as_ref().map_or(0, Bytes::len);
+    applier.replay_bytes = 0;
     tracing::info!(index = mark.index, "saved a snapshot");
     remove_received(server.disk.as_ref(), &server.snap_dir, mark.index);
     // The raft owner writes the WAL marker first, and then releases older files.

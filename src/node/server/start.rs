@@ -184,6 +184,8 @@ impl Server {
             term: snapshot.term,
             conf_state: snapshot.conf_state,
             snapshot_index: snapshot.index,
+            snapshot_bytes: 0,
+            replay_bytes: 0,
             compacted_log: snapshot.index,
             compacted_revision: self.kv.compacted(),
             announced_version: None,
