@@ -15,11 +15,12 @@ use std::{
 
 use disk::{Disk, DiskFile, Open};
 use parking_lot::Mutex;
-use redb::{Database, ReadableDatabase, ReadableTable, ReadableTableMetadata};
+use redb::{Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, RepairSession};
 
 use crate::{
     Bucket, Visit,
     error::from_io,
+    read_ahead::ReadAhead,
     store::{self, table},
 };
 
@@ -28,8 +29,9 @@ const PIECE_BYTES: usize = 4096;
 /// The maximum size of the overlay. A repair writes only allocator tables, a few thousandths of the
 /// file.
 const KEPT_BYTES_MAX: usize = 512 * 1024 * 1024;
-const CACHE_BYTES: usize = 16 * 1024 * 1024;
-const SCRUB_CACHE_BYTES: usize = 1024 * 1024;
+/// A pass reads each page once. With a small cache, page buffers are reused while the processor
+/// still caches them.
+const CACHE_BYTES: usize = 256 * 1024;
 
 /// A backend file that passed all checks, open for reading.
 pub struct Inspection {
@@ -71,16 +73,13 @@ impl Inspection {
     /// # Errors
     /// See [`InspectError`].
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<Self, InspectError> {
-        let file = disk.open(path, Open::Read).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => InspectError::Absent,
-            _ => InspectError::Unreadable(error),
-        })?;
+        let file = open_file(disk, path)?;
         let file_bytes = file.len().map_err(InspectError::Unreadable)?;
         let used_bytes = file.allocated_bytes().map_err(InspectError::Unreadable)?.min(file_bytes);
         if file_bytes == 0 {
             return Err(InspectError::Corrupt("it is empty".to_owned()));
         }
-        let opened = guarded(|| open(file, CACHE_BYTES))?;
+        let opened = guarded(|| open(Box::new(ReadAhead::new(file))))?;
         let (database, needs_repair, in_use_bytes) = opened.map_err(|error| fault(&error))?;
         Ok(Self { database, needs_repair, file_bytes, used_bytes, in_use_bytes })
     }
@@ -90,17 +89,7 @@ impl Inspection {
     /// # Errors
     /// `Unreadable`, `Corrupt`.
     pub fn scan(&self, bucket: Bucket, visit: &mut Visit<'_>) -> Result<(), InspectError> {
-        guarded(|| {
-            let rows = self.database.begin_read()?.open_table(table(bucket))?;
-            for row in rows.iter()? {
-                let (key, value) = row?;
-                if visit(key.value(), value.value()).is_break() {
-                    break;
-                }
-            }
-            Ok::<_, redb::Error>(())
-        })?
-        .map_err(|error| fault(&error))
+        guarded(|| scan(&self.database, bucket, visit))?.map_err(|error| fault(&error))
     }
 
     /// Returns the number of rows in a bucket, and its last key.
@@ -117,17 +106,56 @@ impl Inspection {
     }
 }
 
-/// Checks every page of a file, with little memory.
-pub(crate) fn verify(file: Box<dyn DiskFile>) -> Result<(), InspectError> {
-    guarded(|| open(file, SCRUB_CACHE_BYTES).map(drop))?.map_err(|error| fault(&error))
+/// Like [`Inspection::scan`], but without checking the pages. The rows can be trusted only once
+/// [`Inspection::open`] has succeeded for the same file, which may run concurrently.
+///
+/// # Errors
+/// See [`InspectError`]. A file that needs repair is reported as corrupt.
+pub fn scan_unverified(
+    disk: &dyn Disk,
+    path: &Path,
+    bucket: Bucket,
+    visit: &mut Visit<'_>,
+) -> Result<(), InspectError> {
+    let file = Box::new(ReadAhead::new(open_file(disk, path)?));
+    let view = View::new(file).map_err(InspectError::Unreadable)?;
+    guarded(|| {
+        let mut builder = Database::builder();
+        builder.set_cache_size(CACHE_BYTES).set_repair_callback(RepairSession::abort);
+        scan(&builder.create_with_backend(view)?, bucket, visit)
+    })?
+    .map_err(|error| fault(&error))
 }
 
-fn open(file: Box<dyn DiskFile>, cache_bytes: usize) -> Result<(Database, bool, u64), redb::Error> {
+fn open_file(disk: &dyn Disk, path: &Path) -> Result<Box<dyn DiskFile>, InspectError> {
+    disk.open(path, Open::Read).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => InspectError::Absent,
+        _ => InspectError::Unreadable(error),
+    })
+}
+
+fn scan(database: &Database, bucket: Bucket, visit: &mut Visit<'_>) -> Result<(), redb::Error> {
+    let rows = database.begin_read()?.open_table(table(bucket))?;
+    for row in rows.iter()? {
+        let (key, value) = row?;
+        if visit(key.value(), value.value()).is_break() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Checks every page of a file, with little memory.
+pub(crate) fn verify(file: Box<dyn DiskFile>) -> Result<(), InspectError> {
+    guarded(|| open(file).map(drop))?.map_err(|error| fault(&error))
+}
+
+fn open(file: Box<dyn DiskFile>) -> Result<(Database, bool, u64), redb::Error> {
     let repaired = Arc::new(AtomicBool::new(false));
     let seen = Arc::clone(&repaired);
     let view = View::new(file).map_err(from_io)?;
     let mut builder = Database::builder();
-    builder.set_cache_size(cache_bytes);
+    builder.set_cache_size(CACHE_BYTES);
     builder.set_repair_callback(move |_| seen.store(true, Ordering::Relaxed));
     let mut database = builder.create_with_backend(view)?;
     if !database.check_integrity()? {
@@ -234,7 +262,7 @@ impl redb::StorageBackend for View {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let is_in_file = offset.saturating_add(widen(out.len())) <= kept.file_len;
-        if kept.pieces.is_empty() && is_in_file {
+        if is_in_file && pieces(offset, out.len()).all(|it| !kept.pieces.contains_key(&it.0)) {
             self.file.read_at(out, offset)?;
             return Ok(());
         }

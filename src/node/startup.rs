@@ -20,6 +20,7 @@ mod log;
 mod restart;
 mod store;
 mod v2_data;
+mod verify;
 
 use std::{borrow::Cow, sync::Arc};
 

@@ -2,7 +2,7 @@
 //!
 //! redb trusts most of what it reads and panics on an invalid page, which aborts the process. A
 //! start therefore creates a note file while it reads the store. If the next start finds that note,
-//! or the last stop was unclean, it checks every page first.
+//! or the last stop was unclean, it checks every page before it opens the store.
 
 use std::{
     io,

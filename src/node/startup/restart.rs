@@ -16,7 +16,7 @@ pub(super) async fn restart(
     start: &Start<'_>,
     managed: Option<&Managed>,
 ) -> Result<Begun, StartupError> {
-    let log = Log::open(start)?;
+    let (log, verified) = start.verify_store_during(|| Log::open(start))?;
     let (member, cluster) = (log.member, log.cluster);
     if is_unfilled(&log.replay, log.newest.as_ref())
         && bootstrap::begins(start, member, cluster, &log.replay.entries)
@@ -24,7 +24,7 @@ pub(super) async fn restart(
         tracing::info!("completing an interrupted first start");
         return bootstrap::fill(start, log.wal, start.open_store(member, cluster)?);
     }
-    let lost = match start.recover_store(member, cluster, log.newest.as_ref())? {
+    let lost = match start.recover_store(member, cluster, log.newest.as_ref(), verified)? {
         Ok(opened) => return resume(start, log, opened),
         Err(lost) => lost,
     };

@@ -9,10 +9,10 @@ use std::{
 use backend::{Backend, Options};
 use base::{ClusterId, Index, MemberId};
 use datadir::{import_snapshot_db, received_index};
-use state::{LeaseOptions, Machine, MachineOptions, StateError};
+use state::{LeaseOptions, LoadedKeys, Machine, MachineOptions, StateError};
 use wire::raftpb;
 
-use super::{Start, StartupError, Surroundings};
+use super::{Start, StartupError, Surroundings, verify::Verified};
 use crate::config::Config;
 
 #[derive(Debug)]
@@ -62,6 +62,15 @@ impl Start<'_> {
         member: MemberId,
         cluster: ClusterId,
     ) -> Result<Opened, StartupError> {
+        self.open_store_with(member, cluster, None)
+    }
+
+    fn open_store_with(
+        &self,
+        member: MemberId,
+        cluster: ClusterId,
+        keys: Option<LoadedKeys>,
+    ) -> Result<Opened, StartupError> {
         let disk = Arc::clone(&self.around.disk);
         let backend = Backend::open(disk, &self.layout.store, self.store_options())
             .map_err(StartupError::Store)?;
@@ -76,7 +85,7 @@ impl Start<'_> {
             leases: LeaseOptions { ttl_min_seconds, persist_checkpoints },
             bcrypt_cost: self.config.settings.auth.bcrypt_cost,
         };
-        let machine = Machine::open(backend.clone(), options)?;
+        let machine = Machine::open_with(backend.clone(), options, keys)?;
         Ok(Opened { backend, machine })
     }
 
@@ -104,10 +113,11 @@ impl Start<'_> {
         member: MemberId,
         cluster: ClusterId,
         newest: Option<&raftpb::Snapshot>,
+        verified: Verified,
     ) -> Result<Result<Opened, Lost>, StartupError> {
         let index = newest.map_or(0, |snapshot| snapshot.metadata.index);
         let store = self.layout.store.display();
-        let (aside, why) = match self.check_store(member, cluster)? {
+        let (aside, why) = match self.check_store(member, cluster, verified)? {
             Found::Intact(opened) => {
                 let consistent = opened.machine.consistent_index();
                 if consistent >= Index::new(index) {
@@ -153,28 +163,16 @@ impl Start<'_> {
     }
 
     /// Opens the store if it exists and is intact.
-    fn check_store(&self, member: MemberId, cluster: ClusterId) -> Result<Found, StartupError> {
+    fn check_store(&self, member: MemberId, cluster: ClusterId, verified: Verified) -> Result<Found, StartupError> {
         let store = &self.layout.store;
         if !self.around.disk.exists(store).map_err(StartupError::disk("look for", store))? {
             return Ok(Found::Nothing);
         }
-        if self.was_cut_off_reading()? {
-            tracing::warn!(
-                "an earlier start crashed while reading the key space: checking every page"
-            );
-            // If this start is killed during the check, the next one does not repeat it.
-            self.end_reading();
-            if let Some(what) = self.damage() {
-                return self.damaged(what);
-            }
-        } else if self.stopped_uncleanly()? {
-            tracing::info!("the last stop was unclean: verifying the store's checksums");
-            if let Some(what) = self.damage() {
-                return self.damaged(what);
-            }
+        if let Some(what) = verified.damage {
+            return self.damaged(what);
         }
         self.begin_reading();
-        let opened = self.open_store(member, cluster);
+        let opened = self.open_store_with(member, cluster, verified.keys);
         self.end_reading();
         match opened {
             Ok(opened) => Ok(Found::Intact(Box::new(opened))),

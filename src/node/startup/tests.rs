@@ -2,6 +2,7 @@
 
 mod image;
 mod inspect;
+mod unclean;
 mod v2_data;
 
 use std::{path::Path, time::Duration};
