@@ -3,7 +3,7 @@
 //! This module has no clock. The leader detects expiry and proposes a revoke entry.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap, btree_map::Entry},
     sync::Arc,
 };
 
@@ -28,8 +28,9 @@ pub struct Lessor {
 #[derive(Debug, Default)]
 struct Leases {
     leases: BTreeMap<i64, Lease>,
-    /// Maps each key to its lease. Never iterated, so its order does not matter.
-    by_key: HashMap<Arc<[u8]>, i64>,
+    /// Maps each key to its lease. Building a tree from sorted keys at startup is several times
+    /// faster than filling a hash table.
+    by_key: BTreeMap<Arc<[u8]>, i64>,
 }
 
 #[derive(Debug, Default)]
@@ -37,6 +38,9 @@ struct Lease {
     terms: LeaseTerms,
     keys: BTreeSet<Arc<[u8]>>,
 }
+
+/// Keys in ascending order, each with the ID of its lease.
+pub(crate) type Bindings = Vec<(Arc<[u8]>, i64)>;
 
 /// A lease's granted and remaining TTL, in seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -130,7 +134,7 @@ impl Lessor {
         if let Some(what) = damaged {
             return Err(StateError::Damaged(what));
         }
-        *self.inner.write() = Leases { leases, by_key: HashMap::new() };
+        *self.inner.write() = Leases { leases, by_key: BTreeMap::new() };
         Ok(())
     }
 
@@ -182,23 +186,21 @@ impl Lessor {
         batch.delete(Bucket::Lease, row_key(id));
     }
 
-    /// Attaches all keys after [`Self::load`]. Each key must appear once, with its lease's ID. As in
-    /// [`Self::bind`], a lease that does not exist is ignored.
-    pub(crate) fn bind_all<'k>(&self, keys: impl Iterator<Item = (&'k [u8], i64)> + Clone) {
-        let mut attached: HashMap<i64, Vec<Arc<[u8]>>> =
+    /// Attaches all keys after [`Self::load`]. As in [`Self::bind`], a lease that does not exist
+    /// gets none.
+    pub(crate) fn bind_all(&self, mut bindings: Bindings) {
+        let mut by_lease: HashMap<i64, Vec<Arc<[u8]>>> =
             self.inner.read().leases.keys().map(|id| (*id, Vec::new())).collect();
-        let mut by_key = HashMap::with_capacity(keys.clone().count());
-        for (key, id) in keys {
-            if let Some(list) = attached.get_mut(&id) {
-                let key: Arc<[u8]> = Arc::from(key);
-                list.push(Arc::clone(&key));
-                by_key.insert(key, id);
-            }
-        }
+        bindings.retain(|(key, id)| {
+            let Some(keys) = by_lease.get_mut(id) else { return false };
+            keys.push(Arc::clone(key));
+            true
+        });
+        let by_key = bindings.into_iter().collect();
         let mut inner = self.inner.write();
         inner.by_key = by_key;
         for (id, lease) in &mut inner.leases {
-            lease.keys = attached.remove(id).unwrap_or_default().into_iter().collect();
+            lease.keys = by_lease.remove(id).into_iter().flatten().collect();
         }
     }
 
@@ -209,16 +211,27 @@ impl Lessor {
         }
         let mut inner = self.inner.write();
         let Leases { leases, by_key } = &mut *inner;
-        if let Some(old) = by_key.remove(key)
-            && let Some(lease) = leases.get_mut(&old)
-        {
+        // A restored store may refer to a lease that no longer exists. etcd only logs this.
+        let (old, attached) = if leases.contains_key(&id) {
+            match by_key.entry(Arc::from(key)) {
+                Entry::Occupied(entry) if *entry.get() == id => return,
+                Entry::Occupied(mut entry) => {
+                    (Some(entry.insert(id)), Some(Arc::clone(entry.key())))
+                }
+                Entry::Vacant(entry) => {
+                    let key = Arc::clone(entry.key());
+                    entry.insert(id);
+                    (None, Some(key))
+                }
+            }
+        } else {
+            (by_key.remove(key), None)
+        };
+        if let Some(lease) = old.and_then(|old| leases.get_mut(&old)) {
             lease.keys.remove(key);
         }
-        // A restored store may refer to a lease that no longer exists. etcd only logs this.
         if let Some(lease) = leases.get_mut(&id) {
-            let key: Arc<[u8]> = Arc::from(key);
-            lease.keys.insert(Arc::clone(&key));
-            by_key.insert(key, id);
+            lease.keys.extend(attached);
         }
     }
 }
@@ -270,6 +283,14 @@ mod tests {
         assert_eq!((lessor.of_key(b"k"), lessor.keys(2).len()), (0, 0));
         lessor.bind(b"k", 77);
         assert_eq!(lessor.of_key(b"k"), 0, "an unknown lease holds nothing");
+    }
+
+    #[test]
+    fn loaded_keys_are_attached_only_to_existing_leases() {
+        let (lessor, _batch) = granted(&[1]);
+        lessor.bind_all(vec![(Arc::from(&b"j"[..]), 77), (Arc::from(&b"k"[..]), 1)]);
+        assert_eq!((lessor.of_key(b"j"), lessor.of_key(b"k")), (0, 1));
+        assert_eq!(lessor.keys(1), [Bytes::from_static(b"k")]);
     }
 
     #[test]

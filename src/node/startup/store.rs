@@ -163,7 +163,12 @@ impl Start<'_> {
     }
 
     /// Opens the store if it exists and is intact.
-    fn check_store(&self, member: MemberId, cluster: ClusterId, verified: Verified) -> Result<Found, StartupError> {
+    fn check_store(
+        &self,
+        member: MemberId,
+        cluster: ClusterId,
+        verified: Verified,
+    ) -> Result<Found, StartupError> {
         let store = &self.layout.store;
         if !self.around.disk.exists(store).map_err(StartupError::disk("look for", store))? {
             return Ok(Found::Nothing);

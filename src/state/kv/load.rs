@@ -22,39 +22,47 @@ use self::{batch::Batch, merge::Keys};
 use super::{
     NEVER_COMPACTED, Store,
     compact::{Compaction, FINISHED_COMPACTION},
+    index::Index,
     record::Outline,
     revision::Rev,
     write::SCHEDULED_COMPACTION,
 };
-use crate::{error::StateError, lease::Lessor};
+use crate::{
+    error::StateError,
+    lease::{Bindings, Lessor},
+};
 
 /// The smallest batch. Tests use a tiny one, so that their stores need several merges.
 const BATCH_ROWS_MIN: usize = if cfg!(test) { 4 } else { 16_384 };
 /// A batch grows to this fraction of the rows before it. A merge may move every key, so batches of
 /// a fixed size would take quadratic time. Larger batches would need more memory.
-const BATCH_DIVISOR: usize = 8;
+const BATCH_DIVISOR: usize = 6;
 /// A batch ends early if its keys need more than this many bytes for each row that it may hold.
 const KEY_BYTES_PER_ROW: usize = 256;
 
 impl Store {
     /// Reads all rows, unless `keys` has them. Leases must be loaded already; keys are attached to
     /// those that exist.
-    pub(crate) fn load(backend: Backend, lessor: &Lessor, keys: Option<LoadedKeys>) -> Result<Self, StateError> {
+    pub(crate) fn load(
+        backend: Backend,
+        lessor: &Lessor,
+        keys: Option<LoadedKeys>,
+    ) -> Result<Self, StateError> {
         let finished = stored_revision(&backend, FINISHED_COMPACTION)?.unwrap_or(NEVER_COMPACTED);
         let scheduled = stored_revision(&backend, SCHEDULED_COMPACTION)?.unwrap_or(finished);
-        let LoadedKeys { keys, revision } = match keys {
+        let LoadedKeys { index, bindings, revision } = match keys {
             Some(keys) => keys,
             None => LoadedKeys::read(|visit| {
                 Ok(backend.scan(Bucket::Key, Bound::Unbounded, Bound::Unbounded, visit)?)
             })?,
         };
-        lessor.bind_all(keys.leased());
+        lessor.bind_all(bindings);
         // All rows may be older than the compacted revision, if the last write was a deletion that
         // was compacted.
         let current = revision.max(finished).max(scheduled).max(1);
         Ok(Self {
             backend,
-            index: RwLock::new(keys.into_index()),
+            index: RwLock::new(index),
             published: AtomicI64::new(current),
             // An interrupted compaction is resumed by the next step.
             compacted: AtomicI64::new(scheduled.max(finished)),
@@ -73,10 +81,11 @@ pub(crate) fn stored_revision(backend: &Backend, name: &[u8]) -> Result<Option<i
     }
 }
 
-/// The keys of a store with their histories and leases, from which its index is built.
+/// The index of a store, and the leases of its keys.
 #[derive(Debug)]
 pub struct LoadedKeys {
-    keys: Keys,
+    index: Index,
+    bindings: Bindings,
     /// The revision of the last row.
     revision: i64,
 }
@@ -103,7 +112,7 @@ impl LoadedKeys {
         let Ok(merger) = merger else {
             let mut keys = Keys::default();
             let revision = read_batches(scan, &mut |batch| keys.merge(batch))?;
-            return Ok(Self { keys, revision });
+            return Ok(Self::new(keys, revision));
         };
         let revision = read_batches(scan, &mut |batch| {
             // Sending fails only after a panic of the merger, which `join` reports.
@@ -112,7 +121,12 @@ impl LoadedKeys {
         });
         drop((full, to_fill));
         let keys = merger.join().unwrap_or_else(|panic| resume_unwind(panic));
-        Ok(Self { keys, revision: revision? })
+        Ok(Self::new(keys, revision?))
+    }
+
+    fn new(keys: Keys, revision: i64) -> Self {
+        let (index, bindings) = keys.finish();
+        Self { index, bindings, revision }
     }
 }
 

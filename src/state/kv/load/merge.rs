@@ -1,46 +1,72 @@
 //! Merges sorted batches of rows into the list of all keys, from which the index is built.
 
-use std::{cmp::Ordering, mem};
+use std::{cmp::Ordering, mem, sync::Arc};
 
 use super::batch::{Batch, Row};
-use crate::kv::{
-    chunk::{Chunk, Entry},
-    history::History,
-    index::Index,
+use crate::{
+    kv::{chunk::Entry, history::History, index::Index},
+    lease::Bindings,
 };
+
+/// The maximum number of keys in a [`Block`].
+const BLOCK_KEYS_MAX: usize = if cfg!(test) { 16 } else { 512 };
 
 /// The keys of all batches so far, in order.
 #[derive(Debug, Default)]
 pub(super) struct Keys {
-    /// Blocks of 1 to [`Chunk::KEYS_MAX`] keys. A merge frees each block as it fills the next, so
-    /// the list never exists twice.
-    blocks: Vec<Vec<Key>>,
+    /// None is empty. A merge frees each block as it fills the next, so the list never exists twice.
+    blocks: Vec<Block>,
+}
+
+/// Adjacent keys. Their bytes share one allocation, so a merge reads memory sequentially and rarely
+/// competes with other threads for the allocator's lock.
+#[derive(Debug)]
+struct Block {
+    bytes: Vec<u8>,
+    /// The length and state of each key.
+    keys: Vec<(usize, KeyState)>,
 }
 
 #[derive(Debug)]
-struct Key {
-    entry: Entry,
+struct KeyState {
+    history: History,
     /// The lease in the key's newest row.
     lease: i64,
 }
 
-impl Key {
-    fn new(key: &[u8], row: &Row) -> Self {
+impl KeyState {
+    fn new(row: &Row) -> Self {
         let history = if row.is_tombstone {
             History::new_tombstone(row.found.modified)
         } else {
             History::new(row.found)
         };
-        Self { entry: Entry { key: Box::from(key), history }, lease: row.lease }
+        Self { history, lease: row.lease }
     }
 
     fn update(&mut self, row: &Row) {
         if row.is_tombstone {
-            self.entry.history.tombstone(row.found.modified);
+            self.history.tombstone(row.found.modified);
         } else {
-            self.entry.history.put(row.found.modified);
+            self.history.put(row.found.modified);
         }
         self.lease = row.lease;
+    }
+}
+
+impl Block {
+    fn last(&mut self) -> Option<(&[u8], &mut KeyState)> {
+        let (len, state) = self.keys.last_mut()?;
+        Some((&self.bytes[self.bytes.len() - *len..], state))
+    }
+
+    /// Passes the keys to `take` in order.
+    fn drain(self, mut take: impl FnMut(&[u8], KeyState)) {
+        let mut start = 0;
+        for (len, state) in self.keys {
+            take(&self.bytes[start..start + len], state);
+            start += len;
+        }
     }
 }
 
@@ -48,24 +74,22 @@ impl Keys {
     /// Adds a sorted batch whose rows are newer than all earlier ones.
     pub(super) fn merge(&mut self, batch: &Batch) {
         let mut rows = batch.sorted().peekable();
-        for block in mem::take(&mut self.blocks) {
-            let is_affected =
-                rows.peek().zip(block.last()).is_some_and(|(row, last)| *row.0 <= *last.entry.key);
-            if !is_affected {
+        for mut block in mem::take(&mut self.blocks) {
+            if rows.peek().zip(block.last()).is_none_or(|(row, last)| row.0 > last.0) {
                 self.blocks.push(block);
                 continue;
             }
-            for mut old in block {
+            block.drain(|old, mut state| {
                 while let Some(&(key, row)) = rows.peek() {
-                    match key.cmp(&old.entry.key) {
+                    match key.cmp(old) {
                         Ordering::Less => self.add(key, row),
-                        Ordering::Equal => old.update(row),
+                        Ordering::Equal => state.update(row),
                         Ordering::Greater => break,
                     }
                     rows.next();
                 }
-                self.push(old);
-            }
+                self.push(old, state);
+            });
         }
         for (key, row) in rows {
             self.add(key, row);
@@ -74,30 +98,42 @@ impl Keys {
 
     /// Adds a row of the last key, or of a new key after it.
     fn add(&mut self, key: &[u8], row: &Row) {
-        match self.blocks.last_mut().and_then(|block| block.last_mut()) {
-            Some(last) if *last.entry.key == *key => last.update(row),
-            _ => self.push(Key::new(key, row)),
+        match self.blocks.last_mut().and_then(Block::last) {
+            Some((last, state)) if last == key => state.update(row),
+            _ => self.push(key, KeyState::new(row)),
         }
     }
 
-    fn push(&mut self, key: Key) {
-        match self.blocks.last_mut() {
-            Some(block) if block.len() < Chunk::KEYS_MAX => block.push(key),
-            _ => {
-                let mut block = Vec::with_capacity(Chunk::KEYS_MAX);
-                block.push(key);
-                self.blocks.push(block);
-            }
+    fn push(&mut self, key: &[u8], state: KeyState) {
+        if self.blocks.last().is_none_or(|block| block.keys.len() == BLOCK_KEYS_MAX) {
+            // Neighboring blocks usually have keys of similar lengths.
+            let bytes = Vec::with_capacity(self.blocks.last().map_or(0, |last| last.bytes.len()));
+            self.blocks.push(Block { bytes, keys: Vec::with_capacity(BLOCK_KEYS_MAX) });
         }
+        let block = self.blocks.last_mut().expect("a block with space was ensured above");
+        block.bytes.extend_from_slice(key);
+        block.keys.push((key.len(), state));
     }
 
-    /// Returns the keys that have a lease, in order, each with the lease's ID.
-    pub(super) fn leased(&self) -> impl Iterator<Item = (&[u8], i64)> + Clone {
-        let keys = self.blocks.iter().flatten();
-        keys.filter(|key| key.lease != 0).map(|key| (&*key.entry.key, key.lease))
+    /// Returns the number of keys that have a lease.
+    fn leased(&self) -> usize {
+        let keys = self.blocks.iter().flat_map(|block| &block.keys);
+        keys.filter(|(_, state)| state.lease != 0).count()
     }
 
-    pub(super) fn into_index(self) -> Index {
-        Index::from_sorted(self.blocks.into_iter().flatten().map(|key| key.entry))
+    /// Returns the index, and the keys that have a lease.
+    pub(super) fn finish(self) -> (Index, Bindings) {
+        let mut bindings = Bindings::with_capacity(self.leased());
+        let entries = self.blocks.into_iter().flat_map(|block| {
+            let mut entries = Vec::with_capacity(block.keys.len());
+            block.drain(|key, KeyState { history, lease }| {
+                entries.push(Entry { key: Box::from(key), history });
+                if lease != 0 {
+                    bindings.push((Arc::from(key), lease));
+                }
+            });
+            entries
+        });
+        (Index::from_sorted(entries), bindings)
     }
 }
