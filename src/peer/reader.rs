@@ -20,10 +20,10 @@ use crate::{
 
 /// The usual minimum time between two dials.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
-/// The interval and number of the first dials after a lasting stream has ended. A dying process may
-/// close its listener last, and failover waits for a refused connection.
-const REDIAL_INTERVAL_QUICK: Duration = Duration::from_millis(10);
-const QUICK_REDIALS: u32 = 4;
+/// The interval after a lasting stream has ended. It doubles with each dial. Failover waits for a
+/// refused connection, but a dying process may close its listener last, and a restarted one may
+/// listen again a few milliseconds later.
+const REDIAL_INTERVAL_FIRST: Duration = Duration::from_micros(500);
 /// The interval after the peer reported that this member was removed, when the server is about to
 /// stop.
 const REDIAL_INTERVAL_REMOVED: Duration = Duration::from_secs(2);
@@ -37,23 +37,20 @@ pub(crate) async fn run(shared: Arc<Shared>, link: Arc<Link>, kind: StreamKind) 
     let cancelled = link.cancel.clone();
     let work = async {
         let mut quiet = false;
-        let mut quick_redials = 0;
+        let mut interval = REDIAL_INTERVAL;
         loop {
             let dialled = Instant::now();
             let (opened, error) = run_once(&shared, &link, kind).await;
             report(&shared, &link, kind, &error, quiet && !opened);
             quiet = true;
             if opened && dialled.elapsed() >= REDIAL_INTERVAL {
-                quick_redials = QUICK_REDIALS;
+                interval = REDIAL_INTERVAL_FIRST;
             }
             let pause = match error {
                 StreamError::Removed => REDIAL_INTERVAL_REMOVED,
-                _ if quick_redials > 0 => {
-                    quick_redials -= 1;
-                    REDIAL_INTERVAL_QUICK
-                }
-                _ => REDIAL_INTERVAL,
+                _ => interval,
             };
+            interval = REDIAL_INTERVAL.min(interval * 2);
             sleep_until(dialled + pause).await;
         }
     };
