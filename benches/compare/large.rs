@@ -107,7 +107,7 @@ impl Large {
                 if let Err(error) = &result {
                     report::progress(&format!("{} failed: {error:#}", program.name()));
                 }
-                outcome = outcome.and(result.with_context(|| program.name()));
+                outcome = outcome.and_then(|()| result.with_context(|| program.name()));
                 columns.push(figures.rows);
             }
             report::comparison_header(&title, stock);

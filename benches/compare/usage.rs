@@ -12,7 +12,6 @@ use std::{
 use anyhow::{Context, Result};
 use nix::{
     errno::Errno,
-    libc,
     sys::stat::{major, minor},
     unistd::syncfs,
 };

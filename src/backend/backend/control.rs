@@ -182,7 +182,8 @@ impl Control {
                 return Job::Compact;
             }
             if state.rows > 0 {
-                let (before, wait) = (state.written, self.limits.flush_interval / WAITS_PER_INTERVAL);
+                let (before, wait) =
+                    (state.written, self.limits.flush_interval / WAITS_PER_INTERVAL);
                 // Anything that ends this wait early also needs a flush.
                 let is_woken = !self.work.wait_for(&mut state, wait).timed_out();
                 waits_left = if is_woken || state.written == before { 0 } else { waits_left - 1 };
