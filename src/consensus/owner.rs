@@ -31,6 +31,7 @@ use self::{changes::Farewell, failover::Failover, proposals::Proposals, report::
 use crate::{
     ConsensusError, Status,
     log::MemoryLog,
+    outbound::Outbound,
     shared::{ChangeApplied, Shared},
 };
 
@@ -44,6 +45,7 @@ pub(crate) struct Owner<H> {
     /// The apply thread's results for configuration changes.
     changes: Receiver<ChangeApplied>,
     proposals: Proposals,
+    outbound: Outbound,
     farewell: Farewell,
     failover: Failover,
     /// Term, vote and commit as last written to the log.

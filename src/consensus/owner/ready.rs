@@ -15,7 +15,7 @@ use raft::{
 use wire::raftpb::{self, EntryType, HardState};
 
 use super::{Owner, Step};
-use crate::{Apply, ConsensusError, Host, ReadState, outbound, translate::wire_entry};
+use crate::{Apply, ConsensusError, Host, ReadState, translate::wire_entry};
 
 /// The maximum number of `Ready` batches between checks of the inbox.
 const READIES_MAX: usize = 16;
@@ -60,8 +60,9 @@ impl<H: Host> Owner<H> {
     }
 
     pub(super) fn send(&mut self, messages: Vec<Message>) {
+        let messages = self.outbound.translate(messages);
         if !messages.is_empty() {
-            self.host.send(outbound::translate(messages));
+            self.host.send(messages);
         }
     }
 

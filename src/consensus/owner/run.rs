@@ -10,7 +10,7 @@ use std::{
 };
 
 use base::{Clock, limits};
-use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError};
+use crossbeam_channel::{Receiver, RecvError, Select, TryRecvError};
 use tokio::sync::watch;
 
 use super::{Halt, Owner, Step, failover::STEPS_PER_TICK, start::Wires};
@@ -153,17 +153,17 @@ fn rounds<H: Host>(
 
 /// Waits for the next input until `deadline`. Does not wait if `more` work is pending.
 fn next(inputs: &Receiver<Input>, more: bool, deadline: Instant) -> Step<Option<Input>> {
-    if more {
-        return match inputs.try_recv() {
-            Ok(input) => Ok(Some(input)),
-            Err(TryRecvError::Empty) => Ok(None),
-            Err(TryRecvError::Disconnected) => Err(Halt::Stopped),
-        };
-    }
-    match inputs.recv_deadline(deadline) {
+    match inputs.try_recv() {
         Ok(input) => Ok(Some(input)),
-        Err(RecvTimeoutError::Timeout) => Ok(None),
-        Err(RecvTimeoutError::Disconnected) => Err(Halt::Stopped),
+        Err(TryRecvError::Disconnected) => Err(Halt::Stopped),
+        Err(TryRecvError::Empty) if more => Ok(None),
+        Err(TryRecvError::Empty) => {
+            // A selection sleeps at once. `recv` first spins and yields, which wastes CPU time.
+            let mut select = Select::new();
+            select.recv(inputs);
+            let ready = select.select_deadline(deadline).ok();
+            ready.map(|ready| ready.recv(inputs)).transpose().map_err(|RecvError| Halt::Stopped)
+        }
     }
 }
 

@@ -15,6 +15,7 @@ use crate::{
     Config, ConsensusError, Durable, Host, Status, inbound,
     log::MemoryLog,
     logger::logger,
+    outbound::Outbound,
     shared::{ChangeApplied, Shared},
     translate::raft_hard_state,
 };
@@ -66,6 +67,7 @@ impl<H: Host> Owner<H> {
             leadership: Leadership::default(),
             sample: true,
             ticks: 0,
+            outbound: Outbound::default(),
             keep: Keep { wals: config.max_wals, snaps: config.max_snaps },
             is_unrecorded: true,
         };

@@ -10,7 +10,7 @@ use std::{
 use base::Index;
 use bytes::Bytes;
 use consensus::Apply;
-use crossbeam_channel::Receiver;
+use crossbeam_channel::{Receiver, Select};
 use prost::Message;
 use state::{Applied, Response, StateError};
 use wire::raftpb::{self, EntryType};
@@ -25,7 +25,10 @@ use super::{
 /// Runs until it is stopped or an entry cannot be applied.
 pub(super) fn run(mut applier: Applier, inputs: &Receiver<Input>) {
     applier.announce_version(applier.server.membership.cluster_version());
-    for input in inputs {
+    // A selection sleeps at once. `recv` first spins and yields, which wastes CPU time.
+    let mut select = Select::new();
+    select.recv(inputs);
+    while let Ok(input) = select.select().recv(inputs) {
         let result = match input {
             Input::Work(Apply::Entries(entries)) => applier.entries(&entries),
             Input::Work(Apply::Snapshot(snapshot)) => applier.take_snapshot(&snapshot),
