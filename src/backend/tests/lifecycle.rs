@@ -29,6 +29,33 @@ fn a_write_is_flushed_within_the_interval_without_being_asked() {
     assert_eq!(backend.get(Bucket::Key, b"a").unwrap().as_deref(), Some(&b"1"[..]));
 }
 
+/// Returns a backend with this flush interval, and a channel that reports its commits.
+fn reporting_commits(flush_interval: Duration) -> (Backend, mpsc::Receiver<Duration>) {
+    let (commits, committed) = mpsc::sync_channel(1024);
+    let on_commit = Arc::new(move |elapsed| commits.try_send(elapsed).unwrap_or_default());
+    let options = Options { flush_interval, on_commit: Some(on_commit), ..Options::default() };
+    (open(&empty_disk(), options).unwrap(), committed)
+}
+
+#[test]
+fn a_pause_in_the_writes_starts_a_commit_before_the_interval_ends() {
+    let interval = Duration::from_secs(20);
+    let (backend, committed) = reporting_commits(interval);
+    backend.write(put(Bucket::Key, b"a", b"1")).unwrap();
+    committed.recv_timeout(interval / 2).unwrap();
+}
+
+#[test]
+fn steady_writes_share_a_commit_and_do_not_postpone_it() {
+    let (backend, committed) = reporting_commits(Duration::from_secs(5));
+    let writes = (1..=400).find(|_| {
+        backend.write(put(Bucket::Key, b"a", b"1")).unwrap();
+        committed.recv_timeout(Duration::from_millis(50)).is_ok()
+    });
+    // A tenth of the interval has time for at most 10 writes, and the whole interval for 100.
+    assert!(writes.is_some_and(|writes| writes > 15), "{writes:?}");
+}
+
 #[test]
 fn nothing_is_committed_when_nothing_was_written() {
     let disk = empty_disk();

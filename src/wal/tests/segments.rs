@@ -21,6 +21,21 @@ fn wal_names(disk: &dyn Disk) -> Vec<String> {
     names(disk).into_iter().filter(|name| name.ends_with(".wal")).collect()
 }
 
+/// A write that starts a block is padded to the block's end, and the next one overwrites the padding.
+#[test]
+fn appends_around_block_boundaries_survive_a_crash() {
+    const LARGE: u64 = 1 << 20;
+    let (disk, mut wal) = new_wal(LARGE);
+    let mut written = Vec::new();
+    for (index, bytes) in (1..).zip((3900..4200).step_by(8).chain([0, 1, 9000, 5, 8192])) {
+        written.push(entry(index, 1, &vec![7; bytes]));
+        wal.append(&written[written.len() - 1..], None, true).unwrap();
+    }
+    disk.crash(1);
+    drop(wal);
+    assert_eq!(open(&disk, &mark(0, 0), LARGE).unwrap().1.entries, written);
+}
+
 #[test]
 fn segments_are_named_by_sequence_and_first_index() {
     let (disk, mut wal) = new_wal(SEGMENT_BYTES);
