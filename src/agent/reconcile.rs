@@ -25,6 +25,7 @@ use crate::{
     execute::{RESUMED_MAX, Step, error::StepError},
     group_membership::current,
     hosts,
+    maintenance::space,
     progress::{NO_SPEC, ProgressSender, outcome_of},
     reconcile::{
         active::Active,
@@ -281,7 +282,7 @@ impl Reconciler {
         }
         let late = Instant::now() >= active.deadline;
         let Some(first) = plan.steps.first() else {
-            return Ok(self.end_without_steps(active, &goal, &plan, &observation, late).await);
+            return Ok(self.end_without_steps(active, &goal, &spec, &plan, &observation, late).await);
         };
         if late {
             let reason = format!("timed out before this step: {}", first.action);
@@ -351,6 +352,7 @@ impl Reconciler {
         &self,
         active: &Active,
         goal: &Goal,
+        spec: &ClusterSpec,
         plan: &Plan,
         observation: &Observation,
         late: bool,
@@ -366,6 +368,7 @@ impl Reconciler {
         }
         let turn = match without_steps(goal, plan, &self.cluster.control.state().lost, late) {
             Turn::Over(GoalOutcome::Reached, line) if matches!(goal, Goal::Converge(_)) => {
+                let line = line + space::alarm_warning(&self.cluster, spec).await;
                 Turn::Over(GoalOutcome::Reached, active.exits.annotate(line))
             }
             turn => turn,

@@ -117,6 +117,25 @@ async fn one_command_clears_a_full_quota_unless_live_keys_fill_it() -> Result<()
     Ok(())
 }
 
+#[tokio::test]
+async fn the_alarm_is_reported_after_the_quota_is_raised_and_needs_no_compaction() -> Result<()> {
+    let quota = |bytes: usize| format!("[defaults.flags]\nquota-backend-bytes = {bytes}\n");
+    let managed = Managed::new(1, &quota(QUOTA))?;
+    ensure!(!managed.ended(&["apply"], 0)?.contains("NOSPACE"));
+    ensure!(write(&managed, (90, 90)).await?, "keys fill the quota");
+    managed.write_spec(&quota(10 * QUOTA))?;
+    let output = managed.ended(&["apply"], 0)?;
+    ensure!(output.contains("NOSPACE"), "{output}");
+    wait::until_blocking(SOON, "the advice", || {
+        let status = managed.status()?;
+        ensure!(status["advice"]["command"] == "etcd-manager defrag", "{status:#}");
+        Ok::<_, anyhow::Error>(())
+    })?;
+    managed.ended(&["defrag"], 0)?;
+    ensure!(!write(&managed, (1, 1)).await?);
+    Ok(())
+}
+
 async fn defragmented_in_order(kind: Kind) -> Result<()> {
     let space = "[space]\nauto = true\nballast = 0\ndefrag-bytes = 4000000";
     let managed = Managed::new(3, &spec(kind, space)?)?;

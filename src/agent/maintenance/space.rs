@@ -17,6 +17,7 @@ use wire::agentpb::{DefragmentRequest, progress::Outcome};
 
 use crate::{
     cluster::Cluster,
+    hosts,
     maintenance::space::{
         error::{QuotaFull, SpaceError},
         members::Member,
@@ -65,6 +66,19 @@ struct FullOfKeys {
     keys: u64,
     quotas: Vec<Option<u64>>,
     cause: QuotaFull,
+}
+
+/// Returns the text to append to the last line of a successful `apply`. The planner ignores the
+/// NOSPACE alarm, which outlasts a change of the quota.
+pub(crate) async fn alarm_warning(cluster: &Cluster, spec: &ClusterSpec) -> &'static str {
+    let answers = hosts::ask_all_hosts(cluster, spec, None).await;
+    let mut reports = answers.iter().flat_map(hosts::HostAnswer::reports);
+    if reports.any(|report| host::tells_full_quota(&report.errors)) {
+        "; warning: the NOSPACE alarm is raised, so the cluster rejects writes. For the next step, \
+         run `etcd-manager status`"
+    } else {
+        ""
+    }
 }
 
 /// Runs automatic space maintenance for the agent's lifetime.

@@ -7,7 +7,7 @@ use spec::{ClusterSpec, RecoveryMode};
 use crate::{
     hosts::HostAnswer,
     recovery::suspicion::{self, Grounds},
-    status::{Advice, QuorumReport, StatusReport, layout::quoted, space::is_quota_full},
+    status::{Advice, QuorumReport, StatusReport, layout::quoted, space::{has_room, is_quota_full}},
 };
 
 /// Facts that the status document does not contain.
@@ -191,6 +191,9 @@ fn next_step(report: &StatusReport, situation: &Situation, is_current: bool) -> 
         )));
     }
     is_quota_full(report).then(|| {
+        if has_room(&report.members) {
+            return Advice::run("clear the NOSPACE alarm, now that the quota has room", "defrag");
+        }
         let text = "free space by dropping old revisions. If live keys fill the quota, first delete keys or raise `quota-backend-bytes`";
         Advice::run(text, "defrag --compact")
     })

@@ -17,6 +17,15 @@ pub(super) fn is_quota_full(report: &StatusReport) -> bool {
     report.members.iter().any(|member| tells_full_quota(&member.errors))
 }
 
+/// Whether every database is well below its quota, as after the quota was raised. An alarm can then
+/// be cleared without compacting.
+pub(super) fn has_room(members: &[MemberReport]) -> bool {
+    members.iter().all(|member| {
+        let sizes = member.db_bytes.zip(member.quota_bytes);
+        sizes.is_some_and(|(bytes, quota)| quota == 0 || bytes.saturating_mul(100) / quota < NEAR)
+    })
+}
+
 /// A member that refuses writes is reported as unhealthy, as by etcd's `/health`. The planner still counts it as healthy: it votes, and
 /// raising the quota takes a rolling restart.
 pub(super) fn mark_full_quota(report: &mut StatusReport) {
@@ -26,7 +35,7 @@ pub(super) fn mark_full_quota(report: &mut StatusReport) {
             continue;
         }
         "unhealthy".clone_into(&mut member.health);
-        member.reason = Some("it rejects writes because the space quota is full".to_owned());
+        member.reason = Some("it rejects writes because the space quota was exceeded".to_owned());
         if member.role.as_deref() != Some("learner") {
             report.quorum.healthy = report.quorum.healthy.saturating_sub(1);
         }
@@ -36,12 +45,17 @@ pub(super) fn mark_full_quota(report: &mut StatusReport) {
 /// Returns one warning per problem, however many members share it. `is_automatic` is `[space] auto`.
 pub(super) fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Vec<String> {
     let room = if members.iter().any(|member| tells_full_quota(&member.errors)) {
-        let then = if is_automatic {
-            "The agents are trying to free space; see `etcd-manager events`"
+        let (cause, command) = if has_room(members) {
+            ("the space quota has room, but the NOSPACE alarm is still raised", "defrag")
         } else {
-            "Run `etcd-manager defrag --compact` (docs/operations/full-quota.md)"
+            ("the space quota is full", "defrag --compact")
         };
-        Some(format!("the space quota is full, so the cluster rejects writes. {then}"))
+        let then = if is_automatic {
+            "The agents are trying to free space; see `etcd-manager events`".to_owned()
+        } else {
+            format!("Run `etcd-manager {command}` (docs/operations/full-quota.md)")
+        };
+        Some(format!("{cause}, so the cluster rejects writes. {then}"))
     } else {
         near(members).or_else(|| soon(members))
     };
@@ -123,6 +137,9 @@ mod tests {
         members[0].errors = vec!["memberID:5 alarm:NOSPACE ".to_owned()];
         let warnings = space_warnings(&members, false);
         assert!(warnings.len() == 1 && warnings[0].contains("rejects writes"), "{warnings:?}");
+        assert!(warnings[0].contains("`etcd-manager defrag --compact`"), "{warnings:?}");
+        members[1] = member("n2", 10, 3);
+        assert!(space_warnings(&members, false)[0].contains("`etcd-manager defrag` "));
         members = vec![member("n1", 1, 1)];
         members[0].quota_full_s = Some(50 * 3600);
         members[0].uncompacted = Some(20_000);

@@ -112,7 +112,7 @@ pub(super) fn health(report: &StatusReport) -> Answer {
         return answer(Level::Bad, "NO QUORUM", format!("{voters}, {needed} needed"));
     };
     if members.iter().any(|member| tells_full_quota(&member.errors)) {
-        return answer(Level::Bad, "NO WRITES", "the space quota is full");
+        return answer(Level::Bad, "NO WRITES", "the space quota was exceeded");
     }
     if !report.divergent.is_empty() {
         let nodes = report.divergent.join(", ");
