@@ -260,6 +260,23 @@ impl Config {
     }
 }
 
+fn backend_options(given: &Given) -> backend::Options {
+    let defaults = backend::Options::default();
+    // The quota counts only committed data, so a small quota needs a small write buffer.
+    let quota = usize::try_from(given.integer("quota-backend-bytes")).ok().filter(|it| *it > 0);
+    let flush_bytes = quota.map_or(usize::MAX, |quota| (quota / 64).max(64 << 10));
+    backend::Options {
+        flush_interval: given.duration_or("backend-batch-interval", defaults.flush_interval),
+        flush_rows: match given.unsigned("backend-batch-limit") {
+            0 => defaults.flush_rows,
+            rows => size(rows),
+        },
+        flush_bytes: flush_bytes.min(defaults.flush_bytes),
+        sync: !given.switch("unsafe-no-fsync"),
+        ..defaults
+    }
+}
+
 fn settings(given: &Given, name: &str, notes: &mut Vec<String>) -> Result<Settings, Refusal> {
     let (heartbeat, election) = timing(given)?;
     let etcd_version = given.text("etcd-version").parse().ok();
@@ -270,15 +287,7 @@ fn settings(given: &Given, name: &str, notes: &mut Vec<String>) -> Result<Settin
                 .to_owned(),
         );
     }
-    let backend = backend::Options {
-        flush_interval: given.duration_or("backend-batch-interval", Duration::from_secs(1)),
-        flush_rows: match given.unsigned("backend-batch-limit") {
-            0 => 10_000,
-            rows => size(rows),
-        },
-        sync: !given.switch("unsafe-no-fsync"),
-        ..backend::Options::default()
-    };
+    let backend = backend_options(given);
     Ok(Settings {
         name: name.to_owned(),
         client_urls: given.urls("advertise-client-urls"),

@@ -29,6 +29,14 @@ fn without_any_flag_a_member_has_etcd_s_defaults() {
 }
 
 #[test]
+fn only_a_small_quota_shrinks_the_write_buffer() {
+    for (quota, bytes) in [(0, 2 << 20), (-1, 2 << 20), (1 << 30, 2 << 20), (16 << 20, 256 << 10)] {
+        let (config, _) = run(&[&format!("--quota-backend-bytes={quota}")]).unwrap();
+        assert_eq!(config.settings.backend.flush_bytes, bytes, "{quota}");
+    }
+}
+
+#[test]
 fn the_managers_variables_cause_no_warning() {
     let environment = ["ETCD_MANAGER_CONTEXTS", "ETCD_NOPE"].map(|it| (it.into(), "1".into()));
     let Ok(Command::Run { notes, .. }) = load(&[], &environment) else { panic!("refused") };
