@@ -282,7 +282,9 @@ impl Reconciler {
         }
         let late = Instant::now() >= active.deadline;
         let Some(first) = plan.steps.first() else {
-            return Ok(self.end_without_steps(active, &goal, &spec, &plan, &observation, late).await);
+            return Ok(self
+                .end_without_steps(active, &goal, &spec, &plan, &observation, late)
+                .await);
         };
         if late {
             let reason = format!("timed out before this step: {}", first.action);

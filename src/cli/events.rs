@@ -125,7 +125,11 @@ pub(crate) fn as_text(event: &Event) -> String {
         .filter(|it| !it.is_empty())
         .collect();
     let place = if place.is_empty() { String::new() } else { format!(" {}:", place.join(" ")) };
-    let mut line = format!("{at}  {:<8}{place} {}: {}", event.kind, event.what, event.outcome);
+    let mut line = format!("{at}  {:<8}{place} {}", event.kind, event.what);
+    // A note about a node is recorded as done even if it reports a failure.
+    if event.kind != "node" || event.outcome != "done" {
+        line += &format!(": {}", event.outcome);
+    }
     for more in [&event.why, &event.result] {
         if !more.is_empty() {
             line += &format!("; {more}");

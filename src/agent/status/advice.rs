@@ -7,7 +7,11 @@ use spec::{ClusterSpec, RecoveryMode};
 use crate::{
     hosts::HostAnswer,
     recovery::suspicion::{self, Grounds},
-    status::{Advice, QuorumReport, StatusReport, layout::quoted, space::{has_room, is_quota_full}},
+    status::{
+        Advice, QuorumReport, StatusReport,
+        layout::quoted,
+        space::{has_room, is_quota_full},
+    },
 };
 
 /// Facts that the status document does not contain.

@@ -37,14 +37,17 @@ pub(super) async fn watch(server: Arc<Server>) {
     let mut status = server.raft_status.clone();
     let mut leader = None;
     while status.changed().await.is_ok() {
-        let now = status.borrow_and_update().leader;
+        let (now, term) = {
+            let status = status.borrow_and_update();
+            (status.leader, status.term)
+        };
         if now == leader {
             continue;
         }
         if let Some(id) = now {
             *server.leader_elected.lock() = Some(server.clock.now());
             server.metrics.leader_changes.add(1);
-            tracing::info!(leader = %id, "leader elected");
+            tracing::info!(leader = %id, %term, "leader elected");
         } else {
             tracing::info!("lost leader");
         }

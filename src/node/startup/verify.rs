@@ -31,7 +31,7 @@ impl Start<'_> {
         if self.was_cut_off_reading()? {
             let result = work()?;
             tracing::warn!(
-                "an earlier start crashed while reading the key space: checking every page"
+                "an earlier start did not finish reading the key space: checking every page"
             );
             // If this start is killed during the check, the next one does not repeat it.
             self.end_reading();

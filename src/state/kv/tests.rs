@@ -12,6 +12,7 @@ use proptest::{
     collection::vec, option, prelude::*, sample::select, test_runner::FileFailurePersistence,
 };
 use prost::Message;
+use rand::{SeedableRng, rngs::StdRng};
 use wire::{
     etcdserverpb::{
         CompactionRequest, Compare, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest,

@@ -1,7 +1,6 @@
 //! Compares a store that is reloaded from its rows with one that never stopped. The stores span
 //! several chunks, and loading them takes dozens of merges.
 
-use rand::{SeedableRng, rngs::StdRng};
 use wire::etcdserverpb::{LeaseRevokeRequest, RangeResponse};
 
 use super::*;
