@@ -13,6 +13,7 @@ mod session;
 mod source;
 mod survey;
 mod target;
+mod v2_digest;
 mod v2_keys;
 mod workspace;
 
@@ -49,6 +50,7 @@ use crate::{
 
 const INTERRUPTED: &str = "interrupted. Run the same command to resume. If the restore into the new cluster had started, it continues";
 const UNCONFIRMED: &str = "the copy is verified, and the cut-over has not started. Stop all writers of the source, then run the same command with --writers-stopped";
+const LACKS_CHANGES: &str = "The new cluster LACKS these changes. Stop the client that made them, and repeat them in the new cluster. If no client has written to the new cluster, you can instead run `etcd-manager destroy` on it and migrate again";
 const STILL_WRITABLE: &str = "warning: the source still accepts writes, and they no longer reach the new cluster. Stop the source or block its client port before you start the clients again";
 
 #[derive(Debug, Args)]
@@ -295,25 +297,52 @@ impl Job<'_> {
         let opened = format!(
             "the new cluster is open with the source's data at revision {revision}: {keys} keys and {leases} leases"
         );
-        let activity = async { Ok::<_, MigrateError>(source?.since(&opening.source).await?.1) };
-        match Box::pin(activity).await {
-            Ok(Activity::None) => {}
-            Ok(Activity::Expiry) => self.meter.note(
-                "note: leases have ended in the source since the cut-over. In the new cluster they expire after their full TTL",
-            ),
-            Ok(Activity::Clients(change)) => {
-                let text = format!(
-                    "{opened}, but the source has changed since: {change}. The new cluster LACKS these changes. Stop the client that made them, and repeat them in the new cluster. `etcdctl watch --prefix '' --rev {}` lists the changed keys of the source",
-                    revision + 1
-                );
-                return Err(Failure::new(FAILED, text).into());
+        let changes = match source {
+            Ok(mut source) => Box::pin(self.late_changes(&mut source, opening)).await,
+            Err(error) => {
+                self.meter.note(&unchecked(revision, &error));
+                Vec::new()
             }
-            Err(error) => self.meter.note(&format!(
-                "warning: cannot check whether the source changed after revision {revision}: {error}"
-            )),
+        };
+        if !changes.is_empty() {
+            let changes = changes.join("; ");
+            let text =
+                format!("{opened}, but the source has changed since: {changes}. {LACKS_CHANGES}");
+            return Err(Failure::new(FAILED, text).into());
         }
         Ok(format!("{opened}. Run `etcd-manager endpoints` for the clients' new settings"))
     }
+
+    /// Describes the clients' changes to the source since the cut-over, through either API.
+    async fn late_changes(&mut self, source: &mut Source, opening: &Opening) -> Vec<String> {
+        let (revision, mut changes) = (opening.source.revision, Vec::new());
+        match Box::pin(source.since(&opening.source)).await {
+            Ok((_, Activity::None)) => {}
+            Ok((_, Activity::Expiry)) => self.meter.note(
+                "note: leases have ended in the source since the cut-over. In the new cluster they expire after their full TTL",
+            ),
+            Ok((_, Activity::Clients(change))) => changes.push(format!(
+                "{change} (`etcdctl watch --prefix '' --rev {}` lists its changed v3 keys)",
+                revision + 1
+            )),
+            Err(error) => {
+                self.meter.note(&unchecked(revision, &error));
+                return changes;
+            }
+        }
+        let v2 = self.arguments.v2.change_since(opening.v2.as_ref(), source, self.environment);
+        match Box::pin(v2).await {
+            Ok(change) => changes.extend(change),
+            Err(error) => self.meter.note(&format!(
+                "warning: cannot check whether the source's API v2 keys changed after the cut-over: {error}"
+            )),
+        }
+        changes
+    }
+}
+
+fn unchecked(revision: i64, error: &MigrateError) -> String {
+    format!("warning: cannot check whether the source changed after revision {revision}: {error}")
 }
 
 /// Reads a line from standard input without blocking the runtime. Yields `None` at its end.

@@ -48,8 +48,7 @@ pub(super) async fn prepare(
         target.check_empty().await?;
         let v2_after = v2.read_again(&mut session.source, had_v2_keys, environment).await?;
         let (after, mut activity) = Box::pin(session.source.since(&before)).await?;
-        let now_ns = base::unix_ms(environment.clock.wall()).saturating_mul(1_000_000);
-        if let Some(change) = v2_keys::change(&v2_before, &v2_after, now_ns.cast_signed()) {
+        if let Some(change) = v2_keys::change(&v2_before, &v2_after, v2_keys::now_ns(environment)) {
             activity = Activity::Clients(change);
         }
         let is_copied = copy.revision == after.revision
@@ -62,7 +61,8 @@ pub(super) async fn prepare(
             }
             Activity::None | Activity::Expiry if is_copied => {
                 let path = snapshot.path().to_owned();
-                let opening = Opening { path, keys: copy.keys, source: after };
+                let opening =
+                    Opening { path, keys: copy.keys, source: after, v2: v2.digest(&v2_before) };
                 return Ok(Attempt::Ready(opening, snapshot));
             }
             Activity::None | Activity::Expiry => {

@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use spec::{Binary, DataPlace};
 
-use super::{error::MigrateError, source::Source};
+use super::{error::MigrateError, source::Source, v2_digest::V2Digest};
 use crate::{
     options::Environment,
     outcome::{Failure, USAGE},
@@ -108,10 +108,37 @@ impl V2Options {
         }
     }
 
+    /// The digest of keys from [`Self::read`]. `None` if they are discarded.
+    pub(super) fn digest(&self, keys: &V2Keys) -> Option<V2Digest> {
+        (!self.discard_v2_keys).then(|| V2Digest::of(keys, self.from_data_dir.is_some()))
+    }
+
+    /// Describes the clients' changes to the source's keys since the cut-over copied them.
+    pub(super) async fn change_since(
+        &self,
+        copied: Option<&V2Digest>,
+        source: &mut Source,
+        environment: &Environment,
+    ) -> Result<Option<String>, MigrateError> {
+        let Some(copied) = copied.filter(|_| !self.discard_v2_keys) else { return Ok(None) };
+        if copied.is_from_files != self.from_data_dir.is_some() {
+            let with = if copied.is_from_files { "with" } else { "without" };
+            let text =
+                format!("the cut-over ran {with} --from-data-dir. Run the command {with} it");
+            return Err(Failure::failed(text).into());
+        }
+        let keys = self.read_again(source, copied.has_keys(), environment).await?;
+        Ok(copied.change(&keys, now_ns(environment)))
+    }
+
     fn place(&self, directory: &Path) -> io::Result<DataPlace> {
         let wal_dir = self.from_wal_dir.as_ref().map(std::path::absolute).transpose()?;
         Ok(DataPlace { data_dir: std::path::absolute(directory)?, wal_dir })
     }
+}
+
+pub(super) fn now_ns(environment: &Environment) -> i64 {
+    base::unix_ms(environment.clock.wall()).saturating_mul(1_000_000).cast_signed()
 }
 
 fn may_have_keys(version: &str) -> bool {

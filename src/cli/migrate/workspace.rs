@@ -19,6 +19,7 @@ use wire::leasepb::Lease;
 use super::{
     activity::{Access, Observation},
     error::MigrateError,
+    v2_digest::V2Digest,
 };
 use crate::outcome::{Failure, REFUSED, USAGE};
 
@@ -52,6 +53,8 @@ pub(super) struct Opening {
     pub(super) path: String,
     pub(super) keys: u64,
     pub(super) source: Observation,
+    /// `None` if the API v2 keys were discarded, or an earlier build wrote the state.
+    pub(super) v2: Option<V2Digest>,
 }
 
 impl State {

@@ -241,6 +241,34 @@ async fn migrate_copies_hidden_v2_keys_from_a_data_directory_or_warns() -> Resul
     Ok(())
 }
 
+/// A repeated command makes the same final check as the run that opened the new cluster.
+#[tokio::test(flavor = "multi_thread")]
+async fn migrate_copies_or_reports_v2_writes_after_the_first_copy() -> Result<()> {
+    let source = Cluster::start(Kind::Real33, 1, &[]).await?;
+    let (url, data_dir) = (source.nodes[0].url(), source.nodes[0].data_dir());
+    let target = Managed::new(1, &spec(Kind::Real35)?)?;
+    let command = ["migrate", "--from", &url];
+    target.ended(&command, 6)?;
+    fill(&url)?;
+    migrate(&target, &url, None)?;
+    assert_eq!(nodes(&target.urls()[0], &VISIBLE)?, nodes(&url, &VISIBLE)?);
+    migrate(&target, &url, Some(&data_dir)).context("a hidden key is not a change")?;
+
+    v2("PUT", &url, "/app/plain?value=late")?;
+    let printed = target.ended(&command, 1)?;
+    ensure!(
+        printed.contains("/app/plain") && printed.contains("etcd-manager destroy"),
+        "{printed}"
+    );
+    target.ended(&["destroy", "--confirm", "it"], 0)?;
+    migrate(&target, &url, Some(&data_dir))?;
+    assert_eq!(all_nodes(&target.urls()[0])?, all_nodes(&url)?);
+
+    v2("DELETE", &url, HIDDEN)?;
+    let files = format!("--from-data-dir={}", data_dir.display());
+    target.ended(&["migrate", "--from", &url, &files], 1).map(drop)
+}
+
 /// The by-hand procedure's backups: `etcdctl backup --with-v3` of 3.3, and a copy of the data directory.
 #[tokio::test(flavor = "multi_thread")]
 async fn soak_v2_keys_are_restored_from_directories() -> Result<()> {
