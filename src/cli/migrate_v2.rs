@@ -50,6 +50,10 @@ pub(crate) struct MigrateV2 {
     /// again, whatever v3 clients have done with their copies
     #[arg(long, value_name = "INDEX")]
     copied_at: Option<u64>,
+    /// Confirm that --prefix is that of the earlier run, although v3 clients have changed or
+    /// deleted at least half of its copies
+    #[arg(long, requires = "copied_at")]
+    accept_v3_changes: bool,
     /// Show what would be copied and deleted, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -217,13 +221,22 @@ impl Job<'_> {
                 ),
             ));
         }
-        // Without this check, a mistyped prefix would let --delete remove keys that have no copy.
+        // Without these checks, a mistyped prefix would let --delete remove keys that have no copy.
         let has_copies = summary.unchanged.count + summary.changed_in_v3.count > 0;
         if summary.deleted_in_v3.count > 0 && !has_copies {
             return Err(Failure::new(
                 REFUSED,
                 format!(
                     "no copy from an earlier run exists under the prefix {}; nothing was changed. Pass the --prefix of that run, or leave out --copied-at to copy the keys again",
+                    self.arguments.prefix
+                ),
+            ));
+        }
+        if summary.is_prefix_doubtful() && !self.arguments.accept_v3_changes {
+            return Err(Failure::new(
+                REFUSED,
+                format!(
+                    "at least half of the earlier run's copies are missing or different under the prefix {}; nothing was changed. Pass the --prefix of that run. If the prefix is correct and v3 clients have changed these keys, add --accept-v3-changes",
                     self.arguments.prefix
                 ),
             ));

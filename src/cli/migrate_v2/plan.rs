@@ -86,6 +86,13 @@ impl Summary {
         }
         summary
     }
+
+    /// Whether too few exact copies show that the earlier run used this prefix. A v3 key that only has
+    /// a copy's name may be unrelated, and a few values may match by chance.
+    pub(super) const fn is_prefix_doubtful(&self) -> bool {
+        let assumed = self.changed_in_v3.count + self.deleted_in_v3.count;
+        assumed > 0 && assumed >= self.unchanged.count
+    }
 }
 
 /// The keys among `nodes`, in the order of their v3 names.
@@ -227,6 +234,18 @@ mod tests {
         );
         assert_eq!(action(6, None), Action::Create);
         assert_eq!(action(6, different), Action::Overwrite { mod_revision: 7 });
+    }
+
+    #[test]
+    fn only_a_majority_of_exact_copies_confirms_the_prefix() {
+        use Action::{ChangedInV3, Create, DeletedInV3, Unchanged};
+        let is_doubtful = |actions: &[Action]| {
+            Summary::of(&vec![pair(5, None); actions.len()], actions).is_prefix_doubtful()
+        };
+        assert!(is_doubtful(&[ChangedInV3]));
+        assert!(is_doubtful(&[Unchanged, DeletedInV3]));
+        assert!(!is_doubtful(&[Unchanged, Unchanged, DeletedInV3]));
+        assert!(!is_doubtful(&[Create]));
     }
 
     #[test]

@@ -126,6 +126,11 @@ async fn migrate_v2_loses_neither_a_v3_value_nor_a_changed_v2_key() -> Result<()
     apply(&managed, Kind::Real35, &flags(true), 0)?;
     let delete = format!("--delete --confirm it --copied-at {}", result["copied_at"]);
     migrate(&managed, &format!("--prefix /typo {delete}"), 5)?;
+    for value in ["unrelated", "1"] {
+        client.put("/typo/app/config", value).await?;
+        migrate(&managed, &format!("--prefix /typo {delete}"), 5).context(value)?;
+    }
+    migrate(&managed, &format!("--prefix /typo {delete} --accept-v3-changes --dry-run"), 0)?;
     migrate(&managed, &format!("--prefix /old {delete}00"), 5)?;
     let result = delete_during_updates(&managed, &format!("--prefix /old {delete}"))?;
     assert_eq!(result["remaining"]["examples"], json!(["/busy/key", "/busy"]));
