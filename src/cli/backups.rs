@@ -50,7 +50,7 @@ pub(crate) enum BackupVerb {
     /// Export a backup or a point in time as an `etcdctl snapshot save` file
     ///
     /// `etcd-manager recover --from-snapshot`, `etcd-node restore` and `etcdutl snapshot restore`
-    /// accept the file.
+    /// accept the file. `etcdutl` and earlier builds restore it without its API v2 keys.
     Export(Export),
     /// Delete backups that the retention rules do not keep
     ///
@@ -186,7 +186,7 @@ async fn write(
     let (id, revision) = (chosen.manifest.id, chosen.state.revision);
     report_unknown_ttls(&*environment.disk, &export.out, screen);
     if let Some(content) = chosen.manifest.facts.v2 {
-        screen.error(&format!("warning: the file has {content}, as of backup {id}. etcdutl and earlier builds of etcd-node and etcd-manager restore it WITHOUT them."));
+        screen.error(&format!("warning: the file has {content}, as of backup {id}. etcdutl and earlier builds of etcd-node and etcd-manager restore it WITHOUT them. To keep them, restore it for etcd 3.5 or earlier with this build: `etcd-manager restore --from-snapshot FILE`, or `etcd-node restore FILE --for-etcd VERSION` for an unmanaged member of stock etcd."));
     }
     let out = export.out.display();
     screen.line(&if revision == id.revision {

@@ -121,6 +121,14 @@ fn v2_keys_are_restored_as_of_the_last_backup_before_a_moment() -> Result<()> {
     let file = managed.root().join("state.db").display().to_string();
     let to = |name: &str| format!("--data-dir={}", managed.root().join(name).display());
     ctl::save_folder(Version::V35, &["snapshot", "restore", &file, &to("upstream")])?;
+    ensure!(
+        printed.contains("restore --from-snapshot") && printed.contains("--for-etcd"),
+        "{printed}"
+    );
+    let kept = ours(&[file.clone(), "--for-etcd=3.5".to_owned(), to("kept")])?;
+    let found =
+        managed.run_program(&oracle::server(Kind::Ours)?, &["v2-keys", &to("kept")], &[])?;
+    ensure!(found.out.contains(HIDDEN), "{kept:?} {found:?}");
     for version in ["--for-etcd=3.6", "--etcd-version=3.7"] {
         let refused = ours(&[to("later"), version.to_owned(), file.clone()])?;
         ensure!(refused.code == 1 && refused.err.contains("--discard-v2-keys"), "{refused:?}");
