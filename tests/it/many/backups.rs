@@ -10,6 +10,7 @@ use super::{SOON, etcdctl, flags};
 use crate::harness::{
     ctl, documents,
     hosts::{Hosts, joined},
+    http,
     manager::Managed,
     oracle, phrases,
     s3::S3,
@@ -152,4 +153,64 @@ fn next_leader_agent_continues_uploading() -> Result<()> {
         ensure!(backups.iter().any(|backup| backup["reaches_revision"] == 3), "{backups:#?}");
         anyhow::Ok(())
     })
+}
+
+/// Sends an API v2 request for a hidden key to a host's node, and returns the key's value.
+fn hidden_v2_key(hosts: &Hosts, number: u8, method: &'static str, query: &str) -> Result<Value> {
+    wait::until_blocking(SOON, "the node serves API v2", || {
+        let url = format!("http://{}:2379", hosts.host(number));
+        let path = format!("/v2/keys/app/_hidden?{query}");
+        let answer = joined(hosts.network.on(number, move || http::request(method, &url, &path)))?;
+        ensure!(answer.code < 300, "{answer:?}");
+        anyhow::Ok(serde_json::from_str::<Value>(&answer.body)?["node"]["value"].clone())
+    })
+}
+
+fn v2_keys_are_restored_from_encrypted_copies(kind: oracle::Kind) -> Result<()> {
+    let settings = flags(5000) + "enable-v2 = true\n";
+    let hosts = match kind {
+        oracle::Kind::Ours => Hosts::formed_apart(3, 0, &settings)?,
+        _ => Hosts::formed_apart_of(oracle::server(kind)?, 3, &settings)?,
+    };
+    let run = |number: u8, line: &str| {
+        let words: Vec<&str> = line.split(' ').collect();
+        let output = joined(hosts.run_on(number, oracle::manager(), &words))?;
+        ensure!(output.code == 0, "{line}: {output:?}");
+        anyhow::Ok(output.out)
+    };
+    let recipient = run(15, "backup keygen backup.key")?;
+    hosts
+        .write_spec(&(settings + "[backup]\nto = \"data/backups\"\nkey-file = \"backup.key\"\n"))?;
+    hosts.apply()?;
+    let first = everywhere(&hosts, &hosts.numbers, "")?;
+
+    // The leader agent's node misses the write, so the keys must come from another host.
+    let leader = hosts.leader()?;
+    let other = if leader == 16 { 17 } else { 16 };
+    run(leader, &format!("stop n{leader}"))?;
+    hidden_v2_key(&hosts, other, "PUT", "value=good")?;
+    run(leader, "backup create")?;
+    let id = everywhere(&hosts, &hosts.numbers, &first)?;
+    for number in &hosts.numbers {
+        let copy = on(&hosts, *number)?.remove(0);
+        ensure!(copy["v2_keys"] == 2 && copy["recipients"][0] == recipient.trim(), "{copy:#}");
+    }
+    run(leader, &format!("start n{leader}"))?;
+    run(other, &format!("backup export --id {id} data/state.db"))?;
+    for source in [format!("--id {id}"), "--from-snapshot data/state.db".to_owned()] {
+        hidden_v2_key(&hosts, other, "PUT", "value=bad")?;
+        run(other, &format!("restore --confirm many {source}"))?;
+        for number in &hosts.numbers {
+            assert_eq!(hidden_v2_key(&hosts, *number, "GET", "quorum=true")?, "good", "{source}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn soak_v2_keys_are_restored_from_encrypted_copies_on_every_host() -> Result<()> {
+    for kind in [oracle::Kind::Real35, oracle::Kind::Ours] {
+        v2_keys_are_restored_from_encrypted_copies(kind).with_context(|| format!("{kind:?}"))?;
+    }
+    Ok(())
 }
