@@ -3,6 +3,7 @@
 
 mod active;
 pub(crate) mod carry;
+mod cluster_version;
 mod exits;
 mod leadership;
 mod maintain;
@@ -273,6 +274,7 @@ impl Reconciler {
         }
         let (plan, observation) = self.observe_and_plan(&spec, &goal).await;
         active.exits.observe(&observation);
+        active.first_release = active.first_release.or_else(|| observation.oldest_release());
         active.tell_of_clocks(&self.cluster).await;
         if plan.is_refused() {
             return Ok(Turn::Over(GoalOutcome::Refused, plan.notes_of(NoteKind::Refused)));
@@ -370,6 +372,8 @@ impl Reconciler {
         }
         let turn = match without_steps(goal, plan, &self.cluster.control.state().lost, late) {
             Turn::Over(GoalOutcome::Reached, line) if matches!(goal, Goal::Converge(_)) => {
+                let pending = Box::pin(self.await_cluster_version(active, observation)).await;
+                let line = line + pending.as_deref().unwrap_or_default();
                 let line = line + space::alarm_warning(&self.cluster, spec).await;
                 Turn::Over(GoalOutcome::Reached, active.exits.annotate(line))
             }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use base::versions::Release;
 use plan::{Action, Fact, Observation, Process};
 use tokio::time::{Duration, Instant};
 
@@ -36,6 +37,8 @@ pub(crate) struct Active {
     starts: BTreeMap<String, u32>,
     /// Whether the backup before the request succeeded; `None` if none was attempted.
     pub(crate) backed_up: Option<bool>,
+    /// The oldest release of any member when this request first observed one.
+    pub(crate) first_release: Option<Release>,
     pub(crate) exits: Exits,
 }
 
@@ -49,6 +52,7 @@ impl Active {
             has_told_of_clocks: false,
             starts: BTreeMap::new(),
             backed_up: None,
+            first_release: None,
             exits: Exits::default(),
         }
     }
