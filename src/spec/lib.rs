@@ -55,7 +55,7 @@ pub use cluster::{
     AuthSpec, Binary, ClusterSpec, DataPlace, HookSpec, NodeSpec, RecoveryMode, RecoverySpec,
     Relocation, SpaceSpec,
 };
-pub use diagnostic::{Diagnostic, SpecErrors};
+pub use diagnostic::{Code, Diagnostic, SpecErrors};
 pub use found::{FoundNode, ListedNode, Surroundings, describe, differences};
 pub use goal::{ApplyOptions, Goal};
 pub use ignored::IgnoredSetting;

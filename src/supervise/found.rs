@@ -166,8 +166,10 @@ pub async fn read(pid: i32) -> Result<FoundProcess, ReadProcessError> {
         .ok()
         .and_then(|read| config_file(&read.given, &variables, &folder))
         .filter(|file| is_newer(file, &process));
-    let absolute =
-        |flag: &str| Some(given.text(flag)).filter(|it| !it.is_empty()).map(|it| folder.join(it));
+    let absolute = |flag: &str| {
+        let path = Path::new(Some(given.text(flag)).filter(|it| !it.is_empty())?);
+        Some(folder.join(path.strip_prefix(".").unwrap_or(path)))
+    };
     let node = FoundNode {
         name: given.text("name").to_owned(),
         binary: program(&words, &exe).map_err(io_error)?,

@@ -8,7 +8,7 @@ use std::{
 
 use disk::{Disk, replace};
 use spec::{
-    Binary, FoundNode, LaunchChange, ListedNode, Loaded, SpecErrors, Surroundings, describe,
+    Binary, Code, FoundNode, LaunchChange, ListedNode, Loaded, SpecErrors, Surroundings, describe,
     differences, tls::bare,
 };
 use wire::agentpb::AdoptRequest;
@@ -77,12 +77,11 @@ impl Draft {
             default_binary: was_managed(members)
                 .then(|| Binary::InTree.resolve(&environment.manager)),
         };
-        let refused = |reason: String| {
-            Failure::new(REFUSED, format!("cannot generate a spec for this cluster: {reason}"))
-        };
-        let text = describe(&nodes.collect::<Vec<_>>(), &around).map_err(refused)?
-            + &auth_table(arguments, needs_login)?;
-        let loaded = spec::parse(&file, &text).map_err(|errors| refused(reasons(&errors)))?;
+        let auth = auth_table(arguments, needs_login)?;
+        let loaded =
+            generate(&file, &nodes.collect::<Vec<_>>(), around, &auth).map_err(|reason| {
+                Failure::new(REFUSED, format!("cannot generate a spec for this cluster: {reason}"))
+            })?;
         Ok(Self { file, loaded, is_new: true })
     }
 
@@ -178,6 +177,27 @@ impl Draft {
     }
 }
 
+/// Generates and parses a spec. If a member uses the manager's default directory, `data` next to the
+/// spec, the manager takes another.
+fn generate(
+    file: &Path,
+    nodes: &[ListedNode],
+    around: Surroundings,
+    auth: &str,
+) -> Result<Loaded, String> {
+    match spec::parse(file, &(describe(nodes, &around)? + auth)) {
+        Err(errors) if around.dir.is_none() && has_overlap(&errors) => {
+            let dir = Some(format!("data-{}", around.name).into());
+            generate(file, nodes, Surroundings { dir, ..around }, auth)
+        }
+        parsed => parsed.map_err(|errors| reasons(&errors)),
+    }
+}
+
+fn has_overlap(errors: &SpecErrors) -> bool {
+    errors.diagnostics.iter().any(|it| it.code == Code::FoldersOverlap)
+}
+
 /// The `[auth]` table of a generated spec.
 fn auth_table(arguments: &Adopt, needs_login: bool) -> Result<String, Failure> {
     let Some((user, file)) = arguments.user.as_deref().zip(arguments.password_file.as_ref()) else {
@@ -193,6 +213,11 @@ fn auth_table(arguments: &Adopt, needs_login: bool) -> Result<String, Failure> {
 fn reasons(errors: &SpecErrors) -> String {
     let reasons: BTreeSet<&str> = errors.diagnostics.iter().map(|it| it.reason.as_str()).collect();
     let reasons: String = reasons.iter().map(|reason| format!("\n  {reason}")).collect();
+    if has_overlap(errors) {
+        return format!(
+            "its directories overlap:{reasons}\nName a spec file outside the members' directories, as in `etcd-manager adopt DIR/cluster.toml`, or write a spec with another `dir` under [cluster]"
+        );
+    }
     format!(
         "a spec does not allow its settings:{reasons}\nRestart the members with other settings, one at a time, or move the data with `etcd-manager migrate --from URL cluster.toml`"
     )

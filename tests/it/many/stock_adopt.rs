@@ -129,6 +129,17 @@ fn two_clusters_with_one_token_are_adopted_separately() -> Result<()> {
 }
 
 #[test]
+fn a_member_in_the_managers_default_directory_is_adopted() -> Result<()> {
+    let site = Site::new(1, Version::V35)?;
+    site.daemon(15, "$ETCD --data-dir ./data")?;
+    let said = site.until(5, "adopt data/cluster.toml --dry-run")?;
+    ensure!(said.err.contains("adopt DIR/cluster.toml"), "{said:?}");
+    let said = site.run("adopt --dry-run")?;
+    ensure!(said.out.contains(&format!("data-dir = \"{}\"", site.disk.display())), "{said:?}");
+    site.adopt("cluster.toml", "--endpoints http://127.0.0.1:2379").map(drop)
+}
+
+#[test]
 fn soak_etcd_node_is_adopted_with_its_version() -> Result<()> {
     let mut site = Site::new(1, Version::V37)?;
     site.etcd = oracle::server(oracle::Kind::Ours)?;
