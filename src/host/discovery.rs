@@ -5,7 +5,10 @@ pub(crate) mod local;
 mod member_list;
 pub(crate) mod orphans;
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use disk::Disk;
 use plan::{Fact, Member};
@@ -92,6 +95,31 @@ pub struct Neighbour {
     pub client_urls: Vec<String>,
 }
 
+/// The clusters whose members are examined, which runs their programs and sends them requests.
+#[derive(Debug, Clone, Copy)]
+pub enum Scope<'a> {
+    All,
+    /// Those with a member that serves clients on this port.
+    Port(&'a str),
+    /// The one with this ID.
+    Cluster(u64),
+}
+
+impl Scope<'_> {
+    /// Whether this member puts its cluster in the scope.
+    #[must_use]
+    pub fn selects(self, cluster: u64, node: &FoundNode) -> bool {
+        match self {
+            Self::All => true,
+            Self::Port(port) => {
+                let urls = ["listen-client-urls", "advertise-client-urls"].map(|it| node.urls(it));
+                urls.iter().flatten().filter_map(|url| host_and_port(url)).any(|it| it.1 == port)
+            }
+            Self::Cluster(id) => id == cluster,
+        }
+    }
+}
+
 impl FoundMember {
     /// The member that serves clients on `port`, preferring one that has `host` in its URL.
     pub fn serving<'a>(
@@ -129,17 +157,22 @@ impl FoundMember {
 /// be examined.
 ///
 /// `trusted` is the CA bundle for members that name none themselves. `host` is this host's agent,
-/// if there is one.
+/// if there is one. Members outside `scope` appear only as neighbours.
 pub async fn find_members(
     disk: &dyn Disk,
     host: Option<&Host>,
     trusted: Option<PathBuf>,
+    scope: Scope<'_>,
 ) -> (Vec<FoundMember>, Vec<String>) {
     let processes = found::member_processes();
     let contained = |pid: i32| DiscoveryError::Contained { pid }.to_string();
     let mut trouble: Vec<String> = processes.contained.into_iter().map(contained).collect();
     let mut members: Vec<FoundMember> = Vec::new();
+    let unrelated = outside(scope, disk, &processes.native);
     for pid in processes.native {
+        if unrelated.contains_key(&pid) {
+            continue;
+        }
         match found::read(pid).await {
             // The process sees a different directory at that path.
             Ok(process) if !holds(pid, &process.node.data_dir) => {
@@ -156,11 +189,12 @@ pub async fn find_members(
             Err(reason) => trouble.push(reason.to_string()),
         }
     }
-    let neighbour = |FoundMember { ids, node, .. }: &FoundMember| {
+    let neighbour = |cluster: u64, node: &FoundNode| {
         let client_urls = node.urls("listen-client-urls");
-        (ids.0, Neighbour { name: node.cluster_name(""), client_urls })
+        (cluster, Neighbour { name: node.cluster_name(""), client_urls })
     };
-    let all: Vec<(u64, Neighbour)> = members.iter().map(neighbour).collect();
+    let mut all: Vec<_> = members.iter().map(|it| neighbour(it.ids.0, &it.node)).collect();
+    all.extend(unrelated.values().map(|(cluster, node)| neighbour(*cluster, node)));
     for member in &mut members {
         let others = all.iter().filter(|(cluster, _)| *cluster != member.ids.0);
         member.neighbours = others.map(|(_, neighbour)| neighbour.clone()).collect();
@@ -168,6 +202,24 @@ pub async fn find_members(
         member.is_agent_started &= member.neighbours.is_empty();
     }
     (members, trouble)
+}
+
+/// The processes that are known to be outside `scope`, with their cluster IDs. Empty if no process is
+/// known to be inside it, because the caller then lists the alternatives.
+fn outside(scope: Scope<'_>, disk: &dyn Disk, pids: &[i32]) -> BTreeMap<i32, (u64, FoundNode)> {
+    if matches!(scope, Scope::All) {
+        return BTreeMap::new();
+    }
+    let outline = |pid: &i32| {
+        let node = found::outline(*pid).filter(|node| holds(*pid, &node.data_dir))?;
+        let place = DataPlace { data_dir: node.data_dir.clone(), wal_dir: node.wal_dir.clone() };
+        Some((*pid, (data_dir::held(disk, &place)?.0.get(), node)))
+    };
+    let mut known: BTreeMap<i32, (u64, FoundNode)> = pids.iter().filter_map(outline).collect();
+    let selected = known.values().filter(|(cluster, node)| scope.selects(*cluster, node));
+    let selected: Vec<u64> = selected.map(|(cluster, _)| *cluster).collect();
+    known.retain(|_, (cluster, _)| !selected.is_empty() && !selected.contains(cluster));
+    known
 }
 
 /// Whether a running process has another mount namespace than this one.

@@ -37,7 +37,7 @@ pub use certificates::{
 pub use compat::{StopOutcome, is_program_unasked};
 pub use discovery::local::{is_local, remote_hosts};
 pub use discovery::orphans::{Orphans, find_orphans};
-pub use discovery::{FoundMember, MemberListError, Neighbour, check_login, find_members};
+pub use discovery::{FoundMember, MemberListError, Neighbour, Scope, check_login, find_members};
 pub use error::{BoxError, FailureKind, InvalidSpec, NotAllowed, PathError};
 pub use host::{Host, HostSettings, ImagePieces, OtherHosts, commit_events, is_renewed};
 pub use member_client::cluster::{client_of, member_clients};

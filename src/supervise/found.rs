@@ -144,17 +144,39 @@ pub fn nodes_with_shim(state_dir: &Path) -> BTreeSet<String> {
 /// The process has exited, or uses settings that no known version of etcd has.
 pub async fn read(pid: i32) -> Result<FoundProcess, ReadProcessError> {
     let io_error = |error: io::Error| ReadProcessError::Io { pid, error };
-    let place = |name: &str| PathBuf::from(format!("/proc/{pid}/{name}"));
     let process = ProcessId::of(pid).map_err(io_error)?;
+    let exe = PathBuf::from(format!("/proc/{pid}/exe"));
+    let text = child::version_text(&exe, None, ANSWER_MAX).await.map_err(io_error)?;
+    let etcd = Program::from_version_output(&text).ok_or(ReadProcessError::NoVersion { pid })?;
+    read_as(process, etcd, version_in(&text).ok_or(ReadProcessError::NoVersion { pid })?)
+}
+
+/// Reads a process's configuration without running its program, as the first version that accepts
+/// it. Only the settings that all versions share are reliable, such as directories, URLs and the token.
+#[must_use]
+pub fn outline(pid: i32) -> Option<FoundNode> {
+    let stock =
+        ["3.7", "3.6", "3.5", "3.4", "3.3"].into_iter().filter_map(|it| Program::parse(it, false));
+    std::iter::once(Program::OURS).chain(stock).find_map(|etcd| {
+        let found = read_as(ProcessId::of(pid).ok()?, etcd, etcd.version.release.to_string());
+        Some(found.ok()?.node)
+    })
+}
+
+fn read_as(
+    process: ProcessId,
+    etcd: Program,
+    version: String,
+) -> Result<FoundProcess, ReadProcessError> {
+    let pid = process.pid;
+    let io_error = |error: io::Error| ReadProcessError::Io { pid, error };
+    let place = |name: &str| PathBuf::from(format!("/proc/{pid}/{name}"));
     let folder = fs::read_link(place("cwd")).map_err(io_error)?;
     let words = words(&fs::read(place("cmdline")).map_err(io_error)?);
     let variables = read_environment(&fs::read(place("environ")).map_err(io_error)?);
     let uid = fs::metadata(place("")).map_err(io_error)?.uid();
 
     let exe = place("exe");
-    let version = child::version_text(&exe, None, ANSWER_MAX).await.map_err(io_error)?;
-    let etcd = Program::from_version_output(&version).ok_or(ReadProcessError::NoVersion { pid })?;
-    let version = version_in(&version).ok_or(ReadProcessError::NoVersion { pid })?;
     let unsupported = |error| ReadProcessError::Settings { pid, error };
     let (given, left_out) = settings(etcd, &words, &variables, &folder).map_err(unsupported)?;
     // `etcd-node` reports the version that it was told to follow.

@@ -102,7 +102,8 @@ impl Agent for Service {
         let host = &self.router.cluster.host;
         let disk = &*host.settings.disk;
         let (members, trouble) =
-            host::find_members(disk, Some(host), trusted.map(PathBuf::from)).await;
+            host::find_members(disk, Some(host), trusted.map(PathBuf::from), host::Scope::All)
+                .await;
         let json =
             serde_json::to_string(&members).map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(FoundResponse { json, trouble }))

@@ -223,7 +223,8 @@ async fn members(
     let disk = &*cluster.host.settings.disk;
     let host = &cluster.host;
     let trusted = trusted.map(PathBuf::from);
-    let (found, trouble) = host::find_members(disk, Some(host), trusted.clone()).await;
+    let (found, trouble) =
+        host::find_members(disk, Some(host), trusted.clone(), host::Scope::Cluster(id.get())).await;
     let member = found.into_iter().find(|member| member.ids.0 == id.get());
     let Some(member) = member else {
         let host = host.name().unwrap_or("this host").to_owned();

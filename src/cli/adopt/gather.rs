@@ -6,7 +6,8 @@ use std::{
     path::PathBuf,
 };
 
-use host::{FoundMember, is_local};
+use futures::future::join_all;
+use host::{FoundMember, Scope, is_local};
 use nix::unistd::Uid;
 use plan::Member;
 use spec::{AGENT_PORT, FoundNode, host_and_port};
@@ -67,7 +68,7 @@ pub(crate) async fn gather(
             );
             return Err(Failure::new(USAGE, text));
         };
-        match inspect_host(host, arguments, environment).await {
+        match inspect_host(host, Scope::Port(port), arguments, environment).await {
             Ok(found) => {
                 let first = serving(&found, host, port).cloned();
                 let not_found = || Failure::failed(explain_missing(host, &found));
@@ -153,7 +154,7 @@ async fn host_of(
     let mut reasons = Vec::new();
     for host in places {
         if !hosts.contains_key(host) {
-            match inspect_host(host, arguments, environment).await {
+            match inspect_host(host, Scope::Cluster(cluster), arguments, environment).await {
                 Ok(found) => drop(hosts.insert(host.to_owned(), found)),
                 Err(reason) => {
                     reasons.push(reason);
@@ -221,6 +222,7 @@ pub(super) fn named_port(arguments: &Adopt) -> Option<u16> {
 /// adopt is attributed to the agent that manages it, or else inspected directly.
 async fn inspect_host(
     host: &str,
+    scope: Scope<'_>,
     arguments: &Adopt,
     environment: &Environment,
 ) -> Result<HostFound, String> {
@@ -236,10 +238,11 @@ async fn inspect_host(
         Err(_) if is_local(host) => Vec::new(),
         Err(reason) => return Err(format!("no agent answers on {host}: {reason}; {START_ONE}")),
     };
-    let (direct, trouble) = host::find_members(&*environment.disk, None, trusted.clone()).await;
+    let (direct, trouble) =
+        host::find_members(&*environment.disk, None, trusted.clone(), scope).await;
     let (mut members, taken): (Vec<Sighting>, Vec<Sighting>) =
         asked.into_iter().partition(|it| it.found.other_cluster.is_none());
-    for agent in connect::agents_here().await {
+    for agent in Box::pin(related_agents(&direct, scope)).await {
         let there = ask(host, agent, trusted.clone()).await.map(|there| there.members);
         members.extend(there.into_iter().flatten().filter(|it| it.found.is_kept));
     }
@@ -251,6 +254,21 @@ async fn inspect_host(
     let mut pids = BTreeSet::new();
     members.retain(|it| pids.insert(it.found.pid));
     Ok(HostFound { members, trouble, has_agent: false })
+}
+
+/// This machine's agents, except those that are known to manage a cluster outside `scope`. Each agent
+/// that is asked examines every etcd process.
+async fn related_agents(found: &[FoundMember], scope: Scope<'_>) -> Vec<AgentClient<Channel>> {
+    let agents = connect::agents_here().await;
+    if !found.iter().any(|it| scope.selects(it.ids.0, &it.node) && !it.neighbours.is_empty()) {
+        return agents;
+    }
+    let checks = agents.into_iter().map(|mut agent| async move {
+        let lineage = connect::lineage(&mut agent).await.ok().flatten();
+        let cluster = lineage.map(|it| it.cluster_id().get());
+        cluster.is_none_or(|id| found.iter().any(|it| it.ids.0 == id)).then_some(agent)
+    });
+    join_all(checks).await.into_iter().flatten().collect()
 }
 
 async fn ask(

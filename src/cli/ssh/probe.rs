@@ -114,7 +114,8 @@ async fn answer(
         ..Answer::default()
     };
     if request.finds_members {
-        let found = host::find_members(&*environment.disk, None, request.trusted.clone());
+        let found =
+            host::find_members(&*environment.disk, None, request.trusted.clone(), host::Scope::All);
         (answer.members, answer.errors) = Box::pin(found).await;
     }
     for address in &request.listen {

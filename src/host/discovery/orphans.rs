@@ -12,7 +12,7 @@ use spec::{ClusterSpec, NodeSpec};
 use supervise::found;
 
 use crate::{
-    discovery::{FoundMember, find_members},
+    discovery::{FoundMember, Scope, find_members},
     host::{Host, HostSettings},
 };
 
@@ -33,7 +33,7 @@ pub async fn find_orphans(host: &Host) -> Orphans {
     if recorded.is_empty() && supervised.is_empty() {
         return Orphans::default();
     }
-    let (mut running, _) = find_members(&*host.settings.disk, None, None).await;
+    let (mut running, _) = find_members(&*host.settings.disk, None, None, Scope::All).await;
     running.retain(|FoundMember { node, .. }| {
         supervised.contains(&node.name) || recorded.get(&node.name) == Some(&node.data_dir)
     });

@@ -139,6 +139,20 @@ fn a_member_in_the_managers_default_directory_is_adopted() -> Result<()> {
     site.adopt("cluster.toml", "--endpoints http://127.0.0.1:2379").map(drop)
 }
 
+/// An attempt to run the neighbour's program would fail, and the preview would not list it.
+#[test]
+fn the_program_of_another_cluster_is_not_run() -> Result<()> {
+    let site = Site::new(1, Version::V35)?;
+    site.shell(15, "cp $ETCD $DISK/etcd")?;
+    site.daemon(15, &format!("$DISK/etcd {}", alone("other", 2383)))?;
+    site.until(0, "adopt --dry-run --endpoints http://127.0.0.1:2383")?;
+    site.shell(15, "chmod a-x $DISK/etcd")?;
+    site.daemon(15, &format!("$ETCD {}", alone("main", 2379)))?;
+    let said = site.until(0, "adopt --dry-run")?;
+    ensure!(said.err.contains("http://0.0.0.0:2383"), "{said:?}");
+    Ok(())
+}
+
 #[test]
 fn soak_etcd_node_is_adopted_with_its_version() -> Result<()> {
     let mut site = Site::new(1, Version::V37)?;
