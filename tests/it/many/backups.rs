@@ -197,7 +197,7 @@ fn v2_keys_are_restored_from_encrypted_copies(kind: oracle::Kind) -> Result<()> 
     }
     run(leader, &format!("start n{leader}"))?;
     run(other, &format!("backup export --id {id} data/state.db"))?;
-    for source in [format!("--id {id}"), "--from-snapshot data/state.db".to_owned()] {
+    for source in [format!("--id {id}"), "--from-snapshot data/state.db --again".to_owned()] {
         hidden_v2_key(&hosts, other, "PUT", "value=bad")?;
         run(other, &format!("restore --confirm many {source}"))?;
         for number in &hosts.numbers {
