@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use disk::{Disk, Open};
 use redb::{
-    AccessGuard, Database, ReadOnlyTable, ReadableDatabase, Table, TableDefinition,
+    AccessGuard, Database, ReadOnlyTable, ReadableDatabase, ReadableTable, Table, TableDefinition,
     WriteTransaction,
 };
 
@@ -22,13 +22,19 @@ pub(crate) use self::compact::CompactFailure;
 use self::sizes::Usage;
 pub use self::sizes::row_bytes;
 use crate::{
-    BackendError, Bucket, Options, Sizes, error::from_io, layer::BucketLayer, layer::Layer,
+    BackendError, Bucket, Options, Sizes,
+    error::from_io,
+    layer::{BucketLayer, Layer, LayerRow},
     storage::Storage,
 };
 
 pub(crate) type Definition = TableDefinition<'static, &'static [u8], &'static [u8]>;
 type ReadTable = ReadOnlyTable<&'static [u8], &'static [u8]>;
+type WriteTable<'a> = Table<'a, &'static [u8], &'static [u8]>;
 
+/// Fewer rows are inserted one by one. Each use of the cursor may leave a page half full, so small
+/// commits would waste space. Tests use the cursor sooner.
+const APPEND_ROWS_MIN: usize = if cfg!(test) { 8 } else { 256 };
 /// redb's header.
 const FIRST_PAGE_BYTES: u64 = 4096;
 
@@ -198,11 +204,44 @@ fn begin(database: &Database) -> Result<WriteTransaction, redb::Error> {
 
 /// Puts a bucket's changed rows into its table.
 fn apply(
-    table: &mut Table<'_, &'static [u8], &'static [u8]>,
+    table: &mut WriteTable<'_>,
     rows: &BucketLayer,
     usage: &mut Usage,
 ) -> Result<(), redb::Error> {
-    for (key, value) in rows.range(Bound::Unbounded, Bound::Unbounded) {
+    if rows.len() < APPEND_ROWS_MIN {
+        return update(table, rows.range(Bound::Unbounded, Bound::Unbounded), usage);
+    }
+    let Some(last) = table.last()?.map(|(key, _)| key.value().to_vec()) else {
+        return append(table, rows.range(Bound::Unbounded, Bound::Unbounded), usage);
+    };
+    update(table, rows.range(Bound::Unbounded, Bound::Included(&last)), usage)?;
+    append(table, rows.range(Bound::Excluded(&last), Bound::Unbounded), usage)
+}
+
+/// Adds rows that sort after all stored ones, as new revisions do. The cursor builds each page once,
+/// whereas an insert searches the tree and rewrites a page for every row.
+fn append<'a>(
+    table: &mut WriteTable<'_>,
+    rows: impl Iterator<Item = LayerRow<'a>>,
+    usage: &mut Usage,
+) -> Result<(), redb::Error> {
+    let mut end = table.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
+    for (key, value) in rows {
+        // This row was deleted before it was ever stored.
+        let Some(value) = value else { continue };
+        usage.add(key.len(), value.len());
+        end.insert_before(key.as_ref(), value.as_ref())?;
+    }
+    Ok(end.close()?)
+}
+
+/// Inserts, replaces or deletes rows anywhere in the table.
+fn update<'a>(
+    table: &mut WriteTable<'_>,
+    rows: impl Iterator<Item = LayerRow<'a>>,
+    usage: &mut Usage,
+) -> Result<(), redb::Error> {
+    for (key, value) in rows {
         let replaced = match value {
             Some(value) => {
                 usage.add(key.len(), value.len());

@@ -167,15 +167,17 @@ impl Reader {
         if page < 2 || page >= self.meta.high_water {
             return Err(format!("page {page} is outside the file").into());
         }
-        let mut start = [0; HEADER_BYTES];
-        self.read_exact(page, &mut start)?;
-        let overflow = u64::from(u32_at(&start, 12).unwrap_or_default());
+        let mut bytes = vec![0; self.meta.page_bytes];
+        self.read_exact(page, &mut bytes)?;
+        let overflow = u64::from(u32_at(&bytes, 12).unwrap_or_default());
         if page + overflow >= self.meta.high_water {
             return Err(format!("page {page} extends beyond the file").into());
         }
-        let pages = usize::try_from(overflow + 1).unwrap_or(usize::MAX);
-        let mut bytes = vec![0; pages.saturating_mul(self.meta.page_bytes)];
-        self.read_exact(page, &mut bytes)?;
+        if overflow > 0 {
+            let pages = usize::try_from(overflow + 1).unwrap_or(usize::MAX);
+            bytes.resize(pages.saturating_mul(self.meta.page_bytes), 0);
+            self.read_exact(page + 1, &mut bytes[self.meta.page_bytes..])?;
+        }
         Ok(bytes)
     }
 
