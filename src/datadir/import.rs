@@ -10,8 +10,8 @@ use state::StateError;
 
 /// The key of the meta row that holds the index of the last applied entry.
 pub(crate) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
-/// Rows imported in one batch.
-const IMPORT_ROWS: usize = 10_000;
+/// A batch of imported rows ends at this size.
+const BATCH_BYTES: usize = 1 << 20;
 
 /// Builds a store at `store` from a bbolt file that belongs to the snapshot at `index`. Replaces
 /// any partial store from an earlier attempt.
@@ -35,18 +35,17 @@ pub fn import_snapshot_db(
     let reader = bolt::Reader::open(disk.as_ref(), bolt_file).map_err(damaged)?;
     let backend = Backend::open(Arc::clone(disk), store, options)?;
     for bucket in Bucket::ALL {
-        let mut batch = WriteBatch::default();
+        let (mut batch, mut batch_bytes) = (WriteBatch::default(), 0);
         let mut failure = None;
         reader
             .scan(bucket.name().as_bytes(), &mut |key, value| {
                 batch.put(bucket, Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-                if batch.len() >= IMPORT_ROWS
-                    && let Err(error) = backend.write(std::mem::take(&mut batch))
-                {
-                    failure = Some(error);
-                    return ControlFlow::Break(());
+                batch_bytes += key.len() + value.len();
+                if batch_bytes >= BATCH_BYTES {
+                    batch_bytes = 0;
+                    failure = backend.write(std::mem::take(&mut batch)).err();
                 }
-                ControlFlow::Continue(())
+                if failure.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })
             .map_err(damaged)?;
         if let Some(error) = failure {
@@ -77,4 +76,41 @@ pub fn replace_failed(error: &io::Error) -> StateError {
 /// Parses the index from the file name of a received snapshot, `%016x.snap.db`.
 pub fn received_index(name: &str) -> Option<u64> {
     u64::from_str_radix(name.strip_suffix(".snap.db")?, 16).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use disk::sim::SimDisk;
+
+    use super::*;
+
+    #[test]
+    fn a_few_large_values_are_not_held_in_memory_together() {
+        let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
+        let (file, store) = (Path::new("snapshot.db"), Path::new("state.redb"));
+        let mut writer = bolt::Writer::create(&*disk, file).unwrap();
+        writer.bucket(b"key").unwrap();
+        for key in 0..4 {
+            writer.put(&[key], &vec![key; BATCH_BYTES]).unwrap();
+        }
+        writer.finish().unwrap();
+        let commits = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&commits);
+        let options = Options {
+            flush_bytes: BATCH_BYTES,
+            buffer_bytes_max: BATCH_BYTES,
+            on_commit: Some(Arc::new(move |_| {
+                counter.fetch_add(1, Ordering::Relaxed);
+            })),
+            ..Options::default()
+        };
+        import_snapshot_db(&disk, file, 0, store, options).unwrap();
+        assert_eq!(commits.load(Ordering::Relaxed), 4);
+        let backend = Backend::open(disk, store, Options::default()).unwrap();
+        for key in 0..4 {
+            assert!(backend.get(Bucket::Key, &[key]).unwrap().unwrap() == vec![key; BATCH_BYTES]);
+        }
+    }
 }
