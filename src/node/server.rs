@@ -27,6 +27,7 @@ mod host;
 mod ids;
 mod leader;
 mod leases;
+mod log_window;
 mod marks;
 mod members;
 mod metrics;

@@ -10,7 +10,7 @@ use state::Machine;
 use tokio::sync::oneshot;
 use wire::raftpb;
 
-use super::Server;
+use super::{Server, log_window::LogWindow};
 
 /// A message to the apply thread.
 #[derive(Debug)]
@@ -37,8 +37,7 @@ pub(super) struct Applier {
     pub(super) snapshot_bytes: usize,
     /// The size of the entries applied since the last .snap.
     pub(super) replay_bytes: usize,
-    /// The in-memory log starts after this index.
-    pub(super) compacted_log: u64,
+    pub(super) log: LogWindow,
     /// The last compaction revision seen.
     pub(super) compacted_revision: i64,
     /// The cluster version that this process last logged.

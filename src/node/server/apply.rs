@@ -75,7 +75,9 @@ impl Applier {
                 }
             }
             last = entry.index;
-            self.replay_bytes += entry.data.as_ref().map_or(0, Bytes::len);
+            let bytes = entry.data.as_ref().map_or(0, Bytes::len);
+            self.replay_bytes += bytes;
+            self.log.push(last, bytes);
             self.term = entry.term;
         }
         self.machine.finish_batch()?;
@@ -143,11 +145,10 @@ impl Applier {
         if obsolete > self.snapshot_index {
             snapshot::save(self)?;
         }
-        // Keep the last entry, as in `housekeeping`.
+        // Keep the last entry, as `LogWindow` does.
         let through = obsolete.min(self.index.saturating_sub(1));
-        if through > self.compacted_log {
-            self.compacted_log = through;
-            self.server.raft.compact_log(Index::new(through));
+        if through > self.log.compacted() {
+            self.discard_log(through);
         }
         if self.machine.needs_alignment() {
             self.machine.align_backend()?;
@@ -193,17 +194,19 @@ impl Applier {
         if self.is_snapshot_due() {
             snapshot::save(self)?;
         }
-        // Keep at least one entry, or every lost message would cost the follower a snapshot.
-        let kept = self.server.settings.catch_up_entries.max(1);
-        let entries = self.index - self.compacted_log;
+        let entries = self.index - self.log.compacted();
         let catch_ups = &self.server.catch_ups;
-        if entries > kept.saturating_mul(2)
+        if let Some(through) = self.log.excess(self.index)
             && catch_ups.permit_compaction(entries, self.server.clock.now())
         {
-            self.compacted_log = self.index - kept;
-            self.server.raft.compact_log(Index::new(self.compacted_log));
+            self.discard_log(through);
         }
         Ok(())
+    }
+
+    fn discard_log(&mut self, through: u64) {
+        self.log.discard(through);
+        self.server.raft.compact_log(Index::new(through));
     }
 }
 

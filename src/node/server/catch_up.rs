@@ -10,8 +10,11 @@ use std::{
 use base::Clock;
 use parking_lot::Mutex;
 
-/// How long entries are retained after a snapshot is sent, as in etcd.
+/// The shortest time that entries are retained after a snapshot is sent, as in etcd.
 const AFTER_SENDING: Duration = Duration::from_secs(30);
+/// The follower must still import and index the snapshot, which may take this many times as long as
+/// the transfer.
+const INSTALL_FACTOR: u32 = 4;
 /// At this many in-memory entries, the log is compacted regardless of followers.
 const ENTRIES_MAX: u64 = 1_000_000;
 
@@ -22,8 +25,8 @@ pub(super) struct CatchUps(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     sending: usize,
-    /// When the last transfer finished.
-    ended: Option<Instant>,
+    /// When the last finished transfer is expected to be installed.
+    installed: Option<Instant>,
 }
 
 /// Guard for one snapshot transfer.
@@ -31,20 +34,20 @@ struct State {
 pub(super) struct CatchUp {
     all: Arc<CatchUps>,
     clock: Arc<dyn Clock>,
+    started: Instant,
 }
 
 impl CatchUps {
     /// Registers a transfer. Call this before taking the view of the state.
     pub(super) fn begin(self: &Arc<Self>, clock: &Arc<dyn Clock>) -> CatchUp {
         self.0.lock().sending += 1;
-        CatchUp { all: Arc::clone(self), clock: Arc::clone(clock) }
+        CatchUp { all: Arc::clone(self), clock: Arc::clone(clock), started: clock.now() }
     }
 
     /// Whether an in-memory log of `entries` entries may be compacted now.
     pub(super) fn permit_compaction(&self, entries: u64, now: Instant) -> bool {
         let state = self.0.lock();
-        let is_recent = |ended| now.saturating_duration_since(ended) < AFTER_SENDING;
-        let needed = state.sending > 0 || state.ended.is_some_and(is_recent);
+        let needed = state.sending > 0 || state.installed.is_some_and(|at| now < at);
         !needed || entries >= ENTRIES_MAX
     }
 }
@@ -53,7 +56,9 @@ impl Drop for CatchUp {
     fn drop(&mut self) {
         let mut state = self.all.0.lock();
         state.sending -= 1;
-        state.ended = Some(self.clock.now());
+        let now = self.clock.now();
+        let install = now.saturating_duration_since(self.started) * INSTALL_FACTOR;
+        state.installed = state.installed.max(Some(now + install.max(AFTER_SENDING)));
     }
 }
 
@@ -74,5 +79,17 @@ mod tests {
         drop(other);
         assert!(!all.permit_compaction(10_000, clock.now()));
         assert!(all.permit_compaction(10_000, clock.now() + AFTER_SENDING));
+    }
+
+    #[test]
+    fn entries_are_retained_longer_after_a_long_transfer() {
+        let clock: Arc<dyn Clock> = Arc::new(base::SystemClock);
+        let all = Arc::new(CatchUps::default());
+        let mut long = all.begin(&clock);
+        long.started -= AFTER_SENDING;
+        drop(long);
+        drop(all.begin(&clock));
+        assert!(!all.permit_compaction(10_000, clock.now() + 3 * AFTER_SENDING));
+        assert!(all.permit_compaction(10_000, clock.now() + 5 * AFTER_SENDING));
     }
 }

@@ -91,7 +91,7 @@ impl Applier {
         self.conf_state = snapshot.metadata.conf_state.clone();
         self.snapshot_index = index;
         self.replay_bytes = 0;
-        self.compacted_log = index;
+        self.log.discard(index);
         self.follow_all();
         self.follow_cluster_version()?;
         self.announce_version(server.membership.cluster_version());
