@@ -1,4 +1,6 @@
-//! Size limits for queues, messages and files.
+//! Size limits for queues, messages and files, and time limits that depend on a size.
+
+use std::time::Duration;
 
 /// Largest client request etcd accepts by default (`--max-request-bytes`).
 pub const REQUEST_BYTES_MAX_DEFAULT: usize = 1_572_864;
@@ -34,3 +36,11 @@ pub const WATCH_OUTBOX_BYTES: usize = 1024 * 1024;
 /// Log entries that a node reserves ahead of its acknowledgements. This bounds the possible loss in
 /// a recovery that lacks the node's log.
 pub const RESERVED_ENTRIES: u64 = 10_000;
+
+/// The time that a member with a slow disk may need to read a database of `bytes` once. It is added
+/// to the timeout of a hash, a snapshot or a start.
+#[must_use]
+pub const fn scan_time(bytes: u64) -> Duration {
+    const BYTES_PER_SECOND: u64 = 8 << 20;
+    Duration::from_secs(bytes / BYTES_PER_SECOND)
+}

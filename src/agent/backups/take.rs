@@ -11,11 +11,11 @@ use backup::{
     BackupId, Content, KeysHash, Manifest, SnapshotFacts, has_room, read_snapshot, room,
     set_v2_keys,
 };
-use base::{ErrorChain, Revision, shown_bytes, v2::V2Keys};
+use base::{ErrorChain, Revision, limits::scan_time, shown_bytes, v2::V2Keys};
 use bytes::Bytes;
 use client::{Client, ClientOptions};
 use control::{BackupEntry, ControlError, TakenBackup};
-use futures::{StreamExt as _, future::join_all};
+use futures::{Stream, StreamExt as _, future::join_all, stream};
 use spec::Launch;
 use tokio::time::Instant;
 use tonic::Status;
@@ -33,7 +33,7 @@ use crate::{
     cluster::Cluster, maintenance::comparison::confirm::confirm_source, progress::ProgressSender,
 };
 
-/// The timeout of a call to a member. Hashing many keys is slow.
+/// The timeout of a call to a member, in addition to the time that it needs to read its database.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// Progress is reported after every this many bytes.
 const REPORT_BYTES: u64 = 32 * 1024 * 1024;
@@ -172,7 +172,9 @@ async fn receive(
     let (disk, scratch) = (places.disk(), places.scratch.clone());
     let room = places.work(&places.scratch, move || room(&*disk, &scratch)).await?;
     let at_s = base::unix_ms(cluster.host.settings.clock.wall()) / 1000;
+    let limit = scan_timeout(&client).await;
     let messages = client.snapshot().await.map_err(BackupError::member)?;
+    let messages = started(messages, limit).await?;
     let mut reception = Reception::new(&places.scratch, room, places.spec.rate);
     let pieces = messages.then(|message| {
         let counted = reception.count(message);
@@ -181,7 +183,10 @@ async fn receive(
         }
         async move {
             let (piece, pause, _) = counted?;
-            tokio::time::sleep(pause).await;
+            // Even a sleep of zero waits for the timer's next millisecond.
+            if !pause.is_zero() {
+                tokio::time::sleep(pause).await;
+            }
             Ok::<_, BackupError>(piece)
         }
     });
@@ -211,9 +216,27 @@ async fn receive(
     Ok(Received { at_s, file, node, facts, content, keys, hash, confirmed_by, now })
 }
 
+/// The timeout of a call for which the member reads its whole database.
+async fn scan_timeout(client: &Client) -> Duration {
+    ANSWER_MAX + scan_time(client.status().await.map_or(0, |status| status.db_bytes))
+}
+
+/// Waits for a snapshot's first message. `etcd-node` reads its whole database before it sends one,
+/// which must not count as a stalled transfer.
+async fn started<T>(
+    mut messages: impl Stream<Item = T> + Unpin,
+    limit: Duration,
+) -> Result<impl Stream<Item = T>, BackupError> {
+    let first = tokio::time::timeout(limit, messages.next()).await.map_err(|_elapsed| {
+        BackupError::member(format!("the snapshot did not start within {limit:?}"))
+    })?;
+    Ok(stream::iter(first).chain(messages))
+}
+
 /// The key count and hash at a revision. Either may be unavailable, for example after a compaction.
 async fn ask(client: &Client, revision: i64) -> (Option<u64>, Option<KeysHash>) {
     let revision = Revision::from(revision);
+    let client = client.with_request_timeout(scan_timeout(client).await);
     let (keys, hash) = tokio::join!(client.count_keys(revision), client.hash_kv(revision));
     let hash =
         hash.map(|hash| KeysHash { hash: hash.hash, compact_revision: hash.compact_revision });
@@ -378,6 +401,20 @@ mod tests {
     fn piece(bytes: usize, remaining_bytes: u64) -> Result<SnapshotResponse, Status> {
         let blob = vec![7; bytes].into();
         Ok(SnapshotResponse { remaining_bytes, blob, ..SnapshotResponse::default() })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_database_has_more_time_to_start_its_snapshot() {
+        let late = || {
+            let first = stream::once(async {
+                tokio::time::sleep(2 * ANSWER_MAX).await;
+                1
+            });
+            Box::pin(first.chain(stream::iter([2, 3])))
+        };
+        assert!(started(late(), ANSWER_MAX + scan_time(1 << 20)).await.is_err());
+        let messages = started(late(), ANSWER_MAX + scan_time(8 << 30)).await.unwrap();
+        assert_eq!(messages.collect::<Vec<_>>().await, [1, 2, 3]);
     }
 
     #[test]

@@ -15,10 +15,10 @@ use std::{
     time::Duration,
 };
 
-use base::{Revision, v2::V2Keys};
+use base::{Revision, limits::scan_time, v2::V2Keys};
 use client::{Client, ClientError, ClientOptions, KvHash};
 use control::recovery::{Recovery, STOCK_VERSION};
-use disk::{Disk, RealDisk};
+use disk::{Disk, Open, RealDisk};
 use nix::libc::SIGKILL;
 use serde::Deserialize;
 use spec::{Binary, DataPlace};
@@ -37,11 +37,11 @@ use crate::{
     storage::{scratch::clear_member, v2_keys::v2_keys_in},
 };
 
-/// Startup timeout. A million keys take a few seconds.
+/// Startup timeout, in addition to the time to read the database.
 const SERVES_MAX: Duration = Duration::from_secs(240);
 /// Request timeout.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
-/// Timeout for requests that scan all keys.
+/// Timeout for requests that scan all keys, in addition to the time to read the database.
 const HASH_MAX: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A placeholder that is never dialled, because the member has no peers.
@@ -146,13 +146,13 @@ impl ScratchMember {
             let known: Inspected = serde_json::from_slice(&known)?;
             let place = DataPlace { data_dir: self.restored_dir(), wal_dir: None };
             let v2 = v2_keys_in(&self.program, &place, None)?;
-            Ok((known.backend, v2, self.start_and_ask(runtime, ask)?))
+            Ok((known.backend, v2, self.start_and_ask(snapshot, runtime, ask)?))
         })
     }
 
     /// Like [`Self::carry_out`], but skips the pass over the database that collects [`StoreFacts`].
     pub(crate) fn verify(&self, snapshot: &Path, runtime: &Handle) -> io::Result<()> {
-        self.with_data_dir(snapshot, || self.start_and_ask(runtime, async |_| ()))
+        self.with_data_dir(snapshot, || self.start_and_ask(snapshot, runtime, async |_| ()))
     }
 
     /// Restores the snapshot, runs `work`, and removes the data directory.
@@ -197,9 +197,11 @@ impl ScratchMember {
 
     fn start_and_ask<T>(
         &self,
+        snapshot: &Path,
         runtime: &Handle,
         ask: impl AsyncFnOnce(&Path) -> T,
     ) -> io::Result<T> {
+        let limit = SERVES_MAX + time_to_read(snapshot)?;
         // The full path of a stock member's socket may exceed the limit for socket addresses.
         let home = self.stock.as_ref().map(|_| File::open(self.stock_home())).transpose()?;
         let socket = home.as_ref().map_or_else(
@@ -211,7 +213,7 @@ impl ScratchMember {
             .spawn()
             .map_err(|error| io::Error::new(error.kind(), format!("{log}: {error}")))?;
         let answer = runtime.block_on(async {
-            Self::serves(&mut node, &socket).await?;
+            Self::serves(&mut node, &socket, limit).await?;
             Ok::<_, io::Error>(ask(&socket).await)
         });
         // `kill` fails only if the process has already exited.
@@ -233,7 +235,7 @@ impl ScratchMember {
 
     /// Waits until the member serves. Failures that a slow or small machine may have caused are
     /// `TimedOut` or `Interrupted`.
-    async fn serves(node: &mut Child, socket: &Path) -> io::Result<()> {
+    async fn serves(node: &mut Child, socket: &Path, limit: Duration) -> io::Result<()> {
         let begun = Instant::now();
         loop {
             let answer = timeout(ANSWER_MAX, write_and_read(socket)).await;
@@ -247,8 +249,8 @@ impl ScratchMember {
                 let kind = if killed { io::ErrorKind::Interrupted } else { io::ErrorKind::Other };
                 return Err(io::Error::new(kind, format!("the process exited: {status}")));
             }
-            if begun.elapsed() > SERVES_MAX {
-                let text = format!("no response within {SERVES_MAX:?}: {reason}");
+            if begun.elapsed() > limit {
+                let text = format!("no response within {limit:?}: {reason}");
                 return Err(io::Error::new(io::ErrorKind::TimedOut, text));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -282,8 +284,9 @@ pub async fn try_backup(
     let member = ScratchMember::new(host, folder, "backup");
     let (runtime, credential) = (Handle::current(), host.wanted.credential());
     let made = tokio::task::spawn_blocking(move || {
+        let request_timeout = HASH_MAX + time_to_read(&snapshot)?;
         member.carry_out(&snapshot, &runtime, async |socket: &Path| {
-            let options = ClientOptions { request_timeout: HASH_MAX, ..ClientOptions::default() };
+            let options = ClientOptions { request_timeout, ..ClientOptions::default() };
             let client = Client::on_socket(socket.to_owned(), options).await?;
             let client = client.with_credential(credential);
             let keys = client.count_keys(revision).await?;
@@ -297,6 +300,10 @@ pub async fn try_backup(
     });
     let (store, v2, keys) = made.await.map_err(io::Error::other)??;
     Ok(Restored { store, keys, v2 })
+}
+
+fn time_to_read(snapshot: &Path) -> io::Result<Duration> {
+    Ok(scan_time(RealDisk.open(snapshot, Open::Read)?.len()?))
 }
 
 async fn write_and_read(socket: &Path) -> Result<(), BoxError> {

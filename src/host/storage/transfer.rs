@@ -20,6 +20,9 @@ use crate::error::BoxError;
 const CHUNK_BYTES: usize = 512 * 1024;
 /// Number of chunks buffered between the disk and the network.
 const CHUNKS_AHEAD: usize = 4;
+/// The file is synced after every this many bytes, because one large sync would stall the WAL of a
+/// member on the same disk.
+const SYNC_BYTES: u64 = 32 << 20;
 /// A transfer is abandoned after this long without a chunk.
 const STALL: Duration = Duration::from_secs(30);
 
@@ -125,8 +128,13 @@ fn write(
         if end > longest {
             return Err(TransferError::TooLong { expected: longest });
         }
-        hash.update(&piece);
+        if expected.is_some() {
+            hash.update(&piece);
+        }
         file.write_at(&piece, offset)?;
+        if end / SYNC_BYTES > offset / SYNC_BYTES {
+            file.sync()?;
+        }
         offset = end;
     }
     if let Some((sha256, bytes)) = expected {

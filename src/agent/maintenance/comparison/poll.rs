@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use base::Revision;
+use base::{Revision, limits::scan_time};
 use client::{Client, ClientError, ClientOptions};
 use control::{ControlState, NodeRecord};
 use futures::future::join_all;
@@ -14,7 +14,7 @@ use crate::cluster::Cluster;
 
 /// Time limit of calls that do not read the whole key space.
 const CALL_MAX: Duration = Duration::from_secs(5);
-/// Time limit of one hash.
+/// Time limit of one hash, in addition to the time to read the database.
 const HASH_MAX: Duration = Duration::from_secs(120);
 
 /// The voters of the cluster.
@@ -173,7 +173,8 @@ impl Voter {
             _ => PollError::Unreachable,
         };
         let launch = std::slice::from_ref(answering(node).ok_or_else(cause)?);
-        let options = ClientOptions { request_timeout: HASH_MAX, ..ClientOptions::default() };
+        let request_timeout = HASH_MAX + scan_time(node.status.known().map_or(0, |it| it.db_bytes));
+        let options = ClientOptions { request_timeout, ..ClientOptions::default() };
         Ok(Self {
             quick: client(cluster, launch)?,
             slow: host::client_of(&cluster.host, launch, options)?,
