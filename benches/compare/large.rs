@@ -286,9 +286,13 @@ impl Store<'_> {
     }
 
     async fn catch_up(&mut self) -> Result<()> {
-        discard_log(&self.servers.url()).await?;
+        let url = self.servers.url();
+        discard_log(&url).await?;
         let start = self.start_step()?;
-        self.servers.add_learner().await?;
+        tokio::select! {
+            result = self.servers.add_learner() => result?,
+            result = keep_writing(&url) => result?,
+        }
         self.figures.seconds("catch-up", start.elapsed());
         self.figures.peak("catch-up, leader", self.pid())?;
         self.figures.peak("catch-up, new member", self.servers.pids()[1])?;
@@ -363,6 +367,16 @@ async fn discard_log(url: &str) -> Result<()> {
         });
     }
     clients.join_all().await.into_iter().collect()
+}
+
+/// Puts ten times a second, and returns only with an error. After a snapshot, stock etcd advances
+/// its applied index only with the next entry, so it would never finish joining an idle cluster.
+async fn keep_writing(url: &str) -> Result<()> {
+    let mut kv = KvClient::new(servers::connect(url).await?);
+    loop {
+        sleep(Duration::from_millis(100)).await;
+        kv.put(rewrite()).await?;
+    }
 }
 
 /// The latency of each put.
