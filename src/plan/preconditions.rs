@@ -1,7 +1,7 @@
 //! Preconditions of membership changes: the manager has the necessary etcd permissions, the old
 //! data can be archived, and a new member has disk space.
 
-use spec::NodeSpec;
+use spec::{Binary, NodeSpec};
 
 use crate::{
     action::{Note, NoteKind, Rule},
@@ -183,9 +183,7 @@ pub(crate) fn can_join(
         return None;
     }
     let Some(storage) = storage(assessment, node) else { return Some(()) };
-    let statuses = assessment.observation.nodes.iter().filter_map(|seen| seen.status.known());
-    let most = statuses.map(|status| status.db_bytes).max().unwrap_or(0);
-    let needed = most.saturating_add(LOG_BYTES);
+    let needed = join_bytes(assessment, node);
     let Some(free) = storage.free_bytes.filter(|free| *free < needed) else { return Some(()) };
     let text = format!(
         "a new member needs {} MiB of disk space, but only {} MiB are free",
@@ -194,6 +192,16 @@ pub(crate) fn can_join(
     );
     forecast.notes.push(blocked(node, text, FREE_SPACE));
     None
+}
+
+/// The disk space that a new member needs. Stock etcd uses the received snapshot as its database,
+/// but `etcd-node` imports it into a second file.
+fn join_bytes(assessment: &Assessment<'_>, node: &str) -> u64 {
+    let imports = assessment.spec.node(node).is_some_and(|it| it.binary == Binary::InTree)
+        || assessment.seen(node).is_some_and(|seen| seen.is_program_ours);
+    let statuses = assessment.observation.nodes.iter().filter_map(|seen| seen.status.known());
+    let most = statuses.map(|status| status.db_bytes).max().unwrap_or(0);
+    most.saturating_mul(if imports { 2 } else { 1 }).saturating_add(LOG_BYTES)
 }
 
 /// The note for a member whose disk lacks the space for a converted copy of its database.

@@ -461,6 +461,20 @@ fn no_member_is_replaced_on_an_unusable_disk() {
     }
 }
 
+#[test]
+fn a_new_etcd_node_needs_space_for_the_snapshot_and_its_import() {
+    for (free_gib, is_replaced) in [(6, false), (9, true)] {
+        let mut scene = Scene::healthy(3);
+        let Fact::Known(status) = &mut scene.see("n1").status else { unreachable!() };
+        status.db_bytes = 4 << 30;
+        scene.down("n2", "exit code 10");
+        scene.see("n2").data_dir = Fact::Known(DataDir::Emptied);
+        scene.see("n2").storage =
+            Some(Storage { free_bytes: Some(free_gib << 30), ..Storage::default() });
+        assert_eq!(!steps(&scene.converge()).is_empty(), is_replaced, "{free_gib} GiB");
+    }
+}
+
 /// An unhealthy member that the spec drops is removed even if its disk is broken. A healthy one can
 /// wait.
 #[test]
