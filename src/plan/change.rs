@@ -87,7 +87,7 @@ fn in_order(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> 
     let (ill, well): (Vec<_>, Vec<_>) = leaving.into_iter().partition(|it| !healthy(forecast, it));
     let mut replaced = assessment.with(|decision| decision == NodeDecision::Replace);
     let switched = replaced.extract_if(.., |node| switches_in_turn(assessment, node)).collect();
-    let (renewed, lost): (Vec<_>, Vec<_>) = replaced
+    let (mut renewed, lost): (Vec<_>, Vec<_>) = replaced
         .into_iter()
         .partition(|node| assessment.is_renewed(&node.name) && forecast.is_healthy(&node.name));
     let votes = |node: &&&NodeSpec| {
@@ -123,6 +123,7 @@ fn in_order(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> 
     }
     // Replace healthy members last and one at a time, so that each replacement has all the others
     // available.
+    renewed.sort_by_key(|node| !forecast.without_data().contains(&node.name));
     for node in renewed {
         replace(assessment, forecast, &[node])?;
     }
@@ -390,9 +391,21 @@ fn leave(
     restart::hand_over(assessment, forecast, it.node, &|other| {
         other != it.node && assessment.spec.node(other).is_some()
     });
+    lead_with_data(assessment, forecast);
     let (node, member) = (it.node.to_owned(), it.id.to_string());
     forecast.step(Action::RemoveMember { node, member }, why);
     Some(())
+}
+
+/// Moves leadership from a voter without data to one with data. Every acknowledged write then
+/// reaches a disk, and the leader can send a snapshot to a new member.
+fn lead_with_data(assessment: &Assessment<'_>, forecast: &mut Forecast) {
+    let without_data = forecast.without_data().clone();
+    let has_moved = forecast.steps.iter().any(|it| matches!(it.action, Action::MoveLeader { .. }));
+    if let Some(leader) = assessment.leader().filter(|it| !has_moved && without_data.contains(*it))
+    {
+        restart::hand_over(assessment, forecast, leader, &|other| !without_data.contains(other));
+    }
 }
 
 /// Archives a former member's data. If its host is unreachable, this waits without blocking other

@@ -16,6 +16,9 @@ use crate::{
 pub(crate) struct Forecast {
     voters: i64,
     healthy: BTreeSet<String>,
+    /// The voters that answer although their data is gone. They count towards the quorum that
+    /// replaces them, but not towards the failure tolerance.
+    without_data: BTreeSet<String>,
     learners: BTreeSet<String>,
     /// Unhealthy voters that this plan removes. They do not block each other's removal.
     leaving: BTreeSet<String>,
@@ -49,14 +52,18 @@ impl Forecast {
                 (None, None) => spec.node(name).is_some() && !learners.contains(name),
             }
         };
-        let healthy = nodes
+        let healthy: BTreeSet<String> = nodes
             .filter(|name| health_state(name) == HealthState::Healthy && votes(name))
             .cloned()
             .collect();
+        let lacks_data =
+            |name: &&String| observation.node(name).is_some_and(NodeObservation::runs_without_data);
+        let without_data = healthy.iter().filter(lacks_data).cloned().collect();
         let voters = i64::try_from(voters).unwrap_or(i64::MAX);
         Self {
             voters,
             healthy,
+            without_data,
             learners,
             leaving: BTreeSet::new(),
             steps: Vec::new(),
@@ -70,6 +77,10 @@ impl Forecast {
 
     pub(crate) fn healthy(&self) -> &BTreeSet<String> {
         &self.healthy
+    }
+
+    pub(crate) const fn without_data(&self) -> &BTreeSet<String> {
+        &self.without_data
     }
 
     pub(crate) const fn voters(&self) -> i64 {
@@ -89,9 +100,11 @@ impl Forecast {
         i64::try_from(self.leaving.len()).unwrap_or(i64::MAX) - 1
     }
 
-    /// Healthy voters beyond the quorum.
+    /// Healthy voters with data beyond the quorum. Negative only without a quorum.
     pub(crate) fn tolerance(&self) -> i64 {
-        i64::try_from(self.healthy.len()).unwrap_or(i64::MAX) - (self.voters / 2 + 1)
+        let spare = |count: usize| i64::try_from(count).unwrap_or(i64::MAX) - (self.voters / 2 + 1);
+        let with_data = self.healthy.difference(&self.without_data).count();
+        spare(self.healthy.len()).min(spare(with_data).max(0))
     }
 
     /// Adds a step.
@@ -121,7 +134,8 @@ impl Forecast {
             Action::ConvertStopped { nodes, .. } => self.healthy.retain(|it| !nodes.contains(it)),
             Action::RemoveMember { node, .. } => {
                 self.healthy.remove(node);
-                self.leaving.remove(node);
+                self.without_data.remove(node);
+self.leaving.remove(node);
                 if !self.learners.remove(node) {
                     self.voters -= 1;
                 }

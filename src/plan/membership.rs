@@ -179,6 +179,10 @@ pub(crate) fn permitted(
     if !may_change_members(assessment) {
         return None;
     }
+    if let Some(note) = needed_for_its_data(forecast, target) {
+        forecast.notes.push(note);
+        return None;
+    }
     let text = match unhealthy_others(assessment, forecast, target) {
         ..=0 => return Some(()),
         1 => "its membership change is waiting for an unhealthy voter to recover".to_owned(),
@@ -192,7 +196,22 @@ pub(crate) fn permitted(
 
 /// Like [`permitted`], but adds no note.
 pub(crate) fn is_permitted(assessment: &Assessment<'_>, forecast: &Forecast, target: &str) -> bool {
-    may_change_members(assessment) && unhealthy_others(assessment, forecast, target) <= 0
+    may_change_members(assessment)
+        && needed_for_its_data(forecast, target).is_none()
+        && unhealthy_others(assessment, forecast, target) <= 0
+}
+
+/// R5: a healthy voter with data is not restarted, changed or removed while another voter runs
+/// without data. It may hold the only copy on disk.
+pub(crate) fn needed_for_its_data(forecast: &Forecast, node: &str) -> Option<Note> {
+    let other = forecast.without_data().first()?;
+    (forecast.is_healthy(node) && !forecast.without_data().contains(node)).then(|| Note {
+        kind: NoteKind::Blocked,
+        rule: Some(Rule(5)),
+        node: Some(node.to_owned()),
+        text: format!("it must keep running while {other} has no data directory"),
+        remedy: format!("run `etcd-manager member replace {other}` first"),
+    })
 }
 
 /// The number of unhealthy voters that block a change to `target`.

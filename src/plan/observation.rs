@@ -181,6 +181,15 @@ impl NodeObservation {
     pub fn is_healthy(&self) -> bool {
         self.health == Fact::Known(Health::Healthy)
     }
+
+    /// Whether the node answers as a member although its data directory is gone. It still votes, but
+    /// can exit at any moment and cannot start again (R17).
+    #[must_use]
+    pub const fn runs_without_data(&self) -> bool {
+        matches!(self.process, Fact::Known(Process::Running(_)))
+            && matches!(self.data_dir, Fact::Known(DataDir::Empty | DataDir::Emptied))
+            && self.status.known().is_some()
+    }
 }
 
 /// The fact for a binary whose version was not queried. Older agents send and compare this exact

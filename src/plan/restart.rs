@@ -194,6 +194,9 @@ pub(crate) fn hand_over(
 /// R5, R11: a healthy node is restarted only while all others are healthy. An unhealthy one is
 /// restarted only if the others have a quorum or none of them is healthy.
 fn hindrance(assessment: &Assessment<'_>, forecast: &Forecast, node: &NodeSpec) -> Option<Note> {
+    if let Some(note) = membership::needed_for_its_data(forecast, &node.name) {
+        return Some(note);
+    }
     let many = assessment.spec.nodes.len() > 1;
     let is_leader_wanted = many && forecast.is_healthy(&node.name);
     let is_leader_unknown = is_leader_wanted && assessment.leader().is_none();

@@ -12,4 +12,5 @@ mod rights;
 mod stories;
 mod totality;
 mod verbs;
+mod without_data;
 mod zones;
