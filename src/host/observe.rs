@@ -268,7 +268,11 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
             bad_certificates: spec
                 .node(name)
                 .and_then(|node| bad_certificates(spec, node, sources.now)),
-            data_dir: judged(sources, name, data_dir_fact(sources.disk, places)),
+            data_dir: judged(
+                sources,
+                name,
+                supervised_dir_fact(sources.disk, places, process, probe),
+            ),
             missing_rights: probe.rights.fact(sources.credential.as_ref()),
             bad_password: sources.bad_password.clone(),
             has_auth: probe.rights.is_refused()
@@ -394,6 +398,25 @@ fn data_dir_fact(disk: &dyn Disk, place: Option<DataPlace>) -> Fact<DataDir> {
     place.map_or(Fact::Known(DataDir::Empty), |place| {
         data_dir::read_data_dir(disk, &place.data_dir, place.wal_dir.as_deref())
     })
+}
+
+/// Like [`data_dir_fact`], but a separate WAL directory does not hide the deletion of the data
+/// directory under a serving node.
+fn supervised_dir_fact(
+    disk: &dyn Disk,
+    place: Option<DataPlace>,
+    process: &NodeState,
+    probe: &Probe,
+) -> Fact<DataDir> {
+    let has_served =
+        probe.was_ready && process.phase.running().is_some_and(|run| probe.run == Some(run.run));
+    let is_gone = |place: &DataPlace| {
+        place.wal_dir.is_some() && matches!(disk.exists(&place.data_dir.join("member")), Ok(false))
+    };
+    if has_served && place.as_ref().is_some_and(is_gone) {
+        return Fact::Known(DataDir::Empty);
+    }
+    data_dir_fact(disk, place)
 }
 
 /// The member records' verdicts on the directories of stopped nodes.

@@ -1,6 +1,7 @@
 //! Moving data and WAL directories through the spec: within a file system, across file systems, and
 //! to invalid destinations.
 
+mod deleted;
 mod disks;
 
 use std::{fs, os::unix::fs::MetadataExt, path::Path};

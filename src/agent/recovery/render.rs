@@ -70,6 +70,12 @@ impl View {
             ),
         };
         line(&mut text, &plan);
+        if self.verdict == Conclusion::Serves
+            && self.voters.iter().any(|voter| voter.runs && voter.class == VoterClass::Lost)
+        {
+            let warning = "Warning: a running voter has lost its data. Do not stop any node, and run `etcd-manager status` for the next step.";
+            line(&mut text, warning);
+        }
         if matches!(self.verdict, Conclusion::Choose | Conclusion::Adopt) {
             let loss = match self.loss {
                 Some(loss) if loss.entries.is_some_and(|entries| entries > 0) => format!(

@@ -9,7 +9,7 @@ use lineage::{
     Authority, Candidates, Class, Evidence, Loss, Step, Verdict, VoterReport, authority, decide,
     is_blocked, is_witnessed, unblocked_by,
 };
-use plan::Observation;
+use plan::{DataDir, NodeObservation, Observation};
 use serde::{Deserialize, Serialize};
 
 use crate::recovery::{
@@ -174,6 +174,7 @@ impl View {
     pub(crate) fn of_look(preview: &Preview, observation: &Observation) -> Self {
         let Preview { question, attempt, words, running, .. } = preview;
         let mut view = Self::new(question, &evidence(question, *attempt, words.clone()), running);
+        view.mark_missing_logs(observation);
         if observation.members.known().is_some() && !question.restores() {
             view.verdict = Conclusion::Serves; // R1
             (view.seed, view.seed_end, view.loss) = (None, None, None);
@@ -191,7 +192,27 @@ impl View {
                 view.left_out.push(text);
             }
         }
+        // A recovery stops the seed, which would destroy the last copy.
+        if let Some(seed) = view.seed.clone()
+            && observation.node(&seed).is_some_and(NodeObservation::runs_without_data)
+            && view.voters.iter().all(|voter| voter.class != VoterClass::Live)
+        {
+            view.block(save_last_copy(&seed));
+        }
         view
+    }
+
+    /// Corrects the class of running voters whose WAL is gone, because a preview only asks their
+    /// processes. The verdict still counts them: they can be part of a quorum until they exit (R1).
+    fn mark_missing_logs(&mut self, observation: &Observation) {
+        for voter in self.voters.iter_mut().filter(|it| it.runs && it.class == VoterClass::Live) {
+            let reason = match observation.node(&voter.node).and_then(|it| it.data_dir.known()) {
+                Some(DataDir::Empty | DataDir::Emptied) => "the data directory is empty",
+                Some(DataDir::Damaged | DataDir::Foreign) => "the WAL is missing or damaged",
+                _ => continue,
+            };
+            (voter.class, voter.reason) = (VoterClass::Lost, reason.to_owned());
+        }
     }
 
     /// Builds the view from the evidence that a recovery has recorded.
@@ -291,6 +312,14 @@ impl View {
             }
         }
     }
+}
+
+/// The advice if the data exists only in the open files of running nodes, such as `node`.
+pub(crate) fn save_last_copy(node: &str) -> String {
+    format!(
+        "no member has data on disk, so do not stop {node}. Unless a mount only hides its data, stop all writes, run \
+         `etcdctl snapshot save FILE` against {node} now, then `etcd-manager restore --from-snapshot FILE`"
+    )
 }
 
 pub(super) fn name(question: &RecoveryRequest, member: MemberId) -> String {

@@ -6,7 +6,10 @@ use spec::{ClusterSpec, RecoveryMode};
 
 use crate::{
     hosts::HostAnswer,
-    recovery::suspicion::{self, Grounds},
+    recovery::{
+        suspicion::{self, Grounds},
+        view::save_last_copy,
+    },
     status::{
         Advice, QuorumReport, StatusReport,
         layout::quoted,
@@ -32,6 +35,10 @@ pub(super) struct Situation {
     has_windows: bool,
     /// Members whose data directory is missing or empty while the others have a quorum.
     without_data: Vec<String>,
+    /// The first member that still runs although its data directory is gone.
+    running_without_data: Option<String>,
+    /// Whether any node has data on disk, or may have.
+    has_data_on_disk: bool,
     /// The first node that the spec still places on a host confirmed lost.
     on_lost_host: Option<String>,
 }
@@ -92,6 +99,14 @@ impl Situation {
                 .into_iter()
                 .filter(lacks_data)
                 .collect(),
+            running_without_data: observation
+                .nodes
+                .iter()
+                .find(|node| node.runs_without_data())
+                .map(|node| node.name.clone()),
+            has_data_on_disk: observation.nodes.iter().any(|node| {
+                matches!(node.data_dir, Fact::Unknown(_) | Fact::Known(DataDir::Formed { .. }))
+            }),
             on_lost_host: spec
                 .nodes
                 .iter()
@@ -157,14 +172,19 @@ fn next_step(report: &StatusReport, situation: &Situation, is_current: bool) -> 
     if !is_current || report.converged || situation.is_handled {
         return None;
     }
+    if let Some(node) =
+        situation.running_without_data.as_ref().filter(|_| !situation.has_data_on_disk)
+    {
+        return Some(Advice::manual(save_last_copy(node)));
+    }
     if report.paused.is_some() {
         return Some(Advice::run("changes are paused. To allow them again", "resume"));
     }
     if let Some(loss) = &situation.quorum_loss {
         return after_quorum_loss(loss, report);
     }
+    let now = if situation.has_windows { " --now" } else { "" };
     if let Some(node) = report.divergent.first() {
-        let now = if situation.has_windows { " --now" } else { "" };
         let text = "replace the member whose data differs from the majority's";
         return Some(Advice::run(text, &format!("member replace {node}{now}")));
     }
@@ -188,6 +208,12 @@ fn next_step(report: &StatusReport, situation: &Situation, is_current: bool) -> 
             "create the cluster".to_owned()
         };
         return Some(Advice::run(text, &apply));
+    }
+    if let Some(node) =
+        situation.running_without_data.as_ref().filter(|_| report.quorum.tolerance >= 0)
+    {
+        let text = "do not stop any node. Unless a mount only hides its data, replace each member that runs without data now, one at a time";
+        return Some(Advice::run(text, &format!("member replace {node}{now}")));
     }
     if let Some(node) = situation.on_lost_host.as_ref().filter(|_| !is_quota_full(report)) {
         return Some(Advice::manual(format!(
@@ -318,6 +344,8 @@ mod tests {
                 has_steps: false,
                 has_windows: false,
                 without_data: Vec::new(),
+                running_without_data: None,
+                has_data_on_disk: true,
                 on_lost_host: None,
             };
             let report = StatusReport { paused: None, ..report() };
@@ -339,6 +367,8 @@ mod tests {
             has_steps: false,
             has_windows: false,
             without_data: Vec::new(),
+            running_without_data: None,
+            has_data_on_disk: true,
             on_lost_host: Some("n2".to_owned()),
         };
         let report = StatusReport { paused: None, ..report() };

@@ -283,7 +283,9 @@ fn quorum(spec: &ClusterSpec, observation: &Observation) -> QuorumReport {
         Some(members) => listed(members, &node.name, node).is_some_and(|member| !member.learner),
         None => node.status.known().is_none_or(|status| status.role != Role::Learner),
     };
-    let healthy = observation.nodes.iter().filter(|node| node.is_healthy()).filter(votes).count();
+    let serving: Vec<_> =
+        observation.nodes.iter().filter(|node| node.is_healthy()).filter(votes).collect();
+    let healthy = serving.iter().filter(|node| !node.runs_without_data()).count();
     let voters = match members {
         Some(members) => members.iter().filter(|member| !member.learner).count(),
         None => spec.nodes.len(),
@@ -292,7 +294,8 @@ fn quorum(spec: &ClusterSpec, observation: &Observation) -> QuorumReport {
     let (voters, healthy) = (count(voters), count(healthy));
     let tolerance = i64::from(healthy) - i64::from(voters / 2 + 1);
     // A member list proves that there is a quorum, even if agents cannot observe their nodes.
-    let tolerance = if members.is_some() { tolerance.max(0) } else { tolerance };
+    let has_quorum = members.is_some() || count(serving.len()) > voters / 2;
+    let tolerance = if has_quorum { tolerance.max(0) } else { tolerance };
     QuorumReport { voters, healthy, tolerance }
 }
 
@@ -338,6 +341,12 @@ fn members(
             let listed =
                 observation.members.known().and_then(|members| listed(members, name, seen));
             placed(&mut member, spec, listed);
+            if seen.runs_without_data() {
+                let dir = member.data_dir.as_deref().unwrap_or("its data directory");
+                member.reason =
+                    Some(format!("it cannot restart: {dir} has been removed or emptied"));
+                "unhealthy".clone_into(&mut member.health);
+            }
             let reporter = answers.iter().find(|it| it.reports().any(|it| it.name == name));
             let hosts = [
                 reporter.map(|answer| answer.host.clone()),
