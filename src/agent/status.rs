@@ -48,6 +48,9 @@ pub struct StatusReport {
     pub converged: bool,
     /// The request in progress, if any.
     pub goal: Option<String>,
+    /// `recovery` or `restore` while one is in progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rebuilding: Option<String>,
     /// The result of the last request.
     pub last: Option<LastRequest>,
     /// Nodes that run an unconfirmed change.

@@ -175,7 +175,7 @@ impl Collected {
             report.and_then(|it| Operation::of(it, known_events, self.recovery.as_ref()));
         let answers = match &self.status {
             Some(Fetched { value, at, .. }) if !status.is_stale => Answers {
-                health: answers::health(value),
+                health: answers::health(value, operation.as_ref()),
                 activity: answers::activity(value, operation.as_ref(), now.wall_ms),
                 loss: answers::loss(value, self.epoch, at.wall_ms),
             },

@@ -98,6 +98,7 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     report.cluster.clone_from(&spec.name);
     let is_whole = !spec.nodes.iter().any(|node| state.lost.get(&node.name) == Some(&node.host));
     report.converged = plan.is_converged() && is_whole && state.goal.is_none() && current.is_ok();
+    report.converged &= state.recovery.is_none();
     report.notes = notes(&plan, current.is_ok());
     if state.awaits_restore {
         report.converged = false;
@@ -192,6 +193,10 @@ fn frame(cluster: &Cluster, state: &ControlState) -> StatusReport {
         spec_source: state.spec.as_ref().map(|spec| spec.source.clone()),
         converged: false,
         goal: state.goal.as_ref().map(|goal| goal.word().to_owned()),
+        rebuilding: state
+            .recovery
+            .as_ref()
+            .map(|it| if it.question.restores() { "restore" } else { "recovery" }.to_owned()),
         last: state.settled.as_ref().map(|settled| LastRequest {
             goal: settled.goal.word().to_owned(),
             outcome: serde_word(&settled.outcome),

@@ -314,6 +314,7 @@ fn heading(report: &StatusReport, view: &StatusView) -> String {
     let quorum = report.quorum;
     let survives = match quorum.tolerance {
         ..0 => "NO QUORUM".to_owned(),
+        _ if report.rebuilding.is_some() => "NOT SERVING".to_owned(),
         _ if is_quota_full(report) => "NO WRITES (space quota full)".to_owned(),
         0 => "survives no further failure".to_owned(),
         1 => "survives 1 failure".to_owned(),
@@ -329,7 +330,7 @@ fn heading(report: &StatusReport, view: &StatusView) -> String {
 }
 
 fn progress_line(report: &StatusReport, view: &StatusView) -> String {
-    let converged = match (&report.goal, report.converged) {
+    let converged = match (report.rebuilding.as_ref().or(report.goal.as_ref()), report.converged) {
         (Some(goal), _) => format!("{goal} in progress"),
         (None, true) => "converged".to_owned(),
         (None, false) => "not converged".to_owned(),

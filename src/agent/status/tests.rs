@@ -106,6 +106,7 @@ pub(crate) fn report() -> StatusReport {
         spec_source: None,
         converged: false,
         goal: None,
+        rebuilding: None,
         last: Some(LastRequest {
             goal: "converge".to_owned(),
             outcome: "reached".to_owned(),
@@ -183,7 +184,8 @@ fn every_field_is_documented() {
 fn no_field_is_documented_that_is_not_there() {
     let page = include_str!("../../../docs/status-json.md");
     let mut names = Vec::new();
-    fields(&serde_json::to_value(report()).unwrap(), &mut names);
+    let report = StatusReport { rebuilding: Some("restore".to_owned()), ..report() };
+    fields(&serde_json::to_value(report).unwrap(), &mut names);
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
     let documented: Vec<&str> = rows.map(|(name, _)| name).collect();
     assert!(documented.len() > 30, "the tables are read: {documented:?}");
@@ -408,4 +410,10 @@ fn a_destroyed_cluster_is_shown_with_its_uuid() {
     let text = shown(&StatusReport { cluster: String::new(), ..report() });
     let wanted = "cluster c (UUID 00000000-0000-0000-0000-000000000007) was destroyed at";
     assert!(text.starts_with(wanted), "{text}");
+}
+
+#[test]
+fn a_restore_is_shown_before_its_nodes_have_stopped() {
+    let text = shown(&StatusReport { rebuilding: Some("restore".to_owned()), ..healthy() });
+    assert!(text.contains("NOT SERVING") && text.contains("restore in progress"), "{text}");
 }

@@ -94,7 +94,7 @@ fn without_cluster(report: &StatusReport) -> Option<Answer> {
     report.members.is_empty().then(|| answer(Level::Unknown, "NO CLUSTER", text))
 }
 
-pub(super) fn health(report: &StatusReport) -> Answer {
+pub(super) fn health(report: &StatusReport, operation: Option<&Operation>) -> Answer {
     if let Some(answer) = without_cluster(report) {
         return answer;
     }
@@ -120,6 +120,12 @@ pub(super) fn health(report: &StatusReport) -> Answer {
     }
     if report.awaits_restore {
         return answer(Level::Warning, "NOT SERVING", "no keys are served until a restore");
+    }
+    // The operation comes from the events, which can be seconds ahead of the status.
+    let kind =
+        operation.map(|it| it.kind.as_str()).filter(|it| ["recovery", "restore"].contains(it));
+    if let Some(kind) = kind.or(report.rebuilding.as_deref()) {
+        return answer(Level::Warning, "NOT SERVING", format!("a {kind} is restarting all nodes"));
     }
     let text = match tolerance {
         // A member whose agent is down may well be healthy.

@@ -80,6 +80,27 @@ fn health_names_the_most_serious_condition() {
 }
 
 #[test]
+fn a_restore_overrides_a_status_that_is_still_healthy() {
+    for (kind, label) in
+        [("restore", "NOT SERVING"), ("recovery", "NOT SERVING"), ("converge", "HEALTHY")]
+    {
+        let operation = Operation {
+            kind: kind.to_owned(),
+            title: String::new(),
+            since_ms: None,
+            step: None,
+            finished: Vec::new(),
+            planned: Vec::new(),
+        };
+        assert_eq!(answers::health(&report(), Some(&operation)).label, label);
+    }
+    assert_eq!(
+        answers_after(|it| it.rebuilding = Some("restore".into())).health.label,
+        "NOT SERVING"
+    );
+}
+
+#[test]
 fn the_loss_is_measured_against_the_restorable_range() {
     let loss = |change: fn(&mut StatusReport)| {
         let loss = answers_after(change).loss;

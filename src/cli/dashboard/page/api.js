@@ -30,6 +30,7 @@
  * @property {string} cluster
  * @property {string | null} cluster_id
  * @property {number} spec_revision
+ * @property {string} [rebuilding]
  * @property {{voters: number, healthy: number, tolerance: number}} quorum
  * @property {{host: string}} agent
  * @property {Member[]} members
@@ -50,6 +51,7 @@
  */
 /**
  * @typedef {object} Operation
+ * @property {string} kind
  * @property {string} title
  * @property {string | null} step
  * @property {{text: string, has_failed: boolean}[]} finished

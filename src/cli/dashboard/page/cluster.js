@@ -60,7 +60,10 @@ export function renderCluster(overview, status) {
   fill(byId("identity"), identity.filter(Boolean).join(" · "));
   renderProblems(overview.problems, status.advice);
   renderOperation(overview.operation);
-  renderQuorum(status);
+  // A restore or recovery stops every node, whatever the last status reported.
+  const kind = status.rebuilding ?? overview.operation?.kind;
+  if (kind === "restore" || kind === "recovery") fill(byId("quorum"));
+  else renderQuorum(status);
   renderTopology(status.members);
 }
 
