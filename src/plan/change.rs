@@ -398,7 +398,7 @@ fn leave(
 }
 
 /// Moves leadership from a voter without data to one with data. Every acknowledged write then
-/// reaches a disk, and the leader can send a snapshot to a new member.
+/// reaches a disk, even if the voters without data exit.
 fn lead_with_data(assessment: &Assessment<'_>, forecast: &mut Forecast) {
     let without_data = forecast.without_data().clone();
     let has_moved = forecast.steps.iter().any(|it| matches!(it.action, Action::MoveLeader { .. }));

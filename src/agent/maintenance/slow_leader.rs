@@ -64,7 +64,7 @@ async fn observe(cluster: &Cluster, spec: &ClusterSpec) -> Vec<Voter<Contact>> {
         Some(Voter {
             name: node.name.clone(),
             is_leader: status.role == Role::Leader,
-            is_healthy: node.is_healthy(),
+            is_healthy: node.is_healthy() && !node.runs_without_data(),
             fsync: report.fsync_ms.map(Duration::from_millis),
             contact: Contact { member: status.member, launch: process.launch.clone() },
         })

@@ -121,7 +121,7 @@ fn member(seen: &NodeObservation, report: &MemberReport, own: &Path) -> Option<M
         id: status.member,
         launch: running.launch.clone(),
         role: status.role,
-        is_healthy: seen.is_healthy(),
+        is_healthy: seen.is_healthy() && !seen.runs_without_data(),
         defragments_online: running.launch.binary == own,
         bytes: report.db_bytes?,
         in_use: report.db_in_use_bytes?,
