@@ -39,7 +39,7 @@ use crate::{
     },
     group_membership::{clones, keep_group, superseded_check},
     init,
-    maintenance::{comparison, sampling, slow_leader, space, upkeep},
+    maintenance::{comparison, elections, sampling, slow_leader, space, upkeep},
     reconcile::{REQUESTS_MAX, Reconciler},
     recovery::boot_check,
     requests::RequestRouter,
@@ -188,6 +188,7 @@ fn spawn_background_tasks(tasks: &mut JoinSet<Result<(), AgentError>>, router: &
     tasks.spawn(never_finish(comparison::run(cluster.clone())));
     tasks.spawn(never_finish(comparison::examine::run(cluster.clone())));
     tasks.spawn(never_finish(slow_leader::run(cluster.clone())));
+    tasks.spawn(never_finish(elections::run(cluster.clone())));
     tasks.spawn(never_finish(sampling::run(cluster.clone())));
     tasks.spawn(state_dir::watch_identity(cluster.clone()));
     tasks.spawn(never_finish(space::run(cluster.clone())));

@@ -145,6 +145,13 @@ pub struct Probe {
 }
 
 impl Probe {
+    /// The node's term, and the leader that it reports.
+    #[must_use]
+    pub fn leader(&self) -> Option<(base::Term, base::MemberId)> {
+        let status = self.status.known()?;
+        Some((status.term, status.leader?))
+    }
+
     fn none(reason: &str) -> Self {
         Self {
             run: None,

@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::harness::{
     ctl::Said,
-    manager::{Managed, pids},
+    manager::{Managed, kill_all, pids},
     oracle, phrases, wait,
 };
 
@@ -196,5 +196,34 @@ fn all_nodes_restart_with_the_leader_last_and_events_name_the_requester() -> Res
     managed.ended(&["leader", "move", "n3"], 5)?;
     let log = fs::read_to_string(managed.root().join("data/agent/agent.log"))?;
     ensure!(log.contains(" INFO ") && !log.contains("raft_id="), "{log}");
+    Ok(())
+}
+
+#[test]
+fn each_etcd_leader_is_recorded_once() -> Result<()> {
+    let managed = Managed::new(3, "")?;
+    let lead = |node: &str| {
+        managed.ended(&["leader", "move", node], 0)?;
+        wait::until_blocking(Duration::from_secs(20), "the leader is recorded", || {
+            let all = events(&managed.run(&["events", "--output", "json"])?)?;
+            let texts = all.iter().filter_map(|event| event["what"].as_str());
+            let texts = texts.filter(|text| text.contains(phrases::health::ETCD_LEADER));
+            let texts: Vec<String> = texts.map(str::to_owned).collect();
+            ensure!(texts.last().is_some_and(|text| text.starts_with(node)), "{texts:?}");
+            Ok(texts)
+        })
+    };
+    managed.ended(&["apply"], 0)?;
+    let before = lead("n2")?.len();
+    // A new agent finds the same leader, which a follower's restart does not change.
+    let agent = managed.status()?["agent"]["pid"].as_i64().context("the agent's pid")?;
+    kill_all(&[(i32::try_from(agent)?, String::new())]);
+    wait::until_blocking(Duration::from_secs(30), "an agent runs", || {
+        managed.ended(&["apply"], 0)
+    })?;
+    managed.ended(&["restart", "n1"], 0)?;
+    lead("n3")?;
+    let texts = lead("n2")?;
+    assert_eq!(texts.len(), before + 2, "{texts:?}");
     Ok(())
 }

@@ -110,7 +110,7 @@ fn events_record_the_decisions(managed: &Managed) -> Result<()> {
     assert_eq!(removal["why"], phrases::change::NOT_IN_SPEC, "{removal}");
     ensure!(all.iter().any(|it| it["kind"] == "settled" && it["outcome"] == "reached"), "{all:?}");
     ensure!(events(&["--since", "2100-01-01T00:00:00Z"])?.is_empty());
-    assert_eq!(events(&["--since", "1h"])?, all);
+    ensure!(events(&["--since", "1h"])?.starts_with(&all));
     ensure!(
         done(managed, &["events"])?.contains(&phrases::change::removed_member("n4")),
         "the text output lacks the step"

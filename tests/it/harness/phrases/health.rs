@@ -43,3 +43,5 @@ pub(crate) fn hash_of(node: impl Display) -> String {
 pub(crate) fn slow_leader_moved(node: impl Display) -> String {
     format!("slow disk: moved leadership from {node}")
 }
+
+pub(crate) const ETCD_LEADER: &str = "is the etcd leader in term";
