@@ -62,6 +62,8 @@ struct Findings {
     dead_ends: BTreeMap<BackupId, i64>,
     compared: agreement::Compared,
     faults: Vec<Fault>,
+    /// The revision that the latest read of a delta continued from.
+    replayed: Option<i64>,
 }
 
 /// A copy of a file that could not be used.
@@ -104,6 +106,12 @@ impl Catalog {
         let deltas = sources.iter().map(|it| it.inventory.deltas.iter().copied().collect());
         let findings = Findings { deltas: deltas.collect(), ..Findings::default() };
         Self { sources, findings: Mutex::new(findings) }
+    }
+
+    /// The revision that a pass over the deltas has reached, for progress reports.
+    #[must_use]
+    pub fn replayed_revision(&self) -> Option<i64> {
+        self.findings.lock().replayed
     }
 
     /// The sources, with their original listings.

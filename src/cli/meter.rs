@@ -2,7 +2,10 @@
 
 use std::{
     io::{self, IsTerminal},
-    sync::Arc,
+    sync::{
+        Arc,
+        mpsc::{self, RecvTimeoutError},
+    },
     time::{Duration, Instant},
 };
 
@@ -75,6 +78,23 @@ impl Meter {
         }
     }
 
+    /// Runs blocking `work`, while another thread keeps updating the step with `detail`.
+    pub(crate) fn during<T>(
+        &mut self,
+        detail: impl Fn() -> String + Send,
+        work: impl FnOnce() -> T,
+    ) -> T {
+        std::thread::scope(|scope| {
+            let (_running, finished) = mpsc::channel::<()>();
+            scope.spawn(move || {
+                while finished.recv_timeout(LIVE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                    self.update(&detail);
+                }
+            });
+            work()
+        })
+    }
+
     /// Prints a line that stays, on standard error.
     pub(crate) fn note(&mut self, text: &str) {
         if self.is_json() {
@@ -119,5 +139,18 @@ impl Meter {
 impl Drop for Meter {
     fn drop(&mut self) {
         self.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_is_reported_while_the_work_blocks() {
+        let (report, reported) = mpsc::channel();
+        let detail = || format!("{:?}", report.send(()));
+        let mut meter = Meter::new(Output::Text, Arc::new(base::SystemClock));
+        assert_eq!(meter.during(detail, || reported.recv_timeout(LINE_INTERVAL * 10)), Ok(()));
     }
 }

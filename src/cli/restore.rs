@@ -35,11 +35,12 @@ use self::{
     warnings::{confirm_weaker_auth, weaker_auth, weaker_auth_than_cluster},
 };
 use crate::{
-    chosen::{Request, TimeRule, Which, choose, choose_and_read, fault_lines},
+    chosen::{Chosen, Request, TimeRule, Which, choose, choose_and_read, fault_lines},
     connect,
     key_text::Prefix,
     lease_warning::report_unknown_ttls,
     listed::{self, Known, Listing, Where},
+    meter::Meter,
     options::{Environment, Output},
     outcome::{Failure, HELD, NO_QUORUM, Outcome, REFUSED, USAGE},
     screen::{self, Screen},
@@ -291,7 +292,7 @@ impl<'a> Job<'a> {
             return Ok((source, None));
         }
         let Self { arguments, spec, known, environment, .. } = *self;
-        let (chosen, file) = choose_and_read(known, self.request(), |chosen| {
+        let read = |chosen: &Chosen<'a>| {
             if !arguments.dry_run {
                 let source = Source::Backup(chosen.clone());
                 return source
@@ -300,6 +301,17 @@ impl<'a> Job<'a> {
             }
             check_room(spec, chosen, &*environment.disk)?;
             Ok(known.catalog.check(&chosen.route()).map(|()| None)?)
+        };
+        let (chosen, file) = choose_and_read(known, self.request(), |chosen| {
+            // Like the announcement, this goes to standard error even with `--output json`.
+            let mut meter = Meter::new(Output::Text, environment.clock.clone());
+            let (catalog, revision) = (&known.catalog, chosen.state.revision);
+            meter.step(format!("Reading the backed-up state at revision {revision}"));
+            let detail = || match catalog.replayed_revision() {
+                Some(reached) => format!("deltas read up to revision {reached}"),
+                None => "unpacking and checking files".to_owned(),
+            };
+            meter.during(detail, || read(chosen))
         })?;
         for fault in fault_lines(&known.catalog) {
             screen.error(&format!("warning: used other files because of {fault}"));

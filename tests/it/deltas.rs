@@ -238,7 +238,8 @@ async fn a_disaster_costs_nothing_that_was_recorded() -> Result<()> {
         #[expect(clippy::disallowed_methods, reason = "the operator's mistake")]
         fs::remove_dir_all(managed.root().join("data").join(node))?;
     }
-    managed.ended(&["restore", "--confirm", "it"], 0)?;
+    let output = managed.ended(&["restore", "--confirm", "it"], 0)?;
+    ensure!(output.contains(phrases::restore::READING), "{output}");
     let restored = had(&mut Api::lazy(&managed.urls()[0])?, 0).await?;
     assert_eq!(restored, keys);
     for lease in keys.iter().map(|kv| kv.lease).filter(|lease| *lease != 0) {

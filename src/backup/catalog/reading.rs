@@ -54,6 +54,7 @@ impl Catalog {
         mut read: impl FnMut(&Store, DeltaId) -> io::Result<Option<T>>,
     ) -> io::Result<T> {
         let revision = from.revision;
+        self.findings.lock().replayed = Some(revision);
         let mut cause = damaged(format!("no intact delta contains revision {}", revision + 1));
         loop {
             let mut candidates = self.deltas_with(epoch, revision + 1).into_iter();

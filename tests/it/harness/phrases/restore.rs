@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 pub(crate) const POSSIBLE: &str = "the restore is possible";
+pub(crate) const READING: &str = "Reading the backed-up state";
 pub(crate) const ALREADY_LATEST: &str = "already has the latest state";
 pub(crate) const REVISION_TOO_OLD: &str = "has that revision or an earlier one";
 pub(crate) const TIME_TOO_OLD: &str = "had been taken by that time";
