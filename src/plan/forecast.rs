@@ -135,7 +135,7 @@ impl Forecast {
             Action::RemoveMember { node, .. } => {
                 self.healthy.remove(node);
                 self.without_data.remove(node);
-self.leaving.remove(node);
+                self.leaving.remove(node);
                 if !self.learners.remove(node) {
                     self.voters -= 1;
                 }

@@ -10,11 +10,7 @@ use kept::same_as_kept;
 use proptest::prelude::*;
 
 use super::*;
-use crate::{
-    diagnostic::{Code, Severity},
-    keys::Table,
-    reference::reference,
-};
+use crate::{diagnostic::Severity, keys::Table, reference::reference};
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")

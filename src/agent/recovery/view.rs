@@ -318,7 +318,7 @@ impl View {
 pub(crate) fn save_last_copy(node: &str) -> String {
     format!(
         "no member has data on disk, so do not stop {node}. Unless a mount only hides its data, stop all writes, run \
-         `etcdctl snapshot save FILE` against {node} now, then `etcd-manager restore --from-snapshot FILE`"
+         `etcdctl snapshot save PATH` against {node} now, then `etcd-manager restore --from-snapshot PATH`"
     )
 }
 
