@@ -178,9 +178,8 @@ fn v2_keys_are_restored_from_encrypted_copies(kind: oracle::Kind) -> Result<()> 
         ensure!(output.code == 0, "{line}: {output:?}");
         anyhow::Ok(output.out)
     };
-    let recipient = run(15, "backup keygen backup.key")?;
-    hosts
-        .write_spec(&(settings + "[backup]\nto = \"data/backups\"\nkey-file = \"backup.key\"\n"))?;
+    let recipient = run(15, "backup keygen v2.key")?;
+    hosts.write_spec(&(settings + "[backup]\nto = \"data/backups\"\nkey-file = \"v2.key\"\n"))?;
     hosts.apply()?;
     let first = everywhere(&hosts, &hosts.numbers, "")?;
 
