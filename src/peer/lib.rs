@@ -23,6 +23,7 @@ mod chunked;
 mod codec;
 mod connect;
 mod dial;
+mod direct;
 mod directory;
 pub mod events;
 pub mod fetch;
@@ -54,6 +55,7 @@ use std::{
 use arc_swap::ArcSwap;
 use base::MemberId;
 use parking_lot::Mutex;
+use prost::Message;
 use wire::raftpb;
 
 pub use self::{
@@ -73,6 +75,9 @@ use self::{
 /// Maximum number of remotes: senders that get replies although they are not in the local
 /// membership.
 const REMOTES_MAX: usize = 64;
+/// The sender writes a batch of up to this size itself. A larger one is encoded and encrypted on the
+/// runtime, while raft writes its log.
+const DIRECT_BYTES_MAX: usize = 32 * 1024;
 /// How long [`Transport::stop`] waits for tasks to finish.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -114,6 +119,14 @@ impl Transport {
     /// dropped and the peer is reported unreachable. Snapshots are first built by
     /// [`PeerEvents::snapshot_for`].
     pub fn send(&self, messages: Vec<raftpb::Message>) {
+        if messages.iter().map(Message::encoded_len).sum::<usize>() <= DIRECT_BYTES_MAX {
+            direct::write_through(|| self.enqueue(messages));
+        } else {
+            self.enqueue(messages);
+        }
+    }
+
+    fn enqueue(&self, messages: Vec<raftpb::Message>) {
         let directory = self.inner.directory.load();
         for message in messages {
             let to = MemberId::new(message.to);

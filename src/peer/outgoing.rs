@@ -1,8 +1,8 @@
 //! The writing end of a stream. Raft queues messages in a [`Slot`], one per peer and stream kind.
 //! hyper pulls them in encoded batches from an [`OutgoingStream`], the body of the response.
 //!
-//! The body itself drains the queue and encodes, so a batch costs only one wake of the connection's
-//! task and one write. When the socket is full, hyper stops pulling and the queue fills.
+//! The body itself drains the queue and encodes, so a batch costs only one poll of the connection
+//! and one write. When the socket is full, hyper stops pulling and the queue fills.
 
 use std::{
     convert::Infallible,

@@ -34,7 +34,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::ServiceExt;
 
-use crate::Timeouts;
+use crate::{Timeouts, direct};
 
 /// Maximum request body, except for raft's own traffic.
 const SHORT_BODY_BYTES_MAX: usize = 16 * 1024;
@@ -95,7 +95,8 @@ pub async fn serve(
                     Err(error) => refusals.log(from, &error),
                 }
             };
-            tasks.spawn(cancel.clone().run_until_cancelled_owned(ticket.hold(Box::pin(served))));
+            let served = direct::shareable(Box::pin(served));
+            tasks.spawn(cancel.clone().run_until_cancelled_owned(ticket.hold(served)));
         }
     };
     cancel.run_until_cancelled(accept).await;
