@@ -17,6 +17,7 @@ use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     fmt,
+    ops::RangeBounds,
     path::PathBuf,
 };
 
@@ -53,6 +54,8 @@ pub struct Catalog {
 struct Findings {
     /// The current deltas of each source. Merging replaces them while they are being read.
     deltas: Vec<BTreeMap<DeltaId, u64>>,
+    /// No delta has more revisions, which limits the search for one of them.
+    delta_revisions_max: i64,
     unusable: BTreeSet<(usize, FileId)>,
     /// Sources that have become unreachable.
     offline: BTreeSet<usize>,
@@ -103,8 +106,11 @@ impl Catalog {
     /// The sources must belong to one cluster. Earlier ones are read first.
     #[must_use]
     pub fn new(sources: Vec<Source>) -> Self {
-        let deltas = sources.iter().map(|it| it.inventory.deltas.iter().copied().collect());
-        let findings = Findings { deltas: deltas.collect(), ..Findings::default() };
+        let deltas = vec![BTreeMap::new(); sources.len()];
+        let mut findings = Findings { deltas, ..Findings::default() };
+        for (index, source) in sources.iter().enumerate() {
+            findings.set_deltas(index, &source.inventory.deltas);
+        }
         Self { sources, findings: Mutex::new(findings) }
     }
 
@@ -280,7 +286,7 @@ impl Catalog {
     }
 
     fn usable_deltas(&self) -> Vec<DeltaId> {
-        self.findings.lock().usable_deltas().map(|(_, id)| id).collect()
+        self.findings.lock().usable_deltas(..).map(|(_, id)| id).collect()
     }
 
     /// The first revision after `after` that a usable delta continues from.
@@ -292,8 +298,13 @@ impl Catalog {
     /// The usable deltas that contain a revision, in order of preference.
     fn deltas_with(&self, epoch: u64, revision: i64) -> Vec<(usize, DeltaId)> {
         let findings = self.findings.lock();
-        let mut found: Vec<_> =
-            findings.usable_deltas().filter(|(_, id)| id.contains(epoch, revision)).collect();
+        let ending = |revision, at_s| {
+            let end = BackupId { epoch, revision, at_s };
+            DeltaId { end, after: i64::MIN, is_encrypted: false }
+        };
+        let last = revision.saturating_add(findings.delta_revisions_max);
+        let near = findings.usable_deltas(ending(revision, 0)..=ending(last, u64::MAX));
+        let mut found: Vec<_> = near.filter(|(_, id)| id.contains(epoch, revision)).collect();
         found.sort_by_key(|(index, id)| (*index, Reverse(id.end.revision)));
         found
     }
@@ -312,9 +323,18 @@ impl Findings {
         !self.offline.contains(&source) && !self.unusable.contains(&(source, file))
     }
 
-    fn usable_deltas(&self) -> impl Iterator<Item = (usize, DeltaId)> + '_ {
+    fn set_deltas(&mut self, source: usize, deltas: &[(DeltaId, u64)]) {
+        let revisions = deltas.iter().map(|(id, _)| id.end.revision.saturating_sub(id.after));
+        self.delta_revisions_max = revisions.fold(self.delta_revisions_max, i64::max);
+        self.deltas[source] = deltas.iter().copied().collect();
+    }
+
+    fn usable_deltas(
+        &self,
+        range: impl RangeBounds<DeltaId> + Clone,
+    ) -> impl Iterator<Item = (usize, DeltaId)> {
         self.deltas.iter().enumerate().flat_map(move |(index, deltas)| {
-            let usable = deltas.iter().filter(move |(id, bytes)| {
+            let usable = deltas.range(range.clone()).filter(move |(id, bytes)| {
                 **bytes > 0 && self.is_usable(index, FileId::Delta(**id))
             });
             usable.map(move |(id, _)| (index, *id))

@@ -123,7 +123,7 @@ impl Catalog {
         let end = BackupId { epoch, revision: until, at_s: 0 };
         let range = DeltaId { end, after, is_encrypted: false };
         let mut copies: Vec<_> =
-            self.findings.lock().usable_deltas().filter(|(_, id)| id.overlaps(&range)).collect();
+            self.findings.lock().usable_deltas(..).filter(|(_, id)| id.overlaps(&range)).collect();
         copies.sort_unstable_by_key(order);
         copies
     }

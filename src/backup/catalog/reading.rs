@@ -89,7 +89,7 @@ impl Catalog {
         let is_missing = error.kind() == ErrorKind::NotFound;
         if is_missing && matches!(file, FileId::Delta(_)) {
             if let Ok(deltas) = self.sources[index].store.deltas() {
-                self.findings.lock().deltas[index] = deltas.into_iter().collect();
+                self.findings.lock().set_deltas(index, &deltas);
             }
             return false;
         }
