@@ -19,7 +19,7 @@ use crate::{
 pub const CONVERT_USAGE: &str = "\
 Usage:
 
-  etcd-node convert --data-dir DIR [--wal-dir DIR] [--all-members-stopped]
+  etcd-node convert --data-dir DIR [--wal-dir DIR] [--all-members-stopped] [--quota-backend-bytes BYTES]
     Convert the data directory of a stopped etcd 3.3 to 3.7 for etcd-node, in place, without starting the member.
     Starting etcd-node on the directory does the same. The original database is kept as member/archive/db.
 
@@ -29,10 +29,12 @@ Usage:
     The WAL directory, if it is not inside the data directory.
   --all-members-stopped
     Confirm that no member of the cluster runs etcd 3.3 any more. Required for a 3.3 cluster with several members.
+  --quota-backend-bytes BYTES
+    The member's space quota. Fail if the database grows beyond it. Not checked by default.
 
 If the command is interrupted, run it again.
 Exit status: 0 success or nothing to do, 1 failure, 2 invalid command line, 3 a member is running on the directory,
-4 damaged, 5 not enough disk space, 6 the version rules out the conversion, 8 the member is fenced.
+4 damaged, 5 not enough disk space or quota, 6 the version rules out the conversion, 8 the member is fenced.
 ";
 
 pub const EXPORT_USAGE: &str = "\
@@ -69,6 +71,7 @@ struct Arguments {
     layout: Layout,
     program: Option<Release>,
     are_all_stopped: bool,
+    quota_bytes: i64,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -115,6 +118,7 @@ fn convert(disk: &Arc<dyn Disk>, arguments: &Arguments) -> Result<String, Failur
     let stopped = locked.read()?;
     let member = stopped.member();
     let staged = stopped.stage()?;
+    staged.check_quota(arguments.quota_bytes)?;
     if !staged.must_be_stopped().is_empty() && !arguments.are_all_stopped {
         let text = "etcd-node cannot run alongside etcd 3.3. Stop all members of the cluster, then pass --all-members-stopped";
         return Err(ConvertError::Version(text.to_owned()).into());
@@ -157,7 +161,7 @@ impl Failure {
                 | ConvertError::ShortLog { .. }
                 | ConvertError::Stale { .. }
                 | ConvertError::Unrepaired { .. } => 4,
-                ConvertError::Space { .. } => 5,
+                ConvertError::Space { .. } | ConvertError::Quota { .. } => 5,
                 ConvertError::Version(_) => 6,
                 ConvertError::Guarded { .. } => 8,
                 _ => 1,
@@ -168,7 +172,7 @@ impl Failure {
 
 impl Arguments {
     fn read(command: Command, arguments: &[String]) -> Result<Self, String> {
-        let (mut data_dir, mut wal, mut program) = (None, None, None);
+        let (mut data_dir, mut wal, mut program, mut quota) = (None, None, None, None);
         let mut are_all_stopped = false;
         let mut rest = arguments.iter().map(String::as_str);
         while let Some(argument) = rest.next() {
@@ -177,6 +181,7 @@ impl Arguments {
                 ("data-dir", _) => &mut data_dir,
                 ("wal-dir", _) => &mut wal,
                 ("for-etcd", Command::Export) => &mut program,
+                ("quota-backend-bytes", Command::Convert) => &mut quota,
                 ("all-members-stopped", Command::Convert) if given.is_none() => {
                     are_all_stopped = true;
                     continue;
@@ -189,10 +194,16 @@ impl Arguments {
         let data_dir = PathBuf::from(data_dir.ok_or("--data-dir is required")?);
         let wal = wal.map_or_else(|| data_dir.join("member").join("wal"), PathBuf::from);
         let program = program.map(str::parse::<StockVersion>).transpose()?;
+        let quota_bytes = quota.map_or(Ok(-1), |text| {
+            let invalid =
+                |_| format!("--quota-backend-bytes must be a number of bytes, not {text:?}");
+            text.parse().map_err(invalid)
+        })?;
         Ok(Self {
             layout: Layout::new(&data_dir, &wal),
             program: program.map(StockVersion::release),
             are_all_stopped,
+            quota_bytes,
         })
     }
 }

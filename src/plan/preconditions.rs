@@ -210,7 +210,7 @@ pub(crate) fn no_space_to_convert(assessment: &Assessment<'_>, node: &str) -> Op
     let needed = db_bytes.saturating_add(db_bytes / 10).saturating_add(CONVERSION_MARGIN_BYTES);
     let free = storage(assessment, node)?.free_bytes.filter(|free| *free < needed)?;
     let text = format!(
-        "converting its data needs up to {} MiB of disk space, but only {} MiB are free",
+        "converting its data needs about {} MiB of disk space, but only {} MiB are free",
         needed.div_ceil(MIB),
         free / MIB
     );

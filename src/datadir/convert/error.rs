@@ -59,6 +59,12 @@ pub enum ConvertError {
         shown_bytes(*free)
     )]
     Space { path: PathBuf, needed: u64, free: u64 },
+    #[error(
+        "the converted database would take {}, which exceeds the space quota, so the cluster would reject writes. Set `quota-backend-bytes` to at least {} on all members, and try again",
+        shown_bytes(*bytes),
+        (bytes + bytes / 4).next_multiple_of(1 << 20)
+    )]
+    Quota { bytes: u64 },
     /// The data or the cluster has a version that rules out the conversion.
     #[error("{0}")]
     Version(String),

@@ -8,7 +8,7 @@ use std::{
 
 use backend::{Backend, Bucket, Options, WriteBatch};
 use base::versions::{Capability, Release};
-use state::{Member, Membership};
+use state::{Member, Membership, quota::Quota};
 use wire::raftpb::Snapshot;
 
 use super::{ConvertError, Stopped, directory::Draft, loaded::Loaded};
@@ -28,6 +28,8 @@ pub struct Staged {
     stopped: Stopped,
     /// A snapshot to record, if the existing one may lack the membership that `etcd-node` needs.
     snapshot: Option<Snapshot>,
+    /// The size of the store, if it is larger than the original database.
+    grown_bytes: Option<u64>,
     /// The members and versions that the store records.
     pub membership: Arc<Membership>,
 }
@@ -57,9 +59,12 @@ impl Stopped {
         loaded.save_membership()?;
         let membership = Arc::clone(&loaded.machine.membership);
         drop(loaded);
+        let original = disk.open(&database, disk::Open::Read).and_then(|file| file.len());
+        let original = original.map_err(ConvertError::disk("read", &database))?;
+        let grown_bytes = Some(backend.sizes().total_bytes).filter(|bytes| *bytes > original);
         backend.close()?;
         store.finish(&self.dir)?;
-        Ok(Staged { store, stopped: self, snapshot, membership })
+        Ok(Staged { store, stopped: self, snapshot, grown_bytes, membership })
     }
 
     /// Returns the database that stock etcd would start with.
@@ -142,6 +147,20 @@ impl Stopped {
 }
 
 impl Staged {
+    /// Checks the store against `--quota-backend-bytes`. Large values need more space than in stock
+    /// etcd, and one member over its quota stops the writes of the whole cluster.
+    ///
+    /// # Errors
+    /// `Quota`, if the store has grown and is too large.
+    pub fn check_quota(&self, quota_bytes: i64) -> Result<(), ConvertError> {
+        match self.grown_bytes {
+            Some(bytes) if !Quota::new(quota_bytes).allows(bytes, 1) => {
+                Err(ConvertError::Quota { bytes })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Whether [`Staged::v2_content`] finds any.
     #[must_use]
     pub fn has_v2_content(&self) -> bool {

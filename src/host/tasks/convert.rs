@@ -11,7 +11,7 @@ use std::{
 
 use base::{Clock, ErrorChain, flags::parse_bool, versions::Program};
 use plan::DataFormat;
-use spec::DataPlace;
+use spec::{Binary, DataPlace};
 use supervise::{
     NodeDir, Record, ShimOrder,
     child::{self, Account},
@@ -59,9 +59,17 @@ pub(super) async fn convert(host: &Arc<Host>, order: &ShimOrder) -> Result<Strin
         Record::Absent | Record::Unreadable(_) => launch.user.clone(),
     };
     let runs = (launch.binary.as_path(), launch.user.as_deref());
+    let program = compatibility::converter(&host.settings, &host.programs, name, runs, true).await;
+    let mut arguments = arguments(next, &place);
+    // Another `etcd-node` may be too old for this flag.
+    if next.is_ours && program == Binary::InTree.resolve(&host.settings.manager) {
+        let quota = launch.environment.get("ETCD_QUOTA_BACKEND_BYTES");
+        let quota = quota.map_or(Some(0), |bytes| bytes.parse::<i64>().ok());
+        arguments.extend(quota.map(|bytes| format!("--quota-backend-bytes={bytes}")));
+    }
     let command = Command {
-        program: compatibility::converter(&host.settings, &host.programs, name, runs, true).await,
-        arguments: arguments(next, &place),
+        program,
+        arguments,
         account: user.as_deref().map(Account::find).transpose()?.filter(|it| !it.is_own()),
         log: files.root().join(LOG),
     };

@@ -36,9 +36,15 @@ pub fn command() -> clap::Command {
         .subcommand(restore())
         .subcommand(image())
         .subcommand(v2_keys())
-        .subcommand(in_place("convert", CONVERT).arg(switch("all-members-stopped", "Confirm that no member runs etcd 3.3 any more")))
+        .subcommand(convert())
         .subcommand(in_place("export", EXPORT).arg(value("for-etcd", "VERSION", "Fail unless this version of etcd can run in the cluster")))
         .args(flags::of_ours().into_iter().map(argument))
+}
+
+fn convert() -> clap::Command {
+    in_place("convert", CONVERT)
+        .arg(switch("all-members-stopped", "Confirm that no member runs etcd 3.3 any more"))
+        .arg(value("quota-backend-bytes", "BYTES", "Fail if the database grows beyond this quota"))
 }
 
 fn inspect() -> clap::Command {

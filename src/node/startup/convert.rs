@@ -43,6 +43,7 @@ pub(super) async fn convert(
     }
     let member = stopped.member();
     let staged = blocking(move || stopped.stage()).await.map_err(failed)?;
+    staged.check_quota(config.settings.quota_backend_bytes).map_err(failed)?;
     let version = check_membership(config, &staged.membership, member)?;
     v2_data::check(config, version, &staged.membership, || staged.v2_content())?;
     // A forced cluster has no other members.
