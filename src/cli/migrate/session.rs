@@ -3,7 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use backup::{Backlog, BacklogError, Position, Recording, RecordingError};
-use base::{Clock, ClusterId, shown_bytes};
+use base::{Clock, ClusterId, limits::scan_time, shown_bytes};
 use client::Client;
 use serde_json::json;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
@@ -22,7 +22,7 @@ use crate::meter::Meter;
 const ATTEMPTS_MAX: u32 = 5;
 /// How often in a row the watch may fail without progress.
 const WATCH_FAILURES_MAX: u32 = 20;
-/// The longest wait for a part of a snapshot. `etcd-node` converts its database before it sends the first.
+/// The longest wait for a part of a snapshot. The first may take longer: `etcd-node` reads its database beforehand.
 const CHUNK_MAX: Duration = Duration::from_secs(120);
 /// The longest wait for an event that is known to exist.
 const STALL_MAX: Duration = Duration::from_secs(30);
@@ -348,10 +348,12 @@ async fn receive(
 ) -> Result<u64, MigrateError> {
     // A member sends its own state, which this read brings up to date.
     source::revision(member, cluster).await?;
-    let mut chunks = member.with_request_timeout(CHUNK_MAX).snapshot().await?;
+    let first_max = CHUNK_MAX + scan_time(member.status().await.map_or(0, |it| it.db_bytes));
+    let mut chunks = member.with_request_timeout(first_max).snapshot().await?;
     let (file, mut bytes) = (workspace.begin()?, 0);
     loop {
-        let chunk = match timeout(CHUNK_MAX, chunks.message()).await {
+        let limit = if bytes == 0 { first_max } else { CHUNK_MAX };
+        let chunk = match timeout(limit, chunks.message()).await {
             Ok(Ok(Some(chunk))) => chunk,
             Ok(Ok(None)) => break,
             Ok(Err(status)) => return Err(broken("snapshot", member, status.message())),

@@ -102,7 +102,12 @@ impl Survey {
         }
         let has_user =
             spec.auth.is_some() || spec.nodes.iter().all(manager_user::reads_certificates);
+        let mut ours = spec.nodes.iter().filter(|node| node.binary == spec::Binary::InTree);
         let notes = [
+            (
+                ours.any(|node| quota_bytes(node) / 2 < self.data_bytes),
+                "warning: the data fills more than half of the new cluster's quota, and large values can take twice as much space in etcd-node. Raise `quota-backend-bytes` in the spec, or the new cluster may reject writes",
+            ),
             (
                 self.alarms.contains(&AlarmKind::Nospace),
                 "warning: the source has a NOSPACE alarm, so it rejects writes. The alarm is not carried over. Check that `quota-backend-bytes` in the spec leaves space to grow",
@@ -142,14 +147,7 @@ impl Survey {
 
     /// Refuses a source whose data would not work in the new cluster.
     pub(super) fn check(&self, spec: &ClusterSpec) -> Result<(), Failure> {
-        let quotas = spec.nodes.iter().map(|node| {
-            let quota = node.flags.get("quota-backend-bytes").and_then(|it| it.parse::<i64>().ok());
-            match quota {
-                None | Some(0) => QUOTA_BACKEND_BYTES_DEFAULT.unsigned_abs(),
-                Some(quota) => u64::try_from(quota).unwrap_or(u64::MAX),
-            }
-        });
-
+        let quotas = spec.nodes.iter().map(quota_bytes);
         let [oldest, .., newest] = Release::KNOWN;
         let text = if !Release::parse(&self.version).is_some_and(|it| Release::KNOWN.contains(&it))
         {
@@ -167,6 +165,13 @@ impl Survey {
             return Ok(());
         };
         Err(Failure::new(REFUSED, format!("cannot migrate the source: {text}")))
+    }
+}
+
+fn quota_bytes(node: &spec::NodeSpec) -> u64 {
+    match node.flags.get("quota-backend-bytes").and_then(|it| it.parse::<i64>().ok()) {
+        None | Some(0) => QUOTA_BACKEND_BYTES_DEFAULT.unsigned_abs(),
+        Some(quota) => u64::try_from(quota).unwrap_or(u64::MAX),
     }
 }
 
