@@ -6,7 +6,7 @@ use std::{fs::File, io::Write as _, os::unix::fs::MetadataExt as _, time::Durati
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tonic::Code;
-use wire::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use wire::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, StatusRequest};
 
 use crate::harness::{
     api::Api,
@@ -113,7 +113,28 @@ async fn one_command_clears_a_full_quota_unless_live_keys_fill_it() -> Result<()
         "the history still holds the keys: {output}"
     );
     managed.ended(&["defrag", "--compact"], 0)?;
+    assert_eq!(managed.status()?["quorum"]["healthy"], 3);
     ensure!(!write(&managed, (1, 1)).await?);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_new_member_does_not_fill_its_quota_with_compacted_history() -> Result<()> {
+    let managed = Managed::new(3, &spec(Kind::Ours, "")?)?;
+    managed.ended(&["apply"], 0)?;
+    for _ in 0..2 {
+        ensure!(!write(&managed, (20, 1)).await?);
+        managed.ended(&["defrag", "--compact"], 0)?;
+    }
+    managed.ended(&["member", "replace", "n1"], 0)?;
+    let mut api = Api::lazy(&managed.urls()[0])?;
+    // A physical compaction commits the store, so that its size is current.
+    api.put("last", "v").await?;
+    let status = api.maintenance.status(StatusRequest {}).await?.into_inner();
+    let revision = status.header.context("a header")?.revision;
+    api.kv.compact(CompactionRequest { revision, physical: true }).await?;
+    let bytes = api.maintenance.status(StatusRequest {}).await?.into_inner().db_size;
+    ensure!(usize::try_from(bytes)? < 5 * VALUE, "{bytes} bytes for one value");
     Ok(())
 }
 

@@ -13,7 +13,7 @@ use crate::{
     status::{
         Advice, QuorumReport, StatusReport,
         layout::quoted,
-        space::{has_room, is_quota_full},
+        space::{can_reclaim, has_room, is_quota_full},
     },
 };
 
@@ -223,6 +223,9 @@ fn next_step(report: &StatusReport, situation: &Situation, is_current: bool) -> 
     is_quota_full(report).then(|| {
         if has_room(&report.members) {
             return Advice::run("clear the NOSPACE alarm, now that the quota has room", "defrag");
+        }
+        if can_reclaim(&report.members) {
+            return Advice::run("reclaim the unused space in the databases", "defrag");
         }
         let text = "free space by dropping old revisions. If live keys fill the quota, first delete keys or raise `quota-backend-bytes`";
         Advice::run(text, "defrag --compact")

@@ -20,8 +20,17 @@ pub(super) fn is_quota_full(report: &StatusReport) -> bool {
 /// Whether every database is well below its quota, as after the quota was raised. An alarm can then
 /// be cleared without compacting.
 pub(super) fn has_room(members: &[MemberReport]) -> bool {
+    all_fit(members, |member| member.db_bytes)
+}
+
+/// Whether a defragmentation alone would make room, so that no history has to be dropped.
+pub(super) fn can_reclaim(members: &[MemberReport]) -> bool {
+    all_fit(members, |member| member.db_in_use_bytes.filter(|bytes| *bytes > 0))
+}
+
+fn all_fit(members: &[MemberReport], bytes: fn(&MemberReport) -> Option<u64>) -> bool {
     members.iter().all(|member| {
-        let sizes = member.db_bytes.zip(member.quota_bytes);
+        let sizes = bytes(member).zip(member.quota_bytes);
         sizes.is_some_and(|(bytes, quota)| quota == 0 || bytes.saturating_mul(100) / quota < NEAR)
     })
 }
@@ -47,6 +56,8 @@ pub(super) fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Ve
     let room = if members.iter().any(|member| tells_full_quota(&member.errors)) {
         let (cause, command) = if has_room(members) {
             ("the space quota has room, but the NOSPACE alarm is still raised", "defrag")
+        } else if can_reclaim(members) {
+            ("the space quota is full", "defrag")
         } else {
             ("the space quota is full", "defrag --compact")
         };
@@ -138,8 +149,10 @@ mod tests {
         let warnings = space_warnings(&members, false);
         assert!(warnings.len() == 1 && warnings[0].contains("rejects writes"), "{warnings:?}");
         assert!(warnings[0].contains("`etcd-manager defrag --compact`"), "{warnings:?}");
-        members[1] = member("n2", 10, 3);
-        assert!(space_warnings(&members, false)[0].contains("`etcd-manager defrag` "));
+        for size in [10, 21] {
+            members[1] = member("n2", size, 3);
+            assert!(space_warnings(&members, false)[0].contains("`etcd-manager defrag` "));
+        }
         members = vec![member("n1", 1, 1)];
         members[0].quota_full_s = Some(50 * 3600);
         members[0].uncompacted = Some(20_000);

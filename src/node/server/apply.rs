@@ -190,6 +190,11 @@ impl Applier {
             // A full channel means that a wake-up is already pending.
             self.server.compaction_wanted.try_send(()).unwrap_or_default();
         }
+        // Without the first entry, a new member gets a snapshot. Replaying history that the others
+        // have compacted could take its database beyond the quota.
+        if compacted > 0 && self.log.compacted() == 0 && self.index > 1 {
+            self.discard_log(1);
+        }
         self.follow_cluster_version()?;
         if self.is_snapshot_due() {
             snapshot::save(self)?;

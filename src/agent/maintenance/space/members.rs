@@ -80,6 +80,12 @@ pub(super) async fn observe(cluster: &Cluster, spec: &ClusterSpec) -> Vec<Member
     members
 }
 
+/// Whether any host's latest report shows the NOSPACE alarm.
+pub(super) async fn is_reported_full(cluster: &Cluster, spec: &ClusterSpec) -> bool {
+    let answers = hosts::ask_all_hosts(cluster, spec, None).await;
+    answers.iter().flat_map(hosts::HostAnswer::reports).any(|it| tells_full_quota(&it.errors))
+}
+
 /// Another host whose agent is taking a backup.
 pub(super) async fn reader(cluster: &Cluster, spec: &ClusterSpec) -> Option<String> {
     let answers = hosts::ask_all_hosts(cluster, spec, None).await;

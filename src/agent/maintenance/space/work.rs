@@ -183,13 +183,13 @@ impl Work<'_> {
         let begun = Instant::now();
         let client = self.client([member].into_iter(), long_call(member.bytes))?;
         let done = client.defragment().await;
-        let now = self.await_healthy(name).await?;
+        let now = self.await_healthy(name).await;
         done.map_err(|error| SpaceError::Defragment {
             member: name.to_owned(),
             cause: error.into(),
         })?;
         let (before, took) = (shown_bytes(member.bytes), begun.elapsed().as_secs_f64());
-        let now = shown_bytes(now.bytes);
+        let now = shown_bytes(now?.bytes);
         let text = format!("defragmented in {took:.1} s: {before} before, {now} now");
         self.report(Some(member), text).await;
         Ok(())
@@ -282,6 +282,12 @@ impl Work<'_> {
                 member: member.name.clone(),
                 cause: error.into(),
             })?;
+        }
+        // Otherwise the next `status` could still report the alarm.
+        let deadline = Instant::now() + CALL_MAX;
+        while members::is_reported_full(self.cluster, self.spec).await && Instant::now() < deadline
+        {
+            tokio::time::sleep(PAUSE).await;
         }
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         let text =
