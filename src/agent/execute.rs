@@ -67,7 +67,11 @@ pub(crate) async fn execute(step: &Step<'_>, action: &Action) -> Result<String, 
         }
         Action::StartNode { node } => step.start(node, None, None).await,
         Action::AwaitHealthy { nodes } => {
-            step.await_healthy(nodes, &|| step.should_leave() || step.is_interrupted()).await
+            let leave = || step.should_leave() || step.is_interrupted();
+            match nodes.as_slice() {
+                [node] if step.is_learner(node) => Box::pin(step.await_learner(node, &leave)).await,
+                nodes => step.await_healthy(nodes, &leave).await,
+            }
         }
         Action::MoveLeader { from, to } => step.move_leader(from, to).await,
         Action::RestartNode { node, soak_ms, changes } => {
@@ -239,7 +243,17 @@ impl Step<'_> {
         leave: &(dyn Fn() -> bool + Send + Sync),
     ) -> Result<String, StepError> {
         let patience = Instant::now() + self.spec.supervise.ready_timeout;
+        self.await_healthy_until(nodes, patience, leave).await
+    }
+
+    async fn await_healthy_until(
+        &self,
+        nodes: &[String],
+        patience: Instant,
+        leave: &(dyn Fn() -> bool + Send + Sync),
+    ) -> Result<String, StepError> {
         let deadline = patience.min(self.deadline);
+        let limit = if patience <= deadline { "`ready-timeout`" } else { "the request's timeout" };
         let begun = Instant::now();
         let mut last_entry = begun;
         let mut changes = self.cluster.host.changes.subscribe();
@@ -278,7 +292,7 @@ impl Step<'_> {
             drop(tokio::time::timeout(WAIT_PAUSE, changes.changed()).await);
             if Instant::now() >= deadline {
                 let reasons = format!("{waiting}{}", ends_so_far(&reports, &waiting));
-                return Err(StepError::Unhealthy { waited: begun.elapsed(), reasons });
+                return Err(StepError::Unhealthy { waited: begun.elapsed(), limit, reasons });
             }
         }
     }

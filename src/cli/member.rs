@@ -318,12 +318,19 @@ async fn after_failure(
         None => None,
     };
     let (node, file) = (edit.name(), file.display());
+    // The old member of a replacement cannot come back.
+    let incarnations = before.node(node).zip(wanted.node(node));
+    let cancel = if incarnations.is_some_and(|(old, new)| new.incarnation > old.incarnation) {
+        "If the old member has not been removed yet, you can instead revert the edit and run `apply`"
+    } else {
+        "To cancel those steps, revert the edit and run `apply`"
+    };
     match lineage.and_then(|lineage| completed(node, before, wanted, &lineage)) {
         Some(done) => format!(
             "{node} was {done}, but the cluster still has the problem reported above. Run `etcd-manager status` for details"
         ),
         None => format!(
-            "{file} still contains this edit. `etcd-manager plan` shows the remaining steps, and the next `apply` runs them. To cancel those steps, revert the edit and run `apply`"
+            "{file} still contains this edit. `etcd-manager plan` shows the remaining steps, and the next `apply` runs them. {cancel}"
         ),
     }
 }

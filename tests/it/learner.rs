@@ -16,7 +16,9 @@ use crate::{
         ctl,
         manager::Managed,
         oracle::{self, Kind, Version},
-        phrases, wait,
+        phrases,
+        ports::Port,
+        wait,
     },
 };
 
@@ -59,9 +61,7 @@ async fn frozen_learner_is_removed_at_its_limit_and_blocks_no_writes() -> Result
     let mut managed = Managed::new(2, &spec("6s")?)?;
     ensure!(managed.run(&["apply", "cluster.toml"])?.code == 0);
     let urls = managed.urls();
-    managed
-        .ports
-        .push((crate::harness::ports::Port::take()?, crate::harness::ports::Port::take()?));
+    managed.ports.push((Port::take()?, Port::take()?));
     managed.write_spec(&spec("6s")?)?;
     let writers = Writers::start(&urls, 2)?;
     writers.acknowledged_more(20).await?;
@@ -101,5 +101,17 @@ async fn frozen_learner_is_removed_at_its_limit_and_blocks_no_writes() -> Result
     ensure!(output.code == 0 && listed(&managed)? == 3, "{output:?}");
     let seen = member(&managed, "n3")?;
     ensure!(matches!(seen["role"].as_str(), Some("leader" | "follower")), "{seen}");
+    Ok(())
+}
+
+#[test]
+fn a_learner_that_is_in_sync_at_its_limit_is_promoted() -> Result<()> {
+    let spec = "[update]\nlearner-steady = \"3s\"\nlearner-limit = \"1s\"\n";
+    let mut managed = Managed::new(1, spec)?;
+    managed.ended(&["apply"], 0)?;
+    managed.ports.push((Port::take()?, Port::take()?));
+    managed.write_spec(spec)?;
+    managed.ended(&["apply"], 0)?;
+    assert_eq!(member(&managed, "n2")?["role"], "follower");
     Ok(())
 }

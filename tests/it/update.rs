@@ -250,6 +250,37 @@ fn unsafe_upgrade_is_rejected() -> Result<()> {
     is_refused()
 }
 
+/// An `etcd-node` that starts slowly, as it does with a large database.
+fn slow_program(managed: &Managed, seconds: u32) -> Result<PathBuf> {
+    let ours = oracle::server(Kind::Ours)?;
+    let text = format!("[ $# = 0 ] && sleep {seconds}\nexec '{}' \"$@\"", ours.display());
+    program(managed, "etcd-slow", &text)
+}
+
+#[test]
+fn a_learner_may_take_longer_than_the_ready_timeout() -> Result<()> {
+    let good = spec(&oracle::server(Kind::Ours)?, "");
+    let mut managed = Managed::new(1, &good)?;
+    managed.ended(&["apply"], 0)?;
+    managed.ports.push((Port::take()?, Port::take()?));
+    managed.write_spec(&good.replace("20s", "1s"))?;
+    let binary = format!("binary = \"{}\"\n", slow_program(&managed, 4)?.display());
+    put(&managed, &(fs::read_to_string(managed.spec())? + &binary))?;
+    managed.ended(&["apply"], 0)?;
+    assert_eq!(managed.status()?["quorum"]["healthy"], 2);
+    Ok(())
+}
+
+#[test]
+fn the_requests_timeout_does_not_roll_back_a_node_that_is_starting() -> Result<()> {
+    let managed = Managed::new(1, &spec(&oracle::server(Kind::Ours)?, ""))?;
+    managed.ended(&["apply"], 0)?;
+    managed.write_spec(&spec(&slow_program(&managed, 7)?, ""))?;
+    let said = managed.run(&["apply", "--timeout", "5s"])?;
+    ensure!(managed.status()?["converged"] == true, "{said:?}");
+    Ok(())
+}
+
 /// A learner that never catches up is removed at its time limit, and nothing else changes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unresponsive_learner_is_removed() -> Result<()> {
@@ -265,11 +296,7 @@ async fn unresponsive_learner_is_removed() -> Result<()> {
     let mut text = fs::read_to_string(managed.spec())?;
     text += &format!("binary = \"{}\"\n", mute.display());
     put(&managed, &text)?;
-    let mut said = managed.run(&["apply", "cluster.toml"])?;
-    if !format!("{said:?}").contains(LEARNER_REMOVED) {
-        ensure!(said.code != 0, "{said:?}");
-        said = managed.run(&["apply", "cluster.toml"])?;
-    }
+    let said = managed.run(&["apply", "cluster.toml"])?;
     ensure!(said.code != 0 && format!("{said:?}").contains(LEARNER_REMOVED), "{said:?}");
     let first = managed.ports[0].0.url();
     let listed = ctl::ok(Version::V35, &first, &["member", "list"])?;

@@ -75,8 +75,8 @@ pub(crate) enum StepError {
     #[error("the node is healthy, but monitoring stopped {0:?} early")]
     SoakAbandoned(Duration),
     #[error(
-        "not promoted: {reason}. Unless the learner catches up within {left:?}, the next apply \
-         after that removes it"
+        "not promoted: {reason}. Apply again to continue. Unless the learner catches up within \
+         {left:?}, the next apply after that removes it"
     )]
     NotPromotedYet { reason: String, left: Duration },
     #[error("{}; the next apply continues the move", ErrorChain(.0))]
@@ -95,8 +95,8 @@ pub(crate) enum StepError {
     Bootstrap { node: String, source: Box<Self> },
     #[error("{node}: {reason}")]
     NodeDown { node: String, reason: String },
-    #[error("not healthy after {:.1} s: {reasons}", waited.as_secs_f64())]
-    Unhealthy { waited: Duration, reasons: String },
+    #[error("not healthy after {:.1} s ({limit}): {reasons}", waited.as_secs_f64())]
+    Unhealthy { waited: Duration, limit: &'static str, reasons: String },
     #[error("became unhealthy while being monitored: {0}")]
     UnhealthyInSoak(String),
     #[error("exited while being monitored")]
@@ -138,7 +138,7 @@ pub(crate) enum StepError {
     OthersCrashed { failure: String, crashed: String },
     #[error("{failure}; not rolled back: an agent is too old to support rollbacks")]
     RollbackUnsupported { failure: String },
-    #[error("{failure}; not rolled back")]
+    #[error("{failure}; the rollback did not finish")]
     RollbackFailed { failure: String, source: Box<Self> },
 }
 

@@ -49,6 +49,35 @@ impl Step<'_> {
         Ok(format!("member {id}"))
     }
 
+    /// Whether the node has joined and has not been promoted yet.
+    pub(super) fn is_learner(&self, node: &str) -> bool {
+        let state = self.cluster.control.state();
+        state.lineage().and_then(|lineage| lineage.joined.get(node)).is_some_and(|it| !it.votes)
+    }
+
+    /// Waits until a learner is healthy. It must first receive the whole database, so
+    /// `learner-limit` applies if that ends after `ready-timeout`.
+    pub(super) async fn await_learner(
+        &self,
+        node: &str,
+        leave: &(dyn Fn() -> bool + Send + Sync),
+    ) -> Result<String, StepError> {
+        let (id, now) = (self.recorded(node)?, Instant::now());
+        let limit = self.cluster.learners.since(id, now) + self.spec.update.learner_limit;
+        let limit = limit.max(now + self.spec.supervise.ready_timeout);
+        match self.await_healthy_until(&[node.to_owned()], limit, leave).await {
+            // The plan continues with the promotion, which removes a learner that is out of time.
+            Err(StepError::Unhealthy { reasons, .. }) if Instant::now() >= limit => {
+                Ok(format!("still not healthy: {reasons}"))
+            }
+            Err(StepError::Unhealthy { reasons: reason, .. }) => {
+                let left = Duration::from_secs((limit - Instant::now()).as_secs());
+                Err(StepError::NotPromotedYet { reason, left })
+            }
+            result => result,
+        }
+    }
+
     /// Promotes a learner once it has been in sync for `learner-steady`; etcd also checks. Removes
     /// it when `learner-limit` expires.
     pub(crate) async fn promote(&self, node: &str) -> Result<String, StepError> {
@@ -79,12 +108,14 @@ impl Step<'_> {
                 // client.
                 client = self.voters_without("").await.unwrap_or(client);
             }
-            if now >= limit || now >= self.deadline || self.should_leave() {
+            // A learner that is in sync may complete `learner-steady`, however late it is.
+            let is_overdue = now >= limit && why.is_some();
+            if is_overdue || now >= self.deadline || self.should_leave() {
                 let reason = why.unwrap_or_else(|| {
                     "the learner has not been in sync for long enough".to_owned()
                 });
-                if now < limit {
-                    let left = Duration::from_secs((limit - now).as_secs());
+                if !is_overdue {
+                    let left = Duration::from_secs(limit.saturating_duration_since(now).as_secs());
                     return Err(StepError::NotPromotedYet { reason, left });
                 }
                 return Err(self.evict(node, id, reason).await);

@@ -290,7 +290,15 @@ impl Step<'_> {
     /// Waits until the node is healthy, then monitors it for `soak_ms`.
     async fn prove(&self, node: &str, soak_ms: Option<u64>) -> Result<String, Failure> {
         let nodes = [node.to_owned()];
-        let told = match self.await_healthy(&nodes, &|| self.should_leave()).await {
+        // The request's deadline must not cut the start short, which would roll back a good change.
+        let limit = self.spec.supervise.ready_timeout;
+        let patience = Instant::now() + limit;
+        self.cluster.watchdog.extend(limit);
+        let told = match self
+            .late()
+            .await_healthy_until(&nodes, patience, &|| self.should_leave())
+            .await
+        {
             Ok(told) => told,
             Err(reason) => return Err(self.classify(node, reason).await),
         };

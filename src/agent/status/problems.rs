@@ -116,9 +116,16 @@ pub(crate) fn certificate_warnings(report: &StatusReport) -> Vec<(String, String
     all.filter_map(|(owner, found)| Some((owner, found.as_ref()?.warning.clone()?))).collect()
 }
 
+/// The last exit, unless the running process was started deliberately or long ago.
+pub(super) fn relevant_exit(member: &MemberReport) -> Option<&host::LastExit> {
+    const RECENT_S: u64 = 60;
+    let follows_crash = member.restarts > 0 && member.uptime_s.is_none_or(|it| it < RECENT_S);
+    member.last_exit.as_ref().filter(|_| member.pid.is_none() || follows_crash)
+}
+
 /// Combines a member's notes, reason and last exit, leaving out the parts that repeat another.
 fn describe(member: &MemberReport, mut parts: Vec<String>) -> String {
-    let exit = member.last_exit.as_ref();
+    let exit = relevant_exit(member);
     let was_stopped = exit.is_some_and(|exit| exit.cause == "stopped");
     let reason = member.reason.as_deref().unwrap_or("reason unknown");
     let cause = reason.split_once(": ").map_or(reason, |(_, cause)| cause);

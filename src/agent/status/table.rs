@@ -86,7 +86,7 @@ fn default_advice(report: &StatusReport, problems: &Problems) -> Option<Advice> 
         let text = "to take over a running cluster, use `etcd-manager adopt`. To create one";
         return report.destroyed.is_none().then(|| Advice::run(text, "apply"));
     }
-    if report.goal.is_some() {
+    if report.goal.is_some() || (report.rebuilding.is_some() && problems.agents.is_empty()) {
         return Some(Advice::run("follow the change in progress", "events --since 5m --follow"));
     }
     if report.paused.is_some() {
@@ -170,7 +170,7 @@ fn everything(report: &StatusReport) -> Problems {
         format!("agent on {} is unreachable: {reason}", host.host)
     });
     let members = report.members.iter().filter(|member| member.health != "healthy").map(|member| {
-        let exit = member.last_exit.as_ref().filter(|exit| exit.cause != "stopped");
+        let exit = super::problems::relevant_exit(member).filter(|exit| exit.cause != "stopped");
         let exit = exit.map(|exit| format!("; last exit: {} ({})", exit.text, exit.remedy));
         let reason = member.reason.as_deref().unwrap_or(unknown);
         format!("{}: {reason}{}", member.name, exit.unwrap_or_default())
@@ -283,7 +283,7 @@ fn trial_line(trial: &TrialReport) -> String {
     let node = &trial.node;
     trial.failure.as_ref().map_or_else(
         || format!("{node} has been running an unconfirmed change since {since}"),
-        |failure| format!("{node} is being rolled back: {failure}"),
+        |failure| format!("{node} has an unfinished rollback: {failure}"),
     )
 }
 

@@ -352,7 +352,7 @@ fn the_table_shows_problems_and_their_remedies() {
 cluster local: 1 of 2 voters healthy, NO QUORUM
 spec revision 1, not converged; 0 of 1 agents reachable
 paused since 1970-01-01T00:00:01Z (moving racks)
-n2 is being rolled back: ended
+n2 has an unfinished rollback: ended
 last backup 20261223T031500Z-e1-r9; last verified 20261223T021500Z-e1-r7
 writes recorded until 2026-12-23T04:35:00Z
 restorable: revisions 7 (2026-12-23T02:15:00Z) to 12
@@ -416,4 +416,5 @@ fn a_destroyed_cluster_is_shown_with_its_uuid() {
 fn a_restore_is_shown_before_its_nodes_have_stopped() {
     let text = shown(&StatusReport { rebuilding: Some("restore".to_owned()), ..healthy() });
     assert!(text.contains("NOT SERVING") && text.contains("restore in progress"), "{text}");
+    assert!(text.contains("etcd-manager events"), "{text}");
 }
