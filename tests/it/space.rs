@@ -273,9 +273,12 @@ async fn restore_of_a_full_quota_reports_the_remedy() -> Result<()> {
         Ok(status)
     })?;
     assert_eq!(status["members"][0]["health"], "unhealthy");
-    assert_eq!(status["advice"]["command"], "etcd-manager defrag --compact");
     ensure!(managed.ended(&["status"], 0)?.contains(phrases::health::NO_WRITES));
-    managed.ended(&["defrag", "--compact"], 0)?;
+    // The restore compacts the history, so `--compact` is advised only until that has finished.
+    let advice = status["advice"]["command"].as_str().context("a command")?;
+    let arguments: Vec<&str> = advice.split(' ').skip(1).collect();
+    assert_eq!(arguments[0], "defrag");
+    managed.ended(&arguments, 0)?;
     ensure!(!write(&managed, (1, 1)).await?);
     Ok(())
 }
