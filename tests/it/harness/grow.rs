@@ -1,9 +1,13 @@
 //! Adds, promotes and removes the members of an unmanaged cluster through the API.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
+use tokio::time::timeout;
 use tonic::Code;
 use wire::etcdserverpb::{
-    MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest, MoveLeaderRequest, StatusRequest,
+    MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest, MoveLeaderRequest, RangeRequest,
+    StatusRequest,
 };
 
 use super::{
@@ -76,6 +80,12 @@ impl Cluster {
         standing: Standing,
     ) -> Result<()> {
         self.announce(asked, place, standing).await?;
+        // As in etcd, a new member exits if the peer that it asks has not applied the change yet.
+        // A linearizable read waits for that. It may fail on a node that a test has cut off.
+        for node in self.nodes.iter().filter(|node| node.process.is_some()) {
+            let read = RangeRequest { key: "any".into(), ..RangeRequest::default() };
+            drop(timeout(Duration::from_secs(2), node.api()?.kv.range(read)).await);
+        }
         self.nodes[place].start()?;
         let api = self.nodes[place].api()?;
         let answer = wait::until(READY, "the new member answers", || {
