@@ -275,10 +275,11 @@ async fn restore_of_a_full_quota_reports_the_remedy() -> Result<()> {
     assert_eq!(status["members"][0]["health"], "unhealthy");
     ensure!(managed.ended(&["status"], 0)?.contains(phrases::health::NO_WRITES));
     // The restore compacts the history, so `--compact` is advised only until that has finished.
-    let advice = status["advice"]["command"].as_str().context("a command")?;
-    let arguments: Vec<&str> = advice.split(' ').skip(1).collect();
-    assert_eq!(arguments[0], "defrag");
-    managed.ended(&arguments, 0)?;
+    let in_use = status["members"][0]["db_in_use_bytes"].as_u64().context("the size in use")?;
+    let is_compacted = usize::try_from(in_use)? * 100 / QUOTA < 80;
+    let command: &[&str] = if is_compacted { &["defrag"] } else { &["defrag", "--compact"] };
+    assert_eq!(status["advice"]["command"], format!("etcd-manager {}", command.join(" ")));
+    managed.ended(command, 0)?;
     ensure!(!write(&managed, (1, 1)).await?);
     Ok(())
 }

@@ -79,7 +79,7 @@ impl Step<'_> {
     }
 
     /// Promotes a learner once it has been in sync for `learner-steady`; etcd also checks. Removes
-    /// it when `learner-limit` expires.
+    /// it if it is behind, or etcd refuses, after `learner-limit`.
     pub(crate) async fn promote(&self, node: &str) -> Result<String, StepError> {
         let id = self.recorded(node)?;
         let mut client = self.voters_without("").await?;

@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Runs for the agent's lifetime.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut limit = RateLimit { full_at: Instant::now() };
-    let mut last = None;
+    let (mut last, mut warned_term) = (None, None);
     loop {
         tokio::time::sleep(POLL).await;
         if !may_record(&cluster) || !limit.allows(Instant::now()) {
@@ -38,7 +38,9 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         let text = format!("{node} is the etcd leader in term {term} of epoch {}", lineage.epoch);
         if !is_recorded(&state, &text) {
             if let Err(error) = cluster.commit_as_leader(Entry::happened(text)).await {
-                tracing::debug!("cannot record the etcd leader: {}", ErrorChain(&error));
+                if warned_term.replace(term) != Some(term) {
+                    tracing::warn!("cannot record the etcd leader: {}", ErrorChain(&error));
+                }
                 continue;
             }
             limit.spend(Instant::now());

@@ -183,13 +183,14 @@ impl Work<'_> {
         let begun = Instant::now();
         let client = self.client([member].into_iter(), long_call(member.bytes))?;
         let done = client.defragment().await;
-        let now = self.await_healthy(name).await;
+        // A failed call is reported first, because it explains an unhealthy member.
+        let after = self.await_healthy(name).await;
         done.map_err(|error| SpaceError::Defragment {
             member: name.to_owned(),
             cause: error.into(),
         })?;
         let (before, took) = (shown_bytes(member.bytes), begun.elapsed().as_secs_f64());
-        let now = shown_bytes(now?.bytes);
+        let now = shown_bytes(after?.bytes);
         let text = format!("defragmented in {took:.1} s: {before} before, {now} now");
         self.report(Some(member), text).await;
         Ok(())
