@@ -258,7 +258,7 @@ fn soak_an_open_page_costs_little_and_stays_current_while_a_host_is_lost() -> Re
 
 #[test]
 fn soak_older_agents_only_lack_charts() -> Result<()> {
-    let mut hosts = Hosts::of_release(Release::Latest, 3, 0, BACKUP)?;
+    let mut hosts = Hosts::of_release(Release::Second, 3, 0, BACKUP)?;
     hosts.apply()?;
     let mut page = open_on_workstation(&hosts)?;
     page.shows(3, ".member.healthy")?;

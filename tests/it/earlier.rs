@@ -63,7 +63,7 @@ async fn no_lease_is_reported_missing_while_an_earlier_build_leads() -> Result<(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_and_leases_work_with_the_latest_release_whichever_member_leads() -> Result<()> {
-    let cluster = cluster_with(Release::Latest).await?;
+    let cluster = cluster_with(Release::Second).await?;
     for (leader, follower, lease) in [(0, 1, 1), (1, 0, 2)] {
         wait::until(READY, "the member is the leader", || cluster.lead(leader)).await?;
         let (api, name) = (cluster.nodes[follower].api()?, format!("name{lease}"));

@@ -58,8 +58,8 @@ fn a_forwarded_request_keeps_its_requester_and_every_agent_serves_metrics() -> R
 
 #[test]
 fn soak_an_older_agent_is_named_instead_of_being_sent_what_it_cannot_read() -> Result<()> {
-    let mut hosts = Hosts::of_release(Release::Latest, 3, 0, "")?;
-    let output = hosts.run_of(Build::Released(Release::Latest), &["apply"])?;
+    let mut hosts = Hosts::of_release(Release::Second, 3, 0, "")?;
+    let output = hosts.run_of(Build::Released(Release::Second), &["apply"])?;
     ensure!(output.code == 0, "{output:?}");
     hosts.exchange(15, Build::This)?;
     hosts.exchange(16, Build::This)?;

@@ -131,7 +131,7 @@ async fn a_huge_deletion_is_recorded_restored_and_read_by_the_latest_release() -
     let (managed, mut api, last) = is_recorded(Kind::Ours, 3500, 10 << 10).await?;
     let (keys, revision) = (had(&mut api, last).await?, last.to_string());
     let export = ["backup", "export", "old.db", "--from", "two", "--revision", &revision];
-    let said = managed.run_program(&Release::Latest.program("etcd-manager")?, &export, &[])?;
+    let said = managed.run_program(&Release::Second.program("etcd-manager")?, &export, &[])?;
     ensure!(said.code == 0, "{said:?}");
     assert_eq!(has(&managed.root().join("old.db"))?, (last, keys.clone()));
 

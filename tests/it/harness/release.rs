@@ -12,16 +12,19 @@ pub(crate) enum Release {
     /// Commit 23db566: control entries up to version 3, and nodes without users or leases.
     Oldest,
     /// Commit e3bad29: control entries up to version 11, recovery, backups and deltas.
+    Second,
+    /// Commit 5c026af: control entries up to version 14, backup format 3, TLS, tokens and contexts.
     Latest,
 }
 
 impl Release {
-    const ALL: [Self; 2] = [Self::Oldest, Self::Latest];
+    const ALL: [Self; 3] = [Self::Oldest, Self::Second, Self::Latest];
 
     const fn commit(self) -> &'static str {
         match self {
             Self::Oldest => "23db566",
-            Self::Latest => "e3bad29",
+            Self::Second => "e3bad29",
+            Self::Latest => "5c026af",
         }
     }
 

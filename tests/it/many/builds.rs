@@ -141,7 +141,7 @@ fn upgrade_one_after_another(release: Release) -> Result<()> {
     let released = Build::Released(release);
     let check_features = match release {
         Release::Oldest => refuses_what_is_new,
-        Release::Latest => backups_and_defragmentation_work,
+        Release::Second | Release::Latest => backups_and_defragmentation_work,
     };
     let mut hosts = Hosts::of_release(release, 3, 1, &flags(5000))?;
     hosts.apply()?;

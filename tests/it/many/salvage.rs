@@ -379,7 +379,7 @@ fn a_user_deletion_that_the_survivor_missed_comes_from_a_backup_or_stops_the_rec
 #[test]
 fn a_group_with_an_earlier_agent_recovers_from_the_log_alone_and_reports_why() -> Result<()> {
     let spec = format!("[supervise]\nbackoff-min = \"100ms\"\n{BACKUP}");
-    let mut hosts = Hosts::of_release(Release::Latest, 3, 0, &spec)?;
+    let mut hosts = Hosts::of_release(Release::Second, 3, 0, &spec)?;
     hosts.apply()?;
     for number in [15, 16] {
         hosts.exchange(number, Build::This)?;

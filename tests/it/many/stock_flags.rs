@@ -19,7 +19,7 @@ fn soak_new_flag_names_wait_for_the_last_agent() -> Result<()> {
         format!("[defaults]\nbinary = \"{}\"\n{}{name} = 500\n", binary.display(), flags(5000))
     };
     let old_name = spec("experimental-compaction-batch-limit");
-    let mut hosts = Hosts::of_release(Release::Latest, 3, 0, &old_name)?;
+    let mut hosts = Hosts::of_release(Release::Second, 3, 0, &old_name)?;
     hosts.allow = format!("binaries = \"{}\"", binary.display());
     for number in hosts.numbers.clone() {
         hosts.kill_agent(number);

@@ -319,11 +319,11 @@ fn soak_a_rolled_back_stock_member_is_replaced_instead_of_started_r17() -> Resul
 /// the upgrade.
 #[test]
 fn soak_recovery_of_stock_etcd_waits_for_the_last_old_agent() -> Result<()> {
-    let mut hosts = Hosts::of_release(Release::Latest, 3, 0, ASK)?;
+    let mut hosts = Hosts::of_release(Release::Second, 3, 0, ASK)?;
     hosts.use_binary(oracle::tool(Version::V35, "etcd")?);
     hosts.write_spec(ASK)?;
     for number in [15, 16, 17] {
-        hosts.exchange(number, Build::Released(Release::Latest))?;
+        hosts.exchange(number, Build::Released(Release::Second))?;
     }
     let (mut hosts, before, revision) = filled(hosts)?;
     lose_disks(&hosts, &[16, 17])?;

@@ -228,7 +228,7 @@ async fn a_promotion_reaches_a_stock_leader_with_the_token_of_the_caller() -> Re
 #[tokio::test]
 async fn stock_3_7_joins_a_cluster_that_a_released_build_created() -> Result<()> {
     let mut cluster = Cluster::prepare(&[Kind::Ours], &[QUICK_CHECK])?;
-    cluster.nodes[0].release = Some(Release::Latest);
+    cluster.nodes[0].release = Some(Release::Second);
     cluster.nodes[0].start()?;
     await_versions(&cluster.nodes, "3.5.21 3.5.0 -")?;
     cluster.nodes[0].release = None;
@@ -249,7 +249,7 @@ async fn stock_3_7_joins_a_cluster_that_a_released_build_created() -> Result<()>
     let node = &mut cluster.nodes[0];
     node.kill();
     node.drop_flag(FLAG);
-    node.release = Some(Release::Latest);
+    node.release = Some(Release::Second);
     node.start()?;
     cluster.ready().await?;
     assert_eq!(cluster.nodes[0].api()?.get(&format!("through/{stock}")).await?.count, 1);
@@ -260,7 +260,7 @@ async fn stock_3_7_joins_a_cluster_that_a_released_build_created() -> Result<()>
 async fn released_builds_share_a_cluster_with_this_build_at_3_5() -> Result<()> {
     let mut cluster = Cluster::prepare(&[Kind::Ours; 3], &[])?;
     cluster.nodes[1].release = Some(Release::Oldest);
-    cluster.nodes[2].release = Some(Release::Latest);
+    cluster.nodes[2].release = Some(Release::Second);
     for node in &mut cluster.nodes {
         node.start()?;
     }

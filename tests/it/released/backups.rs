@@ -138,7 +138,7 @@ fn await_recorded(managed: &Managed, revision: i64) -> Result<()> {
 #[tokio::test]
 async fn backups_and_deltas_of_a_running_release_restore_before_and_after_its_upgrade() -> Result<()>
 {
-    let released = Release::Latest.program("etcd-manager")?;
+    let released = Release::Second.program("etcd-manager")?;
     let managed = Managed::new(1, "[backup]\nto = \"backups\"\ndelta-every = \"1s\"\n")?;
     let run_released = |arguments: &[&str]| {
         let output = managed.run_program(&released, arguments, &[])?;

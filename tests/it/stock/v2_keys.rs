@@ -153,7 +153,7 @@ fn soak_v2_keys_are_restored_on_every_version() -> Result<()> {
 
 #[test]
 fn a_released_build_reads_backups_without_v2_keys_and_refuses_the_others() -> Result<()> {
-    let released = Release::Latest.program("etcd-manager")?;
+    let released = Release::Second.program("etcd-manager")?;
     let managed = Managed::new(1, &(spec(Kind::Real35)? + BACKUP))?;
     managed.ended(&["apply"], 0)?;
     for (file, has_keys) in [("without.db", false), ("with.db", true)] {

@@ -257,7 +257,7 @@ fn the_manager_gives_a_new_setting_only_to_a_build_that_reads_it() -> Result<()>
     let spec = |binary: &Path, flags: &str| {
         format!("[defaults]\nbinary = \"{}\"\n[defaults.flags]\n{flags}\n", binary.display())
     };
-    let (earlier, ours) = (Release::Latest.program("etcd-node")?, oracle::server(Kind::Ours)?);
+    let (earlier, ours) = (Release::Second.program("etcd-node")?, oracle::server(Kind::Ours)?);
     let flags = "log-format = \"console\"\nfeature-gates = \"AllAlpha=true\"";
     let managed = Managed::new(1, &spec(&earlier, flags))?;
     let refusal = managed.ended(&["apply", "cluster.toml"], 5)?;

@@ -217,7 +217,7 @@ async fn soak_the_program_is_switched_both_ways_at_each_version() -> Result<()> 
 
 #[test]
 fn soak_released_programs_are_too_old_for_the_key() -> Result<()> {
-    Release::Latest.or_all_in_soak(|release| {
+    [Release::Oldest, Release::Second].into_iter().try_for_each(|release| {
         let old_node =
             format!("[defaults]\nbinary = '{}'\n", release.program("etcd-node")?.display());
         let managed = Managed::new(1, &format!("etcd-version = '3.6'\n{old_node}"))?;

@@ -140,7 +140,7 @@ fn soak_names_follow_the_binary_through_upgrades() -> Result<()> {
 
 #[test]
 fn upgrading_the_manager_restarts_no_node() -> Result<()> {
-    let released = Release::Latest.program("etcd-manager")?;
+    let released = Release::Second.program("etcd-manager")?;
     let managed = Managed::new(1, &spec_of(Kind::Real37, OLD_NAMES)?)?;
     let applied = managed.run_program(&released, &["apply", "cluster.toml"], &[])?;
     ensure!(applied.code == 0, "{applied:?}");
