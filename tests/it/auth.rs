@@ -14,9 +14,12 @@ use proptest::{
 };
 use tokio::runtime::Runtime;
 
-use crate::harness::{cluster::Cluster, oracle::Kind, reference};
+use crate::harness::{cluster::Cluster, oracle::Kind, promise, reference};
 use calls::{Call, Step};
 use session::Session;
+
+/// The errors with which etcd denies access.
+const DENIALS: [&str; 3] = ["permission denied", "user name is empty", "authentication failed"];
 
 /// The lowest bcrypt cost, to keep the tests fast.
 pub(crate) const CHEAP: &str = "--bcrypt-cost=4";
@@ -52,7 +55,12 @@ impl Pair {
                 let answer = calls::run(&mut ours, step).await;
                 if answer != expected {
                     let answers = format!("\n ours: {answer}\n real: {expected}");
-                    verdict = Err(format!("{at}: {step:?}{answers}\n after {:?}", &steps[..at]));
+                    let difference = format!("{at}: {step:?}{answers}\n after {:?}", &steps[..at]);
+                    let is_denied = DENIALS.iter().any(|denial| expected.contains(denial));
+                    verdict = Err(match is_denied && answer.starts_with("ok") {
+                        true => promise::broken(&difference).to_string(),
+                        false => difference,
+                    });
                     break;
                 }
             }

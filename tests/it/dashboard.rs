@@ -20,6 +20,7 @@ use crate::harness::{
     http,
     manager::{Managed, kill_all, pids},
     oracle::{self, Version},
+    promise,
     release::Release,
     wait,
 };
@@ -78,9 +79,11 @@ fn check_access(url: &str) -> Result<()> {
     let overview = format!("/{token}/api/overview");
     assert_eq!(http::request("GET", origin, &overview)?.code, 200);
     assert_eq!(http::request("POST", origin, &overview)?.code, 405);
-    assert_eq!(http::request_as("GET", origin, &overview, "Host: other.example")?.code, 403);
+    let foreign = http::request_as("GET", origin, &overview, "Host: other.example")?;
+    promise::check_access(foreign.refusal(), Some(403))?;
     for path in ["/", "/api/overview", "/main.js", &format!("/{token}0/api/overview")] {
-        assert_eq!(http::request("GET", origin, path)?.code, 403, "{path}");
+        promise::check_access(http::request("GET", origin, path)?.refusal(), Some(403))
+            .context(path.to_owned())?;
     }
     Ok(())
 }

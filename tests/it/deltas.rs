@@ -33,7 +33,9 @@ use crate::harness::{
     api::Api,
     manager::{Managed, kill_all},
     oracle::{self, Kind},
-    phrases, wait,
+    phrases,
+    promise::ensure_kept,
+    wait,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -177,7 +179,10 @@ async fn any_revision_can_be_had_again(kind: Kind) -> Result<()> {
     };
     for (revision, keys) in &known {
         let found = export(&["--revision", &revision.to_string()])?;
-        ensure!(found == (*revision, keys.clone()), "{kind:?}, revision {revision}: {found:?}");
+        ensure_kept!(
+            found == (*revision, keys.clone()),
+            "{kind:?}, revision {revision}: {found:?}"
+        );
     }
     let at = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(between));
     assert_eq!(export(&["--at", &at.to_string()])?, (last, known[&last].clone()));

@@ -15,6 +15,7 @@ use crate::harness::{
     ctl, http,
     oracle::{self, Kind, Version},
     ports::Port,
+    promise::ensure_kept_eq,
     wait,
 };
 
@@ -122,7 +123,7 @@ async fn http_may_have_ports_of_its_own() -> Result<()> {
     ensure!(got.body.contains("\"value\":\"MQ==\""), "{}", got.body);
     let mut wrong = crate::harness::api::Api::lazy(&apart.url())?;
     ensure!(wrong.put("a", "2").await.is_err(), "gRPC on the port of HTTP");
-    assert_eq!(api.get("a").await?.kvs[0].value.as_ref(), b"1");
+    ensure_kept_eq!(api.get("a").await?.kvs[0].value.as_ref(), b"1");
     Ok(())
 }
 

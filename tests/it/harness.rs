@@ -16,6 +16,7 @@ pub(crate) mod manager;
 pub(crate) mod mount;
 pub(crate) mod netns;
 pub(crate) mod oracle;
+pub(crate) mod panics;
 pub(crate) mod phrases;
 pub(crate) mod ports;
 pub(crate) mod promise;

@@ -18,6 +18,7 @@ use crate::{
         ctl, flip,
         oracle::{self, Kind, Version},
         phrases,
+        promise::ensure_kept_eq,
     },
     restore::{flags, inspect, ours, run},
 };
@@ -144,8 +145,8 @@ async fn come_up(file: &Path, revision: i64) -> Result<()> {
     new.ready().await?;
     let at = new.endpoints();
     let ctl = |arguments: &[&str]| ctl::ok(Version::V35, &at, arguments);
-    assert_eq!(ctl(&["get", "uncommitted", "--print-value-only"])?.trim(), "kept");
-    assert_eq!(ctl(&["get", "k29", "--print-value-only"])?.trim(), "29");
+    ensure_kept_eq!(ctl(&["get", "uncommitted", "--print-value-only"])?.trim(), "kept");
+    ensure_kept_eq!(ctl(&["get", "k29", "--print-value-only"])?.trim(), "29");
     ensure!(ctl(&["lease", "list"])?.contains("found 1 leases"));
     ensure!(ctl(&["user", "list"])?.contains("ann"));
     assert_eq!(new.nodes[1].api()?.put("after", "1").await?, revision + BUMP + 1);

@@ -18,7 +18,7 @@ use wire::{
 
 use crate::{
     auth::{CHEAP, checks::prepare, session::Session},
-    harness::{api::Api, cluster::Cluster, http, oracle::Kind, reference, wait},
+    harness::{api::Api, cluster::Cluster, http, oracle::Kind, promise, reference, wait},
     lease::grant,
 };
 
@@ -188,13 +188,16 @@ async fn locks_and_elections_require_write_permission() -> Result<()> {
         let mut api = session.api.clone();
         let request = session.call(who, LockRequest { name: name.into(), lease: 0 });
         let locked = api.lock.lock(request).await.err();
-        assert_eq!(locked.as_ref().map(Status::code), code, "{who} {name}: {locked:?}");
+        promise::check_access(locked.as_ref().map(Status::code), code)
+            .with_context(|| format!("user {who:?}"))?;
         let candidate = CampaignRequest { name: format!("{name}e").into(), ..Default::default() };
         let won = api.election.campaign(session.call(who, candidate)).await.err();
-        assert_eq!(won.map(|status| status.code()), code, "{who} {name}");
+        promise::check_access(won.map(|status| status.code()), code)
+            .with_context(|| format!("user {who:?}"))?;
         let name = LeaderRequest { name: format!("{name}e").into() };
         let led = api.election.leader(session.call(who, name)).await.err();
-        assert_eq!(led.map(|status| status.code()), code, "{who}");
+        promise::check_access(led.map(|status| status.code()), code)
+            .with_context(|| format!("user {who:?}"))?;
     }
     Ok(())
 }

@@ -11,7 +11,9 @@ use crate::{
         child::Process,
         cluster::{Cluster, Node, READY},
         oracle::Kind,
-        phrases, wait,
+        panics, phrases,
+        promise::ensure_kept,
+        wait,
     },
 };
 
@@ -32,6 +34,8 @@ enum Damage {
 
 fn damage(node: &Node, damage: Damage) -> Result<()> {
     let path = node.data_dir().join("member/kv/state.redb");
+    // redb trusts some of the pages that it reads. The node then aborts, and its next start repairs it.
+    panics::declare(panics::IN_REDB);
     let mut content = fs::read(&path)?;
     match damage {
         Damage::Removed => return Ok(fs::remove_file(path)?),
@@ -150,7 +154,7 @@ async fn one_key_space_of_three_is_enough_while_the_logs_are_intact() -> Result<
     cluster.ready().await?;
     let mut api = cluster.nodes[0].api()?;
     let found = api.get("k119").await?;
-    ensure!(found.kvs.len() == 1 && found.kvs[0].value == b"119"[..], "{found:?}");
+    ensure_kept!(found.kvs.len() == 1 && found.kvs[0].value == b"119"[..], "{found:?}");
     same_hash_everywhere(&cluster).await
 }
 

@@ -70,4 +70,5 @@ mod undo;
 mod update;
 mod user;
 mod versions;
+mod violations;
 mod watch;

@@ -16,6 +16,7 @@ use crate::{
         manager::{self, Managed},
         oracle::{self, Kind, Version},
         phrases,
+        promise::ensure_kept,
     },
 };
 
@@ -121,7 +122,7 @@ fn occupied_destination_is_rejected_and_a_failed_move_is_rolled_back() -> Result
     ensure!(managed.status()?["last"]["rolled_back"] == "n1", "{output}");
     ensure!(managed.root().join("data/n1/member/wal").exists() && !new.exists(), "{output}");
     let found = ctl::ok(Version::V35, &managed.endpoints(), &["get", "key"])?;
-    ensure!(found.contains("value"), "{found}");
+    ensure_kept!(found.contains("value"), "{found}");
     Ok(())
 }
 
@@ -138,7 +139,7 @@ fn manually_moved_data_is_found() -> Result<()> {
     let output = managed.run(&["apply", "cluster.toml"])?;
     ensure!(output.code == 0, "{output:?}");
     let found = ctl::ok(Version::V35, &managed.endpoints(), &["get", "key"])?;
-    ensure!(found.contains("value"), "{found}");
+    ensure_kept!(found.contains("value"), "{found}");
     Ok(())
 }
 

@@ -18,7 +18,9 @@ use crate::harness::{
     ctl,
     manager::{Managed, pids},
     oracle::{self, Kind, Version},
-    phrases, wait,
+    phrases,
+    promise::ensure_kept_eq,
+    wait,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -174,7 +176,7 @@ async fn a_deleted_prefix_is_found_and_restored(kind: Kind) -> Result<()> {
     assert_eq!([&end["created"]["count"], &end["remaining"]], [3, 28]);
     assert_eq!(keys(&mut api).await?.len(), damaged.len() + 3);
     assert_eq!(created_by(&managed, &deletion["command"])?, 28);
-    assert_eq!(keys(&mut api).await?, expected);
+    ensure_kept_eq!(keys(&mut api).await?, expected);
     assert_eq!(first(&json_lines(&managed, &restore, 0)?, "end")?["created"]["count"], 0);
 
     let overwritten = json_lines(&managed, &format!("{restore} --overwrite --confirm it"), 0)?;
@@ -183,7 +185,7 @@ async fn a_deleted_prefix_is_found_and_restored(kind: Kind) -> Result<()> {
         json!({ "overwritten": 1, "lease_expired": 1, "unchanged": 31 })
     );
     expected.insert("/app/20".into(), (vec![20; 5], 0));
-    assert_eq!(keys(&mut api).await?, expected);
+    ensure_kept_eq!(keys(&mut api).await?, expected);
     assert_eq!(pids(&managed.status()?)?, processes);
     Ok(())
 }

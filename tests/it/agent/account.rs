@@ -14,6 +14,7 @@ use crate::harness::{
     oracle::{self, Kind, Version},
     phrases,
     ports::Port,
+    promise::ensure_kept_eq,
     skip,
 };
 
@@ -69,7 +70,7 @@ fn a_node_and_its_files_belong_to_the_user_of_the_spec() -> Result<()> {
     ctl::ok(Version::V35, &managed.endpoints(), &["put", "a", "1"])?;
     let output = managed.run(&["restart", "n1"])?;
     assert_eq!(output.code, 0, "{output:?}");
-    assert_eq!(ctl::ok(Version::V35, &managed.endpoints(), &["get", "a"])?, "a\n1\n");
+    ensure_kept_eq!(ctl::ok(Version::V35, &managed.endpoints(), &["get", "a"])?, "a\n1\n");
     Ok(())
 }
 

@@ -10,6 +10,7 @@ use crate::{
         cluster::Cluster,
         ctl::{self, Said},
         oracle::{Kind, Version},
+        promise::ensure_kept,
         reference,
     },
 };
@@ -120,6 +121,8 @@ async fn auth_command_output_matches_stock_etcd() -> Result<()> {
             let command = COMMANDS
                 .get(at)
                 .map_or_else(|| "auth status".to_owned(), |(words, _)| words.join(" "));
+            let is_denied = expected.err.contains("permission denied");
+            ensure_kept!(mine.code != 0 || !is_denied, "granted: etcdctl {version:?} {command}");
             assert_eq!(
                 masked(mine, &ours),
                 masked(expected, &real),

@@ -10,7 +10,7 @@ use super::{CHEAP, checks::prepare, session::Session};
 use crate::harness::{
     cluster::{Cluster, Node, READY},
     oracle::Kind,
-    reference, wait,
+    promise, reference, wait,
 };
 
 fn put(key: &str) -> PutRequest {
@@ -27,10 +27,11 @@ async fn knows(node: &Node, user: &str, password: &str) -> Result<Session> {
     })
     .await?;
     let refused = session.call(user, put("z"));
-    let refused = session.api.kv.put(refused).await.expect_err("it is not the user's");
+    let refused =
+        promise::refused("a write without permission", session.api.kv.put(refused).await)?;
     ensure!(refused.code() == Code::PermissionDenied, "{refused}");
     let nobody = session.call("", put("k"));
-    let refused = session.api.kv.put(nobody).await.expect_err("the write must be refused");
+    let refused = promise::refused("a write without a user", session.api.kv.put(nobody).await)?;
     ensure!(refused.message() == "etcdserver: user name is empty", "{refused}");
     Ok(session)
 }

@@ -13,7 +13,9 @@ use crate::harness::{
     manager::Managed,
     netns::Network,
     oracle::Version,
-    phrases, skip,
+    phrases,
+    promise::ensure_kept_eq,
+    skip,
     store_servers::{Azurite, S3_DOMAIN, SeaweedFs},
     wait,
 };
@@ -43,7 +45,7 @@ fn round_trip(url: &str, credentials: &str) -> Result<(Managed, String)> {
     let output =
         new.ended(&["restore", "--from", url, "--credentials-file", &file, "--confirm", "it"], 0)?;
     let found = ctl::ok(Version::V35, &new.endpoints(), &["get", "k", "--prefix"])?;
-    assert_eq!(found.matches("kept").count(), 3);
+    ensure_kept_eq!(found.matches("kept").count(), 3);
     Ok((old, output))
 }
 

@@ -15,7 +15,7 @@ use crate::harness::{
     cluster::{Cluster, Node, READY},
     note,
     oracle::Kind,
-    phrases,
+    panics, phrases,
     promise::{broken, ensure_kept},
     soak, wait,
 };
@@ -66,6 +66,7 @@ async fn a_member_starts_after_a_power_cut_at_any_step_of_a_start() -> Result<()
 /// Tests the harness itself: it must detect a member that does not sync.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_syncs_a_power_cut_loses_what_was_acknowledged() -> Result<()> {
+    panics::declare(panics::IN_REDB);
     for seed in 0..20 {
         let mut cluster = Cluster::prepare(&[Kind::Ours], &["--unsafe-no-fsync"])?;
         cluster.nodes[0].make_disk_lossy()?;

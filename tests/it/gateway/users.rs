@@ -14,6 +14,7 @@ use crate::{
         cluster::Cluster,
         http::{self, Answer},
         oracle::Kind,
+        promise::ensure_kept,
         reference,
     },
 };
@@ -75,14 +76,10 @@ async fn permission_checks_match_stock_etcd() -> Result<()> {
                     (ask(&ours, mine, call, body)?, format!("{kind:?} {mine:?} {call} {body}"));
                 // Until 3.6, this call's auth errors have no gRPC code.
                 let has_code = *call == "maintenance/snapshot" && is_second_gateway(kind);
-                ensure!(
-                    if is_user {
-                        answer.code == if has_code { 403 } else { *code }
-                    } else {
-                        answer.code != 200
-                    },
-                    "{what}: {answer:?}"
-                );
+                let expected = if has_code { 403 } else { *code };
+                let may_succeed = is_user && expected == 200;
+                ensure_kept!(may_succeed || answer.code != 200, "granted: {what}: {answer:?}");
+                ensure!(!is_user || answer.code == expected, "{what}: {answer:?}");
                 same(&answer, &ask(&real, theirs, call, body)?, kind, &what)?;
             }
             // etcd 3.5 and later require a user for the member list (docs/compatibility.md).

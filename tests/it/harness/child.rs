@@ -1,7 +1,9 @@
-//! A child process that logs to a file and is killed when its test finishes.
+//! A child process that logs to a file and is killed when its test finishes. Its log is then
+//! checked for panics.
 
 use std::{
     fs::{self, File},
+    io::{Read as _, Seek as _, SeekFrom},
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     time::Duration,
@@ -13,13 +15,15 @@ use nix::{
     unistd::Pid,
 };
 
-use super::wait;
+use super::{panics, wait};
 
 /// A process and its log file.
 #[derive(Debug)]
 pub(crate) struct Process {
     child: Child,
     log: PathBuf,
+    /// The log from this start on. It stays readable if the test removes its directory first.
+    own_log: File,
 }
 
 impl Process {
@@ -35,6 +39,8 @@ impl Process {
         log: &Path,
     ) -> Result<Self> {
         let output = File::options().create(true).append(true).open(log)?;
+        let mut own_log = File::open(log)?;
+        own_log.seek(SeekFrom::End(0))?;
         let child = Command::new(program)
             .args(arguments)
             .env_clear()
@@ -45,7 +51,7 @@ impl Process {
             .stderr(output)
             .spawn()
             .with_context(|| format!("start {}", program.display()))?;
-        Ok(Self { child, log: log.to_owned() })
+        Ok(Self { child, log: log.to_owned(), own_log })
     }
 
     pub(crate) fn pid(&self) -> Pid {
@@ -107,5 +113,8 @@ impl Drop for Process {
             }
         }
         self.kill();
+        let mut log = Vec::new();
+        drop(self.own_log.read_to_end(&mut log));
+        panics::check_output(&self.log.display().to_string(), &String::from_utf8_lossy(&log));
     }
 }

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 
 use super::{
     oracle::{self, Version},
-    wait,
+    panics, wait,
 };
 
 /// How long a background etcdctl may take to print something, or to exit.
@@ -35,11 +35,13 @@ pub(crate) struct Said {
 
 impl From<Output> for Said {
     fn from(output: Output) -> Self {
-        Self {
+        let printed = Self {
             code: output.status.code().unwrap_or(-1),
             out: String::from_utf8_lossy(&output.stdout).into_owned(),
             err: String::from_utf8_lossy(&output.stderr).into_owned(),
-        }
+        };
+        panics::check_output("the output of a command", &printed.err);
+        printed
     }
 }
 

@@ -370,6 +370,7 @@ impl Drop for Hosts {
                 if left.is_empty() { Ok(()) } else { Err(left) }
             });
         drop(gone);
+        super::panics::check_logs(self.root.path());
     }
 }
 

@@ -20,6 +20,11 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
+    /// The status code, unless it reports success.
+    pub(crate) fn refusal(&self) -> Option<u16> {
+        (self.code >= 300).then_some(self.code)
+    }
+
     /// A header's value, or an empty string.
     pub(crate) fn header(&self, name: &str) -> &str {
         let found = self.headers.iter().find(|(header, _)| header == name);

@@ -1,12 +1,21 @@
-//! Safety properties that must hold in every run: acknowledged writes survive, linearizable reads
-//! are not stale, each term has one leader, and all members hold the same data.
+//! Safety properties that must hold in every run: no write is lost beyond what was reported,
+//! linearizable reads are not stale, one generation serves, each term has one leader, all members
+//! hold the same data, and access is granted only to those who are entitled to it.
 //!
 //! Failed process tests are retried, which could hide a violation. So a violation is written to a
-//! file before the test fails, and `scripts/test` fails even if a retry passes.
+//! file before the test fails, and `scripts/test` fails even if a retry passes. Only a definite
+//! answer is a violation: return a timeout or a connection error with `?` first, and do not use
+//! these checks in a poll that may still succeed.
 
-use std::{fs, path::Path};
+use std::{
+    fmt::Debug,
+    fs::{self, File},
+    io::Write as _,
+    panic::Location,
+    path::{Path, PathBuf},
+};
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 
 /// Like [`anyhow::ensure`], for a safety property.
 macro_rules! ensure_kept {
@@ -17,6 +26,45 @@ macro_rules! ensure_kept {
     };
 }
 pub(crate) use ensure_kept;
+
+/// Like [`ensure_kept`], for data that was read and the data that must be there.
+macro_rules! ensure_kept_eq {
+    ($found:expr, $expected:expr $(,)?) => {
+        $crate::harness::promise::ensure_kept_eq!($found, $expected, "{}:{}", file!(), line!())
+    };
+    ($found:expr, $expected:expr, $($message:tt)+) => {
+        match (&$found, &$expected) {
+            (found, expected) => $crate::harness::promise::ensure_kept!(
+                *found == *expected,
+                "{}: found {found:?}, expected {expected:?}",
+                format!($($message)+)
+            ),
+        }
+    };
+}
+pub(crate) use ensure_kept_eq;
+
+/// Returns the error of a call that must not succeed. Its success is a safety violation.
+pub(crate) fn refused<T: Debug, E>(call: &str, result: Result<T, E>) -> Result<E> {
+    match result {
+        Ok(response) => Err(broken(&format!("{call} succeeded: {response:?}"))),
+        Err(error) => Ok(error),
+    }
+}
+
+/// Compares the refusal of a call with the expected one, where `None` stands for success. Access
+/// that should have been refused is a safety violation; any other difference is an ordinary failure.
+#[track_caller]
+#[expect(clippy::needless_pass_by_value, reason = "callers pass temporaries")]
+pub(crate) fn check_access<E: Debug + PartialEq>(
+    refusal: Option<E>,
+    expected: Option<E>,
+) -> Result<()> {
+    let call = Location::caller();
+    ensure_kept!(refusal.is_some() || expected.is_none(), "{call}: granted, expected {expected:?}");
+    ensure!(refusal == expected, "{call}: {refusal:?}, expected {expected:?}");
+    Ok(())
+}
 
 /// Records a safety violation in `target/broken/TEST`, and returns the error to fail with.
 pub(crate) fn broken(what: &str) -> anyhow::Error {
@@ -32,7 +80,8 @@ pub(crate) fn broken(what: &str) -> anyhow::Error {
     reason = "the test runner passes the test's name in the environment"
 )]
 fn write_down(what: &str) -> Result<()> {
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("broken");
+    let default = || Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("broken");
+    let dir = std::env::var_os("BROKEN_DIR").map_or_else(default, PathBuf::from);
     // Under `cargo test`, only the test's initial thread has its name.
     let test = std::env::var("NEXTEST_TEST_NAME")
         .ok()
@@ -40,5 +89,7 @@ fn write_down(what: &str) -> Result<()> {
         .unwrap_or_else(|| "unnamed".to_owned());
     fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
     let file = dir.join(test);
-    fs::write(&file, format!("{what}\n")).with_context(|| format!("write {}", file.display()))
+    let opened = File::options().create(true).append(true).open(&file);
+    let written = opened.and_then(|mut record| writeln!(record, "{what}"));
+    written.with_context(|| format!("write {}", file.display()))
 }

@@ -1,6 +1,6 @@
 //! Compares lease calls with stock etcd, through gRPC and etcdctl, and tests lease permissions.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use tonic::Code;
 use wire::etcdserverpb::{
     LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest,
@@ -14,7 +14,7 @@ use crate::{
         cluster::Cluster,
         ctl,
         oracle::{Kind, Version},
-        reference,
+        promise, reference,
     },
 };
 
@@ -170,18 +170,22 @@ async fn lease_access_requires_write_permission_on_its_keys() -> Result<()> {
         let renewal = wire::etcdserverpb::LeaseKeepAliveRequest { id };
         let request = session.call(who, tokio_stream::once(renewal));
         let renewed = async { lease.lease_keep_alive(request).await?.into_inner().message().await };
-        assert_eq!(renewed.await.err().map(|status| status.code()), expected, "{who} renews {id}");
+        promise::check_access(renewed.await.err().map(|status| status.code()), expected)
+            .with_context(|| format!("user {who:?}"))?;
         let request = session.call(who, LeaseTimeToLiveRequest { id, keys: true });
         let known = lease.lease_time_to_live(request).await;
-        assert_eq!(known.err().map(|status| status.code()), expected, "{who} sees {id}");
+        promise::check_access(known.err().map(|status| status.code()), expected)
+            .with_context(|| format!("user {who:?}"))?;
     }
     for (who, expected) in [("", empty), ("ann", denied), ("root", None)] {
         let mut lease = session.api.lease.clone();
         let listed = lease.lease_leases(session.call(who, LeaseLeasesRequest {})).await;
-        assert_eq!(listed.err().map(|status| status.code()), expected, "{who} lists");
+        promise::check_access(listed.err().map(|status| status.code()), expected)
+            .with_context(|| format!("user {who:?}"))?;
         let request = session.call(who, LeaseRevokeRequest { id: 2 });
         let revoked = lease.lease_revoke(request).await;
-        assert_eq!(revoked.err().map(|status| status.code()), expected, "{who} revokes");
+        promise::check_access(revoked.err().map(|status| status.code()), expected)
+            .with_context(|| format!("user {who:?}"))?;
     }
     let grant = session.call("", LeaseGrantRequest { ttl: 100, id: 3 });
     let refused = session

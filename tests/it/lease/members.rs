@@ -10,6 +10,7 @@ use super::{grant, put, renew, time_to_live};
 use crate::harness::{
     cluster::{Cluster, READY},
     oracle::Kind,
+    promise::ensure_kept,
     wait,
 };
 
@@ -102,7 +103,10 @@ async fn leases_survive_a_killed_leader_and_still_expire() -> Result<()> {
     .await?;
     // The new leader reset the lease to its full TTL.
     ensure!(killed.elapsed() >= Duration::from_secs(5), "{:?}", killed.elapsed());
-    ensure!(api.clone().get("renewed").await?.count == 1);
+    ensure_kept!(
+        api.clone().get("renewed").await?.count == 1,
+        "a written key is missing or has another value"
+    );
     cluster.nodes[leader].start()?;
     cluster.ready().await?;
     let back = cluster.nodes[leader].api()?;
@@ -139,7 +143,10 @@ async fn resumed_leader_does_not_expire_a_renewed_lease() -> Result<()> {
         Ok(())
     })
     .await?;
-    ensure!(api.clone().get("k").await?.count == 1);
+    ensure_kept!(
+        api.clone().get("k").await?.count == 1,
+        "a written key is missing or has another value"
+    );
     Ok(())
 }
 

@@ -18,6 +18,7 @@ use crate::{
         manager::Managed,
         oracle::{self, Kind},
         phrases::health,
+        promise::ensure_kept,
         wait,
     },
 };
@@ -44,6 +45,10 @@ async fn a_rolled_back_disk_never_votes_again() -> Result<()> {
     fs::rename(&old, &live)?;
 
     let refused = managed.run(&["start", "n2"])?;
+    ensure_kept!(
+        refused.code != 0,
+        "a member that lost acknowledged entries was started: {refused:?}"
+    );
     ensure!(refused.code == 1, "{refused:?}");
     let status = managed.status()?.to_string();
     ensure!(status.contains("data-lost") && status.contains("E-NODE-04"), "{status}");

@@ -7,6 +7,7 @@ use crate::harness::{
     cluster::Cluster,
     ctl::{self, Running},
     oracle::{Kind, Version},
+    promise::ensure_kept,
     wait,
 };
 
@@ -25,7 +26,7 @@ async fn etcdctl_locks_and_elects_in_turn() -> Result<()> {
             Ok::<_, anyhow::Error>(())
         })
         .await?;
-        ensure!(next.out().is_empty(), "two hold it");
+        ensure_kept!(next.out().is_empty(), "two hold it");
         holder.interrupt()?;
         ensure!(next.until("mine/").await? != held);
         drop(next);
@@ -43,7 +44,7 @@ async fn etcdctl_locks_and_elects_in_turn() -> Result<()> {
             Ok::<_, anyhow::Error>(())
         })
         .await?;
-        ensure!(second.out().is_empty(), "two lead");
+        ensure_kept!(second.out().is_empty(), "two lead");
         first.interrupt()?;
         second.until("two").await?;
         listener.until("two").await?;

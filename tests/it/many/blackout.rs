@@ -9,7 +9,7 @@ use serde_json::Value;
 use uuid::Uuid;
 
 use super::{SOON, flags};
-use crate::harness::{hosts::Hosts, phrases, wait};
+use crate::harness::{hosts::Hosts, phrases, promise::ensure_kept, wait};
 
 fn member<'a>(status: &'a Value, name: &str) -> Result<&'a Value> {
     let mut members = status["members"].as_array().context("members")?.iter();
@@ -92,6 +92,7 @@ fn a_host_that_promised_a_recovery_starts_nothing_after_a_power_cut() -> Result<
         Ok::<_, anyhow::Error>(())
     })?;
     let output = hosts.run(&["start", "n15", "--timeout", "3s"])?;
+    ensure_kept!(output.code != 0, "a fenced node was started: {output:?}");
     ensure!(output.code == 1 && output.err.contains(phrases::recovery::FENCED), "R3: {output:?}");
     record.write(&fence)?;
     let output = hosts.run(&["start", "n15"])?;

@@ -113,6 +113,7 @@ pub(super) fn wipe(dir: &std::path::Path) -> Result<()> {
 /// Overwrites every page of the store except the first. Only reading the rows detects this.
 pub(super) fn damage_store(dir: &std::path::Path) -> Result<()> {
     use std::os::unix::fs::FileExt;
+    crate::harness::panics::declare(crate::harness::panics::IN_REDB);
     let file = fs::OpenOptions::new().write(true).open(dir.join("member/kv/state.redb"))?;
     let pages = usize::try_from(file.metadata()?.len())?.saturating_sub(4096);
     Ok(file.write_all_at(&vec![0x5a; pages], 4096)?)

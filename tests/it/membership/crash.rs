@@ -19,7 +19,9 @@ use crate::{
         cluster::{Cluster, Node, READY},
         grow::Standing,
         oracle::Kind,
-        phrases, soak, wait,
+        phrases,
+        promise::ensure_kept,
+        soak, wait,
     },
 };
 
@@ -110,14 +112,18 @@ async fn acknowledged_changes_hold_when_nodes_are_killed() -> Result<()> {
         let story = || format!("seed {seed}, round {round}: {change:?} {answer:?}: {members:?}");
         match (&change, answer.is_ok()) {
             (Change::Add(url), true) => {
-                ensure!(members.iter().any(|member| member.peer_ur_ls.contains(url)), story());
+                ensure_kept!(
+                    members.iter().any(|member| member.peer_ur_ls.contains(url)),
+                    "{}",
+                    story()
+                );
             }
             (Change::Remove(id), true) => {
                 removed.insert(*id);
             }
             _ => {}
         }
-        ensure!(members.iter().all(|member| !removed.contains(&member.id)), story());
+        ensure_kept!(members.iter().all(|member| !removed.contains(&member.id)), "{}", story());
         ensure!(members.iter().filter(|member| !member.is_learner).count() == 3, story());
     }
     let acknowledged = writers.stop().await?;

@@ -15,6 +15,7 @@ use crate::{
         http,
         oracle::{Kind, Version},
         ports::Port,
+        promise::ensure_kept_eq,
         release::Release,
         wait,
     },
@@ -127,7 +128,7 @@ async fn a_cluster_is_upgraded_to_3_7_and_downgraded_to_3_5_one_member_at_a_time
         await_versions(&cluster.nodes, &format!("{lower_full} {lower}.0 {lower}.0"))?;
     }
     let first = cluster.nodes[2].api()?.get("first").await?;
-    assert_eq!(first.kvs[0].value, "kept");
+    ensure_kept_eq!(first.kvs[0].value, "kept");
     Ok(())
 }
 
@@ -252,7 +253,7 @@ async fn stock_3_7_joins_a_cluster_that_a_released_build_created() -> Result<()>
     node.release = Some(Release::Second);
     node.start()?;
     cluster.ready().await?;
-    assert_eq!(cluster.nodes[0].api()?.get(&format!("through/{stock}")).await?.count, 1);
+    ensure_kept_eq!(cluster.nodes[0].api()?.get(&format!("through/{stock}")).await?.count, 1);
     Ok(())
 }
 

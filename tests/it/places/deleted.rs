@@ -11,6 +11,7 @@ use crate::harness::{
     ctl, documents,
     manager::{Managed, pids},
     oracle::{Kind, Version},
+    promise::ensure_kept_eq,
     wait,
 };
 
@@ -27,7 +28,7 @@ fn delete_and_write(managed: &Managed, nodes: &[&str]) -> Result<()> {
 
 fn ensure_write_is_kept(managed: &Managed) -> Result<()> {
     for url in managed.urls() {
-        assert_eq!(ctl::ok(Version::V35, &url, &["get", "key"])?, "key\nkept\n");
+        ensure_kept_eq!(ctl::ok(Version::V35, &url, &["get", "key"])?, "key\nkept\n");
     }
     Ok(())
 }

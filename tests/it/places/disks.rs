@@ -11,7 +11,9 @@ use crate::harness::{
     manager::{self, Managed},
     mount::SmallDisk,
     oracle::{self, Kind, Version},
-    phrases, skip, wait,
+    phrases,
+    promise::ensure_kept,
+    skip, wait,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -58,7 +60,7 @@ fn is_replaced_on_its_disks(kind: Kind) -> Result<()> {
     managed.ended(&["apply", "cluster.toml", "--timeout", "90s"], 0)?;
     all_vote(&managed, 3)?;
     let found = ctl::ok(Version::V35, &managed.ports[1].0.url(), &["get", "key"])?;
-    ensure!(found == "key\nvalue\n", "{found}");
+    ensure_kept!(found == "key\nvalue\n", "{found}");
     // Then remove the node from the spec.
     managed.write_spec_of(&[0, 2], &spec(kind)?)?;
     managed.ended(&["apply", "cluster.toml", "--timeout", "90s"], 0)?;
@@ -278,7 +280,7 @@ fn node_restarts_automatically_once_its_full_disk_has_space() -> Result<()> {
     fs::remove_file(&filler)?;
     wait::until_blocking(SOON, "the node recovers automatically", || all_vote(&managed, 1))?;
     let found = ctl::ok(Version::V35, &managed.endpoints(), &["get", "key"])?;
-    ensure!(found == "key\nvalue\n", "{found}");
+    ensure_kept!(found == "key\nvalue\n", "{found}");
     Ok(())
 }
 

@@ -11,7 +11,13 @@ use wire::mvccpb::KeyValue;
 
 use crate::{
     harness::{
-        api::Api, ctl, hosts::copy_folder, manager::Managed, oracle::Version, release::Release,
+        api::Api,
+        ctl,
+        hosts::copy_folder,
+        manager::Managed,
+        oracle::Version,
+        promise::{ensure_kept, ensure_kept_eq},
+        release::Release,
         wait,
     },
     lease,
@@ -96,19 +102,20 @@ fn restore_golden(directory: &str, key_options: &[&str]) -> Result<()> {
         let (file, revision) = (format!("{revision}.db"), revision.to_string());
         let export = ["backup", "export", &file, "--revision", &revision];
         managed.ended(&[&export[..], &source].concat(), 0)?;
-        assert_eq!(keys_in(&managed.root().join(file))?, expected, "revision {revision}");
+        ensure_kept_eq!(keys_in(&managed.root().join(file))?, expected, "revision {revision}");
     }
 
     managed.ended(&[&["restore", "--confirm", "it"], &source[..]].concat(), 0)?;
     let root = ["--user=root:root-password"];
-    assert_eq!(keys_of(&managed, &root)?, GOLDEN_STATES[5].1);
+    ensure_kept_eq!(keys_of(&managed, &root)?, GOLDEN_STATES[5].1);
     // The lease of `sessions/bob` exists only in a delta, the one without keys only in the backup.
     let leases = [(7000, "sessions/bob"), (8000, ""), (9000, "sessions/ann")];
     assert_eq!(leases_of(&managed, &root)?, leases.map(|(ttl, key)| (ttl, key.to_owned())).into());
     assert_eq!(etcdctl(&managed, &["user", "list", root[0]])?, "ann\nroot\n");
     let ann = "--user=ann:ann-password";
-    assert_eq!(etcdctl(&managed, &["get", "config/colour", ann])?, "config/colour\nblue\n");
+    ensure_kept_eq!(etcdctl(&managed, &["get", "config/colour", ann])?, "config/colour\nblue\n");
     let denied = ctl::run(Version::V35, &managed.endpoints(), &["get", "orders/2", ann])?;
+    ensure_kept!(denied.code != 0, "a read without permission succeeded: {denied:?}");
     ensure!(denied.err.contains("permission denied"), "{denied:?}");
     Ok(())
 }
@@ -155,7 +162,7 @@ async fn backups_and_deltas_of_a_running_release_restore_before_and_after_its_up
     let copy = Managed::new(1, "")?;
     let backups = managed.root().join("backups").display().to_string();
     copy.ended(&["restore", "--confirm", "it", "--from", &backups], 0)?;
-    assert_eq!(keys_of(&copy, &[])?, "leased= writer=released");
+    ensure_kept_eq!(keys_of(&copy, &[])?, "leased= writer=released");
     assert_eq!(leases_of(&copy, &[])?, [(9000, "leased".to_owned())].into());
 
     run_released(&["stop", "--agent"])?;
@@ -164,10 +171,10 @@ async fn backups_and_deltas_of_a_running_release_restore_before_and_after_its_up
     let revision = api.put("writer", "today").await?;
     await_recorded(&managed, revision)?;
     run_released(&["backup", "export", "latest.db"])?;
-    assert_eq!(keys_in(&managed.root().join("latest.db"))?, "leased= writer=today");
+    ensure_kept_eq!(keys_in(&managed.root().join("latest.db"))?, "leased= writer=today");
     api.put("writer", "mistake").await?;
     managed.ended(&["restore", "--confirm", "it", "--revision", &revision.to_string()], 0)?;
-    assert_eq!(keys_of(&managed, &[])?, "leased= writer=today");
+    ensure_kept_eq!(keys_of(&managed, &[])?, "leased= writer=today");
     assert_eq!(leases_of(&managed, &[])?, [(9000, "leased".to_owned())].into());
     Ok(())
 }

@@ -17,6 +17,7 @@ use crate::{
         manager::{Managed, kill_all, pids},
         oracle::{self, Kind, Version},
         phrases,
+        promise::ensure_kept_eq,
         release::Release,
         wait,
     },
@@ -100,7 +101,7 @@ fn restores_an_earlier_moment(kind: Kind, count: usize) -> Result<Managed> {
     let printed = managed.ended(&[&RESTORE[..], &["--at", &at]].concat(), 0)?;
     ensure!(printed.contains(phrases::restore::V2_AS_OF_BACKUP), "{printed}");
     for url in managed.urls() {
-        assert_eq!(all_nodes(&url)?, before, "{url}");
+        ensure_kept_eq!(all_nodes(&url)?, before, "{url}");
     }
     let seen = seen.context("an index")?;
     let wait = format!("/v2/keys/app/plain?wait=true&waitIndex={}", seen + 1);
@@ -202,7 +203,7 @@ fn v2_keys_outlive_a_recovery() -> Result<()> {
     lose(&managed, &pids(&managed.status()?)?, &[1, 2])?;
     recover(&managed)?;
     for url in managed.urls() {
-        assert_eq!(all_nodes(&url)?, before, "{url}");
+        ensure_kept_eq!(all_nodes(&url)?, before, "{url}");
     }
     Ok(())
 }
@@ -220,7 +221,7 @@ fn soak_a_recovery_takes_later_v2_keys_from_a_backup() -> Result<()> {
     managed.ended(&["backup", "create"], 0)?;
     lose(&managed, &running, &[1, 2])?;
     recover(&managed)?;
-    assert_eq!(all_nodes(&url)?, before);
+    ensure_kept_eq!(all_nodes(&url)?, before);
     Ok(())
 }
 
@@ -245,7 +246,7 @@ async fn migrate_copies_hidden_v2_keys_from_a_data_directory_or_warns() -> Resul
     complete.ended(&["migrate", "--from", &url, "--dry-run", &foreign], 2)?;
     let printed = migrate(&complete, &url, Some(&data_dir))?;
     ensure!(!printed.contains(phrases::restore::HIDDEN_V2_KEYS), "{printed}");
-    assert_eq!(all_nodes(&complete.urls()[0])?, all_nodes(&url)?);
+    ensure_kept_eq!(all_nodes(&complete.urls()[0])?, all_nodes(&url)?);
     Ok(())
 }
 
@@ -270,7 +271,7 @@ async fn migrate_copies_or_reports_v2_writes_after_the_first_copy() -> Result<()
     );
     target.ended(&["destroy", "--confirm", "it"], 0)?;
     migrate(&target, &url, Some(&data_dir))?;
-    assert_eq!(all_nodes(&target.urls()[0])?, all_nodes(&url)?);
+    ensure_kept_eq!(all_nodes(&target.urls()[0])?, all_nodes(&url)?);
 
     v2("DELETE", &url, HIDDEN)?;
     let files = format!("--from-data-dir={}", data_dir.display());
@@ -296,7 +297,7 @@ async fn soak_v2_keys_are_restored_from_directories() -> Result<()> {
     for directory in [data, saved] {
         let new = Managed::new(1, &spec(Kind::Real34)?)?;
         new.ended(&[&RESTORE[..], &["--from-snapshot", &directory]].concat(), 0)?;
-        assert_eq!(values(&new.urls()[0])?, before, "{directory}");
+        ensure_kept_eq!(values(&new.urls()[0])?, before, "{directory}");
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use super::{pki::Pki, *};
 use crate::harness::{
     ctl,
     oracle::{Kind, Version},
+    promise::ensure_kept,
 };
 
 /// A client's certificate and trust settings.
@@ -74,7 +75,11 @@ pub(super) async fn admits(
         callers.iter().map(|caller| (caller.what, caller.good)).collect();
     let url = secure_url(&cluster.nodes[0]);
     for version in Version::ALL {
-        assert_eq!(try_all(&url, version, callers)?, expected, "{kind:?} with etcdctl {version:?}");
+        let admitted = try_all(&url, version, callers)?;
+        for (caller, (what, is_admitted)) in callers.iter().zip(&admitted) {
+            ensure_kept!(caller.good || !is_admitted, "{kind:?} admitted {what}");
+        }
+        assert_eq!(admitted, expected, "{kind:?} with etcdctl {version:?}");
     }
     Ok(())
 }

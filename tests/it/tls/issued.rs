@@ -16,7 +16,9 @@ use super::{
     rotation::{more, write_on},
     *,
 };
-use crate::harness::{ctl, ctl::Said, manager::Managed, oracle, oracle::Version, phrases};
+use crate::harness::{
+    ctl, ctl::Said, manager::Managed, oracle, oracle::Version, phrases, promise::ensure_kept,
+};
 
 const MANAGED: &str = "[tls]\nmode = \"managed\"\n";
 
@@ -114,7 +116,10 @@ async fn managed_cluster_rotates_its_ca_under_write_load() -> Result<()> {
     for file in [&old.certificate, &old.key] {
         std::fs::copy(kept.join(file.file_name().context("a name")?), file)?;
     }
-    ensure!(etcdctl(&managed, "old", &["get", "k0"])?.code != 0, "the old CA is still trusted");
+    ensure_kept!(
+        etcdctl(&managed, "old", &["get", "k0"])?.code != 0,
+        "the old CA is still trusted"
+    );
     let after = managed.status()?;
     assert_eq!(after["converged"], true, "{after}");
     for member in 0..3 {

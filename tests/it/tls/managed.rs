@@ -13,6 +13,7 @@ use crate::harness::{
     manager::{Managed, pids},
     oracle::Version,
     phrases,
+    promise::ensure_kept,
 };
 
 const SOON: Duration = Duration::from_secs(30);
@@ -55,7 +56,7 @@ fn a_spec_with_tls_becomes_a_cluster_that_the_manager_reaches() -> Result<()> {
         let output = managed.run(&["restart", node])?;
         ensure!(output.code == 0, "{output:?}");
     }
-    ensure!(run(&["get", "k"])?.contains('v'), "the key is gone");
+    ensure_kept!(run(&["get", "k"])?.contains('v'), "the key is gone");
     // The manager also loads a new CA without any restart.
     let before = managed.status()?;
     pki.authority = pki.authority.succeed("next", SystemClock.wall())?;

@@ -25,6 +25,7 @@ use crate::harness::{
     manager::pids_or_null as pids,
     netns,
     oracle::{self, Kind, Version},
+    promise::ensure_kept,
     wait,
 };
 
@@ -289,7 +290,7 @@ fn revokes(kind: Kind) -> Result<()> {
     hosts.apply()?;
     hosts.await_converged(17)?;
     await_admission(&hosts, &removed, 17, false)?;
-    ensure!(!agent_admits(&hosts, &removed, 15), "the host's old key is accepted again");
+    ensure_kept!(!agent_admits(&hosts, &removed, 15), "the host's old key is accepted again");
     ensure!(agent_admits(&hosts, &hosts.certificates_of(17), 15));
 
     // Host 15 is off while host 16 gets a new key.

@@ -7,6 +7,7 @@ use super::{pki::Pki, *};
 use crate::harness::{
     ctl,
     oracle::{Kind, Version},
+    promise::ensure_kept,
     reference,
 };
 
@@ -78,6 +79,11 @@ async fn certificate_users_match_stock_etcd() -> Result<()> {
     let (mine, expected) =
         (answers(Kind::Ours, &pki).await?, answers(reference::kind(), &pki).await?);
     for (at, (mine, expected)) in mine.iter().zip(&expected).enumerate() {
+        ensure_kept!(
+            mine.0 != 0 || !expected.2.contains("permission denied"),
+            "granted: {:?}",
+            COMMANDS[at]
+        );
         assert_eq!(mine, expected, "{:?}", COMMANDS[at]);
     }
     let refused = expected.iter().filter(|(code, ..)| *code != 0).count();

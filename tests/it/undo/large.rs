@@ -8,7 +8,7 @@ use wire::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, reques
 use super::{BACKUP, await_revision, counts, delete_app, first, json_lines, run, start};
 use crate::{
     deltas::mass_delete::AgentMemory,
-    harness::{note, oracle::Kind, soak},
+    harness::{note, oracle::Kind, promise::ensure_kept, soak},
 };
 
 const MEMORY_KIB_MAX: i64 = 200 << 10;
@@ -78,7 +78,10 @@ async fn many_keys_are_compared_and_restored_in_bounded_memory() -> Result<()> {
     };
     let sample = api.kv.range(sample).await?.into_inner();
     assert_eq!(usize::try_from(sample.count)?, count);
-    ensure!(sample.kvs.iter().all(|pair| pair.value == value(&pair.key)));
+    ensure_kept!(
+        sample.kvs.iter().all(|pair| pair.value == value(&pair.key)),
+        "a written key is missing or has another value"
+    );
     // Checked last, so that a gap in the deltas does not hide the result of the restore.
     assert_eq!(first(&diff, "deletion")?["keys"], count);
     Ok(())

@@ -15,6 +15,7 @@ use crate::{
         oracle::{self, Kind, Version},
         phrases::{backup, update},
         ports::Port,
+        promise::ensure_kept_eq,
         release::Release,
         wait,
     },
@@ -73,7 +74,7 @@ fn etcdctl(managed: &Managed, arguments: &[&str]) -> Result<String> {
 
 fn assert_value(managed: &Managed, value: &str) -> Result<()> {
     for url in managed.urls() {
-        assert_eq!(ctl::ok(Version::V37, &url, &["get", "k"])?, format!("k\n{value}\n"));
+        ensure_kept_eq!(ctl::ok(Version::V37, &url, &["get", "k"])?, format!("k\n{value}\n"));
     }
     Ok(())
 }

@@ -20,6 +20,7 @@ use crate::harness::{
     oracle::{self, Kind, Version},
     phrases::{backup, update},
     ports::Port,
+    promise::ensure_kept_eq,
     wait,
 };
 
@@ -36,7 +37,7 @@ fn put(url: &str, value: &str) -> Result<()> {
 
 fn expect(urls: &[String], value: &str) -> Result<()> {
     for url in urls {
-        assert_eq!(ctl::ok(Version::V35, url, &["get", "key"])?, format!("key\n{value}\n"));
+        ensure_kept_eq!(ctl::ok(Version::V35, url, &["get", "key"])?, format!("key\n{value}\n"));
     }
     Ok(())
 }
@@ -267,7 +268,7 @@ fn soak_a_switch_of_three_hosts_survives_a_power_cut_and_can_be_recovered() -> R
         hosts.apply()?;
         assert_eq!(ids(&hosts.await_converged(15)?)?, before);
         for number in 15..18 {
-            assert_eq!(etcdctl_on(&hosts, number, &["get", "key"])?, "key\nvalue\n");
+            ensure_kept_eq!(etcdctl_on(&hosts, number, &["get", "key"])?, "key\nvalue\n");
             assert_eq!(hosts.data_dir(number).join("member/managed").exists(), is_ours);
         }
     }
@@ -282,7 +283,7 @@ fn soak_a_switch_of_three_hosts_survives_a_power_cut_and_can_be_recovered() -> R
         Ok(())
     })?;
     hosts.await_converged(15)?;
-    assert_eq!(etcdctl_on(&hosts, 17, &["get", "key"])?, "key\nvalue\n");
+    ensure_kept_eq!(etcdctl_on(&hosts, 17, &["get", "key"])?, "key\nvalue\n");
     Ok(())
 }
 

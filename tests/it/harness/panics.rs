@@ -1,0 +1,54 @@
+//! Finds panics of this project's programs in their logs and output, and records each as a safety
+//! violation unless the test declared it.
+//!
+//! The checks run in destructors, which must go on to stop processes. So they do not fail the test
+//! itself: the record fails `scripts/test`.
+
+use std::{fs, path::Path};
+
+use parking_lot::Mutex;
+
+use super::{note, promise};
+
+/// What Rust's runtime prints for a panic and for a stack overflow.
+const SIGNS: [&str; 2] = [" panicked at ", " has overflowed its stack"];
+
+/// Part of the location of any panic in redb, which a damaged store file can cause.
+pub(crate) const IN_REDB: &str = "/redb-";
+
+/// nextest runs each test in its own process, so these belong to one test.
+static DECLARED: Mutex<Vec<&str>> = Mutex::new(Vec::new());
+
+/// Allows panics whose location or message contains `text`, for the rest of this test.
+pub(crate) fn declare(text: &'static str) {
+    DECLARED.lock().push(text);
+}
+
+/// Records the first undeclared panic in the output of `source`.
+pub(crate) fn check_output(source: &str, output: &str) {
+    let declared = DECLARED.lock().clone();
+    let found = SIGNS.iter().flat_map(|sign| output.match_indices(sign));
+    let mut panics = found.map(|(at, _)| {
+        let start = output[..at].rfind('\n').map_or(0, |newline| newline + 1);
+        // The message follows on the next line.
+        output[start..].lines().take(2).collect::<Vec<_>>().join(" ")
+    });
+    if let Some(panic) = panics.find(|panic| !declared.iter().any(|text| panic.contains(text))) {
+        let violation = promise::broken(&format!("undeclared panic in {source}: {panic}"));
+        note(&format!("{violation:#}"));
+    }
+}
+
+/// Checks every log file below `directory`, including rotated ones. Call this after the processes
+/// have exited.
+pub(crate) fn check_logs(directory: &Path) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let (path, Ok(kind)) = (entry.path(), entry.file_type()) else { continue };
+        if kind.is_dir() {
+            check_logs(&path);
+        } else if kind.is_file() && entry.file_name().to_string_lossy().contains(".log") {
+            let log = fs::read(&path).unwrap_or_default();
+            check_output(&path.display().to_string(), &String::from_utf8_lossy(&log));
+        }
+    }
+}
