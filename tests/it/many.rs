@@ -49,11 +49,9 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::harness::{
-    hosts::{Hosts, OPERATOR, joined},
+    hosts::{Hosts, joined},
     manager::pids_or_null as pids,
-    netns,
-    oracle::{self, Version},
-    phrases, soak, wait,
+    netns, phrases, soak, wait,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -69,16 +67,12 @@ fn agent(number: u8) -> String {
 
 /// Runs `etcdctl` on the operator's machine and returns its output. It must succeed.
 fn etcdctl(hosts: &Hosts, arguments: &[&str]) -> Result<String> {
-    let endpoints = format!("--endpoints={}", hosts.urls().join(","));
-    let program = oracle::tool(Version::V35, "etcdctl")?;
-    let said = joined(hosts.run_on(OPERATOR, program, &[&[&*endpoints], arguments].concat()))?;
-    ensure!(said.code == 0, "{arguments:?}: {said:?}");
-    Ok(said.out)
+    hosts.etcdctl(arguments)
 }
 
 #[test]
 fn one_apply_from_elsewhere_bootstraps_and_the_next_rolls_with_the_leader_last() -> Result<()> {
-    let mut hosts = Hosts::new(3, &flags(5000))?;
+    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
     hosts.kill_agent(17);
     let said = hosts.run(&["apply", "cluster.toml", "--timeout", "3s"])?;
     ensure!(said.code == 1, "{said:?}");
@@ -115,7 +109,7 @@ fn one_apply_from_elsewhere_bootstraps_and_the_next_rolls_with_the_leader_last()
 
 #[test]
 fn a_leading_agent_that_is_killed_is_followed_by_another_that_completes_the_apply() -> Result<()> {
-    let mut hosts = Hosts::new(3, &flags(5000))?;
+    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
     hosts.apply()?;
     let load = hosts.load();
     let rounds = [(1_u32, 700_u64), (0, 150), (2, 1400)];
@@ -149,7 +143,7 @@ fn a_leading_agent_that_is_killed_is_followed_by_another_that_completes_the_appl
 
 #[test]
 fn host_that_was_down_during_an_apply_catches_up_automatically() -> Result<()> {
-    let mut hosts = Hosts::new(3, &flags(5000))?;
+    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
     hosts.apply()?;
     let load = hosts.load();
     let leader = hosts.leader()?;
@@ -185,7 +179,7 @@ fn host_that_was_down_during_an_apply_catches_up_automatically() -> Result<()> {
 
 #[test]
 fn without_an_agent_quorum_nodes_stay_supervised_and_commands_fail() -> Result<()> {
-    let mut hosts = Hosts::new(3, &flags(5000))?;
+    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
     hosts.apply()?;
     let load = hosts.load();
     let before = hosts.await_converged(15)?;
@@ -229,7 +223,7 @@ fn without_an_agent_quorum_nodes_stay_supervised_and_commands_fail() -> Result<(
 
 #[test]
 fn a_leading_agent_that_is_cut_off_decides_nothing_and_of_two_applies_one_wins() -> Result<()> {
-    let hosts = Hosts::new(3, &flags(5000))?;
+    let hosts = Hosts::plaintext(3, &flags(5000))?;
     hosts.apply()?;
     let leader = hosts.leader()?;
     let others: Vec<u8> = hosts.numbers.iter().copied().filter(|host| *host != leader).collect();

@@ -62,7 +62,7 @@ fn top_shows_the_cluster_and_outlives_its_agent() -> Result<()> {
 
 #[test]
 fn soak_top_always_restores_the_terminal() -> Result<()> {
-    let mut hosts = Hosts::new(1, "")?;
+    let mut hosts = Hosts::plaintext(1, "")?;
     hosts.apply()?;
     let tmux = Tmux::open(&mut hosts)?;
     let start = |command: &str| {

@@ -90,7 +90,7 @@ fn soak_a_removed_host_refers_to_a_remaining_one() -> Result<()> {
 
 #[test]
 fn soak_the_last_line_recovers_from_the_loss_of_two_hosts() -> Result<()> {
-    let mut hosts = Hosts::new(3, "")?;
+    let mut hosts = Hosts::plaintext(3, "")?;
     hosts.apply()?;
     hosts.await_converged(15)?;
     for number in [16, 17] {

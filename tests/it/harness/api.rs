@@ -1,15 +1,56 @@
 //! gRPC clients for a member, built on wire's stubs. They work with etcd-node and stock etcd.
 
-use std::time::Duration;
+use std::{cell::RefCell, path::Path, time::Duration};
 
 use anyhow::{Context, Result};
-use tonic::transport::{Channel, Endpoint};
+use hyper_util::rt::TokioIo;
+use tls::{CertificateFiles, ClientSettings, ClientTls, Roots};
+use tokio::net::TcpStream;
+use tonic::transport::{Channel, Endpoint, Uri};
+use tower::service_fn;
 use wire::etcdserverpb::{
     HashKvRequest, Member, MemberListRequest, PutRequest, RangeRequest, RangeResponse,
     auth_client::AuthClient, cluster_client::ClusterClient, kv_client::KvClient,
     lease_client::LeaseClient, maintenance_client::MaintenanceClient, watch_client::WatchClient,
 };
 use wire::{v3electionpb::election_client::ElectionClient, v3lockpb::lock_client::LockClient};
+
+thread_local! {
+    /// The identity for `https` URLs. Like the network namespace, it belongs to a client's thread.
+    static IDENTITY: RefCell<Option<ClientTls>> = const { RefCell::new(None) };
+}
+
+/// Makes this thread's stubs present the certificate in a directory from `pki issue`.
+pub(crate) fn use_certificate(dir: &Path) -> Result<()> {
+    let pair =
+        CertificateFiles { certificate: dir.join("client.pem"), key: dir.join("client-key.pem") };
+    let mut settings = ClientSettings::new(Some(pair), Roots::File(dir.join("ca.pem")));
+    settings.protocols = vec!["h2".to_owned()];
+    IDENTITY.set(Some(ClientTls::new(settings)?));
+    Ok(())
+}
+
+fn channel(url: &str, limit: Duration) -> Result<Channel> {
+    // The connector adds TLS, so tonic must see a plaintext URL.
+    let endpoint = Endpoint::from_shared(url.replacen("https://", "http://", 1))
+        .context("endpoint")?
+        .timeout(limit)
+        .connect_timeout(Duration::from_secs(1))
+        .tcp_nodelay(true);
+    if !url.starts_with("https://") {
+        return Ok(endpoint.connect_lazy());
+    }
+    let tls = IDENTITY.with_borrow(Clone::clone).context("this thread has no certificate")?;
+    Ok(endpoint.connect_with_connector_lazy(service_fn(move |uri: Uri| {
+        let tls = tls.clone();
+        async move {
+            let host = uri.host().unwrap_or_default();
+            let io = TcpStream::connect((host, uri.port_u16().unwrap_or_default())).await?;
+            io.set_nodelay(true)?;
+            tls.connect(host, io).await.map(TokioIo::new)
+        }
+    })))
+}
 
 /// The stubs of one member.
 #[derive(Debug, Clone)]
@@ -39,12 +80,7 @@ impl Api {
     /// # Errors
     /// If the URL is invalid.
     pub(crate) fn with_timeout(url: &str, limit: Duration) -> Result<Self> {
-        let channel = Endpoint::from_shared(url.to_owned())
-            .context("endpoint")?
-            .timeout(limit)
-            .connect_timeout(Duration::from_secs(1))
-            .tcp_nodelay(true)
-            .connect_lazy();
+        let channel = channel(url, limit)?;
         Ok(Self {
             kv: KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX),
             cluster: ClusterClient::new(channel.clone()),

@@ -1,14 +1,20 @@
 //! A cluster on several simulated hosts, each with its own agent, plus an operator's machine.
+//!
+//! Use [`Hosts::new`], the production profile. Every other constructor builds a cluster that `init`
+//! would not create, so a new test that uses one states why.
 
 mod advice;
 mod asking;
 mod builds;
+mod files;
 mod killing;
 mod load;
 mod machines;
+mod production;
 mod programs;
 mod running;
 mod secured;
+mod workstation;
 
 use std::{
     collections::BTreeMap,
@@ -26,6 +32,7 @@ use tempfile::TempDir;
 use super::{child::Process, manager, netns, netns::Network, phrases, wait};
 pub(crate) use builds::Build;
 pub(crate) use load::Load;
+pub(crate) use production::Profile;
 pub(crate) use programs::Programs;
 
 /// The operator's machine.
@@ -51,7 +58,7 @@ enum AgentsHave {
 pub(crate) struct Hosts {
     root: TempDir,
     pub(crate) network: Network,
-    /// Host numbers in the spec: 15 is 10.0.34.15 with node n15.
+    /// Host numbers in the spec: 15 is 10.0.34.15. [`Hosts::node`] names its node.
     pub(crate) numbers: Vec<u8>,
     /// All hosts with an agent.
     all: Vec<u8>,
@@ -80,15 +87,20 @@ pub(crate) struct Hosts {
     manager: Option<PathBuf>,
     /// Further lines for `[agent]` of each `agent.toml`.
     agent_keys: String,
+    /// `None` for the fixtures that are not the production profile.
+    production: Option<production::Production>,
 }
 
 impl Hosts {
     /// Creates hosts 15, 16 and so on, each with an agent that has no cluster yet, and writes a
     /// spec with one node per host. `extra` is inserted before the nodes.
     ///
+    /// This is an exception to [`Hosts::new`]: the hosts share their files, and use neither TLS nor
+    /// authentication.
+    ///
     /// # Errors
     /// If namespaces or processes cannot be created.
-    pub(crate) fn new(count: u8, extra: &str) -> Result<Self> {
+    pub(crate) fn plaintext(count: u8, extra: &str) -> Result<Self> {
         Self::with_spare(count, 0, extra)
     }
 
@@ -107,7 +119,7 @@ impl Hosts {
         Ok(hosts)
     }
 
-    /// Like [`Hosts::new`], with `spare` more hosts that run agents but are not in the spec.
+    /// Like [`Hosts::plaintext`], with `spare` more hosts that run agents but are not in the spec.
     pub(crate) fn with_spare(count: u8, spare: u8, extra: &str) -> Result<Self> {
         let mut hosts = Self::without_agents(count, spare)?;
         hosts.write_spec(extra)?;
@@ -151,6 +163,7 @@ impl Hosts {
             are_apart: false,
             manager: None,
             agent_keys: String::new(),
+            production: None,
         })
     }
 
@@ -169,13 +182,16 @@ impl Hosts {
         self.root.path().join(format!("cluster{number}.toml"))
     }
 
-    /// Rewrites the operator's spec.
+    /// Rewrites the operator's spec from scratch, with `extra` and the nodes of `numbers`.
     #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
     pub(crate) fn write_spec(&self, extra: &str) -> Result<()> {
         fs::write(self.spec(), self.spec_text(extra)?).context("write cluster.toml")
     }
 
     fn spec_text(&self, extra: &str) -> Result<String> {
+        if let Some(production) = &self.production {
+            return self.production_spec(production, extra);
+        }
         let root = self.root.path().display();
         let binary = self.binary.as_ref().map_or_else(String::new, |binary| {
             format!("[defaults]\nbinary = \"{}\"\n", binary.display())
@@ -201,12 +217,23 @@ impl Hosts {
 
     /// The state dir of a host's agent.
     pub(crate) fn state_dir(&self, number: u8) -> PathBuf {
+        if self.production.is_some() {
+            return self.file(number, production::STATE_ROOT).join("agent");
+        }
         self.root.path().join(format!("agent{number}"))
     }
 
     /// The data dir of a host's node.
     pub(crate) fn data_dir(&self, number: u8) -> PathBuf {
+        if self.production.is_some() {
+            return self.file(number, self.data_dir_on_host(number));
+        }
         self.root.path().join(format!("{}/n{number}", self.data_folder))
+    }
+
+    /// The name of a host's node. `init` numbers the nodes from 1.
+    pub(crate) fn node(&self, number: u8) -> String {
+        format!("n{}", if self.production.is_some() { number - 14 } else { number })
     }
 
     fn place(&self, number: u8) -> usize {
@@ -218,9 +245,10 @@ impl Hosts {
         self.names.get(&number).cloned().unwrap_or_else(|| netns::address(number))
     }
 
-    /// Starts a host's agent and waits until it serves.
+    /// Starts a host's agent and waits until it serves, or waits to be enrolled.
     pub(crate) fn start_agent(&mut self, number: u8) -> Result<()> {
-        let serves = |text: String| text.matches(phrases::agent::LISTENING).count();
+        let ready = [phrases::agent::LISTENING, phrases::agent::APPLY_ON_OPERATOR_MACHINE];
+        let serves = |text: String| ready.iter().flat_map(|it| text.matches(it)).count();
         let before = serves(self.log_of(number));
         self.begin_agent(number)?;
         let up = wait::until_blocking(Duration::from_secs(20), "the agent serves", || {
@@ -235,8 +263,29 @@ impl Hosts {
     }
 
     /// Starts a host's agent without waiting for it.
-    #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
     pub(crate) fn begin_agent(&mut self, number: u8) -> Result<()> {
+        let config = match self.production {
+            Some(_) => production::AGENT_CONFIG.into(),
+            None => self.write_agent_config(number)?,
+        };
+        let machine = self.machine(number)?;
+        let log = self.root.path().join(format!("agent{number}.log"));
+        let (environment, program) = (self.environment_of(number)?, self.program_of(number));
+        let started = self.network.on(number, move || {
+            machine.enter()?;
+            let config = config.display().to_string();
+            let arguments = ["agent".to_owned(), "--config".to_owned(), config];
+            Process::start(&program, &arguments, &environment, &log)
+        });
+        let process = joined(started)?;
+        let place = self.place(number);
+        self.agents[place] = Some(process);
+        Ok(())
+    }
+
+    /// Writes the `agent.toml` of a host that has not run `join`, and returns its path.
+    #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
+    fn write_agent_config(&self, number: u8) -> Result<PathBuf> {
         let config = self.root.path().join(format!("agent{number}.toml"));
         let how = if self.agents_have == AgentsHave::Tls { "" } else { "insecure = true\n" };
         let text = format!(
@@ -259,19 +308,7 @@ impl Hosts {
             writeln!(own, "[tls]\ndir = \"{}\"", self.pki().display())?;
         }
         fs::write(&config, text + &own)?;
-        let machine = self.machine(number)?;
-        let log = self.root.path().join(format!("agent{number}.log"));
-        let (environment, program) = (self.environment_of(number)?, self.program_of(number));
-        let started = self.network.on(number, move || {
-            machine.enter()?;
-            let config = config.display().to_string();
-            let arguments = ["agent".to_owned(), "--config".to_owned(), config];
-            Process::start(&program, &arguments, &environment, &log)
-        });
-        let process = joined(started)?;
-        let place = self.place(number);
-        self.agents[place] = Some(process);
-        Ok(())
+        Ok(config)
     }
 
     /// Sends SIGKILL to a host's agent. Its node keeps running.
@@ -312,7 +349,10 @@ impl Hosts {
 
     /// The high-water mark of a host's control member, which is stored outside its state directory.
     pub(crate) fn control_mark(&self, number: u8) -> Result<String> {
-        let records = self.root.path().join(format!("agent{number}-records"));
+        let records = match self.production {
+            Some(_) => self.state_dir(number).with_file_name("nodes"),
+            None => self.root.path().join(format!("agent{number}-records")),
+        };
         let mark = records.join(format!("control-{}", netns::address(number)));
         fs::read_to_string(&mark).with_context(|| mark.display().to_string())
     }
@@ -323,9 +363,14 @@ impl Hosts {
         fs::read_to_string(path).unwrap_or_default()
     }
 
-    /// Kills a host's agent, shims and node.
+    /// Kills a host's agent, shims and node. With the production profile, the host has a new boot
+    /// ID when [`Hosts::start_agent`] boots it again.
     pub(crate) fn power_off(&mut self, number: u8) -> Result<()> {
         self.kill_agent(number);
+        if self.production.is_some() {
+            self.network.kill_processes(number)?;
+            return self.new_boot_id(number);
+        }
         let markers = [
             self.state_dir(number).display().to_string(),
             self.root.path().join(format!("data/n{number}")).display().to_string(),
@@ -344,11 +389,6 @@ impl Hosts {
         ensure!(said.code == 0, "apply: {said:?}");
         Ok(())
     }
-
-    /// All client URLs.
-    pub(crate) fn urls(&self) -> Vec<String> {
-        self.numbers.iter().map(|host| format!("http://{}:2379", self.host(*host))).collect()
-    }
 }
 
 impl Drop for Hosts {
@@ -362,6 +402,11 @@ impl Drop for Hosts {
             }
         }
         self.agents.clear();
+        if self.production.is_some() {
+            for number in self.all.iter().chain(&[OPERATOR]) {
+                drop(self.network.kill_processes(*number));
+            }
+        }
         let markers = [self.root.path().display().to_string()];
         let gone =
             wait::until_blocking(Duration::from_secs(20), "all processes have exited", || {

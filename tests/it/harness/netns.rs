@@ -2,20 +2,24 @@
 //! machine gets no address or route. Requires root and `ip`.
 
 use std::{
-    fs::File,
+    fs::{self, File},
+    os::unix::fs::MetadataExt,
     path::Path,
     process::Command,
     sync::atomic::{AtomicU32, Ordering},
     thread,
+    time::Duration,
 };
 
 use anyhow::{Context, Result, ensure};
 use nix::{
     mount::{MsFlags, mount},
     sched::{CloneFlags, setns, unshare},
+    sys::signal::{Signal, kill},
+    unistd::Pid,
 };
 
-use super::skip;
+use super::{skip, wait};
 
 static MADE: AtomicU32 = AtomicU32::new(0);
 
@@ -94,6 +98,32 @@ impl Network {
         // Skip duplicate address detection, which would delay an IPv6 address.
         let nodad = next.contains("::").then_some("nodad");
         ip(&[&["-n", &name, "addr", "add", next, "dev", "eth0"][..], nodad.as_slice()].concat())
+    }
+
+    /// The processes in a host's namespace.
+    pub(crate) fn processes(&self, host: u8) -> Result<Vec<i32>> {
+        let identity = |path: &str| fs::metadata(path).map(|it| (it.dev(), it.ino()));
+        let namespace = identity(&format!("/run/netns/{}", self.name(host)))?;
+        let entries = fs::read_dir("/proc")?.flatten();
+        let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
+        let is_inside =
+            |pid: &i32| identity(&format!("/proc/{pid}/ns/net")).is_ok_and(|it| it == namespace);
+        Ok(pids.filter(is_inside).collect())
+    }
+
+    /// Kills every process in a host's namespace. All are stopped first, so that none records the
+    /// exit of another.
+    pub(crate) fn kill_processes(&self, host: u8) -> Result<()> {
+        wait::until_blocking(Duration::from_secs(20), "the host's processes have exited", || {
+            let pids = self.processes(host)?;
+            for signal in [Signal::SIGSTOP, Signal::SIGKILL] {
+                for pid in &pids {
+                    kill(Pid::from_raw(*pid), signal).unwrap_or_default();
+                }
+            }
+            ensure!(pids.is_empty(), "{pids:?}");
+            Ok(())
+        })
     }
 
     /// Runs `work` on a new thread in a host's namespace. Its child processes inherit the

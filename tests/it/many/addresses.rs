@@ -234,7 +234,7 @@ fn a_node_goes_to_a_new_machine_with_its_name() -> Result<()> {
 /// depends on it.
 #[test]
 fn agents_may_listen_on_all_addresses() -> Result<()> {
-    let mut hosts = Hosts::new(3, &flags(5000))?;
+    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
     hosts.apply()?;
     for number in [16, 17] {
         hosts.kill_agent(number);

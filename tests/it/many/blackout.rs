@@ -20,7 +20,7 @@ fn member<'a>(status: &'a Value, name: &str) -> Result<&'a Value> {
 /// hosts serve.
 #[test]
 fn after_a_power_cut_of_all_each_host_starts_its_own_node_and_two_serve() -> Result<()> {
-    let mut hosts = Hosts::new(3, &flags(5000))?;
+    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
     hosts.apply()?;
     let load = hosts.load();
     let before = hosts.await_converged(15)?;
@@ -63,7 +63,7 @@ fn after_a_power_cut_of_all_each_host_starts_its_own_node_and_two_serve() -> Res
 /// R3: a fenced node stays down, even if its agent cannot reach any other agent.
 #[test]
 fn a_host_that_promised_a_recovery_starts_nothing_after_a_power_cut() -> Result<()> {
-    let mut hosts = Hosts::new(3, &flags(5000))?;
+    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
     hosts.apply()?;
     let status = hosts.await_converged(15)?;
     let cluster: Uuid = status["uuid"].as_str().context("uuid")?.parse()?;

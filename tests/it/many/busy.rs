@@ -19,7 +19,7 @@ fn change(number: u32) -> String {
 
 #[test]
 fn leader_agent_stays_leader_and_completes_every_apply_under_cpu_load() -> Result<()> {
-    let hosts = Hosts::new(3, &change(0))?;
+    let hosts = Hosts::plaintext(3, &change(0))?;
     hosts.apply()?;
     let leader = hosts.leader()?;
     let dir = tempfile::tempdir()?;

@@ -191,7 +191,7 @@ fn comes_back(hosts: &Hosts, before: i64) -> Result<()> {
 
 #[test]
 fn two_of_three_lost_disks_are_recovered_automatically() -> Result<()> {
-    let hosts = Hosts::new(3, &auto(""))?;
+    let hosts = Hosts::plaintext(3, &auto(""))?;
     hosts.apply()?;
     let before = put(&hosts, 15, 0..50)?;
     let status = hosts.await_converged(15)?;
@@ -209,7 +209,7 @@ fn two_of_three_lost_disks_are_recovered_automatically() -> Result<()> {
 fn two_of_three_lost_key_spaces_come_from_the_third_and_nothing_is_recovered() -> Result<()> {
     let flags =
         "[defaults.flags]\nsnapshot-count = 20\nexperimental-snapshot-catchup-entries = 5\n";
-    let hosts = Hosts::new(3, &auto(flags))?;
+    let hosts = Hosts::plaintext(3, &auto(flags))?;
     hosts.apply()?;
     put(&hosts, 15, 0..50)?;
     let before = hosts.await_converged(15)?;
@@ -241,7 +241,7 @@ fn two_of_three_lost_key_spaces_come_from_the_third_and_nothing_is_recovered() -
 /// The data directories are mount points, so they cannot be renamed.
 #[test]
 fn two_of_three_damaged_logs_are_recovered_from_the_third() -> Result<()> {
-    let hosts = Hosts::new(3, &auto(""))?;
+    let hosts = Hosts::plaintext(3, &auto(""))?;
     let disks = [15, 16, 17].map(|number| SmallDisk::mount(&hosts.data_dir(number), "2g"));
     let _disks = disks.into_iter().collect::<Result<Vec<_>>>()?;
     hosts.apply()?;
@@ -258,7 +258,7 @@ fn two_of_three_damaged_logs_are_recovered_from_the_third() -> Result<()> {
 /// R1: an unreachable host may still be running, and one agent of three has no quorum.
 #[test]
 fn one_agent_of_three_changes_nothing_and_reports_the_remedy() -> Result<()> {
-    let mut hosts = Hosts::new(3, &auto(""))?;
+    let mut hosts = Hosts::plaintext(3, &auto(""))?;
     hosts.apply()?;
     put(&hosts, 15, 0..50)?;
     let before = hosts.await_converged(15)?;
@@ -355,7 +355,7 @@ fn unreachable_host_is_fenced_before_recovery() -> Result<()> {
 /// By default the loss is only reported, and an operator recovers with one command.
 #[test]
 fn ask_mode_reports_the_loss_and_an_operator_recovers() -> Result<()> {
-    let hosts = Hosts::new(3, &asked())?;
+    let hosts = Hosts::plaintext(3, &asked())?;
     hosts.apply()?;
     let before = put(&hosts, 15, 0..50)?;
     hosts.await_converged(15)?;
@@ -397,7 +397,7 @@ fn ask_mode_reports_the_loss_and_an_operator_recovers() -> Result<()> {
 /// cluster.
 #[test]
 fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
-    let mut hosts = Hosts::new(3, &asked())?;
+    let mut hosts = Hosts::plaintext(3, &asked())?;
     hosts.apply()?;
     put(&hosts, 15, 0..50)?;
     hosts.await_converged(15)?;
@@ -446,7 +446,7 @@ fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
 /// an operator (R16).
 #[test]
 fn member_that_lost_its_data_is_replaced_automatically_once_a_day() -> Result<()> {
-    let hosts = Hosts::new(3, &auto(""))?;
+    let hosts = Hosts::plaintext(3, &auto(""))?;
     hosts.apply()?;
     put(&hosts, 15, 0..50)?;
     let before = hosts.await_converged(15)?;

@@ -4,7 +4,11 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::{SOON, flags, pids};
-use crate::harness::{hosts::Hosts, phrases, soak, wait};
+use crate::harness::{
+    hosts::{Hosts, Profile},
+    oracle::Kind,
+    phrases, soak, wait,
+};
 
 /// The host and role of each agent in a status.
 fn agents(status: &Value) -> Vec<(String, String)> {
@@ -29,11 +33,10 @@ fn await_group(hosts: &Hosts, asked: u8, wanted: &[u8]) -> Result<()> {
 
 #[test]
 fn a_cluster_moves_from_three_hosts_over_five_to_three_others() -> Result<()> {
-    let mut hosts = Hosts::with_spare(3, 2, &flags(5000))?;
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile { spare: 2, ..Profile::of(Kind::Ours) })?;
     let load = hosts.load();
     hosts.numbers = vec![15, 16, 17, 18, 19];
-    hosts.write_spec(&flags(5000))?;
+    hosts.write_spec("")?;
     hosts.apply()?;
     let status = hosts.await_converged(15)?;
     assert_eq!(status["quorum"]["voters"], 5, "{status:#}");
@@ -42,7 +45,7 @@ fn a_cluster_moves_from_three_hosts_over_five_to_three_others() -> Result<()> {
     // Remove the leader agent's host and one other.
     let other = if asked == 15 { 16 } else { 15 };
     hosts.numbers.retain(|host| *host != asked && *host != other);
-    hosts.write_spec(&flags(5000))?;
+    hosts.write_spec("")?;
     let agent = format!("10.0.34.{asked}:2378");
     let output = hosts.run(&["apply", "cluster.toml", "--agent", &agent, "--timeout", "120s"])?;
     ensure!(output.code == 0, "{output:?}");
@@ -58,7 +61,7 @@ fn a_cluster_moves_from_three_hosts_over_five_to_three_others() -> Result<()> {
 /// The data directory is a symlink, so the node's open files do not have the path in the spec.
 #[test]
 fn an_agent_that_lost_its_records_comes_back_as_another_and_its_node_runs_on() -> Result<()> {
-    let mut hosts = Hosts::new(3, &flags(5000))?;
+    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
     for number in &hosts.numbers {
         let link = hosts.data_dir(*number);
         let (above, real) =
@@ -96,7 +99,7 @@ fn an_agent_that_lost_its_records_comes_back_as_another_and_its_node_runs_on() -
 /// While replaying its log, an agent sees tasks that it already ran before the restart.
 #[test]
 fn agents_that_start_again_and_again_touch_no_node() -> Result<()> {
-    let mut hosts = Hosts::new(3, &flags(5000))?;
+    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
     for count in [5000, 6000, 7000] {
         hosts.write_spec(&flags(count))?;
         hosts.apply()?;
@@ -116,7 +119,7 @@ fn agents_that_start_again_and_again_touch_no_node() -> Result<()> {
 /// voter.
 #[test]
 fn an_agent_whose_state_was_put_back_is_found_out_and_comes_back_as_another() -> Result<()> {
-    let mut hosts = Hosts::new(3, &flags(5000))?;
+    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
     hosts.apply()?;
     let load = hosts.load();
     let before = hosts.await_converged(15)?;
@@ -158,12 +161,11 @@ fn an_agent_whose_state_was_put_back_is_found_out_and_comes_back_as_another() ->
 
 #[test]
 fn a_dead_host_is_replaced_by_another_and_its_agent_leaves_without_it() -> Result<()> {
-    let mut hosts = Hosts::with_spare(3, 1, &flags(5000))?;
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile { spare: 1, ..Profile::of(Kind::Real37) })?;
     let load = hosts.load();
     hosts.power_off(17)?;
     hosts.numbers = vec![15, 16, 18];
-    hosts.write_spec(&flags(5000))?;
+    hosts.write_spec("")?;
     let output = hosts.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
     ensure!(output.code == 0, "{output:?}");
     let status = hosts.await_converged(15)?;

@@ -79,7 +79,7 @@ fn recovery_continues_wherever_the_leader_agent_is_killed() -> Result<()> {
 #[test]
 fn a_host_that_was_off_may_come_back_at_any_moment() -> Result<()> {
     soak::walk((1, 12), |random| {
-        let mut hosts = Hosts::new(5, SPEC)?;
+        let mut hosts = Hosts::plaintext(5, SPEC)?;
         let clients = begin(&hosts)?;
         hosts.power_off(19)?;
         strike(&hosts, &[16, 17, 18], wipe)?;
@@ -93,7 +93,7 @@ fn a_host_that_was_off_may_come_back_at_any_moment() -> Result<()> {
 #[test]
 fn recovery_survives_a_second_disaster() -> Result<()> {
     soak::walk((1, 12), |random| {
-        let mut hosts = Hosts::new(3, SPEC)?;
+        let mut hosts = Hosts::plaintext(3, SPEC)?;
         let clients = begin(&hosts)?;
         strike(&hosts, &[16, 17], wipe)?;
         for _ in 0..2 {
@@ -132,7 +132,7 @@ fn a_disaster_in_a_change_of_membership_is_recovered_from() -> Result<()> {
 #[test]
 fn conflicting_confirmations_produce_one_new_cluster() -> Result<()> {
     let spec = SPEC.replace("\"auto\"", "\"ask\"");
-    let hosts = Hosts::new(5, &spec)?;
+    let hosts = Hosts::plaintext(5, &spec)?;
     let clients = begin(&hosts)?;
     hosts.network.cut(18)?;
     hosts.network.cut(19)?;

@@ -33,7 +33,7 @@ fn leader(hosts: &Hosts, asked: u8) -> Result<String> {
 
 #[test]
 fn defragmentation_works_through_any_agent_and_automatically_under_any_leader() -> Result<()> {
-    let mut hosts = Hosts::new(3, "")?;
+    let mut hosts = Hosts::plaintext(3, "")?;
     hosts.apply()?;
     overwrite(&hosts)?;
     let leading = hosts.leader()?;

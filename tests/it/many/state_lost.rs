@@ -39,7 +39,7 @@ fn readopt(hosts: &Hosts, before: &Value) -> Result<Value> {
 
 #[test]
 fn adopt_takes_the_running_cluster_back_and_it_can_still_be_recovered() -> Result<()> {
-    let mut hosts = Hosts::new(3, &flags(5000))?;
+    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
     hosts.apply()?;
     etcdctl(&hosts, &["put", "k", "v"])?;
     let snapshot = hosts.spec().with_file_name("saved.db").display().to_string();
@@ -99,7 +99,7 @@ fn stock_etcd_with_tls_is_readopted_after_the_control_logs_are_lost() -> Result<
 #[test]
 fn a_stopped_cluster_is_readopted_and_started() -> Result<()> {
     let stock = oracle::tool(Version::V35, "etcd")?;
-    let mut hosts = Hosts::new(3, &flags(5000))?;
+    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
     hosts.allow = format!("binaries = \"{}\"", stock.display());
     hosts.apply()?;
     etcdctl(&hosts, &["put", "k", "v"])?;
@@ -125,7 +125,7 @@ fn a_stopped_cluster_is_readopted_and_started() -> Result<()> {
 
 #[test]
 fn while_one_agent_has_its_state_the_control_group_is_recovered_instead() -> Result<()> {
-    let mut hosts = Hosts::new(3, &flags(5000))?;
+    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
     hosts.apply()?;
     let before = hosts.await_converged(15)?;
     lose_all(
@@ -143,7 +143,7 @@ fn while_one_agent_has_its_state_the_control_group_is_recovered_instead() -> Res
 /// Otherwise it would supervise the same node as the agent that the operator starts next.
 #[test]
 fn an_agent_whose_state_directory_disappears_exits_and_leaves_its_node_running() -> Result<()> {
-    let mut hosts = Hosts::new(3, &flags(5000))?;
+    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
     hosts.apply()?;
     let before = hosts.await_converged(15)?;
     hosts.lose_state(17)?;

@@ -49,7 +49,7 @@ fn recover_group(hosts: &Hosts, options: &[&str]) -> Result<Said> {
 /// The hosts' system disks were replaced, but their data disks were kept.
 #[test]
 fn agents_that_lost_most_state_dirs_decide_again_and_touch_no_node() -> Result<()> {
-    let mut hosts = Hosts::new(5, &flags(5000))?;
+    let mut hosts = Hosts::plaintext(5, &flags(5000))?;
     hosts.apply()?;
     let before = pids(&hosts.await_converged(15)?);
     let load = hosts.load();
@@ -219,7 +219,7 @@ fn await_all_voting(hosts: &Hosts) -> Result<()> {
 
 #[test]
 fn soak_a_group_is_recovered_at_any_step_of_a_readmission() -> Result<()> {
-    recover_at_each_step_of_a_readmission(Hosts::new(3, "")?)
+    recover_at_each_step_of_a_readmission(Hosts::plaintext(3, "")?)
 }
 
 /// With TLS, each call is also authorized against a control log that may be incomplete.

@@ -68,7 +68,7 @@ struct OnTrial {
 
 impl OnTrial {
     fn watched_for(soak: &str) -> Result<Self> {
-        let hosts = Hosts::new(3, &flags(5000))?;
+        let hosts = Hosts::plaintext(3, &flags(5000))?;
         hosts.apply()?;
         let before = hosts.await_converged(15)?;
         let leader = hosts.leader()?;

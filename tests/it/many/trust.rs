@@ -88,7 +88,7 @@ fn expired_certificates_and_plain_text_get_specific_errors() -> Result<()> {
 
 #[test]
 fn tls_to_a_plain_text_agent_gets_a_specific_error() -> Result<()> {
-    let mut hosts = Hosts::new(1, &flags(5000))?;
+    let mut hosts = Hosts::plaintext(1, &flags(5000))?;
     hosts.certify(&["init", "--spec", "cluster.toml"])?;
     hosts.certify(&["issue", "ann", "--for", "operator"])?;
     hosts.shows = Some(hosts.person("ann"));

@@ -199,7 +199,7 @@ fn soak_stock_etcd_has_every_metric() -> Result<()> {
 /// Uses the scrape configuration without TLS.
 #[test]
 fn soak_a_failing_object_store_fires_its_alert() -> Result<()> {
-    let hosts = Hosts::new(3, "")?;
+    let hosts = Hosts::plaintext(3, "")?;
     let s3 = joined(hosts.network.on(OPERATOR, || S3::start("10.0.34.100")))?;
     let store =
         format!("to = [\"backups\", \"s3://one\"]\ncredentials-file = \"{}\"", s3.credentials());

@@ -19,7 +19,7 @@ use wire::etcdserverpb::{RangeRequest, ResponseHeader};
 use super::{Call, History, Key, What};
 use crate::harness::{
     api::Api,
-    hosts::{Hosts, OPERATOR, joined},
+    hosts::{Hosts, joined},
     wait,
 };
 
@@ -56,7 +56,7 @@ impl Hosts {
     pub(crate) fn clients(&self) -> Clients {
         let shared = Arc::new(Shared::default());
         let (seen, urls) = (Arc::clone(&shared), self.urls());
-        let thread = self.network.on(OPERATOR, move || run_blocking(&seen, &urls));
+        let thread = self.as_user("app", async move || run(&seen, &urls).await);
         Clients { shared, thread }
     }
 }

@@ -58,7 +58,7 @@ impl Hosts {
     /// # Errors
     /// If it cannot be started. A non-zero exit status is not an error.
     pub(crate) fn run_at(&self, number: u8, arguments: &[&str]) -> Result<Said> {
-        joined(self.run_on(number, self.manager(), arguments))
+        joined(self.run_on(number, self.program_of(number), arguments))
     }
 }
 

@@ -1,17 +1,24 @@
 //! Hosts with their own programs, which are replaced as in a package upgrade: at the same path,
 //! while the old ones run.
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use nix::sys::signal::Signal;
 
-use super::{AgentsHave, Hosts, OPERATOR, joined};
+use super::{AgentsHave, Hosts, OPERATOR, joined, production::stock_dir};
 use crate::harness::{
     ctl::Said,
     oracle::{self, Kind},
     release::Release,
 };
+
+/// The directory of each host's programs in the production profile.
+pub(super) const PROGRAMS: &str = "/usr/local/bin";
 
 /// A build of the programs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +48,7 @@ impl Hosts {
     /// The same as [`Hosts::with_spare`], with every agent running a release.
     ///
     /// # Errors
-    /// As [`Hosts::new`].
+    /// As [`Hosts::plaintext`].
     pub(crate) fn of_release(release: Release, count: u8, spare: u8, extra: &str) -> Result<Self> {
         let mut hosts = Self::without_agents(count, spare)?;
         hosts.agents_have = AgentsHave::OwnPrograms;
@@ -54,28 +61,51 @@ impl Hosts {
     }
 
     /// Installs a build's programs on a host. Running processes are not affected.
-    #[expect(clippy::disallowed_methods, reason = "simulates a package upgrade")]
     pub(crate) fn install(&self, number: u8, build: Build) -> Result<()> {
-        for program in build.programs()? {
-            let name = program.file_name().context("a program's name")?;
-            let place = self.program_of(number).with_file_name(name);
-            let folder = place.parent().context("the path has no parent directory")?;
-            fs::create_dir_all(folder)?;
-            // Hard-link one copy for all hosts. The programs are large, and reinstalling a build
-            // must not look like a new file.
-            let shared = folder.with_file_name(format!("{build:?}"));
-            fs::create_dir_all(&shared)?;
-            let shared = shared.join(name);
-            if !shared.exists() && fs::hard_link(&program, &shared).is_err() {
-                fs::copy(&program, &shared)?;
-            }
-            let new = place.with_extension("new");
-            fs::hard_link(&shared, &new)?;
-            fs::rename(&new, &place)?;
-            // A rename does nothing if both names link to one file, as when a build is reinstalled.
-            if new.exists() {
-                fs::remove_file(&new)?;
-            }
+        let dir = match self.production {
+            Some(_) => self.file(number, PROGRAMS),
+            None => self.root.path().join(format!("bin{number}")),
+        };
+        let package = format!("{build:?}");
+        build.programs()?.iter().try_for_each(|program| self.unpack(&package, program, &dir))
+    }
+
+    /// Selects the build of the commands that run on the operator's machine.
+    pub(crate) fn install_on_workstation(&mut self, build: Build) -> Result<()> {
+        let [manager, _] = build.programs()?;
+        self.manager = Some(manager);
+        Ok(())
+    }
+
+    /// Installs a stock etcd on a host of the production profile. `etcd-node` is already there.
+    pub(super) fn install_server(&self, number: u8, server: Kind) -> Result<()> {
+        let Some(version) = server.version() else { return Ok(()) };
+        let dir = self.file(number, stock_dir(version));
+        ["etcd", version.snapshot_tool()]
+            .into_iter()
+            .try_for_each(|name| self.unpack(version.number(), &oracle::tool(version, name)?, &dir))
+    }
+
+    /// Atomically puts one program of a package into a directory.
+    #[expect(clippy::disallowed_methods, reason = "simulates a package upgrade")]
+    fn unpack(&self, package: &str, program: &Path, dir: &Path) -> Result<()> {
+        let name = program.file_name().context("a program's name")?;
+        // Hard-link one copy for all hosts. The programs are large, and reinstalling a build must
+        // not look like a new file.
+        let shared = self.root.path().join(package);
+        fs::create_dir_all(&shared)?;
+        let shared = shared.join(name);
+        if !shared.exists() && fs::hard_link(program.canonicalize()?, &shared).is_err() {
+            fs::copy(program, &shared)?;
+        }
+        fs::create_dir_all(dir)?;
+        let destination = dir.join(name);
+        let new = destination.with_extension("new");
+        fs::hard_link(&shared, &new)?;
+        fs::rename(&new, &destination)?;
+        // A rename does nothing if both names link to one file, as when a build is reinstalled.
+        if new.exists() {
+            fs::remove_file(&new)?;
         }
         Ok(())
     }
@@ -144,9 +174,11 @@ impl Hosts {
         joined(self.run_on(OPERATOR, program, arguments))
     }
 
-    /// The `etcd-manager` of a host.
+    /// The `etcd-manager` of a machine, as that machine sees it.
     pub(super) fn program_of(&self, number: u8) -> PathBuf {
         match self.agents_have {
+            _ if number == OPERATOR => self.manager(),
+            _ if self.production.is_some() => Path::new(PROGRAMS).join("etcd-manager"),
             AgentsHave::OwnPrograms => {
                 self.root.path().join(format!("bin{number}")).join("etcd-manager")
             }

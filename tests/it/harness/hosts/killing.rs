@@ -43,9 +43,14 @@ impl Hosts {
 
     /// Waits until a host's node runs, and returns its pid from /proc.
     pub(crate) fn node_pid(&self, number: u8) -> Result<i32> {
-        let folder = [self.data_dir(number).display().to_string()];
+        let folder = [self.data_dir_on_host(number)];
         wait::until_blocking(Duration::from_secs(20), "its node runs", || {
-            let found = crate::harness::manager::processes_of(&folder)?;
+            let mut found = crate::harness::manager::processes_of(&folder)?;
+            if self.production.is_some() {
+                // The nodes of other tests have the same paths.
+                let own = self.network.processes(number)?;
+                found.retain(|(pid, _)| own.contains(pid));
+            }
             let node = found
                 .into_iter()
                 .find(|(_, line)| line.contains("etcd-node") || line.trim_end().ends_with("/etcd"));

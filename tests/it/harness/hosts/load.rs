@@ -13,13 +13,13 @@ use std::{
 use anyhow::Result;
 use parking_lot::Mutex;
 
-use super::{Hosts, OPERATOR, joined};
+use super::{Hosts, joined};
 use crate::{
     crash::{
         register::Register,
         writers::{Progress, Writers, all_there},
     },
-    harness::{netns, soak, wait},
+    harness::{soak, wait},
 };
 
 /// A test that takes longer is stuck.
@@ -43,27 +43,25 @@ impl Hosts {
         let members = Arc::new(Mutex::new(self.urls()));
         let progress = Arc::new(Mutex::new(None));
         let (asked, at_the_end, told) = (stop.clone(), members.clone(), progress.clone());
-        let urls: Vec<String> = self.numbers.iter().chain(self.spare_numbers()).map(url).collect();
+        let urls: Vec<String> =
+            self.numbers.iter().chain(self.spare_numbers()).map(|it| self.url(*it)).collect();
         // These calls would otherwise dominate the test's CPU use.
         let pause = Duration::from_millis(if soak::is_soak() { 5 } else { 25 });
-        let thread = self.network.on(OPERATOR, move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(async move {
-                let writers = Writers::with_pause(&urls, 2, pause)?;
-                let register = Register::start(&urls, 2, pause)?;
-                *told.lock() = Some(writers.progress());
-                writers.acknowledged_more(20).await?;
-                wait::until(TEST_MAX, "the test is over", || async {
-                    if asked.load(Ordering::Relaxed) { Ok(()) } else { Err("still running") }
-                })
-                .await?;
-                writers.acknowledged_more(20).await?;
-                register.check().await?;
-                let acknowledged = writers.stop().await?;
-                let members = at_the_end.lock().clone();
-                all_there(&members, &acknowledged).await?;
-                Ok(acknowledged.len())
+        let thread = self.as_user("app", async move || {
+            let writers = Writers::with_pause(&urls, 2, pause)?;
+            let register = Register::start(&urls, 2, pause)?;
+            *told.lock() = Some(writers.progress());
+            writers.acknowledged_more(20).await?;
+            wait::until(TEST_MAX, "the test is over", || async {
+                if asked.load(Ordering::Relaxed) { Ok(()) } else { Err("still running") }
             })
+            .await?;
+            writers.acknowledged_more(20).await?;
+            register.check().await?;
+            let acknowledged = writers.stop().await?;
+            let members = at_the_end.lock().clone();
+            all_there(&members, &acknowledged).await?;
+            Ok(acknowledged.len())
         });
         Load { stop, members, progress, thread }
     }
@@ -71,10 +69,6 @@ impl Hosts {
     fn spare_numbers(&self) -> impl Iterator<Item = &u8> {
         self.all.iter().filter(|host| !self.numbers.contains(host))
     }
-}
-
-fn url(host: &u8) -> String {
-    format!("http://{}:2379", netns::address(*host))
 }
 
 impl Load {

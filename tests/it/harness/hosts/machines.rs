@@ -12,6 +12,8 @@ use anyhow::{Context, Result};
 use super::Hosts;
 use crate::harness::netns;
 
+pub(super) const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+
 /// A machine's private bind mounts, as pairs of source and mount point.
 #[derive(Debug, Default)]
 pub(super) struct Machine(Vec<(PathBuf, PathBuf)>);
@@ -110,6 +112,9 @@ impl Hosts {
     }
 
     pub(super) fn machine(&self, number: u8) -> Result<Machine> {
+        if self.production.is_some() {
+            return self.production_mounts(number).map(Machine);
+        }
         if !self.are_apart {
             return Ok(Machine::default());
         }
@@ -126,22 +131,25 @@ impl Hosts {
         }
         let boot = self.boot_id(number);
         if boot.exists() {
-            own.push((boot, "/proc/sys/kernel/random/boot_id".into()));
+            own.push((boot, BOOT_ID.into()));
         }
         Ok(Machine(own))
     }
 
-    fn boot_id(&self, number: u8) -> PathBuf {
+    pub(super) fn boot_id(&self, number: u8) -> PathBuf {
         self.root.path().join(format!("boot{number}"))
     }
 
     /// Powers off a machine of [`Hosts::apart`], and gives it a new boot ID.
-    #[expect(clippy::disallowed_methods, reason = "simulates the kernel")]
     pub(crate) fn reboot(&mut self, number: u8) -> Result<()> {
         self.power_off(number)?;
-        let boot = self.boot_id(number);
-        let before = fs::read_to_string(&boot).unwrap_or_default();
-        fs::write(&boot, format!("{before}{number}")).context("write a boot id")
+        self.new_boot_id(number)
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "simulates the kernel")]
+    pub(super) fn new_boot_id(&self, number: u8) -> Result<()> {
+        let id = fs::read_to_string("/proc/sys/kernel/random/uuid")?;
+        fs::write(self.boot_id(number), id).context("write a boot ID")
     }
 }
 

@@ -20,7 +20,7 @@ impl Hosts {
     /// Hosts as in [`Hosts::apart`], with certificates and running agents. `agent_keys` is added to each `[agent]` table.
     ///
     /// # Errors
-    /// As [`Hosts::new`].
+    /// As [`Hosts::plaintext`].
     pub(crate) fn apart_with_tls(
         count: u8,
         programs: Programs,
@@ -37,7 +37,7 @@ impl Hosts {
     /// as another user may be unable to reach the build directory.
     ///
     /// # Errors
-    /// As [`Hosts::new`].
+    /// As [`Hosts::plaintext`].
     pub(crate) fn with_tls_and_copied_programs(count: u8, extra: &str) -> Result<Self> {
         let mut hosts = Self::without_agents(count, 0)?;
         for name in ["etcd-manager", "etcd-node"] {

@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, process::Command, thread::JoinHandle};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use super::{Hosts, OPERATOR, joined};
 use crate::harness::ctl::Said;
@@ -14,6 +14,13 @@ impl Hosts {
     /// If it cannot be started. A non-zero exit status is not an error.
     pub(crate) fn run(&self, arguments: &[&str]) -> Result<Said> {
         joined(self.run_beside(arguments))
+    }
+
+    /// Like [`Hosts::run`], for a command that must succeed. Returns its standard output.
+    pub(crate) fn succeed(&self, arguments: &[&str]) -> Result<String> {
+        let output = self.run(arguments)?;
+        ensure!(output.code == 0, "{arguments:?}: {output:?}");
+        Ok(output.out)
     }
 
     /// Like [`Hosts::run`], in the background.

@@ -12,7 +12,7 @@ use tower::service_fn;
 use super::{AgentsHave, Hosts, joined, netns};
 
 impl Hosts {
-    /// Like [`Hosts::new`], with certificates from `etcd-manager pki` for agents and nodes. `ann`
+    /// Like [`Hosts::plaintext`], with certificates from `etcd-manager pki` for agents and nodes. `ann`
     /// is an operator and the default identity, and `bob` is a reader.
     pub(crate) fn with_tls(count: u8, extra: &str) -> Result<Self> {
         Self::with_tls_and(count, extra, |_root| Ok(String::new()))

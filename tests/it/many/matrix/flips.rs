@@ -58,7 +58,7 @@ fn boot(hosts: &mut Hosts, host: u8) -> Result<()> {
 
 fn survives(kind: Kind, place: Place, order: [u8; 3]) -> Result<()> {
     let mut hosts = match kind {
-        Kind::Ours => Hosts::new(3, SPEC)?,
+        Kind::Ours => Hosts::plaintext(3, SPEC)?,
         _ => Hosts::of_binary(oracle::server(kind)?, (3, 0), SPEC)?,
     };
     hosts.apply()?;

@@ -1,0 +1,74 @@
+//! The file systems of the machines of the production profile. All hosts use the same paths, and
+//! none sees the files of another host or of the workstation.
+
+use std::{
+    fs::{self, File},
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Result};
+
+use super::{Hosts, OPERATOR, builds::PROGRAMS};
+
+/// The directories that every machine has to itself. A host also has its own `/etc` and programs.
+const PRIVATE: [&str; 5] = ["/run", "/srv", "/var/backups", "/var/lib", "/var/log"];
+
+impl Hosts {
+    /// The path under which the test reaches a machine's file, such as `/var/backups/etcd`.
+    pub(crate) fn file(&self, number: u8, path: impl AsRef<Path>) -> PathBuf {
+        let path = path.as_ref();
+        match path.strip_prefix("/etc") {
+            Ok(rest) => self.root.path().join(format!("etc{number}")).join(rest),
+            Err(_) => self.root_of(number).join(path.strip_prefix("/").unwrap_or(path)),
+        }
+    }
+
+    fn root_of(&self, number: u8) -> PathBuf {
+        self.root.path().join(format!("machine{number}"))
+    }
+
+    /// The working directory of the commands on a machine, as the test sees it.
+    pub(crate) fn home(&self, number: u8) -> Result<PathBuf> {
+        if number == OPERATOR || self.production.is_none() {
+            return Ok(self.root.path().to_owned());
+        }
+        self.created(number, "/root")
+    }
+
+    fn created(&self, number: u8, dir: &str) -> Result<PathBuf> {
+        let own = self.file(number, dir);
+        fs::create_dir_all(&own).with_context(|| format!("create {}", own.display()))?;
+        Ok(own)
+    }
+
+    /// A machine's bind mounts, as pairs of source and mount point.
+    pub(super) fn production_mounts(&self, number: u8) -> Result<Vec<(PathBuf, PathBuf)>> {
+        let mut mounts = Vec::new();
+        for dir in PRIVATE {
+            mounts.push((self.created(number, dir)?, dir.into()));
+        }
+        if number == OPERATOR {
+            return Ok(mounts);
+        }
+        mounts.push((self.own_etc(number)?, "/etc".into()));
+        mounts.push((self.created(number, PROGRAMS)?, PROGRAMS.into()));
+        mounts.push((self.boot_id(number), super::machines::BOOT_ID.into()));
+        // The home directory hides the test's directory, so it comes last. A link keeps the agent's
+        // log at the same path for the host and for the test.
+        let (home, log) = (self.home(number)?, format!("agent{number}.log"));
+        if !home.join(&log).exists() {
+            File::options().create(true).append(true).open(self.root.path().join(&log))?;
+            fs::hard_link(self.root.path().join(&log), home.join(&log))?;
+        }
+        mounts.push((home, self.root.path().to_owned()));
+        Ok(mounts)
+    }
+
+    /// Powers a host off and empties all its disks. [`Hosts::join`] sets it up again.
+    #[expect(clippy::disallowed_methods, reason = "simulates lost disks")]
+    pub(crate) fn erase(&mut self, number: u8) -> Result<()> {
+        self.power_off(number)?;
+        fs::remove_dir_all(self.own_etc(number)?)?;
+        fs::remove_dir_all(self.root_of(number)).context("erase the host")
+    }
+}
