@@ -29,6 +29,7 @@ mod matrix;
 mod pause;
 mod places;
 mod relayed;
+mod replacement;
 mod restorable;
 mod salvage;
 mod secured;
@@ -42,6 +43,7 @@ mod trial;
 mod trust;
 mod upgraded;
 mod users;
+mod versions;
 
 use std::time::Duration;
 
@@ -49,9 +51,12 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::harness::{
+    ctl::Said,
     hosts::{Hosts, joined},
     manager::pids_or_null as pids,
-    netns, phrases, soak, wait,
+    netns, phrases,
+    promise::ensure_kept,
+    soak, wait,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -63,6 +68,12 @@ fn flags(count: u32) -> String {
 /// The address of a host's agent.
 fn agent(number: u8) -> String {
     format!("{}:2378", netns::address(number))
+}
+
+/// Fails with a safety violation if a command succeeded although its caller has no access.
+fn not_granted(output: &Said) -> Result<()> {
+    ensure_kept!(output.code != 0, "access was wrongly granted: {output:?}");
+    Ok(())
 }
 
 /// Runs `etcdctl` on the operator's machine and returns its output. It must succeed.

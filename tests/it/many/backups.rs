@@ -9,17 +9,18 @@ use serde_json::Value;
 use super::{SOON, etcdctl, flags};
 use crate::harness::{
     ctl, documents,
-    hosts::{Hosts, joined},
+    hosts::{Hosts, Profile, joined},
     http,
     manager::Managed,
     oracle, phrases,
+    promise::ensure_kept,
     s3::S3,
     wait,
 };
 
 /// The backups on a host's own disk.
 fn on(hosts: &Hosts, number: u8) -> Result<Vec<Value>> {
-    let dir = hosts.disk_of(number).join("backups").display().to_string();
+    let dir = hosts.backup_dir(number).display().to_string();
     let output = hosts.run(&["backup", "list", "--output", "json", "--from", &dir])?;
     ensure!(output.code == 0, "{output:?}");
     serde_json::from_str(&output.out).context("a list")
@@ -42,8 +43,17 @@ fn everywhere(hosts: &Hosts, numbers: &[u8], before: &str) -> Result<String> {
 
 #[test]
 fn every_host_gets_a_copy_from_any_leader_agent() -> Result<()> {
-    let backup = "[backup]\nto = \"data/backups\"\nevery = \"8s\"\n";
-    let mut hosts = Hosts::formed_apart(3, 0, &format!("{}{backup}", flags(5000)))?;
+    every_host_gets_a_copy(oracle::Kind::Ours)
+}
+
+#[test]
+fn every_host_of_stock_etcd_gets_a_copy_from_any_leader_agent() -> Result<()> {
+    every_host_gets_a_copy(oracle::Kind::Real37)
+}
+
+fn every_host_gets_a_copy(server: oracle::Kind) -> Result<()> {
+    let settings = "[backup]\nevery = \"8s\"\n";
+    let mut hosts = Hosts::new(Profile { settings, ..Profile::of(server) })?;
     let all = hosts.numbers.clone();
     let first = everywhere(&hosts, &all, "")?;
     let leader = hosts.leader()?;
@@ -86,7 +96,8 @@ fn restore_works_with_one_host_down_but_not_two() -> Result<()> {
         output.code == 6 && output.err.contains(&phrases::recovery::waits_for("10.0.34.17")),
         "{output:?}"
     );
-    ensure!(etcdctl(&hosts, &["get", "kept"])?.contains("yes"));
+    let value = etcdctl(&hosts, &["get", "kept"])?;
+    ensure_kept!(value == "kept\nyes\n", "the restored key is lost: {value:?}");
     hosts.start_agent(17)?;
     let status = hosts.await_converged(17)?;
     ensure!(status["quorum"]["voters"] == 3 && status["quorum"]["healthy"] == 3, "{status:#}");
@@ -121,7 +132,8 @@ fn cluster_is_restored_on_new_hosts() -> Result<()> {
     });
     let output = joined(restore)?;
     ensure!(output.code == 0, "{output:?}");
-    assert_eq!(first?, "kept\nyes\n");
+    let first = first?;
+    ensure_kept!(first == "kept\nyes\n", "the cluster served without the restored key: {first:?}");
     everywhere(&hosts, &hosts.numbers, "")?;
     let backups = on(&hosts, 16)?;
     ensure!(backups.iter().all(|it| it["keys"] == 1), "a backup is empty: {backups:#?}");

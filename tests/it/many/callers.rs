@@ -15,7 +15,7 @@ use wire::{
 };
 
 use super::{SOON, flags};
-use crate::harness::{hosts::Hosts, phrases, wait};
+use crate::harness::{hosts::Hosts, phrases, promise::ensure_kept, wait};
 
 /// The outcome of a call.
 type Answer = Result<(), Status>;
@@ -70,6 +70,7 @@ fn denied(call: &str, answer: &Answer, words: &str) -> Result<()> {
     let is_denied = |status: &Status| {
         status.code() == Code::PermissionDenied && status.message().contains(words)
     };
+    ensure_kept!(answer.is_err(), "{call}: access was wrongly granted");
     ensure!(answer.as_ref().err().is_some_and(is_denied), "{call}: {answer:?}");
     Ok(())
 }

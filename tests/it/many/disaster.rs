@@ -441,37 +441,3 @@ fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
     ensure!(documents::has_archive(&archives, "n17"), "R4: {archives:?} {status:#}");
     Ok(())
 }
-
-/// A quorum is serving, so the replacement loses nothing. A second failure of the same disk needs
-/// an operator (R16).
-#[test]
-fn member_that_lost_its_data_is_replaced_automatically_once_a_day() -> Result<()> {
-    let hosts = Hosts::plaintext(3, &auto(""))?;
-    hosts.apply()?;
-    put(&hosts, 15, 0..50)?;
-    let before = hosts.await_converged(15)?;
-    let id_of = |status: &Value| status["members"][1]["id"].clone();
-    strike(&hosts, &[16], wipe)?;
-    let status = wait::until_blocking(SOON, "the member has been replaced", || {
-        let status = hosts.status_of(15)?;
-        ensure!(status["quorum"]["healthy"] == 3, "{status:#}");
-        ensure!(id_of(&status) != id_of(&before), "{status:#}");
-        Ok::<_, anyhow::Error>(status)
-    })?;
-    ensure!(
-        status["cluster_id"] == before["cluster_id"],
-        "the cluster ID must not change: {status:#}"
-    );
-    let output = hosts.run(&["events", "--agent", &agent(15)])?;
-    ensure!(output.out.contains(phrases::recovery::AUTOMATIC_REPLACEMENT), "{output:?}");
-    hosts.await_converged(15)?;
-    strike(&hosts, &[16], wipe)?;
-    wait::until_blocking(SOON, "an operator is asked to act", || {
-        let output = hosts.run(&["events", "--agent", &agent(15)])?;
-        ensure!(output.out.contains(phrases::recovery::REPLACE_AGAIN), "{output:?}");
-        Ok::<_, anyhow::Error>(())
-    })?;
-    hosts.apply()?;
-    assert_eq!(read(&hosts, 16)?.0.len(), 50);
-    Ok(())
-}

@@ -7,7 +7,8 @@ use std::{fs, time::Duration};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::harness::{hosts::OPERATOR, phrases, wait};
+use super::not_granted;
+use crate::harness::{hosts::OPERATOR, phrases, promise::ensure_kept, wait};
 use site::Site;
 
 const APPLY: &str = "etcd-manager apply --timeout 90s";
@@ -47,7 +48,9 @@ fn init_three_joins_and_apply_form_a_cluster() -> Result<()> {
         Ok(site.run(15, &format!("{as_etcd} cat {file} >/dev/null"))?.code == 0)
     };
     ensure!(reads("server-key.pem")? && reads("peer-key.pem")? && reads("ca.pem")?);
-    ensure!(!reads("agent-key.pem")? && !reads("issuer-key.pem")? && !reads("client-key.pem")?);
+    for key in ["agent-key.pem", "issuer-key.pem", "client-key.pem"] {
+        ensure_kept!(!reads(key)?, "the nodes' user can read {key}");
+    }
     site.expect(1, 15, "grep -rq etcd-join- /etc /var/lib /var/log")?;
     site.expect(1, OPERATOR, "grep -rq secret pki/enrolment")?;
 
@@ -100,8 +103,9 @@ fn unusable_tokens_are_rejected_and_a_new_one_works() -> Result<()> {
 
     site.reinstall(15)?;
     site.join(0, 15)?;
-    let reused = site.expect(5, OPERATOR, APPLY)?;
-    ensure!(reused.err.contains("etcd-manager token 10.0.34.15"), "{reused:?}");
+    let reused = site.run(OPERATOR, APPLY)?;
+    not_granted(&reused)?;
+    ensure!(reused.code == 5 && reused.err.contains("etcd-manager token 10.0.34.15"), "{reused:?}");
     Ok(())
 }
 
@@ -153,8 +157,12 @@ fn a_waiting_host_is_diagnosed_and_rejects_a_revoked_operator() -> Result<()> {
     site.expect(0, OPERATOR, "etcd-manager token 10.0.34.15")?;
     site.expect(0, 15, "etcd-manager join --again <pki/tokens/10.0.34.15.token")?;
     let as_ann = "--cert ann/client.pem --key ann/client-key.pem --cacert pki/ca/ca.pem";
-    let output = site.expect(5, OPERATOR, &format!("{APPLY} {as_ann}"))?;
-    ensure!(output.err.contains(phrases::access::CERTIFICATE_REJECTED), "{output:?}");
+    let output = site.run(OPERATOR, &format!("{APPLY} {as_ann}"))?;
+    not_granted(&output)?;
+    ensure!(
+        output.code == 5 && output.err.contains(phrases::access::CERTIFICATE_REJECTED),
+        "{output:?}"
+    );
     site.expect(0, OPERATOR, APPLY).map(drop)
 }
 

@@ -33,7 +33,16 @@ fn await_group(hosts: &Hosts, asked: u8, wanted: &[u8]) -> Result<()> {
 
 #[test]
 fn a_cluster_moves_from_three_hosts_over_five_to_three_others() -> Result<()> {
-    let mut hosts = Hosts::new(Profile { spare: 2, ..Profile::of(Kind::Ours) })?;
+    moves_over_five_hosts(Kind::Ours)
+}
+
+#[test]
+fn soak_a_stock_cluster_moves_from_three_hosts_over_five_to_three_others() -> Result<()> {
+    moves_over_five_hosts(Kind::Real37)
+}
+
+fn moves_over_five_hosts(server: Kind) -> Result<()> {
+    let mut hosts = Hosts::new(Profile { spare: 2, ..Profile::of(server) })?;
     let load = hosts.load();
     hosts.numbers = vec![15, 16, 17, 18, 19];
     hosts.write_spec("")?;
@@ -161,7 +170,16 @@ fn an_agent_whose_state_was_put_back_is_found_out_and_comes_back_as_another() ->
 
 #[test]
 fn a_dead_host_is_replaced_by_another_and_its_agent_leaves_without_it() -> Result<()> {
-    let mut hosts = Hosts::new(Profile { spare: 1, ..Profile::of(Kind::Real37) })?;
+    replaces_a_dead_host(Kind::Real37)
+}
+
+#[test]
+fn soak_a_dead_host_of_etcd_node_is_replaced_by_another() -> Result<()> {
+    replaces_a_dead_host(Kind::Ours)
+}
+
+fn replaces_a_dead_host(server: Kind) -> Result<()> {
+    let mut hosts = Hosts::new(Profile { spare: 1, ..Profile::of(server) })?;
     let load = hosts.load();
     hosts.power_off(17)?;
     hosts.numbers = vec![15, 16, 18];

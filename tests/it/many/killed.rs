@@ -8,9 +8,9 @@ use rand::RngExt;
 
 use super::{SOON, flags};
 use crate::harness::{
-    hosts::{Hosts, Load},
+    hosts::{Hosts, Load, Profile},
     note,
-    oracle::{self, Kind},
+    oracle::Kind,
     soak, wait,
 };
 
@@ -98,7 +98,7 @@ pub(super) fn change(
 /// Checks that the cluster matches the spec. Returns the longest gap between acknowledged writes.
 pub(super) fn check(hosts: &Hosts, load: &Load, name: &str, ended: u32) -> Result<Duration> {
     let status = hosts.await_converged(hosts.numbers[0])?;
-    let names: Vec<String> = hosts.numbers.iter().map(|host| format!("n{host}")).collect();
+    let names: Vec<String> = hosts.numbers.iter().map(|host| hosts.node(*host)).collect();
     let members = status["members"].as_array().context("members")?;
     let found: Vec<&str> = members.iter().filter_map(|member| member["name"].as_str()).collect();
     assert_eq!(found, names, "{name}");
@@ -146,8 +146,9 @@ fn change_completes_wherever_leader_agents_are_killed() -> Result<()> {
 }
 
 /// Applies the first `changes` changes without faults. Returns the longest write gap.
-fn go_well(mut hosts: Hosts, changes: usize) -> Result<Duration> {
-    hosts.apply()?;
+fn go_well(server: Kind, changes: usize) -> Result<Duration> {
+    let mut hosts =
+        Hosts::new(Profile { spare: 1, settings: &flags(5000), ..Profile::of(server) })?;
     let load = hosts.load();
     wait::until_blocking(SOON, "the load runs", || {
         let gap = load.longest_gap();
@@ -167,7 +168,7 @@ fn go_well(mut hosts: Hosts, changes: usize) -> Result<Duration> {
 #[test]
 fn a_change_that_goes_well_leaves_no_request_unanswered() -> Result<()> {
     let changes = soak::rounds(2, CHANGES.len());
-    let gap = go_well(Hosts::with_spare(3, 1, &flags(5000))?, changes)?;
+    let gap = go_well(Kind::Ours, changes)?;
     ensure!(gap < UNANSWERED, "a client got no answer for {gap:?}");
     Ok(())
 }
@@ -175,8 +176,6 @@ fn a_change_that_goes_well_leaves_no_request_unanswered() -> Result<()> {
 /// The same changes with Debian's etcd, which may itself drop a request when it stops.
 #[test]
 fn cluster_of_3_4_survives_the_changes() -> Result<()> {
-    let binary = oracle::server(Kind::Real34)?;
-    let hosts = Hosts::of_binary(binary, (3, 1), &flags(5000))?;
-    go_well(hosts, soak::rounds(1, CHANGES.len()))?;
+    go_well(Kind::Real34, soak::rounds(1, CHANGES.len()))?;
     Ok(())
 }

@@ -21,7 +21,9 @@ use crate::harness::{
     hosts::Hosts,
     note,
     oracle::{self, Version},
-    phrases, soak, wait,
+    phrases,
+    promise::ensure_kept,
+    soak, wait,
 };
 
 /// Recoveries start quickly and may repeat. Logs are compacted early, so that a lost key space
@@ -139,7 +141,8 @@ fn walk_on(stock: Option<Version>, case: &Case, random: &mut StdRng) -> Result<O
     // Stock etcd cannot copy a database from another member, so it loses its log with it.
     let is_unusable = |fault: &&Fault| stock.is_some() && **fault == Fault::StoreDamaged;
     if whole_logs(case) - case.iter().flatten().filter(is_unusable).count() >= quorum(case) {
-        ensure!(lost == 0 && recoveries == 0, "no log was needed that was lost: {outcome:?}");
+        ensure_kept!(lost == 0, "writes were lost although a quorum kept its logs: {outcome:?}");
+        ensure!(recoveries == 0, "a quorum kept its logs, so no recovery is needed: {outcome:?}");
         ensure!(status["cluster_id"] == before["cluster_id"], "{status:#}");
     }
     Ok(Some(gap))
@@ -164,7 +167,8 @@ fn stays_down(hosts: &Hosts, before: &Value) -> Result<()> {
     })?;
     let status = hosts.status_of(hosts.numbers[0])?;
     let cluster = &status["cluster_id"];
-    ensure!(cluster.is_null() || *cluster == before["cluster_id"], "{status:#}");
+    let is_same = cluster.is_null() || *cluster == before["cluster_id"];
+    ensure_kept!(is_same, "a new cluster started without the data: {status:#}");
     ensure!(status["quorum"]["healthy"] == 0, "{status:#}");
     Ok(())
 }

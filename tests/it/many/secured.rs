@@ -9,8 +9,8 @@ use disk::RealDisk;
 use tls::authority::{Authority, Purpose, Request};
 use tokio::sync::oneshot;
 
-use super::{SOON, callers::greet, flags};
-use crate::harness::{hosts::Hosts, netns, phrases, wait};
+use super::{SOON, callers::greet, flags, not_granted};
+use crate::harness::{hosts::Hosts, netns, phrases, promise::ensure_kept, wait};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const STATUS: [&str; 4] = ["status", "cluster.toml", "--agent", "10.0.34.15:2378"];
@@ -31,6 +31,7 @@ fn roles_are_enforced_and_unknown_clients_are_rejected() -> Result<()> {
     ensure!(output.code == 0, "{output:?}");
     for call in [&APPLY[..], &["restart", "n15", "--agent", "10.0.34.15:2378"]] {
         let output = hosts.run(call)?;
+        not_granted(&output)?;
         ensure!(
             output.code == 5 && output.err.contains(&phrases::access::has_role("reader")),
             "a reader cannot change the cluster: {output:?}"
@@ -39,6 +40,7 @@ fn roles_are_enforced_and_unknown_clients_are_rejected() -> Result<()> {
     }
     hosts.shows = None;
     let output = hosts.run(&STATUS)?;
+    not_granted(&output)?;
     ensure!(output.code == 4 && output.err.contains("--cert"), "no plain text: {output:?}");
     // A user with a certificate from another CA.
     let others = hosts.pki().with_file_name("others");
@@ -48,6 +50,7 @@ fn roles_are_enforced_and_unknown_clients_are_rejected() -> Result<()> {
     }
     hosts.shows = Some(others.join("people/eve"));
     let output = hosts.run(&STATUS)?;
+    not_granted(&output)?;
     ensure!(
         output.code == 4 && output.err.contains("certificate"),
         "the client does not trust our CA: {output:?}"
@@ -55,6 +58,7 @@ fn roles_are_enforced_and_unknown_clients_are_rejected() -> Result<()> {
     // Even if that user trusts the agents' CA, the agents reject the certificate.
     fs::copy(hosts.person("ann").join("ca.pem"), others.join("people/eve/ca.pem"))?;
     let output = hosts.run(&APPLY)?;
+    not_granted(&output)?;
     ensure!(output.code == 4, "the agent must reject the certificate: {output:?}");
     hosts.shows = Some(hosts.person("ann"));
     hosts.await_converged(15)?;
@@ -157,6 +161,7 @@ fn ca_is_rotated_under_running_agents_and_nodes() -> Result<()> {
     ensure!(output.code == 0, "{output:?}");
     hosts.shows = Some(old);
     let output = hosts.run(&STATUS)?;
+    not_granted(&output)?;
     ensure!(
         output.code == 4 && output.err.contains("certificate"),
         "the old CA must be rejected: {output:?}"
@@ -236,7 +241,7 @@ fn a_draft_leaves_nothing_behind_and_a_readers_draft_starts_nothing() -> Result<
         (output.out + &output.err).contains(phrases::access::NEEDS_APPLY_PERMISSION),
         "versions are not probed for a reader"
     );
-    ensure!(!root.join("ran").exists(), "nothing was run for a reader");
+    ensure_kept!(!root.join("ran").exists(), "a reader's plan ran a program");
     hosts.shows = Some(hosts.person("ann"));
     let output = hosts.run(&plan)?;
     ensure!(output.out.contains("x16"), "{output:?}");

@@ -9,8 +9,16 @@ use super::{SOON, disaster, etcdctl, flags, pids};
 use crate::harness::{
     hosts::Hosts,
     oracle::{self, Version},
-    phrases, wait,
+    phrases,
+    promise::ensure_kept,
+    wait,
 };
+
+fn key_is_kept(hosts: &Hosts) -> Result<()> {
+    let value = etcdctl(hosts, &["get", "k", "--print-value-only"])?;
+    ensure_kept!(value.trim() == "v", "the acknowledged key is lost: {value:?}");
+    Ok(())
+}
 
 fn lose_all(hosts: &mut Hosts, lose: impl Fn(&mut Hosts, u8) -> Result<()>) -> Result<()> {
     let numbers = hosts.numbers.clone();
@@ -76,7 +84,7 @@ fn adopt_takes_the_running_cluster_back_and_it_can_still_be_recovered() -> Resul
         Ok::<_, anyhow::Error>(())
     })?;
     hosts.follow_advice(15)?.healthy.context("the data is not gone")?;
-    assert_eq!(etcdctl(&hosts, &["get", "k", "--print-value-only"])?.trim(), "v");
+    key_is_kept(&hosts)?;
     Ok(())
 }
 
@@ -119,7 +127,7 @@ fn a_stopped_cluster_is_readopted_and_started() -> Result<()> {
     );
     hosts.write_spec(&flags(5000))?;
     assert_eq!(readopt(&hosts, &before)?["uuid"], before["uuid"]);
-    assert_eq!(etcdctl(&hosts, &["get", "k", "--print-value-only"])?.trim(), "v");
+    key_is_kept(&hosts)?;
     Ok(())
 }
 

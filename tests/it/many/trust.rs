@@ -10,7 +10,7 @@ use tls::{
     authority::{Authority, Purpose, Request},
 };
 
-use super::{SOON, flags, pids};
+use super::{SOON, flags, not_granted, pids};
 use crate::harness::{
     hosts::Hosts,
     oracle::{self, Kind},
@@ -74,6 +74,7 @@ fn expired_certificates_and_plain_text_get_specific_errors() -> Result<()> {
     fs::copy(hosts.pki().join("ca/ca.pem"), late.join("ca.pem"))?;
     hosts.shows = Some(late);
     let output = hosts.run(&STATUS)?;
+    not_granted(&output)?;
     ensure!(output.code == 4 && output.err.to_lowercase().contains("expired"), "{output:?}");
     // Pass the certificate in environment variables.
     hosts.shows = Some(hosts.person("bob"));
@@ -82,6 +83,7 @@ fn expired_certificates_and_plain_text_get_specific_errors() -> Result<()> {
     ensure!(output.code == 0, "{output:?}");
     hosts.shows = None;
     let output = hosts.run(&STATUS)?;
+    not_granted(&output)?;
     ensure!(output.code == 4 && output.err.contains("--cert"), "plain text at TLS: {output:?}");
     Ok(())
 }

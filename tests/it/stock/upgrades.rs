@@ -102,17 +102,6 @@ fn v2(managed: &Managed, method: &str, path: &str) -> Result<u16> {
 }
 
 #[test]
-fn an_upgrade_ends_only_after_the_cluster_version_has_risen() -> Result<()> {
-    let managed = started(3, Kind::Real36, "")?;
-    apply(&managed, Kind::Real37, "", 0)?;
-    for url in managed.urls() {
-        let versions: Value = serde_json::from_str(&http::request("GET", &url, "/version")?.body)?;
-        assert_eq!(versions["etcdcluster"], "3.7.0", "{url}");
-    }
-    Ok(())
-}
-
-#[test]
 fn v2_keys_stay_reachable_until_they_are_deleted_for_3_6() -> Result<()> {
     let fast = "[defaults.flags]\nheartbeat-interval = 20\nelection-timeout = 200\n";
     let on = format!("{fast}enable-v2 = true\n");

@@ -3,7 +3,7 @@
 
 use std::{fs, time::Duration};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
         ctl, http,
         manager::{self, Managed},
         oracle::{self, Kind, Version},
-        phrases::{backup, update},
+        phrases::update,
         ports::Port,
         release::Release,
         wait,
@@ -76,29 +76,6 @@ fn assert_value(managed: &Managed, value: &str) -> Result<()> {
         assert_eq!(ctl::ok(Version::V37, &url, &["get", "k"])?, format!("k\n{value}\n"));
     }
     Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcd_node_is_upgraded_to_3_7_and_downgraded_under_writes() -> Result<()> {
-    let managed = started(3, "", "")?;
-    await_ours(&managed, "3.5")?;
-    let before = manager::pids(&managed.status()?)?;
-    ensure!(apply(&managed, "3.7", "", 5)?.contains(&update::upgrade_first("3.6")));
-    assert_eq!(manager::pids(&managed.status()?)?, before);
-
-    let writers = Writers::with_pause(&managed.urls(), 2, Duration::from_millis(10))?;
-    let mut output = String::new();
-    for version in ["3.6", "3.7", "3.6"] {
-        writers.acknowledged_more(30).await?;
-        output = apply(&managed, version, "", 0)?;
-        await_ours(&managed, version)?;
-    }
-    let at = |text: &str| output.find(text).with_context(|| format!("{text}: {output}"));
-    ensure!(at(backup::CREATED)? < at(update::ENABLE_DOWNGRADE)?, "{output}");
-    apply(&managed, "", "", 0)?;
-    await_ours(&managed, "3.6")?;
-    writers.acknowledged_more(30).await?;
-    writers::all_there(&managed.urls(), &writers.stop().await?).await
 }
 
 #[test]

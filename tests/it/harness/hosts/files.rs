@@ -23,6 +23,14 @@ impl Hosts {
         }
     }
 
+    /// A host's backup directory: that of `init`, or else `data/backups` on its own disk.
+    pub(crate) fn backup_dir(&self, number: u8) -> PathBuf {
+        match self.production {
+            Some(_) => self.file(number, "/var/backups/etcd"),
+            None => self.disk_of(number).join("backups"),
+        }
+    }
+
     fn root_of(&self, number: u8) -> PathBuf {
         self.root.path().join(format!("machine{number}"))
     }

@@ -8,17 +8,17 @@ use super::{WHOLE, await_whole};
 use crate::{
     harness::{
         flip::{self, GOOD},
-        hosts::{Hosts, OPERATOR, joined},
+        hosts::{Hosts, Profile},
         note,
-        oracle::{self, Kind, Version},
+        oracle::Kind,
         wait,
     },
     many::{SOON, etcdctl},
 };
 
 /// The log is cut early, so that a store cannot be rebuilt from it alone.
-const SPEC: &str = "[supervise]\nbackoff-min = \"100ms\"\nbackoff-max = \"5s\"\n\
-    [recovery]\nmode = \"auto\"\nafter = \"2s\"\n[defaults.flags]\nsnapshot-count = 10\n";
+const SPEC: &str = "[supervise]\nbackoff-max = \"5s\"\n\
+    [recovery]\nmode = \"auto\"\n[defaults.flags]\nsnapshot-count = 10\n";
 const VICTIM: u8 = 17;
 const BOOT_ORDERS: [[u8; 3]; 6] =
     [[17, 15, 16], [15, 17, 16], [15, 16, 17], [17, 16, 15], [16, 17, 15], [16, 15, 17]];
@@ -36,10 +36,8 @@ fn member(status: &Value, host: u8) -> &Value {
 }
 
 fn value_on(hosts: &Hosts, host: u8) -> Result<String> {
-    let endpoint = format!("--endpoints=http://{}:2379", hosts.host(host));
-    let get = [&*endpoint, "--command-timeout=2s", "get", "k", "--print-value-only"];
-    let said = joined(hosts.run_on(OPERATOR, oracle::tool(Version::V35, "etcdctl")?, &get))?;
-    Ok(said.out.trim().to_owned())
+    let get = ["--command-timeout=2s", "get", "k", "--print-value-only"];
+    Ok(hosts.etcdctl_as("app", &[host], &get)?.out.trim().to_owned())
 }
 
 /// Boots a host and waits until its node has either failed or had time to listen to its peers.
@@ -57,11 +55,7 @@ fn boot(hosts: &mut Hosts, host: u8) -> Result<()> {
 }
 
 fn survives(kind: Kind, place: Place, order: [u8; 3]) -> Result<()> {
-    let mut hosts = match kind {
-        Kind::Ours => Hosts::plaintext(3, SPEC)?,
-        _ => Hosts::of_binary(oracle::server(kind)?, (3, 0), SPEC)?,
-    };
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile { settings: SPEC, ..Profile::of(kind) })?;
     etcdctl(&hosts, &["put", "k", GOOD])?;
     for number in 0..25 {
         etcdctl(&hosts, &["put", &format!("later{number}"), "v"])?;
