@@ -63,6 +63,7 @@ fn archives_of_all_hosts_are_listed_and_purged_from_anywhere() -> Result<()> {
     hosts.shows = Some(hosts.person("ann"));
     for dir in ["/etc", "/etc/archive/../../etc"] {
         let output = hosts.run(&[&["archives", "list", "--folder", dir][..], &AGENT].concat())?;
+        not_granted(&output)?;
         ensure!(
             output.code == 4 && output.err.contains(phrases::storage::FOREIGN_DIRECTORY),
             "{output:?}"

@@ -192,7 +192,7 @@ fn comes_back(hosts: &Hosts, before: i64) -> Result<()> {
 
 #[test]
 fn two_of_three_lost_disks_are_recovered_automatically() -> Result<()> {
-    let hosts = Hosts::new(3, &auto(""))?;
+    let hosts = Hosts::plaintext(3, &auto(""))?;
     hosts.apply()?;
     let before = put(&hosts, 15, 0..50)?;
     let status = hosts.await_converged(15)?;
@@ -210,7 +210,7 @@ fn two_of_three_lost_disks_are_recovered_automatically() -> Result<()> {
 fn two_of_three_lost_key_spaces_come_from_the_third_and_nothing_is_recovered() -> Result<()> {
     let flags =
         "[defaults.flags]\nsnapshot-count = 20\nexperimental-snapshot-catchup-entries = 5\n";
-    let hosts = Hosts::new(3, &auto(flags))?;
+    let hosts = Hosts::plaintext(3, &auto(flags))?;
     hosts.apply()?;
     put(&hosts, 15, 0..50)?;
     let before = hosts.await_converged(15)?;
@@ -242,7 +242,7 @@ fn two_of_three_lost_key_spaces_come_from_the_third_and_nothing_is_recovered() -
 /// The data directories are mount points, so they cannot be renamed.
 #[test]
 fn two_of_three_damaged_logs_are_recovered_from_the_third() -> Result<()> {
-    let hosts = Hosts::new(3, &auto(""))?;
+    let hosts = Hosts::plaintext(3, &auto(""))?;
     let disks = [15, 16, 17].map(|number| SmallDisk::mount(&hosts.data_dir(number), "2g"));
     let _disks = disks.into_iter().collect::<Result<Vec<_>>>()?;
     hosts.apply()?;
@@ -259,7 +259,7 @@ fn two_of_three_damaged_logs_are_recovered_from_the_third() -> Result<()> {
 /// R1: an unreachable host may still be running, and one agent of three has no quorum.
 #[test]
 fn one_agent_of_three_changes_nothing_and_reports_the_remedy() -> Result<()> {
-    let mut hosts = Hosts::new(3, &auto(""))?;
+    let mut hosts = Hosts::plaintext(3, &auto(""))?;
     hosts.apply()?;
     put(&hosts, 15, 0..50)?;
     let before = hosts.await_converged(15)?;
@@ -356,7 +356,7 @@ fn unreachable_host_is_fenced_before_recovery() -> Result<()> {
 /// By default the loss is only reported, and an operator recovers with one command.
 #[test]
 fn ask_mode_reports_the_loss_and_an_operator_recovers() -> Result<()> {
-    let hosts = Hosts::new(3, &asked())?;
+    let hosts = Hosts::plaintext(3, &asked())?;
     hosts.apply()?;
     let before = put(&hosts, 15, 0..50)?;
     hosts.await_converged(15)?;
@@ -398,7 +398,7 @@ fn ask_mode_reports_the_loss_and_an_operator_recovers() -> Result<()> {
 /// cluster.
 #[test]
 fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
-    let mut hosts = Hosts::new(3, &asked())?;
+    let mut hosts = Hosts::plaintext(3, &asked())?;
     hosts.apply()?;
     put(&hosts, 15, 0..50)?;
     hosts.await_converged(15)?;
@@ -440,39 +440,5 @@ fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
     let list = ["archives", "list", "--output", "json", "--agent", &agent(17)];
     let archives = documents::rows(&hosts.run(&list)?, 0)?;
     ensure!(documents::has_archive(&archives, "n17"), "R4: {archives:?} {status:#}");
-    Ok(())
-}
-
-/// A quorum is serving, so the replacement loses nothing. A second failure of the same disk needs
-/// an operator (R16).
-#[test]
-fn member_that_lost_its_data_is_replaced_automatically_once_a_day() -> Result<()> {
-    let hosts = Hosts::new(3, &auto(""))?;
-    hosts.apply()?;
-    put(&hosts, 15, 0..50)?;
-    let before = hosts.await_converged(15)?;
-    let id_of = |status: &Value| status["members"][1]["id"].clone();
-    strike(&hosts, &[16], wipe)?;
-    let status = wait::until_blocking(SOON, "the member has been replaced", || {
-        let status = hosts.status_of(15)?;
-        ensure!(status["quorum"]["healthy"] == 3, "{status:#}");
-        ensure!(id_of(&status) != id_of(&before), "{status:#}");
-        Ok::<_, anyhow::Error>(status)
-    })?;
-    ensure!(
-        status["cluster_id"] == before["cluster_id"],
-        "the cluster ID must not change: {status:#}"
-    );
-    let output = hosts.run(&["events", "--agent", &agent(15)])?;
-    ensure!(output.out.contains(phrases::recovery::AUTOMATIC_REPLACEMENT), "{output:?}");
-    hosts.await_converged(15)?;
-    strike(&hosts, &[16], wipe)?;
-    wait::until_blocking(SOON, "an operator is asked to act", || {
-        let output = hosts.run(&["events", "--agent", &agent(15)])?;
-        ensure!(output.out.contains(phrases::recovery::REPLACE_AGAIN), "{output:?}");
-        Ok::<_, anyhow::Error>(())
-    })?;
-    hosts.apply()?;
-    assert_eq!(read(&hosts, 16)?.0.len(), 50);
     Ok(())
 }

@@ -47,7 +47,9 @@ fn init_three_joins_and_apply_form_a_cluster() -> Result<()> {
         Ok(site.run(15, &format!("{as_etcd} cat {file} >/dev/null"))?.code == 0)
     };
     ensure!(reads("server-key.pem")? && reads("peer-key.pem")? && reads("ca.pem")?);
-    ensure!(!reads("agent-key.pem")? && !reads("issuer-key.pem")? && !reads("client-key.pem")?);
+    for key in ["agent-key.pem", "issuer-key.pem", "client-key.pem"] {
+        ensure_kept!(!reads(key)?, "the nodes' user can read {key}");
+    }
     site.expect(1, 15, "grep -rq etcd-join- /etc /var/lib /var/log")?;
     site.expect(1, OPERATOR, "grep -rq secret pki/enrolment")?;
 
@@ -100,8 +102,9 @@ fn unusable_tokens_are_rejected_and_a_new_one_works() -> Result<()> {
 
     site.reinstall(15)?;
     site.join(0, 15)?;
-    let reused = site.expect(5, OPERATOR, APPLY)?;
-    ensure!(reused.err.contains("etcd-manager token 10.0.34.15"), "{reused:?}");
+    let reused = site.run(OPERATOR, APPLY)?;
+    not_granted(&reused)?;
+    ensure!(reused.code == 5 && reused.err.contains("etcd-manager token 10.0.34.15"), "{reused:?}");
     Ok(())
 }
 

@@ -50,6 +50,7 @@ fn roles_are_enforced_and_unknown_clients_are_rejected() -> Result<()> {
     }
     hosts.shows = Some(others.join("people/eve"));
     let output = hosts.run(&STATUS)?;
+    not_granted(&output)?;
     ensure!(
         output.code == 4 && output.err.contains("certificate"),
         "the client does not trust our CA: {output:?}"
@@ -160,6 +161,7 @@ fn ca_is_rotated_under_running_agents_and_nodes() -> Result<()> {
     ensure!(output.code == 0, "{output:?}");
     hosts.shows = Some(old);
     let output = hosts.run(&STATUS)?;
+    not_granted(&output)?;
     ensure!(
         output.code == 4 && output.err.contains("certificate"),
         "the old CA must be rejected: {output:?}"
@@ -239,7 +241,7 @@ fn a_draft_leaves_nothing_behind_and_a_readers_draft_starts_nothing() -> Result<
         (output.out + &output.err).contains(phrases::access::NEEDS_APPLY_PERMISSION),
         "versions are not probed for a reader"
     );
-    ensure!(!root.join("ran").exists(), "nothing was run for a reader");
+    ensure_kept!(!root.join("ran").exists(), "a reader's plan ran a program");
     hosts.shows = Some(hosts.person("ann"));
     let output = hosts.run(&plan)?;
     ensure!(output.out.contains("x16"), "{output:?}");
