@@ -3,7 +3,7 @@
 
 pub(crate) mod cluster;
 
-use std::path::PathBuf;
+use std::{borrow::Borrow, path::PathBuf};
 
 use base::ErrorChain;
 use client::{Client, ClientError, ClientOptions};
@@ -35,7 +35,8 @@ pub(crate) fn node_client(
     connect(&urls, launches, options)
 }
 
-/// Creates a client for nodes of any host, using their advertised URLs.
+/// Creates a command's client for nodes of any host, using their advertised URLs. Agents use
+/// [`crate::client_of`].
 pub fn cluster_client(launches: &[Launch], options: ClientOptions) -> Result<Client, ConnectError> {
     let urls: Vec<String> = launches.iter().filter_map(advertised_url).collect();
     connect(&urls, launches, options)
@@ -107,21 +108,24 @@ pub fn voter_launches(observation: &Observation, without: &str) -> Vec<Launch> {
 /// Creates a client for `urls`, with the TLS files of the first launch whose files are usable.
 pub(crate) fn connect(
     urls: &[String],
-    launches: &[Launch],
+    launches: impl IntoIterator<Item: Borrow<Launch>>,
     options: ClientOptions,
 ) -> Result<Client, ConnectError> {
     let secure = urls.iter().any(|url| url.starts_with("https://"));
-    let tls = if secure { first_tls(launches)? } else { None };
+    let tls = if secure { first_usable(launches, tls_of)? } else { None };
     Client::with_tls(urls, options, tls.as_ref())
         .map_err(|error| ConnectError::Endpoint(error.into()))
 }
 
 /// Any launch will do, because all members trust the same CAs. The files of another host's node may
 /// not exist here.
-fn first_tls(launches: &[Launch]) -> Result<Option<ClientTls>, ConnectError> {
+fn first_usable(
+    launches: impl IntoIterator<Item: Borrow<Launch>>,
+    settings: fn(&Launch) -> Result<Option<ClientTls>, ConnectError>,
+) -> Result<Option<ClientTls>, ConnectError> {
     let mut trouble = None;
     for launch in launches {
-        match tls_of(launch) {
+        match settings(launch.borrow()) {
             Ok(tls) => return Ok(tls),
             Err(reason) => trouble = trouble.or(Some(reason)),
         }

@@ -250,8 +250,7 @@ impl Step<'_> {
         let observation = hosts::observe(self.cluster, self.spec).await;
         let voters = host::voter_launches(&observation, node);
         let options = ClientOptions { request_timeout: CHANGE_MAX, ..ClientOptions::default() };
-        let client = host::cluster_client(&voters, options).map_err(StepError::Connect)?;
-        Ok(client.with_credential(self.cluster.host.wanted.credential()))
+        host::client_of(&self.cluster.host, &voters, options).map_err(StepError::Connect)
     }
 }
 

@@ -27,7 +27,8 @@ impl Reconciler {
         let voters = host::voter_launches(observation, "");
         let limit = active.deadline.min(Instant::now() + RAISE_MAX);
         while Instant::now() < limit && self.requests.is_empty() && !self.is_interrupted(active) {
-            let reads: Vec<_> = voters.iter().map(host::cluster_release).collect();
+            let reads: Vec<_> =
+                voters.iter().map(|it| host::cluster_release(&self.cluster.host, it)).collect();
             let reported = timeout_at(limit, join_all(reads)).await.unwrap_or_default();
             if reported.into_iter().flatten().min() >= Some(release) {
                 return None;

@@ -86,7 +86,6 @@ async fn serves(cluster: &Cluster, spec: &ClusterSpec, node: &str, member: Membe
     let (Some(node), Some(lineage)) = (spec.node(node), state.lineage()) else { return false };
     let launch = spec::launch(spec, node, lineage, &cluster.host.settings.manager);
     let options = ClientOptions { request_timeout: ANSWER_MAX, ..ClientOptions::default() };
-    let Ok(client) = host::cluster_client(&[launch], options) else { return false };
-    let status = client.with_credential(cluster.host.wanted.credential()).status().await;
-    status.is_ok_and(|status| status.member == member)
+    let Ok(client) = host::client_of(&cluster.host, &[launch], options) else { return false };
+    client.status().await.is_ok_and(|status| status.member == member)
 }

@@ -2,27 +2,75 @@
 //! available on this host.
 
 use client::{Client, ClientOptions};
-use spec::{AuthSpec, Launch};
+use spec::{
+    AuthSpec, Launch,
+    tls::{HOSTS_DIR, bare},
+};
+use supervise::{NodeDir, Record};
+use tls::ClientTls;
 
 use crate::{
     host::Host,
-    member_client::{ConnectError, advertised_url, connect},
+    member_client::{ConnectError, advertised_url, connect, files_of, first_usable, page_tls},
     wanted::credential,
 };
 
-/// Creates a client for these members. If their TLS files do not exist here, it uses those of a
-/// local node, which trusts the same CAs.
+/// Creates an agent's client for these members, with the TLS files of its own host.
 pub fn client_of(
     host: &Host,
     members: &[Launch],
     options: ClientOptions,
 ) -> Result<Client, ConnectError> {
     let urls: Vec<String> = members.iter().filter_map(advertised_url).collect();
-    let nodes = host.nodes().into_values();
-    let own = nodes.filter_map(|node| Some(node.state.borrow().phase.running()?.launch.clone()));
-    let launches: Vec<Launch> = members.iter().cloned().chain(own).collect();
-    let client = connect(&urls, &launches, options)?;
+    let client = connect(&urls, tls_sources(host, members), options)?;
     Ok(client.with_credential(host.wanted.credential()))
+}
+
+/// An agent's TLS settings for the HTTP/1.1 endpoints of a member on any host.
+pub(crate) fn page_tls_of(host: &Host, member: &Launch) -> Result<Option<ClientTls>, ConnectError> {
+    first_usable(tls_sources(host, std::slice::from_ref(member)), page_tls)
+}
+
+/// The launches whose TLS files an agent may use for `members`, best first.
+///
+/// A member's own paths are right even while a change of `[tls]` is rolling out, but may not exist
+/// here. Files that were issued to another host are never used: a copy here would not be renewed.
+fn tls_sources<'a>(host: &'a Host, members: &'a [Launch]) -> impl Iterator<Item = Launch> + 'a {
+    let issued =
+        host.spec().ok().flatten().and_then(|spec| Some(spec.pki.as_ref()?.join(HOSTS_DIR)));
+    let is_of_other_host = move |launch: &Launch| {
+        let (Some(issued), Some(own), Some((trusted, _))) =
+            (&issued, host.name(), files_of(launch))
+        else {
+            return false;
+        };
+        trusted.starts_with(issued) && !trusted.starts_with(issued.join(bare(own)))
+    };
+    let local = std::iter::once_with(|| local_launches(host)).flatten();
+    let local = local.filter(|launch| files_of(launch).is_some());
+    members.iter().cloned().chain(local).filter(move |launch| !is_of_other_host(launch))
+}
+
+/// The launches of this host's nodes: those that run, those that the spec would start, and the last
+/// ones of nodes that have stopped or moved away.
+fn local_launches(host: &Host) -> Vec<Launch> {
+    let nodes = host.nodes();
+    let running = nodes.values();
+    let mut launches: Vec<Launch> = running
+        .filter_map(|node| Some(node.state.borrow().phase.running()?.launch.clone()))
+        .collect();
+    let state = host.control.state();
+    if let (Ok(Some(spec)), Some(lineage)) = (host.spec(), state.lineage()) {
+        let here = spec.nodes.iter().filter(|node| host.name().is_none_or(|own| node.host == own));
+        launches.extend(here.map(|it| spec::launch(&spec, it, lineage, &host.settings.manager)));
+    }
+    for name in state.nodes.keys() {
+        let last = NodeDir::of(&host.settings.state_dir, name).read_order(&*host.settings.disk);
+        if let Record::Known(order) = last {
+            launches.push(order.launch);
+        }
+    }
+    launches
 }
 
 /// Creates one client per member, for a command that runs outside the agent and handles failover

@@ -8,11 +8,12 @@ use hyper::{Request, Uri, client::conn::http1};
 use hyper_util::rt::TokioIo;
 use spec::Launch;
 use supervise::NodeState;
-use tls::TlsIo;
+use tls::{ClientTls, TlsIo};
 use tokio::{net::TcpStream, sync::watch, time::Instant};
 
 use crate::{
-    member_client::{self, client_url},
+    host::Host,
+    member_client::{self, client_url, cluster::page_tls_of},
     probe::growth::{Growth, Sample},
 };
 
@@ -176,31 +177,33 @@ fn whole(page: &str, name: &str) -> Option<u64> {
 ///
 /// # Errors
 /// The metrics cannot be read, or lack the revision (before etcd 3.4.8).
-pub async fn auth_revision_metric(launch: &Launch) -> io::Result<u64> {
+pub async fn auth_revision_metric(host: &Host, launch: &Launch) -> io::Result<u64> {
     let url = member_client::advertised_url(launch).ok_or(io::ErrorKind::Unsupported)?;
-    let page = tokio::time::timeout(ANSWER_MAX, page_at(&url, launch)).await??;
+    let tls = page_tls_of(host, launch).map_err(io::Error::other)?;
+    let page = tokio::time::timeout(ANSWER_MAX, page_at(&url, tls)).await??;
     whole(&page, "etcd_debugging_auth_revision ").ok_or_else(|| {
         io::Error::other(format!("{url}/metrics lacks etcd_debugging_auth_revision"))
     })
 }
 
 /// Reads the cluster version from a node on any host.
-pub async fn cluster_release(launch: &Launch) -> Option<Release> {
-    let tls = member_client::page_tls(launch).ok()?;
+pub async fn cluster_release(host: &Host, launch: &Launch) -> Option<Release> {
+    let tls = page_tls_of(host, launch).ok()?;
     client::cluster_release(&member_client::advertised_url(launch)?, tls.as_ref()).await
 }
 
 async fn page(launch: &Launch) -> io::Result<String> {
-    page_at(&client_url(launch).ok_or(io::ErrorKind::Unsupported)?, launch).await
+    let url = client_url(launch).ok_or(io::ErrorKind::Unsupported)?;
+    page_at(&url, member_client::page_tls(launch).map_err(io::Error::other)?).await
 }
 
-async fn page_at(url: &str, launch: &Launch) -> io::Result<String> {
+async fn page_at(url: &str, tls: Option<ClientTls>) -> io::Result<String> {
     let uri: Uri = format!("{url}/metrics").parse().map_err(io::Error::other)?;
     let (Some(host), Some(authority)) = (uri.host(), uri.authority()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
     let io = TcpStream::connect(authority.as_str()).await?;
-    let io = match member_client::page_tls(launch).map_err(io::Error::other)? {
+    let io = match tls {
         Some(tls) if uri.scheme_str() == Some("https") => tls.connect(host, io).await?,
         _ => TlsIo::Plain(io),
     };

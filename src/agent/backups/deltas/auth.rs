@@ -35,7 +35,7 @@ pub(crate) async fn auth_state(cluster: &Cluster, observation: &Observation) -> 
     for launch in &launches {
         if let Ok(client) = client_of(cluster, launch)
             && let oldest = oldest_release(cluster, &client, launch, &launches).await
-            && let Ok(observed) = observe(&client, launch, oldest, last).await
+            && let Ok(observed) = observe(cluster, &client, launch, oldest, last).await
         {
             return Some(observed.state);
         }
@@ -66,7 +66,7 @@ pub(super) async fn poll(cluster: &Cluster, endpoints: &Endpoints) {
             Ok(client) => {
                 let launches: Vec<Launch> = all.iter().map(|it| it.launch.clone()).collect();
                 let oldest = oldest_release(cluster, client, launch, &launches).await;
-                observe(client, launch, oldest, last).await.map_err(BackupError::member)
+                observe(cluster, client, launch, oldest, last).await.map_err(BackupError::member)
             }
             Err(error) => Err(BackupError::member(error)),
         };
@@ -103,7 +103,7 @@ async fn oldest_release(
     launch: &Launch,
     all: &[Launch],
 ) -> Option<Release> {
-    if let Some(release) = host::cluster_release(launch).await {
+    if let Some(release) = host::cluster_release(&cluster.host, launch).await {
         return Some(release);
     }
     // With `listen-client-http-urls`, the client URL serves only gRPC, so every member must answer.
@@ -119,6 +119,7 @@ async fn oldest_release(
 }
 
 async fn observe(
+    cluster: &Cluster,
     client: &Client,
     launch: &Launch,
     oldest: Option<Release>,
@@ -128,7 +129,7 @@ async fn observe(
         let limitation = state.revision.is_none().then(|| NO_REVISION.to_owned());
         return Ok(Observed { state, limitation });
     }
-    let metric = host::auth_revision_metric(launch).await;
+    let metric = host::auth_revision_metric(&cluster.host, launch).await;
     let revision = metric.as_ref().ok().copied();
     // Disabling authentication raises the revision. This saves the probe, which etcd logs while authentication is enabled.
     let is_still_enabled =
