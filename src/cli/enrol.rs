@@ -6,5 +6,5 @@ pub(crate) mod ledger;
 mod revoked;
 pub(crate) mod tokens;
 
-pub(crate) use complete::complete;
+pub(crate) use complete::{complete, waiting};
 pub(crate) use tokens::{check_can_enrol, invite, token_for};

@@ -183,6 +183,10 @@ impl Job<'_> {
         check_version(survey.v2_content, &loaded.spec)?;
         Box::pin(survey.check_user(&loaded.spec, &mut source, &mut self.meter)).await?;
         workspace.check(survey.db_bytes)?;
+        self.meter.clear();
+        if !destination.enrol(&loaded.spec, environment, self.screen).await? {
+            return Ok("dry run: the source can be read. The new cluster is checked once its hosts are enrolled, before you are asked to stop writers".to_owned());
+        }
         let is_new = destination.is_new(&loaded, environment).await?;
         let agent = destination.agent(&loaded.spec, environment).await?;
         let Some(agent) = agent.filter(|_| !(is_new && arguments.dry_run)) else {

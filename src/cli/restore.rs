@@ -119,18 +119,15 @@ async fn restore_cluster(
     let Where { spec, reach, .. } = &arguments.place;
     let loaded = Box::pin(connect::current_spec(&spec.file, reach)).await?.loaded;
     let spec = loaded.spec.clone();
-    let is_new = form::is_new_and_formable(&loaded, reach, arguments, environment).await?;
+    let is_enrolled = Box::pin(form::enrol(&spec, arguments, environment, screen)).await?;
+    let is_new =
+        !is_enrolled || form::is_new_and_formable(&loaded, reach, arguments, environment).await?;
     let known = backups(arguments, is_new, environment, screen).await?;
     let job = Job { arguments, spec: &spec, known: &known, is_new, environment };
     let source = job.select()?;
-    let Some(mut agent) = form::find_agent(&spec, reach, arguments.dry_run, environment).await?
-    else {
-        let (source, _) = job.read(source, screen)?;
-        let mut lines = announcement(&source, &spec, Target::NewCluster, &[], environment);
-        lines.extend(v2_keys::announcement(&source, arguments.discard_v2_keys));
-        let auth = weaker_auth(&source, None, &known);
-        lines.iter().map(String::as_str).chain(auth).for_each(|line| screen.error(line));
-        return Ok(Outcome::Done);
+    let found = form::find_agent(&spec, reach, arguments.dry_run, environment);
+    let Some(mut agent) = (if is_enrolled { found.await? } else { None }) else {
+        return job.announce_without_agent(source, screen).map(|()| Outcome::Done);
     };
     let host = agent.hello(HelloRequest {}).await?.into_inner().host;
     let is_remote = !host.is_empty() && !host::is_local(&host);
@@ -224,6 +221,20 @@ impl<'a> Job<'a> {
     /// The content of API v2 that is to be restored.
     fn v2(&self, source: &Source<'_>) -> Option<V2Facts> {
         source.v2().filter(|_| !self.arguments.discard_v2_keys)
+    }
+
+    /// The dry run for a new cluster whose agents cannot be asked yet.
+    fn announce_without_agent(
+        &self,
+        source: Source<'a>,
+        screen: &mut Screen,
+    ) -> Result<(), Failure> {
+        let (source, _) = self.read(source, screen)?;
+        let mut lines = announcement(&source, self.spec, Target::NewCluster, &[], self.environment);
+        lines.extend(v2_keys::announcement(&source, self.arguments.discard_v2_keys));
+        let auth = weaker_auth(&source, None, self.known);
+        lines.iter().map(String::as_str).chain(auth).for_each(|line| screen.error(line));
+        Ok(())
     }
 
     /// Checks the cluster, reads the files and shows what will happen.

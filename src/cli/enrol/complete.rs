@@ -109,6 +109,26 @@ pub(crate) async fn complete(
     Err(Failure::new(code, format!("{}\n{last}{ssh}", texts.join("\n"))))
 }
 
+/// The hosts of the spec that have an open token and wait for [`complete`]. Changes nothing.
+pub(crate) async fn waiting<'a>(
+    spec: &'a ClusterSpec,
+    reach: &AgentOption,
+    environment: &Environment,
+) -> Result<Vec<&'a str>, Failure> {
+    let Some(ledger) = Ledger::find(spec)? else { return Ok(Vec::new()) };
+    let Ok(enroller) = Enroller::new(spec, &ledger, reach, environment) else {
+        return Ok(Vec::new());
+    };
+    let mut hosts = Vec::new();
+    for host in spec.nodes.iter().map(|node| node.host.as_str()).collect::<BTreeSet<_>>() {
+        let record = ledger.read(&*environment.disk, host)?;
+        hosts.extend(record.is_some_and(|record| record.has_open()).then_some(host));
+    }
+    let ports = join_all(hosts.iter().map(|host| enroller.probe(host, CONNECT_MAX))).await;
+    let found = hosts.into_iter().zip(ports);
+    Ok(found.filter(|(_, port)| matches!(port, Port::Waiting(_))).map(|(host, _)| host).collect())
+}
+
 impl<'a> Enroller<'a> {
     fn new(
         spec: &'a ClusterSpec,

@@ -6,8 +6,10 @@ use std::{
 };
 
 use base::{ClusterId, versions::Release};
-use client::ClientOptions;
+use client::{Client, ClientOptions};
+use host::ConnectError;
 use spec::{ClusterSpec, Launch, Loaded};
+use tls::CertificateFiles;
 use tonic::transport::Channel;
 use wire::agentpb::{RecoverRequest, agent_client::AgentClient};
 
@@ -131,11 +133,26 @@ impl Target {
         let spec = loaded.map_err(|it| it.to_string())?.spec;
         let launch = |node| spec::launch(&spec, node, &lineage, &self.manager);
         let launches: Vec<Launch> = spec.nodes.iter().map(launch).collect();
-        let client = host::cluster_client(&launches, ClientOptions::default());
-        let client = client.map_err(|it| it.to_string())?;
+        let client = match host::cluster_client(&launches, ClientOptions::default()) {
+            // A workstation lacks the hosts' files.
+            Err(error @ ConnectError::Tls(_)) => {
+                self.operator_client(&spec).ok_or_else(|| error.to_string())?
+            }
+            client => client.map_err(|it| it.to_string())?,
+        };
         // A member lists leases from its own state, which this read brings up to date.
         client.revision().await.map_err(|it| it.to_string())?;
         client.leases().await.map(|leases| leases.len()).map_err(|it| it.to_string())
+    }
+
+    /// A client with the certificate that this command presents to the agents.
+    fn operator_client(&self, spec: &ClusterSpec) -> Option<Client> {
+        let means = connect::credentials(spec, self.destination.agent_option()).ok()?;
+        let identity = CertificateFiles { certificate: means.cert?, key: means.key? };
+        let tls = client::tls(&means.cacert?, Some(identity)).ok()?;
+        let urls = spec.nodes.iter().flat_map(|node| &node.advertise_client_urls);
+        let urls: Vec<&String> = urls.filter(|url| url.starts_with("https://")).collect();
+        Client::with_tls(&urls, ClientOptions::default(), Some(&tls)).ok()
     }
 
     pub(super) async fn check_upload(&mut self, bytes: u64) -> Result<(), Failure> {

@@ -59,6 +59,20 @@ impl Destination {
         })
     }
 
+    pub(crate) const fn agent_option(&self) -> &AgentOption {
+        &self.0.place.reach
+    }
+
+    /// Enrols the hosts that have joined. Returns false if a dry run therefore has no agent to ask.
+    pub(crate) async fn enrol(
+        &self,
+        spec: &ClusterSpec,
+        environment: &Environment,
+        screen: &mut Screen,
+    ) -> Result<bool, Failure> {
+        Box::pin(form::enrol(spec, &self.0, environment, screen)).await
+    }
+
     /// Whether no cluster has served clients yet. Refuses a new cluster that cannot be formed.
     pub(crate) async fn is_new(
         &self,

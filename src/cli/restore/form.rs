@@ -8,7 +8,7 @@ use wire::agentpb::{ApplyRequest, agent_client::AgentClient, progress::Outcome a
 
 use super::Restore;
 use crate::{
-    apply, connect,
+    apply, connect, enrol,
     listed::is_workstation,
     offline,
     options::{AgentOption, Environment},
@@ -20,6 +20,33 @@ use crate::{
 /// The first control entry version whose agents restore stock etcd.
 const STOCK_VERSION: u32 = 14;
 const HALF_FORMED: &str = "nothing was changed: an earlier `apply` partly created a cluster, which may have served clients. Finish it with `etcd-manager apply` or remove it with `etcd-manager destroy`, then restore";
+
+/// Enrols the hosts that have joined, as the first `apply` would. A dry run only names them, and
+/// returns false if it therefore has no agent to ask.
+pub(super) async fn enrol(
+    spec: &ClusterSpec,
+    arguments: &Restore,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<bool, Failure> {
+    let reach = &arguments.place.reach;
+    if arguments.dry_run {
+        let waiting = Box::pin(enrol::waiting(spec, reach, environment)).await?;
+        if waiting.is_empty() {
+            return Ok(true);
+        }
+        screen.error(&format!(
+            "dry run: cannot check hosts that wait for enrolment ({}). The command enrols them when it runs without --dry-run",
+            waiting.join(", ")
+        ));
+        return Ok(running_agent(spec, reach).await.is_ok());
+    }
+    let Err(failure) = Box::pin(enrol::complete(spec, reach, environment, screen)).await else {
+        return Ok(true);
+    };
+    // An existing cluster may not need that host. Its agents decide whether it can be restored.
+    if is_new(spec, reach, environment).await.unwrap_or(true) { Err(failure) } else { Ok(true) }
+}
 
 /// Whether no cluster has served clients yet, according to an agent or else this machine's records.
 pub(super) async fn is_new(
