@@ -23,6 +23,9 @@ pub enum StartError {
     /// R17: a member that has lost its data or WAL must not vote again.
     #[error("the data in {} is missing. If its disk is not mounted, mount it; the node then starts automatically. If this is a new member whose first start failed, fix the cause and run `etcd-manager apply`", path.display())]
     DataMissing { path: PathBuf },
+    /// R17, for a requested start. Unlike a restart after a crash, it is not retried.
+    #[error("the data in {} is missing, and a member must not start without it. If its disk is not mounted, mount it. Then run `etcd-manager status` for the next step", path.display())]
+    DataVanished { path: PathBuf },
     /// The last binary may no longer fit the data, and the next one starts only as part of a plan.
     #[error("the conversion of the node's data has not finished. Run `etcd-manager apply`")]
     Unconverted,

@@ -138,6 +138,10 @@ impl Step<'_> {
                 "cancelled: there is no quorum, because other nodes keep exiting ({crashed})"
             ));
         }
+        if has_lost_data(&seen) {
+            self.end_trial(node, TrialEnd::Void).await?;
+            return Ok("cancelled: the node's data is missing".to_owned());
+        }
         if let Some(failure) = &trial.failure {
             return self.roll_back(node, trial.before.clone(), failure.clone()).await;
         }
@@ -185,6 +189,10 @@ impl Step<'_> {
             Err(Failure::Node(failure)) => failure,
         };
         let seen = self.observe_node(node).await;
+        if seen.as_ref().is_some_and(has_lost_data) {
+            self.end_trial(node, TrialEnd::Void).await?;
+            return Err(failure);
+        }
         let is_alive =
             seen.as_ref().and_then(|it| it.process.known()).is_some_and(Process::is_alive);
         // The node may be the only one that works, and no rollback can succeed without a quorum.
@@ -449,6 +457,11 @@ fn launch_of(seen: &NodeObservation) -> Option<Launch> {
         }
         Process::Stopped { .. } | Process::Removed | Process::Foreign { .. } => None,
     }
+}
+
+/// Whether no configuration can start the node. Retrying its rollback would block its replacement.
+fn has_lost_data(seen: &NodeObservation) -> bool {
+    matches!(seen.data_dir, Fact::Known(DataDir::Empty | DataDir::Emptied))
 }
 
 fn pid_of(seen: &NodeObservation) -> Option<u32> {

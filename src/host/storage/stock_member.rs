@@ -10,7 +10,7 @@ mod tests;
 use std::{io, path::Path, sync::Arc};
 
 use base::{ClusterId, ErrorChain, Index, MemberId, Term};
-use control::{ControlState, recovery::Phase};
+use control::{ControlState, NodeRecord, recovery::Phase};
 use disk::Disk;
 use lineage::{EntryId, Fence, HighWater, Hold, LogPosition};
 use records::{Marker, MemberMark, Record, RecordError, StockRecord, record_dir};
@@ -47,6 +47,8 @@ pub(crate) struct StockMember<'a> {
     lineage: &'a Lineage,
     record: Record,
     place: DataPlace,
+    /// Whether the node's member of this generation has been seen with a WAL.
+    has_run: bool,
 }
 
 impl<'a> StockMember<'a> {
@@ -60,7 +62,9 @@ impl<'a> StockMember<'a> {
     ) -> Option<Self> {
         let lineage = state.lineage()?;
         let record = Record::look(disk.clone(), &record_dir(root, lineage.uuid, node).ok()?);
-        Some(Self { disk, state, lineage, record, place })
+        let seen = state.node(node).and_then(NodeRecord::member);
+        let has_run = seen.is_some_and(|(cluster, _)| cluster == lineage.cluster_id());
+        Some(Self { disk, state, lineage, record, place, has_run })
     }
 
     /// The verdict on the data directory; `None` if nothing speaks against it.
@@ -193,7 +197,8 @@ impl<'a> StockMember<'a> {
     /// Checks that a member may start in these directories, and removes their guard.
     ///
     /// # Errors
-    /// The node is fenced, or its data belongs to a replaced generation or has been rolled back.
+    /// The node is fenced, or its data is missing, belongs to a replaced generation or has been
+    /// rolled back.
     pub(crate) fn admit(&self) -> Result<(), StartError> {
         let (disk, dir) = (&**self.disk, &self.place.data_dir);
         if let Some(refusal) = self.verdict().and_then(|verdict| verdict.forbids()) {
@@ -201,6 +206,10 @@ impl<'a> StockMember<'a> {
         }
         if guard::is_placed(disk, dir) && self.holds_another_cluster() {
             return Err(RecordRefusal::OldGeneration.into()); // R3
+        }
+        // R17: the disk may have failed since the start was planned.
+        if let Some(path) = data_dir::lost(disk, &self.place).filter(|_| self.has_run) {
+            return Err(StartError::DataVanished { path });
         }
         if let Some(stock) = self.record.read::<StockRecord>().map_err(StartError::Record)? {
             self.check_mark(stock).map_err(StartError::Record)??;

@@ -111,6 +111,16 @@ fn a_member_that_lost_its_record_while_guarded_gets_no_new_one_r13() {
 }
 
 #[test]
+fn a_stock_member_that_has_run_does_not_start_on_an_empty_directory_r17() {
+    let mut site = Site::new();
+    disk::Folder::find(&site.dir()).unwrap().archive(&*site.disk, "n1").unwrap().unwrap();
+    assert_eq!(site.refusal(), None, "a first start");
+    let member = Some((site.state.lineage().unwrap().cluster_id().get(), MEMBER.get()));
+    site.state.nodes.insert("n1".to_owned(), NodeRecord { member, ..NodeRecord::default() });
+    assert!(matches!(site.member().admit(), Err(StartError::DataVanished { .. })));
+}
+
+#[test]
 fn a_stock_log_behind_its_own_mark_does_not_start_r17() {
     let site = Site::new();
     let member = site.member();
