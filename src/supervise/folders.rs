@@ -35,14 +35,20 @@ const PARENT_MODE: u32 = 0o755;
 /// Durably creates `folder` with mode 0700, and any missing parents with 0755. Existing directories
 /// are left as they are.
 pub fn make_private(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
+    make_parents(disk, folder)?;
+    disk.create_dir_all(folder)
+}
+
+/// Durably creates the missing parents of `folder` with mode 0755.
+pub fn make_parents(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
     let missing: Vec<PathBuf> = folder
         .ancestors()
         .skip(1)
         .take_while(|parent| !parent.as_os_str().is_empty() && !parent.exists())
         .map(Path::to_owned)
         .collect();
-    disk.create_dir_all(folder)?;
-    for parent in missing {
+    for parent in missing.iter().rev() {
+        disk.create_dir_all(parent)?;
         fs::set_permissions(parent, fs::Permissions::from_mode(PARENT_MODE))?;
     }
     Ok(())

@@ -19,7 +19,7 @@ use supervise::{
 use crate::{
     boot,
     host::{Host, Node},
-    recovery::{attest::StoppedNode, error::RecoveryError, stock},
+    recovery::{attest::StoppedNode, error::RecoveryError, rebuild::remove_leftovers, stock},
 };
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -171,12 +171,13 @@ pub(crate) fn recorded_voters<'a>(
     })
 }
 
-/// Keeps the fences, and the guards and records of stock etcd, in step with the control state, until
-/// the control group shuts down.
+/// Keeps the fences, and the guards and records of stock etcd, in step with the control state, and
+/// removes the files of aborted recoveries, until the control group shuts down.
 pub async fn follow_fences(host: Arc<Host>) {
     tokio::select! {
         () = Box::pin(follow_states(&host)) => {}
         () = Box::pin(stock::follow(&host)) => {}
+        () = Box::pin(remove_leftovers(&host)) => {}
     }
 }
 

@@ -11,6 +11,7 @@
 mod fetch;
 mod image;
 mod install;
+mod leftovers;
 mod numbering;
 mod seed_log;
 mod stage;
@@ -29,6 +30,7 @@ pub(crate) use fetch::StageOrder;
 pub use fetch::image_pieces;
 pub(crate) use image::image;
 pub(crate) use install::install;
+pub(crate) use leftovers::remove_leftovers;
 pub use numbering::recovery_token;
 pub use seed_log::{ImageFacts, LogImage, Salvager, SeedLog};
 

@@ -114,7 +114,7 @@ impl ScratchMember {
 
     /// The working directory of a stock member. It holds the data and the sockets.
     fn stock_home(&self) -> PathBuf {
-        self.data_dir.join("member")
+        self.data_dir.join(stock::HOME)
     }
 
     /// The directory that the snapshot is restored into.
@@ -184,7 +184,7 @@ impl ScratchMember {
             "--quota-backend-bytes=-1".to_owned(),
         ];
         if let Some(stock) = &self.stock {
-            return stock.spawn(&self.stock_home(), &serve, &self.log);
+            return stock.spawn(&self.data_dir, &serve, &self.log);
         }
         serve.extend([
             format!("--data-dir={}", self.data_dir.display()),

@@ -11,6 +11,7 @@ use control::{recovery::Phase, salvage::SALVAGE_VERSION};
 use disk::{Disk, Open, RealDisk};
 use lineage::{Attempt, Choice};
 use spec::Binary;
+use supervise::folders::make_parents;
 use tokio::runtime::Handle;
 
 use crate::{
@@ -97,6 +98,8 @@ fn take(
     runtime: &Handle,
 ) -> io::Result<ImageFacts> {
     let bytes = RealDisk.open(path, Open::Read)?.len()?;
+    // A replaced disk lacks the parent directories too.
+    make_parents(&RealDisk, &site.image)?;
     check_space(site, bytes).map_err(io::Error::other)?;
     let revision = member.carry_out(path, runtime, async |_| ())?.0.revision;
     if path != site.image {

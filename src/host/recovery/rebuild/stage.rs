@@ -12,7 +12,7 @@ use lineage::{Attempt, Choice, VoterReport};
 use spec::{Binary, DataPlace};
 use supervise::{
     child::{self, Account},
-    folders::give,
+    folders::{give, make_parents},
 };
 use tokio::runtime::Handle;
 
@@ -212,8 +212,7 @@ fn can_be_replaced(site: &Site, bytes: u64) -> Result<(), RecoveryError> {
         if let Some(reason) = folder.obstacle().map_err(PathError::at(place))? {
             return Err(RecoveryError::CannotCreate { reason });
         }
-        let above = place.parent().unwrap_or(place);
-        RealDisk.create_dir_all(above).map_err(PathError::at(above))?;
+        make_parents(&RealDisk, place).map_err(PathError::at(place))?;
     }
     check_space(site, bytes)
 }

@@ -20,6 +20,8 @@ use crate::host::Host;
 /// The temporary member's client socket. Older versions accept only a name of the form HOST:PORT,
 /// which they create in the working directory.
 pub(super) const SOCKET: &str = "localhost:1";
+/// The temporary member's working directory, relative to its scratch directory.
+pub(super) const HOME: &str = "member";
 /// The temporary member's data directory, relative to its working directory.
 pub(super) const DATA_DIR: &str = "data";
 
@@ -68,14 +70,16 @@ impl StockEtcd {
         format!("--for-etcd={}", self.version)
     }
 
-    /// Starts a temporary member in `home` as the node's user. `common` are the flags that it shares
-    /// with `etcd-node`.
-    pub(super) fn spawn(&self, home: &Path, common: &[String], log: &Path) -> io::Result<Child> {
+    /// Starts a temporary member as the node's user. `common` are the flags that it shares with
+    /// `etcd-node`.
+    ///
+    /// The user gets all of `scratch`, because etcd 3.5 and later open their data by its absolute path.
+    pub(super) fn spawn(&self, scratch: &Path, common: &[String], log: &Path) -> io::Result<Child> {
         let account = self.account.clone().filter(|account| !account.is_own());
         if let Some(account) = &account
-            && !give(home, account)?
+            && !give(scratch, account)?
         {
-            let text = format!("cannot change the owner of {}", home.display());
+            let text = format!("cannot change the owner of {}", scratch.display());
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
         }
         let own = [
@@ -87,6 +91,12 @@ impl StockEtcd {
             "--heartbeat-interval=20".to_owned(),
             "--election-timeout=200".to_owned(),
         ];
-        child::spawn_tool_in(home, account, &self.binary, &[common, &own].concat(), log)
+        child::spawn_tool_in(
+            &scratch.join(HOME),
+            account,
+            &self.binary,
+            &[common, &own].concat(),
+            log,
+        )
     }
 }

@@ -1,0 +1,167 @@
+//! Removes the images and staged directories of aborted recoveries. Each attempt has its own epoch
+//! and file names, so repeated failures would otherwise fill the data disk.
+
+use std::{collections::BTreeSet, io, path::Path, sync::Arc, time::Duration};
+
+use control::{
+    ControlState,
+    recovery::{Phase, Recovery},
+};
+use disk::{Disk, RealDisk};
+use lineage::{Choice, Fence, Hold};
+use records::{Record, record_dir};
+use spec::DataPlace;
+
+use crate::{
+    error::PathError,
+    host::Host,
+    recovery::{error::RecoveryError, rebuild::Site},
+    storage::{
+        scratch::{clear, clear_member},
+        stock_member::log_position,
+    },
+};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The suffixes of an image and of its drafts (docs/on-disk.md).
+const IMAGE_SUFFIXES: [&str; 7] =
+    ["", ".part", ".part.store", ".part.unfinished", ".part.v2", ".next", ".backup"];
+
+/// Cleans up once after each aborted attempt, including those from before the agent started. Never
+/// returns.
+pub(crate) async fn remove_leftovers(host: &Arc<Host>) {
+    let mut handled = BTreeSet::new();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let state = host.control.state();
+        // A task of an aborted attempt may still be writing.
+        if !host.running_tasks.busy().is_empty() {
+            continue;
+        }
+        for choice in abandoned(&state) {
+            for node in host.nodes().into_keys() {
+                let key = (node.clone(), choice.lineage.epoch);
+                if handled.contains(&key) || !is_released(host, &node, choice) {
+                    continue;
+                }
+                if let Err(error) = remove_of_node(host, &node, choice).await {
+                    tracing::warn!(node, "cannot remove the files of an aborted recovery: {error}");
+                }
+                handled.insert(key);
+            }
+        }
+    }
+}
+
+/// The choices that their own attempt aborted, and that no other attempt has adopted.
+fn abandoned(state: &ControlState) -> impl Iterator<Item = &Choice> {
+    let attempts = || state.recoveries.iter().chain(&state.recovery);
+    let is_dropped = |it: &&Recovery| {
+        it.phase == Phase::Aborted && it.chosen.as_ref().is_some_and(|chosen| !chosen.is_adopted)
+    };
+    let dropped = attempts().filter(is_dropped).filter_map(Recovery::choice);
+    dropped.filter(move |choice| attempts().filter(|it| it.choice() == Some(*choice)).count() == 1)
+}
+
+/// Whether the node's fence neither holds nor has opened this choice. The control state alone may
+/// be out of date.
+fn is_released(host: &Host, node: &str, choice: &Choice) -> bool {
+    let Ok(dir) = record_dir(&host.settings.records, choice.lineage.cluster, node) else {
+        return false;
+    };
+    let is_in_use = |fence: Fence| {
+        fence.lineage == choice.lineage.epoch
+            || matches!(fence.hold, Hold::Accepted(accepted) if accepted.choice == *choice)
+    };
+    let fence = Record::look(host.settings.disk.clone(), &dir).read::<Fence>();
+    fence.is_ok_and(|fence| !fence.is_some_and(is_in_use))
+}
+
+async fn remove_of_node(
+    host: &Arc<Host>,
+    node: &str,
+    choice: &Choice,
+) -> Result<(), RecoveryError> {
+    let (host, node, choice) = (host.clone(), node.to_owned(), choice.clone());
+    let removed = tokio::task::spawn_blocking(move || -> Result<(), RecoveryError> {
+        if host.place_of(&node).is_none() {
+            return Ok(());
+        }
+        let site = Site::of(&host, &node, &choice)?;
+        site.is_allowed(&host)?;
+        let in_use: Vec<DataPlace> =
+            host.nodes().keys().filter_map(|name| host.place_of(name)).collect();
+        Ok(remove(&site, &in_use).map_err(PathError::at(&site.staged.data_dir))?)
+    });
+    removed.await?
+}
+
+/// Deletes one node's files. Keeps directories that a node uses or that may have served (R4).
+fn remove(site: &Site, in_use: &[DataPlace]) -> io::Result<()> {
+    for suffix in IMAGE_SUFFIXES {
+        let mut file = site.image.clone().into_os_string();
+        file.push(suffix);
+        if Path::new(&file).is_file() {
+            RealDisk.remove_file(file.as_ref())?;
+        }
+    }
+    let Site { staged, verified, .. } = site;
+    let own = || [&staged.data_dir, verified].into_iter().chain(&staged.wal_dir);
+    let mut used = in_use.iter().flat_map(|it| std::iter::once(&it.data_dir).chain(&it.wal_dir));
+    if used.any(|used| own().any(|own| used.starts_with(own))) {
+        return Err(io::Error::other("a node's directory has one of their names"));
+    }
+    let verified = clear_member(verified);
+    if may_have_served(staged)? {
+        return Err(io::Error::other("a server may have run on it; delete it if it is not needed"));
+    }
+    clear(staged).and(verified)
+}
+
+/// A restore writes term 1, and a member serves only after an election has raised it.
+fn may_have_served(staged: &DataPlace) -> io::Result<bool> {
+    if !wal::exists(&RealDisk, &staged.log())? {
+        return RealDisk.exists(&staged.data_dir.join("member"));
+    }
+    Ok(log_position(&RealDisk, staged).is_none_or(|log| log.term.get() > 1))
+}
+
+#[cfg(test)]
+mod tests {
+    use base::Epoch;
+    use disk::Folder;
+    use wal::{Wal, WalConfig};
+    use wire::{raftpb::HardState, walpb};
+
+    use super::*;
+
+    /// The files of an attempt for epoch 2, whose staged WAL has reached `term`.
+    fn staged(root: &Path, term: u64) -> Site {
+        let place = DataPlace { data_dir: root.join("n1"), wal_dir: None };
+        let site = Site::new(&place, Folder::find(&place.data_dir).unwrap(), None, Epoch::new(2));
+        let metadata = walpb::Metadata { node_id: 1, cluster_id: 2 };
+        let config = WalConfig { background: false, ..WalConfig::default() };
+        let mut log =
+            Wal::create(Arc::new(RealDisk), &site.staged.log(), metadata, config).unwrap();
+        log.append(&[], Some(&HardState { term, vote: 0, commit: 0 }), true).unwrap();
+        RealDisk.create_dir_all(&site.verified.join("member")).unwrap();
+        disk::replace(&RealDisk, &site.image, b"image").unwrap();
+        site
+    }
+
+    fn names(root: &Path) -> Vec<String> {
+        RealDisk.list(root).unwrap().into_iter().map(|item| item.name).collect()
+    }
+
+    #[test]
+    fn leftovers_are_removed_unless_a_server_may_have_run_on_them_r4() {
+        let root = tempfile::tempdir().unwrap();
+        let site = staged(root.path(), 1);
+        remove(&site, std::slice::from_ref(&site.staged)).unwrap_err();
+        assert!(site.staged.log().exists(), "another node's directory");
+        remove(&site, std::slice::from_ref(&site.place)).unwrap();
+        assert_eq!(names(root.path()), [""; 0]);
+        remove(&staged(root.path(), 2), &[]).unwrap_err();
+        assert_eq!(names(root.path()), ["n1.e2"]);
+    }
+}
