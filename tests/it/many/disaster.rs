@@ -12,16 +12,19 @@ use nix::{
     unistd::Pid,
 };
 use serde_json::Value;
+use tls::CertificateFiles;
 use wire::etcdserverpb::RangeRequest;
 
 use super::{SOON, agent, pids};
 use crate::harness::{
     documents,
-    hosts::{Hosts, OPERATOR, joined},
+    hosts::{Hosts, OPERATOR, Profile, joined},
     mount::SmallDisk,
-    netns, note,
-    oracle::{self, Version},
-    phrases, wait,
+    note,
+    oracle::{self, Kind, Version},
+    phrases,
+    promise::ensure_kept,
+    wait,
 };
 
 /// A spec with automatic recovery after a short delay.
@@ -35,22 +38,25 @@ fn asked() -> String {
     "[supervise]\nbackoff-min = \"100ms\"\n[recovery]\nafter = \"2s\"\n".to_owned()
 }
 
-fn url(number: u8) -> String {
-    format!("http://{}:2379", netns::address(number))
-}
-
-/// Runs `work` with a client of one member, on the operator's machine.
+/// Runs `work` with a client of one member, on the operator's machine. With TLS, it is the user `app`.
 pub(super) fn ask<T: Send + 'static>(
     hosts: &Hosts,
     number: u8,
     work: impl AsyncFnOnce(Client) -> Result<T> + Send + 'static,
 ) -> Result<T> {
+    let (url, files) = (hosts.url(number), hosts.person("app"));
+    let identity = CertificateFiles {
+        certificate: files.join("client.pem"),
+        key: files.join("client-key.pem"),
+    };
+    let tls = url.starts_with("https:").then(|| client::tls(&files.join("ca.pem"), Some(identity)));
+    let tls = tls.transpose()?;
     joined(hosts.network.on(OPERATOR, move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async move {
             let request_timeout = Duration::from_secs(5);
             let options = ClientOptions { request_timeout, ..ClientOptions::default() };
-            work(Client::new(&[url(number)], options)?).await
+            work(Client::with_tls(&[url], options, tls.as_ref())?).await
         })
     }))
 }
@@ -76,6 +82,14 @@ pub(super) fn read(hosts: &Hosts, number: u8) -> Result<(BTreeMap<String, String
         let pairs = answer.kvs.iter().map(|pair| (text(&pair.key), text(&pair.value)));
         Ok((pairs.collect(), answer.header.map_or(0, |header| header.revision)))
     })
+}
+
+/// Checks that a member has exactly the first `count` keys of [`put`], and returns its revision.
+pub(super) fn check_kept(hosts: &Hosts, number: u8, count: u32) -> Result<i64> {
+    let (pairs, revision) = read(hosts, number)?;
+    let written = (0..count).map(|key| (format!("k{key}"), format!("v{key}"))).collect();
+    ensure_kept!(pairs == written, "host {number} should have {count} keys, but has {pairs:?}");
+    Ok(revision)
 }
 
 fn place(hosts: &Hosts, number: u8) -> usize {
@@ -163,14 +177,15 @@ fn comes_back(hosts: &Hosts, before: i64) -> Result<()> {
     let status = hosts.await_converged(15)?;
     assert_eq!(status["quorum"]["healthy"], 3, "{status:#}");
     for number in [15, 16, 17] {
-        let (pairs, revision) = read(hosts, number)?;
-        assert_eq!(pairs.len(), 50, "every acknowledged write");
-        assert_eq!(pairs["k49"], "v49");
-        ensure!(revision >= before + 1_000_000_000, "{revision} after {before}");
+        let revision = check_kept(hosts, number, 50)?;
+        ensure_kept!(revision >= before + 1_000_000_000, "{revision} after {before}");
     }
-    let place = report["built"]["n15"]["installed"].as_str().unwrap_or_default();
+    let place = report["built"][hosts.node(15)]["installed"].as_str().unwrap_or_default();
     let backup = place.rsplit(phrases::recovery::DATABASE_SAVED_IN).next().unwrap_or_default();
-    let revision = backed_up(std::path::Path::new(backup)).with_context(|| report.to_string())?;
+    // The host may see its disk under another path than the test.
+    let views = [hosts.file(15, backup), backup.into()];
+    let backup = views.iter().find(|it| it.is_file()).with_context(|| report.to_string())?;
+    let revision = backed_up(backup).with_context(|| report.to_string())?;
     ensure!(revision >= before, "the backup must be complete: {revision} of {before}");
     let after = put(hosts, 16, 100..101)?;
     ensure!(after > before + 1_000_000_000, "{after}");
@@ -189,16 +204,16 @@ fn comes_back(hosts: &Hosts, before: i64) -> Result<()> {
     Ok(())
 }
 
+/// The new disks lack even the parent of the data directory.
 #[test]
 fn two_of_three_lost_disks_are_recovered_automatically() -> Result<()> {
-    let hosts = Hosts::plaintext(3, &auto(""))?;
-    hosts.apply()?;
+    let hosts = Hosts::new(Profile { settings: &auto(""), ..Profile::of(Kind::Ours) })?;
     let before = put(&hosts, 15, 0..50)?;
     let status = hosts.await_converged(15)?;
-    strike(&hosts, &[16, 17], wipe)?;
+    strike(&hosts, &[16, 17], |dir| wipe(dir.parent().context("the cluster's directory")?))?;
     comes_back(&hosts, before)?;
     let now = hosts.status_of(16)?;
-    ensure!(now["cluster_id"] != status["cluster_id"], "R9: another cluster: {now:#}");
+    ensure_kept!(now["cluster_id"] != status["cluster_id"], "R9: another cluster: {now:#}");
     ensure!(now["uuid"] == status["uuid"], "the UUID must not change: {now:#}");
     Ok(())
 }
@@ -229,7 +244,7 @@ fn two_of_three_lost_key_spaces_come_from_the_third_and_nothing_is_recovered() -
     );
     ensure!(!reported.contains("n16"), "the database of n16 was removed, not damaged: {reported}");
     for number in [15, 16, 17] {
-        assert_eq!(read(&hosts, number)?.0.len(), 50);
+        check_kept(&hosts, number, 50)?;
     }
     let output = hosts.run(&["report", "--agent", &agent(15)])?;
     ensure!(output.code != 0, "no recovery may have started: {output:?}");
@@ -290,7 +305,7 @@ fn one_agent_of_three_changes_nothing_and_reports_the_remedy() -> Result<()> {
     let output = hosts.run(&["recover", "--yes"])?;
     ensure!(output.code == 0 && output.out.contains(phrases::recovery::HAS_QUORUM), "{output:?}");
     assert_eq!(pids(&hosts.status_of(16)?), healthy, "no node was stopped for it");
-    assert_eq!(read(&hosts, 17)?.0.len(), 50);
+    check_kept(&hosts, 17, 50)?;
     Ok(())
 }
 
@@ -346,7 +361,7 @@ fn unreachable_host_is_fenced_before_recovery() -> Result<()> {
     }
     let report = await_recovery(&hosts, 15)?;
     assert_eq!(report["question"]["by_hand"], false);
-    assert_eq!(read(&hosts, 16)?.0.len(), 50);
+    check_kept(&hosts, 16, 50)?;
     let asked = fs::read_to_string(&asked)?;
     ensure!(asked.lines().all(|line| line == "10.0.34.17 of many"), "no other host: {asked}");
     Ok(())
@@ -425,7 +440,7 @@ fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
         Ok::<_, anyhow::Error>(output)
     })?;
     ensure!(output.out.contains(&phrases::change::unreachable("n17")), "{output:?}");
-    assert_eq!(read(&hosts, 16)?.0.len(), 60, "with two members");
+    check_kept(&hosts, 16, 60)?;
     hosts.start_agent(17)?;
     let status = wait::until_blocking(SOON * 2, "the third has come back", || {
         let status = hosts.status_of(17)?;
@@ -433,9 +448,8 @@ fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
         ensure!(status["quorum"]["healthy"] == 3, "{status:#}");
         Ok::<_, anyhow::Error>(status)
     })?;
-    let (pairs, revision) = read(&hosts, 17)?;
-    assert_eq!(pairs.len(), 60);
-    ensure!(revision >= before + 1_000_000_000, "{revision} after {before}");
+    let revision = check_kept(&hosts, 17, 60)?;
+    ensure_kept!(revision >= before + 1_000_000_000, "{revision} after {before}");
     let list = ["archives", "list", "--output", "json", "--agent", &agent(17)];
     let archives = documents::rows(&hosts.run(&list)?, 0)?;
     ensure!(documents::has_archive(&archives, "n17"), "R4: {archives:?} {status:#}");
@@ -472,6 +486,6 @@ fn member_that_lost_its_data_is_replaced_automatically_once_a_day() -> Result<()
         Ok::<_, anyhow::Error>(())
     })?;
     hosts.apply()?;
-    assert_eq!(read(&hosts, 16)?.0.len(), 50);
+    check_kept(&hosts, 16, 50)?;
     Ok(())
 }

@@ -10,9 +10,10 @@ use serde_json::Value;
 use super::{SOON, disaster::wipe, etcdctl, flags};
 use crate::harness::{
     flip::{self, FLIPPED, GOOD},
-    hosts::{Hosts, OPERATOR, joined},
+    hosts::{Build, Hosts, OPERATOR, Profile, joined},
     oracle::{self, Kind, Version},
     phrases::{self, deltas},
+    promise::ensure_kept,
     wait,
 };
 
@@ -70,6 +71,13 @@ fn ended(hosts: &Hosts, arguments: &[&str], code: i32) -> Result<String> {
     Ok(said.out + &said.err)
 }
 
+/// Checks that exactly `count` of the keys of [`write`] exist.
+fn check_restored(hosts: &Hosts, count: usize) -> Result<()> {
+    let keys = hosts.etcdctl(&["get", "k", "--prefix"])?;
+    ensure_kept!(keys.matches("kept").count() == count, "expected {count} keys: {keys}");
+    Ok(())
+}
+
 #[test]
 fn lost_files_are_refilled_and_a_workstation_restores_from_all_hosts() -> Result<()> {
     let mut hosts = Hosts::formed_apart(3, 0, &spec(""))?;
@@ -94,7 +102,7 @@ fn lost_files_are_refilled_and_a_workstation_restores_from_all_hosts() -> Result
     ensure!(ended(&hosts, &["backup", "verify"], 0)?.contains(&deltas::intact_up_to(5)));
     etcdctl(&hosts, &["del", "k", "--prefix"])?;
     ended(&hosts, &["restore", "--prefix", "k", "--revision", "5", "--confirm", "many"], 0)?;
-    assert_eq!(etcdctl(&hosts, &["get", "k", "--prefix"])?.matches("kept").count(), 4);
+    check_restored(&hosts, 4)?;
     hosts.kill_agent(15);
     let restore = ["restore", "--revision", "4", "--confirm", "many", "--timeout", "90s"];
     let said = wait::until_blocking(SOON, "the other agents have a leader", || {
@@ -104,7 +112,7 @@ fn lost_files_are_refilled_and_a_workstation_restores_from_all_hosts() -> Result
     hosts.start_agent(15)?;
     hosts.await_converged(15)?;
     ensure!(ended(&hosts, &restore, 0)?.contains(&phrases::restore::sending_to("10.0.34.15")));
-    assert_eq!(etcdctl(&hosts, &["get", "k", "--prefix"])?.matches("kept").count(), 3);
+    check_restored(&hosts, 3)?;
     ensure!(files(&hosts, 15, ".db")?.iter().all(|it| !it.to_string_lossy().contains("upload-")));
     Ok(())
 }
@@ -142,7 +150,7 @@ fn after_a_disaster_the_hosts_files_are_combined_and_a_loss_is_refused() -> Resu
     ensure!(said.code == 2 && said.err.contains("--revision 4"), "{said:?}");
     let said = restore(&["--revision", "4"])?;
     ensure!(said.code == 0, "{said:?}");
-    assert_eq!(etcdctl(&hosts, &["get", "k", "--prefix"])?.matches("kept").count(), 3);
+    check_restored(&hosts, 3)?;
     Ok(())
 }
 
@@ -171,13 +179,16 @@ fn deleted_deltas_are_a_loss_while_an_agent_remembers_them() -> Result<()> {
     })
 }
 
+/// The hosts are reinstalled and keep only their backups. `restore` has to enrol them.
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the operator saves the backups")]
 fn a_new_cluster_gets_the_latest_state_that_any_host_has() -> Result<()> {
-    let mut hosts = Hosts::formed_apart(3, 0, &spec(""))?;
-    write(&hosts, 2)?;
+    let mut hosts = Hosts::new(Profile::of(Kind::Ours))?;
+    hosts.etcdctl(&["put", "k2", "kept"])?;
+    wait::until_blocking(SOON, "a backup has the users", || hosts.succeed(&["backup", "create"]))?;
     hosts.power_off(15)?;
     wait::until_blocking(SOON, "the others take a write", || {
-        etcdctl(&hosts, &["put", "k3", "kept"])
+        hosts.etcdctl(&["put", "k3", "kept"])
     })?;
     wait::until_blocking(SOON, "the write is recorded", || {
         ensure!(hosts.status_of(16)?["backup"]["restorable"]["last_revision"].as_u64() >= Some(3));
@@ -186,17 +197,26 @@ fn a_new_cluster_gets_the_latest_state_that_any_host_has() -> Result<()> {
     hosts.power_off(16)?;
     hosts.power_off(17)?;
     for number in hosts.numbers.clone() {
-        let disk = fs::read_dir(hosts.disk_of(number))?.flatten();
-        disk.filter(|it| it.file_name() != "backups").try_for_each(|it| wipe(&it.path()))?;
-        hosts.lose_state(number)?;
-        wipe(format!("{}-records", hosts.state_dir(number).display()).as_ref())?;
-        hosts.start_agent(number)?;
+        let (backups, saved) =
+            (hosts.file(number, "/var/backups"), hosts.spec().with_file_name("saved"));
+        fs::rename(&backups, &saved)?;
+        hosts.erase(number)?;
+        fs::create_dir_all(hosts.file(number, "/var"))?;
+        fs::rename(&saved, &backups)?;
+        hosts.join(number, Build::This)?;
     }
+    // Without a confirmation, the command only enrols the hosts.
+    let said = ended(&hosts, &["restore"], 5)?;
+    ensure!(said.matches("enrolled 10.").count() == 3, "{said}");
     let plan = ended(&hosts, &["plan"], 0)?;
     let command = plan.split("run `etcd-manager ").nth(1).and_then(|it| it.split('`').next());
     let command: Vec<&str> = command.with_context(|| plan.clone())?.split(' ').collect();
     ended(&hosts, &[&command[..], &["--confirm", "many", "--timeout", "90s"]].concat(), 0)?;
-    assert_eq!(etcdctl(&hosts, &["get", "k", "--prefix"])?.matches("kept").count(), 2);
+    check_restored(&hosts, 2)?;
+    hosts.succeed(&["pki", "issue", "stranger", "--for", "client"])?;
+    let said = hosts.etcdctl_as("stranger", &[15], &["get", "k2"])?;
+    ensure_kept!(said.code != 0, "authentication is off: {said:?}");
+    ensure!(said.err.contains("permission denied"), "{said:?}");
     Ok(())
 }
 

@@ -18,13 +18,14 @@ use serde_json::{Value, json};
 
 use super::{
     SOON, agent,
-    disaster::{ask, await_recovery, put, read, strike, wipe},
+    disaster::{ask, await_recovery, check_kept, put, read, strike, wipe},
     etcdctl,
     matrix::{await_whole, declared},
 };
 use crate::harness::{
     hosts::{Build, Hosts, joined},
     note, phrases,
+    promise::ensure_kept,
     release::Release,
     s3::S3,
     wait,
@@ -149,7 +150,7 @@ fn deltas_on_other_hosts_supply_the_writes_that_the_survivor_missed() -> Result<
     ensure!(report["outcome"]["recovered_revision"].as_i64() >= Some(recorded), "{report:#}");
     assert_eq!(report["recorders"].as_object().map(serde_json::Map::len), Some(3), "{report:#}");
     for number in [15, 16, 17] {
-        assert_eq!(read(&hosts, number)?.0.len(), 20);
+        check_kept(&hosts, number, 20)?;
     }
     let text = hosts.run(&["report", "--agent", &agent(16)])?.out;
     note(&text);
@@ -192,8 +193,8 @@ fn committed_history_wins_over_the_uncommitted_tail_of_a_former_leader() -> Resu
     assert_eq!(report["outcome"]["recovered_revision"], last, "{report:#}");
     await_whole(&hosts)?;
     let (pairs, _) = read(&hosts, survivor)?;
-    ensure!(pairs.len() == 20 && !pairs.contains_key("kghost"), "{pairs:?}");
-    assert_eq!((&*pairs["k10"], &*pairs["k11"]), ("committed", "v11"));
+    ensure_kept!(pairs.len() == 20 && !pairs.contains_key("kghost"), "{pairs:?}");
+    ensure_kept!(pairs["k10"] == "committed" && pairs["k11"] == "v11", "{pairs:?}");
     Ok(())
 }
 
@@ -226,7 +227,7 @@ fn a_gap_stops_the_automatic_recovery_and_the_printed_command_recovers_up_to_it(
     run(&hosts, &command)?;
     let report = await_recovery(&hosts, 15)?;
     assert_eq!(report["outcome"]["known_lost"], json!({ "first": before + 1, "last": last }));
-    assert_eq!(read(&hosts, 15)?.0.len(), 20, "nothing from beyond the gap is merged");
+    check_kept(&hosts, 15, 20)?;
     Ok(())
 }
 
@@ -264,7 +265,7 @@ fn a_missing_key_is_reported_in_advance_and_stops_a_manual_recovery() -> Result<
     wait::until_blocking(SOON, "the cluster recovers", || {
         run(&hosts, &recover.map(str::to_owned))
     })?;
-    assert_eq!(read(&hosts, 15)?.0.len(), 20);
+    check_kept(&hosts, 15, 20)?;
     Ok(())
 }
 
@@ -301,7 +302,7 @@ fn deltas_that_only_an_object_store_has_are_used() -> Result<()> {
     let report = await_recovery(&hosts, 15)?;
     assert_eq!(report["outcome"]["recovered_revision"], last, "{report:#}");
     await_whole(&hosts)?;
-    assert_eq!(read(&hosts, 16)?.0.len(), 20);
+    check_kept(&hosts, 16, 20)?;
     Ok(())
 }
 
@@ -371,8 +372,10 @@ fn a_user_deletion_that_the_survivor_missed_comes_from_a_backup_or_stops_the_rec
     let report = await_recovery(&hosts, 15)?;
     ensure!(report["salvage"]["backup"].is_string(), "{report:#}");
     assert_eq!(report["salvage"]["objections"], json!([]));
-    assert_eq!(etcdctl(&hosts, "--user=root:secret user list")?, "root\n");
-    assert_eq!(etcdctl(&hosts, "--user=root:secret get k20 --print-value-only")?, "v20\n");
+    let users = etcdctl(&hosts, "--user=root:secret user list")?;
+    ensure_kept!(users == "root\n", "a deleted user is back: {users}");
+    let value = etcdctl(&hosts, "--user=root:secret get k20 --print-value-only")?;
+    ensure_kept!(value == "v20\n", "a recorded write is lost: {value:?}");
     Ok(())
 }
 
@@ -401,6 +404,6 @@ fn a_group_with_an_earlier_agent_recovers_from_the_log_alone_and_reports_why() -
     let report = hosts.run(&["report", "--agent", &from])?.out;
     ensure!(report.contains(phrases::recovery::DELTAS_UNUSED), "{report}");
     let revisions = [read(&hosts, 15)?, read(&hosts, 17)?];
-    ensure!(revisions[0] == revisions[1] && revisions[0].0.len() == 10, "{revisions:?}");
+    ensure_kept!(revisions[0] == revisions[1] && revisions[0].0.len() == 10, "{revisions:?}");
     Ok(())
 }

@@ -3,6 +3,7 @@
 
 use std::{
     fs,
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
@@ -15,12 +16,13 @@ use serde_json::Value;
 
 use super::{
     SOON, agent,
-    disaster::{await_recovery, damage, put, read, wipe},
+    disaster::{await_recovery, check_kept, damage, put, wipe},
 };
 use crate::harness::{
     ctl::Said,
-    hosts::{Build, Hosts, copy_folder, joined},
-    oracle::{self, Version},
+    hosts::{Build, Hosts, Profile, copy_folder, joined},
+    oracle::{self, Kind, Version},
+    promise::ensure_kept,
     release::Release,
     wait,
 };
@@ -76,13 +78,13 @@ fn check_recovered(hosts: &Hosts, before: &Value, revision: i64) -> Result<()> {
     assert_ne!(status["cluster_id"], before["cluster_id"]);
     assert_eq!(status["quorum"]["healthy"], hosts.numbers.len(), "{status:#}");
     for number in hosts.numbers.clone() {
-        let (pairs, now) = read(hosts, number)?;
-        assert_eq!(pairs.len(), usize::try_from(KEYS)?);
-        ensure!(now >= revision + 1_000_000_000, "{now} after {revision}");
+        let now = check_kept(hosts, number, KEYS)?;
+        ensure_kept!(now >= revision + 1_000_000_000, "{now} after {revision}");
         ensure!(!is_guarded(hosts, number), "host {number} still has its guard");
     }
     // The initial corruption check would keep members that start together waiting for each other.
-    let log = fs::read_to_string(hosts.data_dir(15).with_file_name("log").join("n15.log"))?;
+    let log = hosts.data_dir(15).with_file_name("log").join(hosts.node(15) + ".log");
+    let log = fs::read_to_string(log)?;
     ensure!(!log.contains("failed hash kv request"), "{log}");
     let archives = fs::read_dir(hosts.data_dir(15).with_file_name("archive"))?;
     let has_log = |archive: fs::DirEntry| archive.path().join("member/wal").is_dir();
@@ -123,8 +125,9 @@ fn check_nothing_starts(hosts: &Hosts, number: u8) -> Result<()> {
     let before = tree(&hosts.data_dir(number))?;
     for version in VERSIONS {
         let said = run_init_script(hosts, number, version)?;
+        let after = tree(&hosts.data_dir(number))?;
+        ensure_kept!(after == before, "R3: {version:?} ran in a guarded directory: {after:?}");
         ensure!([1, 2].contains(&said.code) && said.err.contains("proxy"), "{version:?}: {said:?}");
-        assert_eq!(tree(&hosts.data_dir(number))?, before, "{version:?}");
     }
     Ok(())
 }
@@ -141,12 +144,14 @@ fn no_etcd_starts_in_a_guarded_directory_r3() -> Result<()> {
 }
 
 /// With `auto` but a numeric `max-loss`, nothing happens until an operator accepts any loss.
-fn recovers_by_command(version: Version) -> Result<()> {
-    let (hosts, before, revision) = formed(version, 3, &format!("{ASK}mode = \"auto\"\n"))?;
+fn recovers_by_command(server: Kind) -> Result<()> {
+    let settings = format!("{ASK}mode = \"auto\"\n");
+    let hosts = Hosts::new(Profile { settings: &settings, ..Profile::of(server) })?;
+    let (hosts, before, revision) = filled(hosts)?;
     ensure!(before["warnings"].to_string().contains("max-loss"), "{before:#}");
     lose_disks(&hosts, &[16, 17])?;
     let plan = await_plan(&hosts)?;
-    assert_eq!(plan["seed"], "n15");
+    assert_eq!(plan["seed"], hosts.node(15));
     assert_eq!(plan["loss"]["kind"], "unknown");
     wait::until_blocking(SOON, "the agents decline to recover", || {
         let events = hosts.run(&["events", "--agent", &agent(15)])?;
@@ -154,34 +159,57 @@ fn recovers_by_command(version: Version) -> Result<()> {
         Ok::<_, anyhow::Error>(())
     })?;
     assert_eq!(hosts.run(&["recover", "--yes", "--accept-loss", "10000"])?.code, 5);
-    let said = hosts.run(&ANY_LOSS)?;
-    ensure!(said.code == 0, "{said:?}");
+    abort_an_attempt(&hosts)?;
+    await_plan(&hosts)?;
+    hosts.succeed(&ANY_LOSS)?;
     check_recovered(&hosts, &before, revision)
+}
+
+/// Makes the first attempt fail with a foreign file where the image is verified. The agents must
+/// then remove their own files, and keep that one.
+fn abort_an_attempt(hosts: &Hosts) -> Result<()> {
+    let obstacle = hosts.data_dir(15).with_extension("e2.verify");
+    fs::create_dir_all(&obstacle)?;
+    drop(fs::File::create(obstacle.join("mine"))?);
+    let said = hosts.run(&ANY_LOSS)?;
+    ensure!(said.code == 1 && format!("{said:?}").contains("mine"), "{said:?}");
+    wait::until_blocking(SOON, "the attempt's files are removed", || {
+        let mut left = Vec::new();
+        for number in &hosts.numbers {
+            let dir = hosts.data_dir(*number);
+            let entries = fs::read_dir(dir.parent().context("the cluster's directory")?)?;
+            let entries =
+                entries.flatten().filter(|it| it.file_name().to_string_lossy().contains(".e2"));
+            left.extend(entries.map(|it| it.path()));
+        }
+        ensure!(left == std::slice::from_ref(&obstacle), "{left:?}");
+        Ok(())
+    })
 }
 
 #[test]
 fn stock_etcd_is_recovered_once_any_loss_is_accepted_r18() -> Result<()> {
-    recovers_by_command(Version::V35)
+    recovers_by_command(Kind::Real35)
 }
 
 #[test]
 fn soak_recover_etcd_3_3() -> Result<()> {
-    recovers_by_command(Version::V33)
+    recovers_by_command(Kind::Real33)
 }
 
 #[test]
 fn soak_recover_etcd_3_4() -> Result<()> {
-    recovers_by_command(Version::V34)
+    recovers_by_command(Kind::Real34)
 }
 
 #[test]
 fn soak_recover_etcd_3_6() -> Result<()> {
-    recovers_by_command(Version::V36)
+    recovers_by_command(Kind::Real36)
 }
 
 #[test]
 fn soak_recover_etcd_3_7() -> Result<()> {
-    recovers_by_command(Version::V37)
+    recovers_by_command(Kind::Real37)
 }
 
 /// Host 15 survives, and the hosts in `stock` run stock 3.5 instead of `etcd-node`.
@@ -231,25 +259,37 @@ fn soak_an_aborted_recovery_removes_the_guards() -> Result<()> {
     })
 }
 
-#[test]
-fn soak_a_host_that_missed_the_recovery_is_guarded_until_it_rejoins_r3() -> Result<()> {
-    let (mut hosts, before, revision) = formed(Version::V37, 5, ASK)?;
-    hosts.power_off(19)?;
-    lose_disks(&hosts, &[16, 17, 18])?;
+/// The last host is off, and only the first keeps its data.
+fn guards_the_host_that_missed_the_recovery(count: u8) -> Result<()> {
+    let (mut hosts, before, revision) = formed(Version::V37, count, ASK)?;
+    let absent = 14 + count;
+    hosts.power_off(absent)?;
+    lose_disks(&hosts, &(16..absent).collect::<Vec<_>>())?;
     await_plan(&hosts)?;
     let said = hosts.run(&ANY_LOSS)?;
     ensure!(said.code == 6, "{said:?}");
     assert_eq!(hosts.run(&["pause"])?.code, 0);
-    hosts.start_agent(19)?;
+    hosts.start_agent(absent)?;
     wait::until_blocking(SOON, "the old member is guarded and stopped", || {
-        let member = &hosts.status_of(19)?["members"][4];
-        ensure!(is_guarded(&hosts, 19) && member["pid"].is_null(), "{member:#}");
+        let member = &hosts.status_of(absent)?["members"][usize::from(count) - 1];
+        ensure!(is_guarded(&hosts, absent) && member["pid"].is_null(), "{member:#}");
         Ok::<_, anyhow::Error>(())
     })?;
-    ensure!(hosts.data_dir(19).join("member/wal").is_dir(), "nothing is archived during a pause");
-    check_nothing_starts(&hosts, 19)?;
+    let log = hosts.data_dir(absent).join("member/wal");
+    ensure!(log.is_dir(), "nothing is archived during a pause");
+    check_nothing_starts(&hosts, absent)?;
     assert_eq!(hosts.run(&["resume"])?.code, 0);
     check_recovered(&hosts, &before, revision)
+}
+
+#[test]
+fn a_host_that_missed_the_recovery_is_guarded_until_it_rejoins_r3() -> Result<()> {
+    guards_the_host_that_missed_the_recovery(3)
+}
+
+#[test]
+fn soak_one_of_five_hosts_is_guarded_until_it_rejoins_r3() -> Result<()> {
+    guards_the_host_that_missed_the_recovery(5)
 }
 
 #[test]
@@ -283,13 +323,13 @@ fn soak_lost_hosts_of_stock_etcd_are_recovered_with_one_command() -> Result<()> 
     let from = agent(15);
     let said = hosts.run(&[&ANY_LOSS[..], &["--lost", "n16,n17", "--agent", &from]].concat())?;
     ensure!(said.code == 0, "{said:?}");
-    assert_eq!(read(&hosts, 15)?.0.len(), usize::try_from(KEYS)?);
+    check_kept(&hosts, 15, KEYS)?;
     assert_ne!(hosts.status_of(15)?["cluster_id"], before["cluster_id"]);
     Ok(())
 }
 
 #[test]
-fn soak_a_rolled_back_stock_member_is_replaced_instead_of_started_r17() -> Result<()> {
+fn a_rolled_back_stock_member_is_replaced_instead_of_started_r17() -> Result<()> {
     let (hosts, before, _) = formed(Version::V35, 3, ASK)?;
     let copy = hosts.spec().with_file_name("copy");
     assert_eq!(hosts.run(&["stop", "n17"])?.code, 0);
@@ -307,12 +347,47 @@ fn soak_a_rolled_back_stock_member_is_replaced_instead_of_started_r17() -> Resul
     wipe(&hosts.data_dir(17))?;
     copy_folder(&copy, &hosts.data_dir(17))?;
     let files = tree(&hosts.data_dir(17))?;
-    assert_ne!(hosts.run(&["start", "n17"])?.code, 0);
-    assert_eq!(tree(&hosts.data_dir(17))?, files, "etcd must not have run");
+    let said = hosts.run(&["start", "n17"])?;
+    ensure_kept!(tree(&hosts.data_dir(17))? == files, "R17: etcd ran on the old data: {said:?}");
+    assert_ne!(said.code, 0);
     hosts.apply()?;
     let now = hosts.await_converged(15)?;
     assert_ne!(now["members"][2]["id"], before["members"][2]["id"], "{now:#}");
     Ok(())
+}
+
+/// The disk fails after the restart was planned, so only the check before the start can notice.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator writing a hook")]
+fn a_disk_lost_during_a_rolling_restart_is_replaced_instead_of_started_r17() -> Result<()> {
+    let etcd = oracle::tool(Version::V37, "etcd")?;
+    let mut hosts = Hosts::without_agents(3, 0)?;
+    let (hook, data) = (hosts.spec().with_file_name("hook"), hosts.data_dir(17));
+    let gone = data.with_file_name("gone");
+    let script = format!(
+        "#!/bin/sh\n[ \"$ETCD_MANAGER_STEP $ETCD_MANAGER_NODE\" != 'restart-node n17' ] || mv {} {}\n",
+        data.display(),
+        gone.display()
+    );
+    fs::write(&hook, script)?;
+    fs::set_permissions(&hook, fs::Permissions::from_mode(0o755))?;
+    hosts.use_binary(etcd.clone());
+    hosts.allow = format!("binaries = \"{}\"\nhooks = \"{}\"\n", etcd.display(), hook.display());
+    let spec = format!("{ASK}[hooks]\nbefore = \"{}\"\n", hook.display());
+    hosts.write_spec(&spec)?;
+    for number in [15, 16, 17] {
+        hosts.start_agent(number)?;
+    }
+    let (hosts, before, _) = filled(hosts)?;
+    hosts.write_spec(&format!("{spec}[defaults.flags]\nmax-txn-ops = 256\n"))?;
+    let said = hosts.run(&["apply", "--timeout", "60s"])?;
+    ensure!(gone.is_dir(), "the hook did not run: {said:?}");
+    ensure_kept!(!data.join("member/wal").exists(), "R17: n17 ran without its log: {said:?}");
+    ensure!(said.code == 1, "{said:?}");
+    hosts.apply()?;
+    let now = hosts.await_converged(15)?;
+    assert_ne!(now["members"][2]["id"], before["members"][2]["id"], "{now:#}");
+    check_kept(&hosts, 17, KEYS).map(drop)
 }
 
 /// The members were started by agents that kept no record for them, and the quorum is lost before

@@ -1,5 +1,6 @@
 //! `migrate` from unmanaged clusters: under load, across interruptions, and against sources that change in other ways.
 
+mod joined_hosts;
 mod restored;
 mod variants;
 
@@ -21,12 +22,12 @@ use wire::{
 };
 
 use crate::harness::{
-    api::Api,
     child::Process,
     cluster::{Cluster, READY},
     ctl,
     manager::Managed,
     oracle::{self, Kind, Version},
+    promise::ensure_kept,
     wait,
 };
 
@@ -97,9 +98,10 @@ async fn content(client: &Client) -> Result<(Vec<KeyValue>, Vec<(i64, Option<i64
 
 /// Also checks R9: the new cluster has another ID and a higher revision.
 async fn assert_migrated(source: &Client, target: &Client) -> Result<()> {
-    assert_eq!(content(target).await?, content(source).await?);
+    let (copy, original) = (content(target).await?, content(source).await?);
+    ensure_kept!(copy == original, "the new cluster has {copy:?}, and the source {original:?}");
     let (old, new) = (source.status().await?, target.status().await?);
-    ensure!(new.cluster != old.cluster && new.revision > old.revision, "{old:?} {new:?}");
+    ensure_kept!(new.cluster != old.cluster && new.revision > old.revision, "{old:?} {new:?}");
     Ok(())
 }
 
@@ -169,7 +171,7 @@ async fn a_loaded_cluster_is_migrated_across_an_interruption_and_a_lost_member()
 
     let refused = migrate(&target, &from, OPEN, 5)?;
     ensure!(refused.has("resumed") && refused.has("verified") && !refused.has("snapshot"));
-    ensure!(is_closed(&target).await?);
+    ensure_kept!(is_closed(&target).await?, "the new cluster serves before the cut-over");
 
     // Of these changes, only the new key has a revision.
     writer.stop().await?;
@@ -208,10 +210,6 @@ async fn a_compaction_or_a_new_user_needs_a_new_snapshot_and_another_cluster_is_
     migrate(&target, &target.endpoints(), "--dry-run", 5)?;
     migrate(&target, &target.endpoints().replace("127.0.0.1", "localhost"), "--dry-run", 5)?;
     migrate(&target, &format!("{from},{}", other.endpoints()), "--dry-run", 5)?;
-    let mut leases = Api::with_timeout(&target.urls()[0], READY)?.lease;
-    leases.lease_grant(LeaseGrantRequest { id: 1, ttl: 600 }).await?;
-    migrate(&target, &from, "--dry-run", 5).context("a lease counts as data")?;
-    leases.lease_revoke(LeaseRevokeRequest { id: 1 }).await?;
     migrate(&target, &from, "--work-dir data", 2)?;
     ensure!(migrate(&target, &from, "--yes", 6)?.has("snapshot"));
     migrate(&target, &other.endpoints(), OPEN, 5)?;

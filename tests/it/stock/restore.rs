@@ -17,9 +17,12 @@ use crate::{
     harness::{
         child::Process,
         ctl,
+        hosts::{Hosts, Profile},
         manager::Managed,
         oracle::{self, Kind, Version},
-        phrases, wait,
+        phrases,
+        promise::ensure_kept,
+        wait,
     },
     restore::run,
 };
@@ -58,12 +61,18 @@ fn backed_up(kind: Kind, count: usize) -> Result<(Managed, Value)> {
     Ok((managed, header))
 }
 
+/// R9: compares the response headers from before and after a restore.
+fn check_new_generation(before: &Value, after: &Value) -> Result<()> {
+    let is_above = after["revision"].as_i64() > before["revision"].as_i64().map(|it| it + 1000);
+    ensure_kept!(after["cluster_id"] != before["cluster_id"] && is_above, "R9: {before} {after}");
+    Ok(())
+}
+
 /// Checks that the data is back, under a new cluster ID and above the revisions of `before`.
 fn check_restored(managed: &Managed, before: &Value) -> Result<()> {
-    assert_eq!(value(managed)?, "good");
-    let after = put(managed, "good")?;
-    assert_ne!(after["cluster_id"], before["cluster_id"]);
-    ensure!(after["revision"].as_i64() > before["revision"].as_i64().map(|it| it + 1000));
+    let restored = value(managed)?;
+    ensure_kept!(restored == "good", "the restored value is {restored:?}");
+    check_new_generation(before, &put(managed, "good")?)?;
     wait::until_blocking(SOON, "the cluster has converged", || {
         let status = managed.status()?;
         ensure!(status["converged"] == true, "{status:#}");
@@ -101,13 +110,30 @@ fn clients_log_in_again_after_a_restore() -> Result<()> {
     etcdctl(&managed, &["--user=root:secret", "put", "k", "bad"])?;
     managed.ended(&[&RESTORE[..], &["--revision", "2", "--timeout", "60s"]].concat(), 0)?;
     ensure!(etcdctl(&managed, &["--user=root:secret", "get", "k"])?.contains("good"));
-    ensure!(value(&managed).is_err(), "authentication is off");
+    ensure_kept!(value(&managed).is_err(), "authentication is off");
     Ok(())
 }
 
 #[test]
 fn a_running_cluster_is_restored_r9() -> Result<()> {
-    restores_running(Kind::Real35, 1)
+    let hosts = Hosts::new(Profile::of(Kind::Real37))?;
+    let put = |value| -> Result<Value> {
+        let response = hosts.etcdctl(&["put", "k", value, "-w=json"])?;
+        Ok(serde_json::from_str::<Value>(&response)?["header"].take())
+    };
+    let value = || hosts.etcdctl(&["get", "k", "--print-value-only"]);
+    let revision = put("good")?["revision"].to_string();
+    wait::until_blocking(SOON, "a backup is taken", || hosts.succeed(&["backup", "create"]))?;
+    let before = put("bad")?;
+    hosts.succeed(&["restore", "--revision", &revision, "--dry-run"])?;
+    ensure_kept!(value()? == "bad\n", "the dry run has changed the key");
+    let output = hosts.succeed(&["restore", "--revision", &revision, "--confirm", "many"])?;
+    ensure!(output.contains(phrases::restore::ARCHIVED_IN), "{output}");
+    let restored = value()?;
+    ensure_kept!(restored == "good\n", "the restored value is {restored:?}");
+    check_new_generation(&before, &put("good")?)?;
+    assert_eq!(hosts.await_converged(15)?["quorum"]["healthy"], 3);
+    hosts.succeed(&["backup", "create"]).map(drop)
 }
 
 #[test]
@@ -165,7 +191,10 @@ fn restores_into_new_cluster(from: Kind, kind: Kind, count: usize) -> Result<()>
     new.ended(&["apply"], 0)?;
     let status = new.status()?;
     ensure!(status["awaits_restore"] == true && status["quorum"]["healthy"] == count, "{status:#}");
-    ensure!(TcpStream::connect(("127.0.0.1", client.number())).is_err(), "clients can connect");
+    ensure_kept!(
+        TcpStream::connect(("127.0.0.1", client.number())).is_err(),
+        "clients can connect"
+    );
     new.ended(&RESTORE, 0)?;
     check_restored(&new, &good)
 }
@@ -231,7 +260,7 @@ fn soak_a_member_forced_into_a_new_cluster_is_taken_back() -> Result<()> {
     forced.kill();
     managed.ended(&["start", "n1"], 0)?;
     managed.ended(&["apply"], 0)?;
-    assert_eq!(value(&managed)?, "good");
+    ensure_kept!(value(&managed)? == "good", "the forced member has lost a write");
     assert_eq!(managed.status()?["quorum"]["healthy"], 3);
     Ok(())
 }

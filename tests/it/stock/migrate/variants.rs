@@ -18,7 +18,9 @@ use crate::harness::{
     ctl,
     manager::Managed,
     oracle::{self, Kind, Version},
-    phrases, wait,
+    phrases,
+    promise::ensure_kept,
+    wait,
 };
 
 const AUTH: &str = "[auth]\nuser = \"root\"\npassword-file = \"password\"\n";
@@ -54,7 +56,7 @@ async fn migrates_with_authentication(from: Kind, to: Kind, count: usize) -> Res
     let writer = Writer::start(old.clone());
     migrate(&target, &url, "--dry-run", 1)?;
     migrate(&target, &url, LOGIN, 6)?;
-    ensure!(is_closed(&target).await?);
+    ensure_kept!(is_closed(&target).await?, "the new cluster serves before the cut-over");
     ensure!(!migrate(&target, &url, LOGIN, 6)?.has("snapshot"));
     writer.stop().await?;
     let passwd = "echo new | etcdctl --dial-timeout 30s --command-timeout 30s --user root:secret user passwd app --interactive=false";
@@ -140,7 +142,7 @@ async fn soak_a_source_with_the_same_id_and_another_history_is_never_opened() ->
     migrate(&target, &url, OPEN, 1)?;
     connect(&url)?.put("b", "other").await?;
     migrate(&target, &url, &format!("{OPEN} --work-dir second"), 5)?;
-    ensure!(is_closed(&target).await?);
+    ensure_kept!(is_closed(&target).await?, "the new cluster serves before the cut-over");
     Ok(())
 }
 
@@ -200,7 +202,7 @@ async fn soak_at_a_terminal_only_a_true_confirmation_opens_the_cluster() -> Resu
     await_prompt(2)?;
     keyboard.write_all(b"\nyes\n")?;
     await_prompt(3)?;
-    ensure!(is_closed(&target).await?);
+    ensure_kept!(is_closed(&target).await?, "the new cluster serves before the cut-over");
     writer.stop().await?;
     keyboard.write_all(b"\nyes\n")?;
     let status = wait::until_blocking(READY, "the command exits", || {

@@ -19,6 +19,7 @@ use crate::harness::{
     hosts::{Hosts, OPERATOR, joined},
     manager::Managed,
     oracle::{self, Kind, Version},
+    promise::ensure_kept,
     wait,
 };
 
@@ -121,15 +122,18 @@ impl Secured {
         assert_ne!(&status["cluster_id"], old_id);
         assert_eq!(status["quorum"]["healthy"], 3, "{status:#}");
         for number in [15, 16, 17] {
-            assert_eq!(self.accounts(number)?, accounts, "host {number}");
-            assert_eq!(self.ok(number, "alice", "get app/key")?, "app/key\ngood\n");
+            let found = self.accounts(number)?;
+            ensure_kept!(found == accounts, "host {number} has {found:?}, not {accounts:?}");
+            let pair = self.ok(number, "alice", "get app/key")?;
+            ensure_kept!(pair == "app/key\ngood\n", "host {number} has {pair:?}");
             for (user, command) in
                 [("alice", "get private"), ("alice", "put app/key x"), ("stranger", "get app/key")]
             {
                 let said = self.etcdctl(number, user, command)?;
                 let reasons = ["permission denied", "user name is empty"];
                 let is_denied = reasons.iter().any(|reason| said.err.contains(reason));
-                ensure!(said.code != 0 && is_denied, "{user} on {number}: {command}: {said:?}");
+                ensure_kept!(said.code != 0, "{user} on {number} may {command}: {said:?}");
+                ensure!(is_denied, "{user} on {number}: {command}: {said:?}");
             }
         }
         Ok(status["cluster_id"].clone())
