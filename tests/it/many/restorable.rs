@@ -205,6 +205,9 @@ fn a_new_cluster_gets_the_latest_state_that_any_host_has() -> Result<()> {
         fs::rename(&saved, &backups)?;
         hosts.join(number, Build::This)?;
     }
+    let copy = hosts.backup_dir(16).display().to_string();
+    let said = ended(&hosts, &["restore", "--dry-run", "--from", &copy], 0)?;
+    ensure!(said.contains("wait for enrolment"), "{said}");
     // Without a confirmation, the command only enrols the hosts.
     let said = ended(&hosts, &["restore"], 5)?;
     ensure!(said.matches("enrolled 10.").count() == 3, "{said}");

@@ -371,8 +371,8 @@ fn a_disk_lost_during_a_rolling_restart_is_replaced_instead_of_started_r17() -> 
     );
     fs::write(&hook, script)?;
     fs::set_permissions(&hook, fs::Permissions::from_mode(0o755))?;
-    hosts.use_binary(etcd.clone());
-    hosts.allow = format!("binaries = \"{}\"\nhooks = \"{}\"\n", etcd.display(), hook.display());
+    hosts.use_binary(etcd);
+    hosts.allow = format!("hooks = \"{}\"\n", hook.display());
     let spec = format!("{ASK}[hooks]\nbefore = \"{}\"\n", hook.display());
     hosts.write_spec(&spec)?;
     for number in [15, 16, 17] {
