@@ -33,7 +33,7 @@ fn spec_cannot_exceed_the_allow_list() -> Result<()> {
         let output = hosts.run(&APPLY)?;
         ensure!(output.code == code && output.err.contains(words), "{extra}: {output:?}");
     }
-    ensure_kept!(!outside.exists(), "nothing was written");
+    ensure_kept!(!outside.exists(), "a spec wrote outside the allowed directories");
     // The spec is unchanged, but the directory is now a symlink. Its target is checked before every
     // start.
     hosts.write_spec("")?;

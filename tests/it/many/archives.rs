@@ -5,8 +5,8 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::{SOON, flags};
-use crate::harness::{documents, hosts::Hosts, phrases, promise::ensure_kept, wait};
+use super::{SOON, flags, not_granted};
+use crate::harness::{documents, hosts::Hosts, phrases, wait};
 
 const AGENT: [&str; 2] = ["--agent", "10.0.34.16:2378"];
 
@@ -55,7 +55,7 @@ fn archives_of_all_hosts_are_listed_and_purged_from_anywhere() -> Result<()> {
     hosts.shows = Some(hosts.person("bob"));
     ensure!(list(&hosts)?.len() == 3, "a reader can list the archives");
     let output = hosts.run(&purge)?;
-    ensure_kept!(output.code != 0, "a reader deleted archives: {output:?}");
+    not_granted(&output)?;
     ensure!(
         output.code == 5 && output.err.contains(&phrases::access::requires_role("operator")),
         "{output:?}"

@@ -15,7 +15,7 @@ use wire::{
 };
 
 use super::{SOON, flags};
-use crate::harness::{hosts::Hosts, phrases, promise, wait};
+use crate::harness::{hosts::Hosts, phrases, promise::ensure_kept, wait};
 
 /// The outcome of a call.
 type Answer = Result<(), Status>;
@@ -70,8 +70,8 @@ fn denied(call: &str, answer: &Answer, words: &str) -> Result<()> {
     let is_denied = |status: &Status| {
         status.code() == Code::PermissionDenied && status.message().contains(words)
     };
-    let status = promise::refused(call, answer.as_ref())?;
-    ensure!(is_denied(status), "{call}: {status:?}");
+    ensure_kept!(answer.is_err(), "{call}: access was wrongly granted");
+    ensure!(answer.as_ref().err().is_some_and(is_denied), "{call}: {answer:?}");
     Ok(())
 }
 

@@ -7,6 +7,7 @@ use std::{fs, time::Duration};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use super::not_granted;
 use crate::harness::{hosts::OPERATOR, phrases, promise::ensure_kept, wait};
 use site::Site;
 
@@ -157,7 +158,7 @@ fn a_waiting_host_is_diagnosed_and_rejects_a_revoked_operator() -> Result<()> {
     site.expect(0, 15, "etcd-manager join --again <pki/tokens/10.0.34.15.token")?;
     let as_ann = "--cert ann/client.pem --key ann/client-key.pem --cacert pki/ca/ca.pem";
     let output = site.run(OPERATOR, &format!("{APPLY} {as_ann}"))?;
-    ensure_kept!(output.code != 0, "a revoked operator was accepted: {output:?}");
+    not_granted(&output)?;
     ensure!(
         output.code == 5 && output.err.contains(phrases::access::CERTIFICATE_REJECTED),
         "{output:?}"

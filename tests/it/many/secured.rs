@@ -9,7 +9,7 @@ use disk::RealDisk;
 use tls::authority::{Authority, Purpose, Request};
 use tokio::sync::oneshot;
 
-use super::{SOON, callers::greet, flags};
+use super::{SOON, callers::greet, flags, not_granted};
 use crate::harness::{hosts::Hosts, netns, phrases, promise::ensure_kept, wait};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -31,7 +31,7 @@ fn roles_are_enforced_and_unknown_clients_are_rejected() -> Result<()> {
     ensure!(output.code == 0, "{output:?}");
     for call in [&APPLY[..], &["restart", "n15", "--agent", "10.0.34.15:2378"]] {
         let output = hosts.run(call)?;
-        ensure_kept!(output.code != 0, "a reader changed the cluster: {output:?}");
+        not_granted(&output)?;
         ensure!(
             output.code == 5 && output.err.contains(&phrases::access::has_role("reader")),
             "a reader cannot change the cluster: {output:?}"
@@ -40,7 +40,7 @@ fn roles_are_enforced_and_unknown_clients_are_rejected() -> Result<()> {
     }
     hosts.shows = None;
     let output = hosts.run(&STATUS)?;
-    ensure_kept!(output.code != 0, "the status was served without a certificate: {output:?}");
+    not_granted(&output)?;
     ensure!(output.code == 4 && output.err.contains("--cert"), "no plain text: {output:?}");
     // A user with a certificate from another CA.
     let others = hosts.pki().with_file_name("others");
@@ -58,7 +58,7 @@ fn roles_are_enforced_and_unknown_clients_are_rejected() -> Result<()> {
     // Even if that user trusts the agents' CA, the agents reject the certificate.
     fs::copy(hosts.person("ann").join("ca.pem"), others.join("people/eve/ca.pem"))?;
     let output = hosts.run(&APPLY)?;
-    ensure_kept!(output.code != 0, "a certificate from another CA was accepted: {output:?}");
+    not_granted(&output)?;
     ensure!(output.code == 4, "the agent must reject the certificate: {output:?}");
     hosts.shows = Some(hosts.person("ann"));
     hosts.await_converged(15)?;

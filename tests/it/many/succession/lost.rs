@@ -17,7 +17,7 @@ use crate::harness::{
     ctl::Said,
     hosts::{Hosts, OPERATOR, joined},
     note, oracle, phrases,
-    promise::ensure_kept_eq,
+    promise::ensure_kept,
     wait,
 };
 
@@ -72,7 +72,8 @@ fn one_confirmation_recovers_the_control_group_and_the_cluster() -> Result<()> {
     ensure!(output.code == 0, "{output:?}");
     ensure!(output.err.contains(phrases::agent::NEW_GROUP), "{output:?}");
     ensure!(output.out.contains("member move n16 --host"), "{output:?}");
-    ensure_kept_eq!(read(&hosts, 17)?.0.len(), 10);
+    let kept = read(&hosts, 17)?.0;
+    ensure_kept!(kept.len() == 10, "the survivor lost acknowledged keys: {kept:?}");
     let report = hosts.run_at(17, &["report", "--output", "json"])?;
     assert_eq!(serde_json::from_str::<Value>(&report.out)?["phase"], "closed", "{report:?}");
     Ok(())
@@ -127,7 +128,8 @@ fn soak_a_second_run_finishes_the_recovery_and_its_commands_restore_the_size() -
         ensure!(status["converged"] == true && status["quorum"]["healthy"] == 3, "{status:#}");
         Ok(())
     })?;
-    ensure_kept_eq!(read(&hosts, 17)?.0.len(), 10);
+    let kept = read(&hosts, 17)?.0;
+    ensure_kept!(kept.len() == 10, "the survivor lost acknowledged keys: {kept:?}");
     wait::until_blocking(SOON, "a backup is taken", || expect("backup create", 0))?;
     expect("backup export saved.db", 0)?;
     expect("restore --from-snapshot saved.db --dry-run", 0).map(drop)
