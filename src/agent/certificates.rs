@@ -3,5 +3,6 @@
 
 pub(crate) mod call;
 mod directories;
+pub(crate) mod outdated;
 pub(crate) mod renewal;
 pub(crate) mod revocation;

@@ -14,6 +14,7 @@ use spec::{Binary, ClusterSpec, Loaded, NodeSpec};
 use wire::agentpb::GreetResponse;
 
 use crate::{
+    certificates::outdated,
     cluster::Cluster,
     group::{
         clocks::Reading,
@@ -88,6 +89,7 @@ pub(crate) async fn observe_here(cluster: &Cluster, spec: &ClusterSpec, look: Lo
         facts.trouble.splice(0..0, own);
         facts.certificate = upkeep::certificate(group, cluster.host.settings.clock.wall());
     }
+    facts.issuer_warning = outdated::issuer_warning(cluster, spec);
     facts.takes_backup = cluster.backups.turn.try_lock().is_err();
     facts.uploads = cluster.backups.uploads.lock().values().cloned().collect();
     facts.trouble.extend(cluster.backups.trouble.lock().clone());
@@ -393,6 +395,7 @@ mod tests {
             lacks_cluster: false,
             recorder_warnings: Vec::new(),
             backup_key_error: None,
+            issuer_warning: None,
             trouble: Vec::new(),
             certificate: None,
             comparison: None,

@@ -181,6 +181,8 @@ user = "etcd"
 mode = "managed"
 dir = "/etc/etcd-manager/pki"
 renew = true
+# Only the hosts may use the peer port.
+restrict-peers = true
 
 # Each backup is verified by a test restore and copied to every host. To survive the loss of all
 # hosts, add an object store: to = ["/var/backups/etcd", "s3://BUCKET/PREFIX"]

@@ -7,13 +7,16 @@ use wire::agentpb::{HelloRequest, agent_client::AgentClient};
 
 use crate::outcome::{BAD_SPEC, Failure, Outcome, REFUSED};
 
+/// A spec of this entry version or a later one has syntax that a supported release lacks.
+const RECENT_VERSION: u32 = 14;
+
 /// Turns an agent's verdict that `spec` is invalid into a refusal that names the agent's host.
 pub(crate) async fn explain(
     agent: &mut AgentClient<Channel>,
     spec: &ClusterSpec,
     failure: Failure,
 ) -> Failure {
-    if failure.code != BAD_SPEC || spec.entry_version < control::ENTRY_VERSION {
+    if failure.code != BAD_SPEC || spec.entry_version < RECENT_VERSION {
         return failure;
     }
     let Ok(hello) = agent.hello(HelloRequest {}).await else { return failure };

@@ -11,6 +11,7 @@ mod place;
 mod revoke;
 mod rotate;
 mod show;
+mod upgrade;
 
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,7 @@ use crate::{
         revoke::Revoke,
         rotate::RotationPhase,
         show::Shown,
+        upgrade::Upgrade,
     },
     screen::Screen,
 };
@@ -64,6 +66,12 @@ pub(crate) enum PkiCommand {
     Rotate(Rotate),
     /// Revoke the certificate of a user or application; requires `renew = true` under [tls]
     Revoke(Revoke),
+    /// Correct the certificates of a cluster that an earlier release created
+    ///
+    /// Reissues and revokes the readers' certificates, replaces the hosts' issuers, and sets
+    /// `restrict-peers` under [tls], which restarts the nodes one at a time. Applications keep
+    /// their certificates. Upgrade all agents first. It is safe to run this again.
+    Upgrade(Upgrade),
     /// List all certificates with their names and expiry
     ///
     /// Exits with status 1 if any certificate is expired or unusable, or if there are none.
@@ -116,7 +124,7 @@ pub(crate) enum Kind {
     Host,
     /// A user who may change the cluster through the agents
     Operator,
-    /// A user with read-only access to the agents
+    /// A user with read-only access to the agents, and no access to the nodes
     Reader,
     /// An etcd client; with authentication enabled, the name is its etcd user
     Client,
@@ -170,6 +178,7 @@ pub(crate) async fn run(
             None => Box::pin(rotate_online(rotate, environment, screen)).await,
         },
         PkiCommand::Revoke(revoke) => Box::pin(revoke::run(revoke, environment, screen)).await,
+        PkiCommand::Upgrade(upgrade) => Box::pin(upgrade::run(upgrade, environment, screen)).await,
         PkiCommand::Show(show) => shown(show, environment, screen),
     }
 }

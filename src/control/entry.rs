@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The highest entry version that this build reads and writes.
-pub const ENTRY_VERSION: u32 = 14;
+pub const ENTRY_VERSION: u32 = 15;
 /// The entry version that introduced [`Trial`].
 pub const TRIAL_VERSION: u32 = 6;
 /// The entry version that introduced [`Task::Convert`].

@@ -307,6 +307,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         uploads: Vec::new(),
         recorder_warnings: Vec::new(),
         backup_key_error: None,
+        issuer_warning: None,
         trouble: Vec::new(),
         certificate: None,
         comparison: None,

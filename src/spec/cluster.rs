@@ -43,6 +43,9 @@ pub struct ClusterSpec {
     pub pki: Option<PathBuf>,
     /// The lifetime of the certificates that agents renew, with `[tls] renew = true`.
     pub renewal: Option<Duration>,
+    /// Whether managed TLS admits users and applications to a peer port, because neither
+    /// `restrict-peers` nor an allow-list is set.
+    pub has_open_peer_port: bool,
     /// The file that this was read from.
     pub source: PathBuf,
     /// The control entry version that introduced the newest section or key in the file. Older

@@ -1,5 +1,5 @@
-//! Adds, removes or changes a node in the text of a spec, preserving comments and layout. The
-//! result is validated, and must leave all other nodes unchanged.
+//! Edits the text of a spec, preserving comments and layout. The result is validated, and an edit
+//! of one node must leave all other nodes unchanged.
 
 #[cfg(test)]
 mod tests;
@@ -52,18 +52,7 @@ pub enum EditError {
 /// Applies an edit to the text of the spec at `source`, and returns the new spec. Writes nothing.
 pub fn edit(source: &Path, text: &str, edit: &Edit) -> Result<Loaded, EditError> {
     let before = parse(source, text)?;
-    let bare = text.trim_start_matches('\u{feff}');
-    let mut document: DocumentMut =
-        bare.parse().map_err(|error| EditError::ByHand(format!("invalid TOML: {error}")))?;
-    carry_out(&mut document, edit)?;
-    let mut after = document.to_string();
-    if has_windows_lines(text) {
-        after = after.replace("\r\n", "\n").replace('\n', "\r\n");
-    }
-    if bare.len() < text.len() {
-        after.insert(0, '\u{feff}');
-    }
-    let after = parse(source, &after)?;
+    let after = rewrite(source, text, |document| carry_out(document, edit))?;
     let name = edit.name();
     let others = |loaded: &Loaded| -> Vec<NodeSpec> {
         loaded.spec.nodes.iter().filter(|node| node.name != name).cloned().collect()
@@ -72,6 +61,38 @@ pub fn edit(source: &Path, text: &str, edit: &Edit) -> Result<Loaded, EditError>
         return Err(EditError::ByHand("the edit would change other nodes".to_owned()));
     }
     Ok(after)
+}
+
+/// Sets a switch under `[tls]`, unless the spec sets it already. Writes nothing.
+pub fn add_tls_switch(source: &Path, text: &str, key: &str, on: bool) -> Result<Loaded, EditError> {
+    rewrite(source, text, |document| {
+        let tls = document.get_mut("tls").and_then(Item::as_table_like_mut);
+        let tls = tls.ok_or_else(|| EditError::ByHand("it has no [tls] table".to_owned()))?;
+        if !tls.contains_key(key) {
+            tls.insert(key, value(on));
+        }
+        Ok(())
+    })
+}
+
+/// Changes the document, keeping its line endings and byte order mark, and validates the result.
+fn rewrite(
+    source: &Path,
+    text: &str,
+    change: impl FnOnce(&mut DocumentMut) -> Result<(), EditError>,
+) -> Result<Loaded, EditError> {
+    let bare = text.trim_start_matches('\u{feff}');
+    let mut document: DocumentMut =
+        bare.parse().map_err(|error| EditError::ByHand(format!("invalid TOML: {error}")))?;
+    change(&mut document)?;
+    let mut after = document.to_string();
+    if has_windows_lines(text) {
+        after = after.replace("\r\n", "\n").replace('\n', "\r\n");
+    }
+    if bare.len() < text.len() {
+        after.insert(0, '\u{feff}');
+    }
+    Ok(parse(source, &after)?)
 }
 
 /// The keys set in a node's own table. Empty if there is no such node.

@@ -5,7 +5,11 @@ use base::{
     versions::{NodeVersion, Program},
 };
 
-use crate::{cluster::NodeSpec, flags::is_new};
+use crate::{
+    cluster::NodeSpec,
+    flags::is_new,
+    tls::{RESTRICT_PEERS, peers},
+};
 
 /// Settings that have their effect whether or not the binary reads them. The manager connects with
 /// this key pair.
@@ -29,10 +33,22 @@ impl NodeSpec {
         let ignored = program.translate(&self.flags).ignored.into_iter();
         ignored
             .filter(|ignored| !ALWAYS_EFFECTIVE.contains(&ignored.name.as_str()))
-            .filter_map(|ignored| {
-                Some(describe(program, self.flag_keys.get(&ignored.name)?, &ignored))
+            .filter_map(|ignored| match self.flag_keys.get(&ignored.name) {
+                Some(key) => Some(describe(program, key, &ignored)),
+                None => (ignored.name == peers::FLAG).then(|| unrestricted_peers(program)),
             })
             .collect()
+    }
+}
+
+fn unrestricted_peers(program: Program) -> IgnoredSetting {
+    IgnoredSetting {
+        key: RESTRICT_PEERS.to_owned(),
+        is_error: true,
+        text: format!("[tls] {RESTRICT_PEERS} has no effect on {program}: it needs etcd 3.4"),
+        remedy: format!(
+            "set `binary` to a later version, or set `{RESTRICT_PEERS} = false` and restrict the peer port with a firewall"
+        ),
     }
 }
 

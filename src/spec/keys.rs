@@ -280,6 +280,8 @@ pub(crate) const KEYS: &[Key] = &[
         "With `managed`: each agent renews its host's certificates from the host's own issuer, and the certificates of removed hosts are revoked. See docs/operations/certificates.md."),
     key(Table::Tls, "lifetime", Kind::Duration, "with `renew`: `\"90d\"`",
         "With `renew`: the lifetime of the hosts' certificates, at least 10 s. They are renewed when half of it has passed."),
+    key(Table::Tls, "restrict-peers", Kind::Switch, "`false`",
+        "With `managed`: the peer port admits only the hosts' certificates, and not those of users and applications. It needs etcd 3.4 or later. `status` warns until this key or a peer allow-list is set."),
     key(Table::Tls, "cert-file", Kind::Path, "required with `files`",
         "The node's certificate, followed by any intermediates. In all paths of this table, `{node}` is replaced by the node's name and `{host}` by its host."),
     key(Table::Tls, "key-file", Kind::Path, "required with `files`",

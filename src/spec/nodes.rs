@@ -96,6 +96,7 @@ pub(crate) fn draft(
     environment.extend(own_tls.environment_of(&named, &at));
     let sections = [section, context.defaults];
     tls::check(context.tls, sections, &binary, (&client, &peer), report);
+    tls::peers::check_allow_lists(context.tls, sections, report);
     let texts = |urls: &[Spot<Address>]| urls.iter().map(|url| url.value.to_string()).collect();
     let spec = NodeSpec {
         name: named,

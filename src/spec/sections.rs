@@ -84,6 +84,7 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
     let nodes: Vec<_> = drafts.iter().map(|draft| &draft.spec).collect();
     check_update(raw.section(Table::Update), raw, &nodes, report);
     let entry_version = entry_version(raw, &nodes);
+    let has_open_peer_port = tls.leaves_peer_port_open(&nodes);
     let spec = ClusterSpec {
         name: name?,
         token: token?,
@@ -102,6 +103,7 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
         auth: read_auth(raw.section(Table::Auth), base, report),
         pki: tls.managed,
         renewal: tls.renewal,
+        has_open_peer_port,
         source: source.to_owned(),
         entry_version,
     };
@@ -118,6 +120,7 @@ fn entry_version(raw: &RawSpec, nodes: &[&NodeSpec]) -> u32 {
         (14, raw.nodes.iter().any(|node| tls::file_keys().any(|key| node.given(key).is_some()))),
         (14, raw.section(Table::Update).given("skip-patch-check").is_some()),
         (14, raw.section(Table::Cluster).given(ETCD_VERSION).is_some()),
+        (15, raw.section(Table::Tls).given(tls::RESTRICT_PEERS).is_some()),
         (7, raw.has(Table::Recovery)),
         (14, crate::auto_recovery::unlimited_loss(raw.section(Table::Recovery)).is_some()),
         (14, flags::has_new(raw.nodes.iter().chain([raw.section(Table::Defaults)]))),

@@ -1,12 +1,15 @@
 //! Translates `[tls]` into each node's flags, and rejects URLs and flags that contradict it. Also
 //! lists the names that a host's certificates need.
 
+pub(crate) mod peers;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     time::Duration,
 };
 
+pub use self::peers::{HOST_MARKER, RESTRICT_PEERS};
 use crate::{
     address::{Address, Urls, host_and_port},
     cluster::{Binary, ClusterSpec, NodeSpec},
@@ -51,6 +54,8 @@ pub(crate) struct Tls {
     pub(crate) managed: Option<PathBuf>,
     /// The lifetime of certificates, with `renew = true`.
     pub(crate) renewal: Option<Duration>,
+    /// The value of `restrict-peers`, if it is set in `managed` mode.
+    restricts_peers: Option<bool>,
 }
 
 /// Each key of `[tls]`, its flag, and the key that supplies its default.
@@ -143,11 +148,12 @@ pub(crate) fn read(
         report.error(Code::KeysConflict, &on.span, "`renew` requires mode \"managed\"", remedy);
     }
     let renewal = renewal(section, report);
+    let restricts_peers = peers::read(section, is_managed, report);
     let Some(mode) = section.text("mode") else { return Tls::default() };
     match mode.value {
         "off" => return Tls::default(),
         "files" => {}
-        "managed" => return managed(section, base, renewal, report),
+        "managed" => return managed(section, base, renewal, restricts_peers, report),
         other => {
             let reason = format!("unknown TLS mode {other:?}");
             let remedy = "use \"managed\", \"files\" or \"off\"";
@@ -244,6 +250,7 @@ fn managed(
     section: &Section,
     base: &Path,
     renewal: Option<Duration>,
+    restricts_peers: Option<bool>,
     report: &mut Report<'_>,
 ) -> Tls {
     for key in file_keys() {
@@ -274,8 +281,12 @@ fn managed(
     if renewal.is_some() {
         flags.extend(CRL_FLAGS.map(|flag| (flag, file("crl.der"))));
     }
+    if restricts_peers == Some(true) {
+        flags.insert(peers::FLAG, HOST_MARKER.to_owned());
+    }
     Tls {
         renewal,
+        restricts_peers,
         flags: Some(flags),
         manager_trusts: (!demanded).then_some(bundle),
         manager_shows: demanded.then(|| [file("client.pem"), file("client-key.pem")]),

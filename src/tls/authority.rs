@@ -12,9 +12,9 @@ use std::{
 
 use disk::Disk;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, CidrSubnet,
-    DistinguishedName, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, NameConstraints, SanType,
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
+    DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    NameConstraints, SanType,
 };
 use time::OffsetDateTime;
 use x509_parser::{certificate::X509Certificate, prelude::FromDer};
@@ -23,7 +23,7 @@ pub use crate::certificate::BACKDATED;
 use crate::{
     certificate::{Certificate, shown},
     error::TlsError,
-    identity, pem,
+    identity, pem, reader,
     role::{HOST_URN, ISSUER_URN, ROLE_URN, Role},
 };
 
@@ -207,8 +207,11 @@ impl Authority {
     }
 
     /// Signs the PEM request from [`crate::issuer::request`] as the issuer of `host`, and returns
-    /// the certificate as PEM. The issuer can sign only for `host`, `names` and loopback, and
-    /// expires with this CA. Only the public key is taken from the request.
+    /// the certificate as PEM. The issuer is for `host`, `names` and loopback, and expires with
+    /// this CA. Only the public key is taken from the request.
+    ///
+    /// Its name constraints cover only DNS names, because BoringSSL rejects a chain that constrains
+    /// IP addresses. Our programs check the addresses themselves.
     ///
     /// # Errors
     /// [`TlsError::NoIssuers`], or [`TlsError::Issue`] for an invalid request or name.
@@ -238,7 +241,7 @@ impl Authority {
             let alternative = alternative_name(name)?;
             if !params.subject_alt_names.contains(&alternative) {
                 params.subject_alt_names.push(alternative);
-                permitted_subtrees.push(subtree(name));
+                permitted_subtrees.extend(dns_subtree(name));
             }
         }
         params.name_constraints =
@@ -269,15 +272,10 @@ fn alternative_name(host: &str) -> Result<SanType, TlsError> {
     })
 }
 
-/// The narrowest name constraint that permits `host`.
-fn subtree(host: &str) -> GeneralSubtree {
-    match host.parse::<IpAddr>() {
-        Ok(ip) => {
-            let bits = if ip.is_ipv4() { 32 } else { 128 };
-            GeneralSubtree::IpAddress(CidrSubnet::from_addr_prefix(ip, bits))
-        }
-        Err(_) => GeneralSubtree::DnsName(host.trim_start_matches("*.").to_owned()),
-    }
+/// The narrowest name constraint that permits `host`, or `None` for an IP address.
+fn dns_subtree(host: &str) -> Option<GeneralSubtree> {
+    let is_name = host.parse::<IpAddr>().is_err();
+    is_name.then(|| GeneralSubtree::DnsName(host.trim_start_matches("*.").to_owned()))
 }
 
 /// Returns the parameters of a certificate that is not a CA.
@@ -313,6 +311,9 @@ fn usages(purpose: &Purpose) -> Vec<ExtendedKeyUsagePurpose> {
         // etcd also uses its server certificate as a client certificate.
         Purpose::Agent(_) | Purpose::Peer | Purpose::Server => {
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
+        }
+        Purpose::Person(Role::Reader) => {
+            vec![ExtendedKeyUsagePurpose::Other(reader::USAGE.to_vec())]
         }
         Purpose::Client | Purpose::Person(_) => vec![ExtendedKeyUsagePurpose::ClientAuth],
     }

@@ -8,7 +8,10 @@ use std::{
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude::FromDer};
 
-use crate::role::{HOST_URN, ISSUER_URN, ROLE_URN, Role};
+use crate::{
+    reader,
+    role::{HOST_URN, ISSUER_URN, ROLE_URN, Role},
+};
 
 /// How far the start of a certificate's validity is backdated, for hosts whose clocks are behind.
 pub const BACKDATED: Duration = Duration::from_secs(60 * 60);
@@ -19,6 +22,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The parts of a certificate that decisions or reports need.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "each reports another X.509 extension")]
 pub struct Certificate {
     /// `CN=…, O=…`
     pub subject: String,
@@ -38,6 +42,10 @@ pub struct Certificate {
     pub not_after: SystemTime,
     /// Whether the certificate has `CA:TRUE`.
     pub is_authority: bool,
+    /// Whether it has name constraints on IP addresses, which BoringSSL rejects.
+    pub constrains_addresses: bool,
+    /// Whether it has the extended key usage of readers, which only agents accept.
+    pub has_reader_usage: bool,
 }
 
 impl Certificate {
@@ -65,6 +73,8 @@ impl Certificate {
             not_before: from_unix(parsed.validity().not_before.timestamp()),
             not_after: from_unix(parsed.validity().not_after.timestamp()),
             is_authority: parsed.is_ca(),
+            constrains_addresses: constrains_addresses(&parsed),
+            has_reader_usage: reader::has_usage(&parsed),
         };
         let names = parsed.subject_alternative_name().map_err(|error| error.to_string())?;
         for name in names.iter().flat_map(|names| &names.value.general_names) {
@@ -100,6 +110,12 @@ impl Certificate {
         let mut roles = self.uris.iter().filter_map(|uri| uri.strip_prefix(ROLE_URN));
         let role = Role::parse(roles.next()?);
         role.filter(|_| roles.next().is_none())
+    }
+
+    /// Whether this is a reader's certificate that stock etcd accepts as a client's.
+    #[must_use]
+    pub fn is_unrestricted_reader(&self) -> bool {
+        self.role() == Some(Role::Reader) && !self.has_reader_usage
     }
 
     /// Returns the spec host that an agent's certificate was issued for.
@@ -174,6 +190,13 @@ pub fn shown(at: SystemTime) -> String {
     let seconds = at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let time = OffsetDateTime::from_unix_timestamp(i64::try_from(seconds).unwrap_or(i64::MAX));
     time.ok().and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_default()
+}
+
+fn constrains_addresses(certificate: &X509Certificate<'_>) -> bool {
+    let constraints = certificate.name_constraints().ok().flatten();
+    let mut subtrees =
+        constraints.iter().filter_map(|it| it.value.permitted_subtrees.as_ref()).flatten();
+    subtrees.any(|subtree| matches!(subtree.base, GeneralName::IPAddress(_)))
 }
 
 fn from_unix(seconds: i64) -> SystemTime {

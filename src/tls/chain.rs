@@ -10,7 +10,8 @@ use rustls::{
 };
 
 use crate::{
-    check::Usage, fallback::Leaf, provider, roots::Bundle, scope, settings::Suites, verify::other,
+    check::Usage, fallback::Leaf, provider, reader, roots::Bundle, scope, settings::Suites,
+    verify::other,
 };
 
 /// A presented certificate chain and its intended use.
@@ -54,6 +55,9 @@ impl Chain<'_> {
         if let Some(leaf) = self.fallback() {
             leaf.verify_itself(self.usage, now)?;
             return leaf.verify_issuer(self.intermediates, &anchors);
+        }
+        if self.usage == Usage::Client && reader::is_restricted(self.leaf) {
+            return reader::verify(self.leaf, &anchors, now);
         }
         let provider = provider::provider(&Suites::default());
         if self.usage != Usage::Client {

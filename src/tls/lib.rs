@@ -23,6 +23,7 @@ mod listen;
 mod peers;
 mod pem;
 pub mod provider;
+mod reader;
 mod refusals;
 mod reload;
 mod revoked;

@@ -73,6 +73,8 @@ mod tests {
             not_before: UNIX_EPOCH,
             not_after: UNIX_EPOCH,
             is_authority: false,
+            constrains_addresses: false,
+            has_reader_usage: false,
         }
     }
 

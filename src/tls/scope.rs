@@ -1,5 +1,5 @@
-//! Limits the roles that a host's issuer can grant. X.509 name constraints cover host names and
-//! addresses, but not the URNs that hold roles. See docs/decisions/0032.
+//! Limits the roles and IP addresses that a host's issuer can sign for. Its X.509 name constraints
+//! cover only DNS names. See docs/decisions/0032.
 
 use std::time::UNIX_EPOCH;
 
@@ -10,13 +10,16 @@ use crate::{
     role::{HOST_URN, ROLE_URN, Role},
 };
 
-/// An issuer signed a role that it may not grant.
+/// An issuer signed a role or an address that is not its host's.
 #[derive(Debug, thiserror::Error)]
-#[error("the issuer of {host} may sign only that host's agent role, but it signed {claim}")]
+#[error("the issuer of {host} may sign only for that host and its agent, but it signed {claim}")]
 pub(crate) struct OutOfScope {
     host: String,
     claim: String,
 }
+
+/// A leaf whose claims are unknown.
+const UNPARSED: &str = "a certificate that cannot be parsed";
 
 /// Checks the leaf against every presented issuer. A chain cannot omit its issuer, because only the
 /// root CA is trusted.
@@ -24,11 +27,15 @@ pub(crate) fn check(
     leaf: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
 ) -> Result<(), OutOfScope> {
-    for host in issuer_hosts(intermediates) {
+    for issuer in issuers(intermediates) {
+        let host = issuer.issuer_for().unwrap_or_default().to_owned();
+        let Ok(leaf) = Certificate::parse(leaf) else {
+            return Err(OutOfScope { host, claim: UNPARSED.to_owned() });
+        };
         let permitted = [format!("{ROLE_URN}{}", Role::Agent), format!("{HOST_URN}{host}")];
-        // A leaf that cannot be parsed has no role.
-        let claims = Certificate::parse(leaf).map(|leaf| leaf.uris).unwrap_or_default();
-        if let Some(claim) = claims.into_iter().find(|claim| !permitted.contains(claim)) {
+        let role = leaf.uris.into_iter().find(|claim| !permitted.contains(claim));
+        let address = leaf.ips.iter().find(|ip| !issuer.ips.contains(ip));
+        if let Some(claim) = role.or_else(|| address.map(ToString::to_string)) {
             return Err(OutOfScope { host, claim });
         }
     }
@@ -42,12 +49,12 @@ pub(crate) fn time_for_open(
     intermediates: &[CertificateDer<'_>],
 ) -> UnixTime {
     let now = UnixTime::now();
-    let renewed = issuer_hosts(intermediates).first().and_then(|_| Certificate::parse(leaf).ok());
+    let renewed = issuers(intermediates).first().and_then(|_| Certificate::parse(leaf).ok());
     let expiry = renewed.and_then(|leaf| leaf.not_after.duration_since(UNIX_EPOCH).ok());
     expiry.map_or(now, |expiry| now.min(UnixTime::since_unix_epoch(expiry)))
 }
 
-fn issuer_hosts(intermediates: &[CertificateDer<'_>]) -> Vec<String> {
+fn issuers(intermediates: &[CertificateDer<'_>]) -> Vec<Certificate> {
     let parsed = intermediates.iter().filter_map(|der| Certificate::parse(der).ok());
-    parsed.filter_map(|one| one.issuer_for().map(str::to_owned)).collect()
+    parsed.filter(|one| one.issuer_for().is_some()).collect()
 }

@@ -5,6 +5,7 @@ mod files;
 mod handshakes;
 mod issuers;
 mod issuing;
+mod readers;
 mod reloading;
 
 use std::{

@@ -27,6 +27,7 @@ use crate::{
     chain::{Chain, Leaves},
     check::Usage,
     fallback::{self, verify_tls12_signature, verify_tls13_signature},
+    reader,
     roots::Bundle,
     settings::{Allowed, Own},
 };
@@ -123,6 +124,7 @@ pub(crate) fn other(error: impl std::error::Error + Send + Sync + 'static) -> Er
 }
 
 /// Returns a verifier that accepts client certificates that chain to `roots` and satisfy `allowed`.
+/// Only an agent, which has a role of its `own`, accepts readers.
 pub(crate) fn clients(
     roots: Bundle,
     allowed: Allowed,
@@ -131,7 +133,7 @@ pub(crate) fn clients(
 ) -> Arc<dyn ClientCertVerifier> {
     let leaves = if own.is_some() { Leaves::Strict } else { Leaves::AsGo };
     let subjects = roots.anchors().subjects();
-    Arc::new(Clients { roots, subjects, leaves, allowed, provider })
+    Arc::new(Clients { roots, subjects, leaves, admits_readers: own.is_some(), allowed, provider })
 }
 
 struct Clients {
@@ -139,6 +141,7 @@ struct Clients {
     /// The subjects of `roots`, which a client uses to select its certificate.
     subjects: Vec<DistinguishedName>,
     leaves: Leaves,
+    admits_readers: bool,
     allowed: Allowed,
     provider: Arc<CryptoProvider>,
 }
@@ -162,6 +165,9 @@ impl ClientCertVerifier for Clients {
     ) -> Result<ClientCertVerified, Error> {
         let chain = Chain { leaf, intermediates, usage: Usage::Client, leaves: self.leaves };
         chain.verify(&self.roots, now)?;
+        if !self.admits_readers {
+            reader::refuse(leaf)?;
+        }
         self.allowed.check(leaf)?;
         Ok(ClientCertVerified::assertion())
     }

@@ -16,15 +16,16 @@ const WALK_MAX: &str = "100";
 
 /// A program in `tests/it/clients`, by language.
 #[derive(Debug, Clone, Copy)]
-enum Program {
+pub(crate) enum Program {
     Python(&'static str),
     Node(&'static str),
+    Java(&'static str),
     Rust,
 }
 
 impl Program {
     #[expect(clippy::disallowed_methods, reason = "the tests run programs that use the server")]
-    fn command(self) -> Result<Command> {
+    pub(crate) fn command(self) -> Result<Command> {
         let here = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
         let script = |name: &str| here.join("tests/it/clients").join(name);
         let mut command = Command::new("timeout");
@@ -41,6 +42,10 @@ impl Program {
                 .arg("node")
                 .arg(script(name))
                 .env("NODE_PATH", oracle::clients("node")?.join("node_modules")),
+            Self::Java(name) => {
+                oracle::clients("java")?;
+                command.arg("java").arg(script(name))
+            }
             Self::Rust => command.arg(oracle::clients("rust")?.join("debug/etcd-client-walk")),
         };
         Ok(command)

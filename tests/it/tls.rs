@@ -8,6 +8,7 @@ mod managed;
 mod members;
 mod pki;
 mod places;
+mod purposes;
 mod renewed;
 mod rotation;
 mod users;

@@ -13,6 +13,7 @@ use crate::{
         catalog::{self, Detail},
         upload_reports::uploads,
     },
+    certificates::outdated,
     cluster::Cluster,
     group::refusal::GroupRefusal,
     group_membership::current,
@@ -131,6 +132,7 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     report.quorum = quorum(&spec, &observation);
     report.warnings = loss_warning(&state, now_ms).into_iter().collect();
     report.warnings.extend(spec.auto_recovery_obstacle().map(str::to_owned));
+    report.warnings.extend(outdated::warnings(cluster, &spec, &answers));
     if let Some(wanted) = &spec.backup {
         add_backups(&mut report, cluster, wanted, &answers).await;
     }

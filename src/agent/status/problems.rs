@@ -6,10 +6,13 @@
 use host::{MemberReport, tells_full_quota};
 use spec::host_and_port;
 
-use crate::status::{
-    LEGACY_NO_QUORUM_NOTE, StatusReport,
-    recovery::is_loss_warning,
-    warnings::{ADOPTED, THIN, flapping},
+use crate::{
+    certificates::outdated,
+    status::{
+        LEGACY_NO_QUORUM_NOTE, StatusReport,
+        recovery::is_loss_warning,
+        warnings::{ADOPTED, THIN, flapping},
+    },
 };
 
 /// The problems of a cluster, as sentences.
@@ -88,9 +91,11 @@ impl Problems {
     pub(crate) fn needs_diagnosis(&self) -> bool {
         let Self { agents, members, warnings, differences } = self;
         [agents, members, differences].iter().any(|list| !list.is_empty())
-            || warnings
-                .iter()
-                .any(|warning| !is_loss_warning(warning) && !warning.starts_with(ADOPTED))
+            || warnings.iter().any(|warning| {
+                !is_loss_warning(warning)
+                    && !warning.starts_with(ADOPTED)
+                    && !outdated::is_warning(warning)
+            })
     }
 }
 

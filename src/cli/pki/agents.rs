@@ -15,7 +15,9 @@ use spec::{
 use tls::{CertificateFiles, Role};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, transport::Channel};
-use wire::agentpb::{CertificatesRequest, CertificatesResponse, agent_client::AgentClient};
+use wire::agentpb::{
+    CertificatesRequest, CertificatesResponse, SpecResponse, agent_client::AgentClient,
+};
 
 use crate::{
     connect,
@@ -25,6 +27,7 @@ use crate::{
         issue::pair,
         place::{Found, is_same},
     },
+    screen::Screen,
 };
 
 const ANSWER_MAX: Duration = Duration::from_secs(20);
@@ -41,6 +44,8 @@ pub(crate) struct Agents {
     pub(crate) operator: PathBuf,
     /// The spec that the agents hold.
     pub(crate) spec: ClusterSpec,
+    /// The text and revision of that spec.
+    pub(crate) applied: SpecResponse,
     /// Its hosts, without duplicates.
     pub(crate) hosts: Vec<String>,
 }
@@ -70,7 +75,7 @@ impl Agents {
             match timeout(ANSWER_MAX, connect::applied_spec(&mut agent, "")).await {
                 Ok(Ok(Some(applied))) => {
                     let spec = spec::parse(applied.source.as_ref(), &applied.text)?.spec;
-                    return Self::of(operator, spec);
+                    return Self::of(operator, spec, applied);
                 }
                 Ok(Ok(None)) => reasons.push(format!("{address}: no spec is applied")),
                 Ok(Err(failure)) => reasons.push(format!("{address}: {}", failure.text)),
@@ -81,7 +86,7 @@ impl Agents {
         Err(Failure::new(NO_AGENT, text))
     }
 
-    fn of(operator: PathBuf, spec: ClusterSpec) -> Result<Self, Failure> {
+    fn of(operator: PathBuf, spec: ClusterSpec, applied: SpecResponse) -> Result<Self, Failure> {
         if spec.renewal.is_none() {
             let text = "the agents do not manage this cluster's certificates. Apply a spec with \
                         `renew = true` under [tls], or follow the offline procedure in \
@@ -91,7 +96,7 @@ impl Agents {
         let mut hosts: Vec<String> = spec.nodes.iter().map(|node| node.host.clone()).collect();
         hosts.sort();
         hosts.dedup();
-        Ok(Self { operator, spec, hosts })
+        Ok(Self { operator, spec, applied, hosts })
     }
 
     /// A new connection, which uses the operator's current files.
@@ -135,6 +140,30 @@ impl Agents {
     /// The state of a host's certificates.
     pub(crate) async fn ask(&self, host: &str) -> Result<CertificatesResponse, Failure> {
         self.call(host, CertificatesRequest::default()).await
+    }
+
+    /// Revokes a serial number, and warns about each host that does not confirm it.
+    pub(crate) async fn revoke(&self, serial: &str, screen: &mut Screen) -> Result<(), Failure> {
+        let request = CertificatesRequest {
+            revoke: vec![serial.to_owned()],
+            ..CertificatesRequest::default()
+        };
+        let mut is_committed = false;
+        for host in &self.hosts {
+            match self.call(host, request.clone()).await {
+                Ok(answer) if answer.revoked.iter().any(|it| it == serial) => is_committed = true,
+                Ok(_) => screen.error(&format!(
+                    "warning: {host} has not updated its revocation list; see `etcd-manager status`"
+                )),
+                Err(failure) => screen.error(&format!("warning: {}", failure.text)),
+            }
+        }
+        if !is_committed {
+            return Err(Failure::failed(
+                "no agent confirmed the revocation; run this command again",
+            ));
+        }
+        Ok(())
     }
 
     /// Has the host create a new issuer key, signs it for `names` and the host's names in the spec,

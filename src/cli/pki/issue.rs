@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use spec::tls::{HOSTS_DIR, bare};
+use spec::tls::{HOST_MARKER, HOSTS_DIR, bare};
 use tls::{
     Certificate, CertificateFiles, Role,
     authority::{Authority, LEAF_LIFE, LOOPBACK, Purpose, Request},
@@ -46,6 +46,14 @@ impl Store {
     pub(crate) fn issue(&self, asked: &IssueRequest) -> Result<Vec<IssuedFile>, PkiError> {
         let name = bare(&asked.name);
         check_name(name)?;
+        // Older versions of Go take the common name for a host name.
+        if asked.holder != Holder::Host
+            && name.trim_end_matches('.').eq_ignore_ascii_case(HOST_MARKER)
+        {
+            return Err(PkiError::Refused(format!(
+                "the name {name} is reserved for the hosts' certificates; choose another"
+            )));
+        }
         let authority = self.signing_authority()?;
         let kind = if asked.holder == Holder::Host { HOSTS_DIR } else { PEOPLE };
         let folder = format!("{kind}/{name}");

@@ -1,7 +1,6 @@
 //! `pki revoke`: revokes a user's or application's certificate through the agents.
 
 use clap::Args;
-use wire::agentpb::CertificatesRequest;
 
 use crate::{
     options::Environment,
@@ -42,21 +41,7 @@ pub(crate) async fn run(
     };
     let serial = base::hex(&leaf(&pair(&dir, "client").0)?.serial);
     let agents = Agents::find(&found, &store, Some(&dir)).await?;
-    let request =
-        CertificatesRequest { revoke: vec![serial.clone()], ..CertificatesRequest::default() };
-    let mut is_committed = false;
-    for host in &agents.hosts {
-        match agents.call(host, request.clone()).await {
-            Ok(answer) if answer.revoked.contains(&serial) => is_committed = true,
-            Ok(_) => screen.error(&format!(
-                "warning: {host} has not updated its revocation list; see `etcd-manager status`"
-            )),
-            Err(failure) => screen.error(&format!("warning: {}", failure.text)),
-        }
-    }
-    if !is_committed {
-        return Err(Failure::failed("no agent confirmed the revocation; run this command again"));
-    }
+    agents.revoke(&serial, screen).await?;
     store.move_to_archive(&format!("{PEOPLE}/{name}"), &format!("{PEOPLE}-{name}"))?;
     screen.line(&format!("revoked  {name} (serial {serial}); nodes refuse its new connections"));
     screen.error(&format!(

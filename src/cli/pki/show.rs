@@ -123,6 +123,7 @@ impl Store {
         } else {
             "good"
         };
+        let problem = problem.or_else(|| outdated(certificate));
         ShownCertificate {
             file: self.relative(file),
             subject: certificate.subject.clone(),
@@ -151,4 +152,16 @@ impl Store {
     fn relative(&self, file: &Path) -> String {
         file.strip_prefix(&self.dir).unwrap_or(file).display().to_string()
     }
+}
+
+/// Describes a flaw that earlier releases issued certificates with. They remain usable.
+fn outdated(certificate: &Certificate) -> Option<String> {
+    let flaw = if certificate.is_unrestricted_reader() {
+        "stock etcd lets this reader change keys"
+    } else if certificate.constrains_addresses && certificate.issuer_for().is_some() {
+        "clients that use BoringSSL reject this issuer"
+    } else {
+        return None;
+    };
+    Some(format!("{flaw}; see \"Upgrade the certificates\" in docs/operations/certificates.md"))
 }

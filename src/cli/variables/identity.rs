@@ -27,7 +27,7 @@ pub(super) type Files = [PathBuf; 3];
 pub(super) struct Available {
     /// Unexpired certificates from `pki issue NAME --for client`, by name.
     clients: BTreeMap<String, Files>,
-    /// The user's own certificate, from the context.
+    /// The user's own certificate, from the context. Nodes refuse a reader's, so it is left out.
     own: Option<Files>,
 }
 
@@ -35,6 +35,7 @@ impl Available {
     pub(super) fn find(spec: &ClusterSpec, context: Option<&Context>, now: SystemTime) -> Self {
         let own =
             context.and_then(|it| Some([it.cacert.clone()?, it.cert.clone()?, it.key.clone()?]));
+        let own = own.filter(|[_, certificate, _]| !is_reader(certificate));
         let dirs = spec.pki.iter().chain(context.and_then(|context| context.pki.as_ref()));
         let people = dirs.filter_map(|dir| fs::read_dir(dir.join("people")).ok());
         let client = |entry: fs::DirEntry| {
@@ -42,6 +43,11 @@ impl Available {
         };
         Self { clients: people.flatten().flatten().filter_map(client).collect(), own }
     }
+}
+
+fn is_reader(file: &Path) -> bool {
+    let chain = tls::authority::inspect(file).unwrap_or_default();
+    chain.first().is_some_and(|leaf| leaf.role() == Some(tls::Role::Reader))
 }
 
 fn client_in(dir: &Path, now: SystemTime) -> Option<Files> {

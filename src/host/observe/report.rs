@@ -52,6 +52,9 @@ pub struct HostFacts {
     /// The agent's own certificate.
     #[serde(default)]
     pub certificate: Option<CertificateReport>,
+    /// A warning if the host's issuer needs to be replaced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub issuer_warning: Option<String>,
     /// The comparison of the members' data; only the leader agent has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub comparison: Option<ComparisonReport>,

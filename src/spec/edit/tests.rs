@@ -110,3 +110,18 @@ fn duplicate_and_unknown_names_are_refused() {
     let Err(EditError::Name(said)) = changed(COMMENTED, &remove("n7")) else { panic!("refused") };
     assert_eq!(said, "node \"n7\" not found; the nodes are n1, n2, n3");
 }
+
+#[test]
+fn a_tls_switch_is_added_once_in_any_layout() {
+    let rest = "[cluster]\nname = 'c'\n[[node]]\nname = 'n1'\nhost = '127.0.0.1'\n";
+    let add = |text: &str, on| add_tls_switch("/c.toml".as_ref(), text, "restrict-peers", on);
+    for tls in
+        ["[tls] # kept\nmode = 'managed'", "tls = { mode = 'managed' }", "tls.mode = 'managed'"]
+    {
+        let added = add(&format!("{tls}\n{rest}"), true).unwrap();
+        assert!(added.spec.nodes[0].flags.contains_key("peer-cert-allowed-hostname"), "{tls}");
+        assert_eq!(added.text.contains("# kept"), tls.contains("# kept"));
+        assert_eq!(add(&added.text, false).unwrap().text, added.text);
+    }
+    assert!(matches!(add(rest, true), Err(EditError::ByHand(_))));
+}

@@ -46,6 +46,21 @@ fn an_installed_issuer_gives_the_host_valid_certificates_and_private_keys() {
     assert_eq!([".", "..", "../.."].map(mode), [0o711; 3]);
 }
 
+/// BoringSSL rejects the whole chain otherwise.
+#[test]
+fn an_issuer_has_no_name_constraint_on_addresses() {
+    let pki = Pki::new();
+    assert!(!issuer::installed(&enrolled(&pki)).unwrap().unwrap().constrains_addresses);
+    let mut params = authority::params("old", now(), LIFE).unwrap();
+    let subnet = rcgen::CidrSubnet::from_v4_prefix([127, 0, 0, 1], 32);
+    params.name_constraints = Some(rcgen::NameConstraints {
+        permitted_subtrees: vec![rcgen::GeneralSubtree::IpAddress(subnet)],
+        excluded_subtrees: Vec::new(),
+    });
+    let old = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+    assert!(Certificate::parse(old.der()).unwrap().constrains_addresses);
+}
+
 #[test]
 fn an_issuer_for_another_host_key_or_ca_is_refused() {
     let (pki, other) = (Pki::new(), Pki::named("other"));

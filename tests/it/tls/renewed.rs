@@ -36,13 +36,14 @@ fn renewing(lifetime: &str) -> String {
     format!("renew = true\nlifetime = \"{lifetime}\"\n")
 }
 
-/// A converged cluster. `ann` is an operator and `bob` stands for an application.
+/// A converged cluster. `ann` is an operator and `app` is an application.
 fn cluster(kind: Kind, count: u8, extra: &str) -> Result<Hosts> {
     let hosts = match kind {
         Kind::Ours => Hosts::with_tls_and_copied_programs(count, extra)?,
         _ => Hosts::with_tls_of(oracle::server(kind)?, count, extra)?,
     };
     fs::set_permissions(hosts.spec().with_file_name(""), fs::Permissions::from_mode(0o755))?;
+    hosts.certify(&["issue", "app", "--for", "client"])?;
     hosts.apply()?;
     hosts.await_converged(15)?;
     Ok(hosts)
@@ -148,7 +149,7 @@ fn await_expiry(certificate: &Certificate) -> Result<()> {
 fn renews(kind: Kind, count: u8, extra: &str, lifetimes: usize) -> Result<Hosts> {
     let mut hosts = cluster(kind, count, extra)?;
     let before = pids(&hosts.status_of(15)?);
-    let load = Handshakes::start(&hosts, &hosts.person("bob"));
+    let load = Handshakes::start(&hosts, &hosts.person("app"));
     for _ in 0..lifetimes {
         await_expiry(&chain(&hosts, 15)?[0])?;
         let status = hosts.await_converged(15)?;
@@ -160,7 +161,7 @@ fn renews(kind: Kind, count: u8, extra: &str, lifetimes: usize) -> Result<Hosts>
     await_expiry(&chain(&hosts, 15)?[0])?;
     hosts.start_agent(15)?;
     hosts.await_converged(15)?;
-    await_admission(&hosts, &hosts.person("bob"), 15, true)?;
+    await_admission(&hosts, &hosts.person("app"), 15, true)?;
     Ok(hosts)
 }
 
@@ -195,11 +196,11 @@ fn soak_certificates_of_a_minute_renew_under_load_on_stock_etcd() -> Result<()> 
 fn rotates(kind: Kind) -> Result<()> {
     let mut hosts = cluster(kind, 3, &renewing("1m"))?;
     let (before, issuer) = (pids(&hosts.status_of(15)?), chain(&hosts, 17)?.remove(1));
-    let old = copied(&hosts, &hosts.person("bob"), "old-bob")?;
+    let old = copied(&hosts, &hosts.person("app"), "old-app")?;
     // `--carried` cannot confirm files that do not exist yet.
     exits(&hosts, &["pki", "rotate", "--carried"], 6)?;
     exits(&hosts, &ROTATE, 6)?;
-    let new = copied(&hosts, &hosts.person("bob"), "new-bob")?;
+    let new = copied(&hosts, &hosts.person("app"), "new-app")?;
     for dir in [&old, &new] {
         await_admission(&hosts, dir, 16, true)?;
     }
@@ -301,9 +302,9 @@ fn revokes(kind: Kind) -> Result<()> {
     hosts.start_agent(15)?;
     await_admission(&hosts, &replaced, 15, false)?;
 
-    let bob = copied(&hosts, &hosts.person("bob"), "bob")?;
-    exits(&hosts, &["pki", "revoke", "bob"], 0)?;
-    await_admission(&hosts, &bob, 16, false)?;
+    let app = copied(&hosts, &hosts.person("app"), "app")?;
+    exits(&hosts, &["pki", "revoke", "app"], 0)?;
+    await_admission(&hosts, &app, 16, false)?;
     hosts.await_converged(16).map(drop)
 }
 

@@ -1,12 +1,13 @@
 //! Exercises the `etcd-client` crate against the endpoint HOST:PORT, and prints one line per result.
+//! With a certificate directory and a key as further arguments, only writes that key over mutual TLS.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use etcd_client::{
-    Client, Compare, CompareOp, ConnectOptions, DeleteOptions, EventType, GetOptions, LockOptions,
-    Permission, PutOptions, ResignOptions, SortOrder, SortTarget, Txn, TxnOp, WatchOptions,
-    WatchStream,
+    Certificate, Client, Compare, CompareOp, ConnectOptions, DeleteOptions, EventType, GetOptions,
+    Identity, LockOptions, Permission, PutOptions, ResignOptions, SortOrder, SortTarget,
+    TlsOptions, Txn, TxnOp, WatchOptions, WatchStream,
 };
 
 /// Timeout for the whole run.
@@ -176,9 +177,26 @@ async fn users(client: &mut Client, seen: &mut Seen, url: &str) -> Result<()> {
     Ok(())
 }
 
+/// Writes a key over mutual TLS, and prints what it reads back.
+async fn secured(endpoint: &str, directory: &str, key: &str) -> Result<()> {
+    let read = |name: &str| std::fs::read(format!("{directory}/{name}"));
+    let tls = TlsOptions::new()
+        .ca_certificate(Certificate::from_pem(read("ca.pem")?))
+        .identity(Identity::from_pem(read("client.pem")?, read("client-key.pem")?));
+    let options = ConnectOptions::new().with_tls(tls);
+    let mut client = Client::connect([format!("https://{endpoint}")], Some(options)).await?;
+    client.put(key, "written", None).await?;
+    let answer = client.get(key, None).await?;
+    println!("{}", answer.kvs().first().context("the key")?.value_str()?);
+    Ok(())
+}
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     let endpoint = std::env::args().nth(1).context("HOST:PORT")?;
+    if let [directory, key] = &std::env::args().skip(2).collect::<Vec<_>>()[..] {
+        return secured(&endpoint, directory, key).await;
+    }
     let mut client = Client::connect([&endpoint], None).await?;
     let mut seen = Seen::default();
     let all = async {

@@ -1,0 +1,185 @@
+//! `pki upgrade`: corrects the certificates of a cluster that an earlier release created. Each step
+//! looks at the current state first, so running the command again resumes it.
+
+use std::{fs, time::Duration};
+
+use clap::Args;
+use spec::{
+    Loaded,
+    edit::{self, EditError},
+    tls::{BUNDLE_FILE, RESTRICT_PEERS},
+};
+use tls::authority::parse_all;
+use wire::agentpb::PlanRequest;
+
+use crate::{
+    apply::{self, HowToApply},
+    old_agent,
+    options::{AgentOption, Environment, Output, TlsOption},
+    outcome::{Failure, OK, Outcome, REFUSED},
+    pki::{
+        agents::Agents,
+        folder::{Store, leaf},
+        issue::pair,
+        place::{Found, Place},
+        rotate::RotationState,
+    },
+    screen::Screen,
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct Upgrade {
+    /// Time limit for restarting the nodes
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = humantime::parse_duration)]
+    timeout: Duration,
+    /// Do not wait for a maintenance window
+    #[arg(long)]
+    now: bool,
+    #[command(flatten)]
+    place: Place,
+}
+
+pub(crate) async fn run(
+    upgrade: &Upgrade,
+    environment: &Environment,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    let found = upgrade.place.find()?;
+    let store = found.open(environment)?;
+    if store.state()? != RotationState::Idle {
+        let text = "a CA rotation is in progress; finish it with `etcd-manager pki rotate` first";
+        return Err(Failure::new(REFUSED, text));
+    }
+    let agents = Agents::find(&found, &store, None).await?;
+    let wanted = restricted_spec(&agents)?;
+    check(&agents, &wanted).await?;
+    // `status` cannot see the readers, so they come before the steps that end its warnings.
+    reissue_readers(&store, &agents, screen).await?;
+    replace_issuers(&store, &agents, screen).await?;
+    // `apply` may lock the PKI directory.
+    drop(store);
+    update_file(&found, &agents, &wanted, screen);
+    let reach = as_operator(&agents, &upgrade.place);
+    let how = HowToApply {
+        timeout: upgrade.timeout,
+        output: Output::Text,
+        reach: &reach,
+        expect: Some(agents.applied.revision),
+        deadline: None,
+        now: upgrade.now,
+    };
+    let outcome = apply::apply_loaded(wanted, how, environment, screen).await?;
+    screen.error(if outcome.code() == OK {
+        "note: stock etcd still accepts earlier reader certificates that this PKI directory no \
+         longer holds, such as renewed ones. Only `etcd-manager pki rotate` excludes them"
+    } else {
+        "the upgrade has not finished; run `etcd-manager pki upgrade` again to resume it"
+    });
+    Ok(outcome)
+}
+
+/// The applied spec with `restrict-peers`. The key is `false` if allow-lists take its place, since
+/// its presence is what proves that every agent accepts the new certificates.
+fn restricted_spec(agents: &Agents) -> Result<Loaded, Failure> {
+    let (spec, text) = (&agents.spec, &agents.applied.text);
+    let edited = edit::add_tls_switch(&spec.source, text, RESTRICT_PEERS, spec.has_open_peer_port);
+    edited.map_err(|error| match error {
+        EditError::Spec(errors) => errors.into(),
+        error => Failure::new(REFUSED, error.to_string()),
+    })
+}
+
+/// Fails unless every agent answers and the cluster accepts the new spec.
+async fn check(agents: &Agents, wanted: &Loaded) -> Result<(), Failure> {
+    let source = agents.applied.source.clone();
+    let request = PlanRequest { source, text: wanted.text.clone() };
+    for host in &agents.hosts {
+        agents.ask(host).await?;
+        let mut agent = agents.client(host)?;
+        let plan = match agent.plan(request.clone()).await {
+            Ok(plan) => plan.into_inner(),
+            Err(status) => {
+                return Err(old_agent::explain(&mut agent, &wanted.spec, status.into()).await);
+            }
+        };
+        if !plan.refused.is_empty() {
+            let text = format!("{}\nnothing was changed", plan.text.trim_end());
+            return Err(Failure::new(REFUSED, text));
+        }
+    }
+    Ok(())
+}
+
+async fn reissue_readers(
+    store: &Store,
+    agents: &Agents,
+    screen: &mut Screen,
+) -> Result<(), Failure> {
+    for dir in store.people()? {
+        let (file, _) = pair(&dir, "client");
+        if !store.exists(&file)? {
+            continue;
+        }
+        let old = leaf(&file)?;
+        if !old.is_unrestricted_reader() {
+            continue;
+        }
+        // Revoke first: the new file replaces the only record of the serial number.
+        let serial = base::hex(&old.serial);
+        agents.revoke(&serial, screen).await?;
+        store.renew(&file, None)?;
+        let name = &old.common_name;
+        screen.line(&format!("revoked  the certificate of the reader {name} (serial {serial})"));
+        screen.line(&format!("copy     {}/ to {name}", dir.display()));
+    }
+    Ok(())
+}
+
+async fn replace_issuers(
+    store: &Store,
+    agents: &Agents,
+    screen: &mut Screen,
+) -> Result<(), Failure> {
+    for host in &agents.hosts {
+        let Some(issuer) = parse_all(&agents.ask(host).await?.issuer).pop() else { continue };
+        if issuer.constrains_addresses {
+            agents.replace_issuer(store, host, &[]).await?;
+        }
+        // An interrupted run may have installed an issuer that is not recorded yet.
+        agents.await_issuer(host).await?;
+        if issuer.constrains_addresses {
+            screen.line(&format!("renewed  the issuer and certificates on {host}"));
+        }
+    }
+    Ok(())
+}
+
+/// Makes the same edit in the local spec file, if that is a copy of the applied spec. Applying the
+/// file would otherwise remove the key again.
+fn update_file(found: &Found, agents: &Agents, wanted: &Loaded, screen: &mut Screen) {
+    let Some(local) = &found.spec else { return };
+    let (file, applied) = (&local.source, &agents.applied.text);
+    let is_written = *applied != wanted.text
+        && fs::read_to_string(file).is_ok_and(|text| text == *applied)
+        && disk::replace_keeping(file, applied.as_bytes(), wanted.text.as_bytes()).is_ok();
+    let file = file.display();
+    if is_written {
+        screen.line(&format!("edited   {file}: added `{RESTRICT_PEERS}` under [tls]"));
+    } else if local.has_open_peer_port {
+        screen.error(&format!(
+            "warning: {file} was not changed. Add `{RESTRICT_PEERS} = true` under its [tls] before \
+             you apply it, or replace it with the output of `etcd-manager spec`"
+        ));
+    }
+}
+
+/// The options that select the credentials with which `agents` connects.
+fn as_operator(agents: &Agents, place: &Place) -> AgentOption {
+    let (cert, key) = pair(&agents.operator, "client");
+    let cacert = Some(agents.operator.join(BUNDLE_FILE));
+    let context = place.context.clone();
+    AgentOption {
+        agent: None,
+        means: TlsOption { context, cert: Some(cert), key: Some(key), cacert },
+    }
+}
