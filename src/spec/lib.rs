@@ -22,6 +22,7 @@ mod etcd_version;
 mod flags;
 mod found;
 mod goal;
+mod http_urls;
 mod ignored;
 mod keys;
 mod launch;

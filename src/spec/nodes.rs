@@ -12,7 +12,7 @@ use crate::{
     address::{Address, Host, Purpose, Urls},
     cluster::{Binary, NodeSpec},
     diagnostic::{Code, Report},
-    flags, node_limits, places,
+    flags, http_urls, node_limits, places,
     raw::{Section, Spot},
     tls::{self, Tls},
 };
@@ -116,6 +116,7 @@ pub(crate) fn draft(
         flag_keys: flags::keys(section, context.defaults),
         environment,
     };
+    http_urls::check(&spec, context.tls.is_on(), sections, report);
     node_limits::check(&spec, context.etcd_version, section, context.defaults, report);
     let flag_spans = section
         .pairs("flags")

@@ -131,6 +131,7 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     report.quorum = quorum(&spec, &observation);
     report.warnings = loss_warning(&state, now_ms).into_iter().collect();
     report.warnings.extend(spec.auto_recovery_obstacle().map(str::to_owned));
+    report.warnings.extend(spec.plaintext_warnings());
     if let Some(wanted) = &spec.backup {
         add_backups(&mut report, cluster, wanted, &answers).await;
     }
