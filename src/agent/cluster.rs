@@ -53,6 +53,8 @@ pub(crate) struct Cluster {
     pub(crate) renewal_warnings: Mutex<Vec<String>>,
     /// Why an issuer or a revocation has not been recorded in the control log.
     pub(crate) revocation_warning: Mutex<Option<String>>,
+    /// The latest panic in blocking work.
+    pub(crate) panic_warning: Mutex<Option<String>>,
 }
 
 impl Cluster {
@@ -84,6 +86,7 @@ impl Cluster {
             history: Mutex::default(),
             renewal_warnings: Mutex::default(),
             revocation_warning: Mutex::default(),
+            panic_warning: Mutex::default(),
         })
     }
 

@@ -50,6 +50,11 @@ pub enum AgentError {
     /// Lists the nodes that are still running, with the reasons.
     #[error("cannot stop all nodes: {0}")]
     NotStopped(String),
+    /// A task or thread has panicked.
+    #[error(
+        "{task} {cause}. The agent exits, and its nodes keep running. This is a bug. Report it, and start the agent again unless the init system does"
+    )]
+    TaskFailed { task: String, cause: String },
     /// The unix socket cannot be served.
     #[error("cannot listen on {}", path.display())]
     Socket {

@@ -100,6 +100,7 @@ pub(crate) async fn observe_here(cluster: &Cluster, spec: &ClusterSpec, look: Lo
     facts.trouble.extend(cluster.comparison.examination_failure.lock().clone());
     facts.trouble.extend(cluster.renewal_warnings.lock().clone());
     facts.trouble.extend(cluster.revocation_warning.lock().clone());
+    facts.trouble.extend(cluster.panic_warning.lock().clone());
     facts.trouble.extend(cluster.space.trouble.lock().clone());
     facts.trouble.extend(cluster.space.unballasted.lock().clone());
     facts

@@ -38,6 +38,7 @@ mod run;
 mod spec_watch;
 mod state_dir;
 mod status;
+mod task_set;
 
 #[cfg(test)]
 #[path = "../plan/fixture.rs"]
@@ -60,3 +61,4 @@ pub use status::{
     StatusReport, layout,
     table::{StatusView, status_table},
 };
+pub use task_set::BLOCKING_THREAD;

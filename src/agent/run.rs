@@ -11,6 +11,7 @@ use std::{
 use base::{Clock, ErrorChain};
 use control::{Control, ControlError, Marks};
 use disk::Disk;
+use futures::FutureExt;
 use host::HostSettings;
 use spec::agent_file::{self, AgentFile};
 use supervise::folders::make_private;
@@ -18,7 +19,6 @@ use tokio::{
     runtime::Handle,
     signal::unix::{SignalKind, signal},
     sync::{mpsc, watch},
-    task::JoinSet,
 };
 use tokio_stream::wrappers::UnixListenerStream;
 use wire::agentpb::agent_server::AgentServer;
@@ -45,6 +45,7 @@ use crate::{
     requests::RequestRouter,
     spec_watch::{self, equal_specs},
     state_dir::{self, Predecessor, SOCKET},
+    task_set::TaskSet,
 };
 
 /// Capacity of the queue of node events for the journal.
@@ -111,7 +112,11 @@ async fn await_enrolment(
 /// Runs an agent that holds the lock on its state directory.
 async fn run_locked(options: AgentOptions, state_dir: PathBuf) -> Result<(), AgentError> {
     let records = record_dir(options.file.as_ref(), &state_dir);
-    let (control, group) = open_control(&options, &state_dir, &records).await?;
+    let mut tasks = TaskSet::new();
+    let (control, group) = tokio::select! {
+        opened = open_control(&options, &state_dir, &records) => opened?,
+        panicked = tasks.first_exit() => return panicked,
+    };
     let settings = HostSettings {
         manager: options.manager,
         records,
@@ -128,28 +133,29 @@ async fn run_locked(options: AgentOptions, state_dir: PathBuf) -> Result<(), Age
     let cluster = Cluster::new(settings, control, group, events_in, options.variables);
     clones::check_at_start(&cluster).await;
     let router = RequestRouter { cluster: cluster.clone(), requests: requests_in };
-    let mut tasks = JoinSet::new();
     spawn_background_tasks(&mut tasks, &router);
     let in_control = |error: ControlError| {
         tracing::error!("{}; the agent exits, and its nodes keep running", ErrorChain(&error));
         AgentError::from(error)
     };
     let journal = host::commit_events(cluster.host.clone(), events);
-    tasks.spawn(async move { journal.await.map_err(in_control) });
+    tasks.spawn("journal", async move { journal.await.map_err(in_control) });
     let reconciler = Reconciler::new(cluster.clone(), requests);
-    tasks.spawn(async move { reconciler.run().await.map_err(in_control) });
+    tasks.spawn("reconciler", async move { reconciler.run().await.map_err(in_control) });
     let service = Service { router: router.clone(), shutdown };
     if let Some(group) = cluster.group.clone() {
         spawn_group_tasks(&mut tasks, &router, group, service.clone(), ending.clone());
     }
     let broken = cluster.control.clone();
-    tasks.spawn(async move { Err(in_control(ControlError::Broken(broken.broken().await))) });
-    let mut serving = tokio::spawn(serve(service, options.pid_file, ending));
-    let reporting = tokio::spawn(init::report(cluster.clone()));
+    tasks.spawn("control log", async move {
+        Err(in_control(ControlError::Broken(broken.broken().await)))
+    });
+    tasks.spawn_lasting("unix socket", serve(service, options.pid_file, ending));
+    let reporting = init::report(cluster.clone());
+    tasks.spawn_lasting("init notifications", reporting.map(Ok));
     let mut is_drained = false;
     let ended = tokio::select! {
-        Some(done) = tasks.join_next() => done.unwrap_or(Ok(())),
-        served = &mut serving => served.unwrap_or(Ok(())),
+        exit = tasks.first_exit() => exit,
         drains = asked => {
             is_drained = drains;
             Ok(())
@@ -158,74 +164,77 @@ async fn run_locked(options: AgentOptions, state_dir: PathBuf) -> Result<(), Age
     if !matches!(ended, Err(AgentError::BeginsAnew)) {
         init::tell(sd_notify::NotifyState::Stopping);
     }
-    tasks.abort_all();
+    if let Err(error @ AgentError::TaskFailed { .. }) = &ended {
+        tracing::error!("{error}");
+    }
+    tasks.stop_work();
     if is_drained {
         init::drain(cluster).await;
     } else {
         tracing::info!("agent exiting; its nodes keep running");
     }
-    reporting.abort();
-    serving.abort();
     ended
 }
 
 /// Spawns the background tasks of every agent.
-fn spawn_background_tasks(tasks: &mut JoinSet<Result<(), AgentError>>, router: &RequestRouter) {
+fn spawn_background_tasks(tasks: &mut TaskSet, router: &RequestRouter) {
     let cluster = &router.cluster;
-    tasks.spawn(never_finish(spec_watch::run(router.clone())));
+    let panics = tasks.blocking_panic();
+    tasks.spawn_endless("panic warnings", report_panics(cluster.clone(), panics));
+    tasks.spawn_endless("spec file", spec_watch::run(router.clone()));
     let salvager = Arc::new(crate::recovery::salvage::FromBackups(cluster.clone()));
-    tasks.spawn(never_finish(host::carry_out_orders(cluster.host.clone(), salvager)));
-    tasks.spawn(never_finish(host::follow_fences(cluster.host.clone())));
-    tasks.spawn(never_finish(boot_check::run(cluster.clone())));
-    tasks.spawn(never_finish(metrics::run(cluster.clone())));
-    tasks.spawn(never_finish(upkeep::run(cluster.clone())));
-    tasks.spawn(never_finish(crate::certificates::renewal::run(cluster.clone())));
-    tasks.spawn(never_finish(backups::run(cluster.clone())));
-    tasks.spawn(never_finish(backups::keep_intact(cluster.clone())));
-    tasks.spawn(never_finish(backups::resolve_conflicts(cluster.clone())));
-    tasks.spawn(never_finish(backups::upload(cluster.clone())));
-    tasks.spawn(never_finish(backups::record_deltas(cluster.clone())));
-    tasks.spawn(never_finish(comparison::run(cluster.clone())));
-    tasks.spawn(never_finish(comparison::examine::run(cluster.clone())));
-    tasks.spawn(never_finish(slow_leader::run(cluster.clone())));
-    tasks.spawn(never_finish(elections::run(cluster.clone())));
-    tasks.spawn(never_finish(sampling::run(cluster.clone())));
-    tasks.spawn(state_dir::watch_identity(cluster.clone()));
-    tasks.spawn(never_finish(space::run(cluster.clone())));
-    tasks.spawn(never_finish(space::ballast::run(cluster.clone())));
+    tasks.spawn_endless("host tasks", host::carry_out_orders(cluster.host.clone(), salvager));
+    tasks.spawn_endless("fences", host::follow_fences(cluster.host.clone()));
+    tasks.spawn_endless("boot check", boot_check::run(cluster.clone()));
+    tasks.spawn_endless("metrics", metrics::run(cluster.clone()));
+    tasks.spawn_endless("upkeep", upkeep::run(cluster.clone()));
+    tasks.spawn_endless("certificate renewal", crate::certificates::renewal::run(cluster.clone()));
+    tasks.spawn_endless("backups", backups::run(cluster.clone()));
+    tasks.spawn_endless("backup repair", backups::keep_intact(cluster.clone()));
+    tasks.spawn_endless("backup conflicts", backups::resolve_conflicts(cluster.clone()));
+    tasks.spawn_endless("uploads", backups::upload(cluster.clone()));
+    tasks.spawn_endless("deltas", backups::record_deltas(cluster.clone()));
+    tasks.spawn_endless("comparison", comparison::run(cluster.clone()));
+    tasks.spawn_endless("examination", comparison::examine::run(cluster.clone()));
+    tasks.spawn_endless("slow leader", slow_leader::run(cluster.clone()));
+    tasks.spawn_endless("elections", elections::run(cluster.clone()));
+    tasks.spawn_endless("sampling", sampling::run(cluster.clone()));
+    tasks.spawn("state directory", state_dir::watch_identity(cluster.clone()));
+    tasks.spawn_endless("space", space::run(cluster.clone()));
+    tasks.spawn_endless("ballast", space::ballast::run(cluster.clone()));
 }
 
 /// Spawns the tasks that only an agent in a group of several needs.
 fn spawn_group_tasks(
-    tasks: &mut JoinSet<Result<(), AgentError>>,
+    tasks: &mut TaskSet,
     router: &RequestRouter,
     group: Arc<AgentGroup>,
     service: Service,
     ending: watch::Receiver<bool>,
 ) {
     let cluster = &router.cluster;
-    tasks.spawn(never_finish(equal_specs::run(router.clone(), group.clone())));
-    tasks.spawn(never_finish(group.clone().follow_addresses(cluster.control.clone())));
+    tasks.spawn_endless("spec copies", equal_specs::run(router.clone(), group.clone()));
+    tasks.spawn_endless("agent addresses", group.clone().follow_addresses(cluster.control.clone()));
     let marks = Marks::new(
         cluster.host.settings.disk.clone(),
         &cluster.host.settings.records,
         &group.file.host,
     );
-    tasks.spawn(never_finish(control::keep_mark(cluster.control.clone(), marks)));
-    tasks.spawn(never_finish(keep_group::run(cluster.clone(), group.clone())));
-    tasks.spawn(never_finish(superseded_check::run(cluster.clone(), group.clone())));
-    tasks.spawn(never_finish(clones::run(cluster.clone(), group.clone())));
+    tasks.spawn_endless("high-water mark", control::keep_mark(cluster.control.clone(), marks));
+    tasks.spawn_endless("group membership", keep_group::run(cluster.clone(), group.clone()));
+    tasks.spawn_endless("newer groups", superseded_check::run(cluster.clone(), group.clone()));
+    tasks.spawn_endless("clones", clones::run(cluster.clone(), group.clone()));
     let given_up = group.clone();
-    tasks.spawn(async move {
+    tasks.spawn("group replacement", async move {
         given_up.begins_anew.notified().await;
         tokio::time::sleep(ANSWERED).await;
         Err(AgentError::BeginsAnew)
     });
     let peers = group.peers.clone();
-    tasks.spawn(never_finish(async move { peers.watch_trust().await }));
+    tasks.spawn_endless("trusted CAs", async move { peers.watch_trust().await });
     let transport = group.transport.handle().clone();
     let served = listen::serve_others(service, Handle::current(), cluster.clone(), group, ending);
-    tasks.spawn_on(served, &transport);
+    tasks.spawn_on("agent port", served, &transport);
 }
 
 fn record_dir(file: Option<&AgentFile>, state_dir: &Path) -> PathBuf {
@@ -233,10 +242,13 @@ fn record_dir(file: Option<&AgentFile>, state_dir: &Path) -> PathBuf {
     named.unwrap_or_else(|| agent_file::default_record_dir(state_dir))
 }
 
-async fn never_finish(task: impl Future<Output = ()>) -> Result<(), AgentError> {
-    task.await;
-    // A task ends only because another has failed, and that one reports the error.
-    std::future::pending().await
+/// Logs each panic in blocking work, and keeps the latest for `status`.
+async fn report_panics(cluster: Arc<Cluster>, mut warnings: watch::Receiver<Option<String>>) {
+    while warnings.changed().await.is_ok() {
+        let Some(warning) = warnings.borrow_and_update().clone() else { continue };
+        tracing::error!("{warning}");
+        *cluster.panic_warning.lock() = Some(warning);
+    }
 }
 
 /// Opens the control log, for an embedded agent or for a member of a group.

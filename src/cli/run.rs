@@ -45,7 +45,10 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
     if !matches!(parsed.command, Command::Agent(_) | Command::Pki(_)) {
         pki::operator::refresh(environment, &mut screen);
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .thread_name(agent::BLOCKING_THREAD)
+        .enable_all()
+        .build();
     let done = match runtime {
         Ok(runtime) => {
             let done = runtime.block_on(dispatch(parsed.command, environment, &mut screen));

@@ -196,6 +196,7 @@ fn failure(error: &AgentError, environment: &Environment) -> Failure {
         | AgentError::BeginsAnew
         | AgentError::StateDirLost(_)
         | AgentError::NotStopped(_)
+        | AgentError::TaskFailed { .. }
         | AgentError::Socket { .. } => FAILED,
     };
     Failure::new(code, ErrorChain(error).to_string())
