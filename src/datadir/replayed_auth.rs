@@ -7,8 +7,8 @@
 
 use backend::{Bucket, WriteBatch};
 use prost::Message;
-use state::{Machine, StateError};
-use wire::{etcdserverpb::InternalRaftRequest, raftpb::Entry};
+use state::{Envelope, Machine, StateError};
+use wire::raftpb::Entry;
 
 /// Tracks how far repeated changes have raised the auth revision.
 #[derive(Debug, Default)]
@@ -39,17 +39,19 @@ impl ReplayedAuth {
 
     /// Applies a normal entry.
     pub(crate) fn apply(&mut self, machine: &mut Machine, entry: &Entry) -> Result<(), StateError> {
-        let payload = entry.data.clone().filter(|_| self.stored > 0);
-        let request = payload.and_then(|payload| InternalRaftRequest::decode(payload).ok());
-        let Some(mut request) = request.filter(|request| request.v2.is_empty()) else {
+        let payload = entry.data.clone().filter(|_| self.stored > 0).unwrap_or_default();
+        let envelope = Envelope::decode(payload.clone()).ok();
+        let Some(envelope) = envelope.filter(|it| !payload.is_empty() && it.v2.is_empty()) else {
             return machine.apply(entry, &|_| false).map(drop);
         };
-        let proposed_at = request.header.as_ref().map_or(0, |header| header.auth_revision);
+        let mut header = envelope.header.unwrap_or_default();
+        let proposed_at = header.auth_revision;
         let mut entry = entry.clone();
-        if let Some(header) = request.header.as_mut().filter(|_| proposed_at > 0 && self.drift > 0)
-        {
+        if proposed_at > 0 && self.drift > 0 {
             header.auth_revision = proposed_at.saturating_add(self.drift);
-            entry.data = Some(request.encode_to_vec().into());
+            // In protobuf, a field that is appended overrides the earlier one.
+            let corrected = Envelope { header: Some(header), ..Envelope::default() };
+            entry.data = Some([&payload[..], &corrected.encode_to_vec()].concat().into());
         }
         let before = machine.auth.revision();
         machine.apply(&entry, &|_| false)?;

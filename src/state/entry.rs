@@ -4,7 +4,10 @@
 use base::Index;
 use bytes::Bytes;
 use prost::{Message, encoding::decode_varint};
-use wire::{etcdserverpb::InternalRaftRequest, raftpb::Entry};
+use wire::{
+    etcdserverpb::{InternalRaftRequest, RequestHeader},
+    raftpb::Entry,
+};
 
 use crate::{error::StateError, v2};
 
@@ -16,8 +19,24 @@ pub(crate) enum Command {
     Empty,
     /// An API v2 request, membership attributes and cluster version included.
     V2(v2::Request),
+    /// A transaction that the generated decoder rejects, normally for its depth.
+    DeepTxn(Envelope),
     /// Anything else.
     V3(InternalRaftRequest),
+}
+
+/// The outer fields of an [`InternalRaftRequest`]. They can be decoded however deeply its
+/// transaction is nested.
+#[derive(Clone, Message)]
+pub struct Envelope {
+    #[prost(message, optional, tag = "100")]
+    pub header: Option<RequestHeader>,
+    /// An encoded API v2 request.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub v2: Bytes,
+    /// An encoded transaction.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub txn: Bytes,
 }
 
 impl Command {
@@ -29,6 +48,7 @@ impl Command {
                 let name = v2::METHODS.into_iter().find(|name| *name == request.method)?;
                 Some(("v2", name))
             }
+            Self::DeepTxn(_) => Some(("v3", "Txn")),
             Self::V3(request) => Some(("v3", v3_op(request)?)),
         }
     }
@@ -41,8 +61,14 @@ impl Command {
         if is_v2(payload) {
             return v2_request(payload, index);
         }
-        let request = InternalRaftRequest::decode(payload.clone())
-            .map_err(|error| StateError::Entry { index, reason: error.to_string() })?;
+        let request = match InternalRaftRequest::decode(payload.clone()) {
+            Ok(request) => request,
+            Err(error) => {
+                let deep = Envelope::decode(payload.clone()).ok().filter(|it| !it.txn.is_empty());
+                let undecodable = || StateError::Entry { index, reason: error.to_string() };
+                return deep.map(Self::DeepTxn).ok_or_else(undecodable);
+            }
+        };
         if !request.v2.is_empty() {
             return v2_request(&request.v2, index);
         }

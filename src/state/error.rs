@@ -63,6 +63,8 @@ api_errors! {
     AuthOldRevision, INVALID_ARGUMENT, "revision of auth store is old";
     RoleEmpty, INVALID_ARGUMENT, "role name is empty";
     TooManyOps, INVALID_ARGUMENT, "too many operations in txn request";
+    // Not an error of etcd. See `validate::NESTING_MAX`.
+    NestedTooDeeply, INVALID_ARGUMENT, "txn request is nested more than 48 levels deep";
     UserEmpty, INVALID_ARGUMENT, "user name is empty";
     ValueProvided, INVALID_ARGUMENT, "value is provided";
     InvalidClientApiVersion, INVALID_ARGUMENT, "invalid client api version";
@@ -137,6 +139,19 @@ pub enum StateError {
         index: Index,
         /// The request's name.
         kind: &'static str,
+    },
+    /// A stock member has committed a transaction that is nested too deeply to apply.
+    #[error(
+        "entry {index} is a transaction nested more than {limit} levels deep, which etcd-node \
+         cannot apply. Replace this member with one that runs stock etcd"
+    )]
+    NestedTooDeeply { index: Index, limit: usize },
+    /// The thread for a deeply nested transaction cannot be started.
+    #[error("cannot start a thread to apply entry {index}")]
+    Thread {
+        index: Index,
+        #[source]
+        source: std::io::Error,
     },
     /// The stored state is inconsistent.
     #[error("the stored state is damaged: {0}")]

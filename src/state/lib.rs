@@ -5,8 +5,8 @@
 //! [`Membership`], [`Alarms`], [`Lessor`] and [`Auth`] are shared with the threads that serve
 //! reads. [`validate`] checks requests before they are proposed.
 //!
-//! The crate starts no threads or tasks. To stay deterministic it uses no clock, no randomness and
-//! no hash map iteration order.
+//! The crate has no background threads or tasks. To stay deterministic it uses no clock, no
+//! randomness and no hash map iteration order.
 
 mod alarm;
 mod auth;
@@ -24,7 +24,7 @@ pub mod validate;
 
 pub use alarm::Alarms;
 pub use auth::{Auth, AuthEvent, Identity, Password, hash_password};
-pub use entry::v3_op;
+pub use entry::{Envelope, v3_op};
 pub use error::{ApiError, StateError};
 pub use gojson::to_string as to_go_json;
 pub use kv::{CompactStep, Counts, EventPage, EventsError, HashKv, Kv, LoadedKeys, RangePage};

@@ -4,6 +4,7 @@
 mod apply;
 mod auth;
 mod configuration;
+mod deep_txn;
 mod offline;
 mod versions;
 

@@ -14,6 +14,11 @@ use wire::etcdserverpb::{
 
 use crate::error::ApiError;
 
+/// The most levels of transactions inside a proposed transaction. Earlier releases decode at most
+/// 100 nested messages in an entry, and exit if it has more. The outermost transaction and its
+/// innermost operation take three, and each level takes two.
+pub const NESTING_MAX: usize = 48;
+
 /// The server's limits on requests.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
@@ -69,10 +74,10 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), ApiError> {
 /// Validates a transaction and all its operations.
 ///
 /// # Errors
-/// `TooManyOps`, `EmptyKey`, `KeyNotFound` for an empty operation, `DuplicateKey`, or an error from
-/// an operation's own check.
+/// `TooManyOps`, `EmptyKey`, `KeyNotFound` for an empty operation, `DuplicateKey`,
+/// `NestedTooDeeply`, or an error from an operation's own check.
 pub fn txn(request: &TxnRequest, limits: &Limits) -> Result<(), ApiError> {
-    operations(request, limits)?;
+    operations(request, limits, 0)?;
     branch(&request.success)?;
     branch(&request.failure)?;
     Ok(())
@@ -100,7 +105,10 @@ fn key(key: &[u8]) -> Result<(), ApiError> {
     if key.is_empty() { Err(ApiError::EmptyKey) } else { Ok(()) }
 }
 
-fn operations(request: &TxnRequest, limits: &Limits) -> Result<(), ApiError> {
+fn operations(request: &TxnRequest, limits: &Limits, depth: usize) -> Result<(), ApiError> {
+    if depth > NESTING_MAX {
+        return Err(ApiError::NestedTooDeeply);
+    }
     let count = request.compare.len().max(request.success.len()).max(request.failure.len());
     let max_txn_ops = limits.max_txn_ops.checked_sub(count).ok_or(ApiError::TooManyOps)?;
     let nested = Limits { max_txn_ops, ..*limits };
@@ -112,7 +120,7 @@ fn operations(request: &TxnRequest, limits: &Limits) -> Result<(), ApiError> {
             Some(Request::RequestRange(request)) => range(request, limits)?,
             Some(Request::RequestPut(request)) => put(request)?,
             Some(Request::RequestDeleteRange(request)) => delete_range(request)?,
-            Some(Request::RequestTxn(request)) => operations(request, &nested)?,
+            Some(Request::RequestTxn(request)) => operations(request, &nested, depth + 1)?,
             None => return Err(ApiError::KeyNotFound),
         }
     }

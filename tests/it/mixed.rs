@@ -5,6 +5,7 @@ mod auth;
 mod churn;
 mod failover;
 mod faults;
+mod nested_txn;
 mod our_log;
 mod partition;
 mod rig;

@@ -10,12 +10,12 @@ use std::{
 
 use base::ErrorChain;
 use bolt::{BoltError, Reader, Writer};
+use bytes::Bytes;
 use clap::Args;
 use disk::{Disk, RealDisk};
 use prost::Message;
 use wal::{Replay, Wal, WalConfig, WalError, snap::SnapDir};
 use wire::{
-    etcdserverpb::InternalRaftRequest,
     raftpb::{Entry, EntryType, Snapshot},
     v2pb, walpb,
 };
@@ -143,13 +143,25 @@ fn write(
     wal.append(&log.entries, Some(&log.hard_state), true)
 }
 
+/// The fields of an `InternalRaftRequest` that [`is_kept`] needs. The full decoder would reject a
+/// deeply nested transaction.
+#[derive(Message)]
+struct Envelope {
+    #[prost(bytes = "bytes", optional, tag = "100")]
+    header: Option<Bytes>,
+    #[prost(bytes = "bytes", tag = "2")]
+    v2: Bytes,
+    #[prost(bytes = "bytes", optional, tag = "1301")]
+    cluster_member_attr_set: Option<Bytes>,
+}
+
 /// Whether an entry belongs in the copy. Those about the old members never do.
 fn is_kept(entry: &Entry, with_v3: bool) -> bool {
     if entry.r#type() != EntryType::EntryNormal {
         return false;
     }
     let payload = entry.data.clone().unwrap_or_default();
-    let wrapped = InternalRaftRequest::decode(payload.clone()).unwrap_or_default();
+    let wrapped = Envelope::decode(payload.clone()).unwrap_or_default();
     if wrapped.header.is_some() && wrapped.v2.is_empty() {
         return with_v3 && wrapped.cluster_member_attr_set.is_none();
     }

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The outer error stops the node; the inner result goes to the client.
-type Outcome = Result<Result<Response, ApiError>, StateError>;
+pub(super) type Outcome = Result<Result<Response, ApiError>, StateError>;
 
 const ATTRIBUTES_FOLDER: &str = "/0/members/";
 const VERSION_PATH: &str = "/0/version";
@@ -47,6 +47,10 @@ impl Machine {
                 let changed = !matches!(response, Response::V2(_));
                 (request.id, Ok(response), changed)
             }
+            Command::DeepTxn(envelope) if unseen => {
+                (0, self.apply_deep_txn(entry, envelope)?, false)
+            }
+            Command::DeepTxn(_) => (0, Ok(Response::None), false),
             Command::V3(request) => {
                 let id = entry::request_id(&request);
                 let wanted = interest(id);
@@ -158,7 +162,12 @@ impl Machine {
         Ok(Response::Version(version))
     }
 
-    fn apply_v3(&mut self, entry: &Entry, request: &InternalRaftRequest, wanted: bool) -> Outcome {
+    pub(super) fn apply_v3(
+        &mut self,
+        entry: &Entry,
+        request: &InternalRaftRequest,
+        wanted: bool,
+    ) -> Outcome {
         if let Some(error) = self.alarms.forbid(request) {
             return Ok(Err(error));
         }

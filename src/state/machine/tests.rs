@@ -1,5 +1,6 @@
 //! Tests of the whole machine: replay after a crash, snapshots, alarms, and entries of every kind.
 
+mod deep_txn;
 mod versions;
 
 use std::{path::Path, time::Duration};

@@ -1,7 +1,8 @@
 //! Tests of request validation, including the edge cases in docs/etcd-behaviour.md, "Keys and
 //! transactions".
 
-use wire::etcdserverpb::Compare;
+use prost::Message;
+use wire::etcdserverpb::{Compare, InternalRaftRequest};
 
 use super::*;
 
@@ -124,4 +125,25 @@ fn a_transaction_of_ranges_is_read_only_and_a_nested_one_is_a_write() {
     assert!(txn_is_serializable(&of(vec![range_op("a", true)])));
     assert!(!txn_is_read_only(&of(vec![txn_op(vec![range_op("a", true)], vec![])])));
     assert!(!txn_is_read_only(&of(vec![put_op("a")])));
+}
+
+/// Earlier releases decode an entry with `InternalRaftRequest::decode` alone.
+#[test]
+fn a_nested_transaction_is_accepted_only_if_earlier_releases_can_decode_its_entry() {
+    for leaf in [put_op("k"), range_op("k", false), delete_op("k", "")] {
+        for (depth, expected) in
+            [(NESTING_MAX, Ok(())), (NESTING_MAX + 1, Err(ApiError::NestedTooDeeply))]
+        {
+            let nested = (0..depth).fold(leaf.clone(), |inner, level| match level % 2 {
+                0 => txn_op(vec![inner], vec![]),
+                _ => txn_op(vec![], vec![inner]),
+            });
+            let request = TxnRequest { success: vec![nested], ..Default::default() };
+            assert_eq!(txn(&request, &Limits::default()), expected);
+            let entry = InternalRaftRequest { txn: Some(request), ..Default::default() };
+            let decoded = InternalRaftRequest::decode(entry.encode_to_vec().as_slice());
+            assert_eq!(decoded.is_ok(), expected.is_ok());
+        }
+    }
+    assert!(ApiError::NestedTooDeeply.to_string().contains(&format!(" {NESTING_MAX} ")));
 }
