@@ -131,8 +131,7 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     report.notes.splice(0..0, recovery_note(&state, &spec, &observation, now_ms));
     report.quorum = quorum(&spec, &observation);
     report.warnings = loss_warning(&state, now_ms).into_iter().collect();
-    report.warnings.extend(spec.auto_recovery_obstacle().map(str::to_owned));
-    report.warnings.extend(outdated::warnings(cluster, &spec, &answers));
+    report.warnings.extend(setup_warnings(cluster, &spec, &answers));
     if let Some(wanted) = &spec.backup {
         add_backups(&mut report, cluster, wanted, &answers).await;
     }
@@ -145,6 +144,14 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     let take_back = super::restored_by_hand::advice(&state, &spec, &observation);
     report.advice = take_back.filter(|_| is_current).or(report.advice);
     report
+}
+
+/// The warnings about settings and certificates that do less than an operator would expect.
+fn setup_warnings(cluster: &Cluster, spec: &ClusterSpec, answers: &[HostAnswer]) -> Vec<String> {
+    let mut warnings = Vec::from_iter(spec.auto_recovery_obstacle().map(str::to_owned));
+    warnings.extend(spec.plaintext_warnings());
+    warnings.extend(outdated::warnings(cluster, spec, answers));
+    warnings
 }
 
 /// Whether the spec has no node on this host, and its agent has left the group or is rejected by
