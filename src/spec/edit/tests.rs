@@ -114,7 +114,8 @@ fn duplicate_and_unknown_names_are_refused() {
 #[test]
 fn a_tls_switch_is_added_once_in_any_layout() {
     let rest = "[cluster]\nname = 'c'\n[[node]]\nname = 'n1'\nhost = '127.0.0.1'\n";
-    let add = |text: &str, on| add_tls_switch("/c.toml".as_ref(), text, "restrict-peers", on);
+    let add =
+        |text: &str, on| super::add_tls_switch("/c.toml".as_ref(), text, "restrict-peers", on);
     for tls in
         ["[tls] # kept\nmode = 'managed'", "tls = { mode = 'managed' }", "tls.mode = 'managed'"]
     {
