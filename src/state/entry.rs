@@ -3,7 +3,10 @@
 
 use base::Index;
 use bytes::Bytes;
-use prost::{Message, encoding::decode_varint};
+use prost::{
+    Message,
+    encoding::{self, DecodeContext, decode_varint},
+};
 use wire::{
     etcdserverpb::{InternalRaftRequest, RequestHeader},
     raftpb::Entry,
@@ -11,9 +14,11 @@ use wire::{
 
 use crate::{error::StateError, v2};
 
+/// The fields of an [`InternalRaftRequest`] that read or change users and roles.
+const USER_AND_ROLE_TAGS: std::ops::RangeInclusive<u32> = 1100..=1204;
+
 /// The request in a normal entry.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "one at a time, and nearly always of that variant")]
 pub(crate) enum Command {
     /// A new leader's first entry, or one that replaced a refused configuration change.
     Empty,
@@ -21,6 +26,9 @@ pub(crate) enum Command {
     V2(v2::Request),
     /// A transaction that the generated decoder rejects, normally for its depth.
     DeepTxn(Envelope),
+    /// A request about users or roles whose arguments cannot be decoded, because stock etcd accepts
+    /// strings that are not UTF-8. Only the header and the kind of request are set.
+    UnreadableAuth(InternalRaftRequest),
     /// Anything else.
     V3(InternalRaftRequest),
 }
@@ -49,7 +57,7 @@ impl Command {
                 Some(("v2", name))
             }
             Self::DeepTxn(_) => Some(("v3", "Txn")),
-            Self::V3(request) => Some(("v3", v3_op(request)?)),
+            Self::V3(request) | Self::UnreadableAuth(request) => Some(("v3", v3_op(request)?)),
         }
     }
 
@@ -64,15 +72,34 @@ impl Command {
         let request = match InternalRaftRequest::decode(payload.clone()) {
             Ok(request) => request,
             Err(error) => {
-                let deep = Envelope::decode(payload.clone()).ok().filter(|it| !it.txn.is_empty());
                 let undecodable = || StateError::Entry { index, reason: error.to_string() };
-                return deep.map(Self::DeepTxn).ok_or_else(undecodable);
+                return Self::decode_partly(payload).ok_or_else(undecodable);
             }
         };
         if !request.v2.is_empty() {
             return v2_request(&request.v2, index);
         }
         Ok(Self::V3(request))
+    }
+
+    /// Recognises the entries that stock etcd commits although the generated decoder rejects them.
+    fn decode_partly(payload: &Bytes) -> Option<Self> {
+        let envelope = Envelope::decode(payload.clone()).ok()?;
+        if !envelope.txn.is_empty() {
+            return Some(Self::DeepTxn(envelope));
+        }
+        let mut rest = &payload[..];
+        let tag = loop {
+            let (tag, wire_type) = encoding::decode_key(&mut rest).ok()?;
+            if USER_AND_ROLE_TAGS.contains(&tag) {
+                break tag;
+            }
+            encoding::skip_field(wire_type, tag, &mut rest, DecodeContext::default()).ok()?;
+        };
+        let mut without_arguments = Vec::new();
+        encoding::bytes::encode(tag, &Bytes::new(), &mut without_arguments);
+        let request = InternalRaftRequest::decode(without_arguments.as_slice()).ok()?;
+        Some(Self::UnreadableAuth(InternalRaftRequest { header: envelope.header, ..request }))
     }
 }
 
@@ -160,10 +187,7 @@ pub(crate) fn only_reads(request: &InternalRaftRequest) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use wire::{
-        etcdserverpb::{PutRequest, RequestHeader},
-        v2pb,
-    };
+    use wire::{etcdserverpb::PutRequest, v2pb};
 
     use super::*;
 

@@ -50,7 +50,13 @@ impl Machine {
             Command::DeepTxn(envelope) if unseen => {
                 (0, self.apply_deep_txn(entry, envelope)?, false)
             }
-            Command::DeepTxn(_) => (0, Ok(Response::None), false),
+            Command::UnreadableAuth(request) if unseen && self.may_change_auth(&request) => {
+                let reason = "it changes a user or role with a name or password that is not UTF-8. \
+                    Replace this member with one that runs stock etcd";
+                let index = Index::new(entry.index);
+                return Err(StateError::Entry { index, reason: reason.to_owned() });
+            }
+            Command::DeepTxn(_) | Command::UnreadableAuth(_) => (0, Ok(Response::None), false),
             Command::V3(request) => {
                 let id = entry::request_id(&request);
                 let wanted = interest(id);
@@ -68,6 +74,11 @@ impl Machine {
         let compaction = matches!(answer, Ok(Response::Compaction(_)));
         let leases = std::mem::take(&mut self.lease_changes);
         Ok(Applied { request_id, op, response: answer, raise_alarm, compaction, leases })
+    }
+
+    /// Whether a request about users or roles can have an effect, whatever its arguments.
+    fn may_change_auth(&self, request: &InternalRaftRequest) -> bool {
+        !entry::only_reads(request) && self.auth.permit(request, &self.lessor).is_ok()
     }
 
     pub(super) fn change<T>(

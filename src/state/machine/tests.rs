@@ -1,6 +1,7 @@
 //! Tests of the whole machine: replay after a crash, snapshots, alarms, and entries of every kind.
 
 mod deep_txn;
+mod unreadable_auth;
 mod versions;
 
 use std::{path::Path, time::Duration};

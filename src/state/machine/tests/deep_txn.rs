@@ -3,7 +3,7 @@
 use std::thread;
 
 use wire::etcdserverpb::{
-    AlarmType, Compare, RequestOp, TxnRequest, compare::CompareResult, request_op::Request,
+    Compare, RequestOp, TxnRequest, compare::CompareResult, request_op::Request,
 };
 
 use super::*;
