@@ -207,7 +207,7 @@ fn a_new_cluster_gets_the_latest_state_that_any_host_has() -> Result<()> {
     }
     let copy = hosts.backup_dir(16).display().to_string();
     let said = ended(&hosts, &["restore", "--dry-run", "--from", &copy], 0)?;
-    ensure!(said.contains("wait for enrolment"), "{said}");
+    ensure!(said.contains(phrases::restore::AWAITS_ENROLMENT), "{said}");
     // Without a confirmation, the command only enrols the hosts.
     let said = ended(&hosts, &["restore"], 5)?;
     ensure!(said.matches("enrolled 10.").count() == 3, "{said}");
