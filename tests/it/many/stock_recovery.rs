@@ -146,8 +146,11 @@ fn no_etcd_starts_in_a_guarded_directory_r3() -> Result<()> {
 /// With `auto` but a numeric `max-loss`, nothing happens until an operator accepts any loss.
 fn recovers_by_command(server: Kind) -> Result<()> {
     let settings = format!("{ASK}mode = \"auto\"\n");
-    let hosts = Hosts::new(Profile { settings: &settings, ..Profile::of(server) })?;
-    let (hosts, before, revision) = filled(hosts)?;
+    let (hosts, before, revision) = match server {
+        // etcd 3.3 cannot run the spec that `init` writes.
+        Kind::Real33 => formed(Version::V33, 3, &settings)?,
+        _ => filled(Hosts::new(Profile { settings: &settings, ..Profile::of(server) })?)?,
+    };
     ensure!(before["warnings"].to_string().contains("max-loss"), "{before:#}");
     lose_disks(&hosts, &[16, 17])?;
     let plan = await_plan(&hosts)?;

@@ -87,7 +87,7 @@ fn restores_running(kind: Kind, count: usize) -> Result<()> {
     let revision = good["revision"].to_string();
     let preview = managed.ended(&["restore", "--revision", &revision, "--dry-run"], 0)?;
     assert_eq!(preview.contains("API v2"), kind == Kind::Real33, "{preview}");
-    assert_eq!(value(&managed)?, "bad");
+    ensure_kept!(value(&managed)? == "bad", "the dry run has changed the key");
     let output = managed.ended(&[&RESTORE[..], &["--revision", &revision]].concat(), 0)?;
     ensure!(output.contains(phrases::restore::ARCHIVED_IN), "{output}");
     check_restored(&managed, &bad)?;
@@ -109,7 +109,8 @@ fn clients_log_in_again_after_a_restore() -> Result<()> {
     managed.ended(&["backup", "create"], 0)?;
     etcdctl(&managed, &["--user=root:secret", "put", "k", "bad"])?;
     managed.ended(&[&RESTORE[..], &["--revision", "2", "--timeout", "60s"]].concat(), 0)?;
-    ensure!(etcdctl(&managed, &["--user=root:secret", "get", "k"])?.contains("good"));
+    let pair = etcdctl(&managed, &["--user=root:secret", "get", "k"])?;
+    ensure_kept!(pair.contains("good"), "the restored key is {pair:?}");
     ensure_kept!(value(&managed).is_err(), "authentication is off");
     Ok(())
 }

@@ -65,9 +65,9 @@ async fn migrates_with_authentication(from: Kind, to: Kind, count: usize) -> Res
     let new = &target.urls()[0];
     assert_migrated(&old, &login(new, "root", "secret")?).await?;
     login(new, "app", "new")?.get("key/1").await?;
-    ensure!(login(new, "app", "new")?.get("kept").await.is_err());
-    ensure!(login(new, "app", "old")?.get("key/1").await.is_err());
-    ensure!(connect(new)?.get("key/1").await.is_err());
+    ensure_kept!(login(new, "app", "new")?.get("kept").await.is_err(), "app reads any key");
+    ensure_kept!(login(new, "app", "old")?.get("key/1").await.is_err(), "the old password works");
+    ensure_kept!(connect(new)?.get("key/1").await.is_err(), "authentication is off");
     target.ended(&["apply"], 0).map(drop)
 }
 

@@ -16,7 +16,9 @@ use crate::harness::{
     hosts::Hosts,
     manager::{self, Managed},
     oracle::{self, Kind},
-    phrases, wait,
+    phrases,
+    promise::ensure_kept,
+    wait,
 };
 
 const RECOVER: [&str; 6] = ["recover", "--yes", "--accept-loss", "any", "--timeout", "2m"];
@@ -106,7 +108,7 @@ fn soak_an_archive_is_restored_with_its_separate_wal() -> Result<()> {
     managed.ended(&["backup", "create"], 0)?;
     let before = put(&managed, "good")?;
     managed.ended(&[&RESTORE[..], &["--revision", "2"]].concat(), 0)?;
-    assert_eq!(value(&managed)?, "early");
+    ensure_kept!(value(&managed)? == "early", "the restore has missed its revision");
 
     let archive = only_archive(managed.root().join("data/archive"))?.display().to_string();
     let (wal, aside) =
