@@ -29,9 +29,9 @@ pub(crate) fn check_output(source: &str, output: &str) {
     let declared = DECLARED.lock().clone();
     let found = SIGNS.iter().flat_map(|sign| output.match_indices(sign));
     let mut panics = found.map(|(at, _)| {
-        let start = output[..at].rfind('\n').map_or(0, |newline| newline + 1);
+        let start = output.split_at(at).0.rfind('\n').map_or(0, |newline| newline + 1);
         // The message follows on the next line.
-        output[start..].lines().take(2).collect::<Vec<_>>().join(" ")
+        output.split_at(start).1.lines().take(2).collect::<Vec<_>>().join(" ")
     });
     if let Some(panic) = panics.find(|panic| !declared.iter().any(|text| panic.contains(text))) {
         let violation = promise::broken(&format!("undeclared panic in {source}: {panic}"));
@@ -41,14 +41,20 @@ pub(crate) fn check_output(source: &str, output: &str) {
 
 /// Checks every log file below `directory`, including rotated ones. Call this after the processes
 /// have exited.
+#[expect(clippy::filetype_is_file, reason = "a log may be a link to a device, which never ends")]
 pub(crate) fn check_logs(directory: &Path) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let (path, Ok(kind)) = (entry.path(), entry.file_type()) else { continue };
         if kind.is_dir() {
             check_logs(&path);
-        } else if kind.is_file() && entry.file_name().to_string_lossy().contains(".log") {
+        } else if kind.is_file() && is_log(&entry.file_name().to_string_lossy()) {
             let log = fs::read(&path).unwrap_or_default();
             check_output(&path.display().to_string(), &String::from_utf8_lossy(&log));
         }
     }
+}
+
+/// An agent that a command starts has its standard error in `agent.err`.
+fn is_log(name: &str) -> bool {
+    [".log", ".err"].iter().any(|extension| name.contains(extension))
 }
