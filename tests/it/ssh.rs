@@ -1,4 +1,4 @@
-//! `--ssh`. The soak tests run tests/system/ssh.sh, whose hosts boot systemd and run OpenSSH.
+//! `--ssh`. Most tests run tests/system/ssh.sh, whose hosts boot systemd and run OpenSSH.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -9,7 +9,7 @@ use crate::{
         child::Process,
         note,
         oracle::{self, Version},
-        skip,
+        skip, soak,
     },
     manual::blocks,
 };
@@ -17,12 +17,11 @@ use crate::{
 const TUTORIAL: &str = include_str!("../../docs/three-hosts.md");
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/ssh.sh");
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
-/// The script's own limit, after which it removes its containers.
-const SCENARIO_MAX: Duration = Duration::from_secs(1500);
 
 fn scenario(name: &str, commands: &str) -> Result<()> {
     skip::unless_root()?;
-    for tool in ["mmdebstrap", "systemd-nspawn", "nft", "ssh-keygen", "strip"] {
+    ::oracle::cached("trees/ssh", "ssh-hosts", "scripts/ssh-hosts")?;
+    for tool in ["systemd-nspawn", "nft", "ssh-keygen", "strip"] {
         if !PATH.split(':').any(|dir| Path::new(dir).join(tool).exists()) {
             return Err(skip::unavailable(format!("{tool} is not installed")));
         }
@@ -30,19 +29,21 @@ fn scenario(name: &str, commands: &str) -> Result<()> {
     let dir_of = |file: &Path| Some(file.parent()?.to_str()?.to_owned());
     let programs = dir_of(&oracle::manager()).context("the programs' directory")?;
     let etcd = dir_of(&oracle::tool(Version::V35, "etcd")?).context("etcd's directory")?;
-    let limit = SCENARIO_MAX.as_secs().to_string();
+    // The script's own limit, after which it removes its containers. It must be below nextest's.
+    let longest = Duration::from_secs(if soak::is_soak() { 1500 } else { 240 });
+    let limit = longest.as_secs().to_string();
     let arguments = [&limit, SCRIPT, name, &programs, &etcd, commands].map(str::to_owned);
     let dir = tempfile::tempdir()?;
     let (path, log) = ([("PATH".to_owned(), PATH.to_owned())], dir.path().join("log"));
     let mut script = Process::start(Path::new("timeout"), &arguments, &path, &log)?;
-    let status = script.wait(SCENARIO_MAX + Duration::from_secs(60))?;
+    let status = script.wait(longest + Duration::from_secs(40))?;
     note(&script.log());
     ensure!(status.success(), "scenario {name} failed with {status}");
     Ok(())
 }
 
 #[test]
-fn soak_the_three_host_tutorial_works_as_written() -> Result<()> {
+fn the_three_host_tutorial_works_as_written() -> Result<()> {
     scenario("tutorial", &blocks(TUTORIAL, "sh"))
 }
 

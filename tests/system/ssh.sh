@@ -19,6 +19,10 @@ on() {
 }
 finish() {
     for job in $lister $cutter; do kill "$job"; wait "$job"; done 2>/dev/null
+    # The caller checks this script's output for panics.
+    for at in "${!leader[@]}"; do
+        on "$at" sh -c 'journalctl -q --no-pager; find /var/lib/etcd-manager -type f \( -name "*.log*" -o -name "*.err" \) -exec cat {} +'
+    done 2>/dev/null | grep -a -A 1 -e ' panicked at ' -e ' has overflowed its stack'
     for at in "${!nspawn[@]}"; do
         # Killing init kills every process in its PID namespace.
         kill -9 "${leader[$at]:-${nspawn[$at]}}"
@@ -252,13 +256,7 @@ END
     [ "$(on 9 etcdctl --endpoints 10.0.0.1:2379 get key --print-value-only)" = value ] || failed "the key is lost"
 }
 
-if [ ! -d "$root" ]; then
-    mkdir -p "$(dirname "$root")"
-    mmdebstrap --quiet --variant=minbase --include=systemd,systemd-sysv,dbus,procps,iproute2,openssh-server,sudo \
-        bookworm "$root.$$" || exit 1
-    # Another scenario may have finished first.
-    mv -T "$root.$$" "$root" || rm -rf "$root.$$"
-fi
+[ -d "$root" ] || { echo "$root is missing: run scripts/ssh-hosts" >&2; exit 1; }
 mount -t tmpfs -o size=8g tmpfs "$work" || exit 1
 : >"$work/output"
 trap finish EXIT
