@@ -1,11 +1,13 @@
 #!/usr/bin/env python3
 """Records the golden files of a release by running its programs.
 
-Usage, as root: scripts/golden.py PROGRAMS ETCD OUTPUT
+Usage, as root: scripts/golden.py PROGRAMS ETCD OUTPUT SCENARIO...
 
-PROGRAMS holds the release's etcd-manager and etcd-node, ETCD holds a stock etcd and etcdctl, and
-OUTPUT must not exist. Everything runs in private mount, network and PID namespaces under /srv, so
-the files contain no local paths and no process outlives the script.
+PROGRAMS holds the release's etcd-manager and etcd-node, and ETCD holds stock etcd 3.4 and its
+etcdctl. The scenarios are backups, single-host, split, three-hosts, v2-backups, stock and
+production; single-host and v2-backups must follow backups. Each adds its own files to OUTPUT, and
+fails if they exist. Everything runs in private mount, network and PID namespaces under /srv, so the
+files contain no local paths and no process outlives the script.
 """
 
 import json
@@ -17,6 +19,7 @@ import subprocess
 import sys
 import threading
 import time
+import urllib.request
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -106,7 +109,23 @@ def single_host_spec(name: str, sections: str) -> None:
     Path("cluster.toml").write_text(f'[cluster]\nname = "{name}"\n{sections}{node}')
 
 
-def record_backups(output: Path, name: str, is_encrypted: bool) -> None:
+def await_revision(revision: int) -> None:
+    """Waits until a verified backup and its deltas reach the revision."""
+
+    def is_recorded() -> bool:
+        backups = json.loads(run(MANAGER, "backup", "list", "--output", "json"))
+        return any(it["verified_ms"] and it["reaches_revision"] == revision for it in backups)
+
+    wait_for(f"revision {revision} is recorded", is_recorded)
+
+
+def record_backups(output: Path) -> None:
+    """Records the same data without and with encryption."""
+    record_backup(output / "backups", "plain", is_encrypted=False)
+    record_backup(output / "backups", "encrypted", is_encrypted=True)
+
+
+def record_backup(output: Path, name: str, is_encrypted: bool) -> None:
     """Takes a backup at revision 6 and records deltas up to revision 11."""
     directory = enter(name)
     sections = '[auth]\nuser = "root"\npassword-file = "password"\n'
@@ -132,14 +151,6 @@ def record_backups(output: Path, name: str, is_encrypted: bool) -> None:
         sections += 'key-file = "backup.key"\n'
     single_host_spec("shop", sections)
     run(MANAGER, "apply")
-
-    def await_revision(revision: int) -> None:
-        def is_recorded() -> bool:
-            backups = json.loads(run(MANAGER, "backup", "list", "--output", "json"))
-            return any(it["verified_ms"] and it["reaches_revision"] == revision for it in backups)
-
-        wait_for(f"revision {revision} is recorded", is_recorded)
-
     await_revision(6)
     root = "--user=root:root-password"
     etcdctl(root, "put", "config/colour", "green")
@@ -155,6 +166,72 @@ def record_backups(output: Path, name: str, is_encrypted: bool) -> None:
     shutil.copytree(directory / "backups", output / name, ignore=shutil.ignore_patterns("scratch"))
     if is_encrypted:
         shutil.copy("backup.key", output)
+
+
+def record_v2_backups(output: Path) -> None:
+    """Backs up API v2 keys and one v3 key: from stock etcd, and encrypted from etcd-node."""
+    for name, binary in (("v2-stock", "/srv/bin/etcd"), ("v2-encrypted", "in-tree")):
+        directory = enter(name)
+        sections = f'[defaults]\nbinary = "{binary}"\nflags = {{ enable-v2 = true }}\n'
+        single_host_spec("shop", sections)
+        run(MANAGER, "apply")
+        etcdctl("put", "v3", "value")
+        for key in ("app/plain?value=good", "app/_hidden?value=secret", "empty?dir=true"):
+            url = f"http://127.0.0.1:2379/v2/keys/{key}"
+            urllib.request.urlopen(urllib.request.Request(url, method="PUT"), timeout=30).close()
+        sections += '[backup]\nto = "backups"\n'
+        if name == "v2-encrypted":
+            sections += f'key-file = "{shutil.copy(output / "backups/backup.key", directory)}"\n'
+            Path("backup.key").chmod(0o600)
+        single_host_spec("shop", sections)
+        run(MANAGER, "apply")
+        await_revision(2)
+        run(MANAGER, "stop", "--agent")
+        ignore = shutil.ignore_patterns("scratch")
+        shutil.copytree("backups", output / "backups" / name, ignore=ignore)
+
+
+def status() -> Any:
+    """Returns the parsed output of `status` for the spec in the working directory."""
+    return json.loads(run(MANAGER, "status", "--output=json", expect=range(10)))
+
+
+def record_stock(output: Path) -> None:
+    """Repairs a corrupt member of stock etcd, recovers from two lost disks, and converts."""
+    directory = enter("stock")
+
+    def apply(binary: str, mode: str) -> None:
+        text = f'[cluster]\nname = "shop"\n[defaults]\nbinary = "{binary}"\n'
+        text += f'[recovery]\nmode = "{mode}"\nafter = "2s"\nmax-loss = "any"\n'
+        text += '[backup]\nto = "backups"\ndelta-every = "1s"\n'
+        for node in (1, 2, 3):
+            text += f'[[node]]\nname = "n{node}"\nhost = "127.0.0.1"\n'
+            text += f"client-port = {node}2379\npeer-port = {node}2380\n"
+        Path("cluster.toml").write_text(text)
+        run(MANAGER, "apply")
+
+    apply("/srv/bin/etcd", "auto")
+    # etcd keeps a copy of a very small key space in memory, which would hide the changed file.
+    etcdctl("--endpoints=127.0.0.1:12379", "put", "padding", "v" * 2000)
+    etcdctl("--endpoints=127.0.0.1:12379", "put", "key", "GOOD-VALUE")
+    await_revision(3)
+    with Path("data/n3/member/snap/db").open("r+b") as store:
+        for found in re.finditer(b"GOOD-VALUE", store.read()):
+            os.pwrite(store.fileno(), b"F", found.start())
+    # The members are compared after one of them starts.
+    run(MANAGER, "restart", "n1")
+    wait_for("n3 is repaired", lambda: "no longer divergent" in run(MANAGER, "events"))
+    wait_for("the cluster has converged", lambda: status()["converged"])
+    apply("/srv/bin/etcd", "ask")
+    for member in status()["members"][1:]:
+        Path(member["data_dir"]).rename(f"lost-{member['pid']}")
+        os.kill(member["pid"], signal.SIGKILL)
+    preview = (MANAGER, "recover", "--dry-run", "--output=json")
+    wait_for("a recovery is possible", lambda: json.loads(run(*preview))["verdict"] == "choose")
+    run(MANAGER, "recover", "--yes", "--accept-loss=any")
+    apply("in-tree", "ask")
+    run(MANAGER, "stop", "--agent")
+    save_control(directory / "data/agent/control", output / "control/stock")
 
 
 def record_single_host(output: Path) -> None:
@@ -428,6 +505,75 @@ def record_split(output: Path) -> None:
     save_control(Path("agent16/control"), output / "control/split-earlier")
 
 
+def on_host(host: int, *command: str) -> tuple[str, ...]:
+    """Wraps a command so that it runs with a host's own network and directories."""
+    mounts = ""
+    for directory in ("/etc/etcd-manager", "/var/lib", "/var/backups"):
+        own = Path(f"/srv/production/h{host}{directory}")
+        own.mkdir(parents=True, exist_ok=True)
+        mounts += f"mount --bind {own} {directory} && "
+    return ("ip", "netns", "exec", f"h{host}", "sh", "-c", f'{mounts}exec "$@"', "sh", *command)
+
+
+def record_production(output: Path) -> None:
+    """Creates a cluster with `init` and `join`, revokes a user, restores, and removes a host."""
+    enter("production")
+    target = output / "production"
+    # `join` creates the user etcd.
+    layers = [ROOT / "etc-upper", ROOT / "etc-work"]
+    for layer in layers:
+        layer.mkdir()
+    options = f"lowerdir=/etc,upperdir={layers[0]},workdir={layers[1]}"
+    run("mount", "-t", "overlay", "overlay", "-o", options, "/etc")
+    Path("/etc/etcd-manager").mkdir(exist_ok=True)
+    hosts = (15, 16, 17)
+    run(MANAGER, "init", "prod", *map(address, hosts))
+    without_locks = shutil.ignore_patterns("*.lock")
+    shutil.copytree("pki", target / "pki-after-init", ignore=without_locks)
+    shutil.copy("cluster.toml", target)
+    for host in hosts:
+        token = f"pki/tokens/{address(host)}.token"
+        run(*on_host(host, MANAGER, "join", "--no-start", "--token-file", token))
+        spawn(*on_host(host, MANAGER, "agent", "--config", "/etc/etcd-manager/agent.toml"))
+        wait_for(f"agent {host} runs", lambda: list(Path(f"h{host}").glob("**/agent.sock")))
+    run(MANAGER, "apply")
+    for name, kind in (("app", "client"), ("viewer", "reader"), ("former", "operator")):
+        run(MANAGER, "pki", "issue", name, "--for", kind)
+    shutil.copytree("pki/people/former", target / "revoked-operator")
+    run(MANAGER, "pki", "revoke", "former", "--yes")
+    run(MANAGER, "ctl", "put", "key", "value")
+    run(MANAGER, "backup", "create")
+    run(MANAGER, "ctl", "put", "key", "mistake")
+    run(MANAGER, "restore", "--confirm", "prod", "--revision", "2")
+    shutil.copytree("h17/etc/etcd-manager/pki/hosts/10.0.34.17", target / "removed-host")
+    run(MANAGER, "member", "remove", "n3", "--yes")
+    wait_for(
+        "host 17 is revoked",
+        lambda: "revoked the certificates of 10.0.34.17" in run(MANAGER, "events"),
+    )
+    control = Path("h15/var/lib/etcd-manager/agent/control")
+    while not any((control / "snap").glob("*.snap")):
+        run(MANAGER, "pause")
+        run(MANAGER, "resume")
+    for host in hosts:
+        run(*on_host(host, MANAGER, "agent", "--stop", "--config", "/etc/etcd-manager/agent.toml"))
+    save_control(control, output / "control/production")
+    shutil.copytree("pki", target / "pki", ignore=without_locks)
+    shutil.copytree("h15/etc/etcd-manager", target / "host", ignore=without_locks)
+    shutil.copy(ROOT / ".config/etcd-manager/contexts.toml", target)
+
+
+SCENARIOS = {
+    "backups": record_backups,
+    "single-host": record_single_host,
+    "split": record_split,
+    "three-hosts": record_three_hosts,
+    "v2-backups": record_v2_backups,
+    "stock": record_stock,
+    "production": record_production,
+}
+
+
 def prepare(programs: Path, etcd: Path) -> None:
     """Sets up the private file systems and the network."""
     # Adoption looks for init scripts and units, and must not find those of this machine.
@@ -455,28 +601,26 @@ def prepare(programs: Path, etcd: Path) -> None:
 
 
 def main() -> None:
-    """Enters the namespaces and records every scenario."""
+    """Enters the namespaces and records the scenarios."""
     is_isolated = sys.argv[1:2] == ["--isolated"] and os.getpid() == 1
     arguments = sys.argv[2:] if is_isolated else sys.argv[1:]
-    if len(arguments) != 3:
+    if len(arguments) < 4 or not set(arguments[3:]) <= set(SCENARIOS):
         sys.exit(__doc__)
-    programs, etcd, output = (Path(argument).resolve() for argument in arguments)
+    programs, etcd, output = (Path(argument).resolve() for argument in arguments[:3])
     if not is_isolated:
         unshare = ["unshare", "--mount", "--net", "--pid", "--kill-child", "--mount-proc"]
         command = [*unshare, sys.executable, __file__, "--isolated", *arguments]
-        os.execvpe("unshare", command, {"PATH": "/usr/sbin:/sbin:/usr/bin:/bin"})
-    output.mkdir(parents=True)
+        os.execvpe("unshare", command, {"PATH": "/usr/sbin:/sbin:/usr/bin:/bin", "HOME": "/srv"})
+    output.mkdir(parents=True, exist_ok=True)
     prepare(programs, etcd)
-    record_backups(output / "backups", "plain", is_encrypted=False)
-    record_backups(output / "backups", "encrypted", is_encrypted=True)
-    record_single_host(output)
-    record_split(output)
-    record_three_hosts(output)
+    for scenario in arguments[3:]:
+        SCENARIOS[scenario](output)
 
 
 if __name__ == "__main__":
     try:
         main()
     except (RuntimeError, TimeoutError):
-        print(run("tail", "-n40", "/srv/background.log", expect=[0, 1]), file=sys.stderr)
+        logs = map(str, ROOT.glob("**/*.log"))
+        print(run("tail", "-v", "-n20", *logs, expect=[0, 1]), file=sys.stderr)
         raise

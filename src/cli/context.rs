@@ -171,7 +171,7 @@ pub(crate) fn load() -> Result<Contexts, Failure> {
     path().map_or(Ok(Contexts::EMPTY), |path| read(&path))
 }
 
-fn read(path: &Path) -> Result<Contexts, Failure> {
+pub(crate) fn read(path: &Path) -> Result<Contexts, Failure> {
     let parsed = match fs::read_to_string(path) {
         Ok(text) => Contexts::parse(&text),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Contexts::EMPTY),

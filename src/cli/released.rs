@@ -3,6 +3,8 @@
 //! other's output.
 
 mod e3bad29;
+mod golden;
+mod v5c026af;
 
 use std::{
     collections::BTreeSet,

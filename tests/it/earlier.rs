@@ -1,6 +1,6 @@
 //! A released `etcd-node` in a cluster with the current build, as during a rolling upgrade.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use crate::{
     harness::{
@@ -63,7 +63,14 @@ async fn no_lease_is_reported_missing_while_an_earlier_build_leads() -> Result<(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_and_leases_work_with_the_latest_release_whichever_member_leads() -> Result<()> {
-    let cluster = cluster_with(Release::Second).await?;
+    for release in Release::Latest.or_since_in_soak(Release::Second) {
+        users_and_leases_work(release).await.context(release.commit())?;
+    }
+    Ok(())
+}
+
+async fn users_and_leases_work(release: Release) -> Result<()> {
+    let cluster = cluster_with(release).await?;
     for (leader, follower, lease) in [(0, 1, 1), (1, 0, 2)] {
         wait::until(READY, "the member is the leader", || cluster.lead(leader)).await?;
         let (api, name) = (cluster.nodes[follower].api()?, format!("name{lease}"));

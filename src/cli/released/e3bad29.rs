@@ -1,26 +1,17 @@
 //! Golden files of release e3bad29: control logs, recovery records and backup manifests.
 //! `tests/it/released/backups.rs` restores its backups and deltas.
 
-use std::{
-    collections::BTreeSet,
-    fs,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::path::PathBuf;
 
 use backup::{Manifest, Verified};
-use control::{
-    Control, ControlMark, ControlState, Entry, Envelope, GivenUp, LocalAgent, recovery::Phase,
-};
-use disk::{Disk, RealDisk};
+use control::{ControlMark, GivenUp, LocalAgent, recovery::Phase};
 use lineage::{Configuration, Fence, HighWater, Hold, Loss, Reservation, VoterReport};
 use records::Charter;
-use serde::{Serialize, de::DeserializeOwned};
-use serde_json::Value;
-use tempfile::TempDir;
-use wire::raftpb;
 
-use super::{added, read_control, round_trip, without_wording};
+use super::{
+    golden::{Golden, items, read_only_file},
+    round_trip,
+};
 
 const LOGS: [&str; 5] = ["adopted", "restored", "split-earlier", "split-later", "three-hosts"];
 
@@ -58,96 +49,21 @@ const KINDS: [(u32, &str); 11] = [
     (11, "spec"),
 ];
 
-fn golden(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/e3bad29").join(path)
-}
-
-/// Lists the items of a directory whose names pass the filter, sorted.
-fn items(directory: &Path, filter: impl Fn(&str) -> bool) -> Vec<PathBuf> {
-    let items = fs::read_dir(directory).unwrap().map(Result::unwrap);
-    let wanted = items.filter(|item| filter(&item.file_name().to_string_lossy()));
-    wanted.map(|item| item.path()).collect::<BTreeSet<_>>().into_iter().collect()
-}
-
-fn copy_of(log: &str) -> TempDir {
-    let copy = tempfile::tempdir().unwrap();
-    disk::copy_tree(&golden("control").join(log), copy.path()).unwrap();
-    copy
-}
-
-/// Returns the JSON of an entry, unless it is a configuration change or empty.
-fn json_of(entry: &raftpb::Entry) -> Option<&str> {
-    let is_command = entry.r#type() == raftpb::EntryType::EntryNormal;
-    let payload = entry.data.as_deref().filter(|payload| is_command && !payload.is_empty())?;
-    Some(str::from_utf8(payload).unwrap())
-}
-
-fn state_of(log: &str) -> ControlState {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    Control::read(&disk, copy_of(log).path()).unwrap()
-}
-
-/// Returns the kind of an entry, followed by its variant if it has any.
-fn kind_of(entry: &Value) -> String {
-    let kind = entry["kind"].as_str().unwrap();
-    let variant = match kind {
-        "goal" | "backup" => &entry[kind],
-        "order" => &entry["task"]["task"],
-        "recovery" => &entry["step"],
-        "settled" => &entry["outcome"],
-        "trial-ended" => &entry["end"]["end"],
-        _ => return kind.to_owned(),
-    };
-    format!("{kind}/{}", variant.as_str().unwrap())
-}
+const GOLDEN: Golden = Golden("e3bad29");
 
 #[test]
 fn every_kind_of_entry_is_written_with_the_same_bytes_and_version() {
-    let mut found = BTreeSet::new();
-    for log in LOGS {
-        for json in read_control(&copy_of(log)).0.iter().filter_map(json_of) {
-            let envelope: Envelope = serde_json::from_str(json).expect(json);
-            assert_eq!(serde_json::to_string(&envelope).unwrap(), json);
-            assert_eq!(envelope.entry.version(), envelope.version, "{json}");
-            if let Entry::Spec { text, source, needs, .. } = &envelope.entry {
-                let spec = spec::parse(Path::new(source), text).expect(text).spec;
-                assert!(spec.entry_version <= *needs, "{text}");
-            }
-            let entry = serde_json::to_value(&envelope.entry).unwrap();
-            found.insert((envelope.version, kind_of(&entry)));
-        }
-    }
-    let expected = KINDS.iter().flat_map(|(version, kinds)| {
-        kinds.split_whitespace().map(|kind| (*version, kind.to_owned()))
-    });
-    assert_eq!(found, expected.collect());
+    GOLDEN.assert_entries(&LOGS, &KINDS);
 }
 
 #[test]
 fn replaying_the_log_gives_the_state_in_the_snapshot() {
-    let (entries, snapshot) = read_control(&copy_of("three-hosts"));
-    let snapshot = snapshot.unwrap();
-    let mut replayed = ControlState::default();
-    for entry in entries.iter().filter(|entry| entry.index <= snapshot.metadata.index) {
-        replayed.applied = entry.index;
-        if let Some(json) = json_of(entry) {
-            // A rejected entry stays in the log and has no effect.
-            drop(replayed.apply(&serde_json::from_str(json).unwrap()));
-        }
-    }
-    let json = snapshot.data.unwrap();
-    let stored: ControlState = serde_json::from_slice(&json).unwrap();
-    // The voters come from configuration changes, which are not replayed here.
-    replayed.group.voters.clone_from(&stored.group.voters);
-    // `added` fails if a stored field is missing or differs; new fields are allowed.
-    let old: Value = serde_json::from_slice(&json).unwrap();
-    added(&old, &serde_json::to_value(stored).unwrap(), "");
-    added(&without_wording(old), &without_wording(serde_json::to_value(replayed).unwrap()), "");
+    GOLDEN.assert_replay("three-hosts");
 }
 
 #[test]
 fn the_state_of_three_hosts_has_its_recoveries_backups_and_members() {
-    let state = state_of("three-hosts");
+    let state = GOLDEN.state_of("three-hosts");
     assert_eq!(state.entry_version, 11);
     let [aborted, closed] = &state.recoveries[..] else { panic!("{:?}", state.recoveries) };
     assert_eq!((aborted.phase, closed.phase), (Phase::Aborted, Phase::Closed));
@@ -166,9 +82,9 @@ fn the_state_of_three_hosts_has_its_recoveries_backups_and_members() {
 
 #[test]
 fn released_and_destroyed_clusters_stay_unmanaged() {
-    let released = state_of("adopted");
+    let released = GOLDEN.state_of("adopted");
     assert_eq!((released.entry_version, released.lineage), (8, None));
-    let destroyed = state_of("restored");
+    let destroyed = GOLDEN.state_of("restored");
     assert_eq!((destroyed.awaits_restore, destroyed.lineage), (false, None));
     let record = destroyed.destroyed.unwrap();
     assert_eq!((record.cluster.as_str(), record.epoch), ("copy", 2));
@@ -176,26 +92,26 @@ fn released_and_destroyed_clusters_stay_unmanaged() {
 
 #[test]
 fn both_sides_of_a_split_remember_it() {
-    let later = state_of("split-later");
-    let given_up: GivenUp = round_trip(&golden("transient/given-up-1"));
+    let later = GOLDEN.state_of("split-later");
+    let given_up: GivenUp = round_trip(&GOLDEN.path("transient/given-up-1"));
     assert_eq!(later.group.former, [given_up.group].into());
     let [recovery] = &later.recoveries[..] else { panic!("{:?}", later.recoveries) };
     let confirmed_lost = ["n16", "n17"].map(|node| recovery.member_of(node).unwrap());
     assert_eq!(recovery.question.confirmed, confirmed_lost.into());
     assert_eq!(recovery.chosen.as_ref().unwrap().loss, Loss::Unknown);
-    let earlier = state_of("split-earlier");
+    let earlier = GOLDEN.state_of("split-earlier");
     assert_eq!(earlier.next_epoch().get(), 3, "the other side has used epoch 2");
     assert_eq!(earlier.lineage.unwrap().lineage.epoch.get(), 1);
     for log in ["split-earlier", "split-later", "three-hosts"] {
-        round_trip::<LocalAgent>(&golden("control").join(log).join("seat"));
+        round_trip::<LocalAgent>(&GOLDEN.path("control").join(log).join("seat"));
     }
 }
 
 #[test]
 fn node_records_before_and_after_a_recovery_are_written_the_same() {
-    let cluster = state_of("three-hosts").lineage.unwrap().lineage.uuid.to_string();
-    let archived = items(&golden("records/archive").join(&cluster), |_| true).remove(0);
-    for (record, epoch) in [(archived, 1), (golden("records").join(&cluster).join("n15"), 3)] {
+    let cluster = GOLDEN.state_of("three-hosts").lineage.unwrap().lineage.uuid.to_string();
+    let archived = items(&GOLDEN.path("records/archive").join(&cluster), |_| true).remove(0);
+    for (record, epoch) in [(archived, 1), (GOLDEN.path("records").join(&cluster).join("n15"), 3)] {
         let charter: Charter = round_trip(&record.join("charter"));
         assert_eq!((charter.node.as_str(), charter.identity.epoch.get()), ("n15", epoch));
         assert_eq!(round_trip::<Fence>(&record.join("fence")).cluster.to_string(), cluster);
@@ -204,7 +120,7 @@ fn node_records_before_and_after_a_recovery_are_written_the_same() {
         round_trip::<Reservation>(&record.join("reservation"));
         round_trip::<HighWater>(&record.join("mark"));
     }
-    round_trip::<ControlMark>(&golden("records/control-10.0.34.15"));
+    round_trip::<ControlMark>(&GOLDEN.path("records/control-10.0.34.15"));
 }
 
 #[test]
@@ -218,7 +134,7 @@ fn fences_in_each_phase_of_a_recovery_are_written_the_same() {
         };
         format!("epoch {}: {hold}", fence.lineage.get())
     };
-    let files = items(&golden("transient"), |name| name.starts_with("fence-"));
+    let files = items(&GOLDEN.path("transient"), |name| name.starts_with("fence-"));
     let expected = [
         "epoch 1: free",
         "epoch 1: promised",
@@ -231,19 +147,10 @@ fn fences_in_each_phase_of_a_recovery_are_written_the_same() {
     assert_eq!(files.iter().map(describe).collect::<Vec<_>>(), expected);
 }
 
-/// Reads the only file with this suffix, and asserts that no field of it is lost on writing.
-fn read_only_file<T: Serialize + DeserializeOwned>(directory: &Path, suffix: &str) -> T {
-    let [file] = &items(directory, |name| name.ends_with(suffix))[..] else { panic!("{suffix}") };
-    let json = disk::read_checked(&RealDisk, file).unwrap().unwrap();
-    let value: T = serde_json::from_slice(&json).unwrap();
-    added(&serde_json::from_slice(&json).unwrap(), &serde_json::to_value(&value).unwrap(), "");
-    value
-}
-
 #[test]
 fn backup_manifests_are_read_completely() {
     for (name, schema, recipients) in [("plain", 1, 0), ("encrypted", 2, 1)] {
-        let directory = items(&golden("backups").join(name), |_| true).remove(0);
+        let directory = items(&GOLDEN.path("backups").join(name), |_| true).remove(0);
         let manifest: Manifest = read_only_file(&directory, "-r6.json");
         assert_eq!((manifest.schema, manifest.recipients.len()), (schema, recipients));
         assert_eq!((manifest.cluster.as_str(), manifest.keys), ("shop", Some(5)));

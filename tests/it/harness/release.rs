@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use super::{note, skip, soak};
 
 /// A release that today's programs must work with.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Release {
     /// Commit 23db566: control entries up to version 3, and nodes without users or leases.
     Oldest,
@@ -20,7 +20,7 @@ pub(crate) enum Release {
 impl Release {
     const ALL: [Self; 3] = [Self::Oldest, Self::Second, Self::Latest];
 
-    const fn commit(self) -> &'static str {
+    pub(crate) const fn commit(self) -> &'static str {
         match self {
             Self::Oldest => "23db566",
             Self::Second => "e3bad29",
@@ -44,12 +44,18 @@ impl Release {
         Ok(path)
     }
 
+    /// This release in the suite. In a soak, every release from `oldest` on.
+    pub(crate) fn or_since_in_soak(self, oldest: Self) -> impl Iterator<Item = Self> {
+        let is_wanted = move |it: &Self| *it == self || (soak::is_soak() && *it >= oldest);
+        Self::ALL.into_iter().filter(is_wanted)
+    }
+
     /// Runs a scenario against this release in the suite, and against every release in a soak.
     ///
     /// # Errors
     /// The first failure, with the release's commit.
     pub(crate) fn or_all_in_soak(self, scenario: impl Fn(Self) -> Result<()>) -> Result<()> {
-        for release in Self::ALL.into_iter().filter(|release| *release == self || soak::is_soak()) {
+        for release in self.or_since_in_soak(Self::Oldest) {
             release.program("etcd-manager")?;
             note(&format!("against release {}", release.commit()));
             scenario(release).with_context(|| format!("against release {}", release.commit()))?;

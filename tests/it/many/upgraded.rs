@@ -67,7 +67,7 @@ fn all_is_well(hosts: &Hosts, stopped: usize, applied: bool) -> Result<()> {
 
 #[test]
 fn every_kind_of_change_survives_an_upgrade_of_the_leader_agent() -> Result<()> {
-    Release::Second.or_all_in_soak(exchange_during_changes)
+    Release::Latest.or_all_in_soak(exchange_during_changes)
 }
 
 fn exchange_during_changes(release: Release) -> Result<()> {

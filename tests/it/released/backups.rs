@@ -1,4 +1,4 @@
-//! Backups and deltas of the latest release restore with today's programs: the golden files, and
+//! Backups and deltas of the releases restore with today's programs: the golden files, and
 //! those of a running agent.
 
 use std::{collections::BTreeMap, fs, ops::ControlFlow, path::Path, time::Duration};
@@ -14,6 +14,7 @@ use crate::{
         api::Api,
         ctl,
         hosts::copy_folder,
+        http,
         manager::Managed,
         oracle::Version,
         promise::{ensure_kept, ensure_kept_eq},
@@ -24,7 +25,8 @@ use crate::{
 };
 
 const SOON: Duration = Duration::from_secs(60);
-const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/cli/testdata/e3bad29/backups");
+const KEY: [&str; 2] = ["--key-file", "backup.key"];
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/cli/testdata");
 
 /// The keys of the golden backup (revision 6) and after each revision of its deltas.
 const GOLDEN_STATES: [(i64, &str); 6] = [
@@ -83,12 +85,18 @@ fn list(managed: &Managed, options: &[&str]) -> Result<Vec<Value>> {
     serde_json::from_str(&listed.out).with_context(|| format!("{listed:?}"))
 }
 
+/// Copies a golden backup directory to `golden`, and its key to `backup.key`.
+fn copy_golden(managed: &Managed, release: Release, directory: &str) -> Result<()> {
+    let backups = Path::new(GOLDEN).join(release.commit()).join("backups");
+    copy_folder(&backups.join(directory), &managed.root().join("golden"))?;
+    let key = fs::read(backups.join("backup.key"))?;
+    Ok(disk::replace(&RealDisk, &managed.root().join("backup.key"), &key)?)
+}
+
 /// Exports each revision of a golden backup directory, then restores it into a new cluster.
-fn restore_golden(directory: &str, key_options: &[&str]) -> Result<()> {
+fn restore_golden(release: Release, directory: &str, key_options: &[&str]) -> Result<()> {
     let managed = Managed::new(1, "[auth]\nuser = \"root\"\npassword-file = \"password\"\n")?;
-    copy_folder(&Path::new(GOLDEN).join(directory), &managed.root().join("golden"))?;
-    let key = fs::read(Path::new(GOLDEN).join("backup.key"))?;
-    disk::replace(&RealDisk, &managed.root().join("backup.key"), &key)?;
+    copy_golden(&managed, release, directory)?;
     disk::replace(&RealDisk, &managed.root().join("password"), b"root-password")?;
 
     let listed = list(&managed, &["--from", "golden"])?;
@@ -122,12 +130,37 @@ fn restore_golden(directory: &str, key_options: &[&str]) -> Result<()> {
 
 #[test]
 fn the_golden_backup_and_deltas_restore_keys_leases_and_users() -> Result<()> {
-    restore_golden("plain", &[])
+    [Release::Second, Release::Latest]
+        .into_iter()
+        .try_for_each(|release| restore_golden(release, "plain", &[]).context(release.commit()))
 }
 
 #[test]
 fn the_encrypted_golden_backup_and_deltas_restore_keys_leases_and_users() -> Result<()> {
-    restore_golden("encrypted", &["--key-file", "backup.key"])
+    [Release::Second, Release::Latest].into_iter().try_for_each(|release| {
+        restore_golden(release, "encrypted", &KEY).context(release.commit())
+    })
+}
+
+#[test]
+fn golden_backups_restore_their_v2_keys() -> Result<()> {
+    for (directory, key) in [("v2-stock", &[][..]), ("v2-encrypted", &KEY)] {
+        let managed = Managed::new(1, "[defaults.flags]\nenable-v2 = true\n")?;
+        copy_golden(&managed, Release::Latest, directory)?;
+        managed.ended(&[&["restore", "--confirm", "it", "--from", "golden"], key].concat(), 0)?;
+        ensure_kept_eq!(keys_of(&managed, &[])?, "v3=value", "{directory}");
+        for (key, expected) in [
+            ("app/plain", r#""value":"good""#),
+            ("app/_hidden", r#""value":"secret""#),
+            ("empty", r#""dir":true"#),
+        ] {
+            let path = format!("/v2/keys/{key}?quorum=true");
+            let response = http::request("GET", &managed.urls()[0], &path)?;
+            ensure!(response.code < 500, "{response:?}");
+            ensure_kept!(response.body.contains(expected), "{directory}: {key}: {response:?}");
+        }
+    }
+    Ok(())
 }
 
 /// Waits until the first backup is verified and its deltas reach `revision`.
@@ -145,7 +178,14 @@ fn await_recorded(managed: &Managed, revision: i64) -> Result<()> {
 #[tokio::test]
 async fn backups_and_deltas_of_a_running_release_restore_before_and_after_its_upgrade() -> Result<()>
 {
-    let released = Release::Second.program("etcd-manager")?;
+    for release in Release::Latest.or_since_in_soak(Release::Second) {
+        restores_across_an_upgrade(release).await.context(release.commit())?;
+    }
+    Ok(())
+}
+
+async fn restores_across_an_upgrade(release: Release) -> Result<()> {
+    let released = release.program("etcd-manager")?;
     let managed = Managed::new(1, "[backup]\nto = \"backups\"\ndelta-every = \"1s\"\n")?;
     let run_released = |arguments: &[&str]| {
         let output = managed.run_program(&released, arguments, &[])?;
