@@ -185,6 +185,8 @@ fn abort_an_attempt(hosts: &Hosts) -> Result<()> {
                 entries.flatten().filter(|it| it.file_name().to_string_lossy().contains(".e2"));
             left.extend(entries.map(|it| it.path()));
         }
+        // Plaintext hosts share one directory.
+        left.dedup();
         ensure!(left == std::slice::from_ref(&obstacle), "{left:?}");
         Ok(())
     })
