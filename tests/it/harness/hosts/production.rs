@@ -162,7 +162,10 @@ impl Hosts {
     ) -> Result<String> {
         let mut spec = production.initial.clone();
         merge_text(&mut spec, TIMERS)?;
-        if production.server != Kind::Real33 {
+        if production.server == Kind::Real33 {
+            // This version can neither restrict its peers nor set the bcrypt cost.
+            spec["tls"].as_table_mut().context("[tls]")?.remove("restrict-peers");
+        } else {
             merge_text(&mut spec, "[defaults.flags]\nbcrypt-cost = 4")?;
         }
         select_server(&mut spec, production.server)?;
