@@ -102,13 +102,13 @@ fn only_undeclared_panics_of_commands_and_processes_are_recorded() -> Result<()>
 /// Writes to the standard error of running processes, to show that it leads to a checked file.
 #[test]
 fn panics_of_a_managed_clusters_agent_shim_and_node_are_recorded() -> Result<()> {
-    assert_records(&["in the agent", "in the shim", "in the node"], || {
+    assert_records(&["role=agent", "role=shim", "role=node"], || {
         let managed = Managed::new(1, "")?;
         managed.ended(&["apply"], 0)?;
         for (pid, command) in managed.processes()? {
             let role = command.split_whitespace().nth(1).unwrap_or("node");
             let stderr = Path::new("/proc").join(pid.to_string()).join("fd/2");
-            let panic = panicked(&format!("in the {role}"))?.stderr;
+            let panic = panicked(&format!("role={role}"))?.stderr;
             File::options().append(true).open(stderr)?.write_all(&panic)?;
         }
         Ok(())

@@ -1,11 +1,9 @@
 //! The warnings of `status` about the certificates and settings that `pki upgrade` corrects.
 
-use std::collections::BTreeSet;
-
 use spec::ClusterSpec;
 use tls::issuer;
 
-use crate::{certificates::directories, cluster::Cluster, hosts::HostAnswer};
+use crate::{certificates::directories, cluster::Cluster};
 
 const OPEN_PEER_PORT: &str =
     "any certificate of the CA can download the whole store from the peer port";
@@ -13,18 +11,8 @@ const OUTDATED_ISSUER: &str =
     "clients that use BoringSSL, such as Python's gRPC, reject the hosts' certificates";
 const UPGRADE: &str = "Run `etcd-manager pki upgrade` on the machine that has the CA";
 
-/// The warnings about the spec and all hosts, without duplicates.
-pub(crate) fn warnings(
-    cluster: &Cluster,
-    spec: &ClusterSpec,
-    hosts: &[HostAnswer],
-) -> BTreeSet<String> {
-    let of_issuers = hosts.iter().filter_map(|it| it.facts.as_ref().ok()?.issuer_warning.clone());
-    of_issuers.chain(peer_port_warning(cluster, spec)).collect()
-}
-
 /// Warns if users and applications can use the peer port.
-fn peer_port_warning(cluster: &Cluster, spec: &ClusterSpec) -> Option<String> {
+pub(crate) fn peer_port_warning(cluster: &Cluster, spec: &ClusterSpec) -> Option<String> {
     let advice = if can_upgrade(cluster, spec) {
         UPGRADE
     } else {

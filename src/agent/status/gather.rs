@@ -1,6 +1,6 @@
 //! Builds the status document from the hosts' reports and the control state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use control::ControlState;
 use host::{MemberReport, health_words, serde_word, unknown_member};
@@ -150,7 +150,9 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
 fn setup_warnings(cluster: &Cluster, spec: &ClusterSpec, answers: &[HostAnswer]) -> Vec<String> {
     let mut warnings = Vec::from_iter(spec.auto_recovery_obstacle().map(str::to_owned));
     warnings.extend(spec.plaintext_warnings());
-    warnings.extend(outdated::warnings(cluster, spec, answers));
+    warnings.extend(outdated::peer_port_warning(cluster, spec));
+    let of_issuers = answers.iter().filter_map(|it| it.facts.as_ref().ok()?.issuer_warning.clone());
+    warnings.extend(of_issuers.collect::<BTreeSet<_>>());
     warnings
 }
 

@@ -129,6 +129,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("pki issue", "Renew all certificates that expire soon", "pki issue --renew --expiring"),
     ("pki issue", "Issue a certificate for etcd's HTTP gateway",
         "pki issue patroni --for client --no-common-name"),
+    ("pki upgrade", "Correct the certificates after upgrading all agents", "pki upgrade"),
     ("pki revoke", "Revoke an application's certificate", "pki revoke billing"),
     ("pki rotate", "Replace the CA through the agents", "pki rotate"),
     ("pki rotate", "Create the new CA, then copy each ca.pem to its host", "pki rotate trust"),

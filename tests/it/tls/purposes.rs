@@ -4,6 +4,7 @@
 use std::{fs, path::Path, time::Duration};
 
 use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 
 use crate::{
     clients::Program,
@@ -78,6 +79,13 @@ fn status_as(hosts: &Hosts, dir: &Path) -> Result<Said> {
     hosts.run(&["status", "--cacert", &ca, "--cert", &certificate, "--key", &key])
 }
 
+/// The role of each certificate that `pki show` warns about.
+fn roles_with_problems(hosts: &Hosts) -> Result<Vec<Value>> {
+    let shown: Value = serde_json::from_str(&hosts.succeed(&["pki", "show", "--output", "json"])?)?;
+    let all = shown["certificates"].as_array().context("certificates")?;
+    Ok(all.iter().filter(|it| !it["problem"].is_null()).map(|it| it["role"].clone()).collect())
+}
+
 fn a_new_cluster_serves_every_library(server: Kind) -> Result<()> {
     // Go is covered by etcdctl, which enables authentication, and OpenSSL by curl.
     let hosts = Hosts::new(Profile { hosts: 1, ..Profile::of(server) })?;
@@ -126,7 +134,7 @@ fn a_released_cluster_is_corrected_under_load(server: Kind) -> Result<()> {
             ["peer port", "BoringSSL", "pki upgrade"].into_iter().find(|it| !status.contains(it));
         missing.is_none().then_some(()).with_context(|| format!("no {missing:?} in {status}"))
     })?;
-    ensure!(hosts.succeed(&["pki", "show"])?.contains("lets this reader change keys"));
+    ensure!(roles_with_problems(&hosts)? == ["issuer", "issuer", "issuer", "reader"]);
 
     let upgraded = wait::until_blocking(SOON, "every agent has announced its version", || {
         let output = hosts.run(&UPGRADE)?;
@@ -143,7 +151,7 @@ fn a_released_cluster_is_corrected_under_load(server: Kind) -> Result<()> {
     }
     ensure_kept!(status_as(&hosts, &old_reader)?.code != 0, "an agent admits the old reader");
     ensure!(fs::read_to_string(hosts.spec())?.contains("restrict-peers = true"));
-    ensure!(!hosts.succeed(&["pki", "show"])?.contains("warning"));
+    ensure!(roles_with_problems(&hosts)?.is_empty());
 
     let again = hosts.succeed(&UPGRADE)?;
     ensure!(["revoked", "renewed", "restart"].iter().all(|it| !again.contains(it)), "{again}");
