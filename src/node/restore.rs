@@ -100,6 +100,7 @@ const INDEX_MARGIN: u64 = 1_000_000_000_000;
 
 /// Options of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "switches of the command line")]
 pub struct RestoreOptions {
     /// `--skip-hash-check`: neither requires nor verifies the trailing checksum.
     pub skip_hash_check: bool,
@@ -116,6 +117,8 @@ pub struct RestoreOptions {
     pub alarms: Alarms,
     /// `--discard-v2-keys`.
     pub discard_v2_keys: bool,
+    /// `--disable-auth`.
+    pub disable_auth: bool,
 }
 
 /// The result of a restore.
@@ -212,6 +215,9 @@ impl Work<'_> {
         notes.extend(v2_note);
         let source_index = applied_index(&backend)?;
         state::renew(&backend, bump)?;
+        if wanted.disable_auth {
+            state::disable_auth(&backend)?;
+        }
         let mut machine = Machine::open(
             backend.clone(),
             MachineOptions {

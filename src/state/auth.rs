@@ -17,9 +17,9 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use wire::authpb;
 
-pub(crate) use self::password::PlainText;
 pub use self::password::{Password, hash as hash_password};
 use self::ranges::KeyRanges;
+pub(crate) use self::{password::PlainText, rows::write_enabled};
 use crate::error::{ApiError, StateError};
 
 /// The name of the superuser and of its role.

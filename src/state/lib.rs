@@ -31,7 +31,7 @@ pub use kv::{CompactStep, Counts, EventPage, EventsError, HashKv, Kv, LoadedKeys
 pub use lease::{LeaseChange, LeaseOptions, LeaseTerms, Lessor};
 pub use machine::{Applied, Interest, Machine, MachineOptions, Response};
 pub use membership::{Attributes, Member, MemberEvent, Membership, cluster_id, member_id};
-pub use renewal::renew;
+pub use renewal::{disable_auth, renew};
 pub use v2::{
     Action as V2Action, DEPTH_MAX as V2_DEPTH_MAX, Event as V2Event, Expiration as V2Expiration,
     NodeView as V2Node, Sink as V2Sink, Stats as V2Stats, V2Error, V2Store, Watch as V2Watch,

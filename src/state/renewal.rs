@@ -49,6 +49,18 @@ pub fn renew(backend: &Backend, bump: Option<u64>) -> Result<(), StateError> {
     Ok(())
 }
 
+/// Turns authentication off in a store that starts a new cluster. Users and roles stay.
+///
+/// # Errors
+/// A backend error.
+pub fn disable_auth(backend: &Backend) -> Result<(), StateError> {
+    let mut batch = WriteBatch::default();
+    crate::auth::write_enabled(false, &mut batch);
+    backend.write(batch)?;
+    backend.flush()?;
+    Ok(())
+}
+
 /// Returns the current revision: that of the last row or the last compaction, whichever is higher.
 fn latest(backend: &Backend) -> Result<i64, StateError> {
     // The backend scans only forwards. Bisection takes at most 63 seeks instead of a pass over all rows.

@@ -312,9 +312,7 @@ async fn compare(
     let restored =
         restored(places, store, manifest, manifest.facts.revision, NOT_COMPACTED).await?;
     if let Err(error) = &restored.keys {
-        // The manager's credentials may have changed since the backup.
-        let text = "cannot compare the backup's keys in a temporary member, which accepts passwords but no certificates";
-        progress.note(format!("{text}: {error}")).await;
+        progress.note(format!("cannot compare the backup's keys: {error}")).await;
     }
     match difference(manifest, &restored, true) {
         None => Ok(restored.keys.as_ref().is_ok_and(|(_, hash)| is_comparable(manifest, hash))),

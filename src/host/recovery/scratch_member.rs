@@ -59,12 +59,15 @@ struct CorruptAlarm;
 
 /// The paths of a temporary member.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "switches of `etcd-node restore`")]
 pub(crate) struct ScratchMember {
     program: PathBuf,
     stock: Option<StockEtcd>,
     /// Whether the snapshot's alarms are cleared, as a restore by these agents would clear them.
     clears_alarms: bool,
     discards_v2_keys: bool,
+    /// Whether authentication is turned off, so that the keys can be read without credentials.
+    disables_auth: bool,
     data_dir: PathBuf,
     socket: PathBuf,
     log: PathBuf,
@@ -85,7 +88,7 @@ pub struct StoreFacts {
 pub struct Restored {
     pub store: StoreFacts,
     /// The key count and hash at the requested revision. An error if, for example, the member
-    /// refuses the manager's user.
+    /// does not answer in time.
     pub keys: Result<(u64, KvHash), ClientError>,
     /// The API v2 keys in the member's files before it started, so none has expired.
     pub v2: V2Keys,
@@ -101,6 +104,7 @@ impl ScratchMember {
             stock: None,
             clears_alarms: host.control.state().group.understands(STOCK_VERSION),
             discards_v2_keys: abandons_v2_keys(host),
+            disables_auth: false,
             data_dir,
             socket: state_dir.join(format!("{name}.sock")),
             log: state_dir.join(format!("{name}.log")),
@@ -173,6 +177,7 @@ impl ScratchMember {
         restore.extend(self.stock.as_ref().map(StockEtcd::restore_flag));
         restore.extend(self.clears_alarms.then(|| "--clear-alarms".to_owned()));
         restore.extend(self.discards_v2_keys.then(|| DISCARD_V2_KEYS.to_owned()));
+        restore.extend(self.disables_auth.then(|| "--disable-auth".to_owned()));
         let result = child::tool(&self.program, &restore).and_then(|_| work());
         clear_member(&self.data_dir).and(result)
     }
@@ -281,14 +286,16 @@ pub async fn try_backup(
     revision: Revision,
     compacted: i64,
 ) -> io::Result<Restored> {
-    let member = ScratchMember::new(host, folder, "backup");
-    let (runtime, credential) = (Handle::current(), host.wanted.credential());
+    // The socket carries no certificate, and the backup may have other passwords. Only the agent's
+    // user can reach it.
+    let member =
+        ScratchMember { disables_auth: true, ..ScratchMember::new(host, folder, "backup") };
+    let runtime = Handle::current();
     let made = tokio::task::spawn_blocking(move || {
         let request_timeout = HASH_MAX + time_to_read(&snapshot)?;
         member.carry_out(&snapshot, &runtime, async |socket: &Path| {
             let options = ClientOptions { request_timeout, ..ClientOptions::default() };
             let client = Client::on_socket(socket.to_owned(), options).await?;
-            let client = client.with_credential(credential);
             let keys = client.count_keys(revision).await?;
             let hash = client.hash_kv(revision).await?;
             if hash.compact_revision >= compacted {

@@ -103,6 +103,7 @@ fn restore() -> clap::Command {
         .arg(value("bump-revision", "NUMBER", "Raise the revision; needs --mark-compacted"))
         .arg(switch("mark-compacted", "Mark all earlier revisions as compacted; needs --bump-revision"))
         .arg(switch("discard-v2-keys", "Leave out the keys, users and roles of API v2"))
+        .arg(switch("disable-auth", "Turn v3 authentication off, and keep the users and roles"))
         .arg(switch("clear-alarms", "Remove the old cluster's NOSPACE and CORRUPT alarms"))
         .arg(value("source-member", "ID", "With --clear-alarms: fail if a CORRUPT alarm names this member"))
         .arg(value("bump-index", "NUMBER", "Raise the first raft index, so that stock etcd rejects old auth tokens at once"))

@@ -46,6 +46,8 @@ Usage:
   --discard-v2-keys
     Leave out the keys, users and roles of API v2. A SOURCE that has any needs this flag for version 3.6 and later.
     They are in data directories and in backups of etcd-manager, but never in a file from `etcdctl snapshot save`.
+  --disable-auth
+    Turn v3 authentication off, and keep the users and roles. Pass it for all members or none.
   --clear-alarms
     Remove the old cluster's NOSPACE and CORRUPT alarms, and print a line for each kind. Pass it for all members or none.
   --source-member ID
@@ -84,6 +86,7 @@ struct Arguments {
     index_bump: u64,
     clear_alarms: bool,
     discard_v2_keys: bool,
+    disable_auth: bool,
     source_member: Option<base::MemberId>,
 }
 
@@ -123,6 +126,7 @@ impl Arguments {
                 "skip-hash-check" => parsed.skip_hash_check = switch(name, given)?,
                 "clear-alarms" => parsed.clear_alarms = switch(name, given)?,
                 "discard-v2-keys" => parsed.discard_v2_keys = switch(name, given)?,
+                "disable-auth" => parsed.disable_auth = switch(name, given)?,
                 "mark-compacted" => parsed.mark_compacted = switch(name, given)?,
                 _ => {
                     let is_known = matches!(
@@ -223,6 +227,7 @@ impl Arguments {
             version: self.version,
             index_bump: self.index_bump,
             discard_v2_keys: self.discard_v2_keys,
+            disable_auth: self.disable_auth,
             alarms: if self.clear_alarms {
                 super::Alarms::Clear { source: self.source_member }
             } else {

@@ -14,6 +14,7 @@ use crate::{
 const BACKUP: &[u8] = include_bytes!("../../bolt/testdata/etcd-3.5.1.snapshot");
 const OUTSIDE: &str = "--wal-dir=/log/a";
 const OPTIONS: RestoreOptions = RestoreOptions {
+    disable_auth: false,
     version: None,
     skip_hash_check: false,
     bump: Some(1000),

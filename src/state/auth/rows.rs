@@ -63,7 +63,7 @@ fn damaged(what: &str) -> StateError {
     StateError::Damaged(format!("{what} cannot be read"))
 }
 
-pub(super) fn write_enabled(enabled: bool, batch: &mut WriteBatch) {
+pub(crate) fn write_enabled(enabled: bool, batch: &mut WriteBatch) {
     batch.put(Bucket::Auth, ENABLED, Bytes::copy_from_slice(&[u8::from(enabled)]));
 }
 

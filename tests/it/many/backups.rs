@@ -70,6 +70,8 @@ fn every_host_gets_a_copy(server: oracle::Kind) -> Result<()> {
         ensure!(output.code == 0 && output.out.contains(phrases::backup::CREATED), "{output:?}");
         let output = hosts.run(&["backup", "verify", "--agent", &agent])?;
         ensure!(output.code == 0 && output.out.contains(phrases::backup::VERIFIED), "{output:?}");
+        // The manager has only a certificate, which a test member cannot take.
+        ensure!(output.out.contains(phrases::backup::SAME_KEYS), "{output:?}");
     }
     Ok(())
 }
