@@ -128,6 +128,9 @@ async fn found(place: &Where, screen: &mut Screen) -> Result<Found, Failure> {
     if place.all_hosts || place.reach.agent.is_some() || is_from_context {
         return by_agents(loaded, further, place, screen).await;
     }
+    if !host::remote_hosts(&loaded.spec).is_empty() {
+        screen.error("note: only this machine is searched; pass --all-hosts for the other hosts");
+    }
     let archives = on_this_machine(&loaded.spec, further)?;
     Ok(Found { archives, agent: None, silent: Vec::new() })
 }

@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 
 use clap::Args;
 use spec::{
-    Loaded,
+    Binary, Loaded,
     edit::{self, EditError},
     tls::{BUNDLE_FILE, RESTRICT_PEERS},
 };
@@ -14,9 +14,8 @@ use wire::agentpb::PlanRequest;
 
 use crate::{
     apply::{self, HowToApply},
-    old_agent,
     options::{AgentOption, Environment, Output, TlsOption},
-    outcome::{Failure, OK, Outcome, REFUSED},
+    outcome::{BAD_SPEC, Failure, OK, Outcome, REFUSED},
     pki::{
         agents::Agents,
         folder::{Store, leaf},
@@ -69,12 +68,16 @@ pub(crate) async fn run(
         now: upgrade.now,
     };
     let outcome = apply::apply_loaded(wanted, how, environment, screen).await?;
-    screen.error(if outcome.code() == OK {
-        "note: stock etcd still accepts earlier reader certificates that this PKI directory no \
-         longer holds, such as renewed ones. Only `etcd-manager pki rotate` excludes them"
-    } else {
-        "the upgrade has not finished; run `etcd-manager pki upgrade` again to resume it"
-    });
+    if outcome.code() != OK {
+        screen.error(
+            "the upgrade has not finished; run `etcd-manager pki upgrade` again to resume it",
+        );
+    } else if agents.spec.nodes.iter().any(|node| node.binary != Binary::InTree) {
+        screen.error(
+            "note: stock etcd still accepts earlier reader certificates that this PKI directory no \
+             longer holds, such as renewed ones. Only `etcd-manager pki rotate` excludes them",
+        );
+    }
     Ok(outcome)
 }
 
@@ -99,7 +102,16 @@ async fn check(agents: &Agents, wanted: &Loaded) -> Result<(), Failure> {
         let plan = match agent.plan(request.clone()).await {
             Ok(plan) => plan.into_inner(),
             Err(status) => {
-                return Err(old_agent::explain(&mut agent, &wanted.spec, status.into()).await);
+                let failure = Failure::from(status);
+                if failure.code != BAD_SPEC {
+                    return Err(failure);
+                }
+                // The agent's message would quote a line that the operator has not written.
+                let text = format!(
+                    "the agent on {host} is too old; nothing was changed. Upgrade all agents first \
+                     (docs/install.md)"
+                );
+                return Err(Failure::new(REFUSED, text));
             }
         };
         if !plan.refused.is_empty() {
@@ -130,7 +142,8 @@ async fn reissue_readers(
         store.renew(&file, None)?;
         let name = &old.common_name;
         screen.line(&format!("revoked  the certificate of the reader {name} (serial {serial})"));
-        screen.line(&format!("copy     {}/ to {name}", dir.display()));
+        screen
+            .line(&format!("copy     {}/ to {name}, who has no access until then", dir.display()));
     }
     Ok(())
 }

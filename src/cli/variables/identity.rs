@@ -100,6 +100,10 @@ pub(super) fn choose<'a>(
             return Ok((Some(files), Some(note)));
         }
         (_, Some(own)) if !situation.has_root => (Some(own), "your own certificate"),
+        _ if !situation.has_root => (
+            None,
+            "the paths of a host's certificate, which is not readable here. Nodes refuse a reader's certificate",
+        ),
         _ => (None, "a host's certificate, which acts as etcd's root user"),
     };
     Ok((files, Some(format!("using {what}; {advice}"))))

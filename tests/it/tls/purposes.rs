@@ -141,7 +141,8 @@ fn a_released_cluster_is_corrected_under_load(server: Kind) -> Result<()> {
         ensure!(output.code != 5, "{output:?}");
         Ok(output)
     })?;
-    ensure!(upgraded.code == 0 && upgraded.err.contains("pki rotate"), "{upgraded:?}");
+    ensure!(upgraded.code == 0, "{upgraded:?}");
+    ensure!(upgraded.err.contains("pki rotate") == (server != Kind::Ours), "{upgraded:?}");
     load.check()?;
     ensure!(certificate_of(&hosts, "app")? == before.0, "the application's certificate changed");
     check_purposes(&hosts)?;
