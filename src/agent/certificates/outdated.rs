@@ -1,6 +1,7 @@
 //! The warnings of `status` about the certificates and settings that `pki upgrade` corrects.
 
-use spec::ClusterSpec;
+use plan::{Observation, Process};
+use spec::{ClusterSpec, NodeSpec, tls::HOST_MARKER};
 use tls::issuer;
 
 use crate::{certificates::directories, cluster::Cluster};
@@ -11,14 +12,37 @@ const OUTDATED_ISSUER: &str =
     "clients that use BoringSSL, such as Python's gRPC, reject the hosts' certificates";
 const UPGRADE: &str = "Run `etcd-manager pki upgrade` on the machine that has the CA";
 
-/// Warns if users and applications can use the peer port.
-pub(crate) fn peer_port_warning(cluster: &Cluster, spec: &ClusterSpec) -> Option<String> {
+/// Warns if users and applications can use a peer port, also while a node still runs without the
+/// restriction that the spec has.
+pub(crate) fn peer_port_warning(
+    cluster: &Cluster,
+    spec: &ClusterSpec,
+    observation: &Observation,
+) -> Option<String> {
+    if !spec.has_open_peer_port {
+        let pending = spec.nodes.iter().filter(|node| awaits_restriction(node, observation));
+        let names = Vec::from_iter(pending.map(|node| node.name.as_str())).join(", ");
+        let command = if can_upgrade(cluster, spec) { "pki upgrade" } else { "apply" };
+        let advice = format!("Unless that is in progress, run `etcd-manager {command} --now`");
+        return (!names.is_empty())
+            .then(|| format!("{OPEN_PEER_PORT} of {names} until the next restart. {advice}"));
+    }
     let advice = if can_upgrade(cluster, spec) {
         UPGRADE
     } else {
         "Set `restrict-peers = true` under [tls], and run `etcd-manager apply`"
     };
-    spec.has_open_peer_port.then(|| format!("{OPEN_PEER_PORT}. {advice}"))
+    Some(format!("{OPEN_PEER_PORT}. {advice}"))
+}
+
+/// Whether the spec restricts the node's peers, but its process admits any.
+fn awaits_restriction(node: &NodeSpec, observation: &Observation) -> bool {
+    let process = observation.node(&node.name).and_then(|seen| seen.process.known());
+    let Some(Process::Running(run) | Process::Starting(run)) = process else { return false };
+    let lists = ["ETCD_PEER_CERT_ALLOWED_HOSTNAME", "ETCD_PEER_CERT_ALLOWED_CN"];
+    let is_set = |name: &&str| run.launch.environment.get(*name).is_some_and(|it| !it.is_empty());
+    node.flags.get("peer-cert-allowed-hostname").is_some_and(|name| name == HOST_MARKER)
+        && !lists.iter().any(is_set)
 }
 
 /// Warns of an issuer of this agent whose chain some clients reject.

@@ -144,10 +144,12 @@ pub(super) fn is_healthy_voter(node: &plan::NodeObservation) -> bool {
 
 fn given_up(recovery: &Recovery) -> String {
     let why = recovery.timeline.last().map(|told| told.text.as_str()).unwrap_or_default();
-    format!(
-        "{why}. The nodes can restart with their existing data. Run `etcd-manager recover` to \
-         try again"
-    )
+    let retry = if recovery.question.restores() {
+        "Repeat the command to try again"
+    } else {
+        "Run `etcd-manager recover` to try again"
+    };
+    format!("{why}. The nodes can restart with their existing data. {retry}")
 }
 
 fn late(cluster: &Cluster, id: u64, timeout: Duration) -> String {

@@ -131,7 +131,7 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     report.notes.splice(0..0, recovery_note(&state, &spec, &observation, now_ms));
     report.quorum = quorum(&spec, &observation);
     report.warnings = loss_warning(&state, now_ms).into_iter().collect();
-    report.warnings.extend(setup_warnings(cluster, &spec, &answers));
+    report.warnings.extend(setup_warnings(cluster, &spec, &answers, &observation));
     if let Some(wanted) = &spec.backup {
         add_backups(&mut report, cluster, wanted, &answers).await;
     }
@@ -147,10 +147,15 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
 }
 
 /// The warnings about settings and certificates that do less than an operator would expect.
-fn setup_warnings(cluster: &Cluster, spec: &ClusterSpec, answers: &[HostAnswer]) -> Vec<String> {
+fn setup_warnings(
+    cluster: &Cluster,
+    spec: &ClusterSpec,
+    answers: &[HostAnswer],
+    observation: &Observation,
+) -> Vec<String> {
     let mut warnings = Vec::from_iter(spec.auto_recovery_obstacle().map(str::to_owned));
     warnings.extend(spec.plaintext_warnings());
-    warnings.extend(outdated::peer_port_warning(cluster, spec));
+    warnings.extend(outdated::peer_port_warning(cluster, spec, observation));
     let of_issuers = answers.iter().filter_map(|it| it.facts.as_ref().ok()?.issuer_warning.clone());
     warnings.extend(of_issuers.collect::<BTreeSet<_>>());
     warnings

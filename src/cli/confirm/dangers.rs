@@ -33,6 +33,9 @@ pub(crate) fn dangers(applied: &SpecResponse, next: &Loaded, plan_json: &str) ->
     if !plain.is_empty() {
         found.push(format!("turns off TLS on {}", plain.join(", ")));
     }
+    if current.pki.is_some() && !current.has_open_peer_port && next.spec.has_open_peer_port {
+        found.push("opens the peer port to every certificate of the CA".to_owned());
+    }
     found
 }
 
@@ -127,6 +130,14 @@ mod tests {
             assert_eq!(judge(&[more], "", "{}"), [danger]);
             assert!(judge(&[""], more, "{}").is_empty(), "{more}");
         }
+    }
+
+    #[test]
+    fn dropping_the_restriction_of_peers_is_dangerous() {
+        let open = "[tls]\nmode = \"managed\"\n";
+        let restricted = format!("{open}restrict-peers = true\n");
+        assert_eq!(judge(&[&restricted], open, "{}"), ["opens the peer"]);
+        assert!(judge(&[open], &restricted, "{}").is_empty());
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 
 use clap::Args;
 use spec::{
-    Binary, Loaded,
+    Binary, ClusterSpec, Loaded,
     edit::{self, EditError},
     tls::{BUNDLE_FILE, RESTRICT_PEERS},
 };
@@ -14,6 +14,7 @@ use wire::agentpb::PlanRequest;
 
 use crate::{
     apply::{self, HowToApply},
+    connect,
     options::{AgentOption, Environment, Output, TlsOption},
     outcome::{BAD_SPEC, Failure, OK, Outcome, REFUSED},
     pki::{
@@ -50,14 +51,14 @@ pub(crate) async fn run(
         return Err(Failure::new(REFUSED, text));
     }
     let agents = Agents::find(&found, &store, None).await?;
-    let wanted = restricted_spec(&agents)?;
+    let wanted = restricted(&agents.spec, &agents.applied.text)?;
     check(&agents, &wanted).await?;
     // `status` cannot see the readers, so they come before the steps that end its warnings.
     reissue_readers(&store, &agents, screen).await?;
     replace_issuers(&store, &agents, screen).await?;
     // `apply` may lock the PKI directory.
     drop(store);
-    update_file(&found, &agents, &wanted, screen);
+    update_file(&found, &agents, screen).await;
     let reach = as_operator(&agents, &upgrade.place);
     let how = HowToApply {
         timeout: upgrade.timeout,
@@ -70,7 +71,8 @@ pub(crate) async fn run(
     let outcome = apply::apply_loaded(wanted, how, environment, screen).await?;
     if outcome.code() != OK {
         screen.error(
-            "the upgrade has not finished; run `etcd-manager pki upgrade` again to resume it",
+            "the upgrade has not finished; run `etcd-manager pki upgrade` again to resume it, with \
+             --now if it should not wait for a maintenance window",
         );
     } else if agents.spec.nodes.iter().any(|node| node.binary != Binary::InTree) {
         screen.error(
@@ -81,10 +83,9 @@ pub(crate) async fn run(
     Ok(outcome)
 }
 
-/// The applied spec with `restrict-peers`. The key is `false` if allow-lists take its place, since
+/// The spec with `restrict-peers`. The key is `false` if allow-lists take its place, since
 /// its presence is what proves that every agent accepts the new certificates.
-fn restricted_spec(agents: &Agents) -> Result<Loaded, Failure> {
-    let (spec, text) = (&agents.spec, &agents.applied.text);
+fn restricted(spec: &ClusterSpec, text: &str) -> Result<Loaded, Failure> {
     let edited = edit::add_tls_switch(&spec.source, text, RESTRICT_PEERS, spec.has_open_peer_port);
     edited.map_err(|error| match error {
         EditError::Spec(errors) => errors.into(),
@@ -92,13 +93,18 @@ fn restricted_spec(agents: &Agents) -> Result<Loaded, Failure> {
     })
 }
 
-/// Fails unless every agent answers and the cluster accepts the new spec.
+/// Fails unless every agent answers, nothing is paused, and the cluster accepts the new spec.
 async fn check(agents: &Agents, wanted: &Loaded) -> Result<(), Failure> {
     let source = agents.applied.source.clone();
     let request = PlanRequest { source, text: wanted.text.clone() };
     for host in &agents.hosts {
         agents.ask(host).await?;
         let mut agent = agents.client(host)?;
+        if connect::status(&mut agent).await?.paused.is_some() {
+            let text =
+                "the cluster is paused; nothing was changed. Run `etcd-manager resume` first";
+            return Err(Failure::new(REFUSED, text));
+        }
         let plan = match agent.plan(request.clone()).await {
             Ok(plan) => plan.into_inner(),
             Err(status) => {
@@ -167,23 +173,37 @@ async fn replace_issuers(
     Ok(())
 }
 
-/// Makes the same edit in the local spec file, if that is a copy of the applied spec. Applying the
-/// file would otherwise remove the key again.
-fn update_file(found: &Found, agents: &Agents, wanted: &Loaded, screen: &mut Screen) {
+/// Makes the same edit in the local spec file. Applying the file would otherwise remove the key
+/// again.
+async fn update_file(found: &Found, agents: &Agents, screen: &mut Screen) {
     let Some(local) = &found.spec else { return };
-    let (file, applied) = (&local.source, &agents.applied.text);
-    let is_written = *applied != wanted.text
-        && fs::read_to_string(file).is_ok_and(|text| text == *applied)
-        && disk::replace_keeping(file, applied.as_bytes(), wanted.text.as_bytes()).is_ok();
-    let file = file.display();
-    if is_written {
-        screen.line(&format!("edited   {file}: added `{RESTRICT_PEERS}` under [tls]"));
-    } else if local.has_open_peer_port {
-        screen.error(&format!(
-            "warning: {file} was not changed. Add `{RESTRICT_PEERS} = true` under its [tls] before \
-             you apply it, or replace it with the output of `etcd-manager spec`"
-        ));
+    let file = local.source.display();
+    match edit_file(local, agents).await {
+        Ok(true) => screen.line(&format!("edited   {file}: added `{RESTRICT_PEERS}` under [tls]")),
+        Err(failure) if local.has_open_peer_port => screen.error(&format!(
+            "warning: {file} was not changed: {}. Applying it would open the peer port again. \
+             Replace it with the output of `etcd-manager spec` after this command",
+            failure.text
+        )),
+        Ok(false) | Err(_) => {}
     }
+}
+
+/// Returns whether the file has changed. Edits that are not applied yet are kept.
+async fn edit_file(local: &ClusterSpec, agents: &Agents) -> Result<bool, Failure> {
+    let before = fs::read_to_string(&local.source)?;
+    let after = restricted(local, &before)?.text;
+    if after == before {
+        return Ok(false);
+    }
+    // After an edit, the agents could no longer recognise a copy of an earlier revision.
+    let mut agent = agents.client(&agents.hosts[0])?;
+    let applied = connect::applied_spec(&mut agent, &before).await?.unwrap_or_default();
+    if applied.text != before && applied.copy_of > 0 {
+        return Err(Failure::failed(format!("it is a copy of revision {}", applied.copy_of)));
+    }
+    disk::replace_keeping(&local.source, before.as_bytes(), after.as_bytes())?;
+    Ok(true)
 }
 
 /// The options that select the credentials with which `agents` connects.

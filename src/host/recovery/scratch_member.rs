@@ -214,9 +214,13 @@ impl ScratchMember {
             |home| format!("/proc/self/fd/{}/{}", home.as_raw_fd(), stock::SOCKET).into(),
         );
         let log = self.log.display();
-        let mut node = self
-            .spawn()
-            .map_err(|error| io::Error::new(error.kind(), format!("{log}: {error}")))?;
+        let program = self.stock.as_ref().map_or(&self.program, |stock| &stock.binary).display();
+        let mut node = self.spawn().map_err(|error| {
+            io::Error::new(
+                error.kind(),
+                format!("cannot run {program} with the log {log}: {error}"),
+            )
+        })?;
         let answer = runtime.block_on(async {
             Self::serves(&mut node, &socket, limit).await?;
             Ok::<_, io::Error>(ask(&socket).await)

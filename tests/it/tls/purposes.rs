@@ -1,9 +1,14 @@
 //! On the production profile, certificates work for every client library, and only for their
 //! purpose. `pki upgrade` brings a cluster of the latest release to the same state.
 
-use std::{fs, path::Path, time::Duration};
+use std::{
+    fs,
+    path::Path,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use anyhow::{Context, Result, ensure};
+use base::{Clock, SystemClock};
 use serde_json::Value;
 
 use crate::{
@@ -68,7 +73,7 @@ fn check_purposes(hosts: &Hosts) -> Result<()> {
     ensure!(status.code == 0, "a reader can read the status: {status:?}");
     wait::until_blocking(SOON, "status no longer advises an upgrade", || {
         let status = hosts.status_of(15)?["warnings"].to_string();
-        ensure!(!status.contains("pki upgrade"), "{status}");
+        ensure!(!status.contains("pki upgrade") && !status.contains("peer port"), "{status}");
         Ok(())
     })
 }
@@ -109,9 +114,18 @@ fn certificates_serve_every_library_and_only_their_purpose_on_stock_etcd() -> Re
     a_new_cluster_serves_every_library(Kind::Real37)
 }
 
+/// A maintenance window that opens in three days.
+fn closed_window() -> Result<String> {
+    // 1 January 1970 was a Thursday.
+    let days = SystemClock.wall().duration_since(UNIX_EPOCH)?.as_secs() / (24 * 3600);
+    let day = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"][usize::try_from((days + 3) % 7)?];
+    Ok(format!("[maintenance]\nwindows = \"{day} 02:00-04:00 UTC\"\n"))
+}
+
 fn a_released_cluster_is_corrected_under_load(server: Kind) -> Result<()> {
     let build = Build::Released(Release::Latest);
-    let mut hosts = Hosts::new(Profile { build, ..Profile::of(server) })?;
+    let settings = &closed_window()?;
+    let mut hosts = Hosts::new(Profile { build, settings, ..Profile::of(server) })?;
     hosts.succeed(&["pki", "issue", "viewer", "--for", "reader"])?;
     let old_reader = hosts.spec().with_file_name("old-viewer");
     copy_folder(&hosts.person("viewer"), &old_reader)?;
@@ -136,11 +150,20 @@ fn a_released_cluster_is_corrected_under_load(server: Kind) -> Result<()> {
     })?;
     ensure!(roles_with_problems(&hosts)? == ["issuer", "issuer", "issuer", "reader"]);
 
-    let upgraded = wait::until_blocking(SOON, "every agent has announced its version", || {
+    // An edit that is not applied stays in the file, and stays unapplied.
+    hosts.set("[backup]\nevery = \"2h\"")?;
+    let held = wait::until_blocking(SOON, "every agent has announced its version", || {
         let output = hosts.run(&UPGRADE)?;
         ensure!(output.code != 5, "{output:?}");
         Ok(output)
     })?;
+    ensure!(held.code == 6, "the restarts wait for the maintenance window: {held:?}");
+    let warnings = hosts.status_of(15)?["warnings"].to_string();
+    ensure!(warnings.contains("peer port"), "the port is still open: {warnings}");
+    hosts.succeed(&["pause"])?;
+    ensure!(hosts.run(&UPGRADE)?.code == 5, "a paused cluster is not changed");
+    hosts.run(&["resume"])?;
+    let upgraded = hosts.run(&["pki", "upgrade", "--now"])?;
     ensure!(upgraded.code == 0, "{upgraded:?}");
     ensure!(upgraded.err.contains("pki rotate") == (server != Kind::Ours), "{upgraded:?}");
     load.check()?;
@@ -151,7 +174,9 @@ fn a_released_cluster_is_corrected_under_load(server: Kind) -> Result<()> {
         ensure_kept!(!admits(&hosts, number, 2379, &old_reader)?, "{number} admits the old reader");
     }
     ensure_kept!(status_as(&hosts, &old_reader)?.code != 0, "an agent admits the old reader");
-    ensure!(fs::read_to_string(hosts.spec())?.contains("restrict-peers = true"));
+    let (local, applied) = (fs::read_to_string(hosts.spec())?, hosts.succeed(&["spec"])?);
+    ensure!(local.contains("restrict-peers = true") && local.contains("\"2h\""), "{local}");
+    ensure!(!applied.contains("\"2h\""), "{applied}");
     ensure!(roles_with_problems(&hosts)?.is_empty());
 
     let again = hosts.succeed(&UPGRADE)?;

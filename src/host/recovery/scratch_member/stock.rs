@@ -28,7 +28,7 @@ pub(super) const DATA_DIR: &str = "data";
 /// A stock etcd binary that this host may run.
 #[derive(Debug, Clone)]
 pub(crate) struct StockEtcd {
-    binary: PathBuf,
+    pub(super) binary: PathBuf,
     version: Release,
     account: Option<Account>,
 }
