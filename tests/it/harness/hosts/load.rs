@@ -46,7 +46,8 @@ impl Hosts {
         let urls: Vec<String> =
             self.numbers.iter().chain(self.spare_numbers()).map(|it| self.url(*it)).collect();
         // These calls would otherwise dominate the test's CPU use.
-        let pause = Duration::from_millis(if soak::is_soak() { 5 } else { 25 });
+        let quick_ms = if self.production.is_some() { 100 } else { 25 };
+        let pause = Duration::from_millis(if soak::is_soak() { 5 } else { quick_ms });
         let thread = self.as_user("app", async move || {
             let writers = Writers::with_pause(&urls, 2, pause)?;
             let register = Register::start(&urls, 2, pause)?;
