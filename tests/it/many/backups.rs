@@ -59,8 +59,12 @@ fn every_host_gets_a_copy(server: oracle::Kind) -> Result<()> {
     let leader = hosts.leader()?;
     hosts.kill_agent(leader);
     let others: Vec<u8> = all.iter().copied().filter(|host| *host != leader).collect();
-    let second = everywhere(&hosts, &others, &first)?;
-    ensure!(on(&hosts, leader)?.iter().all(|it| it["id"] != *second), "it was not there");
+    // The leader may have taken another backup before it was killed.
+    let second = wait::until_blocking(SOON, "the others take a backup without it", || {
+        let newest = everywhere(&hosts, &others, &first)?;
+        ensure!(on(&hosts, leader)?.iter().all(|it| it["id"] != *newest), "it has {newest}");
+        Ok(newest)
+    })?;
     hosts.start_agent(leader)?;
     everywhere(&hosts, &all, &second)?;
     // An operator can use any agent, from any machine.

@@ -186,6 +186,15 @@ fn a_new_cluster_gets_the_latest_state_that_any_host_has() -> Result<()> {
     let mut hosts = Hosts::new(Profile::of(Kind::Ours))?;
     hosts.etcdctl(&["put", "k2", "kept"])?;
     wait::until_blocking(SOON, "a backup has the users", || hosts.succeed(&["backup", "create"]))?;
+    for number in [16, 17] {
+        let dir = hosts.backup_dir(number).display().to_string();
+        wait::until_blocking(SOON, "the host has verified its copy", || {
+            let listed = hosts.succeed(&["backup", "list", "--output", "json", "--from", &dir])?;
+            let listed: Value = serde_json::from_str(&listed)?;
+            ensure!(listed[0]["revision"] == 2 && listed[0]["verified_ms"].is_u64(), "{listed}");
+            Ok(())
+        })?;
+    }
     hosts.power_off(15)?;
     wait::until_blocking(SOON, "the others take a write", || {
         hosts.etcdctl(&["put", "k3", "kept"])

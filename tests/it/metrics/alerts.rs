@@ -37,7 +37,8 @@ impl Monitored {
     fn new(kind: Kind) -> Result<Self> {
         let programs = Programs { manager: None, node: Some(oracle::server(kind)?) };
         let hosts = Hosts::apart_with_tls(3, programs, String::new())?;
-        hosts.write_managed_spec(&format!("{SPEC}to = \"data/backups\"\n"))?;
+        hosts
+            .write_managed_spec(&format!("restrict-peers = true\n{SPEC}to = \"data/backups\"\n"))?;
         Self::of(hosts)
     }
 

@@ -33,7 +33,7 @@ const SOON: Duration = Duration::from_secs(60);
 const ROTATE: [&str; 2] = ["pki", "rotate"];
 
 fn renewing(lifetime: &str) -> String {
-    format!("renew = true\nlifetime = \"{lifetime}\"\n")
+    format!("renew = true\nrestrict-peers = true\nlifetime = \"{lifetime}\"\n")
 }
 
 /// A converged cluster. `ann` is an operator and `app` is an application.
