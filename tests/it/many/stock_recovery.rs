@@ -85,7 +85,13 @@ fn check_recovered(hosts: &Hosts, before: &Value, revision: i64) -> Result<()> {
     // The initial corruption check would keep members that start together waiting for each other.
     let log = hosts.data_dir(15).with_file_name("log").join(hosts.node(15) + ".log");
     let log = fs::read_to_string(log)?;
-    ensure!(!log.contains("failed hash kv request"), "{log}");
+    // After an aborted attempt, the old member has started alone, and has made that check.
+    let old_members = before["members"].to_string();
+    for line in log.lines().filter(|line| line.contains("failed hash kv request")) {
+        let entry: Value = serde_json::from_str(line)?;
+        let member = entry["local-member-id"].as_str();
+        ensure!(member.is_some_and(|member| old_members.contains(member)), "{line}");
+    }
     let archives = fs::read_dir(hosts.data_dir(15).with_file_name("archive"))?;
     let has_log = |archive: fs::DirEntry| archive.path().join("member/wal").is_dir();
     ensure!(archives.flatten().any(has_log), "R4: the survivor's data is not archived");

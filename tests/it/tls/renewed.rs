@@ -328,7 +328,9 @@ fn soak_removed_and_replaced_issuers_are_revoked_on_stock_etcd() -> Result<()> {
 fn soak_every_stock_release_accepts_the_chains_and_the_revocation_list() -> Result<()> {
     for kind in [Kind::Real33, Kind::Real34, Kind::Real35, Kind::Real36, Kind::Real37] {
         let version: Version = kind.version().context("a stock release")?;
-        let hosts = cluster(kind, 2, &renewing("1h")).with_context(|| format!("{kind:?}"))?;
+        let restricts = format!("restrict-peers = {}", kind != Kind::Real33);
+        let settings = renewing("1h").replace("restrict-peers = true", &restricts);
+        let hosts = cluster(kind, 2, &settings).with_context(|| format!("{kind:?}"))?;
         let dir = hosts.certificates_of(16);
         let files = [("cacert", "ca.pem"), ("cert", "client.pem"), ("key", "client-key.pem")];
         let options =
