@@ -148,11 +148,12 @@ fn the_program_of_another_cluster_is_not_run() -> Result<()> {
     site.until(0, "adopt --dry-run --endpoints http://127.0.0.1:2383")?;
     site.shell(15, "chmod a-x $DISK/etcd")?;
     site.daemon(15, &format!("$ETCD {}", alone("main", 2379)))?;
-    wait::until_blocking(SOON, "the preview lists the neighbour", || {
-        let said = site.run("adopt --dry-run")?;
-        ensure!(said.err.contains("http://0.0.0.0:2383"), "{said:?}");
-        Ok(())
-    })
+    // A preview that begins before this member has a log cannot tell which cluster is meant, and
+    // examines both.
+    site.until(0, "adopt --dry-run")?;
+    let said = site.run("adopt --dry-run")?;
+    ensure!(said.err.contains("http://0.0.0.0:2383"), "{said:?}");
+    Ok(())
 }
 
 #[test]
