@@ -24,7 +24,7 @@ use serde::Deserialize;
 use spec::{Binary, DataPlace};
 use supervise::child;
 use tokio::{
-    runtime::Handle,
+    runtime::Builder,
     time::{Instant, timeout},
 };
 use tonic::{Code, Status};
@@ -137,7 +137,6 @@ impl ScratchMember {
     pub(crate) fn carry_out<T>(
         &self,
         snapshot: &Path,
-        runtime: &Handle,
         ask: impl AsyncFnOnce(&Path) -> T,
     ) -> io::Result<(StoreFacts, V2Keys, T)> {
         /// The fields needed from the inspection.
@@ -150,13 +149,13 @@ impl ScratchMember {
             let known: Inspected = serde_json::from_slice(&known)?;
             let place = DataPlace { data_dir: self.restored_dir(), wal_dir: None };
             let v2 = v2_keys_in(&self.program, &place, None)?;
-            Ok((known.backend, v2, self.start_and_ask(snapshot, runtime, ask)?))
+            Ok((known.backend, v2, self.start_and_ask(snapshot, ask)?))
         })
     }
 
     /// Like [`Self::carry_out`], but skips the pass over the database that collects [`StoreFacts`].
-    pub(crate) fn verify(&self, snapshot: &Path, runtime: &Handle) -> io::Result<()> {
-        self.with_data_dir(snapshot, || self.start_and_ask(snapshot, runtime, async |_| ()))
+    pub(crate) fn verify(&self, snapshot: &Path) -> io::Result<()> {
+        self.with_data_dir(snapshot, || self.start_and_ask(snapshot, async |_| ()))
     }
 
     /// Restores the snapshot, runs `work`, and removes the data directory.
@@ -203,7 +202,6 @@ impl ScratchMember {
     fn start_and_ask<T>(
         &self,
         snapshot: &Path,
-        runtime: &Handle,
         ask: impl AsyncFnOnce(&Path) -> T,
     ) -> io::Result<T> {
         let limit = SERVES_MAX + time_to_read(snapshot)?;
@@ -215,6 +213,8 @@ impl ScratchMember {
         );
         let log = self.log.display();
         let program = self.stock.as_ref().map_or(&self.program, |stock| &stock.binary).display();
+        // An exiting agent does not wait for this thread, and its runtime's timers would then panic.
+        let runtime = Builder::new_current_thread().enable_all().build()?;
         let mut node = self.spawn().map_err(|error| {
             io::Error::new(
                 error.kind(),
@@ -294,10 +294,9 @@ pub async fn try_backup(
     // user can reach it.
     let member =
         ScratchMember { disables_auth: true, ..ScratchMember::new(host, folder, "backup") };
-    let runtime = Handle::current();
     let made = tokio::task::spawn_blocking(move || {
         let request_timeout = HASH_MAX + time_to_read(&snapshot)?;
-        member.carry_out(&snapshot, &runtime, async |socket: &Path| {
+        member.carry_out(&snapshot, async |socket: &Path| {
             let options = ClientOptions { request_timeout, ..ClientOptions::default() };
             let client = Client::on_socket(socket.to_owned(), options).await?;
             let keys = client.count_keys(revision).await?;

@@ -161,11 +161,13 @@ impl Outlet {
         let (parts, stop) = (&self.parts, &mut self.stop);
         self.runtime.block_on(async {
             tokio::select! {
+                // The timer would panic if it were polled after the runtime has shut down.
+                biased;
+                _ = stop.wait_for(Option::is_some) => Err(io::Error::other("the server is shutting down")),
                 sent = tokio::time::timeout(STALL, parts.send(part)) => match sent {
                     Ok(sent) => sent.map_err(|_closed| gone()),
                     Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading")),
                 },
-                _ = stop.wait_for(Option::is_some) => Err(io::Error::other("the server is shutting down")),
             }
         })
     }

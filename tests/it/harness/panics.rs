@@ -16,12 +16,21 @@ const SIGNS: [&str; 2] = [" panicked at ", " has overflowed its stack"];
 /// Part of the location of any panic in redb, which a damaged store file can cause.
 pub(crate) const IN_REDB: &str = "/redb-";
 
+/// The parts of a panic in released agents that exit while they verify a backup. The agent under
+/// test gives its threads other names.
+const IN_RELEASED_AGENT: [&str; 2] = ["thread 'tokio-rt-worker'", "but it is being shutdown"];
+
 /// nextest runs each test in its own process, so these belong to one test.
-static DECLARED: Mutex<Vec<&str>> = Mutex::new(Vec::new());
+static DECLARED: Mutex<Vec<Vec<&str>>> = Mutex::new(Vec::new());
 
 /// Allows panics whose location or message contains `text`, for the rest of this test.
 pub(crate) fn declare(text: &'static str) {
-    DECLARED.lock().push(text);
+    DECLARED.lock().push(vec![text]);
+}
+
+/// Allows the known panic of released agents, for the rest of this test.
+pub(super) fn declare_for_release() {
+    DECLARED.lock().push(IN_RELEASED_AGENT.to_vec());
 }
 
 /// Records the first undeclared panic in the output of `source`.
@@ -33,7 +42,9 @@ pub(crate) fn check_output(source: &str, output: &str) {
         // The message follows on the next line.
         output.split_at(start).1.lines().take(2).collect::<Vec<_>>().join(" ")
     });
-    if let Some(panic) = panics.find(|panic| !declared.iter().any(|text| panic.contains(text))) {
+    let is_declared =
+        |panic: &str| declared.iter().any(|parts| parts.iter().all(|part| panic.contains(part)));
+    if let Some(panic) = panics.find(|panic| !is_declared(panic)) {
         let violation = promise::broken(&format!("undeclared panic in {source}: {panic}"));
         note(&format!("{violation:#}"));
     }

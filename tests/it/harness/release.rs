@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use super::{note, skip, soak};
+use super::{note, panics, skip, soak};
 
 /// A release that today's programs must work with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,6 +41,7 @@ impl Release {
                 "release {commit} is not cached: run scripts/released with --build or RELEASED_DIR"
             )));
         }
+        panics::declare_for_release();
         Ok(path)
     }
 

@@ -12,7 +12,6 @@ use disk::{Disk, Open, RealDisk};
 use lineage::{Attempt, Choice};
 use spec::Binary;
 use supervise::folders::make_parents;
-use tokio::runtime::Handle;
 
 use crate::{
     error::PathError,
@@ -52,10 +51,9 @@ pub(crate) async fn image(
     site.is_allowed(host)?;
     let stock = StockEtcd::of(host, name).await?;
     let member = ScratchMember::new(host, site.verified.clone(), "image").run_by(stock);
-    let runtime = Handle::current();
     let made = match source(host, &site, choice) {
         Source::Snapshot(path) => tokio::task::spawn_blocking(move || {
-            take(&path, &site, &member, &runtime)
+            take(&path, &site, &member)
                 .map_err(|error| RecoveryError::Path(PathError { path: path.clone(), error }))
         }),
         Source::Log(log) => {
@@ -73,7 +71,7 @@ pub(crate) async fn image(
                 })?;
                 RealDisk.rename(log.draft(), &site.image)?;
                 if !is_current {
-                    member.verify(&site.image, &runtime)?;
+                    member.verify(&site.image)?;
                 }
                 Ok(ImageFacts { is_unverified: is_current, ..facts })
             })
@@ -91,17 +89,12 @@ enum Source {
 }
 
 /// Verifies a snapshot file and copies it to the image's path.
-fn take(
-    path: &Path,
-    site: &Site,
-    member: &ScratchMember,
-    runtime: &Handle,
-) -> io::Result<ImageFacts> {
+fn take(path: &Path, site: &Site, member: &ScratchMember) -> io::Result<ImageFacts> {
     let bytes = RealDisk.open(path, Open::Read)?.len()?;
     // A replaced disk lacks the parent directories too.
     make_parents(&RealDisk, &site.image)?;
     check_space(site, bytes).map_err(io::Error::other)?;
-    let revision = member.carry_out(path, runtime, async |_| ())?.0.revision;
+    let revision = member.carry_out(path, async |_| ())?.0.revision;
     if path != site.image {
         let mut part = site.image.clone().into_os_string();
         part.push(PART);

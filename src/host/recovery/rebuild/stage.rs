@@ -14,7 +14,6 @@ use supervise::{
     child::{self, Account},
     folders::{give, make_parents},
 };
-use tokio::runtime::Handle;
 
 use crate::{
     error::PathError,
@@ -81,8 +80,7 @@ async fn verify(
 }
 
 async fn serve(member: ScratchMember, image: PathBuf) -> Result<(), RecoveryError> {
-    let runtime = Handle::current();
-    Ok(tokio::task::spawn_blocking(move || member.verify(&image, &runtime)).await??)
+    Ok(tokio::task::spawn_blocking(move || member.verify(&image)).await??)
 }
 
 /// Whether the node's binary is the seed's, with which the seed's host verifies the image.
