@@ -74,13 +74,13 @@ pub(super) async fn verify(
     let (mut has_compared_keys, mut needs_new_backup) = (false, false);
     for store in places.stores.iter().chain(&remote) {
         let (folder, owned) = (store.folder(), store.clone());
-        let found = match places.work(folder, move || owned.find(id)).await {
+        let (found, known_damage) = match places.work(folder, move || owned.find(id)).await {
             Ok(None) => {
                 progress.note(format!("{} has no copy of the backup", folder.display())).await;
                 continue;
             }
-            Ok(Some(found)) => found.manifest.map_err(Fault::damaged),
-            Err(why) => Err(Fault::OfHost(why)),
+            Ok(Some(found)) => (found.manifest.map_err(Fault::damaged), found.fault),
+            Err(why) => (Err(Fault::OfHost(why)), None),
         };
         progress.step(format!("verifying backup {id} in {}", folder.display())).await;
         let tried = match found {
@@ -101,7 +101,7 @@ pub(super) async fn verify(
             Err(fault) => Err(fault),
         };
         let tried = match tried {
-            Ok(()) => mark_verified(&places, store, id, at_ms).await.map_err(Fault::OfHost),
+            Ok(()) => mark_verified(&places, store, id, at_ms, known_damage).await,
             failed => failed,
         };
         match tried {
@@ -132,14 +132,20 @@ pub(super) async fn verify(
     Ok(verdict(id, has_compared_keys))
 }
 
+/// Stores a successful result, unless a scrub has found new damage since the copy was read.
 async fn mark_verified(
     places: &Places,
     store: &Store,
     id: BackupId,
     at_ms: u64,
-) -> Result<(), BackupError> {
+    known_damage: Option<String>,
+) -> Result<(), Fault> {
     let marked = store.clone();
-    places.work(store.folder(), move || marked.note_verified(id, &Verified::new(at_ms))).await
+    let mark = move || match marked.find(id)?.and_then(|backup| backup.fault) {
+        Some(damage) if Some(&damage) != known_damage.as_ref() => Ok(Err(Fault::damaged(damage))),
+        _ => marked.note_verified(id, &Verified::new(at_ms)).map(Ok),
+    };
+    places.work(store.folder(), mark).await.map_err(Fault::OfHost)?
 }
 
 /// Stores a failed result, unless the copy was pruned during the verification.
