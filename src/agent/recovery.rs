@@ -14,6 +14,7 @@ mod liveness;
 pub(crate) mod outcome;
 pub(crate) mod outlook;
 pub(crate) mod preview;
+mod records;
 mod render;
 pub(crate) mod restore;
 pub(crate) mod salvage;
@@ -67,7 +68,7 @@ pub(crate) async fn evidence(
     let spec = cluster.spec().map_err(precondition)?;
     let spec = spec.ok_or_else(|| Status::failed_precondition("no spec has been applied yet"))?;
     let preview = preview::ask_all_hosts(cluster, &spec).await;
-    let preview = preview.map_err(precondition)?;
+    let preview = preview.map_err(precondition)?.with_trusted_records(request.trust_records);
     if let Some(unknown) = unknown_host(&spec, &preview.question, confirmed) {
         return Err(Status::not_found(unknown.to_string()));
     }
@@ -256,7 +257,8 @@ async fn look(
     request: &RecoverRequest,
 ) -> Result<Preview, RecoveryError> {
     let hosts = &request.confirm_lost;
-    let preview = preview::ask_all_hosts(cluster, spec).await?;
+    let preview =
+        preview::ask_all_hosts(cluster, spec).await?.with_trusted_records(request.trust_records);
     if let Some(unknown) = unknown_host(spec, &preview.question, hosts) {
         return Err(unknown);
     }

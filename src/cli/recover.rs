@@ -34,6 +34,7 @@ const NO_LOG: &str = "no member has usable data, so the cluster can only be rest
 const PREVIEW_RESTORE: &str = "Run `etcd-manager recover --dry-run` without `--output json` to see which backup it would restore";
 
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "switches of the command line")]
 pub(crate) struct Recover {
     #[command(flatten)]
     pub(crate) spec: SpecArgument,
@@ -51,6 +52,10 @@ pub(crate) struct Recover {
     /// again. Repeatable. Refused if the host answers
     #[arg(long, value_name = "HOST", num_args = 1..)]
     pub(crate) confirm_lost: Vec<String>,
+    /// Confirm that no reachable host was reverted to an earlier state, such as a VM snapshot, and
+    /// that members were changed only through etcd-manager. Pass it only if the command asks for it
+    #[arg(long)]
+    pub(crate) trust_records: bool,
     /// If no intact log remains, recover from this `etcdctl snapshot save` file on this machine
     #[arg(long, value_name = "FILE")]
     pub(crate) from_snapshot: Option<PathBuf>,
@@ -186,6 +191,7 @@ impl Job<'_> {
         let request = EvidenceRequest {
             confirm_lost: self.hosts.to_vec(),
             snapshot: snapshot_file(self.arguments).unwrap_or_default(),
+            trust_records: self.arguments.trust_records,
             ..EvidenceRequest::default()
         };
         Ok(agent.evidence(request).await?.into_inner())
@@ -204,6 +210,7 @@ impl Job<'_> {
             max_loss,
             snapshot: snapshot_file(self.arguments)?,
             snapshot_host,
+            trust_records: self.arguments.trust_records,
             ..RecoverRequest::default()
         };
         self.follow(agent, request, screen).await
@@ -275,6 +282,7 @@ impl Job<'_> {
             skip_hash_check: false,
             no_backup: true,
             again: true,
+            trust_records: arguments.trust_records,
             allow_weaker_auth: accepts,
             dry_run: arguments.dry_run,
             confirm: accepts.then(|| spec.name.clone()),
@@ -331,7 +339,8 @@ fn check_possible(evidence: &EvidenceResponse) -> Result<(), Failure> {
     if matches!(evidence.verdict.as_str(), "choose" | "adopt") {
         return Ok(());
     }
-    let text = "nothing was changed: recovery is not possible now. If an unreachable host is \
+    let text = "nothing was changed: recovery is not possible now. The plan lists the ways to \
+                proceed. If an unreachable host is \
                 permanently off, pass `--confirm-lost HOST`. If no member has usable data, run \
                 `etcd-manager restore`";
     Err(Failure::new(REFUSED, text))

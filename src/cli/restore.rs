@@ -29,7 +29,7 @@ use wire::agentpb::{
 };
 
 use self::{
-    announce::{Target, announcement, unknown_voters},
+    announce::{Target, announcement, assumption, unknown_voters},
     epoch::{check_epoch, check_time},
     source::{Readable, Source, check_room},
     warnings::{confirm_weaker_auth, weaker_auth, weaker_auth_than_cluster},
@@ -80,6 +80,10 @@ pub(crate) struct Restore {
     /// Restore even if the previous restore was of the same state
     #[arg(long)]
     pub(crate) again: bool,
+    /// Confirm that no reachable host was reverted to an earlier state, such as a VM snapshot, and
+    /// that members were changed only through etcd-manager. Pass it only if the command asks for it
+    #[arg(long, conflicts_with = "prefix")]
+    pub(crate) trust_records: bool,
     /// Do not ask at a terminal if the restore disables authentication or brings back other users, roles or passwords
     #[arg(long)]
     pub(crate) allow_weaker_auth: bool,
@@ -250,12 +254,14 @@ impl<'a> Job<'a> {
         let found = if is_new {
             may_form(agent, spec).await.map(|()| None)
         } else {
-            may_begin(agent, source.bytes(), self.v2(&source).is_some()).await.and_then(|found| {
-                if found.serves && is_latest && matches!(source, Source::Backup(_)) {
-                    return Err(Failure::new(USAGE, HAS_LATEST));
-                }
-                Ok(Some(found))
-            })
+            may_begin(agent, source.bytes(), self.v2(&source).is_some(), Some(arguments))
+                .await
+                .and_then(|found| {
+                    if found.serves && is_latest && matches!(source, Source::Backup(_)) {
+                        return Err(Failure::new(USAGE, HAS_LATEST));
+                    }
+                    Ok(Some(found))
+                })
         };
         // A restore that is refused anyway is announced without reading its files.
         let (source, file) =
@@ -276,6 +282,9 @@ impl<'a> Job<'a> {
             announcement(&source, spec, target, &left_out, environment).into_iter().chain(v2)
         {
             screen.error(&line);
+        }
+        if let Some(assumption) = evidence.and_then(|it| assumption(&it.json)) {
+            screen.error(&assumption);
         }
         let auth_warning = match found? {
             Some(found) => weaker_auth_than_cluster(&source, &found, lineage.as_ref(), known),
@@ -371,7 +380,7 @@ async fn last_check(
         refuse_repetition(agent, file, environment).await?;
     }
     let has_v2_keys = backup::read_v2_keys(&*environment.disk, file)?.is_some();
-    may_begin(agent, bytes, has_v2_keys).await
+    may_begin(agent, bytes, has_v2_keys, Some(arguments)).await
 }
 
 /// Refuses to restore the same snapshot twice. The agents finish a restore whose command was
@@ -409,6 +418,7 @@ async fn run_restore(
         snapshot: snapshot.path.clone(),
         snapshot_host: snapshot.host.clone(),
         snapshot_bytes: snapshot.bytes,
+        trust_records: arguments.trust_records,
         ..RecoverRequest::default()
     };
     let done = match agent.recover(request).await {
@@ -440,11 +450,13 @@ async fn may_begin(
     agent: &mut AgentClient<Channel>,
     bytes: u64,
     has_v2_keys: bool,
+    arguments: Option<&Restore>,
 ) -> Result<EvidenceResponse, Failure> {
     let request = EvidenceRequest {
         restores: true,
         snapshot_bytes: bytes,
         has_v2_keys,
+        trust_records: arguments.is_some_and(|it| it.trust_records),
         ..EvidenceRequest::default()
     };
     let found = agent.evidence(request).await?.into_inner();

@@ -11,7 +11,7 @@ use spec::{Goal, Launch, Lineage, Relocation, first_incarnation};
 use crate::{
     backup::BackupEntry,
     divergence::DivergenceEntry,
-    recovery::{RecoveryEntry, STOCK_VERSION},
+    recovery::{REPAIR_VERSION, RecoveryEntry, STOCK_VERSION},
     salvage::SALVAGE_VERSION,
     trust::{TRUST_VERSION, TrustEntry},
 };
@@ -388,6 +388,7 @@ impl Entry {
     pub fn version(&self) -> u32 {
         match self {
             Self::Divergence { .. } | Self::Order { task: Task::StartUnchecked, .. } => 12,
+            Self::Recovery(entry) if entry.needs_repair_version() => REPAIR_VERSION,
             Self::Recovery(entry) if entry.needs_stock_version() => STOCK_VERSION,
             Self::Recovery(entry) if entry.needs_salvage_version() => SALVAGE_VERSION,
             Self::Order { task: Task::Convert { .. }, .. } => CONVERSION_VERSION,

@@ -9,7 +9,8 @@ use std::{
 
 use base::{Epoch, MemberId};
 use lineage::{
-    Access, Attempt, Attestation, Choice, Class, Configuration, Evidence, Loss, VoterReport,
+    Access, Attempt, Attestation, Choice, Class, Configuration, Evidence, Loss, RecordTrust,
+    VoterReport,
 };
 use serde::{Deserialize, Serialize};
 use spec::Lineage;
@@ -24,6 +25,9 @@ pub const RECOVERY_VERSION: u32 = 7;
 pub const RESTORE_VERSION: u32 = 9;
 /// The entry version of agents that can fence stock etcd.
 pub const STOCK_VERSION: u32 = 14;
+/// The entry version that introduced [`RecoveryRequest::trust`], [`Phase::Failed`] and repairs that
+/// keep a node's settings.
+pub const REPAIR_VERSION: u32 = 15;
 
 /// The value of [`RecoveryRequest::loss_max`] that accepts an unknown amount of loss, but still
 /// stops at objections. An older agent takes it for a number, and aborts on an unknown loss.
@@ -97,6 +101,9 @@ pub struct RecoveryRequest {
     /// Absent for 3.5. Since version 14.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd_version: Option<String>,
+    /// How far the member records of rebooted hosts are trusted. Since version 15.
+    #[serde(default, skip_serializing_if = "RecordTrust::is_strict")]
+    pub trust: RecordTrust,
 }
 
 /// A snapshot file on a voter's host, in the format of `etcdctl snapshot save`.
@@ -292,7 +299,7 @@ impl fmt::Display for SnapshotFile {
     }
 }
 
-/// Builds the evidence for `attempt` from the voters' reports. If any host is confirmed lost, the
+/// Builds the evidence for `attempt` from the voters' reports. With an operator's confirmation, the
 /// evidence also lists the voters from the manager's records.
 #[must_use]
 pub fn evidence(
@@ -300,7 +307,8 @@ pub fn evidence(
     attempt: Attempt,
     words: BTreeMap<MemberId, VoterReport>,
 ) -> Evidence {
-    let listed = (!question.confirmed.is_empty()).then(|| Configuration {
+    let is_confirmed = !question.confirmed.is_empty() || question.trust == RecordTrust::Confirmed;
+    let listed = is_confirmed.then(|| Configuration {
         index: base::Index::default(),
         term: base::Term::default(),
         voters: question.voters.keys().copied().collect(),
@@ -322,6 +330,7 @@ pub fn evidence(
         words,
         listed,
         restart_failed: question.restart_failed,
+        trust: question.trust,
     }
 }
 
@@ -399,6 +408,11 @@ pub enum RecoveryEntry {
 }
 
 impl RecoveryEntry {
+    /// Whether only agents of [`REPAIR_VERSION`] understand it.
+    pub(crate) const fn needs_repair_version(&self) -> bool {
+        matches!(self, Self::Begin { question, .. } if !question.trust.is_strict())
+    }
+
     /// Whether only agents of [`STOCK_VERSION`] understand it.
     pub(crate) fn needs_stock_version(&self) -> bool {
         matches!(self, Self::Attested { attestation, .. } if attestation.is_stock())

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use base::MemberId;
 use serde::{Deserialize, Serialize};
 
-use crate::{Candidates, Class, Configuration, Evidence, RecordState};
+use crate::{Candidates, Class, Configuration, Evidence, RecordState, RecordTrust};
 
 /// Whether the voters that might still be running are too few for a quorum (R1).
 ///
@@ -71,13 +71,23 @@ pub fn may_open(
     !candidates.is_empty() && each.all(|one| authority(one, evidence, accepted).is_some())
 }
 
-/// The witnesses whose record is certainly the latest one written.
+/// Whether the records may be relied on as a whole. Whatever a majority has accepted or
+/// acknowledged is then in at least one of them, although it is unknown in which.
+pub(crate) fn trusts_all_voters(candidates: &Candidates, evidence: &Evidence) -> bool {
+    let is_witness = |voter: &MemberId| evidence.witnesses().any(|(member, _)| member == *voter);
+    !evidence.trust.is_strict() && candidates.voters().iter().all(is_witness)
+}
+
+/// The witnesses whose records a decision may rely on.
 ///
 /// A host that may have been rolled back to an older state is trusted only if every majority that
 /// contains it also contains a witness with an intact record (R17). That witness reports any
-/// promise that the host has forgotten.
+/// promise that the host has forgotten. [`RecordTrust`] has the exceptions.
 pub(crate) fn trusted(evidence: &Evidence) -> BTreeSet<MemberId> {
     let candidates = Candidates::of(evidence);
+    if evidence.trust == RecordTrust::Confirmed || trusts_all_voters(&candidates, evidence) {
+        return evidence.witnesses().map(|(member, _)| member).collect();
+    }
     let intact: BTreeSet<MemberId> = evidence
         .witnesses()
         .filter(|(_, word)| word.record == RecordState::Intact)

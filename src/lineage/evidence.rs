@@ -31,6 +31,28 @@ pub struct Evidence {
     pub listed: Option<Configuration>,
     /// Whether these members were already restarted without electing a leader.
     pub restart_failed: bool,
+    pub trust: RecordTrust,
+}
+
+/// When a recovery may rely on a member record that is [`RecordState::Unproven`] (R17).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RecordTrust {
+    /// Only if intact records vouch for it.
+    #[default]
+    Strict,
+    /// Also if every voter reports a readable record. This assumes that every majority contains a
+    /// record that was never rolled back.
+    AllVoters,
+    /// Always, because an operator has confirmed that no reachable host was rolled back.
+    Confirmed,
+}
+
+impl RecordTrust {
+    #[must_use]
+    pub const fn is_strict(&self) -> bool {
+        matches!(self, Self::Strict)
+    }
 }
 
 /// The report from or about one member.

@@ -32,7 +32,9 @@ pub use barrier::{Authority, authority, is_blocked, is_witnessed, may_open};
 pub use candidates::Candidates;
 pub use configuration::Configuration;
 pub use decide::{Step, Verdict, decide, lacks_only_a_log, may_restore, unblocked_by};
-pub use evidence::{Attestation, Class, Evidence, LogState, LostBecause, RecordState, VoterReport};
+pub use evidence::{
+    Attestation, Class, Evidence, LogState, LostBecause, RecordState, RecordTrust, VoterReport,
+};
 pub use fence::{Accepted, Attempt, Choice, Fence, FenceOrder, Hold, Refusal};
 pub use identity::Identity;
 pub use loss::{Loss, bound};

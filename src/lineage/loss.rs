@@ -6,7 +6,10 @@ use std::fmt;
 use base::{Index, MemberId, Term};
 use serde::{Deserialize, Serialize};
 
-use crate::{Candidates, Class, Configuration, Evidence, LogPosition, RecordState, Reservation};
+use crate::{
+    Candidates, Class, Configuration, Evidence, LogPosition, RecordState, Reservation,
+    barrier::trusts_all_voters,
+};
 
 /// The possible loss of acknowledged data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -50,7 +53,13 @@ pub fn bound(candidates: &Candidates, evidence: &Evidence, seed: &LogPosition) -
     if evidence.witnesses().any(|(_, word)| word.is_stock()) {
         return Loss::Unknown;
     }
-    let bounds = candidates.iter().map(|candidate| bound_in(candidate, evidence, seed));
+    let bounds = candidates.iter().map(|candidate| match bound_in(candidate, evidence, seed) {
+        Loss::Unknown if trusts_all_voters(candidates, evidence) => {
+            highest_reservation(candidate, evidence, seed)
+                .map_or(Loss::Unknown, |highest| loss_up_to(highest, seed))
+        }
+        loss => loss,
+    });
     bounds.max().unwrap_or(Loss::Unknown)
 }
 
@@ -70,7 +79,28 @@ fn bound_in(candidate: &Configuration, evidence: &Evidence, seed: &LogPosition) 
     if highest == FAR_INDEX {
         return Loss::Unknown;
     }
-    // If one of these voters acknowledged entries in a later term, they may have overwritten the
+    loss_up_to(Reservation { term, index: highest }, seed)
+}
+
+/// The highest term and index reserved by any voter that may be ahead of the seed. Some of these
+/// records may have been rolled back, but not all of the quorum that acknowledged an entry.
+fn highest_reservation(
+    candidate: &Configuration,
+    evidence: &Evidence,
+    seed: &LogPosition,
+) -> Option<Reservation> {
+    let mut ahead = evidence.witnesses().filter(|(voter, _)| {
+        candidate.voters.contains(voter) && reach(evidence, *voter, seed).is_some()
+    });
+    ahead.try_fold(Reservation::default(), |highest, (_, report)| {
+        let Reservation { term, index } = report.reservation?;
+        Some(Reservation { term: term.max(highest.term), index: index.max(highest.index) })
+    })
+}
+
+/// The loss if nothing was acknowledged beyond this term and index.
+fn loss_up_to(Reservation { term, index: highest }: Reservation, seed: &LogPosition) -> Loss {
+    // If a voter acknowledged entries in a later term, they may have overwritten the
     // seed's uncommitted tail. Then only the entries that the seed knows to be committed are
     // certainly kept.
     let kept = if term <= seed.last.term { seed.last.index } else { seed.commit };

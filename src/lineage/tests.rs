@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::{
     Attempt, Attestation, Configuration, EntryId, Evidence, Fence, FenceOrder, HighWater, Identity,
-    LogPosition, LogState, RecordState, Reservation, VoterReport,
+    LogPosition, LogState, RecordState, RecordTrust, Reservation, VoterReport,
 };
 
 pub(super) const CLUSTER: Uuid = Uuid::from_u128(7);
@@ -88,6 +88,7 @@ pub(super) fn evidence(words: impl IntoIterator<Item = (u64, Attestation)>) -> E
             .collect(),
         listed: None,
         restart_failed: true,
+        trust: RecordTrust::Strict,
     }
 }
 

@@ -8,17 +8,17 @@ use base::{
     Epoch, MemberId,
     versions::{NodeVersion, Release},
 };
-use control::recovery::{RecoveryRequest, SnapshotFile};
+use control::recovery::{REPAIR_VERSION, RecoveryRequest, SnapshotFile};
 use futures::future::join_all;
 use host::{VoterPreview, rebuild_bytes};
-use lineage::{Attempt, VoterReport};
+use lineage::{Attempt, RecordTrust, VoterReport};
 use plan::Observation;
 use spec::ClusterSpec;
 
 use crate::{
     cluster::Cluster,
     group::{connection::Target, peers::PeerError},
-    recovery::error::RecoveryError,
+    recovery::{error::RecoveryError, records},
 };
 
 const MIB: u64 = 1024 * 1024;
@@ -47,6 +47,14 @@ impl Preview {
                 VoterReport::Confirmed { by: "a dry run".to_owned(), attempt: self.attempt },
             );
             self.question.confirmed.insert(member);
+        }
+        self
+    }
+
+    /// Applies `--trust-records`.
+    pub(crate) const fn with_trusted_records(mut self, is_confirmed: bool) -> Self {
+        if is_confirmed {
+            self.question.trust = RecordTrust::Confirmed;
         }
         self
     }
@@ -145,7 +153,10 @@ pub(crate) async fn ask_all_hosts(
     let store_bytes = told.values().flatten().flatten().map(|voter| voter.store_bytes).max();
     let store_bytes = store_bytes.unwrap_or(0);
     let etcd_version = kept_version(spec, told.values().flatten().flatten());
-    let question = RecoveryRequest { etcd_version, ..question };
+    let mut question = RecoveryRequest { etcd_version, ..question };
+    if !spec.recovery.boot_check && cluster.control.state().group.understands(REPAIR_VERSION) {
+        question.trust = records::default_trust(&question, attempt, &words);
+    }
     Ok(Preview { question, attempt, words, running, store_bytes, next_epoch })
 }
 

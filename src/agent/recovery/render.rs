@@ -37,6 +37,7 @@ impl View {
                 line(&mut text, &format!("  {check}"));
             }
         }
+        list(&mut text, "Assumption:", self.assumption.as_slice());
         list(&mut text, "Backups and deltas:", &self.outlook.source_lines());
         text
     }

@@ -36,6 +36,11 @@ pub(crate) fn refusal(view: &View) -> Option<String> {
              restore the backup";
         return Some(text.to_owned());
     }
+    if let Some(confirmation) = &view.confirmation {
+        return Some(format!(
+            "too few hosts have a trusted member record. To proceed, {confirmation}"
+        ));
+    }
     let foreign = view.voters.iter().filter(|voter| voter.class == VoterClass::Amnesiac);
     let foreign: Vec<&str> = foreign.map(|voter| voter.node.as_str()).collect();
     if !foreign.is_empty() {
@@ -105,6 +110,8 @@ mod tests {
             missing: missing.iter().map(|text| (*text).to_owned()).collect(),
             left_out: Vec::new(),
             unblocked_by: Vec::new(),
+            confirmation: None,
+            assumption: None,
             outlook: crate::recovery::outlook::Outlook::default(),
         };
         assert_eq!(refusal(&view(Conclusion::Choose, VoterClass::Live, &[])), None);

@@ -147,6 +147,7 @@ fn past(id: u64, phase: Phase, ended_ms: u64, by_hand: bool) -> Recovery {
             voters: [].into(),
             confirmed: [].into(),
             restart_failed: true,
+            trust: lineage::RecordTrust::Strict,
             etcd_version: None,
             snapshot: None,
         },

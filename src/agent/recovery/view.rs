@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::recovery::{
     outlook::Outlook,
     preview::{self, Preview},
+    records,
 };
 
 const SCHEMA: u32 = 1;
@@ -45,6 +46,11 @@ pub(crate) struct View {
     pub(crate) left_out: Vec<String>,
     /// Alternative actions, each of which would allow a recovery.
     pub(crate) unblocked_by: Vec<String>,
+    /// The one of those actions that is `--trust-records`.
+    #[serde(skip)]
+    pub(crate) confirmation: Option<String>,
+    /// What the recovery relies on without proof.
+    pub(crate) assumption: Option<String>,
     #[serde(flatten)]
     pub(crate) outlook: Outlook,
 }
@@ -177,7 +183,7 @@ impl View {
         view.mark_missing_logs(observation);
         if observation.members.known().is_some() && !question.restores() {
             view.verdict = Conclusion::Serves; // R1
-            (view.seed, view.seed_end, view.loss) = (None, None, None);
+            (view.seed, view.seed_end, view.loss, view.assumption) = (None, None, None, None);
             view.missing.clear();
             view.unblocked_by.clear();
             return view;
@@ -261,6 +267,8 @@ impl View {
             missing: Vec::new(),
             left_out: Vec::new(),
             unblocked_by: Vec::new(),
+            confirmation: records::confirmation(question, evidence.attempt, &evidence.words),
+            assumption: records::assumption(question, &evidence.words),
             outlook: Outlook::default(),
         };
         view.voters.sort_by(|one, other| one.node.cmp(&other.node));
@@ -296,6 +304,7 @@ impl View {
                 self.missing =
                     missing.iter().map(|one| named(question, &one.to_string())).collect();
                 self.unblocked_by = steps(question, evidence);
+                self.unblocked_by.extend(self.confirmation.clone());
                 let open = evidence.unknown();
                 if question.snapshot.is_some() && !open.is_empty() {
                     let open = open.into_iter().map(name).collect::<Vec<_>>().join(", ");

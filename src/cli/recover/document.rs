@@ -40,6 +40,7 @@ pub(super) struct Plan {
     pub(super) objections: Vec<Value>,
     pub(super) stopped_attempt: Option<u64>,
     pub(super) warnings: Vec<String>,
+    pub(super) assumption: Option<String>,
 }
 
 #[derive(Debug, Clone, Deserialize)]

@@ -148,7 +148,7 @@ impl Situation<'_> {
             self.successor.map(|_| "No lost agent's state directory will be restored.".to_owned());
         let loss =
             self.rebuilds().then(|| "You accept the loss above. This cannot be undone.".to_owned());
-        off.into_iter().chain(state).chain(loss).collect()
+        off.into_iter().chain(state).chain(self.plan.assumption.clone()).chain(loss).collect()
     }
 
     fn steps(&self) -> Vec<String> {

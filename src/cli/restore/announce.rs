@@ -48,6 +48,15 @@ pub(super) fn unknown_voters(evidence: &str) -> Vec<Voter> {
     voters.into_iter().filter(|voter| voter.class == "UNKNOWN").collect()
 }
 
+/// What the agents rely on without proof.
+pub(super) fn assumption(evidence: &str) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Evidence {
+        assumption: Option<String>,
+    }
+    serde_json::from_str::<Evidence>(evidence).ok()?.assumption
+}
+
 /// Describes the state that will be restored and the data that will be lost.
 pub(super) fn announcement(
     source: &Source<'_>,

@@ -49,6 +49,7 @@ impl Destination {
             skip_hash_check: false,
             discard_v2_keys: false,
             no_backup: true,
+            trust_records: false,
             again: false,
             allow_weaker_auth: false,
             dry_run,
@@ -109,7 +110,7 @@ impl Destination {
         bytes: u64,
         has_v2_keys: bool,
     ) -> Result<EvidenceResponse, Failure> {
-        may_begin(agent, bytes, has_v2_keys).await
+        may_begin(agent, bytes, has_v2_keys, None).await
     }
 
     /// Checks that the agent accepts an upload of this size.
@@ -131,7 +132,7 @@ impl Destination {
         environment: &Environment,
     ) -> Result<Uploaded, Failure> {
         let has_v2_keys = backup::read_v2_keys(&*environment.disk, file)?.is_some();
-        let host = may_begin(agent, bytes, has_v2_keys).await?.host;
+        let host = may_begin(agent, bytes, has_v2_keys, None).await?.host;
         let number = base::unix_ms(environment.clock.wall());
         let path = upload::upload(agent, &*environment.disk, file, number).await?;
         Ok(Uploaded(Staged { host, path, bytes }))

@@ -66,6 +66,7 @@ pub fn recovery_question(
         voters: voters.collect(),
         confirmed: [].into(),
         restart_failed: true,
+        trust: lineage::RecordTrust::Strict,
         etcd_version: None,
         snapshot: None,
     })

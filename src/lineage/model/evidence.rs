@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use base::{Epoch, Index, MemberId, Revision, Term};
 use lineage::{
     Attempt, Attestation, Configuration, EntryId, Evidence, HighWater, Hold, LogPosition, LogState,
-    RecordState, Reservation, VoterReport,
+    RecordState, RecordTrust, Reservation, VoterReport,
 };
 
 use crate::world::{CLUSTER, Host, Hosts, Kind, OLD, Reach, Recorded, each, length};
@@ -90,6 +90,9 @@ pub(crate) struct Setting {
     /// Whether the nodes are stock etcd: they ignore the fence, reserve nothing, and record nothing
     /// outside the data disk. An init script may start them at any time.
     pub(crate) stock: bool,
+    pub(crate) trust: RecordTrust,
+    /// Whether R19 is checked in every state.
+    pub(crate) checks_progress: bool,
 }
 
 pub(crate) fn member(host: usize) -> MemberId {
@@ -134,7 +137,15 @@ pub(crate) fn evidence(
     let needs_no_list = matches!(setting.broken, Broken::SilenceIsDeath | Broken::NoFreshnessProof);
     let first = Recorded { index: 0, term: 0, voters: setting.first };
     let listed = if needs_no_list { Some(first) } else { listed }.map(configuration);
-    Evidence { cluster: CLUSTER, replaces: OLD, attempt, words, listed, restart_failed: true }
+    Evidence {
+        cluster: CLUSTER,
+        replaces: OLD,
+        attempt,
+        words,
+        listed,
+        restart_failed: true,
+        trust: setting.trust,
+    }
 }
 
 fn confirmed(attempt: Attempt) -> VoterReport {
@@ -152,7 +163,7 @@ fn attested(setting: &Setting, host: &Host) -> Attestation {
     if broken == Broken::NothingIsAdopted && fence.accepted().is_some() {
         fence.hold = Hold::Promised;
     }
-    let kept = record == RecordState::Intact;
+    let kept = record == RecordState::Intact || record == RecordState::Unproven && !host.reverted;
     let dir = if host.rebuilt { Epoch::new(2) } else { OLD };
     let log = match (host.disk, host.rebuilt) {
         (false, _) => LogState::Empty,
@@ -168,7 +179,8 @@ fn attested(setting: &Setting, host: &Host) -> Attestation {
         applied: Index::new(u64::from(host.commit)),
         configurations: configurations(setting, host),
         mark: kept.then(|| mark(setting, host)).flatten(),
-        reservation: (host.record == RecordState::Intact).then(|| reservation(host.reach)),
+        reservation: (host.record != RecordState::Absent)
+            .then(|| reservation(if host.reverted { Reach::default() } else { host.reach })),
         saw_the_end: !host.booted || whole,
         stock_voters: None,
     }

@@ -7,6 +7,7 @@ mod attempt;
 #[expect(dead_code, reason = "the tests break rules, this program does not")]
 mod evidence;
 mod explorer;
+mod progress;
 mod salvage;
 #[expect(dead_code, reason = "the tests use more of it")]
 mod scenario;

@@ -1,12 +1,13 @@
 //! The `stateright` model: its states, the actions possible in each, and the properties to check.
 
-use lineage::RecordState;
+use lineage::{RecordState, RecordTrust};
 use stateright::{Model, Property};
 
 use crate::{
     attempt::{Coordinator, Phase, learn_abort, learn_open, lose_patience},
     evidence::{Broken, Seen, Setting},
-    world::{Budget, Host, Hosts, Kind, Raft, Recorded, Truth, each, length, only, quorum},
+    progress::can_serve,
+    world::{Budget, Host, Hosts, Kind, Raft, Truth, each, length, newest, only, quorum},
 };
 
 /// Limits of the explored state space.
@@ -68,6 +69,12 @@ pub(crate) enum Action {
     },
     /// The member record is rolled back to its initial state, without the agent knowing.
     RestoreAgent {
+        host: usize,
+    },
+    Reboot {
+        host: usize,
+    },
+    StartAfterReboot {
         host: usize,
     },
     /// An init script starts a stock etcd.
@@ -166,6 +173,11 @@ impl Model for Explorer {
             Property::always(EPOCHS, |_, state: &State| !state.truth.epoch_twice),
             Property::always(RAFT, |_, state: &State| !state.truth.raft_broke),
             Property::always(SALVAGED, |_, state: &State| !state.truth.wasted),
+            Property::always(PROGRESS, |Self { setting, .. }, state: &State| {
+                let State { hosts, coordinators, truth, .. } = state;
+                !setting.checks_progress
+                    || can_serve(setting, hosts.clone(), coordinators[0].clone(), truth.clone())
+            }),
             Property::sometimes(DISCARDED, |_, state: &State| state.truth.tail_discarded),
             Property::sometimes(NO_LOSS, |_, state: &State| state.truth.opened_without_loss),
             Property::sometimes(BOUND, |_, state: &State| state.truth.opened_with_bound),
@@ -182,6 +194,7 @@ pub(crate) const EPOCHS: &str = "no epoch is used twice";
 pub(crate) const RAFT: &str = "the old lineage never contradicts itself";
 pub(crate) const SALVAGED: &str =
     "the image has every write that a log, a backup or an unbroken chain of deltas holds";
+pub(crate) const PROGRESS: &str = "once failures stop, a serving cluster is reachable";
 pub(crate) const DISCARDED: &str = "deltas replace the tail of the seed's log";
 pub(crate) const NO_LOSS: &str = "a recovery opens without loss";
 pub(crate) const BOUND: &str = "a recovery opens with a bounded loss";
@@ -285,6 +298,12 @@ fn fault_actions(state: &State, at: usize, actions: &mut Vec<Action>) {
     if host.record == RecordState::Intact && budget.restored_agents > 0 {
         actions.push(Action::RestoreAgent { host: at });
     }
+    if host.record == RecordState::Intact && budget.reboots > 0 {
+        actions.push(Action::Reboot { host: at });
+    }
+    if host.record == RecordState::Unproven && !host.reverted {
+        actions.push(Action::StartAfterReboot { host: at });
+    }
 }
 
 impl State {
@@ -307,7 +326,9 @@ impl State {
                 true
             }
             Action::StartByScript { host } => self.hosts[host].start_by_script(),
-            Action::LoseDisk { .. }
+            Action::StartAfterReboot { host } => self.hosts[host].start_after_reboot(),
+            Action::Reboot { .. }
+            | Action::LoseDisk { .. }
             | Action::RestoreDisk { .. }
             | Action::LoseAgent { .. }
             | Action::RestoreAgent { .. } => self.take_fault(explorer, action),
@@ -322,6 +343,10 @@ impl State {
 
     fn take_fault(&mut self, explorer: &Explorer, action: Action) -> bool {
         match action {
+            Action::Reboot { host } => {
+                self.budget.reboots -= 1;
+                self.hosts[host].reboot();
+            }
             Action::LoseDisk { host } => {
                 self.budget.lost_disks -= 1;
                 self.hosts[host].lose_disk();
@@ -369,6 +394,9 @@ impl State {
                 own.listed = Some(newest(truth, setting.first));
             }
             Action::Choose { coordinator } => {
+                if setting.trust == RecordTrust::Confirmed {
+                    coordinators[coordinator].listed = Some(newest(truth, setting.first));
+                }
                 return coordinators[coordinator].decide(setting, truth);
             }
             Action::Accept { coordinator, host } => {
@@ -406,15 +434,4 @@ impl State {
         });
         aborted && released && !self.truth.committed.is_empty()
     }
-}
-
-/// The committed voters, as `etcdctl member list` would show them.
-fn newest(truth: &Truth, first: Hosts) -> Recorded {
-    let mut newest = Recorded { index: 0, term: 0, voters: first };
-    for (at, entry) in truth.committed.iter().enumerate() {
-        if let Kind::Voters(voters) = entry.kind {
-            newest = Recorded { index: length(&truth.committed[..=at]), term: entry.term, voters };
-        }
-    }
-    newest
 }

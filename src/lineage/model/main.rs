@@ -4,6 +4,7 @@
 mod attempt;
 mod evidence;
 mod explorer;
+mod progress;
 mod salvage;
 mod scenario;
 mod symmetry;

@@ -1,6 +1,8 @@
 //! The scenarios of the model. Each allows a limited number of a few kinds of fault; together they
 //! cover the faults that a recovery must survive.
 
+use lineage::RecordTrust;
+
 use crate::{
     evidence::{Broken, Setting},
     explorer::{ADOPTED, ANY, Action, BOUND, Bounds, DISCARDED, Explorer, NO_LOSS, RESUMED},
@@ -24,6 +26,7 @@ pub(crate) const CALM: Budget = Budget {
     restored_agents: 0,
     confirmed_off: 0,
     aborts: 0,
+    reboots: 0,
 };
 
 pub(crate) const TWO: Hosts = 0b11;
@@ -51,6 +54,8 @@ pub(crate) fn voters(first: Hosts, spare: usize, budget: Budget) -> Explorer {
             leader: 0,
             impatient: false,
             stock: false,
+            trust: RecordTrust::Strict,
+            checks_progress: false,
         },
         prelude: Vec::new(),
     }
@@ -95,6 +100,16 @@ impl Explorer {
         self
     }
 
+    pub(crate) fn trusting(mut self, trust: RecordTrust) -> Self {
+        self.setting.trust = trust;
+        self
+    }
+
+    pub(crate) fn with_progress(mut self) -> Self {
+        self.setting.checks_progress = true;
+        self
+    }
+
     pub(crate) fn after(mut self, prelude: Vec<Action>) -> Self {
         self.prelude = prelude;
         self
@@ -108,6 +123,45 @@ impl Explorer {
 
 /// The scenarios that are small enough for the test suite.
 pub(crate) fn small() -> Vec<Scenario> {
+    [with_strict_records(), with_trusted_records()].concat()
+}
+
+fn with_trusted_records() -> Vec<Scenario> {
+    let scenario = |name, reached, trust, explorer: Explorer| Scenario {
+        name,
+        explorer: explorer.trusting(trust),
+        reached,
+    };
+    let three = |budget| voters(THREE, 0, budget).entries(1, 1);
+    let rebooted = |reboots, lost_disks| Budget { reboots, lost_disks, ..CALM };
+    let (all, confirmed) = (RecordTrust::AllVoters, RecordTrust::Confirmed);
+    vec![
+        scenario("power-failure", &[BOUND], all, three(rebooted(3, 3)).with_progress()),
+        scenario(
+            "power-failure-agent-restored",
+            &[BOUND],
+            all,
+            three(Budget { restored_agents: 1, ..rebooted(1, 2) }).with_progress(),
+        ),
+        scenario(
+            "rivals-rebooted",
+            &[ADOPTED],
+            all,
+            three(Budget { restored_agents: 1, ..rebooted(1, 2) })
+                .entries(0, 1)
+                .rivals()
+                .after(vec![Action::LoseDisk { host: 1 }, Action::LoseDisk { host: 2 }]),
+        ),
+        scenario(
+            "records-confirmed",
+            &[ANY],
+            confirmed,
+            three(Budget { confirmed_off: 1, lost_agents: 1, ..rebooted(1, 1) }).with_progress(),
+        ),
+    ]
+}
+
+fn with_strict_records() -> Vec<Scenario> {
     let scenario = |name, reached, explorer| Scenario { name, explorer, reached };
     let lost = |lost_disks| Budget { lost_disks, ..CALM };
     vec![

@@ -56,7 +56,16 @@ fn plain(host: &Host) -> Vec<u8> {
         Hold::Promised => 1,
         Hold::Accepted(_) => 2,
     };
-    let flags = [host.disk, host.rebuilt, host.up, host.leads, host.booted, host.off, host.guarded];
+    let flags = [
+        host.disk,
+        host.rebuilt,
+        host.up,
+        host.leads,
+        host.booted,
+        host.off,
+        host.guarded,
+        host.reverted,
+    ];
     let flags = flags.into_iter().fold(0, |all, flag| all << 1 | u8::from(flag));
     let promised = host.fence.promised;
     let epochs =

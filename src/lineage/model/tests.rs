@@ -1,6 +1,7 @@
 //! Checks that the safety properties hold in every state of the small scenarios, and that breaking
 //! any one rule violates them.
 
+use lineage::RecordTrust;
 use stateright::{Checker, HasDiscoveries, Model};
 
 use crate::{
@@ -10,14 +11,14 @@ use crate::{
             self, Abort, Accept, Begin, Change, Choose, Elect, Fence, LearnAbort, LoseDisk,
             Replicate, Write,
         },
-        DECLARED, EPOCHS, Explorer, ONE_LINEAGE, RAFT, SALVAGED,
+        DECLARED, EPOCHS, Explorer, ONE_LINEAGE, PROGRESS, RAFT, SALVAGED,
     },
     scenario::{CALM, FIVE, FOUR, Scenario, THREE, small, voters},
     symmetry::representative,
     world::{Budget, each},
 };
 
-const ALWAYS: [&str; 5] = [ONE_LINEAGE, DECLARED, EPOCHS, RAFT, SALVAGED];
+const ALWAYS: [&str; 6] = [ONE_LINEAGE, DECLARED, EPOCHS, RAFT, SALVAGED, PROGRESS];
 
 /// Explores every state of the scenario, on one thread because other tests run concurrently.
 fn explore(scenario: &Scenario) {
@@ -90,6 +91,32 @@ scenarios! {
     impatient_agents_endanger_nothing: "impatient-agents";
     guarded_stock_members_never_split: "stock-disks-lost";
     one_unrecorded_change_of_stock_members_is_harmless: "stock-member-added";
+    a_power_failure_always_has_a_way_out_r19: "power-failure";
+    the_highest_reservation_covers_a_rolled_back_record: "power-failure-agent-restored";
+    all_voters_together_remember_an_accepted_choice: "rivals-rebooted";
+    confirmed_records_always_give_a_way_out_r19: "records-confirmed";
+}
+
+#[test]
+fn less_trust_in_records_leads_to_dead_ends() {
+    for (name, trust) in
+        [("power-failure", RecordTrust::Strict), ("records-confirmed", RecordTrust::AllVoters)]
+    {
+        breaks(named(name).explorer.trusting(trust), Broken::Nothing, PROGRESS);
+    }
+}
+
+#[test]
+fn a_majority_of_rolled_back_records_hides_a_loss() {
+    let budget = Budget { restored_agents: 2, lost_disks: 2, ..CALM };
+    let explorer = voters(THREE, 0, budget).entries(1, 1).trusting(RecordTrust::AllVoters);
+    breaks(explorer, Broken::Nothing, DECLARED);
+}
+
+#[test]
+fn confirming_a_rolled_back_record_splits() {
+    let explorer = named("rivals-agent-restored").explorer.trusting(RecordTrust::Confirmed);
+    breaks(explorer, Broken::Nothing, ONE_LINEAGE);
 }
 
 #[test]

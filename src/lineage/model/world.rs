@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use base::Epoch;
-use lineage::{Choice, Fence, Loss, RecordState};
+use lineage::{Choice, Fence, Hold, Loss, RecordState};
 use uuid::Uuid;
 
 pub(crate) const CLUSTER: Uuid = Uuid::from_u128(0xc1);
@@ -78,6 +78,8 @@ pub(crate) struct Host {
     pub(crate) leads: bool,
     // The member record, which is not on the data disk.
     pub(crate) record: RecordState,
+    /// Whether the record was really rolled back. No agent can observe this.
+    pub(crate) reverted: bool,
     pub(crate) fence: Fence,
     pub(crate) recorded: Vec<Recorded>,
     /// The high-water mark and the reservation, both without lag.
@@ -98,6 +100,7 @@ pub(crate) struct Budget {
     pub(crate) restored_agents: u8,
     pub(crate) confirmed_off: u8,
     pub(crate) aborts: u8,
+    pub(crate) reboots: u8,
 }
 
 /// Ghost state: everything that the old generation committed, and which properties were violated or
@@ -149,6 +152,7 @@ impl Host {
             up: true,
             leads: false,
             record: RecordState::Intact,
+            reverted: false,
             fence: Fence::new(CLUSTER, OLD),
             recorded: Vec::new(),
             reach: Reach { term: 1, ..Reach::default() },
@@ -371,11 +375,29 @@ impl Host {
     /// Rolls the member record back to its initial state.
     pub(crate) fn restore_agent(&mut self, record: RecordState, starts: bool) {
         self.record = record;
+        self.reverted = true;
         self.fence = Fence::new(CLUSTER, OLD);
         self.recorded.clear();
         self.booted = true;
         self.up = starts && self.disk && !self.rebuilt;
         self.leads = false;
+    }
+
+    /// Reboots the host, which leaves its record unchanged but unproven.
+    pub(crate) fn reboot(&mut self) {
+        self.record = RecordState::Unproven;
+        self.booted = true;
+        self.up = false;
+        self.leads = false;
+    }
+
+    /// Starts the node after a reboot, which proves its record. Returns false if it cannot start.
+    pub(crate) fn start_after_reboot(&mut self) -> bool {
+        let starts = self.disk && !self.rebuilt && self.fence.hold == Hold::Free;
+        if starts {
+            (self.record, self.booted, self.up) = (RecordState::Intact, false, true);
+        }
+        starts
     }
 
     /// An init script starts stock etcd, which reads no fence. Returns false if it cannot start.
@@ -391,4 +413,15 @@ impl Host {
         self.lose_agent();
         self.off = true;
     }
+}
+
+/// The committed voters, as `etcdctl member list` would show them.
+pub(crate) fn newest(truth: &Truth, first: Hosts) -> Recorded {
+    let mut newest = Recorded { index: 0, term: 0, voters: first };
+    for (at, entry) in truth.committed.iter().enumerate() {
+        if let Kind::Voters(voters) = entry.kind {
+            newest = Recorded { index: length(&truth.committed[..=at]), term: entry.term, voters };
+        }
+    }
+    newest
 }

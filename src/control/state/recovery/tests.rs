@@ -82,6 +82,7 @@ fn question(state: &ControlState) -> RecoveryRequest {
         voters: voters.collect(),
         confirmed: [].into(),
         restart_failed: true,
+        trust: lineage::RecordTrust::Strict,
         etcd_version: None,
         snapshot: None,
     }
