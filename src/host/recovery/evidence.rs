@@ -20,6 +20,18 @@ struct Document {
     configurations: Vec<Known>,
     wal: Part,
     backend: Part,
+    #[serde(default)]
+    snapshots: Snapshots,
+}
+
+#[derive(Debug, Default, Deserialize)]
+struct Snapshots {
+    other_files: Vec<File>,
+}
+
+#[derive(Debug, Deserialize)]
+struct File {
+    name: String,
 }
 
 #[derive(Debug, Deserialize)]
@@ -169,6 +181,14 @@ fn log(document: &Document, own: Own, start: Index) -> LogState {
     if own.is_stock && document.backend.integrity.state == "corrupt" {
         return LogState::Corrupt("the database is corrupt".to_owned());
     }
+    // Nor does it start on a database behind its newest snapshot, unless it has received a newer one.
+    let received = format!("{:016x}.snap.db", start.get());
+    let is_received = document.snapshots.other_files.iter().any(|file| file.name == received);
+    if own.is_stock && document.applied.unwrap_or_default() < start && !is_received {
+        return LogState::Corrupt(format!(
+            "the database is empty or older than the snapshot at index {start}"
+        ));
+    }
     let hard_state = document.hard_state.as_ref();
     LogState::Intact(LogPosition {
         term: hard_state.map_or(last.term, |state| state.term.max(last.term)),
@@ -240,6 +260,20 @@ mod tests {
             document["start"] = json!({ "term": 1, "index": 5 });
         });
         assert!(matches!(seen.log, LogState::Corrupt(_)), "its log has not: {:?}", seen.log);
+    }
+
+    #[test]
+    fn a_stock_database_behind_its_snapshot_is_corrupt_unless_a_newer_one_was_received() {
+        let is_intact = |applied: Value, file: &str| {
+            let mut document = document();
+            document["start"] = json!({ "term": 1, "index": 5 });
+            document["applied"] = applied;
+            document["snapshots"] = json!({ "other_files": [{ "name": file }] });
+            let seen = evaluate(document.to_string().as_bytes(), Own { is_stock: true, ..OWN });
+            matches!(seen.log, LogState::Intact(_))
+        };
+        assert!(is_intact(json!(5), "") && is_intact(json!(4), "0000000000000005.snap.db"));
+        assert!(!is_intact(Value::Null, "") && !is_intact(json!(4), "0000000000000003.snap.db"));
     }
 
     #[test]
