@@ -161,6 +161,9 @@ async fn run_locked(options: AgentOptions, state_dir: PathBuf) -> Result<(), Age
             Ok(())
         }
     };
+    if ended.is_err() && cluster.control.leave_if_rolled_back()? {
+        return Err(AgentError::BeginsAnew);
+    }
     if !matches!(ended, Err(AgentError::BeginsAnew)) {
         init::tell(sd_notify::NotifyState::Stopping);
     }

@@ -41,6 +41,8 @@ pub(crate) struct Shared {
     pub(crate) publish: watch::Sender<Arc<ControlState>>,
     /// Set to the reason once the group has failed permanently.
     pub(crate) broken: watch::Sender<Option<String>>,
+    /// Set before `broken` if the leader has shown that the log lacks acknowledged entries.
+    pub(crate) is_rolled_back: AtomicBool,
     pub(crate) waiters: Waiters,
     /// The latest applied state, from which snapshots for other agents are made.
     pub(crate) checkpoint: Mutex<Option<Checkpoint>>,
@@ -94,6 +96,12 @@ impl Host for RaftCallbacks {
     fn stopped(&mut self, reason: Result<(), ConsensusError>) {
         let text = match reason {
             Ok(()) => "raft was shut down".to_owned(),
+            Err(ConsensusError::LogLost { commit, last, .. }) => {
+                self.shared.is_rolled_back.store(true, Ordering::Release);
+                format!(
+                    "this host was rolled back: its control log ends at index {last}, but it acknowledged index {commit}"
+                )
+            }
             Err(error) => ErrorChain(&error).to_string(),
         };
         self.shared.give_up(text);

@@ -9,7 +9,10 @@ mod tests;
 
 use std::{
     path::Path,
-    sync::{Arc, OnceLock, atomic::AtomicU64},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -27,7 +30,7 @@ use crate::{
     local_agent::{self, LocalAgent},
     mark::{ControlMark, Marks},
     state::ControlState,
-    storage::{Layout, Opened},
+    storage::{Layout, Opened, given_up::GivenUp},
 };
 
 /// The raft tick of an embedded agent. It has no peers to time out on, so a slow tick saves
@@ -172,7 +175,13 @@ impl Control {
         let (publish, _) = watch::channel(Arc::new(ControlState::default()));
         let (broken, _) = watch::channel(None);
         let checkpoint = Mutex::new(None);
-        let shared = Arc::new(Shared { publish, broken, waiters: Mutex::default(), checkpoint });
+        let shared = Arc::new(Shared {
+            publish,
+            broken,
+            is_rolled_back: false.into(),
+            waiters: Mutex::default(),
+            checkpoint,
+        });
         let group = Group {
             running: OnceLock::new(),
             disk,
@@ -366,6 +375,23 @@ impl Control {
             Some(reason) => reason,
             None => std::future::pending().await,
         }
+    }
+
+    /// If the group has failed because this host was rolled back (R17), makes the agent's next start
+    /// archive the control state and rejoin under a new ID. Returns whether it did.
+    ///
+    /// # Errors
+    /// Fails if the decision cannot be stored.
+    pub fn leave_if_rolled_back(&self) -> Result<bool, ControlError> {
+        let Group { shared, disk, layout, clock, .. } = &*self.group;
+        let is_rolled_back = shared.is_rolled_back.load(Ordering::Acquire);
+        let Some((_, group)) = self.membership().filter(|_| is_rolled_back) else {
+            return Ok(false);
+        };
+        let reason = "this host was rolled back".to_owned();
+        GivenUp::new(group, None, reason, base::unix_ms(clock.wall()))
+            .write(&**disk, &layout.root)?;
+        Ok(true)
     }
 
     /// Waits until `index` is applied.

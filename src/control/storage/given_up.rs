@@ -1,4 +1,5 @@
-//! Abandons a control group that has lost quorum permanently, at an operator's request. The
+//! Abandons a control group that has lost quorum permanently, at an operator's request. An agent
+//! whose host was rolled back leaves its group in the same way. The
 //! decision is written to a file first and executed when the agent restarts. Execution is
 //! idempotent, so it can be interrupted.
 
@@ -86,9 +87,7 @@ impl Layout {
         if let Some(mut local) = local.filter(|local| local.group() == Some(given_up.group)) {
             let GivenUp { group, successor, reason, .. } = &given_up;
             let Some(successor) = *successor else {
-                tracing::warn!(
-                    "control group {group:x} was abandoned ({reason}); resetting this agent"
-                );
+                tracing::warn!("leaving control group {group:x} ({reason}); resetting this agent");
                 return self.reset_member(disk, marks, local.member).map(drop);
             };
             tracing::warn!(
