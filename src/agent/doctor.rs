@@ -96,13 +96,17 @@ pub struct HostDiagnosis {
 pub async fn examine(mut subject: Subject) -> HostDiagnosis {
     let received_ms = base::unix_ms(subject.clock.wall());
     let endpoints = subject.spec.as_ref().map(|spec| ports::endpoints(spec, &subject.host));
-    let mut findings = agent_settings(&subject);
-    if let Err(refusal) = subject.is_allowed() {
-        let remedy = "change the spec, or `[allow]` in this host's agent.toml";
-        findings.push(Finding::problem(Check::Settings, refusal, remedy));
+    let unchecked = Arc::new(subject.clone());
+    let (mut findings, refusals) = tokio::join!(
+        bounded(&unchecked, Check::Settings, agent_settings),
+        bounded(&unchecked, Check::Settings, refused_paths),
+    );
+    if !refusals.is_empty() {
+        findings.extend(refusals);
         let skipped = [Check::Disks, Check::Permissions, Check::Certificates, Check::Backups];
         findings.extend(skipped.map(|check| {
-            Finding::not_checked(check, "agent.toml does not allow the spec's paths", remedy)
+            let reason = "the spec's paths did not pass the check against agent.toml";
+            Finding::not_checked(check, reason, "fix the problem that is listed under `settings`")
         }));
         subject.spec = None;
     }
@@ -120,6 +124,14 @@ pub async fn examine(mut subject: Subject) -> HostDiagnosis {
     }
     let answered_ms = base::unix_ms(subject.clock.wall());
     HostDiagnosis { findings, probes, received_ms, answered_ms }
+}
+
+/// Resolves every path, which blocks on a hung mount.
+fn refused_paths(subject: &Subject) -> Vec<Finding> {
+    let remedy = "change the spec, or `[allow]` in this host's agent.toml";
+    Vec::from_iter(
+        subject.is_allowed().err().map(|it| Finding::problem(Check::Settings, it, remedy)),
+    )
 }
 
 async fn bounded(

@@ -233,7 +233,8 @@ pub(crate) fn real(path: &Path) -> Result<PathBuf, String> {
 }
 
 /// Whether a resolved path is at or under one of the roots. A root that cannot be resolved matches
-/// nothing.
+/// nothing. The roots are resolved only if necessary, because another one may be on a hung mount.
 fn is_below(found: &Path, roots: &[PathBuf]) -> bool {
-    roots.iter().filter_map(|root| real(root).ok()).any(|root| found.starts_with(root))
+    roots.iter().any(|root| root.is_absolute() && found.starts_with(root))
+        || roots.iter().filter_map(|root| real(root).ok()).any(|root| found.starts_with(root))
 }

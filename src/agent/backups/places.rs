@@ -22,6 +22,8 @@ use crate::cluster::Cluster;
 
 /// The timeout for a quick check. A slower directory is probably on an unreachable file server.
 pub(super) const CHECK_MAX: Duration = Duration::from_secs(5);
+/// The interval between quick checks of a directory in which work is waiting.
+const HUNG_PAUSE: Duration = Duration::from_secs(1);
 /// The timeout for an operation in a directory, plus one second for every `BYTES_A_SECOND`
 /// transferred.
 const WORK_MAX: Duration = Duration::from_secs(2 * 60);
@@ -122,6 +124,20 @@ impl Places {
     ) -> Result<T, BackupError> {
         let limit = WORK_MAX + Duration::from_secs(bytes / BYTES_A_SECOND);
         in_folder(&self.cluster, folder, limit, work).await
+    }
+
+    /// Returns once the directory of `store` no longer answers a quick check. Work in a directory
+    /// that is only slow continues.
+    pub(super) async fn until_hung(&self, store: &Store) -> BackupError {
+        let directory = store.folder().parent().unwrap_or_else(|| store.folder());
+        loop {
+            tokio::time::sleep(HUNG_PAUSE).await;
+            if let Err(error @ BackupError::Transient(Transient::PathTimeout { .. })) =
+                is_usable(&self.cluster, directory, None).await
+            {
+                return error;
+            }
+        }
     }
 
     /// The manifests of the intact local backups, the latest state first. Unreadable directories

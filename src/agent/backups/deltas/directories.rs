@@ -46,7 +46,11 @@ pub(super) async fn coverage_of_each(
 /// Adds a delta to every directory, and returns one message for each that fails. Such a directory is filled from another one later.
 pub(super) async fn add_to_all(places: &Places, delta: &PackedDelta) -> Vec<String> {
     let added = places.stores.iter().map(|store| async move {
-        let added = add(places, store, delta).await;
+        let added = tokio::select! {
+            added = add(places, store, delta) => added,
+            // The next delta waits for this one, in the other directories too.
+            hung = places.until_hung(store), if places.stores.len() > 1 => Err(hung),
+        };
         added.err().map(|why| format!("{}: {why}", store.folder().display()))
     });
     join_all(added).await.into_iter().flatten().collect()
