@@ -42,6 +42,7 @@ use tonic::Status;
 use wire::agentpb::progress::Outcome;
 
 use crate::{
+    admission::Operation,
     backups::{
         delegate::{Job, delegate},
         deltas::Triggers,
@@ -263,10 +264,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             set_warning(&cluster, None);
             continue;
         }
-        let state = cluster.control.state();
-        // A recovery stops all nodes and changes the epoch.
-        let is_free = state.recovery.is_none() && cluster.superseded().is_none();
-        if !is_free || state.serving_lineage().is_none() {
+        if cluster.admit(Operation::DataUpkeep).is_err() {
             continue;
         }
         match Places::of(&cluster).await {

@@ -21,6 +21,7 @@ use tokio::{
 };
 
 use crate::{
+    admission::{Blocked, LocalState, Operation, admit},
     backups::{delta_state::DeltaState, summaries::Summaries},
     group::{AgentGroup, clocks::Clocks},
     history::History,
@@ -147,6 +148,13 @@ impl Cluster {
     /// recovered without it.
     pub(crate) fn superseded(&self) -> Option<String> {
         self.clone_refusal().or_else(|| self.group.as_ref()?.superseded.is_over())
+    }
+
+    /// Checks that nothing keeps the operation from starting now.
+    pub(crate) fn admit(&self, operation: Operation) -> Result<(), Blocked> {
+        let defragmenting = self.space.defragmenting.lock().clone();
+        let local = LocalState { superseded: self.superseded(), defragmenting };
+        admit(operation, &self.control.state(), &local)
     }
 
     /// Why this agent refuses all work: its machine is a clone.

@@ -23,6 +23,7 @@ use crate::{
     execute::error::{HookError, StepError, TaskError, result_text},
     hosts::{self, HostAnswer},
     progress::ProgressSender,
+    recovery::suspicion::lost_majority,
 };
 
 /// Time limit for work that has no deadline from a client, such as a goal resumed by a new leader.
@@ -278,6 +279,9 @@ impl Step<'_> {
             }
             if waiting.is_empty() {
                 return Ok(format!("healthy after {:.1} s", begun.elapsed().as_secs_f64()));
+            }
+            if let Some(grounds) = lost_majority(&self.cluster.control.state(), &observation) {
+                return Err(StepError::QuorumLost(grounds.to_string()));
             }
             let waiting = waiting.join("; ");
             if leave() || self.cluster.leader_term().is_none() {

@@ -16,6 +16,7 @@
 //! a bounded channel, and brings a second channel for the `progress` lines that go back to the
 //! client. Tasks otherwise communicate through the watch channel of the committed control state.
 
+mod admission;
 mod api;
 mod backups;
 mod certificates;
@@ -30,6 +31,7 @@ pub mod history;
 mod hosts;
 mod init;
 mod maintenance;
+mod pending;
 mod progress;
 mod reconcile;
 mod recovery;

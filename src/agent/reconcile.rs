@@ -4,6 +4,7 @@
 mod active;
 pub(crate) mod carry;
 mod cluster_version;
+mod disaster;
 mod exits;
 mod leadership;
 mod maintain;
@@ -193,6 +194,10 @@ impl Reconciler {
             if let Some(active) = &mut self.active {
                 active.exits.before_recovery();
             }
+            if let Some(active) = self.active.take_if(|active| Instant::now() >= active.deadline) {
+                let (outcome, reason) = disaster::timed_out(&self.cluster.control.state());
+                self.end_goal(active, outcome, reason).await?;
+            }
             return Ok(Some(pause));
         }
         if self.active.is_some() {
@@ -240,16 +245,25 @@ impl Reconciler {
                 Ok(Some(TICK_WAITING))
             }
             Turn::Over(outcome, reason) => {
-                // A rollback has already settled the goal.
-                if self.cluster.control.state().goal.is_some() {
-                    let entry =
-                        Entry::Settled { outcome, reason: reason.clone(), rolled_back: None };
-                    self.cluster.commit_as_leader(entry).await?;
-                }
-                active.progress.end(outcome_of(outcome), reason).await;
+                self.end_goal(active, outcome, reason).await?;
                 Ok(None)
             }
         }
+    }
+
+    async fn end_goal(
+        &self,
+        active: Active,
+        outcome: GoalOutcome,
+        reason: String,
+    ) -> Result<(), ControlError> {
+        // A rollback has already settled the goal.
+        if self.cluster.control.state().goal.is_some() {
+            let entry = Entry::Settled { outcome, reason: reason.clone(), rolled_back: None };
+            self.cluster.commit_as_leader(entry).await?;
+        }
+        active.progress.end(outcome_of(outcome), reason).await;
+        Ok(())
     }
 
     fn is_interrupted(&self, active: &Active) -> bool {
@@ -278,6 +292,9 @@ impl Reconciler {
         active.tell_of_clocks(&self.cluster).await;
         if plan.is_refused() {
             return Ok(Turn::Over(GoalOutcome::Refused, plan.notes_of(NoteKind::Refused)));
+        }
+        if let Some(over) = disaster::without_majority(&state, &goal, &plan, &observation) {
+            return Ok(over);
         }
         if let Some(turn) = self.compare_for_switch(active, &goal, &plan, &observation).await {
             return Ok(turn);

@@ -30,8 +30,8 @@ mod tests;
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use control::{
-    ControlState, Leadership,
-    recovery::{Recovery, RecoveryRequest},
+    ControlError, ControlState, Leadership,
+    recovery::{REPAIR_VERSION, Recovery, RecoveryRequest},
 };
 
 use spec::ClusterSpec;
@@ -39,6 +39,7 @@ use tonic::Status;
 use wire::agentpb::{EvidenceRequest, EvidenceResponse, RecoverRequest, ReportResponse};
 
 use crate::{
+    admission::Operation,
     backups,
     cluster::Cluster,
     group_membership::keep_group,
@@ -83,16 +84,8 @@ pub(crate) async fn evidence(
         Err(refused) => (preview, refused.to_string()),
     };
     let file = Path::new(&request.snapshot);
-    if !request.snapshot.is_empty() && !cluster.host.settings.disk.exists(file).unwrap_or(true) {
-        return Err(Status::not_found(format!("{} does not exist", file.display())));
-    }
     let host = cluster.host.name().unwrap_or_default().to_owned();
-    let snapshot = Snapshot {
-        host: &host,
-        path: &request.snapshot,
-        restores: request.restores,
-        bytes: request.snapshot_bytes,
-    };
+    let snapshot = snapshot_of(cluster, request, &host)?;
     let preview =
         preview.with_snapshot(snapshot).map_err(|error| Status::not_found(error.to_string()))?;
     let mut view = View::of_look(&preview, &observation);
@@ -115,6 +108,10 @@ pub(crate) async fn evidence(
         view.block(reason.clone());
         refused = reason;
     }
+    if refused.is_empty() && is_wanted && has_majority {
+        let admitted = admit_dry_run(cluster, request, &observation).await;
+        refused = admitted.err().map(|error| error.to_string()).unwrap_or_default();
+    }
     let json = serde_json::to_string(&view).map_err(|error| Status::internal(error.to_string()))?;
     let auth = match request.restores {
         true => backups::auth_state(cluster, &observation).await,
@@ -134,6 +131,40 @@ pub(crate) async fn evidence(
         has_v2_keys: request.has_v2_keys,
         serves: observation.members.known().is_some(),
     })
+}
+
+/// The checks of the real run that do not depend on the evidence.
+async fn admit_dry_run(
+    cluster: &Cluster,
+    request: &EvidenceRequest,
+    observation: &plan::Observation,
+) -> Result<(), RecoveryError> {
+    cluster.admit(Operation::Rescue)?;
+    if request.trust_records {
+        let mut agents = cluster.control.state().group.clone();
+        agents.agents.retain(|_, agent| !request.confirm_lost.contains(&agent.host));
+        let hosts = agents.lacking(REPAIR_VERSION);
+        if !hosts.is_empty() {
+            return Err(ControlError::NotYet { hosts }.into());
+        }
+    }
+    if request.restores {
+        Box::pin(restore::await_settled(cluster, observation)).await?;
+    }
+    Ok(())
+}
+
+/// The snapshot on `host` that a dry run asks about. Fails if its file does not exist.
+fn snapshot_of<'a>(
+    cluster: &Cluster,
+    request: &'a EvidenceRequest,
+    host: &'a str,
+) -> Result<Snapshot<'a>, Status> {
+    let path = &request.snapshot;
+    if !path.is_empty() && !cluster.host.settings.disk.exists(Path::new(path)).unwrap_or(true) {
+        return Err(Status::not_found(format!("{path} does not exist")));
+    }
+    Ok(Snapshot { host, path, restores: request.restores, bytes: request.snapshot_bytes })
 }
 
 fn has_majority(cluster: &Cluster) -> bool {
@@ -207,17 +238,12 @@ async fn carry_out(
     if request.follow != 0 {
         return Ok(request.follow);
     }
-    if let Some(recovery) = &cluster.control.state().recovery {
-        return Err(RecoveryError::InProgress(recovery.id));
-    }
+    cluster.admit(Operation::Rescue)?;
     let spec = cluster.spec().map_err(RecoveryError::Spec)?.ok_or(RecoveryError::NoSpec)?;
     let mut agents = cluster.control.state().group.clone();
     agents.agents.retain(|_, agent| !request.confirm_lost.contains(&agent.host));
     if !agents.understands(restore::entry_version(request.restores)) {
         return Err(RecoveryError::OldAgents);
-    }
-    if let Some(pause) = &cluster.control.state().paused {
-        return Err(RecoveryError::Paused(pause.to_string()));
     }
     let hosts = &request.confirm_lost;
     progress.note("checking all hosts".to_owned()).await;

@@ -415,6 +415,7 @@ impl Entry {
             | Self::Settled { rolled_back: Some(_), .. } => 6,
             Self::Order { task: Task::Move { .. }, .. }
             | Self::OrderDone { untouched: true, .. } => 5,
+            Self::Goal(goal) if goal.keeps_settings() => REPAIR_VERSION,
             Self::Goal(Goal::Converge(options)) if !options.only.is_empty() => 7,
             Self::PutAway { .. } | Self::LineageEnded | Self::Goal(Goal::Destroy { .. }) => 4,
             Self::Paused { .. }

@@ -143,6 +143,8 @@ pub enum Phase {
     Closed,
     /// The recovery was aborted, and the old generation may run again.
     Aborted,
+    /// The new generation is in force, but did not serve. Since version 15.
+    Failed,
 }
 
 /// The result of choosing a seed.
@@ -198,7 +200,13 @@ impl Phase {
     /// Whether the phase is final.
     #[must_use]
     pub(crate) const fn is_over(self) -> bool {
-        matches!(self, Self::Closed | Self::Aborted)
+        matches!(self, Self::Closed | Self::Aborted | Self::Failed)
+    }
+
+    /// Whether the new generation has replaced the old one.
+    #[must_use]
+    pub const fn has_opened(self) -> bool {
+        matches!(self, Self::Opened | Self::Closed | Self::Failed)
     }
 
     /// Returns the phase's name.
@@ -210,6 +218,7 @@ impl Phase {
             Self::Opened => "opened",
             Self::Closed => "closed",
             Self::Aborted => "aborted",
+            Self::Failed => "failed",
         }
     }
 }
@@ -403,6 +412,8 @@ pub enum RecoveryEntry {
     /// Aborts the recovery, so the old generation may run again. Whichever of `Open` and `Abort` is
     /// committed first wins.
     Abort { attempt: Attempt, reason: String },
+    /// Ends a recovery whose new generation does not serve. Since version 15.
+    Failed { attempt: Attempt, reason: String },
     /// Adds a note to the timeline.
     Told { attempt: Attempt, text: String },
 }
@@ -411,6 +422,7 @@ impl RecoveryEntry {
     /// Whether only agents of [`REPAIR_VERSION`] understand it.
     pub(crate) const fn needs_repair_version(&self) -> bool {
         matches!(self, Self::Begin { question, .. } if !question.trust.is_strict())
+            || matches!(self, Self::Failed { .. })
     }
 
     /// Whether only agents of [`STOCK_VERSION`] understand it.
@@ -444,6 +456,7 @@ impl RecoveryEntry {
             | Self::Open { attempt, .. }
             | Self::Installed { attempt, .. }
             | Self::Closed { attempt, .. }
+            | Self::Failed { attempt, .. }
             | Self::Abort { attempt, .. }
             | Self::Told { attempt, .. } => *attempt,
         }

@@ -14,7 +14,7 @@ use base::MemberId;
 use client::ClientOptions;
 use control::{Entry, OrderRecord, Task, recovery::Phase};
 use disk::Folder;
-use spec::{Binary, ClusterSpec, DataPlace, Goal, Launch};
+use spec::{Binary, ClusterSpec, DataPlace, Goal, Launch, LaunchChange};
 use supervise::{NodeDir, Record, ShimOrder};
 
 use self::{
@@ -305,6 +305,7 @@ fn start_order(
                 .map_err(|reason| TaskError::CannotRollBack { reason })?;
             ShimOrder { launch, ..order }
         }
+        None if state.keeps_settings() => with_previous_settings(host, order),
         None => order,
     };
     host.permits(&order)?;
@@ -315,6 +316,20 @@ fn start_order(
     let is_rebuilt = opened.is_some_and(|it| it.built.contains_key(name));
     let is_stock = order.launch.binary != Binary::InTree.resolve(&host.settings.manager);
     Ok(ShimOrder { skips_initial_check: is_rebuilt && is_stock, ..order })
+}
+
+/// Uses the settings of the node's last start, if they fit its data and its program.
+fn with_previous_settings(host: &Host, order: ShimOrder) -> ShimOrder {
+    let last = NodeDir::of(&host.settings.state_dir, &order.node).read_order(&*host.settings.disk);
+    let Record::Known(ShimOrder { launch: last, .. }) = last else { return order };
+    // A member that awaited a restore was hidden from clients.
+    let fits = !last.environment.contains_key(base::flags::AWAITS_RESTORE)
+        && last.user == order.launch.user
+        && !last.changes(&order.launch).iter().any(LaunchChange::is_of_program);
+    match last.again(&order.launch) {
+        Ok(launch) if fits => ShimOrder { launch, ..order },
+        _ => order,
+    }
 }
 
 /// In an adopted cluster, makes the boot sequence start the agent instead of the node. Returns a

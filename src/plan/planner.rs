@@ -25,6 +25,11 @@ pub fn plan(goal: &Goal, spec: &ClusterSpec, observation: &Observation, history:
     {
         confine(&mut plan, &options.only);
     }
+    if goal.keeps_settings() {
+        plan.steps.retain(|step| {
+            !matches!(step.action, Action::RestartNode { .. } | Action::MoveLeader { .. })
+        });
+    }
     plan.notes.extend(check::check(&plan, spec, observation, history));
     if matches!(goal, Goal::Converge(_)) {
         etcd_version::await_cluster_version(&mut plan, spec, observation);

@@ -44,9 +44,18 @@ pub struct ApplyOptions {
     /// Limits an automatic repair to these nodes. Empty means all nodes. Added in entry version 7.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub only: BTreeSet<String>,
+    /// Whether that repair leaves the revision's settings pending. Added in entry version 15.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_settings: bool,
 }
 
 impl Goal {
+    /// Whether this is a repair that starts nodes with their previous settings.
+    #[must_use]
+    pub const fn keeps_settings(&self) -> bool {
+        matches!(self, Self::Converge(options) if options.keeps_settings)
+    }
+
     /// The goal's name in the status JSON.
     #[must_use]
     pub fn word(&self) -> &'static str {

@@ -19,7 +19,7 @@ use super::{
     remote,
     repair::{announce, location, with_refill},
 };
-use crate::cluster::Cluster;
+use crate::{admission::Operation, cluster::Cluster};
 
 /// The pause before a comparison or a retry doubles between these limits. The first one gives the
 /// other hosts time to replace their deltas.
@@ -41,7 +41,7 @@ pub(crate) async fn resolve_conflicts(cluster: Arc<Cluster>) {
     let mut conflicts = Conflicts::default();
     loop {
         sleep(2 * PACE).await;
-        if cluster.control.state().recovery.is_none() && cluster.superseded().is_none() {
+        if cluster.admit(Operation::DataUpkeep).is_ok() {
             conflicts.step(&cluster).await;
         }
         cluster.backups.deltas.lock().conflict.clone_from(&conflicts.warning);

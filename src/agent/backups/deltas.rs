@@ -30,6 +30,7 @@ use super::{
     places::Places,
 };
 use crate::{
+    admission::Operation,
     backups::delta_state::{Activity, DeltaState, Gap},
     cluster::Cluster,
 };
@@ -92,9 +93,7 @@ async fn record_while_wanted(cluster: &Arc<Cluster>, endpoints: &Endpoints) {
 /// `delta-every`, unless deltas are disabled, or the cluster does not exist or is being recovered.
 fn wanted_interval(cluster: &Cluster) -> Option<Duration> {
     let every = cluster.spec().ok().flatten()?.backup.as_ref()?.deltas?;
-    let state = cluster.control.state();
-    let is_free = state.recovery.is_none() && cluster.superseded().is_none();
-    state.serving_lineage().filter(|_| is_free).map(|_| every)
+    cluster.admit(Operation::DataUpkeep).is_ok().then_some(every)
 }
 
 /// Where and why a recording broke off.

@@ -20,7 +20,7 @@ use super::{
     scrub::{Scrub, stamps},
     verify::verify_and_log,
 };
-use crate::cluster::Cluster;
+use crate::{admission::Operation, cluster::Cluster};
 
 /// The interval at which the directories are listed.
 const PACE: Duration = Duration::from_secs(3);
@@ -57,7 +57,7 @@ pub(crate) async fn keep_intact(cluster: Arc<Cluster>) {
     loop {
         // A timeout and a notification both start a round.
         timeout(PACE, cluster.backups.repair_now.notified()).await.unwrap_or_default();
-        let is_free = cluster.control.state().recovery.is_none() && cluster.superseded().is_none();
+        let is_free = cluster.admit(Operation::DataUpkeep).is_ok();
         // Directories that cannot be used are reported by the backup schedule.
         let places = if is_free { Places::of(&cluster).await.ok() } else { None };
         let mut warnings = Vec::new();

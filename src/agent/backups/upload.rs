@@ -18,7 +18,10 @@ use super::{
     places::Places,
     remote,
 };
-use crate::{backups::upload_reports::uploads, cluster::Cluster, hosts, progress::ProgressSender};
+use crate::{
+    admission::Operation, backups::upload_reports::uploads, cluster::Cluster, hosts,
+    progress::ProgressSender,
+};
 
 /// The pause after a failure doubles up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -51,7 +54,7 @@ pub(crate) async fn upload(cluster: Arc<Cluster>) {
 
 /// The backup settings; `None` also if there is no cluster or this host is superseded.
 fn wanted(cluster: &Cluster) -> Option<BackupSpec> {
-    cluster.control.state().serving_lineage().filter(|_| cluster.superseded().is_none())?;
+    cluster.admit(Operation::Upload).ok()?;
     cluster.spec().ok()??.backup.clone()
 }
 

@@ -68,6 +68,8 @@ pub(crate) enum StepError {
     Unfinished(String),
     #[error("stopped waiting for {0}")]
     WaitAbandoned(String),
+    #[error("{0}. Run `etcd-manager status` for the next step")]
+    QuorumLost(String),
     #[error("cannot confirm the restart of {node} because its state is unknown: {reason}")]
     RestartUnconfirmed { node: String, reason: String },
     #[error("cannot tell whether the node is healthy: {0}")]

@@ -318,6 +318,9 @@ impl Step<'_> {
 
     /// Classifies an error. A node whose state is unknown does not count as failed.
     async fn classify(&self, node: &str, reason: StepError) -> Failure {
+        if matches!(reason, StepError::QuorumLost(_)) {
+            return Failure::Cut(reason);
+        }
         let seen = self.observe_node(node).await;
         let is_seen = seen.is_some_and(|seen| seen.process.known().is_some());
         if self.should_leave() || !is_seen { Failure::Cut(reason) } else { Failure::Node(reason) }

@@ -26,7 +26,7 @@ use self::{
     poll::{Scope, Voters},
     schedule::{Coverage, Schedule},
 };
-use crate::{cluster::Cluster, execute, hosts, progress::ProgressSender};
+use crate::{admission::Operation, cluster::Cluster, execute, hosts, progress::ProgressSender};
 
 const PACE: Duration = Duration::from_secs(2);
 /// R16: an alarm that returns although all hashes agree is left to the operator.
@@ -77,8 +77,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             && state
                 .serving_lineage()
                 .is_some_and(|it| it.voters() > 1 || !state.divergent.is_empty())
-            && state.recovery.is_none()
-            && cluster.superseded().is_none();
+            && cluster.admit(Operation::DataUpkeep).is_ok();
         let Some(spec) = cluster.spec().ok().flatten().filter(|_| is_in_charge) else {
             (memory, *cluster.comparison.report.lock()) = (None, None);
             continue;

@@ -7,7 +7,7 @@ use base::{ErrorChain, MemberId, Term};
 use control::{ControlState, Entry};
 use tokio::time::{Duration, Instant};
 
-use crate::{cluster::Cluster, hosts};
+use crate::{admission::Operation, cluster::Cluster, hosts};
 
 const POLL: Duration = Duration::from_secs(1);
 /// The additional delay before other hosts are asked, which is far more expensive.
@@ -53,8 +53,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
 fn may_record(cluster: &Cluster) -> bool {
     let state = cluster.control.state();
     cluster.leader_term().is_some()
-        && cluster.superseded().is_none()
-        && state.recovery.is_none()
+        && cluster.admit(Operation::DataUpkeep).is_ok()
         && state.formed_lineage().is_some_and(|lineage| lineage.voters() > 1)
 }
 

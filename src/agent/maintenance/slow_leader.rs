@@ -14,7 +14,7 @@ use spec::{ClusterSpec, Launch};
 use tokio::time::{Duration, Instant};
 
 use self::decide::{Detector, Transfer, Voter};
-use crate::{cluster::Cluster, hosts, maintenance::space};
+use crate::{admission::Operation, cluster::Cluster, hosts};
 
 const POLL: Duration = Duration::from_secs(3);
 
@@ -41,9 +41,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
 
 /// False on a follower, and during a pause, a request, a recovery or a defragmentation.
 fn may_act(cluster: &Cluster) -> bool {
-    cluster.leader_term().is_some()
-        && space::busy(cluster).is_none()
-        && cluster.space.defragmenting.lock().is_none()
+    cluster.leader_term().is_some() && cluster.admit(Operation::LeaderTransfer).is_ok()
 }
 
 /// How a voter is reached.

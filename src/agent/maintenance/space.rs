@@ -10,12 +10,12 @@ mod work;
 use std::{collections::BTreeMap, sync::Arc};
 
 use base::Revision;
-use control::ControlState;
-use spec::{ClusterSpec, Goal, closed_until};
+use spec::{ClusterSpec, closed_until};
 use tokio::time::{Duration, Instant};
 use wire::agentpb::{DefragmentRequest, progress::Outcome};
 
 use crate::{
+    admission::{NO_CLUSTER, Operation},
     cluster::Cluster,
     hosts,
     maintenance::space::{
@@ -23,7 +23,7 @@ use crate::{
         members::Member,
         work::Work,
     },
-    progress::{AWAITS_RESTORE, ProgressSender, ProgressStream, in_task},
+    progress::{ProgressSender, ProgressStream, in_task},
 };
 
 /// The interval between rounds.
@@ -91,12 +91,12 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             (memory, *cluster.space.trouble.lock()) = (Memory::default(), None);
             continue;
         };
-        if busy(&cluster).is_some() {
+        if cluster.admit(Operation::Defragmentation).is_err() {
             continue;
         }
         let trouble = memory.round(&cluster, &spec).await;
         // An interruption by a request or recovery is not a problem to report.
-        if busy(&cluster).is_some() {
+        if cluster.admit(Operation::Defragmentation).is_err() {
             continue;
         }
         let before = std::mem::replace(&mut *cluster.space.trouble.lock(), trouble.clone());
@@ -202,8 +202,8 @@ impl FullOfKeys {
 pub(crate) fn begin(cluster: &Arc<Cluster>, request: DefragmentRequest) -> ProgressStream {
     let cluster = cluster.clone();
     in_task(move |progress| async move {
-        if let Some(why) = busy(&cluster) {
-            return progress.end(Outcome::Refused, why).await;
+        if let Err(blocked) = cluster.admit(Operation::Defragmentation) {
+            return progress.end(Outcome::Refused, blocked.to_string()).await;
         }
         let spec = match cluster.spec() {
             Ok(Some(spec)) => spec,
@@ -218,33 +218,11 @@ pub(crate) fn begin(cluster: &Arc<Cluster>, request: DefragmentRequest) -> Progr
         let work = Work { cluster: &cluster, spec: &spec, progress: &progress, term };
         match work.defragment_all(request.compact).await {
             Ok(text) => progress.end(Outcome::Converged, text).await,
-            Err(error) => progress.end(Outcome::Failed, error.to_string()).await,
+            Err(error) => {
+                work::note(&cluster, None, format!("`defrag` failed: {error}")).await;
+                progress.end(Outcome::Failed, error.to_string()).await;
+            }
         }
-    })
-}
-
-const NO_CLUSTER: &str = "there is no cluster yet. Run `etcd-manager apply cluster.toml`";
-
-/// Why maintenance must not touch the members now, if anything prevents it.
-pub(crate) fn busy(cluster: &Cluster) -> Option<String> {
-    let state = cluster.control.state();
-    cluster.superseded().or_else(|| engaged(&state))
-}
-
-fn engaged(state: &ControlState) -> Option<String> {
-    if state.formed_lineage().is_none() {
-        return Some(NO_CLUSTER.to_owned());
-    }
-    if state.awaits_restore {
-        return Some(AWAITS_RESTORE.to_owned());
-    }
-    if let Some(pause) = &state.paused {
-        return Some(format!("{pause}. Run `etcd-manager resume` first"));
-    }
-    let request = state.goal.as_ref().map(Goal::word);
-    let request = request.or_else(|| state.recovery.as_ref().map(|_| "recovery"));
-    request.map(|word| {
-        format!("another request is in progress ({word}); try again when it has finished")
     })
 }
 

@@ -5,14 +5,16 @@
 use std::collections::BTreeSet;
 
 use control::{
-    ControlError, ControlState, Entry, Finding, GoalOutcome, Settled, recovery::RECOVERY_VERSION,
+    ControlError, ControlState, Entry, Finding, GoalOutcome, Settled,
+    recovery::{RECOVERY_VERSION, REPAIR_VERSION},
 };
 use plan::{Action, DataDir, Observation};
 use spec::{ApplyOptions, ClusterSpec, Goal, RecoveryMode};
 use tokio::time::{Duration, Instant};
 
 use crate::{
-    hosts,
+    admission::Operation,
+    hosts, pending,
     progress::ProgressSender,
     reconcile::{Reconciler, active::Active, allowance},
     recovery::{
@@ -49,7 +51,9 @@ impl Reconciler {
         let is_auto = spec.recovery.mode == RecoveryMode::Auto;
         let unfinished = unfinished(&state, &spec);
         let is_due = looked.is_none_or(|looked| looked >= pause);
-        if !is_due || !is_at_rest(&state) || unfinished.is_empty() && !is_auto {
+        let is_admitted = self.cluster.admit(Operation::AutoReplacement).is_ok()
+            && state.group.understands(RECOVERY_VERSION);
+        if !is_due || !is_admitted || unfinished.is_empty() && !is_auto {
             return Ok(());
         }
         // After a gap in the checks, the loss is not known to have lasted.
@@ -69,6 +73,13 @@ impl Reconciler {
         let is_young = |(since, _): &(Instant, _)| since.elapsed() < spec.recovery.after;
         if self.missing.lost.as_ref().is_some_and(is_young) {
             lost.clear();
+        }
+        if !can_repair(&state, &spec) {
+            let Some(node) = lost.first() else { return Ok(()) };
+            let text = format!(
+                "{node} has lost its data, but is not replaced automatically while the last change of the spec is unfinished. Run `etcd-manager apply`, with that spec or the previous one"
+            );
+            return self.recovery.complain(text).await;
         }
         let now = base::unix_ms(self.cluster.host.settings.clock.wall());
         for node in lost.clone() {
@@ -97,8 +108,14 @@ impl Reconciler {
         if self.missing.tried.is_some_and(|(tried, pause)| tried.elapsed() < pause) {
             return Ok(());
         }
-        let revision = self.cluster.control.state().spec_revision();
-        let goal = Goal::Converge(ApplyOptions { revision, only, ..ApplyOptions::default() });
+        let state = self.cluster.control.state();
+        let (revision, keeps_settings) = (state.spec_revision(), state.has_pending_spec());
+        let goal = Goal::Converge(ApplyOptions {
+            revision,
+            only,
+            keeps_settings,
+            ..ApplyOptions::default()
+        });
         let plan = self.plan_anew(spec, &goal).await;
         // A node in a crash loop is starting now and then. Waiting for it would use up an attempt.
         let only_waits =
@@ -141,18 +158,10 @@ fn unfinished(state: &ControlState, spec: &ClusterSpec) -> BTreeSet<String> {
     names.filter(|name| is_missing(name) && !stopped.contains(*name)).cloned().collect()
 }
 
-/// Whether the last apply has finished and no other operation is pending.
-fn is_at_rest(state: &ControlState) -> bool {
-    let is_held = state.settled.as_ref().is_some_and(|last| {
-        last.outcome == GoalOutcome::Interrupted && matches!(last.goal, Goal::Converge(_))
-    });
-    state.goal.is_none()
-        && state.deferred.is_none()
-        && state.paused.is_none()
-        && state.recovery.is_none()
-        && !is_held
-        && state.reached_revision == state.spec_revision()
-        && state.group.understands(RECOVERY_VERSION)
+/// Whether members can be added without carrying out a pending change of the spec.
+fn can_repair(state: &ControlState, spec: &ClusterSpec) -> bool {
+    !state.has_pending_spec()
+        || state.group.understands(REPAIR_VERSION) && pending::changes_only_settings(state, spec)
 }
 
 /// R8: outvoted members whose own hosts have confirmed the fault, while a quorum serves.

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use wire::agentpb::progress::Outcome;
 
 use crate::{
+    admission::Operation,
     cluster::Cluster,
     hosts,
     progress::{AWAITS_RESTORE, commit_failure, superseded_by, waits_for_window},
@@ -80,8 +81,10 @@ impl Reconciler {
 
     /// The reason to refuse a request before planning it.
     fn refusal(&self, request: &GoalRequest) -> Option<String> {
-        if let Some(why) = self.cluster.superseded() {
-            return Some(why);
+        let is_apply = matches!(request.goal, Goal::Converge(_));
+        let operation = if is_apply { Operation::Apply } else { Operation::NodeRequest };
+        if let Err(blocked) = self.cluster.admit(operation) {
+            return Some(blocked.to_string());
         }
         let state = self.cluster.control.state();
         if let Some(expected) = request.expect
@@ -94,10 +97,7 @@ impl Reconciler {
                 state.spec_revision()
             ));
         }
-        match (&state.paused, &request.goal) {
-            (Some(_), Goal::Converge(_)) | (None, _) => None,
-            (Some(pause), _) => Some(format!("{pause}; run `etcd-manager resume` first")),
-        }
+        None
     }
 
     /// The reason why the planner refuses a new spec. Once committed, such a spec would stay

@@ -47,6 +47,8 @@ pub(crate) struct RecoveryProgress {
     phase: (Phase, Instant),
     /// The number of failures of each step.
     failures: BTreeMap<String, u32>,
+    /// Since when the installed members have been without a healthy majority.
+    unhealthy_since: Option<Instant>,
 }
 
 /// When to take the next turn.
@@ -106,7 +108,7 @@ impl RecoveryDriver {
             Phase::Gathering => self.gather(recovery, &spec).await?,
             Phase::Chosen => self.build(recovery, &spec).await?,
             Phase::Opened => self.put_in_place(recovery, &spec).await?,
-            Phase::Closed | Phase::Aborted => Next::Beside,
+            Phase::Closed | Phase::Failed | Phase::Aborted => Next::Beside,
         };
         Ok(match next {
             Next::Again => Some(AT_ONCE),
@@ -119,8 +121,12 @@ impl RecoveryDriver {
     fn follow(&mut self, recovery: &Recovery) {
         let (id, phase) = (recovery.id, recovery.phase);
         let known = self.course.take().filter(|course| course.id == id);
-        let begun =
-            || RecoveryProgress { id, phase: (phase, Instant::now()), failures: BTreeMap::new() };
+        let begun = || RecoveryProgress {
+            id,
+            phase: (phase, Instant::now()),
+            failures: BTreeMap::new(),
+            unhealthy_since: None,
+        };
         let course = self.course.insert(known.unwrap_or_else(begun));
         if course.phase.0 != phase {
             course.phase = (phase, Instant::now());

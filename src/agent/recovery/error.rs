@@ -5,7 +5,7 @@ use control::ControlError;
 use wire::agentpb::progress::Outcome;
 
 use crate::{
-    backups::error::BackupError, group_membership::keep_group::DismissTimeout,
+    admission::Blocked, backups::error::BackupError, group_membership::keep_group::DismissTimeout,
     progress::commit_failure,
 };
 
@@ -49,15 +49,13 @@ pub(crate) enum RecoveryError {
     NoSafetyBackup(Box<BackupError>),
 
     // The same request can succeed later.
-    #[error("recovery {0} is already in progress; run `etcd-manager recover` to follow it")]
-    InProgress(u64),
+    #[error(transparent)]
+    NotAdmitted(#[from] Blocked),
     #[error("an agent is too old for this operation; upgrade all agents first")]
     OldAgents,
-    #[error("{0}; run `etcd-manager resume` first")]
-    Paused(String),
     #[error(
         "the cluster does not match its spec yet. Check `etcd-manager status`, and run \
-         `etcd-manager apply` to finish the change"
+         `etcd-manager apply` to finish the change, or apply the previous spec"
     )]
     NotConverged,
     #[error("interrupted before any node was stopped")]

@@ -43,7 +43,7 @@ pub(super) async fn follow(
             told = recovery.timeline.len();
             match recovery.phase {
                 Phase::Gathering | Phase::Chosen => {}
-                Phase::Aborted => return (Outcome::Failed, given_up(recovery)),
+                Phase::Aborted | Phase::Failed => return (Outcome::Failed, given_up(recovery)),
                 Phase::Opened | Phase::Closed => match served(cluster, recovery).await {
                     Served::NotYet => looks_without_a_host = 0,
                     Served::ByAll(text) => return (Outcome::Converged, text),
@@ -144,6 +144,9 @@ pub(super) fn is_healthy_voter(node: &plan::NodeObservation) -> bool {
 
 fn given_up(recovery: &Recovery) -> String {
     let why = recovery.timeline.last().map(|told| told.text.as_str()).unwrap_or_default();
+    if recovery.phase == Phase::Failed {
+        return format!("{why}. Run `etcd-manager status` for the next step");
+    }
     let retry = if recovery.question.restores() {
         "Repeat the command to try again"
     } else {

@@ -2,10 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use control::{
-    recovery::{Phase, Recovery},
-    salvage::Dated,
-};
+use control::{recovery::Recovery, salvage::Dated};
 use lineage::Loss;
 use serde::Serialize;
 
@@ -33,7 +30,7 @@ impl Outcome {
     /// `None` before the new generation is committed, and for a recovery from a snapshot file,
     /// whose revisions may be of any epoch.
     pub(crate) fn of(recovery: &Recovery) -> Option<Self> {
-        if !matches!(recovery.phase, Phase::Opened | Phase::Closed) {
+        if !recovery.phase.has_opened() {
             return None;
         }
         let chosen = recovery.chosen.as_ref().filter(|it| !it.choice.is_of_snapshot())?;

@@ -209,6 +209,7 @@ pub(crate) fn report(recovery: &Recovery) -> String {
         Phase::Chosen => "in progress (building the new data directories)",
         Phase::Opened => "in progress (starting the recovered cluster)",
         Phase::Closed => "completed",
+        Phase::Failed => "failed after the new data was installed",
         Phase::Aborted => "aborted",
     };
     let mut text = format!("recovery {id}: {state}\n");

@@ -3,15 +3,15 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use control::{
-    ControlState,
-    recovery::{RECOVERY_VERSION, RESTORE_VERSION},
-};
+use control::recovery::{RECOVERY_VERSION, REPAIR_VERSION, RESTORE_VERSION};
 use plan::Observation;
+use spec::{ApplyOptions, Goal};
 use tokio::time::timeout;
 
 use crate::{
+    admission::Operation,
     cluster::Cluster,
+    hosts, pending,
     recovery::{
         error::RecoveryError,
         view::{Conclusion, View, VoterClass},
@@ -58,11 +58,8 @@ pub(crate) fn refusal(view: &View) -> Option<String> {
     Some(Vec::from_iter(reasons).join("; "))
 }
 
-/// Waits for a change in progress to finish, because the restored cluster starts with the recorded
-/// members. A cluster without a quorum is not waited for.
-///
-/// # Errors
-/// The change did not finish in time.
+/// Waits for the request in progress, and checks that the restore would not carry out a pending change
+/// of members or programs. Neither applies to a cluster without a quorum.
 pub(crate) async fn await_settled(
     cluster: &Cluster,
     observation: &Observation,
@@ -70,14 +67,22 @@ pub(crate) async fn await_settled(
     if observation.members.known().is_none() {
         return Ok(());
     }
-    let is_settled = |state: &ControlState| {
-        state.goal.is_none()
-            && state.deferred.is_none()
-            && state.reached_revision == state.spec_revision()
-    };
     let mut states = cluster.control.watch();
-    let settled = timeout(SETTLED_MAX, states.wait_for(|state| is_settled(state))).await;
-    settled.map(drop).map_err(|_elapsed| RecoveryError::NotConverged)
+    // The admission reports a request that outlasts the wait.
+    drop(timeout(SETTLED_MAX, states.wait_for(|state| state.goal.is_none())).await);
+    cluster.admit(Operation::Restore)?;
+    let state = cluster.control.state();
+    let spec = cluster.spec().map_err(RecoveryError::Spec)?.ok_or(RecoveryError::NoSpec)?;
+    // An older agent would start its node with the pending settings.
+    let keeps_settings = !state.has_pending_spec() || state.group.understands(REPAIR_VERSION);
+    if keeps_settings && pending::changes_only_settings(&state, &spec) {
+        return Ok(());
+    }
+    // A recovery may have completed the change.
+    let observation = hosts::observe(cluster, &spec).await;
+    let goal = Goal::Converge(ApplyOptions::default());
+    let plan = plan::plan(&goal, &spec, &observation, &host::history(&state));
+    plan.is_converged().then_some(()).ok_or(RecoveryError::NotConverged)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::{
 };
 
 use control::{
-    Replacement,
+    ControlState, Replacement,
     recovery::{Phase, Recovery},
 };
 use plan::{DataDir, Fact, Observation, Process};
@@ -82,6 +82,15 @@ pub(crate) fn grounds(voters: &[String], observation: &Observation) -> Option<Gr
     let most_answer = voters.len() - silent.len() >= quorum;
     let voters = voters.len();
     (is_beyond && most_answer).then_some(Grounds { lost, silent, voters, depends_on_silent })
+}
+
+/// Returns the grounds if no quorum is possible even with the unreachable hosts, so that waiting for
+/// a healthy member is futile.
+pub(crate) fn lost_majority(state: &ControlState, observation: &Observation) -> Option<Grounds> {
+    let lineage = state.formed_lineage()?;
+    let votes = |node: &&str| lineage.joined.get(*node).is_none_or(|joined| joined.votes);
+    let voters: Vec<String> = lineage.members().filter(votes).map(str::to_owned).collect();
+    grounds(&voters, observation).filter(|grounds| !grounds.depends_on_silent)
 }
 
 /// The members that can be replaced: they are not running, their data is lost or damaged, and the
@@ -161,11 +170,11 @@ pub(crate) fn may_begin(
     let ended = |recovery: &Recovery| recovery.ended_ms.unwrap_or(recovery.begun_ms);
     let since = |at_ms: u64| Duration::from_millis(now_ms.saturating_sub(at_ms));
     let recent = |it: &&Recovery| now_ms.saturating_sub(it.begun_ms) < DAY_MS;
-    let done = own().filter(|it| it.phase == Phase::Closed).filter(recent).count();
+    let done = own().filter(|it| it.phase.has_opened()).filter(recent).count();
     if done >= usize::try_from(spec.per_day).unwrap_or(usize::MAX) {
         return Err(PolicyRefusal::DailyRecoveries(done));
     }
-    if let Some(last) = own().rfind(|it| it.phase == Phase::Closed)
+    if let Some(last) = own().rfind(|it| it.phase.has_opened())
         && since(ended(last)) < spec.cool_down
     {
         let until = UNIX_EPOCH + Duration::from_millis(ended(last)) + spec.cool_down;

@@ -20,6 +20,9 @@ use crate::recovery::{
 
 const SCHEMA: u32 = 1;
 
+pub(crate) const NO_AUTOMATIC_RESTORE: &str =
+    "no voter has an intact log, and a backup is never restored automatically";
+
 /// The evidence and the conclusion.
 #[derive(Debug, Serialize)]
 pub(crate) struct View {
@@ -225,6 +228,19 @@ impl View {
     pub(crate) fn of(recovery: &Recovery) -> Self {
         let view = Self::new(&recovery.question, &recovery.evidence(), &[]);
         Self { outlook: Outlook::of(recovery), ..view }
+    }
+
+    /// The next step if an automatic attempt could only abort. It would block the operator meanwhile.
+    pub(crate) fn needs_operator(&self) -> Option<&'static str> {
+        if self.verdict != Conclusion::Wait {
+            return None;
+        }
+        if self.voters.iter().all(|it| matches!(it.class, VoterClass::Lost | VoterClass::Fenced)) {
+            return Some(NO_AUTOMATIC_RESTORE);
+        }
+        self.confirmation
+            .as_ref()
+            .map(|_| "a recovery needs an operator's confirmation. Run `etcd-manager recover`")
     }
 
     /// Blocks the recovery for a reason that no further evidence can remove.

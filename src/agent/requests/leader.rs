@@ -10,9 +10,9 @@ use spec::ClusterSpec;
 use wire::agentpb::progress::Outcome;
 
 use crate::{
+    admission::Operation,
     cluster::Cluster,
     hosts,
-    maintenance::space,
     progress::{ProgressStream, in_task},
     requests::requester,
 };
@@ -41,11 +41,9 @@ async fn transfer(
     requester: &str,
 ) -> Result<String, (Outcome, String)> {
     let refused = |why: &str| (Outcome::Refused, format!("{why}; see `etcd-manager status`"));
-    let defragmenting = cluster.space.defragmenting.lock().clone();
-    let defragmenting = defragmenting.map(|node| format!("{node} is being defragmented"));
-    if let Some(why) = space::busy(cluster).or(defragmenting) {
-        return Err((Outcome::Refused, why));
-    }
+    cluster
+        .admit(Operation::LeaderTransfer)
+        .map_err(|blocked| (Outcome::Refused, blocked.to_string()))?;
     let observation = hosts::observe(cluster, spec).await;
     let target = observation.node(node).filter(|target| target.is_healthy());
     let target = target.and_then(|target| target.status.known());

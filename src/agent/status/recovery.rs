@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use control::{ControlState, recovery::Phase};
+use control::ControlState;
 use lineage::Loss;
 use plan::Observation;
 use spec::{ClusterSpec, RecoveryMode};
@@ -10,6 +10,7 @@ use spec::{ClusterSpec, RecoveryMode};
 use crate::recovery::{
     outcome::{Outcome, Revisions},
     suspicion,
+    view::NO_AUTOMATIC_RESTORE,
 };
 
 /// How long `status` warns about a recovery's possible data loss.
@@ -40,13 +41,14 @@ pub(super) fn recovery_note(
     let grounds = suspicion::grounds(&voters, observation)?;
     let mode = spec.auto_recovery_obstacle().map_or(spec.recovery.mode, |_| RecoveryMode::Ask);
     let then = match mode {
+        RecoveryMode::Auto if grounds.lost.len() == grounds.voters => NO_AUTOMATIC_RESTORE,
         RecoveryMode::Auto if grounds.depends_on_silent && spec.recovery.fence.is_none() => {
             "if that host is permanently lost, run `etcd-manager recover --confirm-lost HOST`"
         }
         RecoveryMode::Auto => match suspicion::may_begin(&spec.recovery, &state.recoveries, now_ms)
         {
             Ok(()) => {
-                "the cluster will recover automatically; follow it with `etcd-manager events`"
+                "the agents will try to recover automatically. `etcd-manager events` shows the progress, and whether an operator must run `etcd-manager recover`"
             }
             Err(why_not) => return Some(format!("{grounds}; {why_not}")),
         },
@@ -59,7 +61,7 @@ pub(super) fn recovery_note(
 
 /// A warning if a recent recovery may have lost data, and no restore has replaced the data since.
 pub(super) fn loss_warning(state: &ControlState, now_ms: u64) -> Option<String> {
-    let last = state.recoveries.iter().rfind(|it| it.phase == Phase::Closed);
+    let last = state.recoveries.iter().rfind(|it| it.phase.has_opened());
     let last = last.filter(|it| !it.question.restores())?;
     let ended = last.ended_ms.filter(|ended| now_ms.saturating_sub(*ended) < LOSS_SHOWN_MS)?;
     let loss = if let Some(outcome) = Outcome::of(last) {

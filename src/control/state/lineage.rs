@@ -205,7 +205,14 @@ pub struct Settled {
 impl ControlState {
     pub(crate) fn settle(&mut self, outcome: GoalOutcome, reason: &str, rolled_back: Option<&str>) {
         let Some(goal) = self.goal.take() else { return };
-        self.note_reached(&goal, outcome);
+        if !goal.keeps_settings() {
+            self.note_reached(&goal, outcome);
+        } else if outcome == GoalOutcome::Reached
+            && self.settled.as_ref().is_some_and(|last| last.rolled_back.is_some())
+        {
+            // The rollback still explains why the cluster differs from its spec.
+            return;
+        }
         if matches!(outcome, GoalOutcome::Deferred | GoalOutcome::Postponed) {
             self.deferred = Some(goal.clone());
         }
@@ -218,6 +225,22 @@ impl ControlState {
         });
     }
 
+    /// Whether the current spec has not been applied completely.
+    #[must_use]
+    pub fn has_pending_spec(&self) -> bool {
+        self.reached_revision != self.spec_revision()
+    }
+
+    /// Whether a node that starts now keeps the settings of its last run. Only an operator's request
+    /// tries pending settings, which may have been rolled back before.
+    #[must_use]
+    pub fn keeps_settings(&self) -> bool {
+        // A recovery's own starts are not steps of a goal.
+        let is_requested =
+            self.intent.is_some() && self.goal.as_ref().is_some_and(|goal| !goal.keeps_settings());
+        self.has_pending_spec() && !is_requested
+    }
+
     /// Advances `reached_revision` when an apply completes.
     fn note_reached(&mut self, goal: &Goal, outcome: GoalOutcome) {
         if let (Goal::Converge(options), GoalOutcome::Reached) = (goal, outcome) {
@@ -227,7 +250,9 @@ impl ControlState {
 
     /// Advances `begun_revision`: a step has started, so the plan was not refused.
     pub(crate) fn note_begun(&mut self) {
-        if let Some(Goal::Converge(options)) = &self.goal {
+        if let Some(Goal::Converge(options)) = &self.goal
+            && !options.keeps_settings
+        {
             self.begun_revision = self.begun_revision.max(options.revision);
         }
     }

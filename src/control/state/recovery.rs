@@ -202,7 +202,9 @@ const fn phases_of(entry: &RecoveryEntry) -> &'static [Phase] {
         | RecoveryEntry::Imaged { .. }
         | RecoveryEntry::Staged { .. }
         | RecoveryEntry::Open { .. } => &[Phase::Chosen],
-        RecoveryEntry::Installed { .. } | RecoveryEntry::Closed { .. } => &[Phase::Opened],
+        RecoveryEntry::Installed { .. }
+        | RecoveryEntry::Closed { .. }
+        | RecoveryEntry::Failed { .. } => &[Phase::Opened],
         RecoveryEntry::Flushed { .. } | RecoveryEntry::Abort { .. } => {
             &[Phase::Gathering, Phase::Chosen]
         }
@@ -247,6 +249,7 @@ fn note(recovery: &mut Recovery, entry: &RecoveryEntry) {
             recovery.built.insert(node.clone(), Built::Installed(text.clone()));
         }
         RecoveryEntry::Closed { .. } => recovery.phase = Phase::Closed,
+        RecoveryEntry::Failed { .. } => recovery.phase = Phase::Failed,
         RecoveryEntry::Abort { .. } => recovery.phase = Phase::Aborted,
     }
 }
@@ -315,6 +318,8 @@ fn timeline_text(recovery: &Recovery, entry: &RecoveryEntry) -> Option<String> {
         }
         RecoveryEntry::Closed { text, .. } => format!("finished: {text}"),
         RecoveryEntry::Abort { reason, .. } => format!("aborted: {reason}"),
-        RecoveryEntry::Told { text, .. } => text.clone(),
+        RecoveryEntry::Told { text, .. } | RecoveryEntry::Failed { reason: text, .. } => {
+            text.clone()
+        }
     })
 }

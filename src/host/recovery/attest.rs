@@ -184,13 +184,15 @@ impl StoppedNode {
         if charter.is_some() && fence.is_none() {
             return Err(RecordError::NoFence { path: record.dir().to_owned() });
         }
+        // A host that never installed its member still has the record of the previous generation.
+        let is_current = charter.as_ref().is_none_or(|it| it.identity.epoch >= order.replaces);
         Ok(Remembered {
             state: self.record_state(charter.is_some()),
             charter,
             fence: fence.unwrap_or_else(|| Fence::new(order.cluster, order.replaces)),
-            configurations: part(record)?,
+            configurations: if is_current { part(record)? } else { Vec::new() },
             mark: record.read()?,
-            reservation: record.read()?,
+            reservation: record.read()?.filter(|_| is_current),
         })
     }
 

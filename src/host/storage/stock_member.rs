@@ -10,7 +10,7 @@ mod tests;
 use std::{io, path::Path, sync::Arc};
 
 use base::{ClusterId, ErrorChain, Index, MemberId, Term};
-use control::{ControlState, NodeRecord, recovery::Phase};
+use control::{ControlState, NodeRecord};
 use disk::Disk;
 use lineage::{EntryId, Fence, HighWater, Hold, LogPosition};
 use records::{Marker, MemberMark, Record, RecordError, StockRecord, record_dir};
@@ -104,8 +104,7 @@ impl<'a> StockMember<'a> {
     /// Whether a recovery replaced a cluster with this voter. This needs no record on this host.
     fn was_replaced(&self, member: MemberId) -> bool {
         self.state.recoveries.iter().chain(&self.state.recovery).any(|recovery| {
-            matches!(recovery.phase, Phase::Opened | Phase::Closed)
-                && recovery.question.voters.contains_key(&member)
+            recovery.phase.has_opened() && recovery.question.voters.contains_key(&member)
         })
     }
 

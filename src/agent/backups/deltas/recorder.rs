@@ -13,11 +13,14 @@ use super::{
     leases::{LeaseTable, look_up},
     watcher::{Break, Watcher},
 };
-use crate::backups::{
-    PACE,
-    error::{BackupError, Failure},
-    places::Places,
-    remote::blocking,
+use crate::{
+    admission::Operation,
+    backups::{
+        PACE,
+        error::{BackupError, Failure},
+        places::Places,
+        remote::blocking,
+    },
 };
 
 /// A delta is stored with unknown TTLs after no lookup has succeeded for this long. An election takes less.
@@ -198,7 +201,6 @@ pub(super) fn is_outdated(places: &Places) -> bool {
     let is_same = state.formed_lineage().is_some_and(|lineage| lineage.epoch.get() == places.epoch);
     let spec = cluster.spec().ok().flatten();
     !is_same
-        || state.recovery.is_some()
-        || cluster.superseded().is_some()
+        || cluster.admit(Operation::DataUpkeep).is_err()
         || spec.is_none_or(|spec| spec.backup.as_ref() != Some(&places.spec))
 }

@@ -10,7 +10,7 @@ pub(super) enum SpaceError {
     // Temporary conditions.
     /// A pause, a request or a recovery takes precedence.
     #[error("{0}")]
-    Busy(String),
+    Busy(crate::admission::Blocked),
     #[error("this agent is no longer the leader; run the command again")]
     NotLeader,
     #[error("no member is reachable")]

@@ -10,11 +10,13 @@ use spec::{ClusterSpec, Launch};
 use tokio::time::{Duration, Instant};
 
 use super::{
-    busy,
     error::{QuotaFull, SpaceError},
     members::{self, Member},
 };
-use crate::{cluster::Cluster, maintenance::has_corrupt_alarm, progress::ProgressSender};
+use crate::{
+    admission::Operation, cluster::Cluster, maintenance::has_corrupt_alarm,
+    progress::ProgressSender,
+};
 
 /// The timeout of a call that does not depend on the database size.
 const CALL_MAX: Duration = Duration::from_secs(10);
@@ -308,7 +310,7 @@ impl Work<'_> {
         if self.cluster.leader_term() != self.term || self.term.is_none() {
             return Err(SpaceError::NotLeader);
         }
-        busy(self.cluster).map_or(Ok(()), |reason| Err(SpaceError::Busy(reason)))
+        self.cluster.admit(Operation::Defragmentation).map_err(SpaceError::Busy)
     }
 
     fn client<'a>(

@@ -13,6 +13,7 @@ use spec::{ClusterSpec, RecoveryMode};
 use tokio::time::{Duration, Instant};
 
 use crate::{
+    admission::Operation,
     cluster::Cluster,
     group_membership::keep_group,
     hosts,
@@ -192,7 +193,7 @@ impl RecoveryDriver {
         let view = View::of_look(&preview, &hosts::observe(&self.cluster, spec).await);
         // Check again: a disk may have come back, or an operator may have intervened.
         if matches!(view.verdict, Conclusion::Serves | Conclusion::Restart)
-            || !is_undisturbed(&self.cluster.control.state())
+            || self.cluster.admit(Operation::AutoRecovery).is_err()
         {
             return Ok(());
         }
@@ -209,6 +210,9 @@ impl RecoveryDriver {
         if view.seed.is_none() && self.cluster.control.state().divergences().next().is_some() {
             let cause = "the surviving data was outvoted as corrupt";
             return self.complain(format!("{grounds}; {cause}. Run `etcd-manager status`")).await;
+        }
+        if let Some(advice) = view.needs_operator() {
+            return self.complain(format!("{grounds}; {advice}")).await;
         }
         let question = RecoveryRequest {
             why: grounds.to_string(),
@@ -255,11 +259,6 @@ async fn observe_afresh(cluster: &Cluster, spec: &ClusterSpec) -> Observation {
         observation = Box::pin(hosts::observe(cluster, spec)) => observation,
         () = exited => Box::pin(hosts::observe(cluster, spec)).await,
     }
-}
-
-/// Whether there is no pause, no goal and no node that an operator has stopped.
-pub(crate) fn is_undisturbed(state: &ControlState) -> bool {
-    state.paused.is_none() && state.goal.is_none() && state.stopped().is_empty()
 }
 
 /// Commits the start of a recovery, with an epoch above every known one.

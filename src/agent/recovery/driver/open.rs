@@ -1,21 +1,23 @@
 //! Last phase of recovery. The hosts archive their old data directories, install the new ones and
-//! start their nodes. The recovery closes once a majority of the new members is healthy.
+//! start their nodes. The recovery closes once a majority of the new members is healthy. If that
+//! does not happen, it fails, so that a corrected spec or another recovery can follow (R19).
 
-use base::ErrorChain;
+use base::{ErrorChain, limits::scan_time};
 use control::{
     ControlError, NodeRecord, Task,
-    recovery::{Built, Recovery, RecoveryEntry},
+    recovery::{Built, REPAIR_VERSION, Recovery, RecoveryEntry},
 };
 use futures::future::join_all;
-use plan::{Fact, Health, Process};
+use plan::{Fact, Health, Observation, Process};
 use spec::{ClusterSpec, DataPlace, Lineage};
-use tokio::time::Duration;
+use tokio::time::{Duration, Instant};
 
 use crate::{
     hosts,
     recovery::{
         driver::{Next, RecoveryDriver},
         outcome::Outcome,
+        suspicion::lost_majority,
     },
 };
 
@@ -123,7 +125,7 @@ impl RecoveryDriver {
         let healthy = placed.iter().filter(serves).count();
         let members = lineage.members().count();
         if healthy < members / 2 + 1 {
-            return Ok(if self.lasted() < STARTING { Next::Soon } else { Next::Wait });
+            return self.wait_or_fail(recovery, spec, lineage, &observation).await;
         }
         if placed.len() < members && self.lasted() < MISSING_MAX {
             return Ok(Next::Beside);
@@ -136,6 +138,44 @@ impl RecoveryDriver {
         let outcome = Outcome::of(recovery).into_iter().flat_map(|outcome| outcome.lines());
         let text = [serves].into_iter().chain(outcome).collect::<Vec<_>>().join("; ");
         self.commit_recovery(RecoveryEntry::Closed { attempt, text }).await?;
+        Ok(Next::Again)
+    }
+
+    /// Ends the recovery if the new members cannot form a quorum. The new generation stays in force and
+    /// the old one stays fenced, so a later recovery is an ordinary one of the new generation (R1).
+    async fn wait_or_fail(
+        &mut self,
+        recovery: &Recovery,
+        spec: &ClusterSpec,
+        lineage: &Lineage,
+        observation: &Observation,
+    ) -> Result<Next, ControlError> {
+        let since =
+            self.course.as_mut().map(|it| *it.unhealthy_since.get_or_insert_with(Instant::now));
+        let waited = since.map_or(Duration::ZERO, |since| since.elapsed());
+        if waited < STARTING {
+            return Ok(Next::Soon);
+        }
+        let state = self.cluster.control.state();
+        let is_installed = |node| matches!(recovery.built.get(node), Some(Built::Installed(_)));
+        let start = spec.supervise.ready_timeout
+            + scan_time(recovery.image.as_ref().map_or(0, |it| it.bytes));
+        let limit = if lineage.members().all(is_installed) { start } else { start + MISSING_MAX };
+        let late = || {
+            (waited >= limit).then(|| {
+                format!("no majority of its members became healthy within {} s", limit.as_secs())
+            })
+        };
+        let cause = lost_majority(&state, observation).map(|it| it.to_string()).or_else(late);
+        let Some(cause) = cause else { return Ok(Next::Wait) };
+        let reason = format!("the new data is installed, but the cluster is not serving: {cause}");
+        let old_agents = state.group.lacking(REPAIR_VERSION).join(", ");
+        if !old_agents.is_empty() {
+            let text =
+                format!("{reason}. To end this recovery, upgrade the agents on {old_agents}");
+            return self.tell(recovery, text).await.map(|()| Next::Wait);
+        }
+        self.commit_recovery(RecoveryEntry::Failed { attempt: recovery.attempt, reason }).await?;
         Ok(Next::Again)
     }
 }

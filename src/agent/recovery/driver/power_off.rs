@@ -13,9 +13,10 @@ use supervise::hook::{self, Hook};
 use tokio::time::{Duration, Instant};
 
 use crate::{
+    admission::Operation,
     hosts,
     recovery::{
-        driver::{RecoveryDriver, monitor::is_undisturbed},
+        driver::RecoveryDriver,
         error::RecoveryError,
         liveness::confirm,
         preview::Preview,
@@ -96,7 +97,7 @@ impl RecoveryDriver {
         let voters: Vec<String> =
             preview.question.voters.values().map(|asked| asked.node.clone()).collect();
         let now = suspicion::grounds(&voters, &observation);
-        if now.as_ref() != Some(grounds) || !is_undisturbed(&self.cluster.control.state()) {
+        if now.as_ref() != Some(grounds) || self.cluster.admit(Operation::AutoRecovery).is_err() {
             return Err(PowerOffError::StateChanged);
         }
         let view = View::of_look(&supposed, &observation);

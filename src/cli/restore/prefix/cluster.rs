@@ -54,6 +54,15 @@ impl Cluster {
     ) -> Result<Self, Failure> {
         let mut agent = connect::agent_for(file, reach).await?;
         let status = connect::status(&mut agent).await?;
+        if let Some(pause) = &status.paused {
+            let text =
+                format!("nothing was written: {}; run `etcd-manager resume` first", pause.text);
+            return Err(Failure::new(REFUSED, text));
+        }
+        if status.rebuilding.is_some() {
+            let text = "nothing was written: a recovery is in progress. Run `etcd-manager recover` to follow it";
+            return Err(Failure::new(REFUSED, text));
+        }
         let id = status.cluster_id.filter(|_| !status.awaits_restore);
         let id = id.and_then(|id| u64::from_str_radix(&id, 16).ok());
         let (lineage, applied_spec) =
