@@ -1,5 +1,5 @@
-//! Plans a change of binary for a cluster whose members keep exiting. No single member can become
-//! healthy without a quorum, so all of them get the new binary before any is awaited.
+//! Plans a change of binary or settings for a cluster whose members keep exiting. No single member can become
+//! healthy without a quorum, so all of them get the change before any is awaited.
 
 use spec::{LaunchChange, NodeSpec};
 
@@ -14,7 +14,7 @@ use crate::{
     table::{NodeDecision, WaitReason},
 };
 
-/// Restarts the nodes that still run another binary, and returns them. Returns `None` if such a node
+/// Restarts the nodes that the spec changes, and returns them. Returns `None` if such a node
 /// cannot be started yet: waiting for the others to become healthy would then be futile.
 pub(crate) fn relaunch(
     assessment: &Assessment<'_>,
@@ -24,7 +24,7 @@ pub(crate) fn relaunch(
     if !is_outage(assessment, forecast) {
         return Some(nodes);
     }
-    for node in assessment.spec.nodes.iter().filter(|node| has_new_binary(assessment, node)) {
+    for node in assessment.spec.nodes.iter().filter(|node| may_relaunch(assessment, node)) {
         let name = &node.name;
         let health = assessment.condition(name).map(|it| it.health_state);
         match assessment.decision(name) {
@@ -68,12 +68,11 @@ fn is_outage(assessment: &Assessment<'_>, forecast: &Forecast) -> bool {
         && up <= forecast.voters() / 2
 }
 
-fn has_new_binary(assessment: &Assessment<'_>, node: &NodeSpec) -> bool {
+/// New settings alone do not justify stopping a process that may be about to serve.
+fn may_relaunch(assessment: &Assessment<'_>, node: &NodeSpec) -> bool {
     let seen = assessment.seen(&node.name).filter(|seen| seen.program.known().is_some());
     match seen.and_then(|seen| seen.process.known()) {
-        Some(Process::BackingOff { launch, .. } | Process::CrashLoop { launch, .. }) => {
-            launch.binary != node.binary.resolve(&assessment.observation.manager)
-        }
+        Some(Process::BackingOff { .. } | Process::CrashLoop { .. }) => true,
         Some(_) => assessment.changes(&node.name).iter().any(LaunchChange::is_of_program),
         None => false,
     }

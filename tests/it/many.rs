@@ -30,6 +30,7 @@ mod pause;
 mod places;
 mod relayed;
 mod replacement;
+mod rescue;
 mod restorable;
 mod salvage;
 mod secured;

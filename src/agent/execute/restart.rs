@@ -18,6 +18,7 @@ use crate::{
         error::{StepError, TaskError},
     },
     hosts,
+    recovery::suspicion::lost_majority,
 };
 
 /// Why a restart was not confirmed.
@@ -188,10 +189,15 @@ impl Step<'_> {
             Err(Failure::Cut(reason)) => return Err(reason),
             Err(Failure::Node(failure)) => failure,
         };
-        let seen = self.observe_node(node).await;
+        let observation = hosts::observe(self.cluster, self.spec).await;
+        let seen = observation.node(node).cloned();
         if seen.as_ref().is_some_and(has_lost_data) {
             self.end_trial(node, TrialEnd::Void).await?;
             return Err(failure);
+        }
+        // A rollback cannot help, and would restart a member that may hold the last copy.
+        if let Some(grounds) = lost_majority(&self.cluster.control.state(), &observation) {
+            return Err(StepError::QuorumLost(grounds.to_string()));
         }
         let is_alive =
             seen.as_ref().and_then(|it| it.process.known()).is_some_and(Process::is_alive);
@@ -318,12 +324,13 @@ impl Step<'_> {
 
     /// Classifies an error. A node whose state is unknown does not count as failed.
     async fn classify(&self, node: &str, reason: StepError) -> Failure {
-        if matches!(reason, StepError::QuorumLost(_)) {
-            return Failure::Cut(reason);
-        }
         let seen = self.observe_node(node).await;
         let is_seen = seen.is_some_and(|seen| seen.process.known().is_some());
-        if self.should_leave() || !is_seen { Failure::Cut(reason) } else { Failure::Node(reason) }
+        if self.should_leave() || !is_seen || matches!(reason, StepError::QuorumLost(_)) {
+            Failure::Cut(reason)
+        } else {
+            Failure::Node(reason)
+        }
     }
 
     /// Checks that the node stays healthy and keeps its pid for `time`. Unknown health does not

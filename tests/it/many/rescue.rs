@@ -1,0 +1,219 @@
+//! R19: disasters that coincide with a reboot, a pending change or another recovery still have a way
+//! out. All tests use the production profile.
+#![expect(clippy::disallowed_methods, reason = "the tests damage and restore files")]
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use serde_json::Value;
+
+use super::{
+    SOON,
+    disaster::{await_recovery, check_kept, put, strike, wipe},
+};
+use crate::harness::{
+    documents,
+    hosts::{Hosts, Profile, joined},
+    oracle::Kind,
+    wait,
+};
+
+const ALL: [u8; 3] = [15, 16, 17];
+const KEYS: u32 = 30;
+const AUTO: &str = "[recovery]\nmode = \"auto\"\n";
+/// Stock etcd is recovered automatically only if any loss is accepted.
+const AUTO_ANY: &str = "[recovery]\nmode = \"auto\"\nmax-loss = \"any\"\n";
+const RECOVER: [&str; 6] = ["recover", "--yes", "--accept-loss", "any", "--timeout", "120s"];
+
+fn cluster(server: Kind, settings: &str) -> Result<Hosts> {
+    let hosts = Hosts::new(Profile { settings, ..Profile::of(server) })?;
+    put(&hosts, 15, 0..KEYS)?;
+    Ok(hosts)
+}
+
+fn await_status(hosts: &Hosts, what: &str, holds: impl Fn(&Value) -> bool) -> Result<Value> {
+    wait::until_blocking(SOON * 2, what, || {
+        let status = hosts.status_of(15)?;
+        ensure!(holds(&status), "{status:#}");
+        Ok::<_, anyhow::Error>(status)
+    })
+}
+
+fn all_serve(hosts: &Hosts) -> Result<Value> {
+    let status = await_status(hosts, "three voters are healthy", |it| {
+        it["quorum"]["healthy"] == 3 && it["goal"].is_null()
+    })?;
+    ALL.into_iter().try_for_each(|number| check_kept(hosts, number, KEYS).map(drop))?;
+    Ok(status)
+}
+
+/// Powers all hosts off, applies `fault` to the victims' data directories, and boots the hosts.
+fn power_failure(
+    hosts: &mut Hosts,
+    victims: &[u8],
+    fault: fn(&std::path::Path) -> Result<()>,
+) -> Result<()> {
+    ALL.into_iter().try_for_each(|number| hosts.power_off(number))?;
+    victims.iter().try_for_each(|number| fault(&hosts.data_dir(*number)))?;
+    ALL.into_iter().try_for_each(|number| hosts.start_agent(number))
+}
+
+#[test]
+fn a_power_failure_that_takes_two_disks_is_recovered_unattended_r19() -> Result<()> {
+    let mut hosts = cluster(Kind::Ours, AUTO)?;
+    power_failure(&mut hosts, &[16, 17], wipe)?;
+    let report = await_recovery(&hosts, 15)?;
+    assert_eq!(report["question"]["trust"], "all-voters", "{report:#}");
+    ensure!(report["chosen"]["loss"]["at-most"].is_object(), "{report:#}");
+    all_serve(&hosts).map(drop)
+}
+
+#[test]
+fn soak_stock_databases_that_a_power_failure_emptied_are_recovered() -> Result<()> {
+    let mut hosts = cluster(Kind::Real35, "[defaults.flags]\nsnapshot-count = 10")?;
+    power_failure(&mut hosts, &[16, 17], |dir| Ok(fs::write(dir.join("member/snap/db"), "")?))?;
+    await_status(&hosts, "`recover` is advised", |it| {
+        it["advice"]["command"] == "etcd-manager recover"
+    })?;
+    hosts.succeed(&RECOVER)?;
+    all_serve(&hosts).map(drop)
+}
+
+#[test]
+fn soak_with_the_boot_check_a_restore_after_a_power_failure_needs_a_confirmation() -> Result<()> {
+    let mut hosts = cluster(Kind::Real37, "[recovery]\nboot-check = true")?;
+    hosts.succeed(&["backup", "create"])?;
+    hosts.succeed(&["backup", "verify"])?;
+    power_failure(&mut hosts, &ALL, wipe)?;
+    await_status(&hosts, "`restore` is advised", |it| {
+        it["advice"]["command"] == "etcd-manager restore"
+    })?;
+    let refused = hosts.run(&["restore", "--yes"])?;
+    ensure!(refused.code == 5 && refused.err.contains("--trust-records"), "{refused:?}");
+    hosts.succeed(&["restore", "--yes", "--trust-records"])?;
+    all_serve(&hosts).map(drop)
+}
+
+fn repairs_ignore_a_rolled_back_setting(server: Kind) -> Result<()> {
+    let hosts = cluster(server, AUTO_ANY)?;
+    hosts.set(
+        "[defaults.flags]\nauth-token = \"jwt,priv-key=/srv/missing.key,sign-method=RS256\"",
+    )?;
+    let failed = hosts.run(&["apply"])?;
+    let before = all_serve(&hosts)?;
+    ensure!(failed.code == 1 && before["last"]["rolled_back"].is_string(), "{failed:?}");
+
+    strike(&hosts, &[17], wipe)?;
+    let member = |status: &Value| status["members"][2]["id"].clone();
+    await_status(&hosts, "the member is replaced", |it| {
+        member(it).is_string() && member(it) != member(&before)
+    })?;
+    assert_eq!(all_serve(&hosts)?["last"], before["last"], "the rollback must stay visible");
+
+    strike(&hosts, &[16, 17], wipe)?;
+    await_recovery(&hosts, 15)?;
+    assert_eq!(all_serve(&hosts)?["converged"], false, "the setting is still pending");
+    Ok(())
+}
+
+#[test]
+fn repairs_ignore_a_rolled_back_setting_r19() -> Result<()> {
+    repairs_ignore_a_rolled_back_setting(Kind::Ours)
+}
+
+#[test]
+fn soak_repairs_of_stock_etcd_ignore_a_rolled_back_setting() -> Result<()> {
+    repairs_ignore_a_rolled_back_setting(Kind::Real37)
+}
+
+#[test]
+fn soak_a_pause_blocks_a_restore_and_its_dry_run_but_a_pending_setting_does_not() -> Result<()> {
+    let hosts = cluster(Kind::Ours, "")?;
+    let revision = put(&hosts, 15, 0..1)?.to_string();
+    hosts.succeed(&["backup", "create"])?;
+    hosts.succeed(&["backup", "verify"])?;
+    put(&hosts, 15, KEYS..KEYS + 1)?;
+    hosts.succeed(&["pause"])?;
+    for more in [&["--dry-run"][..], &["--yes"], &["--yes", "--prefix", "k"]] {
+        let refused = hosts.run(&[&["restore", "--revision", &revision], more].concat())?;
+        ensure!(refused.code == 5 && refused.err.contains("resume"), "{refused:?}");
+    }
+    hosts.succeed(&["resume"])?;
+    hosts.set("[defaults.flags]\nmax-txn-ops = 256")?;
+    let unfinished = hosts.run(&["apply", "--deadline", "1ms"])?;
+    ensure!(unfinished.code == 6, "{unfinished:?}");
+    hosts.succeed(&["restore", "--revision", &revision, "--yes"])?;
+    assert_eq!(all_serve(&hosts)?["converged"], false, "the setting is still pending");
+    Ok(())
+}
+
+/// The nodes need a file that is lost together with the disks, so no recovered member can start.
+#[test]
+fn soak_a_recovery_that_cannot_serve_gives_precedence_to_a_corrected_spec() -> Result<()> {
+    let hosts = cluster(Kind::Ours, "[supervise]\nready-timeout = \"20s\"")?;
+    let (good, key) = (fs::read(hosts.spec())?, "/etc/jwt.key");
+    ALL.into_iter().try_for_each(|number| fs::write(hosts.file(number, key), "secret"))?;
+    hosts
+        .set(&format!("[defaults.flags]\nauth-token = \"jwt,priv-key={key},sign-method=HS256\""))?;
+    hosts.apply()?;
+    ALL.into_iter().try_for_each(|number| fs::remove_file(hosts.file(number, key)))?;
+    strike(&hosts, &[16, 17], wipe)?;
+    await_status(&hosts, "`recover` is advised", |it| {
+        it["advice"]["command"] == "etcd-manager recover"
+    })?;
+    let recovering = hosts.run_beside(&RECOVER);
+    await_status(&hosts, "the recovery has started", |it| it["rebuilding"].is_string())?;
+    let cancelled = hosts.run(&["destroy", "--confirm", "many", "--timeout", "1s"])?;
+    ensure!(cancelled.code == 1, "{cancelled:?}");
+    assert_eq!(joined(recovering)?.code, 1);
+    assert_eq!(
+        documents::parse(&hosts.run(&["report", "--output", "json"])?, 0)?["phase"],
+        "failed"
+    );
+    fs::write(hosts.spec(), good)?;
+    hosts.succeed(&["apply", "--yes"])?;
+    all_serve(&hosts).map(drop)
+}
+
+/// The request must not hold the recovery up for its `ready-timeout`, which outlasts this test.
+#[test]
+fn soak_a_rolling_restart_does_not_delay_an_automatic_recovery() -> Result<()> {
+    let hosts = cluster(Kind::Ours, &format!("{AUTO_ANY}[supervise]\nready-timeout = \"1h\""))?;
+    hosts.set("[update]\nsoak = \"30m\"\n[defaults.flags]\nmax-txn-ops = 256")?;
+    let before = super::pids(&hosts.status_of(15)?);
+    let applying = hosts.run_beside(&["apply", "--timeout", "1h"]);
+    let status = await_status(&hosts, "the first node has restarted", |it| {
+        it["quorum"]["healthy"] == 3 && super::pids(it) != before
+    })?;
+    let after = super::pids(&status);
+    let others: Vec<u8> = (0..3).filter(|at| before[*at] == after[*at]).map(|at| ALL[at]).collect();
+    strike(&hosts, &others, wipe)?;
+    await_recovery(&hosts, 15)?;
+    assert_eq!(joined(applying)?.code, 1);
+    all_serve(&hosts).map(drop)
+}
+
+#[test]
+fn soak_a_host_that_returns_to_a_snapshot_rejoins() -> Result<()> {
+    let mut hosts = cluster(Kind::Ours, AUTO)?;
+    let victim = if hosts.leader()? == 17 { 16 } else { 17 };
+    let (live, snapshot) =
+        (hosts.file(victim, "/var/lib/etcd-manager"), hosts.file(victim, "/snapshot"));
+    hosts.power_off(victim)?;
+    ensure!(
+        std::process::Command::new("cp").arg("-a").args([&live, &snapshot]).status()?.success()
+    );
+    hosts.start_agent(victim)?;
+    hosts.await_converged(victim)?;
+    put(&hosts, victim, 0..KEYS)?;
+    hosts.succeed(&["backup", "create"])?;
+    hosts.power_off(victim)?;
+    wipe(&live)?;
+    fs::rename(snapshot, live)?;
+    hosts.begin_agent(victim)?;
+    wait::until_blocking(SOON, "the control state is archived", || {
+        fs::metadata(hosts.state_dir(victim).join("archive"))
+    })?;
+    hosts.follow_advice(15)?;
+    all_serve(&hosts).map(drop)
+}
