@@ -45,7 +45,7 @@ pub fn authority(
     evidence: &Evidence,
     agents: &BTreeSet<MemberId>,
 ) -> Option<Authority> {
-    let deciders: BTreeSet<MemberId> = trusted(evidence).intersection(agents).copied().collect();
+    let deciders = trusted_among(evidence, agents);
     if configuration.has_quorum(&deciders) {
         return Some(Authority::Majority);
     }
@@ -84,12 +84,19 @@ pub(crate) fn trusts_all_voters(candidates: &Candidates, evidence: &Evidence) ->
 /// contains it also contains a witness with an intact record (R17). That witness reports any
 /// promise that the host has forgotten. [`RecordTrust`] has the exceptions.
 pub(crate) fn trusted(evidence: &Evidence) -> BTreeSet<MemberId> {
+    trusted_among(evidence, &evidence.witnesses().map(|(member, _)| member).collect())
+}
+
+/// Like [`trusted`] if only `agents` count. An agent that has reported but not accepted vouches for no
+/// other, because it may have promised a rival attempt since.
+fn trusted_among(evidence: &Evidence, agents: &BTreeSet<MemberId>) -> BTreeSet<MemberId> {
     let candidates = Candidates::of(evidence);
-    if evidence.trust == RecordTrust::Confirmed || trusts_all_voters(&candidates, evidence) {
-        return evidence.witnesses().map(|(member, _)| member).collect();
+    let witnesses = || evidence.witnesses().filter(|(member, _)| agents.contains(member));
+    let has_all = trusts_all_voters(&candidates, evidence) && candidates.voters().is_subset(agents);
+    if has_all || evidence.trust == RecordTrust::Confirmed {
+        return witnesses().map(|(member, _)| member).collect();
     }
-    let intact: BTreeSet<MemberId> = evidence
-        .witnesses()
+    let intact: BTreeSet<MemberId> = witnesses()
         .filter(|(_, word)| word.record == RecordState::Intact)
         .map(|(member, _)| member)
         .collect();
@@ -98,8 +105,7 @@ pub(crate) fn trusted(evidence: &Evidence) -> BTreeSet<MemberId> {
         RecordState::Unproven => candidates.iter().all(|one| vouched_for(one, *member, &intact)),
         RecordState::Absent | RecordState::Unreadable => false,
     };
-    let witnesses = evidence.witnesses();
-    witnesses.filter(|(member, word)| is_trusted(member, word.record)).map(|(m, _)| m).collect()
+    witnesses().filter(|(member, word)| is_trusted(member, word.record)).map(|(m, _)| m).collect()
 }
 
 /// Whether every majority that contains `member` also contains one of `others`.

@@ -157,6 +157,15 @@ fn a_record_that_may_be_old_needs_the_others_to_vouch() {
     assert!(matches!(decide(&seen), Verdict::Wait { .. }), "R17 for the agent's own state");
     let all = evidence([(1, live(log(1, 10), &three)), (2, booted), (3, lost(&three))]);
     assert!(matches!(decide(&all), Verdict::Choose { .. }), "{:?}", decide(&all));
+    let opens = |accepted: &[u64]| {
+        crate::may_open(
+            &Candidates::of(&all),
+            &all,
+            &accepted.iter().copied().map(member).collect(),
+        )
+    };
+    assert!(opens(&[1, 3]) && opens(&[1, 2, 3]));
+    assert!(!opens(&[1, 2]), "3 may have promised a rival since it reported");
 }
 
 #[test]
