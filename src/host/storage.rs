@@ -5,6 +5,7 @@ pub(crate) mod guard;
 pub(crate) mod node_records;
 pub(crate) mod relocate;
 pub(crate) mod scratch;
+pub(crate) mod stock_database;
 pub(crate) mod stock_member;
 pub(crate) mod transfer;
 pub(crate) mod v2_keys;

@@ -20,7 +20,7 @@ use spec::{Binary, DataPlace};
 use supervise::{Cause, NodeState, Phase, child};
 use tokio::sync::watch;
 
-use crate::storage::node_records;
+use crate::storage::{node_records, stock_database};
 
 /// Caches one inspection per node, until the node runs again or its files change.
 #[derive(Debug)]
@@ -161,14 +161,17 @@ fn inspect(
     })
 }
 
-/// Only a failed integrity check counts as damage. A read error or a mere inconsistency between
-/// parts does not.
+/// Only a failed integrity check or an unusable database counts as damage. A read error or any other
+/// inconsistency between parts does not.
 fn evaluate(document: &[u8], is_stale: impl Fn(&LogPosition) -> bool) -> Outcome {
     let Ok(report) = serde_json::from_slice::<Report>(document) else { return Outcome::NotDamaged };
     // The database is missing, the log cannot rebuild it, and no peer has supplied a copy.
     let is_lost = report.backend.integrity.state == "absent" && report.start.is_some();
     let parts = [report.wal, report.snapshots, report.backend];
-    if is_lost || parts.iter().any(|part| part.integrity.state == "corrupt") {
+    if is_lost
+        || stock_database::is_outdated(document)
+        || parts.iter().any(|part| part.integrity.state == "corrupt")
+    {
         return Outcome::Damaged;
     }
     // A log without a hard state counts as term 0, with nothing committed.

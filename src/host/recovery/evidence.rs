@@ -7,6 +7,8 @@ use lineage::{Configuration, EntryId, LogPosition, LogState};
 use serde::Deserialize;
 use uuid::Uuid;
 
+use crate::storage::stock_database;
+
 /// The fields needed from the report.
 #[derive(Debug, Deserialize)]
 struct Document {
@@ -20,18 +22,6 @@ struct Document {
     configurations: Vec<Known>,
     wal: Part,
     backend: Part,
-    #[serde(default)]
-    snapshots: Snapshots,
-}
-
-#[derive(Debug, Default, Deserialize)]
-struct Snapshots {
-    other_files: Vec<File>,
-}
-
-#[derive(Debug, Deserialize)]
-struct File {
-    name: String,
 }
 
 #[derive(Debug, Deserialize)]
@@ -100,6 +90,7 @@ impl Seen {
 
 /// Parses the report, and checks the directory's integrity and identity.
 pub(crate) fn evaluate(document: &[u8], own: Own) -> Seen {
+    let is_outdated = stock_database::is_outdated(document);
     let document: Document = match serde_json::from_slice(document) {
         Ok(document) => document,
         Err(error) => {
@@ -109,7 +100,12 @@ pub(crate) fn evaluate(document: &[u8], own: Own) -> Seen {
         }
     };
     let start = document.start.map_or_else(Index::default, |start| start.index);
-    let log = log(&document, own, start);
+    let log = match log(&document, own, start) {
+        LogState::Intact(_) if is_outdated => LogState::Corrupt(format!(
+            "the database is empty or older than the snapshot at index {start}"
+        )),
+        log => log,
+    };
     let is_own = matches!(log, LogState::Intact(_));
     let configurations = document.configurations.into_iter().filter(|_| is_own);
     Seen {
@@ -180,14 +176,6 @@ fn log(document: &Document, own: Own, start: Index) -> LogState {
     // Stock etcd does not rebuild a damaged database, so this log cannot be part of a quorum.
     if own.is_stock && document.backend.integrity.state == "corrupt" {
         return LogState::Corrupt("the database is corrupt".to_owned());
-    }
-    // Nor does it start on a database behind its newest snapshot, unless it has received a newer one.
-    let received = format!("{:016x}.snap.db", start.get());
-    let is_received = document.snapshots.other_files.iter().any(|file| file.name == received);
-    if own.is_stock && document.applied.unwrap_or_default() < start && !is_received {
-        return LogState::Corrupt(format!(
-            "the database is empty or older than the snapshot at index {start}"
-        ));
     }
     let hard_state = document.hard_state.as_ref();
     LogState::Intact(LogPosition {
@@ -260,20 +248,6 @@ mod tests {
             document["start"] = json!({ "term": 1, "index": 5 });
         });
         assert!(matches!(seen.log, LogState::Corrupt(_)), "its log has not: {:?}", seen.log);
-    }
-
-    #[test]
-    fn a_stock_database_behind_its_snapshot_is_corrupt_unless_a_newer_one_was_received() {
-        let is_intact = |applied: Value, file: &str| {
-            let mut document = document();
-            document["start"] = json!({ "term": 1, "index": 5 });
-            document["applied"] = applied;
-            document["snapshots"] = json!({ "other_files": [{ "name": file }] });
-            let seen = evaluate(document.to_string().as_bytes(), Own { is_stock: true, ..OWN });
-            matches!(seen.log, LogState::Intact(_))
-        };
-        assert!(is_intact(json!(5), "") && is_intact(json!(4), "0000000000000005.snap.db"));
-        assert!(!is_intact(Value::Null, "") && !is_intact(json!(4), "0000000000000003.snap.db"));
     }
 
     #[test]
