@@ -13,6 +13,8 @@ pub(crate) mod node_log {
     pub(crate) const DATA_DIR_IN_USE: &str = "data dir is in use";
     pub(crate) const NO_DATABASE_COPY: &str = "no other member gives its key space now";
     pub(crate) const WAL_CORRUPT: &str = " is corrupt at offset ";
+    /// The leader has shown that the log lacks acknowledged entries.
+    pub(crate) const LOG_LOST: &str = "the disk was lost or rolled back";
     /// Follows the reason for rejecting the configuration.
     pub(crate) const HELP_HINT: &str = "see 'etcd-node --help'";
 }

@@ -138,7 +138,9 @@ pub const EXIT_TABLE: [Row; 21] = [
         cause: Cause::DataLost,
         action: ExitAction::StayDown,
         remedy: "mount the correct disk, or replace the member (E-NODE-04)",
-        matches: |facts| facts.code == Some(10),
+        matches: |facts| {
+            facts.code == Some(10) || facts.failed() && facts.logged(&[node_log::LOG_LOST])
+        },
     },
     Row {
         cause: Cause::DiskFull,

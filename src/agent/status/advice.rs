@@ -41,6 +41,8 @@ pub(super) struct Situation {
     has_data_on_disk: bool,
     /// The first node that the spec still places on a host confirmed lost.
     on_lost_host: Option<String>,
+    /// The nodes that `apply` would only start.
+    to_start: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -112,6 +114,7 @@ impl Situation {
                 .iter()
                 .find(|node| state.lost.get(&node.name) == Some(&node.host))
                 .map(|node| node.name.clone()),
+            to_start: nodes_to_start(plan),
             has_windows: !spec.running.windows.is_empty(),
             has_steps: !plan.is_refused()
                 && !was_rolled_back
@@ -119,6 +122,42 @@ impl Situation {
                 && plan.steps.iter().any(|step| is_change(&step.action)),
         }
     }
+}
+
+fn nodes_to_start(plan: &Plan) -> Vec<String> {
+    let nodes = plan.steps.iter().filter_map(|step| match &step.action {
+        Action::StartNode { node } => Some(node.clone()),
+        _ => None,
+    });
+    nodes.collect()
+}
+
+/// A member that only `member replace` repairs, and the reason.
+fn to_replace<'a>(
+    report: &'a StatusReport,
+    situation: &Situation,
+) -> Option<(&'a str, &'static str)> {
+    if let Some(node) = report.divergent.first() {
+        return Some((node, "replace the member whose data differs from the majority's"));
+    }
+    // After a rollback of its whole host, a member's files look intact. Only its leader knows better.
+    let member = report.members.iter().find(|member| {
+        let cause = member.last_exit.as_ref().map(|exit| exit.cause.as_str());
+        situation.to_start.contains(&member.name)
+            && matches!(cause, Some("data-lost" | "data-dir-damaged"))
+    })?;
+    let text =
+        "the node cannot run on its data. Unless the wrong disk is mounted, replace the member";
+    (report.quorum.tolerance >= 0).then_some((&member.name, text))
+}
+
+/// The advice if a host is unreachable while the others serve.
+fn without_host(report: &StatusReport) -> Option<Advice> {
+    let host = &report.hosts.iter().find(|host| !host.answers)?.host;
+    let node = &report.members.iter().find(|it| it.host.as_ref() == Some(host))?.name;
+    (report.quorum.tolerance >= 0).then(|| Advice::manual(format!(
+        "bring back {host} and its agent; `etcd-manager doctor` looks for the cause. Only if the host is permanently lost, run `etcd-manager member move {node} --host NEW-HOST --ssh root`"
+    )))
 }
 
 /// The grounds if no reachable voter has intact data. A node that is outvoted or has no key space counts only here, because intact
@@ -184,8 +223,7 @@ fn next_step(report: &StatusReport, situation: &Situation, is_current: bool) -> 
         return after_quorum_loss(loss, report);
     }
     let now = if situation.has_windows { " --now" } else { "" };
-    if let Some(node) = report.divergent.first() {
-        let text = "replace the member whose data differs from the majority's";
+    if let Some((node, text)) = to_replace(report, situation) {
         return Some(Advice::run(text, &format!("member replace {node}{now}")));
     }
     let apply =
@@ -220,16 +258,18 @@ fn next_step(report: &StatusReport, situation: &Situation, is_current: bool) -> 
             "move {node} from its lost host to a new one. Omit `--ssh` if the new host already runs an agent. With managed TLS, use the machine that has the CA. Run `etcd-manager member move {node} --host NEW-HOST --ssh root`"
         )));
     }
-    is_quota_full(report).then(|| {
-        if has_room(&report.members) {
-            return Advice::run("clear the NOSPACE alarm, now that the quota has room", "defrag");
-        }
-        if can_reclaim(&report.members) {
-            return Advice::run("reclaim the unused space in the databases", "defrag");
-        }
-        let text = "free space by dropping old revisions. If live keys fill the quota, first delete keys or raise `quota-backend-bytes`";
-        Advice::run(text, "defrag --compact")
-    })
+    is_quota_full(report).then(|| for_full_quota(report)).or_else(|| without_host(report))
+}
+
+fn for_full_quota(report: &StatusReport) -> Advice {
+    if has_room(&report.members) {
+        return Advice::run("clear the NOSPACE alarm, now that the quota has room", "defrag");
+    }
+    if can_reclaim(&report.members) {
+        return Advice::run("reclaim the unused space in the databases", "defrag");
+    }
+    let text = "free space by dropping old revisions. If live keys fill the quota, first delete keys or raise `quota-backend-bytes`";
+    Advice::run(text, "defrag --compact")
 }
 
 /// `apply` replaces a member without data, so an unmounted disk must be ruled out first.
@@ -345,6 +385,7 @@ mod tests {
                 unstartable: unstartable.iter().map(|&node| node.to_owned()).collect(),
 
                 has_steps: false,
+                to_start: Vec::new(),
                 has_windows: false,
                 without_data: Vec::new(),
                 running_without_data: None,
@@ -368,6 +409,7 @@ mod tests {
             unstartable: Vec::new(),
 
             has_steps: false,
+            to_start: Vec::new(),
             has_windows: false,
             without_data: Vec::new(),
             running_without_data: None,
