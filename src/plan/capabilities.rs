@@ -23,6 +23,7 @@ pub(crate) fn add_notes(
         return;
     }
     plan.notes.extend(ignored_settings(spec, observation));
+    plan.notes.extend(unrestorable(spec, observation));
     // A plan that is waiting for something else has not reached its membership changes yet. The
     // spec must be refused now, before it is committed.
     let assessment = Assessment::new(spec, observation, history);
@@ -35,6 +36,25 @@ pub(crate) fn add_notes(
         let note = note.filter(|note| !plan.notes.contains(note));
         plan.notes.extend(note);
     }
+}
+
+/// A note if the spec names a stock etcd whose data format this build cannot write.
+fn unrestorable(spec: &ClusterSpec, observation: &Observation) -> Option<Note> {
+    let [.., newest] = Release::KNOWN;
+    let mut programs = spec
+        .nodes
+        .iter()
+        .filter_map(|node| observation.node(&node.name)?.spec_program(node, &observation.manager));
+    let program = programs.find(|program| !program.is_ours && program.release() > newest)?;
+    Some(Note {
+        kind: NoteKind::Drift,
+        rule: Some(Rule(19)),
+        node: None,
+        text: format!(
+            "`restore` and `recover` do not work with {program}: this build writes data directories only up to {newest}"
+        ),
+        remedy: "upgrade etcd-manager".to_owned(),
+    })
 }
 
 /// A note for each setting that a node's binary would ignore.
@@ -127,6 +147,16 @@ mod tests {
     fn changes_members(plan: &Plan) -> bool {
         let mut actions = plan.steps.iter().map(|step| &step.action);
         actions.any(|it| matches!(it, Action::AddLearner { .. } | Action::RemoveMember { .. }))
+    }
+
+    #[test]
+    fn a_release_that_cannot_be_restored_is_reported() {
+        for (version, is_reported) in [("3.7.5", false), ("3.8.0", true)] {
+            let mut scene = running(version);
+            scene.spec = spec(3, "[defaults]\nbinary = \"/opt/etcd\"\n");
+            let notes = scene.converge().notes;
+            assert_eq!(notes.iter().any(|it| it.rule == Some(Rule(19))), is_reported, "{notes:?}");
+        }
     }
 
     #[test]
