@@ -133,8 +133,7 @@ fn describe(path: &Path, name: String) -> io::Result<Archive> {
     let at_is_about = noted.is_none();
     let noted = noted.unwrap_or_else(|| {
         let (cluster, held) = held(path);
-        let member = if held.is_empty() { member } else { held };
-        Note { at_ms: changed, node, member, cluster, ..Note::default() }
+        Note { at_ms: changed, node, member: held, cluster, ..Note::default() }
     });
     let reason = if cut { "a purge was interrupted".to_owned() } else { noted.reason };
     Ok(Archive {
@@ -145,7 +144,8 @@ fn describe(path: &Path, name: String) -> io::Result<Archive> {
         at_ms: noted.at_ms,
         at_is_about,
         node: noted.node,
-        member: noted.member,
+        // With `wal-dir`, a data directory has no WAL that names its member.
+        member: if noted.member.is_empty() { member } else { noted.member },
         cluster: noted.cluster,
         bytes,
         reason,
