@@ -45,7 +45,7 @@ pub(crate) enum Condition {
 pub(crate) struct LocalState {
     /// Why this agent must not act for the cluster.
     pub(crate) superseded: Option<String>,
-    /// The node that this agent is defragmenting.
+    /// The node being defragmented. Beside older agents, it is known only in memory.
     pub(crate) defragmenting: Option<String>,
 }
 

@@ -150,10 +150,16 @@ impl Cluster {
         self.clone_refusal().or_else(|| self.group.as_ref()?.superseded.is_over())
     }
 
+    /// The node that this agent or an earlier leader is defragmenting.
+    pub(crate) fn defragmenting(&self) -> Option<String> {
+        let own = self.space.defragmenting.lock().clone();
+        own.or_else(|| Some(self.control.state().defragmentation.clone()?.node))
+    }
+
     /// Checks that nothing keeps the operation from starting now.
     pub(crate) fn admit(&self, operation: Operation) -> Result<(), Blocked> {
-        let defragmenting = self.space.defragmenting.lock().clone();
-        let local = LocalState { superseded: self.superseded(), defragmenting };
+        let local =
+            LocalState { superseded: self.superseded(), defragmenting: self.defragmenting() };
         admit(operation, &self.control.state(), &local)
     }
 

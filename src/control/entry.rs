@@ -182,6 +182,8 @@ pub enum Entry {
     /// Reserves an epoch that another control group used for a cluster generation since abandoned,
     /// so that no recovery reuses it. Since version 7.
     EpochUsed { epoch: u64 },
+    /// The defragmentation of a member starts or, with `None`, has ended. Since version 15.
+    Defragmentation { running: Option<Defragmentation> },
     /// A new leader agent takes over. Cancels the tasks of earlier terms. Since version 2.
     #[serde(rename = "reign")]
     LeaderElected {
@@ -375,6 +377,14 @@ pub struct HookCall {
     pub result: String,
 }
 
+/// A defragmentation in progress. It continues in etcd even if the agent that started it fails.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Defragmentation {
+    pub node: String,
+    /// The longest time that it may take.
+    pub limit_ms: u64,
+}
+
 impl Entry {
     /// Creates a journal entry that concerns no particular node.
     #[must_use]
@@ -392,6 +402,7 @@ impl Entry {
             Self::Recovery(entry) if entry.needs_stock_version() => STOCK_VERSION,
             Self::Recovery(entry) if entry.needs_salvage_version() => SALVAGE_VERSION,
             Self::Order { task: Task::Convert { .. }, .. } => CONVERSION_VERSION,
+            Self::Defragmentation { .. } => REPAIR_VERSION,
             Self::Trust(_) => TRUST_VERSION,
             Self::RestoreAwaited => 10,
             Self::Backup(_) => 9,

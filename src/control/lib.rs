@@ -37,8 +37,8 @@ pub use applier::Transport;
 pub use backup::{BackupEntry, BackupFailure, BackupRecord, TakenBackup};
 pub use divergence::{DIVERGENCE_VERSION, Divergence, DivergenceEntry, Finding};
 pub use entry::{
-    CONVERSION_VERSION, ENTRY_VERSION, Entry, Envelope, GoalOutcome, HookCall, TRIAL_VERSION, Task,
-    Trial, TrialEnd,
+    CONVERSION_VERSION, Defragmentation, ENTRY_VERSION, Entry, Envelope, GoalOutcome, HookCall,
+    TRIAL_VERSION, Task, Trial, TrialEnd,
 };
 pub use error::ControlError;
 pub use group::{Control, Leadership, commit::keep_mark};

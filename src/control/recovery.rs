@@ -25,8 +25,8 @@ pub const RECOVERY_VERSION: u32 = 7;
 pub const RESTORE_VERSION: u32 = 9;
 /// The entry version of agents that can fence stock etcd.
 pub const STOCK_VERSION: u32 = 14;
-/// The entry version that introduced [`RecoveryRequest::trust`], [`Phase::Failed`] and repairs that
-/// keep a node's settings.
+/// The entry version that introduced [`RecoveryRequest::trust`], [`Phase::Failed`], repairs that
+/// keep a node's settings, and [`crate::Defragmentation`].
 pub const REPAIR_VERSION: u32 = 15;
 
 /// The value of [`RecoveryRequest::loss_max`] that accepts an unknown amount of loss, but still

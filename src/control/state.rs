@@ -22,7 +22,7 @@ use spec::{Ancestry, ApplyOptions, DataPlace, Goal, Lineage, Relocation};
 use crate::{
     backup::{BackupEntry, BackupRecord},
     divergence::Divergence,
-    entry::{ENTRY_VERSION, Entry, Envelope, Trial, is_zero},
+    entry::{Defragmentation, ENTRY_VERSION, Entry, Envelope, Trial, is_zero},
     recovery::Recovery,
     state::{
         agents::{Conversion, GroupRecord, OrderEnd, OrderRecord, Pause},
@@ -123,6 +123,9 @@ pub struct ControlState {
     /// The hosts' issuers and the revoked certificates. Since version 13.
     #[serde(default, skip_serializing_if = "TrustRecord::is_empty")]
     pub trust: TrustRecord,
+    /// Since version 15.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub defragmentation: Option<Defragmentation>,
     /// The agents and their leader.
     pub group: GroupRecord,
     /// The pending task of each node.
@@ -421,6 +424,7 @@ impl ControlState {
             Entry::Trial { .. } | Entry::TrialEnded { .. } => self.apply_trial(envelope),
             Entry::Recovery(entry) => self.apply_recovery(envelope, entry)?,
             Entry::Backup(entry) => self.note_backup(envelope.at_ms, entry),
+            Entry::Defragmentation { running } => self.defragmentation.clone_from(running),
             Entry::Trust(entry) => self.trust.apply(entry),
             Entry::Divergence { node, entry } => self.apply_divergence(envelope, node, entry),
             Entry::LeaderElected { .. }

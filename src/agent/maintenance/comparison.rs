@@ -197,8 +197,7 @@ impl Comparer {
             }
             // R11: no other member may be stopping. On SIGTERM a leader hands over first.
             Step::TakeOut(_)
-                if cluster.control.state().goal.is_some()
-                    || cluster.space.defragmenting.lock().is_some() => {}
+                if cluster.control.state().goal.is_some() || cluster.defragmenting().is_some() => {}
             Step::TakeOut(node) => {
                 pass.order(&node, Task::Stop { for_good: false }).await?;
                 note(

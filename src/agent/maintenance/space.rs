@@ -1,10 +1,11 @@
 //! Database space maintenance. The leader agent defragments members one at a time and clears the
-//! NOSPACE alarm. Its progress is not replicated, so a new leader starts from scratch. Each host
-//! also keeps a [`ballast`] file.
+//! NOSPACE alarm. A new leader waits for a running defragmentation, then starts from scratch.
+//! Each host also keeps a [`ballast`] file.
 
 pub(crate) mod ballast;
 mod error;
 mod members;
+mod record;
 mod work;
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -86,6 +87,9 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut memory = Memory::default();
     loop {
         tokio::time::sleep(PACE).await;
+        if let Ok(_turn) = cluster.space.turn.try_lock() {
+            record::await_abandoned(&cluster).await;
+        }
         let spec = cluster.spec().ok().flatten().filter(|spec| spec.space.auto);
         let Some(spec) = spec.filter(|_| cluster.leader_term().is_some()) else {
             (memory, *cluster.space.trouble.lock()) = (Memory::default(), None);

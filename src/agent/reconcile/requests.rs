@@ -193,7 +193,7 @@ impl Reconciler {
         prospect: Prospect<'_>,
         active: &Active,
     ) -> Option<Turn> {
-        let defragmenting = self.cluster.space.defragmenting.lock().clone();
+        let defragmenting = self.cluster.defragmenting();
         // A member looks unhealthy during defragmentation, and might be restarted for that.
         let concerns = |node: &str| prospect.chosen.subject().is_some_and(|(_, it)| it == node);
         if !matches!(goal, Goal::Stop { .. } | Goal::Destroy { .. })

@@ -4,7 +4,12 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::{SOON, agent, etcdctl};
-use crate::harness::{hosts::Hosts, phrases, wait};
+use crate::harness::{
+    api::Api,
+    hosts::{Hosts, Profile, joined},
+    oracle::Kind,
+    phrases, wait,
+};
 
 /// Overwrites one key to create a few megabytes of old revisions.
 fn overwrite(hosts: &Hosts) -> Result<()> {
@@ -91,4 +96,40 @@ fn members_are_reached_without_the_files_of_their_hosts() -> Result<()> {
     }
     hosts.await_converged(leading)?;
     Ok(())
+}
+
+/// Stock etcd cannot finish a defragmentation while a client holds a snapshot open.
+#[test]
+fn soak_a_new_leader_agent_waits_for_a_running_defragmentation() -> Result<()> {
+    let mut hosts = Hosts::new(Profile::of(Kind::Real37))?;
+    overwrite(&hosts)?;
+    let leading = hosts.leader()?;
+    let slow = if leading == 15 { 16 } else { 15 };
+    let (url, node) = (hosts.url(slow), hosts.node(slow));
+    let (opened, is_open) = std::sync::mpsc::channel();
+    let (release, released) = tokio::sync::oneshot::channel::<()>();
+    let reader = hosts.as_user("root", async move || {
+        let mut api = Api::lazy(&url)?;
+        let _unread = api.maintenance.snapshot(wire::etcdserverpb::SnapshotRequest {}).await?;
+        opened.send(())?;
+        drop(released.await);
+        Ok(())
+    });
+    is_open.recv_timeout(SOON)?;
+    let defragmenting = hosts.run_beside(&["defrag"]);
+    wait::until_blocking(SOON, "the member hangs", || {
+        ensure!(hosts.status_of(slow)?["members"][usize::from(slow - 15)]["health"] == "unhealthy");
+        Ok::<_, anyhow::Error>(())
+    })?;
+    hosts.kill_agent(leading);
+    hosts.start_agent(leading)?;
+    joined(defragmenting)?;
+    let restart = hosts.run(&["restart", &node, "--timeout", "10s"])?;
+    ensure!(
+        restart.code == 1 && restart.out.contains(phrases::storage::BEING_DEFRAGMENTED),
+        "{restart:?}"
+    );
+    drop(release);
+    joined(reader)?;
+    hosts.succeed(&["restart", &node, "--timeout", "60s"]).map(drop)
 }

@@ -11,6 +11,8 @@ pub(super) enum SpaceError {
     /// A pause, a request or a recovery takes precedence.
     #[error("{0}")]
     Busy(crate::admission::Blocked),
+    #[error("cannot record the start of the defragmentation: {0}")]
+    NotRecorded(control::ControlError),
     #[error("this agent is no longer the leader; run the command again")]
     NotLeader,
     #[error("no member is reachable")]

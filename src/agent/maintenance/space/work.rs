@@ -12,6 +12,7 @@ use tokio::time::{Duration, Instant};
 use super::{
     error::{QuotaFull, SpaceError},
     members::{self, Member},
+    record,
 };
 use crate::{
     admission::Operation, cluster::Cluster, maintenance::has_corrupt_alarm,
@@ -165,6 +166,7 @@ impl Work<'_> {
     /// Defragments one member while no other is stopped and no backup is running. Stock etcd would
     /// block until the backup has finished.
     pub(super) async fn defragment(&self, name: &str) -> Result<(), SpaceError> {
+        Box::pin(record::await_abandoned(self.cluster)).await;
         if self.cluster.backups.turn.try_lock().is_err() {
             self.progress.waiting("waiting for a backup to finish".to_owned());
         }
@@ -184,9 +186,15 @@ impl Work<'_> {
         }
         let begun = Instant::now();
         let client = self.client([member].into_iter(), long_call(member.bytes))?;
+        record::begin(self.cluster, name, long_call(member.bytes))
+            .await
+            .map_err(SpaceError::NotRecorded)?;
         let done = client.defragment().await;
         // A failed call is reported first, because it explains an unhealthy member.
         let after = self.await_healthy(name).await;
+        if self.cluster.leader_term() == self.term {
+            record::end(self.cluster).await;
+        }
         done.map_err(|error| SpaceError::Defragment {
             member: name.to_owned(),
             cause: error.into(),

@@ -17,6 +17,7 @@ pub(crate) const ARCHIVED_BY_REMOVAL: &str = "the node was removed from the spec
 pub(crate) const FOREIGN_DIRECTORY: &str = "is not named";
 pub(crate) const DEFRAGMENTED: &str = "defragmented";
 pub(crate) const DEFRAGMENTED_IN: &str = "defragmented in ";
+pub(crate) const BEING_DEFRAGMENTED: &str = "is being defragmented";
 pub(crate) const ALL_DEFRAGMENTED: &str = "all members are defragmented";
 pub(crate) const COMPACTED: &str = "compacted to revision";
 pub(crate) const NOSPACE_CLEARED: &str = "cleared the NOSPACE alarm";
