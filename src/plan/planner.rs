@@ -8,7 +8,7 @@ use crate::{
     action::{Action, Note, NoteKind, Plan},
     assessment::Assessment,
     check, destroy, etcd_version, goals,
-    observation::{AgentState, Fact, History, Observation},
+    observation::{AgentState, Fact, History, Observation, Process},
 };
 
 /// Returns the steps that reach the goal from the observed state, checked against the safety rules.
@@ -17,18 +17,14 @@ use crate::{
 /// are then dropped before the check.
 #[must_use]
 pub fn plan(goal: &Goal, spec: &ClusterSpec, observation: &Observation, history: &History) -> Plan {
-    let observation = &etcd_version::resolve(spec, observation);
+    let without_drift = without_drift(goal, spec, observation, history);
+    let observation = &etcd_version::resolve(spec, without_drift.as_ref().unwrap_or(observation));
     let mut plan = draft(goal, spec, observation, history);
     crate::capabilities::add_notes(&mut plan, goal, spec, observation, history);
     if let Goal::Converge(options) = goal
         && !options.only.is_empty()
     {
         confine(&mut plan, &options.only);
-    }
-    if goal.keeps_settings() {
-        plan.steps.retain(|step| {
-            !matches!(step.action, Action::RestartNode { .. } | Action::MoveLeader { .. })
-        });
     }
     plan.notes.extend(check::check(&plan, spec, observation, history));
     if matches!(goal, Goal::Converge(_)) {
@@ -64,6 +60,32 @@ pub(crate) fn draft(
     plan
 }
 
+/// For a repair that keeps the previous settings: the observation as if the nodes had the spec's.
+fn without_drift(
+    goal: &Goal,
+    spec: &ClusterSpec,
+    observation: &Observation,
+    history: &History,
+) -> Option<Observation> {
+    let lineage = history.lineage.known()?.as_ref().filter(|_| goal.keeps_settings())?;
+    let mut observation = observation.clone();
+    for seen in &mut observation.nodes {
+        let launch = match &mut seen.process {
+            Fact::Known(Process::Starting(running) | Process::Running(running)) => {
+                &mut running.launch
+            }
+            Fact::Known(Process::BackingOff { launch, .. } | Process::CrashLoop { launch, .. }) => {
+                launch
+            }
+            _ => continue,
+        };
+        if let Some(node) = spec.node(&seen.name) {
+            *launch = spec::launch(spec, node, lineage, &observation.manager);
+        }
+    }
+    Some(observation)
+}
+
 /// Drops the steps and notes for all other nodes.
 fn confine(plan: &mut Plan, only: &BTreeSet<String>) {
     let is_theirs = |node: &str| only.contains(node);
@@ -91,5 +113,28 @@ fn add_agent(plan: &mut Plan, observation: &Observation, assessment: &Assessment
             text: format!("cannot determine whether an agent is running: {reason}"),
             remedy: "check that its socket answers".to_owned(),
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use spec::ApplyOptions;
+
+    use super::*;
+    use crate::fixture::{Scene, spec};
+
+    #[test]
+    fn a_repair_that_keeps_the_settings_restarts_nothing() {
+        let Scene { observation, history, .. } = Scene::healthy(3);
+        let changed = spec(3, "[defaults.flags]\nmax-txn-ops = 256\n");
+        for keeps_settings in [false, true] {
+            let only = ["n3".to_owned()].into();
+            let goal =
+                Goal::Converge(ApplyOptions { only, keeps_settings, ..ApplyOptions::default() });
+            assert_eq!(
+                plan(&goal, &changed, &observation, &history).is_converged(),
+                keeps_settings
+            );
+        }
     }
 }
