@@ -92,6 +92,7 @@ pub(crate) async fn evidence(
     if !request.restores && view.verdict != Conclusion::Serves {
         let seed = Seed::find(view.seed.as_deref(), view.seed_end, &answers);
         view.outlook = Box::pin(Outlook::of_look(cluster, &preview, seed)).await;
+        view.outlook.warnings.extend(view.unread_logs());
         view.outlook.warnings.extend(v2_keys::warning(&spec, &observation));
     }
     if request.restores {

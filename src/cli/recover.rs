@@ -339,8 +339,11 @@ fn check_possible(evidence: &EvidenceResponse) -> Result<(), Failure> {
     if matches!(evidence.verdict.as_str(), "choose" | "adopt") {
         return Ok(());
     }
-    let text = "nothing was changed: recovery is not possible now. The plan lists the ways to \
-                proceed. If an unreachable host is \
+    let actions = Plan::parse(&evidence.json)?.unblocked_by;
+    if let Some(action) = actions.iter().find(|action| action.contains("--trust-records")) {
+        return Err(Failure::new(REFUSED, format!("nothing was changed. To recover, {action}")));
+    }
+    let text = "nothing was changed: recovery is not possible now. If an unreachable host is \
                 permanently off, pass `--confirm-lost HOST`. If no member has usable data, run \
                 `etcd-manager restore`";
     Err(Failure::new(REFUSED, text))

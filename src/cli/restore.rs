@@ -19,7 +19,7 @@ use std::{
 
 use backup::V2Facts;
 use clap::Args;
-use control::recovery::Recovery;
+use control::recovery::{Phase, Recovery};
 use disk::Open;
 use spec::ClusterSpec;
 use tokio::signal::unix::{SignalKind, signal};
@@ -394,8 +394,11 @@ async fn refuse_repetition(
 ) -> Result<(), Failure> {
     let current_epoch = connect::lineage(agent).await?.map(|lineage| lineage.epoch);
     let last = last_recovery(agent).await?;
-    let last =
-        last.filter(|last| last.question.restores() && Some(last.attempt.epoch) == current_epoch);
+    let last = last.filter(|last| {
+        last.question.restores()
+            && last.phase != Phase::Failed
+            && Some(last.attempt.epoch) == current_epoch
+    });
     let Some(Recovery { id, image: Some(image), .. }) = last else { return Ok(()) };
     if backup::read_snapshot(&*environment.disk, file)?.1.sha256 != image.sha256 {
         return Ok(());

@@ -30,7 +30,7 @@ pub enum Missing {
     NotWitnessed { configuration: Configuration },
     /// Too few agents take part for the decision to be unique.
     #[error(
-        "only {have} of the {voters} voters' hosts can take part in the recovery, and {need} are needed"
+        "only {have} of the {voters} voters' hosts answer with a trusted member record, and {need} are needed"
     )]
     NoAuthority {
         configuration: Configuration,

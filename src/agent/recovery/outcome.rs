@@ -70,9 +70,9 @@ impl Outcome {
         let possibly = match self.possibly_lost_entries {
             Some(0) => "nothing".to_owned(),
             Some(entries) => {
-                format!("at most {entries} more log entries, of which no copy survives")
+                format!("at most {entries} more log entries, of which no copy was found")
             }
-            None => "an unknown number of log entries, of which no copy survives".to_owned(),
+            None => "an unknown number of log entries, of which no copy was found".to_owned(),
         };
         [
             format!("recovered: up to revision {revision}, {when}"),

@@ -40,9 +40,12 @@ pub(super) fn confirmation(
         lineage::may_restore(&evidence) || matches!(decide(&evidence), Verdict::Adopt { .. })
     };
     (!is_possible(request.trust) && is_possible(RecordTrust::Confirmed)).then(|| {
+        let cause = match unproven(request, reports).as_str() {
+            "" => "no member ran long enough to record the voters".to_owned(),
+            nodes => format!("the member record is missing or predates a reboot for {nodes}"),
+        };
         format!(
-            "pass `--trust-records` to confirm that {CONFIRMED}. The agents cannot prove this, because the hosts of {} have rebooted or lost their member records",
-            unproven(request, reports)
+            "pass `--trust-records` to confirm that {CONFIRMED}. The agents cannot prove this, because {cause}"
         )
     })
 }
@@ -54,7 +57,7 @@ pub(super) fn assumption(request: &RecoveryRequest, reports: &Reports) -> Option
     match request.trust {
         RecordTrust::Strict => None,
         RecordTrust::AllVoters => Some(format!(
-            "The hosts of {} have rebooted since their nodes last ran. This recovery assumes that no majority of the voters' hosts was reverted to an earlier state, such as a VM snapshot.",
+            "The member record predates a reboot for {}. This recovery assumes that no majority of the voters' hosts was reverted to an earlier state, such as a VM snapshot.",
             unproven(request, reports)
         )),
         RecordTrust::Confirmed => {

@@ -129,7 +129,7 @@ fn safety_checks(voters: &ConfigurationView) -> [&'static str; 3] {
             Some(Authority::NobodyElse) => {
                 "ok      the agents of all remaining voters can take part"
             }
-            None => "failed  too few of the voters' agents can take part",
+            None => "failed  too few of the voters' agents answer with a trusted member record",
         },
     ]
 }

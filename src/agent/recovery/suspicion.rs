@@ -87,10 +87,14 @@ pub(crate) fn grounds(voters: &[String], observation: &Observation) -> Option<Gr
 /// Returns the grounds if no quorum is possible even with the unreachable hosts, so that waiting for
 /// a healthy member is futile.
 pub(crate) fn lost_majority(state: &ControlState, observation: &Observation) -> Option<Grounds> {
-    let lineage = state.formed_lineage()?;
+    grounds(&voters(state), observation).filter(|grounds| !grounds.depends_on_silent)
+}
+
+/// The nodes that vote, according to the control state.
+pub(crate) fn voters(state: &ControlState) -> Vec<String> {
+    let Some(lineage) = state.formed_lineage() else { return Vec::new() };
     let votes = |node: &&str| lineage.joined.get(*node).is_none_or(|joined| joined.votes);
-    let voters: Vec<String> = lineage.members().filter(votes).map(str::to_owned).collect();
-    grounds(&voters, observation).filter(|grounds| !grounds.depends_on_silent)
+    lineage.members().filter(votes).map(str::to_owned).collect()
 }
 
 /// The members that can be replaced: they are not running, their data is lost or damaged, and the

@@ -265,7 +265,7 @@ fn the_outcome_separates_recovered_known_lost_and_possibly_lost() {
         [
             "recovered: up to revision 70, written by 1970-01-01T01:00:00Z",
             "known lost: revisions 71 to 90",
-            "possibly lost: at most 60 more log entries, of which no copy survives",
+            "possibly lost: at most 60 more log entries, of which no copy was found",
         ]
     );
     recovery.phase = Phase::Aborted;

@@ -230,6 +230,15 @@ impl View {
         Self { outlook: Outlook::of(recovery), ..view }
     }
 
+    /// A warning if the plan does without a voter whose log may be intact.
+    pub(crate) fn unread_logs(&self) -> Option<String> {
+        let unread = self.voters.iter().filter(|voter| voter.class == VoterClass::Unknown);
+        let nodes = unread.map(|voter| voter.node.as_str()).collect::<Vec<_>>().join(", ");
+        (self.verdict == Conclusion::Choose && !nodes.is_empty()).then(|| format!(
+            "The data of {nodes} was not read, and may hold later writes. If it can be made available, do that first."
+        ))
+    }
+
     /// The next step if an automatic attempt could only abort. It would block the operator meanwhile.
     pub(crate) fn needs_operator(&self) -> Option<&'static str> {
         if self.verdict != Conclusion::Wait {

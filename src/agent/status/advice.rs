@@ -1,5 +1,6 @@
 //! Chooses the one next step that `status` recommends. Pure.
 
+use backup::BackupId;
 use control::ControlState;
 use plan::{Action, DataDir, Fact, Observation, Plan, Process};
 use spec::{ClusterSpec, RecoveryMode};
@@ -49,6 +50,8 @@ pub(super) struct Situation {
 struct QuorumLoss {
     grounds: Grounds,
     recovery: Recovery,
+    /// The result of [`restored_revision`].
+    restored: Option<i64>,
 }
 
 /// How the cluster can be recovered.
@@ -68,7 +71,7 @@ impl Situation {
         now_ms: u64,
     ) -> Self {
         let members = state.formed_lineage().into_iter().flat_map(spec::Lineage::members);
-        let voters: Vec<String> = members.map(str::to_owned).collect();
+        let members: Vec<String> = members.map(str::to_owned).collect();
         let recovery = if spec.recovery.mode == RecoveryMode::Auto
             && spec.auto_recovery_obstacle().is_none()
             && suspicion::may_begin(&spec.recovery, &state.recoveries, now_ms).is_ok()
@@ -77,6 +80,7 @@ impl Situation {
         } else {
             Recovery::ByCommand
         };
+        let voters = suspicion::voters(state);
         let grounds = total_loss(state, &voters, answers, observation)
             .or_else(|| suspicion::grounds(&voters, observation));
         let is_change = |action: &Action| !matches!(action, Action::AwaitHealthy { .. });
@@ -84,16 +88,20 @@ impl Situation {
         let stopped = state.stopped();
         let lacks_data = |name: &String| {
             let dir = observation.node(name).and_then(|node| node.data_dir.known());
-            voters.contains(name) && matches!(dir, Some(DataDir::Empty | DataDir::Emptied))
+            members.contains(name) && matches!(dir, Some(DataDir::Empty | DataDir::Emptied))
         };
         let stopped = spec.nodes.iter().map(|node| &node.name).filter(|it| stopped.contains(*it));
         let stopped: Vec<String> = stopped.cloned().collect();
         let cannot_start = |name: &&String| {
             let dir = observation.node(name).and_then(|node| node.data_dir.known());
-            voters.is_empty() || dir.is_some_and(|dir| !matches!(dir, DataDir::Formed { .. }))
+            members.is_empty() || dir.is_some_and(|dir| !matches!(dir, DataDir::Formed { .. }))
         };
         Self {
-            quorum_loss: grounds.map(|grounds| QuorumLoss { grounds, recovery }),
+            quorum_loss: grounds.map(|grounds| QuorumLoss {
+                grounds,
+                recovery,
+                restored: restored_revision(state),
+            }),
             is_handled: state.goal.is_some() || state.recovery.is_some() || state.awaits_restore,
             unstartable: stopped.iter().filter(cannot_start).cloned().collect(),
             stopped,
@@ -122,6 +130,16 @@ impl Situation {
                 && plan.steps.iter().any(|step| is_change(&step.action)),
         }
     }
+}
+
+/// The revision that a restore installed, if no later backup is verified. The latest backup then holds
+/// the state that the operator discarded.
+fn restored_revision(state: &ControlState) -> Option<i64> {
+    let last = state.recoveries.iter().rfind(|it| it.phase.has_opened())?;
+    let verified =
+        state.backup.as_ref().and_then(|it| it.verified.as_ref()?.0.parse::<BackupId>().ok());
+    let is_backed_up = verified.is_some_and(|id| id.epoch >= last.attempt.epoch.get());
+    last.image.as_ref().filter(|_| last.question.restores() && !is_backed_up).map(|it| it.revision)
 }
 
 fn nodes_to_start(plan: &Plan) -> Vec<String> {
@@ -156,7 +174,7 @@ fn without_host(report: &StatusReport) -> Option<Advice> {
     let host = &report.hosts.iter().find(|host| !host.answers)?.host;
     let node = &report.members.iter().find(|it| it.host.as_ref() == Some(host))?.name;
     (report.quorum.tolerance >= 0).then(|| Advice::manual(format!(
-        "bring back {host} and its agent; `etcd-manager doctor` looks for the cause. Only if the host is permanently lost, run `etcd-manager member move {node} --host NEW-HOST --ssh root`"
+        "bring back {host} and its agent, and check that the other hosts can reach it. Only if the host is permanently lost, run `etcd-manager member move {node} --host NEW-HOST --ssh root`"
     )))
 }
 
@@ -220,7 +238,7 @@ fn next_step(report: &StatusReport, situation: &Situation, is_current: bool) -> 
         return Some(Advice::run("changes are paused. To allow them again", "resume"));
     }
     if let Some(loss) = &situation.quorum_loss {
-        return after_quorum_loss(loss, report);
+        return Some(after_quorum_loss(loss, report));
     }
     let now = if situation.has_windows { " --now" } else { "" };
     if let Some((node, text)) = to_replace(report, situation) {
@@ -230,6 +248,14 @@ fn next_step(report: &StatusReport, situation: &Situation, is_current: bool) -> 
         format!("apply {}", quoted(report.spec_source.as_deref().unwrap_or("cluster.toml")));
     if situation.has_steps {
         return Some(Advice::run(apply_text(&situation.without_data, report), &apply));
+    }
+    if !situation.without_data.is_empty()
+        && report.last.as_ref().is_some_and(|it| it.rolled_back.is_some())
+    {
+        let text = apply_text(&situation.without_data, report);
+        return Some(Advice::manual(format!(
+            "{text}. Correct the setting that was rolled back, then run `etcd-manager {apply}`"
+        )));
     }
     let Situation { stopped, unstartable, .. } = situation;
     let startable = stopped.iter().filter(|node| !unstartable.contains(node));
@@ -312,7 +338,7 @@ fn after_removal(report: &StatusReport) -> Advice {
 /// Declaring a host lost is the operator's decision, so the command is only part of the text.
 fn unless_lost(arguments: &str) -> Advice {
     Advice::manual(format!(
-        "bring back the unreachable hosts and start their agents. Only if they are permanently lost, run `etcd-manager {arguments}`"
+        "bring back the unreachable hosts and start their agents; `etcd-manager apply` enrols a reinstalled host. Only if they are permanently lost, run `etcd-manager {arguments}`"
     ))
 }
 
@@ -333,14 +359,19 @@ pub(super) fn without_control_group(report: &StatusReport) -> Advice {
     unless_lost(&format!("recover --lost {}", quoted(&names.collect::<Vec<_>>().join(","))))
 }
 
-fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Option<Advice> {
+fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Advice {
     let Grounds { lost, silent, voters, depends_on_silent } = &loss.grounds;
     let has_no_data = lost.len() + silent.len() == *voters;
     if !silent.is_empty() && (*depends_on_silent || has_no_data) {
-        return Some(unless_lost(&format!("recover --lost {}", silent.join(","))));
+        return unless_lost(&format!("recover --lost {}", silent.join(",")));
+    }
+    if let Some(revision) = loss.restored.filter(|_| has_no_data) {
+        return Advice::manual(format!(
+            "no voter has intact data, and no backup has been verified since revision {revision} was restored. Unless a disk is only unmounted, or `etcd-manager backup list` shows a backup of the current epoch, repeat that `restore` command with `--again`"
+        ));
     }
     let backup = report.backup.as_ref();
-    Some(match (has_no_data, loss.recovery) {
+    match (has_no_data, loss.recovery) {
         (true, _) if backup.is_none_or(|backup| backup.id.is_none()) => Advice::manual(
             "the data is gone, unless a disk is only unmounted: no voter has intact data, and no backup is recorded. If you have a \
              snapshot, run `etcd-manager restore --from-snapshot FILE`. To start empty, run `etcd-manager destroy`, then `apply`",
@@ -353,12 +384,14 @@ fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Option<Advice>
             "no voter has intact data. Unless a disk is only unmounted, restore the latest backup, on a voter's host",
             "restore",
         ),
-        (false, Recovery::Automatic) => return None,
+        (false, Recovery::Automatic) => Advice::manual(
+            "wait for the automatic recovery. If `etcd-manager events` reports that it cannot proceed, run `etcd-manager recover`",
+        ),
         (false, Recovery::ByCommand) => Advice::run(
             "the quorum is lost. Unless a disk is only unmounted, recover from the remaining data",
             "recover",
         ),
-    })
+    }
 }
 
 #[cfg(test)]
@@ -432,19 +465,28 @@ mod tests {
                 depends_on_silent: lost < 2,
             };
             after_quorum_loss(
-                &QuorumLoss { grounds, recovery },
+                &QuorumLoss { grounds, recovery, restored: None },
                 &StatusReport { backup: None, ..report() },
             )
         };
-        let command = advise(2, 0, Recovery::ByCommand).unwrap().command;
+        let grounds = Grounds {
+            lost: vec!["n".to_owned()],
+            silent: Vec::new(),
+            voters: 1,
+            depends_on_silent: false,
+        };
+        let restored = QuorumLoss { grounds, recovery: Recovery::ByCommand, restored: Some(7) };
+        let advice = after_quorum_loss(&restored, &report());
+        assert!(advice.command.is_none() && advice.text.contains("revision 7"), "{advice:?}");
+        let command = advise(2, 0, Recovery::ByCommand).command;
         assert_eq!(command.as_deref(), Some("etcd-manager recover"));
-        assert_eq!(advise(2, 0, Recovery::Automatic), None);
         for (lost, silent, recovery, text) in [
+            (2, 0, Recovery::Automatic, "wait for the automatic recovery"),
             (3, 0, Recovery::Automatic, "the data is gone"),
             (2, 1, Recovery::ByCommand, "recover --lost n`"),
             (1, 1, Recovery::Automatic, "recover --lost n`"),
         ] {
-            let advice = advise(lost, silent, recovery).unwrap();
+            let advice = advise(lost, silent, recovery);
             assert!(advice.text.contains(text) && advice.command.is_none(), "{advice:?}");
         }
     }

@@ -34,7 +34,7 @@ pub(super) fn recovery_note(
             "recovery {id} is in progress ({phase}): {last}. See `etcd-manager report {id}`"
         ));
     }
-    let voters: Vec<String> = state.formed_lineage()?.members().map(str::to_owned).collect();
+    let voters = suspicion::voters(state);
     if spec.recovery.mode == RecoveryMode::Off || !state.stopped().is_empty() {
         return None;
     }
@@ -47,9 +47,7 @@ pub(super) fn recovery_note(
         }
         RecoveryMode::Auto => match suspicion::may_begin(&spec.recovery, &state.recoveries, now_ms)
         {
-            Ok(()) => {
-                "the agents will try to recover automatically. `etcd-manager events` shows the progress, and whether an operator must run `etcd-manager recover`"
-            }
+            Ok(()) => "automatic recovery is enabled",
             Err(why_not) => return Some(format!("{grounds}; {why_not}")),
         },
         RecoveryMode::Ask | RecoveryMode::Off => {

@@ -337,8 +337,9 @@ problem: agent on 10.0.34.17 (n3) is unreachable: timed out
 problem: the agents have no quorum, so nothing can be changed. Nodes keep
   running, and are restarted if they crash
 
-Next: bring back the unreachable hosts and start their agents. Only if they are
-  permanently lost, run:
+Next: bring back the unreachable hosts and start their agents;
+  `etcd-manager apply` enrols a reinstalled host. Only if they are permanently
+  lost, run:
   etcd-manager recover --lost n2,n3
 ";
     let report = two_hosts_down();

@@ -193,7 +193,9 @@ const fn trial_end(end: &TrialEnd) -> (&'static str, &'static str) {
 const fn outcome_of(entry: &RecoveryEntry) -> &'static str {
     match entry {
         RecoveryEntry::Begin { .. } => "begun",
-        RecoveryEntry::Abort { .. } | RecoveryEntry::Silent { .. } => "failed",
+        RecoveryEntry::Abort { .. }
+        | RecoveryEntry::Failed { .. }
+        | RecoveryEntry::Silent { .. } => "failed",
         _ => "done",
     }
 }
