@@ -45,6 +45,7 @@ mod trust;
 mod upgraded;
 mod users;
 mod versions;
+mod walk;
 
 use std::time::Duration;
 

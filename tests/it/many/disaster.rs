@@ -44,21 +44,30 @@ pub(super) fn ask<T: Send + 'static>(
     number: u8,
     work: impl AsyncFnOnce(Client) -> Result<T> + Send + 'static,
 ) -> Result<T> {
+    joined(ask_beside(hosts, number, work))
+}
+
+/// Like [`ask`], in the background.
+pub(super) fn ask_beside<T: Send + 'static>(
+    hosts: &Hosts,
+    number: u8,
+    work: impl AsyncFnOnce(Client) -> Result<T> + Send + 'static,
+) -> std::thread::JoinHandle<Result<T>> {
     let (url, files) = (hosts.url(number), hosts.person("app"));
     let identity = CertificateFiles {
         certificate: files.join("client.pem"),
         key: files.join("client-key.pem"),
     };
     let tls = url.starts_with("https:").then(|| client::tls(&files.join("ca.pem"), Some(identity)));
+    hosts.network.on(OPERATOR, move || {
     let tls = tls.transpose()?;
-    joined(hosts.network.on(OPERATOR, move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async move {
             let request_timeout = Duration::from_secs(5);
             let options = ClientOptions { request_timeout, ..ClientOptions::default() };
             work(Client::with_tls(&[url], options, tls.as_ref())?).await
         })
-    }))
+    })
 }
 
 pub(super) fn put(hosts: &Hosts, number: u8, keys: std::ops::Range<u32>) -> Result<i64> {

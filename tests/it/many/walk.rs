@@ -1,0 +1,85 @@
+//! R19 as a random walk on the production profile. Each step starts an operation, disturbs it with up
+//! to two accidents, and then follows only the printed advice.
+//!
+//! The seed decides the cluster and all steps, so `scripts/walk SEED` repeats a failed walk, apart from
+//! the timing of the processes. See docs/testing.md.
+
+mod accidents;
+mod checks;
+mod operator;
+mod steps;
+
+use anyhow::{Context, Result};
+
+use self::{
+    accidents::Site,
+    checks::Ledger,
+    steps::{Accident, Operation, Step, Walk},
+};
+use crate::harness::{
+    hosts::{Hosts, Profile},
+    note,
+    oracle::Kind,
+    soak,
+};
+
+fn run(walk: &Walk) -> Result<()> {
+    note(&format!("{walk:?}"));
+    let mode = if walk.is_automatic { "auto" } else { "ask" };
+    let any_loss = if walk.server == Kind::Ours { "" } else { "max-loss = \"any\"" };
+    let settings = format!("[recovery]\nmode = \"{mode}\"\n{any_loss}");
+    let profile = Profile { hosts: walk.hosts, settings: &settings, ..Profile::of(walk.server) };
+    let mut hosts = Hosts::new(profile)?;
+    take_steps(&mut hosts, &walk.steps).inspect_err(|_| show_state(&hosts))
+}
+
+fn take_steps(hosts: &mut Hosts, steps: &[Step]) -> Result<()> {
+    let mut ledger = Ledger::default();
+    ledger.check(hosts)?;
+    for (step, number) in steps.iter().zip(1..) {
+        note(&format!("step {number}: {step:?}"));
+        take_step(hosts, &mut ledger, step).with_context(|| format!("step {number}: {step:?}"))?;
+        note(&format!("step {number} passed"));
+    }
+    ledger.check_restore(hosts)
+}
+
+fn take_step(hosts: &mut Hosts, ledger: &mut Ledger, step: &Step) -> Result<()> {
+    let writer = ledger.start_writer(hosts);
+    Site::new(hosts, ledger.revision()).disturb(step)?;
+    operator::follow_advice(hosts)?;
+    ledger.add(writer)?;
+    ledger.check(hosts)
+}
+
+fn show_state(hosts: &Hosts) {
+    for number in &hosts.numbers {
+        note(&format!("--- agent {number}\n{}", hosts.log_of(*number)));
+        if let Ok(output) = hosts.run_at(*number, &["logs", &hosts.node(*number)]) {
+            note(&format!("--- node {number}\n{}", output.out));
+        }
+    }
+    for command in ["events", "status"] {
+        if let Ok(output) = hosts.run(&[command]) {
+            note(&format!("--- {command}\n{}{}", output.out, output.err));
+        }
+    }
+}
+
+#[test]
+fn the_advice_leads_out_of_a_fixed_series_of_accidents_r19() -> Result<()> {
+    let steps = vec![
+        Step {
+            operation: Operation::RestartAll,
+            accidents: vec![(500, Accident::Interrupt), (0, Accident::LostDisks(vec![16, 17]))],
+        },
+        Step { operation: Operation::Restore, accidents: vec![(3000, Accident::Reinstall(15))] },
+    ];
+    run(&Walk { server: Kind::Ours, hosts: 3, is_automatic: false, steps })
+}
+
+#[test]
+fn soak_the_advice_leads_out_of_random_accidents() -> Result<()> {
+    let (seed, mut random) = soak::random();
+    run(&Walk::generate(seed, &mut random)).with_context(|| format!("seed {seed}"))
+}
