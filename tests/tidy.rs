@@ -293,8 +293,10 @@ fn paths_after(text: &str, word: &str) -> Vec<Vec<String>> {
     found
 }
 
+type Imports = BTreeMap<Vec<String>, BTreeSet<Vec<String>>>;
+
 /// Maps each module of a crate to the modules that it imports, excluding ancestors and descendants.
-fn imports_of(name: &str) -> BTreeMap<Vec<String>, BTreeSet<Vec<String>>> {
+fn imports_of(name: &str) -> Imports {
     let root = root().join("src").join(name);
     let module = |path: &Path| -> Vec<String> {
         let inside =
@@ -333,28 +335,42 @@ fn imports_of(name: &str) -> BTreeMap<Vec<String>, BTreeSet<Vec<String>>> {
 fn files_have_no_import_cycles() {
     let mut faults = Vec::new();
     for name in WITHOUT_CIRCLES {
-        let mut imports = imports_of(name);
-        assert!(
-            imports.values().any(|imported| !imported.is_empty()),
-            "{name}: no imports were found"
-        );
-        // A module that imports no remaining module is not part of a cycle.
-        while let Some(free) = imports.iter().find(|(_, others)| others.is_empty()) {
-            let free = free.0.clone();
-            imports.remove(&free);
-            for others in imports.values_mut() {
-                others.remove(&free);
-            }
-        }
-        if !imports.is_empty() {
-            let files: Vec<String> = imports.keys().map(|path| path.join("/")).collect();
-            faults.push(format!(
-                "src/{name}: {} import each other: move the shared items into a separate file",
-                files.join(", ")
-            ));
-        }
+        faults.extend(cycles(name, imports_of(name)));
     }
     none(&faults);
+}
+
+#[test]
+fn top_level_modules_have_no_import_cycles() {
+    let mut faults = Vec::new();
+    for name in ["port", "peer", "ctl", "spec", "plan", "control", "agent"] {
+        let mut modules = Imports::new();
+        for (file, imported) in imports_of(name) {
+            let others = imported.iter().filter(|other| other[0] != file[0]);
+            modules
+                .entry(file[..1].to_vec())
+                .or_default()
+                .extend(others.map(|it| it[..1].to_vec()));
+        }
+        faults.extend(cycles(name, modules));
+    }
+    none(&faults);
+}
+
+fn cycles(name: &str, mut imports: Imports) -> Option<String> {
+    assert!(imports.values().any(|it| !it.is_empty()), "{name}: no imports were found");
+    // A module that imports no remaining module is not part of a cycle.
+    while let Some(free) = imports.iter().find(|(_, others)| others.is_empty()) {
+        let free = free.0.clone();
+        imports.remove(&free);
+        for others in imports.values_mut() {
+            others.remove(&free);
+        }
+    }
+    let files = Vec::from_iter(imports.keys().map(|path| path.join("/"))).join(", ");
+    (!files.is_empty()).then(|| {
+        format!("src/{name}: {files} import each other: move the shared items into a separate file")
+    })
 }
 
 #[test]

@@ -9,7 +9,6 @@ mod check;
 mod conflicts;
 mod copy;
 mod delegate;
-pub(crate) mod delta_state;
 mod deltas;
 pub(crate) mod error;
 mod inspect;
@@ -22,7 +21,6 @@ mod scrub;
 mod sources;
 mod stage;
 mod standby;
-pub(crate) mod summaries;
 mod take;
 mod upload;
 pub(crate) mod upload_reports;
@@ -43,6 +41,7 @@ use wire::agentpb::progress::Outcome;
 
 use crate::{
     admission::Operation,
+    background::{BULK_LIMIT, Periodic, Round},
     backups::{
         delegate::{Job, delegate},
         deltas::Triggers,
@@ -59,13 +58,13 @@ use crate::{
 };
 
 pub(crate) use check::{check, earlier_backups};
-pub(crate) use conflicts::resolve_conflicts;
+pub(crate) use conflicts::Conflicts;
 pub(crate) use copy::chunks;
-pub(crate) use deltas::{auth_state, record_deltas, record_now};
+pub(crate) use deltas::{auth_state, flush, record_deltas, record_now};
 pub(crate) use inspect::{check_files, inspect};
-pub(crate) use repair::keep_intact;
+pub(crate) use repair::Repair;
 pub(crate) use stage::stage;
-pub(crate) use upload::upload;
+pub(crate) use upload::Uploads;
 
 /// The interval between rounds of the schedule.
 const PACE: Duration = Duration::from_secs(1);
@@ -79,7 +78,7 @@ const FIRST_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// The state of the backup schedule.
 #[derive(Debug, Default)]
-struct Schedule {
+pub(crate) struct Schedule {
     /// When the last attempt failed, and the pause after it.
     failed: Option<(Instant, Duration)>,
     /// The last backup that this agent tried to verify, and when.
@@ -237,7 +236,10 @@ impl Schedule {
         let last = kept.iter().find(|it| Some(&it.id.to_string()) == last);
         self.has_other_keys = last.is_some_and(|it| it.recipients != places.keyring.recipients());
         faults.extend(places.keyring.missing_key(&kept));
-        set_warning(&places.cluster, (!faults.is_empty()).then(|| faults.join("; ")));
+        places
+            .cluster
+            .tasks
+            .set_warning(Self::NAME, (!faults.is_empty()).then(|| faults.join("; ")));
     }
 
     /// The last backup, if it is not verified yet. A failed verification is retried after
@@ -254,38 +256,35 @@ impl Schedule {
     }
 }
 
-/// Runs the backup schedule for the agent's lifetime.
-pub(crate) async fn run(cluster: Arc<Cluster>) {
-    let mut schedule = Schedule::default();
-    loop {
-        tokio::time::sleep(PACE).await;
-        let is_wanted = matches!(cluster.spec(), Ok(Some(spec)) if spec.backup.is_some());
-        if !is_wanted {
-            set_warning(&cluster, None);
-            continue;
+impl Periodic for Schedule {
+    const NAME: &'static str = "backups";
+    const PERIOD: Duration = PACE;
+    const RETRY: Duration = RETRY_MIN;
+    const LIMIT: Duration = BULK_LIMIT;
+    const ADMISSION: Option<Operation> = Some(Operation::DataUpkeep);
+
+    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+        if !matches!(cluster.spec(), Ok(Some(spec)) if spec.backup.is_some()) {
+            return Round::Done;
         }
-        if cluster.admit(Operation::DataUpkeep).is_err() {
-            continue;
-        }
-        match Places::of(&cluster).await {
-            Ok(places) => schedule.round(&places).await,
+        match Places::of(cluster).await {
+            Ok(places) => {
+                // The round publishes its warning itself, before it starts a backup.
+                self.round(&places).await;
+                Round::Skipped
+            }
             Err(reason) => {
-                schedule.maintenance_failed = Some(Instant::now());
-                if schedule.is_missed(&cluster) {
-                    note_failure(&cluster, None, &reason).await;
+                self.maintenance_failed = Some(Instant::now());
+                if self.is_missed(cluster) {
+                    note_failure(cluster, None, &reason).await;
                 }
-                set_warning(&cluster, Some(reason.to_string()));
-                tokio::time::sleep(RETRY_MIN).await;
+                Round::Failed(reason.to_string())
             }
         }
     }
-}
 
-/// Sets this host's backup warning for `status`, and logs it if it is new.
-fn set_warning(cluster: &Cluster, trouble: Option<String>) {
-    let before = std::mem::replace(&mut *cluster.backups.trouble.lock(), trouble.clone());
-    if let Some(trouble) = trouble.filter(|trouble| before.as_ref() != Some(trouble)) {
-        tracing::warn!("backups: {trouble}");
+    fn suspend(&mut self, _cluster: &Cluster) {
+        self.maintained_for = None;
     }
 }
 
@@ -305,7 +304,7 @@ pub(crate) async fn take_first(
         return Ok(());
     }
     let verifies = must_verify && spec.backup.as_ref().is_some_and(|backup| backup.verify);
-    cluster.watchdog.extend(FIRST_MAX);
+    cluster.extend_round(FIRST_MAX);
     let taken = timeout(FIRST_MAX, async {
         let text = match take::take(cluster, true, progress).await {
             Ok(taken) => taken.somewhere(),
@@ -327,7 +326,7 @@ pub(crate) async fn take_first(
 /// Waits for the last backup to reach the object stores, because uploads stop once the cluster is
 /// destroyed or released.
 pub(crate) async fn upload_last(cluster: &Cluster, progress: &ProgressSender) {
-    cluster.watchdog.extend(FIRST_MAX);
+    cluster.extend_round(FIRST_MAX);
     let uploaded = timeout(FIRST_MAX, await_uploads(cluster, false, progress)).await;
     let late = |_elapsed| Err(Transient::UploadTimeout(FIRST_MAX).into());
     if let Err(why) = uploaded.unwrap_or_else(late) {

@@ -2,7 +2,5 @@
 //! operator rotates the CA. See docs/decisions/0032.
 
 pub(crate) mod call;
-mod directories;
-pub(crate) mod outdated;
 pub(crate) mod renewal;
 pub(crate) mod revocation;

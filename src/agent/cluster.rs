@@ -1,5 +1,9 @@
 //! The state that all tasks of an agent share.
 
+pub(crate) mod delta_state;
+pub(crate) mod summaries;
+pub(crate) mod task_board;
+
 use std::{
     collections::BTreeMap,
     path::PathBuf,
@@ -16,17 +20,20 @@ use parking_lot::Mutex;
 use spec::ClusterSpec;
 use supervise::NodeEvent;
 use tokio::{
+    runtime::Handle,
     sync::{Notify, Semaphore, mpsc},
     time::{Duration, Instant},
 };
 
 use crate::{
     admission::{Blocked, LocalState, Operation, admit},
-    backups::{delta_state::DeltaState, summaries::Summaries},
+    cluster::{delta_state::DeltaState, summaries::Summaries, task_board::TaskBoard},
     group::{AgentGroup, clocks::Clocks},
     history::History,
 };
 
+/// The reconcile loop's name on the task board.
+pub(crate) const RECONCILER: &str = "reconciler";
 /// How long the reconcile loop may overrun its own deadline before it counts as stuck.
 const GRACE: Duration = Duration::from_secs(60);
 
@@ -38,7 +45,7 @@ pub(crate) struct Cluster {
     pub(crate) control: Control,
     /// `None` for an embedded agent, which runs all nodes of its spec.
     pub(crate) group: Option<Arc<AgentGroup>>,
-    pub(crate) watchdog: Watchdog,
+    pub(crate) tasks: TaskBoard,
     /// The Raft term in which this agent acts as leader, or 0.
     leader_term: AtomicU64,
     /// The number of the most recently interrupted goal.
@@ -50,10 +57,6 @@ pub(crate) struct Cluster {
     pub(crate) comparison: Comparisons,
     /// Recent samples of this host's nodes.
     pub(crate) history: Mutex<History>,
-    /// Why this host's certificates or revocation list are not kept up to date.
-    pub(crate) renewal_warnings: Mutex<Vec<String>>,
-    /// Why an issuer or a revocation has not been recorded in the control log.
-    pub(crate) revocation_warning: Mutex<Option<String>>,
     /// The latest panic in blocking work.
     pub(crate) panic_warning: Mutex<Option<String>>,
 }
@@ -70,13 +73,14 @@ impl Cluster {
         group: Option<Arc<AgentGroup>>,
         events: mpsc::Sender<NodeEvent>,
         variables: bucket::Variables,
+        supervision: Handle,
     ) -> Arc<Self> {
         let others = group.clone().map(|group| (group.file.clone(), group as Arc<dyn OtherHosts>));
         Arc::new(Self {
-            host: Host::new(settings, control.clone(), others, events),
+            host: Host::new(settings, control.clone(), others, events, supervision),
             control,
             group,
-            watchdog: Watchdog::default(),
+            tasks: TaskBoard::default(),
             leader_term: AtomicU64::new(0),
             interrupted: AtomicU64::new(0),
             learners: Learners::default(),
@@ -85,8 +89,6 @@ impl Cluster {
             space: Space::default(),
             comparison: Comparisons::default(),
             history: Mutex::default(),
-            renewal_warnings: Mutex::default(),
-            revocation_warning: Mutex::default(),
             panic_warning: Mutex::default(),
         })
     }
@@ -97,6 +99,24 @@ impl Cluster {
     /// This version rejects a spec that another version committed.
     pub(crate) fn spec(&self) -> Result<Option<Arc<ClusterSpec>>, InvalidSpec> {
         self.host.spec()
+    }
+
+    /// Resolves once the committed state meets the condition.
+    pub(crate) async fn until(&self, holds: impl Fn(&ControlState) -> bool) {
+        let is_closed = self.control.watch().wait_for(|state| holds(state)).await.is_err();
+        if is_closed {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Announces that the reconcile loop starts its next round within this time.
+    pub(crate) fn expect_round(&self, within: Duration) {
+        self.tasks.expect(RECONCILER, within + GRACE);
+    }
+
+    /// Gives the current round at least this much more time.
+    pub(crate) fn extend_round(&self, within: Duration) {
+        self.tasks.extend(RECONCILER, within + GRACE);
     }
 
     /// The hosts that have a node or are to get one, without duplicates, in spec order.
@@ -205,8 +225,6 @@ impl Learners {
 pub(crate) struct Backups {
     /// Held while a backup is taken, verified or fetched.
     pub(crate) turn: tokio::sync::Mutex<()>,
-    /// Why this host cannot take a backup, or has no copy of the latest one.
-    pub(crate) trouble: Mutex<Option<String>>,
     /// Limits concurrent operations on each backup directory.
     pub(crate) folders: Mutex<BTreeMap<PathBuf, Arc<Semaphore>>>,
     /// The summaries of large backup directories.
@@ -238,10 +256,6 @@ pub(crate) struct Space {
     pub(crate) turn: tokio::sync::Mutex<()>,
     /// The member being defragmented. No other member is stopped meanwhile.
     pub(crate) defragmenting: Mutex<Option<String>>,
-    /// Why maintenance is blocked.
-    pub(crate) trouble: Mutex<Option<String>>,
-    /// Why a disk of this host has no ballast.
-    pub(crate) unballasted: Mutex<Option<String>>,
 }
 
 /// The shared state of the comparison of the members' data.
@@ -251,31 +265,6 @@ pub(crate) struct Comparisons {
     pub(crate) report: Mutex<Option<host::ComparisonReport>>,
     /// Set by a backup that saw differing hashes: the next comparison is due at once.
     pub(crate) is_requested: AtomicBool,
-    /// Why an outvoted member of this host could not be examined.
-    pub(crate) examination_failure: Mutex<Option<String>>,
-}
-
-/// The deadline for the next round of the reconcile loop. It distinguishes a stuck loop from one
-/// that is waiting.
-#[derive(Debug, Default)]
-pub(crate) struct Watchdog(Mutex<Option<Instant>>);
-
-impl Watchdog {
-    /// Announces that the next round starts within this time.
-    pub(crate) fn expect_round(&self, within: Duration) {
-        *self.0.lock() = Some(Instant::now() + within + GRACE);
-    }
-
-    /// Moves the deadline to at least `within` from now.
-    pub(crate) fn extend(&self, within: Duration) {
-        let mut due = self.0.lock();
-        *due = (*due).max(Some(Instant::now() + within + GRACE));
-    }
-
-    /// Whether the deadline has not passed. Always true before the first round.
-    pub(crate) fn is_in_time(&self, now: Instant) -> bool {
-        self.0.lock().is_none_or(|due| now <= due)
-    }
 }
 
 #[cfg(test)]
@@ -293,18 +282,5 @@ mod tests {
         assert_eq!(learners.since(other, later), later);
         learners.forget(one);
         assert_eq!(learners.since(one, later), later);
-    }
-
-    #[test]
-    fn the_watchdog_detects_an_overdue_round() {
-        let watchdog = Watchdog::default();
-        assert!(watchdog.is_in_time(Instant::now()), "no round has started yet");
-        let later = Instant::now() + Duration::from_secs(10) + GRACE;
-        watchdog.expect_round(Duration::from_secs(9));
-        assert!(watchdog.is_in_time(later - Duration::from_secs(2)), "late, within the grace");
-        assert!(!watchdog.is_in_time(later));
-        watchdog.extend(Duration::from_secs(20));
-        watchdog.extend(Duration::from_secs(1));
-        assert!(watchdog.is_in_time(later));
     }
 }

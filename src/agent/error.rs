@@ -29,8 +29,8 @@ pub enum AgentError {
         #[source]
         source: io::Error,
     },
-    #[error("cannot start the thread for connections with other agents")]
-    Transport(#[source] io::Error),
+    #[error("cannot start a thread")]
+    Thread(#[source] io::Error),
     #[error("cannot use the certificates configured in agent.toml")]
     Tls(#[from] tls::TlsError),
     /// The configured certificate is not that of this host's agent.

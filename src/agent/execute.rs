@@ -23,7 +23,7 @@ use crate::{
     execute::error::{HookError, StepError, TaskError, result_text},
     hosts::{self, HostAnswer},
     progress::ProgressSender,
-    recovery::suspicion::lost_majority,
+    quorum_loss::lost_majority,
 };
 
 /// Time limit for work that has no deadline from a client, such as a goal resumed by a new leader.
@@ -147,7 +147,7 @@ impl Step<'_> {
             |state: &Arc<ControlState>| state.orders.get(name).is_none_or(|order| order.id != id);
         let mut states = self.cluster.control.watch();
         // The reconcile loop is blocked until the task ends.
-        self.cluster.watchdog.extend(limit);
+        self.cluster.extend_round(limit);
         let given_up = tokio::select! {
             waited = tokio::time::timeout(limit, states.wait_for(is_over)) => {
                 waited.err().map(|_elapsed| format!("did not finish the task within {limit:?}"))

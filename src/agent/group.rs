@@ -22,13 +22,12 @@ use tokio::{
 };
 use wire::agentpb::ImageRequest;
 
-use crate::group::{
-    clone_state::Clones,
-    connection::Target,
-    joining::Joining,
-    peers::Peers,
-    superseded::Superseded,
-    transport::{RaftTransport, TransportThread},
+use crate::{
+    group::{
+        clone_state::Clones, connection::Target, joining::Joining, peers::Peers,
+        superseded::Superseded, transport::RaftTransport,
+    },
+    runtime_thread::RuntimeThread,
 };
 
 /// How long a positive answer about an unknown agent is cached. A negative one expires sooner,
@@ -78,7 +77,7 @@ pub(crate) enum JoinError {
 #[derive(Debug)]
 pub(crate) struct AgentGroup {
     pub(crate) file: Arc<AgentFile>,
-    pub(crate) transport: TransportThread,
+    pub(crate) transport: RuntimeThread,
     pub(crate) peers: Arc<Peers>,
     raft_transport: Arc<RaftTransport>,
     /// The membership record. Changes are serialized, and durable before they are acknowledged.
@@ -117,7 +116,7 @@ impl AgentGroup {
     pub(crate) fn new(
         file: AgentFile,
         local_agent: LocalAgent,
-        transport: TransportThread,
+        transport: RuntimeThread,
         peers: Arc<Peers>,
         raft_transport: Arc<RaftTransport>,
         superseded: Superseded,

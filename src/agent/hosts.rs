@@ -14,15 +14,14 @@ use spec::{Binary, ClusterSpec, Loaded, NodeSpec};
 use wire::agentpb::GreetResponse;
 
 use crate::{
-    certificates::outdated,
     cluster::Cluster,
+    config_warnings::{self, outdated},
     group::{
         clocks::Reading,
         connection::Target,
         peers::{LOOK_MAX, PeerError},
         refusal::GroupRefusal,
     },
-    maintenance::upkeep,
 };
 
 /// A member is unhealthy when it is more than this many entries behind the most advanced one.
@@ -85,26 +84,24 @@ pub(crate) async fn observe_draft(
 pub(crate) async fn observe_here(cluster: &Cluster, spec: &ClusterSpec, look: Look) -> HostFacts {
     let mut facts = observe_host(&cluster.host, spec, look).await;
     if let Some(group) = &cluster.group {
-        let own = group.superseded.note().into_iter().chain(upkeep::trouble(group));
+        let own = group.superseded.note().into_iter().chain(config_warnings::trouble(group));
         facts.trouble.splice(0..0, own);
-        facts.certificate = upkeep::certificate(group, cluster.host.settings.clock.wall());
+        facts.certificate = config_warnings::certificate(group, cluster.host.settings.clock.wall());
     }
     facts.issuer_warning = outdated::issuer_warning(cluster, spec);
     facts.takes_backup = cluster.backups.turn.try_lock().is_err();
     facts.uploads = cluster.backups.uploads.lock().values().cloned().collect();
-    facts.trouble.extend(cluster.backups.trouble.lock().clone());
     facts.recorder_warnings = cluster.backups.deltas.lock().warnings(cluster.now_ms());
     facts.recorder_warnings.extend(cluster.backups.repair_warnings.lock().clone());
     if spec.backup.as_ref().is_some_and(|wanted| wanted.key_file.is_some()) {
         facts.backup_key_error.clone_from(&cluster.backups.key_error.lock());
     }
     facts.comparison.clone_from(&cluster.comparison.report.lock());
-    facts.trouble.extend(cluster.comparison.examination_failure.lock().clone());
-    facts.trouble.extend(cluster.renewal_warnings.lock().clone());
-    facts.trouble.extend(cluster.revocation_warning.lock().clone());
+    for (name, task) in cluster.tasks.all() {
+        facts.stalled_tasks.extend(task.is_stalled().then(|| name.to_owned()));
+        facts.trouble.extend(task.warning);
+    }
     facts.trouble.extend(cluster.panic_warning.lock().clone());
-    facts.trouble.extend(cluster.space.trouble.lock().clone());
-    facts.trouble.extend(cluster.space.unballasted.lock().clone());
     facts
 }
 
@@ -398,6 +395,7 @@ mod tests {
             backup_key_error: None,
             issuer_warning: None,
             trouble: Vec::new(),
+            stalled_tasks: Vec::new(),
             certificate: None,
             comparison: None,
         }

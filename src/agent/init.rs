@@ -12,9 +12,9 @@ use base::ErrorChain;
 use disk::Disk;
 use sd_notify::NotifyState;
 use supervise::{NodeState, Phase, process::ProcessId};
-use tokio::time::{Duration, Instant};
+use tokio::time::Duration;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, RECONCILER};
 
 /// The longest interval between status updates.
 const PACE_MAX: Duration = Duration::from_secs(2);
@@ -35,7 +35,7 @@ pub(crate) async fn report(cluster: Arc<Cluster>) {
     let mut reported = String::new();
     let mut is_late = false;
     loop {
-        let is_alive = cluster.watchdog.is_in_time(Instant::now());
+        let is_alive = !cluster.tasks.get(RECONCILER).is_stalled();
         if is_alive {
             tell(NotifyState::Watchdog);
         } else if !is_late {

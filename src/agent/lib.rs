@@ -9,7 +9,8 @@
 //! - `api` serves gRPC on a unix socket and on the agent port, and serves metrics.
 //! - `reconcile` is the only task that executes plans, through `execute`. It also drives `recovery`.
 //! - `group_membership` keeps the control group in line with the spec.
-//! - `backups`, `maintenance` and `spec_watch` run alongside the loop.
+//! - `background` drives the periodic tasks, such as `backups` and `maintenance`.
+//! - The nodes' supervisors have their own thread, so that no other task can delay a restart.
 //! - `group::transport` sends and receives Raft messages on its own thread.
 //!
 //! `requests` forwards each request to the leader agent. There it enters the reconcile loop through
@@ -18,9 +19,12 @@
 
 mod admission;
 mod api;
+mod background;
 mod backups;
+mod certificate_dirs;
 mod certificates;
 mod cluster;
+mod config_warnings;
 pub mod doctor;
 pub mod enrol;
 mod error;
@@ -33,10 +37,12 @@ mod init;
 mod maintenance;
 mod pending;
 mod progress;
+mod quorum_loss;
 mod reconcile;
 mod recovery;
 mod requests;
 mod run;
+mod runtime_thread;
 mod spec_watch;
 mod state_dir;
 mod status;
@@ -52,10 +58,10 @@ pub use backups::{
     notes::{earlier_backups, v2_warning},
     v2_keys::read_v2_keys,
 };
+pub use config_warnings::check_agent_file;
 pub use error::AgentError;
 pub use group::connection;
 pub use hosts::observe_left_behind;
-pub use maintenance::upkeep::check_agent_file;
 pub use recovery::view::LossView;
 pub use run::{AgentOptions, run, stop_nodes};
 pub use state_dir::SOCKET;

@@ -1,5 +1,5 @@
 //! Maintenance outside the reconcile loop: consistency checks, disk space, moving leadership off a
-//! slow disk, archived data directories, and warnings about certificates and `agent.toml`.
+//! slow disk, and archived data directories.
 
 pub(crate) mod archives;
 pub(crate) mod comparison;
@@ -7,7 +7,6 @@ pub(crate) mod elections;
 pub(crate) mod sampling;
 pub(crate) mod slow_leader;
 pub(crate) mod space;
-pub(crate) mod upkeep;
 
 /// Whether the `errors` of a member's status, which are etcd's texts, include the CORRUPT alarm.
 fn has_corrupt_alarm(errors: &[String]) -> bool {

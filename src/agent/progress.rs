@@ -36,6 +36,26 @@ pub(crate) const FORWARDED: &str = "etcd-manager-passed-on";
 /// `1` and disconnect instead.
 pub(crate) const TELLS_INTERRUPTS: &str = "2";
 
+/// The sender of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Operator,
+    /// A forwarding agent that reports an interrupt with a call.
+    Agent,
+    /// An older forwarding agent, which reports an interrupt by disconnecting.
+    EarlierAgent,
+}
+
+impl Origin {
+    pub(crate) fn of<T>(request: &Request<T>) -> Self {
+        match request.metadata().get(FORWARDED) {
+            None => Self::Operator,
+            Some(value) if value == TELLS_INTERRUPTS => Self::Agent,
+            Some(_) => Self::EarlierAgent,
+        }
+    }
+}
+
 /// Sends the progress of one request to the log and, if there is one, to its client.
 #[derive(Debug)]
 pub(crate) struct ProgressSender {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use control::{ControlError, Entry, GoalOutcome};
 use plan::{Action, NoteKind, Observation, Plan};
-use spec::{ClusterSpec, Goal, Loaded};
+use spec::{ClusterSpec, Goal};
 use tokio::{
     sync::mpsc,
     time::{Duration, Instant},
@@ -28,13 +28,14 @@ use crate::{
     group_membership::current,
     hosts,
     maintenance::space,
-    progress::{NO_SPEC, ProgressSender, outcome_of},
+    progress::{NO_SPEC, outcome_of},
     reconcile::{
         active::Active,
         carry::{carry_out, without_steps},
         requests::Prospect,
     },
     recovery::driver::RecoveryDriver,
+    requests::GoalRequest,
 };
 
 /// Capacity of the queue of requests.
@@ -49,22 +50,6 @@ const TICK_MANY: Duration = Duration::from_secs(2);
 const PAUSE_RIGHTS: Duration = Duration::from_millis(100);
 /// Delay after a failed commit.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(300);
-
-/// A request to the reconcile loop.
-#[derive(Debug)]
-pub(crate) struct GoalRequest {
-    pub(crate) goal: Goal,
-    /// A new spec, to be committed first.
-    pub(crate) spec: Option<Loaded>,
-    /// The request is refused unless the committed spec has this revision.
-    pub(crate) expect: Option<u64>,
-    /// Whether the cluster is created only to restore a backup into it.
-    pub(crate) for_restore: bool,
-    /// The origin of the request, for the event history.
-    pub(crate) requester: String,
-    pub(crate) timeout: Duration,
-    pub(crate) progress: ProgressSender,
-}
 
 /// The time limit for a goal without a client. A goal that adds members also gets `learner-limit`.
 fn allowance(goal: &Goal, spec: Option<&ClusterSpec>) -> Duration {
@@ -220,7 +205,7 @@ impl Reconciler {
         let within = self.active.as_ref().map_or(RESUMED_MAX, |active| {
             active.deadline.saturating_duration_since(Instant::now()).max(RESUMED_MAX)
         });
-        self.cluster.watchdog.expect_round(within);
+        self.cluster.expect_round(within);
     }
 
     /// Takes one turn towards the goal, and returns the delay before the next, if any.

@@ -8,7 +8,6 @@
 pub(crate) mod boot_check;
 pub(crate) mod driver;
 pub(crate) mod error;
-pub(crate) mod flush;
 mod follow;
 mod liveness;
 pub(crate) mod outcome;
@@ -20,7 +19,6 @@ pub(crate) mod restore;
 pub(crate) mod salvage;
 mod sources;
 mod stock;
-pub(crate) mod suspicion;
 mod v2_keys;
 pub(crate) mod view;
 

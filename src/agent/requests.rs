@@ -23,7 +23,7 @@ use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 use wire::agentpb::{AdoptRequest, InterruptRequest, Progress, progress::Outcome};
 
-pub(crate) use self::call::{Call, Origin};
+pub(crate) use self::call::Call;
 use crate::{
     backups,
     cluster::Cluster,
@@ -32,8 +32,9 @@ use crate::{
         current::NO_QUORUM,
         form_group::{self, Purpose},
     },
-    progress::{NO_SPEC, PROGRESS_QUEUE_MAX, ProgressSender, ProgressStream, ended, precondition},
-    reconcile::GoalRequest,
+    progress::{
+        NO_SPEC, Origin, PROGRESS_QUEUE_MAX, ProgressSender, ProgressStream, ended, precondition,
+    },
     requests::{error::SpecRefusal, follow::Relayed, prepare::Prepared, requester::forwarded_for},
 };
 
@@ -42,6 +43,22 @@ const LEADER_MAX: Duration = Duration::from_secs(10);
 const LEADER_PAUSE: Duration = Duration::from_millis(100);
 /// Pause between two attempts to form the group.
 const FORMING_PAUSE: Duration = Duration::from_secs(1);
+
+/// A request to the reconcile loop.
+#[derive(Debug)]
+pub(crate) struct GoalRequest {
+    pub(crate) goal: Goal,
+    /// A new spec, to be committed first.
+    pub(crate) spec: Option<Loaded>,
+    /// The request is refused unless the committed spec has this revision.
+    pub(crate) expect: Option<u64>,
+    /// Whether the cluster is created only to restore a backup into it.
+    pub(crate) for_restore: bool,
+    /// The origin of the request, for the event history.
+    pub(crate) requester: String,
+    pub(crate) timeout: Duration,
+    pub(crate) progress: ProgressSender,
+}
 
 /// Routes requests to the leader agent. Cheap to clone.
 #[derive(Debug, Clone)]

@@ -26,23 +26,22 @@ use wire::agentpb::agent_server::AgentServer;
 use crate::{
     api::{listen, metrics, service::Service},
     backups,
+    certificates::{renewal::Renewal, revocation::Revocations},
     cluster::Cluster,
+    config_warnings,
     enrol::{self, Pending},
     error::AgentError,
     group::{
-        AgentGroup,
-        connection::Dialer,
-        joining::Joining,
-        peers::Peers,
-        superseded::Superseded,
-        transport::{RaftTransport, TransportThread},
+        AgentGroup, connection::Dialer, joining::Joining, peers::Peers, superseded::Superseded,
+        transport::RaftTransport,
     },
     group_membership::{clones, keep_group, superseded_check},
     init,
-    maintenance::{comparison, elections, sampling, slow_leader, space, upkeep},
+    maintenance::{comparison, elections, sampling, slow_leader, space},
     reconcile::{REQUESTS_MAX, Reconciler},
     recovery::boot_check,
     requests::RequestRouter,
+    runtime_thread::RuntimeThread,
     spec_watch::{self, equal_specs},
     state_dir::{self, Predecessor, SOCKET},
     task_set::TaskSet,
@@ -130,7 +129,9 @@ async fn run_locked(options: AgentOptions, state_dir: PathBuf) -> Result<(), Age
     // Install the handlers before serving: a client may send a signal right after its first
     // response.
     let asked = asked_to_end(ending.clone());
-    let cluster = Cluster::new(settings, control, group, events_in, options.variables);
+    let thread = RuntimeThread::start("supervision").map_err(AgentError::Thread)?;
+    let supervision = thread.handle().clone();
+    let cluster = Cluster::new(settings, control, group, events_in, options.variables, supervision);
     clones::check_at_start(&cluster).await;
     let router = RequestRouter { cluster: cluster.clone(), requests: requests_in };
     spawn_background_tasks(&mut tasks, &router);
@@ -190,21 +191,22 @@ fn spawn_background_tasks(tasks: &mut TaskSet, router: &RequestRouter) {
     tasks.spawn_endless("fences", host::follow_fences(cluster.host.clone()));
     tasks.spawn_endless("boot check", boot_check::run(cluster.clone()));
     tasks.spawn_endless("metrics", metrics::run(cluster.clone()));
-    tasks.spawn_endless("upkeep", upkeep::run(cluster.clone()));
-    tasks.spawn_endless("certificate renewal", crate::certificates::renewal::run(cluster.clone()));
-    tasks.spawn_endless("backups", backups::run(cluster.clone()));
-    tasks.spawn_endless("backup repair", backups::keep_intact(cluster.clone()));
-    tasks.spawn_endless("backup conflicts", backups::resolve_conflicts(cluster.clone()));
-    tasks.spawn_endless("uploads", backups::upload(cluster.clone()));
+    tasks.drive::<config_warnings::CertificateLog>(cluster);
+    tasks.drive::<Renewal>(cluster);
+    tasks.drive::<Revocations>(cluster);
+    tasks.drive::<backups::Schedule>(cluster);
+    tasks.drive::<backups::Repair>(cluster);
+    tasks.drive::<backups::Conflicts>(cluster);
+    tasks.drive::<backups::Uploads>(cluster);
     tasks.spawn_endless("deltas", backups::record_deltas(cluster.clone()));
-    tasks.spawn_endless("comparison", comparison::run(cluster.clone()));
-    tasks.spawn_endless("examination", comparison::examine::run(cluster.clone()));
-    tasks.spawn_endless("slow leader", slow_leader::run(cluster.clone()));
-    tasks.spawn_endless("elections", elections::run(cluster.clone()));
-    tasks.spawn_endless("sampling", sampling::run(cluster.clone()));
+    tasks.drive::<comparison::ComparisonTask>(cluster);
+    tasks.drive::<comparison::examine::Examination>(cluster);
+    tasks.drive::<slow_leader::SlowLeader>(cluster);
+    tasks.drive::<elections::Elections>(cluster);
+    tasks.drive::<sampling::Sampling>(cluster);
     tasks.spawn("state directory", state_dir::watch_identity(cluster.clone()));
-    tasks.spawn_endless("space", space::run(cluster.clone()));
-    tasks.spawn_endless("ballast", space::ballast::run(cluster.clone()));
+    tasks.drive::<space::SpaceTask>(cluster);
+    tasks.drive::<space::ballast::Ballast>(cluster);
 }
 
 /// Spawns the tasks that only an agent in a group of several needs.
@@ -224,9 +226,9 @@ fn spawn_group_tasks(
         &group.file.host,
     );
     tasks.spawn_endless("high-water mark", control::keep_mark(cluster.control.clone(), marks));
-    tasks.spawn_endless("group membership", keep_group::run(cluster.clone(), group.clone()));
+    tasks.drive::<keep_group::GroupMembership>(cluster);
     tasks.spawn_endless("newer groups", superseded_check::run(cluster.clone(), group.clone()));
-    tasks.spawn_endless("clones", clones::run(cluster.clone(), group.clone()));
+    tasks.drive::<clones::CloneCheck>(cluster);
     let given_up = group.clone();
     tasks.spawn("group replacement", async move {
         given_up.begins_anew.notified().await;
@@ -270,7 +272,7 @@ async fn open_control(
     crate::certificates::renewal::at_start(&*disk, &file, now);
     let dialer = Dialer::of(&file);
 
-    let transport = TransportThread::start().map_err(AgentError::Transport)?;
+    let transport = RuntimeThread::start("transport").map_err(AgentError::Thread)?;
     // Raft messages use their own connections, so that a large response cannot delay a heartbeat.
     let raft_peers = Arc::new(Peers::new(dialer.clone()));
     let raft_transport = Arc::new(RaftTransport::new(raft_peers, transport.handle().clone()));
@@ -284,7 +286,7 @@ async fn open_control(
     raft_transport.attach(control.clone());
     if local_agent.group().is_none() {
         // Without a group there are no nodes to supervise, so fail early on a bad configuration.
-        upkeep::check_agent_file(&file, now)?;
+        config_warnings::check_agent_file(&file, now)?;
     }
     let superseded =
         Superseded::new(control.clone(), raft_transport.clone(), options.disk.clone(), state_dir);

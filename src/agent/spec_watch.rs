@@ -31,8 +31,8 @@ use crate::{
     cluster::Cluster,
     group::WatchedEdit,
     hosts,
-    progress::ProgressStream,
-    requests::{Call, Origin, RequestRouter, accepts},
+    progress::{Origin, ProgressStream},
+    requests::{Call, RequestRouter, accepts},
     spec_watch::seen::{Seen, is_in_force},
 };
 

@@ -4,7 +4,7 @@
 //! hook covers them too: the agent exits with a failure, and the init system restarts it. A panic
 //! in blocking work only fails the operation that awaits it, so it causes a warning instead.
 
-use std::{collections::HashMap, panic, thread};
+use std::{collections::HashMap, panic, sync::Arc, thread};
 
 use tokio::{
     runtime::Handle,
@@ -12,7 +12,11 @@ use tokio::{
     task::{self, JoinSet},
 };
 
-use crate::error::AgentError;
+use crate::{
+    background::{Periodic, drive},
+    cluster::Cluster,
+    error::AgentError,
+};
 
 /// The name that the runtime of [`crate::run()`] must give its blocking threads.
 pub const BLOCKING_THREAD: &str = "blocking";
@@ -89,6 +93,11 @@ impl TaskSet {
             task.await;
             std::future::pending().await
         });
+    }
+
+    /// Spawns a periodic task.
+    pub(crate) fn drive<T: Periodic + Default>(&mut self, cluster: &Arc<Cluster>) {
+        self.spawn_endless(T::NAME, drive(T::default(), cluster.clone()));
     }
 
     /// Like [`TaskSet::spawn`], for a task that also runs while the agent stops its nodes.

@@ -190,7 +190,7 @@ fn failure(error: &AgentError, environment: &Environment) -> Failure {
         AgentError::StateDir { .. }
         | AgentError::NoSuchAddress { .. }
         | AgentError::Address { .. }
-        | AgentError::Transport(_)
+        | AgentError::Thread(_)
         | AgentError::Tls(_)
         | AgentError::WrongCertificate { .. }
         | AgentError::BeginsAnew

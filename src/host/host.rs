@@ -27,6 +27,7 @@ use supervise::{
     LogFile, NodeEvent, NodeState, RecordedRuns, ShimOrder, Supervisor, SupervisorContext,
 };
 use tokio::{
+    runtime::Handle,
     sync::{mpsc, watch},
     time::Instant,
 };
@@ -116,6 +117,8 @@ pub struct Host {
     /// Whether a change is in progress, which makes the probes poll faster.
     pub hot: watch::Sender<bool>,
     events: mpsc::Sender<NodeEvent>,
+    /// The runtime of the supervisors. Nothing else runs on it.
+    supervision: Handle,
     pub(crate) inspections: Arc<Inspections>,
     pub(crate) programs: Programs,
     pub(crate) v2_scans: V2Scans,
@@ -142,6 +145,7 @@ impl Host {
         control: Control,
         group: Option<(Arc<AgentFile>, Arc<dyn OtherHosts>)>,
         events: mpsc::Sender<NodeEvent>,
+        supervision: Handle,
     ) -> Arc<Self> {
         let (changes, _) = watch::channel(0);
         let (hot, _) = watch::channel(false);
@@ -159,6 +163,7 @@ impl Host {
             changes,
             hot,
             events,
+            supervision,
             inspections: Arc::new(inspections),
             programs: Programs::default(),
             v2_scans: V2Scans::default(),
@@ -302,7 +307,10 @@ impl Host {
             policy: Arc::new(CommittedPolicy { host: Arc::downgrade(self) }),
             events: self.events.clone(),
         };
-        let supervisor = Supervisor::begin(name.to_owned(), recorded, context);
+        let supervisor = {
+            let _runtime = self.supervision.enter();
+            Supervisor::begin(name.to_owned(), recorded, context)
+        };
         let state = supervisor.state();
         let probe = probe::begin(probe::Subject {
             node: supervisor.state(),

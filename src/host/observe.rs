@@ -309,6 +309,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         backup_key_error: None,
         issuer_warning: None,
         trouble: Vec::new(),
+        stalled_tasks: Vec::new(),
         certificate: None,
         comparison: None,
     }

@@ -29,10 +29,10 @@ use crate::{
     group::connection::{self, Target},
     group_membership::{calls::Caller, current, succession},
     maintenance::{archives, sampling},
-    progress::{self, ProgressStream, forwarded, precondition},
+    progress::{self, Origin, ProgressStream, forwarded, precondition},
     reconcile::requests::plan_draft,
     recovery,
-    requests::{Call, Origin, RequestRouter, load_draft, moved_nodes, requester},
+    requests::{Call, RequestRouter, load_draft, moved_nodes, requester},
     spec_watch,
     status::gather,
 };

@@ -9,17 +9,21 @@ use std::{
 };
 
 use backup::{BackupId, Catalog, Conflict, Manifest, Replaced, Scratch, Store};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use wire::agentpb::StoreListing;
 
 use super::{
-    PACE, catalog,
+    catalog,
     error::BackupError,
     places::Places,
     remote,
     repair::{announce, location, with_refill},
 };
-use crate::{admission::Operation, cluster::Cluster};
+use crate::{
+    admission::Operation,
+    background::{BULK_LIMIT, Periodic, Round},
+    cluster::Cluster,
+};
 
 /// The pause before a comparison or a retry doubles between these limits. The first one gives the
 /// other hosts time to replace their deltas.
@@ -28,7 +32,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// This host's progress after a member was outvoted.
 #[derive(Debug, Default)]
-struct Conflicts {
+pub(crate) struct Conflicts {
     /// The state after which the deltas of all sources are still to be compared.
     unsettled: Option<BackupId>,
     /// When the last step ended, and the pause after it.
@@ -36,15 +40,16 @@ struct Conflicts {
     warning: Option<String>,
 }
 
-/// Checks suspect deltas, for the agent's lifetime.
-pub(crate) async fn resolve_conflicts(cluster: Arc<Cluster>) {
-    let mut conflicts = Conflicts::default();
-    loop {
-        sleep(2 * PACE).await;
-        if cluster.admit(Operation::DataUpkeep).is_ok() {
-            conflicts.step(&cluster).await;
-        }
-        cluster.backups.deltas.lock().conflict.clone_from(&conflicts.warning);
+impl Periodic for Conflicts {
+    const NAME: &'static str = "delta conflicts";
+    const PERIOD: Duration = Duration::from_secs(2);
+    const LIMIT: Duration = BULK_LIMIT;
+    const ADMISSION: Option<Operation> = Some(Operation::DataUpkeep);
+
+    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+        self.step(cluster).await;
+        cluster.backups.deltas.lock().conflict.clone_from(&self.warning);
+        Round::Done
     }
 }
 

@@ -7,6 +7,7 @@ mod audit;
 mod auth;
 mod directories;
 mod endpoints;
+pub(crate) mod flush;
 mod handover;
 mod leases;
 mod outvoted;
@@ -31,8 +32,10 @@ use super::{
 };
 use crate::{
     admission::Operation,
-    backups::delta_state::{Activity, DeltaState, Gap},
-    cluster::Cluster,
+    cluster::{
+        Cluster,
+        delta_state::{Activity, DeltaState, Gap},
+    },
 };
 
 pub(crate) use auth::auth_state;
@@ -69,7 +72,7 @@ pub(crate) async fn record_now(cluster: &Cluster) {
 async fn record_while_wanted(cluster: &Arc<Cluster>, endpoints: &Endpoints) {
     loop {
         let Some(every) = wanted_interval(cluster) else {
-            crate::recovery::flush::report(cluster).await;
+            flush::report(cluster).await;
             *cluster.backups.deltas.lock() = DeltaState::default();
             sleep(PACE).await;
             continue;

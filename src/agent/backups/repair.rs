@@ -10,7 +10,7 @@ use std::{
 
 use backup::{BackupId, Catalog, DeltaId, FileId, Refill, Refilled, Source, Store};
 use control::Entry;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use wire::agentpb::StoreListing;
 
 use super::{
@@ -20,7 +20,11 @@ use super::{
     scrub::{Scrub, stamps},
     verify::verify_and_log,
 };
-use crate::{admission::Operation, cluster::Cluster};
+use crate::{
+    admission::Operation,
+    background::{BULK_LIMIT, Periodic, Round},
+    cluster::Cluster,
+};
 
 /// The interval at which the directories are listed.
 const PACE: Duration = Duration::from_secs(3);
@@ -51,19 +55,23 @@ struct Directory {
     lost: Vec<(DeltaId, Instant)>,
 }
 
-/// Checks and repairs the directories while backups are enabled, for the agent's lifetime.
-pub(crate) async fn keep_intact(cluster: Arc<Cluster>) {
-    let mut directories: BTreeMap<PathBuf, Directory> = BTreeMap::new();
-    loop {
-        // A timeout and a notification both start a round.
-        timeout(PACE, cluster.backups.repair_now.notified()).await.unwrap_or_default();
-        let is_free = cluster.admit(Operation::DataUpkeep).is_ok();
+/// Checks and repairs the directories while backups are enabled.
+#[derive(Debug, Default)]
+pub(crate) struct Repair(BTreeMap<PathBuf, Directory>);
+
+impl Periodic for Repair {
+    const NAME: &'static str = "backup repair";
+    const PERIOD: Duration = PACE;
+    const LIMIT: Duration = BULK_LIMIT;
+    const ADMISSION: Option<Operation> = Some(Operation::DataUpkeep);
+
+    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
         // Directories that cannot be used are reported by the backup schedule.
-        let places = if is_free { Places::of(&cluster).await.ok() } else { None };
+        let places = Places::of(cluster).await.ok();
         let mut warnings = Vec::new();
         if let Some(places) = &places {
             for store in &places.stores {
-                let directory = directories.entry(store.folder().to_owned()).or_default();
+                let directory = self.0.entry(store.folder().to_owned()).or_default();
                 let failure = directory.round(places, store).await.err().map(|it| it.to_string());
                 let (unreadable, loss) =
                     (directory.unreadable.values().take(1), directory.loss_warning());
@@ -76,6 +84,15 @@ pub(crate) async fn keep_intact(cluster: Arc<Cluster>) {
             }
         }
         *cluster.backups.repair_warnings.lock() = warnings;
+        Round::Done
+    }
+
+    fn suspend(&mut self, cluster: &Cluster) {
+        cluster.backups.repair_warnings.lock().clear();
+    }
+
+    async fn wake(&mut self, cluster: &Cluster) {
+        cluster.backups.repair_now.notified().await;
     }
 }
 

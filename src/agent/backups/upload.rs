@@ -19,7 +19,11 @@ use super::{
     remote,
 };
 use crate::{
-    admission::Operation, backups::upload_reports::uploads, cluster::Cluster, hosts,
+    admission::Operation,
+    background::{Periodic, Round},
+    backups::upload_reports::uploads,
+    cluster::Cluster,
+    hosts,
     progress::ProgressSender,
 };
 
@@ -34,21 +38,26 @@ const STEP_MAX: Duration = Duration::from_secs(30 * 60);
 const FAILS_MAX: Duration = Duration::from_secs(10);
 const STALLS_MAX: Duration = Duration::from_secs(5 * 60);
 
-/// Runs one task for each object store in the spec, for the agent's lifetime.
-pub(crate) async fn upload(cluster: Arc<Cluster>) {
-    let mut tasks = BTreeMap::new();
-    loop {
-        sleep(PACE).await;
-        let urls = wanted(&cluster).map(|wanted| wanted.stores).unwrap_or_default();
-        tasks.retain(|url, _| urls.contains(url));
+/// Keeps one task running for each object store in the spec.
+#[derive(Debug, Default)]
+pub(crate) struct Uploads(BTreeMap<StoreUrl, AbortOnDropHandle<()>>);
+
+impl Periodic for Uploads {
+    const NAME: &'static str = "uploads";
+    const PERIOD: Duration = PACE;
+
+    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+        let urls = wanted(cluster).map(|wanted| wanted.stores).unwrap_or_default();
+        self.0.retain(|url, _| urls.contains(url));
         cluster.backups.uploads.lock().retain(|url, _| urls.contains(url));
         cluster.backups.store_listings.lock().retain(|url, _| urls.contains(url));
         for url in urls {
-            tasks.entry(url.clone()).or_insert_with(|| {
+            self.0.entry(url.clone()).or_insert_with(|| {
                 let task = Task { cluster: cluster.clone(), url };
                 AbortOnDropHandle::new(tokio::spawn(task.run()))
             });
         }
+        Round::Done
     }
 }
 

@@ -12,11 +12,8 @@ use tonic::{Request, Status};
 use wire::agentpb::{CertificatesRequest, CertificatesResponse};
 
 use crate::{
-    certificates::{directories, renewal},
-    cluster::Cluster,
-    group_membership::calls::Caller,
-    hosts,
-    progress::precondition,
+    background::Periodic, certificate_dirs, certificates::renewal, cluster::Cluster,
+    group_membership::calls::Caller, hosts, progress::precondition,
 };
 
 pub(crate) async fn answer(
@@ -30,7 +27,8 @@ pub(crate) async fn answer(
         ));
     }
     let file = cluster.group.as_ref().map(|group| &*group.file);
-    let Some((file, dir)) = file.and_then(|file| Some((file, directories::of_file(file)?))) else {
+    let Some((file, dir)) = file.and_then(|file| Some((file, certificate_dirs::of_file(file)?)))
+    else {
         return Err(Status::failed_precondition(
             "this agent has no agent.toml with `dir` under [tls], so it cannot change certificates",
         ));
@@ -46,7 +44,7 @@ pub(crate) async fn answer(
         cluster.control.commit(entry).await.map_err(precondition)?;
     }
     let state = cluster.control.state();
-    renewal::check_now(cluster).await;
+    cluster.tasks.set_warning(renewal::Renewal::NAME, renewal::check_now(cluster).await);
     let own = issuer::installed(dir).map_err(refused)?;
     let is_issuer_in_use = own.as_ref().is_some_and(|own| {
         // `agent.pem` is issued last.

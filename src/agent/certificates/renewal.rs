@@ -12,7 +12,8 @@ use spec::agent_file::AgentFile;
 use tls::{TlsError, issuer};
 
 use crate::{
-    certificates::{directories, revocation},
+    background::{Periodic, Round},
+    certificate_dirs,
     cluster::Cluster,
 };
 
@@ -24,56 +25,47 @@ const CHECK_MAX: Duration = Duration::from_secs(30);
 
 /// Renews certificates that became due while the agent was not running, before anything uses them.
 pub(crate) fn at_start(disk: &dyn Disk, file: &AgentFile, now: SystemTime) {
-    let Some(dir) = directories::of_file(file) else { return };
+    let Some(dir) = certificate_dirs::of_file(file) else { return };
     if let Err(error) = renew(disk, dir, None, now) {
         tracing::warn!("cannot renew this host's certificates: {error}");
     }
 }
 
-/// Never returns.
-pub(crate) async fn run(cluster: Arc<Cluster>) {
-    // Commits can wait for quorum, which must not delay a renewal.
-    tokio::join!(keep_files(&cluster), revocation::keep_record(&cluster));
+#[derive(Debug, Default)]
+pub(crate) struct Renewal {
+    /// The [`inputs`] of the last round.
+    seen: Option<(u64, usize)>,
 }
 
-async fn keep_files(cluster: &Arc<Cluster>) {
-    let mut states = cluster.control.watch();
-    loop {
-        let inputs =
-            |state: &control::ControlState| (state.spec_revision(), state.trust.revoked.len());
-        let seen = inputs(&cluster.control.state());
-        check_now(cluster).await;
+impl Periodic for Renewal {
+    const NAME: &'static str = "certificate renewal";
+    const PERIOD: Duration = PACE_MAX;
+    const LIMIT: Duration = CHECK_MAX;
+
+    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+        self.seen = Some(inputs(&cluster.control.state()));
+        check_now(cluster).await.into()
+    }
+
+    async fn wake(&mut self, cluster: &Cluster) {
         let life = cluster.spec().ok().flatten().and_then(|spec| spec.renewal);
-        let pace = life.map_or(PACE_MAX, |life| (life / 20).clamp(PACE_MIN, PACE_MAX));
-        let changed = async { states.wait_for(|state| inputs(state) != seen).await.is_ok() };
-        if tokio::time::timeout(pace, changed).await == Ok(false) {
-            tokio::time::sleep(pace).await;
-        }
+        let pace = life.map_or(PACE_MAX, |life| (life / 20).max(PACE_MIN));
+        let changed = cluster.until(|state| Some(inputs(state)) != self.seen);
+        tokio::time::timeout(pace, changed).await.unwrap_or_default();
     }
 }
 
-/// Brings the files up to date, and publishes the warnings for `status`.
-pub(super) async fn check_now(cluster: &Arc<Cluster>) {
-    let mut task = tokio::task::spawn_blocking({
-        let cluster = cluster.clone();
-        move || check(&cluster)
-    });
-    let checked = match tokio::time::timeout(CHECK_MAX, &mut task).await {
-        Ok(checked) => checked,
-        Err(_elapsed) => {
-            let text = "certificate renewal is stuck; look for a hung mount or a failing disk";
-            tracing::warn!("{text}");
-            cluster.renewal_warnings.lock().push(text.to_owned());
-            task.await
-        }
-    };
+fn inputs(state: &control::ControlState) -> (u64, usize) {
+    (state.spec_revision(), state.trust.revoked.len())
+}
+
+/// Brings the files up to date, and returns the problems.
+pub(super) async fn check_now(cluster: &Arc<Cluster>) -> Option<String> {
+    let cluster = cluster.clone();
+    let checked = tokio::task::spawn_blocking(move || check(&cluster)).await;
     let warnings =
         checked.unwrap_or_else(|error| vec![format!("certificate renewal failed: {error}")]);
-    let mut known = cluster.renewal_warnings.lock();
-    for warning in warnings.iter().filter(|warning| !known.contains(warning)) {
-        tracing::warn!("{warning}");
-    }
-    *known = warnings;
+    (!warnings.is_empty()).then(|| warnings.join("; "))
 }
 
 fn check(cluster: &Cluster) -> Vec<String> {
@@ -81,7 +73,7 @@ fn check(cluster: &Cluster) -> Vec<String> {
     let spec = cluster.spec().ok().flatten();
     let life = spec.as_ref().and_then(|spec| spec.renewal);
     let revoked: Vec<String> = cluster.control.state().trust.revoked.iter().cloned().collect();
-    let dirs = directories::all(cluster, spec.as_deref());
+    let dirs = certificate_dirs::all(cluster, spec.as_deref());
     let mut warnings = Vec::new();
     if dirs.is_empty() && life.is_some() {
         warnings.push(

@@ -10,7 +10,8 @@ use tls::{Certificate, HandshakeError, issuer};
 use tokio::time::Instant;
 
 use crate::{
-    certificates::directories,
+    background::{Periodic, Round},
+    certificate_dirs,
     cluster::Cluster,
     group_membership::calls::{Membership, MembershipOf},
 };
@@ -19,11 +20,17 @@ const PACE: Duration = Duration::from_secs(1);
 /// Commits that fail for this long are a warning. An election takes less.
 const FAILING_MAX: Duration = Duration::from_secs(30);
 
-/// Commits the changes that are due. Never returns.
-pub(super) async fn keep_record(cluster: &Cluster) {
-    let mut failing_since = None;
-    loop {
-        tokio::time::sleep(PACE).await;
+/// Commits the changes that are due. This can wait for a quorum, which must not delay a renewal.
+#[derive(Debug, Default)]
+pub(crate) struct Revocations {
+    failing_since: Option<Instant>,
+}
+
+impl Periodic for Revocations {
+    const NAME: &'static str = "revocations";
+    const PERIOD: Duration = PACE;
+
+    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
         let state = cluster.control.state();
         let mut committed = Ok(());
         if let Some(entry) = announcement(cluster, &state) {
@@ -36,7 +43,7 @@ pub(super) async fn keep_record(cluster: &Cluster) {
             committed = cluster.commit_as_leader(entry).await.map(drop);
         }
         let failure = committed.err().map(|error| ErrorChain(&error).to_string());
-        *cluster.revocation_warning.lock() = warning(failure, &mut failing_since, Instant::now());
+        warning(failure, &mut self.failing_since, Instant::now()).into()
     }
 }
 
@@ -54,7 +61,7 @@ fn warning(failure: Option<String>, since: &mut Option<Instant>, now: Instant) -
 fn announcement(cluster: &Cluster, state: &ControlState) -> Option<TrustEntry> {
     let file = &cluster.group.as_ref()?.file;
     state.group.of_host(&file.host)?;
-    let own = issuer::installed(directories::of_file(file)?).ok()??;
+    let own = issuer::installed(certificate_dirs::of_file(file)?).ok()??;
     let (host, serial) = (bare(&file.host).to_owned(), base::hex(&own.serial));
     let is_known = state.trust.has_issuer(&host, &serial) || state.trust.revoked.contains(&serial);
     (!is_known).then_some(TrustEntry::Issuer { host, authority: own.issuer, serial })

@@ -9,7 +9,7 @@ use spec::{ClusterSpec, tls::MANAGER_SHOWS};
 use tls::{CertificateFiles, issuer};
 
 use super::{Check, ENROL, Finding, Subject};
-use crate::maintenance::upkeep::check_agent_file;
+use crate::config_warnings::check_agent_file;
 
 const RENEW: &str = "renew or replace it as docs/operations/certificates.md describes";
 /// The advice at the end of the error for an expired certificate.

@@ -18,7 +18,7 @@ use crate::{
         error::{StepError, TaskError},
     },
     hosts,
-    recovery::suspicion::lost_majority,
+    quorum_loss::lost_majority,
 };
 
 /// Why a restart was not confirmed.
@@ -307,7 +307,7 @@ impl Step<'_> {
         // The request's deadline must not cut the start short, which would roll back a good change.
         let limit = self.spec.supervise.ready_timeout;
         let patience = Instant::now() + limit;
-        self.cluster.watchdog.extend(limit);
+        self.cluster.extend_round(limit);
         let told = match self
             .late()
             .await_healthy_until(&nodes, patience, &|| self.should_leave())

@@ -5,7 +5,6 @@
 use std::{
     collections::BTreeMap,
     convert::Infallible,
-    io,
     pin::Pin,
     sync::{
         Arc, OnceLock,
@@ -17,10 +16,7 @@ use std::{
 use control::{Contact, Control, Transport};
 use parking_lot::Mutex;
 use prost::Message as _;
-use tokio::{
-    runtime::{Builder, Handle, Runtime},
-    sync::mpsc,
-};
+use tokio::{runtime::Handle, sync::mpsc};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{
     Status,
@@ -182,39 +178,6 @@ impl PeerSender {
     }
 }
 
-/// The thread for connections between agents. Dropping the value stops it.
-#[derive(Debug)]
-pub(crate) struct TransportThread {
-    /// `None` only during `drop`.
-    runtime: Option<Runtime>,
-    handle: Handle,
-}
-
-impl TransportThread {
-    pub(crate) fn start() -> io::Result<Self> {
-        let runtime = Builder::new_multi_thread()
-            .worker_threads(1)
-            .thread_name("transport")
-            .enable_all()
-            .build()?;
-        let handle = runtime.handle().clone();
-        Ok(Self { runtime: Some(runtime), handle })
-    }
-
-    pub(crate) fn handle(&self) -> &Handle {
-        &self.handle
-    }
-}
-
-impl Drop for TransportThread {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            // This may run inside a task, which must not block.
-            runtime.shutdown_background();
-        }
-    }
-}
-
 /// Middleware that handles Raft messages on the connection's thread and moves every other call to
 /// the runtime `main`.
 #[derive(Debug, Clone)]
@@ -288,7 +251,7 @@ mod tests {
     #[tokio::test]
     async fn raft_messages_are_received_on_the_transport_thread_and_calls_answered_on_the_main_one()
     {
-        let transport = TransportThread::start().unwrap();
+        let transport = crate::runtime_thread::RuntimeThread::start("transport").unwrap();
         let main = Handle::current();
         let ask = |path: &'static str| {
             let mut service = Dispatch { inner: WhereAmI, main: main.clone() };

@@ -10,6 +10,7 @@ use spec::ClusterSpec;
 use wire::agentpb::GreetResponse;
 
 use crate::{
+    background::{Periodic, Round},
     cluster::Cluster,
     group::{AgentGroup, connection::Target},
 };
@@ -48,11 +49,20 @@ pub(crate) async fn check_at_start(cluster: &Cluster) {
     drop(tokio::time::timeout(FIRST_CHECK_MAX, check_self(cluster, group)).await);
 }
 
-/// Checks regularly whether this agent is a clone.
-pub(crate) async fn run(cluster: Arc<Cluster>, group: Arc<AgentGroup>) {
-    while group.clones.refusal.get().is_none() {
-        tokio::time::sleep(INTERVAL).await;
-        check_self(&cluster, &group).await;
+/// Checks whether this agent is a clone.
+#[derive(Debug, Default)]
+pub(crate) struct CloneCheck;
+
+impl Periodic for CloneCheck {
+    const NAME: &'static str = "clone check";
+    const PERIOD: Duration = INTERVAL;
+
+    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+        let Some(group) = &cluster.group else { return Round::Done };
+        if group.clones.refusal.get().is_none() {
+            check_self(cluster, group).await;
+        }
+        Round::Done
     }
 }
 

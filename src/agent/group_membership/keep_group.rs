@@ -22,6 +22,7 @@ use wire::{
 };
 
 use crate::{
+    background::{Periodic, Round},
     cluster::Cluster,
     group::{AgentGroup, connection::Target, contacts},
     group_membership::{clones, form_group},
@@ -47,25 +48,35 @@ const LAG_MAX: u64 = 10;
 )]
 pub(crate) struct DismissTimeout;
 
-/// Maintains the group. Never returns.
-pub(crate) async fn run(cluster: Arc<Cluster>, group: Arc<AgentGroup>) {
-    let mut silent = BTreeMap::new();
-    let mut looked = Instant::now();
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        register(&cluster, &group).await;
-        form_group::begin_all(&cluster, &group).await;
+/// Maintains the group.
+#[derive(Debug, Default)]
+pub(crate) struct GroupMembership {
+    /// Since when each agent has been unreachable.
+    silent: BTreeMap<String, Instant>,
+    /// When lost hosts were last looked for.
+    looked: Option<Instant>,
+}
+
+impl Periodic for GroupMembership {
+    const NAME: &'static str = "group membership";
+    const PERIOD: Duration = POLL_INTERVAL;
+
+    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+        let Some(group) = &cluster.group else { return Round::Done };
+        register(cluster, group).await;
+        form_group::begin_all(cluster, group).await;
         let mut suspects = BTreeMap::new();
         if cluster.leader_term().is_some()
             && let Ok(Some(spec)) = cluster.spec()
         {
-            keep_group(&cluster, &group, &spec, &mut silent, &mut suspects).await;
-            if looked.elapsed() > RETURN_INTERVAL {
-                looked = Instant::now();
-                look_for_returned(&cluster, &group, &spec).await;
+            keep_group(cluster, group, &spec, &mut self.silent, &mut suspects).await;
+            if self.looked.get_or_insert_with(Instant::now).elapsed() > RETURN_INTERVAL {
+                self.looked = Some(Instant::now());
+                look_for_returned(cluster, group, &spec).await;
             }
         }
         *group.clones.suspects.lock() = suspects;
+        Round::Done
     }
 }
 

@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout};
 use wire::agentpb::GreetResponse;
 
 use crate::{
+    background::ROUND_LIMIT,
     cluster::Cluster,
     group::{
         AgentGroup,
@@ -39,6 +40,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, group: Arc<AgentGroup>) {
     first_look(&cluster, &group).await;
     let mut before = None;
     loop {
+        cluster.tasks.expect("newer groups", PAUSE + ROUND_LIMIT);
         let now = judge(&cluster, &group).await;
         if now != before {
             match own.note() {

@@ -26,7 +26,13 @@ use self::{
     poll::{Scope, Voters},
     schedule::{Coverage, Schedule},
 };
-use crate::{admission::Operation, cluster::Cluster, execute, hosts, progress::ProgressSender};
+use crate::{
+    admission::Operation,
+    background::{BULK_LIMIT, Periodic, Round},
+    cluster::Cluster,
+    execute, hosts,
+    progress::ProgressSender,
+};
 
 const PACE: Duration = Duration::from_secs(2);
 /// R16: an alarm that returns although all hashes agree is left to the operator.
@@ -67,29 +73,39 @@ struct Pass<'a> {
     voters: &'a Voters<'a>,
 }
 
-/// Compares the members while this agent is the leader, for the agent's lifetime.
-pub(crate) async fn run(cluster: Arc<Cluster>) {
-    let mut memory: Option<Comparer> = None;
-    loop {
-        tokio::time::sleep(PACE).await;
+/// Compares the members while this agent is the leader.
+#[derive(Default)]
+pub(crate) struct ComparisonTask(Option<Comparer>);
+
+impl Periodic for ComparisonTask {
+    const NAME: &'static str = "comparison";
+    const PERIOD: Duration = PACE;
+    const LIMIT: Duration = BULK_LIMIT;
+    const ADMISSION: Option<Operation> = Some(Operation::DataUpkeep);
+
+    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
         let state = cluster.control.state();
         let is_in_charge = cluster.leader_term().is_some()
             && state
                 .serving_lineage()
-                .is_some_and(|it| it.voters() > 1 || !state.divergent.is_empty())
-            && cluster.admit(Operation::DataUpkeep).is_ok();
+                .is_some_and(|it| it.voters() > 1 || !state.divergent.is_empty());
         let Some(spec) = cluster.spec().ok().flatten().filter(|_| is_in_charge) else {
-            (memory, *cluster.comparison.report.lock()) = (None, None);
-            continue;
+            self.suspend(cluster);
+            return Round::Done;
         };
-        let comparer = memory.get_or_insert_with(Comparer::new);
-        let report = Box::pin(comparer.pass(&cluster, &spec)).await;
+        let comparer = self.0.get_or_insert_with(Comparer::new);
+        let report = Box::pin(comparer.pass(cluster, &spec)).await;
         let before = cluster.comparison.report.lock().replace(report.clone()).unwrap_or_default();
         let is_news = before.warning.is_none() || report.disputed && !before.disputed;
         if let Some(warning) = report.warning.filter(|_| is_news) {
             tracing::warn!("{warning}");
-            note(&cluster, warning).await;
+            note(cluster, warning).await;
         }
+        Round::Done
+    }
+
+    fn suspend(&mut self, cluster: &Cluster) {
+        (self.0, *cluster.comparison.report.lock()) = (None, None);
     }
 }
 

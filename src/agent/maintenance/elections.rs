@@ -7,7 +7,12 @@ use base::{ErrorChain, MemberId, Term};
 use control::{ControlState, Entry};
 use tokio::time::{Duration, Instant};
 
-use crate::{admission::Operation, cluster::Cluster, hosts};
+use crate::{
+    admission::Operation,
+    background::{Periodic, Round},
+    cluster::Cluster,
+    hosts,
+};
 
 const POLL: Duration = Duration::from_secs(1);
 /// The additional delay before other hosts are asked, which is far more expensive.
@@ -17,35 +22,51 @@ const BURST: u32 = 10;
 /// The interval between events after that, so that elections cannot displace all other events.
 const INTERVAL: Duration = Duration::from_secs(5 * 60);
 
-/// Runs for the agent's lifetime.
-pub(crate) async fn run(cluster: Arc<Cluster>) {
-    let mut limit = RateLimit { full_at: Instant::now() };
-    let (mut last, mut warned_term) = (None, None);
-    loop {
-        tokio::time::sleep(POLL).await;
-        if !may_record(&cluster) || !limit.allows(Instant::now()) {
-            continue;
+pub(crate) struct Elections {
+    limit: RateLimit,
+    /// The cluster generation and the term that were last recorded.
+    last: Option<((uuid::Uuid, base::Epoch), Term)>,
+    warned_term: Option<Term>,
+}
+
+impl Default for Elections {
+    fn default() -> Self {
+        Self { limit: RateLimit { full_at: Instant::now() }, last: None, warned_term: None }
+    }
+}
+
+impl Periodic for Elections {
+    const NAME: &'static str = "elections";
+    const PERIOD: Duration = POLL;
+    const ADMISSION: Option<Operation> = Some(Operation::DataUpkeep);
+
+    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+        if !may_record(cluster) || !self.limit.allows(Instant::now()) {
+            return Round::Done;
         }
-        let Some((term, leader)) = Box::pin(current_leader(&cluster)).await else { continue };
+        let Some((term, leader)) = Box::pin(current_leader(cluster)).await else {
+            return Round::Done;
+        };
         let state = cluster.control.state();
-        let Some(lineage) = state.formed_lineage() else { continue };
+        let Some(lineage) = state.formed_lineage() else { return Round::Done };
         let generation = (lineage.uuid, lineage.epoch);
-        if last.is_some_and(|(known, recorded)| known == generation && term <= recorded) {
-            continue;
+        if self.last.is_some_and(|(known, recorded)| known == generation && term <= recorded) {
+            return Round::Done;
         }
         let leads = |node: &&str| lineage.member(node).is_some_and(|(_, id)| id == leader);
-        let Some(node) = lineage.members().find(leads) else { continue };
+        let Some(node) = lineage.members().find(leads) else { return Round::Done };
         let text = format!("{node} is the etcd leader in term {term} of epoch {}", lineage.epoch);
         if !is_recorded(&state, &text) {
             if let Err(error) = cluster.commit_as_leader(Entry::happened(text)).await {
-                if warned_term.replace(term) != Some(term) {
+                if self.warned_term.replace(term) != Some(term) {
                     tracing::warn!("cannot record the etcd leader: {}", ErrorChain(&error));
                 }
-                continue;
+                return Round::Done;
             }
-            limit.spend(Instant::now());
+            self.limit.spend(Instant::now());
         }
-        last = Some((generation, term));
+        self.last = Some((generation, term));
+        Round::Done
     }
 }
 
@@ -53,7 +74,6 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
 fn may_record(cluster: &Cluster) -> bool {
     let state = cluster.control.state();
     cluster.leader_term().is_some()
-        && cluster.admit(Operation::DataUpkeep).is_ok()
         && state.formed_lineage().is_some_and(|lineage| lineage.voters() > 1)
 }
 

@@ -9,14 +9,14 @@ use tonic::{Code, Status};
 use wire::agentpb::{HistoryRequest, HistoryResponse, SilentHost};
 
 use crate::{
+    background::{Periodic, Round},
     cluster::Cluster,
     group::{
         AgentGroup,
         connection::{self, Target},
     },
     history::{History, INTERVAL_MS, Sample},
-    progress::forwarded,
-    requests::Origin,
+    progress::{Origin, forwarded},
 };
 
 /// The timeout for the samples of another host.
@@ -34,12 +34,15 @@ struct Scrape {
     counters: Counters,
 }
 
-/// Takes a sample of each running node at every multiple of the interval.
-pub(crate) async fn run(cluster: Arc<Cluster>) {
-    let mut previous: BTreeMap<String, Scrape> = BTreeMap::new();
-    loop {
-        let pause_ms = INTERVAL_MS - cluster.now_ms() % INTERVAL_MS;
-        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+/// Takes a sample of each running node at every multiple of the interval, and keeps its last scrape.
+#[derive(Default)]
+pub(crate) struct Sampling(BTreeMap<String, Scrape>);
+
+impl Periodic for Sampling {
+    const NAME: &'static str = "sampling";
+    const PERIOD: Duration = Duration::from_millis(INTERVAL_MS);
+
+    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
         let at_ms = (cluster.now_ms() + INTERVAL_MS / 2) / INTERVAL_MS * INTERVAL_MS;
         let scrapes = cluster.host.nodes().into_iter().map(|(name, node)| async move {
             let run = node.state.borrow().phase.running().cloned()?;
@@ -50,15 +53,21 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         });
         let scrapes: BTreeMap<_, _> = join_all(scrapes).await.into_iter().flatten().collect();
         let samples = scrapes.iter().map(|(name, scrape)| {
-            let before = previous.get(name).filter(|before| before.run == scrape.run);
+            let before = self.0.get(name).filter(|before| before.run == scrape.run);
             let before = before.map(|before| (before.counters, scrape.at - before.at));
             (name.clone(), vec![Sample::new(at_ms, &scrape.counters, before)])
         });
         let newest = History { nodes: samples.collect(), ..History::default() };
-        previous = scrapes;
+        self.0 = scrapes;
         let mut history = cluster.history.lock();
         history.merge(newest);
         history.trim(at_ms);
+        Round::Done
+    }
+
+    async fn wake(&mut self, cluster: &Cluster) {
+        tokio::time::sleep(Duration::from_millis(INTERVAL_MS - cluster.now_ms() % INTERVAL_MS))
+            .await;
     }
 }
 

@@ -14,28 +14,38 @@ use spec::{ClusterSpec, Launch};
 use tokio::time::{Duration, Instant};
 
 use self::decide::{Detector, Transfer, Voter};
-use crate::{admission::Operation, cluster::Cluster, hosts};
+use crate::{
+    admission::Operation,
+    background::{Periodic, Round},
+    cluster::Cluster,
+    hosts,
+};
 
 const POLL: Duration = Duration::from_secs(3);
 
-/// Runs for the agent's lifetime; only the leader agent acts.
-pub(crate) async fn run(cluster: Arc<Cluster>) {
-    let mut detector = Detector::default();
-    loop {
-        tokio::time::sleep(POLL).await;
+/// Only the leader agent acts.
+#[derive(Debug, Default)]
+pub(crate) struct SlowLeader(Detector);
+
+impl Periodic for SlowLeader {
+    const NAME: &'static str = "slow leader";
+    const PERIOD: Duration = POLL;
+
+    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
         let Some(spec) =
-            cluster.spec().ok().flatten().filter(|spec| spec.nodes.len() > 1 && may_act(&cluster))
+            cluster.spec().ok().flatten().filter(|spec| spec.nodes.len() > 1 && may_act(cluster))
         else {
-            detector.reset();
-            continue;
+            self.0.reset();
+            return Round::Done;
         };
-        let voters = observe(&cluster, &spec).await;
-        if let Some(transfer) = detector.observe(&voters, Instant::now())
-            && may_act(&cluster)
+        let voters = observe(cluster, &spec).await;
+        if let Some(transfer) = self.0.observe(&voters, Instant::now())
+            && may_act(cluster)
         {
-            let succeeded = carry_out(&cluster, transfer).await;
-            detector.note_attempt(succeeded, Instant::now());
+            let succeeded = carry_out(cluster, transfer).await;
+            self.0.note_attempt(succeeded, Instant::now());
         }
+        Round::Done
     }
 }
 

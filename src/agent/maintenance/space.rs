@@ -17,6 +17,7 @@ use wire::agentpb::{DefragmentRequest, progress::Outcome};
 
 use crate::{
     admission::{NO_CLUSTER, Operation},
+    background::{BULK_LIMIT, Periodic, Round},
     cluster::Cluster,
     hosts,
     maintenance::space::{
@@ -38,7 +39,7 @@ const REST: Duration = Duration::from_secs(60 * 60);
 
 /// The leader agent's state between rounds.
 #[derive(Debug, Default)]
-struct Memory {
+pub(crate) struct SpaceTask {
     /// Members that were recently defragmented, or for which that failed.
     resting: BTreeMap<String, Rest>,
     /// The candidate of the previous round. A member must be selected twice in a row, because
@@ -82,39 +83,41 @@ pub(crate) async fn alarm_warning(cluster: &Cluster, spec: &ClusterSpec) -> &'st
     }
 }
 
-/// Runs automatic space maintenance for the agent's lifetime.
-pub(crate) async fn run(cluster: Arc<Cluster>) {
-    let mut memory = Memory::default();
-    loop {
-        tokio::time::sleep(PACE).await;
+impl Periodic for SpaceTask {
+    const NAME: &'static str = "space";
+    const PERIOD: Duration = PACE;
+    const LIMIT: Duration = BULK_LIMIT;
+
+    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
         if let Ok(_turn) = cluster.space.turn.try_lock() {
-            record::await_abandoned(&cluster).await;
+            record::await_abandoned(cluster).await;
         }
         let spec = cluster.spec().ok().flatten().filter(|spec| spec.space.auto);
         let Some(spec) = spec.filter(|_| cluster.leader_term().is_some()) else {
-            (memory, *cluster.space.trouble.lock()) = (Memory::default(), None);
-            continue;
+            *self = Self::default();
+            return Round::Done;
         };
         if cluster.admit(Operation::Defragmentation).is_err() {
-            continue;
+            return Round::Skipped;
         }
-        let trouble = memory.round(&cluster, &spec).await;
+        let trouble = self.round(cluster, &spec).await;
         // An interruption by a request or recovery is not a problem to report.
         if cluster.admit(Operation::Defragmentation).is_err() {
-            continue;
+            return Round::Skipped;
         }
-        let before = std::mem::replace(&mut *cluster.space.trouble.lock(), trouble.clone());
-        if let Some(trouble) = trouble.filter(|trouble| before.as_ref() != Some(trouble)) {
-            tracing::warn!("{trouble}");
-            work::note(&cluster, None, trouble).await;
+        if let Some(new) =
+            trouble.clone().filter(|_| trouble != cluster.tasks.get(Self::NAME).warning)
+        {
+            work::note(cluster, None, new).await;
         }
+        trouble.into()
     }
 }
 
-impl Memory {
+impl SpaceTask {
     /// Runs one round of space maintenance. Returns the reason if it is blocked.
     async fn round(&mut self, cluster: &Arc<Cluster>, spec: &ClusterSpec) -> Option<String> {
-        let before = || cluster.space.trouble.lock().clone();
+        let before = || cluster.tasks.get(Self::NAME).warning;
         let Ok(_turn) = cluster.space.turn.try_lock() else { return before() };
         let members = members::observe(cluster, spec).await;
         let (progress, term) = (ProgressSender::to_log(), cluster.leader_term());

@@ -5,7 +5,7 @@ use control::{ControlState, GoalOutcome};
 use plan::{Action, NoteKind, Observation, Plan};
 use spec::Goal;
 
-use crate::{execute::error::StepError, reconcile::Turn, recovery::suspicion::lost_majority};
+use crate::{execute::error::StepError, quorum_loss::lost_majority, reconcile::Turn};
 
 /// Fails a goal that would wait for a quorum, or restart the last intact member, after most voters have
 /// lost their data.

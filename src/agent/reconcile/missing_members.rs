@@ -16,11 +16,9 @@ use crate::{
     admission::Operation,
     hosts, pending,
     progress::ProgressSender,
+    quorum_loss::{lost_beside_a_quorum, may_replace},
     reconcile::{Reconciler, active::Active, allowance},
-    recovery::{
-        driver::monitor::LOOK_GAP_MAX,
-        suspicion::{lost_beside_a_quorum, may_replace},
-    },
+    recovery::driver::monitor::LOOK_GAP_MAX,
 };
 
 /// Poll interval while no data is lost.

@@ -14,8 +14,8 @@ use crate::{
     cluster::Cluster,
     hosts,
     progress::{AWAITS_RESTORE, commit_failure, superseded_by, waits_for_window},
-    reconcile::{GoalRequest, Reconciler, Turn, active::Active, carry::only_fatal},
-    requests::{moved_nodes, requester},
+    reconcile::{Reconciler, Turn, active::Active, carry::only_fatal},
+    requests::{GoalRequest, moved_nodes, requester},
 };
 
 /// How long a new spec waits for the hosts to examine their API v2 data, and the poll interval.

@@ -7,7 +7,7 @@ use base::ErrorChain;
 use control::ControlError;
 use futures::future::join_all;
 
-use crate::{cluster::Cluster, hosts, recovery::suspicion::misses_nothing};
+use crate::{cluster::Cluster, hosts, quorum_loss::misses_nothing};
 
 /// Delay between attempts.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -19,9 +19,9 @@ use host::{ImageFacts, LogImage, Salvager, SeedLog};
 use lineage::{Access, Attempt, BackupReach, Base, Objection, Recorded, SeedState, combine};
 
 use crate::{
+    backups::flush,
     cluster::Cluster,
     recovery::{
-        flush,
         sources::{Sources, point_of},
         v2_keys,
     },

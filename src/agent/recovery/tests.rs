@@ -16,13 +16,8 @@ use uuid::Uuid;
 
 use crate::{
     fixture::Scene,
-    recovery::{
-        follow::is_healthy_voter,
-        outcome,
-        outlook::Outlook,
-        preview, render,
-        suspicion::{PolicyRefusal, grounds, may_begin, may_replace, misses_nothing},
-    },
+    quorum_loss::{PolicyRefusal, grounds, may_begin, may_replace, misses_nothing},
+    recovery::{follow::is_healthy_voter, outcome, outlook::Outlook, preview, render},
 };
 
 fn names(count: usize) -> Vec<String> {

@@ -1,14 +1,11 @@
-//! The requests that change the cluster, and their origin.
+//! The requests that change the cluster.
 
 use std::time::Duration;
 
-use tonic::Request;
 use wire::agentpb::{
     AdoptRequest, ApplyRequest, DefragmentRequest, DestroyRequest, MoveLeaderRequest, PauseRequest,
     RecoverRequest, RestartRequest, StartRequest, StopRequest,
 };
-
-use crate::progress::{FORWARDED, TELLS_INTERRUPTS};
 
 /// The timeout of a request that sets none.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
@@ -80,26 +77,6 @@ impl Call {
             }
             Self::Adopt(request) if !request.release => Some((&request.source, &request.text)),
             _ => None,
-        }
-    }
-}
-
-/// The sender of a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Origin {
-    Operator,
-    /// A forwarding agent that reports an interrupt with a call.
-    Agent,
-    /// An older forwarding agent, which reports an interrupt by disconnecting.
-    EarlierAgent,
-}
-
-impl Origin {
-    pub(crate) fn of<T>(request: &Request<T>) -> Self {
-        match request.metadata().get(FORWARDED) {
-            None => Self::Operator,
-            Some(value) if value == TELLS_INTERRUPTS => Self::Agent,
-            Some(_) => Self::EarlierAgent,
         }
     }
 }

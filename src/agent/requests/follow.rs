@@ -13,8 +13,8 @@ use wire::agentpb::{
 };
 
 use crate::{
-    progress::{ProgressStream, outcome_of, superseded_by},
-    requests::{Call, Origin, RequestRouter},
+    progress::{Origin, ProgressStream, outcome_of, superseded_by},
+    requests::{Call, RequestRouter},
 };
 
 /// Delay between attempts to report an interrupt.

@@ -12,7 +12,8 @@ use wire::agentpb::{ApplyRequest, progress::Kind};
 use crate::{
     group::{AgentGroup, connection::Target, peers::PeerError},
     group_membership::form_group,
-    requests::{Call, Origin, RequestRouter},
+    progress::Origin,
+    requests::{Call, RequestRouter},
     spec_watch::load_unwritten,
 };
 

@@ -7,10 +7,8 @@ use spec::{ClusterSpec, RecoveryMode};
 
 use crate::{
     hosts::HostAnswer,
-    recovery::{
-        suspicion::{self, Grounds},
-        view::save_last_copy,
-    },
+    quorum_loss::{self, Grounds},
+    recovery::view::save_last_copy,
     status::{
         Advice, QuorumReport, StatusReport,
         layout::quoted,
@@ -74,15 +72,15 @@ impl Situation {
         let members: Vec<String> = members.map(str::to_owned).collect();
         let recovery = if spec.recovery.mode == RecoveryMode::Auto
             && spec.auto_recovery_obstacle().is_none()
-            && suspicion::may_begin(&spec.recovery, &state.recoveries, now_ms).is_ok()
+            && quorum_loss::may_begin(&spec.recovery, &state.recoveries, now_ms).is_ok()
         {
             Recovery::Automatic
         } else {
             Recovery::ByCommand
         };
-        let voters = suspicion::voters(state);
+        let voters = quorum_loss::voters(state);
         let grounds = total_loss(state, &voters, answers, observation)
-            .or_else(|| suspicion::grounds(&voters, observation));
+            .or_else(|| quorum_loss::grounds(&voters, observation));
         let is_change = |action: &Action| !matches!(action, Action::AwaitHealthy { .. });
         let was_rolled_back = state.settled.as_ref().is_some_and(|last| last.rolled_back.is_some());
         let stopped = state.stopped();
@@ -105,7 +103,7 @@ impl Situation {
             is_handled: state.goal.is_some() || state.recovery.is_some() || state.awaits_restore,
             unstartable: stopped.iter().filter(cannot_start).cloned().collect(),
             stopped,
-            without_data: suspicion::lost_beside_a_quorum(observation)
+            without_data: quorum_loss::lost_beside_a_quorum(observation)
                 .into_iter()
                 .filter(lacks_data)
                 .collect(),
@@ -194,7 +192,7 @@ fn total_loss(
             node.data_dir = Fact::Known(DataDir::Damaged);
         }
     }
-    suspicion::grounds(voters, &observation)
+    quorum_loss::grounds(voters, &observation)
         .filter(|it| it.lost.len() + it.silent.len() == it.voters)
 }
 

@@ -13,8 +13,8 @@ use crate::{
         catalog::{self, Detail},
         upload_reports::uploads,
     },
-    certificates::outdated,
     cluster::Cluster,
+    config_warnings::outdated,
     group::refusal::GroupRefusal,
     group_membership::current,
     hosts::{self, HostAnswer},
@@ -132,6 +132,7 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     report.quorum = quorum(&spec, &observation);
     report.warnings = loss_warning(&state, now_ms).into_iter().collect();
     report.warnings.extend(setup_warnings(cluster, &spec, &answers, &observation));
+    report.warnings.extend(answers.iter().filter_map(warnings::stalled_tasks));
     if let Some(wanted) = &spec.backup {
         add_backups(&mut report, cluster, wanted, &answers).await;
     }

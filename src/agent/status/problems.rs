@@ -7,7 +7,7 @@ use host::{MemberReport, tells_full_quota};
 use spec::host_and_port;
 
 use crate::{
-    certificates::outdated,
+    config_warnings::outdated,
     status::{
         LEGACY_NO_QUORUM_NOTE, StatusReport,
         recovery::is_loss_warning,

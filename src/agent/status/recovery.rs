@@ -7,10 +7,12 @@ use lineage::Loss;
 use plan::Observation;
 use spec::{ClusterSpec, RecoveryMode};
 
-use crate::recovery::{
-    outcome::{Outcome, Revisions},
-    suspicion,
-    view::NO_AUTOMATIC_RESTORE,
+use crate::{
+    quorum_loss,
+    recovery::{
+        outcome::{Outcome, Revisions},
+        view::NO_AUTOMATIC_RESTORE,
+    },
 };
 
 /// How long `status` warns about a recovery's possible data loss.
@@ -34,22 +36,23 @@ pub(super) fn recovery_note(
             "recovery {id} is in progress ({phase}): {last}. See `etcd-manager report {id}`"
         ));
     }
-    let voters = suspicion::voters(state);
+    let voters = quorum_loss::voters(state);
     if spec.recovery.mode == RecoveryMode::Off || !state.stopped().is_empty() {
         return None;
     }
-    let grounds = suspicion::grounds(&voters, observation)?;
+    let grounds = quorum_loss::grounds(&voters, observation)?;
     let mode = spec.auto_recovery_obstacle().map_or(spec.recovery.mode, |_| RecoveryMode::Ask);
     let then = match mode {
         RecoveryMode::Auto if grounds.lost.len() == grounds.voters => NO_AUTOMATIC_RESTORE,
         RecoveryMode::Auto if grounds.depends_on_silent && spec.recovery.fence.is_none() => {
             "if that host is permanently lost, run `etcd-manager recover --confirm-lost HOST`"
         }
-        RecoveryMode::Auto => match suspicion::may_begin(&spec.recovery, &state.recoveries, now_ms)
-        {
-            Ok(()) => "automatic recovery is enabled",
-            Err(why_not) => return Some(format!("{grounds}; {why_not}")),
-        },
+        RecoveryMode::Auto => {
+            match quorum_loss::may_begin(&spec.recovery, &state.recoveries, now_ms) {
+                Ok(()) => "automatic recovery is enabled",
+                Err(why_not) => return Some(format!("{grounds}; {why_not}")),
+            }
+        }
         RecoveryMode::Ask | RecoveryMode::Off => {
             "run `etcd-manager recover --dry-run` to see the options"
         }

@@ -3,7 +3,7 @@
 use base::shown_bytes;
 use host::MemberReport;
 
-use crate::status::StatusReport;
+use crate::{hosts::HostAnswer, status::StatusReport};
 
 /// Warn below this much free disk space. The WAL grows by 64 MiB at a time.
 const FREE_MIN: u64 = 512 * 1024 * 1024;
@@ -111,6 +111,12 @@ pub(super) fn flapping(member: &MemberReport) -> Option<String> {
         "{name} was restarted {restarts} times; last exit: {} ({})",
         last.text, last.remedy
     ))
+}
+
+pub(super) fn stalled_tasks(answer: &HostAnswer) -> Option<String> {
+    let tasks = answer.facts.as_ref().ok()?.stalled_tasks.join(", ");
+    let host = if answer.host.is_empty() { "this host" } else { &answer.host };
+    (!tasks.is_empty()).then(|| format!("background tasks of the agent on {host} have stalled: {tasks}. Look for a hung mount or a failing disk. If there is none, restart the agent, which leaves its nodes running"))
 }
 
 #[cfg(test)]

@@ -49,6 +49,9 @@ pub struct HostFacts {
     /// Warnings about the host or the agent itself.
     #[serde(default)]
     pub trouble: Vec<String>,
+    /// The agent's background tasks that have missed their deadlines.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stalled_tasks: Vec<String>,
     /// The agent's own certificate.
     #[serde(default)]
     pub certificate: Option<CertificateReport>,

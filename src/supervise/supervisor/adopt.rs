@@ -91,6 +91,7 @@ impl Task {
         // Both are gone without an exit record: the machine went down, or both were killed.
         let watch = ProcessWatch::new(run.shim.clone());
         self.live = Live::Watching { run: Box::new(run), watch };
+        self.on_shim_end().await;
     }
 
     /// Whether a shim holds the lock but has not written a record yet, because the disk is slow or

@@ -60,7 +60,7 @@ pub(super) fn ask_beside<T: Send + 'static>(
     };
     let tls = url.starts_with("https:").then(|| client::tls(&files.join("ca.pem"), Some(identity)));
     hosts.network.on(OPERATOR, move || {
-    let tls = tls.transpose()?;
+        let tls = tls.transpose()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async move {
             let request_timeout = Duration::from_secs(5);

@@ -17,8 +17,7 @@ use parking_lot::Mutex;
 use spec::BackupSpec;
 
 use crate::{
-    backups::delta_state::Gap,
-    cluster::Cluster,
+    cluster::{Cluster, delta_state::Gap},
     status::{StatusReport, gather::gather, problems::certificate_warnings},
 };
 
@@ -52,6 +51,7 @@ pub(crate) async fn render(cluster: &Arc<Cluster>, sizes: &Arc<Mutex<Sizes>>) ->
     requests(&mut page, &report, &state);
     backups(&mut page, &report, &state);
     events(&mut page, &state);
+    tasks(&mut page, cluster);
     if let Ok(Some(spec)) = cluster.spec() {
         if let Some((wanted, backup)) = spec.backup.as_ref().zip(report.backup.as_ref()) {
             backup_schedule(&mut page, wanted, backup.at_ms);
@@ -86,6 +86,18 @@ fn agents(page: &mut Page, cluster: &Cluster, state: &ControlState) {
         state.applied,
     );
     page.gauge("paused", "Whether cluster changes are paused.", u8::from(state.paused.is_some()));
+}
+
+fn tasks(page: &mut Page, cluster: &Cluster) {
+    let tasks = cluster.tasks.all();
+    page.head("task_stalled", "gauge", "Whether a background task of this agent is overdue.");
+    for (name, task) in &tasks {
+        page.sample("task_stalled", &[("task", name)], u8::from(task.is_stalled()));
+    }
+    page.head("task_failing", "gauge", "Whether the task's last round could not do its work.");
+    for (name, task) in &tasks {
+        page.sample("task_failing", &[("task", name)], u8::from(task.warning.is_some()));
+    }
 }
 
 fn nodes(page: &mut Page, report: &StatusReport, now: SystemTime) {

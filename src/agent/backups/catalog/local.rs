@@ -19,9 +19,8 @@ use crate::{
         error::BackupError,
         places::{CHECK_MAX, in_folder},
         remote,
-        summaries::summarise,
     },
-    cluster::Cluster,
+    cluster::{Cluster, summaries::summarise},
 };
 
 const READ_MAX: Duration = Duration::from_secs(60);

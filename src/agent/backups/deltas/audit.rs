@@ -7,7 +7,7 @@ use backup::BackupId;
 use tokio::time::Instant;
 
 use super::directories::coverage_of_each;
-use crate::backups::{delta_state::Gap, places::Places};
+use crate::{backups::places::Places, cluster::delta_state::Gap};
 
 const INTERVAL: Duration = Duration::from_secs(15);
 /// A shortfall must be seen again after this long: it may be refilled, and a listing can miss deltas that are being merged.

@@ -13,8 +13,8 @@ use tokio::time::sleep;
 
 use super::endpoints::{Endpoints, client_of};
 use crate::{
-    backups::{PACE, delta_state::Failure, error::BackupError},
-    cluster::Cluster,
+    backups::{PACE, error::BackupError},
+    cluster::{Cluster, delta_state::Failure},
 };
 
 /// The longest interval between polls. Each poll is an entry in etcd's raft log.

@@ -14,11 +14,11 @@ use super::{
     directories::{Coverage, coverage},
 };
 use crate::{
-    backups::{
+    backups::places::Places,
+    cluster::{
+        Cluster,
         delta_state::{Closed, DeltaState},
-        places::Places,
     },
-    cluster::Cluster,
     hosts,
 };
 

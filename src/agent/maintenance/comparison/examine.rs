@@ -5,16 +5,28 @@ use std::{sync::Arc, time::Duration};
 use base::ErrorChain;
 use control::{DivergenceEntry, Entry};
 
-use crate::cluster::Cluster;
+use crate::{
+    background::{BULK_LIMIT, Periodic, Round},
+    cluster::Cluster,
+};
 
 const PACE: Duration = Duration::from_secs(1);
 /// An examination reads the whole store.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
-/// Runs for the agent's lifetime.
-pub(crate) async fn run(cluster: Arc<Cluster>) {
-    loop {
-        tokio::time::sleep(PACE).await;
+#[derive(Debug, Default)]
+pub(crate) struct Examination {
+    /// The node whose examination failed in the last round.
+    failed: Option<String>,
+}
+
+impl Periodic for Examination {
+    const NAME: &'static str = "examination";
+    const PERIOD: Duration = PACE;
+    const RETRY: Duration = RETRY_PAUSE;
+    const LIMIT: Duration = BULK_LIMIT;
+
+    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
         let state = cluster.control.state();
         let mut failure = None;
         for (node, divergence) in state.divergences().filter(|(_, it)| it.finding.is_none()) {
@@ -34,16 +46,13 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
                 failure = Some((node, format!("cannot examine the data of {node}: {cause}")));
             }
         }
-        *cluster.comparison.examination_failure.lock() =
-            failure.as_ref().map(|(_, text)| text.clone());
-        if let Some((node, text)) = failure {
-            tracing::warn!("{text}");
-            // The failure is obsolete as soon as the member has been replaced.
-            let mut states = cluster.control.watch();
-            let replaced = states.wait_for(|state| state.divergence(node).is_none());
-            if tokio::time::timeout(RETRY_PAUSE, replaced).await.is_ok() {
-                *cluster.comparison.examination_failure.lock() = None;
-            }
-        }
+        self.failed = failure.as_ref().map(|(node, _)| (*node).clone());
+        failure.map_or(Round::Done, |(_, text)| Round::Failed(text))
+    }
+
+    /// A failure is obsolete as soon as the member has been replaced.
+    async fn wake(&mut self, cluster: &Cluster) {
+        let Some(node) = &self.failed else { return std::future::pending().await };
+        cluster.until(|state| state.divergence(node).is_none()).await;
     }
 }

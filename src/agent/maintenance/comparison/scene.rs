@@ -12,7 +12,7 @@ use super::{
     poll::{Voters, answering},
 };
 use crate::maintenance::has_corrupt_alarm;
-use crate::recovery::suspicion::lost_beside_a_quorum;
+use crate::quorum_loss::lost_beside_a_quorum;
 
 pub(super) fn scene(
     voters: &Voters<'_>,

@@ -17,7 +17,10 @@ use spec::ClusterSpec;
 use supervise::Phase;
 use tokio::time::{Duration, Instant};
 
-use crate::cluster::Cluster;
+use crate::{
+    background::{Periodic, Round},
+    cluster::Cluster,
+};
 
 /// The interval between disk checks.
 const PACE: Duration = Duration::from_secs(1);
@@ -66,32 +69,34 @@ struct Found {
     has_failed: bool,
 }
 
-/// Checks all disks regularly, for the agent's lifetime.
-pub(crate) async fn run(cluster: Arc<Cluster>) {
-    let mut failed: Option<Instant> = None;
-    loop {
-        tokio::time::sleep(PACE).await;
-        let Ok(spec) = cluster.spec() else { continue };
-        let may_make = failed.is_none_or(|at| at.elapsed() > RETRY);
+/// Checks all disks.
+#[derive(Debug, Default)]
+pub(crate) struct Ballast {
+    /// When a ballast file could last not be created.
+    failed: Option<Instant>,
+}
+
+impl Periodic for Ballast {
+    const NAME: &'static str = "ballast";
+    const PERIOD: Duration = PACE;
+
+    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+        let Ok(spec) = cluster.spec() else { return Round::Skipped };
+        let may_make = self.failed.is_none_or(|at| at.elapsed() > RETRY);
         let shared = cluster.clone();
         let check = move || check_disks(&shared, spec.as_deref(), may_make);
         let found = tokio::task::spawn_blocking(check).await;
         let found = match found {
             Ok(Ok(found)) => found,
             Ok(Err(error)) => Found { missing: vec![error.to_string()], ..Found::default() },
-            Err(_ending) => continue,
+            Err(_ending) => return Round::Skipped,
         };
         if may_make {
-            failed = found.has_failed.then(Instant::now);
-        }
-        let trouble = (!found.missing.is_empty()).then(|| found.missing.join("; "));
-        // Keep the last attempt's warning until the next attempt.
-        if may_make || trouble.is_some() {
-            *cluster.space.unballasted.lock() = trouble;
+            self.failed = found.has_failed.then(Instant::now);
         }
         for text in found.given_up {
             tracing::warn!("{text}");
-            start_again(&cluster).await;
+            start_again(cluster).await;
             let (node, restarts, ended_run) = (String::new(), 0, None);
             let committed =
                 cluster.control.commit(Entry::Happened { node, text, restarts, ended_run });
@@ -99,6 +104,9 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
                 tracing::warn!("cannot record an event: {}", base::ErrorChain(&error));
             }
         }
+        let warning = (!found.missing.is_empty()).then(|| found.missing.join("; "));
+        // Keep the last attempt's warning until the next attempt.
+        if may_make || warning.is_some() { warning.into() } else { Round::Skipped }
     }
 }
 

@@ -17,11 +17,11 @@ use crate::{
     cluster::Cluster,
     group_membership::keep_group,
     hosts,
+    quorum_loss::{self, Grounds},
     recovery::{
         driver::RecoveryDriver,
         preview::{self, Preview},
         stock,
-        suspicion::{self, Grounds},
         view::{Conclusion, View},
     },
 };
@@ -135,7 +135,7 @@ impl RecoveryDriver {
             return Ok(());
         }
         let now = base::unix_ms(self.cluster.host.settings.clock.wall());
-        let done = match suspicion::may_begin(&spec.recovery, &state.recoveries, now) {
+        let done = match quorum_loss::may_begin(&spec.recovery, &state.recoveries, now) {
             Ok(()) => self.start_automatically(&spec, &grounds).await,
             Err(why_not) => self.complain(format!("{grounds}; {why_not}")).await,
         };
@@ -166,7 +166,7 @@ impl RecoveryDriver {
         }
         let observation = observe_afresh(&self.cluster, spec).await;
         self.monitor.lacks_quorum = observation.members.known().is_none();
-        suspicion::grounds(&voters, &observation)
+        quorum_loss::grounds(&voters, &observation)
     }
 
     async fn start_automatically(

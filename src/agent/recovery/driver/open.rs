@@ -14,10 +14,10 @@ use tokio::time::{Duration, Instant};
 
 use crate::{
     hosts,
+    quorum_loss::lost_majority,
     recovery::{
         driver::{Next, RecoveryDriver},
         outcome::Outcome,
-        suspicion::lost_majority,
     },
 };
 

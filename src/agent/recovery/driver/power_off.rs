@@ -15,12 +15,12 @@ use tokio::time::{Duration, Instant};
 use crate::{
     admission::Operation,
     hosts,
+    quorum_loss::{self, Grounds},
     recovery::{
         driver::RecoveryDriver,
         error::RecoveryError,
         liveness::confirm,
         preview::Preview,
-        suspicion::{self, Grounds},
         view::{Conclusion, LossView, View},
     },
 };
@@ -96,7 +96,7 @@ impl RecoveryDriver {
         let observation = hosts::observe(&self.cluster, spec).await;
         let voters: Vec<String> =
             preview.question.voters.values().map(|asked| asked.node.clone()).collect();
-        let now = suspicion::grounds(&voters, &observation);
+        let now = quorum_loss::grounds(&voters, &observation);
         if now.as_ref() != Some(grounds) || self.cluster.admit(Operation::AutoRecovery).is_err() {
             return Err(PowerOffError::StateChanged);
         }
@@ -163,7 +163,7 @@ impl RecoveryDriver {
                 .map_err(FenceError::NotAllowed)?;
         }
         // The reconcile loop is blocked while the program runs.
-        self.cluster.watchdog.expect_round(*timeout);
+        self.cluster.expect_round(*timeout);
         let runs = hosts.iter().map(|host| async move {
             tracing::warn!("powering off {host} with {}", program.display());
             let variables = [

@@ -123,7 +123,8 @@ impl Ledger {
                 return Ok(reports);
             }
             self.recoveries += 1;
-            reports.extend(Some(documents::parse(&output, 0)?).filter(|it| it["phase"] != "aborted"));
+            reports
+                .extend(Some(documents::parse(&output, 0)?).filter(|it| it["phase"] != "aborted"));
         }
     }
 }

@@ -75,7 +75,8 @@ impl Step {
     /// reverted host has forgotten what it acknowledged, so the others must remember it.
     fn is_covered(&self, hosts: u8) -> bool {
         use Accident::{KillAgent, LostDisks, Partition, PowerLoss, Reinstall, Revert};
-        let count = |is: fn(&Accident) -> bool| self.accidents.iter().filter(|it| is(&it.1)).count();
+        let count =
+            |is: fn(&Accident) -> bool| self.accidents.iter().filter(|it| is(&it.1)).count();
         if hosts == 1 {
             return count(|it| matches!(it, Reinstall(_) | Revert(_))) == 0;
         }

@@ -2,6 +2,8 @@
 //! `agent.toml` that would fail at the next start. The warnings go to the log and to `status`; they
 //! do not affect the nodes.
 
+pub(crate) mod outdated;
+
 use std::{
     collections::BTreeMap,
     sync::Arc,
@@ -14,6 +16,7 @@ use spec::{agent_file::AgentFile, tls::bare};
 use tls::{Role, TlsError, Usage};
 
 use crate::{
+    background::{Periodic, Round},
     cluster::Cluster,
     error::AgentError,
     group::{
@@ -99,24 +102,38 @@ pub(crate) fn trouble(group: &AgentGroup) -> Vec<String> {
         .collect()
 }
 
-/// Logs certificate warnings when they change, and again once a day. Never returns.
-pub(crate) async fn run(cluster: Arc<Cluster>) {
-    let mut told = BTreeMap::new();
-    let mut day = 0;
-    loop {
+/// Logs certificate warnings when they change, and again once a day.
+#[derive(Debug, Default)]
+pub(crate) struct CertificateLog {
+    logged: BTreeMap<String, String>,
+    day: Option<u64>,
+}
+
+impl Periodic for CertificateLog {
+    const NAME: &'static str = "certificate warnings";
+    const PERIOD: Duration = PACE;
+
+    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
         let since =
             cluster.host.settings.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
-        if std::mem::replace(&mut day, since.as_secs() / DAY.as_secs()) != day {
-            told.clear();
+        if self.day.replace(since.as_secs() / DAY.as_secs()) != self.day {
+            self.logged.clear();
         }
-        let found = warnings(&cluster);
+        let found = warnings(cluster);
         for (whose, warning) in &found {
-            if told.get(whose) != Some(warning) {
+            if self.logged.get(whose) != Some(warning) {
                 tracing::warn!("{whose}: {warning}");
             }
         }
-        told = found;
-        tokio::time::sleep(PACE).await;
+        self.logged = found;
+        Round::Done
+    }
+
+    /// The first round runs at once.
+    async fn wake(&mut self, _cluster: &Cluster) {
+        if self.day.is_some() {
+            std::future::pending::<()>().await;
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use spec::{
 use crate::cluster::Cluster;
 
 /// The host's directory, if `agent.toml` uses the layout of `etcd-manager pki`.
-pub(super) fn of_file(file: &AgentFile) -> Option<&Path> {
+pub(crate) fn of_file(file: &AgentFile) -> Option<&Path> {
     let tls = file.tls.as_ref()?;
     let dir = tls.certificate.parent()?;
     (tls.certificate == dir.join("agent.pem") && tls.trusted == dir.join(BUNDLE_FILE))
@@ -19,7 +19,7 @@ pub(super) fn of_file(file: &AgentFile) -> Option<&Path> {
 }
 
 /// The directory from `agent.toml`, or for an embedded agent those of all hosts in the spec.
-pub(super) fn all(cluster: &Cluster, spec: Option<&ClusterSpec>) -> Vec<PathBuf> {
+pub(crate) fn all(cluster: &Cluster, spec: Option<&ClusterSpec>) -> Vec<PathBuf> {
     if let Some(group) = &cluster.group {
         return of_file(&group.file).map(Path::to_owned).into_iter().collect();
     }

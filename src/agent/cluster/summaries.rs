@@ -49,7 +49,7 @@ impl Stamp {
 
 impl Summaries {
     /// The cached summary of a directory, if it is current. Blocks.
-    pub(super) fn cached(&self, store: Store, now: Instant) -> Option<Source> {
+    pub(crate) fn cached(&self, store: Store, now: Instant) -> Option<Source> {
         let stamp = Stamp::of(store.folder())?;
         let all = self.0.lock();
         let cached = all.get(store.folder())?;
@@ -58,7 +58,7 @@ impl Summaries {
     }
 
     /// Lists all files of a directory, and renews its summary. Blocks.
-    pub(super) fn list(&self, store: Store, now: Instant) -> io::Result<Source> {
+    pub(crate) fn list(&self, store: Store, now: Instant) -> io::Result<Source> {
         // Read the stamp first, so that a change during the listing invalidates the summary.
         let (directory, stamp) = (store.folder().to_owned(), Stamp::of(store.folder()));
         let listed = Source::list(store);
@@ -76,7 +76,7 @@ impl Summaries {
     }
 
     /// Calls `write`, which stores `delta` in the directory, and adds the delta to the summary. Blocks.
-    pub(super) fn add(
+    pub(crate) fn add(
         &self,
         directory: &Path,
         delta: (DeltaId, u64),
@@ -100,7 +100,7 @@ impl Summaries {
 }
 
 /// Replaces each unbroken run of deltas with one entry, which names no file. The same states are restorable.
-pub(super) fn summarise(source: &Source) -> Source {
+pub(crate) fn summarise(source: &Source) -> Source {
     let mut inventory = source.inventory.clone();
     inventory.deltas.dedup_by(|next, run| extend(run, *next));
     inventory.deltas.shrink_to_fit();

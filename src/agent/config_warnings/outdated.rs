@@ -4,7 +4,7 @@ use plan::{Observation, Process};
 use spec::{ClusterSpec, NodeSpec, tls::HOST_MARKER};
 use tls::issuer;
 
-use crate::{certificates::directories, cluster::Cluster};
+use crate::{certificate_dirs, cluster::Cluster};
 
 const OPEN_PEER_PORT: &str =
     "any certificate of the CA can download the whole store from the peer port";
@@ -47,7 +47,7 @@ fn awaits_restriction(node: &NodeSpec, observation: &Observation) -> bool {
 
 /// Warns of an issuer of this agent whose chain some clients reject.
 pub(crate) fn issuer_warning(cluster: &Cluster, spec: &ClusterSpec) -> Option<String> {
-    let dirs = directories::all(cluster, Some(spec));
+    let dirs = certificate_dirs::all(cluster, Some(spec));
     let mut issuers = dirs.iter().filter_map(|dir| issuer::installed(dir).ok()?);
     let outdated = issuers.find(|it| it.constrains_addresses)?;
     if can_upgrade(cluster, spec) {

@@ -1,0 +1,76 @@
+//! The state of the agent's background tasks, for `status` and the metrics.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use tokio::time::{Duration, Instant};
+
+/// The tasks by name.
+#[derive(Debug, Default)]
+pub(crate) struct TaskBoard(Mutex<BTreeMap<&'static str, TaskState>>);
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct TaskState {
+    /// When the task must report again.
+    due: Option<Instant>,
+    /// The problem that its last round found.
+    pub(crate) warning: Option<String>,
+}
+
+impl TaskState {
+    /// Whether the task has missed its deadline, because it hangs or has exited.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.due.is_some_and(|due| Instant::now() > due)
+    }
+}
+
+impl TaskBoard {
+    /// Announces that the task reports again within this time.
+    pub(crate) fn expect(&self, task: &'static str, within: Duration) {
+        self.0.lock().entry(task).or_default().due = Some(Instant::now() + within);
+    }
+
+    /// Like [`TaskBoard::expect`], but never shortens the time.
+    pub(crate) fn extend(&self, task: &'static str, within: Duration) {
+        let mut tasks = self.0.lock();
+        let due = &mut tasks.entry(task).or_default().due;
+        *due = (*due).max(Some(Instant::now() + within));
+    }
+
+    /// Replaces the task's warning, and logs it if it is new.
+    pub(crate) fn set_warning(&self, task: &'static str, warning: Option<String>) {
+        if let Some(new) = warning.as_ref().filter(|_| self.get(task).warning != warning) {
+            tracing::warn!("{task}: {new}");
+        }
+        self.0.lock().entry(task).or_default().warning = warning;
+    }
+
+    pub(crate) fn get(&self, task: &str) -> TaskState {
+        self.0.lock().get(task).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn all(&self) -> BTreeMap<&'static str, TaskState> {
+        self.0.lock().clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_task_is_stalled_from_its_deadline_until_it_reports_again() {
+        let (board, second) = (TaskBoard::default(), Duration::from_secs(1));
+        board.expect("task", second);
+        board.extend("task", 3 * second);
+        board.extend("task", second);
+        advance(2 * second).await;
+        assert!(!board.get("task").is_stalled());
+        advance(2 * second).await;
+        assert!(board.get("task").is_stalled() && !board.get("other").is_stalled());
+        board.expect("task", second);
+        assert!(!board.get("task").is_stalled());
+    }
+}
