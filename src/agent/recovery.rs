@@ -89,7 +89,9 @@ pub(crate) async fn evidence(
     let mut view = View::of_look(&preview, &observation);
     if !request.restores && view.verdict != Conclusion::Serves {
         let seed = Seed::find(view.seed.as_deref(), view.seed_end, &answers);
+        let warnings = std::mem::take(&mut view.outlook.warnings);
         view.outlook = Box::pin(Outlook::of_look(cluster, &preview, seed)).await;
+        view.outlook.warnings.extend(warnings);
         view.outlook.warnings.extend(view.unread_logs());
         view.outlook.warnings.extend(v2_keys::warning(&spec, &observation));
     }

@@ -10,6 +10,9 @@ const VERSION_NEEDS_APPLY_RIGHT: &str = "its version is asked only for one who m
 /// The reason in `plan::program_not_asked`.
 const VERSION_NOT_CHECKED: &str = "it was not asked";
 
+/// Part of the outcome of a `Task::Install` whose staged directory is gone.
+pub const NOT_STAGED: &str = "is missing, or was not built as member";
+
 /// The outcome of a successful `Task::Stop`. `Display` gives the text that is committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopOutcome {

@@ -109,6 +109,28 @@ pub fn may_restore(evidence: &Evidence) -> bool {
     accepted_last(evidence).is_none() && missing.iter().all(|one| *one == Missing::NoLog)
 }
 
+/// Whether the log or snapshot that an earlier attempt chose is known to be unavailable.
+#[must_use]
+pub fn has_lost_source(evidence: &Evidence, choice: &Choice) -> bool {
+    match evidence.words.get(&choice.seed) {
+        Some(VoterReport::Attested(word)) => match &word.log {
+            LogState::Intact(log) => !choice.is_image(log),
+            LogState::Unread(_) => false,
+            LogState::Empty | LogState::Corrupt(_) | LogState::Foreign(_) => true,
+        },
+        _ => evidence.class(choice.seed) == Class::Fenced,
+    }
+}
+
+/// Whether an adopted choice may be opened without data, so that a restore can supersede it (R19).
+/// Its author may have opened it with any of the voters, so each must have accepted it again, and
+/// therefore not have installed it, or be off (R1).
+#[must_use]
+pub fn may_open_empty(evidence: &Evidence, choice: &Choice, accepted: &BTreeSet<MemberId>) -> bool {
+    let is_held = |it: &MemberId| accepted.contains(it) || evidence.class(*it) == Class::Fenced;
+    has_lost_source(evidence, choice) && Candidates::of(evidence).voters().iter().all(is_held)
+}
+
 /// The choice accepted under the highest attempt. It may have been opened.
 fn accepted_last(evidence: &Evidence) -> Option<&Accepted> {
     let accepted = evidence.witnesses().filter_map(|(_, word)| word.fence.accepted());

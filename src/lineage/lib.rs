@@ -31,7 +31,10 @@ mod tests;
 pub use barrier::{Authority, authority, is_blocked, is_witnessed, may_open};
 pub use candidates::Candidates;
 pub use configuration::Configuration;
-pub use decide::{Step, Verdict, decide, lacks_only_a_log, may_restore, unblocked_by};
+pub use decide::{
+    Step, Verdict, decide, has_lost_source, lacks_only_a_log, may_open_empty, may_restore,
+    unblocked_by,
+};
 pub use evidence::{
     Attestation, Class, Evidence, LogState, LostBecause, RecordState, RecordTrust, VoterReport,
 };

@@ -320,6 +320,9 @@ impl View {
             }
             Verdict::Adopt { choice, loss } => {
                 self.verdict = Conclusion::Adopt;
+                if lacks_source(question, evidence, &choice) {
+                    self.outlook.warnings.push(format!("{SOURCE_GONE}."));
+                }
                 self.seed = Some(name(choice.seed));
                 self.seed_end = Some(choice.image_end.index.get());
                 self.loss = Some(loss.into());
@@ -346,6 +349,18 @@ impl View {
             }
         }
     }
+}
+
+pub(super) const SOURCE_GONE: &str = "The source of an earlier attempt is gone, so this recovery only ends that attempt, and no node can start. Then run `etcd-manager restore`, with `--from-snapshot DATA-DIR` if a member still has its old data";
+
+/// Whether the image of an earlier attempt's choice can no longer be made.
+pub(super) fn lacks_source(
+    request: &RecoveryRequest,
+    evidence: &Evidence,
+    choice: &lineage::Choice,
+) -> bool {
+    let has_file = choice.is_of_snapshot() && request.snapshot.is_some();
+    !has_file && lineage::has_lost_source(evidence, choice)
 }
 
 /// The advice if the data exists only in the open files of running nodes, such as `node`.

@@ -89,7 +89,7 @@ pub enum RecoveryError {
     CannotCreate { reason: String },
     #[error("not enough disk space in {}: {free} bytes are free, up to {needed} are needed", path.display())]
     NoSpace { path: PathBuf, free: u64, needed: u64 },
-    #[error("{} is missing, or was not built as member {member} of cluster {cluster}", path.display())]
+    #[error("{} {} {member} of cluster {cluster}", path.display(), crate::compat::NOT_STAGED)]
     NotStaged { path: PathBuf, cluster: ClusterId, member: MemberId },
     #[error("{}", ErrorChain(.0))]
     Record(RecordError),

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use base::Epoch;
 use lineage::{
     Attempt, Candidates, Choice, Evidence, Fence, FenceOrder, Hold, Identity, Loss, RecordState,
-    Verdict, authority, choose, decide, is_blocked, may_open,
+    Verdict, authority, choose, decide, is_blocked, may_open, may_open_empty,
 };
 use uuid::Uuid;
 
@@ -128,19 +128,21 @@ impl Coordinator {
         true
     }
 
-    /// Opens the new generation if enough agents have accepted and the seed still has its log.
+    /// Opens the new generation if enough agents have accepted and the seed still has its log, or
+    /// opens an adopted choice whose seed is gone without data.
     pub(crate) fn open(&mut self, setting: &Setting, hosts: &[Host], truth: &mut Truth) -> bool {
         let Phase::Chosen { choice, loss, accepted, adopted } = &self.phase else { return false };
         let seed = &hosts[host_of(choice.seed)];
         let evidence = self.evidence(setting);
         let is_image = choice.is_image(&position(seed)) || setting.broken == Broken::ImageUnchecked;
-        if !seed.disk || seed.rebuilt || seed.fence.hold == Hold::Free || !is_image {
+        let has_image = seed.disk && !seed.rebuilt && seed.fence.hold != Hold::Free && is_image;
+        let is_empty = *adopted
+            && setting.broken != Broken::NeverOpenedEmpty
+            && may_open_empty(&evidence, choice, &each(*accepted).map(member).collect());
+        if !(has_image || is_empty) || !enough(setting, &evidence, *accepted) {
             return false;
         }
-        if !enough(setting, &evidence, *accepted) {
-            return false;
-        }
-        if truth.opened.is_empty() {
+        if truth.opened.is_empty() && !is_empty {
             salvage::check(setting, seed, *loss, truth);
         }
         truth.note_opened(choice, *loss, hosts, *adopted);

@@ -41,6 +41,8 @@ pub(crate) enum Broken {
     AbortedIsAccepted,
     /// Aborting an attempt also releases a choice that it adopted.
     AdoptedIsAborted,
+    /// An adopted choice needs its seed (R19).
+    NeverOpenedEmpty,
     /// The seed's log is not checked again before the image is built.
     ImageUnchecked,
     /// Attempts of two control groups are equal if their epochs are.

@@ -18,11 +18,13 @@ pub(crate) fn can_serve(
     mut coordinator: Coordinator,
     mut truth: Truth,
 ) -> bool {
+    // An opened generation that cannot serve is an initial state of this model with lost disks.
     if !truth.opened.is_empty() {
         return true;
     }
     let aborted = coordinator.attempt;
-    coordinator.begin(aborted.epoch.get() + 1);
+    let used = hosts.iter().map(|host| host.fence.promised.epoch).fold(aborted.epoch, Ord::max);
+    coordinator.begin(used.get() + 1);
     if setting.trust == RecordTrust::Confirmed || hosts.iter().any(|host| host.off) {
         coordinator.listed = Some(newest(&truth, setting.first));
     }

@@ -153,6 +153,16 @@ fn with_trusted_records() -> Vec<Scenario> {
                 .after(vec![Action::LoseDisk { host: 1 }, Action::LoseDisk { host: 2 }]),
         ),
         scenario(
+            "rivals-seed-lost",
+            &[ADOPTED],
+            all,
+            three(rebooted(0, 3))
+                .entries(0, 1)
+                .rivals()
+                .after(vec![Action::LoseDisk { host: 1 }, Action::LoseDisk { host: 2 }])
+                .with_progress(),
+        ),
+        scenario(
             "records-confirmed",
             &[ANY],
             confirmed,

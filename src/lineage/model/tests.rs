@@ -107,6 +107,11 @@ fn less_trust_in_records_leads_to_dead_ends() {
 }
 
 #[test]
+fn an_adopted_choice_that_needs_its_seed_is_a_dead_end() {
+    breaks(named("rivals-seed-lost").explorer, Broken::NeverOpenedEmpty, PROGRESS);
+}
+
+#[test]
 fn a_majority_of_rolled_back_records_hides_a_loss() {
     let budget = Budget { restored_agents: 2, lost_disks: 2, ..CALM };
     let explorer = voters(THREE, 0, budget).entries(1, 1).trusting(RecordTrust::AllVoters);

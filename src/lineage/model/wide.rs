@@ -1,5 +1,7 @@
 //! Larger scenarios, which take from minutes to an hour each.
 
+use lineage::RecordTrust;
+
 use crate::{
     explorer::{ADOPTED, ANY, BOUND, NO_LOSS},
     scenario::{CALM, FIVE, FOUR, Scenario, THREE, TWO, voters},
@@ -26,6 +28,31 @@ pub(crate) fn wide() -> Vec<Scenario> {
             "stock-rivals",
             &[ANY, ADOPTED],
             voters(THREE, 0, Budget { aborts: 1, ..lost(1) }).entries(1, 1).rivals().stock(),
+        ),
+        scenario(
+            "progress-of-five",
+            &[BOUND],
+            voters(FIVE, 0, Budget { reboots: 1, ..lost(3) })
+                .entries(0, 1)
+                .trusting(RecordTrust::AllVoters)
+                .with_progress(),
+        ),
+        scenario(
+            "progress-of-stock",
+            &[ANY],
+            voters(THREE, 0, Budget { reboots: 3, aborts: 1, ..lost(3) })
+                .entries(1, 1)
+                .stock()
+                .trusting(RecordTrust::AllVoters)
+                .with_progress(),
+        ),
+        scenario(
+            "progress-while-members-change",
+            &[ANY],
+            voters(TWO, 1, Budget { changes: 1, reboots: 1, ..lost(2) })
+                .entries(2, 1)
+                .trusting(RecordTrust::Confirmed)
+                .with_progress(),
         ),
         scenario("four-voters", &[NO_LOSS], voters(FOUR, 0, lost(2)).entries(2, 2)),
         scenario("four-voters-rivals", &[ANY], voters(FOUR, 0, lost(2)).entries(1, 1).rivals()),

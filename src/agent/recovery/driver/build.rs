@@ -7,15 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::{ErrorChain, MemberId};
 use control::{
     ControlError, Task,
-    recovery::{Built, Image, Recovery, RecoveryEntry, STOCK_VERSION},
+    recovery::{Built, Image, REPAIR_VERSION, Recovery, RecoveryEntry, STOCK_VERSION},
 };
 use futures::future::join_all;
 use host::ImageFacts;
-use lineage::{Candidates, VoterReport, may_open};
+use lineage::{Candidates, Choice, VoterReport, may_open, may_open_empty};
 use spec::{ClusterSpec, INCARNATION_FIRST, InitialState, Lineage};
 use tokio::time::Duration;
 
-use crate::recovery::driver::{Next, RecoveryDriver};
+use crate::recovery::{
+    driver::{Next, RecoveryDriver},
+    view::{SOURCE_GONE, lacks_source},
+};
 
 /// Time limit for the whole phase.
 const BUILDING_MAX: Duration = Duration::from_secs(6 * 60 * 60);
@@ -53,6 +56,9 @@ impl RecoveryDriver {
         }
         if self.lasted() > BUILDING_MAX {
             return self.abort(&recovery, "rebuilding the cluster timed out".to_owned()).await;
+        }
+        if let Some(choice) = lost_choice(&recovery) {
+            return self.open_empty(&recovery, spec, choice).await;
         }
         let seed = recovery.choice().map(|choice| choice.seed);
         let seed = here.iter().find(|(member, _)| Some(*member) == seed).map(|(_, node)| *node);
@@ -93,6 +99,30 @@ impl RecoveryDriver {
             return self.open(&recovery, spec, members).await;
         }
         self.stage_all(&recovery, spec, image, &members).await
+    }
+
+    /// An adopted choice is never aborted. Without its source, it is opened without data and fails, so that
+    /// a restore can follow (R19).
+    async fn open_empty(
+        &self,
+        recovery: &Recovery,
+        spec: &ClusterSpec,
+        choice: &Choice,
+    ) -> Result<Next, ControlError> {
+        let Recovery { question, accepted, attempt, .. } = recovery;
+        if !(question.by_hand
+            && self.cluster.control.state().group.understands(REPAIR_VERSION)
+            && may_open_empty(&recovery.evidence(), choice, accepted))
+        {
+            let reason = "the source of an earlier attempt is gone. To end that attempt, run `etcd-manager recover` when every voter's host runs a current agent or is named in `--lost`";
+            return self.abort(recovery, reason.to_owned()).await;
+        }
+        let voters = question.voters.iter().filter(|(member, _)| accepted.contains(member));
+        let members = voters.map(|(_, voter)| (voter.node.clone(), voter.peer_urls.clone()));
+        self.open(recovery, spec, members.collect()).await?;
+        let reason = SOURCE_GONE.to_owned();
+        self.commit_recovery(RecoveryEntry::Failed { attempt: *attempt, reason }).await?;
+        Ok(Next::Again)
     }
 
     async fn accept_all(
@@ -248,6 +278,12 @@ impl RecoveryDriver {
         self.commit_recovery(RecoveryEntry::Open { attempt, lineage }).await?;
         Ok(Next::Again)
     }
+}
+
+/// The adopted choice, if its image can no longer be made.
+fn lost_choice(recovery: &Recovery) -> Option<&Choice> {
+    let choice = &recovery.chosen.as_ref().filter(|chosen| chosen.is_adopted)?.choice;
+    lacks_source(&recovery.question, &recovery.evidence(), choice).then_some(choice)
 }
 
 fn stage(node: &str) -> String {

@@ -8,7 +8,7 @@ use control::{
     recovery::{Built, REPAIR_VERSION, Recovery, RecoveryEntry},
 };
 use futures::future::join_all;
-use plan::{Fact, Health, Observation, Process};
+use plan::{DataDir, Fact, Health, Observation, Process};
 use spec::{ClusterSpec, DataPlace, Lineage};
 use tokio::time::{Duration, Instant};
 
@@ -23,6 +23,8 @@ use crate::{
 
 /// How long to wait for a participating host that has since become unreachable.
 const MISSING_MAX: Duration = Duration::from_secs(10 * 60);
+/// A staged directory counts as lost after this many turns without it. Its disk may be mounted late.
+const NOT_STAGED_MAX: u32 = 10;
 /// For this long, the first election is awaited at a short interval.
 const STARTING: Duration = Duration::from_secs(10);
 
@@ -66,6 +68,9 @@ impl RecoveryDriver {
                         "cannot install the new data directory of {node}: {}",
                         ErrorChain(&error)
                     );
+                    if text.contains(host::NOT_STAGED) {
+                        self.failed(&not_staged(&node));
+                    }
                     self.tell(recovery, text).await?;
                 }
             }
@@ -74,10 +79,28 @@ impl RecoveryDriver {
             return Ok(next);
         }
         let placed: Vec<&str> = members.iter().copied().filter(|node| is_placed(node)).collect();
-        if placed.len() < members.len() / 2 + 1 {
+        let remaining = members.len() - self.uninstallable(recovery, spec, &lineage).len();
+        if placed.len() < remaining.min(members.len() / 2 + 1) {
             return Ok(Next::Wait);
         }
         self.serve(recovery, spec, &lineage, &placed).await
+    }
+
+    /// The members whose new data directory was lost before its installation, alone or with its host.
+    fn uninstallable<'a>(
+        &self,
+        recovery: &Recovery,
+        spec: &ClusterSpec,
+        lineage: &'a Lineage,
+    ) -> Vec<&'a str> {
+        let state = self.cluster.control.state();
+        let is_lost = |node: &&str| {
+            let host = self.cluster.host.host_of(node, Some(spec));
+            let has_left = !host.is_empty() && state.group.of_host(&host).is_none();
+            !matches!(recovery.built.get(*node), Some(Built::Installed(_)))
+                && (has_left || self.failures(&not_staged(node)) >= NOT_STAGED_MAX)
+        };
+        lineage.members().filter(is_lost).collect()
     }
 
     /// Starts the installed nodes, and closes the recovery once a majority is healthy.
@@ -127,7 +150,8 @@ impl RecoveryDriver {
         if healthy < members / 2 + 1 {
             return self.wait_or_fail(recovery, spec, lineage, &observation).await;
         }
-        if placed.len() < members && self.lasted() < MISSING_MAX {
+        let lost = self.uninstallable(recovery, spec, lineage).len();
+        if placed.len() + lost < members && self.lasted() < MISSING_MAX {
             return Ok(Next::Beside);
         }
         let (attempt, epoch) = (recovery.attempt, lineage.epoch);
@@ -157,7 +181,10 @@ impl RecoveryDriver {
             return Ok(Next::Soon);
         }
         let state = self.cluster.control.state();
-        let is_installed = |node| matches!(recovery.built.get(node), Some(Built::Installed(_)));
+        let lost = self.uninstallable(recovery, spec, lineage);
+        let is_installed = |node| {
+            lost.contains(&node) || matches!(recovery.built.get(node), Some(Built::Installed(_)))
+        };
         let start = spec.supervise.ready_timeout
             + scan_time(recovery.image.as_ref().map_or(0, |it| it.bytes));
         let limit = if lineage.members().all(is_installed) { start } else { start + MISSING_MAX };
@@ -166,9 +193,16 @@ impl RecoveryDriver {
                 format!("no majority of its members became healthy within {} s", limit.as_secs())
             })
         };
-        let cause = lost_majority(&state, observation).map(|it| it.to_string()).or_else(late);
+        // These are still fenced, which hides their loss.
+        let mut observation = observation.clone();
+        for node in observation.nodes.iter_mut().filter(|node| lost.contains(&node.name.as_str())) {
+            node.process = Fact::Known(Process::Stopped { ended: None });
+            node.data_dir = Fact::Known(DataDir::Emptied);
+        }
+        let cause = lost_majority(&state, &observation).map(|it| it.to_string()).or_else(late);
         let Some(cause) = cause else { return Ok(Next::Wait) };
-        let reason = format!("the new data is installed, but the cluster is not serving: {cause}");
+        let reason =
+            format!("the old data has been replaced, but the cluster is not serving: {cause}");
         let old_agents = state.group.lacking(REPAIR_VERSION).join(", ");
         if !old_agents.is_empty() {
             let text =
@@ -178,4 +212,8 @@ impl RecoveryDriver {
         self.commit_recovery(RecoveryEntry::Failed { attempt: recovery.attempt, reason }).await?;
         Ok(Next::Again)
     }
+}
+
+fn not_staged(node: &str) -> String {
+    format!("install {node}")
 }
