@@ -174,15 +174,7 @@ impl Reconciler {
             return Ok(Some(left));
         }
         let is_superseded = self.cluster.superseded().is_some();
-        let waiting = self.active.as_ref().map(|active| &active.progress);
-        if !is_superseded && let Some(pause) = self.recovery.advance(waiting).await? {
-            if let Some(active) = &mut self.active {
-                active.exits.before_recovery();
-            }
-            if let Some(active) = self.active.take_if(|active| Instant::now() >= active.deadline) {
-                let (outcome, reason) = disaster::timed_out(&self.cluster.control.state());
-                self.end_goal(active, outcome, reason).await?;
-            }
+        if !is_superseded && let Some(pause) = Box::pin(self.advance_recovery()).await? {
             return Ok(Some(pause));
         }
         if self.active.is_some() {

@@ -1,11 +1,64 @@
 //! Ends requests that a disaster has overtaken, so that they neither delay a recovery nor outlast
 //! their timeout (R19).
 
-use control::{ControlState, GoalOutcome};
+use control::{ControlError, ControlState, GoalOutcome};
 use plan::{Action, NoteKind, Observation, Plan};
 use spec::Goal;
+use tokio::{
+    sync::oneshot,
+    time::{Duration, Instant, timeout},
+};
 
-use crate::{execute::error::StepError, quorum_loss::lost_majority, reconcile::Turn};
+use crate::{
+    execute::error::StepError,
+    quorum_loss::lost_majority,
+    reconcile::{Reconciler, TICK_WAITING, Turn},
+    recovery::driver::RecoveryDriver,
+};
+
+impl Reconciler {
+    /// Takes one turn of the recovery, and returns the delay before the next if no goal may advance. A
+    /// turn can take an hour, so requests are accepted and timed out meanwhile.
+    pub(super) async fn advance_recovery(&mut self) -> Result<Option<Duration>, ControlError> {
+        let idle = RecoveryDriver::new(self.cluster.clone());
+        let mut driver = std::mem::replace(&mut self.recovery, idle);
+        let (running, mut ended) = oneshot::channel::<()>();
+        let turn = async {
+            let _running = running;
+            driver.advance().await
+        };
+        let requests = async {
+            while timeout(TICK_WAITING, &mut ended).await.is_err() {
+                if let Ok(request) = self.requests.try_recv() {
+                    self.accept(request).await?;
+                }
+                self.hold_goal().await?;
+            }
+            Ok(())
+        };
+        let (pause, served) = tokio::join!(Box::pin(turn), Box::pin(requests));
+        self.recovery = driver;
+        let pause = pause.and_then(|pause| served.map(|()| pause))?;
+        if pause.is_some() {
+            self.hold_goal().await?;
+        }
+        Ok(pause)
+    }
+
+    /// Keeps the goal waiting for the recovery, until its deadline.
+    async fn hold_goal(&mut self) -> Result<(), ControlError> {
+        let state = self.cluster.control.state();
+        if let Some(active) = &mut self.active {
+            active.progress.waiting(format!("recovery {} is in progress", state.recovery_number));
+            active.exits.before_recovery();
+        }
+        if let Some(active) = self.active.take_if(|active| Instant::now() >= active.deadline) {
+            let (outcome, reason) = timed_out(&state);
+            self.end_goal(active, outcome, reason).await?;
+        }
+        Ok(())
+    }
+}
 
 /// Fails a goal that would wait for a quorum, or restart the last intact member, after most voters have
 /// lost their data.
@@ -30,7 +83,7 @@ pub(super) fn without_majority(
 
 /// Ends a goal whose time has run out during a recovery. Only an apply resumes afterwards: a late
 /// `stop` or `destroy` would take the recovered cluster down.
-pub(super) fn timed_out(state: &ControlState) -> (GoalOutcome, String) {
+fn timed_out(state: &ControlState) -> (GoalOutcome, String) {
     let waited = format!("timed out waiting for recovery {}", state.recovery_number);
     if matches!(state.goal, Some(Goal::Converge(_))) {
         (

@@ -89,11 +89,8 @@ impl RecoveryDriver {
     }
 
     /// Takes one turn of the current recovery. Returns the delay before the next, or `None` if the
-    /// loop may do other work. `waiting` is the client of a goal that the recovery delays.
-    pub(crate) async fn advance(
-        &mut self,
-        waiting: Option<&ProgressSender>,
-    ) -> Result<Option<Duration>, ControlError> {
+    /// loop may do other work.
+    pub(crate) async fn advance(&mut self) -> Result<Option<Duration>, ControlError> {
         let state = self.cluster.control.state();
         let Some(recovery) = &state.recovery else {
             self.course = None;
@@ -101,9 +98,6 @@ impl RecoveryDriver {
         };
         let Ok(Some(spec)) = self.cluster.spec() else { return Ok(Some(POLL_INTERVAL)) };
         self.follow(recovery);
-        if let Some(progress) = waiting {
-            progress.waiting(format!("recovery {} is in progress", recovery.id));
-        }
         let next = match recovery.phase {
             Phase::Gathering => self.gather(recovery, &spec).await?,
             Phase::Chosen => self.build(recovery, &spec).await?,
