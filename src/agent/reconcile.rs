@@ -308,6 +308,8 @@ impl Reconciler {
             return Ok(Turn::Over(GoalOutcome::Failed, format!("{}: {reason}", chosen.action)));
         }
         active.exits.observe(&observation);
+        active.allow_for(&chosen.action, spec.update.learner_limit);
+        self.cluster.extend_round(active.deadline.saturating_duration_since(Instant::now()));
         active.exits.before_step(&chosen.action);
         self.switch.note(&chosen.action, &observation, &state);
         self.run_step(active, &goal, &spec, &chosen.action, &chosen.reason).await

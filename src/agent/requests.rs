@@ -57,6 +57,8 @@ pub(crate) struct GoalRequest {
     /// The origin of the request, for the event history.
     pub(crate) requester: String,
     pub(crate) timeout: Duration,
+    /// Whether `timeout` applies to each step instead of the whole request.
+    pub(crate) per_step: bool,
     pub(crate) progress: ProgressSender,
 }
 
@@ -310,6 +312,7 @@ impl RequestRouter {
         let sender =
             if origin == Origin::Agent { ProgressSender::to_relay } else { ProgressSender::to };
         let for_restore = matches!(call, Call::PrepareRestore(_));
+        let per_step = matches!(&call, Call::Apply(request) if request.timeout_per_step);
         let (goal, spec, expect) = match self.prepare(call, &requester).await? {
             Prepared::Goal(goal, spec, expect) => (goal, spec.map(|spec| *spec), expect),
             Prepared::Handled(lines) => return Ok(lines),
@@ -321,7 +324,8 @@ impl RequestRouter {
         {
             progress.note(why).await;
         }
-        let request = GoalRequest { goal, spec, expect, for_restore, requester, timeout, progress };
+        let request =
+            GoalRequest { goal, spec, expect, for_restore, requester, timeout, per_step, progress };
         let busy = || {
             Status::unavailable("the agent is shutting down or busy with other requests; try again")
         };

@@ -12,14 +12,12 @@ use crate::{
     confirm,
     connect::{self, CurrentSpec},
     enrol, offline,
-    options::{AgentOption, Environment, Output, SpecArgument},
+    options::{AgentOption, Environment, Output, SpecArgument, TIMEOUT_DEFAULT},
     outcome::{Failure, OK, Outcome, REFUSED},
     screen::{self, Screen},
     ssh::{self, Prepared, Setup, SshOption},
 };
 
-/// The default `--timeout` of `apply`.
-const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 /// Replaces the cluster's plan in a dry run with `--ssh`.
 pub(crate) const NOT_PLANNED: &str =
     "then apply the spec; its steps can be listed only once these agents run";
@@ -42,7 +40,7 @@ pub(crate) struct Apply {
     /// Do not wait for a maintenance window
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) now: bool,
-    /// Time limit [default: 5m, or 5m past the deadline]
+    /// Time limit [default: 5m without progress, plus the deadline]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     timeout: Option<Duration>,
     /// Output format
@@ -52,14 +50,6 @@ pub(crate) struct Apply {
     ssh: SshOption,
     #[command(flatten)]
     pub(crate) reach: AgentOption,
-}
-
-impl Apply {
-    /// `--timeout`, or the default counted from the deadline.
-    pub(crate) fn timeout(&self) -> Duration {
-        let given = || self.deadline.unwrap_or_default().saturating_add(TIMEOUT_DEFAULT);
-        self.timeout.unwrap_or_else(given)
-    }
 }
 
 #[derive(Debug, Args)]
@@ -119,7 +109,7 @@ pub(crate) async fn apply(
     }
     let prepared = Box::pin(ssh::prepare(setup, environment, screen)).await?;
     let how = HowToApply {
-        timeout: apply.timeout(),
+        timeout: apply.timeout,
         output: apply.output,
         reach: &apply.reach,
         expect,
@@ -169,7 +159,8 @@ async fn check_before_setup(
 
 #[derive(Debug)]
 pub(crate) struct HowToApply<'a> {
-    pub(crate) timeout: Duration,
+    /// `None` allows the default for each step.
+    pub(crate) timeout: Option<Duration>,
     pub(crate) output: Output,
     pub(crate) reach: &'a AgentOption,
     /// The revision that the applied spec must have.
@@ -203,10 +194,12 @@ pub(crate) async fn apply_loaded(
         ));
     }
     let reviewed = confirm::before_apply(&mut agent, &loaded, screen).await?;
+    let default = how.deadline.unwrap_or_default().saturating_add(TIMEOUT_DEFAULT);
     let request = ApplyRequest {
         source: source(&loaded),
         text: loaded.text,
-        timeout_ms: base::millis(how.timeout),
+        timeout_ms: base::millis(how.timeout.unwrap_or(default)),
+        timeout_per_step: how.timeout.is_none(),
         expect: how.expect.or(reviewed),
         deadline_ms: how.deadline.map_or(0, base::millis),
         now: how.now,

@@ -105,7 +105,8 @@ impl Session<'_> {
             // Relative paths keep their meaning only with the same source.
             source: self.base.source.clone(),
             text: edited.text,
-            timeout_ms: base::millis(timeout),
+            timeout_ms: self.arguments.request.timeout_ms(),
+            timeout_per_step: timeout.is_none(),
             expect: Some(self.base.revision),
             now: self.arguments.now,
             ..ApplyRequest::default()

@@ -103,9 +103,9 @@ pub(crate) struct TlsOption {
 /// The options shared by commands that send a request and follow its progress.
 #[derive(Debug, Args)]
 pub(crate) struct Asking {
-    /// Time limit
-    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
-    pub(crate) timeout: Duration,
+    /// Time limit [default: 5m; a change of the spec gets that for each step]
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    pub(crate) timeout: Option<Duration>,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: Output,
@@ -113,6 +113,14 @@ pub(crate) struct Asking {
     pub(crate) reach: AgentOption,
     #[command(flatten)]
     pub(crate) spec: SpecOption,
+}
+
+pub(crate) const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
+
+impl Asking {
+    pub(crate) fn timeout_ms(&self) -> u64 {
+        base::millis(self.timeout.unwrap_or(TIMEOUT_DEFAULT))
+    }
 }
 
 impl TlsOption {

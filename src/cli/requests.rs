@@ -156,7 +156,7 @@ pub(crate) async fn restart(
     let Some(node) = restart.node.clone().filter(|_| !restart.all) else {
         return restart_all::run(&mut agent, asking, screen).await;
     };
-    let request = RestartRequest { node, timeout_ms: base::millis(asking.timeout) };
+    let request = RestartRequest { node, timeout_ms: asking.timeout_ms() };
     let lines = agent.restart(request).await?.into_inner();
     screen::follow(lines, restart.request.output, screen).await
 }
@@ -168,10 +168,7 @@ pub(crate) async fn start(
 ) -> Result<Outcome, Failure> {
     let asking = &start.request;
     let mut agent = agent_to_ask(&asking.spec.file, &asking.reach, environment, screen).await?;
-    let request = StartRequest {
-        nodes: start.nodes.clone(),
-        timeout_ms: base::millis(start.request.timeout),
-    };
+    let request = StartRequest { nodes: start.nodes.clone(), timeout_ms: asking.timeout_ms() };
     let lines = agent.start(request).await?.into_inner();
     screen::follow(lines, start.request.output, screen).await
 }
@@ -184,7 +181,7 @@ pub(crate) async fn pause(
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
     let mut agent = agent_to_ask(&asking.spec.file, &asking.reach, environment, screen).await?;
-    let request = PauseRequest { timeout_ms: base::millis(asking.timeout), ..request };
+    let request = PauseRequest { timeout_ms: asking.timeout_ms(), ..request };
     let lines = agent.pause(request).await?.into_inner();
     screen::follow(lines, asking.output, screen).await
 }

@@ -1,6 +1,6 @@
 //! The leader's in-memory state for the goal that it is pursuing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::versions::Release;
 use plan::{Action, Fact, Observation, Process};
@@ -28,6 +28,10 @@ pub(crate) struct KeepsExiting {
 pub(crate) struct Active {
     pub(crate) progress: ProgressSender,
     pub(crate) deadline: Instant,
+    /// If set, progress moves the deadline.
+    pub(crate) step_timeout: Option<Duration>,
+    /// The steps that have moved it.
+    steps: BTreeSet<String>,
     begun: Instant,
     /// Whether the client has been notified that the request is waiting.
     pub(crate) has_told: bool,
@@ -47,6 +51,8 @@ impl Active {
         Self {
             progress,
             deadline,
+            step_timeout: None,
+            steps: BTreeSet::new(),
             begun: Instant::now(),
             has_told: false,
             has_told_of_clocks: false,
@@ -54,6 +60,19 @@ impl Active {
             backed_up: None,
             first_release: None,
             exits: Exits::default(),
+        }
+    }
+
+    /// Gives a step its own time, unless it repeats an earlier one.
+    pub(crate) fn allow_for(&mut self, action: &Action, learner_limit: Duration) {
+        if let Some(timeout) = self.step_timeout
+            && self.steps.insert(action.to_string())
+        {
+            // Both end on their own, after `ready-timeout` or `learner-limit`.
+            let may_await_learner =
+                matches!(action, Action::AwaitHealthy { .. } | Action::Promote { .. });
+            let extra = if may_await_learner { learner_limit } else { Duration::ZERO };
+            self.deadline = Instant::now() + timeout + extra;
         }
     }
 
@@ -103,6 +122,21 @@ impl Active {
 mod tests {
     use super::*;
     use crate::fixture::Scene;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_progress_extends_only_a_default_timeout() {
+        let (start, minute) = (Instant::now(), Duration::from_secs(60));
+        let mut active = Active::new(ProgressSender::to_log(), start);
+        let promote = Action::Promote { node: "n1".to_owned() };
+        active.allow_for(&promote, 10 * minute);
+        assert_eq!(active.deadline, start);
+        active.step_timeout = Some(5 * minute);
+        for _ in 0..2 {
+            active.allow_for(&promote, 10 * minute);
+            assert_eq!(active.deadline, start + 15 * minute);
+            tokio::time::advance(minute).await;
+        }
+    }
 
     #[tokio::test]
     async fn starts_of_a_node_that_exits_immediately_are_limited() {

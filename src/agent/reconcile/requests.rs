@@ -75,7 +75,8 @@ impl Reconciler {
         self.follow_committed().await;
         self.moves_tried = 0;
         let deadline = Instant::now() + request.timeout;
-        self.active = Some(Active::new(request.progress, deadline));
+        let active = self.active.insert(Active::new(request.progress, deadline));
+        active.step_timeout = request.per_step.then_some(request.timeout);
         Ok(())
     }
 

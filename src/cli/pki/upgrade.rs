@@ -61,7 +61,7 @@ pub(crate) async fn run(
     update_file(&found, &agents, screen).await;
     let reach = as_operator(&agents, &upgrade.place);
     let how = HowToApply {
-        timeout: upgrade.timeout,
+        timeout: Some(upgrade.timeout),
         output: Output::Text,
         reach: &reach,
         expect: Some(agents.applied.revision),

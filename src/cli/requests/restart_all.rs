@@ -38,7 +38,7 @@ pub(super) async fn run(
     let mut left: BTreeSet<String> = members.iter().map(|member| member.name.clone()).collect();
     while let Some(node) = next(&members, &left) {
         left.remove(&node);
-        let request = RestartRequest { node, timeout_ms: base::millis(asking.timeout) };
+        let request = RestartRequest { node, timeout_ms: asking.timeout_ms() };
         let lines = agent.restart(request).await?.into_inner();
         let outcome =
             screen::follow_with_message(INTERRUPTED, lines, asking.output, screen).await?;
