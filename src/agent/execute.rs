@@ -66,6 +66,9 @@ pub(crate) async fn execute(step: &Step<'_>, action: &Action) -> Result<String, 
             step.commit(Entry::LineageFormed).await?;
             Ok("done".to_owned())
         }
+        Action::StartNode { node } if step.is_learner(node) => {
+            Box::pin(step.start_learner(node)).await
+        }
         Action::StartNode { node } => step.start(node, None, None).await,
         Action::AwaitHealthy { nodes } => {
             let leave = || step.should_leave() || step.is_interrupted();

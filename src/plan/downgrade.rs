@@ -3,18 +3,21 @@
 //! downgrade resumes from the observation alone.
 
 use base::versions::{Capability, Program, Release};
+use spec::{Binary, ClusterSpec, Launch, NodeSpec};
 
 use crate::{
     action::{Action, Note, NoteKind},
     assessment::Assessment,
+    change, etcd_version,
     forecast::Forecast,
     membership,
-    observation::{NodeObservation, Process},
+    observation::{DataFormat, NodeObservation, Observation, Process},
     preconditions,
     release::note,
     table::NodeDecision,
 };
 
+const NO_NEW_MEMBER: &str = "stock etcd admits no new member while a downgrade is enabled";
 const ENABLE: &str = "a verified backup is taken first; etcd then lowers the cluster version, and each member its storage version";
 
 /// Plans the step that enables or cancels a downgrade. Returns `None` if members must not be
@@ -45,6 +48,16 @@ pub(crate) fn prepare(assessment: &Assessment<'_>, forecast: &mut Forecast) -> O
         forecast.notes.push(note(NoteKind::Wait, Some(&node.name), text, ""));
         return None;
     }
+    if unsupported(oldest, to).is_none() && needs_repair(assessment) {
+        if enabled.is_some() {
+            forecast.step(Action::CancelDowngrade, NO_NEW_MEMBER);
+        }
+        change::changes(assessment, forecast);
+        let text =
+            format!("the downgrade to {to} follows once all members have rejoined on {oldest}");
+        forecast.notes.push(note(NoteKind::Wait, None, text, ""));
+        return None;
+    }
     if enabled == Some(to) && lagging.is_none() && !changes_members(assessment) {
         return Some(());
     }
@@ -72,19 +85,65 @@ fn reason_to_cancel(assessment: &Assessment<'_>, to: Release, oldest: Release) -
     if nodes(assessment).filter_map(NodeObservation::wanted_release).any(|wanted| wanted != to) {
         return Some(format!("a downgrade to {to} is enabled, but the spec does not ask for {to}"));
     }
-    let why = "stock etcd admits no new member while a downgrade is enabled";
-    (oldest <= to && changes_members(assessment)).then(|| why.to_owned())
+    (oldest <= to && changes_members(assessment)).then(|| NO_NEW_MEMBER.to_owned())
+}
+
+fn joins(assessment: &Assessment<'_>, node: &NodeSpec) -> bool {
+    let joins = [NodeDecision::Join, NodeDecision::Rejoin, NodeDecision::Replace];
+    assessment.decision(&node.name).is_some_and(|decision| joins.contains(&decision))
+        || membership::listed(assessment, &node.name).is_some_and(|member| member.learner)
+}
+
+fn moves_or_removes(assessment: &Assessment<'_>) -> bool {
+    assessment.spec.nodes.iter().any(|node| membership::has_outdated_peer_urls(assessment, node))
+        || membership::dropped(assessment).iter().any(|it| it.listed.is_some())
 }
 
 fn changes_members(assessment: &Assessment<'_>) -> bool {
-    let joins = [NodeDecision::Join, NodeDecision::Rejoin, NodeDecision::Replace];
-    let is_changed = |node: &spec::NodeSpec| {
-        assessment.decision(&node.name).is_some_and(|decision| joins.contains(&decision))
-            || membership::listed(assessment, &node.name).is_some_and(|member| member.learner)
-            || membership::has_outdated_peer_urls(assessment, node)
+    assessment.spec.nodes.iter().any(|node| joins(assessment, node)) || moves_or_removes(assessment)
+}
+
+/// Whether the members differ from the spec only because some were lost, and can rejoin on the current release.
+fn needs_repair(assessment: &Assessment<'_>) -> bool {
+    let can_rejoin = |node: &NodeSpec| {
+        let is_lost = assessment.decision(&node.name) == Some(NodeDecision::Replace)
+            && !assessment.is_renewed(&node.name);
+        (is_lost || assessment.history.is_begun)
+            && current_launch(assessment.observation, &node.name).is_some()
     };
-    assessment.spec.nodes.iter().any(is_changed)
-        || membership::dropped(assessment).iter().any(|it| it.listed.is_some())
+    changes_members(assessment)
+        && !moves_or_removes(assessment)
+        && assessment.spec.nodes.iter().filter(|node| joins(assessment, node)).all(can_rejoin)
+}
+
+/// The launch of a member on the cluster's release, if the spec's program for `node` is too old to join.
+pub(crate) fn current_launch<'a>(observation: &'a Observation, node: &str) -> Option<&'a Launch> {
+    let oldest = observation.oldest_release()?;
+    let next = observation.node(node).filter(|it| !it.changes_format())?.next_program();
+    let next =
+        next.filter(|it| it.release() < oldest && unsupported(oldest, it.release()).is_none())?;
+    let format = if next.is_ours { DataFormat::EtcdNode } else { DataFormat::Stock };
+    observation.nodes.iter().find_map(|other| {
+        let Process::Running(run) = other.process.known()? else { return None };
+        let fits = other.version()?.release == oldest && other.format() == Some(format);
+        (fits && !run.is_binary_replaced).then_some(&run.launch)
+    })
+}
+
+/// The spec with which a learner must start, if that of a pending downgrade would be rejected by the cluster.
+#[must_use]
+pub fn spec_for_learner(
+    spec: &ClusterSpec,
+    observation: &Observation,
+    node: &str,
+) -> Option<ClusterSpec> {
+    let observation = etcd_version::resolve(spec, observation);
+    let current = current_launch(&observation, node)?;
+    let mut spec = ClusterSpec { etcd_version: current.etcd_version(), ..spec.clone() };
+    for node in spec.nodes.iter_mut().filter(|node| node.binary != Binary::InTree) {
+        node.binary = Binary::Path(current.binary.clone());
+    }
+    Some(spec)
 }
 
 /// A node whose supervisor keeps starting an older release that was installed over its binary. It

@@ -43,6 +43,7 @@ mod tests;
 
 pub use action::{Action, NoteKind, Plan};
 pub use comparison::{Answer, Digest, Majority, Verdict};
+pub use downgrade::spec_for_learner;
 pub use observation::{
     AgentState, Compatibility, DataDir, DataFormat, Fact, Health, History, Member, MemberStatus,
     MoveTarget, NodeObservation, Observation, PastNode, Process, Role, RunningProcess, Storage,

@@ -55,6 +55,19 @@ impl Step<'_> {
         state.lineage().and_then(|lineage| lineage.joined.get(node)).is_some_and(|it| !it.votes)
     }
 
+    /// Starts a learner. While a downgrade is pending, it joins on the cluster's release.
+    pub(super) async fn start_learner(&self, node: &str) -> Result<String, StepError> {
+        let state = self.cluster.control.state();
+        let mut launch = None;
+        if let Some(lineage) = state.lineage().filter(|_| state.has_pending_spec()) {
+            let observation = hosts::observe(self.cluster, self.spec).await;
+            launch = plan::spec_for_learner(self.spec, &observation, node).and_then(|spec| {
+                Some(spec::launch(&spec, spec.node(node)?, lineage, &observation.manager))
+            });
+        }
+        self.start(node, None, launch).await
+    }
+
     /// Waits until a learner is healthy. It must first receive the whole database, so
     /// `learner-limit` applies if that ends after `ready-timeout`.
     pub(super) async fn await_learner(

@@ -72,7 +72,11 @@ pub(crate) fn no_program_older_than_the_cluster(case: &Case<'_>) -> Vec<Note> {
         let wanted = wanted.release;
         // `etcd_version` refuses such a switch, and names the route.
         let is_switch = node.changes_format() && (node.is_program_ours || oldest > Release::V3_5);
-        if wanted >= oldest || enabled == Some(wanted) || is_switch {
+        // A learner starts on the cluster's release instead.
+        let is_promoted = |action: &Action| matches!(action, Action::Promote { node: name } if *name == node.name);
+        let rejoins = case.actions().any(is_promoted)
+            && downgrade::current_launch(case.observation, &node.name).is_some();
+        if wanted >= oldest || enabled == Some(wanted) || is_switch || rejoins {
             return None;
         }
         let (text, remedy) = downgrade::unsupported(oldest, wanted).unwrap_or_else(|| {

@@ -108,6 +108,19 @@ fn an_interrupted_downgrade_resumes_where_etcd_is() {
 }
 
 #[test]
+fn a_member_that_is_lost_during_a_downgrade_rejoins_on_the_current_release() {
+    let mut scene = scene(3, "3.6.14", "3.5.33");
+    enable(&mut scene, "3.5.0");
+    scene.down("n3", "its disk failed");
+    scene.see("n3").data_dir = Fact::Known(crate::DataDir::Emptied);
+    let steps = planned(&scene);
+    assert_eq!(steps[..2], ["cancel the downgrade", "remove member n3"]);
+    assert!(steps.last().unwrap().starts_with("promote n3"), "{steps:?}");
+    let spec = crate::spec_for_learner(&scene.spec, &scene.observation, "n3").unwrap();
+    assert_eq!(spec.nodes[2].binary, Binary::Path("/opt/3.6.14".into()));
+}
+
+#[test]
 fn editing_back_cancels_a_downgrade() {
     let mut scene = scene(3, "3.6.14", "3.6.14");
     enable(&mut scene, "3.5.0");

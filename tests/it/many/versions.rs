@@ -3,7 +3,11 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::{SOON, pids};
+use super::{
+    SOON,
+    disaster::{check_kept, put, strike, wipe},
+    pids,
+};
 use crate::harness::{
     hosts::{Hosts, OPERATOR, Profile, joined},
     oracle::Kind,
@@ -86,4 +90,22 @@ fn a_stock_upgrade_ends_only_after_the_cluster_version_has_risen() -> Result<()>
     hosts.apply()?;
     check_version(&hosts, "3.7")?;
     load.check().map(drop)
+}
+
+#[test]
+fn soak_a_member_that_is_lost_before_a_downgrade_rejoins_first() -> Result<()> {
+    for server in [Kind::Ours, Kind::Real37] {
+        let mut hosts = Hosts::new(Profile { settings: &setting("3.7"), ..Profile::of(server) })?;
+        put(&hosts, 15, 0..10)?;
+        strike(&hosts, &[17], wipe)?;
+        if server == Kind::Ours {
+            hosts.set(&setting("3.6"))?;
+        } else {
+            hosts.use_server(Kind::Real36)?;
+        }
+        hosts.succeed(&["apply", "--yes", "--timeout", "120s"])?;
+        wait::until_blocking(SOON, "the members run 3.6", || check_version(&hosts, "3.6"))?;
+        check_kept(&hosts, 17, 10)?;
+    }
+    Ok(())
 }
