@@ -28,6 +28,7 @@ use std::{
 
 pub use folder::{ARCHIVE, Folder, GUARD, archive, is_of_others, not_writable};
 pub use keep::replace_keeping;
+pub use mounts::mount_points;
 pub use purge::{PURGING, folder_bytes, purge};
 pub use real::RealDisk;
 pub use replace::{

@@ -4,7 +4,7 @@ use std::{ffi::OsString, fs, io, os::unix::ffi::OsStringExt, path::PathBuf};
 
 /// Lists the mount points that this process sees. Comparing device numbers would miss bind mounts
 /// within one file system.
-pub(crate) fn mount_points() -> io::Result<Vec<PathBuf>> {
+pub fn mount_points() -> io::Result<Vec<PathBuf>> {
     Ok(parse(&fs::read("/proc/self/mountinfo")?))
 }
 

@@ -10,6 +10,8 @@ const VERSION_NEEDS_APPLY_RIGHT: &str = "its version is asked only for one who m
 /// The reason in `plan::program_not_asked`.
 const VERSION_NOT_CHECKED: &str = "it was not asked";
 
+/// Precedes the mount point in the reason why a data directory is unknown.
+pub const UNMOUNTED: &str = "no disk is mounted at ";
 /// Part of the outcome of a `Task::Install` whose staged directory is gone.
 pub const NOT_STAGED: &str = "is missing, or was not built as member";
 

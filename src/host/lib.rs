@@ -34,7 +34,7 @@ pub use certificates::{
     CertificateError, CertificateReport, check_certificates, first_certificate_to_expire,
     needs_same_certificates, read_certificate, share_new_keys,
 };
-pub use compat::{NOT_STAGED, StopOutcome, is_program_unasked};
+pub use compat::{NOT_STAGED, StopOutcome, UNMOUNTED, is_program_unasked};
 pub use discovery::local::{is_local, remote_hosts};
 pub use discovery::orphans::{Orphans, find_orphans};
 pub use discovery::{FoundMember, MemberListError, Neighbour, Scope, check_login, find_members};

@@ -5,6 +5,7 @@ pub(crate) mod divergence;
 mod exits;
 pub(crate) mod history;
 mod member_list;
+mod mounts;
 mod node;
 mod place;
 pub(crate) mod report;
@@ -131,6 +132,7 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFa
         now: host.settings.clock.wall(),
     };
     let mut facts = facts_from(&sources, spec).await;
+    check_mounts(&host.settings, &sources, spec, &mut facts.nodes);
     facts.trouble = damaged_key_spaces(&sources, spec);
     facts.trouble.extend(host.stock_warnings.lock().clone());
     facts.identities = crate::discovery::orphans::identities(host, spec, look.is_full_draft());
@@ -199,7 +201,7 @@ pub async fn observe_left_behind(
         now: clock.wall(),
     };
     let mut facts = facts_from(&sources, spec).await;
-
+    check_mounts(settings, &sources, spec, &mut facts.nodes);
     let programs = Programs::default();
     programs.add(manager, &mut facts.nodes, spec, None, true).await;
     compatibility::add_conversions(settings, &programs, &mut facts.nodes, spec, true).await;
@@ -209,6 +211,25 @@ pub async fn observe_left_behind(
     compatibility::add_v2_data(&scans, settings, &mut facts.nodes, spec, place_of).await;
     probe::ask_for_auth(&mut facts.nodes).await;
     facts
+}
+
+fn check_mounts(
+    settings: &HostSettings,
+    sources: &Sources<'_>,
+    spec: &ClusterSpec,
+    nodes: &mut [NodeObservation],
+) {
+    for seen in nodes {
+        let node = spec.node(&seen.name);
+        if let Some(fact) = node.and_then(|it| mounts::unmounted(settings, sources.state, it, seen))
+        {
+            seen.data_dir = fact;
+        } else if let Some(place) = sources.place_of(&seen.name, spec)
+            && let Err(error) = mounts::record(settings, seen, place)
+        {
+            tracing::debug!("cannot store the mount points of {}: {error}", seen.name);
+        }
+    }
 }
 
 /// Warns about members that replaced a corrupt database: their disk may be failing.

@@ -8,6 +8,7 @@ use crate::harness::{
     child::Process,
     ctl,
     manager::Managed,
+    mount::SmallDisk,
     oracle::{self, Version},
     phrases, wait,
 };
@@ -55,4 +56,25 @@ fn a_node_starts_when_its_data_appears() -> Result<()> {
 #[test]
 fn an_agent_restarts_when_its_state_directory_appears() -> Result<()> {
     boot_without(&Managed::new(1, "")?, "data", phrases::agent::NO_CLUSTER_YET)
+}
+
+#[test]
+fn a_member_is_not_replaced_while_its_disk_is_unmounted() -> Result<()> {
+    let managed = Managed::new(3, "")?;
+    let disk = SmallDisk::mount(&managed.root().join("data/n3"), "512m")?;
+    managed.ended(&["apply"], 0)?;
+    let member = || anyhow::Ok(managed.status()?["members"][2]["id"].clone());
+    let before = member()?;
+    managed.ended(&["stop", "n3"], 0)?;
+    drop(disk);
+    managed.ended(&["apply", "--timeout", "3s"], 1)?;
+    assert_eq!(member()?, before);
+    let advice = managed.status()?["advice"]["text"].to_string();
+    ensure!(
+        advice.contains("data/n3") && advice.contains("`etcd-manager member replace n3`"),
+        "{advice}"
+    );
+    managed.ended(&["member", "replace", "n3"], 0)?;
+    assert_ne!(member()?, before);
+    Ok(())
 }

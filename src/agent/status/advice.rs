@@ -42,6 +42,8 @@ pub(super) struct Situation {
     on_lost_host: Option<String>,
     /// The nodes that `apply` would only start.
     to_start: Vec<String>,
+    /// The first node whose disk is not mounted, and its mount point.
+    unmounted: Option<(String, String)>,
 }
 
 #[derive(Debug)]
@@ -121,6 +123,7 @@ impl Situation {
                 .find(|node| state.lost.get(&node.name) == Some(&node.host))
                 .map(|node| node.name.clone()),
             to_start: nodes_to_start(plan),
+            unmounted: observation.nodes.iter().find_map(unmounted),
             has_windows: !spec.running.windows.is_empty(),
             has_steps: !plan.is_refused()
                 && !was_rolled_back
@@ -138,6 +141,11 @@ fn restored_revision(state: &ControlState) -> Option<i64> {
         state.backup.as_ref().and_then(|it| it.verified.as_ref()?.0.parse::<BackupId>().ok());
     let is_backed_up = verified.is_some_and(|id| id.epoch >= last.attempt.epoch.get());
     last.image.as_ref().filter(|_| last.question.restores() && !is_backed_up).map(|it| it.revision)
+}
+
+fn unmounted(node: &plan::NodeObservation) -> Option<(String, String)> {
+    let Fact::Unknown(reason) = &node.data_dir else { return None };
+    Some((node.name.clone(), reason.strip_prefix(host::UNMOUNTED)?.to_owned()))
 }
 
 fn nodes_to_start(plan: &Plan) -> Vec<String> {
@@ -172,7 +180,7 @@ fn without_host(report: &StatusReport) -> Option<Advice> {
     let host = &report.hosts.iter().find(|host| !host.answers)?.host;
     let node = &report.members.iter().find(|it| it.host.as_ref() == Some(host))?.name;
     (report.quorum.tolerance >= 0).then(|| Advice::manual(format!(
-        "bring back {host} and its agent, and check that the other hosts can reach it. Only if the host is permanently lost, run `etcd-manager member move {node} --host NEW-HOST --ssh root`"
+        "bring back {host} and its agent, and check that the other hosts can reach it. If it was reinstalled, join it again and run `etcd-manager apply`. Only if the host is permanently lost, run `etcd-manager member move {node} --host NEW-HOST --ssh root`"
     )))
 }
 
@@ -235,9 +243,21 @@ fn next_step(report: &StatusReport, situation: &Situation, is_current: bool) -> 
     if report.paused.is_some() {
         return Some(Advice::run("changes are paused. To allow them again", "resume"));
     }
+    if let Some((node, point)) = &situation.unmounted {
+        let command =
+            if report.quorum.tolerance < 0 { "recover" } else { &format!("member replace {node}") };
+        return Some(Advice::manual(format!(
+            "mount the disk of {node}, or its replacement, at {point}. Only to continue without that disk, run `etcd-manager {command}`"
+        )));
+    }
     if let Some(loss) = &situation.quorum_loss {
         return Some(after_quorum_loss(loss, report));
     }
+    with_quorum(report, situation)
+}
+
+/// The next step if no recovery is needed.
+fn with_quorum(report: &StatusReport, situation: &Situation) -> Option<Advice> {
     let now = if situation.has_windows { " --now" } else { "" };
     if let Some((node, text)) = to_replace(report, situation) {
         return Some(Advice::run(text, &format!("member replace {node}{now}")));
@@ -253,6 +273,13 @@ fn next_step(report: &StatusReport, situation: &Situation, is_current: bool) -> 
         let text = apply_text(&situation.without_data, report);
         return Some(Advice::manual(format!(
             "{text}. Correct the setting that was rolled back, then run `etcd-manager {apply}`"
+        )));
+    }
+    if report.last.as_ref().is_some_and(|it| it.rolled_back.is_some())
+        && report.quorum.healthy == report.quorum.voters
+    {
+        return Some(Advice::manual(format!(
+            "correct or revert the change that was rolled back, then run `etcd-manager {apply}`"
         )));
     }
     let Situation { stopped, unstartable, .. } = situation;
@@ -417,6 +444,7 @@ mod tests {
 
                 has_steps: false,
                 to_start: Vec::new(),
+                unmounted: None,
                 has_windows: false,
                 without_data: Vec::new(),
                 running_without_data: None,
@@ -441,6 +469,7 @@ mod tests {
 
             has_steps: false,
             to_start: Vec::new(),
+            unmounted: None,
             has_windows: false,
             without_data: Vec::new(),
             running_without_data: None,
