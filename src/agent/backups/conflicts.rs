@@ -14,6 +14,7 @@ use wire::agentpb::StoreListing;
 
 use super::{
     catalog,
+    deltas::saved::SUSPECT,
     error::BackupError,
     places::Places,
     remote,
@@ -79,6 +80,9 @@ impl Conflicts {
             self.unsettled =
                 conflict.as_ref().map(|it| BackupId { revision: it.revision - 1, ..after });
             self.warning = conflict.map(|it| it.to_string());
+            if self.unsettled.is_none() && cluster.backups.deltas.lock().suspect.is_none() {
+                SUSPECT.store(cluster, None).await;
+            }
         } else {
             (self.paused, self.warning) = (None, None);
             return;

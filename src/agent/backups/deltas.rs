@@ -12,6 +12,7 @@ mod handover;
 mod leases;
 mod outvoted;
 mod recorder;
+pub(super) mod saved;
 mod triggers;
 mod watcher;
 
@@ -79,6 +80,9 @@ async fn record_while_wanted(cluster: &Arc<Cluster>, endpoints: &Endpoints) {
         };
         {
             let mut state = cluster.backups.deltas.lock();
+            if state.activity.is_none() {
+                state.suspect = saved::SUSPECT.load(cluster);
+            }
             let progress_ms = state.activity.map_or_else(|| cluster.now_ms(), |it| it.progress_ms);
             state.activity = Some(Activity { progress_ms, every });
         }

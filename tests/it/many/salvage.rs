@@ -357,6 +357,11 @@ fn a_user_deletion_that_the_survivor_missed_comes_from_a_backup_or_stops_the_rec
         files(&hosts)?.into_iter().filter(|it| is_later(&it.0)).map(|it| it.1).collect();
     let mut command = Vec::new();
     while_hidden(&later, || {
+        // Only these two agents have observed the deletion.
+        for number in [15, 16] {
+            hosts.kill_agent(number);
+            hosts.start_agent(number)?;
+        }
         hosts.start_agent(17)?;
         let reason;
         (reason, command) = await_question(&hosts)?;

@@ -11,7 +11,10 @@ use plan::Observation;
 use spec::Launch;
 use tokio::time::sleep;
 
-use super::endpoints::{Endpoints, client_of};
+use super::{
+    endpoints::{Endpoints, client_of},
+    saved,
+};
 use crate::{
     backups::{PACE, error::BackupError},
     cluster::{Cluster, delta_state::Failure},
@@ -30,7 +33,7 @@ struct Observed {
 
 /// The cluster's access control now or, if no member answers, when it was last observed.
 pub(crate) async fn auth_state(cluster: &Cluster, observation: &Observation) -> Option<AuthState> {
-    let last = cluster.backups.deltas.lock().auth;
+    let last = last_observed(cluster);
     let launches = host::voter_launches(observation, "");
     for launch in &launches {
         if let Ok(client) = client_of(cluster, launch)
@@ -41,6 +44,16 @@ pub(crate) async fn auth_state(cluster: &Cluster, observation: &Observation) -> 
         }
     }
     last
+}
+
+/// The access control that this agent last observed, possibly before its restart.
+pub(super) fn last_observed(cluster: &Cluster) -> Option<AuthState> {
+    let current = cluster.backups.deltas.lock().auth;
+    current.or_else(|| {
+        saved::ACCESS
+            .load(cluster)
+            .map(|it| AuthState { enabled: it.enabled, revision: it.revision })
+    })
 }
 
 /// Polls while deltas are enabled, for the agent's lifetime.
@@ -70,7 +83,8 @@ pub(super) async fn poll(cluster: &Cluster, endpoints: &Endpoints) {
             }
             Err(error) => Err(BackupError::member(error)),
         };
-        let pause = if observed.is_ok() {
+        let pause = if let Ok(Observed { state: AuthState { enabled, revision }, .. }) = observed {
+            saved::ACCESS.store(cluster, Some(lineage::Access { revision, enabled })).await;
             member = client.ok().map(|client| (launch.clone(), client));
             POLL.min(activity.every).max(PACE)
         } else {

@@ -34,7 +34,7 @@ pub(crate) async fn report(cluster: &Cluster) {
     if !records_deltas(cluster) || !state.group.understands(SALVAGE_VERSION) {
         return;
     }
-    let observed = cluster.backups.deltas.lock().auth;
+    let observed = super::auth::last_observed(cluster);
     let access = observed.map(|it| Access { revision: it.revision, enabled: it.enabled });
     let entry = RecoveryEntry::Flushed { attempt: recovery.attempt, host, access };
     if let Err(error) = cluster.control.commit(Entry::Recovery(entry)).await {

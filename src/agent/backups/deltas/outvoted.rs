@@ -3,6 +3,7 @@
 use backup::BackupId;
 use tokio::time::{sleep, timeout};
 
+use super::saved::SUSPECT;
 use crate::{backups::PACE, cluster::Cluster};
 
 /// Returns once the node's member is outvoted.
@@ -29,9 +30,11 @@ pub(super) async fn mark_suspect<F: Future<Output = ()>>(cluster: &Cluster, flus
             let new = found.iter().filter(|it| !known.contains(*it));
             if let Some(revision) = new.map(|(_, revision)| *revision).max() {
                 flush().await;
-                let mut deltas = cluster.backups.deltas.lock();
                 let compared = Some(BackupId { epoch, revision, at_s: 0 });
-                deltas.suspect = deltas.suspect.max(deltas.recorded()).max(compared);
+                let suspect = cluster.backups.deltas.lock().recorded().max(compared);
+                let suspect = suspect.max(SUSPECT.load(cluster));
+                SUSPECT.store(cluster, suspect).await;
+                cluster.backups.deltas.lock().suspect = suspect;
             }
             known = found;
         }

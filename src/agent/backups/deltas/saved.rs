@@ -1,0 +1,55 @@
+//! The recorder's findings that must survive a restart of the agent. Each is a file in the state
+//! directory, and holds only for the cluster generation in which it was written.
+
+use std::{io, marker::PhantomData};
+
+use backup::BackupId;
+use base::Epoch;
+use lineage::Access;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use uuid::Uuid;
+
+use crate::cluster::Cluster;
+
+/// The access control that was last observed.
+pub(crate) const ACCESS: Saved<Access> = Saved("recorder-access", PhantomData);
+/// The state up to which deltas may come from an outvoted member.
+pub(crate) const SUSPECT: Saved<BackupId> = Saved("recorder-suspect", PhantomData);
+
+const VERSION: u32 = 1;
+
+/// A file's name and the type of its value.
+pub(crate) struct Saved<T>(&'static str, PhantomData<T>);
+
+#[derive(Serialize, Deserialize)]
+struct Content<T> {
+    version: u32,
+    cluster: Uuid,
+    epoch: Epoch,
+    value: Option<T>,
+}
+
+impl<T: Serialize + DeserializeOwned + PartialEq + Send + Sync + 'static> Saved<T> {
+    pub(crate) fn load(&self, cluster: &Cluster) -> Option<T> {
+        let (settings, state) = (&cluster.host.settings, cluster.control.state());
+        let bytes =
+            disk::read_checked(&*settings.disk, &settings.state_dir.join(self.0)).ok()??;
+        let Content { version, cluster, epoch, value } = serde_json::from_slice(&bytes).ok()?;
+        let lineage = state.lineage()?;
+        value.filter(|_| (version, cluster, epoch) == (VERSION, lineage.uuid, lineage.epoch))
+    }
+
+    /// Stores a value if it has changed. A failure is a warning in `status`.
+    pub(crate) async fn store(&self, cluster: &Cluster, value: Option<T>) {
+        let (settings, state) = (&cluster.host.settings, cluster.control.state());
+        let Some(lineage) = state.lineage().filter(|_| self.load(cluster) != value) else { return };
+        let content =
+            Content { version: VERSION, cluster: lineage.uuid, epoch: lineage.epoch, value };
+        let (disk, file) = (settings.disk.clone(), settings.state_dir.join(self.0));
+        let write = move || disk::replace_checked(&*disk, &file, &serde_json::to_vec(&content)?);
+        let written =
+            tokio::task::spawn_blocking(write).await.unwrap_or_else(|it| Err(io::Error::other(it)));
+        let warning = |error| format!("cannot write {} in the state directory: {error}", self.0);
+        cluster.tasks.set_warning("deltas", written.err().map(warning));
+    }
+}
