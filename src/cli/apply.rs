@@ -263,6 +263,7 @@ pub(crate) struct Shown {
     pub(crate) text: String,
     pub(crate) json: String,
     pub(crate) refused: bool,
+    pub(crate) refusal_of_v2_keys: Option<String>,
 }
 
 impl Shown {
@@ -317,12 +318,18 @@ pub(crate) async fn plan_of(
     if let Some(mut agent) = found {
         let request = PlanRequest { source: source(loaded), text: loaded.text.clone() };
         let plan = agent.plan(request).await?.into_inner();
-        return Ok(Shown { text: plan.text, json: plan.json, refused: !plan.refused.is_empty() });
+        return Ok(Shown {
+            text: plan.text,
+            json: plan.json,
+            refused: !plan.refused.is_empty(),
+            refusal_of_v2_keys: plan.refusal_of_v2_keys,
+        });
     }
-    let (plan, backup_notes) = offline::plan(&loaded.spec, environment).await?;
+    let (plan, observation, backup_notes) = offline::plan(&loaded.spec, environment).await?;
     Ok(Shown {
         text: render::text(&plan) + &backup_notes,
         json: render::json(&plan),
         refused: plan.has(NoteKind::Refused),
+        refusal_of_v2_keys: observation.refusal_of_v2_keys(&loaded.spec),
     })
 }

@@ -188,6 +188,9 @@ impl Job<'_> {
             return Ok("dry run: the source can be read. The new cluster is checked once its hosts are enrolled, before you are asked to stop writers".to_owned());
         }
         let is_new = destination.is_new(&loaded, environment).await?;
+        if is_new && survey.v2_content.is_some() {
+            destination.check_v2_keys(&loaded, environment).await?;
+        }
         let agent = destination.agent(&loaded.spec, environment).await?;
         let Some(agent) = agent.filter(|_| !(is_new && arguments.dry_run)) else {
             return Ok("dry run: the source can be read, and the new cluster can be formed. Its disk space and versions are checked once it is formed, before you are asked to stop writers".to_owned());

@@ -37,7 +37,7 @@ pub(crate) fn is_stopped(disk: &Arc<dyn Disk>, state_dir: &Path) -> Result<bool,
 pub(crate) async fn plan(
     spec: &ClusterSpec,
     environment: &Environment,
-) -> Result<(Plan, String), Failure> {
+) -> Result<(Plan, plan::Observation, String), Failure> {
     let state_dir = &spec.agent.state_dir;
     let state = state(&environment.disk, state_dir)?;
     let mut notes = check_backups(spec, &state, environment)
@@ -65,7 +65,8 @@ pub(crate) async fn plan(
     // No step has been taken for a spec that exists only as a file.
     let mut history = History { is_begun: false, ..host::history(&state) };
     history.stopped.clear();
-    Ok((plan::plan(&Goal::Converge(ApplyOptions::default()), spec, &observation, &history), notes))
+    let plan = plan::plan(&Goal::Converge(ApplyOptions::default()), spec, &observation, &history);
+    Ok((plan, observation, notes))
 }
 
 /// The object stores that can be opened. The probe reports the others.

@@ -131,10 +131,16 @@ async fn restore_cluster(
     let known = backups(arguments, is_new, environment, screen).await?;
     let job = Job { arguments, spec: &spec, known: &known, is_new, environment };
     let source = job.select()?;
+    if is_new && is_enrolled && job.v2(&source).is_some() {
+        form::check_v2_keys(&loaded, reach, environment).await?;
+    }
     let found = form::find_agent(&spec, reach, arguments.dry_run, environment);
     let Some(mut agent) = (if is_enrolled { found.await? } else { None }) else {
         return job.announce_without_agent(source, screen).map(|()| Outcome::Done);
     };
+    if let Some(id) = admission::running_restore(&mut agent).await?.filter(|_| !arguments.dry_run) {
+        return Box::pin(admission::follow(&mut agent, id, &source, arguments, screen)).await;
+    }
     let host = agent.hello(HelloRequest {}).await?.into_inner().host;
     let is_remote = !host.is_empty() && !host::is_local(&host);
     let (source, file) = job.prepare(source, &mut agent, screen).await?;
@@ -176,17 +182,28 @@ async fn restore_cluster(
         staged = Box::pin(staged) => staged,
     }?;
     let done = run_restore(&mut agent, &staged, arguments, screen).await;
+    clean_up(&mut agent, &done, file, &staged.path, is_remote, screen).await;
+    done
+}
+
+/// Removes the snapshot, unless the restore may still need it.
+async fn clean_up(
+    agent: &mut AgentClient<Channel>,
+    done: &Result<Outcome, Failure>,
+    file: Readable,
+    path: &str,
+    is_remote: bool,
+    screen: &mut Screen,
+) {
     // Without a final result, the recovery may be about to begin.
-    let is_over = matches!(&done, Ok(Outcome::Verdict(verdict)) if *verdict != Verdict::Held);
-    let may_remove = is_over && !is_needed(&mut agent).await;
-    let is_removed = may_remove && (!is_remote || upload::clear(&mut agent).await.is_ok());
+    let is_over = matches!(done, Ok(Outcome::Verdict(verdict)) if *verdict != Verdict::Held);
+    let may_remove = is_over && !is_needed(agent).await;
+    let is_removed = may_remove && (!is_remote || upload::clear(agent).await.is_ok());
     if !is_removed && (is_remote || file.keep().is_some()) {
-        let Staged { path, .. } = staged;
         screen.error(&format!(
             "keeping {path} because the restore may still need it; the next restore removes it"
         ));
     }
-    done
 }
 
 /// The snapshot on the agent's host.
@@ -428,7 +445,7 @@ async fn run_restore(
     };
     let done = match agent.recover(request).await {
         Ok(lines) => {
-            let interrupted = "interrupted. If nodes were already stopped, the restore continues: run `etcd-manager recover` to follow it. Otherwise nothing was changed";
+            let interrupted = "interrupted. If nodes were already stopped, the restore continues: run the same command to follow it. Otherwise nothing was changed";
             screen::follow_with_message(interrupted, lines.into_inner(), arguments.output, screen)
                 .await
         }

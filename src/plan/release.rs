@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use base::versions::{Capability, Program, Release, Version};
-use spec::{Binary, NodeSpec};
+use base::versions::{Capability, NodeVersion, Program, Release, Version};
+use spec::{Binary, ClusterSpec, NodeSpec};
 
 use crate::{
     action::{Note, NoteKind},
@@ -104,6 +104,18 @@ impl NodeObservation {
 }
 
 impl Observation {
+    /// Why the spec's nodes cannot be restored from data that has API v2 keys, if they cannot.
+    #[must_use]
+    pub fn refusal_of_v2_keys(&self, spec: &ClusterSpec) -> Option<String> {
+        self.nodes.iter().find_map(|node| {
+        let release = next_release(node, spec).filter(|it| !it.can(Capability::V2Keys))?;
+        Some(format!(
+            "the data has API v2 keys or users, and {} runs etcd {release}, which does not support them. Use a cluster at 3.5, and run `etcd-manager migrate-v2` there before you upgrade. To keep only the v3 data, pass --discard-v2-keys to `restore` or `migrate`",
+            node.name
+        ))
+    })
+    }
+
     /// The target of the downgrade that any member reports as enabled.
     #[must_use]
     pub fn downgrade_target(&self) -> Option<Release> {
@@ -153,6 +165,14 @@ impl Observation {
         let last = formed.filter_map(NodeObservation::version).map(|version| version.release);
         self.oldest_release().or_else(|| last.min())
     }
+}
+
+/// The release that a node will run after a restore.
+fn next_release(node: &NodeObservation, spec: &ClusterSpec) -> Option<Release> {
+    let stock = node.program.known().filter(|_| !node.is_program_ours);
+    let running = node.status.known().map(|status| &status.version);
+    let seen = stock.or(running).or(node.last_version.as_ref());
+    spec.etcd_version.map(NodeVersion::release).or_else(|| Release::parse(seen?))
 }
 
 pub(crate) fn note(kind: NoteKind, node: Option<&str>, text: String, remedy: &str) -> Note {

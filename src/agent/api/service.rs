@@ -158,6 +158,7 @@ impl Agent for Service {
             json: plan::render::json(&plan),
             steps: u32::try_from(plan.steps.len()).unwrap_or(u32::MAX),
             refused: plan.notes_of(NoteKind::Refused),
+            refusal_of_v2_keys: observation.refusal_of_v2_keys(&loaded.spec),
         }))
     }
 

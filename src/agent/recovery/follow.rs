@@ -161,18 +161,19 @@ fn late(cluster: &Cluster, id: u64, timeout: Duration) -> String {
     let attested = |member| matches!(recovery.words.get(member), Some(VoterReport::Attested(_)));
     let held = recovery.question.voters.iter().filter(|(member, _)| attested(*member));
     let held: Vec<&str> = held.map(|(_, asked)| asked.node.as_str()).collect();
+    let command =
+        if recovery.question.restores() { "the same command" } else { "`etcd-manager recover`" };
     match recovery.phase {
         Phase::Closed => format!(
             "the recovered cluster is serving, but not every node is healthy after {timeout:?}; \
              see `etcd-manager status`"
         ),
         Phase::Opened => format!(
-            "recovery {id} is still in progress after {timeout:?}; run `etcd-manager recover` \
-             to follow it"
+            "recovery {id} is still in progress after {timeout:?}; run {command} to follow it"
         ),
         _ => format!(
             "recovery {id} is still in progress after {timeout:?}, and {} stay stopped until it \
-             finishes; run `etcd-manager recover` to follow it",
+             finishes; run {command} to follow it",
             held.join(", ")
         ),
     }

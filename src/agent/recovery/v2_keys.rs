@@ -3,10 +3,9 @@
 use std::{io, path::Path};
 
 use backup::{Content, History, Manifest, read_snapshot, read_v2_keys, set_v2_keys};
-use base::versions::{Capability, NodeVersion, Release};
 use control::recovery::STOCK_VERSION;
 use disk::Disk;
-use plan::{NodeObservation, Observation};
+use plan::Observation;
 use spec::ClusterSpec;
 
 use crate::{
@@ -41,21 +40,7 @@ pub(super) async fn refusal(
     if let Err(error) = cluster.control.all_understand(STOCK_VERSION).await {
         return Some(format!("cannot restore API v2 keys: {error}"));
     }
-    observation.nodes.iter().find_map(|node| {
-        let release = next_release(node, spec).filter(|it| !it.can(Capability::V2Keys))?;
-        Some(format!(
-            "the data has API v2 keys or users, and {} runs etcd {release}, which does not support them. Use a cluster at 3.5, and run `etcd-manager migrate-v2` there before you upgrade. To keep only the v3 data, pass --discard-v2-keys to `restore` or `migrate`",
-            node.name
-        ))
-    })
-}
-
-/// The release that a node will run after a restore.
-fn next_release(node: &NodeObservation, spec: &ClusterSpec) -> Option<Release> {
-    let stock = node.program.known().filter(|_| !node.is_program_ours);
-    let running = node.status.known().map(|status| &status.version);
-    let seen = stock.or(running).or(node.last_version.as_ref());
-    spec.etcd_version.map(NodeVersion::release).or_else(|| Release::parse(seen?))
+    observation.refusal_of_v2_keys(spec)
 }
 
 /// Gives the image at `draft` the v2 keys of the epoch's newest backup, if that was taken after entry `log_end`. Writes of API v2

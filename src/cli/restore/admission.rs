@@ -3,10 +3,15 @@
 use control::recovery::{Phase, Recovery};
 use spec::ClusterSpec;
 use tonic::{Code, transport::Channel};
-use wire::agentpb::{EvidenceRequest, EvidenceResponse, ReportRequest, agent_client::AgentClient};
+use wire::agentpb::{
+    EvidenceRequest, EvidenceResponse, RecoverRequest, ReportRequest, agent_client::AgentClient,
+};
 
-use super::{Restore, form};
-use crate::outcome::{Failure, NO_QUORUM, REFUSED};
+use super::{Restore, form, source::Source};
+use crate::{
+    outcome::{Failure, NO_QUORUM, Outcome, REFUSED},
+    screen::{Screen, follow_with_message},
+};
 
 const UNDER_WAY: &str = "nothing was changed: a restore is already in progress. Run `etcd-manager recover` to follow it";
 
@@ -52,6 +57,46 @@ pub(super) async fn may_begin(
         return Err(Failure::new(NO_QUORUM, text));
     }
     if found.refused.is_empty() { Ok(found) } else { refused(found.refused) }
+}
+
+/// The number of the restore in progress.
+pub(super) async fn running_restore(
+    agent: &mut AgentClient<Channel>,
+) -> Result<Option<u64>, Failure> {
+    let last = last_recovery(agent).await?;
+    Ok(last.filter(|it| it.question.restores() && !it.phase.is_over()).map(|it| it.id))
+}
+
+/// Follows a restore instead of starting another. Succeeds only if it restores the revision of `source`.
+pub(super) async fn follow(
+    agent: &mut AgentClient<Channel>,
+    id: u64,
+    source: &Source<'_>,
+    arguments: &Restore,
+    screen: &mut Screen,
+) -> Result<Outcome, Failure> {
+    screen.error(&format!("restore {id} is already in progress; following it"));
+    let timeout_ms = base::millis(arguments.timeout);
+    let request = RecoverRequest { follow: id, timeout_ms, ..RecoverRequest::default() };
+    let lines = agent.recover(request).await?.into_inner();
+    let interrupted = "interrupted; the restore continues. Run the same command to follow it";
+    let outcome = follow_with_message(interrupted, lines, arguments.output, screen).await?;
+    let wanted = match source {
+        Source::Backup(chosen) => Some(chosen.state.revision),
+        Source::File { facts, .. } => Some(facts.revision),
+        Source::Folder { .. } => None,
+    };
+    let restored = last_recovery(agent).await?.filter(|it| it.id == id && it.phase.has_opened());
+    match restored.and_then(|it| it.image).filter(|image| Some(image.revision) != wanted) {
+        Some(image) => Err(Failure::new(
+            REFUSED,
+            format!(
+                "this command restored nothing: restore {id} is of revision {}. If you need another state, run the command again",
+                image.revision
+            ),
+        )),
+        None => Ok(outcome),
+    }
 }
 
 /// Whether a recovery may still read the file. Assumes so if the agent does not answer.

@@ -83,6 +83,15 @@ impl Destination {
         Box::pin(form::is_new_and_formable(loaded, &self.0.place.reach, &self.0, environment)).await
     }
 
+    /// Refuses a new cluster that cannot hold API v2 keys.
+    pub(crate) async fn check_v2_keys(
+        &self,
+        loaded: &Loaded,
+        environment: &Environment,
+    ) -> Result<(), Failure> {
+        form::check_v2_keys(loaded, &self.0.place.reach, environment).await
+    }
+
     /// Connects to an agent. A dry run starts none, and may return `None`.
     pub(crate) async fn agent(
         &self,

@@ -111,6 +111,16 @@ async fn check_plan(
     Ok(())
 }
 
+/// Refuses to form a cluster whose binaries cannot hold API v2 keys.
+pub(super) async fn check_v2_keys(
+    loaded: &Loaded,
+    reach: &AgentOption,
+    environment: &Environment,
+) -> Result<(), Failure> {
+    let refusal = Box::pin(apply::plan_of(loaded, reach, environment)).await?.refusal_of_v2_keys;
+    refusal.map_or(Ok(()), |why| Err(Failure::new(REFUSED, format!("nothing was changed: {why}"))))
+}
+
 /// The agent that is named, or on a workstation any agent; otherwise that of this machine.
 async fn running_agent(
     spec: &ClusterSpec,
