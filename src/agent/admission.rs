@@ -17,6 +17,8 @@ pub(crate) enum Operation {
     Rescue,
     /// `restore` of a cluster that serves.
     Restore,
+    /// `restore --prefix` or `migrate-v2`.
+    KeyWrites,
     AutoRecovery,
     AutoReplacement,
     Defragmentation,
@@ -83,7 +85,7 @@ impl Operation {
             Self::Apply => &[Superseded],
             Self::NodeRequest => &[Superseded, Paused],
             Self::Rescue => &[Superseded, Recovery, Paused],
-            Self::Restore => &[Superseded, Recovery, Paused, Request],
+            Self::Restore | Self::KeyWrites => &[Superseded, Recovery, Paused, Request],
             Self::AutoRecovery => &[Superseded, Recovery, Paused, Request, StoppedNode],
             Self::AutoReplacement => &[Superseded, Recovery, Paused, Request, SuspendedApply],
             Self::Defragmentation => {
@@ -154,6 +156,7 @@ mod tests {
             (Operation::NodeRequest, "`start`, `stop`, `restart`, `destroy`"),
             (Operation::Rescue, "`recover`; `restore` without a quorum"),
             (Operation::Restore, "`restore` of a serving cluster"),
+            (Operation::KeyWrites, "`restore --prefix`, `migrate-v2`"),
             (Operation::AutoRecovery, "Automatic recovery"),
             (Operation::AutoReplacement, "Automatic replacement"),
             (Operation::Defragmentation, "Defragmentation"),

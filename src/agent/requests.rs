@@ -5,6 +5,7 @@ pub(crate) mod adopt;
 mod call;
 pub(crate) mod error;
 mod follow;
+pub(crate) mod key_writes;
 mod leader;
 pub(crate) mod moved_nodes;
 mod nodes;

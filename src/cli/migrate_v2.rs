@@ -157,6 +157,8 @@ impl Job<'_> {
             let action = if arguments.delete { "delete the v2 keys" } else { "overwrite v3 keys" };
             screen.confirm_name(&self.cluster.spec.name, arguments.confirm.as_ref(), action)?;
         }
+        let verb = if arguments.delete { "move" } else { "copy" };
+        self.cluster.admit(format!("{verb} {} keys from API v2 to v3", pairs.len())).await?;
         let mut interrupts = signal(SignalKind::interrupt())?;
         tokio::select! {
             _ = interrupts.recv() => Err(Failure::new(HELD, INTERRUPTED)),

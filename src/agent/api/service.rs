@@ -11,16 +11,17 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 use wire::agentpb::{
-    AdoptRequest, ApplyRequest, ArchivesRequest, ArchivesResponse, BeginSuccessorResponse,
-    CheckBackupsRequest, CheckBackupsResponse, CreateBackupRequest, DefragmentRequest,
-    DestroyRequest, EventsRequest, EventsResponse, EvidenceRequest, EvidenceResponse, FoundRequest,
-    FoundResponse, HelloRequest, HelloResponse, ListBackupsRequest, ListBackupsResponse, LogChunk,
-    MajorityRequest, MajorityResponse, PauseRequest, PlanRequest, PlanResponse,
-    PurgeArchiveRequest, PurgeArchiveResponse, ReadBackupFileRequest, ReadBackupFileResponse,
-    ReadLogsRequest, RecordDeltasRequest, RecordDeltasResponse, RecoverRequest, ReportRequest,
-    ReportResponse, RestartRequest, ShutdownRequest, ShutdownResponse, SpecRequest, SpecResponse,
-    StageSnapshotRequest, StageSnapshotResponse, StartRequest, StatusRequest, StatusResponse,
-    StopRequest, VerifyBackupRequest, agent_server::Agent, progress::Outcome,
+    AdmitWritesRequest, AdmitWritesResponse, AdoptRequest, ApplyRequest, ArchivesRequest,
+    ArchivesResponse, BeginSuccessorResponse, CheckBackupsRequest, CheckBackupsResponse,
+    CreateBackupRequest, DefragmentRequest, DestroyRequest, EventsRequest, EventsResponse,
+    EvidenceRequest, EvidenceResponse, FoundRequest, FoundResponse, HelloRequest, HelloResponse,
+    ListBackupsRequest, ListBackupsResponse, LogChunk, MajorityRequest, MajorityResponse,
+    PauseRequest, PlanRequest, PlanResponse, PurgeArchiveRequest, PurgeArchiveResponse,
+    ReadBackupFileRequest, ReadBackupFileResponse, ReadLogsRequest, RecordDeltasRequest,
+    RecordDeltasResponse, RecoverRequest, ReportRequest, ReportResponse, RestartRequest,
+    ShutdownRequest, ShutdownResponse, SpecRequest, SpecResponse, StageSnapshotRequest,
+    StageSnapshotResponse, StartRequest, StatusRequest, StatusResponse, StopRequest,
+    VerifyBackupRequest, agent_server::Agent, progress::Outcome,
 };
 
 use super::logs::send_log;
@@ -32,7 +33,7 @@ use crate::{
     progress::{self, Origin, ProgressStream, forwarded, precondition},
     reconcile::requests::plan_draft,
     recovery,
-    requests::{Call, RequestRouter, load_draft, moved_nodes, requester},
+    requests::{Call, RequestRouter, key_writes, load_draft, moved_nodes, requester},
     spec_watch,
     status::gather,
 };
@@ -397,6 +398,13 @@ impl Agent for Service {
         backups::inspect(self.router.cluster.clone(), request.into_inner().id, may_delegate)
             .await
             .map(Response::new)
+    }
+
+    async fn admit_writes(
+        &self,
+        request: Request<AdmitWritesRequest>,
+    ) -> Result<Response<AdmitWritesResponse>, Status> {
+        key_writes::admit(&self.router.cluster, &request).await.map(Response::new)
     }
 
     async fn record_deltas(

@@ -29,6 +29,11 @@ pub(crate) fn of<T>(cluster: &Cluster, request: &Request<T>) -> String {
         let named = named.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         over_tcp(Caller::of_request(request).as_ref(), named)
     };
+    printable(&text)
+}
+
+/// Makes a client's text fit for an event.
+pub(super) fn printable(text: &str) -> String {
     text.chars().filter(|letter| !letter.is_control()).take(LENGTH_MAX).collect()
 }
 

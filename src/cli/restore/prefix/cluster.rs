@@ -7,6 +7,8 @@ use client::{Advice, Client, ClientError, ClientOptions, Rejection};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use spec::{ClusterSpec, Launch, Lineage};
 use tokio::time::Instant;
+use tonic::{Code, transport::Channel};
+use wire::agentpb::{AdmitWritesRequest, agent_client::AgentClient};
 
 use super::plan::BatchLimits;
 use crate::{
@@ -36,6 +38,7 @@ pub(crate) struct Cluster {
     pub(crate) spec: ClusterSpec,
     pub(crate) lineage: Lineage,
     pub(crate) limits: BatchLimits,
+    agent: AgentClient<Channel>,
     id: u64,
     /// One client per member. The first is in use.
     members: Vec<Client>,
@@ -54,6 +57,7 @@ impl Cluster {
     ) -> Result<Self, Failure> {
         let mut agent = connect::agent_for(file, reach).await?;
         let status = connect::status(&mut agent).await?;
+        // An older agent admits everything.
         if let Some(pause) = &status.paused {
             let text =
                 format!("nothing was written: {}; run `etcd-manager resume` first", pause.text);
@@ -82,10 +86,34 @@ impl Cluster {
             ))
         })?;
         let limits = BatchLimits::of(&launches);
-        let mut cluster =
-            Self { spec, lineage, limits, id, members, is_identified: false, failing_since: None };
+        let mut cluster = Self {
+            spec,
+            lineage,
+            limits,
+            agent,
+            id,
+            members,
+            is_identified: false,
+            failing_since: None,
+        };
+        cluster.admit(String::new()).await?;
         cluster.member().await.map_err(|error| unreadable(&error))?;
         Ok(cluster)
+    }
+
+    /// Asks the agents whether keys may be written now. They record `event`, unless it is empty.
+    pub(crate) async fn admit(&mut self, event: String) -> Result<(), Failure> {
+        // A reader may preview the writes.
+        let is_skipped = |code| {
+            code == Code::Unimplemented || code == Code::PermissionDenied && event.is_empty()
+        };
+        match Box::pin(self.agent.admit_writes(AdmitWritesRequest { event: event.clone() })).await {
+            Err(status) if status.code() == Code::FailedPrecondition => {
+                Err(Failure::new(REFUSED, format!("nothing was written: {}", status.message())))
+            }
+            Err(status) if !is_skipped(status.code()) => Err(status.into()),
+            _ => Ok(()),
+        }
     }
 
     /// The member to send the next request to.
