@@ -66,7 +66,7 @@ pub use recovery::view::LossView;
 pub use run::{AgentOptions, run, stop_nodes};
 pub use state_dir::SOCKET;
 pub use status::{
-    StatusReport, layout,
+    HOST_IS_LEAVING, StatusReport, layout,
     table::{StatusView, status_table},
 };
 pub use task_set::BLOCKING_THREAD;

@@ -4,6 +4,7 @@
 pub(crate) mod archives;
 pub(crate) mod comparison;
 pub(crate) mod elections;
+pub(crate) mod reachability;
 pub(crate) mod sampling;
 pub(crate) mod slow_leader;
 pub(crate) mod space;

@@ -37,7 +37,9 @@ use crate::{
     },
     group_membership::{clones, keep_group, superseded_check},
     init,
-    maintenance::{comparison, elections, sampling, slow_leader, space},
+    maintenance::{
+        comparison, elections, reachability::Reachability, sampling, slow_leader, space,
+    },
     reconcile::{REQUESTS_MAX, Reconciler},
     recovery::boot_check,
     requests::RequestRouter,
@@ -229,6 +231,7 @@ fn spawn_group_tasks(
     tasks.drive::<keep_group::GroupMembership>(cluster);
     tasks.spawn_endless("newer groups", superseded_check::run(cluster.clone(), group.clone()));
     tasks.drive::<clones::CloneCheck>(cluster);
+    tasks.drive::<Reachability>(cluster);
     let given_up = group.clone();
     tasks.spawn("group replacement", async move {
         given_up.begins_anew.notified().await;

@@ -23,6 +23,9 @@ use serde::{Deserialize, Serialize};
 
 /// The schema version. It changes only when a field is removed or changes its meaning.
 pub(crate) const STATUS_SCHEMA: u32 = 1;
+/// Ends the note about a removed host whose agent still votes.
+pub const HOST_IS_LEAVING: &str =
+    "has not left the control group yet; keep all other hosts running until it has";
 
 /// The status document.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -51,6 +54,9 @@ pub struct StatusReport {
     /// `recovery` or `restore` while one is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebuilding: Option<String>,
+    /// The backups and defragmentations in progress.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub maintenance: Vec<String>,
     /// The result of the last request.
     pub last: Option<LastRequest>,
     /// Nodes that run an unconfirmed change.

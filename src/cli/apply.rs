@@ -18,6 +18,7 @@ use crate::{
     ssh::{self, Prepared, Setup, SshOption},
 };
 
+const DEPARTURE_MAX: Duration = Duration::from_secs(15);
 /// Replaces the cluster's plan in a dry run with `--ssh`.
 pub(crate) const NOT_PLANNED: &str =
     "then apply the spec; its steps can be listed only once these agents run";
@@ -210,6 +211,26 @@ pub(crate) async fn apply_loaded(
         connect::refresh_context(&mut agent).await;
     }
     crate::old_agent::check(&mut agent, &loaded.spec, outcome).await
+}
+
+/// Waits until the agents of removed hosts have left the control group, which they do only after the
+/// request. Until then, one more failure could cost the agents their quorum.
+pub(crate) async fn await_departures(
+    spec: &spec::ClusterSpec,
+    reach: &AgentOption,
+    screen: &mut Screen,
+) {
+    let Some(mut agent) = connect::find_agent(spec, reach).await else { return };
+    let deadline = tokio::time::Instant::now() + DEPARTURE_MAX;
+    while let Ok(status) = connect::status(&mut agent).await
+        && !status.removed
+        && let Some(note) = status.notes.iter().find(|it| it.ends_with(agent::HOST_IS_LEAVING))
+    {
+        if tokio::time::Instant::now() >= deadline {
+            return screen.error(&format!("warning: {note}"));
+        }
+        tokio::time::sleep(DEPARTURE_MAX / 30).await;
+    }
 }
 
 pub(crate) async fn plan(

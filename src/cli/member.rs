@@ -294,6 +294,10 @@ async fn apply_edit(
     let (text, wanted) = (after.text.clone(), after.spec.clone());
     let ended = apply::apply_loaded(after, how, environment, screen).await;
     let code = ended.as_ref().map_or_else(|failure| failure.code, |outcome| outcome.code());
+    let is_kept = |host: &str| wanted.nodes.iter().any(|node| node.host == host);
+    if code == OK && !before.spec.nodes.iter().all(|node| is_kept(&node.host)) {
+        Box::pin(apply::await_departures(&wanted, reach, screen)).await;
+    }
     let Some(own) = own.filter(|own| own.text != text) else { return ended };
     if code == REFUSED && is_overtaken(&own, &text, revision, reach).await {
         write(file, &text, &own.text)?;

@@ -120,6 +120,7 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
         "unknown".clone_into(&mut member.state);
     }
     report.hosts = hosts(cluster, &state, &answers);
+    report.maintenance = maintenance(&state, &answers);
     report.builds = several_builds(&report.hosts);
     let is_current = current.is_ok();
     report.control_quorum_lost = current == Err(current::StaleState::NoQuorum);
@@ -221,6 +222,7 @@ fn frame(cluster: &Cluster, state: &ControlState) -> StatusReport {
             rolled_back: settled.rolled_back.clone(),
         }),
         trials: trials(state),
+        maintenance: Vec::new(),
         paused: state.paused.as_ref().map(|pause| PauseReport {
             since_ms: pause.since_ms,
             reason: pause.reason.clone(),
@@ -266,6 +268,12 @@ fn frame(cluster: &Cluster, state: &ControlState) -> StatusReport {
     }
 }
 
+fn maintenance(state: &ControlState, answers: &[HostAnswer]) -> Vec<String> {
+    let defragmenting = state.defragmentation.iter().map(|it| format!("defragmenting {}", it.node));
+    let backs_up = answers.iter().flat_map(|it| &it.facts).any(|facts| facts.takes_backup);
+    defragmenting.chain(backs_up.then(|| "working on a backup".to_owned())).collect()
+}
+
 fn trials(state: &ControlState) -> Vec<TrialReport> {
     let trials = state.trials().map(|(node, trial)| TrialReport {
         node: node.to_owned(),
@@ -294,7 +302,7 @@ fn leaving(state: &ControlState, spec: &ClusterSpec) -> Vec<String> {
     let hosts = voters.map(|agent| agent.host.as_str()).filter(|host| !host.is_empty());
     hosts
         .filter(|host| !spec.nodes.iter().any(|node| is_kept(node, host)))
-        .map(|host| format!("the agent on {host} has not left the control group yet; keep all other hosts running until it has"))
+        .map(|host| format!("the agent on {host} {}", super::HOST_IS_LEAVING))
         .collect()
 }
 

@@ -107,6 +107,7 @@ pub(crate) fn report() -> StatusReport {
         converged: false,
         goal: None,
         rebuilding: None,
+        maintenance: Vec::new(),
         last: Some(LastRequest {
             goal: "converge".to_owned(),
             outcome: "reached".to_owned(),

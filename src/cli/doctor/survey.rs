@@ -34,7 +34,7 @@ const CALL_MAX: Duration = Duration::from_secs(25);
 /// The time limit for recognising a host in enrolment mode. It is short, because the host may be down.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(2);
 const PACKAGED: &str = "/etc/etcd-manager/agent.toml";
-const START: &str = "start the agent on that host, and check the firewall and the agent's log. A new host answers only after `apply` has set it up";
+const START: &str = "start the agent on that host, and check the firewall and the agent's log. A new host answers only after `apply` has set it up. If the host is permanently lost, run `etcd-manager member move NODE --host NEW-HOST --ssh root` or, without a quorum, `etcd-manager recover --lost NODE,...`";
 
 /// The options that select the hosts.
 #[derive(Debug, Args)]

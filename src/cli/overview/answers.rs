@@ -172,6 +172,9 @@ pub(super) fn activity(
         return answer(Level::Warning, "PAUSED", text);
     }
     let revision = report.spec_revision;
+    if !report.maintenance.is_empty() {
+        return answer(Level::Busy, "WORKING", report.maintenance.join("; "));
+    }
     if report.converged {
         return answer(Level::Good, "IDLE", format!("matches spec revision {revision}"));
     }

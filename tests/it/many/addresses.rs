@@ -295,11 +295,8 @@ fn a_node_goes_back_to_a_machine_that_was_dead() -> Result<()> {
         let output = hosts.run(&["member", "move", "n17", "--host", host, "--timeout", "90s"])?;
         ensure!(output.code == 0, "{output:?}");
         if host == "10.0.34.18" {
-            wait::until_blocking(SOON, "the host's agent is removed from the group", || {
-                let notes = hosts.status_of(15)?["notes"].to_string();
-                ensure!(!notes.contains(phrases::agent::HOST_STILL_IN_GROUP), "{notes}");
-                Ok::<_, anyhow::Error>(())
-            })?;
+            let notes = hosts.status_of(15)?["notes"].to_string();
+            ensure!(!notes.contains(phrases::agent::HOST_STILL_IN_GROUP), "{notes}");
             // The node's old record does not match its new member.
             hosts.start_agent(17)?;
             wait::until_blocking(SOON, "the host's agent learns that it was removed", || {
