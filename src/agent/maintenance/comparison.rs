@@ -28,7 +28,7 @@ use self::{
 };
 use crate::{
     admission::Operation,
-    background::{BULK_LIMIT, Periodic, Round},
+    background::{self, BULK_LIMIT, Periodic},
     cluster::Cluster,
     execute, hosts,
     progress::ProgressSender,
@@ -83,7 +83,7 @@ impl Periodic for ComparisonTask {
     const LIMIT: Duration = BULK_LIMIT;
     const ADMISSION: Option<Operation> = Some(Operation::DataUpkeep);
 
-    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+    async fn activate(&mut self, cluster: &Arc<Cluster>) -> background::Round {
         let state = cluster.control.state();
         let is_in_charge = cluster.leader_term().is_some()
             && state
@@ -91,7 +91,7 @@ impl Periodic for ComparisonTask {
                 .is_some_and(|it| it.voters() > 1 || !state.divergent.is_empty());
         let Some(spec) = cluster.spec().ok().flatten().filter(|_| is_in_charge) else {
             self.suspend(cluster);
-            return Round::Done;
+            return background::Round::Done;
         };
         let comparer = self.0.get_or_insert_with(Comparer::new);
         let report = Box::pin(comparer.pass(cluster, &spec)).await;
@@ -101,7 +101,7 @@ impl Periodic for ComparisonTask {
             tracing::warn!("{warning}");
             note(cluster, warning).await;
         }
-        Round::Done
+        background::Round::Done
     }
 
     fn suspend(&mut self, cluster: &Cluster) {

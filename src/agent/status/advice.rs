@@ -42,6 +42,8 @@ pub(super) struct Situation {
     on_lost_host: Option<String>,
     /// The nodes that `apply` would only start.
     to_start: Vec<String>,
+    /// Whether a recovery, possibly of an earlier control group, keeps a node stopped.
+    is_fenced: bool,
     /// The first node whose disk is not mounted, and its mount point.
     unmounted: Option<(String, String)>,
 }
@@ -123,6 +125,10 @@ impl Situation {
                 .find(|node| state.lost.get(&node.name) == Some(&node.host))
                 .map(|node| node.name.clone()),
             to_start: nodes_to_start(plan),
+            is_fenced: observation
+                .nodes
+                .iter()
+                .any(|it| it.data_dir == Fact::Known(DataDir::Fenced)),
             unmounted: observation.nodes.iter().find_map(unmounted),
             has_windows: !spec.running.windows.is_empty(),
             has_steps: !plan.is_refused()
@@ -252,6 +258,11 @@ fn next_step(report: &StatusReport, situation: &Situation, is_current: bool) -> 
     }
     if let Some(loss) = &situation.quorum_loss {
         return Some(after_quorum_loss(loss, report));
+    }
+    if situation.is_fenced && report.quorum.tolerance < 0 {
+        return Some(Advice::manual(
+            "an earlier recovery keeps nodes stopped. If that lasts, run `etcd-manager recover` to complete it",
+        ));
     }
     with_quorum(report, situation)
 }
@@ -444,6 +455,7 @@ mod tests {
 
                 has_steps: false,
                 to_start: Vec::new(),
+                is_fenced: false,
                 unmounted: None,
                 has_windows: false,
                 without_data: Vec::new(),
@@ -469,6 +481,7 @@ mod tests {
 
             has_steps: false,
             to_start: Vec::new(),
+            is_fenced: false,
             unmounted: None,
             has_windows: false,
             without_data: Vec::new(),

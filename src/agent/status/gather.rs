@@ -133,7 +133,6 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     report.quorum = quorum(&spec, &observation);
     report.warnings = loss_warning(&state, now_ms).into_iter().collect();
     report.warnings.extend(setup_warnings(cluster, &spec, &answers, &observation));
-    report.warnings.extend(answers.iter().filter_map(warnings::stalled_tasks));
     if let Some(wanted) = &spec.backup {
         add_backups(&mut report, cluster, wanted, &answers).await;
     }
@@ -148,7 +147,7 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     report
 }
 
-/// The warnings about settings and certificates that do less than an operator would expect.
+/// The warnings about settings, certificates and tasks that do less than an operator would expect.
 fn setup_warnings(
     cluster: &Cluster,
     spec: &ClusterSpec,
@@ -156,6 +155,7 @@ fn setup_warnings(
     observation: &Observation,
 ) -> Vec<String> {
     let mut warnings = Vec::from_iter(spec.auto_recovery_obstacle().map(str::to_owned));
+    warnings.extend(answers.iter().filter_map(warnings::stalled_tasks));
     warnings.extend(spec.plaintext_warnings());
     warnings.extend(outdated::peer_port_warning(cluster, spec, observation));
     let of_issuers = answers.iter().filter_map(|it| it.facts.as_ref().ok()?.issuer_warning.clone());

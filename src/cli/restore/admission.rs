@@ -64,7 +64,7 @@ pub(super) async fn running_restore(
     agent: &mut AgentClient<Channel>,
 ) -> Result<Option<u64>, Failure> {
     let last = last_recovery(agent).await?;
-    Ok(last.filter(|it| it.question.restores() && !it.phase.is_over()).map(|it| it.id))
+    Ok(last.filter(|it| it.question.restores() && it.ended_ms.is_none()).map(|it| it.id))
 }
 
 /// Follows a restore instead of starting another. Succeeds only if it restores the revision of `source`.

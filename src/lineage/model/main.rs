@@ -10,4 +10,5 @@ mod scenario;
 mod symmetry;
 #[cfg(test)]
 mod tests;
+mod wide;
 mod world;

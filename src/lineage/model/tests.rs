@@ -61,6 +61,14 @@ fn breaks(explorer: Explorer, broken: Broken, property: &'static str) {
     println!("{broken:?}: {} steps to: not {property}", path.into_actions().len());
 }
 
+#[test]
+fn soak_larger_scenarios_always_have_a_way_out() {
+    let wide = crate::wide::wide();
+    let checked: Vec<_> = wide.iter().filter(|it| it.explorer.setting.checks_progress).collect();
+    assert!(!checked.is_empty());
+    checked.into_iter().for_each(explore);
+}
+
 macro_rules! scenarios {
     ($($test:ident: $name:literal;)*) => {
         $(#[test]
@@ -95,6 +103,7 @@ scenarios! {
     the_highest_reservation_covers_a_rolled_back_record: "power-failure-agent-restored";
     all_voters_together_remember_an_accepted_choice: "rivals-rebooted";
     confirmed_records_always_give_a_way_out_r19: "records-confirmed";
+    a_rivals_choice_without_its_seed_has_a_way_out_r19: "rivals-seed-lost";
 }
 
 #[test]

@@ -5,6 +5,14 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
+use lineage::{Attempt, Choice, EntryId, Fence, FenceOrder, Identity};
+use nix::{
+    sys::{
+        signal::{Signal, kill},
+        stat::Mode,
+    },
+    unistd::{Pid, mkfifo},
+};
 use serde_json::Value;
 
 use super::{
@@ -215,5 +223,81 @@ fn soak_a_host_that_returns_to_a_snapshot_rejoins() -> Result<()> {
         fs::metadata(hosts.state_dir(victim).join("archive"))
     })?;
     hosts.follow_advice(15)?;
+    all_serve(&hosts).map(drop)
+}
+
+#[test]
+fn a_crashed_node_is_restarted_while_a_read_blocks_its_agent() -> Result<()> {
+    let hosts = Hosts::new(Profile { hosts: 1, ..Profile::of(Kind::Ours) })?;
+    let pid = hosts.node_pid(15)?;
+    // Every observation opens this file, and a FIFO blocks like a hung mount.
+    let fifo = hosts.state_dir(15).join("fifo");
+    mkfifo(&fifo, Mode::S_IRWXU)?;
+    fs::rename(fifo, hosts.state_dir(15).join("nodes/n1/version"))?;
+    let is_blocked = |pid: &i32| {
+        fs::read_to_string(format!("/proc/{pid}/syscall"))
+            .is_ok_and(|it| it.starts_with(&format!("{} ", libc::SYS_openat)))
+    };
+    wait::until_blocking(SOON, "the agent is blocked", || {
+        ensure!(hosts.network.processes(15)?.iter().any(is_blocked));
+        Ok(())
+    })?;
+    kill(Pid::from_raw(pid), Signal::SIGKILL)?;
+    wait::until_blocking(SOON, "the node serves", || put(&hosts, 15, 0..1))?;
+    assert_ne!(hosts.node_pid(15)?, pid);
+    Ok(())
+}
+
+#[test]
+fn soak_a_restore_whose_staged_directories_are_lost_can_be_repeated() -> Result<()> {
+    let hosts = cluster(Kind::Ours, "")?;
+    let revision = put(&hosts, 15, 0..1)?.to_string();
+    hosts.succeed(&["backup", "create"])?;
+    // A file in the way of the archive holds up the installation.
+    let archive = |number| hosts.data_dir(number).with_file_name("archive");
+    let staged = |number| hosts.data_dir(number).with_extension("e2");
+    let restore = ["restore", "--yes", "--revision", &revision, "--timeout", "90s"];
+    let restoring = hosts.run_beside(&restore);
+    for number in [16, 17] {
+        wait::until_blocking(SOON, "the directory is staged", || fs::metadata(staged(number)))?;
+        fs::write(archive(number), "")?;
+    }
+    wait::until_blocking(SOON, "one member is installed", || fs::metadata(archive(15)))?;
+    let following = hosts.run_beside(&restore);
+    for number in [16, 17] {
+        [staged(number), hosts.data_dir(number)].iter().try_for_each(|dir| wipe(dir))?;
+        fs::remove_file(archive(number))?;
+    }
+    for output in [joined(restoring)?, joined(following)?] {
+        ensure!(output.code == 1, "{output:?}");
+    }
+    super::walk::operator::follow_advice(&hosts)?;
+    all_serve(&hosts).map(drop)
+}
+
+#[test]
+fn soak_the_choice_of_an_earlier_group_whose_seed_is_gone_does_not_block_a_restore() -> Result<()> {
+    let mut hosts = cluster(Kind::Ours, "")?;
+    hosts.succeed(&["backup", "create"])?;
+    let status = hosts.status_of(15)?;
+    let cluster = serde_json::from_value(status["uuid"].clone())?;
+    let seed = status["members"][0]["id"].as_str().unwrap_or_default().parse()?;
+    let attempt = Attempt { epoch: 2.into(), by: cluster };
+    let lineage =
+        Identity { cluster, epoch: attempt.epoch, token: "earlier".to_owned(), cluster_id: None };
+    let choice = Choice { lineage, seed, image_end: EntryId { term: 2.into(), index: 40.into() } };
+    let order = FenceOrder { cluster, replaces: 1.into(), attempt };
+    let fence = Fence::new(cluster, order.replaces).promise(&order)?.accept(attempt, &choice)?;
+    for number in ALL {
+        hosts.power_off(number)?;
+        let dir = records::record_dir(
+            &hosts.state_dir(number).with_file_name("nodes"),
+            cluster,
+            &hosts.node(number),
+        )?;
+        records::Record::seize(std::sync::Arc::new(disk::RealDisk), &dir)?.write(&fence)?;
+    }
+    power_failure(&mut hosts, &ALL, wipe)?;
+    super::walk::operator::follow_advice(&hosts)?;
     all_serve(&hosts).map(drop)
 }

@@ -6,7 +6,7 @@
 
 mod accidents;
 mod checks;
-mod operator;
+pub(super) mod operator;
 mod steps;
 
 use anyhow::{Context, Result};

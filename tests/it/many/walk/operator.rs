@@ -18,7 +18,7 @@ const POLL: Duration = Duration::from_millis(700);
 const PATIENCE: Duration = Duration::from_secs(6);
 
 /// Follows the advice of `status` until the cluster is healthy.
-pub(super) fn follow_advice(hosts: &Hosts) -> Result<()> {
+pub(crate) fn follow_advice(hosts: &Hosts) -> Result<()> {
     let start = Instant::now();
     let (mut last, mut since) = (String::new(), start);
     while start.elapsed() < LIMIT {
