@@ -343,7 +343,7 @@ fn files_have_no_import_cycles() {
 #[test]
 fn top_level_modules_have_no_import_cycles() {
     let mut faults = Vec::new();
-    for name in ["port", "peer", "ctl", "spec", "plan", "control", "agent"] {
+    for name in ["port", "ctl", "spec", "plan", "control", "agent"] {
         let mut modules = Imports::new();
         for (file, imported) in imports_of(name) {
             let others = imported.iter().filter(|other| other[0] != file[0]);

@@ -98,6 +98,13 @@ impl From<tonic::Status> for Failure {
             tonic::Code::Aborted => NO_QUORUM,
             _ => FAILED,
         };
+        let is_local = std::error::Error::source(&status).is_some();
+        if is_local && code == FAILED {
+            let reason = agent::connection::reason(&status);
+            return Self::failed(format!(
+                "lost the connection to the agent ({reason}). Check `etcd-manager status`, then try again"
+            ));
+        }
         Self::new(code, status.message().to_owned())
     }
 }

@@ -220,7 +220,10 @@ impl Step<'_> {
             return Err(StepError::RollbackUnsupported { failure });
         }
         self.progress
-            .note(format!("{node}: {failure}; rolling back to the previous configuration"))
+            .note(format!(
+                "{node}: {}; rolling back to the previous configuration",
+                failure.trim_start_matches(&format!("{node}: "))
+            ))
             .await;
         self.end_trial(node, TrialEnd::Failed { reason: failure.clone() }).await?;
         self.roll_back(node, before, failure).await

@@ -32,6 +32,7 @@ pub(super) struct Situation {
     has_steps: bool,
     /// Whether changes wait for a maintenance window.
     has_windows: bool,
+    has_pending_spec: bool,
     /// Members whose data directory is missing or empty while the others have a quorum.
     without_data: Vec<String>,
     /// The first member that still runs although its data directory is gone.
@@ -130,6 +131,7 @@ impl Situation {
                 .iter()
                 .any(|it| it.data_dir == Fact::Known(DataDir::Fenced)),
             unmounted: observation.nodes.iter().find_map(unmounted),
+            has_pending_spec: state.has_pending_spec(),
             has_windows: !spec.running.windows.is_empty(),
             has_steps: !plan.is_refused()
                 && !was_rolled_back
@@ -297,7 +299,10 @@ fn with_quorum(report: &StatusReport, situation: &Situation) -> Option<Advice> {
     let startable = stopped.iter().filter(|node| !unstartable.contains(node));
     let startable: String = startable.map(|node| format!(" {node}")).collect();
     if !startable.is_empty() {
-        let nodes = if unstartable.is_empty() { "" } else { &startable };
+        // Without names, the command waits for every node.
+        let is_rest_healthy =
+            report.members.iter().all(|it| it.health == "healthy" || stopped.contains(&it.name));
+        let nodes = if unstartable.is_empty() && is_rest_healthy { "" } else { &startable };
         return Some(Advice::run("start the nodes that were stopped", &format!("start{nodes}")));
     }
     if !unstartable.is_empty() {
@@ -320,7 +325,14 @@ fn with_quorum(report: &StatusReport, situation: &Situation) -> Option<Advice> {
             "move {node} from its lost host to a new one. Omit `--ssh` if the new host already runs an agent. With managed TLS, use the machine that has the CA. Run `etcd-manager member move {node} --host NEW-HOST --ssh root`"
         )));
     }
-    is_quota_full(report).then(|| for_full_quota(report)).or_else(|| without_host(report))
+    let advice = is_quota_full(report).then(|| for_full_quota(report));
+    advice.or_else(|| without_host(report)).or_else(|| for_crash(report, situation, &apply))
+}
+
+/// The advice if a node keeps exiting while a change is unfinished, which is then the likely cause.
+fn for_crash(report: &StatusReport, situation: &Situation, apply: &str) -> Option<Advice> {
+    let node = &report.members.iter().find(|it| it.restarts > 0 && it.health != "healthy")?.name;
+    situation.has_pending_spec.then(|| Advice::manual(format!("see why {node} exits with `etcd-manager logs {node}`. If the last change of the spec is the cause, correct it and run `etcd-manager {apply}`")))
 }
 
 fn for_full_quota(report: &StatusReport) -> Advice {
@@ -458,6 +470,7 @@ mod tests {
                 is_fenced: false,
                 unmounted: None,
                 has_windows: false,
+                has_pending_spec: false,
                 without_data: Vec::new(),
                 running_without_data: None,
                 has_data_on_disk: true,
@@ -484,6 +497,7 @@ mod tests {
             is_fenced: false,
             unmounted: None,
             has_windows: false,
+            has_pending_spec: false,
             without_data: Vec::new(),
             running_without_data: None,
             has_data_on_disk: true,

@@ -185,7 +185,11 @@ fn every_field_is_documented() {
 fn no_field_is_documented_that_is_not_there() {
     let page = include_str!("../../../docs/status-json.md");
     let mut names = Vec::new();
-    let report = StatusReport { rebuilding: Some("restore".to_owned()), ..report() };
+    let report = StatusReport {
+        rebuilding: Some("restore".to_owned()),
+        maintenance: vec![String::new()],
+        ..report()
+    };
     fields(&serde_json::to_value(report).unwrap(), &mut names);
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
     let documented: Vec<&str> = rows.map(|(name, _)| name).collect();

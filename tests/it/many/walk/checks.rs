@@ -132,7 +132,8 @@ impl Ledger {
 /// The highest revision that a recovery may have lost, if its report states a bound.
 fn bound(report: &Value) -> Option<i64> {
     let outcome = &report["outcome"];
-    let known = outcome["known_lost"]["last"].as_i64().or_else(|| outcome["recovered_revision"].as_i64());
+    let known =
+        outcome["known_lost"]["last"].as_i64().or_else(|| outcome["recovered_revision"].as_i64());
     Some(known? + outcome["possibly_lost_entries"].as_i64()?)
 }
 

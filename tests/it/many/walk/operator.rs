@@ -13,9 +13,9 @@ use crate::harness::{ctl::Said, hosts::Hosts, note};
 
 /// A cluster that is not healthy after this long is in a dead end.
 const LIMIT: Duration = Duration::from_secs(150);
-const POLL: Duration = Duration::from_millis(700);
+const POLL: Duration = Duration::from_secs(1);
 /// Advice without a single command usually says to wait first.
-const PATIENCE: Duration = Duration::from_secs(6);
+const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Follows the advice of `status` until the cluster is healthy.
 pub(crate) fn follow_advice(hosts: &Hosts) -> Result<()> {
