@@ -255,10 +255,10 @@ async fn carry_out(
             .map_err(|error| RecoveryError::NoSafetyBackup(Box::new(error)))?;
         // The backup took time, so collect the evidence again.
         preview = look(cluster, &spec, &request).await?;
-        // A client that has disconnected may have deleted the file that it unpacked.
-        if progress.has_hung_up() {
-            return Err(RecoveryError::Interrupted);
-        }
+    }
+    // The operator has changed their mind, and the file that the command unpacked may be gone.
+    if request.restores && progress.has_hung_up() {
+        return Err(RecoveryError::Interrupted);
     }
     let why = match hosts.as_slice() {
         [] if request.restores => "restore from a backup".to_owned(),

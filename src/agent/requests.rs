@@ -251,7 +251,9 @@ impl RequestRouter {
                 | Leadership::NoGroup => {}
             }
             if Instant::now() >= deadline {
-                return Err(Status::aborted(reason));
+                return Err(Status::aborted(format!(
+                    "{reason}. For the next step, run `etcd-manager status`"
+                )));
             }
             tokio::time::sleep(LEADER_PAUSE).await;
         }

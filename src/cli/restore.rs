@@ -445,7 +445,7 @@ async fn run_restore(
     };
     let done = match agent.recover(request).await {
         Ok(lines) => {
-            let interrupted = "interrupted. If nodes were already stopped, the restore continues: run the same command to follow it. Otherwise nothing was changed";
+            let interrupted = "interrupted. If `etcd-manager events` shows that it has started, the restore continues: run the same command to follow it. Otherwise nothing was changed";
             screen::follow_with_message(interrupted, lines.into_inner(), arguments.output, screen)
                 .await
         }

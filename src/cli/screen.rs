@@ -237,7 +237,7 @@ fn without_repeated_reason(step: &str, last: &str) -> String {
 
 fn lost(why: &str) -> Failure {
     Failure::failed(format!(
-        "lost the connection to the agent ({why}); the next agent resumes the operation"
+        "lost the connection to the agent ({why}); the operation may continue, so check `etcd-manager status` before you repeat it"
     ))
 }
 

@@ -150,7 +150,7 @@ impl Outlook {
                 Some(last) => format!("Recorded revisions {} to {last} would be lost", revision + 1),
                 None => "No recorded write would be lost".to_owned(),
             };
-            format!("With backups and deltas, the recovery is expected to reach revision {revision}. {lost}.")
+            format!("With backups and deltas, the recovery is expected to reach at least revision {revision}. {lost}.")
         });
         let objections = self.objections.iter().map(|it| format!("Needs a decision: {it}"));
         let stopped = self.stopped_attempt.map(|id| {

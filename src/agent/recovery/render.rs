@@ -29,10 +29,9 @@ impl View {
         // The checks concern a recovery, and would only alarm the operator of a healthy cluster.
         for one in self.configurations.iter().filter(|_| self.verdict != Conclusion::Serves) {
             let (voters, index) = (one.voters.join(", "), one.index);
-            line(
-                &mut text,
-                &format!("\nSafety checks for {voters} (the voters as of log entry {index}):"),
-            );
+            // Index 0 stands for the voters in the manager's records.
+            let origin = if index == 0 { "on record" } else { &format!("as of log entry {index}") };
+            line(&mut text, &format!("\nSafety checks for {voters} (the voters {origin}):"));
             for check in safety_checks(one) {
                 line(&mut text, &format!("  {check}"));
             }

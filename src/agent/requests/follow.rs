@@ -26,6 +26,8 @@ const AGAIN_PAUSE: Duration = Duration::from_millis(100);
 const LOST_BEFORE: &str = "lost contact with the leader agent before the request was recorded; check `etcd-manager \
      status`, then try again";
 
+const LOST_RECOVERY: &str = "lost contact with the leader agent. If `etcd-manager status` shows the operation in progress, the next leader continues it: run the same command to follow it";
+
 /// A request that is being relayed.
 #[derive(Debug)]
 pub(crate) struct Relayed {
@@ -55,8 +57,20 @@ pub(crate) async fn relay(
 ) {
     let Relayed { call, from, requester, deadline } = relayed;
     let goal = loop {
-        let astray = match pass_lines(lines, &listener, from).await {
+        // A recovery is no goal. Its leader learns of an interrupt by the end of the stream.
+        let is_recovery = matches!(call, Call::Recover(_));
+        let passed = tokio::select! {
+            passed = pass_lines(lines, &listener, from) => passed,
+            () = listener.closed(), if is_recovery => return,
+        };
+        let astray = match passed {
             Passed::Ended => return,
+            Passed::Lost(_) if is_recovery => {
+                let last = line(Kind::End, LOST_RECOVERY.to_owned());
+                return drop(
+                    listener.send(Progress { outcome: Outcome::Failed.into(), ..last }).await,
+                );
+            }
             Passed::Lost(0) if from == Origin::Operator && call.is_repeatable() => {
                 line(Kind::End, LOST_BEFORE.to_owned())
             }

@@ -395,7 +395,7 @@ pub(super) fn without_control_group(report: &StatusReport) -> Advice {
     let unreachable: Vec<&String> = unreachable.map(|host| &host.host).collect();
     if unreachable.is_empty() {
         return Advice::run(
-            "all agents are reachable, but have no quorum. Recover the control group",
+            "all agents are reachable, but have no quorum. Unless they have just started, recover the control group",
             "control recover",
         );
     }

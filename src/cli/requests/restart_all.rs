@@ -40,14 +40,13 @@ pub(super) async fn run(
         left.remove(&node);
         let request = RestartRequest { node, timeout_ms: asking.timeout_ms() };
         let lines = agent.restart(request).await?.into_inner();
-        let outcome =
-            screen::follow_with_message(INTERRUPTED, lines, asking.output, screen).await?;
+        let outcome = screen::follow_with_message(INTERRUPTED, lines, asking.output, screen).await;
         if left.is_empty() {
-            return Ok(outcome);
+            return outcome;
         }
-        if outcome.code() != OK {
+        if !outcome.as_ref().is_ok_and(|it| it.code() == OK) {
             screen.error(&format!("not restarted yet: {}", Vec::from_iter(left).join(", ")));
-            return Ok(outcome);
+            return outcome;
         }
         // The leader may have changed.
         members = connect::status(agent).await?.members;

@@ -23,7 +23,7 @@ use crate::harness::{
     documents,
     hosts::{Hosts, Profile, joined},
     oracle::Kind,
-    wait,
+    phrases, wait,
 };
 
 const ALL: [u8; 3] = [15, 16, 17];
@@ -300,4 +300,37 @@ fn soak_the_choice_of_an_earlier_group_whose_seed_is_gone_does_not_block_a_resto
     power_failure(&mut hosts, &ALL, wipe)?;
     super::walk::operator::follow_advice(&hosts)?;
     all_serve(&hosts).map(drop)
+}
+
+#[test]
+fn soak_a_stalled_task_is_a_warning_until_it_continues() -> Result<()> {
+    let hosts = Hosts::new(Profile { hosts: 1, ..Profile::of(Kind::Ours) })?;
+    let key = hosts
+        .file(15, "/etc/etcd-manager/pki/hosts")
+        .join(hosts.host(15))
+        .join(tls::issuer::ISSUER_KEY_FILE);
+    let (aside, fifo) = (key.with_extension("aside"), key.with_extension("fifo"));
+    fs::rename(&key, &aside)?;
+    mkfifo(&key, Mode::S_IRWXU)?;
+    let is_stalled =
+        |it: &Value| it["warnings"].to_string().contains(phrases::agent::RENEWAL_STALLED);
+    await_status(&hosts, "the renewal has stalled", is_stalled)?;
+    fs::rename(&key, &fifo)?;
+    fs::rename(aside, &key)?;
+    fs::write(fifo, fs::read(key)?)?;
+    await_status(&hosts, "the renewal continues", |it| !is_stalled(it)).map(drop)
+}
+
+#[test]
+fn soak_a_lost_host_and_its_return_are_events() -> Result<()> {
+    let mut hosts = cluster(Kind::Ours, "")?;
+    let await_event = |hosts: &Hosts, text: &str| {
+        let text = format!("{text} {}", hosts.host(17));
+        await_status(hosts, &text, |it| it["journal"].to_string().contains(&text))
+    };
+    hosts.power_off(17)?;
+    let advice = await_event(&hosts, phrases::agent::HOST_LOST)?["advice"].to_string();
+    ensure!(advice.contains("member move n3"), "{advice}");
+    hosts.start_agent(17)?;
+    await_event(&hosts, phrases::agent::HOST_BACK).map(drop)
 }
