@@ -412,6 +412,19 @@ fn progress_is_sent_once_all_watchers_are_synced() {
 }
 
 #[test]
+fn progress_never_takes_a_watcher_back_before_its_start() {
+    let mut bench = Bench::new(1_000_000);
+    bench.watch(0, "a", "", 4, 0);
+    bench.hub.request_progress(&bench.streams[0]);
+    for expected in [0, 3] {
+        bench.put("a", "1");
+        bench.machine.finish_batch().unwrap();
+        bench.settle();
+        assert_eq!(bench.watchers[&(0, 0)].progress, expected);
+    }
+}
+
+#[test]
 fn ids_are_chosen_and_refused_as_upstream() {
     let bench = Bench::new(1_000_000);
     let stream = &bench.streams[0];

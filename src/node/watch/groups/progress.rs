@@ -14,6 +14,8 @@ impl Groups {
     /// Answers the progress requests of streams whose watchers are all synced.
     pub(in crate::watch) fn answer_progress(&mut self) {
         let (streams, position) = (&mut self.streams, self.position);
+        let watchers = &self.watchers;
+        let is_ahead = |number| watchers.get(&number).is_some_and(|it| it.starts_after(position));
         self.asking.retain(|key| {
             let Some(stream) = streams.get_mut(key) else { return false };
             if stream.ids.is_empty() {
@@ -21,7 +23,8 @@ impl Groups {
                 stream.progress_requests = 0;
             }
             let progress = || Reply::Progress { watch_id: -1, revision: position };
-            while stream.progress_requests > 0 && stream.behind == 0 {
+            let is_synced = stream.behind == 0 && !stream.ids.values().copied().any(is_ahead);
+            while stream.progress_requests > 0 && is_synced {
                 if !stream.outbox.offer(progress()) {
                     break;
                 }
@@ -37,7 +40,10 @@ impl Groups {
         let Some(stream) = self.streams.get(&stream) else { return };
         for number in &stream.reporting {
             let Some(watcher) = self.watchers.get_mut(number) else { continue };
-            if watcher.quiet && watcher.place == Place::Synced {
+            if watcher.quiet
+                && watcher.place == Place::Synced
+                && !watcher.starts_after(self.position)
+            {
                 let (watch_id, revision) = (watcher.id, self.position);
                 if !stream.outbox.offer(Reply::Progress { watch_id, revision }) {
                     break;

@@ -51,6 +51,13 @@ pub(super) struct Watcher {
     pub(super) quiet: bool,
 }
 
+impl Watcher {
+    /// Whether a client that resumes after `revision` would get events from before this watcher's start.
+    pub(super) const fn starts_after(&self, revision: i64) -> bool {
+        self.next > revision + 1
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Stream {
     pub(super) outbox: Arc<Outbox>,
