@@ -63,14 +63,13 @@ pub(super) fn force(
     Ok(())
 }
 
-/// Returns the members according to the snapshot and the log. As in etcd, the snapshot's learners
-/// are omitted.
+/// Returns the members according to the snapshot and the log.
 fn ids(
     snapshot: Option<&SnapshotMetadata>,
     entries: &[Entry],
 ) -> Result<BTreeSet<u64>, StartupError> {
-    let voters = snapshot.map(|snapshot| snapshot.conf_state.voters.clone());
-    let mut ids: BTreeSet<u64> = voters.into_iter().flatten().collect();
+    let members = snapshot.map(|it| it.conf_state.voters.iter().chain(&it.conf_state.learners));
+    let mut ids: BTreeSet<u64> = members.into_iter().flatten().copied().collect();
     for entry in entries.iter().filter(|entry| entry.r#type == EntryType::EntryConfChange as i32) {
         let change = ConfChange::decode(entry.data.clone().unwrap_or_default());
         let change = change.map_err(|error| {
@@ -140,14 +139,15 @@ mod tests {
         let entries =
             [change(5, Add, 4), change(6, Learn, 5), change(7, Remove, 3), change(8, Update, 8)];
         let ids = ids(Some(&snapshot), &entries).unwrap();
-        assert_eq!(ids.iter().copied().collect::<Vec<_>>(), [4, 5, 7]);
+        assert_eq!(ids.iter().copied().collect::<Vec<_>>(), [4, 5, 7, 9]);
         let kinds = |member| -> Vec<(i32, u64)> {
             let changes = changes(&ids, MemberId::new(member));
             changes.iter().map(|change| (change.r#type, change.node_id)).collect()
         };
         let (add, remove) = (Add as i32, Remove as i32);
-        assert_eq!(kinds(5), [(remove, 4), (remove, 7)]);
-        let added = [(add, 3), (remove, 4), (remove, 5), (remove, 7), (Update as i32, 3)];
+        assert_eq!(kinds(5), [(remove, 4), (remove, 7), (remove, 9)]);
+        let added =
+            [(add, 3), (remove, 4), (remove, 5), (remove, 7), (remove, 9), (Update as i32, 3)];
         assert_eq!(kinds(3), added, "itself first");
         let unknown = Entry {
             data: Some(ConfChange { r#type: 77, ..ConfChange::default() }.encode_to_vec().into()),
