@@ -63,11 +63,24 @@ pub fn cost_put(request: &PutRequest) -> i64 {
     KEY_OVERHEAD_BYTES.saturating_add(length(&request.key)).saturating_add(length(&request.value))
 }
 
-/// Returns the cost of a transaction's more expensive branch. As in etcd, nested transactions are
-/// not counted.
+/// Returns the cost of a transaction's more expensive branch. Nested transactions are not counted,
+/// because entries must apply as they did in earlier builds. See [`cost_with_nested`].
 #[must_use]
 pub fn cost_txn(request: &TxnRequest) -> i64 {
     branch(&request.success).max(branch(&request.failure))
+}
+
+/// The cost of a transaction that is about to be proposed, and whose depth has been validated.
+#[must_use]
+pub fn cost_with_nested(request: &TxnRequest) -> i64 {
+    let cost = |ops: &[RequestOp]| {
+        let nested = ops.iter().map(|op| match &op.request {
+            Some(request_op::Request::RequestTxn(txn)) => cost_with_nested(txn),
+            _ => 0,
+        });
+        nested.fold(branch(ops), i64::saturating_add)
+    };
+    cost(&request.success).max(cost(&request.failure))
 }
 
 fn branch(ops: &[RequestOp]) -> i64 {
@@ -117,7 +130,7 @@ mod tests {
             failure: vec![],
             ..Default::default()
         };
-        assert_eq!(cost_txn(&outer), 0);
+        assert_eq!((cost_txn(&outer), cost_with_nested(&outer)), (0, 259));
         let request = InternalRaftRequest { txn: Some(nested), ..Default::default() };
         assert_eq!(cost(&request), 259);
         assert_eq!(cost(&InternalRaftRequest::default()), 0);

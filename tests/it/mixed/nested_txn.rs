@@ -84,6 +84,18 @@ async fn a_transaction_that_a_release_cannot_decode_is_refused() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_nested_put_is_not_proposed_while_the_quota_alarm_is_raised() -> Result<()> {
+    let cluster = Cluster::start_mixed(&[Kind::Ours, Kind::Real35], &[]).await?;
+    let node = &cluster.nodes[0];
+    let alarm = "Accept: */*\r\n\r\n{\"action\":\"ACTIVATE\",\"memberID\":1,\"alarm\":\"NOSPACE\"}";
+    assert_eq!(http::request_with("POST", &node.url(), "/v3/maintenance/alarm", alarm)?.code, 200);
+    let status = put_nested(node, 1).await?.err().context("it was accepted")?;
+    assert_eq!(status.code(), Code::ResourceExhausted);
+    ensure!(!has_key(node, 1).await?);
+    Ok(())
+}
+
+#[tokio::test]
 async fn transactions_from_a_stock_member_are_applied_up_to_the_limit() -> Result<()> {
     let kinds = [Kind::Ours, Kind::Real35, Kind::Real35];
     let mut cluster = Cluster::start_mixed(&kinds, &["--max-txn-ops=3000"]).await?;

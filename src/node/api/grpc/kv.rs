@@ -7,7 +7,7 @@ use port::large;
 use state::{ApiError, Response as Applied, quota, validate};
 use tonic::{Request, Response, Status};
 use wire::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
+    AlarmType, CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
     InternalRaftRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, TxnRequest,
     TxnResponse, kv_server::Kv,
 };
@@ -44,7 +44,13 @@ impl KvService {
         let (cost, proposal) = {
             let mut request = InternalRaftRequest::default();
             fill(&mut request);
-            (quota::cost(&request), self.server.propose_as(who.as_ref(), request))
+            let applied_cost = quota::cost(&request);
+            let cost = request.txn.as_ref().map_or(applied_cost, quota::cost_with_nested);
+            // Versions disagree on whether the alarm blocks a nested put, so it must not reach the log.
+            if applied_cost == 0 && cost > 0 && self.server.alarms().is_active(AlarmType::Nospace) {
+                return Err(ApiError::NoSpace);
+            }
+            (cost, self.server.propose_as(who.as_ref(), request))
         };
         self.server.admit_cost(cost).await?;
         proposal.await
