@@ -19,6 +19,10 @@ pub(crate) enum Round {
     Done,
     /// Nothing was checked, so the last result still holds.
     Skipped,
+    /// The task publishes its problems in a part of `status` of its own.
+    Reported {
+        is_failing: bool,
+    },
     Warning(String),
     /// A warning, followed by a pause of [`Periodic::RETRY`].
     Failed(String),
@@ -71,7 +75,11 @@ pub(crate) async fn drive<T: Periodic>(mut task: T, cluster: Arc<Cluster>) {
         pause = if matches!(round, Round::Failed(_)) { T::RETRY } else { T::PERIOD };
         match round {
             Round::Skipped => {}
-            Round::Done => board.set_warning(T::NAME, None),
+            Round::Done => {
+                board.set_warning(T::NAME, None);
+                board.set_failing(T::NAME, false);
+            }
+            Round::Reported { is_failing } => board.set_failing(T::NAME, is_failing),
             Round::Warning(text) | Round::Failed(text) => board.set_warning(T::NAME, Some(text)),
         }
     }

@@ -60,7 +60,7 @@ use crate::{
 pub(crate) use check::{check, earlier_backups};
 pub(crate) use conflicts::Conflicts;
 pub(crate) use copy::chunks;
-pub(crate) use deltas::{auth_state, flush, record_deltas, record_now};
+pub(crate) use deltas::{RecorderCheck, auth_state, flush, record_deltas, record_now};
 pub(crate) use inspect::{check_files, inspect};
 pub(crate) use repair::Repair;
 pub(crate) use stage::stage;
@@ -349,6 +349,12 @@ pub(crate) async fn create(
         let taken = match take::take(&cluster, true, &progress).await {
             Err(cause) if may_delegate => {
                 let result = delegate(&cluster, Job::Create, cause, &progress).await;
+                // Another host may have recorded a more exact cause.
+                if let Err(error) = &result
+                    && cluster.control.state().backup.as_ref().is_none_or(|it| it.failure.is_none())
+                {
+                    note_failure(&cluster, None, error).await;
+                }
                 return progress.finish(result.map_err(|error| error.to_string())).await;
             }
             taken => taken.and_then(Taken::everywhere),

@@ -89,7 +89,9 @@ pub(crate) async fn observe_here(cluster: &Cluster, spec: &ClusterSpec, look: Lo
         facts.certificate = config_warnings::certificate(group, cluster.host.settings.clock.wall());
     }
     facts.issuer_warning = outdated::issuer_warning(cluster, spec);
-    facts.takes_backup = cluster.backups.turn.try_lock().is_err();
+    // A defragmentation holds the turn too, to keep backups out.
+    facts.takes_backup =
+        cluster.backups.turn.try_lock().is_err() && cluster.space.defragmenting.lock().is_none();
     facts.uploads = cluster.backups.uploads.lock().values().cloned().collect();
     facts.recorder_warnings = cluster.backups.deltas.lock().warnings(cluster.now_ms());
     facts.recorder_warnings.extend(cluster.backups.repair_warnings.lock().clone());

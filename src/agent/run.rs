@@ -199,6 +199,7 @@ fn spawn_background_tasks(tasks: &mut TaskSet, router: &RequestRouter) {
     tasks.drive::<backups::Schedule>(cluster);
     tasks.drive::<backups::Repair>(cluster);
     tasks.drive::<backups::Conflicts>(cluster);
+    tasks.drive::<backups::RecorderCheck>(cluster);
     tasks.drive::<backups::Uploads>(cluster);
     tasks.spawn_endless("deltas", backups::record_deltas(cluster.clone()));
     tasks.drive::<comparison::ComparisonTask>(cluster);

@@ -359,7 +359,7 @@ fn note_versions(settings: &HostSettings, nodes: &mut [NodeObservation]) {
 
 /// The observation of a node that has no supervisor yet.
 fn never_started(sources: &Sources<'_>, spec: &ClusterSpec, node: &NodeSpec) -> NodeObservation {
-    let never = "the node has never been started".to_owned();
+    let never = "this agent has not started the node".to_owned();
     let never = sources.held_back.clone().unwrap_or(never);
     let places = places(sources.disk, &node.name, None, spec, sources.state);
     NodeObservation {

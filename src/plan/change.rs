@@ -427,7 +427,7 @@ fn archive_former_member(
         None => "its agent does not answer",
     };
     let text = format!(
-        "{why}; its data is archived only if its host answers ({unknown}); otherwise the data stays there, and the node may keep running"
+        "{why}; its data is archived only if its host answers ({unknown}); otherwise this wait ends automatically, the data stays there, and the node may keep running"
     );
     forecast.notes.push(change_waits(Some(node), text));
 }

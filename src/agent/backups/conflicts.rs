@@ -50,7 +50,7 @@ impl Periodic for Conflicts {
     async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
         self.step(cluster).await;
         cluster.backups.deltas.lock().conflict.clone_from(&self.warning);
-        Round::Done
+        Round::Reported { is_failing: self.warning.is_some() }
     }
 }
 

@@ -33,6 +33,7 @@ use super::{
 };
 use crate::{
     admission::Operation,
+    background::{Periodic, Round},
     cluster::{
         Cluster,
         delta_state::{Activity, DeltaState, Gap},
@@ -58,6 +59,22 @@ pub(crate) async fn record_deltas(cluster: Arc<Cluster>) {
         Box::pin(auth::poll(&cluster, &endpoints)),
         Box::pin(outvoted::mark_suspect(&cluster, || record_now(&cluster))),
     );
+}
+
+/// Reports on the recorder, which follows a stream and has no rounds.
+#[derive(Debug, Default)]
+pub(crate) struct RecorderCheck;
+
+impl Periodic for RecorderCheck {
+    const NAME: &'static str = "deltas";
+    const PERIOD: Duration = RETRY;
+
+    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+        let state = cluster.backups.deltas.lock();
+        Round::Reported {
+            is_failing: state.is_late(cluster.now_ms()) || state.partial_failure.is_some(),
+        }
+    }
 }
 
 /// Stores everything written until now without waiting for the next delta to be due.

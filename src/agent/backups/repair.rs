@@ -83,8 +83,9 @@ impl Periodic for Repair {
                 warnings.extend(all.map(|why| format!("{}: {why}", store.folder().display())));
             }
         }
+        let is_failing = !warnings.is_empty();
         *cluster.backups.repair_warnings.lock() = warnings;
-        Round::Done
+        Round::Reported { is_failing }
     }
 
     fn suspend(&mut self, cluster: &Cluster) {

@@ -57,7 +57,8 @@ impl Periodic for Uploads {
                 AbortOnDropHandle::new(tokio::spawn(task.run()))
             });
         }
-        Round::Done
+        let is_failing = cluster.backups.uploads.lock().values().any(|it| it.failure.is_some());
+        Round::Reported { is_failing }
     }
 }
 

@@ -128,12 +128,19 @@ impl DeltaState {
         }
     }
 
+    /// Whether the next delta is overdue.
+    pub(crate) fn is_late(&self, now_ms: u64) -> bool {
+        self.activity.is_some_and(|it| {
+            now_ms.saturating_sub(it.progress_ms) > base::millis(it.every).saturating_add(GRACE_MS)
+        })
+    }
+
     /// The warnings for `status`.
     pub(crate) fn warnings(&self, now_ms: u64) -> Vec<String> {
-        let Some(Activity { progress_ms, every }) = self.activity else { return Vec::new() };
+        let Some(Activity { progress_ms, .. }) = self.activity else { return Vec::new() };
         let has_lasted = |since_ms: u64| now_ms > since_ms.saturating_add(GRACE_MS);
         let mut warnings = Vec::from_iter(self.gap.as_ref().and_then(|it| gap_warning(it, now_ms)));
-        if has_lasted(progress_ms.saturating_add(base::millis(every))) {
+        if self.is_late(now_ms) {
             let reason = self.failure.as_deref().unwrap_or("the recorder is behind the cluster");
             warnings.push(format!("writes since {} are not recorded: {reason}", time(progress_ms)));
         } else if let Some(failure) =

@@ -15,9 +15,15 @@ pub(crate) struct TaskState {
     due: Option<Instant>,
     /// The problem that its last round found.
     pub(crate) warning: Option<String>,
+    /// Whether it has reported a problem elsewhere.
+    has_reported: bool,
 }
 
 impl TaskState {
+    pub(crate) const fn is_failing(&self) -> bool {
+        self.has_reported || self.warning.is_some()
+    }
+
     /// Whether the task has missed its deadline, because it hangs or has exited.
     pub(crate) fn is_stalled(&self) -> bool {
         self.due.is_some_and(|due| Instant::now() > due)
@@ -43,6 +49,10 @@ impl TaskBoard {
             tracing::warn!("{task}: {new}");
         }
         self.0.lock().entry(task).or_default().warning = warning;
+    }
+
+    pub(crate) fn set_failing(&self, task: &'static str, is_failing: bool) {
+        self.0.lock().entry(task).or_default().has_reported = is_failing;
     }
 
     pub(crate) fn get(&self, task: &str) -> TaskState {

@@ -125,7 +125,8 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
     let plan = next("run `etcd-manager plan` to see the remaining steps");
     findings.extend(differences.into_iter().map(|it| Finding::warning(Check::Cluster, it, &plan)));
     // Each host checks its own certificates.
-    let warnings = warnings.into_iter().filter(|warning| report.warnings.contains(warning));
+    let warnings =
+        warnings.into_iter().filter(|it| report.warnings.contains(it) || report.notes.contains(it));
     findings.extend(warnings.map(|warning| of_warning(report, &warning)));
     if let Some(backup) = &report.backup {
         let create = "run `etcd-manager backup create`";

@@ -96,12 +96,13 @@ impl Periodic for ComparisonTask {
         let comparer = self.0.get_or_insert_with(Comparer::new);
         let report = Box::pin(comparer.pass(cluster, &spec)).await;
         let before = cluster.comparison.report.lock().replace(report.clone()).unwrap_or_default();
+        let is_failing = report.warning.is_some();
         let is_news = before.warning.is_none() || report.disputed && !before.disputed;
         if let Some(warning) = report.warning.filter(|_| is_news) {
             tracing::warn!("{warning}");
             note(cluster, warning).await;
         }
-        background::Round::Done
+        background::Round::Reported { is_failing }
     }
 
     fn suspend(&mut self, cluster: &Cluster) {

@@ -194,7 +194,7 @@ fn agent_notes(answer: &HostAnswer) -> impl Iterator<Item = String> {
     let trouble = answer.facts.iter().flat_map(|facts| &facts.trouble);
     trouble.map(|it| match answer.host.as_str() {
         "" => it.clone(),
-        host => format!("agent on {host}: {it}"),
+        host => format!("{}{host}: {it}", super::problems::OF_AGENT),
     })
 }
 

@@ -29,6 +29,8 @@ pub struct Problems {
 
 /// The start of a note that describes a step of the plan.
 const STEP: &str = "to do: ";
+/// The start of a note about a problem of an agent or its tasks.
+pub(super) const OF_AGENT: &str = "agent on ";
 
 impl StatusReport {
     /// Each problem of the cluster, stated once.
@@ -80,6 +82,7 @@ impl Problems {
         let is_new = |warning: &&String| !warning.starts_with(THIN) && !repeated.contains(warning);
         let mut warnings = grouped(certificate_warnings(report));
         warnings.extend(report.warnings.iter().filter(is_new).cloned());
+        warnings.extend(notes.extract_if(.., |note| note.starts_with(OF_AGENT)).map(str::to_owned));
         let (steps, notes): (Vec<&str>, Vec<&str>) =
             notes.into_iter().partition(|note| note.starts_with(STEP));
         let notes = notes.iter().map(|note| without_advice(note, report));

@@ -63,7 +63,7 @@ pub(crate) async fn token(
     if !is_member {
         screen.error(&format!(
             "note: {host} is not in the spec yet; after `join`, run `etcd-manager member add NAME \
-             --host {host}`"
+             --host {host}`, or `member move` to replace a host"
         ));
     }
     Ok(Outcome::Done)

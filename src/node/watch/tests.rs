@@ -414,7 +414,7 @@ fn progress_is_sent_once_all_watchers_are_synced() {
 #[test]
 fn progress_never_takes_a_watcher_back_before_its_start() {
     let mut bench = Bench::new(1_000_000);
-    bench.watch(0, "a", "", 4, 0);
+    bench.watch(0, "a", "", -3, 0);
     bench.hub.request_progress(&bench.streams[0]);
     for expected in [0, 3] {
         bench.put("a", "1");

@@ -96,7 +96,7 @@ fn tasks(page: &mut Page, cluster: &Cluster) {
     }
     page.head("task_failing", "gauge", "Whether the task's last round could not do its work.");
     for (name, task) in &tasks {
-        page.sample("task_failing", &[("task", name)], u8::from(task.warning.is_some()));
+        page.sample("task_failing", &[("task", name)], u8::from(task.is_failing()));
     }
 }
 

@@ -90,10 +90,15 @@ impl Ledger {
         hosts.succeed(&["backup", "create"]).map(drop)
     }
 
-    /// Restores a state that only the deltas hold.
+    /// Restores a state after the last `backup create`.
     pub(super) fn check_restore(&mut self, hosts: &Hosts) -> Result<()> {
         let revision = self.write(hosts)?;
         let expected = read_all(hosts, revision)?;
+        wait::until_blocking(SOON, "the write is restorable", || {
+            let range = &hosts.status_of(15)?["backup"]["restorable"];
+            ensure!(range["last_revision"].as_i64() >= Some(revision), "{range}");
+            Ok(())
+        })?;
         self.write(hosts)?;
         let restore = ["restore", "--yes", "--no-backup", "--revision", &revision.to_string()];
         hosts.succeed(&restore)?;
