@@ -158,7 +158,7 @@ impl Job<'_> {
             screen.confirm_name(&self.cluster.spec.name, arguments.confirm.as_ref(), action)?;
         }
         let verb = if arguments.delete { "move" } else { "copy" };
-        self.cluster.admit(format!("{verb} {} keys from API v2 to v3", pairs.len())).await?;
+        self.cluster.admit(format!("{verb} the keys of API v2 to v3")).await?;
         let mut interrupts = signal(SignalKind::interrupt())?;
         tokio::select! {
             _ = interrupts.recv() => Err(Failure::new(HELD, INTERRUPTED)),

@@ -10,8 +10,9 @@ const VERSION_NEEDS_APPLY_RIGHT: &str = "its version is asked only for one who m
 /// The reason in `plan::program_not_asked`.
 const VERSION_NOT_CHECKED: &str = "it was not asked";
 
-/// Precedes the mount point in the reason why a data directory is unknown.
-pub const UNMOUNTED: &str = "no disk is mounted at ";
+/// These precede the mount point in the reason why a data directory is unknown.
+pub(crate) const HIDDEN: &str = "its data is hidden by the disk mounted at ";
+pub(crate) const UNMOUNTED: &str = "no disk is mounted at ";
 /// Part of the outcome of a `Task::Install` whose staged directory is gone.
 pub const NOT_STAGED: &str = "is missing, or was not built as member";
 

@@ -34,7 +34,7 @@ pub use certificates::{
     CertificateError, CertificateReport, check_certificates, first_certificate_to_expire,
     needs_same_certificates, read_certificate, share_new_keys,
 };
-pub use compat::{NOT_STAGED, StopOutcome, UNMOUNTED, is_program_unasked};
+pub use compat::{NOT_STAGED, StopOutcome, is_program_unasked};
 pub use discovery::local::{is_local, remote_hosts};
 pub use discovery::orphans::{Orphans, find_orphans};
 pub use discovery::{FoundMember, MemberListError, Neighbour, Scope, check_login, find_members};
@@ -44,6 +44,7 @@ pub use member_client::cluster::{client_of, member_clients};
 pub use member_client::{ConnectError, cluster_client, page_tls, voter_launches};
 pub use observe::divergence::{ExamineError, examine_store};
 pub use observe::history::{history, history_for};
+pub use observe::mounts::mount_problems;
 pub use observe::report::{
     ComparisonReport, HostFacts, LastExit, MemberReport, UploadReport, health_words, serde_word,
     tells_full_quota, unknown_member,

@@ -5,7 +5,7 @@ pub(crate) mod divergence;
 mod exits;
 pub(crate) mod history;
 mod member_list;
-mod mounts;
+pub(crate) mod mounts;
 mod node;
 mod place;
 pub(crate) mod report;

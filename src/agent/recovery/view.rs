@@ -191,6 +191,11 @@ impl View {
             view.unblocked_by.clear();
             return view;
         }
+        for (node, cause) in host::mount_problems(observation) {
+            view.outlook.warnings.push(format!(
+                "The data of {node} may be intact: {cause}. If you can, correct that first."
+            ));
+        }
         for (member, why) in preview::obstacles(question, preview.store_bytes, observation) {
             let text = format!("{}: {why}", name(question, member));
             // A restore is not urgent, so it waits until every host can take part.

@@ -45,8 +45,10 @@ pub(super) struct Situation {
     to_start: Vec<String>,
     /// Whether a recovery, possibly of an earlier control group, keeps a node stopped.
     is_fenced: bool,
-    /// The first node whose disk is not mounted, and its mount point.
-    unmounted: Option<(String, String)>,
+    /// The nodes whose data is not visible because of a mount, each with the cause.
+    unmounted: Vec<(String, String)>,
+    /// The first node whose host in the spec is unreachable and not confirmed lost, and that host.
+    unreachable: Option<(String, String)>,
 }
 
 #[derive(Debug)]
@@ -130,7 +132,8 @@ impl Situation {
                 .nodes
                 .iter()
                 .any(|it| it.data_dir == Fact::Known(DataDir::Fenced)),
-            unmounted: observation.nodes.iter().find_map(unmounted),
+            unmounted: host::mount_problems(observation),
+            unreachable: unreachable(state, spec, answers),
             has_pending_spec: state.has_pending_spec(),
             has_windows: !spec.running.windows.is_empty(),
             has_steps: !plan.is_refused()
@@ -151,9 +154,15 @@ fn restored_revision(state: &ControlState) -> Option<i64> {
     last.image.as_ref().filter(|_| last.question.restores() && !is_backed_up).map(|it| it.revision)
 }
 
-fn unmounted(node: &plan::NodeObservation) -> Option<(String, String)> {
-    let Fact::Unknown(reason) = &node.data_dir else { return None };
-    Some((node.name.clone(), reason.strip_prefix(host::UNMOUNTED)?.to_owned()))
+fn unreachable(
+    state: &ControlState,
+    spec: &ClusterSpec,
+    answers: &[HostAnswer],
+) -> Option<(String, String)> {
+    let mut nodes = spec.nodes.iter().filter(|node| state.lost.get(&node.name) != Some(&node.host));
+    let node =
+        nodes.find(|node| answers.iter().any(|it| it.host == node.host && it.facts.is_err()))?;
+    Some((node.name.clone(), node.host.clone()))
 }
 
 fn nodes_to_start(plan: &Plan) -> Vec<String> {
@@ -183,13 +192,19 @@ fn to_replace<'a>(
     (report.quorum.tolerance >= 0).then_some((&member.name, text))
 }
 
-/// The advice if a host is unreachable while the others serve.
-fn without_host(report: &StatusReport) -> Option<Advice> {
-    let host = &report.hosts.iter().find(|host| !host.answers)?.host;
-    let node = &report.members.iter().find(|it| it.host.as_ref() == Some(host))?.name;
-    (report.quorum.tolerance >= 0).then(|| Advice::manual(format!(
-        "bring back {host} and its agent, and check that the other hosts can reach it. If it was reinstalled, join it again and run `etcd-manager apply`. Only if the host is permanently lost, run `etcd-manager member move {node} --host NEW-HOST --ssh root`"
-    )))
+/// The advice if a host of the spec is unreachable. An operation in progress may be waiting for it.
+fn without_host(report: &StatusReport, situation: &Situation) -> Option<Advice> {
+    let (node, host) = situation.unreachable.as_ref()?;
+    let text = format!(
+        "bring back {host} and its agent, and check that the other hosts can reach it. If it was reinstalled, join it again and run `etcd-manager apply`"
+    );
+    Some(Advice::manual(if report.quorum.tolerance < 0 || report.rebuilding.is_some() {
+        text
+    } else {
+        format!(
+            "{text}. Only if the host is permanently lost, run `etcd-manager member move {node} --host NEW-HOST --ssh root`"
+        )
+    }))
 }
 
 /// The grounds if no reachable voter has intact data. A node that is outvoted or has no key space counts only here, because intact
@@ -240,8 +255,11 @@ fn next_step(report: &StatusReport, situation: &Situation, is_current: bool) -> 
     if report.agents_lack_quorum() {
         return Some(without_control_group(report));
     }
-    if !is_current || report.converged || situation.is_handled {
+    if !is_current || report.converged {
         return None;
+    }
+    if situation.is_handled {
+        return without_host(report, situation);
     }
     if let Some(node) =
         situation.running_without_data.as_ref().filter(|_| !situation.has_data_on_disk)
@@ -251,11 +269,13 @@ fn next_step(report: &StatusReport, situation: &Situation, is_current: bool) -> 
     if report.paused.is_some() {
         return Some(Advice::run("changes are paused. To allow them again", "resume"));
     }
-    if let Some((node, point)) = &situation.unmounted {
+    if let [(node, _), ..] = situation.unmounted.as_slice() {
+        let causes = situation.unmounted.iter().map(|(node, cause)| format!("{node}: {cause}"));
+        let causes = Vec::from_iter(causes).join("; ");
         let command =
             if report.quorum.tolerance < 0 { "recover" } else { &format!("member replace {node}") };
         return Some(Advice::manual(format!(
-            "mount the disk of {node}, or its replacement, at {point}. Only to continue without that disk, run `etcd-manager {command}`"
+            "correct the mounts ({causes}). Only to give that data up, make /etc/fstab match the present mounts and run `etcd-manager {command}`"
         )));
     }
     if let Some(loss) = &situation.quorum_loss {
@@ -326,7 +346,9 @@ fn with_quorum(report: &StatusReport, situation: &Situation) -> Option<Advice> {
         )));
     }
     let advice = is_quota_full(report).then(|| for_full_quota(report));
-    advice.or_else(|| without_host(report)).or_else(|| for_crash(report, situation, &apply))
+    advice
+        .or_else(|| without_host(report, situation))
+        .or_else(|| for_crash(report, situation, &apply))
 }
 
 /// The advice if a node keeps exiting while a change is unfinished, which is then the likely cause.
@@ -468,7 +490,8 @@ mod tests {
                 has_steps: false,
                 to_start: Vec::new(),
                 is_fenced: false,
-                unmounted: None,
+                unmounted: Vec::new(),
+                unreachable: None,
                 has_windows: false,
                 has_pending_spec: false,
                 without_data: Vec::new(),
@@ -495,7 +518,8 @@ mod tests {
             has_steps: false,
             to_start: Vec::new(),
             is_fenced: false,
-            unmounted: None,
+            unmounted: Vec::new(),
+            unreachable: None,
             has_windows: false,
             has_pending_spec: false,
             without_data: Vec::new(),

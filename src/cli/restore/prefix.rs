@@ -63,9 +63,7 @@ pub(super) async fn restore(
     }
     screen.confirm_name(&cluster.spec.name, arguments.confirm.as_ref(), "restore these keys")?;
     // Readers can see events, but not the names of keys.
-    cluster
-        .admit(format!("restore {} keys from revision {}", summary.writes(), state.revision))
-        .await?;
+    cluster.admit(format!("restore a prefix from revision {}", state.revision)).await?;
     let mut writer = Writer::new(cluster, Report::new(&summary));
     let ending = write(&mut writer, writes, arguments.timeout, &mut meter).await?;
     Ok(report::print_end(&writer.into_report(), &ending, &mut meter))
