@@ -1,6 +1,7 @@
 //! The state of an agent that works with other agents: its `agent.toml`, its membership record and
 //! its connections. An embedded agent has none of it.
 
+pub(crate) mod blockage;
 pub(crate) mod clocks;
 pub(crate) mod clone_state;
 pub mod connection;
@@ -78,6 +79,8 @@ pub(crate) enum JoinError {
 pub(crate) struct AgentGroup {
     pub(crate) file: Arc<AgentFile>,
     pub(crate) transport: RuntimeThread,
+    /// Whether the main thread is blocked.
+    pub(crate) blocked: tokio::sync::watch::Sender<bool>,
     pub(crate) peers: Arc<Peers>,
     raft_transport: Arc<RaftTransport>,
     /// The membership record. Changes are serialized, and durable before they are acknowledged.
@@ -128,6 +131,7 @@ impl AgentGroup {
         Self {
             file: Arc::new(file),
             transport,
+            blocked: tokio::sync::watch::Sender::default(),
             peers,
             raft_transport,
             local_agent: Mutex::new(local_agent),

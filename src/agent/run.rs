@@ -32,8 +32,8 @@ use crate::{
     enrol::{self, Pending},
     error::AgentError,
     group::{
-        AgentGroup, connection::Dialer, joining::Joining, peers::Peers, superseded::Superseded,
-        transport::RaftTransport,
+        AgentGroup, blockage, connection::Dialer, joining::Joining, peers::Peers,
+        superseded::Superseded, transport::RaftTransport,
     },
     group_membership::{clones, keep_group, superseded_check},
     init,
@@ -242,6 +242,9 @@ fn spawn_group_tasks(
     let peers = group.peers.clone();
     tasks.spawn_endless("trusted CAs", async move { peers.watch_trust().await });
     let transport = group.transport.handle().clone();
+    let watching =
+        blockage::watch_main(Handle::current(), cluster.control.clone(), group.blocked.clone());
+    tasks.spawn_on("main thread", watching.map(Ok), &transport);
     let served = listen::serve_others(service, Handle::current(), cluster.clone(), group, ending);
     tasks.spawn_on("agent port", served, &transport);
 }

@@ -56,11 +56,16 @@ pub(crate) async fn serve_others(
         Arc::new(move |host| calls::membership(&cluster, &group, host))
     };
     let revocations = revocation::Check::new(cluster.clone(), membership_of.clone());
+    let blocked = group.blocked.subscribe();
     let peers = PeersServer::new(PeerService { cluster, group })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let served = tonic::transport::Server::builder()
-        .layer(layer_fn(move |inner| Dispatch { inner, main: main.clone() }))
+        .layer(layer_fn(move |inner| Dispatch {
+            inner,
+            main: main.clone(),
+            blocked: blocked.clone(),
+        }))
         .layer(layer_fn(move |inner| Guard { inner, membership_of: membership_of.clone() }))
         .add_service(AgentServer::new(service))
         .add_service(peers)

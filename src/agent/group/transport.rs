@@ -16,7 +16,10 @@ use std::{
 use control::{Contact, Control, Transport};
 use parking_lot::Mutex;
 use prost::Message as _;
-use tokio::{runtime::Handle, sync::mpsc};
+use tokio::{
+    runtime::Handle,
+    sync::{mpsc, watch},
+};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{
     Status,
@@ -184,6 +187,8 @@ impl PeerSender {
 pub(crate) struct Dispatch<S> {
     pub(crate) inner: S,
     pub(crate) main: Handle,
+    /// While `main` is blocked, calls fail.
+    pub(crate) blocked: watch::Receiver<bool>,
 }
 
 impl<S> Service<Request<Body>> for Dispatch<S>
@@ -206,6 +211,11 @@ where
         if request.uri().path() == RAFT_MESSAGES {
             return Box::pin(self.inner.call(request));
         }
+        let refusal = || Ok(Status::unavailable(super::blockage::BLOCKED).into_http());
+        let mut blocked = self.blocked.clone();
+        if *blocked.borrow() {
+            return Box::pin(std::future::ready(refusal()));
+        }
         // Only the service that `poll_ready` was called on may take the call, not its clone.
         let clone = self.inner.clone();
         let mut ready = std::mem::replace(&mut self.inner, clone);
@@ -213,7 +223,11 @@ where
         let answer =
             AbortOnDropHandle::new(self.main.spawn(async move { ready.call(request).await }));
         Box::pin(async move {
-            answer.await.unwrap_or_else(|failed| {
+            let answer = tokio::select! {
+                answer = answer => answer,
+                Ok(_) = blocked.wait_for(|blocked| *blocked) => return refusal(),
+            };
+            answer.unwrap_or_else(|failed| {
                 Ok(Status::internal(format!("the call failed: {failed}")).into_http())
             })
         })
@@ -254,7 +268,8 @@ mod tests {
         let transport = crate::runtime_thread::RuntimeThread::start("transport").unwrap();
         let main = Handle::current();
         let ask = |path: &'static str| {
-            let mut service = Dispatch { inner: WhereAmI, main: main.clone() };
+            let mut service =
+                Dispatch { inner: WhereAmI, main: main.clone(), blocked: watch::channel(false).1 };
             let asked = transport.handle().spawn(async move {
                 let request = Request::builder().uri(path).body(Body::empty()).unwrap();
                 let answer = service.call(request).await.unwrap();

@@ -13,6 +13,7 @@ use wire::agentpb::{
 };
 
 use crate::{
+    cluster::Cluster,
     progress::{Origin, ProgressStream, outcome_of, superseded_by},
     requests::{Call, RequestRouter},
 };
@@ -22,6 +23,8 @@ const INTERRUPT_PAUSE: Duration = Duration::from_millis(200);
 /// Delay before routing a request again. During an election, two agents may each name the other as
 /// leader.
 const AGAIN_PAUSE: Duration = Duration::from_millis(100);
+/// How long a replaced leader may take to end its stream.
+const LAST_LINE_MAX: Duration = Duration::from_secs(5);
 /// The final line when the fate of a request is unknown.
 const LOST_BEFORE: &str = "lost contact with the leader agent before the request was recorded; check `etcd-manager \
      status`, then try again";
@@ -60,7 +63,7 @@ pub(crate) async fn relay(
         // A recovery is no goal. Its leader learns of an interrupt by the end of the stream.
         let is_recovery = matches!(call, Call::Recover(_));
         let passed = tokio::select! {
-            passed = pass_lines(lines, &listener, from) => passed,
+            passed = pass_lines(&router.cluster, lines, &listener, from) => passed,
             () = listener.closed(), if is_recovery => return,
         };
         let astray = match passed {
@@ -102,15 +105,24 @@ pub(crate) async fn relay(
 
 /// Relays lines until the stream ends or the client disconnects.
 async fn pass_lines(
+    cluster: &Cluster,
     mut lines: ProgressStream,
     listener: &mpsc::Sender<Progress>,
     from: Origin,
 ) -> Passed {
     let (mut goal, mut is_heard) = (0, true);
+    let leader = |state: &ControlState| state.group.leader.map(|it| it.member);
+    let mut sender = None;
     // Keep reading until the goal's number is known, because an interrupt must name it.
     while is_heard || goal == 0 {
+        // A blocked leader loses its role without ending the stream.
+        let replaced = async {
+            cluster.until(|state| leader(state) != sender).await;
+            tokio::time::sleep(LAST_LINE_MAX).await;
+        };
         let line = tokio::select! {
             line = lines.next() => line,
+            () = replaced, if goal != 0 => None,
             () = listener.closed(), if is_heard => {
                 is_heard = false;
                 continue;
@@ -118,6 +130,7 @@ async fn pass_lines(
         };
         let Some(Ok(progress)) = line else { break };
         goal = goal.max(progress.goal);
+        sender = leader(&cluster.control.state());
         let is_end = progress.kind() == Kind::End;
         if is_end && progress.astray && from == Origin::Operator {
             return Passed::Astray(progress);

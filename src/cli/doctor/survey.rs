@@ -338,7 +338,12 @@ fn unreachable(host: &str, reason: &str) -> Fault {
         let remedy = "run `etcd-manager status` in the spec's directory to see how to start one";
         return Fault { text, remedy };
     }
-    Fault { text: format!("the agent is unreachable: {reason}"), remedy: START }
+    let remedy = if reason.contains(agent::BLOCKED) {
+        "check that host's mounts and its kernel log"
+    } else {
+        START
+    };
+    Fault { text: format!("the agent is unreachable: {reason}"), remedy }
 }
 
 fn refused(host: &str, status: &Status) -> Fault {

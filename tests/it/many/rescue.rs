@@ -227,25 +227,27 @@ fn soak_a_host_that_returns_to_a_snapshot_rejoins() -> Result<()> {
 }
 
 #[test]
-fn a_crashed_node_is_restarted_while_a_read_blocks_its_agent() -> Result<()> {
-    let hosts = Hosts::new(Profile { hosts: 1, ..Profile::of(Kind::Ours) })?;
-    let pid = hosts.node_pid(15)?;
+fn a_blocked_agent_gives_up_leadership_and_still_restarts_its_node() -> Result<()> {
+    let hosts = cluster(Kind::Ours, "")?;
+    let leader = hosts.leader()?;
+    let (pid, other) = (hosts.node_pid(leader)?, if leader == 15 { 16 } else { 15 });
     // Every observation opens this file, and a FIFO blocks like a hung mount.
-    let fifo = hosts.state_dir(15).join("fifo");
-    mkfifo(&fifo, Mode::S_IRWXU)?;
-    fs::rename(fifo, hosts.state_dir(15).join("nodes/n1/version"))?;
-    let is_blocked = |pid: &i32| {
-        fs::read_to_string(format!("/proc/{pid}/syscall"))
-            .is_ok_and(|it| it.starts_with(&format!("{} ", libc::SYS_openat)))
-    };
-    wait::until_blocking(SOON, "the agent is blocked", || {
-        ensure!(hosts.network.processes(15)?.iter().any(is_blocked));
+    let dir = hosts.state_dir(leader).join("nodes").join(hosts.node(leader));
+    mkfifo(&dir.join("fifo"), Mode::S_IRWXU)?;
+    fs::rename(dir.join("fifo"), dir.join("version"))?;
+    wait::until_blocking(SOON, "the agent is blocked, and another leads", || {
+        let host = &hosts.status_of(other)?["hosts"][usize::from(leader - 15)];
+        ensure!(
+            host["role"] == "follower"
+                && host["reason"].to_string().contains(phrases::agent::BLOCKED),
+            "{host}"
+        );
         Ok(())
     })?;
     kill(Pid::from_raw(pid), Signal::SIGKILL)?;
-    wait::until_blocking(SOON, "the node serves", || put(&hosts, 15, 0..1))?;
-    assert_ne!(hosts.node_pid(15)?, pid);
-    Ok(())
+    wait::until_blocking(SOON, "the node serves", || put(&hosts, leader, 0..1))?;
+    assert_ne!(hosts.node_pid(leader)?, pid);
+    hosts.succeed(&["pause"]).map(drop)
 }
 
 #[test]

@@ -8,6 +8,7 @@ pub(crate) const CANNOT_PARSE_STATE: &str = "cannot parse";
 pub(crate) const STATE_INCOMPLETE: &str = "is incomplete";
 pub(crate) const HOST_STILL_IN_GROUP: &str = "has not left the control group";
 pub(crate) const RENEWAL_STALLED: &str = concat!("have stalled: ", "certificate renewal");
+pub(crate) const BLOCKED: &str = "runs but is blocked";
 pub(crate) const HOST_LOST: &str = "has lost contact with";
 pub(crate) const HOST_BACK: &str = "is in contact with";
 pub(crate) const LEADER_ELECTED: &str = "leader agent in term";
