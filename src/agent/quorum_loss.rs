@@ -68,6 +68,8 @@ pub(crate) fn grounds(voters: &[String], observation: &Observation) -> Option<Gr
         };
         match (&node.process, &node.data_dir) {
             (Fact::Unknown(_), Fact::Unknown(_)) => silent.push(name.clone()),
+            // A replacement has removed it, and lost the quorum before it could record that.
+            (Fact::Known(Process::Removed), _) => lost.push(name.clone()),
             (Fact::Known(process), Fact::Known(dir)) if is_lost(process, *dir) => {
                 lost.push(name.clone());
             }

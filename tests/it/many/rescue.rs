@@ -324,6 +324,22 @@ fn soak_a_stalled_task_is_a_warning_until_it_continues() -> Result<()> {
 }
 
 #[test]
+fn soak_a_disk_that_is_lost_just_after_a_member_was_removed_is_recovered() -> Result<()> {
+    let hosts = cluster(Kind::Real35, "")?;
+    let member = hosts.status_of(15)?["members"][2]["id"].clone();
+    wait::until_blocking(SOON, "the member is removed", || {
+        hosts
+            .etcdctl(&["member", "remove", member.as_str().unwrap_or_default()])
+            .unwrap_or_default();
+        ensure!(hosts.status_of(15)?["members"][2]["state"] == "removed");
+        Ok(())
+    })?;
+    strike(&hosts, &[16], wipe)?;
+    super::walk::operator::follow_advice(&hosts)?;
+    all_serve(&hosts).map(drop)
+}
+
+#[test]
 fn soak_a_lost_host_and_its_return_are_events() -> Result<()> {
     let mut hosts = cluster(Kind::Ours, "")?;
     let await_event = |hosts: &Hosts, text: &str| {
