@@ -259,6 +259,7 @@ impl Job<'_> {
             && (evidence.under_way == 0 || arguments.dry_run);
         is_asked
             && is_possible
+            && evidence.verdict != "adopt"
             && !plan.voters.is_empty()
             && plan.voters.iter().all(|voter| voter.class == "LOST")
     }

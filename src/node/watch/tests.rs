@@ -420,7 +420,7 @@ fn progress_never_takes_a_watcher_back_before_its_start() {
         bench.put("a", "1");
         bench.machine.finish_batch().unwrap();
         bench.settle();
-        assert_eq!(bench.watchers[&(0, 0)].progress, expected);
+        assert_eq!(bench.watchers[&(0, 1)].progress, expected);
     }
 }
 

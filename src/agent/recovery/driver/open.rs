@@ -114,7 +114,7 @@ impl RecoveryDriver {
         let observation = hosts::observe(&self.cluster, spec).await;
         let rests = |node: &&&str| {
             let process = observation.node(node).map(|node| &node.process);
-            matches!(process, Some(Fact::Known(Process::Stopped { .. })))
+            matches!(process, Some(Fact::Known(Process::Stopped { .. } | Process::Removed)))
         };
         let starts = placed.iter().filter(rests).filter_map(|node| {
             let wanted = spec.node(node).map(DataPlace::of);
