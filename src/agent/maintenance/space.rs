@@ -221,7 +221,18 @@ pub(crate) fn begin(cluster: &Arc<Cluster>, request: DefragmentRequest) -> Progr
         if cluster.space.turn.try_lock().is_err() {
             progress.note("waiting for another defragmentation to finish".to_owned()).await;
         }
-        let _turn = cluster.space.turn.lock().await;
+        let turn = async {
+            let turn = cluster.space.turn.lock().await;
+            record::await_abandoned(&cluster).await;
+            turn
+        };
+        let _turn = tokio::select! {
+            turn = Box::pin(turn) => turn,
+            node = Box::pin(record::until_unobservable(&cluster, &spec)) => {
+                let text = format!("cannot tell whether {node} is still being defragmented, because its agent does not report it. Run `etcd-manager status` for the next step");
+                return progress.end(Outcome::Failed, text).await;
+            }
+        };
         let work = Work { cluster: &cluster, spec: &spec, progress: &progress, term };
         match work.defragment_all(request.compact).await {
             Ok(text) => progress.end(Outcome::Converged, text).await,

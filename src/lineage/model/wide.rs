@@ -31,7 +31,7 @@ pub(crate) fn wide() -> Vec<Scenario> {
         ),
         scenario(
             "progress-of-five",
-            &[BOUND],
+            &[ANY],
             voters(FIVE, 0, Budget { reboots: 1, ..lost(3) })
                 .entries(0, 1)
                 .trusting(RecordTrust::AllVoters)

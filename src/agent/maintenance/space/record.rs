@@ -55,3 +55,15 @@ pub(super) async fn await_abandoned(cluster: &Cluster) {
         }
     }
 }
+
+/// Returns the record's node once its state is unknown, after allowing for a restart of its agent.
+pub(super) async fn until_unobservable(cluster: &Cluster, spec: &spec::ClusterSpec) -> String {
+    loop {
+        sleep(4 * PAUSE).await;
+        let Some(record) = cluster.control.state().defragmentation.clone() else { continue };
+        let observation = hosts::observe(cluster, spec).await;
+        if observation.node(&record.node).is_some_and(|node| node.process.known().is_none()) {
+            return record.node;
+        }
+    }
+}
