@@ -129,6 +129,7 @@ enum Unread {
 
 fn read(arguments: &[OsString], environment: &Environment) -> Result<(Globals, Command), Unread> {
     let mut grammar = grammar();
+    let arguments = &parse::command_first(&grammar, arguments);
     let mut matches = grammar.try_get_matches_from_mut(arguments).map_err(Unread::Syntax)?;
     let flags = flags_from_variables(&grammar, &matches, environment).map_err(Unread::Variable)?;
     if let Some((program, rest)) = arguments.split_first().filter(|_| !flags.is_empty()) {

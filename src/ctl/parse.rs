@@ -60,6 +60,28 @@ pub(crate) fn ignore_surplus(command: Command, path: &str) -> Command {
     })
 }
 
+/// Moves the command's name in front of the flags, so that its own flags may precede it. As in
+/// upstream, a flag that is not known to be a switch is assumed to have a value.
+pub(crate) fn command_first(grammar: &Command, arguments: &[OsString]) -> Vec<OsString> {
+    let is_switch = |word: &str| {
+        let mut switches = grammar.get_arguments().filter(|flag| flag.is_require_equals_set());
+        switches.any(|flag| flag.get_long() == word.strip_prefix("--"))
+    };
+    let (mut words, mut command) = (arguments.to_vec(), grammar);
+    let (mut names_end, mut at) = (1, 1);
+    while let Some(word) = words.get(at).map(|it| it.to_string_lossy()).filter(|it| it != "--") {
+        if word.starts_with('-') {
+            let is_bare = !word.contains('=') && (word.starts_with("--") || word.len() == 2);
+            at += if is_bare && !is_switch(&word) { 2 } else { 1 };
+            continue;
+        }
+        let Some(child) = command.find_subcommand(&*word) else { break };
+        words[names_end..=at].rotate_right(1);
+        (command, names_end, at) = (child, names_end + 1, at + 1);
+    }
+    words
+}
+
 /// Prints the help that was asked for, or converts the error.
 pub(crate) fn help_or_failure(error: &clap::Error) -> Result<(), Failure> {
     match error.kind() {
@@ -154,6 +176,19 @@ pub(crate) fn words(line: &[u8]) -> Result<Vec<OsString>, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn flags_may_precede_their_command() {
+        let split = |line: &str| words(line.as_bytes()).unwrap();
+        for (given, expected) in [
+            ("e --consistency s get k", "e get --consistency s k"),
+            ("e --debug -w json --user get get put", "e get --debug -w json --user get put"),
+            ("e --keys=true lease -wjson timetolive 1", "e lease timetolive --keys=true -wjson 1"),
+            ("e -- get k", "e -- get k"),
+        ] {
+            assert_eq!(command_first(&crate::commands::grammar(), &split(given)), split(expected));
+        }
+    }
 
     #[test]
     fn quotes_group_words() {
