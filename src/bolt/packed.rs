@@ -2,6 +2,7 @@
 //! by name, and may be nested, as in a `.tar.gz`.
 
 use std::{
+    cell::Cell,
     fmt,
     io::{self, BufReader, Read, Seek, SeekFrom},
     path::Path,
@@ -15,6 +16,8 @@ use crate::format::{HEADER_BYTES, MAGIC};
 const HEAD_BYTES: u64 = 512;
 const NESTING_MAX: usize = 4;
 const CHUNK_BYTES: usize = 1 << 20;
+/// The library holds the name and attributes of a tar entry in memory.
+const TAR_HEADER_BYTES_MAX: u64 = 1 << 20;
 
 /// A format that a database can be packed in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -175,18 +178,27 @@ impl Search {
             Some(Packing::Zstd) => {
                 self.stream(&mut zstd::Decoder::new(&mut input).map_err(failed)?, name, depth - 1)?;
             }
-            Some(Packing::Tar) => {
-                for entry in tar::Archive::new(&mut input).entries().map_err(failed)? {
-                    let mut entry = entry.map_err(failed)?;
-                    let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
-                    self.stream(&mut entry, &name, depth - 1)?;
-                }
-            }
+            Some(Packing::Tar) => self.tar(&mut input, depth - 1)?,
             Some(Packing::Other(program)) => self.unsupported = Some(program),
             None if is_database(&head) => self.write(&mut input, name)?,
             Some(Packing::Zip) | None => {}
         }
         io::copy(&mut input, &mut io::sink()).map(drop).map_err(failed)
+    }
+
+    fn tar(&mut self, input: &mut dyn Read, depth: usize) -> Result<(), ExtractError> {
+        let outer = self.outer;
+        let failed = |error| ExtractError::Unpack(outer, error);
+        let allowed = Cell::new(TAR_HEADER_BYTES_MAX);
+        let mut archive = tar::Archive::new(TarInput { input, allowed: &allowed });
+        for entry in archive.entries().map_err(failed)? {
+            let mut entry = entry.map_err(failed)?;
+            let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
+            allowed.set(u64::MAX);
+            self.stream(&mut entry, &name, depth)?;
+            allowed.set(TAR_HEADER_BYTES_MAX);
+        }
+        Ok(())
     }
 
     fn write(&mut self, input: &mut dyn Read, name: &str) -> Result<(), ExtractError> {
@@ -219,6 +231,25 @@ fn head(input: &mut dyn Read) -> io::Result<Vec<u8>> {
 
 fn is_database(head: &[u8]) -> bool {
     head.get(HEADER_BYTES..).is_some_and(|meta| meta.starts_with(&MAGIC.to_le_bytes()))
+}
+
+/// A tar stream that fails once `allowed` bytes have been read.
+struct TarInput<'a> {
+    input: &'a mut dyn Read,
+    allowed: &'a Cell<u64>,
+}
+
+impl Read for TarInput<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.allowed.get() == 0 {
+            return Err(io::Error::other(
+                "the name and attributes of a tar entry exceed 1 MiB. Extract the snapshot and pass that file",
+            ));
+        }
+        let count = self.input.take(self.allowed.get()).read(buffer)?;
+        self.allowed.set(self.allowed.get() - count as u64);
+        Ok(count)
+    }
 }
 
 /// A [`DiskFile`] with a position.
@@ -324,6 +355,7 @@ mod tests {
         for (packed, reason) in [
             (packed[..packed.len() / 2].to_vec(), "cannot unpack the gzip file"),
             (wrong_checksum, "cannot unpack the gzip file"),
+            (tar(&[(&"n".repeat(2 << 20), SNAPSHOT)]), "exceed 1 MiB"),
             (gzip(b"text"), "contains no etcd snapshot"),
             (zip(&[("a", SNAPSHOT), ("b", SNAPSHOT)]), "\"a\" and \"b\""),
             (tar(&[("member/snap/db", SNAPSHOT), ("member/wal/0.wal", b"")]), "data directory"),
