@@ -15,6 +15,9 @@ pub enum BackendError {
     /// Defragmentation failed. The backend continues with the old file.
     #[error("cannot defragment the backend")]
     Defragment(#[source] Arc<redb::Error>),
+    /// The file was not defragmented, because it is corrupt.
+    #[error("the store failed its checksums ({0})")]
+    Damaged(String),
     /// A commit has failed, now or earlier. The node must stop.
     #[error("the backend has failed: {reason}")]
     Dead {

@@ -18,6 +18,7 @@ mod backend;
 mod batch;
 mod bucket;
 mod error;
+mod footprint;
 mod frozen;
 mod inspection;
 mod layer;

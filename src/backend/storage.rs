@@ -11,7 +11,7 @@ use std::{
 use disk::DiskFile;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::frozen::Frozen;
+use crate::{footprint::Footprint, frozen::Frozen};
 
 /// The file that redb operates on. Clones share it.
 #[derive(Debug, Clone)]
@@ -24,12 +24,13 @@ pub(crate) struct Storage {
     commits: Arc<Mutex<()>>,
     /// Present while a scrub runs.
     frozen: Arc<Mutex<Option<Frozen>>>,
+    footprint: Arc<Mutex<Footprint>>,
 }
 
 impl Storage {
     pub(crate) fn new(file: Box<dyn DiskFile>, sync: bool) -> Self {
-        let (sealed, commits, frozen) = Default::default();
-        Self { file: file.into(), sealed, sync, commits, frozen }
+        let (sealed, commits, frozen, footprint) = Default::default();
+        Self { file: file.into(), sealed, sync, commits, frozen, footprint }
     }
 
     pub(crate) fn lock_commits(&self) -> MutexGuard<'_, ()> {
@@ -57,10 +58,15 @@ impl Storage {
         *self.frozen.lock() = None;
     }
 
-    /// Returns the allocated size. redb grows the file by doubling; the unwritten part is a hole
-    /// and is not counted.
+    /// Chooses how the file is measured. Must not run during a commit.
+    pub(crate) fn find_footprint(&self, in_use_bytes: u64) -> io::Result<()> {
+        *self.footprint.lock() = Footprint::of(&*self.file, in_use_bytes)?;
+        Ok(())
+    }
+
+    /// The size of the part of the file that has been written.
     pub(crate) fn used_bytes(&self) -> io::Result<u64> {
-        Ok(self.file.allocated_bytes()?.min(self.file.len()?))
+        self.footprint.lock().bytes(&*self.file)
     }
 
     /// Rejects all further changes. Reads continue to work.
@@ -93,6 +99,7 @@ impl redb::StorageBackend for Storage {
         if let Some(frozen) = &mut *self.frozen.lock() {
             frozen.before_set_len(len);
         }
+        self.footprint.lock().record_length(len);
         self.file.set_len(len)
     }
 
@@ -106,6 +113,7 @@ impl redb::StorageBackend for Storage {
         if let Some(frozen) = &mut *self.frozen.lock() {
             frozen.before_write(&*self.file, offset, bytes.len());
         }
+        self.footprint.lock().record_write(offset, bytes.len() as u64);
         self.file.write_at(bytes, offset)
     }
 }

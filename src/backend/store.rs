@@ -146,6 +146,7 @@ impl OpenFile {
         let mut builder = Database::builder();
         let database = builder.set_cache_size(cache_bytes).create_with_backend(storage.clone())?;
         let usage = sizes::load(&database)?;
+        storage.find_footprint(usage.in_use_bytes).map_err(from_io)?;
         Ok(Self { database: Arc::new(database), storage, usage })
     }
 }

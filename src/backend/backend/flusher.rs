@@ -72,6 +72,7 @@ fn compact(shared: &Shared, store: &mut Store) -> Result<(), redb::Error> {
             None
         }
         Err(CompactFailure::Kept(error)) => Some(BackendError::Defragment(Arc::new(error))),
+        Err(CompactFailure::Damaged(what)) => Some(BackendError::Damaged(what)),
         Err(CompactFailure::Unknown(error)) => return Err(error),
     };
     shared.control.compacted(copies, store.sizes(), failure);

@@ -2,6 +2,7 @@
 //! keep using the old file, whose space is freed with the last of them.
 
 use std::{
+    io,
     ops::Bound,
     path::{Path, PathBuf},
 };
@@ -10,7 +11,7 @@ use disk::{Disk, Open};
 use redb::{Database, WriteTransaction};
 
 use super::{NewFile, OpenFile, Store, Stored, StoredRows, begin, remove_if_there, table};
-use crate::{Bucket, error::from_io};
+use crate::{Bucket, InspectError, Inspection, error::from_io, footprint::Footprint};
 
 /// Rows are copied in transactions of about this size, to bound redb's memory.
 const CHUNK_BYTES: usize = 8 << 20;
@@ -21,6 +22,8 @@ const COPY_CACHE_BYTES: usize = 4 << 20;
 pub(crate) enum CompactFailure {
     /// The old file is unchanged and still in use.
     Kept(redb::Error),
+    /// The old file fails its checksums, as the text describes. It is still in use.
+    Damaged(String),
     /// It is unknown which file has the name, so nothing more may be written.
     Unknown(redb::Error),
 }
@@ -29,6 +32,11 @@ impl Store {
     /// Replaces the file with a compact copy of the committed rows. Keeps the old file if the copy
     /// is not smaller, which can happen without fragmentation.
     pub(crate) fn compact(&mut self) -> Result<(), CompactFailure> {
+        // The copy would give damaged rows valid checksums.
+        Inspection::open(&*self.disk, &self.path).map_err(|error| match error {
+            InspectError::Corrupt(what) => CompactFailure::Damaged(what),
+            error => CompactFailure::Kept(from_io(io::Error::other(error))),
+        })?;
         let copy_path = copy_path(&self.path);
         let copied = self.copy_to(&copy_path).and_then(|()| self.size_of(&copy_path));
         if !copied.as_ref().is_ok_and(|bytes| *bytes < self.sizes.total_bytes) {
@@ -51,7 +59,8 @@ impl Store {
 
     fn size_of(&self, path: &Path) -> Result<u64, redb::Error> {
         let file = self.disk.open(path, Open::Read).map_err(from_io)?;
-        Ok(file.allocated_bytes().map_err(from_io)?.min(file.len().map_err(from_io)?))
+        let footprint = Footprint::of(&*file, self.file.usage.in_use_bytes);
+        footprint.and_then(|it| it.bytes(&*file)).map_err(from_io)
     }
 
     fn copy_to(&self, path: &Path) -> Result<(), redb::Error> {

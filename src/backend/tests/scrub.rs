@@ -9,7 +9,7 @@ use std::{
 use disk::{Disk, Open, sim::SimDisk};
 
 use super::{PATH, empty_disk, open, patient, put, revision};
-use crate::{Backend, Bucket, InspectError, ScrubError, Throttle};
+use crate::{Backend, BackendError, Bucket, InspectError, ScrubError, Throttle};
 
 const ROWS: u64 = 600;
 
@@ -44,12 +44,13 @@ fn an_intact_file_passes_while_commits_continue() {
 }
 
 #[test]
-fn a_flipped_bit_is_found_while_commits_continue() {
+fn a_flipped_bit_prevents_defragmentation_and_is_found_while_commits_continue() {
     let (disk, backend) = filled();
     let content = disk::read(&disk, Path::new(PATH)).unwrap();
     let at = content.windows(10).position(|bytes| bytes == b"GOOD-VALUE").unwrap();
     let file = disk.open(Path::new(PATH), Open::Write).unwrap();
     file.write_at(b"F", u64::try_from(at).unwrap()).unwrap();
+    assert!(matches!(backend.defragment(), Err(BackendError::Damaged(_))));
     let result = backend.view().unwrap().scrub(committing(&backend));
     assert!(matches!(result, Err(ScrubError::Inspect(InspectError::Corrupt(_)))), "{result:?}");
 }

@@ -3,17 +3,19 @@
 
 use std::sync::Arc;
 
+use backend::BackendError;
 use futures::{Stream, stream};
 use state::ApiError;
 use tokio::sync::watch;
 
-use super::Server;
+use super::{Server, StopReason};
 
 impl Server {
     /// Defragments the store and waits for it to finish.
     ///
     /// # Errors
     /// `Other` if the copy failed, usually for lack of disk space. The store is then unchanged.
+    /// If it fails its checksums, the member stops, as after a scrub.
     pub async fn defragment(&self) -> Result<(), ApiError> {
         let (backend, clock) = (self.backend(), Arc::clone(&self.clock));
         let duration = Arc::clone(&self.metrics.defrag);
@@ -33,6 +35,15 @@ impl Server {
         copied.map_err(|error| {
             let text = base::ErrorChain(&error).to_string();
             tracing::warn!(error = text, "failed to defragment");
+            // Without scrubs, the next start would not check the store.
+            if matches!(error, BackendError::Damaged(_))
+                && !self.settings.housekeeping.scrub.is_zero()
+            {
+                StopReason::failed(
+                    &self.stop,
+                    format!("{text}; the next start replaces the key space"),
+                );
+            }
             ApiError::Other(text)
         })?;
         tracing::info!(after = ?self.backend().sizes(), "finished defragment");
