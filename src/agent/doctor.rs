@@ -6,6 +6,7 @@ mod collect;
 mod credentials;
 mod disks;
 mod finding;
+mod names;
 mod permissions;
 mod ports;
 pub(crate) mod serve;
@@ -111,14 +112,16 @@ pub async fn examine(mut subject: Subject) -> HostDiagnosis {
         subject.spec = None;
     }
     let subject = Arc::new(subject);
-    let (probes, disks, permissions, certificates, backups) = tokio::join!(
-        ports::probe(endpoints.unwrap_or_default()),
+    let endpoints = endpoints.unwrap_or_default();
+    let (probes, names, disks, permissions, certificates, backups) = tokio::join!(
+        ports::probe(endpoints.clone()),
+        names::check(&endpoints),
         bounded(&subject, Check::Disks, disks::check),
         bounded(&subject, Check::Permissions, permissions::check),
         bounded(&subject, Check::Certificates, credentials::certificates),
         bounded(&subject, Check::Backups, credentials::backups),
     );
-    findings.extend([disks, permissions, certificates, backups].into_iter().flatten());
+    findings.extend([disks, permissions, certificates, backups].into_iter().flatten().chain(names));
     for finding in &mut findings {
         finding.host.clone_from(&subject.host);
     }

@@ -168,6 +168,7 @@ pub(crate) async fn answering(
     let means = &credentials(spec, reach).unwrap_or_else(|_| reach.means.clone());
     let probes = hosts.iter().map(|host| async move {
         let address = format!("{host}:{}", spec.agent.port);
+        tls::resolver::resolve(&address).await.ok()?;
         let agent = dial(Target { host, address: &address }, means);
         let answer = tokio::time::timeout(OFF_MAX, agent).await;
         matches!(answer, Ok(Ok(_))).then_some(host)

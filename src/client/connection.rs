@@ -222,13 +222,9 @@ impl Connection {
         }
         let endpoint = Endpoint::from_shared(url.to_owned())
             .map_err(|source| ClientError::Endpoint { endpoint: url.to_owned(), source })?;
-        let endpoint = endpoint.connect_timeout(options.connect_timeout).tcp_nodelay(true);
-        let channel = match tls {
-            Some(tls) if url.starts_with("https://") => {
-                endpoint.connect_with_connector_lazy(Dialer::new(tls.clone()))
-            }
-            _ => endpoint.connect_lazy(),
-        };
+        let dialer = Dialer(tls.filter(|_| url.starts_with("https://")).cloned());
+        let channel =
+            endpoint.connect_timeout(options.connect_timeout).connect_with_connector_lazy(dialer);
         let (url, limit) = (url.to_owned(), options.request_timeout);
         Ok(Self { url, channel, limit, bearer: Bearer::default() })
     }

@@ -1,4 +1,4 @@
-//! TLS and Unix socket connectors for tonic channels.
+//! TCP, TLS and Unix socket connectors for tonic channels.
 
 use std::{
     io,
@@ -10,7 +10,7 @@ use std::{
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use tls::{CertificateFiles, ClientSettings, ClientTls, Roots, TlsError, TlsIo};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
@@ -38,15 +38,9 @@ pub async fn on_socket(socket: PathBuf) -> Result<Channel, tonic::transport::Err
     Endpoint::from_static("http://localhost").connect_with_connector(dial).await
 }
 
-/// Opens TLS connections for one channel.
+/// Opens the connections of one channel, with TLS if it is given.
 #[derive(Debug, Clone)]
-pub(crate) struct Dialer(ClientTls);
-
-impl Dialer {
-    pub(crate) fn new(tls: ClientTls) -> Self {
-        Self(tls)
-    }
-}
+pub(crate) struct Dialer(pub(crate) Option<ClientTls>);
 
 impl tower::Service<Uri> for Dialer {
     type Response = TokioIo<TlsIo>;
@@ -61,10 +55,13 @@ impl tower::Service<Uri> for Dialer {
         let tls = self.0.clone();
         Box::pin(async move {
             let host = uri.host().unwrap_or_default();
-            let io =
-                TcpStream::connect(format!("{host}:{}", uri.port_u16().unwrap_or(443))).await?;
-            io.set_nodelay(true)?;
-            Ok(TokioIo::new(tls.connect(host, io).await?))
+            let default_port = if tls.is_some() { 443 } else { 80 };
+            let port = uri.port_u16().unwrap_or(default_port);
+            let io = tls::resolver::connect(&format!("{host}:{port}")).await?;
+            Ok(TokioIo::new(match tls {
+                Some(tls) => tls.connect(host, io).await?,
+                None => TlsIo::Plain(io),
+            }))
         })
     }
 }

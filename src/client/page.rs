@@ -9,7 +9,6 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use tls::{ClientTls, TlsIo};
-use tokio::net::TcpStream;
 
 const PAGE_BYTES_MAX: usize = 16 << 20;
 const ANSWER_MAX: Duration = Duration::from_secs(10);
@@ -53,7 +52,7 @@ impl Http1 {
         };
         let tls = tls.filter(|_| uri.scheme_str() == Some("https"));
         let port = uri.port_u16().unwrap_or_else(|| if tls.is_some() { 443 } else { 80 });
-        let stream = TcpStream::connect(format!("{host}:{port}")).await?;
+        let stream = tls::resolver::connect(&format!("{host}:{port}")).await?;
         let stream = match tls {
             Some(tls) => tls.connect(host, stream).await?,
             None => TlsIo::Plain(stream),

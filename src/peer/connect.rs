@@ -14,7 +14,7 @@ use hyper_util::{
     rt::TokioIo,
 };
 use tls::{ClientTls, TlsIo};
-use tokio::{net::TcpStream, time::timeout};
+use tokio::time::timeout;
 
 /// Time limit for a TLS handshake, the same as in Go's transports.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
@@ -36,14 +36,7 @@ impl Connector {
 
     /// Connects to `authority` (`host:port`).
     pub(crate) async fn connect(&self, authority: &str, secure: bool) -> io::Result<TlsIo> {
-        let limit = self.dial_timeout;
-        let io = timeout(limit, TcpStream::connect(authority)).await.map_err(|_elapsed| {
-            io::Error::new(
-                io::ErrorKind::TimedOut,
-                format!("{authority} did not accept a connection within {limit:?}"),
-            )
-        })??;
-        io.set_nodelay(true)?;
+        let io = tls::resolver::connect_within(authority, self.dial_timeout).await?;
         if !secure {
             return Ok(TlsIo::Plain(io));
         }

@@ -26,6 +26,7 @@ pub mod provider;
 mod reader;
 mod refusals;
 mod reload;
+pub mod resolver;
 mod revoked;
 mod role;
 mod roots;

@@ -4,7 +4,9 @@
 
 use std::net::IpAddr;
 
-use crate::certificate::Certificate;
+use tokio::task::JoinSet;
+
+use crate::{certificate::Certificate, resolver};
 
 /// The source address matches none of the certificate's names.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -25,25 +27,29 @@ pub(crate) async fn check(certificate: &Certificate, from: IpAddr) -> Result<(),
         let valid: Vec<String> = certificate.ips.iter().map(ToString::to_string).collect();
         return Err(WrongHost::Address { valid: valid.join(", "), from });
     }
-    let names = certificate.dns.clone();
-    // The system's resolver blocks.
-    let found = tokio::task::spawn_blocking(move || belongs(from, &names)).await;
-    if found.unwrap_or(false) {
+    if belongs(from, &certificate.dns).await {
         return Ok(());
     }
     Err(WrongHost::Names { from: from.to_string(), names: certificate.dns.clone() })
 }
 
-fn belongs(from: IpAddr, names: &[String]) -> bool {
-    let backwards = dns_lookup::lookup_addr(&from).ok();
-    if backwards.is_some_and(|found| fits(&found, names)) {
-        return true;
+/// Runs all lookups at once, because each may be slow.
+async fn belongs(from: IpAddr, names: &[String]) -> bool {
+    let (mut lookups, all) = (JoinSet::new(), names.to_vec());
+    lookups
+        .spawn(async move { resolver::name_of(from).await.is_ok_and(|found| fits(&found, &all)) });
+    lookups.extend(names.iter().filter(|name| !name.starts_with("*.")).cloned().map(
+        |name| async move {
+            let found = resolver::addresses_of(&name).await.unwrap_or_default();
+            found.iter().any(|address| address.to_canonical() == from)
+        },
+    ));
+    while let Some(is_match) = lookups.join_next().await {
+        if is_match.unwrap_or(false) {
+            return true;
+        }
     }
-    let whole = names.iter().filter(|name| !name.starts_with("*."));
-    whole.into_iter().any(|name| {
-        dns_lookup::lookup_host(name)
-            .is_ok_and(|mut found| found.any(|address| address.to_canonical() == from))
-    })
+    false
 }
 
 /// Whether the result of a reverse lookup matches one of `names`, which may be wildcards.

@@ -5,7 +5,6 @@ use std::{io, net::IpAddr, time::Duration};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use spec::{ClusterSpec, host_and_port, tls::bare};
-use tokio::net::TcpStream;
 
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 
@@ -73,7 +72,7 @@ fn is_loopback(host: &str) -> bool {
 
 pub(super) async fn probe(endpoints: Vec<Endpoint>) -> Vec<Probe> {
     let probes = endpoints.into_iter().map(|endpoint| async move {
-        let attempt = tokio::time::timeout(CONNECT_MAX, TcpStream::connect(&endpoint.address));
+        let attempt = tokio::time::timeout(CONNECT_MAX, tls::resolver::connect(&endpoint.address));
         let connection = match attempt.await {
             Ok(Ok(_)) => Connection::Open,
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {

@@ -22,10 +22,10 @@ use spec::{
 };
 use tls::{
     Certificate, CertificateFiles, ClientSettings, ClientTls, Own, Role, Roots, TlsError, TlsIo,
+    resolver,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::TcpStream,
     sync::oneshot,
     time::timeout,
 };
@@ -246,7 +246,10 @@ pub fn channel(target: Target<'_>, dialer: Option<&Dialer>) -> Result<Channel, A
         .keep_alive_timeout(PING_PAUSE)
         .keep_alive_while_idle(true);
     let Some(dialer) = dialer.cloned() else {
-        return Ok(endpoint.connect_timeout(CONNECT_MAX).connect_lazy());
+        return Ok(endpoint.connect_with_connector_lazy(service_fn(move |_| {
+            let address = address.clone();
+            async move { resolver::connect_within(&address, CONNECT_MAX).await.map(TokioIo::new) }
+        })));
     };
     let host = host.to_owned();
     let dial = service_fn(move |_| {
@@ -261,9 +264,7 @@ async fn dial(dialer: &Dialer, target: Target<'_>) -> io::Result<HeldIo> {
         io::Error::new(io::ErrorKind::TimedOut, format!("no {what} within {limit:?}"))
     };
     let tls = dialer.tls().map_err(|error| io::Error::other(error.to_string()))?;
-    let io = timeout(CONNECT_MAX, TcpStream::connect(target.address)).await;
-    let io = io.map_err(|_elapsed| late("connection", CONNECT_MAX))??;
-    io.set_nodelay(true)?;
+    let io = resolver::connect_within(target.address, CONNECT_MAX).await?;
     let name = target.address.rsplit_once(':').map_or(target.address, |(host, _)| host);
     let io = timeout(HANDSHAKE_MAX, tls.connect(name, io)).await;
     let io =

@@ -7,7 +7,6 @@ use control::{Contact, GroupProposal};
 use host::{HostFacts, VoterPreview};
 use parking_lot::Mutex;
 use tls::TlsError;
-use tokio::net::TcpStream;
 use tonic::{Response, Status, Streaming, transport::Channel};
 use wire::agentpb::{
     BackupChunk, BackupRequest, BeginRequest, EnlistRequest, GiveUpRequest, GreetRequest,
@@ -281,7 +280,7 @@ impl Peers {
 /// Probes a port quickly. Each round of the leader polls all hosts, so a dead host must not delay
 /// it.
 async fn try_connect(address: &str) -> Result<(), PeerError> {
-    match tokio::time::timeout(CONNECT_MAX, TcpStream::connect(address)).await {
+    match tokio::time::timeout(CONNECT_MAX, tls::resolver::connect(address)).await {
         Ok(Ok(_connected)) => Ok(()),
         Ok(Err(error)) => Err(PeerError::Connect(error)),
         Err(_elapsed) => Err(PeerError::ConnectTimeout(CONNECT_MAX)),

@@ -11,7 +11,6 @@ use control::{
 };
 use futures::future::join_all;
 use serde::Serialize;
-use tokio::net::TcpStream;
 use tonic::{Code, Status};
 use wire::agentpb::{MajorityRequest, MajorityResponse, greet_response::Standing};
 
@@ -203,10 +202,9 @@ pub(crate) async fn check_lost_hosts(
 
 /// Whether a machine responds at this address, even by refusing the connection.
 pub(crate) async fn is_up(address: &str) -> bool {
-    match tokio::time::timeout(ANSWER_MAX, TcpStream::connect(address)).await {
-        Ok(Ok(_)) => true,
-        Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
-        Err(_elapsed) => false,
+    match tls::resolver::connect_within(address, ANSWER_MAX).await {
+        Ok(_) => true,
+        Err(error) => error.kind() == ErrorKind::ConnectionRefused,
     }
 }
 

@@ -100,7 +100,8 @@ pub(super) fn routes(spec: &ClusterSpec, context: Option<&Context>, is_alone: bo
     if is_alone && (!may_have_agent_files || has_run_embedded(spec)) {
         return Vec::new();
     }
-    hosts.sort_by_cached_key(|host| !is_local(host));
+    let remote = remote_hosts(spec);
+    hosts.sort_by_key(|host| remote.iter().any(|it| it == host));
     let mut routes: Vec<Route> = hosts.iter().map(|host| Route::to_host(host, port)).collect();
     for address in context.iter().flat_map(|context| &context.agents) {
         if routes.iter().all(|route| route.address != *address) {

@@ -53,6 +53,7 @@ pub(super) async fn dial(target: Target<'_>, means: &TlsOption) -> Result<Link, 
     let tls = means.tls().map_err(|error| silent(ErrorChain(&error).to_string()))?;
     let channel =
         connection::channel(target, tls.as_ref()).map_err(|error| silent(error.to_string()))?;
+    tls::resolver::resolve(target.address).await.map_err(|error| silent(error.to_string()))?;
     let mut agent =
         AgentClient::new(channel).max_decoding_message_size(connection::MESSAGE_BYTES_MAX);
     match tokio::time::timeout(HELLO_MAX, agent.hello(HelloRequest {})).await {

@@ -8,7 +8,6 @@ use std::{
 
 use futures::future::join_all;
 use spec::ClusterSpec;
-use tokio::{net::TcpStream, time::timeout};
 
 use crate::{
     connect,
@@ -108,8 +107,8 @@ async fn sign_of_life(spec: &ClusterSpec, host: &str) -> Option<String> {
     let peers = peers.filter_map(|url| Some(url.split_once("://")?.1.trim_end_matches('/')));
     let agent = format!("{host}:{}", spec.agent.port);
     let probes = std::iter::once(agent.as_str()).chain(peers).map(|address| async move {
-        let connected = timeout(PROBE_MAX, TcpStream::connect(address)).await;
-        matches!(connected, Ok(Ok(_))).then(|| format!("it responds at {address}"))
+        let connected = tls::resolver::connect_within(address, PROBE_MAX).await;
+        connected.is_ok().then(|| format!("it responds at {address}"))
     });
     join_all(probes).await.into_iter().flatten().next()
 }

@@ -1,6 +1,11 @@
 //! Determines which hosts of a spec are this machine.
 
-use std::net::{IpAddr, ToSocketAddrs};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, ToSocketAddrs},
+    panic::resume_unwind,
+    thread,
+};
 
 use spec::ClusterSpec;
 use supervise::process::is_local_address;
@@ -9,13 +14,17 @@ use supervise::process::is_local_address;
 /// that cannot be resolved counts as remote.
 #[must_use]
 pub fn remote_hosts(spec: &ClusterSpec) -> Vec<String> {
-    let mut remote: Vec<String> = Vec::new();
-    for node in &spec.nodes {
-        if !remote.contains(&node.host) && !is_local(&node.host) {
-            remote.push(node.host.clone());
-        }
-    }
-    remote
+    let mut seen = BTreeSet::new();
+    let hosts = spec.nodes.iter().map(|node| &node.host).filter(|host| seen.insert(*host));
+    // Each lookup may wait for a silent name server.
+    thread::scope(|scope| {
+        let lookups: Vec<_> =
+            hosts.map(|host| scope.spawn(|| (!is_local(host)).then(|| host.clone()))).collect();
+        lookups
+            .into_iter()
+            .filter_map(|it| it.join().unwrap_or_else(|panic| resume_unwind(panic)))
+            .collect()
+    })
 }
 
 /// Whether a host is this machine.

@@ -9,7 +9,7 @@ use hyper_util::rt::TokioIo;
 use spec::Launch;
 use supervise::NodeState;
 use tls::{ClientTls, TlsIo};
-use tokio::{net::TcpStream, sync::watch, time::Instant};
+use tokio::{sync::watch, time::Instant};
 
 use crate::{
     host::Host,
@@ -202,7 +202,7 @@ async fn page_at(url: &str, tls: Option<ClientTls>) -> io::Result<String> {
     let (Some(host), Some(authority)) = (uri.host(), uri.authority()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
-    let io = TcpStream::connect(authority.as_str()).await?;
+    let io = tls::resolver::connect(authority.as_str()).await?;
     let io = match tls {
         Some(tls) if uri.scheme_str() == Some("https") => tls.connect(host, io).await?,
         _ => TlsIo::Plain(io),
