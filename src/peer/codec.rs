@@ -13,6 +13,8 @@ use self::appends::{AppendDecoder, AppendEncoder};
 
 /// Bytes of a length field.
 pub(crate) const LENGTH_BYTES: usize = 8;
+/// Larger messages share the read buffer, which they fill.
+const COPIED_BYTES_MAX: usize = 16 * 1024;
 
 /// One of the two streams between a pair of members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -115,7 +117,11 @@ pub(crate) fn take_framed<M: Message + Default>(
     from: &mut BytesMut,
 ) -> Result<Option<M>, FrameError> {
     let Some(frame) = take_length_prefixed(from)? else { return Ok(None) };
-    M::decode(frame).map(Some).map_err(FrameError::Malformed)
+    // Decoding from a slice copies the payloads. Otherwise a forwarded proposal would keep the
+    // heartbeats around it in memory for as long as it is in the log.
+    let message =
+        if frame.len() < COPIED_BYTES_MAX { M::decode(&frame[..]) } else { M::decode(frame) };
+    message.map(Some).map_err(FrameError::Malformed)
 }
 
 /// Like [`take_framed`], without decoding the message.

@@ -4,6 +4,7 @@ mod clients;
 mod cluster;
 mod growth;
 mod probes;
+mod quiet;
 mod sampler;
 mod series;
 mod steps;
