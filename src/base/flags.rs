@@ -13,7 +13,7 @@ mod variables;
 mod yaml;
 
 pub use arguments::{Arguments, read_arguments, read_arguments_of};
-pub use file::{read_file, read_file_of};
+pub use file::{FILE_BYTES_MAX, read_file, read_file_of};
 pub use given::Given;
 pub use releases::{
     ALIASES, Alias, FEATURE_GATES, GATES, Gate, NO_EFFECT_IN_OURS, Releases, name_of_variable,

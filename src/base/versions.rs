@@ -112,6 +112,34 @@ impl Capability {
     }
 }
 
+/// A fix in stock etcd that changed the result of applying a log entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ApplyFix {
+    /// Every operation of a transaction is checked against the caller's permissions, and alarms do
+    /// not turn permission checks off.
+    Permissions,
+    /// Changing a learner's peer URLs leaves it a learner.
+    LearnerUpdate,
+    /// NOSPACE blocks puts in nested transactions.
+    NestedQuota,
+}
+
+impl ApplyFix {
+    /// Whether this version of stock etcd has the fix.
+    #[must_use]
+    pub fn is_in(self, version: Version) -> bool {
+        // Minor versions, each with its first fixed patch release.
+        let first: &[(u32, u32)] = match self {
+            Self::Permissions => &[(5, 36), (6, 11), (7, 0)],
+            Self::LearnerUpdate => &[(5, 31), (6, 12), (7, 0)],
+            Self::NestedQuota => &[(5, 33), (6, 14), (7, 1)],
+        };
+        let is_fixed =
+            |&(minor, patch)| version.release == Release::v3(minor) && version.patch >= patch;
+        version.release > Release::V3_7 || first.iter().any(is_fixed)
+    }
+}
+
 impl Release {
     pub const V3_3: Self = Self::v3(3);
     pub const V3_4: Self = Self::v3(4);
@@ -178,23 +206,34 @@ impl NodeVersion {
         self.version().release
     }
 
-    /// The reported version. Each patch number is one from which etcd allows the next upgrade.
+    /// The reported version. It is the reference release that the tests compare with.
     #[must_use]
     pub const fn version(self) -> Version {
         match self {
-            Self::V3_5 => Version { release: Release::V3_5, patch: 32 },
-            Self::V3_6 => Version { release: Release::V3_6, patch: 14 },
-            Self::V3_7 => Version { release: Release::V3_7, patch: 1 },
+            Self::V3_5 => Version { release: Release::V3_5, patch: 37 },
+            Self::V3_6 => Version { release: Release::V3_6, patch: 18 },
+            Self::V3_7 => Version { release: Release::V3_7, patch: 5 },
         }
+    }
+
+    /// The version that the first builds with `--etcd-version` report.
+    #[must_use]
+    pub const fn first_reported(self) -> Version {
+        let patch = match self {
+            Self::V3_5 => 32,
+            Self::V3_6 => 14,
+            Self::V3_7 => 1,
+        };
+        Version { release: self.release(), patch }
     }
 
     /// [`NodeVersion::version`] as text.
     #[must_use]
     pub const fn full(self) -> &'static str {
         match self {
-            Self::V3_5 => "3.5.32",
-            Self::V3_6 => "3.6.14",
-            Self::V3_7 => "3.7.1",
+            Self::V3_5 => "3.5.37",
+            Self::V3_6 => "3.6.18",
+            Self::V3_7 => "3.7.5",
         }
     }
 }
@@ -221,8 +260,17 @@ impl Program {
 
     /// This program when it follows `version`. A program without `--etcd-version` is unchanged.
     #[must_use]
-    pub const fn following(self, version: NodeVersion) -> Self {
-        if self.has_version_setting { Self { version: version.version(), ..self } } else { self }
+    pub fn following(self, version: NodeVersion) -> Self {
+        let version =
+            if self.is_earlier_build() { version.first_reported() } else { version.version() };
+        if self.has_version_setting { Self { version, ..self } } else { self }
+    }
+
+    /// Whether it is an `etcd-node` that lacks [`ApplyFix::LearnerUpdate`] and
+    /// [`ApplyFix::NestedQuota`], whatever stock etcd of its version has.
+    #[must_use]
+    pub fn is_earlier_build(self) -> bool {
+        self.is_ours && self.version <= NodeVersion::nearest(self.release()).first_reported()
     }
 
     /// Returns stock etcd of this version.
@@ -318,7 +366,7 @@ mod tests {
         assert!(later.reads_later_flags && !later.has_version_setting);
         let ours =
             format!("{earlier}{LATER_FLAGS_LINE}\n{VERSION_SETTING_LINE}\n{CONVERSION_LINE}\n")
-                .replace("21", "32");
+                .replace("21", "37");
         assert_eq!(Program::from_version_output(&ours), Some(Program::OURS));
         let stock = Program::from_version_output("etcd Version: 3.4.23\nGit SHA: x\n").unwrap();
         assert_eq!(stock.to_string(), "etcd 3.4.23");

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, thread::JoinHandle, time::Duration};
 
-use base::{Index, MemberId};
+use base::{Index, MemberId, Term};
 use bytes::Bytes;
 use crossbeam_channel::{RecvTimeoutError, Sender, TrySendError};
 use prost::Message as _;
@@ -50,6 +50,15 @@ impl Raft {
     /// See [`Busy`].
     pub fn propose(&self, payload: Bytes) -> Result<(), Busy> {
         self.offer(Input::Propose(payload))
+    }
+
+    /// Appends a normal entry if this member is still the leader of `term`, and drops it otherwise.
+    /// It is never forwarded, so it is committed before a later leader's first entry, or not at all.
+    ///
+    /// # Errors
+    /// See [`Busy`].
+    pub fn propose_as_leader(&self, term: Term, payload: Bytes) -> Result<(), Busy> {
+        self.offer(Input::ProposeAsLeader(term.get(), payload))
     }
 
     /// Proposes a configuration change, like [`Raft::propose`]. A leader queues it until the

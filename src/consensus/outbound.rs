@@ -14,7 +14,7 @@ pub(crate) struct Outbound {
 }
 
 impl Outbound {
-    /// Translates a batch of messages, preserving their order. As in etcd, only the last append
+    /// Translates a batch of messages, preserving their order. Only the last append
     /// response to each member is sent. An empty append, which only carries the commit index, is
     /// dropped if another append follows.
     pub(crate) fn translate(&mut self, mut messages: Vec<Message>) -> Vec<raftpb::Message> {

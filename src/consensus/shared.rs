@@ -19,6 +19,8 @@ pub(crate) const INBOX_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub(crate) enum Input {
     /// A normal entry's payload.
     Propose(Bytes),
+    /// A payload that only the leader of this term may append.
+    ProposeAsLeader(u64, Bytes),
     /// An encoded configuration change.
     ProposeConfChange(Bytes),
     /// A read request's context.

@@ -32,8 +32,8 @@ pub use mounts::mount_points;
 pub use purge::{PURGING, folder_bytes, purge};
 pub use real::RealDisk;
 pub use replace::{
-    CheckedError, copy, read, read_checked, replace, replace_checked, with_checksum,
-    without_checksum,
+    CheckedError, copy, read, read_checked, replace, replace_checked, replace_with_spare,
+    with_checksum, without_checksum,
 };
 pub use tree::{copy_tree, is_one_file_system};
 pub use unwritten::open_unwritten;
@@ -60,6 +60,14 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// # Errors
     /// `AlreadyExists` if `to` is a directory. After other errors, a crash may leave either name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    /// Swaps two files of one directory atomically, and syncs it.
+    ///
+    /// # Errors
+    /// `NotFound`, `Unsupported` if the file system cannot do this, or another I/O error.
+    fn exchange(&self, one: &Path, other: &Path) -> io::Result<()> {
+        let _ = (one, other);
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Gives the file `from` the second name `to`, and syncs its parent. A file system without hard
     /// links keeps this default, which fails.
     ///
@@ -97,6 +105,11 @@ pub trait Disk: Debug + Send + Sync + 'static {
     fn lock_shared(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
     /// Returns the bytes available to this process on the file system of `path`.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
+    /// Returns how many more files fit on the file system of `path`, if it is running out of inodes.
+    fn scarce_inodes(&self, path: &Path) -> Option<u64> {
+        let _ = path;
+        None
+    }
     /// Gives `path` the owner and group of `like`. Does nothing unless the process is root and the
     /// file system has owners.
     fn chown_like(&self, path: &Path, like: &Path) -> io::Result<()> {

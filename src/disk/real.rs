@@ -12,11 +12,14 @@ use nix::{
     fcntl::{FcntlArg, PosixFadviseAdvice, fcntl, posix_fadvise, posix_fallocate},
     libc,
 };
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::{DirItem, Disk, DiskFile, DiskLock, Open};
 
 const FOLDER_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
+/// This many free inodes are enough, even if they are less than a tenth of all.
+const INODES_PLENTY: u64 = 100_000;
 
 /// The operating system's file system. Stateless, so instances are interchangeable.
 #[derive(Debug, Clone, Copy, Default)]
@@ -82,6 +85,17 @@ impl Disk for RealDisk {
         Ok(())
     }
 
+    fn exchange(&self, one: &Path, other: &Path) -> io::Result<()> {
+        match renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE) {
+            Ok(()) => sync_parent(other),
+            // A seccomp filter may report EPERM.
+            Err(rustix::io::Errno::INVAL | rustix::io::Errno::PERM) => {
+                Err(ErrorKind::Unsupported.into())
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
         fs::hard_link(from, to)?;
         sync_parent(to)
@@ -116,6 +130,13 @@ impl Disk for RealDisk {
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         let stat = nix::sys::statvfs::statvfs(path)?;
         Ok(stat.blocks_available().saturating_mul(stat.fragment_size()))
+    }
+
+    fn scarce_inodes(&self, path: &Path) -> Option<u64> {
+        let stat = nix::sys::statvfs::statvfs(path).ok()?;
+        // A file system without a fixed number of inodes reports a total of zero.
+        let low = stat.files().div_ceil(10).min(INODES_PLENTY);
+        Some(stat.files_available()).filter(|free| *free < low)
     }
 
     fn chown_like(&self, path: &Path, like: &Path) -> io::Result<()> {

@@ -69,15 +69,44 @@ pub fn copy(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
 /// # Errors
 /// Returns any I/O error.
 pub fn replace(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
-    let mut name = OsString::from(path.file_name().ok_or(ErrorKind::InvalidInput)?);
-    name.push(".tmp");
-    let draft = path.with_file_name(name);
+    let draft = draft_of(path)?;
     let file = disk.open(&draft, Open::Create)?;
     file.set_len(0)?;
     file.write_at(content, 0)?;
     file.sync()?;
     drop(file);
     disk.rename(&draft, path)
+}
+
+/// As [`replace`], but the old file becomes the next `NAME.tmp`, so that later calls need no free
+/// inode. A read that lasts through two calls may see a mixture of contents.
+///
+/// # Errors
+/// As [`replace`].
+pub fn replace_with_spare(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
+    let spare = draft_of(path)?;
+    // A process that was killed may have left its exchange unsynced. After a power failure, the
+    // spare would then be the file itself.
+    disk.sync_dir(folder_of(path)?)?;
+    let file = disk.open(&spare, Open::Create)?;
+    file.write_at(content, 0)?;
+    file.set_len(content.len() as u64)?;
+    file.sync()?;
+    drop(file);
+    match disk.exchange(&spare, path) {
+        Err(error) if error.kind() == ErrorKind::Unsupported => disk.rename(&spare, path),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            disk.rename(&spare, path)?;
+            disk.open(&spare, Open::Create).map(drop)
+        }
+        outcome => outcome,
+    }
+}
+
+fn draft_of(path: &Path) -> io::Result<PathBuf> {
+    let mut name = OsString::from(path.file_name().ok_or(ErrorKind::InvalidInput)?);
+    name.push(".tmp");
+    Ok(path.with_file_name(name))
 }
 
 /// As [`replace`], with a header line that carries length and CRC-32C of the content.

@@ -119,9 +119,9 @@ impl Tokens {
     ) -> Result<Identity, ApiError> {
         let found = match self {
             Self::None => None,
-            Self::Simple(tokens) => {
-                tokens.holder(token, clock.now()).map(|user| Identity { user, revision })
-            }
+            Self::Simple(tokens) => tokens
+                .holder(token, clock.now())
+                .map(|user| Identity { user: user.into(), revision }),
             Self::Jwt(jwt) => jwt.verify(token, clock.wall()),
         };
         found.ok_or(ApiError::InvalidAuthToken)

@@ -15,6 +15,8 @@ mod urls;
 
 use std::{
     collections::BTreeMap,
+    fs::File,
+    io::{self, Read},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -187,7 +189,10 @@ fn refuse_to_force_a_managed_dir(config: &Config) -> Result<(), Refusal> {
 }
 
 fn read_file(path: &Path) -> Result<String, Refusal> {
-    std::fs::read_to_string(path)
+    // The parser refuses the additional byte.
+    let limit = flags::FILE_BYTES_MAX as u64 + 1;
+    File::open(path)
+        .and_then(|file| io::read_to_string(file.take(limit)))
         .map_err(|error| Refusal::invalid(format!("open {}: {error}", path.display())))
 }
 
@@ -298,6 +303,7 @@ fn settings(given: &Given, name: &str, notes: &mut Vec<String>) -> Result<Settin
         heartbeat,
         election,
         snapshot_count: by_version(given, "snapshot-count"),
+        member_list_requires_auth: given.switch("member-list-requires-auth"),
         strict_reconfig: given.switch("strict-reconfig-check"),
         catch_up_entries: given.unsigned("experimental-snapshot-catchup-entries"),
         max_snapshots: size(given.unsigned("max-snapshots")),

@@ -39,7 +39,9 @@ mod scrub;
 mod settings;
 mod snapshot;
 mod start;
+mod stock_members;
 mod stop;
+mod txn_ranges;
 mod v2;
 mod version;
 mod waiters;
@@ -111,6 +113,8 @@ pub struct Server {
     readers: mpsc::Sender<read::Waiting>,
     /// Lease renewals waiting to be forwarded to the leader.
     renewals: mpsc::Sender<leases::batch::Waiting>,
+    /// The term and sender of the last heartbeat, which raft may not have processed yet.
+    last_heartbeat: watch::Sender<Option<(u64, MemberId)>>,
     /// Limits unbatched lease requests to the leader.
     lease_questions: leases::forward::Turns,
     apply: Sender<applier::Input>,
@@ -266,7 +270,7 @@ impl Server {
         Some(format!("{release}.0"))
     }
 
-    /// `{"etcdserver":"3.5.32","etcdcluster":"3.5.0","storage":"3.5.0"}`.
+    /// `{"etcdserver":"3.5.37","etcdcluster":"3.5.0","storage":"3.5.0"}`.
     pub fn version_json(&self) -> String {
         let cluster = self.membership.cluster_version();
         let cluster = cluster.unwrap_or_else(|| "not_decided".to_owned());

@@ -24,8 +24,8 @@ use crate::{
     urls::{PeerUrl, PeerUrlError},
 };
 
-/// Maximum size of a response body.
-const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Maximum size of a response body. It is etcd's limit for the keys of a lease.
+const ANSWER_BYTES_MAX: usize = 100 * 1024 * 1024;
 /// How much of an error's body is kept.
 const ERROR_TEXT_BYTES_MAX: usize = 512;
 

@@ -1,12 +1,12 @@
 //! Keeps plans within what each node's version of etcd supports: its flags, and learners.
 
-use base::versions::{Capability, Program, Release};
+use base::versions::{Capability, NodeVersion, Program, Release};
 use spec::{Binary, ClusterSpec, Goal};
 
 use crate::{
     action::{Note, NoteKind, Plan, Rule},
     assessment::Assessment,
-    etcd_version,
+    etcd_version, mixed,
     observation::{History, NodeObservation, Observation},
 };
 
@@ -24,6 +24,7 @@ pub(crate) fn add_notes(
     }
     plan.notes.extend(ignored_settings(spec, observation));
     plan.notes.extend(unrestorable(spec, observation));
+    plan.notes.extend(mixed::warning(observation));
     // A plan that is waiting for something else has not reached its membership changes yet. The
     // spec must be refused now, before it is committed.
     let assessment = Assessment::new(spec, observation, history);
@@ -70,7 +71,7 @@ fn ignored_settings(spec: &ClusterSpec, observation: &Observation) -> Vec<Note> 
         let asked = seen.and_then(|seen| seen.reads_later_flags);
         let reads_later_flags = asked.unwrap_or(node.binary == Binary::InTree);
         let is_ours = program.is_ours || reads_later_flags;
-        let has_version_setting = is_ours && program.version >= Program::OURS.version;
+        let has_version_setting = is_ours && program.version >= NodeVersion::V3_5.first_reported();
         let program = Program { is_ours, reads_later_flags, has_version_setting, ..program };
         // Starting a binary with a logger that it lacks has its own refusal.
         let mut node = node.clone();

@@ -20,7 +20,9 @@ pub(crate) fn resolve(spec: &ClusterSpec, observation: &Observation) -> Observat
     let version = spec.etcd_version.unwrap_or(followed);
     let mut resolved = observation.clone();
     for node in resolved.nodes.iter_mut().filter(|node| node.has_version_setting) {
-        node.program = Fact::Known(version.full().to_owned());
+        let build =
+            Program { has_version_setting: true, ..node.next_program().unwrap_or(Program::OURS) };
+        node.program = Fact::Known(build.following(version).version.to_string());
     }
     resolved
 }

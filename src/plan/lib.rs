@@ -23,6 +23,7 @@ mod etcd_version;
 mod forecast;
 mod goals;
 mod membership;
+mod mixed;
 mod observation;
 mod outage;
 mod peer_urls;

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use disk::{Disk, DiskLock};
+use disk::{CheckedError, Disk, DiskLock};
 use lineage::{Configuration, Fence, HighWater, Identity, Refusal, Reservation};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
@@ -20,7 +20,8 @@ const DRAFT: &str = ".draft";
 /// Files that are copied to the archive when a record is retired.
 const COPIED: [&str; 5] = ["fence", "configurations", "reservation", "mark", CHARTER];
 /// Files that are then deleted, in this order. The fence belongs to the host and stays.
-const RETIRED: [&str; 4] = ["configurations", "reservation", "mark", CHARTER];
+const RETIRED: [&str; 6] =
+    ["configurations", "reservation", "reservation.tmp", "mark", "mark.tmp", CHARTER];
 
 /// Progress of the member's first start in a cluster generation (R2). It only moves forward.
 #[derive(
@@ -65,6 +66,8 @@ pub struct NewCharter {
 pub trait Part: Serialize + DeserializeOwned {
     /// The file's name.
     const FILE: &'static str;
+    /// Whether a running node keeps rewriting the file, which must then work without free inodes.
+    const HAS_SPARE: bool = false;
 }
 
 impl Part for Charter {
@@ -83,10 +86,12 @@ impl Part for Vec<Configuration> {
 
 impl Part for Reservation {
     const FILE: &'static str = "reservation";
+    const HAS_SPARE: bool = true;
 }
 
 impl Part for HighWater {
     const FILE: &'static str = "mark";
+    const HAS_SPARE: bool = true;
 }
 
 /// Returns the directory of a node's record.
@@ -316,7 +321,12 @@ impl Record {
     /// `Unreadable`, `Format`.
     pub fn read<P: Part>(&self) -> Result<Option<P>, RecordError> {
         let path = self.dir.join(P::FILE);
-        let Some(content) = disk::read_checked(&*self.disk, &path)? else { return Ok(None) };
+        let mut content = disk::read_checked(&*self.disk, &path);
+        if P::HAS_SPARE && matches!(content, Err(CheckedError::Damaged { .. })) {
+            // The file may have become the spare during the read.
+            content = disk::read_checked(&*self.disk, &path);
+        }
+        let Some(content) = content? else { return Ok(None) };
         let part = serde_json::from_slice(&content);
         part.map(Some).map_err(|source| RecordError::Format { path, source })
     }
@@ -330,7 +340,8 @@ impl Record {
         let path = self.dir.join(P::FILE);
         let content = serde_json::to_vec(part)
             .map_err(|source| RecordError::Format { path: path.clone(), source })?;
-        disk::replace_checked(&*self.disk, &path, &content)
+        let replace = if P::HAS_SPARE { disk::replace_with_spare } else { disk::replace };
+        replace(&*self.disk, &path, &disk::with_checksum(&content))
             .map_err(|source| RecordError::Write { path, source })
     }
 

@@ -162,6 +162,9 @@ pub(crate) fn keys(node: &Section, defaults: &Section) -> BTreeMap<String, Strin
     keys
 }
 
+/// A flag that needs entry version 15.
+pub(crate) const MEMBER_LIST_AUTH: &str = "member-list-requires-auth";
+
 /// Whether builds before entry version 14 reject this flag or value.
 pub(crate) fn is_new(key: &str, value: &str) -> bool {
     table::find(key).is_none() || (key, value) == ("v2-deprecation", "write-only-skip-check")

@@ -7,7 +7,7 @@ use base::{
 
 use crate::{
     cluster::NodeSpec,
-    flags::is_new,
+    flags::{MEMBER_LIST_AUTH, is_new},
     tls::{RESTRICT_PEERS, peers},
 };
 
@@ -66,7 +66,7 @@ fn describe(program: Program, key: &str, ignored: &Ignored) -> IgnoredSetting {
         |it: &NodeVersion| Program::OURS.following(*it).translate(&alone).ignored.is_empty();
     let honoured_from = NodeVersion::ALL.into_iter().find(is_honoured).filter(|_| program.is_ours);
     let (why, otherwise) = match gap {
-        Gap::AddedIn(_) if honoured_from.is_some() => (
+        Gap::AddedIn(_) | Gap::Removed if honoured_from.is_some() => (
             "this build is too old to read it".to_owned(),
             ", or upgrade etcd-node on that host".to_owned(),
         ),
@@ -74,6 +74,9 @@ fn describe(program: Program, key: &str, ignored: &Ignored) -> IgnoredSetting {
             format!("etcd {version} added it"),
             format!(", or set `binary` to stock etcd {version} or later"),
         ),
+        Gap::Removed if name == MEMBER_LIST_AUTH => {
+            ("only etcd-node has it; current etcd always requires a user".to_owned(), String::new())
+        }
         Gap::Removed => ("only earlier versions of etcd have it".to_owned(), String::new()),
         Gap::Value => ("that value is not supported".to_owned(), String::new()),
         Gap::NoEffect => match honoured_from {

@@ -121,6 +121,7 @@ fn entry_version(raw: &RawSpec, nodes: &[&NodeSpec]) -> u32 {
         (14, raw.section(Table::Update).given("skip-patch-check").is_some()),
         (14, raw.section(Table::Cluster).given(ETCD_VERSION).is_some()),
         (15, raw.section(Table::Tls).given(tls::RESTRICT_PEERS).is_some()),
+        (15, nodes.iter().any(|node| node.flags.contains_key(flags::MEMBER_LIST_AUTH))),
         (7, raw.has(Table::Recovery)),
         (14, crate::auto_recovery::unlimited_loss(raw.section(Table::Recovery)).is_some()),
         (14, flags::has_new(raw.nodes.iter().chain([raw.section(Table::Defaults)]))),

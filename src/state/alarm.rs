@@ -69,7 +69,7 @@ impl Alarms {
 
     /// Returns the error with which the active alarms reject `request`, if any. CORRUPT takes
     /// precedence over NOSPACE, regardless of the order in which they were raised.
-    pub(crate) fn forbid(&self, request: &InternalRaftRequest) -> Option<ApiError> {
+    pub fn forbid(&self, request: &InternalRaftRequest) -> Option<ApiError> {
         if self.active.read().is_empty() {
             return None;
         }

@@ -23,7 +23,7 @@ pub(crate) use self::{password::PlainText, rows::write_enabled};
 use crate::error::{ApiError, StateError};
 
 /// The name of the superuser and of its role.
-const ROOT: &str = "root";
+const ROOT: &[u8] = b"root";
 
 /// The auth store. Written only by the applier, and shared with request handlers.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ pub struct Auth {
 /// The caller's identity, from a token, a certificate or an entry's header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    pub user: String,
+    pub user: Bytes,
     /// The auth revision at which the caller was authenticated.
     pub revision: u64,
 }
@@ -43,7 +43,7 @@ impl Identity {
     /// Returns the identity for a member's own requests, such as revoking expired leases.
     #[must_use]
     pub fn of_member(revision: u64) -> Self {
-        Self { user: ROOT.to_owned(), revision }
+        Self { user: ROOT.into(), revision }
     }
 }
 
@@ -73,10 +73,10 @@ struct Store {
     enabled: bool,
     /// Incremented by each change to users and roles. A new store is at 1.
     revision: u64,
-    users: BTreeMap<String, authpb::User>,
-    roles: BTreeMap<String, authpb::Role>,
+    users: BTreeMap<Bytes, authpb::User>,
+    roles: BTreeMap<Bytes, authpb::Role>,
     /// Each user's combined permissions. Never iterated, so its order does not matter.
-    permitted: HashMap<String, Permitted>,
+    permitted: HashMap<Bytes, Permitted>,
 }
 
 /// The keys that a user may read and write.
@@ -103,7 +103,7 @@ impl Auth {
     /// All users' names, in order.
     #[must_use]
     pub fn users(&self) -> Vec<String> {
-        self.store.read().users.keys().cloned().collect()
+        as_text(self.store.read().users.keys())
     }
 
     /// The roles of a user, in order.
@@ -112,13 +112,17 @@ impl Auth {
     /// `UserNotFound`.
     pub fn roles_of(&self, user: &str) -> Result<Vec<String>, ApiError> {
         let store = self.store.read();
-        store.users.get(user).map(|user| user.roles.clone()).ok_or(ApiError::UserNotFound)
+        store
+            .users
+            .get(user.as_bytes())
+            .map(|user| as_text(&user.roles))
+            .ok_or(ApiError::UserNotFound)
     }
 
     /// All roles' names, in order.
     #[must_use]
     pub fn roles(&self) -> Vec<String> {
-        self.store.read().roles.keys().cloned().collect()
+        as_text(self.store.read().roles.keys())
     }
 
     /// Returns a role's permissions, ordered by key.
@@ -127,7 +131,11 @@ impl Auth {
     /// `RoleNotFound`.
     pub fn permissions_of(&self, role: &str) -> Result<Vec<authpb::Permission>, ApiError> {
         let store = self.store.read();
-        store.roles.get(role).map(|role| role.key_permission.clone()).ok_or(ApiError::RoleNotFound)
+        store
+            .roles
+            .get(role.as_bytes())
+            .map(|role| role.key_permission.clone())
+            .ok_or(ApiError::RoleNotFound)
     }
 
     /// Returns a user's password hash and the auth revision. Verifying a password is slow, so the
@@ -140,7 +148,7 @@ impl Auth {
         if !store.enabled {
             return Err(ApiError::AuthNotEnabled);
         }
-        let user = store.users.get(user).ok_or(ApiError::AuthFailed)?;
+        let user = store.users.get(user.as_bytes()).ok_or(ApiError::AuthFailed)?;
         if has_no_password(user) {
             return Err(no_password_user());
         }
@@ -161,7 +169,7 @@ impl Auth {
             store.next_revision(&mut batch);
             backend.write(batch)?;
         }
-        let names: Vec<String> = store.users.keys().cloned().collect();
+        let names: Vec<Bytes> = store.users.keys().cloned().collect();
         names.iter().for_each(|name| store.unify(name));
         *self.store.write() = store;
         Ok(())
@@ -175,7 +183,7 @@ impl Store {
     }
 
     /// Recomputes a user's combined permissions.
-    fn unify(&mut self, name: &str) {
+    fn unify(&mut self, name: &[u8]) {
         let Some(user) = self.users.get(name) else {
             self.permitted.remove(name);
             return;
@@ -198,16 +206,21 @@ impl Store {
             read: of(authpb::permission::Type::Read),
             write: of(authpb::permission::Type::Write),
         };
-        self.permitted.insert(name.to_owned(), permitted);
+        self.permitted.insert(own(name), permitted);
     }
 
     /// Recomputes the permissions of every user that has `role`.
-    fn unify_with_role(&mut self, role: &str) {
+    fn unify_with_role(&mut self, role: &[u8]) {
         let holders =
             self.users.iter().filter(|(_, user)| user.roles.iter().any(|one| one == role));
-        let names: Vec<String> = holders.map(|(name, _)| name.clone()).collect();
+        let names: Vec<Bytes> = holders.map(|(name, _)| name.clone()).collect();
         names.iter().for_each(|name| self.unify(name));
     }
+}
+
+/// Replaces the bytes that are not UTF-8. Only a stock member accepts such names.
+fn as_text<'a>(names: impl IntoIterator<Item = &'a Bytes>) -> Vec<String> {
+    names.into_iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect()
 }
 
 fn has_root_role(user: &authpb::User) -> bool {

@@ -3,22 +3,17 @@
 
 use base::Index;
 use bytes::Bytes;
-use prost::{
-    Message,
-    encoding::{self, DecodeContext, decode_varint},
-};
+use prost::{Message, encoding::decode_varint};
 use wire::{
     etcdserverpb::{InternalRaftRequest, RequestHeader},
     raftpb::Entry,
 };
 
-use crate::{error::StateError, v2};
-
-/// The fields of an [`InternalRaftRequest`] that read or change users and roles.
-const USER_AND_ROLE_TAGS: std::ops::RangeInclusive<u32> = 1100..=1204;
+use crate::{error::StateError, unknown_fields, v2};
 
 /// The request in a normal entry.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly every entry is the large variant")]
 pub(crate) enum Command {
     /// A new leader's first entry, or one that replaced a refused configuration change.
     Empty,
@@ -26,9 +21,6 @@ pub(crate) enum Command {
     V2(v2::Request),
     /// A transaction that the generated decoder rejects, normally for its depth.
     DeepTxn(Envelope),
-    /// A request about users or roles whose arguments cannot be decoded, because stock etcd accepts
-    /// strings that are not UTF-8. Only the header and the kind of request are set.
-    UnreadableAuth(InternalRaftRequest),
     /// Anything else.
     V3(InternalRaftRequest),
 }
@@ -57,7 +49,7 @@ impl Command {
                 Some(("v2", name))
             }
             Self::DeepTxn(_) => Some(("v3", "Txn")),
-            Self::V3(request) | Self::UnreadableAuth(request) => Some(("v3", v3_op(request)?)),
+            Self::V3(request) => Some(("v3", v3_op(request)?)),
         }
     }
 
@@ -73,7 +65,7 @@ impl Command {
             Ok(request) => request,
             Err(error) => {
                 let undecodable = || StateError::Entry { index, reason: error.to_string() };
-                return Self::decode_partly(payload).ok_or_else(undecodable);
+                return Self::decode_leniently(payload).ok_or_else(undecodable);
             }
         };
         if !request.v2.is_empty() {
@@ -83,23 +75,12 @@ impl Command {
     }
 
     /// Recognises the entries that stock etcd commits although the generated decoder rejects them.
-    fn decode_partly(payload: &Bytes) -> Option<Self> {
-        let envelope = Envelope::decode(payload.clone()).ok()?;
-        if !envelope.txn.is_empty() {
-            return Some(Self::DeepTxn(envelope));
+    fn decode_leniently(payload: &Bytes) -> Option<Self> {
+        let known = unknown_fields::remove("etcdserverpb.InternalRaftRequest", payload)?;
+        if let Ok(request) = InternalRaftRequest::decode(known.clone()) {
+            return v3_op(&request).map(|_| Self::V3(request));
         }
-        let mut rest = &payload[..];
-        let tag = loop {
-            let (tag, wire_type) = encoding::decode_key(&mut rest).ok()?;
-            if USER_AND_ROLE_TAGS.contains(&tag) {
-                break tag;
-            }
-            encoding::skip_field(wire_type, tag, &mut rest, DecodeContext::default()).ok()?;
-        };
-        let mut without_arguments = Vec::new();
-        encoding::bytes::encode(tag, &Bytes::new(), &mut without_arguments);
-        let request = InternalRaftRequest::decode(without_arguments.as_slice()).ok()?;
-        Some(Self::UnreadableAuth(InternalRaftRequest { header: envelope.header, ..request }))
+        Envelope::decode(known).ok().filter(|it| !it.txn.is_empty()).map(Self::DeepTxn)
     }
 }
 

@@ -28,6 +28,7 @@ use std::sync::{
 };
 
 use backend::Backend;
+use base::versions::Release;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use wire::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
@@ -45,7 +46,10 @@ pub(crate) use self::{
     compact::FINISHED_COMPACTION, load::stored_revision, revision::Rev, txn::CheckOrder,
     write::SCHEDULED_COMPACTION,
 };
-use crate::error::{ApiError, StateError};
+use crate::{
+    error::{ApiError, StateError},
+    lease::Lessor,
+};
 
 /// The compacted revision of a store that has never been compacted.
 pub(crate) const NEVER_COMPACTED: i64 = -1;
@@ -208,6 +212,21 @@ impl Kv {
         let response = self.read(&mut |view| View { canceled, ..*view }.txn(request))?;
         self.tally.txn(&response);
         Ok(response)
+    }
+
+    /// Checks whether a transaction could be applied now, at this cluster version.
+    ///
+    /// # Errors
+    /// The error that applying it would give.
+    pub fn check_txn(
+        &self,
+        request: &TxnRequest,
+        lessor: &Lessor,
+        cluster: Option<Release>,
+    ) -> Result<(), ApiError> {
+        self.read(&mut |view| {
+            Ok(view.check(request, &view.path(request)?, lessor, CheckOrder::of(cluster))?)
+        })
     }
 
     /// Cheaply estimates how many keys a range will visit.

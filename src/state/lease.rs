@@ -162,22 +162,20 @@ impl Lessor {
         Ok(terms)
     }
 
-    /// Records a lease's remaining TTL. As in etcd, an unknown lease is an error that aborts the
-    /// remaining checkpoints.
+    /// Records a lease's remaining TTL. A lease that was revoked meanwhile is ignored.
     pub(crate) fn checkpoint(
         &self,
         id: i64,
         remaining_ttl: i64,
         options: &LeaseOptions,
         batch: &mut WriteBatch,
-    ) -> Result<(), ApiError> {
+    ) {
         let mut inner = self.inner.write();
-        let lease = inner.leases.get_mut(&id).ok_or(ApiError::LeaseNotFound)?;
+        let Some(lease) = inner.leases.get_mut(&id) else { return };
         lease.terms.remaining_ttl = remaining_ttl;
         if options.persist_checkpoints {
             persist(id, lease.terms, batch);
         }
-        Ok(())
     }
 
     /// Removes a lease. Its keys must already be deleted, which detaches them.
@@ -294,11 +292,12 @@ mod tests {
     }
 
     #[test]
-    fn checkpoints_of_unknown_leases_are_errors() {
+    fn checkpoints_of_unknown_leases_are_ignored() {
         let (lessor, mut batch) = granted(&[1]);
         let options = LeaseOptions { persist_checkpoints: true, ..LeaseOptions::default() };
-        assert_eq!(lessor.checkpoint(1, 30, &options, &mut batch), Ok(()));
+        lessor.checkpoint(1, 30, &options, &mut batch);
         assert_eq!(lessor.lookup(1), Some(LeaseTerms { ttl: 60, remaining_ttl: 30 }));
-        assert_eq!(lessor.checkpoint(9, 30, &options, &mut batch), Err(ApiError::LeaseNotFound));
+        lessor.checkpoint(9, 30, &options, &mut batch);
+        assert_eq!(lessor.lookup(9), None);
     }
 }

@@ -6,7 +6,7 @@
 //! reads. [`validate`] checks requests before they are proposed.
 //!
 //! The crate has no background threads or tasks. To stay deterministic it uses no clock, no
-//! randomness and no hash map iteration order.
+//! randomness and no hash map iteration order. [`StockMembers`] is its only input besides the log.
 
 mod alarm;
 mod auth;
@@ -19,6 +19,7 @@ mod machine;
 pub mod membership;
 pub mod quota;
 mod renewal;
+mod unknown_fields;
 mod v2;
 pub mod validate;
 
@@ -29,7 +30,7 @@ pub use error::{ApiError, StateError};
 pub use gojson::to_string as to_go_json;
 pub use kv::{CompactStep, Counts, EventPage, EventsError, HashKv, Kv, LoadedKeys, RangePage};
 pub use lease::{LeaseChange, LeaseOptions, LeaseTerms, Lessor};
-pub use machine::{Applied, Interest, Machine, MachineOptions, Response};
+pub use machine::{Applied, Interest, Machine, MachineOptions, Response, StockMembers};
 pub use membership::{Attributes, Member, MemberEvent, Membership, cluster_id, member_id};
 pub use renewal::{disable_auth, renew};
 pub use v2::{

@@ -6,6 +6,7 @@ mod auth;
 mod configuration;
 mod deep_txn;
 mod offline;
+mod stock;
 mod versions;
 
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use wire::{
     raftpb::Entry,
 };
 
+pub use self::stock::StockMembers;
 use crate::{
     alarm::Alarms,
     auth::{Auth, AuthEvent},
@@ -82,6 +84,7 @@ pub struct Machine {
     size_bytes: u64,
     /// See [`Machine::with_learners_max`].
     learners_max: usize,
+    stock_members: Box<dyn StockMembers>,
     obsolete: versions::Obsolete,
     /// See [`Machine::needs_alignment`].
     is_aligned: bool,
@@ -227,6 +230,7 @@ impl Machine {
             lease_changes: Vec::new(),
             moved: false,
             learners_max: usize::MAX,
+            stock_members: Box::new(Vec::new()),
             obsolete: versions::Obsolete::default(),
             is_aligned: false,
         })

@@ -20,7 +20,7 @@ pub use self::{
     projection::{Projection, describe},
 };
 pub(crate) use self::{
-    change::{Changer, check, check_version, v2_store_of},
+    change::{Change, Changer, check, check_version, v2_store_of},
     roster::Roster,
 };
 

@@ -63,30 +63,26 @@ pub fn cost_put(request: &PutRequest) -> i64 {
     KEY_OVERHEAD_BYTES.saturating_add(length(&request.key)).saturating_add(length(&request.value))
 }
 
-/// Returns the cost of a transaction's more expensive branch. Nested transactions are not counted,
-/// because entries must apply as they did in earlier builds. See [`cost_with_nested`].
+/// Returns the cost of a transaction's more expensive branch, including nested transactions.
 #[must_use]
 pub fn cost_txn(request: &TxnRequest) -> i64 {
     branch(&request.success).max(branch(&request.failure))
 }
 
-/// The cost of a transaction that is about to be proposed, and whose depth has been validated.
+/// Whether a request has puts, and all of them are in nested transactions. Releases disagree on
+/// whether NOSPACE blocks it.
 #[must_use]
-pub fn cost_with_nested(request: &TxnRequest) -> i64 {
-    let cost = |ops: &[RequestOp]| {
-        let nested = ops.iter().map(|op| match &op.request {
-            Some(request_op::Request::RequestTxn(txn)) => cost_with_nested(txn),
-            _ => 0,
-        });
-        nested.fold(branch(ops), i64::saturating_add)
-    };
-    cost(&request.success).max(cost(&request.failure))
+pub fn has_only_nested_puts(request: &InternalRaftRequest) -> bool {
+    let is_put = |op: &RequestOp| matches!(op.request, Some(request_op::Request::RequestPut(_)));
+    let Some(txn) = &request.txn else { return false };
+    !txn.success.iter().chain(&txn.failure).any(is_put) && cost_txn(txn) > 0
 }
 
 fn branch(ops: &[RequestOp]) -> i64 {
     ops.iter()
         .map(|op| match &op.request {
             Some(request_op::Request::RequestPut(put)) => cost_put(put),
+            Some(request_op::Request::RequestTxn(txn)) => cost_txn(txn),
             _ => 0,
         })
         .fold(0, i64::saturating_add)
@@ -119,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_costs_its_larger_branch_without_nested_ones() {
+    fn a_transaction_costs_its_larger_branch_with_nested_ones() {
         let nested = TxnRequest {
             success: vec![op(request_op::Request::RequestPut(put("kk", "v")))],
             ..Default::default()
@@ -130,7 +126,7 @@ mod tests {
             failure: vec![],
             ..Default::default()
         };
-        assert_eq!((cost_txn(&outer), cost_with_nested(&outer)), (0, 259));
+        assert_eq!(cost_txn(&outer), 259);
         let request = InternalRaftRequest { txn: Some(nested), ..Default::default() };
         assert_eq!(cost(&request), 259);
         assert_eq!(cost(&InternalRaftRequest::default()), 0);

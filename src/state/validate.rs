@@ -7,7 +7,7 @@ use std::{
 };
 
 use wire::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
     range_request::{SortOrder, SortTarget},
     request_op::Request,
 };
@@ -18,6 +18,9 @@ use crate::error::ApiError;
 /// 100 nested messages in an entry, and exit if it has more. The outermost transaction and its
 /// innermost operation take three, and each level takes two.
 pub const NESTING_MAX: usize = 48;
+
+/// The longest key in a bbolt file, and thus in a snapshot. Users and roles are stored by name.
+const NAME_BYTES_MAX: usize = 32 * 1024;
 
 /// The server's limits on requests.
 #[derive(Debug, Clone, Copy)]
@@ -69,6 +72,21 @@ pub fn put(request: &PutRequest) -> Result<(), ApiError> {
 /// `EmptyKey`.
 pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), ApiError> {
     key(&request.key)
+}
+
+/// Validates the name of a new user or role.
+///
+/// # Errors
+/// `Other` for a name that would stop stock members, and that no snapshot could hold.
+pub fn names(request: &InternalRaftRequest) -> Result<(), ApiError> {
+    let users = request.auth_user_add.iter().map(|user| &user.name);
+    let roles = request.auth_role_add.iter().map(|role| &role.name);
+    if users.chain(roles).any(|name| name.len() > NAME_BYTES_MAX) {
+        return Err(ApiError::Other(format!(
+            "auth: the name is longer than {NAME_BYTES_MAX} bytes"
+        )));
+    }
+    Ok(())
 }
 
 /// Validates a transaction and all its operations.

@@ -1,5 +1,5 @@
 //! Generates message types and gRPC services from `proto/*.proto` without a system protoc. Also
-//! writes the client API's descriptors, which drive the JSON gateway.
+//! writes the descriptors of the client API, which drive the JSON gateway, and of the log.
 
 use std::{env, error::Error, fs, path::PathBuf};
 
@@ -35,11 +35,13 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".")
         .codec_path("crate::codec::Codec")
         .compile_fds(descriptors)?;
-    let mut api = protox::Compiler::new([&proto])?;
-    api.include_imports(true).open_files(API)?;
-    // Encoded by the compiler itself: prost's own descriptor types drop the options.
-    let out = PathBuf::from(env::var("OUT_DIR")?).join("api.bin");
-    fs::write(out, api.encode_file_descriptor_set())?;
+    for (name, files) in [("api.bin", &API[..]), ("log.bin", &["raft_internal.proto"])] {
+        let mut compiler = protox::Compiler::new([&proto])?;
+        compiler.include_imports(true).open_files(files)?;
+        // Encoded by the compiler itself: prost's own descriptor types drop the options.
+        let out = PathBuf::from(env::var("OUT_DIR")?).join(name);
+        fs::write(out, compiler.encode_file_descriptor_set())?;
+    }
     println!("cargo:rerun-if-changed=proto");
     Ok(())
 }

@@ -9,6 +9,7 @@
 
 mod codec;
 mod encoded;
+mod logged;
 
 pub use self::encoded::Encoded;
 
@@ -51,3 +52,6 @@ package!(/** The format of backup deltas. */ backuppb, "backuppb");
 /// Descriptors of the client API, as an encoded `google.protobuf.FileDescriptorSet` with imports.
 /// The `google.api.http` options give each method's path in the JSON gateway.
 pub const API_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/api.bin"));
+
+/// Descriptors of the log's requests and of stored users and roles, in the same encoding.
+pub const LOG_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/log.bin"));

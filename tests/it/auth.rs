@@ -14,7 +14,12 @@ use proptest::{
 };
 use tokio::runtime::Runtime;
 
-use crate::harness::{cluster::Cluster, oracle::Kind, promise, reference};
+use crate::harness::{
+    cluster::Cluster,
+    ctl,
+    oracle::{Kind, Version},
+    promise, reference,
+};
 use calls::{Call, Step};
 use session::Session;
 
@@ -114,4 +119,16 @@ fn every_answer_matches_stock_etcd() -> Result<()> {
 #[test]
 fn every_answer_equals_that_of_3_4() -> Result<()> {
     random_calls_equal(Kind::Real34)
+}
+
+#[tokio::test]
+async fn with_its_flag_the_member_list_needs_a_user() -> Result<()> {
+    let cluster = Cluster::start(Kind::Ours, 1, &[CHEAP, "--member-list-requires-auth"]).await?;
+    let node = &cluster.nodes[0];
+    for line in ["member list", "user add root:pw", "auth enable", "member list --user=root:pw"] {
+        ctl::ok(Version::V35, &node.url(), &line.split(' ').collect::<Vec<_>>())?;
+    }
+    let status = promise::refused("an anonymous MemberList", node.api()?.members().await)?;
+    assert_eq!(status.message(), "etcdserver: user name is empty");
+    Ok(())
 }

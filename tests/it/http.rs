@@ -36,7 +36,7 @@ async fn http_endpoints_match_stock_etcd() -> Result<()> {
         ensure!(!mine.header("x-etcd-cluster-id").is_empty(), "{path}: cluster id");
     }
     let version = http::request("GET", &ours.nodes[0].url(), "/version")?;
-    assert_eq!(version.body, r#"{"etcdserver":"3.5.32","etcdcluster":"3.5.0","storage":"3.5.0"}"#);
+    assert_eq!(version.body, r#"{"etcdserver":"3.5.37","etcdcluster":"3.5.0","storage":"3.5.0"}"#);
     Ok(())
 }
 

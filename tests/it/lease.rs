@@ -3,6 +3,7 @@
 
 mod calls;
 mod members;
+mod stalled;
 
 use anyhow::{Context, Result};
 use tonic::Status;

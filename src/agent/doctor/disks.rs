@@ -1,4 +1,4 @@
-//! Checks the free space of each file system that the cluster uses, and the sync latency of those
+//! Checks the free space and inodes of each file system that the cluster uses, and the sync latency of those
 //! that hold a WAL.
 
 use std::{
@@ -21,6 +21,7 @@ use super::{Check, Finding, Subject};
 /// Below this, a WAL cannot allocate its next 64 MiB segments.
 const FREE_MIN: u64 = 128 << 20;
 const FREE_LOW: u64 = 512 << 20;
+const INODES_MIN: u64 = 100;
 /// etcd's documentation recommends that WAL syncs take less than this.
 const SYNC_SLOW: Duration = Duration::from_millis(10);
 const SAMPLES_MAX: usize = 15;
@@ -41,7 +42,11 @@ pub(super) fn check(subject: &Subject) -> Vec<Finding> {
             Ok((_, false, _)) => {}
             Ok((found, true, free)) => {
                 findings.push(space(dir, free));
-                findings.extend(has_wal.then(|| durability(dir, found, &*subject.clock)));
+                let scarce = subject.disk.scarce_inodes(found);
+                findings.extend(scarce.map(|free| inodes(dir, free)));
+                findings.extend(
+                    (has_wal && scarce != Some(0)).then(|| durability(dir, found, &*subject.clock)),
+                );
             }
             Err(error) => findings.push(not_measured("free space", dir, &error)),
         }
@@ -80,6 +85,17 @@ fn space(dir: &Path, free: u64) -> Finding {
         ..FREE_MIN => Finding::problem(Check::Disks, text, remedy),
         FREE_MIN..FREE_LOW => Finding::warning(Check::Disks, text, remedy),
         _ => Finding::passed(Check::Disks, text),
+    }
+}
+
+fn inodes(dir: &Path, free: u64) -> Finding {
+    let text =
+        format!("the file system of {} is running out of inodes: {free} free", dir.display());
+    let remedy = "delete files that you do not need; `du --inodes -x` shows where they are";
+    if free < INODES_MIN {
+        Finding::problem(Check::Disks, text, remedy)
+    } else {
+        Finding::warning(Check::Disks, text, remedy)
     }
 }
 

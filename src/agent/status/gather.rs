@@ -288,7 +288,7 @@ fn trials(state: &ControlState) -> Vec<TrialReport> {
 fn notes(plan: &Plan, is_current: bool) -> Vec<String> {
     let steps = plan.steps.iter().map(|step| format!("to do: {}: {}", step.action, step.reason));
     let notes = plan.notes.iter().filter(|note| is_current || note.kind != NoteKind::Drift);
-    notes.map(ToString::to_string).chain(steps).collect()
+    notes.filter(|note| !note.is_about_mixing()).map(ToString::to_string).chain(steps).collect()
 }
 
 /// Notes each removed host whose agent is still a voter, because one more failure could then cost

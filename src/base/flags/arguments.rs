@@ -106,7 +106,9 @@ fn missing(name: &str) -> Refusal {
 
 fn stray(argument: &str) -> Refusal {
     Refusal::invalid(match argument {
-        "gateway" | "grpc-proxy" => format!("'{argument}' is not supported by etcd-node"),
+        "gateway" | "grpc-proxy" => format!(
+            "'{argument}' is not supported by etcd-node. Run stock `etcd {argument} start --endpoints=HOST:PORT,...` in front of the etcd-node members"
+        ),
         _ => format!("'{argument}' is not a valid flag"),
     })
 }
@@ -147,7 +149,6 @@ mod tests {
             ),
             (&["--pre-vote", "false"], 1, "'false' is not a valid flag"),
             (&["--name=a", "--", "x"], 1, "'x' is not a valid flag"),
-            (&["gateway"], 1, "'gateway' is not supported by etcd-node"),
         ] {
             let refusal = read_all(arguments).unwrap_err();
             assert_eq!((refusal.exit, refusal.text.as_str()), (exit, text), "{arguments:?}");

@@ -8,6 +8,11 @@ use crate::{
     versions::Program,
 };
 
+/// The maximum size of a configuration file.
+pub const FILE_BYTES_MAX: usize = 1 << 20;
+/// The parser's time grows with the square of the nesting depth, which cannot exceed the number of
+/// opening brackets.
+const BRACKETS_MAX: usize = 1000;
 /// Keys that differ from the flag's name.
 const RENAMED: &[(&str, &str)] =
     &[("experimental-snapshot-catch-up-entries", "experimental-snapshot-catchup-entries")];
@@ -62,6 +67,11 @@ pub fn read_file(text: &str) -> Result<(Given, Vec<String>), Refusal> {
 /// # Errors
 /// As [`read_file`].
 pub fn read_file_of(program: Program, text: &str) -> Result<(Given, Vec<String>), Refusal> {
+    if text.len() > FILE_BYTES_MAX || text.matches(['[', '{']).count() > BRACKETS_MAX {
+        return Err(Refusal::invalid(format!(
+            "the configuration file exceeds 1 MiB or {BRACKETS_MAX} opening brackets. Check that --config-file names the right file"
+        )));
+    }
     let document = yaml::parse(text)
         .map_err(|error| Refusal::invalid(format!("error converting YAML to JSON: {error}")))?;
     let mut reader = Reader { program, given: Given::default(), notes: Vec::new() };
@@ -270,6 +280,9 @@ client-transport-security:
     fn bad_files_are_refused() {
         for text in ["[1, 2", "- a", "pre-vote: 3", "snapshot-count: many", "name: {a: b}"] {
             assert_eq!(read_file(text).unwrap_err().exit, 1, "{text}");
+        }
+        for text in ["[".repeat(100_000), "#".repeat(FILE_BYTES_MAX + 1)] {
+            assert!(read_file(&text).unwrap_err().to_string().contains("exceeds"));
         }
         assert!(read_file("").is_ok());
     }

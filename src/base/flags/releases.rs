@@ -23,6 +23,8 @@ pub struct Releases {
 impl Releases {
     /// No version of stock etcd: the name exists only in `etcd-node`.
     pub(super) const ONLY_OURS: Self = Self::since(0).until(0);
+    /// Like [`Releases::ONLY_OURS`], but not in an [earlier build](Program::is_earlier_build).
+    pub(super) const ONLY_CURRENT_OURS: Self = Self::since(1).until(1);
 
     /// From 3.`first` to the latest known release.
     pub(super) const fn since(first: u32) -> Self {
@@ -234,6 +236,9 @@ impl Program {
     /// Whether this program accepts a name or feature gate that the given versions have.
     #[must_use]
     pub fn accepts(self, releases: Releases) -> bool {
+        if releases == Releases::ONLY_CURRENT_OURS {
+            return self.is_ours && !self.is_earlier_build();
+        }
         let is_always_ours =
             releases == Releases::ONLY_OURS || releases.contains(NodeVersion::V3_5.version());
         releases.contains(self.version)

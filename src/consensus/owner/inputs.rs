@@ -24,6 +24,9 @@ impl<H: Host> Owner<H> {
                 let entry = Entry { data: payload, ..Entry::default() };
                 self.proposals.add(entry, self.ticks);
             }
+            Input::ProposeAsLeader(term, payload) => {
+                self.propose_as_leader(term, Entry { data: payload, ..Entry::default() });
+            }
             Input::ProposeConfChange(change) => {
                 let entry_type = EntryType::EntryConfChange;
                 let entry = Entry { entry_type, context: change, ..Entry::default() };

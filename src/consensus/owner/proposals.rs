@@ -117,6 +117,14 @@ impl<H: Host> Owner<H> {
         }
     }
 
+    /// Bypasses the queue, which outlasts terms.
+    pub(super) fn propose_as_leader(&mut self, term: u64, entry: Entry) {
+        let raft = &self.raw.raft;
+        if raft.state == StateRole::Leader && raft.term == term && self.takes_proposals() {
+            self.propose(vec![entry]);
+        }
+    }
+
     fn propose(&mut self, entries: Vec<Entry>) {
         let message = Message {
             msg_type: MessageType::MsgPropose,

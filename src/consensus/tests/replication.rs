@@ -153,3 +153,18 @@ fn an_idle_cluster_publishes_nothing() {
     }
     assert_eq!(status.has_changed().ok(), Some(false));
 }
+
+#[test]
+fn a_leaders_own_proposal_is_appended_only_in_its_term() {
+    let mut cluster = Cluster::led(3, 13);
+    cluster.propose(1);
+    let term = cluster.wire[0].term;
+    // Member 1 leads, then follows, then leads in a later term.
+    for (value, leader) in [(1000_u64, 1), (1001, 2), (1002, 1)] {
+        cluster.input(1, Input::TransferLeader(leader));
+        cluster.run_until("the transfer", |cluster| cluster.leader() == Some(leader));
+        cluster.settle();
+        cluster.input(1, Input::ProposeAsLeader(term, value.to_be_bytes().to_vec().into()));
+        assert_eq!(cluster.heal_and_agree().values.contains(&value), value == 1000, "{value}");
+    }
+}

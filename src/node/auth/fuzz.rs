@@ -33,18 +33,19 @@ fn check(input: &[u8]) -> Outcome {
     }
 
     let Some(identity) = jwt.verify(&signed(SECRET), now) else { return Outcome::Refused };
+    let user = str::from_utf8(&identity.user).unwrap();
     if let Ok(Value::Object(header)) = serde_json::from_slice(header) {
         assert_eq!(header["alg"], "HS256");
     }
     if let Ok(Value::Object(claims)) = serde_json::from_slice(claims) {
         let time = |name| claims.get(name).and_then(Value::as_f64);
-        assert_eq!(claims["username"], identity.user);
+        assert_eq!(claims["username"], user);
         assert!(time("exp").is_none_or(|ends| ends > NOW_SECONDS.into()));
         assert!(time("nbf").is_none_or(|begins| begins <= NOW_SECONDS.into()));
     }
     // With `exp` added, the token of a long name may be over the limit.
     if input.len() < 4096 {
-        let again = jwt.sign(&identity.user, identity.revision, now).unwrap();
+        let again = jwt.sign(user, identity.revision, now).unwrap();
         assert_eq!(jwt.verify(&again, now), Some(identity));
     }
     Outcome::Accepted

@@ -118,7 +118,7 @@ impl Jwt {
             && claims.nbf.is_none_or(|begins| begins <= now)
             && claims.iat.is_none_or(|issued| issued <= now);
         let revision = whole(claims.revision)?;
-        valid.then_some(Identity { user: claims.username, revision })
+        valid.then_some(Identity { user: claims.username.into(), revision })
     }
 }
 

@@ -68,6 +68,7 @@ const TABLE: &[(&str, Disposition)] = &[
     ("enable-v2", Served),
     ("v2-deprecation", Served),
     ("etcd-version", Served),
+    ("member-list-requires-auth", Served),
     ("max-learners", Served),
     ("discovery-endpoints", Served),
     ("discovery-token", Served),

@@ -156,6 +156,6 @@ mod tests {
 
     #[test]
     fn the_version_output_starts_with_the_etcd_version_line() {
-        assert!(version().starts_with("etcd Version: 3.5.32\n"));
+        assert!(version().starts_with("etcd Version: 3.5.37\n"));
     }
 }

@@ -1,6 +1,6 @@
 //! Tests that command lines yield the right settings, or etcd's error texts.
 
-use std::{fs::File, io::Write};
+use std::io::Write;
 
 use super::*;
 

@@ -199,10 +199,10 @@ impl Applier {
         if self.is_snapshot_due() {
             snapshot::save(self)?;
         }
-        let entries = self.index - self.log.compacted();
         let catch_ups = &self.server.catch_ups;
         if let Some(through) = self.log.excess(self.index)
-            && catch_ups.permit_compaction(entries, self.server.clock.now())
+            && (self.log.is_full(self.index)
+                || catch_ups.permit_compaction(self.server.clock.now()))
         {
             self.discard_log(through);
         }

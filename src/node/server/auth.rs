@@ -46,7 +46,7 @@ impl Server {
         }
         let named = credentials.certified().filter(|_| self.settings.auth.certificates_name_users);
         let revision = self.accounts.auth.revision();
-        Ok(named.map(|name| Identity { user: name.to_owned(), revision }))
+        Ok(named.map(|name| Identity { user: name.to_owned().into(), revision }))
     }
 
     /// Resolves a token to its user. A lagging member first waits for the Authenticate entry, which
@@ -87,6 +87,17 @@ impl Server {
         Ok(who)
     }
 
+    /// By default anyone may, because Patroni lists the members before it logs in.
+    ///
+    /// # Errors
+    /// As [`Server::identify_somebody`].
+    pub(crate) async fn may_list_members(&self, credentials: &Credentials) -> Result<(), ApiError> {
+        if self.settings.member_list_requires_auth {
+            self.identify_somebody(credentials).await?;
+        }
+        Ok(())
+    }
+
     /// Identifies the caller of a request that requires the root role.
     ///
     /// # Errors
@@ -98,20 +109,6 @@ impl Server {
         let who = self.identify(credentials).await?;
         self.accounts.auth.is_admin(who.as_ref())?;
         Ok(who)
-    }
-
-    /// Proposes a request with the member's own identity, which passes permission checks.
-    ///
-    /// # Errors
-    /// As [`Server::propose`]. Retry on `AuthOldRevision`, which means that users changed
-    /// concurrently.
-    pub async fn propose_as_member(
-        &self,
-        request: InternalRaftRequest,
-    ) -> Result<Response, ApiError> {
-        let auth = self.auth();
-        let own = auth.is_enabled().then(|| Identity::of_member(auth.revision()));
-        self.propose_as(own.as_ref(), request).await
     }
 
     /// Checks that the other members support authentication, because an older build exits on an
@@ -178,7 +175,7 @@ impl Server {
         name: &str,
     ) -> Result<(ResponseHeader, Option<AuthEvent>), ApiError> {
         let authenticate = InternalAuthenticateRequest {
-            name: name.to_owned(),
+            name: name.to_owned().into(),
             simple_token: self.accounts.tokens.prefix()?,
             ..Default::default()
         };

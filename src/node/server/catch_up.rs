@@ -15,8 +15,6 @@ const AFTER_SENDING: Duration = Duration::from_secs(30);
 /// The follower must still import and index the snapshot, which may take this many times as long as
 /// the transfer.
 const INSTALL_FACTOR: u32 = 4;
-/// At this many in-memory entries, the log is compacted regardless of followers.
-const ENTRIES_MAX: u64 = 1_000_000;
 
 /// Snapshots being sent to followers.
 #[derive(Debug, Default)]
@@ -44,11 +42,10 @@ impl CatchUps {
         CatchUp { all: Arc::clone(self), clock: Arc::clone(clock), started: clock.now() }
     }
 
-    /// Whether an in-memory log of `entries` entries may be compacted now.
-    pub(super) fn permit_compaction(&self, entries: u64, now: Instant) -> bool {
+    /// Whether the in-memory log may be compacted now.
+    pub(super) fn permit_compaction(&self, now: Instant) -> bool {
         let state = self.0.lock();
-        let needed = state.sending > 0 || state.installed.is_some_and(|at| now < at);
-        !needed || entries >= ENTRIES_MAX
+        state.sending == 0 && state.installed.is_none_or(|at| at <= now)
     }
 }
 
@@ -71,14 +68,13 @@ mod tests {
         let clock: Arc<dyn Clock> = Arc::new(base::SystemClock);
         let all = Arc::new(CatchUps::default());
         let now = clock.now();
-        assert!(all.permit_compaction(10_000, now));
+        assert!(all.permit_compaction(now));
         let (one, other) = (all.begin(&clock), all.begin(&clock));
         drop(one);
-        assert!(!all.permit_compaction(10_000, now + 2 * AFTER_SENDING), "another is on its way");
-        assert!(all.permit_compaction(ENTRIES_MAX, now), "memory is not without limit");
+        assert!(!all.permit_compaction(now + 2 * AFTER_SENDING), "another is on its way");
         drop(other);
-        assert!(!all.permit_compaction(10_000, clock.now()));
-        assert!(all.permit_compaction(10_000, clock.now() + AFTER_SENDING));
+        assert!(!all.permit_compaction(clock.now()));
+        assert!(all.permit_compaction(clock.now() + AFTER_SENDING));
     }
 
     #[test]
@@ -89,7 +85,7 @@ mod tests {
         long.started -= AFTER_SENDING;
         drop(long);
         drop(all.begin(&clock));
-        assert!(!all.permit_compaction(10_000, clock.now() + 3 * AFTER_SENDING));
-        assert!(all.permit_compaction(10_000, clock.now() + 5 * AFTER_SENDING));
+        assert!(!all.permit_compaction(clock.now() + 3 * AFTER_SENDING));
+        assert!(all.permit_compaction(clock.now() + 5 * AFTER_SENDING));
     }
 }

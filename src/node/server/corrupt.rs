@@ -4,7 +4,7 @@
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use backend::{InspectError, ScrubError};
-use base::{ClusterId, MemberId, Revision, metrics::Histogram};
+use base::{ClusterId, MemberId, Revision, metrics::Histogram, versions::NodeVersion};
 use peer::fetch::Fetcher;
 use state::{ApiError, HashKv, Kv, membership::Member};
 use wire::etcdserverpb::{
@@ -183,7 +183,15 @@ async fn check_current(server: &Server) -> Result<(), ApiError> {
         }
     }
     if let Some((member, why)) = suspect {
-        raise(server, member, why).await?;
+        let comparable =
+            answers.iter().filter(|it| it.1.compact_revision == first.compact_revision);
+        let mut hashes = vec![(server.member, first.hash)];
+        hashes.extend(comparable.map(|(peer, response)| (*peer, response.hash)));
+        let mut suspects = outvoted(&hashes, server.membership.members().len());
+        if suspects.is_empty() {
+            suspects.push(member);
+        }
+        raise(server, &suspects, why).await?;
     }
     tracing::info!(peers = answers.len(), "finished peer corruption check");
     Ok(())
@@ -211,38 +219,47 @@ async fn check_compacted(server: &Server, compared: &mut i64) {
     }
     // A newer compaction intervened. The next check covers it.
     let Ok(local) = server.hash_kv(revision).await else { return };
-    let mut complete = true;
-    for peer in server.others() {
-        let told = server.ask_hash(&peer, revision).await;
-        match told.filter(|told| told.compact_revision == local.compact_revision) {
-            None => complete = false,
-            Some(told) if told.hash == local.hash => {}
-            Some(_) => {
-                let raised =
-                    raise(server, peer.id, "its hash of the last compaction differs").await;
-                if let Err(error) = raised {
-                    tracing::warn!(%error, "failed to raise the alarm");
-                }
-                return;
-            }
-        }
+    let (peers, mut hashes) = (server.others(), vec![(server.member, local.hash)]);
+    for peer in &peers {
+        let response = server.ask_hash(peer, revision).await;
+        let comparable = response.filter(|it| it.compact_revision == local.compact_revision);
+        hashes.extend(comparable.map(|it| (peer.id, it.hash)));
     }
-    if complete {
+    if hashes.iter().any(|(_, hash)| *hash != local.hash) {
+        let suspects = outvoted(&hashes, peers.len() + 1);
+        if let Err(error) =
+            raise(server, &suspects, "the hashes of the last compaction differ").await
+        {
+            tracing::warn!(%error, "failed to raise the alarm");
+        }
+    } else if hashes.len() > peers.len() {
         *compared = revision;
         tracing::info!(revision, "finished compaction hash check; all members match");
     }
 }
 
-/// Raises the CORRUPT alarm. As in etcd it names no member, because the faulty side is unknown.
-async fn raise(server: &Server, member: MemberId, why: &str) -> Result<(), ApiError> {
-    tracing::error!(%member, why, "members' data differs; raising the CORRUPT alarm");
-    let alarm = AlarmRequest {
-        action: AlarmAction::Activate.into(),
-        member_id: 0,
-        alarm: AlarmType::Corrupt.into(),
-    };
-    let request = InternalRaftRequest { alarm: Some(alarm), ..Default::default() };
-    server.propose(request).await.map(drop)
+/// The members whose hash differs from that of a majority of all `members`, if there is one.
+fn outvoted(hashes: &[(MemberId, u32)], members: usize) -> Vec<MemberId> {
+    let values: Vec<u32> = hashes.iter().map(|(_, hash)| *hash).collect();
+    let Some(majority) = majority_hash(&values, members) else { return Vec::new() };
+    hashes.iter().filter(|(_, hash)| *hash != majority).map(|(member, _)| *member).collect()
+}
+
+/// Raises the CORRUPT alarm for each suspect. It names member 0 if there is none, and at 3.5.
+async fn raise(server: &Server, suspects: &[MemberId], why: &str) -> Result<(), ApiError> {
+    let member = suspects.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    tracing::error!(member, why, "members' data differs; raising the CORRUPT alarm");
+    let is_named = server.version() > NodeVersion::V3_5 && !suspects.is_empty();
+    let unknown = [MemberId::new(0)];
+    for suspect in if is_named { suspects } else { &unknown } {
+        let alarm = AlarmRequest {
+            action: AlarmAction::Activate.into(),
+            member_id: suspect.get(),
+            alarm: AlarmType::Corrupt.into(),
+        };
+        server.propose(InternalRaftRequest { alarm: Some(alarm), ..Default::default() }).await?;
+    }
+    Ok(())
 }
 
 impl Server {
@@ -278,7 +295,7 @@ impl Server {
         .await
     }
 
-    fn others(&self) -> Vec<Member> {
+    pub(super) fn others(&self) -> Vec<Member> {
         let mut members = self.membership.members();
         members.retain(|member| member.id != self.member);
         members

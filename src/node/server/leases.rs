@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use base::Term;
 use futures::{StreamExt, stream};
 use state::{ApiError, Identity, LeaseChange, Response, quota};
 use tokio::time::MissedTickBehavior;
@@ -96,7 +97,7 @@ impl Server {
                 Renewal::Renewed { ttl, noted } => {
                     self.metrics.leases.renewed.add(1);
                     if noted {
-                        self.note(vec![(id, 0)]).await;
+                        self.checkpoint(term, vec![(id, 0)]).await?;
                     }
                     return Ok(ttl);
                 }
@@ -132,7 +133,7 @@ impl Server {
             answers.push(LeaseKeepAliveResponse { header: None, id, ttl });
         }
         if !notes.is_empty() {
-            self.note(notes).await;
+            self.checkpoint(term, notes).await?;
         }
         Ok(answers)
     }
@@ -172,15 +173,19 @@ impl Server {
         status.leader == Some(self.member) && status.term.get() == term
     }
 
+    async fn deposed(&self, term: u64) {
+        let mut status = self.raft_status.clone();
+        drop(
+            status.wait_for(|now| now.leader != Some(self.member) || now.term.get() != term).await,
+        );
+    }
+
     async fn revoked_or_deposed(&self, id: i64, term: u64) -> Result<(), LeaseError> {
         let mut applied = self.applied.subscribe();
-        let mut status = self.raft_status.clone();
         let revoked =
             async { while self.lessor.lookup(id).is_some() && applied.changed().await.is_ok() {} };
-        let deposed =
-            status.wait_for(|now| now.leader != Some(self.member) || now.term.get() != term);
         let ended = tokio::time::timeout(self.settings.request_timeout(), async {
-            tokio::select! { _ = revoked => {} _ = deposed => {} }
+            tokio::select! { _ = revoked => {} () = self.deposed(term) => {} }
         });
         ended.await.map_err(|_elapsed| LeaseError::Behind)
     }
@@ -213,11 +218,27 @@ impl Server {
         self.expiry.follow(change, self.now());
     }
 
-    async fn end_lease(&self, id: i64) {
-        match self.propose_as_member(revocation(id)).await {
+    /// Proposes a decision of the primary of `term`, which a later primary must not receive: that
+    /// one may have renewed the lease. The request passes all permission checks.
+    async fn propose_as_primary(
+        &self,
+        term: u64,
+        request: InternalRaftRequest,
+    ) -> Result<Response, ApiError> {
+        let auth = self.auth();
+        let own = auth.is_enabled().then(|| Identity::of_member(auth.revision()));
+        tokio::select! {
+            biased;
+            () = self.deposed(term) => Err(ApiError::NotLeader),
+            outcome = self.propose_in(Some(Term::new(term)), own.as_ref(), request) => outcome,
+        }
+    }
+
+    async fn end_lease(&self, term: u64, id: i64) {
+        match self.propose_as_primary(term, revocation(id)).await {
             Ok(_) => self.metrics.leases.expired.add(1),
-            // A client revoked it first.
-            Err(ApiError::LeaseNotFound) => {}
+            // A client revoked it first, or the next leader decides.
+            Err(ApiError::LeaseNotFound | ApiError::NotLeader) => {}
             Err(error) => {
                 let lease = format!("{id:x}");
                 tracing::warn!(%error, lease, "failed to revoke an expired lease; trying again later");
@@ -226,15 +247,16 @@ impl Server {
     }
 
     /// Proposes a checkpoint of remaining TTLs. Zero clears a lease's checkpoint.
-    async fn note(&self, left: Vec<(i64, i64)>) {
+    async fn checkpoint(&self, term: u64, left: Vec<(i64, i64)>) -> Result<(), LeaseError> {
         let checkpoints =
             left.into_iter().map(|(id, remaining_ttl)| LeaseCheckpoint { id, remaining_ttl });
         let checkpoint = LeaseCheckpointRequest { checkpoints: checkpoints.collect() };
         let request =
             InternalRaftRequest { lease_checkpoint: Some(checkpoint), ..Default::default() };
-        if let Err(error) = self.propose_as_member(request).await {
+        self.propose_as_primary(term, request).await.map(drop).map_err(|error| {
             tracing::debug!(%error, "failed to checkpoint leases");
-        }
+            LeaseError::Behind
+        })
     }
 }
 
@@ -252,15 +274,17 @@ pub(super) async fn run(server: Arc<Server>) {
             _ = looks.tick() => {}
             _ = stop.wait_for(Option::is_some) => return,
         }
+        let Some(term) = server.expiry.term() else { continue };
         let ended = server.expiry.ended(server.now(), ENDS_PER_LOOK);
         let notes = server.expiry.checkpoints(server.now(), CHECKPOINTS_PER_LOOK);
-        if (ended.is_empty() && notes.is_empty()) || server.confirm_primary().await.is_err() {
+        if (ended.is_empty() && notes.is_empty()) || server.confirm_primary().await != Ok(term) {
             continue;
         }
         if !notes.is_empty() {
-            server.note(notes).await;
+            // A lost checkpoint only lengthens its leases.
+            server.checkpoint(term, notes).await.unwrap_or_default();
         }
-        let ends = stream::iter(ended).map(|id| server.end_lease(id));
+        let ends = stream::iter(ended).map(|id| server.end_lease(term, id));
         ends.buffer_unordered(ENDS_AT_A_TIME).collect::<()>().await;
     }
 }

@@ -7,6 +7,10 @@ const SEGMENT_BYTES: usize = 16 << 20;
 /// The size limit grows with the configured number of entries: 256 MiB for the default of 5,000.
 const ENTRIES_PER_SEGMENT: u64 = 312;
 const SEGMENTS_MIN: u64 = 16;
+/// While a follower installs a snapshot, the log may have this many times its usual size, and this
+/// many entries.
+const CATCH_UP_FACTOR: usize = 4;
+const CATCH_UP_ENTRIES_MAX: u64 = 1_000_000;
 
 /// The applied entries of the in-memory log.
 #[derive(Debug)]
@@ -55,6 +59,12 @@ impl LogWindow {
         is_long.then(|| applied - self.entries_kept).max(by_size)
     }
 
+    /// Whether the log must be shortened even if a follower needs it after a snapshot.
+    pub(super) fn is_full(&self, applied: u64) -> bool {
+        applied - self.compacted >= CATCH_UP_ENTRIES_MAX
+            || self.segment_ends.len() >= self.segments_kept.saturating_mul(CATCH_UP_FACTOR)
+    }
+
     /// Records that the entries through `index` were discarded.
     pub(super) fn discard(&mut self, index: u64) {
         self.compacted = index;
@@ -79,6 +89,18 @@ mod tests {
             }
         }
         (fewest, most)
+    }
+
+    #[test]
+    fn a_catch_up_retains_a_limited_number_and_size() {
+        for (bytes, expected) in [(100, 1_000_000), (1 << 20, 1024)] {
+            let mut window = LogWindow::new(0, 5000);
+            let full = (1..2_000_000).find(|index| {
+                window.push(*index, bytes);
+                window.is_full(*index)
+            });
+            assert_eq!(full, Some(expected));
+        }
     }
 
     #[test]

@@ -119,7 +119,7 @@ impl Server {
         id: MemberId,
         peer_urls: Vec<String>,
     ) -> Result<Vec<Member>, ApiError> {
-        // Applying an update also overwrites the learner flag, so preserve it.
+        // Older members take the learner flag from the update.
         let is_learner = self.membership.is_learner(id);
         let member = Member { id, peer_urls, is_learner, ..Member::default() };
         self.change(ConfChangeType::ConfChangeUpdateNode, id, Some(member.to_json())).await

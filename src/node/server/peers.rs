@@ -18,6 +18,12 @@ impl PeerEvents for Events {
         if let Some(appends) = &self.0.v2.appends {
             appends.count_received(&message);
         }
+        if message.r#type() == raftpb::MessageType::MsgHeartbeat {
+            let heartbeat = (message.term, MemberId::new(message.from));
+            self.0
+                .last_heartbeat
+                .send_if_modified(|last| last.replace(heartbeat) != Some(heartbeat));
+        }
         if let Err(busy) = self.0.raft.step(message) {
             // Raft retransmits dropped messages.
             tracing::debug!(%busy, "a peer's message was dropped");

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use base::{MemberId, limits};
+use base::{MemberId, Term, limits};
 use bytes::Bytes;
 use consensus::{Busy, Status};
 use prost::Message;
@@ -93,6 +93,16 @@ impl Server {
     pub fn propose_as<'a>(
         &'a self,
         who: Option<&Identity>,
+        request: InternalRaftRequest,
+    ) -> impl Future<Output = Result<Response, ApiError>> + use<'a> {
+        self.propose_in(None, who, request)
+    }
+
+    /// Like [`Server::propose_as`]. With a `term`, see [`consensus::Raft::propose_as_leader`].
+    pub(super) fn propose_in<'a>(
+        &'a self,
+        term: Option<Term>,
+        who: Option<&Identity>,
         mut request: InternalRaftRequest,
     ) -> impl Future<Output = Result<Response, ApiError>> + use<'a> {
         let id = self.ids.next();
@@ -100,11 +110,12 @@ impl Server {
             who.map_or_else(Default::default, |who| (who.user.clone(), who.revision));
         request.header = Some(RequestHeader { id, username, auth_revision });
         let op = state::v3_op(&request).unwrap_or("Unknown");
-        self.propose_encoded(id, op, request.encode_to_vec().into())
+        self.propose_encoded(term, id, op, request.encode_to_vec().into())
     }
 
     async fn propose_encoded(
         &self,
+        term: Option<Term>,
         id: u64,
         op: &'static str,
         payload: Bytes,
@@ -113,7 +124,10 @@ impl Server {
             return Err(ApiError::RequestTooLarge);
         }
         let started = self.now();
-        let propose = |server: &Self| server.raft.propose(payload.clone());
+        let propose = |server: &Self| match term {
+            Some(term) => server.raft.propose_as_leader(term, payload.clone()),
+            None => server.raft.propose(payload.clone()),
+        };
         let outcome = self.through_the_log(id, payload.len(), propose).await;
         // As in etcd, a request that was applied is a success, whatever its result.
         self.latencies().request(op, outcome.is_ok(), self.since(started));

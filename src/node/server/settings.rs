@@ -63,6 +63,8 @@ pub struct Settings {
     pub etcd_version: Option<NodeVersion>,
     /// `--enable-v2`.
     pub enable_v2: bool,
+    /// `--member-list-requires-auth`.
+    pub member_list_requires_auth: bool,
     /// `--heartbeat-interval`.
     pub heartbeat: Duration,
     /// `--election-timeout`.

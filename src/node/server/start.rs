@@ -37,7 +37,7 @@ use super::{
     log_window::LogWindow,
     marks,
     peers::Events,
-    propose, publish, read, scrub, v2, version,
+    propose, publish, read, scrub, stock_members, v2, version,
     waiters::Waiters,
     watchers::{self, Watches},
 };
@@ -141,6 +141,7 @@ impl Server {
             waiters: Waiters::new(),
             readers,
             renewals,
+            last_heartbeat: watch::Sender::default(),
             apply,
             applied: watch::Sender::new(applied),
             applied_term: AtomicU64::new(0),
@@ -181,7 +182,7 @@ impl Server {
     ) -> Result<(), StartError> {
         let applier = Applier {
             server: Arc::clone(self),
-            machine,
+            machine: machine.with_stock_members(stock_members::Survey::new(self)),
             index: applied,
             term: snapshot.term,
             conf_state: snapshot.conf_state,

@@ -88,7 +88,23 @@ impl Fetcher {
     /// See [`FetchError`]. `Status` comes only from a member that is starting, or from a proxy in
     /// front of it.
     pub async fn serves_leases(&self, url: &str, limit: Duration) -> Result<bool, FetchError> {
-        match self.ask(url, "/leases", FetchRequest::get(limit)).await {
+        self.serves(url, "/leases", limit).await
+    }
+
+    /// `GET /leases/batch`, which stock etcd lacks.
+    ///
+    /// # Errors
+    /// As [`Fetcher::serves_leases`].
+    pub async fn serves_lease_batches(
+        &self,
+        url: &str,
+        limit: Duration,
+    ) -> Result<bool, FetchError> {
+        self.serves(url, "/leases/batch", limit).await
+    }
+
+    async fn serves(&self, url: &str, path: &str, limit: Duration) -> Result<bool, FetchError> {
+        match self.ask(url, path, FetchRequest::get(limit)).await {
             Err(FetchError::Status { status, .. }) if !status.is_server_error() => {
                 Ok(status != StatusCode::NOT_FOUND)
             }

@@ -154,7 +154,11 @@ fn a_downgrade_needs_a_protocol_a_backup_and_every_member() {
 fn a_switch_replaces_one_member_at_a_time_and_the_leader_last() {
     for (from, to) in [("3.5.33", OURS), (OURS, "3.5.33"), ("3.4.23", OURS)] {
         let plan = scene(3, from, to).converge();
-        assert!(plan.notes.is_empty(), "{:?}", plan.notes);
+        assert!(
+            matches!(&plan.notes[..], [mix] if mix.text.contains("can diverge")),
+            "{:?}",
+            plan.notes
+        );
         let steps = steps(&plan);
         let of = |word: &str| -> Vec<usize> {
             (0..steps.len()).filter(|at| steps[*at].starts_with(word)).collect()

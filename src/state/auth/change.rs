@@ -1,13 +1,14 @@
 //! Applies requests that modify the auth store. A successful change writes its rows and increments
-//! the auth revision; a rejected one changes nothing. Roles and permissions are ordered as in etcd.
+//! the auth revision; a rejected one changes nothing. Permissions are sorted by key; etcd orders
+//! equal keys differently in a role with more than 12.
 //! See docs/etcd-behaviour.md, "Users and roles".
 
 use backend::WriteBatch;
 use wire::{
     authpb,
     etcdserverpb::{
-        AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
-        AuthUserChangePasswordRequest, InternalAuthenticateRequest, InternalRaftRequest,
+        InternalAuthenticateRequest, InternalRaftRequest, LoggedGrant, LoggedPassword,
+        LoggedRevocation, LoggedUser,
     },
 };
 
@@ -43,11 +44,11 @@ impl Auth {
         } else if let Some(grant) = &request.auth_user_grant_role {
             store.grant_role(&grant.user, &grant.role, batch)
         } else if let Some(revoke) = &request.auth_user_revoke_role {
-            store.revoke_role(&revoke.name, &revoke.role, batch)
+            store.revoke_role(&revoke.user, &revoke.role, batch)
         } else if let Some(add) = &request.auth_role_add {
             store.add_role(&add.name, batch)
         } else if let Some(delete) = &request.auth_role_delete {
-            store.delete_role(&delete.role, batch)
+            store.delete_role(&delete.name, batch)
         } else if let Some(grant) = &request.auth_role_grant_permission {
             store.grant_permission(grant, batch)
         } else if let Some(revoke) = &request.auth_role_revoke_permission {
@@ -96,17 +97,16 @@ impl Store {
         if has_no_password(user) {
             return Err(ApiError::AuthFailed);
         }
-        let (user, prefix) = (login.name.clone(), login.simple_token.clone());
-        let revision = self.revision;
-        Ok(Some(AuthEvent::Authenticated { user, prefix, index, revision }))
+        let (prefix, revision) = (login.simple_token.clone(), self.revision);
+        Ok(token_holder(&login.name).map(|user| AuthEvent::Authenticated {
+            user,
+            prefix,
+            index,
+            revision,
+        }))
     }
 
-    fn add_user(
-        &mut self,
-        add: &AuthUserAddRequest,
-        plain: PlainText,
-        batch: &mut WriteBatch,
-    ) -> Verdict {
+    fn add_user(&mut self, add: &LoggedUser, plain: PlainText, batch: &mut WriteBatch) -> Verdict {
         if add.name.is_empty() {
             return Err(ApiError::UserEmpty);
         }
@@ -114,11 +114,8 @@ impl Store {
             return Err(ApiError::UserExists);
         }
         let options = add.options.unwrap_or_default();
-        let mut user = authpb::User {
-            name: own(add.name.as_bytes()),
-            options: Some(options),
-            ..Default::default()
-        };
+        let mut user =
+            authpb::User { name: own(&add.name), options: Some(options), ..Default::default() };
         if !options.no_password {
             user.password = plain.select(&add.password, &add.hashed_password)?;
         }
@@ -128,7 +125,7 @@ impl Store {
 
     fn delete_user(
         &mut self,
-        name: &str,
+        name: &[u8],
         batch: &mut WriteBatch,
     ) -> Result<Option<AuthEvent>, ApiError> {
         if self.protects(name) {
@@ -138,12 +135,12 @@ impl Store {
         rows::delete_user(name, batch);
         self.unify(name);
         self.next_revision(batch);
-        Ok(Some(AuthEvent::UserChanged(name.to_owned())))
+        Ok(token_holder(name).map(AuthEvent::UserChanged))
     }
 
     fn change_password(
         &mut self,
-        change: &AuthUserChangePasswordRequest,
+        change: &LoggedPassword,
         plain: PlainText,
         batch: &mut WriteBatch,
     ) -> Result<Option<AuthEvent>, ApiError> {
@@ -154,10 +151,10 @@ impl Store {
             plain.select(&change.password, &change.hashed_password)?
         };
         self.put_user(user, batch);
-        Ok(Some(AuthEvent::UserChanged(change.name.clone())))
+        Ok(token_holder(&change.name).map(AuthEvent::UserChanged))
     }
 
-    fn grant_role(&mut self, name: &str, role: &str, batch: &mut WriteBatch) -> Verdict {
+    fn grant_role(&mut self, name: &[u8], role: &[u8], batch: &mut WriteBatch) -> Verdict {
         let mut user = self.users.get(name).cloned().ok_or(ApiError::UserNotFound)?;
         if role != ROOT && !self.roles.contains_key(role) {
             return Err(ApiError::RoleNotFound);
@@ -165,13 +162,13 @@ impl Store {
         if user.roles.iter().any(|one| one == role) {
             return Ok(());
         }
-        user.roles.push(role.to_owned());
+        user.roles.push(own(role));
         user.roles.sort();
         self.put_user(user, batch);
         Ok(())
     }
 
-    fn revoke_role(&mut self, name: &str, role: &str, batch: &mut WriteBatch) -> Verdict {
+    fn revoke_role(&mut self, name: &[u8], role: &[u8], batch: &mut WriteBatch) -> Verdict {
         if self.protects(name) && role == ROOT {
             return Err(ApiError::InvalidAuthManagement);
         }
@@ -186,27 +183,27 @@ impl Store {
     }
 
     fn put_user(&mut self, user: authpb::User, batch: &mut WriteBatch) {
-        let name = String::from_utf8_lossy(&user.name).into_owned();
+        let name = user.name.clone();
         rows::write_user(&user, batch);
         self.users.insert(name.clone(), user);
         self.unify(&name);
         self.next_revision(batch);
     }
 
-    fn add_role(&mut self, name: &str, batch: &mut WriteBatch) -> Verdict {
+    fn add_role(&mut self, name: &[u8], batch: &mut WriteBatch) -> Verdict {
         if name.is_empty() {
             return Err(ApiError::RoleEmpty);
         }
         if self.roles.contains_key(name) {
             return Err(ApiError::RoleExists);
         }
-        let role = authpb::Role { name: own(name.as_bytes()), key_permission: Vec::new() };
+        let role = authpb::Role { name: own(name), key_permission: Vec::new() };
         self.put_role(role, batch);
         Ok(())
     }
 
     /// Deletes a role and revokes it from all users.
-    fn delete_role(&mut self, name: &str, batch: &mut WriteBatch) -> Verdict {
+    fn delete_role(&mut self, name: &[u8], batch: &mut WriteBatch) -> Verdict {
         if self.protects(name) {
             return Err(ApiError::InvalidAuthManagement);
         }
@@ -227,11 +224,7 @@ impl Store {
     }
 
     /// As in etcd, only the first existing permission with the same start key can be replaced.
-    fn grant_permission(
-        &mut self,
-        grant: &AuthRoleGrantPermissionRequest,
-        batch: &mut WriteBatch,
-    ) -> Verdict {
+    fn grant_permission(&mut self, grant: &LoggedGrant, batch: &mut WriteBatch) -> Verdict {
         let new = grant.perm.as_ref().ok_or(ApiError::PermissionNotGiven)?;
         if !ranges::is_grantable(&new.key, &new.range_end) {
             return Err(ApiError::InvalidAuthManagement);
@@ -256,11 +249,7 @@ impl Store {
         Ok(())
     }
 
-    fn revoke_permission(
-        &mut self,
-        revoke: &AuthRoleRevokePermissionRequest,
-        batch: &mut WriteBatch,
-    ) -> Verdict {
+    fn revoke_permission(&mut self, revoke: &LoggedRevocation, batch: &mut WriteBatch) -> Verdict {
         let mut role = self.roles.get(&revoke.role).cloned().ok_or(ApiError::RoleNotFound)?;
         let before = role.key_permission.len();
         role.key_permission
@@ -273,10 +262,15 @@ impl Store {
     }
 
     fn put_role(&mut self, role: authpb::Role, batch: &mut WriteBatch) {
-        let name = String::from_utf8_lossy(&role.name).into_owned();
+        let name = role.name.clone();
         rows::write_role(&role, batch);
         self.roles.insert(name.clone(), role);
         self.unify_with_role(&name);
         self.next_revision(batch);
     }
+}
+
+/// A user whose name is not UTF-8 has no tokens on this member.
+fn token_holder(name: &[u8]) -> Option<String> {
+    String::from_utf8(name.to_vec()).ok()
 }

@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use base64::{Engine, engine::general_purpose::STANDARD};
+use base64::{
+    Engine, alphabet,
+    engine::general_purpose::{GeneralPurpose, PAD, STANDARD},
+};
 use bytes::Bytes;
 use sha1::{Digest, Sha1};
 
@@ -11,6 +14,10 @@ use crate::error::ApiError;
 
 /// The longest password that bcrypt does not truncate.
 const BYTES_MAX: usize = 72;
+
+/// Go's decoder ignores unused bits, and line breaks too. A client can supply the hash.
+const LIKE_GO: GeneralPurpose =
+    GeneralPurpose::new(&alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
 
 /// A stored hash.
 #[derive(Clone)]
@@ -45,11 +52,11 @@ pub fn hash(password: &str, cost: u32, salt: [u8; 16]) -> Result<String, ApiErro
     if password.len() > BYTES_MAX {
         return Err(ApiError::Other("bcrypt: password length exceeds 72 bytes".to_owned()));
     }
-    Ok(STANDARD.encode(hash_cut(password, cost, salt)?))
+    Ok(STANDARD.encode(hash_cut(password.as_bytes(), cost, salt)?))
 }
 
 /// Returns bcrypt's encoding, silently truncating a long password as etcd 3.4 does.
-fn hash_cut(password: &str, cost: u32, salt: [u8; 16]) -> Result<String, ApiError> {
+fn hash_cut(password: &[u8], cost: u32, salt: [u8; 16]) -> Result<String, ApiError> {
     let parts = bcrypt::hash_with_salt(password, cost, salt);
     let parts = parts.map_err(|error| ApiError::Other(format!("bcrypt: {error}")))?;
     Ok(parts.format_for_version(bcrypt::Version::TwoA))
@@ -67,11 +74,12 @@ pub(crate) struct PlainText {
 
 impl PlainText {
     /// Returns the hash to store for a request's `password` and `hashed_password` fields.
-    pub(super) fn select(self, password: &str, hashed: &str) -> Result<Bytes, ApiError> {
+    pub(super) fn select(self, password: &[u8], hashed: &[u8]) -> Result<Bytes, ApiError> {
         if !password.is_empty() && hashed.is_empty() {
             return Ok(hash_cut(password, self.cost, self.salt())?.into());
         }
-        let decoded = STANDARD.decode(hashed);
+        let hashed: Vec<u8> = hashed.iter().copied().filter(|it| !b"\r\n".contains(it)).collect();
+        let decoded = LIKE_GO.decode(hashed);
         Ok(decoded.map_err(|_text| no_password_user())?.into())
     }
 
@@ -114,18 +122,19 @@ mod tests {
 
     #[test]
     fn a_plain_password_of_an_entry_gives_the_same_hash_everywhere() {
-        let (one, other) = (plain(5).select("pw", ""), plain(5).select("pw", ""));
+        let (one, other) = (plain(5).select(b"pw", b""), plain(5).select(b"pw", b""));
         assert_eq!(one, other);
-        assert_ne!(one, plain(6).select("pw", ""), "each entry has a salt of its own");
+        assert_ne!(one, plain(6).select(b"pw", b""), "each entry has a salt of its own");
         assert!(Password::stored(one.unwrap()).is("pw"));
     }
 
     #[test]
     fn a_hashed_password_is_taken_as_it_is_and_rubbish_is_refused() {
-        assert_eq!(plain(1).select("", "YWJj"), Ok("abc".into()));
-        assert_eq!(plain(1).select("ignored", "YWJj"), Ok("abc".into()));
-        assert_eq!(plain(1).select("", ""), Ok(Bytes::new()));
-        assert_eq!(plain(1).select("", "%"), Err(no_password_user()));
+        assert_eq!(plain(1).select(b"", b"YWJj"), Ok("abc".into()));
+        assert_eq!(plain(1).select(b"ignored", b"YWJj"), Ok("abc".into()));
+        assert_eq!(plain(1).select(b"", b""), Ok(Bytes::new()));
+        assert_eq!(plain(1).select(b"", b"YR==\n"), Ok("a".into()));
+        assert_eq!(plain(1).select(b"", b"%"), Err(no_password_user()));
     }
 
     #[test]

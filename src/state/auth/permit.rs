@@ -80,7 +80,7 @@ impl Auth {
     pub fn may_see_user(&self, who: Who<'_>, user: &str) -> Verdict {
         // As in etcd, an anonymous caller counts as the user with the empty name, which cannot
         // exist.
-        let oneself = who.map_or("", |who| who.user.as_str()) == user;
+        let oneself = who.map_or(user.is_empty(), |who| who.user == user);
         if oneself { Ok(()) } else { self.is_admin(who) }
     }
 
@@ -231,7 +231,7 @@ impl Store {
 
     /// Whether `name` is the root user or role, which cannot be removed while authentication is
     /// enabled.
-    pub(super) fn protects(&self, name: &str) -> bool {
+    pub(super) fn protects(&self, name: &[u8]) -> bool {
         self.enabled && name == ROOT
     }
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use prost::Message;
 use wire::authpb;
 
-use crate::error::StateError;
+use crate::{error::StateError, unknown_fields};
 
 const ENABLED: &[u8] = b"authEnabled";
 const REVISION: &[u8] = b"authRevision";
@@ -31,29 +31,30 @@ pub(super) fn read_revision(backend: &Backend) -> Result<u64, StateError> {
 }
 
 /// Users by name.
-pub(super) fn read_users(backend: &Backend) -> Result<BTreeMap<String, authpb::User>, StateError> {
-    read(backend, Bucket::AuthUsers)
+pub(super) fn read_users(backend: &Backend) -> Result<BTreeMap<Bytes, authpb::User>, StateError> {
+    read(backend, Bucket::AuthUsers, "authpb.User")
 }
 
 /// Roles by name.
-pub(super) fn read_roles(backend: &Backend) -> Result<BTreeMap<String, authpb::Role>, StateError> {
-    read(backend, Bucket::AuthRoles)
+pub(super) fn read_roles(backend: &Backend) -> Result<BTreeMap<Bytes, authpb::Role>, StateError> {
+    read(backend, Bucket::AuthRoles, "authpb.Role")
 }
 
 /// Reads a bucket of protobuf messages. Errors omit the row, because it may hold a password hash.
 fn read<M: Message + Default>(
     backend: &Backend,
     bucket: Bucket,
-) -> Result<BTreeMap<String, M>, StateError> {
+    message: &str,
+) -> Result<BTreeMap<Bytes, M>, StateError> {
     let mut rows = BTreeMap::new();
     let mut unreadable = false;
     backend.scan(bucket, Bound::Unbounded, Bound::Unbounded, &mut |key, value| {
-        let name = String::from_utf8(key.to_vec());
-        let (Ok(name), Ok(message)) = (name, M::decode(Bytes::copy_from_slice(value))) else {
+        let leniently = || M::decode(unknown_fields::remove(message, value)?).ok();
+        let Some(row) = M::decode(Bytes::copy_from_slice(value)).ok().or_else(leniently) else {
             unreadable = true;
             return ControlFlow::Break(());
         };
-        rows.insert(name, message);
+        rows.insert(Bytes::copy_from_slice(key), row);
         ControlFlow::Continue(())
     })?;
     if unreadable { Err(damaged(&format!("a row of {}", bucket.name()))) } else { Ok(rows) }
@@ -76,8 +77,8 @@ pub(super) fn write_user(user: &authpb::User, batch: &mut WriteBatch) {
     batch.put(Bucket::AuthUsers, name, Bytes::from(user.encode_to_vec()));
 }
 
-pub(super) fn delete_user(name: &str, batch: &mut WriteBatch) {
-    batch.delete(Bucket::AuthUsers, Bytes::copy_from_slice(name.as_bytes()));
+pub(super) fn delete_user(name: &[u8], batch: &mut WriteBatch) {
+    batch.delete(Bucket::AuthUsers, Bytes::copy_from_slice(name));
 }
 
 pub(super) fn write_role(role: &authpb::Role, batch: &mut WriteBatch) {
@@ -85,6 +86,6 @@ pub(super) fn write_role(role: &authpb::Role, batch: &mut WriteBatch) {
     batch.put(Bucket::AuthRoles, name, Bytes::from(role.encode_to_vec()));
 }
 
-pub(super) fn delete_role(name: &str, batch: &mut WriteBatch) {
-    batch.delete(Bucket::AuthRoles, Bytes::copy_from_slice(name.as_bytes()));
+pub(super) fn delete_role(name: &[u8], batch: &mut WriteBatch) {
+    batch.delete(Bucket::AuthRoles, Bytes::copy_from_slice(name));
 }

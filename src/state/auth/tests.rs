@@ -71,7 +71,7 @@ impl World {
     }
 
     fn ann(&self) -> Identity {
-        Identity { user: "ann".to_owned(), revision: self.auth.revision() }
+        Identity { user: "ann".into(), revision: self.auth.revision() }
     }
 
     /// Returns the applier's permission check for a request from `ann`.
@@ -97,38 +97,38 @@ fn disable() -> InternalRaftRequest {
 fn add_user(name: &str, password: &str) -> InternalRaftRequest {
     let (name, password) = (name.to_owned(), password.to_owned());
     let add = AuthUserAddRequest { name, password, ..Default::default() };
-    InternalRaftRequest { auth_user_add: Some(add), ..base() }
+    InternalRaftRequest { auth_user_add: Some(add.into()), ..base() }
 }
 
 fn delete_user(name: &str) -> InternalRaftRequest {
     let delete = AuthUserDeleteRequest { name: name.to_owned() };
-    InternalRaftRequest { auth_user_delete: Some(delete), ..base() }
+    InternalRaftRequest { auth_user_delete: Some(delete.into()), ..base() }
 }
 
 fn change_password(name: &str, password: &str) -> InternalRaftRequest {
     let (name, password) = (name.to_owned(), password.to_owned());
     let change = AuthUserChangePasswordRequest { name, password, ..Default::default() };
-    InternalRaftRequest { auth_user_change_password: Some(change), ..base() }
+    InternalRaftRequest { auth_user_change_password: Some(change.into()), ..base() }
 }
 
 fn add_role(name: &str) -> InternalRaftRequest {
     let add = AuthRoleAddRequest { name: name.to_owned() };
-    InternalRaftRequest { auth_role_add: Some(add), ..base() }
+    InternalRaftRequest { auth_role_add: Some(add.into()), ..base() }
 }
 
 fn delete_role(role: &str) -> InternalRaftRequest {
     let delete = AuthRoleDeleteRequest { role: role.to_owned() };
-    InternalRaftRequest { auth_role_delete: Some(delete), ..base() }
+    InternalRaftRequest { auth_role_delete: Some(delete.into()), ..base() }
 }
 
 fn grant_role(user: &str, role: &str) -> InternalRaftRequest {
     let grant = AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() };
-    InternalRaftRequest { auth_user_grant_role: Some(grant), ..base() }
+    InternalRaftRequest { auth_user_grant_role: Some(grant.into()), ..base() }
 }
 
 fn revoke_role(name: &str, role: &str) -> InternalRaftRequest {
     let revoke = AuthUserRevokeRoleRequest { name: name.to_owned(), role: role.to_owned() };
-    InternalRaftRequest { auth_user_revoke_role: Some(revoke), ..base() }
+    InternalRaftRequest { auth_user_revoke_role: Some(revoke.into()), ..base() }
 }
 
 fn grant(role: &str, kind: i32, key: &str, end: &str) -> InternalRaftRequest {
@@ -138,7 +138,7 @@ fn grant(role: &str, kind: i32, key: &str, end: &str) -> InternalRaftRequest {
         range_end: end.to_owned().into(),
     };
     let grant = AuthRoleGrantPermissionRequest { name: role.to_owned(), perm: Some(perm) };
-    InternalRaftRequest { auth_role_grant_permission: Some(grant), ..base() }
+    InternalRaftRequest { auth_role_grant_permission: Some(grant.into()), ..base() }
 }
 
 fn revoke(role: &str, key: &str, end: &str) -> InternalRaftRequest {
@@ -147,7 +147,7 @@ fn revoke(role: &str, key: &str, end: &str) -> InternalRaftRequest {
         key: key.to_owned().into(),
         range_end: end.to_owned().into(),
     };
-    InternalRaftRequest { auth_role_revoke_permission: Some(revoke), ..base() }
+    InternalRaftRequest { auth_role_revoke_permission: Some(revoke.into()), ..base() }
 }
 
 const READ: i32 = 0;

@@ -37,7 +37,7 @@ enum Order {
 }
 
 impl Order {
-    /// As in etcd, an unknown sort target or order leaves the result in key order.
+    /// An unknown sort target or order leaves the result in key order.
     fn of(request: &RangeRequest) -> Self {
         let by = SortTarget::try_from(request.sort_target);
         let order = SortOrder::try_from(request.sort_order);

@@ -1,6 +1,7 @@
 //! Logic common to all transactions: choosing branches, checking operations in advance, and
 //! evaluating read-only transactions. See docs/etcd-behaviour.md, "Keys and transactions".
 
+use base::versions::Release;
 use wire::etcdserverpb::{
     RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse, request_op::Request,
     response_op::Response,
@@ -21,6 +22,12 @@ pub(crate) enum CheckOrder {
     PutsFirst,
     /// That of the first operation, as from etcd 3.6 on.
     AsWritten,
+}
+
+impl CheckOrder {
+    pub(crate) fn of(cluster: Option<Release>) -> Self {
+        if cluster >= Some(Release::V3_6) { Self::AsWritten } else { Self::PutsFirst }
+    }
 }
 
 /// A cursor over a [`Path`].

@@ -50,13 +50,7 @@ impl Machine {
             Command::DeepTxn(envelope) if unseen => {
                 (0, self.apply_deep_txn(entry, envelope)?, false)
             }
-            Command::UnreadableAuth(request) if unseen && self.may_change_auth(&request) => {
-                let reason = "it changes a user or role with a name or password that is not UTF-8. \
-                    Replace this member with one that runs stock etcd";
-                let index = Index::new(entry.index);
-                return Err(StateError::Entry { index, reason: reason.to_owned() });
-            }
-            Command::DeepTxn(_) | Command::UnreadableAuth(_) => (0, Ok(Response::None), false),
+            Command::DeepTxn(_) => (0, Ok(Response::None), false),
             Command::V3(request) => {
                 let id = entry::request_id(&request);
                 let wanted = interest(id);
@@ -74,11 +68,6 @@ impl Machine {
         let compaction = matches!(answer, Ok(Response::Compaction(_)));
         let leases = std::mem::take(&mut self.lease_changes);
         Ok(Applied { request_id, op, response: answer, raise_alarm, compaction, leases })
-    }
-
-    /// Whether a request about users or roles can have an effect, whatever its arguments.
-    fn may_change_auth(&self, request: &InternalRaftRequest) -> bool {
-        !entry::only_reads(request) && self.auth.permit(request, &self.lessor).is_ok()
     }
 
     pub(super) fn change<T>(
@@ -179,7 +168,9 @@ impl Machine {
         request: &InternalRaftRequest,
         wanted: bool,
     ) -> Outcome {
-        if let Some(error) = self.alarms.forbid(request) {
+        if let Some(error) = self.alarms.forbid(request)
+            && (error != ApiError::NoSpace || self.is_refused_without_space(request))
+        {
             return Ok(Err(error));
         }
         if let Err(error) = self.auth.permit(request, &self.lessor) {
@@ -203,11 +194,7 @@ impl Machine {
             }));
         }
         if let Some(txn) = &request.txn {
-            let order = if self.roster.is_at_least(Release::V3_6) {
-                CheckOrder::AsWritten
-            } else {
-                CheckOrder::PutsFirst
-            };
+            let order = CheckOrder::of(self.roster.release());
             let answer = self.writer.txn(txn, &self.lessor, order, wanted)?;
             return Ok(answer.map(|mut response| {
                 self.kv.tally.txn(&response);
@@ -266,10 +253,7 @@ impl Machine {
             for checkpoint in &checkpoints.checkpoints {
                 let (id, remaining) = (checkpoint.id, checkpoint.remaining_ttl);
                 let batch = &mut self.writer.batch;
-                let noted = self.lessor.checkpoint(id, remaining, &options, batch);
-                if let Err(error) = noted {
-                    return Ok(Err(error));
-                }
+                self.lessor.checkpoint(id, remaining, &options, batch);
                 self.lease_changes.push(LeaseChange::Checkpointed { id });
             }
             let header = Some(self.header());

@@ -51,18 +51,18 @@ impl Machine {
     }
 
     fn learners_max_for(&self, entry: &Entry, change: &ConfChange) -> usize {
-        if !self.roster.is_at_least(Release::V3_6) {
-            return LEARNERS_MAX;
-        }
-        if Index::new(entry.index) > self.consistent {
-            return self.learners_max;
-        }
-        // The flag may have changed since this entry was first applied. Repeat that decision.
+        // The flag or the build may have changed since a replayed entry was first applied. Repeat
+        // that decision.
+        let is_replayed = Index::new(entry.index) <= self.consistent;
         let (id, stored) = (MemberId::new(change.node_id), &self.stored_roster);
-        if stored.members.contains_key(&id) || stored.removed.contains(&id) {
+        if is_replayed && (stored.members.contains_key(&id) || stored.removed.contains(&id)) {
             usize::MAX
-        } else {
+        } else if !self.roster.is_at_least(Release::V3_6) {
+            LEARNERS_MAX
+        } else if is_replayed {
             0
+        } else {
+            self.learners_max
         }
     }
 
@@ -82,7 +82,8 @@ impl Machine {
         let event =
             match membership::check(&self.roster, change, self.learners_max_for(entry, change)) {
                 Err(error) => MemberEvent::Rejected(error),
-                Ok(change) => {
+                Ok(mut change) => {
+                    self.keep_learner_flag(&mut change);
                     if unseen {
                         let row = conf_state_json(conf_state);
                         self.writer.batch.put(Bucket::Meta, CONF_STATE, row);

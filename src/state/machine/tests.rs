@@ -1,7 +1,8 @@
 //! Tests of the whole machine: replay after a crash, snapshots, alarms, and entries of every kind.
 
 mod deep_txn;
-mod unreadable_auth;
+mod from_stock;
+mod fuzz;
 mod versions;
 
 use std::{path::Path, time::Duration};

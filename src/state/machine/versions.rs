@@ -16,7 +16,7 @@ const STORAGE_VERSION: &[u8] = b"storageVersion";
 /// The latest applied entries that some version of etcd cannot apply. Zero means none.
 #[derive(Debug, Default)]
 pub(super) struct Obsolete {
-    /// An entry in the v2 format, on which etcd 3.7 panics.
+    /// An entry in the v2 format, on which etcd 3.7.0 to 3.7.3 panic.
     pub(super) v2: Index,
     /// An entry that lowered the cluster version from 3.6 or later. A member of the lower version
     /// panics on the earlier entry that raised it.

@@ -141,8 +141,6 @@ impl Changer<'_> {
                 self.rewrite(&member)?;
                 Ok(MemberEvent::Promoted(member))
             }
-            // As in etcd, an update takes the learner flag from its context, and so clears it
-            // unless the context sets it.
             Change::Update(update) => {
                 let Member { peer_urls, is_learner, .. } = update;
                 let member = Member { peer_urls, is_learner, ..self.member(update.id)? };

@@ -70,7 +70,7 @@ impl Projection {
             }
             Change::Update(update) => {
                 if let Some(member) = members.get_mut(&update.id) {
-                    (member.peer_urls, member.is_learner) = (update.peer_urls, update.is_learner);
+                    member.peer_urls = update.peer_urls;
                 }
             }
             Change::Remove(id) => {

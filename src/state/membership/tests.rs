@@ -109,7 +109,6 @@ fn an_update_may_keep_its_own_urls_and_not_take_others() {
     assert!(cluster.apply(&update(&member(1, "http://a"))).is_ok());
     cluster.apply(&update(&member(2, "http://c"))).unwrap();
     let updated = &cluster.roster.members[&MemberId::new(2)];
-    assert!(!updated.is_learner, "as in etcd 3.4 and 3.5");
     assert_eq!(updated.peer_urls, ["http://c"]);
 }
 

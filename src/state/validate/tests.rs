@@ -2,7 +2,7 @@
 //! transactions".
 
 use prost::Message;
-use wire::etcdserverpb::{Compare, InternalRaftRequest};
+use wire::etcdserverpb::Compare;
 
 use super::*;
 

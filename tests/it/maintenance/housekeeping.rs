@@ -44,10 +44,11 @@ async fn filled(extra: &[&str]) -> Result<Cluster> {
     Ok(cluster)
 }
 
-async fn alarm_is_raised(cluster: &Cluster, by: usize) -> Result<()> {
+async fn alarm_is_raised(cluster: &Cluster, by: usize, member: u64) -> Result<()> {
     wait::until(READY, "the CORRUPT alarm is raised", async || {
         let listed = ctl::ok(Version::V35, &cluster.nodes[by].url(), &["alarm", "list"])?;
-        ensure!(listed.contains("alarm:CORRUPT"), "{listed}");
+        let expected = format!("memberID:{member} alarm:CORRUPT").replace("memberID:0 ", "");
+        ensure!(listed.trim() == expected, "{listed}");
         Ok(())
     })
     .await
@@ -65,11 +66,12 @@ async fn damage_a_follower(cluster: &mut Cluster) -> Result<usize> {
 
 #[tokio::test]
 async fn the_leader_finds_a_member_with_other_data_and_raises_the_alarm() -> Result<()> {
-    let mut cluster = filled(&["--experimental-corrupt-check-time=300ms"]).await?;
+    let mut cluster =
+        filled(&["--etcd-version=3.7", "--experimental-corrupt-check-time=300ms"]).await?;
     let quiet = ctl::ok(Version::V35, &cluster.endpoints(), &["alarm", "list"])?;
     ensure!(quiet.trim().is_empty(), "{quiet}");
     let victim = damage_a_follower(&mut cluster).await?;
-    alarm_is_raised(&cluster, victim).await?;
+    alarm_is_raised(&cluster, victim, cluster.id_of(victim, victim).await?).await?;
     let mut api = cluster.nodes[victim].api()?;
     let refused = api.put("k", "v").await.err().context("a refusal")?;
     assert_eq!(refused.message(), "etcdserver: corrupt cluster");
@@ -79,6 +81,7 @@ async fn the_leader_finds_a_member_with_other_data_and_raises_the_alarm() -> Res
 #[tokio::test]
 async fn the_leader_compares_what_a_compaction_left() -> Result<()> {
     let mut cluster = filled(&[
+        "--etcd-version=3.5",
         "--experimental-compact-hash-check-enabled",
         "--experimental-compact-hash-check-time=300ms",
     ])
@@ -87,7 +90,7 @@ async fn the_leader_compares_what_a_compaction_left() -> Result<()> {
     let leader = cluster.leader().await?;
     let mut api = cluster.nodes[leader].api()?;
     api.kv.compact(CompactionRequest { revision: 8, physical: true }).await?;
-    alarm_is_raised(&cluster, leader).await
+    alarm_is_raised(&cluster, leader, 0).await
 }
 
 #[tokio::test]

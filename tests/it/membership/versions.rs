@@ -96,9 +96,9 @@ async fn await_end_of_downgrade(node: &Node) -> Result<()> {
 #[tokio::test]
 async fn a_cluster_is_upgraded_to_3_7_and_downgraded_to_3_5_one_member_at_a_time() -> Result<()> {
     let mut cluster = Cluster::start(Kind::Ours, 3, &["--etcd-version=3.5", QUICK_CHECK]).await?;
-    await_versions(&cluster.nodes, "3.5.32 3.5.0 3.5.0")?;
+    await_versions(&cluster.nodes, "3.5.37 3.5.0 3.5.0")?;
     cluster.nodes[0].api()?.put("first", "kept").await?;
-    let steps = [("3.5", "3.5.32", "3.6", "3.6.14"), ("3.6", "3.6.14", "3.7", "3.7.1")];
+    let steps = [("3.5", "3.5.37", "3.6", "3.6.18"), ("3.6", "3.6.18", "3.7", "3.7.5")];
     for (lower, _, higher, higher_full) in steps {
         for place in 0..3 {
             let reported = versions(&cluster.nodes[0])?;
@@ -108,7 +108,7 @@ async fn a_cluster_is_upgraded_to_3_7_and_downgraded_to_3_5_one_member_at_a_time
         await_versions(&cluster.nodes, &format!("{higher_full} {higher}.0 {higher}.0"))?;
     }
     let metrics = http::request("GET", &cluster.nodes[0].url(), "/metrics")?.body;
-    ensure!(metrics.contains("etcd_server_version{server_version=\"3.7.1\"} 1"), "{metrics}");
+    ensure!(metrics.contains("etcd_server_version{server_version=\"3.7.5\"} 1"), "{metrics}");
 
     cluster.nodes[0].stop()?;
     cluster.nodes[0].set_flag(FLAG, "3.6");
@@ -139,17 +139,17 @@ async fn members_without_the_setting_follow_the_cluster_and_its_learner_limit() 
     let first = cluster.reserve(Kind::Ours)?;
     cluster.nodes[first].set_flag(FLAG, "3.7");
     cluster.join(0, first, Standing::Learner).await?;
-    await_versions(&cluster.nodes[first..], "3.7.1 3.5.0 3.5.0")?;
+    await_versions(&cluster.nodes[first..], "3.7.5 3.5.0 3.5.0")?;
     refuses_a_learner(&cluster.nodes[0]).await?;
 
     cluster.nodes[0].stop()?;
     cluster.nodes[0].set_flag(FLAG, "3.7");
     cluster.nodes[0].start()?;
-    await_versions(&cluster.nodes, "3.7.1 3.7.0 3.7.0")?;
+    await_versions(&cluster.nodes, "3.7.5 3.7.0 3.7.0")?;
     cluster.nodes[0].kill();
     cluster.nodes[0].set_flag(FLAG, "");
     cluster.nodes[0].start()?;
-    await_versions(&cluster.nodes, "3.7.1 3.7.0 3.7.0")?;
+    await_versions(&cluster.nodes, "3.7.5 3.7.0 3.7.0")?;
 
     let second = cluster.reserve(Kind::Ours)?;
     cluster.announce(0, second, Standing::Learner).await?;
@@ -164,7 +164,7 @@ async fn members_without_the_setting_follow_the_cluster_and_its_learner_limit() 
     ensure!(log.contains("--max-learners=2"), "{log}");
     node.set_flag("--max-learners", "2");
     node.start()?;
-    await_versions(&cluster.nodes, "3.7.1 3.7.0 3.7.0")
+    await_versions(&cluster.nodes, "3.7.5 3.7.0 3.7.0")
 }
 
 async fn refuses_a_learner(node: &Node) -> Result<()> {
@@ -234,7 +234,7 @@ async fn stock_3_7_joins_a_cluster_that_a_released_build_created() -> Result<()>
     await_versions(&cluster.nodes, "3.5.21 3.5.0 -")?;
     cluster.nodes[0].release = None;
     restart(&mut cluster, 0, "3.6").await?;
-    await_versions(&cluster.nodes, "3.6.14 3.6.0 3.6.0")?;
+    await_versions(&cluster.nodes, "3.6.18 3.6.0 3.6.0")?;
     let stock = cluster.reserve(Kind::Real37)?;
     cluster.nodes[stock].drop_flag("--experimental-downgrade-check-time");
     cluster.join(0, stock, Standing::Learner).await?;
@@ -246,7 +246,7 @@ async fn stock_3_7_joins_a_cluster_that_a_released_build_created() -> Result<()>
     cluster.nodes[stock].kill();
 
     downgrade(&cluster.nodes[0], DowngradeAction::Enable, "3.5").await?;
-    await_versions(&cluster.nodes[..1], "3.6.14 3.5.0 3.5.0")?;
+    await_versions(&cluster.nodes[..1], "3.6.18 3.5.0 3.5.0")?;
     let node = &mut cluster.nodes[0];
     node.kill();
     node.drop_flag(FLAG);
@@ -266,7 +266,7 @@ async fn released_builds_share_a_cluster_with_this_build_at_3_5() -> Result<()> 
         node.start()?;
     }
     cluster.ready().await?;
-    await_versions(&cluster.nodes[..1], "3.5.32 3.5.0 3.5.0")?;
+    await_versions(&cluster.nodes[..1], "3.5.37 3.5.0 3.5.0")?;
     // This member now publishes its new name in a v3 entry, and a later setting raises nothing.
     cluster.nodes[0].set_flag("--name", "renamed");
     restart(&mut cluster, 0, "3.6").await?;
@@ -279,5 +279,5 @@ async fn released_builds_share_a_cluster_with_this_build_at_3_5() -> Result<()> 
         ensure!(members.iter().any(|member| member.name == "renamed"), "{members:?}");
     }
     await_versions(&cluster.nodes[1..], "3.5.21 3.5.0 -")?;
-    await_versions(&cluster.nodes[..1], "3.6.14 3.5.0 3.5.0")
+    await_versions(&cluster.nodes[..1], "3.6.18 3.5.0 3.5.0")
 }

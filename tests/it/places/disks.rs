@@ -298,3 +298,32 @@ fn node_starts_automatically_once_its_data_dir_is_unlocked() -> Result<()> {
     drop(lock);
     wait::until_blocking(SOON, "the node recovers automatically", || all_vote(&managed, 1))
 }
+
+#[test]
+fn a_node_keeps_its_record_current_without_free_inodes() -> Result<()> {
+    skip::unless_root()?;
+    let managed = Managed::new(1, "[space]\nballast = 1048576\n")?;
+    let disk = managed.root().join("data");
+    let _disk = SmallDisk::mount(&disk, "1g,nr_inodes=500")?;
+    managed.ended(&["apply", "cluster.toml"], 0)?;
+    let pids = manager::pids(&managed.status()?)?;
+    let marker = records::Marker::read(&RealDisk, &disk.join("n1"))?.context("a marker")?;
+    ensure!(marker.record.starts_with(&disk), "the record is on another disk");
+    let record = records::Record::look(std::sync::Arc::new(RealDisk), &marker.record);
+    let mut fillers = (0..).map(|number| fs::File::create(disk.join(format!("filler{number}"))));
+    for revision in 2..7 {
+        ctl::ok(Version::V35, &managed.endpoints(), &["put", "key", "value"])?;
+        wait::until_blocking(SOON, "the mark is written", || {
+            let mark = record.read::<lineage::HighWater>()?.context("no mark")?;
+            ensure!(mark.revision.get() >= revision, "{mark:?}");
+            Ok(())
+        })?;
+        // The first write of the mark creates its spare.
+        ensure!(revision == 2 || fillers.any(|file| file.is_err()));
+    }
+    let status = managed.status()?;
+    ensure!(manager::pids(&status)? == pids, "{status:#}");
+    ensure!(status["notes"].to_string().contains("inodes"), "{status:#}");
+    ensure!(managed.ended(&["doctor"], 1)?.contains("inodes"));
+    Ok(())
+}

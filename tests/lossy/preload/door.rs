@@ -86,13 +86,17 @@ fn is_ordered() -> bool {
     DONE.fetch_add(1, Ordering::Relaxed) + 1 >= number
 }
 
-/// Delays a sync while the file of [`lossy::SLOW_SYNCS`] exists.
+/// Delays a sync while the file of [`lossy::SLOW_SYNCS`] exists, and blocks it while that file
+/// has content.
 #[expect(clippy::disallowed_methods, reason = "a disk takes real time")]
 pub(crate) fn delay_if_slow() {
     static SWITCH: OnceLock<Option<PathBuf>> = OnceLock::new();
     let switch = SWITCH.get_or_init(|| std::env::var_os(lossy::SLOW_SYNCS).map(PathBuf::from));
-    if switch.as_ref().is_some_and(|file| file.exists()) {
+    while let Some(file) = switch.as_ref().and_then(|file| file.metadata().ok()) {
         std::thread::sleep(Duration::from_millis(200));
+        if file.len() == 0 {
+            return;
+        }
     }
 }
 

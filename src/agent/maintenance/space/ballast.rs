@@ -63,7 +63,7 @@ fn next_step(free: u64, there: u64, wanted: u64) -> Step {
 struct Found {
     /// One event text for each disk that was full.
     given_up: Vec<String>,
-    /// One warning for each disk without a ballast file.
+    /// One warning for each disk without a ballast file, or with few inodes.
     missing: Vec<String>,
     /// Whether creating or removing a file failed.
     has_failed: bool,
@@ -205,7 +205,23 @@ fn tend(
     };
     let there = size_of(disk, file)?;
     let place = folder.display();
-    match next_step(free, there, size) {
+    let mut step = next_step(free, there, size);
+    if let Some(inodes) = disk.scarce_inodes(folder) {
+        let warning = format!(
+            "the disk of {place} is running out of inodes. Delete files that you do not need (docs/operations/disks.md)"
+        );
+        found.missing.retain(|earlier| *earlier != warning);
+        found.missing.push(warning);
+        // One free inode is enough to replace files one after another.
+        step = if inodes == 0 && there > 0 {
+            Step::GiveUp
+        } else if step == Step::Make {
+            Step::Keep
+        } else {
+            step
+        };
+    }
+    match step {
         Step::Keep => {}
         Step::Wait => found.missing.push(format!(
             "the disk of {place} has only {} free, too little for a ballast file of {}. Free disk space (docs/operations/disks.md)",

@@ -45,6 +45,7 @@ impl AuthService {
     ) -> Result<Option<ResponseHeader>, Status> {
         let outcome = async {
             let who = self.server.identify_somebody(caller).await?;
+            state::validate::names(&request)?;
             let enables = request.auth_enable.is_some() && !self.server.auth().is_enabled();
             self.server.all_know_users(enables).await?;
             self.server.propose_as(who.as_ref(), request).await
@@ -86,7 +87,7 @@ macro_rules! changes {
             $(async fn $call(&self, request: Request<$request>) -> Result<Response<$response>, Status> {
                 admit(&self.server, &request, OnLearner::Refuses)?;
                 let caller = credentials(&request);
-                let $field = Some(request.into_inner());
+                let $field = Some(request.into_inner().into());
                 let change = InternalRaftRequest { $field, ..Default::default() };
                 let header = self.change(&caller, change).await?;
                 Ok(Response::new($response { header }))
@@ -179,7 +180,7 @@ impl AuthService {
             self.server.hide_password(&mut add).await
         };
         hidden.await.map_err(|error| refuse(&error))?;
-        let change = InternalRaftRequest { auth_user_add: Some(add), ..Default::default() };
+        let change = InternalRaftRequest { auth_user_add: Some(add.into()), ..Default::default() };
         let header = self.change(&caller, change).await?;
         Ok(Response::new(AuthUserAddResponse { header }))
     }
@@ -196,7 +197,7 @@ impl AuthService {
             self.server.hide_changed_password(&mut new).await
         };
         hidden.await.map_err(|error| refuse(&error))?;
-        let auth_user_change_password = Some(new);
+        let auth_user_change_password = Some(new.into());
         let change = InternalRaftRequest { auth_user_change_password, ..Default::default() };
         let header = self.change(&caller, change).await?;
         Ok(Response::new(AuthUserChangePasswordResponse { header }))

@@ -58,10 +58,13 @@ impl Cluster for ClusterService {
         request: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
         admit_management(&self.server, &request, OnLearner::Refuses)?;
-        // Needs no credentials, because Patroni lists the members before it logs in.
         if request.get_ref().linearizable {
             self.server.linearizable_read().await.map_err(|error| refuse(&error))?;
         }
+        self.server
+            .may_list_members(&credentials(&request))
+            .await
+            .map_err(|error| refuse(&error))?;
         let members = all_shown(self.server.membership().members());
         Ok(Response::new(MemberListResponse { header: self.header(), members }))
     }

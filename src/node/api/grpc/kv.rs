@@ -41,18 +41,27 @@ impl KvService {
         fill: impl FnOnce(&mut InternalRaftRequest),
     ) -> Result<Applied, ApiError> {
         let who = self.server.identify_somebody(caller).await?;
-        let (cost, proposal) = {
+        let (cost, doubtful, proposal) = {
             let mut request = InternalRaftRequest::default();
             fill(&mut request);
-            let applied_cost = quota::cost(&request);
-            let cost = request.txn.as_ref().map_or(applied_cost, quota::cost_with_nested);
             // Versions disagree on whether the alarm blocks a nested put, so it must not reach the log.
-            if applied_cost == 0 && cost > 0 && self.server.alarms().is_active(AlarmType::Nospace) {
+            if quota::has_only_nested_puts(&request)
+                && self.server.alarms().is_active(AlarmType::Nospace)
+            {
                 return Err(ApiError::NoSpace);
             }
-            (cost, self.server.propose_as(who.as_ref(), request))
+            let doubtful =
+                request.txn.as_ref().filter(|it| self.server.has_failing_range(who.as_ref(), it));
+            (
+                quota::cost(&request),
+                doubtful.cloned(),
+                self.server.propose_as(who.as_ref(), request),
+            )
         };
         self.server.admit_cost(cost).await?;
+        if let Some(txn) = doubtful {
+            Box::pin(self.server.check_txn(who.as_ref(), txn)).await?;
+        }
         proposal.await
     }
 

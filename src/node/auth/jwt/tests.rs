@@ -67,7 +67,7 @@ fn each_method_verifies_its_tokens_with_either_key() {
         let (private, public) = keys(method(name));
         let signer = Jwt::new(method(name), public.as_deref(), Some(&private), TTL).unwrap();
         let token = signer.sign("ann", 7, NOW).unwrap();
-        let ann = Identity { user: "ann".to_owned(), revision: 7 };
+        let ann = Identity { user: "ann".into(), revision: 7 };
         assert_eq!(signer.verify(&token, NOW), Some(ann.clone()), "{name}");
         // A different key must not verify the token. RSA key generation is slow, so test one method
         // per key type.

@@ -71,8 +71,7 @@ pub(in crate::server) async fn run(server: Arc<Server>, mut waiting: mpsc::Recei
 /// Sends a batch and returns the TTLs by lease. The map is empty if the leader does not respond
 /// within an election timeout.
 async fn ask_leader(server: &Server, ids: &[i64]) -> Result<HashMap<i64, i64>, Unsupported> {
-    let mut status = server.raft_status.clone();
-    let leader = status.borrow().leader;
+    let leader = server.lease_leader();
     let member = leader.and_then(|leader| server.membership.member(leader));
     let asked = async {
         for url in member.iter().flat_map(|member| &member.peer_urls) {
@@ -88,6 +87,6 @@ async fn ask_leader(server: &Server, ids: &[i64]) -> Result<HashMap<i64, i64>, U
     };
     tokio::select! {
         renewed = asked => renewed,
-        _ = status.wait_for(|now| now.leader != leader) => Ok(HashMap::new()),
+        () = server.lease_leader_changed(leader) => Ok(HashMap::new()),
     }
 }

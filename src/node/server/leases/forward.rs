@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use base::MemberId;
 use peer::fetch::FetchError;
 use state::ApiError;
 use tokio::sync::Semaphore;
@@ -73,12 +74,13 @@ impl Server {
     ) -> Result<LeaseTimeToLiveResponse, ApiError> {
         let asked = async {
             loop {
-                let told = if self.is_leader() {
-                    self.answer_as_leader(id, question).await
-                } else {
-                    self.ask_leader(id, question).await
+                let leader = self.lease_leader();
+                let response = tokio::select! {
+                    biased;
+                    response = self.ask_leader(leader, id, question) => response,
+                    () = self.lease_leader_changed(leader) => continue,
                 };
-                match told {
+                match response {
                     Ok(answer) => return Ok(answer),
                     Err(LeaseError::NotFound) => return Err(ApiError::LeaseNotFound),
                     Err(LeaseError::NotPrimary | LeaseError::Behind) => {}
@@ -104,42 +106,57 @@ impl Server {
         }
     }
 
-    /// Sends the request to a remote leader. Gives up if the leader changes.
+    /// The leader, even if raft has not learned of it yet. Raft processes no messages while the
+    /// disk stalls, but the clients of this member must still renew their leases.
+    pub(super) fn lease_leader(&self) -> Option<MemberId> {
+        let heartbeat = *self.last_heartbeat.borrow();
+        let status = self.raft_status.borrow();
+        let newer = heartbeat.filter(|(term, _)| *term > status.term.get());
+        newer.map(|(_, sender)| sender).or(status.leader)
+    }
+
+    pub(super) async fn lease_leader_changed(&self, from: Option<MemberId>) {
+        let (mut status, mut heartbeat) =
+            (self.raft_status.clone(), self.last_heartbeat.subscribe());
+        while self.lease_leader() == from {
+            tokio::select! {
+                Ok(()) = status.changed() => {}
+                _ = heartbeat.changed() => {}
+            }
+        }
+    }
+
     async fn ask_leader(
         &self,
+        leader: Option<MemberId>,
         id: i64,
         question: Question,
     ) -> Result<LeaseTimeToLiveResponse, LeaseError> {
-        let mut status = self.raft_status.clone();
-        let leader = status.borrow().leader;
+        if leader == Some(self.member) {
+            return self.answer_as_leader(id, question).await;
+        }
         let Some(member) = leader.and_then(|leader| self.membership.member(leader)) else {
             return Err(LeaseError::NotPrimary);
         };
-        let asked = async {
-            if let Question::Renew = question
-                && let Some(ttl) = self.renew_in_batch(id).await
-            {
-                return if ttl == 0 { Err(LeaseError::NotFound) } else { Ok(renewed(ttl)) };
-            }
-            let _turn = self.lease_questions.of(question).acquire().await;
-            for url in &member.peer_urls {
-                match self.ask_at(url, id, question).await {
-                    Ok(answer) => return Ok(answer),
-                    // A 404 with an empty body means an unknown path: the leader is an older build.
-                    Err(FetchError::Status { status, text, .. })
-                        if status == 404 && !text.is_empty() =>
-                    {
-                        return Err(LeaseError::NotFound);
-                    }
-                    Err(error) => tracing::debug!(%error, "failed to forward a lease request"),
-                }
-            }
-            Err(LeaseError::Behind)
-        };
-        tokio::select! {
-            answer = asked => answer,
-            _ = status.wait_for(|now| now.leader != leader) => Err(LeaseError::NotPrimary),
+        if let Question::Renew = question
+            && let Some(ttl) = self.renew_in_batch(id).await
+        {
+            return if ttl == 0 { Err(LeaseError::NotFound) } else { Ok(renewed(ttl)) };
         }
+        let _turn = self.lease_questions.of(question).acquire().await;
+        for url in &member.peer_urls {
+            match self.ask_at(url, id, question).await {
+                Ok(answer) => return Ok(answer),
+                // A 404 with an empty body means an unknown path: the leader is an older build.
+                Err(FetchError::Status { status, text, .. })
+                    if status == 404 && !text.is_empty() =>
+                {
+                    return Err(LeaseError::NotFound);
+                }
+                Err(error) => tracing::debug!(%error, "failed to forward a lease request"),
+            }
+        }
+        Err(LeaseError::Behind)
     }
 
     async fn ask_at(

@@ -89,18 +89,18 @@ impl Server {
     /// The match indexes of member `id` and of this leader.
     async fn positions(&self, id: MemberId) -> Result<(Option<Index>, Index), ApiError> {
         let mut status = self.raft_status.clone();
-        // A new leader publishes progress on its next tick.
-        let known = |status: &consensus::Status| {
-            status.leader != Some(self.member) || !status.progress.is_empty()
+        // Progress is published once per tick, so wait for a current sample before refusing.
+        let is_final = |status: &consensus::Status| {
+            let both = match_index(status, id).zip(match_index(status, self.member));
+            status.leader != Some(self.member)
+                || both.is_some_and(|(learner, leader)| rules::is_in_sync(learner, leader))
         };
-        let found = tokio::time::timeout(APPLY_LIMIT, status.wait_for(known)).await;
-        let Ok(Ok(status)) = found else { return Err(ApiError::NotLeader) };
-        let of = |wanted: MemberId| {
-            let found = status.progress.iter().find(|(member, _)| *member == wanted);
-            found.map(|(_, index)| *index)
-        };
-        match of(self.member) {
-            Some(leader) if status.leader == Some(self.member) => Ok((of(id), leader)),
+        drop(tokio::time::timeout(self.settings.heartbeat * 3, status.wait_for(is_final)).await);
+        let status = status.borrow();
+        match match_index(&status, self.member) {
+            Some(leader) if status.leader == Some(self.member) => {
+                Ok((match_index(&status, id), leader))
+            }
             _ => Err(ApiError::NotLeader),
         }
     }
@@ -158,6 +158,10 @@ impl Server {
         }
         refusal.map(Err)
     }
+}
+
+fn match_index(status: &consensus::Status, id: MemberId) -> Option<Index> {
+    status.progress.iter().find(|(member, _)| *member == id).map(|(_, index)| *index)
 }
 
 /// Maps the leader's response to a permanent error, if it is one.

@@ -40,7 +40,11 @@ fn members_are_converted_one_at_a_time_and_the_leader_last_r11() {
         [("3.5.33", OURS, OURS), ("3.4.23", OURS, OURS), (OURS, "3.5.33", "etcd 3.5.33")]
     {
         let plan = scene(3, from, to).converge();
-        assert!(plan.notes.is_empty(), "{:?}", plan.notes);
+        assert!(
+            matches!(&plan.notes[..], [mix] if mix.text.contains("can diverge")),
+            "{:?}",
+            plan.notes
+        );
         let convert = |node| format!("convert {node} to {name}");
         let handover = "move leadership from n1 to n2".to_owned();
         assert_eq!(steps(&plan), [convert("n2"), convert("n3"), handover, convert("n1")]);

@@ -29,7 +29,8 @@ fn rejected_changes_return_etcds_errors_and_keep_the_revision() {
         assert_eq!(world.apply(&request), Err(expected), "{request:?}");
     }
     let nothing = AuthRoleGrantPermissionRequest { name: "r".to_owned(), perm: None };
-    let nothing = InternalRaftRequest { auth_role_grant_permission: Some(nothing), ..base() };
+    let nothing =
+        InternalRaftRequest { auth_role_grant_permission: Some(nothing.into()), ..base() };
     assert_eq!(world.apply(&nothing), Err(ApiError::PermissionNotGiven));
     assert_eq!(world.apply(&grant_role("ann", "r")), Ok(None), "granted already");
     assert_eq!(world.auth.revision(), revision);
@@ -70,7 +71,7 @@ fn root_is_protected_while_auth_is_on() {
 fn a_login_needs_auth_on_a_user_and_a_password() {
     let mut world = World::with_users();
     let login = |name: &str| {
-        let (name, simple_token) = (name.to_owned(), "abc".to_owned());
+        let (name, simple_token) = (name.to_owned().into(), "abc".to_owned());
         let login = InternalAuthenticateRequest { name, simple_token, ..Default::default() };
         InternalRaftRequest { authenticate: Some(login), ..base() }
     };

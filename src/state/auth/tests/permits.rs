@@ -8,8 +8,8 @@ fn a_caller_needs_a_current_revision_and_an_existing_user() {
     world.apply(&grant("r", READ, "k", "")).unwrap();
     let ann = world.ann();
     let old = Identity { revision: ann.revision - 1, ..ann.clone() };
-    let unknown = Identity { user: "bob".to_owned(), ..ann };
-    let root = Identity { user: "root".to_owned(), ..ann };
+    let unknown = Identity { user: "bob".into(), ..ann };
+    let root = Identity { user: "root".into(), ..ann };
     let may = |who| world.auth.may_range(who, b"k", b"");
     assert_eq!(may(None), Err(ApiError::UserEmpty));
     assert_eq!(may(Some(&old)), Err(ApiError::AuthOldRevision));
