@@ -5,11 +5,15 @@ mod auth;
 mod churn;
 mod failover;
 mod faults;
+mod generated;
+mod learner;
 mod nested_txn;
 mod our_log;
 mod partition;
+mod proxies;
 mod rig;
 pub(crate) mod snapshots;
+mod state;
 mod upgrade;
 
 use anyhow::Result;

@@ -3,10 +3,15 @@
 use std::{cell::RefCell, path::Path, time::Duration};
 
 use anyhow::{Context, Result};
+use bytes::Bytes;
 use hyper_util::rt::TokioIo;
 use tls::{CertificateFiles, ClientSettings, ClientTls, Roots};
 use tokio::net::TcpStream;
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::{
+    IntoRequest,
+    client::Grpc,
+    transport::{Channel, Endpoint, Uri},
+};
 use tower::service_fn;
 use wire::etcdserverpb::{
     HashKvRequest, Member, MemberListRequest, PutRequest, RangeRequest, RangeResponse,
@@ -63,6 +68,7 @@ pub(crate) struct Api {
     pub(crate) lease: LeaseClient<Channel>,
     pub(crate) lock: LockClient<Channel>,
     pub(crate) election: ElectionClient<Channel>,
+    encoded: Grpc<Channel>,
 }
 
 impl Api {
@@ -89,8 +95,22 @@ impl Api {
             lease: LeaseClient::new(channel.clone()),
             lock: LockClient::new(channel.clone()),
             election: ElectionClient::new(channel.clone()),
+            encoded: Grpc::new(channel.clone()).max_decoding_message_size(usize::MAX),
             watch: WatchClient::new(channel).max_decoding_message_size(usize::MAX),
         })
+    }
+
+    /// Sends one encoded message to the method at `path`, and returns the first response, if any.
+    pub(crate) async fn call_encoded(
+        &mut self,
+        path: &str,
+        request: impl IntoRequest<Bytes>,
+    ) -> Result<Bytes, tonic::Status> {
+        self.encoded.ready().await.map_err(|error| tonic::Status::from_error(error.into()))?;
+        let path = path.try_into().map_err(|_invalid| tonic::Status::internal(path))?;
+        let responses =
+            self.encoded.server_streaming(request.into_request(), path, wire::Encoded).await?;
+        Ok(responses.into_inner().message().await?.unwrap_or_default())
     }
 
     /// Writes a key and returns the revision.

@@ -4,10 +4,15 @@
 
 mod checker;
 mod clients;
+mod leases;
+mod watches;
 
 use std::collections::BTreeMap;
 
-pub(crate) use clients::Clients;
+pub(crate) use self::{clients::Clients, leases::Leases, watches::Watches};
+
+/// The result of checking a history. The error describes a violated guarantee.
+pub(crate) type Verdict = Result<(), String>;
 
 /// A completed call. `begun` and `ended` are logical times from a counter that all clients share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

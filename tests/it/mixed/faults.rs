@@ -2,9 +2,16 @@
 //! Each implementation is leader, follower and learner, and catches up by log and by snapshot.
 
 use anyhow::{Context, Result, bail, ensure};
+use nix::sys::signal::Signal;
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
-use tokio::time::Instant;
-use wire::etcdserverpb::{RangeRequest, StatusRequest};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, timeout},
+};
+use wire::etcdserverpb::{
+    PutRequest, RangeRequest, StatusRequest, WatchCreateRequest, WatchRequest,
+    watch_request::RequestUnion,
+};
 
 use super::{
     auth,
@@ -19,6 +26,7 @@ use crate::harness::{
     grow::Standing,
     note,
     oracle::Kind,
+    release::Release,
     soak, wait,
 };
 
@@ -36,6 +44,8 @@ enum Episode {
     /// A member crashes while authentication is enabled.
     Auth(Side),
     KillAll,
+    /// An etcd-node leader freezes while it revokes expired leases, and its successor renews them.
+    FreezeDuringExpiry,
 }
 
 /// A running test.
@@ -80,6 +90,7 @@ impl Run {
                 let victim = self.pick(side);
                 auth::exercise(&mut self.rig.cluster.nodes[..3], victim).await
             }
+            Episode::FreezeDuringExpiry => self.freeze_during_expiry().await,
             Episode::KillAll => {
                 let members = &mut self.rig.cluster.nodes[..3];
                 members.iter_mut().for_each(Node::kill);
@@ -179,6 +190,50 @@ impl Run {
         self.rig.cluster.leave(self.random.random_range(0..3), learner).await
     }
 
+    async fn freeze_during_expiry(&mut self) -> Result<()> {
+        let leader = self.pick(Ours);
+        let (rig, other) = (&self.rig, (leader + 1) % 3);
+        let (nodes, recorder) = (&rig.cluster.nodes, &rig.leases.recorder);
+        let (mut frozen, mut api, mut grants) =
+            (nodes[leader].api()?, nodes[other].api()?, JoinSet::new());
+        rig.lead(other).await?;
+        // More than the leader revokes at once, so that some are always left.
+        for _ in 0..600 {
+            let (recorder, mut api) = (recorder.clone(), api.clone());
+            grants.spawn(async move { recorder.grant(&mut api, 15).await });
+        }
+        let mut ids = grants.join_all().await.into_iter().collect::<Result<Vec<_>>>()?;
+        ids.sort_unstable();
+        let put = PutRequest { key: "expiring".into(), lease: ids[0], ..Default::default() };
+        api.kv.put(put).await?;
+        // The new leader gives all leases one deadline, and revokes them in the order of their IDs.
+        rig.lead(leader).await?;
+        let create = WatchCreateRequest { key: "expiring".into(), ..Default::default() };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let mut responses = frozen.watch.watch(tokio_stream::once(request)).await?.into_inner();
+        while timeout(READY, responses.message())
+            .await??
+            .context("the watch ended")?
+            .events
+            .is_empty()
+        {}
+        let process = nodes[leader].process.as_ref().context("a process")?;
+        process.signal(Signal::SIGSTOP)?;
+        wait::until(READY, "a new leader", async || api.clone().get("health").await).await?;
+        let mut renewed = 0;
+        for id in ids.iter().step_by(5) {
+            renewed += usize::from(recorder.renew(&mut api, *id).await?);
+        }
+        process.signal(Signal::SIGCONT)?;
+        ensure!(renewed > 0, "the leader was frozen too late");
+        wait::until(READY, "the leases have expired", async || {
+            let listed = recorder.list(&mut api.clone()).await?;
+            ensure!(!ids.iter().any(|id| listed.contains(id)), "{} leases exist", listed.len());
+            Ok(())
+        })
+        .await
+    }
+
     async fn isolate_leader(&mut self, side: Side) -> Result<()> {
         let leader = self.pick(side);
         self.rig.lead(leader).await?;
@@ -247,4 +302,28 @@ async fn soak_every_fault_with_3_6() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn soak_every_fault_with_3_7() -> Result<()> {
     every_episode(Kind::Real37).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn etcd_node_alone_keeps_renewed_leases_through_faults() -> Result<()> {
+    let episodes = vec![
+        Episode::FreezeDuringExpiry,
+        Episode::KillLeader(Ours),
+        Episode::IsolateLeader(Ours),
+        Episode::KillAll,
+    ];
+    Box::pin(run(Kind::Real37, [Ours; 3], episodes)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn soak_the_watch_and_lease_checks_find_the_faults_of_5c026af() -> Result<()> {
+    let ((seed, random), stock) = (soak::random(), Kind::Real37);
+    let mut run = Run { rig: Rig::start(stock, [Ours; 3], seed).await?, stock, random };
+    run.rig.cluster.nodes.iter_mut().for_each(|node| node.release = Some(Release::Latest));
+    run.play(&mut [Episode::KillAll]).await?;
+    run.play(&mut [Episode::FreezeDuringExpiry]).await?;
+    let verdicts = [run.rig.watches.end().await?, run.rig.leases.end()?];
+    note(&format!("{verdicts:?}"));
+    ensure!(verdicts.iter().all(Result::is_err));
+    Ok(())
 }

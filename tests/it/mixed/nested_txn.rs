@@ -4,15 +4,13 @@
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use prost::Message;
-use tonic::{Code, Request, Status, client::Grpc, transport::Endpoint};
-use wire::{
-    Encoded,
-    etcdserverpb::{MoveLeaderRequest, PutRequest},
-};
+use tonic::{Code, Status};
+use wire::etcdserverpb::{MoveLeaderRequest, PutRequest};
 
 use crate::{
     crash::same_hash_everywhere,
     harness::{
+        api::Api,
         cluster::{Cluster, Node, READY},
         http,
         oracle::{self, Kind},
@@ -34,11 +32,8 @@ async fn put_nested(node: &Node, depth: usize) -> Result<Result<(), Status>> {
     let put = PutRequest { key: format!("depth/{depth}").into(), ..Default::default() };
     let innermost = field(2, &field(2, &put.encode_to_vec()));
     let txn = (0..depth).fold(innermost, |txn, _| field(2, &field(4, &txn)));
-    let channel = Endpoint::from_shared(node.url())?.timeout(READY).connect().await?;
-    let mut client = Grpc::new(channel);
-    client.ready().await?;
-    let path = "/etcdserverpb.KV/Txn".try_into()?;
-    Ok(client.unary(Request::new(Bytes::from(txn)), path, Encoded).await.map(drop))
+    let mut api = Api::with_timeout(&node.url(), READY)?;
+    Ok(api.call_encoded("/etcdserverpb.KV/Txn", Bytes::from(txn)).await.map(drop))
 }
 
 /// Sends `op` below `depth` nested transactions to the JSON gateway.
@@ -84,14 +79,45 @@ async fn a_transaction_that_a_release_cannot_decode_is_refused() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_nested_put_is_not_proposed_while_the_quota_alarm_is_raised() -> Result<()> {
-    let cluster = Cluster::start_mixed(&[Kind::Ours, Kind::Real35], &[]).await?;
-    let node = &cluster.nodes[0];
-    let alarm = "Accept: */*\r\n\r\n{\"action\":\"ACTIVATE\",\"memberID\":1,\"alarm\":\"NOSPACE\"}";
-    assert_eq!(http::request_with("POST", &node.url(), "/v3/maintenance/alarm", alarm)?.code, 200);
-    let status = put_nested(node, 1).await?.err().context("it was accepted")?;
-    assert_eq!(status.code(), Code::ResourceExhausted);
-    ensure!(!has_key(node, 1).await?);
+async fn members_agree_on_a_nested_put_under_nospace() -> Result<()> {
+    let others = [
+        (Kind::Real35, None, false),
+        (Kind::Real34, None, true),
+        (Kind::Ours, Some(Release::Latest), true),
+    ];
+    for (other, release, is_applied) in others {
+        // With this interval, the restart below replays the entry.
+        let mut cluster = Cluster::prepare(&[Kind::Ours, other], &[])?;
+        cluster.nodes[0].set_flag("--backend-batch-interval", "10m");
+        cluster.nodes[1].release = release;
+        cluster.nodes.iter_mut().try_for_each(Node::start)?;
+        cluster.ready().await?;
+        let alarm =
+            "Accept: */*\r\n\r\n{\"action\":\"ACTIVATE\",\"memberID\":1,\"alarm\":\"NOSPACE\"}";
+        let node = &cluster.nodes[0];
+        assert_eq!(
+            http::request_with("POST", &node.url(), "/v3/maintenance/alarm", alarm)?.code,
+            200
+        );
+        let status = put_nested(node, 1).await?.err().context("it was accepted")?;
+        assert_eq!(status.code(), Code::ResourceExhausted);
+        assert_eq!(put_nested(&cluster.nodes[1], 2).await?.is_ok(), is_applied, "{other:?}");
+        for is_replay in [false, true] {
+            if is_replay {
+                cluster.nodes[0].kill();
+                cluster.nodes[0].start()?;
+                cluster.ready().await?;
+            }
+            for node in &cluster.nodes {
+                let found = (has_key(node, 1).await?, has_key(node, 2).await?);
+                ensure_kept!(
+                    found == (false, is_applied),
+                    "beside {other:?}, {} has {found:?}",
+                    node.name
+                );
+            }
+        }
+    }
     Ok(())
 }
 

@@ -1,22 +1,18 @@
-//! A mixed cluster under traffic, and the checks that it must pass: a linearizable history, the same
-//! state on every member, and no panic.
+//! A mixed cluster under traffic, and the checks that it must pass: a linearizable history, the
+//! guarantees of watches and leases, the same state on every member, and no panic.
 
 use std::fs;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use serde_json::Value;
-use wire::etcdserverpb::{
-    AuthRoleGetRequest, AuthRoleListRequest, AuthStatusRequest, AuthUserGetRequest,
-    AuthUserListRequest, LeaseLeasesRequest,
-};
 
-use super::{auth, churn::Churn, partition::Proxies};
+use super::{auth, churn::Churn, partition::Proxies, state};
 use crate::harness::{
     cluster::{Cluster, Node, READY},
-    history::Clients,
+    history::{Clients, Leases, Watches},
     http, note,
     oracle::Kind,
-    promise::{broken, ensure_kept},
+    promise::broken,
     wait,
 };
 
@@ -84,6 +80,10 @@ pub(super) struct Rig {
     pub(super) proxies: Proxies,
     clients: Clients,
     churn: Churn,
+    pub(super) watches: Watches,
+    /// Checked only without stock members, which can end a renewed lease.
+    pub(super) leases: Leases,
+    began_without_stock: bool,
 }
 
 impl Rig {
@@ -104,7 +104,16 @@ impl Rig {
         auth::create_users(&cluster.nodes[0])?;
         let urls: Vec<String> = cluster.nodes.iter().map(Node::url).collect();
         let churn = Churn::start(&urls, seed)?;
-        Ok(Self { cluster, proxies, clients: Clients::start(urls), churn })
+        let (watches, leases) = (Watches::start(&urls, seed)?, Leases::start(&urls)?);
+        Ok(Self {
+            cluster,
+            proxies,
+            clients: Clients::start(urls),
+            churn,
+            watches,
+            leases,
+            began_without_stock: !sides.contains(&Side::Stock),
+        })
     }
 
     /// Waits until the clients have written `count` more times.
@@ -122,22 +131,7 @@ impl Rig {
         self.cluster.ready().await?;
         self.await_writes(20)?;
         let _paused = self.churn.pause().await;
-        let running: Vec<&Node> =
-            self.cluster.nodes.iter().filter(|node| node.process.is_some()).collect();
-        // A lease may expire, or a call that timed out may be applied, between two readings.
-        let states = wait::until(READY, "the members agree", async || {
-            let header = running[0].api()?.get("health").await?.header;
-            let revision = header.context("no header")?.revision;
-            let mut states = Vec::new();
-            for node in &running {
-                states.push(State::read(node, revision).await.context(node.name.clone())?);
-            }
-            ensure!(states.iter().all(|it| it.1 == states[0].1), "{states:#?}");
-            anyhow::Ok(states)
-        });
-        let hashes: Vec<u32> = states.await?.iter().map(|(hash, _)| *hash).collect();
-        ensure_kept!(hashes.iter().all(|hash| *hash == hashes[0]), "HashKV differs: {hashes:?}");
-        Ok(())
+        state::agree(&self.cluster).await
     }
 
     /// Checks the members' logs and the clients' history. A panic is reported before `outcome`,
@@ -157,44 +151,14 @@ impl Rig {
             tails.push(format!("--- {} ({:?}):\n{tail}", node.name, node.kind));
         }
         outcome.inspect_err(|_| note(&tails.join("\n")))?;
+        self.watches.end().await?.map_err(|violation| broken(&violation))?;
+        if self.cluster.nodes.iter().all(|node| node.kind == Kind::Ours) && self.began_without_stock
+        {
+            self.leases.end()?.map_err(|violation| broken(&violation))?;
+        }
         let counts = self.churn.counts().await?;
         let history = self.clients.end()?.check(&[])?;
         note(&format!("{history:?}, {counts:?}"));
         Ok(())
-    }
-}
-
-/// A member's replicated state, apart from its keys.
-#[derive(Debug, PartialEq, Eq)]
-struct State {
-    compacted: i64,
-    leases: Vec<i64>,
-    auth_revision: u64,
-    /// Users with their roles, roles with their permissions, and members.
-    rows: Vec<String>,
-}
-
-impl State {
-    /// Returns the hash of the keys up to `revision`, and the rest of the state.
-    async fn read(node: &Node, revision: i64) -> Result<(u32, Self)> {
-        let mut api = node.api()?;
-        let mut rows: Vec<String> =
-            api.members().await?.iter().map(|member| format!("{member:?}")).collect();
-        let (hash, compacted) = api.hash_kv(revision).await?;
-        let leases = api.lease.lease_leases(LeaseLeasesRequest {}).await?.into_inner().leases;
-        let mut leases: Vec<i64> = leases.iter().map(|lease| lease.id).collect();
-        leases.sort_unstable();
-        for name in api.auth.user_list(AuthUserListRequest {}).await?.into_inner().users {
-            let user = api.auth.user_get(AuthUserGetRequest { name: name.clone() }).await?;
-            rows.push(format!("{name}: {:?}", user.into_inner().roles));
-        }
-        let roles = api.auth.role_list(AuthRoleListRequest {}).await?.into_inner().roles;
-        // From 3.6 on, the role `root` is reported with a permission that is not stored.
-        for role in roles.into_iter().filter(|role| role != "root") {
-            let found = api.auth.role_get(AuthRoleGetRequest { role: role.clone() }).await?;
-            rows.push(format!("{role}: {:?}", found.into_inner().perm));
-        }
-        let auth = api.auth.auth_status(AuthStatusRequest {}).await?.into_inner();
-        Ok((hash, Self { compacted, leases, auth_revision: auth.auth_revision, rows }))
     }
 }

@@ -1,0 +1,29 @@
+//! A learner whose peer URLs are updated through a stock member.
+
+use anyhow::{Result, ensure};
+use wire::etcdserverpb::MemberUpdateRequest;
+
+use crate::harness::{cluster::Cluster, grow::Standing, oracle::Kind, promise::ensure_kept_eq};
+
+#[tokio::test]
+async fn members_agree_on_an_updated_learner_and_count_it_after_its_promotion() -> Result<()> {
+    for (stock, stays_learner) in [(Kind::Real35, true), (Kind::Real34, false)] {
+        let mut cluster =
+            Cluster::start_mixed(&[stock, Kind::Ours], &["--strict-reconfig-check=false"]).await?;
+        let learner = cluster.reserve(Kind::Ours)?;
+        cluster.join(0, learner, Standing::Learner).await?;
+        let id = cluster.id_of(0, learner).await?;
+        let update =
+            MemberUpdateRequest { id, peer_ur_ls: vec![cluster.nodes[learner].peer_url()] };
+        let listed =
+            cluster.nodes[0].api()?.cluster.member_update(update).await?.into_inner().members;
+        ensure!(listed.iter().any(|it| it.is_learner) == stays_learner, "{stock:?}: {listed:?}");
+        ensure_kept_eq!(cluster.nodes[1].api()?.members().await?, listed);
+        if stays_learner {
+            cluster.promote(0, learner).await?;
+            cluster.nodes[0].kill();
+            cluster.ready().await?;
+        }
+    }
+    Ok(())
+}
