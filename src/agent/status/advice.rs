@@ -406,9 +406,15 @@ fn after_removal(report: &StatusReport) -> Advice {
 }
 
 /// Declaring a host lost is the operator's decision, so the command is only part of the text.
-fn unless_lost(arguments: &str) -> Advice {
+fn unless_lost(report: &StatusReport, arguments: &str) -> Advice {
+    let mut reasons = report.hosts.iter().filter_map(|host| host.reason.as_deref());
+    let first = if reasons.any(|reason| reason.contains("failed to lookup address")) {
+        "fix name resolution on the hosts (/etc/resolv.conf or /etc/hosts); the unreachable ones may be running"
+    } else {
+        "bring back the unreachable hosts and start their agents; `etcd-manager apply` enrols a reinstalled host"
+    };
     Advice::manual(format!(
-        "bring back the unreachable hosts and start their agents; `etcd-manager apply` enrols a reinstalled host. Only if they are permanently lost, run `etcd-manager {arguments}`"
+        "{first}. Only if they are permanently lost, run `etcd-manager {arguments}`"
     ))
 }
 
@@ -426,14 +432,14 @@ pub(super) fn without_control_group(report: &StatusReport) -> Advice {
         let member = report.members.iter().find(|member| member.host.as_ref() == Some(host));
         member.map_or(host, |member| &member.name).as_str()
     });
-    unless_lost(&format!("recover --lost {}", quoted(&names.collect::<Vec<_>>().join(","))))
+    unless_lost(report, &format!("recover --lost {}", quoted(&names.collect::<Vec<_>>().join(","))))
 }
 
 fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Advice {
     let Grounds { lost, silent, voters, depends_on_silent } = &loss.grounds;
     let has_no_data = lost.len() + silent.len() == *voters;
     if !silent.is_empty() && (*depends_on_silent || has_no_data) {
-        return unless_lost(&format!("recover --lost {}", silent.join(",")));
+        return unless_lost(report, &format!("recover --lost {}", silent.join(",")));
     }
     if let Some(revision) = loss.restored.filter(|_| has_no_data) {
         return Advice::manual(format!(

@@ -327,6 +327,14 @@ fn a_cluster_that_awaits_its_data_advises_finishing_the_migration() {
 }
 
 #[test]
+fn a_failed_lookup_is_not_taken_for_a_host_that_is_down() {
+    let mut report = two_hosts_down();
+    let reason = "failed to lookup address information: Temporary failure in name resolution";
+    report.hosts[1].reason = Some(reason.to_owned());
+    assert!(advice::without_control_group(&report).text.starts_with("fix name resolution"));
+}
+
+#[test]
 fn each_failed_host_is_stated_once_and_the_command_comes_last() {
     let expected = "\
 cluster local: 1 of 3 voters healthy (2 unknown), NO QUORUM
