@@ -130,7 +130,7 @@ impl Rig {
     pub(super) async fn agree(&self) -> Result<()> {
         self.cluster.ready().await?;
         self.await_writes(20)?;
-        let _paused = self.churn.pause().await;
+        let _paused = (self.churn.pause().await, self.leases.pause().await);
         state::agree(&self.cluster).await
     }
 

@@ -75,6 +75,8 @@ impl Recorder {
 #[derive(Debug)]
 pub(crate) struct Leases {
     pub(crate) recorder: Recorder,
+    /// Locked during each call of the holder.
+    holder: Arc<tokio::sync::Mutex<()>>,
     _tasks: JoinSet<()>,
 }
 
@@ -83,9 +85,15 @@ impl Leases {
         let apis: Vec<Api> =
             urls.iter().map(|url| Api::with_timeout(url, CALL_LIMIT)).collect::<Result<_>>()?;
         let (recorder, mut tasks) = (Recorder::default(), JoinSet::new());
-        tasks.spawn(hold(recorder.clone(), apis.clone()));
+        let holder = Arc::default();
+        tasks.spawn(hold(recorder.clone(), apis.clone(), Arc::clone(&holder)));
         tasks.spawn(observe(recorder.clone(), apis));
-        Ok(Self { recorder, _tasks: tasks })
+        Ok(Self { recorder, holder, _tasks: tasks })
+    }
+
+    /// Pauses the holder until the guard is dropped.
+    pub(crate) async fn pause(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.holder.lock().await
     }
 
     /// Stops the clients and checks their history.
@@ -104,13 +112,15 @@ impl Leases {
     }
 }
 
-async fn hold(recorder: Recorder, apis: Vec<Api>) {
+async fn hold(recorder: Recorder, apis: Vec<Api>, pause: Arc<tokio::sync::Mutex<()>>) {
     let mut held = None;
     for (turn, mut api) in apis.into_iter().cycle().enumerate() {
+        let unpaused = pause.lock().await;
         match held.filter(|_| turn % (RENEWALS + 1) != 0) {
             Some(id) => drop(recorder.renew(&mut api, id).await),
             None => held = recorder.grant(&mut api, TTL).await.ok(),
         }
+        drop(unpaused);
         sleep(PAUSE).await;
     }
 }
