@@ -1,5 +1,6 @@
 //! Compares the client port's HTTP endpoints with stock etcd 3.5 with the v2 API enabled.
 
+mod listeners;
 mod v2;
 
 use anyhow::{Result, ensure};

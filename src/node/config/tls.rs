@@ -94,7 +94,8 @@ impl TlsConfig {
     pub(super) fn check(&self, listen: &Listen) -> Result<(), Refusal> {
         let secure = |urls: &[String]| urls.iter().find(|url| is_https(url)).cloned();
         let address = |url: &str| flags::parse_url(url).map_or("", |(_, at)| at).to_owned();
-        if let (Some(url), false) = (secure(&listen.client), self.client.serves()) {
+        let client = secure(&listen.client).or_else(|| secure(&listen.client_http));
+        if let (Some(url), false) = (client, self.client.serves()) {
             return Err(Refusal::invalid(format!(
                 "TLS key/cert (--cert-file, --key-file) must be provided for client url {url} with HTTPS scheme"
             )));
@@ -114,8 +115,9 @@ impl TlsConfig {
     /// Returns warnings about settings that are suspicious but accepted, as in etcd.
     pub(super) fn notes(&self, listen: &Listen) -> Vec<String> {
         let mut notes = Vec::new();
+        let clients = [&listen.client[..], &listen.client_http].concat();
         for (side, urls, name) in
-            [(&self.client, &listen.client, "client"), (&self.peer, &listen.peer, "peer")]
+            [(&self.client, &clients, "client"), (&self.peer, &listen.peer, "peer")]
         {
             let plain = urls.iter().filter(|url| !is_https(url));
             if side.identity.is_some() {

@@ -28,8 +28,8 @@ impl Tls {
         let (listen, tls) = (&config.listen, &config.tls);
         let asked = |urls: &[String]| urls.iter().any(|url| is_https(url));
         let work = Preparation { config, disk, clock };
-        if asked(&listen.client) || asked(&listen.metrics) {
-            let urls = [listen.client.as_slice(), listen.metrics.as_slice()].concat();
+        let urls = [&listen.client[..], &listen.client_http, &listen.metrics].concat();
+        if asked(&urls) {
             let identity = work.identity(&tls.client, "client", &urls)?;
             if let Some(identity) = identity {
                 let server = |own| ServerTls::new(tls.client.server(identity.clone(), own));

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use axum::{
     extract::{Request, State},
-    http::{HeaderValue, Method, StatusCode, header},
+    http::{HeaderValue, Method, StatusCode, Version, header},
     middleware::Next,
     response::{IntoResponse, Response},
 };
@@ -27,7 +27,8 @@ pub(in crate::api) async fn control(
     request: Request,
     next: Next,
 ) -> Response {
-    if is_grpc(request.headers()) {
+    // A web page can set the content type, but browsers use HTTP/2 only with TLS.
+    if request.version() == Version::HTTP_2 && is_grpc(request.headers()) {
         return next.run(request).await;
     }
     let host = host(&request);
