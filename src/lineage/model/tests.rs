@@ -36,7 +36,8 @@ fn explore(scenario: &Scenario) {
 }
 
 fn named(name: &str) -> Scenario {
-    let scenario = small().into_iter().find(|scenario| scenario.name == name);
+    let scenario =
+        small().into_iter().chain(crate::wide::wide()).find(|scenario| scenario.name == name);
     scenario.unwrap_or_else(|| panic!("there is no scenario {name}"))
 }
 
@@ -61,14 +62,6 @@ fn breaks(explorer: Explorer, broken: Broken, property: &'static str) {
     println!("{broken:?}: {} steps to: not {property}", path.into_actions().len());
 }
 
-#[test]
-fn soak_larger_scenarios_always_have_a_way_out() {
-    let wide = crate::wide::wide();
-    let checked: Vec<_> = wide.iter().filter(|it| it.explorer.setting.checks_progress).collect();
-    assert!(!checked.is_empty());
-    checked.into_iter().for_each(explore);
-}
-
 macro_rules! scenarios {
     ($($test:ident: $name:literal;)*) => {
         $(#[test]
@@ -77,9 +70,9 @@ macro_rules! scenarios {
         })*
 
         #[test]
-        fn every_small_scenario_has_a_test() {
+        fn every_scenario_has_a_test() {
             let named = [$($name),*];
-            for scenario in small() {
+            for scenario in small().into_iter().chain(crate::wide::wide()) {
                 assert!(named.contains(&scenario.name), "{} is not tested", scenario.name);
             }
         }
@@ -104,6 +97,18 @@ scenarios! {
     all_voters_together_remember_an_accepted_choice: "rivals-rebooted";
     confirmed_records_always_give_a_way_out_r19: "records-confirmed";
     a_rivals_choice_without_its_seed_has_a_way_out_r19: "rivals-seed-lost";
+    soak_progress_of_five: "progress-of-five";
+    soak_progress_of_stock: "progress-of-stock";
+    soak_progress_while_members_change: "progress-while-members-change";
+    soak_five_voters: "five-voters";
+    soak_confirmed_off_while_members_change: "confirmed-off-while-members-change";
+    soak_four_voters_rivals: "four-voters-rivals";
+    soak_four_voters: "four-voters";
+    soak_stock_rivals: "stock-rivals";
+    soak_two_and_two_spares: "two-and-two-spares";
+    soak_three_and_a_spare: "three-and-a-spare";
+    soak_rivals_everything_once: "rivals-everything-once";
+    soak_rivals_two_terms: "rivals-two-terms";
 }
 
 #[test]
