@@ -222,8 +222,9 @@ pub(crate) fn begin(
 ) -> ProgressStream {
     let cluster = cluster.clone();
     in_task(|progress| async move {
+        let started = tokio::time::Instant::now();
         let (outcome, text) = match carry_out(&cluster, request, &progress).await {
-            Ok(id) => follow(&cluster, id, timeout, &progress).await,
+            Ok(id) => follow(&cluster, id, started, timeout, &progress).await,
             Err(error) => error.end(),
         };
         progress.end(outcome, text).await;

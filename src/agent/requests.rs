@@ -12,6 +12,7 @@ mod nodes;
 pub(crate) mod pause;
 mod prepare;
 pub(crate) mod requester;
+mod time_limit;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -36,7 +37,10 @@ use crate::{
     progress::{
         NO_SPEC, Origin, PROGRESS_QUEUE_MAX, ProgressSender, ProgressStream, ended, precondition,
     },
-    requests::{error::SpecRefusal, follow::Relayed, prepare::Prepared, requester::forwarded_for},
+    requests::{
+        error::SpecRefusal, follow::Relayed, prepare::Prepared, requester::forwarded_for,
+        time_limit::TimeLimit,
+    },
 };
 
 /// How long to wait for a leader: somewhat more than one election.
@@ -78,7 +82,13 @@ impl RequestRouter {
         call: fn(T) -> Call,
     ) -> Result<Response<ProgressStream>, Status> {
         let (origin, requester) = (Origin::of(&request), requester::of(&self.cluster, &request));
-        Box::pin(self.route_for(call(request.into_inner()), origin, requester)).await
+        let call = call(request.into_inner());
+        let limit = TimeLimit::of(&call).filter(|_| origin == Origin::Operator);
+        let response = Box::pin(self.route_for(call, origin, requester)).await?;
+        Ok(match limit {
+            Some(limit) => response.map(|lines| limit.enforce(lines)),
+            None => response,
+        })
     }
 
     /// Routes a request that this agent makes itself.

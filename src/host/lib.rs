@@ -44,7 +44,7 @@ pub use member_client::cluster::{client_of, member_clients};
 pub use member_client::{ConnectError, cluster_client, page_tls, voter_launches};
 pub use observe::divergence::{ExamineError, examine_store};
 pub use observe::history::{history, history_for};
-pub use observe::mounts::mount_problems;
+pub use observe::mounts::{changed_mount, mount_problems};
 pub use observe::report::{
     ComparisonReport, HostFacts, LastExit, MemberReport, UploadReport, health_words, serde_word,
     tells_full_quota, unknown_member,

@@ -92,7 +92,7 @@ pub async fn serve(
             let served = async move {
                 match tls::admit(tls.as_ref(), io, from).await {
                     Ok(io) => serve_connection(io, router, account, timeouts).await,
-                    Err(error) => refusals.log(from, &error),
+                    Err(error) => refusals.log_handshake(from, &error),
                 }
             };
             let served = direct::shareable(Box::pin(served));

@@ -47,7 +47,7 @@ fn running(node: &NodeObservation) -> Option<Program> {
 /// The cause and the remedy. `is_lasting` means that the spec keeps both kinds of server.
 fn hazard(programs: &[Program], is_lasting: bool) -> Option<(String, &'static str)> {
     let (ours, stock): (Vec<Program>, Vec<Program>) = programs.iter().partition(|it| it.is_ours);
-    ours.first()?;
+    ours.first().zip(stock.first())?;
     let with = |fix: ApplyFix| stock.iter().find(|it| fix.is_in(it.version));
     let without = |fix: ApplyFix| stock.iter().find(|it| !fix.is_in(it.version));
     let fixes = [ApplyFix::LearnerUpdate, ApplyFix::NestedQuota];
@@ -74,7 +74,12 @@ fn hazard(programs: &[Program], is_lasting: bool) -> Option<(String, &'static st
         ))
     } else {
         let cause = "a few rare requests are not applied alike";
-        is_lasting.then(|| (cause.to_owned(), "set the same `binary` for all nodes"))
+        let remedy = if is_lasting {
+            "set the same `binary` for all nodes"
+        } else {
+            "change no roles until the switch ends, and first replace users and roles whose names are not UTF-8"
+        };
+        Some((cause.to_owned(), remedy))
     }
 }
 
@@ -83,11 +88,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_mix_that_can_disagree_is_reported() {
+    fn a_mix_is_reported_with_its_worst_cause() {
         // An asterisk marks etcd-node.
         for (versions, is_lasting, expected) in [
-            ("3.5.37* 3.5.37", false, None),
-            ("3.5.37* 3.5.36", false, None),
+            ("3.5.37* 3.5.37", false, Some("rare requests")),
+            ("3.5.37* 3.5.36", false, Some("rare requests")),
             ("3.7.5* 3.7.1*", false, None),
             ("3.4.23 3.5.37", false, None),
             ("3.5.37* 3.4.23", false, Some("permissions")),

@@ -117,7 +117,7 @@ pub async fn serve<D: DirectServices>(
                     let certified = certified_name(&io);
                     http.serve(io, Client { account, certified }, watcher).await;
                 }
-                (Err(error), Some(from)) => refusals.log(from, &error),
+                (Err(error), Some(from)) => refusals.log_handshake(from, &error),
                 (Err(_), None) => {}
             }
         };

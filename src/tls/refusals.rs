@@ -1,9 +1,11 @@
 //! Rate-limited logging of rejected connections, so that clients cannot flood the log.
 
-use std::{fmt::Display, sync::Arc, time::Duration};
+use std::{fmt::Display, io::ErrorKind, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use crate::server::HandshakeError;
 
 /// Log lines allowed in each [`PERIOD`]. Further rejections are only counted.
 const LINES_MAX: u32 = 10;
@@ -25,6 +27,17 @@ impl Refusals {
     pub fn log(&self, from: impl Display, error: &impl Display) {
         if let Some(suppressed) = self.may_log(Instant::now()) {
             tracing::warn!(remote_addr = %from, error = %error, not_logged = suppressed, "rejected connection");
+        }
+    }
+
+    /// Logs a failed handshake. A client that only closes the connection, as a TCP health check
+    /// does, is logged at debug level.
+    pub fn log_handshake(&self, from: impl Display, error: &HandshakeError) {
+        match error {
+            HandshakeError::Handshake(cause) if cause.kind() == ErrorKind::UnexpectedEof => {
+                tracing::debug!(remote_addr = %from, error = %error, "rejected connection");
+            }
+            _ => self.log(from, error),
         }
     }
 

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 
 use crate::harness::{
     child::Process,
-    ctl,
+    ctl, documents,
     manager::Managed,
     mount::SmallDisk,
     oracle::{self, Version},
@@ -74,7 +74,38 @@ fn a_member_is_not_replaced_while_its_disk_is_unmounted() -> Result<()> {
         advice.contains("data/n3") && advice.contains("`etcd-manager member replace n3`"),
         "{advice}"
     );
+    doctor_reports_the_mount(&managed)?;
     managed.ended(&["member", "replace", "n3"], 0)?;
     assert_ne!(member()?, before);
+    Ok(())
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "fills the wrong disk")]
+fn a_member_is_not_replaced_while_another_disk_hides_its_data() -> Result<()> {
+    let managed = Managed::new(3, "")?;
+    managed.ended(&["apply"], 0)?;
+    let before = managed.status()?["members"][2]["id"].clone();
+    managed.ended(&["stop", "n3"], 0)?;
+    let dir = managed.root().join("data/n3");
+    let disk = SmallDisk::mount(&dir, "512m")?;
+    fs::write(dir.join("accounts.csv"), "other data")?;
+    managed.ended(&["apply", "--timeout", "3s"], 1)?;
+    let advice = managed.status()?["advice"]["text"].to_string();
+    ensure!(advice.contains("data/n3") && advice.contains("/etc/fstab"), "{advice}");
+    doctor_reports_the_mount(&managed)?;
+    drop(disk);
+    managed.ended(&["apply"], 0)?;
+    assert_eq!(managed.status()?["members"][2]["id"], before);
+    Ok(())
+}
+
+fn doctor_reports_the_mount(managed: &Managed) -> Result<()> {
+    let report = documents::parse(&managed.run(&["doctor", "--output", "json"])?, 1)?;
+    let mut findings = report["findings"].as_array().into_iter().flatten();
+    ensure!(
+        findings.any(|it| it["check"] == "disks" && it["text"].to_string().contains("mounts")),
+        "{report:#}"
+    );
     Ok(())
 }

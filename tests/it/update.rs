@@ -1,6 +1,6 @@
 //! Rolling updates of binaries and flags, with a monitored canary and rollback on failure.
 
-use std::{fs, path::PathBuf};
+use std::{fs, path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -13,6 +13,7 @@ use crate::{
         oracle::{self, Kind, Version},
         phrases::{self, change::LEARNER_REMOVED, update::ROLLED_BACK},
         ports::Port,
+        wait,
     },
 };
 
@@ -272,13 +273,19 @@ fn a_learner_may_take_longer_than_the_ready_timeout() -> Result<()> {
 }
 
 #[test]
-fn the_requests_timeout_does_not_roll_back_a_node_that_is_starting() -> Result<()> {
+fn apply_returns_at_its_timeout_and_the_restart_continues() -> Result<()> {
     let managed = Managed::new(1, &spec(&oracle::server(Kind::Ours)?, ""))?;
     managed.ended(&["apply"], 0)?;
-    managed.write_spec(&spec(&slow_program(&managed, 7)?, ""))?;
-    let said = managed.run(&["apply", "--timeout", "5s"])?;
-    ensure!(managed.status()?["converged"] == true, "{said:?}");
-    Ok(())
+    managed.write_spec(&spec(&slow_program(&managed, 14)?, ""))?;
+    managed.ended(&["apply", "--timeout", "3s"], 1)?;
+    wait::until_blocking(Duration::from_secs(60), "the restart finishes", || {
+        let status = managed.status()?;
+        ensure!(
+            status["converged"] == true && status["last"]["outcome"] == "reached",
+            "{status:#}"
+        );
+        Ok(())
+    })
 }
 
 /// A learner that never catches up is removed at its time limit, and nothing else changes.

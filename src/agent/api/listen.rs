@@ -150,7 +150,7 @@ async fn accept(
             match io.and_then(|io| revocations.admits(io.peer_certificates()).map(|()| io)) {
                 // If the server has stopped, the connection is dropped.
                 Ok(io) => drop(admitted.send(Ok(hold(io, from, tls, revocations, &open))).await),
-                Err(error) => refusals.log(from, &error),
+                Err(error) => refusals.log_handshake(from, &error),
             }
         });
     }

@@ -1,5 +1,5 @@
-//! Checks the free space and inodes of each file system that the cluster uses, and the sync latency of those
-//! that hold a WAL.
+//! Checks the mounts, free space and inodes of each file system that the cluster uses, and the sync
+//! latency of those that hold a WAL.
 
 use std::{
     collections::BTreeSet,
@@ -51,7 +51,15 @@ pub(super) fn check(subject: &Subject) -> Vec<Finding> {
             Err(error) => findings.push(not_measured("free space", dir, &error)),
         }
     }
+    findings.extend(subject.nodes().filter_map(|node| changed_mount(subject, node)));
     findings
+}
+
+fn changed_mount(subject: &Subject, node: &spec::NodeSpec) -> Option<Finding> {
+    let change = host::changed_mount(&*subject.disk, subject.state_dir.as_ref()?, node)?;
+    let text = format!("the mounts have changed since {} last ran: {change}", node.name);
+    let remedy = "restore the mounts. If the disk was replaced, follow `etcd-manager status`";
+    Some(Finding::warning(Check::Disks, text, remedy))
 }
 
 /// The directory, or its closest ancestor that exists, and the ID of its file system.

@@ -120,6 +120,10 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
     } else {
         Finding::problem(Check::Cluster, summary, next("fix the other findings of this report"))
     }];
+    if report.agents_lack_quorum() {
+        let text = "the agents have no quorum, so nothing can be changed";
+        findings.push(Finding::problem(Check::Agents, text, next("start the other agents")));
+    }
     findings
         .extend(members.into_iter().map(|text| Finding::problem(Check::Cluster, text, next(logs))));
     let plan = next("run `etcd-manager plan` to see the remaining steps");

@@ -23,6 +23,7 @@ const LOOKS: u32 = 20;
 pub(super) async fn follow(
     cluster: &Cluster,
     id: u64,
+    started: tokio::time::Instant,
     timeout: Duration,
     progress: &ProgressSender,
 ) -> (Outcome, String) {
@@ -56,7 +57,7 @@ pub(super) async fn follow(
             tokio::time::sleep(LOOK_PAUSE).await;
         }
     };
-    match tokio::time::timeout(timeout, ended).await {
+    match tokio::time::timeout_at(started + timeout, ended).await {
         Ok(end) => end,
         Err(_elapsed) => (Outcome::Failed, late(cluster, id, timeout)),
     }

@@ -1,9 +1,13 @@
 //! Tells an unmounted disk from a lost one, by the mount points that a member's data was last seen on.
 
-use std::{io, path::PathBuf};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use base::MemberId;
 use control::{ControlState, NodeRecord};
+use disk::Disk;
 use plan::{DataDir, Fact, NodeObservation, Observation};
 use serde::{Deserialize, Serialize};
 use spec::{DataPlace, NodeSpec};
@@ -23,21 +27,32 @@ struct Mounts {
     points: Vec<PathBuf>,
 }
 
-fn file(settings: &HostSettings, node: &str) -> PathBuf {
-    NodeDir::of(&settings.state_dir, node).root().join("mounts")
+impl Mounts {
+    fn missing(&self) -> Option<&PathBuf> {
+        let mounted = disk::mount_points().ok()?;
+        self.points.iter().find(|point| !mounted.contains(point))
+    }
+
+    fn added(&self, state_dir: &Path) -> Option<PathBuf> {
+        points_of(state_dir, &self.place).ok()?.into_iter().find(|it| !self.points.contains(it))
+    }
 }
 
-fn read(settings: &HostSettings, node: &str) -> Option<Mounts> {
-    serde_json::from_slice(&disk::read_checked(&*settings.disk, &file(settings, node)).ok()??).ok()
+fn file(state_dir: &Path, node: &str) -> PathBuf {
+    NodeDir::of(state_dir, node).root().join("mounts")
 }
 
-fn points_of(settings: &HostSettings, place: &DataPlace) -> io::Result<Vec<PathBuf>> {
+fn read(disk: &dyn Disk, state_dir: &Path, node: &str) -> Option<Mounts> {
+    serde_json::from_slice(&disk::read_checked(disk, &file(state_dir, node)).ok()??).ok()
+}
+
+fn points_of(state_dir: &Path, place: &DataPlace) -> io::Result<Vec<PathBuf>> {
     let (all, mut points) = (disk::mount_points()?, Vec::new());
     for dir in std::iter::once(&place.data_dir).chain(&place.wal_dir) {
         let dir = dir.canonicalize()?;
         let point = all.iter().filter(|point| dir.starts_with(point)).max();
         // The disk that holds the record is mounted whenever the record is read.
-        points.extend(point.filter(|point| !settings.state_dir.starts_with(point)).cloned());
+        points.extend(point.filter(|point| !state_dir.starts_with(point)).cloned());
     }
     Ok(points)
 }
@@ -53,13 +68,19 @@ pub(super) fn record(
     else {
         return Ok(());
     };
-    let points = points_of(settings, &place)?;
-    let (old, new) =
-        (read(settings, &seen.name), Mounts { version: 1, member: *member, place, points });
+    let points = points_of(&settings.state_dir, &place)?;
+    let (old, new) = (
+        read(&*settings.disk, &settings.state_dir, &seen.name),
+        Mounts { version: 1, member: *member, place, points },
+    );
     if old.as_ref() == Some(&new) {
         return Ok(());
     }
-    disk::replace_checked(&*settings.disk, &file(settings, &seen.name), &serde_json::to_vec(&new)?)
+    disk::replace_checked(
+        &*settings.disk,
+        &file(&settings.state_dir, &seen.name),
+        &serde_json::to_vec(&new)?,
+    )
 }
 
 /// R13: missing data is unknown while its disk is not mounted, or a disk with other data hides it,
@@ -79,16 +100,23 @@ pub(super) fn unmounted(
     if seen.process.known()?.is_alive() || is_renewed(state, node) {
         return None;
     }
-    let mounts = read(settings, &node.name)
+    let mounts = read(&*settings.disk, &settings.state_dir, &node.name)
         .filter(|it| it.member == member && it.place == DataPlace::of(node))?;
-    let mounted = disk::mount_points().ok()?;
-    if let Some(point) = mounts.points.iter().find(|point| !mounted.contains(point)) {
+    if let Some(point) = mounts.missing() {
         return Some(Fact::Unknown(format!("{UNMOUNTED}{}", point.display())));
     }
     // An empty new disk is a replacement.
-    let mut present = points_of(settings, &mounts.place).ok()?.into_iter();
-    let new = present.find(|point| !is_empty && !mounts.points.contains(point))?;
+    let new = mounts.added(&settings.state_dir).filter(|_| !is_empty)?;
     Some(Fact::Unknown(format!("{HIDDEN}{}", new.display())))
+}
+
+/// Describes how the mounts of a node's directories differ from those of its last run, if they do.
+#[must_use]
+pub fn changed_mount(disk: &dyn Disk, state_dir: &Path, node: &NodeSpec) -> Option<String> {
+    let mounts = read(disk, state_dir, &node.name).filter(|it| it.place == DataPlace::of(node))?;
+    let hidden =
+        || Some(format!("another disk is mounted at {}", mounts.added(state_dir)?.display()));
+    mounts.missing().map(|point| format!("{UNMOUNTED}{}", point.display())).or_else(hidden)
 }
 
 /// The nodes whose data is not visible because of a mount, each with the cause.

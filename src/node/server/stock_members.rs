@@ -43,6 +43,12 @@ impl Survey {
         for (member, request) in members.iter().zip(requests) {
             let known = self.responses.entry(member.id).or_default();
             *known = server.runtime.block_on(request).ok().flatten().or(*known);
+            if known.is_none() {
+                tracing::warn!(
+                    member = %member.id,
+                    "applying an entry that depends on the etcd release without this member's version; if it runs stock etcd, compare the members' keys and member lists"
+                );
+            }
         }
         self.asked = Some(server.now());
     }

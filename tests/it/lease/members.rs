@@ -184,3 +184,16 @@ async fn leases_come_with_a_leaders_snapshot_and_after_a_restart() -> Result<()>
     cluster.nodes[lagging].api()?.lease.lease_revoke(revoke).await?;
     is_gone(&cluster, "short", 2).await
 }
+
+#[tokio::test]
+async fn a_follower_lists_more_than_4_mib_of_attached_keys() -> Result<()> {
+    let cluster = Cluster::start(Kind::Ours, 2, &[]).await?;
+    let mut api = cluster.nodes[1 - cluster.leader().await?].api()?;
+    api.lease = api.lease.max_decoding_message_size(usize::MAX);
+    grant(&api, 1, 600).await?;
+    for letter in ["a", "b", "c", "d", "e"] {
+        put(&api, &letter.repeat(1 << 20), 1).await?;
+    }
+    assert_eq!(time_to_live(&api, 1).await?.keys.len(), 5);
+    Ok(())
+}

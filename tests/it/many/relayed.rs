@@ -8,10 +8,15 @@ use nix::{
 };
 use serde_json::Value;
 
-use super::{SOON, agent, flags, pids};
+use super::{
+    SOON, agent,
+    disaster::{check_kept, put},
+    flags, pids,
+};
 use crate::harness::{
-    hosts::{Hosts, joined},
+    hosts::{Hosts, Profile, joined},
     manager::processes_of,
+    oracle::Kind,
     phrases, wait,
 };
 
@@ -75,4 +80,34 @@ fn ctrl_c_through_a_forwarding_agent_stops_after_the_current_step() -> Result<()
     ensure!(output.code == 0, "the next command must succeed: {output:?}");
     hosts.await_converged(other)?;
     Ok(())
+}
+
+#[test]
+fn ctrl_c_through_a_forwarding_agent_cancels_a_restore_that_has_not_started() -> Result<()> {
+    let hosts = Hosts::new(Profile::of(Kind::Ours))?;
+    let revision = put(&hosts, 15, 0..1)?.to_string();
+    hosts.succeed(&["backup", "create"])?;
+    put(&hosts, 15, 1..5)?;
+    let leader = hosts.leader()?;
+    let (spec, other) = (hosts.spec().display().to_string(), if leader == 15 { 16 } else { 15 });
+    let restore =
+        ["restore", "-f", &spec, "--yes", "--revision", &revision, "--agent", &agent(other)];
+    let restoring = hosts.run_beside(&restore);
+    let await_log = |text: &str| {
+        wait::until_blocking(SOON, text, || {
+            ensure!(hosts.log_of(leader).contains(text), "{}", hosts.log_of(leader));
+            Ok(())
+        })
+    };
+    await_log(phrases::restore::CHECKING_HOSTS)?;
+    // Hold the leader agent, so that the interrupt arrives before the safety backup is complete.
+    hosts.signal_agent(leader, Signal::SIGSTOP)?;
+    for (pid, _) in processes_of(std::slice::from_ref(&spec))? {
+        kill(Pid::from_raw(pid), Signal::SIGINT)?;
+    }
+    let output = joined(restoring);
+    hosts.signal_agent(leader, Signal::SIGCONT)?;
+    assert_eq!(output?.code, 6);
+    await_log(phrases::restore::CANCELLED)?;
+    check_kept(&hosts, 15, 5).map(drop)
 }

@@ -1,7 +1,7 @@
-//! A learner whose peer URLs are updated through a stock member.
+//! Updating and promoting a learner.
 
 use anyhow::{Result, ensure};
-use wire::etcdserverpb::MemberUpdateRequest;
+use wire::etcdserverpb::{MemberPromoteRequest, MemberUpdateRequest};
 
 use crate::harness::{cluster::Cluster, grow::Standing, oracle::Kind, promise::ensure_kept_eq};
 
@@ -26,4 +26,15 @@ async fn members_agree_on_an_updated_learner_and_count_it_after_its_promotion() 
         }
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn a_learner_that_has_just_caught_up_is_promoted_at_the_first_request() -> Result<()> {
+    let flags = ["--heartbeat-interval=1000", "--election-timeout=5000"];
+    let mut cluster = Cluster::start(Kind::Ours, 1, &flags).await?;
+    let learner = cluster.reserve(Kind::Ours)?;
+    cluster.join(0, learner, Standing::Learner).await?;
+    let id = cluster.id_of(0, learner).await?;
+    cluster.nodes[0].api()?.cluster.member_promote(MemberPromoteRequest { id }).await?;
+    cluster.ready().await
 }

@@ -5,6 +5,8 @@ use std::fmt::Display;
 pub(crate) const POSSIBLE: &str = "the restore is possible";
 pub(crate) const AWAITS_ENROLMENT: &str = "wait for enrolment";
 pub(crate) const READING: &str = "Reading the backed-up state";
+pub(crate) const CHECKING_HOSTS: &str = "checking all hosts";
+pub(crate) const CANCELLED: &str = "interrupted before any node was stopped";
 pub(crate) const ALREADY_LATEST: &str = "already has the latest state";
 pub(crate) const REVISION_TOO_OLD: &str = "has that revision or an earlier one";
 pub(crate) const TIME_TOO_OLD: &str = "had been taken by that time";
