@@ -156,7 +156,7 @@ pub(crate) async fn discover(
     let suffix = service.map(|service| format!("-{service}")).unwrap_or_default();
     let (mut urls, mut problems) = (Vec::new(), Vec::new());
     for (scheme, service) in [("https", "etcd-client-ssl"), ("http", "etcd-client")] {
-        let name = format!("_{service}{suffix}._tcp.{}.", domain.trim_end_matches('.'));
+        let name = format!("_{service}{suffix}._tcp.{domain}");
         match Box::pin(resolver.lookup(name.clone(), RecordType::SRV)).await {
             Ok(answer) => urls.extend(answer.answers().iter().filter_map(|record| {
                 let RData::SRV(srv) = &record.data else { return None };

@@ -123,7 +123,7 @@ where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    // This also closes idle keep-alive connections, as etcd does.
+    // This also closes idle keep-alive connections.
     builder.http1().timer(TokioTimer::new()).header_read_timeout(timeouts.read);
     builder.http2().timer(TokioTimer::new()).keep_alive_interval(Duration::from_secs(10));
     // A connection counts as busy from its first request on.

@@ -107,8 +107,12 @@ fn copy_chunk(
     Ok(true)
 }
 
+/// A store that is being imported beside `state.redb` must not remove that store's copy.
 fn copy_path(path: &Path) -> PathBuf {
-    path.with_extension("defragment")
+    match path.extension().filter(|it| *it != "redb") {
+        Some(extension) => path.with_extension(format!("{}.defragment", extension.display())),
+        None => path.with_extension("defragment"),
+    }
 }
 
 /// Removes a partial copy left by a crash or failure.

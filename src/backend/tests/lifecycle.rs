@@ -187,3 +187,13 @@ fn sizes_follow_the_rows_and_survive_a_restart() {
     assert!(compact.total_bytes < full.total_bytes / 4, "{compact:?}");
     assert_eq!(all_rows(&backend).len(), 2000);
 }
+
+#[test]
+fn opening_an_incoming_store_keeps_the_copy_of_a_running_defragmentation() {
+    let (disk, copy) = (empty_disk(), Path::new("/kv/state.defragment"));
+    disk::replace(&disk, copy, b"half").unwrap();
+    drop(
+        Backend::open(Arc::new(disk.clone()), Path::new("/kv/state.incoming"), patient()).unwrap(),
+    );
+    assert!(disk.exists(copy).unwrap());
+}

@@ -66,7 +66,11 @@ pub fn parse_integer(text: &str, min: i64, max: i64) -> Result<i64, InvalidValue
         Some(digits) => (true, digits),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
     };
-    let lower = digits.to_ascii_lowercase();
+    // Go allows an underscore between digits.
+    if digits.split('_').any(str::is_empty) {
+        return invalid("must be a whole number");
+    }
+    let lower = digits.to_ascii_lowercase().replace('_', "");
     let (radix, digits) = match lower.get(..2) {
         Some("0x") => (16, lower.get(2..).unwrap_or_default()),
         Some("0o") => (8, lower.get(2..).unwrap_or_default()),

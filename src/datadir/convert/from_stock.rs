@@ -50,7 +50,13 @@ impl Stopped {
         self.align_backup(&database, &backend)?;
         let mut loaded = Loaded::open(&self.log, &backend)?;
         let snapshot = if self.has_members_in_store(&database, &loaded) {
-            loaded.trust_store()?;
+            let is_3_6 = matches!(stock::storage_version(&**disk, &database), Some((_, 6)));
+            let has_start = self
+                .log
+                .snapshot
+                .as_ref()
+                .is_none_or(|it| !it.metadata.conf_state.voters.is_empty());
+            loaded.trust_store(is_3_6 && has_start)?;
             Some(loaded.snapshot()?)
         } else {
             self.replay(&mut loaded, &backend)?;

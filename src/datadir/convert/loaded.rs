@@ -2,7 +2,7 @@
 //! can be decoded.
 
 use backend::Backend;
-use base::{ErrorChain, versions::Release};
+use base::{ErrorChain, MemberId, versions::Release};
 use prost::Message;
 use state::{Machine, StateError};
 use wire::raftpb::{
@@ -39,9 +39,22 @@ impl<'a> Loaded<'a> {
         self.machine.membership.cluster_release()
     }
 
-    /// Takes the membership from the store, as etcd 3.6 and later do.
-    pub(super) fn trust_store(&mut self) -> Result<(), StateError> {
+    /// Takes the membership from the store, as etcd 3.6 and later do. With `votes_from_log`, the log
+    /// decides which of those members vote, as in 3.6, whose rows may be stale.
+    pub(super) fn trust_store(&mut self, votes_from_log: bool) -> Result<(), StateError> {
         self.machine.restore_from_backend()?;
+        if votes_from_log {
+            let applied = self.machine.consistent_index().get();
+            let entries = self.log.replay.entries.iter().take_while(|it| it.index <= applied);
+            for entry in entries.filter(|it| it.r#type() == EntryType::EntryConfChange) {
+                follow(&mut self.conf_state, &decode_change(entry)?);
+            }
+            // A member whose addition was refused has no row.
+            let has_row = |id: &u64| self.machine.membership.member(MemberId::new(*id)).is_some();
+            self.conf_state.voters.retain(has_row);
+            self.conf_state.learners.retain(has_row);
+            return Ok(());
+        }
         self.conf_state = ConfState::default();
         for member in self.machine.membership.members() {
             let ConfState { voters, learners, .. } = &mut self.conf_state;
@@ -70,11 +83,7 @@ impl<'a> Loaded<'a> {
     }
 
     fn change_configuration(&mut self, entry: &Entry) -> Result<(), StateError> {
-        let change = ConfChange::decode(entry.data.clone().unwrap_or_default());
-        let change = change.map_err(|error| StateError::Entry {
-            index: entry.index.into(),
-            reason: ErrorChain(&error).to_string(),
-        })?;
+        let change = decode_change(entry)?;
         if self.machine.validate_conf_change(entry, &change).is_ok() {
             follow(&mut self.conf_state, &change);
         }
@@ -103,6 +112,13 @@ pub(super) fn require_complete(log: &StoppedLog, applied: u64) -> Result<(), Con
         Some(what) => Err(ConvertError::ShortLog { what, path: log.dir.clone() }),
         None => Ok(()),
     }
+}
+
+fn decode_change(entry: &Entry) -> Result<ConfChange, StateError> {
+    ConfChange::decode(entry.data.clone().unwrap_or_default()).map_err(|error| StateError::Entry {
+        index: entry.index.into(),
+        reason: ErrorChain(&error).to_string(),
+    })
 }
 
 /// Applies a valid change to raft's configuration.

@@ -245,3 +245,18 @@ fn stock_etcd_must_have_the_clusters_version_or_the_next() {
     assert_eq!([4, 5, 6, 7].map(|it| written(Some(5), Some(it))), [None, Some(5), Some(5), None]);
     assert_eq!([written(None, None), written(Some(0), Some(7))], [Some(5), Some(7)]);
 }
+
+#[test]
+fn stale_member_rows_of_etcd_3_6_do_not_change_the_quorum() {
+    let mut rows = backend::WriteBatch::default();
+    for (id, is_learner) in [(2, true), (9, false)] {
+        let row = format!(
+            r#"{{"id":{id},"peerURLs":["http://127.0.0.1:{id}"],"isLearner":{is_learner}}}"#
+        );
+        rows.put(Bucket::Members, id.to_string(), row);
+    }
+    let member = Fixture::with_rows(Owner::Stock, Release::V3_6, rows);
+    member.hand_to(Owner::Node).unwrap();
+    let members = member.log().snapshot.unwrap().metadata.conf_state;
+    assert_eq!((members.voters, members.learners), (vec![1, 2], vec![3]));
+}

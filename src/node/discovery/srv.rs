@@ -134,7 +134,7 @@ async fn targets(
     service: &str,
     domain: &str,
 ) -> Result<Vec<Target>, String> {
-    let name = format!("_{service}._tcp.{}.", domain.trim_end_matches('.'));
+    let name = format!("_{service}._tcp.{domain}");
     let answer = resolver.lookup(name, RecordType::SRV).await;
     let answer = answer.map_err(|error| error.to_string())?;
     let records = answer.answers().iter().filter_map(|record| match &record.data {

@@ -30,6 +30,8 @@ impl Signals {
         set.add(Signal::SIGTERM);
         set.add(Signal::SIGINT);
         set.thread_block()?;
+        // Stock etcd ignores these, and log rotation scripts send them.
+        SigSet::from_iter([Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGALRM]).thread_block()?;
         let (sender, received) = watch::channel(None);
         thread::Builder::new().name("signals".to_owned()).spawn(move || {
             while let Ok(signal) = set.wait() {

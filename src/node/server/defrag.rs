@@ -17,6 +17,7 @@ impl Server {
     /// `Other` if the copy failed, usually for lack of disk space. The store is then unchanged.
     /// If it fails its checksums, the member stops, as after a scrub.
     pub async fn defragment(&self) -> Result<(), ApiError> {
+        let mut replaced = self.snapshot_taken.subscribe();
         let (backend, clock) = (self.backend(), Arc::clone(&self.clock));
         let duration = Arc::clone(&self.metrics.defrag);
         let under_way = UnderWay::begin(&self.defragmenting);
@@ -32,6 +33,14 @@ impl Server {
             copied
         });
         let copied = copied.await.map_err(|error| ApiError::Other(error.to_string()))?;
+        // A leader's snapshot is replacing the store with a file that has no free pages.
+        if matches!(copied, Err(BackendError::Closed))
+            && tokio::time::timeout(self.settings.request_timeout(), replaced.changed())
+                .await
+                .is_ok()
+        {
+            return Ok(());
+        }
         copied.map_err(|error| {
             let text = base::ErrorChain(&error).to_string();
             tracing::warn!(error = text, "failed to defragment");

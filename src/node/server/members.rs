@@ -30,11 +30,27 @@ pub fn parse_peer_urls(urls: &[String]) -> Result<Vec<String>, String> {
     }
     let mut sorted = Vec::with_capacity(urls.len());
     for url in urls {
-        flags::parse_url(url).map_err(|error| error.reason)?;
+        let (_, address) = flags::parse_url(url).map_err(|error| error.reason)?;
+        if !is_host_and_port(address) {
+            return Err(format!("URL address does not have the form \"host:port\": {url}"));
+        }
         sorted.push(url.trim().to_owned());
     }
     sorted.sort_unstable();
     Ok(sorted)
+}
+
+/// Stricter than the parser of flags, because a stock member panics on a committed URL that it
+/// cannot parse.
+fn is_host_and_port(address: &str) -> bool {
+    let Some((host, port)) = address.rsplit_once(':') else { return false };
+    let is_name = |it: &str| it.chars().all(|c| c.is_ascii_alphanumeric() || "-._~".contains(c));
+    let is_ipv6 = |it: &str| {
+        let (ip, zone) = it.split_once("%25").unwrap_or((it, "0"));
+        ip.parse::<std::net::Ipv6Addr>().is_ok() && !zone.is_empty() && is_name(zone)
+    };
+    let bracketed = host.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
+    port.bytes().all(|it| it.is_ascii_digit()) && bracketed.map_or_else(|| is_name(host), is_ipv6)
 }
 
 impl Server {
@@ -155,6 +171,18 @@ impl Server {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn urls_that_would_crash_a_stock_member_are_refused() {
+        for address in ["[fe80:1]:1", "[fe80::1%lo]:1", "[::1%25]:1", "a]:1", "a%zz:1", "a:+1"] {
+            for url in [format!("http://{address}"), format!("unix://{address}")] {
+                assert!(parse_peer_urls(&[url]).is_err(), "{address}");
+            }
+        }
+        for url in ["http://[::1]:1", "https://[fe80::1%25lo]:1", "unix://a_b.c:1"] {
+            assert!(parse_peer_urls(&[url.to_owned()]).is_ok(), "{url}");
+        }
+    }
 
     #[test]
     fn peer_urls_are_trimmed_sorted_and_validated_like_etcd() {

@@ -86,6 +86,13 @@ impl Applier {
         server.backend.store(Arc::new(backend));
         server.accounts.tokens.clear();
         self.machine.restore(&snapshot.data.clone().unwrap_or_default())?;
+        // The database may be newer than the v2 store, and then rightly has more members.
+        if server.version() == base::versions::NodeVersion::V3_5
+            && self.machine.consistent_index().get() <= index
+            && self.machine.has_stale_member_rows()
+        {
+            self.machine.save_membership(&snapshot.metadata.conf_state)?;
+        }
         self.index = index;
         self.term = snapshot.metadata.term;
         self.conf_state = snapshot.metadata.conf_state.clone();

@@ -21,6 +21,13 @@ impl Machine {
         self.restore(&snapshot)
     }
 
+    /// Whether the backend lists a member that the v2 store does not, as after a restore by etcd 3.4.
+    #[must_use]
+    pub fn has_stale_member_rows(&self) -> bool {
+        let listed = &self.roster.members;
+        !listed.is_empty() && self.stored_roster.members.keys().any(|id| !listed.contains_key(id))
+    }
+
     /// Writes the v2 store's membership and `conf_state` to the backend, and finishes the batch.
     /// All entries up to the consistent index must have been applied.
     ///

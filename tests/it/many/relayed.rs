@@ -107,7 +107,7 @@ fn ctrl_c_through_a_forwarding_agent_cancels_a_restore_that_has_not_started() ->
     }
     let output = joined(restoring);
     hosts.signal_agent(leader, Signal::SIGCONT)?;
-    assert_eq!(output?.code, 6);
+    ensure!(output.as_ref().is_ok_and(|it| it.code == 6), "{output:?}");
     await_log(phrases::restore::CANCELLED)?;
     check_kept(&hosts, 15, 5).map(drop)
 }

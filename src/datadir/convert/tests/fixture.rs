@@ -48,6 +48,11 @@ pub(super) struct Content {
 
 impl Fixture {
     pub(super) fn new(owner: Owner, release: Release) -> Self {
+        Self::with_rows(owner, release, WriteBatch::default())
+    }
+
+    /// `batch` is written to the database of a stock member.
+    pub(super) fn with_rows(owner: Owner, release: Release, mut batch: WriteBatch) -> Self {
         let sim = SimDisk::new();
         let disk: Arc<dyn Disk> = Arc::new(sim.clone());
         let layout = Layout::new(Path::new("/data"), Path::new("/wal"));
@@ -65,7 +70,6 @@ impl Fixture {
         let mut loaded = Loaded::open(&log, &backend).unwrap();
         loaded.replay(APPLIED, &mut ReplayedAuth::default()).unwrap();
         if owner == Owner::Stock {
-            let mut batch = WriteBatch::default();
             stock::set_schema(release, &mut batch);
             backend.write(batch).unwrap();
             export::to_file(&*disk, &backend.view().unwrap(), &layout.guard).unwrap();

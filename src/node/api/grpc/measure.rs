@@ -8,6 +8,7 @@ use std::{
 };
 
 use axum::{body::Body, extract::Request, http::HeaderMap, response::Response};
+use base::versions::NodeVersion;
 use bytes::Bytes;
 use http_body::Frame;
 use port::messages::Messages;
@@ -17,8 +18,8 @@ use crate::server::{GrpcMetrics, Server};
 /// The code for a call whose client disconnected during the response, which is how streams usually
 /// end.
 const CANCELED: usize = 1;
-/// The code for a call whose client disconnected before any response, as in etcd. etcd's alert
-/// rules count it as a failure.
+/// The code for a call whose client disconnected before any response, as in etcd 3.5. etcd's
+/// alert rules count it as a failure.
 const UNKNOWN: usize = 2;
 
 /// Tracks a call until its response starts.
@@ -36,12 +37,10 @@ impl Measured {
         if let Some(counts) = server.grpc().method(place) {
             counts.started.add(1);
         }
+        let if_dropped = if server.version() >= NodeVersion::V3_6 { CANCELED } else { UNKNOWN };
         let (server, started) = (Arc::clone(server), server.now());
         let request = request.map(|body| Counted::wrap(body, &server, place, Direction::Received));
-        (
-            Self(Some(End { server, place, started, if_dropped: UNKNOWN, is_recorded: false })),
-            request,
-        )
+        (Self(Some(End { server, place, started, if_dropped, is_recorded: false })), request)
     }
 
     /// Wraps a response to count its messages and record its status.
