@@ -3,7 +3,7 @@
 //! A delta holds all changes in a range of revisions. Together with the preceding backup, it
 //! determines the key space at each of those revisions.
 
-use std::{fmt, io, str::FromStr};
+use std::{fmt, str::FromStr};
 
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -13,12 +13,11 @@ use wire::{
     mvccpb::{Event, KeyValue, event::EventType},
 };
 
-use crate::{id::BackupId, keyring::ENCRYPTED, snapshot::damaged};
+use crate::{id::BackupId, keyring::ENCRYPTED};
 
 /// In a file name, separates the last revision from the revision before the first.
 const AFTER: &str = ".after-";
 const ENDING: &str = ".delta.zst";
-const DIGEST_BYTES: usize = 32;
 /// The field number of `parts` in `backuppb::Delta`.
 pub(crate) const PARTS_FIELD: u32 = 2;
 /// The last second of the year 9999, the latest time that a name can hold.
@@ -157,32 +156,6 @@ impl Delta {
         }
     }
 
-    /// The part after `revision`; `None` if that is empty.
-    #[must_use]
-    pub fn since(mut self, revision: i64) -> Option<Self> {
-        if revision >= self.after.revision {
-            let before = self.parts.iter().flat_map(|part| &part.events);
-            before
-                .filter(|event| revision_of(event) == revision)
-                .for_each(|event| see(&mut self.after, event));
-        }
-        for part in &mut self.parts {
-            part.events.retain(|event| revision_of(event) > revision);
-        }
-        self.parts.retain(|part| !part.events.is_empty());
-        (!self.parts.is_empty()).then_some(self)
-    }
-
-    /// The part up to and including a revision; `None` if that is empty.
-    #[must_use]
-    pub fn until(mut self, revision: i64) -> Option<Self> {
-        for part in &mut self.parts {
-            part.events.retain(|event| revision_of(event) <= revision);
-        }
-        self.parts.retain(|part| !part.events.is_empty());
-        (!self.parts.is_empty()).then_some(self)
-    }
-
     /// Returns the uncompressed file content: the protobuf message followed by its SHA-256.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -193,39 +166,6 @@ impl Delta {
         let digest = Sha256::digest(&content);
         content.extend_from_slice(&digest);
         content
-    }
-
-    /// Parses the uncompressed content of the file named `id`.
-    ///
-    /// # Errors
-    /// `InvalidData` if the content is damaged, has a gap or does not match the name.
-    pub fn decode(id: DeltaId, content: &[u8]) -> io::Result<Self> {
-        let wrong = |what: &str| damaged(format!("{id} is damaged: {what}"));
-        let body =
-            content.len().checked_sub(DIGEST_BYTES).ok_or_else(|| wrong("it is too short"))?;
-        let (body, digest) = content.split_at(body);
-        if Sha256::digest(body)[..] != *digest {
-            return Err(wrong("its checksum does not match"));
-        }
-        let message = backuppb::Delta::decode(body).map_err(|error| wrong(&error.to_string()))?;
-        let after = Position { revision: id.after, puts: message.previous };
-        let delta = Self { after, parts: message.parts };
-        if delta.parts.iter().any(|part| part.at_ms.max(part.since_ms) > AT_MS_MAX) {
-            return Err(wrong("it has a time after the year 9999"));
-        }
-        let mut last = id.after;
-        for event in delta.events() {
-            let revision = revision_of(event);
-            if revision != last && Some(revision) != last.checked_add(1) || revision == id.after {
-                return Err(wrong(&format!("revision {revision} follows revision {last}")));
-            }
-            last = revision;
-        }
-        if last == id.end.revision {
-            Ok(delta)
-        } else {
-            Err(wrong("its last revision does not match its name"))
-        }
     }
 }
 
@@ -239,7 +179,7 @@ fn end(after: Position, parts: &[Part]) -> Position {
 }
 
 /// Approximate memory use of an event. For small events the struct is much larger than the content.
-pub(crate) fn memory_of(event: &Event) -> usize {
+fn memory_of(event: &Event) -> usize {
     size_of::<Event>() + event.encoded_len()
 }
 

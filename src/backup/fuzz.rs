@@ -26,7 +26,11 @@ fn target(input: &[u8]) -> Outcome {
     let Ok(id) = String::from_utf8_lossy(name).parse::<DeltaId>() else { return Outcome::Refused };
     assert_eq!(id.to_string().parse(), Ok(id));
     let content = [body, &Sha256::digest(body)].concat();
+    let streamed = crate::PackedDelta::verify(id, zstd::encode_all(&*content, 1).unwrap().into());
     let Ok(delta) = Delta::decode(id, &content) else { return Outcome::Refused };
+    if let Ok(streamed) = streamed {
+        assert_eq!(streamed.end(), delta.end());
+    }
 
     let mut end = delta.after;
     delta.events().for_each(|event| see(&mut end, event));

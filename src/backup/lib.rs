@@ -18,6 +18,8 @@ mod catalog;
 mod chain;
 mod compose;
 mod delta;
+#[cfg(test)]
+mod delta_reference;
 mod delta_stream;
 #[cfg(test)]
 mod fixture;

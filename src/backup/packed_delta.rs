@@ -111,7 +111,14 @@ impl PackedDelta {
         if after <= self.after.revision && until >= self.end.revision {
             return Ok(Some(self));
         }
-        let (mut packer, mut stream) = (Packer::new(self.position_at(after)?)?, self.stream()?);
+        let mut packer = Packer::new(self.position_at(after)?)?;
+        self.copy_to(&mut packer, until)?;
+        packer.finish(self.id.end.epoch).map(Some)
+    }
+
+    /// Appends the revisions that follow the packer's last one, up to `until`.
+    pub(crate) fn copy_to(&self, packer: &mut Packer, until: i64) -> io::Result<()> {
+        let (after, mut stream) = (packer.end().revision, self.stream()?);
         while let Some(item) = stream.next_item()? {
             match item {
                 Item::Event(event) if (after + 1..=until).contains(&revision_of(&event)) => {
@@ -125,7 +132,7 @@ impl PackedDelta {
                 }
             }
         }
-        packer.finish(self.id.end.epoch).map(Some)
+        Ok(())
     }
 }
 
@@ -158,6 +165,11 @@ impl Packer {
     pub(crate) fn new(after: Position) -> io::Result<Self> {
         let events = BufWriter::new(encoder()?);
         Ok(Self { after, end: after, events, parts: Vec::new(), part_bytes: 0, field: Vec::new() })
+    }
+
+    /// The position before the first event.
+    pub(crate) const fn after(&self) -> Position {
+        self.after
     }
 
     /// The position after the last event.

@@ -4,6 +4,7 @@
 //!
 //! The crate does no file or network I/O and starts no threads or tasks.
 
+mod backoff;
 mod clock;
 mod error;
 pub mod flags;
@@ -11,11 +12,13 @@ mod hex;
 mod ids;
 pub mod limits;
 pub mod metrics;
+pub mod shell;
 mod size;
 mod table;
 pub mod v2;
 pub mod versions;
 
+pub use backoff::Backoff;
 pub use clock::{Clock, SystemClock, millis, unix_ms};
 pub use error::ErrorChain;
 pub use hex::hex;

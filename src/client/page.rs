@@ -5,10 +5,7 @@ use std::{io, time::Duration};
 use base::versions::Release;
 use bytes::Bytes;
 use http::{Method, Request, Uri};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use tls::{ClientTls, TlsIo};
+use tls::{ClientTls, Http1Client, TlsIo};
 
 const PAGE_BYTES_MAX: usize = 16 << 20;
 const ANSWER_MAX: Duration = Duration::from_secs(10);
@@ -39,9 +36,7 @@ pub async fn cluster_release(endpoint: &str, tls: Option<&ClientTls>) -> Option<
 #[derive(Debug)]
 pub(crate) struct Http1 {
     authority: String,
-    sender: http1::SendRequest<Full<Bytes>>,
-    /// `None` once it is closed, or after a cancelled request.
-    connection: Option<Box<http1::Connection<TokioIo<TlsIo>, Full<Bytes>>>>,
+    client: Http1Client,
 }
 
 impl Http1 {
@@ -57,13 +52,7 @@ impl Http1 {
             Some(tls) => tls.connect(host, stream).await?,
             None => TlsIo::Plain(stream),
         };
-        let (sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        Ok(Self {
-            authority: authority.to_string(),
-            sender,
-            connection: Some(Box::new(connection)),
-        })
+        Ok(Self { authority: authority.to_string(), client: Http1Client::new(stream).await? })
     }
 
     /// Returns the status code and the body. `form` is the URL-encoded request body, and may be empty.
@@ -78,28 +67,8 @@ impl Http1 {
         if !form.is_empty() {
             request = request.header("content-type", "application/x-www-form-urlencoded");
         }
-        let request = request.body(Full::new(Bytes::from(form))).map_err(io::Error::other)?;
-        let mut connection = self.connection.take().ok_or(io::ErrorKind::NotConnected)?;
-        let sender = &mut self.sender;
-        let mut answer = std::pin::pin!(async move {
-            sender.ready().await.map_err(io::Error::other)?;
-            let answer = sender.send_request(request).await.map_err(io::Error::other)?;
-            let status = answer.status().as_u16();
-            let body = Limited::new(answer.into_body(), PAGE_BYTES_MAX).collect().await;
-            let body = body.map_err(io::Error::other)?.to_bytes();
-            Ok::<_, io::Error>((status, String::from_utf8_lossy(&body).into_owned()))
-        });
-        let answered = tokio::select! {
-            biased;
-            result = &mut answer => Some(result),
-            _ = &mut connection => None,
-        };
-        if let Some(result) = answered {
-            self.connection = Some(connection);
-            return result;
-        }
-        // The member may have closed the connection after a complete answer.
-        drop(connection);
-        answer.await
+        let request = request.body(Bytes::from(form)).map_err(io::Error::other)?;
+        let response = self.client.send(request, PAGE_BYTES_MAX).await?;
+        Ok((response.status().as_u16(), String::from_utf8_lossy(response.body()).into_owned()))
     }
 }

@@ -353,7 +353,7 @@ impl Client {
             sleep(AVOIDANCE).await;
         }
         let mut warn_at = Some(Instant::now() + self.settings.command_timeout + RETRY_PAUSE);
-        let mut pause = RETRY_PAUSE;
+        let (backoff, mut pause) = (base::Backoff::new(RETRY_PAUSE, Duration::from_secs(1)), None);
         loop {
             let limit = CONNECT_LIMIT.max(self.settings.dial_timeout);
             let problem = match timeout(limit, Box::pin(self.connect(index))).await {
@@ -368,8 +368,7 @@ impl Client {
                     "Warning: cannot reach {endpoint}, still trying: {problem}"
                 ));
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(Duration::from_secs(1));
+            sleep(*pause.insert(backoff.after(pause))).await;
         }
     }
 

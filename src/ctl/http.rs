@@ -4,10 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 use http::{Request, Response, header::HOST};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use tls::TlsIo;
+use tls::{Http1Client, TlsIo};
 
 use crate::dial::Address;
 
@@ -28,14 +25,5 @@ pub(crate) async fn send(
     mut request: Request<Bytes>,
 ) -> io::Result<Response<Bytes>> {
     request.headers_mut().insert(HOST, address.authority.parse().map_err(io::Error::other)?);
-    let (mut sender, connection) =
-        http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-    let response = async move {
-        let response = sender.send_request(request.map(Full::new)).await;
-        let (head, body) = response.map_err(io::Error::other)?.into_parts();
-        let body = Limited::new(body, BODY_BYTES_MAX).collect().await.map_err(io::Error::other)?;
-        Ok::<_, io::Error>(Response::from_parts(head, body.to_bytes()))
-    };
-    // The connection ends when the response is complete and has dropped the sender.
-    tokio::join!(response, connection).0
+    Http1Client::new(stream).await?.send(request, BODY_BYTES_MAX).await
 }

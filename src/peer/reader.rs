@@ -50,7 +50,8 @@ pub(crate) async fn run(shared: Arc<Shared>, link: Arc<Link>, kind: StreamKind) 
                 StreamError::Removed => REDIAL_INTERVAL_REMOVED,
                 _ => interval,
             };
-            interval = REDIAL_INTERVAL.min(interval * 2);
+            interval =
+                base::Backoff::new(REDIAL_INTERVAL_FIRST, REDIAL_INTERVAL).after(Some(interval));
             sleep_until(dialled + pause).await;
         }
     };

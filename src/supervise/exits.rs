@@ -506,7 +506,6 @@ impl RestartHistory {
 /// Doubles with each short run, up to the maximum. Jitter of 50 to 100% keeps nodes that failed
 /// together from restarting together.
 fn pause(limits: &RestartLimits, short_runs: u32, random: f64) -> Duration {
-    let doubled = limits.backoff_min.saturating_mul(2u32.saturating_pow(short_runs.min(20)));
-    let full = doubled.min(limits.backoff_max);
+    let full = base::Backoff::new(limits.backoff_min, limits.backoff_max).nth(short_runs);
     full.mul_f64(0.5 + random.clamp(0.0, 1.0) / 2.0)
 }

@@ -16,6 +16,7 @@ mod fallback;
 #[cfg(test)]
 mod fuzz;
 mod host_files;
+mod http1;
 mod identity;
 mod io;
 pub mod issuer;
@@ -43,6 +44,7 @@ pub use self::{
     check::{Usage, check, is_pair, is_signed_by},
     client::ClientTls,
     error::TlsError,
+    http1::Http1Client,
     identity::Identity,
     io::TlsIo,
     listen::{accept, listen},

@@ -12,21 +12,19 @@ use disk::Open;
 use super::{NOT_READ_BACK, Store};
 use crate::{
     chain::{SMALL_BYTES, to_merge},
-    delta::{Delta, DeltaId, Position, memory_of},
+    delta::{DeltaId, Position},
     delta_stream::{DeltaStream, Item, TimeSpan, describe},
     id::BackupId,
     keyring::NO_KEY,
-    packed_delta::PackedDelta,
+    packed_delta::{PackedDelta, Packer},
     packing::{Hashed, Sequential, write_synced},
     snapshot::damaged,
 };
 
 /// The prefix of an unfinished delta. The writing host and a counter follow.
 const PART: &str = "delta.part-";
-/// The largest uncompressed delta that is decoded as a whole.
-const BYTES_MAX: u64 = 1 << 30;
-/// A merge reads no further delta once it holds this much in memory.
-const MERGED_BYTES_MAX: usize = 8 << 20;
+/// A merge reads no further delta once it has this much uncompressed content.
+const MERGED_BYTES_MAX: u64 = 8 << 20;
 /// Replaces the extension `zst` or `age` of a delta that does not lead to the next backup.
 const WRONG: &str = "wrong";
 /// Appended to the name of a delta that fails its checksum.
@@ -79,7 +77,10 @@ impl Store {
         Ok(spans)
     }
 
-    /// Reads and verifies a delta, which stays compressed. Fails like [`Store::read_delta`].
+    /// Reads and verifies a delta, which stays compressed.
+    ///
+    /// # Errors
+    /// `InvalidData` if it is damaged, `InvalidInput` if its key is missing.
     pub(crate) fn load_delta(&self, id: DeltaId) -> io::Result<PackedDelta> {
         let mut content = self.read_file(&id.to_string())?;
         if id.is_encrypted {
@@ -90,28 +91,6 @@ impl Store {
             read.map_err(|error| describe(id, error))?;
         }
         PackedDelta::verify(id, content.into())
-    }
-
-    /// Reads and decodes a whole delta. Each event takes over 200 bytes, so this does not suit a delta of unknown size.
-    ///
-    /// # Errors
-    /// `InvalidData` if it is damaged, `InvalidInput` if its key is missing.
-    pub fn read_delta(&self, id: DeltaId) -> io::Result<Delta> {
-        Delta::decode(id, &self.read_content(id, BYTES_MAX)?)
-    }
-
-    /// Returns the uncompressed content of a delta, or its first `bytes_max` bytes.
-    fn read_content(&self, id: DeltaId, bytes_max: u64) -> io::Result<Vec<u8>> {
-        let stored = self.read_file(&id.to_string())?;
-        let describe = |error| describe(id, error);
-        let mut packed: Box<dyn Read> = Box::new(&*stored);
-        if id.is_encrypted {
-            packed = self.keyring.decrypt(packed).map_err(describe)?;
-        }
-        let decoder = zstd::stream::read::Decoder::new(packed).map_err(describe)?;
-        let mut content = Vec::new();
-        decoder.take(bytes_max).read_to_end(&mut content).map_err(describe)?;
-        Ok(content)
     }
 
     /// Renames a damaged delta, so that no listing offers it any more.
@@ -142,12 +121,6 @@ impl Store {
         }
     }
 
-    /// Like [`Store::add_packed`], for a decoded delta.
-    #[expect(clippy::needless_pass_by_value, reason = "callers have no further use for the delta")]
-    pub fn add_delta(&self, delta: Delta, epoch: u64, host: &str) -> io::Result<()> {
-        self.add_packed(delta.pack(epoch)?, host)
-    }
-
     /// Whether this store ends before revision `before`, so that another directory may have deltas
     /// to fill it.
     pub fn lacks_deltas(&self, epoch: u64, before: i64) -> io::Result<bool> {
@@ -160,16 +133,6 @@ impl Store {
     fn last_delta(&self, epoch: u64) -> io::Result<Option<DeltaId>> {
         let deltas = self.deltas()?.into_iter().map(|(id, _)| id);
         Ok(deltas.filter(|id| id.end.epoch == epoch).max())
-    }
-
-    /// Like [`Store::write_packed`], for a decoded delta.
-    pub(crate) fn write_delta(
-        &self,
-        delta: &Delta,
-        epoch: u64,
-        host: &str,
-    ) -> io::Result<(DeltaId, u64)> {
-        self.write_packed(&delta.pack(epoch)?, host)
     }
 
     /// Writes a delta with this store's keys. Returns its name and stored size.
@@ -255,34 +218,31 @@ impl Store {
             let large = deltas.iter_mut().filter(|(id, _)| unmergeable.contains(id));
             large.for_each(|(_, bytes)| *bytes = SMALL_BYTES);
         }
-        let (mut merged, mut bytes, mut replaced) = (None::<Delta>, 0, Vec::new());
+        let (mut merged, mut bytes, mut replaced) = (None::<Packer>, 0, Vec::new());
         for (id, _) in to_merge(&deltas) {
             if bytes > MERGED_BYTES_MAX && replaced.len() > 1 {
                 break;
             }
             // The stored size is no limit: repetitive values compress a thousandfold.
-            let content = self.read_content(*id, SMALL_BYTES)?;
-            if content.len() as u64 == SMALL_BYTES {
+            let delta = self.load_delta(*id)?;
+            if delta.bytes() >= SMALL_BYTES {
                 self.unmergeable.lock().insert(*id);
                 break;
             }
-            let delta = Delta::decode(*id, &content)?;
-            bytes += delta.events().map(memory_of).sum::<usize>();
+            bytes += delta.bytes();
             replaced.push(*id);
             // A delta that starts no later than the merged one contains all of it.
-            let Some(merged) = merged.as_mut().filter(|it| it.after.revision < id.after) else {
-                merged = Some(delta);
-                continue;
+            let packer = match &mut merged {
+                Some(packer) if packer.after().revision < id.after => packer,
+                merged => merged.insert(Packer::new(delta.position_at(id.after)?)?),
             };
-            let end = merged.end();
-            let Some(new) = delta.since(end.revision) else { continue };
-            if new.after != end {
-                return Err(damaged(format!("{id} does not continue the previous delta")));
+            if id.end.revision > packer.end().revision {
+                let gap = || damaged(format!("{id} does not continue the previous delta"));
+                delta.following(packer.end())?.ok_or_else(gap)?.copy_to(packer, i64::MAX)?;
             }
-            merged.parts.extend(new.parts);
         }
         let (Some(merged), [first, _, ..]) = (merged, &*replaced) else { return Ok(()) };
-        let (name, bytes) = self.write_delta(&merged, first.end.epoch, host)?;
+        let (name, bytes) = self.write_packed(&merged.finish(first.end.epoch)?, host)?;
         known.insert(name, bytes);
         for id in replaced.into_iter().filter(|id| *id != name) {
             self.remove_delta(id)?;

@@ -3,12 +3,9 @@
 use std::{io, time::Duration};
 
 use base::versions::Release;
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper::{Request, Uri, client::conn::http1};
-use hyper_util::rt::TokioIo;
 use spec::Launch;
 use supervise::NodeState;
-use tls::{ClientTls, TlsIo};
+use tls::ClientTls;
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
@@ -26,7 +23,6 @@ const INTERVAL_SLOW: Duration = Duration::from_secs(5);
 /// A mean sync time above this delays heartbeats and every write.
 pub const SLOW_FSYNC: Duration = Duration::from_millis(100);
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Values derived from the latest scrapes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -198,28 +194,7 @@ async fn page(launch: &Launch) -> io::Result<String> {
 }
 
 async fn page_at(url: &str, tls: Option<ClientTls>) -> io::Result<String> {
-    let uri: Uri = format!("{url}/metrics").parse().map_err(io::Error::other)?;
-    let (Some(host), Some(authority)) = (uri.host(), uri.authority()) else {
-        return Err(io::ErrorKind::InvalidInput.into());
-    };
-    let io = tls::resolver::connect(authority.as_str()).await?;
-    let io = match tls {
-        Some(tls) if uri.scheme_str() == Some("https") => tls.connect(host, io).await?,
-        _ => TlsIo::Plain(io),
-    };
-    let (mut sender, connection) =
-        http1::handshake(TokioIo::new(io)).await.map_err(io::Error::other)?;
-    let request = Request::get("/metrics").header("host", authority.as_str());
-    let request = request.body(Empty::<bytes::Bytes>::new()).map_err(io::Error::other)?;
-    let answer = async {
-        let answer = sender.send_request(request).await.map_err(io::Error::other)?;
-        let body = Limited::new(answer.into_body(), PAGE_BYTES_MAX).collect().await;
-        Ok(String::from_utf8_lossy(&body.map_err(io::Error::other)?.to_bytes()).into_owned())
-    };
-    tokio::select! {
-        answer = answer => answer,
-        ended = connection => Err(ended.err().map_or_else(|| io::ErrorKind::ConnectionReset.into(), io::Error::other)),
-    }
+    Ok(client::page(url, "/metrics", tls.as_ref()).await?.1)
 }
 
 #[cfg(test)]

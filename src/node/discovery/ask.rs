@@ -5,9 +5,7 @@ use std::{io, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, StatusCode, Uri, header};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper_util::rt::TokioIo;
-use tls::{ClientSettings, ClientTls, Roots, TlsIo};
+use tls::{ClientSettings, ClientTls, Http1Client, Roots, TlsIo};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -103,9 +101,7 @@ impl Asker {
         let host = uri.host().ok_or_else(|| Unanswered(format!("{uri} has no host")))?;
         let authority =
             format!("{host}:{}", uri.port_u16().unwrap_or(if secure { 443 } else { 80 }));
-        let io = self.dial(&authority, secure).await?;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(io)).await.map_err(unanswered)?;
+        let mut client = Http1Client::new(self.dial(&authority, secure).await?).await?;
         // Plain requests through a proxy need the absolute URL.
         let target = if self.proxy.is_some() && !secure {
             uri.to_string()
@@ -118,23 +114,10 @@ impl Asker {
         if form.is_some() {
             request = request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
         }
-        let body = Full::new(Bytes::from(form.unwrap_or_default().to_owned()));
+        let body = Bytes::from(form.unwrap_or_default().to_owned());
         let request = request.body(body).map_err(unanswered)?;
-        let answered = async {
-            let answer = sender.send_request(request).await.map_err(unanswered)?;
-            let (head, body) = answer.into_parts();
-            let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(unanswered)?;
-            Ok(Answer { status: head.status, headers: head.headers, body: body.to_bytes() })
-        };
-        // The connection is driven by the same task and ends with it.
-        tokio::pin!(answered);
-        tokio::select! {
-            answer = &mut answered => answer,
-            ended = connection => match ended {
-                Ok(()) => answered.await,
-                Err(error) => Err(unanswered(error)),
-            },
-        }
+        let (head, body) = client.send(request, ANSWER_BYTES_MAX).await?.into_parts();
+        Ok(Answer { status: head.status, headers: head.headers, body })
     }
 
     async fn dial(&self, authority: &str, secure: bool) -> Result<TlsIo, Unanswered> {

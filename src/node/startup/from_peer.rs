@@ -103,7 +103,7 @@ async fn ask(
             cluster: log.cluster,
             server_version: start.config.settings.etcd_version.unwrap_or(NodeVersion::V3_5).full(),
             log_start: Index::new(log.begins()),
-            begin_timeout: BEGIN_TIMEOUT * 2_u32.pow(round.min(5)),
+            begin_timeout: base::Backoff::new(BEGIN_TIMEOUT, 32 * BEGIN_TIMEOUT).nth(round),
         };
         let mut refusals = Vec::new();
         let mut may_change = false;
