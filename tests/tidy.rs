@@ -91,6 +91,27 @@ const LAYERS: &[(&str, &[&str])] = &[
             "host",
         ],
     ),
+    ("pki", &["base", "disk", "tls", "spec"]),
+    (
+        "ops",
+        &[
+            "base",
+            "disk",
+            "tls",
+            "wire",
+            "lineage",
+            "client",
+            "spec",
+            "bucket",
+            "backup",
+            "plan",
+            "supervise",
+            "control",
+            "host",
+            "agent",
+            "pki",
+        ],
+    ),
     (
         "cli",
         &[
@@ -108,6 +129,8 @@ const LAYERS: &[(&str, &[&str])] = &[
             "control",
             "host",
             "agent",
+            "pki",
+            "ops",
         ],
     ),
 ];
@@ -255,6 +278,8 @@ const WITHOUT_CIRCLES: &[&str] = &[
     "control",
     "host",
     "agent",
+    "pki",
+    "ops",
     "cli",
 ];
 
@@ -313,6 +338,8 @@ fn imports_of(name: &str) -> Imports {
     let imports = files.iter().map(|path| {
         let own = module(path);
         let text = read(path);
+        // Unlike `code`, this keeps the imports that follow a `mod tests;` declaration.
+        let text = text.replace("#[cfg(test)]\nmod tests;", "");
         let lines = code(&text).lines().map(|line| line.split("//").next().unwrap_or_default());
         let text = lines.collect::<Vec<_>>().join("\n");
         let above = own.get(..own.len() - 1).unwrap_or_default();
@@ -343,7 +370,7 @@ fn files_have_no_import_cycles() {
 #[test]
 fn top_level_modules_have_no_import_cycles() {
     let mut faults = Vec::new();
-    for name in ["port", "ctl", "spec", "plan", "control", "agent"] {
+    for name in ["port", "ctl", "spec", "plan", "control", "agent", "pki", "ops", "cli"] {
         let mut modules = Imports::new();
         for (file, imported) in imports_of(name) {
             let others = imported.iter().filter(|other| other[0] != file[0]);
@@ -353,6 +380,41 @@ fn top_level_modules_have_no_import_cycles() {
                 .extend(others.map(|it| it[..1].to_vec()));
         }
         faults.extend(cycles(name, modules));
+    }
+    none(&faults);
+}
+
+#[test]
+fn commands_do_not_import_each_other() {
+    let command = |module: &[String]| module.get(1).filter(|_| module[0] == "commands").cloned();
+    let imports = imports_of("cli");
+    assert!(imports.keys().any(|file| command(file).is_some()), "no commands were found");
+    let mut faults = Vec::new();
+    for (file, imported) in imports {
+        let Some(own) = command(&file) else { continue };
+        for other in imported.iter().filter_map(|it| command(it)).filter(|other| *other != own) {
+            faults.push(format!(
+                "src/cli/{}.rs imports the command `{other}`: move the shared items out of commands/",
+                file.join("/")
+            ));
+        }
+    }
+    none(&faults);
+}
+
+#[test]
+fn ops_and_pki_use_no_argument_parser_or_terminal() {
+    let banned =
+        ["clap::", "indicatif::", "ratatui::", "IsTerminal", "stdin()", "stdout()", "stderr()"];
+    let mut faults = Vec::new();
+    for path in ["src/ops", "src/pki"].iter().flat_map(|dir| files(dir, ".rs")) {
+        let text = read(&path);
+        for word in banned.iter().filter(|word| code(&text).contains(*word)) {
+            faults.push(format!(
+                "{}: `{word}` belongs in src/cli; use a request or `Reporter`",
+                short(&path)
+            ));
+        }
     }
     none(&faults);
 }
@@ -400,10 +462,8 @@ fn decision_logic_uses_no_io_clock_or_randomness() {
 #[test]
 fn banned_jargon_is_not_used() {
     let mut faults = Vec::new();
-    // Fixtures from released builds keep their original names.
-    let now = |path: &PathBuf| !short(path).starts_with("src/cli/released");
     let all = WITHOUT_CIRCLES.iter().flat_map(|folder| files(&format!("src/{folder}"), ".rs"));
-    for path in all.filter(now) {
+    for path in all {
         for (at, line) in read(&path).lines().enumerate() {
             let line = line.to_lowercase();
             if line.contains("serde(") {
@@ -482,6 +542,7 @@ fn wait_for_closures_use_their_argument() {
 fn no_script_with_pipefail_pipes_into_head_or_grep_q() {
     let scripts = ["scripts", "tests", ".ci"].iter().flat_map(|folder| files(folder, ""));
     let scripts = scripts.chain(["fuzz/run", "fuzz/rustc"].map(|script| root().join(script)));
+    let scripts = scripts.filter(|path| !short(path).contains("/testdata/"));
     let mut faults = Vec::new();
     let mut checked = 0;
     for path in scripts.filter(|path| path.extension().is_none_or(|ending| ending == "sh")) {

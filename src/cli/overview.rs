@@ -27,6 +27,7 @@ use agent::{
 use base::Clock;
 use control::{Event, recovery::Recovery};
 use host::MemberReport;
+use ops::{connect::options::AgentOptions, environment::Environment, outcome::Failure};
 use serde::Serialize;
 use tokio::sync::{oneshot, watch};
 use tonic::transport::Channel;
@@ -35,10 +36,6 @@ use wire::agentpb::agent_client::AgentClient;
 pub(crate) use self::{
     answers::{Answers, Level, Problem},
     operation::Operation,
-};
-use crate::{
-    options::{AgentOption, Environment},
-    outcome::Failure,
 };
 
 /// A handle to the polling thread, which stops when the last handle is dropped.
@@ -122,7 +119,7 @@ impl Collector {
     /// Connects to the cluster as `status` does, and returns once the first status has arrived.
     pub(crate) async fn start(
         file: &Path,
-        reach: &AgentOption,
+        reach: &AgentOptions,
         environment: &Environment,
     ) -> Result<Self, Failure> {
         let clock = environment.clock.clone();

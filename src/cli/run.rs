@@ -3,18 +3,19 @@
 use std::ffi::OsString;
 
 use clap::FromArgMatches;
+use ops::{
+    connect,
+    environment::Environment,
+    outcome::{self, Failure},
+    reporter::Reporter,
+};
 use supervise::shim::{self, ShimArguments};
-use wire::agentpb::PauseRequest;
 
 use crate::{
-    adopt, agent_check, apply, archives,
-    arguments::{Arguments, Command, command},
-    backups, connect, context, control, defrag, destroy, events, explain, logs, members,
-    options::Environment,
-    outcome::{self, Failure, Outcome},
-    pki, recover, requests, restore, run_agent,
-    screen::Screen,
-    status, variables,
+    arguments::{Arguments, command},
+    commands::{Command, dispatch, pki},
+    options::selection,
+    ui::{Ui, UiOptions},
 };
 
 /// Runs one command; returns its exit code (docs/exit-codes.md).
@@ -24,7 +25,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
         return run_shim(&arguments, environment);
     }
     if arguments.len() == 2 && arguments[1] == "probe" {
-        return crate::ssh::probe::run(environment);
+        return crate::commands::probe::run(environment);
     }
     let matches = command().try_get_matches_from(arguments);
     let parse = |matches| Ok((Arguments::from_arg_matches(&matches)?, matches));
@@ -35,15 +36,15 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
             return if error.use_stderr() { outcome::USAGE } else { outcome::OK };
         }
     };
-    let mut screen = Screen::new();
-    screen.is_verbose = parsed.verbose;
-    if let Err(failure) = connect::check_selection(&command(), &matches) {
-        screen.error(&failure.text);
+    let mut ui =
+        Ui::with_options(UiOptions { is_verbose: parsed.verbose, assumes_yes: parsed.yes });
+    if let Err(failure) = selection::check_selection(&command(), &matches) {
+        ui.error(&failure.text);
         return failure.code;
     }
-    screen.assumes_yes = parsed.yes;
+    connect::on_removed_host(|note| Ui::new().error(note));
     if !matches!(parsed.command, Command::Agent(_) | Command::Pki(_)) {
-        pki::operator::refresh(environment, &mut screen);
+        pki::operator::refresh(environment, &mut ui);
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .thread_name(agent::BLOCKING_THREAD)
@@ -51,7 +52,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
         .build();
     let done = match runtime {
         Ok(runtime) => {
-            let done = runtime.block_on(dispatch(parsed.command, environment, &mut screen));
+            let done = runtime.block_on(dispatch(parsed.command, environment, &mut ui));
             // Do not wait for background threads such as file watchers.
             runtime.shutdown_background();
             done
@@ -61,7 +62,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
     match done {
         Ok(outcome) => outcome.code(),
         Err(failure) => {
-            screen.error(&failure.text);
+            ui.error(&failure.text);
             failure.code
         }
     }
@@ -69,9 +70,9 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
 
 /// Runs a shim without clap or Tokio, to keep its memory use small.
 fn run_shim(arguments: &[OsString], environment: &Environment) -> u8 {
-    let mut screen = Screen::new();
+    let mut ui = Ui::new();
     let Some(dir) = arguments.get(2) else {
-        screen.error("shim: missing directory argument");
+        ui.error("shim: missing directory argument");
         return outcome::USAGE;
     };
     let adopt = arguments.get(3).is_some_and(|word| word == "--adopt");
@@ -79,80 +80,8 @@ fn run_shim(arguments: &[OsString], environment: &Environment) -> u8 {
     match shim::run(order, &*environment.disk, &*environment.clock) {
         Ok(()) => outcome::OK,
         Err(error) => {
-            screen.error(&format!("shim {}: {error:#}", dir.to_string_lossy()));
+            ui.error(&format!("shim {}: {error:#}", dir.to_string_lossy()));
             outcome::FAILED
         }
-    }
-}
-
-async fn dispatch(
-    command: Command,
-    environment: &Environment,
-    screen: &mut Screen,
-) -> Result<Outcome, Failure> {
-    match command {
-        Command::Apply(apply) => apply::apply(&apply, environment, screen).await,
-        Command::Init(init) => crate::init::init(&init, environment, screen),
-        Command::Join(join) => Box::pin(crate::join::join(&join, environment, screen)).await,
-        Command::Token(token) => {
-            Box::pin(crate::enrol::tokens::token(&token, environment, screen)).await
-        }
-        Command::Adopt(arguments) => adopt::adopt(&arguments, environment, screen).await,
-        Command::Migrate(it) => Box::pin(crate::migrate::migrate(&it, environment, screen)).await,
-        Command::MigrateV2(it) => crate::migrate_v2::run(&it, environment, screen).await,
-        Command::Plan(plan) => apply::plan(&plan, environment, screen).await,
-        Command::Context(arguments) => context::command::run(&arguments, screen).await,
-        Command::Check(check) if agent_check::is_agent_file(&check.spec.file()) => {
-            agent_check::check(&check.spec.file(), environment, screen)
-        }
-        Command::Check(check) => requests::check(&check.spec.file(), screen),
-        Command::Explain(arguments) => explain::explain(&arguments, screen),
-        Command::Spec(spec) => requests::spec(&spec, screen).await,
-        Command::Status(status) => status::status(&status, environment, screen).await,
-        Command::Top(top) => Box::pin(crate::top::top(&top, environment, screen)).await,
-        Command::Dashboard(it) => {
-            Box::pin(crate::dashboard::dashboard(&it, environment, screen)).await
-        }
-        Command::Doctor(doctor) => crate::doctor::doctor(&doctor, environment, screen).await,
-        Command::SupportBundle(bundle) => {
-            crate::support::bundle(&bundle, environment, screen).await
-        }
-        Command::Env(env) => variables::environment(&env, environment, screen).await,
-        Command::Flags(flags) => variables::flags(&flags, environment, screen).await,
-        Command::Logs(logs) => logs::logs(&logs, screen).await,
-        Command::Restart(restart) => requests::restart(&restart, environment, screen).await,
-        Command::Stop(stop) => requests::stop(&stop, environment, screen).await,
-        Command::Start(start) => requests::start(&start, environment, screen).await,
-        Command::Pause(pause) => {
-            let (resume, reason) = (false, pause.reason.clone());
-            let request = PauseRequest { resume, reason, timeout_ms: 0 };
-            requests::pause(request, &pause.request, environment, screen).await
-        }
-        Command::Resume(resume) => {
-            let request = PauseRequest { resume: true, ..PauseRequest::default() };
-            requests::pause(request, &resume.request, environment, screen).await
-        }
-        Command::Events(arguments) => events::events(&arguments, environment, screen).await,
-        Command::Endpoints(arguments) => {
-            variables::endpoints(&arguments, environment, screen).await
-        }
-        Command::Ctl(ctl) => variables::etcdctl::run(&ctl, environment, screen).await,
-        Command::Destroy(arguments) => destroy::destroy(&arguments, environment, screen).await,
-        Command::Recover(arguments) => recover::recover(&arguments, environment, screen).await,
-        Command::Control(arguments) => control::control(&arguments, screen).await,
-        Command::Report(arguments) => recover::report(&arguments, screen).await,
-        Command::Backup(arguments) => backups::backup(&arguments, environment, screen).await,
-        Command::Restore(arguments) => restore::restore(&arguments, environment, screen).await,
-        Command::Defrag(arguments) => defrag::defrag(&arguments, screen).await,
-        Command::Archives(arguments) => archives::archives(&arguments, environment, screen).await,
-        Command::Member(member) => Box::pin(members::run(member, environment, screen)).await,
-        Command::Edit(edit) => Box::pin(crate::edit::edit(&edit, environment, screen)).await,
-        Command::Leader(leader) => crate::leader::run(&leader, screen).await,
-        Command::Version(version) => crate::version::version(&version, screen).await,
-        Command::Pki(pki) => pki::run(&pki, environment, screen).await,
-        Command::Agent(agent) if agent.instead.check => {
-            run_agent::check(&agent, environment, screen)
-        }
-        Command::Agent(agent) => run_agent::run(&agent, environment).await,
     }
 }

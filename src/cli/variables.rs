@@ -1,13 +1,16 @@
-//! `env` and `flags` print a node's settings, using the generation record if there is one. `endpoints`
-//! prints the variables that etcdctl needs.
+//! Computes and formats the settings of a node and of etcdctl, for `env`, `flags`, `endpoints` and
+//! `ctl`.
 
-pub(crate) mod etcdctl;
 mod identity;
-mod program;
+pub(crate) mod program;
 
 use std::{collections::BTreeMap, fs::File, path::Path};
 
-use clap::{Args, ValueEnum};
+use ops::{
+    connect::{self, options::AgentOptions, recorded_lineage},
+    environment::Environment,
+    outcome::{Failure, USAGE},
+};
 use spec::{
     ClusterSpec, Lineage, NodeSpec,
     tls::{MANAGER_SHOWS, MANAGER_TRUSTS},
@@ -16,109 +19,10 @@ use tonic::transport::Channel;
 use uuid::Uuid;
 use wire::agentpb::agent_client::AgentClient;
 
-use self::{
-    identity::{Available, Situation},
-    program::ProgramOption,
-};
-use crate::{
-    connect, offline,
-    options::{AgentOption, Environment, Form, SpecArgument, SpecOption, TlsOption},
-    outcome::{Failure, Outcome, USAGE},
-    screen::Screen,
-};
+use self::identity::{Available, Situation};
 
 /// etcdctl's TLS variables, in the order of [`TlsFiles`].
-const TLS_VARIABLES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
-
-#[derive(Debug, Args)]
-pub(crate) struct Env {
-    /// Node name
-    pub(crate) node: String,
-    /// Output format
-    #[arg(long = "output", alias = "format", value_name = "OUTPUT", value_enum, default_value_t)]
-    pub(crate) format: Form,
-    #[command(flatten)]
-    program: ProgramOption,
-    #[command(flatten)]
-    pub(crate) reach: AgentOption,
-    #[command(flatten)]
-    pub(crate) spec: SpecOption,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Flags {
-    /// Node name
-    pub(crate) node: String,
-    #[command(flatten)]
-    program: ProgramOption,
-    #[command(flatten)]
-    pub(crate) reach: AgentOption,
-    #[command(flatten)]
-    pub(crate) spec: SpecOption,
-}
-
-/// The value of `endpoints --output`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
-pub(crate) enum EndpointsForm {
-    /// For `eval "$(etcd-manager endpoints)"`
-    #[default]
-    Shell,
-    /// A JSON object of the same variables
-    Json,
-    /// Only the client URLs, separated by commas
-    Plain,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Endpoints {
-    #[command(flatten)]
-    pub(crate) spec: SpecArgument,
-    /// Output format
-    #[arg(long, value_enum, default_value_t)]
-    pub(crate) output: EndpointsForm,
-    /// Use the certificate from `pki issue NAME --for client`; `root` selects the host's [default:
-    /// the first such certificate on this machine]
-    #[arg(long, value_name = "NAME")]
-    client: Option<String>,
-    #[command(flatten)]
-    reach: AgentOption,
-}
-
-pub(crate) async fn environment(
-    env: &Env,
-    environment: &Environment,
-    screen: &mut Screen,
-) -> Result<Outcome, Failure> {
-    let (spec, agent) = connect::spec_or_applied(&env.spec.file, &env.reach).await?;
-    let node = node(&spec, &env.node)?;
-    let agent = or_find(agent, &spec, &env.reach).await;
-    let lineage = lineage(&spec, agent.clone(), environment).await?;
-    let mut variables = spec::environment(&spec, node, &lineage);
-    if let Some(program) = Box::pin(env.program.resolve(&spec, node, agent, screen)).await {
-        variables = program.translate_environment(&variables);
-    }
-    screen.print(&match env.format {
-        Form::Shell => shell(&variables),
-        Form::Systemd => systemd(&variables),
-        Form::Json => json(&variables),
-    });
-    Ok(Outcome::Done)
-}
-
-pub(crate) async fn flags(
-    flags: &Flags,
-    environment: &Environment,
-    screen: &mut Screen,
-) -> Result<Outcome, Failure> {
-    let (spec, agent) = connect::spec_or_applied(&flags.spec.file, &flags.reach).await?;
-    let node = node(&spec, &flags.node)?;
-    let agent = or_find(agent, &spec, &flags.reach).await;
-    let lineage = lineage(&spec, agent.clone(), environment).await?;
-    let program = Box::pin(flags.program.resolve(&spec, node, agent, screen)).await;
-    let words = spec::command_line(&spec, node, &lineage, &environment.manager, program);
-    screen.print(&command(&words));
-    Ok(Outcome::Done)
-}
+pub(crate) const TLS_VARIABLES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
 
 pub(crate) fn node<'a>(spec: &'a ClusterSpec, name: &str) -> Result<&'a NodeSpec, Failure> {
     spec.node(name).ok_or_else(|| {
@@ -127,10 +31,10 @@ pub(crate) fn node<'a>(spec: &'a ClusterSpec, name: &str) -> Result<&'a NodeSpec
     })
 }
 
-async fn or_find(
+pub(crate) async fn or_find(
     agent: Option<AgentClient<Channel>>,
     spec: &ClusterSpec,
-    reach: &AgentOption,
+    reach: &AgentOptions,
 ) -> Option<AgentClient<Channel>> {
     match agent {
         Some(agent) => Some(agent),
@@ -139,81 +43,25 @@ async fn or_find(
 }
 
 /// The generation record, or the one that a first apply would create.
-async fn lineage(
+pub(crate) async fn lineage(
     spec: &ClusterSpec,
     agent: Option<AgentClient<Channel>>,
     environment: &Environment,
 ) -> Result<Lineage, Failure> {
-    let recorded = recorded(spec, agent, environment).await?;
+    let recorded = recorded_lineage(spec, agent, environment).await?;
     Ok(recorded.unwrap_or_else(|| Lineage::first(spec, Uuid::nil())))
 }
 
-/// The generation record from an agent, or else from this machine's state directory. `None` before the
-/// first bootstrap.
-pub(crate) async fn lineage_on_record(
-    spec: &ClusterSpec,
-    means: TlsOption,
-    environment: &Environment,
-) -> Result<Option<Lineage>, Failure> {
-    let reach = AgentOption { agent: None, means };
-    let agent = connect::find_agent(spec, &reach).await;
-    recorded(spec, agent, environment).await
-}
-
-async fn recorded(
-    spec: &ClusterSpec,
-    agent: Option<AgentClient<Channel>>,
-    environment: &Environment,
-) -> Result<Option<Lineage>, Failure> {
-    match agent {
-        Some(mut agent) => connect::lineage(&mut agent).await,
-        None => Ok(offline::state(&environment.disk, &spec.agent.state_dir)?.lineage().cloned()),
-    }
-}
-
-pub(crate) async fn endpoints(
-    arguments: &Endpoints,
-    environment: &Environment,
-    screen: &mut Screen,
-) -> Result<Outcome, Failure> {
-    let (spec, _) = connect::spec_or_applied(&arguments.spec.file(), &arguments.reach).await?;
-    let mut variables = etcdctl(&spec, is_readable);
-    if arguments.output != EndpointsForm::Plain {
-        let note = set_identity(
-            &mut variables,
-            &spec,
-            arguments.client.as_deref(),
-            &arguments.reach,
-            environment,
-        )?;
-        note.iter().for_each(|note| screen.error(note));
-    }
-    match arguments.output {
-        EndpointsForm::Plain => screen.line(&client_urls(&spec).join(",")),
-        EndpointsForm::Json => screen.print(&json(&variables)),
-        EndpointsForm::Shell => {
-            // Otherwise etcdctl would use variables exported for another cluster.
-            let stale: Vec<&str> =
-                TLS_VARIABLES.into_iter().filter(|name| !variables.contains_key(*name)).collect();
-            if !stale.is_empty() {
-                screen.line(&format!("unset {}", stale.join(" ")));
-            }
-            screen.print(&shell(&variables));
-        }
-    }
-    Ok(Outcome::Done)
-}
-
-fn is_readable(file: &Path) -> bool {
+pub(crate) fn is_readable(file: &Path) -> bool {
     File::open(file).is_ok()
 }
 
 /// Replaces the host's TLS files with better ones, if there are any. Returns a note for the user.
-fn set_identity(
+pub(crate) fn set_identity(
     variables: &mut BTreeMap<String, String>,
     spec: &ClusterSpec,
     wanted: Option<&str>,
-    reach: &AgentOption,
+    reach: &AgentOptions,
     environment: &Environment,
 ) -> Result<Option<String>, Failure> {
     if spec.pki.is_none() {
@@ -234,7 +82,7 @@ fn set_identity(
 
 /// The distinct advertised client URLs, in node order.
 #[must_use]
-fn client_urls(spec: &ClusterSpec) -> Vec<String> {
+pub(crate) fn client_urls(spec: &ClusterSpec) -> Vec<String> {
     let mut urls: Vec<String> = Vec::new();
     for url in spec.nodes.iter().flat_map(|node| &node.advertise_client_urls) {
         if !urls.contains(url) {
@@ -247,7 +95,10 @@ fn client_urls(spec: &ClusterSpec) -> Vec<String> {
 /// The environment for etcdctl. Uses the TLS files of the first node for which `is_here` finds them
 /// all, because a host may have only its own node's files. Falls back to the first node.
 #[must_use]
-fn etcdctl(spec: &ClusterSpec, is_here: impl Fn(&Path) -> bool) -> BTreeMap<String, String> {
+pub(crate) fn etcdctl_variables(
+    spec: &ClusterSpec,
+    is_here: impl Fn(&Path) -> bool,
+) -> BTreeMap<String, String> {
     let endpoints = client_urls(spec);
     let secure = endpoints.iter().any(|url| url.starts_with("https://"));
     let mut variables = BTreeMap::from([
@@ -284,7 +135,7 @@ fn files_of(node: &NodeSpec) -> TlsFiles<'_> {
 
 /// One `export NAME='value'` per line, for `eval` or `.` in any POSIX shell.
 #[must_use]
-fn shell(environment: &BTreeMap<String, String>) -> String {
+pub(crate) fn shell(environment: &BTreeMap<String, String>) -> String {
     let line = |(name, value): (&String, &String)| {
         format!("export {name}='{}'\n", value.replace('\'', r"'\''"))
     };
@@ -293,7 +144,7 @@ fn shell(environment: &BTreeMap<String, String>) -> String {
 
 /// One `NAME="value"` per line, for `EnvironmentFile=`.
 #[must_use]
-fn systemd(environment: &BTreeMap<String, String>) -> String {
+pub(crate) fn systemd(environment: &BTreeMap<String, String>) -> String {
     let line = |(name, value): (&String, &String)| {
         let mut escaped = String::with_capacity(value.len());
         for letter in value.chars() {
@@ -309,14 +160,14 @@ fn systemd(environment: &BTreeMap<String, String>) -> String {
 
 /// One JSON object.
 #[must_use]
-fn json(environment: &BTreeMap<String, String>) -> String {
+pub(crate) fn json(environment: &BTreeMap<String, String>) -> String {
     let text = serde_json::to_string_pretty(environment);
     text.expect("a map of strings is always JSON") + "\n"
 }
 
 /// A command line that a POSIX shell reads back as the same words.
 #[must_use]
-fn command(words: &[String]) -> String {
+pub(crate) fn command(words: &[String]) -> String {
     words.iter().map(|word| shell_word(word)).collect::<Vec<_>>().join(" \\\n  ") + "\n"
 }
 
@@ -350,12 +201,12 @@ mod tests {
         let spec = spec(
             "[tls]\nmode = \"files\"\ncert-file = \"pki/{node}.pem\"\nkey-file = \"pki/{node}.key\"\ntrusted-ca-file = \"pki/ca.pem\"\n",
         );
-        let here = etcdctl(&spec, |file| !file.ends_with("a.key"));
+        let here = etcdctl_variables(&spec, |file| !file.ends_with("a.key"));
         assert_eq!(here["ETCDCTL_ENDPOINTS"], "https://10.0.0.1:2379,https://b:1,https://b:2");
         assert_eq!(here["ETCDCTL_CERT"], "/etc/pki/b.pem");
         assert_eq!(here["ETCDCTL_KEY"], "/etc/pki/b.key");
         assert_eq!(here["ETCDCTL_CACERT"], "/etc/pki/ca.pem");
-        let nowhere = etcdctl(&spec, |_| false);
+        let nowhere = etcdctl_variables(&spec, |_| false);
         assert_eq!(nowhere["ETCDCTL_CERT"], "/etc/pki/a.pem");
     }
 
@@ -363,7 +214,7 @@ mod tests {
     fn a_plain_cluster_needs_no_files() {
         let text = "[cluster]\nname = \"c\"\n[[node]]\nname = \"a\"\nhost = \"10.0.0.1\"\n";
         let spec = parse(Path::new("/etc/cluster.toml"), text).unwrap().spec;
-        let variables = etcdctl(&spec, |_| true);
+        let variables = etcdctl_variables(&spec, |_| true);
         let names: Vec<_> = variables.keys().map(String::as_str).collect();
         assert_eq!(names, ["ETCDCTL_API", "ETCDCTL_ENDPOINTS"]);
     }

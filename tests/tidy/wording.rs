@@ -15,6 +15,8 @@ const MANAGER: &[&str] = &[
     "control",
     "host",
     "lineage",
+    "ops",
+    "pki",
     "plan",
     "spec",
     "supervise",

@@ -4,16 +4,14 @@ use std::{path::PathBuf, time::Duration};
 
 use agent::{StatusReport, connection};
 use futures::{FutureExt as _, StreamExt as _, future::Fuse, stream::FuturesUnordered};
+use ops::{
+    connect::{self, options::AgentOptions},
+    outcome::{Failure, NO_AGENT},
+};
 use spec::Lineage;
 use tokio::time::{sleep, timeout};
 use tonic::{Response, Status, transport::Channel};
 use wire::agentpb::{StatusRequest, agent_client::AgentClient};
-
-use crate::{
-    connect,
-    options::AgentOption,
-    outcome::{Failure, NO_AGENT},
-};
 
 /// The time limit of a status call. The agent itself waits up to 6 s for each host, and may first
 /// wait for its leader.
@@ -25,7 +23,7 @@ const GRACE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Selection {
     pub(super) file: PathBuf,
-    pub(super) reach: AgentOption,
+    pub(super) reach: AgentOptions,
 }
 
 /// An agent and its response to a status call.
@@ -40,7 +38,7 @@ impl Selection {
     /// Connects to the agent at `address`, else to the one that the options select.
     pub(super) async fn connect(&self, address: Option<String>) -> Result<Source, Failure> {
         let agent = address.or_else(|| self.reach.agent.clone());
-        let reach = AgentOption { agent, means: self.reach.means.clone() };
+        let reach = AgentOptions { agent, means: self.reach.means.clone() };
         Source::ask(Box::pin(connect::agent_for(&self.file, &reach)).await?).await
     }
 

@@ -9,6 +9,7 @@ use std::{collections::VecDeque, convert::Infallible, sync::Arc, time::Duration}
 use agent::StatusReport;
 use base::Clock;
 use control::Event;
+use ops::outcome::Failure;
 use tokio::{
     sync::{Notify, oneshot, watch},
     time::{sleep, timeout},
@@ -20,7 +21,6 @@ use super::{
     Collected, Fetched, Moment,
     failover::{Selection, Source, agent_host, has_majority, parse, within},
 };
-use crate::outcome::Failure;
 
 const EVENTS_PAUSE: Duration = Duration::from_secs(1);
 /// How late a call that the agent answers from memory may be before all data is stale.

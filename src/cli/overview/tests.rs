@@ -8,8 +8,10 @@ pub(crate) const NOW_MS: u64 = 1_798_000_000_000;
 
 /// A healthy cluster of three hosts at revision 50, whose backups reach revision 40 and are 4 s old.
 pub(crate) fn report() -> StatusReport {
-    let mut report: serde_json::Value =
-        serde_json::from_str(include_str!("../testdata/23db566/said/status.json")).unwrap();
+    let mut report: serde_json::Value = serde_json::from_str(include_str!(
+        "../../../tests/compat/testdata/23db566/said/status.json"
+    ))
+    .unwrap();
     report["backup"] = json!({
         "id": "b", "at_ms": NOW_MS - 600_000, "verified": "b", "recorded_ms": NOW_MS - 4000,
         "restorable": {

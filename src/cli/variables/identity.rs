@@ -8,12 +8,11 @@ use std::{
     time::SystemTime,
 };
 
-use spec::{ClusterSpec, tls::BUNDLE_FILE};
-
-use crate::{
-    context::Context,
+use ops::{
+    connect::context::Context,
     outcome::{Failure, USAGE},
 };
+use spec::{ClusterSpec, tls::BUNDLE_FILE};
 
 /// The value of `--client` that selects the host's certificate.
 const ROOT: &str = "root";

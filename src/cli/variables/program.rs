@@ -5,12 +5,13 @@ use std::{path::Path, time::Duration};
 use base::versions::{Program, Version};
 use clap::Args;
 use host::is_local;
+use ops::{connect, reporter::Reporter};
 use spec::{Binary, ClusterSpec, NodeSpec};
 use supervise::child::{self, Account};
 use tonic::transport::Channel;
 use wire::agentpb::{SpecRequest, agent_client::AgentClient};
 
-use crate::{connect, screen::Screen};
+use crate::ui::Ui;
 
 /// Timeout for `--version`.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
@@ -30,12 +31,12 @@ fn parse_version(text: &str) -> Result<Version, &'static str> {
 
 impl ProgramOption {
     /// The node's program. Warns about settings that it would ignore, or that it is unknown.
-    pub(super) async fn resolve(
+    pub(crate) async fn resolve(
         &self,
         spec: &ClusterSpec,
         node: &NodeSpec,
         agent: Option<AgentClient<Channel>>,
-        screen: &mut Screen,
+        ui: &mut Ui,
     ) -> Option<Program> {
         let program = match (self.etcd_version, &node.binary) {
             (Some(version), _) => Some(Program::stock(version)),
@@ -45,14 +46,14 @@ impl ProgramOption {
         };
         let name = &node.name;
         let Some(program) = program else {
-            screen.error(&format!(
+            ui.error(&format!(
                 "warning: cannot determine the version of {name}'s binary, so these are the names of etcd 3.5. Pass --etcd-version for another version"
             ));
             return None;
         };
         let following = spec.etcd_version.map_or(program, |version| program.following(version));
         for ignored in node.ignored_settings(following) {
-            screen.error(&format!("warning: {name}: {}; {}", ignored.text, ignored.remedy));
+            ui.error(&format!("warning: {name}: {}; {}", ignored.text, ignored.remedy));
         }
         Some(program)
     }

@@ -26,7 +26,7 @@ use crate::{
 
 const SOON: Duration = Duration::from_secs(60);
 const KEY: [&str; 2] = ["--key-file", "backup.key"];
-const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/cli/testdata");
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/testdata");
 
 /// The keys of the golden backup (revision 6) and after each revision of its deltas.
 const GOLDEN_STATES: [(i64, &str); 6] = [

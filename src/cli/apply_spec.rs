@@ -1,0 +1,149 @@
+//! Previews and applies a spec, for the commands that change one.
+
+use std::{path::Path, time::Duration};
+
+use ops::{
+    connect::{self, CurrentSpec, old_agent, options::AgentOptions},
+    environment::Environment,
+    outcome::{Failure, OK, Outcome},
+    planning::{RenderedPlan, plan_of, source},
+    provision::{
+        enrol,
+        ssh::{self, Prepared, Setup},
+    },
+    reporter::{Output, Reporter},
+};
+use spec::Loaded;
+use wire::agentpb::{ApplyRequest, HelloRequest};
+
+use crate::{
+    options::TIMEOUT_DEFAULT,
+    ui::{Ui, confirm},
+};
+
+const DEPARTURE_MAX: Duration = Duration::from_secs(15);
+
+/// Replaces the cluster's plan in a dry run with `--ssh`.
+pub(crate) const NOT_PLANNED: &str =
+    "then apply the spec; its steps can be listed only once these agents run";
+
+#[derive(Debug)]
+pub(crate) struct ApplySettings<'a> {
+    /// `None` allows the default for each step.
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) output: Output,
+    pub(crate) reach: &'a AgentOptions,
+    /// The revision that the applied spec must have.
+    pub(crate) expect: Option<u64>,
+    /// No new step starts after this duration.
+    pub(crate) deadline: Option<Duration>,
+    /// Whether to ignore maintenance windows.
+    pub(crate) now: bool,
+}
+
+/// Loads the spec from its file, or else from the agents, and prints its warnings.
+pub(crate) async fn current(
+    file: &Path,
+    reach: &AgentOptions,
+    ui: &mut Ui,
+) -> Result<CurrentSpec, Failure> {
+    let current = connect::current_spec(file, reach).await?;
+    if let Some(revision) = current.revision {
+        let (file, name) = (file.display(), &current.loaded.spec.name);
+        ui.error(&format!("no {file} here; using revision {revision} of cluster {name}'s spec"));
+    }
+    ui.warnings(&current.loaded.warnings);
+    Ok(current)
+}
+
+pub(crate) async fn apply_loaded(
+    loaded: Loaded,
+    how: ApplySettings<'_>,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    Box::pin(enrol::complete(&loaded.spec, how.reach, environment, ui)).await?;
+    let mut agent = connect::find_or_start_agent(&loaded.spec, how.reach, environment).await?;
+    let hello = agent.hello(HelloRequest {}).await?.into_inner();
+    if hello.version != control::BUILD {
+        let advice = if hello.host.is_empty() {
+            "To upgrade the agent, send it SIGTERM (nodes keep running) and run `apply` again"
+        } else {
+            "Upgrade the older one (docs/install.md)"
+        };
+        ui.error(&format!(
+            "the agent (pid {}) is version {}, but this program is {}. {advice}",
+            hello.pid,
+            hello.version,
+            control::BUILD
+        ));
+    }
+    let reviewed = confirm::before_apply(&mut agent, &loaded, ui).await?;
+    let default = how.deadline.unwrap_or_default().saturating_add(TIMEOUT_DEFAULT);
+    let request = ApplyRequest {
+        source: source(&loaded),
+        text: loaded.text,
+        timeout_ms: base::millis(how.timeout.unwrap_or(default)),
+        timeout_per_step: how.timeout.is_none(),
+        expect: how.expect.or(reviewed),
+        deadline_ms: how.deadline.map_or(0, base::millis),
+        now: how.now,
+    };
+    let lines = agent.apply(request).await?.into_inner();
+    let outcome = ui.follow(lines, how.output).await?;
+    if outcome.code() == OK {
+        connect::refresh_context(&mut agent).await;
+    }
+    old_agent::check(&mut agent, &loaded.spec, outcome).await
+}
+
+/// Waits until the agents of removed hosts have left the control group, which they do only after the
+/// request. Until then, one more failure could cost the agents their quorum.
+pub(crate) async fn await_departures(spec: &spec::ClusterSpec, reach: &AgentOptions, ui: &mut Ui) {
+    let Some(mut agent) = connect::find_agent(spec, reach).await else { return };
+    let deadline = tokio::time::Instant::now() + DEPARTURE_MAX;
+    while let Ok(status) = connect::status(&mut agent).await
+        && !status.removed
+        && let Some(note) = status.notes.iter().find(|it| it.ends_with(agent::HOST_IS_LEAVING))
+    {
+        if tokio::time::Instant::now() >= deadline {
+            return ui.error(&format!("warning: {note}"));
+        }
+        tokio::time::sleep(DEPARTURE_MAX / 30).await;
+    }
+}
+
+pub(crate) async fn preview(
+    loaded: &Loaded,
+    setup: Setup<'_>,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let (prepared, plan) = plan_with_hosts(loaded, setup, environment, ui).await?;
+    let shown = match (setup.output, &plan) {
+        (Output::Text, Some(plan)) => plan.text_for(ui),
+        (Output::Text, None) => NOT_PLANNED.to_owned(),
+        (Output::Json, Some(plan)) if prepared.hosts.is_empty() => plan.json.clone(),
+        (Output::Json, _) => {
+            let plan = plan.as_ref().map(RenderedPlan::value).transpose()?;
+            serde_json::json!({ "hosts": prepared.hosts, "plan": plan }).to_string()
+        }
+    };
+    ui.line(shown.trim_end());
+    Ok(plan.map_or(Outcome::Done, |plan| plan.outcome()))
+}
+
+/// Plans the work of `--ssh`, and the cluster's changes unless an agent has yet to be started.
+pub(crate) async fn plan_with_hosts(
+    loaded: &Loaded,
+    setup: Setup<'_>,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<(Prepared, Option<RenderedPlan>), Failure> {
+    let setup = Setup { is_dry_run: true, ..setup };
+    let prepared = Box::pin(ssh::prepare(setup, environment, ui)).await?;
+    if prepared.lacks_agents() {
+        return Ok((prepared, None));
+    }
+    Ok((prepared, Some(plan_of(loaded, setup.reach, environment).await?)))
+}

@@ -1,0 +1,277 @@
+//! The commands, one module each. A module defines its options and a `run` function, and imports no
+//! other command.
+
+mod adopt;
+mod agent;
+mod apply;
+mod archives;
+mod backup;
+mod check;
+mod context;
+mod control;
+mod ctl;
+mod dashboard;
+mod defrag;
+mod destroy;
+mod doctor;
+mod edit;
+mod endpoints;
+mod env;
+mod events;
+mod explain;
+mod flags;
+mod init;
+mod join;
+mod leader;
+mod logs;
+mod member;
+mod migrate;
+mod migrate_v2;
+mod pause;
+pub(crate) mod pki;
+mod plan;
+pub(crate) mod probe;
+mod recover;
+mod report;
+mod restart;
+mod restore;
+mod resume;
+mod spec;
+mod start;
+mod status;
+mod stop;
+mod support_bundle;
+mod token;
+mod top;
+mod version;
+
+use clap::Subcommand;
+use ops::{
+    environment::Environment,
+    outcome::{Failure, Outcome},
+};
+
+use crate::ui::Ui;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Write the spec of a new cluster, with its CA, your credentials and a join token per host
+    ///
+    /// The spec has production defaults: TLS with automatic renewal, hourly verified backups, space
+    /// maintenance and metrics. The CA is created in the directory `pki` next to it. No host is
+    /// contacted and no file is overwritten, so it is safe to run this again.
+    ///
+    /// The cluster is added to your contexts file, and becomes the current context.
+    ///
+    /// For a trial on one machine, see docs/first-cluster.md instead.
+    Init(init::Init),
+    /// Prepare this machine as a host of a cluster, using a join token
+    ///
+    /// Creates the nodes' user, writes agent.toml and starts the service. The agent then waits until
+    /// `apply` on the workstation enrols it. It is safe to run this again. See
+    /// docs/operations/join.md.
+    Join(join::Join),
+    /// Print a new join token for a host
+    ///
+    /// Run this on the machine that has the CA. The token is for one host, expires, and is useless
+    /// once that host is enrolled.
+    Token(token::NewToken),
+    /// Create or update the cluster to match the spec
+    ///
+    /// If all nodes are on this machine and no agent is running, starts one.
+    Apply(apply::Apply),
+    /// Take over a running cluster: generate its spec and supervise its processes
+    ///
+    /// Data, membership and processes are not changed. An init script or unit that starts etcd at
+    /// boot is changed to start the agent instead, and a copy of the original is kept. See
+    /// docs/operations/adopt.md.
+    Adopt(adopt::Adopt),
+    /// Move the data of a cluster that cannot be adopted into a new cluster
+    ///
+    /// Only reads from the source. Copies a snapshot and follows later changes. The new cluster opens
+    /// once you confirm that writers are stopped, and the source no longer changes. Run the same
+    /// command to resume after an interruption. See docs/operations/migrate.md.
+    Migrate(migrate::Migrate),
+    /// Copy the API v2 keys into v3, and optionally delete them
+    ///
+    /// Includes hidden keys, and turns TTLs into leases. An existing v3 key that differs stops the
+    /// copy. The command can be repeated at any time. See docs/operations/migrate-v2.md.
+    #[command(name = "migrate-v2")]
+    MigrateV2(migrate_v2::MigrateV2),
+    /// Show the steps that `apply` would take, without changing anything
+    Plan(plan::Plan),
+    /// Validate a spec file or an agent.toml
+    Check(check::Check),
+    /// Explain an error code, or list all codes
+    Explain(explain::Explain),
+    /// Print the applied spec, or an earlier revision
+    Spec(spec::Spec),
+    /// Change the applied spec in an editor, review the plan and apply it
+    ///
+    /// Uses $VISUAL, else $EDITOR, else vi. An edit that is not applied is kept in a file. See
+    /// docs/operations/daily.md.
+    Edit(edit::Edit),
+    /// Show members, roles and health
+    Status(status::Status),
+    /// Show a live, full-screen view of health, activity, load and backups
+    ///
+    /// Keys open a member's log, the plan and the events; press ? for a list. Nothing is changed.
+    /// `status --watch` is the plain-text equivalent. See docs/operations/top.md.
+    Top(top::Top),
+    /// Serve a read-only web page with health, charts, restorable points and events
+    ///
+    /// Listens on 127.0.0.1 and prints a URL with a random token. The page shows what your
+    /// credentials can read, so keep the URL private. See docs/operations/dashboard.md.
+    Dashboard(dashboard::Dashboard),
+    /// Check ports, clocks, disks, permissions, certificates, backups and settings
+    ///
+    /// Checks every host of the cluster, and prints a remedy for each finding. Works without a
+    /// quorum, before the first apply, and on this host without an agent. Exits with status 1 if a
+    /// check finds a problem. See docs/operations/doctor.md.
+    Doctor(doctor::Doctor),
+    /// Write an archive of status, checks, events, logs and configuration for a bug report
+    ///
+    /// Keys, passwords, credentials and stored values are left out. An existing file is never
+    /// overwritten. See docs/operations/doctor.md.
+    SupportBundle(support_bundle::SupportBundle),
+    /// Save the addresses and credentials of clusters, and switch between them
+    ///
+    /// With a context, commands need no spec file and no certificate options. See
+    /// docs/operations/contexts.md.
+    Context(context::ContextCommand),
+    /// Print a node's environment variables
+    Env(env::Env),
+    /// Print a node's settings as an etcd command line
+    Flags(flags::Flags),
+    /// Print a node's log
+    Logs(logs::Logs),
+    /// Restart one node, or all in turn; leadership is transferred before the leader restarts
+    Restart(restart::Restart),
+    /// Transfer etcd's leadership
+    Leader(leader::Leader),
+    /// Stop nodes gracefully, the leader last; membership and data are kept
+    Stop(stop::Stop),
+    /// Start stopped nodes
+    Start(start::Start),
+    /// Pause cluster changes; crashed nodes are still restarted
+    ///
+    /// The current step finishes first. `plan` and `status` keep working, and a crashed node is
+    /// restarted with its previous settings. An `apply` is recorded and runs after `resume`.
+    /// `stop`, `start` and `restart` are refused.
+    Pause(pause::Pause),
+    /// Resume cluster changes, including any applied during the pause
+    Resume(resume::Resume),
+    /// Show the agents' decisions, with their reasons and results
+    Events(events::Events),
+    /// Print the environment variables that connect etcdctl to the cluster
+    Endpoints(endpoints::Endpoints),
+    /// Run etcdctl with the cluster's endpoints and credentials
+    ///
+    /// The options below must come first; everything after them goes to etcdctl. `ctl help` lists
+    /// its commands. Exits with etcdctl's status. See docs/etcdctl.md.
+    Ctl(ctl::Ctl),
+    /// List, add, remove, replace or move nodes
+    ///
+    /// A change edits the spec file, preserving its comments, and applies it.
+    Member(member::Members),
+    /// Stop all nodes permanently and archive their data
+    ///
+    /// Asks you to type the cluster's name. No data is deleted; use `archives purge` for that. The
+    /// manager never starts this cluster again, and the next `apply` creates a new one.
+    Destroy(destroy::Destroy),
+    /// Recover from permanent loss of quorum
+    ///
+    /// Shows the state of each voter, which log the recovered cluster would start from, and how
+    /// much data may be lost. Then asks you to type the cluster's name. See docs/recovery.md.
+    Recover(recover::Recover),
+    /// Manage the control group, which the agents form among themselves
+    Control(control::Control),
+    /// Print the report of a recovery or restore: timeline, decision, data loss and archives
+    Report(report::Report),
+    /// Create, list, verify and export backups
+    ///
+    /// If the spec has a `[backup]` section, the agents create backups automatically. See
+    /// docs/backups.md.
+    Backup(backup::Backup),
+    /// Restore the cluster from a backup or to a point in time
+    ///
+    /// Works on a running cluster and on one that has lost all its data. Shows the state that will
+    /// be restored and asks you to type the cluster's name. The current data directories are
+    /// archived. See docs/backups.md.
+    ///
+    /// With --prefix, only those keys are written back and the cluster keeps running. See
+    /// docs/operations/undo.md.
+    Restore(restore::Restore),
+    /// Defragment the members to reclaim disk space
+    ///
+    /// Handles one member at a time, the leader last. If the space quota was exhausted, then clears
+    /// the NOSPACE alarm and tests a write on each member. See docs/operations/full-quota.md.
+    Defrag(defrag::Defrag),
+    /// List or delete archived data directories
+    Archives(archives::Archives),
+    /// Run the agent in the foreground
+    ///
+    /// SIGTERM and SIGINT stop the agent and leave the nodes running. SIGUSR1 first stops this
+    /// host's nodes gracefully. Under systemd, the agent reports readiness and node status, and
+    /// notifies the watchdog.
+    Agent(agent::Agent),
+    /// Create and manage TLS certificates
+    ///
+    /// The PKI directory holds the CA, one directory to copy to each host, and one for each user.
+    /// See docs/pki.md.
+    Pki(pki::Pki),
+    /// Print the versions of this program and of the cluster's agents and nodes
+    Version(version::Version),
+}
+
+pub(crate) async fn dispatch(
+    command: Command,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    match command {
+        Command::Init(it) => init::run(&it, environment, ui),
+        Command::Join(it) => Box::pin(join::run(&it, environment, ui)).await,
+        Command::Token(it) => Box::pin(token::run(&it, environment, ui)).await,
+        Command::Apply(it) => apply::run(&it, environment, ui).await,
+        Command::Adopt(it) => adopt::run(&it, environment, ui).await,
+        Command::Migrate(it) => Box::pin(migrate::run(it, environment, ui)).await,
+        Command::MigrateV2(it) => Box::pin(migrate_v2::run(it, environment, ui)).await,
+        Command::Plan(it) => plan::run(&it, environment, ui).await,
+        Command::Check(it) => check::run(&it, environment, ui),
+        Command::Explain(it) => explain::run(&it, ui),
+        Command::Spec(it) => spec::run(&it, ui).await,
+        Command::Edit(it) => Box::pin(edit::run(&it, environment, ui)).await,
+        Command::Status(it) => status::run(&it, environment, ui).await,
+        Command::Top(it) => Box::pin(top::run(&it, environment, ui)).await,
+        Command::Dashboard(it) => Box::pin(dashboard::run(&it, environment, ui)).await,
+        Command::Doctor(it) => doctor::run(&it, environment, ui).await,
+        Command::SupportBundle(it) => support_bundle::run(&it, environment, ui).await,
+        Command::Context(it) => context::run(&it, ui).await,
+        Command::Env(it) => env::run(&it, environment, ui).await,
+        Command::Flags(it) => flags::run(&it, environment, ui).await,
+        Command::Logs(it) => logs::run(&it, ui).await,
+        Command::Restart(it) => restart::run(&it, environment, ui).await,
+        Command::Leader(it) => leader::run(&it, ui).await,
+        Command::Stop(it) => stop::run(&it, environment, ui).await,
+        Command::Start(it) => start::run(&it, environment, ui).await,
+        Command::Pause(it) => pause::run(&it, environment, ui).await,
+        Command::Resume(it) => resume::run(&it, environment, ui).await,
+        Command::Events(it) => events::run(&it, environment, ui).await,
+        Command::Endpoints(it) => endpoints::run(&it, environment, ui).await,
+        Command::Ctl(it) => ctl::run(&it, environment, ui).await,
+        Command::Member(it) => Box::pin(member::run(it, environment, ui)).await,
+        Command::Destroy(it) => destroy::run(&it, environment, ui).await,
+        Command::Recover(it) => recover::run(&it, environment, ui).await,
+        Command::Control(it) => control::run(&it, ui).await,
+        Command::Report(it) => report::run(&it, ui).await,
+        Command::Backup(it) => backup::run(&it, environment, ui).await,
+        Command::Restore(it) => Box::pin(restore::run(it, environment, ui)).await,
+        Command::Defrag(it) => defrag::run(&it, ui).await,
+        Command::Archives(it) => archives::run(&it, environment, ui).await,
+        Command::Agent(it) if it.instead.check => agent::check(&it, environment, ui),
+        Command::Agent(it) => agent::run(&it, environment).await,
+        Command::Pki(it) => pki::run(&it, environment, ui).await,
+        Command::Version(it) => version::run(&it, ui).await,
+    }
+}

@@ -1,0 +1,116 @@
+//! `apply`: creates or updates the cluster to match the spec.
+
+use std::time::Duration;
+
+use clap::Args;
+use ops::{
+    connect::{self, CurrentSpec, options::AgentOptions},
+    environment::Environment,
+    outcome::{Failure, OK, Outcome, REFUSED},
+    planning::source,
+    provision::ssh::{self, Setup},
+    reporter::Output,
+};
+use spec::Loaded;
+use wire::agentpb::PlanRequest;
+
+use crate::{
+    apply_spec::{ApplySettings, apply_loaded, current, preview},
+    options::{AgentArgs, SpecArgument, SshArgs, output_format, parsed::Parsed},
+    ui::{Ui, confirm},
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct Apply {
+    #[command(flatten)]
+    pub(crate) spec: SpecArgument,
+    /// Show the plan, and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Apply only if the current spec revision (see `status`) is this one. Guards against
+    /// concurrent changes
+    #[arg(long, value_name = "REVISION", conflicts_with = "dry_run")]
+    pub(crate) expect: Option<u64>,
+    /// Start no new steps after this duration; finish the current step and list the rest [default:
+    /// from the spec, else none]
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    pub(crate) deadline: Option<Duration>,
+    /// Do not wait for a maintenance window
+    #[arg(long, conflicts_with = "dry_run")]
+    pub(crate) now: bool,
+    /// Time limit [default: 5m without progress, plus the deadline]
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    timeout: Option<Duration>,
+    /// Output format
+    #[arg(long, value_parser = output_format(), default_value = "text")]
+    pub(crate) output: Output,
+    #[command(flatten)]
+    ssh: Parsed<SshArgs>,
+    #[command(flatten)]
+    pub(crate) reach: Parsed<AgentArgs>,
+}
+
+pub(crate) async fn run(
+    apply: &Apply,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let CurrentSpec { loaded, revision, .. } =
+        current(&apply.spec.file(), &apply.reach, ui).await?;
+    let setup = Setup::new(&loaded.spec, &apply.ssh, &apply.reach, apply.output);
+    if apply.dry_run {
+        return Box::pin(preview(&loaded, setup, environment, ui)).await;
+    }
+    let expect = apply.expect.or(revision);
+    if apply.ssh.ssh.is_some() {
+        Box::pin(check_before_setup(&loaded, expect, &apply.reach, ui)).await?;
+    }
+    let prepared = Box::pin(ssh::prepare(setup, environment, ui)).await?;
+    let how = ApplySettings {
+        timeout: apply.timeout,
+        output: apply.output,
+        reach: &apply.reach,
+        expect,
+        deadline: apply.deadline,
+        now: apply.now,
+    };
+    let spec = loaded.spec.clone();
+    let result = Box::pin(apply_loaded(loaded, how, environment, ui)).await;
+    let is_done = result.as_ref().is_ok_and(|outcome| outcome.code() == OK);
+    prepared.conclude(&spec, is_done, apply.output, ui);
+    result
+}
+
+/// If the cluster answers, checks the expected revision and asks for confirmation before `--ssh`
+/// changes any host. [`apply_loaded`] repeats both checks, but does not ask twice.
+async fn check_before_setup(
+    loaded: &Loaded,
+    expect: Option<u64>,
+    reach: &AgentOptions,
+    ui: &mut Ui,
+) -> Result<(), Failure> {
+    if expect.is_none() && !confirm::asks(ui) {
+        return Ok(());
+    }
+    let Some(mut agent) = connect::find_agent(&loaded.spec, reach).await else { return Ok(()) };
+    let Ok(Some(applied)) = connect::applied_spec(&mut agent, "").await else { return Ok(()) };
+    // A repeated command finds its own spec recorded; the agent decides whether it may resume.
+    let is_recorded = applied.text == loaded.text;
+    let is_stale = |base: &u64| {
+        *base != applied.revision && !(is_recorded && base.checked_add(1) == Some(applied.revision))
+    };
+    if let Some(base) = expect.filter(is_stale) {
+        let text = format!(
+            "the spec is at revision {}, not {base}; no host was changed. Compare your file with \
+             the output of `etcd-manager spec`",
+            applied.revision
+        );
+        return Err(Failure::new(REFUSED, text));
+    }
+    // An older agent may be able to plan this spec only after `--ssh` has upgraded it.
+    let request = PlanRequest { source: source(loaded), text: loaded.text.clone() };
+    if confirm::asks(ui) && agent.plan(request).await.is_ok() {
+        confirm::before_apply(&mut agent, loaded, ui).await?;
+    }
+    Ok(())
+}

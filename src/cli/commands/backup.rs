@@ -1,0 +1,243 @@
+//! The `backup` commands. `create` and `verify` are carried out by an agent; the others read the files themselves.
+
+mod diff;
+mod list;
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use backup::{History, Source, Verdict};
+use clap::{Args, Subcommand};
+use disk::{Disk, Open};
+use ops::{
+    catalog::{
+        discover::{BackupSource, list_cluster_backups, spec_of},
+        lease_warning::report_unknown_ttls,
+        restore_point::{Request, TimeRule, choose_and_read, fault_lines},
+    },
+    connect,
+    environment::Environment,
+    outcome::{Failure, Outcome, REFUSED},
+    reporter::{Output, Reporter},
+};
+use tonic::{Code, Status};
+use wire::agentpb::{CreateBackupRequest, VerifyBackupRequest};
+
+use self::{
+    diff::{Diff, diff},
+    list::List,
+};
+use crate::{
+    options::{
+        AgentArgs, BackupSourceArgs, RestorePointArgs, SpecOption, TlsArgs, output_format,
+        parsed::Parsed,
+    },
+    ui::Ui,
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct Backup {
+    #[command(subcommand)]
+    pub(crate) verb: BackupVerb,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum BackupVerb {
+    /// Create a backup now, in the directories and object stores that the spec names
+    Create(Ask),
+    /// List the backups on all hosts and in the object stores, and the states that can be restored
+    List(List),
+    /// Show what changed between two points, to find the moment of a mistake
+    ///
+    /// Lists revisions with their times and the largest deletions, each with the `restore --prefix` command that undoes it. Values are
+    /// never printed. docs/operations/undo.md
+    Diff(Diff),
+    /// Verify a backup and its later deltas
+    ///
+    /// Reads every copy, repairs damaged copies from intact ones, and compares a test restore with
+    /// the state that the cluster had.
+    Verify(Verify),
+    /// Export a backup or a point in time as an `etcdctl snapshot save` file
+    ///
+    /// `etcd-manager recover --from-snapshot`, `etcd-node restore` and `etcdutl snapshot restore`
+    /// accept the file. `etcdutl` and earlier builds restore it without its API v2 keys.
+    Export(Export),
+    /// Delete backups that the retention rules do not keep
+    ///
+    /// Prunes this machine's directories and the object stores. The agents do this automatically
+    /// after each backup.
+    Prune(Prune),
+    /// Generate a backup encryption key and print its public key
+    Keygen {
+        /// Output file; must not exist
+        #[arg(value_name = "FILE")]
+        out: PathBuf,
+    },
+}
+
+/// Options of the backup commands that an agent carries out.
+#[derive(Debug, Args)]
+pub(crate) struct Ask {
+    /// Output format
+    #[arg(long, value_parser = output_format(), default_value = "text")]
+    output: Output,
+    #[command(flatten)]
+    reach: Parsed<AgentArgs>,
+    #[command(flatten)]
+    spec: SpecOption,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Verify {
+    /// Backup name or a prefix of it [default: the latest backup]
+    #[arg(default_value = "", hide_default_value = true)]
+    backup: String,
+    #[command(flatten)]
+    ask: Ask,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Export {
+    /// Output file; must not exist
+    #[arg(value_name = "FILE")]
+    out: PathBuf,
+    #[command(flatten)]
+    which: Parsed<RestorePointArgs>,
+    #[command(flatten)]
+    place: Parsed<BackupSourceArgs>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Prune {
+    /// Show which backups would be kept or deleted and why, and delete nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    means: Parsed<TlsArgs>,
+    #[command(flatten)]
+    spec: SpecOption,
+}
+
+pub(crate) async fn run(
+    arguments: &Backup,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    match &arguments.verb {
+        BackupVerb::Create(ask) => {
+            let mut agent = connect::agent_for(&ask.spec.file, &ask.reach).await?;
+            let lines = agent.create_backup(CreateBackupRequest {}).await.map_err(refused)?;
+            let interrupted = "interrupted; the agent continues the backup";
+            ui.follow_with_message(interrupted, lines.into_inner(), ask.output).await
+        }
+        BackupVerb::Verify(Verify { backup, ask }) => {
+            let mut agent = connect::agent_for(&ask.spec.file, &ask.reach).await?;
+            let request = VerifyBackupRequest { id: backup.clone() };
+            let lines = agent.verify_backup(request).await.map_err(refused)?;
+            let interrupted = "interrupted; the agent continues verifying. Run `etcd-manager backup list` for the result";
+            ui.follow_with_message(interrupted, lines.into_inner(), ask.output).await
+        }
+        BackupVerb::List(arguments) => list::list(arguments, environment, ui).await,
+        BackupVerb::Diff(arguments) => diff(arguments, environment, ui).await,
+        BackupVerb::Export(export) => write(export, environment, ui).await,
+        BackupVerb::Prune(prune) => delete(prune, environment, ui).await,
+        BackupVerb::Keygen { out } => keygen(out, &*environment.disk, ui),
+    }
+}
+
+fn keygen(out: &Path, disk: &dyn Disk, ui: &mut Ui) -> Result<Outcome, Failure> {
+    let ((text, public), name) = (backup::generate_key(), out.display());
+    let to_failure = |error: io::Error| match error.kind() {
+        io::ErrorKind::AlreadyExists => Failure::failed(format!(
+            "{name} already exists, and existing backups may need that key; choose a new file name"
+        )),
+        _ => Failure::failed(format!("{name}: {error}")),
+    };
+    drop(disk.open(out, Open::CreateNew).map_err(to_failure)?);
+    if let Err(error) = disk::replace(disk, out, text.as_bytes()) {
+        disk.remove_file(out)?;
+        return Err(to_failure(error));
+    }
+    ui.error(&format!("Keep a copy of {name} outside the cluster's hosts: backups encrypted with it cannot be read without it. Its public key, for `recipients`:"));
+    ui.line(&public);
+    Ok(Outcome::Done)
+}
+
+fn refused(status: Status) -> Failure {
+    if status.code() == Code::Unimplemented {
+        return Failure::new(REFUSED, "the agent is too old to support backups; upgrade it first");
+    }
+    status.into()
+}
+
+async fn write(
+    export: &Export,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let known = list_cluster_backups(&export.place, environment, ui).await?;
+    let now = environment.clock.wall();
+    let request =
+        Request { which: &export.which, needs_verified: false, time: TimeRule::LastKnown, now };
+    let (chosen, ()) = choose_and_read(&known, request, |chosen| {
+        let (disk, revision, out) = (&*environment.disk, chosen.state.revision, &export.out);
+        let written = known.catalog.unpack_at(disk, chosen.manifest, revision, History::Kept, out);
+        written.map_err(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => {
+                Failure::failed(format!("{} already exists; choose a new file name", out.display()))
+            }
+            _ => Failure::failed(format!("cannot write {}: {error}", out.display())),
+        })
+    })?;
+    for fault in fault_lines(&known.catalog) {
+        ui.error(&format!("warning: used other files because of {fault}"));
+    }
+    chosen.note.iter().for_each(|note| ui.error(note));
+    let (id, revision) = (chosen.manifest.id, chosen.state.revision);
+    report_unknown_ttls(&*environment.disk, &export.out, ui);
+    if let Some(content) = chosen.manifest.facts.v2 {
+        ui.error(&format!("warning: the file has {content}, as of backup {id}. etcdutl and earlier builds of etcd-node and etcd-manager restore it WITHOUT them. To keep them, restore it for etcd 3.5 or earlier with this build: `etcd-manager restore --from-snapshot FILE`, or `etcd-node restore FILE --for-etcd VERSION` for an unmanaged member of stock etcd."));
+    }
+    let out = export.out.display();
+    ui.line(&if revision == id.revision {
+        format!("exported backup {id} to {out}")
+    } else {
+        format!("exported revision {revision} to {out}, from backup {id} and its deltas")
+    });
+    Ok(Outcome::Done)
+}
+
+async fn delete(prune: &Prune, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
+    let place = BackupSource::of_spec(prune.spec.file.clone(), prune.means.clone());
+    let spec = spec_of(&place).await?;
+    let Some(wanted) = &spec.backup else { return Ok(Outcome::Done) };
+    let now_s = base::unix_ms(environment.clock.wall()) / 1000;
+    let known = list_cluster_backups(&place, environment, ui).await?;
+    // Other hosts prune their own directories.
+    let sources = known.catalog.sources().iter();
+    let own: Vec<_> =
+        sources.filter(|it| it.store.is_local() || it.store.bucket().is_some()).collect();
+    if own.is_empty() {
+        ui.line("this machine has no backups to prune");
+    }
+    for Source { store, inventory } in own {
+        ui.line(&format!("{}:", store.folder().display()));
+        let rules = if store.bucket().is_some() { wanted } else { &wanted.for_folders() };
+        let judged = backup::judge(&inventory.backups, &inventory.deltas, rules, now_s);
+        for (delta, reason) in judged.deltas {
+            if !prune.dry_run {
+                store.remove_delta(delta)?;
+            }
+            ui.line(&format!("{delta}  {}", Verdict::Delete(reason)));
+        }
+        for (candidate, verdict) in judged.backups {
+            if matches!(verdict, Verdict::Delete(_)) && !prune.dry_run {
+                store.remove(candidate.id)?;
+            }
+            ui.line(&format!("{}  {verdict}", candidate.id));
+        }
+    }
+    Ok(Outcome::Done)
+}

@@ -1,0 +1,331 @@
+//! `backup diff`: compares the keys at two points, and lists the revisions between them. It reads keys from backups only.
+
+mod print;
+
+use std::{
+    collections::VecDeque,
+    time::{Duration, SystemTime},
+};
+
+use backup::{Activity, BackupId, Window};
+use clap::Args;
+use ops::{
+    catalog::{
+        deletions::Deletions,
+        discover::{ClusterBackups, list_cluster_backups, spec_of},
+        key_text::{Prefix, escape},
+        net_change::{self, NetChange},
+        read_keys::{self, State},
+        restore_point::{RestorePointSelector, moment},
+    },
+    connect,
+    environment::Environment,
+    outcome::{Failure, Outcome, USAGE},
+    reporter::{Output, Reporter},
+};
+use spec::ClusterSpec;
+
+use crate::{
+    options::{BackupSourceArgs, output_format, parsed::Parsed},
+    variables::shell_word,
+};
+
+/// Without `--since`, the comparison starts at least this far back if backups do. It is the default of `keep-deltas`.
+const DEFAULT_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
+/// Revisions that are listed without `--all`.
+const RECENT_REVISIONS: usize = 20;
+
+#[derive(Debug, Args)]
+pub(crate) struct Diff {
+    /// The earlier point: a revision, a time such as "2026-12-23 03:15" (UTC), an age such as 30m, or the name of a backup [default: the
+    /// last backup that is a day older than --until, else the oldest]
+    #[arg(long, value_name = "POINT", value_parser = Point::parse)]
+    since: Option<Point>,
+    /// The later point [default: the latest recorded state]
+    #[arg(long, value_name = "POINT", value_parser = Point::parse)]
+    until: Option<Point>,
+    /// Only keys with this prefix. Write a byte as \xNN and a backslash as \\
+    #[arg(long, value_name = "PREFIX", value_parser = Prefix::parse)]
+    prefix: Option<Prefix>,
+    /// List every revision, not only the last 20
+    #[arg(long)]
+    all: bool,
+    /// List every key that differs: + created, ~ changed, - deleted
+    #[arg(long)]
+    keys: bool,
+    /// Output format; docs/operations/undo.md describes the JSON lines
+    #[arg(long, value_parser = output_format(), default_value = "text")]
+    output: Output,
+    #[command(flatten)]
+    place: Parsed<BackupSourceArgs>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Point {
+    Revision(i64),
+    Time(SystemTime),
+    Age(Duration),
+    Backup(BackupId),
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "expected a revision, a time such as \"2026-12-23 03:15\" (UTC), an age such as 30m, or the full name of a backup"
+)]
+struct InvalidPoint;
+
+impl Point {
+    fn parse(text: &str) -> Result<Self, InvalidPoint> {
+        let point = text.parse().map(Self::Revision).ok();
+        let point = point.or_else(|| text.parse().map(Self::Backup).ok());
+        let point = point.or_else(|| humantime::parse_duration(text).map(Self::Age).ok());
+        point.or_else(|| moment(text).map(Self::Time).ok()).ok_or(InvalidPoint)
+    }
+
+    fn selection(self, now: SystemTime) -> RestorePointSelector {
+        match self {
+            Self::Revision(revision) => {
+                RestorePointSelector { revision: Some(revision), ..RestorePointSelector::default() }
+            }
+            Self::Time(at) => {
+                RestorePointSelector { at: Some(at), ..RestorePointSelector::default() }
+            }
+            Self::Age(age) => {
+                Self::Time(now.checked_sub(age).unwrap_or(SystemTime::UNIX_EPOCH)).selection(now)
+            }
+            Self::Backup(id) => {
+                RestorePointSelector { id: Some(id.to_string()), ..RestorePointSelector::default() }
+            }
+        }
+    }
+}
+
+/// The two states and the files that they come from.
+struct Comparison<'a> {
+    arguments: &'a Diff,
+    known: &'a ClusterBackups,
+    prefix: &'a [u8],
+    since: State<'a>,
+    until: State<'a>,
+}
+
+pub(crate) async fn diff(
+    arguments: &Diff,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) -> Result<Outcome, Failure> {
+    let spec = spec_of(&arguments.place).await.ok();
+    // Ask before the listing, which has the agent store all earlier writes.
+    let running = Box::pin(running_cluster(arguments, spec.as_ref())).await;
+    let known = list_cluster_backups(&arguments.place, environment, reporter).await?;
+    let mut comparison = Comparison::locate(arguments, &known, environment.clock.wall())?;
+    let Comparison { since, until, prefix, .. } = &mut comparison;
+    let scratch = read_keys::scratch(spec.as_ref(), since.bytes + until.bytes, environment)?;
+    reporter.start_progress(arguments.output);
+    let mut old = since.read(prefix, &scratch, reporter).map_err(|it| for_option("--since", it))?;
+    let mut new = until.read(prefix, &scratch, reporter).map_err(|it| for_option("--until", it))?;
+    print::range(since, until, prefix, reporter);
+    let unrecorded = running.and_then(|running| running.unrecorded_after(until.revision));
+    if let Some(note) = until.note.clone().or(unrecorded).filter(|_| arguments.until.is_none()) {
+        reporter.note(&format!(
+            "{note}. Run `etcd-manager backup create` to include the current state."
+        ));
+    }
+    if !arguments.keys {
+        reporter.step("Comparing keys".to_owned());
+    }
+    let mut compared = 0_u64;
+    let net = net_change::compare(
+        &mut || old.next_pair(),
+        &mut || new.next_pair(),
+        &mut |change, key| {
+            compared += 1;
+            if arguments.keys {
+                print::key(change, key, reporter);
+            } else {
+                reporter.update(&|| format!("{compared} keys"));
+            }
+        },
+    );
+    let net = net.map_err(|error| read_keys::scratch_failed(&scratch, &error))?;
+    print::net(&net, reporter);
+    let history = comparison.list_revisions(reporter);
+    comparison.suggest_restores(history, &net, reporter);
+    print::end(reporter);
+    Ok(Outcome::Done)
+}
+
+/// An agent's view of the running cluster.
+struct RunningCluster {
+    /// From the members' last health check, so it may lack the latest writes.
+    revision: i64,
+    is_recorded: bool,
+}
+
+impl RunningCluster {
+    /// A note if the cluster has, or may have, writes after the last recorded revision.
+    fn unrecorded_after(&self, last: i64) -> Option<String> {
+        let current = self.revision;
+        if current > last {
+            return Some(format!(
+                "The cluster has reached revision {current}; writes after revision {last} are not recorded and are not shown"
+            ));
+        }
+        (!self.is_recorded).then(|| {
+            format!(
+                "Deltas are not being recorded, so any writes after revision {last} are not shown"
+            )
+        })
+    }
+}
+
+/// Asks an agent, if the comparison should end at the cluster's latest state.
+async fn running_cluster(arguments: &Diff, spec: Option<&ClusterSpec>) -> Option<RunningCluster> {
+    let spec = spec.filter(|_| arguments.until.is_none() && arguments.place.from.is_none())?;
+    let mut agent = connect::find_agent(spec, &arguments.place.reach).await?;
+    let status = connect::status(&mut agent).await.ok()?;
+    let revision = status.members.iter().filter_map(|member| member.revision).max()?;
+    let is_recorded = status.backup.is_some_and(|backup| backup.recorded_ms.is_some());
+    Some(RunningCluster { revision, is_recorded })
+}
+
+/// The result of reading the deltas between the two states.
+#[derive(Default)]
+struct History {
+    deletions: Deletions,
+    gaps: usize,
+}
+
+impl<'a> Comparison<'a> {
+    fn locate(
+        arguments: &'a Diff,
+        known: &'a ClusterBackups,
+        now: SystemTime,
+    ) -> Result<Self, Failure> {
+        let locate = |option, point: Option<Point>| {
+            let which = point
+                .map_or_else(RestorePointSelector::latest_restorable, |point| point.selection(now));
+            read_keys::locate(known, &which, now).map_err(|failure| for_option(option, failure))
+        };
+        let until = locate("--until", arguments.until)?;
+        let since = locate("--since", arguments.since.or_else(|| default_start(known, &until)))?;
+        if (since.epoch, since.revision) > (until.epoch, until.revision) {
+            let (since, until) = (since.describe(), until.describe());
+            let text = format!(
+                "--since selects {since}, which is later than {until} of --until. Swap them."
+            );
+            return Err(Failure::new(USAGE, text));
+        }
+        let prefix = arguments.prefix.as_ref().map_or(&[][..], |prefix| &prefix.0);
+        Ok(Self { arguments, known, prefix, since, until })
+    }
+
+    fn list_revisions(&self, reporter: &mut dyn Reporter) -> History {
+        let mut history = History::default();
+        if self.since.epoch != self.until.epoch {
+            reporter.note("Revisions are not listed: the cluster was recovered or restored between the two points.");
+            return history;
+        }
+        let (after, until) = (self.since.revision, self.until.revision);
+        let window = Window { epoch: self.until.epoch, after, until, prefix: self.prefix };
+        let (mut recent, mut omitted, mut table) = (VecDeque::new(), 0, print::Timeline::default());
+        if !self.arguments.all {
+            reporter.step("Reading revisions".to_owned());
+        }
+        self.known.catalog.activity(window, &mut |entry| {
+            match &entry {
+                Activity::Revision(revision) => history.deletions.observe(revision),
+                Activity::Gap { .. } => history.gaps += 1,
+            }
+            if self.arguments.all {
+                return table.entry(&entry, reporter);
+            }
+            recent.push_back(entry);
+            // Gaps are always shown.
+            let is_revision = |entry: &Activity| matches!(entry, Activity::Revision(_));
+            if recent.len() > RECENT_REVISIONS + history.gaps {
+                recent.iter().position(is_revision).and_then(|oldest| recent.remove(oldest));
+                omitted += 1;
+                reporter.update(&|| format!("{omitted} revisions"));
+            }
+        });
+        recent.iter().for_each(|entry| table.entry(entry, reporter));
+        print::omitted(omitted, reporter);
+        history
+    }
+
+    fn suggest_restores(&self, history: History, net: &NetChange, reporter: &mut dyn Reporter) {
+        let largest = history.deletions.largest();
+        for (rank, deletion) in largest.iter().enumerate() {
+            let before = deletion.first_revision - 1;
+            let command = self.is_restorable(before).then(|| {
+                self.restore_command(&deletion.keys.prefix, &["--revision", &before.to_string()])
+            });
+            print::deletion(rank, deletion, command.as_deref(), reporter);
+        }
+        // Deletions in a gap, or scattered ones, are only visible in the net change.
+        if net.deleted.count > largest.iter().map(|it| it.keys.count).sum::<u64>() {
+            let (revision, backup) = (self.since.revision, self.since.route.manifest.id);
+            let point = if revision == backup.revision {
+                Some(("--id", backup.to_string()))
+            } else {
+                self.is_restorable(revision).then(|| ("--revision", revision.to_string()))
+            };
+            if let Some((option, value)) = point {
+                print::undo_all(
+                    &net.deleted,
+                    &self.restore_command(&net.deleted.prefix, &[option, &value]),
+                    reporter,
+                );
+            }
+        }
+    }
+
+    /// Whether `restore --revision` selects this revision.
+    fn is_restorable(&self, revision: i64) -> bool {
+        let (catalog, epoch) = (&self.known.catalog, self.since.epoch);
+        catalog.epoch_of(revision) == Some(epoch) && catalog.route_to(epoch, revision).is_some()
+    }
+
+    fn restore_command(&self, prefix: &[u8], point: &[&str]) -> String {
+        let prefix = escape(prefix);
+        let separator = if prefix.starts_with('-') { '=' } else { ' ' };
+        let place = self.arguments.place.arguments();
+        let words = point.iter().copied().chain(place.iter().map(String::as_str)).map(shell_word);
+        format!(
+            "etcd-manager restore --prefix{separator}{} {}",
+            shell_word(&prefix),
+            words.collect::<Vec<_>>().join(" ")
+        )
+    }
+}
+
+fn default_start(known: &ClusterBackups, until: &State<'_>) -> Option<Point> {
+    let backups = known.catalog.routes().into_iter().map(|route| route.manifest.id);
+    let earlier: Vec<BackupId> =
+        backups.filter(|id| id.epoch == until.epoch && id.revision <= until.revision).collect();
+    let is_old = |id: &&BackupId| Some(base::unix_ms(id.taken() + DEFAULT_PERIOD)) <= until.at_ms;
+    earlier.iter().filter(is_old).max().or_else(|| earlier.iter().min()).copied().map(Point::Backup)
+}
+
+/// Selection errors suggest options of `restore`. Here, one option takes all of their values.
+fn for_option(option: &str, mut failure: Failure) -> Failure {
+    let text = failure.text.replace("--id", option).replace("--revision", option);
+    failure.text = format!("{option}: {text}");
+    failure
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_point_is_a_revision_a_backup_an_age_or_a_time() {
+        let point = |text| Point::parse(text).ok();
+        assert_eq!(point("20261223"), Some(Point::Revision(20_261_223)));
+        assert_eq!(point("30m"), Some(Point::Age(Duration::from_secs(1800))));
+        assert!(matches!(point("20261223T035400Z-e1-r31"), Some(Point::Backup(_))));
+        assert!(matches!(point("2026-12-23 03:15"), Some(Point::Time(_))));
+        assert_eq!(point("yesterday"), None);
+    }
+}

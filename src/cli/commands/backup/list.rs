@@ -1,0 +1,226 @@
+//! `backup list`: the backups in all destinations, and the states that can be restored from them.
+
+use std::{collections::BTreeMap, path::Path, time::Duration};
+
+use backup::{Backup, BackupId, Catalog, FileId, Source};
+use base::shown_bytes;
+use clap::Args;
+use ops::{
+    catalog::{
+        discover::listed,
+        restore_point::{fault_lines, missing_key},
+    },
+    environment::Environment,
+    outcome::{Failure, Outcome},
+    reporter::{Output, Reporter},
+};
+use serde::Serialize;
+
+use crate::{
+    options::{BackupSourceArgs, output_format, parsed::Parsed},
+    ui::Ui,
+};
+
+const COLUMNS: [&str; 8] =
+    ["BACKUP", "REVISION", "KEYS", "SIZE", "AGE", "VERIFIED", "NODE", "COPIES"];
+
+#[derive(Debug, Args)]
+pub(crate) struct List {
+    /// Read every file, and exit with status 1 if any is unusable. Without this, only known damage
+    /// is shown
+    #[arg(long)]
+    read_data: bool,
+    /// Output format; docs/backups.md describes the JSON
+    #[arg(long, value_parser = output_format(), default_value = "text")]
+    output: Output,
+    #[command(flatten)]
+    place: Parsed<BackupSourceArgs>,
+}
+
+/// A copy of a backup in `--output json`.
+#[derive(Debug, Serialize)]
+struct Row<'a> {
+    id: BackupId,
+    folder: &'a Path,
+    host: Option<&'a str>,
+    at_ms: u64,
+    epoch: u64,
+    revision: i64,
+    cluster: Option<&'a str>,
+    uuid: Option<&'a str>,
+    node: Option<&'a str>,
+    keys: Option<u64>,
+    leases: Option<u64>,
+    v2_keys: Option<u64>,
+    bytes: Option<u64>,
+    snapshot_bytes: Option<u64>,
+    recipients: Option<&'a [String]>,
+    reaches_revision: i64,
+    reaches_ms: u64,
+    verified_ms: Option<u64>,
+    damage: Option<String>,
+}
+
+pub(super) async fn list(
+    list: &List,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let listing = listed(&list.place, environment, ui).await?;
+    let mut clusters: BTreeMap<_, Vec<Source>> = BTreeMap::new();
+    for source in &listing.sources {
+        let key = (listing.is_earlier(source), source.store.directory_name());
+        clusters.entry(key).or_default().push(source.clone());
+    }
+    let catalogs: Vec<Catalog> = clusters.into_values().map(Catalog::new).collect();
+    if list.read_data {
+        catalogs.iter().for_each(Catalog::check_all);
+        catalogs.iter().find_map(missing_key).map_or(Ok(()), Err)?;
+    }
+    if list.output == Output::Json {
+        let text =
+            serde_json::to_string_pretty(&catalogs.iter().flat_map(rows).collect::<Vec<_>>());
+        ui.line(&text.map_err(|error| Failure::failed(error.to_string()))?);
+    } else {
+        if catalogs.iter().all(|catalog| catalog.listed_backups().next().is_none()) {
+            ui.line("no backups");
+        }
+        let now_ms = base::unix_ms(environment.clock.wall());
+        for catalog in &catalogs {
+            if let Some(earlier) = catalog.sources().first().filter(|it| listing.is_earlier(it)) {
+                let name = earlier.store.directory_name();
+                ui.line(&format!("\nAn earlier cluster of this name; `--from {name}` selects it."));
+            }
+            print(catalog, now_ms, ui);
+        }
+    }
+    let mut faults: Vec<String> = catalogs.iter().flat_map(fault_lines).collect();
+    let known = catalogs.iter().flat_map(Catalog::sources).map(|Source { inventory, .. }| {
+        inventory.backups.iter().filter(|it| it.whole().is_none()).count()
+            + inventory.quarantined.len()
+    });
+    if let (count @ 1.., true) = (known.sum::<usize>(), list.read_data) {
+        faults.push(format!("files that were already known to be damaged: {count}"));
+    }
+    if faults.is_empty() { Ok(Outcome::Done) } else { Err(Failure::failed(faults.join("\n"))) }
+}
+
+fn rows(catalog: &Catalog) -> Vec<Row<'_>> {
+    let (routes, faults) = (catalog.routes(), catalog.faults());
+    let mut rows = Vec::new();
+    for source in catalog.sources() {
+        for backup in &source.inventory.backups {
+            let route = routes.iter().find(|route| route.manifest.id == backup.id);
+            let mut row = row(source, backup, route.map_or(backup.id, |route| route.state));
+            let fault = faults.iter().find(|fault| {
+                fault.is_damage
+                    && fault.file == FileId::Backup(backup.id)
+                    && fault.location == source.store.folder()
+            });
+            row.damage = row.damage.or_else(|| Some(fault?.reason.clone()));
+            rows.push(row);
+        }
+    }
+    rows
+}
+
+fn row<'a>(source: &'a Source, backup: &'a Backup, reach: BackupId) -> Row<'a> {
+    let manifest = backup.manifest.as_ref();
+    let whole = manifest.ok();
+    Row {
+        id: backup.id,
+        folder: source.store.folder(),
+        host: source.store.host(),
+        at_ms: base::unix_ms(backup.id.taken()),
+        epoch: backup.id.epoch,
+        revision: backup.id.revision,
+        cluster: whole.map(|it| it.cluster.as_str()),
+        uuid: whole.map(|it| it.uuid.as_str()),
+        node: whole.map(|it| it.node.as_str()),
+        keys: whole.and_then(|it| it.keys),
+        leases: whole.map(|it| it.facts.leases),
+        v2_keys: whole.map(|it| it.facts.v2.map_or(0, |content| content.keys)),
+        bytes: whole.map(|it| it.stored.bytes),
+        snapshot_bytes: whole.map(|it| it.snapshot.bytes),
+        recipients: whole.map(|it| &*it.recipients),
+        reaches_revision: reach.revision,
+        reaches_ms: base::unix_ms(reach.taken()),
+        verified_ms: backup.verified.as_ref().map(|it| it.at_ms),
+        damage: manifest.err().or(backup.fault.as_ref()).cloned(),
+    }
+}
+
+/// Prints one cluster's locations, backups, damaged copies and restorable states.
+fn print(catalog: &Catalog, now_ms: u64, ui: &mut Ui) {
+    let places = catalog.sources().iter().map(|it| it.store.folder().display().to_string());
+    ui.line(&format!("{}:", places.collect::<Vec<_>>().join("\n")));
+    let (mut rows, routes) = (rows(catalog), catalog.routes());
+    rows.sort_by_key(|row| (std::cmp::Reverse(row.id), row.damage.is_some()));
+    let backups: Vec<&[Row<'_>]> = rows.chunk_by(|one, other| one.id == other.id).collect();
+    let mut table = vec![COLUMNS.map(str::to_owned).to_vec()];
+    table.extend(backups.iter().map(|copies| {
+        cells(copies, routes.iter().any(|route| route.manifest.id == copies[0].id), now_ms)
+    }));
+    ui.print(&base::table(&table));
+    let encrypted = backups.iter().filter(|it| it[0].recipients.is_some_and(|it| !it.is_empty()));
+    if let count @ 1.. = encrypted.count() {
+        ui.line(&format!("{count} of {} encrypted", backups.len()));
+    }
+    if let count @ 1.. = backups.iter().filter(|it| it[0].v2_keys > Some(0)).count() {
+        ui.line(&format!("{count} of {} with API v2 keys", backups.len()));
+    }
+    for Row { id, folder, damage, .. } in &rows {
+        if let Some(damage) = damage {
+            ui.line(&format!("DAMAGED: {damage} ({id} in {})", folder.display()));
+        }
+    }
+    for Source { store, inventory } in catalog.sources() {
+        for id in &inventory.quarantined {
+            ui.line(&format!("DAMAGED: delta {id} in {}", store.folder().display()));
+        }
+    }
+    let ranges = catalog.ranges();
+    // Earlier single states are in the table.
+    for range in
+        ranges.iter().filter(|it| it.last.revision > it.first.revision || ranges.last() == Some(it))
+    {
+        ui.line(&format!("restorable: {range}"));
+    }
+    let reach = ranges.last().map(|range| (range.last.epoch, range.last.revision));
+    if let Some(last) = catalog.last_recorded().filter(|it| Some((it.epoch, it.revision)) > reach) {
+        let is_unread = catalog.faults().iter().any(|fault| !fault.is_damage);
+        let cause = if is_unread { "could not be read" } else { "are missing or damaged" };
+        ui.line(&format!(
+            "NOT restorable: later states, up to revision {} of epoch {}. Files {cause}.",
+            last.revision, last.epoch
+        ));
+    }
+}
+
+/// The table row of one backup. `copies` must have the intact ones first.
+fn cells(copies: &[Row<'_>], is_usable: bool, now_ms: u64) -> Vec<String> {
+    let row = &copies[0];
+    let intact = || copies.iter().filter(|copy| is_usable && copy.damage.is_none());
+    let unknown = || "-".to_owned();
+    vec![
+        row.id.to_string(),
+        row.revision.to_string(),
+        row.keys.map_or_else(unknown, |keys| keys.to_string()),
+        row.bytes.map_or_else(unknown, shown_bytes),
+        age(row.at_ms, now_ms),
+        match intact().filter_map(|copy| copy.verified_ms).max() {
+            Some(at_ms) => format!("{} ago", age(at_ms, now_ms)),
+            None if is_usable => "no".to_owned(),
+            None if copies.iter().any(|copy| copy.damage.is_some()) => "DAMAGED".to_owned(),
+            None => "UNREADABLE".to_owned(),
+        },
+        row.node.map_or_else(unknown, str::to_owned),
+        intact().count().to_string(),
+    ]
+}
+
+fn age(at_ms: u64, now_ms: u64) -> String {
+    let seconds = now_ms.saturating_sub(at_ms) / 1000;
+    let unit = if seconds < 3600 { 1 } else { 60 };
+    humantime::format_duration(Duration::from_secs(seconds / unit * unit)).to_string()
+}

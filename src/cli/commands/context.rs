@@ -1,0 +1,187 @@
+//! `context list|use|add|remove`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use ops::{
+    connect::{
+        self,
+        context::{Context, change, load, save},
+    },
+    outcome::{Failure, Outcome, REFUSED, USAGE},
+    reporter::{Output, Reporter},
+};
+use serde::Serialize;
+
+use crate::{
+    options::{SpecOption, output_format},
+    ui::Ui,
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct ContextCommand {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// List the contexts; `*` marks the current one
+    List {
+        /// Output format
+        #[arg(long, value_parser = output_format(), default_value = "text")]
+        output: Output,
+    },
+    /// Make a context the current one
+    Use {
+        /// Context name
+        name: String,
+    },
+    /// Save how to reach a cluster, and make that context the current one
+    ///
+    /// Connects to the cluster to verify the credentials, and to learn its name and its agents.
+    Add(Box<Add>),
+    /// Remove a context; the cluster and the certificate files are not changed
+    Remove {
+        /// Context name
+        name: String,
+    },
+}
+
+#[derive(Debug, Args)]
+struct Add {
+    /// The cluster's name [default: as the agents report it]
+    name: Option<String>,
+    /// Address of an agent; repeatable [default: the hosts in the spec file]
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', conflicts_with = "file")]
+    agent: Vec<String>,
+    /// Client certificate, for agents that use TLS (docs/pki.md)
+    #[arg(long, value_name = "FILE", requires_all = ["key", "cacert"])]
+    cert: Option<PathBuf>,
+    /// Private key of --cert
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    key: Option<PathBuf>,
+    /// CA file to verify the agents' certificates
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    cacert: Option<PathBuf>,
+    /// The PKI directory, if it is on this machine [default: from the spec file]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    #[command(flatten)]
+    spec: SpecOption,
+}
+
+pub(crate) async fn run(command: &ContextCommand, ui: &mut Ui) -> Result<Outcome, Failure> {
+    match &command.verb {
+        Verb::List { output } => list(*output, ui)?,
+        Verb::Use { name } => {
+            change(|contexts| {
+                contexts.current = Some(contexts.named(name)?.name.clone());
+                Ok(())
+            })?;
+            ui.line(&format!("the current context is {name}"));
+        }
+        Verb::Add(arguments) => add(arguments, ui).await?,
+        Verb::Remove { name } => {
+            change(|contexts| {
+                contexts.named(name)?;
+                contexts.all.retain(|context| context.name != *name);
+                // No other context becomes current, so that no command changes cluster unnoticed.
+                contexts.current.take_if(|current| current == name);
+                Ok(())
+            })?;
+            ui.line(&format!("removed context {name}"));
+        }
+    }
+    Ok(Outcome::Done)
+}
+
+/// An element of `context list --output json`.
+#[derive(Serialize)]
+struct Listed<'a> {
+    #[serde(flatten)]
+    context: &'a Context,
+    current: bool,
+}
+
+fn list(output: Output, ui: &mut Ui) -> Result<(), Failure> {
+    let contexts = load()?;
+    let listed = |context| Listed { context, current: contexts.current() == Some(context) };
+    let all: Vec<Listed<'_>> = contexts.all.iter().map(listed).collect();
+    if output == Output::Json {
+        let text = serde_json::to_string_pretty(&all);
+        ui.line(&text.map_err(|error| Failure::failed(error.to_string()))?);
+        return Ok(());
+    }
+    if all.is_empty() {
+        ui.line("no contexts; create one with `etcd-manager context add --agent HOST`");
+        return Ok(());
+    }
+    let width = all.iter().map(|it| it.context.name.len()).fold("NAME".len(), usize::max);
+    ui.line(&format!("  {:width$}  TLS  AGENTS", "NAME"));
+    for Listed { context, current } in all {
+        let mark = if current { '*' } else { ' ' };
+        let tls = if context.cert.is_some() { "yes" } else { "no" };
+        let (name, agents) = (&context.name, context.agents.join(", "));
+        ui.line(&format!("{mark} {name:width$}  {tls:3}  {agents}"));
+    }
+    Ok(())
+}
+
+async fn add(arguments: &Add, ui: &mut Ui) -> Result<(), Failure> {
+    let mut context = draft(arguments)?;
+    let names = [arguments.name.clone(), Some(context.name.clone()).filter(|it| !it.is_empty())];
+    let mut names: Vec<String> = names.into_iter().flatten().collect();
+    if let Some((cluster, agents)) = connect::identify(&context).await? {
+        names.push(cluster);
+        context.agents = agents;
+    }
+    names.dedup();
+    context.name = match &names[..] {
+        [name] => name.clone(),
+        [] => {
+            let text = "the agents have no cluster yet; pass its name: `context add NAME`";
+            return Err(Failure::new(USAGE, text));
+        }
+        [given, .., actual] => {
+            let text = format!(
+                "cannot add context {given:?}: the cluster is named {actual:?}, and a context has \
+                 the name of its cluster"
+            );
+            return Err(Failure::new(REFUSED, text));
+        }
+    };
+    save(&context)?;
+    ui.line(&format!("the current context is {}: {}", context.name, context.agents.join(", ")));
+    Ok(())
+}
+
+/// The context as the command line describes it. Without a spec file, its name is empty.
+fn draft(arguments: &Add) -> Result<Context, Failure> {
+    let given = Context {
+        cert: arguments.cert.clone(),
+        key: arguments.key.clone(),
+        cacert: arguments.cacert.clone(),
+        pki: arguments.dir.clone(),
+        ..Context::default()
+    };
+    if arguments.agent.iter().any(|address| address.contains('/')) {
+        return Err(Failure::new(USAGE, "--agent: a context needs HOST or HOST:PORT, not a path"));
+    }
+    if !arguments.agent.is_empty() {
+        let agents = arguments.agent.iter().map(|it| connect::with_port(it, spec::AGENT_PORT));
+        return Ok(Context { agents: agents.collect(), ..given });
+    }
+    if connect::is_missing(&arguments.spec.file) {
+        let text = "there is no cluster.toml here; pass `--agent HOST` or `--file FILE`";
+        return Err(Failure::new(USAGE, text));
+    }
+    let spec = spec::load(&arguments.spec.file)?.spec;
+    Ok(Context {
+        agents: connect::Held::of(&spec, 0).addresses(),
+        pki: given.pki.clone().or_else(|| spec.pki.filter(|dir| dir.is_dir())),
+        name: spec.name,
+        spec: Some(spec.source),
+        ..given
+    })
+}

@@ -1,0 +1,142 @@
+//! `control recover`: re-forms the control group after most agents are lost, or resolves a split
+//! group. Shows the situation, asks for confirmation and waits for the new group.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use ops::{
+    connect,
+    control_group::Group,
+    outcome::{Failure, Outcome, REFUSED},
+    reporter::{Output, Reporter},
+};
+
+use crate::{
+    options::{self, AgentArgs, SpecArgument, output_format, parsed::Parsed},
+    ui::Ui,
+};
+
+const JOINS: &str = "This host's control group will be dissolved. Its agents will join the newer \
+                     group and use that group's spec. Data written only on this side of the \
+                     split will remain only in the archives.";
+
+#[derive(Debug, Args)]
+pub(crate) struct Control {
+    #[command(subcommand)]
+    pub(crate) command: ControlCommand,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ControlCommand {
+    /// Re-form the control group after most agents are permanently lost
+    ///
+    /// The agents need a majority to make decisions. If most have lost their state directories or
+    /// hosts, the agent with the newest records starts a new group and the other reachable agents
+    /// join it. Nodes keep running.
+    ///
+    /// If `status` reports a split control group, this command makes the local group join the newer
+    /// one.
+    ///
+    /// Asks you to type the cluster's name. See docs/recovery.md.
+    Recover(Recover),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Recover {
+    #[command(flatten)]
+    pub(crate) spec: SpecArgument,
+    /// Show which agents answer and what would happen, and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Confirm that this host is permanently off and will be wiped before it boots again.
+    /// Repeatable. Refused if the host answers
+    #[arg(long, value_name = "HOST", num_args = 1..)]
+    pub(crate) confirm_lost: Vec<String>,
+    /// Do not ask for confirmation
+    #[arg(long, conflicts_with = "dry_run")]
+    pub(crate) yes: bool,
+    /// How long to wait for the reachable agents to join; they keep joining afterwards
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
+    pub(crate) timeout: Duration,
+    /// Output format; docs/recovery.md describes the JSON
+    #[arg(long, value_parser = output_format(), default_value = "text")]
+    pub(crate) output: Output,
+    #[command(flatten)]
+    pub(crate) reach: Parsed<AgentArgs>,
+}
+
+pub(crate) async fn run(arguments: &Control, ui: &mut Ui) -> Result<Outcome, Failure> {
+    match &arguments.command {
+        ControlCommand::Recover(arguments) => recover(arguments, ui).await,
+    }
+}
+
+async fn recover(arguments: &Recover, ui: &mut Ui) -> Result<Outcome, Failure> {
+    let mut file = arguments.spec.file();
+    let lost = options::split_names(&arguments.confirm_lost, &mut file);
+    let spec = Box::pin(connect::current_spec_despite_mistakes(&file, &arguments.reach)).await?;
+    let group = Group::inspect(&spec, &lost, &arguments.reach).await?;
+    let found = &group.found;
+    match arguments.output {
+        Output::Json => ui.line(&found.json),
+        Output::Text => ui.line(found.text.trim_end()),
+    }
+    if found.verdict == "majority" {
+        return Ok(Outcome::Done);
+    }
+    if !found.refused.is_empty() {
+        return Err(Failure::new(REFUSED, found.refused.clone()));
+    }
+    let joins = found.verdict == "join";
+    if found.verdict != "successor" && !joins {
+        return Err(Failure::new(
+            REFUSED,
+            "the control group cannot be recovered now; nothing was changed",
+        ));
+    }
+    if arguments.dry_run {
+        return Ok(Outcome::Done);
+    }
+    if !arguments.yes {
+        if joins {
+            ui.error(JOINS);
+        } else {
+            announce(&lost, ui);
+        }
+        if !ui.can_ask() {
+            let text = "nothing was changed: cannot ask for confirmation without a terminal; pass `--yes` to continue";
+            return Err(Failure::new(REFUSED, text));
+        }
+        let what =
+            if joins { "dissolve the local control group" } else { "recover the control group" };
+        ui.confirm_name(&spec.name, None, what)?;
+    }
+    let number = group.begin().await?;
+    if joins {
+        ui.error("this agent is joining the newer group; run `etcd-manager status` to follow its progress");
+        return Ok(Outcome::Done);
+    }
+    ui.error(&format!(
+        "the agent on {} is starting control group {number:x}",
+        found.successor_host
+    ));
+    group.await_agents(number, arguments.timeout).await?;
+    ui.error(
+        "the control group is recovered; if the etcd cluster itself has no quorum, run `etcd-manager recover`",
+    );
+    Ok(Outcome::Done)
+}
+
+fn announce(lost: &[String], ui: &mut Ui) {
+    ui.error(
+        "The old control group will be abandoned permanently. Nodes keep running and no data is \
+         changed. Never restore the lost agents' state directories: the old group could run \
+         alongside the new one.",
+    );
+    if !lost.is_empty() {
+        ui.error(&format!(
+            "You confirm that {} is permanently off and will be wiped before it boots again. Otherwise two control groups may manage the same nodes.",
+            lost.join(", ")
+        ));
+    }
+}

@@ -1,0 +1,98 @@
+//! `ctl`: replaces this process with etcdctl, configured for the cluster.
+
+use std::{
+    collections::BTreeMap, ffi::OsString, os::unix::process::CommandExt, path::Path,
+    process::Command,
+};
+
+use clap::Args;
+use ops::{
+    connect,
+    environment::{Environment, installed_etcdctl},
+    outcome::{Failure, Outcome},
+    reporter::Reporter,
+};
+
+use crate::{
+    options::{AgentArgs, SpecOption, parsed::Parsed},
+    ui::Ui,
+    variables::{TLS_VARIABLES, etcdctl_variables, is_readable, set_identity},
+};
+
+/// The options of etcdctl that choose a user.
+const LOGIN_OPTIONS: [&str; 4] = ["user", "password", "password-file", "auth-jwt-token"];
+
+#[derive(Debug, Args)]
+pub(crate) struct Ctl {
+    /// Use the certificate from `pki issue NAME --for client` instead of the user in `[auth]`
+    #[arg(long, value_name = "NAME")]
+    client: Option<String>,
+    #[command(flatten)]
+    reach: Parsed<AgentArgs>,
+    #[command(flatten)]
+    spec: SpecOption,
+    /// The command and options of etcdctl
+    #[arg(value_name = "ARGS", trailing_var_arg = true, allow_hyphen_values = true)]
+    arguments: Vec<OsString>,
+}
+
+impl Ctl {
+    /// Whether the arguments for etcdctl include `--option`.
+    fn has(&self, option: &str) -> bool {
+        let words = self.arguments.iter().filter_map(|word| word.to_str());
+        let mut options =
+            words.take_while(|word| *word != "--").filter_map(|it| it.strip_prefix("--"));
+        options.any(|given| given.split('=').next() == Some(option))
+    }
+}
+
+pub(crate) async fn run(
+    ctl: &Ctl,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let (spec, _) = connect::spec_or_applied(&ctl.spec.file, &ctl.reach).await?;
+    let mut variables = etcdctl_variables(&spec, is_readable);
+    let note = set_identity(&mut variables, &spec, ctl.client.as_deref(), &ctl.reach, environment)?;
+    if let Some(note) = note.filter(|_| ui.is_verbose()) {
+        ui.error(&note);
+    }
+    let has_login = ctl.client.is_some()
+        || LOGIN_OPTIONS.iter().any(|it| ctl.has(it) || std::env::var_os(variable(it)).is_some());
+    // etcdctl reads the file, so that the password is in no process's arguments or environment.
+    if let Some(auth) = spec.auth.as_ref().filter(|it| !has_login && is_readable(&it.password_file))
+    {
+        variables.insert(variable("user"), auth.user.clone());
+        variables.insert(variable("password-file"), auth.password_file.display().to_string());
+    }
+    if std::env::var_os("ETCDCTL_API").is_some_and(|api| api == "2") {
+        ui.error(
+            "warning: `ctl` ignores ETCDCTL_API=2, and does not see v2 keys. For those, run etcdctl directly (docs/etcdctl.md)",
+        );
+    }
+    let program = installed_etcdctl(&environment.manager).unwrap_or_else(|| "etcdctl".into());
+    let error = command(&program, ctl, variables).exec();
+    Err(Failure::failed(format!(
+        "cannot run {}: {error}. Install the etcd-manager package, or put etcdctl in the PATH (docs/etcdctl.md)",
+        program.display()
+    )))
+}
+
+fn variable(option: &str) -> String {
+    format!("ETCDCTL_{}", option.to_uppercase().replace('-', "_"))
+}
+
+#[expect(clippy::disallowed_methods, reason = "it replaces this process, and starts no child")]
+fn command(program: &Path, ctl: &Ctl, variables: BTreeMap<String, String>) -> Command {
+    let mut command = Command::new(program);
+    // These may have been exported for another cluster.
+    for name in TLS_VARIABLES.into_iter().chain(["ETCDCTL_DISCOVERY_SRV"]) {
+        command.env_remove(name);
+    }
+    command.args(&ctl.arguments).envs(variables);
+    // etcdctl refuses an option whose variable is also set.
+    for option in ["endpoints", "cacert", "cert", "key"].into_iter().filter(|it| ctl.has(it)) {
+        command.env_remove(variable(option));
+    }
+    command
+}

@@ -1,0 +1,85 @@
+//! `destroy`: describes the cluster, asks for its name, and has the agents stop and archive it.
+
+use std::time::Duration;
+
+use agent::StatusReport;
+use clap::Args;
+use ops::{
+    connect,
+    environment::Environment,
+    outcome::{Failure, Outcome, REFUSED},
+    reporter::{Output, Reporter},
+};
+use wire::agentpb::DestroyRequest;
+
+use crate::{
+    options::{AgentArgs, SpecArgument, output_format, parsed::Parsed},
+    ui::Ui,
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct Destroy {
+    #[command(flatten)]
+    pub(crate) spec: SpecArgument,
+    /// Confirm with the cluster's name instead of at a prompt
+    #[arg(long, value_name = "NAME")]
+    pub(crate) confirm: Option<String>,
+    /// Time limit
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
+    pub(crate) timeout: Duration,
+    /// Output format
+    #[arg(long, value_parser = output_format(), default_value = "text")]
+    pub(crate) output: Output,
+    #[command(flatten)]
+    pub(crate) reach: Parsed<AgentArgs>,
+}
+
+pub(crate) async fn run(
+    arguments: &Destroy,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let (file, reach) = (arguments.spec.file(), &arguments.reach);
+    let current = connect::current_spec(&file, reach).await?;
+    let spec = current.loaded.spec;
+    // `--yes` names no cluster, so a script in the wrong directory could destroy this host's cluster
+    // or that of the current context.
+    let is_implied = current.revision.is_some() || current.is_from_context;
+    let is_named = arguments.confirm.is_some() || reach.means.context().is_some();
+    if is_implied && !is_named && (ui.assumes_yes() || !ui.can_ask()) {
+        let text = format!(
+            "nothing was changed: there is no spec file here; to destroy cluster {0:?}, pass \
+             `--confirm {0}`",
+            spec.name
+        );
+        return Err(Failure::new(REFUSED, text));
+    }
+    let mut agent = match current.agent {
+        Some(agent) => agent,
+        None => connect::find_or_start_agent(&spec, reach, environment).await?,
+    };
+    let report = connect::status(&mut agent).await?;
+    let Some(lineage) = &report.uuid else {
+        ui.line("there is no cluster to destroy");
+        return Ok(Outcome::Done);
+    };
+    announce(&report, lineage, ui);
+    ui.confirm_name(&spec.name, arguments.confirm.as_ref(), "destroy it")?;
+    let request =
+        DestroyRequest { cluster: spec.name, timeout_ms: base::millis(arguments.timeout) };
+    let lines = agent.destroy(request).await?.into_inner();
+    ui.follow(lines, arguments.output).await
+}
+
+fn announce(report: &StatusReport, lineage: &str, ui: &mut Ui) {
+    let nodes: Vec<&str> = report.members.iter().map(|member| member.name.as_str()).collect();
+    let healthy = report.members.iter().filter(|member| member.health == "healthy").count();
+    ui.error(&format!(
+        "cluster {} (UUID {lineage}), {healthy} of {} members healthy: {}\n\
+         All members will be \
+         stopped permanently and their data directories archived. Nothing is deleted.",
+        report.cluster,
+        nodes.len(),
+        nodes.join(", ")
+    ));
+}

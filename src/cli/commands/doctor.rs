@@ -1,0 +1,48 @@
+//! `doctor`: checks every host and prints the findings.
+
+use agent::{
+    doctor::Verdict,
+    layout::{Page, WIDTH},
+};
+use clap::Args;
+use ops::{
+    doctor::{diagnose, survey::Survey, text},
+    environment::Environment,
+    outcome::{Failure, Outcome},
+    reporter::{Output, Reporter},
+};
+use wire::agentpb::progress;
+
+use crate::{
+    options::{ScopeArgs, output_format, parsed::Parsed},
+    ui::Ui,
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct Doctor {
+    #[command(flatten)]
+    scope: Parsed<ScopeArgs>,
+    /// Output format; docs/operations/doctor.md describes the JSON
+    #[arg(long, value_parser = output_format(), default_value = "text")]
+    output: Output,
+}
+
+pub(crate) async fn run(
+    arguments: &Doctor,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let survey = Box::pin(Survey::start(&arguments.scope, environment)).await?;
+    let diagnosis = Box::pin(diagnose(&survey)).await;
+    match arguments.output {
+        Output::Json => ui.json(&diagnosis)?,
+        Output::Text => {
+            let page = Page::new(WIDTH, ui.has_colour());
+            ui.print(&text(&diagnosis, ui.is_verbose(), page));
+        }
+    }
+    Ok(match diagnosis.result {
+        Verdict::Problem => Outcome::Verdict(progress::Outcome::Failed),
+        _ => Outcome::Done,
+    })
+}

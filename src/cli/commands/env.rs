@@ -1,0 +1,62 @@
+//! `env`: prints a node's environment variables.
+
+use clap::{Args, ValueEnum};
+use ops::{
+    connect,
+    environment::Environment,
+    outcome::{Failure, Outcome},
+};
+
+use crate::{
+    options::{AgentArgs, SpecOption, parsed::Parsed},
+    ui::Ui,
+    variables::{json, lineage, node, or_find, program::ProgramOption, shell, systemd},
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct Env {
+    /// Node name
+    pub(crate) node: String,
+    /// Output format
+    #[arg(long = "output", alias = "format", value_name = "OUTPUT", value_enum, default_value_t)]
+    pub(crate) format: Form,
+    #[command(flatten)]
+    program: ProgramOption,
+    #[command(flatten)]
+    pub(crate) reach: Parsed<AgentArgs>,
+    #[command(flatten)]
+    pub(crate) spec: SpecOption,
+}
+
+/// The value of `env --output`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
+pub(crate) enum Form {
+    /// `export NAME='value'`
+    #[default]
+    Shell,
+    /// For systemd's `EnvironmentFile=`
+    Systemd,
+    /// A JSON object
+    Json,
+}
+
+pub(crate) async fn run(
+    env: &Env,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let (spec, agent) = connect::spec_or_applied(&env.spec.file, &env.reach).await?;
+    let node = node(&spec, &env.node)?;
+    let agent = or_find(agent, &spec, &env.reach).await;
+    let lineage = lineage(&spec, agent.clone(), environment).await?;
+    let mut variables = spec::environment(&spec, node, &lineage);
+    if let Some(program) = Box::pin(env.program.resolve(&spec, node, agent, ui)).await {
+        variables = program.translate_environment(&variables);
+    }
+    ui.print(&match env.format {
+        Form::Shell => shell(&variables),
+        Form::Systemd => systemd(&variables),
+        Form::Json => json(&variables),
+    });
+    Ok(Outcome::Done)
+}

@@ -1,0 +1,121 @@
+//! `events`: prints the event log from an agent, or from the state directory if no agent is
+//! running.
+
+use std::time::Duration;
+
+use clap::Args;
+use control::Event;
+use host::remote_hosts;
+use ops::{
+    connect::{self, offline},
+    environment::Environment,
+    outcome::{Failure, Outcome},
+    reporter::Output,
+};
+use spec::ClusterSpec;
+use tonic::transport::Channel;
+use wire::agentpb::{EventsRequest, agent_client::AgentClient};
+
+use crate::{
+    options::{AgentArgs, SpecArgument, output_format, parsed::Parsed},
+    ui::{Ui, text::event_line},
+};
+
+/// The polling interval of `--follow`.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Args)]
+pub(crate) struct Events {
+    #[command(flatten)]
+    pub(crate) spec: SpecArgument,
+    /// Keep printing new events
+    #[arg(long)]
+    pub(crate) follow: bool,
+    /// Only show events since this age or time, such as `10m` or `2026-11-23T10:00:00Z`
+    #[arg(long, value_name = "TIME", value_parser = since)]
+    pub(crate) since: Option<Since>,
+    /// Output format; docs/events-json.md describes the JSON
+    #[arg(long, value_parser = output_format(), default_value = "text")]
+    pub(crate) output: Output,
+    #[command(flatten)]
+    pub(crate) reach: Parsed<AgentArgs>,
+}
+
+/// The value of `--since`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Since {
+    Ago(Duration),
+    Moment(std::time::SystemTime),
+}
+
+fn since(text: &str) -> Result<Since, String> {
+    if let Ok(ago) = humantime::parse_duration(text.strip_suffix(" ago").unwrap_or(text)) {
+        return Ok(Since::Ago(ago));
+    }
+    humantime::parse_rfc3339_weak(text).map(Since::Moment).map_err(|_error| {
+        "expected an age such as `10m`, or a time such as `2026-11-23T10:00:00Z` (UTC)".to_owned()
+    })
+}
+
+pub(crate) async fn run(
+    arguments: &Events,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let from_ms = arguments.since.map_or(0, |since| match since {
+        Since::Ago(ago) => {
+            let back = base::millis(ago);
+            base::unix_ms(environment.clock.wall()).saturating_sub(back)
+        }
+        Since::Moment(at) => base::unix_ms(at),
+    });
+    let wanted = |event: &Event| event.at_ms >= from_ms;
+    let file = arguments.spec.file();
+    let mut agent = match connect::agent_for(&file, &arguments.reach).await {
+        Ok(agent) => agent,
+        Err(silent) => {
+            let is_alone = |spec: &ClusterSpec| remote_hosts(spec).is_empty();
+            let spec = spec::load_despite_mistakes(&file).ok().filter(is_alone);
+            let spec = spec.filter(|_| arguments.reach.agent.is_none() && !arguments.follow);
+            let Some(spec) = spec else { return Err(silent) };
+            let state = offline::state(&environment.disk, &spec.agent.state_dir)?;
+            for event in state.events.iter().filter(|event| wanted(event)) {
+                show(event, arguments.output, ui)?;
+            }
+            return Ok(Outcome::Done);
+        }
+    };
+    let mut after = 0;
+    loop {
+        for event in newer(&mut agent, after).await? {
+            after = after.max(event.number);
+            if wanted(&event) && !show(&event, arguments.output, ui)? {
+                return Ok(Outcome::Done);
+            }
+        }
+        if !arguments.follow {
+            return Ok(Outcome::Done);
+        }
+        tokio::select! {
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            _ = tokio::signal::ctrl_c() => return Ok(Outcome::Done),
+        }
+    }
+}
+
+async fn newer(agent: &mut AgentClient<Channel>, after: u64) -> Result<Vec<Event>, Failure> {
+    let answer = agent.events(EventsRequest { after }).await?.into_inner();
+    serde_json::from_str(&answer.json)
+        .map_err(|error| Failure::failed(format!("cannot parse the agent's events: {error}")))
+}
+
+/// Prints one event. Returns `false` if standard output is closed.
+fn show(event: &Event, output: Output, ui: &mut Ui) -> Result<bool, Failure> {
+    let line = match output {
+        Output::Json => {
+            serde_json::to_string(event).map_err(|error| Failure::failed(error.to_string()))?
+        }
+        Output::Text => event_line(event),
+    };
+    Ok(ui.copy(format!("{line}\n").as_bytes()))
+}

@@ -1,0 +1,41 @@
+//! `flags`: prints a node's settings as an etcd command line.
+
+use clap::Args;
+use ops::{
+    connect,
+    environment::Environment,
+    outcome::{Failure, Outcome},
+};
+
+use crate::{
+    options::{AgentArgs, SpecOption, parsed::Parsed},
+    ui::Ui,
+    variables::{command, lineage, node, or_find, program::ProgramOption},
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct Flags {
+    /// Node name
+    pub(crate) node: String,
+    #[command(flatten)]
+    program: ProgramOption,
+    #[command(flatten)]
+    pub(crate) reach: Parsed<AgentArgs>,
+    #[command(flatten)]
+    pub(crate) spec: SpecOption,
+}
+
+pub(crate) async fn run(
+    flags: &Flags,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let (spec, agent) = connect::spec_or_applied(&flags.spec.file, &flags.reach).await?;
+    let node = node(&spec, &flags.node)?;
+    let agent = or_find(agent, &spec, &flags.reach).await;
+    let lineage = lineage(&spec, agent.clone(), environment).await?;
+    let program = Box::pin(flags.program.resolve(&spec, node, agent, ui)).await;
+    let words = spec::command_line(&spec, node, &lineage, &environment.manager, program);
+    ui.print(&command(&words));
+    Ok(Outcome::Done)
+}

@@ -1,0 +1,225 @@
+//! `init`: creates a new cluster's spec, CA, operator credentials, context and join tokens. It
+//! contacts no host.
+
+use std::{
+    fmt::Write as _,
+    fs::{self, Permissions},
+    io,
+    os::unix::fs::PermissionsExt,
+    path::Path,
+};
+
+use clap::Args;
+use ops::{
+    connect::context,
+    environment::Environment,
+    outcome::{Failure, Outcome, REFUSED, USAGE},
+    provision::{
+        enrol::{
+            ledger::Ledger,
+            tokens::{self, shown},
+        },
+        workstation::{OPERATOR, set_up_workstation},
+    },
+    reporter::Reporter,
+};
+use pki::store::{AUTHORITY, PEOPLE};
+use spec::tls::bare;
+
+use crate::{options::SpecOption, ui::Ui};
+
+const HOW: &str = "for example: etcd-manager init prod 10.0.0.1 10.0.0.2 10.0.0.3";
+
+#[derive(Debug, Args)]
+pub(crate) struct Init {
+    /// Name of the cluster; asked for on a terminal if missing
+    #[arg(value_name = "NAME")]
+    name: Option<String>,
+    /// IP addresses or names of the hosts, usually three or five; asked for on a terminal if
+    /// missing
+    #[arg(value_name = "HOST")]
+    hosts: Vec<String>,
+    #[command(flatten)]
+    spec: SpecOption,
+}
+
+pub(crate) fn run(init: &Init, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
+    let (name, hosts) = name_and_hosts(init, ui)?;
+    let file = std::path::absolute(&init.spec.file)?;
+    let text = spec_text(&name, &hosts);
+    let loaded = spec::parse(&file, &text)?;
+    let ledger = Ledger { pki: file.with_file_name("pki") };
+
+    let is_resumed = check_spec_file(&file, &text, environment)?;
+
+    ui.warnings(&loaded.warnings);
+
+    let mut report = |is_new: bool, path: &Path, what: &str| {
+        let word = if is_new { "created" } else { "kept" };
+        ui.line(&format!("{word:8} {:32} {what}", shown(path)));
+    };
+    let (ca, credentials) = (ledger.pki.join(AUTHORITY), ledger.pki.join(PEOPLE).join(OPERATOR));
+    let (had_ca, had_credentials) = (ca.exists(), credentials.join("client.pem").exists());
+    set_up_workstation(&loaded.spec, environment)?;
+    if !is_resumed {
+        write_spec(&file, &text, environment)?;
+    }
+    report(!is_resumed, &file, "the spec");
+    report(!had_ca, &ca, "the CA; keep a safe copy");
+    report(!had_credentials, &credentials, "your credentials");
+    for host in &hosts {
+        if !ledger.read(&*environment.disk, host)?.is_some_and(|record| record.was_enrolled) {
+            let is_new = tokens::ensure_file(&ledger, &loaded.spec, host, environment)?;
+            report(is_new, &ledger.token_file(host), "a join token");
+        }
+    }
+
+    if let Some(contexts) = context::path() {
+        ui.line(&format!("{:8} {:32} your contexts", "updated", shown(&contexts)));
+    }
+
+    ui.line(&next_steps(&name, &hosts[0], &init.spec.file, &ledger));
+    Ok(Outcome::Done)
+}
+
+/// Takes the name and hosts from the arguments, or from the terminal, and validates them.
+fn name_and_hosts(init: &Init, ui: &mut Ui) -> Result<(String, Vec<String>), Failure> {
+    let usage = |text: String| Failure::new(USAGE, format!("{text}; {HOW}"));
+    let name = match &init.name {
+        Some(name) => name.clone(),
+        None => ui.ask("Cluster name: ")?.unwrap_or_default(),
+    };
+    if name.is_empty() {
+        return Err(usage("give the cluster's name and its hosts".to_owned()));
+    }
+    if name.parse::<std::net::IpAddr>().is_ok() {
+        return Err(usage("the first argument is the cluster's name, not a host".to_owned()));
+    }
+    let is_legal = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+    if !name.starts_with(|c: char| c.is_ascii_alphanumeric()) || !name.chars().all(is_legal) {
+        return Err(usage(format!(
+            "invalid cluster name {name:?}: use letters, digits, `.`, `_` and `-`, and start with \
+             a letter or digit"
+        )));
+    }
+    let given = if init.hosts.is_empty() {
+        ui.ask("Hosts (addresses or names, separated by spaces): ")?.unwrap_or_default()
+    } else {
+        init.hosts.join(" ")
+    };
+    let mut hosts = Vec::new();
+    for word in given.split([' ', '\t', ',']).filter(|word| !word.is_empty()) {
+        let host = tokens::normal(word)?;
+        if hosts.contains(&host) {
+            return Err(usage(format!("host {host} is given twice")));
+        }
+        hosts.push(host);
+    }
+    if hosts.is_empty() {
+        return Err(usage("give at least one host".to_owned()));
+    }
+    Ok((name, hosts))
+}
+
+fn spec_text(name: &str, hosts: &[String]) -> String {
+    // The agent's own directories are siblings of the cluster's.
+    let suffix = if ["agent", "nodes"].contains(&name) { "-cluster" } else { "" };
+    let mut text = format!(
+        r#"# After each edit, run `etcd-manager apply`.
+# All keys are described in docs/spec.md.
+
+[cluster]
+name = "{name}"
+# The version of etcd that etcd-node runs as. Change it by one minor version at a time.
+etcd-version = "3.7"
+# Data and logs on each host.
+dir = "/var/lib/etcd-manager/{name}{suffix}"
+
+[defaults]
+user = "etcd"
+
+# Mutual TLS between clients, nodes and agents. Each host keeps its certificates in `dir` and renews
+# them automatically. The CA stays in ./pki, next to this file.
+[tls]
+mode = "managed"
+dir = "/etc/etcd-manager/pki"
+renew = true
+# Only the hosts may use the peer port.
+restrict-peers = true
+
+# Each backup is verified by a test restore and copied to every host. To survive the loss of all
+# hosts, add an object store: to = ["/var/backups/etcd", "s3://BUCKET/PREFIX"]
+[backup]
+to = "/var/backups/etcd"
+every = "1h"
+
+# Defragment members and clear an exhausted space quota automatically.
+[space]
+auto = true
+
+# Prometheus metrics at http://HOST:2377/metrics, without authentication.
+[agent]
+metrics = ":2377"
+"#
+    );
+    for (number, host) in (1..).zip(hosts) {
+        let host = bare(host);
+        write!(text, "\n[[node]]\nname = \"n{number}\"\nhost = \"{host}\"\n").unwrap_or_default();
+    }
+    text
+}
+
+/// Returns whether an earlier run has written this spec. Fails if the file has other content.
+fn check_spec_file(file: &Path, text: &str, environment: &Environment) -> Result<bool, Failure> {
+    match disk::read(&*environment.disk, file) {
+        Ok(found) if found == text.as_bytes() => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound && !file.is_symlink() => Ok(false),
+        _ => Err(Failure::new(
+            REFUSED,
+            format!(
+                "{} already exists, so nothing was written. Run `etcd-manager apply` to use it, or \
+                 run `init` in another directory",
+                shown(file)
+            ),
+        )),
+    }
+}
+
+fn write_spec(file: &Path, text: &str, environment: &Environment) -> Result<(), Failure> {
+    disk::replace(&*environment.disk, file, text.as_bytes())
+        .and_then(|()| fs::set_permissions(file, Permissions::from_mode(0o644)))
+        .map_err(|error| Failure::failed(format!("cannot write {}: {error}", file.display())))
+}
+
+fn next_steps(name: &str, host: &str, file: &Path, ledger: &Ledger) -> String {
+    let is_default = file == Path::new(ops::connect::DEFAULT);
+    let file = if is_default { String::new() } else { format!(" {}", shown(file)) };
+    format!(
+        "\nThe current context is now {name}. Review the spec, then create the cluster:\n\n    \
+         etcd-manager apply{file} --ssh root\n\n\
+         Without SSH, install etcd-manager on each host and pass it its token within 24 hours:\n\n    \
+         etcd-manager join --token-file {}\n\n\
+         Then run `etcd-manager apply{file}` here.\n\n\
+         For a trial on one machine, without SSH or root, follow docs/first-cluster.md instead.",
+        ledger.token_file(host).file_name().unwrap_or_default().to_string_lossy()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_generated_spec_is_valid_without_warnings() {
+        let hosts = ["10.0.0.1", "[fd00::2]", "db3.example.org"].map(str::to_owned);
+        for name in ["prod", "agent"] {
+            let loaded = spec::parse(Path::new("/w/cluster.toml"), &spec_text(name, &hosts));
+            let spec::Loaded { spec, warnings, .. } = loaded.unwrap();
+            assert!(warnings.is_empty(), "{warnings:?}");
+            assert_eq!(spec.etcd_version, base::versions::NodeVersion::ALL.last().copied());
+            assert!(spec.nodes.iter().map(|node| &node.host).eq(&hosts));
+            assert!(spec.backup.unwrap().verify && spec.space.auto && spec.pki.is_some());
+            assert!(!spec.dir.starts_with("/var/lib/etcd-manager/agent"));
+        }
+    }
+}

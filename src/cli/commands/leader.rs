@@ -1,0 +1,58 @@
+//! `leader move`: has the agents transfer etcd's leadership.
+
+use clap::{Args, Subcommand};
+use ops::{
+    connect,
+    outcome::{Failure, Outcome, REFUSED},
+    reporter::{Output, Reporter},
+};
+use tonic::Code;
+use wire::agentpb::{HelloRequest, MoveLeaderRequest};
+
+use crate::{
+    options::{AgentArgs, SpecOption, output_format, parsed::Parsed},
+    ui::Ui,
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct Leader {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// Make a healthy voter the leader
+    Move(Move),
+}
+
+#[derive(Debug, Args)]
+struct Move {
+    /// Name of the new leader
+    node: String,
+    /// Output format
+    #[arg(long, value_parser = output_format(), default_value = "text")]
+    output: Output,
+    #[command(flatten)]
+    reach: Parsed<AgentArgs>,
+    #[command(flatten)]
+    spec: SpecOption,
+}
+
+pub(crate) async fn run(leader: &Leader, ui: &mut Ui) -> Result<Outcome, Failure> {
+    let Verb::Move(arguments) = &leader.verb;
+    let mut agent = connect::agent_for(&arguments.spec.file, &arguments.reach).await?;
+    let lines = match agent.move_leader(MoveLeaderRequest { node: arguments.node.clone() }).await {
+        Ok(lines) => lines.into_inner(),
+        Err(status) if status.code() == Code::Unimplemented => {
+            let host = agent.hello(HelloRequest {}).await?.into_inner().host;
+            let host = if host.is_empty() { "this machine" } else { &host };
+            let text =
+                format!("the agent on {host} is too old for `leader move`; upgrade it first");
+            return Err(Failure::new(REFUSED, text));
+        }
+        Err(status) => return Err(status.into()),
+    };
+    let interrupted = "interrupted; `etcd-manager status` shows the current leader";
+    ui.follow_with_message(interrupted, lines, arguments.output).await
+}

@@ -1,0 +1,28 @@
+//! `pause`: pauses cluster changes.
+
+use clap::Args;
+use ops::{
+    environment::Environment,
+    outcome::{Failure, Outcome},
+};
+use wire::agentpb::PauseRequest;
+
+use crate::{options::RequestArgs, requests, ui::Ui};
+
+#[derive(Debug, Args)]
+pub(crate) struct Pause {
+    /// Reason for the pause, shown by `status`
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    pub(crate) reason: String,
+    #[command(flatten)]
+    pub(crate) request: RequestArgs,
+}
+
+pub(crate) async fn run(
+    arguments: &Pause,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let request = PauseRequest { reason: arguments.reason.clone(), ..PauseRequest::default() };
+    requests::pause(request, &arguments.request, environment, ui).await
+}

@@ -1,0 +1,454 @@
+//! `pki`: manages the directory of certificates. Most commands work on files only; those for
+//! hosts that renew their own certificates go through the agents.
+
+mod agents;
+mod locate;
+mod online;
+pub(crate) mod operator;
+mod revoke;
+mod upgrade;
+
+use std::{fmt::Write, time::Duration};
+
+use clap::{Args, Subcommand, ValueEnum};
+use ops::{
+    environment::Environment,
+    outcome::{Failure, Outcome, REFUSED, USAGE},
+    reporter::{Output, Reporter},
+};
+use pki::{
+    issue::{IssueResult, IssuedFile},
+    rotate::RotationPhase,
+    show::Shown,
+    store::{Holder, IssueRequest, Store},
+};
+use spec::tls::{bare, names_of_host};
+
+use self::{
+    agents::Agents,
+    locate::{Found, Place},
+    online::Rotation,
+    revoke::Revoke,
+    upgrade::Upgrade,
+};
+use crate::{options::output_format, ui::Ui};
+
+const HEADING: [&str; 6] = ["FILE", "SUBJECT", "ROLE", "NAMES", "DAYS LEFT", "STATE"];
+
+#[derive(Debug, Args)]
+pub(crate) struct Pki {
+    #[command(subcommand)]
+    pub(crate) command: PkiCommand,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum PkiCommand {
+    /// Create the CA and, given a spec, certificates for all its hosts
+    ///
+    /// Existing files are kept, so it is safe to run this again.
+    Init(Init),
+    /// Issue certificates for a host or user, or renew those that expire soon
+    Issue(Issue),
+    /// Replace the CA
+    ///
+    /// With `renew = true` under [tls], run this without a phase: the agents receive and confirm
+    /// each phase, and running it again resumes it. It exits with status 6 while applications need
+    /// their new files.
+    ///
+    /// Otherwise run the three phases. `trust` creates a new CA and trusts it alongside the old one. `reissue` signs all
+    /// certificates with the new CA. `drop` stops trusting the old CA. After each phase, copy the
+    /// changed files to the hosts. An interrupted phase can be run again.
+    Rotate(Rotate),
+    /// Revoke the certificate of a user or application; requires `renew = true` under [tls]
+    Revoke(Revoke),
+    /// Correct the certificates of a cluster that an earlier release created
+    ///
+    /// Reissues and revokes the readers' certificates, replaces the hosts' issuers, and sets
+    /// `restrict-peers` under [tls], which restarts the nodes one at a time. Applications keep
+    /// their certificates. Upgrade all agents first. It is safe to run this again.
+    Upgrade(Upgrade),
+    /// List all certificates with their names and expiry
+    ///
+    /// Exits with status 1 if any certificate is expired or unusable, or if there are none.
+    Show(Show),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Init {
+    #[command(flatten)]
+    pub(crate) place: Place,
+    /// Name of the CA [default: the cluster's name, else etcd]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) name: Option<String>,
+}
+
+#[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "command-line switches")]
+pub(crate) struct Issue {
+    /// A host as written in the spec, or the name of a user or application
+    #[arg(value_name = "HOST", required_unless_present = "expiring")]
+    pub(crate) holder: Option<String>,
+    /// Kind of certificate
+    #[arg(long = "for", value_enum, value_name = "KIND", default_value_t)]
+    pub(crate) kind: Kind,
+    /// Additional DNS name or IP address of the host. Repeatable
+    #[arg(long = "san", value_name = "NAME")]
+    pub(crate) names: Vec<String>,
+    /// Validity in days [default: 365; with --expiring, the previous validity]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3650))]
+    pub(crate) days: Option<u32>,
+    /// Replace existing certificates, with new keys
+    #[arg(long)]
+    pub(crate) renew: bool,
+    /// With --renew: renew every certificate that has expired or expires soon
+    #[arg(long, requires = "renew", conflicts_with_all = ["holder", "kind", "names"])]
+    pub(crate) expiring: bool,
+    /// With --for client: omit the common name, which etcd's HTTP gateway rejects when
+    /// authentication is enabled. The client then logs in with a password
+    #[arg(long, conflicts_with = "expiring")]
+    pub(crate) no_common_name: bool,
+    #[command(flatten)]
+    pub(crate) place: Place,
+}
+
+/// The value of `--for`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
+pub(crate) enum Kind {
+    /// A host: certificates for its agent, its nodes, and the manager as their client
+    #[default]
+    Host,
+    /// A user who may change the cluster through the agents
+    Operator,
+    /// A user with read-only access to the agents, and no access to the nodes
+    Reader,
+    /// An etcd client; with authentication enabled, the name is its etcd user
+    Client,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Rotate {
+    /// Phase to run offline [default: all phases, through the agents]
+    #[arg(value_enum, value_name = "PHASE")]
+    pub(crate) step: Option<Step>,
+    /// Confirm that the files from the previous phase have been copied to their hosts and clients
+    #[arg(long)]
+    pub(crate) carried: bool,
+    /// Time limit for each restart of a node
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = humantime::parse_duration, conflicts_with = "step")]
+    pub(crate) timeout: Duration,
+    #[command(flatten)]
+    pub(crate) place: Place,
+}
+
+/// The phase argument of `pki rotate`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Step {
+    /// Create a new CA and trust it alongside the old one
+    Trust,
+    /// Reissue all certificates with the new CA
+    Reissue,
+    /// Stop trusting the old CA
+    Drop,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Show {
+    #[command(flatten)]
+    pub(crate) place: Place,
+    /// Output format; docs/pki.md describes the JSON
+    #[arg(long, value_parser = output_format(), default_value = "text")]
+    pub(crate) output: Output,
+}
+
+pub(crate) async fn run(
+    pki: &Pki,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    match &pki.command {
+        PkiCommand::Init(init) => begin(init, environment, ui),
+        PkiCommand::Issue(issue) => Box::pin(issued(issue, environment, ui)).await,
+        PkiCommand::Rotate(rotate) => match rotate.step {
+            Some(step) => rotated(step, rotate, environment, ui),
+            None => Box::pin(rotate_online(rotate, environment, ui)).await,
+        },
+        PkiCommand::Revoke(revoke) => Box::pin(revoke::run(revoke, environment, ui)).await,
+        PkiCommand::Upgrade(upgrade) => Box::pin(upgrade::run(upgrade, environment, ui)).await,
+        PkiCommand::Show(show) => shown(show, environment, ui),
+    }
+}
+
+fn begin(init: &Init, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
+    let found = init.place.find_for_new()?;
+    let store = Store::open(environment.disk.clone(), &found.dir, &*environment.clock)?;
+    if let Some(dir) = store.carried()?.first().filter(|_| !store.authority_file().exists()) {
+        let text = format!(
+            "{} has certificates from a CA that is elsewhere, and a second CA would not be \
+             trusted. Run `pki` commands on the machine that has the CA, or pass another --dir",
+            dir.display()
+        );
+        return Err(Failure::new(REFUSED, text));
+    }
+    let spec = found.spec.as_ref().filter(|_| init.place.spec.is_some());
+    let of_spec = spec.map(|spec| spec.name.clone());
+    let name = init.name.clone().or(of_spec).unwrap_or_else(|| "etcd".to_owned());
+    let made = store.create(&name)?;
+    let what = if made { "created" } else { "kept" };
+    ui.line(&format!("{what:8} {}", store.authority_file().display()));
+    let Some(spec) = spec else { return Ok(Outcome::Done) };
+    let mut hosts: Vec<&str> = Vec::new();
+    for node in &spec.nodes {
+        if !hosts.contains(&node.host.as_str()) && !store.is_enrolled(&node.host) {
+            hosts.push(&node.host);
+        }
+    }
+    for host in hosts {
+        let order = IssueRequest {
+            name: host.to_owned(),
+            holder: Holder::Host,
+            hosts: names_of_host(spec, host).unwrap_or_default(),
+            life: tls::authority::LEAF_LIFE,
+            renew: false,
+        };
+        print(&store.issue_host(&order, spec.renewal)?, ui);
+    }
+    Ok(Outcome::Done)
+}
+
+async fn issued(issue: &Issue, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
+    let found = issue.place.find()?;
+    let store = found.open(environment)?;
+    let days = |days: u32| Duration::from_secs(u64::from(days) * 24 * 60 * 60);
+    let Some(name) = &issue.holder else {
+        return renewed(&store, issue.days.map(days), ui);
+    };
+    let holder = match issue.kind {
+        Kind::Client if issue.no_common_name => Holder::AnonymousClient,
+        _ if issue.no_common_name => {
+            return Err(Failure::new(USAGE, "--no-common-name requires --for client"));
+        }
+        Kind::Host => Holder::Host,
+        Kind::Operator => Holder::Operator,
+        Kind::Reader => Holder::Reader,
+        Kind::Client => Holder::Client,
+    };
+    let life = issue.days.map_or(tls::authority::LEAF_LIFE, days);
+    let (hosts, renew) = (issue.names.clone(), issue.renew);
+    let mut order = IssueRequest { name: name.clone(), holder, hosts, life, renew };
+    if holder != Holder::Host {
+        if !order.hosts.is_empty() {
+            return Err(Failure::new(USAGE, "--san applies only to host certificates"));
+        }
+        let was_operator = store.is_operator(name);
+        print(&store.issue(&order)?, ui);
+        if was_operator && holder != Holder::Operator {
+            let after = if holder == Holder::Reader { "reader" } else { "client" };
+            ui.error(&format!(
+                "warning: the role of {name} changed from operator to {after}, so the new \
+                 certificate cannot change the cluster. To undo this, run `etcd-manager pki issue \
+                 {name} --for operator --renew`, with the same --dir, --file or --context"
+            ));
+        }
+        return Ok(Outcome::Done);
+    }
+    if let Some(spec) = &found.spec {
+        let known = names_of_host(spec, name);
+        if known.is_none() {
+            ui.error(&format!(
+                "note: {name} is not in the spec yet, and is treated as a host. If its URLs will \
+                 use other names, add them with --san. For an application, pass `--for client`"
+            ));
+        }
+        order.hosts.extend(known.filter(|_| issue.place.spec.is_some()).unwrap_or_default());
+    }
+    if issue.days.is_some() && found.renews() {
+        let text = "--days does not apply to hosts that renew; set `lifetime` under [tls]";
+        return Err(Failure::new(USAGE, text));
+    }
+    if store.is_enrolled(name) {
+        return reissue_online(&found, &store, &order, ui).await;
+    }
+    print(&store.issue_host(&order, found.spec.and_then(|spec| spec.renewal))?, ui);
+    Ok(Outcome::Done)
+}
+
+/// Replaces the issuer of an enrolled host through its agent.
+async fn reissue_online(
+    found: &Found,
+    store: &Store,
+    order: &IssueRequest,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let name = &order.name;
+    if !order.renew {
+        let text = format!(
+            "{name} has its own issuer, and its agent renews its certificates. To replace the \
+             issuer, for example to add a --san, pass --renew"
+        );
+        return Err(Failure::new(REFUSED, text));
+    }
+    let agents = Agents::find(found, store, None).await?;
+    let Some(host) = agents.hosts.iter().find(|host| bare(host) == bare(name)) else {
+        let text = format!(
+            "{name} is not in the cluster. To add it again, create a token with `etcd-manager \
+             token {name}`"
+        );
+        return Err(Failure::new(REFUSED, text));
+    };
+    agents.replace_issuer(store, host, &order.hosts).await?;
+    agents.await_issuer(host).await?;
+    ui.line(&format!("renewed  the issuer and certificates on {host}"));
+    Ok(Outcome::Done)
+}
+
+async fn rotate_online(
+    rotate: &Rotate,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let found = rotate.place.find()?;
+    let store = found.open(environment)?.without_hosts();
+    let agents = Agents::find(&found, &store, None).await?;
+    let (carried, timeout) = (rotate.carried, rotate.timeout);
+    Rotation { store: &store, agents: &agents, carried, timeout, ui }.run().await
+}
+
+/// Renews expiring certificates and prints where to copy them. After a failure, it still lists
+/// those already renewed.
+fn renewed(store: &Store, life: Option<Duration>, ui: &mut Ui) -> Result<Outcome, Failure> {
+    let (mut done, mut failed) = (Vec::new(), None);
+    for file in store.expiring()? {
+        match store.renew(&file, life) {
+            Ok(renewed) => done.push(renewed),
+            Err(error) => {
+                failed = Some(error);
+                break;
+            }
+        }
+    }
+    print(&done, ui);
+    for folder in store.folders_of(&done) {
+        let (from, name) = (folder.path.display(), &folder.name);
+        ui.line(&if folder.is_host {
+            format!("copy     {from}/ to {name}, as hosts/{name}/ under its [tls] dir")
+        } else {
+            format!("copy     {from}/ to {name}")
+        });
+    }
+    if store.folders_of(&done).iter().any(|folder| folder.is_host) {
+        ui.line("on each host, chown the files to the user that the nodes run as");
+    }
+    if let Some(failed) = failed {
+        return Err(failed.into());
+    }
+    if done.is_empty() {
+        ui.line(
+            "no certificate here expires soon; if a host still warns, copy its directory to it again",
+        );
+    }
+    if let Some(warning) = store.authority_warning()? {
+        ui.error(&warning);
+    }
+    Ok(Outcome::Done)
+}
+
+fn print(done: &[IssuedFile], ui: &mut Ui) {
+    for IssuedFile { file, result } in done {
+        let word = match result {
+            IssueResult::Made => "created",
+            IssueResult::Kept => "kept",
+            IssueResult::Renewed => "renewed",
+        };
+        ui.line(&format!("{word:8} {}", file.display()));
+    }
+}
+
+fn rotated(
+    step: Step,
+    rotate: &Rotate,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let store = rotate.place.find()?.open(environment)?;
+    store.check_offline_rotation()?;
+    let (phase, next) = match step {
+        Step::Trust => (
+            RotationPhase::Trust,
+            "copy each directory's ca.pem to its host, and restart any nodes that do not run \
+             etcd-node, one at a time. Then run `etcd-manager pki rotate reissue --carried`",
+        ),
+        Step::Reissue => (
+            RotationPhase::Reissue,
+            "copy the directories to their hosts. Then run `etcd-manager pki rotate drop --carried`",
+        ),
+        Step::Drop => (
+            RotationPhase::Drop,
+            "copy each directory's ca.pem to its host, and restart any nodes that do not run etcd-node, one at a time",
+        ),
+    };
+    let written = store.rotate(phase, rotate.carried)?;
+    for file in &written {
+        ui.line(&format!("written  {}", file.display()));
+    }
+    ui.line(if written.is_empty() { "nothing to do" } else { next });
+    Ok(Outcome::Done)
+}
+
+fn shown(show: &Show, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
+    let found = show.place.find()?;
+    let none = || {
+        let dir = found.dir.display();
+        Failure::failed(format!("no certificates in {dir}; pass the PKI directory with --dir"))
+    };
+    if !found.dir.exists() {
+        return Err(none());
+    }
+    let shown = found.open(environment)?.show()?;
+    match show.output {
+        Output::Json => {
+            let text = serde_json::to_string_pretty(&shown);
+            ui.line(&text.map_err(|error| Failure::failed(error.to_string()))?);
+        }
+        Output::Text => ui.print(&table(&shown)),
+    }
+    let bad = shown.certificates.iter().filter(|it| ["expired", "unusable"].contains(&it.state));
+    match bad.count() {
+        0 if shown.certificates.is_empty() => Err(none()),
+        0 => Ok(Outcome::Done),
+        count => Err(Failure::failed(format!("{count} certificates cannot be used"))),
+    }
+}
+
+fn table(shown: &Shown) -> String {
+    let mut rows = vec![HEADING.map(str::to_owned).to_vec()];
+    rows.extend(shown.certificates.iter().map(|it| {
+        let days = it.days_left.map_or_else(|| "-".to_owned(), |days| days.to_string());
+        let names = if it.names.is_empty() { "-".to_owned() } else { it.names.join(",") };
+        vec![it.file.clone(), it.subject.clone(), it.role.clone(), names, days, it.state.to_owned()]
+    }));
+    let mut text = base::table(&rows);
+    for it in &shown.certificates {
+        let said = match (it.state, &it.problem, &it.expires) {
+            (_, Some(problem), _) => problem.clone(),
+            ("expiring", _, Some(expires)) if ["authority", "issuer"].contains(&&*it.role) => {
+                format!("expires {expires}; replace the CA with `etcd-manager pki rotate`")
+            }
+            ("expiring", _, Some(expires)) => {
+                format!(
+                    "expires {expires}; renew it with `etcd-manager pki issue --renew --expiring`"
+                )
+            }
+            _ => continue,
+        };
+        writeln!(text, "warning: {}: {said}", it.file).unwrap_or_default();
+    }
+    let next = match shown.rotation {
+        Some("trust") => "reissue",
+        Some("reissue") => "drop",
+        _ => return text,
+    };
+    if shown.certificates.iter().any(|it| it.role == "issuer") {
+        return format!("{text}a CA rotation is in progress; `pki rotate` resumes it\n");
+    }
+    format!("{text}a CA rotation is in progress; the next phase is `pki rotate {next}`\n")
+}

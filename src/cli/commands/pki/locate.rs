@@ -1,0 +1,126 @@
+//! Finds the PKI directory. Every `pki` command uses a CA that exists before it considers a default
+//! path, so that a forgotten option never leads to a second CA.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use ops::{
+    connect::{
+        self,
+        context::{self, Context},
+        options::TlsOptions,
+    },
+    environment::Environment,
+    outcome::{Failure, REFUSED},
+};
+use pki::store::{AUTHORITY, NEXT, PkiError, Store};
+use spec::ClusterSpec;
+
+/// The default directory, next to the spec or in the working directory.
+const DEFAULT: &str = "pki";
+
+/// The options that locate the PKI directory.
+#[derive(Debug, Args)]
+pub(crate) struct Place {
+    /// PKI directory [default: the one with the cluster's CA; see docs/pki.md]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) dir: Option<PathBuf>,
+    /// Spec file that supplies the PKI directory and the host names
+    #[arg(short = 'f', long = "file", alias = "spec", value_name = "FILE")]
+    pub(crate) spec: Option<PathBuf>,
+    /// Use the PKI directory of this saved cluster (docs/operations/contexts.md)
+    #[arg(long, value_name = "NAME", env = "ETCD_MANAGER_CONTEXT", hide_env_values = true)]
+    pub(crate) context: Option<String>,
+}
+
+/// The PKI directory, and what this machine knows about its cluster.
+#[derive(Debug)]
+pub(crate) struct Found {
+    pub(crate) dir: PathBuf,
+    /// The spec that was given, or else a local one that leads to this directory.
+    pub(crate) spec: Option<ClusterSpec>,
+    pub(crate) context: Option<Context>,
+}
+
+impl Place {
+    /// Finds the directory for a command that needs an existing CA.
+    pub(crate) fn find(&self) -> Result<Found, Failure> {
+        self.search(true)
+    }
+
+    /// Finds the directory for `pki init`, which ignores the current context: it may belong to
+    /// another cluster.
+    pub(crate) fn find_for_new(&self) -> Result<Found, Failure> {
+        self.search(false)
+    }
+
+    fn search(&self, uses_current: bool) -> Result<Found, Failure> {
+        let given = self.spec.as_deref().map(spec::load).transpose()?.map(|loaded| loaded.spec);
+        let nearby = spec::load_despite_mistakes(Path::new(connect::DEFAULT)).ok();
+        // An unreadable contexts file must not break a command that may not need it.
+        let contexts = context::load().ok();
+        let of_spec = |spec: &ClusterSpec| {
+            let context = contexts.as_ref().and_then(|all| all.first(|it| it.name == spec.name));
+            places_of(spec, context)
+        };
+        let means = TlsOptions { context: self.context.clone(), ..TlsOptions::default() };
+        let places = if let Some(dir) = &self.dir {
+            vec![dir.clone()]
+        } else if let Some(spec) = &given {
+            connect::context_of(spec, &means)?;
+            of_spec(spec)
+        } else if let Some(Context { name, pki, .. }) = context::selected(&means)? {
+            let text = format!(
+                "context {name:?} has no CA on this machine. Run this command on the machine that \
+                 has the CA, or pass --dir"
+            );
+            vec![pki.ok_or_else(|| Failure::new(REFUSED, text))?]
+        } else {
+            let current = contexts.as_ref().and_then(|all| all.current()?.pki.clone());
+            let current = current.filter(|_| uses_current && nearby.is_none());
+            let here = std::iter::once(PathBuf::from(DEFAULT));
+            here.chain(nearby.iter().flat_map(of_spec)).chain(current).collect()
+        };
+        let has_ca = |dir: &&PathBuf| dir.join(AUTHORITY).exists() || dir.join(NEXT).exists();
+        let in_use = || places.iter().find(|dir| uses_current && dir.exists());
+        let dir = places.iter().find(has_ca).or_else(in_use).unwrap_or(&places[0]).clone();
+        let is_it = |other: &PathBuf| is_same(other, &dir);
+        let context = contexts.as_ref().and_then(|all| all.first(|it| it.pki.iter().any(is_it)));
+        let saved = || spec::load_despite_mistakes(context?.spec.as_ref()?).ok();
+        let nearby = nearby.filter(|spec| of_spec(spec).iter().any(is_it));
+        let (spec, context) = (given.or(nearby).or_else(saved), context.cloned());
+        Ok(Found { dir, spec, context })
+    }
+}
+
+impl Found {
+    /// Locks the directory without creating it.
+    pub(crate) fn open(&self, environment: &Environment) -> Result<Store, Failure> {
+        if !self.dir.exists() {
+            return Err(PkiError::no_authority(&self.dir).into());
+        }
+        Ok(Store::open(environment.disk.clone(), &self.dir, &*environment.clock)?)
+    }
+
+    /// Whether the cluster's agents renew their own certificates.
+    pub(crate) fn renews(&self) -> bool {
+        self.spec.as_ref().is_some_and(|spec| spec.renewal.is_some())
+    }
+}
+
+/// The directories that may hold a spec's CA. The first is the one for a new CA. With `renew`,
+/// `[tls] dir` is a path on the hosts, where the CA's key does not belong.
+fn places_of(spec: &ClusterSpec, context: Option<&Context>) -> Vec<PathBuf> {
+    let beside = Some(spec.source.with_file_name(DEFAULT));
+    let saved = context.and_then(|context| context.pki.clone());
+    let places = match &spec.pki {
+        Some(_) if spec.renewal.is_some() => [beside, saved, spec.pki.clone()],
+        Some(_) => [spec.pki.clone(), beside, saved],
+        None => [Some(DEFAULT.into()), beside, saved],
+    };
+    places.into_iter().flatten().collect()
+}
+
+pub(crate) fn is_same(one: &Path, other: &Path) -> bool {
+    one == other || one.canonicalize().is_ok_and(|one| other.canonicalize().ok() == Some(one))
+}

@@ -1,0 +1,47 @@
+//! Keeps the certificates of saved contexts from expiring: renews one whose CA is on this machine,
+//! and otherwise warns.
+
+use std::path::Path;
+
+use ops::{
+    connect::context::{self, Context},
+    environment::Environment,
+    reporter::Reporter,
+};
+use pki::store::{PEOPLE, Store, leaf};
+
+use super::locate::is_same;
+use crate::ui::Ui;
+
+/// Runs before a command. Problems are only warnings, because the command may not need a context.
+pub(crate) fn refresh(environment: &Environment, ui: &mut Ui) {
+    let Ok(contexts) = context::load() else { return };
+    for context in &contexts.all {
+        let Some(file) = &context.cert else { continue };
+        let Ok(certificate) = leaf(file) else { continue };
+        // An agent renews its own certificate.
+        if certificate.host().is_some() || !certificate.is_near_expiry(environment.clock.wall()) {
+            continue;
+        }
+        let name = &context.name;
+        match renew(context, file, environment) {
+            Ok(()) => ui.error(&format!("renewed your certificate for {name}")),
+            Err(reason) => ui.error(&format!(
+                "warning: your certificate for {name} is valid only until {}, and {reason}. On the \
+                 machine with the CA, run `etcd-manager pki issue --renew --expiring`, then \
+                 replace {} and its key",
+                certificate.expires(),
+                file.display()
+            )),
+        }
+    }
+}
+
+fn renew(context: &Context, file: &Path, environment: &Environment) -> Result<(), String> {
+    let people = file.ancestors().nth(2);
+    let is_in = |pki: &&Path| people.is_some_and(|people| is_same(people, &pki.join(PEOPLE)));
+    let pki = context.pki.as_deref().filter(is_in).ok_or("it is not in a local PKI directory")?;
+    let store = Store::open(environment.disk.clone(), pki, &*environment.clock);
+    let renewed = store.and_then(|store| store.renew(file, None));
+    renewed.map(drop).map_err(|error| format!("it cannot be renewed: {error}"))
+}

@@ -1,0 +1,217 @@
+//! `pki upgrade`: corrects the certificates of a cluster that an earlier release created. Each step
+//! looks at the current state first, so running the command again resumes it.
+
+use std::{fs, time::Duration};
+
+use clap::Args;
+use ops::{
+    connect::{
+        self,
+        options::{AgentOptions, TlsOptions},
+    },
+    environment::Environment,
+    outcome::{BAD_SPEC, Failure, OK, Outcome, REFUSED},
+    reporter::{Output, Reporter},
+};
+use pki::{
+    issue::pair,
+    rotate::RotationState,
+    store::{Store, leaf},
+};
+use spec::{
+    Binary, ClusterSpec, Loaded,
+    edit::{self, EditError},
+    tls::{BUNDLE_FILE, RESTRICT_PEERS},
+};
+use tls::authority::parse_all;
+use wire::agentpb::PlanRequest;
+
+use super::{
+    agents::Agents,
+    locate::{Found, Place},
+};
+use crate::{
+    apply_spec::{self, ApplySettings},
+    ui::Ui,
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct Upgrade {
+    /// Time limit for restarting the nodes
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = humantime::parse_duration)]
+    timeout: Duration,
+    /// Do not wait for a maintenance window
+    #[arg(long)]
+    now: bool,
+    #[command(flatten)]
+    place: Place,
+}
+
+pub(crate) async fn run(
+    upgrade: &Upgrade,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let found = upgrade.place.find()?;
+    let store = found.open(environment)?;
+    if store.state()? != RotationState::Idle {
+        let text = "a CA rotation is in progress; finish it with `etcd-manager pki rotate` first";
+        return Err(Failure::new(REFUSED, text));
+    }
+    let agents = Agents::find(&found, &store, None).await?;
+    let wanted = restricted(&agents.spec, &agents.applied.text)?;
+    check(&agents, &wanted).await?;
+    // `status` cannot see the readers, so they come before the steps that end its warnings.
+    reissue_readers(&store, &agents, ui).await?;
+    replace_issuers(&store, &agents, ui).await?;
+    // `apply` may lock the PKI directory.
+    drop(store);
+    update_file(&found, &agents, ui).await;
+    let reach = as_operator(&agents, &upgrade.place);
+    let how = ApplySettings {
+        timeout: Some(upgrade.timeout),
+        output: Output::Text,
+        reach: &reach,
+        expect: Some(agents.applied.revision),
+        deadline: None,
+        now: upgrade.now,
+    };
+    let outcome = apply_spec::apply_loaded(wanted, how, environment, ui).await?;
+    if outcome.code() != OK {
+        ui.error(
+            "the upgrade has not finished; run `etcd-manager pki upgrade` again to resume it, with \
+             --now if it should not wait for a maintenance window",
+        );
+    } else if agents.spec.nodes.iter().any(|node| node.binary != Binary::InTree) {
+        ui.error(
+            "note: stock etcd still accepts earlier reader certificates that this PKI directory no \
+             longer holds, such as renewed ones. Only `etcd-manager pki rotate` excludes them",
+        );
+    }
+    Ok(outcome)
+}
+
+/// The spec with `restrict-peers`. The key is `false` if allow-lists take its place, since
+/// its presence is what proves that every agent accepts the new certificates.
+fn restricted(spec: &ClusterSpec, text: &str) -> Result<Loaded, Failure> {
+    let edited = edit::add_tls_switch(&spec.source, text, RESTRICT_PEERS, spec.has_open_peer_port);
+    edited.map_err(|error| match error {
+        EditError::Spec(errors) => errors.into(),
+        error => Failure::new(REFUSED, error.to_string()),
+    })
+}
+
+/// Fails unless every agent answers, nothing is paused, and the cluster accepts the new spec.
+async fn check(agents: &Agents, wanted: &Loaded) -> Result<(), Failure> {
+    let source = agents.applied.source.clone();
+    let request = PlanRequest { source, text: wanted.text.clone() };
+    for host in &agents.hosts {
+        agents.ask(host).await?;
+        let mut agent = agents.client(host)?;
+        if connect::status(&mut agent).await?.paused.is_some() {
+            let text =
+                "the cluster is paused; nothing was changed. Run `etcd-manager resume` first";
+            return Err(Failure::new(REFUSED, text));
+        }
+        let plan = match agent.plan(request.clone()).await {
+            Ok(plan) => plan.into_inner(),
+            Err(status) => {
+                let failure = Failure::from(status);
+                if failure.code != BAD_SPEC {
+                    return Err(failure);
+                }
+                // The agent's message would quote a line that the operator has not written.
+                let text = format!(
+                    "the agent on {host} is too old; nothing was changed. Upgrade all agents first \
+                     (docs/install.md)"
+                );
+                return Err(Failure::new(REFUSED, text));
+            }
+        };
+        if !plan.refused.is_empty() {
+            let text = format!("{}\nnothing was changed", plan.text.trim_end());
+            return Err(Failure::new(REFUSED, text));
+        }
+    }
+    Ok(())
+}
+
+async fn reissue_readers(store: &Store, agents: &Agents, ui: &mut Ui) -> Result<(), Failure> {
+    for dir in store.people()? {
+        let (file, _) = pair(&dir, "client");
+        if !store.exists(&file)? {
+            continue;
+        }
+        let old = leaf(&file)?;
+        if !old.is_unrestricted_reader() {
+            continue;
+        }
+        // Revoke first: the new file replaces the only record of the serial number.
+        let serial = base::hex(&old.serial);
+        agents.revoke(&serial, ui).await?;
+        store.renew(&file, None)?;
+        let name = &old.common_name;
+        ui.line(&format!("revoked  the certificate of the reader {name} (serial {serial})"));
+        ui.line(&format!("copy     {}/ to {name}, who has no access until then", dir.display()));
+    }
+    Ok(())
+}
+
+async fn replace_issuers(store: &Store, agents: &Agents, ui: &mut Ui) -> Result<(), Failure> {
+    for host in &agents.hosts {
+        let Some(issuer) = parse_all(&agents.ask(host).await?.issuer).pop() else { continue };
+        if issuer.constrains_addresses {
+            agents.replace_issuer(store, host, &[]).await?;
+        }
+        // An interrupted run may have installed an issuer that is not recorded yet.
+        agents.await_issuer(host).await?;
+        if issuer.constrains_addresses {
+            ui.line(&format!("renewed  the issuer and certificates on {host}"));
+        }
+    }
+    Ok(())
+}
+
+/// Makes the same edit in the local spec file. Applying the file would otherwise remove the key
+/// again.
+async fn update_file(found: &Found, agents: &Agents, ui: &mut Ui) {
+    let Some(local) = &found.spec else { return };
+    let file = local.source.display();
+    match edit_file(local, agents).await {
+        Ok(true) => ui.line(&format!("edited   {file}: added `{RESTRICT_PEERS}` under [tls]")),
+        Err(failure) if local.has_open_peer_port => ui.error(&format!(
+            "warning: {file} was not changed: {}. Applying it would open the peer port again. \
+             Replace it with the output of `etcd-manager spec` after this command",
+            failure.text
+        )),
+        Ok(false) | Err(_) => {}
+    }
+}
+
+/// Returns whether the file has changed. Edits that are not applied yet are kept.
+async fn edit_file(local: &ClusterSpec, agents: &Agents) -> Result<bool, Failure> {
+    let before = fs::read_to_string(&local.source)?;
+    let after = restricted(local, &before)?.text;
+    if after == before {
+        return Ok(false);
+    }
+    // After an edit, the agents could no longer recognise a copy of an earlier revision.
+    let mut agent = agents.client(&agents.hosts[0])?;
+    let applied = connect::applied_spec(&mut agent, &before).await?.unwrap_or_default();
+    if applied.text != before && applied.copy_of > 0 {
+        return Err(Failure::failed(format!("it is a copy of revision {}", applied.copy_of)));
+    }
+    disk::replace_keeping(&local.source, before.as_bytes(), after.as_bytes())?;
+    Ok(true)
+}
+
+/// The options that select the credentials with which `agents` connects.
+fn as_operator(agents: &Agents, place: &Place) -> AgentOptions {
+    let (cert, key) = pair(&agents.operator, "client");
+    let cacert = Some(agents.operator.join(BUNDLE_FILE));
+    let context = place.context.clone();
+    AgentOptions {
+        agent: None,
+        means: TlsOptions { context, cert: Some(cert), key: Some(key), cacert },
+    }
+}

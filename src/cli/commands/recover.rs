@@ -1,0 +1,373 @@
+//! `recover`: shows the evidence and the possible data loss, asks for confirmation and follows the
+//! recovery.
+
+mod document;
+mod lost;
+mod names;
+mod verdict;
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use clap::Args;
+use ops::{
+    catalog::{discover::BackupSource, restore_point::RestorePointSelector},
+    connect,
+    environment::Environment,
+    outcome::{Failure, NO_QUORUM, Outcome, REFUSED, USAGE},
+    reporter::{Output, Reporter},
+    restore::{self, RestoreRequest},
+};
+use spec::ClusterSpec;
+use tonic::transport::Channel;
+use wire::agentpb::{EvidenceRequest, EvidenceResponse, RecoverRequest, agent_client::AgentClient};
+
+use self::document::{AcceptedLoss, Plan};
+use crate::{
+    options::{self, AgentArgs, SpecArgument, output_format, parsed::Parsed},
+    ui::Ui,
+};
+
+const NO_LOG: &str = "no member has usable data, so the cluster can only be restored from a backup";
+const PREVIEW_RESTORE: &str = "Run `etcd-manager recover --dry-run` without `--output json` to see which backup it would restore";
+
+#[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "switches of the command line")]
+pub(crate) struct Recover {
+    #[command(flatten)]
+    pub(crate) spec: SpecArgument,
+    /// The nodes or hosts that are permanently lost, separated by commas. Recovers the control group
+    /// too, if necessary. Refused if a named host answers
+    #[arg(long, value_name = "NODE|HOST", num_args = 1..)]
+    pub(crate) lost: Vec<String>,
+    /// Show the state of each voter and the recovery plan, and change nothing
+    ///
+    /// No node is stopped, so the figures for a running node come from its own status or its member
+    /// record. Exits with status 5 if recovery is not possible now.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Confirm that this host is permanently off and that its node will never run on its old data
+    /// again. Repeatable. Refused if the host answers
+    #[arg(long, value_name = "HOST", num_args = 1..)]
+    pub(crate) confirm_lost: Vec<String>,
+    /// Confirm that no reachable host was reverted to an earlier state, such as a VM snapshot, and
+    /// that members were changed only through etcd-manager. Pass it only if the command asks for it
+    #[arg(long)]
+    pub(crate) trust_records: bool,
+    /// If no intact log remains, recover from this `etcdctl snapshot save` file on this machine
+    #[arg(long, value_name = "FILE")]
+    pub(crate) from_snapshot: Option<PathBuf>,
+    /// Do not ask for confirmation; proceed if the possible loss is within `--accept-loss`
+    #[arg(long, conflicts_with = "dry_run")]
+    pub(crate) yes: bool,
+    /// With `--yes`: the maximum number of log entries that may be lost, or `any`
+    #[arg(long, value_name = "N|any", default_value = "0", requires = "yes", allow_negative_numbers = true, value_parser = accepted_loss)]
+    pub(crate) accept_loss: AcceptedLoss,
+    /// How long to follow the recovery; it continues afterwards
+    #[arg(long, value_name = "TIME", default_value = "15m", value_parser = humantime::parse_duration)]
+    pub(crate) timeout: Duration,
+    /// Output format; docs/recovery.md describes the JSON
+    #[arg(long, value_parser = output_format(), default_value = "text")]
+    pub(crate) output: Output,
+    #[command(flatten)]
+    pub(crate) reach: Parsed<AgentArgs>,
+}
+
+fn accepted_loss(text: &str) -> Result<AcceptedLoss, String> {
+    if text == "any" {
+        return Ok(AcceptedLoss::Any);
+    }
+    let entries = text.parse().ok().map(AcceptedLoss::Entries);
+    entries.ok_or_else(|| "expected a number of log entries, or `any`".to_owned())
+}
+
+pub(crate) async fn run(
+    arguments: &Recover,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let mut file = arguments.spec.file();
+    let hosts = options::split_names(&arguments.confirm_lost, &mut file);
+    let named = options::split_names(&arguments.lost, &mut file);
+    let spec = &Box::pin(connect::current_spec_despite_mistakes(&file, &arguments.reach)).await?;
+    let job = Job { arguments, spec, file: &file, hosts: &hosts, environment };
+    if arguments.lost.is_empty() {
+        return Box::pin(job.recover(ui)).await;
+    }
+    let named = [named.as_slice(), hosts.as_slice()].concat();
+    Box::pin(lost::recover(Job { hosts: &[], ..job }, &named, ui)).await
+}
+
+/// One run of `recover`.
+#[derive(Clone, Copy)]
+struct Job<'a> {
+    arguments: &'a Recover,
+    spec: &'a ClusterSpec,
+    /// The spec file, which may be absent.
+    file: &'a Path,
+    /// The hosts that the operator confirms to be permanently off.
+    hosts: &'a [String],
+    environment: &'a Environment,
+}
+
+impl Job<'_> {
+    /// Recovers the cluster alone, and shows the whole evidence.
+    async fn recover(&self, ui: &mut Ui) -> Result<Outcome, Failure> {
+        let Self { arguments, spec, hosts, .. } = *self;
+        let mut agent = self.agent().await?;
+        let probes = connect::answering(spec, hosts, &arguments.reach);
+        let (evidence, answers) = tokio::join!(self.evidence(&mut agent), probes);
+        let mut evidence = evidence?;
+        if evidence.verdict != "serves" && evidence.refused.is_empty() {
+            evidence.refused = answers.unwrap_or_default();
+        }
+        if evidence.under_way != 0 && !arguments.dry_run {
+            return self.resume(&mut agent, evidence.under_way, ui).await;
+        }
+        snapshot_file(arguments)?;
+        let plan = Plan::parse(&evidence.json)?;
+        if self.needs_backup(&evidence, &plan) {
+            if arguments.output == Output::Text {
+                return Box::pin(self.restore_backup(ui)).await;
+            }
+            ui.error(&format!("{NO_LOG}. {PREVIEW_RESTORE}"));
+        }
+        let is_last = arguments.dry_run || plan.serves();
+        match arguments.output {
+            Output::Json if is_last => ui.line(&evidence.json),
+            Output::Json => {}
+            Output::Text => ui.line(evidence.text.trim_end()),
+        }
+        if is_last {
+            return check_possible(&evidence).map(|()| Outcome::Done);
+        }
+        let agreed = check_possible(&evidence).and_then(|()| {
+            let limit = consent(arguments, &plan, ui)?;
+            if !arguments.yes {
+                announce(hosts, &spec.name, ui);
+                ui.confirm_name(&spec.name, None, "recover it")?;
+            }
+            Ok(limit)
+        });
+        if agreed.is_err() && arguments.output == Output::Json {
+            ui.line(&evidence.json);
+        }
+        self.start(&mut agent, evidence.host, agreed?, ui).await
+    }
+
+    async fn agent(&self) -> Result<AgentClient<Channel>, Failure> {
+        let Self { arguments, spec, environment, .. } = *self;
+        if arguments.from_snapshot.is_some() && arguments.reach.agent.is_none() {
+            // The file is on this machine, so this machine's agent must read it.
+            Box::pin(connect::agent_here(spec, &arguments.reach, environment)).await
+        } else if arguments.dry_run {
+            // A dry run must not start an agent, because that would start nodes.
+            Box::pin(connect::require_agent(spec, &arguments.reach)).await
+        } else {
+            Box::pin(connect::find_or_start_agent(spec, &arguments.reach, environment)).await
+        }
+    }
+
+    /// A bad `--from-snapshot` is ignored here, because a recovery in progress does not need it.
+    async fn evidence(
+        &self,
+        agent: &mut AgentClient<Channel>,
+    ) -> Result<EvidenceResponse, Failure> {
+        let request = EvidenceRequest {
+            confirm_lost: self.hosts.to_vec(),
+            snapshot: snapshot_file(self.arguments).unwrap_or_default(),
+            trust_records: self.arguments.trust_records,
+            ..EvidenceRequest::default()
+        };
+        Ok(agent.evidence(request).await?.into_inner())
+    }
+
+    /// Starts a recovery that may lose `max_loss` log entries, and follows it.
+    async fn start(
+        &self,
+        agent: &mut AgentClient<Channel>,
+        snapshot_host: String,
+        max_loss: Option<u64>,
+        ui: &mut Ui,
+    ) -> Result<Outcome, Failure> {
+        let request = RecoverRequest {
+            confirm_lost: self.hosts.to_vec(),
+            max_loss,
+            snapshot: snapshot_file(self.arguments)?,
+            snapshot_host,
+            trust_records: self.arguments.trust_records,
+            ..RecoverRequest::default()
+        };
+        self.follow(agent, request, ui).await
+    }
+
+    async fn resume(
+        &self,
+        agent: &mut AgentClient<Channel>,
+        id: u64,
+        ui: &mut Ui,
+    ) -> Result<Outcome, Failure> {
+        ui.error(&format!("recovery {id} is already in progress; following it"));
+        self.follow(agent, RecoverRequest { follow: id, ..RecoverRequest::default() }, ui).await
+    }
+
+    async fn follow(
+        &self,
+        agent: &mut AgentClient<Channel>,
+        request: RecoverRequest,
+        ui: &mut Ui,
+    ) -> Result<Outcome, Failure> {
+        let Recover { timeout, output, .. } = *self.arguments;
+        let request = RecoverRequest { timeout_ms: base::millis(timeout), ..request };
+        let lines = agent.recover(request).await?.into_inner();
+        let interrupted = "interrupted; the recovery continues. Run the same command to follow it";
+        let followed = ui.follow_with_message(interrupted, lines, output).await;
+        followed.map_err(|failure| {
+            let text = format!(
+                "{}. Nodes may still be stopped; run the same command to resume",
+                failure.text
+            );
+            Failure { text, ..failure }
+        })
+    }
+
+    /// Whether every voter has lost its data and the operator named no other source. Not with
+    /// `--agent`, which may belong to a different cluster from this machine's backups.
+    fn needs_backup(&self, evidence: &EvidenceResponse, plan: &Plan) -> bool {
+        let Self { arguments, spec, hosts, .. } = *self;
+        let is_asked = arguments.from_snapshot.is_none()
+            && hosts.is_empty()
+            && arguments.reach.agent.is_none();
+        let is_possible = spec.backup.is_some()
+            && evidence.has_majority
+            && evidence.refused.is_empty()
+            && (evidence.under_way == 0 || arguments.dry_run);
+        is_asked
+            && is_possible
+            && evidence.verdict != "adopt"
+            && !plan.voters.is_empty()
+            && plan.voters.iter().all(|voter| voter.class == "LOST")
+    }
+
+    /// Restores the latest restorable state, starting from the last verified backup.
+    async fn restore_backup(&self, ui: &mut Ui) -> Result<Outcome, Failure> {
+        let Self { arguments, spec, file, environment, .. } = *self;
+        let accepts = arguments.yes && arguments.accept_loss == AcceptedLoss::Any;
+        if !arguments.dry_run && !accepts && (arguments.yes || !ui.can_ask()) {
+            let text = "nothing was changed: no member has usable data, so writes that the backups lack are lost. Pass `--yes --accept-loss any` to restore from the backups";
+            return Err(Failure::new(REFUSED, text));
+        }
+        let verb = if arguments.dry_run { "would restore" } else { "will restore" };
+        ui.error(&format!("{NO_LOG}. `recover` {verb} this backup instead:"));
+        let restore = RestoreRequest {
+            which: RestorePointSelector::latest_restorable(),
+            from_snapshot: None,
+            discard_v2_keys: false,
+            prefix: None,
+            overwrite: false,
+            skip_hash_check: false,
+            no_backup: true,
+            again: true,
+            trust_records: arguments.trust_records,
+            allow_weaker_auth: accepts,
+            dry_run: arguments.dry_run,
+            confirm: accepts.then(|| spec.name.clone()),
+            timeout: arguments.timeout,
+            output: arguments.output,
+            place: BackupSource::of_spec(file.to_owned(), arguments.reach.means.clone()),
+        };
+        restore::restore(&restore, environment, ui).await
+    }
+}
+
+/// The absolute path of `--from-snapshot`, or an empty string. With `--agent`, the path may be on
+/// another machine.
+fn snapshot_file(arguments: &Recover) -> Result<String, Failure> {
+    let Some(file) = &arguments.from_snapshot else { return Ok(String::new()) };
+    let whole = match arguments.reach.agent {
+        Some(_) if file.is_absolute() => Ok(file.clone()),
+        Some(_) => {
+            Err(io::Error::other("with --agent, give an absolute path on that agent's host"))
+        }
+        None => file.canonicalize(),
+    };
+    let whole = match whole {
+        Ok(file) if file.is_dir() => Err(io::Error::other(
+            "this is a directory; for the output of `etcdctl backup`, use `etcd-manager restore --from-snapshot`",
+        )),
+        Ok(file) => match backup::Packing::of(&disk::RealDisk, &file) {
+            Ok(Some(packing)) => Err(io::Error::other(format!(
+                "this is a {packing} file: unpack it, or use `etcd-manager restore --from-snapshot`"
+            ))),
+            _ => Ok(file),
+        },
+        whole => whole,
+    };
+    let told = |error| Failure::new(USAGE, format!("{}: {error}", file.display()));
+    Ok(whole.map_err(told)?.display().to_string())
+}
+
+/// Fails if a recovery is needed but not possible.
+fn check_possible(evidence: &EvidenceResponse) -> Result<(), Failure> {
+    if !evidence.refused.is_empty() {
+        return Err(Failure::new(REFUSED, evidence.refused.clone()));
+    }
+    if evidence.verdict == "serves" {
+        return Ok(());
+    }
+    if !evidence.has_majority {
+        let text = "nothing was changed: the agents have no quorum. Start the agent on each \
+                    host. If hosts are permanently lost, run `etcd-manager recover --lost \
+                    HOST,HOST`. If most agents have lost their state directories, run \
+                    `etcd-manager control recover`";
+        return Err(Failure::new(NO_QUORUM, text));
+    }
+    if matches!(evidence.verdict.as_str(), "choose" | "adopt") {
+        return Ok(());
+    }
+    let actions = Plan::parse(&evidence.json)?.unblocked_by;
+    if let Some(action) = actions.iter().find(|action| action.contains("--trust-records")) {
+        return Err(Failure::new(REFUSED, format!("nothing was changed. To recover, {action}")));
+    }
+    let text = "nothing was changed: recovery is not possible now. If an unreachable host is \
+                permanently off, pass `--confirm-lost HOST`. If no member has usable data, run \
+                `etcd-manager restore`";
+    Err(Failure::new(REFUSED, text))
+}
+
+/// Checks that the options, or a confirmation at the terminal that the caller has yet to ask for,
+/// cover the plan. Returns the maximum number of log entries that may be lost, or `None` for any loss.
+fn consent(arguments: &Recover, plan: &Plan, ui: &Ui) -> Result<Option<u64>, Failure> {
+    let limit = if arguments.yes {
+        plan.limit_for(arguments.accept_loss)
+    } else if ui.can_ask() {
+        plan.limit_at_terminal()
+    } else {
+        Err("cannot ask for confirmation without a terminal".to_owned())
+    };
+    limit.map_err(|reason| {
+        let enough = plan.enough();
+        let text = format!(
+            "nothing was changed: {reason}. Pass `--yes --accept-loss {enough}` to recover"
+        );
+        Failure::new(REFUSED, text)
+    })
+}
+
+fn announce(hosts: &[String], cluster: &str, ui: &mut Ui) {
+    ui.error(&format!(
+        "All nodes of cluster {cluster} will be stopped and rebuilt with a new cluster ID. This \
+         cannot be undone. The old data directories will be archived. The data loss shown above \
+         may occur."
+    ));
+    if !hosts.is_empty() {
+        ui.error(&format!(
+            "You confirm that {} is permanently off. If its node ever runs on its old data \
+             again, two separate clusters may serve clients.",
+            hosts.join(", ")
+        ));
+    }
+}

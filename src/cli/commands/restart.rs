@@ -1,0 +1,93 @@
+//! `restart`: restarts one node, or all in turn. `--all` sends one request per node. The agents check
+//! each as they would a single restart, so a node is restarted only while the others are healthy (R11).
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use host::MemberReport;
+use ops::{
+    connect,
+    environment::Environment,
+    outcome::{Failure, OK, Outcome, REFUSED},
+    reporter::Reporter,
+};
+use tonic::transport::Channel;
+use wire::agentpb::{RestartRequest, agent_client::AgentClient};
+
+use crate::{options::RequestArgs, requests::agent_to_ask, ui::Ui};
+
+const INTERRUPTED: &str = "interrupted; the agent finishes the current step and then stops";
+
+#[derive(Debug, Args)]
+pub(crate) struct Restart {
+    /// Node name
+    #[arg(required_unless_present = "all")]
+    node: Option<String>,
+    /// Restart every node, one at a time and the leader last. The time limit applies to each node
+    #[arg(long, conflicts_with = "node")]
+    all: bool,
+    #[command(flatten)]
+    pub(crate) request: RequestArgs,
+}
+
+pub(crate) async fn run(
+    restart: &Restart,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let asking = &restart.request;
+    let mut agent = agent_to_ask(&asking.spec.file, &asking.reach, environment, ui).await?;
+    let Some(node) = restart.node.clone().filter(|_| !restart.all) else {
+        return restart_all(&mut agent, asking, ui).await;
+    };
+    let request = RestartRequest { node, timeout_ms: asking.timeout_ms() };
+    let lines = agent.restart(request).await?.into_inner();
+    ui.follow(lines, restart.request.output).await
+}
+
+async fn restart_all(
+    agent: &mut AgentClient<Channel>,
+    asking: &RequestArgs,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let mut members = connect::status(agent).await?.members;
+    if members.is_empty() {
+        let text = "there are no nodes to restart; run `etcd-manager apply` to create the cluster";
+        return Err(Failure::new(REFUSED, text));
+    }
+    let stopped = members.iter().filter(|member| member.state == "stopped");
+    let stopped: Vec<&str> = stopped.map(|member| member.name.as_str()).collect();
+    if !stopped.is_empty() {
+        let text = format!(
+            "cannot restart all nodes while some are stopped: {}. Run `etcd-manager start` first",
+            stopped.join(", ")
+        );
+        return Err(Failure::new(REFUSED, text));
+    }
+    let mut left: BTreeSet<String> = members.iter().map(|member| member.name.clone()).collect();
+    while let Some(node) = next(&members, &left) {
+        left.remove(&node);
+        let request = RestartRequest { node, timeout_ms: asking.timeout_ms() };
+        let lines = agent.restart(request).await?.into_inner();
+        let outcome = ui.follow_with_message(INTERRUPTED, lines, asking.output).await;
+        if left.is_empty() {
+            return outcome;
+        }
+        if !outcome.as_ref().is_ok_and(|it| it.code() == OK) {
+            ui.error(&format!("not restarted yet: {}", Vec::from_iter(left).join(", ")));
+            return outcome;
+        }
+        // The leader may have changed.
+        members = connect::status(agent).await?.members;
+    }
+    Ok(Outcome::Done)
+}
+
+/// Unhealthy nodes come first, because the others wait for them. The leader comes last.
+fn next(members: &[MemberReport], left: &BTreeSet<String>) -> Option<String> {
+    let waiting = members.iter().filter(|member| left.contains(&member.name));
+    let first = waiting.min_by_key(|member| {
+        (member.role.as_deref() == Some("leader"), member.health == "healthy")
+    });
+    first.map(|member| member.name.clone())
+}

@@ -1,0 +1,102 @@
+//! `restore`: restores the cluster, or the keys under a prefix, from a backup or snapshot.
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::Args;
+use ops::{
+    catalog::key_text::Prefix,
+    environment::Environment,
+    outcome::{Failure, Outcome},
+    reporter::Output,
+    restore::{RestoreRequest, restore},
+};
+
+use crate::{
+    options::{BackupSourceArgs, RestorePointArgs, output_format, parsed::Convert},
+    ui::Ui,
+};
+
+#[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "switches of the command line")]
+pub(crate) struct Restore {
+    #[command(flatten)]
+    which: RestorePointArgs,
+    /// Restore from this path on this machine instead of a backup: an `etcdctl snapshot save` file,
+    /// an `etcdctl backup --with-v3` directory, or the data directory of a stopped member
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["id", "at", "revision", "from"])]
+    from_snapshot: Option<PathBuf>,
+    /// Write only the keys with this prefix back into the running cluster; nothing restarts. Requires --at, --revision or --id, and
+    /// refuses a state that is not recorded exactly. Write a byte as \xNN and a backslash as \\
+    #[arg(long, value_name = "PREFIX", requires = "RestorePointArgs", value_parser = Prefix::parse)]
+    #[arg(conflicts_with_all = ["from_snapshot", "no_backup", "again"])]
+    prefix: Option<Prefix>,
+    /// With --prefix: also replace keys that have changed since
+    #[arg(long, requires = "prefix", conflicts_with_all = ["from_snapshot", "no_backup", "again"])]
+    overwrite: bool,
+    /// Accept a --from-snapshot file without a correct checksum, such as a copy of member/snap/db
+    #[arg(long, requires = "from_snapshot")]
+    skip_hash_check: bool,
+    /// Restore without the keys, users and roles of API v2. A cluster at 3.6 or later needs this if the state has any
+    #[arg(long, conflicts_with = "prefix")]
+    discard_v2_keys: bool,
+    /// Do not back up the current state first
+    #[arg(long)]
+    no_backup: bool,
+    /// Restore even if the previous restore was of the same state
+    #[arg(long)]
+    again: bool,
+    /// Confirm that no reachable host was reverted to an earlier state, such as a VM snapshot, and
+    /// that members were changed only through etcd-manager. Pass it only if the command asks for it
+    #[arg(long, conflicts_with = "prefix")]
+    trust_records: bool,
+    /// Do not ask at a terminal if the restore disables authentication or brings back other users, roles or passwords
+    #[arg(long)]
+    allow_weaker_auth: bool,
+    /// Read the files and check that the restore is possible, and change nothing
+    #[arg(long, conflicts_with = "confirm")]
+    dry_run: bool,
+    /// Confirm with the cluster's name instead of at a prompt
+    #[arg(long, value_name = "NAME")]
+    confirm: Option<String>,
+    /// How long to follow the restore; it continues afterwards. With --prefix: stop writing after
+    /// this long
+    #[arg(long, value_name = "TIME", default_value = "15m", value_parser = humantime::parse_duration)]
+    timeout: Duration,
+    /// Output format
+    #[arg(long, value_parser = output_format(), default_value = "text")]
+    output: Output,
+    #[command(flatten)]
+    place: BackupSourceArgs,
+}
+
+impl Convert for Restore {
+    type Target = RestoreRequest;
+
+    fn convert(self) -> RestoreRequest {
+        RestoreRequest {
+            which: self.which.convert(),
+            from_snapshot: self.from_snapshot,
+            prefix: self.prefix,
+            overwrite: self.overwrite,
+            skip_hash_check: self.skip_hash_check,
+            discard_v2_keys: self.discard_v2_keys,
+            no_backup: self.no_backup,
+            again: self.again,
+            trust_records: self.trust_records,
+            allow_weaker_auth: self.allow_weaker_auth,
+            dry_run: self.dry_run,
+            confirm: self.confirm,
+            timeout: self.timeout,
+            output: self.output,
+            place: self.place.convert(),
+        }
+    }
+}
+
+pub(crate) async fn run(
+    arguments: Restore,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    restore(&arguments.convert(), environment, ui).await
+}

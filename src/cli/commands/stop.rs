@@ -1,0 +1,113 @@
+//! `stop`: stops nodes, and optionally the local agent.
+
+use std::time::Duration;
+
+use clap::Args;
+use host::remote_hosts;
+use ops::{
+    connect::{self, offline, options::AgentOptions},
+    environment::Environment,
+    outcome::{Failure, Outcome},
+    reporter::{Output, Reporter},
+};
+use tonic::transport::Channel;
+use wire::agentpb::{HelloRequest, ShutdownRequest, StopRequest, agent_client::AgentClient};
+
+use crate::{
+    options::{SpecOption, TlsArgs, output_format, parsed::Parsed},
+    requests::load,
+    ui::{Ui, confirm},
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct Stop {
+    /// Node names [default: all nodes]
+    pub(crate) nodes: Vec<String>,
+    /// Without a value: also stop this machine's agent after the nodes. With a value: send the
+    /// request to that agent, and leave it running
+    #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, value_parser = address)]
+    pub(crate) agent: Option<Option<String>>,
+    #[command(flatten)]
+    means: Parsed<TlsArgs>,
+    /// Time limit
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
+    pub(crate) timeout: Duration,
+    /// Output format
+    #[arg(long, value_parser = output_format(), default_value = "text")]
+    pub(crate) output: Output,
+    #[command(flatten)]
+    pub(crate) spec: SpecOption,
+}
+
+impl Stop {
+    pub(crate) fn reach(&self) -> AgentOptions {
+        AgentOptions { agent: self.agent.clone().flatten(), means: self.means.clone() }
+    }
+
+    /// Whether `--agent` was given without a value.
+    pub(crate) fn ends_agent(&self) -> bool {
+        self.agent == Some(None)
+    }
+}
+
+/// Rejects `stop --agent n1`, where a node name would be taken for an address.
+fn address(text: &str) -> Result<String, String> {
+    if text.contains(':') || text.starts_with('/') {
+        return Ok(text.to_owned());
+    }
+    Err("expected HOST:PORT or a socket path; put node names before `--agent`".to_owned())
+}
+
+/// Stops nodes. Succeeds without an agent if nothing is running.
+pub(crate) async fn run(
+    stop: &Stop,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    if stop.nodes.is_empty() {
+        connect::refuse_on_removed_host(&stop.reach()).await?;
+    }
+    // As a guard against stopping the wrong cluster, stopping all nodes requires the spec file or a
+    // confirmation.
+    let known = match stop.nodes[..] {
+        [] if !ui.assumes_yes() && !ui.can_ask() => None,
+        _ => connect::known_agent(&stop.spec.file, &stop.reach()).await?,
+    };
+    let agent = match known {
+        Some(agent) => Some(agent),
+        None => agent_to_stop(stop, environment, ui).await?,
+    };
+    let Some(mut agent) = agent else {
+        ui.line("nothing is running");
+        return Ok(Outcome::Done);
+    };
+    confirm::before_stop(&mut agent, &stop.nodes, ui).await?;
+    let request = StopRequest { nodes: stop.nodes.clone(), timeout_ms: base::millis(stop.timeout) };
+    let lines = agent.stop(request).await?.into_inner();
+    let outcome = ui.follow(lines, stop.output).await?;
+    if stop.ends_agent() && outcome.code() == 0 {
+        let pid = agent.hello(HelloRequest {}).await?.into_inner().pid;
+        agent.shutdown(ShutdownRequest {}).await?;
+        connect::await_gone(pid).await?;
+    }
+    Ok(outcome)
+}
+
+/// Finds an agent, or starts one to stop the nodes that a killed agent left running. Returns `None`
+/// if nothing is running.
+async fn agent_to_stop(
+    stop: &Stop,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Option<AgentClient<Channel>>, Failure> {
+    let loaded = load(&stop.spec.file, ui)?;
+    let (reach, state_dir) = (stop.reach(), &loaded.spec.agent.state_dir);
+    if let Some(agent) = connect::find_agent(&loaded.spec, &reach).await {
+        return Ok(Some(agent));
+    }
+    let is_local = reach.agent.is_none() && remote_hosts(&loaded.spec).is_empty();
+    if is_local && offline::is_stopped(&environment.disk, state_dir)? {
+        return Ok(None);
+    }
+    connect::find_or_start_agent(&loaded.spec, &reach, environment).await.map(Some)
+}

@@ -1,0 +1,77 @@
+//! `token`: prints a new join token for a host.
+
+use std::{path::Path, time::Duration};
+
+use clap::Args;
+use ops::{
+    connect::{self, context, options::AgentOptions},
+    environment::Environment,
+    outcome::{Failure, Outcome},
+    provision::enrol::tokens::{create, ledger, normal, shown},
+    reporter::Reporter,
+};
+use spec::ClusterSpec;
+
+use crate::{
+    options::{AgentArgs, SpecOption, parsed::Parsed},
+    ui::Ui,
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct NewToken {
+    /// The host's name or address, as written in the spec
+    #[arg(value_name = "HOST")]
+    host: String,
+    /// How long the token is valid
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = humantime::parse_duration)]
+    ttl: Duration,
+    #[command(flatten)]
+    spec: SpecOption,
+    #[command(flatten)]
+    reach: Parsed<AgentArgs>,
+}
+
+pub(crate) async fn run(
+    arguments: &NewToken,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let NewToken { spec: SpecOption { file }, reach, .. } = arguments;
+    let spec = match Box::pin(connect::current_spec_despite_mistakes(file, reach)).await {
+        Ok(spec) => spec,
+        Err(failure) => spec_of_context(file, reach).ok_or(failure)?,
+    };
+    let node = spec.nodes.iter().find(|node| node.name == arguments.host);
+    let host = node.map_or(&arguments.host, |node| &node.host);
+    let ledger = ledger(&spec)?;
+    let host = normal(host)?;
+    let is_member = spec.nodes.iter().any(|node| node.host == host);
+    let token = create(&ledger, &spec, &host, (arguments.ttl, !is_member), environment)?;
+    ledger.save_token(&*environment.disk, &token)?;
+    ui.line(&token.text());
+    let host = &token.host;
+    ui.error(&format!(
+        "This token for {host} is valid until {}, and is saved in {}.\nPass it to `etcd-manager \
+         join` on that host, then run `etcd-manager apply` here.",
+        tls::shown_time(token.expires_at()),
+        shown(&ledger.token_file(host))
+    ));
+    if !is_member {
+        ui.error(&format!(
+            "note: {host} is not in the spec yet; after `join`, run `etcd-manager member add NAME \
+             --host {host}`, or `member move` to replace a host"
+        ));
+    }
+    Ok(Outcome::Done)
+}
+
+/// The context's spec file, for a cluster whose agents cannot supply the spec yet.
+fn spec_of_context(file: &Path, reach: &AgentOptions) -> Option<ClusterSpec> {
+    if file != Path::new(connect::DEFAULT) || file.exists() || reach.agent.is_some() {
+        return None;
+    }
+    let selected = context::selected(&reach.means).ok()?;
+    let context = selected.or_else(|| context::load().ok()?.current().cloned())?;
+    let spec = spec::load(context.spec.as_ref()?).ok()?.spec;
+    (spec.name == context.name).then_some(spec)
+}

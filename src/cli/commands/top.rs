@@ -1,0 +1,78 @@
+//! `top`: a full-screen, read-only view of the cluster. See docs/operations/top.md.
+//!
+//! The loop here never waits for the network. It draws the newest data from `overview` and `logs`
+//! on every key and every tick. `view` holds the operator's position, `draw` renders it, and
+//! `terminal` owns the terminal's modes.
+
+mod draw;
+mod logs;
+mod members;
+mod pages;
+mod summary;
+mod terminal;
+mod theme;
+mod view;
+
+#[cfg(test)]
+mod tests;
+
+use clap::Args;
+use ops::{
+    environment::Environment,
+    outcome::{Failure, Outcome, USAGE},
+};
+
+use self::{
+    logs::LogTail,
+    terminal::{Input, Session},
+    theme::Theme,
+    view::{Action, Scene, View},
+};
+use crate::{
+    options::{AgentArgs, SpecArgument, parsed::Parsed},
+    overview::Collector,
+    ui::{Ui, text},
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct Top {
+    #[command(flatten)]
+    spec: SpecArgument,
+    #[command(flatten)]
+    reach: Parsed<AgentArgs>,
+}
+
+pub(crate) async fn run(top: &Top, environment: &Environment, ui: &Ui) -> Result<Outcome, Failure> {
+    if !terminal::is_usable() {
+        let text = "top needs an interactive terminal. Use `ssh -t` on a remote host, or \
+                    `etcd-manager status --watch` for plain text";
+        return Err(Failure::new(USAGE, text));
+    }
+    let file = top.spec.file();
+    let stops = terminal::block_stop_signal()?;
+    let collector = Collector::start(&file, &top.reach, environment).await?;
+    let (theme, options) = (Theme::detect(ui), text::view_for(&file, &top.reach));
+    let mut session = Session::start(stops)?;
+    let (mut view, mut tail) = (View::default(), None::<LogTail>);
+    loop {
+        let overview = collector.overview();
+        let node = view.logged_node(&overview);
+        if tail.as_ref().map(LogTail::node) != node {
+            tail = node.map(|node| LogTail::follow(node, collector.clone()));
+        }
+        let log = tail.as_mut().map(|tail| tail.read(view.is_scrolled()));
+        let scene = Scene { overview: &overview, log, theme, options: &options };
+        session.draw(|frame| draw::draw(frame, scene, &mut view))?;
+        let action = match session.next().await? {
+            Input::Key(key) => view.press(key, &overview),
+            Input::Tick => None,
+            Input::Quit => Some(Action::Quit),
+        };
+        match action {
+            Some(Action::Quit) => return Ok(Outcome::Done),
+            Some(Action::Suspend) => session.suspend()?,
+            Some(Action::Repaint) => session.repaint()?,
+            None => {}
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! Terminal output and prompts. Progress is a live line on a terminal, occasional plain lines
+//! elsewhere, or JSON lines. Write errors, such as a closed pipe, are ignored.
+
+pub(crate) mod confirm;
+mod follow;
+pub(crate) mod text;
+
+use std::{
+    io::{self, IsTerminal, Write},
+    time::{Duration, Instant},
+};
+
+use base::{Clock, SystemClock};
+use futures::future::LocalBoxFuture;
+use indicatif::{ProgressBar, ProgressStyle};
+use ops::{
+    outcome::{Failure, Outcome, REFUSED},
+    reporter::{Output, Reporter},
+};
+use serde::Serialize;
+use spec::Diagnostic;
+use tokio::task::{JoinHandle, spawn_blocking};
+use tonic::Streaming;
+use wire::agentpb::Progress;
+
+/// The interval between progress updates on a terminal.
+const LIVE_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval between progress updates that each print a line.
+const LINE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The global options `--verbose` and `--yes`.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct UiOptions {
+    pub(crate) is_verbose: bool,
+    pub(crate) assumes_yes: bool,
+}
+
+/// A command's standard streams.
+#[derive(Debug)]
+pub(crate) struct Ui {
+    out: io::Stdout,
+    err: io::Stderr,
+    options: UiOptions,
+    /// The digest of a spec that the operator has confirmed, and the revision that it replaces.
+    confirmed_spec: Option<(String, u64)>,
+    progress_format: Output,
+    started: Instant,
+    last_update: Instant,
+    step: String,
+    /// Present while a step runs on a terminal. Any output other than a note removes it.
+    bar: Option<ProgressBar>,
+}
+
+impl Ui {
+    pub(crate) fn new() -> Self {
+        Self::with_options(UiOptions::default())
+    }
+
+    pub(crate) fn with_options(options: UiOptions) -> Self {
+        let started = SystemClock.now();
+        Self {
+            out: io::stdout(),
+            err: io::stderr(),
+            options,
+            confirmed_spec: None,
+            progress_format: Output::Text,
+            started,
+            last_update: started,
+            step: String::new(),
+            bar: None,
+        }
+    }
+
+    fn is_terminal(&self) -> bool {
+        self.out.is_terminal()
+    }
+
+    /// Whether standard output may use colour (<https://no-color.org>).
+    pub(crate) fn has_colour(&self) -> bool {
+        let is_declined = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+        let is_dumb = std::env::var_os("TERM").is_some_and(|name| name == "dumb");
+        self.is_terminal() && !is_declined && !is_dumb
+    }
+
+    /// Prints a value as indented JSON.
+    pub(crate) fn json(&mut self, value: &impl Serialize) -> Result<(), Failure> {
+        let text = serde_json::to_string_pretty(value);
+        self.line(&text.map_err(|error| Failure::failed(error.to_string()))?);
+        Ok(())
+    }
+
+    /// Prints text on standard output without adding a newline.
+    pub(crate) fn print(&mut self, text: &str) {
+        self.clear();
+        drop(self.out.write_all(text.as_bytes()));
+        drop(self.out.flush());
+    }
+
+    /// Writes bytes to standard output. Returns `false` if it is closed.
+    pub(crate) fn copy(&mut self, bytes: &[u8]) -> bool {
+        self.clear();
+        self.out.write_all(bytes).and_then(|()| self.out.flush()).is_ok()
+    }
+
+    /// Prompts on standard error and reads a line. Returns `None` without a terminal.
+    pub(crate) fn ask(&mut self, question: &str) -> io::Result<Option<String>> {
+        if !self.can_ask() {
+            return Ok(None);
+        }
+        self.clear();
+        self.err.write_all(question.as_bytes())?;
+        let mut answer = String::new();
+        io::stdin().read_line(&mut answer)?;
+        Ok(Some(answer.trim().to_owned()))
+    }
+
+    /// Prints the warnings of a configuration file, and the command that explains them.
+    pub(crate) fn warnings(&mut self, warnings: &[Diagnostic]) {
+        for warning in warnings {
+            self.error(&warning.to_string());
+        }
+        if let Some(first) = warnings.first() {
+            self.error(&first.explain_hint());
+        }
+    }
+
+    /// Prints a request's progress until it finishes. After Ctrl-C, the agent stops at the end of the
+    /// current step.
+    pub(crate) async fn follow(
+        &mut self,
+        lines: Streaming<Progress>,
+        output: Output,
+    ) -> Result<Outcome, Failure> {
+        let interrupted = "interrupted; the agent finishes the current step and then stops. Run `etcd-manager apply` to resume";
+        self.follow_with_message(interrupted, lines, output).await
+    }
+
+    fn show_step(&mut self, text: String) {
+        self.last_update = SystemClock.now();
+        match &self.bar {
+            Some(bar) => bar.set_message(text),
+            None if self.is_json() => self.json_text("step", &text),
+            None => self.error(&text),
+        }
+    }
+
+    fn json_text(&mut self, kind: &'static str, text: &str) {
+        <dyn Reporter>::json_line(self, kind, serde_json::json!({ "text": text }));
+    }
+}
+
+impl Reporter for Ui {
+    fn line(&mut self, text: &str) {
+        self.print(&format!("{text}\n"));
+    }
+
+    fn error(&mut self, text: &str) {
+        self.clear();
+        drop(writeln!(self.err, "{}", text.trim_end()));
+    }
+
+    fn can_ask(&self) -> bool {
+        io::stdin().is_terminal()
+    }
+
+    fn confirm(&mut self, question: &str) -> io::Result<bool> {
+        let answer = self.ask(&format!("{question} Type yes: "))?;
+        Ok(answer.is_some_and(|answer| answer == "yes"))
+    }
+
+    fn confirm_name(
+        &mut self,
+        cluster: &str,
+        given: Option<&String>,
+        action: &str,
+    ) -> Result<(), Failure> {
+        let typed = match given {
+            Some(name) => Some(name.clone()),
+            None if self.assumes_yes() => return Ok(()),
+            None => self.ask(&format!("Type the cluster's name to {action}: "))?,
+        };
+        let text = match typed {
+            Some(name) if name == cluster => return Ok(()),
+            Some(name) => format!("{name:?} is not the cluster's name; nothing was changed"),
+            None => {
+                format!("nothing was changed; pass `--confirm NAME` to {action} without a prompt")
+            }
+        };
+        Err(Failure::new(REFUSED, text))
+    }
+
+    fn is_verbose(&self) -> bool {
+        self.options.is_verbose
+    }
+
+    fn assumes_yes(&self) -> bool {
+        self.options.assumes_yes
+    }
+
+    fn read_line(&mut self) -> JoinHandle<io::Result<Option<String>>> {
+        spawn_blocking(|| {
+            let mut line = String::new();
+            Ok((io::stdin().read_line(&mut line)? > 0).then(|| line.trim().to_owned()))
+        })
+    }
+
+    fn start_progress(&mut self, output: Output) {
+        self.progress_format = output;
+        self.started = SystemClock.now();
+        self.last_update = self.started;
+    }
+
+    fn is_json(&self) -> bool {
+        self.progress_format == Output::Json
+    }
+
+    fn elapsed(&self) -> Duration {
+        SystemClock.now().saturating_duration_since(self.started)
+    }
+
+    fn step(&mut self, text: String) {
+        if self.bar.is_none() && !self.is_json() && self.err.is_terminal() {
+            self.bar = Some(spinner());
+        }
+        self.show_step(format!("{text} ..."));
+        self.step = text;
+    }
+
+    fn update(&mut self, detail: &dyn Fn() -> String) {
+        let interval = if self.bar.is_some() { LIVE_INTERVAL } else { LINE_INTERVAL };
+        if SystemClock.now().saturating_duration_since(self.last_update) >= interval {
+            self.show_step(format!("{}: {}", self.step, detail()));
+        }
+    }
+
+    fn note(&mut self, text: &str) {
+        if self.is_json() {
+            self.json_text("note", text);
+        } else if let Some(bar) = &self.bar {
+            bar.suspend(|| drop(writeln!(self.err, "{}", text.trim_end())));
+        } else {
+            self.error(text);
+        }
+    }
+
+    fn clear(&mut self) {
+        if let Some(bar) = self.bar.take() {
+            bar.finish_and_clear();
+        }
+    }
+
+    fn follow_with_message<'a>(
+        &'a mut self,
+        interrupted: &'a str,
+        lines: Streaming<Progress>,
+        output: Output,
+    ) -> LocalBoxFuture<'a, Result<Outcome, Failure>> {
+        self.clear();
+        Box::pin(follow::print_progress(interrupted, lines, output, self))
+    }
+}
+
+impl Drop for Ui {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}
+
+fn spinner() -> ProgressBar {
+    let bar = ProgressBar::new_spinner();
+    if let Ok(style) = ProgressStyle::with_template("{spinner} {wide_msg}") {
+        bar.set_style(style);
+    }
+    bar.enable_steady_tick(LIVE_INTERVAL);
+    bar
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+
+    #[test]
+    fn progress_is_reported_while_the_work_blocks() {
+        let (report, reported) = mpsc::channel();
+        let detail = || format!("{:?}", report.send(()));
+        let ui: &mut dyn Reporter = &mut Ui::new();
+        assert_eq!(ui.during(detail, || reported.recv_timeout(LINE_INTERVAL * 10)), Ok(()));
+    }
+}

@@ -1,0 +1,120 @@
+//! Shows the plan of a dangerous change on a terminal, and asks before it is sent. Without a
+//! terminal, and with `--yes`, nothing here contacts the agent or prints.
+
+mod dangers;
+
+use agent::StatusReport;
+use ops::{
+    connect::{self, old_agent, options::AgentOptions},
+    outcome::{Failure, REFUSED},
+    reporter::Reporter,
+};
+use spec::Loaded;
+use tonic::transport::Channel;
+use wire::agentpb::{PlanRequest, agent_client::AgentClient};
+
+pub(crate) use self::dangers::dangers;
+use crate::ui::Ui;
+
+/// Whether dangerous changes need an answer.
+pub(crate) fn asks(ui: &Ui) -> bool {
+    ui.can_ask() && !ui.assumes_yes()
+}
+
+/// Asks before a spec removes a member, undoes a later revision, or turns off backups or TLS. After
+/// a question, returns the revision that the operator compared it with, for compare-and-set.
+pub(crate) async fn before_apply(
+    agent: &mut AgentClient<Channel>,
+    loaded: &Loaded,
+    ui: &mut Ui,
+) -> Result<Option<u64>, Failure> {
+    if !asks(ui) {
+        return Ok(None);
+    }
+    if let Some((digest, revision)) = &ui.confirmed_spec
+        && *digest == loaded.digest
+    {
+        return Ok(Some(*revision));
+    }
+    let Some(applied) = connect::applied_spec(agent, &loaded.text).await? else { return Ok(None) };
+    let source = loaded.spec.source.to_string_lossy().into_owned();
+    let planned = agent.plan(PlanRequest { source, text: loaded.text.clone() }).await;
+    let plan = match planned {
+        Ok(plan) => plan.into_inner(),
+        Err(status) => return Err(old_agent::explain(agent, &loaded.spec, status.into()).await),
+    };
+    // A refused plan gets its question too, because a paused cluster records the spec regardless.
+    let dangers = dangers(&applied, loaded, &plan.json);
+    if dangers.is_empty() {
+        return Ok(None);
+    }
+    ui.error(&plan.text);
+    ask(&loaded.spec.name, &dangers, ui)?;
+    ui.confirmed_spec = Some((loaded.digest.clone(), applied.revision));
+    Ok(Some(applied.revision))
+}
+
+/// Asks the question of [`before_apply`] early, before an edit is written to the spec file.
+pub(crate) async fn before_edit(
+    edited: &Loaded,
+    reach: &AgentOptions,
+    ui: &mut Ui,
+) -> Result<(), Failure> {
+    if asks(ui)
+        && let Some(mut agent) = connect::find_agent(&edited.spec, reach).await
+    {
+        before_apply(&mut agent, edited, ui).await?;
+    }
+    Ok(())
+}
+
+/// Asks before the whole cluster or its quorum is stopped. No `nodes` means all.
+pub(crate) async fn before_stop(
+    agent: &mut AgentClient<Channel>,
+    nodes: &[String],
+    ui: &mut Ui,
+) -> Result<(), Failure> {
+    if !asks(ui) {
+        return Ok(());
+    }
+    let report = connect::status(agent).await?;
+    let Some(danger) = outage(&report, nodes) else { return Ok(()) };
+    let mut stopping: Vec<_> = report.members.iter().filter(|it| is_in(nodes, &it.name)).collect();
+    stopping.sort_by_key(|member| member.role.as_deref() == Some("leader"));
+    for (at, member) in stopping.iter().enumerate() {
+        let state = member.role.as_ref().unwrap_or(&member.state);
+        ui.error(&format!("{:>3}. - stop {} ({state})", at + 1, member.name));
+    }
+    ask(&report.cluster, &[danger.to_owned()], ui)
+}
+
+fn is_in(nodes: &[String], name: &String) -> bool {
+    nodes.is_empty() || nodes.contains(name)
+}
+
+/// Describes the outage that stopping `nodes` causes, if any.
+fn outage(report: &StatusReport, nodes: &[String]) -> Option<&'static str> {
+    let running = || report.members.iter().filter(|member| member.state != "stopped");
+    if running().count() > 0 && running().all(|member| is_in(nodes, &member.name)) {
+        return Some("stops every node; clients get no service until `etcd-manager start`");
+    }
+    let voters = || report.members.iter().filter(|it| it.role.as_deref() != Some("learner"));
+    let healthy = || voters().filter(|member| member.health == "healthy");
+    let quorum = voters().count() / 2 + 1;
+    let staying = healthy().filter(|member| !is_in(nodes, &member.name)).count();
+    (healthy().count() >= quorum && staying < quorum)
+        .then_some("leaves no quorum; clients get no service until `etcd-manager start`")
+}
+
+/// Lists the dangers of a change for the operator.
+pub(crate) fn warning(cluster: &str, dangers: &[String]) -> String {
+    format!("\nIn cluster {cluster}, this:\n  - {}", dangers.join("\n  - "))
+}
+
+fn ask(cluster: &str, dangers: &[String], ui: &mut Ui) -> Result<(), Failure> {
+    ui.error(&warning(cluster, dangers));
+    if ui.confirm("Continue?")? {
+        return Ok(());
+    }
+    Err(Failure::new(REFUSED, "not confirmed; nothing was changed"))
+}

@@ -1,0 +1,186 @@
+//! Prints the progress that an agent streams back: as a live line on a terminal, plain lines
+//! elsewhere, or JSON lines.
+
+use std::time::Duration;
+
+use indicatif::ProgressBar;
+use ops::{
+    outcome::{Failure, Outcome},
+    reporter::{Output, Reporter, outcome_name},
+};
+use serde::Serialize;
+use tokio::signal::unix::{SignalKind, signal};
+use tonic::Streaming;
+use wire::agentpb::{
+    Progress,
+    progress::{Kind, Outcome as Verdict},
+};
+
+use crate::ui::{Ui, spinner};
+
+/// How long the line of a failed step is held back, in case the final line repeats its reason.
+const HOLD: Duration = Duration::from_secs(1);
+/// Separates a failed step from its reason.
+const FAILED: &str = ": failed: ";
+
+/// A line of `--output json`.
+#[derive(Debug, Serialize)]
+struct JsonLine<'a> {
+    kind: &'static str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    text: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outcome: Option<&'static str>,
+    elapsed_ms: u64,
+}
+
+/// Prints progress until the request finishes, or `interrupted` after Ctrl-C.
+pub(super) async fn print_progress(
+    interrupted: &str,
+    mut lines: Streaming<Progress>,
+    output: Output,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let mut view = View::new(output, ui);
+    // Use one listener for the whole loop, or a Ctrl-C between iterations would be lost.
+    let mut interrupts = signal(SignalKind::interrupt())?;
+    let mut held: Option<Progress> = None;
+    loop {
+        let next = tokio::select! {
+            next = lines.message() => next,
+            () = tokio::time::sleep(HOLD), if held.is_some() => {
+                if let Some(step) = held.take() {
+                    view.show(&step);
+                }
+                continue;
+            }
+            _ = interrupts.recv() => {
+                if let Some(step) = &held {
+                    view.show(step);
+                }
+                // Dropping the stream tells the agent that the client has gone.
+                drop(lines);
+                view.end(Verdict::Held, interrupted, 0);
+                return Ok(Outcome::Verdict(Verdict::Held));
+            }
+        };
+        if let Some(mut step) = held.take() {
+            if let Ok(Some(last)) = &next
+                && last.kind() == Kind::End
+            {
+                step.text = without_repeated_reason(&step.text, &last.text);
+            }
+            view.show(&step);
+        }
+        match next {
+            Ok(Some(progress)) if progress.kind() == Kind::End => {
+                view.end(progress.outcome(), &progress.text, progress.elapsed_ms);
+                return Ok(Outcome::Verdict(progress.outcome()));
+            }
+            Ok(Some(progress))
+                if output != Output::Json
+                    && progress.kind() == Kind::StepDone
+                    && progress.text.contains(FAILED) =>
+            {
+                held = Some(progress);
+            }
+            Ok(Some(progress)) => view.show(&progress),
+            Ok(None) => return Err(lost("connection closed")),
+            Err(status) => return Err(lost(status.message())),
+        }
+    }
+}
+
+/// The line of a failed step, without its reason if the final line contains it.
+fn without_repeated_reason(step: &str, last: &str) -> String {
+    match step.split_once(FAILED) {
+        Some((description, reason)) if last.contains(reason) => format!("{description}: failed"),
+        _ => step.to_owned(),
+    }
+}
+
+fn lost(why: &str) -> Failure {
+    Failure::failed(format!(
+        "lost the connection to the agent ({why}); the operation may continue, so check `etcd-manager status` before you repeat it"
+    ))
+}
+
+enum View<'a> {
+    Live { bar: ProgressBar, ui: &'a mut Ui },
+    Plain(&'a mut Ui),
+    Json(&'a mut Ui),
+}
+
+impl<'a> View<'a> {
+    fn new(output: Output, ui: &'a mut Ui) -> Self {
+        if output == Output::Json {
+            return Self::Json(ui);
+        }
+        if !ui.is_terminal() {
+            return Self::Plain(ui);
+        }
+        let bar = spinner();
+        Self::Live { bar, ui }
+    }
+
+    fn show(&mut self, progress: &Progress) {
+        let Progress { text, elapsed_ms, .. } = progress;
+        match (self, progress.kind()) {
+            (Self::Json(ui), kind) => {
+                json_line(ui, kind_word(kind), text, None, *elapsed_ms);
+            }
+            (Self::Live { bar, .. }, Kind::Step | Kind::Waiting) => bar.set_message(text.clone()),
+            (Self::Live { bar, .. }, _) => bar.println(stamped(text, *elapsed_ms)),
+            // Plain output shows steps but omits waiting updates.
+            (Self::Plain(_), Kind::Waiting) => {}
+            (Self::Plain(ui), Kind::Step) => {
+                ui.line(&stamped(&format!("{text} ..."), *elapsed_ms));
+            }
+            (Self::Plain(ui), _) => ui.line(&stamped(text, *elapsed_ms)),
+        }
+    }
+
+    fn end(&mut self, verdict: Verdict, text: &str, elapsed_ms: u64) {
+        let ui = match self {
+            Self::Json(ui) => {
+                json_line(ui, kind_word(Kind::End), text, Some(outcome_name(verdict)), elapsed_ms);
+                return;
+            }
+            Self::Live { bar, ui } => {
+                bar.finish_and_clear();
+                ui
+            }
+            Self::Plain(ui) => ui,
+        };
+        if verdict == Verdict::Converged {
+            ui.line(&stamped(text, elapsed_ms));
+        } else {
+            ui.error(&format!("{}: {text}", outcome_name(verdict)));
+        }
+    }
+}
+
+fn json_line(
+    ui: &mut Ui,
+    kind: &'static str,
+    text: &str,
+    outcome: Option<&'static str>,
+    elapsed_ms: u64,
+) {
+    let line = serde_json::to_string(&JsonLine { kind, text, outcome, elapsed_ms });
+    ui.line(&line.unwrap_or_default());
+}
+
+fn stamped(text: &str, elapsed_ms: u64) -> String {
+    format!("{:>4}.{} s  {text}", elapsed_ms / 1000, elapsed_ms % 1000 / 100)
+}
+
+fn kind_word(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Note => "note",
+        Kind::Step => "step",
+        Kind::Waiting => "waiting",
+        Kind::StepDone => "step-done",
+        Kind::End => "end",
+    }
+}

@@ -1,0 +1,49 @@
+//! Text that several commands render in the same way.
+
+use std::{
+    path::Path,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use agent::{StatusView, layout::quoted};
+use control::Event;
+use ops::connect::{self, options::AgentOptions};
+
+pub(crate) fn event_line(event: &Event) -> String {
+    let at = UNIX_EPOCH + Duration::from_millis(event.at_ms);
+    let at = humantime::format_rfc3339_millis(at);
+    let place: Vec<&str> = [&event.host, &event.node]
+        .into_iter()
+        .map(String::as_str)
+        .filter(|it| !it.is_empty())
+        .collect();
+    let place = if place.is_empty() { String::new() } else { format!(" {}:", place.join(" ")) };
+    let mut line = format!("{at}  {:<8}{place} {}", event.kind, event.what);
+    // A note about a node is recorded as done even if it reports a failure.
+    if event.kind != "node" || event.outcome != "done" {
+        line += &format!(": {}", event.outcome);
+    }
+    for more in [&event.why, &event.result] {
+        if !more.is_empty() {
+            line += &format!("; {more}");
+        }
+    }
+    if let Some(requester) = &event.requester {
+        line += &format!("; requested by {requester}");
+    }
+    line.replace('\n', " ")
+}
+
+/// A plain view whose suggested commands select the same cluster as `file` and `reach`.
+pub(crate) fn view_for(file: &Path, reach: &AgentOptions) -> StatusView {
+    let file = Some(file).filter(|file| *file != Path::new(connect::DEFAULT));
+    let options = [("--agent", &reach.agent), ("--context", &reach.means.context)];
+    let options = options.into_iter().filter_map(|(option, value)| {
+        Some(format!("{option} {}", quoted(value.as_ref().filter(|it| !it.is_empty())?)))
+    });
+    StatusView {
+        file_option: file.map(|file| format!("--file {}", quoted(&file.to_string_lossy()))),
+        options: options.collect(),
+        ..StatusView::default()
+    }
+}

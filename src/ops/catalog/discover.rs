@@ -1,0 +1,413 @@
+//! Finds the backups of a cluster: in this machine's directories and the object stores, which needs no agent, and on the other hosts.
+
+mod agents;
+
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use backup::{Catalog, Keyring, Source, Store};
+use bucket::{Bucket, Credentials};
+use host::{is_local, remote_hosts};
+use spec::{BackupSpec, ClusterSpec, StoreUrl};
+use tonic::transport::Channel;
+use wire::agentpb::{
+    ListBackupsRequest, RecordDeltasRequest, StoreListing, agent_client::AgentClient,
+};
+
+use crate::{
+    connect::{
+        self, offline,
+        options::{AgentOptions, TlsOptions},
+    },
+    environment::Environment,
+    outcome::{Failure, USAGE},
+    reporter::Reporter,
+};
+
+/// The options that locate and decrypt backups.
+#[derive(Debug)]
+pub struct BackupSource {
+    /// Search only this directory or object store (s3://BUCKET/PREFIX).
+    pub from: Option<PathBuf>,
+    /// File with the object stores' credentials, region and endpoint.
+    pub credentials_file: Option<PathBuf>,
+    /// File with the age private keys of encrypted backups.
+    pub key_file: Option<PathBuf>,
+    pub reach: AgentOptions,
+    pub spec_file: PathBuf,
+}
+
+impl BackupSource {
+    /// Searches the destinations of this spec.
+    pub const fn of_spec(file: PathBuf, means: TlsOptions) -> Self {
+        let reach = AgentOptions { agent: None, means };
+        Self { from: None, credentials_file: None, key_file: None, reach, spec_file: file }
+    }
+
+    /// The arguments that make another command read the same backups.
+    pub fn arguments(&self) -> Vec<String> {
+        let spec = Some(&self.spec_file).filter(|file| *file != Path::new(connect::DEFAULT));
+        let agent = self.reach.agent.as_ref().map(PathBuf::from);
+        let TlsOptions { cert, key, cacert, .. } = &self.reach.means;
+        let context = self.reach.means.context().map(PathBuf::from);
+        let options = [
+            ("--from", self.from.as_ref()),
+            ("--credentials-file", self.credentials_file.as_ref()),
+            ("--key-file", self.key_file.as_ref()),
+            ("--agent", agent.as_ref()),
+            ("--context", context.as_ref()),
+            ("--cert", cert.as_ref()),
+            ("--key", key.as_ref()),
+            ("--cacert", cacert.as_ref()),
+            ("--file", spec),
+        ];
+        let given = options.into_iter().filter_map(|(name, path)| Some((name, path?)));
+        given.flat_map(|(name, path)| [name.to_owned(), path.display().to_string()]).collect()
+    }
+}
+
+/// The locations that hold backups of clusters with the spec's name.
+#[derive(Debug, Default)]
+pub struct Listing {
+    /// This machine's directories first, object stores last.
+    pub sources: Vec<Source>,
+    /// Errors from the locations that could not be listed.
+    problems: Vec<Failure>,
+    /// The hosts whose clocks the agents know to be wrong.
+    clock_warnings: Vec<String>,
+    /// The name and the UUID of the cluster on record.
+    current: Option<(String, String)>,
+    /// Whether all of the spec's destinations were searched.
+    is_everywhere: bool,
+    keep_deltas: Option<Duration>,
+}
+
+/// The backups of one cluster.
+#[derive(Debug)]
+pub struct ClusterBackups {
+    pub catalog: Catalog,
+    /// The hosts whose clocks the agents know to be wrong.
+    pub clock_warnings: Vec<String>,
+    /// The backups of earlier clusters with the same name.
+    pub(crate) of_other_clusters: Vec<Source>,
+    /// The spec's `keep-deltas`, if deltas are enabled and the listing was made from that spec.
+    pub(crate) keep_deltas: Option<Duration>,
+}
+
+impl Listing {
+    /// Prints the problems. They fail the command only if nothing else was found.
+    fn report(mut self, reporter: &mut dyn Reporter) -> Result<Self, Failure> {
+        let last = self.problems.pop_if(|_| self.sources.is_empty());
+        for problem in &self.problems {
+            reporter.error(&format!("warning: {}", problem.text));
+        }
+        last.map_or(Ok(self), Err)
+    }
+
+    /// Whether a source belongs to a different cluster from the current one.
+    pub fn is_earlier(&self, source: &Source) -> bool {
+        self.current.as_ref().is_some_and(|(name, uuid)| !source.store.is_of(name, uuid))
+    }
+
+    /// Requires all backups to be of one cluster.
+    pub(crate) fn only_cluster(self) -> Result<ClusterBackups, Failure> {
+        let mut names = BTreeMap::new();
+        for Source { store, .. } in &self.sources {
+            let choice =
+                if self.is_everywhere { store.directory_name().as_ref() } else { store.folder() };
+            names.insert(store.directory_name(), choice.display().to_string());
+        }
+        if names.len() > 1 {
+            let names = names.into_values().collect::<Vec<_>>().join(", ");
+            let text =
+                format!("found backups of several clusters; select one with --from: {names}");
+            return Err(Failure::new(USAGE, text));
+        }
+        let (catalog, clock_warnings) = (Catalog::new(self.sources), self.clock_warnings);
+        Ok(ClusterBackups {
+            catalog,
+            clock_warnings,
+            of_other_clusters: Vec::new(),
+            keep_deltas: self.keep_deltas,
+        })
+    }
+}
+
+/// Whether this machine has none of the spec's nodes.
+pub(crate) fn is_workstation(spec: &ClusterSpec) -> bool {
+    !spec.nodes.iter().any(|node| is_local(&node.host))
+}
+
+/// Lists the backups of all clusters with the spec's name, or those in `--from`. An unreadable
+/// location is reported and skipped.
+pub async fn listed(
+    place: &BackupSource,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) -> Result<Listing, Failure> {
+    list(place, false, environment, reporter).await
+}
+
+/// Set `flushes` when the result selects a state: that needs the latest writes and the cluster's
+/// identity.
+async fn list(
+    place: &BackupSource,
+    flushes: bool,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) -> Result<Listing, Failure> {
+    let selected = place.from.as_deref().map(|from| selected_cluster(from).ok_or(from));
+    let selected = match selected.transpose() {
+        Ok(selected) => selected,
+        Err(from) => return listed_in(from, place, environment, reporter),
+    };
+    let spec = spec_of(place).await?;
+    let mut agent = agents::connect(&spec, &place.reach).await;
+    let lineage = match &mut agent {
+        Ok(agent) if flushes => {
+            // Flushes the latest writes. Errors are ignored: older agents lack this call, and
+            // readers may not make it.
+            drop(agent.record_deltas(RecordDeltasRequest {}).await);
+            connect::lineage(agent).await?
+        }
+        Ok(agent) => connect::lineage(agent).await?,
+        // Listing must work even if the records are damaged.
+        Err(_) => offline::state(&environment.disk, &spec.agent.state_dir).map_or_else(
+            |failure| if flushes { Err(failure) } else { Ok(None) },
+            |it| Ok(it.lineage().cloned()),
+        )?,
+    };
+    let mut listing = listed_everywhere(&spec, place, agent, environment, reporter).await?;
+    if let Some(name) = selected {
+        listing.sources.retain(|source| source.store.directory_name() == name);
+        if listing.sources.is_empty() {
+            let text = format!(
+                "--from: directory {name} was not found here or in the spec's destinations"
+            );
+            return Err(Failure::new(USAGE, text));
+        }
+    } else {
+        listing.current = lineage.map(|lineage| (spec.name, lineage.uuid.to_string()));
+    }
+    Ok(listing)
+}
+
+/// The cluster directory that `--from` selects in all destinations: a bare name that is not a local
+/// path, or `HOST:PATH` as `backup list` prints it.
+fn selected_cluster(from: &Path) -> Option<&str> {
+    let (text, name) = (from.to_str()?, from.file_name()?.to_str()?);
+    let is_of_host = !text.starts_with('/') && text.contains(":/") && !StoreUrl::is_meant(text);
+    (backup::cluster_of(name).is_some() && (text == name || is_of_host) && !from.exists())
+        .then_some(name)
+}
+
+/// Lists the backups of the current cluster. With `--from`, or if no cluster is recorded, all
+/// backups must belong to one cluster.
+pub async fn list_cluster_backups(
+    place: &BackupSource,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) -> Result<ClusterBackups, Failure> {
+    let mut listing = list(place, true, environment, reporter).await?;
+    let sources = std::mem::take(&mut listing.sources);
+    let (others, own): (Vec<_>, Vec<_>) =
+        sources.into_iter().partition(|it| listing.is_earlier(it));
+    if let (None, Some(Source { store, .. })) = (own.first(), others.first()) {
+        let (location, name) = (store.folder().display(), store.directory_name());
+        reporter.error(&format!(
+            "{location} has backups of an earlier cluster of this name; pass `--from {name}` to use them"
+        ));
+    }
+    listing.sources = own;
+    Ok(ClusterBackups { of_other_clusters: others, ..listing.only_cluster()? })
+}
+
+fn listed_in(
+    from: &Path,
+    place: &BackupSource,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) -> Result<Listing, Failure> {
+    let spec = spec::load(&place.spec_file).ok().map(|loaded| loaded.spec);
+    let wanted = spec.as_ref().and_then(|spec| spec.backup.as_ref());
+    let reader = Reader::new(place, wanted, environment);
+    let sources = match from.to_str().filter(|from| StoreUrl::is_meant(from)).map(str::parse) {
+        Some(Ok(url)) => reader.object_store(&url, reporter),
+        Some(Err(why)) => Err(Failure::new(USAGE, format!("--from: {why}"))),
+        None => reader.folder(from),
+    };
+    let sources = sources?;
+    let is_shared = |source: &&Source| {
+        let mut directories = wanted.iter().flat_map(|wanted| &wanted.to);
+        directories.any(|to| source.store.folder().starts_with(to))
+    };
+    if let Some(Source { store, .. }) = sources.iter().find(is_shared)
+        && spec.as_ref().is_some_and(|spec| !remote_hosts(spec).is_empty())
+    {
+        reporter.error(&format!(
+            "warning: only this host's files are read, and other hosts may have later states. `--from {}` reads them all",
+            store.directory_name()
+        ));
+    }
+    Ok(Listing { sources, ..Listing::default() })
+}
+
+async fn listed_everywhere(
+    spec: &ClusterSpec,
+    place: &BackupSource,
+    agent: Result<AgentClient<Channel>, Failure>,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) -> Result<Listing, Failure> {
+    let mut listing = Listing { is_everywhere: true, ..Listing::default() };
+    let Some(wanted) = &spec.backup else { return Ok(listing) };
+    let reader =
+        Reader { cluster: Some(&spec.name), ..Reader::new(place, Some(wanted), environment) };
+    let is_workstation = is_workstation(spec);
+    for to in &wanted.to {
+        if to.exists() {
+            reader
+                .folder(to)
+                .map_or_else(|it| listing.problems.push(it), |it| listing.sources.extend(it));
+        } else if !wanted.is_staging && !is_workstation {
+            let to = to.display();
+            reporter.error(&format!(
+                "{to} does not exist: no backup has been taken yet, or its disk is not mounted"
+            ));
+        }
+    }
+    let has_stores = ask_agents(&mut listing, spec, place, agent, environment).await;
+    for url in wanted.stores.iter().filter(|_| !has_stores) {
+        match reader.object_store(url, reporter) {
+            Ok(found) if found.is_empty() => {
+                reporter.error(&format!("{url} has no backup of cluster {:?}", spec.name));
+            }
+            Ok(found) => listing.sources.extend(found),
+            Err(failure) => listing.problems.push(failure),
+        }
+    }
+    for source in &mut listing.sources {
+        source.store = source.store.clone().with_keyring(reader.keyring.clone());
+    }
+    listing.sources.sort_by_key(|it| (!it.store.is_local(), it.store.host().is_none()));
+    Source::merge_shared(&mut listing.sources);
+    listing.keep_deltas = wanted.deltas.map(|_| wanted.keep.deltas);
+    listing.report(reporter)
+}
+
+/// Adds what the agents list. Returns whether that includes the object stores.
+async fn ask_agents(
+    listing: &mut Listing,
+    spec: &ClusterSpec,
+    place: &BackupSource,
+    agent: Result<AgentClient<Channel>, Failure>,
+    environment: &Environment,
+) -> bool {
+    // A workstation usually lacks the credentials of the hosts.
+    let wants_stores = is_workstation(spec) && place.credentials_file.is_none();
+    let mut has_stores = false;
+    let needs_agent = place.reach.agent.is_some() || !remote_hosts(spec).is_empty();
+    if needs_agent || agent.is_ok() {
+        let stores = if wants_stores { StoreListing::Fresh } else { StoreListing::Omitted };
+        let asked = async {
+            let mut agent = agent?;
+            if connect::applied_spec(&mut agent, "").await?.is_none() {
+                agents::extend_without_group(listing, spec, &place.reach, environment).await;
+                return Ok(false);
+            }
+            let request = ListBackupsRequest { stores: stores.into(), ..Default::default() };
+            agents::extend(listing, &mut agent, request, environment).await.map(|()| true)
+        };
+        match asked.await {
+            Ok(is_group) => has_stores = is_group && wants_stores,
+            Err(_) if !needs_agent => {}
+            Err(Failure { code, text }) => {
+                let text = format!("cannot list the backups on the other hosts: {text}");
+                listing.problems.push(Failure { code, text });
+            }
+        }
+    }
+    has_stores
+}
+
+pub async fn spec_of(place: &BackupSource) -> Result<ClusterSpec, Failure> {
+    let (spec, _) = connect::spec_or_applied(&place.spec_file, &place.reach).await?;
+    if spec.backup.is_none() {
+        let text = "the spec has no [backup] section; pass `--from DIR` to read backups from a directory (docs/backups.md)";
+        return Err(Failure::new(USAGE, text));
+    }
+    Ok(spec)
+}
+
+/// Lists locations using the credentials and keys from the command line, or else from the spec.
+struct Reader<'a> {
+    environment: &'a Environment,
+    credentials_file: Option<&'a Path>,
+    keyring: Keyring,
+    /// Only list clusters with this name, if set.
+    cluster: Option<&'a str>,
+}
+
+impl<'a> Reader<'a> {
+    fn new(
+        place: &'a BackupSource,
+        wanted: Option<&'a BackupSpec>,
+        environment: &'a Environment,
+    ) -> Self {
+        let credentials_file =
+            place.credentials_file.as_deref().or_else(|| wanted?.credentials_file.as_deref());
+        let key_file = place.key_file.as_deref().or_else(|| wanted?.key_file.as_deref());
+        let keyring = key_file.map(|file| Keyring::for_reading(&*environment.disk, file));
+        Self { environment, credentials_file, keyring: keyring.unwrap_or_default(), cluster: None }
+    }
+
+    fn folder(&self, to: &Path) -> Result<Vec<Source>, Failure> {
+        let found = backup::stores_in(&self.environment.disk, to)
+            .and_then(|all| self.list(all, &mut Vec::new()));
+        found.map_err(|error| Failure::failed(format!("{}: {error}", to.display())))
+    }
+
+    fn object_store(
+        &self,
+        url: &StoreUrl,
+        reporter: &mut dyn Reporter,
+    ) -> Result<Vec<Source>, Failure> {
+        let Environment { disk, variables, .. } = self.environment;
+        let to_failure = |why: String| Failure::failed(format!("{url}: {why}"));
+        let credentials = Credentials::load(url, &**disk, self.credentials_file, variables);
+        let bucket = credentials
+            .and_then(|it| Bucket::open(url, &it))
+            .map_err(|it| to_failure(it.to_string()))?;
+        let mut warnings = Vec::new();
+        let found = backup::stores_at(disk, &bucket).and_then(|(all, skipped)| {
+            warnings.extend(skipped);
+            self.list(all, &mut warnings)
+        });
+        warnings.dedup();
+        warnings.iter().for_each(|warning| reporter.error(&format!("warning: {url}: {warning}")));
+        let mut found = found.map_err(|error| to_failure(error.to_string()))?;
+        found.retain(|it| !it.inventory.backups.is_empty());
+        Ok(found)
+    }
+
+    fn list(&self, stores: Vec<Store>, warnings: &mut Vec<String>) -> io::Result<Vec<Source>> {
+        let wanted =
+            stores.into_iter().filter(|it| self.cluster.is_none_or(|name| it.is_named(name)));
+        let mut has_unreadable = false;
+        let listed = wanted.map(|store| {
+            let survey = store.survey()?;
+            warnings.extend(survey.warnings);
+            has_unreadable |= survey.has_unreadable;
+            Source::with_backups(store.with_keyring(self.keyring.clone()), survey.backups)
+        });
+        let listed: Vec<_> = listed.collect::<io::Result<_>>()?;
+        if has_unreadable && listed.iter().all(|it| it.inventory.backups.is_empty()) {
+            return Err(io::Error::other("none of its backups can be read"));
+        }
+        Ok(listed)
+    }
+}

@@ -1,0 +1,102 @@
+//! The backups that agents list and serve: those of other hosts, and on a workstation those of the object stores too.
+
+use std::{io, sync::OnceLock};
+
+use agent::AgentFiles;
+use backup::Source;
+use host::{is_local, remote_hosts};
+use spec::ClusterSpec;
+use tokio::runtime::{Builder, Runtime};
+use tonic::{Code, transport::Channel};
+use wire::agentpb::{BackupDirectories, ListBackupsRequest, agent_client::AgentClient};
+
+use super::Listing;
+use crate::{
+    connect::{self, options::AgentOptions},
+    environment::Environment,
+    outcome::Failure,
+};
+
+/// Drives the connection, because the command's own thread blocks while it reads files.
+fn runtime() -> io::Result<&'static Runtime> {
+    static RUNTIME: OnceLock<Runtime> = OnceLock::new();
+    if let Some(runtime) = RUNTIME.get() {
+        return Ok(runtime);
+    }
+    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    Ok(RUNTIME.get_or_init(|| runtime))
+}
+
+/// The agent that is named, else that of this machine, else the first of the spec's hosts that answers.
+pub(super) async fn connect(
+    spec: &ClusterSpec,
+    reach: &AgentOptions,
+) -> Result<AgentClient<Channel>, Failure> {
+    let (spec, reach) = (spec.clone(), reach.clone());
+    let connected = runtime()?.spawn(async move { connect::require_agent(&spec, &reach).await });
+    connected.await.map_err(|error| Failure::failed(error.to_string()))?
+}
+
+/// Adds the agent's sources to those that this process reads itself.
+pub(super) async fn extend(
+    listing: &mut Listing,
+    agent: &mut AgentClient<Channel>,
+    request: ListBackupsRequest,
+    environment: &Environment,
+) -> Result<(), Failure> {
+    let directories = request.directories.clone();
+    let answer = agent.list_backups(request).await.map_err(|status| match status.code() {
+        Code::Unimplemented => {
+            Failure::failed("the agent is too old to list backups; upgrade it first")
+        }
+        _ => status.into(),
+    })?;
+    let answer = answer.into_inner();
+    for listed in &answer.locations {
+        let (runtime, disk) = (runtime()?.handle().clone(), environment.disk.clone());
+        match AgentFiles::source(agent.clone(), runtime, disk, listed, directories.clone()) {
+            Ok(source) => {
+                let is_here = listed.host.is_empty() || is_local(&listed.host);
+                let is_same = |own: &&mut Source| {
+                    is_here && own.store.is_local() && *own.store.folder() == *listed.location
+                };
+                // The agent's listing is newer, and includes what its recorder has stored.
+                match listing.sources.iter_mut().find(is_same) {
+                    Some(own) => own.inventory = source.inventory,
+                    None => listing.sources.push(source),
+                }
+            }
+            Err(error) => listing.problems.push(Failure::failed(format!(
+                "cannot parse the listing of {} on {}: {error}",
+                listed.location, listed.host
+            ))),
+        }
+    }
+    listing.problems.extend(answer.problems.into_iter().map(Failure::failed));
+    listing.clock_warnings = answer.clock_warnings;
+    Ok(())
+}
+
+/// Asks each other host for the spec's directories. Agents that have no spec do not know each other.
+pub(super) async fn extend_without_group(
+    listing: &mut Listing,
+    spec: &ClusterSpec,
+    reach: &AgentOptions,
+    environment: &Environment,
+) {
+    let paths = spec.backup.iter().flat_map(|wanted| &wanted.to).map(|to| to.display().to_string());
+    let directories = BackupDirectories { cluster: spec.name.clone(), paths: paths.collect() };
+    for host in remote_hosts(spec) {
+        let address = format!("{host}:{}", spec.agent.port);
+        let reach = AgentOptions { agent: Some(address), means: reach.means.clone() };
+        let (named, directories) = (Some(host.clone()), Some(directories.clone()));
+        let request = ListBackupsRequest { host: named, directories, ..Default::default() };
+        let asked = async {
+            extend(listing, &mut connect(spec, &reach).await?, request, environment).await
+        };
+        if let Err(Failure { code, text }) = asked.await {
+            let text = format!("cannot list the backups on {host}: {text}");
+            listing.problems.push(Failure { code, text });
+        }
+    }
+}

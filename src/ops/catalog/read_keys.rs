@@ -1,0 +1,155 @@
+//! Reads the keys of exactly one state, for `restore --prefix` and `backup diff`.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use backup::{KeyQuery, ReplayError, Route, Scratch, SortedKeys};
+use base::{ErrorChain, shown_bytes, unix_ms};
+use spec::ClusterSpec;
+
+use crate::{
+    catalog::{
+        discover::ClusterBackups,
+        restore_point::{
+            Request, RestorePoint, RestorePointSelector, TimeRule, choose, choose_and_read,
+            fault_lines,
+        },
+    },
+    environment::Environment,
+    outcome::Failure,
+    reporter::Reporter,
+};
+
+/// Temporary space per byte of a state: the snapshot, the sorted runs, and the merged runs or the plan.
+const SCRATCH_FACTOR: u64 = 3;
+
+/// A state that the catalog offers.
+#[derive(Debug)]
+pub struct State<'a> {
+    pub epoch: u64,
+    pub revision: i64,
+    /// The Unix time by which the revision was written, if known.
+    pub at_ms: Option<u64>,
+    /// What the state may lack, compared with the request.
+    pub note: Option<String>,
+    /// Estimated size of its snapshot.
+    pub bytes: u64,
+    pub route: Route<'a>,
+    known: &'a ClusterBackups,
+    which: RestorePointSelector,
+    now: SystemTime,
+}
+
+/// Finds the requested state, without reading its files.
+pub fn locate<'a>(
+    known: &'a ClusterBackups,
+    which: &RestorePointSelector,
+    now: SystemTime,
+) -> Result<State<'a>, Failure> {
+    Ok(State::new(known, choose(known, request(which, now))?, which, now))
+}
+
+const fn request(which: &RestorePointSelector, now: SystemTime) -> Request<'_> {
+    Request { which, needs_verified: false, time: TimeRule::Exact, now }
+}
+
+impl<'a> State<'a> {
+    fn new(
+        known: &'a ClusterBackups,
+        chosen: RestorePoint<'a>,
+        which: &RestorePointSelector,
+        now: SystemTime,
+    ) -> Self {
+        let (route, backup) = (chosen.route(), chosen.manifest.id);
+        let (epoch, revision) = (chosen.state.epoch, chosen.state.revision);
+        let written =
+            which.id.is_none().then(|| known.catalog.write_time(epoch, revision)).flatten();
+        let taken = (backup.revision == revision).then(|| unix_ms(backup.taken()));
+        let (at_ms, which) = (written.map(|span| span.at_ms).or(taken), which.clone());
+        Self {
+            epoch,
+            revision,
+            at_ms,
+            note: chosen.note,
+            bytes: chosen.bytes,
+            route,
+            known,
+            which,
+            now,
+        }
+    }
+
+    /// For example `revision 33 (2026-12-23T03:54:01Z)`.
+    pub fn describe(&self) -> String {
+        let time = self.at_ms.map(|at_ms| format!(" ({})", timestamp(at_ms))).unwrap_or_default();
+        format!("revision {}{time}", self.revision)
+    }
+
+    /// Reads the keys under a prefix. If files turn out to be unusable, the request is resolved again, and this state is updated.
+    pub fn read(
+        &mut self,
+        prefix: &[u8],
+        scratch: &Scratch,
+        reporter: &mut dyn Reporter,
+    ) -> Result<SortedKeys, Failure> {
+        let (known, which) = (self.known, self.which.clone());
+        let (catalog, reported) = (&known.catalog, fault_lines(&known.catalog).len());
+        let (chosen, keys) = choose_and_read(known, request(&which, self.now), |chosen| {
+            let (revision, backup) = (chosen.state.revision, chosen.manifest.id);
+            reporter.step(format!("Reading revision {revision} from backup {backup}"));
+            let mut progress = |records| reporter.update(&|| format!("{records} records"));
+            let query = KeyQuery { revision, prefix, scratch };
+            catalog.keys_at(chosen.manifest, query, &mut progress).map_err(|error| match error {
+                ReplayError::Scratch(error) => scratch_failed(scratch, &error),
+                error => Failure::failed(ErrorChain(&error).to_string()),
+            })
+        })?;
+        for fault in fault_lines(catalog).iter().skip(reported) {
+            reporter.note(&format!("warning: used other files because of {fault}"));
+        }
+        *self = Self::new(known, chosen, &which, self.now);
+        Ok(keys)
+    }
+}
+
+/// Picks an existing directory with enough space for states of this total size. It creates none,
+/// because that could get the wrong owner.
+pub fn scratch(
+    spec: Option<&ClusterSpec>,
+    bytes: u64,
+    environment: &Environment,
+) -> Result<Scratch, Failure> {
+    let configured = spec.and_then(|spec| spec.backup.as_ref()).map(|backup| {
+        let defaults = || backup.to.iter().map(|to| to.join("scratch")).collect();
+        backup.scratch.clone().map_or_else(defaults, |directory| vec![directory])
+    });
+    let candidates = configured.unwrap_or_default().into_iter().chain([std::env::temp_dir()]);
+    let (needed, mut causes) = (bytes.saturating_mul(SCRATCH_FACTOR), Vec::new());
+    for directory in candidates {
+        let usable = Scratch::new(environment.disk.clone(), directory.clone())
+            .and_then(|scratch| Ok((backup::room(&*environment.disk, &directory)?, scratch)));
+        match usable {
+            Ok((free, scratch)) if free >= needed => return Ok(scratch),
+            Ok((free, _)) => {
+                causes.push(format!("{}: {} available", directory.display(), shown_bytes(free)));
+            }
+            Err(error) => causes.push(format!("{}: {error}", directory.display())),
+        }
+    }
+    Err(Failure::failed(format!(
+        "no directory can hold {} of temporary files ({}). Set TMPDIR to one that can.",
+        shown_bytes(needed),
+        causes.join("; ")
+    )))
+}
+
+pub fn scratch_failed(scratch: &Scratch, error: &std::io::Error) -> Failure {
+    Failure::failed(format!(
+        "cannot use a temporary file in {}: {error}. Check that file system, then run the command again.",
+        scratch.directory().display()
+    ))
+}
+
+/// A Unix time in UTC, to the second.
+pub fn timestamp(at_ms: u64) -> String {
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms)).to_string()
+}

@@ -1,0 +1,349 @@
+//! Resolves `--id`, `--at`, `--revision` or their absence to a state that the catalog offers. A request that cannot be met exactly is
+//! refused.
+
+mod refusal;
+
+use std::time::SystemTime;
+
+use backup::{BackupId, Catalog, Certainty, Manifest, Route, Source, TimeError};
+use base::{Clock, SystemClock};
+use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
+
+pub use self::refusal::fault_lines;
+use self::refusal::{FIND_REVISION, refuse, refuse_time};
+use crate::{
+    catalog::discover::ClusterBackups,
+    outcome::{Failure, USAGE},
+};
+
+/// Selects a state in the backups. The default is the latest one.
+#[derive(Debug, Clone, Default)]
+pub struct RestorePointSelector {
+    /// Use this backup, without later deltas.
+    pub id: Option<String>,
+    /// Use the state at this time.
+    pub at: Option<SystemTime>,
+    /// Use the state at this revision.
+    pub revision: Option<i64>,
+    /// Without an option: accept the latest restorable state even if later ones were recorded.
+    pub accepts_loss: bool,
+}
+
+impl RestorePointSelector {
+    /// The latest state that can be restored, whatever else was recorded.
+    pub fn latest_restorable() -> Self {
+        Self { accepts_loss: true, ..Self::default() }
+    }
+
+    /// Whether no option selects a state.
+    pub(crate) const fn is_latest(&self) -> bool {
+        self.id.is_none() && self.at.is_none() && self.revision.is_none()
+    }
+}
+
+/// Parses a date and time, or an age such as `10m ago`. Without an offset, a time is UTC.
+pub fn moment(text: &str) -> Result<SystemTime, String> {
+    moment_from(text, SystemClock.wall())
+}
+
+fn moment_from(text: &str, now: SystemTime) -> Result<SystemTime, String> {
+    let relative = || {
+        let age = humantime::parse_duration(text.strip_suffix("ago")?.trim()).ok()?;
+        now.checked_sub(age).filter(|time| *time >= SystemTime::UNIX_EPOCH)
+    };
+    let plain = || Some(text.parse::<DateTime>().ok()?.to_zoned(TimeZone::UTC).ok()?.timestamp());
+    let time = text.parse::<Timestamp>().ok().or_else(plain);
+    time.map(SystemTime::from).or_else(relative).ok_or_else(|| {
+        "expected a time such as \"10m ago\", \"2026-12-23 03:15\" (UTC) or 2026-12-23T04:15+01:00".to_owned()
+    })
+}
+
+/// How to resolve a time that is later than the last delta.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TimeRule {
+    /// Refuse it.
+    Exact,
+    /// The last earlier state, unless a recovery or restore may have replaced it by then.
+    LastKnown,
+    /// The last earlier state. The caller compares the time with that of the last recovery.
+    LastOfAnyEpoch,
+}
+
+/// A request for a state.
+#[derive(Debug, Clone, Copy)]
+pub struct Request<'a> {
+    pub which: &'a RestorePointSelector,
+    /// Without an option, only verified backups count.
+    pub needs_verified: bool,
+    pub time: TimeRule,
+    pub now: SystemTime,
+}
+
+/// A backup, and the state that it and the deltas after it lead to.
+#[derive(Debug, Clone)]
+pub struct RestorePoint<'a> {
+    pub manifest: &'a Manifest,
+    pub is_verified: bool,
+    pub state: BackupId,
+    /// Whether the time of that state is known. Otherwise it is only an upper bound.
+    pub(crate) is_timed: bool,
+    /// What the state may lack, compared with the request.
+    pub note: Option<String>,
+    /// The estimated size of its snapshot.
+    pub bytes: u64,
+}
+
+impl<'a> RestorePoint<'a> {
+    fn new(catalog: &Catalog, route: Route<'a>, note: Option<String>) -> Self {
+        let Route { manifest, is_verified, state } = route;
+        Self {
+            manifest,
+            is_verified,
+            state,
+            is_timed: true,
+            note,
+            bytes: catalog.snapshot_bytes(&route),
+        }
+    }
+
+    pub const fn route(&self) -> Route<'a> {
+        Route { manifest: self.manifest, is_verified: self.is_verified, state: self.state }
+    }
+}
+
+/// Selects a state and calls `read` for it. If that finds unusable files, the selection is repeated without them.
+pub fn choose_and_read<'a, T>(
+    known: &'a ClusterBackups,
+    request: Request<'_>,
+    mut read: impl FnMut(&RestorePoint<'a>) -> Result<T, Failure>,
+) -> Result<(RestorePoint<'a>, T), Failure> {
+    loop {
+        let chosen = choose(known, request)?;
+        let findings = known.catalog.findings_count();
+        match read(&chosen) {
+            Err(_) if known.catalog.findings_count() > findings => {}
+            result => return result.map(|result| (chosen, result)),
+        }
+    }
+}
+
+/// Selects a state by what the catalog knows so far, and checks that its key is there.
+pub(crate) fn choose<'a>(
+    known: &'a ClusterBackups,
+    request: Request<'_>,
+) -> Result<RestorePoint<'a>, Failure> {
+    let (catalog, which) = (&known.catalog, request.which);
+    let chosen = match (&which.id, which.at, which.revision) {
+        (Some(name), ..) => by_name(known, name),
+        (_, Some(at), _) => by_time(known, at, request),
+        (.., Some(revision)) => {
+            let epoch = catalog.epoch_of(revision).filter(|_| !catalog.routes().is_empty());
+            let epoch = epoch.ok_or_else(|| nothing(catalog))?;
+            exactly(catalog, BackupId { epoch, revision, at_s: 0 }, None)
+        }
+        _ => latest(catalog, request),
+    };
+    let chosen = chosen.map_err(|failure| missing_key(catalog).unwrap_or(failure))?;
+    let Manifest { id, recipients, .. } = chosen.manifest;
+    if let Some(Err(why)) = catalog.sources().first().map(|it| it.store.keyring().opens(recipients))
+    {
+        return Err(Failure::new(
+            USAGE,
+            format!(
+                "backup {id} is encrypted: {why}. Pass the file with its private key to --key-file"
+            ),
+        ));
+    }
+    Ok(chosen)
+}
+
+/// The error for files that could not be decrypted, if there are any. They are not damaged, so no other state is offered instead.
+pub fn missing_key(catalog: &Catalog) -> Option<Failure> {
+    let fault = catalog.faults().into_iter().find(|fault| fault.needs_key)?;
+    Some(Failure::new(USAGE, format!("{fault}. Pass the file with its private key to --key-file")))
+}
+
+fn by_name<'a>(known: &'a ClusterBackups, name: &str) -> Result<RestorePoint<'a>, Failure> {
+    let catalog = &known.catalog;
+    let id = backup::find(catalog.listed_backups().map(|backup| backup.id), name);
+    let id = id.map_err(|why| {
+        let is_there = |source: &&Source| {
+            backup::find(source.inventory.backups.iter().map(|backup| backup.id), name).is_ok()
+        };
+        let Some(other) = known.of_other_clusters.iter().find(is_there) else {
+            return with_hint(&why.to_string());
+        };
+        let directory = other.store.directory_name();
+        Failure::new(
+            USAGE,
+            format!("backup {name} belongs to an earlier cluster; add `--from {directory}`"),
+        )
+    })?;
+    let Some(route) = catalog.route_of(id) else {
+        let mut copies = catalog.listed_backups().filter(|backup| backup.id == id);
+        let damage = copies.find_map(|copy| copy.manifest.as_ref().err());
+        let damage = damage.map(|why| format!(": {why}")).unwrap_or_default();
+        return Err(refuse(catalog, format!("backup {id} has no usable copy{damage}"), id));
+    };
+    Ok(RestorePoint::new(catalog, route, None))
+}
+
+fn exactly(
+    catalog: &Catalog,
+    state: BackupId,
+    note: Option<String>,
+) -> Result<RestorePoint<'_>, Failure> {
+    let BackupId { epoch, revision, .. } = state;
+    if let Some(route) = catalog.route_to(epoch, revision) {
+        return Ok(RestorePoint { is_timed: false, ..RestorePoint::new(catalog, route, note) });
+    }
+    let recorded = catalog.recorded_states().filter(|it| it.epoch == epoch).map(|it| it.revision);
+    let mut before = catalog.ranges().into_iter().map(|range| range.last);
+    let before = before.rfind(|last| last.epoch == epoch && last.revision < revision);
+    let cause = match (recorded.max(), before) {
+        (Some(last), _) if last < revision => {
+            format!("the last recorded revision of epoch {epoch} is {last}")
+        }
+        (_, Some(last)) => format!("the changes after revision {} are missing", last.revision),
+        (_, None) => {
+            format!("no intact backup of epoch {epoch} has that revision or an earlier one")
+        }
+    };
+    Err(refuse(catalog, format!("revision {revision} cannot be reached: {cause}"), state))
+}
+
+fn by_time<'a>(
+    known: &'a ClusterBackups,
+    at: SystemTime,
+    request: Request<'_>,
+) -> Result<RestorePoint<'a>, Failure> {
+    let (catalog, time) = (&known.catalog, humantime::format_rfc3339_seconds);
+    if at > request.now {
+        let text =
+            format!("{} is in the future; the current time is {}", time(at), time(request.now));
+        return Err(Failure::new(USAGE, text));
+    }
+    let moment = catalog.state_at(base::unix_ms(at));
+    let moment = moment.map_err(|error| refuse_time(catalog, at, &error))?;
+    let (state, revision) = (moment.state, moment.state.revision);
+    if let Some(warning) = known.clock_warnings.first().filter(|_| moment.clocks < 2) {
+        let reason = format!(
+            "the state at {} is not known exactly, because no second host's deltas confirm it and {warning}. {FIND_REVISION}",
+            time(at)
+        );
+        return Err(Failure::new(USAGE, reason));
+    }
+    let note = match moment.certainty {
+        Certainty::Exact => None,
+        Certainty::Close(next) => Some(format!(
+            "Not included: {next}, which may have been written before or after the requested time."
+        )),
+        Certainty::LastOfEpoch if request.time != TimeRule::LastOfAnyEpoch => {
+            let reason = format!(
+                "the state at {} is not known exactly: the cluster may have been recovered or restored by then",
+                time(at)
+            );
+            return Err(refuse(catalog, reason, state));
+        }
+        Certainty::LastBackup if known.keep_deltas.is_some_and(|keep| at + keep > request.now) => {
+            return Err(refuse_time(catalog, at, &TimeError::Gap(state)));
+        }
+        _ if request.time == TimeRule::Exact => {
+            return Err(refuse_time(catalog, at, &TimeError::Gap(state)));
+        }
+        Certainty::LastRecorded | Certainty::LastOfEpoch => Some(format!(
+            "Revision {revision} is the last one recorded in its epoch. Any later writes are not included."
+        )),
+        Certainty::LastBackup => Some(format!(
+            "No deltas are kept for that time. Using the last earlier backup, taken at {}.",
+            time(state.taken())
+        )),
+    };
+    let mut chosen = exactly(catalog, state, note)?;
+    if let Some(route) = catalog.route_with_v2_keys_of(chosen.route(), base::unix_ms(at)) {
+        chosen = RestorePoint::new(catalog, route, chosen.note);
+    }
+    Ok(RestorePoint { state, is_timed: true, ..chosen })
+}
+
+fn latest<'a>(catalog: &'a Catalog, request: Request<'_>) -> Result<RestorePoint<'a>, Failure> {
+    let position = |state: BackupId| (state.epoch, state.revision);
+    let rank = |route: &Route<'_>| (position(route.state), route.is_verified, route.manifest.id);
+    let routes = catalog.routes();
+    let furthest = routes.iter().copied().max_by_key(rank).ok_or_else(|| nothing(catalog))?;
+    let mut note = None;
+    if let Some(last) =
+        catalog.last_recorded().filter(|it| position(*it) > position(furthest.state))
+    {
+        let reason = format!(
+            "the latest recorded state, revision {} of epoch {}, cannot be reached: files after revision {} are missing or damaged",
+            last.revision, last.epoch, furthest.state.revision
+        );
+        if !request.which.accepts_loss {
+            return Err(refuse(catalog, reason, last));
+        }
+        note = Some(format!("warning: {reason}"));
+    }
+    let usable = routes.into_iter().filter(|route| route.is_verified || !request.needs_verified);
+    let route = usable.max_by_key(rank);
+    let route = route.ok_or_else(|| {
+        let reason = "no intact, verified backup was found";
+        if catalog.faults().is_empty() {
+            return with_hint(reason);
+        }
+        refuse(catalog, reason.to_owned(), furthest.state)
+    })?;
+    if position(furthest.state) > position(route.state) {
+        let (newer, revision) = (furthest.manifest.id, furthest.state.revision);
+        let later = format!(
+            "a later backup, {newer}, is not verified; pass `--revision {revision}` to use it anyway"
+        );
+        note = Some(note.map_or_else(|| later.clone(), |note| format!("{note}\n{later}")));
+    }
+    Ok(RestorePoint::new(catalog, route, note))
+}
+
+fn nothing(catalog: &Catalog) -> Failure {
+    if catalog.listed_backups().next().is_none() {
+        return Failure::new(USAGE, "no backups found; use `--from` to search another location");
+    }
+    let reason = if catalog.faults().is_empty() {
+        "all backups are damaged; run `etcd-manager backup list` for details"
+    } else {
+        "no backup could be read"
+    };
+    refuse(catalog, reason.to_owned(), BackupId { epoch: 0, revision: 0, at_s: 0 })
+}
+
+fn with_hint(why: &str) -> Failure {
+    Failure::new(USAGE, format!("{why}; pass a name from `etcd-manager backup list` to `--id`"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_parse_with_or_without_an_offset() {
+        let at = |text: &str| moment(text).map(|time| humantime::format_rfc3339(time).to_string());
+        for text in [
+            "2026-12-23 03:15",
+            "2026-12-23T03:15:00",
+            "2026-12-23T03:15Z",
+            "2026-12-23T04:15+01:00",
+        ] {
+            assert_eq!(at(text).as_deref(), Ok("2026-12-23T03:15:00Z"), "{text}");
+        }
+        assert!(at("yesterday").unwrap_err().contains("expected a time"));
+    }
+
+    #[test]
+    fn an_age_counts_back_from_now() {
+        let now = moment("2026-12-23 03:15").unwrap();
+        assert_eq!(moment_from("10m ago", now), moment("2026-12-23 03:05"));
+        assert_eq!(moment_from("1d 2h ago", now), moment("2026-12-22 01:15"));
+        for wrong in ["ago", "10m", "10 ago", "100years ago"] {
+            assert!(moment_from(wrong, now).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! Finds an agent, or starts one in the background. The cluster is selected by the options, else by
+//! the spec file, else by this host's agent, else by the current context. See
+//! docs/operations/contexts.md.
+
+mod address;
+mod ask;
+mod by_spec;
+mod choose;
+pub mod context;
+mod current;
+mod dial;
+pub mod offline;
+pub mod old_agent;
+pub mod options;
+mod probe;
+mod start;
+mod this_host;
+mod without_spec;
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use agent::{SOCKET, connection::Target};
+use futures::future::join_all;
+use host::{is_local, remote_hosts};
+use spec::{ClusterSpec, Lineage};
+use tonic::transport::Channel;
+use wire::agentpb::agent_client::AgentClient;
+
+pub use self::{
+    address::{context_of, credentials},
+    ask::{applied_spec, lineage, status},
+    choose::Held,
+    current::{
+        CurrentSpec, DEFAULT, current_spec, current_spec_despite_mistakes, is_missing, spec_to_read,
+    },
+    dial::{file_denial, with_port},
+    start::await_gone,
+    this_host::{agent_port, socket},
+    without_spec::{identify, on_removed_host, refresh_context, refuse_on_removed_host},
+};
+use self::{
+    by_spec::Missed,
+    dial::{dial, on_socket, socket_denial},
+    options::{AgentOptions, TlsOptions},
+    start::start,
+};
+use crate::{
+    environment::Environment,
+    outcome::{Failure, NO_AGENT},
+};
+
+/// Timeout when checking that a host named by `--confirm-lost` does not answer.
+const OFF_MAX: Duration = Duration::from_secs(2);
+/// The kernel's table of Unix sockets. `SOCKET_COLUMN` holds their paths.
+const SOCKETS: &str = "/proc/net/unix";
+const SOCKET_COLUMN: usize = 7;
+
+/// Like [`require_agent`], but discards the error.
+pub async fn find_agent(spec: &ClusterSpec, reach: &AgentOptions) -> Option<AgentClient<Channel>> {
+    require_agent(spec, reach).await.ok()
+}
+
+/// Connects to the agent given by `--agent`, else to an agent of the spec's cluster. Prefers a
+/// member of the control group, and among those this machine's.
+pub async fn require_agent(
+    spec: &ClusterSpec,
+    reach: &AgentOptions,
+) -> Result<AgentClient<Channel>, Failure> {
+    Box::pin(by_spec::search(spec, reach)).await.map_err(|missed| missed.failure)
+}
+
+/// Connects without a spec. Returns `None` if the spec file selects the cluster, or if nothing does.
+pub async fn known_agent(
+    file: &Path,
+    reach: &AgentOptions,
+) -> Result<Option<AgentClient<Channel>>, Failure> {
+    if !current::is_unused(file, reach) {
+        return Ok(None);
+    }
+    Ok(Box::pin(without_spec::search(reach)).await?.map(|reached| reached.agent))
+}
+
+/// Connects to an agent of the cluster. Tolerates errors in the spec file, so that they cannot hide
+/// a running cluster.
+pub async fn agent_for(file: &Path, reach: &AgentOptions) -> Result<AgentClient<Channel>, Failure> {
+    if current::is_unused(file, reach) {
+        return known_agent(file, reach).await?.ok_or_else(|| current::no_cluster(file));
+    }
+    match (spec::load_despite_mistakes(file), &reach.agent) {
+        (Err(_), Some(address)) => Box::pin(address::named_agent(address, None, reach)).await,
+        (spec, _) => require_agent(&spec?, reach).await,
+    }
+}
+
+/// Like [`spec_to_read`], but returns only the spec and the agent that supplied it.
+pub async fn spec_or_applied(
+    file: &Path,
+    reach: &AgentOptions,
+) -> Result<(ClusterSpec, Option<AgentClient<Channel>>), Failure> {
+    let CurrentSpec { loaded, agent, .. } = spec_to_read(file, reach).await?;
+    Ok((loaded.spec, agent))
+}
+
+/// Connects to a host's agent before there is a spec. Uses the socket for a packaged agent on this
+/// machine, unless `port` is another agent's.
+pub async fn agent_at(
+    host: &str,
+    port: Option<u16>,
+    reach: &AgentOptions,
+) -> Result<AgentClient<Channel>, String> {
+    let is_meant = port.is_none_or(|port| port == agent_port());
+    let packaged = match this_host::agent_file().filter(|_| is_meant && is_local(host)) {
+        Some(file) => on_socket(file.state_dir.join(SOCKET)).await,
+        None => None,
+    };
+    if let Some(link) = packaged.as_ref().filter(|link| link.host == host) {
+        return Ok(link.agent.clone());
+    }
+    // Each loopback address of this machine may have its own agent.
+    let address = address::completed(host, port, &reach.means);
+    let dialled = Box::pin(address::by_address(Target { host, address: &address }, &reach.means));
+    dialled.await.or_else(|reason| packaged.ok_or(reason)).map(|link| link.agent)
+}
+
+/// Connects to the agent with this state directory. Also returns its host, which is empty for an
+/// embedded agent.
+pub async fn agent_in(state_dir: &Path) -> Option<(AgentClient<Channel>, String)> {
+    on_socket(state_dir.join(SOCKET)).await.map(|link| (link.agent, link.host))
+}
+
+/// Connects to the agent with this state directory, and starts it if necessary.
+pub async fn start_agent(
+    state_dir: &Path,
+    environment: &Environment,
+    pid_file: Option<&str>,
+) -> Result<AgentClient<Channel>, Failure> {
+    match agent_in(state_dir).await {
+        Some((agent, _)) => Ok(agent),
+        None => start(state_dir, environment, pid_file).await,
+    }
+}
+
+/// Connects to every agent that listens on a Unix socket on this machine.
+pub async fn agents_here() -> Vec<AgentClient<Channel>> {
+    let table = fs::read_to_string(SOCKETS).unwrap_or_default();
+    let paths = table.lines().filter_map(|line| line.split_whitespace().nth(SOCKET_COLUMN));
+    // The table shows the temporary name that the socket was bound to before it was renamed.
+    let paths = paths.map(|path| Path::new(path).with_extension("sock"));
+    let paths: BTreeSet<PathBuf> = paths.filter(|path| path.ends_with(SOCKET)).collect();
+    let links = join_all(paths.into_iter().map(on_socket)).await;
+    links.into_iter().flatten().map(|link| link.agent).collect()
+}
+
+/// Returns a refusal if the agent on any of these hosts answers. The other agents may merely be
+/// partitioned from a host that was declared lost.
+pub async fn answering(
+    spec: &ClusterSpec,
+    hosts: &[String],
+    reach: &AgentOptions,
+) -> Option<String> {
+    let means = &credentials(spec, reach).unwrap_or_else(|_| reach.means.clone());
+    let probes = hosts.iter().map(|host| async move {
+        let address = format!("{host}:{}", spec.agent.port);
+        tls::resolver::resolve(&address).await.ok()?;
+        let agent = dial(Target { host, address: &address }, means);
+        let answer = tokio::time::timeout(OFF_MAX, agent).await;
+        matches!(answer, Ok(Ok(_))).then_some(host)
+    });
+    let host = join_all(probes).await.into_iter().flatten().next()?;
+    Some(format!("{host} is not lost: its agent answers from this machine"))
+}
+
+/// Connects to an agent. Starts one if none answers and all nodes are on this machine.
+pub async fn find_or_start_agent(
+    spec: &ClusterSpec,
+    reach: &AgentOptions,
+    environment: &Environment,
+) -> Result<AgentClient<Channel>, Failure> {
+    find_or_start_service(spec, reach, environment, None).await
+}
+
+/// Like [`find_or_start_agent`]. A new agent writes its PID to `pid_file` for the init system.
+pub async fn find_or_start_service(
+    spec: &ClusterSpec,
+    reach: &AgentOptions,
+    environment: &Environment,
+    pid_file: Option<&str>,
+) -> Result<AgentClient<Channel>, Failure> {
+    match Box::pin(by_spec::search(spec, reach)).await {
+        Err(Missed { may_start: true, .. }) => {
+            start(&spec.agent.state_dir, environment, pid_file).await
+        }
+        found => found.map_err(|missed| missed.failure),
+    }
+}
+
+/// Connects to this machine's agent. Starts one if none answers and all nodes are on this machine.
+pub async fn agent_here(
+    spec: &ClusterSpec,
+    reach: &AgentOptions,
+    environment: &Environment,
+) -> Result<AgentClient<Channel>, Failure> {
+    if remote_hosts(spec).is_empty() {
+        let reach = AgentOptions { agent: None, means: reach.means.clone() };
+        return find_or_start_agent(spec, &reach, environment).await;
+    }
+    running_agent_here(spec, reach).await
+}
+
+/// Connects to this machine's agent without starting one.
+pub(crate) async fn running_agent_here(
+    spec: &ClusterSpec,
+    reach: &AgentOptions,
+) -> Result<AgentClient<Channel>, Failure> {
+    let (means, sockets) = (credentials(spec, reach)?, by_spec::sockets(spec));
+    for socket in sockets.clone() {
+        if let Some(link) = on_socket(socket).await {
+            return Ok(link.agent);
+        }
+    }
+    let is_alone = remote_hosts(spec).is_empty();
+    // Its `agent.toml` may name a different state directory, so try TCP too.
+    for probe::Route { host, address } in by_spec::routes(spec, None, is_alone) {
+        if is_local(&host)
+            && let Ok(link) = dial(Target { host: &host, address: &address }, &means).await
+            && (!is_alone || link.host == host)
+        {
+            return Ok(link.agent);
+        }
+    }
+    let text = if is_alone {
+        "no agent is running on this machine; run `etcd-manager apply` to start one"
+    } else {
+        "no agent answers on this machine; run this command on a voter's host"
+    };
+    let denial = sockets.iter().find_map(|socket| socket_denial(socket));
+    Err(Failure::new(NO_AGENT, denial.unwrap_or_else(|| text.to_owned())))
+}
+
+/// The generation record from an agent, or else from this machine's state directory. `None` before the
+/// first bootstrap.
+pub(crate) async fn lineage_on_record(
+    spec: &ClusterSpec,
+    means: TlsOptions,
+    environment: &Environment,
+) -> Result<Option<Lineage>, Failure> {
+    let reach = AgentOptions { agent: None, means };
+    let agent = find_agent(spec, &reach).await;
+    recorded_lineage(spec, agent, environment).await
+}
+
+pub async fn recorded_lineage(
+    spec: &ClusterSpec,
+    agent: Option<AgentClient<Channel>>,
+    environment: &Environment,
+) -> Result<Option<Lineage>, Failure> {
+    match agent {
+        Some(mut agent) => lineage(&mut agent).await,
+        None => Ok(offline::state(&environment.disk, &spec.agent.state_dir)?.lineage().cloned()),
+    }
+}

@@ -1,0 +1,162 @@
+//! Selects the credentials for a cluster or an address, and connects to an agent that the user
+//! named.
+
+use agent::connection::Target;
+use spec::ClusterSpec;
+use tonic::transport::Channel;
+use wire::agentpb::agent_client::AgentClient;
+
+use super::{
+    ask::status,
+    dial::{Link, dial, on_socket, socket_denial, with_port},
+    probe::Candidate,
+    this_host,
+};
+use crate::{
+    connect::{
+        context::{self, Context, host_of},
+        options::{AgentOptions, TlsOptions},
+    },
+    outcome::{Failure, NO_AGENT, REFUSED},
+};
+
+/// The context of the spec's cluster.
+///
+/// # Errors
+/// The user selected a context that does not exist or belongs to another cluster.
+pub fn context_of(spec: &ClusterSpec, means: &TlsOptions) -> Result<Option<Context>, Failure> {
+    match context::selected(means)? {
+        Some(context) if context.name == spec.name => Ok(Some(context)),
+        Some(context) => Err(Failure::new(
+            REFUSED,
+            format!(
+                "context {:?} is selected, but {} describes cluster {:?}; nothing was changed. \
+                 Omit --context and unset ETCD_MANAGER_CONTEXT, or run the command without this \
+                 spec file",
+                context.name,
+                spec.source.display(),
+                spec.name
+            ),
+        )),
+        // An unreadable contexts file must not break a command that may not need it.
+        None => Ok(context::for_cluster(&spec.name)
+            .ok()
+            .flatten()
+            .filter(|context| spec.pki.is_some() || shares_a_host(context, spec))),
+    }
+}
+
+pub(super) fn shares_a_host(context: &Context, spec: &ClusterSpec) -> bool {
+    spec.nodes.iter().any(|node| context.lists(&node.host))
+}
+
+/// The credentials for the spec's agents: from the options, else from the cluster's context, else
+/// those of this host's agent. Without any, the connection is plaintext.
+pub fn credentials(spec: &ClusterSpec, reach: &AgentOptions) -> Result<TlsOptions, Failure> {
+    let context = context_of(spec, &reach.means)?;
+    let own = || {
+        let file = this_host::agent_file()?;
+        let is_in_spec = spec.nodes.iter().any(|node| node.host == file.host);
+        this_host::credentials(file).filter(|_| is_in_spec)
+    };
+    Ok(given_or(&reach.means, context.as_ref()).or_else(own).unwrap_or_default())
+}
+
+/// The credentials in the options, else those of the context.
+pub(super) fn given_or(means: &TlsOptions, context: Option<&Context>) -> Option<TlsOptions> {
+    let all = [Some(means.clone()), context.map(Context::credentials)];
+    all.into_iter().flatten().find(|it| it.cert.is_some())
+}
+
+/// Connects to the agent that `--agent` names.
+pub(super) async fn named_agent(
+    address: &str,
+    spec: Option<&ClusterSpec>,
+    reach: &AgentOptions,
+) -> Result<AgentClient<Channel>, Failure> {
+    let selected = context::selected(&reach.means)?;
+    let means = spec.map_or_else(|| Ok(reach.means.clone()), |spec| credentials(spec, reach))?;
+    let link = if address.contains('/') {
+        on_socket(address.into()).await.ok_or_else(|| silent_socket(address.as_ref()))?
+    } else {
+        let means = TlsOptions { context: reach.means.context.clone(), ..means };
+        let address = completed(address, spec.map(|spec| spec.agent.port), &means);
+        let failed = |reason| Failure::new(NO_AGENT, format!("no agent on {address}: {reason}"));
+        by_address(Target { host: "", address: &address }, &means).await.map_err(failed)?
+    };
+    match selected {
+        Some(context) => verified(Candidate::examine(link).await, &context).await,
+        None => Ok(link.agent),
+    }
+}
+
+pub(super) fn silent_socket(socket: &std::path::Path) -> Failure {
+    let silent = || format!("no agent answers on {}", socket.display());
+    Failure::new(NO_AGENT, socket_denial(socket).unwrap_or_else(silent))
+}
+
+/// Adds a missing port: the spec's, else the one that a context has for this host, else the default.
+pub(super) fn completed(address: &str, port: Option<u16>, means: &TlsOptions) -> String {
+    let guess = with_port(address, port.unwrap_or_else(this_host::agent_port));
+    if guess == address || port.is_some() {
+        return guess;
+    }
+    let agents = context_at(&guess, means).ok().flatten().unwrap_or_default().agents;
+    agents.into_iter().find(|known| host_of(known) == host_of(&guess)).unwrap_or(guess)
+}
+
+/// The selected context, else one that lists this address or its host.
+fn context_at(address: &str, means: &TlsOptions) -> Result<Option<Context>, Failure> {
+    let listing = || {
+        let contexts = context::load().ok()?;
+        let exact = contexts.first(|it| it.agents.iter().any(|known| known == address));
+        exact.or_else(|| contexts.first(|it| it.lists(host_of(address)))).cloned()
+    };
+    Ok(context::selected(means)?.or_else(listing))
+}
+
+/// Connects to an agent whose cluster may be unknown. If no credentials are known for it and it
+/// rejects plaintext, tries those of this host's agent and of the current context.
+pub(super) async fn by_address(target: Target<'_>, means: &TlsOptions) -> Result<Link, String> {
+    let context = context_at(target.address, means).map_err(|failure| failure.text)?;
+    let known = given_or(means, context.as_ref());
+    let is_guess = known.is_none() && means.context().is_none();
+    let failure = match dial(target, &known.unwrap_or_default()).await {
+        Ok(link) => return Ok(link),
+        Err(failure) => failure,
+    };
+    if is_guess && failure.is_listening {
+        let own = this_host::agent_file().and_then(this_host::credentials);
+        let current = context::load().ok().and_then(|all| given_or(means, all.current()));
+        for means in [own, current] {
+            if let Some(means) = means
+                && let Ok(link) = dial(target, &means).await
+            {
+                return Ok(link);
+            }
+        }
+    }
+    Err(failure.reason)
+}
+
+/// Returns the agent unless it belongs to a cluster other than the context's.
+pub(super) async fn verified(
+    Candidate { mut agent, standing }: Candidate,
+    context: &Context,
+) -> Result<AgentClient<Channel>, Failure> {
+    let cluster = match standing.held {
+        Some(held) => held.cluster,
+        // An older agent names its cluster only in its status.
+        None => status(&mut agent).await?.cluster,
+    };
+    if cluster.is_empty() || cluster == context.name {
+        return Ok(agent);
+    }
+    let name = &context.name;
+    let host = if standing.host.is_empty() { "this machine" } else { &standing.host };
+    let text = format!(
+        "context {name:?} leads to the agent on {host}, which belongs to cluster {cluster:?}; \
+         nothing was changed. Check the addresses with `etcd-manager context list`"
+    );
+    Err(Failure::new(REFUSED, text))
+}

@@ -1,0 +1,172 @@
+//! Finds an agent of the cluster that a spec describes.
+
+use std::path::PathBuf;
+
+use agent::{SOCKET, layout::quoted};
+use host::{is_local, remote_hosts};
+use spec::{AGENT_PORT, ClusterSpec};
+use tonic::transport::Channel;
+use wire::agentpb::agent_client::AgentClient;
+
+use super::{
+    address::{context_of, credentials, named_agent, shares_a_host, verified},
+    choose::Held,
+    dial::{on_socket, socket_denial},
+    probe::{Candidate, Probed, Route, probe},
+    this_host,
+};
+use crate::{
+    connect::{
+        context::{self, Context},
+        options::AgentOptions,
+    },
+    outcome::{Failure, NO_AGENT},
+};
+
+/// No agent was found.
+#[derive(Debug)]
+pub(super) struct Missed {
+    pub(super) failure: Failure,
+    /// Whether an embedded agent may be started: all nodes are on this machine, and nothing
+    /// suggests that another agent manages them.
+    pub(super) may_start: bool,
+}
+
+impl From<Failure> for Missed {
+    fn from(failure: Failure) -> Self {
+        Self { failure, may_start: false }
+    }
+}
+
+/// Returns the agent given by `--agent`, else a member of the control group, else any agent of the
+/// spec's hosts. This machine's agent is preferred.
+pub(super) async fn search(
+    spec: &ClusterSpec,
+    reach: &AgentOptions,
+) -> Result<AgentClient<Channel>, Missed> {
+    if let Some(address) = &reach.agent {
+        return Ok(named_agent(address, Some(spec), reach).await?);
+    }
+    let context = context_of(spec, &reach.means)?;
+    let selected = context.as_ref().filter(|_| reach.means.context().is_some());
+    let is_alone = remote_hosts(spec).is_empty();
+    let mut local = None;
+    for socket in sockets(spec) {
+        let Some(link) = on_socket(socket).await else { continue };
+        if selected.is_some_and(|context| !context.lists(&link.host)) {
+            continue;
+        }
+        if link.host.is_empty() && is_alone {
+            return Ok(link.agent);
+        }
+        let candidate = Candidate::examine(link).await;
+        if candidate.standing.is_member(&spec.name) {
+            return Ok(candidate.agent);
+        }
+        local.get_or_insert(candidate);
+    }
+    let routes = routes(spec, context.as_ref(), is_alone);
+    let mut probed = probe(&routes, &credentials(spec, reach)?, &spec.name).await;
+    retain_relevant(&mut probed, spec, is_alone);
+    if let Some(member) = probed.member(&spec.name) {
+        context.iter().filter(|it| shares_a_host(it, spec)).for_each(|it| probed.refresh(it));
+        return Ok(member.agent.clone());
+    }
+    let missed = missed(spec, &probed, is_alone, selected);
+    let first = local.or_else(|| probed.answers.into_iter().next().map(|(_, it)| it));
+    match (first, selected) {
+        (Some(candidate), Some(context)) => Ok(verified(candidate, context).await?),
+        (Some(candidate), None) => Ok(candidate.agent),
+        (None, _) => Err(missed),
+    }
+}
+
+/// The sockets of an embedded agent and, if its host is in the spec, of this host's packaged agent.
+/// The latter is another cluster's if the spec names another port, or has its own embedded agent.
+pub(super) fn sockets(spec: &ClusterSpec) -> Vec<PathBuf> {
+    let packaged = this_host::agent_file()
+        .filter(|file| [AGENT_PORT, file.listen.port()].contains(&spec.agent.port))
+        .filter(|_| !has_run_embedded(spec) || !remote_hosts(spec).is_empty())
+        .filter(|file| spec.nodes.iter().any(|node| node.host == file.host))
+        .map(|file| file.state_dir);
+    let dirs = std::iter::once(spec.agent.state_dir.clone()).chain(packaged);
+    dirs.map(|dir| dir.join(SOCKET)).collect()
+}
+
+/// The addresses to try: the spec's hosts, this one first, and then the context's other agents.
+pub(super) fn routes(spec: &ClusterSpec, context: Option<&Context>, is_alone: bool) -> Vec<Route> {
+    let Held { mut hosts, port, .. } = Held::of(spec, 0);
+    let context = context.filter(|context| !is_alone || shares_a_host(context, spec));
+    // An embedded agent has only a socket. Once it has run, the cluster stays with it.
+    let may_have_agent_files = hosts.len() > 1 || port != AGENT_PORT || context.is_some();
+    if is_alone && (!may_have_agent_files || has_run_embedded(spec)) {
+        return Vec::new();
+    }
+    let remote = remote_hosts(spec);
+    hosts.sort_by_key(|host| remote.iter().any(|it| it == host));
+    let mut routes: Vec<Route> = hosts.iter().map(|host| Route::to_host(host, port)).collect();
+    for address in context.iter().flat_map(|context| &context.agents) {
+        if routes.iter().all(|route| route.address != *address) {
+            routes.push(Route::to_address(address));
+        }
+    }
+    routes
+}
+
+fn has_run_embedded(spec: &ClusterSpec) -> bool {
+    spec.agent.state_dir.join("control").exists()
+}
+
+/// Drops the agents that are not this spec's. The name is not enough for an address from a context:
+/// a copy of the spec with other hosts describes another cluster.
+fn retain_relevant(probed: &mut Probed, spec: &ClusterSpec, is_alone: bool) {
+    let is_in_spec = |host: &String| spec.nodes.iter().any(|node| node.host == *host);
+    probed.answers.retain(|(route, Candidate { standing, .. })| {
+        let held = standing.held_of(&spec.name);
+        if route.host.is_empty() {
+            return held.is_some_and(|held| held.hosts.iter().any(is_in_spec));
+        }
+        // An unrelated agent may listen on all addresses of this machine.
+        !is_alone || is_in_spec(&standing.host) && (held.is_some() || standing.held.is_none())
+    });
+}
+
+/// Lists the addresses that were tried, with advice.
+fn missed(
+    spec: &ClusterSpec,
+    probed: &Probed,
+    is_alone: bool,
+    selected: Option<&Context>,
+) -> Missed {
+    let socket = spec.agent.state_dir.join(SOCKET);
+    let is_a_host = spec.nodes.iter().any(|node| is_local(&node.host));
+    let denial = sockets(spec).iter().find_map(|socket| socket_denial(socket));
+    let denial = denial.or_else(|| this_host::denial().filter(|_| !is_alone)).filter(|_| is_a_host);
+    let is_rejected = spec.pki.is_some() && probed.failures.iter().any(|(_, it)| it.is_listening);
+    let is_embedded = is_alone && !is_rejected && selected.is_none();
+    let may_start = is_embedded && denial.is_none();
+    let (socket, tried) = (socket.display(), probed.reasons().join(", "));
+    let mut text = match denial {
+        Some(denial) if is_embedded || tried.is_empty() => denial,
+        Some(denial) => format!("{denial}. No agent answers on {tried}"),
+        None if is_embedded && spec.renewal.is_some() && !has_run_embedded(spec) => format!(
+            "no agent answers on {socket}; run `etcd-manager apply` to start one. For a new \
+             cluster from `init`, add `--ssh root`, or run `etcd-manager join` on the host first"
+        ),
+        None if is_embedded || tried.is_empty() => {
+            let command = if has_run_embedded(spec) { "start" } else { "apply" };
+            format!("no agent answers on {socket}; run `etcd-manager {command}` to start one")
+        }
+        None => format!(
+            "no agent answers on {socket} or on {tried}; start one on each host with \
+             `service etcd start` or `etcd-manager agent --config agent.toml`. For a new cluster \
+             from `init`, run `etcd-manager apply {} --ssh root`. Omit `--ssh root` if every host \
+             has already run `etcd-manager join`",
+            quoted(&spec.source.to_string_lossy())
+        ),
+    };
+    if !is_embedded && let Err(unreadable) = context::load() {
+        text = format!("{text}\n{}", unreadable.text);
+    }
+    Missed { failure: Failure::new(NO_AGENT, text), may_start }
+}

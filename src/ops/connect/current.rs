@@ -1,0 +1,112 @@
+//! Decides whether a command uses a spec file or the spec that the agents hold.
+
+use std::{fs, path::Path};
+
+use spec::{ClusterSpec, Loaded};
+use tonic::transport::Channel;
+use wire::agentpb::agent_client::AgentClient;
+
+use super::{
+    address::context_of,
+    ask::applied_spec,
+    without_spec::{self, Reached},
+};
+use crate::{connect::options::AgentOptions, outcome::Failure};
+
+/// The default spec file.
+pub const DEFAULT: &str = "cluster.toml";
+
+/// The spec that a command works with.
+#[derive(Debug)]
+pub struct CurrentSpec {
+    pub loaded: Loaded,
+    /// The revision, if the agents supplied the spec. There is then no file to write to.
+    pub revision: Option<u64>,
+    /// The agent that was asked for the spec.
+    pub agent: Option<AgentClient<Channel>>,
+    /// Whether a context identified the cluster.
+    pub is_from_context: bool,
+}
+
+/// Loads the spec file. If the default file is absent, returns the spec that the agents hold.
+///
+/// # Errors
+/// The file is invalid, a named file is missing, or the selected context is another cluster's.
+pub async fn current_spec(file: &Path, reach: &AgentOptions) -> Result<CurrentSpec, Failure> {
+    if is_missing(file) {
+        return from_agents(file, reach).await;
+    }
+    let loaded = spec::load(file)?;
+    context_of(&loaded.spec, &reach.means)?;
+    Ok(CurrentSpec { loaded, revision: None, agent: None, is_from_context: false })
+}
+
+/// Like [`current_spec`], but tolerates errors in the file. Use the result only to find the agents.
+pub async fn current_spec_despite_mistakes(
+    file: &Path,
+    reach: &AgentOptions,
+) -> Result<ClusterSpec, Failure> {
+    if is_missing(file) {
+        return Ok(from_agents(file, reach).await?.loaded.spec);
+    }
+    let spec = spec::load_despite_mistakes(file)?;
+    context_of(&spec, &reach.means)?;
+    Ok(spec)
+}
+
+/// Like [`current_spec`], for commands that do not change the cluster according to the spec:
+/// `--context` outranks a default file of another cluster.
+pub async fn spec_to_read(file: &Path, reach: &AgentOptions) -> Result<CurrentSpec, Failure> {
+    if is_unused(file, reach) {
+        return from_agents(file, reach).await;
+    }
+    current_spec(file, reach).await
+}
+
+async fn from_agents(file: &Path, reach: &AgentOptions) -> Result<CurrentSpec, Failure> {
+    let Some(Reached { mut agent, context }) = Box::pin(without_spec::search(reach)).await? else {
+        return Err(no_cluster(file));
+    };
+    let is_from_context = context.is_some();
+    if let Some(applied) = applied_spec(&mut agent, "").await? {
+        let loaded = spec::parse(applied.source.as_ref(), &applied.text)?;
+        let (revision, agent) = (Some(applied.revision), Some(agent));
+        return Ok(CurrentSpec { loaded, revision, agent, is_from_context });
+    }
+    // Before the first apply, only the file that the context was created from describes the cluster.
+    let saved = context.and_then(|context| {
+        spec::load(&context.spec?).ok().filter(|loaded| loaded.spec.name == context.name)
+    });
+    let loaded = saved.ok_or_else(|| {
+        without_file(file, "The agent holds no spec, or is too old to report it; pass --file.")
+    })?;
+    Ok(CurrentSpec { loaded, revision: None, agent: Some(agent), is_from_context })
+}
+
+/// The error if there is no spec file, no agent on this host and no current context.
+pub(super) fn no_cluster(file: &Path) -> Failure {
+    let advice = "This machine has no agent and no current context. To use a running cluster, \
+                  pass `--agent HOST` or run `etcd-manager context add --agent HOST`. To select \
+                  a saved context, run `etcd-manager context use NAME`.";
+    without_file(file, advice)
+}
+
+/// The error of loading an absent file, followed by advice.
+fn without_file(file: &Path, advice: &str) -> Failure {
+    match spec::load(file).map_err(Failure::from) {
+        Err(Failure { code, text }) => Failure::new(code, format!("{}\n{advice}", text.trim_end())),
+        Ok(_) => Failure::failed(advice),
+    }
+}
+
+/// Whether the default spec file is meant and is absent. An empty file counts as absent:
+/// `etcd-manager spec > cluster.toml` creates one.
+pub fn is_missing(file: &Path) -> bool {
+    file == Path::new(DEFAULT) && fs::metadata(file).map_or(true, |found| found.len() == 0)
+}
+
+/// Whether the default spec file is absent, or `--context` selects another cluster.
+pub(super) fn is_unused(file: &Path, reach: &AgentOptions) -> bool {
+    let is_other = |name| !spec::load_despite_mistakes(file).is_ok_and(|spec| spec.name == name);
+    is_missing(file) || file == Path::new(DEFAULT) && reach.means.context().is_some_and(is_other)
+}

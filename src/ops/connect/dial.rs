@@ -1,0 +1,161 @@
+//! Opens a connection to one agent, over TCP or a Unix socket, and explains a failure.
+
+use std::{
+    net::Ipv6Addr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use agent::connection::{self, Dialer, Target};
+use base::{Clock, ErrorChain, SystemClock};
+use nix::{
+    errno::Errno,
+    unistd::{AccessFlags, access},
+};
+use tls::{CertificateFiles, TlsError, Usage};
+use tonic::transport::Channel;
+use wire::agentpb::{HelloRequest, agent_client::AgentClient};
+
+use crate::connect::options::TlsOptions;
+
+/// Timeout of the `Hello` call.
+pub(super) const HELLO_MAX: Duration = Duration::from_secs(10);
+
+/// A connection to an agent that has answered.
+#[derive(Debug)]
+pub(super) struct Link {
+    pub(super) agent: AgentClient<Channel>,
+    /// The agent's host in the spec; empty for an embedded agent.
+    pub(super) host: String,
+}
+
+/// A failed attempt to connect over TCP.
+#[derive(Debug, Clone)]
+pub(super) struct Unreachable {
+    pub(super) reason: String,
+    /// Whether a server listens there, so that other credentials might succeed.
+    pub(super) is_listening: bool,
+}
+
+/// Adds `port` to an address that has none.
+pub fn with_port(address: &str, port: u16) -> String {
+    if address.parse::<Ipv6Addr>().is_ok() {
+        format!("[{address}]:{port}")
+    } else if address.contains(':') && !address.ends_with(']') {
+        address.to_owned()
+    } else {
+        format!("{address}:{port}")
+    }
+}
+
+pub(super) async fn dial(target: Target<'_>, means: &TlsOptions) -> Result<Link, Unreachable> {
+    let silent = |reason| Unreachable { reason, is_listening: false };
+    let tls = means.tls().map_err(|error| silent(ErrorChain(&error).to_string()))?;
+    let channel =
+        connection::channel(target, tls.as_ref()).map_err(|error| silent(error.to_string()))?;
+    tls::resolver::resolve(target.address).await.map_err(|error| silent(error.to_string()))?;
+    let mut agent =
+        AgentClient::new(channel).max_decoding_message_size(connection::MESSAGE_BYTES_MAX);
+    match tokio::time::timeout(HELLO_MAX, agent.hello(HelloRequest {})).await {
+        Ok(Ok(hello)) => Ok(Link { agent, host: hello.into_inner().host }),
+        Ok(Err(status)) if is_cut_off(&status) => {
+            let reason = connection::reason(&status);
+            let reason = format!("{reason}; {}", advice(&reason, means));
+            Err(Unreachable { reason, is_listening: true })
+        }
+        Ok(Err(status)) => Err(silent(connection::reason(&status))),
+        Err(_elapsed) => Err(silent(format!("no answer within {HELLO_MAX:?}"))),
+    }
+}
+
+/// The likely cause of a closed connection. A TLS server may reject a client without a reason.
+fn advice(reason: &str, means: &TlsOptions) -> String {
+    let general = if means.files().is_none() {
+        "if the agent uses TLS, pass --cert, --key and --cacert (docs/pki.md), or save them with \
+         `etcd-manager context add`"
+    } else if is_expired_certificate(reason) {
+        "the agent's certificate has expired, or a clock is wrong (docs/operations/certificates.md)"
+    } else {
+        "the agent may not trust your certificate's CA, or your certificate may be revoked"
+    };
+    means.fault().unwrap_or_else(|| general.to_owned())
+}
+
+/// Recognises Go's x509 error text, which the `tls` crate reproduces for compatibility with etcd.
+fn is_expired_certificate(reason: &str) -> bool {
+    reason.contains("x509: certificate has expired")
+}
+
+/// Whether the peer accepted the connection and then closed it, as a TLS server does with a
+/// plaintext client. Matches the operating system's error texts.
+fn is_cut_off(status: &tonic::Status) -> bool {
+    let reason = connection::reason(status);
+    !["refused", "timed out", "unreachable"].iter().any(|word| reason.contains(word))
+}
+
+impl TlsOptions {
+    /// The client's key pair and CA file, or `None` for plaintext.
+    fn files(&self) -> Option<(CertificateFiles, &Path)> {
+        let pair = CertificateFiles { certificate: self.cert.clone()?, key: self.key.clone()? };
+        Some((pair, self.cacert.as_deref()?))
+    }
+
+    fn tls(&self) -> Result<Option<Dialer>, TlsError> {
+        let Some((pair, trusted)) = self.files() else { return Ok(None) };
+        let dialer = Dialer::new(connection::settings(pair, trusted.to_owned()));
+        dialer.tls()?;
+        Ok(Some(dialer))
+    }
+
+    /// Checks the client certificate locally and describes any problem.
+    fn fault(&self) -> Option<String> {
+        let (pair, trusted) = self.files()?;
+        let judged = tls::check(&pair, trusted, Usage::Client, &[], SystemClock.wall());
+        let fault = judged.err()?;
+        Some(format!("the agent may have rejected your certificate: {}", ErrorChain(&fault)))
+    }
+}
+
+pub(super) async fn on_socket(socket: PathBuf) -> Option<Link> {
+    let channel = client::on_socket(socket).await.ok()?;
+    let mut agent =
+        AgentClient::new(channel).max_decoding_message_size(connection::MESSAGE_BYTES_MAX);
+    // A socket can still accept connections while its agent is being killed.
+    let hello = tokio::time::timeout(HELLO_MAX, agent.hello(HelloRequest {})).await.ok()?.ok()?;
+    Some(Link { agent, host: hello.into_inner().host })
+}
+
+/// The error message if this user lacks the permission to connect to the socket.
+pub(super) fn socket_denial(socket: &Path) -> Option<String> {
+    denial(socket, AccessFlags::W_OK, "connect to")
+}
+
+/// The error message if this user lacks the permission to read the file.
+pub fn file_denial(file: &Path) -> Option<String> {
+    denial(file, AccessFlags::R_OK, "read")
+}
+
+fn denial(path: &Path, mode: AccessFlags, action: &str) -> Option<String> {
+    (access(path, mode) == Err(Errno::EACCES)).then(|| {
+        format!("cannot {action} {}: permission denied; run the command with sudo", path.display())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_port_is_optional() {
+        for (given, address) in [
+            ("db1", "db1:7"),
+            ("10.0.0.1", "10.0.0.1:7"),
+            ("db1:9", "db1:9"),
+            ("fd00::1", "[fd00::1]:7"),
+            ("[fd00::1]", "[fd00::1]:7"),
+            ("[fd00::1]:9", "[fd00::1]:9"),
+        ] {
+            assert_eq!(with_port(given, 7), address);
+        }
+    }
+}

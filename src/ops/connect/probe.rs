@@ -1,0 +1,166 @@
+//! Asks several agents concurrently which cluster they belong to, so that a dead host costs little.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use agent::connection::Target;
+use futures::{
+    FutureExt as _, StreamExt as _,
+    future::{BoxFuture, Fuse},
+    stream::FuturesUnordered,
+};
+use tokio::time::{sleep, timeout};
+use tonic::transport::Channel;
+use wire::agentpb::agent_client::AgentClient;
+
+use super::{
+    ask::applied_spec,
+    choose::{self, Held, Standing},
+    dial::{HELLO_MAX, Link, Unreachable, dial},
+};
+use crate::connect::{
+    context::{self, Context},
+    options::TlsOptions,
+};
+
+/// How long to wait for the other agents after a member has answered.
+const GRACE: Duration = Duration::from_millis(500);
+
+/// An address to try.
+#[derive(Debug, Clone)]
+pub(super) struct Route {
+    /// The host that the agent's certificate must name; empty if only the address is known.
+    pub(super) host: String,
+    pub(super) address: String,
+}
+
+impl Route {
+    pub(super) fn to_host(host: &str, port: u16) -> Self {
+        Self { host: host.to_owned(), address: format!("{host}:{port}") }
+    }
+
+    pub(super) fn to_address(address: &str) -> Self {
+        Self { host: String::new(), address: address.to_owned() }
+    }
+}
+
+/// An agent that has answered.
+#[derive(Debug)]
+pub(super) struct Candidate {
+    pub(super) agent: AgentClient<Channel>,
+    pub(super) standing: Standing,
+}
+
+impl Candidate {
+    pub(super) async fn examine(Link { mut agent, host }: Link) -> Self {
+        let held = held_by(&mut agent).await;
+        Self { agent, standing: Standing { host, held } }
+    }
+}
+
+/// The agent's spec, or `None` if it has none or the call fails.
+pub(super) async fn held_by(agent: &mut AgentClient<Channel>) -> Option<Held> {
+    let applied = timeout(HELLO_MAX, applied_spec(agent, "")).await.ok()?.ok()??;
+    let loaded = spec::parse(applied.source.as_ref(), &applied.text).ok()?;
+    Some(Held::of(&loaded.spec, applied.revision))
+}
+
+/// The results of a probe, in the order of its routes. Routes that were still pending are absent.
+#[derive(Debug, Default)]
+pub(super) struct Probed {
+    pub(super) answers: Vec<(Route, Candidate)>,
+    pub(super) failures: Vec<(Route, Unreachable)>,
+}
+
+impl Probed {
+    pub(super) fn standings(&self) -> Vec<&Standing> {
+        self.answers.iter().map(|(_, candidate)| &candidate.standing).collect()
+    }
+
+    /// The first agent that belongs to the cluster's control group.
+    pub(super) fn member(&self, cluster: &str) -> Option<&Candidate> {
+        Some(&self.answers[choose::first_member(cluster, &self.standings())?].1)
+    }
+
+    /// Each address that failed, with the reason.
+    pub(super) fn reasons(&self) -> Vec<String> {
+        let line =
+            |(route, why): &(Route, Unreachable)| format!("{} ({})", route.address, why.reason);
+        self.failures.iter().map(line).collect()
+    }
+
+    /// The agent list for a context that has the `known` addresses. Addresses are dropped only if a
+    /// majority confirms the spec, because a single agent may be out of date.
+    pub(super) fn agents(&self, cluster: &str, known: &[String]) -> Vec<String> {
+        let all = self.standings();
+        let Some(newest) = choose::newest(cluster, &all) else { return known.to_vec() };
+        let is_confirmed = choose::is_confirmed(cluster, &all);
+        // For example, a DNS name or a tunnel that leads to one of the hosts.
+        let is_alias = |address: &String| {
+            self.answers.iter().any(|(route, Candidate { standing, .. })| {
+                route.address == *address && newest.hosts.contains(&standing.host)
+            })
+        };
+        let mut agents = newest.addresses();
+        for address in known {
+            if !agents.contains(address) && (!is_confirmed || is_alias(address)) {
+                agents.push(address.clone());
+            }
+        }
+        agents
+    }
+
+    /// Updates the context's agent list.
+    pub(super) fn refresh(&self, context: &Context) {
+        context::set_agents(context, &self.agents(&context.name, &context.agents));
+    }
+}
+
+type Attempt = Result<Candidate, Unreachable>;
+
+fn attempt(at: usize, route: Route, means: TlsOptions) -> BoxFuture<'static, (usize, Attempt)> {
+    Box::pin(async move {
+        match dial(Target { host: &route.host, address: &route.address }, &means).await {
+            Ok(link) => (at, Ok(Candidate::examine(link).await)),
+            Err(unreachable) => (at, Err(unreachable)),
+        }
+    })
+}
+
+/// Tries all routes, until the choice among the agents of `cluster` is clear.
+pub(super) async fn probe(routes: &[Route], means: &TlsOptions, cluster: &str) -> Probed {
+    let mut pending = FuturesUnordered::new();
+    for (at, route) in routes.iter().enumerate() {
+        pending.push(attempt(at, route.clone(), means.clone()));
+    }
+    let mut done: BTreeMap<usize, Attempt> = BTreeMap::new();
+    let (mut grace, mut has_member) = (Box::pin(Fuse::terminated()), false);
+    while !is_settled(cluster, &done) {
+        let next = tokio::select! {
+            next = pending.next() => next,
+            () = &mut grace => None,
+        };
+        let Some((at, result)) = next else { break };
+        if !has_member && result.as_ref().is_ok_and(|it| it.standing.is_member(cluster)) {
+            has_member = true;
+            grace.set(sleep(GRACE).fuse());
+        }
+        done.insert(at, result);
+    }
+    let mut probed = Probed::default();
+    for (at, result) in done {
+        match result {
+            Ok(candidate) => probed.answers.push((routes[at].clone(), candidate)),
+            Err(unreachable) => probed.failures.push((routes[at].clone(), unreachable)),
+        }
+    }
+    probed
+}
+
+/// Whether a majority agrees on the spec, and no pending route precedes the first member.
+fn is_settled(cluster: &str, done: &BTreeMap<usize, Attempt>) -> bool {
+    let answers = done.iter().filter_map(|(at, it)| Some((*at, &it.as_ref().ok()?.standing)));
+    let (indexes, all): (Vec<usize>, Vec<&Standing>) = answers.unzip();
+    choose::is_confirmed(cluster, &all)
+        && choose::first_member(cluster, &all)
+            .is_some_and(|first| (0..indexes[first]).all(|at| done.contains_key(&at)))
+}

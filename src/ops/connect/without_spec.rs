@@ -1,0 +1,189 @@
+//! Finds an agent when there is no spec file: through `--agent`, `--context`, this host's agent or
+//! the current context, in that order.
+
+use std::sync::{Once, OnceLock};
+
+use host::is_local;
+use tonic::transport::Channel;
+use wire::agentpb::{HelloRequest, agent_client::AgentClient};
+
+use super::{
+    address::{given_or, named_agent, silent_socket, verified},
+    choose::{self, Held},
+    dial::on_socket,
+    probe::{Candidate, Probed, Route, held_by, probe},
+    this_host,
+};
+use crate::{
+    connect::{
+        context::{self, Context, host_of},
+        options::{AgentOptions, TlsOptions},
+    },
+    outcome::{Failure, NO_AGENT, REFUSED},
+};
+
+static REMOVAL_HANDLER: OnceLock<fn(&str)> = OnceLock::new();
+
+/// Sets the function that reports, once per process, that this host was removed from its cluster.
+/// Any connection attempt may discover that, including one on a background thread.
+pub fn on_removed_host(report: fn(&str)) {
+    REMOVAL_HANDLER.get_or_init(|| report);
+}
+
+/// An agent that was found without a spec.
+#[derive(Debug)]
+pub(super) struct Reached {
+    pub(super) agent: AgentClient<Channel>,
+    /// The context that led to it.
+    pub(super) context: Option<Context>,
+}
+
+/// Returns `None` if nothing identifies a cluster, and an error if its agents do not answer.
+pub(super) async fn search(reach: &AgentOptions) -> Result<Option<Reached>, Failure> {
+    let means = &reach.means;
+    if let Some(address) = &reach.agent {
+        let agent = named_agent(address, None, reach).await?;
+        return Ok(Some(Reached { agent, context: None }));
+    }
+    if let Some(context) = context::selected(means)? {
+        return by_context(context, means).await.map(Some);
+    }
+    let Some(socket) = this_host::socket() else {
+        let Some(context) = context::load()?.current().cloned() else { return Ok(None) };
+        return by_context(context, means).await.map(Some);
+    };
+    let link = match socket {
+        Ok(socket) => on_socket(socket.clone()).await.ok_or_else(|| silent_socket(&socket)),
+        Err(denial) => Err(Failure::new(NO_AGENT, denial + ", or select a cluster with --context")),
+    };
+    let local = match link {
+        Ok(link) => Ok(Candidate::examine(link).await),
+        Err(failure) => Err(failure),
+    };
+    if let Ok(Candidate { agent, standing }) = &local
+        && let Some(held) = &standing.held
+    {
+        let is_member = standing.is_member(&held.cluster);
+        let other = if is_member { None } else { after_removal(&standing.host, held, means).await };
+        return Ok(Some(Reached { agent: other.unwrap_or_else(|| agent.clone()), context: None }));
+    }
+    // This host's agent is new, down or out of reach. Only its own cluster may stand in for it.
+    if let Some(context) = context_of_this_host()
+        && let Ok(reached) = by_context(context, means).await
+    {
+        return Ok(Some(reached));
+    }
+    local.map(|local| Some(Reached { agent: local.agent, context: None }))
+}
+
+fn context_of_this_host() -> Option<Context> {
+    let is_here = |address: &String| is_local(host_of(address));
+    context::load().ok()?.first(|context| context.agents.iter().any(is_here)).cloned()
+}
+
+/// Reports that this host was removed, and looks for an agent that remains in the group.
+async fn after_removal(
+    host: &str,
+    held: &Held,
+    means: &TlsOptions,
+) -> Option<AgentClient<Channel>> {
+    static REPORTED: Once = Once::new();
+    let cluster = &held.cluster;
+    let context = context::for_cluster(cluster).ok().flatten();
+    let own = || this_host::agent_file().and_then(this_host::credentials);
+    let means = given_or(means, context.as_ref()).or_else(own).unwrap_or_default();
+    let probed = probe(&routes_of(held), &means, cluster).await;
+    let member = probed.member(cluster);
+    let next = match member {
+        Some(member) => format!("using the agent on {}", member.standing.host),
+        None => format!(
+            "it cannot use the remaining agents, and its own state is out of date. Run the command \
+             on {}",
+            held.hosts.join(" or ")
+        ),
+    };
+    let note = format!("this host ({host}) was removed from cluster {cluster:?}; {next}");
+    if let Some(report) = REMOVAL_HANDLER.get() {
+        REPORTED.call_once(|| report(&note));
+    }
+    member.map(|member| member.agent.clone())
+}
+
+/// Refuses if this host's agent was removed and no option selects a cluster. There, a command that
+/// is meant to retire the host would reach the cluster that it has left.
+pub async fn refuse_on_removed_host(reach: &AgentOptions) -> Result<(), Failure> {
+    let is_implied = reach.agent.is_none() && reach.means.context().is_none();
+    let Some(file) = this_host::agent_file().filter(|_| is_implied) else { return Ok(()) };
+    let Some(link) = on_socket(file.state_dir.join(agent::SOCKET)).await else { return Ok(()) };
+    let standing = Candidate::examine(link).await.standing;
+    match &standing.held {
+        Some(Held { cluster, hosts, .. }) if !standing.is_member(cluster) => {
+            let text = format!(
+                "nothing was changed: this host was removed from cluster {cluster:?}. To stop all \
+                 nodes of that cluster, run the command on {}. To stop this host's agent, stop \
+                 its service",
+                hosts.join(" or ")
+            );
+            Err(Failure::new(REFUSED, text))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn routes_of(held: &Held) -> Vec<Route> {
+    held.hosts.iter().map(|host| Route::to_host(host, held.port)).collect()
+}
+
+async fn probe_context(context: &Context, means: &TlsOptions) -> Result<Probed, Failure> {
+    let routes: Vec<Route> = context.agents.iter().map(|it| Route::to_address(it)).collect();
+    let probed = probe(&routes, means, &context.name).await;
+    if probed.answers.is_empty() {
+        let of = Some(&context.name).filter(|name| !name.is_empty());
+        let of = of.map(|name| format!(" of context {name:?}")).unwrap_or_default();
+        let text = format!("no agent{of} answers: {}", probed.reasons().join(", "));
+        return Err(Failure::new(NO_AGENT, text));
+    }
+    Ok(probed)
+}
+
+async fn by_context(context: Context, means: &TlsOptions) -> Result<Reached, Failure> {
+    let (name, means) = (&context.name, given_or(means, Some(&context)).unwrap_or_default());
+    let mut probed = probe_context(&context, &means).await?;
+    // A removed agent still knows the hosts that replaced it.
+    if probed.member(name).is_none()
+        && let Some(routes) = choose::newest(name, &probed.standings()).map(routes_of)
+    {
+        probed.answers.extend(probe(&routes, &means, name).await.answers);
+    }
+    let member = probed.member(name).map(|member| member.agent.clone());
+    let agent = if let Some(agent) = member {
+        probed.refresh(&context);
+        agent
+    } else {
+        verified(probed.answers.swap_remove(0).1, &context).await?
+    };
+    Ok(Reached { agent, context: Some(context) })
+}
+
+/// Asks the agents of a new context for their cluster's name and its agents. Returns `None` if they
+/// have no cluster yet.
+pub async fn identify(context: &Context) -> Result<Option<(String, Vec<String>)>, Failure> {
+    let probed = probe_context(context, &context.credentials()).await?;
+    let held = probed.standings().into_iter().find_map(|it| it.held.as_ref());
+    Ok(held.map(|held| (held.cluster.clone(), probed.agents(&held.cluster, &context.agents))))
+}
+
+/// Updates the agent list of the cluster's context after this agent has completed an `apply`.
+pub async fn refresh_context(agent: &mut AgentClient<Channel>) {
+    if context::load().map_or(true, |contexts| contexts.all.is_empty()) {
+        return;
+    }
+    let Ok(hello) = agent.hello(HelloRequest {}).await else { return };
+    let Some(held) = held_by(agent).await else { return };
+    let Ok(Some(context)) = context::for_cluster(&held.cluster) else { return };
+    let host = hello.into_inner().host;
+    // Another cluster may have the same name.
+    if !host.is_empty() && held.hosts.iter().chain([&host]).any(|host| context.lists(host)) {
+        context::set_agents(&context, &held.addresses());
+    }
+}

@@ -1,0 +1,121 @@
+//! Runs the checks on every host, and compares the hosts' results.
+
+mod clocks;
+mod ports;
+mod print;
+mod settings;
+pub mod survey;
+
+use agent::doctor::{Check, ENROL, Finding, HostDiagnosis, Verdict, cluster_findings};
+use futures::future::join_all;
+use serde::Serialize;
+
+pub use self::print::text;
+use self::survey::{Answer, Survey};
+
+/// The checks that need the host's agent, or this command running on the host.
+const ON_HOST: [Check; 6] = [
+    Check::Ports,
+    Check::Clocks,
+    Check::Disks,
+    Check::Permissions,
+    Check::Certificates,
+    Check::Backups,
+];
+
+/// The output of `doctor`.
+#[derive(Debug, Serialize)]
+pub struct Diagnosis {
+    /// Changes only when a field is removed or changes its meaning.
+    schema: u32,
+    cluster: Option<String>,
+    /// The hosts to check; empty for a single machine.
+    hosts: Vec<String>,
+    /// The worst result of any finding.
+    pub result: Verdict,
+    findings: Vec<Finding>,
+}
+
+impl Diagnosis {
+    /// Replaces the text and the remedy of each finding.
+    pub fn rewrite(&mut self, change: impl Fn(&str) -> String) {
+        for finding in &mut self.findings {
+            finding.text = change(&finding.text);
+            finding.remedy = finding.remedy.as_deref().map(&change);
+        }
+    }
+}
+
+pub async fn diagnose(survey: &Survey<'_>) -> Diagnosis {
+    let answers = join_all(survey.hosts.iter().map(|host| survey.examine(host))).await;
+    let mut findings = settings::check(survey);
+    let mut examined: Vec<(&str, &HostDiagnosis)> = Vec::new();
+    let mut readings = Vec::new();
+    for (host, answer) in survey.hosts.iter().zip(&answers) {
+        findings.push(agent_finding(survey, host, answer).on(host));
+        let Some(found) = &answer.content else {
+            let remedy = match &answer.fault {
+                Some(fault) if fault.remedy == ENROL => ENROL,
+                _ => "fix the agent, or run `etcd-manager doctor --local` on that host",
+            };
+            let skipped = ON_HOST.map(|check| {
+                Finding::not_checked(check, "its agent ran no checks", remedy).on(host)
+            });
+            findings.extend(skipped);
+            continue;
+        };
+        findings.extend(found.findings.iter().cloned());
+        examined.push((host, found));
+        readings.push(clocks::Reading::of(host, answer.asked_ms, answer.ended_ms, found));
+    }
+    findings.extend(ports::judge(&examined, survey.is_applied));
+    findings.extend(clocks::judge(&readings, survey.host_count()));
+    findings.extend(of_cluster(survey));
+    findings.sort_by_key(|finding| (finding.check, std::cmp::Reverse(finding.result)));
+    findings.dedup();
+    Diagnosis {
+        schema: 1,
+        cluster: survey.spec().map(|spec| spec.name.clone()),
+        hosts: survey.hosts.iter().filter(|host| !host.is_empty()).cloned().collect(),
+        result: findings.iter().map(|it| it.result).max().unwrap_or(Verdict::NotChecked),
+        findings,
+    }
+}
+
+fn agent_finding(survey: &Survey<'_>, host: &str, answer: &Answer<HostDiagnosis>) -> Finding {
+    let Some(fault) = &answer.fault else {
+        return Finding::passed(Check::Agents, "the agent answers");
+    };
+    if host.is_empty() && !survey.is_applied && survey.spec().is_some() {
+        let text = "no agent is running yet";
+        return Finding::not_checked(Check::Agents, text, "`etcd-manager apply` starts one");
+    }
+    Finding::problem(Check::Agents, &fault.text, fault.remedy)
+}
+
+/// The findings that need the agents' view of the cluster.
+fn of_cluster(survey: &Survey<'_>) -> Vec<Finding> {
+    let mut findings = survey.status.as_ref().map(cluster_findings).unwrap_or_default();
+    if survey.status.is_err() {
+        let (text, remedy) =
+            ("no agent reported the members' health", "run `doctor` again when an agent answers");
+        findings.push(Finding::not_checked(Check::Cluster, text, remedy));
+    }
+    let Some(spec) = survey.spec() else {
+        let remedy = "pass the spec with --file, or ask an agent that has it with --agent";
+        let skipped =
+            ON_HOST.map(|check| Finding::not_checked(check, "the spec is not known", remedy));
+        findings.extend(skipped);
+        return findings;
+    };
+    let reported = survey.status.as_ref().is_ok_and(|it| it.backup.is_some() && !it.removed);
+    if spec.backup.is_none() {
+        let remedy = "add a `[backup]` section to the spec (docs/backups.md)";
+        findings.push(Finding::warning(Check::Backups, "the cluster has no backups", remedy));
+    } else if !reported {
+        let text = "no agent reported the state of the backups and their destinations";
+        let remedy = "run `doctor` again when the cluster runs, or `etcd-manager backup list`";
+        findings.push(Finding::not_checked(Check::Backups, text, remedy));
+    }
+    findings
+}

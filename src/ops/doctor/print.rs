@@ -1,0 +1,99 @@
+//! Renders the findings of `doctor` as text. Pure.
+
+use agent::{
+    doctor::{Finding, Verdict},
+    layout::{Page, Tone},
+};
+use host::serde_word;
+
+use super::Diagnosis;
+
+/// One line per check, then each finding with its remedy. Passed findings need `is_verbose`.
+pub fn text(diagnosis: &Diagnosis, is_verbose: bool, mut page: Page) -> String {
+    let findings = &diagnosis.findings;
+    for group in findings.chunk_by(|a, b| a.check == b.check) {
+        let worst = group.iter().map(|it| it.result).max().unwrap_or(Verdict::NotChecked);
+        let (word, tone) = shown(worst);
+        let has = |result| group.iter().any(|it| it.result == result);
+        let is_partial =
+            has(Verdict::NotChecked) && (has(Verdict::Passed) || worst > Verdict::NotChecked);
+        let word = match (is_partial, worst) {
+            (false, _) => word.to_owned(),
+            (true, Verdict::NotChecked) => "partly checked".to_owned(),
+            (true, _) => format!("{word}, partly checked"),
+        };
+        page.line(&format!("{:14}{}", serde_word(&group[0].check), page.paint(&word, tone)));
+    }
+    let mut listed: Vec<&Finding> =
+        findings.iter().filter(|it| is_verbose || it.result != Verdict::Passed).collect();
+    listed.sort_by_key(|finding| std::cmp::Reverse(finding.result));
+    while let Some(&first) = listed.first() {
+        // Findings that differ only in their check or host are printed together.
+        let is_alike = |it: &&Finding| (it.result, &it.text) == (first.result, &first.text);
+        let (alike, rest): (Vec<&Finding>, _) = listed.iter().copied().partition(is_alike);
+        listed = rest;
+        let checks = distinct(alike.iter().map(|it| serde_word(&it.check)));
+        let hosts = distinct(alike.iter().map(|it| it.host.clone()).filter(|it| !it.is_empty()));
+        let place = if hosts.is_empty() { hosts } else { format!(" on {hosts}") };
+        let (word, tone) = shown(first.result);
+        page.gap();
+        page.labelled(&format!("{word}:"), tone, &format!("{checks}{place}: {}", first.text));
+        if let Some(remedy) = &first.remedy {
+            page.labelled("  fix:", Tone::Strong, remedy);
+        }
+    }
+    page.finish()
+}
+
+fn shown(result: Verdict) -> (&'static str, Tone) {
+    match result {
+        Verdict::Passed => ("passed", Tone::Good),
+        Verdict::NotChecked => ("not checked", Tone::Warning),
+        Verdict::Warning => ("warning", Tone::Warning),
+        Verdict::Problem => ("problem", Tone::Bad),
+    }
+}
+
+fn distinct(words: impl Iterator<Item = String>) -> String {
+    let mut list = Vec::new();
+    for word in words {
+        if !list.contains(&word) {
+            list.push(word);
+        }
+    }
+    list.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use agent::doctor::Check;
+
+    use super::*;
+
+    #[test]
+    fn a_check_that_could_not_run_everywhere_has_not_passed() {
+        let skipped = |check| Finding::not_checked(check, "no answer", "start it").on("b");
+        let findings = vec![
+            Finding::passed(Check::Ports, "open"),
+            skipped(Check::Ports),
+            skipped(Check::Clocks),
+            Finding::problem(Check::Disks, "full", "free space").on("a"),
+            Finding::passed(Check::Settings, "fine"),
+        ];
+        let (hosts, result) = (Vec::new(), Verdict::Problem);
+        let diagnosis = Diagnosis { schema: 1, cluster: None, hosts, result, findings };
+        let expected = "\
+ports         partly checked
+clocks        not checked
+disks         problem
+settings      passed
+
+problem: disks on a: full
+  fix: free space
+
+not checked: ports, clocks on b: no answer
+  fix: start it
+";
+        assert_eq!(text(&diagnosis, false, Page::new(80, false)), expected);
+    }
+}

@@ -1,0 +1,30 @@
+//! The dependencies of an operation, and the paths of an installation.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use base::Clock;
+use disk::Disk;
+
+/// The dependencies that `main` passes to every command.
+#[derive(Debug, Clone)]
+pub struct Environment {
+    /// Path of the running program.
+    pub manager: PathBuf,
+    pub disk: Arc<dyn Disk>,
+    pub clock: Arc<dyn Clock>,
+    /// The environment variables that configure object stores.
+    pub variables: bucket::Variables,
+}
+
+/// The directory in which `agent --auto` looks for `agent.toml` and `cluster.toml`.
+pub const CONFIG_DIR: &str = "/etc/etcd-manager";
+
+/// The etcdctl that is installed with `manager`. Packages keep it out of `bin`, where a
+/// distribution's package may have upstream's.
+pub fn installed_etcdctl(manager: &Path) -> Option<PathBuf> {
+    let near = ["../lib/etcd-manager/etcdctl", "etcdctl"].map(|path| manager.with_file_name(path));
+    near.into_iter().find(|path| path.is_file())
+}

@@ -1,0 +1,23 @@
+//! The operations that run on the operator's machine instead of in an agent: finding agents, reading
+//! backups, setting up hosts, restoring, migrating and diagnosing.
+//!
+//! This crate parses no arguments and uses no terminal. An operation takes a plain request, and sends
+//! its output and questions to a [`reporter::Reporter`], which the `cli` crate implements.
+
+pub mod catalog;
+pub mod connect;
+pub mod control_group;
+pub mod doctor;
+pub mod environment;
+pub mod migrate;
+pub mod migrate_v2;
+pub mod outcome;
+pub mod planning;
+pub mod provision;
+pub mod reporter;
+pub mod restore;
+
+#[cfg(test)]
+#[path = "../plan/fixture.rs"]
+#[expect(dead_code, reason = "tests of the plan use the rest")]
+mod fixture;

@@ -1,0 +1,75 @@
+//! The cut-over: completes the copy after writers are stopped, sends it to the new cluster, and checks that the source has not changed.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::{
+    activity::Activity,
+    error::MigrateError,
+    session::{Round, Session},
+    target::Target,
+    v2_keys::{self, V2Options},
+    workspace::Opening,
+};
+use crate::{environment::Environment, reporter::Reporter, restore::destination::Uploaded};
+
+/// How often expiring leases may restart the cut-over.
+const ROUNDS_MAX: u32 = 10;
+
+pub(super) enum Attempt {
+    /// The uploaded snapshot equals the source at this moment.
+    Ready(Opening, Uploaded),
+    /// The change, and what the operator must do about it.
+    Changed(String),
+}
+
+/// The source must be the same before and after the work, and for at least `settle`.
+pub(super) async fn prepare(
+    session: &mut Session,
+    target: &mut Target,
+    settle: Duration,
+    v2: &V2Options,
+    had_v2_keys: bool,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) -> Result<Attempt, MigrateError> {
+    for _ in 0..ROUNDS_MAX {
+        let before = session.source.observe().await?;
+        let v2_before = v2.read_again(&mut session.source, had_v2_keys, environment).await?;
+        let started = Instant::now();
+        let copy = Box::pin(session.synchronize(Round::CutOver, reporter)).await?;
+        reporter.step("sending the copy to the new cluster".to_owned());
+        let keys = v2_before.clone();
+        let bytes = session.workspace.run(move |it| it.set_v2_keys(&keys)).await?;
+        let snapshot = target.upload(&session.workspace.copy(), bytes, environment).await?;
+        reporter.step("checking that the source is unchanged".to_owned());
+        sleep(settle.saturating_sub(started.elapsed())).await;
+        target.check_empty().await?;
+        let v2_after = v2.read_again(&mut session.source, had_v2_keys, environment).await?;
+        let (after, mut activity) = Box::pin(session.source.since(&before)).await?;
+        if let Some(change) = v2_keys::change(&v2_before, &v2_after, v2_keys::now_ns(environment)) {
+            activity = Activity::Clients(change);
+        }
+        let is_copied = copy.revision == after.revision
+            && copy.access == after.access
+            && copy.leases.iter().map(|lease| &lease.id).eq(&after.leases);
+        match activity {
+            Activity::Clients(change) => {
+                let text = format!("the source is still in use: {change}. Stop all its writers");
+                return Ok(Attempt::Changed(text));
+            }
+            Activity::None | Activity::Expiry if is_copied => {
+                let path = snapshot.path().to_owned();
+                let opening =
+                    Opening { path, keys: copy.keys, source: after, v2: v2.digest(&v2_before) };
+                return Ok(Attempt::Ready(opening, snapshot));
+            }
+            Activity::None | Activity::Expiry => {
+                reporter.note("leases have ended in the source; completing the copy again");
+            }
+        }
+    }
+    let text = "leases keep expiring in the source. Wait until they have expired, or keep them alive with `etcdctl lease keep-alive`";
+    Ok(Attempt::Changed(text.to_owned()))
+}

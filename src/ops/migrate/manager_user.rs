@@ -1,0 +1,96 @@
+//! Checks that the manager can administer the new cluster with the users that it gets from the source.
+//!
+//! The spec names files on the new hosts. Only those of nodes on this machine can be read.
+
+use std::{collections::BTreeSet, path::Path};
+
+use spec::{ClusterSpec, NodeSpec, tls::MANAGER_SHOWS};
+
+use super::{error::MigrateError, source::Source};
+use crate::{
+    outcome::{Failure, REFUSED},
+    reporter::Reporter,
+};
+
+const ROOT: &str = "root";
+
+/// Whether a node takes the user from a client's certificate.
+pub(super) fn reads_certificates(node: &NodeSpec) -> bool {
+    node.flags.get("client-cert-auth").is_some_and(|it| it == "true")
+}
+
+/// For a source with authentication enabled, whose users are `users`.
+pub(super) async fn check(
+    spec: &ClusterSpec,
+    users: &[String],
+    source: &mut Source,
+    reporter: &mut dyn Reporter,
+) -> Result<(), MigrateError> {
+    let local: Vec<&NodeSpec> = spec.nodes.iter().filter(|it| host::is_local(&it.host)).collect();
+    if let Some(auth) = &spec.auth {
+        let (user, file) = (&auth.user, auth.password_file.display());
+        require_root(user, "which `[auth]` in the spec names", users, source).await?;
+        let content = (!local.is_empty()).then(|| std::fs::read_to_string(&auth.password_file));
+        let Some(Ok(content)) = content else {
+            reporter.note(&format!(
+                "note: the manager's password was not checked, because {file} cannot be read from here. On each new host, it must hold the password of user {user:?} in the source"
+            ));
+            return Ok(());
+        };
+        let line = content.strip_suffix('\n').unwrap_or(&content);
+        let password = line.strip_suffix('\r').unwrap_or(line);
+        if source.read(async |member| Ok(member.accepts_login(user, password).await?)).await? {
+            return Ok(());
+        }
+        return Err(refusal(&format!(
+            "it rejects the password in {file} for user {user:?}. The new cluster gets the source's users, so write that user's password to the file on each new host"
+        )));
+    }
+    if !spec.nodes.iter().all(reads_certificates) {
+        return Ok(());
+    }
+    let names: BTreeSet<String> = match spec.pki {
+        Some(_) => [ROOT.to_owned()].into(),
+        None => local.into_iter().filter_map(common_name).collect(),
+    };
+    if names.is_empty() {
+        reporter.note("note: the manager's certificate was not checked, because it cannot be read from here. Its common name must be a user of the source with the role `root`");
+    }
+    for name in &names {
+        require_root(name, "the common name of the manager's certificate", users, source).await?;
+    }
+    Ok(())
+}
+
+/// The user in the certificate that the manager presents to this node.
+fn common_name(node: &NodeSpec) -> Option<String> {
+    let flags = ["client-cert-file", "cert-file"].map(|flag| node.flags.get(flag));
+    let files = [node.environment.get(MANAGER_SHOWS[0])].into_iter().chain(flags);
+    let file = files.flatten().find(|file| !file.is_empty())?;
+    Some(tls::authority::inspect(Path::new(file)).ok()?.into_iter().next()?.common_name)
+}
+
+async fn require_root(
+    user: &str,
+    origin: &str,
+    users: &[String],
+    source: &mut Source,
+) -> Result<(), MigrateError> {
+    let roles = if users.iter().any(|it| it == user) {
+        Some(source.read(async |member| Ok(member.roles_of(user).await?)).await?)
+    } else {
+        None
+    };
+    let (fault, fix) = match roles {
+        Some(roles) if roles.iter().any(|role| role == ROOT) => return Ok(()),
+        Some(_) => ("lacks the role `root`", "Grant that role in the source"),
+        None => ("does not exist", "Add it to the source with the role `root`"),
+    };
+    Err(refusal(&format!(
+        "its user {user:?}, {origin}, {fault}, so the manager could not administer the new cluster. {fix}, or give the manager another user (docs/operations/authentication.md)"
+    )))
+}
+
+fn refusal(reason: &str) -> MigrateError {
+    Failure::new(REFUSED, format!("cannot migrate the source: {reason}")).into()
+}

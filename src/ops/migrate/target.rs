@@ -1,0 +1,229 @@
+//! The new cluster: checks that it is empty and able to receive the copy, and opens it.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use base::{ClusterId, versions::Release};
+use client::{Client, ClientOptions};
+use host::ConnectError;
+use spec::{ClusterSpec, Launch, Loaded};
+use tls::CertificateFiles;
+use tonic::transport::Channel;
+use wire::agentpb::{RecoverRequest, agent_client::AgentClient};
+
+use super::survey::Survey;
+use crate::{
+    connect,
+    environment::Environment,
+    outcome::{Failure, OK, Outcome, REFUSED},
+    reporter::{Output, Reporter},
+    restore::{
+        destination::{Destination, Uploaded},
+        last_recovery,
+    },
+};
+
+/// The revision of a key space, and of an auth store, that was never written.
+const UNWRITTEN: u8 = 1;
+const IS_SOURCE: &str = "Write a spec with other hosts or ports. To manage the source in place, use `etcd-manager adopt`";
+const UNFINISHED: &str = "the restore into the new cluster has not finished. Keep the writers stopped, and run the same command to resume";
+
+pub(super) struct Target {
+    destination: Destination,
+    agent: AgentClient<Channel>,
+    source: ClusterId,
+    /// The path of this program.
+    manager: PathBuf,
+}
+
+impl Target {
+    pub(super) const fn new(
+        destination: Destination,
+        agent: AgentClient<Channel>,
+        source: ClusterId,
+        manager: PathBuf,
+    ) -> Self {
+        Self { destination, agent, source, manager }
+    }
+
+    pub(super) async fn form(
+        &mut self,
+        loaded: Loaded,
+        environment: &Environment,
+        reporter: &mut dyn Reporter,
+    ) -> Result<(), Failure> {
+        let formed = self.destination.form(&mut self.agent, loaded, environment, reporter).await?;
+        require(formed, "cannot form the new cluster. Fix the cause, then run the same command")
+    }
+
+    /// Checks that the cluster is empty, and that the agents can restore a snapshot of this size. Returns warnings.
+    pub(super) async fn check(
+        &mut self,
+        bytes: u64,
+        survey: &Survey,
+    ) -> Result<Vec<String>, Failure> {
+        let source_version = &survey.version;
+        let status = self.check_empty().await?;
+        let found = Destination::check(&mut self.agent, bytes, survey.v2_content.is_some()).await?;
+        if found.auth_enabled == Some(true) || found.auth_revision > Some(UNWRITTEN.into()) {
+            return Err(holds_data(&status.cluster, "users or roles"));
+        }
+        let mut warnings = Vec::new();
+        if !status.awaits_restore {
+            warnings.push("note: the new cluster is empty but already serves. Keep clients away from it until the migration has finished".to_owned());
+            if let Err(reason) = Box::pin(self.leases()).await {
+                warnings.push(format!(
+                    "warning: cannot list the new cluster's leases, which the migration would remove: {reason}"
+                ));
+            }
+        }
+        let versions = status.members.iter().filter_map(|member| member.version.as_deref());
+        let oldest = versions.min_by_key(|version| Release::parse(version));
+        if let Some(version) =
+            oldest.filter(|version| Release::parse(version) < Release::parse(source_version))
+        {
+            warnings.push(format!(
+                "warning: the new cluster serves the API of etcd {version}, and the source that of {source_version}. Check that the clients need no newer feature"
+            ));
+        }
+        Ok(warnings)
+    }
+
+    /// Refuses a cluster that is the source, has been written to, or has a member that does not answer.
+    pub(super) async fn check_empty(&mut self) -> Result<agent::StatusReport, Failure> {
+        let status = connect::status(&mut self.agent).await?;
+        let name = &status.cluster;
+        if status.cluster_id.as_deref().and_then(|id| id.parse::<ClusterId>().ok())
+            == Some(self.source)
+        {
+            return Err(Failure::new(
+                REFUSED,
+                format!("cluster {name} is the source. {IS_SOURCE}"),
+            ));
+        }
+        let revision = status.members.iter().filter_map(|member| member.revision).max();
+        if let Some(revision) = revision.filter(|revision| *revision > i64::from(UNWRITTEN)) {
+            return Err(holds_data(name, &format!("data (revision {revision})")));
+        }
+        // A cluster that awaits a restore has never served clients.
+        let is_ready = |member: &&host::MemberReport| {
+            member.revision.is_some() || status.awaits_restore && member.pid.is_some()
+        };
+        if let Some(member) = status.members.iter().find(|member| !is_ready(member)) {
+            let text = format!(
+                "cannot migrate into cluster {name}: node {} does not answer. Check `etcd-manager status`, then run the same command",
+                member.name
+            );
+            return Err(Failure::new(REFUSED, text));
+        }
+        if !status.awaits_restore && Box::pin(self.leases()).await.is_ok_and(|count| count > 0) {
+            return Err(holds_data(name, "leases"));
+        }
+        Ok(status)
+    }
+
+    /// Counts the cluster's leases, which change no revision. The agents do not report them, so this asks a member.
+    async fn leases(&mut self) -> Result<usize, String> {
+        let lineage = connect::lineage(&mut self.agent).await.map_err(|it| it.text)?;
+        let applied = connect::applied_spec(&mut self.agent, "").await.map_err(|it| it.text)?;
+        let (Some(lineage), Some(applied)) = (lineage, applied) else { return Ok(0) };
+        let loaded = spec::parse(applied.source.as_ref(), &applied.text);
+        let spec = loaded.map_err(|it| it.to_string())?.spec;
+        let launch = |node| spec::launch(&spec, node, &lineage, &self.manager);
+        let launches: Vec<Launch> = spec.nodes.iter().map(launch).collect();
+        let client = match host::cluster_client(&launches, ClientOptions::default()) {
+            // A workstation lacks the hosts' files.
+            Err(error @ ConnectError::Tls(_)) => {
+                self.operator_client(&spec).ok_or_else(|| error.to_string())?
+            }
+            client => client.map_err(|it| it.to_string())?,
+        };
+        // A member lists leases from its own state, which this read brings up to date.
+        client.revision().await.map_err(|it| it.to_string())?;
+        client.leases().await.map(|leases| leases.len()).map_err(|it| it.to_string())
+    }
+
+    /// A client with the certificate that this command presents to the agents.
+    fn operator_client(&self, spec: &ClusterSpec) -> Option<Client> {
+        let means = connect::credentials(spec, self.destination.agent_option()).ok()?;
+        let identity = CertificateFiles { certificate: means.cert?, key: means.key? };
+        let tls = client::tls(&means.cacert?, Some(identity)).ok()?;
+        let urls = spec.nodes.iter().flat_map(|node| &node.advertise_client_urls);
+        let urls: Vec<&String> = urls.filter(|url| url.starts_with("https://")).collect();
+        Client::with_tls(&urls, ClientOptions::default(), Some(&tls)).ok()
+    }
+
+    pub(super) async fn check_upload(&mut self, bytes: u64) -> Result<(), Failure> {
+        Destination::check_upload(&mut self.agent, bytes).await
+    }
+
+    pub(super) async fn upload(
+        &mut self,
+        file: &Path,
+        bytes: u64,
+        environment: &Environment,
+    ) -> Result<Uploaded, Failure> {
+        Destination::upload(&mut self.agent, file, bytes, environment).await
+    }
+
+    /// Removes the uploaded snapshot if possible. Otherwise the next upload removes it.
+    pub(super) async fn clear(&mut self) {
+        drop(Destination::clear(&mut self.agent).await);
+    }
+
+    pub(super) async fn open(
+        &mut self,
+        snapshot: &Uploaded,
+        reporter: &mut dyn Reporter,
+    ) -> Result<(), Failure> {
+        require(self.destination.restore(&mut self.agent, snapshot, reporter).await?, UNFINISHED)?;
+        self.clear().await;
+        Ok(())
+    }
+}
+
+/// Whether the cluster's present data was restored from the snapshot at `path`. Follows that restore if it is in progress.
+pub(super) async fn await_restore(
+    agent: &mut AgentClient<Channel>,
+    path: &str,
+    timeout: Duration,
+    output: Output,
+    reporter: &mut dyn Reporter,
+) -> Result<bool, Failure> {
+    let last = last_recovery(agent).await?;
+    let Some(last) =
+        last.filter(|it| it.question.snapshot.as_ref().is_some_and(|it| it.path == path))
+    else {
+        return Ok(false);
+    };
+    if last.ended_ms.is_none() {
+        let timeout_ms = base::millis(timeout);
+        let request = RecoverRequest { follow: last.id, timeout_ms, ..RecoverRequest::default() };
+        let lines = agent.recover(request).await?.into_inner();
+        let followed = reporter.follow_with_message("interrupted", lines, output);
+        return require(Box::pin(followed).await?, UNFINISHED).map(|()| true);
+    }
+    let lineage = connect::lineage(agent).await?;
+    Ok(lineage.is_some_and(|it| it.uuid == last.question.cluster && it.epoch == last.attempt.epoch))
+}
+
+/// Refuses a spec whose nodes would serve at one of the source's URLs.
+pub(super) fn refuse_shared_urls(spec: &ClusterSpec, source: &[&str]) -> Result<(), Failure> {
+    let mut urls = spec.nodes.iter().flat_map(|node| &node.advertise_client_urls);
+    let Some(url) = urls.find(|url| source.contains(&url.as_str())) else { return Ok(()) };
+    let text = format!("{url} is both the source and a node of the new cluster. {IS_SOURCE}");
+    Err(Failure::new(REFUSED, text))
+}
+
+fn holds_data(cluster: &str, content: &str) -> Failure {
+    let text = format!(
+        "cluster {cluster} already holds {content}, which a migration would replace. Use the spec of a new cluster, or archive this one with `etcd-manager destroy` first"
+    );
+    Failure::new(REFUSED, text)
+}
+
+fn require(outcome: Outcome, text: &str) -> Result<(), Failure> {
+    if outcome.code() == OK { Ok(()) } else { Err(Failure::new(outcome.code(), text)) }
+}

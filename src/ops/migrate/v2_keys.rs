@@ -1,0 +1,248 @@
+//! Reads the source's API v2 keys: completely from a member's files, or else from a listing, which omits hidden keys.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+};
+
+use base::{
+    v2::{V2Keys, V2Node},
+    versions::{Capability, Release},
+};
+use jiff::Timestamp;
+use serde::Deserialize;
+use spec::{Binary, DataPlace};
+
+use super::{error::MigrateError, source::Source, v2_digest::V2Digest};
+use crate::{
+    environment::Environment,
+    outcome::{Failure, USAGE},
+};
+
+const USE_FILES: &str = "Run `migrate` on a host of the source, with --from-data-dir";
+
+/// Selects how the source's API v2 keys are read.
+#[derive(Debug)]
+pub struct V2Options {
+    /// Read API v2 keys from this data directory of a running member of the source.
+    pub from_data_dir: Option<PathBuf>,
+    /// That member's WAL directory, if it is not inside its data directory.
+    pub from_wal_dir: Option<PathBuf>,
+    /// Do not migrate the keys of API v2.
+    pub discard_v2_keys: bool,
+}
+
+impl V2Options {
+    /// A warning about the v2 content that will not be migrated. `keys` is the result of [`Self::read`].
+    pub(super) fn warning(&self, keys: Option<&V2Keys>, version: &str) -> Option<String> {
+        if self.from_data_dir.is_some() || !may_have_keys(version) {
+            return None;
+        }
+        Some(match keys {
+            _ if self.discard_v2_keys => {
+                "warning: keys of API v2 are NOT migrated (--discard-v2-keys)".to_owned()
+            }
+            Some(_) => format!(
+                "warning: API v2 keys are listed through --from, so hidden keys (names that start with _) and v2 users are NOT migrated. To include them: {USE_FILES}"
+            ),
+            None => format!(
+                "warning: any API v2 keys are NOT migrated, because the source's API v2 is off or needs a login. To include them: {USE_FILES}"
+            ),
+        })
+    }
+
+    /// The keys to migrate, including every write that was acknowledged before the call. `None` if the source does not list them.
+    pub(super) async fn read(
+        &self,
+        source: &mut Source,
+        environment: &Environment,
+    ) -> Result<Option<V2Keys>, MigrateError> {
+        if self.discard_v2_keys {
+            return Ok(Some(V2Keys::default()));
+        }
+        // This linearizable read brings the member up to date.
+        source.current().await?;
+        let status = source.read(async |member| Ok(member.status().await?)).await?;
+        if !may_have_keys(&status.version) {
+            return Ok(Some(V2Keys::default()));
+        }
+        let Some(directory) = &self.from_data_dir else { return listed(source).await };
+        let unusable = |cause: String| {
+            let text = format!("--from-data-dir {}: {}", directory.display(), cause.trim_end());
+            MigrateError::from(Failure::new(USAGE, text))
+        };
+        let place = self.place(directory).map_err(|error| unusable(error.to_string()))?;
+        let cluster = source.cluster();
+        if host::cluster_in(&*environment.disk, &place) != Some(cluster) {
+            return Err(unusable(format!(
+                "cannot read a WAL of cluster {cluster} in {}. Name the data directory of a member of the source, and run as a user who can read it",
+                place.log().display()
+            )));
+        }
+        let program = Binary::InTree.resolve(&environment.manager);
+        let keys = host::running_v2_keys(&program, &place, &status).await;
+        keys.map(Some).map_err(|error| {
+            let cause = error.to_string();
+            unusable(format!("{}. Check that the member is running and healthy", cause.trim_end()))
+        })
+    }
+
+    /// Like [`Self::read`], for the cut-over. Fails if a source that `had_keys` no longer lists any.
+    pub(super) async fn read_again(
+        &self,
+        source: &mut Source,
+        had_keys: bool,
+        environment: &Environment,
+    ) -> Result<V2Keys, MigrateError> {
+        match Box::pin(self.read(source, environment)).await? {
+            None if had_keys => {
+                let text = "the source no longer lists its API v2 keys. Check that every member in --from serves API v2, then run the same command";
+                Err(Failure::failed(text).into())
+            }
+            keys => Ok(keys.unwrap_or_default()),
+        }
+    }
+
+    /// The digest of keys from [`Self::read`]. `None` if they are discarded.
+    pub(super) fn digest(&self, keys: &V2Keys) -> Option<V2Digest> {
+        (!self.discard_v2_keys).then(|| V2Digest::of(keys, self.from_data_dir.is_some()))
+    }
+
+    /// Describes the clients' changes to the source's keys since the cut-over copied them.
+    pub(super) async fn change_since(
+        &self,
+        copied: Option<&V2Digest>,
+        source: &mut Source,
+        environment: &Environment,
+    ) -> Result<Option<String>, MigrateError> {
+        let Some(copied) = copied.filter(|_| !self.discard_v2_keys) else { return Ok(None) };
+        if copied.is_from_files != self.from_data_dir.is_some() {
+            let with = if copied.is_from_files { "with" } else { "without" };
+            let text =
+                format!("the cut-over ran {with} --from-data-dir. Run the command {with} it");
+            return Err(Failure::failed(text).into());
+        }
+        let keys = self.read_again(source, copied.has_keys(), environment).await?;
+        Ok(copied.change(&keys, now_ns(environment)))
+    }
+
+    fn place(&self, directory: &Path) -> io::Result<DataPlace> {
+        let wal_dir = self.from_wal_dir.as_ref().map(std::path::absolute).transpose()?;
+        Ok(DataPlace { data_dir: std::path::absolute(directory)?, wal_dir })
+    }
+}
+
+pub(super) fn now_ns(environment: &Environment) -> i64 {
+    base::unix_ms(environment.clock.wall()).saturating_mul(1_000_000).cast_signed()
+}
+
+fn may_have_keys(version: &str) -> bool {
+    Release::parse(version).is_none_or(|release| release.can(Capability::V2Keys))
+}
+
+/// A node in a response of API v2.
+#[derive(Deserialize, Default)]
+#[serde(default, rename_all = "camelCase")]
+struct Listed {
+    key: String,
+    value: String,
+    dir: bool,
+    expiration: Option<String>,
+    nodes: Vec<Self>,
+    created_index: u64,
+    modified_index: u64,
+}
+
+async fn listed(source: &Source) -> Result<Option<V2Keys>, MigrateError> {
+    let cause = match source.page("/v2/keys/?recursive=true").await {
+        Ok((401 | 403 | 404, _)) => return Ok(None),
+        Ok((200, body)) => match parse(&body) {
+            Some(keys) => return Ok(Some(keys)),
+            None => "the response cannot be parsed".to_owned(),
+        },
+        Ok((status, _)) => format!("HTTP status {status}"),
+        // The URL serves only gRPC.
+        Err(_) if source.page("/version").await.is_err() => return Ok(None),
+        Err(error) => error.to_string(),
+    };
+    let text = format!(
+        "cannot list the source's API v2 keys: {cause}. {USE_FILES}, or pass --discard-v2-keys"
+    );
+    Err(Failure::failed(text).into())
+}
+
+fn parse(body: &str) -> Option<V2Keys> {
+    #[derive(Deserialize)]
+    struct Response {
+        node: Listed,
+    }
+    let mut pending = serde_json::from_str::<Response>(body).ok()?.node.nodes;
+    let mut nodes = Vec::new();
+    while let Some(node) = pending.pop() {
+        let Listed { key, value, dir, created_index, modified_index, .. } = node;
+        let expires_ns = match node.expiration {
+            Some(time) => Some(time.parse::<Timestamp>().ok()?.as_nanosecond().try_into().ok()?),
+            None => None,
+        };
+        let value = (!dir).then_some(value);
+        nodes.push(V2Node { key, value, created_index, modified_index, expires_ns });
+        pending.extend(node.nodes);
+    }
+    // A directory's key is a prefix of those inside it.
+    nodes.sort_by(|one, other| one.key.cmp(&other.key));
+    let index = nodes.iter().map(|node| node.modified_index).max().unwrap_or_default();
+    Some(V2Keys { index, nodes, ..V2Keys::default() })
+}
+
+/// Describes a client's change between two reads. Keys that were due by `now_ns` also expire in the new cluster, and do not count.
+pub(super) fn change(before: &V2Keys, after: &V2Keys, now_ns: i64) -> Option<String> {
+    if before.auth != after.auth {
+        return Some("its API v2 users or roles have changed".to_owned());
+    }
+    let mut old: BTreeMap<&str, &V2Node> = before.nodes.iter().map(|it| (&*it.key, it)).collect();
+    if let Some(node) = after.nodes.iter().find(|it| old.remove(&*it.key) != Some(*it)) {
+        return Some(format!("API v2 key {} was written", node.key));
+    }
+    let is_due = |path: &Path| {
+        let node = path.to_str().and_then(|key| old.get(key));
+        node.and_then(|node| node.expires_ns).is_some_and(|at| at <= now_ns)
+    };
+    let deleted = old.keys().find(|key| !Path::new(key).ancestors().any(is_due))?;
+    Some(format!("API v2 key {deleted} was deleted"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LISTING: &str = r#"{"action":"get","node":{"dir":true,"nodes":[
+        {"key":"/k","value":"","modifiedIndex":9,"createdIndex":8},
+        {"key":"/d","dir":true,"expiration":"1970-01-01T00:00:01.5Z","modifiedIndex":4,"createdIndex":4,
+         "nodes":[{"key":"/d/x","value":"1","modifiedIndex":5,"createdIndex":5}]}]}}"#;
+
+    #[test]
+    fn a_listing_is_flattened_with_directories_first() {
+        let keys = parse(LISTING).unwrap();
+        let found: Vec<_> =
+            keys.nodes.iter().map(|it| (&*it.key, it.value.as_deref(), it.expires_ns)).collect();
+        let expected =
+            [("/d", None, Some(1_500_000_000)), ("/d/x", Some("1"), None), ("/k", Some(""), None)];
+        assert_eq!((found, keys.index), (expected.to_vec(), 9));
+        assert_eq!(parse("404 page not found"), None);
+    }
+
+    #[test]
+    fn only_an_expiry_is_no_change() {
+        let before = parse(LISTING).unwrap();
+        let after = |kept: &[V2Node]| V2Keys { nodes: kept.to_vec(), ..V2Keys::default() };
+        let (expired, late) = (after(&before.nodes[2..]), 2_000_000_000);
+        assert_eq!(change(&before, &before, 0), None);
+        assert_eq!(change(&before, &expired, late), None);
+        assert!(change(&before, &expired, 0).unwrap().contains("/d was deleted"));
+        assert!(
+            change(&before, &after(&before.nodes[..2]), late).unwrap().contains("/k was deleted")
+        );
+        assert!(change(&expired, &before, late).unwrap().contains("/d was written"));
+    }
+}

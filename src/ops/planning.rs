@@ -1,0 +1,91 @@
+//! Gets the plan for a spec from an agent, or computes it locally.
+
+pub mod view;
+
+use host::remote_hosts;
+use plan::{NoteKind, render};
+use spec::Loaded;
+use wire::agentpb::PlanRequest;
+
+use self::view::{Note, PlanView};
+use crate::{
+    connect::{self, offline, options::AgentOptions},
+    environment::Environment,
+    outcome::{Failure, Outcome},
+    reporter::Reporter,
+};
+
+/// A plan, rendered as text and as JSON.
+#[derive(Debug)]
+pub struct RenderedPlan {
+    pub text: String,
+    pub json: String,
+    pub refused: bool,
+    pub(crate) refusal_of_v2_keys: Option<String>,
+}
+
+impl RenderedPlan {
+    pub fn value(&self) -> Result<serde_json::Value, Failure> {
+        serde_json::from_str(&self.json)
+            .map_err(|error| Failure::failed(format!("cannot parse the plan: {error}")))
+    }
+
+    /// The plan as text. With `--verbose`, it ends with the safety rules behind its notes.
+    pub fn text_for(&self, reporter: &dyn Reporter) -> String {
+        let text = self.text.trim_end();
+        if !reporter.is_verbose() {
+            return text.to_owned();
+        }
+        let line = |note: &Note| {
+            let node = note.node.as_ref().map(|node| format!("{node}: ")).unwrap_or_default();
+            Some(format!("\n  - R{}: {node}{}", note.rule?, note.text))
+        };
+        let rules: String = self.view().notes.iter().filter_map(line).collect();
+        if rules.is_empty() {
+            return text.to_owned();
+        }
+        format!("{text}\n\nSafety rules (docs/invariants.md):{rules}")
+    }
+
+    pub fn outcome(&self) -> Outcome {
+        let refusal = wire::agentpb::progress::Outcome::Refused;
+        if self.refused { Outcome::Verdict(refusal) } else { Outcome::Done }
+    }
+
+    pub fn view(&self) -> PlanView {
+        PlanView::parse(&self.json)
+    }
+}
+
+/// Gets the plan from an agent, or computes it from the records on disk if none answers.
+pub async fn plan_of(
+    loaded: &Loaded,
+    reach: &AgentOptions,
+    environment: &Environment,
+) -> Result<RenderedPlan, Failure> {
+    let found = connect::find_agent(&loaded.spec, reach).await;
+    if found.is_none() && (reach.agent.is_some() || !remote_hosts(&loaded.spec).is_empty()) {
+        connect::require_agent(&loaded.spec, reach).await?;
+    }
+    if let Some(mut agent) = found {
+        let request = PlanRequest { source: source(loaded), text: loaded.text.clone() };
+        let plan = agent.plan(request).await?.into_inner();
+        return Ok(RenderedPlan {
+            text: plan.text,
+            json: plan.json,
+            refused: !plan.refused.is_empty(),
+            refusal_of_v2_keys: plan.refusal_of_v2_keys,
+        });
+    }
+    let (plan, observation, backup_notes) = offline::plan(&loaded.spec, environment).await?;
+    Ok(RenderedPlan {
+        text: render::text(&plan) + &backup_notes,
+        json: render::json(&plan),
+        refused: plan.has(NoteKind::Refused),
+        refusal_of_v2_keys: observation.refusal_of_v2_keys(&loaded.spec),
+    })
+}
+
+pub fn source(loaded: &Loaded) -> String {
+    loaded.spec.source.to_string_lossy().into_owned()
+}

@@ -1,0 +1,95 @@
+//! A typed view of a plan's JSON. The agent may be a newer build, so unknown fields and kinds are
+//! accepted.
+
+use serde::Deserialize;
+
+/// The parts of a plan on which commands base decisions.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct PlanView {
+    steps: Vec<Step>,
+    pub notes: Vec<Note>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Step {
+    action: Action,
+}
+
+#[derive(Debug, Deserialize)]
+struct Action {
+    kind: ActionKind,
+    node: Option<String>,
+}
+
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum ActionKind {
+    RemoveMember,
+    #[serde(other)]
+    Other,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct Note {
+    kind: NoteKind,
+    /// The number of the safety rule behind the note.
+    pub(super) rule: Option<u64>,
+    pub node: Option<String>,
+    pub text: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum NoteKind {
+    Blocked,
+    Wait,
+    #[serde(other)]
+    Other,
+}
+
+impl PlanView {
+    /// Parses a plan. Text that is not a plan yields an empty view.
+    pub fn parse(json: &str) -> Self {
+        serde_json::from_str(json).unwrap_or_default()
+    }
+
+    /// The nodes whose members the plan removes.
+    pub fn removed_members(&self) -> impl Iterator<Item = &str> {
+        let removals =
+            self.steps.iter().filter(|step| step.action.kind == ActionKind::RemoveMember);
+        removals.filter_map(|step| step.action.node.as_deref())
+    }
+
+    /// Whether this node is blocked and the plan has no step for it.
+    pub fn is_stuck(&self, node: &str) -> bool {
+        let node = Some(node);
+        self.notes.iter().any(|note| note.kind == NoteKind::Blocked && note.node.as_deref() == node)
+            && !self.steps.iter().any(|step| step.action.node.as_deref() == node)
+    }
+
+    pub fn has(&self, kind: NoteKind) -> bool {
+        self.notes.iter().any(|note| note.kind == kind)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_kinds_do_not_hide_the_rest_of_a_plan() {
+        let view = PlanView::parse(
+            r#"{"steps": [{"action": {"kind": "future", "node": "n1", "extra": 1}},
+                          {"action": {"kind": "future"}},
+                          {"action": {"kind": "remove-member", "node": "n2"}}],
+                "notes": [{"kind": "future", "rule": null, "node": null, "text": ""},
+                          {"kind": "blocked", "rule": 99, "node": "n1", "text": ""},
+                          {"kind": "blocked", "node": "n3", "text": ""}]}"#,
+        );
+        assert_eq!(Vec::from_iter(view.removed_members()), ["n2"]);
+        assert!(view.is_stuck("n3"));
+        assert!(!view.is_stuck("n1"));
+        assert!(!view.has(NoteKind::Wait));
+    }
+}

@@ -1,0 +1,7 @@
+//! Sets up machines: the CA and context on the `workstation`, the programs over `ssh`, and the two
+//! sides of enrolment, `join` on a host and `enrol` on the workstation.
+
+pub mod enrol;
+pub mod join;
+pub mod ssh;
+pub mod workstation;

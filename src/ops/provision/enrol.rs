@@ -1,0 +1,13 @@
+//! The workstation's side of enrolment: `tokens` creates join tokens, and `complete` signs the
+//! certificates of the hosts that wait with one. See docs/decisions/0034-enrolment.md.
+
+mod complete;
+pub mod ledger;
+mod revoked;
+pub mod tokens;
+
+pub use self::{
+    complete::complete,
+    tokens::{check_can_enrol, invite},
+};
+pub(crate) use self::{complete::waiting, tokens::token_for};

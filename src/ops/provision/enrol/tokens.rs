@@ -1,0 +1,179 @@
+//! Creates join tokens.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use agent::enrol::{HostSetup, Secret, Token};
+use pki::store::Store;
+use spec::{Binary, ClusterSpec, agent_file};
+
+use super::ledger::{Ledger, unix_seconds};
+use crate::{
+    environment::Environment,
+    outcome::{Failure, REFUSED, USAGE},
+    reporter::Reporter,
+};
+
+/// The default validity of a token.
+pub(crate) const TTL: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Creates and records a token for a host that has no working agent. Its earlier tokens stay valid
+/// until it is enrolled.
+pub(crate) fn token_for(
+    spec: &ClusterSpec,
+    host: &str,
+    environment: &Environment,
+) -> Result<Token, Failure> {
+    create(&ledger(spec)?, spec, host, (TTL, true), environment)
+}
+
+/// Fails unless this machine can create tokens for the cluster.
+pub fn check_can_enrol(spec: &ClusterSpec) -> Result<(), Failure> {
+    ledger(spec).map(drop)
+}
+
+/// Provides a token file for a host that is being added, and prints how to use it. Does nothing
+/// unless this machine enrols the cluster's hosts.
+pub fn invite(
+    spec: &ClusterSpec,
+    host: &str,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) -> Result<(), Failure> {
+    let Some(ledger) = Ledger::find(spec)?.filter(Ledger::is_in_use) else { return Ok(()) };
+    let host = normal(host)?;
+    if ensure_file(&ledger, spec, &host, environment)? {
+        let file = shown(&ledger.token_file(&host));
+        let join = join_over_ssh(&host);
+        reporter
+            .error(&format!("created a join token for {host}. To use it:\n    {join} < {file}"));
+    }
+    Ok(())
+}
+
+/// The command that runs `join` on a host, with the token on standard input.
+pub(super) fn join_over_ssh(host: &str) -> String {
+    format!("ssh root@{} etcd-manager join", spec::tls::bare(host))
+}
+
+/// Writes the host's token file unless it holds a usable token. Returns whether it was written.
+pub fn ensure_file(
+    ledger: &Ledger,
+    spec: &ClusterSpec,
+    host: &str,
+    environment: &Environment,
+) -> Result<bool, Failure> {
+    if has_current_file(ledger, spec, host, environment) {
+        return Ok(false);
+    }
+    let token = create(ledger, spec, host, (TTL, true), environment)?;
+    ledger.save_token(&*environment.disk, &token)?;
+    Ok(true)
+}
+
+/// Whether the host's token file is still usable, and was not made obsolete by an edit of the spec.
+pub(super) fn has_current_file(
+    ledger: &Ledger,
+    spec: &ClusterSpec,
+    host: &str,
+    environment: &Environment,
+) -> bool {
+    let token = ledger.usable_token(&*environment.disk, host, environment.clock.wall());
+    token.is_some_and(|token| token.port == spec.agent.port && token.setup == setup(spec, host))
+}
+
+pub fn ledger(spec: &ClusterSpec) -> Result<Ledger, Failure> {
+    let name = &spec.name;
+    Ledger::find(spec)?.ok_or_else(|| {
+        let reason = if spec.pki.is_none() {
+            "its spec does not have `mode = \"managed\"` under [tls]"
+        } else {
+            "its CA is not on this machine; run this command where you ran `etcd-manager init`"
+        };
+        Failure::new(REFUSED, format!("cannot create a join token for cluster {name}: {reason}"))
+    })
+}
+
+/// With `is_outside`, the host is not in the cluster, so any issuer that it still has is obsolete.
+pub fn create(
+    ledger: &Ledger,
+    spec: &ClusterSpec,
+    host: &str,
+    (ttl, is_outside): (Duration, bool),
+    environment: &Environment,
+) -> Result<Token, Failure> {
+    let host = normal(host)?;
+    let store = Store::open(environment.disk.clone(), &ledger.pki, &*environment.clock)?;
+    store.signing_authority()?;
+    let last = ledger.read(&*environment.disk, &host)?.and_then(|record| record.issuer);
+    let token = Token {
+        replaces: last.filter(|_| is_outside),
+        cluster: spec.name.clone(),
+        port: spec.agent.port,
+        expires: unix_seconds(store.now).saturating_add(ttl.as_secs()),
+        ca: store.trusted()?,
+        secret: Secret::generate(),
+        setup: setup(spec, &host),
+        host,
+    };
+    ledger.update(&*environment.disk, &token.host, |record| record.add(&token))?;
+    Ok(token)
+}
+
+/// Validates a host from the command line, and returns it in the spec's spelling.
+pub fn normal(host: &str) -> Result<String, Failure> {
+    agent_file::normal_host(host).ok_or_else(|| {
+        let text = format!(
+            "invalid host {host:?}: give an IP address or a host name, without a user or port"
+        );
+        Failure::new(USAGE, text)
+    })
+}
+
+/// Collects what the spec needs from a host. One that has no node yet is assumed to resemble the
+/// others.
+fn setup(spec: &ClusterSpec, host: &str) -> HostSetup {
+    let mut setup = HostSetup {
+        pki: spec.pki.clone().unwrap_or_default(),
+        user: spec.user.clone(),
+        data_roots: vec![spec.dir.clone(), spec.log.dir.clone()],
+        ..HostSetup::default()
+    };
+    let is_known = spec.nodes.iter().any(|node| node.host == host);
+    for node in spec.nodes.iter().filter(|node| !is_known || node.host == host) {
+        // A data directory is archived alongside itself, so its parent must be allowed.
+        let dirs = std::iter::once(&node.data_dir).chain(&node.wal_dir);
+        setup.data_roots.extend(dirs.map(|dir| {
+            dir.parent().filter(|parent| parent.parent().is_some()).unwrap_or(dir).to_owned()
+        }));
+        if let Binary::Path(binary) = &node.binary {
+            setup.binaries.push(binary.clone());
+        }
+        let variables = node.environment.keys().filter(|name| !name.starts_with("EM_"));
+        setup.environment.extend(variables.cloned());
+    }
+    if let Some(backup) = &spec.backup {
+        setup.data_roots.extend(backup.to.iter().chain(&backup.scratch).cloned());
+    }
+    let hooks = [&spec.running.before, &spec.running.after, &spec.recovery.fence];
+    setup.hooks.extend(hooks.into_iter().flatten().map(|hook| hook.program.clone()));
+    for paths in [&mut setup.data_roots, &mut setup.binaries, &mut setup.hooks] {
+        paths.sort();
+        paths.dedup();
+    }
+    setup.environment.sort();
+    setup.environment.dedup();
+    setup
+}
+
+/// A path as one shell word, relative to the working directory if it is below it.
+pub fn shown(path: &Path) -> String {
+    let here = std::env::current_dir().unwrap_or_else(|_| PathBuf::new());
+    let text = path.strip_prefix(here).unwrap_or(path).to_string_lossy();
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:".contains(c)) {
+        return text.into_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}

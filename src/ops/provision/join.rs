@@ -1,0 +1,205 @@
+//! Prepares this machine as a host of a cluster, and starts its agent, which then waits to
+//! be enrolled. Every check precedes the first change, and every step can be repeated.
+
+mod config;
+pub mod system;
+
+use std::{
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime},
+};
+
+use agent::{
+    SOCKET,
+    enrol::{Pending, Token},
+};
+use spec::{
+    agent_file::{self, AgentFile},
+    tls::{BUNDLE_FILE, HOSTS_DIR, bare},
+};
+use supervise::folders::make_private;
+use wire::agentpb::{HelloRequest, agent_client::AgentClient};
+
+use self::system::{Service, cannot};
+use crate::{
+    environment::{CONFIG_DIR, Environment},
+    outcome::{Failure, NO_AGENT, Outcome, REFUSED},
+    reporter::Reporter,
+};
+
+/// How long the agent may take to answer after the service has started.
+const START_MAX: Duration = Duration::from_secs(30);
+const POLL: Duration = Duration::from_millis(50);
+
+/// The cluster to join, and how to set up this host.
+#[derive(Debug)]
+pub struct JoinRequest {
+    pub token: Token,
+    /// The directory of `agent.toml`.
+    pub config_dir: PathBuf,
+    /// Do not install, enable or start the service.
+    pub no_start: bool,
+    /// Enrol again although this host is already enrolled.
+    pub again: bool,
+}
+
+pub async fn join(
+    join: JoinRequest,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) -> Result<Outcome, Failure> {
+    let disk = &*environment.disk;
+    let token = join.token;
+    let Token { host, cluster, .. } = &token;
+    let config = std::path::absolute(&join.config_dir)?.join("agent.toml");
+    let before = system::read(&config)?;
+    let (text, file) = configuration(&config, before.as_deref(), &token)?;
+    let certificates = token.setup.pki.join(HOSTS_DIR).join(bare(host));
+    let pending = Pending::of(&file.state_dir);
+    let was_waiting = pending.exists(disk).map_err(cannot("read", &file.state_dir))?;
+    let is_enrolled = has_certificates(&certificates, &file, &token)?
+        && !was_waiting
+        && !join.again
+        && !is_replaced(&certificates, &token);
+    if !is_enrolled {
+        check_expiry(&token, environment.clock.wall())?;
+    }
+    let service = (!join.no_start).then(|| Service::detect(&config, environment)).transpose()?;
+
+    let account = token.setup.user.as_deref().map(system::ensure_user).transpose()?;
+    system::make_certificate_dir(disk, &certificates, account.as_ref())?;
+    make_private(disk, &file.state_dir).map_err(cannot("create", &file.state_dir))?;
+    if !is_enrolled {
+        // Before agent.toml, so that an agent never starts with neither token nor certificates.
+        pending.store(disk, &token).map_err(cannot("store the token in", &file.state_dir))?;
+    }
+    let mut is_changed = before.as_ref() != Some(&text);
+    if is_changed {
+        system::write(disk, &config, &text, 0o644)?;
+    }
+    if service.is_some() || join.config_dir == Path::new(CONFIG_DIR) {
+        is_changed |= system::select_config(disk, &config)?;
+    }
+    if let Some(service) = service {
+        let in_log = |failure: Failure| {
+            Failure::new(failure.code, format!("{}; see {}", failure.text, service.log()))
+        };
+        service.start(is_changed || !is_enrolled, environment).map_err(in_log)?;
+        await_agent(&file).await.map_err(in_log)?;
+    }
+    if is_enrolled {
+        reporter.line(&format!("{host} is already enrolled in cluster {cluster}; to replace its certificates, pass --again with a new token"));
+    } else {
+        reporter.line(&pending.describe(disk, environment.clock.wall()));
+    }
+    if service.is_none() && !is_enrolled {
+        let command = format!("etcd-manager agent --config {}", config.display());
+        reporter.line(&format!("The agent was not started. Start its service, or run `{command}`"));
+    }
+    Ok(Outcome::Done)
+}
+
+fn refused(token: &Token, reason: &str) -> Failure {
+    let Token { host, cluster, .. } = token;
+    Failure::new(REFUSED, format!("cannot join cluster {cluster} as {host}: {reason}"))
+}
+
+/// The new text of `agent.toml` and its content, checked against the token and this machine.
+fn configuration(
+    config: &Path,
+    before: Option<&str>,
+    token: &Token,
+) -> Result<(String, AgentFile), Failure> {
+    let in_file = |reason: String| refused(token, &format!("{}: {reason}", config.display()));
+    let text =
+        config::agent_toml(before, token).map_err(|conflict| in_file(conflict.to_string()))?;
+    let (file, _) = agent_file::parse(config, config, &text)?;
+    let loaded = before.and_then(|text| agent_file::parse(config, config, text).ok());
+    // Behind NAT the host's address is on no interface, and only the operator can vouch for it.
+    if loaded.is_none() && !host::is_local(&token.host) {
+        let reason = format!(
+            "the token is for another host, because {} is not an address of this machine. Use \
+             this machine's own token; `etcd-manager token HOST` on the workstation creates one",
+            token.host
+        );
+        return Err(refused(token, &reason));
+    }
+    if file.listen.port() != token.port {
+        return Err(in_file(format!("`listen` must have the cluster's port, {}", token.port)));
+    }
+    if !file.tls.as_ref().is_some_and(|tls| tls.key.starts_with(&token.setup.pki)) {
+        let dir = token.setup.pki.display();
+        return Err(in_file(format!("`dir` under [tls] must be {dir}, as in the spec")));
+    }
+    let single = config.with_file_name("cluster.toml");
+    if loaded.is_none() && spec::state_dir(&single).is_ok_and(|dir| dir.join("control").exists()) {
+        let reason = format!(
+            "this machine runs the cluster in {0}. If that is no longer needed, run `service etcd \
+             stop` and move {0} away",
+            single.display()
+        );
+        return Err(refused(token, &reason));
+    }
+    Ok((text, file))
+}
+
+/// Whether the host has certificates of the token's cluster. Fails if it has those of another.
+fn has_certificates(dir: &Path, file: &AgentFile, token: &Token) -> Result<bool, Failure> {
+    let Some(bundle) = system::read(&dir.join(BUNDLE_FILE))? else { return Ok(false) };
+    // During a rotation, the bundles need only have one CA in common.
+    let each = |pem: &str| -> Vec<String> {
+        let blocks = pem.split("-----BEGIN").skip(1);
+        blocks.map(|block| block.split_whitespace().collect()).collect()
+    };
+    let known = each(&bundle);
+    if each(&token.ca).iter().any(|ca| known.contains(ca)) {
+        return Ok(file.tls.as_ref().is_some_and(|tls| tls.certificate.exists()));
+    }
+    let records = file.record_dir.clone();
+    let records = records.unwrap_or_else(|| agent_file::default_record_dir(&file.state_dir));
+    let reason = format!(
+        "this host is enrolled in another cluster, or was removed from this one before its CA \
+         was replaced. If it no longer serves a cluster, run `service etcd stop`, move away {}, \
+         {}, {} and the nodes' data directories, and run `join` again",
+        dir.display(),
+        file.state_dir.display(),
+        records.display()
+    );
+    Err(refused(token, &reason))
+}
+
+/// Whether the host still has the issuer from before it left the cluster.
+fn is_replaced(dir: &Path, token: &Token) -> bool {
+    let issuer = tls::issuer::installed(dir).ok().flatten();
+    issuer.is_some_and(|issuer| token.replaces == Some(base::hex(&issuer.serial)))
+}
+
+fn check_expiry(token: &Token, now: SystemTime) -> Result<(), Failure> {
+    if now <= token.expires_at() {
+        return Ok(());
+    }
+    let reason = format!(
+        "the token expired at {}, and this machine's clock shows {}. Run `etcd-manager token {}` \
+         on the workstation for a new one",
+        tls::shown_time(token.expires_at()),
+        tls::shown_time(now),
+        bare(&token.host)
+    );
+    Err(refused(token, &reason))
+}
+
+/// Waits until the agent answers on its socket. A waiting agent binds that after its port.
+async fn await_agent(file: &AgentFile) -> Result<(), Failure> {
+    let answers = async {
+        loop {
+            if let Ok(channel) = client::on_socket(file.state_dir.join(SOCKET)).await
+                && AgentClient::new(channel).hello(HelloRequest {}).await.is_ok()
+            {
+                return;
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    };
+    let late = || Failure::new(NO_AGENT, "the service was started, but its agent does not answer");
+    tokio::time::timeout(START_MAX, answers).await.map_err(|_elapsed| late())
+}

@@ -1,0 +1,251 @@
+//! Prepares a joining host's operating system: the nodes' user, the directories and the service.
+
+use std::{
+    fs::{self, Permissions},
+    io,
+    os::unix::fs::{MetadataExt, PermissionsExt, chown},
+    path::{Path, PathBuf},
+};
+
+use disk::Disk;
+use supervise::{
+    child::{self, Account},
+    folders::make_private,
+};
+
+use super::config;
+use crate::{
+    environment::{CONFIG_DIR, Environment},
+    outcome::{Failure, REFUSED},
+};
+
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// The path of the program in the embedded units and script.
+const PACKAGED: &str = "/usr/bin/etcd-manager";
+const AGENT_UNIT: &str = "etcd-manager.service";
+const NODES_UNIT: &str = "etcd.service";
+const UNITS: [(&str, &str); 2] = [
+    (AGENT_UNIT, include_str!("../../../../systemd/etcd-manager.service")),
+    (NODES_UNIT, include_str!("../../../../systemd/etcd.service")),
+];
+/// systemd's unit directories, in order of precedence.
+const UNIT_DIRS: [&str; 4] = [
+    "/etc/systemd/system",
+    "/usr/local/lib/systemd/system",
+    "/usr/lib/systemd/system",
+    "/lib/systemd/system",
+];
+const SCRIPT: &str = "/etc/init.d/etcd";
+/// The service's environment files, in the order in which it reads them.
+const SETTINGS: [&str; 3] =
+    ["/etc/default/etcd", "/etc/sysconfig/etcd", "/etc/etcd-manager/service.conf"];
+
+/// Adds the operation and the path to an I/O error.
+pub fn cannot(verb: &str, path: &Path) -> impl Fn(io::Error) -> Failure + use<> {
+    let what = format!("cannot {verb} {}", path.display());
+    move |error| {
+        let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
+        let advice = if is_denied { "; run `etcd-manager join` as root" } else { "" };
+        Failure::failed(format!("{what}: {error}{advice}"))
+    }
+}
+
+/// Reads a text file. Returns `None` if it does not exist.
+pub(super) fn read(path: &Path) -> Result<Option<String>, Failure> {
+    match fs::read_to_string(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(cannot("read", path)),
+    }
+}
+
+/// Writes a file atomically. An existing one keeps its owner and mode, and a new one gets `mode`.
+pub(super) fn write(disk: &dyn Disk, path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
+    let written = || {
+        if let Some(dir) = path.parent().filter(|dir| !dir.exists()) {
+            make_private(disk, dir)?;
+            fs::set_permissions(dir, Permissions::from_mode(0o755))?;
+        }
+        let (target, before) = (path.canonicalize(), fs::metadata(path).ok());
+        let target = target.unwrap_or_else(|_| path.to_owned());
+        let draft = target.with_extension("joining");
+        disk::replace(disk, &draft, text.as_bytes())?;
+        if before.is_some() {
+            disk.chown_like(&draft, &target)?;
+        }
+        let mode = before.map_or(mode, |before| before.mode() & 0o7777);
+        fs::set_permissions(&draft, Permissions::from_mode(mode))?;
+        disk.rename(&draft, &target)
+    };
+    written().map_err(cannot("write", path))
+}
+
+fn find(program: &str) -> Option<PathBuf> {
+    PATH.split(':').map(|dir| Path::new(dir).join(program)).find(|path| path.exists())
+}
+
+/// Runs a system program with a fixed `PATH` and no other environment.
+fn run(command: &[&str]) -> Result<(), Failure> {
+    let words = command.iter().map(|&word| word.to_owned());
+    let arguments: Vec<String> = std::iter::once(format!("PATH={PATH}")).chain(words).collect();
+    child::tool(Path::new("/usr/bin/env"), &arguments)
+        .map(drop)
+        .map_err(|error| Failure::failed(format!("`{}` failed: {error}", command.join(" "))))
+}
+
+/// Looks up the nodes' user, and creates it as a system user if it does not exist.
+pub(super) fn ensure_user(name: &str) -> Result<Account, Failure> {
+    if let Ok(account) = Account::find(name) {
+        return Ok(account);
+    }
+    let shell = find("nologin").unwrap_or_else(|| "/bin/false".into());
+    let shell = shell.to_string_lossy();
+    let has_group = nix::unistd::Group::from_name(name).is_ok_and(|group| group.is_some());
+    let group = if has_group { format!("--gid={name}") } else { "--user-group".to_owned() };
+    let home = "--home-dir=/var/lib/etcd-manager";
+    run(&["useradd", "--system", "-M", home, "--shell", &shell, &group, "--", name]).map_err(
+        |failure| {
+            let advice = "Create it yourself, or run `etcd-manager join` as root";
+            Failure::failed(format!("cannot create the user {name}: {}. {advice}", failure.text))
+        },
+    )?;
+    Ok(Account::find(name)?)
+}
+
+/// Creates the host's certificate directory, and lets the nodes' user pass through the package's
+/// directory above it. The agent sets the owners and modes within the PKI directory.
+pub(super) fn make_certificate_dir(
+    disk: &dyn Disk,
+    dir: &Path,
+    account: Option<&Account>,
+) -> Result<(), Failure> {
+    make_private(disk, dir).map_err(cannot("create", dir))?;
+    let Some(account) = account.filter(|account| !account.uid.is_root()) else { return Ok(()) };
+    let open = || {
+        let mode = fs::metadata(CONFIG_DIR)?.mode() & 0o7777;
+        if mode & 0o001 == 0 {
+            chown(CONFIG_DIR, None, Some(account.gid.as_raw()))?;
+            fs::set_permissions(CONFIG_DIR, Permissions::from_mode(mode | 0o010))?;
+        }
+        Ok(())
+    };
+    if !dir.starts_with(CONFIG_DIR) {
+        return Ok(());
+    }
+    open().map_err(cannot("change the group of", Path::new(CONFIG_DIR)))
+}
+
+/// The init system of this host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Service {
+    /// `etcd.service` is left alone if it belongs to another etcd installation.
+    Systemd {
+        owns_nodes_unit: bool,
+    },
+    Sysvinit,
+}
+
+fn unit_file(unit: &str) -> Option<PathBuf> {
+    UNIT_DIRS.iter().map(|dir| Path::new(dir).join(unit)).find(|path| path.exists())
+}
+
+/// Whether a unit or script exists and belongs to another etcd installation.
+fn is_foreign(file: &Path) -> bool {
+    fs::read(file).is_ok_and(|text| !String::from_utf8_lossy(&text).contains("etcd-manager"))
+}
+
+/// Fails if a path cannot be written into a unit or a shell script as it is.
+fn plain(path: &Path) -> Result<&str, Failure> {
+    let is_plain = |text: &&str| text.chars().all(|c| c.is_alphanumeric() || "/._-+".contains(c));
+    path.to_str().filter(is_plain).ok_or_else(|| {
+        let text = format!(
+            "the service cannot use the path {}; choose one without spaces or special characters",
+            path.display()
+        );
+        Failure::new(REFUSED, text)
+    })
+}
+
+impl Service {
+    /// Detects the init system, and checks that the service can be set up. Changes nothing.
+    pub(super) fn detect(config: &Path, environment: &Environment) -> Result<Self, Failure> {
+        if !nix::unistd::Uid::effective().is_root() {
+            let text = "`join` sets up a service, so it must run as root; use sudo";
+            return Err(Failure::new(REFUSED, text));
+        }
+        plain(config)?;
+        let is_systemd = Path::new("/run/systemd/system").is_dir();
+        let is_installed =
+            if is_systemd { unit_file(AGENT_UNIT).is_some() } else { Path::new(SCRIPT).exists() };
+        if !is_installed {
+            plain(&environment.manager)?;
+        }
+        if is_systemd {
+            let file = unit_file(NODES_UNIT).unwrap_or_else(|| SCRIPT.into());
+            return Ok(Self::Systemd { owns_nodes_unit: !is_foreign(&file) });
+        }
+        if is_foreign(Path::new(SCRIPT)) {
+            let text = format!(
+                "{SCRIPT} belongs to another etcd installation. Remove it, or pass --no-start and \
+                 run `etcd-manager agent --config {}` from your own service",
+                config.display()
+            );
+            return Err(Failure::new(REFUSED, text));
+        }
+        Ok(Self::Sysvinit)
+    }
+
+    /// Installs the service if it is missing, enables it and starts it. With `restart`, a running
+    /// agent is replaced; its nodes keep running.
+    pub(super) fn start(self, restart: bool, environment: &Environment) -> Result<(), Failure> {
+        let install = |path: &Path, text: &str, mode| {
+            let text = text.replace(PACKAGED, plain(&environment.manager)?);
+            write(&*environment.disk, path, &text, mode)
+        };
+        let action = if restart { "restart" } else { "start" };
+        let Self::Systemd { owns_nodes_unit } = self else {
+            if !Path::new(SCRIPT).exists() {
+                install(Path::new(SCRIPT), include_str!("../../../../sysvinit/etcd"), 0o755)?;
+            }
+            if find("update-rc.d").is_some() {
+                run(&["update-rc.d", "etcd", "defaults"])?;
+            } else if find("chkconfig").is_some() {
+                run(&["chkconfig", "--add", "etcd"])?;
+            }
+            return run(&[SCRIPT, action]);
+        };
+        let units = &UNITS[..if owns_nodes_unit { 2 } else { 1 }];
+        for (unit, text) in units.iter().filter(|(unit, _)| unit_file(unit).is_none()) {
+            install(&Path::new(UNIT_DIRS[0]).join(unit), text, 0o644)?;
+        }
+        run(&["systemctl", "daemon-reload"])?;
+        for (unit, _) in units {
+            run(&["systemctl", "--quiet", "enable", unit])?;
+        }
+        // The agent's unit starts that of the nodes.
+        run(&["systemctl", action, AGENT_UNIT])
+    }
+
+    /// Where to read the agent's log.
+    pub(super) const fn log(self) -> &'static str {
+        match self {
+            Self::Systemd { .. } => "`journalctl -u etcd-manager`",
+            Self::Sysvinit => "/var/log/etcd-manager.log",
+        }
+    }
+}
+
+/// Makes the service start the agent with `config`. Returns whether that needed a change.
+pub(super) fn select_config(disk: &dyn Disk, config: &Path) -> Result<bool, Failure> {
+    let mut texts = Vec::new();
+    for file in SETTINGS {
+        texts.push(read(Path::new(file))?.unwrap_or_default());
+    }
+    let is_default = config.parent() == Some(Path::new(CONFIG_DIR));
+    let Some(line) = config::daemon_args(&texts.join("\n"), plain(config)?, is_default) else {
+        return Ok(false);
+    };
+    let own = &texts[2];
+    let gap = if own.is_empty() || own.ends_with('\n') { "" } else { "\n" };
+    let text = format!("{own}{gap}# Added by `etcd-manager join`.\n{line}");
+    write(disk, Path::new(SETTINGS[2]), &text, 0o644).map(|()| true)
+}

@@ -1,0 +1,214 @@
+//! `--ssh`: checks the hosts of a spec, installs or upgrades the programs on them, and enrols their
+//! agents. No host is changed unless all pass the checks. Nothing is recorded on this machine: each
+//! run reads the state of the hosts again, so an interrupted run resumes.
+
+pub mod adoption;
+mod agents;
+mod checks;
+mod decide;
+mod execute;
+mod inspect;
+mod install;
+pub mod probe;
+mod prober;
+mod programs;
+mod report;
+pub mod session;
+mod survey;
+
+use std::path::PathBuf;
+
+use spec::ClusterSpec;
+
+use self::{
+    agents::Agents,
+    execute::{AFTER_MAX, Execution},
+    inspect::{Host, Inspection},
+    programs::Programs,
+    report::{HostPlan, note},
+    session::Session,
+};
+use crate::{
+    connect::options::AgentOptions,
+    environment::Environment,
+    outcome::{Failure, REFUSED},
+    provision::{enrol, workstation},
+    reporter::{Output, Reporter},
+};
+
+/// The options for setting hosts up over SSH.
+#[derive(Debug, Clone, Default)]
+pub struct SshOptions {
+    /// The SSH user. `None` leaves the hosts unchanged.
+    pub ssh: Option<String>,
+    /// Directory with the etcd-manager and etcd-node to install.
+    pub programs: Vec<PathBuf>,
+    /// Also replace programs that are newer, or another build of the same version.
+    pub replace_programs: bool,
+}
+
+/// The hosts to set up, and how.
+#[derive(Debug, Clone, Copy)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
+pub struct Setup<'a> {
+    pub spec: &'a ClusterSpec,
+    /// The only host to change. `None` means all hosts of the spec.
+    pub only: Option<&'a str>,
+    /// Whether that host is not part of the cluster. It is then enrolled even if it once was.
+    pub is_outside: bool,
+    /// Whether the spec's nodes already run, and the CA has yet to be created.
+    pub is_adoption: bool,
+    pub options: &'a SshOptions,
+    pub reach: &'a AgentOptions,
+    pub output: Output,
+    pub is_dry_run: bool,
+}
+
+impl<'a> Setup<'a> {
+    /// Sets up all hosts.
+    pub const fn new(
+        spec: &'a ClusterSpec,
+        options: &'a SshOptions,
+        reach: &'a AgentOptions,
+        output: Output,
+    ) -> Self {
+        let (is_outside, is_adoption, is_dry_run) = (false, false, false);
+        Self { spec, only: None, is_outside, is_adoption, options, reach, output, is_dry_run }
+    }
+}
+
+/// The work that was done, or that a dry run planned.
+#[derive(Debug, Default)]
+pub struct Prepared {
+    pub hosts: Vec<HostPlan>,
+    /// The command that restores the previous programs, for each host that was upgraded.
+    rollbacks: Vec<String>,
+}
+
+impl Prepared {
+    fn has(&self, action: &str) -> bool {
+        self.hosts.iter().any(|host| host.actions.contains(&action))
+    }
+
+    /// Whether some agent is not running before the work, so that the cluster cannot be planned.
+    pub fn lacks_agents(&self) -> bool {
+        self.has("enrol") || self.has("start")
+    }
+
+    /// After the apply, prints how to connect to a new cluster, or how to undo an upgrade.
+    pub fn conclude(
+        &self,
+        spec: &ClusterSpec,
+        is_done: bool,
+        output: Output,
+        reporter: &mut dyn Reporter,
+    ) {
+        if !is_done && !self.rollbacks.is_empty() {
+            reporter.error(&format!(
+                "To go back to the previous programs, run this as root on one host at a time, then run `etcd-manager apply`:\n  {}",
+                self.rollbacks.join("\n  ")
+            ));
+        }
+        if is_done && !self.hosts.is_empty() && output == Output::Text {
+            reporter.line(&report::how_to_connect(spec));
+        }
+    }
+}
+
+/// Does nothing without `--ssh`.
+pub async fn prepare(
+    setup: Setup<'_>,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) -> Result<Prepared, Failure> {
+    let Setup { spec, options, reach, output, .. } = setup;
+    let Some(user) = &options.ssh else { return Ok(Prepared::default()) };
+    let sessions = sessions(spec, user, reporter.can_ask())?;
+    let (programs, agents) = (read_programs(options, environment)?, Agents::new(spec, reach)?);
+    if output == Output::Text {
+        reporter.line("checking the hosts over SSH ...");
+    }
+    let inspection = Inspection { setup, programs: &programs, agents: &agents, environment };
+    let hosts = Box::pin(inspection.run(sessions)).await;
+    let has_new = hosts.iter().any(Host::is_new);
+    if has_new && !setup.is_adoption {
+        enrol::check_can_enrol(spec)?;
+    }
+    let mut prepared = Prepared::default();
+    prepared.hosts.extend(hosts.iter().map(HostPlan::of));
+    show(&prepared.hosts, setup, reporter)?;
+    if setup.is_dry_run {
+        return Ok(prepared);
+    }
+    if has_new && setup.is_adoption {
+        workstation::set_up_workstation(spec, environment)?;
+        let pki = spec.source.with_file_name("pki");
+        note(
+            reporter,
+            output,
+            &format!("{} holds the agents' CA; keep a safe copy", pki.display()),
+        );
+    }
+    let agents = &Agents::new(spec, reach)?;
+    Box::pin(Execution { spec, agents, environment, output }.run(&hosts, reporter)).await?;
+    Box::pin(enrol::complete(spec, reach, environment, reporter)).await?;
+    for host in hosts.iter().filter(|host| host.is_new()) {
+        agents.wait(host.name(), false, AFTER_MAX).await.map_err(|cause| {
+            Failure::failed(format!(
+                "{}: the agent does not answer after its enrolment: {cause}. Check its log, then run the same command again",
+                host.name()
+            ))
+        })?;
+    }
+    let upgraded = hosts.iter().filter(|host| host.work.installs && host.work.restarts);
+    let rollback = |host: &Host<'_>| {
+        format!("{}: {}", host.name(), install::rollback_command(&host.survey.dir))
+    };
+    prepared.rollbacks.extend(upgraded.map(rollback));
+    Ok(prepared)
+}
+
+fn sessions(spec: &ClusterSpec, user: &str, may_prompt: bool) -> Result<Vec<Session>, Failure> {
+    let mut sessions: Vec<Session> = Vec::new();
+    for host in spec.nodes.iter().map(|node| &node.host) {
+        if sessions.iter().all(|session| session.host != *host) {
+            sessions.push(Session { user: user.to_owned(), host: host.clone(), may_prompt });
+        }
+    }
+    if spec.renewal.is_none() && host::remote_hosts(spec).is_empty() {
+        let text = "all nodes of the spec are on this machine; run the command without --ssh";
+        return Err(Failure::new(REFUSED, text));
+    }
+    Ok(sessions)
+}
+
+/// Reads the directories of `--programs`, or else the running program's.
+fn read_programs(
+    options: &SshOptions,
+    environment: &Environment,
+) -> Result<Vec<Programs>, Failure> {
+    if options.programs.is_empty() {
+        return Ok(vec![Programs::read(&environment.manager)?]);
+    }
+    options.programs.iter().map(|dir| Programs::read(&dir.join("etcd-manager"))).collect()
+}
+
+/// Prints the plan, or fails with the problems of all hosts.
+fn show(hosts: &[HostPlan], setup: Setup<'_>, reporter: &mut dyn Reporter) -> Result<(), Failure> {
+    let mut problems = String::new();
+    for HostPlan { host, warnings, problems: own, .. } in hosts {
+        warnings.iter().for_each(|text| reporter.error(&format!("warning: {host}: {text}")));
+        problems.extend(own.iter().map(|text| format!("{host}: {text}\n")));
+    }
+    let is_document = setup.is_dry_run && setup.output == Output::Json;
+    if !problems.is_empty() {
+        if is_document {
+            reporter.line(&serde_json::json!({ "hosts": hosts, "plan": null }).to_string());
+        }
+        return Err(Failure::new(REFUSED, format!("{problems}no host was changed")));
+    }
+    for HostPlan { host, summary, .. } in hosts.iter().filter(|_| !is_document) {
+        note(reporter, setup.output, &format!("  {host}: {summary}"));
+    }
+    Ok(())
+}

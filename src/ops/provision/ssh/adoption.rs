@@ -1,0 +1,174 @@
+//! `adopt --ssh`: finds the hosts of a running cluster, and gives each an enrolled agent. The agents
+//! use TLS with a new CA; the members' own TLS settings are not changed.
+
+use std::{fmt::Write as _, fs, path::Path};
+
+use host::FoundMember;
+use spec::{ClusterSpec, host_and_port};
+
+use super::{
+    Prepared, Setup, SshOptions, decide, prepare, probe::Request, prober::Prober,
+    programs::Programs, read_programs, session::Session, survey::survey,
+};
+use crate::{
+    connect::options::AgentOptions,
+    environment::Environment,
+    outcome::{Failure, REFUSED, USAGE},
+    reporter::{Output, Reporter},
+};
+
+/// The `[cluster] dir` of a generated spec that is stored under `/etc` or on a workstation.
+pub const PACKAGED_DIR: &str = "/var/lib/etcd-manager";
+
+/// The agents' certificates, as `init` places them.
+const PKI_DIR: &str = "/etc/etcd-manager/pki";
+
+/// The arguments of `adopt` that `--ssh` uses.
+#[derive(Debug)]
+pub struct Adoption<'a> {
+    /// The spec file, which may not exist yet. The CA is created next to it.
+    pub file: &'a Path,
+    pub endpoints: &'a [String],
+    pub trusted: Option<&'a Path>,
+    pub options: &'a SshOptions,
+    pub reach: &'a AgentOptions,
+    pub output: Output,
+    pub is_dry_run: bool,
+}
+
+/// The name of a generated spec. A member that joined later may have no token.
+pub fn name_of<'a>(members: impl Iterator<Item = &'a FoundMember>) -> String {
+    let ranked = members.map(|found| {
+        let lacks_token = !found.node.flags.contains_key("initial-cluster-token");
+        (lacks_token, found.neighbours.is_empty(), &found.node.name, found.cluster_name())
+    });
+    ranked.min().map(|(.., name)| name).unwrap_or_default()
+}
+
+fn refused(host: &str, reason: &str) -> Failure {
+    Failure::new(REFUSED, format!("{host}: {reason}\nno host was changed"))
+}
+
+impl Adoption<'_> {
+    /// Does nothing without `--ssh`.
+    pub async fn prepare(
+        &self,
+        environment: &Environment,
+        reporter: &mut dyn Reporter,
+    ) -> Result<Prepared, Failure> {
+        let Some(user) = &self.options.ssh else { return Ok(Prepared::default()) };
+        let session =
+            Session { user: user.clone(), host: String::new(), may_prompt: reporter.can_ask() };
+        let members = self.discover(session, &read_programs(self.options, environment)?).await?;
+        let spec = self.enrolment_spec(&members)?;
+        let setup = Setup::new(&spec, self.options, self.reach, self.output);
+        let setup = Setup { is_adoption: true, is_dry_run: self.is_dry_run, ..setup };
+        Box::pin(prepare(setup, environment, reporter)).await
+    }
+
+    /// Finds each member of the first endpoint's cluster on the host of its peer URL.
+    async fn discover(
+        &self,
+        mut session: Session,
+        programs: &[Programs],
+    ) -> Result<Vec<(String, FoundMember)>, Failure> {
+        let endpoint = self.endpoints.first().and_then(|url| host_and_port(url));
+        let Some((host, port)) = endpoint.filter(|(host, _)| !is_loopback(host)) else {
+            let text =
+                "--ssh needs a member's client URL, such as `--endpoints http://10.0.0.1:2379`";
+            return Err(Failure::new(USAGE, text));
+        };
+        host.clone_into(&mut session.host);
+        let serves = |all: &[FoundMember]| FoundMember::serving(all.iter(), host, port).cloned();
+        let first = self.find(&session, programs, serves).await.map_err(|it| refused(host, &it))?;
+        let no_list = |reason| refused(host, &format!("cannot get the member list: {reason}"));
+        let mut members = Vec::new();
+        for member in first.members.as_ref().map_err(no_list)? {
+            let peer = member.peer_urls.first().and_then(|url| host_and_port(url));
+            let peer = peer.map(|(name, _)| name).filter(|name| !is_loopback(name));
+            peer.unwrap_or(host).clone_into(&mut session.host);
+            let refuse =
+                |reason: &str| refused(&session.host, &format!("{}: {reason}", member.name));
+            if member.learner {
+                return Err(refuse("it is a learner. Promote or remove it with `etcdctl member`"));
+            }
+            let ids = (first.ids.0, member.id.get());
+            let is_it = |all: &[FoundMember]| all.iter().find(|found| found.ids == ids).cloned();
+            let found = self.find(&session, programs, is_it).await.map_err(|it| refuse(&it))?;
+            members.push((session.host.clone(), found));
+        }
+        Ok(members)
+    }
+
+    async fn find(
+        &self,
+        session: &Session,
+        programs: &[Programs],
+        select: impl Fn(&[FoundMember]) -> Option<FoundMember>,
+    ) -> Result<FoundMember, String> {
+        let survey = survey(session, Path::new(PKI_DIR)).await.map_err(|it| it.to_string())?;
+        let programs = decide::select(&survey, programs)?;
+        let copy = (!decide::is_current(&survey, programs)).then_some(&programs.manager);
+        let trusted = self.trusted.map(Path::to_owned);
+        let request = Request { finds_members: true, trusted, ..Request::default() };
+        let prober = Prober::start(session, &survey.dir, copy).await;
+        let mut prober = prober.map_err(|it| it.to_string())?;
+        let answer = prober.ask(&request).await.map_err(|it| it.to_string())?;
+        prober.stop().await;
+        let Some(found) = select(&answer.members) else {
+            let missing =
+                "the member's etcd process was not found. Start it, or correct --endpoints";
+            return Err([vec![missing.to_owned()], answer.errors].concat().join("\n"));
+        };
+        // Once the host has an agent, that agent decides whether the member can be adopted.
+        found.hindrance.clone().filter(|_| survey.running.is_none()).map_or(Ok(found), Err)
+    }
+
+    /// A spec that describes the hosts for their checks and join tokens. It is never applied.
+    fn enrolment_spec(&self, members: &[(String, FoundMember)]) -> Result<ClusterSpec, Failure> {
+        // A JSON string is also a TOML string.
+        let quoted = |text: &str| serde_json::json!(text);
+        let path = |path: &Path| quoted(&path.to_string_lossy());
+        let nodes = || members.iter().map(|(_, found)| &found.node);
+        let name = if fs::metadata(self.file).is_ok_and(|found| found.len() > 0) {
+            spec::load(self.file)?.spec.name
+        } else {
+            name_of(members.iter().map(|(_, found)| found))
+        };
+        let mut text = format!(
+            "[cluster]\nname = {}\ndir = \"{PACKAGED_DIR}\"\n[tls]\nmode = \"managed\"\ndir = \"{PKI_DIR}\"\nrenew = true\n",
+            quoted(&name)
+        );
+        let mut add = |line: String| writeln!(text, "{line}").unwrap_or_default();
+        if let Some(user) = nodes().find_map(|node| node.user.as_deref()) {
+            add(format!("[defaults]\nuser = {}", quoted(user)));
+        }
+        for (host, FoundMember { node, .. }) in members {
+            add(format!("[[node]]\nname = {}\nhost = {}", quoted(&node.name), quoted(host)));
+            add(format!("binary = {}\ndata-dir = {}", path(&node.binary), path(&node.data_dir)));
+            node.wal_dir.iter().for_each(|dir| add(format!("wal-dir = {}", path(dir))));
+            for side in ["client", "peer"] {
+                let urls = node.urls(&format!("listen-{side}-urls"));
+                let port = urls.iter().find_map(|url| host_and_port(url)?.1.parse::<u16>().ok());
+                port.iter().for_each(|port| add(format!("{side}-port = {port}")));
+            }
+            add("[node.environment]".to_owned());
+            for (variable, value) in &node.environment {
+                add(format!("{} = {}", quoted(variable), quoted(value)));
+            }
+        }
+        let unsupported = |errors| {
+            let advice = "Set the agents up manually (docs/operations/adopt.md)";
+            Failure::new(
+                REFUSED,
+                format!("cannot adopt this cluster with --ssh. {advice}\n{errors}"),
+            )
+        };
+        Ok(spec::parse(self.file, &text).map_err(unsupported)?.spec)
+    }
+}
+
+fn is_loopback(host: &str) -> bool {
+    let address = spec::tls::bare(host).parse::<std::net::IpAddr>();
+    host == "localhost" || address.is_ok_and(|address| address.is_loopback())
+}

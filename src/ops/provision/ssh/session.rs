@@ -1,0 +1,224 @@
+//! Runs shell scripts as root on a host, through the system's `ssh`.
+//!
+//! The remote command is a constant. The script, its quoted arguments and any input follow on
+//! standard input, so none of them is parsed by the login shell or appears in a process list.
+
+use std::{
+    io,
+    process::{Output, Stdio},
+    time::Duration,
+};
+
+use spec::tls::bare;
+use tokio::{
+    io::AsyncWriteExt,
+    process::{Child, Command},
+};
+
+/// Reads a length and a script of that length, and leaves the rest of the input to the script.
+const LOADER: &str = r#"sh -c 'read -r n && eval "$(dd bs=1 count=$n 2>/dev/null)"'"#;
+const PRELUDE: &str = "set -eu; umask 022; cd /; \
+    export LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// Bound the wait for a host that is unreachable or drops out. None affects authentication.
+const OPTIONS: [&str; 4] = [
+    "ConnectTimeout=15",
+    "ServerAliveInterval=5",
+    "ServerAliveCountMax=3",
+    "ClearAllForwardings=yes",
+];
+/// The exit status of `ssh` when it fails itself.
+const SSH_FAILED: i32 = 255;
+/// The time limit of a script that copies no programs. It leaves time to answer a prompt of `ssh`.
+pub(super) const SCRIPT_MAX: Duration = Duration::from_secs(180);
+/// The time limit of a script that copies programs.
+pub(super) const COPY_MAX: Duration = Duration::from_secs(900);
+
+/// A failure to run a script on a host.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SshError {
+    #[error("cannot run ssh: {0}. Install the OpenSSH client on this machine")]
+    Spawn(io::Error),
+    #[error(
+        "ssh does not trust the host key. Verify the key's fingerprint, then correct or add its entry in known_hosts; `ssh {login}` shows the details\n{stderr}"
+    )]
+    HostKey { login: String, stderr: String },
+    #[error("the SSH connection failed. Check that `ssh {login} true` works\n{stderr}")]
+    Connection { login: String, stderr: String },
+    #[error(
+        "user {user} cannot run commands as root. Allow it to use sudo without a password or a terminal, or pass `--ssh root`\n{stderr}"
+    )]
+    Sudo { user: String, stderr: String },
+    #[error("no result within {} s. Check the host and its network", .0.as_secs())]
+    Timeout(Duration),
+    #[error("a command failed on the host\n{0}")]
+    Script(String),
+}
+
+/// How to log in to one host.
+#[derive(Debug, Clone)]
+pub(super) struct Session {
+    pub(super) user: String,
+    /// The host's name in the spec.
+    pub(super) host: String,
+    /// Whether `ssh` may prompt, for example for a passphrase.
+    pub(super) may_prompt: bool,
+}
+
+impl Session {
+    fn arguments(&self) -> Vec<String> {
+        let batch = (!self.may_prompt).then_some("BatchMode=yes");
+        let sudo = if self.user == "root" { "" } else { "sudo -n -- " };
+        let command = format!("{sudo}{LOADER}");
+        let options = OPTIONS.into_iter().chain(batch).flat_map(|option| ["-o", option]);
+        let rest = ["-T", "-l", &self.user, "--", bare(&self.host), &command];
+        options.chain(rest).map(str::to_owned).collect()
+    }
+
+    /// Starts `ssh` with all three streams piped. The caller must first send a [`frame`].
+    pub(super) fn spawn(&self) -> Result<Child, SshError> {
+        let mut command = Command::new("ssh");
+        command.args(self.arguments()).kill_on_drop(true);
+        if !self.may_prompt {
+            // The `ssh` for a jump host inherits the environment, but not BatchMode.
+            command.env("SSH_ASKPASS_REQUIRE", "force").env("SSH_ASKPASS", "false");
+        }
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.spawn().map_err(SshError::Spawn)
+    }
+
+    /// Runs a script with `input` on its standard input, and returns its standard output.
+    pub(super) async fn run(
+        &self,
+        script: &str,
+        arguments: &[&str],
+        input: &[&[u8]],
+        limit: Duration,
+    ) -> Result<String, SshError> {
+        let mut child = self.spawn()?;
+        let (stdin, framed) = (child.stdin.take(), frame(script, arguments));
+        let send = async move {
+            let mut stdin = stdin.ok_or(io::ErrorKind::BrokenPipe)?;
+            stdin.write_all(framed.as_bytes()).await?;
+            for part in input {
+                stdin.write_all(part).await?;
+            }
+            io::Result::Ok(())
+        };
+        // If sending fails, the exit status and standard error give the cause.
+        let both = async { tokio::join!(send, child.wait_with_output()).1 };
+        let output = tokio::time::timeout(limit, both).await;
+        let output = output.map_err(|_elapsed| SshError::Timeout(limit))?;
+        let output = output.map_err(SshError::Spawn)?;
+        if output.status.success() {
+            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+        }
+        Err(self.explain(&output))
+    }
+
+    /// Classifies a failed run.
+    pub(super) fn explain(&self, output: &Output) -> SshError {
+        let text = String::from_utf8_lossy(&output.stderr);
+        let printable = |line: &str| line.replace(char::is_control, "");
+        let lines: Vec<String> = text.lines().map(printable).filter(|it| !it.is_empty()).collect();
+        let last = &lines[lines.len().saturating_sub(8)..];
+        let stderr = format!("    {}", last.join("\n    "));
+        let login = format!("{}@{}", self.user, bare(&self.host));
+        // sudo also warns, for example about an unresolvable host name, and then continues.
+        let is_sudo = |line: &String| line.contains("sudo") && !line.contains("unable to resolve");
+        match output.status.code() {
+            Some(SSH_FAILED) if text.contains("Host key verification failed") => {
+                SshError::HostKey { login, stderr }
+            }
+            Some(SSH_FAILED) | None => SshError::Connection { login, stderr },
+            _ if self.user != "root" && lines.iter().any(is_sudo) => {
+                SshError::Sudo { user: self.user.clone(), stderr }
+            }
+            _ => SshError::Script(stderr),
+        }
+    }
+}
+
+/// Encodes a script for [`LOADER`]. The braces make a truncated script a syntax error.
+pub(super) fn frame(script: &str, arguments: &[&str]) -> String {
+    let arguments: Vec<String> = arguments.iter().map(|argument| quote(argument)).collect();
+    let body = format!("{{ {PRELUDE}\nset -- {}\n{script}\n}}", arguments.join(" "));
+    format!("{}\n{body}", body.len())
+}
+
+/// Quotes one word for a POSIX shell.
+pub(super) fn quote(word: &str) -> String {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/._-".contains(letter);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+/// Validates the value of `--ssh`.
+pub fn user_name(text: &str) -> Result<String, String> {
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "._-@".contains(letter);
+    if text.is_empty() || text.starts_with('-') || !text.chars().all(is_allowed) {
+        return Err("expected a user name, such as root".to_owned());
+    }
+    Ok(text.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{os::unix::process::ExitStatusExt, process::ExitStatus};
+
+    use super::*;
+
+    fn session(user: &str, host: &str) -> Session {
+        Session { user: user.to_owned(), host: host.to_owned(), may_prompt: false }
+    }
+
+    /// Runs the remote command in a local shell, as sshd would.
+    async fn load(input: &str) -> Output {
+        let mut command = Command::new("sh");
+        command.args(["-c", LOADER]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut child = command.stderr(Stdio::null()).spawn().unwrap();
+        child.stdin.take().unwrap().write_all(input.as_bytes()).await.unwrap();
+        child.wait_with_output().await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn arguments_and_input_reach_the_script_unchanged() {
+        let words = ["a b", "it's", "$(echo x)`echo y`", "", "-n", "*", "one\ntwo", "é\\"];
+        let output = load(&(frame(r#"printf '%s|' "$@"; cat"#, &words) + "input")).await;
+        assert_eq!(String::from_utf8(output.stdout).unwrap(), words.join("|") + "|input");
+    }
+
+    #[tokio::test]
+    async fn a_truncated_script_does_not_run() {
+        let framed = frame("echo one\necho two", &[]);
+        let output = load(framed.strip_suffix("two\n}").unwrap()).await;
+        assert!(!output.status.success());
+        assert_eq!(output.stdout, b"");
+    }
+
+    #[test]
+    fn the_host_is_never_an_option_and_only_other_users_need_sudo() {
+        let arguments = session("root", "[fd00::1]").arguments();
+        assert_eq!(arguments[arguments.len() - 3..], ["--", "fd00::1", LOADER]);
+        assert!(arguments.contains(&"BatchMode=yes".to_owned()));
+        assert!(session("ann", "a").arguments().last().unwrap().starts_with("sudo -n -- sh"));
+        for bad in ["", "-oProxyCommand=x", "a b", "a;b"] {
+            assert!(user_name(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn failures_are_classified() {
+        let explain = |code: i32, stderr: &str| {
+            let status = ExitStatus::from_raw(code << 8);
+            session("ann", "a").explain(&Output { status, stdout: vec![], stderr: stderr.into() })
+        };
+        assert!(matches!(explain(255, "Host key verification failed."), SshError::HostKey { .. }));
+        assert!(matches!(explain(255, "No route to host"), SshError::Connection { .. }));
+        assert!(matches!(explain(1, "sudo: a password is required"), SshError::Sudo { .. }));
+        assert!(matches!(explain(127, "sh: sudo: not found"), SshError::Sudo { .. }));
+        let warned = "sudo: unable to resolve host a\nmv: read-only file system";
+        assert!(matches!(explain(1, warned), SshError::Script(_)));
+    }
+}

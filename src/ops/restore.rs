@@ -1,0 +1,447 @@
+//! Replaces the cluster's state with a backup or snapshot, whether the cluster is
+//! running or has lost all its data.
+
+mod admission;
+mod announce;
+pub(crate) mod destination;
+mod epoch;
+mod form;
+pub(crate) mod prefix;
+mod source;
+mod upload;
+pub(crate) mod v2_keys;
+mod warnings;
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use backup::V2Facts;
+use control::recovery::{Phase, Recovery};
+use disk::Open;
+use spec::ClusterSpec;
+use tokio::signal::unix::{SignalKind, signal};
+use tonic::transport::Channel;
+use wire::agentpb::{
+    EvidenceResponse, HelloRequest, RecoverRequest, agent_client::AgentClient,
+    progress::Outcome as Verdict,
+};
+
+pub use self::admission::last_recovery;
+use self::{
+    admission::{is_needed, may_begin, may_form},
+    announce::{Target, announcement, assumption, unknown_voters},
+    epoch::{check_epoch, check_time},
+    source::{Readable, Source, check_room},
+    warnings::{confirm_weaker_auth, weaker_auth, weaker_auth_than_cluster},
+};
+use crate::{
+    catalog::{
+        discover::{self, BackupSource, ClusterBackups, Listing},
+        key_text::Prefix,
+        lease_warning::report_unknown_ttls,
+        restore_point::{
+            Request, RestorePoint, RestorePointSelector, TimeRule, choose, choose_and_read,
+            fault_lines,
+        },
+    },
+    connect,
+    environment::Environment,
+    outcome::{Failure, HELD, Outcome, REFUSED, USAGE},
+    reporter::{Output, Reporter},
+};
+
+const HAS_LATEST: &str = "nothing was changed: the cluster is running and already has the latest state of its v3 keys. Select an earlier one with --at, --revision or --id. To get v2 keys back, name a backup with --id";
+const INTERRUPTED: &str =
+    "interrupted before anything was restored; run the same command to resume";
+
+/// The state to restore, and how to restore it.
+#[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
+pub struct RestoreRequest {
+    pub which: RestorePointSelector,
+    /// Restore from this snapshot or data directory instead of a backup.
+    pub from_snapshot: Option<PathBuf>,
+    /// Write only the keys with this prefix back into the running cluster.
+    pub prefix: Option<Prefix>,
+    /// With `prefix`: also replace keys that have changed since.
+    pub overwrite: bool,
+    /// Accept a `from_snapshot` file without a correct checksum, such as a copy of member/snap/db.
+    pub skip_hash_check: bool,
+    /// Restore without the keys, users and roles of API v2.
+    pub discard_v2_keys: bool,
+    /// Do not back up the current state first.
+    pub no_backup: bool,
+    /// Restore even if the previous restore was of the same state.
+    pub again: bool,
+    /// The operator confirms that no reachable host was reverted to an earlier state.
+    pub trust_records: bool,
+    /// Do not ask before weakening access control.
+    pub allow_weaker_auth: bool,
+    /// Read the files and check that the restore is possible, and change nothing.
+    pub dry_run: bool,
+    /// Confirm with the cluster's name instead of at a prompt.
+    pub confirm: Option<String>,
+    /// How long to follow the restore.
+    pub timeout: Duration,
+    pub output: Output,
+    pub place: BackupSource,
+}
+
+pub async fn restore(
+    arguments: &RestoreRequest,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) -> Result<Outcome, Failure> {
+    match &arguments.prefix {
+        Some(prefix) => Box::pin(prefix::restore(prefix, arguments, environment, reporter)).await,
+        None => Box::pin(restore_cluster(arguments, environment, reporter)).await,
+    }
+}
+
+async fn restore_cluster(
+    arguments: &RestoreRequest,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) -> Result<Outcome, Failure> {
+    let BackupSource { spec_file, reach, .. } = &arguments.place;
+    let loaded = Box::pin(connect::current_spec(spec_file, reach)).await?.loaded;
+    let spec = loaded.spec.clone();
+    let is_enrolled = Box::pin(form::enrol(&spec, arguments, environment, reporter)).await?;
+    let is_new =
+        !is_enrolled || form::is_new_and_formable(&loaded, reach, arguments, environment).await?;
+    let known = backups(arguments, is_new, environment, reporter).await?;
+    let job = Job { arguments, spec: &spec, known: &known, is_new, environment };
+    let source = job.select()?;
+    if is_new && is_enrolled && job.v2(&source).is_some() {
+        form::check_v2_keys(&loaded, reach, environment).await?;
+    }
+    let found = form::find_agent(&spec, reach, arguments.dry_run, environment);
+    let Some(mut agent) = (if is_enrolled { found.await? } else { None }) else {
+        return job.announce_without_agent(source, reporter).map(|()| Outcome::Done);
+    };
+    if let Some(id) = admission::running_restore(&mut agent).await?.filter(|_| !arguments.dry_run) {
+        return Box::pin(admission::follow(&mut agent, id, &source, arguments, reporter)).await;
+    }
+    let host = agent.hello(HelloRequest {}).await?.into_inner().host;
+    let is_remote = !host.is_empty() && !host::is_local(&host);
+    let (source, file) = job.prepare(source, &mut agent, reporter).await?;
+    if is_remote {
+        upload::clear(&mut agent).await?;
+    }
+    if arguments.dry_run {
+        reporter.error(
+            "dry run: the restore is possible. Run the command without --dry-run to perform it",
+        );
+        return Ok(Outcome::Done);
+    }
+    reporter.confirm_name(&spec.name, arguments.confirm.as_ref(), "restore it")?;
+    let file = file.map_or_else(|| job.write(&source, reporter), Ok)?;
+    // Once a SIGINT handler is installed, Ctrl-C no longer kills the process, so listen between
+    // steps too.
+    let mut interrupts = signal(SignalKind::interrupt())?;
+    if is_new {
+        let formed =
+            form::form(&mut agent, reach, loaded, arguments, environment, reporter).await?;
+        if formed != Outcome::Verdict(Verdict::Converged) {
+            return Ok(formed);
+        }
+    }
+    let staged = async {
+        let found =
+            last_check(&mut agent, &file.file, source.bytes(), arguments, environment).await?;
+        let mut path = file.file.display().to_string();
+        if is_remote {
+            reporter.error(&format!("sending the snapshot to {host}"));
+            let number = base::unix_ms(environment.clock.wall());
+            path = upload::upload(&mut agent, &*environment.disk, &file.file, number).await?;
+        }
+        let bytes = environment.disk.open(&file.file, Open::Read)?.len()?;
+        Ok(Staged { host: found.host, path, bytes })
+    };
+    let staged = tokio::select! {
+        biased;
+        _ = interrupts.recv() => Err(Failure::new(HELD, INTERRUPTED)),
+        staged = Box::pin(staged) => staged,
+    }?;
+    let done = run_restore(&mut agent, &staged, arguments, reporter).await;
+    clean_up(&mut agent, &done, file, &staged.path, is_remote, reporter).await;
+    done
+}
+
+/// Removes the snapshot, unless the restore may still need it.
+async fn clean_up(
+    agent: &mut AgentClient<Channel>,
+    done: &Result<Outcome, Failure>,
+    file: Readable,
+    path: &str,
+    is_remote: bool,
+    reporter: &mut dyn Reporter,
+) {
+    // Without a final result, the recovery may be about to begin.
+    let is_over = matches!(done, Ok(Outcome::Verdict(verdict)) if *verdict != Verdict::Held);
+    let may_remove = is_over && !is_needed(agent).await;
+    let is_removed = may_remove && (!is_remote || upload::clear(agent).await.is_ok());
+    if !is_removed && (is_remote || file.keep().is_some()) {
+        reporter.error(&format!(
+            "keeping {path} because the restore may still need it; the next restore removes it"
+        ));
+    }
+}
+
+/// The snapshot on the agent's host.
+struct Staged {
+    host: String,
+    path: String,
+    bytes: u64,
+}
+
+/// A restore up to its confirmation.
+struct Job<'a> {
+    arguments: &'a RestoreRequest,
+    spec: &'a ClusterSpec,
+    known: &'a ClusterBackups,
+    is_new: bool,
+    environment: &'a Environment,
+}
+
+impl<'a> Job<'a> {
+    fn request(&self) -> Request<'a> {
+        let (which, now) = (&self.arguments.which, self.environment.clock.wall());
+        let is_own = !self.is_new && self.arguments.place.from.is_none();
+        let time = if is_own { TimeRule::LastOfAnyEpoch } else { TimeRule::LastKnown };
+        Request { which, needs_verified: true, time, now }
+    }
+
+    /// Selects the state to restore, without reading any backup.
+    fn select(&self) -> Result<Source<'a>, Failure> {
+        let Self { arguments, spec, known, environment, .. } = *self;
+        let source = match &arguments.from_snapshot {
+            Some(file) => Source::saved(file, arguments.skip_hash_check, spec, environment)?,
+            None => Source::Backup(choose(known, self.request())?),
+        };
+        v2_keys::check_version(self.v2(&source), spec)?;
+        Ok(source)
+    }
+
+    /// The content of API v2 that is to be restored.
+    fn v2(&self, source: &Source<'_>) -> Option<V2Facts> {
+        source.v2().filter(|_| !self.arguments.discard_v2_keys)
+    }
+
+    /// The dry run for a new cluster whose agents cannot be asked yet.
+    fn announce_without_agent(
+        &self,
+        source: Source<'a>,
+        reporter: &mut dyn Reporter,
+    ) -> Result<(), Failure> {
+        let (source, _) = self.read(source, reporter)?;
+        let mut lines = announcement(&source, self.spec, Target::NewCluster, &[], self.environment);
+        lines.extend(v2_keys::announcement(&source, self.arguments.discard_v2_keys));
+        let auth = weaker_auth(&source, None, self.known);
+        lines.iter().map(String::as_str).chain(auth).for_each(|line| reporter.error(line));
+        Ok(())
+    }
+
+    /// Checks the cluster, reads the files and shows what will happen.
+    async fn prepare(
+        &self,
+        source: Source<'a>,
+        agent: &mut AgentClient<Channel>,
+        reporter: &mut dyn Reporter,
+    ) -> Result<(Source<'a>, Option<Readable>), Failure> {
+        let Self { arguments, spec, known, is_new, environment } = *self;
+        let lineage = connect::lineage(agent).await?.filter(|_| !is_new);
+        let is_latest = arguments.which.is_latest() && arguments.place.from.is_none();
+        let found = if is_new {
+            may_form(agent, spec).await.map(|()| None)
+        } else {
+            may_begin(agent, source.bytes(), self.v2(&source).is_some(), Some(arguments))
+                .await
+                .and_then(|found| {
+                    if found.serves && is_latest && matches!(source, Source::Backup(_)) {
+                        return Err(Failure::new(USAGE, HAS_LATEST));
+                    }
+                    Ok(Some(found))
+                })
+        };
+        // A restore that is refused anyway is announced without reading its files.
+        let (source, file) =
+            if found.is_ok() { self.read(source, reporter)? } else { (source, None) };
+        if let (Source::Backup(chosen), None, Some(lineage)) =
+            (&source, &arguments.place.from, &lineage)
+            && let Some(text) = check_epoch(chosen.manifest.id, lineage, is_latest)?
+        {
+            let last = last_recovery(agent).await?.filter(|it| it.attempt.epoch == lineage.epoch);
+            check_time(chosen.state, arguments.which.at, last.map(|it| it.begun_ms))?;
+            reporter.error(&text);
+        }
+        let evidence = found.as_ref().ok().and_then(Option::as_ref);
+        let left_out = evidence.map(|it| unknown_voters(&it.json)).unwrap_or_default();
+        let target = Target::new(is_new, arguments);
+        let v2 = v2_keys::announcement(&source, arguments.discard_v2_keys);
+        for line in
+            announcement(&source, spec, target, &left_out, environment).into_iter().chain(v2)
+        {
+            reporter.error(&line);
+        }
+        if let Some(assumption) = evidence.and_then(|it| assumption(&it.json)) {
+            reporter.error(&assumption);
+        }
+        let auth_warning = match found? {
+            Some(found) => weaker_auth_than_cluster(&source, &found, lineage.as_ref(), known),
+            None => weaker_auth(&source, None, known),
+        };
+        if !is_new && let Some(warning) = v2_keys::removal_warning(&source, agent, spec).await {
+            reporter.error(warning);
+        }
+        file.iter().for_each(|file| report_unknown_ttls(&*environment.disk, &file.file, reporter));
+        confirm_weaker_auth(auth_warning, arguments, reporter)?;
+        Ok((source, file))
+    }
+
+    /// Reads the backup and its deltas, which may lead to other files or a refusal. A dry run only checks them; a real one returns the
+    /// snapshot. Other sources have been read already.
+    fn read(
+        &self,
+        source: Source<'a>,
+        reporter: &mut dyn Reporter,
+    ) -> Result<(Source<'a>, Option<Readable>), Failure> {
+        if self.arguments.dry_run {
+            source.check_member(self.environment)?;
+        }
+        if !matches!(source, Source::Backup(_)) {
+            return Ok((source, None));
+        }
+        let Self { arguments, spec, known, environment, .. } = *self;
+        let read = |chosen: &RestorePoint<'a>| {
+            if !arguments.dry_run {
+                let source = Source::Backup(chosen.clone());
+                return source
+                    .as_file(known, spec, arguments.discard_v2_keys, environment)
+                    .map(Some);
+            }
+            check_room(spec, chosen, &*environment.disk)?;
+            Ok(known.catalog.check(&chosen.route()).map(|()| None)?)
+        };
+        let (chosen, file) = choose_and_read(known, self.request(), |chosen| {
+            // Like the announcement, this goes to standard error even with `--output json`.
+            reporter.start_progress(Output::Text);
+            let (catalog, revision) = (&known.catalog, chosen.state.revision);
+            reporter.step(format!("Reading the backed-up state at revision {revision}"));
+            let detail = || match catalog.replayed_revision() {
+                Some(reached) => format!("deltas read up to revision {reached}"),
+                None => "unpacking and checking files".to_owned(),
+            };
+            let result = reporter.during(detail, || read(chosen));
+            reporter.clear();
+            result
+        })?;
+        for fault in fault_lines(&known.catalog) {
+            reporter.error(&format!("warning: used other files because of {fault}"));
+        }
+        Ok((Source::Backup(chosen), file))
+    }
+
+    /// Turns a file or directory of `--from-snapshot` into a plain snapshot.
+    fn write(&self, source: &Source<'_>, reporter: &mut dyn Reporter) -> Result<Readable, Failure> {
+        let file = source.as_file(
+            self.known,
+            self.spec,
+            self.arguments.discard_v2_keys,
+            self.environment,
+        )?;
+        report_unknown_ttls(&*self.environment.disk, &file.file, reporter);
+        Ok(file)
+    }
+}
+
+/// Lists the backups to choose from. A new cluster may use those of an earlier one.
+async fn backups(
+    arguments: &RestoreRequest,
+    is_new: bool,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) -> Result<ClusterBackups, Failure> {
+    if arguments.from_snapshot.is_some() {
+        Listing::default().only_cluster()
+    } else if is_new {
+        discover::listed(&arguments.place, environment, reporter).await?.only_cluster()
+    } else {
+        discover::list_cluster_backups(&arguments.place, environment, reporter).await
+    }
+}
+
+/// Repeats the checks once the snapshot has been written to a file.
+async fn last_check(
+    agent: &mut AgentClient<Channel>,
+    file: &Path,
+    bytes: u64,
+    arguments: &RestoreRequest,
+    environment: &Environment,
+) -> Result<EvidenceResponse, Failure> {
+    if !arguments.again {
+        refuse_repetition(agent, file, environment).await?;
+    }
+    let has_v2_keys = backup::read_v2_keys(&*environment.disk, file)?.is_some();
+    may_begin(agent, bytes, has_v2_keys, Some(arguments)).await
+}
+
+/// Refuses to restore the same snapshot twice. The agents finish a restore whose command was
+/// interrupted, so rerunning that command would discard later writes.
+async fn refuse_repetition(
+    agent: &mut AgentClient<Channel>,
+    file: &Path,
+    environment: &Environment,
+) -> Result<(), Failure> {
+    let current_epoch = connect::lineage(agent).await?.map(|lineage| lineage.epoch);
+    let last = last_recovery(agent).await?;
+    let last = last.filter(|last| {
+        last.question.restores()
+            && last.phase != Phase::Failed
+            && Some(last.attempt.epoch) == current_epoch
+    });
+    let Some(Recovery { id, image: Some(image), .. }) = last else { return Ok(()) };
+    if backup::read_snapshot(&*environment.disk, file)?.1.sha256 != image.sha256 {
+        return Ok(());
+    }
+    let text = format!(
+        "nothing was changed: this state has already been restored (see `etcd-manager report {id}`). Pass `--again` to restore it again and discard all later writes"
+    );
+    Err(Failure::new(REFUSED, text))
+}
+
+/// Asks the agents to restore the snapshot, and follows their progress.
+async fn run_restore(
+    agent: &mut AgentClient<Channel>,
+    snapshot: &Staged,
+    arguments: &RestoreRequest,
+    reporter: &mut dyn Reporter,
+) -> Result<Outcome, Failure> {
+    let request = RecoverRequest {
+        timeout_ms: base::millis(arguments.timeout),
+        restores: true,
+        no_backup: arguments.no_backup,
+        snapshot: snapshot.path.clone(),
+        snapshot_host: snapshot.host.clone(),
+        snapshot_bytes: snapshot.bytes,
+        trust_records: arguments.trust_records,
+        ..RecoverRequest::default()
+    };
+    let done = match agent.recover(request).await {
+        Ok(lines) => {
+            let interrupted = "interrupted. If `etcd-manager events` shows that it has started, the restore continues: run the same command to follow it. Otherwise nothing was changed";
+            reporter.follow_with_message(interrupted, lines.into_inner(), arguments.output).await
+        }
+        Err(status) => Err(status.into()),
+    };
+    // Older agents keep a snapshot's alarms, and a client's write may have raised one again.
+    if matches!(done, Ok(Outcome::Verdict(Verdict::Converged)))
+        && let Ok(status) = connect::status(agent).await
+        && status.members.iter().any(|member| host::tells_full_quota(&member.errors))
+    {
+        reporter.error("warning: the restored cluster has exhausted its space quota and rejects writes. Run `etcd-manager defrag --compact` (docs/operations/full-quota.md)");
+    }
+    done
+}

@@ -1,0 +1,120 @@
+//! Asks the agents whether a restore may start, and whether an earlier one is still running.
+
+use control::recovery::{Phase, Recovery};
+use spec::ClusterSpec;
+use tonic::{Code, transport::Channel};
+use wire::agentpb::{
+    EvidenceRequest, EvidenceResponse, RecoverRequest, ReportRequest, agent_client::AgentClient,
+};
+
+use super::{RestoreRequest, form, source::Source};
+use crate::{
+    outcome::{Failure, NO_QUORUM, Outcome, REFUSED},
+    reporter::Reporter,
+};
+
+const UNDER_WAY: &str = "nothing was changed: a restore is already in progress. Run `etcd-manager recover` to follow it";
+
+/// Checks that a new cluster can be formed for the restore.
+pub(super) async fn may_form(
+    agent: &mut AgentClient<Channel>,
+    spec: &ClusterSpec,
+) -> Result<(), Failure> {
+    form::check_agents(agent, spec).await?;
+    if is_needed(agent).await { Err(Failure::new(REFUSED, UNDER_WAY)) } else { Ok(()) }
+}
+
+/// Asks the agent whether a restore can start.
+pub(super) async fn may_begin(
+    agent: &mut AgentClient<Channel>,
+    bytes: u64,
+    has_v2_keys: bool,
+    arguments: Option<&RestoreRequest>,
+) -> Result<EvidenceResponse, Failure> {
+    let request = EvidenceRequest {
+        restores: true,
+        snapshot_bytes: bytes,
+        has_v2_keys,
+        trust_records: arguments.is_some_and(|it| it.trust_records),
+        ..EvidenceRequest::default()
+    };
+    let found = agent.evidence(request).await?.into_inner();
+    let refused = |text: String| Err(Failure::new(REFUSED, format!("nothing was changed: {text}")));
+    if !found.restores {
+        return refused("the agent is too old to restore backups; upgrade it first".to_owned());
+    }
+    if has_v2_keys && !found.has_v2_keys {
+        return refused("the agent is too old to restore API v2 keys; upgrade it first".to_owned());
+    }
+    if found.under_way != 0 {
+        let id = found.under_way;
+        return refused(format!(
+            "recovery {id} is in progress. Run `etcd-manager recover` to follow it"
+        ));
+    }
+    if !found.has_majority {
+        let text = "nothing was changed: the agents have no quorum. Run `etcd-manager recover --dry-run` for details";
+        return Err(Failure::new(NO_QUORUM, text));
+    }
+    if found.refused.is_empty() { Ok(found) } else { refused(found.refused) }
+}
+
+/// The number of the restore in progress.
+pub(super) async fn running_restore(
+    agent: &mut AgentClient<Channel>,
+) -> Result<Option<u64>, Failure> {
+    let last = last_recovery(agent).await?;
+    Ok(last.filter(|it| it.question.restores() && it.ended_ms.is_none()).map(|it| it.id))
+}
+
+/// Follows a restore instead of starting another. Succeeds only if it restores the revision of `source`.
+pub(super) async fn follow(
+    agent: &mut AgentClient<Channel>,
+    id: u64,
+    source: &Source<'_>,
+    arguments: &RestoreRequest,
+    reporter: &mut dyn Reporter,
+) -> Result<Outcome, Failure> {
+    reporter.error(&format!("restore {id} is already in progress; following it"));
+    let timeout_ms = base::millis(arguments.timeout);
+    let request = RecoverRequest { follow: id, timeout_ms, ..RecoverRequest::default() };
+    let lines = agent.recover(request).await?.into_inner();
+    let interrupted = "interrupted; the restore continues. Run the same command to follow it";
+    let outcome = reporter.follow_with_message(interrupted, lines, arguments.output).await?;
+    let wanted = match source {
+        Source::Backup(chosen) => Some(chosen.state.revision),
+        Source::File { facts, .. } => Some(facts.revision),
+        Source::Folder { .. } => None,
+    };
+    let restored = last_recovery(agent).await?.filter(|it| it.id == id && it.phase.has_opened());
+    match restored.and_then(|it| it.image).filter(|image| Some(image.revision) != wanted) {
+        Some(image) => Err(Failure::new(
+            REFUSED,
+            format!(
+                "this command restored nothing: restore {id} is of revision {}. If you need another state, run the command again",
+                image.revision
+            ),
+        )),
+        None => Ok(outcome),
+    }
+}
+
+/// Whether a recovery may still read the file. Assumes so if the agent does not answer.
+pub(super) async fn is_needed(agent: &mut AgentClient<Channel>) -> bool {
+    let reads = |last: Recovery| matches!(last.phase, Phase::Gathering | Phase::Chosen);
+    last_recovery(agent).await.map_or(true, |last| last.is_some_and(reads))
+}
+
+/// The recovery in progress, or else the last one.
+pub async fn last_recovery(agent: &mut AgentClient<Channel>) -> Result<Option<Recovery>, Failure> {
+    match agent.report(ReportRequest { id: 0 }).await {
+        Ok(told) => serde_json::from_str(&told.into_inner().json).map_err(|error| {
+            Failure::failed(format!("cannot parse the agent's recovery report: {error}"))
+        }),
+        // There has been no recovery, or the agent is too old to know of any.
+        Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented) => {
+            Ok(None)
+        }
+        Err(status) => Err(status.into()),
+    }
+}

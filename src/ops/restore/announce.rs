@@ -1,0 +1,134 @@
+//! Describes a restore before it is confirmed.
+
+use std::{
+    path::Path,
+    time::{Duration, SystemTime},
+};
+
+use backup::{Manifest, SnapshotFacts};
+use serde::Deserialize;
+use spec::ClusterSpec;
+
+use super::source::Source;
+use crate::{catalog::restore_point::RestorePoint, environment::Environment};
+
+/// The cluster that receives the restored state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Target {
+    NewCluster,
+    Existing { backs_up_first: bool },
+}
+
+impl Target {
+    pub(super) const fn new(is_new: bool, arguments: &super::RestoreRequest) -> Self {
+        if is_new {
+            Self::NewCluster
+        } else {
+            Self::Existing { backs_up_first: !arguments.no_backup }
+        }
+    }
+}
+
+/// A voter in the agent's evidence (docs/recovery.md).
+#[derive(Debug, Deserialize)]
+pub(super) struct Voter {
+    node: String,
+    host: String,
+    class: String,
+    reason: String,
+}
+
+/// The voters whose state is unknown, usually because their agent is down.
+pub(super) fn unknown_voters(evidence: &str) -> Vec<Voter> {
+    #[derive(Deserialize)]
+    struct Evidence {
+        voters: Vec<Voter>,
+    }
+    let voters = serde_json::from_str(evidence).map(|it: Evidence| it.voters).unwrap_or_default();
+    voters.into_iter().filter(|voter| voter.class == "UNKNOWN").collect()
+}
+
+/// What the agents rely on without proof.
+pub(super) fn assumption(evidence: &str) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Evidence {
+        assumption: Option<String>,
+    }
+    serde_json::from_str::<Evidence>(evidence).ok()?.assumption
+}
+
+/// Describes the state that will be restored and the data that will be lost.
+pub(super) fn announcement(
+    source: &Source<'_>,
+    spec: &ClusterSpec,
+    target: Target,
+    left_out: &[Voter],
+    environment: &Environment,
+) -> Vec<String> {
+    let (mut lines, since) = match source {
+        Source::File { file, facts, .. } => {
+            (vec![what_is_in(file, facts)], "after that snapshot".to_owned())
+        }
+        Source::Folder { folder, saved, .. } => {
+            let line = match &saved.facts {
+                Some(facts) => what_is_in(folder, facts),
+                None => format!("{}: all of the member's data", folder.display()),
+            };
+            let more = if saved.has_log { ", plus later entries from its WAL" } else { "" };
+            (vec![line + more], "after it was saved".to_owned())
+        }
+        Source::Backup(chosen) => what_and_since(chosen, environment.clock.wall()),
+    };
+    if target == Target::NewCluster {
+        let nodes: Vec<&str> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
+        let (name, nodes) = (&spec.name, nodes.join(", "));
+        lines.push(format!("Cluster {name} does not exist yet. It will be created on {nodes} with a new UUID and cluster ID, and will serve clients once the keys are restored."));
+        return lines;
+    }
+    lines.push(
+        "The cluster keeps its name and UUID, and gets a new epoch, cluster ID and member IDs."
+            .to_owned(),
+    );
+    let before = if spec.backup.is_some() && target == (Target::Existing { backs_up_first: true }) {
+        "; if the cluster is running, it is backed up first"
+    } else {
+        ""
+    };
+    let nodes = if left_out.is_empty() { "All nodes" } else { "The reachable nodes" };
+    lines.push(format!(
+        "{nodes} of cluster {} will be stopped, and everything written {since} will be discarded. The old data directories will be archived{before}.",
+        spec.name
+    ));
+    lines.extend(left_out.iter().map(|Voter { node, host, reason, .. }| {
+        format!(
+            "warning: {node} may keep running: {reason}. It would accept no writes, but serializable reads and watches there would still return the discarded data. Start the agent on {host} first, or stop etcd there. Once its agent is back, {node} joins the restored cluster."
+        )
+    }));
+    lines
+}
+
+fn what_is_in(file: &Path, facts: &SnapshotFacts) -> String {
+    let SnapshotFacts { revision, leases, .. } = facts;
+    format!("{}: revision {revision}, {leases} leases", file.display())
+}
+
+/// Describes the chosen state. Also returns the point after which writes are lost.
+fn what_and_since(chosen: &RestorePoint<'_>, now: SystemTime) -> (Vec<String>, String) {
+    let Manifest { id, cluster, facts, .. } = chosen.manifest;
+    let (state, leases) = (chosen.state, facts.leases);
+    let age = now.duration_since(id.taken()).unwrap_or_default();
+    let age = humantime::format_duration(Duration::from_secs(age.as_secs()));
+    let verified = if chosen.is_verified { "verified" } else { "NOT verified" };
+    let what = format!("backup {id} of cluster {cluster}, taken {age} ago, {verified}");
+    let mut lines = vec![format!("{what}: revision {}, {leases} leases", id.revision)];
+    if state.revision > id.revision {
+        lines.push(format!("plus later changes, up to revision {}", state.revision));
+    }
+    lines.extend(chosen.note.clone());
+    let mut since = format!("after revision {}", state.revision);
+    // The time of a revision in the middle of a delta is not looked up.
+    if chosen.is_timed {
+        since.push_str(&format!(" ({})", humantime::format_rfc3339_seconds(state.taken())));
+    }
+    (lines, since)
+}

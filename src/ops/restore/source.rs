@@ -1,0 +1,346 @@
+//! Turns the source of a restore into a snapshot file that the agent can read.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use backup::{
+    History, Packing, SavedFolder, SnapshotFacts, V2Facts, check_storage_version, copy_as_snapshot,
+    has_room, look_into, read_saved_file, room, seal_database, set_v2_keys,
+};
+use base::v2::V2Keys;
+use disk::{Disk, Open};
+use spec::{Binary, ClusterSpec, DataPlace};
+use supervise::child;
+
+use crate::{
+    catalog::{
+        discover::{ClusterBackups, is_workstation},
+        restore_point::RestorePoint,
+    },
+    environment::Environment,
+    outcome::{Failure, USAGE},
+};
+
+/// A file or directory saved by etcd's tools, or a state from the backups.
+pub(super) enum Source<'a> {
+    File {
+        file: PathBuf,
+        facts: SnapshotFacts,
+        bytes: u64,
+        form: Form,
+    },
+    Folder {
+        folder: PathBuf,
+        saved: SavedFolder,
+        wal_dir: Option<PathBuf>,
+        bytes: u64,
+        v2: Option<V2Facts>,
+    },
+    Backup(RestorePoint<'a>),
+}
+
+/// How a file differs from the plain snapshot that the agent needs.
+#[derive(Clone, Copy)]
+pub(super) struct Form {
+    packing: Option<Packing>,
+    skip_hash_check: bool,
+}
+
+impl Source<'_> {
+    /// Reads and validates the path given to `--from-snapshot`.
+    pub(super) fn saved(
+        path: &Path,
+        skip_hash_check: bool,
+        spec: &ClusterSpec,
+        environment: &Environment,
+    ) -> Result<Self, Failure> {
+        let disk = &*environment.disk;
+        let to_failure = |error| Failure::new(USAGE, format!("{}: {error}", path.display()));
+        let path = fs::canonicalize(path).map_err(to_failure)?;
+        if path.is_dir() {
+            let saved = look_into(disk, &path).map_err(to_failure)?;
+            check_storage_version(disk, &saved.database).map_err(to_failure)?;
+            let bytes = disk.open(&saved.database, Open::Read)?.len()?;
+            let wal_dir = if saved.has_log { outside_wal(disk, &path, spec)? } else { None };
+            // An unreadable log is reported when the snapshot is built.
+            let v2 = v2_keys(&path, wal_dir.clone(), environment).ok();
+            let v2 = v2.as_ref().and_then(V2Facts::of);
+            return Ok(Self::Folder { folder: path, saved, wal_dir, bytes, v2 });
+        }
+        let read = |file: &Path| -> io::Result<_> {
+            check_storage_version(disk, file)?;
+            Ok((read_saved_file(disk, file, skip_hash_check)?, disk.open(file, Open::Read)?.len()?))
+        };
+        let packing = Packing::of(disk, &path).map_err(to_failure)?;
+        let (facts, bytes) = if let Some(packing) = packing {
+            // It is unpacked again after the confirmation, so that a refusal leaves no plaintext
+            // copy behind.
+            let plain = in_scratch(spec, 0, environment, |to| extract(disk, packing, &path, to))?;
+            let found = read(&plain);
+            disk.remove_file(&plain)?;
+            found.map_err(to_failure)?
+        } else {
+            read(&path).map_err(to_failure)?
+        };
+        Ok(Self::File { file: path, facts, bytes, form: Form { packing, skip_hash_check } })
+    }
+
+    /// Returns a plain snapshot, written to a scratch directory if necessary.
+    pub(super) fn as_file(
+        &self,
+        known: &ClusterBackups,
+        spec: &ClusterSpec,
+        discards_v2: bool,
+        environment: &Environment,
+    ) -> Result<Readable, Failure> {
+        let is_edited = discards_v2 && self.v2().is_some();
+        let made = match self {
+            Self::File { file, form: Form { packing: None, skip_hash_check: false }, .. }
+                if !is_edited =>
+            {
+                return Ok(Readable { file: file.clone(), owner: None });
+            }
+            Self::File { file, bytes, form, .. } => in_scratch(spec, *bytes, environment, |to| {
+                let disk = &*environment.disk;
+                match form.packing {
+                    Some(packing) => extract(disk, packing, file, to)?,
+                    None => disk::copy(disk, file, to)?,
+                }
+                if form.skip_hash_check { Ok(seal_database(disk, to)?) } else { Ok(()) }
+            }),
+            Self::Folder { folder, saved, wal_dir, bytes, .. } => {
+                in_scratch(spec, 3 * bytes, environment, |file| {
+                    if saved.has_log {
+                        return image(folder, wal_dir.as_deref(), file, environment);
+                    }
+                    Ok(copy_as_snapshot(&*environment.disk, &saved.database, file)?)
+                })
+            }
+            Self::Backup(chosen) => {
+                // The restore compacts all history anyway.
+                in_scratch(spec, 2 * chosen.bytes, environment, |file| {
+                    Ok(known.catalog.unpack_at(
+                        &*environment.disk,
+                        chosen.manifest,
+                        chosen.state.revision,
+                        History::Dropped,
+                        file,
+                    )?)
+                })
+            }
+        };
+        let made = Readable { file: made?, owner: Some(environment.disk.clone()) };
+        check_storage_version(&*environment.disk, &made.file).map_err(|error| {
+            Failure::new(USAGE, format!("nothing was changed: cannot restore this state: {error}"))
+        })?;
+        match self {
+            _ if discards_v2 => set_v2_keys(&*environment.disk, &made.file, &V2Keys::default())?,
+            Self::Folder { folder, saved: SavedFolder { has_log: false, .. }, .. } => {
+                let keys = v2_keys(folder, None, environment).map_err(|error| {
+                    let cause = error.to_string();
+                    Failure::failed(format!("nothing was changed: cannot read the API v2 keys: {}. Pass --discard-v2-keys to restore without them", cause.trim_end()))
+                })?;
+                set_v2_keys(&*environment.disk, &made.file, &keys)?;
+            }
+            _ => {}
+        }
+        Ok(made)
+    }
+
+    /// The content of API v2, if there is any.
+    pub(super) const fn v2(&self) -> Option<V2Facts> {
+        match self {
+            Self::File { facts, .. } => facts.v2,
+            Self::Folder { v2, .. } => *v2,
+            Self::Backup(chosen) => chosen.manifest.facts.v2,
+        }
+    }
+
+    /// For a dry run: checks that no member runs on a source directory, and that its WAL is readable.
+    pub(super) fn check_member(&self, environment: &Environment) -> Result<(), Failure> {
+        let Self::Folder { folder, saved: SavedFolder { has_log: true, .. }, wal_dir, .. } = self
+        else {
+            return Ok(());
+        };
+        let program = Binary::InTree.resolve(&environment.manager);
+        let report = child::inspect(&program, folder, wal_dir.as_deref())?;
+        let report: serde_json::Value = serde_json::from_slice(&report).map_err(io::Error::from)?;
+        if report["wal"]["integrity"]["state"] != "corrupt" {
+            return Ok(());
+        }
+        Err(Failure::failed(format!(
+            "cannot restore from {}: its WAL is corrupt. Run `etcd-node inspect` for details, and restore from another member or a backup",
+            folder.display()
+        )))
+    }
+
+    pub(super) const fn bytes(&self) -> u64 {
+        match self {
+            Self::File { bytes, .. } | Self::Folder { bytes, .. } => *bytes,
+            Self::Backup(chosen) => chosen.bytes,
+        }
+    }
+}
+
+fn extract(disk: &dyn Disk, packing: Packing, from: &Path, to: &Path) -> Result<(), Failure> {
+    let free = room(disk, to.parent().unwrap_or(to))?;
+    let extracted = packing.extract(disk, from, to, free);
+    extracted.map_err(|error| Failure::new(USAGE, format!("{}: {error}", from.display())))
+}
+
+fn v2_keys(
+    folder: &Path,
+    wal_dir: Option<PathBuf>,
+    environment: &Environment,
+) -> io::Result<V2Keys> {
+    let place = DataPlace { data_dir: folder.to_owned(), wal_dir };
+    host::v2_keys_in(&Binary::InTree.resolve(&environment.manager), &place, None)
+}
+
+/// Runs `etcd-node image` to merge a data directory's database and WAL into a snapshot.
+fn image(
+    folder: &Path,
+    wal: Option<&Path>,
+    file: &Path,
+    environment: &Environment,
+) -> Result<(), Failure> {
+    let program = Binary::InTree.resolve(&environment.manager);
+    let (from, to) =
+        (format!("--data-dir={}", folder.display()), format!("--out={}", file.display()));
+    let mut arguments = vec!["image".to_owned(), from, to];
+    arguments.extend(wal.map(|dir| format!("--wal-dir={}", dir.display())));
+    child::tool(&program, &arguments)?;
+    Ok(())
+}
+
+/// Finds the WAL of a data directory that does not contain it: the `wal-dir` of the node that uses
+/// the directory, or the archive that was made together with this one.
+fn outside_wal(
+    disk: &dyn Disk,
+    folder: &Path,
+    spec: &ClusterSpec,
+) -> Result<Option<PathBuf>, Failure> {
+    if has_wal(disk, &folder.join("member/wal"))? {
+        return Ok(None);
+    }
+    let is_source = |dir: &Path| fs::canonicalize(dir).is_ok_and(|dir| dir == folder);
+    let node = spec.nodes.iter().find(|node| is_source(&node.data_dir));
+    let name = wal_archive(&folder.file_name().unwrap_or_default().to_string_lossy());
+    let roots = folder.parent().map(Path::to_owned).into_iter();
+    let archived = roots.chain(host::archives::folders(spec)).map(|root| root.join(&name));
+    let candidates: Vec<PathBuf> =
+        node.map_or_else(|| archived.collect(), |node| node.wal_dir.iter().cloned().collect());
+    let found = candidates.into_iter().find(|dir| has_wal(disk, dir).unwrap_or(false));
+    found.map(Some).ok_or_else(|| {
+        let text = format!(
+            "{}: cannot find this member's WAL. If it is in another directory, run `etcd-node image --data-dir DIR --wal-dir WAL-DIR --out FILE`, and restore from FILE",
+            folder.display()
+        );
+        Failure::new(USAGE, text)
+    })
+}
+
+fn has_wal(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+    let is_segment = |path: &Path| path.extension().is_some_and(|it| it == "wal");
+    Ok(disk.exists(dir)? && disk.list(dir)?.iter().any(|item| is_segment(&item.path)))
+}
+
+/// The name of the WAL's archive, given that of the data directory's. A numeric suffix stays last.
+fn wal_archive(name: &str) -> String {
+    match name.rsplit_once('.') {
+        Some((label, number)) if number.parse::<u32>().is_ok() => format!("{label}-wal.{number}"),
+        _ => format!("{name}-wal"),
+    }
+}
+
+/// A snapshot that the agent reads.
+pub(super) struct Readable {
+    pub(super) file: PathBuf,
+    /// Set if the file was made for this command. It is removed when this is dropped.
+    owner: Option<Arc<dyn Disk>>,
+}
+
+impl Readable {
+    /// Leaves the file in place, and returns it if it was made for this command.
+    pub(super) fn keep(mut self) -> Option<PathBuf> {
+        self.owner.take().map(|_| self.file.clone())
+    }
+}
+
+impl Drop for Readable {
+    fn drop(&mut self) {
+        // The next restore removes a file that remains.
+        self.owner.iter().for_each(|disk| disk.remove_file(&self.file).unwrap_or_default());
+    }
+}
+
+/// Checks, without creating anything, that some scratch directory has space for the snapshot of a
+/// state.
+pub(super) fn check_room(
+    spec: &ClusterSpec,
+    chosen: &RestorePoint<'_>,
+    disk: &dyn Disk,
+) -> Result<(), Failure> {
+    let mut full = Vec::new();
+    for folder in scratch(spec) {
+        let folder = std::path::absolute(folder)?;
+        let existing = folder.ancestors().find(|it| it.exists()).unwrap_or(&folder);
+        match has_room(disk, existing, 2 * chosen.bytes) {
+            Ok(()) => return Ok(()),
+            Err(error) => full.push(error.to_string()),
+        }
+    }
+    Err(Failure::failed(format!("nothing was changed: {}", full.join("; "))))
+}
+
+/// The candidate directories for temporary snapshots, in order of preference.
+fn scratch(spec: &ClusterSpec) -> Vec<PathBuf> {
+    if is_workstation(spec) {
+        return vec![std::env::temp_dir()];
+    }
+    let Some(backup) = &spec.backup else { return vec![spec.dir.clone()] };
+    let folders = || backup.to.iter().map(|to| to.join("scratch")).collect();
+    backup.scratch.clone().map_or_else(folders, |folder| vec![folder])
+}
+
+/// Calls `make` with a path in the first scratch directory that has `bytes` free.
+fn in_scratch(
+    spec: &ClusterSpec,
+    bytes: u64,
+    environment: &Environment,
+    make: impl FnOnce(&Path) -> Result<(), Failure>,
+) -> Result<PathBuf, Failure> {
+    let disk = &*environment.disk;
+    let mut full = Vec::new();
+    for folder in scratch(spec) {
+        let folder = std::path::absolute(folder)?;
+        match has_room(disk, &folder, bytes) {
+            Ok(()) => {
+                let start = clear(disk, &folder)?;
+                let file = folder.join(format!("{start}{}.db", std::process::id()));
+                make(&file)?;
+                return Ok(file);
+            }
+            Err(error) => full.push(error.to_string()),
+        }
+    }
+    Err(Failure::failed(format!("nothing was changed: {}", full.join("; "))))
+}
+
+/// Removes files left by this machine's interrupted restores; other machines may share the
+/// directory. Returns this machine's file name prefix.
+fn clear(disk: &dyn Disk, folder: &Path) -> Result<String, Failure> {
+    let machine = nix::unistd::gethostname().map_err(io::Error::from)?;
+    let start = format!("restore-{}-", machine.display());
+    for item in disk.list(folder)? {
+        let pid = item.name.strip_prefix(&start).and_then(|rest| rest.strip_suffix(".db"));
+        let pid = pid.and_then(|pid| pid.parse::<u32>().ok());
+        if pid.is_some_and(|pid| !Path::new("/proc").join(pid.to_string()).exists()) {
+            disk.remove_file(&item.path)?;
+        }
+    }
+    Ok(start)
+}

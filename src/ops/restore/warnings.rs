@@ -1,0 +1,141 @@
+//! Warns before a restore weakens access control.
+
+use backup::{Manifest, SnapshotFacts};
+use spec::Lineage;
+use wire::agentpb::EvidenceResponse;
+
+use super::{RestoreRequest, source::Source};
+use crate::{
+    catalog::discover::ClusterBackups,
+    outcome::{Failure, REFUSED},
+    reporter::Reporter,
+};
+
+const DISABLES: &str = "warning: this restore DISABLES AUTHENTICATION: every client will be able to read and write all keys. Afterwards, check the users and roles and run `etcdctl auth enable`.";
+const MAY_DISABLE: &str = "warning: this restore may disable authentication or bring back other users, roles and passwords: its source does not record whether authentication was enabled. Afterwards, check with `etcdctl user list`.";
+const REVERTS: &str = "warning: this restore replaces users, roles and passwords with those of the restored state. Deleted users, revoked permissions and old passwords may become valid again. Afterwards, repeat those changes.";
+const UNREPORTED: &str = "warning: this restore may disable authentication or bring back other users, roles and passwords: the agent does not report the current ones, for example because it is an older version. Afterwards, check with `etcdctl user list`.";
+
+/// The access control of a cluster or a snapshot. `None` means unknown.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Access {
+    enabled: Option<bool>,
+    version: Option<AuthVersion>,
+}
+
+/// Identifies a set of users and roles. Auth revisions are comparable only within one epoch of one cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct AuthVersion {
+    uuid: String,
+    epoch: u64,
+    revision: u64,
+}
+
+impl Access {
+    /// The cluster's access control, if the agent reports it.
+    fn of_cluster(found: &EvidenceResponse, lineage: Option<&Lineage>) -> Option<Self> {
+        let version = lineage.zip(found.auth_revision).map(|(lineage, revision)| AuthVersion {
+            uuid: lineage.uuid.to_string(),
+            epoch: lineage.epoch.get(),
+            revision,
+        });
+        Some(Self { enabled: Some(found.auth_enabled?), version })
+    }
+
+    fn of_backup(manifest: &Manifest) -> Self {
+        let Manifest { id, uuid, facts, .. } = manifest;
+        let version =
+            AuthVersion { uuid: uuid.clone(), epoch: id.epoch, revision: facts.auth_revision };
+        Self { enabled: facts.auth_enabled, version: Some(version) }
+    }
+
+    fn of_source(source: &Source<'_>) -> Self {
+        let of_file = |facts: &SnapshotFacts| Self { enabled: facts.auth_enabled, version: None };
+        match source {
+            Source::Backup(chosen) => Self::of_backup(chosen.manifest),
+            Source::File { facts, .. } => of_file(facts),
+            // A log may hold changes that the database lacks.
+            Source::Folder { saved, .. } => {
+                saved.facts.as_ref().filter(|_| !saved.has_log).map(of_file).unwrap_or_default()
+            }
+        }
+    }
+}
+
+/// The same as [`weaker_auth`], for an existing cluster. While that serves, its latest backup may be out of date.
+pub(super) fn weaker_auth_than_cluster(
+    source: &Source<'_>,
+    found: &EvidenceResponse,
+    lineage: Option<&Lineage>,
+    known: &ClusterBackups,
+) -> Option<&'static str> {
+    let warning = weaker_auth(source, Access::of_cluster(found, lineage), known);
+    warning.or_else(|| (found.serves && found.auth_enabled.is_none()).then_some(UNREPORTED))
+}
+
+/// A warning if restoring `source` may weaken access control. Without `current`, the latest backup stands for the cluster.
+pub(super) fn weaker_auth(
+    source: &Source<'_>,
+    current: Option<Access>,
+    known: &ClusterBackups,
+) -> Option<&'static str> {
+    let backups = known.catalog.listed_backups();
+    let latest = backups.filter_map(|backup| backup.manifest.as_ref().ok()).max_by_key(|it| it.id);
+    let current = current.or_else(|| latest.map(Access::of_backup))?;
+    compare(&current, &Access::of_source(source))
+}
+
+fn compare(current: &Access, restored: &Access) -> Option<&'static str> {
+    if current.enabled != Some(true) {
+        return None;
+    }
+    match restored.enabled {
+        Some(false) => Some(DISABLES),
+        None => Some(MAY_DISABLE),
+        Some(true) if restored.version.is_some() && restored.version == current.version => None,
+        Some(true) => Some(REVERTS),
+    }
+}
+
+/// Prints the warning, if any, and, at a terminal, asks for confirmation. Without a terminal the restore continues.
+pub(super) fn confirm_weaker_auth(
+    warning: Option<&str>,
+    arguments: &RestoreRequest,
+    reporter: &mut dyn Reporter,
+) -> Result<(), Failure> {
+    let Some(warning) = warning else { return Ok(()) };
+    reporter.error(warning);
+    let asks = reporter.can_ask() && !arguments.dry_run && !arguments.allow_weaker_auth;
+    if asks && !reporter.confirm("Restore with weaker access control?")? {
+        let text = "nothing was changed; pass `--allow-weaker-auth` to skip this question";
+        return Err(Failure::new(REFUSED, text));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn access(enabled: Option<bool>, epoch: u64, revision: u64) -> Access {
+        Access { enabled, version: Some(AuthVersion { uuid: String::new(), epoch, revision }) }
+    }
+
+    #[test]
+    fn only_identical_access_control_is_restored_without_a_warning() {
+        let current = access(Some(true), 2, 5);
+        let warning = |restored| compare(&current, &restored);
+        assert_eq!(warning(access(Some(true), 2, 5)), None);
+        assert_eq!(warning(access(Some(false), 2, 5)), Some(DISABLES));
+        assert_eq!(warning(access(None, 2, 5)), Some(MAY_DISABLE));
+        assert_eq!(warning(access(Some(true), 2, 4)), Some(REVERTS));
+        assert_eq!(warning(access(Some(true), 1, 5)), Some(REVERTS));
+        let unknown = Access { enabled: Some(true), version: None };
+        assert_eq!(compare(&unknown, &unknown), Some(REVERTS));
+    }
+
+    #[test]
+    fn a_cluster_without_authentication_cannot_be_weakened() {
+        assert_eq!(compare(&access(Some(false), 1, 5), &access(Some(false), 1, 1)), None);
+    }
+}

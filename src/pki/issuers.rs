@@ -1,0 +1,55 @@
+//! Creates a host's issuer in the PKI directory, for a single machine or for a host that receives
+//! its directory by hand instead of enrolling.
+
+use std::{path::Path, time::Duration};
+
+use spec::tls::{HOSTS_DIR, bare};
+use tls::issuer::{self, ISSUER_FILE};
+
+use crate::store::{ISSUERS, PkiError, Store, leaf};
+
+impl Store {
+    /// Gives the host's directory a new issuer and new certificates. They keep the names of an
+    /// earlier issuer.
+    pub(crate) fn create_issuer(
+        &self,
+        host: &str,
+        names: &[String],
+        life: Duration,
+    ) -> Result<(), PkiError> {
+        self.signing_authority()?;
+        let dir = self.dir.join(HOSTS_DIR).join(bare(host));
+        let before = issuer::installed(&dir)?.map(|before| before.names()).unwrap_or_default();
+        let request = issuer::request(&*self.disk, &dir)?;
+        let signed = self.sign_issuer(&request, host, &[names, &before].concat())?;
+        Ok(issuer::install(&*self.disk, &dir, host, &signed, &self.trusted()?, life, self.now)?)
+    }
+
+    /// Replaces the issuer in a host's directory unless the current CA has signed it. Returns
+    /// whether it was replaced.
+    pub(crate) fn rotate_issuer(&self, dir: &Path) -> Result<bool, PkiError> {
+        let agent = dir.join("agent.pem");
+        if tls::is_signed_by(&agent, self.authority()?.certificate(), self.now)? {
+            return Ok(false);
+        }
+        let own = leaf(&dir.join(ISSUER_FILE))?;
+        self.create_issuer(own.issuer_for().unwrap_or_default(), &[], leaf(&agent)?.life())?;
+        Ok(true)
+    }
+
+    /// Whether the host has an issuer that exists only on that host.
+    pub fn is_enrolled(&self, host: &str) -> bool {
+        self.issuer_file(host).exists() && !has_issuer(&self.dir.join(HOSTS_DIR).join(bare(host)))
+    }
+
+    /// A host for which [`Store::is_enrolled`] holds.
+    pub(crate) fn any_enrolled(&self) -> Result<Option<String>, PkiError> {
+        let records = self.list(&self.dir.join(ISSUERS))?;
+        let mut hosts = records.iter().filter_map(|item| item.name.strip_suffix(".pem"));
+        Ok(hosts.find(|host| self.is_enrolled(host)).map(str::to_owned))
+    }
+}
+
+pub fn has_issuer(dir: &Path) -> bool {
+    dir.join(ISSUER_FILE).exists()
+}

@@ -1,0 +1,17 @@
+//! The PKI directory: a cluster's CA, and the certificates of its hosts, users and applications.
+//! [`store::Store`] locks the directory, and issues, rotates and lists certificates. It works on files
+//! only and contacts no agent. See docs/pki.md.
+
+pub mod issue;
+pub mod issuers;
+pub mod rotate;
+pub mod show;
+pub mod store;
+
+#[cfg(test)]
+mod tests;
+
+#[cfg(test)]
+#[path = "../plan/fixture.rs"]
+#[expect(dead_code, reason = "tests of the plan use the rest")]
+mod fixture;

@@ -1,0 +1,167 @@
+//! Inspects every certificate in the PKI directory for `pki show`.
+
+use std::path::Path;
+
+use serde::Serialize;
+use spec::tls::BUNDLE_FILE;
+use tls::{Certificate, CertificateFiles, Usage, authority, issuer::ISSUER_FILE};
+
+use crate::{
+    issue::{pair, purpose_of, stem_of},
+    issuers::has_issuer,
+    store::{AUTHORITY, ISSUERS, NEXT, PkiError, Store, leaf},
+};
+
+/// The JSON document of `pki show`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Shown {
+    /// Version of this document.
+    pub schema: u32,
+    /// `none`, `trust` (the old CA signs) or `reissue` (the new CA signs). `None` if the directory
+    /// has no CA, as on a host.
+    pub rotation: Option<&'static str>,
+    pub certificates: Vec<ShownCertificate>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ShownCertificate {
+    /// The path relative to the PKI directory.
+    pub file: String,
+    /// Its subject; empty if the file cannot be read.
+    pub subject: String,
+    /// `authority`, `issuer`, `agent`, `operator`, `reader`, `server`, `peer` or `client`.
+    pub role: String,
+    /// DNS names and IP addresses.
+    pub names: Vec<String>,
+    /// RFC 3339.
+    pub expires: Option<String>,
+    /// Whole days; negative once it has expired.
+    pub days_left: Option<i64>,
+    /// `good`, `expiring`, `expired` or `unusable`.
+    pub state: &'static str,
+    /// The problem and its fix.
+    pub problem: Option<String>,
+}
+
+impl Store {
+    /// Inspects all certificates. An unreadable file is part of the result, not an error.
+    pub fn show(&self) -> Result<Shown, PkiError> {
+        let has_authority = self.exists(&self.dir.join(AUTHORITY))?;
+        let rotation = if has_authority { Some(self.state()?.word()) } else { None };
+        let mut certificates = Vec::new();
+        for folder in [AUTHORITY, NEXT] {
+            let file = self.dir.join(folder).join(BUNDLE_FILE);
+            if self.exists(&file)? {
+                certificates.extend(self.bundle(&file, "authority"));
+            }
+        }
+        let trusted: Vec<String> = certificates.iter().map(|ca| ca.subject.clone()).collect();
+        for record in self.list(&self.dir.join(ISSUERS))? {
+            // A removed host's record outlives its CA.
+            if leaf(&record.path).is_ok_and(|issuer| trusted.contains(&issuer.issuer)) {
+                certificates.extend(self.bundle(&record.path, "issuer"));
+            }
+        }
+        for folder in self.carried()? {
+            if has_issuer(&folder) && has_authority {
+                // The host renews its certificates; any here are only the first ones.
+                continue;
+            }
+            if has_issuer(&folder) {
+                certificates.extend(self.bundle(&folder.join(ISSUER_FILE), "issuer"));
+            }
+            for file in self.leaves(&folder)? {
+                certificates.push(self.leaf_shown(&folder, &file));
+            }
+        }
+        Ok(Shown { schema: 1, rotation, certificates })
+    }
+
+    fn bundle(&self, file: &Path, role: &str) -> Vec<ShownCertificate> {
+        match authority::inspect(file) {
+            Ok(all) => all.iter().map(|it| self.described(file, it, role, None)).collect(),
+            Err(error) => vec![self.unreadable(file, role, &error.to_string())],
+        }
+    }
+
+    fn leaf_shown(&self, folder: &Path, file: &Path) -> ShownCertificate {
+        let stem = stem_of(file);
+        let certificate = match authority::inspect(file) {
+            Ok(mut all) => all.swap_remove(0),
+            Err(error) => return self.unreadable(file, &stem, &error.to_string()),
+        };
+        let usage = match purpose_of(&certificate, &stem) {
+            authority::Purpose::Client | authority::Purpose::Person(_) => Usage::Client,
+            _ => Usage::Both,
+        };
+        let (certificate_file, key) = pair(folder, &stem);
+        let files = CertificateFiles { certificate: certificate_file, key };
+        let checked = tls::check(&files, &folder.join(BUNDLE_FILE), usage, &[], self.now);
+        let problem = checked.err().map(|error| error.to_string());
+        let role = certificate.role().map_or(stem, |role| role.to_string());
+        self.described(file, &certificate, &role, problem)
+    }
+
+    fn described(
+        &self,
+        file: &Path,
+        certificate: &Certificate,
+        role: &str,
+        problem: Option<String>,
+    ) -> ShownCertificate {
+        let is_due = if file.parent().is_some_and(has_issuer) && !certificate.is_authority {
+            certificate.is_overdue(self.now)
+        } else {
+            certificate.is_near_expiry(self.now)
+        };
+        let state = if self.now > certificate.not_after {
+            "expired"
+        } else if problem.is_some() {
+            "unusable"
+        } else if is_due {
+            "expiring"
+        } else {
+            "good"
+        };
+        let problem = problem.or_else(|| outdated(certificate));
+        ShownCertificate {
+            file: self.relative(file),
+            subject: certificate.subject.clone(),
+            role: role.to_owned(),
+            names: certificate.names(),
+            expires: Some(certificate.expires()),
+            days_left: Some(certificate.days_left(self.now)),
+            state,
+            problem,
+        }
+    }
+
+    fn unreadable(&self, file: &Path, role: &str, problem: &str) -> ShownCertificate {
+        ShownCertificate {
+            file: self.relative(file),
+            subject: String::new(),
+            role: role.to_owned(),
+            names: Vec::new(),
+            expires: None,
+            days_left: None,
+            state: "unusable",
+            problem: Some(problem.to_owned()),
+        }
+    }
+
+    fn relative(&self, file: &Path) -> String {
+        file.strip_prefix(&self.dir).unwrap_or(file).display().to_string()
+    }
+}
+
+/// Describes a flaw that earlier releases issued certificates with. They remain usable.
+fn outdated(certificate: &Certificate) -> Option<String> {
+    let flaw = if certificate.is_unrestricted_reader() {
+        "stock etcd lets this reader change keys"
+    } else if certificate.constrains_addresses && certificate.issuer_for().is_some() {
+        "clients that use BoringSSL reject this issuer"
+    } else {
+        return None;
+    };
+    Some(format!("{flaw}; see \"Upgrade the certificates\" in docs/operations/certificates.md"))
+}
