@@ -2,6 +2,7 @@
 //! `UPDATE_EXPECT=1` to refresh it.
 
 mod examples;
+mod groups;
 
 #[cfg(test)]
 mod tests;
@@ -10,9 +11,12 @@ use clap::{CommandFactory, Parser};
 
 use crate::commands::Command;
 
+/// The maximum width of the help.
+const WIDTH_MAX: usize = 100;
+
 /// Run and manage etcd clusters on plain hosts from one TOML file, the spec
 #[derive(Debug, Parser)]
-#[command(name = "etcd-manager", version = ::control::BUILD, max_term_width = 100)]
+#[command(name = "etcd-manager", version = ::control::BUILD, max_term_width = WIDTH_MAX)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -27,5 +31,6 @@ pub(crate) struct Arguments {
 /// The complete command definition, for parsing, man pages and completions.
 #[must_use]
 pub fn command() -> clap::Command {
-    examples::add_to(Arguments::command(), "")
+    let program = examples::add_to(Arguments::command(), "");
+    groups::add_to(program, &clap::Command::default().max_term_width(WIDTH_MAX))
 }

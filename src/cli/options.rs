@@ -31,6 +31,9 @@ use ops::{
 
 use self::parsed::{Convert, Parsed};
 
+/// The heading in `--help` of the options that select an agent and authenticate to it.
+pub(crate) const CONNECTION: &str = "Connection options";
+
 /// The spec file as a positional argument or as `--file`.
 #[derive(Debug, Args)]
 pub(crate) struct SpecArgument {
@@ -85,6 +88,7 @@ impl SpecArgument {
 pub(crate) struct AgentArgs {
     /// Address or socket path of the agent; the port is optional [default: any agent of the cluster]
     #[arg(long, value_name = "HOST:PORT")]
+    #[arg(help_heading = CONNECTION)]
     agent: Option<String>,
     #[command(flatten)]
     means: TlsArgs,
@@ -103,9 +107,11 @@ impl Convert for AgentArgs {
 pub(crate) struct TlsArgs {
     /// Use this cluster's saved addresses and credentials (docs/operations/contexts.md)
     #[arg(long, value_name = "NAME", env = "ETCD_MANAGER_CONTEXT", hide_env_values = true)]
+    #[arg(help_heading = CONNECTION)]
     context: Option<String>,
     /// Client certificate, for agents that use TLS (docs/pki.md)
     #[arg(long, value_name = "FILE", requires_all = ["key", "cacert"], env = "ETCD_MANAGER_CERT", hide_env_values = true)]
+    #[arg(help_heading = CONNECTION)]
     cert: Option<PathBuf>,
     /// Private key of --cert
     #[arg(
@@ -115,6 +121,7 @@ pub(crate) struct TlsArgs {
         env = "ETCD_MANAGER_KEY",
         hide_env_values = true
     )]
+    #[arg(help_heading = CONNECTION)]
     key: Option<PathBuf>,
     /// CA file to verify the agents' certificates
     #[arg(
@@ -124,6 +131,7 @@ pub(crate) struct TlsArgs {
         env = "ETCD_MANAGER_CACERT",
         hide_env_values = true
     )]
+    #[arg(help_heading = CONNECTION)]
     cacert: Option<PathBuf>,
 }
 

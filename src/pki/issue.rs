@@ -184,7 +184,7 @@ impl Store {
     pub fn expiring(&self) -> Result<Vec<PathBuf>, PkiError> {
         let mut due = Vec::new();
         // Agents renew the certificates of an issuer.
-        for folder in self.carried()?.into_iter().filter(|folder| !has_issuer(folder)) {
+        for folder in self.holder_dirs()?.into_iter().filter(|folder| !has_issuer(folder)) {
             for file in self.leaves(&folder)? {
                 let is_due = leaf(&file)?.is_near_expiry(self.now);
                 let (certificate, key) = pair(&folder, &stem_of(&file));

@@ -43,12 +43,16 @@ impl RotationState {
 }
 
 impl Store {
-    /// Runs a phase and returns the files written. `carried` is the operator's confirmation that
+    /// Runs a phase and returns the files written. `distributed` is the operator's confirmation that
     /// every host has the previous phase's files.
     ///
     /// # Errors
     /// A phase that is out of order changes nothing. After any other error, run the phase again.
-    pub fn rotate(&self, phase: RotationPhase, carried: bool) -> Result<Vec<PathBuf>, PkiError> {
+    pub fn rotate(
+        &self,
+        phase: RotationPhase,
+        distributed: bool,
+    ) -> Result<Vec<PathBuf>, PkiError> {
         let state = self.state()?;
         let refused = |text: &str| Err(PkiError::Refused(text.to_owned()));
         match (phase, state) {
@@ -66,13 +70,13 @@ impl Store {
             ),
             // Completes an interrupted `drop`, if there was one.
             (RotationPhase::Drop, RotationState::Idle) => self.spread_trust(),
-            (RotationPhase::Reissue, RotationState::Trusting) if !carried => refused(
+            (RotationPhase::Reissue, RotationState::Trusting) if !distributed => refused(
                 "a host without the new CA bundle would reject the new certificates. Copy each \
-                 directory's ca.pem to its host, then run `pki rotate reissue --carried`",
+                 directory's ca.pem to its host, then run `pki rotate reissue --distributed`",
             ),
-            (RotationPhase::Drop, RotationState::Reissuing) if !carried => refused(
+            (RotationPhase::Drop, RotationState::Reissuing) if !distributed => refused(
                 "a host that still uses an old certificate would be rejected. Copy the new \
-                 certificates and keys to their hosts, then run `pki rotate drop --carried`",
+                 certificates and keys to their hosts, then run `pki rotate drop --distributed`",
             ),
             (RotationPhase::Reissue, RotationState::Trusting) => {
                 self.move_to_archive(AUTHORITY, AUTHORITY)?;
@@ -125,7 +129,7 @@ impl Store {
     fn reissue(&self) -> Result<Vec<PathBuf>, PkiError> {
         let authority = self.authority()?;
         let mut written = Vec::new();
-        for folder in self.carried()? {
+        for folder in self.holder_dirs()? {
             if has_issuer(&folder) {
                 if self.rotate_issuer(&folder)? {
                     written.extend(self.leaves(&folder)?);
@@ -155,7 +159,7 @@ impl Store {
 
     fn drop_older(&self) -> Result<Vec<PathBuf>, PkiError> {
         let mut authority = self.authority()?;
-        for folder in self.carried()? {
+        for folder in self.holder_dirs()? {
             for file in self.leaves(&folder)? {
                 if !self.is_good(&authority, &folder, &file)? {
                     return Err(PkiError::Refused(format!(

@@ -62,7 +62,7 @@ impl Store {
                 certificates.extend(self.bundle(&record.path, "issuer"));
             }
         }
-        for folder in self.carried()? {
+        for folder in self.holder_dirs()? {
             if has_issuer(&folder) && has_authority {
                 // The host renews its certificates; any here are only the first ones.
                 continue;

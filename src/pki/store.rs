@@ -158,7 +158,7 @@ impl Store {
     pub(crate) fn spread_trust(&self) -> Result<Vec<PathBuf>, PkiError> {
         let bundle = self.trusted()?;
         let mut written = Vec::new();
-        for folder in self.carried()? {
+        for folder in self.holder_dirs()? {
             let file = folder.join(BUNDLE_FILE);
             if self.put_if_other(&file, &bundle)? {
                 written.push(file);
@@ -177,7 +177,7 @@ impl Store {
     }
 
     /// The directories of all hosts and users, sorted.
-    pub fn carried(&self) -> Result<Vec<PathBuf>, PkiError> {
+    pub fn holder_dirs(&self) -> Result<Vec<PathBuf>, PkiError> {
         let hosts = if self.covers_hosts { self.directories(HOSTS_DIR)? } else { Vec::new() };
         Ok([hosts, self.people()?].concat())
     }

@@ -134,8 +134,8 @@ fn only_expiring_certificates_are_renewed() {
     let done = renew(Some(year));
     assert_eq!(done.len(), 5, "{done:?}");
     let folders = store.folders_of(&done).into_iter().map(|folder| (folder.name, folder.is_host));
-    let carried = [("10.0.0.2".to_owned(), true), ("bob".to_owned(), false)];
-    assert_eq!(folders.collect::<Vec<_>>(), carried);
+    let distributed = [("10.0.0.2".to_owned(), true), ("bob".to_owned(), false)];
+    assert_eq!(folders.collect::<Vec<_>>(), distributed);
     let good = || store.show().unwrap().certificates.iter().filter(|it| it.state == "good").count();
     assert_eq!(good(), 11, "{:?}", store.show());
     let server = authority::inspect(&folder.path("hosts/10.0.0.2/server.pem")).unwrap();
@@ -202,7 +202,7 @@ fn a_rotation_goes_through_its_phases_in_order_only() {
     assert!(both.contains(&old) && both.len() > old.len());
     assert_eq!(folder.text("people/ann/ca.pem"), both);
     assert!(refusal(store.rotate(RotationPhase::Drop, true)).contains("reissue"));
-    assert!(refusal(store.rotate(RotationPhase::Reissue, false)).contains("--carried"));
+    assert!(refusal(store.rotate(RotationPhase::Reissue, false)).contains("--distributed"));
     // Certificates issued during this phase use the old CA, which all hosts trust.
     store.issue(&order("bob", Holder::Client)).unwrap();
     assert!(signed(&folder.path("people/bob/client.pem"), &old));
@@ -210,7 +210,7 @@ fn a_rotation_goes_through_its_phases_in_order_only() {
     assert!(!signed(&folder.path("people/bob/client.pem"), &old));
     assert_eq!(folder.text("hosts/127.0.0.1/ca.pem"), both, "the old one is still trusted");
     assert!(refusal(store.rotate(RotationPhase::Trust, false)).contains("drop"));
-    assert!(refusal(store.rotate(RotationPhase::Drop, false)).contains("--carried"));
+    assert!(refusal(store.rotate(RotationPhase::Drop, false)).contains("--distributed"));
     drop(store);
     assert!(folder.is_all_good(), "{:?}", folder.states());
     let store = folder.open();

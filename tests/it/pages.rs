@@ -47,10 +47,14 @@ fn options(text: &str) -> BTreeSet<String> {
     words.filter(|word| word.starts_with("--") && word.len() > 2).map(str::to_owned).collect()
 }
 
-/// The names under `Commands:` in a help text.
+/// The names of the commands in a help text.
 fn commands(help: &str) -> Vec<String> {
-    let rows = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    rows.take_while(|line| !line.is_empty())
+    ["Commands:", "Set up:", "Change:", "Operate:", "Observe:", "Protect:", "Other:"]
+        .into_iter()
+        .flat_map(|heading| {
+            let rows = help.lines().skip_while(move |line| *line != heading).skip(1);
+            rows.take_while(|line| !line.is_empty())
+        })
         .filter(|line| !line.starts_with("    "))
         .filter_map(|line| line.split_whitespace().next())
         .filter(|name| *name != "help")

@@ -134,9 +134,9 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("pki rotate", "Replace the CA through the agents", "pki rotate"),
     ("pki rotate", "Create the new CA, then copy each ca.pem to its host", "pki rotate trust"),
     ("pki rotate", "Reissue the certificates, then copy them to the hosts",
-        "pki rotate reissue --carried"),
+        "pki rotate reissue --distributed"),
     ("pki rotate", "Stop trusting the old CA, then copy each ca.pem again",
-        "pki rotate drop --carried"),
+        "pki rotate drop --distributed"),
     ("pki show", "List the certificates in a PKI directory",
         "pki show --dir /etc/etcd-manager/pki"),
 ];

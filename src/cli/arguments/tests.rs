@@ -2,29 +2,88 @@
 
 use std::path::PathBuf;
 
+use clap::Arg;
+
 use super::*;
+use crate::options::CONNECTION;
+
+fn help_block(mut command: clap::Command) -> String {
+    let help = command.render_long_help().to_string();
+    let lines: Vec<&str> = help.lines().map(str::trim_end).collect();
+    format!("```text\n{}\n```\n", lines.join("\n").trim())
+}
+
+fn is_connection(option: &Arg) -> bool {
+    option.get_help_heading() == Some(CONNECTION)
+}
+
+fn hiding(command: &clap::Command, hides: impl Fn(&Arg) -> bool) -> clap::Command {
+    command.clone().mut_args(|option| if hides(&option) { option.hide(true) } else { option })
+}
+
+/// The reference of a command and its subcommands, without the shared options.
+fn reference(command: &clap::Command, parent: &str) -> String {
+    if command.get_name() == "help" {
+        return String::new();
+    }
+    let title = format!("{parent} {}", command.get_name());
+    let own =
+        hiding(command, |it| is_connection(it) || it.is_global_set() || it.get_id() == "help");
+    let mut text = format!("\n## {title}\n\n{}", help_block(own));
+    let shared: Vec<&Arg> = command.get_arguments().filter(|it| is_connection(it)).collect();
+    if !shared.is_empty() {
+        let has_agent = shared.iter().any(|it| it.get_id() == "agent");
+        let except = if has_agent { "" } else { " other than `--agent`" };
+        text += &format!("\nAlso takes the [connection options](#shared-options){except}.\n");
+    }
+    text.extend(command.get_subcommands().map(|child| reference(child, &title)));
+    text
+}
 
 #[test]
 fn the_command_reference_matches_the_help() {
-    let mut page = "# etcd-manager on the command line\n".to_owned();
-    let mut program = command().term_width(100);
+    let layout = clap::Command::default().term_width(WIDTH_MAX);
+    let mut program = groups::add_to(command(), &layout).term_width(WIDTH_MAX);
     program.build();
-    let mut add = |command: &mut clap::Command| {
-        let help = command.render_long_help().to_string();
-        let lines: Vec<&str> = help.lines().map(str::trim_end).collect();
-        let name = command.get_display_name().unwrap_or_else(|| command.get_name());
-        let title =
-            format!("etcd-manager{}", name.trim_start_matches("etcd-manager").replace('-', " "));
-        page += &format!("\n## {title}\n\n```text\n{}\n```\n", lines.join("\n").trim());
-    };
-    add(&mut program.clone());
-    for command in program.get_subcommands_mut().filter(|it| it.get_name() != "help") {
-        add(command);
-        for command in command.get_subcommands_mut().filter(|it| it.get_name() != "help") {
-            add(command);
-        }
+    let find = |name: &str| program.find_subcommand(name).unwrap();
+    let shared = hiding(find("status"), |it| !is_connection(it)).help_template("{all-args}");
+    let mut page = format!(
+        "# etcd-manager on the command line\n\n## etcd-manager\n\n{}\n## Shared options\n\n\
+         Every command takes `--yes`, `--verbose` and `--help`. Where noted, a command also takes \
+         these options.\n\n{}",
+        help_block(program.clone()),
+        help_block(shared),
+    );
+    for name in groups::GROUPS.iter().flat_map(|(_, names)| *names) {
+        page += &reference(find(name), "etcd-manager");
     }
     kept::same_as_kept("../../docs/cli.md", &page);
+}
+
+#[test]
+fn every_command_is_under_exactly_one_heading() {
+    let mut program = command();
+    program.build();
+    let mut all: Vec<&str> = program.get_subcommands().map(clap::Command::get_name).collect();
+    let mut grouped = groups::GROUPS.map(|(_, names)| names).concat();
+    all.sort_unstable();
+    grouped.sort_unstable();
+    assert_eq!(grouped, all, "update GROUPS");
+}
+
+#[test]
+fn recover_accepts_a_loss_only_with_a_confirmation() {
+    for (options, is_valid) in [
+        ("--confirm prod", true),
+        ("--confirm prod --accept-loss 3", true),
+        ("--confirm prod --yes", true),
+        ("--yes --accept-loss any", true),
+        ("--accept-loss 3", false),
+        ("--confirm prod --dry-run", false),
+    ] {
+        let words = ["etcd-manager", "recover"].into_iter().chain(options.split(' '));
+        assert_eq!(Arguments::try_parse_from(words).is_ok(), is_valid, "{options}");
+    }
 }
 
 /// Checks the examples of `current` and its subcommands. `path` holds the words that invoke it.

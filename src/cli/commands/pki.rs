@@ -131,8 +131,8 @@ pub(crate) struct Rotate {
     #[arg(value_enum, value_name = "PHASE")]
     pub(crate) step: Option<Step>,
     /// Confirm that the files from the previous phase have been copied to their hosts and clients
-    #[arg(long)]
-    pub(crate) carried: bool,
+    #[arg(long, alias = "carried")]
+    pub(crate) distributed: bool,
     /// Time limit for each restart of a node
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = humantime::parse_duration, conflicts_with = "step")]
     pub(crate) timeout: Duration,
@@ -181,7 +181,7 @@ pub(crate) async fn run(
 fn begin(init: &Init, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
     let found = init.place.find_for_new()?;
     let store = Store::open(environment.disk.clone(), &found.dir, &*environment.clock)?;
-    if let Some(dir) = store.carried()?.first().filter(|_| !store.authority_file().exists()) {
+    if let Some(dir) = store.holder_dirs()?.first().filter(|_| !store.authority_file().exists()) {
         let text = format!(
             "{} has certificates from a CA that is elsewhere, and a second CA would not be \
              trusted. Run `pki` commands on the machine that has the CA, or pass another --dir",
@@ -309,8 +309,8 @@ async fn rotate_online(
     let found = rotate.place.find()?;
     let store = found.open(environment)?.without_hosts();
     let agents = Agents::find(&found, &store, None).await?;
-    let (carried, timeout) = (rotate.carried, rotate.timeout);
-    Rotation { store: &store, agents: &agents, carried, timeout, ui }.run().await
+    let (distributed, timeout) = (rotate.distributed, rotate.timeout);
+    Rotation { store: &store, agents: &agents, distributed, timeout, ui }.run().await
 }
 
 /// Renews expiring certificates and prints where to copy them. After a failure, it still lists
@@ -375,18 +375,18 @@ fn rotated(
         Step::Trust => (
             RotationPhase::Trust,
             "copy each directory's ca.pem to its host, and restart any nodes that do not run \
-             etcd-node, one at a time. Then run `etcd-manager pki rotate reissue --carried`",
+             etcd-node, one at a time. Then run `etcd-manager pki rotate reissue --distributed`",
         ),
         Step::Reissue => (
             RotationPhase::Reissue,
-            "copy the directories to their hosts. Then run `etcd-manager pki rotate drop --carried`",
+            "copy the directories to their hosts. Then run `etcd-manager pki rotate drop --distributed`",
         ),
         Step::Drop => (
             RotationPhase::Drop,
             "copy each directory's ca.pem to its host, and restart any nodes that do not run etcd-node, one at a time",
         ),
     };
-    let written = store.rotate(phase, rotate.carried)?;
+    let written = store.rotate(phase, rotate.distributed)?;
     for file in &written {
         ui.line(&format!("written  {}", file.display()));
     }

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use ops::{
     catalog::{discover::BackupSource, restore_point::RestorePointSelector},
     connect,
@@ -36,6 +36,7 @@ const PREVIEW_RESTORE: &str = "Run `etcd-manager recover --dry-run` without `--o
 
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "switches of the command line")]
+#[command(group = ArgGroup::new("confirmed").args(["yes", "confirm"]).multiple(true))]
 pub(crate) struct Recover {
     #[command(flatten)]
     pub(crate) spec: SpecArgument,
@@ -63,8 +64,11 @@ pub(crate) struct Recover {
     /// Do not ask for confirmation; proceed if the possible loss is within `--accept-loss`
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) yes: bool,
-    /// With `--yes`: the maximum number of log entries that may be lost, or `any`
-    #[arg(long, value_name = "N|any", default_value = "0", requires = "yes", allow_negative_numbers = true, value_parser = accepted_loss)]
+    /// Like `--yes`, but refuse unless this is the cluster's name
+    #[arg(long, value_name = "NAME", conflicts_with = "dry_run")]
+    pub(crate) confirm: Option<String>,
+    /// With `--yes` or `--confirm`: the maximum number of log entries that may be lost, or `any`
+    #[arg(long, value_name = "N|any", default_value = "0", requires = "confirmed", allow_negative_numbers = true, value_parser = accepted_loss)]
     pub(crate) accept_loss: AcceptedLoss,
     /// How long to follow the recovery; it continues afterwards
     #[arg(long, value_name = "TIME", default_value = "15m", value_parser = humantime::parse_duration)]
@@ -74,6 +78,14 @@ pub(crate) struct Recover {
     pub(crate) output: Output,
     #[command(flatten)]
     pub(crate) reach: Parsed<AgentArgs>,
+}
+
+impl Recover {
+    /// Whether an option replaces the prompt. The operator has then not seen the plan, so only
+    /// `--accept-loss` can accept a loss.
+    const fn is_confirmed(&self) -> bool {
+        self.yes || self.confirm.is_some()
+    }
 }
 
 fn accepted_loss(text: &str) -> Result<AcceptedLoss, String> {
@@ -93,6 +105,9 @@ pub(crate) async fn run(
     let hosts = options::split_names(&arguments.confirm_lost, &mut file);
     let named = options::split_names(&arguments.lost, &mut file);
     let spec = &Box::pin(connect::current_spec_despite_mistakes(&file, &arguments.reach)).await?;
+    if let Some(name) = &arguments.confirm {
+        ui.confirm_name(&spec.name, Some(name), "recover it")?;
+    }
     let job = Job { arguments, spec, file: &file, hosts: &hosts, environment };
     if arguments.lost.is_empty() {
         return Box::pin(job.recover(ui)).await;
@@ -146,7 +161,7 @@ impl Job<'_> {
         }
         let agreed = check_possible(&evidence).and_then(|()| {
             let limit = consent(arguments, &plan, ui)?;
-            if !arguments.yes {
+            if !arguments.is_confirmed() {
                 announce(hosts, &spec.name, ui);
                 ui.confirm_name(&spec.name, None, "recover it")?;
             }
@@ -255,8 +270,8 @@ impl Job<'_> {
     /// Restores the latest restorable state, starting from the last verified backup.
     async fn restore_backup(&self, ui: &mut Ui) -> Result<Outcome, Failure> {
         let Self { arguments, spec, file, environment, .. } = *self;
-        let accepts = arguments.yes && arguments.accept_loss == AcceptedLoss::Any;
-        if !arguments.dry_run && !accepts && (arguments.yes || !ui.can_ask()) {
+        let accepts = arguments.is_confirmed() && arguments.accept_loss == AcceptedLoss::Any;
+        if !arguments.dry_run && !accepts && (arguments.is_confirmed() || !ui.can_ask()) {
             let text = "nothing was changed: no member has usable data, so writes that the backups lack are lost. Pass `--yes --accept-loss any` to restore from the backups";
             return Err(Failure::new(REFUSED, text));
         }
@@ -341,7 +356,7 @@ fn check_possible(evidence: &EvidenceResponse) -> Result<(), Failure> {
 /// Checks that the options, or a confirmation at the terminal that the caller has yet to ask for,
 /// cover the plan. Returns the maximum number of log entries that may be lost, or `None` for any loss.
 fn consent(arguments: &Recover, plan: &Plan, ui: &Ui) -> Result<Option<u64>, Failure> {
-    let limit = if arguments.yes {
+    let limit = if arguments.is_confirmed() {
         plan.limit_for(arguments.accept_loss)
     } else if ui.can_ask() {
         plan.limit_at_terminal()

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use clap::Command;
 
 /// Spellings that may exist only as aliases, each with the name to use.
-const SYNONYMS: [(&str, &str); 10] = [
+const SYNONYMS: [(&str, &str); 11] = [
+    ("carried", "distributed"),
     ("spec", "file"),
     ("spec-file", "file"),
     ("format", "output"),
@@ -85,6 +86,7 @@ fn old_spellings_still_parse() {
         "pki issue h --spec f",
         "pki show --spec f",
         "pki rotate trust --spec f",
+        "pki rotate drop --carried",
     ] {
         let words = ["etcd-manager"].into_iter().chain(line.split(' '));
         let parsed = crate::arguments::command().try_get_matches_from(words);

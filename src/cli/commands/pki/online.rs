@@ -29,7 +29,7 @@ pub(crate) struct Rotation<'a> {
     pub(crate) store: &'a Store,
     pub(crate) agents: &'a Agents,
     /// Whether the operator confirms that the clients have their new files.
-    pub(crate) carried: bool,
+    pub(crate) distributed: bool,
     /// The time limit for each restart.
     pub(crate) timeout: Duration,
     pub(crate) ui: &'a mut Ui,
@@ -43,8 +43,8 @@ impl Rotation<'_> {
         self.phases().await.map_err(|failure| match failure.code {
             HELD => failure,
             code => {
-                let carried = if self.carried { " --carried" } else { "" };
-                let advice = format!("To resume, run `etcd-manager pki rotate{carried}`");
+                let distributed = if self.distributed { " --distributed" } else { "" };
+                let advice = format!("To resume, run `etcd-manager pki rotate{distributed}`");
                 Failure::new(code, format!("{}\n{advice}", failure.text))
             }
         })
@@ -54,7 +54,7 @@ impl Rotation<'_> {
         let store = self.store;
         if store.state()? != RotationState::Reissuing {
             // No client can have files that do not exist yet.
-            self.carried = false;
+            self.distributed = false;
             self.ui.line("phase 1 of 3: trust both CAs");
             store.rotate(RotationPhase::Trust, true)?;
             self.distribute(&store.trusted()?).await?;
@@ -118,7 +118,9 @@ impl Rotation<'_> {
         let nodes = &self.agents.spec.nodes;
         let admits_anyone = nodes.iter().any(|node| !node.flags.contains_key("client-cert-auth"));
         let is_new = |dir: &PathBuf| reissued.iter().any(|file| file.starts_with(dir));
-        if (clients.is_empty() && !admits_anyone) || (self.carried && !clients.iter().any(is_new)) {
+        if (clients.is_empty() && !admits_anyone)
+            || (self.distributed && !clients.iter().any(is_new))
+        {
             return Ok(());
         }
         for dir in &clients {
@@ -131,7 +133,7 @@ impl Rotation<'_> {
         }
         let text = "the rotation is waiting for the clients; their old and new files both work for \
                     now. Copy the files listed above and reload each client, then run \
-                    `etcd-manager pki rotate --carried`";
+                    `etcd-manager pki rotate --distributed`";
         Err(Failure::new(HELD, text))
     }
 

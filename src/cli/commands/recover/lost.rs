@@ -208,7 +208,7 @@ impl<'a> Run<'a> {
         } else if self.broken_group().is_none() {
             return Ok(());
         }
-        if arguments.yes {
+        if arguments.is_confirmed() {
             return Ok(());
         }
         if !ui.can_ask() {
@@ -230,8 +230,8 @@ impl<'a> Run<'a> {
             ui.error("the control group is recovered");
         }
         // The evidence may have changed at the prompt, or with the new control group.
-        let is_current =
-            self.broken_group().is_none() && (arguments.yes || confirmed.evidence.under_way != 0);
+        let is_current = self.broken_group().is_none()
+            && (arguments.is_confirmed() || confirmed.evidence.under_way != 0);
         let shown = confirmed.plan.clone();
         let mut found = if is_current { confirmed } else { self.find_again(&shown).await? };
         if found.evidence.under_way != 0 {
@@ -278,7 +278,7 @@ impl<'a> Run<'a> {
         if !evidence.has_majority || !plan.recovers() {
             return Err("a recovery is not possible now".to_owned());
         }
-        if arguments.yes {
+        if arguments.is_confirmed() {
             return plan.limit_for(arguments.accept_loss);
         }
         if !plan.is_within(shown) {
