@@ -32,7 +32,7 @@ pub(crate) struct ApplySettings<'a> {
     /// `None` allows the default for each step.
     pub(crate) timeout: Option<Duration>,
     pub(crate) output: Output,
-    pub(crate) reach: &'a AgentOptions,
+    pub(crate) agent_options: &'a AgentOptions,
     /// The revision that the applied spec must have.
     pub(crate) expect: Option<u64>,
     /// No new step starts after this duration.
@@ -44,10 +44,10 @@ pub(crate) struct ApplySettings<'a> {
 /// Loads the spec from its file, or else from the agents, and prints its warnings.
 pub(crate) async fn current(
     file: &Path,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
     ui: &mut Ui,
 ) -> Result<CurrentSpec, Failure> {
-    let current = connect::current_spec(file, reach).await?;
+    let current = connect::current_spec(file, agent_options).await?;
     if let Some(revision) = current.revision {
         let (file, name) = (file.display(), &current.loaded.spec.name);
         ui.error(&format!("no {file} here; using revision {revision} of cluster {name}'s spec"));
@@ -62,8 +62,9 @@ pub(crate) async fn apply_loaded(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    Box::pin(enrol::complete(&loaded.spec, how.reach, environment, ui)).await?;
-    let mut agent = connect::find_or_start_agent(&loaded.spec, how.reach, environment).await?;
+    Box::pin(enrol::complete(&loaded.spec, how.agent_options, environment, ui)).await?;
+    let mut agent =
+        connect::find_or_start_agent(&loaded.spec, how.agent_options, environment).await?;
     let hello = agent.hello(HelloRequest {}).await?.into_inner();
     if hello.version != control::BUILD {
         let advice = if hello.host.is_empty() {
@@ -99,8 +100,12 @@ pub(crate) async fn apply_loaded(
 
 /// Waits until the agents of removed hosts have left the control group, which they do only after the
 /// request. Until then, one more failure could cost the agents their quorum.
-pub(crate) async fn await_departures(spec: &spec::ClusterSpec, reach: &AgentOptions, ui: &mut Ui) {
-    let Some(mut agent) = connect::find_agent(spec, reach).await else { return };
+pub(crate) async fn await_departures(
+    spec: &spec::ClusterSpec,
+    agent_options: &AgentOptions,
+    ui: &mut Ui,
+) {
+    let Some(mut agent) = connect::find_agent(spec, agent_options).await else { return };
     let deadline = tokio::time::Instant::now() + DEPARTURE_MAX;
     while let Ok(status) = connect::status(&mut agent).await
         && !status.removed
@@ -145,5 +150,5 @@ pub(crate) async fn plan_with_hosts(
     if prepared.lacks_agents() {
         return Ok((prepared, None));
     }
-    Ok((prepared, Some(plan_of(loaded, setup.reach, environment).await?)))
+    Ok((prepared, Some(plan_of(loaded, setup.agent_options, environment).await?)))
 }

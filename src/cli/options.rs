@@ -63,7 +63,7 @@ pub(crate) struct RequestArgs {
     #[arg(long, value_parser = output_format(), default_value = "text")]
     pub(crate) output: Output,
     #[command(flatten)]
-    pub(crate) reach: Parsed<AgentArgs>,
+    pub(crate) agent_options: Parsed<AgentArgs>,
     #[command(flatten)]
     pub(crate) spec: SpecOption,
 }
@@ -91,14 +91,14 @@ pub(crate) struct AgentArgs {
     #[arg(help_heading = CONNECTION)]
     agent: Option<String>,
     #[command(flatten)]
-    means: TlsArgs,
+    tls: TlsArgs,
 }
 
 impl Convert for AgentArgs {
     type Target = AgentOptions;
 
     fn convert(self) -> AgentOptions {
-        AgentOptions { agent: self.agent, means: self.means.convert() }
+        AgentOptions { agent: self.agent, tls: self.tls.convert() }
     }
 }
 
@@ -187,7 +187,7 @@ pub(crate) struct BackupSourceArgs {
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
     #[command(flatten)]
-    reach: AgentArgs,
+    agent_options: AgentArgs,
     #[command(flatten)]
     spec: SpecOption,
 }
@@ -200,7 +200,7 @@ impl Convert for BackupSourceArgs {
             from: self.from,
             credentials_file: self.credentials_file,
             key_file: self.key_file,
-            reach: self.reach.convert(),
+            agent_options: self.agent_options.convert(),
             spec_file: self.spec.file,
         }
     }
@@ -246,7 +246,7 @@ pub(crate) struct ScopeArgs {
     #[command(flatten)]
     spec: SpecOption,
     #[command(flatten)]
-    reach: AgentArgs,
+    agent_options: AgentArgs,
 }
 
 impl Convert for ScopeArgs {
@@ -257,7 +257,7 @@ impl Convert for ScopeArgs {
             local: self.local,
             config: self.config,
             spec_file: self.spec.file,
-            reach: self.reach.convert(),
+            agent_options: self.agent_options.convert(),
         }
     }
 }

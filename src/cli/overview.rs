@@ -119,13 +119,14 @@ impl Collector {
     /// Connects to the cluster as `status` does, and returns once the first status has arrived.
     pub(crate) async fn start(
         file: &Path,
-        reach: &AgentOptions,
+        agent_options: &AgentOptions,
         environment: &Environment,
     ) -> Result<Self, Failure> {
         let clock = environment.clock.clone();
         let (sender, collected) = watch::channel(Collected::default());
         let (started_in, started) = oneshot::channel();
-        let selection = failover::Selection { file: file.to_owned(), reach: reach.clone() };
+        let selection =
+            failover::Selection { file: file.to_owned(), agent_options: agent_options.clone() };
         let poller = poll::Poller { selection, collected: sender, clock: clock.clone() };
         // Finding an agent reads files and resolves names, which would block the caller's runtime.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

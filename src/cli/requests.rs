@@ -24,29 +24,30 @@ pub(crate) async fn require_applied(
 /// Pauses or resumes.
 pub(crate) async fn pause(
     request: PauseRequest,
-    asking: &RequestArgs,
+    request_args: &RequestArgs,
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let mut agent = agent_to_ask(&asking.spec.file, &asking.reach, environment, ui).await?;
-    let request = PauseRequest { timeout_ms: asking.timeout_ms(), ..request };
+    let mut agent =
+        agent_to_ask(&request_args.spec.file, &request_args.agent_options, environment, ui).await?;
+    let request = PauseRequest { timeout_ms: request_args.timeout_ms(), ..request };
     let lines = agent.pause(request).await?.into_inner();
-    ui.follow(lines, asking.output).await
+    ui.follow(lines, request_args.output).await
 }
 
 /// Finds or starts the agent of the spec's cluster. If the spec file is missing, uses `--agent` or
 /// this host's agent.
 pub(crate) async fn agent_to_ask(
     file: &Path,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<AgentClient<Channel>, Failure> {
-    if let Some(agent) = connect::known_agent(file, reach).await? {
+    if let Some(agent) = connect::known_agent(file, agent_options).await? {
         return Ok(agent);
     }
     let loaded = load(file, ui)?;
-    connect::find_or_start_agent(&loaded.spec, reach, environment).await
+    connect::find_or_start_agent(&loaded.spec, agent_options, environment).await
 }
 
 /// Loads the spec and prints its warnings.

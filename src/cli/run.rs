@@ -76,8 +76,8 @@ fn run_shim(arguments: &[OsString], environment: &Environment) -> u8 {
         return outcome::USAGE;
     };
     let adopt = arguments.get(3).is_some_and(|word| word == "--adopt");
-    let order = ShimArguments { dir: dir.into(), adopt };
-    match shim::run(order, &*environment.disk, &*environment.clock) {
+    let config = ShimArguments { dir: dir.into(), adopt };
+    match shim::run(config, &*environment.disk, &*environment.clock) {
         Ok(()) => outcome::OK,
         Err(error) => {
             ui.error(&format!("shim {}: {error:#}", dir.to_string_lossy()));

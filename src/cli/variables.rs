@@ -34,11 +34,11 @@ pub(crate) fn node<'a>(spec: &'a ClusterSpec, name: &str) -> Result<&'a NodeSpec
 pub(crate) async fn or_find(
     agent: Option<AgentClient<Channel>>,
     spec: &ClusterSpec,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
 ) -> Option<AgentClient<Channel>> {
     match agent {
         Some(agent) => Some(agent),
-        None => connect::find_agent(spec, reach).await,
+        None => connect::find_agent(spec, agent_options).await,
     }
 }
 
@@ -60,20 +60,20 @@ pub(crate) fn is_readable(file: &Path) -> bool {
 pub(crate) fn set_identity(
     variables: &mut BTreeMap<String, String>,
     spec: &ClusterSpec,
-    wanted: Option<&str>,
-    reach: &AgentOptions,
+    requested: Option<&str>,
+    agent_options: &AgentOptions,
     environment: &Environment,
 ) -> Result<Option<String>, Failure> {
     if spec.pki.is_none() {
         let text = "--client requires `mode = \"managed\"` in the spec's [tls] section";
-        return wanted.map_or(Ok(None), |_| Err(Failure::new(USAGE, text)));
+        return requested.map_or(Ok(None), |_| Err(Failure::new(USAGE, text)));
     }
-    let context = connect::context_of(spec, &reach.means)?;
+    let context = connect::context_of(spec, &agent_options.tls)?;
     let available = Available::find(spec, context.as_ref(), environment.clock.wall());
     let is_usable = |name: &str| variables.get(name).is_none_or(|file| is_readable(file.as_ref()));
     let has_root = TLS_VARIABLES.into_iter().all(is_usable);
     let situation = Situation { has_root, has_auth: spec.auth.is_some() };
-    let (files, note) = identity::choose(&available, wanted, situation)?;
+    let (files, note) = identity::choose(&available, requested, situation)?;
     for (name, file) in TLS_VARIABLES.into_iter().zip(files.into_iter().flatten()) {
         variables.insert(name.to_owned(), file.display().to_string());
     }
@@ -237,12 +237,12 @@ mod tests {
         let nasty = r#"it's "$HOME" `id` \ & ; * ~ # %s é"#;
         let all: BTreeMap<String, String> = [("X".to_owned(), nasty.to_owned())].into();
         #[expect(clippy::disallowed_methods, reason = "a real shell verifies the quoting")]
-        let told = std::process::Command::new("sh")
+        let output = std::process::Command::new("sh")
             .arg("-c")
             .arg(shell(&all) + "printf %s \"$X\"")
             .output()
             .expect("sh runs");
-        assert_eq!(String::from_utf8_lossy(&told.stdout), nasty);
+        assert_eq!(String::from_utf8_lossy(&output.stdout), nasty);
         assert!(systemd(&all).starts_with(r#"X="it's \"\$HOME\" \`id\` \\ "#));
         assert_eq!(
             serde_json::from_str::<BTreeMap<String, String>>(&json(&all)).expect("JSON"),

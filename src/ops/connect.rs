@@ -34,9 +34,9 @@ use wire::agentpb::agent_client::AgentClient;
 pub use self::{
     address::{context_of, credentials},
     ask::{applied_spec, lineage, status},
-    choose::Held,
+    choose::HeldSpec,
     current::{
-        CurrentSpec, DEFAULT, current_spec, current_spec_despite_mistakes, is_missing, spec_to_read,
+        CurrentSpec, DEFAULT, current_spec, current_spec_despite_errors, is_missing, spec_to_read,
     },
     dial::{file_denial, with_port},
     start::await_gone,
@@ -61,48 +61,56 @@ const SOCKETS: &str = "/proc/net/unix";
 const SOCKET_COLUMN: usize = 7;
 
 /// Like [`require_agent`], but discards the error.
-pub async fn find_agent(spec: &ClusterSpec, reach: &AgentOptions) -> Option<AgentClient<Channel>> {
-    require_agent(spec, reach).await.ok()
+pub async fn find_agent(
+    spec: &ClusterSpec,
+    agent_options: &AgentOptions,
+) -> Option<AgentClient<Channel>> {
+    require_agent(spec, agent_options).await.ok()
 }
 
 /// Connects to the agent given by `--agent`, else to an agent of the spec's cluster. Prefers a
 /// member of the control group, and among those this machine's.
 pub async fn require_agent(
     spec: &ClusterSpec,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
 ) -> Result<AgentClient<Channel>, Failure> {
-    Box::pin(by_spec::search(spec, reach)).await.map_err(|missed| missed.failure)
+    Box::pin(by_spec::search(spec, agent_options)).await.map_err(|missed| missed.failure)
 }
 
 /// Connects without a spec. Returns `None` if the spec file selects the cluster, or if nothing does.
 pub async fn known_agent(
     file: &Path,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
 ) -> Result<Option<AgentClient<Channel>>, Failure> {
-    if !current::is_unused(file, reach) {
+    if !current::is_unused(file, agent_options) {
         return Ok(None);
     }
-    Ok(Box::pin(without_spec::search(reach)).await?.map(|reached| reached.agent))
+    Ok(Box::pin(without_spec::search(agent_options)).await?.map(|reached| reached.agent))
 }
 
 /// Connects to an agent of the cluster. Tolerates errors in the spec file, so that they cannot hide
 /// a running cluster.
-pub async fn agent_for(file: &Path, reach: &AgentOptions) -> Result<AgentClient<Channel>, Failure> {
-    if current::is_unused(file, reach) {
-        return known_agent(file, reach).await?.ok_or_else(|| current::no_cluster(file));
+pub async fn agent_for(
+    file: &Path,
+    agent_options: &AgentOptions,
+) -> Result<AgentClient<Channel>, Failure> {
+    if current::is_unused(file, agent_options) {
+        return known_agent(file, agent_options).await?.ok_or_else(|| current::no_cluster(file));
     }
-    match (spec::load_despite_mistakes(file), &reach.agent) {
-        (Err(_), Some(address)) => Box::pin(address::named_agent(address, None, reach)).await,
-        (spec, _) => require_agent(&spec?, reach).await,
+    match (spec::load_despite_mistakes(file), &agent_options.agent) {
+        (Err(_), Some(address)) => {
+            Box::pin(address::named_agent(address, None, agent_options)).await
+        }
+        (spec, _) => require_agent(&spec?, agent_options).await,
     }
 }
 
 /// Like [`spec_to_read`], but returns only the spec and the agent that supplied it.
 pub async fn spec_or_applied(
     file: &Path,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
 ) -> Result<(ClusterSpec, Option<AgentClient<Channel>>), Failure> {
-    let CurrentSpec { loaded, agent, .. } = spec_to_read(file, reach).await?;
+    let CurrentSpec { loaded, agent, .. } = spec_to_read(file, agent_options).await?;
     Ok((loaded.spec, agent))
 }
 
@@ -111,7 +119,7 @@ pub async fn spec_or_applied(
 pub async fn agent_at(
     host: &str,
     port: Option<u16>,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
 ) -> Result<AgentClient<Channel>, String> {
     let is_meant = port.is_none_or(|port| port == agent_port());
     let packaged = match this_host::agent_file().filter(|_| is_meant && is_local(host)) {
@@ -122,8 +130,9 @@ pub async fn agent_at(
         return Ok(link.agent.clone());
     }
     // Each loopback address of this machine may have its own agent.
-    let address = address::completed(host, port, &reach.means);
-    let dialled = Box::pin(address::by_address(Target { host, address: &address }, &reach.means));
+    let address = address::completed(host, port, &agent_options.tls);
+    let dialled =
+        Box::pin(address::by_address(Target { host, address: &address }, &agent_options.tls));
     dialled.await.or_else(|reason| packaged.ok_or(reason)).map(|link| link.agent)
 }
 
@@ -161,13 +170,13 @@ pub async fn agents_here() -> Vec<AgentClient<Channel>> {
 pub async fn answering(
     spec: &ClusterSpec,
     hosts: &[String],
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
 ) -> Option<String> {
-    let means = &credentials(spec, reach).unwrap_or_else(|_| reach.means.clone());
+    let tls = &credentials(spec, agent_options).unwrap_or_else(|_| agent_options.tls.clone());
     let probes = hosts.iter().map(|host| async move {
         let address = format!("{host}:{}", spec.agent.port);
         tls::resolver::resolve(&address).await.ok()?;
-        let agent = dial(Target { host, address: &address }, means);
+        let agent = dial(Target { host, address: &address }, tls);
         let answer = tokio::time::timeout(OFF_MAX, agent).await;
         matches!(answer, Ok(Ok(_))).then_some(host)
     });
@@ -178,20 +187,20 @@ pub async fn answering(
 /// Connects to an agent. Starts one if none answers and all nodes are on this machine.
 pub async fn find_or_start_agent(
     spec: &ClusterSpec,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
     environment: &Environment,
 ) -> Result<AgentClient<Channel>, Failure> {
-    find_or_start_service(spec, reach, environment, None).await
+    find_or_start_service(spec, agent_options, environment, None).await
 }
 
 /// Like [`find_or_start_agent`]. A new agent writes its PID to `pid_file` for the init system.
 pub async fn find_or_start_service(
     spec: &ClusterSpec,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
     environment: &Environment,
     pid_file: Option<&str>,
 ) -> Result<AgentClient<Channel>, Failure> {
-    match Box::pin(by_spec::search(spec, reach)).await {
+    match Box::pin(by_spec::search(spec, agent_options)).await {
         Err(Missed { may_start: true, .. }) => {
             start(&spec.agent.state_dir, environment, pid_file).await
         }
@@ -202,22 +211,22 @@ pub async fn find_or_start_service(
 /// Connects to this machine's agent. Starts one if none answers and all nodes are on this machine.
 pub async fn agent_here(
     spec: &ClusterSpec,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
     environment: &Environment,
 ) -> Result<AgentClient<Channel>, Failure> {
     if remote_hosts(spec).is_empty() {
-        let reach = AgentOptions { agent: None, means: reach.means.clone() };
-        return find_or_start_agent(spec, &reach, environment).await;
+        let agent_options = AgentOptions { agent: None, tls: agent_options.tls.clone() };
+        return find_or_start_agent(spec, &agent_options, environment).await;
     }
-    running_agent_here(spec, reach).await
+    running_agent_here(spec, agent_options).await
 }
 
 /// Connects to this machine's agent without starting one.
 pub(crate) async fn running_agent_here(
     spec: &ClusterSpec,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
 ) -> Result<AgentClient<Channel>, Failure> {
-    let (means, sockets) = (credentials(spec, reach)?, by_spec::sockets(spec));
+    let (tls, sockets) = (credentials(spec, agent_options)?, by_spec::sockets(spec));
     for socket in sockets.clone() {
         if let Some(link) = on_socket(socket).await {
             return Ok(link.agent);
@@ -227,7 +236,7 @@ pub(crate) async fn running_agent_here(
     // Its `agent.toml` may name a different state directory, so try TCP too.
     for probe::Route { host, address } in by_spec::routes(spec, None, is_alone) {
         if is_local(&host)
-            && let Ok(link) = dial(Target { host: &host, address: &address }, &means).await
+            && let Ok(link) = dial(Target { host: &host, address: &address }, &tls).await
             && (!is_alone || link.host == host)
         {
             return Ok(link.agent);
@@ -246,11 +255,11 @@ pub(crate) async fn running_agent_here(
 /// first bootstrap.
 pub(crate) async fn lineage_on_record(
     spec: &ClusterSpec,
-    means: TlsOptions,
+    tls: TlsOptions,
     environment: &Environment,
 ) -> Result<Option<Lineage>, Failure> {
-    let reach = AgentOptions { agent: None, means };
-    let agent = find_agent(spec, &reach).await;
+    let agent_options = AgentOptions { agent: None, tls };
+    let agent = find_agent(spec, &agent_options).await;
     recorded_lineage(spec, agent, environment).await
 }
 

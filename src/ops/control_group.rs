@@ -20,7 +20,7 @@ pub struct Group<'a> {
     spec: &'a ClusterSpec,
     /// The hosts that the operator confirms to be permanently off.
     lost: &'a [String],
-    reach: AgentOptions,
+    agent_options: AgentOptions,
     pub found: MajorityResponse,
 }
 
@@ -29,19 +29,20 @@ impl<'a> Group<'a> {
     pub async fn inspect(
         spec: &'a ClusterSpec,
         lost: &'a [String],
-        reach: &AgentOptions,
+        agent_options: &AgentOptions,
     ) -> Result<Self, Failure> {
-        let answers = Box::pin(connect::answering(spec, lost, reach));
-        let (found, answers) = tokio::join!(Box::pin(inspect_group(spec, lost, reach)), answers);
-        let (mut found, reach) = found?;
+        let answers = Box::pin(connect::answering(spec, lost, agent_options));
+        let (found, answers) =
+            tokio::join!(Box::pin(inspect_group(spec, lost, agent_options)), answers);
+        let (mut found, agent_options) = found?;
         if found.refused.is_empty() {
             found.refused = answers.unwrap_or_default();
         }
-        Ok(Self { spec, lost, reach, found })
+        Ok(Self { spec, lost, agent_options, found })
     }
 
     pub async fn agent(&self) -> Result<AgentClient<Channel>, Failure> {
-        Box::pin(connect::require_agent(self.spec, &self.reach)).await
+        Box::pin(connect::require_agent(self.spec, &self.agent_options)).await
     }
 
     /// Abandons the group. Returns the ID of the new one.
@@ -104,7 +105,7 @@ impl<'a> Group<'a> {
 
     /// The hosts whose agents have not joined yet, or `None` until the group has a leader.
     async fn missing(&self, number: u64) -> Option<Vec<String>> {
-        let found = ask(self.spec, &self.reach, &MajorityRequest::default()).await.ok()?;
+        let found = ask(self.spec, &self.agent_options, &MajorityRequest::default()).await.ok()?;
         let mut awaited = found.awaited;
         awaited.retain(|host| !self.lost.contains(host));
         (found.group == number && found.verdict == "majority").then_some(awaited)
@@ -122,13 +123,13 @@ fn request(lost: &[String], spec: &ClusterSpec) -> MajorityRequest {
 async fn inspect_group(
     spec: &ClusterSpec,
     lost: &[String],
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
 ) -> Result<(MajorityResponse, AgentOptions), Failure> {
-    let AgentOptions { agent, means } = reach;
-    let at = |agent: Option<String>| AgentOptions { agent, means: means.clone() };
+    let AgentOptions { agent, tls } = agent_options;
+    let at = |agent: Option<String>| AgentOptions { agent, tls: tls.clone() };
     let request = request(lost, spec);
-    let mut reach = at(agent.clone());
-    let mut found = ask(spec, &reach, &request).await;
+    let mut agent_options = at(agent.clone());
+    let mut found = ask(spec, &agent_options, &request).await;
     if agent.is_none() {
         // This machine's agent may have lost its state. Another agent then knows the group.
         let is_lost = |address: &str| {
@@ -138,24 +139,24 @@ async fn inspect_group(
             if !found.as_ref().is_err_and(|failure| failure.code == REFUSED) {
                 break;
             }
-            reach = at(Some(address.clone()));
-            found = ask(spec, &reach, &request).await.or(found);
+            agent_options = at(Some(address.clone()));
+            found = ask(spec, &agent_options, &request).await.or(found);
         }
     }
     let found = found?;
     if found.is_successor || found.successor_address.is_empty() {
-        return Ok((found, reach));
+        return Ok((found, agent_options));
     }
-    let reach = at(Some(found.successor_address));
-    Ok((ask(spec, &reach, &request).await?, reach))
+    let agent_options = at(Some(found.successor_address));
+    Ok((ask(spec, &agent_options, &request).await?, agent_options))
 }
 
 async fn ask(
     spec: &ClusterSpec,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
     request: &MajorityRequest,
 ) -> Result<MajorityResponse, Failure> {
-    let mut agent = Box::pin(connect::require_agent(spec, reach)).await?;
+    let mut agent = Box::pin(connect::require_agent(spec, agent_options)).await?;
     match agent.majority(request.clone()).await {
         Ok(found) => Ok(found.into_inner()),
         Err(status) if status.code() == tonic::Code::Unimplemented => {

@@ -11,7 +11,7 @@ use futures::future::join_all;
 use serde::Serialize;
 
 pub use self::print::text;
-use self::survey::{Answer, Survey};
+use self::survey::{HostResponse, Survey};
 
 /// The checks that need the host's agent, or this command running on the host.
 const ON_HOST: [Check; 6] = [
@@ -66,10 +66,10 @@ pub async fn diagnose(survey: &Survey<'_>) -> Diagnosis {
         };
         findings.extend(found.findings.iter().cloned());
         examined.push((host, found));
-        readings.push(clocks::Reading::of(host, answer.asked_ms, answer.ended_ms, found));
+        readings.push(clocks::Reading::of(host, answer.started_ms, answer.ended_ms, found));
     }
-    findings.extend(ports::judge(&examined, survey.is_applied));
-    findings.extend(clocks::judge(&readings, survey.host_count()));
+    findings.extend(ports::evaluate(&examined, survey.is_applied));
+    findings.extend(clocks::evaluate(&readings, survey.host_count()));
     findings.extend(of_cluster(survey));
     findings.sort_by_key(|finding| (finding.check, std::cmp::Reverse(finding.result)));
     findings.dedup();
@@ -82,7 +82,7 @@ pub async fn diagnose(survey: &Survey<'_>) -> Diagnosis {
     }
 }
 
-fn agent_finding(survey: &Survey<'_>, host: &str, answer: &Answer<HostDiagnosis>) -> Finding {
+fn agent_finding(survey: &Survey<'_>, host: &str, answer: &HostResponse<HostDiagnosis>) -> Finding {
     let Some(fault) = &answer.fault else {
         return Finding::passed(Check::Agents, "the agent answers");
     };

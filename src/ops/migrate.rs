@@ -68,7 +68,7 @@ pub struct MigrateRequest {
     /// How long to wait for the new cluster to form, and to open.
     pub timeout: Duration,
     pub output: Output,
-    pub reach: AgentOptions,
+    pub agent_options: AgentOptions,
 }
 
 /// The last line of `--output json`.
@@ -124,12 +124,12 @@ impl Job<'_> {
         let (arguments, environment) = (self.arguments, self.environment);
         let endpoints = arguments.source.endpoints()?;
         let file = arguments.spec_file.clone();
-        let loaded = Box::pin(connect::current_spec(&file, &arguments.reach)).await?.loaded;
+        let loaded = Box::pin(connect::current_spec(&file, &arguments.agent_options)).await?.loaded;
         let default = || file.with_file_name(format!("{}.migration", loaded.spec.name));
         let directory = arguments.work_dir.clone().unwrap_or_else(default);
         let workspace = Workspace::new(environment.disk.clone(), std::path::absolute(directory)?);
-        let MigrateRequest { reach, dry_run, timeout, output, .. } = arguments;
-        let destination = Destination::new(file, reach, *dry_run, *timeout, *output);
+        let MigrateRequest { agent_options, dry_run, timeout, output, .. } = arguments;
+        let destination = Destination::new(file, agent_options, *dry_run, *timeout, *output);
         let state = workspace.state()?;
         if let Some(state) = state.as_ref().filter(|_| !dry_run)
             && let Some(opening) = &state.opening

@@ -54,7 +54,7 @@ pub struct MigrateV2Request {
     /// Time limit, from the first write.
     pub timeout: Duration,
     pub output: Output,
-    pub reach: AgentOptions,
+    pub agent_options: AgentOptions,
     pub spec_file: PathBuf,
 }
 
@@ -90,9 +90,9 @@ pub async fn run(
     reporter.start_progress(arguments.output);
     let mut report = Report::default();
     let result = Box::pin(async {
-        let (file, reach) = (&arguments.spec_file, &arguments.reach);
-        let cluster = Cluster::connect(file, reach, environment).await?;
-        let source = Source::connect(file, reach).await?;
+        let (file, agent_options) = (&arguments.spec_file, &arguments.agent_options);
+        let cluster = Cluster::connect(file, agent_options, environment).await?;
+        let source = Source::connect(file, agent_options).await?;
         let report = &mut report;
         Box::pin(Job { arguments, environment, cluster, source, reporter, report }.run()).await
     });

@@ -60,12 +60,13 @@ impl RenderedPlan {
 /// Gets the plan from an agent, or computes it from the records on disk if none answers.
 pub async fn plan_of(
     loaded: &Loaded,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
     environment: &Environment,
 ) -> Result<RenderedPlan, Failure> {
-    let found = connect::find_agent(&loaded.spec, reach).await;
-    if found.is_none() && (reach.agent.is_some() || !remote_hosts(&loaded.spec).is_empty()) {
-        connect::require_agent(&loaded.spec, reach).await?;
+    let found = connect::find_agent(&loaded.spec, agent_options).await;
+    if found.is_none() && (agent_options.agent.is_some() || !remote_hosts(&loaded.spec).is_empty())
+    {
+        connect::require_agent(&loaded.spec, agent_options).await?;
     }
     if let Some(mut agent) = found {
         let request = PlanRequest { source: source(loaded), text: loaded.text.clone() };

@@ -33,7 +33,7 @@ use self::{
     admission::{is_needed, may_begin, may_form},
     announce::{Target, announcement, assumption, unknown_voters},
     epoch::{check_epoch, check_time},
-    source::{Readable, Source, check_room},
+    source::{Readable, Source, check_free_space},
     warnings::{confirm_weaker_auth, weaker_auth, weaker_auth_than_cluster},
 };
 use crate::{
@@ -42,7 +42,7 @@ use crate::{
         key_text::Prefix,
         lease_warning::report_unknown_ttls,
         restore_point::{
-            Request, RestorePoint, RestorePointSelector, TimeRule, choose, choose_and_read,
+            PointRequest, RestorePoint, RestorePointSelector, TimeRule, choose, choose_and_read,
             fault_lines,
         },
     },
@@ -60,7 +60,7 @@ const INTERRUPTED: &str =
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct RestoreRequest {
-    pub which: RestorePointSelector,
+    pub selector: RestorePointSelector,
     /// Restore from this snapshot or data directory instead of a backup.
     pub from_snapshot: Option<PathBuf>,
     /// Write only the keys with this prefix back into the running cluster.
@@ -86,7 +86,7 @@ pub struct RestoreRequest {
     /// How long to follow the restore.
     pub timeout: Duration,
     pub output: Output,
-    pub place: BackupSource,
+    pub source: BackupSource,
 }
 
 pub async fn restore(
@@ -105,19 +105,19 @@ async fn restore_cluster(
     environment: &Environment,
     reporter: &mut dyn Reporter,
 ) -> Result<Outcome, Failure> {
-    let BackupSource { spec_file, reach, .. } = &arguments.place;
-    let loaded = Box::pin(connect::current_spec(spec_file, reach)).await?.loaded;
+    let BackupSource { spec_file, agent_options, .. } = &arguments.source;
+    let loaded = Box::pin(connect::current_spec(spec_file, agent_options)).await?.loaded;
     let spec = loaded.spec.clone();
     let is_enrolled = Box::pin(form::enrol(&spec, arguments, environment, reporter)).await?;
-    let is_new =
-        !is_enrolled || form::is_new_and_formable(&loaded, reach, arguments, environment).await?;
-    let known = backups(arguments, is_new, environment, reporter).await?;
-    let job = Job { arguments, spec: &spec, known: &known, is_new, environment };
+    let is_new = !is_enrolled
+        || form::is_new_and_formable(&loaded, agent_options, arguments, environment).await?;
+    let backups = list_backups(arguments, is_new, environment, reporter).await?;
+    let job = Job { arguments, spec: &spec, backups: &backups, is_new, environment };
     let source = job.select()?;
     if is_new && is_enrolled && job.v2(&source).is_some() {
-        form::check_v2_keys(&loaded, reach, environment).await?;
+        form::check_v2_keys(&loaded, agent_options, environment).await?;
     }
-    let found = form::find_agent(&spec, reach, arguments.dry_run, environment);
+    let found = form::find_agent(&spec, agent_options, arguments.dry_run, environment);
     let Some(mut agent) = (if is_enrolled { found.await? } else { None }) else {
         return job.announce_without_agent(source, reporter).map(|()| Outcome::Done);
     };
@@ -143,7 +143,7 @@ async fn restore_cluster(
     let mut interrupts = signal(SignalKind::interrupt())?;
     if is_new {
         let formed =
-            form::form(&mut agent, reach, loaded, arguments, environment, reporter).await?;
+            form::form(&mut agent, agent_options, loaded, arguments, environment, reporter).await?;
         if formed != Outcome::Verdict(Verdict::Converged) {
             return Ok(formed);
         }
@@ -201,25 +201,25 @@ struct Staged {
 struct Job<'a> {
     arguments: &'a RestoreRequest,
     spec: &'a ClusterSpec,
-    known: &'a ClusterBackups,
+    backups: &'a ClusterBackups,
     is_new: bool,
     environment: &'a Environment,
 }
 
 impl<'a> Job<'a> {
-    fn request(&self) -> Request<'a> {
-        let (which, now) = (&self.arguments.which, self.environment.clock.wall());
-        let is_own = !self.is_new && self.arguments.place.from.is_none();
+    fn request(&self) -> PointRequest<'a> {
+        let (selector, now) = (&self.arguments.selector, self.environment.clock.wall());
+        let is_own = !self.is_new && self.arguments.source.from.is_none();
         let time = if is_own { TimeRule::LastOfAnyEpoch } else { TimeRule::LastKnown };
-        Request { which, needs_verified: true, time, now }
+        PointRequest { selector, needs_verified: true, time, now }
     }
 
     /// Selects the state to restore, without reading any backup.
     fn select(&self) -> Result<Source<'a>, Failure> {
-        let Self { arguments, spec, known, environment, .. } = *self;
+        let Self { arguments, spec, backups, environment, .. } = *self;
         let source = match &arguments.from_snapshot {
             Some(file) => Source::saved(file, arguments.skip_hash_check, spec, environment)?,
-            None => Source::Backup(choose(known, self.request())?),
+            None => Source::Backup(choose(backups, self.request())?),
         };
         v2_keys::check_version(self.v2(&source), spec)?;
         Ok(source)
@@ -239,7 +239,7 @@ impl<'a> Job<'a> {
         let (source, _) = self.read(source, reporter)?;
         let mut lines = announcement(&source, self.spec, Target::NewCluster, &[], self.environment);
         lines.extend(v2_keys::announcement(&source, self.arguments.discard_v2_keys));
-        let auth = weaker_auth(&source, None, self.known);
+        let auth = weaker_auth(&source, None, self.backups);
         lines.iter().map(String::as_str).chain(auth).for_each(|line| reporter.error(line));
         Ok(())
     }
@@ -251,9 +251,9 @@ impl<'a> Job<'a> {
         agent: &mut AgentClient<Channel>,
         reporter: &mut dyn Reporter,
     ) -> Result<(Source<'a>, Option<Readable>), Failure> {
-        let Self { arguments, spec, known, is_new, environment } = *self;
+        let Self { arguments, spec, backups, is_new, environment } = *self;
         let lineage = connect::lineage(agent).await?.filter(|_| !is_new);
-        let is_latest = arguments.which.is_latest() && arguments.place.from.is_none();
+        let is_latest = arguments.selector.is_latest() && arguments.source.from.is_none();
         let found = if is_new {
             may_form(agent, spec).await.map(|()| None)
         } else {
@@ -269,12 +269,12 @@ impl<'a> Job<'a> {
         // A restore that is refused anyway is announced without reading its files.
         let (source, file) =
             if found.is_ok() { self.read(source, reporter)? } else { (source, None) };
-        if let (Source::Backup(chosen), None, Some(lineage)) =
-            (&source, &arguments.place.from, &lineage)
-            && let Some(text) = check_epoch(chosen.manifest.id, lineage, is_latest)?
+        if let (Source::Backup(point), None, Some(lineage)) =
+            (&source, &arguments.source.from, &lineage)
+            && let Some(text) = check_epoch(point.manifest.id, lineage, is_latest)?
         {
             let last = last_recovery(agent).await?.filter(|it| it.attempt.epoch == lineage.epoch);
-            check_time(chosen.state, arguments.which.at, last.map(|it| it.begun_ms))?;
+            check_time(point.state, arguments.selector.at, last.map(|it| it.begun_ms))?;
             reporter.error(&text);
         }
         let evidence = found.as_ref().ok().and_then(Option::as_ref);
@@ -290,8 +290,8 @@ impl<'a> Job<'a> {
             reporter.error(&assumption);
         }
         let auth_warning = match found? {
-            Some(found) => weaker_auth_than_cluster(&source, &found, lineage.as_ref(), known),
-            None => weaker_auth(&source, None, known),
+            Some(found) => weaker_auth_than_cluster(&source, &found, lineage.as_ref(), backups),
+            None => weaker_auth(&source, None, backups),
         };
         if !is_new && let Some(warning) = v2_keys::removal_warning(&source, agent, spec).await {
             reporter.error(warning);
@@ -314,40 +314,40 @@ impl<'a> Job<'a> {
         if !matches!(source, Source::Backup(_)) {
             return Ok((source, None));
         }
-        let Self { arguments, spec, known, environment, .. } = *self;
-        let read = |chosen: &RestorePoint<'a>| {
+        let Self { arguments, spec, backups, environment, .. } = *self;
+        let read = |point: &RestorePoint<'a>| {
             if !arguments.dry_run {
-                let source = Source::Backup(chosen.clone());
+                let source = Source::Backup(point.clone());
                 return source
-                    .as_file(known, spec, arguments.discard_v2_keys, environment)
+                    .as_file(backups, spec, arguments.discard_v2_keys, environment)
                     .map(Some);
             }
-            check_room(spec, chosen, &*environment.disk)?;
-            Ok(known.catalog.check(&chosen.route()).map(|()| None)?)
+            check_free_space(spec, point, &*environment.disk)?;
+            Ok(backups.catalog.check(&point.route()).map(|()| None)?)
         };
-        let (chosen, file) = choose_and_read(known, self.request(), |chosen| {
+        let (point, file) = choose_and_read(backups, self.request(), |point| {
             // Like the announcement, this goes to standard error even with `--output json`.
             reporter.start_progress(Output::Text);
-            let (catalog, revision) = (&known.catalog, chosen.state.revision);
+            let (catalog, revision) = (&backups.catalog, point.state.revision);
             reporter.step(format!("Reading the backed-up state at revision {revision}"));
             let detail = || match catalog.replayed_revision() {
                 Some(reached) => format!("deltas read up to revision {reached}"),
                 None => "unpacking and checking files".to_owned(),
             };
-            let result = reporter.during(detail, || read(chosen));
+            let result = reporter.during(detail, || read(point));
             reporter.clear();
             result
         })?;
-        for fault in fault_lines(&known.catalog) {
+        for fault in fault_lines(&backups.catalog) {
             reporter.error(&format!("warning: used other files because of {fault}"));
         }
-        Ok((Source::Backup(chosen), file))
+        Ok((Source::Backup(point), file))
     }
 
     /// Turns a file or directory of `--from-snapshot` into a plain snapshot.
     fn write(&self, source: &Source<'_>, reporter: &mut dyn Reporter) -> Result<Readable, Failure> {
         let file = source.as_file(
-            self.known,
+            self.backups,
             self.spec,
             self.arguments.discard_v2_keys,
             self.environment,
@@ -358,7 +358,7 @@ impl<'a> Job<'a> {
 }
 
 /// Lists the backups to choose from. A new cluster may use those of an earlier one.
-async fn backups(
+async fn list_backups(
     arguments: &RestoreRequest,
     is_new: bool,
     environment: &Environment,
@@ -367,9 +367,9 @@ async fn backups(
     if arguments.from_snapshot.is_some() {
         Listing::default().only_cluster()
     } else if is_new {
-        discover::listed(&arguments.place, environment, reporter).await?.only_cluster()
+        discover::listed(&arguments.source, environment, reporter).await?.only_cluster()
     } else {
-        discover::list_cluster_backups(&arguments.place, environment, reporter).await
+        discover::list_cluster_backups(&arguments.source, environment, reporter).await
     }
 }
 

@@ -43,11 +43,11 @@ impl Store {
     /// # Errors
     /// There is no CA, the name is invalid, or an existing certificate does not match the request.
     /// Nothing is issued in these cases.
-    pub fn issue(&self, asked: &IssueRequest) -> Result<Vec<IssuedFile>, PkiError> {
-        let name = bare(&asked.name);
+    pub fn issue(&self, requested: &IssueRequest) -> Result<Vec<IssuedFile>, PkiError> {
+        let name = bare(&requested.name);
         check_name(name)?;
         // Older versions of Go take the common name for a host name.
-        if asked.holder != Holder::Host
+        if requested.holder != Holder::Host
             && name.trim_end_matches('.').eq_ignore_ascii_case(HOST_MARKER)
         {
             return Err(PkiError::Refused(format!(
@@ -55,25 +55,25 @@ impl Store {
             )));
         }
         let authority = self.signing_authority()?;
-        let kind = if asked.holder == Holder::Host { HOSTS_DIR } else { PEOPLE };
-        let folder = format!("{kind}/{name}");
-        let path = self.dir.join(&folder);
+        let kind = if requested.holder == Holder::Host { HOSTS_DIR } else { PEOPLE };
+        let dir = format!("{kind}/{name}");
+        let path = self.dir.join(&dir);
         let person = self.dir.join(PEOPLE).join(name);
-        if asked.holder == Holder::Host && !self.exists(&path)? && self.exists(&person)? {
+        if requested.holder == Holder::Host && !self.exists(&path)? && self.exists(&person)? {
             return Err(PkiError::Refused(format!(
                 "{name} already has a user certificate ({}); pass --for operator, reader or client",
                 person.display()
             )));
         }
-        let wanted = requests(asked, name);
-        for (stem, request) in &wanted {
-            self.check_kept(&path.join(format!("{stem}.pem")), request, asked)?;
+        let desired = requests(requested, name);
+        for (stem, request) in &desired {
+            self.check_kept(&path.join(format!("{stem}.pem")), request, requested)?;
         }
         let made = self.disk.create_dir_all(&path);
         made.map_err(|source| PkiError::Disk { path: path.clone(), source })?;
         let mut done = Vec::new();
-        for (stem, request) in wanted {
-            done.push(self.issue_one(&authority, &folder, stem, request, asked.renew)?);
+        for (stem, request) in desired {
+            done.push(self.issue_one(&authority, &dir, stem, request, requested.renew)?);
         }
         self.put_if_other(&path.join(spec::tls::BUNDLE_FILE), &self.trusted()?)?;
         Ok(done)
@@ -89,25 +89,25 @@ impl Store {
     /// the spec's lifetime, a new host gets one.
     pub fn issue_host(
         &self,
-        asked: &IssueRequest,
+        requested: &IssueRequest,
         renewal: Option<Duration>,
     ) -> Result<Vec<IssuedFile>, PkiError> {
-        let name = bare(&asked.name);
+        let name = bare(&requested.name);
         check_name(name)?;
         let dir = self.dir.join(HOSTS_DIR).join(name);
         let is_there = self.exists(&dir.join("agent.pem"))?;
         let is_person = self.exists(&self.dir.join(PEOPLE).join(name))?;
-        let gets_one = renewal.is_some() && !is_person && (asked.renew || !is_there);
+        let gets_one = renewal.is_some() && !is_person && (requested.renew || !is_there);
         if !has_issuer(&dir) && !gets_one {
-            return self.issue(asked);
+            return self.issue(requested);
         }
         let file = dir.join(ISSUER_FILE);
-        if is_there && !asked.renew {
-            let (_, agent) = &requests(asked, name)[0];
-            self.check_kept(&dir.join("agent.pem"), agent, asked)?;
+        if is_there && !requested.renew {
+            let (_, agent) = &requests(requested, name)[0];
+            self.check_kept(&dir.join("agent.pem"), agent, requested)?;
             return Ok(vec![IssuedFile { file, result: IssueResult::Kept }]);
         }
-        self.create_issuer(name, &asked.hosts, renewal.unwrap_or(DEFAULT_LIFE))?;
+        self.create_issuer(name, &requested.hosts, renewal.unwrap_or(DEFAULT_LIFE))?;
         let result = if is_there { IssueResult::Renewed } else { IssueResult::Made };
         Ok(vec![IssuedFile { file, result }])
     }
@@ -117,9 +117,9 @@ impl Store {
         &self,
         file: &Path,
         request: &Request,
-        asked: &IssueRequest,
+        requested: &IssueRequest,
     ) -> Result<(), PkiError> {
-        if asked.renew || !self.exists(file)? {
+        if requested.renew || !self.exists(file)? {
             return Ok(());
         }
         let certificate = leaf(file)?;
@@ -145,12 +145,12 @@ impl Store {
     fn issue_one(
         &self,
         authority: &Authority,
-        folder: &str,
+        dir: &str,
         stem: &str,
         mut request: Request,
         renew: bool,
     ) -> Result<IssuedFile, PkiError> {
-        let (file, key) = pair(&self.dir.join(folder), stem);
+        let (file, key) = pair(&self.dir.join(dir), stem);
         let is_there = self.exists(&file)?;
         if is_there && !renew && self.exists(&key)? {
             return Ok(IssuedFile { file, result: IssueResult::Kept });
@@ -169,8 +169,8 @@ impl Store {
             }
         } else if self.exists(&key)? {
             // An orphaned key, perhaps from an interrupted run, is never overwritten.
-            let label = format!("{}-{stem}-key", folder.replace('/', "-"));
-            self.move_to_archive(&format!("{folder}/{stem}-key.pem"), &label)?;
+            let label = format!("{}-{stem}-key", dir.replace('/', "-"));
+            self.move_to_archive(&format!("{dir}/{stem}-key.pem"), &label)?;
         }
         authority.issue(&request, self.now)?.save(&*self.disk, &file, &key)?;
         Ok(IssuedFile {
@@ -184,10 +184,10 @@ impl Store {
     pub fn expiring(&self) -> Result<Vec<PathBuf>, PkiError> {
         let mut due = Vec::new();
         // Agents renew the certificates of an issuer.
-        for folder in self.holder_dirs()?.into_iter().filter(|folder| !has_issuer(folder)) {
-            for file in self.leaves(&folder)? {
+        for dir in self.holder_dirs()?.into_iter().filter(|dir| !has_issuer(dir)) {
+            for file in self.leaves(&dir)? {
                 let is_due = leaf(&file)?.is_near_expiry(self.now);
-                let (certificate, key) = pair(&folder, &stem_of(&file));
+                let (certificate, key) = pair(&dir, &stem_of(&file));
                 if is_due || !tls::is_pair(&CertificateFiles { certificate, key }) {
                     due.push(file);
                 }
@@ -196,10 +196,10 @@ impl Store {
         Ok(due)
     }
 
-    /// Reissues a certificate with the same holder and names. Without `life`, it keeps its previous
+    /// Reissues a certificate with the same holder and names. Without `lifetime`, it keeps its previous
     /// validity period.
-    pub fn renew(&self, file: &Path, life: Option<Duration>) -> Result<IssuedFile, PkiError> {
-        self.issue_again(&self.signing_authority()?, file, life)?;
+    pub fn renew(&self, file: &Path, lifetime: Option<Duration>) -> Result<IssuedFile, PkiError> {
+        self.issue_again(&self.signing_authority()?, file, lifetime)?;
         Ok(IssuedFile { file: file.to_owned(), result: IssueResult::Renewed })
     }
 
@@ -208,14 +208,14 @@ impl Store {
         &self,
         authority: &Authority,
         file: &Path,
-        life: Option<Duration>,
+        lifetime: Option<Duration>,
     ) -> Result<(), PkiError> {
         let (certificate, stem) = (leaf(file)?, stem_of(file));
         let request = Request {
             common_name: certificate.common_name.clone(),
             hosts: certificate.names(),
             purpose: purpose_of(&certificate, &stem),
-            life: life.unwrap_or_else(|| certificate.life()),
+            life: lifetime.unwrap_or_else(|| certificate.life()),
         };
         let (file, key) = pair(file.parent().unwrap_or(&self.dir), &stem);
         authority.issue(&request, self.now)?.save(&*self.disk, &file, &key)?;
@@ -223,14 +223,14 @@ impl Store {
     }
 
     /// The distinct directories that contain these files.
-    pub fn folders_of(&self, files: &[IssuedFile]) -> BTreeSet<CarriedFolder> {
-        let folder = |issued: &IssuedFile| {
+    pub fn dirs_of(&self, files: &[IssuedFile]) -> BTreeSet<HolderDir> {
+        let dir = |issued: &IssuedFile| {
             let path = issued.file.parent()?.to_owned();
             let name = path.file_name()?.to_string_lossy().into_owned();
             let is_host = path.parent() == Some(&self.dir.join(HOSTS_DIR));
-            Some(CarriedFolder { path, name, is_host })
+            Some(HolderDir { path, name, is_host })
         };
-        files.iter().filter_map(folder).collect()
+        files.iter().filter_map(dir).collect()
     }
 
     /// A warning if the CA expires before a certificate issued now would.
@@ -250,8 +250,8 @@ impl Store {
 }
 
 /// The paths of a certificate and its key.
-pub fn pair(folder: &Path, stem: &str) -> (PathBuf, PathBuf) {
-    (folder.join(format!("{stem}.pem")), folder.join(format!("{stem}-key.pem")))
+pub fn pair(dir: &Path, stem: &str) -> (PathBuf, PathBuf) {
+    (dir.join(format!("{stem}.pem")), dir.join(format!("{stem}-key.pem")))
 }
 
 pub(crate) fn stem_of(file: &Path) -> String {
@@ -269,22 +269,22 @@ pub(crate) fn purpose_of(certificate: &Certificate, stem: &str) -> Purpose {
     }
 }
 
-fn requests(asked: &IssueRequest, name: &str) -> Vec<(&'static str, Request)> {
+fn requests(requested: &IssueRequest, name: &str) -> Vec<(&'static str, Request)> {
     let request = |common_name: &str, hosts: &[String], purpose| Request {
         common_name: common_name.to_owned(),
         hosts: hosts.to_vec(),
         purpose,
-        life: asked.life,
+        life: requested.lifetime,
     };
     let person = |purpose| vec![("client", request(name, &[], purpose))];
-    match asked.holder {
+    match requested.holder {
         Holder::Operator => person(Purpose::Person(Role::Operator)),
         Holder::Reader => person(Purpose::Person(Role::Reader)),
         Holder::Client => person(Purpose::Client),
         Holder::AnonymousClient => vec![("client", request("", &[], Purpose::Client))],
         Holder::Host => {
             let mut hosts: Vec<String> = vec![name.to_owned()];
-            let more = asked.hosts.iter().map(|host| bare(host));
+            let more = requested.hosts.iter().map(|host| bare(host));
             for host in more.chain(LOOPBACK) {
                 if !hosts.iter().any(|known| known == host) {
                     hosts.push(host.to_owned());
@@ -315,7 +315,7 @@ fn check_name(name: &str) -> Result<(), PkiError> {
 
 /// A directory that the operator must copy to a host or user.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct CarriedFolder {
+pub struct HolderDir {
     pub path: PathBuf,
     /// The host or user.
     pub name: String,

@@ -15,14 +15,14 @@ impl Store {
         &self,
         host: &str,
         names: &[String],
-        life: Duration,
+        lifetime: Duration,
     ) -> Result<(), PkiError> {
         self.signing_authority()?;
         let dir = self.dir.join(HOSTS_DIR).join(bare(host));
         let before = issuer::installed(&dir)?.map(|before| before.names()).unwrap_or_default();
         let request = issuer::request(&*self.disk, &dir)?;
         let signed = self.sign_issuer(&request, host, &[names, &before].concat())?;
-        Ok(issuer::install(&*self.disk, &dir, host, &signed, &self.trusted()?, life, self.now)?)
+        Ok(issuer::install(&*self.disk, &dir, host, &signed, &self.trusted()?, lifetime, self.now)?)
     }
 
     /// Replaces the issuer in a host's directory unless the current CA has signed it. Returns

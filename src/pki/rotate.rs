@@ -129,15 +129,15 @@ impl Store {
     fn reissue(&self) -> Result<Vec<PathBuf>, PkiError> {
         let authority = self.authority()?;
         let mut written = Vec::new();
-        for folder in self.holder_dirs()? {
-            if has_issuer(&folder) {
-                if self.rotate_issuer(&folder)? {
-                    written.extend(self.leaves(&folder)?);
+        for dir in self.holder_dirs()? {
+            if has_issuer(&dir) {
+                if self.rotate_issuer(&dir)? {
+                    written.extend(self.leaves(&dir)?);
                 }
                 continue;
             }
-            for file in self.leaves(&folder)? {
-                if !self.is_good(&authority, &folder, &file)? {
+            for file in self.leaves(&dir)? {
+                if !self.is_good(&authority, &dir, &file)? {
                     self.issue_again(&authority, &file, None)?;
                     written.push(file);
                 }
@@ -149,8 +149,8 @@ impl Store {
 
     /// Whether a certificate is signed by the current CA and matches its key. An interrupted
     /// reissue can leave a new key with an old certificate.
-    fn is_good(&self, authority: &Authority, folder: &Path, file: &Path) -> Result<bool, PkiError> {
-        let (certificate, key) = pair(folder, &stem_of(file));
+    fn is_good(&self, authority: &Authority, dir: &Path, file: &Path) -> Result<bool, PkiError> {
+        let (certificate, key) = pair(dir, &stem_of(file));
         if !tls::is_signed_by(&certificate, authority.certificate(), self.now)? {
             return Ok(false);
         }
@@ -159,9 +159,9 @@ impl Store {
 
     fn drop_older(&self) -> Result<Vec<PathBuf>, PkiError> {
         let mut authority = self.authority()?;
-        for folder in self.holder_dirs()? {
-            for file in self.leaves(&folder)? {
-                if !self.is_good(&authority, &folder, &file)? {
+        for dir in self.holder_dirs()? {
+            for file in self.leaves(&dir)? {
+                if !self.is_good(&authority, &dir, &file)? {
                     return Err(PkiError::Refused(format!(
                         "{} is not signed by the new CA. Run `pki rotate reissue` again and copy \
                          the changed files before dropping the old CA",

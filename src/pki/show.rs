@@ -14,17 +14,17 @@ use crate::{
 
 /// The JSON document of `pki show`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Shown {
+pub struct CertificateListing {
     /// Version of this document.
     pub schema: u32,
     /// `none`, `trust` (the old CA signs) or `reissue` (the new CA signs). `None` if the directory
     /// has no CA, as on a host.
     pub rotation: Option<&'static str>,
-    pub certificates: Vec<ShownCertificate>,
+    pub certificates: Vec<ListedCertificate>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct ShownCertificate {
+pub struct ListedCertificate {
     /// The path relative to the PKI directory.
     pub file: String,
     /// Its subject; empty if the file cannot be read.
@@ -45,12 +45,12 @@ pub struct ShownCertificate {
 
 impl Store {
     /// Inspects all certificates. An unreadable file is part of the result, not an error.
-    pub fn show(&self) -> Result<Shown, PkiError> {
+    pub fn show(&self) -> Result<CertificateListing, PkiError> {
         let has_authority = self.exists(&self.dir.join(AUTHORITY))?;
         let rotation = if has_authority { Some(self.state()?.word()) } else { None };
         let mut certificates = Vec::new();
-        for folder in [AUTHORITY, NEXT] {
-            let file = self.dir.join(folder).join(BUNDLE_FILE);
+        for dir in [AUTHORITY, NEXT] {
+            let file = self.dir.join(dir).join(BUNDLE_FILE);
             if self.exists(&file)? {
                 certificates.extend(self.bundle(&file, "authority"));
             }
@@ -62,29 +62,29 @@ impl Store {
                 certificates.extend(self.bundle(&record.path, "issuer"));
             }
         }
-        for folder in self.holder_dirs()? {
-            if has_issuer(&folder) && has_authority {
+        for dir in self.holder_dirs()? {
+            if has_issuer(&dir) && has_authority {
                 // The host renews its certificates; any here are only the first ones.
                 continue;
             }
-            if has_issuer(&folder) {
-                certificates.extend(self.bundle(&folder.join(ISSUER_FILE), "issuer"));
+            if has_issuer(&dir) {
+                certificates.extend(self.bundle(&dir.join(ISSUER_FILE), "issuer"));
             }
-            for file in self.leaves(&folder)? {
-                certificates.push(self.leaf_shown(&folder, &file));
+            for file in self.leaves(&dir)? {
+                certificates.push(self.leaf_shown(&dir, &file));
             }
         }
-        Ok(Shown { schema: 1, rotation, certificates })
+        Ok(CertificateListing { schema: 1, rotation, certificates })
     }
 
-    fn bundle(&self, file: &Path, role: &str) -> Vec<ShownCertificate> {
+    fn bundle(&self, file: &Path, role: &str) -> Vec<ListedCertificate> {
         match authority::inspect(file) {
             Ok(all) => all.iter().map(|it| self.described(file, it, role, None)).collect(),
             Err(error) => vec![self.unreadable(file, role, &error.to_string())],
         }
     }
 
-    fn leaf_shown(&self, folder: &Path, file: &Path) -> ShownCertificate {
+    fn leaf_shown(&self, dir: &Path, file: &Path) -> ListedCertificate {
         let stem = stem_of(file);
         let certificate = match authority::inspect(file) {
             Ok(mut all) => all.swap_remove(0),
@@ -94,9 +94,9 @@ impl Store {
             authority::Purpose::Client | authority::Purpose::Person(_) => Usage::Client,
             _ => Usage::Both,
         };
-        let (certificate_file, key) = pair(folder, &stem);
+        let (certificate_file, key) = pair(dir, &stem);
         let files = CertificateFiles { certificate: certificate_file, key };
-        let checked = tls::check(&files, &folder.join(BUNDLE_FILE), usage, &[], self.now);
+        let checked = tls::check(&files, &dir.join(BUNDLE_FILE), usage, &[], self.now);
         let problem = checked.err().map(|error| error.to_string());
         let role = certificate.role().map_or(stem, |role| role.to_string());
         self.described(file, &certificate, &role, problem)
@@ -108,7 +108,7 @@ impl Store {
         certificate: &Certificate,
         role: &str,
         problem: Option<String>,
-    ) -> ShownCertificate {
+    ) -> ListedCertificate {
         let is_due = if file.parent().is_some_and(has_issuer) && !certificate.is_authority {
             certificate.is_overdue(self.now)
         } else {
@@ -124,7 +124,7 @@ impl Store {
             "good"
         };
         let problem = problem.or_else(|| outdated(certificate));
-        ShownCertificate {
+        ListedCertificate {
             file: self.relative(file),
             subject: certificate.subject.clone(),
             role: role.to_owned(),
@@ -136,8 +136,8 @@ impl Store {
         }
     }
 
-    fn unreadable(&self, file: &Path, role: &str, problem: &str) -> ShownCertificate {
-        ShownCertificate {
+    fn unreadable(&self, file: &Path, role: &str, problem: &str) -> ListedCertificate {
+        ListedCertificate {
             file: self.relative(file),
             subject: String::new(),
             role: role.to_owned(),

@@ -92,11 +92,11 @@ impl Store {
 
     /// Loads the current CA.
     pub fn authority(&self) -> Result<Authority, PkiError> {
-        let folder = self.dir.join(AUTHORITY);
-        if !self.exists(&folder)? {
+        let dir = self.dir.join(AUTHORITY);
+        if !self.exists(&dir)? {
             return Err(PkiError::no_authority(&self.dir));
         }
-        Ok(Authority::load(&folder)?)
+        Ok(Authority::load(&dir)?)
     }
 
     /// Loads the current CA, and fails if it has expired.
@@ -158,8 +158,8 @@ impl Store {
     pub(crate) fn spread_trust(&self) -> Result<Vec<PathBuf>, PkiError> {
         let bundle = self.trusted()?;
         let mut written = Vec::new();
-        for folder in self.holder_dirs()? {
-            let file = folder.join(BUNDLE_FILE);
+        for dir in self.holder_dirs()? {
+            let file = dir.join(BUNDLE_FILE);
             if self.put_if_other(&file, &bundle)? {
                 written.push(file);
             }
@@ -193,8 +193,8 @@ impl Store {
     }
 
     /// The certificates in a host's or user's directory, excluding those of CAs.
-    pub(crate) fn leaves(&self, folder: &Path) -> Result<Vec<PathBuf>, PkiError> {
-        let items = self.list(folder)?.into_iter();
+    pub(crate) fn leaves(&self, dir: &Path) -> Result<Vec<PathBuf>, PkiError> {
+        let items = self.list(dir)?.into_iter();
         let names = items.filter(|item| {
             !item.is_dir
                 && item.name.ends_with(".pem")
@@ -204,11 +204,11 @@ impl Store {
         Ok(names.map(|item| item.path).collect())
     }
 
-    pub fn list(&self, folder: &Path) -> Result<Vec<disk::DirItem>, PkiError> {
-        match self.disk.list(folder) {
+    pub fn list(&self, dir: &Path) -> Result<Vec<disk::DirItem>, PkiError> {
+        match self.disk.list(dir) {
             Ok(items) => Ok(items),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            Err(source) => Err(PkiError::Disk { path: folder.to_owned(), source }),
+            Err(source) => Err(PkiError::Disk { path: dir.to_owned(), source }),
         }
     }
 
@@ -261,7 +261,7 @@ pub struct IssueRequest {
     /// Names and addresses that a host's certificates must be valid for.
     pub hosts: Vec<String>,
     /// The validity period, starting now.
-    pub life: Duration,
+    pub lifetime: Duration,
     /// Whether to replace existing certificates.
     pub renew: bool,
 }

@@ -20,9 +20,9 @@ use crate::{
     store::*,
 };
 
-struct Folder(TempDir);
+struct Fixture(TempDir);
 
-impl Folder {
+impl Fixture {
     fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
@@ -32,12 +32,12 @@ impl Folder {
     }
 
     fn filled() -> Self {
-        let folder = Self::new();
-        let store = folder.open();
+        let fixture = Self::new();
+        let store = fixture.open();
         assert!(store.create("it").unwrap());
-        store.issue(&order("127.0.0.1", Holder::Host)).unwrap();
-        store.issue(&order("ann", Holder::Operator)).unwrap();
-        folder
+        store.issue(&issue_request("127.0.0.1", Holder::Host)).unwrap();
+        store.issue(&issue_request("ann", Holder::Operator)).unwrap();
+        fixture
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -66,9 +66,9 @@ impl Folder {
     }
 }
 
-fn order(name: &str, holder: Holder) -> IssueRequest {
-    let life = Duration::from_secs(365 * 24 * 3600);
-    IssueRequest { name: name.to_owned(), holder, hosts: Vec::new(), life, renew: false }
+fn issue_request(name: &str, holder: Holder) -> IssueRequest {
+    let lifetime = Duration::from_secs(365 * 24 * 3600);
+    IssueRequest { name: name.to_owned(), holder, hosts: Vec::new(), lifetime, renew: false }
 }
 
 fn refusal<T: std::fmt::Debug>(done: Result<T, PkiError>) -> String {
@@ -80,8 +80,8 @@ fn refusal<T: std::fmt::Debug>(done: Result<T, PkiError>) -> String {
 
 #[test]
 fn a_host_gets_agent_node_and_client_certificates() {
-    let folder = Folder::filled();
-    let read = |name: &str| authority::inspect(&folder.path(name)).unwrap().swap_remove(0);
+    let fixture = Fixture::filled();
+    let read = |name: &str| authority::inspect(&fixture.path(name)).unwrap().swap_remove(0);
     let agent = read("hosts/127.0.0.1/agent.pem");
     assert_eq!((agent.role(), agent.host()), (Some(Role::Agent), Some("127.0.0.1")));
     assert!(agent.not_before < SystemClock.wall() - Duration::from_secs(3000), "back-dated");
@@ -89,60 +89,63 @@ fn a_host_gets_agent_node_and_client_certificates() {
     assert_eq!(read("hosts/127.0.0.1/server.pem").role(), None);
     assert_eq!(read("people/ann/client.pem").role(), Some(Role::Operator));
     for key in ["ca/ca-key.pem", "hosts/127.0.0.1/peer-key.pem", "people/ann/client-key.pem"] {
-        let mode = fs::metadata(folder.path(key)).unwrap().permissions().mode();
+        let mode = fs::metadata(fixture.path(key)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{key}");
     }
-    assert!(folder.is_all_good(), "{:?}", folder.states());
+    assert!(fixture.is_all_good(), "{:?}", fixture.states());
 }
 
 #[test]
 fn existing_certificates_are_kept_unless_renewed() {
-    let folder = Folder::filled();
-    let store = folder.open();
-    let before = folder.text("hosts/127.0.0.1/server-key.pem");
+    let fixture = Fixture::filled();
+    let store = fixture.open();
+    let before = fixture.text("hosts/127.0.0.1/server-key.pem");
     assert!(!store.create("other").unwrap());
-    let again = store.issue(&order("127.0.0.1", Holder::Host)).unwrap();
+    let again = store.issue(&issue_request("127.0.0.1", Holder::Host)).unwrap();
     assert!(again.iter().all(|done| done.result == IssueResult::Kept));
-    let mut more = order("127.0.0.1", Holder::Host);
+    let mut more = issue_request("127.0.0.1", Holder::Host);
     more.hosts.push("db.example".to_owned());
     let text = refusal(store.issue(&more));
     assert!(text.contains("db.example") && text.contains("--renew"), "{text}");
-    assert_eq!(folder.text("hosts/127.0.0.1/server-key.pem"), before);
+    assert_eq!(fixture.text("hosts/127.0.0.1/server-key.pem"), before);
     more.renew = true;
     let renewed = store.issue(&more).unwrap();
     assert!(renewed.iter().all(|done| done.result == IssueResult::Renewed));
-    assert_ne!(folder.text("hosts/127.0.0.1/server-key.pem"), before);
+    assert_ne!(fixture.text("hosts/127.0.0.1/server-key.pem"), before);
     // Renewals keep previously requested names.
-    store.issue(&IssueRequest { renew: true, ..order("127.0.0.1", Holder::Host) }).unwrap();
-    let server = authority::inspect(&folder.path("hosts/127.0.0.1/server.pem")).unwrap();
+    store.issue(&IssueRequest { renew: true, ..issue_request("127.0.0.1", Holder::Host) }).unwrap();
+    let server = authority::inspect(&fixture.path("hosts/127.0.0.1/server.pem")).unwrap();
     assert!(server[0].dns.contains(&"db.example".to_owned()));
 }
 
 #[test]
 fn only_expiring_certificates_are_renewed() {
-    let folder = Folder::filled();
-    let store = folder.open();
-    let short = |order: IssueRequest| IssueRequest { life: Duration::from_secs(1800), ..order };
+    let fixture = Fixture::filled();
+    let store = fixture.open();
+    let short = |issue_request: IssueRequest| IssueRequest {
+        lifetime: Duration::from_secs(1800),
+        ..issue_request
+    };
     let hosts = vec!["db.example".to_owned()];
-    store.issue(&short(IssueRequest { hosts, ..order("10.0.0.2", Holder::Host) })).unwrap();
-    store.issue(&short(order("bob", Holder::Client))).unwrap();
-    let stays = folder.text("people/ann/client-key.pem");
+    store.issue(&short(IssueRequest { hosts, ..issue_request("10.0.0.2", Holder::Host) })).unwrap();
+    store.issue(&short(issue_request("bob", Holder::Client))).unwrap();
+    let stays = fixture.text("people/ann/client-key.pem");
     let year = Duration::from_secs(365 * 24 * 3600);
-    let renew = |life| -> Vec<IssuedFile> {
-        store.expiring().unwrap().iter().map(|file| store.renew(file, life).unwrap()).collect()
+    let renew = |lifetime| -> Vec<IssuedFile> {
+        store.expiring().unwrap().iter().map(|file| store.renew(file, lifetime).unwrap()).collect()
     };
     let done = renew(Some(year));
     assert_eq!(done.len(), 5, "{done:?}");
-    let folders = store.folders_of(&done).into_iter().map(|folder| (folder.name, folder.is_host));
+    let dirs = store.dirs_of(&done).into_iter().map(|fixture| (fixture.name, fixture.is_host));
     let distributed = [("10.0.0.2".to_owned(), true), ("bob".to_owned(), false)];
-    assert_eq!(folders.collect::<Vec<_>>(), distributed);
+    assert_eq!(dirs.collect::<Vec<_>>(), distributed);
     let good = || store.show().unwrap().certificates.iter().filter(|it| it.state == "good").count();
     assert_eq!(good(), 11, "{:?}", store.show());
-    let server = authority::inspect(&folder.path("hosts/10.0.0.2/server.pem")).unwrap();
+    let server = authority::inspect(&fixture.path("hosts/10.0.0.2/server.pem")).unwrap();
     assert!(server[0].dns.contains(&"db.example".to_owned()), "its names are kept");
-    assert_eq!(folder.text("people/ann/client-key.pem"), stays);
+    assert_eq!(fixture.text("people/ann/client-key.pem"), stays);
     // Simulate an interruption between writing the key and the certificate.
-    fs::copy(folder.path("people/bob/client-key.pem"), folder.path("people/ann/client-key.pem"))
+    fs::copy(fixture.path("people/bob/client-key.pem"), fixture.path("people/ann/client-key.pem"))
         .unwrap();
     let done = renew(None);
     assert_eq!(done.len(), 1);
@@ -150,88 +153,88 @@ fn only_expiring_certificates_are_renewed() {
     assert_eq!(renew(None), []);
     assert_eq!(store.authority_warning().unwrap(), None);
     drop(store);
-    let mut late = folder.open();
+    let mut late = fixture.open();
     late.now += 9 * year;
     assert!(
         late.authority_warning().unwrap().is_some(),
         "the CA expires before a new certificate would"
     );
     late.now += 2 * year;
-    let text = refusal(late.renew(&folder.path("people/ann/client.pem"), None));
+    let text = refusal(late.renew(&fixture.path("people/ann/client.pem"), None));
     assert!(text.contains("rotate trust"), "{text}");
 }
 
 #[test]
 fn an_orphaned_key_is_archived_not_overwritten() {
-    let folder = Folder::filled();
-    let key = folder.text("people/ann/client-key.pem");
-    fs::remove_file(folder.path("people/ann/client.pem")).unwrap();
-    folder.open().issue(&order("ann", Holder::Operator)).unwrap();
-    let kept = fs::read_dir(folder.path("archive")).unwrap().next().unwrap().unwrap().path();
+    let fixture = Fixture::filled();
+    let key = fixture.text("people/ann/client-key.pem");
+    fs::remove_file(fixture.path("people/ann/client.pem")).unwrap();
+    fixture.open().issue(&issue_request("ann", Holder::Operator)).unwrap();
+    let kept = fs::read_dir(fixture.path("archive")).unwrap().next().unwrap().unwrap().path();
     assert_eq!(fs::read_to_string(kept).unwrap(), key);
-    assert!(folder.is_all_good());
+    assert!(fixture.is_all_good());
     // Without --for, the user would get a host's certificates, including an agent's.
-    let text = refusal(folder.open().issue(&order("ann", Holder::Host)));
+    let text = refusal(fixture.open().issue(&issue_request("ann", Holder::Host)));
     assert!(text.contains("--for operator"), "{text}");
 }
 
 #[test]
 fn a_name_that_escapes_the_directory_is_refused() {
-    let folder = Folder::filled();
+    let fixture = Fixture::filled();
     for name in ["../x", "a/b", "", ".", "-x"] {
-        refusal(folder.open().issue(&order(name, Holder::Client)));
+        refusal(fixture.open().issue(&issue_request(name, Holder::Client)));
     }
 }
 
 #[test]
 fn the_directory_is_locked_against_a_second_command() {
-    let folder = Folder::new();
-    let _first = folder.open();
-    let second = Store::open(Arc::new(RealDisk), folder.0.path(), &SystemClock);
+    let fixture = Fixture::new();
+    let _first = fixture.open();
+    let second = Store::open(Arc::new(RealDisk), fixture.0.path(), &SystemClock);
     assert!(refusal(second).contains("another"));
 }
 
 #[test]
 fn a_rotation_goes_through_its_phases_in_order_only() {
-    let folder = Folder::filled();
-    let store = folder.open();
-    let old = folder.text("ca/ca.pem");
+    let fixture = Fixture::filled();
+    let store = fixture.open();
+    let old = fixture.text("ca/ca.pem");
     assert!(refusal(store.rotate(RotationPhase::Reissue, true)).contains("rotate trust"));
     store.rotate(RotationPhase::Trust, false).unwrap();
-    let both = folder.text("hosts/127.0.0.1/ca.pem");
+    let both = fixture.text("hosts/127.0.0.1/ca.pem");
     assert!(both.contains(&old) && both.len() > old.len());
-    assert_eq!(folder.text("people/ann/ca.pem"), both);
+    assert_eq!(fixture.text("people/ann/ca.pem"), both);
     assert!(refusal(store.rotate(RotationPhase::Drop, true)).contains("reissue"));
     assert!(refusal(store.rotate(RotationPhase::Reissue, false)).contains("--distributed"));
     // Certificates issued during this phase use the old CA, which all hosts trust.
-    store.issue(&order("bob", Holder::Client)).unwrap();
-    assert!(signed(&folder.path("people/bob/client.pem"), &old));
+    store.issue(&issue_request("bob", Holder::Client)).unwrap();
+    assert!(signed(&fixture.path("people/bob/client.pem"), &old));
     store.rotate(RotationPhase::Reissue, true).unwrap();
-    assert!(!signed(&folder.path("people/bob/client.pem"), &old));
-    assert_eq!(folder.text("hosts/127.0.0.1/ca.pem"), both, "the old one is still trusted");
+    assert!(!signed(&fixture.path("people/bob/client.pem"), &old));
+    assert_eq!(fixture.text("hosts/127.0.0.1/ca.pem"), both, "the old one is still trusted");
     assert!(refusal(store.rotate(RotationPhase::Trust, false)).contains("drop"));
     assert!(refusal(store.rotate(RotationPhase::Drop, false)).contains("--distributed"));
     drop(store);
-    assert!(folder.is_all_good(), "{:?}", folder.states());
-    let store = folder.open();
+    assert!(fixture.is_all_good(), "{:?}", fixture.states());
+    let store = fixture.open();
     store.rotate(RotationPhase::Drop, true).unwrap();
-    assert!(!folder.text("hosts/127.0.0.1/ca.pem").contains(&old));
+    assert!(!fixture.text("hosts/127.0.0.1/ca.pem").contains(&old));
     assert!(store.rotate(RotationPhase::Drop, false).unwrap().is_empty(), "nothing is left");
     drop(store);
-    assert!(folder.is_all_good(), "{:?}", folder.states());
-    let agent = authority::inspect(&folder.path("hosts/127.0.0.1/agent.pem")).unwrap();
+    assert!(fixture.is_all_good(), "{:?}", fixture.states());
+    let agent = authority::inspect(&fixture.path("hosts/127.0.0.1/agent.pem")).unwrap();
     assert_eq!((agent[0].role(), agent[0].host()), (Some(Role::Agent), Some("127.0.0.1")));
     assert!(agent[0].names().contains(&"localhost".to_owned()));
 }
 
 #[test]
 fn certificates_of_an_expired_ca_are_unusable_until_a_rotation() {
-    let folder = Folder::new();
-    let mut store = folder.open();
+    let fixture = Fixture::new();
+    let mut store = fixture.open();
     store.create("it").unwrap();
     let day = Duration::from_secs(24 * 3600);
     store.now += authority::AUTHORITY_LIFE - day;
-    store.issue(&order("ann", Holder::Operator)).unwrap();
+    store.issue(&issue_request("ann", Holder::Operator)).unwrap();
     store.now += 2 * day;
     let shown = store.show().unwrap().certificates;
     assert_eq!(shown.iter().map(|it| it.state).collect::<Vec<_>>(), ["expired", "unusable"]);
@@ -251,43 +254,52 @@ fn signed(file: &Path, authority: &str) -> bool {
 /// Simulates each state that an interruption can leave, then reruns the phase.
 #[test]
 fn an_interrupted_phase_completes_when_rerun() {
-    let folder = Folder::filled();
-    let old = folder.text("ca/ca.pem");
+    let fixture = Fixture::filled();
+    let old = fixture.text("ca/ca.pem");
     // The new CA's key was written, but not its certificate.
-    fs::create_dir_all(folder.path("next")).unwrap();
-    fs::copy(folder.path("ca/ca-key.pem"), folder.path("next/ca-key.pem")).unwrap();
-    folder.open().rotate(RotationPhase::Trust, false).unwrap();
+    fs::create_dir_all(fixture.path("next")).unwrap();
+    fs::copy(fixture.path("ca/ca-key.pem"), fixture.path("next/ca-key.pem")).unwrap();
+    fixture.open().rotate(RotationPhase::Trust, false).unwrap();
     // The bundle reached only one directory.
-    fs::copy(folder.path("ca/ca.pem"), folder.path("people/ann/ca.pem")).unwrap();
-    let written = folder.open().rotate(RotationPhase::Trust, false).unwrap();
-    assert_eq!(written, [folder.path("people/ann/ca.pem")]);
+    fs::copy(fixture.path("ca/ca.pem"), fixture.path("people/ann/ca.pem")).unwrap();
+    let written = fixture.open().rotate(RotationPhase::Trust, false).unwrap();
+    assert_eq!(written, [fixture.path("people/ann/ca.pem")]);
     // The old CA was archived, but the new one was not yet renamed.
-    fs::create_dir_all(folder.path("archive")).unwrap();
-    RealDisk.rename(&folder.path("ca"), &folder.path("archive/ca-0")).unwrap();
-    folder.open().rotate(RotationPhase::Reissue, true).unwrap();
+    fs::create_dir_all(fixture.path("archive")).unwrap();
+    RealDisk.rename(&fixture.path("ca"), &fixture.path("archive/ca-0")).unwrap();
+    fixture.open().rotate(RotationPhase::Reissue, true).unwrap();
     // A new key with the old certificate.
-    fs::copy(folder.path("hosts/127.0.0.1/peer-key.pem"), folder.path("people/ann/client-key.pem"))
-        .unwrap();
-    let text = refusal(folder.open().rotate(RotationPhase::Drop, true));
+    fs::copy(
+        fixture.path("hosts/127.0.0.1/peer-key.pem"),
+        fixture.path("people/ann/client-key.pem"),
+    )
+    .unwrap();
+    let text = refusal(fixture.open().rotate(RotationPhase::Drop, true));
     assert!(text.contains("people/ann/client.pem") && text.contains("reissue"), "{text}");
-    let written = folder.open().rotate(RotationPhase::Reissue, true).unwrap();
-    assert_eq!(written, [folder.path("people/ann/client.pem")]);
-    folder.open().rotate(RotationPhase::Drop, true).unwrap();
+    let written = fixture.open().rotate(RotationPhase::Reissue, true).unwrap();
+    assert_eq!(written, [fixture.path("people/ann/client.pem")]);
+    fixture.open().rotate(RotationPhase::Drop, true).unwrap();
     // The old CA was dropped from only one directory.
-    disk::replace(&RealDisk, &folder.path("people/ann/ca.pem"), old.as_bytes()).unwrap();
-    folder.open().rotate(RotationPhase::Drop, true).unwrap();
-    assert!(folder.is_all_good(), "{:?}", folder.states());
+    disk::replace(&RealDisk, &fixture.path("people/ann/ca.pem"), old.as_bytes()).unwrap();
+    fixture.open().rotate(RotationPhase::Drop, true).unwrap();
+    assert!(fixture.is_all_good(), "{:?}", fixture.states());
 }
 
 #[test]
 fn certificates_that_cannot_be_used_are_shown_with_the_reason() {
-    let folder = Folder::filled();
-    let store = folder.open();
+    let fixture = Fixture::filled();
+    let store = fixture.open();
     store
-        .issue(&IssueRequest { life: Duration::from_secs(1800), ..order("bob", Holder::Client) })
+        .issue(&IssueRequest {
+            lifetime: Duration::from_secs(1800),
+            ..issue_request("bob", Holder::Client)
+        })
         .unwrap();
-    fs::copy(folder.path("hosts/127.0.0.1/peer-key.pem"), folder.path("people/ann/client-key.pem"))
-        .unwrap();
+    fs::copy(
+        fixture.path("hosts/127.0.0.1/peer-key.pem"),
+        fixture.path("people/ann/client-key.pem"),
+    )
+    .unwrap();
     let shown = store.show().unwrap();
     let of = |file: &str| shown.certificates.iter().find(|it| it.file == file).unwrap();
     assert_eq!(of("people/bob/client.pem").state, "expiring");
@@ -299,20 +311,20 @@ fn certificates_that_cannot_be_used_are_shown_with_the_reason() {
 
 #[test]
 fn managed_mode_validates_each_file() {
-    let folder = Folder::filled();
-    let spec = folder.spec("");
+    let fixture = Fixture::filled();
+    let spec = fixture.spec("");
     let now = SystemClock.wall();
     let check = |now| host::check_certificates(&spec, &spec.nodes[0], now);
     assert_eq!(check(now), Ok(()));
     let text = check(now + Duration::from_secs(366 * 24 * 3600)).unwrap_err().to_string();
     assert!(text.contains("expired") && text.contains("server.pem"), "{text}");
-    let host = |name: &str| folder.path("hosts/127.0.0.1").join(name);
+    let host = |name: &str| fixture.path("hosts/127.0.0.1").join(name);
     // The bundle of a different CA.
-    let other = Folder::filled();
+    let other = Fixture::filled();
     fs::copy(other.path("ca/ca.pem"), host("ca.pem")).unwrap();
     let text = check(now).unwrap_err().to_string();
     assert!(text.contains("against the CA bundle") && text.contains("ca.pem"), "{text}");
-    fs::copy(folder.path("ca/ca.pem"), host("ca.pem")).unwrap();
+    fs::copy(fixture.path("ca/ca.pem"), host("ca.pem")).unwrap();
     // The key of a different certificate.
     fs::copy(host("agent-key.pem"), host("peer-key.pem")).unwrap();
     let text = check(now).unwrap_err().to_string();
@@ -328,10 +340,10 @@ fn files_unreadable_by_the_node_user_are_reported() {
     if !nix::unistd::Uid::effective().is_root() {
         return;
     }
-    let folder = Folder::filled();
-    fs::set_permissions(folder.0.path(), fs::Permissions::from_mode(0o755)).unwrap();
-    let mut spec = folder.spec("");
-    let host = folder.path("hosts/127.0.0.1");
+    let fixture = Fixture::filled();
+    fs::set_permissions(fixture.0.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    let mut spec = fixture.spec("");
+    let host = fixture.path("hosts/127.0.0.1");
     let check =
         |spec: &ClusterSpec| host::check_certificates(spec, &spec.nodes[0], SystemClock.wall());
     spec.user = Some("nobody".to_owned());
@@ -349,8 +361,8 @@ fn files_unreadable_by_the_node_user_are_reported() {
 
 #[test]
 fn a_certificate_that_lacks_its_host_is_found_before_a_start() {
-    let folder = Folder::filled();
-    let mut spec = folder.spec("");
+    let fixture = Fixture::filled();
+    let mut spec = fixture.spec("");
     spec.nodes[0].advertise_peer_urls = vec!["https://db.example:2380".to_owned()];
     let text = host::check_certificates(&spec, &spec.nodes[0], SystemClock.wall())
         .unwrap_err()
@@ -372,9 +384,9 @@ fn the_names_of_a_host_come_from_all_its_urls() {
 
 #[test]
 fn a_renewal_as_a_client_removes_the_operator_role() {
-    let folder = Folder::filled();
-    let store = folder.open();
+    let fixture = Fixture::filled();
+    let store = fixture.open();
     assert!(store.is_operator("ann") && !store.is_operator("bob"));
-    store.issue(&IssueRequest { renew: true, ..order("ann", Holder::Client) }).unwrap();
+    store.issue(&IssueRequest { renew: true, ..issue_request("ann", Holder::Client) }).unwrap();
     assert!(!store.is_operator("ann"));
 }

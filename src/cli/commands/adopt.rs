@@ -78,7 +78,7 @@ pub(crate) struct Adopt {
     #[command(flatten)]
     ssh: Parsed<SshArgs>,
     #[command(flatten)]
-    reach: Parsed<AgentArgs>,
+    agent_options: Parsed<AgentArgs>,
 }
 
 pub(crate) async fn run(
@@ -94,7 +94,7 @@ pub(crate) async fn run(
         endpoints: &arguments.endpoints,
         trusted: arguments.trusted_ca_file.as_deref(),
         options: &arguments.ssh,
-        reach: &arguments.reach,
+        agent_options: &arguments.agent_options,
         output: arguments.output,
         is_dry_run: arguments.dry_run,
     };
@@ -145,7 +145,7 @@ async fn adopt_stopped(
     let draft = Draft { loaded: spec::load(&file)?, file, is_new: false };
     if arguments.dry_run {
         // Only an agent can check the data directories.
-        connect::require_agent(&draft.loaded.spec, &arguments.reach).await?;
+        connect::require_agent(&draft.loaded.spec, &arguments.agent_options).await?;
         return preview(arguments, &[], &draft, ui).await;
     }
     let (mut agent, outcome) = take_over(arguments, &[], &draft, environment, ui).await?;
@@ -208,7 +208,7 @@ async fn preview(
     if draft.is_new {
         ui.print(&draft.loaded.text);
     }
-    let agent = connect::find_agent(&draft.loaded.spec, &arguments.reach).await;
+    let agent = connect::find_agent(&draft.loaded.spec, &arguments.agent_options).await;
     match agent.filter(|_| !needs_second_agent(members)) {
         Some(mut agent) => {
             let message = may_adopt(&mut agent, draft.request(arguments)).await?;
@@ -232,13 +232,14 @@ async fn take_over(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<(AgentClient<Channel>, Outcome), Failure> {
-    let (spec, reach) = (&draft.loaded.spec, &arguments.reach);
+    let (spec, agent_options) = (&draft.loaded.spec, &arguments.agent_options);
     let has_starters = members.iter().any(|member| !member.found.starters.is_empty());
     let pid_file = has_starters.then(|| host::agent_pid_file(&spec.agent.state_dir, &spec.name));
     let mut agent = if needs_second_agent(members) {
         connect::start_agent(&spec.agent.state_dir, environment, pid_file.as_deref()).await?
     } else {
-        connect::find_or_start_service(spec, reach, environment, pid_file.as_deref()).await?
+        connect::find_or_start_service(spec, agent_options, environment, pid_file.as_deref())
+            .await?
     };
     may_adopt(&mut agent, draft.request(arguments)).await?;
     if draft.is_new {

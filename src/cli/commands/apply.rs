@@ -47,7 +47,7 @@ pub(crate) struct Apply {
     #[command(flatten)]
     ssh: Parsed<SshArgs>,
     #[command(flatten)]
-    pub(crate) reach: Parsed<AgentArgs>,
+    pub(crate) agent_options: Parsed<AgentArgs>,
 }
 
 pub(crate) async fn run(
@@ -56,20 +56,20 @@ pub(crate) async fn run(
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
     let CurrentSpec { loaded, revision, .. } =
-        current(&apply.spec.file(), &apply.reach, ui).await?;
-    let setup = Setup::new(&loaded.spec, &apply.ssh, &apply.reach, apply.output);
+        current(&apply.spec.file(), &apply.agent_options, ui).await?;
+    let setup = Setup::new(&loaded.spec, &apply.ssh, &apply.agent_options, apply.output);
     if apply.dry_run {
         return Box::pin(preview(&loaded, setup, environment, ui)).await;
     }
     let expect = apply.expect.or(revision);
     if apply.ssh.ssh.is_some() {
-        Box::pin(check_before_setup(&loaded, expect, &apply.reach, ui)).await?;
+        Box::pin(check_before_setup(&loaded, expect, &apply.agent_options, ui)).await?;
     }
     let prepared = Box::pin(ssh::prepare(setup, environment, ui)).await?;
     let how = ApplySettings {
         timeout: apply.timeout,
         output: apply.output,
-        reach: &apply.reach,
+        agent_options: &apply.agent_options,
         expect,
         deadline: apply.deadline,
         now: apply.now,
@@ -86,13 +86,15 @@ pub(crate) async fn run(
 async fn check_before_setup(
     loaded: &Loaded,
     expect: Option<u64>,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
     ui: &mut Ui,
 ) -> Result<(), Failure> {
     if expect.is_none() && !confirm::asks(ui) {
         return Ok(());
     }
-    let Some(mut agent) = connect::find_agent(&loaded.spec, reach).await else { return Ok(()) };
+    let Some(mut agent) = connect::find_agent(&loaded.spec, agent_options).await else {
+        return Ok(());
+    };
     let Ok(Some(applied)) = connect::applied_spec(&mut agent, "").await else { return Ok(()) };
     // A repeated command finds its own spec recorded; the agent decides whether it may resume.
     let is_recorded = applied.text == loaded.text;

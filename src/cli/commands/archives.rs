@@ -46,12 +46,12 @@ pub(crate) enum ArchivesVerb {
 pub(crate) struct ArchiveLocationArgs {
     /// Also search this archive directory, for example that of a removed node with its own data-dir
     #[arg(long = "dir", alias = "folder", value_name = "DIR")]
-    pub(crate) folders: Vec<PathBuf>,
+    pub(crate) dirs: Vec<PathBuf>,
     /// Ask the agents on all hosts
     #[arg(long)]
     pub(crate) all_hosts: bool,
     #[command(flatten)]
-    pub(crate) reach: Parsed<AgentArgs>,
+    pub(crate) agent_options: Parsed<AgentArgs>,
     #[command(flatten)]
     pub(crate) spec: SpecOption,
 }
@@ -62,7 +62,7 @@ pub(crate) struct ArchivesList {
     #[arg(long, value_parser = output_format(), default_value = "text")]
     pub(crate) output: Output,
     #[command(flatten)]
-    pub(crate) place: ArchiveLocationArgs,
+    pub(crate) location: ArchiveLocationArgs,
 }
 
 #[derive(Debug, Args)]
@@ -83,7 +83,7 @@ pub(crate) struct ArchivesPurge {
     #[arg(long)]
     pub(crate) yes: bool,
     #[command(flatten)]
-    pub(crate) place: ArchiveLocationArgs,
+    pub(crate) location: ArchiveLocationArgs,
 }
 
 pub(crate) async fn run(
@@ -93,7 +93,7 @@ pub(crate) async fn run(
 ) -> Result<Outcome, Failure> {
     match &arguments.verb {
         ArchivesVerb::List(list) => {
-            let found = found(&list.place, ui).await?;
+            let found = found(&list.location, ui).await?;
             show(&found.archives, list.output, environment, ui)?;
             found.outcome()
         }
@@ -108,43 +108,43 @@ struct Found {
     /// `None` if only this machine was searched.
     agent: Option<(AgentClient<Channel>, ArchivesRequest)>,
     /// Hosts whose agents did not answer.
-    silent: Vec<String>,
+    unreachable: Vec<String>,
 }
 
 impl Found {
     fn outcome(&self) -> Result<Outcome, Failure> {
-        if self.silent.is_empty() {
+        if self.unreachable.is_empty() {
             return Ok(Outcome::Done);
         }
         let text = format!(
             "the list is incomplete: cannot get the archives on {}",
-            self.silent.join(", ")
+            self.unreachable.join(", ")
         );
         Err(Failure::new(NO_AGENT, text))
     }
 }
 
-async fn found(place: &ArchiveLocationArgs, ui: &mut Ui) -> Result<Found, Failure> {
+async fn found(location: &ArchiveLocationArgs, ui: &mut Ui) -> Result<Found, Failure> {
     let connect::CurrentSpec { loaded, is_from_context, .. } =
-        connect::spec_to_read(&place.spec.file, &place.reach).await?;
-    let further = place.folders.iter().map(std::path::absolute);
+        connect::spec_to_read(&location.spec.file, &location.agent_options).await?;
+    let further = location.dirs.iter().map(std::path::absolute);
     let further: BTreeSet<PathBuf> = further.collect::<io::Result<_>>()?;
-    if place.all_hosts || place.reach.agent.is_some() || is_from_context {
-        return by_agents(loaded, further, place, ui).await;
+    if location.all_hosts || location.agent_options.agent.is_some() || is_from_context {
+        return by_agents(loaded, further, location, ui).await;
     }
     if !host::remote_hosts(&loaded.spec).is_empty() {
         ui.error("note: only this machine is searched; pass --all-hosts for the other hosts");
     }
     let archives = on_this_machine(&loaded.spec, further)?;
-    Ok(Found { archives, agent: None, silent: Vec::new() })
+    Ok(Found { archives, agent: None, unreachable: Vec::new() })
 }
 
 fn on_this_machine(
     spec: &ClusterSpec,
-    mut folders: BTreeSet<PathBuf>,
+    mut dirs: BTreeSet<PathBuf>,
 ) -> Result<Vec<Archive>, Failure> {
-    folders.extend(archives::folders(spec));
-    let mut found = archives::list(&folders)?;
+    dirs.extend(archives::folders(spec));
+    let mut found = archives::list(&dirs)?;
     for archive in &mut found {
         archive.stays = archives::in_use(archive, spec);
     }
@@ -154,14 +154,14 @@ fn on_this_machine(
 async fn by_agents(
     loaded: Loaded,
     further: BTreeSet<PathBuf>,
-    place: &ArchiveLocationArgs,
+    location: &ArchiveLocationArgs,
     ui: &mut Ui,
 ) -> Result<Found, Failure> {
-    let mut agent = connect::require_agent(&loaded.spec, &place.reach).await?;
+    let mut agent = connect::require_agent(&loaded.spec, &location.agent_options).await?;
     let request = ArchivesRequest {
         source: loaded.spec.source.to_string_lossy().into_owned(),
         text: loaded.text,
-        folders: further.iter().map(|folder| folder.to_string_lossy().into_owned()).collect(),
+        folders: further.iter().map(|dir| dir.to_string_lossy().into_owned()).collect(),
     };
     let answer = agent.archives(request.clone()).await.map_err(|status| {
         if status.code() == tonic::Code::Unimplemented {
@@ -176,8 +176,8 @@ async fn by_agents(
     for host in &answer.silent {
         ui.error(&format!("cannot list the archives on {}: {}", host.host, host.reason));
     }
-    let silent = answer.silent.into_iter().map(|host| host.host).collect();
-    Ok(Found { archives, agent: Some((agent, request)), silent })
+    let unreachable = answer.silent.into_iter().map(|host| host.host).collect();
+    Ok(Found { archives, agent: Some((agent, request)), unreachable })
 }
 
 fn show(
@@ -223,7 +223,7 @@ async fn remove(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let mut found = found(&purge.place, ui).await?;
+    let mut found = found(&purge.location, ui).await?;
     let known = |name: &&String| found.archives.iter().any(|archive| archive.name == **name);
     if let Some(missing) = purge.names.iter().find(|name| !known(name)) {
         let text = format!(

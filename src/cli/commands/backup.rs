@@ -15,7 +15,7 @@ use ops::{
     catalog::{
         discover::{BackupSource, list_cluster_backups, spec_of},
         lease_warning::report_unknown_ttls,
-        restore_point::{Request, TimeRule, choose_and_read, fault_lines},
+        restore_point::{PointRequest, TimeRule, choose_and_read, fault_lines},
     },
     connect,
     environment::Environment,
@@ -84,7 +84,7 @@ pub(crate) struct Ask {
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
     #[command(flatten)]
-    reach: Parsed<AgentArgs>,
+    agent_options: Parsed<AgentArgs>,
     #[command(flatten)]
     spec: SpecOption,
 }
@@ -104,9 +104,9 @@ pub(crate) struct Export {
     #[arg(value_name = "FILE")]
     out: PathBuf,
     #[command(flatten)]
-    which: Parsed<RestorePointArgs>,
+    selector: Parsed<RestorePointArgs>,
     #[command(flatten)]
-    place: Parsed<BackupSourceArgs>,
+    source: Parsed<BackupSourceArgs>,
 }
 
 #[derive(Debug, Args)]
@@ -115,7 +115,7 @@ pub(crate) struct Prune {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    means: Parsed<TlsArgs>,
+    tls: Parsed<TlsArgs>,
     #[command(flatten)]
     spec: SpecOption,
 }
@@ -127,13 +127,13 @@ pub(crate) async fn run(
 ) -> Result<Outcome, Failure> {
     match &arguments.verb {
         BackupVerb::Create(ask) => {
-            let mut agent = connect::agent_for(&ask.spec.file, &ask.reach).await?;
+            let mut agent = connect::agent_for(&ask.spec.file, &ask.agent_options).await?;
             let lines = agent.create_backup(CreateBackupRequest {}).await.map_err(refused)?;
             let interrupted = "interrupted; the agent continues the backup";
             ui.follow_with_message(interrupted, lines.into_inner(), ask.output).await
         }
         BackupVerb::Verify(Verify { backup, ask }) => {
-            let mut agent = connect::agent_for(&ask.spec.file, &ask.reach).await?;
+            let mut agent = connect::agent_for(&ask.spec.file, &ask.agent_options).await?;
             let request = VerifyBackupRequest { id: backup.clone() };
             let lines = agent.verify_backup(request).await.map_err(refused)?;
             let interrupted = "interrupted; the agent continues verifying. Run `etcd-manager backup list` for the result";
@@ -177,13 +177,17 @@ async fn write(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let known = list_cluster_backups(&export.place, environment, ui).await?;
+    let backups = list_cluster_backups(&export.source, environment, ui).await?;
     let now = environment.clock.wall();
-    let request =
-        Request { which: &export.which, needs_verified: false, time: TimeRule::LastKnown, now };
-    let (chosen, ()) = choose_and_read(&known, request, |chosen| {
-        let (disk, revision, out) = (&*environment.disk, chosen.state.revision, &export.out);
-        let written = known.catalog.unpack_at(disk, chosen.manifest, revision, History::Kept, out);
+    let request = PointRequest {
+        selector: &export.selector,
+        needs_verified: false,
+        time: TimeRule::LastKnown,
+        now,
+    };
+    let (point, ()) = choose_and_read(&backups, request, |point| {
+        let (disk, revision, out) = (&*environment.disk, point.state.revision, &export.out);
+        let written = backups.catalog.unpack_at(disk, point.manifest, revision, History::Kept, out);
         written.map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => {
                 Failure::failed(format!("{} already exists; choose a new file name", out.display()))
@@ -191,13 +195,13 @@ async fn write(
             _ => Failure::failed(format!("cannot write {}: {error}", out.display())),
         })
     })?;
-    for fault in fault_lines(&known.catalog) {
+    for fault in fault_lines(&backups.catalog) {
         ui.error(&format!("warning: used other files because of {fault}"));
     }
-    chosen.note.iter().for_each(|note| ui.error(note));
-    let (id, revision) = (chosen.manifest.id, chosen.state.revision);
+    point.note.iter().for_each(|note| ui.error(note));
+    let (id, revision) = (point.manifest.id, point.state.revision);
     report_unknown_ttls(&*environment.disk, &export.out, ui);
-    if let Some(content) = chosen.manifest.facts.v2 {
+    if let Some(content) = point.manifest.facts.v2 {
         ui.error(&format!("warning: the file has {content}, as of backup {id}. etcdutl and earlier builds of etcd-node and etcd-manager restore it WITHOUT them. To keep them, restore it for etcd 3.5 or earlier with this build: `etcd-manager restore --from-snapshot FILE`, or `etcd-node restore FILE --for-etcd VERSION` for an unmanaged member of stock etcd."));
     }
     let out = export.out.display();
@@ -210,13 +214,13 @@ async fn write(
 }
 
 async fn delete(prune: &Prune, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
-    let place = BackupSource::of_spec(prune.spec.file.clone(), prune.means.clone());
-    let spec = spec_of(&place).await?;
-    let Some(wanted) = &spec.backup else { return Ok(Outcome::Done) };
+    let source = BackupSource::of_spec(prune.spec.file.clone(), prune.tls.clone());
+    let spec = spec_of(&source).await?;
+    let Some(backup_spec) = &spec.backup else { return Ok(Outcome::Done) };
     let now_s = base::unix_ms(environment.clock.wall()) / 1000;
-    let known = list_cluster_backups(&place, environment, ui).await?;
+    let backups = list_cluster_backups(&source, environment, ui).await?;
     // Other hosts prune their own directories.
-    let sources = known.catalog.sources().iter();
+    let sources = backups.catalog.sources().iter();
     let own: Vec<_> =
         sources.filter(|it| it.store.is_local() || it.store.bucket().is_some()).collect();
     if own.is_empty() {
@@ -224,15 +228,15 @@ async fn delete(prune: &Prune, environment: &Environment, ui: &mut Ui) -> Result
     }
     for Source { store, inventory } in own {
         ui.line(&format!("{}:", store.folder().display()));
-        let rules = if store.bucket().is_some() { wanted } else { &wanted.for_folders() };
-        let judged = backup::judge(&inventory.backups, &inventory.deltas, rules, now_s);
-        for (delta, reason) in judged.deltas {
+        let rules = if store.bucket().is_some() { backup_spec } else { &backup_spec.for_folders() };
+        let verdicts = backup::judge(&inventory.backups, &inventory.deltas, rules, now_s);
+        for (delta, reason) in verdicts.deltas {
             if !prune.dry_run {
                 store.remove_delta(delta)?;
             }
             ui.line(&format!("{delta}  {}", Verdict::Delete(reason)));
         }
-        for (candidate, verdict) in judged.backups {
+        for (candidate, verdict) in verdicts.backups {
             if matches!(verdict, Verdict::Delete(_)) && !prune.dry_run {
                 store.remove(candidate.id)?;
             }

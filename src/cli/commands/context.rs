@@ -178,7 +178,7 @@ fn draft(arguments: &Add) -> Result<Context, Failure> {
     }
     let spec = spec::load(&arguments.spec.file)?.spec;
     Ok(Context {
-        agents: connect::Held::of(&spec, 0).addresses(),
+        agents: connect::HeldSpec::of(&spec, 0).addresses(),
         pki: given.pki.clone().or_else(|| spec.pki.filter(|dir| dir.is_dir())),
         name: spec.name,
         spec: Some(spec.source),

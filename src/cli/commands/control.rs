@@ -62,7 +62,7 @@ pub(crate) struct Recover {
     #[arg(long, value_parser = output_format(), default_value = "text")]
     pub(crate) output: Output,
     #[command(flatten)]
-    pub(crate) reach: Parsed<AgentArgs>,
+    pub(crate) agent_options: Parsed<AgentArgs>,
 }
 
 pub(crate) async fn run(arguments: &Control, ui: &mut Ui) -> Result<Outcome, Failure> {
@@ -74,8 +74,9 @@ pub(crate) async fn run(arguments: &Control, ui: &mut Ui) -> Result<Outcome, Fai
 async fn recover(arguments: &Recover, ui: &mut Ui) -> Result<Outcome, Failure> {
     let mut file = arguments.spec.file();
     let lost = options::split_names(&arguments.confirm_lost, &mut file);
-    let spec = Box::pin(connect::current_spec_despite_mistakes(&file, &arguments.reach)).await?;
-    let group = Group::inspect(&spec, &lost, &arguments.reach).await?;
+    let spec =
+        Box::pin(connect::current_spec_despite_errors(&file, &arguments.agent_options)).await?;
+    let group = Group::inspect(&spec, &lost, &arguments.agent_options).await?;
     let found = &group.found;
     match arguments.output {
         Output::Json => ui.line(&found.json),

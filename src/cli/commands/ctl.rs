@@ -28,7 +28,7 @@ pub(crate) struct Ctl {
     #[arg(long, value_name = "NAME")]
     client: Option<String>,
     #[command(flatten)]
-    reach: Parsed<AgentArgs>,
+    agent_options: Parsed<AgentArgs>,
     #[command(flatten)]
     spec: SpecOption,
     /// The command and options of etcdctl
@@ -51,9 +51,15 @@ pub(crate) async fn run(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let (spec, _) = connect::spec_or_applied(&ctl.spec.file, &ctl.reach).await?;
+    let (spec, _) = connect::spec_or_applied(&ctl.spec.file, &ctl.agent_options).await?;
     let mut variables = etcdctl_variables(&spec, is_readable);
-    let note = set_identity(&mut variables, &spec, ctl.client.as_deref(), &ctl.reach, environment)?;
+    let note = set_identity(
+        &mut variables,
+        &spec,
+        ctl.client.as_deref(),
+        &ctl.agent_options,
+        environment,
+    )?;
     if let Some(note) = note.filter(|_| ui.is_verbose()) {
         ui.error(&note);
     }

@@ -36,7 +36,7 @@ pub(crate) struct Dashboard {
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
     #[command(flatten)]
-    reach: Parsed<AgentArgs>,
+    agent_options: Parsed<AgentArgs>,
 }
 
 pub(crate) async fn run(
@@ -50,10 +50,10 @@ pub(crate) async fn run(
             "cannot listen on 127.0.0.1:{port}: {error}. Choose another --port, or omit it to use a free one"
         ))
     })?;
-    let collector = Collector::start(&file, &arguments.reach, environment).await?;
-    let mut place = BackupSource::of_spec(file, arguments.reach.means.clone());
-    place.reach.agent.clone_from(&arguments.reach.agent);
-    let backend = api::Backend::new(collector, environment.disk.clone(), place.arguments());
+    let collector = Collector::start(&file, &arguments.agent_options, environment).await?;
+    let mut source = BackupSource::of_spec(file, arguments.agent_options.tls.clone());
+    source.agent_options.agent.clone_from(&arguments.agent_options.agent);
+    let backend = api::Backend::new(collector, environment.disk.clone(), source.arguments());
     let token = Arc::new(Token::random());
     let root = format!("/{token}/");
     let routes = api::routes(&root, backend).merge(assets::routes(&root));

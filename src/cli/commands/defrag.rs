@@ -24,14 +24,14 @@ pub(crate) struct Defrag {
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
     #[command(flatten)]
-    reach: Parsed<AgentArgs>,
+    agent_options: Parsed<AgentArgs>,
     #[command(flatten)]
     spec: SpecOption,
 }
 
 pub(crate) async fn run(arguments: &Defrag, ui: &mut Ui) -> Result<Outcome, Failure> {
-    let Defrag { compact, output, reach, spec } = arguments;
-    let mut agent = connect::agent_for(&spec.file, reach).await?;
+    let Defrag { compact, output, agent_options, spec } = arguments;
+    let mut agent = connect::agent_for(&spec.file, agent_options).await?;
     let lines = agent.defragment(DefragmentRequest { compact: *compact }).await.map_err(refused)?;
     let interrupted =
         "interrupted; the agents continue defragmenting. Run `etcd-manager events` for the result";

@@ -31,7 +31,7 @@ pub(crate) struct Destroy {
     #[arg(long, value_parser = output_format(), default_value = "text")]
     pub(crate) output: Output,
     #[command(flatten)]
-    pub(crate) reach: Parsed<AgentArgs>,
+    pub(crate) agent_options: Parsed<AgentArgs>,
 }
 
 pub(crate) async fn run(
@@ -39,13 +39,13 @@ pub(crate) async fn run(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let (file, reach) = (arguments.spec.file(), &arguments.reach);
-    let current = connect::current_spec(&file, reach).await?;
+    let (file, agent_options) = (arguments.spec.file(), &arguments.agent_options);
+    let current = connect::current_spec(&file, agent_options).await?;
     let spec = current.loaded.spec;
     // `--yes` names no cluster, so a script in the wrong directory could destroy this host's cluster
     // or that of the current context.
     let is_implied = current.revision.is_some() || current.is_from_context;
-    let is_named = arguments.confirm.is_some() || reach.means.context().is_some();
+    let is_named = arguments.confirm.is_some() || agent_options.tls.context().is_some();
     if is_implied && !is_named && (ui.assumes_yes() || !ui.can_ask()) {
         let text = format!(
             "nothing was changed: there is no spec file here; to destroy cluster {0:?}, pass \
@@ -56,7 +56,7 @@ pub(crate) async fn run(
     }
     let mut agent = match current.agent {
         Some(agent) => agent,
-        None => connect::find_or_start_agent(&spec, reach, environment).await?,
+        None => connect::find_or_start_agent(&spec, agent_options, environment).await?,
     };
     let report = connect::status(&mut agent).await?;
     let Some(lineage) = &report.uuid else {

@@ -63,8 +63,8 @@ pub(crate) async fn run(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let RequestArgs { spec, reach, .. } = &arguments.request;
-    let mut agent = requests::agent_to_ask(&spec.file, reach, environment, ui).await?;
+    let RequestArgs { spec, agent_options, .. } = &arguments.request;
+    let mut agent = requests::agent_to_ask(&spec.file, agent_options, environment, ui).await?;
     let base = requests::require_applied(&mut agent).await?;
     let draft = match &arguments.resume {
         Some(file) => Draft::reopen(file, &base)?,

@@ -28,7 +28,7 @@ pub(crate) struct Endpoints {
     #[arg(long, value_name = "NAME")]
     client: Option<String>,
     #[command(flatten)]
-    reach: Parsed<AgentArgs>,
+    agent_options: Parsed<AgentArgs>,
 }
 
 /// The value of `endpoints --output`.
@@ -48,14 +48,15 @@ pub(crate) async fn run(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let (spec, _) = connect::spec_or_applied(&arguments.spec.file(), &arguments.reach).await?;
+    let (spec, _) =
+        connect::spec_or_applied(&arguments.spec.file(), &arguments.agent_options).await?;
     let mut variables = etcdctl_variables(&spec, is_readable);
     if arguments.output != EndpointsForm::Plain {
         let note = set_identity(
             &mut variables,
             &spec,
             arguments.client.as_deref(),
-            &arguments.reach,
+            &arguments.agent_options,
             environment,
         )?;
         note.iter().for_each(|note| ui.error(note));

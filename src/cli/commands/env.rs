@@ -23,7 +23,7 @@ pub(crate) struct Env {
     #[command(flatten)]
     program: ProgramOption,
     #[command(flatten)]
-    pub(crate) reach: Parsed<AgentArgs>,
+    pub(crate) agent_options: Parsed<AgentArgs>,
     #[command(flatten)]
     pub(crate) spec: SpecOption,
 }
@@ -45,9 +45,9 @@ pub(crate) async fn run(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let (spec, agent) = connect::spec_or_applied(&env.spec.file, &env.reach).await?;
+    let (spec, agent) = connect::spec_or_applied(&env.spec.file, &env.agent_options).await?;
     let node = node(&spec, &env.node)?;
-    let agent = or_find(agent, &spec, &env.reach).await;
+    let agent = or_find(agent, &spec, &env.agent_options).await;
     let lineage = lineage(&spec, agent.clone(), environment).await?;
     let mut variables = spec::environment(&spec, node, &lineage);
     if let Some(program) = Box::pin(env.program.resolve(&spec, node, agent, ui)).await {

@@ -38,7 +38,7 @@ pub(crate) struct Events {
     #[arg(long, value_parser = output_format(), default_value = "text")]
     pub(crate) output: Output,
     #[command(flatten)]
-    pub(crate) reach: Parsed<AgentArgs>,
+    pub(crate) agent_options: Parsed<AgentArgs>,
 }
 
 /// The value of `--since`.
@@ -69,17 +69,18 @@ pub(crate) async fn run(
         }
         Since::Moment(at) => base::unix_ms(at),
     });
-    let wanted = |event: &Event| event.at_ms >= from_ms;
+    let is_selected = |event: &Event| event.at_ms >= from_ms;
     let file = arguments.spec.file();
-    let mut agent = match connect::agent_for(&file, &arguments.reach).await {
+    let mut agent = match connect::agent_for(&file, &arguments.agent_options).await {
         Ok(agent) => agent,
-        Err(silent) => {
+        Err(unreachable) => {
             let is_alone = |spec: &ClusterSpec| remote_hosts(spec).is_empty();
             let spec = spec::load_despite_mistakes(&file).ok().filter(is_alone);
-            let spec = spec.filter(|_| arguments.reach.agent.is_none() && !arguments.follow);
-            let Some(spec) = spec else { return Err(silent) };
+            let spec =
+                spec.filter(|_| arguments.agent_options.agent.is_none() && !arguments.follow);
+            let Some(spec) = spec else { return Err(unreachable) };
             let state = offline::state(&environment.disk, &spec.agent.state_dir)?;
-            for event in state.events.iter().filter(|event| wanted(event)) {
+            for event in state.events.iter().filter(|event| is_selected(event)) {
                 show(event, arguments.output, ui)?;
             }
             return Ok(Outcome::Done);
@@ -89,7 +90,7 @@ pub(crate) async fn run(
     loop {
         for event in newer(&mut agent, after).await? {
             after = after.max(event.number);
-            if wanted(&event) && !show(&event, arguments.output, ui)? {
+            if is_selected(&event) && !show(&event, arguments.output, ui)? {
                 return Ok(Outcome::Done);
             }
         }

@@ -20,7 +20,7 @@ pub(crate) struct Flags {
     #[command(flatten)]
     program: ProgramOption,
     #[command(flatten)]
-    pub(crate) reach: Parsed<AgentArgs>,
+    pub(crate) agent_options: Parsed<AgentArgs>,
     #[command(flatten)]
     pub(crate) spec: SpecOption,
 }
@@ -30,9 +30,9 @@ pub(crate) async fn run(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let (spec, agent) = connect::spec_or_applied(&flags.spec.file, &flags.reach).await?;
+    let (spec, agent) = connect::spec_or_applied(&flags.spec.file, &flags.agent_options).await?;
     let node = node(&spec, &flags.node)?;
-    let agent = or_find(agent, &spec, &flags.reach).await;
+    let agent = or_find(agent, &spec, &flags.agent_options).await;
     let lineage = lineage(&spec, agent.clone(), environment).await?;
     let program = Box::pin(flags.program.resolve(&spec, node, agent, ui)).await;
     let words = spec::command_line(&spec, node, &lineage, &environment.manager, program);

@@ -34,14 +34,14 @@ struct Move {
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
     #[command(flatten)]
-    reach: Parsed<AgentArgs>,
+    agent_options: Parsed<AgentArgs>,
     #[command(flatten)]
     spec: SpecOption,
 }
 
 pub(crate) async fn run(leader: &Leader, ui: &mut Ui) -> Result<Outcome, Failure> {
     let Verb::Move(arguments) = &leader.verb;
-    let mut agent = connect::agent_for(&arguments.spec.file, &arguments.reach).await?;
+    let mut agent = connect::agent_for(&arguments.spec.file, &arguments.agent_options).await?;
     let lines = match agent.move_leader(MoveLeaderRequest { node: arguments.node.clone() }).await {
         Ok(lines) => lines.into_inner(),
         Err(status) if status.code() == Code::Unimplemented => {

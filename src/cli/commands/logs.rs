@@ -33,7 +33,7 @@ pub(crate) struct Logs {
     #[arg(short, long)]
     pub(crate) follow: bool,
     #[command(flatten)]
-    pub(crate) reach: Parsed<AgentArgs>,
+    pub(crate) agent_options: Parsed<AgentArgs>,
     /// Number of existing lines to print
     #[arg(short = 'n', long, default_value_t = 100)]
     pub(crate) lines: usize,
@@ -46,12 +46,15 @@ impl Logs {
 }
 
 pub(crate) async fn run(logs: &Logs, ui: &mut Ui) -> Result<Outcome, Failure> {
-    let (spec, agent) = connect::spec_or_applied(logs.spec_file(), &logs.reach).await?;
+    let (spec, agent) = connect::spec_or_applied(logs.spec_file(), &logs.agent_options).await?;
     let node = variables::node(&spec, &logs.node)?;
-    if agent.is_some() || logs.reach.agent.is_some() || remote_hosts(&spec).contains(&node.host) {
+    if agent.is_some()
+        || logs.agent_options.agent.is_some()
+        || remote_hosts(&spec).contains(&node.host)
+    {
         let agent = match agent {
             Some(agent) => agent,
-            None => connect::require_agent(&spec, &logs.reach).await?,
+            None => connect::require_agent(&spec, &logs.agent_options).await?,
         };
         return logs_elsewhere(logs, agent, ui).await;
     }
@@ -60,12 +63,12 @@ pub(crate) async fn run(logs: &Logs, ui: &mut Ui) -> Result<Outcome, Failure> {
     let mut log = LogReader::open(&path, logs.lines, logs.follow).map_err(to_failure)?;
     let mut interrupts = signal(SignalKind::interrupt())?;
     loop {
-        let piece = tokio::select! {
-            piece = log.next() => piece?,
+        let chunk = tokio::select! {
+            chunk = log.next() => chunk?,
             _ = interrupts.recv() => None,
         };
-        match piece {
-            Some(piece) if ui.copy(&piece) => {}
+        match chunk {
+            Some(chunk) if ui.copy(&chunk) => {}
             _ => return Ok(Outcome::Done),
         }
     }

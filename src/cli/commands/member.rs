@@ -28,7 +28,7 @@ use spec::{
 use wire::agentpb::SpecResponse;
 
 use self::{
-    arguments::{HowToEdit, MemberVerb},
+    arguments::{EditArgs, MemberVerb},
     list::List,
 };
 use crate::{
@@ -73,7 +73,7 @@ async fn change(
         MemberVerb::Replace(replace) => (&replace.how, &no_ssh),
         MemberVerb::Move(change) => (&change.how, &*change.ssh),
     };
-    let (file, reach) = (&how.request.spec.file, &how.request.reach);
+    let (file, agent_options) = (&how.request.spec.file, &how.request.agent_options);
     let base = base(how, ui).await?;
     let edit = match verb {
         MemberVerb::Add(add) => edits::add(add)?,
@@ -86,23 +86,23 @@ async fn change(
     let diff = diff(file, &base.own.as_ref().unwrap_or(&base.before).text, &after.text);
     let only = after.spec.node(edit.name()).map(|node| node.host.as_str());
     let is_outside = |host: &str| base.before.spec.nodes.iter().all(|node| node.host != host);
-    let setup = Setup::new(&after.spec, ssh, reach, how.request.output);
+    let setup = Setup::new(&after.spec, ssh, agent_options, how.request.output);
     let setup = Setup { only, is_outside: only.is_some_and(is_outside), ..setup };
     if how.dry_run {
         return Box::pin(dry_run(&diff, &after, setup, environment, ui)).await;
     }
     let keeps_machine = matches!(verb, MemberVerb::Move(change) if change.keep_data);
     if setup.is_outside && !keeps_machine && !how.no_apply {
-        Box::pin(check_enrollable(&after.spec, only, reach)).await?;
+        Box::pin(check_enrollable(&after.spec, only, agent_options)).await?;
     }
     Box::pin(set_up_host(setup, how, environment, ui)).await?;
     if !how.no_apply {
-        let plan = planning::plan_of(&after, reach, environment).await?;
+        let plan = planning::plan_of(&after, agent_options, environment).await?;
         if plan.refused || plan.view().is_stuck(edit.name()) {
             let text = format!("{}\nnothing was written", plan.text_for(ui));
             return Err(Failure::new(REFUSED, text));
         }
-        crate::ui::confirm::before_edit(&after, &how.request.reach, ui).await?;
+        crate::ui::confirm::before_edit(&after, &how.request.agent_options, ui).await?;
     }
     show(&diff, how.request.output, ui);
     if let Some(own) = &base.own {
@@ -130,13 +130,13 @@ struct Base {
     revision: Option<u64>,
 }
 
-async fn base(how: &HowToEdit, ui: &mut Ui) -> Result<Base, Failure> {
-    let (file, reach) = (&how.request.spec.file, &how.request.reach);
+async fn base(how: &EditArgs, ui: &mut Ui) -> Result<Base, Failure> {
+    let (file, agent_options) = (&how.request.spec.file, &how.request.agent_options);
     if how.no_apply {
         let before = spec::load(file)?;
         return Ok(Base { own: Some(before.clone()), before, revision: None });
     }
-    let CurrentSpec { loaded, revision, .. } = connect::current_spec(file, reach).await?;
+    let CurrentSpec { loaded, revision, .. } = connect::current_spec(file, agent_options).await?;
     if revision.is_some() {
         return Ok(Base { own: None, before: loaded, revision });
     }
@@ -146,7 +146,7 @@ async fn base(how: &HowToEdit, ui: &mut Ui) -> Result<Base, Failure> {
             format!("no spec has been applied yet; pass `--file {source}` to edit that file");
         return Err(Failure::new(USAGE, text));
     }
-    let (before, revision) = newest(file, loaded.clone(), reach, ui).await?;
+    let (before, revision) = newest(file, loaded.clone(), agent_options, ui).await?;
     Ok(Base { own: Some(loaded), before, revision })
 }
 
@@ -155,12 +155,12 @@ async fn base(how: &HowToEdit, ui: &mut Ui) -> Result<Base, Failure> {
 async fn check_enrollable(
     spec: &ClusterSpec,
     host: Option<&str>,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
 ) -> Result<(), Failure> {
     let Some(host) = host.filter(|_| spec.renewal.is_some()) else { return Ok(()) };
     let Err(Failure { text, .. }) = enrol::check_can_enrol(spec) else { return Ok(()) };
     let agent = Some(format!("{host}:{}", spec.agent.port));
-    let there = AgentOptions { agent, means: connect::credentials(spec, reach)? };
+    let there = AgentOptions { agent, tls: connect::credentials(spec, agent_options)? };
     if Box::pin(connect::require_agent(spec, &there)).await.is_ok() {
         return Ok(());
     }
@@ -172,7 +172,7 @@ async fn check_enrollable(
 /// the cluster gets a token, and the command fails until that host has joined.
 async fn set_up_host(
     setup: Setup<'_>,
-    how: &HowToEdit,
+    how: &EditArgs,
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<(), Failure> {
@@ -186,40 +186,40 @@ async fn set_up_host(
     if how.no_apply {
         return Ok(());
     }
-    enrol::complete(setup.spec, setup.reach, environment, ui).await
+    enrol::complete(setup.spec, setup.agent_options, environment, ui).await
 }
 
 async fn apply_edit(
     base: Base,
     edit: &Edit,
     after: Loaded,
-    how: &HowToEdit,
+    how: &EditArgs,
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
     let (file, Base { own, before, revision }) = (&how.request.spec.file, base);
-    let reach = &how.request.reach;
+    let agent_options = &how.request.agent_options;
     let how = ApplySettings {
         timeout: how.request.timeout,
         output: how.request.output,
-        reach,
+        agent_options,
         expect: revision,
         deadline: None,
         now: how.now,
     };
-    let (text, wanted) = (after.text.clone(), after.spec.clone());
+    let (text, desired) = (after.text.clone(), after.spec.clone());
     let ended = apply_spec::apply_loaded(after, how, environment, ui).await;
     let code = ended.as_ref().map_or_else(|failure| failure.code, |outcome| outcome.code());
-    let is_kept = |host: &str| wanted.nodes.iter().any(|node| node.host == host);
+    let is_kept = |host: &str| desired.nodes.iter().any(|node| node.host == host);
     if code == OK && !before.spec.nodes.iter().all(|node| is_kept(&node.host)) {
-        Box::pin(apply_spec::await_departures(&wanted, reach, ui)).await;
+        Box::pin(apply_spec::await_departures(&desired, agent_options, ui)).await;
     }
     let Some(own) = own.filter(|own| own.text != text) else { return ended };
-    if code == REFUSED && is_overtaken(&own, &text, revision, reach).await {
+    if code == REFUSED && is_overtaken(&own, &text, revision, agent_options).await {
         write(file, &text, &own.text)?;
         ui.error(&format!("another change was applied first, so the edit of {} was reverted; run the command again", file.display()));
     } else if code != OK {
-        ui.error(&after_failure(file, edit, &before.spec, &wanted, reach).await);
+        ui.error(&after_failure(file, edit, &before.spec, &desired, agent_options).await);
     }
     ended
 }
@@ -230,22 +230,22 @@ async fn after_failure(
     file: &Path,
     edit: &Edit,
     before: &ClusterSpec,
-    wanted: &ClusterSpec,
-    reach: &AgentOptions,
+    desired: &ClusterSpec,
+    agent_options: &AgentOptions,
 ) -> String {
-    let lineage = match connect::find_agent(wanted, reach).await {
+    let lineage = match connect::find_agent(desired, agent_options).await {
         Some(mut agent) => connect::lineage(&mut agent).await.ok().flatten(),
         None => None,
     };
     let (node, file) = (edit.name(), file.display());
     // The old member of a replacement cannot come back.
-    let incarnations = before.node(node).zip(wanted.node(node));
+    let incarnations = before.node(node).zip(desired.node(node));
     let cancel = if incarnations.is_some_and(|(old, new)| new.incarnation > old.incarnation) {
         "If the old member has not been removed yet, you can instead revert the edit and run `apply`"
     } else {
         "To cancel those steps, revert the edit and run `apply`"
     };
-    match lineage.and_then(|lineage| completed(node, before, wanted, &lineage)) {
+    match lineage.and_then(|lineage| completed(node, before, desired, &lineage)) {
         Some(done) => format!(
             "{node} was {done}, but the cluster still has the problem reported above. Run `etcd-manager status` for details"
         ),
@@ -259,13 +259,13 @@ async fn after_failure(
 fn completed(
     node: &str,
     before: &ClusterSpec,
-    wanted: &ClusterSpec,
+    desired: &ClusterSpec,
     lineage: &Lineage,
 ) -> Option<&'static str> {
     let incarnation = |spec: &ClusterSpec| spec.node(node).map(|node| node.incarnation);
     let voter = lineage.joined.get(node).filter(|joined| joined.votes);
-    let is_voter = voter.map(|joined| joined.incarnation) == incarnation(wanted);
-    match (incarnation(before), incarnation(wanted)) {
+    let is_voter = voter.map(|joined| joined.incarnation) == incarnation(desired);
+    match (incarnation(before), incarnation(desired)) {
         (_, None) => {
             (lineage.left.contains(node) && lineage.member(node).is_none()).then_some("removed")
         }
@@ -279,10 +279,10 @@ fn completed(
 async fn newest(
     file: &Path,
     own: Loaded,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
     ui: &mut Ui,
 ) -> Result<(Loaded, Option<u64>), Failure> {
-    let Some(mut agent) = connect::find_agent(&own.spec, reach).await else {
+    let Some(mut agent) = connect::find_agent(&own.spec, agent_options).await else {
         return Ok((own, None));
     };
     let Some(newest) = connect::applied_spec(&mut agent, &own.text).await? else {
@@ -321,9 +321,9 @@ async fn is_overtaken(
     own: &Loaded,
     text: &str,
     revision: Option<u64>,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
 ) -> bool {
-    let Some(mut agent) = connect::find_agent(&own.spec, reach).await else { return false };
+    let Some(mut agent) = connect::find_agent(&own.spec, agent_options).await else { return false };
     let newest = connect::applied_spec(&mut agent, "").await.ok().flatten();
     newest.is_some_and(|newest| Some(newest.revision) != revision && newest.text != text)
 }

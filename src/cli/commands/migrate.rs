@@ -49,7 +49,7 @@ pub(crate) struct Migrate {
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
     #[command(flatten)]
-    reach: AgentArgs,
+    agent_options: AgentArgs,
 }
 
 impl Convert for Migrate {
@@ -67,7 +67,7 @@ impl Convert for Migrate {
             settle: self.settle,
             timeout: self.timeout,
             output: self.output,
-            reach: self.reach.convert(),
+            agent_options: self.agent_options.convert(),
         }
     }
 }

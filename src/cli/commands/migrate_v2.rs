@@ -49,7 +49,7 @@ pub(crate) struct MigrateV2 {
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
     #[command(flatten)]
-    reach: AgentArgs,
+    agent_options: AgentArgs,
     #[command(flatten)]
     spec: SpecOption,
 }
@@ -68,7 +68,7 @@ impl Convert for MigrateV2 {
             confirm: self.confirm,
             timeout: self.timeout,
             output: self.output,
-            reach: self.reach.convert(),
+            agent_options: self.agent_options.convert(),
             spec_file: self.spec.file,
         }
     }

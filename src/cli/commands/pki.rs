@@ -19,14 +19,14 @@ use ops::{
 use pki::{
     issue::{IssueResult, IssuedFile},
     rotate::RotationPhase,
-    show::Shown,
+    show::CertificateListing,
     store::{Holder, IssueRequest, Store},
 };
 use spec::tls::{bare, names_of_host};
 
 use self::{
     agents::Agents,
-    locate::{Found, Place},
+    locate::{PkiDirArgs, PkiLocation},
     online::Rotation,
     revoke::Revoke,
     upgrade::Upgrade,
@@ -76,7 +76,7 @@ pub(crate) enum PkiCommand {
 #[derive(Debug, Args)]
 pub(crate) struct Init {
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) location: PkiDirArgs,
     /// Name of the CA [default: the cluster's name, else etcd]
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
@@ -108,7 +108,7 @@ pub(crate) struct Issue {
     #[arg(long, conflicts_with = "expiring")]
     pub(crate) no_common_name: bool,
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) location: PkiDirArgs,
 }
 
 /// The value of `--for`.
@@ -137,7 +137,7 @@ pub(crate) struct Rotate {
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = humantime::parse_duration, conflicts_with = "step")]
     pub(crate) timeout: Duration,
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) location: PkiDirArgs,
 }
 
 /// The phase argument of `pki rotate`.
@@ -154,7 +154,7 @@ pub(crate) enum Step {
 #[derive(Debug, Args)]
 pub(crate) struct Show {
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) location: PkiDirArgs,
     /// Output format; docs/pki.md describes the JSON
     #[arg(long, value_parser = output_format(), default_value = "text")]
     pub(crate) output: Output,
@@ -179,7 +179,7 @@ pub(crate) async fn run(
 }
 
 fn begin(init: &Init, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
-    let found = init.place.find_for_new()?;
+    let found = init.location.find_for_new()?;
     let store = Store::open(environment.disk.clone(), &found.dir, &*environment.clock)?;
     if let Some(dir) = store.holder_dirs()?.first().filter(|_| !store.authority_file().exists()) {
         let text = format!(
@@ -189,7 +189,7 @@ fn begin(init: &Init, environment: &Environment, ui: &mut Ui) -> Result<Outcome,
         );
         return Err(Failure::new(REFUSED, text));
     }
-    let spec = found.spec.as_ref().filter(|_| init.place.spec.is_some());
+    let spec = found.spec.as_ref().filter(|_| init.location.spec.is_some());
     let of_spec = spec.map(|spec| spec.name.clone());
     let name = init.name.clone().or(of_spec).unwrap_or_else(|| "etcd".to_owned());
     let made = store.create(&name)?;
@@ -203,20 +203,20 @@ fn begin(init: &Init, environment: &Environment, ui: &mut Ui) -> Result<Outcome,
         }
     }
     for host in hosts {
-        let order = IssueRequest {
+        let request = IssueRequest {
             name: host.to_owned(),
             holder: Holder::Host,
             hosts: names_of_host(spec, host).unwrap_or_default(),
-            life: tls::authority::LEAF_LIFE,
+            lifetime: tls::authority::LEAF_LIFE,
             renew: false,
         };
-        print(&store.issue_host(&order, spec.renewal)?, ui);
+        print(&store.issue_host(&request, spec.renewal)?, ui);
     }
     Ok(Outcome::Done)
 }
 
 async fn issued(issue: &Issue, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
-    let found = issue.place.find()?;
+    let found = issue.location.find()?;
     let store = found.open(environment)?;
     let days = |days: u32| Duration::from_secs(u64::from(days) * 24 * 60 * 60);
     let Some(name) = &issue.holder else {
@@ -232,15 +232,15 @@ async fn issued(issue: &Issue, environment: &Environment, ui: &mut Ui) -> Result
         Kind::Reader => Holder::Reader,
         Kind::Client => Holder::Client,
     };
-    let life = issue.days.map_or(tls::authority::LEAF_LIFE, days);
+    let lifetime = issue.days.map_or(tls::authority::LEAF_LIFE, days);
     let (hosts, renew) = (issue.names.clone(), issue.renew);
-    let mut order = IssueRequest { name: name.clone(), holder, hosts, life, renew };
+    let mut request = IssueRequest { name: name.clone(), holder, hosts, lifetime, renew };
     if holder != Holder::Host {
-        if !order.hosts.is_empty() {
+        if !request.hosts.is_empty() {
             return Err(Failure::new(USAGE, "--san applies only to host certificates"));
         }
         let was_operator = store.is_operator(name);
-        print(&store.issue(&order)?, ui);
+        print(&store.issue(&request)?, ui);
         if was_operator && holder != Holder::Operator {
             let after = if holder == Holder::Reader { "reader" } else { "client" };
             ui.error(&format!(
@@ -259,28 +259,28 @@ async fn issued(issue: &Issue, environment: &Environment, ui: &mut Ui) -> Result
                  use other names, add them with --san. For an application, pass `--for client`"
             ));
         }
-        order.hosts.extend(known.filter(|_| issue.place.spec.is_some()).unwrap_or_default());
+        request.hosts.extend(known.filter(|_| issue.location.spec.is_some()).unwrap_or_default());
     }
     if issue.days.is_some() && found.renews() {
         let text = "--days does not apply to hosts that renew; set `lifetime` under [tls]";
         return Err(Failure::new(USAGE, text));
     }
     if store.is_enrolled(name) {
-        return reissue_online(&found, &store, &order, ui).await;
+        return reissue_online(&found, &store, &request, ui).await;
     }
-    print(&store.issue_host(&order, found.spec.and_then(|spec| spec.renewal))?, ui);
+    print(&store.issue_host(&request, found.spec.and_then(|spec| spec.renewal))?, ui);
     Ok(Outcome::Done)
 }
 
 /// Replaces the issuer of an enrolled host through its agent.
 async fn reissue_online(
-    found: &Found,
+    found: &PkiLocation,
     store: &Store,
-    order: &IssueRequest,
+    request: &IssueRequest,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let name = &order.name;
-    if !order.renew {
+    let name = &request.name;
+    if !request.renew {
         let text = format!(
             "{name} has its own issuer, and its agent renews its certificates. To replace the \
              issuer, for example to add a --san, pass --renew"
@@ -295,7 +295,7 @@ async fn reissue_online(
         );
         return Err(Failure::new(REFUSED, text));
     };
-    agents.replace_issuer(store, host, &order.hosts).await?;
+    agents.replace_issuer(store, host, &request.hosts).await?;
     agents.await_issuer(host).await?;
     ui.line(&format!("renewed  the issuer and certificates on {host}"));
     Ok(Outcome::Done)
@@ -306,7 +306,7 @@ async fn rotate_online(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let found = rotate.place.find()?;
+    let found = rotate.location.find()?;
     let store = found.open(environment)?.without_hosts();
     let agents = Agents::find(&found, &store, None).await?;
     let (distributed, timeout) = (rotate.distributed, rotate.timeout);
@@ -315,10 +315,10 @@ async fn rotate_online(
 
 /// Renews expiring certificates and prints where to copy them. After a failure, it still lists
 /// those already renewed.
-fn renewed(store: &Store, life: Option<Duration>, ui: &mut Ui) -> Result<Outcome, Failure> {
+fn renewed(store: &Store, lifetime: Option<Duration>, ui: &mut Ui) -> Result<Outcome, Failure> {
     let (mut done, mut failed) = (Vec::new(), None);
     for file in store.expiring()? {
-        match store.renew(&file, life) {
+        match store.renew(&file, lifetime) {
             Ok(renewed) => done.push(renewed),
             Err(error) => {
                 failed = Some(error);
@@ -327,15 +327,15 @@ fn renewed(store: &Store, life: Option<Duration>, ui: &mut Ui) -> Result<Outcome
         }
     }
     print(&done, ui);
-    for folder in store.folders_of(&done) {
-        let (from, name) = (folder.path.display(), &folder.name);
-        ui.line(&if folder.is_host {
+    for dir in store.dirs_of(&done) {
+        let (from, name) = (dir.path.display(), &dir.name);
+        ui.line(&if dir.is_host {
             format!("copy     {from}/ to {name}, as hosts/{name}/ under its [tls] dir")
         } else {
             format!("copy     {from}/ to {name}")
         });
     }
-    if store.folders_of(&done).iter().any(|folder| folder.is_host) {
+    if store.dirs_of(&done).iter().any(|dir| dir.is_host) {
         ui.line("on each host, chown the files to the user that the nodes run as");
     }
     if let Some(failed) = failed {
@@ -354,12 +354,12 @@ fn renewed(store: &Store, life: Option<Duration>, ui: &mut Ui) -> Result<Outcome
 
 fn print(done: &[IssuedFile], ui: &mut Ui) {
     for IssuedFile { file, result } in done {
-        let word = match result {
+        let label = match result {
             IssueResult::Made => "created",
             IssueResult::Kept => "kept",
             IssueResult::Renewed => "renewed",
         };
-        ui.line(&format!("{word:8} {}", file.display()));
+        ui.line(&format!("{label:8} {}", file.display()));
     }
 }
 
@@ -369,7 +369,7 @@ fn rotated(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let store = rotate.place.find()?.open(environment)?;
+    let store = rotate.location.find()?.open(environment)?;
     store.check_offline_rotation()?;
     let (phase, next) = match step {
         Step::Trust => (
@@ -395,7 +395,7 @@ fn rotated(
 }
 
 fn shown(show: &Show, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
-    let found = show.place.find()?;
+    let found = show.location.find()?;
     let none = || {
         let dir = found.dir.display();
         Failure::failed(format!("no certificates in {dir}; pass the PKI directory with --dir"))
@@ -419,7 +419,7 @@ fn shown(show: &Show, environment: &Environment, ui: &mut Ui) -> Result<Outcome,
     }
 }
 
-fn table(shown: &Shown) -> String {
+fn table(shown: &CertificateListing) -> String {
     let mut rows = vec![HEADING.map(str::to_owned).to_vec()];
     rows.extend(shown.certificates.iter().map(|it| {
         let days = it.days_left.map_or_else(|| "-".to_owned(), |days| days.to_string());
@@ -428,7 +428,7 @@ fn table(shown: &Shown) -> String {
     }));
     let mut text = base::table(&rows);
     for it in &shown.certificates {
-        let said = match (it.state, &it.problem, &it.expires) {
+        let message = match (it.state, &it.problem, &it.expires) {
             (_, Some(problem), _) => problem.clone(),
             ("expiring", _, Some(expires)) if ["authority", "issuer"].contains(&&*it.role) => {
                 format!("expires {expires}; replace the CA with `etcd-manager pki rotate`")
@@ -440,7 +440,7 @@ fn table(shown: &Shown) -> String {
             }
             _ => continue,
         };
-        writeln!(text, "warning: {}: {said}", it.file).unwrap_or_default();
+        writeln!(text, "warning: {}: {message}", it.file).unwrap_or_default();
     }
     let next = match shown.rotation {
         Some("trust") => "reissue",

@@ -21,7 +21,7 @@ pub(crate) struct Plan {
     #[command(flatten)]
     ssh: Parsed<SshArgs>,
     #[command(flatten)]
-    pub(crate) reach: Parsed<AgentArgs>,
+    pub(crate) agent_options: Parsed<AgentArgs>,
     /// Output format
     #[arg(long, value_parser = output_format(), default_value = "text")]
     pub(crate) output: Output,
@@ -32,7 +32,7 @@ pub(crate) async fn run(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let loaded = current(&plan.spec.file(), &plan.reach, ui).await?.loaded;
-    let setup = Setup::new(&loaded.spec, &plan.ssh, &plan.reach, plan.output);
+    let loaded = current(&plan.spec.file(), &plan.agent_options, ui).await?.loaded;
+    let setup = Setup::new(&loaded.spec, &plan.ssh, &plan.agent_options, plan.output);
     Box::pin(preview(&loaded, setup, environment, ui)).await
 }

@@ -5,7 +5,7 @@ use std::{io, time::Duration};
 use ops::{
     environment::Environment,
     outcome::{FAILED, OK},
-    provision::ssh::probe::{PREFIX, Request, answer},
+    provision::ssh::probe::{PREFIX, ProbeRequest, answer},
     reporter::Reporter,
 };
 use tokio::{task::spawn_blocking, time::timeout};
@@ -34,7 +34,7 @@ pub(crate) fn run(environment: &Environment) -> u8 {
 }
 
 async fn serve(environment: &Environment, ui: &mut Ui) -> io::Result<()> {
-    let (mut listeners, mut request) = (Vec::new(), Request::default());
+    let (mut listeners, mut request) = (Vec::new(), ProbeRequest::default());
     loop {
         let answer = answer(&request, &mut listeners, environment).await;
         let json = serde_json::to_string(&answer)?;

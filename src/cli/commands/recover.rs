@@ -77,7 +77,7 @@ pub(crate) struct Recover {
     #[arg(long, value_parser = output_format(), default_value = "text")]
     pub(crate) output: Output,
     #[command(flatten)]
-    pub(crate) reach: Parsed<AgentArgs>,
+    pub(crate) agent_options: Parsed<AgentArgs>,
 }
 
 impl Recover {
@@ -104,7 +104,8 @@ pub(crate) async fn run(
     let mut file = arguments.spec.file();
     let hosts = options::split_names(&arguments.confirm_lost, &mut file);
     let named = options::split_names(&arguments.lost, &mut file);
-    let spec = &Box::pin(connect::current_spec_despite_mistakes(&file, &arguments.reach)).await?;
+    let spec =
+        &Box::pin(connect::current_spec_despite_errors(&file, &arguments.agent_options)).await?;
     if let Some(name) = &arguments.confirm {
         ui.confirm_name(&spec.name, Some(name), "recover it")?;
     }
@@ -133,7 +134,7 @@ impl Job<'_> {
     async fn recover(&self, ui: &mut Ui) -> Result<Outcome, Failure> {
         let Self { arguments, spec, hosts, .. } = *self;
         let mut agent = self.agent().await?;
-        let probes = connect::answering(spec, hosts, &arguments.reach);
+        let probes = connect::answering(spec, hosts, &arguments.agent_options);
         let (evidence, answers) = tokio::join!(self.evidence(&mut agent), probes);
         let mut evidence = evidence?;
         if evidence.verdict != "serves" && evidence.refused.is_empty() {
@@ -175,14 +176,15 @@ impl Job<'_> {
 
     async fn agent(&self) -> Result<AgentClient<Channel>, Failure> {
         let Self { arguments, spec, environment, .. } = *self;
-        if arguments.from_snapshot.is_some() && arguments.reach.agent.is_none() {
+        if arguments.from_snapshot.is_some() && arguments.agent_options.agent.is_none() {
             // The file is on this machine, so this machine's agent must read it.
-            Box::pin(connect::agent_here(spec, &arguments.reach, environment)).await
+            Box::pin(connect::agent_here(spec, &arguments.agent_options, environment)).await
         } else if arguments.dry_run {
             // A dry run must not start an agent, because that would start nodes.
-            Box::pin(connect::require_agent(spec, &arguments.reach)).await
+            Box::pin(connect::require_agent(spec, &arguments.agent_options)).await
         } else {
-            Box::pin(connect::find_or_start_agent(spec, &arguments.reach, environment)).await
+            Box::pin(connect::find_or_start_agent(spec, &arguments.agent_options, environment))
+                .await
         }
     }
 
@@ -253,14 +255,14 @@ impl Job<'_> {
     /// `--agent`, which may belong to a different cluster from this machine's backups.
     fn needs_backup(&self, evidence: &EvidenceResponse, plan: &Plan) -> bool {
         let Self { arguments, spec, hosts, .. } = *self;
-        let is_asked = arguments.from_snapshot.is_none()
+        let is_requested = arguments.from_snapshot.is_none()
             && hosts.is_empty()
-            && arguments.reach.agent.is_none();
+            && arguments.agent_options.agent.is_none();
         let is_possible = spec.backup.is_some()
             && evidence.has_majority
             && evidence.refused.is_empty()
             && (evidence.under_way == 0 || arguments.dry_run);
-        is_asked
+        is_requested
             && is_possible
             && evidence.verdict != "adopt"
             && !plan.voters.is_empty()
@@ -278,7 +280,7 @@ impl Job<'_> {
         let verb = if arguments.dry_run { "would restore" } else { "will restore" };
         ui.error(&format!("{NO_LOG}. `recover` {verb} this backup instead:"));
         let restore = RestoreRequest {
-            which: RestorePointSelector::latest_restorable(),
+            selector: RestorePointSelector::latest_restorable(),
             from_snapshot: None,
             discard_v2_keys: false,
             prefix: None,
@@ -292,7 +294,7 @@ impl Job<'_> {
             confirm: accepts.then(|| spec.name.clone()),
             timeout: arguments.timeout,
             output: arguments.output,
-            place: BackupSource::of_spec(file.to_owned(), arguments.reach.means.clone()),
+            source: BackupSource::of_spec(file.to_owned(), arguments.agent_options.tls.clone()),
         };
         restore::restore(&restore, environment, ui).await
     }
@@ -302,7 +304,7 @@ impl Job<'_> {
 /// another machine.
 fn snapshot_file(arguments: &Recover) -> Result<String, Failure> {
     let Some(file) = &arguments.from_snapshot else { return Ok(String::new()) };
-    let whole = match arguments.reach.agent {
+    let whole = match arguments.agent_options.agent {
         Some(_) if file.is_absolute() => Ok(file.clone()),
         Some(_) => {
             Err(io::Error::other("with --agent, give an absolute path on that agent's host"))
@@ -321,8 +323,8 @@ fn snapshot_file(arguments: &Recover) -> Result<String, Failure> {
         },
         whole => whole,
     };
-    let told = |error| Failure::new(USAGE, format!("{}: {error}", file.display()));
-    Ok(whole.map_err(told)?.display().to_string())
+    let to_failure = |error| Failure::new(USAGE, format!("{}: {error}", file.display()));
+    Ok(whole.map_err(to_failure)?.display().to_string())
 }
 
 /// Fails if a recovery is needed but not possible.

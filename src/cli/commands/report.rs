@@ -21,17 +21,17 @@ pub(crate) struct Report {
     #[arg(long, value_parser = output_format(), default_value = "text")]
     pub(crate) output: Output,
     #[command(flatten)]
-    pub(crate) reach: Parsed<AgentArgs>,
+    pub(crate) agent_options: Parsed<AgentArgs>,
     #[command(flatten)]
     pub(crate) spec: SpecOption,
 }
 
 pub(crate) async fn run(arguments: &Report, ui: &mut Ui) -> Result<Outcome, Failure> {
-    let mut agent = connect::agent_for(&arguments.spec.file, &arguments.reach).await?;
-    let told = agent.report(ReportRequest { id: arguments.id.unwrap_or(0) }).await?.into_inner();
+    let mut agent = connect::agent_for(&arguments.spec.file, &arguments.agent_options).await?;
+    let report = agent.report(ReportRequest { id: arguments.id.unwrap_or(0) }).await?.into_inner();
     match arguments.output {
-        Output::Text => ui.line(told.text.trim_end()),
-        Output::Json => ui.line(&told.json),
+        Output::Text => ui.line(report.text.trim_end()),
+        Output::Json => ui.line(&report.json),
     }
     Ok(Outcome::Done)
 }

@@ -35,19 +35,20 @@ pub(crate) async fn run(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let asking = &restart.request;
-    let mut agent = agent_to_ask(&asking.spec.file, &asking.reach, environment, ui).await?;
+    let request_args = &restart.request;
+    let mut agent =
+        agent_to_ask(&request_args.spec.file, &request_args.agent_options, environment, ui).await?;
     let Some(node) = restart.node.clone().filter(|_| !restart.all) else {
-        return restart_all(&mut agent, asking, ui).await;
+        return restart_all(&mut agent, request_args, ui).await;
     };
-    let request = RestartRequest { node, timeout_ms: asking.timeout_ms() };
+    let request = RestartRequest { node, timeout_ms: request_args.timeout_ms() };
     let lines = agent.restart(request).await?.into_inner();
     ui.follow(lines, restart.request.output).await
 }
 
 async fn restart_all(
     agent: &mut AgentClient<Channel>,
-    asking: &RequestArgs,
+    request_args: &RequestArgs,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
     let mut members = connect::status(agent).await?.members;
@@ -67,9 +68,9 @@ async fn restart_all(
     let mut left: BTreeSet<String> = members.iter().map(|member| member.name.clone()).collect();
     while let Some(node) = next(&members, &left) {
         left.remove(&node);
-        let request = RestartRequest { node, timeout_ms: asking.timeout_ms() };
+        let request = RestartRequest { node, timeout_ms: request_args.timeout_ms() };
         let lines = agent.restart(request).await?.into_inner();
-        let outcome = ui.follow_with_message(INTERRUPTED, lines, asking.output).await;
+        let outcome = ui.follow_with_message(INTERRUPTED, lines, request_args.output).await;
         if left.is_empty() {
             return outcome;
         }

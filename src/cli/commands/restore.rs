@@ -20,7 +20,7 @@ use crate::{
 #[expect(clippy::struct_excessive_bools, reason = "switches of the command line")]
 pub(crate) struct Restore {
     #[command(flatten)]
-    which: RestorePointArgs,
+    selector: RestorePointArgs,
     /// Restore from this path on this machine instead of a backup: an `etcdctl snapshot save` file,
     /// an `etcdctl backup --with-v3` directory, or the data directory of a stopped member
     #[arg(long, value_name = "PATH", conflicts_with_all = ["id", "at", "revision", "from"])]
@@ -66,7 +66,7 @@ pub(crate) struct Restore {
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
     #[command(flatten)]
-    place: BackupSourceArgs,
+    source: BackupSourceArgs,
 }
 
 impl Convert for Restore {
@@ -74,7 +74,7 @@ impl Convert for Restore {
 
     fn convert(self) -> RestoreRequest {
         RestoreRequest {
-            which: self.which.convert(),
+            selector: self.selector.convert(),
             from_snapshot: self.from_snapshot,
             prefix: self.prefix,
             overwrite: self.overwrite,
@@ -88,7 +88,7 @@ impl Convert for Restore {
             confirm: self.confirm,
             timeout: self.timeout,
             output: self.output,
-            place: self.place.convert(),
+            source: self.source.convert(),
         }
     }
 }

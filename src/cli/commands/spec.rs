@@ -20,21 +20,22 @@ pub(crate) struct Spec {
     #[command(flatten)]
     pub(crate) spec: SpecArgument,
     #[command(flatten)]
-    pub(crate) reach: Parsed<AgentArgs>,
+    pub(crate) agent_options: Parsed<AgentArgs>,
 }
 
 /// Prints the applied spec or an earlier revision.
 pub(crate) async fn run(arguments: &Spec, ui: &mut Ui) -> Result<Outcome, Failure> {
-    let mut agent = connect::agent_for(&arguments.spec.file(), &arguments.reach).await?;
+    let mut agent = connect::agent_for(&arguments.spec.file(), &arguments.agent_options).await?;
     let applied = require_applied(&mut agent).await?;
     let earlier = applied.earlier.iter().map(|spec| (spec.revision, &spec.text));
     let known: Vec<_> = earlier.chain([(applied.revision, &applied.text)]).collect();
-    let wanted = arguments.revision.unwrap_or(applied.revision);
-    let Some((_, text)) = known.iter().find(|(revision, _)| *revision == wanted) else {
+    let requested = arguments.revision.unwrap_or(applied.revision);
+    let Some((_, text)) = known.iter().find(|(revision, _)| *revision == requested) else {
         let numbers: Vec<String> = known.iter().map(|(revision, _)| revision.to_string()).collect();
-        let may_be_old = applied.earlier.is_empty() && wanted < applied.revision;
+        let may_be_old = applied.earlier.is_empty() && requested < applied.revision;
         let hint = if may_be_old { ". An older agent reports only the current one" } else { "" };
-        let text = format!("unknown revision {wanted}; the agent has {}{hint}", numbers.join(", "));
+        let text =
+            format!("unknown revision {requested}; the agent has {}{hint}", numbers.join(", "));
         return Err(Failure::new(USAGE, text));
     };
     ui.print(text);

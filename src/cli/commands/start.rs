@@ -22,9 +22,11 @@ pub(crate) async fn run(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let asking = &start.request;
-    let mut agent = agent_to_ask(&asking.spec.file, &asking.reach, environment, ui).await?;
-    let request = StartRequest { nodes: start.nodes.clone(), timeout_ms: asking.timeout_ms() };
+    let request_args = &start.request;
+    let mut agent =
+        agent_to_ask(&request_args.spec.file, &request_args.agent_options, environment, ui).await?;
+    let request =
+        StartRequest { nodes: start.nodes.clone(), timeout_ms: request_args.timeout_ms() };
     let lines = agent.start(request).await?.into_inner();
     ui.follow(lines, start.request.output).await
 }

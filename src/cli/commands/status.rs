@@ -36,7 +36,7 @@ pub(crate) struct Status {
     #[arg(long)]
     watch: bool,
     #[command(flatten)]
-    pub(crate) reach: Parsed<AgentArgs>,
+    pub(crate) agent_options: Parsed<AgentArgs>,
     /// Output format; docs/status-json.md describes the JSON
     #[arg(long, value_parser = output_format(), default_value = "text")]
     pub(crate) output: Output,
@@ -61,7 +61,7 @@ pub(crate) async fn run(
 ) -> Result<Outcome, Failure> {
     let (file, node) = status.file_and_node();
     let file = file.unwrap_or_else(|| Path::new(connect::DEFAULT));
-    let found = connect::agent_for(file, &status.reach).await;
+    let found = connect::agent_for(file, &status.agent_options).await;
     let mut agent = found.map_err(|failure| with_missing_data(failure, file))?;
     let mut report = connect::status(&mut agent).await?;
     let members = node.map(|name| members_named(&report, name)).transpose()?.unwrap_or_default();
@@ -69,10 +69,10 @@ pub(crate) async fn run(
         is_wide: status.wide,
         has_colour: ui.has_colour(),
         members,
-        ..view_for(file, &status.reach)
+        ..view_for(file, &status.agent_options)
     };
     if status.watch {
-        let collector = Collector::start(file, &status.reach, environment).await?;
+        let collector = Collector::start(file, &status.agent_options, environment).await?;
         return watch::watch(collector, &view, status.output, ui).await;
     }
     if status.output == Output::Json {

@@ -28,7 +28,7 @@ pub(crate) struct Stop {
     #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, value_parser = address)]
     pub(crate) agent: Option<Option<String>>,
     #[command(flatten)]
-    means: Parsed<TlsArgs>,
+    tls: Parsed<TlsArgs>,
     /// Time limit
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Duration,
@@ -40,8 +40,8 @@ pub(crate) struct Stop {
 }
 
 impl Stop {
-    pub(crate) fn reach(&self) -> AgentOptions {
-        AgentOptions { agent: self.agent.clone().flatten(), means: self.means.clone() }
+    pub(crate) fn agent_options(&self) -> AgentOptions {
+        AgentOptions { agent: self.agent.clone().flatten(), tls: self.tls.clone() }
     }
 
     /// Whether `--agent` was given without a value.
@@ -65,13 +65,13 @@ pub(crate) async fn run(
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
     if stop.nodes.is_empty() {
-        connect::refuse_on_removed_host(&stop.reach()).await?;
+        connect::refuse_on_removed_host(&stop.agent_options()).await?;
     }
     // As a guard against stopping the wrong cluster, stopping all nodes requires the spec file or a
     // confirmation.
     let known = match stop.nodes[..] {
         [] if !ui.assumes_yes() && !ui.can_ask() => None,
-        _ => connect::known_agent(&stop.spec.file, &stop.reach()).await?,
+        _ => connect::known_agent(&stop.spec.file, &stop.agent_options()).await?,
     };
     let agent = match known {
         Some(agent) => Some(agent),
@@ -101,13 +101,13 @@ async fn agent_to_stop(
     ui: &mut Ui,
 ) -> Result<Option<AgentClient<Channel>>, Failure> {
     let loaded = load(&stop.spec.file, ui)?;
-    let (reach, state_dir) = (stop.reach(), &loaded.spec.agent.state_dir);
-    if let Some(agent) = connect::find_agent(&loaded.spec, &reach).await {
+    let (agent_options, state_dir) = (stop.agent_options(), &loaded.spec.agent.state_dir);
+    if let Some(agent) = connect::find_agent(&loaded.spec, &agent_options).await {
         return Ok(Some(agent));
     }
-    let is_local = reach.agent.is_none() && remote_hosts(&loaded.spec).is_empty();
+    let is_local = agent_options.agent.is_none() && remote_hosts(&loaded.spec).is_empty();
     if is_local && offline::is_stopped(&environment.disk, state_dir)? {
         return Ok(None);
     }
-    connect::find_or_start_agent(&loaded.spec, &reach, environment).await.map(Some)
+    connect::find_or_start_agent(&loaded.spec, &agent_options, environment).await.map(Some)
 }

@@ -28,7 +28,7 @@ pub(crate) struct NewToken {
     #[command(flatten)]
     spec: SpecOption,
     #[command(flatten)]
-    reach: Parsed<AgentArgs>,
+    agent_options: Parsed<AgentArgs>,
 }
 
 pub(crate) async fn run(
@@ -36,10 +36,10 @@ pub(crate) async fn run(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let NewToken { spec: SpecOption { file }, reach, .. } = arguments;
-    let spec = match Box::pin(connect::current_spec_despite_mistakes(file, reach)).await {
+    let NewToken { spec: SpecOption { file }, agent_options, .. } = arguments;
+    let spec = match Box::pin(connect::current_spec_despite_errors(file, agent_options)).await {
         Ok(spec) => spec,
-        Err(failure) => spec_of_context(file, reach).ok_or(failure)?,
+        Err(failure) => spec_of_context(file, agent_options).ok_or(failure)?,
     };
     let node = spec.nodes.iter().find(|node| node.name == arguments.host);
     let host = node.map_or(&arguments.host, |node| &node.host);
@@ -66,11 +66,11 @@ pub(crate) async fn run(
 }
 
 /// The context's spec file, for a cluster whose agents cannot supply the spec yet.
-fn spec_of_context(file: &Path, reach: &AgentOptions) -> Option<ClusterSpec> {
-    if file != Path::new(connect::DEFAULT) || file.exists() || reach.agent.is_some() {
+fn spec_of_context(file: &Path, agent_options: &AgentOptions) -> Option<ClusterSpec> {
+    if file != Path::new(connect::DEFAULT) || file.exists() || agent_options.agent.is_some() {
         return None;
     }
-    let selected = context::selected(&reach.means).ok()?;
+    let selected = context::selected(&agent_options.tls).ok()?;
     let context = selected.or_else(|| context::load().ok()?.current().cloned())?;
     let spec = spec::load(context.spec.as_ref()?).ok()?.spec;
     (spec.name == context.name).then_some(spec)

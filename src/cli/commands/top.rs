@@ -26,7 +26,7 @@ use self::{
     logs::LogTail,
     terminal::{Input, Session},
     theme::Theme,
-    view::{Action, Scene, View},
+    view::{Action, FrameData, View},
 };
 use crate::{
     options::{AgentArgs, SpecArgument, parsed::Parsed},
@@ -39,7 +39,7 @@ pub(crate) struct Top {
     #[command(flatten)]
     spec: SpecArgument,
     #[command(flatten)]
-    reach: Parsed<AgentArgs>,
+    agent_options: Parsed<AgentArgs>,
 }
 
 pub(crate) async fn run(top: &Top, environment: &Environment, ui: &Ui) -> Result<Outcome, Failure> {
@@ -50,8 +50,8 @@ pub(crate) async fn run(top: &Top, environment: &Environment, ui: &Ui) -> Result
     }
     let file = top.spec.file();
     let stops = terminal::block_stop_signal()?;
-    let collector = Collector::start(&file, &top.reach, environment).await?;
-    let (theme, options) = (Theme::detect(ui), text::view_for(&file, &top.reach));
+    let collector = Collector::start(&file, &top.agent_options, environment).await?;
+    let (theme, options) = (Theme::detect(ui), text::view_for(&file, &top.agent_options));
     let mut session = Session::start(stops)?;
     let (mut view, mut tail) = (View::default(), None::<LogTail>);
     loop {
@@ -61,8 +61,8 @@ pub(crate) async fn run(top: &Top, environment: &Environment, ui: &Ui) -> Result
             tail = node.map(|node| LogTail::follow(node, collector.clone()));
         }
         let log = tail.as_mut().map(|tail| tail.read(view.is_scrolled()));
-        let scene = Scene { overview: &overview, log, theme, options: &options };
-        session.draw(|frame| draw::draw(frame, scene, &mut view))?;
+        let frame_data = FrameData { overview: &overview, log, theme, options: &options };
+        session.draw(|frame| draw::draw(frame, frame_data, &mut view))?;
         let action = match session.next().await? {
             Input::Key(key) => view.press(key, &overview),
             Input::Tick => None,

@@ -24,7 +24,7 @@ pub(crate) struct Version {
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
     #[command(flatten)]
-    reach: Parsed<AgentArgs>,
+    agent_options: Parsed<AgentArgs>,
     #[command(flatten)]
     spec: SpecOption,
 }
@@ -66,7 +66,8 @@ pub(crate) async fn run(arguments: &Version, ui: &mut Ui) -> Result<Outcome, Fai
 }
 
 async fn status(arguments: &Version) -> Result<StatusReport, Failure> {
-    connect::status(&mut connect::agent_for(&arguments.spec.file, &arguments.reach).await?).await
+    connect::status(&mut connect::agent_for(&arguments.spec.file, &arguments.agent_options).await?)
+        .await
 }
 
 /// The agents and the nodes.

@@ -37,20 +37,20 @@ pub(crate) fn check_selection(program: &Command, matches: &ArgMatches) -> Result
     }
     let named = ["file", "option", "argument"].into_iter().find(|id| is_typed(id)).and_then(value);
     let context = value("context").map(|name| name.to_string_lossy().into_owned());
-    let means = TlsOptions { context, ..TlsOptions::default() };
+    let tls = TlsOptions { context, ..TlsOptions::default() };
     let file = named.map_or_else(|| Path::new(DEFAULT), Path::new);
     if named.is_some() && is_missing(file) {
         let has_agent =
-            value("agent").is_some() || means.context().is_none() && connect::socket().is_some();
+            value("agent").is_some() || tls.context().is_none() && connect::socket().is_some();
         if !(has_agent && LENIENT.contains(&name)) {
             spec::load(file)?;
         }
     }
-    if means.context().is_some()
+    if tls.context().is_some()
         && (named.is_some() || !is_typed("context"))
         && let Ok(spec) = spec::load_despite_mistakes(file)
     {
-        context_of(&spec, &means)?;
+        context_of(&spec, &tls)?;
     }
     Ok(())
 }

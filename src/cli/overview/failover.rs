@@ -23,7 +23,7 @@ const GRACE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Selection {
     pub(super) file: PathBuf,
-    pub(super) reach: AgentOptions,
+    pub(super) agent_options: AgentOptions,
 }
 
 /// An agent and its response to a status call.
@@ -37,9 +37,9 @@ pub(super) struct Source {
 impl Selection {
     /// Connects to the agent at `address`, else to the one that the options select.
     pub(super) async fn connect(&self, address: Option<String>) -> Result<Source, Failure> {
-        let agent = address.or_else(|| self.reach.agent.clone());
-        let reach = AgentOptions { agent, means: self.reach.means.clone() };
-        Source::ask(Box::pin(connect::agent_for(&self.file, &reach)).await?).await
+        let agent = address.or_else(|| self.agent_options.agent.clone());
+        let agent_options = AgentOptions { agent, tls: self.agent_options.tls.clone() };
+        Source::ask(Box::pin(connect::agent_for(&self.file, &agent_options)).await?).await
     }
 
     /// Asks all agents concurrently for a successor to the one that sent `last`. Prefers the first

@@ -141,18 +141,18 @@ impl Poller {
             let gap = pause / STATUS_SPEEDUP_MAX;
             sleep(gap).await;
             timeout(pause - gap, has_news.notified()).await.unwrap_or_default();
-            let asked = Moment::now(&*self.clock);
+            let requested_at = Moment::now(&*self.clock);
             self.collected.send_modify(|collected| {
                 if let Some(last) = &mut collected.status {
                     last.fresh_for =
-                        last.fresh_for.min(asked.since(last.at) + lateness(&last.value));
+                        last.fresh_for.min(requested_at.since(last.at) + lateness(&last.value));
                 }
             });
             let source = Source::ask(agent.clone()).await?.of_same_cluster(&self.last_report())?;
             // In a degraded cluster, the duration is mostly time spent waiting.
             if is_healthy(&source.report) {
                 durations.truncate(STATUS_CALLS_KEPT - 1);
-                durations.push_front(Moment::now(&*self.clock).since(asked));
+                durations.push_front(Moment::now(&*self.clock).since(requested_at));
                 let cost = durations.iter().min().copied().unwrap_or_default();
                 pause = (cost * STATUS_PAUSE_FACTOR).clamp(STATUS_PAUSE_MIN, STATUS_PAUSE_MAX);
             } else if durations.is_empty() {

@@ -57,11 +57,11 @@ pub(crate) async fn before_apply(
 /// Asks the question of [`before_apply`] early, before an edit is written to the spec file.
 pub(crate) async fn before_edit(
     edited: &Loaded,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
     ui: &mut Ui,
 ) -> Result<(), Failure> {
     if asks(ui)
-        && let Some(mut agent) = connect::find_agent(&edited.spec, reach).await
+        && let Some(mut agent) = connect::find_agent(&edited.spec, agent_options).await
     {
         before_apply(&mut agent, edited, ui).await?;
     }

@@ -127,7 +127,7 @@ impl<'a> View<'a> {
         let Progress { text, elapsed_ms, .. } = progress;
         match (self, progress.kind()) {
             (Self::Json(ui), kind) => {
-                json_line(ui, kind_word(kind), text, None, *elapsed_ms);
+                json_line(ui, kind_name(kind), text, None, *elapsed_ms);
             }
             (Self::Live { bar, .. }, Kind::Step | Kind::Waiting) => bar.set_message(text.clone()),
             (Self::Live { bar, .. }, _) => bar.println(stamped(text, *elapsed_ms)),
@@ -143,7 +143,7 @@ impl<'a> View<'a> {
     fn end(&mut self, verdict: Verdict, text: &str, elapsed_ms: u64) {
         let ui = match self {
             Self::Json(ui) => {
-                json_line(ui, kind_word(Kind::End), text, Some(outcome_name(verdict)), elapsed_ms);
+                json_line(ui, kind_name(Kind::End), text, Some(outcome_name(verdict)), elapsed_ms);
                 return;
             }
             Self::Live { bar, ui } => {
@@ -175,7 +175,7 @@ fn stamped(text: &str, elapsed_ms: u64) -> String {
     format!("{:>4}.{} s  {text}", elapsed_ms / 1000, elapsed_ms % 1000 / 100)
 }
 
-fn kind_word(kind: Kind) -> &'static str {
+fn kind_name(kind: Kind) -> &'static str {
     match kind {
         Kind::Note => "note",
         Kind::Step => "step",

@@ -12,13 +12,14 @@ use ops::connect::{self, options::AgentOptions};
 pub(crate) fn event_line(event: &Event) -> String {
     let at = UNIX_EPOCH + Duration::from_millis(event.at_ms);
     let at = humantime::format_rfc3339_millis(at);
-    let place: Vec<&str> = [&event.host, &event.node]
+    let location: Vec<&str> = [&event.host, &event.node]
         .into_iter()
         .map(String::as_str)
         .filter(|it| !it.is_empty())
         .collect();
-    let place = if place.is_empty() { String::new() } else { format!(" {}:", place.join(" ")) };
-    let mut line = format!("{at}  {:<8}{place} {}", event.kind, event.what);
+    let location =
+        if location.is_empty() { String::new() } else { format!(" {}:", location.join(" ")) };
+    let mut line = format!("{at}  {:<8}{location} {}", event.kind, event.what);
     // A note about a node is recorded as done even if it reports a failure.
     if event.kind != "node" || event.outcome != "done" {
         line += &format!(": {}", event.outcome);
@@ -34,10 +35,10 @@ pub(crate) fn event_line(event: &Event) -> String {
     line.replace('\n', " ")
 }
 
-/// A plain view whose suggested commands select the same cluster as `file` and `reach`.
-pub(crate) fn view_for(file: &Path, reach: &AgentOptions) -> StatusView {
+/// A plain view whose suggested commands select the same cluster as `file` and `agent_options`.
+pub(crate) fn view_for(file: &Path, agent_options: &AgentOptions) -> StatusView {
     let file = Some(file).filter(|file| *file != Path::new(connect::DEFAULT));
-    let options = [("--agent", &reach.agent), ("--context", &reach.means.context)];
+    let options = [("--agent", &agent_options.agent), ("--context", &agent_options.tls.context)];
     let options = options.into_iter().filter_map(|(option, value)| {
         Some(format!("{option} {}", quoted(value.as_ref().filter(|it| !it.is_empty())?)))
     });

@@ -70,7 +70,7 @@ pub(super) type Choice<'a> = (Option<&'a Files>, Option<String>);
 
 pub(super) fn choose<'a>(
     available: &'a Available,
-    wanted: Option<&str>,
+    requested: Option<&str>,
     situation: Situation,
 ) -> Result<Choice<'a>, Failure> {
     let Available { clients, own } = available;
@@ -80,7 +80,7 @@ pub(super) fn choose<'a>(
     } else {
         format!("select another with --client ({names})")
     };
-    if let Some(name) = wanted {
+    if let Some(name) = requested {
         return match clients.get(name) {
             None if name != ROOT => {
                 let text =
@@ -118,12 +118,12 @@ mod tests {
 
     fn chosen(
         clients: &[&str],
-        wanted: Option<&str>,
+        requested: Option<&str>,
         (has_root, has_auth): (bool, bool),
     ) -> String {
         let clients = clients.iter().map(|&name| (name.to_owned(), files(name))).collect();
         let available = Available { clients, own: Some(files("own")) };
-        match choose(&available, wanted, Situation { has_root, has_auth }) {
+        match choose(&available, requested, Situation { has_root, has_auth }) {
             Ok((Some(files), _)) => files[1].display().to_string(),
             Ok((None, _)) => "host".to_owned(),
             Err(failure) => failure.code.to_string(),

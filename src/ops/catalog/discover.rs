@@ -37,23 +37,23 @@ pub struct BackupSource {
     pub credentials_file: Option<PathBuf>,
     /// File with the age private keys of encrypted backups.
     pub key_file: Option<PathBuf>,
-    pub reach: AgentOptions,
+    pub agent_options: AgentOptions,
     pub spec_file: PathBuf,
 }
 
 impl BackupSource {
     /// Searches the destinations of this spec.
-    pub const fn of_spec(file: PathBuf, means: TlsOptions) -> Self {
-        let reach = AgentOptions { agent: None, means };
-        Self { from: None, credentials_file: None, key_file: None, reach, spec_file: file }
+    pub const fn of_spec(file: PathBuf, tls: TlsOptions) -> Self {
+        let agent_options = AgentOptions { agent: None, tls };
+        Self { from: None, credentials_file: None, key_file: None, agent_options, spec_file: file }
     }
 
     /// The arguments that make another command read the same backups.
     pub fn arguments(&self) -> Vec<String> {
         let spec = Some(&self.spec_file).filter(|file| *file != Path::new(connect::DEFAULT));
-        let agent = self.reach.agent.as_ref().map(PathBuf::from);
-        let TlsOptions { cert, key, cacert, .. } = &self.reach.means;
-        let context = self.reach.means.context().map(PathBuf::from);
+        let agent = self.agent_options.agent.as_ref().map(PathBuf::from);
+        let TlsOptions { cert, key, cacert, .. } = &self.agent_options.tls;
+        let context = self.agent_options.tls.context().map(PathBuf::from);
         let options = [
             ("--from", self.from.as_ref()),
             ("--credentials-file", self.credentials_file.as_ref()),
@@ -145,28 +145,28 @@ pub(crate) fn is_workstation(spec: &ClusterSpec) -> bool {
 /// Lists the backups of all clusters with the spec's name, or those in `--from`. An unreadable
 /// location is reported and skipped.
 pub async fn listed(
-    place: &BackupSource,
+    backup_source: &BackupSource,
     environment: &Environment,
     reporter: &mut dyn Reporter,
 ) -> Result<Listing, Failure> {
-    list(place, false, environment, reporter).await
+    list(backup_source, false, environment, reporter).await
 }
 
 /// Set `flushes` when the result selects a state: that needs the latest writes and the cluster's
 /// identity.
 async fn list(
-    place: &BackupSource,
+    backup_source: &BackupSource,
     flushes: bool,
     environment: &Environment,
     reporter: &mut dyn Reporter,
 ) -> Result<Listing, Failure> {
-    let selected = place.from.as_deref().map(|from| selected_cluster(from).ok_or(from));
+    let selected = backup_source.from.as_deref().map(|from| selected_cluster(from).ok_or(from));
     let selected = match selected.transpose() {
         Ok(selected) => selected,
-        Err(from) => return listed_in(from, place, environment, reporter),
+        Err(from) => return listed_in(from, backup_source, environment, reporter),
     };
-    let spec = spec_of(place).await?;
-    let mut agent = agents::connect(&spec, &place.reach).await;
+    let spec = spec_of(backup_source).await?;
+    let mut agent = agents::connect(&spec, &backup_source.agent_options).await;
     let lineage = match &mut agent {
         Ok(agent) if flushes => {
             // Flushes the latest writes. Errors are ignored: older agents lack this call, and
@@ -181,7 +181,7 @@ async fn list(
             |it| Ok(it.lineage().cloned()),
         )?,
     };
-    let mut listing = listed_everywhere(&spec, place, agent, environment, reporter).await?;
+    let mut listing = listed_everywhere(&spec, backup_source, agent, environment, reporter).await?;
     if let Some(name) = selected {
         listing.sources.retain(|source| source.store.directory_name() == name);
         if listing.sources.is_empty() {
@@ -208,11 +208,11 @@ fn selected_cluster(from: &Path) -> Option<&str> {
 /// Lists the backups of the current cluster. With `--from`, or if no cluster is recorded, all
 /// backups must belong to one cluster.
 pub async fn list_cluster_backups(
-    place: &BackupSource,
+    backup_source: &BackupSource,
     environment: &Environment,
     reporter: &mut dyn Reporter,
 ) -> Result<ClusterBackups, Failure> {
-    let mut listing = list(place, true, environment, reporter).await?;
+    let mut listing = list(backup_source, true, environment, reporter).await?;
     let sources = std::mem::take(&mut listing.sources);
     let (others, own): (Vec<_>, Vec<_>) =
         sources.into_iter().partition(|it| listing.is_earlier(it));
@@ -228,21 +228,21 @@ pub async fn list_cluster_backups(
 
 fn listed_in(
     from: &Path,
-    place: &BackupSource,
+    backup_source: &BackupSource,
     environment: &Environment,
     reporter: &mut dyn Reporter,
 ) -> Result<Listing, Failure> {
-    let spec = spec::load(&place.spec_file).ok().map(|loaded| loaded.spec);
-    let wanted = spec.as_ref().and_then(|spec| spec.backup.as_ref());
-    let reader = Reader::new(place, wanted, environment);
+    let spec = spec::load(&backup_source.spec_file).ok().map(|loaded| loaded.spec);
+    let backup_spec = spec.as_ref().and_then(|spec| spec.backup.as_ref());
+    let reader = Reader::new(backup_source, backup_spec, environment);
     let sources = match from.to_str().filter(|from| StoreUrl::is_meant(from)).map(str::parse) {
         Some(Ok(url)) => reader.object_store(&url, reporter),
         Some(Err(why)) => Err(Failure::new(USAGE, format!("--from: {why}"))),
-        None => reader.folder(from),
+        None => reader.dir(from),
     };
     let sources = sources?;
     let is_shared = |source: &&Source| {
-        let mut directories = wanted.iter().flat_map(|wanted| &wanted.to);
+        let mut directories = backup_spec.iter().flat_map(|backup_spec| &backup_spec.to);
         directories.any(|to| source.store.folder().starts_with(to))
     };
     if let Some(Source { store, .. }) = sources.iter().find(is_shared)
@@ -258,30 +258,32 @@ fn listed_in(
 
 async fn listed_everywhere(
     spec: &ClusterSpec,
-    place: &BackupSource,
+    backup_source: &BackupSource,
     agent: Result<AgentClient<Channel>, Failure>,
     environment: &Environment,
     reporter: &mut dyn Reporter,
 ) -> Result<Listing, Failure> {
     let mut listing = Listing { is_everywhere: true, ..Listing::default() };
-    let Some(wanted) = &spec.backup else { return Ok(listing) };
-    let reader =
-        Reader { cluster: Some(&spec.name), ..Reader::new(place, Some(wanted), environment) };
+    let Some(backup_spec) = &spec.backup else { return Ok(listing) };
+    let reader = Reader {
+        cluster: Some(&spec.name),
+        ..Reader::new(backup_source, Some(backup_spec), environment)
+    };
     let is_workstation = is_workstation(spec);
-    for to in &wanted.to {
+    for to in &backup_spec.to {
         if to.exists() {
             reader
-                .folder(to)
+                .dir(to)
                 .map_or_else(|it| listing.problems.push(it), |it| listing.sources.extend(it));
-        } else if !wanted.is_staging && !is_workstation {
+        } else if !backup_spec.is_staging && !is_workstation {
             let to = to.display();
             reporter.error(&format!(
                 "{to} does not exist: no backup has been taken yet, or its disk is not mounted"
             ));
         }
     }
-    let has_stores = ask_agents(&mut listing, spec, place, agent, environment).await;
-    for url in wanted.stores.iter().filter(|_| !has_stores) {
+    let has_stores = ask_agents(&mut listing, spec, backup_source, agent, environment).await;
+    for url in backup_spec.stores.iter().filter(|_| !has_stores) {
         match reader.object_store(url, reporter) {
             Ok(found) if found.is_empty() => {
                 reporter.error(&format!("{url} has no backup of cluster {:?}", spec.name));
@@ -295,7 +297,7 @@ async fn listed_everywhere(
     }
     listing.sources.sort_by_key(|it| (!it.store.is_local(), it.store.host().is_none()));
     Source::merge_shared(&mut listing.sources);
-    listing.keep_deltas = wanted.deltas.map(|_| wanted.keep.deltas);
+    listing.keep_deltas = backup_spec.deltas.map(|_| backup_spec.keep.deltas);
     listing.report(reporter)
 }
 
@@ -303,26 +305,32 @@ async fn listed_everywhere(
 async fn ask_agents(
     listing: &mut Listing,
     spec: &ClusterSpec,
-    place: &BackupSource,
+    backup_source: &BackupSource,
     agent: Result<AgentClient<Channel>, Failure>,
     environment: &Environment,
 ) -> bool {
     // A workstation usually lacks the credentials of the hosts.
-    let wants_stores = is_workstation(spec) && place.credentials_file.is_none();
+    let wants_stores = is_workstation(spec) && backup_source.credentials_file.is_none();
     let mut has_stores = false;
-    let needs_agent = place.reach.agent.is_some() || !remote_hosts(spec).is_empty();
+    let needs_agent = backup_source.agent_options.agent.is_some() || !remote_hosts(spec).is_empty();
     if needs_agent || agent.is_ok() {
         let stores = if wants_stores { StoreListing::Fresh } else { StoreListing::Omitted };
-        let asked = async {
+        let listed_by_agents = async {
             let mut agent = agent?;
             if connect::applied_spec(&mut agent, "").await?.is_none() {
-                agents::extend_without_group(listing, spec, &place.reach, environment).await;
+                agents::extend_without_group(
+                    listing,
+                    spec,
+                    &backup_source.agent_options,
+                    environment,
+                )
+                .await;
                 return Ok(false);
             }
             let request = ListBackupsRequest { stores: stores.into(), ..Default::default() };
             agents::extend(listing, &mut agent, request, environment).await.map(|()| true)
         };
-        match asked.await {
+        match listed_by_agents.await {
             Ok(is_group) => has_stores = is_group && wants_stores,
             Err(_) if !needs_agent => {}
             Err(Failure { code, text }) => {
@@ -334,8 +342,9 @@ async fn ask_agents(
     has_stores
 }
 
-pub async fn spec_of(place: &BackupSource) -> Result<ClusterSpec, Failure> {
-    let (spec, _) = connect::spec_or_applied(&place.spec_file, &place.reach).await?;
+pub async fn spec_of(backup_source: &BackupSource) -> Result<ClusterSpec, Failure> {
+    let (spec, _) =
+        connect::spec_or_applied(&backup_source.spec_file, &backup_source.agent_options).await?;
     if spec.backup.is_none() {
         let text = "the spec has no [backup] section; pass `--from DIR` to read backups from a directory (docs/backups.md)";
         return Err(Failure::new(USAGE, text));
@@ -354,18 +363,21 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn new(
-        place: &'a BackupSource,
-        wanted: Option<&'a BackupSpec>,
+        backup_source: &'a BackupSource,
+        backup_spec: Option<&'a BackupSpec>,
         environment: &'a Environment,
     ) -> Self {
-        let credentials_file =
-            place.credentials_file.as_deref().or_else(|| wanted?.credentials_file.as_deref());
-        let key_file = place.key_file.as_deref().or_else(|| wanted?.key_file.as_deref());
+        let credentials_file = backup_source
+            .credentials_file
+            .as_deref()
+            .or_else(|| backup_spec?.credentials_file.as_deref());
+        let key_file =
+            backup_source.key_file.as_deref().or_else(|| backup_spec?.key_file.as_deref());
         let keyring = key_file.map(|file| Keyring::for_reading(&*environment.disk, file));
         Self { environment, credentials_file, keyring: keyring.unwrap_or_default(), cluster: None }
     }
 
-    fn folder(&self, to: &Path) -> Result<Vec<Source>, Failure> {
+    fn dir(&self, to: &Path) -> Result<Vec<Source>, Failure> {
         let found = backup::stores_in(&self.environment.disk, to)
             .and_then(|all| self.list(all, &mut Vec::new()));
         found.map_err(|error| Failure::failed(format!("{}: {error}", to.display())))
@@ -395,10 +407,10 @@ impl<'a> Reader<'a> {
     }
 
     fn list(&self, stores: Vec<Store>, warnings: &mut Vec<String>) -> io::Result<Vec<Source>> {
-        let wanted =
+        let selected =
             stores.into_iter().filter(|it| self.cluster.is_none_or(|name| it.is_named(name)));
         let mut has_unreadable = false;
-        let listed = wanted.map(|store| {
+        let listed = selected.map(|store| {
             let survey = store.survey()?;
             warnings.extend(survey.warnings);
             has_unreadable |= survey.has_unreadable;

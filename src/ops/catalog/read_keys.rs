@@ -10,7 +10,7 @@ use crate::{
     catalog::{
         discover::ClusterBackups,
         restore_point::{
-            Request, RestorePoint, RestorePointSelector, TimeRule, choose, choose_and_read,
+            PointRequest, RestorePoint, RestorePointSelector, TimeRule, choose, choose_and_read,
             fault_lines,
         },
     },
@@ -24,7 +24,7 @@ const SCRATCH_FACTOR: u64 = 3;
 
 /// A state that the catalog offers.
 #[derive(Debug)]
-pub struct State<'a> {
+pub struct ExactState<'a> {
     pub epoch: u64,
     pub revision: i64,
     /// The Unix time by which the revision was written, if known.
@@ -34,46 +34,46 @@ pub struct State<'a> {
     /// Estimated size of its snapshot.
     pub bytes: u64,
     pub route: Route<'a>,
-    known: &'a ClusterBackups,
-    which: RestorePointSelector,
+    backups: &'a ClusterBackups,
+    selector: RestorePointSelector,
     now: SystemTime,
 }
 
 /// Finds the requested state, without reading its files.
 pub fn locate<'a>(
-    known: &'a ClusterBackups,
-    which: &RestorePointSelector,
+    backups: &'a ClusterBackups,
+    selector: &RestorePointSelector,
     now: SystemTime,
-) -> Result<State<'a>, Failure> {
-    Ok(State::new(known, choose(known, request(which, now))?, which, now))
+) -> Result<ExactState<'a>, Failure> {
+    Ok(ExactState::new(backups, choose(backups, request(selector, now))?, selector, now))
 }
 
-const fn request(which: &RestorePointSelector, now: SystemTime) -> Request<'_> {
-    Request { which, needs_verified: false, time: TimeRule::Exact, now }
+const fn request(selector: &RestorePointSelector, now: SystemTime) -> PointRequest<'_> {
+    PointRequest { selector, needs_verified: false, time: TimeRule::Exact, now }
 }
 
-impl<'a> State<'a> {
+impl<'a> ExactState<'a> {
     fn new(
-        known: &'a ClusterBackups,
-        chosen: RestorePoint<'a>,
-        which: &RestorePointSelector,
+        backups: &'a ClusterBackups,
+        point: RestorePoint<'a>,
+        selector: &RestorePointSelector,
         now: SystemTime,
     ) -> Self {
-        let (route, backup) = (chosen.route(), chosen.manifest.id);
-        let (epoch, revision) = (chosen.state.epoch, chosen.state.revision);
+        let (route, backup) = (point.route(), point.manifest.id);
+        let (epoch, revision) = (point.state.epoch, point.state.revision);
         let written =
-            which.id.is_none().then(|| known.catalog.write_time(epoch, revision)).flatten();
+            selector.id.is_none().then(|| backups.catalog.write_time(epoch, revision)).flatten();
         let taken = (backup.revision == revision).then(|| unix_ms(backup.taken()));
-        let (at_ms, which) = (written.map(|span| span.at_ms).or(taken), which.clone());
+        let (at_ms, selector) = (written.map(|span| span.at_ms).or(taken), selector.clone());
         Self {
             epoch,
             revision,
             at_ms,
-            note: chosen.note,
-            bytes: chosen.bytes,
+            note: point.note,
+            bytes: point.bytes,
             route,
-            known,
-            which,
+            backups,
+            selector,
             now,
         }
     }
@@ -91,14 +91,14 @@ impl<'a> State<'a> {
         scratch: &Scratch,
         reporter: &mut dyn Reporter,
     ) -> Result<SortedKeys, Failure> {
-        let (known, which) = (self.known, self.which.clone());
-        let (catalog, reported) = (&known.catalog, fault_lines(&known.catalog).len());
-        let (chosen, keys) = choose_and_read(known, request(&which, self.now), |chosen| {
-            let (revision, backup) = (chosen.state.revision, chosen.manifest.id);
+        let (backups, selector) = (self.backups, self.selector.clone());
+        let (catalog, reported) = (&backups.catalog, fault_lines(&backups.catalog).len());
+        let (point, keys) = choose_and_read(backups, request(&selector, self.now), |point| {
+            let (revision, backup) = (point.state.revision, point.manifest.id);
             reporter.step(format!("Reading revision {revision} from backup {backup}"));
             let mut progress = |records| reporter.update(&|| format!("{records} records"));
             let query = KeyQuery { revision, prefix, scratch };
-            catalog.keys_at(chosen.manifest, query, &mut progress).map_err(|error| match error {
+            catalog.keys_at(point.manifest, query, &mut progress).map_err(|error| match error {
                 ReplayError::Scratch(error) => scratch_failed(scratch, &error),
                 error => Failure::failed(ErrorChain(&error).to_string()),
             })
@@ -106,7 +106,7 @@ impl<'a> State<'a> {
         for fault in fault_lines(catalog).iter().skip(reported) {
             reporter.note(&format!("warning: used other files because of {fault}"));
         }
-        *self = Self::new(known, chosen, &which, self.now);
+        *self = Self::new(backups, point, &selector, self.now);
         Ok(keys)
     }
 }

@@ -71,8 +71,8 @@ pub enum TimeRule {
 
 /// A request for a state.
 #[derive(Debug, Clone, Copy)]
-pub struct Request<'a> {
-    pub which: &'a RestorePointSelector,
+pub struct PointRequest<'a> {
+    pub selector: &'a RestorePointSelector,
     /// Without an option, only verified backups count.
     pub needs_verified: bool,
     pub time: TimeRule,
@@ -113,29 +113,29 @@ impl<'a> RestorePoint<'a> {
 
 /// Selects a state and calls `read` for it. If that finds unusable files, the selection is repeated without them.
 pub fn choose_and_read<'a, T>(
-    known: &'a ClusterBackups,
-    request: Request<'_>,
+    backups: &'a ClusterBackups,
+    request: PointRequest<'_>,
     mut read: impl FnMut(&RestorePoint<'a>) -> Result<T, Failure>,
 ) -> Result<(RestorePoint<'a>, T), Failure> {
     loop {
-        let chosen = choose(known, request)?;
-        let findings = known.catalog.findings_count();
-        match read(&chosen) {
-            Err(_) if known.catalog.findings_count() > findings => {}
-            result => return result.map(|result| (chosen, result)),
+        let point = choose(backups, request)?;
+        let findings = backups.catalog.findings_count();
+        match read(&point) {
+            Err(_) if backups.catalog.findings_count() > findings => {}
+            result => return result.map(|result| (point, result)),
         }
     }
 }
 
 /// Selects a state by what the catalog knows so far, and checks that its key is there.
 pub(crate) fn choose<'a>(
-    known: &'a ClusterBackups,
-    request: Request<'_>,
+    backups: &'a ClusterBackups,
+    request: PointRequest<'_>,
 ) -> Result<RestorePoint<'a>, Failure> {
-    let (catalog, which) = (&known.catalog, request.which);
-    let chosen = match (&which.id, which.at, which.revision) {
-        (Some(name), ..) => by_name(known, name),
-        (_, Some(at), _) => by_time(known, at, request),
+    let (catalog, selector) = (&backups.catalog, request.selector);
+    let point = match (&selector.id, selector.at, selector.revision) {
+        (Some(name), ..) => by_name(backups, name),
+        (_, Some(at), _) => by_time(backups, at, request),
         (.., Some(revision)) => {
             let epoch = catalog.epoch_of(revision).filter(|_| !catalog.routes().is_empty());
             let epoch = epoch.ok_or_else(|| nothing(catalog))?;
@@ -143,8 +143,8 @@ pub(crate) fn choose<'a>(
         }
         _ => latest(catalog, request),
     };
-    let chosen = chosen.map_err(|failure| missing_key(catalog).unwrap_or(failure))?;
-    let Manifest { id, recipients, .. } = chosen.manifest;
+    let point = point.map_err(|failure| missing_key(catalog).unwrap_or(failure))?;
+    let Manifest { id, recipients, .. } = point.manifest;
     if let Some(Err(why)) = catalog.sources().first().map(|it| it.store.keyring().opens(recipients))
     {
         return Err(Failure::new(
@@ -154,7 +154,7 @@ pub(crate) fn choose<'a>(
             ),
         ));
     }
-    Ok(chosen)
+    Ok(point)
 }
 
 /// The error for files that could not be decrypted, if there are any. They are not damaged, so no other state is offered instead.
@@ -163,14 +163,14 @@ pub fn missing_key(catalog: &Catalog) -> Option<Failure> {
     Some(Failure::new(USAGE, format!("{fault}. Pass the file with its private key to --key-file")))
 }
 
-fn by_name<'a>(known: &'a ClusterBackups, name: &str) -> Result<RestorePoint<'a>, Failure> {
-    let catalog = &known.catalog;
+fn by_name<'a>(backups: &'a ClusterBackups, name: &str) -> Result<RestorePoint<'a>, Failure> {
+    let catalog = &backups.catalog;
     let id = backup::find(catalog.listed_backups().map(|backup| backup.id), name);
     let id = id.map_err(|why| {
         let is_there = |source: &&Source| {
             backup::find(source.inventory.backups.iter().map(|backup| backup.id), name).is_ok()
         };
-        let Some(other) = known.of_other_clusters.iter().find(is_there) else {
+        let Some(other) = backups.of_other_clusters.iter().find(is_there) else {
             return with_hint(&why.to_string());
         };
         let directory = other.store.directory_name();
@@ -213,11 +213,11 @@ fn exactly(
 }
 
 fn by_time<'a>(
-    known: &'a ClusterBackups,
+    backups: &'a ClusterBackups,
     at: SystemTime,
-    request: Request<'_>,
+    request: PointRequest<'_>,
 ) -> Result<RestorePoint<'a>, Failure> {
-    let (catalog, time) = (&known.catalog, humantime::format_rfc3339_seconds);
+    let (catalog, time) = (&backups.catalog, humantime::format_rfc3339_seconds);
     if at > request.now {
         let text =
             format!("{} is in the future; the current time is {}", time(at), time(request.now));
@@ -226,7 +226,7 @@ fn by_time<'a>(
     let moment = catalog.state_at(base::unix_ms(at));
     let moment = moment.map_err(|error| refuse_time(catalog, at, &error))?;
     let (state, revision) = (moment.state, moment.state.revision);
-    if let Some(warning) = known.clock_warnings.first().filter(|_| moment.clocks < 2) {
+    if let Some(warning) = backups.clock_warnings.first().filter(|_| moment.clocks < 2) {
         let reason = format!(
             "the state at {} is not known exactly, because no second host's deltas confirm it and {warning}. {FIND_REVISION}",
             time(at)
@@ -245,7 +245,9 @@ fn by_time<'a>(
             );
             return Err(refuse(catalog, reason, state));
         }
-        Certainty::LastBackup if known.keep_deltas.is_some_and(|keep| at + keep > request.now) => {
+        Certainty::LastBackup
+            if backups.keep_deltas.is_some_and(|keep| at + keep > request.now) =>
+        {
             return Err(refuse_time(catalog, at, &TimeError::Gap(state)));
         }
         _ if request.time == TimeRule::Exact => {
@@ -259,14 +261,17 @@ fn by_time<'a>(
             time(state.taken())
         )),
     };
-    let mut chosen = exactly(catalog, state, note)?;
-    if let Some(route) = catalog.route_with_v2_keys_of(chosen.route(), base::unix_ms(at)) {
-        chosen = RestorePoint::new(catalog, route, chosen.note);
+    let mut point = exactly(catalog, state, note)?;
+    if let Some(route) = catalog.route_with_v2_keys_of(point.route(), base::unix_ms(at)) {
+        point = RestorePoint::new(catalog, route, point.note);
     }
-    Ok(RestorePoint { state, is_timed: true, ..chosen })
+    Ok(RestorePoint { state, is_timed: true, ..point })
 }
 
-fn latest<'a>(catalog: &'a Catalog, request: Request<'_>) -> Result<RestorePoint<'a>, Failure> {
+fn latest<'a>(
+    catalog: &'a Catalog,
+    request: PointRequest<'_>,
+) -> Result<RestorePoint<'a>, Failure> {
     let position = |state: BackupId| (state.epoch, state.revision);
     let rank = |route: &Route<'_>| (position(route.state), route.is_verified, route.manifest.id);
     let routes = catalog.routes();
@@ -279,7 +284,7 @@ fn latest<'a>(catalog: &'a Catalog, request: Request<'_>) -> Result<RestorePoint
             "the latest recorded state, revision {} of epoch {}, cannot be reached: files after revision {} are missing or damaged",
             last.revision, last.epoch, furthest.state.revision
         );
-        if !request.which.accepts_loss {
+        if !request.selector.accepts_loss {
             return Err(refuse(catalog, reason, last));
         }
         note = Some(format!("warning: {reason}"));

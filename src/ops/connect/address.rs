@@ -24,8 +24,8 @@ use crate::{
 ///
 /// # Errors
 /// The user selected a context that does not exist or belongs to another cluster.
-pub fn context_of(spec: &ClusterSpec, means: &TlsOptions) -> Result<Option<Context>, Failure> {
-    match context::selected(means)? {
+pub fn context_of(spec: &ClusterSpec, tls: &TlsOptions) -> Result<Option<Context>, Failure> {
+    match context::selected(tls)? {
         Some(context) if context.name == spec.name => Ok(Some(context)),
         Some(context) => Err(Failure::new(
             REFUSED,
@@ -52,19 +52,22 @@ pub(super) fn shares_a_host(context: &Context, spec: &ClusterSpec) -> bool {
 
 /// The credentials for the spec's agents: from the options, else from the cluster's context, else
 /// those of this host's agent. Without any, the connection is plaintext.
-pub fn credentials(spec: &ClusterSpec, reach: &AgentOptions) -> Result<TlsOptions, Failure> {
-    let context = context_of(spec, &reach.means)?;
+pub fn credentials(
+    spec: &ClusterSpec,
+    agent_options: &AgentOptions,
+) -> Result<TlsOptions, Failure> {
+    let context = context_of(spec, &agent_options.tls)?;
     let own = || {
         let file = this_host::agent_file()?;
         let is_in_spec = spec.nodes.iter().any(|node| node.host == file.host);
         this_host::credentials(file).filter(|_| is_in_spec)
     };
-    Ok(given_or(&reach.means, context.as_ref()).or_else(own).unwrap_or_default())
+    Ok(given_or(&agent_options.tls, context.as_ref()).or_else(own).unwrap_or_default())
 }
 
 /// The credentials in the options, else those of the context.
-pub(super) fn given_or(means: &TlsOptions, context: Option<&Context>) -> Option<TlsOptions> {
-    let all = [Some(means.clone()), context.map(Context::credentials)];
+pub(super) fn given_or(tls: &TlsOptions, context: Option<&Context>) -> Option<TlsOptions> {
+    let all = [Some(tls.clone()), context.map(Context::credentials)];
     all.into_iter().flatten().find(|it| it.cert.is_some())
 }
 
@@ -72,17 +75,18 @@ pub(super) fn given_or(means: &TlsOptions, context: Option<&Context>) -> Option<
 pub(super) async fn named_agent(
     address: &str,
     spec: Option<&ClusterSpec>,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
 ) -> Result<AgentClient<Channel>, Failure> {
-    let selected = context::selected(&reach.means)?;
-    let means = spec.map_or_else(|| Ok(reach.means.clone()), |spec| credentials(spec, reach))?;
+    let selected = context::selected(&agent_options.tls)?;
+    let tls = spec
+        .map_or_else(|| Ok(agent_options.tls.clone()), |spec| credentials(spec, agent_options))?;
     let link = if address.contains('/') {
-        on_socket(address.into()).await.ok_or_else(|| silent_socket(address.as_ref()))?
+        on_socket(address.into()).await.ok_or_else(|| unreachable_socket(address.as_ref()))?
     } else {
-        let means = TlsOptions { context: reach.means.context.clone(), ..means };
-        let address = completed(address, spec.map(|spec| spec.agent.port), &means);
+        let tls = TlsOptions { context: agent_options.tls.context.clone(), ..tls };
+        let address = completed(address, spec.map(|spec| spec.agent.port), &tls);
         let failed = |reason| Failure::new(NO_AGENT, format!("no agent on {address}: {reason}"));
-        by_address(Target { host: "", address: &address }, &means).await.map_err(failed)?
+        by_address(Target { host: "", address: &address }, &tls).await.map_err(failed)?
     };
     match selected {
         Some(context) => verified(Candidate::examine(link).await, &context).await,
@@ -90,47 +94,47 @@ pub(super) async fn named_agent(
     }
 }
 
-pub(super) fn silent_socket(socket: &std::path::Path) -> Failure {
-    let silent = || format!("no agent answers on {}", socket.display());
-    Failure::new(NO_AGENT, socket_denial(socket).unwrap_or_else(silent))
+pub(super) fn unreachable_socket(socket: &std::path::Path) -> Failure {
+    let unreachable = || format!("no agent answers on {}", socket.display());
+    Failure::new(NO_AGENT, socket_denial(socket).unwrap_or_else(unreachable))
 }
 
 /// Adds a missing port: the spec's, else the one that a context has for this host, else the default.
-pub(super) fn completed(address: &str, port: Option<u16>, means: &TlsOptions) -> String {
+pub(super) fn completed(address: &str, port: Option<u16>, tls: &TlsOptions) -> String {
     let guess = with_port(address, port.unwrap_or_else(this_host::agent_port));
     if guess == address || port.is_some() {
         return guess;
     }
-    let agents = context_at(&guess, means).ok().flatten().unwrap_or_default().agents;
+    let agents = context_at(&guess, tls).ok().flatten().unwrap_or_default().agents;
     agents.into_iter().find(|known| host_of(known) == host_of(&guess)).unwrap_or(guess)
 }
 
 /// The selected context, else one that lists this address or its host.
-fn context_at(address: &str, means: &TlsOptions) -> Result<Option<Context>, Failure> {
+fn context_at(address: &str, tls: &TlsOptions) -> Result<Option<Context>, Failure> {
     let listing = || {
         let contexts = context::load().ok()?;
         let exact = contexts.first(|it| it.agents.iter().any(|known| known == address));
         exact.or_else(|| contexts.first(|it| it.lists(host_of(address)))).cloned()
     };
-    Ok(context::selected(means)?.or_else(listing))
+    Ok(context::selected(tls)?.or_else(listing))
 }
 
 /// Connects to an agent whose cluster may be unknown. If no credentials are known for it and it
 /// rejects plaintext, tries those of this host's agent and of the current context.
-pub(super) async fn by_address(target: Target<'_>, means: &TlsOptions) -> Result<Link, String> {
-    let context = context_at(target.address, means).map_err(|failure| failure.text)?;
-    let known = given_or(means, context.as_ref());
-    let is_guess = known.is_none() && means.context().is_none();
+pub(super) async fn by_address(target: Target<'_>, tls: &TlsOptions) -> Result<Link, String> {
+    let context = context_at(target.address, tls).map_err(|failure| failure.text)?;
+    let known = given_or(tls, context.as_ref());
+    let is_guess = known.is_none() && tls.context().is_none();
     let failure = match dial(target, &known.unwrap_or_default()).await {
         Ok(link) => return Ok(link),
         Err(failure) => failure,
     };
     if is_guess && failure.is_listening {
         let own = this_host::agent_file().and_then(this_host::credentials);
-        let current = context::load().ok().and_then(|all| given_or(means, all.current()));
-        for means in [own, current] {
-            if let Some(means) = means
-                && let Ok(link) = dial(target, &means).await
+        let current = context::load().ok().and_then(|all| given_or(tls, all.current()));
+        for tls in [own, current] {
+            if let Some(tls) = tls
+                && let Ok(link) = dial(target, &tls).await
             {
                 return Ok(link);
             }
@@ -141,10 +145,10 @@ pub(super) async fn by_address(target: Target<'_>, means: &TlsOptions) -> Result
 
 /// Returns the agent unless it belongs to a cluster other than the context's.
 pub(super) async fn verified(
-    Candidate { mut agent, standing }: Candidate,
+    Candidate { mut agent, membership }: Candidate,
     context: &Context,
 ) -> Result<AgentClient<Channel>, Failure> {
-    let cluster = match standing.held {
+    let cluster = match membership.held {
         Some(held) => held.cluster,
         // An older agent names its cluster only in its status.
         None => status(&mut agent).await?.cluster,
@@ -153,7 +157,7 @@ pub(super) async fn verified(
         return Ok(agent);
     }
     let name = &context.name;
-    let host = if standing.host.is_empty() { "this machine" } else { &standing.host };
+    let host = if membership.host.is_empty() { "this machine" } else { &membership.host };
     let text = format!(
         "context {name:?} leads to the agent on {host}, which belongs to cluster {cluster:?}; \
          nothing was changed. Check the addresses with `etcd-manager context list`"

@@ -10,7 +10,7 @@ use wire::agentpb::agent_client::AgentClient;
 
 use super::{
     address::{context_of, credentials, named_agent, shares_a_host, verified},
-    choose::Held,
+    choose::HeldSpec,
     dial::{on_socket, socket_denial},
     probe::{Candidate, Probed, Route, probe},
     this_host,
@@ -42,13 +42,13 @@ impl From<Failure> for Missed {
 /// spec's hosts. This machine's agent is preferred.
 pub(super) async fn search(
     spec: &ClusterSpec,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
 ) -> Result<AgentClient<Channel>, Missed> {
-    if let Some(address) = &reach.agent {
-        return Ok(named_agent(address, Some(spec), reach).await?);
+    if let Some(address) = &agent_options.agent {
+        return Ok(named_agent(address, Some(spec), agent_options).await?);
     }
-    let context = context_of(spec, &reach.means)?;
-    let selected = context.as_ref().filter(|_| reach.means.context().is_some());
+    let context = context_of(spec, &agent_options.tls)?;
+    let selected = context.as_ref().filter(|_| agent_options.tls.context().is_some());
     let is_alone = remote_hosts(spec).is_empty();
     let mut local = None;
     for socket in sockets(spec) {
@@ -60,13 +60,13 @@ pub(super) async fn search(
             return Ok(link.agent);
         }
         let candidate = Candidate::examine(link).await;
-        if candidate.standing.is_member(&spec.name) {
+        if candidate.membership.is_member(&spec.name) {
             return Ok(candidate.agent);
         }
         local.get_or_insert(candidate);
     }
     let routes = routes(spec, context.as_ref(), is_alone);
-    let mut probed = probe(&routes, &credentials(spec, reach)?, &spec.name).await;
+    let mut probed = probe(&routes, &credentials(spec, agent_options)?, &spec.name).await;
     retain_relevant(&mut probed, spec, is_alone);
     if let Some(member) = probed.member(&spec.name) {
         context.iter().filter(|it| shares_a_host(it, spec)).for_each(|it| probed.refresh(it));
@@ -95,7 +95,7 @@ pub(super) fn sockets(spec: &ClusterSpec) -> Vec<PathBuf> {
 
 /// The addresses to try: the spec's hosts, this one first, and then the context's other agents.
 pub(super) fn routes(spec: &ClusterSpec, context: Option<&Context>, is_alone: bool) -> Vec<Route> {
-    let Held { mut hosts, port, .. } = Held::of(spec, 0);
+    let HeldSpec { mut hosts, port, .. } = HeldSpec::of(spec, 0);
     let context = context.filter(|context| !is_alone || shares_a_host(context, spec));
     // An embedded agent has only a socket. Once it has run, the cluster stays with it.
     let may_have_agent_files = hosts.len() > 1 || port != AGENT_PORT || context.is_some();
@@ -121,13 +121,13 @@ fn has_run_embedded(spec: &ClusterSpec) -> bool {
 /// a copy of the spec with other hosts describes another cluster.
 fn retain_relevant(probed: &mut Probed, spec: &ClusterSpec, is_alone: bool) {
     let is_in_spec = |host: &String| spec.nodes.iter().any(|node| node.host == *host);
-    probed.answers.retain(|(route, Candidate { standing, .. })| {
-        let held = standing.held_of(&spec.name);
+    probed.answers.retain(|(route, Candidate { membership, .. })| {
+        let held = membership.held_of(&spec.name);
         if route.host.is_empty() {
             return held.is_some_and(|held| held.hosts.iter().any(is_in_spec));
         }
         // An unrelated agent may listen on all addresses of this machine.
-        !is_alone || is_in_spec(&standing.host) && (held.is_some() || standing.held.is_none())
+        !is_alone || is_in_spec(&membership.host) && (held.is_some() || membership.held.is_none())
     });
 }
 

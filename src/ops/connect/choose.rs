@@ -7,7 +7,7 @@ use spec::ClusterSpec;
 
 /// A summary of the spec that an agent holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Held {
+pub struct HeldSpec {
     pub cluster: String,
     pub revision: u64,
     /// The distinct hosts, in spec order.
@@ -15,7 +15,7 @@ pub struct Held {
     pub port: u16,
 }
 
-impl Held {
+impl HeldSpec {
     pub fn of(spec: &ClusterSpec, revision: u64) -> Self {
         let mut seen = BTreeSet::new();
         let hosts = spec.nodes.iter().map(|node| &node.host).filter(|host| seen.insert(*host));
@@ -31,16 +31,16 @@ impl Held {
 
 /// An agent's relation to a cluster, according to itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Standing {
+pub(super) struct AgentMembership {
     /// Empty for an embedded agent.
     pub(super) host: String,
     /// `None` if the agent has no spec, or does not disclose it.
-    pub(super) held: Option<Held>,
+    pub(super) held: Option<HeldSpec>,
 }
 
-impl Standing {
+impl AgentMembership {
     /// The agent's spec, if it is of this cluster.
-    pub(super) fn held_of(&self, cluster: &str) -> Option<&Held> {
+    pub(super) fn held_of(&self, cluster: &str) -> Option<&HeldSpec> {
         self.held.as_ref().filter(|held| held.cluster == cluster)
     }
 
@@ -49,25 +49,25 @@ impl Standing {
         self.held_of(cluster).is_some_and(|held| self.is_listed_in(held))
     }
 
-    fn is_listed_in(&self, held: &Held) -> bool {
+    fn is_listed_in(&self, held: &HeldSpec) -> bool {
         self.host.is_empty() || held.hosts.contains(&self.host)
     }
 }
 
 /// The index of the first member that no newer spec excludes. An agent that was removed while it
 /// was down still considers itself a member.
-pub(super) fn first_member(cluster: &str, all: &[&Standing]) -> Option<usize> {
+pub(super) fn first_member(cluster: &str, all: &[&AgentMembership]) -> Option<usize> {
     let newest = newest(cluster, all)?;
     all.iter().position(|it| it.is_member(cluster) && it.is_listed_in(newest))
 }
 
 /// The spec of this cluster with the highest revision.
-pub(super) fn newest<'a>(cluster: &str, all: &[&'a Standing]) -> Option<&'a Held> {
+pub(super) fn newest<'a>(cluster: &str, all: &[&'a AgentMembership]) -> Option<&'a HeldSpec> {
     all.iter().filter_map(|it| it.held_of(cluster)).max_by_key(|held| held.revision)
 }
 
 /// Whether a majority of the newest spec's hosts hold that spec.
-pub(super) fn is_confirmed(cluster: &str, all: &[&Standing]) -> bool {
+pub(super) fn is_confirmed(cluster: &str, all: &[&AgentMembership]) -> bool {
     let Some(newest) = newest(cluster, all) else { return false };
     let agrees =
         |host: &&String| all.iter().any(|it| it.host == **host && it.held.as_ref() == Some(newest));
@@ -79,16 +79,16 @@ mod tests {
     use super::*;
 
     /// The agent of `host`, whose spec has one host per letter.
-    fn agent(host: &str, cluster: &str, revision: u64, hosts: &str) -> Standing {
+    fn agent(host: &str, cluster: &str, revision: u64, hosts: &str) -> AgentMembership {
         let hosts = hosts.chars().map(String::from).collect();
-        let held = Held { cluster: cluster.to_owned(), revision, hosts, port: 1 };
-        Standing { host: host.to_owned(), held: Some(held) }
+        let held = HeldSpec { cluster: cluster.to_owned(), revision, hosts, port: 1 };
+        AgentMembership { host: host.to_owned(), held: Some(held) }
     }
 
     #[test]
     fn new_removed_and_foreign_agents_are_skipped() {
         let member = agent("b", "prod", 2, "bcd");
-        let new = Standing { host: "d".to_owned(), held: None };
+        let new = AgentMembership { host: "d".to_owned(), held: None };
         let removed = agent("a", "prod", 2, "bcd");
         let foreign = agent("c", "test", 9, "c");
         for other in [new, removed, foreign] {

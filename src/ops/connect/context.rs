@@ -222,8 +222,8 @@ pub(crate) fn for_cluster(name: &str) -> Result<Option<Context>, Failure> {
 }
 
 /// The context that `--context` or its environment variable selects.
-pub fn selected(means: &TlsOptions) -> Result<Option<Context>, Failure> {
-    means.context().map(|name| load()?.named(name).cloned()).transpose()
+pub fn selected(tls: &TlsOptions) -> Result<Option<Context>, Failure> {
+    tls.context().map(|name| load()?.named(name).cloned()).transpose()
 }
 
 /// Replaces the agent list of a context. Errors are ignored, because the file may be read-only and

@@ -32,39 +32,47 @@ pub struct CurrentSpec {
 ///
 /// # Errors
 /// The file is invalid, a named file is missing, or the selected context is another cluster's.
-pub async fn current_spec(file: &Path, reach: &AgentOptions) -> Result<CurrentSpec, Failure> {
+pub async fn current_spec(
+    file: &Path,
+    agent_options: &AgentOptions,
+) -> Result<CurrentSpec, Failure> {
     if is_missing(file) {
-        return from_agents(file, reach).await;
+        return from_agents(file, agent_options).await;
     }
     let loaded = spec::load(file)?;
-    context_of(&loaded.spec, &reach.means)?;
+    context_of(&loaded.spec, &agent_options.tls)?;
     Ok(CurrentSpec { loaded, revision: None, agent: None, is_from_context: false })
 }
 
 /// Like [`current_spec`], but tolerates errors in the file. Use the result only to find the agents.
-pub async fn current_spec_despite_mistakes(
+pub async fn current_spec_despite_errors(
     file: &Path,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
 ) -> Result<ClusterSpec, Failure> {
     if is_missing(file) {
-        return Ok(from_agents(file, reach).await?.loaded.spec);
+        return Ok(from_agents(file, agent_options).await?.loaded.spec);
     }
     let spec = spec::load_despite_mistakes(file)?;
-    context_of(&spec, &reach.means)?;
+    context_of(&spec, &agent_options.tls)?;
     Ok(spec)
 }
 
 /// Like [`current_spec`], for commands that do not change the cluster according to the spec:
 /// `--context` outranks a default file of another cluster.
-pub async fn spec_to_read(file: &Path, reach: &AgentOptions) -> Result<CurrentSpec, Failure> {
-    if is_unused(file, reach) {
-        return from_agents(file, reach).await;
+pub async fn spec_to_read(
+    file: &Path,
+    agent_options: &AgentOptions,
+) -> Result<CurrentSpec, Failure> {
+    if is_unused(file, agent_options) {
+        return from_agents(file, agent_options).await;
     }
-    current_spec(file, reach).await
+    current_spec(file, agent_options).await
 }
 
-async fn from_agents(file: &Path, reach: &AgentOptions) -> Result<CurrentSpec, Failure> {
-    let Some(Reached { mut agent, context }) = Box::pin(without_spec::search(reach)).await? else {
+async fn from_agents(file: &Path, agent_options: &AgentOptions) -> Result<CurrentSpec, Failure> {
+    let Some(Reached { mut agent, context }) =
+        Box::pin(without_spec::search(agent_options)).await?
+    else {
         return Err(no_cluster(file));
     };
     let is_from_context = context.is_some();
@@ -106,7 +114,8 @@ pub fn is_missing(file: &Path) -> bool {
 }
 
 /// Whether the default spec file is absent, or `--context` selects another cluster.
-pub(super) fn is_unused(file: &Path, reach: &AgentOptions) -> bool {
+pub(super) fn is_unused(file: &Path, agent_options: &AgentOptions) -> bool {
     let is_other = |name| !spec::load_despite_mistakes(file).is_ok_and(|spec| spec.name == name);
-    is_missing(file) || file == Path::new(DEFAULT) && reach.means.context().is_some_and(is_other)
+    is_missing(file)
+        || file == Path::new(DEFAULT) && agent_options.tls.context().is_some_and(is_other)
 }

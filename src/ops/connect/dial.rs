@@ -48,29 +48,32 @@ pub fn with_port(address: &str, port: u16) -> String {
     }
 }
 
-pub(super) async fn dial(target: Target<'_>, means: &TlsOptions) -> Result<Link, Unreachable> {
-    let silent = |reason| Unreachable { reason, is_listening: false };
-    let tls = means.tls().map_err(|error| silent(ErrorChain(&error).to_string()))?;
-    let channel =
-        connection::channel(target, tls.as_ref()).map_err(|error| silent(error.to_string()))?;
-    tls::resolver::resolve(target.address).await.map_err(|error| silent(error.to_string()))?;
+pub(super) async fn dial(
+    target: Target<'_>,
+    tls_options: &TlsOptions,
+) -> Result<Link, Unreachable> {
+    let unreachable = |reason| Unreachable { reason, is_listening: false };
+    let tls = tls_options.tls().map_err(|error| unreachable(ErrorChain(&error).to_string()))?;
+    let channel = connection::channel(target, tls.as_ref())
+        .map_err(|error| unreachable(error.to_string()))?;
+    tls::resolver::resolve(target.address).await.map_err(|error| unreachable(error.to_string()))?;
     let mut agent =
         AgentClient::new(channel).max_decoding_message_size(connection::MESSAGE_BYTES_MAX);
     match tokio::time::timeout(HELLO_MAX, agent.hello(HelloRequest {})).await {
         Ok(Ok(hello)) => Ok(Link { agent, host: hello.into_inner().host }),
         Ok(Err(status)) if is_cut_off(&status) => {
             let reason = connection::reason(&status);
-            let reason = format!("{reason}; {}", advice(&reason, means));
+            let reason = format!("{reason}; {}", advice(&reason, tls_options));
             Err(Unreachable { reason, is_listening: true })
         }
-        Ok(Err(status)) => Err(silent(connection::reason(&status))),
-        Err(_elapsed) => Err(silent(format!("no answer within {HELLO_MAX:?}"))),
+        Ok(Err(status)) => Err(unreachable(connection::reason(&status))),
+        Err(_elapsed) => Err(unreachable(format!("no answer within {HELLO_MAX:?}"))),
     }
 }
 
 /// The likely cause of a closed connection. A TLS server may reject a client without a reason.
-fn advice(reason: &str, means: &TlsOptions) -> String {
-    let general = if means.files().is_none() {
+fn advice(reason: &str, tls_options: &TlsOptions) -> String {
+    let general = if tls_options.files().is_none() {
         "if the agent uses TLS, pass --cert, --key and --cacert (docs/pki.md), or save them with \
          `etcd-manager context add`"
     } else if is_expired_certificate(reason) {
@@ -78,7 +81,7 @@ fn advice(reason: &str, means: &TlsOptions) -> String {
     } else {
         "the agent may not trust your certificate's CA, or your certificate may be revoked"
     };
-    means.fault().unwrap_or_else(|| general.to_owned())
+    tls_options.fault().unwrap_or_else(|| general.to_owned())
 }
 
 /// Recognises Go's x509 error text, which the `tls` crate reproduces for compatibility with etcd.
@@ -110,8 +113,8 @@ impl TlsOptions {
     /// Checks the client certificate locally and describes any problem.
     fn fault(&self) -> Option<String> {
         let (pair, trusted) = self.files()?;
-        let judged = tls::check(&pair, trusted, Usage::Client, &[], SystemClock.wall());
-        let fault = judged.err()?;
+        let checked = tls::check(&pair, trusted, Usage::Client, &[], SystemClock.wall());
+        let fault = checked.err()?;
         Some(format!("the agent may have rejected your certificate: {}", ErrorChain(&fault)))
     }
 }

@@ -28,7 +28,7 @@ pub fn is_stopped(disk: &Arc<dyn Disk>, state_dir: &Path) -> Result<bool, Failur
     let state = state(disk, state_dir)?;
     let is_down = |name: &String| {
         let phase = left_behind(&NodeDir::of(state_dir, name), &**disk).phase;
-        matches!(phase, Phase::Stopped | Phase::Held)
+        matches!(phase, Phase::Stopped | Phase::HeldSpec)
     };
     Ok(state.nodes.keys().all(|name| !state.is_wanted(name) && is_down(name)))
 }
@@ -63,7 +63,7 @@ pub(crate) async fn plan(
         notes += &agent::earlier_backups(&environment.disk, spec, &buckets(spec, environment));
     }
     // No step has been taken for a spec that exists only as a file.
-    let mut history = History { is_begun: false, ..host::history(&state) };
+    let mut history = History { is_started: false, ..host::history(&state) };
     history.stopped.clear();
     let plan = plan::plan(&Goal::Converge(ApplyOptions::default()), spec, &observation, &history);
     Ok((plan, observation, notes))
@@ -71,11 +71,11 @@ pub(crate) async fn plan(
 
 /// The object stores that can be opened. The probe reports the others.
 fn buckets(spec: &ClusterSpec, environment: &Environment) -> Vec<Bucket> {
-    let Some(wanted) = &spec.backup else { return Vec::new() };
-    let (disk, file) = (&*environment.disk, wanted.credentials_file.as_deref());
+    let Some(desired) = &spec.backup else { return Vec::new() };
+    let (disk, file) = (&*environment.disk, desired.credentials_file.as_deref());
     let open =
         |url| Bucket::open(url, &Credentials::load(url, disk, file, &environment.variables)?);
-    wanted.stores.iter().filter_map(|url| open(url).ok()).collect()
+    desired.stores.iter().filter_map(|url| open(url).ok()).collect()
 }
 
 /// Loads the key file and probes the new object stores, if `[backup]` changes.
@@ -88,16 +88,17 @@ fn check_backups(
         .spec
         .as_ref()
         .and_then(|it| spec::parse(it.source.as_ref(), &it.text).ok()?.spec.backup);
-    let Some(wanted) = spec.backup.as_ref().filter(|_| spec.backup != now) else {
+    let Some(desired) = spec.backup.as_ref().filter(|_| spec.backup != now) else {
         return Ok(String::new());
     };
     let disk = &*environment.disk;
-    if let Some(file) = &wanted.key_file {
-        let keyring = Keyring::load(disk, file, &wanted.recipients).map_err(|it| it.to_string())?;
+    if let Some(file) = &desired.key_file {
+        let keyring =
+            Keyring::load(disk, file, &desired.recipients).map_err(|it| it.to_string())?;
         keyring.check().map_err(|error| format!("`recipients`: {error}"))?;
     }
-    let notes = wanted.new_stores(now.as_ref()).into_iter().map(|url| {
-        Credentials::load(url, disk, wanted.credentials_file.as_deref(), &environment.variables)
+    let notes = desired.new_stores(now.as_ref()).into_iter().map(|url| {
+        Credentials::load(url, disk, desired.credentials_file.as_deref(), &environment.variables)
             .and_then(|credentials| Bucket::open(url, &credentials))
             .map_err(|it| it.to_string())
             .and_then(|bucket| bucket.probe().map_err(|it| it.to_string()))

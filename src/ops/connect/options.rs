@@ -7,7 +7,7 @@ use std::path::PathBuf;
 pub struct AgentOptions {
     /// Address or socket path of the agent.
     pub agent: Option<String>,
-    pub means: TlsOptions,
+    pub tls: TlsOptions,
 }
 
 /// The client's credentials for agents that use TLS, or the context that supplies them.

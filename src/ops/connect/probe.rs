@@ -14,7 +14,7 @@ use wire::agentpb::agent_client::AgentClient;
 
 use super::{
     ask::applied_spec,
-    choose::{self, Held, Standing},
+    choose::{self, AgentMembership, HeldSpec},
     dial::{HELLO_MAX, Link, Unreachable, dial},
 };
 use crate::connect::{
@@ -47,21 +47,21 @@ impl Route {
 #[derive(Debug)]
 pub(super) struct Candidate {
     pub(super) agent: AgentClient<Channel>,
-    pub(super) standing: Standing,
+    pub(super) membership: AgentMembership,
 }
 
 impl Candidate {
     pub(super) async fn examine(Link { mut agent, host }: Link) -> Self {
         let held = held_by(&mut agent).await;
-        Self { agent, standing: Standing { host, held } }
+        Self { agent, membership: AgentMembership { host, held } }
     }
 }
 
 /// The agent's spec, or `None` if it has none or the call fails.
-pub(super) async fn held_by(agent: &mut AgentClient<Channel>) -> Option<Held> {
+pub(super) async fn held_by(agent: &mut AgentClient<Channel>) -> Option<HeldSpec> {
     let applied = timeout(HELLO_MAX, applied_spec(agent, "")).await.ok()?.ok()??;
     let loaded = spec::parse(applied.source.as_ref(), &applied.text).ok()?;
-    Some(Held::of(&loaded.spec, applied.revision))
+    Some(HeldSpec::of(&loaded.spec, applied.revision))
 }
 
 /// The results of a probe, in the order of its routes. Routes that were still pending are absent.
@@ -72,13 +72,13 @@ pub(super) struct Probed {
 }
 
 impl Probed {
-    pub(super) fn standings(&self) -> Vec<&Standing> {
-        self.answers.iter().map(|(_, candidate)| &candidate.standing).collect()
+    pub(super) fn memberships(&self) -> Vec<&AgentMembership> {
+        self.answers.iter().map(|(_, candidate)| &candidate.membership).collect()
     }
 
     /// The first agent that belongs to the cluster's control group.
     pub(super) fn member(&self, cluster: &str) -> Option<&Candidate> {
-        Some(&self.answers[choose::first_member(cluster, &self.standings())?].1)
+        Some(&self.answers[choose::first_member(cluster, &self.memberships())?].1)
     }
 
     /// Each address that failed, with the reason.
@@ -91,13 +91,13 @@ impl Probed {
     /// The agent list for a context that has the `known` addresses. Addresses are dropped only if a
     /// majority confirms the spec, because a single agent may be out of date.
     pub(super) fn agents(&self, cluster: &str, known: &[String]) -> Vec<String> {
-        let all = self.standings();
+        let all = self.memberships();
         let Some(newest) = choose::newest(cluster, &all) else { return known.to_vec() };
         let is_confirmed = choose::is_confirmed(cluster, &all);
         // For example, a DNS name or a tunnel that leads to one of the hosts.
         let is_alias = |address: &String| {
-            self.answers.iter().any(|(route, Candidate { standing, .. })| {
-                route.address == *address && newest.hosts.contains(&standing.host)
+            self.answers.iter().any(|(route, Candidate { membership, .. })| {
+                route.address == *address && newest.hosts.contains(&membership.host)
             })
         };
         let mut agents = newest.addresses();
@@ -117,9 +117,9 @@ impl Probed {
 
 type Attempt = Result<Candidate, Unreachable>;
 
-fn attempt(at: usize, route: Route, means: TlsOptions) -> BoxFuture<'static, (usize, Attempt)> {
+fn attempt(at: usize, route: Route, tls: TlsOptions) -> BoxFuture<'static, (usize, Attempt)> {
     Box::pin(async move {
-        match dial(Target { host: &route.host, address: &route.address }, &means).await {
+        match dial(Target { host: &route.host, address: &route.address }, &tls).await {
             Ok(link) => (at, Ok(Candidate::examine(link).await)),
             Err(unreachable) => (at, Err(unreachable)),
         }
@@ -127,10 +127,10 @@ fn attempt(at: usize, route: Route, means: TlsOptions) -> BoxFuture<'static, (us
 }
 
 /// Tries all routes, until the choice among the agents of `cluster` is clear.
-pub(super) async fn probe(routes: &[Route], means: &TlsOptions, cluster: &str) -> Probed {
+pub(super) async fn probe(routes: &[Route], tls: &TlsOptions, cluster: &str) -> Probed {
     let mut pending = FuturesUnordered::new();
     for (at, route) in routes.iter().enumerate() {
-        pending.push(attempt(at, route.clone(), means.clone()));
+        pending.push(attempt(at, route.clone(), tls.clone()));
     }
     let mut done: BTreeMap<usize, Attempt> = BTreeMap::new();
     let (mut grace, mut has_member) = (Box::pin(Fuse::terminated()), false);
@@ -140,7 +140,7 @@ pub(super) async fn probe(routes: &[Route], means: &TlsOptions, cluster: &str) -
             () = &mut grace => None,
         };
         let Some((at, result)) = next else { break };
-        if !has_member && result.as_ref().is_ok_and(|it| it.standing.is_member(cluster)) {
+        if !has_member && result.as_ref().is_ok_and(|it| it.membership.is_member(cluster)) {
             has_member = true;
             grace.set(sleep(GRACE).fuse());
         }
@@ -158,8 +158,8 @@ pub(super) async fn probe(routes: &[Route], means: &TlsOptions, cluster: &str) -
 
 /// Whether a majority agrees on the spec, and no pending route precedes the first member.
 fn is_settled(cluster: &str, done: &BTreeMap<usize, Attempt>) -> bool {
-    let answers = done.iter().filter_map(|(at, it)| Some((*at, &it.as_ref().ok()?.standing)));
-    let (indexes, all): (Vec<usize>, Vec<&Standing>) = answers.unzip();
+    let answers = done.iter().filter_map(|(at, it)| Some((*at, &it.as_ref().ok()?.membership)));
+    let (indexes, all): (Vec<usize>, Vec<&AgentMembership>) = answers.unzip();
     choose::is_confirmed(cluster, &all)
         && choose::first_member(cluster, &all)
             .is_some_and(|first| (0..indexes[first]).all(|at| done.contains_key(&at)))

@@ -46,7 +46,7 @@ pub(super) async fn start(
             .map_err(|error| failed(error.to_string()))
     };
     let mut child = spawn()?;
-    let begun = environment.clock.now();
+    let started = environment.clock.now();
     loop {
         if let Some(link) = on_socket(state_dir.join(SOCKET)).await {
             return Ok(link.agent);
@@ -60,12 +60,12 @@ pub(super) async fn start(
                 child = spawn()?;
             }
             Some(code) => {
-                let said = last_lines(&log, &errors);
-                let text = format!("the agent exited during startup: {said}");
+                let message = last_lines(&log, &errors);
+                let text = format!("the agent exited during startup: {message}");
                 return Err(Failure::new(code.unwrap_or(NO_AGENT), text));
             }
         }
-        if environment.clock.now().saturating_duration_since(begun) > START_MAX {
+        if environment.clock.now().saturating_duration_since(started) > START_MAX {
             let text = format!("the agent was started but does not answer; see {}", log.display());
             return Err(failed(text));
         }

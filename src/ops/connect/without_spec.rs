@@ -8,8 +8,8 @@ use tonic::transport::Channel;
 use wire::agentpb::{HelloRequest, agent_client::AgentClient};
 
 use super::{
-    address::{given_or, named_agent, silent_socket, verified},
-    choose::{self, Held},
+    address::{given_or, named_agent, unreachable_socket, verified},
+    choose::{self, HeldSpec},
     dial::on_socket,
     probe::{Candidate, Probed, Route, held_by, probe},
     this_host,
@@ -39,37 +39,37 @@ pub(super) struct Reached {
 }
 
 /// Returns `None` if nothing identifies a cluster, and an error if its agents do not answer.
-pub(super) async fn search(reach: &AgentOptions) -> Result<Option<Reached>, Failure> {
-    let means = &reach.means;
-    if let Some(address) = &reach.agent {
-        let agent = named_agent(address, None, reach).await?;
+pub(super) async fn search(agent_options: &AgentOptions) -> Result<Option<Reached>, Failure> {
+    let tls = &agent_options.tls;
+    if let Some(address) = &agent_options.agent {
+        let agent = named_agent(address, None, agent_options).await?;
         return Ok(Some(Reached { agent, context: None }));
     }
-    if let Some(context) = context::selected(means)? {
-        return by_context(context, means).await.map(Some);
+    if let Some(context) = context::selected(tls)? {
+        return by_context(context, tls).await.map(Some);
     }
     let Some(socket) = this_host::socket() else {
         let Some(context) = context::load()?.current().cloned() else { return Ok(None) };
-        return by_context(context, means).await.map(Some);
+        return by_context(context, tls).await.map(Some);
     };
     let link = match socket {
-        Ok(socket) => on_socket(socket.clone()).await.ok_or_else(|| silent_socket(&socket)),
+        Ok(socket) => on_socket(socket.clone()).await.ok_or_else(|| unreachable_socket(&socket)),
         Err(denial) => Err(Failure::new(NO_AGENT, denial + ", or select a cluster with --context")),
     };
     let local = match link {
         Ok(link) => Ok(Candidate::examine(link).await),
         Err(failure) => Err(failure),
     };
-    if let Ok(Candidate { agent, standing }) = &local
-        && let Some(held) = &standing.held
+    if let Ok(Candidate { agent, membership }) = &local
+        && let Some(held) = &membership.held
     {
-        let is_member = standing.is_member(&held.cluster);
-        let other = if is_member { None } else { after_removal(&standing.host, held, means).await };
+        let is_member = membership.is_member(&held.cluster);
+        let other = if is_member { None } else { after_removal(&membership.host, held, tls).await };
         return Ok(Some(Reached { agent: other.unwrap_or_else(|| agent.clone()), context: None }));
     }
     // This host's agent is new, down or out of reach. Only its own cluster may stand in for it.
     if let Some(context) = context_of_this_host()
-        && let Ok(reached) = by_context(context, means).await
+        && let Ok(reached) = by_context(context, tls).await
     {
         return Ok(Some(reached));
     }
@@ -84,18 +84,18 @@ fn context_of_this_host() -> Option<Context> {
 /// Reports that this host was removed, and looks for an agent that remains in the group.
 async fn after_removal(
     host: &str,
-    held: &Held,
-    means: &TlsOptions,
+    held: &HeldSpec,
+    tls: &TlsOptions,
 ) -> Option<AgentClient<Channel>> {
     static REPORTED: Once = Once::new();
     let cluster = &held.cluster;
     let context = context::for_cluster(cluster).ok().flatten();
     let own = || this_host::agent_file().and_then(this_host::credentials);
-    let means = given_or(means, context.as_ref()).or_else(own).unwrap_or_default();
-    let probed = probe(&routes_of(held), &means, cluster).await;
+    let tls = given_or(tls, context.as_ref()).or_else(own).unwrap_or_default();
+    let probed = probe(&routes_of(held), &tls, cluster).await;
     let member = probed.member(cluster);
     let next = match member {
-        Some(member) => format!("using the agent on {}", member.standing.host),
+        Some(member) => format!("using the agent on {}", member.membership.host),
         None => format!(
             "it cannot use the remaining agents, and its own state is out of date. Run the command \
              on {}",
@@ -111,13 +111,13 @@ async fn after_removal(
 
 /// Refuses if this host's agent was removed and no option selects a cluster. There, a command that
 /// is meant to retire the host would reach the cluster that it has left.
-pub async fn refuse_on_removed_host(reach: &AgentOptions) -> Result<(), Failure> {
-    let is_implied = reach.agent.is_none() && reach.means.context().is_none();
+pub async fn refuse_on_removed_host(agent_options: &AgentOptions) -> Result<(), Failure> {
+    let is_implied = agent_options.agent.is_none() && agent_options.tls.context().is_none();
     let Some(file) = this_host::agent_file().filter(|_| is_implied) else { return Ok(()) };
     let Some(link) = on_socket(file.state_dir.join(agent::SOCKET)).await else { return Ok(()) };
-    let standing = Candidate::examine(link).await.standing;
-    match &standing.held {
-        Some(Held { cluster, hosts, .. }) if !standing.is_member(cluster) => {
+    let membership = Candidate::examine(link).await.membership;
+    match &membership.held {
+        Some(HeldSpec { cluster, hosts, .. }) if !membership.is_member(cluster) => {
             let text = format!(
                 "nothing was changed: this host was removed from cluster {cluster:?}. To stop all \
                  nodes of that cluster, run the command on {}. To stop this host's agent, stop \
@@ -130,13 +130,13 @@ pub async fn refuse_on_removed_host(reach: &AgentOptions) -> Result<(), Failure>
     }
 }
 
-fn routes_of(held: &Held) -> Vec<Route> {
+fn routes_of(held: &HeldSpec) -> Vec<Route> {
     held.hosts.iter().map(|host| Route::to_host(host, held.port)).collect()
 }
 
-async fn probe_context(context: &Context, means: &TlsOptions) -> Result<Probed, Failure> {
+async fn probe_context(context: &Context, tls: &TlsOptions) -> Result<Probed, Failure> {
     let routes: Vec<Route> = context.agents.iter().map(|it| Route::to_address(it)).collect();
-    let probed = probe(&routes, means, &context.name).await;
+    let probed = probe(&routes, tls, &context.name).await;
     if probed.answers.is_empty() {
         let of = Some(&context.name).filter(|name| !name.is_empty());
         let of = of.map(|name| format!(" of context {name:?}")).unwrap_or_default();
@@ -146,14 +146,14 @@ async fn probe_context(context: &Context, means: &TlsOptions) -> Result<Probed, 
     Ok(probed)
 }
 
-async fn by_context(context: Context, means: &TlsOptions) -> Result<Reached, Failure> {
-    let (name, means) = (&context.name, given_or(means, Some(&context)).unwrap_or_default());
-    let mut probed = probe_context(&context, &means).await?;
+async fn by_context(context: Context, tls: &TlsOptions) -> Result<Reached, Failure> {
+    let (name, tls) = (&context.name, given_or(tls, Some(&context)).unwrap_or_default());
+    let mut probed = probe_context(&context, &tls).await?;
     // A removed agent still knows the hosts that replaced it.
     if probed.member(name).is_none()
-        && let Some(routes) = choose::newest(name, &probed.standings()).map(routes_of)
+        && let Some(routes) = choose::newest(name, &probed.memberships()).map(routes_of)
     {
-        probed.answers.extend(probe(&routes, &means, name).await.answers);
+        probed.answers.extend(probe(&routes, &tls, name).await.answers);
     }
     let member = probed.member(name).map(|member| member.agent.clone());
     let agent = if let Some(agent) = member {
@@ -169,7 +169,7 @@ async fn by_context(context: Context, means: &TlsOptions) -> Result<Reached, Fai
 /// have no cluster yet.
 pub async fn identify(context: &Context) -> Result<Option<(String, Vec<String>)>, Failure> {
     let probed = probe_context(context, &context.credentials()).await?;
-    let held = probed.standings().into_iter().find_map(|it| it.held.as_ref());
+    let held = probed.memberships().into_iter().find_map(|it| it.held.as_ref());
     Ok(held.map(|held| (held.cluster.clone(), probed.agents(&held.cluster, &context.agents))))
 }
 

@@ -14,15 +14,15 @@ pub(super) struct Reading<'a> {
 }
 
 impl<'a> Reading<'a> {
-    /// The host received the request after `asked_ms`, and answered before `ended_ms`.
-    pub(super) fn of(host: &'a str, asked_ms: u64, ended_ms: u64, found: &HostDiagnosis) -> Self {
+    /// The host received the request after `started_ms`, and answered before `ended_ms`.
+    pub(super) fn of(host: &'a str, started_ms: u64, ended_ms: u64, found: &HostDiagnosis) -> Self {
         let least = i128::from(found.answered_ms) - i128::from(ended_ms);
-        Self { host, least, most: i128::from(found.received_ms) - i128::from(asked_ms) }
+        Self { host, least, most: i128::from(found.received_ms) - i128::from(started_ms) }
     }
 }
 
 /// Compares each clock with the median. `host_count` includes the hosts without a reading.
-pub(super) fn judge(readings: &[Reading<'_>], host_count: usize) -> Vec<Finding> {
+pub(super) fn evaluate(readings: &[Reading<'_>], host_count: usize) -> Vec<Finding> {
     if host_count < 2 || readings.is_empty() {
         return Vec::new();
     }
@@ -76,13 +76,13 @@ mod tests {
         let results = |least: i128, most: i128| {
             let good = |host| Reading { host, least: 59_990, most: 60_010 };
             let third = Reading { host: "c", least: 60_000 + least, most: 60_000 + most };
-            let findings = judge(&[good("a"), good("b"), third], 3);
+            let findings = evaluate(&[good("a"), good("b"), third], 3);
             findings.into_iter().find(|it| it.host == "c").unwrap().result
         };
         assert_eq!(results(100, 200), Verdict::Passed);
         assert_eq!(results(-5100, -5000), Verdict::Problem);
         assert_eq!(results(-100, 3000), Verdict::NotChecked);
-        let alone = judge(&[Reading { host: "a", least: 0, most: 0 }], 3);
+        let alone = evaluate(&[Reading { host: "a", least: 0, most: 0 }], 3);
         assert_eq!(alone[0].result, Verdict::NotChecked);
     }
 }

@@ -18,7 +18,7 @@ enum Symptom<'a> {
 }
 
 /// `is_applied`: whether the nodes are expected to listen.
-pub(super) fn judge(hosts: &[(&str, &HostDiagnosis)], is_applied: bool) -> Vec<Finding> {
+pub(super) fn evaluate(hosts: &[(&str, &HostDiagnosis)], is_applied: bool) -> Vec<Finding> {
     let mut attempts: BTreeMap<&Endpoint, Vec<(&str, &Connection)>> = BTreeMap::new();
     for (host, diagnosis) in hosts {
         for probe in &diagnosis.probes {
@@ -55,7 +55,7 @@ pub(super) fn judge(hosts: &[(&str, &HostDiagnosis)], is_applied: bool) -> Vec<F
 }
 
 fn symptoms<'a>(attempts: &[(&'a str, &Connection)], is_expected: bool) -> Vec<Symptom<'a>> {
-    let has = |wanted: Connection| attempts.iter().any(|(_, connection)| **connection == wanted);
+    let has = |desired: Connection| attempts.iter().any(|(_, connection)| **connection == desired);
     let is_open = has(Connection::Open);
     let blocked = attempts.iter().filter(|(_, connection)| match connection {
         Connection::Open => false,

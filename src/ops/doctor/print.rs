@@ -13,16 +13,16 @@ pub fn text(diagnosis: &Diagnosis, is_verbose: bool, mut page: Page) -> String {
     let findings = &diagnosis.findings;
     for group in findings.chunk_by(|a, b| a.check == b.check) {
         let worst = group.iter().map(|it| it.result).max().unwrap_or(Verdict::NotChecked);
-        let (word, tone) = shown(worst);
+        let (label, tone) = shown(worst);
         let has = |result| group.iter().any(|it| it.result == result);
         let is_partial =
             has(Verdict::NotChecked) && (has(Verdict::Passed) || worst > Verdict::NotChecked);
-        let word = match (is_partial, worst) {
-            (false, _) => word.to_owned(),
+        let label = match (is_partial, worst) {
+            (false, _) => label.to_owned(),
             (true, Verdict::NotChecked) => "partly checked".to_owned(),
-            (true, _) => format!("{word}, partly checked"),
+            (true, _) => format!("{label}, partly checked"),
         };
-        page.line(&format!("{:14}{}", serde_word(&group[0].check), page.paint(&word, tone)));
+        page.line(&format!("{:14}{}", serde_word(&group[0].check), page.paint(&label, tone)));
     }
     let mut listed: Vec<&Finding> =
         findings.iter().filter(|it| is_verbose || it.result != Verdict::Passed).collect();
@@ -34,10 +34,10 @@ pub fn text(diagnosis: &Diagnosis, is_verbose: bool, mut page: Page) -> String {
         listed = rest;
         let checks = distinct(alike.iter().map(|it| serde_word(&it.check)));
         let hosts = distinct(alike.iter().map(|it| it.host.clone()).filter(|it| !it.is_empty()));
-        let place = if hosts.is_empty() { hosts } else { format!(" on {hosts}") };
-        let (word, tone) = shown(first.result);
+        let location = if hosts.is_empty() { hosts } else { format!(" on {hosts}") };
+        let (label, tone) = shown(first.result);
         page.gap();
-        page.labelled(&format!("{word}:"), tone, &format!("{checks}{place}: {}", first.text));
+        page.labelled(&format!("{label}:"), tone, &format!("{checks}{location}: {}", first.text));
         if let Some(remedy) = &first.remedy {
             page.labelled("  fix:", Tone::Strong, remedy);
         }
@@ -56,9 +56,9 @@ fn shown(result: Verdict) -> (&'static str, Tone) {
 
 fn distinct(words: impl Iterator<Item = String>) -> String {
     let mut list = Vec::new();
-    for word in words {
-        if !list.contains(&word) {
-            list.push(word);
+    for label in words {
+        if !list.contains(&label) {
+            list.push(label);
         }
     }
     list.join(", ")

@@ -43,7 +43,7 @@ pub struct Scope {
     /// This host's agent.toml.
     pub config: Option<PathBuf>,
     pub spec_file: PathBuf,
-    pub reach: AgentOptions,
+    pub agent_options: AgentOptions,
 }
 
 /// The reason why a host's agent gave no answer.
@@ -55,12 +55,12 @@ pub struct Fault {
 
 /// The result of asking one host.
 #[derive(Debug)]
-pub struct Answer<T> {
+pub struct HostResponse<T> {
     /// Present despite a fault if this command did the agent's work on this host.
     pub content: Option<T>,
     pub fault: Option<Fault>,
     /// When the last attempt started and ended, on this machine's clock.
-    pub(crate) asked_ms: u64,
+    pub(crate) started_ms: u64,
     pub ended_ms: u64,
 }
 
@@ -88,7 +88,7 @@ impl<'a> Survey<'a> {
         let path = &scope.spec_file;
         let is_named = path != Path::new(connect::DEFAULT);
         // A context selects its cluster whatever the current directory holds.
-        let context = scope.reach.means.context.as_ref().filter(|name| !name.is_empty());
+        let context = scope.agent_options.tls.context.as_ref().filter(|name| !name.is_empty());
         let is_selected = |spec: &ClusterSpec| context.is_none_or(|name| *name == spec.name);
         let is_used = path.metadata().is_ok_and(|found| found.len() > 0)
             && (context.is_none()
@@ -197,14 +197,14 @@ impl<'a> Survey<'a> {
     }
 
     /// Runs the checks of one host.
-    pub(crate) async fn examine(&self, host: &str) -> Answer<HostDiagnosis> {
+    pub(crate) async fn examine(&self, host: &str) -> HostResponse<HostDiagnosis> {
         let mut answer = Box::pin(self.ask(host, false)).await;
         if answer.fault.is_some() && Box::pin(self.is_waiting(host)).await {
             let text = "the host is waiting to be enrolled".to_owned();
             answer.fault = Some(Fault { text, remedy: doctor::ENROL });
         }
         if answer.content.is_none() && self.is_here(host) {
-            answer.asked_ms = self.now_ms();
+            answer.started_ms = self.now_ms();
             answer.content = Some(Box::pin(doctor::examine(self.subject(host))).await);
             answer.ended_ms = self.now_ms();
         }
@@ -223,7 +223,7 @@ impl<'a> Survey<'a> {
     }
 
     /// Fetches the logs and the configuration of one host.
-    pub async fn collect(&self, host: &str) -> Answer<HostFiles> {
+    pub async fn collect(&self, host: &str) -> HostResponse<HostFiles> {
         let mut answer = Box::pin(self.ask(host, true)).await;
         if answer.content.is_none() && self.is_here(host) {
             answer.content = Some(doctor::collect(&self.subject(host)));
@@ -252,7 +252,7 @@ impl<'a> Survey<'a> {
 
     /// Asks through the first agent, which needs no credentials on its own host. Then asks directly,
     /// which also works before the agents know each other and when they are partitioned.
-    async fn ask<T: DeserializeOwned>(&self, host: &str, collect: bool) -> Answer<T> {
+    async fn ask<T: DeserializeOwned>(&self, host: &str, collect: bool) -> HostResponse<T> {
         let first = match &self.entry {
             Ok((agent, _)) => self.call(agent.clone(), host, collect).await,
             Err(reason) => self.failed(unreachable(host, reason)),
@@ -260,9 +260,9 @@ impl<'a> Survey<'a> {
         let is_entry = self.entry.as_ref().is_ok_and(|(_, entry)| entry == host);
         let is_final = first.content.is_some() || is_entry || host.is_empty();
         let Some(spec) = self.spec().filter(|_| !is_final) else { return first };
-        let mut reach = self.scope.reach.clone();
-        reach.agent = Some(format!("{host}:{}", spec.agent.port));
-        match connect::require_agent(spec, &reach).await {
+        let mut agent_options = self.scope.agent_options.clone();
+        agent_options.agent = Some(format!("{host}:{}", spec.agent.port));
+        match connect::require_agent(spec, &agent_options).await {
             Ok(agent) => self.call(agent, host, collect).await,
             Err(_) if self.is_applied && self.entry.is_ok() => first,
             Err(failure) => self.failed(unreachable(host, &failure.text)),
@@ -274,12 +274,12 @@ impl<'a> Survey<'a> {
         mut agent: AgentClient<Channel>,
         host: &str,
         collect: bool,
-    ) -> Answer<T> {
+    ) -> HostResponse<T> {
         let (text, source) = self.loaded.as_ref().map_or_else(Default::default, |loaded| {
             (loaded.text.clone(), loaded.spec.source.to_string_lossy().into_owned())
         });
         let request = DiagnoseRequest { host: host.to_owned(), text, source, collect };
-        let asked_ms = self.now_ms();
+        let started_ms = self.now_ms();
         let json = match timeout(CALL_MAX, agent.diagnose(request)).await {
             Ok(Ok(answer)) => answer.into_inner().json,
             Ok(Err(status)) => return self.failed(refused(host, &status)),
@@ -288,9 +288,12 @@ impl<'a> Survey<'a> {
             }
         };
         match serde_json::from_str(&json) {
-            Ok(content) => {
-                Answer { content: Some(content), fault: None, asked_ms, ended_ms: self.now_ms() }
-            }
+            Ok(content) => HostResponse {
+                content: Some(content),
+                fault: None,
+                started_ms,
+                ended_ms: self.now_ms(),
+            },
             Err(error) => self.failed(Fault {
                 text: format!("cannot parse the agent's answer: {error}"),
                 remedy: "use the same version of etcd-manager as that host",
@@ -298,18 +301,19 @@ impl<'a> Survey<'a> {
         }
     }
 
-    fn failed<T>(&self, fault: Fault) -> Answer<T> {
+    fn failed<T>(&self, fault: Fault) -> HostResponse<T> {
         let now_ms = self.now_ms();
-        Answer { content: None, fault: Some(fault), asked_ms: now_ms, ended_ms: now_ms }
+        HostResponse { content: None, fault: Some(fault), started_ms: now_ms, ended_ms: now_ms }
     }
 }
 
 async fn first_agent(scope: &Scope) -> Result<(AgentClient<Channel>, String), String> {
-    let mut reach = scope.reach.clone();
+    let mut agent_options = scope.agent_options.clone();
     let state_dir = scope.config.as_ref().and_then(|file| agent_file::state_dir(file).ok());
     let socket = state_dir.map(|dir| dir.join(SOCKET).to_string_lossy().into_owned());
-    reach.agent = reach.agent.or(socket);
-    let mut agent = connect::agent_for(&scope.spec_file, &reach).await.map_err(|it| it.text)?;
+    agent_options.agent = agent_options.agent.or(socket);
+    let mut agent =
+        connect::agent_for(&scope.spec_file, &agent_options).await.map_err(|it| it.text)?;
     let hello = agent.hello(HelloRequest {}).await.map_err(|status| connection::reason(&status))?;
     Ok((agent, hello.into_inner().host))
 }

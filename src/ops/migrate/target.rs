@@ -147,9 +147,9 @@ impl Target {
 
     /// A client with the certificate that this command presents to the agents.
     fn operator_client(&self, spec: &ClusterSpec) -> Option<Client> {
-        let means = connect::credentials(spec, self.destination.agent_option()).ok()?;
-        let identity = CertificateFiles { certificate: means.cert?, key: means.key? };
-        let tls = client::tls(&means.cacert?, Some(identity)).ok()?;
+        let credentials = connect::credentials(spec, self.destination.agent_option()).ok()?;
+        let identity = CertificateFiles { certificate: credentials.cert?, key: credentials.key? };
+        let tls = client::tls(&credentials.cacert?, Some(identity)).ok()?;
         let urls = spec.nodes.iter().flat_map(|node| &node.advertise_client_urls);
         let urls: Vec<&String> = urls.filter(|url| url.starts_with("https://")).collect();
         Client::with_tls(&urls, ClientOptions::default(), Some(&tls)).ok()

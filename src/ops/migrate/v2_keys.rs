@@ -72,16 +72,16 @@ impl V2Options {
             let text = format!("--from-data-dir {}: {}", directory.display(), cause.trim_end());
             MigrateError::from(Failure::new(USAGE, text))
         };
-        let place = self.place(directory).map_err(|error| unusable(error.to_string()))?;
+        let paths = self.paths(directory).map_err(|error| unusable(error.to_string()))?;
         let cluster = source.cluster();
-        if host::cluster_in(&*environment.disk, &place) != Some(cluster) {
+        if host::cluster_in(&*environment.disk, &paths) != Some(cluster) {
             return Err(unusable(format!(
                 "cannot read a WAL of cluster {cluster} in {}. Name the data directory of a member of the source, and run as a user who can read it",
-                place.log().display()
+                paths.log().display()
             )));
         }
         let program = Binary::InTree.resolve(&environment.manager);
-        let keys = host::running_v2_keys(&program, &place, &status).await;
+        let keys = host::running_v2_keys(&program, &paths, &status).await;
         keys.map(Some).map_err(|error| {
             let cause = error.to_string();
             unusable(format!("{}. Check that the member is running and healthy", cause.trim_end()))
@@ -127,7 +127,7 @@ impl V2Options {
         Ok(copied.change(&keys, now_ns(environment)))
     }
 
-    fn place(&self, directory: &Path) -> io::Result<DataPlace> {
+    fn paths(&self, directory: &Path) -> io::Result<DataPlace> {
         let wal_dir = self.from_wal_dir.as_ref().map(std::path::absolute).transpose()?;
         Ok(DataPlace { data_dir: std::path::absolute(directory)?, wal_dir })
     }

@@ -21,8 +21,11 @@ use crate::{
 pub(super) struct Source(AgentClient<Channel>);
 
 impl Source {
-    pub(super) async fn connect(file: &Path, reach: &AgentOptions) -> Result<Self, Failure> {
-        connect::agent_for(file, reach).await.map(Self)
+    pub(super) async fn connect(
+        file: &Path,
+        agent_options: &AgentOptions,
+    ) -> Result<Self, Failure> {
+        connect::agent_for(file, agent_options).await.map(Self)
     }
 
     /// All v2 keys, including hidden ones and every write that was acknowledged before the call.

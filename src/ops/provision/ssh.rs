@@ -59,7 +59,7 @@ pub struct Setup<'a> {
     /// Whether the spec's nodes already run, and the CA has yet to be created.
     pub is_adoption: bool,
     pub options: &'a SshOptions,
-    pub reach: &'a AgentOptions,
+    pub agent_options: &'a AgentOptions,
     pub output: Output,
     pub is_dry_run: bool,
 }
@@ -69,11 +69,20 @@ impl<'a> Setup<'a> {
     pub const fn new(
         spec: &'a ClusterSpec,
         options: &'a SshOptions,
-        reach: &'a AgentOptions,
+        agent_options: &'a AgentOptions,
         output: Output,
     ) -> Self {
         let (is_outside, is_adoption, is_dry_run) = (false, false, false);
-        Self { spec, only: None, is_outside, is_adoption, options, reach, output, is_dry_run }
+        Self {
+            spec,
+            only: None,
+            is_outside,
+            is_adoption,
+            options,
+            agent_options,
+            output,
+            is_dry_run,
+        }
     }
 }
 
@@ -121,10 +130,11 @@ pub async fn prepare(
     environment: &Environment,
     reporter: &mut dyn Reporter,
 ) -> Result<Prepared, Failure> {
-    let Setup { spec, options, reach, output, .. } = setup;
+    let Setup { spec, options, agent_options, output, .. } = setup;
     let Some(user) = &options.ssh else { return Ok(Prepared::default()) };
     let sessions = sessions(spec, user, reporter.can_ask())?;
-    let (programs, agents) = (read_programs(options, environment)?, Agents::new(spec, reach)?);
+    let (programs, agents) =
+        (read_programs(options, environment)?, Agents::new(spec, agent_options)?);
     if output == Output::Text {
         reporter.line("checking the hosts over SSH ...");
     }
@@ -149,9 +159,9 @@ pub async fn prepare(
             &format!("{} holds the agents' CA; keep a safe copy", pki.display()),
         );
     }
-    let agents = &Agents::new(spec, reach)?;
+    let agents = &Agents::new(spec, agent_options)?;
     Box::pin(Execution { spec, agents, environment, output }.run(&hosts, reporter)).await?;
-    Box::pin(enrol::complete(spec, reach, environment, reporter)).await?;
+    Box::pin(enrol::complete(spec, agent_options, environment, reporter)).await?;
     for host in hosts.iter().filter(|host| host.is_new()) {
         agents.wait(host.name(), false, AFTER_MAX).await.map_err(|cause| {
             Failure::failed(format!(

@@ -28,7 +28,7 @@ pub fn set_up_workstation(spec: &ClusterSpec, environment: &Environment) -> Resu
         name: OPERATOR.to_owned(),
         holder: Holder::Operator,
         hosts: Vec::new(),
-        life: tls::authority::LEAF_LIFE,
+        lifetime: tls::authority::LEAF_LIFE,
         renew: false,
     })?;
     context::save(&context)

@@ -13,7 +13,7 @@ use crate::{
     reporter::Reporter,
 };
 
-const UNDER_WAY: &str = "nothing was changed: a restore is already in progress. Run `etcd-manager recover` to follow it";
+const IN_PROGRESS: &str = "nothing was changed: a restore is already in progress. Run `etcd-manager recover` to follow it";
 
 /// Checks that a new cluster can be formed for the restore.
 pub(super) async fn may_form(
@@ -21,7 +21,7 @@ pub(super) async fn may_form(
     spec: &ClusterSpec,
 ) -> Result<(), Failure> {
     form::check_agents(agent, spec).await?;
-    if is_needed(agent).await { Err(Failure::new(REFUSED, UNDER_WAY)) } else { Ok(()) }
+    if is_needed(agent).await { Err(Failure::new(REFUSED, IN_PROGRESS)) } else { Ok(()) }
 }
 
 /// Asks the agent whether a restore can start.
@@ -81,13 +81,13 @@ pub(super) async fn follow(
     let lines = agent.recover(request).await?.into_inner();
     let interrupted = "interrupted; the restore continues. Run the same command to follow it";
     let outcome = reporter.follow_with_message(interrupted, lines, arguments.output).await?;
-    let wanted = match source {
-        Source::Backup(chosen) => Some(chosen.state.revision),
+    let desired = match source {
+        Source::Backup(point) => Some(point.state.revision),
         Source::File { facts, .. } => Some(facts.revision),
-        Source::Folder { .. } => None,
+        Source::Dir { .. } => None,
     };
     let restored = last_recovery(agent).await?.filter(|it| it.id == id && it.phase.has_opened());
-    match restored.and_then(|it| it.image).filter(|image| Some(image.revision) != wanted) {
+    match restored.and_then(|it| it.image).filter(|image| Some(image.revision) != desired) {
         Some(image) => Err(Failure::new(
             REFUSED,
             format!(
@@ -108,7 +108,7 @@ pub(super) async fn is_needed(agent: &mut AgentClient<Channel>) -> bool {
 /// The recovery in progress, or else the last one.
 pub async fn last_recovery(agent: &mut AgentClient<Channel>) -> Result<Option<Recovery>, Failure> {
     match agent.report(ReportRequest { id: 0 }).await {
-        Ok(told) => serde_json::from_str(&told.into_inner().json).map_err(|error| {
+        Ok(report) => serde_json::from_str(&report.into_inner().json).map_err(|error| {
             Failure::failed(format!("cannot parse the agent's recovery report: {error}"))
         }),
         // There has been no recovery, or the agent is too old to know of any.

@@ -69,15 +69,15 @@ pub(super) fn announcement(
         Source::File { file, facts, .. } => {
             (vec![what_is_in(file, facts)], "after that snapshot".to_owned())
         }
-        Source::Folder { folder, saved, .. } => {
+        Source::Dir { dir, saved, .. } => {
             let line = match &saved.facts {
-                Some(facts) => what_is_in(folder, facts),
-                None => format!("{}: all of the member's data", folder.display()),
+                Some(facts) => what_is_in(dir, facts),
+                None => format!("{}: all of the member's data", dir.display()),
             };
             let more = if saved.has_log { ", plus later entries from its WAL" } else { "" };
             (vec![line + more], "after it was saved".to_owned())
         }
-        Source::Backup(chosen) => what_and_since(chosen, environment.clock.wall()),
+        Source::Backup(point) => what_and_since(point, environment.clock.wall()),
     };
     if target == Target::NewCluster {
         let nodes: Vec<&str> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
@@ -113,21 +113,21 @@ fn what_is_in(file: &Path, facts: &SnapshotFacts) -> String {
 }
 
 /// Describes the chosen state. Also returns the point after which writes are lost.
-fn what_and_since(chosen: &RestorePoint<'_>, now: SystemTime) -> (Vec<String>, String) {
-    let Manifest { id, cluster, facts, .. } = chosen.manifest;
-    let (state, leases) = (chosen.state, facts.leases);
+fn what_and_since(point: &RestorePoint<'_>, now: SystemTime) -> (Vec<String>, String) {
+    let Manifest { id, cluster, facts, .. } = point.manifest;
+    let (state, leases) = (point.state, facts.leases);
     let age = now.duration_since(id.taken()).unwrap_or_default();
     let age = humantime::format_duration(Duration::from_secs(age.as_secs()));
-    let verified = if chosen.is_verified { "verified" } else { "NOT verified" };
+    let verified = if point.is_verified { "verified" } else { "NOT verified" };
     let what = format!("backup {id} of cluster {cluster}, taken {age} ago, {verified}");
     let mut lines = vec![format!("{what}: revision {}, {leases} leases", id.revision)];
     if state.revision > id.revision {
         lines.push(format!("plus later changes, up to revision {}", state.revision));
     }
-    lines.extend(chosen.note.clone());
+    lines.extend(point.note.clone());
     let mut since = format!("after revision {}", state.revision);
     // The time of a revision in the middle of a delta is not looked up.
-    if chosen.is_timed {
+    if point.is_timed {
         since.push_str(&format!(" ({})", humantime::format_rfc3339_seconds(state.taken())));
     }
     (lines, since)

@@ -34,15 +34,15 @@ impl Uploaded {
 impl Destination {
     pub(crate) fn new(
         file: PathBuf,
-        reach: &AgentOptions,
+        agent_options: &AgentOptions,
         dry_run: bool,
         timeout: Duration,
         output: Output,
     ) -> Self {
-        let mut place = BackupSource::of_spec(file, reach.means.clone());
-        place.reach = reach.clone();
+        let mut source = BackupSource::of_spec(file, agent_options.tls.clone());
+        source.agent_options = agent_options.clone();
         Self(RestoreRequest {
-            which: RestorePointSelector::default(),
+            selector: RestorePointSelector::default(),
             from_snapshot: None,
             prefix: None,
             overwrite: false,
@@ -56,12 +56,12 @@ impl Destination {
             confirm: None,
             timeout,
             output,
-            place,
+            source,
         })
     }
 
     pub(crate) const fn agent_option(&self) -> &AgentOptions {
-        &self.0.place.reach
+        &self.0.source.agent_options
     }
 
     /// Enrols the hosts that have joined. Returns false if a dry run therefore has no agent to ask.
@@ -80,7 +80,13 @@ impl Destination {
         loaded: &Loaded,
         environment: &Environment,
     ) -> Result<bool, Failure> {
-        Box::pin(form::is_new_and_formable(loaded, &self.0.place.reach, &self.0, environment)).await
+        Box::pin(form::is_new_and_formable(
+            loaded,
+            &self.0.source.agent_options,
+            &self.0,
+            environment,
+        ))
+        .await
     }
 
     /// Refuses a new cluster that cannot hold API v2 keys.
@@ -89,7 +95,7 @@ impl Destination {
         loaded: &Loaded,
         environment: &Environment,
     ) -> Result<(), Failure> {
-        form::check_v2_keys(loaded, &self.0.place.reach, environment).await
+        form::check_v2_keys(loaded, &self.0.source.agent_options, environment).await
     }
 
     /// Connects to an agent. A dry run starts none, and may return `None`.
@@ -98,7 +104,8 @@ impl Destination {
         spec: &ClusterSpec,
         environment: &Environment,
     ) -> Result<Option<AgentClient<Channel>>, Failure> {
-        Box::pin(form::find_agent(spec, &self.0.place.reach, self.0.dry_run, environment)).await
+        Box::pin(form::find_agent(spec, &self.0.source.agent_options, self.0.dry_run, environment))
+            .await
     }
 
     /// Creates the cluster, closed to clients.
@@ -110,8 +117,15 @@ impl Destination {
         reporter: &mut dyn Reporter,
     ) -> Result<Outcome, Failure> {
         form::check_agents(agent, &loaded.spec).await?;
-        Box::pin(form::form(agent, &self.0.place.reach, loaded, &self.0, environment, reporter))
-            .await
+        Box::pin(form::form(
+            agent,
+            &self.0.source.agent_options,
+            loaded,
+            &self.0,
+            environment,
+            reporter,
+        ))
+        .await
     }
 
     /// Asks the agents whether they can restore a snapshot of this size.

@@ -59,9 +59,11 @@ mod tests {
         let id = |epoch| BackupId { epoch, revision: 9, at_s: 5 };
         assert!(check_epoch(id(2), &lineage, true).unwrap().is_none());
         assert_eq!(check_epoch(id(1), &lineage, true).unwrap_err().code, USAGE);
-        let told = check_epoch(id(1), &lineage, false).unwrap();
+        let report = check_epoch(id(1), &lineage, false).unwrap();
         assert!(
-            told.is_some_and(|told| told.contains("from epoch 1, and the cluster is in epoch 2"))
+            report.is_some_and(
+                |report| report.contains("from epoch 1, and the cluster is in epoch 2")
+            )
         );
     }
 

@@ -29,9 +29,9 @@ pub(super) async fn enrol(
     environment: &Environment,
     reporter: &mut dyn Reporter,
 ) -> Result<bool, Failure> {
-    let reach = &arguments.place.reach;
+    let agent_options = &arguments.source.agent_options;
     if arguments.dry_run {
-        let waiting = Box::pin(enrol::waiting(spec, reach, environment)).await?;
+        let waiting = Box::pin(enrol::waiting(spec, agent_options, environment)).await?;
         if waiting.is_empty() {
             return Ok(true);
         }
@@ -39,28 +39,34 @@ pub(super) async fn enrol(
             "dry run: cannot check hosts that wait for enrolment ({}). The command enrols them when it runs without --dry-run",
             waiting.join(", ")
         ));
-        return Ok(running_agent(spec, reach).await.is_ok());
+        return Ok(running_agent(spec, agent_options).await.is_ok());
     }
-    let Err(failure) = Box::pin(enrol::complete(spec, reach, environment, reporter)).await else {
+    let Err(failure) = Box::pin(enrol::complete(spec, agent_options, environment, reporter)).await
+    else {
         return Ok(true);
     };
     // An existing cluster may not need that host. Its agents decide whether it can be restored.
-    if is_new(spec, reach, environment).await.unwrap_or(true) { Err(failure) } else { Ok(true) }
+    if is_new(spec, agent_options, environment).await.unwrap_or(true) {
+        Err(failure)
+    } else {
+        Ok(true)
+    }
 }
 
 /// Whether no cluster has served clients yet, according to an agent or else this machine's records.
 pub(super) async fn is_new(
     spec: &ClusterSpec,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
     environment: &Environment,
 ) -> Result<bool, Failure> {
-    let (awaits_restore, bootstrap) = if let Ok(mut agent) = running_agent(spec, reach).await {
-        let status = connect::status(&mut agent).await?;
-        (status.awaits_restore, status.bootstrap)
-    } else {
-        let state = offline::state(&environment.disk, &spec.agent.state_dir)?;
-        (state.awaits_restore, state.lineage.map(|record| serde_word(&record.phase)))
-    };
+    let (awaits_restore, bootstrap) =
+        if let Ok(mut agent) = running_agent(spec, agent_options).await {
+            let status = connect::status(&mut agent).await?;
+            (status.awaits_restore, status.bootstrap)
+        } else {
+            let state = offline::state(&environment.disk, &spec.agent.state_dir)?;
+            (state.awaits_restore, state.lineage.map(|record| serde_word(&record.phase)))
+        };
     match bootstrap.as_deref().filter(|_| !awaits_restore) {
         Some("formed") => Ok(false),
         Some("started") => Err(Failure::new(REFUSED, HALF_FORMED)),
@@ -71,13 +77,13 @@ pub(super) async fn is_new(
 /// As [`is_new`], but refuses a new cluster that cannot be formed.
 pub(super) async fn is_new_and_formable(
     loaded: &Loaded,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
     arguments: &RestoreRequest,
     environment: &Environment,
 ) -> Result<bool, Failure> {
-    let is_new = is_new(&loaded.spec, reach, environment).await?;
+    let is_new = is_new(&loaded.spec, agent_options, environment).await?;
     if is_new {
-        Box::pin(check_plan(loaded, reach, arguments.dry_run, environment)).await?;
+        Box::pin(check_plan(loaded, agent_options, arguments.dry_run, environment)).await?;
     }
     Ok(is_new)
 }
@@ -85,19 +91,19 @@ pub(super) async fn is_new_and_formable(
 /// Refuses to announce a new cluster that cannot be formed, for example because the data directories hold an unmanaged one.
 async fn check_plan(
     loaded: &Loaded,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
     is_dry_run: bool,
     environment: &Environment,
 ) -> Result<(), Failure> {
     // An earlier restore has started to form it; that one is resumed.
-    let lineage = match connect::find_agent(&loaded.spec, reach).await {
+    let lineage = match connect::find_agent(&loaded.spec, agent_options).await {
         Some(mut agent) => connect::lineage(&mut agent).await?,
         None => offline::state(&environment.disk, &loaded.spec.agent.state_dir)?.lineage().cloned(),
     };
     if lineage.is_some() {
         return Ok(());
     }
-    let shown = planning::plan_of(loaded, reach, environment).await?;
+    let shown = planning::plan_of(loaded, agent_options, environment).await?;
     let plan = shown.view();
     // A real run waits for unreachable hosts. A dry run must not report success in that case.
     if shown.refused || plan.has(NoteKind::Blocked) || is_dry_run && plan.has(NoteKind::Wait) {
@@ -111,22 +117,23 @@ async fn check_plan(
 /// Refuses to form a cluster whose binaries cannot hold API v2 keys.
 pub(super) async fn check_v2_keys(
     loaded: &Loaded,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
     environment: &Environment,
 ) -> Result<(), Failure> {
-    let refusal = Box::pin(planning::plan_of(loaded, reach, environment)).await?.refusal_of_v2_keys;
+    let refusal =
+        Box::pin(planning::plan_of(loaded, agent_options, environment)).await?.refusal_of_v2_keys;
     refusal.map_or(Ok(()), |why| Err(Failure::new(REFUSED, format!("nothing was changed: {why}"))))
 }
 
 /// The agent that is named, or on a workstation any agent; otherwise that of this machine.
 async fn running_agent(
     spec: &ClusterSpec,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
 ) -> Result<AgentClient<Channel>, Failure> {
-    if is_remote(spec, reach) {
-        return connect::require_agent(spec, reach).await;
+    if is_remote(spec, agent_options) {
+        return connect::require_agent(spec, agent_options).await;
     }
-    connect::running_agent_here(spec, reach).await.map_err(|mut failure| {
+    connect::running_agent_here(spec, agent_options).await.map_err(|mut failure| {
         if !remote_hosts(spec).is_empty() {
             failure.text += ", or pass --agent";
         }
@@ -134,30 +141,30 @@ async fn running_agent(
     })
 }
 
-fn is_remote(spec: &ClusterSpec, reach: &AgentOptions) -> bool {
-    reach.agent.is_some() || is_workstation(spec)
+fn is_remote(spec: &ClusterSpec, agent_options: &AgentOptions) -> bool {
+    agent_options.agent.is_some() || is_workstation(spec)
 }
 
 /// Connects to the agent that will restore. A dry run starts none, and returns `None` if there is
 /// no agent and no cluster yet.
 pub(super) async fn find_agent(
     spec: &ClusterSpec,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
     is_dry_run: bool,
     environment: &Environment,
 ) -> Result<Option<AgentClient<Channel>>, Failure> {
-    if !is_dry_run && !is_remote(spec, reach) && remote_hosts(spec).is_empty() {
-        return connect::agent_here(spec, reach, environment).await.map(Some);
+    if !is_dry_run && !is_remote(spec, agent_options) && remote_hosts(spec).is_empty() {
+        return connect::agent_here(spec, agent_options, environment).await.map(Some);
     }
-    let none = match running_agent(spec, reach).await {
+    let none = match running_agent(spec, agent_options).await {
         Ok(agent) => return Ok(Some(agent)),
         Err(none) => none,
     };
-    let means = reach.means.clone();
+    let tls = agent_options.tls.clone();
     let is_alone = remote_hosts(spec).is_empty();
     if !is_alone
-        || reach.agent.is_some()
-        || connect::lineage_on_record(spec, means, environment).await?.is_some()
+        || agent_options.agent.is_some()
+        || connect::lineage_on_record(spec, tls, environment).await?.is_some()
     {
         return Err(none);
     }
@@ -189,7 +196,7 @@ pub(super) async fn check_agents(
 /// Asks the agents to create the empty cluster, and follows their progress.
 pub(super) async fn form(
     agent: &mut AgentClient<Channel>,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
     loaded: Loaded,
     arguments: &RestoreRequest,
     environment: &Environment,
@@ -213,7 +220,7 @@ pub(super) async fn form(
     let formed = reporter.follow_with_message("interrupted", lines, arguments.output).await;
     // This also fails if the agents have finished an earlier restore in the meantime.
     if !matches!(formed, Ok(Outcome::Verdict(Verdict::Converged)))
-        && is_new(&loaded.spec, reach, environment).await.unwrap_or(false)
+        && is_new(&loaded.spec, agent_options, environment).await.unwrap_or(false)
     {
         reporter.error("the backup has not been restored yet; run the same command to resume");
     }

@@ -22,7 +22,7 @@ use crate::{
     catalog::{
         discover,
         key_text::{Prefix, escape},
-        read_keys::{self, State},
+        read_keys::{self, ExactState},
     },
     environment::Environment,
     outcome::{Failure, Outcome, USAGE},
@@ -38,10 +38,11 @@ pub(super) async fn restore(
     environment: &Environment,
     reporter: &mut dyn Reporter,
 ) -> Result<Outcome, Failure> {
-    let place = &arguments.place;
-    let mut cluster = Cluster::connect(&place.spec_file, &place.reach, environment).await?;
-    let known = discover::list_cluster_backups(place, environment, reporter).await?;
-    let mut state = read_keys::locate(&known, &arguments.which, environment.clock.wall())?;
+    let source = &arguments.source;
+    let mut cluster =
+        Cluster::connect(&source.spec_file, &source.agent_options, environment).await?;
+    let backups = discover::list_cluster_backups(source, environment, reporter).await?;
+    let mut state = read_keys::locate(&backups, &arguments.selector, environment.clock.wall())?;
     let scratch = read_keys::scratch(Some(&cluster.spec), state.bytes, environment)?;
     reporter.start_progress(arguments.output);
     let keys = state.read(&prefix.0, &scratch, reporter)?;
@@ -70,7 +71,7 @@ pub(super) async fn restore(
     Ok(report::print_end(&writer.into_report(), &ending, reporter))
 }
 
-fn origin(prefix: &Prefix, state: &State<'_>, cluster: &Cluster) -> Origin {
+fn origin(prefix: &Prefix, state: &ExactState<'_>, cluster: &Cluster) -> Origin {
     let manifest = state.route.manifest;
     let mut notes: Vec<String> = state.note.iter().cloned().collect();
     if manifest.uuid != cluster.lineage.uuid.to_string() {

@@ -32,8 +32,8 @@ pub(super) enum Source<'a> {
         bytes: u64,
         form: Form,
     },
-    Folder {
-        folder: PathBuf,
+    Dir {
+        dir: PathBuf,
         saved: SavedFolder,
         wal_dir: Option<PathBuf>,
         bytes: u64,
@@ -68,7 +68,7 @@ impl Source<'_> {
             // An unreadable log is reported when the snapshot is built.
             let v2 = v2_keys(&path, wal_dir.clone(), environment).ok();
             let v2 = v2.as_ref().and_then(V2Facts::of);
-            return Ok(Self::Folder { folder: path, saved, wal_dir, bytes, v2 });
+            return Ok(Self::Dir { dir: path, saved, wal_dir, bytes, v2 });
         }
         let read = |file: &Path| -> io::Result<_> {
             check_storage_version(disk, file)?;
@@ -91,7 +91,7 @@ impl Source<'_> {
     /// Returns a plain snapshot, written to a scratch directory if necessary.
     pub(super) fn as_file(
         &self,
-        known: &ClusterBackups,
+        backups: &ClusterBackups,
         spec: &ClusterSpec,
         discards_v2: bool,
         environment: &Environment,
@@ -111,21 +111,21 @@ impl Source<'_> {
                 }
                 if form.skip_hash_check { Ok(seal_database(disk, to)?) } else { Ok(()) }
             }),
-            Self::Folder { folder, saved, wal_dir, bytes, .. } => {
+            Self::Dir { dir, saved, wal_dir, bytes, .. } => {
                 in_scratch(spec, 3 * bytes, environment, |file| {
                     if saved.has_log {
-                        return image(folder, wal_dir.as_deref(), file, environment);
+                        return image(dir, wal_dir.as_deref(), file, environment);
                     }
                     Ok(copy_as_snapshot(&*environment.disk, &saved.database, file)?)
                 })
             }
-            Self::Backup(chosen) => {
+            Self::Backup(point) => {
                 // The restore compacts all history anyway.
-                in_scratch(spec, 2 * chosen.bytes, environment, |file| {
-                    Ok(known.catalog.unpack_at(
+                in_scratch(spec, 2 * point.bytes, environment, |file| {
+                    Ok(backups.catalog.unpack_at(
                         &*environment.disk,
-                        chosen.manifest,
-                        chosen.state.revision,
+                        point.manifest,
+                        point.state.revision,
                         History::Dropped,
                         file,
                     )?)
@@ -138,8 +138,8 @@ impl Source<'_> {
         })?;
         match self {
             _ if discards_v2 => set_v2_keys(&*environment.disk, &made.file, &V2Keys::default())?,
-            Self::Folder { folder, saved: SavedFolder { has_log: false, .. }, .. } => {
-                let keys = v2_keys(folder, None, environment).map_err(|error| {
+            Self::Dir { dir, saved: SavedFolder { has_log: false, .. }, .. } => {
+                let keys = v2_keys(dir, None, environment).map_err(|error| {
                     let cause = error.to_string();
                     Failure::failed(format!("nothing was changed: cannot read the API v2 keys: {}. Pass --discard-v2-keys to restore without them", cause.trim_end()))
                 })?;
@@ -154,33 +154,32 @@ impl Source<'_> {
     pub(super) const fn v2(&self) -> Option<V2Facts> {
         match self {
             Self::File { facts, .. } => facts.v2,
-            Self::Folder { v2, .. } => *v2,
-            Self::Backup(chosen) => chosen.manifest.facts.v2,
+            Self::Dir { v2, .. } => *v2,
+            Self::Backup(point) => point.manifest.facts.v2,
         }
     }
 
     /// For a dry run: checks that no member runs on a source directory, and that its WAL is readable.
     pub(super) fn check_member(&self, environment: &Environment) -> Result<(), Failure> {
-        let Self::Folder { folder, saved: SavedFolder { has_log: true, .. }, wal_dir, .. } = self
-        else {
+        let Self::Dir { dir, saved: SavedFolder { has_log: true, .. }, wal_dir, .. } = self else {
             return Ok(());
         };
         let program = Binary::InTree.resolve(&environment.manager);
-        let report = child::inspect(&program, folder, wal_dir.as_deref())?;
+        let report = child::inspect(&program, dir, wal_dir.as_deref())?;
         let report: serde_json::Value = serde_json::from_slice(&report).map_err(io::Error::from)?;
         if report["wal"]["integrity"]["state"] != "corrupt" {
             return Ok(());
         }
         Err(Failure::failed(format!(
             "cannot restore from {}: its WAL is corrupt. Run `etcd-node inspect` for details, and restore from another member or a backup",
-            folder.display()
+            dir.display()
         )))
     }
 
     pub(super) const fn bytes(&self) -> u64 {
         match self {
-            Self::File { bytes, .. } | Self::Folder { bytes, .. } => *bytes,
-            Self::Backup(chosen) => chosen.bytes,
+            Self::File { bytes, .. } | Self::Dir { bytes, .. } => *bytes,
+            Self::Backup(point) => point.bytes,
         }
     }
 }
@@ -191,27 +190,22 @@ fn extract(disk: &dyn Disk, packing: Packing, from: &Path, to: &Path) -> Result<
     extracted.map_err(|error| Failure::new(USAGE, format!("{}: {error}", from.display())))
 }
 
-fn v2_keys(
-    folder: &Path,
-    wal_dir: Option<PathBuf>,
-    environment: &Environment,
-) -> io::Result<V2Keys> {
-    let place = DataPlace { data_dir: folder.to_owned(), wal_dir };
-    host::v2_keys_in(&Binary::InTree.resolve(&environment.manager), &place, None)
+fn v2_keys(dir: &Path, wal_dir: Option<PathBuf>, environment: &Environment) -> io::Result<V2Keys> {
+    let paths = DataPlace { data_dir: dir.to_owned(), wal_dir };
+    host::v2_keys_in(&Binary::InTree.resolve(&environment.manager), &paths, None)
 }
 
 /// Runs `etcd-node image` to merge a data directory's database and WAL into a snapshot.
 fn image(
-    folder: &Path,
+    dir: &Path,
     wal: Option<&Path>,
     file: &Path,
     environment: &Environment,
 ) -> Result<(), Failure> {
     let program = Binary::InTree.resolve(&environment.manager);
-    let (from, to) =
-        (format!("--data-dir={}", folder.display()), format!("--out={}", file.display()));
+    let (from, to) = (format!("--data-dir={}", dir.display()), format!("--out={}", file.display()));
     let mut arguments = vec!["image".to_owned(), from, to];
-    arguments.extend(wal.map(|dir| format!("--wal-dir={}", dir.display())));
+    arguments.extend(wal.map(|path| format!("--wal-dir={}", path.display())));
     child::tool(&program, &arguments)?;
     Ok(())
 }
@@ -220,32 +214,32 @@ fn image(
 /// the directory, or the archive that was made together with this one.
 fn outside_wal(
     disk: &dyn Disk,
-    folder: &Path,
+    dir: &Path,
     spec: &ClusterSpec,
 ) -> Result<Option<PathBuf>, Failure> {
-    if has_wal(disk, &folder.join("member/wal"))? {
+    if has_wal(disk, &dir.join("member/wal"))? {
         return Ok(None);
     }
-    let is_source = |dir: &Path| fs::canonicalize(dir).is_ok_and(|dir| dir == folder);
+    let is_source = |path: &Path| fs::canonicalize(path).is_ok_and(|path| path == dir);
     let node = spec.nodes.iter().find(|node| is_source(&node.data_dir));
-    let name = wal_archive(&folder.file_name().unwrap_or_default().to_string_lossy());
-    let roots = folder.parent().map(Path::to_owned).into_iter();
+    let name = wal_archive(&dir.file_name().unwrap_or_default().to_string_lossy());
+    let roots = dir.parent().map(Path::to_owned).into_iter();
     let archived = roots.chain(host::archives::folders(spec)).map(|root| root.join(&name));
     let candidates: Vec<PathBuf> =
         node.map_or_else(|| archived.collect(), |node| node.wal_dir.iter().cloned().collect());
-    let found = candidates.into_iter().find(|dir| has_wal(disk, dir).unwrap_or(false));
+    let found = candidates.into_iter().find(|path| has_wal(disk, path).unwrap_or(false));
     found.map(Some).ok_or_else(|| {
         let text = format!(
             "{}: cannot find this member's WAL. If it is in another directory, run `etcd-node image --data-dir DIR --wal-dir WAL-DIR --out FILE`, and restore from FILE",
-            folder.display()
+            dir.display()
         );
         Failure::new(USAGE, text)
     })
 }
 
-fn has_wal(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+fn has_wal(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
     let is_segment = |path: &Path| path.extension().is_some_and(|it| it == "wal");
-    Ok(disk.exists(dir)? && disk.list(dir)?.iter().any(|item| is_segment(&item.path)))
+    Ok(disk.exists(path)? && disk.list(path)?.iter().any(|item| is_segment(&item.path)))
 }
 
 /// The name of the WAL's archive, given that of the data directory's. A numeric suffix stays last.
@@ -279,16 +273,16 @@ impl Drop for Readable {
 
 /// Checks, without creating anything, that some scratch directory has space for the snapshot of a
 /// state.
-pub(super) fn check_room(
+pub(super) fn check_free_space(
     spec: &ClusterSpec,
-    chosen: &RestorePoint<'_>,
+    point: &RestorePoint<'_>,
     disk: &dyn Disk,
 ) -> Result<(), Failure> {
     let mut full = Vec::new();
-    for folder in scratch(spec) {
-        let folder = std::path::absolute(folder)?;
-        let existing = folder.ancestors().find(|it| it.exists()).unwrap_or(&folder);
-        match has_room(disk, existing, 2 * chosen.bytes) {
+    for dir in scratch(spec) {
+        let dir = std::path::absolute(dir)?;
+        let existing = dir.ancestors().find(|it| it.exists()).unwrap_or(&dir);
+        match has_room(disk, existing, 2 * point.bytes) {
             Ok(()) => return Ok(()),
             Err(error) => full.push(error.to_string()),
         }
@@ -302,8 +296,8 @@ fn scratch(spec: &ClusterSpec) -> Vec<PathBuf> {
         return vec![std::env::temp_dir()];
     }
     let Some(backup) = &spec.backup else { return vec![spec.dir.clone()] };
-    let folders = || backup.to.iter().map(|to| to.join("scratch")).collect();
-    backup.scratch.clone().map_or_else(folders, |folder| vec![folder])
+    let dirs = || backup.to.iter().map(|to| to.join("scratch")).collect();
+    backup.scratch.clone().map_or_else(dirs, |dir| vec![dir])
 }
 
 /// Calls `make` with a path in the first scratch directory that has `bytes` free.
@@ -315,12 +309,12 @@ fn in_scratch(
 ) -> Result<PathBuf, Failure> {
     let disk = &*environment.disk;
     let mut full = Vec::new();
-    for folder in scratch(spec) {
-        let folder = std::path::absolute(folder)?;
-        match has_room(disk, &folder, bytes) {
+    for dir in scratch(spec) {
+        let dir = std::path::absolute(dir)?;
+        match has_room(disk, &dir, bytes) {
             Ok(()) => {
-                let start = clear(disk, &folder)?;
-                let file = folder.join(format!("{start}{}.db", std::process::id()));
+                let start = clear(disk, &dir)?;
+                let file = dir.join(format!("{start}{}.db", std::process::id()));
                 make(&file)?;
                 return Ok(file);
             }
@@ -332,10 +326,10 @@ fn in_scratch(
 
 /// Removes files left by this machine's interrupted restores; other machines may share the
 /// directory. Returns this machine's file name prefix.
-fn clear(disk: &dyn Disk, folder: &Path) -> Result<String, Failure> {
+fn clear(disk: &dyn Disk, dir: &Path) -> Result<String, Failure> {
     let machine = nix::unistd::gethostname().map_err(io::Error::from)?;
     let start = format!("restore-{}-", machine.display());
-    for item in disk.list(folder)? {
+    for item in disk.list(dir)? {
         let pid = item.name.strip_prefix(&start).and_then(|rest| rest.strip_suffix(".db"));
         let pid = pid.and_then(|pid| pid.parse::<u32>().ok());
         if pid.is_some_and(|pid| !Path::new("/proc").join(pid.to_string()).exists()) {

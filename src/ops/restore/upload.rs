@@ -8,7 +8,7 @@ use wire::agentpb::{StageSnapshotRequest, agent_client::AgentClient};
 
 use crate::outcome::{Failure, REFUSED};
 
-const PIECE_BYTES: usize = 2 << 20;
+const CHUNK_BYTES: usize = 2 << 20;
 
 /// Returns the path of the copy. The recovery verifies its checksum.
 pub(super) async fn upload(
@@ -20,7 +20,7 @@ pub(super) async fn upload(
     let file = disk.open(file, Open::Read)?;
     let (total_bytes, mut offset) = (file.len()?, 0);
     loop {
-        let mut content = vec![0; PIECE_BYTES];
+        let mut content = vec![0; CHUNK_BYTES];
         let count = file.read_at(&mut content, offset)?;
         content.truncate(count);
         let request = StageSnapshotRequest { upload, total_bytes, offset, content: content.into() };

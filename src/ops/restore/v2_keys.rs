@@ -21,11 +21,11 @@ pub(super) fn announcement(source: &Source<'_>, discards: bool) -> Option<String
         return Some(format!("warning: {content} will NOT be restored (--discard-v2-keys)."));
     }
     let age = match source {
-        Source::Backup(chosen) => format!(
+        Source::Backup(point) => format!(
             ", as of the full backup at {}: deltas do not record API v2",
-            humantime::format_rfc3339_seconds(chosen.manifest.id.taken())
+            humantime::format_rfc3339_seconds(point.manifest.id.taken())
         ),
-        Source::File { .. } | Source::Folder { .. } => String::new(),
+        Source::File { .. } | Source::Dir { .. } => String::new(),
     };
     Some(format!(
         "Also restored: {content}{age}. etcd 3.3 serves them; 3.4, 3.5 and `etcd-node` as 3.5 do so with `enable-v2`."

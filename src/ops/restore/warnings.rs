@@ -52,10 +52,10 @@ impl Access {
     fn of_source(source: &Source<'_>) -> Self {
         let of_file = |facts: &SnapshotFacts| Self { enabled: facts.auth_enabled, version: None };
         match source {
-            Source::Backup(chosen) => Self::of_backup(chosen.manifest),
+            Source::Backup(point) => Self::of_backup(point.manifest),
             Source::File { facts, .. } => of_file(facts),
             // A log may hold changes that the database lacks.
-            Source::Folder { saved, .. } => {
+            Source::Dir { saved, .. } => {
                 saved.facts.as_ref().filter(|_| !saved.has_log).map(of_file).unwrap_or_default()
             }
         }
@@ -67,9 +67,9 @@ pub(super) fn weaker_auth_than_cluster(
     source: &Source<'_>,
     found: &EvidenceResponse,
     lineage: Option<&Lineage>,
-    known: &ClusterBackups,
+    cluster_backups: &ClusterBackups,
 ) -> Option<&'static str> {
-    let warning = weaker_auth(source, Access::of_cluster(found, lineage), known);
+    let warning = weaker_auth(source, Access::of_cluster(found, lineage), cluster_backups);
     warning.or_else(|| (found.serves && found.auth_enabled.is_none()).then_some(UNREPORTED))
 }
 
@@ -77,9 +77,9 @@ pub(super) fn weaker_auth_than_cluster(
 pub(super) fn weaker_auth(
     source: &Source<'_>,
     current: Option<Access>,
-    known: &ClusterBackups,
+    cluster_backups: &ClusterBackups,
 ) -> Option<&'static str> {
-    let backups = known.catalog.listed_backups();
+    let backups = cluster_backups.catalog.listed_backups();
     let latest = backups.filter_map(|backup| backup.manifest.as_ref().ok()).max_by_key(|it| it.id);
     let current = current.or_else(|| latest.map(Access::of_backup))?;
     compare(&current, &Access::of_source(source))

@@ -97,8 +97,8 @@ impl Draft {
     }
 
     pub(crate) fn write(&self, disk: &dyn Disk) -> Result<(), Failure> {
-        let folder = self.file.parent().unwrap_or_else(|| Path::new("/"));
-        let written = disk.create_dir_all(folder);
+        let dir = self.file.parent().unwrap_or_else(|| Path::new("/"));
+        let written = disk.create_dir_all(dir);
         written.and_then(|()| replace(disk, &self.file, self.loaded.text.as_bytes())).map_err(
             |error| Failure::failed(format!("cannot write {}: {error}", self.file.display())),
         )

@@ -31,7 +31,7 @@ const START_ANOTHER: &str = "each cluster needs its own agents. Start another on
 #[derive(Debug)]
 struct HostFound {
     members: Vec<Sighting>,
-    trouble: Vec<String>,
+    warnings: Vec<String>,
     has_agent: bool,
 }
 
@@ -124,8 +124,8 @@ async fn members(
         }
     }
     // If all members are on this machine, the adoption starts the agent itself.
-    let places: BTreeSet<&String> = adoptees.iter().map(|adoptee| &adoptee.host).collect();
-    let needs_agent = |it: &&Adoptee| places.len() > 1 || !is_local(&it.host);
+    let member_hosts: BTreeSet<&String> = adoptees.iter().map(|adoptee| &adoptee.host).collect();
+    let needs_agent = |it: &&Adoptee| member_hosts.len() > 1 || !is_local(&it.host);
     for Adoptee { host, agent, listed, found } in adoptees.iter().filter(needs_agent) {
         let name = &listed.name;
         if let Some(other) = &found.other_cluster {
@@ -149,10 +149,10 @@ async fn host_of(
 ) -> Result<Adoptee, String> {
     let urls = member.peer_urls.iter().chain(&member.client_urls);
     let urls = urls.filter(|url| FoundNode::wildcard_in(std::slice::from_ref(*url)).is_none());
-    let places: BTreeSet<&str> =
+    let member_hosts: BTreeSet<&str> =
         urls.filter_map(|url| host_and_port(url)).map(|(host, _)| host).collect();
     let mut reasons = Vec::new();
-    for host in places {
+    for host in member_hosts {
         if !hosts.contains_key(host) {
             match inspect_host(host, Scope::Cluster(cluster), arguments, environment).await {
                 Ok(found) => drop(hosts.insert(host.to_owned(), found)),
@@ -177,7 +177,7 @@ async fn host_of(
 fn serving<'a>(there: &'a HostFound, host: &str, port: &str) -> Option<&'a FoundMember> {
     let all = || there.members.iter().map(|it| &it.found);
     FoundMember::serving(all(), host, port)
-        .or_else(|| all().next().filter(|_| there.members.len() == 1 && there.trouble.is_empty()))
+        .or_else(|| all().next().filter(|_| there.members.len() == 1 && there.warnings.is_empty()))
 }
 
 /// Explains why a member was not found on a host.
@@ -187,7 +187,8 @@ fn explain_missing(host: &str, there: &HostFound) -> String {
         format!("{name} of cluster {:x} serves on {urls}", found.ids.0)
     });
     let others = others.collect::<Vec<_>>().join("; ");
-    let mut reasons: Vec<String> = there.trouble.iter().map(|it| format!("{host}: {it}")).collect();
+    let mut reasons: Vec<String> =
+        there.warnings.iter().map(|it| format!("{host}: {it}")).collect();
     if !others.is_empty() {
         reasons.push(format!(
             "the member was not found on {host}; other members there: {others}. To adopt one of these, pass its URL with --endpoints"
@@ -208,7 +209,7 @@ fn explain_missing(host: &str, there: &HostFound) -> String {
 
 /// The agents' port, if `--agent` or an existing spec file names one.
 pub(super) fn named_port(arguments: &Adopt) -> Option<u16> {
-    let address = arguments.reach.agent.as_deref().map(|it| connect::with_port(it, 0));
+    let address = arguments.agent_options.agent.as_deref().map(|it| connect::with_port(it, 0));
     let given = address.and_then(|it| it.rsplit_once(':')?.1.parse::<u16>().ok());
     given.filter(|port| *port != 0).or_else(|| {
         let file = arguments.spec.file();
@@ -227,7 +228,8 @@ async fn inspect_host(
     environment: &Environment,
 ) -> Result<HostFound, String> {
     let trusted = arguments.trusted_ca_file.clone();
-    let asked = match connect::agent_at(host, named_port(arguments), &arguments.reach).await {
+    let asked = match connect::agent_at(host, named_port(arguments), &arguments.agent_options).await
+    {
         Ok(agent) => {
             let there = ask(host, agent, trusted.clone()).await?;
             if !is_local(host) || there.members.iter().all(|it| it.found.other_cluster.is_none()) {
@@ -238,7 +240,7 @@ async fn inspect_host(
         Err(_) if is_local(host) => Vec::new(),
         Err(reason) => return Err(format!("no agent answers on {host}: {reason}; {START_ONE}")),
     };
-    let (direct, trouble) =
+    let (direct, warnings) =
         host::find_members(&*environment.disk, None, trusted.clone(), scope).await;
     let (mut members, taken): (Vec<Sighting>, Vec<Sighting>) =
         asked.into_iter().partition(|it| it.found.other_cluster.is_none());
@@ -253,7 +255,7 @@ async fn inspect_host(
     }
     let mut pids = BTreeSet::new();
     members.retain(|it| pids.insert(it.found.pid));
-    Ok(HostFound { members, trouble, has_agent: false })
+    Ok(HostFound { members, warnings, has_agent: false })
 }
 
 /// This machine's agents, except those that are known to manage a cluster outside `scope`. Each agent
@@ -291,5 +293,5 @@ async fn ask(
     let host = if name.is_empty() { host.to_owned() } else { name };
     let sighting = |found| Sighting { host: host.clone(), agent: Some(agent.clone()), found };
     let members = members.into_iter().map(sighting).collect();
-    Ok(HostFound { members, trouble: answer.trouble, has_agent: true })
+    Ok(HostFound { members, warnings: answer.trouble, has_agent: true })
 }

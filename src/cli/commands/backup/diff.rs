@@ -15,7 +15,7 @@ use ops::{
         discover::{ClusterBackups, list_cluster_backups, spec_of},
         key_text::{Prefix, escape},
         net_change::{self, NetChange},
-        read_keys::{self, State},
+        read_keys::{self, ExactState},
         restore_point::{RestorePointSelector, moment},
     },
     connect,
@@ -57,7 +57,7 @@ pub(crate) struct Diff {
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
     #[command(flatten)]
-    place: Parsed<BackupSourceArgs>,
+    source: Parsed<BackupSourceArgs>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,10 +103,10 @@ impl Point {
 /// The two states and the files that they come from.
 struct Comparison<'a> {
     arguments: &'a Diff,
-    known: &'a ClusterBackups,
+    cluster_backups: &'a ClusterBackups,
     prefix: &'a [u8],
-    since: State<'a>,
-    until: State<'a>,
+    since: ExactState<'a>,
+    until: ExactState<'a>,
 }
 
 pub(crate) async fn diff(
@@ -114,11 +114,11 @@ pub(crate) async fn diff(
     environment: &Environment,
     reporter: &mut dyn Reporter,
 ) -> Result<Outcome, Failure> {
-    let spec = spec_of(&arguments.place).await.ok();
+    let spec = spec_of(&arguments.source).await.ok();
     // Ask before the listing, which has the agent store all earlier writes.
     let running = Box::pin(running_cluster(arguments, spec.as_ref())).await;
-    let known = list_cluster_backups(&arguments.place, environment, reporter).await?;
-    let mut comparison = Comparison::locate(arguments, &known, environment.clock.wall())?;
+    let cluster_backups = list_cluster_backups(&arguments.source, environment, reporter).await?;
+    let mut comparison = Comparison::locate(arguments, &cluster_backups, environment.clock.wall())?;
     let Comparison { since, until, prefix, .. } = &mut comparison;
     let scratch = read_keys::scratch(spec.as_ref(), since.bytes + until.bytes, environment)?;
     reporter.start_progress(arguments.output);
@@ -181,8 +181,8 @@ impl RunningCluster {
 
 /// Asks an agent, if the comparison should end at the cluster's latest state.
 async fn running_cluster(arguments: &Diff, spec: Option<&ClusterSpec>) -> Option<RunningCluster> {
-    let spec = spec.filter(|_| arguments.until.is_none() && arguments.place.from.is_none())?;
-    let mut agent = connect::find_agent(spec, &arguments.place.reach).await?;
+    let spec = spec.filter(|_| arguments.until.is_none() && arguments.source.from.is_none())?;
+    let mut agent = connect::find_agent(spec, &arguments.source.agent_options).await?;
     let status = connect::status(&mut agent).await.ok()?;
     let revision = status.members.iter().filter_map(|member| member.revision).max()?;
     let is_recorded = status.backup.is_some_and(|backup| backup.recorded_ms.is_some());
@@ -199,16 +199,18 @@ struct History {
 impl<'a> Comparison<'a> {
     fn locate(
         arguments: &'a Diff,
-        known: &'a ClusterBackups,
+        cluster_backups: &'a ClusterBackups,
         now: SystemTime,
     ) -> Result<Self, Failure> {
         let locate = |option, point: Option<Point>| {
-            let which = point
+            let selector = point
                 .map_or_else(RestorePointSelector::latest_restorable, |point| point.selection(now));
-            read_keys::locate(known, &which, now).map_err(|failure| for_option(option, failure))
+            read_keys::locate(cluster_backups, &selector, now)
+                .map_err(|failure| for_option(option, failure))
         };
         let until = locate("--until", arguments.until)?;
-        let since = locate("--since", arguments.since.or_else(|| default_start(known, &until)))?;
+        let since =
+            locate("--since", arguments.since.or_else(|| default_start(cluster_backups, &until)))?;
         if (since.epoch, since.revision) > (until.epoch, until.revision) {
             let (since, until) = (since.describe(), until.describe());
             let text = format!(
@@ -217,7 +219,7 @@ impl<'a> Comparison<'a> {
             return Err(Failure::new(USAGE, text));
         }
         let prefix = arguments.prefix.as_ref().map_or(&[][..], |prefix| &prefix.0);
-        Ok(Self { arguments, known, prefix, since, until })
+        Ok(Self { arguments, cluster_backups, prefix, since, until })
     }
 
     fn list_revisions(&self, reporter: &mut dyn Reporter) -> History {
@@ -232,7 +234,7 @@ impl<'a> Comparison<'a> {
         if !self.arguments.all {
             reporter.step("Reading revisions".to_owned());
         }
-        self.known.catalog.activity(window, &mut |entry| {
+        self.cluster_backups.catalog.activity(window, &mut |entry| {
             match &entry {
                 Activity::Revision(revision) => history.deletions.observe(revision),
                 Activity::Gap { .. } => history.gaps += 1,
@@ -283,15 +285,15 @@ impl<'a> Comparison<'a> {
 
     /// Whether `restore --revision` selects this revision.
     fn is_restorable(&self, revision: i64) -> bool {
-        let (catalog, epoch) = (&self.known.catalog, self.since.epoch);
+        let (catalog, epoch) = (&self.cluster_backups.catalog, self.since.epoch);
         catalog.epoch_of(revision) == Some(epoch) && catalog.route_to(epoch, revision).is_some()
     }
 
     fn restore_command(&self, prefix: &[u8], point: &[&str]) -> String {
         let prefix = escape(prefix);
         let separator = if prefix.starts_with('-') { '=' } else { ' ' };
-        let place = self.arguments.place.arguments();
-        let words = point.iter().copied().chain(place.iter().map(String::as_str)).map(shell_word);
+        let source = self.arguments.source.arguments();
+        let words = point.iter().copied().chain(source.iter().map(String::as_str)).map(shell_word);
         format!(
             "etcd-manager restore --prefix{separator}{} {}",
             shell_word(&prefix),
@@ -300,8 +302,8 @@ impl<'a> Comparison<'a> {
     }
 }
 
-fn default_start(known: &ClusterBackups, until: &State<'_>) -> Option<Point> {
-    let backups = known.catalog.routes().into_iter().map(|route| route.manifest.id);
+fn default_start(cluster_backups: &ClusterBackups, until: &ExactState<'_>) -> Option<Point> {
+    let backups = cluster_backups.catalog.routes().into_iter().map(|route| route.manifest.id);
     let earlier: Vec<BackupId> =
         backups.filter(|id| id.epoch == until.epoch && id.revision <= until.revision).collect();
     let is_old = |id: &&BackupId| Some(base::unix_ms(id.taken() + DEFAULT_PERIOD)) <= until.at_ms;

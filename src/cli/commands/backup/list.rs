@@ -34,7 +34,7 @@ pub(crate) struct List {
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
     #[command(flatten)]
-    place: Parsed<BackupSourceArgs>,
+    backup_source: Parsed<BackupSourceArgs>,
 }
 
 /// A copy of a backup in `--output json`.
@@ -66,7 +66,7 @@ pub(super) async fn list(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let listing = listed(&list.place, environment, ui).await?;
+    let listing = listed(&list.backup_source, environment, ui).await?;
     let mut clusters: BTreeMap<_, Vec<Source>> = BTreeMap::new();
     for source in &listing.sources {
         let key = (listing.is_earlier(source), source.store.directory_name());
@@ -95,11 +95,11 @@ pub(super) async fn list(
         }
     }
     let mut faults: Vec<String> = catalogs.iter().flat_map(fault_lines).collect();
-    let known = catalogs.iter().flat_map(Catalog::sources).map(|Source { inventory, .. }| {
+    let backups = catalogs.iter().flat_map(Catalog::sources).map(|Source { inventory, .. }| {
         inventory.backups.iter().filter(|it| it.whole().is_none()).count()
             + inventory.quarantined.len()
     });
-    if let (count @ 1.., true) = (known.sum::<usize>(), list.read_data) {
+    if let (count @ 1.., true) = (backups.sum::<usize>(), list.read_data) {
         faults.push(format!("files that were already known to be damaged: {count}"));
     }
     if faults.is_empty() { Ok(Outcome::Done) } else { Err(Failure::failed(faults.join("\n"))) }
@@ -124,7 +124,7 @@ fn rows(catalog: &Catalog) -> Vec<Row<'_>> {
     rows
 }
 
-fn row<'a>(source: &'a Source, backup: &'a Backup, reach: BackupId) -> Row<'a> {
+fn row<'a>(source: &'a Source, backup: &'a Backup, agent_options: BackupId) -> Row<'a> {
     let manifest = backup.manifest.as_ref();
     let whole = manifest.ok();
     Row {
@@ -143,8 +143,8 @@ fn row<'a>(source: &'a Source, backup: &'a Backup, reach: BackupId) -> Row<'a> {
         bytes: whole.map(|it| it.stored.bytes),
         snapshot_bytes: whole.map(|it| it.snapshot.bytes),
         recipients: whole.map(|it| &*it.recipients),
-        reaches_revision: reach.revision,
-        reaches_ms: base::unix_ms(reach.taken()),
+        reaches_revision: agent_options.revision,
+        reaches_ms: base::unix_ms(agent_options.taken()),
         verified_ms: backup.verified.as_ref().map(|it| it.at_ms),
         damage: manifest.err().or(backup.fault.as_ref()).cloned(),
     }
@@ -152,8 +152,8 @@ fn row<'a>(source: &'a Source, backup: &'a Backup, reach: BackupId) -> Row<'a> {
 
 /// Prints one cluster's locations, backups, damaged copies and restorable states.
 fn print(catalog: &Catalog, now_ms: u64, ui: &mut Ui) {
-    let places = catalog.sources().iter().map(|it| it.store.folder().display().to_string());
-    ui.line(&format!("{}:", places.collect::<Vec<_>>().join("\n")));
+    let locations = catalog.sources().iter().map(|it| it.store.folder().display().to_string());
+    ui.line(&format!("{}:", locations.collect::<Vec<_>>().join("\n")));
     let (mut rows, routes) = (rows(catalog), catalog.routes());
     rows.sort_by_key(|row| (std::cmp::Reverse(row.id), row.damage.is_some()));
     let backups: Vec<&[Row<'_>]> = rows.chunk_by(|one, other| one.id == other.id).collect();
@@ -186,8 +186,10 @@ fn print(catalog: &Catalog, now_ms: u64, ui: &mut Ui) {
     {
         ui.line(&format!("restorable: {range}"));
     }
-    let reach = ranges.last().map(|range| (range.last.epoch, range.last.revision));
-    if let Some(last) = catalog.last_recorded().filter(|it| Some((it.epoch, it.revision)) > reach) {
+    let agent_options = ranges.last().map(|range| (range.last.epoch, range.last.revision));
+    if let Some(last) =
+        catalog.last_recorded().filter(|it| Some((it.epoch, it.revision)) > agent_options)
+    {
         let is_unread = catalog.faults().iter().any(|fault| !fault.is_damage);
         let cause = if is_unread { "could not be read" } else { "are missing or damaged" };
         ui.line(&format!(

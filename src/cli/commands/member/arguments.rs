@@ -33,11 +33,11 @@ pub(crate) struct MemberAdd {
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) addresses: AddressArgs,
     #[command(flatten)]
     pub(crate) ssh: Parsed<SshArgs>,
     #[command(flatten)]
-    pub(crate) how: HowToEdit,
+    pub(crate) how: EditArgs,
 }
 
 #[derive(Debug, Args)]
@@ -45,7 +45,7 @@ pub(crate) struct MemberRemove {
     /// Node name
     pub(crate) name: String,
     #[command(flatten)]
-    pub(crate) how: HowToEdit,
+    pub(crate) how: EditArgs,
 }
 
 #[derive(Debug, Args)]
@@ -53,7 +53,7 @@ pub(crate) struct MemberReplace {
     /// Node name
     pub(crate) name: String,
     #[command(flatten)]
-    pub(crate) how: HowToEdit,
+    pub(crate) how: EditArgs,
 }
 
 #[derive(Debug, Args)]
@@ -68,16 +68,16 @@ pub(crate) struct MemberMove {
     #[arg(long, requires = "host", conflicts_with = "ssh")]
     pub(crate) keep_data: bool,
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) addresses: AddressArgs,
     #[command(flatten)]
     pub(crate) ssh: Parsed<SshArgs>,
     #[command(flatten)]
-    pub(crate) how: HowToEdit,
+    pub(crate) how: EditArgs,
 }
 
 /// The options for a node's ports, URLs and zone.
 #[derive(Debug, Args)]
-pub(crate) struct Place {
+pub(crate) struct AddressArgs {
     /// Client port
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) client_port: Option<u16>,
@@ -104,7 +104,7 @@ pub(crate) struct Place {
 /// The options shared by all `member` commands.
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
-pub(crate) struct HowToEdit {
+pub(crate) struct EditArgs {
     /// Edit the spec file without applying it
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) no_apply: bool,

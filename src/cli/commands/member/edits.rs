@@ -9,14 +9,14 @@ use spec::{
 };
 
 use super::{
-    arguments::{MemberAdd, MemberMove, MemberRemove, MemberReplace, Place},
+    arguments::{AddressArgs, MemberAdd, MemberMove, MemberRemove, MemberReplace},
     urls::{self, Keys},
 };
 use crate::variables;
 
 pub(crate) fn add(add: &MemberAdd) -> Result<Edit, Failure> {
     let mut keys = vec![("host", Setting::Text(add.host.clone()))];
-    keys.extend(place(&add.place, None));
+    keys.extend(addresses(&add.addresses, None));
     if let Some(dir) = &add.data_dir {
         let text = dir.to_str().ok_or_else(|| {
             Failure::new(
@@ -51,7 +51,7 @@ pub(crate) fn replace(replace: &MemberReplace, before: &Loaded) -> Result<Edit, 
 pub(crate) fn relocate(arguments: &MemberMove, before: &Loaded) -> Result<Edit, Failure> {
     let node = variables::node(&before.spec, &arguments.name)?;
     let given = edit::keys_of(&before.text, &node.name);
-    let mut keys: Keys = place(&arguments.place, Some((node, &given)));
+    let mut keys: Keys = addresses(&arguments.addresses, Some((node, &given)));
     if let Some(host) = arguments.host.as_ref().filter(|host| **host != node.host) {
         keys.push(("host", Setting::Text(host.clone())));
         let is_here = |host: &str| host::is_local(host);
@@ -77,19 +77,19 @@ fn next_incarnation(node: &NodeSpec) -> (&'static str, Setting) {
 
 /// The keys for ports, URLs and zone. Unless a listen address is given, the node listens on the
 /// port of its advertised URL.
-fn place(place: &Place, node: Option<(&NodeSpec, &BTreeSet<String>)>) -> Keys {
+fn addresses(addresses: &AddressArgs, node: Option<(&NodeSpec, &BTreeSet<String>)>) -> Keys {
     let mut keys = Keys::new();
     let listens = |key: &str| node.is_some_and(|(_, given)| given.contains(key));
     let sides = [
         (
-            ("client-port", place.client_port),
-            ("listen-client-urls", &place.listen_client_urls),
-            ("advertise-client-urls", &place.client_urls),
+            ("client-port", addresses.client_port),
+            ("listen-client-urls", &addresses.listen_client_urls),
+            ("advertise-client-urls", &addresses.client_urls),
         ),
         (
-            ("peer-port", place.peer_port),
-            ("listen-peer-urls", &place.listen_peer_urls),
-            ("advertise-peer-urls", &place.peer_urls),
+            ("peer-port", addresses.peer_port),
+            ("listen-peer-urls", &addresses.listen_peer_urls),
+            ("advertise-peer-urls", &addresses.peer_urls),
         ),
     ];
     for ((port_key, port), (listen_key, listen), (advertise_key, advertise)) in sides {
@@ -104,7 +104,7 @@ fn place(place: &Place, node: Option<(&NodeSpec, &BTreeSet<String>)>) -> Keys {
             }
         }
     }
-    if let Some(zone) = &place.zone {
+    if let Some(zone) = &addresses.zone {
         keys.push(("zone", Setting::Text(zone.clone())));
     }
     keys

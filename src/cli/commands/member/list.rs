@@ -19,7 +19,7 @@ pub(super) struct List {
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
     #[command(flatten)]
-    reach: Parsed<AgentArgs>,
+    agent_options: Parsed<AgentArgs>,
     #[command(flatten)]
     spec: SpecOption,
 }
@@ -39,7 +39,7 @@ struct Row {
 }
 
 pub(super) async fn run(arguments: &List, ui: &mut Ui) -> Result<Outcome, Failure> {
-    let mut agent = connect::agent_for(&arguments.spec.file, &arguments.reach).await?;
+    let mut agent = connect::agent_for(&arguments.spec.file, &arguments.agent_options).await?;
     let report = connect::status(&mut agent).await?;
     let applied = connect::applied_spec(&mut agent, "").await?;
     let applied = applied.and_then(|it| spec::parse(it.source.as_ref(), &it.text).ok());

@@ -28,7 +28,7 @@ use wire::agentpb::{
     CertificatesRequest, CertificatesResponse, SpecResponse, agent_client::AgentClient,
 };
 
-use super::locate::{Found, is_same};
+use super::locate::{PkiLocation, is_same};
 use crate::ui::Ui;
 
 const ANSWER_MAX: Duration = Duration::from_secs(20);
@@ -36,7 +36,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(20);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 /// How long a host may take to record its new issuer.
 const RECORDED_MAX: Duration = Duration::from_secs(60);
-const PACE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The agents of a cluster whose certificates renew automatically.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl Agents {
     /// Asks any agent for the applied spec. `except` is a directory whose credentials must not be
     /// used.
     pub(crate) async fn find(
-        found: &Found,
+        found: &PkiLocation,
         store: &Store,
         except: Option<&Path>,
     ) -> Result<Self, Failure> {
@@ -134,7 +134,7 @@ impl Agents {
                 );
                 return Err(Failure::new(NO_AGENT, text));
             }
-            sleep(PACE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -175,8 +175,8 @@ impl Agents {
         host: &str,
         names: &[String],
     ) -> Result<(), Failure> {
-        let wanted = CertificatesRequest { wants_request: true, ..CertificatesRequest::default() };
-        let request = self.call(host, wanted).await?.request;
+        let desired = CertificatesRequest { wants_request: true, ..CertificatesRequest::default() };
+        let request = self.call(host, desired).await?.request;
         let mut names = names.to_vec();
         names.extend(names_of_host(&self.spec, host).unwrap_or_default());
         // The earlier names come from this machine's records: a host must not choose its own.
@@ -201,7 +201,7 @@ impl Agents {
                      `etcd-manager status` for quorum and warnings"
                 )));
             }
-            sleep(PACE).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -217,7 +217,7 @@ fn client(operator: &Path, target: Target<'_>) -> Result<AgentClient<Channel>, F
 }
 
 /// The context's operator, or else the first one. Renews its certificate if that is due.
-fn operator(found: &Found, store: &Store, except: Option<&Path>) -> Result<PathBuf, Failure> {
+fn operator(found: &PkiLocation, store: &Store, except: Option<&Path>) -> Result<PathBuf, Failure> {
     let saved = found.context.as_ref().and_then(|context| context.cert.as_ref()?.parent());
     let mut all = store.people()?;
     all.retain(|dir| {

@@ -21,7 +21,7 @@ const DEFAULT: &str = "pki";
 
 /// The options that locate the PKI directory.
 #[derive(Debug, Args)]
-pub(crate) struct Place {
+pub(crate) struct PkiDirArgs {
     /// PKI directory [default: the one with the cluster's CA; see docs/pki.md]
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
@@ -35,41 +35,41 @@ pub(crate) struct Place {
 
 /// The PKI directory, and what this machine knows about its cluster.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct PkiLocation {
     pub(crate) dir: PathBuf,
     /// The spec that was given, or else a local one that leads to this directory.
     pub(crate) spec: Option<ClusterSpec>,
     pub(crate) context: Option<Context>,
 }
 
-impl Place {
+impl PkiDirArgs {
     /// Finds the directory for a command that needs an existing CA.
-    pub(crate) fn find(&self) -> Result<Found, Failure> {
+    pub(crate) fn find(&self) -> Result<PkiLocation, Failure> {
         self.search(true)
     }
 
     /// Finds the directory for `pki init`, which ignores the current context: it may belong to
     /// another cluster.
-    pub(crate) fn find_for_new(&self) -> Result<Found, Failure> {
+    pub(crate) fn find_for_new(&self) -> Result<PkiLocation, Failure> {
         self.search(false)
     }
 
-    fn search(&self, uses_current: bool) -> Result<Found, Failure> {
+    fn search(&self, uses_current: bool) -> Result<PkiLocation, Failure> {
         let given = self.spec.as_deref().map(spec::load).transpose()?.map(|loaded| loaded.spec);
         let nearby = spec::load_despite_mistakes(Path::new(connect::DEFAULT)).ok();
         // An unreadable contexts file must not break a command that may not need it.
         let contexts = context::load().ok();
         let of_spec = |spec: &ClusterSpec| {
             let context = contexts.as_ref().and_then(|all| all.first(|it| it.name == spec.name));
-            places_of(spec, context)
+            candidate_dirs(spec, context)
         };
-        let means = TlsOptions { context: self.context.clone(), ..TlsOptions::default() };
-        let places = if let Some(dir) = &self.dir {
+        let tls = TlsOptions { context: self.context.clone(), ..TlsOptions::default() };
+        let candidates = if let Some(dir) = &self.dir {
             vec![dir.clone()]
         } else if let Some(spec) = &given {
-            connect::context_of(spec, &means)?;
+            connect::context_of(spec, &tls)?;
             of_spec(spec)
-        } else if let Some(Context { name, pki, .. }) = context::selected(&means)? {
+        } else if let Some(Context { name, pki, .. }) = context::selected(&tls)? {
             let text = format!(
                 "context {name:?} has no CA on this machine. Run this command on the machine that \
                  has the CA, or pass --dir"
@@ -82,18 +82,18 @@ impl Place {
             here.chain(nearby.iter().flat_map(of_spec)).chain(current).collect()
         };
         let has_ca = |dir: &&PathBuf| dir.join(AUTHORITY).exists() || dir.join(NEXT).exists();
-        let in_use = || places.iter().find(|dir| uses_current && dir.exists());
-        let dir = places.iter().find(has_ca).or_else(in_use).unwrap_or(&places[0]).clone();
+        let in_use = || candidates.iter().find(|dir| uses_current && dir.exists());
+        let dir = candidates.iter().find(has_ca).or_else(in_use).unwrap_or(&candidates[0]).clone();
         let is_it = |other: &PathBuf| is_same(other, &dir);
         let context = contexts.as_ref().and_then(|all| all.first(|it| it.pki.iter().any(is_it)));
         let saved = || spec::load_despite_mistakes(context?.spec.as_ref()?).ok();
         let nearby = nearby.filter(|spec| of_spec(spec).iter().any(is_it));
         let (spec, context) = (given.or(nearby).or_else(saved), context.cloned());
-        Ok(Found { dir, spec, context })
+        Ok(PkiLocation { dir, spec, context })
     }
 }
 
-impl Found {
+impl PkiLocation {
     /// Locks the directory without creating it.
     pub(crate) fn open(&self, environment: &Environment) -> Result<Store, Failure> {
         if !self.dir.exists() {
@@ -110,15 +110,15 @@ impl Found {
 
 /// The directories that may hold a spec's CA. The first is the one for a new CA. With `renew`,
 /// `[tls] dir` is a path on the hosts, where the CA's key does not belong.
-fn places_of(spec: &ClusterSpec, context: Option<&Context>) -> Vec<PathBuf> {
-    let beside = Some(spec.source.with_file_name(DEFAULT));
+fn candidate_dirs(spec: &ClusterSpec, context: Option<&Context>) -> Vec<PathBuf> {
+    let next_to_spec = Some(spec.source.with_file_name(DEFAULT));
     let saved = context.and_then(|context| context.pki.clone());
-    let places = match &spec.pki {
-        Some(_) if spec.renewal.is_some() => [beside, saved, spec.pki.clone()],
-        Some(_) => [spec.pki.clone(), beside, saved],
-        None => [Some(DEFAULT.into()), beside, saved],
+    let candidates = match &spec.pki {
+        Some(_) if spec.renewal.is_some() => [next_to_spec, saved, spec.pki.clone()],
+        Some(_) => [spec.pki.clone(), next_to_spec, saved],
+        None => [Some(DEFAULT.into()), next_to_spec, saved],
     };
-    places.into_iter().flatten().collect()
+    candidates.into_iter().flatten().collect()
 }
 
 pub(crate) fn is_same(one: &Path, other: &Path) -> bool {

@@ -11,7 +11,7 @@ use pki::{
     store::{PEOPLE, leaf},
 };
 
-use super::{agents::Agents, locate::Place};
+use super::{agents::Agents, locate::PkiDirArgs};
 use crate::ui::Ui;
 
 #[derive(Debug, Args)]
@@ -20,7 +20,7 @@ pub(crate) struct Revoke {
     #[arg(value_name = "NAME")]
     pub(crate) holder: String,
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) location: PkiDirArgs,
 }
 
 pub(crate) async fn run(
@@ -28,7 +28,7 @@ pub(crate) async fn run(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let (found, name) = (revoke.place.find()?, &revoke.holder);
+    let (found, name) = (revoke.location.find()?, &revoke.holder);
     let store = found.open(environment)?;
     let is_named = |dir: &std::path::PathBuf| dir.file_name() == Some(name.as_ref());
     let Some(dir) = store.people()?.into_iter().find(is_named) else {

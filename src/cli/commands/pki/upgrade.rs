@@ -28,7 +28,7 @@ use wire::agentpb::PlanRequest;
 
 use super::{
     agents::Agents,
-    locate::{Found, Place},
+    locate::{PkiDirArgs, PkiLocation},
 };
 use crate::{
     apply_spec::{self, ApplySettings},
@@ -44,7 +44,7 @@ pub(crate) struct Upgrade {
     #[arg(long)]
     now: bool,
     #[command(flatten)]
-    place: Place,
+    location: PkiDirArgs,
 }
 
 pub(crate) async fn run(
@@ -52,31 +52,31 @@ pub(crate) async fn run(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let found = upgrade.place.find()?;
+    let found = upgrade.location.find()?;
     let store = found.open(environment)?;
     if store.state()? != RotationState::Idle {
         let text = "a CA rotation is in progress; finish it with `etcd-manager pki rotate` first";
         return Err(Failure::new(REFUSED, text));
     }
     let agents = Agents::find(&found, &store, None).await?;
-    let wanted = restricted(&agents.spec, &agents.applied.text)?;
-    check(&agents, &wanted).await?;
+    let desired = restricted(&agents.spec, &agents.applied.text)?;
+    check(&agents, &desired).await?;
     // `status` cannot see the readers, so they come before the steps that end its warnings.
     reissue_readers(&store, &agents, ui).await?;
     replace_issuers(&store, &agents, ui).await?;
     // `apply` may lock the PKI directory.
     drop(store);
     update_file(&found, &agents, ui).await;
-    let reach = as_operator(&agents, &upgrade.place);
+    let agent_options = as_operator(&agents, &upgrade.location);
     let how = ApplySettings {
         timeout: Some(upgrade.timeout),
         output: Output::Text,
-        reach: &reach,
+        agent_options: &agent_options,
         expect: Some(agents.applied.revision),
         deadline: None,
         now: upgrade.now,
     };
-    let outcome = apply_spec::apply_loaded(wanted, how, environment, ui).await?;
+    let outcome = apply_spec::apply_loaded(desired, how, environment, ui).await?;
     if outcome.code() != OK {
         ui.error(
             "the upgrade has not finished; run `etcd-manager pki upgrade` again to resume it, with \
@@ -102,9 +102,9 @@ fn restricted(spec: &ClusterSpec, text: &str) -> Result<Loaded, Failure> {
 }
 
 /// Fails unless every agent answers, nothing is paused, and the cluster accepts the new spec.
-async fn check(agents: &Agents, wanted: &Loaded) -> Result<(), Failure> {
+async fn check(agents: &Agents, desired: &Loaded) -> Result<(), Failure> {
     let source = agents.applied.source.clone();
-    let request = PlanRequest { source, text: wanted.text.clone() };
+    let request = PlanRequest { source, text: desired.text.clone() };
     for host in &agents.hosts {
         agents.ask(host).await?;
         let mut agent = agents.client(host)?;
@@ -174,7 +174,7 @@ async fn replace_issuers(store: &Store, agents: &Agents, ui: &mut Ui) -> Result<
 
 /// Makes the same edit in the local spec file. Applying the file would otherwise remove the key
 /// again.
-async fn update_file(found: &Found, agents: &Agents, ui: &mut Ui) {
+async fn update_file(found: &PkiLocation, agents: &Agents, ui: &mut Ui) {
     let Some(local) = &found.spec else { return };
     let file = local.source.display();
     match edit_file(local, agents).await {
@@ -206,12 +206,12 @@ async fn edit_file(local: &ClusterSpec, agents: &Agents) -> Result<bool, Failure
 }
 
 /// The options that select the credentials with which `agents` connects.
-fn as_operator(agents: &Agents, place: &Place) -> AgentOptions {
+fn as_operator(agents: &Agents, location: &PkiDirArgs) -> AgentOptions {
     let (cert, key) = pair(&agents.operator, "client");
     let cacert = Some(agents.operator.join(BUNDLE_FILE));
-    let context = place.context.clone();
+    let context = location.context.clone();
     AgentOptions {
         agent: None,
-        means: TlsOptions { context, cert: Some(cert), key: Some(key), cacert },
+        tls: TlsOptions { context, cert: Some(cert), key: Some(key), cacert },
     }
 }

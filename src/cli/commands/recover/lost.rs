@@ -91,9 +91,9 @@ async fn recover_without(job: &Job<'_>, lost: &Lost, ui: &mut Ui) -> Result<Outc
     let outcome = if proceeds { Box::pin(run.act(found, ui)).await? } else { Outcome::Done };
     if outcome.code() == OK && (proceeds || !acts) && !commands.is_empty() {
         // A new host needs certificates, and the CA's key is not on the hosts.
-        let place = if job.spec.pki.is_some() { " on the machine with the CA" } else { "" };
+        let location = if job.spec.pki.is_some() { " on the machine with the CA" } else { "" };
         let text = format!(
-            "\nTo restore the full size of the cluster, run{place}:\n  {}",
+            "\nTo restore the full size of the cluster, run{location}:\n  {}",
             commands.join("\n  ")
         );
         match arguments.output {
@@ -114,7 +114,7 @@ impl<'a> Run<'a> {
                 return Ok(found);
             }
         }
-        let group = Group::inspect(job.spec, hosts, &job.arguments.reach).await?;
+        let group = Group::inspect(job.spec, hosts, &job.arguments.agent_options).await?;
         if group.found.verdict == "majority" && group.awaits_agents() && !job.arguments.dry_run {
             // An interrupted run may have left agents that are still joining. The plan reports those that do not.
             drop(group.await_agents(group.found.group, SETTLE_MAX).await);
@@ -143,7 +143,7 @@ impl<'a> Run<'a> {
             plan: &found.plan,
             hosts: &self.lost.hosts,
             successor: self.broken_group().map(|group| group.found.successor_host.as_str()),
-            under_way: Some(found.evidence.under_way).filter(|id| *id != 0),
+            in_progress: Some(found.evidence.under_way).filter(|id| *id != 0),
         }
     }
 
@@ -314,15 +314,15 @@ impl<'a> Run<'a> {
         let Job { spec, hosts, file, arguments, .. } = self.job;
         let file =
             Some(file.display().to_string()).filter(|_| *file != Path::new(connect::DEFAULT));
-        let AgentOptions { agent, means } = arguments.reach.clone();
+        let AgentOptions { agent, tls } = arguments.agent_options.clone();
         let path = |path: Option<PathBuf>| path.map(|path| path.display().to_string());
         let options = [
             ("--file", file),
-            ("--context", means.context),
+            ("--context", tls.context),
             ("--agent", agent),
-            ("--cert", path(means.cert)),
-            ("--key", path(means.key)),
-            ("--cacert", path(means.cacert)),
+            ("--cert", path(tls.cert)),
+            ("--key", path(tls.key)),
+            ("--cacert", path(tls.cacert)),
         ];
         let option = |(name, value): (&str, Option<String>)| {
             Some(format!(" {name} {}", shell_word(&value?)))

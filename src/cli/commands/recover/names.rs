@@ -26,10 +26,10 @@ impl Lost {
     ) -> Result<Self, Failure> {
         let mut lost = Self::resolve(spec, names, others)?;
         let signs = join_all(lost.hosts.iter().map(|host| sign_of_life(spec, host))).await;
-        let mut silent = Vec::new();
+        let mut unreachable = Vec::new();
         for (host, sign) in lost.hosts.into_iter().zip(signs) {
             match sign {
-                None => silent.push(host),
+                None => unreachable.push(host),
                 Some(sign) if names.contains(&host) && spec.node(&host).is_none() => {
                     let text = format!(
                         "nothing was changed: {host} is not lost: {sign}. Start its agent and leave it out of `--lost`, or power it off"
@@ -39,7 +39,7 @@ impl Lost {
                 Some(_) => {}
             }
         }
-        lost.hosts = silent;
+        lost.hosts = unreachable;
         Ok(lost)
     }
 

@@ -14,13 +14,13 @@ pub(super) struct Situation<'a> {
     /// The host that starts a new control group, if one is needed.
     pub(super) successor: Option<&'a str>,
     /// The number of the recovery in progress.
-    pub(super) under_way: Option<u64>,
+    pub(super) in_progress: Option<u64>,
 }
 
 impl Situation<'_> {
     /// Whether the command would start a recovery of the cluster.
     pub(super) fn rebuilds(&self) -> bool {
-        self.plan.recovers() && self.under_way.is_none()
+        self.plan.recovers() && self.in_progress.is_none()
     }
 
     /// `acts`: whether the command can change anything in this situation.
@@ -28,7 +28,7 @@ impl Situation<'_> {
         let plan = self.plan;
         let mut text = format!("{}\n\n", self.headline());
         let mut row = |label: &str, items: Vec<String>| text += &row(label, &items);
-        if self.under_way.is_none() {
+        if self.in_progress.is_none() {
             row("Survives:", self.survives());
             row("Known lost:", self.known_lost());
             row("May be lost:", self.may_be_lost());
@@ -57,7 +57,7 @@ impl Situation<'_> {
     }
 
     fn headline(&self) -> String {
-        let state = match (self.under_way, self.plan.verdict.as_str()) {
+        let state = match (self.in_progress, self.plan.verdict.as_str()) {
             (Some(id), _) => format!("is being recovered (recovery {id})"),
             (_, "serves") if self.successor.is_some() => {
                 "is serving, but its agents have lost their quorum".to_owned()
@@ -77,7 +77,7 @@ impl Situation<'_> {
     fn survives(&self) -> Vec<String> {
         let plan = self.plan;
         let live = plan.voters.iter().filter(|voter| voter.class == "LIVE");
-        let live: Vec<String> = live.map(place).collect();
+        let live: Vec<String> = live.map(node_and_host).collect();
         let nodes = if live.is_empty() {
             "No member is known to have intact data.".to_owned()
         } else {
@@ -98,8 +98,10 @@ impl Situation<'_> {
         let voters = self.plan.voters.iter();
         let mut items: Vec<String> = voters
             .filter_map(|voter| match voter.class.as_str() {
-                _ if self.is_off(voter) => Some(format!("{}, with its host.", place(voter))),
-                "LOST" => Some(format!("The data of {}: {}.", place(voter), voter.reason)),
+                _ if self.is_off(voter) => {
+                    Some(format!("{}, with its host.", node_and_host(voter)))
+                }
+                "LOST" => Some(format!("The data of {}: {}.", node_and_host(voter), voter.reason)),
                 _ => None,
             })
             .collect();
@@ -132,7 +134,7 @@ impl Situation<'_> {
         let is_open =
             |it: &&Voter| !matches!(it.class.as_str(), "LIVE" | "LOST") && !self.is_off(it);
         let open = plan.voters.iter().filter(is_open);
-        let open = open.map(|voter| format!("{}: {}.", place(voter), voter.reason));
+        let open = open.map(|voter| format!("{}: {}.", node_and_host(voter), voter.reason));
         [writes].into_iter().chain(open).collect()
     }
 
@@ -153,7 +155,7 @@ impl Situation<'_> {
 
     fn steps(&self) -> Vec<String> {
         let group = self.successor.map(|host| format!("Start a new control group on {host}."));
-        let cluster = match (self.under_way, &self.plan.seed) {
+        let cluster = match (self.in_progress, &self.plan.seed) {
             (Some(id), _) => format!("Continue recovery {id}."),
             _ if self.plan.serves() => "No node is stopped, and no data is changed.".to_owned(),
             _ if !self.plan.recovers() => "Then check the cluster again.".to_owned(),
@@ -171,7 +173,7 @@ pub(super) fn with_lost(advice: &str) -> String {
     advice.replace("pass `--confirm-lost ", "add `--lost ")
 }
 
-fn place(Voter { node, host, .. }: &Voter) -> String {
+fn node_and_host(Voter { node, host, .. }: &Voter) -> String {
     if host.is_empty() { node.clone() } else { format!("{node} on {host}") }
 }
 
@@ -206,7 +208,7 @@ mod tests {
 
     fn text(changes: &Value, acts: bool) -> String {
         let (plan, hosts) = (&plan(changes), &["h1".to_owned()]);
-        Situation { cluster: "prod", plan, hosts, successor: Some("h3"), under_way: None }
+        Situation { cluster: "prod", plan, hosts, successor: Some("h3"), in_progress: None }
             .text(acts)
     }
 

@@ -11,7 +11,7 @@ use ratatui::{
 use super::{
     pages, summary,
     theme::{BOLD, DIM, PLAIN, span},
-    view::{Page, Scene, View},
+    view::{FrameData, Page, View},
 };
 use crate::overview::{
     Level,
@@ -21,13 +21,14 @@ use crate::overview::{
 const WIDTH_MIN: u16 = 40;
 const HEIGHT_MIN: u16 = 12;
 
-pub(super) fn draw(frame: &mut Frame<'_>, scene: Scene<'_>, view: &mut View) {
+pub(super) fn draw(frame: &mut Frame<'_>, frame_data: FrameData<'_>, view: &mut View) {
     let whole = frame.area();
     if whole.width < WIDTH_MIN || whole.height < HEIGHT_MIN {
-        let health = &scene.overview.answers.health;
+        let health = &frame_data.overview.answers.health;
         let text =
             format!(" The window is smaller than {WIDTH_MIN}x{HEIGHT_MIN}. Press q to quit.");
-        let spans = vec![span(&health.label, scene.theme.badge(health.level)), span(&text, PLAIN)];
+        let spans =
+            vec![span(&health.label, frame_data.theme.badge(health.level)), span(&text, PLAIN)];
         frame.render_widget(Paragraph::new(Line::from(spans)).wrap(Wrap { trim: true }), whole);
         return;
     }
@@ -35,19 +36,19 @@ pub(super) fn draw(frame: &mut Frame<'_>, scene: Scene<'_>, view: &mut View) {
     let rows = rows.into_iter().chain([Constraint::Fill(1), Constraint::Length(1)]);
     let [title, _, answers, _, page, keys] =
         Layout::vertical(rows).areas(whole.inner(Margin::new(1, 0)));
-    frame.render_widget(title_line(scene, title.width), title);
-    frame.render_widget(answer_lines(scene, answers.width), answers);
+    frame.render_widget(title_line(frame_data, title.width), title);
+    frame.render_widget(answer_lines(frame_data, answers.width), answers);
     if view.page == Page::Summary {
-        summary::draw(frame, page, scene, view);
+        summary::draw(frame, page, frame_data, view);
     } else {
-        draw_page(frame, page, scene, view);
+        draw_page(frame, page, frame_data, view);
     }
-    frame.render_widget(key_line(scene, view.page, keys.width), keys);
+    frame.render_widget(key_line(frame_data, view.page, keys.width), keys);
 }
 
 /// The cluster's name on the left, and the source and age of the data on the right.
-fn title_line(scene: Scene<'_>, width: u16) -> Line<'static> {
-    let (overview, theme) = (scene.overview, scene.theme);
+fn title_line(frame_data: FrameData<'_>, width: u16) -> Line<'static> {
+    let (overview, theme) = (frame_data.overview, frame_data.theme);
     let report = overview.status.value.as_ref();
     let name = report.map(|it| it.cluster.as_str()).unwrap_or_default();
     let host = report.map(|it| it.agent.host.as_str()).filter(|host| !host.is_empty());
@@ -73,29 +74,29 @@ fn title_line(scene: Scene<'_>, width: u16) -> Line<'static> {
     line
 }
 
-fn answer_lines(scene: Scene<'_>, width: u16) -> Text<'static> {
-    let answers = scene.overview.answers.headed();
+fn answer_lines(frame_data: FrameData<'_>, width: u16) -> Text<'static> {
+    let answers = frame_data.overview.answers.headed();
     let label_width = answers.iter().map(|(_, answer)| answer.label.len()).fold(11, usize::max);
     let lines = answers.into_iter().map(|(heading, answer)| {
         let line = Line::from(vec![
             span(&format!("{heading:9}"), PLAIN),
-            span(&format!(" {:label_width$} ", answer.label), scene.theme.badge(answer.level)),
+            span(&format!(" {:label_width$} ", answer.label), frame_data.theme.badge(answer.level)),
             span(&format!(" {}", answer.text), PLAIN),
         ]);
-        scene.theme.fit(line, width)
+        frame_data.theme.fit(line, width)
     });
     lines.collect()
 }
 
 /// Draws a scrolling page below its heading.
-fn draw_page(frame: &mut Frame<'_>, area: Rect, scene: Scene<'_>, view: &mut View) {
+fn draw_page(frame: &mut Frame<'_>, area: Rect, frame_data: FrameData<'_>, view: &mut View) {
     let [heading, body] =
         Layout::vertical([Constraint::Length(1), Constraint::Fill(1)]).areas(area);
     let height = usize::from(body.height);
-    let content = pages::content(scene, view, body.width);
+    let content = pages::content(frame_data, view, body.width);
     // One more line than fits shows whether the page continues.
-    let wanted = view.scroll.saturating_add(height + 1);
-    let all: Vec<Line<'static>> = content.lines.take(wanted).collect();
+    let desired = view.scroll.saturating_add(height + 1);
+    let all: Vec<Line<'static>> = content.lines.take(desired).collect();
     view.page_lines = height;
     view.scroll = view.scroll.min(all.len().saturating_sub(height));
     let has_more = all.len() > view.scroll + height;
@@ -108,14 +109,14 @@ fn draw_page(frame: &mut Frame<'_>, area: Rect, scene: Scene<'_>, view: &mut Vie
         notes.push("more below".to_owned());
     }
     let note = if notes.is_empty() { String::new() } else { format!("({})", notes.join("; ")) };
-    let title = scene.theme.heading(&content.title, &note, heading.width);
-    frame.render_widget(scene.theme.fit(title, heading.width), heading);
+    let title = frame_data.theme.heading(&content.title, &note, heading.width);
+    frame.render_widget(frame_data.theme.fit(title, heading.width), heading);
     frame.render_widget(Text::from(lines), body);
 }
 
 /// The keys of the page, as many as fit.
-fn key_line(scene: Scene<'_>, page: Page, width: u16) -> Line<'static> {
-    let vertical = scene.theme.pick("↑↓", "j/k");
+fn key_line(frame_data: FrameData<'_>, page: Page, width: u16) -> Line<'static> {
+    let vertical = frame_data.theme.pick("↑↓", "j/k");
     let mut keys = vec![("q", "quit"), ("?", "help")];
     match page {
         Page::Summary => keys.extend([("d", "details")]),

@@ -71,12 +71,12 @@ impl LogTail {
 impl Log {
     /// Chunks may end within a line or a character.
     pub(super) fn append(&mut self, chunk: &[u8]) {
-        for (at, piece) in chunk.split(|byte| *byte == b'\n').enumerate() {
+        for (at, part) in chunk.split(|byte| *byte == b'\n').enumerate() {
             if at > 0 || self.lines.is_empty() {
                 self.lines.push_back(Vec::new());
             }
             let line = self.lines.back_mut().expect("a line was added if there was none");
-            line.extend(piece.iter().take(LINE_BYTES_MAX - line.len()));
+            line.extend(part.iter().take(LINE_BYTES_MAX - line.len()));
             if self.lines.len() > usize::from(LINES_MAX) {
                 self.lines.pop_front();
             }

@@ -10,7 +10,7 @@ use ratatui::{
 
 use super::{
     theme::{BOLD, DIM, PLAIN, Theme, span},
-    view::Scene,
+    view::FrameData,
 };
 use crate::overview::{
     Level,
@@ -75,10 +75,10 @@ const OPTIONAL: [Column; 11] = [
     Column::Uptime,
 ];
 
-pub(super) fn table(scene: Scene<'_>, width: u16) -> Table<'static> {
-    let members = scene.members();
+pub(super) fn table(frame_data: FrameData<'_>, width: u16) -> Table<'static> {
+    let members = frame_data.members();
     let width_of = |(column, heading): (Column, &str)| {
-        let cells = members.iter().map(|member| cell(scene, member, column).width());
+        let cells = members.iter().map(|member| cell(frame_data, member, column).width());
         // Reserve space for changing numbers, so that columns do not jump.
         let least = match column {
             Column::Trend => TREND_SAMPLES,
@@ -101,8 +101,9 @@ pub(super) fn table(scene: Scene<'_>, width: u16) -> Table<'static> {
     let shown: Vec<_> = COLUMNS.into_iter().filter(|(column, _)| chosen.contains(column)).collect();
     let headings = shown.iter().map(|(column, text)| aligned(span(text, DIM).into(), *column));
     let rows = members.iter().map(|member| {
-        let cells = shown.iter().map(|(column, _)| aligned(cell(scene, member, *column), *column));
-        Row::new(cells).style(if scene.overview.status.is_stale { DIM } else { PLAIN })
+        let cells =
+            shown.iter().map(|(column, _)| aligned(cell(frame_data, member, *column), *column));
+        Row::new(cells).style(if frame_data.overview.status.is_stale { DIM } else { PLAIN })
     });
     Table::new(rows, shown.iter().map(|it| Constraint::Length(width_of(*it))))
         .header(Row::new(headings))
@@ -116,9 +117,9 @@ fn aligned(line: Line<'static>, column: Column) -> Line<'static> {
     if matches!(column, Lag | Requests | Sync | Size | Quota) { line.right_aligned() } else { line }
 }
 
-fn cell(scene: Scene<'_>, member: &MemberReport, column: Column) -> Line<'static> {
-    let (theme, rates) = (scene.theme, scene.overview.rates_of(member));
-    let is_stale = scene.overview.status.is_stale;
+fn cell(frame_data: FrameData<'_>, member: &MemberReport, column: Column) -> Line<'static> {
+    let (theme, rates) = (frame_data.theme, frame_data.overview.rates_of(member));
+    let is_stale = frame_data.overview.status.is_stale;
     let plain = |text: Option<String>| text.map(|text| span(&text, PLAIN).into());
     let name = |text: &str| theme.fit(span(text, PLAIN).into(), NAME_WIDTH_MAX);
     let line: Option<Line<'static>> = match column {

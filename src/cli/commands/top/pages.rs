@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::{
     theme::{BOLD, DIM, PLAIN, labelled, pieces, span},
-    view::{Page, Scene, View},
+    view::{FrameData, Page, View},
 };
 use crate::overview::{
     Level,
@@ -40,8 +40,8 @@ pub(super) struct Content<'a> {
     pub(super) lines: Lines<'a>,
 }
 
-pub(super) fn content<'a>(scene: Scene<'a>, view: &View, width: u16) -> Content<'a> {
-    let overview = scene.overview;
+pub(super) fn content<'a>(frame_data: FrameData<'a>, view: &View, width: u16) -> Content<'a> {
+    let overview = frame_data.overview;
     let node = view.selected_node(overview);
     let of_node =
         |title: &str| node.map_or_else(|| title.to_owned(), |it| format!("{title} of {it}"));
@@ -51,19 +51,22 @@ pub(super) fn content<'a>(scene: Scene<'a>, view: &View, width: u16) -> Content<
         Page::Status | Page::Details => {
             let node = node.filter(|_| view.page == Page::Details);
             let title = if node.is_some() { of_node("Details") } else { "Status".to_owned() };
-            let lines = report.map(|report| status(scene, report, node, width));
-            (title, Box::new(lines.unwrap_or_else(|| stale(scene, width)).into_iter()))
+            let lines = report.map(|report| status(frame_data, report, node, width));
+            (title, Box::new(lines.unwrap_or_else(|| stale(frame_data, width)).into_iter()))
         }
         Page::Plan => {
-            let lines = report.map(|report| plan(scene, report, width));
-            ("Plan".to_owned(), Box::new(lines.unwrap_or_else(|| stale(scene, width)).into_iter()))
+            let lines = report.map(|report| plan(frame_data, report, width));
+            (
+                "Plan".to_owned(),
+                Box::new(lines.unwrap_or_else(|| stale(frame_data, width)).into_iter()),
+            )
         }
         Page::Events => {
             notes.push(if overview.events.is_stale { "stale" } else { "newest first" }.to_owned());
             let events = overview.events.value.iter().flatten().rev();
-            ("Events".to_owned(), Box::new(events.flat_map(move |it| event(it, scene, width))))
+            ("Events".to_owned(), Box::new(events.flat_map(move |it| event(it, frame_data, width))))
         }
-        Page::Log => (of_node("Log"), log(scene, width)),
+        Page::Log => (of_node("Log"), log(frame_data, width)),
         Page::Summary | Page::Help => {
             let entry = move |(keys, text): (&str, &str)| {
                 labelled(&span(&format!("{keys:18}"), BOLD), text, width)
@@ -75,10 +78,13 @@ pub(super) fn content<'a>(scene: Scene<'a>, view: &View, width: u16) -> Content<
 }
 
 /// The time and the summary of an event.
-pub(super) fn event_parts(event: &Event, scene: Scene<'_>) -> (Span<'static>, Span<'static>) {
-    let time = format!("{}  ", clock_time(event.at_ms, scene.overview.now_ms));
+pub(super) fn event_parts(
+    event: &Event,
+    frame_data: FrameData<'_>,
+) -> (Span<'static>, Span<'static>) {
+    let time = format!("{}  ", clock_time(event.at_ms, frame_data.overview.now_ms));
     let has_failed = ["failed", "refused"].contains(&event.outcome.as_str());
-    let style = if has_failed { scene.theme.style(Level::Bad) } else { PLAIN };
+    let style = if has_failed { frame_data.theme.style(Level::Bad) } else { PLAIN };
     (span(&time, DIM), span(&event_summary(event), style))
 }
 
@@ -86,26 +92,26 @@ pub(super) fn step_outcome(has_failed: bool) -> (&'static str, Level) {
     if has_failed { ("failed", Level::Bad) } else { ("done", Level::Good) }
 }
 
-fn stale(scene: Scene<'_>, width: u16) -> Vec<Line<'static>> {
-    let overview = scene.overview;
+fn stale(frame_data: FrameData<'_>, width: u16) -> Vec<Line<'static>> {
+    let overview = frame_data.overview;
     let cause = overview.connection_error.as_ref().unwrap_or(&overview.answers.health.text);
-    labelled(&span("stale  ", scene.theme.style(Level::Unknown)), cause, width)
+    labelled(&span("stale  ", frame_data.theme.style(Level::Unknown)), cause, width)
 }
 
 /// The output of `status`, or of `status NODE` without its summary.
 fn status(
-    scene: Scene<'_>,
+    frame_data: FrameData<'_>,
     report: &StatusReport,
     node: Option<&str>,
     width: u16,
 ) -> Vec<Line<'static>> {
     let members = node.map(str::to_owned).into_iter().collect();
-    let view = StatusView { members, width: Some(width.into()), ..scene.options.clone() };
+    let view = StatusView { members, width: Some(width.into()), ..frame_data.options.clone() };
     let styled = |line: &str| {
         let (label, rest) = line.split_once(' ').unwrap_or((line, ""));
         let style = match label {
-            "problem:" => scene.theme.style(Level::Bad),
-            "warning:" => scene.theme.style(Level::Warning),
+            "problem:" => frame_data.theme.style(Level::Bad),
+            "warning:" => frame_data.theme.style(Level::Warning),
             "Next:" => BOLD,
             _ => PLAIN,
         };
@@ -121,17 +127,17 @@ fn status(
     text.lines().flat_map(rows).map(|line| styled(&line)).collect()
 }
 
-fn plan(scene: Scene<'_>, report: &StatusReport, width: u16) -> Vec<Line<'static>> {
+fn plan(frame_data: FrameData<'_>, report: &StatusReport, width: u16) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
     let mut add = |label: &str, style, text: &str| {
         lines.extend(labelled(&span(&format!("{label:10}"), style), text, width));
     };
-    let busy = scene.theme.style(Level::Busy);
-    let Some(operation) = &scene.overview.operation else {
+    let busy = frame_data.theme.style(Level::Busy);
+    let Some(operation) = &frame_data.overview.operation else {
         add(
             "Now",
             BOLD,
-            &format!("no operation is in progress; {}", scene.overview.answers.activity.text),
+            &format!("no operation is in progress; {}", frame_data.overview.answers.activity.text),
         );
         if let Some(last) = &report.last {
             let outcome = outcome_label(&last.outcome);
@@ -143,8 +149,8 @@ fn plan(scene: Scene<'_>, report: &StatusReport, width: u16) -> Vec<Line<'static
     add("Operation", BOLD, &operation.title);
     for step in &operation.finished {
         let (label, level) = step_outcome(step.has_failed);
-        let time = clock_time(step.at_ms, scene.overview.now_ms);
-        add(label, scene.theme.style(level), &format!("{time} {}", step.text));
+        let time = clock_time(step.at_ms, frame_data.overview.now_ms);
+        add(label, frame_data.theme.style(level), &format!("{time} {}", step.text));
     }
     if let Some(step) = &operation.step {
         add("now", busy.patch(BOLD), step);
@@ -155,8 +161,8 @@ fn plan(scene: Scene<'_>, report: &StatusReport, width: u16) -> Vec<Line<'static
     lines
 }
 
-fn event(event: &Event, scene: Scene<'_>, width: u16) -> Vec<Line<'static>> {
-    let (time, summary) = event_parts(event, scene);
+fn event(event: &Event, frame_data: FrameData<'_>, width: u16) -> Vec<Line<'static>> {
+    let (time, summary) = event_parts(event, frame_data);
     let requester = event.requester.as_ref().map(|name| format!("requested by {name}"));
     let parts = [&*summary.content, &event.why, &event.result, requester.as_deref().unwrap_or("")];
     let is_informative = |part: &&str| !part.is_empty() && *part != event.outcome;
@@ -166,9 +172,9 @@ fn event(event: &Event, scene: Scene<'_>, width: u16) -> Vec<Line<'static>> {
 }
 
 /// The rows of the log from the last to the first, after any error.
-fn log(scene: Scene<'_>, width: u16) -> Lines<'_> {
-    let Some(log) = scene.log else { return Box::new(std::iter::empty()) };
-    let label = span("cannot follow the log: ", scene.theme.style(Level::Bad));
+fn log(frame_data: FrameData<'_>, width: u16) -> Lines<'_> {
+    let Some(log) = frame_data.log else { return Box::new(std::iter::empty()) };
+    let label = span("cannot follow the log: ", frame_data.theme.style(Level::Bad));
     let notice = match &log.error {
         Some(error) => labelled(&label, error, width),
         None if log.lines.is_empty() => vec![span("waiting for the log", DIM).into()],
@@ -176,7 +182,7 @@ fn log(scene: Scene<'_>, width: u16) -> Lines<'_> {
     };
     let rows = log.lines.iter().rev().flat_map(move |line| {
         let line = String::from_utf8_lossy(line);
-        structured(&line, scene, width)
+        structured(&line, frame_data, width)
             .unwrap_or_else(|| {
                 let text = printable(&line);
                 pieces(&text, width.into()).map(|row| Line::from(span(&row, PLAIN))).collect()
@@ -188,7 +194,7 @@ fn log(scene: Scene<'_>, width: u16) -> Lines<'_> {
 }
 
 /// A line in etcd's JSON format as its time, level, message and other fields.
-fn structured(line: &str, scene: Scene<'_>, width: u16) -> Option<Vec<Line<'static>>> {
+fn structured(line: &str, frame_data: FrameData<'_>, width: u16) -> Option<Vec<Line<'static>>> {
     let mut fields: Map<String, Value> = serde_json::from_str(line).ok()?;
     let plain = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let mut take = |name: &str| fields.remove(name).as_ref().map(plain);
@@ -196,8 +202,8 @@ fn structured(line: &str, scene: Scene<'_>, width: u16) -> Option<Vec<Line<'stat
     fields.remove("caller");
     let style = match level.as_str() {
         "debug" | "info" => DIM,
-        "warn" => scene.theme.style(Level::Warning),
-        _ => scene.theme.style(Level::Bad),
+        "warn" => frame_data.theme.style(Level::Warning),
+        _ => frame_data.theme.style(Level::Bad),
     };
     // `12-27 13:08:47` from RFC 3339.
     let label = format!("{} {level:5.5} ", time.get(5..19)?.replace('T', " "));

@@ -13,7 +13,7 @@ use ratatui::{
 use super::{
     members, pages,
     theme::{BOLD, DIM, PLAIN, labelled, span},
-    view::{Scene, View},
+    view::{FrameData, View},
 };
 use crate::overview::{
     Level, Operation,
@@ -32,48 +32,51 @@ struct Section {
     lines: Vec<Line<'static>>,
 }
 
-pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, scene: Scene<'_>, view: &View) {
-    let Some(report) = &scene.overview.status.value else { return };
+pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, frame_data: FrameData<'_>, view: &View) {
+    let Some(report) = &frame_data.overview.status.value else { return };
     let count = u16::try_from(report.members.len()).unwrap_or(u16::MAX);
     let rows = count.min(area.height.saturating_sub(OTHER_ROWS_MIN + 2).max(3));
     let rows_with_heading =
         [Constraint::Length(1), Constraint::Length(rows + 1), Constraint::Fill(1)];
     let [heading, table, rest] = Layout::vertical(rows_with_heading).areas(area);
     let note = if rows < count { format!("({rows} of {count} shown)") } else { String::new() };
-    frame.render_widget(scene.theme.heading("Members", &note, area.width), heading);
+    frame.render_widget(frame_data.theme.heading("Members", &note, area.width), heading);
     let mut state = TableState::new().with_selected(view.selection(&report.members));
-    frame.render_stateful_widget(members::table(scene, area.width), table, &mut state);
+    frame.render_stateful_widget(members::table(frame_data, area.width), table, &mut state);
 
-    let is_current = !scene.overview.status.is_stale;
-    let operation = scene.overview.operation.as_ref().filter(|_| is_current);
+    let is_current = !frame_data.overview.status.is_stale;
+    let operation = frame_data.overview.operation.as_ref().filter(|_| is_current);
     let sections = [
-        operation.map(|operation| progress(operation, scene)),
-        Some(problems(scene, report, area.width)),
-        is_current.then(|| backups(scene, report)),
+        operation.map(|operation| progress(operation, frame_data)),
+        Some(problems(frame_data, report, area.width)),
+        is_current.then(|| backups(frame_data, report)),
     ];
     let mut sections: Vec<Section> = sections.into_iter().flatten().collect();
     sections.retain(|section| !section.lines.is_empty());
     let spacious: usize = sections.iter().map(|section| section.lines.len() + 2).sum();
     let gap = usize::from(spacious + 2 + EVENT_ROWS_MIN <= usize::from(rest.height));
-    sections.push(events(scene, rest.height));
+    sections.push(events(frame_data, rest.height));
     let mut lines = Vec::new();
     for section in sections {
         let left = usize::from(rest.height).saturating_sub(lines.len() + gap + 1);
         if left > 0 {
             lines.extend(std::iter::repeat_n(Line::default(), gap));
-            lines.push(scene.theme.heading(section.title, &section.note, area.width));
+            lines.push(frame_data.theme.heading(section.title, &section.note, area.width));
             let shown = section.lines.into_iter().take(left);
-            lines.extend(shown.map(|line| scene.theme.fit(line, area.width)));
+            lines.extend(shown.map(|line| frame_data.theme.fit(line, area.width)));
         }
     }
     frame.render_widget(Text::from(lines), rest);
 }
 
-fn progress(operation: &Operation, scene: Scene<'_>) -> Section {
+fn progress(operation: &Operation, frame_data: FrameData<'_>) -> Section {
     let (done, planned) = (operation.finished.len(), operation.planned.len());
     let planned = if planned == 0 { String::new() } else { format!(", {planned} planned") };
     let row = |label: &str, level: Level, text: &String| {
-        Line::from(vec![span(&format!("{label:9}"), scene.theme.style(level)), span(text, PLAIN)])
+        Line::from(vec![
+            span(&format!("{label:9}"), frame_data.theme.style(level)),
+            span(text, PLAIN),
+        ])
     };
     let last = operation.finished.last().map(|step| {
         let (label, level) = pages::step_outcome(step.has_failed);
@@ -89,9 +92,9 @@ fn progress(operation: &Operation, scene: Scene<'_>) -> Section {
 }
 
 /// The start of each problem, and the next step. The status page has the full texts.
-fn problems(scene: Scene<'_>, report: &StatusReport, width: u16) -> Section {
+fn problems(frame_data: FrameData<'_>, report: &StatusReport, width: u16) -> Section {
     const SHOWN_MAX: usize = 2;
-    let (overview, theme) = (scene.overview, scene.theme);
+    let (overview, theme) = (frame_data.overview, frame_data.theme);
     let entry = |label: &str, style, text: &str| {
         let mut lines = labelled(&span(&format!("{label:9}"), style), text, width);
         let rest = lines.split_off(lines.len().min(PROBLEM_LINES_MAX));
@@ -115,7 +118,7 @@ fn problems(scene: Scene<'_>, report: &StatusReport, width: u16) -> Section {
     }
     if let Some(advice) = &report.advice {
         lines.extend(entry("next", BOLD, &advice.text));
-        let command = advice.command.as_ref().map(|it| scene.options.with_options(it));
+        let command = advice.command.as_ref().map(|it| frame_data.options.with_options(it));
         let command = command.map(|it| Line::from(span(&format!("{:9}{it}", ""), BOLD)));
         // A command that is cut off could select another cluster.
         lines.extend(command.filter(|line| line.width() <= usize::from(width)));
@@ -127,8 +130,8 @@ fn problems(scene: Scene<'_>, report: &StatusReport, width: u16) -> Section {
     Section { title: "Problems", note, lines }
 }
 
-fn backups(scene: Scene<'_>, report: &StatusReport) -> Section {
-    let now_ms = scene.overview.now_ms;
+fn backups(frame_data: FrameData<'_>, report: &StatusReport) -> Section {
+    let now_ms = frame_data.overview.now_ms;
     let row = |label: &str, text: &str| {
         Line::from(vec![span(&format!("{label:12}"), DIM), span(text, PLAIN)])
     };
@@ -155,13 +158,13 @@ fn backups(scene: Scene<'_>, report: &StatusReport) -> Section {
     Section { title: "Backups", note: String::new(), lines }
 }
 
-fn events(scene: Scene<'_>, rows: u16) -> Section {
-    let part = &scene.overview.events;
+fn events(frame_data: FrameData<'_>, rows: u16) -> Section {
+    let part = &frame_data.overview.events;
     // The result of a step replaces its start, and the operation's section has the current step.
     let is_shown = |event: &&Event| event.kind != "step" || event.outcome != "begun";
     let newest = part.value.iter().flatten().rev().filter(is_shown).take(rows.into());
     let lines = newest.map(|event| {
-        let (time, text) = pages::event_parts(event, scene);
+        let (time, text) = pages::event_parts(event, frame_data);
         Line::from(vec![time, text])
     });
     let note = if part.is_stale { "(stale)" } else { "" };

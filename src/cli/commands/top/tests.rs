@@ -29,12 +29,12 @@ const PAGES: [&str; 7] = ["", "s", "d", "p", "e", "l", "?"];
 fn render(overview: &Overview, log: &Log, keys: &str, (width, height): (u16, u16)) -> Buffer {
     let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
     let (mut view, options) = (View::default(), StatusView::default());
-    let scene = Scene { overview, log: Some(log), theme: THEME, options: &options };
+    let frame_data = FrameData { overview, log: Some(log), theme: THEME, options: &options };
     for key in keys.chars() {
-        terminal.draw(|frame| draw::draw(frame, scene, &mut view)).unwrap();
+        terminal.draw(|frame| draw::draw(frame, frame_data, &mut view)).unwrap();
         view.press(KeyEvent::from(KeyCode::Char(key)), overview);
     }
-    terminal.draw(|frame| draw::draw(frame, scene, &mut view)).unwrap().buffer.clone()
+    terminal.draw(|frame| draw::draw(frame, frame_data, &mut view)).unwrap().buffer.clone()
 }
 
 fn text(buffer: &Buffer) -> String {
@@ -54,11 +54,11 @@ fn the_summary_fits_80_by_24_in_ascii_without_colour() {
     let overview = overview(report(), events(&[("backup", "backup b is taken", "done")]), 0);
     let buffer = render(&overview, &Log::default(), "", (80, 24));
     let screen = text(&buffer);
-    let wanted = ["HEALTHY", "IDLE", "LAST 4s", "LAG", "REQ/S", "SYNC", "108.0 KiB", "10%"];
-    for wanted in
-        wanted.into_iter().chain(["10.0.34.18", "revisions 2 to 40", "b is taken", "quit"])
+    let desired = ["HEALTHY", "IDLE", "LAST 4s", "LAG", "REQ/S", "SYNC", "108.0 KiB", "10%"];
+    for desired in
+        desired.into_iter().chain(["10.0.34.18", "revisions 2 to 40", "b is taken", "quit"])
     {
-        assert!(screen.contains(wanted), "no {wanted:?} in\n{screen}");
+        assert!(screen.contains(desired), "no {desired:?} in\n{screen}");
     }
     assert!(screen.is_ascii(), "{screen}");
     assert!(buffer.content.iter().all(|cell| (cell.fg, cell.bg) == (Color::Reset, Color::Reset)));
@@ -146,10 +146,15 @@ fn an_advised_command_selects_the_same_cluster_and_is_never_cut() {
     let overview = overview(report, Vec::new(), 0);
     let options =
         StatusView { options: vec!["--context prod".to_owned()], ..StatusView::default() };
-    let scene = Scene { overview: &overview, log: None, theme: THEME, options: &options };
+    let frame_data = FrameData { overview: &overview, log: None, theme: THEME, options: &options };
     let screen = |width| {
         let mut terminal = Terminal::new(TestBackend::new(width, 24)).unwrap();
-        text(terminal.draw(|frame| draw::draw(frame, scene, &mut View::default())).unwrap().buffer)
+        text(
+            terminal
+                .draw(|frame| draw::draw(frame, frame_data, &mut View::default()))
+                .unwrap()
+                .buffer,
+        )
     };
     assert!(screen(80).contains("etcd-manager recover --context prod\n"), "{}", screen(80));
     assert!(!screen(44).contains("etcd-manager recover"), "{}", screen(44));

@@ -9,7 +9,7 @@ use crate::overview::Overview;
 
 /// The data of one frame.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Scene<'a> {
+pub(super) struct FrameData<'a> {
     pub(super) overview: &'a Overview,
     /// Present on the log page.
     pub(super) log: Option<&'a Log>,
@@ -51,7 +51,7 @@ pub(super) enum Action {
     Repaint,
 }
 
-impl<'a> Scene<'a> {
+impl<'a> FrameData<'a> {
     pub(super) fn members(&self) -> &'a [MemberReport] {
         members(self.overview)
     }

@@ -105,7 +105,7 @@ mod tests {
     const N2: &str = "[[node]]\nname = \"n2\"\nhost = \"10.0.0.2\"\n";
 
     /// Each text is appended to `ONE`. The last revision is the current one.
-    fn judge(revisions: &[&str], next: &str, plan_json: &str) -> Vec<String> {
+    fn evaluate(revisions: &[&str], next: &str, plan_json: &str) -> Vec<String> {
         let mut earlier: Vec<EarlierSpec> = (1..)
             .zip(revisions)
             .map(|(revision, more)| EarlierSpec { revision, text: format!("{ONE}{more}") })
@@ -125,8 +125,8 @@ mod tests {
             ("[backup]\nto = \"/b\"\n", "turns off backups"),
             ("[tls]\nmode = \"managed\"\n", "turns off TLS"),
         ] {
-            assert_eq!(judge(&[more], "", "{}"), [danger]);
-            assert!(judge(&[""], more, "{}").is_empty(), "{more}");
+            assert_eq!(evaluate(&[more], "", "{}"), [danger]);
+            assert!(evaluate(&[""], more, "{}").is_empty(), "{more}");
         }
     }
 
@@ -134,25 +134,25 @@ mod tests {
     fn dropping_the_restriction_of_peers_is_dangerous() {
         let open = "[tls]\nmode = \"managed\"\n";
         let restricted = format!("{open}restrict-peers = true\n");
-        assert_eq!(judge(&[&restricted], open, "{}"), ["opens the peer"]);
-        assert!(judge(&[open], &restricted, "{}").is_empty());
+        assert_eq!(evaluate(&[&restricted], open, "{}"), ["opens the peer"]);
+        assert!(evaluate(&[open], &restricted, "{}").is_empty());
     }
 
     #[test]
     fn a_replacement_is_found_in_the_spec_or_in_the_plan() {
-        assert_eq!(judge(&[""], "incarnation = 2\n", "{}"), ["replaces member n1"]);
+        assert_eq!(evaluate(&[""], "incarnation = 2\n", "{}"), ["replaces member n1"]);
         let plan = r#"{"steps": [{"action": {"kind": "remove-member", "node": "n1"}}]}"#;
-        assert_eq!(judge(&[""], "", plan), ["replaces member n1"]);
+        assert_eq!(evaluate(&[""], "", plan), ["replaces member n1"]);
     }
 
     #[test]
     fn an_edited_old_copy_is_older_but_a_second_change_of_one_key_is_not() {
         let revisions = ["", "[log]\nkeep = 6\n"];
         for older in ["", "# a comment\n", "zone = \"a\"\n"] {
-            assert_eq!(judge(&revisions, older, "{}"), ["applies a spec"], "{older}");
+            assert_eq!(evaluate(&revisions, older, "{}"), ["applies a spec"], "{older}");
         }
         for newer in ["[log]\nkeep = 6\n", "[log]\nkeep = 7\n", "zone = \"a\"\n[log]\nkeep = 6\n"] {
-            assert!(judge(&revisions, newer, "{}").is_empty(), "{newer}");
+            assert!(evaluate(&revisions, newer, "{}").is_empty(), "{newer}");
         }
     }
 }

@@ -30,10 +30,11 @@ fn runtime() -> io::Result<&'static Runtime> {
 /// The agent that is named, else that of this machine, else the first of the spec's hosts that answers.
 pub(super) async fn connect(
     spec: &ClusterSpec,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
 ) -> Result<AgentClient<Channel>, Failure> {
-    let (spec, reach) = (spec.clone(), reach.clone());
-    let connected = runtime()?.spawn(async move { connect::require_agent(&spec, &reach).await });
+    let (spec, agent_options) = (spec.clone(), agent_options.clone());
+    let connected =
+        runtime()?.spawn(async move { connect::require_agent(&spec, &agent_options).await });
     connected.await.map_err(|error| Failure::failed(error.to_string()))?
 }
 
@@ -81,20 +82,24 @@ pub(super) async fn extend(
 pub(super) async fn extend_without_group(
     listing: &mut Listing,
     spec: &ClusterSpec,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
     environment: &Environment,
 ) {
-    let paths = spec.backup.iter().flat_map(|wanted| &wanted.to).map(|to| to.display().to_string());
+    let paths = spec
+        .backup
+        .iter()
+        .flat_map(|backup_spec| &backup_spec.to)
+        .map(|to| to.display().to_string());
     let directories = BackupDirectories { cluster: spec.name.clone(), paths: paths.collect() };
     for host in remote_hosts(spec) {
         let address = format!("{host}:{}", spec.agent.port);
-        let reach = AgentOptions { agent: Some(address), means: reach.means.clone() };
+        let agent_options = AgentOptions { agent: Some(address), tls: agent_options.tls.clone() };
         let (named, directories) = (Some(host.clone()), Some(directories.clone()));
         let request = ListBackupsRequest { host: named, directories, ..Default::default() };
-        let asked = async {
-            extend(listing, &mut connect(spec, &reach).await?, request, environment).await
+        let listed_by_agents = async {
+            extend(listing, &mut connect(spec, &agent_options).await?, request, environment).await
         };
-        if let Err(Failure { code, text }) = asked.await {
+        if let Err(Failure { code, text }) = listed_by_agents.await {
             let text = format!("cannot list the backups on {host}: {text}");
             listing.problems.push(Failure { code, text });
         }

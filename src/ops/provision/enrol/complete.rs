@@ -63,7 +63,7 @@ struct Enroller<'a> {
 /// enrolled nevertheless.
 pub async fn complete(
     spec: &ClusterSpec,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
     environment: &Environment,
     reporter: &mut dyn Reporter,
 ) -> Result<(), Failure> {
@@ -75,7 +75,7 @@ pub async fn complete(
     if records.is_empty() {
         return Ok(());
     }
-    let enroller = match Enroller::new(spec, &ledger, reach, environment) {
+    let enroller = match Enroller::new(spec, &ledger, agent_options, environment) {
         Ok(enroller) => enroller,
         Err(failure) if records.iter().any(|(_, record)| record.has_open()) => return Err(failure),
         Err(_) => return Ok(()),
@@ -91,7 +91,7 @@ pub async fn complete(
             returning.extend(record.replaces(issuer).then_some(issuer));
         }
     }
-    let revoked = Box::pin(revoked::serials(spec, reach, &enrolled, &returning)).await;
+    let revoked = Box::pin(revoked::serials(spec, agent_options, &enrolled, &returning)).await;
     let attempts = records.iter().zip(ports);
     let attempts =
         attempts.map(|((host, record), port)| enroller.attend(host, record, port, &revoked));
@@ -112,11 +112,11 @@ pub async fn complete(
 /// The hosts of the spec that have an open token and wait for [`complete`]. Changes nothing.
 pub(crate) async fn waiting<'a>(
     spec: &'a ClusterSpec,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
     environment: &Environment,
 ) -> Result<Vec<&'a str>, Failure> {
     let Some(ledger) = Ledger::find(spec)? else { return Ok(Vec::new()) };
-    let Ok(enroller) = Enroller::new(spec, &ledger, reach, environment) else {
+    let Ok(enroller) = Enroller::new(spec, &ledger, agent_options, environment) else {
         return Ok(Vec::new());
     };
     let mut hosts = Vec::new();
@@ -133,14 +133,14 @@ impl<'a> Enroller<'a> {
     fn new(
         spec: &'a ClusterSpec,
         ledger: &'a Ledger,
-        reach: &AgentOptions,
+        agent_options: &AgentOptions,
         environment: &'a Environment,
     ) -> Result<Self, Failure> {
         let unusable = |reason: String| {
             Failure::new(REFUSED, format!("cannot enrol hosts with your credentials: {reason}"))
         };
-        let means = connect::credentials(spec, reach)?;
-        let (Some(certificate), Some(key)) = (means.cert, means.key) else {
+        let tls = connect::credentials(spec, agent_options)?;
+        let (Some(certificate), Some(key)) = (tls.cert, tls.key) else {
             return Err(unusable(
                 "there are none; pass an operator's --cert, --key and --cacert".to_owned(),
             ));
@@ -307,11 +307,11 @@ impl<'a> Enroller<'a> {
     fn sign(&self, host: &str, application: &Application) -> Result<Grant, Failure> {
         let store = self.store()?;
         let names = names_of_host(self.spec, host).unwrap_or_default();
-        let life = self.spec.renewal.unwrap_or(tls::issuer::DEFAULT_LIFE);
+        let lifetime = self.spec.renewal.unwrap_or(tls::issuer::DEFAULT_LIFE);
         Ok(Grant {
             issuer: store.sign_issuer(&application.request, host, &names)?,
             ca: store.trusted()?,
-            lifetime_seconds: life.as_secs(),
+            lifetime_seconds: lifetime.as_secs(),
         })
     }
 

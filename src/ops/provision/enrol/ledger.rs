@@ -122,8 +122,8 @@ impl Ledger {
             return Ok(None);
         }
         let of_context = context::for_cluster(&spec.name)?.and_then(|context| context.pki);
-        let places = [of_context, Some(spec.source.with_file_name("pki")), spec.pki.clone()];
-        let found = places.into_iter().flatten().filter(has_ca).map(|pki| Self { pki });
+        let candidates = [of_context, Some(spec.source.with_file_name("pki")), spec.pki.clone()];
+        let found = candidates.into_iter().flatten().filter(has_ca).map(|pki| Self { pki });
         Ok(found.min_by_key(|ledger| !ledger.is_in_use()))
     }
 

@@ -18,15 +18,15 @@ const POLL: Duration = Duration::from_millis(500);
 /// `expected`. An agent that does not answer is ignored.
 pub(super) async fn serials(
     spec: &ClusterSpec,
-    reach: &AgentOptions,
+    agent_options: &AgentOptions,
     hosts: &[&str],
     expected: &[&String],
 ) -> Vec<String> {
     let ask = |host: &str| {
         let agent = Some(format!("{host}:{}", spec.agent.port));
-        let reach = AgentOptions { agent, means: reach.means.clone() };
+        let agent_options = AgentOptions { agent, tls: agent_options.tls.clone() };
         let call = async move {
-            let mut agent = Box::pin(connect::require_agent(spec, &reach)).await.ok()?;
+            let mut agent = Box::pin(connect::require_agent(spec, &agent_options)).await.ok()?;
             Some(
                 agent.certificates(CertificatesRequest::default()).await.ok()?.into_inner().revoked,
             )

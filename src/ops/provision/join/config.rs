@@ -35,10 +35,10 @@ pub(super) enum Conflict {
     #[error("it is not valid TOML: {0}")]
     Syntax(String),
     #[error(
-        "it is the configuration of host {found}, but the token is for {wanted}. Use the token of \
+        "it is the configuration of host {found}, but the token is for {desired}. Use the token of \
          {found}, or remove `host` from the file"
     )]
-    OtherHost { found: String, wanted: String },
+    OtherHost { found: String, desired: String },
     #[error("it sets `{0}`, but an enrolled host uses the cluster's certificates. Remove that key")]
     OwnTls(&'static str),
 }
@@ -50,7 +50,7 @@ pub(super) fn agent_toml(existing: Option<&str>, token: &Token) -> Result<String
     let get = |table: &str, key: &str| file.get(table).and_then(|table| table.get(key));
     let host = get("agent", "host").and_then(Item::as_str);
     if let Some(found) = host.filter(|it| normal_host(it).as_ref() != Some(&token.host)) {
-        return Err(Conflict::OtherHost { found: found.to_owned(), wanted: token.host.clone() });
+        return Err(Conflict::OtherHost { found: found.to_owned(), desired: token.host.clone() });
     }
     if get("agent", "insecure").and_then(Item::as_bool) == Some(true) {
         return Err(Conflict::OwnTls("insecure"));

@@ -7,7 +7,7 @@ use host::FoundMember;
 use spec::{ClusterSpec, host_and_port};
 
 use super::{
-    Prepared, Setup, SshOptions, decide, prepare, probe::Request, prober::Prober,
+    Prepared, Setup, SshOptions, decide, prepare, probe::ProbeRequest, prober::Prober,
     programs::Programs, read_programs, session::Session, survey::survey,
 };
 use crate::{
@@ -31,7 +31,7 @@ pub struct Adoption<'a> {
     pub endpoints: &'a [String],
     pub trusted: Option<&'a Path>,
     pub options: &'a SshOptions,
-    pub reach: &'a AgentOptions,
+    pub agent_options: &'a AgentOptions,
     pub output: Output,
     pub is_dry_run: bool,
 }
@@ -61,7 +61,7 @@ impl Adoption<'_> {
             Session { user: user.clone(), host: String::new(), may_prompt: reporter.can_ask() };
         let members = self.discover(session, &read_programs(self.options, environment)?).await?;
         let spec = self.enrolment_spec(&members)?;
-        let setup = Setup::new(&spec, self.options, self.reach, self.output);
+        let setup = Setup::new(&spec, self.options, self.agent_options, self.output);
         let setup = Setup { is_adoption: true, is_dry_run: self.is_dry_run, ..setup };
         Box::pin(prepare(setup, environment, reporter)).await
     }
@@ -110,7 +110,7 @@ impl Adoption<'_> {
         let programs = decide::select(&survey, programs)?;
         let copy = (!decide::is_current(&survey, programs)).then_some(&programs.manager);
         let trusted = self.trusted.map(Path::to_owned);
-        let request = Request { finds_members: true, trusted, ..Request::default() };
+        let request = ProbeRequest { finds_members: true, trusted, ..ProbeRequest::default() };
         let prober = Prober::start(session, &survey.dir, copy).await;
         let mut prober = prober.map_err(|it| it.to_string())?;
         let answer = prober.ask(&request).await.map_err(|it| it.to_string())?;

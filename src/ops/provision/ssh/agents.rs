@@ -22,19 +22,24 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The addresses of a cluster's agents, and the credentials for them.
 pub(super) struct Agents<'a> {
     spec: &'a ClusterSpec,
-    means: TlsOptions,
+    tls: TlsOptions,
 }
 
 impl<'a> Agents<'a> {
-    pub(super) fn new(spec: &'a ClusterSpec, reach: &AgentOptions) -> Result<Self, Failure> {
-        Ok(Self { spec, means: connect::credentials(spec, reach)? })
+    pub(super) fn new(
+        spec: &'a ClusterSpec,
+        agent_options: &AgentOptions,
+    ) -> Result<Self, Failure> {
+        Ok(Self { spec, tls: connect::credentials(spec, agent_options)? })
     }
 
     /// Connects to exactly this host's agent.
     pub(super) async fn dial(&self, host: &str) -> Result<AgentClient<Channel>, String> {
         let agent = Some(agent_address(self.spec, host));
-        let reach = AgentOptions { agent, means: self.means.clone() };
-        Box::pin(connect::require_agent(self.spec, &reach)).await.map_err(|failure| failure.text)
+        let agent_options = AgentOptions { agent, tls: self.tls.clone() };
+        Box::pin(connect::require_agent(self.spec, &agent_options))
+            .await
+            .map_err(|failure| failure.text)
     }
 
     /// Waits until the host's agent answers and, if `needs_health`, reports a healthy cluster.

@@ -7,7 +7,7 @@ use std::{
 
 use spec::{Binary, ClusterSpec, NodeSpec, host_and_port, tls::bare};
 
-use super::probe::{Answer, Request};
+use super::probe::{ProbeRequest, ProbeResponse};
 
 const MIB: u64 = 1024 * 1024;
 /// A member preallocates two WAL segments of 64 MiB.
@@ -49,11 +49,11 @@ pub(super) fn agent_address(spec: &ClusterSpec, host: &str) -> String {
 }
 
 /// The checks for a host that is not enrolled. An agent that waits for enrolment holds its port.
-pub(super) fn request(spec: &ClusterSpec, host: &str, has_agent: bool) -> Request {
+pub(super) fn request(spec: &ClusterSpec, host: &str, has_agent: bool) -> ProbeRequest {
     let is_address = bare(host).parse::<IpAddr>().is_ok();
     let agent = agent_address(spec, if is_address { host } else { "0.0.0.0" });
     let mut listen: BTreeSet<String> = (!has_agent).then_some(agent).into_iter().collect();
-    let mut request = Request::default();
+    let mut request = ProbeRequest::default();
     for node in nodes(spec, host) {
         let metrics = node.flags.get("listen-metrics-urls").into_iter();
         let urls = node.listen_client_urls.iter().chain(&node.listen_peer_urls).map(String::as_str);
@@ -69,7 +69,7 @@ pub(super) fn request(spec: &ClusterSpec, host: &str, has_agent: bool) -> Reques
         request.files.extend(backup.key_file.iter().chain(&backup.credentials_file).cloned());
     }
     request.user = spec.user.clone().filter(|user| user != SERVICE_USER);
-    Request { listen: listen.into_iter().collect(), ..request }
+    ProbeRequest { listen: listen.into_iter().collect(), ..request }
 }
 
 /// The addresses on a host that the other hosts must reach. Omits client URLs of load balancers.
@@ -91,7 +91,7 @@ impl Findings {
     }
 
     /// Evaluates the answer to [`request`].
-    pub(super) fn check_host(&mut self, answer: &Answer) {
+    pub(super) fn check_host(&mut self, answer: &ProbeResponse) {
         self.problems.extend(answer.errors.iter().cloned());
         for (address, error) in &answer.cannot_listen {
             self.problems.push(format!(
@@ -133,7 +133,7 @@ impl Findings {
 
     /// Reports each address that the host reaches itself, so that it has a listener, but that one
     /// of the `sources` does not.
-    pub(super) fn check_reach(
+    pub(super) fn check_connectivity(
         &mut self,
         addresses: &BTreeSet<String>,
         own: &Failures,
@@ -167,7 +167,9 @@ mod tests {
         let disk = |free: u64, ms: u64| {
             let (free_bytes, sync_ms) =
                 ([("/a".into(), free * MIB)].into(), [("/a".into(), ms)].into());
-            counts(|it| it.check_host(&Answer { free_bytes, sync_ms, ..Answer::default() }))
+            counts(|it| {
+                it.check_host(&ProbeResponse { free_bytes, sync_ms, ..ProbeResponse::default() })
+            })
         };
         assert_eq!([disk(4096, 2), disk(1024, 2), disk(100, 2)], [(0, 0), (0, 1), (1, 0)]);
         assert_eq!([disk(4096, 40), disk(4096, 1500)], [(0, 1), (1, 0)]);
@@ -180,8 +182,9 @@ mod tests {
     fn a_port_without_a_listener_is_not_blamed_on_a_firewall() {
         let addresses = ["a:1".to_owned(), "a:2".to_owned()].into();
         let failed: Failures = [("a:1".to_owned(), "refused".to_owned())].into();
-        let reach = |own| counts(|it| it.check_reach(&addresses, own, &[("b", &failed)], true));
-        assert_eq!([reach(&Failures::new()), reach(&failed)], [(1, 0), (0, 0)]);
+        let agent_options =
+            |own| counts(|it| it.check_connectivity(&addresses, own, &[("b", &failed)], true));
+        assert_eq!([agent_options(&Failures::new()), agent_options(&failed)], [(1, 0), (0, 0)]);
     }
 
     #[test]

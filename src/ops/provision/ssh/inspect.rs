@@ -10,7 +10,7 @@ use super::{
     agents::Agents,
     checks::{self, Failures, Findings},
     decide::{self, AgentState, Work},
-    probe::{self, Request},
+    probe::{self, ProbeRequest},
     prober::Prober,
     programs::Programs,
     session::Session,
@@ -147,7 +147,7 @@ impl<'a> Inspection<'a> {
     /// starts listening on its ports.
     async fn measure(&self, host: &mut Host<'_>) {
         let (is_new, dir) = (host.is_new(), Path::new(&host.survey.dir));
-        let mut request = Request::default();
+        let mut request = ProbeRequest::default();
         if is_new {
             request = checks::request(self.setup.spec, host.name(), host.survey.running.is_some());
             if self.setup.is_adoption {
@@ -158,7 +158,7 @@ impl<'a> Inspection<'a> {
         let Some(prober) = &mut host.prober else { return };
         let answers = async {
             let ahead_ms = prober.clock_ahead_ms(&*self.environment.clock).await?;
-            let space = Request { space: vec![dir.to_owned()], ..Request::default() };
+            let space = ProbeRequest { space: vec![dir.to_owned()], ..ProbeRequest::default() };
             let free = prober.ask(&space).await?.free_bytes.into_values().next();
             prober.ask(&request).await.map(|answer| (ahead_ms, free, answer))
         };
@@ -182,7 +182,8 @@ impl<'a> Inspection<'a> {
     async fn check_ports(&self, hosts: &mut [Host<'_>]) {
         let probed = || hosts.iter().filter(|host| host.prober.is_some());
         let of = |host: &Host<'_>| checks::addresses(self.setup.spec, host.name());
-        let request = Request { connect: probed().flat_map(of).collect(), ..Request::default() };
+        let request =
+            ProbeRequest { connect: probed().flat_map(of).collect(), ..ProbeRequest::default() };
         let from_here = |host: &Host<'_>| {
             let agent = checks::agent_address(self.setup.spec, host.name());
             checks::client_addresses(self.setup.spec, host.name()).into_iter().chain([agent])
@@ -209,12 +210,12 @@ impl<'a> Inspection<'a> {
             let sources: Vec<_> = sources.map(|(name, _, it)| (name.as_str(), it)).collect();
             let all = checks::addresses(self.setup.spec, &name);
             let findings = &mut host.findings;
-            findings.check_reach(&all, &own, &sources, true);
+            findings.check_connectivity(&all, &own, &sources, true);
             let (agent, here) =
                 (checks::agent_address(self.setup.spec, &name), [("this machine", &here)]);
-            findings.check_reach(&BTreeSet::from([agent]), &own, &here, true);
+            findings.check_connectivity(&BTreeSet::from([agent]), &own, &here, true);
             let clients = checks::client_addresses(self.setup.spec, &name).into_iter().collect();
-            findings.check_reach(&clients, &own, &here, false);
+            findings.check_connectivity(&clients, &own, &here, false);
             let unusable = own.iter().filter(|(address, _)| is_new && all.contains(*address));
             findings.problems.extend(unusable.map(|(address, error)| {
                 format!("it cannot reach its own address {address}: {error}. Check its firewall, and the address in the spec")

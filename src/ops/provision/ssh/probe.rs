@@ -30,7 +30,7 @@ const SYNCS_MAX: Duration = Duration::from_secs(3);
 /// The checks to run. Fields are optional, so that another build can answer.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Request {
+pub struct ProbeRequest {
     /// Addresses to listen on until the probe exits.
     pub(super) listen: Vec<String>,
     pub connect: Vec<String>,
@@ -48,10 +48,10 @@ pub struct Request {
     pub trusted: Option<PathBuf>,
 }
 
-/// The results of a [`Request`].
+/// The results of a [`ProbeRequest`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Answer {
+pub struct ProbeResponse {
     pub version: String,
     pub(super) unix_ms: u64,
     /// The error for each address.
@@ -66,15 +66,15 @@ pub struct Answer {
 }
 
 pub async fn answer(
-    request: &Request,
+    request: &ProbeRequest,
     listeners: &mut Vec<TcpListener>,
     environment: &Environment,
-) -> Answer {
-    let mut answer = Answer {
+) -> ProbeResponse {
+    let mut answer = ProbeResponse {
         version: control::BUILD.to_owned(),
         unix_ms: base::unix_ms(environment.clock.wall()),
         cannot_connect: connect(&request.connect).await,
-        ..Answer::default()
+        ..ProbeResponse::default()
     };
     if request.finds_members {
         let found =

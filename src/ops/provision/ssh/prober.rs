@@ -11,7 +11,7 @@ use tokio::{
 
 use super::{
     install::STAGE,
-    probe::{Answer, PREFIX, Request},
+    probe::{PREFIX, ProbeRequest, ProbeResponse},
     programs::Program,
     session::{COPY_MAX, Session, SshError, frame},
 };
@@ -53,7 +53,7 @@ impl Prober {
         Ok(prober)
     }
 
-    pub(super) async fn ask(&mut self, request: &Request) -> Result<Answer, SshError> {
+    pub(super) async fn ask(&mut self, request: &ProbeRequest) -> Result<ProbeResponse, SshError> {
         let line = serde_json::to_vec(request).map_err(|error| SshError::Script(error.to_string()));
         self.exchange(&[&line?, b"\n"], ANSWER_MAX).await
     }
@@ -63,12 +63,16 @@ impl Prober {
     pub(super) async fn clock_ahead_ms(&mut self, clock: &dyn Clock) -> Result<i64, SshError> {
         let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
         let before = signed(base::unix_ms(clock.wall()));
-        let there = signed(self.ask(&Request::default()).await?.unix_ms);
+        let there = signed(self.ask(&ProbeRequest::default()).await?.unix_ms);
         let after = signed(base::unix_ms(clock.wall()));
         Ok(there - there.clamp(before, after.max(before)))
     }
 
-    async fn exchange(&mut self, parts: &[&[u8]], limit: Duration) -> Result<Answer, SshError> {
+    async fn exchange(
+        &mut self,
+        parts: &[&[u8]],
+        limit: Duration,
+    ) -> Result<ProbeResponse, SshError> {
         let (stdin, lines) =
             (self.child.as_mut().and_then(|it| it.stdin.as_mut()), &mut self.lines);
         let exchange = async move {

@@ -52,10 +52,10 @@ impl Cluster {
     /// Connects, so that a cluster that cannot be used is reported before a backup is read.
     pub(crate) async fn connect(
         file: &Path,
-        reach: &AgentOptions,
+        agent_options: &AgentOptions,
         environment: &Environment,
     ) -> Result<Self, Failure> {
-        let mut agent = connect::agent_for(file, reach).await?;
+        let mut agent = connect::agent_for(file, agent_options).await?;
         let status = connect::status(&mut agent).await?;
         // An older agent admits everything.
         if let Some(pause) = &status.paused {

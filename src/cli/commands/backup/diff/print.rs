@@ -6,7 +6,7 @@ use ops::{
         deletions::Deletion,
         key_text::{escape, key_count},
         net_change::{Change, NetChange},
-        read_keys::{State, timestamp},
+        read_keys::{ExactState, timestamp},
     },
     reporter::Reporter,
 };
@@ -16,13 +16,13 @@ use serde_json::json;
 const PRECISE_MS: u64 = 5000;
 
 pub(super) fn range(
-    since: &State<'_>,
-    until: &State<'_>,
+    since: &ExactState<'_>,
+    until: &ExactState<'_>,
     prefix: &[u8],
     reporter: &mut dyn Reporter,
 ) {
     if reporter.is_json() {
-        let point = |it: &State<'_>| json!({ "epoch": it.epoch, "revision": it.revision, "at_ms": it.at_ms });
+        let point = |it: &ExactState<'_>| json!({ "epoch": it.epoch, "revision": it.revision, "at_ms": it.at_ms });
         reporter.json_line(
             "range",
             json!({ "since": point(since), "until": point(until), "prefix": escape(prefix) }),
