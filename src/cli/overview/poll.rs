@@ -9,6 +9,7 @@ use std::{collections::VecDeque, convert::Infallible, sync::Arc, time::Duration}
 use agent::StatusReport;
 use base::Clock;
 use control::Event;
+use ops::outcome::Failure;
 use tokio::{
     sync::{Notify, oneshot, watch},
     time::{sleep, timeout},
@@ -20,7 +21,6 @@ use super::{
     Collected, Fetched, Moment,
     failover::{Selection, Source, agent_host, has_majority, parse, within},
 };
-use crate::outcome::Failure;
 
 const EVENTS_PAUSE: Duration = Duration::from_secs(1);
 /// How late a call that the agent answers from memory may be before all data is stale.
@@ -141,18 +141,18 @@ impl Poller {
             let gap = pause / STATUS_SPEEDUP_MAX;
             sleep(gap).await;
             timeout(pause - gap, has_news.notified()).await.unwrap_or_default();
-            let asked = Moment::now(&*self.clock);
+            let requested_at = Moment::now(&*self.clock);
             self.collected.send_modify(|collected| {
                 if let Some(last) = &mut collected.status {
                     last.fresh_for =
-                        last.fresh_for.min(asked.since(last.at) + lateness(&last.value));
+                        last.fresh_for.min(requested_at.since(last.at) + lateness(&last.value));
                 }
             });
             let source = Source::ask(agent.clone()).await?.of_same_cluster(&self.last_report())?;
             // In a degraded cluster, the duration is mostly time spent waiting.
             if is_healthy(&source.report) {
                 durations.truncate(STATUS_CALLS_KEPT - 1);
-                durations.push_front(Moment::now(&*self.clock).since(asked));
+                durations.push_front(Moment::now(&*self.clock).since(requested_at));
                 let cost = durations.iter().min().copied().unwrap_or_default();
                 pause = (cost * STATUS_PAUSE_FACTOR).clamp(STATUS_PAUSE_MIN, STATUS_PAUSE_MAX);
             } else if durations.is_empty() {
