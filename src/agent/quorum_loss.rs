@@ -197,7 +197,7 @@ pub(crate) fn may_begin(
     let vain = own().rev().take_while(|it| it.phase == Phase::Aborted).count();
     if let Some(last) = own().next_back().filter(|_| vain > 0) {
         let doubled = u32::try_from(vain - 1).unwrap_or(u32::MAX).min(10);
-        let pause = ABORTED_PAUSE.saturating_mul(2_u32.saturating_pow(doubled)).min(spec.cool_down);
+        let pause = base::Backoff::new(ABORTED_PAUSE, spec.cool_down).nth(doubled);
         if since(ended(last)) < pause {
             let why = last.timeline.last().map(|told| told.text.clone()).unwrap_or_default();
             return Err(PolicyRefusal::BackingOff { id: last.id, reason: why });

@@ -137,7 +137,7 @@ fn files_of(node: &NodeSpec) -> TlsFiles<'_> {
 #[must_use]
 pub(crate) fn shell(environment: &BTreeMap<String, String>) -> String {
     let line = |(name, value): (&String, &String)| {
-        format!("export {name}='{}'\n", value.replace('\'', r"'\''"))
+        format!("export {name}={}\n", base::shell::quote(value))
     };
     environment.iter().map(line).collect()
 }
@@ -168,17 +168,7 @@ pub(crate) fn json(environment: &BTreeMap<String, String>) -> String {
 /// A command line that a POSIX shell reads back as the same words.
 #[must_use]
 pub(crate) fn command(words: &[String]) -> String {
-    words.iter().map(|word| shell_word(word)).collect::<Vec<_>>().join(" \\\n  ") + "\n"
-}
-
-/// Quotes a word for a POSIX shell, if necessary.
-pub(crate) fn shell_word(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_=+,./:@%".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
+    words.iter().map(|word| base::shell::word(word)).collect::<Vec<_>>().join(" \\\n  ") + "\n"
 }
 
 #[cfg(test)]

@@ -429,9 +429,14 @@ async fn run_restore(
         trust_records: arguments.trust_records,
         ..RecoverRequest::default()
     };
-    let done = match agent.recover(request).await {
+    let interrupted = "interrupted. If `etcd-manager events` shows that it has started, the restore continues: run the same command to follow it. Otherwise nothing was changed";
+    // The agent may search for a leader before it responds.
+    let response = tokio::select! {
+        response = agent.recover(request) => response,
+        _ = tokio::signal::ctrl_c() => return Err(Failure::new(HELD, interrupted)),
+    };
+    let done = match response {
         Ok(lines) => {
-            let interrupted = "interrupted. If `etcd-manager events` shows that it has started, the restore continues: run the same command to follow it. Otherwise nothing was changed";
             reporter.follow_with_message(interrupted, lines.into_inner(), arguments.output).await
         }
         Err(status) => Err(status.into()),

@@ -151,7 +151,7 @@ impl Task {
                 remote::blocking(move || Ok((uploader.step(&places.stores, now_s), uploader)));
             (step, uploader) =
                 timeout(STEP_MAX, work).await.map_err(|_elapsed| Transient::UploadHangs)??;
-            pause = step.is_err().then(|| pause.map_or(PACE, |last| PAUSE_MAX.min(last * 2)));
+            pause = step.is_err().then(|| base::Backoff::new(PACE, PAUSE_MAX).after(pause));
             due = match &step {
                 Ok(step) => begun + least_time(*step, wanted.rate),
                 Err(_) => Instant::now() + pause.unwrap_or(PACE),

@@ -12,7 +12,6 @@ use nix::unistd::{Gid, Uid, User, getgrouplist, getgroups};
 use spec::ClusterSpec;
 
 use super::{Check, Finding, Subject};
-use crate::status::layout::quoted;
 
 /// The flags that name a file that a node reads.
 const READ: [&str; 8] = [
@@ -230,7 +229,8 @@ fn missing(
 }
 
 fn denied(step: &Path, found: &Metadata, verb: &str, who: &Account, is_certain: bool) -> Finding {
-    let (name, mode, path) = (&who.name, found.mode() & 0o7777, quoted(&step.to_string_lossy()));
+    let (name, mode, path) =
+        (&who.name, found.mode() & 0o7777, base::shell::word(&step.to_string_lossy()));
     let owner = User::from_uid(found.uid().into()).ok().flatten();
     let owner = owner.map_or_else(|| found.uid().to_string(), |owner| owner.name);
     let text =
@@ -261,7 +261,7 @@ fn exposure(step: &Path, found: &Metadata, is_secret: bool) -> Option<Finding> {
         return None;
     };
     let text = format!("the mode of {} allows every user to {verb} it", step.display());
-    let remedy = format!("run `chmod {change} {}`", quoted(&step.to_string_lossy()));
+    let remedy = format!("run `chmod {change} {}`", base::shell::word(&step.to_string_lossy()));
     Some(Finding::warning(Check::Permissions, text, remedy))
 }
 

@@ -171,7 +171,8 @@ impl SpaceTask {
                 Some(FullOfKeys { since, counted: since, revision, keys, quotas, cause });
             self.failed = None;
         } else {
-            let pause = self.failed.map_or(RETRY.0, |(_, pause)| (pause * 2).min(RETRY.1));
+            let pause =
+                base::Backoff::new(RETRY.0, RETRY.1).after(self.failed.map(|(_, pause)| pause));
             self.failed = Some((Instant::now(), pause));
         }
         Err(error)

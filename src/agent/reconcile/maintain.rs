@@ -33,8 +33,9 @@ impl Restarts {
 
     fn started(&mut self, node: &str, now: Instant) {
         self.0.retain(|_, (started, _)| now < *started + 2 * RESTART_PAUSE_MAX);
-        let doubled = self.0.get(node).map(|(_, pause)| (*pause * 2).min(RESTART_PAUSE_MAX));
-        self.0.insert(node.to_owned(), (now, doubled.unwrap_or(PAUSE_AFTER_START)));
+        let previous = self.0.get(node).map(|(_, pause)| *pause);
+        let pause = base::Backoff::new(PAUSE_AFTER_START, RESTART_PAUSE_MAX).after(previous);
+        self.0.insert(node.to_owned(), (now, pause));
     }
 }
 
@@ -121,7 +122,8 @@ impl Reconciler {
         if let (Action::StartNode { node }, Ok(_)) = (&first.action, &done) {
             self.restarts.started(node, Instant::now());
         }
-        let pause = self.start_failed.map_or(PAUSE_AFTER_START, |(_, pause)| (pause * 2).min(TICK));
+        let pause = base::Backoff::new(PAUSE_AFTER_START, TICK)
+            .after(self.start_failed.map(|(_, pause)| pause));
         self.start_failed = done.is_err().then(|| (Instant::now(), pause));
         Ok(self.start_failed.map(|(_, pause)| tick.min(pause)))
     }

@@ -121,7 +121,8 @@ impl Reconciler {
         if only_waits || plan.is_refused() {
             return Ok(());
         }
-        let pause = self.missing.tried.map_or(PAUSE, |(_, pause)| (pause * 2).min(PAUSE_MAX));
+        let pause =
+            base::Backoff::new(PAUSE, PAUSE_MAX).after(self.missing.tried.map(|(_, pause)| pause));
         self.missing.tried = Some((Instant::now(), pause));
         let deadline = Instant::now() + allowance(&goal, Some(spec));
         self.cluster.commit_as_leader(Entry::Goal(goal)).await?;

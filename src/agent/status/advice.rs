@@ -11,7 +11,6 @@ use crate::{
     recovery::view::save_last_copy,
     status::{
         Advice, QuorumReport, StatusReport,
-        layout::quoted,
         space::{can_reclaim, has_room, is_quota_full},
     },
 };
@@ -295,8 +294,10 @@ fn with_quorum(report: &StatusReport, situation: &Situation) -> Option<Advice> {
     if let Some((node, text)) = to_replace(report, situation) {
         return Some(Advice::run(text, &format!("member replace {node}{now}")));
     }
-    let apply =
-        format!("apply {}", quoted(report.spec_source.as_deref().unwrap_or("cluster.toml")));
+    let apply = format!(
+        "apply {}",
+        base::shell::word(report.spec_source.as_deref().unwrap_or("cluster.toml"))
+    );
     if situation.has_steps {
         return Some(Advice::run(apply_text(&situation.without_data, report), &apply));
     }
@@ -399,7 +400,7 @@ fn after_removal(report: &StatusReport) -> Advice {
     match others.min_by_key(|host| !host.answers) {
         Some(host) => Advice::run(
             format!("{text}. Ask a remaining host"),
-            &format!("status --agent {}", quoted(&host.address)),
+            &format!("status --agent {}", base::shell::word(&host.address)),
         ),
         None => Advice::manual(format!("{text}. Run the command on a remaining host")),
     }
@@ -432,7 +433,10 @@ pub(super) fn without_control_group(report: &StatusReport) -> Advice {
         let member = report.members.iter().find(|member| member.host.as_ref() == Some(host));
         member.map_or(host, |member| &member.name).as_str()
     });
-    unless_lost(report, &format!("recover --lost {}", quoted(&names.collect::<Vec<_>>().join(","))))
+    unless_lost(
+        report,
+        &format!("recover --lost {}", base::shell::word(&names.collect::<Vec<_>>().join(","))),
+    )
 }
 
 fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Advice {

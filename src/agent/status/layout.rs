@@ -81,16 +81,6 @@ impl Page {
     }
 }
 
-/// Quotes a word for a POSIX shell, if it needs that.
-#[must_use]
-pub fn quoted(word: &str) -> String {
-    let is_plain = word.chars().all(|it| it.is_alphanumeric() || "/._-:,".contains(it));
-    if is_plain && !word.is_empty() {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
-}
-
 /// Formats seconds as `3d 4h`, `4h 5m`, `5m 6s` or `6s`.
 #[must_use]
 pub fn duration(seconds: u64) -> String {
@@ -196,7 +186,7 @@ mod tests {
 
     #[test]
     fn a_long_command_is_continued_with_backslashes_outside_quotes() {
-        let file = quoted("/a b/it's here");
+        let file = base::shell::word("/a b/it's here");
         let lines = wrap(&format!("run `tool apply {file} --now`."), "", 26);
         assert_eq!(lines, ["run", "  tool apply \\", r"    '/a b/it'\''s here' \", "    --now"]);
     }

@@ -5,7 +5,7 @@ use control::ControlState;
 use plan::{DataDir, Observation};
 use spec::{Binary, ClusterSpec};
 
-use crate::status::{Advice, layout::quoted};
+use crate::status::Advice;
 
 /// The next step if the voters' data directories hold another cluster than the recorded one, or most
 /// are older than recorded. `etcdutl` keeps the cluster ID if it gets the same token and peer URLs.
@@ -25,7 +25,7 @@ pub(super) fn advice(
         return Some(Advice::manual(format!(
             "most data directories are older than recorded. If the wrong disks are mounted, fix that. If you ran `etcdutl snapshot restore` and want to keep that data, stop any etcd that you started yourself, and on the host of {}, run `etcd-manager restore --from-snapshot {}`. Otherwise run `etcd-manager recover`",
             node.name,
-            quoted(&node.data_dir.display().to_string())
+            base::shell::word(&node.data_dir.display().to_string())
         )));
     };
     let node = spec.node(voters.get(at)?)?;
@@ -34,7 +34,7 @@ pub(super) fn advice(
         "the data directories hold cluster {found} instead of {}, as after `etcdutl snapshot restore`. If the wrong disks are mounted, fix that. Otherwise stop any etcd that you started yourself, and take the cluster back: on the host of {}, run `etcd-manager restore --from-snapshot {}`",
         lineage.cluster_id(),
         node.name,
-        quoted(&path)
+        base::shell::word(&path)
     )))
 }
 

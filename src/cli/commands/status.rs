@@ -4,7 +4,7 @@ mod watch;
 
 use std::path::{Path, PathBuf};
 
-use agent::{StatusReport, StatusView, layout::quoted};
+use agent::{StatusReport, StatusView};
 use clap::Args;
 use host::MemberReport;
 use ops::{
@@ -97,7 +97,7 @@ fn with_missing_data(failure: Failure, file: &Path) -> Failure {
         "{cause}, and {} has no data in {}. If a disk is only unmounted, mount it first. Then run `etcd-manager apply {}`, which starts an agent",
         node.name,
         node.data_dir.display(),
-        quoted(&file.to_string_lossy())
+        base::shell::word(&file.to_string_lossy())
     );
     Failure::new(failure.code, text)
 }

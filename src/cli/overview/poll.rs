@@ -111,7 +111,7 @@ impl Poller {
             });
             // Also limits the rate of searches if an agent fails right after each one.
             sleep(pause).await;
-            pause = (pause * 2).min(RETRY_PAUSE_MAX);
+            pause = base::Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX).after(Some(pause));
             match self.selection.replace(&last).await {
                 Ok(source) => return source,
                 Err(next) => failure = next,

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use agent::{StatusView, layout::quoted};
+use agent::StatusView;
 use control::Event;
 use ops::connect::{self, options::AgentOptions};
 
@@ -40,10 +40,11 @@ pub(crate) fn view_for(file: &Path, agent_options: &AgentOptions) -> StatusView 
     let file = Some(file).filter(|file| *file != Path::new(connect::DEFAULT));
     let options = [("--agent", &agent_options.agent), ("--context", &agent_options.tls.context)];
     let options = options.into_iter().filter_map(|(option, value)| {
-        Some(format!("{option} {}", quoted(value.as_ref().filter(|it| !it.is_empty())?)))
+        Some(format!("{option} {}", base::shell::word(value.as_ref().filter(|it| !it.is_empty())?)))
     });
     StatusView {
-        file_option: file.map(|file| format!("--file {}", quoted(&file.to_string_lossy()))),
+        file_option: file
+            .map(|file| format!("--file {}", base::shell::word(&file.to_string_lossy()))),
         options: options.collect(),
         ..StatusView::default()
     }

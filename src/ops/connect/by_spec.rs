@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use agent::{SOCKET, layout::quoted};
+use agent::SOCKET;
 use host::{is_local, remote_hosts};
 use spec::{AGENT_PORT, ClusterSpec};
 use tonic::transport::Channel;
@@ -162,7 +162,7 @@ fn missed(
              `service etcd start` or `etcd-manager agent --config agent.toml`. For a new cluster \
              from `init`, run `etcd-manager apply {} --ssh root`. Omit `--ssh root` if every host \
              has already run `etcd-manager join`",
-            quoted(&spec.source.to_string_lossy())
+            base::shell::word(&spec.source.to_string_lossy())
         ),
     };
     if !is_embedded && let Err(unreadable) = context::load() {

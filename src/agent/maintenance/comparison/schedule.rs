@@ -46,7 +46,7 @@ impl Schedule {
         let interval = took.saturating_mul(IDLE_FACTOR).clamp(INTERVAL_MIN, INTERVAL_MAX);
         if coverage == Coverage::Partial {
             self.due = now + self.retry.min(interval);
-            self.retry = (self.retry * 2).min(GRACE);
+            self.retry = base::Backoff::new(RETRY_MIN, GRACE).after(Some(self.retry));
             return;
         }
         (self.due, self.retry) = (now + interval, RETRY_MIN);

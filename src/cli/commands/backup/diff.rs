@@ -25,10 +25,7 @@ use ops::{
 };
 use spec::ClusterSpec;
 
-use crate::{
-    options::{BackupSourceArgs, output_format, parsed::Parsed},
-    variables::shell_word,
-};
+use crate::options::{BackupSourceArgs, output_format, parsed::Parsed};
 
 /// Without `--since`, the comparison starts at least this far back if backups do. It is the default of `keep-deltas`.
 const DEFAULT_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
@@ -293,10 +290,11 @@ impl<'a> Comparison<'a> {
         let prefix = escape(prefix);
         let separator = if prefix.starts_with('-') { '=' } else { ' ' };
         let source = self.arguments.source.arguments();
-        let words = point.iter().copied().chain(source.iter().map(String::as_str)).map(shell_word);
+        let words =
+            point.iter().copied().chain(source.iter().map(String::as_str)).map(base::shell::word);
         format!(
             "etcd-manager restore --prefix{separator}{} {}",
-            shell_word(&prefix),
+            base::shell::word(&prefix),
             words.collect::<Vec<_>>().join(" ")
         )
     }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use agent::{AgentFiles, for_summary, history::History, layout::quoted};
+use agent::{AgentFiles, for_summary, history::History};
 use axum::{
     Json, Router,
     extract::{Query, State},
@@ -117,7 +117,8 @@ async fn restore(State(backend): Shared, Query(Moment { at_ms }): Query<Moment>)
     };
     let selection = backend.bounded(call).await?;
     let command = selection.option.map(|option| {
-        let words = option.iter().chain(&backend.restore_arguments).map(|word| quoted(word));
+        let words =
+            option.iter().chain(&backend.restore_arguments).map(|word| base::shell::word(word));
         format!("etcd-manager restore {}", words.collect::<Vec<_>>().join(" "))
     });
     Ok(Json(json!({ "command": command, "text": selection.text })))

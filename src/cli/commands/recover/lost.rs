@@ -26,7 +26,7 @@ use super::{
     snapshot_file,
     verdict::{Situation, with_lost},
 };
-use crate::{ui::Ui, variables::shell_word};
+use crate::ui::Ui;
 
 /// How long the agents may take to elect a leader and take over their nodes in a new control group.
 const SETTLE_MAX: Duration = Duration::from_secs(30);
@@ -325,7 +325,7 @@ impl<'a> Run<'a> {
             ("--cacert", path(tls.cacert)),
         ];
         let option = |(name, value): (&str, Option<String>)| {
-            Some(format!(" {name} {}", shell_word(&value?)))
+            Some(format!(" {name} {}", base::shell::word(&value?)))
         };
         let options: String = options.into_iter().filter_map(option).collect();
         let off = spec.nodes.iter().filter(|node| hosts.contains(&node.host));

@@ -172,8 +172,5 @@ fn setup(spec: &ClusterSpec, host: &str) -> HostSetup {
 pub fn shown(path: &Path) -> String {
     let here = std::env::current_dir().unwrap_or_else(|_| PathBuf::new());
     let text = path.strip_prefix(here).unwrap_or(path).to_string_lossy();
-    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:".contains(c)) {
-        return text.into_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
+    base::shell::word(&text)
 }

@@ -2,7 +2,7 @@
 
 use super::{
     programs::Programs,
-    session::{COPY_MAX, SCRIPT_MAX, Session, SshError, quote},
+    session::{COPY_MAX, SCRIPT_MAX, Session, SshError},
 };
 
 /// Creates `$stage` in the directory `$1`, and defines `receive NAME BYTES SHA256 [ARGUMENT]`,
@@ -98,7 +98,7 @@ pub(super) async fn join(session: &Session, dir: &str, token: &str) -> Result<()
 pub(super) fn rollback_command(dir: &str) -> String {
     format!(
         "cd {} && mv etcd-node.previous etcd-node && mv etcd-manager.previous etcd-manager && rm -f .etcd-manager-unconfirmed && service etcd restart",
-        quote(dir)
+        base::shell::word(dir)
     )
 }
 

@@ -140,18 +140,10 @@ impl Session {
 
 /// Encodes a script for [`LOADER`]. The braces make a truncated script a syntax error.
 pub(super) fn frame(script: &str, arguments: &[&str]) -> String {
-    let arguments: Vec<String> = arguments.iter().map(|argument| quote(argument)).collect();
+    let arguments: Vec<String> =
+        arguments.iter().map(|argument| base::shell::word(argument)).collect();
     let body = format!("{{ {PRELUDE}\nset -- {}\n{script}\n}}", arguments.join(" "));
     format!("{}\n{body}", body.len())
-}
-
-/// Quotes one word for a POSIX shell.
-pub(super) fn quote(word: &str) -> String {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/._-".contains(letter);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 /// Validates the value of `--ssh`.
