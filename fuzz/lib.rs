@@ -1,6 +1,6 @@
 //! Runs fuzz targets. A target is a unit test next to its parser. In the test suite it gets its
 //! seeds and some mutations of them. When built by `fuzz/run`, the same test runs under libFuzzer.
-//! See docs/fuzzing.md.
+//! See docs/internals/fuzzing.md.
 
 mod allocations;
 #[cfg(feature = "libfuzzer")]

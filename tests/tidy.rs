@@ -1,4 +1,4 @@
-//! Checks the repository conventions. Each failure message states the fix. See docs/testing.md.
+//! Checks the repository conventions. Each failure message states the fix. See docs/internals/testing.md.
 #![expect(clippy::tests_outside_test_module, reason = "this program contains only tests")]
 
 #[path = "tidy/manual.rs"]
@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Which crate may import which (docs/architecture.md, "Crates").
+/// Which crate may import which (docs/internals/architecture.md, "Crates").
 const LAYERS: &[(&str, &[&str])] = &[
     ("base", &[]),
     ("disk", &["base"]),
@@ -577,7 +577,7 @@ fn rules_in(text: &str) -> BTreeSet<u32> {
 
 #[test]
 fn safety_rules_cited_in_code_are_listed_in_the_invariants() {
-    let invariants = read(&root().join("docs/invariants.md"));
+    let invariants = read(&root().join("docs/internals/invariants.md"));
     let mut faults = Vec::new();
     for path in files("src", ".rs") {
         for rule in rules_in(&read(&path)) {
@@ -585,7 +585,7 @@ fn safety_rules_cited_in_code_are_listed_in_the_invariants() {
             let named = row.is_some_and(|row| row.contains("src/"));
             if !named {
                 faults.push(format!(
-                    "{} enforces R{rule}: name the file (`src/…`) in that rule's row of docs/invariants.md",
+                    "{} enforces R{rule}: name the file (`src/…`) in that rule's row of docs/internals/invariants.md",
                     short(&path)
                 ));
             }
@@ -593,7 +593,7 @@ fn safety_rules_cited_in_code_are_listed_in_the_invariants() {
     }
     for rule in 1..=18 {
         if !invariants.contains(&format!("| R{rule} |")) {
-            faults.push(format!("docs/invariants.md: R{rule} has no row"));
+            faults.push(format!("docs/internals/invariants.md: R{rule} has no row"));
         }
     }
     none(&faults);
@@ -604,9 +604,9 @@ fn paths_in_the_documents_exist() {
     let mut faults = Vec::new();
     for document in [
         "README.md",
-        "docs/architecture.md",
-        "docs/invariants.md",
-        "docs/testing.md",
+        "docs/internals/architecture.md",
+        "docs/internals/invariants.md",
+        "docs/internals/testing.md",
         "docs/on-disk.md",
     ] {
         let text = read(&root().join(document));
@@ -643,11 +643,11 @@ fn error_codes_and_pages_match() {
     }
     let mut faults = Vec::new();
     for (code, path) in &codes {
-        if !root().join(format!("docs/errors/{code}.md")).exists() {
-            faults.push(format!("{path}: {code} needs a page docs/errors/{code}.md"));
+        if !root().join(format!("docs/reference/errors/{code}.md")).exists() {
+            faults.push(format!("{path}: {code} needs a page docs/reference/errors/{code}.md"));
         }
     }
-    for page in files("docs/errors", ".md") {
+    for page in files("docs/reference/errors", ".md") {
         let name = page.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         if name.starts_with("E-") && !codes.contains_key(&name) {
             faults.push(format!("{}: no source file uses the error code {name}", short(&page)));

@@ -59,7 +59,7 @@ pub(crate) struct Measured {
 
 impl Load {
     /// Parses `CALL-N`, where N is the number of clients, or the rate of `steady`. The suffix
-    /// `-leader` sends all requests to the leader. See docs/performance.md.
+    /// `-leader` sends all requests to the leader. See docs/etcd-node/performance.md.
     pub(crate) fn named(name: &str) -> Result<Self> {
         let (base, leader_only) = match name.strip_suffix("-leader") {
             Some(base) => (base, true),

@@ -1,6 +1,6 @@
 //! The one table of the conditions that keep an operation from starting. Pure.
 //!
-//! docs/concurrency.md shows the table, and a test keeps it current.
+//! docs/reference/concurrency.md shows the table, and a test keeps it current.
 
 use control::{ControlState, GoalOutcome};
 use spec::Goal;
@@ -173,7 +173,7 @@ mod tests {
         let (names, rule) =
             (conditions.map(|(_, name)| name).join(" | "), "---|".repeat(conditions.len()));
         let table = format!("| Operation | {names} |\n|---|{rule}\n{}", rows.concat());
-        assert!(include_str!("../../docs/concurrency.md").contains(&table), "{table}");
+        assert!(include_str!("../../docs/reference/concurrency.md").contains(&table), "{table}");
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! Certificates of hosts that have an issuer: renewal, revocation, and the call through which an
-//! operator rotates the CA. See docs/decisions/0032.
+//! operator rotates the CA. See docs/internals/decisions/0032.
 
 pub(crate) mod call;
 pub(crate) mod renewal;

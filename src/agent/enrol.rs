@@ -1,4 +1,4 @@
-//! Enrolment: how a new host obtains its certificates (docs/decisions/0034-enrolment.md).
+//! Enrolment: how a new host obtains its certificates (docs/internals/decisions/0034-enrolment.md).
 //!
 //! The workstation creates a [`Token`] for one host, and `etcd-manager join` stores it there as a
 //! [`Pending`] enrolment. The agent then waits on its port until an operator of the token's CA

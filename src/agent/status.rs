@@ -1,4 +1,4 @@
-//! The output of `status`: a stable JSON document (docs/status-json.md), and its rendering as a
+//! The output of `status`: a stable JSON document (docs/reference/status-json.md), and its rendering as a
 //! table. Fields that end in `_ms` are Unix times in milliseconds unless noted otherwise.
 
 mod advice;

@@ -128,7 +128,7 @@ pub fn look_into(disk: &dyn Disk, folder: &Path) -> io::Result<SavedFolder> {
         bolt::Reader::open(disk, &database).and_then(|it| it.buckets()).map_err(bolt_error)?;
     let has = |wanted: &[u8]| buckets.iter().any(|name| name == wanted);
     if !has(b"key") {
-        let text = "it contains only v2 keys, because `etcdctl backup` includes the v3 keys only with --with-v3. To restore it anyway, with no v3 keys, see \"Restore v2 keys\" in docs/api-v2.md";
+        let text = "it contains only v2 keys, because `etcdctl backup` includes the v3 keys only with --with-v3. To restore it anyway, with no v3 keys, see \"Restore v2 keys\" in docs/etcd-node/api-v2.md";
         return Err(damaged(text));
     }
     let facts = Some(read_database(disk, &database)?);

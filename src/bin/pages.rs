@@ -118,7 +118,7 @@ const CTL_ENDING: &str = ".SH FILES
 \\fI/usr/lib/etcd\\-manager/etcdctl\\fR
 This program. Run it with \\fBetcd\\-manager ctl\\fR, or link it into the PATH.
 .TP
-\\fI/usr/share/doc/etcd\\-manager/docs/etcdctl.md\\fR
+\\fI/usr/share/doc/etcd\\-manager/docs/etcd-node/etcdctl.md\\fR
 Exit statuses, the commands of API v2, and the differences from upstream.
 .SH \"SEE ALSO\"
 .BR etcdctl (1em),

@@ -73,11 +73,15 @@ pub enum ConfigError {
         "{location} sets `{name}`, which is not supported. Write the keys to a file with `aws configure export-credentials --format env`, and add AWS_REGION and any AWS_ENDPOINT_URL"
     )]
     UnsupportedSetting { location: String, name: String },
-    #[error("{location} has an unknown setting; correct or remove it (docs/object-stores.md)")]
+    #[error(
+        "{location} has an unknown setting; correct or remove it (docs/guides/backup/object-stores.md)"
+    )]
     UnknownSetting { location: String },
     #[error("{origin}: {name}: {reason}")]
     InvalidSetting { origin: String, name: String, reason: String },
-    #[error("{origin} has no credentials for this store; set {usual} (docs/object-stores.md)")]
+    #[error(
+        "{origin} has no credentials for this store; set {usual} (docs/guides/backup/object-stores.md)"
+    )]
     NoCredentials { origin: String, usual: &'static str },
     /// The client library rejected the settings.
     #[error("{origin}: {reason}")]

@@ -63,13 +63,13 @@ pub(crate) enum Command {
     ///
     /// The cluster is added to your contexts file, and becomes the current context.
     ///
-    /// For a trial on one machine, see docs/first-cluster.md instead.
+    /// For a trial on one machine, see docs/start/first-cluster.md instead.
     Init(init::Init),
     /// Prepare this machine as a host of a cluster, using a join token
     ///
     /// Creates the nodes' user, writes agent.toml and starts the service. The agent then waits until
     /// `apply` on the workstation enrols it. It is safe to run this again. See
-    /// docs/operations/join.md.
+    /// docs/guides/setup/join.md.
     Join(join::Join),
     /// Print a new join token for a host
     ///
@@ -84,18 +84,18 @@ pub(crate) enum Command {
     ///
     /// Data, membership and processes are not changed. An init script or unit that starts etcd at
     /// boot is changed to start the agent instead, and a copy of the original is kept. See
-    /// docs/operations/adopt.md.
+    /// docs/guides/setup/adopt.md.
     Adopt(adopt::Adopt),
     /// Move the data of a cluster that cannot be adopted into a new cluster
     ///
     /// Only reads from the source. Copies a snapshot and follows later changes. The new cluster opens
     /// once you confirm that writers are stopped, and the source no longer changes. Run the same
-    /// command to resume after an interruption. See docs/operations/migrate.md.
+    /// command to resume after an interruption. See docs/guides/setup/migrate.md.
     Migrate(migrate::Migrate),
     /// Copy the API v2 keys into v3, and optionally delete them
     ///
     /// Includes hidden keys, and turns TTLs into leases. An existing v3 key that differs stops the
-    /// copy. The command can be repeated at any time. See docs/operations/migrate-v2.md.
+    /// copy. The command can be repeated at any time. See docs/guides/setup/migrate-v2.md.
     #[command(name = "migrate-v2")]
     MigrateV2(migrate_v2::MigrateV2),
     /// Show the steps that `apply` would take, without changing anything
@@ -109,35 +109,35 @@ pub(crate) enum Command {
     /// Change the applied spec in an editor, review the plan and apply it
     ///
     /// Uses $VISUAL, else $EDITOR, else vi. An edit that is not applied is kept in a file. See
-    /// docs/operations/daily.md.
+    /// docs/guides/change/daily.md.
     Edit(edit::Edit),
     /// Show members, roles and health
     Status(status::Status),
     /// Show a live, full-screen view of health, activity, load and backups
     ///
     /// Keys open a member's log, the plan and the events; press ? for a list. Nothing is changed.
-    /// `status --watch` is the plain-text equivalent. See docs/operations/top.md.
+    /// `status --watch` is the plain-text equivalent. See docs/guides/monitor/top.md.
     Top(top::Top),
     /// Serve a read-only web page with health, charts, restorable points and events
     ///
     /// Listens on 127.0.0.1 and prints a URL with a random token. The page shows what your
-    /// credentials can read, so keep the URL private. See docs/operations/dashboard.md.
+    /// credentials can read, so keep the URL private. See docs/guides/monitor/dashboard.md.
     Dashboard(dashboard::Dashboard),
     /// Check ports, clocks, disks, permissions, certificates, backups and settings
     ///
     /// Checks every host of the cluster, and prints a remedy for each finding. Works without a
     /// quorum, before the first apply, and on this host without an agent. Exits with status 1 if a
-    /// check finds a problem. See docs/operations/doctor.md.
+    /// check finds a problem. See docs/guides/repair/doctor.md.
     Doctor(doctor::Doctor),
     /// Write an archive of status, checks, events, logs and configuration for a bug report
     ///
     /// Keys, passwords, credentials and stored values are left out. An existing file is never
-    /// overwritten. See docs/operations/doctor.md.
+    /// overwritten. See docs/guides/repair/doctor.md.
     SupportBundle(support_bundle::SupportBundle),
     /// Save the addresses and credentials of clusters, and switch between them
     ///
     /// With a context, commands need no spec file and no certificate options. See
-    /// docs/operations/contexts.md.
+    /// docs/guides/setup/contexts.md.
     Context(context::ContextCommand),
     /// Print a node's environment variables
     Env(env::Env),
@@ -168,7 +168,7 @@ pub(crate) enum Command {
     /// Run etcdctl with the cluster's endpoints and credentials
     ///
     /// The options below must come first; everything after them goes to etcdctl. `ctl help` lists
-    /// its commands. Exits with etcdctl's status. See docs/etcdctl.md.
+    /// its commands. Exits with etcdctl's status. See docs/etcd-node/etcdctl.md.
     Ctl(ctl::Ctl),
     /// List, add, remove, replace or move nodes
     ///
@@ -182,7 +182,7 @@ pub(crate) enum Command {
     /// Recover from permanent loss of quorum
     ///
     /// Shows the state of each voter, which log the recovered cluster would start from, and how
-    /// much data may be lost. Then asks you to type the cluster's name. See docs/recovery.md.
+    /// much data may be lost. Then asks you to type the cluster's name. See docs/reference/recovery.md.
     Recover(recover::Recover),
     /// Manage the control group, which the agents form among themselves
     Control(control::Control),
@@ -191,21 +191,21 @@ pub(crate) enum Command {
     /// Create, list, verify and export backups
     ///
     /// If the spec has a `[backup]` section, the agents create backups automatically. See
-    /// docs/backups.md.
+    /// docs/reference/backups.md.
     Backup(backup::Backup),
     /// Restore the cluster from a backup or to a point in time
     ///
     /// Works on a running cluster and on one that has lost all its data. Shows the state that will
     /// be restored and asks you to type the cluster's name. The current data directories are
-    /// archived. See docs/backups.md.
+    /// archived. See docs/reference/backups.md.
     ///
     /// With --prefix, only those keys are written back and the cluster keeps running. See
-    /// docs/operations/undo.md.
+    /// docs/guides/backup/undo.md.
     Restore(restore::Restore),
     /// Defragment the members to reclaim disk space
     ///
     /// Handles one member at a time, the leader last. If the space quota was exhausted, then clears
-    /// the NOSPACE alarm and tests a write on each member. See docs/operations/full-quota.md.
+    /// the NOSPACE alarm and tests a write on each member. See docs/guides/repair/full-quota.md.
     Defrag(defrag::Defrag),
     /// List or delete archived data directories
     Archives(archives::Archives),

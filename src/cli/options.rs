@@ -105,7 +105,7 @@ impl Convert for AgentArgs {
 /// The client's credentials for agents that use TLS, or the context that supplies them.
 #[derive(Debug, Args)]
 pub(crate) struct TlsArgs {
-    /// Use this cluster's saved addresses and credentials (docs/operations/contexts.md)
+    /// Use this cluster's saved addresses and credentials (docs/guides/setup/contexts.md)
     #[arg(long, value_name = "NAME", env = "ETCD_MANAGER_CONTEXT", hide_env_values = true)]
     #[arg(help_heading = CONNECTION)]
     context: Option<String>,
@@ -147,7 +147,7 @@ impl Convert for TlsArgs {
 #[derive(Debug, Args)]
 pub(crate) struct SshArgs {
     /// Check and set up the hosts over SSH, as root or as a user with passwordless sudo
-    /// (docs/operations/ssh.md)
+    /// (docs/guides/setup/ssh.md)
     #[arg(long, value_name = "USER", value_parser = user_name)]
     ssh: Option<String>,
     /// Directory with the etcd-manager and etcd-node to install. Repeat it for other architectures

@@ -18,7 +18,7 @@ use crate::{
     ui::{Ui, UiOptions},
 };
 
-/// Runs one command; returns its exit code (docs/exit-codes.md).
+/// Runs one command; returns its exit code (docs/reference/exit-codes.md).
 pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environment) -> u8 {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     if arguments.get(1).is_some_and(|first| first == "shim") {

@@ -1,6 +1,6 @@
 //! The record of a recovery in the control log: the request, the voters' reports, the chosen seed
 //! and the progress. A new leader agent resumes from this record
-//! (docs/decisions/0025-recovery-is-driven-by-the-control-group.md).
+//! (docs/internals/decisions/0025-recovery-is-driven-by-the-control-group.md).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

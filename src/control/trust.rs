@@ -1,6 +1,6 @@
 //! The hosts' issuers and the revoked serial numbers. Every agent derives its revocation list from
 //! this record, so a host that was down learns of a revocation with the rest of the log. See
-//! docs/decisions/0032.
+//! docs/internals/decisions/0032.
 
 use std::collections::{BTreeMap, BTreeSet};
 

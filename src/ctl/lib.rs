@@ -1,5 +1,5 @@
 //! `etcdctl`: the command-line client for any etcd cluster, with the commands, output and exit
-//! statuses of upstream's 3.7. docs/etcdctl.md lists the differences.
+//! statuses of upstream's 3.7. docs/etcd-node/etcdctl.md lists the differences.
 //!
 //! [`run`] parses the arguments (`commands`), and runs one command on a single-threaded runtime.
 //! A command gets a `Client` from its `Context`, sends requests (`rpc`), and hands the response to

@@ -1,5 +1,5 @@
 //! Converts a stopped member's data directory in place, between stock etcd and `etcd-node`. See
-//! docs/operations/convert.md.
+//! docs/etcd-node/convert.md.
 //!
 //! Both programs use the same log and `.snap` files, so only the database changes. The file
 //! `member/snap/db` decides who owns the directory: it is stock etcd's database, or the guard file.

@@ -4,7 +4,7 @@
 //!
 //! All work happens on a copy of the store, so the data directory, ours or a Go etcd's, is not
 //! modified. Configuration changes that the store has not applied are skipped, because the restore
-//! defines the members. See docs/decisions/0024-a-recovery-builds-one-image.md.
+//! defines the members. See docs/internals/decisions/0024-a-recovery-builds-one-image.md.
 
 pub mod command;
 

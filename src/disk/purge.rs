@@ -114,7 +114,7 @@ mod tests {
         (root, archive)
     }
 
-    /// Covers safety rule R4 (docs/invariants.md).
+    /// Covers safety rule R4 (docs/internals/invariants.md).
     #[test]
     fn purging_does_not_follow_links() {
         let (root, archive) = archived();
@@ -126,7 +126,7 @@ mod tests {
         assert!(root.path().join("live/kept").exists());
     }
 
-    /// Covers safety rule R4 (docs/invariants.md).
+    /// Covers safety rule R4 (docs/internals/invariants.md).
     #[test]
     fn links_and_other_places_are_refused() {
         let (root, archive) = archived();
@@ -146,7 +146,7 @@ mod tests {
         assert!(root.path().join("live").exists() && archive.join("n1/member").exists());
     }
 
-    /// Covers safety rule R4 (docs/invariants.md).
+    /// Covers safety rule R4 (docs/internals/invariants.md).
     #[test]
     fn an_archive_with_a_locked_file_is_not_purged() {
         let (_root, archive) = archived();

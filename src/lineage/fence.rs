@@ -205,7 +205,7 @@ impl Fence {
     /// again, but the epoch cannot be reused.
     ///
     /// An accepted choice is released only if this attempt made it. A choice that the attempt
-    /// adopted may have been opened by its author (docs/decisions/0008-holes-the-model-found.md).
+    /// adopted may have been opened by its author (docs/internals/decisions/0008-holes-the-model-found.md).
     #[must_use]
     pub fn abort(&self, attempt: Attempt) -> Self {
         let ends = match &self.hold {

@@ -10,7 +10,7 @@
 //! [`bound`] limits the possible data loss, [`combine`] extends the chosen log with backups and
 //! deltas, and [`start::action`] decides what to do with a single member. The model checker in
 //! `model/` explores failures during a recovery
-//! (docs/decisions/0007-recovery-is-checked-by-a-model.md).
+//! (docs/internals/decisions/0007-recovery-is-checked-by-a-model.md).
 
 mod barrier;
 mod candidates;

@@ -131,7 +131,7 @@ fn reach(evidence: &Evidence, voter: MemberId, seed: &LogPosition) -> Option<Res
 /// agent saw the node exit, or the log reaches the reservation.
 ///
 /// Satisfying the high-water mark is not enough. Marks lag, so a disk rolled back to just after the
-/// last mark would pass (docs/decisions/0008-holes-the-model-found.md).
+/// last mark would pass (docs/internals/decisions/0008-holes-the-model-found.md).
 fn complete_log(evidence: &Evidence, voter: MemberId) -> Option<LogPosition> {
     let Class::Live(log) = evidence.class(voter) else { return None };
     let (_, word) = evidence.witnesses().find(|(member, _)| *member == voter)?;

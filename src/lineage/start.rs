@@ -1,5 +1,5 @@
 //! The member-start table, which maps every combination of facts about a member to one action. A
-//! test enumerates all combinations, and another compares the rows with `docs/member-start.md`.
+//! test enumerates all combinations, and another compares the rows with `docs/internals/member-start.md`.
 
 mod table;
 #[cfg(test)]
@@ -16,7 +16,7 @@ macro_rules! fact {
         impl $name {
             pub const ALL: &[Self] = &[$(Self::$variant),*];
 
-            /// The value's label in `docs/member-start.md`.
+            /// The value's label in `docs/internals/member-start.md`.
             #[must_use]
             pub const fn word(self) -> &'static str {
                 match self { $(Self::$variant => $word),* }

@@ -1,6 +1,6 @@
 //! Lease expiry. Only the primary tracks lease deadlines, and only in memory. The leader becomes
 //! the primary when it has applied the first entry of its term. Each lease then restarts with its
-//! full TTL, or with the remaining TTL of its last checkpoint. See docs/decisions/0023-leases.md.
+//! full TTL, or with the remaining TTL of its last checkpoint. See docs/internals/decisions/0023-leases.md.
 //!
 //! ```text
 //!  apply thread ── granted, revoked, checkpointed ──> Expiry <── renew, remaining ── clients and other members

@@ -1,5 +1,5 @@
 //! Decides which version of etcd a member follows, and whether it may run in its cluster. Used at
-//! startup and by the running server. See docs/node-versions.md.
+//! startup and by the running server. See docs/etcd-node/node-versions.md.
 
 use base::versions::{NodeVersion, Release};
 use state::Membership;

@@ -1,7 +1,7 @@
 //! `etcd-node restore`: builds the data directory for one member of a new cluster. The source is a
 //! backup (`etcdctl snapshot save`) or a stopped member's data directory, ours or a Go etcd's.
 //! Keys of both APIs, leases, users and, by default, alarms are kept; the members, cluster ID and log are new. See
-//! docs/etcd-behaviour.md, "Hashes and snapshots". The directory is for `etcd-node` or stock etcd.
+//! docs/internals/etcd-behaviour.md, "Hashes and snapshots". The directory is for `etcd-node` or stock etcd.
 //!
 //! Everything is built under temporary names, synced, and then renamed: first the log if it is in a
 //! separate directory, then `member`. If the restore is interrupted before the last rename, a node

@@ -1,5 +1,5 @@
 //! Watches: registers watchers and delivers their events. See
-//! docs/decisions/0019-watchers-read-the-history.md.
+//! docs/internals/decisions/0019-watchers-read-the-history.md.
 //!
 //! ```text
 //!  apply thread ── wakes ──> delivery thread ── reads pages of the history ──> groups ──> outbox of each stream ──> client

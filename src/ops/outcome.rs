@@ -1,4 +1,4 @@
-//! Exit statuses, which never change. A test checks docs/exit-codes.md against this table.
+//! Exit statuses, which never change. A test checks docs/reference/exit-codes.md against this table.
 
 use pki::store::PkiError;
 use wire::agentpb::progress;
@@ -126,10 +126,10 @@ mod tests {
 
     #[test]
     fn every_exit_code_is_documented() {
-        let page = include_str!("../../docs/exit-codes.md");
+        let page = include_str!("../../docs/reference/exit-codes.md");
         for (code, meaning) in exit_codes() {
             let row = format!("| {code} | {meaning} |");
-            assert!(page.contains(&row), "docs/exit-codes.md lacks: {row}");
+            assert!(page.contains(&row), "docs/reference/exit-codes.md lacks: {row}");
         }
         let (_, section) = page.split_once("\n## etcd-manager\n").unwrap();
         let section = section.split("\n## ").next().unwrap();

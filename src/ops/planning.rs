@@ -44,7 +44,7 @@ impl RenderedPlan {
         if rules.is_empty() {
             return text.to_owned();
         }
-        format!("{text}\n\nSafety rules (docs/invariants.md):{rules}")
+        format!("{text}\n\nSafety rules (docs/internals/invariants.md):{rules}")
     }
 
     pub fn outcome(&self) -> Outcome {

@@ -446,7 +446,7 @@ async fn run_restore(
         && let Ok(status) = connect::status(agent).await
         && status.members.iter().any(|member| host::tells_full_quota(&member.errors))
     {
-        reporter.error("warning: the restored cluster has exhausted its space quota and rejects writes. Run `etcd-manager defrag --compact` (docs/operations/full-quota.md)");
+        reporter.error("warning: the restored cluster has exhausted its space quota and rejects writes. Run `etcd-manager defrag --compact` (docs/guides/repair/full-quota.md)");
     }
     done
 }

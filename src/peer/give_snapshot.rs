@@ -1,6 +1,6 @@
 //! Serves `GET /members/snapshot` to a member that has lost its key space but still has its log.
 //! The response has the format of a leader's snapshot. Go etcd has no such endpoint. See
-//! docs/decisions/0027-a-lost-key-space-is-taken-from-another-member.md.
+//! docs/internals/decisions/0027-a-lost-key-space-is-taken-from-another-member.md.
 
 use std::sync::Arc;
 

@@ -163,5 +163,5 @@ fn outdated(certificate: &Certificate) -> Option<String> {
     } else {
         return None;
     };
-    Some(format!("{flaw}; see \"Upgrade the certificates\" in docs/operations/certificates.md"))
+    Some(format!("{flaw}; see \"Upgrade the certificates\" in docs/guides/change/certificates.md"))
 }

@@ -304,7 +304,7 @@ impl fmt::Display for Tolerance {
     }
 }
 
-/// A safety rule of docs/invariants.md, by its number.
+/// A safety rule of docs/internals/invariants.md, by its number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Rule(pub u8);
 

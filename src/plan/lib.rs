@@ -6,7 +6,7 @@
 //!
 //! Planning has four stages. `condition` reduces the facts about each node to a few states, `table`
 //! maps those states to a decision, `goals` and `destroy` order the decisions into steps, and
-//! `check` independently tests the result against the safety rules in docs/invariants.md. The crate
+//! `check` independently tests the result against the safety rules in docs/internals/invariants.md. The crate
 //! is pure: it has no I/O, clock, randomness, tasks or channels.
 
 mod action;

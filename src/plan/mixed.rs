@@ -1,5 +1,5 @@
 //! Warns if `etcd-node` and stock etcd will share a cluster and can apply an entry differently. See
-//! docs/compatibility.md, "Mixed clusters".
+//! docs/etcd-node/compatibility.md, "Mixed clusters".
 
 use base::versions::{ApplyFix, Program};
 
@@ -36,7 +36,7 @@ pub(crate) fn warning(observation: &Observation) -> Option<Note> {
         NoteKind::Drift,
         None,
         text,
-        &format!("{remedy} (docs/compatibility.md#mixed-clusters)"),
+        &format!("{remedy} (docs/etcd-node/compatibility.md#mixed-clusters)"),
     ))
 }
 

@@ -1,6 +1,6 @@
 //! Shares the member's file descriptors and memory among connections. When either runs out, the
 //! client that uses the most loses a connection. See
-//! docs/decisions/0030-who-holds-most-gives-way.md.
+//! docs/internals/decisions/0030-who-holds-most-gives-way.md.
 //!
 //! A listener asks the [`Pool`] for a [`Ticket`] for each new connection. The ticket has an
 //! [`Account`], to which every call, unsent response and watcher adds a [`Charge`].

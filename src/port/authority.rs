@@ -2,7 +2,7 @@
 //!
 //! Its maintenance commands dial `passthrough:///http://host:port`, and grpc-go sends everything
 //! after the slashes as `:authority`. Go's server ignores that header, but h2 resets the stream.
-//! See docs/decisions/0003.
+//! See docs/internals/decisions/0003.
 //!
 //! [`AuthorityRewriter`] does the rewriting and this module does the I/O. If the first request is
 //! valid, all later reads go straight to the connection.

@@ -1,6 +1,6 @@
 //! Runs the calls of an HTTP/2 connection inside the connection's task. One worker then reads,
 //! handles and answers a request in one turn, and responses that are ready together go out in one
-//! write. See docs/decisions/0031-a-connection-runs-its-calls.md.
+//! write. See docs/internals/decisions/0031-a-connection-runs-its-calls.md.
 
 #[cfg(test)]
 mod tests;

@@ -16,7 +16,7 @@
 //! Stock etcd knows nothing of records. Its agent keeps a [`StockRecord`] and the fence for it, and sets no marker.
 //!
 //! Each file is one checksummed JSON value, replaced atomically and durably. A file that exists but cannot be read is
-//! *unknown*, never absent (R13). See docs/decisions/0009-records-outside-the-data-dir.md.
+//! *unknown*, never absent (R13). See docs/internals/decisions/0009-records-outside-the-data-dir.md.
 
 mod error;
 mod marker;

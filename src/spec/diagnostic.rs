@@ -12,7 +12,7 @@ const MISTAKES_MAX: usize = 200;
 
 macro_rules! codes {
     ($($name:ident = $text:literal),* $(,)?) => {
-        /// A stable error code. Each has a page in docs/errors.
+        /// A stable error code. Each has a page in docs/reference/errors.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Code {
             $(#[doc = $text] $name,)*

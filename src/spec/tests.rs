@@ -66,7 +66,7 @@ fn every_code_is_shown_by_some_bad_spec_and_has_its_page() {
     let all: BTreeSet<Code> = Code::ALL.iter().copied().collect();
     assert_eq!(seen, all);
     for code in all {
-        let page = root().join(format!("docs/errors/{code}.md"));
+        let page = root().join(format!("docs/reference/errors/{code}.md"));
         let text = std::fs::read_to_string(&page).unwrap_or_default();
         assert!(text.starts_with(&format!("# {code}")), "{} is missing", page.display());
     }
@@ -400,7 +400,7 @@ fn record(spec: &ClusterSpec) -> Lineage {
     Lineage::first(spec, uuid::Uuid::nil())
 }
 
-/// Covers safety rule R2 (docs/invariants.md).
+/// Covers safety rule R2 (docs/internals/invariants.md).
 #[test]
 fn token_members_and_state_come_from_the_record_not_the_spec() {
     let mut spec = three_hosts();
@@ -414,7 +414,7 @@ fn token_members_and_state_come_from_the_record_not_the_spec() {
     assert!(all["ETCD_INITIAL_CLUSTER"].starts_with("etcd_conf1=http://10.0.34.15:2380,"));
 }
 
-/// Covers safety rule R2 (docs/invariants.md).
+/// Covers safety rule R2 (docs/internals/invariants.md).
 #[test]
 fn a_sealed_record_stays_sealed() {
     let spec = three_hosts();

@@ -1,5 +1,5 @@
 //! Alarms. They are raised and cleared through the log, stored in the backend, and block requests
-//! on every member. See docs/etcd-behaviour.md, "Keys and transactions" and "The store's buckets".
+//! on every member. See docs/internals/etcd-behaviour.md, "Keys and transactions" and "The store's buckets".
 
 use std::{
     collections::BTreeSet,

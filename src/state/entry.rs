@@ -1,5 +1,5 @@
 //! Decodes normal log entries, which are in either the v2 or the v3 format. See
-//! docs/etcd-behaviour.md, "The log's entries".
+//! docs/internals/etcd-behaviour.md, "The log's entries".
 
 use base::Index;
 use bytes::Bytes;

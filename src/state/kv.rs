@@ -1,5 +1,5 @@
 //! The MVCC key-value store, which holds all revisions since the last compaction. See
-//! docs/etcd-behaviour.md, "Keys and transactions" and "The store's buckets".
+//! docs/internals/etcd-behaviour.md, "Keys and transactions" and "The store's buckets".
 //!
 //! One applier writes (see [`mod@write`]) while any number of readers read. A write updates the
 //! in-memory index at once, under a revision that readers cannot see yet. The revision is published

@@ -1,5 +1,5 @@
 //! The space quota: the cost of each request, and whether it fits in the backend. See
-//! docs/etcd-behaviour.md, "Keys and transactions".
+//! docs/internals/etcd-behaviour.md, "Keys and transactions".
 
 use base::limits::QUOTA_BACKEND_BYTES_DEFAULT;
 use wire::etcdserverpb::{InternalRaftRequest, PutRequest, RequestOp, TxnRequest, request_op};

@@ -1,5 +1,5 @@
 //! Prepares a backup's store to start a new cluster, by removing the old members and log position.
-//! Keys, leases, users and alarms are kept. See docs/etcd-behaviour.md, "Hashes and snapshots", and
+//! Keys, leases, users and alarms are kept. See docs/internals/etcd-behaviour.md, "Hashes and snapshots", and
 //! etcdutl 3.6.
 
 use std::ops::{Bound, ControlFlow};

@@ -1,6 +1,6 @@
 //! The v2 store: a tree of files in which etcd 3.4 and 3.5 keep the membership and the cluster
 //! version, and the keys of API v2. Its JSON is the content of `.snap` files. Only the log changes
-//! it. See docs/etcd-behaviour.md, "The log's entries" and "Files".
+//! it. See docs/internals/etcd-behaviour.md, "The log's entries" and "Files".
 
 mod content;
 mod event;

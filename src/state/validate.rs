@@ -1,5 +1,5 @@
 //! Validates client requests before they are proposed, like etcd's API layer. See
-//! docs/etcd-behaviour.md, "Keys and transactions".
+//! docs/internals/etcd-behaviour.md, "Keys and transactions".
 
 use std::{
     collections::{BTreeMap, BTreeSet},

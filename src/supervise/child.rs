@@ -181,7 +181,7 @@ pub(crate) fn spawn_hook(
 }
 
 /// Runs `etcd-node inspect --json` on a stopped member and returns its report
-/// (docs/inspect-json.md). Changes no data.
+/// (docs/etcd-node/inspect-json.md). Changes no data.
 ///
 /// # Errors
 /// The command cannot be run, or exits without a report.

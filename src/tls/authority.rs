@@ -2,7 +2,7 @@
 //!
 //! `ca.pem` is the bundle that all hosts trust: the current CA first, then older ones until a
 //! rotation is finished. `ca-key.pem` is the signing key, which need not be on any host that runs a
-//! node. docs/decisions/0010 describes how certificates carry roles.
+//! node. docs/internals/decisions/0010 describes how certificates carry roles.
 
 use std::{
     net::IpAddr,

@@ -103,7 +103,7 @@ impl Certificate {
         !self.dns.is_empty() || !self.ips.is_empty()
     }
 
-    /// Returns the holder's role (docs/decisions/0010), or `None` unless the certificate names
+    /// Returns the holder's role (docs/internals/decisions/0010), or `None` unless the certificate names
     /// exactly one valid role.
     #[must_use]
     pub fn role(&self) -> Option<Role> {
@@ -126,7 +126,7 @@ impl Certificate {
         hosts.next().is_none().then_some(host)
     }
 
-    /// Returns the host whose issuer this is (docs/decisions/0032).
+    /// Returns the host whose issuer this is (docs/internals/decisions/0032).
     #[must_use]
     pub fn issuer_for(&self) -> Option<&str> {
         self.uris.iter().find_map(|uri| uri.strip_prefix(ISSUER_URN))

@@ -4,7 +4,7 @@
 //!
 //! No chain is built here: the leaf must be in the bundle, or be signed directly by a CA in the
 //! bundle. Ordinary leaves that are in the bundle are verified here too, because webpki would
-//! search for their issuer. Called by `chain`; see docs/decisions/0010.
+//! search for their issuer. Called by `chain`; see docs/internals/decisions/0010.
 
 use std::time::Duration;
 

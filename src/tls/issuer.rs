@@ -1,5 +1,5 @@
 //! A host's issuer: an intermediate CA whose key never leaves the host, and from which its agent
-//! renews the host's four certificates. docs/decisions/0032 describes the trust model.
+//! renews the host's four certificates. docs/internals/decisions/0032 describes the trust model.
 //!
 //! [`request`] creates a key on the host, [`Authority::sign_issuer`] signs it on the machine that
 //! has the CA, and [`install`] puts it into use. [`renew`] replaces certificates that are due.

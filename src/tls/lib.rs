@@ -4,7 +4,7 @@
 //! check their files for changes at each handshake, so certificates rotate without a restart or a
 //! background task. A connection never falls back to plain text. [`check()`] validates files before
 //! use, and [`authority`] issues certificates. The cryptography is rustls with aws-lc-rs
-//! ([`provider`]); see docs/decisions/0010.
+//! ([`provider`]); see docs/internals/decisions/0010.
 
 pub mod authority;
 mod certificate;

@@ -1,7 +1,7 @@
 //! Keeps readers' certificates away from the nodes.
 //!
 //! Stock etcd ignores roles, but requires the extended key usage `clientAuth`. A reader's
-//! certificate has a private usage instead, which only agents accept. See docs/decisions/0010.
+//! certificate has a private usage instead, which only agents accept. See docs/internals/decisions/0010.
 
 use rustls::{
     CertificateError, Error, RootCertStore,

@@ -1,5 +1,5 @@
 //! CA bundles, and the rules for which of their certificates may issue others. The rules are Go's;
-//! see docs/decisions/0010.
+//! see docs/internals/decisions/0010.
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,5 @@
 //! Limits the roles and IP addresses that a host's issuer can sign for. Its X.509 name constraints
-//! cover only DNS names. See docs/decisions/0032.
+//! cover only DNS names. See docs/internals/decisions/0032.
 
 use std::time::UNIX_EPOCH;
 

@@ -1,5 +1,5 @@
 //! etcd's write-ahead log and `.snap` files, byte-compatible with etcd 3.4 and 3.5 in both
-//! directions (docs/etcd-behaviour.md, "Files").
+//! directions (docs/internals/etcd-behaviour.md, "Files").
 //!
 //! `consensus` writes through [`Wal`], and gets a [`Replay`] from [`Wal::open`] at startup.
 //! [`scan()`], [`examine()`] and [`read_behind`] read a stopped node's log without modifying it.

@@ -299,7 +299,7 @@ async fn a_snapshot_that_stock_etcd_had_received_but_not_installed_is_used() -> 
     Ok(())
 }
 
-/// Covers safety rule R17 (docs/invariants.md).
+/// Covers safety rule R17 (docs/internals/invariants.md).
 #[tokio::test]
 async fn an_archived_database_that_is_copied_back_loses_no_write_r17() -> Result<()> {
     let mut cluster = Cluster::start(Kind::Real35, 1, &["--snapshot-count=10"]).await?;

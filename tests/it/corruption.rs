@@ -101,7 +101,7 @@ fn assert_repaired(managed: &Managed, before: &Value, victim: usize, user: &[&st
     Ok(())
 }
 
-/// Covers safety rule R5 (docs/invariants.md).
+/// Covers safety rule R5 (docs/internals/invariants.md).
 #[test]
 fn the_command_that_status_prints_replaces_the_member_and_clears_the_alarm() -> Result<()> {
     let metrics = Port::take()?;

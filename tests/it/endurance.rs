@@ -1,4 +1,4 @@
-//! The endurance test: no resource of a busy three-host cluster keeps growing. See docs/endurance.md.
+//! The endurance test: no resource of a busy three-host cluster keeps growing. See docs/internals/endurance.md.
 
 mod clients;
 mod cluster;

@@ -148,7 +148,7 @@ async fn errors_for_malformed_bodies_match_stock_etcd() -> Result<()> {
                 if kind == Kind::Real34 && UNKNOWN_TO_34.iter().any(|name| body.contains(name)) {
                     continue;
                 }
-                // The stock gateway drops this error, and may never respond (docs/compatibility.md).
+                // The stock gateway drops this error, and may never respond (docs/etcd-node/compatibility.md).
                 if route.takes_many && is_second_gateway(kind) {
                     let rest = format!("X: y\r\n\r\n{body}");
                     let mine =

@@ -49,7 +49,7 @@ fn ours_image(arguments: &[String]) -> Result<ctl::Said> {
     run(oracle::server(Kind::Ours)?, &[&["image".to_owned()], arguments].concat())
 }
 
-/// Covers safety rule R7 (docs/invariants.md).
+/// Covers safety rule R7 (docs/internals/invariants.md).
 #[tokio::test]
 async fn a_store_that_fails_its_checksums_is_replaced_by_a_complete_log_or_refused() -> Result<()> {
     for (flags, has_complete_log) in [(&[][..], true), (&["--snapshot-count=5"][..], false)] {

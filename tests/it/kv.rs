@@ -87,7 +87,7 @@ impl Pair {
             };
             for at in start..=revision {
                 let expected = calls::hash(&mut real, at).await;
-                // etcd remembers the hashes of its recent compactions (docs/compatibility.md).
+                // etcd remembers the hashes of its recent compactions (docs/etcd-node/compatibility.md).
                 if matches!(expected, Answer::Ok { .. }) && at <= compacted {
                     continue;
                 }

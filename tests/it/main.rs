@@ -1,5 +1,5 @@
 //! The system tests, which run real processes on real disks and compare etcd-node with stock etcd.
-//! See docs/testing.md.
+//! See docs/internals/testing.md.
 #![expect(clippy::tests_outside_test_module, reason = "a test program holds nothing else")]
 
 mod agent;

@@ -13,9 +13,9 @@ use crate::harness::{
     wait,
 };
 
-const TUTORIAL: &str = include_str!("../../docs/first-cluster.md");
-const RESTORE: &str = include_str!("../../docs/operations/restore.md");
-const RECOVER: &str = include_str!("../../docs/operations/recover.md");
+const TUTORIAL: &str = include_str!("../../docs/start/first-cluster.md");
+const RESTORE: &str = include_str!("../../docs/guides/backup/restore.md");
+const RECOVER: &str = include_str!("../../docs/guides/repair/recover.md");
 
 /// The time limit for all commands of a page.
 const PAGE_MAX: Duration = Duration::from_secs(200);

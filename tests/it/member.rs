@@ -120,7 +120,7 @@ fn events_record_the_decisions(managed: &Managed) -> Result<()> {
     Ok(())
 }
 
-/// Covers safety rule R4 (docs/invariants.md).
+/// Covers safety rule R4 (docs/internals/invariants.md).
 fn archives_are_listed_and_purged(managed: &Managed, status: &Value) -> Result<()> {
     let list = || -> Result<Vec<Value>> {
         let output = done(managed, &["archives", "list", "--output", "json"])?;

@@ -110,7 +110,7 @@ fn an_attempt_that_finds_no_log_is_aborted_without_waiting() -> Result<()> {
     Ok(())
 }
 
-/// Covers safety rule R7 (docs/invariants.md).
+/// Covers safety rule R7 (docs/internals/invariants.md).
 #[test]
 fn an_outvoted_sole_survivor_is_not_recovered_from() -> Result<()> {
     let managed =

@@ -14,7 +14,7 @@ use crate::{
     manual::blocks,
 };
 
-const TUTORIAL: &str = include_str!("../../docs/three-hosts.md");
+const TUTORIAL: &str = include_str!("../../docs/start/three-hosts.md");
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/ssh.sh");
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 

@@ -1,6 +1,6 @@
 //! The reference versions of etcd, which `scripts/oracle` puts into `.cache/oracle`.
 //!
-//! The Go modules in the subdirectories pin 3.5 and later; docs/testing.md shows how to update them.
+//! The Go modules in the subdirectories pin 3.5 and later; docs/internals/testing.md shows how to update them.
 
 mod skip;
 

@@ -4,7 +4,7 @@
 #
 # Usage, as root: adopt.sh ROOT PACKAGE ETCD_DIR script|unit
 #
-# ROOT is a root file system with systemd (docs/testing.md) and is not modified. ETCD_DIR holds a stock etcd and
+# ROOT is a root file system with systemd (docs/internals/testing.md) and is not modified. ETCD_DIR holds a stock etcd and
 # etcdctl.
 set -u
 root=$(realpath "$1") package=$(realpath "$2") programs=$(realpath "$3") how=$4

@@ -4,7 +4,7 @@
 #
 # Usage, as root: defaults.sh ROOT PACKAGE
 #
-# ROOT is a Debian root file system with systemd (docs/testing.md) and is not modified.
+# ROOT is a Debian root file system with systemd (docs/internals/testing.md) and is not modified.
 set -u
 root=$(realpath "$1") package=$(realpath "$2")
 kind=${package##*.}

@@ -4,7 +4,7 @@
 #
 # Usage, as root: hosts.sh ROOT FIRST.deb SECOND.deb
 #
-# ROOT is a root file system with sysvinit or systemd (docs/testing.md) and is not modified. The containers are removed
+# ROOT is a root file system with sysvinit or systemd (docs/internals/testing.md) and is not modified. The containers are removed
 # on exit.
 set -u
 root=$(realpath "$1") first=$(realpath "$2") second=$(realpath "$3")

@@ -6,7 +6,7 @@
 #
 # PROGRAMS holds etcd-manager and etcd-node, and ETCD_DIR a stock etcdctl. The third argument sets authentication.
 # BINARY is another etcd to run as the nodes, for comparison. Logs are kept after a failure, or with KEEP=1. Requires
-# the Debian packages listed in docs/testing.md.
+# the Debian packages listed in docs/internals/testing.md.
 set -u
 refuse() { echo "patroni.sh: $*" >&2; exit 2; }
 [[ ${3:-} =~ ^(off|on)$ ]] || refuse "usage: patroni.sh PROGRAMS ETCD_DIR off|on [BINARY]"
@@ -14,7 +14,7 @@ programs=$(realpath "$1") etcdctl=$(realpath "$2")/etcdctl auth=$3 binary=${4:+$
 postgres=$(printf '%s\n' /usr/lib/postgresql/*/bin | sort -V | tail -n 1)
 [ "$(id -u)" = 0 ] || refuse "needs root, to run PostgreSQL as its user"
 for program in "$programs/etcd-manager" "${binary:-$programs/etcd-node}" "$etcdctl" "$postgres/initdb" patroni jq ss pgrep; do
-    command -v "$program" >/dev/null || refuse "$program is missing (docs/testing.md)"
+    command -v "$program" >/dev/null || refuse "$program is missing (docs/internals/testing.md)"
 done
 # These variables could point at the caller's own clusters.
 unset "${!ETCD@}" "${!PATRONI@}" "${!PG@}"

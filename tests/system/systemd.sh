@@ -4,7 +4,7 @@
 # Usage, as root: systemd.sh ROOT FIRST SECOND
 #
 # FIRST and SECOND are both .deb or both .rpm, and SECOND has the higher version. ROOT is a Debian root file system with
-# systemd, dbus, adduser, procps and rpm (docs/testing.md) and is not modified. The container is removed on exit.
+# systemd, dbus, adduser, procps and rpm (docs/internals/testing.md) and is not modified. The container is removed on exit.
 set -u
 root=$(realpath "$1") first=$(realpath "$2") second=$(realpath "$3")
 kind=${first##*.}

@@ -4,7 +4,7 @@
 # Usage, as root: sysvinit.sh ROOT FIRST SECOND
 #
 # FIRST and SECOND are both .deb or both .rpm, and SECOND has the higher version. ROOT is a Debian root file system with
-# sysvinit (docs/testing.md) and is not modified. The container is removed on exit.
+# sysvinit (docs/internals/testing.md) and is not modified. The container is removed on exit.
 set -u
 root=$(realpath "$1") first=$(realpath "$2") second=$(realpath "$3")
 kind=${first##*.}
@@ -27,7 +27,7 @@ mode /etc/etcd-manager 750 root:etcd; mode /etc/etcd-manager/agent.toml 644 root
 for page in 1/etcd-manager.1 1/etcd-manager-apply.1 8/etcd-node.8; do
     ls "$work/root/usr/share/man/man$page"* >/dev/null || failed "no man page $page"
 done
-for page in "$here"/../../docs/{,*/}*.md; do
+for page in "$here"/../../docs/{,*/,*/*/}*.md; do
     page=${page#"$here"/../../}
     [ -f "$work/root/usr/share/doc/etcd-manager/$page" ] || failed "the package lacks $page"
 done

@@ -1,5 +1,5 @@
 //! The agent's metrics port: plain HTTP with `/metrics` for Prometheus and `/health`. See
-//! docs/metrics.md.
+//! docs/reference/metrics.md.
 
 mod page;
 

@@ -11,7 +11,7 @@ use tls::{CertificateFiles, issuer};
 use super::{Check, ENROL, Finding, Subject};
 use crate::config_warnings::check_agent_file;
 
-const RENEW: &str = "renew or replace it as docs/operations/certificates.md describes";
+const RENEW: &str = "renew or replace it as docs/guides/change/certificates.md describes";
 /// The advice at the end of the error for an expired certificate.
 const ISSUE_NEW: &str = ". Issue a new one";
 
@@ -61,7 +61,7 @@ fn issuer_key(subject: &Subject, dir: &Path, host: &str) -> Option<Finding> {
     } else {
         format!(
             "run `etcd-manager token {host}` on the workstation, `etcd-manager join --again` with \
-             that token on the host, then `etcd-manager apply` (docs/operations/join.md)"
+             that token on the host, then `etcd-manager apply` (docs/guides/setup/join.md)"
         )
     };
     unreadable(subject, Check::Certificates, &key)
@@ -147,7 +147,7 @@ pub(super) fn backups(subject: &Subject) -> Vec<Finding> {
             Some(Finding::problem(
                 Check::Backups,
                 text,
-                "correct the credentials (docs/object-stores.md)",
+                "correct the credentials (docs/guides/backup/object-stores.md)",
             ))
         }));
     }

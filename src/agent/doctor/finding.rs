@@ -1,4 +1,4 @@
-//! The result of one check (docs/operations/doctor.md), and the findings that `status` implies. Pure.
+//! The result of one check (docs/guides/repair/doctor.md), and the findings that `status` implies. Pure.
 
 use std::fmt::Display;
 
@@ -151,6 +151,6 @@ fn of_warning(report: &StatusReport, warning: &str) -> Finding {
         let finding = if failure == Some(warning) { Finding::problem } else { Finding::warning };
         return finding(Check::Backups, text, remedy);
     }
-    let remedy = remedy.unwrap_or("see docs/operations/troubleshooting.md");
+    let remedy = remedy.unwrap_or("see docs/guides/repair/troubleshooting.md");
     Finding::warning(Check::Cluster, text, remedy)
 }

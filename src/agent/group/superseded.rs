@@ -1,7 +1,7 @@
 //! Tracks whether the cluster was recovered without this host. That happens when a host that was
 //! confirmed as lost comes back: the others then have a new control group, and usually a later
 //! epoch. Several such hosts could form a quorum of the old cluster
-//! (docs/decisions/0028-the-earlier-of-two-clusters-gives-way.md).
+//! (docs/internals/decisions/0028-the-earlier-of-two-clusters-gives-way.md).
 //!
 //! `group_membership::superseded_check` polls the other hosts and updates this state.
 

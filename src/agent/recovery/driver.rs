@@ -1,5 +1,5 @@
 //! The leader agent's part of a recovery. Each turn acts on the committed phase, so a new leader
-//! can continue (docs/decisions/0025-recovery-is-driven-by-the-control-group.md).
+//! can continue (docs/internals/decisions/0025-recovery-is-driven-by-the-control-group.md).
 //!
 //! 1. `monitor`, or an operator, commits the start.
 //! 2. `gather` fences the voters and chooses the seed: the member whose log is kept.

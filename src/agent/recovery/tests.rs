@@ -162,7 +162,7 @@ fn past(id: u64, phase: Phase, ended_ms: u64, by_hand: bool) -> Recovery {
 
 const HOUR: u64 = 3_600_000;
 
-/// Covers safety rule R16 (docs/invariants.md).
+/// Covers safety rule R16 (docs/internals/invariants.md).
 #[test]
 fn automatic_recovery_obeys_the_mode_and_the_rate_limits() {
     let auto = spec(RecoveryMode::Auto);

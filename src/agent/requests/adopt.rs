@@ -38,7 +38,7 @@ pub(crate) enum AdoptError {
     #[error(
         "cannot adopt: this agent manages cluster {0:?}, and each cluster needs its own agents. \
          Give the spec its own `dir` under [cluster] and, on several hosts, its own `port` under \
-         [agent] (docs/operations/adopt.md)"
+         [agent] (docs/guides/setup/adopt.md)"
     )]
     OtherCluster(String),
     #[error("cluster changes are paused; run `etcd-manager resume` first")]

@@ -64,7 +64,7 @@ pub(super) fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Ve
         let then = if is_automatic {
             "The agents are trying to free space; see `etcd-manager events`".to_owned()
         } else {
-            format!("Run `etcd-manager {command}` (docs/operations/full-quota.md)")
+            format!("Run `etcd-manager {command}` (docs/guides/repair/full-quota.md)")
         };
         Some(format!("{cause}, so the cluster rejects writes. {then}"))
     } else {
@@ -88,7 +88,7 @@ fn near(members: &[MemberReport]) -> Option<String> {
     };
     (share >= NEAR).then(|| {
         format!(
-            "{}: the database is {} of its {} quota ({} in use). Writes fail at the quota. {remedy} (docs/operations/full-quota.md)",
+            "{}: the database is {} of its {} quota ({} in use). Writes fail at the quota. {remedy} (docs/guides/repair/full-quota.md)",
             member.name,
             shown_bytes(bytes),
             shown_bytes(quota),
@@ -104,7 +104,7 @@ fn soon(members: &[MemberReport]) -> Option<String> {
         let (days, hours) = (left / 86_400, left / 3600);
         let left = if days > 1 { format!("{days} days") } else { format!("{hours} hours") };
         format!(
-            "{}: at the last day's growth rate, the space quota will be full in {left} (docs/operations/full-quota.md)",
+            "{}: at the last day's growth rate, the space quota will be full in {left} (docs/guides/repair/full-quota.md)",
             member.name
         )
     })

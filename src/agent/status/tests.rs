@@ -173,17 +173,20 @@ fn fields(value: &serde_json::Value, into: &mut Vec<String>) {
 
 #[test]
 fn every_field_is_documented() {
-    let page = include_str!("../../../docs/status-json.md");
+    let page = include_str!("../../../docs/reference/status-json.md");
     let mut names = Vec::new();
     fields(&serde_json::to_value(report()).unwrap(), &mut names);
     for name in names {
-        assert!(page.contains(&format!("`{name}`")), "docs/status-json.md lacks `{name}`");
+        assert!(
+            page.contains(&format!("`{name}`")),
+            "docs/reference/status-json.md lacks `{name}`"
+        );
     }
 }
 
 #[test]
 fn no_field_is_documented_that_is_not_there() {
-    let page = include_str!("../../../docs/status-json.md");
+    let page = include_str!("../../../docs/reference/status-json.md");
     let mut names = Vec::new();
     let report = StatusReport {
         rebuilding: Some("restore".to_owned()),
@@ -201,12 +204,15 @@ fn no_field_is_documented_that_is_not_there() {
 
 #[test]
 fn every_exit_cause_is_documented() {
-    let page = include_str!("../../../docs/status-json.md");
+    let page = include_str!("../../../docs/reference/status-json.md");
     for row in &supervise::EXIT_TABLE {
         let serde_json::Value::String(word) = serde_json::to_value(row.cause).unwrap() else {
             panic!("a cause must serialize as a string");
         };
-        assert!(page.contains(&format!("`{word}`")), "docs/status-json.md lacks `{word}`");
+        assert!(
+            page.contains(&format!("`{word}`")),
+            "docs/reference/status-json.md lacks `{word}`"
+        );
     }
 }
 

@@ -76,7 +76,7 @@ fn full(member: &MemberReport) -> Option<String> {
     let copy = member.db_bytes.unwrap_or(0);
     (free < FREE_MIN.max(copy)).then(|| {
         format!(
-            "{name}: low disk space ({} free). Snapshots, defragmentation and recovery need space for a copy of its {} database (docs/operations/disks.md)",
+            "{name}: low disk space ({} free). Snapshots, defragmentation and recovery need space for a copy of its {} database (docs/guides/change/disks.md)",
             shown_bytes(free),
             shown_bytes(copy)
         )

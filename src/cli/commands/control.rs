@@ -37,7 +37,7 @@ pub(crate) enum ControlCommand {
     /// If `status` reports a split control group, this command makes the local group join the newer
     /// one.
     ///
-    /// Asks you to type the cluster's name. See docs/recovery.md.
+    /// Asks you to type the cluster's name. See docs/reference/recovery.md.
     Recover(Recover),
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct Recover {
     /// How long to wait for the reachable agents to join; they keep joining afterwards
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Duration,
-    /// Output format; docs/recovery.md describes the JSON
+    /// Output format; docs/reference/recovery.md describes the JSON
     #[arg(long, value_parser = output_format(), default_value = "text")]
     pub(crate) output: Output,
     #[command(flatten)]

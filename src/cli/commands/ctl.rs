@@ -73,13 +73,13 @@ pub(crate) async fn run(
     }
     if std::env::var_os("ETCDCTL_API").is_some_and(|api| api == "2") {
         ui.error(
-            "warning: `ctl` ignores ETCDCTL_API=2, and does not see v2 keys. For those, run etcdctl directly (docs/etcdctl.md)",
+            "warning: `ctl` ignores ETCDCTL_API=2, and does not see v2 keys. For those, run etcdctl directly (docs/etcd-node/etcdctl.md)",
         );
     }
     let program = installed_etcdctl(&environment.manager).unwrap_or_else(|| "etcdctl".into());
     let error = command(&program, ctl, variables).exec();
     Err(Failure::failed(format!(
-        "cannot run {}: {error}. Install the etcd-manager package, or put etcdctl in the PATH (docs/etcdctl.md)",
+        "cannot run {}: {error}. Install the etcd-manager package, or put etcdctl in the PATH (docs/etcd-node/etcdctl.md)",
         program.display()
     )))
 }

@@ -22,7 +22,7 @@ use crate::{
 pub(crate) struct Doctor {
     #[command(flatten)]
     scope: Parsed<ScopeArgs>,
-    /// Output format; docs/operations/doctor.md describes the JSON
+    /// Output format; docs/guides/repair/doctor.md describes the JSON
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
 }

@@ -34,7 +34,7 @@ pub(crate) struct Events {
     /// Only show events since this age or time, such as `10m` or `2026-11-23T10:00:00Z`
     #[arg(long, value_name = "TIME", value_parser = since)]
     pub(crate) since: Option<Since>,
-    /// Output format; docs/events-json.md describes the JSON
+    /// Output format; docs/reference/events-json.md describes the JSON
     #[arg(long, value_parser = output_format(), default_value = "text")]
     pub(crate) output: Output,
     #[command(flatten)]

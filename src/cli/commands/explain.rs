@@ -1,4 +1,4 @@
-//! `explain`: prints the page of an error code. The pages of docs/errors are embedded in the
+//! `explain`: prints the page of an error code. The pages of docs/reference/errors are embedded in the
 //! program, so they need no installed manual.
 
 use clap::Args;
@@ -7,7 +7,7 @@ use ops::outcome::{Failure, Outcome, USAGE};
 use crate::ui::Ui;
 
 macro_rules! pages {
-    ($($name:literal)*) => { &[$(include_str!(concat!("../../../docs/errors/E-", $name, ".md"))),*] };
+    ($($name:literal)*) => { &[$(include_str!(concat!("../../../docs/reference/errors/E-", $name, ".md"))),*] };
 }
 
 /// Each page starts with the line `# CODE: title`.
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn every_page_is_embedded_and_listed_and_has_a_cause_and_a_fix() {
-        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/errors");
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/errors");
         let mut count = 0;
         for entry in fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();

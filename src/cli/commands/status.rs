@@ -32,12 +32,12 @@ pub(crate) struct Status {
     /// Show all columns and notes, and do not wrap lines
     #[arg(long)]
     wide: bool,
-    /// Keep running, and print changes and events as plain text (docs/operations/top.md)
+    /// Keep running, and print changes and events as plain text (docs/guides/monitor/top.md)
     #[arg(long)]
     watch: bool,
     #[command(flatten)]
     pub(crate) agent_options: Parsed<AgentArgs>,
-    /// Output format; docs/status-json.md describes the JSON
+    /// Output format; docs/reference/status-json.md describes the JSON
     #[arg(long, value_parser = output_format(), default_value = "text")]
     pub(crate) output: Output,
 }

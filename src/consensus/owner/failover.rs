@@ -1,5 +1,5 @@
 //! Replaces a leader whose process has died, without waiting for the election timeout. See
-//! docs/decisions/0040-fast-failover.md.
+//! docs/internals/decisions/0040-fast-failover.md.
 //!
 //! A follower suspects its leader when the leader starts to refuse connections. It then counts
 //! steps of a quarter tick:

@@ -141,7 +141,7 @@ fn check_state(
     Ok(state)
 }
 
-/// etcd's parameters (docs/etcd-behaviour.md, "Raft").
+/// etcd's parameters (docs/internals/etcd-behaviour.md, "Raft").
 fn raft_config(config: &Config, applied: u64) -> raft::Config {
     raft::Config {
         id: config.id.get(),

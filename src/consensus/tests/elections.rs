@@ -101,7 +101,7 @@ fn a_transfer_to_a_dead_member_times_out() {
     assert!(cluster.members[&2].machine().values.contains(&value));
 }
 
-// Covers safety rule R17 (docs/invariants.md).
+// Covers safety rule R17 (docs/internals/invariants.md).
 #[test]
 fn stale_disk_never_votes() {
     let mut cluster = Cluster::led(3, 8);

@@ -35,7 +35,7 @@ async fn close(control: Control, disk: &Arc<dyn Disk>, dir: &Path) {
     tokio::time::timeout(patience, free).await.expect("the log is free");
 }
 
-/// Covers safety rule R13 (docs/invariants.md).
+/// Covers safety rule R13 (docs/internals/invariants.md).
 #[tokio::test]
 async fn committed_entries_survive_a_power_cut() {
     for seed in 0..20 {
@@ -178,7 +178,7 @@ async fn a_lost_log_or_identity_is_not_a_fresh_start() {
     assert!(matches!(lost, ControlError::Lost { .. }), "{lost:?}");
 }
 
-/// Covers safety rule R13 (docs/invariants.md).
+/// Covers safety rule R13 (docs/internals/invariants.md).
 #[tokio::test]
 async fn a_damaged_identity_is_unreadable_not_absent() {
     let directory = tempfile::tempdir().unwrap();

@@ -1,5 +1,5 @@
 //! The event history: one record for each notable control entry, of which the newest are kept.
-//! docs/events-json.md describes the format.
+//! docs/reference/events-json.md describes the format.
 
 use serde::{Deserialize, Serialize};
 use spec::Goal;
@@ -290,12 +290,15 @@ mod tests {
 
     #[test]
     fn every_event_field_is_documented() {
-        let page = include_str!("../../../docs/events-json.md");
+        let page = include_str!("../../../docs/reference/events-json.md");
         let event = Event { requester: Some(String::new()), ..Event::default() };
         let event = serde_json::to_value(event).unwrap();
         let fields = event.as_object().unwrap();
         for field in fields.keys() {
-            assert!(page.contains(&format!("| `{field}` |")), "docs/events-json.md lacks {field}");
+            assert!(
+                page.contains(&format!("| `{field}` |")),
+                "docs/reference/events-json.md lacks {field}"
+            );
         }
         let rows = page.lines().filter(|line| line.starts_with("| `")).count();
         assert_eq!(rows, fields.len(), "and nothing else");

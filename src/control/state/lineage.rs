@@ -364,7 +364,7 @@ mod tests {
         Entry::Spec { base, text, digest, source, needs: 1 }
     }
 
-    /// Covers safety rule R2 (docs/invariants.md).
+    /// Covers safety rule R2 (docs/internals/invariants.md).
     #[test]
     fn only_destroy_ends_a_generation_and_only_after_all_nodes_are_archived() {
         let mut state = ControlState::default();

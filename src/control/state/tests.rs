@@ -53,7 +53,7 @@ fn an_edit_of_an_old_spec_is_rejected() {
     assert_eq!(state.spec.unwrap().text, "two");
 }
 
-/// Covers safety rule R2 (docs/invariants.md).
+/// Covers safety rule R2 (docs/internals/invariants.md).
 #[test]
 fn a_formed_generation_is_permanently_in_state_existing() {
     let prepared = Entry::LineagePrepared { lineage: lineage() };
@@ -66,7 +66,7 @@ fn a_formed_generation_is_permanently_in_state_existing() {
     assert_eq!(state.lineage().unwrap().initial_state, InitialState::Existing);
 }
 
-/// Covers safety rule R2 (docs/invariants.md).
+/// Covers safety rule R2 (docs/internals/invariants.md).
 #[test]
 fn an_aborted_bootstrap_is_replaced_by_a_higher_epoch_only() {
     let mut state = fold(&[Entry::LineagePrepared { lineage: lineage() }, Entry::LineageStarted]);
@@ -77,7 +77,7 @@ fn an_aborted_bootstrap_is_replaced_by_a_higher_epoch_only() {
     assert_eq!(state.lineage.unwrap().phase, BootstrapPhase::Prepared);
 }
 
-/// Covers safety rule R2 (docs/invariants.md).
+/// Covers safety rule R2 (docs/internals/invariants.md).
 #[test]
 fn a_bootstrap_does_not_advance_without_a_prepared_generation() {
     for entry in [Entry::LineageStarted, Entry::LineageFormed] {
@@ -241,7 +241,7 @@ fn an_agent_that_does_not_understand_an_entry_is_named_with_its_build() {
     assert!(group.understands(9) && group.is_told());
 }
 
-/// Covers safety rule R2 (docs/invariants.md).
+/// Covers safety rule R2 (docs/internals/invariants.md).
 #[test]
 fn no_node_joins_a_cluster_that_has_not_formed() {
     let mut state = fold(&formed()[..2]);

@@ -136,7 +136,7 @@ fn damage_is_reported_before_anything_changes() {
     assert!(matches!(refusal(&member, Owner::Stock), ConvertError::Unrepaired { .. }));
 }
 
-/// Covers safety rule R3 (docs/invariants.md).
+/// Covers safety rule R3 (docs/internals/invariants.md).
 #[test]
 fn a_running_or_fenced_member_is_refused() {
     for (from, to) in DIRECTIONS {
@@ -224,7 +224,7 @@ fn a_received_snapshot_that_was_not_installed_is_used_in_either_direction() {
     assert_eq!(member.content(), content);
 }
 
-/// Covers safety rule R17 (docs/invariants.md).
+/// Covers safety rule R17 (docs/internals/invariants.md).
 #[test]
 fn a_stale_database_that_was_copied_back_never_replaces_the_store() {
     let (member, _) = with_old_database();

@@ -13,7 +13,7 @@ Usage:
   etcd-node inspect [--json] [--wal-dir DIR] [--hash-at REVISION] DATA-DIR
     Report the contents and integrity of a stopped member's data directory, without modifying it.
 
-  --json     print one JSON object (docs/inspect-json.md) instead of a table
+  --json     print one JSON object (docs/etcd-node/inspect-json.md) instead of a table
   --wal-dir  the WAL directory (default: DATA-DIR/member/wal)
   --hash-at  also compute the hash of the keys at this revision, as HashKV does
 

@@ -44,7 +44,7 @@ struct Bounds {
 }
 
 impl Bounds {
-    /// Follows etcd's rules: see docs/etcd-behaviour.md, "Hashes and snapshots".
+    /// Follows etcd's rules: see docs/internals/etcd-behaviour.md, "Hashes and snapshots".
     fn hash(&self, scan: Scan<'_>) -> Option<u32> {
         let live = if self.compacted > 0 { self.live_rows(scan)? } else { BTreeSet::new() };
         let mut hash = crc32c::crc32c(Bucket::Key.name().as_bytes());

@@ -1,4 +1,4 @@
-//! The inspection report. docs/inspect-json.md describes every field.
+//! The inspection report. docs/etcd-node/inspect-json.md describes every field.
 
 use serde::Serialize;
 use wal::Judgement;

@@ -63,7 +63,7 @@ fn age_and_count_limits_combine() {
     assert_eq!(chosen(&named), ["n2-d"]);
 }
 
-/// Covers safety rule R4 (docs/invariants.md).
+/// Covers safety rule R4 (docs/internals/invariants.md).
 #[test]
 fn an_archive_that_the_spec_uses_is_protected() {
     let root = tempfile::tempdir().unwrap();

@@ -25,7 +25,7 @@ pub enum ExamineError {
     Unavailable(String),
 }
 
-/// The fields needed from docs/inspect-json.md.
+/// The fields needed from docs/etcd-node/inspect-json.md.
 #[derive(Deserialize)]
 struct Report {
     backend: Store,
@@ -90,7 +90,7 @@ fn finding(store: Store, divergence: &Divergence) -> Result<Finding, ExamineErro
 mod tests {
     use super::*;
 
-    /// Covers safety rule R8 (docs/invariants.md).
+    /// Covers safety rule R8 (docs/internals/invariants.md).
     #[test]
     fn only_a_damaged_or_differing_store_file_confirms_a_verdict() {
         let divergence = Divergence {

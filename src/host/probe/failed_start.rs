@@ -53,7 +53,7 @@ enum Outcome {
     NotDamaged,
 }
 
-/// The fields needed from docs/inspect-json.md.
+/// The fields needed from docs/etcd-node/inspect-json.md.
 #[derive(Deserialize)]
 struct Report {
     wal: Part,

@@ -3,7 +3,7 @@
 //!
 //! After a reboot the agent keeps its nodes stopped until it is sure that it missed no recovery. A
 //! machine that was rolled back as a whole, agent and data, cannot detect that locally (R17,
-//! docs/decisions/0008-holes-the-model-found.md).
+//! docs/internals/decisions/0008-holes-the-model-found.md).
 
 use std::sync::atomic::Ordering;
 

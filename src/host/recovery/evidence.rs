@@ -1,4 +1,4 @@
-//! Converts the report of `etcd-node inspect --json` (docs/inspect-json.md) into recovery evidence.
+//! Converts the report of `etcd-node inspect --json` (docs/etcd-node/inspect-json.md) into recovery evidence.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
 //! Builds the members of a new cluster generation from one image. The seed's host creates the image and the others fetch
 //! it. Each host restores it next to the old data, and swaps the directories once the generation is opened
-//! (docs/decisions/0024-a-recovery-builds-one-image.md).
+//! (docs/internals/decisions/0024-a-recovery-builds-one-image.md).
 //!
 //! ```text
 //!  seed's agent    Image ──> DATA.eN.image ──┐  (a temporary member verifies it before the opening)

@@ -1,5 +1,5 @@
 //! The guard: a regular file in a data directory that makes stock etcd exit at startup, whoever
-//! starts it and with whichever flags (R3, docs/decisions/0035-a-guard-fences-stock-etcd.md).
+//! starts it and with whichever flags (R3, docs/internals/decisions/0035-a-guard-fences-stock-etcd.md).
 //!
 //! Only the file's existence matters, so placing and removing it are atomic. Archiving leaves it in
 //! place.

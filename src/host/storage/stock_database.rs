@@ -4,7 +4,7 @@ use base::Index;
 use lineage::EntryId;
 use serde::Deserialize;
 
-/// The fields needed from docs/inspect-json.md.
+/// The fields needed from docs/etcd-node/inspect-json.md.
 #[derive(Deserialize)]
 struct Report {
     kind: String,

@@ -1,4 +1,4 @@
-//! Runs one scenario of the model, including those too large for the test suite (docs/testing.md):
+//! Runs one scenario of the model, including those too large for the test suite (docs/internals/testing.md):
 //! `cargo run -p lineage --example explore -- NAME [THREADS [SECONDS]]`. Without a name it lists
 //! the scenarios.
 #![expect(clippy::print_stdout, reason = "a program that reports")]

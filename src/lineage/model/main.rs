@@ -1,5 +1,5 @@
 //! A model check of fencing, recovery decisions and membership changes, using the production
-//! decision code (docs/decisions/0007).
+//! decision code (docs/internals/decisions/0007).
 
 mod attempt;
 mod evidence;

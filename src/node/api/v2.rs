@@ -1,5 +1,5 @@
 //! etcd's API v2, which only version 3.5 has. The members endpoints are always served, and the others
-//! with `--enable-v2`. See docs/api-v2.md.
+//! with `--enable-v2`. See docs/etcd-node/api-v2.md.
 
 mod keys;
 mod members;

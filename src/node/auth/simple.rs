@@ -1,6 +1,6 @@
 //! Simple tokens: sixteen random letters, a dot and a log index. Every member records a token in
 //! memory when it applies the Authenticate entry. Each use resets its TTL. See
-//! docs/etcd-behaviour.md, "Users and roles".
+//! docs/internals/etcd-behaviour.md, "Users and roles".
 
 use std::{
     collections::HashMap,

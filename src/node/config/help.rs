@@ -73,7 +73,7 @@ fn support(disposition: Disposition) -> String {
     }
 }
 
-/// Generates docs/flags.md.
+/// Generates docs/etcd-node/flags.md.
 #[cfg(test)]
 fn flags_page() -> String {
     let mut text = "# Flags of etcd-node\n\nGenerated from the flag table with `UPDATE_EXPECT=1 cargo nextest run -p node flags_page`. `etcd-node --help` prints the same information.\n\nThis page lists every flag and [feature gate](#feature-gates) of etcd 3.5.21, 3.6 and 3.7. The defaults are those of 3.5; see [Versions of etcd-node](node-versions.md) for `--etcd-version`. A setting with several names accepts any of them, but not two different values.\n\n- *Served*: the flag works as in etcd.\n- *No effect*: the flag is accepted and ignored, and the log gives the reason.\n- *Refused*: the node does not start if the flag differs from its default.\n\nEach flag has an environment variable: `--data-dir` is `ETCD_DATA_DIR`. A file given with `--config-file` uses the flag names as keys.\n".to_owned();
@@ -132,12 +132,12 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the page is written when asked for")]
     fn flags_page_matches_the_flag_table() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/flags.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/etcd-node/flags.md");
         if std::env::var("UPDATE_EXPECT").is_ok() {
             std::fs::write(path, flags_page()).unwrap();
         }
         let page = std::fs::read_to_string(path).unwrap_or_default();
-        assert!(page == flags_page(), "docs/flags.md is out of date: UPDATE_EXPECT=1");
+        assert!(page == flags_page(), "docs/etcd-node/flags.md is out of date: UPDATE_EXPECT=1");
     }
 
     #[test]

@@ -315,7 +315,7 @@ fn forcing_a_managed_dir_is_refused_and_names_the_way_out() {
     let directory = tempfile::tempdir().unwrap();
     let dir = format!("--data-dir={}", directory.path().display());
     let arguments = ["--force-new-cluster".to_owned(), dir];
-    // Covers safety rule R1 (docs/invariants.md).
+    // Covers safety rule R1 (docs/internals/invariants.md).
     assert!(
         matches!(load(&arguments, &[]), Ok(Command::Run { config, .. }) if config.cluster.is_forced)
     );

@@ -1,5 +1,5 @@
 //! Writes the database of a stock etcd member (`etcd-node restore --for-etcd`). See
-//! docs/decisions/0036-stock-directories-are-written-directly.md.
+//! docs/internals/decisions/0036-stock-directories-are-written-directly.md.
 //!
 //! The log and the `.snap` file are the same as for `etcd-node`. Keys, leases, users and alarms have
 //! one format from 3.3 to 3.7, so only the rows that describe the log and the versions differ.

@@ -1,5 +1,5 @@
 //! Membership requests from clients. Each is validated like etcd's strict reconfiguration check and
-//! then proposed. `state` validates it again at apply time. See docs/etcd-behaviour.md, "Members".
+//! then proposed. `state` validates it again at apply time. See docs/internals/etcd-behaviour.md, "Members".
 
 mod promote;
 mod rules;

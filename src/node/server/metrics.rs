@@ -1,4 +1,4 @@
-//! The /metrics page, with etcd's metric names and types. See docs/etcd-behaviour.md, "Metrics".
+//! The /metrics page, with etcd's metric names and types. See docs/internals/etcd-behaviour.md, "Metrics".
 
 mod applied;
 mod grpc;

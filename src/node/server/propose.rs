@@ -297,7 +297,7 @@ impl Server {
         }
     }
 
-    /// Chooses among etcd's three timeout errors (docs/etcd-behaviour.md, "Errors").
+    /// Chooses among etcd's three timeout errors (docs/internals/etcd-behaviour.md, "Errors").
     fn timeout_since(&self, start: Instant) -> ApiError {
         let elected = *self.leader_elected.lock();
         if let Some(elected) = elected {

@@ -1,5 +1,5 @@
 //! The cluster version. The leader polls all members and proposes changes, and every member stops
-//! if the cluster version rises above its own. See docs/node-versions.md.
+//! if the cluster version rises above its own. See docs/etcd-node/node-versions.md.
 
 use std::{sync::Arc, time::Duration};
 

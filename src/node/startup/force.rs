@@ -1,6 +1,6 @@
 //! `--force-new-cluster`: turns this member's data into a single-member cluster, as etcd does. The
 //! log is truncated at the commit index, and entries that remove all other members are appended as
-//! committed. See docs/etcd-behaviour.md, "A forced new cluster".
+//! committed. See docs/internals/etcd-behaviour.md, "A forced new cluster".
 //!
 //! The operator must ensure that the old cluster cannot return (R1). The flag is rejected earlier
 //! for a managed directory.

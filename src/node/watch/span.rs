@@ -1,5 +1,5 @@
 //! The keys that a watcher covers: one key, a range, or all keys from a start key. See
-//! docs/etcd-behaviour.md, "Watch".
+//! docs/internals/etcd-behaviour.md, "Watch".
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
 //! The contexts file, which holds the agent addresses and the credentials of each cluster that the
-//! user works with. A context has the name of its cluster. See docs/operations/contexts.md.
+//! user works with. A context has the name of its cluster. See docs/guides/setup/contexts.md.
 
 use std::{
     ffi::OsString,

@@ -77,7 +77,7 @@ fn advice(reason: &str, tls_options: &TlsOptions) -> String {
         "if the agent uses TLS, pass --cert, --key and --cacert (docs/pki.md), or save them with \
          `etcd-manager context add`"
     } else if is_expired_certificate(reason) {
-        "the agent's certificate has expired, or a clock is wrong (docs/operations/certificates.md)"
+        "the agent's certificate has expired, or a clock is wrong (docs/guides/change/certificates.md)"
     } else {
         "the agent may not trust your certificate's CA, or your certificate may be revoked"
     };

@@ -6,7 +6,7 @@ use spec::{Binary, ClusterSpec, NodeSpec, RecoveryMode};
 use crate::doctor::survey::Survey;
 
 /// Generated from the node's own table, which this crate cannot import.
-const NODE_FLAGS: &str = include_str!("../../../docs/flags.md");
+const NODE_FLAGS: &str = include_str!("../../../docs/etcd-node/flags.md");
 
 pub(super) fn check(survey: &Survey<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();

@@ -114,7 +114,7 @@ impl Survey {
             ),
             (
                 self.auth_enabled && !has_user,
-                "warning: the new cluster will have authentication enabled, but the spec gives the manager no user. Add `[auth]` to it (docs/operations/authentication.md)",
+                "warning: the new cluster will have authentication enabled, but the spec gives the manager no user. Add `[auth]` to it (docs/guides/setup/authentication.md)",
             ),
             (
                 self.hides_passwords,

@@ -1,5 +1,5 @@
 //! The workstation's side of enrolment: `tokens` creates join tokens, and `complete` signs the
-//! certificates of the hosts that wait with one. See docs/decisions/0034-enrolment.md.
+//! certificates of the hosts that wait with one. See docs/internals/decisions/0034-enrolment.md.
 
 mod complete;
 pub mod ledger;

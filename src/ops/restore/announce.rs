@@ -29,7 +29,7 @@ impl Target {
     }
 }
 
-/// A voter in the agent's evidence (docs/recovery.md).
+/// A voter in the agent's evidence (docs/reference/recovery.md).
 #[derive(Debug, Deserialize)]
 pub(super) struct Voter {
     node: String,

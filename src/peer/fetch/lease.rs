@@ -1,5 +1,5 @@
 //! Lease requests that are forwarded to the leader, in the format of etcd's `leasehttp`
-//! (docs/etcd-behaviour.md, "Between members").
+//! (docs/internals/etcd-behaviour.md, "Between members").
 
 use std::{collections::HashMap, time::Duration};
 

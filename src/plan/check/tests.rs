@@ -49,7 +49,7 @@ fn a_valid_plan_violates_no_rule() {
     assert_eq!(broken(&scene, vec![bootstrap(&scene)]), NONE);
 }
 
-/// Covers safety rule R1 (docs/invariants.md).
+/// Covers safety rule R1 (docs/internals/invariants.md).
 #[test]
 fn no_bootstrap_while_a_cluster_responds() {
     let mut scene = Scene::virgin(3);
@@ -57,7 +57,7 @@ fn no_bootstrap_while_a_cluster_responds() {
     assert_eq!(broken(&scene, vec![bootstrap(&scene)]), [1]);
 }
 
-/// Covers safety rule R2 (docs/invariants.md).
+/// Covers safety rule R2 (docs/internals/invariants.md).
 #[test]
 fn no_bootstrap_once_the_cluster_was_formed() {
     let mut scene = Scene::virgin(3);
@@ -65,7 +65,7 @@ fn no_bootstrap_once_the_cluster_was_formed() {
     assert_eq!(broken(&scene, vec![bootstrap(&scene)]), [2]);
 }
 
-/// Covers safety rule R2 (docs/invariants.md).
+/// Covers safety rule R2 (docs/internals/invariants.md).
 #[test]
 fn no_bootstrap_of_some_nodes_or_with_a_dir_that_is_not_known_to_be_empty() {
     let mut scene = Scene::virgin(3);
@@ -92,7 +92,7 @@ fn promote(node: &str) -> Action {
     Action::Promote { node: node.to_owned() }
 }
 
-/// Covers safety rule R4 (docs/invariants.md).
+/// Covers safety rule R4 (docs/internals/invariants.md).
 #[test]
 fn a_members_data_is_not_archived() {
     let mut scene = Scene::healthy(3);
@@ -106,7 +106,7 @@ fn put_away(node: &str) -> Action {
     Action::PutAway { node: node.to_owned() }
 }
 
-/// Covers safety rules R2 and R4 (docs/invariants.md).
+/// Covers safety rules R2 and R4 (docs/internals/invariants.md).
 #[test]
 fn destroy_archives_only_a_whole_stopped_cluster() {
     let mut scene = Scene::healthy(2);
@@ -132,7 +132,7 @@ fn destroy_archives_only_a_whole_stopped_cluster() {
     assert_eq!(broken(&scene, all()), [4]);
 }
 
-/// Covers safety rule R5 (docs/invariants.md).
+/// Covers safety rule R5 (docs/internals/invariants.md).
 #[test]
 fn no_membership_change_with_an_unhealthy_voter_or_another_change() {
     let mut scene = Scene::healthy(3);
@@ -155,7 +155,7 @@ fn no_membership_change_with_an_unhealthy_voter_or_another_change() {
     assert_eq!(broken(&scene, vec![moved("n2")]), [5]);
 }
 
-/// Covers safety rule R6 (docs/invariants.md).
+/// Covers safety rule R6 (docs/internals/invariants.md).
 #[test]
 fn no_removal_below_a_quorum() {
     let mut scene = Scene::healthy(5);
@@ -171,7 +171,7 @@ fn no_removal_below_a_quorum() {
     );
 }
 
-/// Covers safety rule R3 (docs/invariants.md).
+/// Covers safety rule R3 (docs/internals/invariants.md).
 #[test]
 fn no_start_on_a_foreign_or_damaged_directory() {
     for dir in [
@@ -187,7 +187,7 @@ fn no_start_on_a_foreign_or_damaged_directory() {
     }
 }
 
-/// Covers safety rules R5 and R11 (docs/invariants.md).
+/// Covers safety rules R5 and R11 (docs/internals/invariants.md).
 #[test]
 fn no_restart_of_a_healthy_member_while_another_is_unhealthy() {
     let mut scene = Scene::healthy(3);
@@ -196,14 +196,14 @@ fn no_restart_of_a_healthy_member_while_another_is_unhealthy() {
     assert_eq!(broken(&scene, vec![restart("n3")]), NONE);
 }
 
-/// Covers safety rule R10 (docs/invariants.md).
+/// Covers safety rule R10 (docs/internals/invariants.md).
 #[test]
 fn a_stop_plan_must_not_start_nodes() {
     let scene = Scene::healthy(3);
     assert_eq!(broken(&scene, vec![stop("n3"), start("n2")]), [10]);
 }
 
-/// Covers safety rule R11 (docs/invariants.md).
+/// Covers safety rule R11 (docs/internals/invariants.md).
 #[test]
 fn no_stop_or_restart_of_a_leader_that_was_not_asked_to_hand_over() {
     let scene = Scene::healthy(3);
@@ -212,7 +212,7 @@ fn no_stop_or_restart_of_a_leader_that_was_not_asked_to_hand_over() {
     assert_eq!(broken(&Scene::healthy(1), vec![restart("n1")]), NONE);
 }
 
-/// Covers safety rule R13 (docs/invariants.md).
+/// Covers safety rule R13 (docs/internals/invariants.md).
 #[test]
 fn no_start_by_an_unreadable_record() {
     let mut scene = Scene::virgin(3);
@@ -221,7 +221,7 @@ fn no_start_by_an_unreadable_record() {
     assert!(broken(&scene, vec![bootstrap(&scene)]).contains(&2));
 }
 
-/// Covers safety rule R14 (docs/invariants.md).
+/// Covers safety rule R14 (docs/internals/invariants.md).
 #[test]
 fn no_stop_of_a_process_in_an_unknown_state() {
     let mut scene = Scene::healthy(3);
@@ -229,7 +229,7 @@ fn no_stop_of_a_process_in_an_unknown_state() {
     assert_eq!(broken(&scene, vec![restart("n2")]), [14]);
 }
 
-/// Covers safety rule R17 (docs/invariants.md).
+/// Covers safety rule R17 (docs/internals/invariants.md).
 #[test]
 fn no_start_of_a_lost_disk() {
     let mut scene = Scene::healthy(3);
@@ -248,7 +248,7 @@ fn to_be_moved(scene: &mut Scene, node: &str) -> Action {
     Action::MoveData { node: node.to_owned(), relocation, changes: Vec::new(), soak_ms: None }
 }
 
-/// Covers safety rule R4 (docs/invariants.md).
+/// Covers safety rule R4 (docs/internals/invariants.md).
 #[test]
 fn no_move_onto_existing_files_or_from_the_wrong_source() {
     use crate::observation::MoveTarget;
@@ -277,7 +277,7 @@ fn no_move_onto_existing_files_or_from_the_wrong_source() {
     assert_eq!(broken(&scene, other(relocation.reversed())), [4]);
 }
 
-/// Covers safety rule R17 (docs/invariants.md).
+/// Covers safety rule R17 (docs/internals/invariants.md).
 #[test]
 fn no_start_in_one_place_while_the_data_is_in_another() {
     let mut scene = Scene::healthy(3);
@@ -288,7 +288,7 @@ fn no_start_in_one_place_while_the_data_is_in_another() {
     assert_eq!(broken(&scene, vec![lawful]), NONE);
 }
 
-/// Covers safety rules R5 and R11 (docs/invariants.md).
+/// Covers safety rules R5 and R11 (docs/internals/invariants.md).
 #[test]
 fn a_move_of_data_is_a_restart() {
     let mut scene = Scene::healthy(3);

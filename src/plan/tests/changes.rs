@@ -118,7 +118,7 @@ fn a_node_on_a_dead_host_leaves_before_any_other_goes_to_another_host() {
     assert!(plan.has(NoteKind::Wait) && !plan.is_refused(), "{plan:?}");
 }
 
-/// Covers safety rule R5 (docs/invariants.md).
+/// Covers safety rule R5 (docs/internals/invariants.md).
 #[test]
 fn one_change_at_a_time() {
     let mut scene = Scene::healthy(1);
@@ -130,7 +130,7 @@ fn one_change_at_a_time() {
     assert!(plan[..second].contains(&"promote n2 to a voter".to_owned()), "{plan:?}");
 }
 
-/// Covers safety rule R5 (docs/invariants.md).
+/// Covers safety rule R5 (docs/internals/invariants.md).
 #[test]
 fn membership_is_frozen_while_a_voter_is_unhealthy() {
     let mut scene = Scene::healthy(3);
@@ -145,7 +145,7 @@ fn membership_is_frozen_while_a_voter_is_unhealthy() {
     assert!(plan.steps.is_empty() && plan.has(NoteKind::Wait), "{plan:?}");
 }
 
-/// Covers safety rules R5 and R6 (docs/invariants.md).
+/// Covers safety rules R5 and R6 (docs/internals/invariants.md).
 #[test]
 fn dropped_nodes_are_removed_one_at_a_time_and_the_leader_last() {
     let mut scene = Scene::healthy(5);
@@ -167,7 +167,7 @@ fn an_unhealthy_dropped_member_is_removed_first() {
     assert_eq!(plan, ["remove member n3", "archive the data of n3"]);
 }
 
-/// Covers safety rule R6 (docs/invariants.md).
+/// Covers safety rule R6 (docs/internals/invariants.md).
 #[test]
 fn no_removal_breaks_the_quorum() {
     let mut scene = Scene::healthy(3);
@@ -178,7 +178,7 @@ fn no_removal_breaks_the_quorum() {
     assert!(!removes && plan.has(NoteKind::Wait) || steps(&plan)[0] == "start n2", "{plan:?}");
 }
 
-/// Covers safety rule R6 (docs/invariants.md).
+/// Covers safety rule R6 (docs/internals/invariants.md).
 #[test]
 fn a_spec_that_replaces_most_voters_at_once_is_refused() {
     let mut scene = Scene::healthy(3);
@@ -199,7 +199,7 @@ fn a_spec_that_replaces_most_voters_at_once_is_refused() {
     assert!(!scene.converge().is_refused());
 }
 
-/// Covers safety rules R4 and R17 (docs/invariants.md).
+/// Covers safety rules R4 and R17 (docs/internals/invariants.md).
 #[test]
 fn a_member_with_a_lost_disk_is_replaced() {
     let mut scene = Scene::healthy(3);
@@ -265,7 +265,7 @@ fn a_learner_is_promoted_once_it_has_caught_up() {
     assert!(plan.has(NoteKind::Wait), "{plan:?}");
 }
 
-/// Covers safety rule R5 (docs/invariants.md).
+/// Covers safety rule R5 (docs/internals/invariants.md).
 #[test]
 fn an_external_membership_change_is_waited_for() {
     let mut scene = Scene::healthy(3);
@@ -332,7 +332,7 @@ fn a_removed_member_still_in_the_spec_rejoins() {
     keep("removed_and_wanted", &scene);
 }
 
-/// Covers safety rules R4, R5 and R6 (docs/invariants.md).
+/// Covers safety rules R4, R5 and R6 (docs/internals/invariants.md).
 #[test]
 fn a_higher_incarnation_replaces_a_healthy_member() {
     let mut scene = Scene::healthy(3);
@@ -401,7 +401,7 @@ fn a_healthy_member_stays_while_a_node_is_kept_from_joining() {
     assert!(plan.steps.is_empty() && waits.text.contains("all 3 nodes of the spec"), "{plan:?}");
 }
 
-/// Covers safety rule R11 (docs/invariants.md).
+/// Covers safety rule R11 (docs/internals/invariants.md).
 #[test]
 fn a_leader_hands_over_to_a_node_that_has_just_got_its_vote() {
     let mut scene = Scene::healthy(1);

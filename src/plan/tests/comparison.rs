@@ -104,7 +104,7 @@ fn removals(scene: &Scene) -> usize {
     plan.steps.iter().filter(is_removal).count()
 }
 
-/// Covers safety rule R5 (docs/invariants.md).
+/// Covers safety rule R5 (docs/internals/invariants.md).
 #[test]
 fn divergent_members_are_replaced_only_with_a_healthy_majority() {
     let mut scene = Scene::healthy(5);

@@ -23,7 +23,7 @@ fn down(count: usize) -> Scene {
     scene
 }
 
-/// Covers safety rule R4 (docs/invariants.md).
+/// Covers safety rule R4 (docs/internals/invariants.md).
 #[test]
 fn all_nodes_stop_before_any_is_archived() {
     let mut scene = Scene::healthy(3);
@@ -33,7 +33,7 @@ fn all_nodes_stop_before_any_is_archived() {
     assert!(!plan.is_refused(), "{plan:?}");
 }
 
-/// Covers safety rule R2 (docs/invariants.md).
+/// Covers safety rule R2 (docs/internals/invariants.md).
 #[test]
 fn the_generation_ends_after_all_nodes_are_archived() {
     let mut scene = down(3);

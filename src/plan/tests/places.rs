@@ -48,7 +48,7 @@ fn begins_with(scene: &Scene, node: &str) -> bool {
             if moved == node && *it == relocation(node))
 }
 
-/// Covers safety rules R5 and R11 (docs/invariants.md).
+/// Covers safety rules R5 and R11 (docs/internals/invariants.md).
 #[test]
 fn data_moves_one_node_at_a_time_and_the_leaders_last() {
     let scene = moved(Scene::healthy(3));
@@ -65,7 +65,7 @@ fn data_moves_one_node_at_a_time_and_the_leaders_last() {
     assert!(model.scene.converge().is_converged(), "{:?}", model.scene.converge());
 }
 
-/// Covers safety rule R5 (docs/invariants.md).
+/// Covers safety rule R5 (docs/internals/invariants.md).
 #[test]
 fn no_healthy_node_moves_while_another_is_unhealthy() {
     let mut scene = moved(Scene::healthy(3));
@@ -78,7 +78,7 @@ fn no_healthy_node_moves_while_another_is_unhealthy() {
     assert!(scene.converge().steps.is_empty(), "{:?}", scene.converge());
 }
 
-/// Covers safety rule R4 (docs/invariants.md).
+/// Covers safety rule R4 (docs/internals/invariants.md).
 #[test]
 fn an_occupied_destination_is_refused_and_an_unknown_one_waits() {
     let mut scene = moved(Scene::healthy(3));

@@ -33,7 +33,7 @@ fn a_healthy_cluster_needs_nothing() {
     keep("converged", &scene);
 }
 
-/// Covers safety rule R2 (docs/invariants.md).
+/// Covers safety rule R2 (docs/internals/invariants.md).
 #[test]
 fn no_bootstrap_while_one_node_is_unknown_or_has_data() {
     let mut scene = Scene::virgin(3);
@@ -47,7 +47,7 @@ fn no_bootstrap_while_one_node_is_unknown_or_has_data() {
     assert!(scene.converge().steps.is_empty());
 }
 
-/// Covers safety rules R2 and R13 (docs/invariants.md).
+/// Covers safety rules R2 and R13 (docs/internals/invariants.md).
 #[test]
 fn an_unreadable_record_is_not_a_fresh_one() {
     let mut scene = Scene::virgin(3);
@@ -72,7 +72,7 @@ fn an_interrupted_bootstrap_resumes_with_the_same_record() {
     keep("bootstrap_resumed", &scene);
 }
 
-/// Covers safety rule R2 (docs/invariants.md).
+/// Covers safety rule R2 (docs/internals/invariants.md).
 #[test]
 fn an_outdated_bootstrap_is_replaced_only_while_no_node_has_data() {
     let mut scene = Scene::prepared(3);
@@ -84,7 +84,7 @@ fn an_outdated_bootstrap_is_replaced_only_while_no_node_has_data() {
     assert!(plan.is_refused(), "{plan:?}");
 }
 
-/// Covers safety rule R2 (docs/invariants.md).
+/// Covers safety rule R2 (docs/internals/invariants.md).
 #[test]
 fn the_first_answer_seals_the_bootstrap() {
     let mut scene = Scene::healthy(3);
@@ -165,7 +165,7 @@ fn a_single_node_is_restarted_too() {
     keep("rolling_restart_single", &scene);
 }
 
-/// Covers safety rules R5 and R11 (docs/invariants.md).
+/// Covers safety rules R5 and R11 (docs/internals/invariants.md).
 #[test]
 fn no_healthy_node_is_restarted_while_another_is_unhealthy() {
     let mut scene = Scene::healthy(3);
@@ -251,7 +251,7 @@ fn a_corrected_flag_ends_a_crash_loop() {
     assert_eq!(steps(&scene.converge())[0], "start n3");
 }
 
-/// Covers safety rules R1 and R17 (docs/invariants.md).
+/// Covers safety rules R1 and R17 (docs/internals/invariants.md).
 #[test]
 fn an_emptied_disk_is_not_started() {
     let mut scene = Scene::healthy(3);
@@ -262,7 +262,7 @@ fn an_emptied_disk_is_not_started() {
     assert!(scene.converge().steps.is_empty());
 }
 
-/// Covers safety rule R3 (docs/invariants.md).
+/// Covers safety rule R3 (docs/internals/invariants.md).
 #[test]
 fn a_data_dir_of_another_generation_is_not_started() {
     let mut scene = Scene::healthy(3);

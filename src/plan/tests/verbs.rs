@@ -19,7 +19,7 @@ fn restart(node: &str, pid: Option<u32>) -> Goal {
     Goal::Restart { node: node.to_owned(), pid }
 }
 
-/// Covers safety rule R10 (docs/invariants.md).
+/// Covers safety rule R10 (docs/internals/invariants.md).
 #[test]
 fn stop_stops_all_with_the_leader_last_and_nothing_else() {
     let mut scene = Scene::healthy(3);
@@ -30,7 +30,7 @@ fn stop_stops_all_with_the_leader_last_and_nothing_else() {
     kept::same_as_kept("expect/stop_all.txt", &render::text(&plan));
 }
 
-/// Covers safety rule R11 (docs/invariants.md).
+/// Covers safety rule R11 (docs/internals/invariants.md).
 #[test]
 fn a_leader_that_is_stopped_alone_hands_over_first() {
     let scene = Scene::healthy(3);
@@ -85,7 +85,7 @@ fn start_waits_for_an_unhealthy_node_whose_settings_are_outdated() {
     assert!(!plan.is_converged() && plan.has(NoteKind::Wait), "{plan:?}");
 }
 
-/// Covers safety rule R2 (docs/invariants.md).
+/// Covers safety rule R2 (docs/internals/invariants.md).
 #[test]
 fn start_never_forms_a_cluster() {
     let scene = Scene::virgin(3);
@@ -112,7 +112,7 @@ fn a_stopped_node_stays_down_until_the_operator_wants_it() {
     assert!(plan.steps.is_empty() && plan.has(NoteKind::Blocked), "{plan:?}");
 }
 
-/// Covers safety rule R11 (docs/invariants.md).
+/// Covers safety rule R11 (docs/internals/invariants.md).
 #[test]
 fn restart_is_done_once_another_process_runs() {
     let scene = Scene::healthy(3);
@@ -122,7 +122,7 @@ fn restart_is_done_once_another_process_runs() {
     assert!(scene.plan(&restart("n1", None)).is_converged());
 }
 
-/// Covers safety rule R5 (docs/invariants.md).
+/// Covers safety rule R5 (docs/internals/invariants.md).
 #[test]
 fn restart_waits_for_other_unhealthy_nodes_but_not_for_its_own() {
     let mut scene = Scene::healthy(3);

@@ -28,7 +28,7 @@ fn no_voter_is_restarted_while_one_runs_without_data() {
     assert_eq!(steps(&scene.converge()), [""; 0]);
 }
 
-/// Covers safety rule R5 (docs/invariants.md).
+/// Covers safety rule R5 (docs/internals/invariants.md).
 #[test]
 fn the_only_voter_with_data_is_not_replaced_or_removed() {
     let mut scene = scene();

@@ -1,7 +1,7 @@
 //! Parses JSON into a protobuf message, with the rules and error texts of golang/protobuf's
 //! `jsonpb`, which the gateway of etcd 3.5 uses. Unknown fields are ignored, names may be original or
 //! camelCase, numbers may be quoted, and bytes are padded standard base64.
-//! docs/decisions/0022-json-gateway.md explains why no library is used.
+//! docs/internals/decisions/0022-json-gateway.md explains why no library is used.
 
 use std::collections::HashMap;
 

@@ -1,7 +1,7 @@
 //! Applies requests that modify the auth store. A successful change writes its rows and increments
 //! the auth revision; a rejected one changes nothing. Permissions are sorted by key; etcd orders
 //! equal keys differently in a role with more than 12.
-//! See docs/etcd-behaviour.md, "Users and roles".
+//! See docs/internals/etcd-behaviour.md, "Users and roles".
 
 use backend::WriteBatch;
 use wire::{

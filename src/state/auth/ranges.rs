@@ -1,5 +1,5 @@
 //! Sets of keys as merged ranges, for checking that a requested range lies entirely within a user's
-//! permissions. See docs/etcd-behaviour.md, "Users and roles".
+//! permissions. See docs/internals/etcd-behaviour.md, "Users and roles".
 
 use bytes::Bytes;
 

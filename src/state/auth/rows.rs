@@ -1,4 +1,4 @@
-//! Reads and writes the three auth buckets in etcd's format. See docs/etcd-behaviour.md, "The
+//! Reads and writes the three auth buckets in etcd's format. See docs/internals/etcd-behaviour.md, "The
 //! store's buckets".
 
 use std::{

@@ -1,4 +1,4 @@
-//! Evaluates the compares of a transaction on a [`View`]. See docs/etcd-behaviour.md, "Keys and
+//! Evaluates the compares of a transaction on a [`View`]. See docs/internals/etcd-behaviour.md, "Keys and
 //! transactions".
 
 use std::{cmp::Ordering, ops::ControlFlow};

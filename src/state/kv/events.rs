@@ -1,5 +1,5 @@
 //! Reads the history for watchers, in pages of whole revisions, oldest first. See
-//! docs/etcd-behaviour.md, "Watch".
+//! docs/internals/etcd-behaviour.md, "Watch".
 
 use std::{
     ops::{Bound, ControlFlow},

@@ -1,5 +1,5 @@
 //! The `HashKV` and `Hash` checksums with which members compare their states. They equal etcd's.
-//! See docs/etcd-behaviour.md, "Hashes and snapshots".
+//! See docs/internals/etcd-behaviour.md, "Hashes and snapshots".
 
 use std::{
     ops::{Bound, ControlFlow},

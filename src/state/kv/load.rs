@@ -1,5 +1,5 @@
 //! Rebuilds the store from the backend at startup: the index, the current and compacted revisions,
-//! and the keys attached to leases. See docs/etcd-behaviour.md, "The store's buckets".
+//! and the keys attached to leases. See docs/internals/etcd-behaviour.md, "The store's buckets".
 //!
 //! Rows are stored in revision order, and the index is in key order. The calling thread reads and
 //! sorts batches of rows, while a second thread merges them. The result does not depend on timing.

@@ -1,4 +1,4 @@
-//! Evaluates range reads on a [`View`]. See docs/etcd-behaviour.md, "Keys and transactions".
+//! Evaluates range reads on a [`View`]. See docs/internals/etcd-behaviour.md, "Keys and transactions".
 
 use std::{cmp::Ordering, ops::ControlFlow};
 

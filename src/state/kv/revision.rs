@@ -1,4 +1,4 @@
-//! Revisions and their encoding as row keys of the `key` bucket. See docs/etcd-behaviour.md, "The
+//! Revisions and their encoding as row keys of the `key` bucket. See docs/internals/etcd-behaviour.md, "The
 //! store's buckets".
 
 /// The length of a row key without the tombstone marker.

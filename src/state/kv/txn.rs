@@ -1,5 +1,5 @@
 //! Logic common to all transactions: choosing branches, checking operations in advance, and
-//! evaluating read-only transactions. See docs/etcd-behaviour.md, "Keys and transactions".
+//! evaluating read-only transactions. See docs/internals/etcd-behaviour.md, "Keys and transactions".
 
 use base::versions::Release;
 use wire::etcdserverpb::{

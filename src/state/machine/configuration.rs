@@ -1,4 +1,4 @@
-//! Applies configuration changes, in step with raft's own bookkeeping. See docs/etcd-behaviour.md,
+//! Applies configuration changes, in step with raft's own bookkeeping. See docs/internals/etcd-behaviour.md,
 //! "Members", "The log's entries" and "The store's buckets".
 
 use backend::Bucket;

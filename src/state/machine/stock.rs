@@ -1,6 +1,6 @@
 //! Two kinds of entry that patch releases of etcd apply differently. The log does not record the
 //! releases, so this member does what the stock members of its cluster do. See
-//! docs/compatibility.md, "Mixed clusters".
+//! docs/etcd-node/compatibility.md, "Mixed clusters".
 
 use std::fmt::Debug;
 

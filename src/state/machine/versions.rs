@@ -1,5 +1,5 @@
 //! Keeps the backend and snapshots readable by every etcd that may run at the cluster version. See
-//! docs/node-versions.md.
+//! docs/etcd-node/node-versions.md.
 
 use backend::{Backend, Bucket};
 use base::{Index, versions::Release};

@@ -1,5 +1,5 @@
 //! Validates membership changes and applies them to the v2 store, the backend and the roster. See
-//! docs/etcd-behaviour.md, "Members" and "The log's entries".
+//! docs/internals/etcd-behaviour.md, "Members" and "The log's entries".
 
 use std::collections::BTreeSet;
 

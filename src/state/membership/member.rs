@@ -1,5 +1,5 @@
 //! A member's attributes, their JSON encodings, and the derivation of member and cluster IDs. See
-//! docs/etcd-behaviour.md, "Members", "Between members" and "The log's entries".
+//! docs/internals/etcd-behaviour.md, "Members", "Between members" and "The log's entries".
 
 use base::{ClusterId, MemberId};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -1,5 +1,5 @@
 //! The membership as a plain value, read from the v2 store or from the backend. See
-//! docs/etcd-behaviour.md, "Files" and "The store's buckets".
+//! docs/internals/etcd-behaviour.md, "Files" and "The store's buckets".
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Decodes v2 requests from the log and applies them to the store. See docs/etcd-behaviour.md, "The
+//! Decodes v2 requests from the log and applies them to the store. See docs/internals/etcd-behaviour.md, "The
 //! log's entries".
 
 use bytes::Bytes;

@@ -1,5 +1,5 @@
 //! Encodes and decodes the v2 store in exactly Go's JSON format, which is the content of a `.snap`
-//! file. See docs/etcd-behaviour.md, "Files".
+//! file. See docs/internals/etcd-behaviour.md, "Files".
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Tests of request validation, including the edge cases in docs/etcd-behaviour.md, "Keys and
+//! Tests of request validation, including the edge cases in docs/internals/etcd-behaviour.md, "Keys and
 //! transactions".
 
 use prost::Message;

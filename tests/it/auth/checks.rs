@@ -1,4 +1,4 @@
-//! Permission checks that older etcd releases lack (docs/compatibility.md). With auth enabled, only
+//! Permission checks that older etcd releases lack (docs/etcd-node/compatibility.md). With auth enabled, only
 //! the member list needs no user.
 
 use anyhow::Result;

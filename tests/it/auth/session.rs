@@ -16,7 +16,7 @@ pub(crate) struct Session {
     pub(crate) api: Api,
     tokens: BTreeMap<String, String>,
     /// Whether this client has seen auth enabled. Otherwise it sends no token, because 3.4 rejects
-    /// tokens while auth is disabled (docs/compatibility.md).
+    /// tokens while auth is disabled (docs/etcd-node/compatibility.md).
     pub(crate) enabled: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Decides whether a series of samples keeps growing. Pure; docs/endurance.md describes the rule and its sensitivity.
+//! Decides whether a series of samples keeps growing. Pure; docs/internals/endurance.md describes the rule and its sensitivity.
 
 use std::time::Duration;
 

@@ -82,7 +82,7 @@ async fn permission_checks_match_stock_etcd() -> Result<()> {
                 ensure!(!is_user || answer.code == expected, "{what}: {answer:?}");
                 same(&answer, &ask(&real, theirs, call, body)?, kind, &what)?;
             }
-            // etcd 3.5 and later require a user for the member list (docs/compatibility.md).
+            // etcd 3.5 and later require a user for the member list (docs/etcd-node/compatibility.md).
             if is_user || kind == Kind::Real34 {
                 let list = "cluster/member/list";
                 same(&ask(&ours, mine, list, "{}")?, &ask(&real, theirs, list, "{}")?, kind, list)?;
@@ -111,7 +111,7 @@ async fn permission_checks_match_stock_etcd() -> Result<()> {
     Ok(())
 }
 
-/// docs/compatibility.md
+/// docs/etcd-node/compatibility.md
 #[tokio::test]
 async fn calls_that_3_4_lets_pass_are_refused() -> Result<()> {
     let (ours, tokens) = start(Kind::Ours).await?;

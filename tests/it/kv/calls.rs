@@ -173,7 +173,7 @@ pub(super) fn may_recreate(txn: &TxnRequest) -> bool {
 }
 
 /// Clears `ignore_value` and `ignore_lease`. Stock etcd panics if they refer to a key deleted
-/// earlier in the same transaction (docs/compatibility.md).
+/// earlier in the same transaction (docs/etcd-node/compatibility.md).
 fn keep_nothing(txn: &mut TxnRequest) {
     for op in txn.success.iter_mut().chain(&mut txn.failure) {
         match &mut op.request {

@@ -53,7 +53,7 @@ async fn rare_refusals_have_the_same_code_and_text() -> Result<()> {
     Ok(())
 }
 
-/// Stock etcd panics on this transaction (docs/compatibility.md). etcd-node responds and keeps
+/// Stock etcd panics on this transaction (docs/etcd-node/compatibility.md). etcd-node responds and keeps
 /// running.
 #[tokio::test]
 async fn ignore_value_after_a_delete_does_not_crash_the_node() -> Result<()> {

@@ -151,7 +151,7 @@ async fn etcdctl_output_matches_stock_etcd() -> Result<()> {
     Ok(())
 }
 
-/// As in etcd 3.5.33, access to a lease requires access to its keys (docs/compatibility.md).
+/// As in etcd 3.5.33, access to a lease requires access to its keys (docs/etcd-node/compatibility.md).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_access_requires_write_permission_on_its_keys() -> Result<()> {
     let cluster = Cluster::start(Kind::Ours, 1, &[CHEAP]).await?;

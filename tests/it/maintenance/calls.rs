@@ -71,7 +71,7 @@ async fn downgrades_are_validated_enabled_and_cancelled_as_3_5_does() -> Result<
         output.push(downgrade(&mut api, Validate, "3.4").await);
         answers.push(output);
     }
-    // Stock etcd performs these requests but times out (docs/compatibility.md).
+    // Stock etcd performs these requests but times out (docs/etcd-node/compatibility.md).
     for told in &effective[..2] {
         ensure!(told.contains("3.5.0"), "{told}");
     }
@@ -171,7 +171,7 @@ async fn alarms_match_stock_etcd() -> Result<()> {
 /// Runs the manual's commands verbatim with both etcdctl versions, and against stock etcd too.
 #[tokio::test]
 async fn documented_commands_clear_a_full_quota() -> Result<()> {
-    let page = std::fs::read_to_string("docs/operations/full-quota.md")?;
+    let page = std::fs::read_to_string("docs/guides/repair/full-quota.md")?;
     let (_, behind) = page.split_once("```sh\n").context("commands")?;
     let (commands, _) = behind.split_once("```").context("their end")?;
     for (kind, version) in

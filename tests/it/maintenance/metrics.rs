@@ -11,7 +11,7 @@ use crate::harness::{
     reference,
 };
 
-/// Prefixes of the stock metrics that etcd-node omits. docs/compatibility.md has the reasons.
+/// Prefixes of the stock metrics that etcd-node omits. docs/etcd-node/compatibility.md has the reasons.
 const NOT_OURS: &[&str] = &[
     "go_",
     "promhttp_",
@@ -123,7 +123,7 @@ async fn metric_names_types_labels_and_help_match_stock_etcd() -> Result<()> {
     ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
     for (name, mine) in &ours {
         let later = latest.get(name);
-        // etcd 3.6 removed this one (docs/compatibility.md).
+        // etcd 3.6 removed this one (docs/etcd-node/compatibility.md).
         let is_kept = name == "etcd_debugging_mvcc_range_total";
         ensure!(
             is_kept || real.contains_key(name) || later == Some(mine),

@@ -1,5 +1,5 @@
 //! kube-apiserver on `etcd-node`: as kubeadm's local etcd, and as the external etcd of
-//! docs/operations/kubernetes.md, whose commands and settings the test uses.
+//! docs/guides/integrations/kubernetes.md, whose commands and settings the test uses.
 
 mod control_plane;
 
@@ -24,7 +24,7 @@ use crate::{
 };
 use control_plane::{ControlPlane, SOON};
 
-const GUIDE: &str = include_str!("../../../docs/operations/kubernetes.md");
+const GUIDE: &str = include_str!("../../../docs/guides/integrations/kubernetes.md");
 /// Replaces `ssh`: runs the command with the `/etc` of the simulated host.
 const SSH: &str = r#"ssh() { unshare -m sh -ec "mount --bind etc${1##*.} /etc; $2"; }"#;
 

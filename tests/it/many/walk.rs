@@ -2,7 +2,7 @@
 //! to two accidents, and then follows only the printed advice.
 //!
 //! The seed decides the cluster and all steps, so `scripts/walk SEED` repeats a failed walk, apart from
-//! the timing of the processes. See docs/testing.md.
+//! the timing of the processes. See docs/internals/testing.md.
 
 mod accidents;
 mod checks;

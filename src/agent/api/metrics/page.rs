@@ -21,7 +21,7 @@ use crate::{
     status::{StatusReport, gather::gather, problems::certificate_warnings},
 };
 
-/// The node states listed in docs/status-json.md.
+/// The node states listed in docs/reference/status-json.md.
 const STATES: [&str; 10] = [
     "running",
     "starting",
@@ -382,7 +382,7 @@ fn events(page: &mut Page, state: &ControlState) {
     page.head(
         "events_kept",
         "gauge",
-        "Number of retained events by kind and outcome (docs/events-json.md).",
+        "Number of retained events by kind and outcome (docs/reference/events-json.md).",
     );
     for ((kind, outcome), count) in kept {
         page.sample("events_kept", &[("kind", kind), ("outcome", outcome)], count);
@@ -403,7 +403,7 @@ mod tests {
 
     #[test]
     fn every_metric_is_on_its_page_and_none_else() {
-        let page = include_str!("../../../../docs/metrics.md");
+        let page = include_str!("../../../../docs/reference/metrics.md");
         let source = include_str!("page.rs");
         let source = source.split_once("#[cfg(test)]").unwrap().0;
         let named = |call: &str| -> Vec<String> {
@@ -418,7 +418,7 @@ mod tests {
         for name in &names {
             assert!(
                 page.contains(&format!("| `etcd_manager_{name}` |")),
-                "docs/metrics.md lacks {name}"
+                "docs/reference/metrics.md lacks {name}"
             );
         }
         let rows = page.lines().filter(|line| line.starts_with("| `etcd_manager_")).count();

@@ -208,7 +208,7 @@ fn tend(
     let mut step = next_step(free, there, size);
     if let Some(inodes) = disk.scarce_inodes(folder) {
         let warning = format!(
-            "the disk of {place} is running out of inodes. Delete files that you do not need (docs/operations/disks.md)"
+            "the disk of {place} is running out of inodes. Delete files that you do not need (docs/guides/change/disks.md)"
         );
         found.missing.retain(|earlier| *earlier != warning);
         found.missing.push(warning);
@@ -224,7 +224,7 @@ fn tend(
     match step {
         Step::Keep => {}
         Step::Wait => found.missing.push(format!(
-            "the disk of {place} has only {} free, too little for a ballast file of {}. Free disk space (docs/operations/disks.md)",
+            "the disk of {place} has only {} free, too little for a ballast file of {}. Free disk space (docs/guides/change/disks.md)",
             shown_bytes(free),
             shown_bytes(size)
         )),

@@ -44,7 +44,7 @@ impl Draft {
             let loaded = spec::load(&file)?;
             if loaded.spec.auth.is_none() && (needs_login || arguments.user.is_some()) {
                 let text = format!(
-                    "cannot adopt: {} is used unchanged, and names no etcd user. Set `user` and `password-file` under [auth] in it (docs/operations/authentication.md)",
+                    "cannot adopt: {} is used unchanged, and names no etcd user. Set `user` and `password-file` under [auth] in it (docs/guides/setup/authentication.md)",
                     file.display()
                 );
                 return Err(Failure::new(REFUSED, text));
@@ -278,7 +278,7 @@ fn about(member: &Adoptee) -> String {
         ));
     }
     if found.starters.is_empty() && !found.is_agent_started {
-        text.push_str("\n    no init script or unit was found for it; make sure that this host's agent starts at boot (docs/service.md)");
+        text.push_str("\n    no init script or unit was found for it; make sure that this host's agent starts at boot (docs/guides/setup/service.md)");
     }
     if !found.left_out.is_empty() {
         text.push_str(&format!(

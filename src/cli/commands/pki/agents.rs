@@ -91,7 +91,7 @@ impl Agents {
         if spec.renewal.is_none() {
             let text = "the agents do not manage this cluster's certificates. Apply a spec with \
                         `renew = true` under [tls], or follow the offline procedure in \
-                        docs/operations/certificates.md";
+                        docs/guides/change/certificates.md";
             return Err(Failure::new(REFUSED, text));
         }
         let mut hosts: Vec<String> = spec.nodes.iter().map(|node| node.host.clone()).collect();

@@ -15,7 +15,7 @@ pub(crate) enum AcceptedLoss {
     Any,
 }
 
-/// The document of `recover --dry-run --output json` (docs/recovery.md). Older agents omit some fields.
+/// The document of `recover --dry-run --output json` (docs/reference/recovery.md). Older agents omit some fields.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Plan {
@@ -115,7 +115,9 @@ impl Plan {
         let blockers = self.blockers();
         if !blockers.is_empty() {
             let blockers = blockers.join("; ");
-            return Err(format!("{blockers}. See \"Objections\" in docs/recovery.md for remedies"));
+            return Err(format!(
+                "{blockers}. See \"Objections\" in docs/reference/recovery.md for remedies"
+            ));
         }
         // Only a recovery that reads backups can raise an objection. Older agents do neither.
         let reads_backups = self.seed.is_some()

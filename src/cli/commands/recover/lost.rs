@@ -352,7 +352,7 @@ fn not_lost(node: &str, lost: &Lost, plan: &Plan) -> Option<String> {
     let voter = plan.voters.iter().find(|voter| voter.node == node)?;
     (voter.class != "LOST" && !lost.hosts.contains(&voter.host)).then(|| {
         format!(
-            "{node} is not lost: its host responds, and no agent reports its data as lost ({}). Leave it out of `--lost`, or power its host off. If the host was reinstalled, see docs/operations/recover.md",
+            "{node} is not lost: its host responds, and no agent reports its data as lost ({}). Leave it out of `--lost`, or power its host off. If the host was reinstalled, see docs/guides/repair/recover.md",
             voter.reason
         )
     })

@@ -64,7 +64,7 @@ fn a_move_can_be_repeated_and_reversed() {
     assert!(host.holds("old/n1/member/snap/db", "store") && !host.at("new/deep/n1").exists());
 }
 
-/// Covers safety rules R4 and R17 (docs/invariants.md).
+/// Covers safety rules R4 and R17 (docs/internals/invariants.md).
 #[test]
 fn an_interrupted_copy_is_completed() {
     // Interrupted during the copy. Nothing of the first attempt may survive.

@@ -1,5 +1,5 @@
 //! The Election service. The oldest key under the election's name belongs to the leader and holds
-//! its proclaimed value. See docs/etcd-behaviour.md, "Locks and elections".
+//! its proclaimed value. See docs/internals/etcd-behaviour.md, "Locks and elections".
 
 mod observe;
 

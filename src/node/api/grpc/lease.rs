@@ -1,5 +1,5 @@
 //! The Lease service. Grants and revocations are authorised when applied. Renewals and reads are
-//! authorised here, as in etcd 3.5.33. See docs/etcd-behaviour.md, "Leases".
+//! authorised here, as in etcd 3.5.33. See docs/internals/etcd-behaviour.md, "Leases".
 
 use std::{pin::Pin, sync::Arc};
 

@@ -1,5 +1,5 @@
 //! The Lock service. The oldest key under the lock's name belongs to the holder, and each waiter
-//! waits for the keys before its own. See docs/etcd-behaviour.md, "Locks and elections".
+//! waits for the keys before its own. See docs/internals/etcd-behaviour.md, "Locks and elections".
 
 use std::sync::Arc;
 

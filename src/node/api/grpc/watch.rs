@@ -1,5 +1,5 @@
 //! The Watch service. One task per stream passes its requests to the hub, and [`replies`] turns the
-//! stream's outbox into responses. See docs/etcd-behaviour.md, "Watch".
+//! stream's outbox into responses. See docs/internals/etcd-behaviour.md, "Watch".
 
 mod replies;
 

@@ -1,5 +1,5 @@
 //! The leader's side of lease requests that other members forward. The format is etcd's `leasehttp`
-//! (docs/etcd-behaviour.md, "Between members"), plus our own `/leases/batch`.
+//! (docs/internals/etcd-behaviour.md, "Between members"), plus our own `/leases/batch`.
 
 use std::sync::Arc;
 

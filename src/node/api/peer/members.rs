@@ -1,5 +1,5 @@
 //! Peer endpoints for the member list, versions, corruption check hashes, downgrade status and
-//! forwarded learner promotions. See docs/etcd-behaviour.md, "Between members".
+//! forwarded learner promotions. See docs/internals/etcd-behaviour.md, "Between members".
 
 use std::sync::Arc;
 

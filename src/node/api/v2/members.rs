@@ -1,5 +1,5 @@
 //! /v2/members, which `curl` and the v2 etcdctl use to list and change members. See
-//! docs/etcd-behaviour.md, "The members API of v2".
+//! docs/internals/etcd-behaviour.md, "The members API of v2".
 
 mod change;
 

@@ -158,7 +158,7 @@ impl Adoption<'_> {
             }
         }
         let unsupported = |errors| {
-            let advice = "Set the agents up manually (docs/operations/adopt.md)";
+            let advice = "Set the agents up manually (docs/guides/setup/adopt.md)";
             Failure::new(
                 REFUSED,
                 format!("cannot adopt this cluster with --ssh. {advice}\n{errors}"),

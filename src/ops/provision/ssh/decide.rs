@@ -43,7 +43,7 @@ pub(super) fn agent_state(
         (Some(_), Err(_), _) if is_waiting => Ok(AgentState::New),
         (_, Ok(()), _) => Ok(AgentState::Running),
         (Some(_), Err(reason), true) => Err(format!(
-            "its agent is running, but does not answer this machine ({reason}). Open the agent port to this machine, and check that the host belongs to this cluster. If it was removed before a CA rotation, reset it first (docs/operations/join.md#reuse-a-removed-host)"
+            "its agent is running, but does not answer this machine ({reason}). Open the agent port to this machine, and check that the host belongs to this cluster. If it was removed before a CA rotation, reset it first (docs/guides/setup/join.md#reuse-a-removed-host)"
         )),
         (Some(_), Err(_), false) => Ok(AgentState::Stopped),
         (None, Err(_), true) => Err(
@@ -51,7 +51,7 @@ pub(super) fn agent_state(
         ),
         (None, Err(_), false) if can_enrol => Ok(AgentState::New),
         (None, Err(_), false) => Err(
-            "it has no agent, and --ssh can enrol a host only if the spec has `renew = true` under [tls], as `etcd-manager init` writes it. Set that, or set the host up manually (docs/operations/manual-setup.md)".to_owned(),
+            "it has no agent, and --ssh can enrol a host only if the spec has `renew = true` under [tls], as `etcd-manager init` writes it. Set that, or set the host up manually (docs/guides/setup/manual-setup.md)".to_owned(),
         ),
     }
 }
@@ -63,7 +63,7 @@ pub(super) fn select<'a>(survey: &Survey, all: &'a [Programs]) -> Result<&'a Pro
     if let Some(programs) = native().find(|programs| programs.glibc <= *glibc) {
         return Ok(programs);
     }
-    let advice = "Pass `--programs DIR` with a build for this host (docs/install.md)";
+    let advice = "Pass `--programs DIR` with a build for this host (docs/start/install.md)";
     let Some(needed) = native().filter_map(|programs| programs.glibc).min() else {
         let have: Vec<&str> = all.iter().map(|programs| programs.machine).collect();
         let have = have.join(" and ");
@@ -121,7 +121,7 @@ pub(super) fn work(
         AgentState::Running => work.installs || is_stale || survey.is_unconfirmed,
     };
     if work.restarts && !survey.has_service {
-        return Err("its agent is not installed as a service, so --ssh cannot restart it. Install the service (docs/service.md), or run the command without --ssh".to_owned());
+        return Err("its agent is not installed as a service, so --ssh cannot restart it. Install the service (docs/guides/setup/service.md), or run the command without --ssh".to_owned());
     }
     Ok(work)
 }

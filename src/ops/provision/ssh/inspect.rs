@@ -120,7 +120,7 @@ impl<'a> Inspection<'a> {
             state = AgentState::New;
         }
         if self.setup.is_adoption && !survey.has_systemd {
-            return Err("`adopt --ssh` needs systemd. Set the agents up manually (docs/operations/adopt.md)".to_owned());
+            return Err("`adopt --ssh` needs systemd. Set the agents up manually (docs/guides/setup/adopt.md)".to_owned());
         }
         match decide::select(&survey, self.programs) {
             Ok(programs) => {

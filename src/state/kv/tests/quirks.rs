@@ -1,4 +1,4 @@
-//! Tests of etcd's edge cases (docs/etcd-behaviour.md, "Keys and transactions" and "Hashes and
+//! Tests of etcd's edge cases (docs/internals/etcd-behaviour.md, "Keys and transactions" and "Hashes and
 //! snapshots"), and of reads concurrent with the applier.
 
 use wire::mvccpb::KeyValue;

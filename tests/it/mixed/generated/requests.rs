@@ -9,7 +9,7 @@ use rand::{RngExt, rngs::StdRng};
 pub(super) const REQUEST_BYTES_MAX: usize = 100_000;
 
 /// Requests that are left out, because they stop stock members or make those diverge from each
-/// other. docs/compatibility.md lists them.
+/// other. docs/etcd-node/compatibility.md lists them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Omitted {
     /// An open-ended deletion in a transaction, which may hit a key that the transaction puts.

@@ -35,7 +35,7 @@ fn record(finding: Option<Finding>) -> Step {
     Step::Record { node: "n3".to_owned(), finding }
 }
 
-/// Covers safety rule R8 (docs/invariants.md).
+/// Covers safety rule R8 (docs/internals/invariants.md).
 #[test]
 fn a_member_is_recorded_only_after_a_repeated_majority_verdict() {
     let (agreed, outvoted) = (round([UP; 3], [1, 1, 1], false), round([UP; 3], [1, 1, 2], false));

@@ -8,7 +8,7 @@
  */
 /** @typedef {{file: string, expires: string | null, days_left: number | null, warning: string | null}} Certificate */
 /**
- * @typedef {object} Member See docs/status-json.md.
+ * @typedef {object} Member See docs/reference/status-json.md.
  * @property {string} name
  * @property {string} [host]
  * @property {string | null} zone
@@ -39,7 +39,7 @@
  * @property {{text: string, command: string | null} | null} advice
  */
 /**
- * @typedef {object} ClusterEvent See docs/events-json.md.
+ * @typedef {object} ClusterEvent See docs/reference/events-json.md.
  * @property {number} number
  * @property {number} at_ms
  * @property {string} kind

@@ -140,7 +140,7 @@ async fn a_log_that_lost_applied_entries_is_reported() {
     set_consistent(&started, 9);
     end(started);
     let report = inspect_unchanged(&disk);
-    // Covers safety rule R17 (docs/invariants.md).
+    // Covers safety rule R17 (docs/internals/invariants.md).
     assert_eq!(report.verdict, Verdict::Damaged);
     assert!(report.findings[0].contains("acknowledged entries are missing"), "{report:?}");
 }

@@ -1,4 +1,4 @@
-//! Tests that docs/inspect-json.md covers the JSON report.
+//! Tests that docs/etcd-node/inspect-json.md covers the JSON report.
 
 use super::*;
 
@@ -52,17 +52,20 @@ async fn every_field_is_documented() {
         report.managed.as_ref().is_none_or(|managed| managed.epoch != 3),
     ];
     assert_eq!(filled, [false; 11], "every list has an element: {report:?}");
-    let page = include_str!("../../../../../docs/inspect-json.md");
+    let page = include_str!("../../../../../docs/etcd-node/inspect-json.md");
     let mut names = Vec::new();
     fields(&serde_json::to_value(report).unwrap(), &mut names);
     for name in names {
-        assert!(page.contains(&format!("`{name}`")), "docs/inspect-json.md lacks `{name}`");
+        assert!(
+            page.contains(&format!("`{name}`")),
+            "docs/etcd-node/inspect-json.md lacks `{name}`"
+        );
     }
 }
 
 #[test]
 fn every_enum_value_is_documented() {
-    let page = include_str!("../../../../../docs/inspect-json.md");
+    let page = include_str!("../../../../../docs/etcd-node/inspect-json.md");
     let kinds = [
         Kind::Absent,
         Kind::Empty,
@@ -76,7 +79,10 @@ fn every_enum_value_is_documented() {
     let words = kinds.iter().map(|kind| serde_json::to_value(kind).unwrap());
     for word in words.chain(verdicts.iter().map(|word| serde_json::to_value(word).unwrap())) {
         let word = word.as_str().unwrap().to_owned();
-        assert!(page.contains(&format!("`{word}`")), "docs/inspect-json.md lacks `{word}`");
+        assert!(
+            page.contains(&format!("`{word}`")),
+            "docs/etcd-node/inspect-json.md lacks `{word}`"
+        );
     }
 }
 
