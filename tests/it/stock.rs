@@ -7,3 +7,4 @@ mod mixed;
 mod restore;
 mod upgrades;
 mod v2_keys;
+pub(crate) mod versions;

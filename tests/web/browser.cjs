@@ -1,4 +1,4 @@
-// Drives Chromium for tests/it/dashboard. Arguments: the browser's path and the page's URL.
+// Drives Chromium for tests/it/manager/dashboard. Arguments: the browser's path and the page's URL.
 // Reads one command per line as a JSON array, and prints {"value": ...} or {"error": ...} for each.
 
 const { createInterface } = require("node:readline");

@@ -1,4 +1,4 @@
-//! Tests the conversion of SRV records to members. tests/it/discovery.rs covers real servers.
+//! Tests the conversion of SRV records to members. tests/it/node/discovery.rs covers real servers.
 
 use std::collections::BTreeMap;
 

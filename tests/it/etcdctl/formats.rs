@@ -6,7 +6,6 @@ use anyhow::{Result, ensure};
 use wire::etcdserverpb::{LeaseLeasesRequest, LeaseRevokeRequest};
 
 use crate::{
-    auth::CHEAP,
     harness::{
         cluster::{Cluster, Node, READY},
         ctl::{self, Running},
@@ -14,7 +13,7 @@ use crate::{
         ports::Port,
         wait,
     },
-    lease::grant,
+    node::{auth::CHEAP, lease::grant},
 };
 
 /// A repeatable command sequence. `~` marks output with times, sizes or random IDs. `&` marks a

@@ -21,7 +21,7 @@ use crate::{
         release::Release,
         wait,
     },
-    lease,
+    node::lease,
 };
 
 const SOON: Duration = Duration::from_secs(60);

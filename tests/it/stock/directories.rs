@@ -13,7 +13,7 @@ use crate::{
         promise::ensure_kept_eq,
         wait,
     },
-    restore::{flags, inspect, ours, run},
+    node::restore::{flags, inspect, ours, run},
 };
 
 const KINDS: [Kind; 5] = [Kind::Real33, Kind::Real34, Kind::Real35, Kind::Real36, Kind::Real37];

@@ -24,7 +24,7 @@ use crate::{
         promise::ensure_kept,
         wait,
     },
-    restore::run,
+    node::restore::run,
 };
 
 const SOON: Duration = Duration::from_secs(60);

@@ -21,7 +21,7 @@ use crate::{
         release::Release,
         wait,
     },
-    restore::ours,
+    node::restore::ours,
 };
 
 const BACKUP: &str = "[backup]\nto = \"backups\"\n";

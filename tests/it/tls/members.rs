@@ -9,7 +9,7 @@ use crate::{
         ctl,
         oracle::{Kind, Version},
     },
-    mixed::snapshots::lags_behind_in,
+    node::mixed::snapshots::lags_behind_in,
 };
 
 fn over_mutual_tls(kinds: &[Kind], extra: &[&str]) -> Result<(Cluster, Pki)> {

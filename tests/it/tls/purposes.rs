@@ -12,7 +12,6 @@ use base::{Clock, SystemClock};
 use serde_json::Value;
 
 use crate::{
-    clients::Program,
     harness::{
         ctl::Said,
         hosts::{Build, Hosts, OPERATOR, Profile, copy_folder, joined},
@@ -21,6 +20,7 @@ use crate::{
         release::Release,
         wait,
     },
+    node::clients::Program,
 };
 
 const SOON: Duration = Duration::from_secs(60);

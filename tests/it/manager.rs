@@ -1,0 +1,29 @@
+//! The manager's commands and its agent, mostly on one machine.
+
+pub(crate) mod agent;
+pub(crate) mod apply;
+pub(crate) mod backups;
+pub(crate) mod corruption;
+pub(crate) mod daily;
+pub(crate) mod dashboard;
+pub(crate) mod deltas;
+pub(crate) mod destroy;
+pub(crate) mod doctor;
+pub(crate) mod endpoints;
+pub(crate) mod generated;
+pub(crate) mod hooks;
+pub(crate) mod late_disk;
+pub(crate) mod learner;
+pub(crate) mod lifecycle;
+pub(crate) mod member;
+pub(crate) mod metrics;
+pub(crate) mod outputs;
+pub(crate) mod pause;
+pub(crate) mod places;
+pub(crate) mod recover;
+pub(crate) mod slow_leader;
+pub(crate) mod space;
+pub(crate) mod timing;
+pub(crate) mod undo;
+pub(crate) mod update;
+pub(crate) mod user;

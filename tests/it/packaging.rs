@@ -1,0 +1,6 @@
+//! Installation, init systems, man pages and the tutorials.
+
+pub(crate) mod init;
+pub(crate) mod manual;
+pub(crate) mod pages;
+pub(crate) mod ssh;

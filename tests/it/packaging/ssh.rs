@@ -1,0 +1,74 @@
+//! `--ssh`. Most tests run tests/system/ssh.sh, whose hosts boot systemd and run OpenSSH.
+
+use std::{fs, path::Path, time::Duration};
+
+use anyhow::{Context, Result, ensure};
+
+use crate::{
+    harness::{
+        child::Process,
+        note,
+        oracle::{self, Version},
+        skip, soak,
+    },
+    packaging::manual::blocks,
+};
+
+const TUTORIAL: &str = include_str!("../../../docs/start/three-hosts.md");
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/ssh.sh");
+const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
+
+fn scenario(name: &str, commands: &str) -> Result<()> {
+    skip::unless_root()?;
+    ::oracle::cached("trees/ssh", "ssh-hosts", "scripts/ssh-hosts")?;
+    for tool in ["systemd-nspawn", "nft", "ssh-keygen", "strip"] {
+        if !PATH.split(':').any(|dir| Path::new(dir).join(tool).exists()) {
+            return Err(skip::unavailable(format!("{tool} is not installed")));
+        }
+    }
+    let dir_of = |file: &Path| Some(file.parent()?.to_str()?.to_owned());
+    let programs = dir_of(&oracle::manager()).context("the programs' directory")?;
+    let etcd = dir_of(&oracle::tool(Version::V35, "etcd")?).context("etcd's directory")?;
+    // The script's own limit, after which it removes its containers. It must be below nextest's.
+    let longest = Duration::from_secs(if soak::is_soak() { 1500 } else { 240 });
+    let limit = longest.as_secs().to_string();
+    let arguments = [&limit, SCRIPT, name, &programs, &etcd, commands].map(str::to_owned);
+    let dir = tempfile::tempdir()?;
+    let (path, log) = ([("PATH".to_owned(), PATH.to_owned())], dir.path().join("log"));
+    let mut script = Process::start(Path::new("timeout"), &arguments, &path, &log)?;
+    let status = script.wait(longest + Duration::from_secs(40))?;
+    note(&script.log());
+    ensure!(status.success(), "scenario {name} failed with {status}");
+    Ok(())
+}
+
+#[test]
+fn the_three_host_tutorial_works_as_written() -> Result<()> {
+    scenario("tutorial", &blocks(TUTORIAL, "sh"))
+}
+
+#[test]
+fn soak_faults_are_reported_and_runs_resume() -> Result<()> {
+    scenario("faults", "")
+}
+
+#[test]
+fn soak_a_running_cluster_is_adopted() -> Result<()> {
+    scenario("adopt", "")
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the test saves the spec as a user would")]
+fn a_single_machine_spec_is_refused_without_starting_anything() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let spec = dir.path().join("cluster.toml");
+    fs::write(&spec, "[cluster]\nname = \"a\"\n[[node]]\nname = \"n1\"\nhost = \"127.0.0.1\"\n")?;
+    for (user, code) in [("--ssh=root", 5), ("--ssh=-v", 2)] {
+        let arguments = ["apply".to_owned(), user.to_owned(), spec.display().to_string()];
+        let mut apply =
+            Process::start(&oracle::manager(), &arguments, &[], &dir.path().join("log"))?;
+        ensure!(apply.wait(Duration::from_secs(30))?.code() == Some(code), "{}", apply.log());
+    }
+    ensure!(fs::read_dir(dir.path())?.count() == 2, "only the spec and the log may exist");
+    Ok(())
+}
