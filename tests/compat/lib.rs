@@ -69,9 +69,9 @@ fn kept(file: &str) -> PathBuf {
 }
 
 /// A writable copy of a test data directory.
-fn copy_of(folder: &str) -> TempDir {
+fn copy_of(dir: &str) -> TempDir {
     let copy = tempfile::tempdir().unwrap();
-    disk::copy_tree(&kept(folder), copy.path()).unwrap();
+    disk::copy_tree(&kept(dir), copy.path()).unwrap();
     copy
 }
 

@@ -170,7 +170,7 @@ fn the_pki_directory_lists_every_certificate_and_its_ca_still_issues() {
     assert_eq!((shown.rotation, listed), (Some("none"), expected.map(str::to_owned).to_vec()));
     let (name, holder) = ("new".to_owned(), Holder::Client);
     store
-        .issue(&IssueRequest { name, holder, hosts: Vec::new(), life: HOUR, renew: false })
+        .issue(&IssueRequest { name, holder, hosts: Vec::new(), lifetime: HOUR, renew: false })
         .unwrap();
     check(&pki.path().join("people/new"), "client", recorded()).unwrap();
 }

@@ -8,7 +8,7 @@ use wire::{
     etcdserverpb::{
         Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
         compare::{CompareResult, CompareTarget, TargetUnion},
-        request_op::PointRequest,
+        request_op::Request,
         response_op::Response,
     },
     mvccpb::KeyValue,
@@ -194,12 +194,12 @@ pub(super) fn transaction(batch: &[KeyValue]) -> TxnRequest {
     let put = |write: &KeyValue| {
         let (key, value, lease) = (write.key.clone(), write.value.clone(), write.lease);
         let put = PutRequest { key, value, lease, ..PutRequest::default() };
-        RequestOp { request: Some(PointRequest::RequestPut(put)) }
+        RequestOp { request: Some(Request::RequestPut(put)) }
     };
     let read = |write: &KeyValue| {
         let range =
             RangeRequest { key: write.key.clone(), keys_only: true, ..RangeRequest::default() };
-        RequestOp { request: Some(PointRequest::RequestRange(range)) }
+        RequestOp { request: Some(Request::RequestRange(range)) }
     };
     TxnRequest {
         compare: batch.iter().map(guard).collect(),
