@@ -6,7 +6,7 @@ mod tests;
 
 use std::{collections::VecDeque, fmt, time::Duration};
 
-use crate::{compat::node_log, logfile::is_trace_head};
+use crate::{compat::node_log, stack_trace::is_trace_head};
 
 /// The input of [`classify`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

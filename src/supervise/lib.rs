@@ -20,6 +20,7 @@ mod policy;
 pub mod process;
 mod record;
 pub mod shim;
+mod stack_trace;
 mod state;
 mod stop;
 mod supervisor;

@@ -12,7 +12,11 @@ use std::{
 
 use disk::Disk;
 
-use crate::{folders::make_private, record::LogFile};
+use crate::{
+    folders::make_private,
+    record::LogFile,
+    stack_trace::{is_frame, is_trace_head},
+};
 
 /// Number of lines kept in memory. etcd logs about twenty more lines after its reason for exiting.
 const TAIL_LINES: usize = 60;
@@ -115,19 +119,6 @@ pub(crate) fn aged(path: &Path, age: u32) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{age}"));
     name.into()
-}
-
-/// Whether this line starts a Go stack trace.
-pub(crate) fn is_trace_head(line: &[u8]) -> bool {
-    line.starts_with(b"goroutine ") && line.ends_with(b"]:")
-}
-
-/// Whether this line continues a Go stack trace: a call, its location, or the closing blank line.
-fn is_frame(line: &[u8]) -> bool {
-    line.is_empty()
-        || line.starts_with(b"\t")
-        || line.starts_with(b"created by ")
-        || line.ends_with(b")")
 }
 
 impl Tail {

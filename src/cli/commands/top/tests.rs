@@ -177,7 +177,7 @@ fn a_panic_restores_the_terminal_before_its_message() {
     let size = Winsize { ws_row: 24, ws_col: 80, ws_xpixel: 0, ws_ypixel: 0 };
     let OpenptyResult { master, slave } = openpty(Some(&size), None).unwrap();
     let before = tcgetattr(&master).unwrap().local_flags;
-    let name = "top::tests::a_panic_restores_the_terminal_before_its_message";
+    let name = "commands::top::tests::a_panic_restores_the_terminal_before_its_message";
     let mut child = std::process::Command::new(std::env::current_exe().unwrap())
         .args(["--exact", name, "--nocapture"])
         .env(CHILD, "1")

@@ -168,7 +168,7 @@ mod tests {
             let (free_bytes, sync_ms) =
                 ([("/a".into(), free * MIB)].into(), [("/a".into(), ms)].into());
             counts(|it| {
-                it.check_host(&ProbeResponse { free_bytes, sync_ms, ..ProbeResponse::default() })
+                it.check_host(&ProbeResponse { free_bytes, sync_ms, ..ProbeResponse::default() });
             })
         };
         assert_eq!([disk(4096, 2), disk(1024, 2), disk(100, 2)], [(0, 0), (0, 1), (1, 0)]);
