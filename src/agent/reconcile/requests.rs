@@ -194,6 +194,10 @@ impl Reconciler {
         prospect: Prospect<'_>,
         active: &Active,
     ) -> Option<Turn> {
+        // An operator may have started a recovery while this turn was observing the hosts.
+        if self.cluster.control.state().recovery.as_ref().is_some_and(|it| !it.phase.has_opened()) {
+            return Some(Turn::Again);
+        }
         let defragmenting = self.cluster.defragmenting();
         // A member looks unhealthy during defragmentation, and might be restarted for that.
         let concerns = |node: &str| prospect.chosen.subject().is_some_and(|(_, it)| it == node);
