@@ -1,7 +1,7 @@
 //! Ends requests that a disaster has overtaken, so that they neither delay a recovery nor outlast
 //! their timeout (R19).
 
-use control::{ControlError, ControlState, GoalOutcome};
+use control::{ControlError, ControlState, Entry, GoalOutcome};
 use plan::{Action, NoteKind, Observation, Plan};
 use spec::Goal;
 use tokio::{
@@ -20,6 +20,7 @@ impl Reconciler {
     /// Takes one turn of the recovery, and returns the delay before the next if no goal may advance. A
     /// turn can take an hour, so requests are accepted and timed out meanwhile.
     pub(super) async fn advance_recovery(&mut self) -> Result<Option<Duration>, ControlError> {
+        self.end_abandoned_step().await?;
         let idle = RecoveryDriver::new(self.cluster.clone());
         let mut driver = std::mem::replace(&mut self.recovery, idle);
         let (running, mut ended) = oneshot::channel::<()>();
@@ -43,6 +44,17 @@ impl Reconciler {
             self.hold_goal().await?;
         }
         Ok(pause)
+    }
+
+    /// Ends the step of an earlier leader. While it is on record, the hosts would take the recovery's
+    /// starts for part of the waiting goal, and use its untested settings.
+    async fn end_abandoned_step(&self) -> Result<(), ControlError> {
+        let state = self.cluster.control.state();
+        if state.recovery.is_some() && state.intent.is_some() {
+            let text = "interrupted by a change of the leader agent".to_owned();
+            self.cluster.commit_as_leader(Entry::Outcome { done: false, text }).await?;
+        }
+        Ok(())
     }
 
     /// Keeps the goal waiting for the recovery, until its deadline.
