@@ -289,6 +289,8 @@ fn start_order(
     epoch: u64,
     before: Option<&Launch>,
 ) -> Result<ShimOrder, TaskError> {
+    let earlier = spec_of_leaving_voter(host, spec, name);
+    let spec = earlier.as_ref().unwrap_or(spec);
     let node = spec.node(name).ok_or_else(|| TaskError::NotInSpec { node: name.to_owned() })?;
     let node = &place.give(node);
     let state = host.control.state();
@@ -316,6 +318,18 @@ fn start_order(
     let is_rebuilt = opened.is_some_and(|it| it.built.contains_key(name));
     let is_stock = order.launch.binary != Binary::InTree.resolve(&host.settings.manager);
     Ok(ShimOrder { skips_initial_check: is_rebuilt && is_stock, ..order })
+}
+
+/// During a recovery, the last spec that listed a voter whose removal is still pending. The recovered
+/// cluster may have no quorum without that voter (R19).
+fn spec_of_leaving_voter(host: &Host, spec: &ClusterSpec, name: &str) -> Option<ClusterSpec> {
+    let state = host.control.state();
+    if spec.node(name).is_some() || !promise::is_of(&state, name) {
+        return None;
+    }
+    let earlier = state.earlier_specs.iter().rev();
+    let mut parsed = earlier.filter_map(|it| Some(spec::parse(&spec.source, &it.text).ok()?.spec));
+    parsed.find(|it| it.node(name).is_some())
 }
 
 /// Uses the settings of the node's last start, if they fit its data and its program.

@@ -273,7 +273,7 @@ async fn follow_node(
 }
 
 /// Whether a recovery in progress is rebuilding this node.
-fn is_of(state: &ControlState, name: &str) -> bool {
+pub(crate) fn is_of(state: &ControlState, name: &str) -> bool {
     state.recovery.as_ref().is_some_and(|recovery| recovery.built.contains_key(name))
 }
 
