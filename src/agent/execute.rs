@@ -16,7 +16,6 @@ use plan::{Action, Fact, Health, Observation};
 use spec::{ClusterSpec, DataPlace, Launch, Lineage};
 use supervise::hook;
 use tokio::time::Instant;
-use uuid::Uuid;
 
 use crate::{
     cluster::Cluster,
@@ -152,6 +151,7 @@ impl Step<'_> {
         // The reconcile loop is blocked until the task ends.
         self.cluster.extend_round(limit);
         let given_up = tokio::select! {
+            biased;
             waited = tokio::time::timeout(limit, states.wait_for(is_over)) => {
                 waited.err().map(|_elapsed| format!("did not finish the task within {limit:?}"))
             }
@@ -188,14 +188,15 @@ impl Step<'_> {
     /// starts.
     async fn bootstrap(&self, nodes: &[String]) -> Result<String, StepError> {
         let state = self.cluster.control.state();
+        let uuid = self.cluster.host.new_uuid();
         // An attempt that never formed a cluster is replaced by one with a higher epoch and a new
         // token.
         let lineage = match (state.lineage(), &state.destroyed) {
             (Some(aborted), _) => aborted.after_abort(self.spec),
             (None, Some(destroyed)) => {
-                Lineage::after_destroyed(self.spec, Uuid::new_v4(), destroyed.epoch.into())
+                Lineage::after_destroyed(self.spec, uuid, destroyed.epoch.into())
             }
-            (None, None) => Lineage::first(self.spec, Uuid::new_v4()),
+            (None, None) => Lineage::first(self.spec, uuid),
         };
         let uuid = lineage.uuid;
         self.commit(Entry::LineagePrepared { lineage }).await?;

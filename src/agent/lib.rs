@@ -52,6 +52,8 @@ mod task_set;
 #[path = "../plan/fixture.rs"]
 #[expect(dead_code, reason = "tests of the plan use the rest")]
 mod fixture;
+#[cfg(test)]
+mod simulation;
 
 pub use backups::{
     catalog::{AgentFiles, for_summary},

@@ -211,7 +211,7 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     let (listener, lines) = mpsc::channel(PROGRESS_QUEUE_MAX);
-    tokio::spawn(work(ProgressSender::to(listener)));
+    host::spawn(work(ProgressSender::to(listener)));
     Box::pin(ReceiverStream::new(lines).map(Ok))
 }
 

@@ -140,6 +140,7 @@ impl Reconciler {
                 }
             };
             tokio::select! {
+                biased;
                 request = self.requests.recv() => match request {
                     Some(request) => self.waiting = Some(request),
                     None => return Ok(()),
@@ -413,13 +414,8 @@ impl Reconciler {
             let own = state.lineage().and_then(|lineage| lineage.member(name));
             own.is_none_or(|own| own == found)
         };
-        for (name, node) in cluster.host.nodes().into_iter().filter(|(name, _)| is_new(name)) {
-            let run = node.state.borrow().phase.running().cloned();
-            let disk = &*cluster.host.settings.disk;
-            let Some((id, member)) = run.and_then(|run| host::member_in_data_dir(disk, &run))
-            else {
-                continue;
-            };
+        for name in cluster.host.node_names().into_iter().filter(|name| is_new(name)) {
+            let Some((id, member)) = cluster.host.running_member(&name) else { continue };
             // Catch up first: a host that was down may run a node's old member, while its
             // replacement is on another host.
             if current::catch_up(cluster).await.is_ok()

@@ -7,7 +7,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 /// Dropping the value stops the thread.
 #[derive(Debug)]
 pub(crate) struct RuntimeThread {
-    /// `None` only during `drop`.
+    /// `None` only during `drop`, or in the simulator.
     runtime: Option<Runtime>,
     handle: Handle,
 }
@@ -18,6 +18,12 @@ impl RuntimeThread {
             Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build()?;
         let handle = runtime.handle().clone();
         Ok(Self { runtime: Some(runtime), handle })
+    }
+
+    /// Uses the caller's runtime instead of a thread.
+    #[cfg(test)]
+    pub(crate) fn current() -> Self {
+        Self { runtime: None, handle: Handle::current() }
     }
 
     pub(crate) fn handle(&self) -> &Handle {

@@ -20,7 +20,7 @@ use wire::{raftpb, walpb};
 
 use crate::{
     error::ControlError,
-    fold::{fold, state_of},
+    fold::{Folded, fold, state_of},
     local_agent::Contact,
     state::{ControlState, Rejected},
 };
@@ -127,6 +127,17 @@ impl RaftCallbacks {
 }
 
 impl Shared {
+    /// Answers the proposer of an applied entry, if that is the process with this nonce.
+    pub(crate) fn answer(&self, process_nonce: u64, folded: &Folded, state: Arc<ControlState>) {
+        let (envelope, outcome) = folded;
+        if envelope.process_nonce == process_nonce
+            && let Some(waiter) = self.waiters.lock().remove(&envelope.proposal)
+        {
+            // The proposer may have stopped waiting.
+            waiter.send(outcome.clone().map(|()| state)).unwrap_or_default();
+        }
+    }
+
     /// Marks the group as failed. Only the first reason is kept.
     fn give_up(&self, reason: String) {
         self.broken.send_if_modified(|broken| {
@@ -202,13 +213,8 @@ impl Applier {
                 index: entry.index,
                 term: entry.term,
             });
-            let Some((envelope, outcome)) = folded else { continue };
-            if envelope.process_nonce != self.process_nonce {
-                continue;
-            }
-            if let Some(waiter) = self.shared.waiters.lock().remove(&envelope.proposal) {
-                // The proposer may have stopped waiting.
-                waiter.send(outcome.map(|()| state)).unwrap_or_default();
+            if let Some(folded) = &folded {
+                self.shared.answer(self.process_nonce, folded, state);
             }
         }
         let Some(last) = entries.last() else { return Ok(()) };

@@ -3,6 +3,9 @@
 //! agents.
 
 pub(crate) mod commit;
+mod log;
+#[cfg(feature = "simulation")]
+pub mod simulation;
 
 #[cfg(test)]
 mod tests;
@@ -23,6 +26,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use wire::raftpb;
 
+use self::log::Log;
 use crate::{
     applier::{Applier, RaftCallbacks, Shared, Transport},
     entry::Entry,
@@ -69,7 +73,7 @@ struct Group {
 
 #[derive(Debug)]
 struct Running {
-    raft: Raft,
+    log: Log,
     member: u64,
     /// The group's ID.
     number: u64,
@@ -239,8 +243,12 @@ impl Control {
             process_nonce: group.process_nonce,
         };
         applier.spawn(work)?;
-        let running =
-            Running { raft, member: opened.member.get(), number: opened.group, is_many: !is_alone };
+        let running = Running {
+            log: Log::Raft(raft),
+            member: opened.member.get(),
+            number: opened.group,
+            is_many: !is_alone,
+        };
         group.running.set(running).map_err(|_twice| ControlError::NoGroup)
     }
 
@@ -273,7 +281,7 @@ impl Control {
     #[must_use]
     pub fn leadership(&self) -> Leadership {
         let Some(running) = self.group.running.get() else { return Leadership::NoGroup };
-        let status = running.raft.status();
+        let status = running.log.status();
         let status = status.borrow();
         match (status.role, status.leader) {
             (Role::Leader, _) => Leadership::Own(status.term.get()),
@@ -286,7 +294,7 @@ impl Control {
     #[must_use]
     pub(crate) fn mark(&self) -> Option<ControlMark> {
         let running = self.group.running.get()?;
-        let term = running.raft.status().borrow().term.get();
+        let term = running.log.status().borrow().term.get();
         Some(ControlMark::of(running.member, term, self.state().applied))
     }
 
@@ -294,7 +302,7 @@ impl Control {
     /// `None` before the agent joins a group.
     #[must_use]
     pub fn log_end(&self) -> Option<(u64, u64)> {
-        let status = self.group.running.get()?.raft.status();
+        let status = self.group.running.get()?.log.status();
         let status = status.borrow();
         Some((status.last_term.get(), status.last_index.get()))
     }
@@ -304,7 +312,7 @@ impl Control {
         let Some(running) = self.group.running.get() else {
             return tokio::time::sleep(JOIN_PAUSE).await;
         };
-        let mut status = running.raft.status();
+        let mut status = running.log.status();
         let seen = |status: &consensus::Status| (status.role, status.leader, status.term);
         let now = seen(&status.borrow_and_update());
         // Fails only if raft has stopped, which `broken` reports.
@@ -318,7 +326,7 @@ impl Control {
     #[must_use]
     pub fn progress_of(&self, member: u64) -> Option<u64> {
         let running = self.group.running.get()?;
-        let status = running.raft.status();
+        let status = running.log.status();
         let status = status.borrow();
         let found = status.progress.iter().find(|(id, _)| id.get() == member);
         found.map(|(_, index)| index.get())
@@ -326,8 +334,8 @@ impl Control {
 
     /// Passes a message from another agent to raft.
     pub fn step(&self, message: raftpb::Message) {
-        if let Some(running) = self.group.running.get()
-            && let Err(busy) = running.raft.step(message)
+        if let Some(raft) = self.group.raft()
+            && let Err(busy) = raft.step(message)
         {
             tracing::debug!(%busy, "dropped a raft message from another agent");
         }
@@ -336,17 +344,17 @@ impl Control {
     /// Reports a send result to raft. `None` means that `member` is unreachable; `Some(sent)` is
     /// the result of sending it a snapshot.
     pub fn report(&self, member: u64, snapshot: Option<bool>) {
-        let Some(running) = self.group.running.get() else { return };
+        let Some(raft) = self.group.raft() else { return };
         match snapshot {
-            Some(sent) => running.raft.report_snapshot(member.into(), sent),
-            None => running.raft.report_unreachable(member.into()),
+            Some(sent) => raft.report_snapshot(member.into(), sent),
+            None => raft.report_unreachable(member.into()),
         }
     }
 
     /// Proposes a membership change. Watch the state to learn whether it was committed.
     pub fn propose_change(&self, change: raftpb::ConfChange) {
-        if let Some(running) = self.group.running.get()
-            && let Err(busy) = running.raft.propose_conf_change(change)
+        if let Some(raft) = self.group.raft()
+            && let Err(busy) = raft.propose_conf_change(change)
         {
             tracing::debug!(%busy, "cannot propose a control group membership change");
         }
@@ -354,16 +362,16 @@ impl Control {
 
     /// Starts an election without waiting for the election timeout.
     pub fn campaign(&self) {
-        if let Some(running) = self.group.running.get() {
-            running.raft.campaign();
+        if let Some(raft) = self.group.raft() {
+            raft.campaign();
         }
     }
 
     /// Asks raft to transfer leadership to an up-to-date voter. Check [`Control::leadership`] for
     /// the result.
     pub fn hand_over(&self, member: u64) {
-        if let Some(running) = self.group.running.get() {
-            running.raft.transfer_leader(member.into());
+        if let Some(raft) = self.group.raft() {
+            raft.transfer_leader(member.into());
         }
     }
 
@@ -412,10 +420,16 @@ fn begins() -> Entry {
     Entry::happened(format!("agent {} started", crate::BUILD))
 }
 
+impl Group {
+    fn raft(&self) -> Option<&Raft> {
+        self.running.get()?.log.raft()
+    }
+}
+
 impl Drop for Group {
     fn drop(&mut self) {
-        if let Some(running) = self.running.get() {
-            running.raft.stop();
+        if let Some(raft) = self.raft() {
+            raft.stop();
         }
     }
 }

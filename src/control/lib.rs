@@ -41,6 +41,8 @@ pub use entry::{
     TRIAL_VERSION, Task, Trial, TrialEnd,
 };
 pub use error::ControlError;
+#[cfg(feature = "simulation")]
+pub use group::simulation;
 pub use group::{Control, Leadership, commit::keep_mark};
 pub use local_agent::{Contact, GroupProposal, GroupStatus, LocalAgent};
 pub use mark::{ControlMark, Marks};

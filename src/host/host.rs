@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use base::Clock;
+use base::{Clock, ClusterId, MemberId};
 use bytes::Bytes;
 use control::{Control, ControlError, ControlState, Entry, NodeRecord};
 use disk::Disk;
@@ -31,6 +31,7 @@ use tokio::{
     sync::{mpsc, watch},
     time::Instant,
 };
+use uuid::Uuid;
 use wire::agentpb::ImageRequest;
 
 use self::restart_policy::CommittedPolicy;
@@ -40,7 +41,7 @@ use crate::{
     observe::v2_data::V2Scans,
     probe::{self, Probe, failed_start::Inspections, programs::Programs},
     start_error::StartError,
-    storage::{node_records, stock_member::StockMember},
+    storage::{data_dir, node_records, stock_member::StockMember},
     wanted::Wanted,
 };
 
@@ -127,6 +128,9 @@ pub struct Host {
     pub(crate) stock_lock: Mutex<()>,
     /// Why guards or records of stock etcd members cannot be maintained.
     pub(crate) stock_warnings: Mutex<Vec<String>>,
+    /// If set, it replaces the processes and data directories.
+    #[cfg(feature = "simulation")]
+    pub(crate) machine: std::sync::OnceLock<Arc<dyn crate::machine::Machine>>,
 }
 
 /// The handles of one node.
@@ -170,6 +174,8 @@ impl Host {
             boot_check: BootCheck::default(),
             stock_lock: Mutex::default(),
             stock_warnings: Mutex::default(),
+            #[cfg(feature = "simulation")]
+            machine: std::sync::OnceLock::new(),
         })
     }
 
@@ -264,6 +270,10 @@ impl Host {
     /// Like [`Self::keep_nodes`], but regardless of the boot check and the other hosts. For callers
     /// that will only stop nodes.
     pub async fn supervise_nodes(self: &Arc<Self>, spec: Option<&ClusterSpec>) {
+        #[cfg(feature = "simulation")]
+        if self.machine.get().is_some() {
+            return;
+        }
         let state = self.control.state();
         let mut names: BTreeSet<String> = state.nodes.keys().cloned().collect();
         names.extend(spec.iter().flat_map(|spec| &spec.nodes).map(|node| node.name.clone()));
@@ -337,6 +347,47 @@ impl Host {
 
     pub fn nodes(&self) -> BTreeMap<String, Node> {
         self.nodes.lock().clone()
+    }
+
+    /// The names of the supervised nodes.
+    pub fn node_names(&self) -> Vec<String> {
+        #[cfg(feature = "simulation")]
+        if let Some(machine) = self.machine.get() {
+            return machine.node_names();
+        }
+        self.nodes.lock().keys().cloned().collect()
+    }
+
+    /// The cluster and member ID in a running node's WAL.
+    pub fn running_member(&self, name: &str) -> Option<(ClusterId, MemberId)> {
+        #[cfg(feature = "simulation")]
+        if let Some(machine) = self.machine.get() {
+            return machine.running_member(name);
+        }
+        let place = self.node(name)?.state.borrow().phase.running()?.place();
+        data_dir::held(&*self.settings.disk, &place)
+    }
+
+    /// Ends the restart back-off of every node.
+    pub async fn reset_backoff(&self) {
+        #[cfg(feature = "simulation")]
+        if let Some(machine) = self.machine.get() {
+            return machine.reset_backoff();
+        }
+        for (name, node) in self.nodes() {
+            if let Err(reason) = node.supervisor.retry_now().await {
+                tracing::warn!("cannot reset the restart back-off of {name}: {reason}");
+            }
+        }
+    }
+
+    /// A random UUID for a new cluster.
+    pub fn new_uuid(&self) -> Uuid {
+        #[cfg(feature = "simulation")]
+        if let Some(machine) = self.machine.get() {
+            return machine.new_uuid();
+        }
+        Uuid::new_v4()
     }
 
     /// Builds the order that starts a node according to the spec and the current cluster

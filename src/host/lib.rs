@@ -15,10 +15,16 @@ mod compat;
 mod discovery;
 mod error;
 mod host;
+#[cfg(feature = "simulation")]
+mod machine;
 mod member_client;
+mod membership;
 mod observe;
 mod probe;
 mod recovery;
+#[cfg(feature = "simulation")]
+pub mod simulation;
+mod spawn;
 mod start_error;
 mod storage;
 mod tasks;
@@ -40,8 +46,9 @@ pub use discovery::orphans::{Orphans, find_orphans};
 pub use discovery::{FoundMember, MemberListError, Neighbour, Scope, check_login, find_members};
 pub use error::{BoxError, FailureKind, InvalidSpec, NotAllowed, PathError};
 pub use host::{Host, HostSettings, ImagePieces, OtherHosts, commit_events, is_renewed};
-pub use member_client::cluster::{client_of, member_clients};
+pub use member_client::cluster::{client_of, member_clients, membership_client};
 pub use member_client::{ConnectError, cluster_client, page_tls, voter_launches};
+pub use membership::MembershipClient;
 pub use observe::divergence::{ExamineError, examine_store};
 pub use observe::history::{history, history_for};
 pub use observe::mounts::{changed_mount, mount_problems};
@@ -49,12 +56,13 @@ pub use observe::report::{
     ComparisonReport, HostFacts, LastExit, MemberReport, UploadReport, health_words, serde_word,
     tells_full_quota, unknown_member,
 };
-pub use observe::{Look, member_in_data_dir, observe_host, observe_left_behind};
+pub use observe::{Look, observe_host, observe_left_behind};
 pub use probe::Probe;
 pub use probe::measures::{
     Counters, SLOW_FSYNC, auth_revision_metric, cluster_release, read_counters,
 };
 pub use recovery::error::RecoveryError;
+pub use spawn::spawn;
 pub use start_error::StartError;
 pub use storage::scratch::clear_member;
 pub use storage::stock_member::UpkeepError;

@@ -6,20 +6,20 @@ mod exits;
 pub(crate) mod history;
 mod member_list;
 pub(crate) mod mounts;
-mod node;
+pub(crate) mod node;
 mod place;
 pub(crate) mod report;
 pub(crate) mod v2_data;
 
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::SystemTime};
 
-use base::{ClusterId, MemberId};
+use base::MemberId;
 use client::Credential;
 use control::{ControlState, NodeRecord};
 use disk::Disk;
 use plan::{DataDir, Fact, Health, NodeObservation, Process, program_not_asked};
 use spec::{Allow, ClusterSpec, DataPlace, Lineage, NodeSpec};
-use supervise::{NodeDir, NodeState, RunRecord, left_behind};
+use supervise::{NodeDir, NodeState, left_behind};
 
 use crate::{
     certificates,
@@ -97,6 +97,14 @@ impl Look {
 
 /// Observes all nodes of this host.
 pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFacts {
+    #[cfg(feature = "simulation")]
+    if let Some(machine) = host.machine.get() {
+        return machine.observe().await;
+    }
+    observe_nodes(host, spec, look).await
+}
+
+async fn observe_nodes(host: &Host, spec: &ClusterSpec, look: Look) -> HostFacts {
     let both = |node: Node| (node.state.borrow().clone(), node.probe.borrow().clone());
     let nodes = host.nodes().into_iter().map(|(name, node)| (name, both(node)));
     let state = host.control.state();
@@ -410,11 +418,6 @@ fn without_impostor(mut node: NodeObservation, recorded: Option<MemberId>) -> No
         node.health = Fact::Known(Health::Unhealthy(reason));
     }
     node
-}
-
-/// The cluster and member id in a running node's WAL.
-pub fn member_in_data_dir(disk: &dyn Disk, run: &RunRecord) -> Option<(ClusterId, MemberId)> {
-    data_dir::held(disk, &run.place())
 }
 
 fn data_dir_fact(disk: &dyn Disk, place: Option<DataPlace>) -> Fact<DataDir> {

@@ -69,7 +69,7 @@ pub async fn carry_out_orders(host: Arc<Host>, salvager: Arc<dyn Salvager>) {
         }
         for (node, order) in orders() {
             if host.running_tasks.take(node, order.id) {
-                tokio::spawn(carry_out(
+                crate::spawn::spawn(carry_out(
                     host.clone(),
                     node.clone(),
                     order.clone(),
@@ -78,6 +78,7 @@ pub async fn carry_out_orders(host: Arc<Host>, salvager: Arc<dyn Salvager>) {
             }
         }
         tokio::select! {
+            biased;
             changed = states.changed() => if changed.is_err() { return },
             // A task may have finished, which unblocks the node's next one.
             _ = changes.changed() => {}
@@ -125,6 +126,13 @@ async fn perform(
     task: &Task,
     salvager: &dyn Salvager,
 ) -> Result<String, TaskError> {
+    #[cfg(feature = "simulation")]
+    if let Some(machine) = host.machine.get() {
+        return machine
+            .perform(name, task)
+            .await
+            .map_err(|error| std::io::Error::other(error).into());
+    }
     let spec = host.spec()?;
     host.keep_nodes(spec.as_deref()).await;
     let kept = || supervised(host, name);
@@ -281,7 +289,7 @@ fn archive_dir(host: &Host, dir: &Path, label: &str) -> Result<Option<(String, b
     Ok(before.map(|place| (place.display().to_string(), false)))
 }
 
-fn start_order(
+pub(crate) fn start_order(
     host: &Host,
     spec: &ClusterSpec,
     name: &str,

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use base::ErrorChain;
 use control::{Contact, GroupProposal};
 use futures::{StreamExt as _, stream::BoxStream};
-use host::Look;
+use host::{HostFacts, Look};
 use prost::Message as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
@@ -146,32 +146,7 @@ impl Peers for PeerService {
         let received_ms = base::unix_ms(clock.wall());
         let caller = Caller::of_request(&request);
         self.judge(caller.as_ref(), "Look", None).await?;
-        let LookRequest { group, min_index, text, source, looks_only } = request.into_inner();
-        if self.cluster.control.membership().is_some() || group != 0 {
-            self.check_group(group)?;
-        }
-        let caught_up = tokio::time::timeout(CATCH_UP_MAX, self.cluster.control.applied(min_index));
-        if caught_up.await.is_err() {
-            return Err(Status::unavailable(BEHIND));
-        }
-        let wanted = self.cluster.spec().map_err(precondition);
-        let (spec, look) = if text.is_empty() {
-            let none = || Status::failed_precondition("the agent has no spec yet");
-            let spec = wanted?.ok_or_else(none)?;
-            self.cluster.host.keep_nodes(Some(&spec)).await;
-            (spec, Look::Wanted)
-        } else {
-            let loaded = spec::parse(source.as_ref(), &text)
-                .map_err(|errors| Status::invalid_argument(errors.to_string()))?;
-            if self.cluster.control.membership().is_none() {
-                let hosts = loaded.spec.nodes.iter().map(|node| node.host.as_str());
-                calls::speaks_for_itself(caller.as_ref(), hosts)?;
-            }
-            // Only nodes of the committed spec are supervised, never those of a draft.
-            self.cluster.host.keep_nodes(wanted.ok().flatten().as_deref()).await;
-            (Arc::new(loaded.spec), Look::Draft { asks_programs: !looks_only })
-        };
-        let facts = hosts::observe_here(&self.cluster, &spec, look).await;
+        let facts = self.observe(caller.as_ref(), request.into_inner()).await?;
         let facts =
             serde_json::to_string(&facts).map_err(|error| Status::internal(error.to_string()))?;
         let answered_ms = base::unix_ms(clock.wall());
@@ -251,6 +226,40 @@ impl Peers for PeerService {
 }
 
 impl PeerService {
+    /// Handles an authorized `Look`.
+    pub(crate) async fn observe(
+        &self,
+        caller: Option<&Caller>,
+        request: LookRequest,
+    ) -> Result<HostFacts, Status> {
+        let LookRequest { group, min_index, text, source, looks_only } = request;
+        if self.cluster.control.membership().is_some() || group != 0 {
+            self.check_group(group)?;
+        }
+        let caught_up = tokio::time::timeout(CATCH_UP_MAX, self.cluster.control.applied(min_index));
+        if caught_up.await.is_err() {
+            return Err(Status::unavailable(BEHIND));
+        }
+        let wanted = self.cluster.spec().map_err(precondition);
+        let (spec, look) = if text.is_empty() {
+            let none = || Status::failed_precondition("the agent has no spec yet");
+            let spec = wanted?.ok_or_else(none)?;
+            self.cluster.host.keep_nodes(Some(&spec)).await;
+            (spec, Look::Wanted)
+        } else {
+            let loaded = spec::parse(source.as_ref(), &text)
+                .map_err(|errors| Status::invalid_argument(errors.to_string()))?;
+            if self.cluster.control.membership().is_none() {
+                let hosts = loaded.spec.nodes.iter().map(|node| node.host.as_str());
+                calls::speaks_for_itself(caller, hosts)?;
+            }
+            // Only nodes of the committed spec are supervised, never those of a draft.
+            self.cluster.host.keep_nodes(wanted.ok().flatten().as_deref()).await;
+            (Arc::new(loaded.spec), Look::Draft { asks_programs: !looks_only })
+        };
+        Ok(hosts::observe_here(&self.cluster, &spec, look).await)
+    }
+
     async fn judge(
         &self,
         caller: Option<&Caller>,

@@ -4,8 +4,9 @@
 use std::{path::Path, time::Duration};
 
 use base::{ErrorChain, MemberId};
-use client::{Client, ClientError, ClientOptions, Member};
+use client::{ClientError, ClientOptions, Member};
 use control::{Entry, Task};
+use host::MembershipClient;
 use plan::{Fact, NodeObservation};
 use spec::INCARNATION_FIRST;
 use tokio::time::Instant;
@@ -34,7 +35,7 @@ impl Step<'_> {
         peer_urls: &[String],
     ) -> Result<String, StepError> {
         let client = self.voters_without("").await?;
-        let before = client.member_list(true).await?;
+        let before = client.member_list().await?;
         let waiting =
             before.iter().find(|it| it.client_urls.is_empty() && it.peer_urls == peer_urls);
         let (id, members) = match waiting {
@@ -111,7 +112,7 @@ impl Step<'_> {
                 steady_since = None;
             } else if now.duration_since(since) >= self.spec.update.learner_steady {
                 let asked = client.member_promote(id).await;
-                if asked.is_ok() || votes(&client, id).await {
+                if asked.is_ok() || votes(&*client, id).await {
                     self.commit(Entry::Promoted { node: node.to_owned() }).await?;
                     self.cluster.learners.forget(id);
                     return Ok(format!("member {id} is now a voter"));
@@ -160,7 +161,7 @@ impl Step<'_> {
         let id = parse(member)?;
         let client = self.voters_without(node).await?;
         if let Err(error) = self.retry_while_settling(|| client.member_remove(id)).await {
-            let members = client.member_list(true).await?;
+            let members = client.member_list().await?;
             if members.iter().any(|member| member.id == id) {
                 return Err(error);
             }
@@ -259,11 +260,11 @@ impl Step<'_> {
     }
 
     /// A client for the voters other than `node`.
-    async fn voters_without(&self, node: &str) -> Result<Client, StepError> {
+    async fn voters_without(&self, node: &str) -> Result<Box<dyn MembershipClient>, StepError> {
         let observation = hosts::observe(self.cluster, self.spec).await;
         let voters = host::voter_launches(&observation, node);
         let options = ClientOptions { request_timeout: CHANGE_MAX, ..ClientOptions::default() };
-        host::client_of(&self.cluster.host, &voters, options).map_err(StepError::Connect)
+        host::membership_client(&self.cluster.host, &voters, options).map_err(StepError::Connect)
     }
 }
 
@@ -281,8 +282,8 @@ fn initial_cluster(
     members.iter().map(named).collect()
 }
 
-async fn votes(client: &Client, id: MemberId) -> bool {
-    let members = client.member_list(true).await.unwrap_or_default();
+async fn votes(client: &dyn MembershipClient, id: MemberId) -> bool {
+    let members = client.member_list().await.unwrap_or_default();
     members.iter().any(|member| member.id == id && !member.is_learner)
 }
 

@@ -89,6 +89,19 @@ impl From<Status> for PeerError {
     }
 }
 
+/// The simulator's replacement for the connections.
+#[cfg(test)]
+#[tonic::async_trait]
+pub(crate) trait Network: std::fmt::Debug + Send + Sync {
+    async fn greet(&self, host: &str) -> Result<GreetResponse, PeerError>;
+    async fn look(
+        &self,
+        host: &str,
+        request: LookRequest,
+    ) -> Result<(HostFacts, (u64, u64)), PeerError>;
+    async fn witness(&self, host: &str) -> Result<Vec<VoterPreview>, PeerError>;
+}
+
 /// Connections by host and address.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
@@ -97,11 +110,18 @@ pub(crate) struct Peers {
     channels: Mutex<BTreeMap<(String, String), Channel>>,
     /// The number of consecutive failed `Look` calls, by address.
     silent: Mutex<BTreeMap<String, u32>>,
+    #[cfg(test)]
+    network: Option<Box<dyn Network>>,
 }
 
 impl Peers {
     pub(crate) fn new(dialer: Option<Dialer>) -> Self {
         Self { dialer, ..Self::default() }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn simulated(network: Box<dyn Network>) -> Self {
+        Self { network: Some(network), ..Self::default() }
     }
 
     /// Closes connections whose certificates are no longer trusted. Never returns.
@@ -147,6 +167,10 @@ impl Peers {
     }
 
     pub(crate) async fn greet(&self, target: Target<'_>) -> Result<GreetResponse, PeerError> {
+        #[cfg(test)]
+        if let Some(network) = &self.network {
+            return network.greet(target.host).await;
+        }
         bounded(ANSWER_MAX, self.client(target)?.greet(GreetRequest {})).await
     }
 
@@ -226,6 +250,10 @@ impl Peers {
         target: Target<'_>,
         group: u64,
     ) -> Result<Vec<VoterPreview>, PeerError> {
+        #[cfg(test)]
+        if let Some(network) = &self.network {
+            return network.witness(target.host).await;
+        }
         let request = WitnessRequest { group };
         let answer = bounded(WITNESS_MAX, self.client(target)?.witness(request)).await?;
         serde_json::from_str(&answer.json).map_err(PeerError::Decode)
@@ -256,6 +284,10 @@ impl Peers {
         target: Target<'_>,
         request: LookRequest,
     ) -> Result<(HostFacts, (u64, u64)), PeerError> {
+        #[cfg(test)]
+        if let Some(network) = &self.network {
+            return network.look(target.host, request).await;
+        }
         let failed = self.silent.lock().get(target.address).copied().unwrap_or(0);
         // The short timeout is not enough if DNS is slow or the host's first address is dead.
         let answer = if failed.is_multiple_of(PATIENT_LOOK) {

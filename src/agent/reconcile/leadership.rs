@@ -61,11 +61,7 @@ impl Reconciler {
             return;
         }
         if !matches!(state.goal, Some(Goal::Stop { .. } | Goal::Destroy { .. })) {
-            for (name, node) in self.cluster.host.nodes() {
-                if let Err(reason) = node.supervisor.retry_now().await {
-                    tracing::warn!("cannot reset the restart back-off of {name}: {reason}");
-                }
-            }
+            self.cluster.host.reset_backoff().await;
         }
     }
 
@@ -115,7 +111,7 @@ impl Reconciler {
         if !wait.has_ended {
             wait.note_process(self.process_of(wait.by.0).await, Instant::now());
         }
-        let left = wait.until.checked_duration_since(Instant::now());
+        let left = wait.until.checked_duration_since(Instant::now()).filter(|it| !it.is_zero());
         self.handover = left.map(|_| wait);
         left.map(|left| left.min(POLL_INTERVAL))
     }

@@ -107,7 +107,7 @@ impl Control {
         let _registration = Registration { waiters: &group.shared.waiters, proposal };
         let mut broken = group.shared.broken.subscribe();
         let is_broken = broken.wait_for(Option::is_some);
-        if let Err(busy) = running.raft.propose(payload.into()) {
+        if let Err(busy) = running.log.propose(payload.into()) {
             return Err(match busy {
                 consensus::Busy::Full if !is_alone => ControlError::Unanswered(busy.to_string()),
                 _ => ControlError::Broken(self.reason(busy.to_string())),
@@ -115,6 +115,7 @@ impl Control {
         }
         let limit = if is_alone { COMMIT_MAX } else { COMMIT_MANY_MAX };
         tokio::select! {
+            biased;
             answer = answered => match answer {
                 Ok(Ok(state)) => Ok(state),
                 Ok(Err(rejected)) => Err(rejected.into()),

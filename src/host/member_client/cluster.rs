@@ -12,6 +12,7 @@ use tls::ClientTls;
 use crate::{
     host::Host,
     member_client::{ConnectError, advertised_url, connect, files_of, first_usable, page_tls},
+    membership::MembershipClient,
     wanted::credential,
 };
 
@@ -21,9 +22,26 @@ pub fn client_of(
     members: &[Launch],
     options: ClientOptions,
 ) -> Result<Client, ConnectError> {
+    #[cfg(feature = "simulation")]
+    if host.machine.get().is_some() {
+        return Err(ConnectError::NoTcpUrl);
+    }
     let urls: Vec<String> = members.iter().filter_map(advertised_url).collect();
     let client = connect(&urls, tls_sources(host, members), options)?;
     Ok(client.with_credential(host.wanted.credential()))
+}
+
+/// Like [`client_of`], for membership changes only.
+pub fn membership_client(
+    host: &Host,
+    members: &[Launch],
+    options: ClientOptions,
+) -> Result<Box<dyn MembershipClient>, ConnectError> {
+    #[cfg(feature = "simulation")]
+    if let Some(machine) = host.machine.get() {
+        return Ok(machine.membership_client(members));
+    }
+    Ok(Box::new(client_of(host, members, options)?))
 }
 
 /// An agent's TLS settings for the HTTP/1.1 endpoints of a member on any host.

@@ -278,7 +278,7 @@ pub(crate) fn is_of(state: &ControlState, name: &str) -> bool {
 }
 
 /// The fence that follows from the committed state, or `None` if it is up to date.
-fn next(fence: &Fence, state: &ControlState, lineage: &Lineage) -> Option<Fence> {
+pub(crate) fn next(fence: &Fence, state: &ControlState, lineage: &Lineage) -> Option<Fence> {
     let next = if lineage.epoch > fence.lineage {
         let (seed, image_end) = (0.into(), EntryId::default());
         fence.open(&Choice { lineage: lineage.identity(), seed, image_end })

@@ -97,6 +97,20 @@ pub async fn preview_voters(host: &Arc<Host>) -> Result<Vec<VoterPreview>, Recov
     let own = host.name().unwrap_or_default();
     let mut voters = Vec::new();
     for (member, asked) in question.voters.iter().filter(|(_, asked)| asked.host == own) {
+        #[cfg(feature = "simulation")]
+        if let Some(machine) = host.machine.get() {
+            let (word, epoch) = machine.preview(*member, &order);
+            let runs = machine.running_member(&asked.node).is_some();
+            voters.push(VoterPreview {
+                member: *member,
+                word,
+                epoch,
+                runs,
+                store_bytes: 0,
+                version: None,
+            });
+            continue;
+        }
         // After a reboot the node may have no supervisor yet, and then it is not running.
         let kept = host.node(&asked.node);
         let kept = kept.filter(|kept| kept.state.borrow().phase.running().is_some());

@@ -256,6 +256,7 @@ async fn observe_afresh(cluster: &Cluster, spec: &ClusterSpec) -> Observation {
     let before = exits(&states.borrow());
     let exited = async { drop(states.wait_for(|state| exits(state) != before).await) };
     tokio::select! {
+        biased;
         observation = Box::pin(hosts::observe(cluster, spec)) => observation,
         () = exited => Box::pin(hosts::observe(cluster, spec)).await,
     }

@@ -1,0 +1,64 @@
+//! Runs several real agents on simulated time, from a seed (docs/testing.md).
+//!
+//! `schedule` injects requests and faults, and `heal` then requires convergence. `world` holds the
+//! true state of the fake hosts, and checks the safety rules against it. A violation is a panic.
+
+mod etcd;
+mod executor;
+mod heal;
+mod machine;
+mod network;
+mod node;
+mod operator;
+mod process;
+mod schedule;
+mod tests;
+mod world;
+
+use std::{
+    collections::BTreeSet,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+use tokio::runtime::Builder;
+
+use self::{executor::Spawner, operator::Operator, world::World};
+
+/// The result of one schedule.
+struct Report {
+    violation: Option<String>,
+    /// Every request, fault and committed entry, with its time.
+    trace: Vec<String>,
+    /// The notable situations that occurred.
+    coverage: BTreeSet<&'static str>,
+}
+
+fn run(seed: u64) -> Report {
+    // The runtime has no I/O driver, so any use of a real socket panics.
+    let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let _context = runtime.enter();
+    let spawner = Spawner::default();
+    let world = Arc::new(Mutex::new(World::new(seed, spawner.clone())));
+    let mut operator = Operator::new(world.clone());
+    let script = async move {
+        schedule::run(&mut operator).await;
+        heal::run(&mut operator).await;
+    };
+    let result = catch_unwind(AssertUnwindSafe(|| {
+        runtime.block_on(executor::run(seed, &spawner, Box::pin(script)));
+    }));
+    let violation = result.err().map(|panic| match panic.downcast::<String>() {
+        Ok(text) => *text,
+        Err(other) => other.downcast_ref::<&str>().copied().unwrap_or("panic").to_owned(),
+    });
+    let mut world = world.lock();
+    // The agents refer back to the world.
+    world.agents.clear();
+    Report {
+        violation,
+        trace: std::mem::take(&mut world.trace),
+        coverage: std::mem::take(&mut world.coverage),
+    }
+}

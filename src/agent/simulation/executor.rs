@@ -1,0 +1,111 @@
+//! Polls all tasks of a simulation in an order that depends only on the seed. Tokio supplies the
+//! timers. Its own scheduler cannot be used, because a watch channel wakes its receivers in random order.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::poll_fn,
+    sync::Arc,
+    task::{Context, Poll, Wake, Waker},
+};
+
+use futures::{future::BoxFuture, task::AtomicWaker};
+use parking_lot::Mutex;
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use tokio_util::sync::CancellationToken;
+
+/// More polls than this at one instant mean that a task never waits.
+const POLLS_MAX: usize = 100_000;
+const SCRIPT: usize = 0;
+
+struct Task {
+    /// Cancelled when the process that owns the task crashes.
+    owner: CancellationToken,
+    future: BoxFuture<'static, ()>,
+}
+
+/// Queues new tasks for the executor.
+#[derive(Clone, Default)]
+pub(super) struct Spawner(Arc<Mutex<Vec<Task>>>);
+
+impl Spawner {
+    pub(super) fn spawn(
+        &self,
+        owner: &CancellationToken,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let (crashed, task) = (owner.clone().cancelled_owned(), Box::pin(task));
+        let future = Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = crashed => {}
+                () = task => {}
+            }
+        });
+        self.0.lock().push(Task { owner: owner.clone(), future });
+    }
+}
+
+#[derive(Default)]
+struct ReadyTasks {
+    ids: Mutex<BTreeSet<usize>>,
+    executor: AtomicWaker,
+}
+
+impl ReadyTasks {
+    fn take_any(&self, rng: &mut StdRng) -> Option<usize> {
+        let mut ids = self.ids.lock();
+        let position = if ids.len() > 1 { rng.random_range(0..ids.len()) } else { 0 };
+        let id = *ids.iter().nth(position)?;
+        ids.take(&id)
+    }
+}
+
+struct TaskWaker {
+    id: usize,
+    ready: Arc<ReadyTasks>,
+}
+
+impl Wake for TaskWaker {
+    fn wake(self: Arc<Self>) {
+        self.ready.ids.lock().insert(self.id);
+        self.ready.executor.wake();
+    }
+}
+
+/// Runs until `script` ends, and then drops all other tasks.
+pub(super) async fn run(seed: u64, spawner: &Spawner, script: BoxFuture<'static, ()>) {
+    spawner.spawn(&CancellationToken::new(), script);
+    let mut rng = StdRng::seed_from_u64(!seed);
+    let ready = Arc::new(ReadyTasks::default());
+    let (mut tasks, mut ids) = (BTreeMap::new(), SCRIPT..);
+    let poll_all = poll_fn(|context| {
+        for _ in 0..POLLS_MAX {
+            for (task, id) in spawner.0.lock().drain(..).zip(&mut ids) {
+                ready.ids.lock().insert(id);
+                tasks.insert(
+                    id,
+                    (task, Waker::from(Arc::new(TaskWaker { id, ready: ready.clone() }))),
+                );
+            }
+            if !tasks.contains_key(&SCRIPT) {
+                return Poll::Ready(());
+            }
+            let Some(id) = ready.take_any(&mut rng) else {
+                ready.executor.register(context.waker());
+                return Poll::Pending;
+            };
+            let Some((task, waker)) = tasks.get_mut(&id) else { continue };
+            let (poll, children) = host::simulation::capture_spawns(|| {
+                task.future.as_mut().poll(&mut Context::from_waker(waker))
+            });
+            for child in children {
+                spawner.spawn(&task.owner, child);
+            }
+            if poll.is_ready() {
+                tasks.remove(&id);
+            }
+        }
+        panic!("a task is in a busy loop");
+    });
+    tokio::task::unconstrained(poll_all).await;
+}

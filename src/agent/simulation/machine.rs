@@ -1,0 +1,95 @@
+//! Connects an agent's `Host` to its fake node.
+
+mod facts;
+mod tasks;
+
+use std::sync::{Arc, Weak};
+
+use base::{ClusterId, Epoch, MemberId};
+use control::{Control, Entry, Task};
+use host::{BoxError, Host, HostFacts, MembershipClient, simulation::Machine};
+use lineage::{Attestation, FenceOrder};
+use rand::RngExt as _;
+use spec::Launch;
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use super::{
+    network::EtcdClient,
+    node::ProcessState,
+    world::{SharedWorld, delay},
+};
+
+#[derive(Debug)]
+pub(super) struct FakeMachine {
+    pub(super) world: SharedWorld,
+    pub(super) index: usize,
+    pub(super) host: Weak<Host>,
+    pub(super) control: Control,
+}
+
+impl FakeMachine {
+    fn host(&self) -> Arc<Host> {
+        self.host.upgrade().expect("only the host calls its machine")
+    }
+}
+
+#[tonic::async_trait]
+impl Machine for FakeMachine {
+    async fn observe(&self) -> HostFacts {
+        let facts = self.facts();
+        delay(&self.world, 5..80).await;
+        facts
+    }
+
+    async fn perform(&self, _node: &str, task: &Task) -> Result<String, BoxError> {
+        delay(&self.world, 5..300).await;
+        let output = self.run_task(task)?;
+        self.world.lock().step();
+        if let Some(entry) = output.entry {
+            self.control.commit(Entry::Recovery(entry)).await?;
+        }
+        Ok(output.text)
+    }
+
+    fn preview(
+        &self,
+        member: MemberId,
+        order: &FenceOrder,
+    ) -> (Result<Attestation, String>, Option<Epoch>) {
+        let node = &self.world.lock().nodes[self.index];
+        let epoch = node.fence.as_ref().map(|it| it.promised.epoch.max(it.lineage));
+        (node.attest(member, order).map_err(|refusal| refusal.to_string()), epoch)
+    }
+
+    fn membership_client(&self, members: &[Launch]) -> Box<dyn MembershipClient> {
+        let endpoints = members.iter().map(|it| it.environment["ETCD_NAME"].clone()).collect();
+        Box::new(EtcdClient { world: self.world.clone(), from: self.index, endpoints })
+    }
+
+    fn node_names(&self) -> Vec<String> {
+        let mut world = self.world.lock();
+        // Each round of the reconciler calls this. A loop that never waits would stop simulated time.
+        world.rounds_since_step += 1;
+        assert!(world.rounds_since_step < 10_000, "the reconciler is in a busy loop");
+        vec![world.nodes[self.index].name.clone()]
+    }
+
+    fn running_member(&self, _node: &str) -> Option<(ClusterId, MemberId)> {
+        let node = &self.world.lock().nodes[self.index];
+        node.disk.member.filter(|_| node.is_alive()).map(|it| (it.cluster, it.member))
+    }
+
+    fn reset_backoff(&self) {
+        let mut world = self.world.lock();
+        let node = &mut world.nodes[self.index];
+        if let ProcessState::BackingOff { until } = &mut node.process {
+            (*until, node.exits) = (Instant::now(), 0);
+            world.step();
+        }
+    }
+
+    fn new_uuid(&self) -> Uuid {
+        Uuid::from_u128(self.world.lock().rng.random())
+    }
+}

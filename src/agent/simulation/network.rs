@@ -1,0 +1,199 @@
+//! Calls from an agent to other agents and to etcd, with delays, partitions and lost responses.
+
+use base::MemberId;
+use client::{ClientError, Member};
+use host::{HostFacts, MembershipClient, VoterPreview};
+use rand::RngExt as _;
+use tokio::time::{Duration, sleep};
+use wire::agentpb::{GreetResponse, LookRequest};
+
+use super::{
+    etcd::new_member,
+    world::{SharedWorld, World, delay},
+};
+use crate::{
+    api::peer_service::PeerService,
+    group::peers::{Network, PeerError},
+    group_membership::form_group,
+};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub(super) struct AgentNetwork {
+    pub(super) world: SharedWorld,
+    pub(super) from: usize,
+}
+
+impl AgentNetwork {
+    /// Runs `handler` against the agent on `host`.
+    async fn call<T, F>(
+        &self,
+        host: &str,
+        handler: impl FnOnce(PeerService) -> F,
+    ) -> Result<T, PeerError>
+    where
+        F: Future<Output = Result<T, PeerError>>,
+    {
+        let to = self.world.lock().index_of(host);
+        if !self.world.lock().can_reach(self.from, to) {
+            sleep(CONNECT_TIMEOUT).await;
+            return Err(PeerError::ConnectTimeout(CONNECT_TIMEOUT));
+        }
+        let closed = || PeerError::Failed("connection closed".to_owned());
+        let agent = self
+            .world
+            .lock()
+            .agents
+            .get(&to)
+            .map(|it| (it.router.cluster.clone(), it.crashed.clone()));
+        let (cluster, crashed) = agent.ok_or_else(closed)?;
+        let service = PeerService { group: cluster.group.clone().unwrap(), cluster };
+        let response = Box::pin(handler(service)).await;
+        if crashed.is_cancelled() { Err(closed()) } else { response }
+    }
+}
+
+#[tonic::async_trait]
+impl Network for AgentNetwork {
+    async fn greet(&self, host: &str) -> Result<GreetResponse, PeerError> {
+        self.call(host, |peer| async move {
+            Ok(form_group::greeting(&peer.cluster, &peer.group, false).await)
+        })
+        .await
+    }
+
+    async fn look(
+        &self,
+        host: &str,
+        request: LookRequest,
+    ) -> Result<(HostFacts, (u64, u64)), PeerError> {
+        self.call(host, |peer| async move {
+            let received_ms = peer.cluster.now_ms();
+            Ok((peer.observe(None, request).await?, (received_ms, peer.cluster.now_ms())))
+        })
+        .await
+    }
+
+    async fn witness(&self, host: &str) -> Result<Vec<VoterPreview>, PeerError> {
+        self.call(host, |peer| async move {
+            host::preview_voters(&peer.cluster.host)
+                .await
+                .map_err(|error| PeerError::Failed(error.to_string()))
+        })
+        .await
+    }
+}
+
+pub(super) struct EtcdClient {
+    pub(super) world: SharedWorld,
+    pub(super) from: usize,
+    /// Node names.
+    pub(super) endpoints: Vec<String>,
+}
+
+fn refused(message: &str) -> ClientError {
+    ClientError::Refused {
+        call: "membership",
+        endpoint: "etcd".to_owned(),
+        code: tonic::Code::FailedPrecondition,
+        message: format!("etcdserver: {message}"),
+    }
+}
+
+fn position(members: &[Member], id: MemberId) -> Result<usize, ClientError> {
+    members.iter().position(|it| it.id == id).ok_or_else(|| refused("member not found"))
+}
+
+impl EtcdClient {
+    /// Carries a request or a response. Fails unless an endpoint serves.
+    async fn transmit(&self) -> Result<(), ClientError> {
+        delay(&self.world, 5..150).await;
+        let world = self.world.lock();
+        let serves = (0..world.nodes.len()).any(|it| {
+            self.endpoints.contains(&world.nodes[it].name)
+                && world.can_reach(self.from, it)
+                && world.serving(it).is_some()
+        });
+        if serves { Ok(()) } else { Err(refused("request timed out")) }
+    }
+
+    /// Edits the member list. Unlike etcd, the model has no strict reconfiguration check that could hide an unsafe request.
+    async fn change(
+        &self,
+        edit: impl FnOnce(&World, &mut Vec<Member>) -> Result<(), ClientError>,
+    ) -> Result<Vec<Member>, ClientError> {
+        self.transmit().await?;
+        let members = {
+            let world = &mut *self.world.lock();
+            let mut members = world.etcd().members.clone();
+            edit(world, &mut members)?;
+            let names: Vec<_> = members.iter().map(|it| (&it.name, it.is_learner)).collect();
+            world.note(format_args!(
+                "agent {} changes the members (name, learner) to {names:?}",
+                self.from + 1
+            ));
+            let etcd = world.generations.values_mut().next_back().unwrap();
+            etcd.members.clone_from(&members);
+            etcd.commit_configuration();
+            etcd.replicate(&mut world.nodes);
+            world.step();
+            members
+        };
+        self.transmit().await.map(|()| members)
+    }
+}
+
+#[tonic::async_trait]
+impl MembershipClient for EtcdClient {
+    async fn member_list(&self) -> Result<Vec<Member>, ClientError> {
+        self.transmit().await?;
+        Ok(self.world.lock().etcd().members.clone())
+    }
+
+    async fn member_add_learner(
+        &self,
+        peer_urls: &[String],
+    ) -> Result<(MemberId, Vec<Member>), ClientError> {
+        let id = MemberId::new(self.world.lock().rng.random());
+        let members = self.change(|world, members| {
+            if members.iter().any(|it| it.peer_urls == peer_urls) {
+                return Err(refused("Peer URLs already exists"));
+            }
+            world.check_growth(id);
+            members.push(new_member(id, peer_urls));
+            Ok(())
+        });
+        Ok((id, members.await?))
+    }
+
+    async fn member_promote(&self, member: MemberId) -> Result<(), ClientError> {
+        let changed = self.change(|world, members| {
+            let position = position(members, member)?;
+            let is_in_sync =
+                world.nodes.iter().any(|it| it.holds(member) && it.active_member().is_some());
+            if !members[position].is_learner || !is_in_sync {
+                return Err(refused(
+                    "can only promote a learner member which is in sync with leader",
+                ));
+            }
+            world.check_growth(member);
+            members[position].is_learner = false;
+            Ok(())
+        });
+        changed.await.map(drop)
+    }
+
+    async fn member_remove(&self, member: MemberId) -> Result<(), ClientError> {
+        let changed = self.change(|world, members| {
+            members.remove(position(members, member)?);
+            world.check_removal(member);
+            Ok(())
+        });
+        changed.await.map(drop)
+    }
+
+    async fn member_update(&self, member: MemberId, urls: &[String]) -> Result<(), ClientError> {
+        panic!("no schedule changes peer URLs, but member {member} is given {urls:?}");
+    }
+}

@@ -1,0 +1,78 @@
+//! The entry points of the simulator.
+
+use std::{collections::BTreeMap, ops::Range};
+
+use super::run;
+
+/// The quick run must reach each of these, or its checks would pass without having been tested.
+const REQUIRED_COVERAGE: [&str; 10] = [
+    "automatic recovery",
+    "automatic replacement",
+    "failed recovery",
+    "manual recovery",
+    "new leader during a recovery",
+    "new leader during a step",
+    "recovery with pending settings",
+    "replacement with pending settings",
+    "restore",
+    "rollback",
+];
+
+fn variable(name: &str) -> Option<u64> {
+    Some(std::env::var_os(name)?.to_str()?.parse().expect("a number"))
+}
+
+/// Returns the number of schedules that reached each situation.
+fn check(seeds: Range<u64>) -> BTreeMap<&'static str, u32> {
+    let (mut coverage, mut failures) = (BTreeMap::new(), Vec::new());
+    for seed in seeds.clone() {
+        let report = run(seed);
+        if seeds.end - seeds.start == 1 {
+            println!("{}", report.trace.join("\n"));
+        }
+        failures.extend(report.violation.map(|text| format!("SIM_SEED={seed}: {text}")));
+        for situation in report.coverage {
+            *coverage.entry(situation).or_default() += 1;
+        }
+    }
+    println!("seeds {seeds:?}: {coverage:#?}");
+    assert!(failures.is_empty(), "to replay a seed, see docs/testing.md:\n{}", failures.join("\n"));
+    coverage
+}
+
+#[test]
+fn schedules_are_safe_and_converge() {
+    if let Some(seed) = variable("SIM_SEED") {
+        check(seed..seed + variable("SIM_COUNT").unwrap_or(1));
+        return;
+    }
+    let coverage = check(0..50);
+    for situation in REQUIRED_COVERAGE {
+        assert!(coverage.contains_key(situation), "no schedule reached: {situation}");
+    }
+}
+
+#[test]
+fn the_same_seed_gives_the_same_run() {
+    check_replay(0..5);
+}
+
+fn check_replay(seeds: Range<u64>) {
+    for seed in seeds {
+        let (first, second) = (run(seed).trace, run(seed).trace);
+        let difference = first.iter().zip(&second).find(|(first, second)| first != second);
+        assert_eq!((difference, first.len()), (None, second.len()), "seed {seed}");
+    }
+}
+
+#[test]
+fn soak_schedules_are_safe_and_converge() {
+    const COUNT: u64 = 3000;
+    let first = variable("PROPTEST_RNG_SEED").unwrap_or(0) % (1 << 32) * COUNT;
+    check(first..first + COUNT);
+}
+
+#[test]
+fn soak_the_same_seed_gives_the_same_run() {
+    check_replay(0..150);
+}

@@ -1,0 +1,170 @@
+//! The true state of a simulation: the hosts, the etcd clusters and the control log. Hosts are
+//! identified by their index.
+
+mod control_log;
+mod safety;
+mod supervisor;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+    ops::Range,
+    sync::Arc,
+};
+
+use base::Epoch;
+use control::simulation::Replica;
+use parking_lot::Mutex;
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use tokio::time::{Duration, Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use self::{control_log::ControlLog, safety::History};
+use super::{
+    etcd::Generation,
+    executor::Spawner,
+    node::{Link, Node},
+};
+use crate::requests::RequestRouter;
+
+pub(super) const TICK: Duration = Duration::from_millis(200);
+pub(super) const STATE_DIR: &str = "/simulated/agent";
+/// The spec's `[recovery] per-day`.
+pub(super) const REPAIRS_PER_DAY: usize = 2;
+
+pub(super) type SharedWorld = Arc<Mutex<World>>;
+
+/// A running agent process.
+pub(super) struct Agent {
+    pub(super) router: RequestRouter,
+    pub(super) replica: Replica,
+    pub(super) crashed: CancellationToken,
+}
+
+pub(super) struct World {
+    pub(super) rng: StdRng,
+    pub(super) spawner: Spawner,
+    pub(super) started: Instant,
+    /// Whether `[recovery] mode` is `auto`.
+    pub(super) is_automatic: bool,
+    pub(super) nodes: Vec<Node>,
+    pub(super) agents: BTreeMap<usize, Agent>,
+    pub(super) generations: BTreeMap<Epoch, Generation>,
+    pub(super) log: ControlLog,
+    history: History,
+    pub(super) rounds_since_step: u32,
+    pub(super) trace: Vec<String>,
+    pub(super) coverage: BTreeSet<&'static str>,
+}
+
+impl std::fmt::Debug for World {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        for Node { name, process, disk, .. } in &self.nodes {
+            let epoch = disk.member.map(|it| it.epoch.get());
+            write!(f, "[{name}: {process:?}, data of epoch {epoch:?}]")?;
+        }
+        Ok(())
+    }
+}
+
+/// Sleeps for a random number of milliseconds.
+pub(super) async fn delay(world: &SharedWorld, range_ms: Range<u64>) {
+    let duration = world.lock().duration(range_ms);
+    sleep(duration).await;
+}
+
+impl World {
+    pub(super) fn new(seed: u64, spawner: Spawner) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let count = if rng.random_ratio(1, 6) { 5 } else { 3 };
+        let nodes: Vec<Node> = (1..=count)
+            .map(|n| Node {
+                name: format!("n{n}"),
+                host: format!("192.0.2.{n}"),
+                ..Node::default()
+            })
+            .collect();
+        Self {
+            is_automatic: rng.random_ratio(3, 4),
+            rng,
+            spawner,
+            started: Instant::now(),
+            log: ControlLog::new(&nodes),
+            nodes,
+            agents: BTreeMap::new(),
+            generations: BTreeMap::new(),
+            history: History::default(),
+            rounds_since_step: 0,
+            trace: Vec::new(),
+            coverage: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn note(&mut self, text: impl Display) {
+        self.trace.push(format!("{:8} ms  {text}", self.started.elapsed().as_millis()));
+    }
+
+    pub(super) fn duration(&mut self, range_ms: Range<u64>) -> Duration {
+        Duration::from_millis(self.rng.random_range(range_ms))
+    }
+
+    pub(super) fn index_of(&self, host: &str) -> usize {
+        self.nodes.iter().position(|node| node.host == host).expect("a simulated host")
+    }
+
+    pub(super) fn can_reach(&self, from: usize, to: usize) -> bool {
+        from == to
+            || self.nodes[from].link == Link::Connected && self.nodes[to].link == Link::Connected
+    }
+
+    /// The newest generation.
+    pub(super) fn etcd(&self) -> &Generation {
+        self.generations.values().next_back().expect("a cluster was bootstrapped")
+    }
+
+    /// The generation for which a node answers linearizable reads.
+    pub(super) fn serving(&self, index: usize) -> Option<&Generation> {
+        let stored = self.nodes[index].active_member()?;
+        self.generations.get(&stored.epoch).filter(|it| it.leader.is_some())
+    }
+
+    pub(super) fn crash_agent(&mut self, index: usize) {
+        if let Some(agent) = self.agents.remove(&index) {
+            agent.crashed.cancel();
+        }
+    }
+
+    /// Advances everything that is faked. Called every [`TICK`], and after each change.
+    pub(super) fn step(&mut self) {
+        let states = |world: &Self| -> Vec<_> {
+            world
+                .nodes
+                .iter()
+                .enumerate()
+                .map(|(index, node)| (node.process, world.serving(index).is_some()))
+                .collect()
+        };
+        let before = states(self);
+        self.rounds_since_step = 0;
+        self.step_election();
+        for index in 0..self.nodes.len() {
+            self.follow_fence(index);
+            self.supervise(index);
+        }
+        for generation in self.generations.values_mut() {
+            generation.step(&mut self.nodes);
+        }
+        self.check_generations();
+        let after = states(self);
+        for (node, (_, serves)) in self.nodes.iter_mut().zip(&after) {
+            if !serves {
+                node.last_unhealthy = Some(Instant::now());
+            }
+        }
+        for (index, agent) in &self.agents {
+            if before[*index] != after[*index] {
+                agent.router.cluster.host.touch();
+            }
+        }
+    }
+}

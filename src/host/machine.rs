@@ -1,0 +1,27 @@
+//! The interface through which the simulator replaces a host's processes, data directories and etcd clients.
+
+use base::{ClusterId, Epoch, MemberId};
+use control::Task;
+use lineage::{Attestation, FenceOrder};
+use spec::Launch;
+use uuid::Uuid;
+
+use crate::{error::BoxError, membership::MembershipClient, observe::report::HostFacts};
+
+/// A simulated machine. Each method replaces the function of this crate that has the same name.
+#[tonic::async_trait]
+pub trait Machine: std::fmt::Debug + Send + Sync {
+    async fn observe(&self) -> HostFacts;
+    async fn perform(&self, node: &str, task: &Task) -> Result<String, BoxError>;
+    /// The report that fencing the member would produce, and the highest epoch in its fence.
+    fn preview(
+        &self,
+        member: MemberId,
+        order: &FenceOrder,
+    ) -> (Result<Attestation, String>, Option<Epoch>);
+    fn membership_client(&self, members: &[Launch]) -> Box<dyn MembershipClient>;
+    fn node_names(&self) -> Vec<String>;
+    fn running_member(&self, node: &str) -> Option<(ClusterId, MemberId)>;
+    fn reset_backoff(&self);
+    fn new_uuid(&self) -> Uuid;
+}

@@ -1,0 +1,49 @@
+//! Attaches a simulated [`Machine`] to a host, and gives it this crate's decisions so that it need not copy them.
+
+use std::sync::Arc;
+
+use control::ControlState;
+use lineage::Fence;
+use plan::{Fact, Process};
+use spec::{DataPlace, Launch};
+use supervise::ShimOrder;
+
+use crate::{
+    host::Host,
+    observe::node::of_this_life,
+    recovery::promise,
+    tasks::{self, error::TaskError},
+};
+pub use crate::{machine::Machine, spawn::capture_spawns};
+
+/// Must be called once, before the host is used.
+pub fn attach(host: &Host, machine: Arc<dyn Machine>) {
+    host.machine.set(machine).expect("a host has one machine");
+}
+
+/// The configuration with which a `Task::Start` starts a node.
+pub fn start_order(
+    host: &Host,
+    node: &str,
+    place: &DataPlace,
+    epoch: u64,
+    previous: Option<&Launch>,
+) -> Result<ShimOrder, TaskError> {
+    let spec = host.spec()?.ok_or(TaskError::NoSpec)?;
+    tasks::start_order(host, &spec, node, place, epoch, previous)
+}
+
+/// The fact that the host reports for a process in this state.
+pub fn process_fact(host: &Host, node: &str, process: Process) -> Fact<Process> {
+    match host.running_tasks.busy().get(node) {
+        Some(task) => Fact::Unknown(format!("task {task} is in progress")),
+        None => of_this_life(node, Fact::Known(process), &host.control.state()),
+    }
+}
+
+/// The change that `follow_fences` would make to a node's fence.
+#[must_use]
+pub fn next_fence(fence: &Fence, state: &ControlState, node: &str) -> Option<Fence> {
+    let next = promise::next(fence, state, state.formed_lineage()?)?;
+    (next.lineage == fence.lineage || !promise::is_of(state, node)).then_some(next)
+}
