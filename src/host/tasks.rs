@@ -69,7 +69,7 @@ pub async fn carry_out_orders(host: Arc<Host>, salvager: Arc<dyn Salvager>) {
         }
         for (node, order) in orders() {
             if host.running_tasks.take(node, order.id) {
-                tokio::spawn(carry_out(
+                crate::spawn::spawn(carry_out(
                     host.clone(),
                     node.clone(),
                     order.clone(),
@@ -78,6 +78,7 @@ pub async fn carry_out_orders(host: Arc<Host>, salvager: Arc<dyn Salvager>) {
             }
         }
         tokio::select! {
+            biased;
             changed = states.changed() => if changed.is_err() { return },
             // A task may have finished, which unblocks the node's next one.
             _ = changes.changed() => {}
@@ -125,6 +126,13 @@ async fn perform(
     task: &Task,
     salvager: &dyn Salvager,
 ) -> Result<String, TaskError> {
+    #[cfg(feature = "simulation")]
+    if let Some(machine) = host.machine.get() {
+        return machine
+            .perform(name, task)
+            .await
+            .map_err(|error| std::io::Error::other(error).into());
+    }
     let spec = host.spec()?;
     host.keep_nodes(spec.as_deref()).await;
     let kept = || supervised(host, name);
@@ -281,7 +289,7 @@ fn archive_dir(host: &Host, dir: &Path, label: &str) -> Result<Option<(String, b
     Ok(before.map(|place| (place.display().to_string(), false)))
 }
 
-fn start_order(
+pub(crate) fn start_order(
     host: &Host,
     spec: &ClusterSpec,
     name: &str,
@@ -289,6 +297,8 @@ fn start_order(
     epoch: u64,
     before: Option<&Launch>,
 ) -> Result<ShimOrder, TaskError> {
+    let earlier = spec_of_leaving_voter(host, spec, name);
+    let spec = earlier.as_ref().unwrap_or(spec);
     let node = spec.node(name).ok_or_else(|| TaskError::NotInSpec { node: name.to_owned() })?;
     let node = &place.give(node);
     let state = host.control.state();
@@ -316,6 +326,18 @@ fn start_order(
     let is_rebuilt = opened.is_some_and(|it| it.built.contains_key(name));
     let is_stock = order.launch.binary != Binary::InTree.resolve(&host.settings.manager);
     Ok(ShimOrder { skips_initial_check: is_rebuilt && is_stock, ..order })
+}
+
+/// During a recovery, the last spec that listed a voter whose removal is still pending. The recovered
+/// cluster may have no quorum without that voter (R19).
+fn spec_of_leaving_voter(host: &Host, spec: &ClusterSpec, name: &str) -> Option<ClusterSpec> {
+    let state = host.control.state();
+    if spec.node(name).is_some() || !promise::is_of(&state, name) {
+        return None;
+    }
+    let earlier = state.earlier_specs.iter().rev();
+    let mut parsed = earlier.filter_map(|it| Some(spec::parse(&spec.source, &it.text).ok()?.spec));
+    parsed.find(|it| it.node(name).is_some())
 }
 
 /// Uses the settings of the node's last start, if they fit its data and its program.

@@ -273,12 +273,12 @@ async fn follow_node(
 }
 
 /// Whether a recovery in progress is rebuilding this node.
-fn is_of(state: &ControlState, name: &str) -> bool {
+pub(crate) fn is_of(state: &ControlState, name: &str) -> bool {
     state.recovery.as_ref().is_some_and(|recovery| recovery.built.contains_key(name))
 }
 
 /// The fence that follows from the committed state, or `None` if it is up to date.
-fn next(fence: &Fence, state: &ControlState, lineage: &Lineage) -> Option<Fence> {
+pub(crate) fn next(fence: &Fence, state: &ControlState, lineage: &Lineage) -> Option<Fence> {
     let next = if lineage.epoch > fence.lineage {
         let (seed, image_end) = (0.into(), EntryId::default());
         fence.open(&Choice { lineage: lineage.identity(), seed, image_end })
