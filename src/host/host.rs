@@ -1,6 +1,9 @@
 //! [`Host`]: the supervisor and probe of each node on this machine, and the state that the rest of
 //! the crate shares.
 
+mod delegated;
+#[cfg(feature = "simulation")]
+pub(crate) mod machine;
 mod restart_policy;
 mod running_tasks;
 
@@ -14,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use base::{Clock, ClusterId, MemberId};
+use base::Clock;
 use bytes::Bytes;
 use control::{Control, ControlError, ControlState, Entry, NodeRecord};
 use disk::Disk;
@@ -31,7 +34,6 @@ use tokio::{
     sync::{mpsc, watch},
     time::Instant,
 };
-use uuid::Uuid;
 use wire::agentpb::ImageRequest;
 
 use self::restart_policy::CommittedPolicy;
@@ -41,7 +43,7 @@ use crate::{
     observe::v2_data::V2Scans,
     probe::{self, Probe, failed_start::Inspections, programs::Programs},
     start_error::StartError,
-    storage::{data_dir, node_records, stock_member::StockMember},
+    storage::{node_records, stock_member::StockMember},
     wanted::Wanted,
 };
 
@@ -130,7 +132,7 @@ pub struct Host {
     pub(crate) stock_warnings: Mutex<Vec<String>>,
     /// If set, it replaces the processes and data directories.
     #[cfg(feature = "simulation")]
-    pub(crate) machine: std::sync::OnceLock<Arc<dyn crate::machine::Machine>>,
+    pub(crate) machine: std::sync::OnceLock<Arc<dyn machine::Machine>>,
 }
 
 /// The handles of one node.
@@ -347,47 +349,6 @@ impl Host {
 
     pub fn nodes(&self) -> BTreeMap<String, Node> {
         self.nodes.lock().clone()
-    }
-
-    /// The names of the supervised nodes.
-    pub fn node_names(&self) -> Vec<String> {
-        #[cfg(feature = "simulation")]
-        if let Some(machine) = self.machine.get() {
-            return machine.node_names();
-        }
-        self.nodes.lock().keys().cloned().collect()
-    }
-
-    /// The cluster and member ID in a running node's WAL.
-    pub fn running_member(&self, name: &str) -> Option<(ClusterId, MemberId)> {
-        #[cfg(feature = "simulation")]
-        if let Some(machine) = self.machine.get() {
-            return machine.running_member(name);
-        }
-        let place = self.node(name)?.state.borrow().phase.running()?.place();
-        data_dir::held(&*self.settings.disk, &place)
-    }
-
-    /// Ends the restart back-off of every node.
-    pub async fn reset_backoff(&self) {
-        #[cfg(feature = "simulation")]
-        if let Some(machine) = self.machine.get() {
-            return machine.reset_backoff();
-        }
-        for (name, node) in self.nodes() {
-            if let Err(reason) = node.supervisor.retry_now().await {
-                tracing::warn!("cannot reset the restart back-off of {name}: {reason}");
-            }
-        }
-    }
-
-    /// A random UUID for a new cluster.
-    pub fn new_uuid(&self) -> Uuid {
-        #[cfg(feature = "simulation")]
-        if let Some(machine) = self.machine.get() {
-            return machine.new_uuid();
-        }
-        Uuid::new_v4()
     }
 
     /// Builds the order that starts a node according to the spec and the current cluster

@@ -15,8 +15,6 @@ mod compat;
 mod discovery;
 mod error;
 mod host;
-#[cfg(feature = "simulation")]
-mod machine;
 mod member_client;
 mod membership;
 mod observe;

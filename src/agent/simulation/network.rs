@@ -115,7 +115,7 @@ impl EtcdClient {
                 && world.can_reach(self.from, it)
                 && world.serving(it).is_some()
         });
-        if serves { Ok(()) } else { Err(refused("request timed out")) }
+        if serves { Ok(()) } else { Err(refused("unavailable")) }
     }
 
     /// Edits the member list. Unlike etcd, the model has no strict reconfiguration check that could hide an unsafe request.
@@ -173,9 +173,7 @@ impl MembershipClient for EtcdClient {
             let is_in_sync =
                 world.nodes.iter().any(|it| it.holds(member) && it.active_member().is_some());
             if !members[position].is_learner || !is_in_sync {
-                return Err(refused(
-                    "can only promote a learner member which is in sync with leader",
-                ));
+                return Err(refused("not promotable"));
             }
             world.check_growth(member);
             members[position].is_learner = false;
