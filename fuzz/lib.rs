@@ -64,12 +64,12 @@ pub fn run(name: &str, target: Target) {
 
 /// Splits `bytes` into pieces of 1 to 32 bytes, as reads might. The split depends only on the
 /// length.
-pub fn pieces(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub fn chunks(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut random = SmallRng::seed_from_u64(bytes.len() as u64);
     std::iter::from_fn(move || {
         let longest = 1 << random.random_range(0..=5);
         let length = random.random_range(1..=longest).min(bytes.len());
-        bytes.split_off(..length).filter(|piece| !piece.is_empty())
+        bytes.split_off(..length).filter(|chunk| !chunk.is_empty())
     })
 }
 

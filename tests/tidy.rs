@@ -197,11 +197,11 @@ fn read(path: &Path) -> String {
     fs::read_to_string(path).expect("read a file of the repository")
 }
 
-fn files(folder: &str, ending: &str) -> Vec<PathBuf> {
+fn files(dir: &str, ending: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let mut open = vec![root().join(folder)];
-    while let Some(folder) = open.pop() {
-        let Ok(items) = fs::read_dir(&folder) else { continue };
+    let mut open = vec![root().join(dir)];
+    while let Some(dir) = open.pop() {
+        let Ok(items) = fs::read_dir(&dir) else { continue };
         for item in items {
             let path = item.expect("read a directory entry").path();
             if path.is_dir() {
@@ -216,7 +216,7 @@ fn files(folder: &str, ending: &str) -> Vec<PathBuf> {
 }
 
 fn rust_files() -> Vec<PathBuf> {
-    ["src", "tests", "benches", "fuzz"].iter().flat_map(|folder| files(folder, ".rs")).collect()
+    ["src", "tests", "benches", "fuzz"].iter().flat_map(|dir| files(dir, ".rs")).collect()
 }
 
 fn short(path: &Path) -> String {
@@ -343,8 +343,9 @@ fn imports_of(name: &str) -> Imports {
         let lines = code(&text).lines().map(|line| line.split("//").next().unwrap_or_default());
         let text = lines.collect::<Vec<_>>().join("\n");
         let above = own.get(..own.len() - 1).unwrap_or_default();
-        let beside = paths_after(&text, "super::").into_iter().map(|path| [above, &path].concat());
-        let named = paths_after(&text, "crate::").into_iter().chain(beside);
+        let alongside =
+            paths_after(&text, "super::").into_iter().map(|path| [above, &path].concat());
+        let named = paths_after(&text, "crate::").into_iter().chain(alongside);
         let imported = named.filter_map(|path| {
             let parts = (1..=path.len()).rev();
             parts
@@ -438,8 +439,8 @@ fn cycles(name: &str, mut imports: Imports) -> Option<String> {
 #[test]
 fn decision_logic_uses_no_io_clock_or_randomness() {
     let mut faults = Vec::new();
-    for (folder, banned) in PURE {
-        for path in files(folder, ".rs").into_iter().chain([root().join(format!("{folder}.rs"))]) {
+    for (dir, banned) in PURE {
+        for path in files(dir, ".rs").into_iter().chain([root().join(format!("{dir}.rs"))]) {
             if !path.exists() || path.ends_with("tests.rs") {
                 continue;
             }
@@ -462,7 +463,7 @@ fn decision_logic_uses_no_io_clock_or_randomness() {
 #[test]
 fn banned_jargon_is_not_used() {
     let mut faults = Vec::new();
-    let all = WITHOUT_CIRCLES.iter().flat_map(|folder| files(&format!("src/{folder}"), ".rs"));
+    let all = WITHOUT_CIRCLES.iter().flat_map(|dir| files(&format!("src/{dir}"), ".rs"));
     for path in all {
         for (at, line) in read(&path).lines().enumerate() {
             let line = line.to_lowercase();
@@ -472,8 +473,10 @@ fn banned_jargon_is_not_used() {
             let words: Vec<&str> = line.split(|letter: char| !letter.is_alphabetic()).collect();
             for (private, word) in PRIVATE_WORDS {
                 if words.iter().any(|found| found.starts_with(private)) {
-                    let place = format!("{}:{}", short(&path), at + 1);
-                    faults.push(format!("{place}: `{private}` is not a standard term: use {word}"));
+                    let location = format!("{}:{}", short(&path), at + 1);
+                    faults.push(format!(
+                        "{location}: `{private}` is not a standard term: use {word}"
+                    ));
                 }
             }
         }
@@ -526,9 +529,9 @@ fn wait_for_closures_use_their_argument() {
     for path in files("src", ".rs") {
         for (line, number) in read(&path).lines().zip(1..) {
             if line.contains(concat!("wait_", "for(|_")) {
-                let place = short(&path);
+                let location = short(&path);
                 faults.push(format!(
-                    "{place}:{number}: check the condition outside the lock, after `changed`"
+                    "{location}:{number}: check the condition outside the lock, after `changed`"
                 ));
             }
         }
@@ -540,7 +543,7 @@ fn wait_for_closures_use_their_argument() {
 /// which fails the pipeline under `pipefail`.
 #[test]
 fn no_script_with_pipefail_pipes_into_head_or_grep_q() {
-    let scripts = ["scripts", "tests", ".ci"].iter().flat_map(|folder| files(folder, ""));
+    let scripts = ["scripts", "tests", ".ci"].iter().flat_map(|dir| files(dir, ""));
     let scripts = scripts.chain(["fuzz/run", "fuzz/rustc"].map(|script| root().join(script)));
     let scripts = scripts.filter(|path| !short(path).contains("/testdata/"));
     let mut faults = Vec::new();
@@ -553,8 +556,8 @@ fn no_script_with_pipefail_pipes_into_head_or_grep_q() {
         checked += 1;
         for (line, number) in text.lines().zip(1..) {
             if line.contains("| grep -q") || line.contains("| head") {
-                let place = short(&path);
-                faults.push(format!("{place}:{number}: read the whole output, with [[ $(…) == *word* ]] or sed -n 1p"));
+                let location = short(&path);
+                faults.push(format!("{location}:{number}: read the whole output, with [[ $(…) == *word* ]] or sed -n 1p"));
             }
         }
     }
@@ -615,7 +618,7 @@ fn paths_in_the_documents_exist() {
         {
             let word = word.trim_end_matches(['.', ':']);
             let ours = ["src/", "tests/", "docs/", "benches/", "config/", "scripts/"];
-            let checked = ours.iter().any(|folder| word.starts_with(folder))
+            let checked = ours.iter().any(|dir| word.starts_with(dir))
                 && !word.contains(['*', '<', '…', '{', 'N']);
             if checked && !root().join(word).exists() {
                 faults.push(format!("{document}: {word} does not exist"));

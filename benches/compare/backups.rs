@@ -127,10 +127,10 @@ pub(crate) async fn large(contents: Contents, members: usize) -> Result<()> {
 
 /// The pids of all processes that run this build's programs.
 fn processes() -> Vec<u32> {
-    let folder = Path::new(env!("CARGO_BIN_EXE_etcd-manager")).parent();
+    let dir = Path::new(env!("CARGO_BIN_EXE_etcd-manager")).parent();
     let all = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let own = all
-        .filter(|it| fs::read_link(it.path().join("exe")).is_ok_and(|exe| exe.parent() == folder));
+    let own =
+        all.filter(|it| fs::read_link(it.path().join("exe")).is_ok_and(|exe| exe.parent() == dir));
     own.filter_map(|it| it.file_name().to_str()?.parse().ok()).collect()
 }
 

@@ -46,15 +46,15 @@ pub(crate) async fn measure(stock: &Program, rounds: usize, large: Contents) -> 
         let (mut ours, mut theirs) = (Vec::new(), Vec::new());
         for round in 0..rounds {
             report::progress(&format!("recovery {} of {rounds} with {keys} keys", round + 1));
-            let (own, by_hand) = once(stock, contents).await?;
+            let (own, manual) = once(stock, contents).await?;
             ours.push(own);
-            theirs.push(by_hand);
+            theirs.push(manual);
         }
         let longest = |times: &[Duration]| times.iter().max().copied().unwrap_or_default();
-        let (most, most_by_hand) = (longest(&ours), longest(&theirs));
+        let (most, most_manual) = (longest(&ours), longest(&theirs));
         let name = format!("{keys} keys, median of {rounds}");
         report::times(&name, median(ours), median(theirs));
-        report::times(&format!("{keys} keys, longest"), most, most_by_hand);
+        report::times(&format!("{keys} keys, longest"), most, most_manual);
     }
     let mut outages = Vec::new();
     for round in 0..rounds {
@@ -117,8 +117,8 @@ fn lose_majority(cluster: &Managed, members: &[Value]) -> Result<()> {
 /// Times both methods on the same data.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 async fn once(stock: &Program, contents: Contents) -> Result<(Duration, Duration)> {
-    let folder = tempfile::tempdir()?;
-    let backup = folder.path().join("backup.db");
+    let dir = tempfile::tempdir()?;
+    let backup = dir.path().join("backup.db");
     let cluster = Managed::new()?;
     let (url, members) = filled(&cluster, contents).await?;
     servers::save_snapshot(&url, &backup).await?;
@@ -138,9 +138,9 @@ async fn once(stock: &Program, contents: Contents) -> Result<(Duration, Duration
     drop(cluster);
     let start = Instant::now();
     let servers = Servers::restored(stock, &backup, 3).await?;
-    let by_hand = start.elapsed();
+    let manual = start.elapsed();
     drop(servers);
-    Ok((own, by_hand))
+    Ok((own, manual))
 }
 
 /// Deletes a data directory. Retries, because the node may be restarting.

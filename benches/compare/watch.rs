@@ -61,7 +61,7 @@ pub(crate) async fn watchers(
     count: usize,
     length: Duration,
 ) -> Result<Measured> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let put_at_us = Arc::new(AtomicU64::new(0));
     let (seen, mut all_seen) = mpsc::channel::<u64>(count);
     let mut tasks = JoinSet::new();
@@ -71,7 +71,7 @@ pub(crate) async fn watchers(
         tasks.spawn(async move {
             while let Ok(Some(answer)) = watcher.events.message().await {
                 for _ in &answer.events {
-                    let now = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
+                    let now = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
                     let latency = now.saturating_sub(put_at_us.load(Ordering::Acquire));
                     if seen.send(latency.max(1)).await.is_err() {
                         return;
@@ -84,7 +84,7 @@ pub(crate) async fn watchers(
     let mut latency_us = Histogram::new(3)?;
     let start = Instant::now();
     while start.elapsed() < length {
-        put_at_us.store(u64::try_from(begun.elapsed().as_micros())?, Ordering::Release);
+        put_at_us.store(u64::try_from(started.elapsed().as_micros())?, Ordering::Release);
         put(&mut kv).await?;
         for _ in 0..count {
             let next = tokio::time::timeout(EVENT_MAX, all_seen.recv());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::time::{Duration, timeout};
 
-use crate::{admission::Operation, cluster::Cluster};
+use crate::{admission::Operation, cluster::AgentContext};
 
 /// The usual [`Periodic::LIMIT`].
 pub(crate) const ROUND_LIMIT: Duration = Duration::from_secs(5 * 60);
@@ -47,19 +47,19 @@ pub(crate) trait Periodic: Send + 'static {
     /// The operation that must be admitted for a round to run.
     const ADMISSION: Option<Operation> = None;
 
-    fn activate(&mut self, cluster: &Arc<Cluster>) -> impl Future<Output = Round> + Send;
+    fn activate(&mut self, cluster: &Arc<AgentContext>) -> impl Future<Output = Round> + Send;
 
     /// Runs instead of a round that is not admitted.
-    fn suspend(&mut self, _cluster: &Cluster) {}
+    fn suspend(&mut self, _cluster: &AgentContext) {}
 
     /// Resolves to end the pause early.
-    fn wake(&mut self, _cluster: &Cluster) -> impl Future<Output = ()> + Send {
+    fn wake(&mut self, _cluster: &AgentContext) -> impl Future<Output = ()> + Send {
         std::future::pending()
     }
 }
 
 /// Never returns.
-pub(crate) async fn drive<T: Periodic>(mut task: T, cluster: Arc<Cluster>) {
+pub(crate) async fn drive<T: Periodic>(mut task: T, cluster: Arc<AgentContext>) {
     let board = &cluster.tasks;
     let mut pause = T::PERIOD;
     loop {

@@ -10,10 +10,10 @@ mod conflicts;
 mod copy;
 mod delegate;
 mod deltas;
+mod dirs;
 pub(crate) mod error;
 mod inspect;
 pub(crate) mod notes;
-mod places;
 mod remote;
 mod repair;
 mod reverify;
@@ -45,14 +45,14 @@ use crate::{
     backups::{
         delegate::{Job, delegate},
         deltas::Triggers,
+        dirs::BackupDirs,
         error::{BackupError, Failure, Transient},
-        places::Places,
         standby::{Duty, Situation, Standby},
         take::Taken,
         upload::await_uploads,
         verify::{Copies, verify_and_log},
     },
-    cluster::Cluster,
+    cluster::AgentContext,
     hosts,
     progress::{ProgressSender, ProgressStream, in_task},
 };
@@ -67,7 +67,7 @@ pub(crate) use stage::stage;
 pub(crate) use upload::Uploads;
 
 /// The interval between rounds of the schedule.
-const PACE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause before a failed operation is retried. For backups it doubles up to `RETRY_MAX`.
 const RETRY_MIN: Duration = Duration::from_secs(10);
 const RETRY_MAX: Duration = Duration::from_secs(10 * 60);
@@ -121,15 +121,15 @@ impl Schedule {
     }
 
     /// Whether this agent should take a backup now. Used when it has no usable directory.
-    fn is_missed(&self, cluster: &Cluster) -> bool {
+    fn is_missed(&self, cluster: &AgentContext) -> bool {
         let state = cluster.control.state();
         let spec = cluster.spec().ok().flatten();
-        let wanted = spec.as_ref().and_then(|spec| spec.backup.as_ref());
-        let Some((lineage, wanted)) = state.serving_lineage().zip(wanted) else { return false };
+        let desired = spec.as_ref().and_then(|spec| spec.backup.as_ref());
+        let Some((lineage, desired)) = state.serving_lineage().zip(desired) else { return false };
         let (now, wall) = (Instant::now(), cluster.host.settings.clock.wall());
         let record = state.backup.clone().unwrap_or_default();
         cluster.leader_term().is_some()
-            && self.is_due(&record, lineage.epoch.get(), wanted, now, wall)
+            && self.is_due(&record, lineage.epoch.get(), desired, now, wall)
     }
 
     fn has_failed(&mut self, now: Instant) {
@@ -137,29 +137,29 @@ impl Schedule {
         self.failed = Some((now, pause.min(RETRY_MAX)));
     }
 
-    async fn round(&mut self, places: &Places) {
-        let cluster = &places.cluster;
+    async fn round(&mut self, dirs: &BackupDirs) {
+        let cluster = &dirs.cluster;
         let record = cluster.control.state().backup.clone().unwrap_or_default();
-        self.maintain_directories(places, &record).await;
-        self.triggers.review(places, &record).await;
-        self.reverify.step(places, &record).await;
+        self.maintain_directories(dirs, &record).await;
+        self.triggers.review(dirs, &record).await;
+        self.reverify.step(dirs, &record).await;
         let progress = ProgressSender::to_log();
         if cluster.leader_term().is_none() {
-            if self.triggers.fires(places, &record).await
+            if self.triggers.fires(dirs, &record).await
                 && let Err(reason) = take::take(cluster, false, &progress).await
             {
                 tracing::warn!("backups: {reason}");
             }
-            return self.stand_in(places, &record).await;
+            return self.stand_in(dirs, &record).await;
         }
         // Verify the last backup first, because the next may be due immediately.
-        if self.verify_latest(places, &record).await {
+        if self.verify_latest(dirs, &record).await {
             return;
         }
         let (now, wall) = (Instant::now(), cluster.host.settings.clock.wall());
         let backs_off = self.failed.is_some_and(|(at, pause)| at.elapsed() < pause);
-        if self.is_due(&record, places.epoch, &places.spec, now, wall)
-            || !backs_off && self.triggers.fires(places, &record).await
+        if self.is_due(&record, dirs.epoch, &dirs.spec, now, wall)
+            || !backs_off && self.triggers.fires(dirs, &record).await
         {
             let taken = take::take(cluster, false, &progress).await;
             self.has_other_keys &= taken.is_err();
@@ -174,27 +174,27 @@ impl Schedule {
     }
 
     /// Verifies the latest backup if that is still to be done. Returns whether it tried.
-    async fn verify_latest(&mut self, places: &Places, record: &BackupRecord) -> bool {
-        let Some(id) = self.next_unverified(record).filter(|_| places.spec.verify) else {
+    async fn verify_latest(&mut self, dirs: &BackupDirs, record: &BackupRecord) -> bool {
+        let Some(id) = self.next_unverified(record).filter(|_| dirs.spec.verify) else {
             return false;
         };
         match id.parse() {
-            Ok(id) => verify_and_log(&places.cluster, id).await,
+            Ok(id) => verify_and_log(&dirs.cluster, id).await,
             Err(error) => tracing::warn!("backups: {error}"),
         }
         true
     }
 
     /// On a follower: takes or verifies the backup that the leader agent could not.
-    async fn stand_in(&mut self, places: &Places, record: &BackupRecord) {
-        let (cluster, now) = (&places.cluster, Instant::now());
+    async fn stand_in(&mut self, dirs: &BackupDirs, record: &BackupRecord) {
+        let (cluster, now) = (&dirs.cluster, Instant::now());
         let wall = cluster.host.settings.clock.wall();
         let hosts = cluster.spec().ok().flatten().map(|spec| cluster.hosts(&spec));
-        let rank = hosts.and_then(|hosts| hosts.iter().position(|host| *host == places.host));
+        let rank = hosts.and_then(|hosts| hosts.iter().position(|host| *host == dirs.host));
         let situation = Situation {
             record,
-            is_due: self.is_due(record, places.epoch, &places.spec, now, wall),
-            verifies: places.spec.verify,
+            is_due: self.is_due(record, dirs.epoch, &dirs.spec, now, wall),
+            verifies: dirs.spec.verify,
             rank: rank.and_then(|rank| u32::try_from(rank).ok()).unwrap_or_default(),
         };
         let Some(duty) = self.standby.duty(situation, now) else { return };
@@ -209,12 +209,12 @@ impl Schedule {
             self.failed = None;
         }
         let record = cluster.control.state().backup.clone().unwrap_or_default();
-        self.verify_latest(places, &record).await;
+        self.verify_latest(dirs, &record).await;
     }
 
     /// Prunes the directories, copies the last backup into each, and updates this host's warning.
-    async fn maintain_directories(&mut self, places: &Places, record: &BackupRecord) {
-        let rules = (record.clone(), places.spec.keep.clone(), places.keyring.clone());
+    async fn maintain_directories(&mut self, dirs: &BackupDirs, record: &BackupRecord) {
+        let rules = (record.clone(), dirs.spec.keep.clone(), dirs.keyring.clone());
         let is_waiting = self.maintenance_failed.is_some_and(|at| at.elapsed() < RETRY_MIN);
         if is_waiting
             || self.maintenance_failed.is_none() && self.maintained_for.as_ref() == Some(&rules)
@@ -222,24 +222,21 @@ impl Schedule {
             return;
         }
         // Prune first, because a directory may be too full for the copy.
-        let mut faults = places.faults.clone();
-        faults.extend(prune(places, record).await.err().map(|it| it.to_string()));
-        match copy::fetch_last(places, record).await {
-            Ok(true) => faults.extend(prune(places, record).await.err().map(|it| it.to_string())),
+        let mut faults = dirs.faults.clone();
+        faults.extend(prune(dirs, record).await.err().map(|it| it.to_string()));
+        match copy::fetch_last(dirs, record).await {
+            Ok(true) => faults.extend(prune(dirs, record).await.err().map(|it| it.to_string())),
             Ok(false) => {}
             Err(error) => faults.push(error.to_string()),
         }
         self.maintenance_failed = (!faults.is_empty()).then(Instant::now);
         self.maintained_for = Some(rules);
-        let kept = places.manifests().await;
+        let kept = dirs.manifests().await;
         let last = record.taken.as_ref().map(|(taken, _)| &taken.id);
         let last = kept.iter().find(|it| Some(&it.id.to_string()) == last);
-        self.has_other_keys = last.is_some_and(|it| it.recipients != places.keyring.recipients());
-        faults.extend(places.keyring.missing_key(&kept));
-        places
-            .cluster
-            .tasks
-            .set_warning(Self::NAME, (!faults.is_empty()).then(|| faults.join("; ")));
+        self.has_other_keys = last.is_some_and(|it| it.recipients != dirs.keyring.recipients());
+        faults.extend(dirs.keyring.missing_key(&kept));
+        dirs.cluster.tasks.set_warning(Self::NAME, (!faults.is_empty()).then(|| faults.join("; ")));
     }
 
     /// The last backup, if it is not verified yet. A failed verification is retried after
@@ -258,19 +255,19 @@ impl Schedule {
 
 impl Periodic for Schedule {
     const NAME: &'static str = "backups";
-    const PERIOD: Duration = PACE;
+    const PERIOD: Duration = POLL_INTERVAL;
     const RETRY: Duration = RETRY_MIN;
     const LIMIT: Duration = BULK_LIMIT;
     const ADMISSION: Option<Operation> = Some(Operation::DataUpkeep);
 
-    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+    async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
         if !matches!(cluster.spec(), Ok(Some(spec)) if spec.backup.is_some()) {
             return Round::Done;
         }
-        match Places::of(cluster).await {
-            Ok(places) => {
+        match BackupDirs::of(cluster).await {
+            Ok(dirs) => {
                 // The round publishes its warning itself, before it starts a backup.
-                self.round(&places).await;
+                self.round(&dirs).await;
                 Round::Skipped
             }
             Err(reason) => {
@@ -283,7 +280,7 @@ impl Periodic for Schedule {
         }
     }
 
-    fn suspend(&mut self, _cluster: &Cluster) {
+    fn suspend(&mut self, _cluster: &AgentContext) {
         self.maintained_for = None;
     }
 }
@@ -292,7 +289,7 @@ impl Periodic for Schedule {
 /// is serving. One stored copy is enough. With `must_verify`, the backup must also pass the test
 /// restore, unless the spec disables verification.
 pub(crate) async fn take_first(
-    cluster: &Arc<Cluster>,
+    cluster: &Arc<AgentContext>,
     must_verify: bool,
     progress: &ProgressSender,
 ) -> Result<(), BackupError> {
@@ -325,7 +322,7 @@ pub(crate) async fn take_first(
 
 /// Waits for the last backup to reach the object stores, because uploads stop once the cluster is
 /// destroyed or released.
-pub(crate) async fn upload_last(cluster: &Cluster, progress: &ProgressSender) {
+pub(crate) async fn upload_last(cluster: &AgentContext, progress: &ProgressSender) {
     cluster.extend_round(FIRST_MAX);
     let uploaded = timeout(FIRST_MAX, await_uploads(cluster, false, progress)).await;
     let late = |_elapsed| Err(Transient::UploadTimeout(FIRST_MAX).into());
@@ -336,12 +333,12 @@ pub(crate) async fn upload_last(cluster: &Cluster, progress: &ProgressSender) {
 
 /// Handles `backup create`. With `may_delegate`, another host is asked if this one fails.
 pub(crate) async fn create(
-    cluster: Arc<Cluster>,
+    cluster: Arc<AgentContext>,
     may_delegate: bool,
 ) -> Result<ProgressStream, Status> {
     let may_delegate = may_delegate && !catalog::other_hosts(&cluster).is_empty();
-    let verifies = match Places::of(&cluster).await {
-        Ok(places) => places.spec.verify,
+    let verifies = match BackupDirs::of(&cluster).await {
+        Ok(dirs) => dirs.spec.verify,
         Err(_) if may_delegate && cluster.control.state().serving_lineage().is_some() => false,
         Err(error) => return Err(error.into()),
     };
@@ -384,7 +381,7 @@ pub(crate) async fn create(
 }
 
 /// Records a failure in the control log, unless it repeats the recorded one.
-async fn note_failure(cluster: &Cluster, id: Option<BackupId>, error: &BackupError) {
+async fn note_failure(cluster: &AgentContext, id: Option<BackupId>, error: &BackupError) {
     let (id, reason) = (id.map(|id| id.to_string()), error.to_string());
     let is_inconclusive = matches!(error, BackupError::Inconclusive { .. });
     let known = cluster.control.state().backup.clone().and_then(|record| record.failure);
@@ -397,19 +394,19 @@ async fn note_failure(cluster: &Cluster, id: Option<BackupId>, error: &BackupErr
     }
 }
 
-async fn note(cluster: &Cluster, entry: BackupEntry) -> Result<(), ControlError> {
+async fn note(cluster: &AgentContext, entry: BackupEntry) -> Result<(), ControlError> {
     cluster.control.commit(Entry::Backup(entry)).await.map(drop)
 }
 
 /// Applies the retention rules to this host's directories, and stores the verification result from
 /// the control log in them.
-async fn prune(places: &Places, record: &BackupRecord) -> Result<(), BackupError> {
-    let _turn = places.cluster.backups.turn.lock().await;
-    let now_s = base::unix_ms(places.cluster.host.settings.clock.wall()) / 1000;
+async fn prune(dirs: &BackupDirs, record: &BackupRecord) -> Result<(), BackupError> {
+    let _guard = dirs.cluster.backups.lock.lock().await;
+    let now_s = base::unix_ms(dirs.cluster.host.settings.clock.wall()) / 1000;
     let mut faults = Vec::new();
-    for store in places.stores.clone() {
-        let (wanted, verified) = (places.spec.for_folders(), record.verified.clone());
-        let folder = store.folder().to_owned();
+    for store in dirs.stores.clone() {
+        let (desired, verified) = (dirs.spec.for_dirs(), record.verified.clone());
+        let dir = store.dir().to_owned();
         let work = move || {
             let mut listed = store.list()?;
             if let Some((id, at_ms)) = &verified {
@@ -423,18 +420,18 @@ async fn prune(places: &Places, record: &BackupRecord) -> Result<(), BackupError
                 }
             }
             let deltas = store.deltas()?;
-            let judged = backup::judge(&listed, &deltas, &wanted, now_s);
-            for (candidate, verdict) in judged.backups {
+            let evaluated = backup::evaluate(&listed, &deltas, &desired, now_s);
+            for (candidate, verdict) in evaluated.backups {
                 if let Verdict::Delete(reason) = verdict {
                     tracing::info!("deleting backup {}: {reason}", candidate.id);
                     store.remove(candidate.id)?;
                 }
             }
-            judged.deltas.into_iter().try_for_each(|(delta, _)| store.remove_delta(delta))?;
+            evaluated.deltas.into_iter().try_for_each(|(delta, _)| store.remove_delta(delta))?;
             store.clear()
         };
-        let done = places.work(&folder, work).await;
-        faults.extend(done.err().map(|why| format!("{}: {why}", folder.display())));
+        let done = dirs.work(&dir, work).await;
+        faults.extend(done.err().map(|why| format!("{}: {why}", dir.display())));
     }
     if faults.is_empty() { Ok(()) } else { Err(Failure::Directories(faults).into()) }
 }

@@ -8,7 +8,7 @@ use spec::{
     tls::{BUNDLE_FILE, HOSTS_DIR, bare},
 };
 
-use crate::cluster::Cluster;
+use crate::cluster::AgentContext;
 
 /// The host's directory, if `agent.toml` uses the layout of `etcd-manager pki`.
 pub(crate) fn of_file(file: &AgentFile) -> Option<&Path> {
@@ -19,7 +19,7 @@ pub(crate) fn of_file(file: &AgentFile) -> Option<&Path> {
 }
 
 /// The directory from `agent.toml`, or for an embedded agent those of all hosts in the spec.
-pub(crate) fn all(cluster: &Cluster, spec: Option<&ClusterSpec>) -> Vec<PathBuf> {
+pub(crate) fn all(cluster: &AgentContext, spec: Option<&ClusterSpec>) -> Vec<PathBuf> {
     if let Some(group) = &cluster.group {
         return of_file(&group.file).map(Path::to_owned).into_iter().collect();
     }

@@ -39,7 +39,7 @@ const GRACE: Duration = Duration::from_secs(60);
 
 /// The shared state of an agent. Tasks hold it in an `Arc`.
 #[derive(Debug)]
-pub(crate) struct Cluster {
+pub(crate) struct AgentContext {
     /// The nodes of this machine.
     pub(crate) host: Arc<Host>,
     pub(crate) control: Control,
@@ -61,7 +61,7 @@ pub(crate) struct Cluster {
     pub(crate) panic_warning: Mutex<Option<String>>,
 }
 
-impl Cluster {
+impl AgentContext {
     /// The wall-clock time in milliseconds since the Unix epoch.
     pub(crate) fn now_ms(&self) -> u64 {
         base::unix_ms(self.host.settings.clock.wall())
@@ -159,9 +159,9 @@ impl Cluster {
     }
 
     /// One warning for each host whose clock differs from the median.
-    pub(crate) fn clock_complaints(&self) -> Vec<String> {
+    pub(crate) fn clock_warnings(&self) -> Vec<String> {
         let own = self.host.name().unwrap_or_default();
-        self.clocks.complaints(own, self.host.settings.clock.now())
+        self.clocks.warnings(own, self.host.settings.clock.now())
     }
 
     /// The reason why this agent must not make decisions: it is a clone, or the cluster was
@@ -224,9 +224,9 @@ impl Learners {
 #[derive(Debug, Default)]
 pub(crate) struct Backups {
     /// Held while a backup is taken, verified or fetched.
-    pub(crate) turn: tokio::sync::Mutex<()>,
+    pub(crate) lock: tokio::sync::Mutex<()>,
     /// Limits concurrent operations on each backup directory.
-    pub(crate) folders: Mutex<BTreeMap<PathBuf, Arc<Semaphore>>>,
+    pub(crate) dirs: Mutex<BTreeMap<PathBuf, Arc<Semaphore>>>,
     /// The summaries of large backup directories.
     pub(crate) summaries: Arc<Summaries>,
     /// The state of the delta recorder.
@@ -253,7 +253,7 @@ pub(crate) struct Backups {
 #[derive(Debug, Default)]
 pub(crate) struct Space {
     /// Held during a round of maintenance.
-    pub(crate) turn: tokio::sync::Mutex<()>,
+    pub(crate) lock: tokio::sync::Mutex<()>,
     /// The member being defragmented. No other member is stopped meanwhile.
     pub(crate) defragmenting: Mutex<Option<String>>,
 }

@@ -17,7 +17,7 @@ use tls::{Role, TlsError, Usage};
 
 use crate::{
     background::{Periodic, Round},
-    cluster::Cluster,
+    cluster::AgentContext,
     error::AgentError,
     group::{
         AgentGroup,
@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// Interval between certificate checks.
-const PACE: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Checks that the certificates in an `agent.toml` allow connections with other agents.
@@ -34,7 +34,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// # Errors
 /// The problem and the affected file.
 pub fn check_agent_file(file: &AgentFile, now: SystemTime) -> Result<(), AgentError> {
-    judge(file, now)?;
+    evaluate(file, now)?;
     if let Some(dialer) = Dialer::of(file) {
         dialer.tls()?;
     }
@@ -42,7 +42,7 @@ pub fn check_agent_file(file: &AgentFile, now: SystemTime) -> Result<(), AgentEr
 }
 
 /// Checks that the certificate is valid and belongs to this host's agent.
-fn judge(file: &AgentFile, now: SystemTime) -> Result<(), AgentError> {
+fn evaluate(file: &AgentFile, now: SystemTime) -> Result<(), AgentError> {
     let Some(tls) = &file.tls else { return Ok(()) };
     let found = tls::check(&pair(tls), &tls.trusted, Usage::Both, &[], now)?;
     if found.role() == Some(Role::Agent) && found.host() == Some(bare(&file.host)) {
@@ -60,7 +60,7 @@ pub(crate) fn certificate(group: &AgentGroup, now: SystemTime) -> Option<Certifi
     let file = &group.file;
     let tls = file.tls.as_ref()?;
     let report = host::read_certificate(&tls.certificate, Some(&tls.trusted), now);
-    let fault = judge(file, now).err().or_else(|| group.peers.obstacle().map(AgentError::from));
+    let fault = evaluate(file, now).err().or_else(|| group.peers.obstacle().map(AgentError::from));
     let warning = fault.map(|fault| {
         let again = match &fault {
             // `pki issue` would have to reach this agent.
@@ -82,7 +82,7 @@ pub(crate) fn certificate(group: &AgentGroup, now: SystemTime) -> Option<Certifi
 }
 
 /// The agent's other current warnings.
-pub(crate) fn trouble(group: &AgentGroup) -> Vec<String> {
+pub(crate) fn group_warnings(group: &AgentGroup) -> Vec<String> {
     let unused = group.peers.fault();
     let unused = unused
         .map(|why| format!("cannot use the new certificates, so the old ones stay in use: {why}"));
@@ -111,9 +111,9 @@ pub(crate) struct CertificateLog {
 
 impl Periodic for CertificateLog {
     const NAME: &'static str = "certificate warnings";
-    const PERIOD: Duration = PACE;
+    const PERIOD: Duration = POLL_INTERVAL;
 
-    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+    async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
         let since =
             cluster.host.settings.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
         if self.day.replace(since.as_secs() / DAY.as_secs()) != self.day {
@@ -130,7 +130,7 @@ impl Periodic for CertificateLog {
     }
 
     /// The first round runs at once.
-    async fn wake(&mut self, _cluster: &Cluster) {
+    async fn wake(&mut self, _cluster: &AgentContext) {
         if self.day.is_some() {
             std::future::pending::<()>().await;
         }
@@ -138,7 +138,7 @@ impl Periodic for CertificateLog {
 }
 
 /// The certificate warnings of this agent and its running nodes, by name.
-fn warnings(cluster: &Cluster) -> BTreeMap<String, String> {
+fn warnings(cluster: &AgentContext) -> BTreeMap<String, String> {
     let now = cluster.host.settings.clock.wall();
     let own = cluster.group.as_ref().and_then(|group| certificate(group, now));
     let own = own.map(|found| ("this agent".to_owned(), found));

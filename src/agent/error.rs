@@ -44,7 +44,7 @@ pub enum AgentError {
     },
     /// The agent must be restarted: its group was abandoned, or its state directory was replaced.
     #[error("the agent must restart because its control group or state directory was replaced")]
-    BeginsAnew,
+    RestartRequired,
     #[error("the state directory {} was removed or replaced, so this agent exits; its nodes keep running. Start the agent again, then run `etcd-manager status`", .0.display())]
     StateDirLost(PathBuf),
     /// Lists the nodes that are still running, with the reasons.

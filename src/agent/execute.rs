@@ -13,12 +13,12 @@ use std::{sync::Arc, time::Duration};
 use control::{ControlError, ControlState, Entry, HookCall, Task};
 use host::{CONVERSION_MAX, MOVE_LEADER_MAX, MOVE_LEADER_PAUSE, MemberReport, hook_of, run_hook};
 use plan::{Action, Fact, Health, Observation};
-use spec::{ClusterSpec, DataPlace, Launch, Lineage};
+use spec::{ClusterSpec, DataPaths, Launch, Lineage};
 use supervise::hook;
 use tokio::time::Instant;
 
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     execute::error::{HookError, StepError, TaskError, result_text},
     hosts::{self, HostAnswer},
     progress::ProgressSender,
@@ -31,14 +31,14 @@ pub(crate) const RESUMED_MAX: Duration = Duration::from_secs(300);
 const WAIT_PAUSE: Duration = Duration::from_millis(250);
 /// While a node is awaited, the cluster commits an entry this often.
 const ENTRY_PAUSE: Duration = Duration::from_secs(5);
-/// Time limit for starting a node, excluding [`ORDER_MARGIN`].
+/// Time limit for starting a node, excluding [`TASK_MARGIN`].
 const START_MAX: Duration = Duration::from_secs(30);
 /// Time limit for creating a recovery image, or a data directory from it.
 const BUILD_MAX: Duration = Duration::from_secs(60 * 60);
 /// Time limit for inspecting the data directory of a stopped node.
 const INSPECTION_MAX: Duration = Duration::from_secs(10 * 60);
 /// Added to each task's time limit, to cover commits, an election or an agent's restart.
-const ORDER_MARGIN: Duration = Duration::from_secs(20);
+const TASK_MARGIN: Duration = Duration::from_secs(20);
 /// A task is cancelled early once its agent has been unreachable for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
 const SILENCE_PAUSE: Duration = Duration::from_secs(5);
@@ -47,7 +47,7 @@ const MOVE_DATA_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 
 /// The context in which one action runs.
 pub(crate) struct Step<'a> {
-    pub(crate) cluster: &'a Cluster,
+    pub(crate) cluster: &'a AgentContext,
     pub(crate) spec: &'a ClusterSpec,
     pub(crate) progress: &'a ProgressSender,
     /// The deadline of the whole request.
@@ -81,7 +81,7 @@ pub(crate) async fn execute(step: &Step<'_>, action: &Action) -> Result<String, 
             step.restart(node, None, *soak_ms, !changes.is_empty()).await
         }
         Action::Relaunch { node, .. } => {
-            step.order(node, Task::Stop { for_good: false }).await?;
+            step.run_task(node, Task::Stop { for_good: false }).await?;
             step.start(node, None, None).await
         }
         Action::MoveData { node, relocation, soak_ms, .. } => {
@@ -95,7 +95,7 @@ pub(crate) async fn execute(step: &Step<'_>, action: &Action) -> Result<String, 
         Action::EnableDowngrade { to } => Box::pin(step.enable_downgrade(to)).await,
         Action::CancelDowngrade => Box::pin(step.cancel_downgrade()).await,
         // R10: stops only the process. Membership and data stay.
-        Action::StopNode { node } => Ok(step.order(node, Task::Stop { for_good: true }).await?),
+        Action::StopNode { node } => Ok(step.run_task(node, Task::Stop { for_good: true }).await?),
         Action::AddLearner { node, peer_urls } => step.add_learner(node, peer_urls).await,
         Action::Promote { node } => step.promote(node).await,
         Action::RemoveMember { node, member } => step.remove_member(node, member).await,
@@ -103,7 +103,7 @@ pub(crate) async fn execute(step: &Step<'_>, action: &Action) -> Result<String, 
             step.update_member(member, peer_urls).await
         }
         Action::Archive { node } => step.archive(node).await,
-        Action::PutAway { node } => step.put_away(node).await,
+        Action::Archived { node } => step.archived(node).await,
         Action::EndLineage => {
             step.commit(Entry::LineageEnded).await?;
             Ok("the cluster no longer exists".to_owned())
@@ -122,7 +122,7 @@ impl Step<'_> {
     }
 
     /// Commits a task for the agent on a node's host, and waits for the result that it commits.
-    pub(crate) async fn order(&self, name: &str, task: Task) -> Result<String, TaskError> {
+    pub(crate) async fn run_task(&self, name: &str, task: Task) -> Result<String, TaskError> {
         let margin = match &task {
             Task::Start { .. } | Task::StartUnchecked => START_MAX,
             Task::Stop { .. } | Task::Archive { .. } => self.spec.supervise.stop_timeout,
@@ -136,32 +136,32 @@ impl Step<'_> {
             Task::Image { .. } | Task::Stage { .. } | Task::Install { .. } => BUILD_MAX,
             Task::Hook(call) => hook_limit(self.spec, call),
         };
-        let limit = margin + ORDER_MARGIN;
+        let limit = margin + TASK_MARGIN;
         let host = match &task {
             // The host of a removed node is no longer on record, so the call carries it.
             Task::Hook(call) if !call.host.is_empty() => call.host.clone(),
             _ => self.cluster.host.host_of(name, Some(self.spec)),
         };
-        let entry = Entry::Order { node: name.to_owned(), host: host.clone(), task };
+        let entry = Entry::Task { node: name.to_owned(), host: host.clone(), task };
         let ordered = self.commit(entry).await?;
-        let id = ordered.orders.get(name).map(|order| order.id).ok_or(TaskError::Dropped)?;
+        let id = ordered.tasks.get(name).map(|order| order.id).ok_or(TaskError::Dropped)?;
         let is_over =
-            |state: &Arc<ControlState>| state.orders.get(name).is_none_or(|order| order.id != id);
+            |state: &Arc<ControlState>| state.tasks.get(name).is_none_or(|order| order.id != id);
         let mut states = self.cluster.control.watch();
         // The reconcile loop is blocked until the task ends.
         self.cluster.extend_round(limit);
-        let given_up = tokio::select! {
+        let abandoned = tokio::select! {
             biased;
             waited = tokio::time::timeout(limit, states.wait_for(is_over)) => {
                 waited.err().map(|_elapsed| format!("did not finish the task within {limit:?}"))
             }
             () = self.silence_of(&host) => Some(format!("has been unreachable for {SILENCE_MAX:?}")),
         };
-        if let Some(why) = given_up {
+        if let Some(why) = abandoned {
             // Cancel the task, so that it cannot run after the leader has stopped waiting.
             let text = format!("cancelled: the agent on {host} {why}");
             let node = name.to_owned();
-            self.commit(Entry::OrderDone { node, id, done: false, text, untouched: false }).await?;
+            self.commit(Entry::TaskDone { node, id, done: false, text, untouched: false }).await?;
         }
         let state = self.cluster.control.state();
         let end = state.node(name).and_then(|record| record.order.clone());
@@ -212,29 +212,29 @@ impl Step<'_> {
         Ok(format!("started {} nodes of cluster {uuid}", nodes.len()))
     }
 
-    /// Starts a node. `place` and `launch` override the spec's directories and configuration.
+    /// Starts a node. `paths` and `launch` override the spec's directories and configuration.
     async fn start(
         &self,
         name: &str,
-        place: Option<&DataPlace>,
+        paths: Option<&DataPaths>,
         launch: Option<Launch>,
     ) -> Result<String, StepError> {
         let node = self.spec.node(name).ok_or_else(|| StepError::NotInSpec(name.to_owned()))?;
         let state = self.cluster.control.state();
         let lineage = state.lineage().ok_or(StepError::NotBootstrapped)?;
-        let DataPlace { data_dir, wal_dir } = place.cloned().unwrap_or_else(|| DataPlace::of(node));
+        let DataPaths { data_dir, wal_dir } = paths.cloned().unwrap_or_else(|| DataPaths::of(node));
         // After a failed restart, the node keeps its previous configuration until the spec changes.
-        let trial = state.node(name).and_then(|record| record.trial.as_ref());
+        let unconfirmed = state.node(name).and_then(|record| record.unconfirmed.as_ref());
         let failed =
-            trial.filter(|it| it.failure.is_some() && it.revision == state.spec_revision());
-        let launch = launch.or_else(|| failed.map(|trial| trial.before.clone()));
+            unconfirmed.filter(|it| it.failure.is_some() && it.revision == state.spec_revision());
+        let launch = launch.or_else(|| failed.map(|unconfirmed| unconfirmed.before.clone()));
         let task = Task::Start {
             data_dir: data_dir.to_string_lossy().into_owned(),
             wal_dir: wal_dir.map(|dir| dir.to_string_lossy().into_owned()),
             epoch: lineage.epoch.get(),
             launch,
         };
-        Ok(self.order(name, task).await?)
+        Ok(self.run_task(name, task).await?)
     }
 
     fn should_leave(&self) -> bool {
@@ -247,20 +247,20 @@ impl Step<'_> {
         nodes: &[String],
         leave: &(dyn Fn() -> bool + Send + Sync),
     ) -> Result<String, StepError> {
-        let patience = Instant::now() + self.spec.supervise.ready_timeout;
-        self.await_healthy_until(nodes, patience, leave).await
+        let deadline = Instant::now() + self.spec.supervise.ready_timeout;
+        self.await_healthy_until(nodes, deadline, leave).await
     }
 
     async fn await_healthy_until(
         &self,
         nodes: &[String],
-        patience: Instant,
+        ready_by: Instant,
         leave: &(dyn Fn() -> bool + Send + Sync),
     ) -> Result<String, StepError> {
-        let deadline = patience.min(self.deadline);
-        let limit = if patience <= deadline { "`ready-timeout`" } else { "the request's timeout" };
-        let begun = Instant::now();
-        let mut last_entry = begun;
+        let deadline = ready_by.min(self.deadline);
+        let limit = if ready_by <= deadline { "`ready-timeout`" } else { "the request's timeout" };
+        let started = Instant::now();
+        let mut last_entry = started;
         let mut changes = self.cluster.host.changes.subscribe();
         loop {
             changes.borrow_and_update();
@@ -282,7 +282,7 @@ impl Step<'_> {
                 }
             }
             if waiting.is_empty() {
-                return Ok(format!("healthy after {:.1} s", begun.elapsed().as_secs_f64()));
+                return Ok(format!("healthy after {:.1} s", started.elapsed().as_secs_f64()));
             }
             if let Some(grounds) = lost_majority(&self.cluster.control.state(), &observation) {
                 return Err(StepError::QuorumLost(grounds.to_string()));
@@ -300,7 +300,7 @@ impl Step<'_> {
             drop(tokio::time::timeout(WAIT_PAUSE, changes.changed()).await);
             if Instant::now() >= deadline {
                 let reasons = format!("{waiting}{}", ends_so_far(&reports, &waiting));
-                return Err(StepError::Unhealthy { waited: begun.elapsed(), limit, reasons });
+                return Err(StepError::Unhealthy { waited: started.elapsed(), limit, reasons });
             }
         }
     }
@@ -327,7 +327,7 @@ impl Step<'_> {
         };
         let observation = hosts::observe(self.cluster, self.spec).await;
         let target = target(&observation).ok_or(StepError::TransfereeUnknown)?;
-        self.order(from, Task::MoveLeader { to: target }).await?;
+        self.run_task(from, Task::MoveLeader { to: target }).await?;
         let deadline = Instant::now() + MOVE_LEADER_MAX;
         // The planner must see the new leader, or it would plan the same move again.
         loop {
@@ -408,7 +408,7 @@ impl Step<'_> {
         if !self.cluster.control.state().group.understands(3) {
             return Err(HookError::Unsupported);
         }
-        self.order(node, Task::Hook(call)).await?;
+        self.run_task(node, Task::Hook(call)).await?;
         Ok(())
     }
 }

@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use control::{Contact, Control, ControlError, ControlState, LocalAgent};
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture};
-use host::{ImagePieces, OtherHosts};
+use host::{ImageChunks, OtherHosts};
 use spec::agent_file::AgentFile;
 use tokio::{
     sync::{Mutex, Notify},
@@ -94,7 +94,7 @@ pub(crate) struct AgentGroup {
     /// A warning for each host whose agent is still in an abandoned group.
     pub(crate) returned: parking_lot::Mutex<BTreeMap<String, String>>,
     /// Notified when this agent has abandoned its group and must restart.
-    pub(crate) begins_anew: Notify,
+    pub(crate) requires_restart: Notify,
     /// Notified after an attempt to bind the agent port, successful or not.
     pub(crate) has_tried_port: Notify,
     /// Why the agent port is not served.
@@ -141,7 +141,7 @@ impl AgentGroup {
             superseded,
             clones: Clones::default(),
             returned: parking_lot::Mutex::default(),
-            begins_anew: Notify::new(),
+            requires_restart: Notify::new(),
             has_tried_port: Notify::new(),
             unserved: parking_lot::Mutex::default(),
             refused_edit: parking_lot::Mutex::default(),
@@ -220,8 +220,8 @@ impl AgentGroup {
 }
 
 impl OtherHosts for AgentGroup {
-    fn asked(&self) -> BoxFuture<'_, ()> {
-        self.superseded.asked().boxed()
+    fn requested(&self) -> BoxFuture<'_, ()> {
+        self.superseded.requested().boxed()
     }
 
     fn keeps_nodes_down(&self) -> Option<String> {
@@ -237,15 +237,15 @@ impl OtherHosts for AgentGroup {
         host: String,
         address: String,
         request: ImageRequest,
-    ) -> BoxFuture<'_, Result<ImagePieces, host::BoxError>> {
+    ) -> BoxFuture<'_, Result<ImageChunks, host::BoxError>> {
         let begin = async move {
             let target = Target { host: &host, address: &address };
             let chunks = self.peers.image(target, request).await?;
-            let pieces = chunks.map(|chunk| match chunk {
+            let parts = chunks.map(|chunk| match chunk {
                 Ok(chunk) => Ok(chunk.content),
                 Err(status) => Err(status.message().into()),
             });
-            Ok(pieces.boxed())
+            Ok(parts.boxed())
         };
         begin.boxed()
     }
@@ -286,14 +286,14 @@ mod tests {
         let vouchers = Vouchers::default();
         let now = Instant::now();
         let of = |member| ("h4".to_owned(), Some(member));
-        let mut asked = 0;
+        let mut requested = 0;
         for member in 0..1000 {
             if vouchers.word(&of(member), now).is_none() {
-                asked += 1;
+                requested += 1;
                 vouchers.keep(of(member), now, false);
             }
         }
-        assert_eq!(asked, CACHE_MAX);
+        assert_eq!(requested, CACHE_MAX);
         assert_eq!(vouchers.word(&of(5000), now + REFUSED), None, "and later they are again");
     }
 }

@@ -3,11 +3,11 @@
 //!
 //! These modules use `Cluster`. The state that `Cluster` itself holds is in `group`.
 
-pub(crate) mod calls;
+pub(crate) mod authorize;
+pub(crate) mod catch_up;
 pub(crate) mod clones;
-pub(crate) mod current;
 pub(crate) mod form_group;
-pub(crate) mod keep_group;
+pub(crate) mod reconcile_group;
 pub(crate) mod succession;
 pub(crate) mod superseded_check;
 pub(crate) mod vouch;

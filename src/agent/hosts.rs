@@ -5,7 +5,9 @@ use std::{collections::BTreeSet, path::Path};
 
 use control::ControlState;
 use futures::future::join_all;
-use host::{HostFacts, HostSettings, Look, MemberReport, is_program_unasked, observe_host};
+use host::{
+    HostFacts, HostSettings, MemberReport, ObservationTarget, is_program_unasked, observe_host,
+};
 use plan::{
     AgentState, DataDir, Fact, Health, NodeObservation, Observation, Process, Role, RunningProcess,
     Storage,
@@ -14,12 +16,12 @@ use spec::{Binary, ClusterSpec, Loaded, NodeSpec};
 use wire::agentpb::GreetResponse;
 
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     config_warnings::{self, outdated},
     group::{
         clocks::Reading,
         connection::Target,
-        peers::{LOOK_MAX, PeerError},
+        peers::{OBSERVATION_MAX, PeerError},
         refusal::GroupRefusal,
     },
 };
@@ -64,14 +66,14 @@ pub(crate) struct Draft<'a> {
 }
 
 /// Observes the whole cluster.
-pub(crate) async fn observe(cluster: &Cluster, spec: &ClusterSpec) -> Observation {
+pub(crate) async fn observe(cluster: &AgentContext, spec: &ClusterSpec) -> Observation {
     let answers = ask_all_hosts(cluster, spec, None).await;
     merge_answers(&answers, &cluster.host.settings.manager, spec)
 }
 
 /// Observes the whole cluster against a spec that is not committed.
 pub(crate) async fn observe_draft(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     draft: &Loaded,
     asks_programs: bool,
 ) -> Observation {
@@ -81,43 +83,47 @@ pub(crate) async fn observe_draft(
 }
 
 /// Collects the facts of this host's nodes and of the agent itself.
-pub(crate) async fn observe_here(cluster: &Cluster, spec: &ClusterSpec, look: Look) -> HostFacts {
-    let mut facts = observe_host(&cluster.host, spec, look).await;
+pub(crate) async fn observe_here(
+    cluster: &AgentContext,
+    spec: &ClusterSpec,
+    target: ObservationTarget,
+) -> HostFacts {
+    let mut facts = observe_host(&cluster.host, spec, target).await;
     if let Some(group) = &cluster.group {
-        let own = group.superseded.note().into_iter().chain(config_warnings::trouble(group));
-        facts.trouble.splice(0..0, own);
+        let own = group.superseded.note().into_iter().chain(config_warnings::group_warnings(group));
+        facts.warnings.splice(0..0, own);
         facts.certificate = config_warnings::certificate(group, cluster.host.settings.clock.wall());
     }
     facts.issuer_warning = outdated::issuer_warning(cluster, spec);
     // A defragmentation holds the turn too, to keep backups out.
     facts.takes_backup =
-        cluster.backups.turn.try_lock().is_err() && cluster.space.defragmenting.lock().is_none();
+        cluster.backups.lock.try_lock().is_err() && cluster.space.defragmenting.lock().is_none();
     facts.uploads = cluster.backups.uploads.lock().values().cloned().collect();
     facts.recorder_warnings = cluster.backups.deltas.lock().warnings(cluster.now_ms());
     facts.recorder_warnings.extend(cluster.backups.repair_warnings.lock().clone());
-    if spec.backup.as_ref().is_some_and(|wanted| wanted.key_file.is_some()) {
+    if spec.backup.as_ref().is_some_and(|desired| desired.key_file.is_some()) {
         facts.backup_key_error.clone_from(&cluster.backups.key_error.lock());
     }
     facts.comparison.clone_from(&cluster.comparison.report.lock());
     for (name, task) in cluster.tasks.all() {
         facts.stalled_tasks.extend(task.is_stalled().then(|| name.to_owned()));
-        facts.trouble.extend(task.warning);
+        facts.warnings.extend(task.warning);
     }
-    facts.trouble.extend(cluster.panic_warning.lock().clone());
+    facts.warnings.extend(cluster.panic_warning.lock().clone());
     facts
 }
 
 /// Polls the agents on all hosts concurrently, each with a timeout.
 pub(crate) async fn ask_all_hosts(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     spec: &ClusterSpec,
     draft: Option<Draft<'_>>,
 ) -> Vec<HostAnswer> {
     let own = cluster.host.name().unwrap_or_default();
-    let look = |host: String| async move {
+    let target = |host: String| async move {
         let facts = if host == own {
-            let look = |Draft { asks_programs, .. }| Look::Draft { asks_programs };
-            Ok(observe_here(cluster, spec, draft.map_or(Look::Wanted, look)).await)
+            let target = |Draft { asks_programs, .. }| ObservationTarget::Draft { asks_programs };
+            Ok(observe_here(cluster, spec, draft.map_or(ObservationTarget::Desired, target)).await)
         } else {
             cluster.ask_host(&host, spec, draft).await.map_err(|error| error.to_string())
         };
@@ -135,7 +141,7 @@ pub(crate) async fn ask_all_hosts(
             || group.of_host(&host).is_some_and(|(member, _)| Some(member) == leader);
         HostAnswer { host, facts, elsewhere, leads }
     };
-    join_all(cluster.hosts(spec).into_iter().map(look)).await
+    join_all(cluster.hosts(spec).into_iter().map(target)).await
 }
 
 /// Observes a single-machine cluster whose agent is not running.
@@ -197,18 +203,18 @@ fn missing_rights(answers: &[HostAnswer]) -> Option<Fact<String>> {
     let votes = |node: &NodeObservation| {
         node.is_healthy() && node.status.known().is_none_or(|it| it.role != Role::Learner)
     };
-    let seen = |is_asked: &dyn Fn(&&HostAnswer) -> bool| -> Vec<(&str, &NodeObservation)> {
-        let asked = answers.iter().filter(is_asked);
-        let nodes = asked.flat_map(|answer| {
+    let observed = |is_asked: &dyn Fn(&&HostAnswer) -> bool| -> Vec<(&str, &NodeObservation)> {
+        let requested = answers.iter().filter(is_asked);
+        let nodes = requested.flat_map(|answer| {
             let nodes = answer.facts.iter().flat_map(|facts| &facts.nodes);
             nodes.map(|node| (answer.host.as_str(), node))
         });
         nodes.filter(|(_, node)| votes(node)).collect()
     };
-    let beside = seen(&|answer| answer.leads);
-    let asked = if beside.is_empty() { seen(&|_| true) } else { beside };
-    let is_missing = asked.iter().all(|(_, node)| node.missing_rights.is_some());
-    let (host, node) = asked.first().filter(|_| is_missing)?;
+    let alongside = observed(&|answer| answer.leads);
+    let requested = if alongside.is_empty() { observed(&|_| true) } else { alongside };
+    let is_missing = requested.iter().all(|(_, node)| node.missing_rights.is_some());
+    let (host, node) = requested.first().filter(|_| is_missing)?;
     match node.missing_rights.clone()? {
         // Each host has its own password file, so name the host.
         Fact::Known(why) if node.bad_password.is_some() && !host.is_empty() => {
@@ -221,7 +227,7 @@ fn missing_rights(answers: &[HostAnswer]) -> Option<Fact<String>> {
 /// Adds the preconditions on a node's future host (`next`) to the observation from its current
 /// host.
 fn begins_at(node: &mut NodeObservation, next: NodeObservation) {
-    let silent = match next.process {
+    let unreachable = match next.process {
         Fact::Unknown(reason) => Some(reason),
         Fact::Known(_) => None,
     };
@@ -237,7 +243,7 @@ fn begins_at(node: &mut NodeObservation, next: NodeObservation) {
         Fact::Known(_) => Some("the data directory on the new host is not empty".to_owned()),
         Fact::Unknown(reason) => Some(reason),
     };
-    let unfit = silent.or(there.unfit).or(program).or(used);
+    let unfit = unreachable.or(there.unfit).or(program).or(used);
     node.storage = Some(Storage { unfit, free_bytes: there.free_bytes, ..here });
     (node.cannot_listen, node.bad_certificates) = (next.cannot_listen, next.bad_certificates);
     node.bad_password = next.bad_password;
@@ -298,7 +304,7 @@ fn count_lag(nodes: &mut [NodeObservation]) {
     }
 }
 
-impl Cluster {
+impl AgentContext {
     /// The greeting of another host's agent, or `None` if it is unreachable.
     pub(crate) async fn greet_host(&self, host: &str, spec: &ClusterSpec) -> Option<GreetResponse> {
         let address = self.host.address_of(host, Some(spec))?;
@@ -362,16 +368,17 @@ impl Cluster {
             min_index,
             text: draft.map(|draft| draft.text.to_owned()).unwrap_or_default(),
             source: spec.source.to_string_lossy().into_owned(),
-            looks_only: draft.is_some_and(|draft| !draft.asks_programs),
+            dry_run: draft.is_some_and(|draft| !draft.asks_programs),
         };
         let clock = &*self.host.settings.clock;
-        let (asked, asked_at) = (clock.now(), clock.wall());
-        let look = peers.look(Target { host, address: &address }, request);
-        let answer = tokio::time::timeout(LOOK_MAX, look).await;
+        let (requested, asked_at) = (clock.now(), clock.wall());
+        let target = peers.look(Target { host, address: &address }, request);
+        let answer = tokio::time::timeout(OBSERVATION_MAX, target).await;
         let (facts, (received_ms, answered_ms)) =
-            answer.map_err(|_elapsed| PeerError::Timeout(LOOK_MAX))??;
-        let took = clock.now().saturating_duration_since(asked);
-        let reading = Reading { asked_ms: base::unix_ms(asked_at), took, received_ms, answered_ms };
+            answer.map_err(|_elapsed| PeerError::Timeout(OBSERVATION_MAX))??;
+        let took = clock.now().saturating_duration_since(requested);
+        let reading =
+            Reading { requested_ms: base::unix_ms(asked_at), took, received_ms, answered_ms };
         self.clocks.note(host, clock.now(), reading.ahead_ms());
         Ok(facts)
     }
@@ -380,23 +387,23 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixture::{MANAGER, Scene, spec};
+    use crate::fixture::{MANAGER, PlanFixture, spec};
 
-    fn facts(scene: &Scene) -> HostFacts {
+    fn facts(fixture: &PlanFixture) -> HostFacts {
         HostFacts {
             uploads: Vec::new(),
             manager: MANAGER.into(),
             identities: [].into(),
             without_key_space: Vec::new(),
-            nodes: scene.observation.nodes.clone(),
-            members: scene.observation.members.clone(),
+            nodes: fixture.observation.nodes.clone(),
+            members: fixture.observation.members.clone(),
             reports: Vec::new(),
             takes_backup: false,
             lacks_cluster: false,
             recorder_warnings: Vec::new(),
             backup_key_error: None,
             issuer_warning: None,
-            trouble: Vec::new(),
+            warnings: Vec::new(),
             stalled_tasks: Vec::new(),
             certificate: None,
             comparison: None,
@@ -409,34 +416,34 @@ mod tests {
 
     #[test]
     fn facts_survive_a_json_round_trip() {
-        let scene = Scene::healthy(3);
-        let text = serde_json::to_string(&facts(&scene)).unwrap();
+        let fixture = PlanFixture::healthy(3);
+        let text = serde_json::to_string(&facts(&fixture)).unwrap();
         let there: HostFacts = serde_json::from_str(&text).unwrap();
-        let merged = merge_answers(&[answer(Ok(there))], Path::new(MANAGER), &scene.spec);
-        assert_eq!(merged, scene.observation);
+        let merged = merge_answers(&[answer(Ok(there))], Path::new(MANAGER), &fixture.spec);
+        assert_eq!(merged, fixture.observation);
     }
 
     /// The new host must be reachable and have disk space. The old host reports the current state.
     #[test]
     fn a_node_that_goes_to_another_host_is_seen_on_both() {
-        let mut scene = Scene::healthy(3);
-        scene.spec.nodes[2].host = "127.0.0.9".to_owned();
-        let here = answer(Ok(facts(&scene)));
-        let elsewhere = scene.names().into_iter().collect();
+        let mut fixture = PlanFixture::healthy(3);
+        fixture.spec.nodes[2].host = "127.0.0.9".to_owned();
+        let here = answer(Ok(facts(&fixture)));
+        let elsewhere = fixture.names().into_iter().collect();
         let next = HostAnswer { host: "127.0.0.9".to_owned(), elsewhere, ..here.clone() };
         let next = |facts| HostAnswer { facts, ..next.clone() };
         let unfit = |merged: &Observation| merged.nodes[2].storage.clone().unwrap().unfit;
-        let silent = merge_answers(
+        let unreachable = merge_answers(
             &[here.clone(), next(Err("timed out".to_owned()))],
             Path::new(MANAGER),
-            &scene.spec,
+            &fixture.spec,
         );
-        assert!(silent.nodes[2].is_healthy() && silent.nodes.len() == 3);
-        assert!(unfit(&silent).unwrap().contains("127.0.0.9 is unreachable: timed out"));
+        assert!(unreachable.nodes[2].is_healthy() && unreachable.nodes.len() == 3);
+        assert!(unfit(&unreachable).unwrap().contains("127.0.0.9 is unreachable: timed out"));
         let answering = merge_answers(
-            &[here, next(Ok(facts(&Scene::virgin(3))))],
+            &[here, next(Ok(facts(&PlanFixture::virgin(3))))],
             Path::new(MANAGER),
-            &scene.spec,
+            &fixture.spec,
         );
         assert_eq!((answering.nodes.len(), unfit(&answering)), (3, None));
     }
@@ -445,8 +452,8 @@ mod tests {
     fn a_host_that_does_not_answer_is_unknown_not_down() {
         let spec = spec(1, "");
         let host = "127.0.0.1".to_owned();
-        let silent = HostAnswer { host, ..answer(Err("timed out".to_owned())) };
-        let merged = merge_answers(&[silent], Path::new(MANAGER), &spec);
+        let unreachable = HostAnswer { host, ..answer(Err("timed out".to_owned())) };
+        let merged = merge_answers(&[unreachable], Path::new(MANAGER), &spec);
         let node = merged.node("n1").unwrap();
         assert!(matches!(&node.process, Fact::Unknown(why) if why.contains("127.0.0.1")));
         assert!(matches!(&node.data_dir, Fact::Unknown(_)));
@@ -455,13 +462,13 @@ mod tests {
 
     #[test]
     fn in_tree_binary_at_another_path_on_another_host_is_not_a_change() {
-        let scene = Scene::healthy(1);
-        let mut there = facts(&scene);
+        let fixture = PlanFixture::healthy(1);
+        let mut there = facts(&fixture);
         there.manager = "/elsewhere/etcd-manager".into();
         if let Fact::Known(Process::Running(running)) = &mut there.nodes[0].process {
             running.launch.binary = "/elsewhere/etcd-node".into();
         }
-        let merged = merge_answers(&[answer(Ok(there))], Path::new(MANAGER), &scene.spec);
-        assert_eq!(merged, scene.observation);
+        let merged = merge_answers(&[answer(Ok(there))], Path::new(MANAGER), &fixture.spec);
+        assert_eq!(merged, fixture.observation);
     }
 }

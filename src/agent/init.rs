@@ -14,15 +14,15 @@ use sd_notify::NotifyState;
 use supervise::{NodeState, Phase, process::ProcessId};
 use tokio::time::Duration;
 
-use crate::cluster::{Cluster, RECONCILER};
+use crate::cluster::{AgentContext, RECONCILER};
 
 /// The longest interval between status updates.
-const PACE_MAX: Duration = Duration::from_secs(2);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// World-readable, so that any user can query the service's status.
 const PID_FILE_MODE: u32 = 0o644;
 
 /// Notifies systemd. Does nothing unless the agent runs with `Type=notify`.
-pub(crate) fn tell(state: NotifyState<'_>) {
+pub(crate) fn notify(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
         tracing::debug!("systemd was not notified: {error}");
     }
@@ -30,14 +30,14 @@ pub(crate) fn tell(state: NotifyState<'_>) {
 
 /// Reports the nodes' state to systemd, and pings its watchdog (`WatchdogSec=`) while the reconcile
 /// loop is on time. If the loop is stuck, systemd restarts the agent; the nodes keep running.
-pub(crate) async fn report(cluster: Arc<Cluster>) {
+pub(crate) async fn report(cluster: Arc<AgentContext>) {
     let pace = pace();
     let mut reported = String::new();
     let mut is_late = false;
     loop {
         let is_alive = !cluster.tasks.get(RECONCILER).is_stalled();
         if is_alive {
-            tell(NotifyState::Watchdog);
+            notify(NotifyState::Watchdog);
         } else if !is_late {
             tracing::error!(
                 "the reconcile loop is stuck; no longer sending watchdog notifications to systemd"
@@ -47,7 +47,7 @@ pub(crate) async fn report(cluster: Arc<Cluster>) {
         let states = cluster.host.nodes().into_iter();
         let text = status(states.map(|(name, node)| (name, node.state.borrow().clone())));
         if text != reported {
-            tell(NotifyState::Status(&text));
+            notify(NotifyState::Status(&text));
             reported = text;
         }
         tokio::time::sleep(pace).await;
@@ -56,7 +56,8 @@ pub(crate) async fn report(cluster: Arc<Cluster>) {
 
 /// The interval between notifications, which is well within the watchdog's limit.
 pub(crate) fn pace() -> Duration {
-    sd_notify::watchdog_enabled().map_or(PACE_MAX, |limit| PACE_MAX.min(limit / 3))
+    sd_notify::watchdog_enabled()
+        .map_or(POLL_INTERVAL_MAX, |limit| POLL_INTERVAL_MAX.min(limit / 3))
 }
 
 fn status(nodes: impl Iterator<Item = (String, NodeState)>) -> String {
@@ -83,8 +84,8 @@ fn word(phase: &Phase) -> String {
 /// Stops all nodes of this host concurrently and waits for them. The desired state is unchanged, so
 /// the next agent starts them again. This needs no quorum, so it works while the whole cluster
 /// shuts down.
-pub(crate) async fn drain(cluster: Arc<Cluster>) {
-    tell(NotifyState::Status("stopping the nodes of this host"));
+pub(crate) async fn drain(cluster: Arc<AgentContext>) {
+    notify(NotifyState::Status("stopping the nodes of this host"));
     let spec = cluster.spec().ok().flatten();
     // An agent that has just started may not have found its nodes yet.
     cluster.host.supervise_nodes(spec.as_deref()).await;

@@ -34,7 +34,7 @@ pub(crate) const PROGRESS_QUEUE_MAX: usize = 64;
 pub(crate) const FORWARDED: &str = "etcd-manager-passed-on";
 /// The value of [`FORWARDED`] from an agent that reports interrupts with a call. Older agents send
 /// `1` and disconnect instead.
-pub(crate) const TELLS_INTERRUPTS: &str = "2";
+pub(crate) const REPORTS_INTERRUPTS: &str = "2";
 
 /// The sender of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl Origin {
     pub(crate) fn of<T>(request: &Request<T>) -> Self {
         match request.metadata().get(FORWARDED) {
             None => Self::Operator,
-            Some(value) if value == TELLS_INTERRUPTS => Self::Agent,
+            Some(value) if value == REPORTS_INTERRUPTS => Self::Agent,
             Some(_) => Self::EarlierAgent,
         }
     }
@@ -62,7 +62,7 @@ pub(crate) struct ProgressSender {
     listener: Option<mpsc::Sender<Progress>>,
     /// Whether the listener is a forwarding agent, which reports interrupts with a call.
     is_relayed: bool,
-    begun: Instant,
+    started: Instant,
     /// The number of the request's goal, or 0 until it is committed.
     goal: AtomicU64,
 }
@@ -81,7 +81,7 @@ impl ProgressSender {
     /// Writes to the log only.
     pub(crate) fn to_log() -> Self {
         let (listener, is_relayed) = (None, false);
-        Self { listener, is_relayed, begun: Instant::now(), goal: AtomicU64::new(0) }
+        Self { listener, is_relayed, started: Instant::now(), goal: AtomicU64::new(0) }
     }
 
     /// Whether the command line has disconnected, which interrupts the request.
@@ -149,10 +149,10 @@ impl ProgressSender {
 
     /// Ends a request that must be sent to another agent: this one is no longer the leader and has
     /// committed nothing.
-    pub(crate) async fn astray(&self, text: String) {
+    pub(crate) async fn redirect(&self, text: String) {
         tracing::info!("{text}");
         let end = self.line(Kind::End, text);
-        self.send(Progress { outcome: Outcome::Failed.into(), astray: true, ..end }).await;
+        self.send(Progress { outcome: Outcome::Failed.into(), redirect: true, ..end }).await;
     }
 
     async fn say(&self, kind: Kind, text: String) {
@@ -167,7 +167,7 @@ impl ProgressSender {
     }
 
     fn line(&self, kind: Kind, text: String) -> Progress {
-        let elapsed_ms = base::millis(self.begun.elapsed());
+        let elapsed_ms = base::millis(self.started.elapsed());
         let goal = self.goal.load(Ordering::Relaxed);
         Progress { kind: kind.into(), text, elapsed_ms, goal, ..Progress::default() }
     }
@@ -201,7 +201,7 @@ pub(crate) fn forwarded<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request
         .metadata_mut()
-        .insert(FORWARDED, tonic::metadata::MetadataValue::from_static(TELLS_INTERRUPTS));
+        .insert(FORWARDED, tonic::metadata::MetadataValue::from_static(REPORTS_INTERRUPTS));
     request
 }
 

@@ -17,21 +17,21 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// Initial delay after an aborted automatic recovery. It doubles each time.
 const ABORTED_PAUSE: Duration = Duration::from_secs(30);
 
-const BY_HAND: &str = "run `etcd-manager recover` to recover manually";
+const MANUAL: &str = "run `etcd-manager recover` to recover manually";
 
 /// The spec, or one of its rate limits (R16), forbids an automatic repair.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PolicyRefusal {
-    #[error("`[recovery] mode` is \"{0}\"; {BY_HAND}")]
+    #[error("`[recovery] mode` is \"{0}\"; {MANUAL}")]
     Mode(&'static str),
-    #[error("the daily limit of automatic recoveries is reached ({0}); {BY_HAND}")]
+    #[error("the daily limit of automatic recoveries is reached ({0}); {MANUAL}")]
     DailyRecoveries(usize),
     #[error(
         "{node} has lost its data, but was already replaced automatically {count} times within a \
          day. Check its disk, then run `etcd-manager apply` to replace it again"
     )]
     DailyReplacements { node: String, count: usize },
-    #[error("after recovery {id}, no automatic recovery starts before {}; {BY_HAND}", humantime::format_rfc3339_seconds(*until))]
+    #[error("after recovery {id}, no automatic recovery starts before {}; {MANUAL}", humantime::format_rfc3339_seconds(*until))]
     CoolDown { id: u64, until: SystemTime },
     #[error("recovery {id} needs a decision: {reason}")]
     NeedsDecision { id: u64, reason: String },
@@ -46,11 +46,11 @@ pub(crate) struct Grounds {
     /// The voters that are not running and whose data is missing or damaged.
     pub(crate) lost: Vec<String>,
     /// The voters on unreachable hosts.
-    pub(crate) silent: Vec<String>,
+    pub(crate) unreachable: Vec<String>,
     /// The total number of voters.
     pub(crate) voters: usize,
     /// Whether the unreachable voters could still form a quorum with the intact ones.
-    pub(crate) depends_on_silent: bool,
+    pub(crate) depends_on_unreachable: bool,
 }
 
 /// Returns the grounds if some voter has lost its data, the reachable intact voters are no quorum,
@@ -60,14 +60,14 @@ pub(crate) fn grounds(voters: &[String], observation: &Observation) -> Option<Gr
     if observation.members.known().is_some() {
         return None;
     }
-    let (mut lost, mut silent) = (Vec::new(), Vec::new());
+    let (mut lost, mut unreachable) = (Vec::new(), Vec::new());
     for name in voters {
         let Some(node) = observation.node(name) else {
-            silent.push(name.clone());
+            unreachable.push(name.clone());
             continue;
         };
         match (&node.process, &node.data_dir) {
-            (Fact::Unknown(_), Fact::Unknown(_)) => silent.push(name.clone()),
+            (Fact::Unknown(_), Fact::Unknown(_)) => unreachable.push(name.clone()),
             // A replacement has removed it, and lost the quorum before it could record that.
             (Fact::Known(Process::Removed), _) => lost.push(name.clone()),
             (Fact::Known(process), Fact::Known(dir)) if is_lost(process, *dir) => {
@@ -78,18 +78,23 @@ pub(crate) fn grounds(voters: &[String], observation: &Observation) -> Option<Gr
     }
     let quorum = voters.len() / 2 + 1;
     let rest = voters.len() - lost.len();
-    let depends_on_silent = rest >= quorum;
+    let depends_on_unreachable = rest >= quorum;
     // Unreachable hosts alone are an outage, not a loss.
-    let is_beyond = !lost.is_empty() && rest - silent.len() < quorum;
-    let most_answer = voters.len() - silent.len() >= quorum;
+    let is_beyond = !lost.is_empty() && rest - unreachable.len() < quorum;
+    let most_answer = voters.len() - unreachable.len() >= quorum;
     let voters = voters.len();
-    (is_beyond && most_answer).then_some(Grounds { lost, silent, voters, depends_on_silent })
+    (is_beyond && most_answer).then_some(Grounds {
+        lost,
+        unreachable,
+        voters,
+        depends_on_unreachable,
+    })
 }
 
 /// Returns the grounds if no quorum is possible even with the unreachable hosts, so that waiting for
 /// a healthy member is futile.
 pub(crate) fn lost_majority(state: &ControlState, observation: &Observation) -> Option<Grounds> {
-    grounds(&voters(state), observation).filter(|grounds| !grounds.depends_on_silent)
+    grounds(&voters(state), observation).filter(|grounds| !grounds.depends_on_unreachable)
 }
 
 /// The nodes that vote, according to the control state.
@@ -101,7 +106,7 @@ pub(crate) fn voters(state: &ControlState) -> Vec<String> {
 
 /// The members that can be replaced: they are not running, their data is lost or damaged, and the
 /// cluster has a quorum.
-pub(crate) fn lost_beside_a_quorum(observation: &Observation) -> BTreeSet<String> {
+pub(crate) fn lost_alongside_a_quorum(observation: &Observation) -> BTreeSet<String> {
     if observation.members.known().is_none() {
         return BTreeSet::new();
     }
@@ -128,11 +133,11 @@ pub(crate) fn may_replace(
     Err(PolicyRefusal::DailyReplacements { node: node.to_owned(), count: recent })
 }
 
-/// Whether a host with `here` voters may start them although `silent` other voters are unconfirmed.
+/// Whether a host with `here` voters may start them although `unreachable` other voters are unconfirmed.
 /// It may if the two together are no quorum: every quorum of the old cluster then includes a host
 /// that would know of a recovery.
-pub(crate) const fn misses_nothing(voters: usize, here: usize, silent: usize) -> bool {
-    silent == 0 || here + silent < voters / 2 + 1
+pub(crate) const fn misses_nothing(voters: usize, here: usize, unreachable: usize) -> bool {
+    unreachable == 0 || here + unreachable < voters / 2 + 1
 }
 
 const fn is_lost(process: &Process, dir: DataDir) -> bool {
@@ -146,16 +151,16 @@ impl std::fmt::Display for Grounds {
         let (count, voters) = (self.lost.len(), self.voters);
         let lost = self.lost.join(", ");
         write!(f, "the data of {count} of {voters} voters is lost or damaged ({lost})")?;
-        if self.depends_on_silent {
-            let silent = self.silent.join(", ");
+        if self.depends_on_unreachable {
+            let unreachable = self.unreachable.join(", ");
             return write!(
                 f,
-                ", and a quorum is impossible without the hosts of {silent}, which are unreachable"
+                ", and a quorum is impossible without the hosts of {unreachable}, which are unreachable"
             );
         }
         write!(f, ", so a quorum is impossible unless a disk is merely unmounted")?;
-        if !self.silent.is_empty() {
-            write!(f, "; the hosts of {} are unreachable", self.silent.join(", "))?;
+        if !self.unreachable.is_empty() {
+            write!(f, "; the hosts of {} are unreachable", self.unreachable.join(", "))?;
         }
         Ok(())
     }
@@ -172,10 +177,10 @@ pub(crate) fn may_begin(
         RecoveryMode::Ask => return Err(PolicyRefusal::Mode("ask")),
         RecoveryMode::Off => return Err(PolicyRefusal::Mode("off")),
     }
-    let own = || past.iter().filter(|recovery| !recovery.question.by_hand);
-    let ended = |recovery: &Recovery| recovery.ended_ms.unwrap_or(recovery.begun_ms);
+    let own = || past.iter().filter(|recovery| !recovery.request.manual);
+    let ended = |recovery: &Recovery| recovery.ended_ms.unwrap_or(recovery.started_ms);
     let since = |at_ms: u64| Duration::from_millis(now_ms.saturating_sub(at_ms));
-    let recent = |it: &&Recovery| now_ms.saturating_sub(it.begun_ms) < DAY_MS;
+    let recent = |it: &&Recovery| now_ms.saturating_sub(it.started_ms) < DAY_MS;
     let done = own().filter(|it| it.phase.has_opened()).filter(recent).count();
     if done >= usize::try_from(spec.per_day).unwrap_or(usize::MAX) {
         return Err(PolicyRefusal::DailyRecoveries(done));
@@ -199,7 +204,7 @@ pub(crate) fn may_begin(
         let doubled = u32::try_from(vain - 1).unwrap_or(u32::MAX).min(10);
         let pause = base::Backoff::new(ABORTED_PAUSE, spec.cool_down).nth(doubled);
         if since(ended(last)) < pause {
-            let why = last.timeline.last().map(|told| told.text.clone()).unwrap_or_default();
+            let why = last.timeline.last().map(|event| event.text.clone()).unwrap_or_default();
             return Err(PolicyRefusal::BackingOff { id: last.id, reason: why });
         }
     }

@@ -2,7 +2,6 @@
 //! the only task that executes plans, and it pursues one goal at a time.
 
 mod active;
-pub(crate) mod carry;
 mod cluster_version;
 mod disaster;
 mod exits;
@@ -10,6 +9,7 @@ mod leadership;
 mod maintain;
 mod missing_members;
 pub(crate) mod requests;
+pub(crate) mod run_step;
 mod switch;
 
 use std::sync::Arc;
@@ -23,16 +23,16 @@ use tokio::{
 };
 
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     execute::{RESUMED_MAX, Step, error::StepError},
-    group_membership::current,
+    group_membership::catch_up,
     hosts,
     maintenance::space,
     progress::{NO_SPEC, outcome_of},
     reconcile::{
         active::Active,
-        carry::{carry_out, without_steps},
         requests::Prospect,
+        run_step::{carry_out, without_steps},
     },
     recovery::driver::RecoveryDriver,
     requests::GoalRequest,
@@ -64,7 +64,7 @@ fn allowance(goal: &Goal, spec: Option<&ClusterSpec>) -> Duration {
 /// The state of the reconcile loop.
 #[derive(Debug)]
 pub(crate) struct Reconciler {
-    cluster: Arc<Cluster>,
+    cluster: Arc<AgentContext>,
     requests: mpsc::Receiver<GoalRequest>,
     /// A request that was received but not handled yet.
     waiting: Option<GoalRequest>,
@@ -86,14 +86,14 @@ pub(crate) struct Reconciler {
 }
 
 /// The result of one turn towards a goal.
-pub(crate) enum Turn {
+pub(crate) enum StepOutcome {
     Again,
     Wait(String),
     Over(GoalOutcome, String),
 }
 
 impl Reconciler {
-    pub(crate) fn new(cluster: Arc<Cluster>, requests: mpsc::Receiver<GoalRequest>) -> Self {
+    pub(crate) fn new(cluster: Arc<AgentContext>, requests: mpsc::Receiver<GoalRequest>) -> Self {
         let followed_goal = cluster.control.state().goal_number;
         Self {
             recovery: RecoveryDriver::new(cluster.clone()),
@@ -210,19 +210,19 @@ impl Reconciler {
         };
         let turn = self.end_if_past_deadline(turn);
         match turn {
-            Turn::Again => {
+            StepOutcome::Again => {
                 self.active = Some(active);
                 Ok(None)
             }
-            Turn::Wait(reason) => {
-                if !std::mem::replace(&mut active.has_told, true) {
+            StepOutcome::Wait(reason) => {
+                if !std::mem::replace(&mut active.has_reported, true) {
                     active.progress.note(format!("waiting: {reason}")).await;
                 }
                 active.progress.waiting(reason);
                 self.active = Some(active);
                 Ok(Some(TICK_WAITING))
             }
-            Turn::Over(outcome, reason) => {
+            StepOutcome::Over(outcome, reason) => {
                 self.end_goal(active, outcome, reason).await?;
                 Ok(None)
             }
@@ -248,10 +248,10 @@ impl Reconciler {
         active.progress.has_hung_up() || self.cluster.is_interrupted()
     }
 
-    async fn turn(&mut self, active: &mut Active) -> Result<Turn, ControlError> {
+    async fn turn(&mut self, active: &mut Active) -> Result<StepOutcome, ControlError> {
         let state = self.cluster.control.state();
         let Some(goal) = state.goal.clone() else {
-            return Ok(Turn::Over(GoalOutcome::Reached, "nothing to do".to_owned()));
+            return Ok(StepOutcome::Over(GoalOutcome::Reached, "nothing to do".to_owned()));
         };
         let spec = match self.spec_for(&goal) {
             Ok(spec) => spec,
@@ -259,7 +259,7 @@ impl Reconciler {
         };
         if self.is_interrupted(active) {
             let reason = "interrupted; apply again to continue".to_owned();
-            return Ok(Turn::Over(GoalOutcome::Interrupted, reason));
+            return Ok(StepOutcome::Over(GoalOutcome::Interrupted, reason));
         }
         if let Some(over) = self.must_stop(&state, &goal) {
             return Ok(over);
@@ -267,9 +267,9 @@ impl Reconciler {
         let (plan, observation) = self.observe_and_plan(&spec, &goal).await;
         active.exits.observe(&observation);
         active.first_release = active.first_release.or_else(|| observation.oldest_release());
-        active.tell_of_clocks(&self.cluster).await;
+        active.report_clocks(&self.cluster).await;
         if plan.is_refused() {
-            return Ok(Turn::Over(GoalOutcome::Refused, plan.notes_of(NoteKind::Refused)));
+            return Ok(StepOutcome::Over(GoalOutcome::Refused, plan.notes_of(NoteKind::Refused)));
         }
         if let Some(over) = disaster::without_majority(&state, &goal, &plan, &observation) {
             return Ok(over);
@@ -285,7 +285,7 @@ impl Reconciler {
         };
         if late {
             let reason = format!("timed out before this step: {}", first.action);
-            let turn = Turn::Over(GoalOutcome::Failed, reason);
+            let turn = StepOutcome::Over(GoalOutcome::Failed, reason);
             return Ok(self.defer(&goal, turn).await);
         }
         // R11: after one failed transfer, the leader is restarted anyway.
@@ -296,7 +296,7 @@ impl Reconciler {
         let (again, observation) = self.observe_and_plan(&spec, &goal).await;
         let is_same = again.steps.get(usize::from(skip)).is_some_and(|step| step.repeats(chosen));
         if !is_same || again.is_refused() || self.is_interrupted(active) {
-            return Ok(Turn::Again);
+            return Ok(StepOutcome::Again);
         }
         let prospect = Prospect { plan: &again, observation: &observation, chosen: &chosen.action };
         if let Some(turn) = self.not_now(&goal, &spec, prospect, active) {
@@ -306,7 +306,10 @@ impl Reconciler {
             return Ok(turn);
         }
         if let Err(reason) = active.count(&chosen.action, &observation) {
-            return Ok(Turn::Over(GoalOutcome::Failed, format!("{}: {reason}", chosen.action)));
+            return Ok(StepOutcome::Over(
+                GoalOutcome::Failed,
+                format!("{}: {reason}", chosen.action),
+            ));
         }
         active.exits.observe(&observation);
         active.allow_for(&chosen.action, spec.update.learner_limit);
@@ -323,7 +326,7 @@ impl Reconciler {
         spec: &ClusterSpec,
         action: &Action,
         reason: &str,
-    ) -> Result<Turn, ControlError> {
+    ) -> Result<StepOutcome, ControlError> {
         let description = action.to_string();
         let is_superseded = || !self.requests.is_empty();
         let step = Step {
@@ -338,13 +341,14 @@ impl Reconciler {
         self.moves_tried = if tried_move { self.moves_tried + 1 } else { 0 };
         let is_left = !self.requests.is_empty() || self.is_interrupted(active);
         Ok(match done {
-            Err(_) if is_left => Turn::Again,
+            Err(_) if is_left => StepOutcome::Again,
             Err(error) if !tried_move || matches!(error, StepError::Vetoed(_)) => {
                 let reason = base::ErrorChain(&error).to_string();
-                let turn = Turn::Over(GoalOutcome::Failed, format!("{description}: {reason}"));
+                let turn =
+                    StepOutcome::Over(GoalOutcome::Failed, format!("{description}: {reason}"));
                 self.defer(goal, turn).await
             }
-            _ => Turn::Again,
+            _ => StepOutcome::Again,
         })
     }
 
@@ -357,10 +361,10 @@ impl Reconciler {
         plan: &Plan,
         observation: &Observation,
         late: bool,
-    ) -> Turn {
+    ) -> StepOutcome {
         if plan.has(NoteKind::Blocked) && !late && active.awaits_rights(observation) {
             tokio::time::sleep(PAUSE_RIGHTS).await;
-            return Turn::Again;
+            return StepOutcome::Again;
         }
         if plan.is_converged() {
             for drift in &plan.notes {
@@ -368,30 +372,30 @@ impl Reconciler {
             }
         }
         let turn = match without_steps(goal, plan, &self.cluster.control.state().lost, late) {
-            Turn::Over(GoalOutcome::Reached, line) if matches!(goal, Goal::Converge(_)) => {
+            StepOutcome::Over(GoalOutcome::Reached, line) if matches!(goal, Goal::Converge(_)) => {
                 let pending = Box::pin(self.await_cluster_version(active, observation)).await;
                 let line = line + pending.as_deref().unwrap_or_default();
                 let line = line + space::alarm_warning(&self.cluster, spec).await;
-                Turn::Over(GoalOutcome::Reached, active.exits.annotate(line))
+                StepOutcome::Over(GoalOutcome::Reached, active.exits.annotate(line))
             }
             turn => turn,
         };
         self.defer(goal, turn).await
     }
 
-    fn spec_for(&self, goal: &Goal) -> Result<Arc<ClusterSpec>, Turn> {
+    fn spec_for(&self, goal: &Goal) -> Result<Arc<ClusterSpec>, StepOutcome> {
         match (self.cluster.spec(), goal) {
             (Ok(Some(spec)), _) => Ok(spec),
             // The last step of `destroy` removes the spec.
             (Ok(None), Goal::Destroy { .. }) => {
-                Err(Turn::Over(GoalOutcome::Reached, carry::DESTROYED.to_owned()))
+                Err(StepOutcome::Over(GoalOutcome::Reached, run_step::DESTROYED.to_owned()))
             }
-            (Ok(None), _) => Err(Turn::Over(GoalOutcome::Failed, NO_SPEC.to_owned())),
-            (Err(error), _) => Err(Turn::Over(GoalOutcome::Failed, error.to_string())),
+            (Ok(None), _) => Err(StepOutcome::Over(GoalOutcome::Failed, NO_SPEC.to_owned())),
+            (Err(error), _) => Err(StepOutcome::Over(GoalOutcome::Failed, error.to_string())),
         }
     }
 
-    async fn plan_anew(&self, spec: &ClusterSpec, goal: &Goal) -> Plan {
+    async fn plan_again(&self, spec: &ClusterSpec, goal: &Goal) -> Plan {
         self.observe_and_plan(spec, goal).await.0
     }
 
@@ -418,7 +422,7 @@ impl Reconciler {
             let Some((id, member)) = cluster.host.running_member(&name) else { continue };
             // Catch up first: a host that was down may run a node's old member, while its
             // replacement is on another host.
-            if current::catch_up(cluster).await.is_ok()
+            if catch_up::catch_up(cluster).await.is_ok()
                 && is_new(&name)
                 && is_own(&name, (id, member))
             {

@@ -5,13 +5,13 @@
 //! committed, `driver` advances it on the leader agent. Crate `lineage` makes the decisions,
 //! `control` records them, and `host` performs them.
 
+pub(crate) mod backup_evidence;
 pub(crate) mod boot_check;
 pub(crate) mod driver;
 pub(crate) mod error;
 mod follow;
 mod liveness;
 pub(crate) mod outcome;
-pub(crate) mod outlook;
 pub(crate) mod preview;
 mod records;
 mod render;
@@ -39,16 +39,16 @@ use wire::agentpb::{EvidenceRequest, EvidenceResponse, RecoverRequest, ReportRes
 use crate::{
     admission::Operation,
     backups,
-    cluster::Cluster,
-    group_membership::keep_group,
+    cluster::AgentContext,
+    group_membership::reconcile_group,
     hosts,
     progress::{ProgressSender, ProgressStream, in_task, precondition},
     recovery::{
+        backup_evidence::{Outlook, Seed},
         driver::monitor,
         error::RecoveryError,
         follow::follow,
         liveness::confirm,
-        outlook::{Outlook, Seed},
         preview::{Preview, Snapshot},
         view::{Conclusion, View},
     },
@@ -60,7 +60,7 @@ use crate::{
 /// # Errors
 /// There is no cluster, or the request names an unknown host or a missing file.
 pub(crate) async fn evidence(
-    cluster: &Arc<Cluster>,
+    cluster: &Arc<AgentContext>,
     request: &EvidenceRequest,
 ) -> Result<EvidenceResponse, Status> {
     let confirmed = request.confirm_lost.as_slice();
@@ -68,14 +68,14 @@ pub(crate) async fn evidence(
     let spec = spec.ok_or_else(|| Status::failed_precondition("no spec has been applied yet"))?;
     let preview = preview::ask_all_hosts(cluster, &spec).await;
     let preview = preview.map_err(precondition)?.with_trusted_records(request.trust_records);
-    if let Some(unknown) = unknown_host(&spec, &preview.question, confirmed) {
+    if let Some(unknown) = unknown_host(&spec, &preview.request, confirmed) {
         return Err(Status::not_found(unknown.to_string()));
     }
     let answers = hosts::ask_all_hosts(cluster, &spec, None).await;
     let observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, &spec);
-    let under_way = cluster.control.state().recovery.as_ref().map_or(0, |recovery| recovery.id);
+    let in_progress = cluster.control.state().recovery.as_ref().map_or(0, |recovery| recovery.id);
     // `--confirm-lost` is ignored if the cluster has a quorum or a recovery is in progress.
-    let is_needed = under_way == 0 && observation.members.known().is_none();
+    let is_needed = in_progress == 0 && observation.members.known().is_none();
     let confirmed = if is_needed { confirmed } else { &[] };
     let (preview, mut refused) = match confirm(cluster, &spec, preview.clone(), confirmed).await {
         Ok(confirmed) => (confirmed, String::new()),
@@ -86,11 +86,11 @@ pub(crate) async fn evidence(
     let snapshot = snapshot_of(cluster, request, &host)?;
     let preview =
         preview.with_snapshot(snapshot).map_err(|error| Status::not_found(error.to_string()))?;
-    let mut view = View::of_look(&preview, &observation);
+    let mut view = View::of_preview(&preview, &observation);
     if !request.restores && view.verdict != Conclusion::Serves {
         let seed = Seed::find(view.seed.as_deref(), view.seed_end, &answers);
         let warnings = std::mem::take(&mut view.outlook.warnings);
-        view.outlook = Box::pin(Outlook::of_look(cluster, &preview, seed)).await;
+        view.outlook = Box::pin(Outlook::of_preview(cluster, &preview, seed)).await;
         view.outlook.warnings.extend(warnings);
         view.outlook.warnings.extend(view.unread_logs());
         view.outlook.warnings.extend(v2_keys::warning(&spec, &observation));
@@ -102,14 +102,14 @@ pub(crate) async fn evidence(
         refused = v2_keys::refusal(cluster, &spec, &observation).await.unwrap_or_default();
     }
     let has_majority = has_majority(cluster);
-    let is_wanted = view.verdict != Conclusion::Serves && under_way == 0;
+    let is_desired = view.verdict != Conclusion::Serves && in_progress == 0;
     let old_agents = stock::old_agents(&cluster.control.state().group, &spec, &preview);
     // Without a quorum of agents the client has its own message and exit status.
-    if let Some(reason) = old_agents.filter(|_| is_wanted && has_majority) {
+    if let Some(reason) = old_agents.filter(|_| is_desired && has_majority) {
         view.block(reason.clone());
         refused = reason;
     }
-    if refused.is_empty() && is_wanted && has_majority {
+    if refused.is_empty() && is_desired && has_majority {
         let admitted = admit_dry_run(cluster, request, &observation).await;
         refused = admitted.err().map(|error| error.to_string()).unwrap_or_default();
     }
@@ -125,7 +125,7 @@ pub(crate) async fn evidence(
         json,
         verdict: view.verdict.as_str().to_owned(),
         refused,
-        under_way,
+        in_progress,
         has_majority,
         host,
         restores: request.restores,
@@ -136,7 +136,7 @@ pub(crate) async fn evidence(
 
 /// The checks of the real run that do not depend on the evidence.
 async fn admit_dry_run(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     request: &EvidenceRequest,
     observation: &plan::Observation,
 ) -> Result<(), RecoveryError> {
@@ -157,7 +157,7 @@ async fn admit_dry_run(
 
 /// The snapshot on `host` that a dry run asks about. Fails if its file does not exist.
 fn snapshot_of<'a>(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     request: &'a EvidenceRequest,
     host: &'a str,
 ) -> Result<Snapshot<'a>, Status> {
@@ -168,11 +168,11 @@ fn snapshot_of<'a>(
     Ok(Snapshot { host, path, restores: request.restores, bytes: request.snapshot_bytes })
 }
 
-fn has_majority(cluster: &Cluster) -> bool {
+fn has_majority(cluster: &AgentContext) -> bool {
     matches!(cluster.control.leadership(), Leadership::Own(_) | Leadership::Other(_))
 }
 
-async fn restore_refusal(cluster: &Cluster, view: &View) -> Option<String> {
+async fn restore_refusal(cluster: &AgentContext, view: &View) -> Option<String> {
     let known = cluster.control.all_understand(restore::entry_version(true)).await;
     known.err().map(|error| error.to_string()).or_else(|| restore::refusal(view))
 }
@@ -180,10 +180,10 @@ async fn restore_refusal(cluster: &Cluster, view: &View) -> Option<String> {
 /// The error for the first host in `named` that has neither a node in the spec nor a voter.
 fn unknown_host(
     spec: &ClusterSpec,
-    question: &RecoveryRequest,
+    request: &RecoveryRequest,
     named: &[String],
 ) -> Option<RecoveryError> {
-    let voters = question.voters.values().map(|asked| asked.host.as_str());
+    let voters = request.voters.values().map(|location| location.host.as_str());
     let hosts: BTreeSet<&str> =
         spec.nodes.iter().map(|node| node.host.as_str()).chain(voters).collect();
     let unknown = named.iter().find(|host| !hosts.contains(host.as_str()))?;
@@ -216,7 +216,7 @@ pub(crate) fn report(state: &ControlState, id: u64) -> Result<ReportResponse, St
 
 /// Starts a manual recovery and streams its progress. Runs on the leader agent.
 pub(crate) fn begin(
-    cluster: &Arc<Cluster>,
+    cluster: &Arc<AgentContext>,
     request: RecoverRequest,
     timeout: Duration,
 ) -> ProgressStream {
@@ -233,7 +233,7 @@ pub(crate) fn begin(
 
 /// Checks the request and commits the start of the recovery. Returns the recovery's ID.
 async fn carry_out(
-    cluster: &Arc<Cluster>,
+    cluster: &Arc<AgentContext>,
     request: RecoverRequest,
     progress: &ProgressSender,
 ) -> Result<u64, RecoveryError> {
@@ -249,13 +249,13 @@ async fn carry_out(
     }
     let hosts = &request.confirm_lost;
     progress.note("checking all hosts".to_owned()).await;
-    let mut preview = look(cluster, &spec, &request).await?;
+    let mut preview = observe(cluster, &spec, &request).await?;
     if request.restores && !request.no_backup {
         backups::take_first(cluster, false, progress)
             .await
             .map_err(|error| RecoveryError::NoSafetyBackup(Box::new(error)))?;
         // The backup took time, so collect the evidence again.
-        preview = look(cluster, &spec, &request).await?;
+        preview = observe(cluster, &spec, &request).await?;
     }
     // The operator has changed their mind, and the file that the command unpacked may be gone.
     if request.restores && progress.has_hung_up() {
@@ -266,28 +266,28 @@ async fn carry_out(
         [] => "loss of quorum".to_owned(),
         hosts => format!("loss of quorum; {} confirmed as permanently lost", hosts.join(", ")),
     };
-    let question = RecoveryRequest {
+    let recovery_request = RecoveryRequest {
         why,
-        by_hand: true,
+        manual: true,
         loss_max: request.max_loss,
-        ..preview.question.clone()
+        ..preview.request.clone()
     };
-    keep_group::dismiss(cluster, hosts).await?;
-    monitor::begin(cluster, question, &preview).await?;
+    reconcile_group::dismiss(cluster, hosts).await?;
+    monitor::begin(cluster, recovery_request, &preview).await?;
     cluster.host.touch();
     Ok(cluster.control.state().recovery_number)
 }
 
 /// Collects the evidence, and checks that it allows the requested recovery.
-async fn look(
-    cluster: &Arc<Cluster>,
+async fn observe(
+    cluster: &Arc<AgentContext>,
     spec: &ClusterSpec,
     request: &RecoverRequest,
 ) -> Result<Preview, RecoveryError> {
     let hosts = &request.confirm_lost;
     let preview =
         preview::ask_all_hosts(cluster, spec).await?.with_trusted_records(request.trust_records);
-    if let Some(unknown) = unknown_host(spec, &preview.question, hosts) {
+    if let Some(unknown) = unknown_host(spec, &preview.request, hosts) {
         return Err(unknown);
     }
     let preview = confirm(cluster, spec, preview, hosts).await?;
@@ -299,7 +299,7 @@ async fn look(
     };
     let preview = preview.with_snapshot(snapshot)?;
     let observation = hosts::observe(cluster, spec).await;
-    let view = View::of_look(&preview, &observation);
+    let view = View::of_preview(&preview, &observation);
     let old_agents = stock::old_agents(&cluster.control.state().group, spec, &preview);
     if let Some(reason) = old_agents.filter(|_| view.verdict != Conclusion::Serves) {
         return Err(RecoveryError::Blocked(reason));

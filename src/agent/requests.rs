@@ -28,10 +28,10 @@ use wire::agentpb::{AdoptRequest, InterruptRequest, Progress, progress::Outcome}
 pub(crate) use self::call::Call;
 use crate::{
     backups,
-    cluster::Cluster,
+    cluster::AgentContext,
     group::{AgentGroup, connection::Target, peers::PeerError},
     group_membership::{
-        current::NO_QUORUM,
+        catch_up::NO_QUORUM,
         form_group::{self, Purpose},
     },
     progress::{
@@ -70,7 +70,7 @@ pub(crate) struct GoalRequest {
 /// Routes requests to the leader agent. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct RequestRouter {
-    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) cluster: Arc<AgentContext>,
     pub(crate) requests: mpsc::Sender<GoalRequest>,
 }
 
@@ -116,9 +116,9 @@ impl RequestRouter {
             return Ok(Response::new(rejected(&error)));
         }
         if let Call::Adopt(request) = &call
-            && request.looks_only
+            && request.dry_run
         {
-            return Ok(Response::new(self.look_at_adoption(request).await));
+            return Ok(Response::new(self.preview_adoption(request).await));
         }
         if self.cluster.group.is_none() {
             return Ok(Response::new(self.handle_here(call, origin, requester).await?));
@@ -155,7 +155,7 @@ impl RequestRouter {
     }
 
     /// Handles a dry run of `adopt`.
-    async fn look_at_adoption(&self, request: &AdoptRequest) -> ProgressStream {
+    async fn preview_adoption(&self, request: &AdoptRequest) -> ProgressStream {
         let loaded = match load_draft(&self.cluster, &request.source, &request.text) {
             Ok(loaded) => loaded,
             Err(error) => return rejected(&error),
@@ -179,7 +179,7 @@ impl RequestRouter {
     ) {
         let progress = ProgressSender::to(listener.clone());
         let deadline = Instant::now() + call.timeout();
-        let mut told = String::new();
+        let mut reported = String::new();
         let (source, text) = call.spec().unwrap_or_default();
         let loaded = match load_draft(&self.cluster, source, text) {
             Ok(loaded) => loaded,
@@ -202,9 +202,9 @@ impl RequestRouter {
             if Instant::now() + FORMING_PAUSE >= deadline {
                 return progress.end(Outcome::Failed, format!("timed out: {reason}")).await;
             }
-            if reason != told {
+            if reason != reported {
                 progress.note(format!("waiting: {reason}")).await;
-                told = reason;
+                reported = reason;
             }
             tokio::time::sleep(FORMING_PAUSE).await;
         }
@@ -223,8 +223,8 @@ impl RequestRouter {
         origin: Origin,
         requester: &str,
     ) -> Result<ProgressStream, Status> {
-        let begun = Instant::now();
-        let mut deadline = begun + LEADER_MAX;
+        let started = Instant::now();
+        let mut deadline = started + LEADER_MAX;
         let mut reason = NO_QUORUM.to_owned();
         loop {
             match self.cluster.control.leadership() {
@@ -242,7 +242,7 @@ impl RequestRouter {
                             // That agent is no longer the leader. An older one reports this only
                             // after its own search, so allow for both.
                             if status.code() == tonic::Code::Aborted {
-                                deadline = begun + 2 * LEADER_MAX;
+                                deadline = started + 2 * LEADER_MAX;
                             }
                         }
                         Err(status) if status.code() == tonic::Code::Unimplemented => {
@@ -411,7 +411,7 @@ fn rejected(refusal: &SpecRefusal) -> ProgressStream {
 
 /// Parses a submitted spec and checks that this agent accepts it.
 pub(crate) fn load_draft(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     source: &str,
     text: &str,
 ) -> Result<Loaded, SpecRefusal> {
@@ -421,7 +421,7 @@ pub(crate) fn load_draft(
 }
 
 /// Checks a spec against this host's `agent.toml`, certificates and current cluster.
-pub(crate) fn accepts(cluster: &Cluster, spec: &ClusterSpec) -> Result<(), SpecRefusal> {
+pub(crate) fn accepts(cluster: &AgentContext, spec: &ClusterSpec) -> Result<(), SpecRefusal> {
     if let Some(group) = &cluster.group {
         let hooks = [&spec.running.before, &spec.running.after, &spec.recovery.fence];
         for hook in hooks.into_iter().flatten() {

@@ -14,7 +14,7 @@ use disk::Disk;
 use futures::FutureExt;
 use host::HostSettings;
 use spec::agent_file::{self, AgentFile};
-use supervise::folders::make_private;
+use supervise::dirs::make_private;
 use tokio::{
     runtime::Handle,
     signal::unix::{SignalKind, signal},
@@ -27,7 +27,7 @@ use crate::{
     api::{listen, metrics, service::Service},
     backups,
     certificates::{renewal::Renewal, revocation::Revocations},
-    cluster::Cluster,
+    cluster::AgentContext,
     config_warnings,
     enrol::{self, Pending},
     error::AgentError,
@@ -35,7 +35,7 @@ use crate::{
         AgentGroup, blockage, connection::Dialer, joining::Joining, peers::Peers,
         superseded::Superseded, transport::RaftTransport,
     },
-    group_membership::{clones, keep_group, superseded_check},
+    group_membership::{clones, reconcile_group, superseded_check},
     init,
     maintenance::{
         comparison, elections, reachability::Reachability, sampling, slow_leader, space,
@@ -100,13 +100,13 @@ async fn await_enrolment(
     state_dir: &Path,
 ) -> Result<(), AgentError> {
     let (_shutdown, ending) = watch::channel(false);
-    let asked = asked_to_end(ending);
+    let requested = asked_to_end(ending);
     let (disk, clock) = (options.disk.clone(), &options.clock);
     tokio::select! {
         enrolled = enrol::wait(file, state_dir, disk, clock, options.pid_file.as_ref()) => {
-            enrolled.and(Err(AgentError::BeginsAnew))
+            enrolled.and(Err(AgentError::RestartRequired))
         }
-        _ = asked => Ok(()),
+        _ = requested => Ok(()),
     }
 }
 
@@ -130,10 +130,11 @@ async fn run_locked(options: AgentOptions, state_dir: PathBuf) -> Result<(), Age
     let (shutdown, ending) = watch::channel(false);
     // Install the handlers before serving: a client may send a signal right after its first
     // response.
-    let asked = asked_to_end(ending.clone());
+    let requested = asked_to_end(ending.clone());
     let thread = RuntimeThread::start("supervision").map_err(AgentError::Thread)?;
     let supervision = thread.handle().clone();
-    let cluster = Cluster::new(settings, control, group, events_in, options.variables, supervision);
+    let cluster =
+        AgentContext::new(settings, control, group, events_in, options.variables, supervision);
     clones::check_at_start(&cluster).await;
     let router = RequestRouter { cluster: cluster.clone(), requests: requests_in };
     spawn_background_tasks(&mut tasks, &router);
@@ -159,16 +160,16 @@ async fn run_locked(options: AgentOptions, state_dir: PathBuf) -> Result<(), Age
     let mut is_drained = false;
     let ended = tokio::select! {
         exit = tasks.first_exit() => exit,
-        drains = asked => {
+        drains = requested => {
             is_drained = drains;
             Ok(())
         }
     };
     if ended.is_err() && cluster.control.leave_if_rolled_back()? {
-        return Err(AgentError::BeginsAnew);
+        return Err(AgentError::RestartRequired);
     }
-    if !matches!(ended, Err(AgentError::BeginsAnew)) {
-        init::tell(sd_notify::NotifyState::Stopping);
+    if !matches!(ended, Err(AgentError::RestartRequired)) {
+        init::notify(sd_notify::NotifyState::Stopping);
     }
     if let Err(error @ AgentError::TaskFailed { .. }) = &ended {
         tracing::error!("{error}");
@@ -189,7 +190,7 @@ fn spawn_background_tasks(tasks: &mut TaskSet, router: &RequestRouter) {
     tasks.spawn_endless("panic warnings", report_panics(cluster.clone(), panics));
     tasks.spawn_endless("spec file", spec_watch::run(router.clone()));
     let salvager = Arc::new(crate::recovery::salvage::FromBackups(cluster.clone()));
-    tasks.spawn_endless("host tasks", host::carry_out_orders(cluster.host.clone(), salvager));
+    tasks.spawn_endless("host tasks", host::run_tasks(cluster.host.clone(), salvager));
     tasks.spawn_endless("fences", host::follow_fences(cluster.host.clone()));
     tasks.spawn_endless("boot check", boot_check::run(cluster.clone()));
     tasks.spawn_endless("metrics", metrics::run(cluster.clone()));
@@ -229,15 +230,15 @@ fn spawn_group_tasks(
         &group.file.host,
     );
     tasks.spawn_endless("high-water mark", control::keep_mark(cluster.control.clone(), marks));
-    tasks.drive::<keep_group::GroupMembership>(cluster);
+    tasks.drive::<reconcile_group::GroupMembership>(cluster);
     tasks.spawn_endless("newer groups", superseded_check::run(cluster.clone(), group.clone()));
     tasks.drive::<clones::CloneCheck>(cluster);
     tasks.drive::<Reachability>(cluster);
-    let given_up = group.clone();
+    let abandoned = group.clone();
     tasks.spawn("group replacement", async move {
-        given_up.begins_anew.notified().await;
+        abandoned.requires_restart.notified().await;
         tokio::time::sleep(ANSWERED).await;
-        Err(AgentError::BeginsAnew)
+        Err(AgentError::RestartRequired)
     });
     let peers = group.peers.clone();
     tasks.spawn_endless("trusted CAs", async move { peers.watch_trust().await });
@@ -255,7 +256,7 @@ fn record_dir(file: Option<&AgentFile>, state_dir: &Path) -> PathBuf {
 }
 
 /// Logs each panic in blocking work, and keeps the latest for `status`.
-async fn report_panics(cluster: Arc<Cluster>, mut warnings: watch::Receiver<Option<String>>) {
+async fn report_panics(cluster: Arc<AgentContext>, mut warnings: watch::Receiver<Option<String>>) {
     while warnings.changed().await.is_ok() {
         let Some(warning) = warnings.borrow_and_update().clone() else { continue };
         tracing::error!("{warning}");
@@ -340,17 +341,17 @@ async fn serve(
     let serving = tonic::transport::Server::builder()
         .add_service(AgentServer::new(service))
         .serve_with_incoming_shutdown(UnixListenerStream::new(listener), stop);
-    let tell_readiness = async {
+    let report_readiness = async {
         if let Some(group) = &cluster.group {
             group.has_tried_port.notified().await;
         }
         init::leave_pid_file(&*settings.disk, pid_file.as_ref());
-        init::tell(sd_notify::NotifyState::Ready);
+        init::notify(sd_notify::NotifyState::Ready);
         std::future::pending().await
     };
     let served = tokio::select! {
         served = serving => served,
-        never = tell_readiness => never,
+        never = report_readiness => never,
     };
     let path = settings.state_dir.join(SOCKET);
     served.map_err(|error| AgentError::Socket { path, source: io::Error::other(error) })?;

@@ -1,4 +1,4 @@
-//! Runs several real agents on simulated time, from a seed (docs/testing.md).
+//! Runs several real agents on simulated time, from a seed (docs/internals/testing.md).
 //!
 //! `schedule` injects requests and faults, and `heal` then requires convergence. `world` holds the
 //! true state of the fake hosts, and checks the safety rules against it. A violation is a panic.

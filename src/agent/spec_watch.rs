@@ -3,7 +3,7 @@
 //! file last matched, so it cannot overwrite a newer spec from another host.
 
 pub(crate) mod equal_specs;
-mod seen;
+mod observed;
 
 use std::{
     fs::File,
@@ -28,12 +28,12 @@ use wire::agentpb::{
 };
 
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     group::WatchedEdit,
     hosts,
     progress::{Origin, ProgressStream},
     requests::{Call, RequestRouter, accepts},
-    spec_watch::seen::{Seen, is_in_force},
+    spec_watch::observed::{SpecFileState, is_in_force},
 };
 
 /// Quiet time after which an edit counts as finished.
@@ -95,7 +95,7 @@ pub(crate) async fn run(router: RequestRouter) {
                 None
             }
         };
-        let mut last_seen = Seen::begin(&cluster, &source);
+        let mut last_seen = SpecFileState::begin(&cluster, &source);
         let mut again = None;
         let mut metadata = fingerprint(&source);
         let mut next_look = Instant::now() + POLL_INTERVAL;
@@ -120,7 +120,7 @@ pub(crate) async fn run(router: RequestRouter) {
                         return;
                     }
                     if last_seen.note_applied(&cluster) {
-                        complain(&cluster, None);
+                        warn(&cluster, None);
                     }
                     false
                 }
@@ -155,10 +155,14 @@ fn fingerprint(file: &Path) -> Option<(u64, u64, i64, i64)> {
 
 /// Waits until the events stop. Checks the file in between, because the current spec may be copied
 /// over it and edited right away.
-async fn settle(touches: &mut mpsc::Receiver<()>, cluster: &Cluster, last_seen: &mut Seen) {
+async fn settle(
+    touches: &mut mpsc::Receiver<()>,
+    cluster: &AgentContext,
+    last_seen: &mut SpecFileState,
+) {
     loop {
         if last_seen.note_copy(cluster) {
-            complain(cluster, None);
+            warn(cluster, None);
         }
         if !matches!(tokio::time::timeout(DEBOUNCE, touches.recv()).await, Ok(Some(()))) {
             return;
@@ -178,11 +182,15 @@ pub(crate) fn load_unwritten(file: &Path) -> Option<Result<Loaded, SpecErrors>> 
 }
 
 /// Loads the file. The error shows whether and why to retry.
-fn read(cluster: &Cluster, source: &Path, last_seen: &mut Seen) -> Result<Loaded, Option<Again>> {
+fn read(
+    cluster: &AgentContext,
+    source: &Path,
+    last_seen: &mut SpecFileState,
+) -> Result<Loaded, Option<Again>> {
     let Some(loaded) = load_unwritten(source) else {
         last_seen.forget_removal();
-        if let Some(complaint) = last_seen.note_open(cluster) {
-            complain(cluster, Some(complaint));
+        if let Some(warning) = last_seen.note_open(cluster) {
+            warn(cluster, Some(warning));
         }
         return Err(Some(Again::Unfinished));
     };
@@ -190,7 +198,7 @@ fn read(cluster: &Cluster, source: &Path, last_seen: &mut Seen) -> Result<Loaded
     loaded.map_err(|errors| {
         last_seen.forget_removal();
         let file = source.display();
-        let complaint = if source.exists() {
+        let warning = if source.exists() {
             tracing::warn!("rejected the edit of {file}; the cluster is unchanged:\n{errors}");
             let errors = errors.to_string();
             let first = errors.lines().next().unwrap_or_default();
@@ -200,13 +208,17 @@ fn read(cluster: &Cluster, source: &Path, last_seen: &mut Seen) -> Result<Loaded
             tracing::info!("{file} does not exist; the cluster is unchanged");
             None
         };
-        complain(cluster, complaint);
+        warn(cluster, warning);
         last_seen.forget(cluster);
         None
     })
 }
 
-async fn on_touch(router: &RequestRouter, source: &Path, last_seen: &mut Seen) -> Option<Again> {
+async fn on_touch(
+    router: &RequestRouter,
+    source: &Path,
+    last_seen: &mut SpecFileState,
+) -> Option<Again> {
     let cluster = &router.cluster;
     let loaded = match read(cluster, source, last_seen) {
         Ok(loaded) => loaded,
@@ -215,14 +227,14 @@ async fn on_touch(router: &RequestRouter, source: &Path, last_seen: &mut Seen) -
     if !last_seen.note_content(cluster, &loaded.digest) {
         return None;
     }
-    complain(cluster, None);
+    warn(cluster, None);
     if last_seen.note_applied(cluster) || last_seen.is_as_before() {
         return None;
     }
     if let Err(reason) = accepts(cluster, &loaded.spec) {
-        let complaint = format!("rejected the edit of {}: {reason}", source.display());
-        tracing::warn!("{complaint}");
-        complain(cluster, Some(complaint));
+        let warning = format!("rejected the edit of {}: {reason}", source.display());
+        tracing::warn!("{warning}");
+        warn(cluster, Some(warning));
         last_seen.forget(cluster);
         return None;
     }
@@ -245,16 +257,16 @@ async fn on_touch(router: &RequestRouter, source: &Path, last_seen: &mut Seen) -
     }
     if cluster.group.is_some() && !is_of_newest {
         if !last_seen.note_applied(cluster) {
-            let complaint = outdated(source, last_seen.revision(), &state);
-            tracing::warn!("{complaint}");
-            complain(cluster, Some(complaint));
+            let warning = outdated(source, last_seen.revision(), &state);
+            tracing::warn!("{warning}");
+            warn(cluster, Some(warning));
         }
         return None;
     }
-    if let Some(complaint) = removal(cluster, &loaded, last_seen) {
-        let complaint = format!("the edit of {} {complaint}", source.display());
-        tracing::info!("{complaint}");
-        complain(cluster, Some(complaint));
+    if let Some(warning) = removal(cluster, &loaded, last_seen) {
+        let warning = format!("the edit of {} {warning}", source.display());
+        tracing::info!("{warning}");
+        warn(cluster, Some(warning));
         last_seen.forget(cluster);
         return Some(Again::Removal);
     }
@@ -263,7 +275,7 @@ async fn on_touch(router: &RequestRouter, source: &Path, last_seen: &mut Seen) -
 
 /// Whether `text` is based on the current spec revision. With an embedded agent it always counts as
 /// such: there are no other copies, so an older revision was restored on purpose.
-pub(crate) fn ancestry(cluster: &Cluster, text: &str) -> Ancestry {
+pub(crate) fn ancestry(cluster: &AgentContext, text: &str) -> Ancestry {
     let Some(group) = &cluster.group else { return Ancestry::Newest };
     let watched = group.watched_edit.lock().clone().filter(|edit| edit.content == text);
     let state = cluster.control.state();
@@ -293,7 +305,11 @@ fn leaving(current: &ClusterSpec, next: &ClusterSpec) -> Option<String> {
 }
 
 /// The warning for an edit that removes a member, until [`REMOVAL_PAUSE`] has passed.
-fn removal(cluster: &Cluster, loaded: &Loaded, last_seen: &mut Seen) -> Option<String> {
+fn removal(
+    cluster: &AgentContext,
+    loaded: &Loaded,
+    last_seen: &mut SpecFileState,
+) -> Option<String> {
     let current = cluster.spec().ok().flatten()?;
     let leaving = leaving(&current, &loaded.spec)?;
     (!last_seen.has_rested(&loaded.digest)).then(|| {
@@ -310,7 +326,7 @@ async fn offer(
     source: &Path,
     revision: u64,
     loaded: Loaded,
-    last_seen: &mut Seen,
+    last_seen: &mut SpecFileState,
 ) -> Option<Again> {
     let cluster = &router.cluster;
     let request = ApplyRequest {
@@ -324,13 +340,14 @@ async fn offer(
     let again = match router.route(Call::Apply(request), Origin::Operator).await {
         Ok(lines) => {
             let (source, digest) = (source.to_owned(), loaded.digest.clone());
-            let told = tokio::spawn(tell(cluster.clone(), source, digest, lines.into_inner()));
+            let reported =
+                tokio::spawn(notify(cluster.clone(), source, digest, lines.into_inner()));
             // Wait for the commit, because the next edit is based on it.
             let mut states = cluster.control.watch();
             let on_record = states.wait_for(|state| is_in_force(state, &loaded.digest));
             let outcome = tokio::select! {
                 _ = on_record => None,
-                ended = told => ended.ok().flatten(),
+                ended = reported => ended.ok().flatten(),
             };
             if last_seen.note_applied(cluster) {
                 return None;
@@ -343,10 +360,9 @@ async fn offer(
         }
         Err(status) => {
             let reason = status.message();
-            let complaint =
-                format!("the edit of {} is not applied yet: {reason}", source.display());
-            tracing::warn!("{complaint}");
-            complain(cluster, Some(complaint));
+            let warning = format!("the edit of {} is not applied yet: {reason}", source.display());
+            tracing::warn!("{warning}");
+            warn(cluster, Some(warning));
             Again::Undelivered
         }
     };
@@ -372,16 +388,16 @@ fn outdated(source: &Path, before: Option<u64>, state: &ControlState) -> String 
 }
 
 /// Sets or clears the warning about this host's spec file in `status`.
-fn complain(cluster: &Cluster, complaint: Option<String>) {
+fn warn(cluster: &AgentContext, warning: Option<String>) {
     if let Some(group) = &cluster.group {
-        *group.refused_edit.lock() = complaint;
+        *group.refused_edit.lock() = warning;
     }
 }
 
 /// Reads the progress to its end, because dropping the stream would interrupt the request. An edit
 /// that was not committed becomes a warning in `status`.
-async fn tell(
-    cluster: Arc<Cluster>,
+async fn notify(
+    cluster: Arc<AgentContext>,
     source: PathBuf,
     digest: String,
     mut lines: ProgressStream,
@@ -397,14 +413,14 @@ async fn tell(
             let text = format!("the edit of {}{what}: {}", source.display(), line.text);
             tracing::info!("{text}");
             if is_lost {
-                complain(&cluster, Some(text));
+                warn(&cluster, Some(text));
             }
         }
     }
     outcome
 }
 
-async fn show(cluster: &Arc<Cluster>, loaded: &Loaded, source: &Path) {
+async fn show(cluster: &Arc<AgentContext>, loaded: &Loaded, source: &Path) {
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }

@@ -17,13 +17,13 @@ use tokio::{
     time::Instant,
 };
 
-use crate::{cluster::Cluster, error::AgentError};
+use crate::{cluster::AgentContext, error::AgentError};
 
 /// The name of the unix socket in the state directory.
 pub const SOCKET: &str = "agent.sock";
 const LOCK: &str = "lock";
 /// Poll interval for a lock that another agent holds.
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait for the previous agent to exit.
 const END_MAX: Duration = Duration::from_secs(20);
 /// The same limit when it also stops its nodes, each within its `stop-timeout`.
@@ -55,13 +55,13 @@ pub(crate) async fn take(
 ) -> Result<Box<dyn DiskLock>, AgentError> {
     let taken = || AgentError::Taken(state_dir.to_owned());
     let failed = |source| AgentError::StateDir { path: state_dir.to_owned(), source };
-    let (signal, patience) = match predecessor {
+    let (signal, timeout) = match predecessor {
         Predecessor::Stays => (None, Duration::ZERO),
         Predecessor::Ends => (Some(Signal::SIGTERM), END_MAX),
         Predecessor::StopsNodes => (Some(Signal::SIGUSR1), STOP_MAX),
     };
-    let deadline = Instant::now() + patience;
-    let mut told = None;
+    let deadline = Instant::now() + timeout;
+    let mut reported = None;
     loop {
         match disk.lock(&state_dir.join(LOCK)) {
             Ok(lock) => return Ok(lock),
@@ -71,15 +71,15 @@ pub(crate) async fn take(
         let signal = signal.filter(|_| Instant::now() < deadline).ok_or_else(taken)?;
         // Signal each process once. Another agent may have taken the lock in the meantime.
         if let Some(agent) = running_agent(state_dir).await
-            && told.as_ref() != Some(&agent)
+            && reported.as_ref() != Some(&agent)
         {
             tracing::info!("sending {signal} to the running agent (pid {})", agent.pid);
             match agent.signal(signal) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
-                _ => told = Some(agent),
+                _ => reported = Some(agent),
             }
         }
-        tokio::time::sleep(LOOK_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -92,7 +92,7 @@ pub(crate) async fn wait_for_control_log(disk: &dyn Disk, control_dir: &Path) {
     tracing::info!("waiting for the previous agent to close the control log");
     let deadline = Instant::now() + CLOSE_MAX;
     while Control::is_in_use(disk, control_dir) && Instant::now() < deadline {
-        tokio::time::sleep(LOOK_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -103,8 +103,8 @@ pub(crate) async fn wait_for_control_log(disk: &dyn Disk, control_dir: &Path) {
 /// on a disk that is mounted late, the agent has created an empty one below the mount point.
 ///
 /// # Errors
-/// [`AgentError::BeginsAnew`] or [`AgentError::StateDirLost`]; it does not return otherwise.
-pub(crate) async fn watch_identity(cluster: Arc<Cluster>) -> Result<(), AgentError> {
+/// [`AgentError::RestartRequired`] or [`AgentError::StateDirLost`]; it does not return otherwise.
+pub(crate) async fn watch_identity(cluster: Arc<AgentContext>) -> Result<(), AgentError> {
     let state_dir = &cluster.host.settings.state_dir;
     let identity = |name| {
         let found = std::fs::metadata(state_dir.join(name));
@@ -116,7 +116,7 @@ pub(crate) async fn watch_identity(cluster: Arc<Cluster>) -> Result<(), AgentErr
         tokio::time::sleep(MOUNT_POLL).await;
         if cluster.control.state().spec.is_none() && is_replaced("control", control) {
             tracing::warn!("{} was mounted or replaced; restarting to use it", state_dir.display());
-            return Err(AgentError::BeginsAnew);
+            return Err(AgentError::RestartRequired);
         }
         if is_replaced(LOCK, lock) || identity(LOCK) == Err(io::ErrorKind::NotFound) {
             return Err(AgentError::StateDirLost(state_dir.clone()));

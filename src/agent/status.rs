@@ -6,10 +6,10 @@ pub(crate) mod backups;
 mod comparison;
 pub(crate) mod gather;
 pub mod layout;
+mod manual_restore;
 pub(crate) mod problems;
 mod recovery;
 mod restorable;
-mod restored_by_hand;
 mod space;
 pub(crate) mod table;
 mod unmanaged;
@@ -61,7 +61,8 @@ pub struct StatusReport {
     pub last: Option<LastRequest>,
     /// Nodes that run an unconfirmed change.
     #[serde(default)]
-    pub trials: Vec<TrialReport>,
+    #[serde(rename = "trials")]
+    pub unconfirmed_restarts: Vec<UnconfirmedRestartReport>,
     /// Present while changes are paused.
     pub paused: Option<PauseReport>,
     /// The last cluster that was destroyed or released, unless a new one exists.
@@ -154,7 +155,7 @@ pub struct LastRequest {
 
 /// A node that runs an unconfirmed change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TrialReport {
+pub struct UnconfirmedRestartReport {
     pub node: String,
     pub since_ms: u64,
     /// Why the change is being rolled back, if it has failed.

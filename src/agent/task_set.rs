@@ -14,7 +14,7 @@ use tokio::{
 
 use crate::{
     background::{Periodic, drive},
-    cluster::Cluster,
+    cluster::AgentContext,
     error::AgentError,
 };
 
@@ -96,7 +96,7 @@ impl TaskSet {
     }
 
     /// Spawns a periodic task.
-    pub(crate) fn drive<T: Periodic + Default>(&mut self, cluster: &Arc<Cluster>) {
+    pub(crate) fn drive<T: Periodic + Default>(&mut self, cluster: &Arc<AgentContext>) {
         self.spawn_endless(T::NAME, drive(T::default(), cluster.clone()));
     }
 

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The granularity of the overlay.
-const PIECE_BYTES: usize = 4096;
+const CHUNK_BYTES: usize = 4096;
 /// The maximum size of the overlay. A repair writes only allocator tables, a few thousandths of the
 /// file.
 const KEPT_BYTES_MAX: usize = 512 * 1024 * 1024;
@@ -214,40 +214,40 @@ struct Kept {
     len: u64,
     /// The prefix of the file that is still valid: the shortest length that redb has set.
     file_len: u64,
-    pieces: BTreeMap<u64, Box<[u8]>>,
+    chunks: BTreeMap<u64, Box<[u8]>>,
 }
 
 impl View {
     fn new(file: Box<dyn DiskFile>) -> io::Result<Self> {
         let len = file.len()?;
-        let kept = Mutex::new(Kept { len, file_len: len, pieces: BTreeMap::new() });
+        let kept = Mutex::new(Kept { len, file_len: len, chunks: BTreeMap::new() });
         Ok(Self { file, kept })
     }
 
-    fn read_piece(&self, kept: &Kept, number: u64) -> io::Result<Box<[u8]>> {
-        let mut piece = vec![0; PIECE_BYTES].into_boxed_slice();
-        let start = number * widen(PIECE_BYTES);
-        let there = kept.file_len.saturating_sub(start).min(widen(PIECE_BYTES));
+    fn read_chunk(&self, kept: &Kept, number: u64) -> io::Result<Box<[u8]>> {
+        let mut chunk = vec![0; CHUNK_BYTES].into_boxed_slice();
+        let start = number * widen(CHUNK_BYTES);
+        let there = kept.file_len.saturating_sub(start).min(widen(CHUNK_BYTES));
         let there = usize::try_from(there).map_err(io::Error::other)?;
-        self.file.read_at(&mut piece[..there], start)?;
-        Ok(piece)
+        self.file.read_at(&mut chunk[..there], start)?;
+        Ok(chunk)
     }
 }
 
 /// Splits a byte range into pieces. Yields each piece's number, the offset within the piece and the
 /// part of the range that it covers.
-fn pieces(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
+fn chunks(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {
         if done == len {
             return None;
         }
         let at = offset + widen(done);
-        let within = usize::try_from(at % widen(PIECE_BYTES)).unwrap_or(0);
-        let end = (done + PIECE_BYTES - within).min(len);
+        let within = usize::try_from(at % widen(CHUNK_BYTES)).unwrap_or(0);
+        let end = (done + CHUNK_BYTES - within).min(len);
         let range = done..end;
         done = end;
-        Some((at / widen(PIECE_BYTES), within, range))
+        Some((at / widen(CHUNK_BYTES), within, range))
     })
 }
 
@@ -262,15 +262,15 @@ impl redb::StorageBackend for View {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let is_in_file = offset.saturating_add(widen(out.len())) <= kept.file_len;
-        if is_in_file && pieces(offset, out.len()).all(|it| !kept.pieces.contains_key(&it.0)) {
+        if is_in_file && chunks(offset, out.len()).all(|it| !kept.chunks.contains_key(&it.0)) {
             self.file.read_at(out, offset)?;
             return Ok(());
         }
-        for (number, within, range) in pieces(offset, out.len()) {
+        for (number, within, range) in chunks(offset, out.len()) {
             let target = &mut out[range];
-            let source = match kept.pieces.get(&number) {
-                Some(piece) => piece.clone(),
-                None => self.read_piece(&kept, number)?,
+            let source = match kept.chunks.get(&number) {
+                Some(chunk) => chunk.clone(),
+                None => self.read_chunk(&kept, number)?,
             };
             target.copy_from_slice(&source[within..within + target.len()]);
         }
@@ -281,11 +281,11 @@ impl redb::StorageBackend for View {
         let mut kept = self.kept.lock();
         if len < kept.len {
             kept.file_len = kept.file_len.min(len);
-            let last = len / widen(PIECE_BYTES);
-            let rest = usize::try_from(len % widen(PIECE_BYTES)).map_err(io::Error::other)?;
-            kept.pieces.retain(|number, _| *number <= last);
-            if let Some(piece) = kept.pieces.get_mut(&last) {
-                piece[rest..].fill(0);
+            let last = len / widen(CHUNK_BYTES);
+            let rest = usize::try_from(len % widen(CHUNK_BYTES)).map_err(io::Error::other)?;
+            kept.chunks.retain(|number, _| *number <= last);
+            if let Some(chunk) = kept.chunks.get_mut(&last) {
+                chunk[rest..].fill(0);
             }
         }
         kept.len = len;
@@ -298,17 +298,17 @@ impl redb::StorageBackend for View {
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut kept = self.kept.lock();
-        for (number, within, range) in pieces(offset, bytes.len()) {
-            let mut piece = match kept.pieces.remove(&number) {
-                Some(piece) => piece,
-                None => self.read_piece(&kept, number)?,
+        for (number, within, range) in chunks(offset, bytes.len()) {
+            let mut chunk = match kept.chunks.remove(&number) {
+                Some(chunk) => chunk,
+                None => self.read_chunk(&kept, number)?,
             };
             let source = &bytes[range];
-            piece[within..within + source.len()].copy_from_slice(source);
-            kept.pieces.insert(number, piece);
+            chunk[within..within + source.len()].copy_from_slice(source);
+            kept.chunks.insert(number, chunk);
         }
         kept.len = kept.len.max(offset.saturating_add(widen(bytes.len())));
-        if kept.pieces.len() > KEPT_BYTES_MAX / PIECE_BYTES {
+        if kept.chunks.len() > KEPT_BYTES_MAX / CHUNK_BYTES {
             return Err(io::Error::other(
                 "the file needs a repair that is too large to simulate in memory",
             ));

@@ -45,11 +45,11 @@ impl DiskFile for ReadAhead {
             return Ok(out.len());
         }
         let is_sequential = start.is_some_and(|start| start <= 2 * window.len);
-        let wanted = if is_sequential { 2 * window.len } else { 0 };
-        let wanted = wanted.clamp(out.len(), WINDOW_BYTES_MAX);
+        let desired = if is_sequential { 2 * window.len } else { 0 };
+        let desired = desired.clamp(out.len(), WINDOW_BYTES_MAX);
         (window.offset, window.len) = (offset, 0);
         // An unreadable sector must fail only the reads that need it.
-        let Ok(len) = self.file.read_at(&mut window.buffer[..wanted], offset) else {
+        let Ok(len) = self.file.read_at(&mut window.buffer[..desired], offset) else {
             return self.file.read_at(out, offset);
         };
         window.len = len;

@@ -183,7 +183,7 @@ mod tests {
         let (store, _) = recorded(&disk, &history, 1, 4);
         let (copy, _) = recorded(&SimDisk::new(), &history, 1, 4);
         let (id, _) = store.deltas().unwrap()[1];
-        disk::replace(&disk, &store.folder().join(id.to_string()), b"damage").unwrap();
+        disk::replace(&disk, &store.dir().join(id.to_string()), b"damage").unwrap();
         let window = Window { epoch: 1, after: 1, until: 13, prefix: b"" };
         let alone = all(&[&store], window);
         assert!(

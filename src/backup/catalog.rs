@@ -33,7 +33,7 @@ pub(crate) use self::{
     reading::is_out_of_space,
 };
 use crate::{
-    chain::{chain_bytes, reach},
+    chain::{chain_bytes, restorable_to},
     delta::{DeltaId, Position},
     id::BackupId,
     inventory::{FileId, Source},
@@ -169,7 +169,7 @@ impl Catalog {
             }
             let manifest = copies.iter().find_map(|(_, backup)| backup.whole())?;
             let is_verified = backups.clone().any(|backup| backup.verified.is_some());
-            Some(Route { manifest, is_verified, state: self.reach(manifest, &deltas) })
+            Some(Route { manifest, is_verified, state: self.restorable_to(manifest, &deltas) })
         };
         ids.into_iter().rev().filter_map(route).collect()
     }
@@ -210,8 +210,8 @@ impl Catalog {
     #[must_use]
     pub fn epoch_of(&self, revision: i64) -> Option<u64> {
         let backups = || self.listed_backups().map(|backup| backup.id);
-        let begun = backups().filter(|id| id.revision <= revision).map(|id| id.epoch).max();
-        begun.or_else(|| backups().map(|id| id.epoch).min())
+        let started = backups().filter(|id| id.revision <= revision).map(|id| id.epoch).max();
+        started.or_else(|| backups().map(|id| id.epoch).min())
     }
 
     /// The latest state that is known to have been recorded, restorable or not.
@@ -229,8 +229,8 @@ impl Catalog {
 
     /// The last state reachable from `start`, based on the names of the deltas.
     #[must_use]
-    pub fn reach_from(&self, start: BackupId) -> BackupId {
-        reach(start, &self.usable_deltas())
+    pub fn restorable_from(&self, start: BackupId) -> BackupId {
+        restorable_to(start, &self.usable_deltas())
     }
 
     /// The estimated size of the snapshot at the end of a route.
@@ -253,12 +253,12 @@ impl Catalog {
         })
     }
 
-    fn reach(&self, manifest: &Manifest, deltas: &[DeltaId]) -> BackupId {
+    fn restorable_to(&self, manifest: &Manifest, deltas: &[DeltaId]) -> BackupId {
         // Backups from builds without deltas lack the checksum that deltas continue from.
         if manifest.facts.puts.is_none() {
             return manifest.id;
         }
-        let state = reach(manifest.id, deltas);
+        let state = restorable_to(manifest.id, deltas);
         match self.findings.lock().dead_ends.get(&manifest.id) {
             Some(revision) if *revision < state.revision => {
                 let ends = deltas.iter().map(|id| id.end).chain([manifest.id]);

@@ -41,7 +41,7 @@ pub fn chain_bytes(from: BackupId, deltas: &[(DeltaId, u64)], until: i64) -> u64
 
 /// Returns the last state reachable from `from` without a gap.
 #[must_use]
-pub(crate) fn reach(from: BackupId, deltas: &[DeltaId]) -> BackupId {
+pub(crate) fn restorable_to(from: BackupId, deltas: &[DeltaId]) -> BackupId {
     let mut sorted: Vec<&DeltaId> = deltas.iter().filter(|it| it.end.epoch == from.epoch).collect();
     sorted.sort_unstable_by_key(|delta| delta.after);
     sorted.into_iter().fold(from, |reached, delta| {
@@ -64,16 +64,16 @@ pub(crate) fn missing(local: &[DeltaId], remote: &[DeltaId]) -> Vec<(DeltaId, i6
         runs.push(delta);
     }
     let lacking = local.iter().map(|delta| {
-        let begun = runs.iter().find(|run| run.overlaps(delta) && run.after <= delta.after);
-        (*delta, begun.map_or(delta.after, |run| run.end.revision))
+        let started = runs.iter().find(|run| run.overlaps(delta) && run.after <= delta.after);
+        (*delta, started.map_or(delta.after, |run| run.end.revision))
     });
     lacking.filter(|(delta, after)| *after < delta.end.revision).collect()
 }
 
 /// The revisions that no delta has, from the first backup of each epoch up to the last state of that epoch among all arguments.
-pub(crate) fn holes(backups: &[BackupId], deltas: &[DeltaId], ends: &[BackupId]) -> Vec<DeltaId> {
+pub(crate) fn gaps(backups: &[BackupId], deltas: &[DeltaId], ends: &[BackupId]) -> Vec<DeltaId> {
     let epochs: BTreeSet<u64> = backups.iter().map(|id| id.epoch).collect();
-    let mut holes = Vec::new();
+    let mut gaps = Vec::new();
     for epoch in epochs {
         let mut deltas: Vec<_> = deltas.iter().filter(|id| id.end.epoch == epoch).collect();
         deltas.sort_unstable_by_key(|id| id.after);
@@ -87,12 +87,12 @@ pub(crate) fn holes(backups: &[BackupId], deltas: &[DeltaId], ends: &[BackupId])
         for (start, end) in covered.chain([(last, last)]) {
             if start > after {
                 let end = BackupId { epoch, revision: start, at_s: 0 };
-                holes.push(DeltaId { end, after, is_encrypted: false });
+                gaps.push(DeltaId { end, after, is_encrypted: false });
             }
             after = after.max(end);
         }
     }
-    holes
+    gaps
 }
 
 /// Returns the first run of `MERGED` small, consecutive deltas, or an empty slice. `deltas` holds
@@ -139,8 +139,8 @@ mod tests {
         assert_eq!(chain(backup(10), &all, 30), [all[0], all[2]]);
         assert_eq!(chain(backup(10), &all, 20), [all[0]]);
         assert_eq!(chain(backup(60), &all, i64::MAX), []);
-        assert_eq!(reach(backup(60), &all), backup(60));
-        assert_eq!(reach(backup(70), &all).revision, 80);
+        assert_eq!(restorable_to(backup(60), &all), backup(60));
+        assert_eq!(restorable_to(backup(70), &all).revision, 80);
     }
 
     #[test]

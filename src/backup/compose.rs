@@ -82,7 +82,7 @@ impl Catalog {
         let written = if revision <= manifest.facts.revision {
             self.read_snapshot(id, Some(&*file)).and_then(|()| file.sync())
         } else {
-            let path = beside(to);
+            let path = alongside(to);
             let composed = || {
                 let position = manifest.position();
                 let position = position.ok_or_else(|| {
@@ -263,7 +263,7 @@ struct ChainEnd {
 }
 
 /// The temporary path of the unpacked base snapshot.
-fn beside(to: &Path) -> PathBuf {
+fn alongside(to: &Path) -> PathBuf {
     let mut name = OsString::from(to);
     name.push(".base");
     name.into()
@@ -443,7 +443,7 @@ mod tests {
         store.remove_delta(id).unwrap();
         let refused = store.unpack_at(&manifest, 41, History::Kept, out).unwrap_err().to_string();
         assert!(refused.contains(&format!("end at revision {}", id.after)), "{refused}");
-        assert!(!disk.exists(out).unwrap() && !disk.exists(&beside(out)).unwrap());
+        assert!(!disk.exists(out).unwrap() && !disk.exists(&alongside(out)).unwrap());
     }
 
     #[test]
@@ -452,7 +452,7 @@ mod tests {
         let (store, manifest) = recorded(&disk, &puts(9), 5, 100);
         let (id, bytes) = store.deltas().unwrap()[0];
         let whole = store.read_delta(id).unwrap();
-        let file = disk.open(&store.folder().join(id.to_string()), Open::Write).unwrap();
+        let file = disk.open(&store.dir().join(id.to_string()), Open::Write).unwrap();
         let mut found = 0;
         for at in 0..bytes {
             let mut byte = [0];
@@ -484,7 +484,7 @@ mod tests {
         let end = |revision| BackupId { epoch: 1, revision, at_s: 0 };
         store.set_deltas_aside(end(12), end(22)).unwrap();
         let names: Vec<_> = store.deltas().unwrap().into_iter().map(|(id, _)| id).collect();
-        let reached = crate::chain::reach(manifest.id, &names).revision;
+        let reached = crate::chain::restorable_to(manifest.id, &names).revision;
         assert!((8..=12).contains(&reached), "{names:?}");
         assert!(names.iter().all(|id| id.end.revision <= 12 || id.after >= 22), "{names:?}");
         assert_eq!(names.last().map(|id| id.end.revision), Some(41));
@@ -538,7 +538,7 @@ mod tests {
         let disk = SimDisk::new();
         let (store, _) = recorded(&disk, &puts(60), 5, 10);
         let other = Store::new(Arc::new(disk), "/other".as_ref(), "c", "0e88c01b-0ee3");
-        other.disk.create_dir_all(other.folder()).unwrap();
+        other.disk.create_dir_all(other.dir()).unwrap();
         let ids = |store: &Store| {
             store.deltas().unwrap().into_iter().map(|(id, _)| id).collect::<Vec<_>>()
         };

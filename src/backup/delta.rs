@@ -208,7 +208,7 @@ pub struct Recording {
     complete_ms: u64,
     /// The recorded position at which the current watch starts, and the same revision as the watch
     /// reports it. The two must match.
-    begun: Position,
+    started: Position,
     watched: Option<Position>,
     /// Whether the checksum in `after` is known. If not, it is taken from the watch.
     is_anchored: bool,
@@ -227,7 +227,7 @@ impl Recording {
             bytes: 0,
             last_bytes: 0,
             complete_ms,
-            begun: after,
+            started: after,
             watched: None,
             is_anchored: true,
         }
@@ -259,8 +259,8 @@ impl Recording {
     /// Prepares for a new watch, and returns the revision at which it must start.
     pub fn resume(&mut self) -> i64 {
         self.split_off();
-        self.begun = end(self.after, &self.parts);
-        let revision = self.begun.revision;
+        self.started = end(self.after, &self.parts);
+        let revision = self.started.revision;
         self.watched = Some(Position { revision, puts: 0 });
         revision
     }
@@ -278,7 +278,7 @@ impl Recording {
     ) -> Result<(), RecordingError> {
         for event in events {
             let revision = revision_of(&event);
-            if revision <= self.begun.revision {
+            if revision <= self.started.revision {
                 if let Some(watched) =
                     self.watched.as_mut().filter(|watched| revision == watched.revision)
                 {
@@ -287,9 +287,9 @@ impl Recording {
                 continue;
             }
             if let Some(watched) = self.watched.filter(|_| !self.is_anchored) {
-                (self.after, self.begun, self.is_anchored) = (watched, watched, true);
+                (self.after, self.started, self.is_anchored) = (watched, watched, true);
             }
-            if let Some(watched) = self.watched.take().filter(|watched| *watched != self.begun) {
+            if let Some(watched) = self.watched.take().filter(|watched| *watched != self.started) {
                 return Err(RecordingError::DifferentHistory(watched.revision));
             }
             let last = self.last();

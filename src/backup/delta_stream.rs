@@ -342,7 +342,7 @@ mod tests {
             changed[at] ^= 0x81;
             for content in [&changed[..], &intact[..at]] {
                 let packed = zstd::encode_all(content, 1).unwrap();
-                disk::replace(&disk, &store.folder().join(id.to_string()), &packed).unwrap();
+                disk::replace(&disk, &store.dir().join(id.to_string()), &packed).unwrap();
                 assert_eq!(events(&store, id).unwrap_err().kind(), ErrorKind::InvalidData, "{at}");
             }
         }

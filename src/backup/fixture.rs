@@ -23,9 +23,9 @@ pub(crate) type Change = (u8, u8, bool);
 /// Returns the watch events that these transactions produce, one entry per revision.
 pub(crate) fn history(transactions: &[Vec<Change>]) -> Vec<Vec<Event>> {
     let mut keys: BTreeMap<u8, KeyValue> = BTreeMap::new();
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for changes in transactions {
-        let mod_revision = i64::try_from(told.len()).unwrap() + 2;
+        let mod_revision = i64::try_from(reported.len()).unwrap() + 2;
         let mut events: Vec<Event> = Vec::new();
         for (name, lease, deletes) in changes {
             let key = Bytes::from(vec![b'k', *name]);
@@ -52,10 +52,10 @@ pub(crate) fn history(transactions: &[Vec<Change>]) -> Vec<Vec<Event>> {
             events.push(Event { r#type: EventType::Put.into(), kv: Some(kv), prev_kv: None });
         }
         if !events.is_empty() {
-            told.push(events);
+            reported.push(events);
         }
     }
-    told
+    reported
 }
 
 /// The snapshot that a member sends at a revision.
@@ -109,7 +109,7 @@ pub(crate) fn backup(
         snapshot,
         stored: Content::default(),
         build: String::new(),
-        by_hand: false,
+        manual: false,
         recipients: Vec::new(),
     };
     store.put("/scratch/base".as_ref(), draft, "h1").unwrap()

@@ -101,7 +101,7 @@ impl Source {
 
 /// The inode and the modification time of a manifest. Copies of the file have others.
 fn directory_id(store: &Store, backup: BackupId) -> Option<String> {
-    let file = store.is_local().then(|| store.folder().join(format!("{backup}.json")))?;
+    let file = store.is_local().then(|| store.dir().join(format!("{backup}.json")))?;
     let found = fs::metadata(file).ok()?;
     Some(format!("{backup}-{}-{}.{}", found.ino(), found.mtime(), found.mtime_nsec()))
 }

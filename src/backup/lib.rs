@@ -4,7 +4,7 @@
 //! the changes in a range of later revisions. The files are self-describing, so a restore needs no
 //! agent. [`Store`] reads and writes one cluster's files in one location. [`Catalog`] combines the
 //! listings of all locations, decides which states can be restored, and builds the snapshot of any
-//! of them. [`Backlog`] turns watch events into deltas, [`judge`] applies the retention rules,
+//! of them. [`Backlog`] turns watch events into deltas, [`evaluate`] applies the retention rules,
 //! [`Refill`] repairs a directory from other copies, and [`Uploader`] copies files to an object
 //! store.
 //!
@@ -23,6 +23,7 @@ mod delta_reference;
 mod delta_stream;
 #[cfg(test)]
 mod fixture;
+mod free_space;
 #[cfg(test)]
 mod fuzz;
 mod id;
@@ -37,7 +38,6 @@ mod packing;
 mod repair;
 mod replay;
 mod retention;
-mod room;
 mod scratch;
 mod snapshot;
 mod storage_version;
@@ -55,6 +55,7 @@ pub use chain::chain_bytes;
 pub use compose::{Base, History};
 pub use delta::{Delta, DeltaId, Position, Recording, RecordingError};
 pub use delta_stream::TimeSpan;
+pub use free_space::{free_space, no_space, require_free_space};
 pub use id::{BackupId, IdError, find};
 pub use inventory::{FileId, Inventory, Source};
 pub use keyring::{KeyFileError, Keyring, MissingKey, generate_key};
@@ -65,16 +66,15 @@ pub use manifest::{Content, KeysHash, Manifest, Verified};
 pub use packed_delta::PackedDelta;
 pub use repair::{Refill, Refilled, Replaced};
 pub use replay::{KeyQuery, ReplayError, SortedKeys};
-pub use retention::{Candidate, Judged, Verdict, judge};
-pub use room::{has_room, no_room, room};
+pub use retention::{Candidate, Evaluated, Verdict, evaluate};
 pub use scratch::{Scratch, Spool, SpoolReader};
 pub use snapshot::{
-    SavedFolder, SnapshotFacts, copy_as_snapshot, look_into, read_saved_file, read_snapshot,
+    SavedDir, SnapshotFacts, copy_as_snapshot, look_into, read_saved_file, read_snapshot,
     seal_database,
 };
 pub use storage_version::check_storage_version;
 pub use store::{
-    Backup, PIECE_BYTES, RemoteFiles, Store, Survey, cluster_of, stores_at, stores_in,
+    Backup, CHUNK_BYTES, RemoteFiles, Store, Survey, cluster_of, stores_at, stores_in,
 };
 pub use upload::{Step, Uploaded, Uploader};
 pub use v2_keys::{V2Facts, read_v2_keys, set_v2_keys};

@@ -47,7 +47,8 @@ pub struct Manifest {
     pub build: String,
     /// Whether an operator or a restore requested the backup, rather than the schedule.
     #[serde(default)]
-    pub by_hand: bool,
+    #[serde(rename = "by_hand")]
+    pub manual: bool,
     /// The public keys that the backup is encrypted to; empty if it is not encrypted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recipients: Vec<String>,

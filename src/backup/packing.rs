@@ -57,7 +57,7 @@ pub(crate) fn unpack(
     let locked = |why| io::Error::new(NO_KEY, format!("{id} is encrypted: {why}"));
     keyring.opens(&manifest.recipients).map_err(locked)?;
     let wrong = |what: &str| damaged(format!("{id} is damaged: {what}"));
-    let judged = |error: io::Error| {
+    let evaluated = |error: io::Error| {
         // Errors from the disk have an OS error code; decoding errors do not.
         let is_unread = error.raw_os_error().is_some() || StoreError::caused(&error);
         if is_unread { error } else { wrong(&error.to_string()) }
@@ -65,13 +65,13 @@ pub(crate) fn unpack(
     let mut stored = Hashed::new(from);
     let mut packed: Box<dyn Read> = Box::new(BufReader::with_capacity(CHUNK_BYTES, &mut stored));
     if !manifest.recipients.is_empty() {
-        packed = keyring.decrypt(packed).map_err(judged)?;
+        packed = keyring.decrypt(packed).map_err(evaluated)?;
     }
     let mut snapshot = Hashed::new(zstd::stream::read::Decoder::new(packed)?);
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         let at = snapshot.bytes;
-        let count = snapshot.read(&mut chunk).map_err(judged)?;
+        let count = snapshot.read(&mut chunk).map_err(evaluated)?;
         if count == 0 {
             break;
         }
@@ -118,10 +118,10 @@ impl Read for Sequential {
 }
 
 impl Write for Sequential {
-    fn write(&mut self, piece: &[u8]) -> io::Result<usize> {
-        self.file.write_at(piece, self.at)?;
-        self.at += piece.len() as u64;
-        Ok(piece.len())
+    fn write(&mut self, chunk: &[u8]) -> io::Result<usize> {
+        self.file.write_at(chunk, self.at)?;
+        self.at += chunk.len() as u64;
+        Ok(chunk.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -142,9 +142,9 @@ impl<T> Hashed<T> {
         Self { inner, bytes: 0, hash: Sha256::new() }
     }
 
-    fn count(&mut self, piece: &[u8]) {
-        self.hash.update(piece);
-        self.bytes += piece.len() as u64;
+    fn count(&mut self, chunk: &[u8]) {
+        self.hash.update(chunk);
+        self.bytes += chunk.len() as u64;
     }
 
     pub(crate) fn digest(&self) -> Vec<u8> {
@@ -163,8 +163,8 @@ impl<T: Read> Read for Hashed<T> {
 }
 
 impl<T: Write> Write for Hashed<T> {
-    fn write(&mut self, piece: &[u8]) -> io::Result<usize> {
-        self.inner.write(piece).inspect(|count| self.count(&piece[..*count]))
+    fn write(&mut self, chunk: &[u8]) -> io::Result<usize> {
+        self.inner.write(chunk).inspect(|count| self.count(&chunk[..*count]))
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -13,15 +13,15 @@ use spec::BackupSpec;
 pub use self::contradicted::Replaced;
 use crate::{
     catalog::Catalog,
-    chain::holes,
+    chain::gaps,
     delta::{DeltaId, Position},
+    free_space::require_free_space,
     id::BackupId,
     inventory::{FileId, Source},
     manifest::{Manifest, Verified},
     packed_delta::PackedDelta,
     packing::{Hashed, Sequential},
-    retention::{Verdict, judge},
-    room::has_room,
+    retention::{Verdict, evaluate},
     snapshot::damaged,
     store::{Backup, Store, if_found, set_aside_in},
 };
@@ -94,21 +94,21 @@ impl Source {
 
     /// The revisions that no delta here has, from the first backup of each epoch up to `recorded`, or in other epochs up to the last state.
     #[must_use]
-    pub fn holes(&self, recorded: Option<BackupId>) -> Vec<DeltaId> {
+    pub fn gaps(&self, recorded: Option<BackupId>) -> Vec<DeltaId> {
         let inventory = &self.inventory;
         let deltas = inventory.deltas.iter().filter(|(_, bytes)| *bytes > 0).map(|(id, _)| *id);
         let backups: Vec<BackupId> = inventory.backups.iter().map(|backup| backup.id).collect();
         let lost = inventory.quarantined.iter().map(|id| id.end);
         let ends: Vec<BackupId> = lost.chain(recorded).collect();
-        let mut holes = holes(&backups, &deltas.collect::<Vec<_>>(), &ends);
+        let mut gaps = gaps(&backups, &deltas.collect::<Vec<_>>(), &ends);
         // A backup can be ahead of the recorder, which still has those revisions in its buffer.
-        for hole in &mut holes {
-            if let Some(recorded) = recorded.filter(|recorded| recorded.epoch == hole.end.epoch) {
-                hole.end.revision = hole.end.revision.min(recorded.revision);
+        for gap in &mut gaps {
+            if let Some(recorded) = recorded.filter(|recorded| recorded.epoch == gap.end.epoch) {
+                gap.end.revision = gap.end.revision.min(recorded.revision);
             }
         }
-        holes.retain(|hole| hole.after < hole.end.revision);
-        holes
+        gaps.retain(|gap| gap.after < gap.end.revision);
+        gaps
     }
 
     /// The deltas of an earlier listing whose revisions are gone although the retention rules would keep them.
@@ -122,14 +122,13 @@ impl Source {
         let current = &self.inventory.deltas;
         let gone: Vec<_> =
             earlier.iter().filter(|it| current.binary_search(it).is_err()).copied().collect();
-        let holes = self.holes(
-            gone.iter().map(|(id, _)| id.end).chain(current.last().map(|it| it.0.end)).max(),
-        );
+        let gaps = self
+            .gaps(gone.iter().map(|(id, _)| id.end).chain(current.last().map(|it| it.0.end)).max());
         let mut all = [&current[..], &gone].concat();
         all.sort_unstable();
-        let pruned = judge(&self.inventory.backups, &all, rules, now_s).deltas;
+        let pruned = evaluate(&self.inventory.backups, &all, rules, now_s).deltas;
         let is_lost = |id: &DeltaId| {
-            holes.iter().any(|hole| hole.overlaps(id)) && pruned.iter().all(|(it, _)| it != id)
+            gaps.iter().any(|gap| gap.overlaps(id)) && pruned.iter().all(|(it, _)| it != id)
         };
         gone.into_iter().map(|(id, _)| id).filter(is_lost).collect()
     }
@@ -155,10 +154,10 @@ impl Refill<'_> {
     /// Whether [`Refill::run`] has anything to do, based on the listings.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        let mut holes = self.target.holes(self.recorded).into_iter();
+        let mut gaps = self.target.gaps(self.recorded).into_iter();
         !self.missing_backups().is_empty()
             || !self.target.inventory.quarantined.is_empty()
-            || holes.any(|hole| !self.available(self.target, hole).is_empty())
+            || gaps.any(|gap| !self.available(self.target, gap).is_empty())
     }
 
     /// The backups that another source has intact and the retention rules would keep here, the latest first.
@@ -179,8 +178,8 @@ impl Refill<'_> {
                 missing.insert(id);
             }
         }
-        let judged = judge(&all, &own.deltas, self.rules, self.now_s).backups.into_iter();
-        let kept = judged.filter(|(_, verdict)| matches!(verdict, Verdict::Keep(_)));
+        let evaluated = evaluate(&all, &own.deltas, self.rules, self.now_s).backups.into_iter();
+        let kept = evaluated.filter(|(_, verdict)| matches!(verdict, Verdict::Keep(_)));
         kept.map(|(backup, _)| backup.id).filter(|id| missing.contains(id)).collect()
     }
 
@@ -188,7 +187,7 @@ impl Refill<'_> {
         let to = &self.target.store;
         let part = to.begin(id, self.host)?;
         let bytes = self.catalog.route_of(id).map_or(0, |route| route.manifest.stored.bytes);
-        has_room(&*to.disk, to.folder(), bytes)?;
+        require_free_space(&*to.disk, to.dir(), bytes)?;
         let copied = self.catalog.read_backup(id, |from, manifest| {
             let file = to.disk.open(&part, Open::Create)?;
             file.set_len(0)?;
@@ -226,11 +225,11 @@ impl Refill<'_> {
         let target = Source::list(self.target.store.clone())?;
         // Deltas that were set aside did not lead to the next backup. Other copies of them are no better.
         let rejected: Vec<DeltaId> = set_aside_in(&target.store.files()?).collect();
-        for hole in target.holes(self.recorded).into_iter().rev() {
-            if rejected.iter().any(|id| id.overlaps(&hole)) {
+        for gap in target.gaps(self.recorded).into_iter().rev() {
+            if rejected.iter().any(|id| id.overlaps(&gap)) {
                 continue;
             }
-            for run in self.available(&target, hole) {
+            for run in self.available(&target, gap) {
                 let copied = self.copy_revisions(run)?;
                 refilled.revisions.extend(copied);
                 let conflict =
@@ -242,29 +241,29 @@ impl Refill<'_> {
     }
 
     /// The parts of a hole that other sources have and that the retention rules would keep.
-    fn available(&self, target: &Source, hole: DeltaId) -> Vec<DeltaId> {
+    fn available(&self, target: &Source, gap: DeltaId) -> Vec<DeltaId> {
         let offered = self.catalog.sources().iter().flat_map(|source| &source.inventory.deltas);
         let mut offered: Vec<(DeltaId, u64)> =
-            offered.filter(|(id, _)| id.overlaps(&hole)).copied().collect();
+            offered.filter(|(id, _)| id.overlaps(&gap)).copied().collect();
         offered.sort_by_key(|(id, _)| (id.after, std::cmp::Reverse(id.end.revision)));
-        let (mut reached, mut pieces) = (hole.after, Vec::new());
+        let (mut reached, mut chunks) = (gap.after, Vec::new());
         for (id, bytes) in offered {
-            let revision = id.end.revision.min(hole.end.revision);
+            let revision = id.end.revision.min(gap.end.revision);
             if revision > reached {
                 let end = BackupId { revision, ..id.end };
-                pieces.push((DeltaId { end, after: id.after.max(reached), ..id }, bytes));
+                chunks.push((DeltaId { end, after: id.after.max(reached), ..id }, bytes));
                 reached = revision;
             }
         }
-        let mut all = [&target.inventory.deltas[..], &pieces].concat();
+        let mut all = [&target.inventory.deltas[..], &chunks].concat();
         all.sort_unstable();
-        let pruned = judge(&target.inventory.backups, &all, self.rules, self.now_s).deltas;
+        let pruned = evaluate(&target.inventory.backups, &all, self.rules, self.now_s).deltas;
         let mut runs: Vec<DeltaId> = Vec::new();
-        for (piece, _) in pieces.into_iter().filter(|(it, _)| pruned.iter().all(|(id, _)| id != it))
+        for (chunk, _) in chunks.into_iter().filter(|(it, _)| pruned.iter().all(|(id, _)| id != it))
         {
             match runs.last_mut() {
-                Some(run) if run.end.revision == piece.after => run.end = piece.end,
-                _ => runs.push(piece),
+                Some(run) if run.end.revision == chunk.after => run.end = chunk.end,
+                _ => runs.push(chunk),
             }
         }
         runs
@@ -302,16 +301,16 @@ impl Refill<'_> {
     /// Deletes the damaged deltas that have been replaced, or that no backup here precedes any more.
     fn clear_quarantine(&self) -> io::Result<()> {
         let target = Source::list(self.target.store.clone())?;
-        let holes = target.holes(None);
+        let gaps = target.gaps(None);
         let oldest_s = self.now_s.saturating_sub(self.rules.keep.deltas.as_secs());
         let is_needed =
-            |id: &DeltaId| id.end.at_s >= oldest_s && holes.iter().any(|hole| hole.overlaps(id));
+            |id: &DeltaId| id.end.at_s >= oldest_s && gaps.iter().any(|gap| gap.overlaps(id));
         let mut obsolete = target.inventory.quarantined.iter().filter(|id| !is_needed(id));
         obsolete.try_for_each(|id| target.store.remove_quarantined(*id))
     }
 }
 
 fn write(to: &Store, delta: &PackedDelta, host: &str) -> io::Result<DeltaId> {
-    has_room(&*to.disk, to.folder(), delta.bytes())?;
+    require_free_space(&*to.disk, to.dir(), delta.bytes())?;
     to.write_packed(delta, host).map(|(id, _)| id)
 }

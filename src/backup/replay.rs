@@ -308,7 +308,7 @@ mod tests {
         let deltas = store.deltas().unwrap();
         store.remove_delta(deltas[5].0).unwrap();
         assert_eq!(reached(&manifest), deltas[5].0.after);
-        disk::replace(&disk, &store.folder().join(deltas[2].0.to_string()), b"damage").unwrap();
+        disk::replace(&disk, &store.dir().join(deltas[2].0.to_string()), b"damage").unwrap();
         assert_eq!(reached(&manifest), deltas[2].0.after);
         let mut foreign = manifest;
         foreign.facts.puts = Some(7);

@@ -8,12 +8,12 @@ use std::{
 
 use spec::{BackupSpec, Retention};
 
-use crate::{chain::reach, delta::DeltaId, id::BackupId, store::Backup};
+use crate::{chain::restorable_to, delta::DeltaId, id::BackupId, store::Backup};
 
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
 /// Manual backups are kept this long, because they usually precede a risky change.
-const BY_HAND: u64 = 7 * DAY;
+const MANUAL: u64 = 7 * DAY;
 /// 1970-01-01 was a Thursday, and weeks begin on Monday.
 const FIRST_WEEK: u64 = 3 * DAY;
 
@@ -26,7 +26,7 @@ pub struct Candidate {
     /// Whether it passed a test restore.
     pub is_verified: bool,
     /// Whether an operator or a restore requested it.
-    pub by_hand: bool,
+    pub manual: bool,
 }
 
 /// Whether a backup is kept, and why.
@@ -53,7 +53,7 @@ type Spans = (&'static str, u32, fn(u64) -> String);
 
 /// The result of applying the retention rules to a store.
 #[derive(Debug)]
-pub struct Judged {
+pub struct Evaluated {
     /// The intact backups, the latest state first. Damaged backups are left to the operator: they
     /// are neither deleted nor counted.
     pub backups: Vec<(Candidate, Verdict)>,
@@ -67,26 +67,26 @@ pub struct Judged {
 /// previous epoch are always kept, regardless of clocks (R15). So are the deltas after the latest
 /// verified backup.
 #[must_use]
-pub fn judge(
+pub fn evaluate(
     backups: &[Backup],
     deltas: &[(DeltaId, u64)],
-    wanted: &BackupSpec,
+    desired: &BackupSpec,
     now_s: u64,
-) -> Judged {
+) -> Evaluated {
     let whole = backups.iter().filter_map(|backup| {
         let manifest = backup.whole()?;
-        let (bytes, by_hand) = (manifest.stored.bytes, manifest.by_hand);
-        Some(Candidate { id: backup.id, bytes, is_verified: backup.verified.is_some(), by_hand })
+        let (bytes, manual) = (manifest.stored.bytes, manifest.manual);
+        Some(Candidate { id: backup.id, bytes, is_verified: backup.verified.is_some(), manual })
     });
-    let mut backups = judge_all(whole.collect(), &wanted.keep, now_s);
-    keep_delta_bases(&mut backups, deltas, &wanted.keep, now_s);
-    let deltas = judge_deltas(deltas, &backups, &wanted.keep, wanted.verify, now_s);
-    Judged { backups, deltas }
+    let mut backups = evaluate_all(whole.collect(), &desired.keep, now_s);
+    keep_delta_bases(&mut backups, deltas, &desired.keep, now_s);
+    let deltas = evaluate_deltas(deltas, &backups, &desired.keep, desired.verify, now_s);
+    Evaluated { backups, deltas }
 }
 
 /// Keeps each recent backup that starts a chain of deltas which no earlier kept backup reaches.
 fn keep_delta_bases(
-    judged: &mut [(Candidate, Verdict)],
+    evaluated: &mut [(Candidate, Verdict)],
     deltas: &[(DeltaId, u64)],
     rules: &Retention,
     now_s: u64,
@@ -94,8 +94,8 @@ fn keep_delta_bases(
     let deltas: Vec<DeltaId> = deltas.iter().map(|(id, _)| *id).collect();
     let oldest = now_s.saturating_sub(rules.deltas.as_secs());
     let mut reached = BackupId { epoch: 0, revision: 0, at_s: 0 };
-    for (candidate, verdict) in judged.iter_mut().rev() {
-        let next = reach(candidate.id, &deltas);
+    for (candidate, verdict) in evaluated.iter_mut().rev() {
+        let next = restorable_to(candidate.id, &deltas);
         let begins =
             next > candidate.id && (next.epoch, next.revision) > (reached.epoch, reached.revision);
         if *verdict == Verdict::Delete(NO_RULE) && begins && candidate.id.at_s >= oldest {
@@ -107,7 +107,7 @@ fn keep_delta_bases(
     }
 }
 
-fn judge_all(
+fn evaluate_all(
     mut candidates: Vec<Candidate>,
     rules: &Retention,
     now_s: u64,
@@ -125,8 +125,8 @@ fn judge_all(
     let epoch = candidates.first().map(|it| it.id.epoch);
     let before = candidates.iter().find(|it| Some(it.id.epoch) < epoch).map(|it| it.id);
     let oldest = rules.max_age.map_or(0, |age| now_s.saturating_sub(age.as_secs()));
-    let mut room = rules.max_bytes.unwrap_or(u64::MAX);
-    let mut judged = Vec::new();
+    let mut free_space = rules.max_bytes.unwrap_or(u64::MAX);
+    let mut evaluated = Vec::new();
     for (at, candidate) in candidates.into_iter().enumerate() {
         let mut always = Vec::new();
         if at < usize::try_from(rules.last).unwrap_or(usize::MAX).max(1) {
@@ -145,10 +145,10 @@ fn judge_all(
                 by_time.push(*rule);
             }
         }
-        if candidate.by_hand && now_s.saturating_sub(candidate.id.at_s) < BY_HAND {
+        if candidate.manual && now_s.saturating_sub(candidate.id.at_s) < MANUAL {
             by_time.push("manual backup less than a week old");
         }
-        let is_too_large = candidate.bytes > room;
+        let is_too_large = candidate.bytes > free_space;
         let verdict = if !always.is_empty() {
             always.extend(by_time);
             Verdict::Keep(always)
@@ -162,22 +162,22 @@ fn judge_all(
             Verdict::Keep(by_time)
         };
         if matches!(verdict, Verdict::Keep(_)) {
-            room = room.saturating_sub(candidate.bytes);
+            free_space = free_space.saturating_sub(candidate.bytes);
         }
-        judged.push((candidate, verdict));
+        evaluated.push((candidate, verdict));
     }
-    judged
+    evaluated
 }
 
 /// Returns the deltas to delete, the earliest first.
-fn judge_deltas(
+fn evaluate_deltas(
     deltas: &[(DeltaId, u64)],
-    judged: &[(Candidate, Verdict)],
+    evaluated: &[(Candidate, Verdict)],
     rules: &Retention,
     verifies: bool,
     now_s: u64,
 ) -> Vec<(DeltaId, &'static str)> {
-    let kept = judged.iter().filter(|(_, verdict)| matches!(verdict, Verdict::Keep(_)));
+    let kept = evaluated.iter().filter(|(_, verdict)| matches!(verdict, Verdict::Keep(_)));
     let kept: Vec<&Candidate> = kept.map(|(candidate, _)| candidate).collect();
     let newest = |is_meant: &dyn Fn(&Candidate) -> bool| {
         kept.iter().filter(|it| is_meant(it)).map(|it| it.id).max()
@@ -234,12 +234,12 @@ mod tests {
 
     fn backup(revision: i64, at_s: u64) -> Candidate {
         let id = BackupId { epoch: 1, revision, at_s };
-        Candidate { id, bytes: 10, is_verified: false, by_hand: false }
+        Candidate { id, bytes: 10, is_verified: false, manual: false }
     }
 
     fn kept(candidates: Vec<Candidate>, rules: &Retention, now_s: u64) -> Vec<i64> {
-        let judged = judge_all(candidates, rules, now_s);
-        let kept = judged.iter().filter(|(_, verdict)| matches!(verdict, Verdict::Keep(_)));
+        let evaluated = evaluate_all(candidates, rules, now_s);
+        let kept = evaluated.iter().filter(|(_, verdict)| matches!(verdict, Verdict::Keep(_)));
         kept.map(|(candidate, _)| candidate.id.revision).collect()
     }
 
@@ -279,7 +279,7 @@ mod tests {
     #[test]
     fn the_last_backup_before_a_restore_is_kept() {
         let id = |epoch, revision| BackupId { epoch, revision, at_s: 50 * DAY };
-        let backup = |id| Candidate { id, bytes: 1, is_verified: true, by_hand: false };
+        let backup = |id| Candidate { id, bytes: 1, is_verified: true, manual: false };
         let mut all: Vec<_> = (1..9).map(|revision| backup(id(1, revision))).collect();
         all.extend((1..9).map(|revision| backup(id(2, 100 + revision))));
         let strict = Retention { last: 1, hourly: 0, daily: 0, weekly: 0, monthly: 0, ..RULES };
@@ -305,8 +305,8 @@ mod tests {
         all[2].is_verified = true;
         all.push(backup(95, 95 * HOUR));
         let gone = |rules: &Retention, verifies: bool| {
-            let judged = judge_all(all.clone(), rules, 100 * HOUR);
-            let gone = judge_deltas(&deltas, &judged, rules, verifies, 100 * HOUR);
+            let evaluated = evaluate_all(all.clone(), rules, 100 * HOUR);
+            let gone = evaluate_deltas(&deltas, &evaluated, rules, verifies, 100 * HOUR);
             gone.into_iter().map(|(id, reason)| (id.after, reason)).collect::<Vec<_>>()
         };
         let old = "older than `keep-deltas`";
@@ -332,9 +332,9 @@ mod tests {
         let all: Vec<_> = (1..10).map(|at| backup(at * 10, at.unsigned_abs() * 60)).collect();
         let rules = Retention { last: 1, hourly: 1, daily: 0, weekly: 0, monthly: 0, ..RULES };
         let stay = |deltas: &[(DeltaId, u64)]| {
-            let mut judged = judge_all(all.clone(), &rules, 600);
-            keep_delta_bases(&mut judged, deltas, &rules, 600);
-            let stay = judged.iter().filter(|(_, verdict)| matches!(verdict, Verdict::Keep(_)));
+            let mut evaluated = evaluate_all(all.clone(), &rules, 600);
+            keep_delta_bases(&mut evaluated, deltas, &rules, 600);
+            let stay = evaluated.iter().filter(|(_, verdict)| matches!(verdict, Verdict::Keep(_)));
             stay.map(|(it, _)| it.id.revision).collect::<Vec<_>>()
         };
         assert_eq!(stay(&[]), [90]);
@@ -345,10 +345,10 @@ mod tests {
 
     #[test]
     fn a_manual_backup_is_kept_for_a_week() {
-        let mut asked = backup(1, 10 * DAY);
-        asked.by_hand = true;
+        let mut requested = backup(1, 10 * DAY);
+        requested.manual = true;
         let rules = Retention { last: 1, hourly: 1, daily: 0, weekly: 0, monthly: 0, ..RULES };
-        let all = vec![backup(3, 12 * DAY), backup(2, 11 * DAY), asked];
+        let all = vec![backup(3, 12 * DAY), backup(2, 11 * DAY), requested];
         assert_eq!(kept(all.clone(), &rules, 12 * DAY), [3, 1]);
         assert_eq!(kept(all, &rules, 17 * DAY), [3]);
     }
@@ -372,26 +372,26 @@ mod tests {
             let all: Vec<_> = backups.into_iter().map(|(revision, at_s, bytes, is_verified)| {
                 Candidate { bytes, is_verified, ..backup(revision, at_s) }
             }).collect();
-            let judged = judge_all(all.clone(), &rules, now);
-            prop_assert_eq!(judged.len(), all.len());
-            let stays: Vec<_> = judged.iter()
+            let evaluated = evaluate_all(all.clone(), &rules, now);
+            prop_assert_eq!(evaluated.len(), all.len());
+            let stays: Vec<_> = evaluated.iter()
                 .filter(|(_, verdict)| matches!(verdict, Verdict::Keep(_)))
                 .map(|(candidate, _)| *candidate).collect();
             let newest = |of: &dyn Fn(&&Candidate) -> bool| all.iter().filter(of).map(|it| it.id).max();
             prop_assert!(stays.iter().any(|it| Some(it.id) == newest(&|_| true)));
             let verified = newest(&|it| it.is_verified);
             prop_assert!(verified.is_none() || stays.iter().any(|it| Some(it.id) == verified));
-            let again = judge_all(stays, &rules, now);
+            let again = evaluate_all(stays, &rules, now);
             prop_assert!(again.iter().all(|(_, verdict)| matches!(verdict, Verdict::Keep(_))), "{again:?}");
             // The deltas after that backup are kept too.
             let deltas: Vec<_> = (0..60).map(|after| {
                 let end = BackupId { epoch: 1, revision: after + 1, at_s: now / 2 };
                 (DeltaId { end, after, is_encrypted: false }, 9)
             }).collect();
-            let gone: Vec<_> = judge_deltas(&deltas, &judged,&rules, true, now).into_iter().map(|(id, _)| id).collect();
+            let gone: Vec<_> = evaluate_deltas(&deltas, &evaluated,&rules, true, now).into_iter().map(|(id, _)| id).collect();
             let left: Vec<_> = deltas.iter().map(|(id, _)| *id).filter(|id| !gone.contains(id)).collect();
             let last = verified.or_else(|| newest(&|_| true)).expect("one at least");
-            prop_assert_eq!(reach(last, &left).revision, 60);
+            prop_assert_eq!(restorable_to(last, &left).revision, 60);
         }
     }
 }

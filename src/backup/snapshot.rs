@@ -101,7 +101,7 @@ pub fn seal_database(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 
 /// The output directory of `etcdctl backup`, or the data directory of a stopped member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SavedFolder {
+pub struct SavedDir {
     pub database: PathBuf,
     /// The database's content; `None` if `etcd-node` wrote it.
     pub facts: Option<SnapshotFacts>,
@@ -114,25 +114,25 @@ pub struct SavedFolder {
 ///
 /// # Errors
 /// `InvalidData` if it has no usable database, for example one with only v2 keys.
-pub fn look_into(disk: &dyn Disk, folder: &Path) -> io::Result<SavedFolder> {
-    let database = folder.join("member/kv/state.redb");
+pub fn look_into(disk: &dyn Disk, dir: &Path) -> io::Result<SavedDir> {
+    let database = dir.join("member/kv/state.redb");
     if disk.exists(&database)? {
-        return Ok(SavedFolder { database, facts: None, has_log: true });
+        return Ok(SavedDir { database, facts: None, has_log: true });
     }
-    let database = folder.join("member/snap/db");
+    let database = dir.join("member/snap/db");
     if !disk.exists(&database)? {
         let text = "it has no member/snap/db, so it is neither an etcd data directory nor the output of `etcdctl backup`";
         return Err(damaged(text));
     }
     let buckets =
         bolt::Reader::open(disk, &database).and_then(|it| it.buckets()).map_err(bolt_error)?;
-    let has = |wanted: &[u8]| buckets.iter().any(|name| name == wanted);
+    let has = |desired: &[u8]| buckets.iter().any(|name| name == desired);
     if !has(b"key") {
         let text = "it contains only v2 keys, because `etcdctl backup` includes the v3 keys only with --with-v3. To restore it anyway, with no v3 keys, see \"Restore v2 keys\" in docs/etcd-node/api-v2.md";
         return Err(damaged(text));
     }
     let facts = Some(read_database(disk, &database)?);
-    Ok(SavedFolder { database, facts, has_log: has(b"members") })
+    Ok(SavedDir { database, facts, has_log: has(b"members") })
 }
 
 /// Copies a database and appends its checksum, which makes it a snapshot.
@@ -216,8 +216,8 @@ fn hash_of(file: &dyn DiskFile, bytes: u64) -> io::Result<Sha256> {
     let (mut hash, mut offset) = (Sha256::new(), 0);
     let mut chunk = vec![0; CHUNK_BYTES];
     while offset < bytes {
-        let wanted = usize::try_from(bytes - offset).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
-        let count = file.read_at(&mut chunk[..wanted], offset)?;
+        let desired = usize::try_from(bytes - offset).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
+        let count = file.read_at(&mut chunk[..desired], offset)?;
         if count == 0 {
             return Err(ErrorKind::UnexpectedEof.into());
         }

@@ -21,7 +21,7 @@ pub use documents::Backup;
 pub(crate) use files::{NOT_READ_BACK, if_found};
 pub use names::cluster_of;
 pub(crate) use names::{ids, was_tried};
-pub use remote::{PIECE_BYTES, RemoteFiles};
+pub use remote::{CHUNK_BYTES, RemoteFiles};
 pub use survey::Survey;
 
 use std::{
@@ -34,7 +34,7 @@ use bucket::Bucket;
 use disk::Disk;
 use parking_lot::Mutex;
 
-use self::names::folder_name;
+use self::names::dir_name;
 use crate::{delta::DeltaId, keyring::Keyring};
 
 /// One cluster's backups in one location. Backups are written to directories, and an
@@ -42,7 +42,7 @@ use crate::{delta::DeltaId, keyring::Keyring};
 #[derive(Debug, Clone)]
 pub struct Store {
     pub(crate) disk: Arc<dyn Disk>,
-    folder: PathBuf,
+    dir: PathBuf,
     bucket: Option<Bucket>,
     /// Set if the files are read through an agent.
     remote: Option<Arc<dyn RemoteFiles>>,
@@ -55,20 +55,20 @@ impl Store {
     /// The store of a cluster under the directory `to`, which need not exist.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, to: &Path, cluster: &str, uuid: &str) -> Self {
-        Self::in_folder(disk, to.join(folder_name(cluster, uuid)))
+        Self::in_dir(disk, to.join(dir_name(cluster, uuid)))
     }
 
     /// The store of a cluster in an object store. Snapshots are unpacked to `disk`.
     #[must_use]
     pub fn remote(disk: Arc<dyn Disk>, to: &Bucket, cluster: &str, uuid: &str) -> Self {
-        Self::in_bucket(disk, to.join(&folder_name(cluster, uuid)))
+        Self::in_bucket(disk, to.join(&dir_name(cluster, uuid)))
     }
 
     /// A read-only store whose files an agent serves. `location` is its path or URL there.
     #[must_use]
     pub fn through_agent(disk: Arc<dyn Disk>, location: &str, files: Arc<dyn RemoteFiles>) -> Self {
         let label = files.host().map_or_else(|| location.into(), |it| format!("{it}:{location}"));
-        Self { remote: Some(files), ..Self::in_folder(disk, label.into()) }
+        Self { remote: Some(files), ..Self::in_dir(disk, label.into()) }
     }
 
     /// The host, if it is a directory that is read through an agent.
@@ -83,14 +83,14 @@ impl Store {
         self.bucket.is_none() && self.remote.is_none()
     }
 
-    fn in_folder(disk: Arc<dyn Disk>, folder: PathBuf) -> Self {
+    fn in_dir(disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
         let (keyring, unmergeable) = (Keyring::default(), Arc::default());
-        Self { disk, folder, bucket: None, remote: None, keyring, unmergeable }
+        Self { disk, dir, bucket: None, remote: None, keyring, unmergeable }
     }
 
     fn in_bucket(disk: Arc<dyn Disk>, bucket: Bucket) -> Self {
         let url = bucket.url().to_string();
-        Self { bucket: Some(bucket), ..Self::in_folder(disk, url.into()) }
+        Self { bucket: Some(bucket), ..Self::in_dir(disk, url.into()) }
     }
 
     /// Sets the keys for encryption and decryption.
@@ -112,8 +112,8 @@ impl Store {
 
     /// The directory, or the URL in an object store.
     #[must_use]
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 
     /// Whether the store belongs to a cluster with this name. Several clusters may share a name.
@@ -126,12 +126,12 @@ impl Store {
     /// this cluster's backups.
     #[must_use]
     pub fn directory_name(&self) -> &str {
-        self.folder.file_name().and_then(|name| name.to_str()).unwrap_or_default()
+        self.dir.file_name().and_then(|name| name.to_str()).unwrap_or_default()
     }
 
     /// Whether the store belongs to exactly this cluster.
     #[must_use]
     pub fn is_of(&self, cluster: &str, uuid: &str) -> bool {
-        self.folder.file_name() == Some(folder_name(cluster, uuid).as_ref())
+        self.dir.file_name() == Some(dir_name(cluster, uuid).as_ref())
     }
 }

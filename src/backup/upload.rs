@@ -24,7 +24,7 @@ use crate::{
     id::BackupId,
     inventory::Inventory,
     manifest::{Manifest, Verified},
-    retention::{Verdict, judge},
+    retention::{Verdict, evaluate},
     store::{Backup, Store, deltas_in, ids, if_found, quarantined_in, set_aside_in, was_tried},
 };
 
@@ -36,7 +36,7 @@ const DELTAS_A_STEP: usize = 20;
 #[derive(Debug)]
 pub struct Uploader {
     store: Store,
-    wanted: BackupSpec,
+    desired: BackupSpec,
     /// The file that records the parts of the upload in progress.
     checkpoint: PathBuf,
     backups: BTreeMap<BackupId, Backup>,
@@ -85,7 +85,7 @@ pub struct Uploaded {
     /// The last verified backup.
     pub verified: Option<BackupId>,
     /// The state that the last backup and the deltas lead to.
-    pub reach: Option<BackupId>,
+    pub restorable_to: Option<BackupId>,
     /// The progress of the current backup upload.
     pub progress: Option<String>,
     /// A warning about failed pruning, a missing key or skipped objects.
@@ -101,10 +101,10 @@ impl Uploader {
     /// Creates an uploader for a [`Store::remote`]. `checkpoint` is a local file, used only by this
     /// uploader, from which an upload resumes after a restart.
     #[must_use]
-    pub const fn new(store: Store, wanted: BackupSpec, checkpoint: PathBuf) -> Self {
+    pub const fn new(store: Store, desired: BackupSpec, checkpoint: PathBuf) -> Self {
         Self {
             store,
-            wanted,
+            desired,
             checkpoint,
             backups: BTreeMap::new(),
             deltas: BTreeMap::new(),
@@ -138,7 +138,7 @@ impl Uploader {
         Uploaded {
             backup: last.map(|it| it.id),
             verified: self.whole().rfind(|it| it.verified.is_some()).map(|it| it.id),
-            reach: last.map(|it| it.reach(&deltas)),
+            restorable_to: last.map(|it| it.restorable_to(&deltas)),
             progress: self.transfer.as_ref().map(Transfer::progress),
             warning: self
                 .store
@@ -163,11 +163,11 @@ impl Uploader {
 
     /// Sends some deltas and one part of a backup, the latest state first, and prunes. After an
     /// error, the next step resumes where this one failed.
-    pub fn step(&mut self, folders: &[Store], now_s: u64) -> io::Result<Step> {
-        self.try_step(folders, now_s).inspect_err(|_| self.refresh())
+    pub fn step(&mut self, dirs: &[Store], now_s: u64) -> io::Result<Step> {
+        self.try_step(dirs, now_s).inspect_err(|_| self.refresh())
     }
 
-    fn try_step(&mut self, folders: &[Store], now_s: u64) -> io::Result<Step> {
+    fn try_step(&mut self, dirs: &[Store], now_s: u64) -> io::Result<Step> {
         if !self.is_listed {
             let survey = self.store.survey()?;
             self.backups = survey.backups.into_iter().map(|it| (it.id, it)).collect();
@@ -181,12 +181,12 @@ impl Uploader {
             (self.is_listed, self.has_changed, self.unpruned) = (true, true, None);
         }
         // An unreadable directory is reported by the task that writes to it.
-        let in_turn = folders.iter().cycle().skip(self.read_failures).take(folders.len());
-        let folders: Vec<_> = in_turn.filter_map(|it| Some((it, it.files().ok()?))).collect();
-        let next = if self.transfer.is_none() { self.next_backup(&folders)? } else { None };
-        self.send_verifications(&folders, now_s)?;
-        self.withdraw_deltas(&folders)?;
-        let mut step = self.send_deltas(&folders)?;
+        let in_turn = dirs.iter().cycle().skip(self.read_failures).take(dirs.len());
+        let dirs: Vec<_> = in_turn.filter_map(|it| Some((it, it.files().ok()?))).collect();
+        let next = if self.transfer.is_none() { self.next_backup(&dirs)? } else { None };
+        self.send_verifications(&dirs, now_s)?;
+        self.withdraw_deltas(&dirs)?;
+        let mut step = self.send_deltas(&dirs)?;
         // Prune only after the deltas are sent, because a backup may be kept just as their base.
         if self.has_changed && self.unpruned.is_none() && self.transfer.is_none() && !step.has_more
         {
@@ -197,15 +197,15 @@ impl Uploader {
             self.unpruned = error.map(|error| error.to_string());
             step.has_more = self.has_changed;
         }
-        if let Some((folder, manifest)) = next {
-            self.begin(folder, manifest, now_s).inspect_err(|_| self.read_failures += 1)?;
+        if let Some((dir, manifest)) = next {
+            self.begin(dir, manifest, now_s).inspect_err(|_| self.read_failures += 1)?;
             step.has_more = true;
         }
         if let Some(mut transfer) = self.transfer.take() {
             let sent = transfer.step();
             if transfer.is_done() {
                 self.publish(transfer.manifest())?;
-            } else if !transfer.is_given_up() {
+            } else if !transfer.is_abandoned() {
                 self.transfer = Some(transfer);
             }
             step = Step { bytes: step.bytes + sent?, has_more: true };
@@ -228,19 +228,19 @@ impl Uploader {
     /// The latest backup that is intact in a directory but not in the store.
     fn next_backup<'a>(
         &mut self,
-        folders: &[Listed<'a>],
+        dirs: &[Listed<'a>],
     ) -> io::Result<Option<(&'a Store, Manifest)>> {
-        let all: BTreeSet<BackupId> = folders.iter().flat_map(|(_, files)| ids(files)).collect();
+        let all: BTreeSet<BackupId> = dirs.iter().flat_map(|(_, files)| ids(files)).collect();
         self.pruned.retain(|id| all.contains(id));
         let encrypts = self.store.keyring().encrypts();
         for id in all.into_iter().rev().filter(|id| !self.pruned.contains(id)) {
             if self.backups.get(&id).and_then(Backup::whole).is_some() {
                 continue;
             }
-            let copy = folders.iter().find_map(|(folder, files)| {
-                let manifest = folder.backup(id, files).ok()??.whole()?.clone();
+            let copy = dirs.iter().find_map(|(dir, files)| {
+                let manifest = dir.backup(id, files).ok()??.whole()?.clone();
                 // Backups taken before encryption was enabled do not leave the host.
-                (!encrypts || !manifest.recipients.is_empty()).then_some((*folder, manifest))
+                (!encrypts || !manifest.recipients.is_empty()).then_some((*dir, manifest))
             });
             if copy.is_none() {
                 continue;
@@ -261,13 +261,13 @@ impl Uploader {
     }
 
     /// Starts an upload. A damaged local copy is marked as such and not sent.
-    fn begin(&mut self, folder: &Store, manifest: Manifest, now_s: u64) -> io::Result<()> {
+    fn begin(&mut self, dir: &Store, manifest: Manifest, now_s: u64) -> io::Result<()> {
         let id = manifest.id;
-        match if_found(Transfer::begin(folder, &self.store, manifest, &self.checkpoint)) {
+        match if_found(Transfer::begin(dir, &self.store, manifest, &self.checkpoint)) {
             Err(error) if error.kind() == ErrorKind::InvalidData => {
-                folder.note_verified(id, &Verified::damaged(now_s * 1000, error.to_string()))
+                dir.note_verified(id, &Verified::damaged(now_s * 1000, error.to_string()))
             }
-            begun => begun.map(|begun| self.transfer = begun),
+            started => started.map(|started| self.transfer = started),
         }
     }
 
@@ -284,10 +284,10 @@ impl Uploader {
 
     /// Copies verification results to the store. The uploaded snapshot was read back, so the local
     /// result applies to it.
-    fn send_verifications(&mut self, folders: &[Listed<'_>], now_s: u64) -> io::Result<()> {
+    fn send_verifications(&mut self, dirs: &[Listed<'_>], now_s: u64) -> io::Result<()> {
         for backup in self.backups.values_mut().filter(|it| it.verified.is_none()) {
             let Some(Manifest { id, snapshot, .. }) = backup.whole().cloned() else { continue };
-            let tried = folders.iter().filter(|(_, files)| was_tried(files, id));
+            let tried = dirs.iter().filter(|(_, files)| was_tried(files, id));
             let mut copies: Vec<_> =
                 tried.filter_map(|(it, files)| Some((it, it.backup(id, files).ok()??))).collect();
             copies
@@ -295,12 +295,12 @@ impl Uploader {
             if let Some(verified) = copies.iter().find_map(|(_, copy)| copy.verified.clone()) {
                 self.store.note_verified(id, &verified)?;
                 (backup.verified, self.has_changed) = (Some(verified), true);
-            } else if let Some((folder, copy)) = copies.pop()
+            } else if let Some((dir, copy)) = copies.pop()
                 && let (Ok(manifest), Some(fault)) = (copy.manifest, copy.fault)
                 && !self.examined.contains(&id)
             {
                 // Damage to the local file does not affect the copy in the store.
-                if folder.check(&manifest).is_ok() {
+                if dir.check(&manifest).is_ok() {
                     let differs_from_cluster = copy.differs_from_cluster;
                     let damaged = Verified::damaged(now_s * 1000, fault.clone());
                     self.store.note_verified(id, &Verified { differs_from_cluster, ..damaged })?;
@@ -314,8 +314,8 @@ impl Uploader {
     }
 
     /// Removes deltas that failed verification from the store, so that no restore uses them.
-    fn withdraw_deltas(&mut self, folders: &[Listed<'_>]) -> io::Result<()> {
-        for wrong in folders.iter().flat_map(|(_, files)| set_aside_in(files)) {
+    fn withdraw_deltas(&mut self, dirs: &[Listed<'_>]) -> io::Result<()> {
+        for wrong in dirs.iter().flat_map(|(_, files)| set_aside_in(files)) {
             if !self.withdrawn.contains(&wrong) {
                 for id in self.delta_ids().into_iter().filter(|id| id.overlaps(&wrong)) {
                     self.store.invalidate_file(&id.to_string())?;
@@ -338,26 +338,26 @@ impl Uploader {
 
     /// Sends the missing deltas. They are matched by revision, because each host splits its deltas
     /// differently. They are encrypted again with the current keys.
-    fn send_deltas(&mut self, folders: &[Listed<'_>]) -> io::Result<Step> {
+    fn send_deltas(&mut self, dirs: &[Listed<'_>]) -> io::Result<Step> {
         let mut step = Step::default();
         let backups: Vec<BackupId> = self.whole().map(|it| it.id).collect();
         let base = |id: &DeltaId| {
             backups.iter().rposition(|it| it.epoch == id.end.epoch && it.revision < id.end.revision)
         };
-        for (folder, files) in folders {
+        for (dir, files) in dirs {
             let local: Vec<DeltaId> = deltas_in(files).into_keys().collect();
             let mut due = missing(&local, &self.delta_ids());
             due.retain(|(id, _)| {
                 base(id).is_some()
                     && Some(id.end) > self.pruned_deltas
-                    && !self.unreadable.contains(&(folder.folder().to_owned(), *id))
+                    && !self.unreadable.contains(&(dir.dir().to_owned(), *id))
             });
             due.sort_by_key(|(id, _)| std::cmp::Reverse(base(id)));
             step.has_more |= due.len() > DELTAS_A_STEP;
             for (id, after) in due.into_iter().take(DELTAS_A_STEP) {
-                let read = folder.load_delta(id).and_then(|it| it.between(after, i64::MAX));
+                let read = dir.load_delta(id).and_then(|it| it.between(after, i64::MAX));
                 let Ok(Some(delta)) = read else {
-                    self.unreadable.insert((folder.folder().to_owned(), id));
+                    self.unreadable.insert((dir.dir().to_owned(), id));
                     continue;
                 };
                 let (new, bytes) = self.store.write_packed(&delta, "")?;
@@ -372,8 +372,8 @@ impl Uploader {
     fn prune(&mut self, now_s: u64) -> io::Result<()> {
         let backups: Vec<Backup> = self.backups.values().cloned().collect();
         let deltas: Vec<_> = self.deltas.clone().into_iter().collect();
-        let judged = judge(&backups, &deltas, &self.wanted, now_s);
-        for (candidate, verdict) in judged.backups {
+        let evaluated = evaluate(&backups, &deltas, &self.desired, now_s);
+        for (candidate, verdict) in evaluated.backups {
             if matches!(verdict, Verdict::Delete(_)) {
                 self.store.remove(candidate.id)?;
                 self.backups.remove(&candidate.id);
@@ -385,10 +385,10 @@ impl Uploader {
             self.store.clear()?;
         }
         let gone: Vec<DeltaId> =
-            judged.deltas.iter().take(DELTAS_A_STEP).map(|(id, _)| *id).collect();
+            evaluated.deltas.iter().take(DELTAS_A_STEP).map(|(id, _)| *id).collect();
         self.remove_deltas(|id| gone.contains(id))?;
         self.pruned_deltas = self.pruned_deltas.max(gone.last().map(|id| id.end));
-        self.has_changed = judged.deltas.len() > gone.len();
+        self.has_changed = evaluated.deltas.len() > gone.len();
         let kept = self.delta_ids();
         for id in self.quarantined.clone() {
             if missing(&[id], &kept).is_empty() || Some(id.end) <= self.pruned_deltas {

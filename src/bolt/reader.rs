@@ -221,21 +221,22 @@ impl Tree<'_> {
         for position in 0..node.count() {
             let (key, content) = node.element(position)?;
             if key < least {
-                return Err(node
-                    .complain(position, "its key is below the range of its position in the tree"));
+                return Err(
+                    node.warn(position, "its key is below the range of its position in the tree")
+                );
             }
             least = key;
             if self.last.as_deref().is_some_and(|last| key <= last) {
-                return Err(node.complain(position, "its key is out of order"));
+                return Err(node.warn(position, "its key is out of order"));
             }
             let step = match content {
                 Content::Child(page) => self.walk_page(page, key, depth + 1)?,
                 Content::Value { flags, value } => {
                     if (flags == ELEMENT_BUCKET) != self.holds_buckets || flags > ELEMENT_BUCKET {
-                        return Err(node.complain(position, "it has unexpected flags"));
+                        return Err(node.warn(position, "it has unexpected flags"));
                     }
                     if key.is_empty() || key.len() > KEY_BYTES_MAX {
-                        return Err(node.complain(position, "its key is empty or too long"));
+                        return Err(node.warn(position, "its key is empty or too long"));
                     }
                     let last = self.last.get_or_insert_default();
                     last.clear();

@@ -12,7 +12,7 @@ use crate::{BoltError, Reader, Writer};
 
 /// Sorts after all of etcd's buckets.
 const NAME: &[u8] = b"v2Keys";
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// Returns the content of the bucket, unless it is absent or outdated.
 ///
@@ -37,7 +37,7 @@ pub fn read(reader: &Reader) -> Result<Option<Vec<u8>>, BoltError> {
 /// `Write`, or `Order` if a later bucket has been written.
 pub fn write(writer: &mut Writer, index: &[u8], content: &[u8]) -> Result<(), BoltError> {
     writer.bucket(NAME)?;
-    let rows = std::iter::once(index).chain(content.chunks(PIECE_BYTES));
+    let rows = std::iter::once(index).chain(content.chunks(CHUNK_BYTES));
     (0_u64..).zip(rows).try_for_each(|(number, row)| writer.put(&number.to_be_bytes(), row))
 }
 
@@ -113,7 +113,7 @@ mod tests {
     fn the_content_can_be_replaced_and_removed() {
         let (disk, to) = (SimDisk::new(), Path::new("/copy"));
         let reader = database(&disk, b"9", b"7");
-        let large: Vec<u8> = (0..=250).cycle().take(3 * PIECE_BYTES + 5).collect();
+        let large: Vec<u8> = (0..=250).cycle().take(3 * CHUNK_BYTES + 5).collect();
         for (content, buckets) in [(Some(large.as_slice()), 3), (None, 2)] {
             replace(&disk, &reader, to, content).unwrap();
             let copy = Reader::open(&disk, to).unwrap();

@@ -97,8 +97,8 @@ impl Read for Download {
             self.part = self.objects.get(&self.key, Some(self.rest.start..end))?;
             self.rest.start = end;
         }
-        let piece = self.part.split_to(buffer.len().min(self.part.len()));
-        buffer[..piece.len()].copy_from_slice(&piece);
-        Ok(piece.len())
+        let chunk = self.part.split_to(buffer.len().min(self.part.len()));
+        buffer[..chunk.len()].copy_from_slice(&chunk);
+        Ok(chunk.len())
     }
 }

@@ -117,7 +117,7 @@ impl Objects for Cloud {
             listing.unusable.append(&mut removed.0.lock());
             let objects = page.result.objects.iter();
             listing.objects.extend(objects.filter_map(|it| Some((name(&it.location)?, it.size))));
-            listing.folders.extend(page.result.common_prefixes.iter().filter_map(name));
+            listing.dirs.extend(page.result.common_prefixes.iter().filter_map(name));
             page_token = page.page_token.filter(|token| !token.is_empty());
             if page_token.is_none() {
                 return Ok(listing);
@@ -212,9 +212,9 @@ impl Objects for Cloud {
 
 /// Whether the only credential is an Azure shared access signature whose permissions lack `d`.
 fn signature_forbids_deletion(settings: &[Setting]) -> bool {
-    let value = |wanted: AzureConfigKey| {
+    let value = |desired: AzureConfigKey| {
         let found =
-            settings.iter().rfind(|it| it.name.parse::<AzureConfigKey>().ok() == Some(wanted));
+            settings.iter().rfind(|it| it.name.parse::<AzureConfigKey>().ok() == Some(desired));
         found.map(|it| it.value.as_str())
     };
     let others = [AzureConfigKey::AccessKey, AzureConfigKey::ClientId, AzureConfigKey::Token];

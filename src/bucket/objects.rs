@@ -41,7 +41,7 @@ pub struct Listing {
     /// Objects, with their lengths.
     pub objects: BTreeMap<String, u64>,
     /// The prefixes one level down.
-    pub folders: Vec<String>,
+    pub dirs: Vec<String>,
     /// Full keys that the client library cannot represent and has skipped.
     pub unusable: Vec<String>,
 }

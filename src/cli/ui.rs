@@ -103,12 +103,12 @@ impl Ui {
     }
 
     /// Prompts on standard error and reads a line. Returns `None` without a terminal.
-    pub(crate) fn ask(&mut self, question: &str) -> io::Result<Option<String>> {
+    pub(crate) fn ask(&mut self, request: &str) -> io::Result<Option<String>> {
         if !self.can_ask() {
             return Ok(None);
         }
         self.clear();
-        self.err.write_all(question.as_bytes())?;
+        self.err.write_all(request.as_bytes())?;
         let mut answer = String::new();
         io::stdin().read_line(&mut answer)?;
         Ok(Some(answer.trim().to_owned()))
@@ -163,8 +163,8 @@ impl Reporter for Ui {
         io::stdin().is_terminal()
     }
 
-    fn confirm(&mut self, question: &str) -> io::Result<bool> {
-        let answer = self.ask(&format!("{question} Type yes: "))?;
+    fn confirm(&mut self, request: &str) -> io::Result<bool> {
+        let answer = self.ask(&format!("{request} Type yes: "))?;
         Ok(answer.is_some_and(|answer| answer == "yes"))
     }
 

@@ -173,7 +173,7 @@ pub(crate) fn command(words: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use kept::same_as_kept;
+    use golden::assert_golden;
     use spec::{command_line, environment, parse};
 
     use super::*;
@@ -215,11 +215,11 @@ mod tests {
         let spec = spec::load(&path).expect("a good spec").spec;
         let lineage = Lineage::first(&spec, Uuid::nil());
         let all = environment(&spec, &spec.nodes[2], &lineage);
-        same_as_kept("expect/three_hosts.sh", &shell(&all));
-        same_as_kept("expect/three_hosts.env", &systemd(&all));
+        assert_golden("expect/three_hosts.sh", &shell(&all));
+        assert_golden("expect/three_hosts.env", &systemd(&all));
         let (manager, program) = (Path::new("/opt/etcd-manager"), base::versions::Program::OURS);
         let line = command_line(&spec, &spec.nodes[2], &lineage, manager, Some(program));
-        same_as_kept("expect/three_hosts.flags", &command(&line));
+        assert_golden("expect/three_hosts.flags", &command(&line));
     }
 
     #[test]

@@ -110,7 +110,7 @@ impl Credential {
         refused: Option<&Token>,
     ) -> Result<Option<Token>, ClientError> {
         // Bound the wait, so that a login at an unresponsive member cannot block other calls.
-        let _turn = tokio::time::timeout(connection.limit(), self.login.lock()).await;
+        let _guard = tokio::time::timeout(connection.limit(), self.login.lock()).await;
         let newest = self.token();
         if newest.is_some() && newest.as_ref() != refused {
             return Ok(newest);

@@ -62,8 +62,8 @@ mod tests {
     fn a_line_carries_its_values() {
         let list = OwnedKVList::from(o!("raft_id" => 7));
         let values = slog::b!("term" => 3);
-        let place = slog::record_static!(Level::Info, "");
-        let line = text(&Record::new(&place, &format_args!("became leader"), values), &list);
+        let location = slog::record_static!(Level::Info, "");
+        let line = text(&Record::new(&location, &format_args!("became leader"), values), &list);
         assert_eq!(line, "became leader term=3 raft_id=7");
     }
 }

@@ -66,7 +66,7 @@ pub(crate) struct RaftCallbacks {
 #[derive(Debug, Clone)]
 pub(crate) struct Checkpoint {
     pub(crate) state: Arc<ControlState>,
-    pub(crate) place: raftpb::SnapshotMetadata,
+    pub(crate) path: raftpb::SnapshotMetadata,
 }
 
 impl Host for RaftCallbacks {
@@ -90,7 +90,7 @@ impl Host for RaftCallbacks {
         }
     }
 
-    fn has_room(&self) -> bool {
+    fn require_free_space(&self) -> bool {
         !self.to_applier.is_full()
     }
 
@@ -116,12 +116,12 @@ impl RaftCallbacks {
     /// enough or it cannot be encoded.
     fn fill(&self, message: &mut raftpb::Message) -> bool {
         let checkpoint = self.shared.checkpoint.lock().clone();
-        let Some(Checkpoint { state, place }) = checkpoint else { return false };
-        if place.index < message.snapshot.metadata.index {
+        let Some(Checkpoint { state, path }) = checkpoint else { return false };
+        if path.index < message.snapshot.metadata.index {
             return false;
         }
         let Ok(bytes) = serde_json::to_vec(&*state) else { return false };
-        message.snapshot = raftpb::Snapshot { data: Some(bytes.into()), metadata: place };
+        message.snapshot = raftpb::Snapshot { data: Some(bytes.into()), metadata: path };
         true
     }
 }
@@ -165,7 +165,7 @@ pub(crate) struct Applier {
 impl Applier {
     pub(crate) fn spawn(self, work: Receiver<Apply>) -> Result<(), ControlError> {
         let thread = std::thread::Builder::new().name("control-apply".to_owned());
-        thread.spawn(move || self.run(&work)).map_err(ControlError::Look)?;
+        thread.spawn(move || self.run(&work)).map_err(ControlError::Inspect)?;
         Ok(())
     }
 
@@ -195,9 +195,9 @@ impl Applier {
         Ok(())
     }
 
-    fn publish(&self, place: raftpb::SnapshotMetadata) -> Arc<ControlState> {
+    fn publish(&self, path: raftpb::SnapshotMetadata) -> Arc<ControlState> {
         let state = Arc::new(self.state.clone());
-        *self.shared.checkpoint.lock() = Some(Checkpoint { state: state.clone(), place });
+        *self.shared.checkpoint.lock() = Some(Checkpoint { state: state.clone(), path });
         self.shared.publish.send_replace(state.clone());
         state
     }

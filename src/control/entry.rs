@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use base::{ClusterId, MemberId};
-use lineage::{Attempt, Choice, FenceOrder};
+use lineage::{Attempt, Choice, FenceRequest};
 use serde::{Deserialize, Serialize};
 use spec::{Goal, Launch, Lineage, Relocation, first_incarnation};
 
@@ -18,8 +18,8 @@ use crate::{
 
 /// The highest entry version that this build reads and writes.
 pub const ENTRY_VERSION: u32 = 15;
-/// The entry version that introduced [`Trial`].
-pub const TRIAL_VERSION: u32 = 6;
+/// The entry version that introduced [`UnconfirmedRestart`].
+pub const UNCONFIRMED_RESTART_VERSION: u32 = 6;
 /// The entry version that introduced [`Task::Convert`].
 pub const CONVERSION_VERSION: u32 = 14;
 /// The entry version that every compatible build understands.
@@ -129,7 +129,8 @@ pub enum Entry {
     },
     /// A node's data was archived while its cluster is being destroyed. Resets the node's record.
     /// Since version 4.
-    PutAway {
+    #[serde(rename = "put-away")]
+    Archived {
         node: String,
         /// The path of the archived data directory; `None` if the node had none.
         archived: Option<String>,
@@ -137,7 +138,8 @@ pub enum Entry {
     /// The cluster has been destroyed permanently. Since version 4.
     LineageEnded,
     /// Records a notable event, such as a node's exit, in the journal.
-    Happened {
+    #[serde(rename = "happened")]
+    Event {
         /// Empty if the event concerns the agent itself.
         node: String,
         text: String,
@@ -155,9 +157,15 @@ pub enum Entry {
     Resumed,
     /// A node is about to be restarted with a new configuration, which may be rolled back. Since
     /// version 6.
-    Trial { node: String, trial: Trial },
-    /// A [`Trial`] has finished or failed. Since version 6.
-    TrialEnded { node: String, end: TrialEnd },
+    #[serde(rename = "trial")]
+    UnconfirmedRestart {
+        node: String,
+        #[serde(rename = "trial")]
+        unconfirmed: UnconfirmedRestart,
+    },
+    /// A [`UnconfirmedRestart`] has finished or failed. Since version 6.
+    #[serde(rename = "trial-ended")]
+    RestartConcluded { node: String, end: RestartOutcome },
     /// A step of a recovery. Since version 7.
     Recovery(RecoveryEntry),
     /// The result of a backup. Since version 9.
@@ -174,7 +182,8 @@ pub enum Entry {
     AutoReplaced { node: String, why: String },
     /// An operator abandoned the previous control group after it lost quorum permanently. Since
     /// version 7.
-    GroupGivenUp {
+    #[serde(rename = "group-given-up")]
+    GroupAbandoned {
         /// The abandoned group's ID.
         group: u64,
         reason: String,
@@ -205,14 +214,16 @@ pub enum Entry {
         entry_version: u32,
     },
     /// Assigns a task for a node to the agent on its host. Since version 2.
-    Order {
+    #[serde(rename = "order")]
+    Task {
         node: String,
         /// Empty for an embedded agent.
         host: String,
         task: Task,
     },
     /// A task succeeded, failed or was withdrawn. Since version 2.
-    OrderDone {
+    #[serde(rename = "order-done")]
+    TaskDone {
         node: String,
         /// The task's sequence number.
         id: u64,
@@ -247,7 +258,7 @@ pub enum GoalOutcome {
 
 /// An unconfirmed restart: the node runs a new configuration and is rolled back if it fails.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trial {
+pub struct UnconfirmedRestart {
     /// The last configuration known to work.
     pub before: Launch,
     /// How long the node must stay healthy, in milliseconds. `None` if becoming healthy is enough.
@@ -261,10 +272,10 @@ pub struct Trial {
     pub failure: Option<String>,
 }
 
-/// The outcome of a [`Trial`].
+/// The outcome of a [`UnconfirmedRestart`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "end", rename_all = "kebab-case")]
-pub enum TrialEnd {
+pub enum RestartOutcome {
     /// The node stayed healthy and keeps the new configuration.
     Kept,
     /// The node failed. The trial stays open until the rollback completes.
@@ -324,7 +335,7 @@ pub enum Task {
     },
     /// Stop the node, fence it for a recovery attempt and report the state of its data. Since
     /// version 7.
-    Fence { order: FenceOrder },
+    Fence { order: FenceRequest },
     /// Durably accept the seed chosen by the attempt that fenced this node. Since version 7.
     Accept { attempt: Attempt, choice: Choice },
     /// Build a snapshot file from the seed's data directory and its entire log, without modifying
@@ -388,8 +399,8 @@ pub struct Defragmentation {
 impl Entry {
     /// Creates a journal entry that concerns no particular node.
     #[must_use]
-    pub fn happened(text: String) -> Self {
-        Self::Happened { node: String::new(), text, restarts: 0, ended_run: None }
+    pub fn event(text: String) -> Self {
+        Self::Event { node: String::new(), text, restarts: 0, ended_run: None }
     }
 
     /// Returns the lowest version that can represent this entry, so that older builds can read as
@@ -397,22 +408,22 @@ impl Entry {
     #[must_use]
     pub fn version(&self) -> u32 {
         match self {
-            Self::Divergence { .. } | Self::Order { task: Task::StartUnchecked, .. } => 12,
+            Self::Divergence { .. } | Self::Task { task: Task::StartUnchecked, .. } => 12,
             Self::Recovery(entry) if entry.needs_repair_version() => REPAIR_VERSION,
             Self::Recovery(entry) if entry.needs_stock_version() => STOCK_VERSION,
             Self::Recovery(entry) if entry.needs_salvage_version() => SALVAGE_VERSION,
-            Self::Order { task: Task::Convert { .. }, .. } => CONVERSION_VERSION,
+            Self::Task { task: Task::Convert { .. }, .. } => CONVERSION_VERSION,
             Self::Defragmentation { .. } => REPAIR_VERSION,
             Self::Trust(_) => TRUST_VERSION,
             Self::RestoreAwaited => 10,
             Self::Backup(_) => 9,
-            Self::Recovery(RecoveryEntry::Begin { question, .. }) if question.restores() => 9,
+            Self::Recovery(RecoveryEntry::Begin { request, .. }) if request.restores() => 9,
             Self::Adopted { .. } | Self::Released { .. } => 8,
             Self::Recovery(_)
-            | Self::GroupGivenUp { .. }
+            | Self::GroupAbandoned { .. }
             | Self::EpochUsed { .. }
             | Self::AutoReplaced { .. }
-            | Self::Order {
+            | Self::Task {
                 task:
                     Task::Fence { .. }
                     | Task::Accept { .. }
@@ -421,22 +432,23 @@ impl Entry {
                     | Task::Install { .. },
                 ..
             } => 7,
-            Self::Trial { .. }
-            | Self::TrialEnded { .. }
+            Self::UnconfirmedRestart { .. }
+            | Self::RestartConcluded { .. }
             | Self::Settled { rolled_back: Some(_), .. } => 6,
-            Self::Order { task: Task::Move { .. }, .. }
-            | Self::OrderDone { untouched: true, .. } => 5,
+            Self::Task { task: Task::Move { .. }, .. } | Self::TaskDone { untouched: true, .. } => {
+                5
+            }
             Self::Goal(goal) if goal.keeps_settings() => REPAIR_VERSION,
             Self::Goal(Goal::Converge(options)) if !options.only.is_empty() => 7,
-            Self::PutAway { .. } | Self::LineageEnded | Self::Goal(Goal::Destroy { .. }) => 4,
+            Self::Archived { .. } | Self::LineageEnded | Self::Goal(Goal::Destroy { .. }) => 4,
             Self::Paused { .. }
-            | Self::Order { task: Task::Hook(_) | Task::Start { launch: Some(_), .. }, .. }
+            | Self::Task { task: Task::Hook(_) | Task::Start { launch: Some(_), .. }, .. }
             | Self::Resumed
             | Self::Settled { outcome: GoalOutcome::Postponed, .. } => 3,
             Self::LeaderElected { .. }
             | Self::Agent { .. }
-            | Self::Order { .. }
-            | Self::OrderDone { .. }
+            | Self::Task { .. }
+            | Self::TaskDone { .. }
             | Self::Joined { .. }
             | Self::Promoted { .. }
             | Self::Left { .. }

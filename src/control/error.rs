@@ -35,7 +35,7 @@ pub enum ControlError {
     NotAlone { root: PathBuf },
     /// An I/O error in the control directory.
     #[error("cannot access the control state")]
-    Look(#[source] io::Error),
+    Inspect(#[source] io::Error),
     /// The log or a snapshot cannot be read or written.
     #[error("cannot read or write the control log")]
     Log(#[source] WalError),
@@ -90,7 +90,7 @@ impl ControlError {
     /// Whether the entry had no effect because another agent is the leader. The caller can retry
     /// with that agent.
     #[must_use]
-    pub fn is_astray(&self) -> bool {
+    pub fn is_not_leader(&self) -> bool {
         matches!(self, Self::NotLeading | Self::Rejected(Rejected::Deposed { .. }))
     }
 

@@ -34,7 +34,7 @@ use crate::{
     local_agent::{self, LocalAgent},
     mark::{ControlMark, Marks},
     state::ControlState,
-    storage::{Layout, Opened, given_up::GivenUp},
+    storage::{Layout, Opened, abandoned::AbandonedGroup},
 };
 
 /// The raft tick of an embedded agent. It has no peers to time out on, so a slow tick saves
@@ -397,7 +397,7 @@ impl Control {
             return Ok(false);
         };
         let reason = "this host was rolled back".to_owned();
-        GivenUp::new(group, None, reason, base::unix_ms(clock.wall()))
+        AbandonedGroup::new(group, None, reason, base::unix_ms(clock.wall()))
             .write(&**disk, &layout.root)?;
         Ok(true)
     }
@@ -417,7 +417,7 @@ impl Control {
 
 /// The entry that an embedded agent commits at startup.
 fn begins() -> Entry {
-    Entry::happened(format!("agent {} started", crate::BUILD))
+    Entry::event(format!("agent {} started", crate::BUILD))
 }
 
 impl Group {

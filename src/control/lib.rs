@@ -38,7 +38,7 @@ pub use backup::{BackupEntry, BackupFailure, BackupRecord, TakenBackup};
 pub use divergence::{DIVERGENCE_VERSION, Divergence, DivergenceEntry, Finding};
 pub use entry::{
     CONVERSION_VERSION, Defragmentation, ENTRY_VERSION, Entry, Envelope, GoalOutcome, HookCall,
-    TRIAL_VERSION, Task, Trial, TrialEnd,
+    RestartOutcome, Task, UNCONFIRMED_RESTART_VERSION, UnconfirmedRestart,
 };
 pub use error::ControlError;
 #[cfg(feature = "simulation")]
@@ -48,11 +48,11 @@ pub use local_agent::{Contact, GroupProposal, GroupStatus, LocalAgent};
 pub use mark::{ControlMark, Marks};
 pub use state::{
     BootstrapPhase, ControlState, LineageRecord, NodeRecord, Replacement,
-    agents::{AgentRecord, Conversion, GroupRecord, OrderRecord},
+    agents::{AgentRecord, Conversion, GroupRecord, TaskRecord},
     events::Event,
     lineage::{NOT_ARCHIVED, Settled},
 };
-pub use storage::given_up::GivenUp;
+pub use storage::abandoned::AbandonedGroup;
 pub use trust::{TrustEntry, TrustRecord};
 
 /// The name of this build: `ETCD_MANAGER_BUILD` if it was set at compile time, else the version.

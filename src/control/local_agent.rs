@@ -224,8 +224,8 @@ pub(crate) fn write(
     local: &LocalAgent,
 ) -> Result<(), ControlError> {
     let bytes = serde_json::to_vec(local).map_err(ControlError::Encode)?;
-    disk.create_dir_all(control).map_err(ControlError::Look)?;
-    disk::replace_checked(disk, &path(control), &bytes).map_err(ControlError::Look)
+    disk.create_dir_all(control).map_err(ControlError::Inspect)?;
+    disk::replace_checked(disk, &path(control), &bytes).map_err(ControlError::Inspect)
 }
 
 #[cfg(test)]

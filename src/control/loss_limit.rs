@@ -13,19 +13,19 @@ impl Recovery {
     /// Returns the reason why recovering with `salvage` needs an operator's decision, if it does.
     #[must_use]
     pub fn refusal(&self, salvage: &Salvage) -> Option<String> {
-        let question = &self.question;
-        question.loss_max?;
+        let request = &self.request;
+        request.loss_max?;
         // A dry run shows a gap in advance. A number of log entries does not express consent to
         // weaker access control, or to a loss that only reading the files has revealed.
-        let stops = |it: &&Objection| !question.by_hand || !matches!(it, Objection::Gap { .. });
+        let stops = |it: &&Objection| !request.manual || !matches!(it, Objection::Gap { .. });
         let reasons: Vec<String> =
             salvage.objections.iter().filter(stops).map(ToString::to_string).collect();
         if reasons.is_empty() {
-            return question.excess(salvage.remaining(self.chosen.as_ref()?.loss));
+            return request.excess(salvage.remaining(self.chosen.as_ref()?.loss));
         }
-        let lost = question.confirmed.iter().filter_map(|member| question.voters.get(member));
+        let lost = request.confirmed.iter().filter_map(|member| request.voters.get(member));
         let lost: BTreeSet<String> =
-            lost.map(|asked| format!(" --confirm-lost {}", asked.host)).collect();
+            lost.map(|location| format!(" --confirm-lost {}", location.host)).collect();
         Some(format!(
             "{}. `etcd-manager report {}` shows the evidence. To recover anyway, run `etcd-manager recover --yes --accept-loss any{}`",
             reasons.join("; "),
@@ -46,7 +46,7 @@ impl RecoveryRequest {
             Loss::Unknown => allowed == ANY_AMOUNT,
         };
         (!is_within).then(|| {
-            if self.by_hand {
+            if self.manual {
                 return format!(
                     "the possible data loss ({loss}) may exceed the accepted limit of {allowed} \
                      entries"

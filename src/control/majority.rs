@@ -25,7 +25,7 @@ pub enum Voter {
     /// The agent's build does not support control group recovery.
     Outdated { build: String },
     /// The host's agent is unreachable.
-    Silent {
+    Unreachable {
         /// The error from contacting it.
         reason: String,
     },
@@ -54,7 +54,7 @@ pub enum Verdict {
 /// Every unreachable voter must be confirmed lost (R1). A majority of confirmations is not enough:
 /// if one of three hosts is dead and the other two are partitioned, both could count the dead host
 /// and start separate groups.
-pub fn judge(voters: &BTreeMap<u64, (String, Voter)>, further: &[(String, Voter)]) -> Verdict {
+pub fn evaluate(voters: &BTreeMap<u64, (String, Voter)>, further: &[(String, Voter)]) -> Verdict {
     let answering = voters.iter().filter_map(|(member, (_, voter))| match voter {
         // An agent with an empty log cannot continue the group.
         Voter::Answers { last } if last.1 > 0 => Some((*last, *member)),
@@ -105,7 +105,7 @@ fn obstacle(host: &str, voter: &Voter) -> Option<String> {
                  recovery. Upgrade it"
             )
         }
-        Voter::Silent { reason } => format!(
+        Voter::Unreachable { reason } => format!(
             "the agent on {host} is unreachable ({reason}). Start it, or pass `--confirm-lost \
              {host}` if that host is permanently off"
         ),
@@ -118,33 +118,33 @@ mod tests {
 
     const LAST: Voter = Voter::Answers { last: (2, 9) };
 
-    fn judged(voters: &[Voter]) -> Verdict {
+    fn evaluated(voters: &[Voter]) -> Verdict {
         let named =
             |(member, voter): (u64, &Voter)| (member, (format!("h{member}"), voter.clone()));
-        judge(&(1..).zip(voters).map(named).collect(), &[])
+        evaluate(&(1..).zip(voters).map(named).collect(), &[])
     }
 
-    fn silent() -> Voter {
-        Voter::Silent { reason: "refused".to_owned() }
+    fn unreachable() -> Voter {
+        Voter::Unreachable { reason: "refused".to_owned() }
     }
 
     #[test]
     fn a_responding_majority_needs_no_recovery() {
-        assert_eq!(judged(&[LAST, LAST, silent()]), Verdict::Majority);
-        assert_eq!(judged(&[LAST]), Verdict::Majority);
-        let half = judged(&[LAST, LAST, silent(), silent()]);
+        assert_eq!(evaluated(&[LAST, LAST, unreachable()]), Verdict::Majority);
+        assert_eq!(evaluated(&[LAST]), Verdict::Majority);
+        let half = evaluated(&[LAST, LAST, unreachable(), unreachable()]);
         assert!(matches!(half, Verdict::Wait(_)), "half of them is none");
     }
 
     #[test]
     fn an_unreachable_agent_is_not_assumed_dead() {
-        let Verdict::Wait(missing) = judged(&[LAST, Voter::Lost, silent()]) else {
+        let Verdict::Wait(missing) = evaluated(&[LAST, Voter::Lost, unreachable()]) else {
             panic!("the third may have done the same");
         };
         assert_eq!(missing.len(), 1);
         assert!(missing[0].contains("--confirm-lost h3"), "{missing:?}");
         for gone in [Voter::Lost, Voter::Replaced] {
-            assert_eq!(judged(&[LAST, Voter::Replaced, gone]), Verdict::Successor(1));
+            assert_eq!(evaluated(&[LAST, Voter::Replaced, gone]), Verdict::Successor(1));
         }
     }
 
@@ -152,9 +152,9 @@ mod tests {
     fn the_agent_with_the_newest_log_starts_the_new_group() {
         let (older, newer) = (Voter::Answers { last: (2, 90) }, Voter::Answers { last: (3, 9) });
         let voters = [older, newer, Voter::Lost, Voter::Lost, Voter::Replaced];
-        assert_eq!(judged(&voters), Verdict::Successor(2));
+        assert_eq!(evaluated(&voters), Verdict::Successor(2));
         let nothing = Voter::Answers { last: (0, 0) };
-        let Verdict::Wait(missing) = judged(&[nothing, Voter::Lost, Voter::Lost]) else {
+        let Verdict::Wait(missing) = evaluated(&[nothing, Voter::Lost, Voter::Lost]) else {
             panic!("it knows nothing");
         };
         assert!(missing[0].contains("no voting agent"), "{missing:?}");
@@ -169,13 +169,13 @@ mod tests {
             (Voter::Readmitted, "under a new ID"),
             (Voter::Outdated { build: "0.1".to_owned() }, "Upgrade it"),
         ] {
-            let Verdict::Wait(missing) = judged(&[LAST, voter.clone(), Voter::Lost]) else {
+            let Verdict::Wait(missing) = evaluated(&[LAST, voter.clone(), Voter::Lost]) else {
                 panic!("{voter:?}");
             };
             assert!(missing[0].contains(word), "{missing:?}");
             let voters = [(1, ("h1".to_owned(), LAST)), (2, ("h3".to_owned(), Voter::Lost))].into();
             let further = [("h2".to_owned(), voter)];
-            assert!(matches!(judge(&voters, &further), Verdict::Wait(_)), "{further:?}");
+            assert!(matches!(evaluate(&voters, &further), Verdict::Wait(_)), "{further:?}");
         }
     }
 }

@@ -68,7 +68,7 @@ impl Marks {
 
     /// Writes the initial mark of a new member. Call this before writing the member's record.
     pub(crate) fn begin(&self, member: u64) -> Result<(), ControlError> {
-        self.write(&ControlMark::of(member, 0, 0)).map_err(ControlError::Look)
+        self.write(&ControlMark::of(member, 0, 0)).map_err(ControlError::Inspect)
     }
 }
 
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_older_log_or_an_earlier_life_is_found_out() {
+    fn an_older_log_or_an_earlier_lifetime_is_found_out() {
         let mark = ControlMark::of(7, 3, 20);
         assert!(!mark.shows_rollback(7, Some((3, 20))));
         assert!(!mark.shows_rollback(7, Some((4, 25))), "the mark may lag");

@@ -42,15 +42,17 @@ pub struct Recovery {
     /// The attempt that hosts are fenced for.
     pub attempt: Attempt,
     /// The request that started the recovery.
-    pub question: RecoveryRequest,
+    #[serde(rename = "question")]
+    pub request: RecoveryRequest,
     /// Wall time of the start, in milliseconds since 1970.
-    pub begun_ms: u64,
+    #[serde(rename = "begun_ms")]
+    pub started_ms: u64,
     pub phase: Phase,
     /// The report about each voter.
     pub words: BTreeMap<MemberId, VoterReport>,
     /// The chosen seed and the possible data loss.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub chosen: Option<Chosen>,
+    pub chosen: Option<SeedChoice>,
     /// Voters whose hosts have accepted the choice, durably.
     #[serde(default)]
     pub accepted: BTreeSet<MemberId>,
@@ -68,7 +70,7 @@ pub struct Recovery {
     pub built: BTreeMap<String, Built>,
     /// The events of this recovery, oldest first.
     #[serde(default)]
-    pub timeline: Vec<Told>,
+    pub timeline: Vec<TimelineEvent>,
     /// Wall time of the end, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_ms: Option<u64>,
@@ -83,12 +85,13 @@ pub struct RecoveryRequest {
     /// The reason for the recovery.
     pub why: String,
     /// Whether an operator requested it. False for an automatic recovery.
-    pub by_hand: bool,
+    #[serde(rename = "by_hand")]
+    pub manual: bool,
     /// The maximum number of log entries that may be lost. `None` accepts any loss, even an unknown
     /// one.
     pub loss_max: Option<u64>,
     /// The voters according to the manager's records, with their nodes and hosts.
-    pub voters: BTreeMap<MemberId, Asked>,
+    pub voters: BTreeMap<MemberId, VoterLocation>,
     /// Voters whose hosts are confirmed to be permanently off.
     #[serde(default)]
     pub confirmed: BTreeSet<MemberId>,
@@ -121,7 +124,7 @@ pub struct SnapshotFile {
 
 /// The node and host of a voter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Asked {
+pub struct VoterLocation {
     pub node: String,
     /// Empty for an embedded agent.
     pub host: String,
@@ -149,7 +152,7 @@ pub enum Phase {
 
 /// The result of choosing a seed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Chosen {
+pub struct SeedChoice {
     /// The new cluster generation and its seed.
     pub choice: Choice,
     /// The possible data loss.
@@ -190,7 +193,7 @@ pub enum Built {
 
 /// An event in a recovery's timeline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Told {
+pub struct TimelineEvent {
     /// Wall time, in milliseconds since 1970.
     pub at_ms: u64,
     pub text: String,
@@ -211,7 +214,7 @@ impl Phase {
 
     /// Returns the phase's name.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Gathering => "gathering",
             Self::Chosen => "chosen",
@@ -227,15 +230,17 @@ impl Recovery {
     /// Whether this recovery has yet to open and relies on `host` being permanently off.
     #[must_use]
     pub fn counts_on_loss_of(&self, host: &str) -> bool {
-        let RecoveryRequest { confirmed, voters, .. } = &self.question;
-        let is_there = |member| voters.get(member).is_some_and(|asked: &Asked| asked.host == host);
+        let RecoveryRequest { confirmed, voters, .. } = &self.request;
+        let is_there = |member| {
+            voters.get(member).is_some_and(|location: &VoterLocation| location.host == host)
+        };
         matches!(self.phase, Phase::Gathering | Phase::Chosen) && confirmed.iter().any(is_there)
     }
 
     /// Returns the evidence gathered so far.
     #[must_use]
     pub fn evidence(&self) -> Evidence {
-        evidence(&self.question, self.attempt, self.words.clone())
+        evidence(&self.request, self.attempt, self.words.clone())
     }
 
     /// Returns the chosen seed and generation, if any.
@@ -247,7 +252,7 @@ impl Recovery {
     /// Whether the voter's host has reported or is confirmed lost.
     #[must_use]
     pub fn has_heard(&self, member: MemberId) -> bool {
-        self.words.get(&member).is_some_and(|word| !matches!(word, VoterReport::Silent { .. }))
+        self.words.get(&member).is_some_and(|word| !matches!(word, VoterReport::Unreachable { .. }))
     }
 
     /// The highest revision that is known to have been committed, by the voters' high-water marks and by backups and deltas.
@@ -255,7 +260,7 @@ impl Recovery {
     pub fn highest_revision(&self) -> i64 {
         let marks = self.words.values().filter_map(|word| match word {
             VoterReport::Attested(word) => word.mark.map(|mark| mark.revision.get()),
-            VoterReport::Confirmed { .. } | VoterReport::Silent { .. } => None,
+            VoterReport::Confirmed { .. } | VoterReport::Unreachable { .. } => None,
         });
         marks.chain(self.salvage.as_ref().map(Salvage::highest)).max().unwrap_or_default()
     }
@@ -263,8 +268,8 @@ impl Recovery {
     /// Returns the member ID that `node` had in the old generation.
     #[must_use]
     pub fn member_of(&self, node: &str) -> Option<MemberId> {
-        let mut voters = self.question.voters.iter();
-        voters.find(|(_, asked)| asked.node == node).map(|(member, _)| *member)
+        let mut voters = self.request.voters.iter();
+        voters.find(|(_, location)| location.node == node).map(|(member, _)| *member)
     }
 }
 
@@ -295,7 +300,7 @@ impl RecoveryRequest {
             |member| !matches!(evidence.class(member), Class::Unknown(_) | Class::Fenced);
         let mut voters = self.voters.iter();
         let (member, _) =
-            voters.find(|(member, asked)| asked.host == file.host && is_there(**member))?;
+            voters.find(|(member, location)| location.host == file.host && is_there(**member))?;
         let may = if file.restores { lineage::may_restore } else { lineage::lacks_only_a_log };
         may(evidence).then_some((file, *member))
     }
@@ -312,20 +317,20 @@ impl fmt::Display for SnapshotFile {
 /// evidence also lists the voters from the manager's records.
 #[must_use]
 pub fn evidence(
-    question: &RecoveryRequest,
+    request: &RecoveryRequest,
     attempt: Attempt,
     words: BTreeMap<MemberId, VoterReport>,
 ) -> Evidence {
-    let is_confirmed = !question.confirmed.is_empty() || question.trust == RecordTrust::Confirmed;
+    let is_confirmed = !request.confirmed.is_empty() || request.trust == RecordTrust::Confirmed;
     let listed = is_confirmed.then(|| Configuration {
         index: base::Index::default(),
         term: base::Term::default(),
-        voters: question.voters.keys().copied().collect(),
+        voters: request.voters.keys().copied().collect(),
         learners: BTreeSet::new(),
     });
     let newest = words.values().filter_map(|word| match word {
         VoterReport::Attested(word) => word.configurations.iter().max(),
-        VoterReport::Confirmed { .. } | VoterReport::Silent { .. } => None,
+        VoterReport::Confirmed { .. } | VoterReport::Unreachable { .. } => None,
     });
     // The manager's list is at least as recent as any configuration that a voter reported.
     let listed = listed.map(|listed| match newest.max() {
@@ -333,13 +338,13 @@ pub fn evidence(
         None => listed,
     });
     Evidence {
-        cluster: question.cluster,
-        replaces: question.replaces,
+        cluster: request.cluster,
+        replaces: request.replaces,
         attempt,
         words,
         listed,
-        restart_failed: question.restart_failed,
-        trust: question.trust,
+        restart_failed: request.restart_failed,
+        trust: request.trust,
     }
 }
 
@@ -350,12 +355,17 @@ pub fn evidence(
 pub enum RecoveryEntry {
     /// Starts a recovery. Rejected if another is in progress, or unless the epoch is higher than
     /// every epoch used before.
-    Begin { attempt: Attempt, question: RecoveryRequest },
+    Begin {
+        attempt: Attempt,
+        #[serde(rename = "question")]
+        request: RecoveryRequest,
+    },
     /// A host has stopped and fenced its node, and reports on its data. Proposed by that host's
     /// agent.
     Attested { attempt: Attempt, member: MemberId, attestation: Box<Attestation> },
     /// A voter's host is unreachable.
-    Silent {
+    #[serde(rename = "silent")]
+    Unreachable {
         attempt: Attempt,
         member: MemberId,
         /// The error from contacting it.
@@ -415,13 +425,14 @@ pub enum RecoveryEntry {
     /// Ends a recovery whose new generation does not serve. Since version 15.
     Failed { attempt: Attempt, reason: String },
     /// Adds a note to the timeline.
-    Told { attempt: Attempt, text: String },
+    #[serde(rename = "told")]
+    TimelineEvent { attempt: Attempt, text: String },
 }
 
 impl RecoveryEntry {
     /// Whether only agents of [`REPAIR_VERSION`] understand it.
     pub(crate) const fn needs_repair_version(&self) -> bool {
-        matches!(self, Self::Begin { question, .. } if !question.trust.is_strict())
+        matches!(self, Self::Begin { request, .. } if !request.trust.is_strict())
             || matches!(self, Self::Failed { .. })
     }
 
@@ -445,7 +456,7 @@ impl RecoveryEntry {
         match self {
             Self::Begin { attempt, .. }
             | Self::Attested { attempt, .. }
-            | Self::Silent { attempt, .. }
+            | Self::Unreachable { attempt, .. }
             | Self::Chosen { attempt, .. }
             | Self::Accepted { attempt, .. }
             | Self::Flushed { attempt, .. }
@@ -458,7 +469,7 @@ impl RecoveryEntry {
             | Self::Closed { attempt, .. }
             | Self::Failed { attempt, .. }
             | Self::Abort { attempt, .. }
-            | Self::Told { attempt, .. } => *attempt,
+            | Self::TimelineEvent { attempt, .. } => *attempt,
         }
     }
 }

@@ -11,13 +11,14 @@ pub const SALVAGE_VERSION: u32 = 12;
 
 /// The revisions of the replaced epoch that one backup directory or object store covers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SourceReach {
+pub struct SourceCoverage {
     /// The host and directory, or the URL.
     pub source: String,
     /// The revision of its newest backup.
     pub backup: Option<i64>,
     /// The highest revision that this source alone can restore.
-    pub reach: Option<i64>,
+    #[serde(rename = "reach")]
+    pub restorable_to: Option<i64>,
     /// The highest revision in any of its files.
     pub highest: Option<i64>,
 }
@@ -34,7 +35,7 @@ pub struct Dated {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Salvage {
     /// The backup directories and object stores that were listed.
-    pub sources: Vec<SourceReach>,
+    pub sources: Vec<SourceCoverage>,
     /// The hosts, directories and stores that could not be listed, and why.
     pub unread_sources: Vec<String>,
     /// The revision at the end of the seed's log.
@@ -90,13 +91,16 @@ impl fmt::Display for Salvage {
     }
 }
 
-impl fmt::Display for SourceReach {
+impl fmt::Display for SourceCoverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: ", self.source)?;
-        match (self.backup, self.reach, self.highest) {
-            (Some(backup), Some(reach), highest) => {
-                write!(f, "backup at revision {backup}, restorable up to revision {reach}")?;
-                let beyond = highest.filter(|highest| *highest > reach);
+        match (self.backup, self.restorable_to, self.highest) {
+            (Some(backup), Some(restorable_to), highest) => {
+                write!(
+                    f,
+                    "backup at revision {backup}, restorable up to revision {restorable_to}"
+                )?;
+                let beyond = highest.filter(|highest| *highest > restorable_to);
                 beyond.map_or(Ok(()), |highest| write!(f, ", and after a gap up to {highest}"))
             }
             (_, _, Some(highest)) => write!(f, "no usable backup, deltas up to revision {highest}"),

@@ -17,15 +17,15 @@ use std::{
 
 use base::{ClusterId, MemberId};
 use serde::{Deserialize, Serialize};
-use spec::{Ancestry, ApplyOptions, DataPlace, Goal, Lineage, Relocation};
+use spec::{Ancestry, ApplyOptions, DataPaths, Goal, Lineage, Relocation};
 
 use crate::{
     backup::{BackupEntry, BackupRecord},
     divergence::Divergence,
-    entry::{Defragmentation, ENTRY_VERSION, Entry, Envelope, Trial, is_zero},
+    entry::{Defragmentation, ENTRY_VERSION, Entry, Envelope, UnconfirmedRestart, is_zero},
     recovery::Recovery,
     state::{
-        agents::{Conversion, GroupRecord, OrderEnd, OrderRecord, Pause},
+        agents::{Conversion, GroupRecord, Pause, TaskEnd, TaskRecord},
         events::Event,
         lineage::{Destroyed, Settled},
     },
@@ -89,7 +89,8 @@ pub struct ControlState {
     /// refused. Builds before entry version 6 do not track it. A plan is then validated as if no
     /// step had run, which is stricter.
     #[serde(default)]
-    pub begun_revision: u64,
+    #[serde(rename = "begun_revision")]
+    pub started_revision: u64,
     /// Set while cluster changes are paused.
     pub paused: Option<Pause>,
     /// The last cluster that was destroyed or released. Its spec no longer applies.
@@ -129,9 +130,11 @@ pub struct ControlState {
     /// The agents and their leader.
     pub group: GroupRecord,
     /// The pending task of each node.
-    pub orders: BTreeMap<String, OrderRecord>,
+    #[serde(rename = "orders")]
+    pub tasks: BTreeMap<String, TaskRecord>,
     /// The sequence number of the latest task.
-    pub order_number: u64,
+    #[serde(rename = "order_number")]
+    pub task_number: u64,
     /// The index of the last applied entry.
     pub applied: u64,
     /// The highest version of any applied entry. A build that does not understand this version must
@@ -191,7 +194,8 @@ pub enum BootstrapPhase {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {
     /// Whether the node should run. `Some(false)` if an operator stopped it; `None` if undecided.
-    pub wanted: Option<bool>,
+    #[serde(rename = "wanted")]
+    pub desired: Option<bool>,
     /// Automatic restarts since the last deliberate start.
     pub restarts: u64,
     /// The number of the last run whose exit is recorded; 0 if none.
@@ -209,10 +213,11 @@ pub struct NodeRecord {
     /// The host that the node was last started on; `None` for an embedded agent.
     pub host: Option<String>,
     /// The result of the node's last task.
-    pub order: Option<OrderEnd>,
+    pub order: Option<TaskEnd>,
     /// The node's unconfirmed restart, if any. Since version 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub trial: Option<Trial>,
+    #[serde(rename = "trial")]
+    pub unconfirmed: Option<UnconfirmedRestart>,
     /// The latest conversion of the node's data. Since version 14.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conversion: Option<Conversion>,
@@ -227,15 +232,15 @@ impl NodeRecord {
 
     /// Returns the last known location of the node's data, or `None` if it never had any.
     #[must_use]
-    pub fn place(&self) -> Option<DataPlace> {
+    pub fn paths(&self) -> Option<DataPaths> {
         let wal_dir = self.wal_dir.as_ref().map(Into::into);
-        Some(DataPlace { data_dir: self.data_dir.as_ref()?.into(), wal_dir })
+        Some(DataPaths { data_dir: self.data_dir.as_ref()?.into(), wal_dir })
     }
 
-    fn set_place(&mut self, place: &DataPlace) {
+    fn set_paths(&mut self, paths: &DataPaths) {
         let text = |dir: &Path| dir.to_string_lossy().into_owned();
-        self.data_dir = Some(text(&place.data_dir));
-        self.wal_dir = place.wal_dir.as_deref().map(text);
+        self.data_dir = Some(text(&paths.data_dir));
+        self.wal_dir = paths.wal_dir.as_deref().map(text);
         self.moving = None;
     }
 }
@@ -358,8 +363,8 @@ impl ControlState {
 
     /// Whether the node should be running.
     #[must_use]
-    pub fn is_wanted(&self, name: &str) -> bool {
-        self.node(name).is_some_and(|node| node.wanted == Some(true))
+    pub fn is_desired(&self, name: &str) -> bool {
+        self.node(name).is_some_and(|node| node.desired == Some(true))
     }
 
     fn apply_entry(&mut self, envelope: &Envelope) -> Result<(), Rejected> {
@@ -407,32 +412,32 @@ impl ControlState {
                 self.intent_is_direct = *direct;
                 self.intent_by = self.group.leader.map_or(0, |leader| leader.member);
                 self.intent_process = envelope.process_nonce;
-                self.note_begun();
+                self.note_started();
             }
-            Entry::Outcome { done, text } => {
-                self.note_outcome(envelope, *done, text);
-            }
+            Entry::Outcome { done, text } => self.note_outcome(envelope, *done, text),
             Entry::MemberSeen { .. }
             | Entry::Joined { .. }
             | Entry::Promoted { .. }
             | Entry::Left { .. }
-            | Entry::PutAway { .. }
-            | Entry::Happened { .. } => self.apply_node_entry(envelope)?,
+            | Entry::Archived { .. }
+            | Entry::Event { .. } => self.apply_node_entry(envelope)?,
             Entry::AutoReplaced { node, why } => self.note_replacement(envelope, node, why),
             Entry::LineageEnded | Entry::Released { .. } => self.end_lineage(envelope)?,
             Entry::Paused { .. } | Entry::Resumed => self.pause_or_resume(envelope),
-            Entry::Trial { .. } | Entry::TrialEnded { .. } => self.apply_trial(envelope),
+            Entry::UnconfirmedRestart { .. } | Entry::RestartConcluded { .. } => {
+                self.apply_restart(envelope);
+            }
             Entry::Recovery(entry) => self.apply_recovery(envelope, entry)?,
             Entry::Backup(entry) => self.note_backup(envelope.at_ms, entry),
             Entry::Defragmentation { running } => self.defragmentation.clone_from(running),
             Entry::Trust(entry) => self.trust.apply(entry),
             Entry::Divergence { node, entry } => self.apply_divergence(envelope, node, entry),
             Entry::LeaderElected { .. }
-            | Entry::GroupGivenUp { .. }
+            | Entry::GroupAbandoned { .. }
             | Entry::EpochUsed { .. }
             | Entry::Agent { .. }
-            | Entry::Order { .. }
-            | Entry::OrderDone { .. } => self.apply_group_entry(&envelope.entry)?,
+            | Entry::Task { .. }
+            | Entry::TaskDone { .. } => self.apply_group_entry(&envelope.entry)?,
         }
         Ok(())
     }
@@ -456,10 +461,10 @@ impl ControlState {
                 let archive = lineage::describe_archive(archived.as_deref());
                 self.log(envelope, node, format!("removed from the cluster; {archive}"));
             }
-            Entry::PutAway { node, archived } => {
+            Entry::Archived { node, archived } => {
                 self.note_archived(envelope, node, archived.as_deref())?;
             }
-            Entry::Happened { node, text, restarts, ended_run } => {
+            Entry::Event { node, text, restarts, ended_run } => {
                 if !node.is_empty() {
                     let state = self.node_mut(node);
                     state.restarts = *restarts;

@@ -1,7 +1,7 @@
 //! The control group's files in `STATE_DIR/control`: identity, log and snapshots. A missing or
 //! unreadable part of an existing state is an error, never a fresh start (R13).
 
-pub(crate) mod given_up;
+pub(crate) mod abandoned;
 
 use std::{
     path::{Path, PathBuf},
@@ -72,7 +72,7 @@ impl Layout {
     /// Whether there is no trace of an earlier control member.
     pub(crate) fn is_fresh(&self, disk: &dyn Disk) -> Result<bool, ControlError> {
         let identity = self.identity(disk)?;
-        let has_log = wal::exists(disk, &self.wal).map_err(ControlError::Look)?;
+        let has_log = wal::exists(disk, &self.wal).map_err(ControlError::Inspect)?;
         match (identity, has_log) {
             (Some(_) | None, true) => Ok(false),
             (Some(_), false) => Err(self.lost("the log is missing")),
@@ -86,10 +86,10 @@ impl Layout {
 
     fn has_nodes(&self, disk: &dyn Disk) -> Result<bool, ControlError> {
         let nodes = self.root.with_file_name("nodes");
-        if !disk.exists(&nodes).map_err(ControlError::Look)? {
+        if !disk.exists(&nodes).map_err(ControlError::Inspect)? {
             return Ok(false);
         }
-        Ok(!disk.list(&nodes).map_err(ControlError::Look)?.is_empty())
+        Ok(!disk.list(&nodes).map_err(ControlError::Inspect)?.is_empty())
     }
 
     fn lost(&self, what: &'static str) -> ControlError {
@@ -127,7 +127,7 @@ impl Layout {
         disk: &Arc<dyn Disk>,
         marks: &Marks,
     ) -> Result<(LocalAgent, Option<Opened>), ControlError> {
-        self.leave_given_up(disk, marks)?;
+        self.leave_abandoned(disk, marks)?;
         let (local, opened) = self.open_as_found(disk, marks)?;
         let log = opened.as_ref().map(|opened| {
             let durable = &opened.durable;
@@ -155,16 +155,16 @@ impl Layout {
     ) -> Result<LocalAgent, ControlError> {
         let archive = self.root.with_file_name("archive");
         let label = format!("control-{member:x}");
-        let place = disk::archive(&**disk, &self.root, &archive, &label);
-        let place = place.map_err(ControlError::Look)?;
+        let path = disk::archive(&**disk, &self.root, &archive, &label);
+        let path = path.map_err(ControlError::Inspect)?;
         tracing::warn!(
             "archived the control state in {}; this agent will ask to rejoin the control group \
              under a new ID",
-            place.display()
+            path.display()
         );
         let local = LocalAgent::fresh(true);
         marks.begin(local.member)?;
-        disk.create_dir_all(&self.root).map_err(ControlError::Look)?;
+        disk.create_dir_all(&self.root).map_err(ControlError::Inspect)?;
         local_agent::write(&**disk, &self.root, &local)?;
         Ok(local)
     }
@@ -174,7 +174,7 @@ impl Layout {
         disk: &Arc<dyn Disk>,
         marks: &Marks,
     ) -> Result<(LocalAgent, Option<Opened>), ControlError> {
-        let has_log = wal::exists(&**disk, &self.wal).map_err(ControlError::Look)?;
+        let has_log = wal::exists(&**disk, &self.wal).map_err(ControlError::Inspect)?;
         let Some(local) = local_agent::read(&**disk, &self.root)? else {
             if has_log || self.identity(&**disk)?.is_some() {
                 let opened = self.open(disk)?;
@@ -214,7 +214,7 @@ impl Layout {
                 "this agent has not joined a control group".to_owned(),
             ));
         };
-        if wal::exists(&**disk, &self.wal).map_err(ControlError::Look)? {
+        if wal::exists(&**disk, &self.wal).map_err(ControlError::Inspect)? {
             let (wal, replay, newest) = self.replay(disk)?;
             if replay.metadata.node_id != local.member {
                 return Err(self.lost("the agent record and the log belong to different agents"));
@@ -230,7 +230,7 @@ impl Layout {
             }
             return self.fill(disk, wal, local, group);
         }
-        disk.create_dir_all(&self.snap).map_err(ControlError::Look)?;
+        disk.create_dir_all(&self.snap).map_err(ControlError::Inspect)?;
         let metadata = walpb::Metadata { node_id: local.member, cluster_id: group };
         let wal =
             Wal::create(disk.clone(), &self.wal, metadata, config()).map_err(ControlError::Log)?;
@@ -267,7 +267,7 @@ impl Layout {
     }
 
     fn create(&self, disk: &Arc<dyn Disk>) -> Result<Opened, ControlError> {
-        disk.create_dir_all(&self.snap).map_err(ControlError::Look)?;
+        disk.create_dir_all(&self.snap).map_err(ControlError::Inspect)?;
         let member = rand::random_range(1..=u64::MAX);
         let metadata = walpb::Metadata { node_id: member, cluster_id: member };
         let wal =
@@ -302,7 +302,7 @@ impl Layout {
         let bytes = serde_json::to_vec(&identity).map_err(|source| {
             ControlError::NotUnderstood { path: self.identity.clone(), source }
         })?;
-        disk::replace_checked(disk, &self.identity, &bytes).map_err(ControlError::Look)
+        disk::replace_checked(disk, &self.identity, &bytes).map_err(ControlError::Inspect)
     }
 
     fn restart(&self, disk: &Arc<dyn Disk>) -> Result<Opened, ControlError> {

@@ -151,7 +151,7 @@ async fn perf(
         writes: rate * PERF_SECONDS,
         rate: Some(rate),
     };
-    Ok(load.write(context, size.clients).await?.judge(rate))
+    Ok(load.write(context, size.clients).await?.evaluate(rate))
 }
 
 async fn datascale(
@@ -271,7 +271,7 @@ impl Results {
     }
 
     /// Applies upstream's limits: 90% of the rate, 500 ms for the slowest write, 100 ms of deviation.
-    fn judge(&self, rate: u32) -> (Vec<String>, bool) {
+    fn evaluate(&self, rate: u32) -> (Vec<String>, bool) {
         let count = self.latencies.len() as f64;
         let mean = self.latencies.iter().sum::<f64>() / count.max(1.0);
         let squares =
@@ -313,7 +313,7 @@ mod tests {
     fn each_limit_fails_the_performance_check() {
         let passes = |latencies: &[f64], errors: &[(String, usize)]| {
             let errors = errors.iter().cloned().collect();
-            Results { latencies: latencies.to_vec(), errors, seconds: 1.0 }.judge(2).1
+            Results { latencies: latencies.to_vec(), errors, seconds: 1.0 }.evaluate(2).1
         };
         assert!(passes(&[0.01, 0.02], &[]));
         assert!(!passes(&[0.01], &[]));

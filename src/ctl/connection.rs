@@ -326,7 +326,7 @@ impl Client {
             return Ok(link);
         }
         loop {
-            let attempts = (0..self.addresses.len()).map(|index| Box::pin(self.reach(index)));
+            let attempts = (0..self.addresses.len()).map(|index| Box::pin(self.connect_to(index)));
             let (mut link, ..) = futures::future::select_all(attempts).await;
             match Box::pin(self.token(&link)).await {
                 Ok(token) => {
@@ -348,7 +348,7 @@ impl Client {
     }
 
     /// Tries one address until it answers. Warns once if that takes longer than any timeout would allow.
-    async fn reach(&self, index: usize) -> Link {
+    async fn connect_to(&self, index: usize) -> Link {
         if self.avoided.get() == Some(index) && self.addresses.len() > 1 {
             sleep(AVOIDANCE).await;
         }

@@ -122,10 +122,10 @@ pub(crate) struct Renewals<'a> {
 }
 
 impl<'a> Renewals<'a> {
-    /// The first renewal must succeed within `patience`.
-    pub(crate) fn new(client: &'a Client, id: i64, patience: Duration) -> Self {
+    /// The first renewal must succeed within `timeout`.
+    pub(crate) fn new(client: &'a Client, id: i64, timeout: Duration) -> Self {
         let now = Instant::now();
-        Self { client, id, due: now, deadline: now + patience }
+        Self { client, id, due: now, deadline: now + timeout }
     }
 
     /// Waits for the next renewal. `None` if the server reports that the lease is gone. Fails if no

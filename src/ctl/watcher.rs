@@ -112,10 +112,10 @@ impl<'a> Watcher<'a> {
             return self.stream.insert(stream).next().await?.ok_or_else(ended);
         };
         loop {
-            let asked = async { self.progress.as_mut()?.changed().await.ok() };
+            let requested = async { self.progress.as_mut()?.changed().await.ok() };
             tokio::select! {
                 response = stream.next() => return response?.ok_or_else(ended),
-                Some(()) = asked => {}
+                Some(()) = requested => {}
             }
             let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
             stream.send(&WatchRequest { request_union: Some(progress) });

@@ -49,8 +49,8 @@ pub enum ImageError {
     Dir(#[from] InspectError),
     /// The log does not end at the expected entry: this is the wrong directory, or it has changed
     /// since it was chosen.
-    #[error("the log ends at {}/{}, not at {}/{}", found.term, found.index, wanted.term, wanted.index)]
-    OtherEnd { found: EntryId, wanted: EntryId },
+    #[error("the log ends at {}/{}, not at {}/{}", found.term, found.index, desired.term, desired.index)]
+    OtherEnd { found: EntryId, desired: EntryId },
     /// The directory is incomplete or inconsistent, or the requested revision is unreachable.
     #[error("{0}")]
     Unfit(String),
@@ -115,8 +115,8 @@ pub fn image(
 ) -> Result<Image, ImageError> {
     let Extent { end, until_revision } = extent;
     let source = Source::open(disk, layout)?;
-    if let Some(wanted) = end.filter(|end| *end != source.log.end()) {
-        return Err(ImageError::OtherEnd { found: source.log.end(), wanted });
+    if let Some(desired) = end.filter(|end| *end != source.log.end()) {
+        return Err(ImageError::OtherEnd { found: source.log.end(), desired });
     }
     let copy = with_suffix(out, ".store");
     let draft = with_suffix(out, ".unfinished");

@@ -41,13 +41,13 @@ pub fn read(
 ) -> Result<V2Keys, V2KeysError> {
     let log = StoppedLog::read_unlocked(disk, layout)?;
     let mut until = log.replay.hard_state.commit.max(log.begins());
-    if let Some(wanted) = committed.filter(|wanted| wanted.index.get() > until) {
+    if let Some(desired) = committed.filter(|desired| desired.index.get() > until) {
         // An entry of another term may be about to be overwritten.
-        let id = (wanted.term.get(), wanted.index.get());
+        let id = (desired.term.get(), desired.index.get());
         if !log.replay.entries.iter().any(|entry| (entry.term, entry.index) == id) {
-            return Err(V2KeysError::Behind(wanted));
+            return Err(V2KeysError::Behind(desired));
         }
-        until = wanted.index.get();
+        until = desired.index.get();
     }
     Ok(replay(&log, until)?)
 }

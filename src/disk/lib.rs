@@ -2,13 +2,13 @@
 //!
 //! Durable state goes through the [`Disk`] trait. [`RealDisk`] is the operating system's file
 //! system, and [`sim::SimDisk`] is an in-memory one that loses unsynced data in crash tests.
-//! [`replace()`] and [`replace_checked`] update whole files atomically. [`Folder`] archives and
+//! [`replace()`] and [`replace_checked`] update whole files atomically. [`Directory`] archives and
 //! replaces data directories without deleting them, and [`purge()`] is the only way to delete one
 //! (R4).
 //!
 //! All calls block, and the crate starts no threads.
 
-mod folder;
+mod dir;
 mod keep;
 mod mounts;
 mod purge;
@@ -26,10 +26,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub use folder::{ARCHIVE, Folder, GUARD, archive, is_of_others, not_writable};
+pub use dir::{ARCHIVE, Directory, GUARD, archive, is_of_others, not_writable};
 pub use keep::replace_keeping;
 pub use mounts::mount_points;
-pub use purge::{PURGING, folder_bytes, purge};
+pub use purge::{PURGING, dir_bytes, purge};
 pub use real::RealDisk;
 pub use replace::{
     CheckedError, copy, read, read_checked, replace, replace_checked, replace_with_spare,
@@ -51,9 +51,9 @@ pub trait Disk: Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// `NotFound` if the directory is missing, or another I/O error.
-    fn list(&self, folder: &Path) -> io::Result<Vec<DirItem>>;
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirItem>>;
     /// Creates a directory and its parents durably.
-    fn create_dir_all(&self, folder: &Path) -> io::Result<()>;
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
     /// Renames a file or directory atomically and syncs both parents. Replaces a file at `to`, but
     /// never a directory.
     ///
@@ -83,9 +83,9 @@ pub trait Disk: Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// `DirectoryNotEmpty`, or another I/O error.
-    fn remove_empty_dir(&self, folder: &Path) -> io::Result<()>;
+    fn remove_empty_dir(&self, dir: &Path) -> io::Result<()>;
     /// Makes a directory's entries durable.
-    fn sync_dir(&self, folder: &Path) -> io::Result<()>;
+    fn sync_dir(&self, dir: &Path) -> io::Result<()>;
     /// Whether `path` exists.
     ///
     /// # Errors

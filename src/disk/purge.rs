@@ -26,8 +26,8 @@ pub fn purge(archive_root: &Path, name: &str) -> io::Result<()> {
     if name.is_empty() || name == "." || name == ".." || name.contains('/') {
         return Err(ErrorKind::InvalidInput.into());
     }
-    let folder = archive_root.join(name);
-    for path in [archive_root, &folder] {
+    let dir = archive_root.join(name);
+    for path in [archive_root, &dir] {
         if !fs::symlink_metadata(path)?.is_dir() {
             let text = format!("{} is a symbolic link or not a directory", path.display());
             return Err(io::Error::new(ErrorKind::InvalidInput, text));
@@ -35,18 +35,18 @@ pub fn purge(archive_root: &Path, name: &str) -> io::Result<()> {
     }
     // Device numbers are unreliable here: they differ within one overlayfs, and a bind mount shares
     // them.
-    let real = folder.canonicalize()?;
+    let real = dir.canonicalize()?;
     if let Some(mount) = mount_points()?.into_iter().find(|mount| mount.starts_with(&real)) {
         let text = format!("a file system is mounted on {}", mount.display());
         return Err(io::Error::new(ErrorKind::CrossesDevices, text));
     }
     let mut locks = Vec::new();
-    hold(&folder, DEPTH_MAX, &mut locks)?;
+    hold(&dir, DEPTH_MAX, &mut locks)?;
     let doomed = if name.ends_with(PURGING) {
-        folder
+        dir
     } else {
         let doomed = archive_root.join(format!("{name}{PURGING}"));
-        RealDisk.rename(&folder, &doomed)?;
+        RealDisk.rename(&dir, &doomed)?;
         doomed
     };
     remove(&doomed)?;
@@ -54,23 +54,22 @@ pub fn purge(archive_root: &Path, name: &str) -> io::Result<()> {
     RealDisk.sync_dir(archive_root)
 }
 
-/// Returns the total size of the files below `folder`, without following links.
-pub fn folder_bytes(folder: &Path) -> io::Result<u64> {
+/// Returns the total size of the files below `dir`, without following links.
+pub fn dir_bytes(dir: &Path) -> io::Result<u64> {
     let mut bytes = 0_u64;
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let entry = entry?;
         // This does not follow symbolic links.
         let attributes = entry.metadata()?;
-        let more =
-            if attributes.is_dir() { folder_bytes(&entry.path())? } else { attributes.len() };
+        let more = if attributes.is_dir() { dir_bytes(&entry.path())? } else { attributes.len() };
         bytes = bytes.saturating_add(more);
     }
     Ok(bytes)
 }
 
-fn hold(folder: &Path, depth: usize, locks: &mut Vec<Box<dyn DiskLock>>) -> io::Result<()> {
+fn hold(dir: &Path, depth: usize, locks: &mut Vec<Box<dyn DiskLock>>) -> io::Result<()> {
     let depth = depth.checked_sub(1).ok_or(ErrorKind::InvalidInput)?;
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let (path, attributes) = (entry.path(), entry.metadata()?);
         if attributes.is_dir() {
@@ -96,8 +95,8 @@ fn takes_a_lock(path: &Path) -> bool {
 }
 
 #[expect(clippy::disallowed_methods, reason = "an operator asked for the end of an archive (R4)")]
-fn remove(folder: &Path) -> io::Result<()> {
-    fs::remove_dir_all(folder)
+fn remove(dir: &Path) -> io::Result<()> {
+    fs::remove_dir_all(dir)
 }
 
 #[cfg(test)]
@@ -133,14 +132,14 @@ mod tests {
         fs::create_dir_all(root.path().join("live")).unwrap();
         symlink(root.path().join("live"), archive.join("alias")).unwrap();
         symlink(&archive, root.path().join("elsewhere")).unwrap();
-        for (place, name) in [
+        for (path, name) in [
             (archive.clone(), "alias"),
             (archive.clone(), "../live"),
             (archive.clone(), ".."),
             (archive.clone(), ""),
             (root.path().join("elsewhere"), "n1"),
         ] {
-            let refused = purge(&place, name).unwrap_err();
+            let refused = purge(&path, name).unwrap_err();
             assert_eq!(refused.kind(), ErrorKind::InvalidInput, "{name}");
         }
         assert!(root.path().join("live").exists() && archive.join("n1/member").exists());

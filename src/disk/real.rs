@@ -16,7 +16,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::{DirItem, Disk, DiskFile, DiskLock, Open};
 
-const FOLDER_MODE: u32 = 0o700;
+const DIR_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 /// This many free inodes are enough, even if they are less than a tenth of all.
 const INODES_PLENTY: u64 = 100_000;
@@ -30,9 +30,9 @@ impl Disk for RealDisk {
         Ok(Box::new(RealFile(open_file(path, how)?)))
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<DirItem>> {
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirItem>> {
         let mut items = Vec::new();
-        for entry in fs::read_dir(folder)? {
+        for entry in fs::read_dir(dir)? {
             let entry = entry?;
             let attributes = match entry.metadata() {
                 Ok(attributes) => attributes,
@@ -52,13 +52,13 @@ impl Disk for RealDisk {
         Ok(items)
     }
 
-    fn create_dir_all(&self, folder: &Path) -> io::Result<()> {
-        let missing: Vec<&Path> = folder
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        let missing: Vec<&Path> = dir
             .ancestors()
             .take_while(|path| !path.as_os_str().is_empty() && !path.is_dir())
             .collect();
         for path in missing.into_iter().rev() {
-            match DirBuilder::new().mode(FOLDER_MODE).create(path) {
+            match DirBuilder::new().mode(DIR_MODE).create(path) {
                 Ok(()) => {}
                 // Another thread or process created it concurrently.
                 Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => {}
@@ -106,13 +106,13 @@ impl Disk for RealDisk {
         sync_parent(path)
     }
 
-    fn remove_empty_dir(&self, folder: &Path) -> io::Result<()> {
-        fs::remove_dir(folder)?;
-        sync_parent(folder)
+    fn remove_empty_dir(&self, dir: &Path) -> io::Result<()> {
+        fs::remove_dir(dir)?;
+        sync_parent(dir)
     }
 
-    fn sync_dir(&self, folder: &Path) -> io::Result<()> {
-        File::open(folder)?.sync_all()
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        File::open(dir)?.sync_all()
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {

@@ -60,7 +60,7 @@ pub fn copy(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
         offset += u64::try_from(count).map_err(io::Error::other)?;
     }
     target.sync()?;
-    disk.sync_dir(folder_of(to)?)
+    disk.sync_dir(dir_of(to)?)
 }
 
 /// Replaces a file durably by writing, syncing and renaming `NAME.tmp`. A crash or error leaves
@@ -87,7 +87,7 @@ pub fn replace_with_spare(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::R
     let spare = draft_of(path)?;
     // A process that was killed may have left its exchange unsynced. After a power failure, the
     // spare would then be the file itself.
-    disk.sync_dir(folder_of(path)?)?;
+    disk.sync_dir(dir_of(path)?)?;
     let file = disk.open(&spare, Open::Create)?;
     file.write_at(content, 0)?;
     file.set_len(content.len() as u64)?;
@@ -161,7 +161,7 @@ fn header(content: &[u8]) -> String {
     format!("{CHECKED_MAGIC} crc32c={:08x} bytes={}\n", crc32c::crc32c(content), content.len())
 }
 
-fn folder_of(path: &Path) -> io::Result<&Path> {
-    let folder = path.parent().ok_or(ErrorKind::InvalidInput)?;
-    Ok(if folder.as_os_str().is_empty() { Path::new(".") } else { folder })
+fn dir_of(path: &Path) -> io::Result<&Path> {
+    let dir = path.parent().ok_or(ErrorKind::InvalidInput)?;
+    Ok(if dir.as_os_str().is_empty() { Path::new(".") } else { dir })
 }

@@ -38,7 +38,7 @@ struct State {
     /// One element per holder of a shared lock.
     shared: Vec<NodeId>,
     /// The number of crashes so far. Handles opened before a crash are invalid.
-    life: u64,
+    nonce: u64,
 }
 
 impl SimDisk {
@@ -56,7 +56,7 @@ impl SimDisk {
         state.faults = Faults::default();
         state.locked.clear();
         state.shared.clear();
-        state.life += 1;
+        state.nonce += 1;
     }
 
     /// Fails the `nth` write from now (1 is the next). Some of its sectors may be written.
@@ -111,9 +111,9 @@ impl State {
     }
 
     /// Syncs a directory as a separate operation, so that power can fail just before it.
-    fn sync_names(&mut self, folder: &Path) -> io::Result<()> {
+    fn sync_names(&mut self, dir: &Path) -> io::Result<()> {
         self.faults.change()?;
-        self.tree.sync_dir(folder)
+        self.tree.sync_dir(dir)
     }
 }
 
@@ -137,28 +137,28 @@ impl Disk for SimDisk {
         if state.faults.unreadable.iter().any(|file| file == path) {
             return Err(Fault::Eio.into());
         }
-        let life = state.life;
-        Ok(Box::new(SimFile { disk: self.clone(), node, life, writable: how != Open::Read }))
+        let nonce = state.nonce;
+        Ok(Box::new(SimFile { disk: self.clone(), node, nonce, writable: how != Open::Read }))
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<DirItem>> {
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirItem>> {
         let state = self.state();
         state.faults.powered()?;
-        state.tree.list(folder)
+        state.tree.list(dir)
     }
 
-    fn create_dir_all(&self, folder: &Path) -> io::Result<()> {
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.state();
         state.faults.powered()?;
-        let mut ancestors: Vec<&Path> = folder.ancestors().collect();
+        let mut ancestors: Vec<&Path> = dir.ancestors().collect();
         ancestors.reverse();
         for path in ancestors {
             if state.tree.exists(path)? {
-                state.tree.folder(path)?;
+                state.tree.dir(path)?;
                 continue;
             }
             state.faults.change()?;
-            state.tree.create_folder(path)?;
+            state.tree.create_dir(path)?;
             state.sync_names(tree::parent(path))?;
         }
         Ok(())
@@ -186,15 +186,15 @@ impl Disk for SimDisk {
         state.sync_names(tree::parent(path))
     }
 
-    fn remove_empty_dir(&self, folder: &Path) -> io::Result<()> {
+    fn remove_empty_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.state();
         state.faults.change()?;
-        state.tree.remove_empty_folder(folder)?;
-        state.sync_names(tree::parent(folder))
+        state.tree.remove_empty_dir(dir)?;
+        state.sync_names(tree::parent(dir))
     }
 
-    fn sync_dir(&self, folder: &Path) -> io::Result<()> {
-        self.state().sync_names(folder)
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.state().sync_names(dir)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
@@ -211,9 +211,9 @@ impl Disk for SimDisk {
             return Err(ErrorKind::WouldBlock.into());
         }
         state.locked.push(node);
-        let life = state.life;
+        let nonce = state.nonce;
         let path = path.to_owned();
-        Ok(Box::new(SimLock { disk: self.clone(), node, life, path, is_shared: false }))
+        Ok(Box::new(SimLock { disk: self.clone(), node, nonce, path, is_shared: false }))
     }
 
     fn lock_shared(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
@@ -224,9 +224,9 @@ impl Disk for SimDisk {
             return Err(ErrorKind::WouldBlock.into());
         }
         state.shared.push(node);
-        let life = state.life;
+        let nonce = state.nonce;
         let path = path.to_owned();
-        Ok(Box::new(SimLock { disk: self.clone(), node, life, path, is_shared: true }))
+        Ok(Box::new(SimLock { disk: self.clone(), node, nonce, path, is_shared: true }))
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
@@ -242,7 +242,7 @@ impl Disk for SimDisk {
 struct SimFile {
     disk: SimDisk,
     node: NodeId,
-    life: u64,
+    nonce: u64,
     writable: bool,
 }
 
@@ -256,7 +256,7 @@ impl SimFile {
     fn alive(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.disk.state();
         state.faults.powered()?;
-        if state.life != self.life {
+        if state.nonce != self.nonce {
             return Err(io::Error::other("the file was opened before the crash"));
         }
         Ok(state)
@@ -324,7 +324,7 @@ fn position(offset: u64) -> io::Result<usize> {
 struct SimLock {
     disk: SimDisk,
     node: NodeId,
-    life: u64,
+    nonce: u64,
     path: PathBuf,
     is_shared: bool,
 }
@@ -344,7 +344,7 @@ impl DiskLock for SimLock {
 impl Drop for SimLock {
     fn drop(&mut self) {
         let mut state = self.disk.state();
-        if state.life != self.life {
+        if state.nonce != self.nonce {
             return;
         }
         let holders = if self.is_shared { &mut state.shared } else { &mut state.locked };

@@ -36,10 +36,10 @@ on_both_disks!(
     bytes_are_read_where_they_were_written,
     a_file_is_opened_only_as_asked,
     a_read_only_file_refuses_writes,
-    folders_list_their_names_in_order,
-    a_rename_replaces_files_but_never_folders,
+    directories_list_their_names_in_order,
+    a_rename_replaces_files_but_never_directories,
     a_directory_moves_with_its_content,
-    only_an_empty_folder_is_removed,
+    only_an_empty_directory_is_removed,
     missing_things_are_not_found,
     a_lock_is_exclusive_until_dropped_and_survives_a_rename,
     a_shared_lock_keeps_the_exclusive_one_out_and_makes_no_file,
@@ -87,7 +87,7 @@ fn a_read_only_file_refuses_writes(disk: &dyn Disk, root: &Path) {
     assert_eq!(read(disk, &root.join("f")).unwrap(), b"old");
 }
 
-fn folders_list_their_names_in_order(disk: &dyn Disk, root: &Path) {
+fn directories_list_their_names_in_order(disk: &dyn Disk, root: &Path) {
     disk.create_dir_all(&root.join("b/inner")).unwrap();
     disk.create_dir_all(&root.join("b/inner")).unwrap();
     replace(disk, &root.join("c"), b"123").unwrap();
@@ -105,7 +105,7 @@ fn folders_list_their_names_in_order(disk: &dyn Disk, root: &Path) {
     disk.sync_dir(root).unwrap();
 }
 
-fn a_rename_replaces_files_but_never_folders(disk: &dyn Disk, root: &Path) {
+fn a_rename_replaces_files_but_never_directories(disk: &dyn Disk, root: &Path) {
     replace(disk, &root.join("a"), b"a").unwrap();
     replace(disk, &root.join("b"), b"b").unwrap();
     disk.create_dir_all(&root.join("empty")).unwrap();
@@ -128,7 +128,7 @@ fn a_directory_moves_with_its_content(disk: &dyn Disk, root: &Path) {
     assert!(!disk.exists(&root.join("x")).unwrap());
 }
 
-fn only_an_empty_folder_is_removed(disk: &dyn Disk, root: &Path) {
+fn only_an_empty_directory_is_removed(disk: &dyn Disk, root: &Path) {
     disk.create_dir_all(&root.join("x/y")).unwrap();
     let refused = disk.remove_empty_dir(&root.join("x")).unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::DirectoryNotEmpty);
@@ -228,18 +228,18 @@ fn damaged_checked_files_are_never_absent_r13(disk: &dyn Disk, root: &Path) {
 
 fn archives_keep_everything_r4(disk: &dyn Disk, root: &Path) {
     let vault = root.join("archive");
-    let mut places = Vec::new();
+    let mut paths = Vec::new();
     for content in [b"one", b"two", b"333"] {
         disk.create_dir_all(&root.join("node/member")).unwrap();
         replace(disk, &root.join("node/member/f"), content).unwrap();
-        places.push(archive(disk, &root.join("node"), &vault, "node-1").unwrap());
+        paths.push(archive(disk, &root.join("node"), &vault, "node-1").unwrap());
         assert!(!disk.exists(&root.join("node")).unwrap());
     }
-    assert_eq!(places, ["node-1", "node-1.1", "node-1.2"].map(|name| vault.join(name)));
-    assert_eq!(read(disk, &places[0].join("member/f")).unwrap(), b"one");
-    assert_eq!(read(disk, &places[2].join("member/f")).unwrap(), b"333");
+    assert_eq!(paths, ["node-1", "node-1.1", "node-1.2"].map(|name| vault.join(name)));
+    assert_eq!(read(disk, &paths[0].join("member/f")).unwrap(), b"one");
+    assert_eq!(read(disk, &paths[2].join("member/f")).unwrap(), b"333");
     for label in ["", ".", "..", "a/b", "a/", "/a"] {
-        let error = archive(disk, &places[0], &vault, label).unwrap_err();
+        let error = archive(disk, &paths[0], &vault, label).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidInput, "{label:?}");
     }
 }

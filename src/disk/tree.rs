@@ -23,11 +23,11 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// `InvalidInput` for special files such as links and pipes, `InvalidData` if verification fails,
 /// or another I/O error. A partial copy may remain.
 pub fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
-    copy_folder(from, to, DEPTH_MAX, &is_of_others)?;
+    copy_dir(from, to, DEPTH_MAX, &is_of_others)?;
     RealDisk.sync_dir(to.parent().ok_or(io::ErrorKind::InvalidInput)?)
 }
 
-fn copy_folder(
+fn copy_dir(
     from: &Path,
     to: &Path,
     depth: usize,
@@ -46,7 +46,7 @@ fn copy_folder(
         let kind = entry.metadata()?;
         names.insert(entry.file_name());
         if kind.is_dir() {
-            copy_folder(&source, &target, depth, &|_| false)?;
+            copy_dir(&source, &target, depth, &|_| false)?;
         } else if kind.is_file() {
             replace::copy(&RealDisk, &source, &target)?;
             like(&source, &target)?;
@@ -74,11 +74,11 @@ fn copy_folder(
 
 /// Copies the owner, group and mode.
 fn like(from: &Path, to: &Path) -> io::Result<()> {
-    let (wanted, found) = (fs::metadata(from)?, fs::metadata(to)?);
-    if (wanted.uid(), wanted.gid()) != (found.uid(), found.gid()) {
-        lchown(to, Some(wanted.uid()), Some(wanted.gid()))?;
+    let (desired, found) = (fs::metadata(from)?, fs::metadata(to)?);
+    if (desired.uid(), desired.gid()) != (found.uid(), found.gid()) {
+        lchown(to, Some(desired.uid()), Some(desired.gid()))?;
     }
-    fs::set_permissions(to, wanted.permissions())
+    fs::set_permissions(to, desired.permissions())
 }
 
 /// Returns the file's length and CRC-32C.
@@ -97,8 +97,8 @@ fn sum(path: &Path) -> io::Result<(u64, u32)> {
 }
 
 /// Whether two existing paths are on the same file system, so that a rename between them can work.
-pub fn is_one_file_system(folder: &Path, near: &Path) -> io::Result<bool> {
-    Ok(fs::metadata(folder)?.dev() == fs::metadata(near)?.dev())
+pub fn is_one_file_system(dir: &Path, near: &Path) -> io::Result<bool> {
+    Ok(fs::metadata(dir)?.dev() == fs::metadata(near)?.dev())
 }
 
 #[cfg(test)]

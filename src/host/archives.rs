@@ -14,7 +14,7 @@ use std::{
 
 use base::MemberId;
 pub(crate) use disk::ARCHIVE;
-use disk::{Disk, Folder, PURGING, RealDisk};
+use disk::{Directory, Disk, PURGING, RealDisk};
 use serde::{Deserialize, Serialize};
 use spec::ClusterSpec;
 
@@ -73,16 +73,16 @@ pub struct Selection {
 /// The archive directories of a spec: those of every data and WAL directory, and the default one,
 /// which serves removed nodes.
 #[must_use]
-pub fn folders(spec: &ClusterSpec) -> BTreeSet<PathBuf> {
-    let mut folders = BTreeSet::from([spec.dir.join(ARCHIVE)]);
+pub fn dirs(spec: &ClusterSpec) -> BTreeSet<PathBuf> {
+    let mut dirs = BTreeSet::from([spec.dir.join(ARCHIVE)]);
     for dir in live(spec) {
         // Include the sibling too: the directory may have become a mount point later.
-        folders.extend(dir.parent().map(|parent| parent.join(ARCHIVE)));
+        dirs.extend(dir.parent().map(|parent| parent.join(ARCHIVE)));
         // A WAL that was moved out of the data directory left its archives there.
-        folders.insert(dir.join("member").join(ARCHIVE));
-        folders.extend(Folder::find(&dir).map(|folder| folder.archive_root()));
+        dirs.insert(dir.join("member").join(ARCHIVE));
+        dirs.extend(Directory::find(&dir).map(|directory| directory.archive_root()));
     }
-    folders
+    dirs
 }
 
 /// The data and WAL directories of the spec's nodes.
@@ -92,9 +92,9 @@ fn live(spec: &ClusterSpec) -> Vec<PathBuf> {
 }
 
 /// Lists the archives in these directories, oldest first. Missing directories are skipped.
-pub fn list(folders: &BTreeSet<PathBuf>) -> io::Result<Vec<Archive>> {
+pub fn list(directories: &BTreeSet<PathBuf>) -> io::Result<Vec<Archive>> {
     let mut found = Vec::new();
-    for (path, name) in dirs(folders)? {
+    for (path, name) in entries_of(directories)? {
         found.push(describe(&path, name).map_err(|error| with_path(&path, &error))?);
     }
     found.sort_by(|a, b| (a.at_ms, &a.path).cmp(&(b.at_ms, &b.path)));
@@ -102,16 +102,16 @@ pub fn list(folders: &BTreeSet<PathBuf>) -> io::Result<Vec<Archive>> {
 }
 
 /// The path and name of each archive. Symlinks are skipped, because the manager never creates them.
-fn dirs(folders: &BTreeSet<PathBuf>) -> io::Result<Vec<(PathBuf, String)>> {
+fn entries_of(directories: &BTreeSet<PathBuf>) -> io::Result<Vec<(PathBuf, String)>> {
     let mut found = Vec::new();
-    for folder in folders {
-        match RealDisk.list(folder) {
+    for dir in directories {
+        match RealDisk.list(dir) {
             Ok(items) => {
                 let dirs = items.into_iter().filter(|item| item.is_dir);
                 found.extend(dirs.map(|item| (item.path, item.name)));
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(with_path(folder, &error)),
+            Err(error) => return Err(with_path(dir, &error)),
         }
     }
     Ok(found)
@@ -122,7 +122,7 @@ fn with_path(path: &Path, error: &io::Error) -> io::Error {
 }
 
 fn describe(path: &Path, name: String) -> io::Result<Archive> {
-    let bytes = disk::folder_bytes(path)?;
+    let bytes = disk::dir_bytes(path)?;
     let (label, cut) = match name.strip_suffix(PURGING) {
         Some(label) => (label, true),
         None => (name.as_str(), false),
@@ -175,18 +175,14 @@ pub fn select(archives: &[Archive], selection: &Selection, now: SystemTime) -> V
 
 /// Finds the newest archive with this label. Returns `None` if the label names no member, because
 /// the archive could then be any member's.
-pub(crate) fn of_member(
-    disk: &dyn Disk,
-    folder: &Path,
-    label: &str,
-) -> io::Result<Option<PathBuf>> {
+pub(crate) fn of_member(disk: &dyn Disk, dir: &Path, label: &str) -> io::Result<Option<PathBuf>> {
     if of_label(label).1.is_empty() {
         return Ok(None);
     }
     let mut newest = None;
     for attempt in 0_u32.. {
         let name = if attempt == 0 { label.to_owned() } else { format!("{label}.{attempt}") };
-        let path = folder.join(name);
+        let path = dir.join(name);
         if !disk.exists(&path)? {
             break;
         }
@@ -210,9 +206,9 @@ pub fn in_use(archive: &Archive, spec: &ClusterSpec) -> Option<String> {
 }
 
 /// Like [`in_use`], for one of the agent's own paths.
-pub fn holds(archive: &Archive, place: &Path) -> Option<String> {
-    let is_used = overlap(&archive.path, place);
-    is_used.then(|| format!("{} overlaps the agent's own files: {}", archive.name, place.display()))
+pub fn holds(archive: &Archive, path: &Path) -> Option<String> {
+    let is_used = overlap(&archive.path, path);
+    is_used.then(|| format!("{} overlaps the agent's own files: {}", archive.name, path.display()))
 }
 
 /// Whether one path is, or contains, the other.
@@ -220,10 +216,10 @@ fn overlap(a: &Path, b: &Path) -> bool {
     is_below(a, b) || is_below(b, a)
 }
 
-/// Whether `path` is `folder` or within it, after resolving symlinks.
-fn is_below(path: &Path, folder: &Path) -> bool {
+/// Whether `path` is `dir` or within it, after resolving symlinks.
+fn is_below(path: &Path, dir: &Path) -> bool {
     let real = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    real(path).starts_with(real(folder))
+    real(path).starts_with(real(dir))
 }
 
 /// Deletes an archive and its note. R4: call this only at an operator's request.
@@ -245,12 +241,12 @@ pub struct Sizes {
 
 impl Sizes {
     /// Returns the number of archives in these directories and their total size in bytes.
-    pub fn total(&mut self, folders: &BTreeSet<PathBuf>) -> io::Result<(usize, u64)> {
+    pub fn total(&mut self, directories: &BTreeSet<PathBuf>) -> io::Result<(usize, u64)> {
         let mut now = BTreeMap::new();
-        for (path, _) in dirs(folders)? {
+        for (path, _) in entries_of(directories)? {
             let bytes = match self.known.get(&path) {
                 Some(bytes) => *bytes,
-                None => disk::folder_bytes(&path).map_err(|error| with_path(&path, &error))?,
+                None => disk::dir_bytes(&path).map_err(|error| with_path(&path, &error))?,
             };
             now.insert(path, bytes);
         }

@@ -15,8 +15,8 @@ use std::{
 
 use control::Entry;
 use nix::unistd::{AccessFlags, access};
-use spec::{DataPlace, FoundNode, NodeSpec};
-use supervise::{ShimOrder, process::data_dir_owner};
+use spec::{DataPaths, FoundNode, NodeSpec};
+use supervise::{ShimConfig, process::data_dir_owner};
 use tokio::task::spawn_blocking;
 
 use self::{
@@ -52,7 +52,7 @@ pub(crate) enum RestoreRefusal {
     )]
     ManagedDataDir,
     #[error("{} would start the node in {before}, but its data is now in {now}. Move the data back first", file.display())]
-    DataMoved { file: PathBuf, before: Box<DataPlace>, now: Box<DataPlace> },
+    DataMoved { file: PathBuf, before: Box<DataPaths>, now: Box<DataPaths> },
     #[error(
         "{} would start {}, which is etcd {version}, but the node now runs {node_version}. Copy {} to {} first",
         file.display(), binary.display(), node_binary.display(), binary.display()
@@ -103,13 +103,13 @@ pub(crate) fn describe_units(files: &[PathBuf]) -> Vec<String> {
 }
 
 /// Returns the reason if these scripts and units cannot be replaced, which prevents adoption.
-pub(crate) fn hindrance(files: &[PathBuf], pid: i32) -> Option<String> {
-    unit::hindrance(pid).or_else(|| {
+pub(crate) fn blocker(files: &[PathBuf], pid: i32) -> Option<String> {
+    unit::blocker(pid).or_else(|| {
         files.iter().find_map(|file| {
-            let folder = file.ancestors().skip(1).find(|folder| folder.exists())?;
-            let error = access(folder, AccessFlags::W_OK).err()?;
-            let (file, folder) = (file.display(), folder.display());
-            Some(format!("cannot replace {file}: {folder}: {}", error.desc()))
+            let dir = file.ancestors().skip(1).find(|dir| dir.exists())?;
+            let error = access(dir, AccessFlags::W_OK).err()?;
+            let (file, dir) = (file.display(), dir.display());
+            Some(format!("cannot replace {file}: {dir}: {}", error.desc()))
         })
     })
 }
@@ -121,20 +121,20 @@ pub(crate) fn hindrance(files: &[PathBuf], pid: i32) -> Option<String> {
 /// A file cannot be backed up or replaced, and is left unchanged; or systemd rejects the new units.
 pub(crate) async fn replace_with_agent(
     host: &Host,
-    order: &ShimOrder,
+    config: &ShimConfig,
     spec: &Path,
 ) -> Result<Vec<PathBuf>, BootError> {
-    let arguments = match host.wanted.file() {
+    let arguments = match host.desired.file() {
         Some(file) => format!("--config {}", file.source().display()),
         None => format!("--file {}", spec.display()),
     };
-    let (settings, order) = (host.settings.clone(), order.clone());
+    let (settings, config) = (host.settings.clone(), config.clone());
     let applied = host.spec().ok().flatten();
-    let cluster = applied.as_ref().map_or_else(|| order.node.clone(), |spec| spec.name.clone());
+    let cluster = applied.as_ref().map_or_else(|| config.node.clone(), |spec| spec.name.clone());
     let nodes = applied.iter().flat_map(|spec| &spec.nodes);
     let local = nodes.filter(|node| host.name().is_none_or(|own| node.host == own)).cloned();
     let agent = Agent { cluster, arguments, nodes: local.collect() };
-    spawn_blocking(move || replace_all(&settings, &order, &agent)).await?
+    spawn_blocking(move || replace_all(&settings, &config, &agent)).await?
 }
 
 /// The agent that the replacements start.
@@ -159,12 +159,12 @@ impl Agent {
 
 fn replace_all(
     settings: &HostSettings,
-    order: &ShimOrder,
+    config: &ShimConfig,
     agent: &Agent,
 ) -> Result<Vec<PathBuf>, BootError> {
     let (state_dir, arguments) = (settings.state_dir.as_path(), agent.arguments.as_str());
-    let pid = data_dir_owner(&order.data_dir).map(|owner| owner.pid);
-    let files = of_others(Some(state_dir), &order.node, &order.data_dir, pid);
+    let pid = data_dir_owner(&config.data_dir).map(|owner| owner.pid);
+    let files = of_others(Some(state_dir), &config.node, &config.data_dir, pid);
     let service =
         unit::current_service().unwrap_or_else(|| Service::choose(state_dir, &agent.cluster));
     if !files.is_empty()
@@ -202,9 +202,9 @@ fn replace_all(
     }
     for (file, own) in replacements {
         let note = Replaced {
-            node: order.node.clone(),
-            place: order.place(),
-            binary: order.launch.binary.clone(),
+            node: config.node.clone(),
+            paths: config.paths(),
+            binary: config.launch.binary.clone(),
             before: Before::File,
             was_enabled: unit::is_enabled(&file),
             is_in_force: false,
@@ -212,7 +212,7 @@ fn replace_all(
         replaced::put_own(settings, note, &file, &own)
             .map_err(|error| BootError::Replace { file, error })?;
     }
-    activate_units(settings, &service, &order.node, pid).map_err(BootError::Activate)?;
+    activate_units(settings, &service, &config.node, pid).map_err(BootError::Activate)?;
     Ok(files)
 }
 
@@ -258,16 +258,16 @@ pub(crate) fn originals_to_restore(
     if node.data_dir.join(MANAGED).exists() {
         return Err(RestoreRefusal::ManagedDataDir);
     }
-    let place = DataPlace { data_dir: node.data_dir.clone(), wal_dir: node.wal_dir.clone() };
+    let paths = DataPaths { data_dir: node.data_dir.clone(), wal_dir: node.wal_dir.clone() };
     let own = replaced::all(state_dir).into_iter().filter(|(_, note)| note.node == node.name);
     let files = own.map(|(file, note)| {
-        if note.place == place {
+        if note.paths == paths {
             return Ok((file, note.binary));
         }
         Err(RestoreRefusal::DataMoved {
             file,
-            before: note.place.into(),
-            now: place.clone().into(),
+            before: note.paths.into(),
+            now: paths.clone().into(),
         })
     });
     files.collect()
@@ -291,7 +291,7 @@ pub(crate) async fn restore_originals(host: &Host, reported: &mut BTreeSet<PathB
         tracing::info!("{text}");
         let text = host.name().map_or_else(|| text.clone(), |name| format!("{name}: {text}"));
         // A failed commit is tolerable, because the text is in the agent's log.
-        drop(host.control.commit(Entry::happened(text)).await);
+        drop(host.control.commit(Entry::event(text)).await);
     }
 }
 
@@ -349,10 +349,10 @@ mod tests {
         fs::write(&script, "#!/bin/bash\nold\n").unwrap();
         // As `systemctl mask` does it.
         symlink("/dev/null", &linked).unwrap();
-        let place = DataPlace { data_dir: "/data/etcd".into(), wal_dir: None };
+        let paths = DataPaths { data_dir: "/data/etcd".into(), wal_dir: None };
         let note = Replaced {
             node: "n1".to_owned(),
-            place,
+            paths,
             binary: "/usr/local/bin/etcd".into(),
             before: Before::File,
             was_enabled: false,

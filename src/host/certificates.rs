@@ -13,7 +13,7 @@ use spec::{
     ClusterSpec, Launch, NodeSpec,
     tls::{MANAGER_SHOWS, MANAGER_TRUSTS, client_hosts, peer_hosts},
 };
-use supervise::{ShimOrder, child::Account};
+use supervise::{ShimConfig, child::Account};
 use tls::{Certificate, CertificateFiles, TlsError, Usage, authority, issuer};
 
 use crate::host::HostSettings;
@@ -131,16 +131,16 @@ fn is_issued_here(key: &Path) -> bool {
 pub(crate) fn prepare_files(
     settings: &HostSettings,
     spec: &ClusterSpec,
-    order: &ShimOrder,
+    config: &ShimConfig,
 ) -> Result<(), CertificateError> {
-    let failed = |fault| CertificateError { node: order.node.clone(), faults: vec![fault] };
-    let file = |name: &str| order.launch.environment.get(name).map(Path::new);
+    let failed = |fault| CertificateError { node: config.node.clone(), faults: vec![fault] };
+    let file = |name: &str| config.launch.environment.get(name).map(Path::new);
     let list = file("ETCD_PEER_CRL_FILE").filter(|_| spec.renewal.is_some());
     if let Some(dir) = list.filter(|list| !list.exists()).and_then(Path::parent) {
         let created = issuer::revoke(&*settings.disk, dir, &[], settings.clock.wall());
         created.map_err(|error| failed(error.to_string()))?;
     }
-    let Some(user) = &order.launch.user else { return Ok(()) };
+    let Some(user) = &config.launch.user else { return Ok(()) };
     let keys = ["ETCD_KEY_FILE", "ETCD_PEER_KEY_FILE"].into_iter().filter_map(file);
     for key in keys.filter(|key| is_issued_here(key)) {
         give(key, user).map_err(|error| failed(error.to_string()))?;
@@ -327,7 +327,7 @@ mod tests {
 
     #[test]
     fn the_first_certificate_to_expire_is_reported_in_time() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let now = SystemClock.wall();
         let authority = Authority::create("it", now).unwrap();
         let mut launch = Launch { binary: "/etcd".into(), user: None, environment: [].into() };
@@ -337,11 +337,11 @@ mod tests {
                 common_name: name.to_owned(),
                 hosts: Vec::new(),
                 purpose: Purpose::Peer,
-                life: DAY * days,
+                lifetime: DAY * days,
             };
-            let file = folder.path().join(name);
+            let file = dir.path().join(name);
             let issued = authority.issue(&request, now).unwrap();
-            issued.save(&RealDisk, &file, &folder.path().join("key")).unwrap();
+            issued.save(&RealDisk, &file, &dir.path().join("key")).unwrap();
             launch.environment.insert(name.to_owned(), file.display().to_string());
         }
         let first = first_certificate_to_expire(&launch, now).unwrap();
@@ -363,12 +363,13 @@ mod tests {
     fn a_renewed_certificate_warns_only_if_it_is_overdue_or_its_ca_expires() {
         let now = SystemClock.wall();
         let warning = |ca_left: Duration, later: Duration| {
-            let folder = tempfile::tempdir().unwrap();
-            let (dir, life) = (folder.path(), Duration::from_secs(60));
-            let ca = Authority::create("it", now - authority::AUTHORITY_LIFE + ca_left).unwrap();
+            let directory = tempfile::tempdir().unwrap();
+            let (dir, lifetime) = (directory.path(), Duration::from_secs(60));
+            let ca =
+                Authority::create("it", now - authority::AUTHORITY_LIFETIME + ca_left).unwrap();
             let request = issuer::request(&RealDisk, dir).unwrap();
             let signed = ca.sign_issuer(&request, "h1", &[], now).unwrap();
-            issuer::install(&RealDisk, dir, "h1", &signed, &ca.bundle(), life, now).unwrap();
+            issuer::install(&RealDisk, dir, "h1", &signed, &ca.bundle(), lifetime, now).unwrap();
             read_certificate(&dir.join("peer.pem"), Some(&dir.join("ca.pem")), now + later).warning
         };
         assert_eq!(warning(DAY * 400, Duration::from_secs(40)), None);
@@ -378,17 +379,18 @@ mod tests {
 
     #[test]
     fn a_ca_that_expires_before_the_certificate_causes_a_warning() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let now = SystemClock.wall();
-        let old = Authority::create("old", now - authority::AUTHORITY_LIFE + DAY * 20).unwrap();
+        let old = Authority::create("old", now - authority::AUTHORITY_LIFETIME + DAY * 20).unwrap();
         let new = Authority::create("new", now).unwrap();
-        let (file, trusted) = (folder.path().join("peer.pem"), folder.path().join("ca.pem"));
+        let (file, trusted) = (dir.path().join("peer.pem"), dir.path().join("ca.pem"));
         disk::replace(&RealDisk, &trusted, (new.bundle() + &old.bundle()).as_bytes()).unwrap();
         let signed_by = |authority: &Authority| {
             let (common_name, hosts) = ("n1".to_owned(), Vec::new());
-            let request = Request { common_name, hosts, purpose: Purpose::Peer, life: DAY * 300 };
+            let request =
+                Request { common_name, hosts, purpose: Purpose::Peer, lifetime: DAY * 300 };
             let issued = authority.issue(&request, now).unwrap();
-            issued.save(&RealDisk, &file, &folder.path().join("key")).unwrap();
+            issued.save(&RealDisk, &file, &dir.path().join("key")).unwrap();
             read_certificate(&file, Some(&trusted), now).warning
         };
         let warning = signed_by(&old).unwrap();

@@ -13,9 +13,9 @@ use std::{
 use disk::Disk;
 use plan::{Fact, Member};
 use serde::{Deserialize, Serialize};
-use spec::{DataPlace, FoundNode, Lineage, host_and_port};
+use spec::{DataPaths, FoundNode, Lineage, host_and_port};
 use supervise::{
-    found::{self, FoundProcess},
+    discover::{self, FoundProcess},
     process::{FileStamp, data_dir_owner},
 };
 
@@ -30,8 +30,8 @@ pub use member_list::{MemberListError, check_login};
 /// Why a running member cannot be read.
 #[derive(Debug, thiserror::Error)]
 enum DiscoveryError {
-    #[error("pid {pid}: cannot read the member's WAL in {place}")]
-    UnreadableWal { pid: i32, place: DataPlace },
+    #[error("pid {pid}: cannot read the member's WAL in {paths}")]
+    UnreadableWal { pid: i32, paths: DataPaths },
     #[error(
         "etcd with pid {pid} runs in a container or a separate mount namespace, where the agent could not restart it. Move its cluster with `etcd-manager migrate --from URL cluster.toml`"
     )]
@@ -63,7 +63,8 @@ pub struct FoundMember {
     /// Whether this host's agent is started at boot.
     pub is_agent_started: bool,
     /// Why it cannot be adopted as it is.
-    pub hindrance: Option<String>,
+    #[serde(rename = "hindrance")]
+    pub blocker: Option<String>,
     /// The flags, variables and configuration keys that are unknown or have no effect.
     pub left_out: Vec<String>,
     /// Which settings of its systemd units are kept or dropped. `None` from an older agent, which
@@ -164,29 +165,29 @@ pub async fn find_members(
     trusted: Option<PathBuf>,
     scope: Scope<'_>,
 ) -> (Vec<FoundMember>, Vec<String>) {
-    let processes = found::member_processes();
+    let processes = discover::member_processes();
     let contained = |pid: i32| DiscoveryError::Contained { pid }.to_string();
-    let mut trouble: Vec<String> = processes.contained.into_iter().map(contained).collect();
+    let mut warnings: Vec<String> = processes.contained.into_iter().map(contained).collect();
     let mut members: Vec<FoundMember> = Vec::new();
     let unrelated = outside(scope, disk, &processes.native);
     for pid in processes.native {
         if unrelated.contains_key(&pid) {
             continue;
         }
-        match found::read(pid).await {
+        match discover::read(pid).await {
             // The process sees a different directory at that path.
             Ok(process) if !holds(pid, &process.node.data_dir) => {
                 if has_own_mounts(pid) {
-                    trouble.push(contained(pid));
+                    warnings.push(contained(pid));
                 }
             }
             Ok(process) => match member(disk, host, process, trusted.as_ref()).await {
                 Ok(member) => members.push(member),
-                Err(reason) => trouble.push(reason.to_string()),
+                Err(reason) => warnings.push(reason.to_string()),
             },
             // The process has exited meanwhile.
             Err(_) if !Path::new(&format!("/proc/{pid}")).exists() => {}
-            Err(reason) => trouble.push(reason.to_string()),
+            Err(reason) => warnings.push(reason.to_string()),
         }
     }
     let neighbour = |cluster: u64, node: &FoundNode| {
@@ -201,7 +202,7 @@ pub async fn find_members(
         // The service may be a neighbour's.
         member.is_agent_started &= member.neighbours.is_empty();
     }
-    (members, trouble)
+    (members, warnings)
 }
 
 /// The processes that are known to be outside `scope`, with their cluster IDs. Empty if no process is
@@ -211,9 +212,9 @@ fn outside(scope: Scope<'_>, disk: &dyn Disk, pids: &[i32]) -> BTreeMap<i32, (u6
         return BTreeMap::new();
     }
     let outline = |pid: &i32| {
-        let node = found::outline(*pid).filter(|node| holds(*pid, &node.data_dir))?;
-        let place = DataPlace { data_dir: node.data_dir.clone(), wal_dir: node.wal_dir.clone() };
-        Some((*pid, (data_dir::held(disk, &place)?.0.get(), node)))
+        let node = discover::outline(*pid).filter(|node| holds(*pid, &node.data_dir))?;
+        let paths = DataPaths { data_dir: node.data_dir.clone(), wal_dir: node.wal_dir.clone() };
+        Some((*pid, (data_dir::held(disk, &paths)?.0.get(), node)))
     };
     let mut known: BTreeMap<i32, (u64, FoundNode)> = pids.iter().filter_map(outline).collect();
     let selected = known.values().filter(|(cluster, node)| scope.selects(*cluster, node));
@@ -248,9 +249,9 @@ async fn member(
     trusted: Option<&PathBuf>,
 ) -> Result<FoundMember, DiscoveryError> {
     let FoundProcess { process, node, left_out, edited_file } = process;
-    let place = DataPlace { data_dir: node.data_dir.clone(), wal_dir: node.wal_dir.clone() };
-    let (cluster, member) = data_dir::held(disk, &place)
-        .ok_or(DiscoveryError::UnreadableWal { pid: process.pid, place })?;
+    let paths = DataPaths { data_dir: node.data_dir.clone(), wal_dir: node.wal_dir.clone() };
+    let (cluster, member) = data_dir::held(disk, &paths)
+        .ok_or(DiscoveryError::UnreadableWal { pid: process.pid, paths })?;
     let state_dir = host.map(|host| host.settings.state_dir.as_path());
     let starters = boot::of_others(state_dir, &node.name, &node.data_dir, Some(process.pid));
     let address = host.and_then(Host::name).unwrap_or("127.0.0.1");
@@ -261,7 +262,7 @@ async fn member(
         members: members.map_err(|error| error.to_string()),
         needs_login,
         edited_file,
-        hindrance: boot::hindrance(&starters, process.pid)
+        blocker: boot::blocker(&starters, process.pid)
             .or_else(|| host.and_then(|host| Some(host.permits_found(&node).err()?.to_string()))),
         kept_starters: match host {
             Some(host) => kept_starters(host, &node).await.map_err(|error| error.to_string()),
@@ -276,7 +277,7 @@ async fn member(
             let in_force = host.spec().ok().flatten().map(|spec| spec.name.clone());
             in_force.or_else(|| Some(host.control.state().destroyed.as_ref()?.cluster.clone()))
         }),
-        was_managed: found::has_shim(process.pid),
+        was_managed: discover::has_shim(process.pid),
         is_agent_started: boot::is_agent_started(),
         unit_settings: Some(boot::describe_units(&starters)),
         other_cluster: host.and_then(|host| other_cluster(host, cluster.get(), &node)),

@@ -24,10 +24,10 @@ use disk::Disk;
 use futures::{future::BoxFuture, stream::BoxStream};
 use parking_lot::Mutex;
 use plan::Fact;
-use records::NewCharter;
-use spec::{Binary, ClusterSpec, DataPlace, FoundNode, Launch, NodeSpec, agent_file::AgentFile};
+use records::NewHeader;
+use spec::{Binary, ClusterSpec, DataPaths, FoundNode, Launch, NodeSpec, agent_file::AgentFile};
 use supervise::{
-    LogFile, NodeEvent, NodeState, RecordedRuns, ShimOrder, Supervisor, SupervisorContext,
+    LogFile, NodeEvent, NodeState, RecordedRuns, ShimConfig, Supervisor, SupervisorContext,
 };
 use tokio::{
     runtime::Handle,
@@ -38,13 +38,13 @@ use wire::agentpb::ImageRequest;
 
 use self::restart_policy::CommittedPolicy;
 use crate::{
+    committed_spec::CommittedSpec,
     error::{BoxError, InvalidSpec, NotAllowed},
     host::running_tasks::RunningTasks,
     observe::v2_data::V2Scans,
     probe::{self, Probe, failed_start::Inspections, programs::Programs},
     start_error::StartError,
     storage::{node_records, stock_member::StockMember},
-    wanted::Wanted,
 };
 
 /// Longest wait for the first check of a supervisor that a concurrent caller started.
@@ -68,7 +68,7 @@ pub struct HostSettings {
 /// The interface through which a host reaches the other hosts.
 pub trait OtherHosts: std::fmt::Debug + Send + Sync {
     /// Resolves once the other hosts have been asked whether they have moved on without this one.
-    fn asked(&self) -> BoxFuture<'_, ()>;
+    fn requested(&self) -> BoxFuture<'_, ()>;
     /// If they have moved on, the reason why no node may run here.
     fn keeps_nodes_down(&self) -> Option<String>;
     /// The highest epoch that another host has reported; 0 if none has.
@@ -79,11 +79,11 @@ pub trait OtherHosts: std::fmt::Debug + Send + Sync {
         host: String,
         address: String,
         request: ImageRequest,
-    ) -> BoxFuture<'_, Result<ImagePieces, BoxError>>;
+    ) -> BoxFuture<'_, Result<ImageChunks, BoxError>>;
 }
 
 /// The chunks of a recovery image.
-pub type ImagePieces = BoxStream<'static, Result<Bytes, BoxError>>;
+pub type ImageChunks = BoxStream<'static, Result<Bytes, BoxError>>;
 
 /// The state of `[recovery] boot-check`, which keeps nodes stopped after a reboot.
 #[derive(Debug, Default)]
@@ -110,7 +110,7 @@ pub struct Host {
     pub settings: HostSettings,
     pub(crate) control: Control,
     /// The committed spec.
-    pub wanted: Arc<Wanted>,
+    pub desired: Arc<CommittedSpec>,
     /// `None` for an embedded agent.
     pub(crate) others: Option<Arc<dyn OtherHosts>>,
     pub(crate) running_tasks: RunningTasks,
@@ -161,7 +161,7 @@ impl Host {
             Inspections::new(&settings.manager, settings.disk.clone(), changes.clone());
         Arc::new(Self {
             settings,
-            wanted: Arc::new(Wanted::new(control.clone(), file)),
+            desired: Arc::new(CommittedSpec::new(control.clone(), file)),
             control,
             others,
             running_tasks: RunningTasks::default(),
@@ -186,18 +186,18 @@ impl Host {
     /// # Errors
     /// This release rejects a spec that another release committed.
     pub fn spec(&self) -> Result<Option<Arc<ClusterSpec>>, InvalidSpec> {
-        self.wanted.spec()
+        self.desired.spec()
     }
 
     /// Checks that `agent.toml` allows archiving `dir`. Not cached, because symlinks can change.
     pub(crate) fn permits_archive(&self, dir: &Path) -> Result<(), NotAllowed> {
-        let Some((allow, name)) = self.wanted.rules() else { return Ok(()) };
+        let Some((allow, name)) = self.desired.rules() else { return Ok(()) };
         allow.permits_archive(dir, name).map_err(NotAllowed)
     }
 
     /// This agent's host name in the spec; `None` for an embedded agent, which runs all nodes.
     pub fn name(&self) -> Option<&str> {
-        self.wanted.rules().map(|(_, host)| host)
+        self.desired.rules().map(|(_, host)| host)
     }
 
     /// The host responsible for a node: the one in the spec, or else the one where it was last
@@ -209,18 +209,18 @@ impl Host {
         }
         let state = self.control.state();
         let recorded = state.node(node).and_then(|record| record.host.clone());
-        let wanted = spec.and_then(|spec| spec.node(node));
-        let leaves = wanted.is_some_and(|wanted| is_renewed(&state, wanted));
-        let wanted = wanted.map(|wanted| wanted.host.clone());
-        if leaves { recorded.or(wanted) } else { wanted.or(recorded) }.unwrap_or_default()
+        let desired = spec.and_then(|spec| spec.node(node));
+        let leaves = desired.is_some_and(|desired| is_renewed(&state, desired));
+        let desired = desired.map(|desired| desired.host.clone());
+        if leaves { recorded.or(desired) } else { desired.or(recorded) }.unwrap_or_default()
     }
 
     /// Where a node's data is: where it was last started, or else where the spec puts it.
-    pub(crate) fn place_of(&self, name: &str) -> Option<DataPlace> {
+    pub(crate) fn paths_of(&self, name: &str) -> Option<DataPaths> {
         let state = self.control.state();
         let spec = self.spec().ok().flatten();
-        let wanted = || spec.as_ref()?.node(name).map(DataPlace::of);
-        state.node(name).and_then(NodeRecord::place).or_else(wanted)
+        let desired = || spec.as_ref()?.node(name).map(DataPaths::of);
+        state.node(name).and_then(NodeRecord::paths).or_else(desired)
     }
 
     /// Whether this agent is responsible for the node, according to the local state.
@@ -264,7 +264,7 @@ impl Host {
             return;
         }
         if let Some(others) = &self.others {
-            others.asked().await;
+            others.requested().await;
         }
         self.supervise_nodes(spec).await;
     }
@@ -282,7 +282,7 @@ impl Host {
         if let Some(own) = self.name() {
             names.retain(|name| self.host_of(name, spec) == own);
         }
-        let mut begun = Vec::new();
+        let mut started = Vec::new();
         let mut others = Vec::new();
         for name in names {
             if let Some(node) = self.node(&name).filter(|node| !node.supervisor.has_ended()) {
@@ -290,20 +290,20 @@ impl Host {
                 continue;
             }
             let node = self.begin(&name, &state);
-            begun.push(node.state.clone());
+            started.push(node.state.clone());
             self.nodes.lock().insert(name, node);
         }
         // This fails only if the supervisor has exited, and then there is nothing to wait for.
-        for mut node in begun {
+        for mut node in started {
             drop(node.wait_for(|state| state.is_looked_at).await);
         }
         // A concurrent caller may have only just started these.
-        let looked = async {
+        let inspected = async {
             for node in &mut others {
                 drop(node.wait_for(|state| state.is_looked_at).await);
             }
         };
-        drop(tokio::time::timeout(FIRST_CHECK_MAX, looked).await);
+        drop(tokio::time::timeout(FIRST_CHECK_MAX, inspected).await);
     }
 
     fn begin(self: &Arc<Self>, name: &str, state: &ControlState) -> Node {
@@ -328,7 +328,7 @@ impl Host {
             node: supervisor.state(),
             hot: self.hot.subscribe(),
             changes: self.changes.clone(),
-            wanted: Arc::downgrade(&self.wanted),
+            desired: Arc::downgrade(&self.desired),
         });
         Node { supervisor, state, probe }
     }
@@ -356,7 +356,11 @@ impl Host {
     ///
     /// # Errors
     /// No bootstrap is recorded, so nothing may start (R2).
-    pub fn shim_order(&self, spec: &ClusterSpec, node: &NodeSpec) -> Result<ShimOrder, StartError> {
+    pub fn shim_config(
+        &self,
+        spec: &ClusterSpec,
+        node: &NodeSpec,
+    ) -> Result<ShimConfig, StartError> {
         let state = self.control.state();
         let lineage = state.lineage().ok_or(StartError::NotBootstrapped)?;
         let mut launch = spec::launch(spec, node, lineage, &self.settings.manager);
@@ -364,7 +368,7 @@ impl Host {
         if state.awaits_restore && node.binary != Binary::InTree {
             launch.hide_from_clients();
         }
-        Ok(ShimOrder {
+        Ok(ShimConfig {
             node: node.name.clone(),
             run: 0,
             launch,
@@ -381,33 +385,33 @@ impl Host {
     }
 
     /// Creates the member record of an `etcd-node`, or verifies the existing one (R3, R13, R17).
-    pub(crate) fn prepare_record(&self, order: &ShimOrder) -> Result<(), StartError> {
+    pub(crate) fn prepare_record(&self, config: &ShimConfig) -> Result<(), StartError> {
         let state = self.control.state();
         let lineage = state.lineage().ok_or(StartError::NotBootstrapped)?;
-        let new = NewCharter {
+        let new = NewHeader {
             identity: lineage.identity(),
-            node: order.node.clone(),
-            data_dir: order.data_dir.clone(),
+            node: config.node.clone(),
+            data_dir: config.data_dir.clone(),
         };
         let HostSettings { disk, records, .. } = &self.settings;
-        node_records::prepare(disk, records, &new, order.launch.user.as_deref())
+        node_records::prepare(disk, records, &new, config.launch.user.as_deref())
     }
 
     pub(crate) fn stock_member<'a>(
         &'a self,
         state: &'a ControlState,
         node: &str,
-        place: DataPlace,
+        paths: DataPaths,
     ) -> Option<StockMember<'a>> {
-        StockMember::new(&self.settings.disk, &self.settings.records, state, node, place)
+        StockMember::new(&self.settings.disk, &self.settings.records, state, node, paths)
     }
 
     /// Enforces the fence and the high-water mark for a stock etcd, and removes any guard (R3, R17).
     /// Call this last before a start.
-    pub(crate) fn admit(&self, order: &ShimOrder) -> Result<(), StartError> {
+    pub(crate) fn admit(&self, config: &ShimConfig) -> Result<(), StartError> {
         let _lock = self.stock_lock.lock();
         let state = self.control.state();
-        let member = self.stock_member(&state, &order.node, order.place());
+        let member = self.stock_member(&state, &config.node, config.paths());
         member.ok_or(StartError::NotBootstrapped)?.admit()
     }
 
@@ -435,25 +439,25 @@ impl Host {
     ///
     /// # Errors
     /// The other hosts have moved on, or `agent.toml` forbids it.
-    pub(crate) fn permits(&self, order: &ShimOrder) -> Result<(), StartError> {
-        let Some((allow, name)) = self.wanted.rules() else { return Ok(()) };
+    pub(crate) fn permits(&self, config: &ShimConfig) -> Result<(), StartError> {
+        let Some((allow, name)) = self.desired.rules() else { return Ok(()) };
         if let Some(reason) = self.others.as_ref().and_then(|others| others.keeps_nodes_down()) {
             return Err(StartError::Superseded { reason });
         }
         let in_tree = Binary::InTree.resolve(&self.settings.manager);
-        let (place, log) = (order.place(), &order.log.path);
-        Ok(allow.permits_start(&order.launch, &place, log, &in_tree, name).map_err(NotAllowed)?)
+        let (paths, log) = (config.paths(), &config.log.path);
+        Ok(allow.permits_start(&config.launch, &paths, log, &in_tree, name).map_err(NotAllowed)?)
     }
 
     /// Checks that `agent.toml` would allow starting a discovered node with its current
     /// configuration.
     pub(crate) fn permits_found(&self, found: &FoundNode) -> Result<(), NotAllowed> {
-        let Some((allow, name)) = self.wanted.rules() else { return Ok(()) };
+        let Some((allow, name)) = self.desired.rules() else { return Ok(()) };
         let FoundNode { binary, user, environment, data_dir, wal_dir, .. } = found.clone();
-        let place = DataPlace { data_dir, wal_dir };
+        let paths = DataPaths { data_dir, wal_dir };
         let launch = Launch { binary, user, environment };
         let in_tree = Binary::InTree.resolve(&self.settings.manager);
-        allow.permits_start(&launch, &place, &place.data_dir, &in_tree, name).map_err(NotAllowed)
+        allow.permits_start(&launch, &paths, &paths.data_dir, &in_tree, name).map_err(NotAllowed)
     }
 }
 
@@ -474,7 +478,7 @@ pub async fn commit_events(
 ) -> Result<(), ControlError> {
     while let Some(event) = events.recv().await {
         let NodeEvent { node, text, restarts, ended_run } = event;
-        let entry = Entry::Happened { node, text, restarts, ended_run };
+        let entry = Entry::Event { node, text, restarts, ended_run };
         while let Err(error) = host.control.commit(entry.clone()).await {
             match error {
                 ControlError::Rejected(_) => break,

@@ -2,7 +2,7 @@
 //!
 //! [`Host`] holds one supervisor task and one probe task per node, each read through a watch channel, and bumps `Host::changes`
 //! whenever a planning input changes. [`observe_host`] turns that state into the facts from which plans are made. The agent spawns three
-//! more tasks: [`carry_out_orders`] watches the control state, runs the tasks that are committed for this host and commits their
+//! more tasks: [`run_tasks`] watches the control state, runs the tasks that are committed for this host and commits their
 //! outcomes; [`follow_fences`] keeps each node's recovery fence in step with the control state; and [`commit_events`] drains the
 //! supervisors' event channel into the control log.
 //!
@@ -11,6 +11,7 @@
 pub mod archives;
 mod boot;
 mod certificates;
+mod committed_spec;
 mod compat;
 mod discovery;
 mod error;
@@ -26,7 +27,6 @@ mod spawn;
 mod start_error;
 mod storage;
 mod tasks;
-mod wanted;
 
 #[cfg(test)]
 #[path = "../plan/fixture.rs"]
@@ -43,7 +43,7 @@ pub use discovery::local::{is_local, remote_hosts};
 pub use discovery::orphans::{Orphans, find_orphans};
 pub use discovery::{FoundMember, MemberListError, Neighbour, Scope, check_login, find_members};
 pub use error::{BoxError, FailureKind, InvalidSpec, NotAllowed, PathError};
-pub use host::{Host, HostSettings, ImagePieces, OtherHosts, commit_events, is_renewed};
+pub use host::{Host, HostSettings, ImageChunks, OtherHosts, commit_events, is_renewed};
 pub use member_client::cluster::{client_of, member_clients, membership_client};
 pub use member_client::{ConnectError, cluster_client, page_tls, voter_launches};
 pub use membership::MembershipClient;
@@ -51,10 +51,10 @@ pub use observe::divergence::{ExamineError, examine_store};
 pub use observe::history::{history, history_for};
 pub use observe::mounts::{changed_mount, mount_problems};
 pub use observe::report::{
-    ComparisonReport, HostFacts, LastExit, MemberReport, UploadReport, health_words, serde_word,
-    tells_full_quota, unknown_member,
+    ComparisonReport, HostFacts, LastExit, MemberReport, UploadReport, health_words,
+    reports_full_quota, serde_word, unknown_member,
 };
-pub use observe::{Look, observe_host, observe_left_behind};
+pub use observe::{ObservationTarget, observe_host, observe_left_behind};
 pub use probe::Probe;
 pub use probe::measures::{
     Counters, SLOW_FSYNC, auth_revision_metric, cluster_release, read_counters,
@@ -70,13 +70,13 @@ pub use tasks::leader::{LeaderTransferError, MOVE_LEADER_MAX, MOVE_LEADER_PAUSE,
 
 pub use recovery::promise::follow_fences;
 pub use recovery::rebuild::{
-    ImageFacts, LogImage, Salvager, SeedLog, image_pieces, rebuild_bytes, recovery_token,
+    ImageFacts, LogImage, Salvager, SeedLog, image_chunks, rebuild_bytes, recovery_token,
 };
 pub use recovery::scratch_member::{Restored, StoreFacts, try_backup};
 pub use recovery::voters::{
-    VoterPreview, attempt_author, pretended_attempt, preview_voters, recovery_question,
+    VoterPreview, attempt_author, pretended_attempt, preview_voters, recovery_request,
 };
-pub use storage::transfer::{Pieces, TransferError, read_pieces, write_pieces};
+pub use storage::transfer::{Chunks, TransferError, read_chunks, write_chunks};
 pub use storage::v2_keys::{cluster_in, node_v2_keys, running_v2_keys, v2_keys_in};
-pub use tasks::carry_out_orders;
 pub use tasks::hooks::{HOOK_PATH, hook_of, run_hook};
+pub use tasks::run_tasks;

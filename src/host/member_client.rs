@@ -123,14 +123,14 @@ fn first_usable(
     launches: impl IntoIterator<Item: Borrow<Launch>>,
     settings: fn(&Launch) -> Result<Option<ClientTls>, ConnectError>,
 ) -> Result<Option<ClientTls>, ConnectError> {
-    let mut trouble = None;
+    let mut warning = None;
     for launch in launches {
         match settings(launch.borrow()) {
             Ok(tls) => return Ok(tls),
-            Err(reason) => trouble = trouble.or(Some(reason)),
+            Err(reason) => warning = warning.or(Some(reason)),
         }
     }
-    trouble.map_or(Ok(None), Err)
+    warning.map_or(Ok(None), Err)
 }
 
 /// TLS settings for a node's HTTP/1.1 endpoints; `None` if the launch names no CA.

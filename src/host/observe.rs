@@ -7,7 +7,7 @@ pub(crate) mod history;
 mod member_list;
 pub(crate) mod mounts;
 pub(crate) mod node;
-mod place;
+mod paths;
 pub(crate) mod report;
 pub(crate) mod v2_data;
 
@@ -18,16 +18,16 @@ use client::Credential;
 use control::{ControlState, NodeRecord};
 use disk::Disk;
 use plan::{DataDir, Fact, Health, NodeObservation, Process, program_not_asked};
-use spec::{Allow, ClusterSpec, DataPlace, Lineage, NodeSpec};
+use spec::{Allow, ClusterSpec, DataPaths, Lineage, NodeSpec};
 use supervise::{NodeDir, NodeState, left_behind};
 
 use crate::{
-    certificates,
+    certificates, committed_spec,
     host::{Host, HostSettings, Node},
     observe::{
         member_list::members,
-        node::{health_fact, mismatch, of_this_life, process_fact, status_fact},
-        place::{cannot_listen, places, storage, target},
+        node::{health_fact, mismatch, of_this_process, process_fact, status_fact},
+        paths::{cannot_listen, node_paths, storage, target},
         report::HostFacts,
     },
     probe::{self, Probe, programs::Programs},
@@ -36,7 +36,6 @@ use crate::{
         node_records::{self, RecordVerdict},
         stock_member::StockMember,
     },
-    wanted,
 };
 
 /// The inputs of one observation.
@@ -66,17 +65,17 @@ struct Sources<'a> {
 }
 
 impl Sources<'_> {
-    fn place_of(&self, name: &str, spec: &ClusterSpec) -> Option<DataPlace> {
+    fn paths_of(&self, name: &str, spec: &ClusterSpec) -> Option<DataPaths> {
         let process = self.nodes.get(name).map(|(process, _)| process);
-        places(self.disk, name, process, spec, self.state)
+        node_paths(self.disk, name, process, spec, self.state)
     }
 }
 
 /// The spec that an observation is made for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Look {
+pub enum ObservationTarget {
     /// The committed spec.
-    Wanted,
+    Desired,
     /// An uncommitted spec. Nothing is created or started for it.
     Draft {
         /// Whether its binaries may be run with `--version`. Requires the right to apply it.
@@ -84,43 +83,43 @@ pub enum Look {
     },
 }
 
-impl Look {
+impl ObservationTarget {
     /// Whether this is a draft from a caller who may apply it.
     fn is_full_draft(self) -> bool {
         matches!(self, Self::Draft { asks_programs: true })
     }
 
     fn asks_programs(self) -> bool {
-        matches!(self, Self::Wanted | Self::Draft { asks_programs: true })
+        matches!(self, Self::Desired | Self::Draft { asks_programs: true })
     }
 }
 
 /// Observes all nodes of this host.
-pub async fn observe_host(host: &Host, spec: &ClusterSpec, look: Look) -> HostFacts {
+pub async fn observe_host(host: &Host, spec: &ClusterSpec, target: ObservationTarget) -> HostFacts {
     #[cfg(feature = "simulation")]
     if let Some(machine) = host.machine.get() {
         return machine.observe().await;
     }
-    observe_nodes(host, spec, look).await
+    observe_nodes(host, spec, target).await
 }
 
-async fn observe_nodes(host: &Host, spec: &ClusterSpec, look: Look) -> HostFacts {
+async fn observe_nodes(host: &Host, spec: &ClusterSpec, target: ObservationTarget) -> HostFacts {
     let both = |node: Node| (node.state.borrow().clone(), node.probe.borrow().clone());
     let nodes = host.nodes().into_iter().map(|(name, node)| (name, both(node)));
     let state = host.control.state();
     let nodes: BTreeMap<String, (NodeState, Probe)> = nodes.collect();
     let inspected = nodes.iter().filter_map(|(name, (process, _))| {
-        let places = places(&*host.settings.disk, name, Some(process), spec, &state)?;
+        let paths = node_paths(&*host.settings.disk, name, Some(process), spec, &state)?;
         // An inspection spawns a process, so never run one on a path from a draft.
-        let is_wanted = || Some(&places) == committed_places(host, name, process).as_ref();
-        if look != Look::Wanted && !is_wanted() {
+        let is_desired = || Some(&paths) == committed_paths(host, name, process).as_ref();
+        if target != ObservationTarget::Desired && !is_desired() {
             return None;
         }
-        Some((name.clone(), host.inspections.of(name, process, places)?))
+        Some((name.clone(), host.inspections.of(name, process, paths)?))
     });
     let is_same_user = || host.spec().ok().flatten().is_some_and(|it| it.auth == spec.auth);
     // A draft can name any file, so read-only callers must not learn whether one exists.
-    let may_read = look.asks_programs() || is_same_user();
+    let may_read = target.asks_programs() || is_same_user();
     let sources = Sources {
         manager: &host.settings.manager,
         disk: &*host.settings.disk,
@@ -131,27 +130,27 @@ async fn observe_nodes(host: &Host, spec: &ClusterSpec, look: Look) -> HostFacts
         own: host.name(),
         busy: host.running_tasks.busy(),
         held_back: host.held_back(),
-        credential: host.wanted.credential(),
+        credential: host.desired.credential(),
         bad_password: spec
             .auth
             .as_ref()
             .filter(|_| may_read)
-            .and_then(|auth| wanted::credential(auth, host.wanted.rules()).fault()),
+            .and_then(|auth| committed_spec::credential(auth, host.desired.rules()).fault()),
         now: host.settings.clock.wall(),
     };
     let mut facts = facts_from(&sources, spec).await;
     check_mounts(&host.settings, &sources, spec, &mut facts.nodes);
-    facts.trouble = damaged_key_spaces(&sources, spec);
-    facts.trouble.extend(host.stock_warnings.lock().clone());
-    facts.identities = crate::discovery::orphans::identities(host, spec, look.is_full_draft());
-    let allow = host.wanted.rules().map(|(allow, _)| allow);
-    if look != Look::Wanted {
+    facts.warnings = damaged_key_spaces(&sources, spec);
+    facts.warnings.extend(host.stock_warnings.lock().clone());
+    facts.identities = crate::discovery::orphans::identities(host, spec, target.is_full_draft());
+    let allow = host.desired.rules().map(|(allow, _)| allow);
+    if target != ObservationTarget::Desired {
         hide(&mut facts, spec, allow);
-        if host.spec().ok().flatten().is_none_or(|wanted| wanted.auth != spec.auth) {
+        if host.spec().ok().flatten().is_none_or(|desired| desired.auth != spec.auth) {
             probe::forget_rights(&mut facts.nodes);
         }
     }
-    let asks = look.asks_programs();
+    let asks = target.asks_programs();
     if !asks {
         // A draft can name any file, so read-only callers must not learn what one contains.
         for bad in facts.nodes.iter_mut().filter_map(|node| node.bad_certificates.as_mut()) {
@@ -161,11 +160,11 @@ async fn observe_nodes(host: &Host, spec: &ClusterSpec, look: Look) -> HostFacts
     host.programs.add(&host.settings.manager, &mut facts.nodes, spec, allow, asks).await;
     let is_upgrade = |node: &NodeObservation| {
         let status = node.status.known();
-        let wanted = node.program.known();
-        status.zip(wanted).is_some_and(|(status, wanted)| status.version != *wanted)
+        let desired = node.program.known();
+        status.zip(desired).is_some_and(|(status, desired)| status.version != *desired)
     };
     // Only when needed: with authentication on, each request adds a line to the member's log.
-    let is_draft = look != Look::Wanted && asks;
+    let is_draft = target != ObservationTarget::Desired && asks;
     if is_draft || *host.hot.borrow() && facts.nodes.iter().any(is_upgrade) {
         probe::ask_for_auth(&mut facts.nodes).await;
     }
@@ -173,8 +172,8 @@ async fn observe_nodes(host: &Host, spec: &ClusterSpec, look: Look) -> HostFacts
     compatibility::add_conversions(&host.settings, &host.programs, &mut facts.nodes, spec, asks)
         .await;
     // The names of v2 keys are not for read-only callers.
-    let place_of = |name: &str| sources.place_of(name, spec).filter(|_| asks);
-    compatibility::add_v2_data(&host.v2_scans, &host.settings, &mut facts.nodes, spec, place_of)
+    let paths_of = |name: &str| sources.paths_of(name, spec).filter(|_| asks);
+    compatibility::add_v2_data(&host.v2_scans, &host.settings, &mut facts.nodes, spec, paths_of)
         .await;
     facts.reports = report::reports_of(&sources.nodes, &facts.nodes, sources.now);
     facts
@@ -187,7 +186,7 @@ pub async fn observe_left_behind(
     state: &ControlState,
 ) -> HostFacts {
     let HostSettings { manager, state_dir, records, disk, clock } = settings;
-    let credential = spec.auth.as_ref().map(|auth| wanted::credential(auth, None));
+    let credential = spec.auth.as_ref().map(|auth| committed_spec::credential(auth, None));
     let mut nodes = BTreeMap::new();
     for name in spec.nodes.iter().map(|node| &node.name).chain(state.nodes.keys()) {
         let process = left_behind(&NodeDir::of(state_dir, name), &**disk);
@@ -214,9 +213,9 @@ pub async fn observe_left_behind(
     programs.add(manager, &mut facts.nodes, spec, None, true).await;
     compatibility::add_conversions(settings, &programs, &mut facts.nodes, spec, true).await;
     note_versions(settings, &mut facts.nodes);
-    let (scans, place_of) =
-        (v2_data::V2Scans::for_one_observation(), |name: &str| sources.place_of(name, spec));
-    compatibility::add_v2_data(&scans, settings, &mut facts.nodes, spec, place_of).await;
+    let (scans, paths_of) =
+        (v2_data::V2Scans::for_one_observation(), |name: &str| sources.paths_of(name, spec));
+    compatibility::add_v2_data(&scans, settings, &mut facts.nodes, spec, paths_of).await;
     probe::ask_for_auth(&mut facts.nodes).await;
     facts
 }
@@ -227,15 +226,16 @@ fn check_mounts(
     spec: &ClusterSpec,
     nodes: &mut [NodeObservation],
 ) {
-    for seen in nodes {
-        let node = spec.node(&seen.name);
-        if let Some(fact) = node.and_then(|it| mounts::unmounted(settings, sources.state, it, seen))
+    for observed in nodes {
+        let node = spec.node(&observed.name);
+        if let Some(fact) =
+            node.and_then(|it| mounts::unmounted(settings, sources.state, it, observed))
         {
-            seen.data_dir = fact;
-        } else if let Some(place) = sources.place_of(&seen.name, spec)
-            && let Err(error) = mounts::record(settings, seen, place)
+            observed.data_dir = fact;
+        } else if let Some(paths) = sources.paths_of(&observed.name, spec)
+            && let Err(error) = mounts::record(settings, observed, paths)
         {
-            tracing::debug!("cannot store the mount points of {}: {error}", seen.name);
+            tracing::debug!("cannot store the mount points of {}: {error}", observed.name);
         }
     }
 }
@@ -243,8 +243,8 @@ fn check_mounts(
 /// Warns about members that replaced a corrupt database: their disk may be failing.
 fn damaged_key_spaces(sources: &Sources<'_>, spec: &ClusterSpec) -> Vec<String> {
     let warnings = sources.nodes.iter().filter_map(|(name, (process, _))| {
-        let place = places(sources.disk, name, Some(process), spec, sources.state)?;
-        let found = data_dir::put_aside(sources.disk, &place.data_dir);
+        let paths = node_paths(sources.disk, name, Some(process), spec, sources.state)?;
+        let found = data_dir::put_aside(sources.disk, &paths.data_dir);
         let files: Vec<String> = found.iter().map(|file| file.display().to_string()).collect();
         (!files.is_empty()).then(|| {
             format!(
@@ -257,19 +257,20 @@ fn damaged_key_spaces(sources: &Sources<'_>, spec: &ClusterSpec) -> Vec<String> 
 }
 
 /// A node's directories under the committed spec.
-fn committed_places(host: &Host, name: &str, process: &NodeState) -> Option<DataPlace> {
+fn committed_paths(host: &Host, name: &str, process: &NodeState) -> Option<DataPaths> {
     let spec = host.spec().ok().flatten()?;
-    places(&*host.settings.disk, name, Some(process), &spec, &host.control.state())
+    node_paths(&*host.settings.disk, name, Some(process), &spec, &host.control.state())
 }
 
 /// Removes facts about directories that `agent.toml` does not allow.
 fn hide(facts: &mut HostFacts, spec: &ClusterSpec, allow: Option<&Allow>) {
     let Some(allow) = allow else { return };
-    for seen in &mut facts.nodes {
-        let node = spec.node(&seen.name);
+    for observed in &mut facts.nodes {
+        let node = spec.node(&observed.name);
         if let Some(Err(reason)) = node.map(|node| allow.permits(spec, node)) {
-            seen.data_dir = Fact::Unknown(reason);
-            (seen.storage, seen.bad_certificates, seen.compatibility) = (None, None, None);
+            observed.data_dir = Fact::Unknown(reason);
+            (observed.storage, observed.bad_certificates, observed.compatibility) =
+                (None, None, None);
         }
     }
 }
@@ -278,29 +279,29 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
     let nodes = &sources.nodes;
     let mut observed = Vec::new();
     for (name, (process, probe)) in nodes {
-        let places = places(sources.disk, name, Some(process), spec, sources.state);
+        let paths = node_paths(sources.disk, name, Some(process), spec, sources.state);
         let answering = divergence::health_of_answering(name, probe, sources.state);
         let observation = NodeObservation {
             name: name.clone(),
             process: match sources.busy.get(name) {
-                Some(order) => Fact::Unknown(format!("task {order} is in progress")),
-                None => of_this_life(
+                Some(task_id) => Fact::Unknown(format!("task {task_id} is in progress")),
+                None => of_this_process(
                     name,
                     process_fact(process, probe, spec, sources.manager),
                     sources.state,
                 ),
             },
-            compatibility: Some(compatibility::facts(sources.disk, places.as_ref(), Some(probe))),
-            target: target(sources.disk, spec.node(name), places.as_ref()),
-            storage: storage(sources.disk, spec.node(name), places.as_ref()),
+            compatibility: Some(compatibility::facts(sources.disk, paths.as_ref(), Some(probe))),
+            target: target(sources.disk, spec.node(name), paths.as_ref()),
+            storage: storage(sources.disk, spec.node(name), paths.as_ref()),
             cannot_listen: spec.node(name).and_then(cannot_listen),
             bad_certificates: spec
                 .node(name)
                 .and_then(|node| bad_certificates(spec, node, sources.now)),
-            data_dir: judged(
+            data_dir: evaluated(
                 sources,
                 name,
-                supervised_dir_fact(sources.disk, places, process, probe),
+                supervised_dir_fact(sources.disk, paths, process, probe),
             ),
             missing_rights: probe.rights.fact(sources.credential.as_ref()),
             bad_password: sources.bad_password.clone(),
@@ -337,7 +338,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         recorder_warnings: Vec::new(),
         backup_key_error: None,
         issuer_warning: None,
-        trouble: Vec::new(),
+        warnings: Vec::new(),
         stalled_tasks: Vec::new(),
         certificate: None,
         comparison: None,
@@ -369,19 +370,19 @@ fn note_versions(settings: &HostSettings, nodes: &mut [NodeObservation]) {
 fn never_started(sources: &Sources<'_>, spec: &ClusterSpec, node: &NodeSpec) -> NodeObservation {
     let never = "this agent has not started the node".to_owned();
     let never = sources.held_back.clone().unwrap_or(never);
-    let places = places(sources.disk, &node.name, None, spec, sources.state);
+    let paths = node_paths(sources.disk, &node.name, None, spec, sources.state);
     NodeObservation {
         name: node.name.clone(),
         process: match &sources.held_back {
             Some(why) => Fact::Unknown(why.clone()),
             None => Fact::Known(Process::Stopped { ended: None }),
         },
-        compatibility: Some(compatibility::facts(sources.disk, places.as_ref(), None)),
-        target: target(sources.disk, Some(node), places.as_ref()),
-        storage: storage(sources.disk, Some(node), places.as_ref()),
+        compatibility: Some(compatibility::facts(sources.disk, paths.as_ref(), None)),
+        target: target(sources.disk, Some(node), paths.as_ref()),
+        storage: storage(sources.disk, Some(node), paths.as_ref()),
         cannot_listen: cannot_listen(node),
         bad_certificates: bad_certificates(spec, node, sources.now),
-        data_dir: judged(sources, &node.name, data_dir_fact(sources.disk, places)),
+        data_dir: evaluated(sources, &node.name, data_dir_fact(sources.disk, paths)),
         missing_rights: None,
         bad_password: sources.bad_password.clone(),
         has_auth: false,
@@ -420,9 +421,9 @@ fn without_impostor(mut node: NodeObservation, recorded: Option<MemberId>) -> No
     node
 }
 
-fn data_dir_fact(disk: &dyn Disk, place: Option<DataPlace>) -> Fact<DataDir> {
-    place.map_or(Fact::Known(DataDir::Empty), |place| {
-        data_dir::read_data_dir(disk, &place.data_dir, place.wal_dir.as_deref())
+fn data_dir_fact(disk: &dyn Disk, paths: Option<DataPaths>) -> Fact<DataDir> {
+    paths.map_or(Fact::Known(DataDir::Empty), |paths| {
+        data_dir::read_data_dir(disk, &paths.data_dir, paths.wal_dir.as_deref())
     })
 }
 
@@ -430,19 +431,19 @@ fn data_dir_fact(disk: &dyn Disk, place: Option<DataPlace>) -> Fact<DataDir> {
 /// directory under a serving node.
 fn supervised_dir_fact(
     disk: &dyn Disk,
-    place: Option<DataPlace>,
+    paths: Option<DataPaths>,
     process: &NodeState,
     probe: &Probe,
 ) -> Fact<DataDir> {
     let has_served =
         probe.was_ready && process.phase.running().is_some_and(|run| probe.run == Some(run.run));
-    let is_gone = |place: &DataPlace| {
-        place.wal_dir.is_some() && matches!(disk.exists(&place.data_dir.join("member")), Ok(false))
+    let is_gone = |paths: &DataPaths| {
+        paths.wal_dir.is_some() && matches!(disk.exists(&paths.data_dir.join("member")), Ok(false))
     };
-    if has_served && place.as_ref().is_some_and(is_gone) {
+    if has_served && paths.as_ref().is_some_and(is_gone) {
         return Fact::Known(DataDir::Empty);
     }
-    data_dir_fact(disk, place)
+    data_dir_fact(disk, paths)
 }
 
 /// The member records' verdicts on the directories of stopped nodes.
@@ -459,10 +460,10 @@ fn record_verdicts(
         if process.is_some_and(|process| process.phase.running().is_some()) {
             return None;
         }
-        let place = places(&**disk, name, process, spec, state)?;
+        let paths = node_paths(&**disk, name, process, spec, state)?;
         let verdict =
-            node_records::record_verdict(disk, root, state.lineage(), name, &place.data_dir)
-                .or_else(|| StockMember::new(disk, root, state, name, place)?.verdict())?;
+            node_records::record_verdict(disk, root, state.lineage(), name, &paths.data_dir)
+                .or_else(|| StockMember::new(disk, root, state, name, paths)?.verdict())?;
         Some((name.clone(), verdict))
     });
     verdicts.collect()
@@ -470,7 +471,7 @@ fn record_verdicts(
 
 /// Refines a data directory's state with the member record's verdict and, only if it holds the
 /// recorded member, with its inspection. Another member's data must never be replaced.
-fn judged(sources: &Sources<'_>, name: &str, found: Fact<DataDir>) -> Fact<DataDir> {
+fn evaluated(sources: &Sources<'_>, name: &str, found: Fact<DataDir>) -> Fact<DataDir> {
     let recorded = sources.state.node(name).and_then(NodeRecord::member);
     let is_own = |found: &Fact<DataDir>| match found {
         Fact::Known(DataDir::Formed { cluster, member }) => recorded == Some((*cluster, *member)),

@@ -23,9 +23,9 @@ use supervise::{NodeState, RunRecord};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
+    committed_spec::CommittedSpec,
     member_client::{self, ConnectError, advertised_url, client_url},
     probe::measures::Measures,
-    wanted::Wanted,
 };
 
 /// Poll interval while a newly started node is not ready.
@@ -67,7 +67,7 @@ pub(crate) struct Rights {
     /// Why membership changes would be refused.
     missing: Option<String>,
     /// The time of the last check, and how long its result is valid.
-    asked: Option<(Instant, Duration)>,
+    requested: Option<(Instant, Duration)>,
     /// The user that was checked; `None` if the manager is anonymous or identified by its
     /// certificate.
     credential: Option<Arc<Credential>>,
@@ -76,7 +76,7 @@ pub(crate) struct Rights {
 impl Rights {
     /// Checks the permissions again if the last result is outdated. `refusal` is the error, if any,
     /// with which a healthy member refused the probe's read.
-    async fn look(
+    async fn observe(
         &self,
         client: &Client,
         credential: Option<Arc<Credential>>,
@@ -88,7 +88,7 @@ impl Rights {
         let is_recent = |(at, holds): (Instant, Duration)| {
             at.elapsed() < if pace == Pace::Hot { holds.min(RIGHTS_PAUSE_HOT) } else { holds }
         };
-        if refusal.is_none() && is_same && self.asked.is_some_and(is_recent) {
+        if refusal.is_none() && is_same && self.requested.is_some_and(is_recent) {
             return self.clone();
         }
         let (missing, holds) = match refusal {
@@ -101,12 +101,12 @@ impl Rights {
                 Err(_) => return self.clone(),
             },
         };
-        Self { missing, asked: Some((Instant::now(), holds)), credential }
+        Self { missing, requested: Some((Instant::now(), holds)), credential }
     }
 
     /// The permissions that `credential` lacks; `None` if it lacks none, or before the first check.
     pub(crate) fn fact(&self, credential: Option<&Arc<Credential>>) -> Option<Fact<String>> {
-        self.asked?;
+        self.requested?;
         if self.is_of(credential) {
             return self.missing.clone().map(Fact::Known);
         }
@@ -184,13 +184,13 @@ pub(crate) struct Subject {
     /// Incremented when a result that matters for planning changes.
     pub(crate) changes: Arc<watch::Sender<u64>>,
     /// Supplies the manager's etcd user.
-    pub(crate) wanted: Weak<Wanted>,
+    pub(crate) desired: Weak<CommittedSpec>,
 }
 
 impl Subject {
     /// The other nodes' client URLs, for logging in. Empty if the spec has no `[auth]`.
     fn others(&self, run: &RunRecord) -> Vec<String> {
-        let spec = self.wanted.upgrade().and_then(|wanted| wanted.spec().ok().flatten());
+        let spec = self.desired.upgrade().and_then(|desired| desired.spec().ok().flatten());
         let Some(spec) = spec.filter(|spec| spec.auth.is_some()) else { return Vec::new() };
         let own = advertised_url(&run.launch);
         let urls = spec.nodes.iter().filter_map(|node| node.advertise_client_urls.first());
@@ -208,8 +208,8 @@ pub(crate) fn begin(subject: Subject) -> watch::Receiver<Probe> {
 
 async fn run(mut subject: Subject, publish: watch::Sender<Probe>) {
     let mut connection: Option<(u64, Client)> = None;
-    let mut trouble = String::new();
-    let (mut seen, mut looks) = (0, 0u32);
+    let mut warning = String::new();
+    let (mut observed, mut looks) = (0, 0u32);
     let mut failures = 0u32;
     let mut connected_at = Instant::now();
     let measures = measures::begin(subject.node.clone());
@@ -229,10 +229,10 @@ async fn run(mut subject: Subject, publish: watch::Sender<Probe>) {
                     (connection, connected_at) = (Some(connected), Instant::now());
                 }
                 // Retried at the next poll, because the files may still be on their way.
-                Err(reason) => (connection, trouble) = (None, reason.to_string()),
+                Err(reason) => (connection, warning) = (None, reason.to_string()),
             }
-            if run.run != seen {
-                (seen, looks, failures) = (run.run, 0, 0);
+            if run.run != observed {
+                (observed, looks, failures) = (run.run, 0, 0);
                 announce(&subject, &publish, first_probe(&run));
             }
         }
@@ -243,11 +243,11 @@ async fn run(mut subject: Subject, publish: watch::Sender<Probe>) {
         let last = publish.borrow().clone();
         let probe = match &connection {
             Some((_, client)) => {
-                let credential = subject.wanted.upgrade().and_then(|it| it.credential());
+                let credential = subject.desired.upgrade().and_then(|it| it.credential());
                 let pace = if *subject.hot.borrow() { Pace::Hot } else { Pace::Idle };
                 probe_once(client, credential, &run, pace, &last, &mut failures).await
             }
-            None => Probe { run: Some(run.run), ..Probe::none(&trouble) },
+            None => Probe { run: Some(run.run), ..Probe::none(&warning) },
         };
         let probe = Probe { measures: *measures.borrow(), ..probe };
         let pause = pause(&probe, looks, *subject.hot.borrow());
@@ -292,7 +292,7 @@ async fn probe_once(
     failures: &mut u32,
 ) -> Probe {
     let client = client.clone().with_credential(credential.clone());
-    let (begun, mut read_at) = (Instant::now(), last.read_at);
+    let (started, mut read_at) = (Instant::now(), last.read_at);
     let (read, status) = futures::join!(client.health(), client.status());
     // A learner serves no linearizable read: it is ready when it follows a leader.
     let follows = status.as_ref().is_ok_and(|status| status.is_learner && status.leader.is_some());
@@ -304,9 +304,10 @@ async fn probe_once(
         }
         Ok(health) => {
             *failures = 0;
-            read_at = Some(begun);
+            read_at = Some(started);
 
-            rights = rights.look(&client, credential, health.refusal, is_secure(run), pace).await;
+            rights =
+                rights.observe(&client, credential, health.refusal, is_secure(run), pace).await;
             Ok(())
         }
         Err(error) => {
@@ -363,7 +364,7 @@ pub(crate) async fn ask_for_auth(nodes: &mut [NodeObservation]) {
             !it.can(Capability::AuthStatus) || switches && it.can(Capability::V2Keys)
         })
     };
-    let asked = nodes.iter_mut().filter(matters).map(|node| async {
+    let requested = nodes.iter_mut().filter(matters).map(|node| async {
         let Fact::Known(Process::Running(run)) = &node.process else { return };
         let Ok(client) = member_client::probe_client(&run.launch, &[], OPTIONS) else { return };
         // The request fails during an election, so retry.
@@ -377,7 +378,7 @@ pub(crate) async fn ask_for_auth(nodes: &mut [NodeObservation]) {
         };
         node.has_auth = tokio::time::timeout(ANSWER_MAX, answer).await.unwrap_or(node.has_auth);
     });
-    join_all(asked).await;
+    join_all(requested).await;
 }
 
 /// Marks missing permissions as unknown, for a draft that names a different user.

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use control::ControlState;
 use lineage::Fence;
 use plan::{Fact, Process};
-use spec::{DataPlace, Launch};
-use supervise::ShimOrder;
+use spec::{DataPaths, Launch};
+use supervise::ShimConfig;
 
 use crate::{
     host::Host,
-    observe::node::of_this_life,
+    observe::node::of_this_process,
     recovery::promise,
     tasks::{self, error::TaskError},
 };
@@ -22,22 +22,22 @@ pub fn attach(host: &Host, machine: Arc<dyn Machine>) {
 }
 
 /// The configuration with which a `Task::Start` starts a node.
-pub fn start_order(
+pub fn start_config(
     host: &Host,
     node: &str,
-    place: &DataPlace,
+    paths: &DataPaths,
     epoch: u64,
     previous: Option<&Launch>,
-) -> Result<ShimOrder, TaskError> {
+) -> Result<ShimConfig, TaskError> {
     let spec = host.spec()?.ok_or(TaskError::NoSpec)?;
-    tasks::start_order(host, &spec, node, place, epoch, previous)
+    tasks::start_config(host, &spec, node, paths, epoch, previous)
 }
 
 /// The fact that the host reports for a process in this state.
 pub fn process_fact(host: &Host, node: &str, process: Process) -> Fact<Process> {
     match host.running_tasks.busy().get(node) {
         Some(task) => Fact::Unknown(format!("task {task} is in progress")),
-        None => of_this_life(node, Fact::Known(process), &host.control.state()),
+        None => of_this_process(node, Fact::Known(process), &host.control.state()),
     }
 }
 

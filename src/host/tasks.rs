@@ -12,10 +12,10 @@ use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use base::MemberId;
 use client::ClientOptions;
-use control::{Entry, OrderRecord, Task, recovery::Phase};
-use disk::Folder;
-use spec::{Binary, ClusterSpec, DataPlace, Goal, Launch, LaunchChange};
-use supervise::{NodeDir, Record, ShimOrder};
+use control::{Entry, Task, TaskRecord, recovery::Phase};
+use disk::Directory;
+use spec::{Binary, ClusterSpec, DataPaths, Goal, Launch, LaunchChange};
+use supervise::{NodeDir, Record, ShimConfig};
 
 use self::{
     error::TaskError,
@@ -39,7 +39,7 @@ use crate::{
 const OUTCOME_PAUSE: Duration = Duration::from_millis(300);
 
 /// Runs this host's tasks as they are committed, until the control group shuts down.
-pub async fn carry_out_orders(host: Arc<Host>, salvager: Arc<dyn Salvager>) {
+pub async fn run_tasks(host: Arc<Host>, salvager: Arc<dyn Salvager>) {
     let mut states = host.control.watch();
     let mut changes = host.changes.subscribe();
     let mut is_current = false;
@@ -57,9 +57,9 @@ pub async fn carry_out_orders(host: Arc<Host>, salvager: Arc<dyn Salvager>) {
             boot::restore_originals(&host, &mut given_back).await;
         }
         let own = host.name().unwrap_or_default();
-        let orders = || state.orders.iter().filter(|(_, order)| order.host == own);
+        let tasks = || state.tasks.iter().filter(|(_, record)| record.host == own);
         // After a restart the local state may be stale, and list tasks that were already done.
-        if !is_current && orders().next().is_some() {
+        if !is_current && tasks().next().is_some() {
             match host.control.catch_up().await {
                 Ok(()) => is_current = true,
                 Err(error) if error.is_fatal() => return,
@@ -67,12 +67,12 @@ pub async fn carry_out_orders(host: Arc<Host>, salvager: Arc<dyn Salvager>) {
             }
             continue;
         }
-        for (node, order) in orders() {
-            if host.running_tasks.take(node, order.id) {
+        for (node, record) in tasks() {
+            if host.running_tasks.take(node, record.id) {
                 crate::spawn::spawn(carry_out(
                     host.clone(),
                     node.clone(),
-                    order.clone(),
+                    record.clone(),
                     salvager.clone(),
                 ));
             }
@@ -86,9 +86,9 @@ pub async fn carry_out_orders(host: Arc<Host>, salvager: Arc<dyn Salvager>) {
     }
 }
 
-async fn carry_out(host: Arc<Host>, node: String, order: OrderRecord, salvager: Arc<dyn Salvager>) {
-    let OrderRecord { id, task, .. } = order;
-    let is_open = || host.control.state().orders.get(&node).is_some_and(|open| open.id == id);
+async fn carry_out(host: Arc<Host>, node: String, record: TaskRecord, salvager: Arc<dyn Salvager>) {
+    let TaskRecord { id, task, .. } = record;
+    let is_open = || host.control.state().tasks.get(&node).is_some_and(|open| open.id == id);
     // The task may have been withdrawn since it was claimed.
     if is_open() {
         let result = perform(&host, &node, &task, &*salvager).await;
@@ -101,7 +101,7 @@ async fn carry_out(host: Arc<Host>, node: String, order: OrderRecord, salvager: 
             }
         };
         let untouched = !done && move_data::has_moved_nothing(&host, &task);
-        let outcome = Entry::OrderDone { node: node.clone(), id, done, text, untouched };
+        let outcome = Entry::TaskDone { node: node.clone(), id, done, text, untouched };
         while is_open() {
             match host.control.commit(outcome.clone()).await {
                 Ok(_) => break,
@@ -151,9 +151,9 @@ async fn perform(
             }
             crate::recovery::stock::guard_before_archiving(host, name);
             let dirs = [(data_dir, label.clone()), (wal_dir, format!("{label}-wal"))];
-            let place = archive_dirs(host, name, spec.as_deref(), dirs)?;
+            let paths = archive_dirs(host, name, spec.as_deref(), dirs)?;
             retire(host, name, label)?;
-            Ok(place)
+            Ok(paths)
         }
         Task::Move { relocation, label } => {
             move_data::move_data(host, name, relocation, label).await
@@ -161,28 +161,28 @@ async fn perform(
         Task::Start { data_dir, wal_dir, epoch, launch } => {
             let kept = kept()?;
             let spec = spec.ok_or(TaskError::NoSpec)?;
-            let place =
-                DataPlace { data_dir: data_dir.into(), wal_dir: wal_dir.as_ref().map(Into::into) };
-            let order = start_order(host, &spec, name, &place, *epoch, launch.as_ref())?;
-            start(host, &kept, order, &spec).await
+            let paths =
+                DataPaths { data_dir: data_dir.into(), wal_dir: wal_dir.as_ref().map(Into::into) };
+            let config = start_config(host, &spec, name, &paths, *epoch, launch.as_ref())?;
+            start(host, &kept, config, &spec).await
         }
         Task::Convert { epoch, launch } => {
             let spec = spec.ok_or(TaskError::NoSpec)?;
-            let place = host.place_of(name);
-            let place = place.ok_or_else(|| TaskError::NotInSpec { node: name.to_owned() })?;
-            let order = start_order(host, &spec, name, &place, *epoch, launch.as_ref())?;
-            Box::pin(convert::convert(host, &order)).await
+            let paths = host.paths_of(name);
+            let paths = paths.ok_or_else(|| TaskError::NotInSpec { node: name.to_owned() })?;
+            let config = start_config(host, &spec, name, &paths, *epoch, launch.as_ref())?;
+            Box::pin(convert::convert(host, &config)).await
         }
         Task::StartUnchecked => start_unchecked(host, name).await,
         Task::Image { attempt, choice } => Ok(image(host, name, *attempt, choice, salvager).await?),
         Task::Stage { attempt, choice, from_host, sha256, bytes, members } => {
-            let wanted = rebuild::StageOrder {
+            let desired = rebuild::StageRequest {
                 from_host: from_host.clone(),
                 sha256: sha256.clone(),
                 bytes: *bytes,
                 members: members.clone(),
             };
-            Ok(rebuild::stage(host, name, *attempt, choice, &wanted).await?)
+            Ok(rebuild::stage(host, name, *attempt, choice, &desired).await?)
         }
         Task::Install { choice, label } => Ok(rebuild::install(host, name, choice, label).await?),
         Task::Fence { order } => Ok(promise::fence(host, name, order).await?),
@@ -200,21 +200,21 @@ async fn perform(
 async fn start(
     host: &Host,
     kept: &Node,
-    order: ShimOrder,
+    config: ShimConfig,
     spec: &ClusterSpec,
 ) -> Result<String, TaskError> {
     if kept.state.borrow().phase.running().is_none() {
-        can_begin(host, &order).await?;
-        convert::before_start(host, &order).await?;
-        prepare(host, &order).await?;
+        can_begin(host, &config).await?;
+        convert::before_start(host, &config).await?;
+        prepare(host, &config).await?;
     }
     // Do this first, so that no reboot can start the node both directly and through the
     // agent.
-    let replaced = start_agent_at_boot(host, &order, &spec.source).await?;
+    let replaced = start_agent_at_boot(host, &config, &spec.source).await?;
     if kept.state.borrow().phase.running().is_none() {
-        host.admit(&order)?;
+        host.admit(&config)?;
     }
-    kept.supervisor.start(order).await?;
+    kept.supervisor.start(config).await?;
     let pid = kept.state.borrow().phase.running().map(|run| run.process.pid);
     Ok(pid.map_or_else(
         || "the process exited immediately".to_owned(),
@@ -233,7 +233,7 @@ async fn stop(
         && let Some(node) = spec.node(name)
     {
         certificates::check_certificates(spec, node, host.settings.clock.wall())?;
-        host.permits(&host.shim_order(spec, node)?)?;
+        host.permits(&host.shim_config(spec, node)?)?;
     }
     supervised.supervisor.stop().await?;
     let was_killed = supervised.state.borrow().last_end.as_ref().is_some_and(|end| end.was_killed);
@@ -248,13 +248,13 @@ fn archive_dirs(
     spec: Option<&ClusterSpec>,
     dirs: [(&Option<String>, String); 2],
 ) -> Result<String, TaskError> {
-    let mut places = Vec::new();
+    let mut paths = Vec::new();
     for (dir, label) in dirs {
         let Some(dir) = dir else { continue };
-        let place = archive_dir(host, Path::new(dir), &label)?;
-        let has_note = |place: &String| archives::has_note(Path::new(place));
-        if let Some((place, is_new)) = &place
-            && (*is_new || !has_note(place))
+        let data_paths = archive_dir(host, Path::new(dir), &label)?;
+        let has_note = |data_paths: &String| archives::has_note(Path::new(data_paths));
+        if let Some((data_paths, is_new)) = &data_paths
+            && (*is_new || !has_note(data_paths))
         {
             let is_destroyed = matches!(host.control.state().goal, Some(Goal::Destroy { .. }));
             let reason = match spec.and_then(|spec| spec.node(node)) {
@@ -269,11 +269,11 @@ fn archive_dirs(
                 reason: reason.to_owned(),
                 ..Note::default()
             };
-            leave_note(&*host.settings.disk, Path::new(place), note);
+            leave_note(&*host.settings.disk, Path::new(data_paths), note);
         }
-        places.push(place.map(|(place, _)| place).unwrap_or_default());
+        paths.push(data_paths.map(|(data_paths, _)| data_paths).unwrap_or_default());
     }
-    Ok(places.into_iter().next().unwrap_or_default())
+    Ok(paths.into_iter().next().unwrap_or_default())
 }
 
 /// Archives one directory. Returns the archive's path and whether it is new; an interrupted attempt
@@ -281,51 +281,51 @@ fn archive_dirs(
 fn archive_dir(host: &Host, dir: &Path, label: &str) -> Result<Option<(String, bool)>, TaskError> {
     let disk = &*host.settings.disk;
     let at_path = PathError::at(dir);
-    let folder = Folder::find(dir).map_err(at_path)?;
-    if let Some(place) = folder.archive(disk, label).map_err(at_path)? {
-        return Ok(Some((place.display().to_string(), true)));
+    let directory = Directory::find(dir).map_err(at_path)?;
+    if let Some(paths) = directory.archive(disk, label).map_err(at_path)? {
+        return Ok(Some((paths.display().to_string(), true)));
     }
-    let before = archives::of_member(disk, &folder.archive_root(), label).map_err(at_path)?;
-    Ok(before.map(|place| (place.display().to_string(), false)))
+    let before = archives::of_member(disk, &directory.archive_root(), label).map_err(at_path)?;
+    Ok(before.map(|paths| (paths.display().to_string(), false)))
 }
 
-pub(crate) fn start_order(
+pub(crate) fn start_config(
     host: &Host,
     spec: &ClusterSpec,
     name: &str,
-    place: &DataPlace,
+    paths: &DataPaths,
     epoch: u64,
     before: Option<&Launch>,
-) -> Result<ShimOrder, TaskError> {
+) -> Result<ShimConfig, TaskError> {
     let earlier = spec_of_leaving_voter(host, spec, name);
     let spec = earlier.as_ref().unwrap_or(spec);
     let node = spec.node(name).ok_or_else(|| TaskError::NotInSpec { node: name.to_owned() })?;
-    let node = &place.give(node);
+    let node = &paths.give(node);
     let state = host.control.state();
     // R3: the generation has been replaced since the task was issued.
     if state.lineage().is_none_or(|lineage| lineage.epoch.get() != epoch) {
         return Err(TaskError::EpochOver { epoch });
     }
     certificates::check_certificates(spec, node, host.settings.clock.wall())?;
-    let order = host.shim_order(spec, node)?;
-    let order = match before {
+    let config = host.shim_config(spec, node)?;
+    let config = match before {
         Some(before) => {
             let launch = before
-                .again(&order.launch)
+                .again(&config.launch)
                 .map_err(|reason| TaskError::CannotRollBack { reason })?;
-            ShimOrder { launch, ..order }
+            ShimConfig { launch, ..config }
         }
-        None if state.keeps_settings() => with_previous_settings(host, order),
-        None => order,
+        None if state.keeps_settings() => with_previous_settings(host, config),
+        None => config,
     };
-    host.permits(&order)?;
-    certificates::prepare_files(&host.settings, spec, &order)?;
+    host.permits(&config)?;
+    certificates::prepare_files(&host.settings, spec, &config)?;
     // Stock members that start together each wait 7 s per peer for a hash, because none answers
     // before its own check ends. After a recovery they all hold the same verified image.
     let opened = state.recovery.as_ref().filter(|it| it.phase == Phase::Opened);
     let is_rebuilt = opened.is_some_and(|it| it.built.contains_key(name));
-    let is_stock = order.launch.binary != Binary::InTree.resolve(&host.settings.manager);
-    Ok(ShimOrder { skips_initial_check: is_rebuilt && is_stock, ..order })
+    let is_stock = config.launch.binary != Binary::InTree.resolve(&host.settings.manager);
+    Ok(ShimConfig { skips_initial_check: is_rebuilt && is_stock, ..config })
 }
 
 /// During a recovery, the last spec that listed a voter whose removal is still pending. The recovered
@@ -341,16 +341,17 @@ fn spec_of_leaving_voter(host: &Host, spec: &ClusterSpec, name: &str) -> Option<
 }
 
 /// Uses the settings of the node's last start, if they fit its data and its program.
-fn with_previous_settings(host: &Host, order: ShimOrder) -> ShimOrder {
-    let last = NodeDir::of(&host.settings.state_dir, &order.node).read_order(&*host.settings.disk);
-    let Record::Known(ShimOrder { launch: last, .. }) = last else { return order };
+fn with_previous_settings(host: &Host, config: ShimConfig) -> ShimConfig {
+    let last =
+        NodeDir::of(&host.settings.state_dir, &config.node).read_config(&*host.settings.disk);
+    let Record::Known(ShimConfig { launch: last, .. }) = last else { return config };
     // A member that awaited a restore was hidden from clients.
     let fits = !last.environment.contains_key(base::flags::AWAITS_RESTORE)
-        && last.user == order.launch.user
-        && !last.changes(&order.launch).iter().any(LaunchChange::is_of_program);
-    match last.again(&order.launch) {
-        Ok(launch) if fits => ShimOrder { launch, ..order },
-        _ => order,
+        && last.user == config.launch.user
+        && !last.changes(&config.launch).iter().any(LaunchChange::is_of_program);
+    match last.again(&config.launch) {
+        Ok(launch) if fits => ShimConfig { launch, ..config },
+        _ => config,
     }
 }
 
@@ -358,14 +359,14 @@ fn with_previous_settings(host: &Host, order: ShimOrder) -> ShimOrder {
 /// suffix for the task's outcome.
 async fn start_agent_at_boot(
     host: &Host,
-    order: &ShimOrder,
+    config: &ShimConfig,
     spec: &Path,
 ) -> Result<String, TaskError> {
     let state = host.control.state();
     if state.lineage().is_none_or(|lineage| lineage.adopted.is_none()) {
         return Ok(String::new());
     }
-    let replaced = boot::replace_with_agent(host, order, spec).await?;
+    let replaced = boot::replace_with_agent(host, config, spec).await?;
     let notes = replaced.iter().map(|file| {
         format!("; {} now starts the agent, and the original is saved", file.display())
     });
@@ -373,10 +374,10 @@ async fn start_agent_at_boot(
 }
 
 /// R4: stock etcd deletes and recreates a WAL directory that holds no log.
-async fn can_begin(host: &Host, order: &ShimOrder) -> Result<(), TaskError> {
-    let (user, binary) = (order.launch.user.as_deref(), &order.launch.binary);
-    let Some(wal_dir) = order.wal_dir.as_deref() else { return Ok(()) };
-    let Some(problem) = stock_directories::check(&order.data_dir, wal_dir, user) else {
+async fn can_begin(host: &Host, config: &ShimConfig) -> Result<(), TaskError> {
+    let (user, binary) = (config.launch.user.as_deref(), &config.launch.binary);
+    let Some(wal_dir) = config.wal_dir.as_deref() else { return Ok(()) };
+    let Some(problem) = stock_directories::check(&config.data_dir, wal_dir, user) else {
         return Ok(());
     };
     let has_log = wal::exists(&*host.settings.disk, wal_dir);
@@ -389,14 +390,14 @@ async fn can_begin(host: &Host, order: &ShimOrder) -> Result<(), TaskError> {
 
 /// R3, R13, R17: prepares the member record unless the binary is known to be upstream etcd.
 /// `etcd-node` may be installed at any path.
-async fn prepare(host: &Host, order: &ShimOrder) -> Result<(), TaskError> {
-    let (user, binary) = (order.launch.user.as_deref(), &order.launch.binary);
+async fn prepare(host: &Host, config: &ShimConfig) -> Result<(), TaskError> {
+    let (user, binary) = (config.launch.user.as_deref(), &config.launch.binary);
     if *binary != Binary::InTree.resolve(&host.settings.manager)
         && host.programs.is_ours(user, binary).await == Some(false)
     {
         return Ok(());
     }
-    Ok(host.prepare_record(order)?)
+    Ok(host.prepare_record(config)?)
 }
 
 /// Archives the member record, so that the next member with this name gets a new one.
@@ -404,11 +405,11 @@ fn retire(host: &Host, name: &str, label: &str) -> Result<(), TaskError> {
     let state = host.control.state();
     let Some(lineage) = state.lineage() else { return Ok(()) };
     let settings = &host.settings;
-    let place =
+    let paths =
         records::Record::retire(&*settings.disk, &settings.records, lineage.uuid, name, label)
             .map_err(TaskError::ArchiveRecord)?;
-    if let Some(place) = place {
-        tracing::info!(node = name, "archived the member record in {}", place.display());
+    if let Some(paths) = paths {
+        tracing::info!(node = name, "archived the member record in {}", paths.display());
     }
     Ok(())
 }
@@ -419,14 +420,14 @@ async fn move_leader(host: &Host, kept: &Node, target: MemberId) -> Result<Strin
     let launch = launch.ok_or(TaskError::LeaderNotRunning)?;
     let options = ClientOptions { request_timeout: MOVE_LEADER_MAX, ..ClientOptions::default() };
     let client = member_client::node_client(&[launch], options)?;
-    let client = client.with_credential(host.wanted.credential());
+    let client = client.with_credential(host.desired.credential());
     Ok(hand_over(&client, target).await?)
 }
 
 /// Restarts a node that fails its initial corruption check, skipping the check for this one run.
 async fn start_unchecked(host: &Host, name: &str) -> Result<String, TaskError> {
     let node = supervised(host, name)?;
-    let last = NodeDir::of(&host.settings.state_dir, name).read_order(&*host.settings.disk);
+    let last = NodeDir::of(&host.settings.state_dir, name).read_config(&*host.settings.disk);
     let Record::Known(last) = last else { return Err(TaskError::LastStartUnreadable) };
     let run = node.state.borrow().phase.running().map(|run| run.run);
     let serves = {
@@ -436,13 +437,13 @@ async fn start_unchecked(host: &Host, name: &str) -> Result<String, TaskError> {
     if run.is_some() && (last.skips_initial_check || serves) {
         return Ok("has already passed or skipped its initial corruption check".to_owned());
     }
-    if !host.control.state().is_wanted(name) {
+    if !host.control.state().is_desired(name) {
         return Err(TaskError::StoppedByOperator);
     }
-    let order = host.restart_order(&last)?;
+    let config = host.restart_config(&last)?;
     // An etcd that fails the check spends most of its time in it, waiting for other members that fail it too.
     node.supervisor.stop().await?;
-    node.supervisor.start(ShimOrder { skips_initial_check: true, ..order }).await?;
+    node.supervisor.start(ShimConfig { skips_initial_check: true, ..config }).await?;
     Ok("was started without its initial corruption check, so that the members' data can be compared"
         .to_owned())
 }

@@ -97,7 +97,7 @@ fn trusted_among(evidence: &Evidence, agents: &BTreeSet<MemberId>) -> BTreeSet<M
         return witnesses().map(|(member, _)| member).collect();
     }
     let intact: BTreeSet<MemberId> = witnesses()
-        .filter(|(_, word)| word.record == RecordState::Intact)
+        .filter(|(_, report)| report.record == RecordState::Intact)
         .map(|(member, _)| member)
         .collect();
     let is_trusted = |member: &MemberId, record: RecordState| match record {
@@ -105,7 +105,10 @@ fn trusted_among(evidence: &Evidence, agents: &BTreeSet<MemberId>) -> BTreeSet<M
         RecordState::Unproven => candidates.iter().all(|one| vouched_for(one, *member, &intact)),
         RecordState::Absent | RecordState::Unreadable => false,
     };
-    witnesses().filter(|(member, word)| is_trusted(member, word.record)).map(|(m, _)| m).collect()
+    witnesses()
+        .filter(|(member, report)| is_trusted(member, report.record))
+        .map(|(m, _)| m)
+        .collect()
 }
 
 /// Whether every majority that contains `member` also contains one of `others`.
@@ -113,6 +116,6 @@ fn vouched_for(one: &Configuration, member: MemberId, others: &BTreeSet<MemberId
     if !one.voters.contains(&member) {
         return true;
     }
-    let silent = one.voters.len() - 1 - one.count(others);
-    silent + 1 < one.quorum()
+    let unreachable = one.voters.len() - 1 - one.count(others);
+    unreachable + 1 < one.quorum()
 }

@@ -29,13 +29,13 @@ impl Candidates {
     pub fn of(evidence: &Evidence) -> Self {
         let mut known: BTreeSet<&Configuration> = evidence.listed.iter().collect();
         let mut oldest = None;
-        for (member, word) in evidence.witnesses() {
-            known.extend(&word.configurations);
+        for (member, report) in evidence.witnesses() {
+            known.extend(&report.configurations);
             if !matches!(evidence.class(member), Class::Live(_)) {
                 continue;
             }
-            let applied = word.configurations.iter().map(|known| known.index);
-            let applied = applied.filter(|index| *index <= word.applied).max();
+            let applied = report.configurations.iter().map(|known| known.index);
+            let applied = applied.filter(|index| *index <= report.applied).max();
             // A log with no known configuration rules none out.
             let applied = applied.unwrap_or_default();
             oldest = Some(oldest.map_or(applied, |oldest: base::Index| oldest.min(applied)));
@@ -43,7 +43,7 @@ impl Candidates {
         let oldest = oldest.unwrap_or_default();
         let mut all: BTreeSet<Configuration> =
             known.into_iter().filter(|known| known.index >= oldest).cloned().collect();
-        for voters in evidence.witnesses().filter_map(|(_, word)| word.stock_voters.as_ref()) {
+        for voters in evidence.witnesses().filter_map(|(_, report)| report.stock_voters.as_ref()) {
             if all.iter().all(|known| known.voters != *voters) {
                 let (index, term) = all.last().map(|it| (it.index, it.term)).unwrap_or_default();
                 let (voters, learners) = (voters.clone(), BTreeSet::new());

@@ -261,7 +261,7 @@ impl Step {
 fn assumed_log(evidence: &Evidence) -> LogPosition {
     let marks = evidence.words.values().filter_map(|word| match word {
         VoterReport::Attested(word) => word.mark.as_ref(),
-        VoterReport::Confirmed { .. } | VoterReport::Silent { .. } => None,
+        VoterReport::Confirmed { .. } | VoterReport::Unreachable { .. } => None,
     });
     marks.fold(LogPosition::default(), |log, mark| {
         let index = mark.commit.max(mark.acknowledged).max(log.last.index);

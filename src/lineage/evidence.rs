@@ -70,7 +70,8 @@ pub enum VoterReport {
         attempt: Attempt,
     },
     /// Its agent did not respond.
-    Silent { reason: String },
+    #[serde(rename = "silent")]
+    Unreachable { reason: String },
 }
 
 /// An agent's report about its member, taken after the node has exited and while the member is
@@ -178,7 +179,7 @@ impl Evidence {
     pub fn class(&self, member: MemberId) -> Class {
         match self.words.get(&member) {
             None => Class::Unknown("its agent has not reported".to_owned()),
-            Some(VoterReport::Silent { reason }) => Class::Unknown(reason.clone()),
+            Some(VoterReport::Unreachable { reason }) => Class::Unknown(reason.clone()),
             Some(VoterReport::Confirmed { attempt, .. }) if *attempt == self.attempt => {
                 Class::Fenced
             }
@@ -190,11 +191,11 @@ impl Evidence {
         }
     }
 
-    fn class_attested(&self, word: &Attestation) -> Class {
-        if word.record == RecordState::Unreadable {
+    fn class_attested(&self, report: &Attestation) -> Class {
+        if report.record == RecordState::Unreadable {
             return Class::Unknown("its agent cannot read the member record".to_owned()); // R13
         }
-        let fence = &word.fence;
+        let fence = &report.fence;
         let promised = fence.cluster == self.cluster
             && fence.lineage == self.replaces
             && fence.promised == self.attempt
@@ -204,15 +205,15 @@ impl Evidence {
                 "its agent has not fenced it for this recovery attempt".to_owned(),
             );
         }
-        if word.record == RecordState::Absent {
+        if report.record == RecordState::Absent {
             return Class::Amnesiac;
         }
-        match &word.log {
+        match &report.log {
             LogState::Unread(reason) => Class::Unknown(reason.clone()),
             LogState::Empty => Class::Lost(LostBecause::Empty),
             LogState::Corrupt(reason) => Class::Lost(LostBecause::Corrupt(reason.clone())), // R7
             LogState::Foreign(reason) => Class::Lost(LostBecause::Foreign(reason.clone())),
-            LogState::Intact(log) => match staleness(log, word.mark.as_ref()) {
+            LogState::Intact(log) => match staleness(log, report.mark.as_ref()) {
                 Some(stale) => Class::Lost(LostBecause::Stale(stale)), // R17
                 None => Class::Live(*log),
             },
@@ -221,8 +222,8 @@ impl Evidence {
 
     /// The witnesses: members whose agent promised this attempt and still has the member record.
     pub fn witnesses(&self) -> impl Iterator<Item = (MemberId, &Attestation)> {
-        self.words.iter().filter_map(|(member, word)| {
-            let VoterReport::Attested(attestation) = word else { return None };
+        self.words.iter().filter_map(|(member, report)| {
+            let VoterReport::Attested(attestation) = report else { return None };
             match self.class(*member) {
                 Class::Live(_) | Class::Lost(_) => Some((*member, attestation.as_ref())),
                 Class::Fenced | Class::Amnesiac | Class::Unknown(_) => None,
@@ -234,13 +235,13 @@ impl Evidence {
     #[must_use]
     pub fn reservation_of(&self, member: MemberId) -> Option<Reservation> {
         match self.words.get(&member) {
-            Some(VoterReport::Attested(word)) if word.record == RecordState::Intact => {
-                word.reservation
+            Some(VoterReport::Attested(report)) if report.record == RecordState::Intact => {
+                report.reservation
             }
             Some(
                 VoterReport::Attested(_)
                 | VoterReport::Confirmed { .. }
-                | VoterReport::Silent { .. },
+                | VoterReport::Unreachable { .. },
             )
             | None => None,
         }

@@ -77,7 +77,7 @@ pub struct Choice {
 /// The request to stop a cluster generation and promise an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct FenceOrder {
+pub struct FenceRequest {
     pub cluster: Uuid,
     /// Epoch of the generation to be replaced.
     pub replaces: Epoch,
@@ -162,7 +162,7 @@ impl Fence {
     /// # Errors
     /// The request is for another cluster or generation, or its epoch is not higher than the last
     /// one promised.
-    pub fn promise(&self, order: &FenceOrder) -> Result<Self, Refusal> {
+    pub fn promise(&self, order: &FenceRequest) -> Result<Self, Refusal> {
         self.is_own(order.cluster)?;
         if order.replaces != self.lineage {
             return Err(Refusal::OtherLineage { found: order.replaces, own: self.lineage });

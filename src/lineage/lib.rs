@@ -38,12 +38,12 @@ pub use decide::{
 pub use evidence::{
     Attestation, Class, Evidence, LogState, LostBecause, RecordState, RecordTrust, VoterReport,
 };
-pub use fence::{Accepted, Attempt, Choice, Fence, FenceOrder, Hold, Refusal};
+pub use fence::{Accepted, Attempt, Choice, Fence, FenceRequest, Hold, Refusal};
 pub use identity::Identity;
 pub use loss::{Loss, bound};
 pub use mark::{EntryId, HighWater, LogPosition, Reservation, Stale, staleness};
 pub use missing::Missing;
 pub use salvage::{
-    Access, BackupReach, Base, Combination, Objection, Point, Recorded, SeedState, combine,
+    Access, BackupCoverage, Base, Combination, Objection, Point, Recorded, SeedState, combine,
 };
 pub use seed::choose;

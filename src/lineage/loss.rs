@@ -50,7 +50,7 @@ impl Loss {
 /// loss unknown (R18).
 #[must_use]
 pub fn bound(candidates: &Candidates, evidence: &Evidence, seed: &LogPosition) -> Loss {
-    if evidence.witnesses().any(|(_, word)| word.is_stock()) {
+    if evidence.witnesses().any(|(_, report)| report.is_stock()) {
         return Loss::Unknown;
     }
     let bounds = candidates.iter().map(|candidate| match bound_in(candidate, evidence, seed) {
@@ -134,11 +134,11 @@ fn reach(evidence: &Evidence, voter: MemberId, seed: &LogPosition) -> Option<Res
 /// last mark would pass (docs/internals/decisions/0008-holes-the-model-found.md).
 fn complete_log(evidence: &Evidence, voter: MemberId) -> Option<LogPosition> {
     let Class::Live(log) = evidence.class(voter) else { return None };
-    let (_, word) = evidence.witnesses().find(|(member, _)| *member == voter)?;
+    let (_, report) = evidence.witnesses().find(|(member, _)| *member == voter)?;
     let reaches = evidence
         .reservation_of(voter)
         .is_some_and(|reserved| log.last.index >= reserved.index && log.last.term == reserved.term);
-    let is_whole = word.record == RecordState::Intact && (word.saw_the_end || reaches);
+    let is_whole = report.record == RecordState::Intact && (report.saw_the_end || reaches);
     is_whole.then_some(log)
 }
 

@@ -45,11 +45,11 @@ pub struct SeedState {
 
 /// The newest intact backup that is not older than the seed's committed state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BackupReach {
+pub struct BackupCoverage {
     /// The state in the backup.
     pub point: Point,
     /// The revision that an unbroken chain of deltas leads to from there.
-    pub reach: i64,
+    pub restorable_to: i64,
 }
 
 /// The backups and deltas of all sources, relative to one seed.
@@ -60,7 +60,7 @@ pub struct Recorded {
     /// The first revision at which the log differs from a backup or a delta.
     pub contradicted: Option<i64>,
     /// The backup that could replace the log.
-    pub backup: Option<BackupReach>,
+    pub backup: Option<BackupCoverage>,
     /// The highest revision in any file, usable or not.
     pub highest: i64,
     /// The versions of access control that an agent observed or a backup holds.
@@ -146,19 +146,20 @@ pub fn combine(seed: SeedState, recorded: &Recorded) -> Combination {
     // The entry that made a contradicted revision is not committed, and so no later entry is. Earlier entries may be.
     let until = recorded.contradicted.map_or(end.revision, |at| end.revision.min(at - 1));
     let by_log = until.max(recorded.chain_end);
-    let is_ahead = |backup: &BackupReach| {
+    let is_ahead = |backup: &BackupCoverage| {
         let Point { revision, access } = backup.point;
         revision > until || revision == until && access.is_later_than(end.access)
     };
-    let backup =
-        recorded.backup.filter(|it| it.reach > by_log || it.reach == by_log && is_ahead(it));
+    let backup = recorded
+        .backup
+        .filter(|it| it.restorable_to > by_log || it.restorable_to == by_log && is_ahead(it));
     let (base, revision, access) = match backup {
-        Some(backup) => (Base::Backup, backup.reach, backup.point.access),
+        Some(backup) => (Base::Backup, backup.restorable_to, backup.point.access),
         // An uncommitted change in the tail may have the auth revision of another, committed change.
         None => (Base::Log { until }, by_log, committed.access),
     };
-    let given_up = backup.filter(|it| !is_ahead(it)).map(|_| end.access);
-    let known = recorded.access.iter().copied().chain(given_up);
+    let abandoned = backup.filter(|it| !is_ahead(it)).map(|_| end.access);
+    let known = recorded.access.iter().copied().chain(abandoned);
     let highest = recorded.highest;
     let gap = (highest > revision).then_some(Objection::Gap { after: revision, highest });
     let objections = gap.into_iter().chain(lost_access(access, known)).collect();
@@ -213,7 +214,7 @@ mod tests {
 
     #[test]
     fn files_that_contradict_the_committed_log_are_not_used() {
-        let backup = Some(BackupReach { point: point(40, 5), reach: 50 });
+        let backup = Some(BackupCoverage { point: point(40, 5), restorable_to: 50 });
         let recorded = Recorded { contradicted: Some(10), backup, ..deltas(50, 50) };
         let objections = vec![Objection::Conflict { revision: 10 }];
         let expected = Combination { objections, ..clean(Base::Log { until: 14 }, 14) };
@@ -225,7 +226,7 @@ mod tests {
         let combined = combine(SEED, &deltas(20, 50));
         assert_eq!(combined.revision, 20);
         assert_eq!(combined.objections, [Objection::Gap { after: 20, highest: 50 }]);
-        let backup = Some(BackupReach { point: point(40, 5), reach: 50 });
+        let backup = Some(BackupCoverage { point: point(40, 5), restorable_to: 50 });
         assert_eq!(combine(SEED, &Recorded { backup, ..deltas(20, 50) }), clean(Base::Backup, 50));
     }
 
@@ -238,7 +239,7 @@ mod tests {
             (point(12, 5), Base::Log { until: 14 }),
         ] {
             let access = vec![backup.access];
-            let backup = Some(BackupReach { point: backup, reach: 50 });
+            let backup = Some(BackupCoverage { point: backup, restorable_to: 50 });
             assert_eq!(
                 combine(SEED, &Recorded { backup, access, ..deltas(50, 50) }),
                 clean(base, 50)
@@ -264,7 +265,7 @@ mod tests {
         let changed = SeedState { end: point(14, 6), ..SEED };
         assert!(objects(changed, &observed(access(6, true))));
         // A backup from the middle of the tail lacks the tail's change.
-        let backup = Some(BackupReach { point: point(12, 5), reach: 50 });
+        let backup = Some(BackupCoverage { point: point(12, 5), restorable_to: 50 });
         assert!(objects(changed, &Recorded { backup, ..deltas(10, 50) }));
     }
 }

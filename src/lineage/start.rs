@@ -18,7 +18,7 @@ macro_rules! fact {
 
             /// The value's label in `docs/internals/member-start.md`.
             #[must_use]
-            pub const fn word(self) -> &'static str {
+            pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$variant => $word),* }
             }
         }
@@ -100,7 +100,7 @@ fact!(
 fact!(
     /// Whether the spec lists the member.
     Spec {
-        Wanted = "in",
+        Desired = "in",
         Unwanted = "out",
     }
 );

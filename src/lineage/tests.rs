@@ -8,8 +8,8 @@ use base::{Epoch, Index, MemberId, Term};
 use uuid::Uuid;
 
 use crate::{
-    Attempt, Attestation, Configuration, EntryId, Evidence, Fence, FenceOrder, HighWater, Identity,
-    LogPosition, LogState, RecordState, RecordTrust, Reservation, VoterReport,
+    Attempt, Attestation, Configuration, EntryId, Evidence, Fence, FenceRequest, HighWater,
+    Identity, LogPosition, LogState, RecordState, RecordTrust, Reservation, VoterReport,
 };
 
 pub(super) const CLUSTER: Uuid = Uuid::from_u128(7);
@@ -38,8 +38,8 @@ pub(super) fn identity(epoch: u64) -> Identity {
     Identity { cluster: CLUSTER, epoch: Epoch::new(epoch), token, cluster_id: None }
 }
 
-pub(super) const fn order(attempt: Attempt) -> FenceOrder {
-    FenceOrder { cluster: CLUSTER, replaces: Epoch::new(1), attempt }
+pub(super) const fn order(attempt: Attempt) -> FenceRequest {
+    FenceRequest { cluster: CLUSTER, replaces: Epoch::new(1), attempt }
 }
 
 /// The report of an agent that has promised [`ATTEMPT`] and found `log`.
@@ -69,8 +69,8 @@ pub(super) fn lost(configurations: &[Configuration]) -> Attestation {
 }
 
 pub(super) fn amnesiac() -> Attestation {
-    let word = attested(LogState::Empty, &[]);
-    Attestation { record: RecordState::Absent, reservation: None, ..word }
+    let report = attested(LogState::Empty, &[]);
+    Attestation { record: RecordState::Absent, reservation: None, ..report }
 }
 
 pub(super) fn confirmed() -> VoterReport {
@@ -84,7 +84,7 @@ pub(super) fn evidence(words: impl IntoIterator<Item = (u64, Attestation)>) -> E
         attempt: ATTEMPT,
         words: words
             .into_iter()
-            .map(|(id, word)| (MemberId::new(id), VoterReport::Attested(Box::new(word))))
+            .map(|(id, report)| (MemberId::new(id), VoterReport::Attested(Box::new(report))))
             .collect(),
         listed: None,
         restart_failed: true,

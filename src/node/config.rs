@@ -324,7 +324,7 @@ fn settings(given: &Given, name: &str, notes: &mut Vec<String>) -> Result<Settin
         auth: auth(given, notes)?,
         peer_timeouts: peer_timeouts(given, notes),
         peer_tls: None,
-        lease_questions: port::admission::LEASE_QUESTIONS_MIN,
+        lease_requests: port::admission::LEASE_REQUESTS_MIN,
         awaits_restore: None,
     })
 }

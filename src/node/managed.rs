@@ -8,7 +8,7 @@ use base::{ClusterId, ErrorChain, Index, MemberId, Term};
 use consensus::{Configured, ExternalRecord, ExternalRecordError};
 use disk::Disk;
 use lineage::{Configuration, Fence, HighWater, LogPosition, Refusal, Stale, staleness};
-use records::{BootstrapPhase, Charter, Marker, Record, RecordError, Reserver};
+use records::{BootstrapPhase, Marker, Record, RecordError, RecordHeader, Reserver};
 
 /// Why a managed directory must not be run.
 #[derive(Debug, thiserror::Error)]
@@ -74,7 +74,7 @@ impl Forbidden {
 #[derive(Debug)]
 pub struct Managed {
     record: Arc<Record>,
-    charter: Charter,
+    header: RecordHeader,
 }
 
 impl Managed {
@@ -84,11 +84,11 @@ impl Managed {
     /// See [`Forbidden`].
     pub fn open(disk: &Arc<dyn Disk>, data_dir: &Path) -> Result<Option<Self>, Forbidden> {
         let Some(marker) = Marker::read(&**disk, data_dir)? else { return Ok(None) };
-        let (record, charter) = Record::hold(Arc::clone(disk), &marker)?;
+        let (record, header) = Record::hold(Arc::clone(disk), &marker)?;
         let fence: Option<Fence> = record.read()?;
         let fence = fence.ok_or_else(|| Forbidden::NoFence(record.dir().display().to_string()))?;
         fence.permits(&marker.identity).map_err(Forbidden::Fenced)?; // R3
-        Ok(Some(Self { record: Arc::new(record), charter }))
+        Ok(Some(Self { record: Arc::new(record), header }))
     }
 
     /// Checks that the member may start with an empty log.
@@ -96,7 +96,7 @@ impl Managed {
     /// # Errors
     /// If it has had a log before.
     pub(crate) fn may_begin(&self, wal_dir: &Path) -> Result<(), Forbidden> {
-        match self.charter.bootstrap {
+        match self.header.bootstrap {
             BootstrapPhase::Prepared => Ok(()),
             BootstrapPhase::Formed => Err(Forbidden::LostLog(wal_dir.display().to_string())), // R2
         }
@@ -107,7 +107,7 @@ impl Managed {
     /// # Errors
     /// If the log is older or belongs to another cluster.
     pub(crate) fn compare(&self, log: &LogPosition, cluster: ClusterId) -> Result<(), Forbidden> {
-        if let Some(own) = self.charter.identity.cluster_id.filter(|own| *own != cluster) {
+        if let Some(own) = self.header.identity.cluster_id.filter(|own| *own != cluster) {
             return Err(Forbidden::Foreign { found: cluster, own });
         }
         let mark: Option<HighWater> = self.record.read()?;
@@ -119,9 +119,9 @@ impl Managed {
     /// # Errors
     /// If the record cannot be written.
     pub(crate) fn formed(&mut self) -> Result<(), Forbidden> {
-        if self.charter.bootstrap != BootstrapPhase::Formed {
-            self.charter.bootstrap = BootstrapPhase::Formed;
-            self.record.write(&self.charter)?;
+        if self.header.bootstrap != BootstrapPhase::Formed {
+            self.header.bootstrap = BootstrapPhase::Formed;
+            self.record.write(&self.header)?;
         }
         Ok(())
     }

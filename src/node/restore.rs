@@ -196,15 +196,15 @@ impl Work<'_> {
     fn fill_store(
         &self,
         source: &Checked<'_>,
-        wanted: RestoreOptions,
+        desired: RestoreOptions,
     ) -> Result<(Snapshot, i64, Vec<String>), RestoreError> {
-        let RestoreOptions { bump, stock, version: chosen, index_bump, alarms, .. } = wanted;
+        let RestoreOptions { bump, stock, version: chosen, index_bump, alarms, .. } = desired;
         let mut options = self.config.settings.backend.clone();
         // For stock etcd the store is temporary.
         options.sync &= stock.is_none();
         let store = &self.at.store;
-        let v2_keys = source.import(self.disk, store, options.clone(), wanted.discard_v2_keys)?;
-        let v2_note = v2_keys::check(&v2_keys, wanted)?;
+        let v2_keys = source.import(self.disk, store, options.clone(), desired.discard_v2_keys)?;
+        let v2_note = v2_keys::check(&v2_keys, desired)?;
         let open = || Backend::open(Arc::clone(self.disk), store, options);
         let backend = open().map_err(StateError::from)?;
         match chosen {
@@ -215,7 +215,7 @@ impl Work<'_> {
         notes.extend(v2_note);
         let source_index = applied_index(&backend)?;
         state::renew(&backend, bump)?;
-        if wanted.disable_auth {
+        if desired.disable_auth {
             state::disable_auth(&backend)?;
         }
         let mut machine = Machine::open(
@@ -243,7 +243,7 @@ impl Work<'_> {
         }
         machine.finish_batch()?;
         let revision = machine.kv.revision();
-        let v2 = v2_keys::add(machine.v2_snapshot()?, &v2_keys, revision, wanted)?;
+        let v2 = v2_keys::add(machine.v2_snapshot()?, &v2_keys, revision, desired)?;
         drop(machine);
         match stock {
             Some(stock) => stock.convert(&**self.disk, &backend, self.at)?,

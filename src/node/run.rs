@@ -173,9 +173,9 @@ async fn live(config: &Config, signals: &Signals, clients: &Handle) -> Result<En
     let tls = Tls::prepare(config, &RealDisk, &SystemClock)?;
     let mut config = config.clone();
     config.settings.peer_tls = tls.dialer.clone();
-    let Shares { clients: limits, lease_questions } =
+    let Shares { clients: limits, lease_requests } =
         admission::shares_of_machine(config.client_port.memory_bytes)?;
-    config.settings.lease_questions = lease_questions;
+    config.settings.lease_requests = lease_requests;
     let memory = base::shown_bytes(u64::try_from(limits.bytes).unwrap_or(u64::MAX));
     tracing::info!(connections = limits.connections, memory, "limits of all clients together");
     let listeners = Listeners::bind(&config.listen, &tls)?;
@@ -205,7 +205,7 @@ async fn live_on(config: &Config, signals: &Signals, ports: &Ports) -> Result<En
     let reason = match &ended {
         Ended::Signal(signal) => {
             tracing::info!(signal = signal.as_str(), "received signal; shutting down");
-            StopReason::Asked
+            StopReason::Requested
         }
         Ended::Removed => StopReason::Removed,
         Ended::Failed(text) => {
@@ -216,7 +216,7 @@ async fn live_on(config: &Config, signals: &Signals, ports: &Ports) -> Result<En
             StopReason::Failed(text.clone())
         }
     };
-    if reason == StopReason::Asked {
+    if reason == StopReason::Requested {
         server.hand_over().await;
         server.end_streams();
         // Finish pending client requests while a quorum is still connected.
@@ -225,7 +225,7 @@ async fn live_on(config: &Config, signals: &Signals, ports: &Ports) -> Result<En
             () = server.quorum_lost() => tracing::info!("no quorum is connected: not waiting for active requests"),
         }
     }
-    let is_clean = reason == StopReason::Asked;
+    let is_clean = reason == StopReason::Requested;
     server.shut_down(reason).await;
     if is_clean {
         startup::note_clean_stop(config, &*around.disk);
@@ -279,7 +279,7 @@ async fn wait(
         reason = server.stopping() => match reason {
             StopReason::Removed => removed(),
             StopReason::Failed(text) => Ended::Failed(text),
-            StopReason::Asked => Ended::Failed("the server stopped unexpectedly".to_owned()),
+            StopReason::Requested => Ended::Failed("the server stopped unexpectedly".to_owned()),
         },
     }
 }

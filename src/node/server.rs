@@ -70,7 +70,7 @@ use wire::etcdserverpb::ResponseHeader;
 
 pub use self::{
     corrupt::{InitialCheckError, check_initial_hash},
-    members::{Standing, parse_peer_urls},
+    members::{MemberKind, parse_peer_urls},
     metrics::{DiskHistogram, Metrics},
     settings::{AutoCompaction, Housekeeping, LeaseCheckpoints, Settings},
     start::{Parts, StartError},
@@ -116,7 +116,7 @@ pub struct Server {
     /// The term and sender of the last heartbeat, which raft may not have processed yet.
     last_heartbeat: watch::Sender<Option<(u64, MemberId)>>,
     /// Limits unbatched lease requests to the leader.
-    lease_questions: leases::forward::Turns,
+    lease_requests: leases::forward::Turns,
     apply: Sender<applier::Input>,
     /// Written by the apply thread after each batch.
     applied: watch::Sender<u64>,
@@ -125,7 +125,7 @@ pub struct Server {
     /// Index of the last leader snapshot installed; written by the apply thread.
     snapshot_taken: watch::Sender<u64>,
     watches: watchers::Watches,
-    compaction_wanted: Sender<()>,
+    compaction_desired: Sender<()>,
     /// Newest revision whose compaction is complete and durable.
     compaction_finished: watch::Sender<i64>,
     /// When this member first saw the current leader.

@@ -71,7 +71,7 @@ pub struct Started {
 }
 
 /// The result of a bootstrap, join or restart.
-struct Begun {
+struct Initialized {
     member: MemberId,
     cluster: ClusterId,
     /// The version that the member follows.
@@ -81,7 +81,7 @@ struct Begun {
     remotes: Vec<(MemberId, Vec<String>)>,
 }
 
-impl Begun {
+impl Initialized {
     fn position(&self) -> LogPosition {
         let Durable { snapshot, hard_state, entries, .. } = &self.durable;
         position((snapshot.term, snapshot.index), entries, hard_state)
@@ -132,7 +132,7 @@ pub async fn start(config: &Config, around: &Surroundings) -> Result<Started, St
     }
     let config = &discovered(config, found, &layout, &around.disk).await?;
     let start = Start { config, layout: &layout, around };
-    let (begun, lock) = match (found, config.cluster.state) {
+    let (started, lock) = match (found, config.cluster.state) {
         (Found::Formed, _) => {
             let lock = data_dir::acquire(&layout, &*around.disk)?;
             (restart::restart(&start, managed.as_ref()).await?, lock)
@@ -149,23 +149,23 @@ pub async fn start(config: &Config, around: &Surroundings) -> Result<Started, St
         }
     };
     if let Some(managed) = &mut managed {
-        managed.compare(&begun.position(), begun.cluster)?;
+        managed.compare(&started.position(), started.cluster)?;
         managed.formed()?;
     }
     start.note_running();
-    tracing::info!(etcd_version = begun.version.full(), "following this version of etcd");
+    tracing::info!(etcd_version = started.version.full(), "following this version of etcd");
     let parts = Parts {
         disk: Arc::clone(&around.disk),
         clock: Arc::clone(&around.clock),
-        member: begun.member,
-        cluster: begun.cluster,
-        version: begun.version,
+        member: started.member,
+        cluster: started.cluster,
+        version: started.version,
         snap_dir: layout.snap.clone(),
-        backend: begun.opened.backend,
-        machine: begun.opened.machine,
-        durable: begun.durable,
-        raft: raft_config(config, begun.member, &around.clock),
-        remotes: begun.remotes,
+        backend: started.opened.backend,
+        machine: started.opened.machine,
+        durable: started.durable,
+        raft: raft_config(config, started.member, &around.clock),
+        remotes: started.remotes,
         managed,
         metrics: around.metrics.clone(),
     };

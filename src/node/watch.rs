@@ -31,7 +31,7 @@ pub(crate) use self::{
     outbox::{End, Events, Outbox, Reply},
 };
 use self::{
-    groups::{Groups, Wanted},
+    groups::{Groups, NewWatch},
     outbox::Tally,
     span::Span,
 };
@@ -113,7 +113,7 @@ impl Hub {
     /// Creates a watcher. The response is queued on the stream before the first event.
     pub(crate) fn create(&self, stream: &StreamHandle, request: &WatchCreateRequest) {
         let filters = |filter: FilterType| request.filters.contains(&filter.into());
-        let wanted = Wanted {
+        let desired = NewWatch {
             id: request.watch_id,
             span: Span::new(&request.key, &request.range_end),
             start: request.start_revision,
@@ -128,7 +128,7 @@ impl Hub {
         let mut groups = self.groups.lock();
         self.listening.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
-        groups.create(stream.number, wanted, self.kv.revision());
+        groups.create(stream.number, desired, self.kv.revision());
         drop(groups);
         self.wake_up();
     }
@@ -156,7 +156,7 @@ impl Hub {
     }
 
     /// Reports that a full stream can accept events again.
-    pub(crate) fn has_room(&self, stream: &StreamHandle) {
+    pub(crate) fn require_free_space(&self, stream: &StreamHandle) {
         self.groups.lock().retry(stream.number);
         self.wake_up();
     }

@@ -97,7 +97,7 @@ pub async fn agent_for(
     if current::is_unused(file, agent_options) {
         return known_agent(file, agent_options).await?.ok_or_else(|| current::no_cluster(file));
     }
-    match (spec::load_despite_mistakes(file), &agent_options.agent) {
+    match (spec::load_despite_errors(file), &agent_options.agent) {
         (Err(_), Some(address)) => {
             Box::pin(address::named_agent(address, None, agent_options)).await
         }

@@ -42,7 +42,7 @@ pub trait Reporter: Send {
     fn assumes_yes(&self) -> bool;
 
     /// Returns `true` only if the operator types `yes`.
-    fn confirm(&mut self, question: &str) -> io::Result<bool>;
+    fn confirm(&mut self, request: &str) -> io::Result<bool>;
 
     /// Requires the cluster's name, either `given` or typed. `action` completes the prompt "Type the
     /// cluster's name to ...".

@@ -274,7 +274,7 @@ impl<'a> Job<'a> {
             && let Some(text) = check_epoch(point.manifest.id, lineage, is_latest)?
         {
             let last = last_recovery(agent).await?.filter(|it| it.attempt.epoch == lineage.epoch);
-            check_time(point.state, arguments.selector.at, last.map(|it| it.begun_ms))?;
+            check_time(point.state, arguments.selector.at, last.map(|it| it.started_ms))?;
             reporter.error(&text);
         }
         let evidence = found.as_ref().ok().and_then(Option::as_ref);
@@ -398,7 +398,7 @@ async fn refuse_repetition(
     let current_epoch = connect::lineage(agent).await?.map(|lineage| lineage.epoch);
     let last = last_recovery(agent).await?;
     let last = last.filter(|last| {
-        last.question.restores()
+        last.request.restores()
             && last.phase != Phase::Failed
             && Some(last.attempt.epoch) == current_epoch
     });
@@ -444,7 +444,7 @@ async fn run_restore(
     // Older agents keep a snapshot's alarms, and a client's write may have raised one again.
     if matches!(done, Ok(Outcome::Verdict(Verdict::Converged)))
         && let Ok(status) = connect::status(agent).await
-        && status.members.iter().any(|member| host::tells_full_quota(&member.errors))
+        && status.members.iter().any(|member| host::reports_full_quota(&member.errors))
     {
         reporter.error("warning: the restored cluster has exhausted its space quota and rejects writes. Run `etcd-manager defrag --compact` (docs/guides/repair/full-quota.md)");
     }

@@ -117,12 +117,12 @@ mod tests {
 
     use super::*;
 
-    fn feed_all(pieces: &[&[u8]]) -> Result<(Vec<u8>, bool), ChunkError> {
+    fn feed_all(chunks: &[&[u8]]) -> Result<(Vec<u8>, bool), ChunkError> {
         let mut framing = BodyFraming::Chunked(Dechunker::default());
         let mut out = BytesMut::new();
         let mut ended = false;
-        for piece in pieces {
-            ended = framing.feed(piece, &mut out)?;
+        for chunk in chunks {
+            ended = framing.feed(chunk, &mut out)?;
         }
         Ok((out.to_vec(), ended))
     }
@@ -161,9 +161,9 @@ mod tests {
                 raw.extend_from_slice(b"\r\n");
             }
             raw.extend_from_slice(b"0\r\n");
-            let pieces: Vec<&[u8]> = raw.chunks(step).collect();
+            let parts: Vec<&[u8]> = raw.chunks(step).collect();
             // The body ends at the last chunk's header, so the trailer is not fed.
-            let result = feed_all(&pieces);
+            let result = feed_all(&parts);
             prop_assert_eq!(result, Ok((chunks.concat(), true)));
         }
     }

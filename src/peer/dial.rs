@@ -177,14 +177,14 @@ async fn refusal<R: AsyncRead + Unpin>(mut io: R, mut raw: BytesMut, head: &Head
         StatusCode::GONE => StreamError::Removed,
         StatusCode::NOT_FOUND => StreamError::Unknown,
         StatusCode::PRECONDITION_FAILED => {
-            let wanted = head.content_length.unwrap_or(0).min(REFUSAL_BYTES_MAX);
-            while raw.len() < wanted {
+            let desired = head.content_length.unwrap_or(0).min(REFUSAL_BYTES_MAX);
+            while raw.len() < desired {
                 match io.read_buf(&mut raw).await {
                     Ok(0) | Err(_) => break,
                     Ok(_) => {}
                 }
             }
-            let text = raw.get(..wanted.min(raw.len())).unwrap_or_default();
+            let text = raw.get(..desired.min(raw.len())).unwrap_or_default();
             let reason = String::from_utf8_lossy(text).trim_end().to_owned();
             StreamError::Refused { reason }
         }

@@ -181,9 +181,9 @@ impl Fetcher {
     ) -> Result<FetchedHashKv, FetchError> {
         let body = serde_json::to_vec(&HashKvRequest { revision: revision.get() })
             .expect("a struct of one number is JSON");
-        let question =
+        let request =
             FetchRequest { body: body.into(), cluster: Some(cluster), ..FetchRequest::get(limit) };
-        let answer = self.ask(url, "/members/hashkv", question).await?;
+        let answer = self.ask(url, "/members/hashkv", request).await?;
         let cluster = answer.cluster();
         let hash: HashKvResponse = answer.json()?;
         Ok(FetchedHashKv {
@@ -220,41 +220,41 @@ impl Fetcher {
         limit: Duration,
     ) -> Result<Vec<FetchedMember>, FetchError> {
         let path = format!("/members/promote/{}", learner.get());
-        let question = FetchRequest {
+        let request = FetchRequest {
             method: Method::POST,
             token: token.map(str::to_owned),
             ..FetchRequest::get(limit)
         };
-        self.ask(url, &path, question).await?.json()
+        self.ask(url, &path, request).await?.json()
     }
 
     async fn ask(
         &self,
         url: &str,
         path: &str,
-        question: FetchRequest,
+        request: FetchRequest,
     ) -> Result<Answer, FetchError> {
         let url = PeerUrl::parse(url).map_err(FetchError::Url)?.join(path);
-        let limit = question.limit;
-        match tokio::time::timeout(limit, self.ask_unbounded(&url, question)).await {
+        let limit = request.limit;
+        match tokio::time::timeout(limit, self.ask_unbounded(&url, request)).await {
             Ok(answer) => answer,
             Err(_elapsed) => Err(FetchError::Timeout { url, limit }),
         }
     }
 
-    async fn ask_unbounded(&self, url: &str, question: FetchRequest) -> Result<Answer, FetchError> {
-        let mut request = Request::builder().method(question.method).uri(url);
-        if let Some(cluster) = question.cluster {
+    async fn ask_unbounded(&self, url: &str, query: FetchRequest) -> Result<Answer, FetchError> {
+        let mut request = Request::builder().method(query.method).uri(url);
+        if let Some(cluster) = query.cluster {
             request = request.header("X-Etcd-Cluster-ID", cluster.to_string());
         }
-        if let Some(token) = question.token {
+        if let Some(token) = query.token {
             request = request.header(header::AUTHORIZATION, token);
         }
-        if !question.body.is_empty() {
-            request = request.header(header::CONTENT_TYPE, question.kind);
+        if !query.body.is_empty() {
+            request = request.header(header::CONTENT_TYPE, query.kind);
         }
         let request = request
-            .body(Full::new(question.body))
+            .body(Full::new(query.body))
             .map_err(|error| unexpected(url, &format!("cannot build the request: {error}")))?;
         let broken = |source| FetchError::Connect { url: url.to_owned(), source };
         let response =

@@ -28,7 +28,7 @@ fn target(input: &[u8]) -> Outcome {
         [kind @ (b'm' | b'a'), stream @ ..] => check_stream(*kind, stream),
         [kind @ (b'M' | b'A'), body @ ..] => {
             let (stream, outcome) = dechunk([body]);
-            assert_eq!(dechunk(fuzzer::pieces(body)), (stream.clone(), outcome), "the cuts matter");
+            assert_eq!(dechunk(fuzzer::chunks(body)), (stream.clone(), outcome), "the cuts matter");
             let inner = check_stream(kind.to_ascii_lowercase(), &stream);
             if outcome == Outcome::Accepted { inner } else { outcome }
         }
@@ -38,16 +38,16 @@ fn target(input: &[u8]) -> Outcome {
 }
 
 /// Returns the content, and `Accepted` if the last chunk arrived.
-fn dechunk<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (BytesMut, Outcome) {
+fn dechunk<'a>(chunks: impl IntoIterator<Item = &'a [u8]>) -> (BytesMut, Outcome) {
     let (mut framing, mut content) = (BodyFraming::Chunked(Dechunker::default()), BytesMut::new());
-    let mut fed = pieces.into_iter().map(|piece| framing.feed(piece, &mut content));
+    let mut fed = chunks.into_iter().map(|chunk| framing.feed(chunk, &mut content));
     let outcome = Outcome::accepted_if(fed.find(|ended| *ended != Ok(false)) == Some(Ok(true)));
     (content, outcome)
 }
 
 fn check_stream(kind: u8, stream: &[u8]) -> Outcome {
     let whole = decode(kind, [stream]);
-    assert_eq!(decode(kind, fuzzer::pieces(stream)), whole, "the cuts matter");
+    assert_eq!(decode(kind, fuzzer::chunks(stream)), whole, "the cuts matter");
     let (frames, error) = whole;
     let mut encoder = match kind {
         b'a' => Encoder::Appends(AppendEncoder::new(WRITER, READER)),
@@ -68,15 +68,15 @@ fn check_stream(kind: u8, stream: &[u8]) -> Outcome {
 /// Returns the frames, and the error that ended them, if any.
 fn decode<'a>(
     kind: u8,
-    pieces: impl IntoIterator<Item = &'a [u8]>,
+    chunks: impl IntoIterator<Item = &'a [u8]>,
 ) -> (Vec<Frame>, Option<String>) {
     let mut decoder = match kind {
         b'a' => Decoder::Appends(AppendDecoder::new(READER, WRITER)),
         _ => Decoder::Messages,
     };
     let (mut buffer, mut frames) = (BytesMut::new(), Vec::new());
-    for piece in pieces {
-        buffer.extend_from_slice(piece);
+    for chunk in chunks {
+        buffer.extend_from_slice(chunk);
         while let Some(decoded) = decoder.decode(&mut buffer).transpose() {
             match decoded {
                 Ok(frame) => frames.push(frame),

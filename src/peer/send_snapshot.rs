@@ -167,8 +167,8 @@ impl Feed {
 
     fn take(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            let room = CHUNK_BYTES - self.pending.len();
-            let (now, later) = bytes.split_at(room.min(bytes.len()));
+            let capacity = CHUNK_BYTES - self.pending.len();
+            let (now, later) = bytes.split_at(capacity.min(bytes.len()));
             self.pending.extend_from_slice(now);
             bytes = later;
             let taken = self.progress.bytes.load(Ordering::Relaxed) + wide(self.pending.len());

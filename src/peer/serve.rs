@@ -247,11 +247,11 @@ mod tests {
         };
         let read = async {
             let mut all = Vec::new();
-            let mut piece = [0; 8];
+            let mut chunk = [0; 8];
             while all.len() < 64 {
                 tokio::time::sleep(Timeouts::DEFAULT.write / 2).await;
-                let read = peer.read(&mut piece).await.unwrap();
-                all.extend_from_slice(&piece[..read]);
+                let read = peer.read(&mut chunk).await.unwrap();
+                all.extend_from_slice(&chunk[..read]);
             }
         };
         tokio::join!(write, read);

@@ -10,8 +10,8 @@ use std::{
 use spec::tls::{HOST_MARKER, HOSTS_DIR, bare};
 use tls::{
     Certificate, CertificateFiles, Role,
-    authority::{Authority, LEAF_LIFE, LOOPBACK, Purpose, Request},
-    issuer::{DEFAULT_LIFE, ISSUER_FILE},
+    authority::{Authority, LEAF_LIFETIME, LOOPBACK, Purpose, Request},
+    issuer::{DEFAULT_LIFETIME, ISSUER_FILE},
 };
 
 use crate::{
@@ -107,7 +107,7 @@ impl Store {
             self.check_kept(&dir.join("agent.pem"), agent, requested)?;
             return Ok(vec![IssuedFile { file, result: IssueResult::Kept }]);
         }
-        self.create_issuer(name, &requested.hosts, renewal.unwrap_or(DEFAULT_LIFE))?;
+        self.create_issuer(name, &requested.hosts, renewal.unwrap_or(DEFAULT_LIFETIME))?;
         let result = if is_there { IssueResult::Renewed } else { IssueResult::Made };
         Ok(vec![IssuedFile { file, result }])
     }
@@ -215,7 +215,7 @@ impl Store {
             common_name: certificate.common_name.clone(),
             hosts: certificate.names(),
             purpose: purpose_of(&certificate, &stem),
-            life: lifetime.unwrap_or_else(|| certificate.life()),
+            lifetime: lifetime.unwrap_or_else(|| certificate.lifetime()),
         };
         let (file, key) = pair(file.parent().unwrap_or(&self.dir), &stem);
         authority.issue(&request, self.now)?.save(&*self.disk, &file, &key)?;
@@ -238,7 +238,7 @@ impl Store {
         let file = self.authority_file();
         let authority = leaf(&file)?;
         let days = authority.days_left(self.now);
-        Ok((authority.not_after < self.now + LEAF_LIFE).then(|| {
+        Ok((authority.not_after < self.now + LEAF_LIFETIME).then(|| {
             format!(
                 "warning: the CA in {} expires in {days} days, which invalidates every \
                  certificate that it signed. Run `etcd-manager pki rotate trust` to start \
@@ -274,7 +274,7 @@ fn requests(requested: &IssueRequest, name: &str) -> Vec<(&'static str, Request)
         common_name: common_name.to_owned(),
         hosts: hosts.to_vec(),
         purpose,
-        life: requested.lifetime,
+        lifetime: requested.lifetime,
     };
     let person = |purpose| vec![("client", request(name, &[], purpose))];
     match requested.holder {

@@ -33,7 +33,7 @@ impl Store {
             return Ok(false);
         }
         let own = leaf(&dir.join(ISSUER_FILE))?;
-        self.create_issuer(own.issuer_for().unwrap_or_default(), &[], leaf(&agent)?.life())?;
+        self.create_issuer(own.issuer_for().unwrap_or_default(), &[], leaf(&agent)?.lifetime())?;
         Ok(true)
     }
 

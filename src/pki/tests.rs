@@ -233,7 +233,7 @@ fn certificates_of_an_expired_ca_are_unusable_until_a_rotation() {
     let mut store = fixture.open();
     store.create("it").unwrap();
     let day = Duration::from_secs(24 * 3600);
-    store.now += authority::AUTHORITY_LIFE - day;
+    store.now += authority::AUTHORITY_LIFETIME - day;
     store.issue(&issue_request("ann", Holder::Operator)).unwrap();
     store.now += 2 * day;
     let shown = store.show().unwrap().certificates;

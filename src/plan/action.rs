@@ -107,7 +107,8 @@ pub enum Action {
         peer_urls: Vec<String>,
     },
     /// Archives a node's data directory during `destroy`, after all nodes have stopped (R4).
-    PutAway { node: String },
+    #[serde(rename = "put-away")]
+    Archived { node: String },
     /// Records that the cluster is destroyed, after all its data has been archived.
     EndLineage,
     /// Archives the data directory of a node that is no longer a member, after its process has
@@ -162,7 +163,7 @@ impl Action {
             Self::RemoveMember { node, .. } => ("remove-member", node),
             Self::UpdateMember { node, .. } => ("update-member", node),
             Self::Archive { node } => ("archive", node),
-            Self::PutAway { node } => ("put-away", node),
+            Self::Archived { node } => ("put-away", node),
             Self::EndLineage => ("end-lineage", ""),
         })
     }
@@ -212,7 +213,7 @@ impl Action {
             | Self::AddLearner { .. }
             | Self::Promote { .. }
             | Self::Archive { .. }
-            | Self::PutAway { .. }
+            | Self::Archived { .. }
             | Self::EndLineage => false,
         }
     }
@@ -338,11 +339,11 @@ pub struct Note {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixture::Scene;
+    use crate::fixture::PlanFixture;
 
     #[test]
     fn only_steps_that_affect_a_serving_node_are_disruptive() {
-        let mut scene = Scene::healthy(3);
+        let mut fixture = PlanFixture::healthy(3);
         let restart = Action::RestartNode { node: "n1".into(), changes: Vec::new(), soak_ms: None };
         let remove = Action::RemoveMember { node: "n1".into(), member: "1".into() };
         let start = Action::StartNode { node: "n1".into() };
@@ -352,16 +353,16 @@ mod tests {
         for (action, expected) in
             [(&restart, true), (&remove, true), (&start, false), (&handover, true), (&urls, true)]
         {
-            assert_eq!(action.is_disruptive(&scene.observation), expected, "{action}");
+            assert_eq!(action.is_disruptive(&fixture.observation), expected, "{action}");
         }
-        scene.ill("n1", "it hangs");
+        fixture.ill("n1", "it hangs");
         assert!(
-            !restart.is_disruptive(&scene.observation)
-                && !remove.is_disruptive(&scene.observation)
-                && !urls.is_disruptive(&scene.observation),
+            !restart.is_disruptive(&fixture.observation)
+                && !remove.is_disruptive(&fixture.observation)
+                && !urls.is_disruptive(&fixture.observation),
             "it is ill"
         );
-        scene.see("n1").health = Fact::Unknown("no answer".into());
-        assert!(restart.is_disruptive(&scene.observation), "it may serve");
+        fixture.see("n1").health = Fact::Unknown("no answer".into());
+        assert!(restart.is_disruptive(&fixture.observation), "it may serve");
     }
 }

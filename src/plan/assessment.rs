@@ -32,7 +32,7 @@ pub(crate) struct Assessment<'a> {
 struct AssessedNode {
     condition: NodeCondition,
     decision: NodeDecision,
-    wanted: Option<Launch>,
+    desired: Option<Launch>,
     /// Whether the spec has a higher incarnation than the record.
     is_renewed: bool,
     /// Set if the spec changes the node between stock etcd and `etcd-node`.
@@ -54,10 +54,10 @@ impl<'a> Assessment<'a> {
         history: &'a History,
     ) -> Self {
         let lineage = history.lineage.known().and_then(Option::as_ref);
-        let look = |node: &'a NodeSpec| {
-            let wanted =
+        let observe = |node: &'a NodeSpec| {
+            let desired =
                 lineage.map(|lineage| spec::launch(spec, node, lineage, &observation.manager));
-            let condition = NodeCondition::of(node, wanted.as_ref(), observation, history);
+            let condition = NodeCondition::of(node, desired.as_ref(), observation, history);
             let recorded = lineage.and_then(|lineage| lineage.incarnation(&node.name));
             let is_renewed = recorded.is_some_and(|recorded| node.incarnation > recorded);
             // An adopted process is taken over before anything else happens to it.
@@ -69,7 +69,7 @@ impl<'a> Assessment<'a> {
                 if is_replaced || condition.listed == Listed::Out {
                     return Switch::Replace("it needs a new member in any case".to_owned());
                 }
-                let obstacle = route::obstacle(node, wanted.as_ref(), observation, history);
+                let obstacle = route::obstacle(node, desired.as_ref(), observation, history);
                 obstacle.map_or(Switch::Convert, Switch::Replace)
             });
             let decision = if matches!(switch, Some(Switch::Replace(_))) {
@@ -80,9 +80,9 @@ impl<'a> Assessment<'a> {
                 table::decision_amid_move(&node.name, condition, history)
                     .unwrap_or_else(|| table::decision(condition))
             };
-            (node.name.as_str(), AssessedNode { condition, decision, wanted, is_renewed, switch })
+            (node.name.as_str(), AssessedNode { condition, decision, desired, is_renewed, switch })
         };
-        Self { spec, observation, history, nodes: spec.nodes.iter().map(look).collect() }
+        Self { spec, observation, history, nodes: spec.nodes.iter().map(observe).collect() }
     }
 
     pub(crate) fn condition(&self, node: &str) -> Option<NodeCondition> {
@@ -118,10 +118,10 @@ impl<'a> Assessment<'a> {
 
     /// Whether the node is being replaced on another host while its old host is unreachable.
     pub(crate) fn is_left_behind(&self, node: &NodeSpec) -> bool {
-        let is_silent = self.seen(&node.name).is_some_and(|seen| {
-            matches!((&seen.process, &seen.data_dir), (Fact::Unknown(_), Fact::Unknown(_)))
+        let is_unreachable = self.observed(&node.name).is_some_and(|observed| {
+            matches!((&observed.process, &observed.data_dir), (Fact::Unknown(_), Fact::Unknown(_)))
         });
-        self.is_renewed(&node.name) && self.is_recorded_elsewhere(node) && is_silent
+        self.is_renewed(&node.name) && self.is_recorded_elsewhere(node) && is_unreachable
     }
 
     /// Whether the spec gives the node's machine a different name or address.
@@ -134,19 +134,19 @@ impl<'a> Assessment<'a> {
         before.is_some_and(|before| *before != node.host)
     }
 
-    pub(crate) fn seen(&self, node: &str) -> Option<&'a NodeObservation> {
+    pub(crate) fn observed(&self, node: &str) -> Option<&'a NodeObservation> {
         self.observation.node(node)
     }
 
     /// The nodes whose decision matches, in spec order.
-    pub(crate) fn with(&self, wanted: impl Fn(NodeDecision) -> bool) -> Vec<&'a NodeSpec> {
-        let is = |node: &&NodeSpec| self.decision(&node.name).is_some_and(&wanted);
+    pub(crate) fn with(&self, desired: impl Fn(NodeDecision) -> bool) -> Vec<&'a NodeSpec> {
+        let is = |node: &&NodeSpec| self.decision(&node.name).is_some_and(&desired);
         self.spec.nodes.iter().filter(is).collect()
     }
 
     /// A forecast that starts from the current state.
     pub(crate) fn forecast(&self) -> Forecast {
-        let health_state = |name: &str| match self.seen(name).map(|seen| &seen.health) {
+        let health_state = |name: &str| match self.observed(name).map(|observed| &observed.health) {
             Some(Fact::Known(Health::Healthy)) => HealthState::Healthy,
             Some(Fact::Known(Health::Unhealthy(_))) => HealthState::Unhealthy,
             Some(Fact::Unknown(_)) | None => HealthState::Unknown,
@@ -163,7 +163,7 @@ impl<'a> Assessment<'a> {
 
     /// The reason shown for starting a node.
     pub(crate) fn start_reason(&self, node: &NodeSpec) -> String {
-        let ended = ended(self.seen(&node.name));
+        let ended = ended(self.observed(&node.name));
         if self.is_newly_adopted(node) {
             return "the cluster is being adopted; a running process is kept and supervised"
                 .to_owned();
@@ -181,13 +181,13 @@ impl<'a> Assessment<'a> {
 
     /// The differences between the node's process and the spec.
     pub(crate) fn changes(&self, node: &str) -> Vec<LaunchChange> {
-        let process = self.seen(node).and_then(|seen| seen.process.known());
-        let wanted = self.nodes.get(node).and_then(|node| node.wanted.as_ref());
-        match (process, wanted) {
-            (Some(Process::Running(running) | Process::Starting(running)), Some(wanted)) => {
-                let mut changes = running.launch.changes(wanted);
-                if running.is_binary_replaced && running.launch.binary == wanted.binary {
-                    changes.push(LaunchChange::replaced(&wanted.binary));
+        let process = self.observed(node).and_then(|observed| observed.process.known());
+        let desired = self.nodes.get(node).and_then(|node| node.desired.as_ref());
+        match (process, desired) {
+            (Some(Process::Running(running) | Process::Starting(running)), Some(desired)) => {
+                let mut changes = running.launch.changes(desired);
+                if running.is_binary_replaced && running.launch.binary == desired.binary {
+                    changes.push(LaunchChange::replaced(&desired.binary));
                 }
                 if running.is_trust_replaced {
                     changes.push(LaunchChange::new_authorities());
@@ -200,7 +200,7 @@ impl<'a> Assessment<'a> {
 
     /// The pending move of the node's data, if any.
     pub(crate) fn relocation(&self, node: &NodeSpec) -> Option<Relocation> {
-        table::wanted_relocation(node, self.seen(&node.name), self.history)
+        table::desired_relocation(node, self.observed(&node.name), self.history)
     }
 
     /// The generation record, if it exists and is readable.
@@ -213,14 +213,14 @@ impl<'a> Assessment<'a> {
     }
 
     pub(crate) fn pid(&self, node: &str) -> Option<u32> {
-        match self.seen(node)?.process.known()? {
+        match self.observed(node)?.process.known()? {
             Process::Running(running) | Process::Starting(running) => Some(running.pid),
             _ => None,
         }
     }
 
     fn status(&self, node: &str) -> Option<&'a MemberStatus> {
-        self.seen(node).and_then(|seen| seen.status.known())
+        self.observed(node).and_then(|observed| observed.status.known())
     }
 
     /// The node that reports itself as leader in the highest term, or else the healthy node that
@@ -251,7 +251,7 @@ impl<'a> Assessment<'a> {
         let applied = |name: &str| self.status(name).map(|status| status.applied);
         let position = |name: &str| self.spec.nodes.iter().position(|node| node.name == name);
         let has_data =
-            |name: &str| !self.seen(name).is_some_and(NodeObservation::runs_without_data);
+            |name: &str| !self.observed(name).is_some_and(NodeObservation::runs_without_data);
         candidates
             .max_by_key(|name| (has_data(name), applied(name), std::cmp::Reverse(position(name))))
     }
@@ -272,11 +272,15 @@ pub(crate) fn lost_host_note(node: &NodeSpec) -> Note {
 }
 
 /// The note for a waiting node.
-pub(crate) fn wait_note(why: WaitReason, node: &NodeSpec, seen: Option<&NodeObservation>) -> Note {
+pub(crate) fn wait_note(
+    why: WaitReason,
+    node: &NodeSpec,
+    observed: Option<&NodeObservation>,
+) -> Note {
     let reason = |fact: Option<&str>| fact.unwrap_or("it has not been checked yet").to_owned();
     let (text, remedy) = match why {
         WaitReason::ProcessUnknown => {
-            let why = reason(seen.and_then(|seen| unknown(&seen.process)));
+            let why = reason(observed.and_then(|observed| unknown(&observed.process)));
             (
                 format!("cannot determine whether it is running: {why}"),
                 "if this persists, check that its host and agent are reachable",
@@ -287,7 +291,7 @@ pub(crate) fn wait_note(why: WaitReason, node: &NodeSpec, seen: Option<&NodeObse
             "check that the agent's state directory is readable",
         ),
         WaitReason::DirUnknown => {
-            let why = reason(seen.and_then(|seen| unknown(&seen.data_dir)));
+            let why = reason(observed.and_then(|observed| unknown(&observed.data_dir)));
             (
                 format!("cannot inspect its data directory: {why}"),
                 "check that its disk is mounted and that the agent can read the data directory",
@@ -299,12 +303,14 @@ pub(crate) fn wait_note(why: WaitReason, node: &NodeSpec, seen: Option<&NodeObse
             "start the other nodes first",
         ),
         WaitReason::HealthUnknown => {
-            let why = reason(seen.and_then(|seen| unknown(&seen.health)));
+            let why = reason(observed.and_then(|observed| unknown(&observed.health)));
             (format!("its health is unknown: {why}"), "")
         }
         WaitReason::Starting => ("it is starting and is not ready yet".to_owned(), ""),
-        WaitReason::NotHealthy => (format!("it is running but unhealthy: {}", ill(seen)), ""),
-        WaitReason::Pausing => (format!("it exited and will be restarted: {}", ended(seen)), ""),
+        WaitReason::NotHealthy => (format!("it is running but unhealthy: {}", ill(observed)), ""),
+        WaitReason::Pausing => {
+            (format!("it exited and will be restarted: {}", ended(observed)), "")
+        }
         WaitReason::Fenced => (
             "it is fenced by an unfinished recovery".to_owned(),
             "leave it stopped until the recovery finishes",
@@ -312,7 +318,7 @@ pub(crate) fn wait_note(why: WaitReason, node: &NodeSpec, seen: Option<&NodeObse
         WaitReason::SwitchWithoutQuorum => (
             format!(
                 "{}, so the member is replaced once a quorum returns the member list",
-                other_format(seen)
+                other_format(observed)
             ),
             "",
         ),
@@ -331,9 +337,9 @@ pub(crate) fn wait_note(why: WaitReason, node: &NodeSpec, seen: Option<&NodeObse
 }
 
 /// Describes a node whose data the spec's binary cannot open.
-pub(crate) fn other_format(seen: Option<&NodeObservation>) -> String {
+pub(crate) fn other_format(observed: Option<&NodeObservation>) -> String {
     let (stock, ours) = ("stock etcd", "`etcd-node`");
-    let is_ours = seen.is_some_and(|seen| seen.is_program_ours);
+    let is_ours = observed.is_some_and(|observed| observed.is_program_ours);
     let (next, last) = if is_ours { (ours, stock) } else { (stock, ours) };
     format!("its data is in the format of {last}, but its binary is {next}")
 }
@@ -342,14 +348,14 @@ pub(crate) fn other_format(seen: Option<&NodeObservation>) -> String {
 pub(crate) fn block_note(
     why: BlockReason,
     node: &NodeSpec,
-    seen: Option<&NodeObservation>,
+    observed: Option<&NodeObservation>,
     history: &History,
 ) -> Note {
     let dir = node.data_dir.display();
     let (rule, text, remedy) = match why {
         BlockReason::HeldByOther => (
             None,
-            format!("its data directory or one of its ports is in use by {}", owner(seen)),
+            format!("its data directory or one of its ports is in use by {}", owner(observed)),
             "stop that process, or change the node's data directory or ports".to_owned(),
         ),
         BlockReason::Removed => (
@@ -369,7 +375,7 @@ pub(crate) fn block_note(
         ),
         BlockReason::OtherDir => (
             Some(3),
-            format!("{dir} contains {}, which is not this node's member", member(seen)),
+            format!("{dir} contains {}, which is not this node's member", member(observed)),
             "correct `data-dir` in the spec, or move that directory away".to_owned(),
         ),
         BlockReason::ForeignDir => (
@@ -402,10 +408,10 @@ pub(crate) fn block_note(
         ),
         BlockReason::CrashLoop => (
             None,
-            format!("it is in a crash loop: {}", ended(seen)),
+            format!("it is in a crash loop: {}", ended(observed)),
             format!("fix the cause. The node is then restarted automatically, or immediately with `etcd-manager restart {}`", node.name),
         ),
-        BlockReason::OtherFormat => (None, other_format(seen), BINARY_BACK.to_owned()),
+        BlockReason::OtherFormat => (None, other_format(observed), BINARY_BACK.to_owned()),
         BlockReason::ClusterElsewhere => (
             Some(1),
             "an unmanaged cluster answers at its address".to_owned(),
@@ -426,31 +432,31 @@ fn unknown<T>(fact: &Fact<T>) -> Option<&str> {
     }
 }
 
-fn ill(seen: Option<&NodeObservation>) -> &str {
-    match seen.map(|seen| &seen.health) {
+fn ill(observed: Option<&NodeObservation>) -> &str {
+    match observed.map(|observed| &observed.health) {
         Some(Fact::Known(Health::Unhealthy(reason))) => reason,
         _ => "it does not answer",
     }
 }
 
 /// Describes how the node's last process exited.
-pub(crate) fn ended(seen: Option<&NodeObservation>) -> &str {
-    match seen.and_then(|seen| seen.process.known()) {
+pub(crate) fn ended(observed: Option<&NodeObservation>) -> &str {
+    match observed.and_then(|observed| observed.process.known()) {
         Some(Process::BackingOff { ended, .. } | Process::CrashLoop { ended, .. }) => ended,
         Some(Process::Stopped { ended: Some(ended) }) => ended,
         _ => "it was never started",
     }
 }
 
-fn owner(seen: Option<&NodeObservation>) -> &str {
-    match seen.and_then(|seen| seen.process.known()) {
+fn owner(observed: Option<&NodeObservation>) -> &str {
+    match observed.and_then(|observed| observed.process.known()) {
         Some(Process::Foreign { owner }) => owner,
         _ => "another process",
     }
 }
 
-fn member(seen: Option<&NodeObservation>) -> String {
-    match seen.and_then(|seen| seen.data_dir.known()) {
+fn member(observed: Option<&NodeObservation>) -> String {
+    match observed.and_then(|observed| observed.data_dir.known()) {
         Some(DataDir::Formed { cluster, member }) => {
             format!("member {member} of cluster {cluster}")
         }

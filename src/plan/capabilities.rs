@@ -62,20 +62,21 @@ fn unrestorable(spec: &ClusterSpec, observation: &Observation) -> Option<Note> {
 fn ignored_settings(spec: &ClusterSpec, observation: &Observation) -> Vec<Note> {
     let mut notes = Vec::new();
     for node in &spec.nodes {
-        let seen = observation.node(&node.name);
-        let Some(program) = seen.and_then(|seen| seen.spec_program(node, &observation.manager))
+        let observed = observation.node(&node.name);
+        let Some(program) =
+            observed.and_then(|observed| observed.spec_program(node, &observation.manager))
         else {
             continue;
         };
         // A bundled binary that was not asked is of the agent's own build.
-        let asked = seen.and_then(|seen| seen.reads_later_flags);
-        let reads_later_flags = asked.unwrap_or(node.binary == Binary::InTree);
+        let requested = observed.and_then(|observed| observed.reads_later_flags);
+        let reads_later_flags = requested.unwrap_or(node.binary == Binary::InTree);
         let is_ours = program.is_ours || reads_later_flags;
         let has_version_setting = is_ours && program.version >= NodeVersion::V3_5.first_reported();
         let program = Program { is_ours, reads_later_flags, has_version_setting, ..program };
         // Starting a binary with a logger that it lacks has its own refusal.
         let mut node = node.clone();
-        if seen
+        if observed
             .and_then(NodeObservation::next_program)
             .is_some_and(|it| it.release() >= Release::V3_5)
         {
@@ -96,9 +97,9 @@ fn ignored_settings(spec: &ClusterSpec, observation: &Observation) -> Vec<Note> 
 /// other runs that version. A spec that asks for the new member is refused. A member that lost its
 /// data is only blocked, so that the other nodes are still looked after.
 pub(crate) fn lacks_learners(assessment: &Assessment<'_>, node: &str) -> Option<Note> {
-    let others = assessment.observation.nodes.iter().filter(|seen| seen.name != node);
-    let mut programs = others.filter_map(|seen| {
-        Some((&seen.name, Program::parse(&seen.status.known()?.version, false)?))
+    let others = assessment.observation.nodes.iter().filter(|observed| observed.name != node);
+    let mut programs = others.filter_map(|observed| {
+        Some((&observed.name, Program::parse(&observed.status.known()?.version, false)?))
     });
     let (other, program) = programs.find(|(_, program)| !program.can(Capability::Learners))?;
     let is_recorded = assessment.lineage().is_some_and(|it| it.members().any(|name| name == node));
@@ -132,17 +133,17 @@ mod tests {
     use super::*;
     use crate::{
         action::Action,
-        fixture::{Scene, spec},
+        fixture::{PlanFixture, spec},
         observation::{DataDir, Fact},
     };
 
-    fn running(version: &str) -> Scene {
-        let mut scene = Scene::healthy(3);
-        for name in scene.names() {
-            scene.status(&name).version = version.to_owned();
-            scene.see(&name).program = Fact::Known(version.to_owned());
+    fn running(version: &str) -> PlanFixture {
+        let mut fixture = PlanFixture::healthy(3);
+        for name in fixture.names() {
+            fixture.status(&name).version = version.to_owned();
+            fixture.see(&name).program = Fact::Known(version.to_owned());
         }
-        scene
+        fixture
     }
 
     fn changes_members(plan: &Plan) -> bool {
@@ -153,9 +154,9 @@ mod tests {
     #[test]
     fn a_release_that_cannot_be_restored_is_reported() {
         for (version, is_reported) in [("3.7.5", false), ("3.8.0", true)] {
-            let mut scene = running(version);
-            scene.spec = spec(3, "[defaults]\nbinary = \"/opt/etcd\"\n");
-            let notes = scene.converge().notes;
+            let mut fixture = running(version);
+            fixture.spec = spec(3, "[defaults]\nbinary = \"/opt/etcd\"\n");
+            let notes = fixture.converge().notes;
             assert_eq!(notes.iter().any(|it| it.rule == Some(Rule(19))), is_reported, "{notes:?}");
         }
     }
@@ -181,13 +182,13 @@ mod tests {
     #[test]
     fn r6_a_new_node_is_refused_even_while_the_plan_waits() {
         for is_waiting in [false, true] {
-            let mut scene = running("3.3.15");
-            scene.spec = spec(4, "");
-            scene.observation.nodes.push(Scene::virgin(4).observation.nodes[3].clone());
+            let mut fixture = running("3.3.15");
+            fixture.spec = spec(4, "");
+            fixture.observation.nodes.push(PlanFixture::virgin(4).observation.nodes[3].clone());
             if is_waiting {
-                scene.ill("n2", "it hangs");
+                fixture.ill("n2", "it hangs");
             }
-            let notes = scene.converge().notes;
+            let notes = fixture.converge().notes;
             let refusals = notes.iter().filter(|note| note.text.contains("no learners"));
             let refusals: Vec<NoteKind> = refusals.map(|note| note.kind).collect();
             assert_eq!(refusals, [NoteKind::Refused], "{notes:?}");
@@ -201,9 +202,9 @@ mod tests {
             ("3.6.18", "max-learners = 2", None),
             ("3.4.23", "socket-reuse-port = true", Some(NoteKind::Drift)),
         ] {
-            let mut scene = running(version);
-            scene.spec = spec(3, &format!("[defaults]\nbinary = '/etcd'\nflags.{flag}"));
-            let kinds: Vec<NoteKind> = scene.converge().notes.iter().map(|it| it.kind).collect();
+            let mut fixture = running(version);
+            fixture.spec = spec(3, &format!("[defaults]\nbinary = '/etcd'\nflags.{flag}"));
+            let kinds: Vec<NoteKind> = fixture.converge().notes.iter().map(|it| it.kind).collect();
             assert_eq!(kinds, expected.map_or_else(Vec::new, |kind| vec![kind; 3]), "{version}");
         }
     }

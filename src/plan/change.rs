@@ -35,7 +35,7 @@ pub(crate) fn changes(assessment: &Assessment<'_>, forecast: &mut Forecast) {
 /// file. Checked only before the first step: halfway through, the remaining removals can be a
 /// majority of a temporarily smaller cluster.
 pub(crate) fn refuse_mass_replacement(assessment: &Assessment<'_>) -> Option<Note> {
-    if assessment.history.is_begun {
+    if assessment.history.is_started {
         return None;
     }
     let members = assessment.observation.members.known()?;
@@ -95,8 +95,8 @@ fn in_order(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> 
     };
     let behind = assessment.spec.nodes.iter().filter(|node| assessment.is_left_behind(node));
     let behind: Vec<&NodeSpec> = behind.collect();
-    let given_up = lost.iter().chain(&behind).filter(votes).map(|node| node.name.clone());
-    forecast.leave_together(ill.iter().map(|it| it.node.to_owned()).chain(given_up));
+    let abandoned = lost.iter().chain(&behind).filter(votes).map(|node| node.name.clone());
+    forecast.leave_together(ill.iter().map(|it| it.node.to_owned()).chain(abandoned));
     for it in ill {
         remove(assessment, forecast, it)?;
     }
@@ -154,10 +154,10 @@ fn switch(
     mut nodes: Vec<&NodeSpec>,
 ) -> Option<()> {
     restart::restart_order(assessment, &mut nodes, |name| forecast.is_healthy(name));
-    let wanted = i64::try_from(assessment.spec.nodes.len()).unwrap_or(i64::MAX);
+    let desired = i64::try_from(assessment.spec.nodes.len()).unwrap_or(i64::MAX);
     for node in nodes {
-        if forecast.voters() < wanted {
-            let text = format!("its switch waits until all {wanted} nodes of the spec are voters");
+        if forecast.voters() < desired {
+            let text = format!("its switch waits until all {desired} nodes of the spec are voters");
             forecast.notes.push(change_waits(Some(&node.name), text));
             return None;
         }
@@ -173,12 +173,12 @@ fn not_below_the_spec(
     forecast: &mut Forecast,
     it: &DroppedMember<'_>,
 ) -> Option<()> {
-    let wanted = i64::try_from(assessment.spec.nodes.len()).unwrap_or(i64::MAX);
-    if forecast.voters() > wanted {
+    let desired = i64::try_from(assessment.spec.nodes.len()).unwrap_or(i64::MAX);
+    if forecast.voters() > desired {
         return Some(());
     }
     let text = format!(
-        "it will be removed once all {wanted} nodes of the spec are voters; there are {} voters, including this one",
+        "it will be removed once all {desired} nodes of the spec are voters; there are {} voters, including this one",
         forecast.voters()
     );
     forecast.notes.push(change_waits(Some(it.node), text));
@@ -294,7 +294,7 @@ fn replace(
     for it in &leaving {
         let switched = format!(
             "{}, and {}, so the member is replaced; the members' hashes are compared before and after",
-            other_format(assessment.seen(it.node)),
+            other_format(assessment.observed(it.node)),
             assessment.why_not_converted(it.node).unwrap_or_default()
         );
         let (why, then) = if assessment.is_switched(it.node) {
@@ -416,7 +416,7 @@ fn archive_former_member(
     node: &str,
     why: &str,
 ) {
-    let unknown = match assessment.observation.node(node).map(|seen| &seen.process) {
+    let unknown = match assessment.observation.node(node).map(|observed| &observed.process) {
         Some(Fact::Known(_)) => {
             if preconditions::can_leave(assessment, forecast, node).is_some() {
                 archive(forecast, node, why);

@@ -13,7 +13,7 @@ mod tests;
 use std::collections::BTreeSet;
 
 use base::MemberId;
-use spec::{ClusterSpec, DataPlace, InitialState};
+use spec::{ClusterSpec, DataPaths, InitialState};
 
 use crate::{
     action::{Action, Note, NoteKind, Plan, Rule},
@@ -22,8 +22,8 @@ use crate::{
 };
 
 /// All rules in numerical order, followed by the unnumbered rules about etcd versions.
-const RULES: &[fn(&Case<'_>) -> Vec<Note>] = &[
-    r1_no_new_cluster_beside_one_that_answers,
+const RULES: &[fn(&CheckInput<'_>) -> Vec<Note>] = &[
+    r1_no_new_cluster_alongside_one_that_answers,
     r2_new_only_before_the_cluster_was_formed,
     r2_a_bootstrap_is_of_all_nodes_and_all_are_empty,
     r2_a_lineage_ends_when_all_of_it_is_put_away,
@@ -32,8 +32,8 @@ const RULES: &[fn(&Case<'_>) -> Vec<Note>] = &[
     voters::r4_what_leaves_can_be_put_away,
     r4_a_cluster_is_put_away_when_none_of_it_runs,
     r4_data_moves_from_where_it_is_onto_nothing,
-    voters::r5_one_change_at_a_time_beside_healthy_voters,
-    voters::r5_no_healthy_member_is_restarted_beside_an_unhealthy_one,
+    voters::r5_one_change_at_a_time_alongside_healthy_voters,
+    voters::r5_no_healthy_member_is_restarted_alongside_an_unhealthy_one,
     voters::r6_a_removal_leaves_a_quorum,
     r10_stopping_does_nothing_else,
     voters::r11_a_leader_is_asked_to_hand_over_first,
@@ -57,7 +57,7 @@ const RULES: &[fn(&Case<'_>) -> Vec<Note>] = &[
 
 /// A plan and the facts that it was made from.
 #[derive(Debug, Clone, Copy)]
-struct Case<'a> {
+struct CheckInput<'a> {
     plan: &'a Plan,
     spec: &'a ClusterSpec,
     observation: &'a Observation,
@@ -72,11 +72,11 @@ pub(crate) fn check(
     observation: &Observation,
     history: &History,
 ) -> Vec<Note> {
-    let case = Case { plan, spec, observation, history };
+    let case = CheckInput { plan, spec, observation, history };
     RULES.iter().flat_map(|rule| rule(&case)).collect()
 }
 
-impl<'a> Case<'a> {
+impl<'a> CheckInput<'a> {
     /// A violation of a numbered rule, which indicates a bug in the planner.
     fn refuse(rule: u8, node: Option<&str>, text: impl Into<String>) -> Note {
         Note {
@@ -122,9 +122,9 @@ impl<'a> Case<'a> {
 
     /// Whether the node is stopped with an unfinished data move.
     fn is_moving(&self, node: &str) -> bool {
-        let process = self.observation.node(node).and_then(|seen| seen.process.known());
-        let begun = self.history.nodes.get(node).is_some_and(|it| it.moving.is_some());
-        begun && process.is_some_and(|process| !process.is_alive())
+        let process = self.observation.node(node).and_then(|observed| observed.process.known());
+        let started = self.history.nodes.get(node).is_some_and(|it| it.moving.is_some());
+        started && process.is_some_and(|process| !process.is_alive())
     }
 
     fn dir(&self, node: &str) -> Option<DirState> {
@@ -152,16 +152,16 @@ impl<'a> Case<'a> {
     /// Whether the node reports itself as leader. For a healthy node without a status, uses the
     /// other members' reports.
     fn leads(&self, node: &str) -> bool {
-        let Some(seen) = self.observation.node(node) else { return false };
-        if let Some(status) = seen.status.known() {
+        let Some(observed) = self.observation.node(node) else { return false };
+        if let Some(status) = observed.status.known() {
             return status.role == Role::Leader;
         }
         let leader = self.observation.leader();
-        seen.is_healthy() && leader.is_some() && leader == self.member_of(node)
+        observed.is_healthy() && leader.is_some() && leader == self.member_of(node)
     }
 }
 
-fn bootstraps<'a>(case: &Case<'a>) -> impl Iterator<Item = &'a [String]> {
+fn bootstraps<'a>(case: &CheckInput<'a>) -> impl Iterator<Item = &'a [String]> {
     case.actions().filter_map(|action| match action {
         Action::Bootstrap { nodes } => Some(nodes.as_slice()),
         _ => None,
@@ -169,11 +169,11 @@ fn bootstraps<'a>(case: &Case<'a>) -> impl Iterator<Item = &'a [String]> {
 }
 
 /// For a `destroy` plan: the nodes that it archives, and whether it ends the cluster generation.
-fn archived_by_destroy<'a>(case: &Case<'a>) -> Option<(BTreeSet<&'a str>, bool)> {
+fn archived_by_destroy<'a>(case: &CheckInput<'a>) -> Option<(BTreeSet<&'a str>, bool)> {
     let nodes: BTreeSet<&str> = case
         .actions()
         .filter_map(|action| match action {
-            Action::PutAway { node } => Some(node.as_str()),
+            Action::Archived { node } => Some(node.as_str()),
             _ => None,
         })
         .collect();
@@ -182,34 +182,38 @@ fn archived_by_destroy<'a>(case: &Case<'a>) -> Option<(BTreeSet<&'a str>, bool)>
 }
 
 /// The observed location of a node's data, if it differs from the spec.
-fn elsewhere(case: &Case<'_>, node: &str) -> Option<DataPlace> {
-    let wanted = DataPlace::of(case.spec.node(node)?);
-    let seen = case.observation.node(node)?;
+fn elsewhere(case: &CheckInput<'_>, node: &str) -> Option<DataPaths> {
+    let desired = DataPaths::of(case.spec.node(node)?);
+    let observed = case.observation.node(node)?;
     let record = case.history.nodes.get(node);
-    let place = match seen.process.known()? {
-        Process::Starting(running) | Process::Running(running) => running.place()?,
+    let paths = match observed.process.known()? {
+        Process::Starting(running) | Process::Running(running) => running.paths()?,
         _ if case.is_moving(node) => return record?.moving.as_ref().map(|it| it.from.clone()),
         _ => {
-            seen.target.as_ref()?;
-            record?.place()
+            observed.target.as_ref()?;
+            record?.paths()
         }
     };
-    (place != wanted).then_some(place)
+    (paths != desired).then_some(paths)
 }
 
 /// R1: no cluster is created while one answers.
-fn r1_no_new_cluster_beside_one_that_answers(case: &Case<'_>) -> Vec<Note> {
+fn r1_no_new_cluster_alongside_one_that_answers(case: &CheckInput<'_>) -> Vec<Note> {
     let answers = case.observation.members.known().is_some() || !case.healthy().is_empty();
     bootstraps(case)
         .filter(|_| answers)
         .map(|_| {
-            Case::refuse(1, None, "a new cluster would be created while an existing one answers")
+            CheckInput::refuse(
+                1,
+                None,
+                "a new cluster would be created while an existing one answers",
+            )
         })
         .collect()
 }
 
 /// R2: no node starts as `new` once the cluster has been formed.
-fn r2_new_only_before_the_cluster_was_formed(case: &Case<'_>) -> Vec<Note> {
+fn r2_new_only_before_the_cluster_was_formed(case: &CheckInput<'_>) -> Vec<Note> {
     let open = match case.history.lineage.known() {
         None => false,
         Some(None) => true,
@@ -218,19 +222,23 @@ fn r2_new_only_before_the_cluster_was_formed(case: &Case<'_>) -> Vec<Note> {
     bootstraps(case)
         .filter(|_| !open)
         .map(|_| {
-            Case::refuse(2, None, "a new cluster would be created although one may already exist")
+            CheckInput::refuse(
+                2,
+                None,
+                "a new cluster would be created although one may already exist",
+            )
         })
         .collect()
 }
 
 /// R2: a bootstrap includes all nodes of the spec, each known to be empty and stopped.
-fn r2_a_bootstrap_is_of_all_nodes_and_all_are_empty(case: &Case<'_>) -> Vec<Note> {
+fn r2_a_bootstrap_is_of_all_nodes_and_all_are_empty(case: &CheckInput<'_>) -> Vec<Note> {
     let mut notes = Vec::new();
     for nodes in bootstraps(case) {
         if case.spec.nodes.iter().any(|node| !nodes.contains(&node.name))
             || nodes.len() != case.spec.nodes.len()
         {
-            notes.push(Case::refuse(
+            notes.push(CheckInput::refuse(
                 2,
                 None,
                 "the initial members differ from the nodes of the spec",
@@ -241,10 +249,10 @@ fn r2_a_bootstrap_is_of_all_nodes_and_all_are_empty(case: &Case<'_>) -> Vec<Note
             let runs = case
                 .observation
                 .node(node)
-                .is_none_or(|seen| seen.process.known().is_none_or(Process::is_alive));
+                .is_none_or(|observed| observed.process.known().is_none_or(Process::is_alive));
             if !empty || runs {
                 let text = "it would start as new without being known to be empty and stopped";
-                notes.push(Case::refuse(2, Some(node), text));
+                notes.push(CheckInput::refuse(2, Some(node), text));
             }
         }
     }
@@ -253,20 +261,22 @@ fn r2_a_bootstrap_is_of_all_nodes_and_all_are_empty(case: &Case<'_>) -> Vec<Note
 
 /// R2: ending a generation is the last step, and follows the archiving of every node. Any remaining
 /// data could be started alongside a new cluster.
-fn r2_a_lineage_ends_when_all_of_it_is_put_away(case: &Case<'_>) -> Vec<Note> {
+fn r2_a_lineage_ends_when_all_of_it_is_put_away(case: &CheckInput<'_>) -> Vec<Note> {
     let Some((nodes, ends)) = archived_by_destroy(case) else { return Vec::new() };
     let is_end = |action: &Action| {
-        matches!(action, Action::PutAway { .. } | Action::EndLineage | Action::StartAgent)
+        matches!(action, Action::Archived { .. } | Action::EndLineage | Action::StartAgent)
     };
     let others = case.actions().filter(|action| !is_end(action));
     let mut notes: Vec<Note> = others
-        .map(|action| Case::refuse(2, None, format!("destroying the cluster would also: {action}")))
+        .map(|action| {
+            CheckInput::refuse(2, None, format!("destroying the cluster would also: {action}"))
+        })
         .collect();
     if !ends {
         return notes;
     }
     if case.actions().last() != Some(&Action::EndLineage) {
-        notes.push(Case::refuse(
+        notes.push(CheckInput::refuse(
             2,
             None,
             "the cluster would be recorded as destroyed before the last step",
@@ -274,7 +284,7 @@ fn r2_a_lineage_ends_when_all_of_it_is_put_away(case: &Case<'_>) -> Vec<Note> {
     }
     let left = case.history.nodes.keys().filter(|node| !nodes.contains(node.as_str()));
     notes.extend(left.map(|node| {
-        Case::refuse(
+        CheckInput::refuse(
             2,
             Some(node),
             "the cluster would be recorded as destroyed before this node is archived",
@@ -285,7 +295,7 @@ fn r2_a_lineage_ends_when_all_of_it_is_put_away(case: &Case<'_>) -> Vec<Note> {
 
 /// R3: a data directory that is damaged or belongs to another cluster, generation or member is never
 /// started.
-fn r3_only_dirs_of_this_lineage_are_started(case: &Case<'_>) -> Vec<Note> {
+fn r3_only_dirs_of_this_lineage_are_started(case: &CheckInput<'_>) -> Vec<Note> {
     let alien = |node: &&str| {
         matches!(
             case.dir(node),
@@ -301,7 +311,7 @@ fn r3_only_dirs_of_this_lineage_are_started(case: &Case<'_>) -> Vec<Note> {
     let nodes = case.started().into_iter().filter(alien);
     nodes
         .map(|node| {
-            Case::refuse(
+            CheckInput::refuse(
                 3,
                 Some(node),
                 "it would start on a data directory that is not known to be its own",
@@ -312,13 +322,13 @@ fn r3_only_dirs_of_this_lineage_are_started(case: &Case<'_>) -> Vec<Note> {
 
 /// R4, R12: `destroy` archives nothing while any node runs or answers, and never archives foreign
 /// data.
-fn r4_a_cluster_is_put_away_when_none_of_it_runs(case: &Case<'_>) -> Vec<Note> {
+fn r4_a_cluster_is_put_away_when_none_of_it_runs(case: &CheckInput<'_>) -> Vec<Note> {
     let Some((nodes, _)) = archived_by_destroy(case) else { return Vec::new() };
     let mut notes = Vec::new();
     for node in &case.observation.nodes {
         if !matches!(node.process, Fact::Known(Process::Stopped { .. } | Process::Removed)) {
             let text = "the cluster would be archived while this node may be running";
-            notes.push(Case::refuse(4, Some(&node.name), text));
+            notes.push(CheckInput::refuse(4, Some(&node.name), text));
         }
         let is_own = case.dir(&node.name).is_none_or(|dir| {
             !matches!(
@@ -328,46 +338,50 @@ fn r4_a_cluster_is_put_away_when_none_of_it_runs(case: &Case<'_>) -> Vec<Note> {
         });
         if nodes.contains(node.name.as_str()) && !is_own {
             let text = "the directory to archive is not known to be its own";
-            notes.push(Case::refuse(4, Some(&node.name), text));
+            notes.push(CheckInput::refuse(4, Some(&node.name), text));
         }
     }
     if case.observation.members.known().is_some() || !case.healthy().is_empty() {
-        notes.push(Case::refuse(4, None, "the cluster would be archived while it still answers"));
+        notes.push(CheckInput::refuse(
+            4,
+            None,
+            "the cluster would be archived while it still answers",
+        ));
     }
     notes
 }
 
 /// R4: data is moved only from its actual location, and never onto existing files.
-fn r4_data_moves_from_where_it_is_onto_nothing(case: &Case<'_>) -> Vec<Note> {
-    let judge = |action: &Action| {
+fn r4_data_moves_from_where_it_is_onto_nothing(case: &CheckInput<'_>) -> Vec<Note> {
+    let evaluate = |action: &Action| {
         let Action::MoveData { node, relocation, .. } = action else { return None };
-        let refuse = |text: &str| Some(Case::refuse(4, Some(node), text));
+        let refuse = |text: &str| Some(CheckInput::refuse(4, Some(node), text));
         if case.is_moving(node) {
-            let begun = case.history.nodes.get(node).and_then(|it| it.moving.as_ref());
-            return if begun == Some(relocation) {
+            let started = case.history.nodes.get(node).and_then(|it| it.moving.as_ref());
+            return if started == Some(relocation) {
                 None
             } else {
                 refuse("an earlier move of its data is unfinished")
             };
         }
-        let wanted = case.spec.node(node).map(DataPlace::of);
-        if wanted.as_ref() != Some(&relocation.to) {
+        let desired = case.spec.node(node).map(DataPaths::of);
+        if desired.as_ref() != Some(&relocation.to) {
             return refuse("its data would be moved to a path that is not in the spec");
         }
         if elsewhere(case, node).as_ref() != Some(&relocation.from) {
             return refuse("its data is not at the source path of the move");
         }
-        let target = case.observation.node(node).and_then(|seen| seen.target.as_ref());
+        let target = case.observation.node(node).and_then(|observed| observed.target.as_ref());
         if target != Some(&Fact::Known(MoveTarget::Free)) {
             return refuse("the destination of its data is not known to be empty");
         }
         None
     };
-    case.actions().filter_map(judge).collect()
+    case.actions().filter_map(evaluate).collect()
 }
 
 /// R10: a plan that stops nodes changes nothing else.
-fn r10_stopping_does_nothing_else(case: &Case<'_>) -> Vec<Note> {
+fn r10_stopping_does_nothing_else(case: &CheckInput<'_>) -> Vec<Note> {
     if !case.actions().any(|action| matches!(action, Action::StopNode { .. })) {
         return Vec::new();
     }
@@ -375,27 +389,33 @@ fn r10_stopping_does_nothing_else(case: &Case<'_>) -> Vec<Note> {
         !matches!(action, Action::StopNode { .. } | Action::MoveLeader { .. } | Action::StartAgent)
     };
     let others = case.actions().filter(other);
-    others.map(|action| Case::refuse(10, None, format!("a stop would also: {action}"))).collect()
+    others
+        .map(|action| CheckInput::refuse(10, None, format!("a stop would also: {action}")))
+        .collect()
 }
 
 /// R13: an unreadable record is not treated as an absent one.
-fn r13_an_unreadable_record_starts_nothing(case: &Case<'_>) -> Vec<Note> {
+fn r13_an_unreadable_record_starts_nothing(case: &CheckInput<'_>) -> Vec<Note> {
     if case.history.lineage.known().is_some() {
         return Vec::new();
     }
     let nodes = case.started().into_iter();
     nodes
         .map(|node| {
-            Case::refuse(13, Some(node), "it would start though the cluster's record is unreadable")
+            CheckInput::refuse(
+                13,
+                Some(node),
+                "it would start though the cluster's record is unreadable",
+            )
         })
         .collect()
 }
 
 /// R14: a process in an unknown state is not stopped.
-fn r14_what_is_unknown_is_not_stopped(case: &Case<'_>) -> Vec<Note> {
+fn r14_what_is_unknown_is_not_stopped(case: &CheckInput<'_>) -> Vec<Note> {
     let unknown = |node: &str| {
-        let seen = case.observation.node(node);
-        seen.is_none_or(|seen| matches!(seen.process, Fact::Unknown(_)))
+        let observed = case.observation.node(node);
+        observed.is_none_or(|observed| matches!(observed.process, Fact::Unknown(_)))
     };
     let stopped = case.actions().flat_map(|action| match action {
         Action::StopNode { node }
@@ -405,23 +425,26 @@ fn r14_what_is_unknown_is_not_stopped(case: &Case<'_>) -> Vec<Note> {
         other => other.converted(),
     });
     let text = "it would be stopped although the state of its process is unknown";
-    stopped.filter(|node| unknown(node)).map(|node| Case::refuse(14, Some(node), text)).collect()
+    stopped
+        .filter(|node| unknown(node))
+        .map(|node| CheckInput::refuse(14, Some(node), text))
+        .collect()
 }
 
 /// R17: a member whose disk is empty or lacks acknowledged entries must not vote again under its
 /// old ID.
-fn r17_a_lost_disk_is_not_started(case: &Case<'_>) -> Vec<Note> {
+fn r17_a_lost_disk_is_not_started(case: &CheckInput<'_>) -> Vec<Note> {
     let lost = |node: &&str| matches!(case.dir(node), Some(DirState::Lost | DirState::Stale));
     let lost = case.started().into_iter().filter(lost);
     lost.map(|node| {
         let text = "it would start without log entries that it has acknowledged";
-        Case::refuse(17, Some(node), text)
+        CheckInput::refuse(17, Some(node), text)
     })
     .collect()
 }
 
 /// R17: a node is never started on an empty directory while its data is elsewhere.
-fn r17_a_node_starts_where_its_data_is(case: &Case<'_>) -> Vec<Note> {
+fn r17_a_node_starts_where_its_data_is(case: &CheckInput<'_>) -> Vec<Note> {
     let mut archived = BTreeSet::new();
     let mut notes = Vec::new();
     for action in case.actions() {
@@ -436,7 +459,7 @@ fn r17_a_node_starts_where_its_data_is(case: &Case<'_>) -> Vec<Note> {
                 if !archived.contains(node.as_str()) && elsewhere(case, node).is_some() =>
             {
                 let text = "it would start in one directory while its data is in another";
-                notes.push(Case::refuse(17, Some(node), text));
+                notes.push(CheckInput::refuse(17, Some(node), text));
             }
             _ => {}
         }

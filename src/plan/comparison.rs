@@ -70,8 +70,8 @@ impl Verdict {
     /// The verdict on the answers by node. `voters` counts all voters, including those that did not answer (R8).
     #[must_use]
     pub fn of(voters: usize, answers: &BTreeMap<String, Answer>) -> Self {
-        let nodes = |wanted: &dyn Fn(&Answer) -> bool| -> Vec<String> {
-            let matching = answers.iter().filter(|(_, answer)| wanted(answer));
+        let nodes = |desired: &dyn Fn(&Answer) -> bool| -> Vec<String> {
+            let matching = answers.iter().filter(|(_, answer)| desired(answer));
             matching.map(|(node, _)| node.clone()).collect()
         };
         let mut verdict = Self::Inconclusive;

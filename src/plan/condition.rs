@@ -108,14 +108,14 @@ pub(crate) struct NodeCondition {
 impl NodeCondition {
     pub(crate) fn of(
         node: &NodeSpec,
-        wanted: Option<&Launch>,
+        desired: Option<&Launch>,
         observation: &Observation,
         history: &History,
     ) -> Self {
         let record = record(&history.lineage);
         let lineage = history.lineage.known().and_then(Option::as_ref);
         let own = own_member(&node.name, lineage, history);
-        let Some(seen) = observation.node(&node.name) else {
+        let Some(observed) = observation.node(&node.name) else {
             let (run, dir, health_state) =
                 (ProcessState::Unknown, DirState::Unknown, HealthState::Unknown);
             let listed = listed(node, own, history, &observation.members);
@@ -123,10 +123,10 @@ impl NodeCondition {
         };
         Self {
             record,
-            run: run(seen, wanted),
-            dir: dir(seen, own, formed_before(&node.name, history)),
+            run: run(observed, desired),
+            dir: dir(observed, own, formed_before(&node.name, history)),
             listed: listed(node, own, history, &observation.members),
-            health_state: health_state(&seen.health),
+            health_state: health_state(&observed.health),
         }
     }
 }
@@ -142,9 +142,9 @@ fn record(lineage: &Fact<Option<Lineage>>) -> LineageState {
     }
 }
 
-fn run(seen: &NodeObservation, wanted: Option<&Launch>) -> ProcessState {
-    let same = |launch: &Launch| wanted.is_none_or(|wanted| launch.changes(wanted).is_empty());
-    match &seen.process {
+fn run(observed: &NodeObservation, desired: Option<&Launch>) -> ProcessState {
+    let same = |launch: &Launch| desired.is_none_or(|desired| launch.changes(desired).is_empty());
+    match &observed.process {
         Fact::Unknown(_) => ProcessState::Unknown,
         Fact::Known(Process::Foreign { .. }) => ProcessState::Foreign,
         Fact::Known(Process::Removed) => ProcessState::Removed,
@@ -182,11 +182,11 @@ fn formed_before(name: &str, history: &History) -> Option<(ClusterId, MemberId)>
 }
 
 fn dir(
-    seen: &NodeObservation,
+    observed: &NodeObservation,
     own: Option<(ClusterId, MemberId)>,
     before: Option<(ClusterId, MemberId)>,
 ) -> DirState {
-    match &seen.data_dir {
+    match &observed.data_dir {
         Fact::Unknown(_) => DirState::Unknown,
         Fact::Known(DataDir::Empty) if before.is_some() => DirState::Lost,
         Fact::Known(DataDir::Emptied) => DirState::Lost,

@@ -68,7 +68,7 @@ pub(crate) fn converted<'a>(
 }
 
 fn target(assessment: &Assessment<'_>, node: &str) -> String {
-    let next = assessment.seen(node).and_then(NodeObservation::next_program);
+    let next = assessment.observed(node).and_then(NodeObservation::next_program);
     next.map(|program| program.to_string()).unwrap_or_default()
 }
 
@@ -115,9 +115,9 @@ fn is_done(node: &NodeObservation) -> bool {
 
 /// Whether an earlier attempt has already stopped or converted members, after its backup.
 fn is_interrupted(assessment: &Assessment<'_>) -> bool {
-    let mut nodes = assessment.spec.nodes.iter().filter_map(|node| assessment.seen(&node.name));
+    let mut nodes = assessment.spec.nodes.iter().filter_map(|node| assessment.observed(&node.name));
     nodes.any(|node| {
-        is_done(node) || assessment.history.is_begun && assessment.pid(&node.name).is_none()
+        is_done(node) || assessment.history.is_started && assessment.pid(&node.name).is_none()
     })
 }
 
@@ -140,7 +140,7 @@ fn refusal(assessment: &Assessment<'_>) -> Option<Note> {
     let stays = |node: &&NodeObservation| {
         node.format().is_some() && node.process.known().is_some() && !node.is_program_ours
     };
-    let mut nodes = assessment.spec.nodes.iter().filter_map(|node| assessment.seen(&node.name));
+    let mut nodes = assessment.spec.nodes.iter().filter_map(|node| assessment.observed(&node.name));
     let node = nodes.find(|node| stays(node) && !is_done(node))?;
     let why = "all members are converted together, but this node's binary is not `etcd-node`";
     refused(Some(&node.name), why, "switch all nodes in one edit")
@@ -149,27 +149,27 @@ fn refusal(assessment: &Assessment<'_>) -> Option<Note> {
 /// The first node that cannot take part.
 fn obstacle(assessment: &Assessment<'_>) -> Option<Note> {
     let is_resumed = is_interrupted(assessment);
-    let judge = |node: &NodeSpec| {
-        let (name, seen) = (node.name.as_str(), assessment.seen(&node.name));
+    let evaluate = |node: &NodeSpec| {
+        let (name, observed) = (node.name.as_str(), assessment.observed(&node.name));
         let about = |kind, why: &str, remedy: &str| {
             let text = format!("all members of etcd 3.3 are converted together, but {why}");
             Some(note(kind, Some(name), text, remedy))
         };
         let is_known =
             |it: &&NodeObservation| it.process.known().zip(it.data_dir.known()).is_some();
-        let Some(seen) = seen.filter(is_known) else {
+        let Some(observed) = observed.filter(is_known) else {
             let remedy = "check that its host and agent are reachable";
             return about(NoteKind::Wait, "the state of this node is unknown", remedy);
         };
         let is_blocked = matches!(assessment.decision(name), Some(NodeDecision::Block(_)));
-        if is_blocked || !assessment.is_converted(name) && !is_done(seen) {
+        if is_blocked || !assessment.is_converted(name) && !is_done(observed) {
             let remedy = "set `binary` back and apply until the cluster is converged; then change only `binary`";
             return about(NoteKind::Refused, "this node needs another change first", remedy);
         }
-        if let Some(why) = seen.cannot_start() {
+        if let Some(why) = observed.cannot_start() {
             return about(NoteKind::Refused, &format!("this node would not start: {why}"), "");
         }
-        if is_resumed || seen.is_healthy() {
+        if is_resumed || observed.is_healthy() {
             return None;
         }
         if assessment.pid(name).is_some() {
@@ -178,7 +178,7 @@ fn obstacle(assessment: &Assessment<'_>) -> Option<Note> {
         let remedy = "set `binary` back and apply, which starts it; then switch";
         about(NoteKind::Refused, "a backup must be taken first, and this node is stopped", remedy)
     };
-    assessment.spec.nodes.iter().find_map(judge)
+    assessment.spec.nodes.iter().find_map(evaluate)
 }
 
 impl NodeObservation {

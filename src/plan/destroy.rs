@@ -59,7 +59,7 @@ fn archive_all(assessment: &Assessment<'_>, mut forecast: Forecast) -> Forecast 
         return forecast;
     }
     for name in assessment.history.nodes.keys() {
-        let action = Action::PutAway { node: name.clone() };
+        let action = Action::Archived { node: name.clone() };
         forecast.step(action, "the cluster is being destroyed; its data is kept in the archive");
     }
     forecast.step(Action::EndLineage, "no data directory of the cluster remains in use");

@@ -40,7 +40,7 @@ pub(crate) fn prepare(assessment: &Assessment<'_>, forecast: &mut Forecast) -> O
         return Some(());
     };
     let lagging = nodes(assessment).find(|node| {
-        node.wanted_release().is_some_and(|wanted| wanted == to && node.has_storage_above(to))
+        node.desired_release().is_some_and(|desired| desired == to && node.has_storage_above(to))
     });
     if to == oldest {
         let Some(node) = lagging else { return Some(()) };
@@ -82,7 +82,7 @@ fn nodes<'a>(assessment: &'a Assessment<'_>) -> impl Iterator<Item = &'a NodeObs
 
 /// Once one member runs the older release, it keeps the cluster version low without the protocol.
 fn reason_to_cancel(assessment: &Assessment<'_>, to: Release, oldest: Release) -> Option<String> {
-    if nodes(assessment).filter_map(NodeObservation::wanted_release).any(|wanted| wanted != to) {
+    if nodes(assessment).filter_map(NodeObservation::desired_release).any(|desired| desired != to) {
         return Some(format!("a downgrade to {to} is enabled, but the spec does not ask for {to}"));
     }
     (oldest <= to && changes_members(assessment)).then(|| NO_NEW_MEMBER.to_owned())
@@ -108,7 +108,7 @@ fn needs_repair(assessment: &Assessment<'_>) -> bool {
     let can_rejoin = |node: &NodeSpec| {
         let is_lost = assessment.decision(&node.name) == Some(NodeDecision::Replace)
             && !assessment.is_renewed(&node.name);
-        (is_lost || assessment.history.is_begun)
+        (is_lost || assessment.history.is_started)
             && current_launch(assessment.observation, &node.name).is_some()
     };
     changes_members(assessment)
@@ -150,14 +150,14 @@ pub fn spec_for_learner(
 /// cannot become healthy, so the downgrade could never start.
 fn overwritten(assessment: &Assessment<'_>, from: Release) -> Option<Note> {
     assessment.spec.nodes.iter().find_map(|node| {
-        let seen = assessment.seen(&node.name).filter(|seen| seen.status.known().is_none())?;
-        let launch = match seen.process.known()? {
+        let observed = assessment.observed(&node.name).filter(|observed| observed.status.known().is_none())?;
+        let launch = match observed.process.known()? {
             Process::BackingOff { launch, .. } | Process::CrashLoop { launch, .. } => launch,
             Process::Starting(run) if !run.is_binary_replaced => &run.launch,
             _ => return None,
         };
-        let next = seen.next_program().filter(|next| !next.is_ours && next.release() < from)?;
-        let last = seen.version().filter(|last| last.release >= from)?;
+        let next = observed.next_program().filter(|next| !next.is_ours && next.release() < from)?;
+        let last = observed.version().filter(|last| last.release >= from)?;
         let path = launch.binary.display();
         let text = format!("it cannot start, because {path} is now {next}, below the cluster version {from}");
         let remedy = format!(
@@ -203,7 +203,7 @@ fn refusal(assessment: &Assessment<'_>, from: Release, to: Release) -> Option<No
         );
         return refused(None, "the members differ from the spec", &remedy);
     }
-    let stays = |node: &&NodeObservation| node.wanted_release().is_some_and(|it| it != to);
+    let stays = |node: &&NodeObservation| node.desired_release().is_some_and(|it| it != to);
     if let Some(node) = nodes(assessment).find(stays) {
         let why = "a downgrade covers the whole cluster, but this node has another version";
         let remedy = format!(
@@ -232,7 +232,7 @@ fn obstacle(assessment: &Assessment<'_>, forecast: &Forecast) -> Option<Note> {
     }
     let is_ready = |node: &str| {
         forecast.is_healthy(node)
-            && assessment.seen(node).is_some_and(|seen| seen.status.known().is_some())
+            && assessment.observed(node).is_some_and(|observed| observed.status.known().is_some())
     };
     let waiting = assessment.spec.nodes.iter().find(|node| !is_ready(&node.name))?;
     let text = "the downgrade waits until this node is healthy".to_owned();

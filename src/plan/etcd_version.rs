@@ -30,11 +30,11 @@ pub(crate) fn resolve(spec: &ClusterSpec, observation: &Observation) -> Observat
 /// The reasons why the nodes cannot run the version that the spec asks for.
 pub(crate) fn refusals(assessment: &Assessment<'_>) -> Vec<Note> {
     let refusal = |node: &NodeSpec| {
-        let seen = assessment.seen(&node.name)?;
-        let (text, remedy) = unknown_binary(assessment, node, seen)
-            .or_else(|| old_build(assessment, node, seen))
-            .or_else(|| mismatch(assessment, node, seen))
-            .or_else(|| switch_changes_version(assessment, seen))?;
+        let observed = assessment.observed(&node.name)?;
+        let (text, remedy) = unknown_binary(assessment, node, observed)
+            .or_else(|| old_build(assessment, node, observed))
+            .or_else(|| mismatch(assessment, node, observed))
+            .or_else(|| switch_changes_version(assessment, observed))?;
         Some(note(NoteKind::Refused, Some(&node.name), text, &remedy))
     };
     assessment.spec.nodes.iter().filter_map(refusal).chain(stopped_downgrade(assessment)).collect()
@@ -74,8 +74,9 @@ pub(crate) fn await_cluster_version(
 /// not show that if the key was unset.
 pub(crate) fn upgrade_remark(assessment: &Assessment<'_>, node: &NodeSpec) -> Option<String> {
     let spec = assessment.spec;
-    let seen = assessment.seen(&node.name).filter(|seen| changes_setting(spec, seen))?;
-    let (from, to) = (seen.version()?.release, spec.etcd_version?.release());
+    let observed =
+        assessment.observed(&node.name).filter(|observed| changes_setting(spec, observed))?;
+    let (from, to) = (observed.version()?.release, spec.etcd_version?.release());
     let backup = if spec.backup.is_some() { "" } else { ", without a backup" };
     (from < to).then(|| format!(" (upgrade from {from} to {to}{backup})"))
 }
@@ -94,8 +95,8 @@ pub(crate) fn default_remark(spec: &ClusterSpec) -> &'static str {
 type Refusal = (String, String);
 
 /// Whether the node runs with another `etcd-version` than the spec's.
-fn changes_setting(spec: &ClusterSpec, seen: &NodeObservation) -> bool {
-    matches!(seen.process.known(), Some(Process::Running(run))
+fn changes_setting(spec: &ClusterSpec, observed: &NodeObservation) -> bool {
+    matches!(observed.process.known(), Some(Process::Running(run))
         if run.launch.etcd_version() != spec.etcd_version)
 }
 
@@ -103,12 +104,12 @@ fn changes_setting(spec: &ClusterSpec, seen: &NodeObservation) -> bool {
 fn unknown_binary(
     assessment: &Assessment<'_>,
     node: &NodeSpec,
-    seen: &NodeObservation,
+    observed: &NodeObservation,
 ) -> Option<Refusal> {
-    let Fact::Unknown(reason) = &seen.program else { return None };
-    let Process::Running(run) = seen.process.known()? else { return None };
+    let Fact::Unknown(reason) = &observed.program else { return None };
+    let Process::Running(run) = observed.process.known()? else { return None };
     let is_same = run.launch.binary == node.binary.resolve(&assessment.observation.manager);
-    (is_same && !run.is_binary_replaced && changes_setting(assessment.spec, seen)).then(|| {
+    (is_same && !run.is_binary_replaced && changes_setting(assessment.spec, observed)).then(|| {
         let text = format!("cannot check its binary against `etcd-version`: {reason}");
         (text, "make sure that the node's user can run the binary, then apply again".to_owned())
     })
@@ -118,11 +119,12 @@ fn unknown_binary(
 fn old_build(
     assessment: &Assessment<'_>,
     node: &NodeSpec,
-    seen: &NodeObservation,
+    observed: &NodeObservation,
 ) -> Option<Refusal> {
-    let next = seen.next_program().filter(|next| next.is_ours && !seen.has_version_setting)?;
-    let wanted = assessment.spec.etcd_version.map(NodeVersion::release);
-    let needed = wanted.or_else(|| assessment.observation.last_release())?;
+    let next =
+        observed.next_program().filter(|next| next.is_ours && !observed.has_version_setting)?;
+    let desired = assessment.spec.etcd_version.map(NodeVersion::release);
+    let needed = desired.or_else(|| assessment.observation.last_release())?;
     (needed > next.release()).then(|| {
         let text = format!("the `etcd-node` on {} is too old to run as etcd {needed}", node.host);
         (text, "upgrade etcd-manager and etcd-node on that host".to_owned())
@@ -133,21 +135,21 @@ fn old_build(
 fn mismatch(
     assessment: &Assessment<'_>,
     node: &NodeSpec,
-    seen: &NodeObservation,
+    observed: &NodeObservation,
 ) -> Option<Refusal> {
-    let wanted = assessment.spec.etcd_version?.release();
-    let program = seen.spec_program(node, &assessment.observation.manager)?;
+    let desired = assessment.spec.etcd_version?.release();
+    let program = observed.spec_program(node, &assessment.observation.manager)?;
     let Program { version, is_ours, .. } = program;
-    if version.release == wanted {
+    if version.release == desired {
         return None;
     }
     Some(if is_ours {
-        let text = format!("`etcd-version` is {wanted}, but the node was started as {version}");
+        let text = format!("`etcd-version` is {desired}, but the node was started as {version}");
         (text, format!("apply `etcd-version = \"{}\"` first, then change it", version.release))
     } else {
-        let text = format!("`etcd-version` is {wanted}, but the node's binary is {program}");
+        let text = format!("`etcd-version` is {desired}, but the node's binary is {program}");
         let remedy = format!(
-            "set `binary` to an etcd {wanted}, or remove `etcd-version` to run the binary's version"
+            "set `binary` to an etcd {desired}, or remove `etcd-version` to run the binary's version"
         );
         (text, remedy)
     })
@@ -155,12 +157,15 @@ fn mismatch(
 
 /// A switch between stock etcd and `etcd-node` keeps the minor version. The exceptions are the
 /// upgrade to 3.5, which is the lowest version of `etcd-node`, and its rollback.
-fn switch_changes_version(assessment: &Assessment<'_>, seen: &NodeObservation) -> Option<Refusal> {
-    let next = seen.next_program().filter(|_| seen.changes_format())?;
-    let own = seen.version().map(|version| version.release);
+fn switch_changes_version(
+    assessment: &Assessment<'_>,
+    observed: &NodeObservation,
+) -> Option<Refusal> {
+    let next = observed.next_program().filter(|_| observed.changes_format())?;
+    let own = observed.version().map(|version| version.release);
     let runs = own.or_else(|| assessment.observation.last_release())?;
-    let (kept, wanted) = (runs.max(Release::V3_5), next.release());
-    if wanted.max(Release::V3_5) == kept {
+    let (kept, desired) = (runs.max(Release::V3_5), next.release());
+    if desired.max(Release::V3_5) == kept {
         return None;
     }
     let (to, first) = if next.is_ours {
@@ -168,10 +173,10 @@ fn switch_changes_version(assessment: &Assessment<'_>, seen: &NodeObservation) -
     } else {
         ("stock etcd", format!("switch to stock etcd {kept} first"))
     };
-    let text = format!("cannot switch to {to} and change from {runs} to {wanted} in one apply");
-    if !next.is_ours && (Release::V3_5..kept).contains(&wanted) {
+    let text = format!("cannot switch to {to} and change from {runs} to {desired} in one apply");
+    if !next.is_ours && (Release::V3_5..kept).contains(&desired) {
         let remedy = format!(
-            "set `binary` back, lower `etcd-version` to \"{wanted}\" with one apply per minor version, then set `binary` again; or {first}"
+            "set `binary` back, lower `etcd-version` to \"{desired}\" with one apply per minor version, then set `binary` again; or {first}"
         );
         return Some((text, remedy));
     }
@@ -181,10 +186,10 @@ fn switch_changes_version(assessment: &Assessment<'_>, seen: &NodeObservation) -
 /// Only a running cluster can enable a downgrade. One that was interrupted may be resumed.
 fn stopped_downgrade(assessment: &Assessment<'_>) -> Option<Note> {
     let observation = assessment.observation;
-    let wanted = assessment.spec.etcd_version?.release();
-    let last = observation.last_release().filter(|last| *last > wanted)?;
-    (observation.oldest_release().is_none() && !assessment.history.is_begun).then(|| {
-        let text = format!("cannot downgrade from {last} to {wanted} while no member answers");
+    let desired = assessment.spec.etcd_version?.release();
+    let last = observation.last_release().filter(|last| *last > desired)?;
+    (observation.oldest_release().is_none() && !assessment.history.is_started).then(|| {
+        let text = format!("cannot downgrade from {last} to {desired} while no member answers");
         let remedy = format!("start the cluster with `etcd-version = \"{last}\"`, then downgrade");
         note(NoteKind::Refused, None, text, &remedy)
     })

@@ -14,7 +14,7 @@ pub(crate) const MANAGER: &str = "/opt/etcd-manager";
 
 /// The inputs of one plan.
 #[derive(Debug, Clone)]
-pub(crate) struct Scene {
+pub(crate) struct PlanFixture {
     pub(crate) spec: ClusterSpec,
     pub(crate) observation: Observation,
     pub(crate) history: History,
@@ -31,7 +31,7 @@ pub(crate) fn spec(count: usize, extra: &str) -> ClusterSpec {
     spec::parse(Path::new("/etc/cluster.toml"), &text).expect("a good spec").spec
 }
 
-impl Scene {
+impl PlanFixture {
     /// A cluster that has never been started.
     pub(crate) fn virgin(count: usize) -> Self {
         let spec = spec(count, "");
@@ -70,29 +70,29 @@ impl Scene {
             agents_calling_auth_status: Vec::new(),
             agents_without_conversion: Vec::new(),
             divergent: [].into(),
-            is_begun: false,
+            is_started: false,
         };
         Self { spec, observation, history }
     }
 
     /// A formed, healthy cluster led by n1.
     pub(crate) fn healthy(count: usize) -> Self {
-        let mut scene = Self::virgin(count);
-        let lineage = Lineage::first(&scene.spec, Uuid::nil()).sealed();
-        scene.history.lineage = Fact::Known(Some(lineage));
-        scene.observation.members = Fact::Known(scene.member_list());
-        for name in scene.names() {
-            scene.run(&name);
+        let mut fixture = Self::virgin(count);
+        let lineage = Lineage::first(&fixture.spec, Uuid::nil()).sealed();
+        fixture.history.lineage = Fact::Known(Some(lineage));
+        fixture.observation.members = Fact::Known(fixture.member_list());
+        for name in fixture.names() {
+            fixture.run(&name);
         }
-        scene
+        fixture
     }
 
     /// A prepared bootstrap in which no node has data or answers yet.
     pub(crate) fn prepared(count: usize) -> Self {
-        let mut scene = Self::virgin(count);
-        let lineage = Lineage::first(&scene.spec, Uuid::nil());
-        scene.history.lineage = Fact::Known(Some(lineage));
-        scene
+        let mut fixture = Self::virgin(count);
+        let lineage = Lineage::first(&fixture.spec, Uuid::nil());
+        fixture.history.lineage = Fact::Known(Some(lineage));
+        fixture
     }
 
     pub(crate) fn names(&self) -> Vec<String> {
@@ -129,16 +129,16 @@ impl Scene {
             moving: None,
         };
         self.history.nodes.insert(name.to_owned(), record);
-        let seen = self.see(name);
-        seen.process = Fact::Known(Process::Running(RunningProcess {
+        let observed = self.see(name);
+        observed.process = Fact::Known(Process::Running(RunningProcess {
             pid,
             launch,
             is_binary_replaced: false,
             is_trust_replaced: false,
         }));
-        seen.data_dir = Fact::Known(DataDir::Formed { cluster, member });
-        seen.health = Fact::Known(Health::Healthy);
-        seen.status = Fact::Known(MemberStatus {
+        observed.data_dir = Fact::Known(DataDir::Formed { cluster, member });
+        observed.health = Fact::Known(Health::Healthy);
+        observed.status = Fact::Known(MemberStatus {
             member,
             cluster,
             role: if position == 0 { Role::Leader } else { Role::Follower },
@@ -153,16 +153,16 @@ impl Scene {
     }
 
     pub(crate) fn see(&mut self, name: &str) -> &mut NodeObservation {
-        let seen = self.observation.nodes.iter_mut().find(|node| node.name == name);
-        seen.expect("an observed node")
+        let observed = self.observation.nodes.iter_mut().find(|node| node.name == name);
+        observed.expect("an observed node")
     }
 
     /// Stops a node and keeps its data.
     pub(crate) fn down(&mut self, name: &str, ended: &str) {
-        let seen = self.see(name);
-        seen.process = Fact::Known(Process::Stopped { ended: Some(ended.to_owned()) });
-        seen.health = Fact::Known(Health::Unhealthy("its process does not run".to_owned()));
-        seen.status = Fact::Unknown("it does not answer".to_owned());
+        let observed = self.see(name);
+        observed.process = Fact::Known(Process::Stopped { ended: Some(ended.to_owned()) });
+        observed.health = Fact::Known(Health::Unhealthy("its process does not run".to_owned()));
+        observed.status = Fact::Unknown("it does not answer".to_owned());
     }
 
     pub(crate) fn ill(&mut self, name: &str, why: &str) {

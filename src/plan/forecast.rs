@@ -153,7 +153,7 @@ impl Forecast {
             | Action::MoveLeader { .. }
             | Action::Promote { .. }
             | Action::Archive { .. }
-            | Action::PutAway { .. }
+            | Action::Archived { .. }
             | Action::EndLineage => {}
         }
     }
@@ -184,7 +184,7 @@ impl Forecast {
             | Action::RemoveMember { .. }
             | Action::UpdateMember { .. }
             | Action::Archive { .. }
-            | Action::PutAway { .. }
+            | Action::Archived { .. }
             | Action::EndLineage => {}
         }
     }

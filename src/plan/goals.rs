@@ -24,7 +24,7 @@ const AWAITED: &str = "each node must answer a linearizable read and catch up";
 /// membership and restarts outdated nodes.
 pub(crate) fn converge(assessment: &Assessment<'_>) -> Forecast {
     let mut forecast = assessment.forecast();
-    if must_bootstrap_anew(assessment) {
+    if must_bootstrap_again(assessment) {
         bootstrap(
             assessment,
             &mut forecast,
@@ -71,7 +71,7 @@ pub(crate) fn converge(assessment: &Assessment<'_>) -> Forecast {
 
 /// Whether a prepared bootstrap produced no data and no longer matches the spec. It is then
 /// replaced (R2).
-fn must_bootstrap_anew(assessment: &Assessment<'_>) -> bool {
+fn must_bootstrap_again(assessment: &Assessment<'_>) -> bool {
     let Some(lineage) = assessment.history.lineage.known().and_then(Option::as_ref) else {
         return false;
     };
@@ -244,7 +244,7 @@ pub(crate) fn stop(assessment: &Assessment<'_>, nodes: &BTreeSet<String>) -> For
     let position = |name: &str| assessment.spec.nodes.iter().position(|node| node.name == name);
     order.sort_by_key(|name| (Some(*name) == leader, position(name), *name));
     for name in order {
-        match assessment.seen(name).map(|seen| &seen.process) {
+        match assessment.observed(name).map(|observed| &observed.process) {
             Some(Fact::Known(Process::Stopped { .. } | Process::Removed))
                 if assessment.history.stopped.contains(name)
                     || !assessment.history.nodes.contains_key(name) => {}
@@ -304,7 +304,7 @@ fn unhealthy_note(assessment: &Assessment<'_>, node: &NodeSpec) -> Option<Note> 
         HealthState::Unhealthy => WaitReason::NotHealthy,
         HealthState::Unknown => WaitReason::HealthUnknown,
     };
-    Some(assessment::wait_note(why, node, assessment.seen(&node.name)))
+    Some(assessment::wait_note(why, node, assessment.observed(&node.name)))
 }
 
 /// Restarts the node if it still has the PID from the time of the request. Starts it if it is
@@ -333,7 +333,7 @@ pub(crate) fn restart(assessment: &Assessment<'_>, name: &str, pid: Option<u32>)
     }
     // A supervisor's restart after a crash changes the PID too, but keeps the old settings.
     let is_pending = assessment.decision(name) == Some(NodeDecision::Restart)
-        && assessment.seen(name).is_some_and(|seen| !seen.is_healthy());
+        && assessment.observed(name).is_some_and(|observed| !observed.is_healthy());
     if running.is_none() || running != pid && !is_pending {
         return start(assessment, &only);
     }
@@ -360,10 +360,10 @@ fn may_try_again(assessment: &Assessment<'_>, node: &NodeSpec, decision: NodeDec
 
 /// A process is stopped for a restart only if it can be started again (R14).
 fn might_not_return(assessment: &Assessment<'_>, node: &NodeSpec) -> Option<Note> {
-    let seen = assessment.seen(&node.name);
+    let observed = assessment.observed(&node.name);
     let condition = assessment.condition(&node.name)?;
-    let waits = |why| Some(assessment::wait_note(why, node, seen));
-    let blocked = |why| Some(assessment::block_note(why, node, seen, assessment.history));
+    let waits = |why| Some(assessment::wait_note(why, node, observed));
+    let blocked = |why| Some(assessment::block_note(why, node, observed, assessment.history));
     match (assessment.decision(&node.name)?, condition.record, condition.dir) {
         (NodeDecision::Block(why), _, _) => blocked(why),
         (_, LineageState::Unknown, _) => waits(WaitReason::RecordUnknown),
@@ -386,7 +386,7 @@ fn needs_apply(assessment: &Assessment<'_>, node: &NodeSpec) -> Note {
     if assessment.is_switched(&node.name) || assessment.is_converted(&node.name) {
         let runs = assessment.pid(&node.name).is_some();
         let kind = if runs { NoteKind::Drift } else { NoteKind::Blocked };
-        let text = assessment::other_format(assessment.seen(&node.name));
+        let text = assessment::other_format(assessment.observed(&node.name));
         let remedy =
             "run `etcd-manager apply` to switch the member, or set `binary` back and apply";
         return about(&node.name, kind, text, remedy);
@@ -409,7 +409,12 @@ fn needs_apply(assessment: &Assessment<'_>, node: &NodeSpec) -> Note {
     let remedy = format!("{mount}run `etcd-manager apply` to add it as a new member");
     Note {
         remedy,
-        ..assessment::block_note(obstacle, node, assessment.seen(&node.name), assessment.history)
+        ..assessment::block_note(
+            obstacle,
+            node,
+            assessment.observed(&node.name),
+            assessment.history,
+        )
     }
 }
 
@@ -427,7 +432,7 @@ fn about(node: &str, kind: NoteKind, text: String, remedy: &str) -> Note {
 
 /// The note for a waiting or blocked node.
 fn waiting_note(assessment: &Assessment<'_>, node: &NodeSpec) -> Option<Note> {
-    let seen = assessment.seen(&node.name);
+    let observed = assessment.observed(&node.name);
     match assessment.decision(&node.name)? {
         NodeDecision::Wait(WaitReason::ProcessUnknown)
             if assessment.history.lost.get(&node.name) == Some(&node.host) =>
@@ -436,11 +441,11 @@ fn waiting_note(assessment: &Assessment<'_>, node: &NodeSpec) -> Option<Note> {
         }
         NodeDecision::Wait(why @ WaitReason::MembersUnknown) => Some(
             preconditions::unseen(assessment, &node.name, "its membership is unknown")
-                .unwrap_or_else(|| assessment::wait_note(why, node, seen)),
+                .unwrap_or_else(|| assessment::wait_note(why, node, observed)),
         ),
-        NodeDecision::Wait(why) => Some(assessment::wait_note(why, node, seen)),
+        NodeDecision::Wait(why) => Some(assessment::wait_note(why, node, observed)),
         NodeDecision::Block(why) => {
-            Some(assessment::block_note(why, node, seen, assessment.history))
+            Some(assessment::block_note(why, node, observed, assessment.history))
         }
         NodeDecision::Keep
         | NodeDecision::Restart

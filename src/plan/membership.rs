@@ -44,9 +44,9 @@ pub(crate) fn dropped<'a>(assessment: &Assessment<'a>) -> Vec<DroppedMember<'a>>
 pub(crate) fn dropped_after_recovery<'a>(assessment: &Assessment<'a>) -> Vec<&'a str> {
     let Some(record) = assessment.lineage() else { return Vec::new() };
     let holds_replaced_data = |node: &str| {
-        assessment.seen(node).is_some_and(|seen| {
-            matches!(seen.process, Fact::Known(Process::Stopped { .. }))
-                && seen.data_dir == Fact::Known(DataDir::Stale)
+        assessment.observed(node).is_some_and(|observed| {
+            matches!(observed.process, Fact::Known(Process::Stopped { .. }))
+                && observed.data_dir == Fact::Known(DataDir::Stale)
         })
     };
     let recorded = assessment.history.nodes.keys().map(String::as_str);
@@ -133,7 +133,7 @@ pub(crate) fn renewals(assessment: &Assessment<'_>) -> Vec<Note> {
     let Some(record) = assessment.lineage() else { return Vec::new() };
     let members = assessment.observation.members.known().map_or(&[][..], Vec::as_slice);
     let voters = members.iter().filter(|member| !member.learner).count();
-    let judge = |node: &NodeSpec| {
+    let evaluate = |node: &NodeSpec| {
         let recorded = record.incarnation(&node.name)?;
         let refused = |rule: u8, text: String, remedy: String| Note {
             kind: NoteKind::Refused,
@@ -160,7 +160,7 @@ pub(crate) fn renewals(assessment: &Assessment<'_>) -> Vec<Note> {
             refused(6, text, remedy)
         })
     };
-    assessment.spec.nodes.iter().filter_map(judge).collect()
+    assessment.spec.nodes.iter().filter_map(evaluate).collect()
 }
 
 /// Whether the member list is known and has different peer URLs for this node from the spec.

@@ -26,10 +26,10 @@ pub(crate) fn warning(observation: &Observation) -> Option<Note> {
         return None;
     }
     let programs = observation.nodes.iter().flat_map(|node| [running(node), node.next_program()]);
-    let wanted = || {
+    let desired = || {
         observation.nodes.iter().filter_map(|node| node.next_program().or_else(|| running(node)))
     };
-    let is_lasting = wanted().any(|it| it.is_ours) && wanted().any(|it| !it.is_ours);
+    let is_lasting = desired().any(|it| it.is_ours) && desired().any(|it| !it.is_ours);
     let (cause, remedy) = hazard(&programs.flatten().collect::<Vec<_>>(), is_lasting)?;
     let text = format!("{WARNING}: {cause}");
     Some(note(

@@ -8,7 +8,7 @@ use std::{
 
 use base::{ClusterId, Index, MemberId, Revision, Term};
 use serde::{Deserialize, Serialize};
-use spec::{DataPlace, Launch, Lineage, Relocation};
+use spec::{DataPaths, Launch, Lineage, Relocation};
 
 /// The result of observing one thing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -256,9 +256,9 @@ pub struct RunningProcess {
 impl RunningProcess {
     /// The data and WAL directories that it was started with.
     #[must_use]
-    pub(crate) fn place(&self) -> Option<DataPlace> {
+    pub(crate) fn paths(&self) -> Option<DataPaths> {
         let dir = |name: &str| self.launch.environment.get(name).map(Into::into);
-        Some(DataPlace { data_dir: dir("ETCD_DATA_DIR")?, wal_dir: dir("ETCD_WAL_DIR") })
+        Some(DataPaths { data_dir: dir("ETCD_DATA_DIR")?, wal_dir: dir("ETCD_WAL_DIR") })
     }
 }
 
@@ -295,7 +295,8 @@ pub enum DataDir {
 pub struct Storage {
     /// Why the data directory cannot be archived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub hindrance: Option<String>,
+    #[serde(rename = "hindrance")]
+    pub blocker: Option<String>,
     /// A mount point inside the data directory, which archiving would move too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mounted_inside: Option<PathBuf>,
@@ -392,7 +393,7 @@ pub struct History {
     pub divergent: BTreeSet<String>,
     /// Whether a step has already run for this spec. The spec was checked as a whole before that,
     /// and is not refused halfway.
-    pub is_begun: bool,
+    pub is_started: bool,
 }
 
 /// The control group's record of one node.
@@ -414,8 +415,8 @@ pub struct PastNode {
 impl PastNode {
     /// The directories that it was last started with.
     #[must_use]
-    pub(crate) fn place(&self) -> DataPlace {
-        DataPlace { data_dir: self.data_dir.clone(), wal_dir: self.wal_dir.clone() }
+    pub(crate) fn paths(&self) -> DataPaths {
+        DataPaths { data_dir: self.data_dir.clone(), wal_dir: self.wal_dir.clone() }
     }
 }
 

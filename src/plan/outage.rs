@@ -70,8 +70,9 @@ fn is_outage(assessment: &Assessment<'_>, forecast: &Forecast) -> bool {
 
 /// New settings alone do not justify stopping a process that may be about to serve.
 fn may_relaunch(assessment: &Assessment<'_>, node: &NodeSpec) -> bool {
-    let seen = assessment.seen(&node.name).filter(|seen| seen.program.known().is_some());
-    match seen.and_then(|seen| seen.process.known()) {
+    let observed =
+        assessment.observed(&node.name).filter(|observed| observed.program.known().is_some());
+    match observed.and_then(|observed| observed.process.known()) {
         Some(Process::BackingOff { .. } | Process::CrashLoop { .. }) => true,
         Some(_) => assessment.changes(&node.name).iter().any(LaunchChange::is_of_program),
         None => false,
@@ -82,5 +83,5 @@ fn can_start_in_place(assessment: &Assessment<'_>, node: &NodeSpec) -> bool {
     assessment.condition(&node.name).is_some_and(|it| it.dir == DirState::Own)
         && assessment.relocation(node).is_none()
         && !assessment.is_newly_adopted(node)
-        && assessment.seen(&node.name).is_some_and(|seen| seen.cannot_start().is_none())
+        && assessment.observed(&node.name).is_some_and(|observed| observed.cannot_start().is_none())
 }

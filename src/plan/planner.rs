@@ -69,8 +69,8 @@ fn without_drift(
 ) -> Option<Observation> {
     let lineage = history.lineage.known()?.as_ref().filter(|_| goal.keeps_settings())?;
     let mut observation = observation.clone();
-    for seen in &mut observation.nodes {
-        let launch = match &mut seen.process {
+    for observed in &mut observation.nodes {
+        let launch = match &mut observed.process {
             Fact::Known(Process::Starting(running) | Process::Running(running)) => {
                 &mut running.launch
             }
@@ -79,7 +79,7 @@ fn without_drift(
             }
             _ => continue,
         };
-        if let Some(node) = spec.node(&seen.name) {
+        if let Some(node) = spec.node(&observed.name) {
             *launch = spec::launch(spec, node, lineage, &observation.manager);
         }
     }
@@ -121,11 +121,11 @@ mod tests {
     use spec::ApplyOptions;
 
     use super::*;
-    use crate::fixture::{Scene, spec};
+    use crate::fixture::{PlanFixture, spec};
 
     #[test]
     fn a_repair_that_keeps_the_settings_restarts_nothing() {
-        let Scene { observation, history, .. } = Scene::healthy(3);
+        let PlanFixture { observation, history, .. } = PlanFixture::healthy(3);
         let changed = spec(3, "[defaults.flags]\nmax-txn-ops = 256\n");
         for keeps_settings in [false, true] {
             let only = ["n3".to_owned()].into();

@@ -96,7 +96,7 @@ pub(crate) fn cannot_hand_over(assessment: &Assessment<'_>, node: &str) -> Optio
     if assessment.spec.auth.is_none() || assessment.leader() != Some(node) {
         return None;
     }
-    let missing = assessment.seen(node)?.missing_rights.as_ref()?;
+    let missing = assessment.observed(node)?.missing_rights.as_ref()?;
     Some(note_of(missing, Some(node), "it is the leader, and leadership cannot be transferred"))
 }
 
@@ -128,7 +128,7 @@ pub(crate) fn can_leave(
     forecast: &mut Forecast,
     node: &str,
 ) -> Option<()> {
-    let Some(why) = storage(assessment, node).and_then(|it| it.hindrance.as_ref()) else {
+    let Some(why) = storage(assessment, node).and_then(|it| it.blocker.as_ref()) else {
         return Some(());
     };
     let text = format!("its data cannot be archived: {why}");
@@ -156,13 +156,13 @@ pub(crate) fn can_return(
 
 /// The reason why a new member cannot be created for this node, if any.
 pub(crate) fn unfit(assessment: &Assessment<'_>, node: &str) -> Option<Note> {
-    if let Some(why) = assessment.seen(node)?.cannot_start() {
+    if let Some(why) = assessment.observed(node)?.cannot_start() {
         let text = format!("cannot create the member: {why}");
         return Some(Note { rule: None, ..blocked(node, text, "") });
     }
     // Without the password, its agent could not check that the member has caught up.
-    let has_auth = assessment.observation.nodes.iter().any(|seen| seen.has_auth);
-    if let Some(why) = assessment.seen(node)?.bad_password.as_ref().filter(|_| has_auth) {
+    let has_auth = assessment.observation.nodes.iter().any(|observed| observed.has_auth);
+    if let Some(why) = assessment.observed(node)?.bad_password.as_ref().filter(|_| has_auth) {
         let text = format!("cannot create the member on {}: {why}", host(assessment, node));
         return Some(Note { rule: None, ..blocked(node, text, "fix the cause, then apply again") });
     }
@@ -198,15 +198,16 @@ pub(crate) fn can_join(
 /// but `etcd-node` imports it into a second file.
 fn join_bytes(assessment: &Assessment<'_>, node: &str) -> u64 {
     let imports = assessment.spec.node(node).is_some_and(|it| it.binary == Binary::InTree)
-        || assessment.seen(node).is_some_and(|seen| seen.is_program_ours);
-    let statuses = assessment.observation.nodes.iter().filter_map(|seen| seen.status.known());
+        || assessment.observed(node).is_some_and(|observed| observed.is_program_ours);
+    let statuses =
+        assessment.observation.nodes.iter().filter_map(|observed| observed.status.known());
     let most = statuses.map(|status| status.db_bytes).max().unwrap_or(0);
     most.saturating_mul(if imports { 2 } else { 1 }).saturating_add(LOG_BYTES)
 }
 
 /// The note for a member whose disk lacks the space for a converted copy of its database.
 pub(crate) fn no_space_to_convert(assessment: &Assessment<'_>, node: &str) -> Option<Note> {
-    let db_bytes = assessment.seen(node)?.status.known()?.db_bytes;
+    let db_bytes = assessment.observed(node)?.status.known()?.db_bytes;
     let needed = db_bytes.saturating_add(db_bytes / 10).saturating_add(CONVERSION_MARGIN_BYTES);
     let free = storage(assessment, node)?.free_bytes.filter(|free| *free < needed)?;
     let text = format!(
@@ -218,7 +219,7 @@ pub(crate) fn no_space_to_convert(assessment: &Assessment<'_>, node: &str) -> Op
 }
 
 fn storage<'a>(assessment: &Assessment<'a>, node: &str) -> Option<&'a Storage> {
-    assessment.seen(node)?.storage.as_ref()
+    assessment.observed(node)?.storage.as_ref()
 }
 
 fn host<'a>(assessment: &Assessment<'a>, node: &str) -> &'a str {

@@ -38,7 +38,7 @@ impl NodeObservation {
     }
 
     /// The release of the spec's binary, whether or not the node already runs it.
-    pub(crate) fn wanted_release(&self) -> Option<Release> {
+    pub(crate) fn desired_release(&self) -> Option<Release> {
         let running = || Release::parse(&self.status.known()?.version);
         self.next_program().map(Program::release).or_else(running)
     }
@@ -171,8 +171,8 @@ impl Observation {
 fn next_release(node: &NodeObservation, spec: &ClusterSpec) -> Option<Release> {
     let stock = node.program.known().filter(|_| !node.is_program_ours);
     let running = node.status.known().map(|status| &status.version);
-    let seen = stock.or(running).or(node.last_version.as_ref());
-    spec.etcd_version.map(NodeVersion::release).or_else(|| Release::parse(seen?))
+    let observed = stock.or(running).or(node.last_version.as_ref());
+    spec.etcd_version.map(NodeVersion::release).or_else(|| Release::parse(observed?))
 }
 
 pub(crate) fn note(kind: NoteKind, node: Option<&str>, text: String, remedy: &str) -> Note {

@@ -8,7 +8,7 @@ use crate::{
     assessment::Assessment,
     forecast::Forecast,
     observation::{Fact, MoveTarget},
-    table::is_move_begun,
+    table::is_move_started,
 };
 
 /// Moves a stopped node's data and starts it.
@@ -18,8 +18,8 @@ pub(crate) fn resting(
     node: &NodeSpec,
     relocation: Relocation,
 ) {
-    let begun = assessment.history.nodes.get(&node.name).is_some_and(|it| it.moving.is_some());
-    let reason = if begun {
+    let started = assessment.history.nodes.get(&node.name).is_some_and(|it| it.moving.is_some());
+    let reason = if started {
         "an interrupted move of its data must be completed".to_owned()
     } else {
         format!("the spec moves its data; {}", assessment.start_reason(node))
@@ -30,15 +30,15 @@ pub(crate) fn resting(
 }
 
 /// The reason why a pending data move cannot start, if any.
-fn hindrance(assessment: &Assessment<'_>, node: &NodeSpec) -> Option<Note> {
+fn blocker(assessment: &Assessment<'_>, node: &NodeSpec) -> Option<Note> {
     let relocation = assessment.relocation(node)?;
-    let seen = assessment.seen(&node.name);
+    let observed = assessment.observed(&node.name);
     let condition = assessment.condition(&node.name)?;
-    if is_move_begun(&node.name, condition.run, assessment.history) {
+    if is_move_started(&node.name, condition.run, assessment.history) {
         return None;
     }
     let Relocation { from, to } = relocation;
-    let (kind, why, remedy) = match seen.and_then(|seen| seen.target.as_ref()) {
+    let (kind, why, remedy) = match observed.and_then(|observed| observed.target.as_ref()) {
         Some(Fact::Known(MoveTarget::Free)) => return None,
         Some(Fact::Known(MoveTarget::Taken(why))) => {
             let remedy = "choose a new directory with enough free space, or restore the old path in the spec";
@@ -62,7 +62,7 @@ pub(crate) fn is_hindered(
     forecast: &mut Forecast,
     node: &NodeSpec,
 ) -> bool {
-    let Some(note) = hindrance(assessment, node) else { return false };
+    let Some(note) = blocker(assessment, node) else { return false };
     let same = |it: &Note| it.node == note.node && it.text == note.text;
     if !forecast.notes.iter().any(same) {
         forecast.notes.push(note);
@@ -72,7 +72,7 @@ pub(crate) fn is_hindered(
 
 /// Refuses the whole spec if any of its data moves is impossible.
 pub(crate) fn refused(assessment: &Assessment<'_>) -> Vec<Note> {
-    let notes = assessment.spec.nodes.iter().filter_map(|node| hindrance(assessment, node));
+    let notes = assessment.spec.nodes.iter().filter_map(|node| blocker(assessment, node));
     let refused = notes.filter(|note| note.kind == NoteKind::Blocked);
     refused.map(|note| Note { kind: NoteKind::Refused, ..note }).collect()
 }

@@ -60,7 +60,7 @@ const fn sign(action: &Action) -> char {
         Action::StopNode { .. }
         | Action::RemoveMember { .. }
         | Action::Archive { .. }
-        | Action::PutAway { .. }
+        | Action::Archived { .. }
         | Action::EndLineage => '-',
         Action::RestartNode { .. }
         | Action::MoveData { .. }
@@ -115,7 +115,7 @@ impl fmt::Display for Action {
             Self::UpdateMember { node, peer_urls, .. } => {
                 write!(f, "move the peer URLs of {node} to {}", peer_urls.join(","))
             }
-            Self::PutAway { node } => write!(f, "archive the data of {node} permanently"),
+            Self::Archived { node } => write!(f, "archive the data of {node} permanently"),
             Self::EndLineage => f.write_str("record that the cluster is destroyed"),
             Self::Archive { node } => write!(f, "archive the data of {node}"),
         }

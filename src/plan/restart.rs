@@ -51,7 +51,8 @@ pub(crate) fn rolling(assessment: &Assessment<'_>, forecast: &mut Forecast) {
 /// Has a node take a snapshot if its WAL has requests that etcd 3.6 cannot replay. The count is just below
 /// the number of entries that the node has after its restart, so the snapshot covers all of these.
 fn snapshot_first(assessment: &Assessment<'_>, forecast: &mut Forecast, node: &str) {
-    if let Some(found) = assessment.seen(node).and_then(NodeObservation::v2_requests_in_the_way) {
+    if let Some(found) = assessment.observed(node).and_then(NodeObservation::v2_requests_in_the_way)
+    {
         let action = Action::TakeSnapshot { node: node.to_owned(), snapshot_count: found.entries };
         forecast.step(action, "its WAL holds API v2 requests, which etcd 3.6 cannot replay");
     }
@@ -101,7 +102,7 @@ fn may_stop(assessment: &Assessment<'_>, forecast: &mut Forecast, node: &NodeSpe
     {
         return false;
     }
-    if let Some(note) = hindrance(assessment, forecast, node) {
+    if let Some(note) = blocker(assessment, forecast, node) {
         forecast.notes.push(note);
         return false;
     }
@@ -118,12 +119,12 @@ pub(crate) fn refused(assessment: &Assessment<'_>) -> Vec<Note> {
     };
     let is_new = |node: &NodeSpec| assessment.changes(&node.name).iter().any(is_certificate);
     let restarted = assessment.with(|decision| decision == NodeDecision::Restart);
-    let is_begun = !assessment.with(|decision| decision == NodeDecision::Keep).is_empty();
-    if is_begun || !restarted.iter().all(|node| is_new(node)) {
+    let is_started = !assessment.with(|decision| decision == NodeDecision::Keep).is_empty();
+    if is_started || !restarted.iter().all(|node| is_new(node)) {
         return Vec::new();
     }
     let note = |node: &NodeSpec| {
-        let why = assessment.seen(&node.name)?.bad_certificates.as_ref()?;
+        let why = assessment.observed(&node.name)?.bad_certificates.as_ref()?;
         Some(Note {
             kind: NoteKind::Refused,
             rule: None,
@@ -141,7 +142,7 @@ pub(crate) fn cannot_start(
     forecast: &mut Forecast,
     node: &NodeSpec,
 ) -> bool {
-    let why = assessment.seen(&node.name).and_then(NodeObservation::cannot_start);
+    let why = assessment.observed(&node.name).and_then(NodeObservation::cannot_start);
     forecast.notes.extend(why.map(|why| Note {
         kind: NoteKind::Blocked,
         rule: None,
@@ -178,8 +179,9 @@ pub(crate) fn hand_over(
         return;
     }
     // A node with unusable certificates may be unable to reach the next node that restarts.
-    let is_fit =
-        |other: &&str| assessment.seen(other).is_none_or(|seen| seen.cannot_start().is_none());
+    let is_fit = |other: &&str| {
+        assessment.observed(other).is_none_or(|observed| observed.cannot_start().is_none())
+    };
     let staying = forecast.healthy().iter().map(String::as_str).filter(|other| stays(other));
     let staying = staying.filter(is_fit);
     if let Some(to) = assessment.best_successor(staying) {
@@ -193,18 +195,18 @@ pub(crate) fn hand_over(
 
 /// R5, R11: a healthy node is restarted only while all others are healthy. An unhealthy one is
 /// restarted only if the others have a quorum or none of them is healthy.
-fn hindrance(assessment: &Assessment<'_>, forecast: &Forecast, node: &NodeSpec) -> Option<Note> {
+fn blocker(assessment: &Assessment<'_>, forecast: &Forecast, node: &NodeSpec) -> Option<Note> {
     if let Some(note) = membership::needed_for_its_data(forecast, &node.name) {
         return Some(note);
     }
     let many = assessment.spec.nodes.len() > 1;
-    let is_leader_wanted = many && forecast.is_healthy(&node.name);
-    let is_leader_unknown = is_leader_wanted && assessment.leader().is_none();
+    let is_leader_desired = many && forecast.is_healthy(&node.name);
+    let is_leader_unknown = is_leader_desired && assessment.leader().is_none();
     let unknown = "cannot restart it while the leader is unknown";
     let unseen =
         || preconditions::unseen(assessment, &node.name, unknown).filter(|_| is_leader_unknown);
     let unasked =
-        || preconditions::cannot_hand_over(assessment, &node.name).filter(|_| is_leader_wanted);
+        || preconditions::cannot_hand_over(assessment, &node.name).filter(|_| is_leader_desired);
     if let Some(note) = unseen().or_else(unasked) {
         return Some(note);
     }
@@ -226,7 +228,7 @@ fn hindrance(assessment: &Assessment<'_>, forecast: &Forecast, node: &NodeSpec) 
         forecast.tolerance() >= 0 || forecast.healthy().is_empty()
     };
     let text = if !harmless {
-        let why = ill.iter().find_map(|name| assessment.seen(name)?.cannot_start());
+        let why = ill.iter().find_map(|name| assessment.observed(name)?.cannot_start());
         let why = why.map_or_else(String::new, |why| format!(": {why}"));
         format!("its restart waits until {} healthy{why}", whose(&ill))
     } else if is_leader_unknown {
@@ -261,7 +263,7 @@ pub(crate) fn restart_order(
     let leader = assessment.leader();
     let leading = leader.and_then(|leader| assessment.spec.node(leader)).and_then(zone);
     // A zone that is partly restarted is finished first.
-    let begun = |node: &NodeSpec, waiting: &[&NodeSpec]| {
+    let started = |node: &NodeSpec, waiting: &[&NodeSpec]| {
         let of_zone = |other: &NodeSpec| zone(other).is_some() && zone(other) == zone(node);
         let all = assessment.spec.nodes.iter().filter(|other| of_zone(other)).count();
         all > waiting.iter().filter(|other| of_zone(other)).count()
@@ -278,7 +280,7 @@ pub(crate) fn restart_order(
                 assessment.spec.update.canary.as_ref() != Some(&node.name),
                 Some(node.name.as_str()) == leader,
                 zone(node).is_some() && zone(node) == leading,
-                !begun(node, nodes),
+                !started(node, nodes),
                 first(node),
             );
             (node.name.clone(), key)

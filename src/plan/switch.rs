@@ -19,7 +19,7 @@ const ADD_A_NODE: &str = "remove that cause, or add a second [[node]] in the sam
 pub(crate) fn refused(assessment: &Assessment<'_>) -> Vec<Note> {
     let mut notes = replacements(assessment);
     // Halfway, a member without space fails its own step and is rolled back.
-    if !assessment.history.is_begun {
+    if !assessment.history.is_started {
         let converted = conversion::converted(assessment);
         notes.extend(
             converted.filter_map(|it| preconditions::no_space_to_convert(assessment, &it.name)),
@@ -32,8 +32,8 @@ pub(crate) fn refused(assessment: &Assessment<'_>) -> Vec<Note> {
 fn replacements(assessment: &Assessment<'_>) -> Vec<Note> {
     let nodes = assessment.spec.nodes.iter().filter(|node| assessment.is_switched(&node.name));
     let nodes: Vec<&NodeSpec> = nodes.collect();
-    let seen = || nodes.iter().filter_map(|node| assessment.seen(&node.name));
-    let Some(first) = seen().next() else { return Vec::new() };
+    let observed = || nodes.iter().filter_map(|node| assessment.observed(&node.name));
+    let Some(first) = observed().next() else { return Vec::new() };
     let cause = assessment.why_not_converted(&first.name).unwrap_or_default();
     let why = format!("{}, and {cause}", other_format(Some(first)));
     let refused = |text, remedy| note(NoteKind::Refused, Some(&first.name), text, remedy);
@@ -46,11 +46,11 @@ fn replacements(assessment: &Assessment<'_>) -> Vec<Note> {
         let note = refused(format!("cannot replace the only voter: {why}"), ADD_A_NODE);
         return vec![Note { rule: Some(Rule(6)), ..note }];
     }
-    if assessment.history.is_begun {
+    if assessment.history.is_started {
         return Vec::new();
     }
     let runs = |node: &NodeObservation| node.process.known().is_none_or(Process::is_alive);
-    if nodes.len() == assessment.spec.nodes.len() && !seen().any(runs) {
+    if nodes.len() == assessment.spec.nodes.len() && !observed().any(runs) {
         let text = format!("cannot replace the members of a stopped cluster: {why}");
         let remedy = "set `binary` back and apply, which starts the cluster; then switch";
         return vec![refused(text, remedy)];

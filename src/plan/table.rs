@@ -3,7 +3,7 @@
 //! otherwise `lineage::start` decides. A test enumerates all combinations.
 
 use lineage::start::{self, Bootstrap, Facts, Held, Spec};
-use spec::{DataPlace, NodeSpec, Relocation};
+use spec::{DataPaths, NodeSpec, Relocation};
 
 use crate::{
     condition::{DirState, HealthState, LineageState, Listed, NodeCondition, ProcessState},
@@ -322,7 +322,7 @@ fn facts(condition: NodeCondition) -> Facts {
         },
         held: if condition.dir == DirState::Fenced { Held::Fenced } else { Held::Free },
         bootstrap,
-        spec: Spec::Wanted,
+        spec: Spec::Desired,
     }
 }
 
@@ -364,16 +364,16 @@ const fn kept_as_evidence(dir: DirState) -> NodeDecision {
 
 /// The pending move of a node's data: an unfinished one, or else one from its current directories
 /// to the spec's.
-pub(crate) fn wanted_relocation(
+pub(crate) fn desired_relocation(
     node: &NodeSpec,
-    seen: Option<&NodeObservation>,
+    observed: Option<&NodeObservation>,
     history: &History,
 ) -> Option<Relocation> {
-    let seen = seen?;
+    let observed = observed?;
     let record = history.nodes.get(&node.name);
-    let to = DataPlace::of(node);
-    let from = match seen.process.known()? {
-        Process::Starting(running) | Process::Running(running) => running.place()?,
+    let to = DataPaths::of(node);
+    let from = match observed.process.known()? {
+        Process::Starting(running) | Process::Running(running) => running.paths()?,
         Process::Foreign { .. } | Process::Removed => return None,
         Process::Stopped { .. } | Process::BackingOff { .. } | Process::CrashLoop { .. } => {
             let record = record?;
@@ -381,15 +381,15 @@ pub(crate) fn wanted_relocation(
                 return Some(moving.clone());
             }
             // Without a target, an operator may already have moved the data.
-            seen.target.as_ref()?;
-            record.place()
+            observed.target.as_ref()?;
+            record.paths()
         }
     };
     (from != to).then_some(Relocation { from, to })
 }
 
 /// Whether a stopped node has an unfinished data move.
-pub(crate) fn is_move_begun(node: &str, run: ProcessState, history: &History) -> bool {
+pub(crate) fn is_move_started(node: &str, run: ProcessState, history: &History) -> bool {
     let rests =
         [ProcessState::Stopped, ProcessState::Pausing, ProcessState::Looping].contains(&run);
     rests && history.nodes.get(node).is_some_and(|record| record.moving.is_some())
@@ -405,5 +405,5 @@ pub(crate) fn decision_amid_move(
     let may = [LineageState::Prepared, LineageState::Formed].contains(&condition.record)
         && condition.listed != Listed::Out
         && ![DirState::Unknown, DirState::Fenced, DirState::Other].contains(&condition.dir);
-    (may && is_move_begun(node, condition.run, history)).then_some(NodeDecision::StartOwn)
+    (may && is_move_started(node, condition.run, history)).then_some(NodeDecision::StartOwn)
 }

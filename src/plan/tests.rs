@@ -5,7 +5,7 @@ mod comparison;
 mod destroy;
 mod lifetimes;
 mod model;
-mod places;
+mod paths;
 mod random;
 mod releases;
 mod rights;

@@ -25,7 +25,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 pub use self::machine::{
-    LEASE_QUESTIONS_MIN, METRICS, PEERS, Shares, TooFewDescriptors, shares_of_machine,
+    LEASE_REQUESTS_MIN, METRICS, PEERS, Shares, TooFewDescriptors, shares_of_machine,
 };
 
 /// Approximate memory of an active call, excluding its messages: futures, headers and buffers.

@@ -140,7 +140,7 @@ impl Gateway {
         let answered = in_time(call.deadline, async {
             let message = first(dialect, call.method, &mut values).await?.unwrap_or_default();
             let request = call.request(message)?;
-            let _turn = turn(self.calls).await?;
+            let _guard = turn(self.calls).await?;
             call::unary(self.services, call.method, request).await
         });
         let (answer_metadata, message, _) = answered.await?.into_parts();
@@ -154,20 +154,20 @@ impl Gateway {
     /// headers wait for the first message.
     async fn many(self, call: Call, values: Values<BodyDataStream>) -> Result<Response, Status> {
         let (method, dialect) = (call.method, self.dialect);
-        let begun = in_time(call.deadline, async {
+        let started = in_time(call.deadline, async {
             let request = call.request(ask(dialect, method, values).await?)?;
             let turn = turn(self.calls).await?;
             Ok((turn, begin(self.services, method, request).await))
         });
-        let (turn, begun) = begun.await?;
-        let Begun { head, first, messages } = match begun {
-            Ok(begun) => begun,
+        let (turn, started) = started.await?;
+        let Started { head, first, messages } = match started {
+            Ok(started) => started,
             Err(status) => return Ok(errors::refuse_stream(dialect, &status)),
         };
         let is_empty = first.is_none();
         let lines = lines(dialect, method, first, messages, call.deadline).inspect(move |_| {
             // The call lasts as long as its response.
-            let _turn = &turn;
+            let _guard = &turn;
         });
         let mut response = Response::new(Body::from_stream(lines));
         set_headers(&mut response, head.as_ref());
@@ -218,7 +218,7 @@ async fn in_time<T>(
 }
 
 /// The start of a streamed response.
-struct Begun {
+struct Started {
     /// `None` if the request was empty, in which case etcd sends no metadata.
     head: Option<tonic::metadata::MetadataMap>,
     first: Option<Bytes>,
@@ -229,17 +229,17 @@ struct Begun {
 async fn begin(
     services: Router,
     method: &'static Method,
-    request: tonic::Request<Asked>,
-) -> Result<Begun, Status> {
+    request: tonic::Request<DecodedRequest>,
+) -> Result<Started, Status> {
     let headed = request.get_ref().headed;
-    let answer = call::streaming(services, method, request.map(|asked| asked.messages)).await?;
+    let answer = call::streaming(services, method, request.map(|call| call.messages)).await?;
     let (answer_metadata, mut messages, _) = answer.into_parts();
     let first = messages.message().await?;
-    Ok(Begun { head: headed.then_some(answer_metadata), first, messages })
+    Ok(Started { head: headed.then_some(answer_metadata), first, messages })
 }
 
 /// The request messages of a streaming call.
-struct Asked {
+struct DecodedRequest {
     messages: Pin<Box<dyn tokio_stream::Stream<Item = Bytes> + Send>>,
     /// Whether there is at least one message.
     headed: bool,
@@ -251,11 +251,11 @@ async fn ask(
     dialect: Dialect,
     method: &'static Method,
     mut values: Values<BodyDataStream>,
-) -> Result<Asked, Status> {
+) -> Result<DecodedRequest, Status> {
     let first = first(dialect, method, &mut values).await;
     if !method.takes_many {
         let message = first?.unwrap_or_default();
-        return Ok(Asked { messages: Box::pin(stream::iter([message])), headed: true });
+        return Ok(DecodedRequest { messages: Box::pin(stream::iter([message])), headed: true });
     }
     // etcd 3.5 passes this decoding error to the client without a status code. Later versions drop it.
     let first = first.map_err(|status| match status.code() {
@@ -263,13 +263,13 @@ async fn ask(
         _ => status,
     })?;
     let Some(message) = first else {
-        return Ok(Asked { messages: Box::pin(stream::empty()), headed: false });
+        return Ok(DecodedRequest { messages: Box::pin(stream::empty()), headed: false });
     };
     let rest = stream::unfold(values, move |mut values| async move {
         let text = values.next().await.ok().flatten()?;
         Some((encode(dialect, &method.input, &text).ok()?, values))
     });
-    Ok(Asked { messages: Box::pin(stream::iter([message]).chain(rest)), headed: true })
+    Ok(DecodedRequest { messages: Box::pin(stream::iter([message]).chain(rest)), headed: true })
 }
 
 /// Reads the first message of a body and encodes it as protobuf. Returns `None` for an empty body.

@@ -44,7 +44,7 @@ async fn encode(response: Response) -> Response {
     let (head, body) = response.into_parts();
     let (turn, runtime) = (TURNS.acquire().await, Handle::current());
     let encoding = spawn_blocking(move || {
-        let _turn = turn;
+        let _guard = turn;
         runtime.block_on(body.collect())
     });
     match encoding.await {

@@ -16,20 +16,20 @@ pub struct Messages {
 impl Messages {
     /// Consumes a chunk. Returns the number of messages that start in it, and its bytes excluding
     /// prefixes.
-    pub fn take(&mut self, mut piece: &[u8]) -> (u64, u64) {
+    pub fn take(&mut self, mut chunk: &[u8]) -> (u64, u64) {
         let (mut messages, mut bytes) = (0, 0);
-        while !piece.is_empty() {
+        while !chunk.is_empty() {
             if self.left > 0 {
-                let now = self.left.min(piece.len());
+                let now = self.left.min(chunk.len());
                 self.left -= now;
                 bytes += u64::try_from(now).unwrap_or(0);
-                piece = &piece[now..];
+                chunk = &chunk[now..];
                 continue;
             }
-            let (now, rest) = piece.split_at((PREFIX_BYTES - self.held).min(piece.len()));
+            let (now, rest) = chunk.split_at((PREFIX_BYTES - self.held).min(chunk.len()));
             self.prefix[self.held..self.held + now.len()].copy_from_slice(now);
             self.held += now.len();
-            piece = rest;
+            chunk = rest;
             if self.held == PREFIX_BYTES {
                 let [_, length @ ..] = self.prefix;
                 self.left = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
@@ -56,8 +56,8 @@ mod tests {
         for size in 1..=body.len() {
             let mut messages = Messages::default();
             let mut sum = (0, 0);
-            for piece in body.chunks(size) {
-                let (count, bytes) = messages.take(piece);
+            for chunk in body.chunks(size) {
+                let (count, bytes) = messages.take(chunk);
                 sum = (sum.0 + count, sum.1 + bytes);
             }
             assert_eq!(sum, (3, 4), "in pieces of {size}");

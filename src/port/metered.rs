@@ -34,7 +34,7 @@ const CLIENT_STREAMS: [&str; 2] =
 /// The maximum charge for a body that is not gRPC. The gateway keeps only one JSON value at a time.
 const PLAIN_BODY_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The HTTP server's memory overhead per response chunk.
-const PIECE_BYTES: usize = 256;
+const CHUNK_BYTES: usize = 256;
 
 /// Passes a request to the routes. Handlers that hold more memory find the account in the request's
 /// extensions.
@@ -84,9 +84,9 @@ struct RequestBody {
 }
 
 impl RequestBody {
-    fn count(&mut self, piece: &[u8]) {
-        self.reader.has_read(piece.len());
-        self.received += piece.len();
+    fn count(&mut self, chunk: &[u8]) {
+        self.reader.has_read(chunk.len());
+        self.received += chunk.len();
         let mut call = self.call.lock();
         let Some(messages) = &mut self.messages else {
             return call.set(CALL_BYTES + self.received.min(PLAIN_BODY_BYTES_MAX));
@@ -94,9 +94,9 @@ impl RequestBody {
         // The decoder's buffer stays as large as its largest message.
         let largest = call.bytes().max(CALL_BYTES + self.received);
         call.set(largest);
-        let (begun, _) = messages.take(piece);
-        if begun > 0 || messages.is_between() {
-            self.received = piece.len();
+        let (started, _) = messages.take(chunk);
+        if started > 0 || messages.is_between() {
+            self.received = chunk.len();
             self.deadline.take_if(|_| self.is_stream);
         }
     }
@@ -178,7 +178,7 @@ impl http_body::Body for ResponseBody {
         };
         let unsent = |bytes: Bytes| {
             this.largest = this.largest.max(bytes.len());
-            let _charge = this.account.charge(bytes.len() + PIECE_BYTES);
+            let _charge = this.account.charge(bytes.len() + CHUNK_BYTES);
             Unsent { bytes, _charge }
         };
         Poll::Ready(frame.map(|frame| frame.map(|frame| frame.map_data(unsent))))

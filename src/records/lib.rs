@@ -28,6 +28,6 @@ mod tests;
 
 pub use error::RecordError;
 pub use marker::Marker;
-pub use record::{BootstrapPhase, Charter, NewCharter, Part, Record, record_dir};
+pub use record::{BootstrapPhase, NewHeader, Part, Record, RecordHeader, record_dir};
 pub use reserve::Reserver;
 pub use stock::{MemberMark, StockRecord};

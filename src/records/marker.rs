@@ -50,8 +50,8 @@ impl Marker {
         let path = Self::path(data_dir);
         let content = serde_json::to_vec(self)
             .map_err(|source| RecordError::Format { path: path.clone(), source })?;
-        let folder = data_dir.join("member");
-        disk.create_dir_all(&folder)
+        let dir = data_dir.join("member");
+        disk.create_dir_all(&dir)
             .and_then(|()| disk::replace_checked(disk, &path, &content))
             .map_err(|source| RecordError::Write { path, source })
     }

@@ -13,15 +13,15 @@ use uuid::Uuid;
 
 use crate::{Marker, RecordError};
 
-const CHARTER: &str = "charter";
+const HEADER: &str = "charter";
 const LOCK: &str = "lock";
 /// Suffix of a retired record's copy until the copy is complete. No archive label has this suffix.
 const DRAFT: &str = ".draft";
 /// Files that are copied to the archive when a record is retired.
-const COPIED: [&str; 5] = ["fence", "configurations", "reservation", "mark", CHARTER];
+const COPIED: [&str; 5] = ["fence", "configurations", "reservation", "mark", HEADER];
 /// Files that are then deleted, in this order. The fence belongs to the host and stays.
 const RETIRED: [&str; 6] =
-    ["configurations", "reservation", "reservation.tmp", "mark", "mark.tmp", CHARTER];
+    ["configurations", "reservation", "reservation.tmp", "mark", "mark.tmp", HEADER];
 
 /// Progress of the member's first start in a cluster generation (R2). It only moves forward.
 #[derive(
@@ -40,7 +40,7 @@ pub enum BootstrapPhase {
 /// The header of a member record: which node, data directory and cluster generation it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Charter {
+pub struct RecordHeader {
     /// A random id that the data directory's [`Marker`] repeats.
     pub claim: Uuid,
     pub identity: Identity,
@@ -54,7 +54,7 @@ pub struct Charter {
 
 /// Input for [`Record::create`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NewCharter {
+pub struct NewHeader {
     pub identity: Identity,
     /// Name of the node in the spec.
     pub node: String,
@@ -70,8 +70,8 @@ pub trait Part: Serialize + DeserializeOwned {
     const HAS_SPARE: bool = false;
 }
 
-impl Part for Charter {
-    const FILE: &'static str = CHARTER;
+impl Part for RecordHeader {
+    const FILE: &'static str = HEADER;
 }
 
 impl Part for Fence {
@@ -135,17 +135,17 @@ impl Record {
     /// # Errors
     /// `Exists` if there is a conflicting record, or one whose log is not in this directory;
     /// `Claimed`; `Refused` for a replaced epoch (R3); `Name`, `Write`, `Unreadable`.
-    pub fn create(disk: Arc<dyn Disk>, root: &Path, new: &NewCharter) -> Result<Self, RecordError> {
+    pub fn create(disk: Arc<dyn Disk>, root: &Path, new: &NewHeader) -> Result<Self, RecordError> {
         let dir = record_dir(root, new.identity.cluster, &new.node)?;
         let record = Self { disk, dir, _lock: None };
         let marker = Marker::read(&*record.disk, &new.data_dir)?;
-        let before = record.read::<Charter>()?;
-        let charter = record.chartered(before.as_ref(), marker.as_ref(), new)?;
+        let before = record.read::<RecordHeader>()?;
+        let header = record.chartered(before.as_ref(), marker.as_ref(), new)?;
         let fence = record.fence_for(before.as_ref(), &new.identity)?;
-        let wanted = Marker {
+        let desired = Marker {
             record: record.dir.clone(),
-            claim: charter.claim,
-            identity: charter.identity.clone(),
+            claim: header.claim,
+            identity: header.identity.clone(),
         };
         let dir = record.dir.clone();
         record
@@ -155,11 +155,11 @@ impl Record {
         if let Some(fence) = fence {
             record.write(&fence)?;
         }
-        if before.as_ref() != Some(&charter) {
-            record.write(&charter)?;
+        if before.as_ref() != Some(&header) {
+            record.write(&header)?;
         }
-        if marker.as_ref() != Some(&wanted) {
-            wanted.write(&*record.disk, &new.data_dir)?;
+        if marker.as_ref() != Some(&desired) {
+            desired.write(&*record.disk, &new.data_dir)?;
         }
         Ok(record)
     }
@@ -168,10 +168,10 @@ impl Record {
     /// `new`.
     fn chartered(
         &self,
-        before: Option<&Charter>,
+        before: Option<&RecordHeader>,
         marker: Option<&Marker>,
-        new: &NewCharter,
-    ) -> Result<Charter, RecordError> {
+        new: &NewHeader,
+    ) -> Result<RecordHeader, RecordError> {
         let exists = || RecordError::Exists { path: self.dir.clone() };
         let identity = &new.identity;
         if marker.is_some_and(|it| it.record != self.dir || it.identity.cluster != identity.cluster)
@@ -182,7 +182,7 @@ impl Record {
             if marker.is_some_and(|marker| marker.identity != *identity) {
                 return Err(exists());
             }
-            return Ok(Charter {
+            return Ok(RecordHeader {
                 // A directory whose record was lost keeps its claim.
                 claim: marker.map_or_else(Uuid::new_v4, |marker| marker.claim),
                 identity: identity.clone(),
@@ -216,13 +216,13 @@ impl Record {
             _ => {}
         }
         let identity = identity.clone();
-        Ok(Charter { identity, data_dir: new.data_dir.clone(), ..before.clone() })
+        Ok(RecordHeader { identity, data_dir: new.data_dir.clone(), ..before.clone() })
     }
 
     /// Returns the fence to write, if it has to change. An existing fence keeps its promises (R3).
     fn fence_for(
         &self,
-        before: Option<&Charter>,
+        before: Option<&RecordHeader>,
         identity: &Identity,
     ) -> Result<Option<Fence>, RecordError> {
         match self.read::<Fence>()? {
@@ -255,7 +255,7 @@ impl Record {
     ) -> Result<Option<PathBuf>, RecordError> {
         let dir = record_dir(root, cluster, node)?;
         let failed = |source| RecordError::Write { path: dir.clone(), source };
-        if !disk.exists(&dir.join(CHARTER)).map_err(failed)? {
+        if !disk.exists(&dir.join(HEADER)).map_err(failed)? {
             return Ok(None);
         }
         let _lock = hold_lock(disk, &dir)?;
@@ -268,14 +268,14 @@ impl Record {
             }
         }
         disk.sync_dir(&draft).map_err(failed)?;
-        let place = disk::archive(disk, &draft, &archive, label).map_err(failed)?;
+        let path = disk::archive(disk, &draft, &archive, label).map_err(failed)?;
         // The header is removed last: while it exists, the other files belong to its member.
         for name in RETIRED {
             if disk.exists(&dir.join(name)).map_err(failed)? {
                 disk.remove_file(&dir.join(name)).map_err(failed)?;
             }
         }
-        Ok(Some(place))
+        Ok(Some(path))
     }
 
     /// Opens and locks the record that `marker` points to. The lock is held until the record is
@@ -283,17 +283,17 @@ impl Record {
     ///
     /// # Errors
     /// `Missing`, `Claimed`, `InUse`, `Unreadable` or `Format`.
-    pub fn hold(disk: Arc<dyn Disk>, marker: &Marker) -> Result<(Self, Charter), RecordError> {
+    pub fn hold(disk: Arc<dyn Disk>, marker: &Marker) -> Result<(Self, RecordHeader), RecordError> {
         let dir = marker.record.clone();
         let missing = || RecordError::Missing { path: dir.clone() };
         let record = Self { disk, dir: dir.clone(), _lock: None };
-        let charter: Charter = record.read()?.ok_or_else(missing)?;
-        if charter.claim != marker.claim {
-            let (claimed_by, found) = (charter.claim, marker.claim);
+        let header: RecordHeader = record.read()?.ok_or_else(missing)?;
+        if header.claim != marker.claim {
+            let (claimed_by, found) = (header.claim, marker.claim);
             return Err(RecordError::Claimed { path: dir, claimed_by, found });
         }
         let lock = hold_lock(&*record.disk, &dir)?;
-        Ok((Self { _lock: Some(lock), ..record }, charter))
+        Ok((Self { _lock: Some(lock), ..record }, header))
     }
 
     /// Locks the record in `dir` regardless of its data directory, so that no node can start until
@@ -311,7 +311,7 @@ impl Record {
 
     /// Opens a record without locking it.
     #[must_use]
-    pub fn look(disk: Arc<dyn Disk>, dir: &Path) -> Self {
+    pub fn open_read_only(disk: Arc<dyn Disk>, dir: &Path) -> Self {
         Self { disk, dir: dir.to_owned(), _lock: None }
     }
 

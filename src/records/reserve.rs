@@ -32,7 +32,7 @@ struct State {
     /// Written and synced.
     durable: Reservation,
     /// To be written.
-    wanted: Reservation,
+    desired: Reservation,
     failure: Option<String>,
     stop: bool,
 }
@@ -49,7 +49,7 @@ impl Reserver {
         in_background: bool,
     ) -> Result<Self, RecordError> {
         let durable = record.read::<Reservation>()?.unwrap_or_default();
-        let state = State { durable, wanted: durable, failure: None, stop: false };
+        let state = State { durable, desired: durable, failure: None, stop: false };
         let state = Mutex::new(state);
         let shared = Arc::new(Shared { record, ahead, state, changed: Condvar::new() });
         let mut thread = None;
@@ -75,8 +75,8 @@ impl Reserver {
         let left = state.durable.index.get().saturating_sub(index.get());
         if !covers(state.durable) || left < shared.ahead / 2 {
             let ahead = Index::new(index.get().saturating_add(shared.ahead));
-            state.wanted.term = state.wanted.term.max(term);
-            state.wanted.index = state.wanted.index.max(ahead);
+            state.desired.term = state.desired.term.max(term);
+            state.desired.index = state.desired.index.max(ahead);
             shared.changed.notify_all();
         }
         loop {
@@ -89,8 +89,8 @@ impl Reserver {
             if self.thread.is_some() {
                 shared.changed.wait(&mut state);
             } else {
-                let wanted = state.wanted;
-                shared.wrote(&mut state, wanted, shared.record.write(&wanted));
+                let desired = state.desired;
+                shared.wrote(&mut state, desired, shared.record.write(&desired));
             }
         }
     }
@@ -106,17 +106,17 @@ impl Shared {
     fn run(&self) {
         let mut state = self.state.lock();
         loop {
-            while state.wanted == state.durable && !state.stop {
+            while state.desired == state.durable && !state.stop {
                 self.changed.wait(&mut state);
             }
             if state.stop || state.failure.is_some() {
                 return;
             }
-            let wanted = state.wanted;
+            let desired = state.desired;
             drop(state);
-            let outcome = self.record.write(&wanted);
+            let outcome = self.record.write(&desired);
             state = self.state.lock();
-            self.wrote(&mut state, wanted, outcome);
+            self.wrote(&mut state, desired, outcome);
         }
     }
 

@@ -17,14 +17,14 @@ use crate::*;
 
 const ROOT: &str = "/records";
 
-fn new(data_dir: &str) -> NewCharter {
+fn new(data_dir: &str) -> NewHeader {
     let identity = Identity {
         cluster: Uuid::from_u128(7),
         epoch: Epoch::new(1),
         token: "t".to_owned(),
         cluster_id: None,
     };
-    NewCharter { identity, node: "n1".to_owned(), data_dir: PathBuf::from(data_dir) }
+    NewHeader { identity, node: "n1".to_owned(), data_dir: PathBuf::from(data_dir) }
 }
 
 fn shared(disk: &SimDisk) -> Arc<dyn Disk> {
@@ -35,7 +35,7 @@ fn create(disk: &SimDisk, data_dir: &str) -> Result<Record, RecordError> {
     Record::create(shared(disk), Path::new(ROOT), &new(data_dir))
 }
 
-fn hold(disk: &SimDisk, data_dir: &str) -> Result<(Record, Charter), RecordError> {
+fn hold(disk: &SimDisk, data_dir: &str) -> Result<(Record, RecordHeader), RecordError> {
     let marker = Marker::read(disk, Path::new(data_dir))?.expect("a marker");
     Record::hold(shared(disk), &marker)
 }
@@ -46,9 +46,9 @@ fn a_dir_is_managed_by_its_marker_alone() {
     assert_eq!(Marker::read(&disk, Path::new("/d")).unwrap(), None);
     let record = create(&disk, "/d").unwrap();
     assert_eq!(record.dir(), Path::new("/records/00000000-0000-0000-0000-000000000007/n1"));
-    let (record, charter) = hold(&disk, "/d").unwrap();
+    let (record, header) = hold(&disk, "/d").unwrap();
     let fence: Fence = record.read().unwrap().unwrap();
-    assert_eq!(fence.permits(&charter.identity), Ok(()));
+    assert_eq!(fence.permits(&header.identity), Ok(()));
     assert_eq!(record.read::<HighWater>().unwrap(), None);
     assert!(record_dir(Path::new(ROOT), Uuid::nil(), "../x").is_err());
     assert!(record_dir(Path::new(ROOT), Uuid::nil(), "").is_err());
@@ -105,9 +105,9 @@ fn a_record_belongs_to_one_dir_and_one_process() {
     assert!(matches!(hold(&disk, "/lost"), Err(RecordError::Missing { .. })));
 }
 
-fn form(record: &Record) -> Charter {
-    let charter: Charter = record.read().unwrap().unwrap();
-    let formed = Charter { bootstrap: BootstrapPhase::Formed, ..charter };
+fn form(record: &Record) -> RecordHeader {
+    let header: RecordHeader = record.read().unwrap().unwrap();
+    let formed = RecordHeader { bootstrap: BootstrapPhase::Formed, ..header };
     record.write(&formed).unwrap();
     formed
 }
@@ -118,7 +118,11 @@ fn a_formed_record_is_not_recreated() {
     let record = create(&disk, "/d").unwrap();
     let formed = form(&record);
     drop(create(&disk, "/d").unwrap());
-    assert_eq!(record.read::<Charter>().unwrap().unwrap(), formed, "its own dir: nothing changes");
+    assert_eq!(
+        record.read::<RecordHeader>().unwrap().unwrap(),
+        formed,
+        "its own dir: nothing changes"
+    );
     // R2, R17: a directory without the marker is not the one that held the log.
     assert!(matches!(create(&disk, "/other"), Err(RecordError::Exists { .. })));
     let marker = Marker::read(&disk, Path::new("/d")).unwrap().unwrap();
@@ -174,9 +178,9 @@ fn retiring_archives_the_record_and_keeps_the_fence() {
     };
     prepare(&full);
     let first = full.operations();
-    let place = retire(&full).unwrap().expect("a copy");
-    let copy = Record::look(shared(&full), &place);
-    assert_eq!(copy.read::<Charter>().unwrap().unwrap().bootstrap, BootstrapPhase::Formed);
+    let path = retire(&full).unwrap().expect("a copy");
+    let copy = Record::open_read_only(shared(&full), &path);
+    assert_eq!(copy.read::<RecordHeader>().unwrap().unwrap().bootstrap, BootstrapPhase::Formed);
     assert_eq!(copy.read::<HighWater>().unwrap().unwrap().commit, Index::new(9));
     assert_eq!(retire(&full).unwrap(), None, "idempotent");
     for cut in 0..=full.operations() - first {

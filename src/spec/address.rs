@@ -5,7 +5,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-use crate::raw::Spot;
+use crate::raw::Located;
 
 /// Host and port of a URL such as `http://[::1]:2379`.
 #[must_use]
@@ -174,8 +174,8 @@ impl fmt::Display for Address {
 /// A node's listen and advertise URLs for clients or for peers.
 #[derive(Debug, Default)]
 pub(crate) struct Urls {
-    pub(crate) listen: Vec<Spot<Address>>,
-    pub(crate) advertise: Vec<Spot<Address>>,
+    pub(crate) listen: Vec<Located<Address>>,
+    pub(crate) advertise: Vec<Located<Address>>,
 }
 
 #[cfg(test)]

@@ -12,8 +12,8 @@ use crate::{
     diagnostic::{Code, Diagnostic, Report, SpecErrors},
     keys::Table,
     load::read_file,
-    places::{self, AGENT_PORT, path},
-    raw::{self, RawSpec, Section, Spot},
+    paths::{self, AGENT_PORT, path},
+    raw::{self, Located, RawSpec, Section},
     tls::{BUNDLE_FILE, HOSTS_DIR, bare},
 };
 
@@ -144,7 +144,7 @@ fn build(raw: &RawSpec, source: &Path, text: &str, report: &mut Report<'_>) -> O
         missing(raw, agent, "state-dir", report);
     }
     if let Some(state_dir) = &state_dir {
-        places::check_socket(state_dir, report);
+        paths::check_socket(state_dir, report);
     }
     let listen = listen(agent, host.as_ref(), report);
     let tls = tls(raw.section(Table::HostTls), host.as_ref(), base, report);
@@ -154,7 +154,7 @@ fn build(raw: &RawSpec, source: &Path, text: &str, report: &mut Report<'_>) -> O
     {
         check_plaintext(listen, insecure, report);
     }
-    let metrics = places::metrics(agent, report);
+    let metrics = paths::metrics(agent, report);
     let state_dir = state_dir?.value;
     let record_dir = path(agent, "record-dir", base).map(|dir| dir.value);
     let key = tls.as_ref().map(|tls| tls.key.clone());
@@ -186,7 +186,7 @@ fn build(raw: &RawSpec, source: &Path, text: &str, report: &mut Report<'_>) -> O
 }
 
 /// Plaintext beyond loopback is an error, or a warning with `insecure`.
-fn check_plaintext(listen: &Spot<SocketAddr>, insecure: bool, report: &mut Report<'_>) {
+fn check_plaintext(listen: &Located<SocketAddr>, insecure: bool, report: &mut Report<'_>) {
     let address = listen.value;
     if insecure {
         let reason = format!(
@@ -205,17 +205,18 @@ fn check_plaintext(listen: &Spot<SocketAddr>, insecure: bool, report: &mut Repor
 /// `dir`.
 fn tls(
     section: &Section,
-    host: Option<&Spot<Host>>,
+    host: Option<&Located<Host>>,
     base: &Path,
     report: &mut Report<'_>,
 ) -> Option<AgentTls> {
     let keys = ["dir", "cert-file", "key-file", "trusted-ca-file", "crl-file"];
     keys.iter().find(|key| section.given(key).is_some())?;
     let dir = path(section, "dir", base).map(|dir| dir.value);
-    let folder = dir.and_then(|dir| Some(dir.join(HOSTS_DIR).join(bare(&host?.value.to_string()))));
+    let directory =
+        dir.and_then(|dir| Some(dir.join(HOSTS_DIR).join(bare(&host?.value.to_string()))));
     let mut file = |key: &str, name: &str| {
         let named = path(section, key, base).map(|file| file.value);
-        let found = named.or_else(|| Some(folder.as_ref()?.join(name)));
+        let found = named.or_else(|| Some(directory.as_ref()?.join(name)));
         if found.is_none() && host.is_some() {
             let reason = format!("`{key}` is missing");
             let remedy = "set `dir`, or all of `cert-file`, `key-file` and `trusted-ca-file`";
@@ -230,7 +231,7 @@ fn tls(
 }
 
 /// Reads `host` and normalises it to the spec's spelling.
-fn host(raw: &RawSpec, section: &Section, report: &mut Report<'_>) -> Option<Spot<Host>> {
+fn host(raw: &RawSpec, section: &Section, report: &mut Report<'_>) -> Option<Located<Host>> {
     let Some(text) = section.text("host") else {
         missing(raw, section, "host", report);
         return None;
@@ -241,7 +242,7 @@ fn host(raw: &RawSpec, section: &Section, report: &mut Report<'_>) -> Option<Spo
         let remedy = "use this machine's `host` value from the spec: an IP address or host name";
         report.error(Code::IllegalHost, &text.span, reason, remedy);
     }
-    host.map(|host| Spot::new(host, text.span))
+    host.map(|host| Located::new(host, text.span))
 }
 
 fn missing(raw: &RawSpec, section: &Section, key: &'static str, report: &mut Report<'_>) {
@@ -254,12 +255,12 @@ fn missing(raw: &RawSpec, section: &Section, key: &'static str, report: &mut Rep
 
 fn listen(
     section: &Section,
-    host: Option<&Spot<Host>>,
+    host: Option<&Located<Host>>,
     report: &mut Report<'_>,
-) -> Option<Spot<SocketAddr>> {
+) -> Option<Located<SocketAddr>> {
     if let Some(given) = section.text("listen") {
         if let Ok(address) = given.value.parse() {
-            return Some(Spot::new(address, given.span));
+            return Some(Located::new(address, given.span));
         }
         let reason = format!("{:?} is not an IP address and port", given.value);
         let remedy = format!(
@@ -275,12 +276,12 @@ fn listen(
         // A name's address may change, and may resolve to loopback on the machine itself.
         Host::Name(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
     };
-    Some(Spot::new(SocketAddr::new(address, AGENT_PORT), host.span.clone()))
+    Some(Located::new(SocketAddr::new(address, AGENT_PORT), host.span.clone()))
 }
 
 fn paths(section: &Section, key: &str, base: &Path) -> Option<Vec<PathBuf>> {
     let given = section.urls(key)?;
-    Some(given.value.iter().map(|path| places::resolve(base, &path.value)).collect())
+    Some(given.value.iter().map(|path| paths::resolve(base, &path.value)).collect())
 }
 
 fn words(section: &Section, key: &str) -> Option<Vec<String>> {
@@ -348,9 +349,9 @@ mod tests {
         let (file, warnings) = read(&format!("{beyond}[tls]\ndir = \"pki\"\n")).unwrap();
         assert!(warnings.is_empty(), "{warnings:?}");
         let tls = file.tls.unwrap();
-        let folder = Path::new("/etc/etcd-manager/pki/hosts/10.0.34.15");
-        assert_eq!(tls.certificate, folder.join("agent.pem"));
-        assert_eq!((tls.key, tls.trusted), (folder.join("agent-key.pem"), folder.join("ca.pem")));
+        let dir = Path::new("/etc/etcd-manager/pki/hosts/10.0.34.15");
+        assert_eq!(tls.certificate, dir.join("agent.pem"));
+        assert_eq!((tls.key, tls.trusted), (dir.join("agent-key.pem"), dir.join("ca.pem")));
         let some = format!("{beyond}[tls]\ncert-file = \"/a.pem\"\nkey-file = \"/k.pem\"\n");
         let refused = read(&some).unwrap_err();
         assert!(refused.to_string().contains("`trusted-ca-file` is missing"), "{refused}");
@@ -365,8 +366,8 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "an operator's editor does it so")]
     fn an_invalid_edit_is_detected_after_loading() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("agent.toml");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("agent.toml");
         std::fs::write(&path, GOOD).unwrap();
         let (file, _) = load(&path).unwrap();
         assert_eq!(file.fault(), None);
@@ -402,20 +403,20 @@ mod tests {
             users = \"etcd\"\nenvironment = [\"PATH\", \"GODEBUG\"]\nfiles = \"pki\"\n";
         let tls = "[tls]\ndir = \"pki\"\n";
         let (file, _) = read(&format!("{GOOD}{tls}{lists}")).unwrap();
-        let folder = Path::new("/etc/etcd-manager/pki");
+        let dir = Path::new("/etc/etcd-manager/pki");
         let expected = Allow {
             binaries: vec!["/usr/bin/etcd".into()],
             data_roots: Some(vec!["/srv".into()]),
             hooks: vec!["/h".into()],
             users: Some(vec!["etcd".to_owned()]),
             environment: Some(vec!["PATH".to_owned(), "GODEBUG".to_owned()]),
-            files: Some(vec![folder.to_owned()]),
+            files: Some(vec![dir.to_owned()]),
             own: vec![
                 "/var/lib/etcd-manager".into(),
                 "/var/lib/etcd-manager-records".into(),
-                folder.join("hosts/127.0.0.2/agent-key.pem"),
-                folder.join("hosts/127.0.0.2/issuer-key.pem"),
-                folder.join("hosts/127.0.0.2/issuer-next-key.pem"),
+                dir.join("hosts/127.0.0.2/agent-key.pem"),
+                dir.join("hosts/127.0.0.2/issuer-key.pem"),
+                dir.join("hosts/127.0.0.2/issuer-next-key.pem"),
             ],
         };
         assert_eq!(file.allow, expected);

@@ -3,7 +3,7 @@
 //! the limits may have changed since the spec was committed. Each error explains which limit was
 //! violated.
 
-mod asked;
+mod required;
 
 #[cfg(test)]
 mod tests;
@@ -13,12 +13,12 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use disk::{ARCHIVE, Folder};
+use disk::{ARCHIVE, Directory};
 use nix::unistd::{Uid, User};
 
 use crate::{
-    allow::asked::Asked,
-    cluster::{ClusterSpec, DataPlace, NodeSpec},
+    allow::required::RequiredResources,
+    cluster::{ClusterSpec, DataPaths, NodeSpec},
     launch::Launch,
     variables,
 };
@@ -53,7 +53,7 @@ impl Allow {
 
     /// Checks that this host may run a node of the spec.
     pub fn permits(&self, spec: &ClusterSpec, node: &NodeSpec) -> Result<(), String> {
-        self.check(&Asked::of_spec(spec, node), &node.host)
+        self.check(&RequiredResources::of_spec(spec, node), &node.host)
     }
 
     /// Checks that this host may start a process, whatever requested it. `in_tree` is the path of
@@ -61,34 +61,35 @@ impl Allow {
     pub fn permits_start(
         &self,
         launch: &Launch,
-        place: &DataPlace,
+        paths: &DataPaths,
         log: &Path,
         in_tree: &Path,
         host: &str,
     ) -> Result<(), String> {
-        self.check(&Asked::of_start(launch, place, log, in_tree), host)
+        self.check(&RequiredResources::of_start(launch, paths, log, in_tree), host)
     }
 
     /// Checks that a directory may be archived. Links are resolved again, because they may have
     /// changed since the node started.
     pub fn permits_archive(&self, dir: &Path, host: &str) -> Result<(), String> {
         self.check_dir(dir, host)?;
-        let folder = Folder::find(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
-        is_no_link(&folder.archive_root())
+        let directory =
+            Directory::find(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+        is_no_link(&directory.archive_root())
     }
 
     /// Checks that a remote client may list and purge an archive directory.
-    pub fn permits_archive_folder(&self, folder: &Path, host: &str) -> Result<(), String> {
-        if folder.file_name() != Some(ARCHIVE.as_ref()) {
-            return Err(format!("{} is not named {ARCHIVE:?}", folder.display()));
+    pub fn permits_archive_dir(&self, dir: &Path, host: &str) -> Result<(), String> {
+        if dir.file_name() != Some(ARCHIVE.as_ref()) {
+            return Err(format!("{} is not named {ARCHIVE:?}", dir.display()));
         }
-        self.check_written(folder, host)?;
-        is_no_link(folder)
+        self.check_written(dir, host)?;
+        is_no_link(dir)
     }
 
     /// Checks that backups may be written to a directory.
-    pub fn permits_backup(&self, folder: &Path, host: &str) -> Result<(), String> {
-        self.check_dir(folder, host).map(drop)
+    pub fn permits_backup(&self, dir: &Path, host: &str) -> Result<(), String> {
+        self.check_dir(dir, host).map(drop)
     }
 
     /// Checks that the agent may read a file that the spec names.
@@ -96,29 +97,29 @@ impl Allow {
         self.check_read(file, host)
     }
 
-    fn check(&self, asked: &Asked, host: &str) -> Result<(), String> {
-        if let Some(binary) = &asked.binary
+    fn check(&self, required: &RequiredResources, host: &str) -> Result<(), String> {
+        if let Some(binary) = &required.binary
             && !self.binaries.iter().any(|allowed| binary.starts_with(allowed))
         {
             return Err(refusal(&binary.display().to_string(), "binaries", host));
         }
-        self.check_user(asked.user.as_deref(), Uid::effective(), host)?;
+        self.check_user(required.user.as_deref(), Uid::effective(), host)?;
         if let Some(allowed) = &self.environment {
             let is_allowed = |name: &String| variables::is_harmless(name) || allowed.contains(name);
-            if let Some(name) = asked.variables.iter().find(|name| !is_allowed(name)) {
+            if let Some(name) = required.variables.iter().find(|name| !is_allowed(name)) {
                 return Err(refusal(&format!("the variable {name}"), "environment", host));
             }
         }
-        for dir in &asked.dirs {
+        for dir in &required.dirs {
             self.check_dir(dir, host)?;
         }
-        for file in &asked.written {
+        for file in &required.written {
             let file = file.as_ref().map_err(|reason| {
                 format!("{reason}, so it cannot be checked against the paths that agent.toml on {host} allows")
             })?;
             self.check_written(file, host)?;
         }
-        asked.read.iter().try_for_each(|file| self.check_read(file, host))
+        required.read.iter().try_for_each(|file| self.check_read(file, host))
     }
 
     /// Checks a directory that a node will own entirely.
@@ -163,13 +164,13 @@ impl Allow {
         Ok(())
     }
 
-    fn check_user(&self, wanted: Option<&str>, agent: Uid, host: &str) -> Result<(), String> {
+    fn check_user(&self, desired: Option<&str>, agent: Uid, host: &str) -> Result<(), String> {
         let Some(users) = &self.users else { return Ok(()) };
         let own = || match User::from_uid(agent) {
             Ok(Some(user)) => user.name,
             _ => agent.to_string(),
         };
-        let name = wanted.map_or_else(own, str::to_owned);
+        let name = desired.map_or_else(own, str::to_owned);
         if users.contains(&name) {
             return Ok(());
         }
@@ -207,7 +208,7 @@ fn with_target(path: &Path, found: &Path) -> String {
 /// # Errors
 /// The path is relative, contains `..`, or has a dangling link, so its eventual target is unknown.
 pub(crate) fn real(path: &Path) -> Result<PathBuf, String> {
-    let told = |error: io::Error| format!("{}: {error}", path.display());
+    let describe = |error: io::Error| format!("{}: {error}", path.display());
     if !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
         return Err(format!("{} must be an absolute path without `..`", path.display()));
     }
@@ -216,18 +217,18 @@ pub(crate) fn real(path: &Path) -> Result<PathBuf, String> {
     loop {
         match fs::symlink_metadata(found) {
             Ok(_) => {
-                let mut whole = found.canonicalize().map_err(told)?;
+                let mut whole = found.canonicalize().map_err(describe)?;
                 whole.extend(missing.iter().rev());
                 return Ok(whole);
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let (Some(parent), Some(name)) = (found.parent(), found.file_name()) else {
-                    return Err(told(error));
+                    return Err(describe(error));
                 };
                 missing.push(name);
                 found = parent;
             }
-            Err(error) => return Err(told(error)),
+            Err(error) => return Err(describe(error)),
         }
     }
 }

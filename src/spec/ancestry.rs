@@ -53,7 +53,7 @@ mod tests {
     const FIRST: &str = "count = 5000\n[[node]]\nname = \"n1\"\n";
     const SECOND: &str = "count = 5000\n[[node]]\nname = \"n1\"\n[[node]]\nname = \"n2\"\n";
 
-    fn judge(text: &str) -> Ancestry {
+    fn evaluate(text: &str) -> Ancestry {
         ancestry(text, SECOND, [(1, FIRST)].into_iter())
     }
 
@@ -63,12 +63,12 @@ mod tests {
 
     #[test]
     fn a_file_that_lacks_an_added_line_is_outdated() {
-        assert_eq!(judge(SECOND), Ancestry::Newest);
-        assert_eq!(judge(&SECOND.replace("5000", "6000")), Ancestry::Newest);
-        assert_eq!(judge(&format!("{SECOND}[[node]]\nname = \"n3\"\n")), Ancestry::Newest);
-        assert_eq!(judge(FIRST), Ancestry::CopyOf(1));
+        assert_eq!(evaluate(SECOND), Ancestry::Newest);
+        assert_eq!(evaluate(&SECOND.replace("5000", "6000")), Ancestry::Newest);
+        assert_eq!(evaluate(&format!("{SECOND}[[node]]\nname = \"n3\"\n")), Ancestry::Newest);
+        assert_eq!(evaluate(FIRST), Ancestry::CopyOf(1));
         let lacks = outdated("it lacks `name = \"n2\"`");
-        assert_eq!(judge(&format!("# a note\n{FIRST}")), lacks);
+        assert_eq!(evaluate(&format!("# a note\n{FIRST}")), lacks);
         // Unrelated edits, even in both texts, do not hide it.
         let more = "a = 1\nb = 2\nc = 3\nd = 4\n";
         let newest = format!("{more}{SECOND}");
@@ -79,8 +79,8 @@ mod tests {
     #[test]
     fn a_file_that_has_a_removed_line_is_outdated() {
         let text = format!("# a note\n{SECOND}");
-        let judged = ancestry(&text, FIRST, [(1, SECOND)].into_iter());
-        assert_eq!(judged, outdated("it still contains `name = \"n2\"`"));
+        let evaluated = ancestry(&text, FIRST, [(1, SECOND)].into_iter());
+        assert_eq!(evaluated, outdated("it still contains `name = \"n2\"`"));
         assert_eq!(ancestry(&text, FIRST, std::iter::empty()), Ancestry::Newest, "no history");
     }
 }

@@ -41,7 +41,7 @@ impl BackupSpec {
     /// The retention rules for directories. A staging directory only has to cover an outage of the
     /// store.
     #[must_use]
-    pub fn for_folders(&self) -> Self {
+    pub fn for_dirs(&self) -> Self {
         let mut rules = self.clone();
         if self.is_staging {
             rules.keep = Retention { daily: 0, weekly: 0, monthly: 0, ..rules.keep };

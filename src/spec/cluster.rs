@@ -254,14 +254,14 @@ pub struct LogSpec {
 /// The location of a node's data and WAL.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct DataPlace {
+pub struct DataPaths {
     pub data_dir: PathBuf,
     /// Set if the WAL is outside the data directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wal_dir: Option<PathBuf>,
 }
 
-impl DataPlace {
+impl DataPaths {
     /// The location that the spec gives a node.
     #[must_use]
     pub fn of(node: &NodeSpec) -> Self {
@@ -288,7 +288,7 @@ impl DataPlace {
     }
 }
 
-impl fmt::Display for DataPlace {
+impl fmt::Display for DataPaths {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.data_dir.display())?;
         match &self.wal_dir {
@@ -301,8 +301,8 @@ impl fmt::Display for DataPlace {
 /// A move of a node's data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Relocation {
-    pub from: DataPlace,
-    pub to: DataPlace,
+    pub from: DataPaths,
+    pub to: DataPaths,
 }
 
 impl Relocation {
@@ -314,10 +314,10 @@ impl Relocation {
 
     /// The directories to rename or copy, in order: the data directory, then the WAL.
     #[must_use]
-    pub fn folders(&self) -> Vec<(PathBuf, PathBuf)> {
+    pub fn dirs(&self) -> Vec<(PathBuf, PathBuf)> {
         let Self { from, to } = self;
         // A WAL inside the data directory has already moved with it.
-        let log = from.wal_dir.clone().unwrap_or_else(|| DataPlace::inside(&to.data_dir));
+        let log = from.wal_dir.clone().unwrap_or_else(|| DataPaths::inside(&to.data_dir));
         let pairs = [(from.data_dir.clone(), to.data_dir.clone()), (log, to.log())];
         pairs.into_iter().filter(|(from, to)| from != to).collect()
     }

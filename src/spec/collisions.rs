@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use crate::{
     address::Address,
-    diagnostic::{Code, Mistake, Report, Severity},
+    diagnostic::{Code, RawDiagnostic, Report, Severity},
     nodes::{CLIENT, Draft, PEER, Side},
-    raw::Spot,
+    raw::Located,
 };
 
 /// Flags that etcd requires to be equal on all members.
@@ -23,9 +23,9 @@ const EQUAL: &[&str] = &[
 /// Reports every collision.
 pub(crate) fn check(
     drafts: &[Draft],
-    state_dir: &Spot<PathBuf>,
-    log_dir: &Spot<PathBuf>,
-    backups: &[Spot<PathBuf>],
+    state_dir: &Located<PathBuf>,
+    log_dir: &Located<PathBuf>,
+    backups: &[Located<PathBuf>],
     report: &mut Report<'_>,
 ) {
     check_names(drafts, report);
@@ -33,18 +33,19 @@ pub(crate) fn check(
     for side in [CLIENT, PEER] {
         check_advertised(side, drafts, report);
     }
-    let mut folders = folders(drafts, state_dir, log_dir);
-    folders.extend(backups.iter().map(|path| shared("backup directory", path)));
-    check_folders(&folders, report);
+    let mut dirs = dirs(drafts, state_dir, log_dir);
+    dirs.extend(backups.iter().map(|path| shared("backup directory", path)));
+    check_dirs(&dirs, report);
 }
 
 fn check_names(drafts: &[Draft], report: &mut Report<'_>) {
-    let named: Vec<&Spot<String>> = drafts.iter().filter_map(|draft| draft.name.as_ref()).collect();
+    let named: Vec<&Located<String>> =
+        drafts.iter().filter_map(|draft| draft.name.as_ref()).collect();
     for (at, name) in named.iter().enumerate() {
         if let Some(first) = named.iter().take(at).find(|first| first.value == name.value) {
             report.push(
                 Severity::Error,
-                Mistake {
+                RawDiagnostic {
                     code: Code::DuplicateName,
                     span: name.span.clone(),
                     reason: format!("duplicate node name {:?}", name.value),
@@ -61,7 +62,7 @@ struct Listener<'a> {
     node: usize,
     side: Side,
     machine: Option<&'a str>,
-    url: &'a Spot<Address>,
+    url: &'a Located<Address>,
 }
 
 fn listeners(drafts: &[Draft]) -> Vec<Listener<'_>> {
@@ -100,7 +101,7 @@ fn check_listeners(drafts: &[Draft], report: &mut Report<'_>) {
         };
         report.push(
             Severity::Error,
-            Mistake {
+            RawDiagnostic {
                 code: Code::AddressTaken,
                 span: later.url.span.clone(),
                 reason: format!(
@@ -120,7 +121,7 @@ fn check_listeners(drafts: &[Draft], report: &mut Report<'_>) {
 
 /// Reports a URL that two nodes advertise, unless their listeners have already been reported.
 fn check_advertised(side: Side, drafts: &[Draft], report: &mut Report<'_>) {
-    let of = |draft: &'_ Draft| -> Vec<Spot<Address>> {
+    let of = |draft: &'_ Draft| -> Vec<Located<Address>> {
         let urls = if side == CLIENT { &draft.client } else { &draft.peer };
         urls.advertise.clone()
     };
@@ -138,7 +139,7 @@ fn check_advertised(side: Side, drafts: &[Draft], report: &mut Report<'_>) {
             );
             report.push(
                 Severity::Error,
-                Mistake {
+                RawDiagnostic {
                     code: Code::AddressTaken,
                     span: url.span.clone(),
                     reason,
@@ -163,8 +164,8 @@ fn listens_alike(side: Side, first: &Draft, second: &Draft) -> bool {
 
 /// A directory that has a single owner.
 #[derive(Debug)]
-struct Folder {
-    path: Spot<PathBuf>,
+struct Directory {
+    path: Located<PathBuf>,
     /// For messages, such as `data directory of node n1`.
     owner: String,
     /// `None` if the directory exists on every machine.
@@ -174,12 +175,16 @@ struct Folder {
 }
 
 /// A directory that exists on every machine.
-fn shared(owner: &str, path: &Spot<PathBuf>) -> Folder {
-    Folder { path: path.clone(), owner: owner.to_owned(), machine: None, node: None }
+fn shared(owner: &str, path: &Located<PathBuf>) -> Directory {
+    Directory { path: path.clone(), owner: owner.to_owned(), machine: None, node: None }
 }
 
-fn folders(drafts: &[Draft], state_dir: &Spot<PathBuf>, log_dir: &Spot<PathBuf>) -> Vec<Folder> {
-    let mut folders =
+fn dirs(
+    drafts: &[Draft],
+    state_dir: &Located<PathBuf>,
+    log_dir: &Located<PathBuf>,
+) -> Vec<Directory> {
+    let mut dirs =
         vec![shared("agent's state directory", state_dir), shared("log directory", log_dir)];
     for (at, draft) in drafts.iter().enumerate() {
         // An invalid name or host has been reported already, and would cause follow-up errors here.
@@ -196,7 +201,7 @@ fn folders(drafts: &[Draft], state_dir: &Spot<PathBuf>, log_dir: &Spot<PathBuf>)
             let Some(path) = path else { continue };
             let derived = draft.name.as_ref().is_some_and(|name| name.span == path.span);
             if !(named && derived) {
-                folders.push(Folder {
+                dirs.push(Directory {
                     path: path.clone(),
                     owner: format!("{what} of node {}", draft.spec.name),
                     machine: draft.machine.clone(),
@@ -205,15 +210,15 @@ fn folders(drafts: &[Draft], state_dir: &Spot<PathBuf>, log_dir: &Spot<PathBuf>)
             }
         }
     }
-    folders
+    dirs
 }
 
 /// Reports directories on one machine that are equal or nested.
-fn check_folders(folders: &[Folder], report: &mut Report<'_>) {
-    for (at, later) in folders.iter().enumerate() {
-        let clash = folders.iter().take(at).find(|earlier| overlap(earlier, later));
+fn check_dirs(dirs: &[Directory], report: &mut Report<'_>) {
+    for (at, later) in dirs.iter().enumerate() {
+        let clash = dirs.iter().take(at).find(|earlier| overlap(earlier, later));
         if let Some(earlier) = clash {
-            let Folder { path, owner, .. } = later;
+            let Directory { path, owner, .. } = later;
             let how = if path.value == earlier.path.value {
                 "is also"
             } else if path.value.starts_with(&earlier.path.value) {
@@ -223,8 +228,8 @@ fn check_folders(folders: &[Folder], report: &mut Report<'_>) {
             };
             report.push(
                 Severity::Error,
-                Mistake {
-                    code: Code::FoldersOverlap,
+                RawDiagnostic {
+                    code: Code::DirsOverlap,
                     span: path.span.clone(),
                     reason: format!(
                         "the {owner}, {}, {how} the {}, {}",
@@ -240,7 +245,7 @@ fn check_folders(folders: &[Folder], report: &mut Report<'_>) {
     }
 }
 
-fn overlap(a: &Folder, b: &Folder) -> bool {
+fn overlap(a: &Directory, b: &Directory) -> bool {
     let same_machine = match (&a.machine, &b.machine) {
         (Some(a), Some(b)) => a == b,
         _ => true,

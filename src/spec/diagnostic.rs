@@ -8,7 +8,7 @@ use annotate_snippets::{AnnotationKind, Group, Level, Renderer, Snippet, rendere
 use crate::secrets::masked;
 
 /// Further diagnostics are dropped.
-const MISTAKES_MAX: usize = 200;
+const ERRORS_MAX: usize = 200;
 
 macro_rules! codes {
     ($($name:ident = $text:literal),* $(,)?) => {
@@ -41,7 +41,7 @@ codes! {
     IllegalUrl = "E-SPEC-08",
     DuplicateName = "E-SPEC-09",
     AddressTaken = "E-SPEC-10",
-    FoldersOverlap = "E-SPEC-11",
+    DirsOverlap = "E-SPEC-11",
     UnknownFlag = "E-SPEC-12",
     FlagValue = "E-SPEC-13",
     ReservedFlag = "E-SPEC-14",
@@ -123,7 +123,7 @@ impl fmt::Display for SpecErrors {
 
 /// A diagnostic before rendering, with byte offsets.
 #[derive(Debug)]
-pub(crate) struct Mistake {
+pub(crate) struct RawDiagnostic {
     pub(crate) code: Code,
     pub(crate) span: Range<usize>,
     pub(crate) reason: String,
@@ -137,7 +137,7 @@ pub(crate) struct Mistake {
 pub(crate) struct Report<'a> {
     file: String,
     text: &'a str,
-    found: Vec<(Severity, Mistake)>,
+    found: Vec<(Severity, RawDiagnostic)>,
     /// Spans whose error is already reported.
     ignored: Vec<Range<usize>>,
     /// Whether the file is yet to be applied, so that [`Report::error_in_draft`] has an effect.
@@ -178,7 +178,7 @@ impl<'a> Report<'a> {
         let (reason, remedy) = (reason.into(), remedy.into());
         self.push(
             Severity::Error,
-            Mistake { code, span: span.clone(), reason, remedy, also: None },
+            RawDiagnostic { code, span: span.clone(), reason, remedy, also: None },
         );
     }
 
@@ -192,22 +192,20 @@ impl<'a> Report<'a> {
         let (reason, remedy) = (reason.into(), remedy.into());
         self.push(
             Severity::Warning,
-            Mistake { code, span: span.clone(), reason, remedy, also: None },
+            RawDiagnostic { code, span: span.clone(), reason, remedy, also: None },
         );
     }
 
     /// Ignores duplicates, because an error in `[defaults]` is found once per node.
-    pub(crate) fn push(&mut self, severity: Severity, mistake: Mistake) {
+    pub(crate) fn push(&mut self, severity: Severity, error: RawDiagnostic) {
         let known = self.found.iter().any(|(_, known)| {
-            known.code == mistake.code
-                && known.span == mistake.span
-                && known.reason == mistake.reason
+            known.code == error.code && known.span == error.span && known.reason == error.reason
         });
-        let is_ignored = self.ignored.iter().any(|span| span.contains(&mistake.span.start));
-        if known || is_ignored || self.found.len() >= MISTAKES_MAX {
+        let is_ignored = self.ignored.iter().any(|span| span.contains(&error.span.start));
+        if known || is_ignored || self.found.len() >= ERRORS_MAX {
             return;
         }
-        self.found.push((severity, mistake));
+        self.found.push((severity, error));
     }
 
     pub(crate) fn has_errors(&self) -> bool {
@@ -216,13 +214,10 @@ impl<'a> Report<'a> {
 
     /// Renders all diagnostics in source order, with secrets masked.
     pub(crate) fn finish(mut self) -> Vec<Diagnostic> {
-        self.found.sort_by_key(|(_, mistake)| (mistake.span.start, mistake.span.end));
+        self.found.sort_by_key(|(_, error)| (error.span.start, error.span.end));
         let Self { file, text, found, .. } = self;
         let text = &masked(text);
-        found
-            .into_iter()
-            .map(|(severity, mistake)| render(&file, text, severity, mistake))
-            .collect()
+        found.into_iter().map(|(severity, error)| render(&file, text, severity, error)).collect()
     }
 }
 
@@ -238,9 +233,9 @@ pub(crate) fn unreadable(file: &Path, reason: String, remedy: String) -> SpecErr
     SpecErrors { diagnostics: vec![diagnostic] }
 }
 
-fn render(file: &str, text: &str, severity: Severity, mistake: Mistake) -> Diagnostic {
-    let Mistake { code, span, reason, remedy, also } = mistake;
-    let (line, column) = place(text, span.start);
+fn render(file: &str, text: &str, severity: Severity, error: RawDiagnostic) -> Diagnostic {
+    let RawDiagnostic { code, span, reason, remedy, also } = error;
+    let (line, column) = locate(text, span.start);
     let level = match severity {
         Severity::Error => Level::ERROR,
         Severity::Warning => Level::WARNING,
@@ -249,8 +244,8 @@ fn render(file: &str, text: &str, severity: Severity, mistake: Mistake) -> Diagn
         .path(file)
         .annotation(AnnotationKind::Primary.span(first_line(text, &span)));
     if let Some((span, label)) = also {
-        let place = first_line(text, &span);
-        snippet = snippet.annotation(AnnotationKind::Context.span(place).label(label));
+        let location = first_line(text, &span);
+        snippet = snippet.annotation(AnnotationKind::Context.span(location).label(label));
     }
     let title = level.primary_title(reason.clone()).id(code.as_str());
     let groups = [title.element(snippet).element(Level::HELP.message(remedy.clone()))];
@@ -271,7 +266,7 @@ fn first_line(text: &str, span: &Range<usize>) -> Range<usize> {
     start..start + line.find(['\n', '\r']).unwrap_or(line.len())
 }
 
-fn place(text: &str, at: usize) -> (usize, usize) {
+fn locate(text: &str, at: usize) -> (usize, usize) {
     let before = text.get(..at).unwrap_or(text);
     let line = before.matches('\n').count() + 1;
     let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;

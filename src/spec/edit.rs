@@ -46,7 +46,7 @@ pub enum EditError {
     Name(String),
     /// The file's layout cannot be edited safely.
     #[error("cannot edit the spec: {0}. Edit the file by hand and apply it")]
-    ByHand(String),
+    Manual(String),
 }
 
 /// Applies an edit to the text of the spec at `source`, and returns the new spec. Writes nothing.
@@ -58,7 +58,7 @@ pub fn edit(source: &Path, text: &str, edit: &Edit) -> Result<Loaded, EditError>
         loaded.spec.nodes.iter().filter(|node| node.name != name).cloned().collect()
     };
     if others(&before) != others(&after) {
-        return Err(EditError::ByHand("the edit would change other nodes".to_owned()));
+        return Err(EditError::Manual("the edit would change other nodes".to_owned()));
     }
     Ok(after)
 }
@@ -67,7 +67,7 @@ pub fn edit(source: &Path, text: &str, edit: &Edit) -> Result<Loaded, EditError>
 pub fn add_tls_switch(source: &Path, text: &str, key: &str, on: bool) -> Result<Loaded, EditError> {
     rewrite(source, text, |document| {
         let tls = document.get_mut("tls").and_then(Item::as_table_like_mut);
-        let tls = tls.ok_or_else(|| EditError::ByHand("it has no [tls] table".to_owned()))?;
+        let tls = tls.ok_or_else(|| EditError::Manual("it has no [tls] table".to_owned()))?;
         if !tls.contains_key(key) {
             tls.insert(key, value(on));
         }
@@ -83,7 +83,7 @@ fn rewrite(
 ) -> Result<Loaded, EditError> {
     let bare = text.trim_start_matches('\u{feff}');
     let mut document: DocumentMut =
-        bare.parse().map_err(|error| EditError::ByHand(format!("invalid TOML: {error}")))?;
+        bare.parse().map_err(|error| EditError::Manual(format!("invalid TOML: {error}")))?;
     change(&mut document)?;
     let mut after = document.to_string();
     if has_windows_lines(text) {
@@ -125,8 +125,8 @@ impl Edit {
 
 fn carry_out(document: &mut DocumentMut, edit: &Edit) -> Result<(), EditError> {
     let names = names(document)?;
-    let place = names.iter().position(|name| name == edit.name());
-    match (edit, place) {
+    let index = names.iter().position(|name| name == edit.name());
+    match (edit, index) {
         (Edit::Add { name, .. }, Some(_)) => {
             Err(EditError::Name(format!("node {name:?} already exists")))
         }
@@ -149,7 +149,7 @@ fn names(document: &DocumentMut) -> Result<Vec<String>, EditError> {
         Some(Item::Value(Value::Array(nodes))) => {
             Ok(nodes.iter().filter_map(Value::as_inline_table).map(|node| name(node)).collect())
         }
-        _ => Err(EditError::ByHand("its nodes are not [[node]] tables".to_owned())),
+        _ => Err(EditError::Manual("its nodes are not [[node]] tables".to_owned())),
     }
 }
 
@@ -169,7 +169,7 @@ fn add(
             nodes.push(table);
         }
         Some(Item::Value(Value::Array(nodes))) => push(nodes, table.into_inline_table()),
-        _ => return Err(EditError::ByHand("its nodes are not [[node]] tables".to_owned())),
+        _ => return Err(EditError::Manual("its nodes are not [[node]] tables".to_owned())),
     }
     Ok(())
 }
@@ -182,7 +182,7 @@ fn remove(document: &mut DocumentMut, name: &str, at: usize) -> Result<(), EditE
             give_to_next(document, gone.position(), &kept);
         }
         Some(Item::Value(Value::Array(nodes))) => take(nodes, at),
-        _ => return Err(EditError::ByHand("its nodes are not [[node]] tables".to_owned())),
+        _ => return Err(EditError::Manual("its nodes are not [[node]] tables".to_owned())),
     }
     Ok(())
 }
@@ -201,7 +201,7 @@ fn set_at(
         _ => None,
     };
     let Some(node) = node else {
-        return Err(EditError::ByHand("its nodes are not [[node]] tables".to_owned()));
+        return Err(EditError::Manual("its nodes are not [[node]] tables".to_owned()));
     };
     for (key, setting) in keys {
         match node.get_mut(key) {

@@ -10,7 +10,7 @@ use base::flags as table;
 
 use crate::{
     diagnostic::{Code, Report},
-    raw::{Section, Spot},
+    raw::{Located, Section},
     variables,
 };
 
@@ -182,9 +182,9 @@ fn check_names_agree(section: &Section, report: &mut Report<'_>) {
     let Err(error) = canonical else { return };
     let table::SettingsError::Conflict { second, .. } = &error else { return };
     let key = second.split('=').next().unwrap_or(second);
-    let place = place(section, |name| name == key).unwrap_or_else(|| section.span.clone());
+    let location = location(section, |name| name == key).unwrap_or_else(|| section.span.clone());
     let remedy = "keep one of them; the manager passes the name that the binary understands";
-    report.error(Code::KeysConflict, &place, error.to_string(), remedy);
+    report.error(Code::KeysConflict, &location, error.to_string(), remedy);
 }
 
 fn check_flags(section: &Section, report: &mut Report<'_>) {
@@ -226,7 +226,7 @@ fn check_flags(section: &Section, report: &mut Report<'_>) {
     }
 }
 
-fn unknown_flag(name: &Spot<String>, report: &mut Report<'_>) {
+fn unknown_flag(name: &Located<String>, report: &mut Report<'_>) {
     let bare = name.value.trim_start_matches('-');
     let remedy = if table::setting(bare).is_some() {
         format!("write it without dashes: `{bare}`")
@@ -257,16 +257,17 @@ fn check_together(
         let remedy = format!(
             "set `election-timeout` to at least 5 times `heartbeat-interval` and at most {ELECTION_MS_MAX}"
         );
-        let place = given(node, defaults, &["election-timeout", "heartbeat-interval"]);
-        report.error(Code::FlagValue, &place, reason, remedy);
+        let location = given(node, defaults, &["election-timeout", "heartbeat-interval"]);
+        report.error(Code::FlagValue, &location, reason, remedy);
     }
     let by_revision = flags.get("auto-compaction-mode").is_some_and(|mode| mode == "revision");
     let kept = flags.get("auto-compaction-retention").map(|kept| table::parse_retention(kept));
     if by_revision && !matches!(kept, Some(Ok(Ok(_)))) {
         let reason = "`auto-compaction-mode = revision` needs a number of revisions to keep";
         let remedy = "set `auto-compaction-retention` to that number, such as 10000";
-        let place = given(node, defaults, &["auto-compaction-retention", "auto-compaction-mode"]);
-        report.error(Code::FlagValue, &place, reason, remedy);
+        let location =
+            given(node, defaults, &["auto-compaction-retention", "auto-compaction-mode"]);
+        report.error(Code::FlagValue, &location, reason, remedy);
     }
 }
 
@@ -279,12 +280,12 @@ pub(crate) fn given(node: &Section, defaults: &Section, flags: &[&str]) -> Range
     [node, defaults]
         .into_iter()
         .flat_map(|section| flags.iter().map(move |flag| (section, *flag)))
-        .find_map(|(section, flag)| place(section, |name| is(name, flag)))
+        .find_map(|(section, flag)| location(section, |name| is(name, flag)))
         .unwrap_or_else(|| node.span.clone())
 }
 
 /// The span of the first key in a section's flags that matches.
-fn place(section: &Section, matches: impl Fn(&str) -> bool) -> Option<Range<usize>> {
+fn location(section: &Section, matches: impl Fn(&str) -> bool) -> Option<Range<usize>> {
     let mut names = section.pairs("flags")?.value.iter().map(|(name, _)| name);
     names.find(|name| matches(&name.value)).map(|name| name.span.clone())
 }

@@ -58,7 +58,7 @@ impl Goal {
 
     /// The goal's name in the status JSON.
     #[must_use]
-    pub fn word(&self) -> &'static str {
+    pub fn as_str(&self) -> &'static str {
         match self {
             Self::Converge(_) => "converge",
             Self::Stop { .. } => "stop",

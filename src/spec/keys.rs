@@ -156,7 +156,7 @@ impl Kind {
 
 impl Kind {
     /// Describes the expected value, for a diagnostic.
-    pub(crate) fn wanted(self) -> String {
+    pub(crate) fn desired(self) -> String {
         match self {
             Self::Text => "a string, in quotes".to_owned(),
             Self::Path => "a path, in quotes".to_owned(),

@@ -72,29 +72,29 @@ impl Launch {
         self.environment.get(VERSION_SETTING_VARIABLE)?.parse().ok()
     }
 
-    /// This launch as a rollback from `wanted`. Bootstrap variables come from `wanted`, so the node
+    /// This launch as a rollback from `desired`. Bootstrap variables come from `desired`, so the node
     /// never starts as `new` again (R2).
     ///
     /// # Errors
     /// The data directories or peer URLs have changed, so no rollback is possible.
-    pub fn again(&self, wanted: &Self) -> Result<Self, String> {
+    pub fn again(&self, desired: &Self) -> Result<Self, String> {
         let of = |launch: &Self, name: &str| launch.environment.get(name).cloned();
-        if let Some(name) = PLACES.into_iter().find(|name| of(self, name) != of(wanted, name)) {
+        if let Some(name) = PLACES.into_iter().find(|name| of(self, name) != of(desired, name)) {
             return Err(format!("its {} has changed", spelled(name)));
         }
         let mut launch = self.clone();
         for name in BOOTSTRAP_ONLY {
             launch.environment.remove(name);
-            launch.environment.extend(of(wanted, name).map(|value| (name.to_owned(), value)));
+            launch.environment.extend(of(desired, name).map(|value| (name.to_owned(), value)));
         }
         Ok(launch)
     }
 
-    /// The differences from `wanted`, in a stable order. Empty exactly if the digests are equal.
+    /// The differences from `desired`, in a stable order. Empty exactly if the digests are equal.
     #[must_use]
-    pub fn changes(&self, wanted: &Self) -> Vec<LaunchChange> {
-        if let Some(unhidden) = self.unhidden(wanted) {
-            return unhidden.changes(wanted);
+    pub fn changes(&self, desired: &Self) -> Vec<LaunchChange> {
+        if let Some(unhidden) = self.unhidden(desired) {
+            return unhidden.changes(desired);
         }
         let mut changes = Vec::new();
         let mut differ = |kind, what: &str, from: Option<String>, to: Option<String>| {
@@ -103,10 +103,10 @@ impl Launch {
             }
         };
         let path = |launch: &Self| Some(launch.binary.display().to_string());
-        differ(ChangeKind::Program, "binary", path(self), path(wanted));
-        differ(ChangeKind::Configuration, "user", self.user.clone(), wanted.user.clone());
+        differ(ChangeKind::Program, "binary", path(self), path(desired));
+        differ(ChangeKind::Configuration, "user", self.user.clone(), desired.user.clone());
         let mut names: Vec<&String> =
-            self.environment.keys().chain(wanted.environment.keys()).collect();
+            self.environment.keys().chain(desired.environment.keys()).collect();
         names.sort();
         names.dedup();
         for name in names.into_iter().filter(|name| restarts(name)) {
@@ -114,7 +114,7 @@ impl Launch {
             let what = spelled(name);
             let kind =
                 if what == ETCD_VERSION { ChangeKind::Program } else { ChangeKind::Configuration };
-            differ(kind, &what, value(self), value(wanted));
+            differ(kind, &what, value(self), value(desired));
         }
         changes
     }

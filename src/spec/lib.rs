@@ -9,6 +9,7 @@
 //! node process starts with. It is synchronous, starts no tasks and never writes files.
 
 mod address;
+mod adoption;
 pub mod agent_file;
 mod allow;
 mod ancestry;
@@ -20,7 +21,6 @@ mod diagnostic;
 pub mod edit;
 mod etcd_version;
 mod flags;
-mod found;
 mod goal;
 mod http_urls;
 mod ignored;
@@ -31,7 +31,7 @@ mod load;
 mod metrics;
 mod node_limits;
 mod nodes;
-mod places;
+mod paths;
 mod raw;
 mod schedule;
 mod secrets;
@@ -49,23 +49,23 @@ mod reference;
 mod tests;
 
 pub use address::host_and_port;
+pub use adoption::{FoundNode, ListedNode, Surroundings, describe, differences};
 pub use allow::Allow;
 pub use ancestry::{Ancestry, ancestry};
 pub use backup::{BackupSpec, Retention};
 pub use cluster::{
-    AuthSpec, Binary, ClusterSpec, DataPlace, HookSpec, NodeSpec, RecoveryMode, RecoverySpec,
+    AuthSpec, Binary, ClusterSpec, DataPaths, HookSpec, NodeSpec, RecoveryMode, RecoverySpec,
     Relocation, SpaceSpec,
 };
 pub use diagnostic::{Code, Diagnostic, SpecErrors};
-pub use found::{FoundNode, ListedNode, Surroundings, describe, differences};
 pub use goal::{ApplyOptions, Goal};
 pub use ignored::IgnoredSetting;
 pub use launch::{Launch, LaunchChange, command_line, environment, launch};
 pub use lineage::{InitialState, Joined, Lineage, first_incarnation};
-pub use load::{Loaded, load, load_despite_mistakes, parse, parse_draft, state_dir};
+pub use load::{Loaded, load, load_despite_errors, parse, parse_draft, state_dir};
 pub use metrics::MetricsAddress;
 pub use nodes::INCARNATION_FIRST;
-pub use places::AGENT_PORT;
+pub use paths::AGENT_PORT;
 pub use store_url::{StoreService, StoreUrl};
 pub use variables::UNSUPPORTED_ARCH;
 pub use window::{Window, closed_until};

@@ -41,14 +41,14 @@ pub fn load(path: &Path) -> Result<Loaded, SpecErrors> {
 /// # Errors
 /// The file is unreadable, is not TOML, or has no valid cluster name or token.
 pub fn state_dir(path: &Path) -> Result<PathBuf, SpecErrors> {
-    load_despite_mistakes(path).map(|spec| spec.agent.state_dir)
+    load_despite_errors(path).map(|spec| spec.agent.state_dir)
 }
 
 /// Loads as much of a spec as possible. Use the result only to find the agents.
 ///
 /// # Errors
 /// As [`state_dir`].
-pub fn load_despite_mistakes(path: &Path) -> Result<ClusterSpec, SpecErrors> {
+pub fn load_despite_errors(path: &Path) -> Result<ClusterSpec, SpecErrors> {
     let (source, text) = read(path)?;
     let mut report = Report::new(path, &text);
     let raw = raw::read(&text, &mut report);
@@ -66,7 +66,7 @@ fn read(path: &Path) -> Result<(PathBuf, String), SpecErrors> {
 pub(crate) fn read_file(path: &Path, remedy: &str) -> Result<(PathBuf, String), SpecErrors> {
     let refuse = |reason: String| unreadable(path, reason, remedy.to_owned());
     let source = std::path::absolute(path)
-        .and_then(|path| with_real_folder(&path))
+        .and_then(|path| with_real_dir(&path))
         .map_err(|error| refuse(error.to_string()))?;
     let mut bytes = Vec::new();
     std::fs::File::open(&source)
@@ -125,11 +125,11 @@ fn parse_as(mut report: Report<'_>, source: &Path, text: &str) -> Result<Loaded,
 
 /// Resolves links in the file's directory, so that relative paths do not depend on how the file was
 /// named.
-fn with_real_folder(path: &Path) -> std::io::Result<PathBuf> {
-    let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
+fn with_real_dir(path: &Path) -> std::io::Result<PathBuf> {
+    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(std::io::Error::other("not a file"));
     };
-    folder.canonicalize().map(|folder| folder.join(name))
+    dir.canonicalize().map(|dir| dir.join(name))
 }
 
 fn digest(text: &str) -> String {

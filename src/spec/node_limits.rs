@@ -69,8 +69,8 @@ pub(crate) fn check(
     let is_ours = is_etcd_node(node);
     let value = |flag: &str| node.flags.get(flag).map_or("", String::as_str);
     let mut reject = |flag: &str, reason: String, remedy: String| {
-        let place = given(section, defaults, &[flag]);
-        report.error_in_draft(Code::FlagValue, &place, reason, remedy);
+        let location = given(section, defaults, &[flag]);
+        report.error_in_draft(Code::FlagValue, &location, reason, remedy);
     };
     // For other binaries, `plan` reports these once their version is known.
     if node.binary == Binary::InTree {

@@ -12,8 +12,8 @@ use crate::{
     address::{Address, Host, Purpose, Urls},
     cluster::{Binary, NodeSpec},
     diagnostic::{Code, Report},
-    flags, http_urls, node_limits, places,
-    raw::{Section, Spot},
+    flags, http_urls, node_limits, paths,
+    raw::{Located, Section},
     tls::{self, Tls},
 };
 
@@ -38,14 +38,14 @@ pub(crate) const PEER: Side = Side {
 #[derive(Debug)]
 pub(crate) struct Draft {
     pub(crate) spec: NodeSpec,
-    pub(crate) name: Option<Spot<String>>,
+    pub(crate) name: Option<Located<String>>,
     pub(crate) machine: Option<String>,
     pub(crate) client: Urls,
     pub(crate) peer: Urls,
-    pub(crate) data_dir: Spot<PathBuf>,
-    pub(crate) wal_dir: Option<Spot<PathBuf>>,
+    pub(crate) data_dir: Located<PathBuf>,
+    pub(crate) wal_dir: Option<Located<PathBuf>>,
     /// The flags in the node's own table, with their spans.
-    pub(crate) flag_spans: Vec<Spot<String>>,
+    pub(crate) flag_spans: Vec<Located<String>>,
 }
 
 /// The keys and default port for clients or for peers.
@@ -76,18 +76,18 @@ pub(crate) fn draft(
     required("name", report);
     required("host", report);
     let name = section.text("name").and_then(|name| {
-        places::legal_name("node name", &name, report).map(|text| Spot::new(text, name.span))
+        paths::legal_name("node name", &name, report).map(|text| Located::new(text, name.span))
     });
     let host = host(section, report);
     let client = urls(CLIENT, section, context, host.as_ref(), report);
     let peer = urls(PEER, section, context, host.as_ref(), report);
     let named = name.as_ref().map(|name| name.value.clone()).unwrap_or_default();
-    let data_dir = places::path(section, "data-dir", context.base).unwrap_or_else(|| {
-        let place = name.as_ref().map_or(&section.span, |name| &name.span);
-        Spot::new(context.dir.join(&named), place.clone())
+    let data_dir = paths::path(section, "data-dir", context.base).unwrap_or_else(|| {
+        let location = name.as_ref().map_or(&section.span, |name| &name.span);
+        Located::new(context.dir.join(&named), location.clone())
     });
-    let wal_dir = places::path(section, "wal-dir", context.base);
-    let binary = places::binary(section, context.base).unwrap_or_else(|| context.binary.clone());
+    let wal_dir = paths::path(section, "wal-dir", context.base);
+    let binary = paths::binary(section, context.base).unwrap_or_else(|| context.binary.clone());
     let mut resolved = flags::resolve(section, context.defaults, report);
     let at = host.as_ref().map(|host| host.value.to_string()).unwrap_or_default();
     let own_tls = context.tls.of_node(section, context.base, report);
@@ -97,7 +97,7 @@ pub(crate) fn draft(
     let sections = [section, context.defaults];
     tls::check(context.tls, sections, &binary, (&client, &peer), report);
     tls::peers::check_allow_lists(context.tls, sections, report);
-    let texts = |urls: &[Spot<Address>]| urls.iter().map(|url| url.value.to_string()).collect();
+    let texts = |urls: &[Located<Address>]| urls.iter().map(|url| url.value.to_string()).collect();
     let spec = NodeSpec {
         name: named,
         host: at,
@@ -126,7 +126,7 @@ pub(crate) fn draft(
     Draft { spec, name, machine, client, peer, data_dir, wal_dir, flag_spans }
 }
 
-fn host(section: &Section, report: &mut Report<'_>) -> Option<Spot<Host>> {
+fn host(section: &Section, report: &mut Report<'_>) -> Option<Located<Host>> {
     let text = section.text("host")?;
     let host = Host::parse(text.value).filter(|host| !host.is_wildcard());
     if host.is_none() {
@@ -134,14 +134,14 @@ fn host(section: &Section, report: &mut Report<'_>) -> Option<Spot<Host>> {
         let remedy = "use the IP address or host name of one machine, without a scheme or port";
         report.error(Code::IllegalHost, &text.span, reason, remedy);
     }
-    host.map(|host| Spot::new(host, text.span))
+    host.map(|host| Located::new(host, text.span))
 }
 
 fn urls(
     side: Side,
     section: &Section,
     context: &Context<'_>,
-    host: Option<&Spot<Host>>,
+    host: Option<&Located<Host>>,
     report: &mut Report<'_>,
 ) -> Urls {
     let given = |key: &str, purpose: Purpose, report: &mut Report<'_>| {
@@ -156,18 +156,18 @@ fn urls(
     }
     let listening = listen.as_ref().and_then(|listen| listen.first()).map(|url| url.value.port);
     let port = listening.unwrap_or_else(|| port(side, section, context.defaults));
-    let place = section.given(side.port_key).cloned();
+    let location = section.given(side.port_key).cloned();
     // An invalid port is already reported. Its default would only cause follow-up conflicts.
-    if let Some(place) = place.clone().filter(|_| section.whole(side.port_key).is_none()) {
-        report.ignore_within(place);
+    if let Some(location) = location.clone().filter(|_| section.whole(side.port_key).is_none()) {
+        report.ignore_within(location);
     }
     let default = |build: fn(Side, &Host, u16) -> Vec<Address>| {
         host.map_or_else(Vec::new, |host| {
-            let span = place.clone().unwrap_or_else(|| host.span.clone());
+            let span = location.clone().unwrap_or_else(|| host.span.clone());
             let urls = build(side, &host.value, port);
             let tls = context.tls.is_on();
             let urls = urls.into_iter().map(|url| Address { tls, ..url });
-            urls.map(|url| Spot::new(url, span.clone())).collect()
+            urls.map(|url| Located::new(url, span.clone())).collect()
         })
     };
     Urls {
@@ -199,10 +199,10 @@ fn default_listen(side: Side, host: &Host, port: u16) -> Vec<Address> {
 
 fn addresses(
     key: &str,
-    urls: &Spot<&[Spot<String>]>,
+    urls: &Located<&[Located<String>]>,
     purpose: Purpose,
     report: &mut Report<'_>,
-) -> Vec<Spot<Address>> {
+) -> Vec<Located<Address>> {
     if urls.value.is_empty() {
         let reason = format!("`{key}` is empty");
         let remedy = "add a URL, or remove the key to use its default";
@@ -211,7 +211,7 @@ fn addresses(
     let mut read = Vec::new();
     for url in urls.value {
         match Address::parse(&url.value, purpose) {
-            Ok(address) => read.push(Spot::new(address, url.span.clone())),
+            Ok(address) => read.push(Located::new(address, url.span.clone())),
             Err((reason, remedy)) => {
                 report.error(Code::IllegalUrl, &url.span, reason, remedy);
             }

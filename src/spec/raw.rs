@@ -16,19 +16,19 @@ use crate::{
 
 /// A value and its byte range in the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Spot<T> {
+pub(crate) struct Located<T> {
     pub(crate) value: T,
     pub(crate) span: Range<usize>,
 }
 
-impl<T> Spot<T> {
+impl<T> Located<T> {
     pub(crate) const fn new(value: T, span: Range<usize>) -> Self {
         Self { value, span }
     }
 }
 
 /// A table of names and values as text: flags or environment variables.
-pub(crate) type Pairs = Vec<(Spot<String>, Spot<String>)>;
+pub(crate) type Pairs = Vec<(Located<String>, Located<String>)>;
 
 /// A value of the type that its key requires.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub(crate) enum Value {
     Switch(bool),
     Duration(Duration),
     /// `Kind::Urls`, `Kind::Paths`, `Kind::Words`, `Kind::Windows`
-    Urls(Vec<Spot<String>>),
+    Urls(Vec<Located<String>>),
     /// `Kind::Flags`, `Kind::Environment`
     Pairs(Pairs),
 }
@@ -50,7 +50,7 @@ pub(crate) enum Value {
 pub(crate) struct Section {
     /// The span of the table's header.
     pub(crate) span: Range<usize>,
-    values: BTreeMap<&'static str, Spot<Value>>,
+    values: BTreeMap<&'static str, Located<Value>>,
     /// All keys that are present, including those of the wrong type, which must not also be
     /// reported as missing.
     given: BTreeMap<&'static str, Range<usize>>,
@@ -60,10 +60,10 @@ pub(crate) struct Section {
 
 macro_rules! getter {
     ($name:ident, $variant:ident, $type:ty) => {
-        pub(crate) fn $name(&self, key: &str) -> Option<Spot<&$type>> {
+        pub(crate) fn $name(&self, key: &str) -> Option<Located<&$type>> {
             match self.values.get(key) {
-                Some(Spot { value: Value::$variant(value), span }) => {
-                    Some(Spot::new(value, span.clone()))
+                Some(Located { value: Value::$variant(value), span }) => {
+                    Some(Located::new(value, span.clone()))
                 }
                 _ => None,
             }
@@ -76,8 +76,8 @@ impl Section {
     getter!(whole, Whole, i64);
     getter!(switch, Switch, bool);
     getter!(duration, Duration, Duration);
-    getter!(urls, Urls, [Spot<String>]);
-    getter!(pairs, Pairs, [(Spot<String>, Spot<String>)]);
+    getter!(urls, Urls, [Located<String>]);
+    getter!(pairs, Pairs, [(Located<String>, Located<String>)]);
 
     /// The span of a key if it is present, whatever its type.
     pub(crate) fn given(&self, key: &str) -> Option<&Range<usize>> {
@@ -267,7 +267,7 @@ fn read_value(
     key: &Key,
     value: &Spanned<DeValue<'_>>,
     report: &mut Report<'_>,
-) -> Option<Spot<Value>> {
+) -> Option<Located<Value>> {
     let span = value.span();
     let read = match (key.kind, value.get_ref()) {
         (Kind::Text | Kind::Path, DeValue::String(text)) => {
@@ -282,7 +282,7 @@ fn read_value(
         (Kind::Port, DeValue::Integer(_)) => whole(key, value, 1, 65_535, report),
         (Kind::Size { .. }, DeValue::String(text)) if units::size(text).is_none() => {
             let reason = format!("invalid size for `{}`: {text:?}", key.name);
-            report.error(Code::WrongType, &span, reason, format!("use {}", key.kind.wanted()));
+            report.error(Code::WrongType, &span, reason, format!("use {}", key.kind.desired()));
             None
         }
         (Kind::Whole { min, max, .. }, DeValue::Integer(_))
@@ -293,7 +293,7 @@ fn read_value(
         (Kind::Duration, DeValue::String(text)) => read_duration(key, text, &span, report),
         (Kind::Urls | Kind::Paths | Kind::Words | Kind::Windows, DeValue::String(text)) => {
             let text = printable(key.name, text, &span, report)?;
-            Some(Value::Urls(vec![Spot::new(text, span.clone())]))
+            Some(Value::Urls(vec![Located::new(text, span.clone())]))
         }
         (Kind::Urls | Kind::Paths | Kind::Words | Kind::Windows, DeValue::Array(items)) => {
             let items = items.iter().filter_map(|item| read_url(key, item, report)).collect();
@@ -312,22 +312,22 @@ fn read_value(
             Some(Value::Pairs(read_pairs(entries, variable_text, report)))
         }
         (kind, other) => {
-            wrong_type(key.name, &kind.wanted(), other, &span, report);
+            wrong_type(key.name, &kind.desired(), other, &span, report);
             None
         }
     };
-    read.map(|value| Spot::new(value, span))
+    read.map(|value| Located::new(value, span))
 }
 
 fn wrong_type(
     name: &str,
-    wanted: &str,
+    desired: &str,
     found: &DeValue<'_>,
     span: &Range<usize>,
     report: &mut Report<'_>,
 ) {
     let reason = format!("`{name}` cannot be {}", describe(found));
-    report.error(Code::WrongType, span, reason, format!("use {wanted}"));
+    report.error(Code::WrongType, span, reason, format!("use {desired}"));
 }
 
 fn whole(
@@ -346,7 +346,7 @@ fn whole(
         return Some(Value::Whole(number));
     }
     let reason = format!("`{}` is out of range", key.name);
-    let remedy = format!("use {}", key.kind.wanted());
+    let remedy = format!("use {}", key.kind.desired());
     report.error(Code::OutOfRange, &value.span(), reason, remedy);
     None
 }
@@ -377,13 +377,13 @@ fn read_url(
     key: &Key,
     item: &Spanned<DeValue<'_>>,
     report: &mut Report<'_>,
-) -> Option<Spot<String>> {
+) -> Option<Located<String>> {
     let span = item.span();
     let DeValue::String(text) = item.get_ref() else {
-        wrong_type(key.name, &key.kind.wanted(), item.get_ref(), &span, report);
+        wrong_type(key.name, &key.kind.desired(), item.get_ref(), &span, report);
         return None;
     };
-    printable(key.name, text, &span, report).map(|text| Spot::new(text, span))
+    printable(key.name, text, &span, report).map(|text| Located::new(text, span))
 }
 
 /// Converts a table value to text, or describes the expected type.
@@ -396,18 +396,18 @@ fn read_pairs(entries: &DeTable<'_>, scalar: Scalar, report: &mut Report<'_>) ->
         match scalar(value.get_ref()) {
             Ok(text) => {
                 if let Some(text) = printable(name.get_ref(), &text, &span, report) {
-                    let name = Spot::new(name.get_ref().to_string(), name.span());
-                    pairs.push((name, Spot::new(text, span)));
+                    let name = Located::new(name.get_ref().to_string(), name.span());
+                    pairs.push((name, Located::new(text, span)));
                 }
             }
-            Err(wanted) => wrong_type(name.get_ref(), wanted, value.get_ref(), &span, report),
+            Err(desired) => wrong_type(name.get_ref(), desired, value.get_ref(), &span, report),
         }
     }
     pairs
 }
 
 fn flag_text(value: &DeValue<'_>) -> Result<String, &'static str> {
-    const WANTED: &str = "a string, an integer, a boolean or an array of strings";
+    const DESIRED: &str = "a string, an integer, a boolean or an array of strings";
     match value {
         DeValue::String(text) => Ok(text.to_string()),
         DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())
@@ -417,9 +417,9 @@ fn flag_text(value: &DeValue<'_>) -> Result<String, &'static str> {
         DeValue::Array(items) => {
             let texts: Option<Vec<&str>> =
                 items.iter().map(|item| item.get_ref().as_str()).collect();
-            texts.map(|texts| texts.join(",")).ok_or(WANTED)
+            texts.map(|texts| texts.join(",")).ok_or(DESIRED)
         }
-        DeValue::Float(_) | DeValue::Datetime(_) | DeValue::Table(_) => Err(WANTED),
+        DeValue::Float(_) | DeValue::Datetime(_) | DeValue::Table(_) => Err(DESIRED),
     }
 }
 

@@ -71,8 +71,8 @@ mod tests {
             let text = format!(
                 "[cluster]\nname = 'c'\n[[node]]\nname = 'n'\nhost = '127.0.0.1'\n[backup]\n{lines}\n"
             );
-            let told = parse("/c/cluster.toml".as_ref(), &text).unwrap_err().to_string();
-            assert!(told.contains(shown) && !told.contains("HUSH"), "{told}");
+            let reported = parse("/c/cluster.toml".as_ref(), &text).unwrap_err().to_string();
+            assert!(reported.contains(shown) && !reported.contains("HUSH"), "{reported}");
         }
     }
 }

@@ -21,8 +21,8 @@ use crate::{
     keys::Table,
     metrics,
     nodes::{self, Context, Draft},
-    places::{self, AGENT_PORT, binary, legal_name, path},
-    raw::{RawSpec, Section, Spot},
+    paths::{self, AGENT_PORT, binary, legal_name, path},
+    raw::{Located, RawSpec, Section},
     tls,
 };
 
@@ -52,7 +52,7 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
         .text("token")
         .map_or_else(|| name.clone(), |token| legal_name("token", &token, report));
     let dir = path(cluster, "dir", base)
-        .unwrap_or_else(|| Spot::new(places::resolve(base, "data"), cluster.span.clone()));
+        .unwrap_or_else(|| Located::new(paths::resolve(base, "data"), cluster.span.clone()));
     let defaults = raw.section(Table::Defaults);
     let binary = binary(defaults, base).unwrap_or(Binary::InTree);
     let tls = tls::read(raw.section(Table::Tls), &raw.nodes, base, report);
@@ -61,8 +61,8 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
         Context { base, dir: &dir.value, defaults, binary: &binary, tls: &tls, etcd_version };
     let agent = agent(raw.section(Table::Agent), &context, &dir.span);
     let log = path(raw.section(Table::Log), "dir", base)
-        .unwrap_or_else(|| Spot::new(dir.value.join("log"), dir.span.clone()));
-    places::check_socket(&agent.1, report);
+        .unwrap_or_else(|| Located::new(dir.value.join("log"), dir.span.clone()));
+    paths::check_socket(&agent.1, report);
     let user = user(defaults, report);
     let running = read_running(raw, base, report);
     let supervise = supervise(raw.section(Table::Supervise), report);
@@ -76,8 +76,8 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
         .collect();
     let cluster_name = name.as_deref().unwrap_or_default();
     let backup = backup::read(raw.section(Table::Backup), cluster_name, base, &dir.value, report);
-    let folders = backup.as_ref().map_or(&[][..], |(_, folders)| folders);
-    collisions::check(&drafts, &agent.1, &log, folders, report);
+    let dirs = backup.as_ref().map_or(&[][..], |(_, dirs)| dirs);
+    collisions::check(&drafts, &agent.1, &log, dirs, report);
     collisions::check_equal(&drafts, report);
     let has_several_hosts = drafts.windows(2).any(|pair| pair[0].machine != pair[1].machine);
     metrics::check(raw.section(Table::Agent), has_several_hosts, report);
@@ -152,9 +152,9 @@ fn agent(
     section: &Section,
     context: &Context<'_>,
     dir: &Range<usize>,
-) -> (AgentSpec, Spot<PathBuf>) {
+) -> (AgentSpec, Located<PathBuf>) {
     let state_dir = path(section, "state-dir", context.base)
-        .unwrap_or_else(|| Spot::new(context.dir.join("agent"), dir.clone()));
+        .unwrap_or_else(|| Located::new(context.dir.join("agent"), dir.clone()));
     let agent = AgentSpec {
         auto_apply: section.switch("auto-apply").is_some_and(|on| *on.value),
         port: section
@@ -192,13 +192,13 @@ fn supervise(section: &Section, report: &mut Report<'_>) -> Supervise {
         ready_timeout: duration("ready-timeout", Duration::from_secs(60)),
     };
     if supervise.backoff_min > supervise.backoff_max {
-        let place = section.given("backoff-min").or_else(|| section.given("backoff-max"));
+        let location = section.given("backoff-min").or_else(|| section.given("backoff-max"));
         let reason = format!(
             "`backoff-min` ({:?}) is greater than `backoff-max` ({:?})",
             supervise.backoff_min, supervise.backoff_max
         );
         let remedy = "lower `backoff-min` or raise `backoff-max`";
-        report.error(Code::OutOfRange, place.unwrap_or(&section.span), reason, remedy);
+        report.error(Code::OutOfRange, location.unwrap_or(&section.span), reason, remedy);
     }
     supervise
 }

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kept::same_as_kept;
+use golden::assert_golden;
 use proptest::prelude::*;
 
 use super::*;
@@ -17,8 +17,8 @@ fn root() -> PathBuf {
 }
 
 fn bad_specs() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/bad");
-    let items = std::fs::read_dir(folder).expect("the directory of bad specs");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/bad");
+    let items = std::fs::read_dir(dir).expect("the directory of bad specs");
     let mut found: Vec<PathBuf> = items.map(|item| item.expect("an item").path()).collect();
     found.retain(|path| path.extension().is_some_and(|ending| ending == "toml"));
     found.sort();
@@ -41,15 +41,15 @@ fn diagnostics_match_their_snapshots_and_suggest_a_fix() {
         let text = std::fs::read_to_string(&path).expect("a bad spec");
         let found = diagnostics(&name, &text);
         assert!(!found.is_empty(), "{name} has no mistake");
-        let shown: Vec<String> = found.iter().map(|mistake| format!("{mistake}\n")).collect();
-        same_as_kept(&format!("tests/bad/{}", name.replace(".toml", ".txt")), &shown.join("\n"));
-        for mistake in &found {
-            assert!(!mistake.remedy.is_empty() && !mistake.reason.is_empty(), "{name}: {mistake}");
-            let place = format!("{name}:{}:{}", mistake.line, mistake.column);
-            assert!(mistake.to_string().contains(&place), "{place}\n{mistake}");
-            assert!(mistake.to_string().contains(mistake.code.as_str()), "{mistake}");
+        let shown: Vec<String> = found.iter().map(|error| format!("{error}\n")).collect();
+        assert_golden(&format!("tests/bad/{}", name.replace(".toml", ".txt")), &shown.join("\n"));
+        for error in &found {
+            assert!(!error.remedy.is_empty() && !error.reason.is_empty(), "{name}: {error}");
+            let location = format!("{name}:{}:{}", error.line, error.column);
+            assert!(error.to_string().contains(&location), "{location}\n{error}");
+            assert!(error.to_string().contains(error.code.as_str()), "{error}");
         }
-        let fatal = found.iter().any(|mistake| mistake.severity == Severity::Error);
+        let fatal = found.iter().any(|error| error.severity == Severity::Error);
         assert_eq!(fatal, parse(Path::new(&name), &text).is_err(), "{name}");
     }
 }
@@ -59,10 +59,10 @@ fn every_code_is_shown_by_some_bad_spec_and_has_its_page() {
     let mut seen: BTreeSet<Code> = bad_specs()
         .iter()
         .flat_map(|path| diagnostics("x", &std::fs::read_to_string(path).expect("a bad spec")))
-        .map(|mistake| mistake.code)
+        .map(|error| error.code)
         .collect();
     let unreadable = load(Path::new("/no/such/file")).expect_err("no such file");
-    seen.extend(unreadable.diagnostics.iter().map(|mistake| mistake.code));
+    seen.extend(unreadable.diagnostics.iter().map(|error| error.code));
     let all: BTreeSet<Code> = Code::ALL.iter().copied().collect();
     assert_eq!(seen, all);
     for code in all {
@@ -74,12 +74,12 @@ fn every_code_is_shown_by_some_bad_spec_and_has_its_page() {
 
 #[test]
 fn an_unreadable_file_is_named_with_the_reason() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let missing = folder.path().join("cluster.toml");
+    let dir = tempfile::tempdir().expect("a directory");
+    let missing = dir.path().join("cluster.toml");
     let said = load(&missing).expect_err("missing").to_string();
     assert!(said.contains("No such file"), "{said}");
     assert!(said.ends_with("`etcd-manager explain E-SPEC-01`."), "{said}");
-    assert!(load(folder.path()).is_err(), "a directory is not a spec");
+    assert!(load(dir.path()).is_err(), "a directory is not a spec");
     #[expect(clippy::disallowed_methods, reason = "a test's own file")]
     std::fs::write(&missing, [b'[', 0xff]).expect("write");
     let said = load(&missing).expect_err("binary").to_string();
@@ -92,8 +92,8 @@ fn an_unreadable_file_is_named_with_the_reason() {
 
 #[test]
 fn the_state_dir_of_a_spec_with_mistakes_is_still_found() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let path = folder.path().join("cluster.toml");
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("cluster.toml");
     let text = "[cluster]\nname = \"c\"\ndir = \"/srv\"\ntypo = 1\n[[node]]\nname = \"n1\"\nhost = \"h\"\n";
     #[expect(clippy::disallowed_methods, reason = "a test's own file")]
     std::fs::write(&path, text).expect("write");
@@ -194,7 +194,7 @@ fn the_reference_of_all_keys_is_in_the_documentation() {
     let (begin, end) = ("<!-- generated: keys -->\n", "<!-- end of generated -->\n");
     let (before, rest) = text.split_once(begin).expect("the start marker");
     let (_, after) = rest.split_once(end).expect("the end marker");
-    same_as_kept("../../docs/spec.md", &format!("{before}{begin}\n{}\n{end}{after}", reference()));
+    assert_golden("../../docs/spec.md", &format!("{before}{begin}\n{}\n{end}{after}", reference()));
 }
 
 /// A spec that sets each documented default equals one that omits them all.
@@ -301,12 +301,12 @@ proptest! {
     fn any_text_parses_or_fails_with_positions(lines in prop::collection::vec(lines(), 0..25)) {
         let text = lines.join("\n");
         let found = diagnostics("any.toml", &text);
-        for mistake in &found {
-            prop_assert!(mistake.line >= 1 && mistake.line <= text.matches('\n').count() + 1);
-            prop_assert!(mistake.column >= 1);
+        for error in &found {
+            prop_assert!(error.line >= 1 && error.line <= text.matches('\n').count() + 1);
+            prop_assert!(error.column >= 1);
         }
         if let Err(errors) = parse(Path::new("any.toml"), &text) {
-            let fatal = |mistake: &Diagnostic| mistake.severity == Severity::Error;
+            let fatal = |error: &Diagnostic| error.severity == Severity::Error;
             prop_assert!(errors.diagnostics.iter().any(fatal));
         }
     }
@@ -420,8 +420,8 @@ fn a_sealed_record_stays_sealed() {
     let spec = three_hosts();
     let sealed = record(&spec).sealed();
     assert_eq!(sealed.sealed().initial_state, InitialState::Existing);
-    let given_up = std::panic::catch_unwind(|| sealed.after_abort(&spec));
-    assert!(given_up.is_err(), "a formed cluster's bootstrap must not be aborted");
+    let abandoned = std::panic::catch_unwind(|| sealed.after_abort(&spec));
+    assert!(abandoned.is_err(), "a formed cluster's bootstrap must not be aborted");
 }
 
 #[test]

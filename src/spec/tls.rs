@@ -14,8 +14,8 @@ use crate::{
     address::{Address, Urls, host_and_port},
     cluster::{Binary, ClusterSpec, NodeSpec},
     diagnostic::{Code, Report},
-    places,
-    raw::{Section, Spot},
+    paths,
+    raw::{Located, Section},
 };
 
 /// The node variable that holds the manager's CA bundle when clients need no certificate. etcd has
@@ -197,7 +197,7 @@ fn required_keys() -> impl Iterator<Item = &'static str> {
 }
 
 fn paths(section: &Section, base: &Path) -> Paths {
-    let path = |key| Some((key, places::path(section, key, base)?.value.display().to_string()));
+    let path = |key| Some((key, paths::path(section, key, base)?.value.display().to_string()));
     file_keys().filter_map(path).collect()
 }
 
@@ -260,10 +260,10 @@ fn managed(
             report.error(Code::KeysConflict, span, reason, remedy);
         }
     }
-    let dir = places::path(section, "dir", base)
-        .map_or_else(|| places::resolve(base, "pki"), |dir| dir.value);
-    let folder = dir.join(HOSTS_DIR).join("{host}");
-    let file = |name: &str| folder.join(name).display().to_string();
+    let dir = paths::path(section, "dir", base)
+        .map_or_else(|| paths::resolve(base, "pki"), |dir| dir.value);
+    let directory = dir.join(HOSTS_DIR).join("{host}");
+    let file = |name: &str| directory.join(name).display().to_string();
     let bundle = file(BUNDLE_FILE);
     let mut flags = BTreeMap::from([
         ("cert-file", file("server.pem")),
@@ -354,7 +354,7 @@ fn is_local(url: &Address) -> bool {
     url.host.is_loopback()
 }
 
-fn report_flag(tls: &Tls, name: &Spot<String>, report: &mut Report<'_>) {
+fn report_flag(tls: &Tls, name: &Located<String>, report: &mut Report<'_>) {
     let flag = &name.value;
     let (reason, remedy) = if tls.is_on() && CRL_FLAGS.contains(&flag.as_str()) {
         let remedy = "remove it, and revoke certificates with `etcd-manager pki revoke`";

@@ -34,8 +34,8 @@ impl Window {
     pub(crate) fn next_opening(&self, now: SystemTime) -> SystemTime {
         let at = minute_of_week(now);
         let wait = self.openings().map(|opening| (opening + WEEK_MINUTES - at) % WEEK_MINUTES);
-        let begun = seconds(now) / 60 * 60;
-        UNIX_EPOCH + Duration::from_secs(begun + wait.min().unwrap_or(0) * 60)
+        let started = seconds(now) / 60 * 60;
+        UNIX_EPOCH + Duration::from_secs(started + wait.min().unwrap_or(0) * 60)
     }
 
     /// Minutes of the week at which it opens.

@@ -41,10 +41,10 @@ impl Alarms {
         self.active.read().range((kind, 0)..=(kind, u64::MAX)).next().is_some()
     }
 
-    fn of_kind(&self, wanted: AlarmType) -> Vec<AlarmMember> {
+    fn of_kind(&self, desired: AlarmType) -> Vec<AlarmMember> {
         let active = self.active.read();
-        let wanted = i32::from(wanted);
-        let chosen = active.iter().filter(|(kind, _)| wanted == 0 || *kind == wanted);
+        let desired = i32::from(desired);
+        let chosen = active.iter().filter(|(kind, _)| desired == 0 || *kind == desired);
         chosen.map(|(kind, member)| AlarmMember { member_id: *member, alarm: *kind }).collect()
     }
 

@@ -196,10 +196,10 @@ impl Store {
             .collect();
         let of = |kind: authpb::permission::Type| {
             let both = i32::from(authpb::permission::Type::Readwrite);
-            let wanted = granted
+            let desired = granted
                 .iter()
                 .filter(move |one| one.perm_type == i32::from(kind) || one.perm_type == both);
-            KeyRanges::unify(wanted.map(|one| (one.key.as_ref(), one.range_end.as_ref())))
+            KeyRanges::unify(desired.map(|one| (one.key.as_ref(), one.range_end.as_ref())))
         };
         let permitted = Permitted {
             everything: has_root_role(user),

@@ -128,7 +128,7 @@ pub(crate) struct Previous<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Removal {
     File,
-    EmptyFolder,
+    EmptyDir,
     Tree,
 }
 
@@ -143,7 +143,7 @@ struct Creation<'a> {
 const NOT_FOUND: (u16, &str) = (100, "Key not found");
 const COMPARE_FAILED: (u16, &str) = (101, "Compare failed");
 const NOT_FILE: (u16, &str) = (102, "Not a file");
-const NOT_FOLDER: (u16, &str) = (104, "Not a directory");
+const NOT_DIR: (u16, &str) = (104, "Not a directory");
 const EXISTS: (u16, &str) = (105, "Key already exists");
 const ROOT: (u16, &str) = (107, "Root is read only");
 const NOT_EMPTY: (u16, &str) = (108, "Directory not empty");
@@ -152,10 +152,10 @@ const HISTORY_CLEARED: (u16, &str) = (401, "The event in requested index is outd
 impl Default for Store {
     /// Creates a store with etcd's two namespaces, `/0` and `/1`.
     fn default() -> Self {
-        let mut root = Node::folder(0);
+        let mut root = Node::dir(0);
         if let Some(children) = root.children_mut() {
-            children.insert("0".to_owned(), Node::folder(0));
-            children.insert("1".to_owned(), Node::folder(0));
+            children.insert("0".to_owned(), Node::dir(0));
+            children.insert("1".to_owned(), Node::dir(0));
         }
         Self {
             bytes: size::of_tree("/", &root),
@@ -180,7 +180,7 @@ impl Store {
     pub(crate) fn value(&self, path: &str) -> Option<&str> {
         match &self.find(&clean(path)).ok()?.content {
             Content::File(value) => Some(value),
-            Content::Folder(_) => None,
+            Content::Directory(_) => None,
         }
     }
 
@@ -213,7 +213,7 @@ impl Store {
         expires: Option<i64>,
     ) -> Result<Event, V2Error> {
         let creation = Creation { action: Action::Create, content: value, replace: false, expires };
-        let result = self.place(path, &creation);
+        let result = self.add_node(path, &creation);
         count(&mut self.stats.create_success, &mut self.stats.create_fail, result.is_ok());
         result.map(|event| self.record(event, None))
     }
@@ -221,12 +221,12 @@ impl Store {
     /// Like [`Store::create`], but names the node after the next index, forming an ordered queue.
     pub(crate) fn create_in_order(
         &mut self,
-        folder: &str,
+        dir: &str,
         value: Option<&str>,
         expires: Option<i64>,
     ) -> Result<Event, V2Error> {
         let name = format!("{:020}", self.index + 1);
-        self.create(&join(folder, &name), value, expires)
+        self.create(&join(dir, &name), value, expires)
     }
 
     /// Creates or replaces a file, or creates a directory.
@@ -258,7 +258,7 @@ impl Store {
         };
         let creation =
             Creation { action: Action::Set, content, replace: true, expires: ttl.expires };
-        let event = self.place(path, &creation)?;
+        let event = self.add_node(path, &creation)?;
         Ok(self.record(Event { refresh: ttl.refresh, ..event }, None))
     }
 
@@ -276,7 +276,7 @@ impl Store {
     /// etcd 3.4 updates a directory's TTL, and 3.5 fails with an internal error. The cluster version
     /// decides, so that the members of either version agree with this store.
     fn check_updatable(&self, path: &str, value: &str) -> Result<(), V2Error> {
-        if !self.find(path)?.is_folder() {
+        if !self.find(path)?.is_dir() {
             return Ok(());
         }
         if !value.is_empty() {

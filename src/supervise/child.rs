@@ -75,8 +75,8 @@ impl Account {
             return Ok(obstacles);
         }
         let file = file.canonicalize()?;
-        for place in file.ancestors() {
-            let found = fs::metadata(place)?;
+        for paths in file.ancestors() {
+            let found = fs::metadata(paths)?;
             let shift = if found.uid() == self.uid.as_raw() {
                 6
             } else if self.groups.iter().any(|group| group.as_raw() == found.gid()) {
@@ -84,10 +84,10 @@ impl Account {
             } else {
                 0
             };
-            let wanted = if place == file { 0o4 } else { 0o1 };
-            let has_list = getxattr(place, "system.posix_acl_access", &mut [0_u8; 0]);
-            if (found.mode() >> shift) & wanted == 0 && has_list.is_err() {
-                obstacles.insert(0, place.to_owned());
+            let desired = if paths == file { 0o4 } else { 0o1 };
+            let has_list = getxattr(paths, "system.posix_acl_access", &mut [0_u8; 0]);
+            if (found.mode() >> shift) & desired == 0 && has_list.is_err() {
+                obstacles.insert(0, paths.to_owned());
             }
         }
         Ok(obstacles)
@@ -195,11 +195,11 @@ pub fn inspect(inspector: &Path, data_dir: &Path, wal_dir: Option<&Path>) -> io:
 /// As [`inspect`].
 pub fn inspect_with_hash(
     inspector: &Path,
-    place: &spec::DataPlace,
+    paths: &spec::DataPaths,
     revision: i64,
 ) -> io::Result<Vec<u8>> {
     let options = ["--hash-at", &revision.to_string()];
-    run_inspector(inspector, &place.data_dir, place.wal_dir.as_deref(), &options)
+    run_inspector(inspector, &paths.data_dir, paths.wal_dir.as_deref(), &options)
 }
 
 fn run_inspector(
@@ -239,14 +239,14 @@ pub fn tool(program: &Path, arguments: &[String]) -> io::Result<Vec<u8>> {
     if output.status.success() {
         return Ok(output.stdout);
     }
-    let complaint = String::from_utf8_lossy(&output.stderr);
+    let warning = String::from_utf8_lossy(&output.stderr);
     // A killed command is no evidence that its input is bad.
     let kind = output.status.signal().map_or(io::ErrorKind::Other, |_| io::ErrorKind::Interrupted);
     Err(io::Error::new(
         kind,
-        match complaint.trim() {
+        match warning.trim() {
             "" => format!("{} {}: {}", program.display(), arguments.join(" "), output.status),
-            complaint => complaint.to_owned(),
+            warning => warning.to_owned(),
         },
     ))
 }

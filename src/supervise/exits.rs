@@ -326,8 +326,8 @@ impl ExitFacts {
     #[must_use]
     pub(crate) fn port_refused(&self) -> Option<u16> {
         let line = self.line_containing(&PORT_IN_USE)?.to_lowercase();
-        let complaint = PORT_IN_USE.iter().filter_map(|phrase| line.find(phrase)).min()?;
-        line.get(..complaint)?
+        let warning = PORT_IN_USE.iter().filter_map(|phrase| line.find(phrase)).min()?;
+        line.get(..warning)?
             .split(|c: char| c.is_whitespace() || c == '"' || c == ',')
             .filter_map(|word| word.trim_end_matches(':').rsplit_once(':'))
             .rev()

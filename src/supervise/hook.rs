@@ -102,8 +102,8 @@ pub async fn run(hook: &Hook) -> Result<(), HookError> {
 
 /// Kills the hook's children and waits for them, so that they do not overlap with the next step.
 async fn await_gone(group: Pid) {
-    let begun = tokio::time::Instant::now();
-    while signal(group, Signal::SIGKILL) && begun.elapsed() < GRACE {
+    let started = tokio::time::Instant::now();
+    while signal(group, Signal::SIGKILL) && started.elapsed() < GRACE {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

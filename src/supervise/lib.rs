@@ -10,10 +10,10 @@
 
 pub mod child;
 mod compat;
+pub mod dirs;
+pub mod discover;
 mod error;
 mod exits;
-pub mod folders;
-pub mod found;
 pub mod hook;
 mod logfile;
 mod policy;
@@ -31,7 +31,7 @@ pub use error::SupervisorError;
 pub use exits::{Cause, EXIT_TABLE, RestartLimits};
 pub use logfile::{LogReader, RotatingLog};
 pub use policy::{RestartPolicy, RestartRefusal};
-pub use record::{LogFile, NodeDir, Record, RunRecord, ShimOrder};
+pub use record::{LogFile, NodeDir, Record, RunRecord, ShimConfig};
 pub use state::{NodeEvent, NodeState, Phase, left_behind};
 pub use stop::{StopFailure, leave_all, stop_left, stop_together};
 pub use supervisor::{RecordedRuns, Supervisor, SupervisorContext};

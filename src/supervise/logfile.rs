@@ -13,7 +13,7 @@ use std::{
 use disk::Disk;
 
 use crate::{
-    folders::make_private,
+    dirs::make_private,
     record::LogFile,
     stack_trace::{is_frame, is_trace_head},
 };
@@ -52,9 +52,9 @@ pub(crate) struct Tail {
 impl<'a> RotatingLog<'a> {
     /// Opens the file, creating it and its directory if necessary.
     pub fn open(disk: &'a dyn Disk, settings: LogFile) -> io::Result<Self> {
-        if let Some(folder) = settings.path.parent() {
+        if let Some(dir) = settings.path.parent() {
             // The parent directory may also hold the data of a node that runs as another user.
-            make_private(disk, folder)?;
+            make_private(disk, dir)?;
         }
         let mut log = Self { disk, settings, file: None, bytes: 0, tail: Tail::default() };
         log.reopen()?;
@@ -127,8 +127,8 @@ impl Tail {
             if at > 0 {
                 self.close_line();
             }
-            let room = TAIL_LINE_BYTES.saturating_sub(self.open.len());
-            self.open.extend_from_slice(&part[..part.len().min(room)]);
+            let capacity = TAIL_LINE_BYTES.saturating_sub(self.open.len());
+            self.open.extend_from_slice(&part[..part.len().min(capacity)]);
         }
     }
 
@@ -186,11 +186,11 @@ impl LogReader {
             // it.
             let is_over = self.file.as_ref().is_none_or(|file| is_replaced(file, &self.path));
             if let Some(file) = &mut self.file {
-                let mut piece = vec![0; CHUNK_BYTES];
-                let count = file.read(&mut piece)?;
+                let mut chunk = vec![0; CHUNK_BYTES];
+                let count = file.read(&mut chunk)?;
                 if count > 0 {
-                    piece.truncate(count);
-                    return Ok(Some(piece));
+                    chunk.truncate(count);
+                    return Ok(Some(chunk));
                 }
             }
             if !self.follow {
@@ -267,8 +267,8 @@ fn start_of_last_lines(file: &mut File, lines: usize) -> io::Result<u64> {
 mod tests {
     use super::*;
 
-    fn open(folder: &Path, keep: u32) -> RotatingLog<'static> {
-        let path = folder.join("n.log");
+    fn open(dir: &Path, keep: u32) -> RotatingLog<'static> {
+        let path = dir.join("n.log");
         RotatingLog::open(&disk::RealDisk, LogFile { path, max_bytes: 10, keep }).unwrap()
     }
 
@@ -284,12 +284,12 @@ mod tests {
 
     #[test]
     fn a_full_log_is_rotated_and_the_oldest_dropped() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut log = open(folder.path(), 2);
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = open(dir.path(), 2);
         for line in ["aaaaaaa\n", "bbbbbbb\n", "ccccccc\n", "ddddddd\n"] {
             log.append(line.as_bytes()).unwrap();
         }
-        let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).ok();
+        let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).ok();
         assert_eq!(read("n.log").as_deref(), Some("ddddddd\n"));
         assert_eq!(read("n.log.1").as_deref(), Some("ccccccc\n"));
         assert_eq!(read("n.log.2").as_deref(), Some("bbbbbbb\n"));
@@ -298,20 +298,20 @@ mod tests {
 
     #[test]
     fn keeping_no_old_files_truncates_the_log() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut log = open(folder.path(), 0);
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = open(dir.path(), 0);
         log.append(b"aaaaaaa\n").unwrap();
         log.append(b"bbbbbbb\n").unwrap();
-        assert_eq!(std::fs::read(folder.path().join("n.log")).unwrap(), b"bbbbbbb\n");
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(std::fs::read(dir.path().join("n.log")).unwrap(), b"bbbbbbb\n");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 
     #[test]
     fn an_existing_log_is_continued() {
-        let folder = tempfile::tempdir().unwrap();
-        open(folder.path(), 1).append(b"one\n").unwrap();
-        open(folder.path(), 1).append(b"two\n").unwrap();
-        assert_eq!(std::fs::read(folder.path().join("n.log")).unwrap(), b"one\ntwo\n");
+        let dir = tempfile::tempdir().unwrap();
+        open(dir.path(), 1).append(b"one\n").unwrap();
+        open(dir.path(), 1).append(b"two\n").unwrap();
+        assert_eq!(std::fs::read(dir.path().join("n.log")).unwrap(), b"one\ntwo\n");
     }
 
     #[test]

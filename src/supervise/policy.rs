@@ -1,6 +1,6 @@
 //! The interface through which a supervisor asks its owner whether, and how, a node may be restarted.
 
-use crate::{exits::RestartLimits, record::ShimOrder};
+use crate::{exits::RestartLimits, record::ShimConfig};
 
 /// The owner's reason for not restarting a node. The supervisor only reports it.
 pub type RestartRefusal = Box<dyn std::error::Error + Send + Sync>;
@@ -13,11 +13,11 @@ pub trait RestartPolicy: Send + Sync {
     ///
     /// # Errors
     /// The node must not be restarted automatically.
-    fn restart_order(&self, last: &ShimOrder) -> Result<ShimOrder, RestartRefusal>;
+    fn restart_config(&self, last: &ShimConfig) -> Result<ShimConfig, RestartRefusal>;
     /// Whether the node's data or log is missing, for example because its disk is not mounted yet.
-    fn is_data_missing(&self, last: &ShimOrder) -> bool;
+    fn is_data_missing(&self, last: &ShimConfig) -> bool;
     /// Whether the committed state wants this node to run.
-    fn is_wanted(&self, node: &str) -> bool;
+    fn is_desired(&self, node: &str) -> bool;
     /// Whether the cluster was adopted. If so, a process that something else started on the node's
     /// data is taken over as the node.
     fn is_adopted(&self) -> bool;

@@ -160,14 +160,14 @@ pub(crate) fn port_owner(port: u16) -> Option<Owner> {
         .filter_map(|path| fs::read_to_string(path).ok())
         .flat_map(|table| listening_inodes(&table, port))
         .collect();
-    let wanted: Vec<PathBuf> =
+    let desired: Vec<PathBuf> =
         inodes.iter().map(|inode| PathBuf::from(format!("socket:[{inode}]"))).collect();
-    if wanted.is_empty() {
+    if desired.is_empty() {
         return None;
     }
     pids()
         .into_iter()
-        .find(|pid| has_open(*pid, &|target, _| wanted.iter().any(|w| w == target)))
+        .find(|pid| has_open(*pid, &|target, _| desired.iter().any(|w| w == target)))
         .map(|pid| Owner { pid, command: command_of(pid) })
 }
 
@@ -229,10 +229,10 @@ pub(crate) fn pids() -> Vec<i32> {
 }
 
 /// Whether a process has an open file for which `is_wanted(link target, descriptor path)` holds.
-pub(crate) fn has_open(pid: i32, is_wanted: &dyn Fn(&Path, &Path) -> bool) -> bool {
+pub(crate) fn has_open(pid: i32, is_desired: &dyn Fn(&Path, &Path) -> bool) -> bool {
     let Ok(items) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
     items.flatten().map(|item| item.path()).any(|descriptor| {
-        fs::read_link(&descriptor).is_ok_and(|target| is_wanted(&target, &descriptor))
+        fs::read_link(&descriptor).is_ok_and(|target| is_desired(&target, &descriptor))
     })
 }
 

@@ -10,7 +10,7 @@ use std::{
 
 use disk::Disk;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use spec::{DataPlace, Launch};
+use spec::{DataPaths, Launch};
 
 use crate::{
     exits::ExitFacts,
@@ -22,7 +22,7 @@ const RECORD_VERSION: u32 = 1;
 
 /// The instructions from which a shim starts a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ShimOrder {
+pub struct ShimConfig {
     pub node: String,
     /// Run number. It only increases, and ties the order to its run and exit records.
     pub run: u64,
@@ -39,7 +39,7 @@ pub struct ShimOrder {
     pub skips_initial_check: bool,
 }
 
-impl ShimOrder {
+impl ShimConfig {
     /// The launch with [`Self::skips_initial_check`] applied.
     pub(crate) fn effective_launch(&self) -> Launch {
         let mut launch = self.launch.clone();
@@ -54,8 +54,8 @@ impl ShimOrder {
     }
 
     #[must_use]
-    pub fn place(&self) -> DataPlace {
-        DataPlace { data_dir: self.data_dir.clone(), wal_dir: self.wal_dir.clone() }
+    pub fn paths(&self) -> DataPaths {
+        DataPaths { data_dir: self.data_dir.clone(), wal_dir: self.wal_dir.clone() }
     }
 }
 
@@ -73,7 +73,7 @@ pub struct LogFile {
 /// The record of a started node, written by its shim immediately after the spawn.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunRecord {
-    /// The [`ShimOrder::run`] that was started.
+    /// The [`ShimConfig::run`] that was started.
     pub run: u64,
     pub shim: ProcessId,
     /// The node's process.
@@ -95,15 +95,15 @@ pub struct RunRecord {
 
 impl RunRecord {
     #[must_use]
-    pub fn place(&self) -> DataPlace {
-        DataPlace { data_dir: self.data_dir.clone(), wal_dir: self.wal_dir.clone() }
+    pub fn paths(&self) -> DataPaths {
+        DataPaths { data_dir: self.data_dir.clone(), wal_dir: self.wal_dir.clone() }
     }
 }
 
 /// The record of a node's exit, written by its shim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitRecord {
-    /// The [`ShimOrder::run`] that exited.
+    /// The [`ShimConfig::run`] that exited.
     pub run: u64,
     pub code: Option<i32>,
     pub signal: Option<i32>,
@@ -237,7 +237,7 @@ impl NodeDir {
     }
 
     #[must_use]
-    pub fn read_order(&self, disk: &dyn Disk) -> Record<ShimOrder> {
+    pub fn read_config(&self, disk: &dyn Disk) -> Record<ShimConfig> {
         self.read(disk, "order")
     }
 
@@ -253,8 +253,8 @@ impl NodeDir {
         self.read(disk, "exit")
     }
 
-    pub fn write_order(&self, disk: &dyn Disk, order: &ShimOrder) -> anyhow::Result<()> {
-        self.write(disk, "order", order)
+    pub fn write_config(&self, disk: &dyn Disk, config: &ShimConfig) -> anyhow::Result<()> {
+        self.write(disk, "order", config)
     }
 
     pub fn write_run(&self, disk: &dyn Disk, run: &RunRecord) -> anyhow::Result<()> {

@@ -32,10 +32,10 @@ use nix::{
 
 use crate::{
     child::{self, Account},
-    folders::{give, make_private},
+    dirs::{give, make_private},
     logfile::RotatingLog,
     process::{FileStamp, ProcessId, bundles_digest, oom_kills},
-    record::{ExitRecord, NodeDir, Record, RunRecord, ShimOrder, StopRecord},
+    record::{ExitRecord, NodeDir, Record, RunRecord, ShimConfig, StopRecord},
 };
 
 /// Poll interval on kernels without pidfd.
@@ -60,22 +60,22 @@ pub struct ShimArguments {
 pub fn run(arguments: ShimArguments, disk: &dyn Disk, clock: &dyn Clock) -> Result<()> {
     let dir = NodeDir::at(arguments.dir);
     let _lock = disk.lock(&dir.lock()).context("another shim is running for this node")?;
-    let Record::Known(order) = dir.read_order(disk) else {
+    let Record::Known(config) = dir.read_config(disk) else {
         bail!("cannot read the start configuration in {}", dir.root().display());
     };
-    let mut asked = SigSet::empty();
+    let mut requested = SigSet::empty();
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGPIPE] {
-        asked.add(signal);
+        requested.add(signal);
     }
-    asked.thread_block()?;
-    let signals = SignalFd::with_flags(&asked, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
-    let log = RotatingLog::open(disk, order.log.clone()).context("open the node's log")?;
+    requested.thread_block()?;
+    let signals = SignalFd::with_flags(&requested, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
+    let log = RotatingLog::open(disk, config.log.clone()).context("open the node's log")?;
     let oom_kills_before = oom_kills();
     let started = clock.now();
-    let begun =
-        if arguments.adopt { take_over(&dir, disk) } else { start(&dir, &order, disk, clock) };
-    let shim = Shim { dir: &dir, order: &order, disk, clock, log, started, oom_kills_before };
-    match begun {
+    let started_at =
+        if arguments.adopt { take_over(&dir, disk) } else { start(&dir, &config, disk, clock) };
+    let shim = Shim { dir: &dir, config: &config, disk, clock, log, started, oom_kills_before };
+    match started_at {
         Ok(node) => shim.watch(node, &signals),
         Err(error) if arguments.adopt => Err(error),
         Err(error) => {
@@ -92,14 +92,14 @@ struct Node {
     output: Option<File>,
 }
 
-fn start(dir: &NodeDir, order: &ShimOrder, disk: &dyn Disk, clock: &dyn Clock) -> Result<Node> {
+fn start(dir: &NodeDir, config: &ShimConfig, disk: &dyn Disk, clock: &dyn Clock) -> Result<Node> {
     // R3: the agent removes the guard before it orders a start, so this order predates a fence.
-    let guard = order.data_dir.join(disk::GUARD);
+    let guard = config.data_dir.join(disk::GUARD);
     if guard.is_file() {
         bail!("the member is fenced by a recovery: {} exists", guard.display());
     }
-    let account = order.launch.user.as_deref().map(Account::find).transpose()?;
-    prepare_folders(order, disk, account.as_ref())?;
+    let account = config.launch.user.as_deref().map(Account::find).transpose()?;
+    prepare_dirs(config, disk, account.as_ref())?;
     let pipe = dir.output();
     if disk.exists(&pipe)? {
         disk.remove_file(&pipe)?;
@@ -110,10 +110,10 @@ fn start(dir: &NodeDir, order: &ShimOrder, disk: &dyn Disk, clock: &dyn Clock) -
     let writer = OpenOptions::new().read(true).write(true).open(&pipe)?;
     // Stamp before the spawn: a concurrent replacement then causes a needless restart instead of a
     // missed one.
-    let binary = FileStamp::of(&order.launch.binary);
-    let bundles = bundles_digest(&order.launch);
+    let binary = FileStamp::of(&config.launch.binary);
+    let bundles = bundles_digest(&config.launch);
     let launch =
-        crate::translation::for_binary(order.effective_launch(), account.as_ref(), clock, &writer);
+        crate::translation::for_binary(config.effective_launch(), account.as_ref(), clock, &writer);
     let child = child::spawn_node(&launch, account, &writer)?;
     drop(writer);
     let mut node = Node {
@@ -125,15 +125,15 @@ fn start(dir: &NodeDir, order: &ShimOrder, disk: &dyn Disk, clock: &dyn Clock) -
     node.pidfd = open_pidfd(&node.process);
     let recorded = own_process().and_then(|shim| {
         let record = RunRecord {
-            run: order.run,
+            run: config.run,
             shim,
             process: node.process.clone(),
-            launch: order.launch.clone(),
-            digest: order.launch.digest(),
+            launch: config.launch.clone(),
+            digest: config.launch.digest(),
             binary,
             bundles,
-            data_dir: order.data_dir.clone(),
-            wal_dir: order.wal_dir.clone(),
+            data_dir: config.data_dir.clone(),
+            wal_dir: config.wal_dir.clone(),
             started_at_ms: base::unix_ms(clock.wall()),
         };
         dir.write_run(disk, &record)
@@ -150,22 +150,22 @@ fn own_process() -> Result<ProcessId> {
     Ok(ProcessId::of(i32::try_from(std::process::id())?)?)
 }
 
-fn prepare_folders(order: &ShimOrder, disk: &dyn Disk, account: Option<&Account>) -> Result<()> {
+fn prepare_dirs(config: &ShimConfig, disk: &dyn Disk, account: Option<&Account>) -> Result<()> {
     let is_root = nix::unistd::Uid::effective().is_root();
-    for folder in std::iter::once(&order.data_dir).chain(&order.wal_dir) {
-        let is_new = !disk.exists(folder)?;
+    for dir in std::iter::once(&config.data_dir).chain(&config.wal_dir) {
+        let is_new = !disk.exists(dir)?;
         if is_new {
-            make_private(disk, folder).with_context(|| format!("create {}", folder.display()))?;
+            make_private(disk, dir).with_context(|| format!("create {}", dir.display()))?;
         }
         // Without root the spawn itself fails, with a clearer message.
         let Some(account) = account.filter(|account| is_root && !account.is_own()) else {
             continue;
         };
         // The node may have run as another user before.
-        if !give(folder, account)? && is_new {
+        if !give(dir, account)? && is_new {
             // The path crosses an untrusted symlink, so change only the directory that was just
             // created.
-            account.chown(folder)?;
+            account.chown(dir)?;
         }
     }
     Ok(())
@@ -205,7 +205,7 @@ struct End {
 
 struct Shim<'a> {
     dir: &'a NodeDir,
-    order: &'a ShimOrder,
+    config: &'a ShimConfig,
     disk: &'a dyn Disk,
     clock: &'a dyn Clock,
     log: RotatingLog<'a>,
@@ -233,8 +233,8 @@ impl Shim<'_> {
                     continue;
                 }
                 if matches!(stop, Stop::NotAsked) {
-                    let patience = Duration::from_millis(self.order.stop_timeout_ms);
-                    stop = Stop::Until(self.clock.now() + patience);
+                    let timeout = Duration::from_millis(self.config.stop_timeout_ms);
+                    stop = Stop::Until(self.clock.now() + timeout);
                     ignore_gone(node.process.signal(Signal::SIGTERM))?;
                 }
             }
@@ -261,15 +261,15 @@ impl Shim<'_> {
     }
 
     fn wait(&self, node: &Node, signals: &SignalFd, stop: Stop) -> Result<()> {
-        let mut patience = POLL_MAX;
+        let mut timeout = POLL_MAX;
         if let Stop::Until(deadline) = stop {
-            patience = patience.min(deadline.saturating_duration_since(self.clock.now()));
+            timeout = timeout.min(deadline.saturating_duration_since(self.clock.now()));
         }
         if node.pidfd.is_none() {
-            patience = patience.min(POLL_WITHOUT_PIDFD);
+            timeout = timeout.min(POLL_WITHOUT_PIDFD);
         }
         // One millisecond more: poll rounds down, and waking early would only spin.
-        let millis = u16::try_from(patience.as_millis().saturating_add(1)).unwrap_or(u16::MAX);
+        let millis = u16::try_from(timeout.as_millis().saturating_add(1)).unwrap_or(u16::MAX);
         let watched: Vec<BorrowedFd<'_>> = std::iter::once(signals.as_fd())
             .chain(node.pidfd.as_ref().map(AsFd::as_fd))
             .chain(node.output.as_ref().map(AsFd::as_fd))
@@ -300,13 +300,13 @@ impl Shim<'_> {
             self.oom_kills_before.zip(oom_kills()).is_some_and(|(before, after)| after > before);
         let lasted = self.clock.now().saturating_duration_since(self.started);
         let record = ExitRecord {
-            run: self.order.run,
+            run: self.config.run,
             code: end.status.and_then(|status| status.code()),
             signal: end.status.and_then(|status| status.signal()),
             spawn_error: end.spawn_error,
             stop: end.stop,
             oom_counter_rose,
-            free_bytes: self.disk.free_bytes(&self.order.data_dir).ok(),
+            free_bytes: self.disk.free_bytes(&self.config.data_dir).ok(),
             lasted_ms: base::millis(lasted),
             ended_at_ms: base::unix_ms(self.clock.wall()),
             tail: self.log.tail(),

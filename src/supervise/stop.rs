@@ -15,7 +15,7 @@ use crate::{
     exits::RestartLimits,
     policy::{RestartPolicy, RestartRefusal},
     process::data_dir_owner,
-    record::{NodeDir, Record, ShimOrder},
+    record::{NodeDir, Record, ShimConfig},
     state::{Phase, left_behind},
     supervisor::{RecordedRuns, Supervisor, SupervisorContext},
 };
@@ -28,15 +28,15 @@ impl RestartPolicy for StopOnly {
         RestartLimits::default()
     }
 
-    fn restart_order(&self, _last: &ShimOrder) -> Result<ShimOrder, RestartRefusal> {
+    fn restart_config(&self, _last: &ShimConfig) -> Result<ShimConfig, RestartRefusal> {
         Err("the host's service is stopping".into())
     }
 
-    fn is_wanted(&self, _node: &str) -> bool {
+    fn is_desired(&self, _node: &str) -> bool {
         false
     }
 
-    fn is_data_missing(&self, _: &ShimOrder) -> bool {
+    fn is_data_missing(&self, _: &ShimConfig) -> bool {
         false
     }
 
@@ -86,8 +86,8 @@ fn node_dirs(state_dir: &Path, disk: &dyn Disk) -> io::Result<Vec<(String, NodeD
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         items => items?,
     };
-    let folders = items.into_iter().filter(|item| item.is_dir);
-    Ok(folders.map(|item| (item.name, NodeDir::at(item.path))).collect())
+    let dirs = items.into_iter().filter(|item| item.is_dir);
+    Ok(dirs.map(|item| (item.name, NodeDir::at(item.path))).collect())
 }
 
 /// Stops the nodes that an agent left running, and returns a message for each failure. Uses only
@@ -126,8 +126,8 @@ pub async fn stop_left(
         let node = Supervisor::begin(name.clone(), RecordedRuns::default(), context.clone());
         let mut state = node.state();
         // This fails only if the supervisor has exited, and then the stop reports that.
-        let looked = state.wait_for(|state| state.is_looked_at).await;
-        match looked.map(|state| state.phase.clone()) {
+        let inspected = state.wait_for(|state| state.is_looked_at).await;
+        match inspected.map(|state| state.phase.clone()) {
             Ok(Phase::Unknown { reason }) => {
                 failures.push(StopFailure { node: name.clone(), reason });
             }

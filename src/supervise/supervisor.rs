@@ -29,7 +29,7 @@ use crate::{
     exits::RestartHistory,
     policy::RestartPolicy,
     process::ProcessWatch,
-    record::{NodeDir, RunRecord, ShimOrder},
+    record::{NodeDir, RunRecord, ShimConfig},
     state::{NodeEvent, NodeState, Phase},
 };
 
@@ -69,7 +69,7 @@ pub struct RecordedRuns {
 type Answer = oneshot::Sender<Result<(), SupervisorError>>;
 
 enum Command {
-    Start { order: Box<ShimOrder>, answer: Answer },
+    Start { config: Box<ShimConfig>, answer: Answer },
     Stop { answer: Answer },
     RetryNow { answer: Answer },
 }
@@ -121,8 +121,8 @@ impl Supervisor {
 
     /// Starts the node, and returns once its process is running and recorded. Succeeds if it is
     /// running already.
-    pub async fn start(&self, order: ShimOrder) -> Result<(), SupervisorError> {
-        self.ask(|answer| Command::Start { order: Box::new(order), answer }).await
+    pub async fn start(&self, config: ShimConfig) -> Result<(), SupervisorError> {
+        self.ask(|answer| Command::Start { config: Box::new(config), answer }).await
     }
 
     /// Stops the node gracefully, and returns once it has exited.
@@ -160,7 +160,7 @@ enum Live {
     },
     Pausing {
         until: tokio::time::Instant,
-        order: Box<ShimOrder>,
+        config: Box<ShimConfig>,
     },
     /// The node's state is unknown, and is checked again at `until`.
     Unknown {
@@ -194,29 +194,29 @@ impl Task {
         self.adopt().await;
         self.publish.send_modify(|state| state.is_looked_at = true);
         loop {
-            let happened = match &self.live {
-                Live::Idle => Happened::from_command(inbox.recv().await),
+            let event = match &self.live {
+                Live::Idle => Event::from_command(inbox.recv().await),
                 Live::Watching { watch, .. } => tokio::select! {
-                    command = inbox.recv() => Happened::from_command(command),
-                    () = watch.ended() => Happened::ShimEnded,
+                    command = inbox.recv() => Event::from_command(command),
+                    () = watch.ended() => Event::ShimEnded,
                 },
                 Live::Pausing { until, .. } => tokio::select! {
-                    command = inbox.recv() => Happened::from_command(command),
-                    () = tokio::time::sleep_until(*until) => Happened::PauseOver,
+                    command = inbox.recv() => Event::from_command(command),
+                    () = tokio::time::sleep_until(*until) => Event::PauseOver,
                 },
                 Live::Unknown { until } => tokio::select! {
-                    command = inbox.recv() => Happened::from_command(command),
-                    () = tokio::time::sleep_until(*until) => Happened::RecheckDue,
+                    command = inbox.recv() => Event::from_command(command),
+                    () = tokio::time::sleep_until(*until) => Event::RecheckDue,
                 },
             };
-            match happened {
-                Happened::HandlesGone => return,
-                Happened::Command(Command::Start { order, answer }) => {
-                    let started = self.on_start(*order).await;
+            match event {
+                Event::HandlesGone => return,
+                Event::Command(Command::Start { config, answer }) => {
+                    let started = self.on_start(*config).await;
                     answer.send(started).unwrap_or_default();
                 }
-                Happened::Command(Command::Stop { answer }) => self.on_stop(answer),
-                Happened::Command(Command::RetryNow { answer }) => {
+                Event::Command(Command::Stop { answer }) => self.on_stop(answer),
+                Event::Command(Command::RetryNow { answer }) => {
                     match self.live {
                         Live::Pausing { .. } => {
                             self.history.forget();
@@ -227,14 +227,14 @@ impl Task {
                     }
                     answer.send(Ok(())).unwrap_or_default();
                 }
-                Happened::ShimEnded => self.on_shim_end().await,
-                Happened::PauseOver => self.on_pause_over().await,
-                Happened::RecheckDue => self.adopt().await,
+                Event::ShimEnded => self.on_shim_end().await,
+                Event::PauseOver => self.on_pause_over().await,
+                Event::RecheckDue => self.adopt().await,
             }
         }
     }
 
-    async fn on_start(&mut self, order: ShimOrder) -> Result<(), SupervisorError> {
+    async fn on_start(&mut self, config: ShimConfig) -> Result<(), SupervisorError> {
         self.dir.keep(&*self.context.disk).map_err(SupervisorError::ClearReleased)?;
         if matches!(self.live, Live::Unknown { .. }) {
             self.adopt().await;
@@ -248,7 +248,7 @@ impl Task {
         }
         self.history.forget();
         self.publish.send_modify(|state| state.restarts = 0);
-        self.launch(order).await
+        self.launch(config).await
     }
 
     fn on_stop(&mut self, answer: Answer) {
@@ -315,7 +315,7 @@ impl Task {
     }
 }
 
-enum Happened {
+enum Event {
     HandlesGone,
     RecheckDue,
     Command(Command),
@@ -323,7 +323,7 @@ enum Happened {
     PauseOver,
 }
 
-impl Happened {
+impl Event {
     fn from_command(command: Option<Command>) -> Self {
         command.map_or(Self::HandlesGone, Self::Command)
     }

@@ -34,9 +34,9 @@ pub const KEY_FILE: &str = "ca-key.pem";
 /// The names that every host's certificates are also valid for.
 pub const LOOPBACK: [&str; 3] = ["127.0.0.1", "::1", "localhost"];
 /// The lifetime of a CA: ten years.
-pub const AUTHORITY_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
+pub const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 /// The default lifetime of other certificates: one year.
-pub const LEAF_LIFE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+pub const LEAF_LIFETIME: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// The intended use of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,7 +62,7 @@ pub struct Request {
     pub hosts: Vec<String>,
     pub purpose: Purpose,
     /// The validity period, counted from now.
-    pub life: Duration,
+    pub lifetime: Duration,
 }
 
 /// A certificate and its key, as PEM.
@@ -107,7 +107,7 @@ impl Authority {
     /// [`TlsError::Issue`].
     pub fn create(name: &str, now: SystemTime) -> Result<Self, TlsError> {
         let key = KeyPair::generate()?;
-        let mut params = params(name, now, AUTHORITY_LIFE)?;
+        let mut params = params(name, now, AUTHORITY_LIFETIME)?;
         // One level of intermediates: the hosts' issuers.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -119,8 +119,8 @@ impl Authority {
     ///
     /// # Errors
     /// Fails if a file is missing or invalid, or if the key does not match the certificate.
-    pub fn load(folder: &Path) -> Result<Self, TlsError> {
-        let (bundle, key_file) = (folder.join(BUNDLE_FILE), folder.join(KEY_FILE));
+    pub fn load(dir: &Path) -> Result<Self, TlsError> {
+        let (bundle, key_file) = (dir.join(BUNDLE_FILE), dir.join(KEY_FILE));
         let mut all =
             pem::certificates(&bundle)?.into_iter().map(|der| pem::certificate_text(&der));
         let certificate =
@@ -152,11 +152,11 @@ impl Authority {
     ///
     /// # Errors
     /// [`TlsError::Write`].
-    pub fn save(&self, disk: &dyn Disk, folder: &Path) -> Result<(), TlsError> {
-        let made = disk.create_dir_all(folder);
-        made.map_err(|source| TlsError::Write { file: folder.to_owned(), source })?;
-        write(disk, &folder.join(KEY_FILE), &self.key)?;
-        write(disk, &folder.join(BUNDLE_FILE), &self.bundle())
+    pub fn save(&self, disk: &dyn Disk, dir: &Path) -> Result<(), TlsError> {
+        let made = disk.create_dir_all(dir);
+        made.map_err(|source| TlsError::Write { file: dir.to_owned(), source })?;
+        write(disk, &dir.join(KEY_FILE), &self.key)?;
+        write(disk, &dir.join(BUNDLE_FILE), &self.bundle())
     }
 
     /// Returns the PEM bundle that all hosts must trust: this CA, followed by the earlier ones.
@@ -283,7 +283,7 @@ pub(crate) fn leaf_params(
     request: &Request,
     now: SystemTime,
 ) -> Result<CertificateParams, TlsError> {
-    let mut params = params(&request.common_name, now, request.life)?;
+    let mut params = params(&request.common_name, now, request.lifetime)?;
     params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -333,7 +333,7 @@ fn uris(purpose: &Purpose) -> Vec<String> {
 pub(crate) fn params(
     common_name: &str,
     now: SystemTime,
-    life: Duration,
+    lifetime: Duration,
 ) -> Result<CertificateParams, TlsError> {
     let mut params = CertificateParams::new(Vec::new())?;
     params.distinguished_name = DistinguishedName::new();
@@ -344,7 +344,7 @@ pub(crate) fn params(
         params.distinguished_name.push(DnType::CommonName, common_name);
     }
     params.not_before = OffsetDateTime::from(now - BACKDATED);
-    params.not_after = OffsetDateTime::from(now + life);
+    params.not_after = OffsetDateTime::from(now + lifetime);
     Ok(params)
 }
 

@@ -134,7 +134,7 @@ impl Certificate {
 
     /// Returns the lifetime of a certificate that the manager issued, without the backdating.
     #[must_use]
-    pub fn life(&self) -> Duration {
+    pub fn lifetime(&self) -> Duration {
         self.not_after.duration_since(self.not_before).unwrap_or_default().saturating_sub(BACKDATED)
     }
 
@@ -142,7 +142,7 @@ impl Certificate {
     /// long ago.
     #[must_use]
     pub fn is_overdue(&self, now: SystemTime) -> bool {
-        now + RENEW_BEFORE.min(self.life() / 4) >= self.not_after
+        now + RENEW_BEFORE.min(self.lifetime() / 4) >= self.not_after
     }
 
     /// DNS names and IP addresses, as text.
@@ -179,8 +179,8 @@ impl Certificate {
     /// Returns the time to renew the certificate: two thirds through its lifetime.
     #[must_use]
     pub fn renew_at(&self) -> SystemTime {
-        let life = self.not_after.duration_since(self.not_before).unwrap_or_default();
-        self.not_before + life * 2 / 3
+        let lifetime = self.not_after.duration_since(self.not_before).unwrap_or_default();
+        self.not_before + lifetime * 2 / 3
     }
 }
 

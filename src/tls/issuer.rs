@@ -38,7 +38,7 @@ pub const CRL_FILE: &str = "crl.der";
 /// The keys that nodes read. All other keys belong to the agent alone.
 pub const NODE_KEYS: [&str; 2] = ["server-key.pem", "peer-key.pem"];
 /// The default lifetime of the certificates that an issuer signs: 90 days.
-pub const DEFAULT_LIFE: Duration = Duration::from_secs(90 * 24 * 60 * 60);
+pub const DEFAULT_LIFETIME: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 
 /// Serializes changes, because an agent renews and installs from different tasks.
 static CHANGING: Mutex<()> = Mutex::new(());
@@ -61,7 +61,7 @@ pub fn request(disk: &dyn Disk, host_dir: &Path) -> Result<String, TlsError> {
 }
 
 /// Validates and stores the signed issuer and the CA bundle, then issues the host's four key pairs
-/// with the lifetime `life`. `agent.pem` is written last. Idempotent.
+/// with the lifetime `lifetime`. `agent.pem` is written last. Idempotent.
 ///
 /// # Errors
 /// Nothing changes if the issuer is not for `host`, not for the requested key, or not signed by a
@@ -72,7 +72,7 @@ pub fn install(
     host: &str,
     issuer: &str,
     bundle: &str,
-    life: Duration,
+    lifetime: Duration,
     now: SystemTime,
 ) -> Result<(), TlsError> {
     let _changing = CHANGING.lock();
@@ -92,7 +92,7 @@ pub fn install(
     revoked::extend_list(disk, &host_dir.join(CRL_FILE), &[], now)?;
     host_files::write(disk, &file, &signer.text, Access::Public)?;
     promote_next_key(disk, host_dir)?;
-    signer.renew(disk, host_dir, Some(life), now).map(drop)
+    signer.renew(disk, host_dir, Some(lifetime), now).map(drop)
 }
 
 /// The certificate of the host's issuer, or `None` if the host has none.
@@ -113,7 +113,7 @@ pub fn installed(host_dir: &Path) -> Result<Option<Certificate>, TlsError> {
 }
 
 /// Replaces each certificate that is missing, unusable or past half of its lifetime, and returns
-/// the files written. Without `life`, each keeps its lifetime.
+/// the files written. Without `lifetime`, each keeps its lifetime.
 ///
 /// A routine renewal keeps the key, so that one atomic rename completes it. etcd reads both files
 /// at every handshake, and could otherwise see a pair that does not match.
@@ -123,7 +123,7 @@ pub fn installed(host_dir: &Path) -> Result<Option<Certificate>, TlsError> {
 pub fn renew(
     disk: &dyn Disk,
     host_dir: &Path,
-    life: Option<Duration>,
+    lifetime: Option<Duration>,
     now: SystemTime,
 ) -> Result<Vec<PathBuf>, TlsError> {
     let _changing = CHANGING.lock();
@@ -133,7 +133,7 @@ pub fn renew(
     if !is_for(&der, &key) {
         return Err(TlsError::KeyMismatch { certificate: file, key: key_file });
     }
-    Signer::new(&file, &der, key)?.renew(disk, host_dir, life, now)
+    Signer::new(&file, &der, key)?.renew(disk, host_dir, lifetime, now)
 }
 
 /// Replaces the host's CA bundle.
@@ -176,12 +176,12 @@ pub fn revoked_serials(host_dir: &Path) -> Vec<String> {
     revoked::Revoked::load(&host_dir.join(CRL_FILE)).unwrap_or_default().serials()
 }
 
-/// Whether a certificate must be replaced to keep the lifetime `life`.
-fn is_due(certificate: &Certificate, life: Duration, now: SystemTime) -> bool {
+/// Whether a certificate must be replaced to keep the lifetime `lifetime`.
+fn is_due(certificate: &Certificate, lifetime: Duration, now: SystemTime) -> bool {
     let left = certificate.not_after.duration_since(now).unwrap_or_default();
     now < certificate.not_before
-        || left <= life / 2
-        || certificate.life().as_secs() != life.as_secs()
+        || left <= lifetime / 2
+        || certificate.lifetime().as_secs() != lifetime.as_secs()
 }
 
 /// An issuer with its key.
@@ -205,12 +205,12 @@ impl Signer {
 
     /// The host's certificates by file stem. All carry the host's names: Go before 1.15 rejects a
     /// certificate without any under a CA with name constraints.
-    fn requests(&self, life: Duration) -> [(&'static str, Request); 4] {
+    fn requests(&self, lifetime: Duration) -> [(&'static str, Request); 4] {
         let request = |common_name: &str, purpose| Request {
             common_name: common_name.to_owned(),
             hosts: self.certificate.names(),
             purpose,
-            life,
+            lifetime,
         };
         [
             ("server", request(&self.host, Purpose::Server)),
@@ -233,7 +233,7 @@ impl Signer {
 
     /// Checks that `bundle` accepts a certificate from this issuer.
     fn verify(&self, bundle: &str, now: SystemTime) -> Result<(), TlsError> {
-        let [.., (_, request)] = self.requests(DEFAULT_LIFE);
+        let [.., (_, request)] = self.requests(DEFAULT_LIFETIME);
         let sample = self.sign(&request, &KeyPair::generate()?, now)?;
         let chain: Vec<_> = CertificateDer::pem_slice_iter(sample.as_bytes()).flatten().collect();
         check::against_text(&chain, bundle, Usage::Both, now)
@@ -244,11 +244,11 @@ impl Signer {
         &self,
         disk: &dyn Disk,
         host_dir: &Path,
-        life: Option<Duration>,
+        lifetime: Option<Duration>,
         now: SystemTime,
     ) -> Result<Vec<PathBuf>, TlsError> {
         let mut written = Vec::new();
-        for (stem, mut request) in self.requests(life.unwrap_or(DEFAULT_LIFE)) {
+        for (stem, mut request) in self.requests(lifetime.unwrap_or(DEFAULT_LIFETIME)) {
             let key_name = format!("{stem}-key.pem");
             let files = CertificateFiles {
                 certificate: host_dir.join(format!("{stem}.pem")),
@@ -257,8 +257,8 @@ impl Signer {
             let chain = authority::inspect(&files.certificate).unwrap_or_default();
             let is_ours = chain.get(1) == Some(&self.certificate) && check::is_pair(&files);
             if is_ours {
-                request.life = life.unwrap_or_else(|| chain[0].life());
-                if !is_due(&chain[0], request.life, now) {
+                request.lifetime = lifetime.unwrap_or_else(|| chain[0].lifetime());
+                if !is_due(&chain[0], request.lifetime, now) {
                     continue;
                 }
                 let text = self.sign(&request, &load_key(&files.key)?, now)?;

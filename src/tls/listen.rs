@@ -12,9 +12,9 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 const BACKLOG: u32 = 1024;
 
 /// Binds a listener. As in Go, `0.0.0.0` also covers IPv6 if the host supports it.
-pub fn listen(place: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
-    if place.ip() == IpAddr::V4(Ipv4Addr::UNSPECIFIED) {
-        let all = SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), place.port());
+pub fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
+    if address.ip() == IpAddr::V4(Ipv4Addr::UNSPECIFIED) {
+        let all = SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), address.port());
         let is_final = |error: &io::Error| {
             matches!(error.kind(), io::ErrorKind::AddrInUse | io::ErrorKind::PermissionDenied)
         };
@@ -24,12 +24,12 @@ pub fn listen(place: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
             bound => return bound,
         }
     }
-    bind(place, reuse_port)
+    bind(address, reuse_port)
 }
 
-fn bind(place: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
-    let socket = if place.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    if place.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED) {
+fn bind(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if address.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED) {
         SockRef::from(&socket).set_only_v6(false)?;
     }
     // Go always sets this. Without it, a restart would wait for old connections to time out.
@@ -37,7 +37,7 @@ fn bind(place: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     if reuse_port {
         socket.set_reuseport(true)?;
     }
-    socket.bind(place)?;
+    socket.bind(address)?;
     socket.listen(BACKLOG)
 }
 

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::{net::TcpStream, sync::watch, task::JoinSet, time::timeout};
 
 /// How long a caller that has an earlier result waits for the current one.
-const PATIENCE: Duration = Duration::from_millis(100);
+const TIMEOUT: Duration = Duration::from_millis(100);
 /// The head start of each address of a host over the next (RFC 8305).
 const HEAD_START: Duration = Duration::from_millis(250);
 const REMEMBERED_MAX: usize = 1024;
@@ -100,7 +100,7 @@ impl<K: Ord + Clone + Send + 'static, V: Clone + Send + Sync + 'static> Cache<K,
 
     async fn get(&self, key: K) -> io::Result<V> {
         let mut entry = self.refresh(key)?;
-        let limit = if entry.borrow().last.is_ok() { PATIENCE } else { Duration::MAX };
+        let limit = if entry.borrow().last.is_ok() { TIMEOUT } else { Duration::MAX };
         drop(timeout(limit, entry.wait_for(|it| !it.is_pending)).await);
         entry.borrow().last.clone().map_err(|error| io::Error::new(error.kind(), error))
     }
@@ -167,13 +167,13 @@ mod tests {
             RESPONDED.wait_while(&mut response, |it| it.is_none());
             response.take().unwrap()
         });
-        timeout(PATIENCE * 2, cache.get(())).await.unwrap_err();
+        timeout(TIMEOUT * 2, cache.get(())).await.unwrap_err();
         for (response, expected) in [(Ok(1), 1), (Ok(2), 2), (Err(EAI_AGAIN), 2)] {
             respond(&cache, response).await;
             assert_eq!(cache.get(()).await.unwrap(), expected);
         }
         respond(&cache, Err(EAI_NONAME)).await;
-        timeout(PATIENCE * 2, cache.get(())).await.unwrap_err();
+        timeout(TIMEOUT * 2, cache.get(())).await.unwrap_err();
     }
 
     #[tokio::test]

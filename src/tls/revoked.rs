@@ -8,7 +8,7 @@ use rcgen::{CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair, Revok
 use x509_parser::{prelude::FromDer, revocation_list::CertificateRevocationList};
 
 use crate::{
-    authority::{self, AUTHORITY_LIFE},
+    authority::{self, AUTHORITY_LIFETIME},
     certificate::significant,
     error::TlsError,
     host_files::{self, Access},
@@ -64,13 +64,13 @@ pub(crate) fn extend_list(
     };
     let params = CertificateRevocationListParams {
         this_update: now.into(),
-        next_update: (now + AUTHORITY_LIFE).into(),
+        next_update: (now + AUTHORITY_LIFETIME).into(),
         crl_number: (u64::try_from(list.0.len()).unwrap_or_default() + 1).into(),
         issuing_distribution_point: None,
         revoked_certs: list.0.iter().map(entry).collect(),
         key_identifier_method: KeyIdMethod::Sha256,
     };
-    let signer = authority::params("etcd-manager agent", now, AUTHORITY_LIFE)?;
+    let signer = authority::params("etcd-manager agent", now, AUTHORITY_LIFETIME)?;
     let signed = params.signed_by(&Issuer::new(signer, KeyPair::generate()?))?;
     host_files::write_bytes(disk, file, signed.der(), Access::Public)?;
     Ok(true)

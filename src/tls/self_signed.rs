@@ -21,20 +21,19 @@ use crate::{
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// Returns `cert.pem` and `key.pem` (etcd's names) in `folder`, generating them if they are missing
+/// Returns `cert.pem` and `key.pem` (etcd's names) in `dir`, generating them if they are missing
 /// or expired. `hosts` are the listeners' hosts, and `years` is `--self-signed-cert-validity`.
 ///
 /// # Errors
 /// Fails if `years` is 0, the directory is not writable or an existing certificate cannot be read.
 pub fn ensure(
     disk: &dyn Disk,
-    folder: &Path,
+    dir: &Path,
     hosts: &[String],
     years: u32,
     now: SystemTime,
 ) -> Result<CertificateFiles, TlsError> {
-    let files =
-        CertificateFiles { certificate: folder.join("cert.pem"), key: folder.join("key.pem") };
+    let files = CertificateFiles { certificate: dir.join("cert.pem"), key: dir.join("key.pem") };
     if years == 0 {
         return Err(TlsError::Settings(
             "selfSignedCertValidity is invalid,it should be greater than 0".to_owned(),
@@ -52,8 +51,8 @@ pub fn ensure(
         tracing::warn!(file = %files.certificate.display(), "the generated certificate has expired; generating a new one");
     }
     let issued = make(hosts, years, now)?;
-    let made = disk.create_dir_all(folder);
-    made.map_err(|source| TlsError::Write { file: folder.to_owned(), source })?;
+    let made = disk.create_dir_all(dir);
+    made.map_err(|source| TlsError::Write { file: dir.to_owned(), source })?;
     issued.save(disk, &files.certificate, &files.key)?;
     tracing::warn!(certificate = %files.certificate.display(), "automatically generated certificates");
     Ok(files)

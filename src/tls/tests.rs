@@ -32,7 +32,7 @@ use crate::{
 
 /// A directory with a CA and the certificates that it issued.
 struct Pki {
-    folder: TempDir,
+    dir: TempDir,
     authority: Authority,
 }
 
@@ -56,14 +56,14 @@ impl Pki {
     }
 
     fn named(name: &str) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let authority = Authority::create(name, now()).unwrap();
-        put(&folder.path().join("ca.pem"), &authority.bundle());
-        Self { folder, authority }
+        put(&dir.path().join("ca.pem"), &authority.bundle());
+        Self { dir, authority }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     fn bundle(&self) -> PathBuf {
@@ -85,7 +85,7 @@ impl Pki {
             common_name: name.to_owned(),
             hosts: hosts.iter().map(|host| (*host).to_owned()).collect(),
             purpose,
-            life: Duration::from_secs(3600),
+            lifetime: Duration::from_secs(3600),
         };
         let issued = self.authority.issue(&request, at).unwrap();
         let files = CertificateFiles {

@@ -138,9 +138,9 @@ impl Frames {
         let window_end = self.window_at + widen(self.window.len());
         if offset < self.window_at || offset + widen(count) > window_end {
             let left = usize::try_from(self.len.saturating_sub(offset)).unwrap_or(WINDOW_BYTES);
-            let wanted = count.max(WINDOW_BYTES.min(left));
-            if self.window.len() != wanted {
-                self.window = vec![0; wanted];
+            let desired = count.max(WINDOW_BYTES.min(left));
+            if self.window.len() != desired {
+                self.window = vec![0; desired];
             }
             let filled = self.file.read_at(&mut self.window, offset)?;
             self.window.truncate(filled);

@@ -26,7 +26,7 @@ const FILLING: &str = "filling.tmp";
 const EMPTY: &str = "empty.tmp";
 /// Zeroes are written and synced in chunks of this size, so that the log's own syncs are not
 /// delayed for long.
-const PIECE_BYTES: usize = 1024 * 1024;
+const CHUNK_BYTES: usize = 1024 * 1024;
 
 /// Prepares the next segment.
 #[derive(Debug)]
@@ -169,14 +169,14 @@ impl Job {
         let path = self.filling();
         let file = self.open()?;
         let failed = |error| io_error("zero-fill", &path)(error);
-        let zeroes = vec![0; PIECE_BYTES];
+        let zeroes = vec![0; CHUNK_BYTES];
         let mut done = 0;
         while done < self.bytes && !stop.load(Ordering::Relaxed) {
-            let left = usize::try_from(self.bytes - done).unwrap_or(PIECE_BYTES);
-            let piece = &zeroes[..left.min(PIECE_BYTES)];
-            file.write_at(piece, done).map_err(failed)?;
+            let left = usize::try_from(self.bytes - done).unwrap_or(CHUNK_BYTES);
+            let chunk = &zeroes[..left.min(CHUNK_BYTES)];
+            file.write_at(chunk, done).map_err(failed)?;
             self.sync(&*file).map_err(failed)?;
-            done += crate::encode::widen(piece.len());
+            done += crate::encode::widen(chunk.len());
         }
         file.set_len(done).map_err(failed)?;
         self.sync(&*file).map_err(failed)?;

@@ -4,9 +4,9 @@
 use std::path::PathBuf;
 
 use backup::{Manifest, Verified};
-use control::{ControlMark, GivenUp, LocalAgent, recovery::Phase};
+use control::{AbandonedGroup, ControlMark, LocalAgent, recovery::Phase};
 use lineage::{Configuration, Fence, HighWater, Hold, Loss, Reservation, VoterReport};
-use records::Charter;
+use records::RecordHeader;
 
 use crate::{
     golden::{Golden, items, read_only_file},
@@ -70,7 +70,10 @@ fn the_state_of_three_hosts_has_its_recoveries_backups_and_members() {
     assert!(aborted.timeline.iter().any(|line| line.text.contains("n15 gives no image")));
     assert_eq!(closed.choice().map(|choice| choice.seed), closed.member_of("n15"));
     assert!(matches!(closed.chosen.as_ref().unwrap().loss, Loss::AtMost { .. }));
-    assert!(matches!(closed.words[&closed.member_of("n17").unwrap()], VoterReport::Silent { .. }));
+    assert!(matches!(
+        closed.words[&closed.member_of("n17").unwrap()],
+        VoterReport::Unreachable { .. }
+    ));
     assert_eq!(closed.built.keys().collect::<Vec<_>>(), ["n15", "n16"]);
     assert_eq!(state.lineage.unwrap().lineage.epoch.get(), 3);
     assert_eq!(state.replaced.iter().map(|member| &member.node).collect::<Vec<_>>(), ["n16"]);
@@ -93,11 +96,11 @@ fn released_and_destroyed_clusters_stay_unmanaged() {
 #[test]
 fn both_sides_of_a_split_remember_it() {
     let later = GOLDEN.state_of("split-later");
-    let given_up: GivenUp = round_trip(&GOLDEN.path("transient/given-up-1"));
-    assert_eq!(later.group.former, [given_up.group].into());
+    let abandoned: AbandonedGroup = round_trip(&GOLDEN.path("transient/given-up-1"));
+    assert_eq!(later.group.former, [abandoned.group].into());
     let [recovery] = &later.recoveries[..] else { panic!("{:?}", later.recoveries) };
     let confirmed_lost = ["n16", "n17"].map(|node| recovery.member_of(node).unwrap());
-    assert_eq!(recovery.question.confirmed, confirmed_lost.into());
+    assert_eq!(recovery.request.confirmed, confirmed_lost.into());
     assert_eq!(recovery.chosen.as_ref().unwrap().loss, Loss::Unknown);
     let earlier = GOLDEN.state_of("split-earlier");
     assert_eq!(earlier.next_epoch().get(), 3, "the other side has used epoch 2");
@@ -112,8 +115,8 @@ fn node_records_before_and_after_a_recovery_are_written_the_same() {
     let cluster = GOLDEN.state_of("three-hosts").lineage.unwrap().lineage.uuid.to_string();
     let archived = items(&GOLDEN.path("records/archive").join(&cluster), |_| true).remove(0);
     for (record, epoch) in [(archived, 1), (GOLDEN.path("records").join(&cluster).join("n15"), 3)] {
-        let charter: Charter = round_trip(&record.join("charter"));
-        assert_eq!((charter.node.as_str(), charter.identity.epoch.get()), ("n15", epoch));
+        let header: RecordHeader = round_trip(&record.join("charter"));
+        assert_eq!((header.node.as_str(), header.identity.epoch.get()), ("n15", epoch));
         assert_eq!(round_trip::<Fence>(&record.join("fence")).cluster.to_string(), cluster);
         let configurations: Vec<Configuration> = round_trip(&record.join("configurations"));
         assert_eq!(configurations.last().map(|newest| newest.voters.len()), Some(3));

@@ -89,8 +89,8 @@ impl Golden {
 /// Lists the items of a directory whose names pass the filter, sorted.
 pub(super) fn items(directory: &Path, filter: impl Fn(&str) -> bool) -> Vec<PathBuf> {
     let items = fs::read_dir(directory).unwrap().map(Result::unwrap);
-    let wanted = items.filter(|item| filter(&item.file_name().to_string_lossy()));
-    wanted.map(|item| item.path()).collect::<BTreeSet<_>>().into_iter().collect()
+    let desired = items.filter(|item| filter(&item.file_name().to_string_lossy()));
+    desired.map(|item| item.path()).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Reads the only file with this suffix, and asserts that no field of it is lost on writing.

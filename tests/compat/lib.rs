@@ -20,7 +20,7 @@ use control::{Control, ControlMark, ControlState, Envelope, Event, LocalAgent, M
 use disk::{Disk, RealDisk};
 use host::{HostFacts, archives::Note};
 use lineage::{Configuration, Fence, HighWater, Reservation};
-use records::Charter;
+use records::RecordHeader;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use supervise::{NodeDir, Record};
@@ -91,22 +91,22 @@ fn round_trip<T: Serialize + DeserializeOwned>(path: &Path) -> T {
 }
 
 /// Asserts that `new` contains everything in `old`, and returns the paths of the added fields.
-fn added(old: &Value, new: &Value, place: &str) -> BTreeSet<String> {
+fn added(old: &Value, new: &Value, path: &str) -> BTreeSet<String> {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => {
             let gone: Vec<_> = old.keys().filter(|key| !new.contains_key(*key)).collect();
-            assert!(gone.is_empty(), "{place}: {gone:?} is no longer written");
+            assert!(gone.is_empty(), "{path}: {gone:?} is no longer written");
             let inside = |(key, new): (&String, &Value)| {
-                let place = format!("{place}.{key}");
-                old.get(key).map_or_else(|| [place.clone()].into(), |old| added(old, new, &place))
+                let path = format!("{path}.{key}");
+                old.get(key).map_or_else(|| [path.clone()].into(), |old| added(old, new, &path))
             };
             new.iter().flat_map(inside).collect()
         }
         (Value::Array(old), Value::Array(new)) if old.len() == new.len() => {
-            old.iter().zip(new).flat_map(|(old, new)| added(old, new, place)).collect()
+            old.iter().zip(new).flat_map(|(old, new)| added(old, new, path)).collect()
         }
         _ => {
-            assert_eq!(old, new, "{place}");
+            assert_eq!(old, new, "{path}");
             BTreeSet::new()
         }
     }
@@ -185,7 +185,7 @@ fn control_entries_add_up_to_the_same_state() {
     let mut kept: ControlState = serde_json::from_str(&kept).unwrap();
     // Group membership also depends on configuration changes, which are not state entries.
     kept.group = state.group.clone();
-    (kept.begun_revision, kept.entry_version) = (state.begun_revision, state.entry_version);
+    (kept.started_revision, kept.entry_version) = (state.started_revision, state.entry_version);
     kept.earlier_specs = state.earlier_specs.clone();
     let [state, kept] = [state, kept].map(|it| without_wording(serde_json::to_value(it).unwrap()));
     assert_eq!(added(&kept, &state, ""), BTreeSet::new());
@@ -212,9 +212,9 @@ fn without_wording(mut state: Value) -> Value {
 
 /// Sends nothing to the other agents.
 #[derive(Debug)]
-struct Silent;
+struct Unreachable;
 
-impl Transport for Silent {
+impl Transport for Unreachable {
     fn send(&self, _message: raftpb::Message) {}
 }
 
@@ -227,7 +227,8 @@ async fn an_agent_opens_a_released_control_log() {
     disk.remove_file(&control.path().join("identity")).unwrap();
     let clock = Arc::new(SystemClock);
     let opened =
-        Control::open_in_group(disk, clock, control.path(), &marks, |_| Arc::new(Silent)).await;
+        Control::open_in_group(disk, clock, control.path(), &marks, |_| Arc::new(Unreachable))
+            .await;
     let (control_log, local) = opened.unwrap();
     assert_eq!(control_log.membership().map(|(member, _)| member), Some(local.member));
     assert_eq!((control_log.state().nodes.len(), control_log.state().spec_revision()), (4, 12));
@@ -247,11 +248,11 @@ fn records_of_a_process_are_the_same() {
     let (old, new) = (NodeDir::at(kept("agent/nodes/n15")), copy_of("agent/nodes/n15"));
     let again = NodeDir::at(new.path().to_owned());
     let (Record::Known(order), Record::Known(run), Record::Known(exit)) =
-        (old.read_order(&RealDisk), old.run(&RealDisk), old.exit(&RealDisk))
+        (old.read_config(&RealDisk), old.run(&RealDisk), old.exit(&RealDisk))
     else {
         panic!("they are not read");
     };
-    again.write_order(&RealDisk, &order).unwrap();
+    again.write_config(&RealDisk, &order).unwrap();
     again.write_run(&RealDisk, &run).unwrap();
     again.write_exit(&RealDisk, &exit).unwrap();
     let content = |dir: &NodeDir, file| {
@@ -267,7 +268,7 @@ fn records_of_a_process_are_the_same() {
 #[test]
 fn a_nodes_record_is_the_same() {
     let node = |part| format!("records/bc236047-5ace-4c54-a85a-6e6d22a91835/n15/{part}");
-    same_again::<Charter>(&node("charter"));
+    same_again::<RecordHeader>(&node("charter"));
     same_again::<Fence>(&node("fence"));
     same_again::<Vec<Configuration>>(&node("configurations"));
     same_again::<Reservation>(&node("reservation"));

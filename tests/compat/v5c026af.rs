@@ -179,7 +179,7 @@ fn the_pki_directory_lists_every_certificate_and_its_ca_still_issues() {
 fn a_host_uses_its_certificates_and_renews_them_after_they_have_expired() {
     let host = GOLDEN.copy_of(HOST_DIR);
     let stems = ["agent", "server", "peer", "client"];
-    let later = recorded() + issuer::DEFAULT_LIFE;
+    let later = recorded() + issuer::DEFAULT_LIFETIME;
     for stem in stems {
         check(host.path(), stem, recorded()).expect(stem);
         let expired = check(host.path(), stem, later);

@@ -18,7 +18,7 @@ use rand::RngExt;
 use crate::harness::{
     cluster::{Cluster, Node, READY},
     oracle::Kind,
-    promise::ensure_kept,
+    safety::ensure_safety,
     soak, wait,
 };
 use writers::Writers;
@@ -91,7 +91,7 @@ pub(crate) async fn same_hash_everywhere(cluster: &Cluster) -> Result<()> {
             .await?;
         hashes.push(hash);
     }
-    ensure_kept!(
+    ensure_safety!(
         hashes.windows(2).all(|pair| pair[0] == pair[1]),
         "HashKV({revision}): {hashes:?}"
     );

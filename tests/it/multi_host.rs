@@ -26,8 +26,8 @@ mod killed;
 mod kubernetes;
 mod left_behind;
 mod matrix;
+mod paths;
 mod pause;
-mod places;
 mod relayed;
 mod replacement;
 mod rescue;
@@ -40,8 +40,8 @@ mod stock_adopt;
 mod stock_flags;
 mod stock_recovery;
 mod succession;
-mod trial;
 mod trust;
+mod unconfirmed;
 mod upgraded;
 mod users;
 mod versions;
@@ -57,7 +57,7 @@ use crate::harness::{
     hosts::{Hosts, joined},
     manager::pids_or_null as pids,
     netns, phrases,
-    promise::ensure_kept,
+    safety::ensure_safety,
     soak, wait,
 };
 
@@ -74,7 +74,7 @@ fn agent(number: u8) -> String {
 
 /// Fails with a safety violation if a command succeeded although its caller has no access.
 fn not_granted(output: &Said) -> Result<()> {
-    ensure_kept!(output.code != 0, "access was wrongly granted: {output:?}");
+    ensure_safety!(output.code != 0, "access was wrongly granted: {output:?}");
     Ok(())
 }
 
@@ -128,10 +128,10 @@ fn a_leading_agent_that_is_killed_is_followed_by_another_that_completes_the_appl
     let rounds = [(1_u32, 700_u64), (0, 150), (2, 1400)];
     for (round, pause_ms) in rounds.into_iter().take(soak::rounds(1, 3)) {
         let leader = hosts.leader()?;
-        let asked = hosts.numbers.iter().find(|host| **host != leader).context("another")?;
+        let via = hosts.numbers.iter().find(|host| **host != leader).context("another")?;
         hosts.write_spec(&flags(6000 + round))?;
-        let agent = format!("10.0.34.{asked}:2378");
-        let apply = hosts.run_beside(&["apply", "cluster.toml", "--agent", &agent]);
+        let agent = format!("10.0.34.{via}:2378");
+        let apply = hosts.run_in_background(&["apply", "cluster.toml", "--agent", &agent]);
         // Measure the progress by the agent's logged steps, not by the clock.
         let steps = pause_ms / 500;
         wait::until_blocking(SOON, "the apply is under way", || {
@@ -271,7 +271,7 @@ fn a_leading_agent_that_is_cut_off_decides_nothing_and_of_two_applies_one_wins()
             let text = std::fs::read_to_string(hosts.spec())?.replace("7001", count);
             #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
             std::fs::write(hosts.spec().with_file_name(&spec), text)?;
-            Ok(hosts.run_beside(&["apply", &spec, "--expect", &revision, "--agent", agent]))
+            Ok(hosts.run_in_background(&["apply", &spec, "--expect", &revision, "--agent", agent]))
         })
         .collect::<Result<_>>()?;
     let said: Vec<_> = applies.into_iter().map(joined).collect::<Result<_>>()?;

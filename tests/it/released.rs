@@ -16,7 +16,7 @@ use wire::{
     v2pb, walpb,
 };
 
-use crate::harness::{cluster::Cluster, hosts::copy_folder, oracle::Kind, wait};
+use crate::harness::{cluster::Cluster, hosts::copy_dir, oracle::Kind, wait};
 
 const SOON: Duration = Duration::from_secs(20);
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/testdata/23db566");
@@ -67,7 +67,7 @@ fn snapshots(data_dir: &Path) -> Result<BTreeMap<String, Vec<u8>>> {
 /// The WAL entries, with the random request IDs zeroed and [`as_v2`] applied.
 fn entries(data_dir: &Path) -> Result<Vec<Entry>> {
     let copy = tempfile::tempdir()?;
-    copy_folder(&data_dir.join("member/wal"), copy.path())?;
+    copy_dir(&data_dir.join("member/wal"), copy.path())?;
     let config = WalConfig { background: false, ..WalConfig::default() };
     let start = walpb::Snapshot::default();
     let (_, mut replay) = Wal::open(Arc::new(RealDisk), copy.path(), &start, config)?;
@@ -141,7 +141,7 @@ fn as_v2(request: &InternalRaftRequest) -> Option<v2pb::Request> {
 #[tokio::test]
 async fn node_runs_on_a_released_builds_data() -> Result<()> {
     let mut cluster = like_the_kept_one()?;
-    copy_folder(Path::new(RELEASED), &cluster.nodes[0].data_dir())?;
+    copy_dir(Path::new(RELEASED), &cluster.nodes[0].data_dir())?;
     cluster.nodes[0].start()?;
     cluster.ready().await?;
     let mut api = cluster.nodes[0].api()?;

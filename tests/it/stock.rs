@@ -1,7 +1,7 @@
 //! Operations that involve stock etcd 3.3 to 3.7.
 
-mod by_hand;
 mod directories;
+mod manual;
 mod migrate;
 mod mixed;
 mod restore;

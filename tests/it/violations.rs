@@ -18,7 +18,7 @@ use crate::harness::{
     ctl::Said,
     manager::Managed,
     panics,
-    promise::{check_access, ensure_kept_eq, refused},
+    safety::{check_access, ensure_safety_eq, refused},
 };
 
 /// Set in a child process: `scenario`, or the message to panic with.
@@ -66,7 +66,7 @@ fn lost_data_and_granted_access_are_recorded_but_a_failed_call_is_not() -> Resul
         &["found 1, expected 2", "a stranger's read succeeded", "granted, expected"],
         || {
             let has_two_keys = |count: Result<u8>| {
-                ensure_kept_eq!(count?, 2);
+                ensure_safety_eq!(count?, 2);
                 Ok(())
             };
             has_two_keys(Ok(2))?;
@@ -86,8 +86,8 @@ fn lost_data_and_granted_access_are_recorded_but_a_failed_call_is_not() -> Resul
 fn only_undeclared_panics_of_commands_and_processes_are_recorded() -> Result<()> {
     assert_records(&["in a command", "in a process"], || {
         panics::declare("on purpose");
-        for place in ["on purpose", "in a command"] {
-            assert_eq!(Said::from(panicked(place)?).code, 101);
+        for path in ["on purpose", "in a command"] {
+            assert_eq!(Said::from(panicked(path)?).code, 101);
         }
         let directory = tempfile::tempdir()?;
         let (program, log) = (env::current_exe()?, directory.path().join("log"));

@@ -222,12 +222,12 @@ pub(crate) fn lose(
 fn records(note: &Path) -> io::Result<Vec<Record>> {
     let bytes = fs::read(note)?;
     let header = Header::read(&File::open(note)?)?;
-    let place = |position| to_usize(HEADER_BYTES + position - header.first);
+    let offset = |position| to_usize(HEADER_BYTES + position - header.first);
     let mut records = Vec::new();
     if header.end == header.first {
         return Ok(records);
     }
-    let mut rest = &bytes[place(header.settled.max(header.first))..place(header.end)];
+    let mut rest = &bytes[offset(header.settled.max(header.first))..offset(header.end)];
     while !rest.is_empty() {
         let (record, len) = Record::decode(rest);
         records.push(record);

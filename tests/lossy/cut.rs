@@ -40,7 +40,7 @@ impl std::ops::AddAssign for Loss {
 /// # Errors
 /// Any I/O error.
 pub fn cut(log: &UndoLog, seed: u64) -> io::Result<Loss> {
-    let _turn = log.turn();
+    let _guard = log.turn();
     let mut random = StdRng::seed_from_u64(seed);
     // Losing everything best reveals a missing sync. Losing a part reveals torn and reordered
     // writes.
@@ -48,8 +48,8 @@ pub fn cut(log: &UndoLog, seed: u64) -> io::Result<Loss> {
     let mut loss = Loss::default();
     lose_names(log, keep, &mut random, &mut loss)?;
     lose_content(log, keep, &mut random, &mut loss)?;
-    for folder in [log.files(), log.names(), log.saved()] {
-        forget(&folder)?;
+    for dir in [log.files(), log.names(), log.saved()] {
+        forget(&dir)?;
     }
     log.prepare()?;
     Ok(loss)
@@ -95,8 +95,8 @@ fn lose_content(
     Ok(())
 }
 
-fn find_files(folder: &Path, files: &mut HashMap<u64, PathBuf>) -> io::Result<()> {
-    let items = match fs::read_dir(folder) {
+fn find_files(dir: &Path, files: &mut HashMap<u64, PathBuf>) -> io::Result<()> {
+    let items = match fs::read_dir(dir) {
         // The directory was never created, or was itself lost.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         items => items?,
@@ -114,6 +114,6 @@ fn find_files(folder: &Path, files: &mut HashMap<u64, PathBuf>) -> io::Result<()
 }
 
 #[expect(clippy::disallowed_methods, reason = "a test's own notes are no data dir")]
-fn forget(folder: &Path) -> io::Result<()> {
-    fs::remove_dir_all(folder)
+fn forget(dir: &Path) -> io::Result<()> {
+    fs::remove_dir_all(dir)
 }

@@ -75,8 +75,8 @@ impl UndoLog {
     /// # Errors
     /// Any I/O error.
     pub fn prepare(&self) -> io::Result<()> {
-        for folder in [self.files(), self.names(), self.saved()] {
-            fs::create_dir_all(folder)?;
+        for dir in [self.files(), self.names(), self.saved()] {
+            fs::create_dir_all(dir)?;
         }
         Ok(())
     }
@@ -112,7 +112,7 @@ impl UndoLog {
         bytes: u64,
         act: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
-        let _turn = self.turn();
+        let _guard = self.turn();
         let attributes = file.metadata().expect("attributes of the file");
         if attributes.nlink() > 0 {
             let offset = offset.unwrap_or(attributes.len());
@@ -135,7 +135,7 @@ impl UndoLog {
         bytes: u64,
         act: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
-        let _turn = self.turn();
+        let _guard = self.turn();
         let attributes = file.metadata().expect("attributes of the file");
         if attributes.nlink() > 0 {
             content::note_len(&self.note_of(attributes.ino()), file, bytes).expect("note a length");
@@ -153,11 +153,11 @@ impl UndoLog {
     pub fn sync_file<T>(&self, file: &File, act: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let note = self.note_of(file.metadata().expect("attributes of the file").ino());
         let before = {
-            let _turn = self.turn();
+            let _guard = self.turn();
             content::end(&note).expect("read a note")
         };
         let done = act()?;
-        let _turn = self.turn();
+        let _guard = self.turn();
         content::settle(&note, before).expect("settle a file");
         Ok(done)
     }
@@ -170,7 +170,7 @@ impl UndoLog {
     /// # Panics
     /// As [`UndoLog::write`].
     pub fn create<T>(&self, path: &Path, act: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        let _turn = self.turn();
+        let _guard = self.turn();
         if fs::symlink_metadata(path).is_err() {
             self.note_change(&names::Change::Create(path.to_owned()));
         }
@@ -184,14 +184,10 @@ impl UndoLog {
     ///
     /// # Panics
     /// As [`UndoLog::write`].
-    pub fn make_folder<T>(
-        &self,
-        path: &Path,
-        act: impl FnOnce() -> io::Result<T>,
-    ) -> io::Result<T> {
-        let _turn = self.turn();
+    pub fn make_dir<T>(&self, path: &Path, act: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let _guard = self.turn();
         if fs::symlink_metadata(path).is_err() {
-            self.note_change(&names::Change::Folder(path.to_owned()));
+            self.note_change(&names::Change::Directory(path.to_owned()));
         }
         act()
     }
@@ -209,7 +205,7 @@ impl UndoLog {
         to: &Path,
         act: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
-        let _turn = self.turn();
+        let _guard = self.turn();
         if let Ok(moved) = fs::symlink_metadata(from) {
             if moved.is_dir() {
                 // The log refers to paths, so treat the changes inside as durable. That is one
@@ -230,7 +226,7 @@ impl UndoLog {
     /// # Panics
     /// As [`UndoLog::write`].
     pub fn remove<T>(&self, path: &Path, act: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        let _turn = self.turn();
+        let _guard = self.turn();
         if fs::symlink_metadata(path).is_ok_and(|there| !there.is_dir()) {
             self.note_change(&names::Change::Remove(path.to_owned()));
         }
@@ -244,18 +240,14 @@ impl UndoLog {
     ///
     /// # Panics
     /// As [`UndoLog::write`].
-    pub fn sync_folder<T>(
-        &self,
-        folder: &Path,
-        act: impl FnOnce() -> io::Result<T>,
-    ) -> io::Result<T> {
+    pub fn sync_dir<T>(&self, dir: &Path, act: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let before = {
-            let _turn = self.turn();
+            let _guard = self.turn();
             self.next_number().expect("read the counter")
         };
         let done = act()?;
-        let _turn = self.turn();
-        self.settle_folder(folder, before);
+        let _guard = self.turn();
+        self.settle_dir(dir, before);
         Ok(done)
     }
 

@@ -19,7 +19,7 @@ use crate::UndoLog;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Change {
     Create(PathBuf),
-    Folder(PathBuf),
+    Directory(PathBuf),
     Remove(PathBuf),
     Rename { from: PathBuf, to: PathBuf, inode: u64 },
 }
@@ -27,13 +27,13 @@ pub(crate) enum Change {
 impl Change {
     pub(crate) fn paths(&self) -> impl Iterator<Item = &Path> {
         let (first, second) = match self {
-            Self::Create(path) | Self::Folder(path) | Self::Remove(path) => (path, None),
+            Self::Create(path) | Self::Directory(path) | Self::Remove(path) => (path, None),
             Self::Rename { from, to, .. } => (from, Some(to)),
         };
         std::iter::once(first).chain(second).map(PathBuf::as_path)
     }
 
-    fn folders(&self) -> impl Iterator<Item = &Path> {
+    fn dirs(&self) -> impl Iterator<Item = &Path> {
         self.paths().filter_map(Path::parent)
     }
 
@@ -46,7 +46,7 @@ impl Change {
     /// The path whose file this change unlinks.
     fn takes(&self) -> Option<&Path> {
         match self {
-            Self::Create(_) | Self::Folder(_) => None,
+            Self::Create(_) | Self::Directory(_) => None,
             Self::Remove(path) | Self::Rename { to: path, .. } => Some(path),
         }
     }
@@ -54,7 +54,7 @@ impl Change {
     fn encode(&self) -> Vec<u8> {
         let (word, first, second, inode) = match self {
             Self::Create(path) => ("create", path, None, 0),
-            Self::Folder(path) => ("folder", path, None, 0),
+            Self::Directory(path) => ("folder", path, None, 0),
             Self::Remove(path) => ("remove", path, None, 0),
             Self::Rename { from, to, inode } => ("rename", from, Some(to), *inode),
         };
@@ -70,7 +70,7 @@ impl Change {
         let path = |bytes: Vec<u8>| PathBuf::from(OsString::from_vec(bytes));
         match word.as_slice() {
             b"create" => Self::Create(path(first)),
-            b"folder" => Self::Folder(path(first)),
+            b"folder" => Self::Directory(path(first)),
             b"remove" => Self::Remove(path(first)),
             _ => {
                 let inode = String::from_utf8(next()).ok().and_then(|text| text.parse().ok());
@@ -85,7 +85,7 @@ impl Change {
     pub(crate) fn undo(&self, saved: &Path) -> io::Result<()> {
         match self {
             Self::Create(path) => gone_is_fine(fs::remove_file(path)),
-            Self::Folder(path) => gone_is_fine(move_name(path, saved)),
+            Self::Directory(path) => gone_is_fine(move_name(path, saved)),
             Self::Remove(path) if exists(path) => Ok(()),
             Self::Remove(path) => gone_is_fine(move_name(saved, path)),
             Self::Rename { from, to, inode } => {
@@ -172,36 +172,35 @@ impl UndoLog {
         Ok(pending)
     }
 
-    /// Makes durable the changes in `folder` numbered below `before`, and those in directories
+    /// Makes durable the changes in `dir` numbered below `before`, and those in directories
     /// linked to it by renames.
-    pub(crate) fn settle_folder(&self, folder: &Path, before: u64) {
+    pub(crate) fn settle_dir(&self, dir: &Path, before: u64) {
         let pending = self.pending().expect("read the notes on names");
-        let mut folders = BTreeSet::from([folder.to_owned()]);
-        let touches = |change: &Change, folders: &BTreeSet<PathBuf>| {
-            change.folders().any(|folder| folders.contains(folder))
-        };
+        let mut dirs = BTreeSet::from([dir.to_owned()]);
+        let touches =
+            |change: &Change, dirs: &BTreeSet<PathBuf>| change.dirs().any(|dir| dirs.contains(dir));
         loop {
-            let known = folders.len();
+            let known = dirs.len();
             for (_, change) in pending.iter().filter(|(number, _)| *number < before) {
-                if touches(change, &folders) {
-                    folders.extend(change.folders().map(Path::to_owned));
+                if touches(change, &dirs) {
+                    dirs.extend(change.dirs().map(Path::to_owned));
                 }
             }
-            if folders.len() == known {
+            if dirs.len() == known {
                 break;
             }
         }
         for (number, change) in pending {
-            if number < before && touches(&change, &folders) {
+            if number < before && touches(&change, &dirs) {
                 self.settle(number).expect("settle a change");
             }
         }
     }
 
-    /// Makes all changes under `folder` durable.
-    pub(crate) fn settle_below(&self, folder: &Path) {
+    /// Makes all changes under `dir` durable.
+    pub(crate) fn settle_below(&self, dir: &Path) {
         for (number, change) in self.pending().expect("read the notes on names") {
-            if change.paths().any(|path| path != folder && path.starts_with(folder)) {
+            if change.paths().any(|path| path != dir && path.starts_with(dir)) {
                 self.settle(number).expect("settle a change");
             }
         }

@@ -18,18 +18,18 @@ const SEEDS: u64 = 40;
 struct World {
     log: UndoLog,
     root: PathBuf,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl World {
     fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let top = folder.path().canonicalize().unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let top = dir.path().canonicalize().unwrap();
         let root = top.join("tree");
         fs::create_dir_all(&root).unwrap();
         let log = UndoLog::new(root.clone(), top.join("notes"));
         log.prepare().unwrap();
-        Self { log, root, _folder: folder }
+        Self { log, root, _dir: dir }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -52,8 +52,8 @@ impl World {
         self.log.sync_file(file, || Ok(())).unwrap();
     }
 
-    fn sync_names(&self, folder: &Path) {
-        self.log.sync_folder(folder, || Ok(())).unwrap();
+    fn sync_names(&self, dir: &Path) {
+        self.log.sync_dir(dir, || Ok(())).unwrap();
     }
 
     /// Creates a fully synced file.
@@ -76,9 +76,9 @@ impl World {
         self.log.remove(&path, || fs::remove_file(&path)).unwrap();
     }
 
-    fn make_folder(&self, name: &str) {
+    fn make_dir(&self, name: &str) {
         let path = self.path(name);
-        self.log.make_folder(&path, || fs::create_dir_all(&path)).unwrap();
+        self.log.make_dir(&path, || fs::create_dir_all(&path)).unwrap();
     }
 
     fn read(&self, name: &str) -> Option<Vec<u8>> {
@@ -200,7 +200,7 @@ fn a_failed_sync_settles_nothing() {
             let file = world.durable("a", &[1; 512]);
             world.write(&file, 0, &[2; 512]);
             world.log.sync_file(&file, || Err::<(), _>(io::Error::other("broken"))).unwrap_err();
-            world.log.sync_folder(&world.root, || Ok(())).unwrap();
+            world.log.sync_dir(&world.root, || Ok(())).unwrap();
         },
         |world| world.read("a").unwrap()[0],
     );
@@ -280,7 +280,7 @@ fn removal_may_be_undone_until_its_directory_is_synced() {
 fn lost_directory_loses_its_contents() {
     let (seen, _) = outcomes(
         |world| {
-            world.make_folder("f");
+            world.make_dir("f");
             world.durable("f/a", b"1");
         },
         |world| (world.path("f").exists(), world.read("f/a")),

@@ -18,14 +18,14 @@ use wire::agentpb::{agent_server::AgentServer, peers_server::PeersServer};
 use crate::{
     api::{peer_service::PeerService, service::Service},
     certificates::revocation,
-    cluster::Cluster,
+    cluster::AgentContext,
     error::AgentError,
     group::{
         AgentGroup,
         connection::{HeldIo, MESSAGE_BYTES_MAX, Open, own, pair},
         transport::Dispatch,
     },
-    group_membership::calls::{self, Caller, Guard, MembershipOf},
+    group_membership::authorize::{self, Caller, Guard, MembershipOf},
 };
 
 /// Capacity of the queue of connections that have finished their handshake.
@@ -39,7 +39,7 @@ const SERVE_DELAY: Duration = Duration::from_secs(2);
 pub(crate) async fn serve_others(
     service: Service,
     main: Handle,
-    cluster: Arc<Cluster>,
+    cluster: Arc<AgentContext>,
     group: Arc<AgentGroup>,
     mut ending: watch::Receiver<bool>,
 ) -> Result<(), AgentError> {
@@ -53,7 +53,7 @@ pub(crate) async fn serve_others(
     };
     let membership_of: MembershipOf = {
         let (cluster, group) = (cluster.clone(), group.clone());
-        Arc::new(move |host| calls::membership(&cluster, &group, host))
+        Arc::new(move |host| authorize::membership(&cluster, &group, host))
     };
     let revocations = revocation::Check::new(cluster.clone(), membership_of.clone());
     let blocked = group.blocked.subscribe();
@@ -84,7 +84,7 @@ pub(crate) async fn serve_others(
 /// Loads the certificates and binds the port. An agent in a group retries instead of exiting,
 /// because it must keep supervising its nodes.
 async fn open(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     group: &AgentGroup,
 ) -> Result<(Option<ServerTls>, TcpListener), AgentError> {
     loop {
@@ -167,13 +167,13 @@ fn hold(
 ) -> HeldIo {
     tracing::debug!("{from} is {:?}", Caller::of(&io));
     let chain = io.peer_certificates().to_vec();
-    let judge = move || match &tls {
+    let evaluate = move || match &tls {
         Some(tls) => {
             tls.still_admits(&chain).and_then(|()| revocations.admits(&chain)).map_err(Into::into)
         }
         None => Ok(()),
     };
-    open.hold(io, from.to_string(), Box::new(judge))
+    open.hold(io, from.to_string(), Box::new(evaluate))
 }
 
 /// Attaches the caller's identity to every request on the connection.

@@ -14,20 +14,20 @@ pub(super) async fn send_log(
     follow: bool,
     reader: mpsc::Sender<Result<LogChunk, Status>>,
 ) {
-    let told = |error| Status::failed_precondition(format!("{}: {error}", path.display()));
+    let describe = |error| Status::failed_precondition(format!("{}: {error}", path.display()));
     let mut log = match LogReader::open(&path, lines, follow) {
         Ok(log) => log,
         // The send fails only if the reader has disconnected.
-        Err(error) => return drop(reader.send(Err(told(error))).await),
+        Err(error) => return drop(reader.send(Err(describe(error))).await),
     };
     loop {
-        let piece = tokio::select! {
-            piece = log.next() => piece.map_err(told).transpose(),
+        let part = tokio::select! {
+            part = log.next() => part.map_err(describe).transpose(),
             () = reader.closed() => None,
         };
-        let Some(piece) = piece else { return };
-        let is_last = piece.is_err();
-        let chunk = piece.map(|text| LogChunk { text: text.into() });
+        let Some(part) = part else { return };
+        let is_last = part.is_err();
+        let chunk = part.map(|text| LogChunk { text: text.into() });
         if reader.send(chunk).await.is_err() || is_last {
             return;
         }

@@ -26,7 +26,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use crate::cluster::Cluster;
+use crate::cluster::AgentContext;
 
 /// The most concurrent connections; further ones wait.
 const CONNECTIONS_MAX: usize = 16;
@@ -39,11 +39,11 @@ const JSON: &str = "application/json";
 
 /// Serves on the configured address, if any, and follows changes to it until the control group
 /// shuts down.
-pub(crate) async fn run(cluster: Arc<Cluster>) {
+pub(crate) async fn run(cluster: Arc<AgentContext>) {
     let mut states = cluster.control.watch();
     let sizes = Arc::default();
     loop {
-        let Some(address) = wanted(&cluster) else {
+        let Some(address) = desired(&cluster) else {
             set_error(&cluster, None);
             if states.changed().await.is_err() {
                 return;
@@ -75,24 +75,24 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
 }
 
 /// Sets the warning in `status`, and returns the previous one.
-fn set_error(cluster: &Cluster, error: Option<String>) -> Option<String> {
+fn set_error(cluster: &AgentContext, error: Option<String>) -> Option<String> {
     std::mem::replace(&mut *cluster.group.as_ref()?.metrics_error.lock(), error)
 }
 
 /// Returns when the configured address has changed or been removed.
 async fn moved(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     address: SocketAddr,
     states: &mut watch::Receiver<Arc<ControlState>>,
 ) -> Result<(), RecvError> {
-    while wanted(cluster) == Some(address) {
+    while desired(cluster) == Some(address) {
         states.changed().await?;
     }
     Ok(())
 }
 
 /// The address in `agent.toml`, or else the one in the spec.
-fn wanted(cluster: &Cluster) -> Option<SocketAddr> {
+fn desired(cluster: &AgentContext) -> Option<SocketAddr> {
     let file = cluster.group.as_ref().map(|group| &group.file);
     file.and_then(|file| file.metrics).or_else(|| {
         let address = cluster.spec().ok().flatten()?.running.metrics?;
@@ -100,11 +100,11 @@ fn wanted(cluster: &Cluster) -> Option<SocketAddr> {
     })
 }
 
-async fn serve(listener: TcpListener, cluster: &Arc<Cluster>, sizes: &Arc<Mutex<Sizes>>) {
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+async fn serve(listener: TcpListener, cluster: &Arc<AgentContext>, sizes: &Arc<Mutex<Sizes>>) {
+    let capacity = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
     loop {
-        let Ok(permit) = room.clone().acquire_owned().await else { return };
+        let Ok(permit) = capacity.clone().acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, _)) => {
                 let (cluster, sizes) = (cluster.clone(), sizes.clone());
@@ -122,7 +122,7 @@ async fn serve(listener: TcpListener, cluster: &Arc<Cluster>, sizes: &Arc<Mutex<
     }
 }
 
-async fn converse(stream: TcpStream, cluster: Arc<Cluster>, sizes: Arc<Mutex<Sizes>>) {
+async fn converse(stream: TcpStream, cluster: Arc<AgentContext>, sizes: Arc<Mutex<Sizes>>) {
     let answer = service_fn(move |request| {
         let (cluster, sizes) = (cluster.clone(), sizes.clone());
         async move { Ok::<_, Infallible>(answer(&request, &cluster, &sizes).await) }
@@ -140,7 +140,7 @@ async fn converse(stream: TcpStream, cluster: Arc<Cluster>, sizes: Arc<Mutex<Siz
 
 async fn answer(
     request: &Request<Incoming>,
-    cluster: &Arc<Cluster>,
+    cluster: &Arc<AgentContext>,
     sizes: &Arc<Mutex<Sizes>>,
 ) -> Response<Full<Bytes>> {
     let (status, kind, text) = match (request.method(), request.uri().path()) {
@@ -160,7 +160,7 @@ async fn answer(
 }
 
 /// Healthy if the control group has a quorum.
-fn health(cluster: &Cluster) -> (StatusCode, &'static str, String) {
+fn health(cluster: &AgentContext) -> (StatusCode, &'static str, String) {
     let (status, word, reason) = match cluster.control.leadership() {
         Leadership::Own(_) | Leadership::Other(_) => (StatusCode::OK, "true", ""),
         Leadership::Nobody => {

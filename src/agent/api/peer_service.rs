@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use base::ErrorChain;
 use control::{Contact, GroupProposal};
 use futures::{StreamExt as _, stream::BoxStream};
-use host::{HostFacts, Look};
+use host::{HostFacts, ObservationTarget};
 use prost::Message as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
@@ -22,18 +22,18 @@ use wire::{
 
 use crate::{
     backups,
-    cluster::Cluster,
+    cluster::AgentContext,
     group::{AgentGroup, JoinError, refusal::GroupRefusal},
     group_membership::{
-        calls::{self, Caller, Membership},
-        form_group::{Purpose, greeting},
+        authorize::{self, Caller, Membership},
+        form_group::{Purpose, handshake},
         succession,
     },
     hosts,
     progress::precondition,
 };
 
-/// How long `Look` waits for this agent to apply the entries that the caller has applied.
+/// How long `ObservationTarget` waits for this agent to apply the entries that the caller has applied.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 /// The same limit for `Image`. It is longer because a recovery depends on the call.
 const IMAGE_CATCH_UP_MAX: Duration = Duration::from_secs(10);
@@ -41,7 +41,7 @@ const BEHIND: &str = "the agent has not caught up with the control log yet";
 
 #[derive(Debug)]
 pub(crate) struct PeerService {
-    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) cluster: Arc<AgentContext>,
     pub(crate) group: Arc<AgentGroup>,
 }
 
@@ -55,13 +55,13 @@ impl Peers for PeerService {
         request: Request<GreetRequest>,
     ) -> Result<Response<GreetResponse>, Status> {
         let caller = Caller::of_request(&request);
-        self.judge(caller.as_ref(), "Greet", None).await?;
+        self.evaluate(caller.as_ref(), "Greet", None).await?;
         // A caller outside the group gets neither the member list nor the spec digest.
         let is_stranger =
             caller.as_ref().and_then(|caller| caller.host().ok()).is_some_and(|host| {
-                calls::membership(&self.cluster, &self.group, host) == Membership::Stranger
+                authorize::membership(&self.cluster, &self.group, host) == Membership::Stranger
             });
-        Ok(Response::new(greeting(&self.cluster, &self.group, is_stranger).await))
+        Ok(Response::new(handshake(&self.cluster, &self.group, is_stranger).await))
     }
 
     async fn prepare(
@@ -69,11 +69,11 @@ impl Peers for PeerService {
         request: Request<PrepareRequest>,
     ) -> Result<Response<PrepareResponse>, Status> {
         let caller = Caller::of_request(&request);
-        self.judge(caller.as_ref(), "Prepare", None).await?;
+        self.evaluate(caller.as_ref(), "Prepare", None).await?;
         let PrepareRequest { record, adopts } = request.into_inner();
         let proposal = proposal(&record)?;
         let purpose = if adopts { Purpose::Adopt } else { Purpose::Create };
-        calls::speaks_for_itself(caller.as_ref(), hosts(&proposal.members))?;
+        authorize::speaks_for_itself(caller.as_ref(), hosts(&proposal.members))?;
         let host = &self.group.file.host;
         let promised = self
             .group
@@ -89,16 +89,16 @@ impl Peers for PeerService {
         request: Request<BeginRequest>,
     ) -> Result<Response<BeginResponse>, Status> {
         let caller = Caller::of_request(&request);
-        self.judge(caller.as_ref(), "Begin", None).await?;
+        self.evaluate(caller.as_ref(), "Begin", None).await?;
         let proposal = proposal(&request.into_inner().record)?;
-        calls::speaks_for_itself(caller.as_ref(), hosts(&proposal.members))?;
-        let begun = self
+        authorize::speaks_for_itself(caller.as_ref(), hosts(&proposal.members))?;
+        let started = self
             .group
             .change_local_agent(&self.cluster.control, |local| {
                 local.begin(proposal).map_err(JoinError::Refused)
             })
             .await;
-        Ok(Response::new(BeginResponse { refused: refusal_text(begun) }))
+        Ok(Response::new(BeginResponse { refused: refusal_text(started) }))
     }
 
     async fn enlist(
@@ -106,11 +106,11 @@ impl Peers for PeerService {
         request: Request<EnlistRequest>,
     ) -> Result<Response<EnlistResponse>, Status> {
         let caller = Caller::of_request(&request);
-        self.judge(caller.as_ref(), "Enlist", None).await?;
+        self.evaluate(caller.as_ref(), "Enlist", None).await?;
         let EnlistRequest { group, member, contacts } = request.into_inner();
         let contacts: Vec<Contact> = serde_json::from_str(&contacts)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        calls::speaks_for_itself(caller.as_ref(), hosts(&contacts))?;
+        authorize::speaks_for_itself(caller.as_ref(), hosts(&contacts))?;
         let enlisted = self
             .group
             .change_local_agent(&self.cluster.control, |local| {
@@ -125,13 +125,13 @@ impl Peers for PeerService {
         let PostRequest { group, messages } = request.into_inner();
         self.check_group(group)?;
         // A batch usually has one sender, so the result is cached.
-        let mut judged = None;
+        let mut evaluated = None;
         for message in messages {
             let message = raftpb::Message::decode(message)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
-            if judged != Some(message.from) {
-                self.judge(caller.as_ref(), "Post", Some(message.from)).await?;
-                judged = Some(message.from);
+            if evaluated != Some(message.from) {
+                self.evaluate(caller.as_ref(), "Post", Some(message.from)).await?;
+                evaluated = Some(message.from);
             }
             self.cluster.control.step(message);
         }
@@ -145,7 +145,7 @@ impl Peers for PeerService {
         let clock = &self.cluster.host.settings.clock;
         let received_ms = base::unix_ms(clock.wall());
         let caller = Caller::of_request(&request);
-        self.judge(caller.as_ref(), "Look", None).await?;
+        self.evaluate(caller.as_ref(), "Look", None).await?;
         let facts = self.observe(caller.as_ref(), request.into_inner()).await?;
         let facts =
             serde_json::to_string(&facts).map_err(|error| Status::internal(error.to_string()))?;
@@ -158,7 +158,7 @@ impl Peers for PeerService {
         request: Request<InterruptRequest>,
     ) -> Result<Response<InterruptResponse>, Status> {
         let caller = Caller::of_request(&request);
-        self.judge(caller.as_ref(), "Interrupt", None).await?;
+        self.evaluate(caller.as_ref(), "Interrupt", None).await?;
         let InterruptRequest { group, goal } = request.into_inner();
         self.check_group(group)?;
         self.cluster.interrupt(goal);
@@ -170,7 +170,7 @@ impl Peers for PeerService {
         request: Request<GiveUpRequest>,
     ) -> Result<Response<GiveUpResponse>, Status> {
         let caller = Caller::of_request(&request);
-        self.judge(caller.as_ref(), "GiveUp", None).await?;
+        self.evaluate(caller.as_ref(), "GiveUp", None).await?;
         let GiveUpRequest { group, reason, chosen } = request.into_inner();
         self.check_group(group)?;
         let done = succession::leave(&self.cluster, &self.group, group, reason, chosen).await;
@@ -182,7 +182,7 @@ impl Peers for PeerService {
         request: Request<ImageRequest>,
     ) -> Result<Response<Self::ImageStream>, Status> {
         let caller = Caller::of_request(&request);
-        self.judge(caller.as_ref(), "Image", None).await?;
+        self.evaluate(caller.as_ref(), "Image", None).await?;
         let request = request.into_inner();
         self.check_group(request.group)?;
         let known = self.cluster.control.applied(request.min_index);
@@ -191,9 +191,9 @@ impl Peers for PeerService {
         }
         let attempt = serde_json::from_str(&request.attempt)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let pieces = host::image_pieces(&self.cluster.host, attempt);
-        let pieces = ReceiverStream::new(pieces.map_err(precondition)?);
-        let chunks = pieces.map(|piece| match piece {
+        let parts = host::image_chunks(&self.cluster.host, attempt);
+        let parts = ReceiverStream::new(parts.map_err(precondition)?);
+        let chunks = parts.map(|chunk| match chunk {
             Ok(content) => Ok(ImageChunk { content }),
             Err(error) => Err(Status::internal(error.to_string())),
         });
@@ -205,7 +205,7 @@ impl Peers for PeerService {
         request: Request<BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
         let caller = Caller::of_request(&request);
-        self.judge(caller.as_ref(), "Backup", None).await?;
+        self.evaluate(caller.as_ref(), "Backup", None).await?;
         let BackupRequest { group, id } = request.into_inner();
         self.check_group(group)?;
         backups::chunks(&self.cluster, &id).await.map(Response::new)
@@ -216,7 +216,7 @@ impl Peers for PeerService {
         request: Request<WitnessRequest>,
     ) -> Result<Response<WitnessResponse>, Status> {
         let caller = Caller::of_request(&request);
-        self.judge(caller.as_ref(), "Witness", None).await?;
+        self.evaluate(caller.as_ref(), "Witness", None).await?;
         self.check_group(request.into_inner().group)?;
         let voters = host::preview_voters(&self.cluster.host).await.map_err(precondition)?;
         let json =
@@ -226,13 +226,13 @@ impl Peers for PeerService {
 }
 
 impl PeerService {
-    /// Handles an authorized `Look`.
+    /// Handles an authorized `ObservationTarget`.
     pub(crate) async fn observe(
         &self,
         caller: Option<&Caller>,
         request: LookRequest,
     ) -> Result<HostFacts, Status> {
-        let LookRequest { group, min_index, text, source, looks_only } = request;
+        let LookRequest { group, min_index, text, source, dry_run } = request;
         if self.cluster.control.membership().is_some() || group != 0 {
             self.check_group(group)?;
         }
@@ -240,33 +240,33 @@ impl PeerService {
         if caught_up.await.is_err() {
             return Err(Status::unavailable(BEHIND));
         }
-        let wanted = self.cluster.spec().map_err(precondition);
+        let desired = self.cluster.spec().map_err(precondition);
         let (spec, look) = if text.is_empty() {
             let none = || Status::failed_precondition("the agent has no spec yet");
-            let spec = wanted?.ok_or_else(none)?;
+            let spec = desired?.ok_or_else(none)?;
             self.cluster.host.keep_nodes(Some(&spec)).await;
-            (spec, Look::Wanted)
+            (spec, ObservationTarget::Desired)
         } else {
             let loaded = spec::parse(source.as_ref(), &text)
                 .map_err(|errors| Status::invalid_argument(errors.to_string()))?;
             if self.cluster.control.membership().is_none() {
                 let hosts = loaded.spec.nodes.iter().map(|node| node.host.as_str());
-                calls::speaks_for_itself(caller, hosts)?;
+                authorize::speaks_for_itself(caller, hosts)?;
             }
             // Only nodes of the committed spec are supervised, never those of a draft.
-            self.cluster.host.keep_nodes(wanted.ok().flatten().as_deref()).await;
-            (Arc::new(loaded.spec), Look::Draft { asks_programs: !looks_only })
+            self.cluster.host.keep_nodes(desired.ok().flatten().as_deref()).await;
+            (Arc::new(loaded.spec), ObservationTarget::Draft { asks_programs: !dry_run })
         };
         Ok(hosts::observe_here(&self.cluster, &spec, look).await)
     }
 
-    async fn judge(
+    async fn evaluate(
         &self,
         caller: Option<&Caller>,
         call: &str,
         member: Option<u64>,
     ) -> Result<(), Status> {
-        calls::judge(&self.cluster, &self.group, caller, call, member).await?;
+        authorize::evaluate(&self.cluster, &self.group, caller, call, member).await?;
         self.cluster
             .clone_refusal()
             .map_or(Ok(()), |refusal| Err(Status::failed_precondition(refusal)))

@@ -6,7 +6,7 @@ use std::{path::PathBuf, pin::Pin};
 use control::Leadership;
 use plan::NoteKind;
 use spec::{Ancestry, ApplyOptions, ClusterSpec, Goal};
-use supervise::found;
+use supervise::discover;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
@@ -28,7 +28,7 @@ use super::logs::send_log;
 use crate::{
     backups,
     group::connection::{self, Target},
-    group_membership::{calls::Caller, current, succession},
+    group_membership::{authorize::Caller, catch_up, succession},
     maintenance::{archives, sampling},
     progress::{self, Origin, ProgressStream, forwarded, precondition},
     reconcile::requests::plan_draft,
@@ -102,12 +102,12 @@ impl Agent for Service {
         let trusted = Some(request.into_inner().trusted).filter(|file| !file.is_empty());
         let host = &self.router.cluster.host;
         let disk = &*host.settings.disk;
-        let (members, trouble) =
+        let (members, warnings) =
             host::find_members(disk, Some(host), trusted.map(PathBuf::from), host::Scope::All)
                 .await;
         let json =
             serde_json::to_string(&members).map_err(|error| Status::internal(error.to_string()))?;
-        Ok(Response::new(FoundResponse { json, trouble }))
+        Ok(Response::new(FoundResponse { json, warnings }))
     }
 
     async fn plan(&self, request: Request<PlanRequest>) -> Result<Response<PlanResponse>, Status> {
@@ -152,7 +152,7 @@ impl Agent for Service {
             text = format!("{pause}: no step runs until `etcd-manager resume`\n{text}");
         }
         if cluster.control.leadership() == Leadership::Nobody {
-            text = format!("{}\n{text}", current::NO_QUORUM);
+            text = format!("{}\n{text}", catch_up::NO_QUORUM);
         }
         Ok(Response::new(PlanResponse {
             text: text + &backup_notes,
@@ -244,9 +244,9 @@ impl Agent for Service {
         &self,
         request: Request<MajorityRequest>,
     ) -> Result<Response<MajorityResponse>, Status> {
-        let asked = request.into_inner();
-        let found = succession::look(&self.router.cluster, &asked).await?;
-        let refused = succession::check_lost_hosts(&found, &asked).await.err();
+        let call = request.into_inner();
+        let found = succession::observe(&self.router.cluster, &call).await?;
+        let refused = succession::check_lost_hosts(&found, &call).await.err();
         let refused = refused.map(|error| error.to_string()).unwrap_or_default();
         found.answer(refused).map(Response::new)
     }
@@ -345,7 +345,7 @@ impl Agent for Service {
             })?;
             return Ok(Response::new(Box::pin(chunks.into_inner())));
         }
-        let path = found::log_of(&spec, &request.node);
+        let path = discover::log_of(&spec, &request.node);
         let lines = usize::try_from(request.lines).unwrap_or(usize::MAX);
         let (chunks_in, chunks) = mpsc::channel(LOG_CHUNKS_MAX);
         tokio::spawn(send_log(path, lines, request.follow, chunks_in));

@@ -16,9 +16,9 @@ use wire::agentpb::{
 
 pub(crate) use self::local::Detail;
 pub use self::remote::AgentFiles;
-use super::places::keyring;
+use super::dirs::keyring;
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     group::{
         clocks::Reading,
         connection::{self, Target},
@@ -58,13 +58,13 @@ fn with_detail(request: ListBackupsRequest, detail: Detail) -> Request<ListBacku
 }
 
 /// Lists all hosts. `StoreListing::Fresh` queries the object stores directly, which may be slow.
-pub(crate) async fn gather(cluster: &Cluster, stores: StoreListing) -> Gathered {
+pub(crate) async fn gather(cluster: &AgentContext, stores: StoreListing) -> Gathered {
     gather_from(cluster, &other_hosts(cluster), stores, Detail::Files).await
 }
 
 /// Lists this host and the named others.
 pub(crate) async fn gather_from(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     hosts: &[String],
     stores: StoreListing,
     detail: Detail,
@@ -77,7 +77,7 @@ pub(crate) async fn gather_from(
     let spec = cluster.spec().ok().flatten();
     let keys = match spec.as_ref().and_then(|spec| spec.backup.as_ref()) {
         // A missing key is reported when a file is read.
-        Some(wanted) => keyring(cluster, wanted).await.unwrap_or_default(),
+        Some(desired) => keyring(cluster, desired).await.unwrap_or_default(),
         None => backup::Keyring::default(),
     };
     for answer in others {
@@ -102,7 +102,7 @@ pub(crate) async fn gather_from(
 
 /// Answers `ListBackups`, with the backups of all clusters that have this cluster's name.
 pub(crate) async fn list(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     request: Request<ListBackupsRequest>,
 ) -> Result<ListBackupsResponse, Status> {
     let detail =
@@ -128,7 +128,7 @@ pub(crate) async fn list(
     for Source { store, inventory } in &sources {
         locations.push(BackupLocation {
             host: own_name.to_owned(),
-            location: store.folder().display().to_string(),
+            location: store.dir().display().to_string(),
             is_store: !store.is_local(),
             inventory: serde_json::to_string(inventory)
                 .map_err(|error| Status::internal(error.to_string()))?,
@@ -138,14 +138,14 @@ pub(crate) async fn list(
         locations.extend(answer.listing.locations);
         problems.extend(answer.listing.problems);
     }
-    let clock_warnings = cluster.clock_complaints();
+    let clock_warnings = cluster.clock_warnings();
     let answered_ms = cluster.now_ms();
     Ok(ListBackupsResponse { locations, problems, clock_warnings, received_ms, answered_ms })
 }
 
 /// Answers `ReadBackupFile`, for this host or by asking another.
 pub(crate) async fn read(
-    cluster: &Arc<Cluster>,
+    cluster: &Arc<AgentContext>,
     request: ReadBackupFileRequest,
 ) -> Result<ReadBackupFileResponse, Status> {
     if request.host == cluster.host.name().unwrap_or_default() {
@@ -158,7 +158,7 @@ pub(crate) async fn read(
 }
 
 /// The other hosts of the cluster.
-pub(super) fn other_hosts(cluster: &Cluster) -> Vec<String> {
+pub(super) fn other_hosts(cluster: &AgentContext) -> Vec<String> {
     let own = cluster.host.name().unwrap_or_default();
     let spec = cluster.spec().ok().flatten().filter(|spec| spec.backup.is_some());
     let hosts = spec.map(|spec| cluster.hosts(&spec)).unwrap_or_default();
@@ -166,7 +166,7 @@ pub(super) fn other_hosts(cluster: &Cluster) -> Vec<String> {
 }
 
 /// A client for another host of the cluster.
-pub(super) fn agent_of(cluster: &Cluster, host: &str) -> Result<AgentClient<Channel>, Status> {
+pub(super) fn agent_of(cluster: &AgentContext, host: &str) -> Result<AgentClient<Channel>, Status> {
     let spec = cluster.spec().ok().flatten();
     let hosts = spec.as_ref().map(|spec| cluster.hosts(spec)).unwrap_or_default();
     let is_known = cluster.host.name() != Some(host) && hosts.iter().any(|it| it == host);
@@ -196,7 +196,7 @@ struct Answer {
 }
 
 async fn ask(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     hosts: &[String],
     stores: StoreListing,
     detail: Detail,
@@ -214,7 +214,7 @@ async fn ask(
 }
 
 async fn ask_one(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     host: &str,
     stores: StoreListing,
     detail: Detail,
@@ -226,15 +226,15 @@ async fn ask_one(
         directories: None,
     };
     let clock = &cluster.host.settings.clock;
-    let (asked_ms, begun) = (cluster.now_ms(), clock.now());
+    let (requested_ms, started) = (cluster.now_ms(), clock.now());
     let late = |_elapsed| Status::deadline_exceeded(format!("no answer within {LIST_MAX:?}"));
     let listing = timeout(LIST_MAX, agent.list_backups(with_detail(request, detail)))
         .await
         .map_err(late)??;
     let listing = listing.into_inner();
     let ListBackupsResponse { received_ms, answered_ms, .. } = listing;
-    let took = clock.now().saturating_duration_since(begun);
-    let reading = Reading { asked_ms, took, received_ms, answered_ms };
+    let took = clock.now().saturating_duration_since(started);
+    let reading = Reading { requested_ms, took, received_ms, answered_ms };
     cluster.clocks.note(host, clock.now(), reading.ahead_ms());
     Ok(Answer { agent: Some(agent), listing })
 }

@@ -6,24 +6,23 @@ use futures::future::try_join_all;
 use spec::{BackupSpec, ClusterSpec};
 
 use super::{
+    dirs::{BackupDirs, is_usable, keyring},
     error::{BackupError, Refusal},
-    notes,
-    places::{Places, is_usable, keyring},
-    remote,
+    notes, remote,
 };
-use crate::cluster::Cluster;
+use crate::cluster::AgentContext;
 
 /// Describes the backups that the first `apply` of this spec would ignore; empty once a cluster is formed.
-pub(crate) async fn earlier_backups(cluster: &Cluster, spec: &ClusterSpec) -> String {
+pub(crate) async fn earlier_backups(cluster: &AgentContext, spec: &ClusterSpec) -> String {
     let is_first = cluster.control.state().formed_lineage().is_none();
-    let Some(wanted) = spec.backup.as_ref().filter(|_| is_first) else { return String::new() };
+    let Some(desired) = spec.backup.as_ref().filter(|_| is_first) else { return String::new() };
     // The members have outlived the agent's state. They need `adopt`, not a restore.
     if !host::find_orphans(&cluster.host).await.names.is_empty() {
         return String::new();
     }
     let mut buckets = Vec::new();
-    for url in &wanted.stores {
-        buckets.extend(remote::open(cluster, wanted, url).await.map(|(bucket, _)| bucket));
+    for url in &desired.stores {
+        buckets.extend(remote::open(cluster, desired, url).await.map(|(bucket, _)| bucket));
     }
     let (disk, spec) = (cluster.host.settings.disk.clone(), spec.clone());
     let listed = remote::blocking(move || Ok(notes::earlier_backups(&disk, &spec, &buckets)));
@@ -36,33 +35,34 @@ pub(crate) async fn earlier_backups(cluster: &Cluster, spec: &ClusterSpec) -> St
 /// Unless `is_operator` is set, no secret is read and no store is probed. Returns notes for the
 /// plan, one per line.
 pub(crate) async fn check(
-    cluster: &Arc<Cluster>,
+    cluster: &Arc<AgentContext>,
     spec: &ClusterSpec,
     is_operator: bool,
 ) -> Result<String, BackupError> {
     let now = cluster.spec().ok().flatten().and_then(|now| now.backup.clone());
-    let Some(wanted) = spec.backup.as_ref().filter(|wanted| Some(*wanted) != now.as_ref()) else {
+    let Some(desired) = spec.backup.as_ref().filter(|desired| Some(*desired) != now.as_ref())
+    else {
         return Ok(String::new());
     };
     let checked = async {
-        let folders = wanted.to.iter().chain(&wanted.scratch);
-        try_join_all(folders.map(|folder| is_usable(cluster, folder, None))).await?;
+        let dirs = desired.to.iter().chain(&desired.scratch);
+        try_join_all(dirs.map(|dir| is_usable(cluster, dir, None))).await?;
         if !is_operator {
             return Ok(String::new());
         }
-        check_keys(cluster, wanted).await?;
-        check_stores(cluster, wanted, now.as_ref()).await
+        check_keys(cluster, desired).await?;
+        check_stores(cluster, desired, now.as_ref()).await
     };
     checked.await.map_err(|error: BackupError| error.context("[backup]"))
 }
 
 async fn check_stores(
-    cluster: &Cluster,
-    wanted: &BackupSpec,
+    cluster: &AgentContext,
+    desired: &BackupSpec,
     now: Option<&BackupSpec>,
 ) -> Result<String, BackupError> {
-    let probes = wanted.new_stores(now).into_iter().map(|url| async move {
-        let probed = async { remote::probe(remote::open(cluster, wanted, url).await?.0).await };
+    let probes = desired.new_stores(now).into_iter().map(|url| async move {
+        let probed = async { remote::probe(remote::open(cluster, desired, url).await?.0).await };
         let caveats = probed.await.map_err(|error| error.context(url))?;
         Ok::<_, BackupError>(caveats.iter().map(|caveat| caveat.note(url)).collect::<String>())
     });
@@ -71,13 +71,13 @@ async fn check_stores(
 
 /// A new key file must decrypt every backup that the current one does, because the old file is
 /// likely to be deleted.
-async fn check_keys(cluster: &Arc<Cluster>, wanted: &BackupSpec) -> Result<(), BackupError> {
-    if wanted.key_file.is_none() {
+async fn check_keys(cluster: &Arc<AgentContext>, desired: &BackupSpec) -> Result<(), BackupError> {
+    if desired.key_file.is_none() {
         return Ok(());
     }
-    let keyring = keyring(cluster, wanted).await?;
+    let keyring = keyring(cluster, desired).await?;
     keyring.check().map_err(Refusal::Recipients)?;
-    let Ok(now) = Places::of(cluster).await else { return Ok(()) };
+    let Ok(now) = BackupDirs::of(cluster).await else { return Ok(()) };
     let mut kept = now.manifests().await;
     if now.spec.key_file.is_some() && now.keyring != keyring {
         kept.extend(remote::manifests(&now).await);

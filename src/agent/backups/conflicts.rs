@@ -15,15 +15,15 @@ use wire::agentpb::StoreListing;
 use super::{
     catalog,
     deltas::saved::SUSPECT,
+    dirs::BackupDirs,
     error::BackupError,
-    places::Places,
     remote,
     repair::{announce, location, with_refill},
 };
 use crate::{
     admission::Operation,
     background::{BULK_LIMIT, Periodic, Round},
-    cluster::Cluster,
+    cluster::AgentContext,
 };
 
 /// The pause before a comparison or a retry doubles between these limits. The first one gives the
@@ -47,7 +47,7 @@ impl Periodic for Conflicts {
     const LIMIT: Duration = BULK_LIMIT;
     const ADMISSION: Option<Operation> = Some(Operation::DataUpkeep);
 
-    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+    async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
         self.step(cluster).await;
         cluster.backups.deltas.lock().conflict.clone_from(&self.warning);
         Round::Reported { is_failing: self.warning.is_some() }
@@ -56,16 +56,16 @@ impl Periodic for Conflicts {
 
 impl Conflicts {
     /// Runs the next step, if there is one and it is due.
-    async fn step(&mut self, cluster: &Arc<Cluster>) {
+    async fn step(&mut self, cluster: &Arc<AgentContext>) {
         if self.paused.is_some_and(|(at, pause)| at.elapsed() < pause) {
             return;
         }
         let suspect = cluster.backups.deltas.lock().suspect;
         if let Some(suspect) = suspect {
             // Directories that cannot be used are reported by the backup schedule.
-            let Ok(places) = Places::of(cluster).await else { return };
-            let Some(backup) = trusted_backup(&places, suspect).await else { return };
-            self.warning = replace(&places, &backup).await.err().map(|error| {
+            let Ok(dirs) = BackupDirs::of(cluster).await else { return };
+            let Some(backup) = trusted_backup(&dirs, suspect).await else { return };
+            self.warning = replace(&dirs, &backup).await.err().map(|error| {
                 format!("cannot compare the deltas with backup {}: {error}", backup.id)
             });
             if self.warning.is_none() {
@@ -93,7 +93,7 @@ impl Conflicts {
 }
 
 /// The first conflict among the deltas of all hosts between a backup and the one before it.
-pub(super) async fn before_backup(cluster: &Cluster, id: BackupId) -> Option<Conflict> {
+pub(super) async fn before_backup(cluster: &AgentContext, id: BackupId) -> Option<Conflict> {
     cluster.backups.deltas.lock().recorded()?;
     let conflict = find(cluster, move |catalog| {
         let backups = catalog.listed_backups().map(|backup| backup.id);
@@ -106,7 +106,7 @@ pub(super) async fn before_backup(cluster: &Cluster, id: BackupId) -> Option<Con
 }
 
 async fn find(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     search: impl FnOnce(&Catalog) -> Option<Conflict> + Send + 'static,
 ) -> Option<Conflict> {
     let catalog = catalog::gather(cluster, StoreListing::Cached).await.catalog;
@@ -114,13 +114,13 @@ async fn find(
 }
 
 /// The latest local backup that covers the suspect deltas, and whose hash a second member confirmed.
-async fn trusted_backup(places: &Places, suspect: BackupId) -> Option<Manifest> {
+async fn trusted_backup(dirs: &BackupDirs, suspect: BackupId) -> Option<Manifest> {
     let mut trusted = Vec::new();
-    for store in &places.stores {
+    for store in &dirs.stores {
         let listed = store.clone();
         // An unreadable directory is reported by the repair of that directory.
-        let backups = places.work(store.folder(), move || listed.list()).await.unwrap_or_default();
-        let verified = backups.iter().filter(|it| it.verified.is_some() || !places.spec.verify);
+        let backups = dirs.work(store.dir(), move || listed.list()).await.unwrap_or_default();
+        let verified = backups.iter().filter(|it| it.verified.is_some() || !dirs.spec.verify);
         trusted.extend(verified.filter_map(|it| it.whole().cloned()));
     }
     trusted.retain(|it| {
@@ -129,9 +129,9 @@ async fn trusted_backup(places: &Places, suspect: BackupId) -> Option<Manifest> 
     trusted.into_iter().max_by_key(|it| it.id)
 }
 
-async fn replace(places: &Places, backup: &Manifest) -> Result<(), BackupError> {
-    for store in &places.stores {
-        let Replaced { set_aside, refilled } = replace_in(places, store, backup).await?;
+async fn replace(dirs: &BackupDirs, backup: &Manifest) -> Result<(), BackupError> {
+    for store in &dirs.stores {
+        let Replaced { set_aside, refilled } = replace_in(dirs, store, backup).await?;
         let Some(first) = set_aside.first() else { continue };
         let more = match set_aside.len() - 1 {
             0 => String::new(),
@@ -140,23 +140,23 @@ async fn replace(places: &Places, backup: &Manifest) -> Result<(), BackupError> 
         let copied: i64 = refilled.iter().map(|run| run.end.revision - run.after).sum();
         let text = format!(
             "{}: backup {} contradicts delta {first}{more}, probably recorded from a corrupt member. Renamed to *.wrong; revisions copied from other sources: {copied}",
-            location(places, store),
+            location(dirs, store),
             backup.id
         );
-        announce(&places.cluster, text).await;
+        announce(&dirs.cluster, text).await;
     }
     Ok(())
 }
 
 async fn replace_in(
-    places: &Places,
+    dirs: &BackupDirs,
     store: &Store,
     backup: &Manifest,
 ) -> Result<Replaced, BackupError> {
-    let catalog = Arc::new(catalog::gather(&places.cluster, StoreListing::Cached).await.catalog);
-    let (disk, scratch, backup) = (places.disk(), places.scratch.clone(), backup.clone());
-    let _turn = places.cluster.backups.turn.lock().await;
-    let replaced = with_refill(places, store, &catalog, move |refill| {
+    let catalog = Arc::new(catalog::gather(&dirs.cluster, StoreListing::Cached).await.catalog);
+    let (disk, scratch, backup) = (dirs.disk(), dirs.scratch.clone(), backup.clone());
+    let _guard = dirs.cluster.backups.lock.lock().await;
+    let replaced = with_refill(dirs, store, &catalog, move |refill| {
         disk.create_dir_all(&scratch)?;
         refill.replace_contradicted(&backup, &Scratch::new(disk, scratch)?)
     });

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use backup::{BackupId, Manifest, Store, has_room};
+use backup::{BackupId, Manifest, Store, require_free_space};
 use control::{BackupRecord, TakenBackup};
 use futures::{StreamExt as _, stream::BoxStream};
 use tokio::time::timeout;
@@ -11,10 +11,10 @@ use tonic::Status;
 use wire::agentpb::{BackupChunk, BackupRequest};
 
 use super::{
+    dirs::BackupDirs,
     error::{BackupError, Failure, Refusal, Transient},
-    places::Places,
 };
-use crate::{cluster::Cluster, group::connection::Target};
+use crate::{cluster::AgentContext, group::connection::Target};
 
 /// The timeout for the first message of a transfer.
 const FIRST_MAX: Duration = Duration::from_secs(30);
@@ -22,25 +22,25 @@ const FIRST_MAX: Duration = Duration::from_secs(30);
 /// Fetches the last backup into each of this host's directories that lacks it. Returns whether any
 /// copy was fetched.
 pub(super) async fn fetch_last(
-    places: &Places,
+    dirs: &BackupDirs,
     record: &BackupRecord,
 ) -> Result<bool, BackupError> {
     let Some((taken, _)) = &record.taken else { return Ok(false) };
-    if taken.host == places.cluster.host.name().unwrap_or_default() {
+    if taken.host == dirs.cluster.host.name().unwrap_or_default() {
         return Ok(false);
     }
     let id: BackupId = taken.id.parse()?;
-    let _turn = places.cluster.backups.turn.lock().await;
+    let _guard = dirs.cluster.backups.lock.lock().await;
     let (mut is_fetched, mut faults) = (false, Vec::new());
-    for store in &places.stores {
-        let (folder, owned) = (store.folder(), store.clone());
-        let fetched = match places.work(folder, move || owned.find(id)).await {
+    for store in &dirs.stores {
+        let (dir, owned) = (store.dir(), store.clone());
+        let fetched = match dirs.work(dir, move || owned.find(id)).await {
             Ok(Some(_)) => continue,
-            Ok(None) => fetch(places, taken, id, store).await,
+            Ok(None) => fetch(dirs, taken, id, store).await,
             Err(why) => Err(why),
         };
         is_fetched |= fetched.is_ok();
-        faults.extend(fetched.err().map(|why| format!("{}: {why}", folder.display())));
+        faults.extend(fetched.err().map(|why| format!("{}: {why}", dir.display())));
     }
     if faults.is_empty() {
         return Ok(is_fetched);
@@ -49,12 +49,12 @@ pub(super) async fn fetch_last(
 }
 
 async fn fetch(
-    places: &Places,
+    dirs: &BackupDirs,
     taken: &TakenBackup,
     id: BackupId,
     store: &Store,
 ) -> Result<(), BackupError> {
-    let cluster = &places.cluster;
+    let cluster = &dirs.cluster;
     let group = cluster.group.as_ref().ok_or(Refusal::NoGroup)?;
     let spec = cluster.spec().map_err(BackupError::invalid_spec)?;
     let address = cluster.host.address_of(&taken.host, spec.as_deref());
@@ -71,23 +71,23 @@ async fn fetch(
     if manifest.id != id {
         return Err(Failure::WrongBackup { host: taken.host.clone(), id: manifest.id }.into());
     }
-    let folder = store.folder();
-    let (begun, disk, host) = (store.clone(), places.disk(), places.host.clone());
+    let dir = store.dir();
+    let (started, disk, host) = (store.clone(), dirs.disk(), dirs.host.clone());
     let bytes = manifest.stored.bytes;
-    let begin = places.work(folder, move || {
+    let begin = dirs.work(dir, move || {
         // This also removes the files of an earlier attempt, before the space check.
-        let part = begun.begin(id, &host)?;
-        has_room(&*disk, begun.folder(), bytes).map(|()| part)
+        let part = started.begin(id, &host)?;
+        require_free_space(&*disk, started.dir(), bytes).map(|()| part)
     });
     let part = begin.await?;
-    let pieces = chunks.map(|chunk| match chunk {
+    let parts = chunks.map(|chunk| match chunk {
         Ok(chunk) => Ok(chunk.content),
         Err(status) => Err(status.message().to_owned()),
     });
     let expected = (manifest.stored.sha256.clone(), manifest.stored.bytes);
-    let written = host::write_pieces(places.disk(), part.clone(), pieces, Some(expected)).await;
-    let (finished, disk) = (store.clone(), places.disk());
-    let finish = places.work(folder, move || match written {
+    let written = host::write_chunks(dirs.disk(), part.clone(), parts, Some(expected)).await;
+    let (finished, disk) = (store.clone(), dirs.disk());
+    let finish = dirs.work(dir, move || match written {
         Ok(()) => finished.finish(&part, &manifest),
         Err(why) => {
             disk.remove_file(&part)?;
@@ -95,7 +95,7 @@ async fn fetch(
         }
     });
     finish.await?;
-    places.remember(store).await;
+    dirs.remember(store).await;
     tracing::info!("copied backup {id} from {}", taken.host);
     Ok(())
 }
@@ -105,24 +105,24 @@ async fn fetch(
 /// # Errors
 /// `NotFound` if this host has no copy, `FailedPrecondition` if it has no usable directory.
 pub(crate) async fn chunks(
-    cluster: &Arc<Cluster>,
+    cluster: &Arc<AgentContext>,
     id: &str,
 ) -> Result<BoxStream<'static, Result<BackupChunk, Status>>, Status> {
-    let places = Places::of(cluster).await?;
+    let dirs = BackupDirs::of(cluster).await?;
     let id = id.parse::<BackupId>().map_err(|error| Status::invalid_argument(error.to_string()))?;
-    for store in &places.stores {
+    for store in &dirs.stores {
         let owned = store.clone();
-        let open = places.work(store.folder(), move || {
+        let open = dirs.work(store.dir(), move || {
             let found = owned.find(id)?.and_then(|backup| backup.manifest.ok());
             found.map(|it| Ok((serde_json::to_string(&it)?, owned.open(&it)?))).transpose()
         });
         let Ok(Some((manifest, file))) = open.await else { continue };
         let first = BackupChunk { manifest, ..BackupChunk::default() };
-        let pieces = ReceiverStream::new(host::read_pieces(file)).map(|piece| match piece {
+        let chunks = ReceiverStream::new(host::read_chunks(file)).map(|chunk| match chunk {
             Ok(content) => Ok(BackupChunk { content, ..BackupChunk::default() }),
             Err(error) => Err(Status::internal(error.to_string())),
         });
-        return Ok(futures::stream::once(async { Ok(first) }).chain(pieces).boxed());
+        return Ok(futures::stream::once(async { Ok(first) }).chain(chunks).boxed());
     }
     Err(Status::not_found(format!("this host has no backup {id}")))
 }

@@ -11,7 +11,7 @@ use super::{
     error::{BackupError, Failure},
 };
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     progress::{ProgressSender, forwarded},
 };
 
@@ -25,7 +25,7 @@ pub(super) enum Job<'a> {
 /// Tries the other hosts in turn after this one has failed with `cause`. Returns the last line of
 /// the first that succeeds, or the errors of all hosts.
 pub(super) async fn delegate(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     job: Job<'_>,
     cause: BackupError,
     progress: &ProgressSender,

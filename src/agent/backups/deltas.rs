@@ -27,15 +27,15 @@ use self::{
     watcher::Break,
 };
 use super::{
-    PACE,
+    POLL_INTERVAL,
+    dirs::BackupDirs,
     error::{BackupError, Transient},
-    places::Places,
 };
 use crate::{
     admission::Operation,
     background::{Periodic, Round},
     cluster::{
-        Cluster,
+        AgentContext,
         delta_state::{Activity, DeltaState, Gap},
     },
 };
@@ -51,10 +51,10 @@ const NOW_MAX: Duration = Duration::from_secs(5);
 const NOW_POLL: Duration = Duration::from_millis(100);
 
 /// Records deltas whenever the spec enables them, for the agent's lifetime.
-pub(crate) async fn record_deltas(cluster: Arc<Cluster>) {
+pub(crate) async fn record_deltas(cluster: Arc<AgentContext>) {
     let endpoints = Endpoints::new(cluster.clone());
     tokio::join!(
-        Box::pin(record_while_wanted(&cluster, &endpoints)),
+        Box::pin(record_while_desired(&cluster, &endpoints)),
         Box::pin(endpoints.keep_current()),
         Box::pin(auth::poll(&cluster, &endpoints)),
         Box::pin(outvoted::mark_suspect(&cluster, || record_now(&cluster))),
@@ -69,7 +69,7 @@ impl Periodic for RecorderCheck {
     const NAME: &'static str = "deltas";
     const PERIOD: Duration = RETRY;
 
-    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+    async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
         let state = cluster.backups.deltas.lock();
         Round::Reported {
             is_failing: state.is_late(cluster.now_ms()) || state.partial_failure.is_some(),
@@ -78,7 +78,7 @@ impl Periodic for RecorderCheck {
 }
 
 /// Stores everything written until now without waiting for the next delta to be due.
-pub(crate) async fn record_now(cluster: &Cluster) {
+pub(crate) async fn record_now(cluster: &AgentContext) {
     let (now_ms, limit) = (cluster.now_ms(), Instant::now() + NOW_MAX);
     let is_behind = || cluster.backups.deltas.lock().until_ms.is_some_and(|until| until < now_ms);
     while is_behind() && Instant::now() < limit {
@@ -87,12 +87,12 @@ pub(crate) async fn record_now(cluster: &Cluster) {
     }
 }
 
-async fn record_while_wanted(cluster: &Arc<Cluster>, endpoints: &Endpoints) {
+async fn record_while_desired(cluster: &Arc<AgentContext>, endpoints: &Endpoints) {
     loop {
-        let Some(every) = wanted_interval(cluster) else {
+        let Some(every) = desired_interval(cluster) else {
             flush::report(cluster).await;
             *cluster.backups.deltas.lock() = DeltaState::default();
-            sleep(PACE).await;
+            sleep(POLL_INTERVAL).await;
             continue;
         };
         {
@@ -103,8 +103,8 @@ async fn record_while_wanted(cluster: &Arc<Cluster>, endpoints: &Endpoints) {
             let progress_ms = state.activity.map_or_else(|| cluster.now_ms(), |it| it.progress_ms);
             state.activity = Some(Activity { progress_ms, every });
         }
-        let recorded = match Places::of(cluster).await {
-            Ok(places) => Box::pin(record(&places, endpoints)).await,
+        let recorded = match BackupDirs::of(cluster).await {
+            Ok(dirs) => Box::pin(record(&dirs, endpoints)).await,
             Err(reason) => Err(reason),
         };
         if let Err(reason) = recorded {
@@ -115,7 +115,7 @@ async fn record_while_wanted(cluster: &Arc<Cluster>, endpoints: &Endpoints) {
 }
 
 /// `delta-every`, unless deltas are disabled, or the cluster does not exist or is being recovered.
-fn wanted_interval(cluster: &Cluster) -> Option<Duration> {
+fn desired_interval(cluster: &AgentContext) -> Option<Duration> {
     let every = cluster.spec().ok().flatten()?.backup.as_ref()?.deltas?;
     cluster.admit(Operation::DataUpkeep).is_ok().then_some(every)
 }
@@ -134,23 +134,23 @@ impl Broken {
     }
 
     /// Reports the gap, which a backup of `revision` or a later one closes.
-    fn report(&self, cluster: &Cluster, revision: i64) {
+    fn report(&self, cluster: &AgentContext, revision: i64) {
         let gap = Gap::new(self.revision, self.state(revision), self.cause.to_string());
         cluster.backups.deltas.lock().open_gap(gap);
     }
 }
 
 /// Records from the end of the stored files until the settings change.
-async fn record(places: &Places, endpoints: &Endpoints) -> Result<(), BackupError> {
-    let cluster = &places.cluster;
-    let Some(epoch) = prepare(places).await? else {
-        sleep(PACE).await;
+async fn record(dirs: &BackupDirs, endpoints: &Endpoints) -> Result<(), BackupError> {
+    let cluster = &dirs.cluster;
+    let Some(epoch) = prepare(dirs).await? else {
+        sleep(POLL_INTERVAL).await;
         return Ok(());
     };
     let mut broken: Option<Broken> = None;
-    while !is_outdated(places) {
+    while !is_outdated(dirs) {
         let floor = broken.as_ref().map(|broken| broken.state(broken.revision + 1));
-        let ends = directories::ends(places).await?;
+        let ends = directories::ends(dirs).await?;
         let end = ends.into_iter().find(|(id, _)| id.epoch >= epoch && Some(*id) >= floor);
         let (epoch, recording) = match (end, &broken) {
             (Some((id, position)), _) => {
@@ -159,20 +159,20 @@ async fn record(places: &Places, endpoints: &Endpoints) -> Result<(), BackupErro
             }
             // Continue from the present, before the backup is taken. Starting from the backup instead could be too late again.
             (None, Some(broken)) if broken.cause.is_same_history() => {
-                let asked_ms = cluster.now_ms();
+                let requested_ms = cluster.now_ms();
                 let now = endpoints.connect(None).await.map_err(BackupError::member)?.revision;
                 broken.report(cluster, now.max(broken.revision + 1));
-                (broken.epoch, Recording::unanchored(now, asked_ms))
+                (broken.epoch, Recording::unanchored(now, requested_ms))
             }
             // Revisions of another history must not be appended to these deltas.
             (None, Some(broken)) => {
                 broken.report(cluster, broken.revision + 1);
-                sleep(PACE).await;
+                sleep(POLL_INTERVAL).await;
                 continue;
             }
             (None, None) => return Err(Transient::FilesDisappeared.into()),
         };
-        let recorder = Recorder::new(places, endpoints, epoch, recording);
+        let recorder = Recorder::new(dirs, endpoints, epoch, recording);
         let Some(cause) = Box::pin(recorder.run()).await? else { break };
         broken = Some(Broken { epoch, revision: recorder.revision(), cause });
         sleep(NOW_POLL).await;
@@ -182,27 +182,31 @@ async fn record(places: &Places, endpoints: &Endpoints) -> Result<(), BackupErro
 
 /// Brings the directories to the same state and reports a gap that they already have. Returns the epoch to record in, or `None` if a
 /// backup must come first.
-async fn prepare(places: &Places) -> Result<Option<u64>, BackupError> {
-    let ends = directories::ends(places).await?;
-    let epoch = ends.last().map(|(id, _)| id.epoch).filter(|epoch| *epoch >= places.epoch);
+async fn prepare(dirs: &BackupDirs) -> Result<Option<u64>, BackupError> {
+    let ends = directories::ends(dirs).await?;
+    let epoch = ends.last().map(|(id, _)| id.epoch).filter(|epoch| *epoch >= dirs.epoch);
     if let Some(epoch) = epoch {
-        directories::even_out(places, epoch).await;
+        directories::even_out(dirs, epoch).await;
     }
-    let coverage = directories::coverage(places).await;
-    let coverage = coverage.filter(|it| it.backup.id.epoch >= places.epoch);
+    let coverage = directories::coverage(dirs).await;
+    let coverage = coverage.filter(|it| it.backup.id.epoch >= dirs.epoch);
     // Without this second reading, a first backup that has just arrived would look unusable.
-    let is_unusable = epoch.is_none() && directories::ends(places).await?.is_empty();
-    let mut state = places.cluster.backups.deltas.lock();
+    let is_unusable = epoch.is_none() && directories::ends(dirs).await?.is_empty();
+    let mut state = dirs.cluster.backups.deltas.lock();
     state.lacks_backup = epoch.is_none() && coverage.is_none();
     match coverage {
         Some(it) if is_unusable => {
             let needs = BackupId { at_s: it.end.at_s + 1, ..it.end };
             let reason = "recording cannot continue from the last delta or backup".to_owned();
-            state.open_gap(Gap::new(it.reach.revision, needs, reason));
+            state.open_gap(Gap::new(it.restorable_to.revision, needs, reason));
         }
-        Some(it) if it.end.revision > it.reach.revision => {
+        Some(it) if it.end.revision > it.restorable_to.revision => {
             let reason = "no delta has the next revision".to_owned();
-            state.open_gap(Gap::new(it.reach.revision, BackupId { at_s: 0, ..it.end }, reason));
+            state.open_gap(Gap::new(
+                it.restorable_to.revision,
+                BackupId { at_s: 0, ..it.end },
+                reason,
+            ));
         }
         _ => {}
     }

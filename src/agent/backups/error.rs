@@ -101,7 +101,7 @@ pub(crate) enum Failure {
     Probe(ProbeError),
     #[error(transparent)]
     Transfer(host::TransferError),
-    #[error("{}", backup::no_room(path, *bytes))]
+    #[error("{}", backup::no_space(path, *bytes))]
     NoSpace { path: PathBuf, bytes: u64 },
     #[error("{0}")]
     NotWritable(String),

@@ -13,14 +13,14 @@ use wire::agentpb::{CheckBackupsRequest, CheckBackupsResponse, StoreListing};
 use super::{
     catalog::{self, Gathered},
     delegate::{Job, delegate},
+    dirs::BackupDirs,
     error::{BackupError, Failure},
-    places::Places,
     remote,
     repair::{refill, scrub},
     verify::{Copies, verify},
 };
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     progress::{ProgressSender, ProgressStream, forwarded, in_task},
 };
 
@@ -29,14 +29,14 @@ const CHECK_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// Verifies the backup whose name starts with `name`; the latest if that is empty. `may_delegate`: if this host cannot, another is asked.
 pub(crate) async fn inspect(
-    cluster: Arc<Cluster>,
+    cluster: Arc<AgentContext>,
     name: String,
     may_delegate: bool,
 ) -> Result<ProgressStream, Status> {
     let may_delegate = may_delegate && !catalog::other_hosts(&cluster).is_empty();
-    let places = match Places::of(&cluster).await {
+    let dirs = match BackupDirs::of(&cluster).await {
         Err(error) if !may_delegate => return Err(error.into()),
-        places => places,
+        dirs => dirs,
     };
     let Gathered { catalog, .. } = catalog::gather(&cluster, StoreListing::Fresh).await;
     let ids = || catalog.listed_backups().map(|backup| backup.id);
@@ -49,8 +49,8 @@ pub(crate) async fn inspect(
     };
     Ok(in_task(move |progress| async move {
         let name = id.to_string();
-        let result = match places {
-            Ok(places) => run(&places, &catalog, id, &progress).await,
+        let result = match dirs {
+            Ok(dirs) => run(&dirs, &catalog, id, &progress).await,
             Err(cause) => Err(BackupError::Inconclusive { id, cause: cause.to_string() }),
         };
         let result = match result {
@@ -64,24 +64,24 @@ pub(crate) async fn inspect(
 }
 
 async fn run(
-    places: &Places,
+    dirs: &BackupDirs,
     catalog: &Catalog,
     id: BackupId,
     progress: &ProgressSender,
 ) -> Result<String, BackupError> {
-    let cluster = &places.cluster;
+    let cluster = &dirs.cluster;
     progress.step(format!("reading all copies of backup {id} and of the later deltas")).await;
     let mut errors = Vec::new();
     // The snapshots in object stores are read by the verification.
     for source in catalog.sources().iter().filter(|source| source.store.bucket().is_some()) {
-        let report = scrub(places, source, later_deltas(source, id).collect()).await?;
+        let report = scrub(dirs, source, later_deltas(source, id).collect()).await?;
         for damage in report.damage {
             progress.note(format!("warning: {damage}")).await;
         }
-        let location = source.store.folder().display();
+        let location = source.store.dir().display();
         errors.extend(report.unreadable.values().map(|why| format!("{location}: {why}")));
     }
-    for checked in check_everywhere(places, id).await {
+    for checked in check_everywhere(dirs, id).await {
         for note in checked.notes {
             progress.note(note).await;
         }
@@ -103,7 +103,7 @@ async fn run(
 fn follow_deltas(catalog: &Catalog, id: BackupId) -> Result<String, BackupError> {
     let manifest = catalog.route_of(id).map(|route| route.manifest);
     let start = manifest.and_then(backup::Manifest::position);
-    let until = catalog.reach_from(id).revision;
+    let until = catalog.restorable_from(id).revision;
     let reached =
         start.map_or(id.revision, |it| catalog.check_deltas(id.epoch, it, until).0.revision);
     let last = catalog.recorded_states().filter(|it| it.epoch == id.epoch).max().unwrap_or(id);
@@ -137,8 +137,8 @@ fn later_deltas(source: &Source, id: BackupId) -> impl Iterator<Item = FileId> {
 }
 
 /// A host that does not answer is a note, not an error: the verification is about the copies that a restore could use now.
-async fn check_everywhere(places: &Places, id: BackupId) -> Vec<CheckBackupsResponse> {
-    let cluster = &places.cluster;
+async fn check_everywhere(dirs: &BackupDirs, id: BackupId) -> Vec<CheckBackupsResponse> {
+    let cluster = &dirs.cluster;
     let others = catalog::other_hosts(cluster).into_iter().map(|host| async move {
         let checked = async {
             let mut agent = catalog::agent_of(cluster, &host)?;
@@ -155,43 +155,43 @@ async fn check_everywhere(places: &Places, id: BackupId) -> Vec<CheckBackupsResp
             tonic::Response::into_inner,
         )
     });
-    let (own, mut all) = tokio::join!(check_here(places, id), join_all(others));
+    let (own, mut all) = tokio::join!(check_here(dirs, id), join_all(others));
     all.insert(0, own);
     all
 }
 
 /// Answers `CheckBackups`.
 pub(crate) async fn check_files(
-    cluster: &Arc<Cluster>,
+    cluster: &Arc<AgentContext>,
     request: &CheckBackupsRequest,
 ) -> Result<CheckBackupsResponse, Status> {
     let id = request
         .id
         .parse::<BackupId>()
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let places = Places::of(cluster).await?;
-    Ok(check_here(&places, id).await)
+    let dirs = BackupDirs::of(cluster).await?;
+    Ok(check_here(&dirs, id).await)
 }
 
 /// Reads this host's copies of a backup and the later deltas, and refills what is damaged or missing.
-async fn check_here(places: &Places, id: BackupId) -> CheckBackupsResponse {
+async fn check_here(dirs: &BackupDirs, id: BackupId) -> CheckBackupsResponse {
     let mut response = CheckBackupsResponse::default();
-    *places.cluster.backups.store_checks.lock() += 1;
-    for store in &places.stores {
+    *dirs.cluster.backups.store_checks.lock() += 1;
+    for store in &dirs.stores {
         let checked = async {
             let listed = store.clone();
-            let source = places.work(store.folder(), move || Source::list(listed)).await?;
+            let source = dirs.work(store.dir(), move || Source::list(listed)).await?;
             let backups = source.inventory.backups.iter().filter_map(|backup| backup.whole());
             let backup = backups.filter(|it| it.id == id).map(|it| FileId::Backup(it.id));
-            let report = scrub(places, &source, backup.chain(later_deltas(&source, id)).collect());
+            let report = scrub(dirs, &source, backup.chain(later_deltas(&source, id)).collect());
             let report = report.await?;
-            let (errors, summary) = refill(places, store, &[id].into()).await?;
+            let (errors, summary) = refill(dirs, store, &[id].into()).await?;
             let warnings = report.damage.iter().map(|damage| format!("warning: {damage}"));
             response.notes.extend(warnings.chain(summary));
             Ok::<_, BackupError>(report.unreadable.into_values().chain(errors).collect())
         };
         let errors: Vec<String> = checked.await.unwrap_or_else(|why| vec![why.to_string()]);
-        let location = format!("{}:{}", places.host, store.folder().display());
+        let location = format!("{}:{}", dirs.host, store.dir().display());
         response.errors.extend(errors.iter().map(|why| format!("{location}: {why}")));
     }
     response

@@ -14,7 +14,7 @@ use spec::ClusterSpec;
 /// probes of `[backup]` report them.
 #[must_use]
 pub fn earlier_backups(disk: &Arc<dyn Disk>, spec: &ClusterSpec, buckets: &[Bucket]) -> String {
-    let directories = spec.backup.iter().flat_map(|wanted| &wanted.to);
+    let directories = spec.backup.iter().flat_map(|desired| &desired.to);
     let directories = directories.flat_map(|to| stores_in(disk, to).unwrap_or_default());
     let objects = buckets.iter().flat_map(|bucket| stores_at(disk, bucket).unwrap_or_default().0);
     let stores = directories.chain(objects).filter(|store| store.is_named(&spec.name));
@@ -23,7 +23,7 @@ pub fn earlier_backups(disk: &Arc<dyn Disk>, spec: &ClusterSpec, buckets: &[Buck
         clusters.entry(source.store.directory_name().to_owned()).or_default().push(source);
     }
     let lines = clusters.into_iter().filter_map(|(name, sources)| {
-        let location = sources.first()?.store.folder().display().to_string();
+        let location = sources.first()?.store.dir().display().to_string();
         let latest = Catalog::new(sources).ranges().pop()?.last;
         let time = humantime::format_rfc3339_seconds(latest.taken());
         Some(format!(

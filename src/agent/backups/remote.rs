@@ -6,19 +6,19 @@ use futures::future::join_all;
 use spec::{BackupSpec, StoreUrl};
 
 use super::{
+    dirs::{BackupDirs, read_secret},
     error::{BackupError, Failure},
-    places::{Places, read_secret},
 };
-use crate::cluster::Cluster;
+use crate::cluster::AgentContext;
 
 /// Loads the current credentials for a store.
 pub(super) async fn credentials(
-    cluster: &Cluster,
-    wanted: &BackupSpec,
+    cluster: &AgentContext,
+    desired: &BackupSpec,
     url: &StoreUrl,
 ) -> Result<Credentials, BackupError> {
     let (url, variables) = (url.clone(), cluster.backups.variables.clone());
-    let Some(file) = &wanted.credentials_file else {
+    let Some(file) = &desired.credentials_file else {
         return Ok(Credentials::load(&url, &*cluster.host.settings.disk, None, &variables)?);
     };
     read_secret(cluster, file, move |disk, file| {
@@ -29,11 +29,11 @@ pub(super) async fn credentials(
 
 /// Creates a client. Also returns its credentials, so that the caller can detect a change.
 pub(super) async fn open(
-    cluster: &Cluster,
-    wanted: &BackupSpec,
+    cluster: &AgentContext,
+    desired: &BackupSpec,
     url: &StoreUrl,
 ) -> Result<(Bucket, Credentials), BackupError> {
-    let (credentials, url) = (credentials(cluster, wanted, url).await?, url.clone());
+    let (credentials, url) = (credentials(cluster, desired, url).await?, url.clone());
     blocking(move || Ok((Bucket::open(&url, &credentials)?, credentials))).await
 }
 
@@ -42,17 +42,16 @@ pub(super) async fn probe(bucket: Bucket) -> Result<Vec<Caveat>, BackupError> {
 }
 
 /// This cluster's store in a bucket.
-pub(super) fn store(places: &Places, bucket: &Bucket) -> Store {
-    Store::remote(places.disk(), bucket, &places.name, &places.uuid)
-        .with_keyring(places.keyring.clone())
+pub(super) fn store(dirs: &BackupDirs, bucket: &Bucket) -> Store {
+    Store::remote(dirs.disk(), bucket, &dirs.name, &dirs.uuid).with_keyring(dirs.keyring.clone())
 }
 
 /// Opens all object stores. Also returns the errors of those that cannot be opened.
-pub(super) async fn stores(places: &Places) -> (Vec<Store>, Vec<String>) {
+pub(super) async fn stores(dirs: &BackupDirs) -> (Vec<Store>, Vec<String>) {
     let (mut stores, mut faults) = (Vec::new(), Vec::new());
-    for url in &places.spec.stores {
-        match open(&places.cluster, &places.spec, url).await {
-            Ok((bucket, _)) => stores.push(store(places, &bucket)),
+    for url in &dirs.spec.stores {
+        match open(&dirs.cluster, &dirs.spec, url).await {
+            Ok((bucket, _)) => stores.push(store(dirs, &bucket)),
             Err(why) => faults.push(format!("{url}: {why}")),
         }
     }
@@ -60,9 +59,9 @@ pub(super) async fn stores(places: &Places) -> (Vec<Store>, Vec<String>) {
 }
 
 /// The manifests of the intact backups in all reachable object stores.
-pub(super) async fn manifests(places: &Places) -> Vec<Manifest> {
+pub(super) async fn manifests(dirs: &BackupDirs) -> Vec<Manifest> {
     let list = |store: Store| blocking(move || Ok(store.list()?));
-    let listed = join_all(stores(places).await.0.into_iter().map(list)).await;
+    let listed = join_all(stores(dirs).await.0.into_iter().map(list)).await;
     listed.iter().flatten().flatten().filter_map(|backup| backup.whole().cloned()).collect()
 }
 

@@ -15,19 +15,19 @@ use wire::agentpb::StoreListing;
 
 use super::{
     catalog,
+    dirs::BackupDirs,
     error::BackupError,
-    places::Places,
     scrub::{Scrub, stamps},
     verify::verify_and_log,
 };
 use crate::{
     admission::Operation,
     background::{BULK_LIMIT, Periodic, Round},
-    cluster::Cluster,
+    cluster::AgentContext,
 };
 
 /// The interval at which the directories are listed.
-const PACE: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The other hosts are listed whenever a directory's backups or gaps change, and then at intervals
 /// that double between these limits.
 const COMPARE_MIN: Duration = Duration::from_secs(5);
@@ -61,18 +61,18 @@ pub(crate) struct Repair(BTreeMap<PathBuf, Directory>);
 
 impl Periodic for Repair {
     const NAME: &'static str = "backup repair";
-    const PERIOD: Duration = PACE;
+    const PERIOD: Duration = POLL_INTERVAL;
     const LIMIT: Duration = BULK_LIMIT;
     const ADMISSION: Option<Operation> = Some(Operation::DataUpkeep);
 
-    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+    async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
         // Directories that cannot be used are reported by the backup schedule.
-        let places = Places::of(cluster).await.ok();
+        let dirs = BackupDirs::of(cluster).await.ok();
         let mut warnings = Vec::new();
-        if let Some(places) = &places {
-            for store in &places.stores {
-                let directory = self.0.entry(store.folder().to_owned()).or_default();
-                let failure = directory.round(places, store).await.err().map(|it| it.to_string());
+        if let Some(dirs) = &dirs {
+            for store in &dirs.stores {
+                let directory = self.0.entry(store.dir().to_owned()).or_default();
+                let failure = directory.round(dirs, store).await.err().map(|it| it.to_string());
                 let (unreadable, loss) =
                     (directory.unreadable.values().take(1), directory.loss_warning());
                 let all = failure
@@ -80,7 +80,7 @@ impl Periodic for Repair {
                     .chain(unreadable)
                     .chain(directory.refill_errors.first())
                     .chain(&loss);
-                warnings.extend(all.map(|why| format!("{}: {why}", store.folder().display())));
+                warnings.extend(all.map(|why| format!("{}: {why}", store.dir().display())));
             }
         }
         let is_failing = !warnings.is_empty();
@@ -88,25 +88,24 @@ impl Periodic for Repair {
         Round::Reported { is_failing }
     }
 
-    fn suspend(&mut self, cluster: &Cluster) {
+    fn suspend(&mut self, cluster: &AgentContext) {
         cluster.backups.repair_warnings.lock().clear();
     }
 
-    async fn wake(&mut self, cluster: &Cluster) {
+    async fn wake(&mut self, cluster: &AgentContext) {
         cluster.backups.repair_now.notified().await;
     }
 }
 
 impl Directory {
-    fn track_losses(&mut self, places: &Places, source: &Source) {
+    fn track_losses(&mut self, dirs: &BackupDirs, source: &Source) {
         let earlier = std::mem::replace(&mut self.deltas, source.inventory.deltas.clone());
-        let lost =
-            source.lost_since(&earlier, &places.spec.for_folders(), places.cluster.now_ms() / 1000);
+        let lost = source.lost_since(&earlier, &dirs.spec.for_dirs(), dirs.cluster.now_ms() / 1000);
         self.lost.extend(lost.into_iter().map(|id| (id, Instant::now())));
         if !self.lost.is_empty() {
             let catalog = Catalog::new(vec![source.clone()]);
             self.lost.retain(|(id, noticed)| {
-                let reached = catalog.reach_from(BackupId { revision: id.after, ..id.end });
+                let reached = catalog.restorable_from(BackupId { revision: id.after, ..id.end });
                 reached.revision < id.end.revision && noticed.elapsed() < LOSS_SHOWN.end
             });
         }
@@ -121,26 +120,26 @@ impl Directory {
         ))
     }
 
-    async fn round(&mut self, places: &Places, store: &Store) -> Result<(), BackupError> {
-        let recorded = recorded(places);
-        let (listed, cluster) = (store.clone(), places.cluster.clone());
-        let listing = places.work(store.folder(), move || {
+    async fn round(&mut self, dirs: &BackupDirs, store: &Store) -> Result<(), BackupError> {
+        let recorded = recorded(dirs);
+        let (listed, cluster) = (store.clone(), dirs.cluster.clone());
+        let listing = dirs.work(store.dir(), move || {
             let now = cluster.host.settings.clock.now();
             let source = cluster.backups.summaries.list(listed, now)?;
             Ok((stamps(&source)?, source))
         });
         let (stamps, source) =
             listing.await.map_err(|error| error.context("cannot check the backup files"))?;
-        self.track_losses(places, &source);
+        self.track_losses(dirs, &source);
         self.unreadable.retain(|file, _| stamps.contains_key(file));
         let mut due = self.scrub.due(&stamps, Instant::now());
         due.extend(self.unreadable.keys().take(1));
-        let report = scrub(places, &source, due.clone()).await?;
+        let report = scrub(dirs, &source, due.clone()).await?;
         self.unreadable.retain(|file, _| !due.contains(file));
         self.unreadable.extend(report.unreadable);
 
         let intact = source.inventory.backups.iter().filter_map(|it| Some(it.whole()?.id));
-        let now = (intact.collect(), source.holes(recorded));
+        let now = (intact.collect(), source.gaps(recorded));
         let has_changed = now != self.compared || !report.damage.is_empty();
         if !has_changed && self.paused.is_some_and(|(at, pause)| at.elapsed() < pause) {
             return Ok(());
@@ -149,13 +148,13 @@ impl Directory {
         self.paused = Some((Instant::now(), pause.unwrap_or(COMPARE_MIN).min(COMPARE_MAX)));
         let (mut had, _) = std::mem::replace(&mut self.compared, now);
         had.extend(source.inventory.backups.iter().map(|backup| backup.id));
-        self.refill_errors = refill(places, store, &had).await?.0;
+        self.refill_errors = refill(dirs, store, &had).await?.0;
         Ok(())
     }
 }
 
-fn recorded(places: &Places) -> Option<BackupId> {
-    places.cluster.backups.deltas.lock().recorded()
+fn recorded(dirs: &BackupDirs) -> Option<BackupId> {
+    dirs.cluster.backups.deltas.lock().recorded()
 }
 
 /// The result of reading some files.
@@ -168,15 +167,15 @@ pub(super) struct ScrubReport {
 
 /// Reads files, takes the damaged ones out of use, and adds those to the events.
 pub(super) async fn scrub(
-    places: &Places,
+    dirs: &BackupDirs,
     source: &Source,
     files: Vec<FileId>,
 ) -> Result<ScrubReport, BackupError> {
     if files.is_empty() {
         return Ok(ScrubReport::default());
     }
-    let (read, now_ms) = (source.clone(), places.cluster.now_ms());
-    let report = places.work_on(source.store.folder(), total_bytes(source), move || {
+    let (read, now_ms) = (source.clone(), dirs.cluster.now_ms());
+    let report = dirs.work_on(source.store.dir(), total_bytes(source), move || {
         let mut report = ScrubReport::default();
         for file in files {
             match read.scrub(file, now_ms) {
@@ -191,12 +190,12 @@ pub(super) async fn scrub(
         Ok(report)
     });
     let mut report = report.await?;
-    let location = location(places, &source.store);
+    let location = location(dirs, &source.store);
     report.damage.iter_mut().for_each(|damage| *damage = format!("{location}: {damage}"));
     if let [first, more @ ..] = &*report.damage {
         let more =
             if more.is_empty() { String::new() } else { format!(" (and {} more)", more.len()) };
-        announce(&places.cluster, format!("{first}{more}")).await;
+        announce(&dirs.cluster, format!("{first}{more}")).await;
     }
     Ok(report)
 }
@@ -206,23 +205,23 @@ pub(super) async fn scrub(
 /// the summary.
 #[expect(clippy::redundant_closure_for_method_calls, reason = "a method path fixes the lifetime")]
 pub(super) async fn refill(
-    places: &Places,
+    dirs: &BackupDirs,
     store: &Store,
     had: &BTreeSet<BackupId>,
 ) -> Result<(Vec<String>, Option<String>), BackupError> {
-    let cluster = &places.cluster;
+    let cluster = &dirs.cluster;
     let catalog = Arc::new(catalog::gather(cluster, StoreListing::Cached).await.catalog);
-    if !with_refill(places, store, &catalog, |refill| refill.has_work()).await? {
+    if !with_refill(dirs, store, &catalog, |refill| refill.has_work()).await? {
         return Ok((Vec::new(), None));
     }
-    let turn = cluster.backups.turn.lock().await;
+    let lock = cluster.backups.lock.lock().await;
     let Refilled { backups, revisions, errors } =
-        with_refill(places, store, &catalog, |refill| refill.run()).await?;
-    drop(turn);
+        with_refill(dirs, store, &catalog, |refill| refill.run()).await?;
+    drop(lock);
     if !backups.is_empty() {
-        places.remember(store).await;
+        dirs.remember(store).await;
     }
-    forget_filled_gap(places, store, &revisions).await;
+    forget_filled_gap(dirs, store, &revisions).await;
     let lost = backups.iter().filter(|id| had.contains(id)).map(|id| format!("backup {id}"));
     let revisions =
         revisions.iter().map(|run| format!("revisions {} to {}", run.after + 1, run.end.revision));
@@ -232,26 +231,26 @@ pub(super) async fn refill(
         lost.push(format!("{more} more"));
     }
     let summary = (!lost.is_empty()).then(|| {
-        format!("{}: refilled {} from other copies", location(places, store), lost.join(", "))
+        format!("{}: refilled {} from other copies", location(dirs, store), lost.join(", "))
     });
     if let Some(summary) = &summary {
         announce(cluster, summary.clone()).await;
     }
-    verify_replaced(places, &backups).await;
+    verify_replaced(dirs, &backups).await;
     Ok((errors, summary))
 }
 
 pub(super) async fn with_refill<T: Send + 'static>(
-    places: &Places,
+    dirs: &BackupDirs,
     store: &Store,
     catalog: &Arc<Catalog>,
     work: impl FnOnce(&Refill<'_>) -> T + Send + 'static,
 ) -> Result<T, BackupError> {
-    let (listed, catalog, host) = (store.clone(), catalog.clone(), places.host.clone());
-    let (rules, recorded) = (places.spec.for_folders(), recorded(places));
-    let now_s = places.cluster.now_ms() / 1000;
+    let (listed, catalog, host) = (store.clone(), catalog.clone(), dirs.host.clone());
+    let (rules, recorded) = (dirs.spec.for_dirs(), recorded(dirs));
+    let now_s = dirs.cluster.now_ms() / 1000;
     let bytes = catalog.sources().iter().map(total_bytes).max().unwrap_or_default();
-    let done = places.work_on(store.folder(), bytes, move || {
+    let done = dirs.work_on(store.dir(), bytes, move || {
         let target = Source::list(listed)?;
         Ok(work(&Refill {
             target: &target,
@@ -266,27 +265,27 @@ pub(super) async fn with_refill<T: Send + 'static>(
 }
 
 /// Withdraws the recorder's warning about a gap whose revisions have all arrived.
-async fn forget_filled_gap(places: &Places, store: &Store, refilled: &[DeltaId]) {
-    let gap = places.cluster.backups.deltas.lock().gap.clone();
+async fn forget_filled_gap(dirs: &BackupDirs, store: &Store, refilled: &[DeltaId]) {
+    let gap = dirs.cluster.backups.deltas.lock().gap.clone();
     let is_refilled = |after: i64, epoch| refilled.iter().any(|run| run.contains(epoch, after + 1));
     let Some(gap) = gap.filter(|gap| is_refilled(gap.after, gap.needs.epoch)) else { return };
     let listed = store.clone();
-    let Ok(source) = places.work(store.folder(), move || Source::list(listed)).await else {
+    let Ok(source) = dirs.work(store.dir(), move || Source::list(listed)).await else {
         return;
     };
     let start = BackupId { revision: gap.after, ..gap.needs };
-    if Catalog::new(vec![source]).reach_from(start).revision >= gap.needs.revision {
-        let mut state = places.cluster.backups.deltas.lock();
+    if Catalog::new(vec![source]).restorable_from(start).revision >= gap.needs.revision {
+        let mut state = dirs.cluster.backups.deltas.lock();
         state.gap.take_if(|now| (now.after, now.needs) == (gap.after, gap.needs));
     }
 }
 
 /// Clears the cluster's record of a backup that failed its verification, if the new copy passes.
-async fn verify_replaced(places: &Places, copied: &[BackupId]) {
-    let record = places.cluster.control.state().backup.clone().unwrap_or_default();
+async fn verify_replaced(dirs: &BackupDirs, copied: &[BackupId]) {
+    let record = dirs.cluster.control.state().backup.clone().unwrap_or_default();
     let failed = record.failure.and_then(|failure| failure.id?.parse().ok());
     if let Some(id) = failed.filter(|id| copied.contains(id)) {
-        verify_and_log(&places.cluster, id).await;
+        verify_and_log(&dirs.cluster, id).await;
     }
 }
 
@@ -296,15 +295,15 @@ fn total_bytes(source: &Source) -> u64 {
     backups.map(|manifest| manifest.snapshot.bytes).chain(deltas).sum()
 }
 
-pub(super) fn location(places: &Places, store: &Store) -> String {
-    let host = places.cluster.host.name().filter(|_| store.is_local());
-    format!("{}{}", host.map(|it| format!("{it}:")).unwrap_or_default(), store.folder().display())
+pub(super) fn location(dirs: &BackupDirs, store: &Store) -> String {
+    let host = dirs.cluster.host.name().filter(|_| store.is_local());
+    format!("{}{}", host.map(|it| format!("{it}:")).unwrap_or_default(), store.dir().display())
 }
 
 /// Logs the text, and adds it to the events if the agents have a quorum.
-pub(super) async fn announce(cluster: &Cluster, text: String) {
+pub(super) async fn announce(cluster: &AgentContext, text: String) {
     tracing::warn!("{text}");
-    let entry = Entry::Happened { node: String::new(), text, restarts: 0, ended_run: None };
+    let entry = Entry::Event { node: String::new(), text, restarts: 0, ended_run: None };
     if let Err(error) = cluster.control.commit(entry).await {
         tracing::warn!("cannot record that event: {}", base::ErrorChain(&error));
     }

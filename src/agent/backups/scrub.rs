@@ -41,7 +41,7 @@ pub(super) fn stamps(source: &Source) -> io::Result<BTreeMap<FileId, Stamp>> {
     let deltas = source.inventory.deltas.iter().map(|(id, _)| (FileId::Delta(*id), id.to_string()));
     let mut stamps = BTreeMap::new();
     for (file, name) in backups.chain(deltas) {
-        match fs::metadata(source.store.folder().join(name)) {
+        match fs::metadata(source.store.dir().join(name)) {
             Ok(it) => stamps.insert(file, Stamp { bytes: it.len(), modified: it.modified().ok() }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),

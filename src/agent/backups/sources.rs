@@ -4,11 +4,11 @@ use plan::{Fact, NodeObservation, Process, Role};
 use spec::Launch;
 
 use super::error::{BackupError, Refusal};
-use crate::{cluster::Cluster, hosts};
+use crate::{cluster::AgentContext, hosts};
 
 /// The healthy voters, in order of preference: followers before the leader, to spare it the load,
 /// and then local nodes first.
-pub(super) async fn sources(cluster: &Cluster) -> Result<Vec<(String, Launch)>, BackupError> {
+pub(super) async fn sources(cluster: &AgentContext) -> Result<Vec<(String, Launch)>, BackupError> {
     let spec = cluster.spec().map_err(BackupError::invalid_spec)?.ok_or(Refusal::NoSpec)?;
     let observation = hosts::observe(cluster, &spec).await;
     let mut nodes: Vec<(&NodeObservation, Role, &Launch)> =

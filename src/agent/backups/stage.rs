@@ -7,11 +7,11 @@ use tonic::Status;
 use wire::agentpb::{StageSnapshotRequest, StageSnapshotResponse};
 
 use super::{error::BackupError, remote::blocking};
-use crate::cluster::Cluster;
+use crate::cluster::AgentContext;
 
 /// Answers `StageSnapshot`. The first piece removes the files of earlier uploads.
 pub(crate) async fn stage(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     request: StageSnapshotRequest,
 ) -> Result<StageSnapshotResponse, Status> {
     if cluster.control.state().recovery.is_some() {
@@ -25,14 +25,14 @@ pub(crate) async fn stage(
     let path = file.display().to_string();
     let written = blocking(move || {
         if is_configured {
-            host.wanted.permits_backup(&directory).map_err(BackupError::not_allowed)?;
+            host.desired.permits_backup(&directory).map_err(BackupError::not_allowed)?;
         }
         let disk = &*host.settings.disk;
         let write = || {
             if request.offset == 0 {
                 disk.create_dir_all(&directory)?;
                 remove_earlier(disk, &directory, &prefix)?;
-                backup::has_room(disk, &directory, request.total_bytes)?;
+                backup::require_free_space(disk, &directory, request.total_bytes)?;
             }
             if request.total_bytes == 0 {
                 return Ok(());
@@ -49,11 +49,11 @@ pub(crate) async fn stage(
 }
 
 /// The scratch directory of `[backup]`, else the state directory; and whether the spec has chosen it.
-fn directory(cluster: &Cluster) -> (PathBuf, bool) {
+fn directory(cluster: &AgentContext) -> (PathBuf, bool) {
     let spec = cluster.spec().ok().flatten();
-    let wanted = spec.as_ref().and_then(|spec| spec.backup.as_ref());
+    let desired = spec.as_ref().and_then(|spec| spec.backup.as_ref());
     let scratch =
-        wanted.and_then(|it| it.scratch.clone().or_else(|| Some(it.to.first()?.join("scratch"))));
+        desired.and_then(|it| it.scratch.clone().or_else(|| Some(it.to.first()?.join("scratch"))));
     scratch.map_or_else(|| (cluster.host.settings.state_dir.clone(), false), |it| (it, true))
 }
 

@@ -83,9 +83,9 @@ mod tests {
 
     #[test]
     fn a_follower_takes_over_only_what_the_leader_could_not_do() {
-        let no_room = || Some((None, "no room".to_owned()));
-        assert_eq!(first_duty(no_room(), true), Some((Duty::Take, 8)));
-        assert_eq!(first_duty(no_room(), false), Some((Duty::Verify, 66)));
+        let no_space = || Some((None, "no room".to_owned()));
+        assert_eq!(first_duty(no_space(), true), Some((Duty::Take, 8)));
+        assert_eq!(first_duty(no_space(), false), Some((Duty::Verify, 66)));
         assert_eq!(first_duty(None, true), Some((Duty::Verify, 66)));
         let inconclusive = BackupFailure::could_not_verify("a", "no room");
         assert_eq!(first_duty(Some((Some("a"), inconclusive)), false), Some((Duty::Verify, 8)));

@@ -8,8 +8,8 @@ use std::{
 };
 
 use backup::{
-    BackupId, Content, KeysHash, Manifest, SnapshotFacts, has_room, read_snapshot, room,
-    set_v2_keys,
+    BackupId, Content, KeysHash, Manifest, SnapshotFacts, free_space, read_snapshot,
+    require_free_space, set_v2_keys,
 };
 use base::{ErrorChain, Revision, limits::scan_time, shown_bytes, v2::V2Keys};
 use bytes::Bytes;
@@ -23,14 +23,15 @@ use wire::etcdserverpb::SnapshotResponse;
 
 use super::{
     deltas::last_recorded,
+    dirs::BackupDirs,
     error::{BackupError, Failure, Transient},
     note,
-    places::Places,
     sources::sources,
     v2_keys,
 };
 use crate::{
-    cluster::Cluster, maintenance::comparison::confirm::confirm_source, progress::ProgressSender,
+    cluster::AgentContext, maintenance::comparison::confirm::confirm_source,
+    progress::ProgressSender,
 };
 
 /// The timeout of a call to a member, in addition to the time that it needs to read its database.
@@ -82,36 +83,36 @@ impl Taken {
     }
 }
 
-/// Takes a backup now. `by_hand` marks it as manual, which keeps it longer.
+/// Takes a backup now. `manual` marks it as manual, which keeps it longer.
 pub(super) async fn take(
-    cluster: &Arc<Cluster>,
-    by_hand: bool,
+    cluster: &Arc<AgentContext>,
+    manual: bool,
     progress: &ProgressSender,
 ) -> Result<Taken, BackupError> {
-    let _turn = cluster.backups.turn.lock().await;
-    let places = Places::of(cluster).await?;
-    places.clear_temporary().await?;
+    let _guard = cluster.backups.lock.lock().await;
+    let dirs = BackupDirs::of(cluster).await?;
+    dirs.clear_temporary().await?;
     // Read the last state before the snapshot, because another agent may take a backup meanwhile.
     let record = cluster.control.state().backup.clone().and_then(|record| record.taken);
     let last = record.and_then(|(last, _)| last.id.parse().ok());
-    let last = last.max(last_recorded(&places).await);
+    let last = last.max(last_recorded(&dirs).await);
     let taken = async {
         let (received, v2) = tokio::join!(
-            Box::pin(receive_from_any(&places, progress)),
+            Box::pin(receive_from_any(&dirs, progress)),
             Box::pin(v2_keys::read(cluster, None))
         );
         let received = received?;
         let (v2, fault) = match v2 {
             Ok(keys) => (keys, None),
-            Err(cause) => (V2Keys::default(), Box::pin(v2_keys::fault(&places, &cause)).await),
+            Err(cause) => (V2Keys::default(), Box::pin(v2_keys::fault(&dirs, &cause)).await),
         };
-        let received = with_v2_keys(&places, received, v2).await?;
-        let (manifest, mut faults) = store(&places, received, last, by_hand, progress).await?;
+        let received = with_v2_keys(&dirs, received, v2).await?;
+        let (manifest, mut faults) = store(&dirs, received, last, manual, progress).await?;
         faults.extend(fault);
         Ok::<_, BackupError>((manifest, faults))
     };
     let taken = taken.await;
-    places.clear_temporary().await?;
+    dirs.clear_temporary().await?;
     let (manifest, faults) = taken.map_err(|error| match cluster.host.name() {
         Some(host) => error.context(format!("on host {host}")),
         None => error,
@@ -124,17 +125,17 @@ pub(super) async fn take(
 
 /// Adds the API v2 keys to a snapshot whose checksum has been verified.
 async fn with_v2_keys(
-    places: &Places,
+    dirs: &BackupDirs,
     received: Received,
     keys: V2Keys,
 ) -> Result<Received, BackupError> {
     if keys.is_empty() && received.facts.v2.is_none() {
         return Ok(received);
     }
-    let (disk, file, scratch) = (places.disk(), received.file.clone(), places.scratch.clone());
+    let (disk, file, scratch) = (dirs.disk(), received.file.clone(), dirs.scratch.clone());
     let bytes = received.content.bytes;
-    let added = places.work_on(&places.scratch, 2 * bytes, move || {
-        has_room(&*disk, &scratch, bytes)?;
+    let added = dirs.work_on(&dirs.scratch, 2 * bytes, move || {
+        require_free_space(&*disk, &scratch, bytes)?;
         set_v2_keys(&*disk, &file, &keys)?;
         read_snapshot(&*disk, &file)
     });
@@ -144,13 +145,13 @@ async fn with_v2_keys(
 
 /// Tries each healthy node until one sends a usable snapshot.
 async fn receive_from_any(
-    places: &Places,
+    dirs: &BackupDirs,
     progress: &ProgressSender,
 ) -> Result<Received, BackupError> {
     let mut last = BackupError::from(Transient::NoHealthyNode);
-    for (node, launch) in sources(&places.cluster).await? {
+    for (node, launch) in sources(&dirs.cluster).await? {
         progress.step(format!("receiving a snapshot from {node}")).await;
-        match receive(places, &node, &launch, progress).await {
+        match receive(dirs, &node, &launch, progress).await {
             Ok(received) => return Ok(received),
             Err(error) => {
                 last = error.context(&node);
@@ -162,43 +163,42 @@ async fn receive_from_any(
 }
 
 async fn receive(
-    places: &Places,
+    dirs: &BackupDirs,
     node: &str,
     launch: &Launch,
     progress: &ProgressSender,
 ) -> Result<Received, BackupError> {
-    let cluster = &places.cluster;
+    let cluster = &dirs.cluster;
     let client = client(cluster, launch)?;
-    let (disk, scratch) = (places.disk(), places.scratch.clone());
-    let room = places.work(&places.scratch, move || room(&*disk, &scratch)).await?;
+    let (disk, scratch) = (dirs.disk(), dirs.scratch.clone());
+    let free_space = dirs.work(&dirs.scratch, move || free_space(&*disk, &scratch)).await?;
     let at_s = base::unix_ms(cluster.host.settings.clock.wall()) / 1000;
     let limit = scan_timeout(&client).await;
     let messages = client.snapshot().await.map_err(BackupError::member)?;
     let messages = started(messages, limit).await?;
-    let mut reception = Reception::new(&places.scratch, room, places.spec.rate);
-    let pieces = messages.then(|message| {
+    let mut reception = Reception::new(&dirs.scratch, free_space, dirs.spec.rate);
+    let chunks = messages.then(|message| {
         let counted = reception.count(message);
         if let Ok((_, _, Some(report))) = &counted {
             progress.waiting(format!("receiving a snapshot from {node}: {report}"));
         }
         async move {
-            let (piece, pause, _) = counted?;
+            let (chunk, pause, _) = counted?;
             // Even a sleep of zero waits for the timer's next millisecond.
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
             }
-            Ok::<_, BackupError>(piece)
+            Ok::<_, BackupError>(chunk)
         }
     });
-    let (disk, file) = (places.disk(), places.temporary("snapshot.db"));
-    host::write_pieces(disk.clone(), file.clone(), Box::pin(pieces), None)
+    let (disk, file) = (dirs.disk(), dirs.temporary("snapshot.db"));
+    host::write_chunks(disk.clone(), file.clone(), Box::pin(chunks), None)
         .await
         .map_err(Failure::Transfer)?;
     let path = file.clone();
 
-    let read = places
-        .work_on(&places.scratch, reception.bytes, move || read_snapshot(&*disk, &path))
-        .await;
+    let read =
+        dirs.work_on(&dirs.scratch, reception.bytes, move || read_snapshot(&*disk, &path)).await;
     let (facts, content) =
         read.map_err(|error| error.context("cannot read the received snapshot"))?;
     let (keys, hash) = match ask(&client, facts.revision).await {
@@ -245,7 +245,7 @@ async fn ask(client: &Client, revision: i64) -> (Option<u64>, Option<KeysHash>) 
 
 /// Asks the other nodes for the key count and hash, in case the sender has left the cluster.
 async fn ask_others(
-    cluster: &Arc<Cluster>,
+    cluster: &Arc<AgentContext>,
     sender: &str,
     revision: i64,
 ) -> Option<(Option<u64>, Option<KeysHash>)> {
@@ -259,7 +259,7 @@ async fn ask_others(
     None
 }
 
-fn client(cluster: &Cluster, launch: &Launch) -> Result<Client, BackupError> {
+fn client(cluster: &AgentContext, launch: &Launch) -> Result<Client, BackupError> {
     let options = ClientOptions { request_timeout: ANSWER_MAX, ..ClientOptions::default() };
     host::client_of(&cluster.host, std::slice::from_ref(launch), options)
         .map_err(BackupError::member)
@@ -267,18 +267,18 @@ fn client(cluster: &Cluster, launch: &Launch) -> Result<Client, BackupError> {
 
 /// Tracks the progress, disk space and rate of a snapshot transfer.
 struct Reception<'a> {
-    begun: Instant,
+    started: Instant,
     bytes: u64,
-    /// The bytes that may be written to `folder`.
-    room: u64,
-    folder: &'a Path,
+    /// The bytes that may be written to `dir`.
+    free_space: u64,
+    dir: &'a Path,
     rate: Option<u64>,
     reported: u64,
 }
 
 impl<'a> Reception<'a> {
-    fn new(folder: &'a Path, room: u64, rate: Option<u64>) -> Self {
-        Self { begun: Instant::now(), bytes: 0, room, folder, rate, reported: 0 }
+    fn new(dir: &'a Path, free_space: u64, rate: Option<u64>) -> Self {
+        Self { started: Instant::now(), bytes: 0, free_space, dir, rate, reported: 0 }
     }
 
     /// Counts a message. Returns its data, the pause that keeps to the rate limit, and a progress
@@ -290,8 +290,8 @@ impl<'a> Reception<'a> {
         let message = message.map_err(|status| BackupError::member(status.message()))?;
         self.bytes += u64::try_from(message.blob.len()).unwrap_or(u64::MAX);
         let total = self.bytes.saturating_add(message.remaining_bytes);
-        if total > self.room {
-            return Err(Failure::NoSpace { path: self.folder.to_owned(), bytes: total }.into());
+        if total > self.free_space {
+            return Err(Failure::NoSpace { path: self.dir.to_owned(), bytes: total }.into());
         }
         let is_due = self.bytes >= self.reported + REPORT_BYTES;
         let report = is_due.then(|| {
@@ -299,31 +299,31 @@ impl<'a> Reception<'a> {
             format!("{} of {}", shown_bytes(self.bytes), shown_bytes(total))
         });
         let due = self.rate.map(|rate| Duration::from_secs(self.bytes / rate));
-        let pause = due.map_or(Duration::ZERO, |due| due.saturating_sub(self.begun.elapsed()));
+        let pause = due.map_or(Duration::ZERO, |due| due.saturating_sub(self.started.elapsed()));
         Ok((message.blob, pause, report))
     }
 }
 
 /// Stores the snapshot in every directory. Returns its manifest and any faults.
 async fn store(
-    places: &Places,
+    dirs: &BackupDirs,
     received: Received,
     last: Option<BackupId>,
-    by_hand: bool,
+    manual: bool,
     progress: &ProgressSender,
 ) -> Result<(Manifest, Vec<String>), BackupError> {
     let Received { at_s, file, node, facts, content, keys, hash, confirmed_by, now } = received;
-    let epoch = epoch(last, places.epoch, now);
+    let epoch = epoch(last, dirs.epoch, now);
     let mut id = BackupId { epoch, revision: facts.revision, at_s };
     // Two backups of the same revision within one second need different IDs.
-    while is_taken(places, id).await {
+    while is_taken(dirs, id).await {
         id.at_s += 1;
     }
     let draft = Manifest {
         schema: 1,
         id,
-        cluster: places.name.clone(),
-        uuid: places.uuid.clone(),
+        cluster: dirs.name.clone(),
+        uuid: dirs.uuid.clone(),
         node,
         facts,
         keys,
@@ -332,33 +332,33 @@ async fn store(
         snapshot: content,
         stored: Content::default(),
         build: control::BUILD.to_owned(),
-        by_hand,
+        manual,
         recipients: Vec::new(),
     };
-    let (mut stored, mut faults) = (None, places.faults.clone());
-    for store in &places.stores {
-        let folder = store.folder();
-        progress.step(format!("writing the backup to {}", folder.display())).await;
-        let (file, draft, disk) = (file.clone(), draft.clone(), places.disk());
-        let (to, host) = (store.clone(), places.host.clone());
-        let put = places.work_on(folder, draft.snapshot.bytes, move || {
+    let (mut stored, mut faults) = (None, dirs.faults.clone());
+    for store in &dirs.stores {
+        let dir = store.dir();
+        progress.step(format!("writing the backup to {}", dir.display())).await;
+        let (file, draft, disk) = (file.clone(), draft.clone(), dirs.disk());
+        let (to, host) = (store.clone(), dirs.host.clone());
+        let put = dirs.work_on(dir, draft.snapshot.bytes, move || {
             // This removes the files of an earlier attempt, before the space check.
             to.begin(draft.id, &host)?;
-            has_room(&*disk, to.folder(), draft.snapshot.bytes)?;
+            require_free_space(&*disk, to.dir(), draft.snapshot.bytes)?;
             to.put(&file, draft, &host)
         });
         match put.await {
             Ok(manifest) => {
                 if stored.is_none() {
-                    let error = record(places, &manifest).await.err();
+                    let error = record(dirs, &manifest).await.err();
                     faults.extend(error.map(|it| {
                         format!("cannot record the backup in the control log: {}", ErrorChain(&it))
                     }));
                 }
                 stored = Some(manifest);
-                places.remember(store).await;
+                dirs.remember(store).await;
             }
-            Err(error) => faults.push(format!("{}: {error}", folder.display())),
+            Err(error) => faults.push(format!("{}: {error}", dir.display())),
         }
     }
     match stored {
@@ -369,12 +369,12 @@ async fn store(
 
 /// Commits the backup as soon as one directory has it. The entry makes other hosts fetch their
 /// copies, and schedules the next backup.
-async fn record(places: &Places, manifest: &Manifest) -> Result<(), ControlError> {
+async fn record(dirs: &BackupDirs, manifest: &Manifest) -> Result<(), ControlError> {
     let Manifest { id, facts, stored, .. } = manifest;
-    let host = places.cluster.host.name().unwrap_or_default().to_owned();
+    let host = dirs.cluster.host.name().unwrap_or_default().to_owned();
     let (revision, bytes) = (facts.revision, stored.bytes);
     let backup = TakenBackup { id: id.to_string(), host, revision, bytes };
-    note(&places.cluster, BackupEntry::Taken(backup)).await
+    note(&dirs.cluster, BackupEntry::Taken(backup)).await
 }
 
 /// The epoch for a backup's ID. If the revision went back within one cluster generation, the
@@ -386,10 +386,10 @@ fn epoch(last: Option<BackupId>, lineage: u64, now: Option<i64>) -> u64 {
     lineage.max(last.epoch + u64::from(went_back))
 }
 
-async fn is_taken(places: &Places, id: BackupId) -> bool {
-    let results = places.stores.iter().map(|store| {
+async fn is_taken(dirs: &BackupDirs, id: BackupId) -> bool {
+    let results = dirs.stores.iter().map(|store| {
         let owned = store.clone();
-        places.work(store.folder(), move || owned.find(id))
+        dirs.work(store.dir(), move || owned.find(id))
     });
     join_all(results).await.iter().any(|found| matches!(found, Ok(Some(_))))
 }
@@ -398,7 +398,7 @@ async fn is_taken(places: &Places, id: BackupId) -> bool {
 mod tests {
     use super::*;
 
-    fn piece(bytes: usize, remaining_bytes: u64) -> Result<SnapshotResponse, Status> {
+    fn chunk(bytes: usize, remaining_bytes: u64) -> Result<SnapshotResponse, Status> {
         let blob = vec![7; bytes].into();
         Ok(SnapshotResponse { remaining_bytes, blob, ..SnapshotResponse::default() })
     }
@@ -431,11 +431,11 @@ mod tests {
     #[tokio::test]
     async fn reception_respects_the_free_space_and_the_rate_limit() {
         let mut reception = Reception::new(Path::new("/s"), 20_000, Some(1000));
-        let (_, first, _) = reception.count(piece(5000, 15_000)).unwrap();
-        let (_, second, _) = reception.count(piece(5000, 10_000)).unwrap();
+        let (_, first, _) = reception.count(chunk(5000, 15_000)).unwrap();
+        let (_, second, _) = reception.count(chunk(5000, 10_000)).unwrap();
         assert!(first > Duration::from_secs(4) && second > Duration::from_secs(9), "{second:?}");
         let mut refused = Reception::new(Path::new("/s"), 20_000, None);
-        let refused = refused.count(piece(5000, 15_001)).unwrap_err();
+        let refused = refused.count(chunk(5000, 15_001)).unwrap_err();
         assert!(
             matches!(refused, BackupError::Failed(Failure::NoSpace { bytes: 20_001, .. })),
             "{refused}"

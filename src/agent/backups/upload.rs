@@ -13,16 +13,16 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    PACE,
+    POLL_INTERVAL,
+    dirs::BackupDirs,
     error::{BackupError, Transient},
-    places::Places,
     remote,
 };
 use crate::{
     admission::Operation,
     background::{Periodic, Round},
     backups::upload_reports::uploads,
-    cluster::Cluster,
+    cluster::AgentContext,
     hosts,
     progress::ProgressSender,
 };
@@ -44,10 +44,10 @@ pub(crate) struct Uploads(BTreeMap<StoreUrl, AbortOnDropHandle<()>>);
 
 impl Periodic for Uploads {
     const NAME: &'static str = "uploads";
-    const PERIOD: Duration = PACE;
+    const PERIOD: Duration = POLL_INTERVAL;
 
-    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
-        let urls = wanted(cluster).map(|wanted| wanted.stores).unwrap_or_default();
+    async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
+        let urls = desired(cluster).map(|desired| desired.stores).unwrap_or_default();
         self.0.retain(|url, _| urls.contains(url));
         cluster.backups.uploads.lock().retain(|url, _| urls.contains(url));
         cluster.backups.store_listings.lock().retain(|url, _| urls.contains(url));
@@ -63,19 +63,19 @@ impl Periodic for Uploads {
 }
 
 /// The backup settings; `None` also if there is no cluster or this host is superseded.
-fn wanted(cluster: &Cluster) -> Option<BackupSpec> {
+fn desired(cluster: &AgentContext) -> Option<BackupSpec> {
     cluster.admit(Operation::Upload).ok()?;
     cluster.spec().ok()??.backup.clone()
 }
 
 struct Task {
-    cluster: Arc<Cluster>,
+    cluster: Arc<AgentContext>,
     url: StoreUrl,
 }
 
 /// The settings that a task started with. The task restarts when any of them changes.
 struct Setup {
-    places: Places,
+    dirs: BackupDirs,
     credentials: Credentials,
     term: Option<u64>,
 }
@@ -90,7 +90,7 @@ impl Task {
                 });
             }
             self.publish_listing(None);
-            sleep(PACE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -102,9 +102,9 @@ impl Task {
     }
 
     async fn serve(&self) -> Result<(), BackupError> {
-        let places = Places::of(&self.cluster).await?;
-        let (bucket, credentials) = remote::open(&self.cluster, &places.spec, &self.url).await?;
-        let setup = Setup { places, credentials, term: self.cluster.leader_term() };
+        let dirs = BackupDirs::of(&self.cluster).await?;
+        let (bucket, credentials) = remote::open(&self.cluster, &dirs.spec, &self.url).await?;
+        let setup = Setup { dirs, credentials, term: self.cluster.leader_term() };
         if setup.term.is_some() {
             return self.lead(&setup, &bucket).await;
         }
@@ -113,60 +113,61 @@ impl Task {
         self.publish(UploadReport { failure, ..UploadReport::default() });
         let until = Instant::now() + pause;
         while Instant::now() < until && self.unchanged(&setup).await.is_some() {
-            sleep(PACE).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     async fn lead(&self, setup: &Setup, bucket: &Bucket) -> Result<(), BackupError> {
-        let (cluster, wanted) = (&self.cluster, &setup.places.spec);
+        let (cluster, desired) = (&self.cluster, &setup.dirs.spec);
         let name = format!("upload-{}", base::hex(&Sha256::digest(self.url.to_string())[..8]));
         let checkpoint = cluster.host.settings.state_dir.join(name);
-        let store = remote::store(&setup.places, bucket);
-        let mut uploader = Uploader::new(store.clone(), wanted.clone(), checkpoint);
+        let store = remote::store(&setup.dirs, bucket);
+        let mut uploader = Uploader::new(store.clone(), desired.clone(), checkpoint);
         let (mut pause, mut due, mut listed) = (None, Instant::now(), (Instant::now(), (None, 0)));
-        let (mut uploaded_ms, mut reach) = (None, None);
-        while let Some(places) = self.unchanged(setup).await {
+        let (mut uploaded_ms, mut restorable_to) = (None, None);
+        while let Some(dirs) = self.unchanged(setup).await {
             let checks = *cluster.backups.store_checks.lock();
-            let (begun, record) =
+            let (started, record) =
                 (Instant::now(), (cluster.control.state().backup.clone(), checks));
             // List again after a new backup, which a caller may be waiting for, or after a check
             // that may have found damage.
-            if record != listed.1 || begun > listed.0 + RECHECK {
+            if record != listed.1 || started > listed.0 + RECHECK {
                 uploader.refresh();
-                listed = (begun, record);
-                due = if pause.is_some() { begun } else { due };
+                listed = (started, record);
+                due = if pause.is_some() { started } else { due };
             }
-            if begun < due {
-                sleep(PACE.min(due - begun)).await;
+            if started < due {
+                sleep(POLL_INTERVAL.min(due - started)).await;
                 continue;
             }
             let (until_ms, revision) = {
                 let recorded = cluster.backups.deltas.lock();
                 (recorded.until_ms, recorded.revision)
             };
-            let (epoch, now_s) = (places.epoch, cluster.now_ms() / 1000);
+            let (epoch, now_s) = (dirs.epoch, cluster.now_ms() / 1000);
             let step;
-            let work =
-                remote::blocking(move || Ok((uploader.step(&places.stores, now_s), uploader)));
+            let work = remote::blocking(move || Ok((uploader.step(&dirs.stores, now_s), uploader)));
             (step, uploader) =
                 timeout(STEP_MAX, work).await.map_err(|_elapsed| Transient::UploadHangs)??;
-            pause = step.is_err().then(|| base::Backoff::new(PACE, PAUSE_MAX).after(pause));
+            pause =
+                step.is_err().then(|| base::Backoff::new(POLL_INTERVAL, PAUSE_MAX).after(pause));
             due = match &step {
-                Ok(step) => begun + least_time(*step, wanted.rate),
-                Err(_) => Instant::now() + pause.unwrap_or(PACE),
+                Ok(step) => started + least_time(*step, desired.rate),
+                Err(_) => Instant::now() + pause.unwrap_or(POLL_INTERVAL),
             };
             let listing = || Source { store: store.clone(), inventory: uploader.inventory() };
             self.publish_listing(step.is_ok().then(listing));
             let has = uploader.uploaded();
-            if has.reach < std::mem::replace(&mut reach, has.reach) {
+            if has.restorable_to < std::mem::replace(&mut restorable_to, has.restorable_to) {
                 uploaded_ms = None;
             }
-            let has_all = has.reach.is_some_and(|it| it.epoch >= epoch && it.revision >= revision);
+            let has_all =
+                has.restorable_to.is_some_and(|it| it.epoch >= epoch && it.revision >= revision);
             // The time of a delta is rounded up, and that of a backup down.
-            let reach_ms = has
-                .reach
-                .map(|it| it.at_s.saturating_sub(u64::from(has.reach != has.backup)) * 1000);
+            let reach_ms = has.restorable_to.map(|it| {
+                it.at_s.saturating_sub(u64::from(has.restorable_to != has.backup)) * 1000
+            });
             uploaded_ms =
                 uploaded_ms.max(reach_ms).max(until_ms.filter(|_| has_all && step.is_ok()));
             self.publish(UploadReport {
@@ -184,8 +185,8 @@ impl Task {
     }
 
     /// The currently usable directories, or `None` if the setup has changed.
-    async fn unchanged(&self, setup: &Setup) -> Option<Places> {
-        let (now, then) = (Places::of(&self.cluster).await.ok()?, &setup.places);
+    async fn unchanged(&self, setup: &Setup) -> Option<BackupDirs> {
+        let (now, then) = (BackupDirs::of(&self.cluster).await.ok()?, &setup.dirs);
         let credentials = remote::credentials(&self.cluster, &now.spec, &self.url).await.ok()?;
         let is_same = (&now.spec, &now.uuid, &now.keyring)
             == (&then.spec, &then.uuid, &then.keyring)
@@ -211,28 +212,28 @@ impl Task {
 fn least_time(step: Step, rate: Option<u64>) -> Duration {
     let limited =
         rate.map_or(Duration::ZERO, |rate| Duration::from_millis(step.bytes * 1000 / rate));
-    if step.has_more { limited } else { limited.max(PACE) }
+    if step.has_more { limited } else { limited.max(POLL_INTERVAL) }
 }
 
 /// Waits until every object store has the last backup, whichever agent uploads it. With `verified`,
 /// also waits for its verification result.
 pub(super) async fn await_uploads(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     verified: bool,
     progress: &ProgressSender,
 ) -> Result<(), BackupError> {
     let record = cluster.control.state().backup.clone().and_then(|record| record.taken);
     let spec = cluster.spec().map_err(BackupError::invalid_spec)?;
-    let (Some((taken, _)), Some(spec), Some(wanted)) = (record, spec, wanted(cluster)) else {
+    let (Some((taken, _)), Some(spec), Some(desired)) = (record, spec, desired(cluster)) else {
         return Ok(());
     };
     let (id, mut faults) = (taken.id.parse::<BackupId>()?, Vec::new());
-    for (at, url) in wanted.stores.iter().enumerate() {
+    for (at, url) in desired.stores.iter().enumerate() {
         progress.step(format!("uploading the backup to {url}")).await;
         let (mut last, mut moved, mut worked) = (None, Instant::now(), Instant::now());
         loop {
-            let report =
-                uploads(&wanted, &hosts::ask_all_hosts(cluster, &spec, None).await).swap_remove(at);
+            let report = uploads(&desired, &hosts::ask_all_hosts(cluster, &spec, None).await)
+                .swap_remove(at);
             let there = if verified { report.verified } else { report.backup };
             if there.and_then(|it| it.parse().ok()) >= Some(id) {
                 break;
@@ -250,7 +251,7 @@ pub(super) async fn await_uploads(
                 faults.push(format!("{url}: {why}"));
                 break;
             }
-            sleep(PACE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
     if faults.is_empty() {
@@ -268,6 +269,6 @@ mod tests {
         let busy = Step { bytes: 5000, has_more: true };
         assert_eq!(least_time(busy, None), Duration::ZERO);
         assert_eq!(least_time(busy, Some(2000)), Duration::from_millis(2500));
-        assert_eq!(least_time(Step::default(), Some(2000)), PACE);
+        assert_eq!(least_time(Step::default(), Some(2000)), POLL_INTERVAL);
     }
 }

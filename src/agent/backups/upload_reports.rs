@@ -12,9 +12,9 @@ pub(crate) fn uploads_of(answer: &HostAnswer) -> impl Iterator<Item = &UploadRep
 /// The state of each object store in the spec, as reported by the leader agent.
 pub(crate) fn uploads(spec: &BackupSpec, answers: &[HostAnswer]) -> Vec<UploadReport> {
     let of = |url: String| {
-        let mut told = answers.iter().filter(|answer| answer.leads).flat_map(uploads_of);
-        let told = told.find(|report| report.url == url).cloned();
-        UploadReport { url, ..told.unwrap_or_default() }
+        let mut reported = answers.iter().filter(|answer| answer.leads).flat_map(uploads_of);
+        let reported = reported.find(|report| report.url == url).cloned();
+        UploadReport { url, ..reported.unwrap_or_default() }
     };
     spec.stores.iter().map(ToString::to_string).map(of).collect()
 }

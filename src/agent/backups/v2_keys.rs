@@ -16,12 +16,12 @@ use wire::agentpb::{V2KeysChunk, V2KeysRequest, agent_client::AgentClient};
 
 use super::{
     catalog::{agent_of, describe},
+    dirs::BackupDirs,
     error::{BackupError, Failure, Transient},
     notes::v2_warning,
-    places::Places,
     sources::sources,
 };
-use crate::{cluster::Cluster, hosts, progress::forwarded};
+use crate::{cluster::AgentContext, hosts, progress::forwarded};
 
 /// The timeout for one member. Its log may hold gigabytes.
 const READ_MAX: Duration = Duration::from_secs(5 * 60);
@@ -50,17 +50,20 @@ async fn receive(
 }
 
 /// Answers `ReadV2Keys`.
-pub(crate) async fn answer(cluster: &Cluster, node: &str) -> Result<V2KeysStream, Status> {
+pub(crate) async fn answer(cluster: &AgentContext, node: &str) -> Result<V2KeysStream, Status> {
     let only = Some(node).filter(|node| !node.is_empty());
     let keys = Box::pin(read(cluster, only)).await?;
     let json = serde_json::to_vec(&keys).map_err(|error| Status::internal(error.to_string()))?;
-    let chunk = |piece: &[u8]| V2KeysChunk { json: Bytes::copy_from_slice(piece) };
+    let chunk = |part: &[u8]| V2KeysChunk { json: Bytes::copy_from_slice(part) };
     let chunks: Vec<V2KeysChunk> = json.chunks(CHUNK_BYTES).map(chunk).collect();
     Ok(futures::stream::iter(chunks).map(Ok).boxed())
 }
 
 /// Tries each healthy voter, this host's first. With `only`, reads just that node of this host.
-pub(super) async fn read(cluster: &Cluster, only: Option<&str>) -> Result<V2Keys, BackupError> {
+pub(super) async fn read(
+    cluster: &AgentContext,
+    only: Option<&str>,
+) -> Result<V2Keys, BackupError> {
     let mut nodes = sources(cluster).await?;
     nodes.retain(|(node, _)| only.is_none_or(|only| only == node && cluster.host.keeps(node)));
     nodes.sort_by_key(|(node, _)| !cluster.host.keeps(node));
@@ -82,12 +85,12 @@ pub(super) async fn read(cluster: &Cluster, only: Option<&str>) -> Result<V2Keys
 
 /// The fault of a backup whose v2 keys could not be read. It is only logged if the cluster does not serve API v2 and its last backup
 /// had no such keys.
-pub(super) async fn fault(places: &Places, cause: &BackupError) -> Option<String> {
+pub(super) async fn fault(dirs: &BackupDirs, cause: &BackupError) -> Option<String> {
     let fault = format!("it lacks any API v2 keys, because they cannot be read: {cause}");
-    let had_keys = places.manifests().await.first().is_some_and(|last| last.facts.v2.is_some());
-    let serves = match places.cluster.spec() {
+    let had_keys = dirs.manifests().await.first().is_some_and(|last| last.facts.v2.is_some());
+    let serves = match dirs.cluster.spec() {
         Ok(Some(spec)) => {
-            v2_warning(&spec, Some(&hosts::observe(&places.cluster, &spec).await)).is_some()
+            v2_warning(&spec, Some(&hosts::observe(&dirs.cluster, &spec).await)).is_some()
         }
         _ => false,
     };
@@ -98,7 +101,11 @@ pub(super) async fn fault(places: &Places, cause: &BackupError) -> Option<String
     None
 }
 
-async fn read_node(cluster: &Cluster, node: &str, launch: &Launch) -> Result<V2Keys, BackupError> {
+async fn read_node(
+    cluster: &AgentContext,
+    node: &str,
+    launch: &Launch,
+) -> Result<V2Keys, BackupError> {
     if !cluster.host.keeps(node) {
         let spec = cluster.spec().map_err(BackupError::invalid_spec)?;
         let host = cluster.host.host_of(node, spec.as_deref());

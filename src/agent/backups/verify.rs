@@ -7,7 +7,9 @@ use std::{
     time::Duration,
 };
 
-use backup::{BackupId, History, Manifest, Store, V2Facts, Verified, chain_bytes, has_room};
+use backup::{
+    BackupId, History, Manifest, Store, V2Facts, Verified, chain_bytes, require_free_space,
+};
 use base::Revision;
 use client::KvHash;
 use control::BackupEntry;
@@ -15,13 +17,12 @@ use host::Restored;
 use tokio::time::Instant;
 
 use super::{
-    PACE,
+    POLL_INTERVAL,
+    dirs::BackupDirs,
     error::{BackupError, Failure, Refusal, Transient},
-    note, note_failure,
-    places::Places,
-    remote,
+    note, note_failure, remote,
 };
-use crate::{cluster::Cluster, maintenance::comparison::confirm, progress::ProgressSender};
+use crate::{cluster::AgentContext, maintenance::comparison::confirm, progress::ProgressSender};
 
 /// The longest wait for the deltas up to a new backup.
 const RECORDED_MAX: Duration = Duration::from_secs(30);
@@ -40,16 +41,16 @@ pub(super) enum Copies {
 
 impl Copies {
     /// The object stores to check, and the errors of those that cannot be opened.
-    async fn remote(self, places: &Places) -> (Vec<Store>, Vec<String>) {
+    async fn remote(self, dirs: &BackupDirs) -> (Vec<Store>, Vec<String>) {
         match self {
             Self::Local => Default::default(),
-            Self::All => remote::stores(places).await,
+            Self::All => remote::stores(dirs).await,
         }
     }
 }
 
 /// Verifies this host's copies of a backup, and logs the result.
-pub(super) async fn verify_and_log(cluster: &Arc<Cluster>, id: BackupId) {
+pub(super) async fn verify_and_log(cluster: &Arc<AgentContext>, id: BackupId) {
     if let Err(error) = verify(cluster, id, Copies::Local, &ProgressSender::to_log()).await {
         tracing::warn!("backups: {error}");
     }
@@ -61,38 +62,38 @@ pub(super) async fn verify_and_log(cluster: &Arc<Cluster>, id: BackupId) {
 /// [`Failure::Unrestorable`] if a copy is damaged, [`BackupError::Inconclusive`] if the test could
 /// not run.
 pub(super) async fn verify(
-    cluster: &Arc<Cluster>,
+    cluster: &Arc<AgentContext>,
     id: BackupId,
     copies: Copies,
     progress: &ProgressSender,
 ) -> Result<String, BackupError> {
-    let _turn = cluster.backups.turn.lock().await;
-    let places = Places::of(cluster).await?;
+    let _guard = cluster.backups.lock.lock().await;
+    let dirs = BackupDirs::of(cluster).await?;
     let at_ms = base::unix_ms(cluster.host.settings.clock.wall());
     let (mut served, mut damage) = (None, Vec::new());
-    let (remote, mut faults) = copies.remote(&places).await;
+    let (remote, mut faults) = copies.remote(&dirs).await;
     let (mut has_compared_keys, mut needs_new_backup) = (false, false);
-    for store in places.stores.iter().chain(&remote) {
-        let (folder, owned) = (store.folder(), store.clone());
-        let (found, known_damage) = match places.work(folder, move || owned.find(id)).await {
+    for store in dirs.stores.iter().chain(&remote) {
+        let (dir, owned) = (store.dir(), store.clone());
+        let (found, known_damage) = match dirs.work(dir, move || owned.find(id)).await {
             Ok(None) => {
-                progress.note(format!("{} has no copy of the backup", folder.display())).await;
+                progress.note(format!("{} has no copy of the backup", dir.display())).await;
                 continue;
             }
             Ok(Some(found)) => (found.manifest.map_err(Fault::damaged), found.fault),
             Err(why) => (Err(Fault::OfHost(why)), None),
         };
-        progress.step(format!("verifying backup {id} in {}", folder.display())).await;
+        progress.step(format!("verifying backup {id} in {}", dir.display())).await;
         let tried = match found {
             // This snapshot has already passed the test restore, so check only the copy's
             // checksums.
             Ok(manifest) if served.as_ref() == Some(&manifest.snapshot) => {
                 let read = store.clone();
                 let bytes = manifest.snapshot.bytes;
-                classify(places.work_on(folder, bytes, move || Ok(read.check(&manifest))).await)
+                classify(dirs.work_on(dir, bytes, move || Ok(read.check(&manifest))).await)
             }
             Ok(manifest) => {
-                let done = compare(&places, store, &manifest, progress).await;
+                let done = compare(&dirs, store, &manifest, progress).await;
                 done.map(|compared| {
                     has_compared_keys |= compared;
                     served = Some(manifest.snapshot);
@@ -101,20 +102,20 @@ pub(super) async fn verify(
             Err(fault) => Err(fault),
         };
         let tried = match tried {
-            Ok(()) => mark_verified(&places, store, id, at_ms, known_damage).await,
+            Ok(()) => mark_verified(&dirs, store, id, at_ms, known_damage).await,
             failed => failed,
         };
         match tried {
             Ok(()) => {}
             Err(Fault::OfBackup { reason, differs_from_cluster }) => {
-                damage.push(format!("{}: {reason}", folder.display()));
+                damage.push(format!("{}: {reason}", dir.display()));
                 let result = Verified { differs_from_cluster, ..Verified::damaged(at_ms, reason) };
-                let noted = mark_damaged(&places, store, id, result).await;
-                faults.extend(noted.err().map(|why| format!("{}: {why}", folder.display())));
+                let noted = mark_damaged(&dirs, store, id, result).await;
+                faults.extend(noted.err().map(|why| format!("{}: {why}", dir.display())));
             }
             Err(Fault::OfHost(fault)) => {
                 needs_new_backup = matches!(fault, BackupError::Refused(Refusal::Unconfirmed(_)));
-                faults.push(format!("{}: {fault}", folder.display()));
+                faults.push(format!("{}: {fault}", dir.display()));
             }
         }
     }
@@ -128,13 +129,13 @@ pub(super) async fn verify(
         return Err(note_inconclusive(cluster, id, why, needs_new_backup).await);
     }
     note_verified(cluster, id).await?;
-    verify_deltas(&places, id, progress).await?;
+    verify_deltas(&dirs, id, progress).await?;
     Ok(verdict(id, has_compared_keys))
 }
 
 /// Stores a successful result, unless a scrub has found new damage since the copy was read.
 async fn mark_verified(
-    places: &Places,
+    dirs: &BackupDirs,
     store: &Store,
     id: BackupId,
     at_ms: u64,
@@ -145,24 +146,24 @@ async fn mark_verified(
         Some(damage) if Some(&damage) != known_damage.as_ref() => Ok(Err(Fault::damaged(damage))),
         _ => marked.note_verified(id, &Verified::new(at_ms)).map(Ok),
     };
-    places.work(store.folder(), mark).await.map_err(Fault::OfHost)?
+    dirs.work(store.dir(), mark).await.map_err(Fault::OfHost)?
 }
 
 /// Stores a failed result, unless the copy was pruned during the verification.
 async fn mark_damaged(
-    places: &Places,
+    dirs: &BackupDirs,
     store: &Store,
     id: BackupId,
     result: Verified,
 ) -> Result<(), BackupError> {
     let marked = store.clone();
     let mark = move || marked.find(id)?.map_or(Ok(()), |_| marked.note_verified(id, &result));
-    places.work(store.folder(), mark).await
+    dirs.work(store.dir(), mark).await
 }
 
 /// Records an error in the control log, and returns it.
 async fn recorded_failure(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     id: Option<BackupId>,
     error: BackupError,
 ) -> BackupError {
@@ -182,7 +183,7 @@ fn verdict(id: BackupId, has_compared_keys: bool) -> String {
 /// Returns the error of a verification that could not run. For the latest backup it is also recorded
 /// as a failure, unless that backup was verified before.
 async fn note_inconclusive(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     id: BackupId,
     cause: &str,
     needs_new_backup: bool,
@@ -205,7 +206,7 @@ async fn note_inconclusive(
 
 /// Records that a backup is verified. An earlier backup does not replace a later one, except to
 /// clear a verification failure.
-async fn note_verified(cluster: &Arc<Cluster>, id: BackupId) -> Result<(), BackupError> {
+async fn note_verified(cluster: &Arc<AgentContext>, id: BackupId) -> Result<(), BackupError> {
     let record = cluster.control.state().backup.clone().unwrap_or_default();
     let last = record.verified.and_then(|(last, _)| last.parse::<BackupId>().ok());
     if last.is_some_and(|last| last > id) && record.failure.is_none_or(|it| it.id.is_none()) {
@@ -218,24 +219,25 @@ async fn note_verified(cluster: &Arc<Cluster>, id: BackupId) -> Result<(), Backu
 /// Checks that the previous backup and the deltas in between reproduce this backup. Deltas that do
 /// not are set aside.
 async fn verify_deltas(
-    places: &Places,
+    dirs: &BackupDirs,
     id: BackupId,
     progress: &ProgressSender,
 ) -> Result<(), BackupError> {
-    let (cluster, mut found) = (&places.cluster, None);
-    if places.spec.deltas.is_none() {
+    let (cluster, mut found) = (&dirs.cluster, None);
+    if dirs.spec.deltas.is_none() {
         return Ok(());
     }
     recorded(cluster, id.revision).await;
-    for store in &places.stores {
+    for store in &dirs.stores {
         let owned = store.clone();
-        let pair = places.work(store.folder(), move || {
+        let pair = dirs.work(store.dir(), move || {
             let deltas: Vec<_> = owned.deltas()?.into_iter().map(|(id, _)| id).collect();
             let this = owned.find(id)?.and_then(|backup| backup.manifest.ok());
             let mut earlier = owned.list()?.into_iter().filter(|it| {
                 it.id.epoch == id.epoch && it.id.revision < id.revision && it.verified.is_some()
             });
-            let before = earlier.next().filter(|it| it.reach(&deltas).revision >= id.revision);
+            let before =
+                earlier.next().filter(|it| it.restorable_to(&deltas).revision >= id.revision);
             let before = before.and_then(|before| before.manifest.ok());
             Ok(this.zip(before.filter(|it| owned.keyring().opens(&it.recipients).is_ok())))
         });
@@ -247,15 +249,15 @@ async fn verify_deltas(
     let Some((store, (this, base))) = found else { return Ok(()) };
     progress.step(format!("verifying the deltas from backup {} to {id}", base.id)).await;
     let compacted = this.hash.map_or(NOT_COMPACTED, |hash| hash.compact_revision);
-    let restored = restored(places, store, &base, id.revision, compacted).await;
+    let restored = restored(dirs, store, &base, id.revision, compacted).await;
     let cause = match restored.map(|restored| difference(&this, &restored, false)) {
         Ok(None) => return Ok(()),
         Ok(Some(why)) => {
             // The deltas may come from a corrupt member, and the next regular comparison may be hours away.
             cluster.comparison.is_requested.store(true, Ordering::Relaxed);
-            for store in &places.stores {
+            for store in &dirs.stores {
                 let (wrong, base) = (store.clone(), base.id);
-                places.work(store.folder(), move || wrong.set_deltas_aside(base, id)).await?;
+                dirs.work(store.dir(), move || wrong.set_deltas_aside(base, id)).await?;
             }
             why
         }
@@ -270,7 +272,7 @@ async fn verify_deltas(
 }
 
 /// Waits up to `RECORDED_MAX` for the recorder to store a revision.
-async fn recorded(cluster: &Cluster, revision: i64) {
+async fn recorded(cluster: &AgentContext, revision: i64) {
     let limit = Instant::now() + RECORDED_MAX;
     let is_awaited = || {
         let state = cluster.backups.deltas.lock();
@@ -278,7 +280,7 @@ async fn recorded(cluster: &Cluster, revision: i64) {
     };
     while is_awaited() && Instant::now() < limit {
         cluster.backups.next_delta.notify_one();
-        tokio::time::sleep(PACE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -306,17 +308,16 @@ fn classify(read: Result<io::Result<()>, BackupError>) -> Result<(), Fault> {
 
 /// Compares a member restored from the backup with its manifest. Returns whether the hash of the keys could be compared too.
 async fn compare(
-    places: &Places,
+    dirs: &BackupDirs,
     store: &Store,
     manifest: &Manifest,
     progress: &ProgressSender,
 ) -> Result<bool, Fault> {
     // A test restore only shows that a backup matches its source, which may itself be corrupt.
-    if let Some(doubt) = confirm::doubt(manifest, &places.cluster.control.state()) {
+    if let Some(doubt) = confirm::doubt(manifest, &dirs.cluster.control.state()) {
         return Err(Fault::OfHost(Refusal::Unconfirmed(doubt).into()));
     }
-    let restored =
-        restored(places, store, manifest, manifest.facts.revision, NOT_COMPACTED).await?;
+    let restored = restored(dirs, store, manifest, manifest.facts.revision, NOT_COMPACTED).await?;
     if let Err(error) = &restored.keys {
         progress.note(format!("cannot compare the backup's keys: {error}")).await;
     }
@@ -329,25 +330,25 @@ async fn compare(
 /// Restores a backup and its deltas up to `revision` into a test member. The member's keys are
 /// hashed with `compacted` as the compaction revision.
 async fn restored(
-    places: &Places,
+    dirs: &BackupDirs,
     store: &Store,
     manifest: &Manifest,
     revision: i64,
     compacted: i64,
 ) -> Result<Restored, Fault> {
-    places.clear_temporary().await.map_err(Fault::OfHost)?;
-    let (file, folder) = (places.temporary("verified.db"), places.temporary("verified"));
+    dirs.clear_temporary().await.map_err(Fault::OfHost)?;
+    let (file, dir) = (dirs.temporary("verified.db"), dirs.temporary("verified"));
     let (packed, what, to) = (store.clone(), manifest.clone(), file.clone());
-    let (disk, scratch) = (places.disk(), places.scratch.clone());
-    let unpack = places.work_on(&places.scratch, manifest.snapshot.bytes, move || {
+    let (disk, scratch) = (dirs.disk(), dirs.scratch.clone());
+    let unpack = dirs.work_on(&dirs.scratch, manifest.snapshot.bytes, move || {
         let deltas = chain_bytes(what.id, &packed.deltas()?, revision);
-        has_room(&*disk, &scratch, host::rebuild_bytes(what.snapshot.bytes + deltas))?;
+        require_free_space(&*disk, &scratch, host::rebuild_bytes(what.snapshot.bytes + deltas))?;
         Ok(packed.unpack_at(&what, revision, History::Kept, &to))
     });
     classify(unpack.await)?;
     let revision = Revision::from(revision);
-    let restored = host::try_backup(&places.cluster.host, file, folder, revision, compacted).await;
-    places.clear_temporary().await.map_err(Fault::OfHost)?;
+    let restored = host::try_backup(&dirs.cluster.host, file, dir, revision, compacted).await;
+    dirs.clear_temporary().await.map_err(Fault::OfHost)?;
     // The snapshot has passed its checksums, so a node that fails on it is no evidence of damage.
     restored.map_err(|error| Fault::OfHost(BackupError::member(error)))
 }
@@ -410,7 +411,7 @@ mod tests {
             snapshot: Content::default(),
             stored: Content::default(),
             build: String::new(),
-            by_hand: false,
+            manual: false,
             recipients: Vec::new(),
         };
         let store = StoreFacts { revision: 9, key_rows: 8, leases: 2 };

@@ -4,7 +4,7 @@
 use std::{path::Path, sync::Arc};
 
 use control::{Entry, TrustEntry};
-use host::Look;
+use host::ObservationTarget;
 use plan::{Fact, Process};
 use spec::tls::{BUNDLE_FILE, bare};
 use tls::{TlsError, authority, issuer};
@@ -12,12 +12,12 @@ use tonic::{Request, Status};
 use wire::agentpb::{CertificatesRequest, CertificatesResponse};
 
 use crate::{
-    background::Periodic, certificate_dirs, certificates::renewal, cluster::Cluster,
-    group_membership::calls::Caller, hosts, progress::precondition,
+    background::Periodic, certificate_dirs, certificates::renewal, cluster::AgentContext,
+    group_membership::authorize::Caller, hosts, progress::precondition,
 };
 
 pub(crate) async fn answer(
-    cluster: &Arc<Cluster>,
+    cluster: &Arc<AgentContext>,
     request: Request<CertificatesRequest>,
 ) -> Result<CertificatesResponse, Status> {
     // A stolen host could otherwise install a CA of its own, and outlast its revocation.
@@ -33,10 +33,10 @@ pub(crate) async fn answer(
             "this agent has no agent.toml with `dir` under [tls], so it cannot change certificates",
         ));
     };
-    let (asked, host) = (request.into_inner(), bare(&file.host));
+    let (call, host) = (request.into_inner(), bare(&file.host));
     let refused = |error: TlsError| Status::failed_precondition(error.to_string());
-    let request = change_files(cluster, dir, host, &asked).map_err(refused)?;
-    for serial in asked.revoke {
+    let request = change_files(cluster, dir, host, &call).map_err(refused)?;
+    for serial in call.revoke {
         if serial.len() > 64 || !serial.bytes().all(|digit| digit.is_ascii_hexdigit()) {
             return Err(Status::invalid_argument(format!("invalid serial number {serial:?}")));
         }
@@ -67,29 +67,29 @@ pub(crate) async fn answer(
 
 /// Returns the signing request, or an empty string if none is wanted.
 fn change_files(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     dir: &Path,
     host: &str,
-    asked: &CertificatesRequest,
+    request: &CertificatesRequest,
 ) -> Result<String, TlsError> {
     let (disk, now) = (&*cluster.host.settings.disk, cluster.host.settings.clock.wall());
-    if !asked.issuer.is_empty() {
-        let life = cluster.spec().ok().flatten().and_then(|spec| spec.renewal);
-        let life = life.unwrap_or(issuer::DEFAULT_LIFE);
-        issuer::install(disk, dir, host, &asked.issuer, &asked.bundle, life, now)?;
+    if !request.issuer.is_empty() {
+        let lifetime = cluster.spec().ok().flatten().and_then(|spec| spec.renewal);
+        let lifetime = lifetime.unwrap_or(issuer::DEFAULT_LIFETIME);
+        issuer::install(disk, dir, host, &request.issuer, &request.bundle, lifetime, now)?;
         tracing::info!("installed a new issuer in {}", dir.display());
-    } else if !asked.bundle.is_empty() {
-        issuer::trust(disk, dir, &asked.bundle, now)?;
+    } else if !request.bundle.is_empty() {
+        issuer::trust(disk, dir, &request.bundle, now)?;
         tracing::info!("installed a new CA bundle in {}", dir.display());
     }
-    if asked.wants_request { issuer::request(disk, dir) } else { Ok(String::new()) }
+    if request.wants_request { issuer::request(disk, dir) } else { Ok(String::new()) }
 }
 
 /// The nodes of this host that still trust the bundle that they started with.
-async fn stale_nodes(cluster: &Cluster) -> Result<Vec<String>, Status> {
+async fn stale_nodes(cluster: &AgentContext) -> Result<Vec<String>, Status> {
     let Some(spec) = cluster.spec().map_err(precondition)? else { return Ok(Vec::new()) };
     let mut stale = Vec::new();
-    for node in hosts::observe_here(cluster, &spec, Look::Wanted).await.nodes {
+    for node in hosts::observe_here(cluster, &spec, ObservationTarget::Desired).await.nodes {
         match &node.process {
             Fact::Known(Process::Running(run) | Process::Starting(run))
                 if run.is_trust_replaced =>

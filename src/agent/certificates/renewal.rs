@@ -14,12 +14,12 @@ use tls::{TlsError, issuer};
 use crate::{
     background::{Periodic, Round},
     certificate_dirs,
-    cluster::Cluster,
+    cluster::AgentContext,
 };
 
 /// The limits of the interval between checks, which is a twentieth of the lifetime.
-const PACE_MIN: Duration = Duration::from_millis(500);
-const PACE_MAX: Duration = Duration::from_secs(10);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(500);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// A check that takes longer is a warning until it returns.
 const CHECK_MAX: Duration = Duration::from_secs(30);
 
@@ -34,23 +34,24 @@ pub(crate) fn at_start(disk: &dyn Disk, file: &AgentFile, now: SystemTime) {
 #[derive(Debug, Default)]
 pub(crate) struct Renewal {
     /// The [`inputs`] of the last round.
-    seen: Option<(u64, usize)>,
+    observed: Option<(u64, usize)>,
 }
 
 impl Periodic for Renewal {
     const NAME: &'static str = "certificate renewal";
-    const PERIOD: Duration = PACE_MAX;
+    const PERIOD: Duration = POLL_INTERVAL_MAX;
     const LIMIT: Duration = CHECK_MAX;
 
-    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
-        self.seen = Some(inputs(&cluster.control.state()));
+    async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
+        self.observed = Some(inputs(&cluster.control.state()));
         check_now(cluster).await.into()
     }
 
-    async fn wake(&mut self, cluster: &Cluster) {
-        let life = cluster.spec().ok().flatten().and_then(|spec| spec.renewal);
-        let pace = life.map_or(PACE_MAX, |life| (life / 20).max(PACE_MIN));
-        let changed = cluster.until(|state| Some(inputs(state)) != self.seen);
+    async fn wake(&mut self, cluster: &AgentContext) {
+        let lifetime = cluster.spec().ok().flatten().and_then(|spec| spec.renewal);
+        let pace =
+            lifetime.map_or(POLL_INTERVAL_MAX, |lifetime| (lifetime / 20).max(POLL_INTERVAL_MIN));
+        let changed = cluster.until(|state| Some(inputs(state)) != self.observed);
         tokio::time::timeout(pace, changed).await.unwrap_or_default();
     }
 }
@@ -60,7 +61,7 @@ fn inputs(state: &control::ControlState) -> (u64, usize) {
 }
 
 /// Brings the files up to date, and returns the problems.
-pub(super) async fn check_now(cluster: &Arc<Cluster>) -> Option<String> {
+pub(super) async fn check_now(cluster: &Arc<AgentContext>) -> Option<String> {
     let cluster = cluster.clone();
     let checked = tokio::task::spawn_blocking(move || check(&cluster)).await;
     let warnings =
@@ -68,14 +69,14 @@ pub(super) async fn check_now(cluster: &Arc<Cluster>) -> Option<String> {
     (!warnings.is_empty()).then(|| warnings.join("; "))
 }
 
-fn check(cluster: &Cluster) -> Vec<String> {
+fn check(cluster: &AgentContext) -> Vec<String> {
     let (disk, now) = (&*cluster.host.settings.disk, cluster.host.settings.clock.wall());
     let spec = cluster.spec().ok().flatten();
-    let life = spec.as_ref().and_then(|spec| spec.renewal);
+    let lifetime = spec.as_ref().and_then(|spec| spec.renewal);
     let revoked: Vec<String> = cluster.control.state().trust.revoked.iter().cloned().collect();
     let dirs = certificate_dirs::all(cluster, spec.as_deref());
     let mut warnings = Vec::new();
-    if dirs.is_empty() && life.is_some() {
+    if dirs.is_empty() && lifetime.is_some() {
         warnings.push(
             "certificates are not renewed: set `dir` under [tls] in this host's agent.toml, in \
              place of single files, and restart its agent"
@@ -83,7 +84,7 @@ fn check(cluster: &Cluster) -> Vec<String> {
         );
     }
     for dir in dirs {
-        let has_issuer = match renew(disk, &dir, life, now) {
+        let has_issuer = match renew(disk, &dir, lifetime, now) {
             Ok(has_issuer) => has_issuer,
             Err(error) => {
                 warnings.push(format!(
@@ -93,14 +94,14 @@ fn check(cluster: &Cluster) -> Vec<String> {
                 true
             }
         };
-        if !has_issuer && life.is_some() {
+        if !has_issuer && lifetime.is_some() {
             warnings.push(format!(
                 "certificates are not renewed: {} has no issuer. Run `etcd-manager pki rotate` \
                  on the machine that has the CA",
                 dir.display()
             ));
         }
-        if (has_issuer || life.is_some() || !revoked.is_empty())
+        if (has_issuer || lifetime.is_some() || !revoked.is_empty())
             && let Err(error) = issuer::revoke(disk, &dir, &revoked, now)
         {
             warnings.push(format!("cannot update the certificate revocation list: {error}"));
@@ -115,13 +116,13 @@ fn check(cluster: &Cluster) -> Vec<String> {
 fn renew(
     disk: &dyn Disk,
     dir: &Path,
-    life: Option<Duration>,
+    lifetime: Option<Duration>,
     now: SystemTime,
 ) -> Result<bool, TlsError> {
     if issuer::installed(dir)?.is_none() {
         return Ok(false);
     }
-    if !issuer::renew(disk, dir, life, now)?.is_empty() {
+    if !issuer::renew(disk, dir, lifetime, now)?.is_empty() {
         tracing::info!("renewed the certificates in {}", dir.display());
     }
     Ok(true)

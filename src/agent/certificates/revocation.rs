@@ -12,11 +12,11 @@ use tokio::time::Instant;
 use crate::{
     background::{Periodic, Round},
     certificate_dirs,
-    cluster::Cluster,
-    group_membership::calls::{Membership, MembershipOf},
+    cluster::AgentContext,
+    group_membership::authorize::{Membership, MembershipOf},
 };
 
-const PACE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Commits that fail for this long are a warning. An election takes less.
 const FAILING_MAX: Duration = Duration::from_secs(30);
 
@@ -28,9 +28,9 @@ pub(crate) struct Revocations {
 
 impl Periodic for Revocations {
     const NAME: &'static str = "revocations";
-    const PERIOD: Duration = PACE;
+    const PERIOD: Duration = POLL_INTERVAL;
 
-    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+    async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
         let state = cluster.control.state();
         let mut committed = Ok(());
         if let Some(entry) = announcement(cluster, &state) {
@@ -58,7 +58,7 @@ fn warning(failure: Option<String>, since: &mut Option<Instant>, now: Instant) -
 }
 
 /// The entry for this host's issuer, if the log lacks it and the agent is in the group.
-fn announcement(cluster: &Cluster, state: &ControlState) -> Option<TrustEntry> {
+fn announcement(cluster: &AgentContext, state: &ControlState) -> Option<TrustEntry> {
     let file = &cluster.group.as_ref()?.file;
     state.group.of_host(&file.host)?;
     let own = issuer::installed(certificate_dirs::of_file(file)?).ok()??;
@@ -81,12 +81,12 @@ fn removed_host<'a>(state: &'a ControlState, spec: &ClusterSpec) -> Option<&'a s
 /// Checks the callers of the agent port against the control log's revocations.
 #[derive(Clone)]
 pub(crate) struct Check {
-    cluster: Arc<Cluster>,
+    cluster: Arc<AgentContext>,
     membership_of: MembershipOf,
 }
 
 impl Check {
-    pub(crate) fn new(cluster: Arc<Cluster>, membership_of: MembershipOf) -> Self {
+    pub(crate) fn new(cluster: Arc<AgentContext>, membership_of: MembershipOf) -> Self {
         Self { cluster, membership_of }
     }
 

@@ -50,9 +50,9 @@ impl Stamp {
 impl Summaries {
     /// The cached summary of a directory, if it is current. Blocks.
     pub(crate) fn cached(&self, store: Store, now: Instant) -> Option<Source> {
-        let stamp = Stamp::of(store.folder())?;
+        let stamp = Stamp::of(store.dir())?;
         let all = self.0.lock();
-        let cached = all.get(store.folder())?;
+        let cached = all.get(store.dir())?;
         let is_current = cached.stamp == stamp && now.duration_since(cached.listed) < AGE_MAX;
         is_current.then(|| Source { store, inventory: cached.inventory.clone() })
     }
@@ -60,7 +60,7 @@ impl Summaries {
     /// Lists all files of a directory, and renews its summary. Blocks.
     pub(crate) fn list(&self, store: Store, now: Instant) -> io::Result<Source> {
         // Read the stamp first, so that a change during the listing invalidates the summary.
-        let (directory, stamp) = (store.folder().to_owned(), Stamp::of(store.folder()));
+        let (directory, stamp) = (store.dir().to_owned(), Stamp::of(store.dir()));
         let listed = Source::list(store);
         let large =
             listed.as_ref().ok().filter(|it| it.inventory.deltas.len() >= CACHED_DELTAS_MIN);
@@ -138,14 +138,14 @@ mod tests {
     }
 
     fn write(store: &Store, id: DeltaId, content: &str) -> io::Result<()> {
-        fs::write(store.folder().join(id.to_string()), content)
+        fs::write(store.dir().join(id.to_string()), content)
     }
 
     /// A directory with one delta for each revision from 1 to 300.
     fn directory() -> (tempfile::TempDir, Store) {
         let to = tempfile::tempdir().unwrap();
         let store = Store::new(Arc::new(disk::RealDisk), to.path(), "shop", "990344ff");
-        fs::create_dir_all(store.folder()).unwrap();
+        fs::create_dir_all(store.dir()).unwrap();
         (0..300).for_each(|after| write(&store, delta(after, after + 1), "x").unwrap());
         (to, store)
     }
@@ -161,7 +161,7 @@ mod tests {
     #[test]
     fn a_summary_reaches_the_same_states() {
         let (_to, store) = directory();
-        fs::remove_file(store.folder().join(delta(50, 51).to_string())).unwrap();
+        fs::remove_file(store.dir().join(delta(50, 51).to_string())).unwrap();
         write(&store, delta(99, 100), "").unwrap();
         write(&store, delta(149, 150), "").unwrap();
         write(&store, delta(120, 180), "merged").unwrap();
@@ -173,20 +173,20 @@ mod tests {
         let (full, short) = (Catalog::new(vec![source]), Catalog::new(vec![summary]));
         assert_eq!(short.last_recorded(), full.last_recorded());
         for start in (0..=301).map(state) {
-            assert_eq!(short.reach_from(start), full.reach_from(start));
+            assert_eq!(short.restorable_from(start), full.restorable_from(start));
         }
     }
 
     #[test]
     fn a_deleted_delta_shows_at_once_even_if_another_is_added() {
         let ((_to, store), summaries, now) = (directory(), Summaries::default(), Instant::now());
-        let remove = |id: DeltaId| fs::remove_file(store.folder().join(id.to_string())).unwrap();
+        let remove = |id: DeltaId| fs::remove_file(store.dir().join(id.to_string())).unwrap();
         assert_eq!(runs(&summaries, &store, now), [(0, 300)]);
         remove(delta(10, 11));
         assert_eq!(runs(&summaries, &store, now), [(0, 10), (11, 300)]);
         remove(delta(20, 21));
         let next = delta(300, 301);
-        summaries.add(store.folder(), (next, 1), || write(&store, next, "x")).unwrap();
+        summaries.add(store.dir(), (next, 1), || write(&store, next, "x")).unwrap();
         assert_eq!(runs(&summaries, &store, now), [(0, 10), (11, 20), (21, 301)]);
     }
 
@@ -197,7 +197,7 @@ mod tests {
         // Only a new listing can find a truncated file.
         write(&store, delta(10, 11), "").unwrap();
         let next = delta(300, 301);
-        summaries.add(store.folder(), (next, 1), || write(&store, next, "x")).unwrap();
+        summaries.add(store.dir(), (next, 1), || write(&store, next, "x")).unwrap();
         assert_eq!(runs(&summaries, &store, now), [(0, 301)]);
         assert_eq!(runs(&summaries, &store, now + AGE_MAX), [(0, 10), (11, 301)]);
     }

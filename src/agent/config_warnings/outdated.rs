@@ -4,7 +4,7 @@ use plan::{Observation, Process};
 use spec::{ClusterSpec, NodeSpec, tls::HOST_MARKER};
 use tls::issuer;
 
-use crate::{certificate_dirs, cluster::Cluster};
+use crate::{certificate_dirs, cluster::AgentContext};
 
 const OPEN_PEER_PORT: &str =
     "any certificate of the CA can download the whole store from the peer port";
@@ -15,7 +15,7 @@ const UPGRADE: &str = "Run `etcd-manager pki upgrade` on the machine that has th
 /// Warns if users and applications can use a peer port, also while a node still runs without the
 /// restriction that the spec has.
 pub(crate) fn peer_port_warning(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     spec: &ClusterSpec,
     observation: &Observation,
 ) -> Option<String> {
@@ -37,7 +37,7 @@ pub(crate) fn peer_port_warning(
 
 /// Whether the spec restricts the node's peers, but its process admits any.
 fn awaits_restriction(node: &NodeSpec, observation: &Observation) -> bool {
-    let process = observation.node(&node.name).and_then(|seen| seen.process.known());
+    let process = observation.node(&node.name).and_then(|observed| observed.process.known());
     let Some(Process::Running(run) | Process::Starting(run)) = process else { return false };
     let lists = ["ETCD_PEER_CERT_ALLOWED_HOSTNAME", "ETCD_PEER_CERT_ALLOWED_CN"];
     let is_set = |name: &&str| run.launch.environment.get(*name).is_some_and(|it| !it.is_empty());
@@ -46,7 +46,7 @@ fn awaits_restriction(node: &NodeSpec, observation: &Observation) -> bool {
 }
 
 /// Warns of an issuer of this agent whose chain some clients reject.
-pub(crate) fn issuer_warning(cluster: &Cluster, spec: &ClusterSpec) -> Option<String> {
+pub(crate) fn issuer_warning(cluster: &AgentContext, spec: &ClusterSpec) -> Option<String> {
     let dirs = certificate_dirs::all(cluster, Some(spec));
     let mut issuers = dirs.iter().filter_map(|dir| issuer::installed(dir).ok()?);
     let outdated = issuers.find(|it| it.constrains_addresses)?;
@@ -63,6 +63,6 @@ pub(crate) fn is_warning(warning: &str) -> bool {
 }
 
 /// `pki upgrade` works through agents that have an `agent.toml` and renew their certificates.
-fn can_upgrade(cluster: &Cluster, spec: &ClusterSpec) -> bool {
+fn can_upgrade(cluster: &AgentContext, spec: &ClusterSpec) -> bool {
     cluster.group.is_some() && spec.renewal.is_some()
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use supervise::{child, found};
+use supervise::{child, discover};
 
 use super::Subject;
 
@@ -52,7 +52,7 @@ pub fn collect(subject: &Subject) -> HostFiles {
         for node in subject.nodes() {
             let allowed = subject.agent_file.as_ref().map(|it| it.allow.permits(spec, node));
             let log =
-                allowed.unwrap_or(Ok(())).and_then(|()| tail(&found::log_of(spec, &node.name)));
+                allowed.unwrap_or(Ok(())).and_then(|()| tail(&discover::log_of(spec, &node.name)));
             files.push(file(&format!("node-{}.log", node.name), FileKind::NodeLog, log));
         }
     }

@@ -8,13 +8,13 @@ use wire::agentpb::{DiagnoseRequest, DiagnoseResponse};
 
 use super::{Subject, collect, examine};
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     group::connection::{self, Target},
     progress::{forwarded, precondition},
 };
 
 pub(crate) async fn answer(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     request: DiagnoseRequest,
     may_forward: bool,
 ) -> Result<DiagnoseResponse, Status> {
@@ -64,7 +64,7 @@ fn draft(own: &str, request: &DiagnoseRequest) -> Result<Option<Arc<ClusterSpec>
 }
 
 async fn forward(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     spec: Option<&ClusterSpec>,
     request: DiagnoseRequest,
 ) -> Result<DiagnoseResponse, Status> {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use disk::Disk;
-use supervise::folders::make_private;
+use supervise::dirs::make_private;
 
 use crate::enrol::token::Token;
 

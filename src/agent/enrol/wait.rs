@@ -83,7 +83,7 @@ pub(crate) async fn wait(
         move || pending.describe(&*disk, clock.wall())
     };
     init::leave_pid_file(&*disk, pid_file);
-    init::tell(NotifyState::Ready);
+    init::notify(NotifyState::Ready);
     tokio::select! {
         () = applicant.serve(&port) => Ok(()),
         () = report(describe.clone()) => Ok(()),
@@ -107,11 +107,11 @@ fn revocation_list(file: &AgentFile) -> Option<PathBuf> {
 async fn report(describe: impl Fn() -> String) {
     let mut reported = String::new();
     loop {
-        init::tell(NotifyState::Watchdog);
+        init::notify(NotifyState::Watchdog);
         let text = describe();
         if text != reported {
             tracing::info!("{text}");
-            init::tell(NotifyState::Status(&text));
+            init::notify(NotifyState::Status(&text));
             reported = text;
         }
         tokio::time::sleep(init::pace()).await;
@@ -184,8 +184,8 @@ impl Applicant<'_> {
     }
 
     fn install(&self, dir: &Path, grant: &Grant) -> io::Result<()> {
-        let (life, now) = (Duration::from_secs(grant.lifetime_seconds), self.clock.wall());
-        issuer::install(self.disk, dir, self.host, &grant.issuer, &grant.ca, life, now)
+        let (lifetime, now) = (Duration::from_secs(grant.lifetime_seconds), self.clock.wall());
+        issuer::install(self.disk, dir, self.host, &grant.issuer, &grant.ca, lifetime, now)
             .map_err(|error| described(&error))?;
         self.pending.finish(self.disk)
     }

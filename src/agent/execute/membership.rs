@@ -111,13 +111,13 @@ impl Step<'_> {
             if why.is_some() {
                 steady_since = None;
             } else if now.duration_since(since) >= self.spec.update.learner_steady {
-                let asked = client.member_promote(id).await;
-                if asked.is_ok() || votes(&*client, id).await {
+                let requested = client.member_promote(id).await;
+                if requested.is_ok() || votes(&*client, id).await {
                     self.commit(Entry::Promoted { node: node.to_owned() }).await?;
                     self.cluster.learners.forget(id);
                     return Ok(format!("member {id} is now a voter"));
                 }
-                why = asked.err().map(|error| ErrorChain(&error).to_string());
+                why = requested.err().map(|error| ErrorChain(&error).to_string());
                 // etcd's leader may have changed. If no voter is available, keep the previous
                 // client.
                 client = self.voters_without("").await.unwrap_or(client);
@@ -183,16 +183,16 @@ impl Step<'_> {
 
     /// Stops a removed member, archives its directories and clears its record (R4, R10, R12).
     pub(crate) async fn archive(&self, node: &str) -> Result<String, StepError> {
-        let (archived, told) = self.put_in_archive(node).await?;
+        let (archived, reported) = self.put_in_archive(node).await?;
         self.commit(Entry::Left { node: node.to_owned(), archived }).await?;
-        Ok(told)
+        Ok(reported)
     }
 
     /// Archives the data of a node whose cluster is being destroyed (R4).
-    pub(crate) async fn put_away(&self, node: &str) -> Result<String, StepError> {
-        let (archived, told) = self.put_in_archive(node).await?;
-        self.commit(Entry::PutAway { node: node.to_owned(), archived }).await?;
-        Ok(told)
+    pub(crate) async fn archived(&self, node: &str) -> Result<String, StepError> {
+        let (archived, reported) = self.put_in_archive(node).await?;
+        self.commit(Entry::Archived { node: node.to_owned(), archived }).await?;
+        Ok(reported)
     }
 
     async fn put_in_archive(&self, node: &str) -> Result<(Option<String>, String), StepError> {
@@ -207,10 +207,10 @@ impl Step<'_> {
         let text = |dir: &Path| dir.to_string_lossy().into_owned();
         let data_dir = record.data_dir.or_else(|| Some(text(&spec?.data_dir)));
         let wal_dir = record.wal_dir.or_else(|| Some(text(spec?.wal_dir.as_deref()?)));
-        let place = self.order(node, Task::Archive { data_dir, wal_dir, label }).await?;
-        let archived = Some(place).filter(|place| !place.is_empty());
-        let told = archived.clone().unwrap_or_else(|| "no data to archive".to_owned());
-        Ok((archived, told))
+        let path = self.run_task(node, Task::Archive { data_dir, wal_dir, label }).await?;
+        let archived = Some(path).filter(|path| !path.is_empty());
+        let reported = archived.clone().unwrap_or_else(|| "no data to archive".to_owned());
+        Ok((archived, reported))
     }
 
     /// Retries a membership change while etcd's strict reconfiguration check rejects it. etcd
@@ -241,8 +241,8 @@ impl Step<'_> {
 
     fn recorded(&self, node: &str) -> Result<MemberId, StepError> {
         let state = self.cluster.control.state();
-        let seen = state.node(node).and_then(control::NodeRecord::member);
-        let member = seen.or_else(|| state.lineage()?.member(node));
+        let observed = state.node(node).and_then(control::NodeRecord::member);
+        let member = observed.or_else(|| state.lineage()?.member(node));
         member.map(|(_, id)| id).ok_or_else(|| StepError::NoRecordedMember(node.to_owned()))
     }
 

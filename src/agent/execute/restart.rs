@@ -6,10 +6,13 @@ mod convert;
 use std::time::Duration;
 
 use base::ErrorChain;
-use control::{ControlError, Entry, GoalOutcome, TRIAL_VERSION, Task, Trial, TrialEnd};
+use control::{
+    ControlError, Entry, GoalOutcome, RestartOutcome, Task, UNCONFIRMED_RESTART_VERSION,
+    UnconfirmedRestart,
+};
 use host::StopOutcome;
 use plan::{DataDir, Fact, Health, NodeObservation, Process};
-use spec::{DataPlace, Launch, Relocation};
+use spec::{DataPaths, Launch, Relocation};
 use tokio::time::Instant;
 
 use crate::{
@@ -45,7 +48,7 @@ impl From<TaskError> for Failure {
 
 impl Step<'_> {
     /// Restarts a node, waits until it is healthy and monitors it for `soak_ms`. If the
-    /// configuration changes, the previous one is committed first as a [`Trial`], so that any later
+    /// configuration changes, the previous one is committed first as a [`UnconfirmedRestart`], so that any later
     /// leader can roll back. `launch` overrides the spec's configuration.
     pub(crate) async fn restart(
         &self,
@@ -54,23 +57,24 @@ impl Step<'_> {
         soak_ms: Option<u64>,
         changes: bool,
     ) -> Result<String, StepError> {
-        let seen = self.observe_node(node).await;
-        let was_healthy = seen.as_ref().is_some_and(NodeObservation::is_healthy);
-        let before = seen.as_ref().and_then(launch_of).filter(|_| was_healthy);
+        let observed = self.observe_node(node).await;
+        let was_healthy = observed.as_ref().is_some_and(NodeObservation::is_healthy);
+        let before = observed.as_ref().and_then(launch_of).filter(|_| was_healthy);
         let state = self.cluster.control.state();
         if let Some(before) = before.clone()
             && changes
             && self.can_return(node, &before)
-            && state.group.understands(TRIAL_VERSION)
+            && state.group.understands(UNCONFIRMED_RESTART_VERSION)
         {
             let revision = state.spec_revision();
-            let trial = Trial { before, soak_ms, revision, since_ms: 0, failure: None };
-            self.commit(Entry::Trial { node: node.to_owned(), trial }).await?;
+            let unconfirmed =
+                UnconfirmedRestart { before, soak_ms, revision, since_ms: 0, failure: None };
+            self.commit(Entry::UnconfirmedRestart { node: node.to_owned(), unconfirmed }).await?;
         }
-        let stopped = self.order(node, Task::Stop { for_good: false }).await?;
+        let stopped = self.run_task(node, Task::Stop { for_good: false }).await?;
         let end = self.come_up(node, None, launch, soak_ms).await;
-        let told = self.conclude(node, before, end).await?;
-        Ok(StopOutcome::decode(&stopped).annotate(told))
+        let reported = self.conclude(node, before, end).await?;
+        Ok(StopOutcome::decode(&stopped).annotate(reported))
     }
 
     /// Restarts a node on its current binary with a lower `snapshot-count`, and waits until its WAL
@@ -81,8 +85,8 @@ impl Step<'_> {
         node: &str,
         count: usize,
     ) -> Result<String, StepError> {
-        let seen = self.observe_node(node).await;
-        let original = seen.as_ref().and_then(launch_of).ok_or(StepError::NotObserved)?;
+        let observed = self.observe_node(node).await;
+        let original = observed.as_ref().and_then(launch_of).ok_or(StepError::NotObserved)?;
         let mut launch = original.clone();
         launch.environment.insert("ETCD_SNAPSHOT_COUNT".to_owned(), count.to_string());
         self.restart(node, Some(launch), None, true).await?;
@@ -97,14 +101,15 @@ impl Step<'_> {
             let text = format!("{node} still runs with `snapshot-count = {count}`: {why}");
             return Err(StepError::Unfinished(text));
         }
-        let told = late.restart(node, Some(original), None, true).await?;
-        taken.map(|()| told)
+        let reported = late.restart(node, Some(original), None, true).await?;
+        taken.map(|()| reported)
     }
 
     async fn await_snapshot(&self, node: &str) -> Result<(), StepError> {
         let limit = Instant::now() + self.spec.supervise.ready_timeout;
         loop {
-            let facts = self.observe_node(node).await.and_then(|seen| seen.compatibility?.v2);
+            let facts =
+                self.observe_node(node).await.and_then(|observed| observed.compatibility?.v2);
             if matches!(facts, Some(Fact::Known(found)) if found.requests == 0) {
                 return Ok(());
             }
@@ -115,8 +120,9 @@ impl Step<'_> {
 
     /// Whether a rollback is possible: `before` must fit the node's current data and peers.
     fn can_return(&self, node: &str, before: &Launch) -> bool {
-        let wanted = self.spec.node(node).map(|node| self.cluster.host.shim_order(self.spec, node));
-        wanted.is_some_and(|wanted| wanted.is_ok_and(|it| before.again(&it.launch).is_ok()))
+        let desired =
+            self.spec.node(node).map(|node| self.cluster.host.shim_config(self.spec, node));
+        desired.is_some_and(|desired| desired.is_ok_and(|it| before.again(&it.launch).is_ok()))
     }
 
     /// Resumes an unconfirmed restart that was interrupted, or started by another leader.
@@ -126,46 +132,49 @@ impl Step<'_> {
     pub(crate) async fn resume_restart(
         &self,
         node: &str,
-        trial: &Trial,
+        unconfirmed: &UnconfirmedRestart,
     ) -> Result<String, StepError> {
-        let seen = self.observe_after_task(node).await?;
+        let observed = self.observe_after_task(node).await?;
         // Neither binary could be confirmed. The plan starts the crashed nodes on the spec's.
         let manager = &self.cluster.host.settings.manager;
-        if self.spec.node(node).is_some_and(|it| it.binary.resolve(manager) != trial.before.binary)
+        if self
+            .spec
+            .node(node)
+            .is_some_and(|it| it.binary.resolve(manager) != unconfirmed.before.binary)
             && let Some(crashed) = self.crashed_majority(node).await
         {
-            self.end_trial(node, TrialEnd::Void).await?;
+            self.conclude_restart(node, RestartOutcome::Void).await?;
             return Ok(format!(
                 "cancelled: there is no quorum, because other nodes keep exiting ({crashed})"
             ));
         }
-        if has_lost_data(&seen) {
-            self.end_trial(node, TrialEnd::Void).await?;
+        if has_lost_data(&observed) {
+            self.conclude_restart(node, RestartOutcome::Void).await?;
             return Ok("cancelled: the node's data is missing".to_owned());
         }
-        if let Some(failure) = &trial.failure {
-            return self.roll_back(node, trial.before.clone(), failure.clone()).await;
+        if let Some(failure) = &unconfirmed.failure {
+            return self.roll_back(node, unconfirmed.before.clone(), failure.clone()).await;
         }
-        let launch = launch_of(&seen);
-        if launch.as_ref().is_some_and(|launch| launch.changes(&trial.before).is_empty()) {
-            self.end_trial(node, TrialEnd::Void).await?;
+        let launch = launch_of(&observed);
+        if launch.as_ref().is_some_and(|launch| launch.changes(&unconfirmed.before).is_empty()) {
+            self.conclude_restart(node, RestartOutcome::Void).await?;
             return Ok("the node still runs with its previous configuration".to_owned());
         }
         let end = match launch {
-            Some(_) => self.prove(node, trial.soak_ms).await,
-            None => self.come_up(node, None, None, trial.soak_ms).await,
+            Some(_) => self.prove(node, unconfirmed.soak_ms).await,
+            None => self.come_up(node, None, None, unconfirmed.soak_ms).await,
         };
-        self.conclude(node, Some(trial.before.clone()), end).await
+        self.conclude(node, Some(unconfirmed.before.clone()), end).await
     }
 
     /// Observes a node once its host has finished any task of the interrupted restart.
     async fn observe_after_task(&self, node: &str) -> Result<NodeObservation, StepError> {
         let limit = Instant::now() + self.spec.supervise.stop_timeout + START_MAX;
         loop {
-            let seen = self.observe_node(node).await.ok_or(StepError::NotObserved)?;
-            let Fact::Unknown(reason) = &seen.process else { return Ok(seen) };
+            let observed = self.observe_node(node).await.ok_or(StepError::NotObserved)?;
+            let Fact::Unknown(reason) = &observed.process else { return Ok(observed) };
             // An unreachable host reports no data directory either, and is not awaited.
-            let is_reachable = seen.data_dir.known().is_some();
+            let is_reachable = observed.data_dir.known().is_some();
             if !is_reachable
                 || self.pause_until(limit, format!("waiting for {node}: {reason}")).await.is_err()
             {
@@ -182,17 +191,17 @@ impl Step<'_> {
         end: Result<String, Failure>,
     ) -> Result<String, StepError> {
         let failure = match end {
-            Ok(told) => {
-                self.end_trial(node, TrialEnd::Kept).await?;
-                return Ok(told);
+            Ok(reported) => {
+                self.conclude_restart(node, RestartOutcome::Kept).await?;
+                return Ok(reported);
             }
             Err(Failure::Cut(reason)) => return Err(reason),
             Err(Failure::Node(failure)) => failure,
         };
         let observation = hosts::observe(self.cluster, self.spec).await;
-        let seen = observation.node(node).cloned();
-        if seen.as_ref().is_some_and(has_lost_data) {
-            self.end_trial(node, TrialEnd::Void).await?;
+        let observed = observation.node(node).cloned();
+        if observed.as_ref().is_some_and(has_lost_data) {
+            self.conclude_restart(node, RestartOutcome::Void).await?;
             return Err(failure);
         }
         // A rollback cannot help, and would restart a member that may hold the last copy.
@@ -200,18 +209,18 @@ impl Step<'_> {
             return Err(StepError::QuorumLost(grounds.to_string()));
         }
         let is_alive =
-            seen.as_ref().and_then(|it| it.process.known()).is_some_and(Process::is_alive);
+            observed.as_ref().and_then(|it| it.process.known()).is_some_and(Process::is_alive);
         // The node may be the only one that works, and no rollback can succeed without a quorum.
         if is_alive && let Some(crashed) = self.crashed_majority(node).await {
-            self.end_trial(node, TrialEnd::Void).await?;
+            self.conclude_restart(node, RestartOutcome::Void).await?;
             let failure = ErrorChain(&failure).to_string();
             return Err(StepError::OthersCrashed { failure, crashed });
         }
-        let failed = seen.as_ref().and_then(launch_of);
+        let failed = observed.as_ref().and_then(launch_of);
         let Some(before) =
             before.filter(|before| failed.is_none_or(|failed| !failed.changes(before).is_empty()))
         else {
-            self.end_trial(node, TrialEnd::Void).await?;
+            self.conclude_restart(node, RestartOutcome::Void).await?;
             return Err(failure);
         };
         let failure = ErrorChain(&failure).to_string();
@@ -225,7 +234,7 @@ impl Step<'_> {
                 failure.trim_start_matches(&format!("{node}: "))
             ))
             .await;
-        self.end_trial(node, TrialEnd::Failed { reason: failure.clone() }).await?;
+        self.conclude_restart(node, RestartOutcome::Failed { reason: failure.clone() }).await?;
         self.roll_back(node, before, failure).await
     }
 
@@ -238,13 +247,13 @@ impl Step<'_> {
         let late = self.late();
         let observation = hosts::observe(self.cluster, self.spec).await;
         let (own, others): (Vec<_>, Vec<_>) =
-            observation.nodes.iter().partition(|seen| seen.name == node);
-        let launch = own.first().and_then(|seen| launch_of(seen));
+            observation.nodes.iter().partition(|observed| observed.name == node);
+        let launch = own.first().and_then(|observed| launch_of(observed));
         let is_back = launch.is_some_and(|launch| launch.changes(&before).is_empty());
         // R5: do not stop a node that has become healthy while another one is unhealthy.
         if !is_back
-            && own.iter().any(|seen| seen.is_healthy())
-            && !others.iter().all(|seen| seen.is_healthy())
+            && own.iter().any(|observed| observed.is_healthy())
+            && !others.iter().all(|observed| observed.is_healthy())
         {
             return Err(StepError::RollbackDeferred { failure });
         }
@@ -252,7 +261,7 @@ impl Step<'_> {
             if is_back {
                 return late.prove(node, None).await;
             }
-            late.order(node, Task::Stop { for_good: false }).await?;
+            late.run_task(node, Task::Stop { for_good: false }).await?;
             late.come_up(node, None, Some(before), None).await
         };
         if let Err(error) = back.await {
@@ -265,22 +274,22 @@ impl Step<'_> {
 
     /// Records a rollback and fails the goal in the same entry, because a retry would fail again.
     async fn record_rollback(&self, node: &str, reason: String) -> Result<(), ControlError> {
-        if self.is_on_trial(node) {
-            return self.end_trial(node, TrialEnd::TakenBack { reason }).await;
+        if self.is_unconfirmed(node) {
+            return self.conclude_restart(node, RestartOutcome::TakenBack { reason }).await;
         }
         let outcome = GoalOutcome::Failed;
-        let can_tell = self.cluster.control.state().group.understands(TRIAL_VERSION);
+        let can_tell = self.cluster.control.state().group.understands(UNCONFIRMED_RESTART_VERSION);
         let rolled_back = can_tell.then(|| node.to_owned());
         self.commit(Entry::Settled { outcome, reason, rolled_back }).await.map(drop)
     }
 
-    fn is_on_trial(&self, node: &str) -> bool {
-        self.cluster.control.state().node(node).is_some_and(|record| record.trial.is_some())
+    fn is_unconfirmed(&self, node: &str) -> bool {
+        self.cluster.control.state().node(node).is_some_and(|record| record.unconfirmed.is_some())
     }
 
-    async fn end_trial(&self, node: &str, end: TrialEnd) -> Result<(), ControlError> {
-        if self.is_on_trial(node) {
-            self.commit(Entry::TrialEnded { node: node.to_owned(), end }).await?;
+    async fn conclude_restart(&self, node: &str, end: RestartOutcome) -> Result<(), ControlError> {
+        if self.is_unconfirmed(node) {
+            self.commit(Entry::RestartConcluded { node: node.to_owned(), end }).await?;
         }
         Ok(())
     }
@@ -294,11 +303,11 @@ impl Step<'_> {
     async fn come_up(
         &self,
         node: &str,
-        place: Option<&DataPlace>,
+        paths: Option<&DataPaths>,
         launch: Option<Launch>,
         soak_ms: Option<u64>,
     ) -> Result<String, Failure> {
-        if let Err(reason) = self.start(node, place, launch).await {
+        if let Err(reason) = self.start(node, paths, launch).await {
             return Err(self.classify(node, reason).await);
         }
         self.prove(node, soak_ms).await
@@ -309,26 +318,26 @@ impl Step<'_> {
         let nodes = [node.to_owned()];
         // The request's deadline must not cut the start short, which would roll back a good change.
         let limit = self.spec.supervise.ready_timeout;
-        let patience = Instant::now() + limit;
+        let deadline = Instant::now() + limit;
         self.cluster.extend_round(limit);
-        let told = match self
+        let reported = match self
             .late()
-            .await_healthy_until(&nodes, patience, &|| self.should_leave())
+            .await_healthy_until(&nodes, deadline, &|| self.should_leave())
             .await
         {
-            Ok(told) => told,
+            Ok(reported) => reported,
             Err(reason) => return Err(self.classify(node, reason).await),
         };
         match soak_ms {
             Some(soak_ms) => self.soak(node, Duration::from_millis(soak_ms)).await,
-            None => Ok(told),
+            None => Ok(reported),
         }
     }
 
     /// Classifies an error. A node whose state is unknown does not count as failed.
     async fn classify(&self, node: &str, reason: StepError) -> Failure {
-        let seen = self.observe_node(node).await;
-        let is_seen = seen.is_some_and(|seen| seen.process.known().is_some());
+        let observed = self.observe_node(node).await;
+        let is_seen = observed.is_some_and(|observed| observed.process.known().is_some());
         if self.should_leave() || !is_seen || matches!(reason, StepError::QuorumLost(_)) {
             Failure::Cut(reason)
         } else {
@@ -342,19 +351,19 @@ impl Step<'_> {
         let end = Instant::now() + time;
         let mut first = None;
         loop {
-            let seen = self.observe_node(node).await;
-            let seen = seen.ok_or(Failure::Cut(StepError::NotObserved))?;
-            if let Fact::Known(Health::Unhealthy(reason)) = &seen.health {
+            let observed = self.observe_node(node).await;
+            let observed = observed.ok_or(Failure::Cut(StepError::NotObserved))?;
+            if let Fact::Known(Health::Unhealthy(reason)) = &observed.health {
                 return Err(Failure::Node(StepError::UnhealthyInSoak(reason.clone())));
             }
-            if seen.process.known().is_some() {
-                let pid = pid_of(&seen);
+            if observed.process.known().is_some() {
+                let pid = pid_of(&observed);
                 if pid.is_none() || *first.get_or_insert(pid) != pid {
                     return Err(Failure::Node(StepError::ExitedInSoak));
                 }
             }
             let now = Instant::now();
-            match &seen.health {
+            match &observed.health {
                 Fact::Known(_) if now >= end => return Ok(format!("healthy for {time:?}")),
                 Fact::Unknown(reason) if now >= end + self.spec.supervise.ready_timeout => {
                     return Err(Failure::Cut(StepError::HealthUnknown(reason.clone())));
@@ -387,9 +396,9 @@ impl Step<'_> {
         if let Err(reason) = self.carry(node, relocation).await {
             return Err(self.stay(node, relocation, launch, reason).await);
         }
-        let place = &relocation.to;
-        let failure = match self.come_up(node, Some(place), None, soak_ms).await {
-            Ok(told) => return Ok(format!("in {place}, {told}")),
+        let paths = &relocation.to;
+        let failure = match self.come_up(node, Some(paths), None, soak_ms).await {
+            Ok(reported) => return Ok(format!("in {paths}, {reported}")),
             Err(Failure::Node(failure)) if was_healthy => ErrorChain(&failure).to_string(),
             Err(Failure::Node(reason) | Failure::Cut(reason)) => return Err(reason),
         };
@@ -412,11 +421,11 @@ impl Step<'_> {
         relocation: &Relocation,
     ) -> Result<String, TaskError> {
         let state = self.cluster.control.state();
-        let begun = state.node(node).and_then(|record| record.moving.clone());
-        let begun = begun.filter(|(begun, _)| begun == relocation).map(|(_, label)| label);
-        let label = begun
+        let started = state.node(node).and_then(|record| record.moving.clone());
+        let started = started.filter(|(started, _)| started == relocation).map(|(_, label)| label);
+        let label = started
             .unwrap_or_else(|| format!("{}-moved-{}", self.archive_label(node), state.applied));
-        self.order(node, Task::Move { relocation: relocation.clone(), label }).await
+        self.run_task(node, Task::Move { relocation: relocation.clone(), label }).await
     }
 
     /// Handles a failed move: restarts the node in its old directory, if the data is still there.
@@ -428,13 +437,14 @@ impl Step<'_> {
         error: TaskError,
     ) -> StepError {
         let reason = ErrorChain(&error).to_string();
-        let seen = self.observe_node(node).await;
-        let process = seen.as_ref().and_then(|seen| seen.process.known());
+        let observed = self.observe_node(node).await;
+        let process = observed.as_ref().and_then(|observed| observed.process.known());
         if process.is_some_and(Process::is_alive) {
             return self.back_in_place(node, relocation, reason).await;
         }
-        let is_there = seen.is_some_and(|seen| {
-            seen.target.is_some() && matches!(seen.data_dir, Fact::Known(DataDir::Formed { .. }))
+        let is_there = observed.is_some_and(|observed| {
+            observed.target.is_some()
+                && matches!(observed.data_dir, Fact::Known(DataDir::Formed { .. }))
         });
         if !is_there || self.cluster.leader_term().is_none() {
             return StepError::MoveIncomplete(error);
@@ -462,8 +472,8 @@ impl Step<'_> {
 }
 
 /// The configuration with which the node's process was last started.
-fn launch_of(seen: &NodeObservation) -> Option<Launch> {
-    match seen.process.known()? {
+fn launch_of(observed: &NodeObservation) -> Option<Launch> {
+    match observed.process.known()? {
         Process::Starting(running) | Process::Running(running) => Some(running.launch.clone()),
         Process::BackingOff { launch, .. } | Process::CrashLoop { launch, .. } => {
             Some(launch.clone())
@@ -473,12 +483,12 @@ fn launch_of(seen: &NodeObservation) -> Option<Launch> {
 }
 
 /// Whether no configuration can start the node. Retrying its rollback would block its replacement.
-fn has_lost_data(seen: &NodeObservation) -> bool {
-    matches!(seen.data_dir, Fact::Known(DataDir::Empty | DataDir::Emptied))
+fn has_lost_data(observed: &NodeObservation) -> bool {
+    matches!(observed.data_dir, Fact::Known(DataDir::Empty | DataDir::Emptied))
 }
 
-fn pid_of(seen: &NodeObservation) -> Option<u32> {
-    match seen.process.known()? {
+fn pid_of(observed: &NodeObservation) -> Option<u32> {
+    match observed.process.known()? {
         Process::Starting(running) | Process::Running(running) => Some(running.pid),
         _ => None,
     }

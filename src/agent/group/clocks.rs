@@ -17,7 +17,7 @@ const AGE_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Reading {
     /// When the request was sent, by the local clock.
-    pub(crate) asked_ms: u64,
+    pub(crate) requested_ms: u64,
     /// The round-trip time. It is monotonic, so a clock step during the call does not affect it.
     pub(crate) took: Duration,
     /// When the request arrived, by the remote clock; 0 from older agents.
@@ -35,12 +35,12 @@ impl Reading {
             return None;
         }
         let signed = |ms: u64| i64::try_from(ms).ok();
-        let [asked, received, answered] =
-            [self.asked_ms, self.received_ms, self.answered_ms].map(signed);
-        let (asked, received, answered) = (asked?, received?, answered?);
-        let ended = asked.checked_add(i64::try_from(self.took.as_millis()).ok()?)?;
+        let [requested, received, answered] =
+            [self.requested_ms, self.received_ms, self.answered_ms].map(signed);
+        let (requested, received, answered) = (requested?, received?, answered?);
+        let ended = requested.checked_add(i64::try_from(self.took.as_millis()).ok()?)?;
         // The request arrived after it was sent, and the response was sent before it arrived.
-        let (most, least) = (received.checked_sub(asked)?, answered.checked_sub(ended)?);
+        let (most, least) = (received.checked_sub(requested)?, answered.checked_sub(ended)?);
         // The bounds cross if the remote clock was stepped during the call.
         (least <= most).then(|| if least > 0 { least } else { most.min(0) })
     }
@@ -49,22 +49,22 @@ impl Reading {
 /// The newest reading of each host.
 #[derive(Debug, Default)]
 pub(crate) struct Clocks {
-    seen: Mutex<BTreeMap<String, (Instant, i64)>>,
+    observed: Mutex<BTreeMap<String, (Instant, i64)>>,
 }
 
 impl Clocks {
     /// Stores a host's skew. `None` removes the previous value.
     pub(crate) fn note(&self, host: &str, now: Instant, ahead_ms: Option<i64>) {
-        let mut seen = self.seen.lock();
-        let was_apart = seen.get(host).is_some_and(|(_, ahead)| ahead.abs() > APART_MAX_MS);
+        let mut observed = self.observed.lock();
+        let was_apart = observed.get(host).is_some_and(|(_, ahead)| ahead.abs() > APART_MAX_MS);
         let Some(ahead) = ahead_ms else {
-            seen.remove(host);
+            observed.remove(host);
             return;
         };
         if ahead.abs() > APART_MAX_MS && !was_apart {
             tracing::warn!(host, ahead_ms = ahead, "clock skew between this host and another");
         }
-        seen.insert(host.to_owned(), (now, ahead));
+        observed.insert(host.to_owned(), (now, ahead));
     }
 
     /// How far that host's clock is ahead of this one's, in milliseconds.
@@ -73,20 +73,20 @@ impl Clocks {
     }
 
     /// One warning for each host whose clock differs from the median. `own` is this host.
-    pub(crate) fn complaints(&self, own: &str, now: Instant) -> Vec<String> {
-        judge(own, self.fresh(now))
+    pub(crate) fn warnings(&self, own: &str, now: Instant) -> Vec<String> {
+        evaluate(own, self.fresh(now))
     }
 
     fn fresh(&self, now: Instant) -> BTreeMap<String, i64> {
-        let seen = self.seen.lock();
+        let observed = self.observed.lock();
         let fresh =
-            seen.iter().filter(|(_, (at, _))| now.saturating_duration_since(*at) <= AGE_MAX);
+            observed.iter().filter(|(_, (at, _))| now.saturating_duration_since(*at) <= AGE_MAX);
         fresh.map(|(host, (_, ahead))| (host.clone(), *ahead)).collect()
     }
 }
 
 /// The median clock counts as correct. Of two medians, the one closer to the local clock wins.
-fn judge(own: &str, others: BTreeMap<String, i64>) -> Vec<String> {
+fn evaluate(own: &str, others: BTreeMap<String, i64>) -> Vec<String> {
     let mut all = others;
     all.insert(own.to_owned(), 0);
     let mut order: Vec<i64> = all.values().copied().collect();
@@ -114,9 +114,9 @@ fn judge(own: &str, others: BTreeMap<String, i64>) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn reading(asked_ms: u64, took_ms: u64, received_ms: u64, answered_ms: u64) -> Option<i64> {
+    fn reading(requested_ms: u64, took_ms: u64, received_ms: u64, answered_ms: u64) -> Option<i64> {
         let took = Duration::from_millis(took_ms);
-        Reading { asked_ms, took, received_ms, answered_ms }.ahead_ms()
+        Reading { requested_ms, took, received_ms, answered_ms }.ahead_ms()
     }
 
     #[test]
@@ -135,22 +135,22 @@ mod tests {
         assert_eq!(reading(u64::MAX, 20, 1, 1), None);
     }
 
-    fn judged(others: &[(&str, i64)]) -> Vec<String> {
+    fn evaluated(others: &[(&str, i64)]) -> Vec<String> {
         let others = others.iter().map(|(host, ahead)| ((*host).to_owned(), *ahead)).collect();
-        judge("a", others)
+        evaluate("a", others)
     }
 
     #[test]
     fn the_clock_that_differs_from_most_is_named() {
-        assert!(judged(&[]).is_empty());
-        assert!(judged(&[("b", 1000), ("c", -1000)]).is_empty(), "one second is not reported");
-        let one = judged(&[("b", 5040), ("c", 10)]);
+        assert!(evaluated(&[]).is_empty());
+        assert!(evaluated(&[("b", 1000), ("c", -1000)]).is_empty(), "one second is not reported");
+        let one = evaluated(&[("b", 5040), ("c", 10)]);
         assert_eq!(one.len(), 1);
         assert!(one[0].contains("the clock of b is 5s ahead of the other hosts"), "{one:?}");
-        let own = judged(&[("b", 7000), ("c", 7100)]);
+        let own = evaluated(&[("b", 7000), ("c", 7100)]);
         assert_eq!(own.len(), 1);
         assert!(own[0].contains("the clock of a is 7s behind"), "{own:?}");
-        let of_two = judged(&[("b", -3_599_990)]);
+        let of_two = evaluated(&[("b", -3_599_990)]);
         assert!(of_two.len() == 1 && of_two[0].contains("of b is 1h behind"), "{of_two:?}");
     }
 
@@ -159,8 +159,8 @@ mod tests {
         let (clocks, now) = (Clocks::default(), base::Clock::now(&base::SystemClock));
         clocks.note("b", now, Some(9000));
         assert_eq!(clocks.ahead_ms("b", now + AGE_MAX), Some(9000));
-        assert_eq!(clocks.complaints("a", now).len(), 1);
-        assert!(clocks.complaints("a", now + AGE_MAX + Duration::from_millis(1)).is_empty());
+        assert_eq!(clocks.warnings("a", now).len(), 1);
+        assert!(clocks.warnings("a", now + AGE_MAX + Duration::from_millis(1)).is_empty());
         clocks.note("b", now, None);
         assert_eq!(clocks.ahead_ms("b", now), None);
     }

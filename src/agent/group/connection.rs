@@ -41,7 +41,7 @@ const PING_PAUSE: Duration = Duration::from_secs(2);
 /// The largest gRPC message. It must hold a snapshot of the control state or a status document.
 pub const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Interval for revalidating open connections. This also picks up new certificate files.
-const PACE: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Checks whether the peer's certificate is still trusted.
 type TrustCheck = Box<dyn Fn() -> Result<(), Box<dyn std::error::Error>> + Send>;
@@ -53,19 +53,19 @@ pub(crate) struct Open(Arc<Mutex<Vec<Entry>>>);
 
 impl Open {
     /// Registers a connection for revalidation.
-    pub(crate) fn hold(&self, io: TlsIo, who: String, judge: TrustCheck) -> HeldIo {
+    pub(crate) fn hold(&self, io: TlsIo, who: String, evaluate: TrustCheck) -> HeldIo {
         if matches!(io, TlsIo::Plain(_)) {
             return HeldIo { io, closed: None };
         }
         let (hold, closed) = oneshot::channel();
-        self.0.lock().push(Entry { who, judge, hold });
+        self.0.lock().push(Entry { who, evaluate, hold });
         HeldIo { io, closed: Some(closed) }
     }
 
     /// Revalidates all connections periodically. Never returns.
     pub(crate) async fn watch(&self) {
         loop {
-            tokio::time::sleep(PACE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             self.sweep();
         }
     }
@@ -75,15 +75,15 @@ impl Open {
             if entry.hold.is_closed() {
                 return false;
             }
-            let judged = (entry.judge)();
-            if let Err(reason) = &judged {
+            let evaluated = (entry.evaluate)();
+            if let Err(reason) = &evaluated {
                 tracing::warn!(
                     "closed the connection with {} because its certificate is no longer trusted: \
                      {reason}",
                     entry.who
                 );
             }
-            judged.is_ok()
+            evaluated.is_ok()
         });
     }
 }
@@ -96,7 +96,7 @@ impl fmt::Debug for Open {
 
 struct Entry {
     who: String,
-    judge: TrustCheck,
+    evaluate: TrustCheck,
     /// Dropping the sender closes the connection.
     hold: oneshot::Sender<Infallible>,
 }
@@ -216,7 +216,7 @@ impl<'a> Target<'a> {
 
     /// The address to dial: the host name with the agent's port. The name stays valid when the
     /// machine's address changes or the agent listens on all addresses.
-    fn place(&self) -> String {
+    fn location(&self) -> String {
         match self.address.rsplit_once(':') {
             Some((_, port)) if !self.host.is_empty() => format!("{}:{port}", self.host),
             _ => self.address.to_owned(),
@@ -238,7 +238,7 @@ pub struct AddressError {
 /// # Errors
 /// The address is not `HOST:PORT`.
 pub fn channel(target: Target<'_>, dialer: Option<&Dialer>) -> Result<Channel, AddressError> {
-    let (host, address) = (target.host, target.place());
+    let (host, address) = (target.host, target.location());
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| AddressError { address: address.clone(), reason: error.to_string() })?;
     let endpoint = endpoint
@@ -273,8 +273,8 @@ async fn dial(dialer: &Dialer, target: Target<'_>) -> io::Result<HeldIo> {
     let shown = leaf.ok_or_else(|| io::Error::other("the server presented no certificate"))?;
     check_identity(shown, target.host).map_err(io::Error::other)?;
     let (tls, name, chain) = (tls.clone(), name.to_owned(), io.peer_certificates().to_vec());
-    let judge = move || tls.still_trusts(&name, &chain).map_err(Into::into);
-    Ok(dialer.open.hold(io, target.address.to_owned(), Box::new(judge)))
+    let evaluate = move || tls.still_trusts(&name, &chain).map_err(Into::into);
+    Ok(dialer.open.hold(io, target.address.to_owned(), Box::new(evaluate)))
 }
 
 /// Explains the errors that rustls gives when the server does not use TLS.

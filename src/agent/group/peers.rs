@@ -22,7 +22,7 @@ use crate::group::{
 /// Timeout for calls that do little work.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// Timeout for a host's facts, which may include etcd's member list.
-pub(crate) const LOOK_MAX: Duration = Duration::from_secs(6);
+pub(crate) const OBSERVATION_MAX: Duration = Duration::from_secs(6);
 /// Timeout for a call that inspects data directories.
 const WITNESS_MAX: Duration = Duration::from_secs(60);
 /// Timeout for opening an image or backup stream. The other agent may have to catch up first.
@@ -109,7 +109,7 @@ pub(crate) struct Peers {
     dialer: Option<Dialer>,
     channels: Mutex<BTreeMap<(String, String), Channel>>,
     /// The number of consecutive failed `Look` calls, by address.
-    silent: Mutex<BTreeMap<String, u32>>,
+    unreachable: Mutex<BTreeMap<String, u32>>,
     #[cfg(test)]
     network: Option<Box<dyn Network>>,
 }
@@ -288,20 +288,20 @@ impl Peers {
         if let Some(network) = &self.network {
             return network.look(target.host, request).await;
         }
-        let failed = self.silent.lock().get(target.address).copied().unwrap_or(0);
+        let failed = self.unreachable.lock().get(target.address).copied().unwrap_or(0);
         // The short timeout is not enough if DNS is slow or the host's first address is dead.
         let answer = if failed.is_multiple_of(PATIENT_LOOK) {
-            bounded(LOOK_MAX, self.client(target)?.look(request)).await
+            bounded(OBSERVATION_MAX, self.client(target)?.look(request)).await
         } else {
             let mut client = self.client(target)?;
             match try_connect(target.address).await {
-                Ok(()) => bounded(LOOK_MAX, client.look(request)).await,
+                Ok(()) => bounded(OBSERVATION_MAX, client.look(request)).await,
                 Err(reason) => Err(reason),
             }
         };
         match &answer {
-            Ok(_) => self.silent.lock().remove(target.address),
-            Err(_) => self.silent.lock().insert(target.address.to_owned(), failed + 1),
+            Ok(_) => self.unreachable.lock().remove(target.address),
+            Err(_) => self.unreachable.lock().insert(target.address.to_owned(), failed + 1),
         };
         let answer = answer?;
         let facts = serde_json::from_str(&answer.facts).map_err(PeerError::Decode)?;

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use spec::Lineage;
 use tokio::{sync::watch, time::Instant};
-use wire::agentpb::{GreetResponse, greet_response::Standing};
+use wire::agentpb::{GreetResponse, greet_response::AgentMembership};
 
 use crate::group::transport::RaftTransport;
 
@@ -38,7 +38,7 @@ pub(crate) struct Superseded {
     disk: Arc<dyn Disk>,
     /// The full path of [`FILE`].
     file: PathBuf,
-    pub(crate) told: Told,
+    pub(crate) reported: Reported,
     pub(crate) heard: LastHeard,
     findings: Mutex<Findings>,
     /// Whether nodes were running here before a newer group or generation was discovered.
@@ -48,7 +48,7 @@ pub(crate) struct Superseded {
 
 /// The latest greeting of each host.
 #[derive(Debug, Default)]
-pub(crate) struct Told(Mutex<BTreeMap<String, GreetResponse>>);
+pub(crate) struct Reported(Mutex<BTreeMap<String, GreetResponse>>);
 
 /// For each host, when it last answered as a member of this group (or was first missed), and the
 /// length of its control log then.
@@ -120,55 +120,62 @@ impl LastHeard {
     }
 }
 
-impl Told {
+impl Reported {
     /// Stores a greeting. A lower epoch from the same group is ignored, because a restarted agent
     /// may still be replaying its log.
-    pub(crate) fn hear(&self, told: GreetResponse) {
+    pub(crate) fn hear(&self, reported: GreetResponse) {
         let mut known = self.0.lock();
-        match known.get_mut(&told.host) {
-            Some(before) if before.group == told.group && before.lineage > told.lineage => {
-                before.serves = told.serves;
+        match known.get_mut(&reported.host) {
+            Some(before) if before.group == reported.group && before.lineage > reported.lineage => {
+                before.serves = reported.serves;
             }
-            _ => drop(known.insert(told.host.clone(), told)),
+            _ => drop(known.insert(reported.host.clone(), reported)),
         }
     }
 
     /// Marks unreachable hosts as no longer known to serve.
-    pub(crate) fn miss(&self, silent: &BTreeSet<String>) {
+    pub(crate) fn miss(&self, unreachable: &BTreeSet<String>) {
         let mut known = self.0.lock();
-        known.iter_mut().filter(|(host, _)| silent.contains(*host)).for_each(|(_, it)| {
+        known.iter_mut().filter(|(host, _)| unreachable.contains(*host)).for_each(|(_, it)| {
             it.serves = false;
         });
     }
 
     /// The greetings that show a newer group or generation than this side's.
-    fn successors(&self, own: &Own<'_>) -> Vec<(Successor, GreetResponse)> {
-        let told = self.0.lock();
-        told.values().filter_map(|told| Some((own.successor(told)?, told.clone()))).collect()
+    fn successors(&self, own: &LocalGeneration<'_>) -> Vec<(Successor, GreetResponse)> {
+        let reported = self.0.lock();
+        reported
+            .values()
+            .filter_map(|reported| Some((own.successor(reported)?, reported.clone())))
+            .collect()
     }
 }
 
 /// This agent's group and cluster generation.
-struct Own<'a> {
+struct LocalGeneration<'a> {
     group: u64,
     /// Whether the group rejects this agent as a non-member.
     is_turned_away: bool,
     lineage: &'a Lineage,
 }
 
-impl Own<'_> {
-    fn successor(&self, told: &GreetResponse) -> Option<Successor> {
-        if told.standing() != Standing::Seated || told.cluster != self.lineage.uuid.to_string() {
+impl LocalGeneration<'_> {
+    fn successor(&self, reported: &GreetResponse) -> Option<Successor> {
+        if reported.membership() != AgentMembership::Seated
+            || reported.cluster != self.lineage.uuid.to_string()
+        {
             return None;
         }
-        let is_elsewhere = told.group != self.group || self.is_turned_away;
+        let is_elsewhere = reported.group != self.group || self.is_turned_away;
         let (epoch, cluster_id) = (self.lineage.epoch.get(), self.lineage.cluster_id().get());
         // Two recoveries can produce the same epoch. The cluster ID breaks the tie.
-        let is_later = (told.lineage, told.cluster_id) > (epoch, cluster_id);
-        match told.lineage {
+        let is_later = (reported.lineage, reported.cluster_id) > (epoch, cluster_id);
+        match reported.lineage {
             _ if is_later && is_elsewhere => Some(Successor::Lineage),
             later if later > epoch => Some(Successor::Ahead),
-            same if same == epoch && told.former.contains(&self.group) => Some(Successor::Agents),
+            same if same == epoch && reported.former.contains(&self.group) => {
+                Some(Successor::Agents)
+            }
             _ => None,
         }
     }
@@ -177,7 +184,7 @@ impl Own<'_> {
 /// Chooses the side to join. A later epoch outranks a new group alone, and a serving side outranks
 /// one that does not.
 fn decisive(successors: Vec<(Successor, GreetResponse)>) -> Option<(Successor, GreetResponse)> {
-    successors.into_iter().max_by_key(|(successor, told)| (*successor, told.serves))
+    successors.into_iter().max_by_key(|(successor, reported)| (*successor, reported.serves))
 }
 
 impl Findings {
@@ -219,7 +226,7 @@ impl Superseded {
             findings: Mutex::new(Findings::read(&*disk, &file)),
             disk,
             file,
-            told: Told::default(),
+            reported: Reported::default(),
             heard: LastHeard::default(),
             runs_on: AtomicBool::new(false),
             has_asked: watch::Sender::new(false),
@@ -227,7 +234,7 @@ impl Superseded {
     }
 
     /// Returns once the other hosts have been polled for the first time.
-    pub(crate) async fn asked(&self) {
+    pub(crate) async fn requested(&self) {
         // Fails only if the sender is dropped, and `self` owns it.
         drop(self.has_asked.subscribe().wait_for(|has_asked| *has_asked).await);
     }
@@ -239,7 +246,7 @@ impl Superseded {
             return Vec::new();
         };
         let is_turned_away = self.transport.is_turned_away();
-        self.told.successors(&Own { group, is_turned_away, lineage })
+        self.reported.successors(&LocalGeneration { group, is_turned_away, lineage })
     }
 
     /// The side to join, and the greeting that showed it.
@@ -251,9 +258,12 @@ impl Superseded {
     /// possible: the founder of a group keeps its member ID.
     pub(crate) fn went_on(&self) -> BTreeSet<String> {
         let (state, all) = (self.control.state(), self.successors());
-        let began = |told: &GreetResponse| state.group.agents.contains_key(&told.member);
-        let is_known = all.iter().any(|(_, told)| began(told));
-        all.into_iter().filter(|it| !is_known || began(&it.1)).map(|(_, told)| told.host).collect()
+        let began = |reported: &GreetResponse| state.group.agents.contains_key(&reported.member);
+        let is_known = all.iter().any(|(_, reported)| began(reported));
+        all.into_iter()
+            .filter(|it| !is_known || began(&it.1))
+            .map(|(_, reported)| reported.host)
+            .collect()
     }
 
     /// Whether the nodes here served clients while a host of the other side was unreachable.
@@ -269,20 +279,20 @@ impl Superseded {
 
     /// The reason why this agent must not make decisions, if the cluster was recovered without it.
     pub(crate) fn is_over(&self) -> Option<String> {
-        let (successor, told) = self.successor()?;
+        let (successor, reported) = self.successor()?;
         let is_over = match successor {
             Successor::Agents => true,
             Successor::Ahead => false,
-            Successor::Lineage => self.gives_way_to(&told),
+            Successor::Lineage => self.gives_way_to(&reported),
         };
-        is_over.then(|| self.explain(successor, &told))
+        is_over.then(|| self.explain(successor, &reported))
     }
 
     /// The reason why this host's nodes must not run, if a later epoch exists.
     pub(crate) fn keeps_nodes_down(&self) -> Option<String> {
-        let (successor, told) = self.successor()?;
-        let is_over = successor != Successor::Agents && self.gives_way_to(&told);
-        is_over.then(|| self.explain(successor, &told))
+        let (successor, reported) = self.successor()?;
+        let is_over = successor != Successor::Agents && self.gives_way_to(&reported);
+        is_over.then(|| self.explain(successor, &reported))
     }
 
     /// Whether this side yields. Running nodes may be all that clients have, so they keep running
@@ -294,8 +304,8 @@ impl Superseded {
     /// If an operator must choose a side, the explanation and a host of the other side.
     pub(crate) fn choice(&self) -> Option<(String, String)> {
         let why = self.is_over()?;
-        let (_, told) = self.successor()?;
-        self.must_choose().then_some((why, told.host))
+        let (_, reported) = self.successor()?;
+        self.must_choose().then_some((why, reported.host))
     }
 
     /// Whether an operator must choose which side to keep.
@@ -305,8 +315,8 @@ impl Superseded {
 
     /// The explanation for `status`, even if this side does not yield yet.
     pub(crate) fn note(&self) -> Option<String> {
-        let (successor, told) = self.successor().filter(|(it, _)| *it != Successor::Ahead)?;
-        Some(self.explain(successor, &told))
+        let (successor, reported) = self.successor().filter(|(it, _)| *it != Successor::Ahead)?;
+        Some(self.explain(successor, &reported))
     }
 
     /// The highest epoch that the cluster is known to have reached elsewhere, or 0.
@@ -314,8 +324,8 @@ impl Superseded {
         self.findings.lock().epoch
     }
 
-    fn explain(&self, successor: Successor, told: &GreetResponse) -> String {
-        let GreetResponse { host, group, cluster_id, .. } = told;
+    fn explain(&self, successor: Successor, reported: &GreetResponse) -> String {
+        let GreetResponse { host, group, cluster_id, .. } = reported;
         let must_choose = self.must_choose();
         let joins = format!("This host joins automatically if the spec on {host} lists it");
         match successor {
@@ -336,7 +346,7 @@ impl Superseded {
                      {host}). {joins}"
                 )
             }
-            Successor::Lineage if !self.gives_way_to(told) => format!(
+            Successor::Lineage if !self.gives_way_to(reported) => format!(
                 "{host} has a recovered copy of this cluster (cluster ID {cluster_id:x}) that is \
                  not serving clients. If it starts serving, the nodes here will stop. To prevent \
                  that, wipe {host} or keep it powered off"
@@ -398,10 +408,10 @@ mod tests {
         Lineage { epoch: epoch.into(), ..Lineage::first(&spec, Uuid::from_u128(1)) }
     }
 
-    fn told(group: u64, lineage: &Lineage) -> GreetResponse {
+    fn reported(group: u64, lineage: &Lineage) -> GreetResponse {
         GreetResponse {
             host: format!("h{group}"),
-            standing: Standing::Seated.into(),
+            membership: AgentMembership::Seated.into(),
             group,
             cluster: lineage.uuid.to_string(),
             lineage: lineage.epoch.get(),
@@ -413,28 +423,32 @@ mod tests {
     #[test]
     fn a_later_epoch_of_the_same_cluster_supersedes_this_one() {
         let lineage_2 = lineage(2, 3);
-        let own = Own { group: 1, is_turned_away: false, lineage: &lineage_2 };
-        let let_go = Own { is_turned_away: true, ..own };
-        assert_eq!(own.successor(&told(2, &lineage(3, 1))), Some(Successor::Lineage));
-        assert_eq!(own.successor(&told(1, &lineage(3, 1))), Some(Successor::Ahead));
-        assert_eq!(let_go.successor(&told(1, &lineage(3, 1))), Some(Successor::Lineage));
-        assert_eq!(own.successor(&told(2, &lineage(1, 3))), None, "an earlier epoch never wins");
+        let own = LocalGeneration { group: 1, is_turned_away: false, lineage: &lineage_2 };
+        let let_go = LocalGeneration { is_turned_away: true, ..own };
+        assert_eq!(own.successor(&reported(2, &lineage(3, 1))), Some(Successor::Lineage));
+        assert_eq!(own.successor(&reported(1, &lineage(3, 1))), Some(Successor::Ahead));
+        assert_eq!(let_go.successor(&reported(1, &lineage(3, 1))), Some(Successor::Lineage));
+        assert_eq!(
+            own.successor(&reported(2, &lineage(1, 3))),
+            None,
+            "an earlier epoch never wins"
+        );
         let same_epoch = lineage(2, 1);
-        let other = Own { group: 2, lineage: &same_epoch, ..own };
+        let other = LocalGeneration { group: 2, lineage: &same_epoch, ..own };
         let give_way =
-            [own.successor(&told(2, &same_epoch)), other.successor(&told(1, &lineage_2))];
+            [own.successor(&reported(2, &same_epoch)), other.successor(&reported(1, &lineage_2))];
         assert_eq!(give_way.into_iter().flatten().collect::<Vec<_>>(), [Successor::Lineage]);
         let another = Lineage { uuid: Uuid::from_u128(2), ..lineage(3, 1) };
-        assert_eq!(own.successor(&told(2, &another)), None, "another cluster");
-        let blank = GreetResponse { standing: 0, ..told(2, &lineage(3, 1)) };
+        assert_eq!(own.successor(&reported(2, &another)), None, "another cluster");
+        let blank = GreetResponse { membership: 0, ..reported(2, &lineage(3, 1)) };
         assert_eq!(own.successor(&blank), None);
     }
 
     #[test]
     fn a_group_supersedes_the_groups_that_it_lists_as_former() {
         let lineage = lineage(1, 3);
-        let own = Own { group: 1, is_turned_away: false, lineage: &lineage };
-        let other = told(2, &lineage);
+        let own = LocalGeneration { group: 1, is_turned_away: false, lineage: &lineage };
+        let other = reported(2, &lineage);
         assert_eq!(own.successor(&other), None);
         let next = GreetResponse { former: vec![1], ..other };
         assert_eq!(own.successor(&next), Some(Successor::Agents));
@@ -442,14 +456,14 @@ mod tests {
 
     #[test]
     fn a_newer_group_is_remembered_until_its_host_is_wiped() {
-        let (known, lineage_1) = (Told::default(), lineage(1, 3));
-        let own = Own { group: 1, is_turned_away: false, lineage: &lineage_1 };
-        let hear = |told| known.hear(told);
-        let found = || decisive(known.successors(&own)).map(|(it, told)| (it, told.host));
-        hear(GreetResponse { former: vec![1], ..told(2, &lineage_1) });
-        hear(told(3, &lineage(2, 1)));
+        let (known, lineage_1) = (Reported::default(), lineage(1, 3));
+        let own = LocalGeneration { group: 1, is_turned_away: false, lineage: &lineage_1 };
+        let hear = |reported| known.hear(reported);
+        let found = || decisive(known.successors(&own)).map(|(it, reported)| (it, reported.host));
+        hear(GreetResponse { former: vec![1], ..reported(2, &lineage_1) });
+        hear(reported(3, &lineage(2, 1)));
         assert_eq!(found(), Some((Successor::Lineage, "h3".to_owned())));
-        hear(GreetResponse { cluster: String::new(), lineage: 0, ..told(3, &lineage(2, 1)) });
+        hear(GreetResponse { cluster: String::new(), lineage: 0, ..reported(3, &lineage(2, 1)) });
         assert_eq!(found(), Some((Successor::Lineage, "h3".to_owned())), "it has just started");
         hear(GreetResponse { host: "h3".to_owned(), ..GreetResponse::default() });
         assert_eq!(found(), Some((Successor::Agents, "h2".to_owned())), "h3 was wiped");

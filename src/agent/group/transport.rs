@@ -270,12 +270,12 @@ mod tests {
         let ask = |path: &'static str| {
             let mut service =
                 Dispatch { inner: WhereAmI, main: main.clone(), blocked: watch::channel(false).1 };
-            let asked = transport.handle().spawn(async move {
+            let requested = transport.handle().spawn(async move {
                 let request = Request::builder().uri(path).body(Body::empty()).unwrap();
                 let answer = service.call(request).await.unwrap();
                 (*answer.extensions().get::<ThreadId>().unwrap(), thread::current().id())
             });
-            async move { asked.await.unwrap() }
+            async move { requested.await.unwrap() }
         };
         let (answered_on, transport_thread) = ask(RAFT_MESSAGES).await;
         assert_eq!(answered_on, transport_thread);

@@ -11,7 +11,7 @@ use wire::agentpb::GreetResponse;
 
 use crate::{
     background::{Periodic, Round},
-    cluster::Cluster,
+    cluster::AgentContext,
     group::{AgentGroup, connection::Target},
 };
 
@@ -43,7 +43,7 @@ impl Occupant {
 }
 
 /// Runs the first check, before the agent serves or starts any node.
-pub(crate) async fn check_at_start(cluster: &Cluster) {
+pub(crate) async fn check_at_start(cluster: &AgentContext) {
     let Some(group) = &cluster.group else { return };
     // `run` repeats a check that takes longer.
     drop(tokio::time::timeout(FIRST_CHECK_MAX, check_self(cluster, group)).await);
@@ -57,7 +57,7 @@ impl Periodic for CloneCheck {
     const NAME: &'static str = "clone check";
     const PERIOD: Duration = INTERVAL;
 
-    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+    async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
         let Some(group) = &cluster.group else { return Round::Done };
         if group.clones.refusal.get().is_none() {
             check_self(cluster, group).await;
@@ -66,7 +66,7 @@ impl Periodic for CloneCheck {
     }
 }
 
-async fn check_self(cluster: &Cluster, group: &AgentGroup) {
+async fn check_self(cluster: &AgentContext, group: &AgentGroup) {
     let Some((member, _)) = cluster.control.membership() else { return };
     let state = cluster.control.state();
     let Some(recorded) = state.group.agents.get(&member) else { return };
@@ -85,7 +85,7 @@ async fn check_self(cluster: &Cluster, group: &AgentGroup) {
     }
 }
 
-fn refusal(cluster: &Cluster, state: &ControlState, original: &str) -> String {
+fn refusal(cluster: &AgentContext, state: &ControlState, original: &str) -> String {
     let settings = &cluster.host.settings;
     let own = [&settings.state_dir, &settings.records].map(|dir| dir.display().to_string());
     let nodes = state.nodes.values().filter(|node| node.host.as_deref() == Some(original));
@@ -102,14 +102,14 @@ fn refusal(cluster: &Cluster, state: &ControlState, original: &str) -> String {
 /// # Errors
 /// Why it is, or may be, a clone.
 pub(crate) async fn check_moved(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     group: &AgentGroup,
     spec: &ClusterSpec,
     recorded: &AgentRecord,
     claimant: &GreetResponse,
 ) -> Result<(), CloneError> {
     let answer = if cluster.control.membership().is_some_and(|(own, _)| own == claimant.member) {
-        Some(crate::group_membership::form_group::greeting(cluster, group, false).await)
+        Some(crate::group_membership::form_group::handshake(cluster, group, false).await)
     } else {
         group.peers.greet(Target::of_record(recorded)).await.ok()
     };

@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use control::{Contact, ENTRY_VERSION, GroupProposal, GroupStatus, LocalAgent};
 use futures::future::join_all;
 use spec::ClusterSpec;
-use wire::agentpb::{GreetResponse, GroupAgent, greet_response::Standing};
+use wire::agentpb::{GreetResponse, GroupAgent, greet_response::AgentMembership};
 
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     group::{AgentGroup, JoinError, connection::Target, peers::PeerError},
-    group_membership::calls,
+    group_membership::authorize,
 };
 
 /// The control group could not be formed. Each attempt starts from scratch, so all can be retried.
@@ -68,7 +68,7 @@ impl Purpose {
 
 /// Checks that the group for an adoption exists or could be formed now. Changes nothing.
 pub(crate) async fn check(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     group: &AgentGroup,
     spec: &ClusterSpec,
 ) -> Result<(), FormError> {
@@ -80,7 +80,7 @@ pub(crate) async fn check(
 
 /// The addresses and greetings of the agents on all hosts, provided that none is in a group.
 async fn founders(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     group: &AgentGroup,
     spec: &ClusterSpec,
     purpose: Purpose,
@@ -91,18 +91,19 @@ async fn founders(
         let hosts = Vec::from_iter(hosts).join(", ");
         return Err(FormError::HostNotInSpec { own: own.clone(), hosts });
     }
-    let greetings = greet_all(cluster, group, spec, &hosts, purpose).await?;
-    let member = greetings.iter().find(|(_, greeting)| greeting.standing() == Standing::Seated);
-    if let Some((address, greeting)) = member {
-        let (host, address) = (greeting.host.clone(), address.clone());
-        return Err(FormError::GroupExists { host, address, group: greeting.group });
+    let handshakes = greet_all(cluster, group, spec, &hosts, purpose).await?;
+    let member =
+        handshakes.iter().find(|(_, handshake)| handshake.membership() == AgentMembership::Seated);
+    if let Some((address, handshake)) = member {
+        let (host, address) = (handshake.host.clone(), address.clone());
+        return Err(FormError::GroupExists { host, address, group: handshake.group });
     }
-    Ok(greetings)
+    Ok(handshakes)
 }
 
 /// Makes one attempt to form the group. On success, this agent is a member.
 pub(crate) async fn form_group(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     group: &AgentGroup,
     spec: &ClusterSpec,
     purpose: Purpose,
@@ -111,14 +112,14 @@ pub(crate) async fn form_group(
         return Ok(());
     }
     let own = &group.file.host;
-    let greetings = founders(cluster, group, spec, purpose).await?;
-    let ballot = greetings.iter().map(|(_, greeting)| greeting.ballot).max().unwrap_or(0) + 1;
-    let contact = |(address, greeting): &(String, GreetResponse)| Contact {
-        member: greeting.member,
-        host: greeting.host.clone(),
+    let handshakes = founders(cluster, group, spec, purpose).await?;
+    let ballot = handshakes.iter().map(|(_, handshake)| handshake.ballot).max().unwrap_or(0) + 1;
+    let contact = |(address, handshake): &(String, GreetResponse)| Contact {
+        member: handshake.member,
+        host: handshake.host.clone(),
         address: address.clone(),
     };
-    let mut members: Vec<Contact> = greetings.iter().map(contact).collect();
+    let mut members: Vec<Contact> = handshakes.iter().map(contact).collect();
     members.sort_by_key(|member| member.member);
     let record = GroupProposal { ballot, group: rand::random_range(1..=u64::MAX), members };
     let others = record.members.iter().filter(|member| member.host != *own);
@@ -144,14 +145,14 @@ pub(crate) async fn form_group(
 }
 
 /// Tells the other founders to start the group. Any founder may repeat this at any time.
-pub(crate) async fn begin_all(cluster: &Cluster, group: &AgentGroup) {
+pub(crate) async fn begin_all(cluster: &AgentContext, group: &AgentGroup) {
     let GroupStatus::Founder { proposal } = group.local_agent().await.status else { return };
     let Some((own, _)) = cluster.control.membership() else { return };
     let begins = proposal.members.iter().filter(|member| member.member != own).map(|member| {
         let proposal = &proposal;
         async move {
-            let begun = group.peers.begin(Target::of(member), proposal).await;
-            if let Err(reason) = begun {
+            let started = group.peers.begin(Target::of(member), proposal).await;
+            if let Err(reason) = started {
                 tracing::debug!("cannot tell {} that the group is formed: {reason}", member.host);
             }
         }
@@ -165,7 +166,7 @@ pub(crate) fn hosts(spec: &ClusterSpec) -> BTreeSet<String> {
 
 /// Greets all hosts. Each must answer with the host name that the spec gives it.
 async fn greet_all(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     group: &AgentGroup,
     spec: &ClusterSpec,
     hosts: &BTreeSet<String>,
@@ -174,68 +175,70 @@ async fn greet_all(
     let calls = hosts.iter().map(|host| async move {
         if *host == group.file.host {
             // On the machine itself, its own name may resolve to another address.
-            let greeting = greeting(cluster, group, false).await;
-            return (host, group.address(), Ok(greeting));
+            let handshake = handshake(cluster, group, false).await;
+            return (host, group.address(), Ok(handshake));
         }
         let address = format!("{host}:{}", spec.agent.port);
-        let greeting = group.peers.greet(Target { host, address: &address }).await;
-        (host, address, greeting)
+        let handshake = group.peers.greet(Target { host, address: &address }).await;
+        (host, address, handshake)
     });
-    let mut greetings = Vec::new();
+    let mut handshakes = Vec::new();
     let mut missing = Vec::new();
-    let is_barred = |greeting: &GreetResponse| greeting.lost && purpose == Purpose::Create;
-    for (host, address, greeting) in join_all(calls).await {
-        match greeting {
-            Ok(greeting) if greeting.host == *host && !is_barred(&greeting) => {
-                greetings.push((address, greeting));
+    let is_barred = |handshake: &GreetResponse| handshake.lost && purpose == Purpose::Create;
+    for (host, address, handshake) in join_all(calls).await {
+        match handshake {
+            Ok(handshake) if handshake.host == *host && !is_barred(&handshake) => {
+                handshakes.push((address, handshake));
             }
-            Ok(greeting) if is_barred(&greeting) => {
+            Ok(handshake) if is_barred(&handshake) => {
                 missing.push(format!(
                     "{host} ({address}) has lost its control state (run `etcd-manager status` \
                      there)"
                 ));
             }
-            Ok(greeting) => {
+            Ok(handshake) => {
                 missing.push(format!(
                     "the agent at {address} has the host name {:?}, expected {host:?}",
-                    greeting.host
+                    handshake.host
                 ));
             }
             Err(reason) => missing.push(format!("{host} ({address}): {reason}")),
         }
     }
     if missing.is_empty() {
-        return Ok(greetings);
+        return Ok(handshakes);
     }
     Err(FormError::AgentsMissing(missing))
 }
 
 /// Describes this agent, its group and its cluster. A stranger gets neither the member list nor the
 /// spec digest.
-pub(crate) async fn greeting(
-    cluster: &Cluster,
+pub(crate) async fn handshake(
+    cluster: &AgentContext,
     group: &AgentGroup,
     is_stranger: bool,
 ) -> GreetResponse {
     let local = group.local_agent().await;
-    let (standing, number, ballot) = match &local.status {
-        GroupStatus::Unassigned => (Standing::Blank, 0, 0),
-        GroupStatus::Promised { proposal } => (Standing::Promised, proposal.group, proposal.ballot),
-        GroupStatus::Founder { proposal } => (Standing::Seated, proposal.group, 0),
-        GroupStatus::Enlisted { group, .. } => (Standing::Seated, *group, 0),
+    let (membership, number, ballot) = match &local.status {
+        GroupStatus::Unassigned => (AgentMembership::Blank, 0, 0),
+        GroupStatus::Promised { proposal } => {
+            (AgentMembership::Promised, proposal.group, proposal.ballot)
+        }
+        GroupStatus::Founder { proposal } => (AgentMembership::Seated, proposal.group, 0),
+        GroupStatus::Enlisted { group, .. } => (AgentMembership::Seated, *group, 0),
     };
     let own_spec = group.file.spec.as_ref().filter(|_| !is_stranger);
     let digest = own_spec.and_then(|path| spec::load(path).ok());
     let state = cluster.control.state();
     let lineage = state.lineage();
     let (log_term, log_index) = cluster.control.log_end().unwrap_or_default();
-    let known = if is_stranger { Vec::new() } else { calls::members(cluster, group) };
+    let known = if is_stranger { Vec::new() } else { authorize::members(cluster, group) };
     let agents = known.into_iter().map(|Contact { member, host, .. }| GroupAgent { member, host });
     GreetResponse {
         host: group.file.host.clone(),
         version: control::BUILD.to_owned(),
         member: local.member,
-        standing: standing.into(),
+        membership: membership.into(),
         group: number,
         ballot,
         entry_version: ENTRY_VERSION,

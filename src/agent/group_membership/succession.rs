@@ -5,19 +5,19 @@ use std::{collections::BTreeMap, io::ErrorKind, sync::Arc, time::Duration};
 
 use base::ErrorChain;
 use control::{
-    ControlError, GivenUp, Leadership,
-    majority::{Verdict, Voter, judge},
+    AbandonedGroup, ControlError, Leadership,
+    majority::{Verdict, Voter, evaluate},
     recovery::RECOVERY_VERSION,
 };
 use futures::future::join_all;
 use serde::Serialize;
 use tonic::{Code, Status};
-use wire::agentpb::{MajorityRequest, MajorityResponse, greet_response::Standing};
+use wire::agentpb::{MajorityRequest, MajorityResponse, greet_response::AgentMembership};
 
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     group::{AgentGroup, connection::Target, refusal::GroupRefusal},
-    group_membership::{calls, form_group, superseded_check},
+    group_membership::{authorize, form_group, superseded_check},
 };
 
 /// Timeout for probing a host, and for checking that the group has a leader.
@@ -69,7 +69,10 @@ pub(crate) struct Found {
 ///
 /// # Errors
 /// This agent is in no group, or the request names an unknown host.
-pub(crate) async fn look(cluster: &Cluster, asked: &MajorityRequest) -> Result<Found, Status> {
+pub(crate) async fn observe(
+    cluster: &AgentContext,
+    request: &MajorityRequest,
+) -> Result<Found, Status> {
     let group = cluster.group.as_ref().ok_or(ReformError::Embedded)?;
     if let Some(refusal) = group.clones.refusal() {
         return Err(Status::failed_precondition(refusal));
@@ -82,24 +85,23 @@ pub(crate) async fn look(cluster: &Cluster, asked: &MajorityRequest) -> Result<F
         let answer = group.peers.greet(Target { host: &host, address: &address }).await;
         let verdict = match answer {
             Ok(_) => Verdict::Join(why),
-            Err(silent) => Verdict::Wait(vec![format!(
+            Err(unreachable) => Verdict::Wait(vec![format!(
                 "the agent on {host}, which has the recovered cluster, is unreachable \
-                 ({silent}). Start it to join that side. To keep this side instead, keep {host} \
+                 ({unreachable}). Start it to join that side. To keep this side instead, keep {host} \
                  powered off and restart the agents here"
             )]),
         };
         let (addresses, voters) = (BTreeMap::new(), BTreeMap::new());
         return Ok(Found { own, group: number, addresses, voters, verdict, awaited: Vec::new() });
     }
-    let members = calls::members(cluster, group);
-    let by_spec = asked.agents.iter().filter_map(|address| {
-        let (host, _) = address.rsplit_once(':')?;
-        Some((host.to_owned(), address.clone()))
-    });
+    let members = authorize::members(cluster, group);
+    let by_spec = request
+        .agents
+        .iter()
+        .filter_map(|it| Some((it.rsplit_once(':')?.0.to_owned(), it.clone())));
     let mut addresses: BTreeMap<String, String> = by_spec.collect();
-    let known = members.iter().map(|contact| (contact.host.clone(), contact.address.clone()));
-    addresses.extend(known);
-    if let Some(unknown) = asked.confirm_lost.iter().find(|host| !addresses.contains_key(*host)) {
+    addresses.extend(members.iter().map(|it| (it.host.clone(), it.address.clone())));
+    if let Some(unknown) = request.confirm_lost.iter().find(|host| !addresses.contains_key(*host)) {
         let hosts = Vec::from_iter(addresses.keys().map(String::as_str)).join(", ");
         return Err(Status::not_found(format!(
             "unknown host {unknown:?}; the agents are on: {hosts}"
@@ -110,8 +112,9 @@ pub(crate) async fn look(cluster: &Cluster, asked: &MajorityRequest) -> Result<F
     let lineage = &lineage.unwrap_or_default();
     let recorded = state.group.voters.clone();
     let votes = |member: &u64| recorded.is_empty() || recorded.contains(member);
-    let judged = |host: &str, voter: Voter| match voter {
-        Voter::Silent { .. } if asked.confirm_lost.iter().any(|lost| lost == host) => Voter::Lost,
+    let is_lost = |host: &str| request.confirm_lost.iter().any(|lost| lost == host);
+    let evaluated = |host: &str, voter: Voter| match voter {
+        Voter::Unreachable { .. } if is_lost(host) => Voter::Lost,
         voter => voter,
     };
     let voters =
@@ -121,17 +124,18 @@ pub(crate) async fn look(cluster: &Cluster, asked: &MajorityRequest) -> Result<F
             } else {
                 ask(group, Target::of(contact), number, Some(contact.member), lineage).await
             };
-            (contact.member, (contact.host.clone(), judged(&contact.host, voter)))
+            (contact.member, (contact.host.clone(), evaluated(&contact.host, voter)))
         });
     let is_known = |host: &str| members.iter().any(|contact| contact.host == host);
     let further = addresses.iter().filter(|(host, _)| !is_known(host));
     let further = further.map(|(host, address)| async move {
         let voter = ask(group, Target { host, address }, number, None, lineage).await;
-        (host.clone(), judged(host, voter))
+        (host.clone(), evaluated(host, voter))
     });
     let (voters, further) = tokio::join!(join_all(voters), join_all(further));
     let voters: BTreeMap<u64, (String, Voter)> = voters.into_iter().collect();
-    let verdict = if is_led(cluster).await { Verdict::Majority } else { judge(&voters, &further) };
+    let verdict =
+        if is_led(cluster).await { Verdict::Majority } else { evaluate(&voters, &further) };
     let spec = cluster.spec().ok().flatten();
     let mut awaited: Vec<String> =
         spec.map(|spec| form_group::hosts(&spec).into_iter().collect()).unwrap_or_default();
@@ -148,50 +152,53 @@ async fn ask(
     known: Option<u64>,
     lineage: &(String, u64),
 ) -> Voter {
-    let told = match group.peers.greet(target).await {
-        Ok(told) => told,
-        Err(error) => return Voter::Silent { reason: error.to_string() },
+    let reported = match group.peers.greet(target).await {
+        Ok(reported) => reported,
+        Err(error) => return Voter::Unreachable { reason: error.to_string() },
     };
-    let is_it = known == Some(told.member);
-    if !is_it && told.host != target.host {
-        return Voter::Silent {
-            reason: format!("the agent at that address has the host name {:?}", told.host),
+    let is_it = known == Some(reported.member);
+    if !is_it && reported.host != target.host {
+        return Voter::Unreachable {
+            reason: format!("the agent at that address has the host name {:?}", reported.host),
         };
     }
-    match told.standing() {
-        _ if told.entry_version < RECOVERY_VERSION => Voter::Outdated { build: told.version },
-        Standing::Seated if told.group != number => {
-            let is_later = told.cluster == lineage.0 && told.lineage > lineage.1;
-            Voter::InGroup { group: told.group, is_later }
+    match reported.membership() {
+        _ if reported.entry_version < RECOVERY_VERSION => {
+            Voter::Outdated { build: reported.version }
         }
-        _ if is_it => Voter::Answers { last: (told.log_term, told.log_index) },
-        Standing::Seated => Voter::Readmitted,
-        Standing::Blank | Standing::Promised => Voter::Replaced,
+        AgentMembership::Seated if reported.group != number => {
+            let is_later = reported.cluster == lineage.0 && reported.lineage > lineage.1;
+            Voter::InGroup { group: reported.group, is_later }
+        }
+        _ if is_it => Voter::Answers { last: (reported.log_term, reported.log_index) },
+        AgentMembership::Seated => Voter::Readmitted,
+        AgentMembership::Blank | AgentMembership::Promised => Voter::Replaced,
     }
 }
 
 /// Whether the group has a quorum now. A leader and its followers notice its loss only when they
 /// make a request, so this makes one.
-async fn is_led(cluster: &Cluster) -> bool {
+async fn is_led(cluster: &AgentContext) -> bool {
     if matches!(cluster.control.leadership(), Leadership::Nobody | Leadership::NoGroup) {
         return false;
     }
-    let asked = tokio::time::timeout(ANSWER_MAX, cluster.control.catch_up()).await;
-    matches!(asked, Ok(Ok(())))
+    let request = tokio::time::timeout(ANSWER_MAX, cluster.control.catch_up()).await;
+    matches!(request, Ok(Ok(())))
 }
 
 /// Rejects a host that was confirmed as lost but responds. A refused connection counts as a
 /// response.
 pub(crate) async fn check_lost_hosts(
     found: &Found,
-    asked: &MajorityRequest,
+    request: &MajorityRequest,
 ) -> Result<(), ReformError> {
-    let is_silent = |(_, voter): &(String, Voter)| matches!(voter, Voter::Lost);
-    let answers = |host: &String| found.voters.values().any(|it| it.0 == *host && !is_silent(it));
-    if let Some(host) = asked.confirm_lost.iter().find(|host| answers(host)) {
+    let is_unreachable = |(_, voter): &(String, Voter)| matches!(voter, Voter::Lost);
+    let answers =
+        |host: &String| found.voters.values().any(|it| it.0 == *host && !is_unreachable(it));
+    if let Some(host) = request.confirm_lost.iter().find(|host| answers(host)) {
         return Err(ReformError::AgentReachable(host.clone()));
     }
-    let looks = asked.confirm_lost.iter().map(|host| async move {
+    let looks = request.confirm_lost.iter().map(|host| async move {
         let address = found.addresses.get(host)?;
         is_up(address)
             .await
@@ -256,7 +263,7 @@ impl Found {
                 Voter::InGroup { group, .. } => {
                     ("elsewhere", format!("belongs to group {group:x}"))
                 }
-                Voter::Silent { reason } => ("silent", reason.clone()),
+                Voter::Unreachable { reason } => ("silent", reason.clone()),
                 Voter::Lost => ("lost", "confirmed as permanently lost".to_owned()),
             };
             AgentView { host: host.clone(), state, reason }
@@ -331,25 +338,28 @@ impl View {
 ///
 /// # Errors
 /// The reason for the refusal.
-pub(crate) async fn begin(cluster: &Arc<Cluster>, asked: &MajorityRequest) -> Result<u64, Status> {
-    let found = look(cluster, asked).await?;
-    check_lost_hosts(&found, asked).await?;
+pub(crate) async fn begin(
+    cluster: &Arc<AgentContext>,
+    request: &MajorityRequest,
+) -> Result<u64, Status> {
+    let found = observe(cluster, request).await?;
+    check_lost_hosts(&found, request).await?;
     let group = cluster.group.as_ref().ok_or(ReformError::Embedded)?;
     match &found.verdict {
         Verdict::Join(_) => {
             let reason = "an operator chose to join the recovered control group".to_owned();
-            let others = calls::members(cluster, group);
+            let others = authorize::members(cluster, group);
             let others = others.iter().filter(|other| other.member != found.own);
             // An agent that misses this call needs its own `control recover`. Agents in another
             // group are skipped.
-            let told = others.map(|other| async {
+            let reported = others.map(|other| async {
                 let target = Target::of(other);
                 match group.peers.greet(target).await {
-                    Ok(told) if told.group != found.group => Ok(()),
+                    Ok(reported) if reported.group != found.group => Ok(()),
                     _ => group.peers.give_up(target, found.group, &reason, true).await,
                 }
             });
-            for refused in join_all(told).await.into_iter().filter_map(Result::err) {
+            for refused in join_all(reported).await.into_iter().filter_map(Result::err) {
                 tracing::warn!(
                     "cannot ask another agent to join the recovered control group: {refused}"
                 );
@@ -363,7 +373,7 @@ pub(crate) async fn begin(cluster: &Arc<Cluster>, asked: &MajorityRequest) -> Re
         Verdict::Majority => return Err(ReformError::HasQuorum.into()),
         Verdict::Wait(obstacles) => return Err(ReformError::Blocked(obstacles.clone()).into()),
     }
-    let reason = match asked.confirm_lost.as_slice() {
+    let reason = match request.confirm_lost.as_slice() {
         [] => "most of its agents have lost their control state".to_owned(),
         hosts => format!("{} confirmed as permanently lost", hosts.join(", ")),
     };
@@ -376,7 +386,7 @@ pub(crate) async fn begin(cluster: &Arc<Cluster>, asked: &MajorityRequest) -> Re
 /// # Errors
 /// The group still has a quorum, or this side has changes that would be lost.
 pub(crate) async fn leave(
-    cluster: &Arc<Cluster>,
+    cluster: &Arc<AgentContext>,
     group: &AgentGroup,
     number: u64,
     reason: String,
@@ -400,7 +410,7 @@ pub(crate) async fn leave(
 /// Durably records that the group is abandoned, then triggers a restart. An existing record for
 /// this group is kept. Returns the ID of the next group if this agent starts it, or 0.
 fn decide(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     group: &AgentGroup,
     number: u64,
     begins_next: bool,
@@ -409,16 +419,16 @@ fn decide(
     let settings = &cluster.host.settings;
     let control = settings.state_dir.join("control");
 
-    let decided = GivenUp::read(&*settings.disk, &control)?;
-    let given_up = if let Some(decided) = decided.filter(|decided| decided.group == number) {
+    let decided = AbandonedGroup::read(&*settings.disk, &control)?;
+    let abandoned = if let Some(decided) = decided.filter(|decided| decided.group == number) {
         decided
     } else {
         let successor = begins_next.then(|| rand::random_range(1..=u64::MAX));
-        let given_up =
-            GivenUp::new(number, successor, reason, base::unix_ms(settings.clock.wall()));
-        given_up.write(&*settings.disk, &control)?;
-        given_up
+        let abandoned =
+            AbandonedGroup::new(number, successor, reason, base::unix_ms(settings.clock.wall()));
+        abandoned.write(&*settings.disk, &control)?;
+        abandoned
     };
-    group.begins_anew.notify_one();
-    Ok(given_up.successor.unwrap_or_default())
+    group.requires_restart.notify_one();
+    Ok(abandoned.successor.unwrap_or_default())
 }

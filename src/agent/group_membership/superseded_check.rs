@@ -15,13 +15,13 @@ use wire::agentpb::GreetResponse;
 
 use crate::{
     background::ROUND_LIMIT,
-    cluster::Cluster,
+    cluster::AgentContext,
     group::{
         AgentGroup,
         connection::Target,
         superseded::{Heard, Successor, Superseded},
     },
-    group_membership::calls,
+    group_membership::authorize,
 };
 
 /// Poll interval.
@@ -34,14 +34,14 @@ const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const BOOT_MAX: Duration = Duration::from_secs(3);
 
 /// Polls and acts on the result. Never returns.
-pub(crate) async fn run(cluster: Arc<Cluster>, group: Arc<AgentGroup>) {
+pub(crate) async fn run(cluster: Arc<AgentContext>, group: Arc<AgentGroup>) {
     let own = &group.superseded;
     own.runs_on.store(cluster.host.runs_a_node(), Ordering::Release);
     first_look(&cluster, &group).await;
     let mut before = None;
     loop {
         cluster.tasks.expect("newer groups", PAUSE + ROUND_LIMIT);
-        let now = judge(&cluster, &group).await;
+        let now = evaluate(&cluster, &group).await;
         if now != before {
             match own.note() {
                 Some(why) => tracing::error!("{why}"),
@@ -59,26 +59,26 @@ pub(crate) async fn run(cluster: Arc<Cluster>, group: Arc<AgentGroup>) {
         }
         before = now;
         tokio::time::sleep(PAUSE).await;
-        look(&cluster, &group, None).await;
+        observe(&cluster, &group, None).await;
     }
 }
 
 /// Polls and acts immediately.
-pub(crate) async fn look_again(cluster: &Arc<Cluster>, group: &AgentGroup) {
-    look(cluster, group, None).await;
-    judge(cluster, group).await;
+pub(crate) async fn look_again(cluster: &Arc<AgentContext>, group: &AgentGroup) {
+    observe(cluster, group, None).await;
+    evaluate(cluster, group).await;
 }
 
 /// Acts on the latest poll, and returns the newer group or generation that it found.
-async fn judge(cluster: &Arc<Cluster>, group: &AgentGroup) -> Option<Successor> {
+async fn evaluate(cluster: &Arc<AgentContext>, group: &AgentGroup) -> Option<Successor> {
     let own = &group.superseded;
     let runs = cluster.host.runs_a_node();
-    let Some((successor, told)) = own.successor() else {
+    let Some((successor, reported)) = own.successor() else {
         own.runs_on.fetch_or(runs, Ordering::AcqRel);
         if runs {
             own.keep(|findings| findings.must_choose = false);
         }
-        tell_epoch(cluster, own).await;
+        report_epoch(cluster, own).await;
         return None;
     };
     let hosts = own.went_on();
@@ -87,7 +87,7 @@ async fn judge(cluster: &Arc<Cluster>, group: &AgentGroup) -> Option<Successor> 
     own.keep(|findings| {
         findings.must_choose |= findings.has_more_than(&hosts, successor);
         if is_later_lineage {
-            findings.epoch = findings.epoch.max(told.lineage).max(told.epoch);
+            findings.epoch = findings.epoch.max(reported.lineage).max(reported.epoch);
         }
     });
     if is_later_lineage && gives_way && runs {
@@ -98,7 +98,7 @@ async fn judge(cluster: &Arc<Cluster>, group: &AgentGroup) -> Option<Successor> 
 }
 
 /// Records an epoch that was used elsewhere, so that agents that join later do not reuse it.
-async fn tell_epoch(cluster: &Cluster, own: &Superseded) {
+async fn report_epoch(cluster: &AgentContext, own: &Superseded) {
     let (epoch, state) = (own.epoch_elsewhere(), cluster.control.state());
     if epoch >= state.next_epoch().get()
         && state.group.understands(RECOVERY_VERSION)
@@ -108,7 +108,7 @@ async fn tell_epoch(cluster: &Cluster, own: &Superseded) {
     }
 }
 
-async fn stop_nodes(cluster: &Arc<Cluster>) {
+async fn stop_nodes(cluster: &Arc<AgentContext>) {
     // Nodes that a previous agent left running may have no supervisor yet.
     cluster.host.supervise_nodes(cluster.spec().ok().flatten().as_deref()).await;
     let stops = cluster.host.nodes().into_iter().map(|(name, node)| async move {
@@ -120,21 +120,25 @@ async fn stop_nodes(cluster: &Arc<Cluster>) {
 }
 
 /// The poll before any node starts. It is retried only on the first run after a boot.
-async fn first_look(cluster: &Cluster, group: &AgentGroup) {
-    let begun = Instant::now();
+async fn first_look(cluster: &AgentContext, group: &AgentGroup) {
+    let started = Instant::now();
     let has_time = cluster.host.has_run_since_boot() == Some(false);
-    while !look(cluster, group, Some(FIRST_MAX)).await.is_empty()
+    while !observe(cluster, group, Some(FIRST_MAX)).await.is_empty()
         && has_time
-        && begun.elapsed() < BOOT_MAX
+        && started.elapsed() < BOOT_MAX
     {
         tokio::time::sleep(FIRST_PAUSE).await;
     }
 }
 
 /// Greets all other hosts and returns the unreachable ones.
-async fn look(cluster: &Cluster, group: &AgentGroup, limit: Option<Duration>) -> BTreeSet<String> {
+async fn observe(
+    cluster: &AgentContext,
+    group: &AgentGroup,
+    limit: Option<Duration>,
+) -> BTreeSet<String> {
     let Some((own, number)) = cluster.control.membership() else { return BTreeSet::new() };
-    let mut others = calls::members(cluster, group);
+    let mut others = authorize::members(cluster, group);
     others.retain(|known| known.member != own);
     let spec = cluster.spec().ok().flatten();
     for node in spec.iter().flat_map(|spec| &spec.nodes) {
@@ -145,39 +149,41 @@ async fn look(cluster: &Cluster, group: &AgentGroup, limit: Option<Duration>) ->
         }
     }
     let before = Heard { at: Instant::now(), log: cluster.control.state().applied };
-    let told = join_all(others.iter().map(|other| async move {
-        let greeting = group.peers.greet(Target::of(other));
+    let reported = join_all(others.iter().map(|other| async move {
+        let handshake = group.peers.greet(Target::of(other));
         match limit {
-            Some(limit) => timeout(limit, greeting).await.ok()?.ok(),
-            None => greeting.await.ok(),
+            Some(limit) => timeout(limit, handshake).await.ok()?.ok(),
+            None => handshake.await.ok(),
         }
     }));
-    let told: Vec<GreetResponse> = told.await.into_iter().flatten().collect();
-    let mut silent: BTreeSet<String> = others.iter().map(|other| other.host.clone()).collect();
-    silent.retain(|host| !told.iter().any(|told| told.host == *host));
+    let reported: Vec<GreetResponse> = reported.await.into_iter().flatten().collect();
+    let mut unreachable: BTreeSet<String> = others.iter().map(|other| other.host.clone()).collect();
+    unreachable.retain(|host| !reported.iter().any(|reported| reported.host == *host));
     let own = &group.superseded;
     let mut lagging = BTreeSet::new();
-    for told in told {
-        if told.group == number {
-            own.heard.note(&told.host, Heard { log: told.log_index, ..before });
-            lagging.extend((told.log_index < before.log).then(|| told.host.clone()));
+    for reported in reported {
+        if reported.group == number {
+            own.heard.note(&reported.host, Heard { log: reported.log_index, ..before });
+            lagging.extend((reported.log_index < before.log).then(|| reported.host.clone()));
         }
-        own.told.hear(told);
+        own.reported.hear(reported);
     }
-    own.told.miss(&silent);
+    own.reported.miss(&unreachable);
     let (last_read, applied) = (cluster.host.last_read(), cluster.control.state().applied);
     let is_alone = own.successor().is_none();
     own.keep(|findings| {
         if is_alone {
             // A host that is reachable again receives the writes that it missed.
-            findings.served_without.retain(|host| silent.contains(host));
-            findings.decided_without.retain(|host| silent.contains(host) || lagging.contains(host));
+            findings.served_without.retain(|host| unreachable.contains(host));
+            findings
+                .decided_without
+                .retain(|host| unreachable.contains(host) || lagging.contains(host));
         }
-        for host in &silent {
+        for host in &unreachable {
             let (served, decided) = own.heard.went_on_without(host, before, last_read, applied);
             findings.served_without.extend(served.then(|| host.clone()));
             findings.decided_without.extend(decided.then(|| host.clone()));
         }
     });
-    silent
+    unreachable
 }

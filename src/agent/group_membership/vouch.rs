@@ -7,16 +7,16 @@ use tokio::time::Instant;
 use wire::agentpb::GreetResponse;
 
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     group::{AgentGroup, VouchedAgent, connection::Target},
-    group_membership::calls::members,
+    group_membership::authorize::members,
 };
 
 impl AgentGroup {
     /// Whether a known member confirms that the agent on `host` is in the group.
     pub(crate) async fn is_vouched(
         &self,
-        cluster: &Cluster,
+        cluster: &AgentContext,
         host: &str,
         member: Option<u64>,
     ) -> bool {
@@ -25,20 +25,21 @@ impl AgentGroup {
             return word;
         }
         let Some((own, number)) = cluster.control.membership() else { return false };
-        let asked: Vec<_> = members(cluster, self)
+        let requests: Vec<_> = members(cluster, self)
             .into_iter()
             .filter(|known| known.member != own && bare(&known.host) != host)
             .collect();
-        let greetings = asked.iter().map(|known| async move {
-            let greeting = self.peers.greet(Target::of(known)).await.ok()?;
-            (greeting.host == known.host).then_some(greeting)
+        let handshakes = requests.iter().map(|known| async move {
+            let handshake = self.peers.greet(Target::of(known)).await.ok()?;
+            (handshake.host == known.host).then_some(handshake)
         });
         let applied = cluster.control.state().applied;
-        let mut greetings: FuturesUnordered<_> = greetings.collect();
+        let mut handshakes: FuturesUnordered<_> = handshakes.collect();
         let mut word = false;
         // One confirmation is enough, so unreachable agents are not waited for.
-        while !word && let Some(greeting) = greetings.next().await {
-            word = greeting.is_some_and(|greeting| vouches(&greeting, number, applied, &subject));
+        while !word && let Some(handshake) = handshakes.next().await {
+            word =
+                handshake.is_some_and(|handshake| vouches(&handshake, number, applied, &subject));
         }
         self.vouchers.keep(subject, Instant::now(), word);
         word
@@ -47,13 +48,13 @@ impl AgentGroup {
 
 /// Whether a greeting lists `subject` in the group `number` or in a later one. `applied` is
 /// the local applied index.
-fn vouches(greeting: &GreetResponse, number: u64, applied: u64, subject: &VouchedAgent) -> bool {
+fn vouches(handshake: &GreetResponse, number: u64, applied: u64, subject: &VouchedAgent) -> bool {
     let (host, member) = subject;
     // The greeting counts only if its agent is at least as advanced, or is in a later group.
-    let knows = greeting.group == number && greeting.applied >= applied
-        || greeting.former.contains(&number);
+    let knows = handshake.group == number && handshake.applied >= applied
+        || handshake.former.contains(&number);
     knows
-        && greeting
+        && handshake
             .agents
             .iter()
             .any(|it| bare(&it.host) == host && member.is_none_or(|member| it.member == member))
@@ -67,7 +68,7 @@ mod tests {
 
     #[test]
     fn an_agent_of_a_later_group_vouches_for_those_that_are_in_it() {
-        let greeting = |group, applied, former: &[u64]| GreetResponse {
+        let handshake = |group, applied, former: &[u64]| GreetResponse {
             group,
             applied,
             former: former.to_vec(),
@@ -76,13 +77,13 @@ mod tests {
         };
         let subject = |member| ("h4".to_owned(), Some(member));
         let (group, applied) = (1, 50);
-        assert!(vouches(&greeting(1, 50, &[]), group, applied, &subject(4)));
+        assert!(vouches(&handshake(1, 50, &[]), group, applied, &subject(4)));
         assert!(
-            !vouches(&greeting(1, 50, &[]), group, applied, &subject(5)),
+            !vouches(&handshake(1, 50, &[]), group, applied, &subject(5)),
             "another agent of its host"
         );
-        assert!(!vouches(&greeting(1, 49, &[]), group, applied, &subject(4)), "it lags");
-        assert!(vouches(&greeting(2, 3, &[1]), group, applied, &subject(4)), "indexes restart");
-        assert!(!vouches(&greeting(2, 70, &[]), group, applied, &subject(4)), "any other group");
+        assert!(!vouches(&handshake(1, 49, &[]), group, applied, &subject(4)), "it lags");
+        assert!(vouches(&handshake(2, 3, &[1]), group, applied, &subject(4)), "indexes restart");
+        assert!(!vouches(&handshake(2, 70, &[]), group, applied, &subject(4)), "any other group");
     }
 }

@@ -12,11 +12,12 @@ use host::archives::{self, Archive};
 use spec::ClusterSpec;
 use tonic::{Request, Status};
 use wire::agentpb::{
-    ArchivesRequest, ArchivesResponse, PurgeArchiveRequest, SilentHost, agent_client::AgentClient,
+    ArchivesRequest, ArchivesResponse, PurgeArchiveRequest, UnreachableHost,
+    agent_client::AgentClient,
 };
 
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     group::connection::{self, Target},
     progress::{forwarded, precondition},
 };
@@ -33,38 +34,40 @@ const PURGE_MAX: Duration = Duration::from_secs(120);
 /// For a forwarded request: `InvalidArgument` if the spec cannot be parsed, `PermissionDenied` if a
 /// directory is not allowed.
 pub(crate) async fn list(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     request: ArchivesRequest,
     is_forwarded: bool,
 ) -> Result<ArchivesResponse, Status> {
     let own = cluster.host.name().unwrap_or_default().to_owned();
     let mut found = Vec::new();
-    let mut silent = Vec::new();
+    let mut unreachable = Vec::new();
     match here(cluster, &request).await {
         Ok(archives) => found.extend(archives),
         Err(status) if is_forwarded => return Err(status),
-        Err(status) => silent.push(SilentHost { host: own.clone(), reason: reason(&status) }),
+        Err(status) => {
+            unreachable.push(UnreachableHost { host: own.clone(), reason: reason(&status) });
+        }
     }
     if !is_forwarded {
         let others = cluster.control.state().group.agents.clone();
         let others = others.into_values().filter(|agent| agent.host != own);
-        let asked = others.map(|agent| {
+        let requests = others.map(|agent| {
             let request = request.clone();
             async move {
-                let told = there(cluster, Target::of_record(&agent), request).await;
-                (agent.host, told)
+                let reported = there(cluster, Target::of_record(&agent), request).await;
+                (agent.host, reported)
             }
         });
-        for (host, told) in futures::future::join_all(asked).await {
-            match told {
+        for (host, reported) in futures::future::join_all(requests).await {
+            match reported {
                 Ok(archives) => found.extend(archives),
-                Err(status) => silent.push(SilentHost { host, reason: reason(&status) }),
+                Err(status) => unreachable.push(UnreachableHost { host, reason: reason(&status) }),
             }
         }
     }
     found.sort_by(|a, b| (a.at_ms, &a.host, &a.path).cmp(&(b.at_ms, &b.host, &b.path)));
     let json = serde_json::to_string(&found).map_err(|e| Status::internal(e.to_string()))?;
-    Ok(ArchivesResponse { json, silent })
+    Ok(ArchivesResponse { json, unreachable })
 }
 
 /// Deletes an archive, forwarding the request to its host if necessary.
@@ -72,7 +75,7 @@ pub(crate) async fn list(
 /// # Errors
 /// `NotFound` if no archive matches the path and time, `FailedPrecondition` if it must be kept.
 pub(crate) async fn purge(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     request: PurgeArchiveRequest,
     is_forwarded: bool,
 ) -> Result<(), Status> {
@@ -103,12 +106,12 @@ pub(crate) async fn purge(
 }
 
 /// The archives on this host.
-async fn here(cluster: &Cluster, request: &ArchivesRequest) -> Result<Vec<Archive>, Status> {
-    let (folders, specs) = folders(cluster, request)?;
+async fn here(cluster: &AgentContext, request: &ArchivesRequest) -> Result<Vec<Archive>, Status> {
+    let (dirs, specs) = dirs(cluster, request)?;
     let host = cluster.host.name().unwrap_or_default().to_owned();
     let state_dir = cluster.host.settings.state_dir.clone();
     blocking(move || {
-        let mut found = archives::list(&folders)?;
+        let mut found = archives::list(&dirs)?;
         for archive in &mut found {
             archive.host.clone_from(&host);
             archive.stays = specs
@@ -122,8 +125,8 @@ async fn here(cluster: &Cluster, request: &ArchivesRequest) -> Result<Vec<Archiv
 }
 
 /// The archive directories to search, and the specs whose paths must not be purged.
-fn folders(
-    cluster: &Cluster,
+fn dirs(
+    cluster: &AgentContext,
     request: &ArchivesRequest,
 ) -> Result<(BTreeSet<PathBuf>, Vec<ClusterSpec>), Status> {
     let mut specs = Vec::new();
@@ -141,25 +144,24 @@ fn folders(
         spec
     };
     let own: Vec<ClusterSpec> = specs.into_iter().map(own).collect();
-    let mut folders: BTreeSet<PathBuf> = own.iter().flat_map(archives::folders).collect();
-    let further: BTreeSet<PathBuf> = request.folders.iter().map(PathBuf::from).collect();
+    let mut dirs: BTreeSet<PathBuf> = own.iter().flat_map(archives::dirs).collect();
+    let further: BTreeSet<PathBuf> = request.dirs.iter().map(PathBuf::from).collect();
     if let Some(group) = &cluster.group {
-        let judge =
-            |folder: &PathBuf| group.file.allow.permits_archive_folder(folder, &group.file.host);
+        let evaluate = |dir: &PathBuf| group.file.allow.permits_archive_dir(dir, &group.file.host);
         // Nothing can have been archived in a directory that the host does not allow.
-        folders.retain(|folder| judge(folder).is_ok());
-        further.iter().try_for_each(judge).map_err(Status::permission_denied)?;
+        dirs.retain(|dir| evaluate(dir).is_ok());
+        further.iter().try_for_each(evaluate).map_err(Status::permission_denied)?;
     }
-    if let Some(relative) = further.iter().find(|folder| folder.is_relative()) {
+    if let Some(relative) = further.iter().find(|dir| dir.is_relative()) {
         let text = format!("{} is not an absolute path", relative.display());
         return Err(Status::permission_denied(text));
     }
-    folders.extend(further);
-    Ok((folders, own))
+    dirs.extend(further);
+    Ok((dirs, own))
 }
 
 async fn there(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     target: Target<'_>,
     request: ArchivesRequest,
 ) -> Result<Vec<Archive>, Status> {
@@ -174,7 +176,7 @@ async fn there(
 }
 
 fn dial(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     target: Target<'_>,
 ) -> Result<AgentClient<tonic::transport::Channel>, Status> {
     let group = cluster

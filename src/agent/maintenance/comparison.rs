@@ -4,8 +4,8 @@
 pub(crate) mod confirm;
 mod decide;
 pub(crate) mod examine;
+mod input;
 pub(crate) mod poll;
-mod scene;
 mod schedule;
 
 use std::sync::{Arc, atomic::Ordering};
@@ -22,19 +22,19 @@ use tokio::time::{Duration, Instant};
 use wire::etcdserverpb::AlarmType;
 
 use self::{
-    decide::{Case, Mandate, Round, Scene, Standing, Step},
+    decide::{ComparisonInput, DecisionInput, Mandate, Round, Step, VoterProcess},
     poll::{Scope, Voters},
     schedule::{Coverage, Schedule},
 };
 use crate::{
     admission::Operation,
     background::{self, BULK_LIMIT, Periodic},
-    cluster::Cluster,
+    cluster::AgentContext,
     execute, hosts,
     progress::ProgressSender,
 };
 
-const PACE: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// R16: an alarm that returns although all hashes agree is left to the operator.
 const UNEXPLAINED_PAUSE: Duration = Duration::from_secs(60 * 60);
 /// Between two starts without the initial check, which bypass the supervisor's back-off.
@@ -51,7 +51,7 @@ enum StepError {
     #[error("cannot connect to the members: {0}")]
     Connect(host::ConnectError),
     #[error("{node}: {reason}")]
-    Order { node: String, reason: String },
+    Task { node: String, reason: String },
 }
 
 /// The leader agent's state. A new leader starts from scratch.
@@ -67,7 +67,7 @@ struct Comparer {
 
 /// One pass of the loop.
 struct Pass<'a> {
-    cluster: &'a Cluster,
+    cluster: &'a AgentContext,
     spec: &'a ClusterSpec,
     state: &'a ControlState,
     voters: &'a Voters<'a>,
@@ -79,11 +79,11 @@ pub(crate) struct ComparisonTask(Option<Comparer>);
 
 impl Periodic for ComparisonTask {
     const NAME: &'static str = "comparison";
-    const PERIOD: Duration = PACE;
+    const PERIOD: Duration = POLL_INTERVAL;
     const LIMIT: Duration = BULK_LIMIT;
     const ADMISSION: Option<Operation> = Some(Operation::DataUpkeep);
 
-    async fn activate(&mut self, cluster: &Arc<Cluster>) -> background::Round {
+    async fn activate(&mut self, cluster: &Arc<AgentContext>) -> background::Round {
         let state = cluster.control.state();
         let is_in_charge = cluster.leader_term().is_some()
             && state
@@ -105,7 +105,7 @@ impl Periodic for ComparisonTask {
         background::Round::Reported { is_failing }
     }
 
-    fn suspend(&mut self, cluster: &Cluster) {
+    fn suspend(&mut self, cluster: &AgentContext) {
         (self.0, *cluster.comparison.report.lock()) = (None, None);
     }
 }
@@ -122,31 +122,31 @@ impl Comparer {
         }
     }
 
-    async fn pass(&mut self, cluster: &Cluster, spec: &ClusterSpec) -> ComparisonReport {
+    async fn pass(&mut self, cluster: &AgentContext, spec: &ClusterSpec) -> ComparisonReport {
         let answers = hosts::ask_all_hosts(cluster, spec, None).await;
         let observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, spec);
         let reports: Vec<_> = answers.iter().flat_map(hosts::HostAnswer::reports).collect();
         let state = cluster.control.state();
         let voters = Voters::of(&observation, &state);
-        let scene = scene::scene(&voters, &observation, &reports, &state);
+        let input = input::input(&voters, &observation, &reports, &state);
         let pass = Pass { cluster, spec, state: &state, voters: &voters };
         let observed = Instant::now();
         let is_requested = cluster.comparison.is_requested.swap(false, Ordering::Relaxed);
-        if is_requested || self.is_due(&scene, &state) {
-            self.compare(&pass, &scene).await;
+        if is_requested || self.is_due(&input, &state) {
+            self.compare(&pass, &input).await;
         }
-        let records = &scene::records(&voters, &state);
+        let records = &input::records(&voters, &state);
         let mandate = match (&state.paused, spec.recovery.mode) {
             (Some(_), _) => Mandate::Paused,
             (None, RecoveryMode::Auto) => Mandate::Auto,
             (None, RecoveryMode::Ask | RecoveryMode::Off) => Mandate::Report,
         };
         let (previous, latest) = (self.previous.as_ref(), self.latest.as_ref());
-        let case = Case { scene: &scene, previous, latest, records, mandate };
+        let case = DecisionInput { input: &input, previous, latest, records, mandate };
         let (mut steps, is_repeated) = (case.steps(), case.repeated().is_some());
         // After a slow comparison, leave stopping and starting nodes to the next pass, which has a
         // fresh observation.
-        if observed.elapsed() > PACE {
+        if observed.elapsed() > POLL_INTERVAL {
             steps.retain(|step| !matches!(step, Step::TakeOut(_) | Step::StartUnchecked(_)));
         }
         let may_skip_checks =
@@ -156,18 +156,18 @@ impl Comparer {
         for step in steps {
             failure = self.carry_out(&pass, step).await.err().or(failure);
         }
-        self.report(&scene, &cluster.control.state(), is_repeated, failure.as_ref())
+        self.report(&input, &cluster.control.state(), is_repeated, failure.as_ref())
     }
 
     /// Restarts during a request are compared once, after it, unless something is wrong already.
-    fn is_due(&self, scene: &Scene, state: &ControlState) -> bool {
+    fn is_due(&self, input: &ComparisonInput, state: &ControlState) -> bool {
         let is_urgent =
-            scene.reports_alarm || scene.barred().next().is_some() || !state.divergent.is_empty();
-        let has_changed = self.latest.as_ref().is_none_or(|it| it.scene != *scene);
+            input.reports_alarm || input.barred().next().is_some() || !state.divergent.is_empty();
+        let has_changed = self.latest.as_ref().is_none_or(|it| it.input != *input);
         self.schedule.is_due(Instant::now()) || has_changed && (is_urgent || state.goal.is_none())
     }
 
-    async fn compare(&mut self, pass: &Pass<'_>, scene: &Scene) {
+    async fn compare(&mut self, pass: &Pass<'_>, input: &ComparisonInput) {
         let started = Instant::now();
         let comparison = pass.voters.compare(pass.cluster, Scope::All).await;
         let took = started.elapsed();
@@ -175,12 +175,12 @@ impl Comparer {
         let is_old = |it: &&plan::NodeObservation| {
             it.status.known().is_some_and(|it| it.version.starts_with("3.3."))
         };
-        let alarm = if scene.reports_alarm || pass.voters.nodes.iter().any(is_old) {
+        let alarm = if input.reports_alarm || pass.voters.nodes.iter().any(is_old) {
             pass.corrupt_alarms().await.ok().map(|(_, alarms)| !alarms.is_empty())
         } else {
             Some(false)
         };
-        let round = Round { scene: scene.clone(), comparison, alarm };
+        let round = Round { input: input.clone(), comparison, alarm };
         let coverage = coverage(&round, pass.state);
         self.schedule.attempted(coverage, took, Instant::now());
         if coverage == Coverage::Complete {
@@ -216,7 +216,7 @@ impl Comparer {
             Step::TakeOut(_)
                 if cluster.control.state().goal.is_some() || cluster.defragmenting().is_some() => {}
             Step::TakeOut(node) => {
-                pass.order(&node, Task::Stop { for_good: false }).await?;
+                pass.run_task(&node, Task::Stop { for_good: false }).await?;
                 note(
                     cluster,
                     format!("{node} is taken out of service: its data differs from the majority's"),
@@ -225,7 +225,7 @@ impl Comparer {
             }
             Step::StartUnchecked(node) => {
                 self.started_unchecked = Some(Instant::now());
-                let result = pass.order(&node, Task::StartUnchecked).await?;
+                let result = pass.run_task(&node, Task::StartUnchecked).await?;
                 note(cluster, format!("{node} {result}")).await;
             }
             Step::DisarmUnexplained if self.disarmed_unexplained.is_some_and(is_recent) => {}
@@ -251,7 +251,7 @@ impl Comparer {
 
     fn report(
         &self,
-        scene: &Scene,
+        input: &ComparisonInput,
         state: &ControlState,
         is_repeated: bool,
         failure: Option<&StepError>,
@@ -269,7 +269,7 @@ impl Comparer {
             self.previous.as_ref().is_some_and(|it| it.comparison.verdict == Verdict::Disputed);
         report.disputed =
             was_disputed && comparison.verdict == Verdict::Disputed || is_repeated && is_unrecorded;
-        let barred: Vec<&str> = scene
+        let barred: Vec<&str> = input
             .barred()
             .filter(|it| state.divergence(it).is_none())
             .map(String::as_str)
@@ -315,13 +315,13 @@ impl Pass<'_> {
         Ok((client, alarms))
     }
 
-    async fn order(&self, node: &str, task: Task) -> Result<String, StepError> {
+    async fn run_task(&self, node: &str, task: Task) -> Result<String, StepError> {
         let Self { cluster, spec, .. } = *self;
         let progress = &ProgressSender::to_log();
         let deadline = Instant::now() + spec.supervise.stop_timeout;
         let step = execute::Step { cluster, spec, progress, deadline, is_superseded: &|| false };
-        let done = step.order(node, task).await;
-        done.map_err(|error| StepError::Order {
+        let done = step.run_task(node, task).await;
+        done.map_err(|error| StepError::Task {
             node: node.to_owned(),
             reason: ErrorChain(&error).to_string(),
         })
@@ -337,14 +337,14 @@ fn coverage(round: &Round, state: &ControlState) -> Coverage {
             Coverage::Partial
         };
     };
-    let is_missing = |(node, _): &(&String, &Standing)| {
+    let is_missing = |(node, _): &(&String, &VoterProcess)| {
         !majority.agreeing.contains(node)
             && !majority.outvoted.contains(node)
             && state.divergence(node).is_none()
     };
-    let missing: Vec<_> = round.scene.nodes.iter().filter(is_missing).collect();
+    let missing: Vec<_> = round.input.nodes.iter().filter(is_missing).collect();
     if round.alarm.is_none()
-        || missing.iter().any(|(_, it)| matches!(it, Standing::Answering { .. }))
+        || missing.iter().any(|(_, it)| matches!(it, VoterProcess::Answering { .. }))
     {
         Coverage::Partial
     } else if missing.is_empty() {
@@ -379,8 +379,8 @@ fn divergence(
 }
 
 /// Adds an event.
-async fn note(cluster: &Cluster, text: String) {
-    if let Err(error) = cluster.commit_as_leader(Entry::happened(text)).await {
+async fn note(cluster: &AgentContext, text: String) {
+    if let Err(error) = cluster.commit_as_leader(Entry::event(text)).await {
         tracing::warn!("cannot record an event: {}", ErrorChain(&error));
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::{Duration, Instant};
 use crate::{
     admission::Operation,
     background::{Periodic, Round},
-    cluster::Cluster,
+    cluster::AgentContext,
     hosts,
 };
 
@@ -40,7 +40,7 @@ impl Periodic for Elections {
     const PERIOD: Duration = POLL;
     const ADMISSION: Option<Operation> = Some(Operation::DataUpkeep);
 
-    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+    async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
         if !may_record(cluster) || !self.limit.allows(Instant::now()) {
             return Round::Done;
         }
@@ -57,7 +57,7 @@ impl Periodic for Elections {
         let Some(node) = lineage.members().find(leads) else { return Round::Done };
         let text = format!("{node} is the etcd leader in term {term} of epoch {}", lineage.epoch);
         if !is_recorded(&state, &text) {
-            if let Err(error) = cluster.commit_as_leader(Entry::happened(text)).await {
+            if let Err(error) = cluster.commit_as_leader(Entry::event(text)).await {
                 if self.warned_term.replace(term) != Some(term) {
                     tracing::warn!("cannot record the etcd leader: {}", ErrorChain(&error));
                 }
@@ -71,14 +71,14 @@ impl Periodic for Elections {
 }
 
 /// A single voter has no leader changes, although each restart starts a term.
-fn may_record(cluster: &Cluster) -> bool {
+fn may_record(cluster: &AgentContext) -> bool {
     let state = cluster.control.state();
     cluster.leader_term().is_some()
         && state.formed_lineage().is_some_and(|lineage| lineage.voters() > 1)
 }
 
 /// The leader of the highest term, according to this host's nodes or else to all nodes.
-async fn current_leader(cluster: &Cluster) -> Option<(Term, MemberId)> {
+async fn current_leader(cluster: &AgentContext) -> Option<(Term, MemberId)> {
     let local = cluster.host.nodes().values().filter_map(|node| node.probe.borrow().leader()).max();
     if local.is_some() || cluster.group.is_none() {
         return local;

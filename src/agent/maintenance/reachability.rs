@@ -7,7 +7,7 @@ use tokio::time::{Duration, Instant};
 
 use crate::{
     background::{Periodic, Round},
-    cluster::Cluster,
+    cluster::AgentContext,
 };
 
 /// A restart of an agent takes less.
@@ -21,7 +21,7 @@ impl Periodic for Reachability {
     const NAME: &'static str = "reachability";
     const PERIOD: Duration = Duration::from_secs(5);
 
-    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+    async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
         let (Ok(Some(spec)), Some(_)) = (cluster.spec(), cluster.leader_term()) else {
             self.0.clear();
             return Round::Done;
@@ -45,7 +45,7 @@ impl Periodic for Reachability {
             };
             if let Some(text) = news {
                 // The next round repeats a failed commit.
-                drop(cluster.commit_as_leader(Entry::happened(text)).await);
+                drop(cluster.commit_as_leader(Entry::event(text)).await);
             }
         }
         Round::Done

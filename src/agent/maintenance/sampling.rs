@@ -6,11 +6,11 @@ use futures::future::join_all;
 use host::Counters;
 use tokio::time::Instant;
 use tonic::{Code, Status};
-use wire::agentpb::{HistoryRequest, HistoryResponse, SilentHost};
+use wire::agentpb::{HistoryRequest, HistoryResponse, UnreachableHost};
 
 use crate::{
     background::{Periodic, Round},
-    cluster::Cluster,
+    cluster::AgentContext,
     group::{
         AgentGroup,
         connection::{self, Target},
@@ -42,7 +42,7 @@ impl Periodic for Sampling {
     const NAME: &'static str = "sampling";
     const PERIOD: Duration = Duration::from_millis(INTERVAL_MS);
 
-    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+    async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
         let at_ms = (cluster.now_ms() + INTERVAL_MS / 2) / INTERVAL_MS * INTERVAL_MS;
         let scrapes = cluster.host.nodes().into_iter().map(|(name, node)| async move {
             let run = node.state.borrow().phase.running().cloned()?;
@@ -65,7 +65,7 @@ impl Periodic for Sampling {
         Round::Done
     }
 
-    async fn wake(&mut self, cluster: &Cluster) {
+    async fn wake(&mut self, cluster: &AgentContext) {
         tokio::time::sleep(Duration::from_millis(INTERVAL_MS - cluster.now_ms() % INTERVAL_MS))
             .await;
     }
@@ -76,29 +76,29 @@ impl Periodic for Sampling {
 /// # Errors
 /// `Internal` if the samples cannot be encoded. Hosts that fail are listed in the response.
 pub(crate) async fn answer(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     request: HistoryRequest,
     origin: Origin,
 ) -> Result<HistoryResponse, Status> {
     let first_ms = cluster.now_ms().saturating_sub(request.window_ms);
     let mut history = cluster.history.lock().since(first_ms);
-    let mut silent = Vec::new();
+    let mut unreachable = Vec::new();
     if let Some(group) = cluster.group.as_ref().filter(|_| origin == Origin::Operator) {
         let state = cluster.control.state();
         let others = state.group.agents.values().filter(|agent| agent.host != group.file.host);
-        let asked = others.map(|agent| async move {
+        let requests = others.map(|agent| async move {
             (agent.host.clone(), ask(group, Target::of_record(agent), request).await)
         });
-        for (host, answer) in join_all(asked).await {
+        for (host, answer) in join_all(requests).await {
             match answer {
                 Ok(theirs) => history.merge(theirs),
-                Err(reason) => silent.push(SilentHost { host, reason }),
+                Err(reason) => unreachable.push(UnreachableHost { host, reason }),
             }
         }
     }
     history.compute_lag();
     let json = serde_json::to_string(&history).map_err(|e| Status::internal(e.to_string()))?;
-    Ok(HistoryResponse { json, silent })
+    Ok(HistoryResponse { json, unreachable })
 }
 
 async fn ask(

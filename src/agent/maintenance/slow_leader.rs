@@ -17,7 +17,7 @@ use self::decide::{Detector, Transfer, Voter};
 use crate::{
     admission::Operation,
     background::{Periodic, Round},
-    cluster::Cluster,
+    cluster::AgentContext,
     hosts,
 };
 
@@ -31,7 +31,7 @@ impl Periodic for SlowLeader {
     const NAME: &'static str = "slow leader";
     const PERIOD: Duration = POLL;
 
-    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+    async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
         let Some(spec) =
             cluster.spec().ok().flatten().filter(|spec| spec.nodes.len() > 1 && may_act(cluster))
         else {
@@ -50,7 +50,7 @@ impl Periodic for SlowLeader {
 }
 
 /// False on a follower, and during a pause, a request, a recovery or a defragmentation.
-fn may_act(cluster: &Cluster) -> bool {
+fn may_act(cluster: &AgentContext) -> bool {
     cluster.leader_term().is_some() && cluster.admit(Operation::LeaderTransfer).is_ok()
 }
 
@@ -61,7 +61,7 @@ struct Contact {
     launch: Launch,
 }
 
-async fn observe(cluster: &Cluster, spec: &ClusterSpec) -> Vec<Voter<Contact>> {
+async fn observe(cluster: &AgentContext, spec: &ClusterSpec) -> Vec<Voter<Contact>> {
     let answers = hosts::ask_all_hosts(cluster, spec, None).await;
     let observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, spec);
     let voter = |node: &NodeObservation| {
@@ -81,7 +81,7 @@ async fn observe(cluster: &Cluster, spec: &ClusterSpec) -> Vec<Voter<Contact>> {
 }
 
 /// Asks the leader to step down, records an event, and returns whether the target leads.
-async fn carry_out(cluster: &Cluster, transfer: Transfer<'_, Contact>) -> bool {
+async fn carry_out(cluster: &AgentContext, transfer: Transfer<'_, Contact>) -> bool {
     let Transfer { from, to } = transfer;
     let options = ClientOptions { request_timeout: MOVE_LEADER_MAX, ..ClientOptions::default() };
     let leader = std::slice::from_ref(&from.contact.launch);
@@ -99,7 +99,7 @@ async fn carry_out(cluster: &Cluster, transfer: Transfer<'_, Contact>) -> bool {
         Err(reason) => format!("slow disk: failed to move leadership {change}: {reason}"),
     };
     tracing::warn!("{text}");
-    if let Err(error) = cluster.commit_as_leader(Entry::happened(text)).await {
+    if let Err(error) = cluster.commit_as_leader(Entry::event(text)).await {
         tracing::warn!("failed to record the event: {}", ErrorChain(&error));
     }
     moved.is_ok()

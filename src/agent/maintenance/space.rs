@@ -18,7 +18,7 @@ use wire::agentpb::{DefragmentRequest, progress::Outcome};
 use crate::{
     admission::{NO_CLUSTER, Operation},
     background::{BULK_LIMIT, Periodic, Round},
-    cluster::Cluster,
+    cluster::AgentContext,
     hosts,
     maintenance::space::{
         error::{QuotaFull, SpaceError},
@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// The interval between rounds.
-const PACE: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The first and the longest pause after a failure. The pause doubles in between.
 const RETRY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(10 * 60));
 /// The interval at which keys are counted while they fill the quota.
@@ -72,10 +72,10 @@ struct FullOfKeys {
 
 /// Returns the text to append to the last line of a successful `apply`. The planner ignores the
 /// NOSPACE alarm, which outlasts a change of the quota.
-pub(crate) async fn alarm_warning(cluster: &Cluster, spec: &ClusterSpec) -> &'static str {
+pub(crate) async fn alarm_warning(cluster: &AgentContext, spec: &ClusterSpec) -> &'static str {
     let answers = hosts::ask_all_hosts(cluster, spec, None).await;
     let mut reports = answers.iter().flat_map(hosts::HostAnswer::reports);
-    if reports.any(|report| host::tells_full_quota(&report.errors)) {
+    if reports.any(|report| host::reports_full_quota(&report.errors)) {
         "; warning: the NOSPACE alarm is raised, so the cluster rejects writes. For the next step, \
          run `etcd-manager status`"
     } else {
@@ -85,11 +85,11 @@ pub(crate) async fn alarm_warning(cluster: &Cluster, spec: &ClusterSpec) -> &'st
 
 impl Periodic for SpaceTask {
     const NAME: &'static str = "space";
-    const PERIOD: Duration = PACE;
+    const PERIOD: Duration = POLL_INTERVAL;
     const LIMIT: Duration = BULK_LIMIT;
 
-    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
-        if let Ok(_turn) = cluster.space.turn.try_lock() {
+    async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
+        if let Ok(_guard) = cluster.space.lock.try_lock() {
             record::await_abandoned(cluster).await;
         }
         let spec = cluster.spec().ok().flatten().filter(|spec| spec.space.auto);
@@ -100,25 +100,25 @@ impl Periodic for SpaceTask {
         if cluster.admit(Operation::Defragmentation).is_err() {
             return Round::Skipped;
         }
-        let trouble = self.round(cluster, &spec).await;
+        let warning = self.round(cluster, &spec).await;
         // An interruption by a request or recovery is not a problem to report.
         if cluster.admit(Operation::Defragmentation).is_err() {
             return Round::Skipped;
         }
         if let Some(new) =
-            trouble.clone().filter(|_| trouble != cluster.tasks.get(Self::NAME).warning)
+            warning.clone().filter(|_| warning != cluster.tasks.get(Self::NAME).warning)
         {
             work::note(cluster, None, new).await;
         }
-        trouble.into()
+        warning.into()
     }
 }
 
 impl SpaceTask {
     /// Runs one round of space maintenance. Returns the reason if it is blocked.
-    async fn round(&mut self, cluster: &Arc<Cluster>, spec: &ClusterSpec) -> Option<String> {
+    async fn round(&mut self, cluster: &Arc<AgentContext>, spec: &ClusterSpec) -> Option<String> {
         let before = || cluster.tasks.get(Self::NAME).warning;
-        let Ok(_turn) = cluster.space.turn.try_lock() else { return before() };
+        let Ok(_guard) = cluster.space.lock.try_lock() else { return before() };
         let members = members::observe(cluster, spec).await;
         let (progress, term) = (ProgressSender::to_log(), cluster.leader_term());
         let work = Work { cluster, spec, progress: &progress, term };
@@ -207,7 +207,7 @@ impl FullOfKeys {
 }
 
 /// Runs `etcd-manager defrag` on the leader agent, and streams its progress.
-pub(crate) fn begin(cluster: &Arc<Cluster>, request: DefragmentRequest) -> ProgressStream {
+pub(crate) fn begin(cluster: &Arc<AgentContext>, request: DefragmentRequest) -> ProgressStream {
     let cluster = cluster.clone();
     in_task(move |progress| async move {
         if let Err(blocked) = cluster.admit(Operation::Defragmentation) {
@@ -219,16 +219,16 @@ pub(crate) fn begin(cluster: &Arc<Cluster>, request: DefragmentRequest) -> Progr
             Err(error) => return progress.end(Outcome::Failed, error.to_string()).await,
         };
         let term = cluster.leader_term();
-        if cluster.space.turn.try_lock().is_err() {
+        if cluster.space.lock.try_lock().is_err() {
             progress.note("waiting for another defragmentation to finish".to_owned()).await;
         }
-        let turn = async {
-            let turn = cluster.space.turn.lock().await;
+        let lock = async {
+            let lock = cluster.space.lock.lock().await;
             record::await_abandoned(&cluster).await;
-            turn
+            lock
         };
-        let _turn = tokio::select! {
-            turn = Box::pin(turn) => turn,
+        let _guard = tokio::select! {
+            lock = Box::pin(lock) => lock,
             node = Box::pin(record::until_unobservable(&cluster, &spec)) => {
                 let text = format!("cannot tell whether {node} is still being defragmented, because its agent does not report it. Run `etcd-manager status` for the next step");
                 return progress.end(Outcome::Failed, text).await;

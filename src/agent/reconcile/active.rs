@@ -6,7 +6,7 @@ use base::versions::Release;
 use plan::{Action, Fact, Observation, Process};
 use tokio::time::{Duration, Instant};
 
-use crate::{cluster::Cluster, progress::ProgressSender, reconcile::exits::Exits};
+use crate::{cluster::AgentContext, progress::ProgressSender, reconcile::exits::Exits};
 
 /// The most starts of one node for one request.
 const STARTS_MAX: u32 = 3;
@@ -32,11 +32,11 @@ pub(crate) struct Active {
     pub(crate) step_timeout: Option<Duration>,
     /// The steps that have moved it.
     steps: BTreeSet<String>,
-    begun: Instant,
+    started: Instant,
     /// Whether the client has been notified that the request is waiting.
-    pub(crate) has_told: bool,
+    pub(crate) has_reported: bool,
     /// Whether the client has been warned about clock skew.
-    has_told_of_clocks: bool,
+    has_reported_clocks: bool,
     /// The number of starts of each node for this request.
     starts: BTreeMap<String, u32>,
     /// Whether the backup before the request succeeded; `None` if none was attempted.
@@ -53,9 +53,9 @@ impl Active {
             deadline,
             step_timeout: None,
             steps: BTreeSet::new(),
-            begun: Instant::now(),
-            has_told: false,
-            has_told_of_clocks: false,
+            started: Instant::now(),
+            has_reported: false,
+            has_reported_clocks: false,
             starts: BTreeMap::new(),
             backed_up: None,
             first_release: None,
@@ -79,15 +79,15 @@ impl Active {
     /// Whether to wait for missing etcd permissions that may have been granted just before the
     /// request.
     pub(crate) fn awaits_rights(&self, observation: &Observation) -> bool {
-        self.begun.elapsed() < RIGHTS_SEEN
+        self.started.elapsed() < RIGHTS_SEEN
             && observation.nodes.iter().any(|node| node.missing_rights.is_some())
     }
 
     /// Warns about clock skew, once per request.
-    pub(crate) async fn tell_of_clocks(&mut self, cluster: &Cluster) {
-        if !std::mem::replace(&mut self.has_told_of_clocks, true) {
-            for complaint in cluster.clock_complaints() {
-                self.progress.note(complaint).await;
+    pub(crate) async fn report_clocks(&mut self, cluster: &AgentContext) {
+        if !std::mem::replace(&mut self.has_reported_clocks, true) {
+            for warning in cluster.clock_warnings() {
+                self.progress.note(warning).await;
             }
         }
     }
@@ -121,7 +121,7 @@ impl Active {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixture::Scene;
+    use crate::fixture::PlanFixture;
 
     #[tokio::test(start_paused = true)]
     async fn only_progress_extends_only_a_default_timeout() {
@@ -141,9 +141,9 @@ mod tests {
     #[tokio::test]
     async fn starts_of_a_node_that_exits_immediately_are_limited() {
         let mut active = Active::new(ProgressSender::to_log(), Instant::now());
-        let mut scene = Scene::prepared(2);
-        scene.down("n1", "exit code 9");
-        let observation = scene.observation;
+        let mut fixture = PlanFixture::prepared(2);
+        fixture.down("n1", "exit code 9");
+        let observation = fixture.observation;
         let start = |node: &str| Action::StartNode { node: node.to_owned() };
         for _ in 0..STARTS_MAX {
             assert_eq!(active.count(&start("n1"), &observation), Ok(()));

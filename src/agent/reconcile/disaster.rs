@@ -12,7 +12,7 @@ use tokio::{
 use crate::{
     execute::error::StepError,
     quorum_loss::lost_majority,
-    reconcile::{Reconciler, TICK_WAITING, Turn},
+    reconcile::{Reconciler, StepOutcome, TICK_WAITING},
     recovery::driver::RecoveryDriver,
 };
 
@@ -79,7 +79,7 @@ pub(super) fn without_majority(
     goal: &Goal,
     plan: &Plan,
     observation: &Observation,
-) -> Option<Turn> {
+) -> Option<StepOutcome> {
     let needs_quorum = match plan.steps.first().map(|step| &step.action) {
         // A blocked plan fails with its own advice.
         None => !plan.is_converged() && !plan.has(NoteKind::Blocked),
@@ -90,7 +90,10 @@ pub(super) fn without_majority(
     };
     let is_affected = needs_quorum && matches!(goal, Goal::Converge(_) | Goal::Restart { .. });
     let grounds = lost_majority(state, observation).filter(|_| is_affected)?;
-    Some(Turn::Over(GoalOutcome::Failed, StepError::QuorumLost(grounds.to_string()).to_string()))
+    Some(StepOutcome::Over(
+        GoalOutcome::Failed,
+        StepError::QuorumLost(grounds.to_string()).to_string(),
+    ))
 }
 
 /// Ends a goal whose time has run out during a recovery. Only an apply resumes afterwards: a late

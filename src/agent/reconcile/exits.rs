@@ -66,21 +66,21 @@ impl Exits {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixture::Scene;
+    use crate::fixture::PlanFixture;
 
     #[test]
     fn only_an_exit_that_no_step_caused_is_reported() {
-        let (mut exits, mut scene) = (Exits::default(), Scene::healthy(3));
-        exits.observe(&scene.observation);
+        let (mut exits, mut fixture) = (Exits::default(), PlanFixture::healthy(3));
+        exits.observe(&fixture.observation);
         exits.before_step(&Action::StopNode { node: "n2".to_owned() });
-        scene.down("n2", "exit code 0");
-        exits.observe(&scene.observation);
+        fixture.down("n2", "exit code 0");
+        exits.observe(&fixture.observation);
         assert_eq!(exits.annotate("converged".to_owned()), "converged");
 
         exits.before_step(&Action::MoveLeader { from: "n1".to_owned(), to: "n3".to_owned() });
-        scene.down("n1", "panicked");
-        exits.observe(&scene.observation);
-        exits.observe(&Scene::healthy(3).observation);
+        fixture.down("n1", "panicked");
+        exits.observe(&fixture.observation);
+        exits.observe(&PlanFixture::healthy(3).observation);
         let line = exits.annotate("converged".to_owned());
         assert!(line.contains("n1 exited") && !line.contains("n2"), "{line}");
     }

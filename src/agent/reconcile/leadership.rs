@@ -125,8 +125,8 @@ impl Reconciler {
         let state = control.state();
         let Some(agent) = state.group.agents.get(&member) else { return 0 };
         let Some(group) = &self.cluster.group else { return 0 };
-        let greeting = group.peers.greet(Target::of_record(agent)).await;
-        greeting.ok().filter(|it| it.member == member).map_or(0, |it| it.process_nonce)
+        let handshake = group.peers.greet(Target::of_record(agent)).await;
+        handshake.ok().filter(|it| it.member == member).map_or(0, |it| it.process_nonce)
     }
 }
 

@@ -13,7 +13,9 @@ use crate::{
     execute::{RESUMED_MAX, Step},
     hosts,
     progress::ProgressSender,
-    reconcile::{Reconciler, TICK, TICK_MANY, Turn, active::Active, allowance, carry::carry_out},
+    reconcile::{
+        Reconciler, StepOutcome, TICK, TICK_MANY, active::Active, allowance, run_step::carry_out,
+    },
 };
 
 /// Initial delay between starts. It doubles each time.
@@ -41,31 +43,32 @@ impl Restarts {
 
 impl Reconciler {
     /// Defers an apply that failed while a host is unreachable. It resumes automatically.
-    pub(crate) async fn defer(&self, goal: &Goal, turn: Turn) -> Turn {
-        let Turn::Over(GoalOutcome::Failed, reason) = turn else { return turn };
+    pub(crate) async fn defer(&self, goal: &Goal, turn: StepOutcome) -> StepOutcome {
+        let StepOutcome::Over(GoalOutcome::Failed, reason) = turn else { return turn };
         // A rollback has already failed the goal, and a retry would fail again.
         if self.cluster.control.state().goal.is_none() {
-            return Turn::Over(GoalOutcome::Failed, reason);
+            return StepOutcome::Over(GoalOutcome::Failed, reason);
         }
         let (Some(_), Goal::Converge(_)) = (&self.cluster.group, goal) else {
-            return Turn::Over(GoalOutcome::Failed, reason);
+            return StepOutcome::Over(GoalOutcome::Failed, reason);
         };
         let Ok(Some(spec)) = self.cluster.spec() else {
-            return Turn::Over(GoalOutcome::Failed, reason);
+            return StepOutcome::Over(GoalOutcome::Failed, reason);
         };
         let answers = hosts::ask_all_hosts(&self.cluster, &spec, None).await;
-        let silent: Vec<&str> = answers
+        let unreachable: Vec<&str> = answers
             .iter()
             .filter(|answer| answer.facts.is_err())
             .map(|answer| answer.host.as_str())
             .collect();
-        if silent.is_empty() {
-            return Turn::Over(GoalOutcome::Failed, reason);
+        if unreachable.is_empty() {
+            return StepOutcome::Over(GoalOutcome::Failed, reason);
         }
-        let silent = silent.join(", ");
-        let text =
-            format!("{reason}; this resumes automatically when the agent on {silent} is reachable");
-        Turn::Over(GoalOutcome::Deferred, text)
+        let unreachable = unreachable.join(", ");
+        let text = format!(
+            "{reason}; this resumes automatically when the agent on {unreachable} is reachable"
+        );
+        StepOutcome::Over(GoalOutcome::Deferred, text)
     }
 
     /// Starts nodes that should be running but are stopped, for example after a reboot. All other
@@ -86,14 +89,14 @@ impl Reconciler {
         {
             return Ok(Some(tick.min(pause)));
         }
-        let mut nodes = self.down_and_wanted(&spec).await;
+        let mut nodes = self.down_and_desired(&spec).await;
         let pause = if nodes.is_empty() { tick } else { TICK_MANY };
         nodes.retain(|node| !self.restarts.must_wait(node, Instant::now()));
         if nodes.is_empty() {
             return Ok(Some(pause));
         }
         let goal = Goal::Start { nodes };
-        let plan = self.plan_anew(&spec, &goal).await;
+        let plan = self.plan_again(&spec, &goal).await;
         let Some(first) = plan.steps.first().filter(|_| !plan.is_refused()) else {
             return Ok(Some(TICK));
         };
@@ -146,12 +149,12 @@ impl Reconciler {
     }
 
     /// The stopped nodes that should be running, on reachable hosts.
-    async fn down_and_wanted(&self, spec: &ClusterSpec) -> BTreeSet<String> {
+    async fn down_and_desired(&self, spec: &ClusterSpec) -> BTreeSet<String> {
         let state = self.cluster.control.state();
-        let wanted = |name: &String| state.is_wanted(name) && state.divergence(name).is_none();
+        let desired = |name: &String| state.is_desired(name) && state.divergence(name).is_none();
         if self.cluster.group.is_none() {
             let nodes = self.cluster.host.nodes().into_iter().filter(|(name, node)| {
-                wanted(name) && matches!(node.state.borrow().phase, Phase::Stopped)
+                desired(name) && matches!(node.state.borrow().phase, Phase::Stopped)
             });
             return nodes.map(|(name, _)| name).collect();
         }
@@ -160,7 +163,7 @@ impl Reconciler {
             |process: &Fact<Process>| matches!(process, Fact::Known(Process::Stopped { .. }));
         let nodes = observation.nodes.into_iter();
         nodes
-            .filter(|node| wanted(&node.name) && is_down(&node.process))
+            .filter(|node| desired(&node.name) && is_down(&node.process))
             .map(|node| node.name)
             .collect()
     }

@@ -16,9 +16,9 @@ use crate::{
     admission::Operation,
     hosts, pending,
     progress::ProgressSender,
-    quorum_loss::{lost_beside_a_quorum, may_replace},
+    quorum_loss::{lost_alongside_a_quorum, may_replace},
     reconcile::{Reconciler, active::Active, allowance},
-    recovery::driver::monitor::LOOK_GAP_MAX,
+    recovery::driver::monitor::OBSERVATION_GAP_MAX,
 };
 
 /// Poll interval while no data is lost.
@@ -32,7 +32,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(60 * 60);
 /// The leader's in-memory state about missing members.
 #[derive(Debug, Default)]
 pub(crate) struct MissingMembers {
-    looked: Option<Instant>,
+    inspected: Option<Instant>,
     /// The nodes whose data is lost, and since when.
     lost: Option<(Instant, BTreeSet<String>)>,
     /// The time of the last attempt, and the delay before the next.
@@ -44,25 +44,25 @@ impl Reconciler {
     pub(crate) async fn complete_members(&mut self) -> Result<(), ControlError> {
         let state = self.cluster.control.state();
         let Ok(Some(spec)) = self.cluster.spec() else { return Ok(()) };
-        let looked = self.missing.looked.map(|looked| looked.elapsed());
+        let inspected = self.missing.inspected.map(|inspected| inspected.elapsed());
         let pause = if self.missing.lost.is_some() { SOON } else { IDLE };
         let is_auto = spec.recovery.mode == RecoveryMode::Auto;
         let unfinished = unfinished(&state, &spec);
-        let is_due = looked.is_none_or(|looked| looked >= pause);
+        let is_due = inspected.is_none_or(|inspected| inspected >= pause);
         let is_admitted = self.cluster.admit(Operation::AutoReplacement).is_ok()
             && state.group.understands(RECOVERY_VERSION);
         if !is_due || !is_admitted || unfinished.is_empty() && !is_auto {
             return Ok(());
         }
         // After a gap in the checks, the loss is not known to have lasted.
-        if looked.is_none_or(|looked| looked > LOOK_GAP_MAX) {
+        if inspected.is_none_or(|inspected| inspected > OBSERVATION_GAP_MAX) {
             self.missing.lost = None;
         }
         let observation = hosts::observe(&self.cluster, &spec).await;
-        self.missing.looked = Some(Instant::now());
-        let mut lost = lost_beside_a_quorum(&observation);
+        self.missing.inspected = Some(Instant::now());
+        let mut lost = lost_alongside_a_quorum(&observation);
         lost.extend(confirmed_divergent(&state, &observation));
-        lost.retain(|node| is_auto && !unfinished.contains(node) && state.is_wanted(node));
+        lost.retain(|node| is_auto && !unfinished.contains(node) && state.is_desired(node));
         if lost.is_empty() {
             self.missing.lost = None;
         } else if self.missing.lost.as_ref().is_none_or(|(_, known)| *known != lost) {
@@ -77,12 +77,12 @@ impl Reconciler {
             let text = format!(
                 "{node} has lost its data, but is not replaced automatically while the last change of the spec is unfinished. Run `etcd-manager apply`, with that spec or the previous one"
             );
-            return self.recovery.complain(text).await;
+            return self.recovery.warn(text).await;
         }
         let now = base::unix_ms(self.cluster.host.settings.clock.wall());
         for node in lost.clone() {
             if let Err(why_not) = may_replace(&spec.recovery, &state.replaced, &node, now) {
-                self.recovery.complain(why_not.to_string()).await?;
+                self.recovery.warn(why_not.to_string()).await?;
                 lost.remove(&node);
             }
         }
@@ -114,7 +114,7 @@ impl Reconciler {
             keeps_settings,
             ..ApplyOptions::default()
         });
-        let plan = self.plan_anew(spec, &goal).await;
+        let plan = self.plan_again(spec, &goal).await;
         // A node in a crash loop is starting now and then. Waiting for it would use up an attempt.
         let only_waits =
             plan.steps.iter().all(|it| matches!(it.action, Action::AwaitHealthy { .. }));
@@ -139,7 +139,7 @@ impl Reconciler {
 /// unfinished attempt.
 fn unfinished(state: &ControlState, spec: &ClusterSpec) -> BTreeSet<String> {
     let Some(lineage) = state.lineage() else { return BTreeSet::new() };
-    let begun = match &state.settled {
+    let started = match &state.settled {
         Some(Settled { goal: Goal::Converge(last), outcome, .. })
             if *outcome != GoalOutcome::Reached =>
         {
@@ -150,7 +150,7 @@ fn unfinished(state: &ControlState, spec: &ClusterSpec) -> BTreeSet<String> {
     let is_missing = |name: &String| {
         let is_left_out = lineage.incarnation(name).is_none() && !lineage.left.contains(name);
         let has_no_vote = lineage.joined.get(name).is_some_and(|joined| !joined.votes);
-        is_left_out || has_no_vote || begun.contains(name)
+        is_left_out || has_no_vote || started.contains(name)
     };
     let stopped = state.stopped();
     let names = spec.nodes.iter().map(|node| &node.name);

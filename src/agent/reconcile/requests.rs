@@ -11,10 +11,10 @@ use wire::agentpb::progress::Outcome;
 
 use crate::{
     admission::Operation,
-    cluster::Cluster,
+    cluster::AgentContext,
     hosts,
     progress::{AWAITS_RESTORE, commit_failure, superseded_by, waits_for_window},
-    reconcile::{Reconciler, Turn, active::Active, carry::only_fatal},
+    reconcile::{Reconciler, StepOutcome, active::Active, run_step::only_fatal},
     requests::{GoalRequest, moved_nodes, requester},
 };
 
@@ -35,7 +35,7 @@ impl Reconciler {
     pub(crate) async fn accept(&mut self, request: GoalRequest) -> Result<(), ControlError> {
         if self.cluster.leader_term().is_none() {
             let text = "this agent is no longer the leader; try again".to_owned();
-            request.progress.astray(text).await;
+            request.progress.redirect(text).await;
             return Ok(());
         }
         let refused = match self.refusal(&request) {
@@ -51,9 +51,9 @@ impl Reconciler {
             self.put_on_record(request.goal, request.spec, request.for_restore, &request.requester);
         let state = match recorded.await {
             Ok(state) => state,
-            Err(error) if error.is_astray() => {
+            Err(error) if error.is_not_leader() => {
                 let text = base::ErrorChain(&error).to_string();
-                request.progress.astray(text).await;
+                request.progress.redirect(text).await;
                 return Ok(());
             }
             Err(error) => {
@@ -156,15 +156,15 @@ impl Reconciler {
 
     /// Ends the goal if changes are paused, this agent is superseded, or the goal's spec revision
     /// was replaced. A goal never switches to a newer revision.
-    pub(crate) fn must_stop(&self, state: &ControlState, goal: &Goal) -> Option<Turn> {
+    pub(crate) fn must_stop(&self, state: &ControlState, goal: &Goal) -> Option<StepOutcome> {
         if let Some(why) = self.cluster.superseded() {
-            return Some(Turn::Over(GoalOutcome::Interrupted, why));
+            return Some(StepOutcome::Over(GoalOutcome::Interrupted, why));
         }
         if let Goal::Converge(options) = goal
             && options.revision != 0
             && options.revision != state.spec_revision()
         {
-            return Some(Turn::Over(
+            return Some(StepOutcome::Over(
                 GoalOutcome::Interrupted,
                 superseded_by(state.spec_revision()),
             ));
@@ -177,9 +177,9 @@ impl Reconciler {
                     "revision {revision} is recorded but not applied: {pause}. It is applied \
                      after `etcd-manager resume`"
                 );
-                Turn::Over(GoalOutcome::Postponed, reason)
+                StepOutcome::Over(GoalOutcome::Postponed, reason)
             }
-            _ => Turn::Over(
+            _ => StepOutcome::Over(
                 GoalOutcome::Interrupted,
                 format!("{pause}; try again after `etcd-manager resume`"),
             ),
@@ -193,10 +193,10 @@ impl Reconciler {
         spec: &ClusterSpec,
         prospect: Prospect<'_>,
         active: &Active,
-    ) -> Option<Turn> {
+    ) -> Option<StepOutcome> {
         // An operator may have started a recovery while this turn was observing the hosts.
         if self.cluster.control.state().recovery.as_ref().is_some_and(|it| !it.phase.has_opened()) {
-            return Some(Turn::Again);
+            return Some(StepOutcome::Again);
         }
         let defragmenting = self.cluster.defragmenting();
         // A member looks unhealthy during defragmentation, and might be restarted for that.
@@ -205,14 +205,14 @@ impl Reconciler {
             && let Some(node) = defragmenting
             && (concerns(&node) || prospect.chosen.is_disruptive(prospect.observation))
         {
-            return Some(Turn::Wait(format!("{node} is being defragmented")));
+            return Some(StepOutcome::Wait(format!("{node} is being defragmented")));
         }
         let Goal::Converge(options) = goal else { return None };
         if self.is_past(options) {
             let left = prospect.plan.steps.iter().map(|step| step.action.to_string());
             let left = left.collect::<Vec<_>>().join("; ");
             let reason = format!("the deadline has passed; remaining steps: {left}");
-            return Some(Turn::Over(GoalOutcome::Interrupted, reason));
+            return Some(StepOutcome::Over(GoalOutcome::Interrupted, reason));
         }
         let now = self.cluster.host.settings.clock.wall();
         let until = closed_until(&spec.running.windows, now)?;
@@ -222,9 +222,9 @@ impl Reconciler {
         let reason = waits_for_window(prospect.chosen, until);
         let left = active.deadline.saturating_duration_since(Instant::now());
         if until.duration_since(now).is_ok_and(|wait| wait < left) {
-            return Some(Turn::Wait(reason));
+            return Some(StepOutcome::Wait(reason));
         }
-        Some(Turn::Over(GoalOutcome::Postponed, reason))
+        Some(StepOutcome::Over(GoalOutcome::Postponed, reason))
     }
 
     /// Whether a deferred goal must still wait for a maintenance window.
@@ -247,17 +247,19 @@ impl Reconciler {
 
     /// Ends a wait that has outlasted the apply's deadline. Also replaces `Postponed` with
     /// `Deferred` for agents that are too old to know it.
-    pub(crate) fn end_if_past_deadline(&self, turn: Turn) -> Turn {
+    pub(crate) fn end_if_past_deadline(&self, turn: StepOutcome) -> StepOutcome {
         let state = self.cluster.control.state();
         match (turn, &state.goal) {
-            (Turn::Wait(reason), Some(Goal::Converge(options))) if self.is_past(options) => {
-                Turn::Over(
+            (StepOutcome::Wait(reason), Some(Goal::Converge(options))) if self.is_past(options) => {
+                StepOutcome::Over(
                     GoalOutcome::Interrupted,
                     format!("the deadline has passed while waiting: {reason}"),
                 )
             }
-            (Turn::Over(GoalOutcome::Postponed, reason), _) if !state.group.understands(3) => {
-                Turn::Over(GoalOutcome::Deferred, reason)
+            (StepOutcome::Over(GoalOutcome::Postponed, reason), _)
+                if !state.group.understands(3) =>
+            {
+                StepOutcome::Over(GoalOutcome::Deferred, reason)
             }
             (turn, _) => turn,
         }
@@ -272,7 +274,7 @@ impl Reconciler {
 /// Plans a spec that is not committed. Waits a bounded time for the hosts to examine their API v2
 /// data, unless the plan is refused anyway.
 pub(crate) async fn plan_draft(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     goal: &Goal,
     loaded: &Loaded,
     asks_programs: bool,
@@ -304,6 +306,6 @@ fn is_record_of(request: &GoalRequest, state: &ControlState, expected: u64) -> b
 fn superseded(by: &Goal, state: &ControlState) -> String {
     match by {
         Goal::Converge(_) => superseded_by(state.spec_revision()),
-        other => format!("superseded by another request: {}", other.word()),
+        other => format!("superseded by another request: {}", other.as_str()),
     }
 }

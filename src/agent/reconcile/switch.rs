@@ -11,7 +11,7 @@ use tokio::time::{Duration, Instant};
 
 use crate::{
     maintenance::comparison::poll::{Comparison, Scope, Voters},
-    reconcile::{Reconciler, Turn, active::Active},
+    reconcile::{Reconciler, StepOutcome, active::Active},
 };
 
 /// How long an inconclusive comparison is repeated. A compaction causes one, for example.
@@ -133,7 +133,7 @@ impl Reconciler {
         goal: &Goal,
         plan: &Plan,
         observation: &Observation,
-    ) -> Option<Turn> {
+    ) -> Option<StepOutcome> {
         let members = observation.members.known().filter(|_| matches!(goal, Goal::Converge(_)))?;
         let state = self.cluster.control.state();
         let now = Stage {
@@ -162,7 +162,9 @@ impl Reconciler {
         let since = *self.switch.inconclusive_since.get_or_insert_with(Instant::now);
         let may_retry = since.elapsed() < INCONCLUSIVE_MAX && Instant::now() < active.deadline;
         if !is_agreed && !differs && may_retry {
-            return Some(Turn::Wait(format!("the members' hashes are not comparable: {answers}")));
+            return Some(StepOutcome::Wait(format!(
+                "the members' hashes are not comparable: {answers}"
+            )));
         }
         (self.switch.inconclusive_since, self.switch.is_due) = (None, false);
         if let Some(majority) = comparison.verdict.majority().filter(|_| is_agreed) {
@@ -170,10 +172,10 @@ impl Reconciler {
             if next.is_empty()
                 && let Some(reason) = Box::pin(self.compare_with_original(active, &voters)).await
             {
-                return Some(Turn::Over(GoalOutcome::Failed, reason));
+                return Some(StepOutcome::Over(GoalOutcome::Failed, reason));
             }
             self.switch.agreed = Some((now, Hash { revision, digest: majority.digest }));
-            return Some(Turn::Again);
+            return Some(StepOutcome::Again);
         }
         let reason = if differs {
             format!(
@@ -182,7 +184,7 @@ impl Reconciler {
         } else {
             format!("cannot compare the members' data ({answers}). Fix the cause, then apply again")
         };
-        Some(Turn::Over(GoalOutcome::Failed, reason))
+        Some(StepOutcome::Over(GoalOutcome::Failed, reason))
     }
 
     /// Compares members that were all converted at once with their hash from before. Returns the

@@ -7,7 +7,7 @@ use base::ErrorChain;
 use control::ControlError;
 use futures::future::join_all;
 
-use crate::{cluster::Cluster, hosts, quorum_loss::misses_nothing};
+use crate::{cluster::AgentContext, hosts, quorum_loss::misses_nothing};
 
 /// Delay between attempts.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ enum Undecided {
 }
 
 /// Repeats the check until it passes.
-pub(crate) async fn run(cluster: Arc<Cluster>) {
+pub(crate) async fn run(cluster: Arc<AgentContext>) {
     while cluster.host.held_back().is_some() {
         match ask(&cluster).await {
             Ok(()) => {
@@ -53,35 +53,36 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     }
 }
 
-async fn ask(cluster: &Arc<Cluster>) -> Result<(), Undecided> {
+async fn ask(cluster: &Arc<AgentContext>) -> Result<(), Undecided> {
     let spec = cluster.spec().map_err(Undecided::Spec)?.ok_or(Undecided::NoSpec)?;
-    let Ok(question) = host::recovery_question(&cluster.host, &spec) else {
+    let Ok(request) = host::recovery_request(&cluster.host, &spec) else {
         // An unfinished bootstrap cannot have been recovered, unless this agent's log is behind.
         cluster.control.catch_up().await?;
-        return match host::recovery_question(&cluster.host, &spec) {
+        return match host::recovery_request(&cluster.host, &spec) {
             Ok(_) => Err(Undecided::JustFormed),
             Err(_) => Ok(()),
         };
     };
     let own = cluster.host.name().unwrap_or_default();
-    let here = question.voters.values().filter(|asked| asked.host == own).count();
-    let others = question.voters.values().filter(|asked| asked.host != own);
-    let others: Vec<&str> = others.map(|asked| asked.host.as_str()).collect();
-    let told = join_all(others.iter().map(|host| cluster.greet_host(host, &spec))).await;
+    let here = request.voters.values().filter(|location| location.host == own).count();
+    let others = request.voters.values().filter(|location| location.host != own);
+    let others: Vec<&str> = others.map(|location| location.host.as_str()).collect();
+    let reported = join_all(others.iter().map(|host| cluster.greet_host(host, &spec))).await;
     let known = cluster.host.known_epoch();
-    let uuid = question.cluster.to_string();
-    if told.iter().flatten().any(|told| told.cluster == uuid && told.epoch > known) {
+    let uuid = request.cluster.to_string();
+    if reported.iter().flatten().any(|reported| reported.cluster == uuid && reported.epoch > known)
+    {
         return Err(Undecided::LaterRecovery);
     }
-    let silent = others.iter().zip(&told).filter(|(_, told)| told.is_none());
-    let silent: Vec<&str> = silent.map(|(host, _)| *host).collect();
-    if silent.is_empty() || hosts::observe(cluster, &spec).await.members.known().is_some() {
+    let unreachable = others.iter().zip(&reported).filter(|(_, reported)| reported.is_none());
+    let unreachable: Vec<&str> = unreachable.map(|(host, _)| *host).collect();
+    if unreachable.is_empty() || hosts::observe(cluster, &spec).await.members.known().is_some() {
         return Ok(());
     }
     // Another host that has just booted may also have been restored from an old image.
-    let vouches = told.iter().flatten().filter(|told| told.has_run_since_boot).count();
-    if misses_nothing(question.voters.len(), here, others.len() - vouches) {
+    let vouches = reported.iter().flatten().filter(|reported| reported.has_run_since_boot).count();
+    if misses_nothing(request.voters.len(), here, others.len() - vouches) {
         return Ok(());
     }
-    Err(Undecided::Unreachable(silent.join(", ")))
+    Err(Undecided::Unreachable(unreachable.join(", ")))
 }

@@ -25,7 +25,7 @@ use spec::ClusterSpec;
 use tokio::time::{Duration, Instant};
 
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     execute::{RESUMED_MAX, Step, error::TaskError},
     hosts,
     progress::ProgressSender,
@@ -60,20 +60,20 @@ pub(crate) enum Next {
     /// After [`POLL_INTERVAL`].
     Wait,
     /// In the next round, after the reconcile loop has done its other work.
-    Beside,
+    Round,
 }
 
 /// Watches for a loss of quorum and advances the current recovery. The reconcile loop calls it while
 /// this agent leads.
 #[derive(Debug)]
 pub(crate) struct RecoveryDriver {
-    cluster: Arc<Cluster>,
+    cluster: Arc<AgentContext>,
     course: Option<RecoveryProgress>,
     monitor: Monitor,
 }
 
 impl RecoveryDriver {
-    pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
+    pub(crate) fn new(cluster: Arc<AgentContext>) -> Self {
         Self { cluster, course: None, monitor: Monitor::default() }
     }
 
@@ -102,26 +102,26 @@ impl RecoveryDriver {
             Phase::Gathering => self.gather(recovery, &spec).await?,
             Phase::Chosen => self.build(recovery, &spec).await?,
             Phase::Opened => self.put_in_place(recovery, &spec).await?,
-            Phase::Closed | Phase::Failed | Phase::Aborted => Next::Beside,
+            Phase::Closed | Phase::Failed | Phase::Aborted => Next::Round,
         };
         Ok(match next {
             Next::Again => Some(AT_ONCE),
             Next::Soon => Some(SOON),
             Next::Wait => Some(POLL_INTERVAL),
-            Next::Beside => None,
+            Next::Round => None,
         })
     }
 
     fn follow(&mut self, recovery: &Recovery) {
         let (id, phase) = (recovery.id, recovery.phase);
         let known = self.course.take().filter(|course| course.id == id);
-        let begun = || RecoveryProgress {
+        let started = || RecoveryProgress {
             id,
             phase: (phase, Instant::now()),
             failures: BTreeMap::new(),
             unhealthy_since: None,
         };
-        let course = self.course.insert(known.unwrap_or_else(begun));
+        let course = self.course.insert(known.unwrap_or_else(started));
         if course.phase.0 != phase {
             course.phase = (phase, Instant::now());
         }
@@ -161,15 +161,20 @@ impl RecoveryDriver {
     }
 
     /// Adds a line to the recovery's timeline, unless it is already there.
-    async fn tell(&mut self, recovery: &Recovery, text: String) -> Result<(), ControlError> {
-        if self.failed(&text) > 1 || recovery.timeline.iter().any(|told| told.text == text) {
+    async fn notify(&mut self, recovery: &Recovery, text: String) -> Result<(), ControlError> {
+        if self.failed(&text) > 1 || recovery.timeline.iter().any(|event| event.text == text) {
             return Ok(());
         }
-        self.commit_recovery(RecoveryEntry::Told { attempt: recovery.attempt, text }).await
+        self.commit_recovery(RecoveryEntry::TimelineEvent { attempt: recovery.attempt, text }).await
     }
 
     /// Runs a task on a node's host, within the task's own time limit.
-    async fn order(&self, spec: &ClusterSpec, node: &str, task: Task) -> Result<String, TaskError> {
+    async fn run_task(
+        &self,
+        spec: &ClusterSpec,
+        node: &str,
+        task: Task,
+    ) -> Result<String, TaskError> {
         let progress = ProgressSender::to_log();
         let step = Step {
             cluster: &self.cluster,
@@ -178,7 +183,7 @@ impl RecoveryDriver {
             deadline: Instant::now() + RESUMED_MAX,
             is_superseded: &|| false,
         };
-        step.order(node, task).await
+        step.run_task(node, task).await
     }
 
     /// For each host, whether its agent is reachable, or the reason why not.
@@ -192,16 +197,16 @@ impl RecoveryDriver {
         answers.into_iter().map(answer).collect()
     }
 
-    /// The member IDs and node names of the `wanted` voters on reachable hosts.
+    /// The member IDs and node names of the `desired` voters on reachable hosts.
     fn reachable<'a>(
         recovery: &'a Recovery,
         answering: &BTreeMap<String, Result<(), String>>,
-        wanted: impl Fn(MemberId) -> bool,
+        desired: impl Fn(MemberId) -> bool,
     ) -> Vec<(MemberId, &'a str)> {
-        let voters = recovery.question.voters.iter().filter(|(member, _)| wanted(**member));
+        let voters = recovery.request.voters.iter().filter(|(member, _)| desired(**member));
         let voters =
-            voters.filter(|(_, asked)| answering.get(&asked.host).is_some_and(Result::is_ok));
-        voters.map(|(member, asked)| (*member, asked.node.as_str())).collect()
+            voters.filter(|(_, location)| answering.get(&location.host).is_some_and(Result::is_ok));
+        voters.map(|(member, location)| (*member, location.node.as_str())).collect()
     }
 
     /// The latest committed state of the same attempt, or `None` if it has ended.

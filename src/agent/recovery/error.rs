@@ -5,8 +5,8 @@ use control::ControlError;
 use wire::agentpb::progress::Outcome;
 
 use crate::{
-    admission::Blocked, backups::error::BackupError, group_membership::keep_group::DismissTimeout,
-    progress::commit_failure,
+    admission::Blocked, backups::error::BackupError,
+    group_membership::reconcile_group::DismissTimeout, progress::commit_failure,
 };
 
 /// A recovery was not started. No node has been stopped for it.

@@ -8,27 +8,27 @@ use lineage::VoterReport;
 use wire::agentpb::progress::Outcome;
 
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     hosts::{self, HostAnswer},
     progress::ProgressSender,
 };
 
 /// Poll interval.
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// After this many consecutive polls, the client stops waiting for an unreachable host.
-const LOOKS: u32 = 20;
+const POLLS: u32 = 20;
 
 /// Sends each line of the timeline once. Returns when all nodes on reachable hosts are healthy, the
 /// recovery is aborted, or the timeout expires.
 pub(super) async fn follow(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     id: u64,
     started: tokio::time::Instant,
     timeout: Duration,
     progress: &ProgressSender,
 ) -> (Outcome, String) {
-    let mut told = 0;
-    let mut looks_without_a_host = 0;
+    let mut reported = 0;
+    let mut polls_without_a_host = 0;
     let ended = async {
         loop {
             let state = cluster.control.state();
@@ -38,23 +38,23 @@ pub(super) async fn follow(
                     "the recovery is no longer in the control log".to_owned(),
                 );
             };
-            for line in recovery.timeline.iter().skip(told) {
+            for line in recovery.timeline.iter().skip(reported) {
                 progress.note(line.text.clone()).await;
             }
-            told = recovery.timeline.len();
+            reported = recovery.timeline.len();
             match recovery.phase {
                 Phase::Gathering | Phase::Chosen => {}
-                Phase::Aborted | Phase::Failed => return (Outcome::Failed, given_up(recovery)),
+                Phase::Aborted | Phase::Failed => return (Outcome::Failed, abandoned(recovery)),
                 Phase::Opened | Phase::Closed => match served(cluster, recovery).await {
-                    Served::NotYet => looks_without_a_host = 0,
+                    Served::NotYet => polls_without_a_host = 0,
                     Served::ByAll(text) => return (Outcome::Converged, text),
-                    Served::Without(text) if looks_without_a_host >= LOOKS => {
+                    Served::Without(text) if polls_without_a_host >= POLLS => {
                         return (Outcome::Held, text);
                     }
-                    Served::Without(_) => looks_without_a_host += 1,
+                    Served::Without(_) => polls_without_a_host += 1,
                 },
             }
-            tokio::time::sleep(LOOK_PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     match tokio::time::timeout_at(started + timeout, ended).await {
@@ -72,7 +72,7 @@ enum Served {
     Without(String),
 }
 
-async fn served(cluster: &Cluster, recovery: &Recovery) -> Served {
+async fn served(cluster: &AgentContext, recovery: &Recovery) -> Served {
     let Ok(Some(spec)) = cluster.spec() else { return Served::NotYet };
     let answers = hosts::ask_all_hosts(cluster, &spec, None).await;
     let observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, &spec);
@@ -81,20 +81,20 @@ async fn served(cluster: &Cluster, recovery: &Recovery) -> Served {
         return Served::NotYet;
     }
     let state = cluster.control.state();
-    let mut silent = BTreeSet::new();
-    for node in spec.nodes.iter().filter(|node| state.is_wanted(&node.name)) {
+    let mut unreachable = BTreeSet::new();
+    for node in spec.nodes.iter().filter(|node| state.is_desired(&node.name)) {
         match observation.node(&node.name) {
-            Some(seen) if is_healthy_voter(seen) => {}
-            Some(seen) if seen.process.known().is_some() => return Served::NotYet,
+            Some(observed) if is_healthy_voter(observed) => {}
+            Some(observed) if observed.process.known().is_some() => return Served::NotYet,
             _ => {
-                silent.insert(node.host.as_str());
+                unreachable.insert(node.host.as_str());
             }
         }
     }
     let Recovery { id, attempt, phase, .. } = recovery;
     let report = format!("etcd-manager report {id}");
-    if !silent.is_empty() {
-        let hosts = Vec::from_iter(silent).join(", ");
+    if !unreachable.is_empty() {
+        let hosts = Vec::from_iter(unreachable).join(", ");
         return Served::Without(format!(
             "the recovered cluster (epoch {}) is serving and waits for {hosts}: those nodes join \
              automatically when their agent is reachable. See `{report}`",
@@ -110,9 +110,9 @@ async fn served(cluster: &Cluster, recovery: &Recovery) -> Served {
              `etcd-manager defrag --compact`. See `{report}`"
         ));
     }
-    let lost = recovery.question.confirmed.iter();
-    let lost = lost.filter_map(|member| recovery.question.voters.get(member));
-    let lost: Vec<&str> = lost.map(|asked| asked.node.as_str()).collect();
+    let lost = recovery.request.confirmed.iter();
+    let lost = lost.filter_map(|member| recovery.request.voters.get(member));
+    let lost: Vec<&str> = lost.map(|location| location.node.as_str()).collect();
     let is_back = |name: &str| observation.node(name).is_some_and(is_healthy_voter);
     let names = spec.nodes.iter().map(|node| node.name.as_str());
     let absent: Vec<&str> = names.filter(|name| !is_back(name) && !lost.contains(name)).collect();
@@ -135,7 +135,7 @@ async fn served(cluster: &Cluster, recovery: &Recovery) -> Served {
 /// Whether the member's quota is full. etcd raises its alarm only at the next write.
 fn rejects_writes(member: &MemberReport) -> bool {
     let sizes = member.db_bytes.zip(member.quota_bytes.filter(|quota| *quota > 0));
-    host::tells_full_quota(&member.errors) || sizes.is_some_and(|(size, quota)| size >= quota)
+    host::reports_full_quota(&member.errors) || sizes.is_some_and(|(size, quota)| size >= quota)
 }
 
 /// A learner answers reads, but adds no fault tolerance. The role is unknown if a restored backup locks the manager out.
@@ -143,12 +143,12 @@ pub(super) fn is_healthy_voter(node: &plan::NodeObservation) -> bool {
     node.is_healthy() && node.status.known().is_none_or(|it| it.role != plan::Role::Learner)
 }
 
-fn given_up(recovery: &Recovery) -> String {
-    let why = recovery.timeline.last().map(|told| told.text.as_str()).unwrap_or_default();
+fn abandoned(recovery: &Recovery) -> String {
+    let why = recovery.timeline.last().map(|reported| reported.text.as_str()).unwrap_or_default();
     if recovery.phase == Phase::Failed {
         return format!("{why}. Run `etcd-manager status` for the next step");
     }
-    let retry = if recovery.question.restores() {
+    let retry = if recovery.request.restores() {
         "Repeat the command to try again"
     } else {
         "Run `etcd-manager recover` to try again"
@@ -156,14 +156,14 @@ fn given_up(recovery: &Recovery) -> String {
     format!("{why}. The nodes can restart with their existing data. {retry}")
 }
 
-fn late(cluster: &Cluster, id: u64, timeout: Duration) -> String {
+fn late(cluster: &AgentContext, id: u64, timeout: Duration) -> String {
     let state = cluster.control.state();
     let Some(recovery) = state.recovery_of(id) else { return "timed out".to_owned() };
     let attested = |member| matches!(recovery.words.get(member), Some(VoterReport::Attested(_)));
-    let held = recovery.question.voters.iter().filter(|(member, _)| attested(*member));
-    let held: Vec<&str> = held.map(|(_, asked)| asked.node.as_str()).collect();
+    let held = recovery.request.voters.iter().filter(|(member, _)| attested(*member));
+    let held: Vec<&str> = held.map(|(_, location)| location.node.as_str()).collect();
     let command =
-        if recovery.question.restores() { "the same command" } else { "`etcd-manager recover`" };
+        if recovery.request.restores() { "the same command" } else { "`etcd-manager recover`" };
     match recovery.phase {
         Phase::Closed => format!(
             "the recovered cluster is serving, but not every node is healthy after {timeout:?}; \

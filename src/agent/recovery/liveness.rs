@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use base::MemberId;
 use client::ClientOptions;
-use control::recovery::Asked;
+use control::recovery::VoterLocation;
 use futures::future::join_all;
 use hyper::Uri;
 use lineage::VoterReport;
 use spec::ClusterSpec;
 
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     group_membership::succession::is_up,
     recovery::{error::RecoveryError, preview::Preview},
 };
@@ -22,7 +22,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// Accepts the claim of an operator or of the fence program that `hosts` are permanently off,
 /// unless one of them responds.
 pub(crate) async fn confirm(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     spec: &ClusterSpec,
     preview: Preview,
     hosts: &[String],
@@ -37,7 +37,7 @@ pub(crate) async fn confirm(
 
 /// Describes how a host responds, if it does.
 async fn sign_of_life(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     spec: &ClusterSpec,
     preview: &Preview,
     host: &str,
@@ -49,8 +49,9 @@ async fn sign_of_life(
     if cluster.host.name() == Some(host) {
         return Some(format!("the agent that handles this request runs on {host}"));
     }
-    let voters = preview.question.voters.iter().filter(|(_, asked)| asked.host == host);
-    let voters: Vec<(MemberId, &Asked)> = voters.map(|(member, asked)| (*member, asked)).collect();
+    let voters = preview.request.voters.iter().filter(|(_, location)| location.host == host);
+    let voters: Vec<(MemberId, &VoterLocation)> =
+        voters.map(|(member, location)| (*member, location)).collect();
     if voters
         .iter()
         .any(|(member, _)| matches!(preview.words.get(member), Some(VoterReport::Attested(_))))
@@ -61,10 +62,10 @@ async fn sign_of_life(
         let address = cluster.host.address_of(host, Some(spec))?;
         is_up(&address).await.then(|| format!("{host} responds at {address}"))
     };
-    let at_voters = join_all(voters.into_iter().map(|(member, asked)| async move {
+    let at_voters = join_all(voters.into_iter().map(|(member, location)| async move {
         let (address, serves) =
-            tokio::join!(answering(asked), serves(cluster, spec, &asked.node, member));
-        let serves = serves.then(|| format!("{} on {host} is serving clients", asked.node));
+            tokio::join!(answering(location), serves(cluster, spec, &location.node, member));
+        let serves = serves.then(|| format!("{} on {host} is serving clients", location.node));
         address.map(|address| format!("{host} responds at {address}")).or(serves)
     }));
     let (at_agent, at_voters) = tokio::join!(at_agent, at_voters);
@@ -73,15 +74,15 @@ async fn sign_of_life(
 
 /// The first peer address of a voter at which a machine responds (R1). A node serves its peer port
 /// even without a quorum. A refused connection also shows that the machine is on.
-async fn answering(asked: &Asked) -> Option<String> {
+async fn answering(location: &VoterLocation) -> Option<String> {
     let authority = |url: &String| Some(url.parse::<Uri>().ok()?.authority()?.to_string());
-    let addresses = asked.peer_urls.iter().filter_map(authority);
+    let addresses = location.peer_urls.iter().filter_map(authority);
     let tries = addresses.map(|address| async move { is_up(&address).await.then_some(address) });
     join_all(tries).await.into_iter().flatten().next()
 }
 
 /// Whether this member answers at its client URLs, which may be on another network.
-async fn serves(cluster: &Cluster, spec: &ClusterSpec, node: &str, member: MemberId) -> bool {
+async fn serves(cluster: &AgentContext, spec: &ClusterSpec, node: &str, member: MemberId) -> bool {
     let state = cluster.control.state();
     let (Some(node), Some(lineage)) = (spec.node(node), state.lineage()) else { return false };
     let launch = spec::launch(spec, node, lineage, &cluster.host.settings.manager);

@@ -16,7 +16,7 @@ use plan::Observation;
 use spec::ClusterSpec;
 
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     group::{connection::Target, peers::PeerError},
     recovery::{error::RecoveryError, records},
 };
@@ -26,7 +26,7 @@ const MIB: u64 = 1024 * 1024;
 /// The provisional evidence of all voters.
 #[derive(Debug, Clone)]
 pub(crate) struct Preview {
-    pub(crate) question: RecoveryRequest,
+    pub(crate) request: RecoveryRequest,
     pub(crate) attempt: Attempt,
     pub(crate) words: BTreeMap<MemberId, VoterReport>,
     /// The voters whose process is running.
@@ -40,13 +40,13 @@ pub(crate) struct Preview {
 impl Preview {
     /// Counts the voters on `host` as permanently lost.
     pub(crate) fn without(mut self, host: &str) -> Self {
-        let voters = self.question.voters.iter().filter(|(_, asked)| asked.host == host);
+        let voters = self.request.voters.iter().filter(|(_, location)| location.host == host);
         for member in voters.map(|(member, _)| *member) {
             self.words.insert(
                 member,
                 VoterReport::Confirmed { by: "a dry run".to_owned(), attempt: self.attempt },
             );
-            self.question.confirmed.insert(member);
+            self.request.confirmed.insert(member);
         }
         self
     }
@@ -54,7 +54,7 @@ impl Preview {
     /// Applies `--trust-records`.
     pub(crate) const fn with_trusted_records(mut self, is_confirmed: bool) -> Self {
         if is_confirmed {
-            self.question.trust = RecordTrust::Confirmed;
+            self.request.trust = RecordTrust::Confirmed;
         }
         self
     }
@@ -68,7 +68,7 @@ impl Preview {
         if path.is_empty() && !restores {
             return Ok(self);
         }
-        if !self.question.voters.values().any(|asked| asked.host == host) {
+        if !self.request.voters.values().any(|location| location.host == host) {
             return Err(if restores {
                 RecoveryError::RestoreHostHasNoVoter(host.to_owned())
             } else {
@@ -79,7 +79,7 @@ impl Preview {
             });
         }
         self.store_bytes = self.store_bytes.max(bytes);
-        self.question.snapshot =
+        self.request.snapshot =
             Some(SnapshotFile { host: host.to_owned(), path: path.to_owned(), restores });
         Ok(self)
     }
@@ -102,16 +102,17 @@ pub(crate) struct Snapshot<'a> {
 /// # Errors
 /// There is no cluster to recover.
 pub(crate) async fn ask_all_hosts(
-    cluster: &Arc<Cluster>,
+    cluster: &Arc<AgentContext>,
     spec: &ClusterSpec,
 ) -> Result<Preview, RecoveryError> {
-    let question = host::recovery_question(&cluster.host, spec)
+    let request = host::recovery_request(&cluster.host, spec)
         .map_err(|error| RecoveryError::NoVoters(Box::new(error)))?;
-    let mut hosts: Vec<&str> = question.voters.values().map(|asked| asked.host.as_str()).collect();
+    let mut hosts: Vec<&str> =
+        request.voters.values().map(|location| location.host.as_str()).collect();
     hosts.sort_unstable();
     hosts.dedup();
     let own = cluster.host.name().unwrap_or_default();
-    let told = join_all(hosts.into_iter().map(|host| async move {
+    let reported = join_all(hosts.into_iter().map(|host| async move {
         let voters = if host == own {
             host::preview_voters(&cluster.host).await.map_err(|error| error.to_string())
         } else {
@@ -120,13 +121,14 @@ pub(crate) async fn ask_all_hosts(
         (host.to_owned(), voters)
     }))
     .await;
-    let told: BTreeMap<String, Result<Vec<VoterPreview>, String>> = told.into_iter().collect();
+    let reported: BTreeMap<String, Result<Vec<VoterPreview>, String>> =
+        reported.into_iter().collect();
     let attempt = host::pretended_attempt(&cluster.host);
     let mut next_epoch = cluster.control.state().next_epoch();
     let mut running = Vec::new();
     let mut words = BTreeMap::new();
-    for (member, asked) in &question.voters {
-        let word = match told.get(&asked.host) {
+    for (member, location) in &request.voters {
+        let report = match reported.get(&location.host) {
             Some(Ok(voters)) => match voters.iter().find(|it| it.member == *member) {
                 Some(voter) => {
                     if voter.runs {
@@ -134,30 +136,30 @@ pub(crate) async fn ask_all_hosts(
                     }
                     let epoch = voter.epoch.map_or(0, |epoch| epoch.get() + 1);
                     next_epoch = next_epoch.max(Epoch::new(epoch));
-                    match &voter.word {
-                        Ok(word) => VoterReport::Attested(Box::new(word.clone())),
-                        Err(reason) => VoterReport::Silent { reason: reason.clone() },
+                    match &voter.report {
+                        Ok(report) => VoterReport::Attested(Box::new(report.clone())),
+                        Err(reason) => VoterReport::Unreachable { reason: reason.clone() },
                     }
                 }
-                None => {
-                    VoterReport::Silent { reason: "its agent does not know this member".to_owned() }
-                }
+                None => VoterReport::Unreachable {
+                    reason: "its agent does not know this member".to_owned(),
+                },
             },
-            Some(Err(reason)) => VoterReport::Silent {
-                reason: format!("the agent on {} is unreachable: {reason}", asked.host),
+            Some(Err(reason)) => VoterReport::Unreachable {
+                reason: format!("the agent on {} is unreachable: {reason}", location.host),
             },
             None => continue,
         };
-        words.insert(*member, word);
+        words.insert(*member, report);
     }
-    let store_bytes = told.values().flatten().flatten().map(|voter| voter.store_bytes).max();
+    let store_bytes = reported.values().flatten().flatten().map(|voter| voter.store_bytes).max();
     let store_bytes = store_bytes.unwrap_or(0);
-    let etcd_version = kept_version(spec, told.values().flatten().flatten());
-    let mut question = RecoveryRequest { etcd_version, ..question };
+    let etcd_version = kept_version(spec, reported.values().flatten().flatten());
+    let mut request = RecoveryRequest { etcd_version, ..request };
     if !spec.recovery.boot_check && cluster.control.state().group.understands(REPAIR_VERSION) {
-        question.trust = records::default_trust(&question, attempt, &words);
+        request.trust = records::default_trust(&request, attempt, &words);
     }
-    Ok(Preview { question, attempt, words, running, store_bytes, next_epoch })
+    Ok(Preview { request, attempt, words, running, store_bytes, next_epoch })
 }
 
 /// The value of [`RecoveryRequest::etcd_version`]: the spec's, or else the oldest voter's.
@@ -171,7 +173,7 @@ fn kept_version<'a>(
 }
 
 async fn ask_host(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     host: &str,
     spec: &ClusterSpec,
 ) -> Result<Vec<VoterPreview>, PeerError> {
@@ -184,18 +186,18 @@ async fn ask_host(
 /// The voters whose hosts cannot archive the old data or build the new directory, with the reasons.
 /// `image_bytes` is an upper bound for the image's size.
 pub(crate) fn obstacles(
-    question: &RecoveryRequest,
+    request: &RecoveryRequest,
     image_bytes: u64,
     observation: &Observation,
 ) -> BTreeMap<MemberId, String> {
-    let found = question.voters.iter().filter_map(|(member, asked)| {
-        let storage = observation.node(&asked.node)?.storage.as_ref()?;
+    let found = request.voters.iter().filter_map(|(member, location)| {
+        let storage = observation.node(&location.node)?.storage.as_ref()?;
         let away =
-            storage.hindrance.as_ref().map(|why| format!("its data cannot be archived: {why}"));
+            storage.blocker.as_ref().map(|why| format!("its data cannot be archived: {why}"));
         let full = || {
             // All members of a host are built concurrently, usually on one disk.
-            let beside = question.voters.values().filter(|it| it.host == asked.host).count();
-            let bytes = image_bytes.saturating_mul(u64::try_from(beside).unwrap_or(u64::MAX));
+            let alongside = request.voters.values().filter(|it| it.host == location.host).count();
+            let bytes = image_bytes.saturating_mul(u64::try_from(alongside).unwrap_or(u64::MAX));
             let needed = rebuild_bytes(bytes);
             let free = storage.free_bytes.filter(|free| *free < needed)?;
             let (free, needed) = (free / MIB, needed.div_ceil(MIB));

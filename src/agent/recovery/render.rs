@@ -150,12 +150,12 @@ fn line(text: &mut String, line: &str) {
 
 /// The lines of a report that name the source of the data and, unless [`Outcome`] itemizes it, the loss.
 fn decision(recovery: &Recovery) -> Vec<String> {
-    let (question, Some(chosen)) = (&recovery.question, &recovery.chosen) else {
+    let (request, Some(chosen)) = (&recovery.request, &recovery.chosen) else {
         return Vec::new();
     };
-    let (from, loss) = match &question.snapshot {
+    let (from, loss) = match &request.snapshot {
         // The file of a restore is a temporary copy, with any deltas already applied.
-        Some(_) if chosen.choice.is_of_snapshot() && question.restores() => {
+        Some(_) if chosen.choice.is_of_snapshot() && request.restores() => {
             let revision = recovery.image.as_ref().map_or_else(
                 || "the selected revision".to_owned(),
                 |image| format!("revision {}", image.revision),
@@ -166,7 +166,7 @@ fn decision(recovery: &Recovery) -> Vec<String> {
             (format!("the snapshot {file}"), "all writes after the snapshot".to_owned())
         }
         _ => {
-            let (seed, end) = (name(question, chosen.choice.seed), chosen.choice.image_end.index);
+            let (seed, end) = (name(request, chosen.choice.seed), chosen.choice.image_end.index);
             let from = format!("the log of {seed}, which ends at entry {end}");
             (from, LossView::from(chosen.loss).to_string())
         }
@@ -202,7 +202,7 @@ pub(crate) fn report(recovery: &Recovery) -> String {
         let at = std::time::UNIX_EPOCH + std::time::Duration::from_millis(at_ms);
         humantime::format_rfc3339_millis(at).to_string()
     };
-    let Recovery { id, attempt, question, .. } = recovery;
+    let Recovery { id, attempt, request, .. } = recovery;
     let state = match recovery.phase {
         Phase::Gathering => "in progress (stopping the nodes and inspecting their data)",
         Phase::Chosen => "in progress (building the new data directories)",
@@ -212,9 +212,9 @@ pub(crate) fn report(recovery: &Recovery) -> String {
         Phase::Aborted => "aborted",
     };
     let mut text = format!("recovery {id}: {state}\n");
-    let how = if question.by_hand { "by an operator" } else { "automatically" };
-    line(&mut text, &format!("started {how}: {}", question.why));
-    line(&mut text, &format!("epoch: {} to {}", question.replaces, attempt.epoch));
+    let how = if request.manual { "by an operator" } else { "automatically" };
+    line(&mut text, &format!("started {how}: {}", request.why));
+    line(&mut text, &format!("epoch: {} to {}", request.replaces, attempt.epoch));
     for part in decision(recovery) {
         line(&mut text, &part);
     }
@@ -231,13 +231,13 @@ pub(crate) fn report(recovery: &Recovery) -> String {
         );
     }
     for (node, built) in &recovery.built {
-        if let Built::Installed(place) = built {
-            line(&mut text, &format!("{node}: {place}"));
+        if let Built::Installed(path) = built {
+            line(&mut text, &format!("{node}: {path}"));
         }
     }
     line(&mut text, "\ntimeline:");
-    for told in &recovery.timeline {
-        line(&mut text, &format!("  {}  {}", at(told.at_ms), told.text));
+    for event in &recovery.timeline {
+        line(&mut text, &format!("  {}  {}", at(event.at_ms), event.text));
     }
     // Once a source is chosen, the lines above supersede the plan and its bound for the log alone.
     let view = View::of(recovery);

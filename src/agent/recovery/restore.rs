@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::{
     admission::Operation,
-    cluster::Cluster,
+    cluster::AgentContext,
     hosts, pending,
     recovery::{
         error::RecoveryError,
@@ -61,7 +61,7 @@ pub(crate) fn refusal(view: &View) -> Option<String> {
 /// Waits for the request in progress, and checks that the restore would not carry out a pending change
 /// of members or programs. Neither applies to a cluster without a quorum.
 pub(crate) async fn await_settled(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     observation: &Observation,
 ) -> Result<(), RecoveryError> {
     if observation.members.known().is_none() {
@@ -117,7 +117,7 @@ mod tests {
             unblocked_by: Vec::new(),
             confirmation: None,
             assumption: None,
-            outlook: crate::recovery::outlook::Outlook::default(),
+            outlook: crate::recovery::backup_evidence::Outlook::default(),
         };
         assert_eq!(refusal(&view(Conclusion::Choose, VoterClass::Live, &[])), None);
         for (view, word) in [
@@ -132,8 +132,8 @@ mod tests {
             (view(Conclusion::Wait, VoterClass::Live, &["n1: full", "n1: full"]), "n1: full"),
             (view(Conclusion::Restart, VoterClass::Unknown, &[]), "too few hosts"),
         ] {
-            let told = refusal(&view).unwrap();
-            assert!(told.contains(word) && told.matches(word).count() == 1, "{told}");
+            let reported = refusal(&view).unwrap();
+            assert!(reported.contains(word) && reported.matches(word).count() == 1, "{reported}");
         }
     }
 }

@@ -16,11 +16,11 @@ use control::{
 use disk::Disk;
 use futures::future::BoxFuture;
 use host::{ImageFacts, LogImage, Salvager, SeedLog};
-use lineage::{Access, Attempt, BackupReach, Base, Objection, Recorded, SeedState, combine};
+use lineage::{Access, Attempt, BackupCoverage, Base, Objection, Recorded, SeedState, combine};
 
 use crate::{
     backups::flush,
-    cluster::Cluster,
+    cluster::AgentContext,
     recovery::{
         sources::{Sources, point_of},
         v2_keys,
@@ -31,7 +31,7 @@ use crate::{
 const TRIES_MAX: usize = 5;
 
 /// The agent's [`Salvager`].
-pub(crate) struct FromBackups(pub(crate) Arc<Cluster>);
+pub(crate) struct FromBackups(pub(crate) Arc<AgentContext>);
 
 impl Salvager for FromBackups {
     fn salvage<'a>(
@@ -59,13 +59,13 @@ enum SalvageError {
 }
 
 async fn make_image(
-    cluster: &Arc<Cluster>,
+    cluster: &Arc<AgentContext>,
     attempt: Attempt,
     log: &SeedLog,
 ) -> Result<ImageFacts, SalvageError> {
     let recovery = cluster.control.state().recovery.clone().filter(|it| it.attempt == attempt);
     let recovery = recovery.ok_or(SalvageError::Over)?;
-    let epoch = recovery.question.replaces;
+    let epoch = recovery.request.replaces;
     let gathered = async {
         let warnings = flush::wait(cluster, attempt).await;
         (warnings, Sources::gather(cluster, epoch).await)
@@ -223,7 +223,8 @@ impl Work {
             let chain = catalog.follow_backup(manifest, tail);
             recorded.contradicted =
                 recorded.contradicted.into_iter().chain(chain.contradicted).min();
-            recorded.backup = Some(BackupReach { point: point_of(manifest), reach: chain.end });
+            recorded.backup =
+                Some(BackupCoverage { point: point_of(manifest), restorable_to: chain.end });
         }
         Comparison { recorded, backup }
     }

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use backup::{BackupId, Catalog, Manifest, Route, Source};
 use base::Epoch;
-use control::salvage::{Dated, SourceReach};
-use lineage::{Access, BackupReach, Combination, Point, Recorded, SeedState, combine};
+use control::salvage::{Dated, SourceCoverage};
+use lineage::{Access, BackupCoverage, Combination, Point, Recorded, SeedState, combine};
 use tokio::time::timeout;
 use wire::agentpb::StoreListing;
 
 use crate::{
     backups::catalog::{Gathered, gather},
-    cluster::Cluster,
+    cluster::AgentContext,
 };
 
 /// The longest wait for the listings. An object store that hangs must not keep the nodes stopped.
@@ -21,14 +21,14 @@ const LIST_MAX: Duration = Duration::from_secs(20);
 pub(crate) struct Sources {
     pub(crate) catalog: Catalog,
     pub(crate) epoch: u64,
-    pub(crate) reaches: Vec<SourceReach>,
+    pub(crate) reaches: Vec<SourceCoverage>,
     /// The hosts, directories and stores that could not be listed, and why.
     pub(crate) unread: Vec<String>,
 }
 
 impl Sources {
     /// Lists all sources. Without `[backup]` in the spec there are none.
-    pub(crate) async fn gather(cluster: &Cluster, epoch: Epoch) -> Self {
+    pub(crate) async fn gather(cluster: &AgentContext, epoch: Epoch) -> Self {
         let epoch = epoch.get();
         let has_backups = cluster.spec().ok().flatten().is_some_and(|spec| spec.backup.is_some());
         if !has_backups {
@@ -91,13 +91,13 @@ impl Sources {
     pub(crate) fn estimate_from(&self, point: Point, access: Vec<Access>) -> Combination {
         let revision = point.revision;
         let start = BackupId { epoch: self.epoch, revision, at_s: 0 };
-        let reach = |route: Route<'_>| BackupReach {
+        let restorable_to = |route: Route<'_>| BackupCoverage {
             point: point_of(route.manifest),
-            reach: route.state.revision,
+            restorable_to: route.state.revision,
         };
         let recorded = Recorded {
-            chain_end: self.catalog.reach_from(start).revision,
-            backup: self.newest_backup(revision).map(reach),
+            chain_end: self.catalog.restorable_from(start).revision,
+            backup: self.newest_backup(revision).map(restorable_to),
             highest: self.highest(),
             access,
             ..Recorded::default()
@@ -113,17 +113,17 @@ pub(crate) fn point_of(Manifest { facts, .. }: &Manifest) -> Point {
     Point { revision: facts.revision, access }
 }
 
-fn reach_of(source: &Source, epoch: u64, own_host: Option<&str>) -> SourceReach {
-    let location = source.store.folder().display();
+fn reach_of(source: &Source, epoch: u64, own_host: Option<&str>) -> SourceCoverage {
+    let location = source.store.dir().display();
     let own_host = own_host.filter(|_| source.store.is_local());
     let catalog = Catalog::new(vec![source.clone()]);
     let routes = catalog.routes();
     let newest = routes.iter().find(|route| route.state.epoch == epoch);
     let states = catalog.recorded_states().filter(|state| state.epoch == epoch);
-    SourceReach {
+    SourceCoverage {
         source: own_host.map_or_else(|| location.to_string(), |host| format!("{host}:{location}")),
         backup: newest.map(|route| route.manifest.id.revision),
-        reach: newest.map(|route| route.state.revision),
+        restorable_to: newest.map(|route| route.state.revision),
         highest: states.map(|state| state.revision).max(),
     }
 }

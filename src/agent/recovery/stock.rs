@@ -13,7 +13,7 @@ pub(crate) const NEEDS_CONSENT: &str = "stock etcd cannot bound the possible dat
 /// Whether a voter's agent reports that it runs stock etcd.
 pub(crate) fn has_stock_voter(preview: &Preview) -> bool {
     let mut words = preview.words.values();
-    words.any(|word| matches!(word, VoterReport::Attested(word) if word.is_stock()))
+    words.any(|report| matches!(report, VoterReport::Attested(report) if report.is_stock()))
 }
 
 /// A refusal that names the agents that are too old to fence stock etcd (R3), if any voter runs it.
@@ -23,18 +23,18 @@ pub(crate) fn old_agents(
     spec: &ClusterSpec,
     preview: &Preview,
 ) -> Option<String> {
-    let question = &preview.question;
+    let request = &preview.request;
     let mut group = group.clone();
-    for asked in question.confirmed.iter().filter_map(|member| question.voters.get(member)) {
-        group.agents.retain(|_, agent| agent.host != asked.host);
+    for location in request.confirmed.iter().filter_map(|member| request.voters.get(member)) {
+        group.agents.retain(|_, agent| agent.host != location.host);
     }
     // An older agent reports a stock member as one without a record.
-    let looks_stock = question.voters.iter().any(|(member, asked)| {
+    let looks_stock = request.voters.iter().any(|(member, location)| {
         let is_old =
-            group.of_host(&asked.host).is_some_and(|it| it.1.entry_version < STOCK_VERSION);
+            group.of_host(&location.host).is_some_and(|it| it.1.entry_version < STOCK_VERSION);
         let has_no_record = matches!(preview.words.get(member),
-            Some(VoterReport::Attested(word)) if word.record == RecordState::Absent);
-        let is_ours = spec.node(&asked.node).is_some_and(|node| node.binary == Binary::InTree);
+            Some(VoterReport::Attested(report)) if report.record == RecordState::Absent);
+        let is_ours = spec.node(&location.node).is_some_and(|node| node.binary == Binary::InTree);
         is_old && has_no_record && !is_ours
     });
     let old = group.lacking(STOCK_VERSION);

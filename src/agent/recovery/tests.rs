@@ -6,8 +6,11 @@ use std::time::Duration;
 use base::{Epoch, MemberId};
 use control::{
     Replacement,
-    recovery::{Asked, Chosen, Image, Phase, Recovery, RecoveryRequest, SnapshotFile, Told},
-    salvage::{Dated, Salvage, SourceReach},
+    recovery::{
+        Image, Phase, Recovery, RecoveryRequest, SeedChoice, SnapshotFile, TimelineEvent,
+        VoterLocation,
+    },
+    salvage::{Dated, Salvage, SourceCoverage},
 };
 use lineage::{Access, Attempt, Choice, EntryId, Identity, Loss, Objection};
 use plan::{DataDir, Fact, Storage};
@@ -15,85 +18,85 @@ use spec::{RecoveryMode, RecoverySpec};
 use uuid::Uuid;
 
 use crate::{
-    fixture::Scene,
+    fixture::PlanFixture,
     quorum_loss::{PolicyRefusal, grounds, may_begin, may_replace, misses_nothing},
-    recovery::{follow::is_healthy_voter, outcome, outlook::Outlook, preview, render},
+    recovery::{backup_evidence::Outlook, follow::is_healthy_voter, outcome, preview, render},
 };
 
 fn names(count: usize) -> Vec<String> {
     (1..=count).map(|number| format!("n{number}")).collect()
 }
 
-fn without_quorum(count: usize) -> Scene {
-    let mut scene = Scene::healthy(count);
-    scene.observation.members = Fact::Unknown("no member answers".to_owned());
-    scene
+fn without_quorum(count: usize) -> PlanFixture {
+    let mut fixture = PlanFixture::healthy(count);
+    fixture.observation.members = Fact::Unknown("no member answers".to_owned());
+    fixture
 }
 
-fn lose(scene: &mut Scene, node: &str, dir: DataDir) {
-    scene.down(node, "it was killed");
-    let node = scene.observation.nodes.iter_mut().find(|it| it.name == node).unwrap();
+fn lose(fixture: &mut PlanFixture, node: &str, dir: DataDir) {
+    fixture.down(node, "it was killed");
+    let node = fixture.observation.nodes.iter_mut().find(|it| it.name == node).unwrap();
     node.data_dir = Fact::Known(dir);
 }
 
-fn silence(scene: &mut Scene, node: &str) {
-    let node = scene.observation.nodes.iter_mut().find(|it| it.name == node).unwrap();
+fn silence(fixture: &mut PlanFixture, node: &str) {
+    let node = fixture.observation.nodes.iter_mut().find(|it| it.name == node).unwrap();
     node.process = Fact::Unknown("its agent does not answer".to_owned());
     node.data_dir = Fact::Unknown("its agent does not answer".to_owned());
 }
 
 #[test]
 fn recovery_is_suspected_only_when_the_intact_logs_are_no_quorum() {
-    let mut scene = without_quorum(3);
-    scene.down("n1", "it was killed");
-    scene.down("n2", "it was killed");
-    assert_eq!(grounds(&names(3), &scene.observation), None, "they can be started again");
-    lose(&mut scene, "n1", DataDir::Emptied);
-    assert_eq!(grounds(&names(3), &scene.observation), None, "two logs are a quorum");
-    lose(&mut scene, "n2", DataDir::Damaged);
-    let found = grounds(&names(3), &scene.observation).unwrap();
+    let mut fixture = without_quorum(3);
+    fixture.down("n1", "it was killed");
+    fixture.down("n2", "it was killed");
+    assert_eq!(grounds(&names(3), &fixture.observation), None, "they can be started again");
+    lose(&mut fixture, "n1", DataDir::Emptied);
+    assert_eq!(grounds(&names(3), &fixture.observation), None, "two logs are a quorum");
+    lose(&mut fixture, "n2", DataDir::Damaged);
+    let found = grounds(&names(3), &fixture.observation).unwrap();
     assert_eq!(found.lost, ["n1", "n2"]);
     assert!(found.to_string().contains("2 of 3 voters"), "{found}");
-    scene.observation.members = Fact::Known(Vec::new());
-    assert_eq!(grounds(&names(3), &scene.observation), None, "a quorum answers");
+    fixture.observation.members = Fact::Known(Vec::new());
+    assert_eq!(grounds(&names(3), &fixture.observation), None, "a quorum answers");
 }
 
 /// R1, R8: an unreachable host may be running.
 #[test]
 fn unreachable_voters_are_not_lost_and_most_agents_must_be_reachable() {
-    let mut scene = without_quorum(3);
-    silence(&mut scene, "n1");
-    silence(&mut scene, "n2");
-    assert_eq!(grounds(&names(3), &scene.observation), None);
-    lose(&mut scene, "n3", DataDir::Emptied);
-    assert_eq!(grounds(&names(3), &scene.observation), None);
-    let mut scene = without_quorum(5);
+    let mut fixture = without_quorum(3);
+    silence(&mut fixture, "n1");
+    silence(&mut fixture, "n2");
+    assert_eq!(grounds(&names(3), &fixture.observation), None);
+    lose(&mut fixture, "n3", DataDir::Emptied);
+    assert_eq!(grounds(&names(3), &fixture.observation), None);
+    let mut fixture = without_quorum(5);
     for node in ["n1", "n2", "n3"] {
-        lose(&mut scene, node, DataDir::Emptied);
+        lose(&mut fixture, node, DataDir::Emptied);
     }
-    silence(&mut scene, "n4");
-    let found = grounds(&names(5), &scene.observation).unwrap();
-    assert_eq!((found.silent, found.depends_on_silent), (vec!["n4".to_owned()], false));
+    silence(&mut fixture, "n4");
+    let found = grounds(&names(5), &fixture.observation).unwrap();
+    assert_eq!((found.unreachable, found.depends_on_unreachable), (vec!["n4".to_owned()], false));
 }
 
 #[test]
 fn a_lost_disk_and_an_unreachable_host_leave_the_quorum_to_that_host() {
-    let mut scene = without_quorum(3);
-    silence(&mut scene, "n1");
-    assert_eq!(grounds(&names(3), &scene.observation), None, "two logs are a quorum");
-    lose(&mut scene, "n3", DataDir::Emptied);
-    let found = grounds(&names(3), &scene.observation).unwrap();
-    assert!(found.depends_on_silent, "R1: {found}");
+    let mut fixture = without_quorum(3);
+    silence(&mut fixture, "n1");
+    assert_eq!(grounds(&names(3), &fixture.observation), None, "two logs are a quorum");
+    lose(&mut fixture, "n3", DataDir::Emptied);
+    let found = grounds(&names(3), &fixture.observation).unwrap();
+    assert!(found.depends_on_unreachable, "R1: {found}");
     assert!(found.to_string().contains("without the hosts of n1"), "{found}");
 }
 
 #[test]
 fn a_running_member_is_never_counted_as_lost() {
-    let mut scene = without_quorum(3);
-    for node in &mut scene.observation.nodes {
+    let mut fixture = without_quorum(3);
+    for node in &mut fixture.observation.nodes {
         node.data_dir = Fact::Known(DataDir::Emptied);
     }
-    assert_eq!(grounds(&names(3), &scene.observation), None);
+    assert_eq!(grounds(&names(3), &fixture.observation), None);
 }
 
 fn spec(mode: RecoveryMode) -> RecoverySpec {
@@ -129,15 +132,15 @@ fn automatic_replacements_have_a_daily_limit_r16() {
     assert_eq!(may_replace(&spec, &past, "n1", 2 * day + 1), Ok(()));
 }
 
-fn past(id: u64, phase: Phase, ended_ms: u64, by_hand: bool) -> Recovery {
+fn past(id: u64, phase: Phase, ended_ms: u64, manual: bool) -> Recovery {
     Recovery {
         id,
         attempt: Attempt { epoch: Epoch::new(id), by: Uuid::nil() },
-        question: RecoveryRequest {
+        request: RecoveryRequest {
             cluster: Uuid::nil(),
             replaces: Epoch::new(1),
             why: String::new(),
-            by_hand,
+            manual,
             loss_max: None,
             voters: [].into(),
             confirmed: [].into(),
@@ -146,7 +149,7 @@ fn past(id: u64, phase: Phase, ended_ms: u64, by_hand: bool) -> Recovery {
             etcd_version: None,
             snapshot: None,
         },
-        begun_ms: ended_ms,
+        started_ms: ended_ms,
         phase,
         words: [].into(),
         chosen: None,
@@ -155,7 +158,7 @@ fn past(id: u64, phase: Phase, ended_ms: u64, by_hand: bool) -> Recovery {
         salvage: None,
         image: None,
         built: [].into(),
-        timeline: vec![Told { at_ms: ended_ms, text: "why".into() }],
+        timeline: vec![TimelineEvent { at_ms: ended_ms, text: "why".into() }],
         ended_ms: Some(ended_ms),
     }
 }
@@ -178,8 +181,8 @@ fn automatic_recovery_obeys_the_mode_and_the_rate_limits() {
     let both = [closed(1, HOUR), closed(2, 3 * HOUR)];
     assert_eq!(may_begin(&auto, &both, 5 * HOUR), Err(PolicyRefusal::DailyRecoveries(2)));
     assert_eq!(may_begin(&auto, &both, 26 * HOUR), Ok(()), "another day");
-    let by_hand = past(1, Phase::Closed, HOUR, true);
-    assert_eq!(may_begin(&auto, &[by_hand], HOUR + 1), Ok(()), "a person's count for nothing");
+    let manual = past(1, Phase::Closed, HOUR, true);
+    assert_eq!(may_begin(&auto, &[manual], HOUR + 1), Ok(()), "a person's count for nothing");
 }
 
 #[test]
@@ -200,7 +203,7 @@ fn an_objection_stops_an_automatic_recovery_until_the_cool_down_is_over() {
     let auto = spec(RecoveryMode::Auto);
     let objections = vec![Objection::Gap { after: 5, highest: 9 }];
     let mut stopped = past(1, Phase::Aborted, HOUR, false);
-    stopped.question.loss_max = Some(10_000);
+    stopped.request.loss_max = Some(10_000);
     stopped.salvage = Some(Salvage { objections, ..Salvage::default() });
     let past = [stopped];
     let why = may_begin(&auto, &past, 2 * HOUR - 1).unwrap_err().to_string();
@@ -209,8 +212,8 @@ fn an_objection_stops_an_automatic_recovery_until_the_cool_down_is_over() {
 }
 
 /// A recovery from a log that ends at revision 50, with a bound of 100 entries.
-fn bounded(by_hand: bool, loss_max: Option<u64>) -> Recovery {
-    let mut recovery = past(1, Phase::Closed, HOUR, by_hand);
+fn bounded(manual: bool, loss_max: Option<u64>) -> Recovery {
+    let mut recovery = past(1, Phase::Closed, HOUR, manual);
     let lineage = Identity {
         cluster: Uuid::nil(),
         epoch: Epoch::new(2),
@@ -220,8 +223,8 @@ fn bounded(by_hand: bool, loss_max: Option<u64>) -> Recovery {
     let image_end = EntryId { term: 2.into(), index: 60.into() };
     let choice = Choice { lineage, seed: MemberId::new(1), image_end };
     let loss = Loss::AtMost { entries: 100, kept: image_end.index };
-    recovery.chosen = Some(Chosen { choice, loss, is_adopted: false });
-    recovery.question.loss_max = loss_max;
+    recovery.chosen = Some(SeedChoice { choice, loss, is_adopted: false });
+    recovery.request.loss_max = loss_max;
     recovery
 }
 
@@ -231,8 +234,7 @@ fn salvaged(revision: i64, objections: Vec<Objection>) -> Salvage {
 
 #[test]
 fn recovered_revisions_count_against_the_bound_and_weaker_access_needs_consent_to_any_loss() {
-    let refuses =
-        |by_hand, loss_max, salvage| bounded(by_hand, loss_max).refusal(&salvage).is_some();
+    let refuses = |manual, loss_max, salvage| bounded(manual, loss_max).refusal(&salvage).is_some();
     assert!(refuses(false, Some(70), salvaged(79, vec![])));
     assert!(!refuses(false, Some(70), salvaged(80, vec![])));
     let gap = || salvaged(50, vec![Objection::Gap { after: 50, highest: 90 }]);
@@ -243,8 +245,8 @@ fn recovered_revisions_count_against_the_bound_and_weaker_access_needs_consent_t
     let access = || salvaged(50, vec![Objection::AccessControl { recovered, observed }]);
     assert!(refuses(true, Some(100), access()) && !refuses(true, None, access()));
     let any_amount = bounded(true, Some(control::recovery::ANY_AMOUNT));
-    assert!(any_amount.question.excess(Loss::Unknown).is_none());
-    assert!(bounded(true, Some(100)).question.excess(Loss::Unknown).is_some());
+    assert!(any_amount.request.excess(Loss::Unknown).is_none());
+    assert!(bounded(true, Some(100)).request.excess(Loss::Unknown).is_some());
     assert!(any_amount.refusal(&access()).is_some() && any_amount.refusal(&unusable()).is_some());
 }
 
@@ -252,7 +254,7 @@ fn recovered_revisions_count_against_the_bound_and_weaker_access_needs_consent_t
 fn the_outcome_separates_recovered_known_lost_and_possibly_lost() {
     let mut recovery = bounded(true, None);
     recovery.image = Some(image_at(70));
-    let sources = vec![SourceReach { highest: Some(90), ..SourceReach::default() }];
+    let sources = vec![SourceCoverage { highest: Some(90), ..SourceCoverage::default() }];
     let dated = Some(Dated { revision: 70, at_ms: HOUR });
     recovery.salvage = Some(Salvage { sources, dated, ..salvaged(70, vec![]) });
     assert_eq!(
@@ -292,7 +294,7 @@ fn a_report_states_the_loss_once() {
 fn the_report_of_a_restore_names_the_revision_and_not_the_temporary_file() {
     let mut recovery = bounded(true, None);
     let (host, path) = ("h1".to_owned(), "/scratch/upload.db".to_owned());
-    recovery.question.snapshot = Some(SnapshotFile { host, path, restores: true });
+    recovery.request.snapshot = Some(SnapshotFile { host, path, restores: true });
     recovery.chosen.as_mut().unwrap().choice.image_end = EntryId::default();
     recovery.image = Some(image_at(70));
     let report = render::report(&recovery);
@@ -303,7 +305,7 @@ fn the_report_of_a_restore_names_the_revision_and_not_the_temporary_file() {
 #[test]
 fn the_plan_reports_which_recorded_revisions_would_be_lost() {
     let remarks = |revision| {
-        let sources = vec![SourceReach { highest: Some(90), ..SourceReach::default() }];
+        let sources = vec![SourceCoverage { highest: Some(90), ..SourceCoverage::default() }];
         let outlook = Outlook { sources, expected_revision: Some(revision), ..Outlook::default() };
         outlook.remarks().collect::<String>()
     };
@@ -315,26 +317,26 @@ fn the_plan_reports_which_recorded_revisions_would_be_lost() {
 #[test]
 fn the_preview_names_full_disks_and_data_that_cannot_be_archived() {
     const BYTES: u64 = 50 << 20;
-    let mut scene = without_quorum(5);
-    let asked = |host: &str, number: u64| {
+    let mut fixture = without_quorum(5);
+    let location = |host: &str, number: u64| {
         let (node, host) = (format!("n{number}"), host.to_owned());
-        (MemberId::new(number), Asked { node, host, peer_urls: vec![] })
+        (MemberId::new(number), VoterLocation { node, host, peer_urls: vec![] })
     };
     let voters = [("a", 1), ("b", 2), ("c", 3), ("d", 4), ("d", 5)];
-    let voters = voters.map(|(host, number)| asked(host, number)).into();
-    let question = RecoveryRequest { voters, ..past(1, Phase::Closed, 0, true).question };
+    let voters = voters.map(|(host, number)| location(host, number)).into();
+    let request = RecoveryRequest { voters, ..past(1, Phase::Closed, 0, true).request };
     let needed = host::rebuild_bytes(BYTES);
-    let storage = |free_bytes, hindrance: Option<&str>| {
-        let hindrance = hindrance.map(str::to_owned);
-        Some(Storage { hindrance, free_bytes: Some(free_bytes), ..Storage::default() })
+    let storage = |free_bytes, blocker: Option<&str>| {
+        let blocker = blocker.map(str::to_owned);
+        Some(Storage { blocker, free_bytes: Some(free_bytes), ..Storage::default() })
     };
-    scene.observation.nodes[0].storage = storage(needed, None);
-    scene.observation.nodes[1].storage = storage(needed - 1, None);
-    scene.observation.nodes[2].storage = storage(needed, Some("it is a swap file"));
+    fixture.observation.nodes[0].storage = storage(needed, None);
+    fixture.observation.nodes[1].storage = storage(needed - 1, None);
+    fixture.observation.nodes[2].storage = storage(needed, Some("it is a swap file"));
     // Two members of one host are built at once.
-    scene.observation.nodes[3].storage = storage(needed, None);
-    scene.observation.nodes[4].storage = storage(2 * needed, None);
-    let found = preview::obstacles(&question, BYTES, &scene.observation);
+    fixture.observation.nodes[3].storage = storage(needed, None);
+    fixture.observation.nodes[4].storage = storage(2 * needed, None);
+    let found = preview::obstacles(&request, BYTES, &fixture.observation);
     assert_eq!(found.keys().map(|member| member.get()).collect::<Vec<_>>(), [2, 3, 4], "{found:?}");
     assert!(found[&MemberId::new(2)].contains("MiB free"), "{found:?}");
     assert!(found[&MemberId::new(3)].contains("it is a swap file"), "{found:?}");
@@ -342,8 +344,8 @@ fn the_preview_names_full_disks_and_data_that_cannot_be_archived() {
 
 #[test]
 fn a_recovery_is_not_complete_while_a_node_is_a_learner() {
-    let mut scene = Scene::healthy(3);
-    assert!(is_healthy_voter(scene.see("n3")));
-    scene.status("n3").role = plan::Role::Learner;
-    assert!(scene.see("n3").is_healthy() && !is_healthy_voter(scene.see("n3")));
+    let mut fixture = PlanFixture::healthy(3);
+    assert!(is_healthy_voter(fixture.see("n3")));
+    fixture.status("n3").role = plan::Role::Learner;
+    assert!(fixture.see("n3").is_healthy() && !is_healthy_voter(fixture.see("n3")));
 }

@@ -10,7 +10,7 @@ use spec::ClusterSpec;
 
 use crate::{
     backups::notes,
-    cluster::Cluster,
+    cluster::AgentContext,
     recovery::{sources::Sources, view::View},
 };
 
@@ -21,7 +21,7 @@ pub(super) fn warning(spec: &ClusterSpec, observation: &Observation) -> Option<S
 }
 
 /// Whether the recovery would use a snapshot file on this host that has v2 keys. An unreadable file is reported by the recovery.
-pub(super) async fn are_in(cluster: &Cluster, view: &View, file: &Path) -> bool {
+pub(super) async fn are_in(cluster: &AgentContext, view: &View, file: &Path) -> bool {
     if view.snapshot.is_none() {
         return false;
     }
@@ -32,7 +32,7 @@ pub(super) async fn are_in(cluster: &Cluster, view: &View, file: &Path) -> bool 
 
 /// Why a snapshot with v2 keys cannot be restored into this cluster, if it cannot.
 pub(super) async fn refusal(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     spec: &ClusterSpec,
     observation: &Observation,
 ) -> Option<String> {

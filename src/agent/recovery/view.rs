@@ -13,7 +13,7 @@ use plan::{DataDir, NodeObservation, Observation};
 use serde::{Deserialize, Serialize};
 
 use crate::recovery::{
-    outlook::Outlook,
+    backup_evidence::Outlook,
     preview::{self, Preview},
     records,
 };
@@ -180,11 +180,11 @@ pub(crate) struct ConfigurationView {
 
 impl View {
     /// Builds the plan from a preview and a current observation.
-    pub(crate) fn of_look(preview: &Preview, observation: &Observation) -> Self {
-        let Preview { question, attempt, words, running, .. } = preview;
-        let mut view = Self::new(question, &evidence(question, *attempt, words.clone()), running);
+    pub(crate) fn of_preview(preview: &Preview, observation: &Observation) -> Self {
+        let Preview { request, attempt, words, running, .. } = preview;
+        let mut view = Self::new(request, &evidence(request, *attempt, words.clone()), running);
         view.mark_missing_logs(observation);
-        if observation.members.known().is_some() && !question.restores() {
+        if observation.members.known().is_some() && !request.restores() {
             view.verdict = Conclusion::Serves; // R1
             (view.seed, view.seed_end, view.loss, view.assumption) = (None, None, None, None);
             view.missing.clear();
@@ -196,10 +196,10 @@ impl View {
                 "The data of {node} may be intact: {cause}. If you can, correct that first."
             ));
         }
-        for (member, why) in preview::obstacles(question, preview.store_bytes, observation) {
-            let text = format!("{}: {why}", name(question, member));
+        for (member, why) in preview::obstacles(request, preview.store_bytes, observation) {
+            let text = format!("{}: {why}", name(request, member));
             // A restore is not urgent, so it waits until every host can take part.
-            if question.restores() || view.seed == Some(name(question, member)) {
+            if request.restores() || view.seed == Some(name(request, member)) {
                 view.verdict = Conclusion::Wait;
                 view.missing.push(text);
             } else {
@@ -231,7 +231,7 @@ impl View {
 
     /// Builds the view from the evidence that a recovery has recorded.
     pub(crate) fn of(recovery: &Recovery) -> Self {
-        let view = Self::new(&recovery.question, &recovery.evidence(), &[]);
+        let view = Self::new(&recovery.request, &recovery.evidence(), &[]);
         Self { outlook: Outlook::of(recovery), ..view }
     }
 
@@ -264,8 +264,8 @@ impl View {
         self.unblocked_by.clear();
     }
 
-    fn new(question: &RecoveryRequest, evidence: &Evidence, running: &[MemberId]) -> Self {
-        let name = |member: MemberId| name(question, member);
+    fn new(request: &RecoveryRequest, evidence: &Evidence, running: &[MemberId]) -> Self {
+        let name = |member: MemberId| name(request, member);
         let candidates = Candidates::of(evidence);
         let agents: BTreeSet<MemberId> = evidence.witnesses().map(|(member, _)| member).collect();
         let names = |voters: &BTreeSet<MemberId>| {
@@ -283,10 +283,10 @@ impl View {
             schema: SCHEMA,
             cluster: evidence.cluster.to_string(),
             replaces: evidence.replaces.get(),
-            voters: question
+            voters: request
                 .voters
                 .keys()
-                .map(|it| voter(question, evidence, *it, running))
+                .map(|it| voter(request, evidence, *it, running))
                 .collect(),
             configurations: candidates.iter().map(configuration).collect(),
             verdict: Conclusion::Restart,
@@ -297,22 +297,22 @@ impl View {
             missing: Vec::new(),
             left_out: Vec::new(),
             unblocked_by: Vec::new(),
-            confirmation: records::confirmation(question, evidence.attempt, &evidence.words),
-            assumption: records::assumption(question, &evidence.words),
+            confirmation: records::confirmation(request, evidence.attempt, &evidence.words),
+            assumption: records::assumption(request, &evidence.words),
             outlook: Outlook::default(),
         };
         view.voters.sort_by(|one, other| one.node.cmp(&other.node));
-        view.conclude(question, evidence);
+        view.conclude(request, evidence);
         view
     }
 
     /// Sets the verdict and the fields that depend on it.
-    fn conclude(&mut self, question: &RecoveryRequest, evidence: &Evidence) {
-        let name = |member: MemberId| name(question, member);
-        if let Some((snapshot, _)) = question.begins_with_snapshot(evidence) {
+    fn conclude(&mut self, request: &RecoveryRequest, evidence: &Evidence) {
+        let name = |member: MemberId| name(request, member);
+        if let Some((snapshot, _)) = request.begins_with_snapshot(evidence) {
             self.verdict = Conclusion::Choose;
             self.snapshot = Some(snapshot.to_string());
-            self.loss = (!question.restores()).then(|| Loss::Unknown.into());
+            self.loss = (!request.restores()).then(|| Loss::Unknown.into());
             return;
         }
         match decide(evidence) {
@@ -325,7 +325,7 @@ impl View {
             }
             Verdict::Adopt { choice, loss } => {
                 self.verdict = Conclusion::Adopt;
-                if lacks_source(question, evidence, &choice) {
+                if lacks_source(request, evidence, &choice) {
                     self.outlook.warnings.push(format!("{SOURCE_GONE}."));
                 }
                 self.seed = Some(name(choice.seed));
@@ -334,12 +334,11 @@ impl View {
             }
             Verdict::Wait { missing } => {
                 self.verdict = Conclusion::Wait;
-                self.missing =
-                    missing.iter().map(|one| named(question, &one.to_string())).collect();
-                self.unblocked_by = steps(question, evidence);
+                self.missing = missing.iter().map(|one| named(request, &one.to_string())).collect();
+                self.unblocked_by = steps(request, evidence);
                 self.unblocked_by.extend(self.confirmation.clone());
                 let open = evidence.unknown();
-                if question.snapshot.is_some() && !open.is_empty() {
+                if request.snapshot.is_some() && !open.is_empty() {
                     let open = open.into_iter().map(name).collect::<Vec<_>>().join(", ");
                     self.missing.push(format!(
                         "the log of {open} may be intact, so a backup cannot be used yet; if its \
@@ -376,20 +375,20 @@ pub(crate) fn save_last_copy(node: &str) -> String {
     )
 }
 
-pub(super) fn name(question: &RecoveryRequest, member: MemberId) -> String {
-    let asked = question.voters.get(&member);
-    asked.map_or_else(|| format!("member {member}"), |asked| asked.node.clone())
+pub(super) fn name(request: &RecoveryRequest, member: MemberId) -> String {
+    let location = request.voters.get(&member);
+    location.map_or_else(|| format!("member {member}"), |location| location.node.clone())
 }
 
 /// Replaces the member IDs in `text` with node names.
-fn named(question: &RecoveryRequest, text: &str) -> String {
-    question.voters.iter().fold(text.to_owned(), |text, (member, asked)| {
-        text.replace(&member.to_string(), &asked.node)
+fn named(request: &RecoveryRequest, text: &str) -> String {
+    request.voters.iter().fold(text.to_owned(), |text, (member, location)| {
+        text.replace(&member.to_string(), &location.node)
     })
 }
 
 fn voter(
-    question: &RecoveryRequest,
+    request: &RecoveryRequest,
     evidence: &Evidence,
     member: MemberId,
     running: &[MemberId],
@@ -398,14 +397,14 @@ fn voter(
     let text = class.to_string();
     // The text repeats the class before the reason.
     let reason = text.split_once(": ").map_or("", |(_, reason)| reason);
-    let asked = question.voters.get(&member);
+    let location = request.voters.get(&member);
     let reserved = match evidence.words.get(&member) {
-        Some(VoterReport::Attested(word)) => word.reservation.map(|it| it.index.get()),
+        Some(VoterReport::Attested(report)) => report.reservation.map(|it| it.index.get()),
         _ => None,
     };
     VoterView {
-        node: name(question, member),
-        host: asked.map(|asked| asked.host.clone()).unwrap_or_default(),
+        node: name(request, member),
+        host: location.map(|location| location.host.clone()).unwrap_or_default(),
         member: member.to_string(),
         class: VoterClass::of(&class),
         reason: reason.to_owned(),
@@ -414,26 +413,28 @@ fn voter(
     }
 }
 
-fn steps(question: &RecoveryRequest, evidence: &Evidence) -> Vec<String> {
-    let place = |member: MemberId| {
-        let asked = question.voters.get(&member);
-        let host = asked.map(|asked| asked.host.clone()).filter(|host| !host.is_empty());
-        host.unwrap_or_else(|| name(question, member))
+fn steps(request: &RecoveryRequest, evidence: &Evidence) -> Vec<String> {
+    let location = |member: MemberId| {
+        let voter_location = request.voters.get(&member);
+        let host = voter_location
+            .map(|voter_location| voter_location.host.clone())
+            .filter(|host| !host.is_empty());
+        host.unwrap_or_else(|| name(request, member))
     };
     let step = |step: &Step| match step {
         Step::Answer(member) => {
             format!(
                 "start the agent on {}, if the log of {} is intact",
-                place(*member),
-                name(question, *member)
+                location(*member),
+                name(request, *member)
             )
         }
-        Step::AnswerLost(member) => format!("start the agent on {}", place(*member)),
+        Step::AnswerLost(member) => format!("start the agent on {}", location(*member)),
         Step::Confirm(member) => {
             format!(
                 "if {} is permanently lost, power it off and pass `--confirm-lost {}`",
-                place(*member),
-                place(*member)
+                location(*member),
+                location(*member)
             )
         }
     };

@@ -16,7 +16,7 @@ use uuid::Uuid;
 use wire::agentpb::AdoptRequest;
 
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     group_membership::form_group::{self, FormError},
     hosts::{self, Draft},
     requests::{adopt::identity::IdentityError, pause::commit_soon},
@@ -74,7 +74,7 @@ pub(crate) enum AdoptError {
 /// Records the cluster as managed, provided that the spec lists exactly its members. Records
 /// nothing in a dry run, or if the cluster is already adopted.
 pub(crate) async fn record(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     loaded: &Loaded,
     request: &AdoptRequest,
 ) -> Result<(), AdoptError> {
@@ -117,7 +117,7 @@ pub(crate) async fn record(
         lineage = lineage.with_identity(identity);
     }
     check_start(spec, &observation, &state, &lineage)?;
-    if request.looks_only {
+    if request.dry_run {
         return Ok(());
     }
     commit_soon(cluster, Entry::Adopted { lineage }).await?;
@@ -142,12 +142,12 @@ fn check_start(
 
 /// Stops managing the cluster. Its processes keep running, and each host restores what started them
 /// at boot.
-pub(crate) async fn release(cluster: &Cluster) -> Result<(), AdoptError> {
+pub(crate) async fn release(cluster: &AgentContext) -> Result<(), AdoptError> {
     let state = cluster.control.state();
     let last = state.destroyed.as_ref().filter(|last| last.is_released && state.lineage.is_none());
     let entry = if let Some(last) = last {
         // A repeated release makes each host retry what it could not restore.
-        Entry::happened(format!("restoring the previous startup configuration of {}", last.cluster))
+        Entry::event(format!("restoring the previous startup configuration of {}", last.cluster))
     } else {
         let spec = cluster.spec().map_err(AdoptError::Spec)?.ok_or(AdoptError::NothingToRelease)?;
         Entry::Released { cluster: spec.name.clone() }
@@ -185,16 +185,16 @@ impl Held {
 }
 
 fn held(spec: &ClusterSpec, observation: &Observation) -> Result<Held, AdoptError> {
-    let (mut nodes, mut clusters, mut trouble) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
+    let (mut nodes, mut clusters, mut warnings) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
     for node in &spec.nodes {
-        match observation.node(&node.name).map(|seen| &seen.data_dir) {
+        match observation.node(&node.name).map(|observed| &observed.data_dir) {
             Some(Fact::Known(DataDir::Formed { cluster, member })) => {
                 clusters.insert(*cluster);
                 nodes.insert(node.name.clone(), *member);
             }
-            Some(Fact::Unknown(reason)) => trouble.push(format!("{}: {reason}", node.name)),
+            Some(Fact::Unknown(reason)) => warnings.push(format!("{}: {reason}", node.name)),
             _ => {
-                trouble.push(format!(
+                warnings.push(format!(
                     "{}: {} contains no etcd member",
                     node.name,
                     node.data_dir.display()
@@ -203,11 +203,11 @@ fn held(spec: &ClusterSpec, observation: &Observation) -> Result<Held, AdoptErro
         }
     }
     if nodes.values().collect::<BTreeSet<_>>().len() < nodes.len() {
-        trouble.push("two data directories hold the same member: one is a copy".to_owned());
+        warnings.push("two data directories hold the same member: one is a copy".to_owned());
     }
     let ids: Vec<String> = clusters.iter().map(ToString::to_string).collect();
     match (clusters.first(), clusters.len()) {
-        _ if !trouble.is_empty() => Err(AdoptError::DataDirs(trouble)),
+        _ if !warnings.is_empty() => Err(AdoptError::DataDirs(warnings)),
         (Some(id), 1) => Ok(Held { id: *id, nodes }),
         _ => Err(AdoptError::MixedClusters(ids)),
     }
@@ -215,7 +215,7 @@ fn held(spec: &ClusterSpec, observation: &Observation) -> Result<Held, AdoptErro
 
 /// Fetches the member list from a member on this host.
 async fn members(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     spec: &ClusterSpec,
     id: ClusterId,
 ) -> Result<Vec<Member>, AdoptError> {
@@ -223,12 +223,12 @@ async fn members(
     let disk = &*cluster.host.settings.disk;
     let host = &cluster.host;
     let trusted = trusted.map(PathBuf::from);
-    let (found, trouble) =
+    let (found, warnings) =
         host::find_members(disk, Some(host), trusted.clone(), host::Scope::Cluster(id.get())).await;
     let member = found.into_iter().find(|member| member.ids.0 == id.get());
     let Some(member) = member else {
         let host = host.name().unwrap_or("this host").to_owned();
-        return Err(AdoptError::NoLocalMember { host, problems: trouble });
+        return Err(AdoptError::NoLocalMember { host, problems: warnings });
     };
     if member.needs_login {
         host::check_login(host, &member.node, trusted.as_ref(), spec.auth.as_ref()).await?;
@@ -250,8 +250,8 @@ fn compare(held: &Held, members: &[Member]) -> Result<(), AdoptError> {
             "the data directory of {name} belongs to member {id}, which the cluster does not list"
         )
     });
-    let trouble: Vec<String> = unnamed.chain(gone).collect();
-    if trouble.is_empty() { Ok(()) } else { Err(AdoptError::MembersDiffer(trouble)) }
+    let warnings: Vec<String> = unnamed.chain(gone).collect();
+    if warnings.is_empty() { Ok(()) } else { Err(AdoptError::MembersDiffer(warnings)) }
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use wire::agentpb::{
 };
 
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     progress::{Origin, ProgressStream, outcome_of, superseded_by},
     requests::{Call, RequestRouter},
 };
@@ -45,7 +45,7 @@ enum Passed {
     /// The final line was relayed.
     Ended,
     /// The agent is no longer the leader and has committed nothing. Holds its final line.
-    Astray(Progress),
+    Redirect(Progress),
     /// The leader or the client disconnected. Holds the goal's number, or 0 if none was reported.
     Lost(u64),
 }
@@ -66,7 +66,7 @@ pub(crate) async fn relay(
             passed = pass_lines(&router.cluster, lines, &listener, from) => passed,
             () = listener.closed(), if is_recovery => return,
         };
-        let astray = match passed {
+        let redirect = match passed {
             Passed::Ended => return,
             Passed::Lost(_) if is_recovery => {
                 let last = line(Kind::End, LOST_RECOVERY.to_owned());
@@ -77,11 +77,11 @@ pub(crate) async fn relay(
             Passed::Lost(0) if from == Origin::Operator && call.is_repeatable() => {
                 line(Kind::End, LOST_BEFORE.to_owned())
             }
-            Passed::Astray(last) => last,
+            Passed::Redirect(last) => last,
             Passed::Lost(goal) => break goal,
         };
         if listener.is_closed() || Instant::now() >= deadline {
-            let last = Progress { outcome: Outcome::Failed.into(), ..astray };
+            let last = Progress { outcome: Outcome::Failed.into(), ..redirect };
             return drop(listener.send(last).await);
         }
         tokio::time::sleep(AGAIN_PAUSE).await;
@@ -105,7 +105,7 @@ pub(crate) async fn relay(
 
 /// Relays lines until the stream ends or the client disconnects.
 async fn pass_lines(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     mut lines: ProgressStream,
     listener: &mpsc::Sender<Progress>,
     from: Origin,
@@ -132,8 +132,8 @@ async fn pass_lines(
         goal = goal.max(progress.goal);
         sender = leader(&cluster.control.state());
         let is_end = progress.kind() == Kind::End;
-        if is_end && progress.astray && from == Origin::Operator {
-            return Passed::Astray(progress);
+        if is_end && progress.redirect && from == Origin::Operator {
+            return Passed::Redirect(progress);
         }
         is_heard = listener.send(progress).await.is_ok();
         if is_end {
@@ -145,7 +145,7 @@ async fn pass_lines(
 
 /// Reports an interrupt to the current leader, repeatedly, until the goal ends.
 async fn interrupt(router: &RequestRouter, goal: u64, deadline: Instant) {
-    let mut told = String::new();
+    let mut reported = String::new();
     while Instant::now() < deadline {
         let state = router.cluster.control.state();
         let is_over = state.goal.is_none() && state.goal_number == goal;
@@ -154,11 +154,11 @@ async fn interrupt(router: &RequestRouter, goal: u64, deadline: Instant) {
         }
         let failed =
             router.interrupt(goal).await.err().map(|error| error.to_string()).unwrap_or_default();
-        if failed != told {
+        if failed != reported {
             tracing::info!(
                 "cannot tell the leader agent that request {goal} was interrupted: {failed}"
             );
-            told = failed;
+            reported = failed;
         }
         tokio::time::sleep(INTERRUPT_PAUSE).await;
     }

@@ -6,16 +6,16 @@ use tonic::{Request, Status};
 use wire::agentpb::{AdmitWritesRequest, AdmitWritesResponse};
 
 use crate::{
-    admission::Operation, cluster::Cluster, group_membership::current, progress::precondition,
-    requests::requester,
+    admission::Operation, cluster::AgentContext, group_membership::catch_up,
+    progress::precondition, requests::requester,
 };
 
 /// These commands need only etcd's quorum, so without one of agents the last known state decides.
 pub(crate) async fn admit(
-    cluster: &Arc<Cluster>,
+    cluster: &Arc<AgentContext>,
     request: &Request<AdmitWritesRequest>,
 ) -> Result<AdmitWritesResponse, Status> {
-    let is_current = current::catch_up(cluster).await.is_ok();
+    let is_current = catch_up::catch_up(cluster).await.is_ok();
     cluster.admit(Operation::KeyWrites).map_err(precondition)?;
     let (requester, event) =
         (requester::of(cluster, request), requester::printable(&request.get_ref().event));

@@ -11,7 +11,7 @@ use wire::agentpb::progress::Outcome;
 
 use crate::{
     admission::Operation,
-    cluster::Cluster,
+    cluster::AgentContext,
     hosts,
     progress::{ProgressStream, in_task},
     requests::requester,
@@ -19,7 +19,7 @@ use crate::{
 
 /// Moves the leadership to `node`, and streams the result. Runs on the leader agent.
 pub(crate) fn begin(
-    cluster: &Arc<Cluster>,
+    cluster: &Arc<AgentContext>,
     spec: Arc<ClusterSpec>,
     node: String,
     requester: String,
@@ -35,7 +35,7 @@ pub(crate) fn begin(
 }
 
 async fn transfer(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     spec: &ClusterSpec,
     node: &str,
     requester: &str,
@@ -82,7 +82,7 @@ async fn transfer(
     Ok(format!("moved leadership from {name} to {node}"))
 }
 
-async fn is_leader(cluster: &Cluster, spec: &ClusterSpec, node: &str) -> bool {
+async fn is_leader(cluster: &AgentContext, spec: &ClusterSpec, node: &str) -> bool {
     let observation = hosts::observe(cluster, spec).await;
     let status = observation.node(node).and_then(|node| node.status.known());
     status.is_some_and(|status| status.role == Role::Leader)

@@ -2,12 +2,12 @@
 //! same machine, or to other directories.
 
 use control::{ControlState, NodeRecord};
-use host::{Look, is_renewed};
+use host::{ObservationTarget, is_renewed};
 use plan::{DataDir, Fact};
-use spec::{ClusterSpec, DataPlace, Loaded, NodeSpec};
+use spec::{ClusterSpec, DataPaths, Loaded, NodeSpec};
 
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     group::{connection::Target, peers::PeerError},
     group_membership::{
         clones::{self, CloneError},
@@ -59,8 +59,8 @@ pub(crate) enum IdentifyError {
 /// The control entry version that a spec needs, for its keys and for any data move.
 pub(crate) fn needed_version(state: &ControlState, spec: &ClusterSpec) -> u32 {
     let is_moved = |node: &NodeSpec| {
-        let place = state.node(&node.name).and_then(NodeRecord::place);
-        place.is_some_and(|place| place != DataPlace::of(node)) && !is_renewed(state, node)
+        let paths = state.node(&node.name).and_then(NodeRecord::paths);
+        paths.is_some_and(|paths| paths != DataPaths::of(node)) && !is_renewed(state, node)
     };
     let keys = spec.entry_version;
     if spec.nodes.iter().any(is_moved) { keys.max(MOVES_SINCE) } else { keys }
@@ -68,7 +68,7 @@ pub(crate) fn needed_version(state: &ControlState, spec: &ClusterSpec) -> u32 {
 
 /// Checks that each node with a new host either becomes a new member or stays on the same machine.
 /// A member cannot exist on two machines. Returns the control entry version that the spec needs.
-pub(crate) async fn check(cluster: &Cluster, loaded: &Loaded) -> Result<u32, MoveError> {
+pub(crate) async fn check(cluster: &AgentContext, loaded: &Loaded) -> Result<u32, MoveError> {
     let state = cluster.control.state();
     let mut version = needed_version(&state, &loaded.spec);
     for node in &loaded.spec.nodes {
@@ -94,7 +94,7 @@ pub(crate) async fn check(cluster: &Cluster, loaded: &Loaded) -> Result<u32, Mov
 /// Whether the node's new host is the machine `before`. Compares the agents' member IDs or, if the
 /// group has already recorded the new name, the node's data directory.
 async fn is_same_machine(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     before: &str,
     node: &NodeSpec,
     loaded: &Loaded,
@@ -102,35 +102,37 @@ async fn is_same_machine(
     let Some(group) = &cluster.group else { return Ok(true) };
     let (host, spec) = (&node.host, &loaded.spec);
     let is_here = *host == group.file.host;
-    let greeting = if is_here {
-        form_group::greeting(cluster, group, false).await
+    let handshake = if is_here {
+        form_group::handshake(cluster, group, false).await
     } else {
         let address = format!("{host}:{}", spec.agent.port);
         group.peers.greet(Target { host, address: &address }).await?
     };
-    if greeting.host != *host {
-        return Err(IdentifyError::OtherHost(greeting.host));
+    if handshake.host != *host {
+        return Err(IdentifyError::OtherHost(handshake.host));
     }
     let state = cluster.control.state();
     if let Some((member, recorded)) = state.group.of_host(before) {
-        if member == greeting.member
+        if member == handshake.member
             && let Err(clone @ CloneError::Certain { .. }) =
-                clones::check_moved(cluster, group, spec, recorded, &greeting).await
+                clones::check_moved(cluster, group, spec, recorded, &handshake).await
         {
             return Err(IdentifyError::Clone(clone));
         }
-        return Ok(member == greeting.member);
+        return Ok(member == handshake.member);
     }
     let own = state.node(&node.name).and_then(NodeRecord::member);
     let facts = if is_here {
-        observe_here(cluster, spec, Look::Draft { asks_programs: false }).await
+        observe_here(cluster, spec, ObservationTarget::Draft { asks_programs: false }).await
     } else {
         cluster
             .ask_host(host, spec, Some(Draft { text: &loaded.text, asks_programs: false }))
             .await?
     };
-    let seen = facts.nodes.iter().find(|seen| seen.name == node.name);
+    let observed = facts.nodes.iter().find(|observed| observed.name == node.name);
     Ok(own.is_some_and(|(cluster, member)| {
-        seen.is_some_and(|seen| seen.data_dir == Fact::Known(DataDir::Formed { cluster, member }))
+        observed.is_some_and(|observed| {
+            observed.data_dir == Fact::Known(DataDir::Formed { cluster, member })
+        })
     }))
 }

@@ -9,7 +9,7 @@ use spec::ClusterSpec;
 pub(crate) fn is_removed(state: &ControlState, spec: &ClusterSpec, name: &str) -> bool {
     spec.node(name).is_none()
         && state.lineage().is_some_and(|lineage| lineage.left.contains(name))
-        && state.node(name).is_none_or(|node| node.wanted.is_none() && node.data_dir.is_none())
+        && state.node(name).is_none_or(|node| node.desired.is_none() && node.data_dir.is_none())
 }
 
 /// Explains why `starting` cannot become healthy, if the nodes that an operator has stopped leave
@@ -23,7 +23,7 @@ pub(crate) fn stopped_quorum(state: &ControlState, starting: &BTreeSet<String>) 
     let voters: Vec<_> = members.filter(|(name, _)| !is_learner(name)).collect();
     let stopped: Vec<&str> = voters
         .iter()
-        .filter(|(name, node)| node.wanted == Some(false) && !starting.contains(*name))
+        .filter(|(name, node)| node.desired == Some(false) && !starting.contains(*name))
         .map(|(name, _)| name.as_str())
         .collect();
     (!stopped.is_empty() && 2 * stopped.len() >= voters.len()).then(|| {
@@ -43,7 +43,7 @@ mod tests {
 
     fn blocks(stopped: &[&str], starting: &[&str]) -> bool {
         let record = |name: &str| NodeRecord {
-            wanted: Some(!stopped.contains(&name)),
+            desired: Some(!stopped.contains(&name)),
             data_dir: Some(name.to_owned()),
             ..NodeRecord::default()
         };

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use wire::agentpb::{PauseRequest, progress::Outcome};
 
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     progress::{ProgressSender, ProgressStream, commit_failure, in_task},
     requests::requester,
 };
@@ -19,7 +19,7 @@ const LEADER_PAUSE: Duration = Duration::from_millis(20);
 
 /// Pauses or resumes, and streams the progress. Runs on the leader agent.
 pub(crate) fn begin(
-    cluster: &Arc<Cluster>,
+    cluster: &Arc<AgentContext>,
     request: PauseRequest,
     requester: String,
     timeout: Duration,
@@ -28,9 +28,9 @@ pub(crate) fn begin(
     in_task(|progress| async move {
         match carry_out(&cluster, request, &requester, timeout, &progress).await {
             Ok((outcome, text)) => progress.end(outcome, text).await,
-            Err(astray) => {
-                let text = base::ErrorChain(&astray).to_string();
-                progress.astray(text).await;
+            Err(redirect) => {
+                let text = base::ErrorChain(&redirect).to_string();
+                progress.redirect(text).await;
             }
         }
     })
@@ -38,7 +38,7 @@ pub(crate) fn begin(
 
 /// Fails only if this agent is no longer the leader.
 async fn carry_out(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     request: PauseRequest,
     requester: &str,
     timeout: Duration,
@@ -56,7 +56,7 @@ async fn carry_out(
     }
     let paused = match commit_soon_for(cluster, Some(requester), entry).await {
         Ok(state) => state.paused.clone(),
-        Err(error) if error.is_astray() => return Err(error),
+        Err(error) if error.is_not_leader() => return Err(error),
         Err(error) => return Ok(commit_failure(&error)),
     };
     cluster.host.touch();
@@ -89,14 +89,14 @@ async fn carry_out(
 
 /// Commits as leader, waiting briefly: an agent that was started for this request may not lead yet.
 pub(crate) async fn commit_soon(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     entry: Entry,
 ) -> Result<Arc<ControlState>, ControlError> {
     commit_soon_for(cluster, None, entry).await
 }
 
 async fn commit_soon_for(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     requester: Option<&str>,
     entry: Entry,
 ) -> Result<Arc<ControlState>, ControlError> {

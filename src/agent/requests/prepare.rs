@@ -100,8 +100,9 @@ impl RequestRouter {
     }
 
     fn options(&self, request: &ApplyRequest, spec: &ClusterSpec) -> ApplyOptions {
-        let asked = Duration::from_millis(request.deadline_ms);
-        let deadline = Some(asked).filter(|asked| !asked.is_zero()).or(spec.running.deadline);
+        let requested = Duration::from_millis(request.deadline_ms);
+        let deadline =
+            Some(requested).filter(|requested| !requested.is_zero()).or(spec.running.deadline);
         let now = self.cluster.host.settings.clock.wall();
         ApplyOptions {
             deadline_ms: deadline.map(|deadline| base::unix_ms(now + deadline)),

@@ -8,7 +8,7 @@ use control::{ControlError, ControlState, Entry};
 use nix::unistd::{Uid, User};
 use tonic::{Request, metadata::MetadataValue, transport::server::UdsConnectInfo};
 
-use crate::{cluster::Cluster, group_membership::calls::Caller, progress::forwarded};
+use crate::{cluster::AgentContext, group_membership::authorize::Caller, progress::forwarded};
 
 /// The metadata key under which a forwarding agent names the original requester.
 const REQUESTER: &str = "etcd-manager-requester-bin";
@@ -16,7 +16,7 @@ const REQUESTER: &str = "etcd-manager-requester-bin";
 const LENGTH_MAX: usize = 200;
 
 /// Describes the sender of a request.
-pub(crate) fn of<T>(cluster: &Cluster, request: &Request<T>) -> String {
+pub(crate) fn of<T>(cluster: &AgentContext, request: &Request<T>) -> String {
     let socket = request.extensions().get::<UdsConnectInfo>();
     let text = if let Some(peer) = socket.and_then(|socket| socket.peer_cred) {
         let user = User::from_uid(Uid::from_raw(peer.uid())).ok().flatten();
@@ -38,7 +38,7 @@ pub(super) fn printable(text: &str) -> String {
 }
 
 /// The requester of a change that this agent derives from a spec file on its host.
-pub(crate) fn own(cluster: &Cluster) -> String {
+pub(crate) fn own(cluster: &AgentContext) -> String {
     format!("the agent{}", on_host(cluster))
 }
 
@@ -53,7 +53,7 @@ fn over_tcp(caller: Option<&Caller>, named: Option<String>) -> String {
     }
 }
 
-fn on_host(cluster: &Cluster) -> String {
+fn on_host(cluster: &AgentContext) -> String {
     cluster.host.name().map(|host| format!(" on {host}")).unwrap_or_default()
 }
 
@@ -71,9 +71,9 @@ pub(crate) fn forwarded_for<T>(requester: &str, message: T) -> Request<T> {
     request
 }
 
-/// Like [`Cluster::commit_as_leader`], and names the requester in the entry's event.
+/// Like [`AgentContext::commit_as_leader`], and names the requester in the entry's event.
 pub(crate) async fn commit(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     requester: &str,
     entry: Entry,
 ) -> Result<Arc<ControlState>, ControlError> {
@@ -82,15 +82,15 @@ pub(crate) async fn commit(
 }
 
 /// Records a request that has no control entry of its own. A failure does not stop the request.
-pub(crate) async fn record(cluster: &Cluster, requester: &str, what: String) {
+pub(crate) async fn record(cluster: &AgentContext, requester: &str, what: String) {
     tracing::info!("{requester} requests: {what}");
-    if let Err(error) = cluster.control.commit_for(requester, None, Entry::happened(what)).await {
+    if let Err(error) = cluster.control.commit_for(requester, None, Entry::event(what)).await {
         tracing::warn!("cannot record the request as an event: {}", ErrorChain(&error));
     }
 }
 
 /// Like [`record`], for a request that must not wait for a quorum of agents.
-pub(crate) fn record_later(cluster: &Arc<Cluster>, requester: String, what: String) {
+pub(crate) fn record_later(cluster: &Arc<AgentContext>, requester: String, what: String) {
     let cluster = cluster.clone();
     tokio::spawn(async move { record(&cluster, &requester, what).await });
 }

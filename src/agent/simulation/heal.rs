@@ -114,12 +114,12 @@ fn due_replacement(world: &World) -> Option<&str> {
     let is_lost = node.disk.member.is_none() && etcd.voters().any(|it| it.name == node.name);
     let is_suspended = state.paused.is_some()
         || state.deferred.is_some()
-        || !state.is_wanted(&node.name)
+        || !state.is_desired(&node.name)
         || state.settled.as_ref().is_some_and(|it| it.outcome == GoalOutcome::Interrupted);
     let nodes_in = |text: &str| text.split_once("[[node]]").map(|(_, nodes)| nodes.to_owned());
-    let wanted = nodes_in(&state.spec.as_ref()?.text);
+    let desired = nodes_in(&state.spec.as_ref()?.text);
     let mut pending = state.earlier_specs.iter().filter(|it| it.revision >= state.reached_revision);
-    let keeps_members = pending.all(|it| nodes_in(&it.text) == wanted);
+    let keeps_members = pending.all(|it| nodes_in(&it.text) == desired);
     let has_budget =
         state.replaced.iter().filter(|it| it.node == node.name).count() < REPAIRS_PER_DAY;
     // An apply that starts a stopped node has no rollback, so only a corrected spec helps.

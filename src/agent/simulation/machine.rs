@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use base::{ClusterId, Epoch, MemberId};
 use control::{Control, Entry, Task};
 use host::{BoxError, Host, HostFacts, MembershipClient, simulation::Machine};
-use lineage::{Attestation, FenceOrder};
+use lineage::{Attestation, FenceRequest};
 use rand::RngExt as _;
 use spec::Launch;
 use tokio::time::Instant;
@@ -55,7 +55,7 @@ impl Machine for FakeMachine {
     fn preview(
         &self,
         member: MemberId,
-        order: &FenceOrder,
+        order: &FenceRequest,
     ) -> (Result<Attestation, String>, Option<Epoch>) {
         let node = &self.world.lock().nodes[self.index];
         let epoch = node.fence.as_ref().map(|it| it.promised.epoch.max(it.lineage));

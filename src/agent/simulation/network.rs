@@ -58,7 +58,7 @@ impl AgentNetwork {
 impl Network for AgentNetwork {
     async fn greet(&self, host: &str) -> Result<GreetResponse, PeerError> {
         self.call(host, |peer| async move {
-            Ok(form_group::greeting(&peer.cluster, &peer.group, false).await)
+            Ok(form_group::handshake(&peer.cluster, &peer.group, false).await)
         })
         .await
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use base::{ClusterId, Epoch, MemberId};
 use disk::sim::SimDisk;
 use lineage::{
-    Attestation, Configuration, EntryId, Fence, FenceOrder, Hold, LogPosition, LogState,
+    Attestation, Configuration, EntryId, Fence, FenceRequest, Hold, LogPosition, LogState,
     RecordState, Refusal, Reservation,
 };
 use plan::DataDir;
@@ -156,7 +156,7 @@ impl Node {
     pub(super) fn attest(
         &self,
         member: MemberId,
-        order: &FenceOrder,
+        order: &FenceRequest,
     ) -> Result<Attestation, Refusal> {
         let fence = self.fence.clone().unwrap_or_else(|| Fence::new(order.cluster, order.replaces));
         let record = self.record.as_ref().filter(|it| it.epoch >= order.replaces);

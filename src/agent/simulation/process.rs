@@ -24,7 +24,7 @@ use super::{
     world::{Agent, STATE_DIR, SharedWorld, delay},
 };
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     group::{
         AgentGroup, joining::Joining, peers::Peers, superseded::Superseded,
         transport::RaftTransport,
@@ -93,7 +93,7 @@ pub(super) fn bring_up(shared: &SharedWorld, index: usize) {
     let reconciler = Box::pin(Reconciler::new(cluster.clone(), inbox).run());
     spawner.spawn(&crashed, async { reconciler.await.expect("the reconciler does not fail") });
     let salvager = Arc::new(FromBackups(cluster.clone()));
-    spawner.spawn(&crashed, host::carry_out_orders(cluster.host.clone(), salvager));
+    spawner.spawn(&crashed, host::run_tasks(cluster.host.clone(), salvager));
     spawner.spawn(&crashed, follow_log(shared.clone(), index));
     // A proposal can be committed after its proposer has crashed.
     let shared = shared.clone();
@@ -124,7 +124,7 @@ fn assemble(
     settings: HostSettings,
     replica: &Replica,
     network: AgentNetwork,
-) -> Arc<Cluster> {
+) -> Arc<AgentContext> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("simulation/agent.toml");
     let (mut file, _warnings) = spec::agent_file::load(&path).unwrap();
     host.clone_into(&mut file.host);
@@ -144,7 +144,7 @@ fn assemble(
         joining,
     );
     let (events, _) = mpsc::channel(1);
-    Cluster::new(
+    AgentContext::new(
         settings,
         control,
         Some(Arc::new(group)),

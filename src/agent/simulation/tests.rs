@@ -36,7 +36,11 @@ fn check(seeds: Range<u64>) -> BTreeMap<&'static str, u32> {
         }
     }
     println!("seeds {seeds:?}: {coverage:#?}");
-    assert!(failures.is_empty(), "to replay a seed, see docs/testing.md:\n{}", failures.join("\n"));
+    assert!(
+        failures.is_empty(),
+        "to replay a seed, see docs/internals/testing.md:\n{}",
+        failures.join("\n")
+    );
     coverage
 }
 

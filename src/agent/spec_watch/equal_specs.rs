@@ -33,7 +33,7 @@ enum Mismatch {
 /// Runs until any spec is committed.
 pub(crate) async fn run(router: RequestRouter, group: std::sync::Arc<AgentGroup>) {
     let Some(path) = group.file.spec.clone() else { return };
-    let mut told = String::new();
+    let mut reported = String::new();
     // The revision survives `destroy`, so a leftover file does not recreate the cluster.
     while router.cluster.control.state().spec_revision() == 0 {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -43,19 +43,19 @@ pub(crate) async fn run(router: RequestRouter, group: std::sync::Arc<AgentGroup>
         }
         if let Err(mismatch) = all_have_it(&group, &loaded).await {
             let reason = mismatch.to_string();
-            if reason != told {
+            if reason != reported {
                 tracing::info!("not applying {} automatically: {reason}", path.display());
-                told = reason;
+                reported = reason;
             }
             continue;
         }
         let ended = apply(&router, loaded).await;
-        if ended != told {
+        if ended != reported {
             tracing::info!(
                 "all hosts have the same {}; result of the first apply: {ended}",
                 path.display()
             );
-            told = ended;
+            reported = ended;
         }
     }
 }
@@ -77,10 +77,10 @@ async fn all_have_it(group: &AgentGroup, loaded: &Loaded) -> Result<(), Mismatch
             return Ok(());
         }
         let address = format!("{host}:{}", loaded.spec.agent.port);
-        let greeting = group.peers.greet(Target { host: &host, address: &address }).await;
-        match greeting {
-            Ok(greeting) if greeting.spec_digest == loaded.digest => Ok(()),
-            Ok(greeting) if greeting.spec_digest.is_empty() => Err(Mismatch::NoFile(host)),
+        let handshake = group.peers.greet(Target { host: &host, address: &address }).await;
+        match handshake {
+            Ok(handshake) if handshake.spec_digest == loaded.digest => Ok(()),
+            Ok(handshake) if handshake.spec_digest.is_empty() => Err(Mismatch::NoFile(host)),
             Ok(_) => Err(Mismatch::Differs(host)),
             Err(error) => Err(Mismatch::Unreachable(host, error)),
         }

@@ -11,7 +11,7 @@ use crate::{
     recovery::view::save_last_copy,
     status::{
         Advice, QuorumReport, StatusReport,
-        space::{can_reclaim, has_room, is_quota_full},
+        space::{can_reclaim, is_quota_full, require_free_space},
     },
 };
 
@@ -109,7 +109,7 @@ impl Situation {
             is_handled: state.goal.is_some() || state.recovery.is_some() || state.awaits_restore,
             unstartable: stopped.iter().filter(cannot_start).cloned().collect(),
             stopped,
-            without_data: quorum_loss::lost_beside_a_quorum(observation)
+            without_data: quorum_loss::lost_alongside_a_quorum(observation)
                 .into_iter()
                 .filter(lacks_data)
                 .collect(),
@@ -150,7 +150,7 @@ fn restored_revision(state: &ControlState) -> Option<i64> {
     let verified =
         state.backup.as_ref().and_then(|it| it.verified.as_ref()?.0.parse::<BackupId>().ok());
     let is_backed_up = verified.is_some_and(|id| id.epoch >= last.attempt.epoch.get());
-    last.image.as_ref().filter(|_| last.question.restores() && !is_backed_up).map(|it| it.revision)
+    last.image.as_ref().filter(|_| last.request.restores() && !is_backed_up).map(|it| it.revision)
 }
 
 fn unreachable(
@@ -223,7 +223,7 @@ fn total_loss(
         }
     }
     quorum_loss::grounds(voters, &observation)
-        .filter(|it| it.lost.len() + it.silent.len() == it.voters)
+        .filter(|it| it.lost.len() + it.unreachable.len() == it.voters)
 }
 
 /// Adds the next step to the report, and removes the statements that contradict it. `is_current`:
@@ -359,7 +359,7 @@ fn for_crash(report: &StatusReport, situation: &Situation, apply: &str) -> Optio
 }
 
 fn for_full_quota(report: &StatusReport) -> Advice {
-    if has_room(&report.members) {
+    if require_free_space(&report.members) {
         return Advice::run("clear the NOSPACE alarm, now that the quota has room", "defrag");
     }
     if can_reclaim(&report.members) {
@@ -440,10 +440,10 @@ pub(super) fn without_control_group(report: &StatusReport) -> Advice {
 }
 
 fn after_quorum_loss(loss: &QuorumLoss, report: &StatusReport) -> Advice {
-    let Grounds { lost, silent, voters, depends_on_silent } = &loss.grounds;
-    let has_no_data = lost.len() + silent.len() == *voters;
-    if !silent.is_empty() && (*depends_on_silent || has_no_data) {
-        return unless_lost(report, &format!("recover --lost {}", silent.join(",")));
+    let Grounds { lost, unreachable, voters, depends_on_unreachable } = &loss.grounds;
+    let has_no_data = lost.len() + unreachable.len() == *voters;
+    if !unreachable.is_empty() && (*depends_on_unreachable || has_no_data) {
+        return unless_lost(report, &format!("recover --lost {}", unreachable.join(",")));
     }
     if let Some(revision) = loss.restored.filter(|_| has_no_data) {
         return Advice::manual(format!(
@@ -544,13 +544,13 @@ mod tests {
 
     #[test]
     fn quorum_loss_has_one_remedy_per_situation() {
-        let advise = |lost: usize, silent: usize, recovery| {
+        let advise = |lost: usize, unreachable: usize, recovery| {
             let names = |count| vec!["n".to_owned(); count];
             let grounds = Grounds {
                 lost: names(lost),
-                silent: names(silent),
+                unreachable: names(unreachable),
                 voters: 3,
-                depends_on_silent: lost < 2,
+                depends_on_unreachable: lost < 2,
             };
             after_quorum_loss(
                 &QuorumLoss { grounds, recovery, restored: None },
@@ -559,22 +559,22 @@ mod tests {
         };
         let grounds = Grounds {
             lost: vec!["n".to_owned()],
-            silent: Vec::new(),
+            unreachable: Vec::new(),
             voters: 1,
-            depends_on_silent: false,
+            depends_on_unreachable: false,
         };
         let restored = QuorumLoss { grounds, recovery: Recovery::ByCommand, restored: Some(7) };
         let advice = after_quorum_loss(&restored, &report());
         assert!(advice.command.is_none() && advice.text.contains("revision 7"), "{advice:?}");
         let command = advise(2, 0, Recovery::ByCommand).command;
         assert_eq!(command.as_deref(), Some("etcd-manager recover"));
-        for (lost, silent, recovery, text) in [
+        for (lost, unreachable, recovery, text) in [
             (2, 0, Recovery::Automatic, "wait for the automatic recovery"),
             (3, 0, Recovery::Automatic, "the data is gone"),
             (2, 1, Recovery::ByCommand, "recover --lost n`"),
             (1, 1, Recovery::Automatic, "recover --lost n`"),
         ] {
-            let advice = advise(lost, silent, recovery);
+            let advice = advise(lost, unreachable, recovery);
             assert!(advice.text.contains(text) && advice.command.is_none(), "{advice:?}");
         }
     }

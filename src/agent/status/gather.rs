@@ -13,15 +13,15 @@ use crate::{
         catalog::{self, Detail},
         upload_reports::uploads,
     },
-    cluster::Cluster,
+    cluster::AgentContext,
     config_warnings::outdated,
     group::refusal::GroupRefusal,
-    group_membership::current,
+    group_membership::catch_up,
     hosts::{self, HostAnswer},
     progress,
     status::{
         Advice, AgentReport, DestroyedReport, HostReport, JournalReport, LastRequest, PauseReport,
-        QuorumReport, STATUS_SCHEMA, StatusReport, TrialReport, advice,
+        QuorumReport, STATUS_SCHEMA, StatusReport, UnconfirmedRestartReport, advice,
         backups::{backup_report, backup_warnings, recorder_warnings, upload_warnings},
         comparison::add_comparison,
         recovery::{loss_warning, recovery_note},
@@ -36,8 +36,8 @@ const JOURNAL_SHOWN: usize = 20;
 
 async fn add_backups(
     report: &mut StatusReport,
-    cluster: &Cluster,
-    wanted: &BackupSpec,
+    cluster: &AgentContext,
+    desired: &BackupSpec,
     answers: &[HostAnswer],
 ) {
     // Read the recorded state before the files, so that it cannot be ahead of the listing.
@@ -51,11 +51,11 @@ async fn add_backups(
     let others: Vec<String> = others.map(|answer| answer.host.clone()).collect();
     let found = catalog::gather_from(cluster, &others, StoreListing::Cached, Detail::Summary).await;
     let is_complete = found.problems.is_empty() && answers.iter().all(|it| it.facts.is_ok());
-    let mut reported = backup_report(&record, recorded_ms, uploads(wanted, answers));
+    let mut reported = backup_report(&record, recorded_ms, uploads(desired, answers));
     let restorable = add_restorable(&mut reported, &record, &found.catalog, revision, is_complete);
     let now = cluster.host.settings.clock.wall();
-    report.warnings.extend(upload_warnings(&reported, wanted, answers, base::unix_ms(now)));
-    report.warnings.extend(backup_warnings(&record, wanted, now));
+    report.warnings.extend(upload_warnings(&reported, desired, answers, base::unix_ms(now)));
+    report.warnings.extend(backup_warnings(&record, desired, now));
     report.warnings.extend(restorable);
     if reported.restorable.is_none() {
         // The backups may be intact in a location that could not be listed.
@@ -66,7 +66,7 @@ async fn add_backups(
 }
 
 /// Observes the cluster once and builds the status document.
-pub(crate) async fn gather(cluster: &Cluster) -> StatusReport {
+pub(crate) async fn gather(cluster: &AgentContext) -> StatusReport {
     let state = cluster.control.state();
     let mut report = frame(cluster, &state);
     report.advice = cluster.clone_refusal().map(Advice::manual);
@@ -76,8 +76,8 @@ pub(crate) async fn gather(cluster: &Cluster) -> StatusReport {
     Box::pin(gather_managed(cluster)).await
 }
 
-async fn gather_managed(cluster: &Cluster) -> StatusReport {
-    let current = current::catch_up(cluster).await;
+async fn gather_managed(cluster: &AgentContext) -> StatusReport {
+    let current = catch_up::catch_up(cluster).await;
     let state = cluster.control.state();
     let mut report = frame(cluster, &state);
     let spec = match cluster.spec() {
@@ -90,7 +90,7 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     };
     let answers = hosts::ask_all_hosts(cluster, &spec, None).await;
     let was_removed = was_removed(cluster, &state, &spec, &answers);
-    let current = if was_removed { Err(current::StaleState::Removed) } else { current };
+    let current = if was_removed { Err(catch_up::StaleState::Removed) } else { current };
     let mut observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, &spec);
     let unknown = unmanaged::mark_unknown(&mut observation, &state, &answers);
     let history = host::history(&state);
@@ -123,18 +123,18 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     report.maintenance = maintenance(&state, &answers);
     report.builds = several_builds(&report.hosts);
     let is_current = current.is_ok();
-    report.control_quorum_lost = current == Err(current::StaleState::NoQuorum);
-    report.removed = current == Err(current::StaleState::Removed);
+    report.control_quorum_lost = current == Err(catch_up::StaleState::NoQuorum);
+    report.removed = current == Err(catch_up::StaleState::Removed);
     report.notes.splice(0..0, current.err().map(|stale| stale_note(&stale)));
     report.notes.extend(answers.iter().flat_map(agent_notes));
     report.notes.extend(is_current.then(|| leaving(&state, &spec)).into_iter().flatten());
-    report.notes.extend(cluster.clock_complaints());
+    report.notes.extend(cluster.clock_warnings());
     report.notes.splice(0..0, recovery_note(&state, &spec, &observation, now_ms));
     report.quorum = quorum(&spec, &observation);
     report.warnings = loss_warning(&state, now_ms).into_iter().collect();
     report.warnings.extend(setup_warnings(cluster, &spec, &answers, &observation));
-    if let Some(wanted) = &spec.backup {
-        add_backups(&mut report, cluster, wanted, &answers).await;
+    if let Some(desired) = &spec.backup {
+        add_backups(&mut report, cluster, desired, &answers).await;
     }
     report.warnings.extend(warnings::warnings(&report));
     report.warnings.extend(space_warnings(&report.members, spec.space.auto));
@@ -142,14 +142,14 @@ async fn gather_managed(cluster: &Cluster) -> StatusReport {
     mark_full_quota(&mut report);
     let situation = advice::Situation::of(&state, &spec, &answers, &observation, &plan, now_ms);
     advice::add(&mut report, &situation, is_current);
-    let take_back = super::restored_by_hand::advice(&state, &spec, &observation);
+    let take_back = super::manual_restore::advice(&state, &spec, &observation);
     report.advice = take_back.filter(|_| is_current).or(report.advice);
     report
 }
 
 /// The warnings about settings, certificates and tasks that do less than an operator would expect.
 fn setup_warnings(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     spec: &ClusterSpec,
     answers: &[HostAnswer],
     observation: &Observation,
@@ -166,7 +166,7 @@ fn setup_warnings(
 /// Whether the spec has no node on this host, and its agent has left the group or is rejected by
 /// it. Such an agent holds no elections, so it may still remember a leader.
 fn was_removed(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     state: &ControlState,
     spec: &ClusterSpec,
     answers: &[HostAnswer],
@@ -183,22 +183,22 @@ fn was_removed(
 }
 
 /// Older command lines recognise a lost quorum only by the exact text of its note.
-fn stale_note(stale: &current::StaleState) -> String {
+fn stale_note(stale: &catch_up::StaleState) -> String {
     match stale {
-        current::StaleState::NoQuorum => super::LEGACY_NO_QUORUM_NOTE.to_owned(),
+        catch_up::StaleState::NoQuorum => super::LEGACY_NO_QUORUM_NOTE.to_owned(),
         other => other.to_string(),
     }
 }
 
 fn agent_notes(answer: &HostAnswer) -> impl Iterator<Item = String> {
-    let trouble = answer.facts.iter().flat_map(|facts| &facts.trouble);
-    trouble.map(|it| match answer.host.as_str() {
+    let warnings = answer.facts.iter().flat_map(|facts| &facts.warnings);
+    warnings.map(|it| match answer.host.as_str() {
         "" => it.clone(),
         host => format!("{}{host}: {it}", super::problems::OF_AGENT),
     })
 }
 
-fn frame(cluster: &Cluster, state: &ControlState) -> StatusReport {
+fn frame(cluster: &AgentContext, state: &ControlState) -> StatusReport {
     let skip = state.journal.len().saturating_sub(JOURNAL_SHOWN);
     StatusReport {
         schema: STATUS_SCHEMA,
@@ -210,18 +210,18 @@ fn frame(cluster: &Cluster, state: &ControlState) -> StatusReport {
         spec_revision: state.spec_revision(),
         spec_source: state.spec.as_ref().map(|spec| spec.source.clone()),
         converged: false,
-        goal: state.goal.as_ref().map(|goal| goal.word().to_owned()),
+        goal: state.goal.as_ref().map(|goal| goal.as_str().to_owned()),
         rebuilding: state
             .recovery
             .as_ref()
-            .map(|it| if it.question.restores() { "restore" } else { "recovery" }.to_owned()),
+            .map(|it| if it.request.restores() { "restore" } else { "recovery" }.to_owned()),
         last: state.settled.as_ref().map(|settled| LastRequest {
-            goal: settled.goal.word().to_owned(),
+            goal: settled.goal.as_str().to_owned(),
             outcome: serde_word(&settled.outcome),
             reason: settled.reason.clone(),
             rolled_back: settled.rolled_back.clone(),
         }),
-        trials: trials(state),
+        unconfirmed_restarts: unconfirmed_restarts(state),
         maintenance: Vec::new(),
         paused: state.paused.as_ref().map(|pause| PauseReport {
             since_ms: pause.since_ms,
@@ -274,13 +274,14 @@ fn maintenance(state: &ControlState, answers: &[HostAnswer]) -> Vec<String> {
     defragmenting.chain(backs_up.then(|| "working on a backup".to_owned())).collect()
 }
 
-fn trials(state: &ControlState) -> Vec<TrialReport> {
-    let trials = state.trials().map(|(node, trial)| TrialReport {
-        node: node.to_owned(),
-        since_ms: trial.since_ms,
-        failure: trial.failure.clone(),
-    });
-    trials.collect()
+fn unconfirmed_restarts(state: &ControlState) -> Vec<UnconfirmedRestartReport> {
+    let unconfirmed_restarts =
+        state.unconfirmed_restarts().map(|(node, unconfirmed)| UnconfirmedRestartReport {
+            node: node.to_owned(),
+            since_ms: unconfirmed.since_ms,
+            failure: unconfirmed.failure.clone(),
+        });
+    unconfirmed_restarts.collect()
 }
 
 /// Omits drift notes if the control state is stale: a recently added member would look foreign, and
@@ -357,21 +358,21 @@ fn members(
     names
         .into_iter()
         .filter_map(|name| {
-            let seen = observation.node(name)?;
+            let observed = observation.node(name)?;
             let mut member = match reported.get(name) {
                 Some(report) => (*report).clone(),
                 None => unknown_member(name),
             };
-            (member.health, member.reason) = health_words(seen);
+            (member.health, member.reason) = health_words(observed);
             if member.pid.is_some() && answers.iter().any(|answer| answer.lacks_key_space(name)) {
                 member.reason = Some(
                     "its key space is lost; waiting for a snapshot from another member".to_owned(),
                 );
             }
             let listed =
-                observation.members.known().and_then(|members| listed(members, name, seen));
+                observation.members.known().and_then(|members| listed(members, name, observed));
             placed(&mut member, spec, listed);
-            if seen.runs_without_data() {
+            if observed.runs_without_data() {
                 let dir = member.data_dir.as_deref().unwrap_or("its data directory");
                 member.reason =
                     Some(format!("it cannot restart: {dir} has been removed or emptied"));
@@ -394,7 +395,7 @@ fn members(
 }
 
 /// The agents of all hosts.
-fn hosts(cluster: &Cluster, state: &ControlState, answers: &[HostAnswer]) -> Vec<HostReport> {
+fn hosts(cluster: &AgentContext, state: &ControlState, answers: &[HostAnswer]) -> Vec<HostReport> {
     if cluster.group.is_none() {
         return Vec::new();
     }
@@ -426,8 +427,8 @@ fn hosts(cluster: &Cluster, state: &ControlState, answers: &[HostAnswer]) -> Vec
     answers.iter().map(report).collect()
 }
 
-fn listed<'a>(members: &'a [Member], name: &str, seen: &NodeObservation) -> Option<&'a Member> {
-    let id = seen.status.known().map(|status| status.member);
+fn listed<'a>(members: &'a [Member], name: &str, observed: &NodeObservation) -> Option<&'a Member> {
+    let id = observed.status.known().map(|status| status.member);
     members.iter().find(|member| Some(member.id) == id || member.name == name)
 }
 

@@ -3,7 +3,7 @@
 //! The document describes one fault from several angles: an unreachable host appears in `hosts`, in
 //! its members' `reason`, in `notes` and in `warnings`.
 
-use host::{MemberReport, tells_full_quota};
+use host::{MemberReport, reports_full_quota};
 use spec::host_and_port;
 
 use crate::{
@@ -69,7 +69,7 @@ impl Problems {
             agents.push(text.to_owned());
         }
         // The warning about the quota covers these members.
-        unhealthy.retain(|member| member.pid.is_none() || !tells_full_quota(&member.errors));
+        unhealthy.retain(|member| member.pid.is_none() || !reports_full_quota(&member.errors));
         let mut members = Vec::new();
         for member in &unhealthy {
             let prefix = format!("{}: ", member.name);

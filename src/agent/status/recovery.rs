@@ -31,7 +31,7 @@ pub(super) fn recovery_note(
     if let Some(recovery) = &state.recovery {
         let last =
             recovery.timeline.last().map(|reported| reported.text.as_str()).unwrap_or_default();
-        let (id, phase) = (recovery.id, recovery.phase.word());
+        let (id, phase) = (recovery.id, recovery.phase.as_str());
         return Some(format!(
             "recovery {id} is in progress ({phase}): {last}. See `etcd-manager report {id}`"
         ));
@@ -44,7 +44,7 @@ pub(super) fn recovery_note(
     let mode = spec.auto_recovery_obstacle().map_or(spec.recovery.mode, |_| RecoveryMode::Ask);
     let then = match mode {
         RecoveryMode::Auto if grounds.lost.len() == grounds.voters => NO_AUTOMATIC_RESTORE,
-        RecoveryMode::Auto if grounds.depends_on_silent && spec.recovery.fence.is_none() => {
+        RecoveryMode::Auto if grounds.depends_on_unreachable && spec.recovery.fence.is_none() => {
             "if that host is permanently lost, run `etcd-manager recover --confirm-lost HOST`"
         }
         RecoveryMode::Auto => {
@@ -63,7 +63,7 @@ pub(super) fn recovery_note(
 /// A warning if a recent recovery may have lost data, and no restore has replaced the data since.
 pub(super) fn loss_warning(state: &ControlState, now_ms: u64) -> Option<String> {
     let last = state.recoveries.iter().rfind(|it| it.phase.has_opened());
-    let last = last.filter(|it| !it.question.restores())?;
+    let last = last.filter(|it| !it.request.restores())?;
     let ended = last.ended_ms.filter(|ended| now_ms.saturating_sub(*ended) < LOSS_SHOWN_MS)?;
     let loss = if let Some(outcome) = Outcome::of(last) {
         describe_loss(&outcome)?

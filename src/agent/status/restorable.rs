@@ -24,8 +24,8 @@ pub(crate) fn add_restorable(
         last_ms: base::unix_ms(range.last.taken()),
     });
     let latest = record.taken.as_ref().and_then(|(taken, _)| taken.id.parse::<BackupId>().ok());
-    let reach = range.map(|range| (range.last.epoch, range.last.revision));
-    let is_claim_met = reach.is_some_and(|(epoch, revision)| {
+    let restorable_to = range.map(|range| (range.last.epoch, range.last.revision));
+    let is_claim_met = restorable_to.is_some_and(|(epoch, revision)| {
         revision >= recorded && latest.is_none_or(|latest| epoch >= latest.epoch)
     });
     report.recorded_ms.take_if(|_| !is_claim_met);
@@ -33,10 +33,10 @@ pub(crate) fn add_restorable(
     let advice = "Run `etcd-manager backup create`";
     let mut warnings = Vec::new();
     let last = catalog.last_recorded().map(|last| (last.epoch, last.revision));
-    match (reach, last) {
-        (Some(reach), Some(last)) if last > reach => warnings.push(format!(
+    match (restorable_to, last) {
+        (Some(restorable_to), Some(last)) if last > restorable_to => warnings.push(format!(
             "revision {} was recorded, but only revision {} can be restored{scope}: files are missing or damaged. {advice}",
-            last.1, reach.1
+            last.1, restorable_to.1
         )),
         (None, _) if latest.is_some() => {
             warnings.push(format!("no backup can be restored{scope}. {advice}"));
@@ -47,13 +47,14 @@ pub(crate) fn add_restorable(
     for source in catalog.sources() {
         let copy = source.inventory.backups.iter().find(|backup| backup.id == latest);
         let damage = copy.and_then(|copy| copy.manifest.as_ref().err().or(copy.fault.as_ref()));
-        let location = source.store.folder().display();
+        let location = source.store.dir().display();
         warnings
             .extend(damage.map(|why| format!("the last backup is damaged in {location}: {why}")));
     }
     if is_complete && catalog.routes().iter().all(|route| route.manifest.id != latest) {
         report.verified.take_if(|verified| Some(&*verified) == report.id.as_ref());
-        warnings.extend(reach.map(|_| format!("backup {latest} has no intact copy. {advice}")));
+        warnings
+            .extend(restorable_to.map(|_| format!("backup {latest} has no intact copy. {advice}")));
     }
     warnings
 }

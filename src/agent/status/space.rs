@@ -1,7 +1,7 @@
 //! The warnings of `status` about database size and the space quota. Pure.
 
 use base::shown_bytes;
-use host::{MemberReport, tells_full_quota};
+use host::{MemberReport, reports_full_quota};
 
 use crate::status::StatusReport;
 
@@ -14,12 +14,12 @@ const REVISIONS_MIN: u64 = 10_000;
 
 /// Whether the cluster refuses writes because a quota is full.
 pub(super) fn is_quota_full(report: &StatusReport) -> bool {
-    report.members.iter().any(|member| tells_full_quota(&member.errors))
+    report.members.iter().any(|member| reports_full_quota(&member.errors))
 }
 
 /// Whether every database is well below its quota, as after the quota was raised. An alarm can then
 /// be cleared without compacting.
-pub(super) fn has_room(members: &[MemberReport]) -> bool {
+pub(super) fn require_free_space(members: &[MemberReport]) -> bool {
     all_fit(members, |member| member.db_bytes)
 }
 
@@ -38,7 +38,7 @@ fn all_fit(members: &[MemberReport], bytes: fn(&MemberReport) -> Option<u64>) ->
 /// A member that refuses writes is reported as unhealthy, as by etcd's `/health`. The planner still counts it as healthy: it votes, and
 /// raising the quota takes a rolling restart.
 pub(super) fn mark_full_quota(report: &mut StatusReport) {
-    for member in report.members.iter_mut().filter(|member| tells_full_quota(&member.errors)) {
+    for member in report.members.iter_mut().filter(|member| reports_full_quota(&member.errors)) {
         report.converged = false;
         if member.health != "healthy" {
             continue;
@@ -53,8 +53,8 @@ pub(super) fn mark_full_quota(report: &mut StatusReport) {
 
 /// Returns one warning per problem, however many members share it. `is_automatic` is `[space] auto`.
 pub(super) fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Vec<String> {
-    let room = if members.iter().any(|member| tells_full_quota(&member.errors)) {
-        let (cause, command) = if has_room(members) {
+    let room = if members.iter().any(|member| reports_full_quota(&member.errors)) {
+        let (cause, command) = if require_free_space(members) {
             ("the space quota has room, but the NOSPACE alarm is still raised", "defrag")
         } else if can_reclaim(members) {
             ("the space quota is full", "defrag")

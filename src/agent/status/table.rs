@@ -6,7 +6,7 @@ use base::shown_bytes;
 use host::MemberReport;
 
 use crate::status::{
-    Advice, BackupReport, StatusReport, TrialReport,
+    Advice, BackupReport, StatusReport, UnconfirmedRestartReport,
     layout::{Page, Tone, WIDTH, duration, printable},
     problems::{Problems, certificate_warnings, host_of},
     space::is_quota_full,
@@ -137,7 +137,7 @@ fn add_summary(page: &mut Page, report: &StatusReport, view: &StatusView) {
     {
         lines.push(format!("the last change was rolled back: {}", last.reason));
     }
-    lines.extend(report.trials.iter().map(trial_line));
+    lines.extend(report.unconfirmed_restarts.iter().map(unconfirmed_line));
     lines.extend(report.backup.iter().flat_map(backup_lines));
     lines.extend(report.builds.clone());
     for line in lines {
@@ -277,11 +277,11 @@ fn cell(member: &MemberReport, column: &str) -> String {
     printable(text.as_deref().unwrap_or("-"))
 }
 
-fn trial_line(trial: &TrialReport) -> String {
-    let since = UNIX_EPOCH + Duration::from_millis(trial.since_ms);
+fn unconfirmed_line(unconfirmed: &UnconfirmedRestartReport) -> String {
+    let since = UNIX_EPOCH + Duration::from_millis(unconfirmed.since_ms);
     let since = humantime::format_rfc3339_seconds(since);
-    let node = &trial.node;
-    trial.failure.as_ref().map_or_else(
+    let node = &unconfirmed.node;
+    unconfirmed.failure.as_ref().map_or_else(
         || format!("{node} has been running an unconfirmed change since {since}"),
         |failure| format!("{node} has an unfinished rollback: {failure}"),
     )

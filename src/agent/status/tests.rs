@@ -114,7 +114,7 @@ pub(crate) fn report() -> StatusReport {
             reason: "converged".to_owned(),
             rolled_back: None,
         }),
-        trials: vec![TrialReport {
+        unconfirmed_restarts: vec![UnconfirmedRestartReport {
             node: "n2".to_owned(),
             since_ms: 1_000,
             failure: Some("ended".to_owned()),
@@ -252,7 +252,7 @@ fn healthy() -> StatusReport {
     });
     StatusReport {
         converged: true,
-        trials: Vec::new(),
+        unconfirmed_restarts: Vec::new(),
         paused: None,
         backup: None,
         builds: None,
@@ -428,8 +428,8 @@ fn the_next_command_finds_the_same_cluster() {
 #[test]
 fn a_destroyed_cluster_is_shown_with_its_uuid() {
     let text = shown(&StatusReport { cluster: String::new(), ..report() });
-    let wanted = "cluster c (UUID 00000000-0000-0000-0000-000000000007) was destroyed at";
-    assert!(text.starts_with(wanted), "{text}");
+    let desired = "cluster c (UUID 00000000-0000-0000-0000-000000000007) was destroyed at";
+    assert!(text.starts_with(desired), "{text}");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use plan::{DataDir, Fact, Member, NodeObservation, Observation, Process};
 use spec::host_and_port;
 
 use crate::{
-    cluster::Cluster,
+    cluster::AgentContext,
     group::connection::Target,
     hosts::HostAnswer,
     status::{Advice, StatusReport},
@@ -18,7 +18,7 @@ use crate::{
 /// Fills the report if this host has members of a cluster that is missing from the control state.
 /// Returns whether it has.
 pub(super) async fn describe(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     state: &ControlState,
     report: &mut StatusReport,
 ) -> bool {
@@ -109,15 +109,15 @@ fn client_url<'a>(found: &FoundMember, members: &'a [Member]) -> Option<&'a Stri
 }
 
 /// Another member's host whose agent still manages a cluster.
-async fn host_with_state(cluster: &Cluster, members: &[Member]) -> Option<String> {
+async fn host_with_state(cluster: &AgentContext, members: &[Member]) -> Option<String> {
     let group = cluster.group.as_ref()?;
     let urls = members.iter().flat_map(|member| &member.peer_urls);
     let hosts: BTreeSet<&str> = urls.filter_map(|url| Some(host_and_port(url)?.0)).collect();
     let others = hosts.into_iter().filter(|host| *host != group.file.host);
-    let greetings = others.map(|host| async move {
+    let handshakes = others.map(|host| async move {
         let address = format!("{host}:{}", group.file.listen.port());
-        let greeting = group.peers.greet(Target { host, address: &address }).await.ok()?;
-        (!greeting.cluster.is_empty()).then_some(greeting.host)
+        let handshake = group.peers.greet(Target { host, address: &address }).await.ok()?;
+        (!handshake.cluster.is_empty()).then_some(handshake.host)
     });
-    join_all(greetings).await.into_iter().flatten().next()
+    join_all(handshakes).await.into_iter().flatten().next()
 }

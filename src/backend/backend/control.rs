@@ -47,13 +47,13 @@ struct State {
     /// The last batch that is durable.
     durable: u64,
     /// The last batch that a `flush` is waiting for.
-    wanted: u64,
+    desired: u64,
     /// Size of the active buffer.
     rows: usize,
     bytes: usize,
     stopping: bool,
     /// Defragmentations requested and completed.
-    copies_wanted: u64,
+    copies_desired: u64,
     copies_done: u64,
     /// The error of the last defragmentation, if it failed.
     copy_failure: Option<BackendError>,
@@ -128,8 +128,8 @@ impl Control {
         let mut state = self.state.lock();
         self.check()?;
         let target = state.written;
-        if state.durable < target && state.wanted < target {
-            state.wanted = target;
+        if state.durable < target && state.desired < target {
+            state.desired = target;
             self.work.notify_one();
         }
         while state.durable < target {
@@ -147,8 +147,8 @@ impl Control {
     pub(super) fn defragment(&self) -> Result<(), BackendError> {
         let mut state = self.state.lock();
         self.check()?;
-        state.copies_wanted += 1;
-        let ticket = state.copies_wanted;
+        state.copies_desired += 1;
+        let ticket = state.copies_desired;
         self.work.notify_one();
         while state.copies_done < ticket {
             self.progress.wait(&mut state);
@@ -178,7 +178,7 @@ impl Control {
             if state.stopping {
                 return Job::Stop;
             }
-            if state.copies_wanted > state.copies_done {
+            if state.copies_desired > state.copies_done {
                 return Job::Compact;
             }
             if state.rows > 0 {
@@ -195,7 +195,7 @@ impl Control {
 
     fn is_urgent(&self, state: &State) -> bool {
         state.stopping
-            || state.wanted > state.durable
+            || state.desired > state.durable
             || state.rows >= self.limits.flush_rows
             || state.bytes >= self.limits.flush_bytes
     }
@@ -219,7 +219,7 @@ impl Control {
     }
 
     /// Completes the defragmentation requests up to `copies`, a value of
-    /// [`Control::copies_wanted`].
+    /// [`Control::copies_desired`].
     pub(super) fn compacted(&self, copies: u64, sizes: Sizes, failure: Option<BackendError>) {
         let mut state = self.state.lock();
         state.copies_done = copies;
@@ -229,8 +229,8 @@ impl Control {
     }
 
     /// Returns the number of defragmentation requests so far. One run serves all pending requests.
-    pub(super) fn copies_wanted(&self) -> u64 {
-        self.state.lock().copies_wanted
+    pub(super) fn copies_desired(&self) -> u64 {
+        self.state.lock().copies_desired
     }
 
     /// Marks the backend as failed. Only the first reason is kept; returns whether this was it.

@@ -65,7 +65,7 @@ fn publish(shared: &Shared, store: &Store) -> Result<(), redb::Error> {
 }
 
 fn compact(shared: &Shared, store: &mut Store) -> Result<(), redb::Error> {
-    let copies = shared.control.copies_wanted();
+    let copies = shared.control.copies_desired();
     let failure = match store.compact() {
         Ok(()) => {
             publish(shared, store)?;

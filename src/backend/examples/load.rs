@@ -21,10 +21,10 @@ const GETS: u64 = 300_000;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1);
-    let folder = arguments.next().map_or_else(std::env::temp_dir, PathBuf::from);
+    let dir = arguments.next().map_or_else(std::env::temp_dir, PathBuf::from);
     let batches = arguments.next().map_or(Ok(100_000), |number| number.parse())?;
     let value = vec![b'x'; arguments.next().map_or(Ok(256), |number| number.parse())?];
-    let path = folder.join("load.redb");
+    let path = dir.join("load.redb");
     if RealDisk.exists(&path)? {
         RealDisk.remove_file(&path)?;
     }

@@ -60,42 +60,42 @@ fn newest_batch(backend: &Backend) -> u64 {
 
 /// The result of one run: the last batch written, and the last known to be durable.
 #[derive(Debug, Default, Clone, Copy)]
-struct Life {
+struct Lifetime {
     written: u64,
     durable: u64,
 }
 
 /// Writes batches after `start` until `end` or the first error.
-fn live(backend: &Backend, start: u64, end: u64, flush_every: u64) -> Life {
-    let mut life = Life { written: start, durable: start };
-    while life.written < end {
-        let next = life.written + 1;
+fn live(backend: &Backend, start: u64, end: u64, flush_every: u64) -> Lifetime {
+    let mut lifetime = Lifetime { written: start, durable: start };
+    while lifetime.written < end {
+        let next = lifetime.written + 1;
         if backend.write(batch(next)).is_err() {
-            return life;
+            return lifetime;
         }
-        life.written = next;
+        lifetime.written = next;
         if next.is_multiple_of(flush_every) {
             if backend.flush().is_err() {
-                return life;
+                return lifetime;
             }
-            life.durable = next;
+            lifetime.durable = next;
         }
         if next.is_multiple_of(67) && backend.defragment().is_err() {
             // This must lose no data. The next call shows whether the backend has failed.
         }
     }
     if backend.close().is_ok() {
-        life.durable = life.written;
+        lifetime.durable = lifetime.written;
     }
-    life
+    lifetime
 }
 
-fn check_after(disk: &SimDisk, life: Life) -> u64 {
+fn check_after(disk: &SimDisk, lifetime: Lifetime) -> u64 {
     let backend = open(disk, patient()).unwrap();
     let found = newest_batch(&backend);
     assert!(
-        (life.durable..=life.written).contains(&found),
-        "reopened at batch {found}, but {life:?}"
+        (lifetime.durable..=lifetime.written).contains(&found),
+        "reopened at batch {found}, but {lifetime:?}"
     );
     backend.close().unwrap();
     found
@@ -117,13 +117,13 @@ proptest! {
     ) {
         let disk = empty_disk();
         let mut start = 0;
-        for (life, power) in powers.into_iter().enumerate() {
+        for (lifetime, power) in powers.into_iter().enumerate() {
             disk.power_off_after(power);
             let outcome = match open(&disk, options(flush_rows)) {
                 Ok(backend) => live(&backend, start, start + 150, flush_every),
-                Err(_) => Life { written: start, durable: start },
+                Err(_) => Lifetime { written: start, durable: start },
             };
-            disk.crash(seed.wrapping_add(life as u64));
+            disk.crash(seed.wrapping_add(lifetime as u64));
             start = check_after(&disk, outcome);
         }
     }
@@ -139,7 +139,7 @@ proptest! {
             let killable = Arc::new(Killable::new(disk.clone(), changes));
             let outcome = match Backend::open(killable, Path::new(PATH), options(20)) {
                 Ok(backend) => live(&backend, start, start + 150, flush_every),
-                Err(_) => Life { written: start, durable: start },
+                Err(_) => Lifetime { written: start, durable: start },
             };
             start = check_after(&disk, outcome);
         }
@@ -174,8 +174,8 @@ proptest! {
             assert!(matches!(backend.close(), Err(BackendError::Dead { .. })));
         }
         // `live` or the close above joined the thread, so the hook has run.
-        let told = usize::from(backend.failure().is_some());
-        assert_eq!(failures.load(Ordering::SeqCst), told);
+        let reported = usize::from(backend.failure().is_some());
+        assert_eq!(failures.load(Ordering::SeqCst), reported);
         drop(backend);
         disk.crash(seed);
         check_after(&disk, outcome);
@@ -201,7 +201,7 @@ fn a_full_disk_fails_the_backend_and_keeps_flushed_writes() {
     assert!(backend.failure().is_some());
     drop(backend);
     disk.limit_bytes(None);
-    check_after(&disk, Life { written: durable, durable });
+    check_after(&disk, Lifetime { written: durable, durable });
 }
 
 #[test]
@@ -219,7 +219,7 @@ fn defragmentation_without_disk_space_keeps_the_old_file() {
     assert_eq!(newest_batch(&backend), 40);
     backend.write(batch(41)).unwrap();
     backend.close().unwrap();
-    check_after(&disk, Life { written: 41, durable: 41 });
+    check_after(&disk, Lifetime { written: 41, durable: 41 });
 }
 
 #[test]
@@ -247,5 +247,5 @@ fn writers_wait_for_a_slow_disk_instead_of_filling_memory() {
     }
     assert_eq!(newest_batch(&backend), 200);
     backend.close().unwrap();
-    check_after(&disk, Life { written: 200, durable: 200 });
+    check_after(&disk, Lifetime { written: 200, durable: 200 });
 }

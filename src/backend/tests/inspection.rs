@@ -65,22 +65,22 @@ fn rows_are_found_as_they_are_after_a_close_and_after_a_crash() {
 #[test]
 fn a_missing_file_and_a_foreign_file_are_distinct_errors() {
     let disk = empty_disk();
-    let look = || Inspection::open(&disk, Path::new(PATH));
-    assert!(matches!(look(), Err(InspectError::Absent)));
+    let observe = || Inspection::open(&disk, Path::new(PATH));
+    assert!(matches!(observe(), Err(InspectError::Absent)));
     for content in [&b""[..], b"no database", &[0; 20_000]] {
         disk::replace(&disk, Path::new(PATH), content).unwrap();
-        assert!(matches!(look(), Err(InspectError::Corrupt(_))), "{} bytes", content.len());
+        assert!(matches!(observe(), Err(InspectError::Corrupt(_))), "{} bytes", content.len());
     }
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
     #[test]
-    fn damage_is_seen_or_is_where_nothing_is_kept(place in 0.0..1.0_f64, bit in 0..8_u32, close: bool) {
+    fn damage_is_seen_or_is_where_nothing_is_kept(offset in 0.0..1.0_f64, bit in 0..8_u32, close: bool) {
         let (disk, rows) = filled(close);
         let mut bytes = content(&disk);
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, clippy::cast_precision_loss, reason = "any place will do")]
-        let at = (bytes.len() as f64 * place) as usize;
+        let at = (bytes.len() as f64 * offset) as usize;
         bytes[at] ^= 1 << bit;
         disk.open(Path::new(PATH), Open::Write).unwrap().write_at(&bytes, 0).unwrap();
         let operations = disk.operations();

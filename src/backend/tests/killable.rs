@@ -37,13 +37,13 @@ impl Disk for Killable {
         Ok(Box::new(File { file: self.disk.open(path, how)?, of: self.clone() }))
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<DirItem>> {
-        self.disk.list(folder)
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirItem>> {
+        self.disk.list(dir)
     }
 
-    fn create_dir_all(&self, folder: &Path) -> io::Result<()> {
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         self.change()?;
-        self.disk.create_dir_all(folder)
+        self.disk.create_dir_all(dir)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -56,14 +56,14 @@ impl Disk for Killable {
         self.disk.remove_file(path)
     }
 
-    fn remove_empty_dir(&self, folder: &Path) -> io::Result<()> {
+    fn remove_empty_dir(&self, dir: &Path) -> io::Result<()> {
         self.change()?;
-        self.disk.remove_empty_dir(folder)
+        self.disk.remove_empty_dir(dir)
     }
 
-    fn sync_dir(&self, folder: &Path) -> io::Result<()> {
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.change()?;
-        self.disk.sync_dir(folder)
+        self.disk.sync_dir(dir)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {

@@ -151,8 +151,8 @@ fn without_sync_nothing_is_synced_but_all_is_readable() {
 
 #[test]
 fn sizes_follow_the_rows_and_survive_a_restart() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("state.redb");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("state.redb");
     let reopen = || Backend::open(Arc::new(RealDisk), &path, patient()).unwrap();
     let backend = reopen();
     let rows = 20_000u64;

@@ -51,7 +51,7 @@ impl Conflict {
 
 impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [one, other] = self.files.each_ref().map(|(place, id)| place.join(id.to_string()));
+        let [one, other] = self.files.each_ref().map(|(path, id)| path.join(id.to_string()));
         write!(
             f,
             "deltas disagree about revision {}: {} and {} hold different writes. One was probably recorded from a corrupt member, usually the one on its own host; `etcd-manager events` names outvoted members. Move the wrong file out of its directory or object store, then try again",
@@ -113,8 +113,8 @@ impl Catalog {
     /// The last revision, at most `until`, that the listed deltas lead to from `after` without a
     /// gap or a conflict.
     pub(crate) fn agreed_reach(&self, epoch: u64, after: i64, until: i64) -> i64 {
-        let reach = self.reach_from(BackupId { epoch, revision: after, at_s: 0 });
-        let until = until.min(reach.revision);
+        let restorable_to = self.restorable_from(BackupId { epoch, revision: after, at_s: 0 });
+        let until = until.min(restorable_to.revision);
         self.first_conflict(epoch, after, until).map_or(until, |it| it.revision - 1)
     }
 
@@ -168,9 +168,8 @@ impl Catalog {
             for (revision, hash) in self.revision_hashes(copy, after, until) {
                 let (known, first) = *seen.entry(revision).or_insert((hash, copy));
                 if known != hash {
-                    let name = |(index, id): DeltaCopy| {
-                        (self.sources[index].store.folder().to_owned(), id)
-                    };
+                    let name =
+                        |(index, id): DeltaCopy| (self.sources[index].store.dir().to_owned(), id);
                     conflict = Some(Conflict { revision, files: [first, copy].map(name) });
                     // A later file may still disagree about an earlier revision.
                     until = revision - 1;

@@ -113,7 +113,7 @@ impl Catalog {
         let reason =
             if is_damage { error.to_string() } else { format!("cannot read {file}: {error}") };
         Fault {
-            location: self.sources[index].store.folder().to_owned(),
+            location: self.sources[index].store.dir().to_owned(),
             file,
             is_damage,
             needs_key: error.kind() == NO_KEY,

@@ -125,7 +125,7 @@ impl Hosts {
         for store in &self.stores {
             let mut is_intact = |name: String| {
                 let harm = harms.next().flatten();
-                harm.inspect(|harm| self.harm(&store.folder().join(name), *harm)).is_none()
+                harm.inspect(|harm| self.harm(&store.dir().join(name), *harm)).is_none()
             };
             for manifest in store.list().unwrap().into_iter().map(|it| it.manifest.unwrap()) {
                 let files = [manifest.file_name(), format!("{}.json", manifest.id)];
@@ -285,8 +285,9 @@ fn a_refill_fetches_nothing_that_retention_would_prune() {
     rules.keep =
         spec::Retention { last: 1, hourly: 0, daily: 0, weekly: 0, monthly: 0, ..rules.keep };
     let (source, now_s) = (hosts.source(0), 10_000_000);
-    let judged = crate::judge(&source.inventory.backups, &source.inventory.deltas, &rules, now_s);
-    judged.deltas.iter().for_each(|(id, _)| source.store.remove_delta(*id).unwrap());
+    let evaluated =
+        crate::evaluate(&source.inventory.backups, &source.inventory.deltas, &rules, now_s);
+    evaluated.deltas.iter().for_each(|(id, _)| source.store.remove_delta(*id).unwrap());
     source.inventory.backups[1..].iter().for_each(|it| source.store.remove(it.id).unwrap());
     let (target, catalog) = (&hosts.source(0), &hosts.catalog());
     assert_eq!(target.inventory.deltas[0].0.after, 12, "the earlier ones are pruned");

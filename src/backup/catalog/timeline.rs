@@ -222,7 +222,7 @@ impl Catalog {
         for (source, Bounds { lower, upper }) in self.sources.iter().zip(all) {
             // A clock that was set back contradicts itself, and gives two readings.
             let is_early = |upper: &Bound| lower.is_none_or(|it| upper.position() < it.position());
-            let location = source.store.folder();
+            let location = source.store.dir();
             let states = upper.filter(is_early).into_iter().chain(*lower).map(Bound::state);
             readings.extend(states.map(|state| ClockReading { location: location.into(), state }));
         }

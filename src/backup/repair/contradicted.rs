@@ -14,10 +14,10 @@ use super::Refill;
 use crate::{
     catalog::{Catalog, DeltaCopy, row_hash},
     delta::DeltaId,
+    free_space::require_free_space,
     id::BackupId,
     inventory::{FileId, Source},
     manifest::Manifest,
-    room::has_room,
     scratch::Scratch,
     snapshot::{bolt_error, damaged, is_tombstone},
     store::set_aside_in,
@@ -50,7 +50,7 @@ impl Refill<'_> {
         scratch: &Scratch,
     ) -> io::Result<Replaced> {
         let (id, store, file) = (backup.id, &self.target.store, scratch.file()?);
-        has_room(&*store.disk, scratch.directory(), backup.snapshot.bytes)?;
+        require_free_space(&*store.disk, scratch.directory(), backup.snapshot.bytes)?;
         self.catalog.read_snapshot(id, Some(&*file))?;
         let reader = bolt::Reader::from_file(file, Path::new(&backup.file_name()));
         let reference = Reference { id, reader: reader.map_err(bolt_error)? };
@@ -60,15 +60,15 @@ impl Refill<'_> {
         // This includes deltas that a failed verification or an interrupted call has set aside.
         let wrong: Vec<DeltaId> = set_aside_in(&store.files()?).collect();
         let target = Source::list(store.clone())?;
-        let mut holes = target.holes(self.recorded);
-        holes.retain(|hole| hole.end.epoch == id.epoch && wrong.iter().any(|it| it.overlaps(hole)));
-        for hole in holes {
-            let offered = self.catalog.copies_between(id.epoch, hole.after, hole.end.revision);
+        let mut gaps = target.gaps(self.recorded);
+        gaps.retain(|gap| gap.end.epoch == id.epoch && wrong.iter().any(|it| it.overlaps(gap)));
+        for gap in gaps {
+            let offered = self.catalog.copies_between(id.epoch, gap.after, gap.end.revision);
             for (index, delta) in reference.contradicted(self.catalog, offered)? {
                 let error = damaged(format!("{delta} contradicts backup {id}"));
                 self.catalog.note_fault(index, FileId::Delta(delta), &error);
             }
-            for run in self.available(&target, hole) {
+            for run in self.available(&target, gap) {
                 replaced.refilled.extend(self.copy_revisions(run)?);
             }
         }

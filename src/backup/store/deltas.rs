@@ -153,7 +153,7 @@ impl Store {
             return self.replace_file(&id.to_string(), stored).map(|()| (id, bytes));
         }
         let number = WRITES.fetch_add(1, Ordering::Relaxed);
-        let part = self.folder.join(format!("{PART}{host}-{number}"));
+        let part = self.dir.join(format!("{PART}{host}-{number}"));
         let write = || -> io::Result<(DeltaId, u64)> {
             let written = write_synced(self.disk.open(&part, Open::Create)?, encrypt)?;
             let mut read = Hashed::new(Sequential::new(self.disk.open(&part, Open::Read)?));
@@ -161,7 +161,7 @@ impl Store {
             if read.content() != written {
                 return Err(damaged(NOT_READ_BACK));
             }
-            self.disk.rename(&part, &self.folder.join(id.to_string()))?;
+            self.disk.rename(&part, &self.dir.join(id.to_string()))?;
             Ok((id, written.bytes))
         };
         write().inspect_err(|_| self.disk.remove_file(&part).unwrap_or_default())

@@ -17,8 +17,8 @@ use crate::delta::DeltaId;
 /// `to` itself cannot be read.
 pub fn stores_in(disk: &Arc<dyn Disk>, to: &Path) -> io::Result<Vec<Store>> {
     let below = disk.list(to)?.into_iter().filter(|item| item.is_dir).map(|item| item.path);
-    let folders = std::iter::once(to.to_owned()).chain(below);
-    let stores = folders.map(|folder| Store::in_folder(disk.clone(), folder));
+    let dirs = std::iter::once(to.to_owned()).chain(below);
+    let stores = dirs.map(|dir| Store::in_dir(disk.clone(), dir));
     // Skip unreadable subdirectories, which may belong to other users.
     let is_ours = |name: &String| id_of(name).is_some() || name.parse::<DeltaId>().is_ok();
     Ok(stores.filter(|store| store.files().is_ok_and(|files| files.keys().any(is_ours))).collect())
@@ -29,7 +29,7 @@ pub fn stores_in(disk: &Arc<dyn Disk>, to: &Path) -> io::Result<Vec<Store>> {
 pub fn stores_at(disk: &Arc<dyn Disk>, to: &Bucket) -> io::Result<(Vec<Store>, Option<String>)> {
     let listing = to.list()?;
     let itself = listing.objects.keys().any(|name| id_of(name).is_some()).then(|| to.clone());
-    let below = listing.folders.iter().filter(|name| cluster_of(name).is_some());
+    let below = listing.dirs.iter().filter(|name| cluster_of(name).is_some());
     let all = itself.into_iter().chain(below.map(|name| to.join(name)));
     Ok((all.map(|bucket| Store::in_bucket(disk.clone(), bucket)).collect(), listing.warning()))
 }

@@ -14,7 +14,7 @@ use super::{
     names::{MANIFEST, VERIFIED, id_of, ids},
 };
 use crate::{
-    chain::reach,
+    chain::restorable_to,
     delta::DeltaId,
     id::BackupId,
     manifest::{Manifest, Verified},
@@ -55,9 +55,9 @@ impl Backup {
 
     /// The last state reachable from this backup through `deltas`.
     #[must_use]
-    pub fn reach(&self, deltas: &[DeltaId]) -> BackupId {
+    pub fn restorable_to(&self, deltas: &[DeltaId]) -> BackupId {
         let is_followed = self.manifest.as_ref().is_ok_and(|it| it.facts.puts.is_some());
-        if is_followed { reach(self.id, deltas) } else { self.id }
+        if is_followed { restorable_to(self.id, deltas) } else { self.id }
     }
 }
 
@@ -142,7 +142,7 @@ impl Store {
         ending: &str,
     ) -> io::Result<Option<Result<T, String>>> {
         let name = format!("{id}{ending}");
-        let path = self.folder.join(&name);
+        let path = self.dir.join(&name);
         let describe = |error: &dyn std::error::Error| format!("{}: {error}", path.display());
         match if_found(self.read_file(&name)) {
             Err(error) if StoreError::caused(&error) => Err(error),

@@ -10,7 +10,7 @@ use bucket::Refusal;
 use bytes::Bytes;
 use disk::Open;
 
-use super::{PIECE_BYTES, Store, names::id_of, remote::Download};
+use super::{CHUNK_BYTES, Store, names::id_of, remote::Download};
 use crate::{delta::DeltaId, packing::Sequential};
 
 pub(crate) const NOT_READ_BACK: &str = "the data read back differs from the data written";
@@ -19,7 +19,7 @@ impl Store {
     /// The local directory, for operations that object stores do not support.
     pub(super) fn on_disk(&self) -> io::Result<&Path> {
         if self.is_local() {
-            return Ok(&self.folder);
+            return Ok(&self.dir);
         }
         Err(io::Error::new(ErrorKind::Unsupported, "it is not a local directory"))
     }
@@ -36,7 +36,7 @@ impl Store {
         if let Some(remote) = &self.remote {
             return remote.list_deltas();
         }
-        let items = if_found(self.disk.list(&self.folder))?.unwrap_or_default();
+        let items = if_found(self.disk.list(&self.dir))?.unwrap_or_default();
         Ok(items.into_iter().filter(|item| !item.is_dir).map(|it| (it.name, it.len)).collect())
     }
 
@@ -71,18 +71,18 @@ impl Store {
         })
     }
 
-    /// Up to [`PIECE_BYTES`] of a snapshot or delta, for another host.
+    /// Up to [`CHUNK_BYTES`] of a snapshot or delta, for another host.
     ///
     /// # Errors
     /// `InvalidInput` for any other name.
-    pub fn read_piece(&self, name: &str, offset: u64) -> io::Result<Bytes> {
+    pub fn read_chunk(&self, name: &str, offset: u64) -> io::Result<Bytes> {
         if name.contains('/') || id_of(name).is_none() && name.parse::<DeltaId>().is_err() {
             let text = format!("{name:?} is not the name of a backup file");
             return Err(io::Error::new(ErrorKind::InvalidInput, text));
         }
         let size = self.file_size(name)?.ok_or(ErrorKind::NotFound)?;
         let length = usize::try_from(size.saturating_sub(offset)).unwrap_or(usize::MAX);
-        let length = length.min(PIECE_BYTES);
+        let length = length.min(CHUNK_BYTES);
         match &self.bucket {
             _ if length == 0 => Ok(Bytes::new()),
             Some(bucket) => {
@@ -90,9 +90,9 @@ impl Store {
             }
             None => {
                 let file = self.disk.open(&self.path(name)?, Open::Read)?;
-                let mut piece = vec![0; length];
-                Sequential::starting_at(file, offset).read_exact(&mut piece)?;
-                Ok(piece.into())
+                let mut chunk = vec![0; length];
+                Sequential::starting_at(file, offset).read_exact(&mut chunk)?;
+                Ok(chunk.into())
             }
         }
     }

@@ -13,13 +13,13 @@ const UUID_DIGITS: usize = 8;
 
 /// The name of the cluster in the name of its directory, such as `shop-990344ff`.
 #[must_use]
-pub fn cluster_of(folder: &str) -> Option<&str> {
-    let (cluster, digits) = folder.rsplit_once('-')?;
+pub fn cluster_of(dir: &str) -> Option<&str> {
+    let (cluster, digits) = dir.rsplit_once('-')?;
     let is_uuid = digits.len() == UUID_DIGITS && digits.chars().all(|it| it.is_ascii_hexdigit());
     is_uuid.then_some(cluster)
 }
 
-pub(super) fn folder_name(cluster: &str, uuid: &str) -> String {
+pub(super) fn dir_name(cluster: &str, uuid: &str) -> String {
     let digits: String = uuid.chars().take(UUID_DIGITS).collect();
     format!("{cluster}-{digits}")
 }

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 
 /// Files are transferred in pieces of this size. A shorter piece is the last one.
-pub const PIECE_BYTES: usize = 4 << 20;
+pub const CHUNK_BYTES: usize = 4 << 20;
 
 /// Fetches the files of one cluster's directory. All errors must be created with
 /// [`bucket::StoreError::io`], because they are no evidence of damage. `NotFound` means a missing
@@ -22,7 +22,7 @@ pub trait RemoteFiles: Debug + Send + Sync {
     /// Lists the names and sizes of the deltas.
     fn list_deltas(&self) -> io::Result<BTreeMap<String, u64>>;
 
-    /// Reads up to [`PIECE_BYTES`] of a file.
+    /// Reads up to [`CHUNK_BYTES`] of a file.
     fn read(&self, name: &str, offset: u64) -> io::Result<Bytes>;
 }
 
@@ -31,22 +31,22 @@ pub(super) struct Download {
     name: String,
     /// The offset of the next piece, unless the last one has arrived.
     next: Option<u64>,
-    piece: Bytes,
+    chunk: Bytes,
 }
 
 impl Download {
     /// Fetches the first piece, so that a missing file fails here.
     pub(super) fn open(files: Arc<dyn RemoteFiles>, name: &str) -> io::Result<Self> {
         let mut download =
-            Self { files, name: name.to_owned(), next: Some(0), piece: Bytes::new() };
+            Self { files, name: name.to_owned(), next: Some(0), chunk: Bytes::new() };
         download.fetch()?;
         Ok(download)
     }
 
     fn fetch(&mut self) -> io::Result<()> {
         if let Some(offset) = self.next {
-            self.piece = self.files.read(&self.name, offset)?;
-            self.next = (self.piece.len() >= PIECE_BYTES).then(|| offset + self.piece.len() as u64);
+            self.chunk = self.files.read(&self.name, offset)?;
+            self.next = (self.chunk.len() >= CHUNK_BYTES).then(|| offset + self.chunk.len() as u64);
         }
         Ok(())
     }
@@ -54,11 +54,11 @@ impl Download {
 
 impl Read for Download {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.piece.is_empty() {
+        if self.chunk.is_empty() {
             self.fetch()?;
         }
-        let piece = self.piece.split_to(buffer.len().min(self.piece.len()));
-        buffer[..piece.len()].copy_from_slice(&piece);
-        Ok(piece.len())
+        let chunk = self.chunk.split_to(buffer.len().min(self.chunk.len()));
+        buffer[..chunk.len()].copy_from_slice(&chunk);
+        Ok(chunk.len())
     }
 }

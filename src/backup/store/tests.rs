@@ -53,7 +53,7 @@ fn draft(at_s: u64, taken: (SnapshotFacts, Content)) -> Manifest {
         snapshot,
         stored: Content::default(),
         build: "0.1.0".to_owned(),
-        by_hand: false,
+        manual: false,
         recipients: Vec::new(),
     }
 }
@@ -69,7 +69,7 @@ fn a_stored_backup_is_listed_and_unpacks_unchanged() {
     let (facts, content) = snapshot(&disk);
     assert_eq!((facts.revision, facts.rows, facts.leases), (199, 198, 1));
     let store = store(&disk);
-    assert_eq!(store.folder(), Path::new("/backups/shop-0e88c01b"));
+    assert_eq!(store.dir(), Path::new("/backups/shop-0e88c01b"));
     assert_eq!(store.list().unwrap(), []);
     let manifest = store.put(SNAPSHOT.as_ref(), draft(5, (facts, content)), "h1").unwrap();
     assert!(manifest.stored.bytes * 4 < manifest.snapshot.bytes, "{manifest:?}");

@@ -123,7 +123,7 @@ impl Objects for Memory {
 struct Host {
     disk: SimDisk,
     history: Vec<Vec<Event>>,
-    folder: Store,
+    dir: Store,
     first: Manifest,
     memory: Arc<Memory>,
 }
@@ -132,9 +132,9 @@ impl Host {
     fn new(last: u8, per_delta: usize) -> Self {
         let writes: Vec<_> = (1..last).map(|key| vec![(key, 0, false)]).collect();
         let (disk, history) = (SimDisk::new(), fixture::history(&writes));
-        let (folder, first) = recorded(&disk, &history, 3, per_delta);
-        folder.note_verified(first.id, &Verified::new(1)).unwrap();
-        Self { disk, history, folder, first, memory: Arc::default() }
+        let (dir, first) = recorded(&disk, &history, 3, per_delta);
+        dir.note_verified(first.id, &Verified::new(1)).unwrap();
+        Self { disk, history, dir, first, memory: Arc::default() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -148,18 +148,18 @@ impl Host {
     fn remote(&self) -> Store {
         let bucket = Bucket::new("s3://b".parse().unwrap(), self.memory.clone());
         let store = Store::remote(Arc::new(self.disk.clone()), &bucket, "c", "0e88c01b");
-        store.with_keyring(self.folder.keyring().clone())
+        store.with_keyring(self.dir.keyring().clone())
     }
 
     /// An uploader that keeps the last backup and the last verified one.
     fn uploader(&self) -> Uploader {
         let text = "[cluster]\nname = \"c\"\n[[node]]\nname = \"n\"\nhost = \"127.0.0.1\"\n[backup]\nto = \"s3://b\"\nkeep-last = 1\n";
-        let wanted = spec::parse("/c/c.toml".as_ref(), text).unwrap().spec.backup.unwrap();
-        Uploader::new(self.remote(), wanted, "/scratch/checkpoint".into())
+        let desired = spec::parse("/c/c.toml".as_ref(), text).unwrap().spec.backup.unwrap();
+        Uploader::new(self.remote(), desired, "/scratch/checkpoint".into())
     }
 
     fn step(&self, uploader: &mut Uploader) -> io::Result<Step> {
-        uploader.step(std::slice::from_ref(&self.folder), 1_000_000)
+        uploader.step(std::slice::from_ref(&self.dir), 1_000_000)
     }
 
     fn upload(&self, uploader: &mut Uploader) -> io::Result<()> {
@@ -173,7 +173,7 @@ impl Host {
 
     fn back_up(&self, revision: i64) -> Manifest {
         self.disk.remove_file("/scratch/base".as_ref()).unwrap();
-        fixture::backup(&self.disk, &self.folder, &self.history, revision)
+        fixture::backup(&self.disk, &self.dir, &self.history, revision)
     }
 
     /// A backup of three parts.
@@ -186,13 +186,13 @@ impl Host {
             Content { bytes: noise.len() as u64, sha256: base::hex(&Sha256::digest(&noise)) };
         let id = BackupId { at_s: 2, ..self.first.id };
         let draft = Manifest { id, snapshot, ..self.first.clone() };
-        self.folder.put("/scratch/noise".as_ref(), draft, "h1").unwrap()
+        self.dir.put("/scratch/noise".as_ref(), draft, "h1").unwrap()
     }
 
     /// Asserts that the object store alone restores the same last state as the directory.
     fn assert_restores(&self, from: &Manifest) {
         let (last, out) = (i64::try_from(self.history.len()).unwrap() + 1, "/scratch/out".as_ref());
-        let [there, here] = [self.remote(), self.folder.clone()].map(|store| {
+        let [there, here] = [self.remote(), self.dir.clone()].map(|store| {
             let manifest = store.find(from.id).unwrap().unwrap().manifest.unwrap();
             store.unpack_at(&manifest, last, History::Kept, out).unwrap();
             let snapshot = disk::read(&self.disk, out).unwrap();
@@ -209,7 +209,7 @@ fn an_interrupted_upload_leaves_a_verified_backup_and_no_partial_one() {
         let host = Host::new(12, 3);
         host.upload(&mut host.uploader()).unwrap();
         let second = host.back_up(8);
-        host.folder.note_verified(second.id, &Verified::new(2)).unwrap();
+        host.dir.note_verified(second.id, &Verified::new(2)).unwrap();
         host.state().calls.clear();
         host.state().down_at = Some(calls);
         drop(host.upload(&mut host.uploader()));
@@ -257,7 +257,7 @@ fn another_host_continues_with_differently_split_deltas_and_then_makes_no_calls(
     next.upload(&mut uploader).unwrap();
     next.assert_restores(&next.first);
     assert!(next.remote().deltas().unwrap().len() < 20, "small ones are merged");
-    assert_eq!(uploader.uploaded().reach.unwrap().revision, 200);
+    assert_eq!(uploader.uploaded().restorable_to.unwrap().revision, 200);
     next.state().calls.clear();
     next.upload(&mut uploader).unwrap();
     assert_eq!(next.state().calls, [""; 0]);
@@ -270,8 +270,8 @@ fn a_stale_listing_loses_nothing_and_shows_no_backup_that_is_gone() {
     let before = host.state().objects.clone();
     host.state().stale = Some(before);
     let second = host.back_up(8);
-    host.folder.note_verified(second.id, &Verified::new(2)).unwrap();
-    host.folder.remove(host.first.id).unwrap();
+    host.dir.note_verified(second.id, &Verified::new(2)).unwrap();
+    host.dir.remove(host.first.id).unwrap();
     host.upload(&mut host.uploader()).unwrap();
     assert_eq!(host.remote().list().unwrap(), []);
     let puts = host.count("put");
@@ -320,13 +320,13 @@ fn an_empty_or_damaged_directory_deletes_nothing_from_the_store() {
     let host = Host::new(12, 3);
     host.upload(&mut host.uploader()).unwrap();
     let before = host.state().objects.clone();
-    host.folder.files().unwrap().keys().for_each(|name| host.folder.remove_file(name).unwrap());
+    host.dir.files().unwrap().keys().for_each(|name| host.dir.remove_file(name).unwrap());
     let rotten = host.back_up(8);
-    let file = host.disk.open(&host.folder.folder().join(rotten.file_name()), Open::Write);
+    let file = host.disk.open(&host.dir.dir().join(rotten.file_name()), Open::Write);
     file.unwrap().write_at(b"rot", 30).unwrap();
     host.upload(&mut host.uploader()).unwrap();
     assert_eq!(host.state().objects, before);
-    assert!(host.folder.list().unwrap()[0].fault.is_some());
+    assert!(host.dir.list().unwrap()[0].fault.is_some());
 }
 
 #[test]
@@ -337,12 +337,12 @@ fn where_deletion_is_denied_pruning_is_left_to_the_store_and_wrong_deltas_are_em
     host.state().refusal = Some(Refusal::Denied);
     host.upload(&mut uploader).unwrap();
     let second = host.back_up(8);
-    host.folder.set_deltas_aside(host.first.id, second.id).unwrap();
+    host.dir.set_deltas_aside(host.first.id, second.id).unwrap();
     host.upload(&mut uploader).unwrap();
     let wrong = host.remote().deltas().unwrap()[0].0;
     assert_eq!(host.remote().read_delta(wrong).unwrap_err().kind(), ErrorKind::InvalidData);
     let third = host.back_up(9);
-    host.folder.note_verified(third.id, &Verified::new(1)).unwrap();
+    host.dir.note_verified(third.id, &Verified::new(1)).unwrap();
     host.upload(&mut uploader).unwrap();
     host.assert_restores(&third);
     let uploaded = uploader.uploaded();
@@ -395,7 +395,7 @@ fn deltas_that_were_found_wrong_leave_the_store() {
     let mut uploader = host.uploader();
     host.upload(&mut uploader).unwrap();
     let second = host.back_up(8);
-    host.folder.set_deltas_aside(host.first.id, second.id).unwrap();
+    host.dir.set_deltas_aside(host.first.id, second.id).unwrap();
     host.upload(&mut uploader).unwrap();
     assert_eq!(host.remote().deltas().unwrap()[0].0.after, 8);
 }
@@ -403,14 +403,14 @@ fn deltas_that_were_found_wrong_leave_the_store() {
 #[test]
 fn once_there_is_a_key_nothing_leaves_the_host_in_the_clear() {
     let mut host = Host::new(12, 3);
-    host.folder = host.folder.with_keyring(Keyring::parse(&generate_key().0).unwrap());
+    host.dir = host.dir.with_keyring(Keyring::parse(&generate_key().0).unwrap());
     let encrypted = host.back_up(6);
     host.upload(&mut host.uploader()).unwrap();
     host.assert_restores(&encrypted);
     for (key, object) in &host.state().objects {
         assert!(key.ends_with(".json") || object.starts_with(b"age-encryption.org/v1"), "{key}");
     }
-    host.folder = host.folder.with_keyring(Keyring::parse(&generate_key().0).unwrap());
+    host.dir = host.dir.with_keyring(Keyring::parse(&generate_key().0).unwrap());
     let mut uploader = host.uploader();
     host.upload(&mut uploader).unwrap();
     assert!(uploader.uploaded().warning.unwrap().contains(&encrypted.recipients[0]));
@@ -421,7 +421,7 @@ fn a_backup_that_fails_its_test_is_damaged_in_the_store_too() {
     let host = Host::new(12, 3);
     let (second, mut uploader) = (host.back_up(8), host.uploader());
     host.upload(&mut uploader).unwrap();
-    host.folder.note_verified(second.id, &Verified::damaged(2, "other keys".into())).unwrap();
+    host.dir.note_verified(second.id, &Verified::damaged(2, "other keys".into())).unwrap();
     host.upload(&mut uploader).unwrap();
     assert_eq!(host.remote().list().unwrap()[0].fault.as_deref(), Some("other keys"));
     assert_eq!(uploader.uploaded().backup, Some(host.first.id));
@@ -432,18 +432,18 @@ fn unreadable_files_are_sent_from_another_directory() {
     for unreadable in [".db.", ".delta"] {
         let host = Host::new(12, 3);
         let bad = Store::new(Arc::new(host.disk.clone()), "/bad".as_ref(), "c", "0e88c01b");
-        host.disk.create_dir_all(bad.folder()).unwrap();
-        let names: Vec<String> = host.folder.files().unwrap().into_keys().collect();
+        host.disk.create_dir_all(bad.dir()).unwrap();
+        let names: Vec<String> = host.dir.files().unwrap().into_keys().collect();
         assert!(names.iter().any(|name| name.contains(unreadable)), "{names:?}");
         for name in names {
-            let content = disk::read(&host.disk, &host.folder.folder().join(&name)).unwrap();
-            disk::replace(&host.disk, &bad.folder().join(&name), &content).unwrap();
+            let content = disk::read(&host.disk, &host.dir.dir().join(&name)).unwrap();
+            disk::replace(&host.disk, &bad.dir().join(&name), &content).unwrap();
             if name.contains(unreadable) {
-                host.disk.fail_open(&bad.folder().join(name));
+                host.disk.fail_open(&bad.dir().join(name));
             }
         }
-        let (mut uploader, folders) = (host.uploader(), [bad, host.folder.clone()]);
-        assert!((0..20).any(|_| uploader.step(&folders, 1).is_ok_and(|step| !step.has_more)));
+        let (mut uploader, dirs) = (host.uploader(), [bad, host.dir.clone()]);
+        assert!((0..20).any(|_| uploader.step(&dirs, 1).is_ok_and(|step| !step.has_more)));
         host.assert_restores(&host.first);
     }
 }

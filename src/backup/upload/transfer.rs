@@ -42,7 +42,7 @@ enum Phase {
     Sending(Checkpoint),
     ReadingBack(Hashed<Sink>),
     Done,
-    GivenUp,
+    Abandoned,
 }
 
 #[derive(Debug)]
@@ -102,15 +102,15 @@ impl Transfer {
         matches!(self.phase, Phase::Done)
     }
 
-    pub(super) const fn is_given_up(&self) -> bool {
-        matches!(self.phase, Phase::GivenUp)
+    pub(super) const fn is_abandoned(&self) -> bool {
+        matches!(self.phase, Phase::Abandoned)
     }
 
     pub(super) fn progress(&self) -> String {
         let (id, total) = (self.manifest.id, self.manifest.stored.bytes);
         let (bytes, what) = match &self.phase {
-            Phase::New | Phase::GivenUp => (0, "sent"),
-            Phase::Sending(begun) => (total.min(begun.parts.len() as u64 * PART_BYTES), "sent"),
+            Phase::New | Phase::Abandoned => (0, "sent"),
+            Phase::Sending(started) => (total.min(started.parts.len() as u64 * PART_BYTES), "sent"),
             Phase::ReadingBack(read) => (read.bytes, "read back"),
             Phase::Done => (total, "read back"),
         };
@@ -126,9 +126,9 @@ impl Transfer {
             Err(_) => self.failures + 1,
         };
         if self.failures >= FAILURES_MAX
-            && let Phase::Sending(begun) = std::mem::replace(&mut self.phase, Phase::GivenUp)
+            && let Phase::Sending(started) = std::mem::replace(&mut self.phase, Phase::Abandoned)
         {
-            self.abort(&begun)?;
+            self.abort(&started)?;
         }
         done
     }
@@ -156,17 +156,22 @@ impl Transfer {
                 let (key, parts) = (key.clone(), Vec::new());
                 self.phase = Phase::Sending(Checkpoint { schema: 1, key, sha256, upload, parts });
             }
-            Phase::Sending(begun) if (begun.parts.len() as u64) * PART_BYTES < total => {
-                let part = read(begun.parts.len() as u64 * PART_BYTES)?;
+            Phase::Sending(started) if (started.parts.len() as u64) * PART_BYTES < total => {
+                let part = read(started.parts.len() as u64 * PART_BYTES)?;
                 let bytes = part.len() as u64;
-                begun.parts.push(objects.put_part(key, &begun.upload, begun.parts.len(), part)?);
+                started.parts.push(objects.put_part(
+                    key,
+                    &started.upload,
+                    started.parts.len(),
+                    part,
+                )?);
                 // A full local disk must not block the upload.
-                let noted = serde_json::to_vec(begun)?;
+                let noted = serde_json::to_vec(started)?;
                 disk::replace_checked(&*self.disk, &self.checkpoint, &noted).unwrap_or_default();
                 return Ok(bytes);
             }
-            Phase::Sending(begun) => {
-                objects.complete_upload(key, &begun.upload, &begun.parts)?;
+            Phase::Sending(started) => {
+                objects.complete_upload(key, &started.upload, &started.parts)?;
                 self.phase = Phase::ReadingBack(Hashed::new(io::sink()));
                 if_found(self.disk.remove_file(&self.checkpoint))?;
             }
@@ -180,19 +185,19 @@ impl Transfer {
             }
             Phase::ReadingBack(back) => {
                 if back.content() != self.manifest.stored || objects.size(key)? != total {
-                    self.phase = Phase::GivenUp;
+                    self.phase = Phase::Abandoned;
                     return Err(io::Error::other(format!("{}: {NOT_READ_BACK}", self.manifest.id)));
                 }
                 self.phase = Phase::Done;
             }
-            Phase::Done | Phase::GivenUp => {}
+            Phase::Done | Phase::Abandoned => {}
         }
         Ok(0)
     }
 
-    fn abort(&self, begun: &Checkpoint) -> io::Result<()> {
+    fn abort(&self, started: &Checkpoint) -> io::Result<()> {
         // The store may have dropped it already.
-        self.bucket.objects().abort_upload(&begun.key, &begun.upload).unwrap_or_default();
+        self.bucket.objects().abort_upload(&started.key, &started.upload).unwrap_or_default();
         if_found(self.disk.remove_file(&self.checkpoint)).map(drop)
     }
 }

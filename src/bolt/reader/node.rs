@@ -50,17 +50,17 @@ impl<'a> Node<'a> {
 
     /// The key and content of an element.
     pub(super) fn element(&self, position: usize) -> Result<(&'a [u8], Content<'a>), Stop> {
-        let outside = || self.complain(position, "it extends outside its page");
+        let outside = || self.warn(position, "it extends outside its page");
         let at = HEADER_BYTES + position * ELEMENT_BYTES;
         let number = |offset| u32_at(self.bytes, at + offset).ok_or_else(outside);
         let slice = |start: usize, length: u32| {
             let end = start.checked_add(usize::try_from(length).ok()?)?;
             Some((self.bytes.get(start..end)?, end))
         };
-        let (place, length) = if self.is_leaf { (4, 8) } else { (0, 4) };
-        let start = usize::try_from(number(place)?)
+        let (field_offset, length) = if self.is_leaf { (4, 8) } else { (0, 4) };
+        let start = usize::try_from(number(field_offset)?)
             .ok()
-            .and_then(|place| at.checked_add(place))
+            .and_then(|field_offset| at.checked_add(field_offset))
             .ok_or_else(outside)?;
         let (key, end) = slice(start, number(length)?).ok_or_else(outside)?;
         let content = if self.is_leaf {
@@ -72,7 +72,7 @@ impl<'a> Node<'a> {
         Ok((key, content))
     }
 
-    pub(super) fn complain(&self, position: usize, what: &str) -> Stop {
+    pub(super) fn warn(&self, position: usize, what: &str) -> Stop {
         Stop::Damaged(format!("element {position} of page {}: {what}", self.page))
     }
 }

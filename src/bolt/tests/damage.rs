@@ -41,12 +41,12 @@ fn file(pages: &[Vec<u8>]) -> Vec<u8> {
 /// A branch page with these children.
 fn branch(page: u64, children: &[(&[u8], u64)]) -> Vec<u8> {
     let mut bytes = header(page, FLAG_BRANCH, u16::try_from(children.len()).unwrap(), 0);
-    let mut place = children.len() * 16;
+    let mut offset = children.len() * 16;
     for (position, (key, child)) in children.iter().enumerate() {
-        bytes.extend_from_slice(&u32::try_from(place - position * 16).unwrap().to_le_bytes());
+        bytes.extend_from_slice(&u32::try_from(offset - position * 16).unwrap().to_le_bytes());
         bytes.extend_from_slice(&u32::try_from(key.len()).unwrap().to_le_bytes());
         bytes.extend_from_slice(&child.to_le_bytes());
-        place += key.len();
+        offset += key.len();
     }
     for (key, _) in children {
         bytes.extend_from_slice(key);
@@ -54,7 +54,7 @@ fn branch(page: u64, children: &[(&[u8], u64)]) -> Vec<u8> {
     bytes
 }
 
-fn complaint(content: &[u8]) -> String {
+fn warning(content: &[u8]) -> String {
     match read_freely(content) {
         Err(BoltError::Damaged { what, .. }) => what,
         other => panic!("{other:?} instead of a complaint"),
@@ -72,7 +72,7 @@ fn the_newer_valid_meta_counts() {
     content[30] ^= 1;
     assert_eq!(read_freely(&content).unwrap(), whole);
     content[PAGE_BYTES + 30] ^= 1;
-    assert!(complaint(&content).contains("neither"));
+    assert!(warning(&content).contains("neither"));
     let empty = file(&[header(2, FLAG_LEAF, 0, 0)]);
     let mut mixed = write_all(&large());
     let newer =
@@ -109,32 +109,32 @@ fn a_file_cut_short_is_refused_at_open() {
 #[test]
 fn walks_end_on_pages_that_point_at_each_other() {
     let own = branch(2, &[(b"a", 2)]);
-    assert!(complaint(&file(&[own])).contains("deeper"));
+    assert!(warning(&file(&[own])).contains("deeper"));
     let twice: Vec<_> =
         (2..30).map(|page| branch(page, &[(b"a", page + 1), (b"b", page + 1)])).collect();
     let mut pages = twice;
     pages.push(header(30, FLAG_LEAF, 0, 0));
-    assert!(complaint(&file(&pages)).contains("empty"), "and not after 2^28 visits");
+    assert!(warning(&file(&pages)).contains("empty"), "and not after 2^28 visits");
     assert!(
-        complaint(&file(&[branch(2, &[(b"b", 3), (b"a", 3)]), branch(3, &[])])).contains("empty")
+        warning(&file(&[branch(2, &[(b"b", 3), (b"a", 3)]), branch(3, &[])])).contains("empty")
     );
 }
 
 #[test]
 fn invalid_sizes_are_rejected_before_allocation() {
     let overflow = header(2, FLAG_LEAF, 0, u32::MAX);
-    assert!(complaint(&file(&[overflow])).contains("beyond"));
+    assert!(warning(&file(&[overflow])).contains("beyond"));
     let crowded = header(2, FLAG_LEAF, u16::MAX, 0);
-    assert!(complaint(&file(&[crowded])).contains("more elements"));
+    assert!(warning(&file(&[crowded])).contains("more elements"));
     let mut far = header(2, FLAG_LEAF, 1, 0);
     far.extend_from_slice(&[
         1, 0, 0, 0, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 1, 0, 0, 0,
     ]);
-    assert!(complaint(&file(&[far])).contains("outside"));
-    assert!(complaint(&file(&[header(7, FLAG_LEAF, 0, 0)])).contains("number"));
-    assert!(complaint(&file(&[header(2, 4, 0, 0)])).contains("neither"));
-    assert!(complaint(&file(&[branch(2, &[(b"a", 99)])])).contains("outside"));
-    assert!(complaint(&file(&[branch(2, &[(b"a", 0)])])).contains("outside"));
+    assert!(warning(&file(&[far])).contains("outside"));
+    assert!(warning(&file(&[header(7, FLAG_LEAF, 0, 0)])).contains("number"));
+    assert!(warning(&file(&[header(2, 4, 0, 0)])).contains("neither"));
+    assert!(warning(&file(&[branch(2, &[(b"a", 99)])])).contains("outside"));
+    assert!(warning(&file(&[branch(2, &[(b"a", 0)])])).contains("outside"));
 }
 
 proptest! {

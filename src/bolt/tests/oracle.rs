@@ -20,8 +20,8 @@ fn run(tool: &Path, arguments: &[&str]) -> Output {
 }
 
 fn check(buckets: &Buckets) {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("db");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("db");
     disk::replace(&RealDisk, &path, &write_all(buckets)).unwrap();
     let pairs: usize = buckets.values().map(std::collections::BTreeMap::len).sum();
     let expected =
@@ -35,7 +35,7 @@ fn check(buckets: &Buckets) {
         for part in &expected {
             assert!(status.contains(part), "{name} reports {status}, which lacks {part}");
         }
-        let restored = folder.path().join(name);
+        let restored = dir.path().join(name);
         let target = restored.to_str().unwrap();
         run(tool, &["snapshot", "restore", file, "--skip-hash-check", "--data-dir", target]);
         check_restored(&restored.join("member/snap/db"), buckets);

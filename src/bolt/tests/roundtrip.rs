@@ -110,8 +110,8 @@ fn streamed(buckets: &Buckets, left_out: usize) -> (Result<u64, BoltError>, Vec<
     let mut measure = Writer::measure();
     fill(&mut measure, buckets, 0).unwrap();
     let layout = measure.finish().unwrap();
-    let (pieces, content) = mpsc::channel();
-    let sink = move |piece: &[u8]| pieces.send(piece.to_vec()).map_err(std::io::Error::other);
+    let (chunks, content) = mpsc::channel();
+    let sink = move |chunk: &[u8]| chunks.send(chunk.to_vec()).map_err(std::io::Error::other);
     let mut writer = Writer::stream(layout, Box::new(sink)).unwrap();
     let written = fill(&mut writer, buckets, left_out).and_then(|()| writer.finish());
     (written.map(|layout| layout.bytes()), content.into_iter().flatten().collect())

@@ -179,16 +179,16 @@ impl Node {
         let mut table = Vec::with_capacity(count * ELEMENT_BYTES);
         let mut before = 0;
         for (position, element) in self.elements.iter().enumerate() {
-            let place = number((count - position) * ELEMENT_BYTES + before);
+            let offset = number((count - position) * ELEMENT_BYTES + before);
             let key_bytes = number(element.key_bytes);
             match element.content {
                 Content::Value(bytes) => {
-                    for field in [value_flags, place, key_bytes, number(bytes)] {
+                    for field in [value_flags, offset, key_bytes, number(bytes)] {
                         table.extend_from_slice(&field.to_le_bytes());
                     }
                 }
                 Content::Child(page) => {
-                    for field in [place, key_bytes] {
+                    for field in [offset, key_bytes] {
                         table.extend_from_slice(&field.to_le_bytes());
                     }
                     table.extend_from_slice(&page.to_le_bytes());

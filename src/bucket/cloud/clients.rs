@@ -152,7 +152,7 @@ fn settings<'a, K: FromStr + PartialEq>(
             (Err(_), _) => {}
         }
     }
-    let has = |wanted: &K| known.iter().any(|(key, _)| key == wanted);
+    let has = |desired: &K| known.iter().any(|(key, _)| key == desired);
     if of_instance || needs.sets.iter().any(|set| set.iter().all(has)) {
         return Ok(known);
     }

@@ -71,8 +71,8 @@ pub(super) fn read(disk: &dyn Disk, file: &Path, url: &StoreUrl) -> Result<Secti
 /// a Google service account.
 fn json(text: &str) -> Result<Vec<Setting>, FileError> {
     let document: Value = serde_json::from_str(text).map_err(|it| FileError::Json(it.line()))?;
-    let places = [&document, &document["AccessKey"], &document["Credentials"]];
-    let Some(keys) = places.into_iter().find(|it| it["AccessKeyId"].is_string()) else {
+    let candidates = [&document, &document["AccessKey"], &document["Credentials"]];
+    let Some(keys) = candidates.into_iter().find(|it| it["AccessKeyId"].is_string()) else {
         return Ok(vec![Setting::new("google_service_account_key", text)]);
     };
     let names = [

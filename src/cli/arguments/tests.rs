@@ -57,7 +57,7 @@ fn the_command_reference_matches_the_help() {
     for name in groups::GROUPS.iter().flat_map(|(_, names)| *names) {
         page += &reference(find(name), "etcd-manager");
     }
-    kept::same_as_kept("../../docs/reference/cli.md", &page);
+    golden::assert_golden("../../docs/reference/cli.md", &page);
 }
 
 #[test]

@@ -256,7 +256,7 @@ async fn may_adopt(
     agent: &mut AgentClient<Channel>,
     request: AdoptRequest,
 ) -> Result<String, Failure> {
-    let request = AdoptRequest { looks_only: true, ..request };
+    let request = AdoptRequest { dry_run: true, ..request };
     let end = agent.adopt(request).await?.into_inner().message().await?.unwrap_or_default();
     match Outcome::Verdict(end.outcome()).code() {
         0 => Ok(end.text),
@@ -347,8 +347,8 @@ async fn are_init_files_restored(agent: &mut AgentClient<Channel>, pid: i32) -> 
 /// Fails if any host cannot adopt its member.
 fn refuse_hindered(members: &[Adoptee]) -> Result<(), Failure> {
     let hindered = members.iter().filter_map(|member| {
-        let hindrance = member.found.hindrance.as_ref()?;
-        Some(format!("{} on {}: {hindrance}", member.listed.name, member.host))
+        let blocker = member.found.blocker.as_ref()?;
+        Some(format!("{} on {}: {blocker}", member.listed.name, member.host))
     });
     let hindered: Vec<String> = hindered.collect();
     if hindered.is_empty() { Ok(()) } else { Err(Failure::new(REFUSED, hindered.join("\n"))) }

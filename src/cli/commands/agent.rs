@@ -179,7 +179,7 @@ fn raise_file_limit() {
 }
 
 fn failure(error: &AgentError, environment: &Environment) -> Failure {
-    if matches!(error, AgentError::BeginsAnew) {
+    if matches!(error, AgentError::RestartRequired) {
         // Re-execute in place so that the PID stays the same. This returns only on failure.
         return child::become_again(&environment.manager).into();
     }
@@ -192,7 +192,7 @@ fn failure(error: &AgentError, environment: &Environment) -> Failure {
         | AgentError::Thread(_)
         | AgentError::Tls(_)
         | AgentError::WrongCertificate { .. }
-        | AgentError::BeginsAnew
+        | AgentError::RestartRequired
         | AgentError::StateDirLost(_)
         | AgentError::NotStopped(_)
         | AgentError::TaskFailed { .. }

@@ -143,7 +143,7 @@ fn on_this_machine(
     spec: &ClusterSpec,
     mut dirs: BTreeSet<PathBuf>,
 ) -> Result<Vec<Archive>, Failure> {
-    dirs.extend(archives::folders(spec));
+    dirs.extend(archives::dirs(spec));
     let mut found = archives::list(&dirs)?;
     for archive in &mut found {
         archive.stays = archives::in_use(archive, spec);
@@ -161,7 +161,7 @@ async fn by_agents(
     let request = ArchivesRequest {
         source: loaded.spec.source.to_string_lossy().into_owned(),
         text: loaded.text,
-        folders: further.iter().map(|dir| dir.to_string_lossy().into_owned()).collect(),
+        dirs: further.iter().map(|dir| dir.to_string_lossy().into_owned()).collect(),
     };
     let answer = agent.archives(request.clone()).await.map_err(|status| {
         if status.code() == tonic::Code::Unimplemented {
@@ -173,10 +173,10 @@ async fn by_agents(
     let answer = answer.into_inner();
     let archives = serde_json::from_str(&answer.json)
         .map_err(|error| Failure::failed(format!("cannot parse the agent's response: {error}")))?;
-    for host in &answer.silent {
+    for host in &answer.unreachable {
         ui.error(&format!("cannot list the archives on {}: {}", host.host, host.reason));
     }
-    let unreachable = answer.silent.into_iter().map(|host| host.host).collect();
+    let unreachable = answer.unreachable.into_iter().map(|host| host.host).collect();
     Ok(Found { archives, agent: Some((agent, request)), unreachable })
 }
 

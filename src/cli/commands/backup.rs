@@ -227,9 +227,9 @@ async fn delete(prune: &Prune, environment: &Environment, ui: &mut Ui) -> Result
         ui.line("this machine has no backups to prune");
     }
     for Source { store, inventory } in own {
-        ui.line(&format!("{}:", store.folder().display()));
-        let rules = if store.bucket().is_some() { backup_spec } else { &backup_spec.for_folders() };
-        let verdicts = backup::judge(&inventory.backups, &inventory.deltas, rules, now_s);
+        ui.line(&format!("{}:", store.dir().display()));
+        let rules = if store.bucket().is_some() { backup_spec } else { &backup_spec.for_dirs() };
+        let verdicts = backup::evaluate(&inventory.backups, &inventory.deltas, rules, now_s);
         for (delta, reason) in verdicts.deltas {
             if !prune.dry_run {
                 store.remove_delta(delta)?;

@@ -217,7 +217,7 @@ impl Session<'_> {
         let mut files: Vec<PathBuf> =
             named.iter().filter_map(|it| it.canonicalize().ok()).collect();
         files.dedup();
-        let name = |file: &Path| spec::load_despite_mistakes(file).ok().map(|spec| spec.name);
+        let name = |file: &Path| spec::load_despite_errors(file).ok().map(|spec| spec.name);
         let cluster = spec::parse(newest.source.as_ref(), &newest.text).ok().map(|it| it.spec.name);
         for file in files.iter().filter(|file| name(file) == cluster) {
             let Ok(text) = fs::read_to_string(file) else { continue };

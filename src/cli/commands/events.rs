@@ -75,7 +75,7 @@ pub(crate) async fn run(
         Ok(agent) => agent,
         Err(unreachable) => {
             let is_alone = |spec: &ClusterSpec| remote_hosts(spec).is_empty();
-            let spec = spec::load_despite_mistakes(&file).ok().filter(is_alone);
+            let spec = spec::load_despite_errors(&file).ok().filter(is_alone);
             let spec =
                 spec.filter(|_| arguments.agent_options.agent.is_none() && !arguments.follow);
             let Some(spec) = spec else { return Err(unreachable) };

@@ -8,7 +8,7 @@ use ops::{
     connect,
     outcome::{Failure, Outcome},
 };
-use supervise::{LogReader, found};
+use supervise::{LogReader, discover};
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::transport::Channel;
 use wire::agentpb::{ReadLogsRequest, agent_client::AgentClient};
@@ -58,7 +58,7 @@ pub(crate) async fn run(logs: &Logs, ui: &mut Ui) -> Result<Outcome, Failure> {
         };
         return logs_elsewhere(logs, agent, ui).await;
     }
-    let path = found::log_of(&spec, &logs.node);
+    let path = discover::log_of(&spec, &logs.node);
     let to_failure = |error| Failure::failed(format!("{}: {error}", path.display()));
     let mut log = LogReader::open(&path, logs.lines, logs.follow).map_err(to_failure)?;
     let mut interrupts = signal(SignalKind::interrupt())?;

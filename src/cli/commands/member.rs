@@ -335,7 +335,7 @@ fn edited(before: &Loaded, change: &Edit) -> Result<Loaded, Failure> {
             Failure::new(failure.code, format!("{}\n\nnothing was written", failure.text))
         }
         EditError::Name(text) => Failure::new(USAGE, text),
-        EditError::ByHand(_) => Failure::new(REFUSED, error.to_string()),
+        EditError::Manual(_) => Failure::new(REFUSED, error.to_string()),
     })
 }
 

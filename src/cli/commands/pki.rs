@@ -207,7 +207,7 @@ fn begin(init: &Init, environment: &Environment, ui: &mut Ui) -> Result<Outcome,
             name: host.to_owned(),
             holder: Holder::Host,
             hosts: names_of_host(spec, host).unwrap_or_default(),
-            lifetime: tls::authority::LEAF_LIFE,
+            lifetime: tls::authority::LEAF_LIFETIME,
             renew: false,
         };
         print(&store.issue_host(&request, spec.renewal)?, ui);
@@ -232,7 +232,7 @@ async fn issued(issue: &Issue, environment: &Environment, ui: &mut Ui) -> Result
         Kind::Reader => Holder::Reader,
         Kind::Client => Holder::Client,
     };
-    let lifetime = issue.days.map_or(tls::authority::LEAF_LIFE, days);
+    let lifetime = issue.days.map_or(tls::authority::LEAF_LIFETIME, days);
     let (hosts, renew) = (issue.names.clone(), issue.renew);
     let mut request = IssueRequest { name: name.clone(), holder, hosts, lifetime, renew };
     if holder != Holder::Host {

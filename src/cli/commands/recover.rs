@@ -140,8 +140,8 @@ impl Job<'_> {
         if evidence.verdict != "serves" && evidence.refused.is_empty() {
             evidence.refused = answers.unwrap_or_default();
         }
-        if evidence.under_way != 0 && !arguments.dry_run {
-            return self.resume(&mut agent, evidence.under_way, ui).await;
+        if evidence.in_progress != 0 && !arguments.dry_run {
+            return self.resume(&mut agent, evidence.in_progress, ui).await;
         }
         snapshot_file(arguments)?;
         let plan = Plan::parse(&evidence.json)?;
@@ -261,7 +261,7 @@ impl Job<'_> {
         let is_possible = spec.backup.is_some()
             && evidence.has_majority
             && evidence.refused.is_empty()
-            && (evidence.under_way == 0 || arguments.dry_run);
+            && (evidence.in_progress == 0 || arguments.dry_run);
         is_requested
             && is_possible
             && evidence.verdict != "adopt"

@@ -89,7 +89,7 @@ fn with_missing_data(failure: Failure, file: &Path) -> Failure {
     let Some((cause, _)) = failure.text.split_once("; run `etcd-manager start`") else {
         return failure;
     };
-    let Ok(spec) = spec::load_despite_mistakes(file) else { return failure };
+    let Ok(spec) = spec::load_despite_errors(file) else { return failure };
     let is_empty =
         |node: &&NodeSpec| matches!(node.data_dir.join("member").try_exists(), Ok(false));
     let Some(node) = spec.nodes.iter().find(is_empty) else { return failure };

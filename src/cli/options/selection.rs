@@ -48,7 +48,7 @@ pub(crate) fn check_selection(program: &Command, matches: &ArgMatches) -> Result
     }
     if tls.context().is_some()
         && (named.is_some() || !is_typed("context"))
-        && let Ok(spec) = spec::load_despite_mistakes(file)
+        && let Ok(spec) = spec::load_despite_errors(file)
     {
         context_of(&spec, &tls)?;
     }

@@ -2,7 +2,7 @@
 //! would be lost if it failed now? Pure.
 
 use agent::{StatusReport, layout::Tone};
-use host::{UploadReport, tells_full_quota};
+use host::{UploadReport, reports_full_quota};
 use serde::Serialize;
 
 use super::{
@@ -111,7 +111,7 @@ pub(super) fn health(report: &StatusReport, operation: Option<&Operation>) -> An
         let needed = quorum.voters / 2 + 1;
         return answer(Level::Bad, "NO QUORUM", format!("{voters}, {needed} needed"));
     };
-    if members.iter().any(|member| tells_full_quota(&member.errors)) {
+    if members.iter().any(|member| reports_full_quota(&member.errors)) {
         return answer(Level::Bad, "NO WRITES", "the space quota was exceeded");
     }
     if !report.divergent.is_empty() {

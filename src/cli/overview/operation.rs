@@ -44,7 +44,7 @@ impl Operation {
     }
 
     fn of_recovery(recovery: &Recovery) -> Self {
-        let kind = if recovery.question.restores() { "restore" } else { "recovery" };
+        let kind = if recovery.request.restores() { "restore" } else { "recovery" };
         let finished = recovery.timeline.iter().map(|entry| FinishedStep {
             at_ms: entry.at_ms,
             text: entry.text.clone(),
@@ -54,7 +54,7 @@ impl Operation {
         Self {
             kind: kind.to_owned(),
             title: format!("{kind} {}", recovery.id),
-            since_ms: Some(recovery.begun_ms),
+            since_ms: Some(recovery.started_ms),
             step: finished.pop().map(|step| step.text),
             finished,
             planned: Vec::new(),

@@ -201,7 +201,8 @@ impl Poller {
             let request = HistoryRequest { window_ms: HISTORY_WINDOW_MS };
             let answer = within(HISTORY_MAX, agent.history(request)).await;
             if let Ok(answer) = &answer
-                && std::mem::replace(&mut unreachable, answer.silent.len()) != answer.silent.len()
+                && std::mem::replace(&mut unreachable, answer.unreachable.len())
+                    != answer.unreachable.len()
             {
                 has_news.notify_one();
             }

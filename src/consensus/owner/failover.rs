@@ -24,7 +24,7 @@ pub(crate) const STEPS_PER_TICK: u32 = 4;
 /// ends the suspicion even if every probe is lost.
 pub(crate) const LEASE_STEPS: usize = 5;
 /// How long another member's election may run before this member starts its own.
-const PATIENCE_STEPS: usize = 8;
+const TIMEOUT_STEPS: usize = 8;
 /// The start of a probe's read context.
 const PROBE: &[u8] = b"leader-probe";
 
@@ -58,7 +58,7 @@ struct Takeover {
     /// The term as of the last step.
     term: u64,
     /// How long the next real election may run. It doubles each time, for slow disks.
-    patience: usize,
+    timeout: usize,
 }
 
 impl Failover {
@@ -104,7 +104,7 @@ impl<H: Host> Owner<H> {
         let term = raft.term;
         failover.suspicion = Some(Suspicion { leader: id, term, successor_term: None });
         let turn = LEASE_STEPS + 1 + self.rank(&self.survivors());
-        self.failover.takeover = Some(Takeover { steps: 0, turn, term, patience: PATIENCE_STEPS });
+        self.failover.takeover = Some(Takeover { steps: 0, turn, term, timeout: TIMEOUT_STEPS });
         self.probe_leader();
     }
 
@@ -127,8 +127,8 @@ impl<H: Host> Owner<H> {
         }
         if self.raw.raft.term != takeover.term {
             takeover.term = self.raw.raft.term;
-            takeover.turn = takeover.steps + takeover.patience + self.rank(&survivors);
-            takeover.patience = takeover.patience.saturating_mul(2);
+            takeover.turn = takeover.steps + takeover.timeout + self.rank(&survivors);
+            takeover.timeout = takeover.timeout.saturating_mul(2);
         }
         let is_turn = takeover.steps >= takeover.turn;
         if is_turn {
@@ -192,7 +192,7 @@ impl<H: Host> Owner<H> {
         if (request.log_term, request.index, Reverse(request.from)) < own {
             return;
         }
-        takeover.turn = takeover.turn.max(takeover.steps + PATIENCE_STEPS);
+        takeover.turn = takeover.turn.max(takeover.steps + TIMEOUT_STEPS);
         if raft.state == StateRole::PreCandidate {
             let (term, elapsed) = (raft.term, raft.election_elapsed);
             raft.become_follower(term, INVALID_ID);

@@ -59,8 +59,8 @@ impl<H: Host> Owner<H> {
         self.ticks += 1;
         self.raw.tick();
         self.repeat_farewell();
-        let patience = u64::try_from(self.raw.raft.election_timeout()).unwrap_or(u64::MAX);
-        self.proposals.expire(self.ticks, patience);
+        let timeout = u64::try_from(self.raw.raft.election_timeout()).unwrap_or(u64::MAX);
+        self.proposals.expire(self.ticks, timeout);
         self.run_errands()?;
         self.sample = true;
         Ok(())

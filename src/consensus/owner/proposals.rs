@@ -20,7 +20,7 @@ const WAITING_BYTES_MAX: usize = 128 * 1024 * 1024;
 const CHANGES_WAITING_MAX: usize = 128;
 /// Proposals are dropped after this many election timeouts without a leader. Their proposers have
 /// timed out by then.
-const PATIENCE_ELECTIONS: u64 = 5;
+const TIMEOUT_ELECTIONS: u64 = 5;
 
 /// Proposals not yet given to raft.
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ impl Proposals {
 
     /// Drops proposals that have waited too long. `election` is the election timeout in ticks.
     pub(super) fn expire(&mut self, now: u64, election: u64) {
-        let oldest = now.saturating_sub(election.saturating_mul(PATIENCE_ELECTIONS));
+        let oldest = now.saturating_sub(election.saturating_mul(TIMEOUT_ELECTIONS));
         let mut expired = 0;
         while let Some((at, count)) = self.ages.front().copied()
             && at < oldest

@@ -214,7 +214,7 @@ impl Host for SimHost {
         self.shared.set_applied(outside.machine.index);
     }
 
-    fn has_room(&self) -> bool {
+    fn require_free_space(&self) -> bool {
         !self.outside.lock().crowded
     }
 

@@ -21,7 +21,7 @@ use crate::{
     shared::INBOX_BYTES_MAX,
 };
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An output of the owner thread.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl Host for Outlets {
         drop(self.apply.send(work));
     }
 
-    fn has_room(&self) -> bool {
+    fn require_free_space(&self) -> bool {
         !self.apply.is_full()
     }
 
@@ -97,7 +97,7 @@ impl Node {
     }
 
     fn next(&self) -> Event {
-        self.events.recv_timeout(PATIENCE).expect("something happens")
+        self.events.recv_timeout(TIMEOUT).expect("something happens")
     }
 
     fn wait_applied(&self, payload: &[u8]) -> raftpb::Entry {
@@ -212,7 +212,7 @@ fn a_failed_sync_stops_the_thread_with_the_error() {
 }
 
 fn within(started: Instant) -> bool {
-    SystemClock.now().duration_since(started) < PATIENCE
+    SystemClock.now().duration_since(started) < TIMEOUT
 }
 
 #[test]
@@ -230,7 +230,7 @@ fn waiting_messages_are_limited_by_size_and_handled_ones_do_not_count() {
     let started = SystemClock.now();
     for _ in 0..3 * fitting {
         while node.raft.step(large.clone()).is_err() {
-            assert!(SystemClock.now() - started < PATIENCE, "the owner does not free the inbox");
+            assert!(SystemClock.now() - started < TIMEOUT, "the owner does not free the inbox");
             thread::yield_now();
         }
     }

@@ -47,7 +47,7 @@ impl Control {
     pub async fn catch_up(&self) -> Result<(), ControlError> {
         // Completing a task that was never assigned is a no-op.
         let (node, text) = (String::new(), String::new());
-        let nothing = Entry::OrderDone { node, id: 0, done: false, text, untouched: false };
+        let nothing = Entry::TaskDone { node, id: 0, done: false, text, untouched: false };
         match self.commit(nothing).await {
             Ok(_) | Err(ControlError::Rejected(_)) => Ok(()),
             Err(error) => Err(error),
@@ -157,7 +157,7 @@ impl Control {
             return Ok(());
         }
         let announced =
-            states.wait_for(|state| state.group.understands(version) || state.group.is_told());
+            states.wait_for(|state| state.group.understands(version) || state.group.is_reported());
         // After a timeout, decide on the announcements received so far.
         drop(tokio::time::timeout(ANNOUNCE_MAX, announced).await);
         let hosts = self.state().group.lacking(version);
@@ -189,8 +189,8 @@ pub async fn keep_mark(control: Control, marks: Marks) {
         tokio::time::sleep(MARK_INTERVAL).await;
         let mark = control.mark().map(|mark| mark.after(written.as_ref()));
         let Some(mark) = mark.filter(|mark| Some(*mark) != written) else { continue };
-        let place = marks.clone();
-        let done = tokio::task::spawn_blocking(move || place.write(&mark)).await;
+        let path = marks.clone();
+        let done = tokio::task::spawn_blocking(move || path.write(&mark)).await;
         match done {
             Ok(Ok(())) => written = Some(mark),
             Ok(Err(error)) if !has_warned => {

@@ -18,21 +18,21 @@ async fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Control, ControlError>
     Control::open(disk.clone(), Arc::new(SystemClock), dir).await
 }
 
-fn wanted(node: &str) -> Entry {
+fn desired(node: &str) -> Entry {
     let task = Task::Start { data_dir: "/d".into(), wal_dir: None, epoch: 1, launch: None };
-    Entry::Order { node: node.to_owned(), host: String::new(), task }
+    Entry::Task { node: node.to_owned(), host: String::new(), task }
 }
 
 /// Stops the group and waits until its log is unlocked.
 async fn close(control: Control, disk: &Arc<dyn Disk>, dir: &Path) {
     drop(control);
-    let patience = Duration::from_secs(20);
+    let timeout = Duration::from_secs(20);
     let free = async {
         while matches!(Control::read(disk, dir), Err(ControlError::Log(_))) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(patience, free).await.expect("the log is free");
+    tokio::time::timeout(timeout, free).await.expect("the log is free");
 }
 
 /// Covers safety rule R13 (docs/internals/invariants.md).
@@ -44,7 +44,7 @@ async fn committed_entries_survive_a_power_cut() {
         let disk: Arc<dyn Disk> = Arc::new(sim.clone());
         let control = open(&disk, &dir()).await.unwrap();
         for number in 0..=seed {
-            control.commit(wanted(&format!("n{number}"))).await.unwrap();
+            control.commit(desired(&format!("n{number}"))).await.unwrap();
         }
         let before = control.state();
         close(control, &disk, &dir()).await;
@@ -73,7 +73,7 @@ async fn a_snapshot_replaces_old_entries() {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let control = open(&disk, &dir).await.unwrap();
     for number in 0..1100 {
-        control.commit(wanted(&format!("n{}", number % 7))).await.unwrap();
+        control.commit(desired(&format!("n{}", number % 7))).await.unwrap();
     }
     let before = control.state();
     close(control, &disk, &dir).await;
@@ -118,7 +118,7 @@ async fn a_multi_host_agent_opens_with_all_committed_entries_applied() {
     };
     tokio::time::timeout(Duration::from_secs(20), elected).await.unwrap();
     for number in 0..500 {
-        control.commit(wanted(&format!("n{number}"))).await.unwrap();
+        control.commit(desired(&format!("n{number}"))).await.unwrap();
     }
     close(control, &disk, &dir).await;
     let known = Control::read(&disk, &dir).unwrap();
@@ -207,10 +207,10 @@ async fn a_disk_that_fails_breaks_the_group_and_nothing_is_acknowledged() {
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());
     let control = open(&disk, &dir()).await.unwrap();
     sim.fail_sync(1, disk::sim::Fault::Eio);
-    let failed = control.commit(wanted("n1")).await.unwrap_err();
+    let failed = control.commit(desired("n1")).await.unwrap_err();
     assert!(matches!(failed, ControlError::Broken(_)), "{failed:?}");
     assert!(control.state().nodes.is_empty());
-    let failed = control.commit(wanted("n2")).await.unwrap_err();
+    let failed = control.commit(desired("n2")).await.unwrap_err();
     assert!(matches!(failed, ControlError::Broken(_)), "{failed:?}");
 }
 
@@ -227,7 +227,7 @@ async fn no_acknowledged_entry_is_lost_at_any_power_failure_point() {
         if let Ok(control) = open(&disk, &dir()).await {
             for number in 0..20 {
                 let name = format!("n{number}");
-                match control.commit(wanted(&name)).await {
+                match control.commit(desired(&name)).await {
                     Ok(_) => acknowledged.push(name),
                     Err(_) => break,
                 }
@@ -237,7 +237,7 @@ async fn no_acknowledged_entry_is_lost_at_any_power_failure_point() {
         let again = open(&disk, &dir()).await.unwrap();
         let state = again.state();
         for name in acknowledged {
-            assert!(state.is_wanted(&name), "{name} is lost");
+            assert!(state.is_desired(&name), "{name} is lost");
         }
     }
 }

@@ -55,7 +55,7 @@ pub struct LeaderRecord {
 
 /// An assigned task that has no recorded result yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OrderRecord {
+pub struct TaskRecord {
     /// The task's sequence number.
     pub id: u64,
     /// The host whose agent executes the task; empty for an embedded agent.
@@ -76,7 +76,7 @@ pub struct Conversion {
 
 /// The result of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OrderEnd {
+pub struct TaskEnd {
     /// The task's sequence number.
     pub id: u64,
     /// Whether the task succeeded.
@@ -113,7 +113,7 @@ impl GroupRecord {
 
     /// Whether every agent has announced its entry version.
     #[must_use]
-    pub(crate) fn is_told(&self) -> bool {
+    pub(crate) fn is_reported(&self) -> bool {
         self.agents.values().all(|agent| agent.entry_version > 0)
     }
 }
@@ -138,7 +138,7 @@ impl ControlState {
                 self.group.leader = Some(LeaderRecord { member: *member, term: *term });
                 // Cancel pending tasks. Agents check here before they act, and report tasks that
                 // are already running.
-                self.orders.clear();
+                self.tasks.clear();
             }
             Entry::Agent { member, host, address, build, entry_version } => {
                 let record = AgentRecord {
@@ -150,14 +150,14 @@ impl ControlState {
                 self.group.agents.insert(*member, record);
                 self.lost.retain(|_, lost| lost != host);
             }
-            Entry::GroupGivenUp { group, .. } => {
+            Entry::GroupAbandoned { group, .. } => {
                 self.group.former.insert(*group);
             }
             Entry::EpochUsed { epoch } => self.recovery_epoch = self.recovery_epoch.max(*epoch),
-            Entry::Order { node, host, task } => self.order(node, host, task),
-            Entry::OrderDone { node, id, done, text, untouched } => {
-                let end = OrderEnd { id: *id, done: *done, text: text.clone() };
-                self.order_done(node, end, *untouched);
+            Entry::Task { node, host, task } => self.add_task(node, host, task),
+            Entry::TaskDone { node, id, done, text, untouched } => {
+                let end = TaskEnd { id: *id, done: *done, text: text.clone() };
+                self.task_done(node, end, *untouched);
             }
             _ => {}
         }
@@ -165,27 +165,28 @@ impl ControlState {
     }
 
     /// Records a task's result. The result of a canceled task is ignored.
-    fn order_done(&mut self, node: &str, end: OrderEnd, untouched: bool) {
-        let Some(order) = self.orders.get(node).filter(|order| order.id == end.id) else { return };
-        let place = match &order.task {
+    fn task_done(&mut self, node: &str, end: TaskEnd, untouched: bool) {
+        let Some(pending) = self.tasks.get(node).filter(|pending| pending.id == end.id) else {
+            return;
+        };
+        let path = match &pending.task {
             Task::Move { relocation, .. } if end.done => Some(relocation.to.clone()),
             Task::Move { relocation, .. } if untouched => Some(relocation.from.clone()),
             _ => None,
         };
-        self.orders.remove(node);
+        self.tasks.remove(node);
         let record = self.node_mut(node);
         record.order = Some(end);
-        if let Some(place) = place {
-            record.set_place(&place);
+        if let Some(path) = path {
+            record.set_paths(&path);
         }
     }
 
-    fn order(&mut self, node: &str, host: &str, task: &Task) {
-        self.order_number += 1;
-        let record =
-            OrderRecord { id: self.order_number, host: host.to_owned(), task: task.clone() };
-        self.orders.insert(node.to_owned(), record);
-        let (order, revision) = (self.order_number, self.spec_revision());
+    fn add_task(&mut self, node: &str, host: &str, task: &Task) {
+        self.task_number += 1;
+        let record = TaskRecord { id: self.task_number, host: host.to_owned(), task: task.clone() };
+        self.tasks.insert(node.to_owned(), record);
+        let (order, revision) = (self.task_number, self.spec_revision());
         let record = self.node_mut(node);
         match task {
             Task::Convert { .. } => {
@@ -195,13 +196,13 @@ impl ControlState {
                 if let Some(conversion) = &mut record.conversion {
                     conversion.awaits_start = false;
                 }
-                record.wanted = Some(true);
+                record.desired = Some(true);
                 record.data_dir = Some(data_dir.clone());
                 record.wal_dir.clone_from(wal_dir);
                 record.moving = None;
                 record.host = Some(host.to_owned()).filter(|host| !host.is_empty());
             }
-            Task::Stop { for_good: true } | Task::Archive { .. } => record.wanted = Some(false),
+            Task::Stop { for_good: true } | Task::Archive { .. } => record.desired = Some(false),
             Task::Move { relocation, label } => {
                 record.moving = Some((relocation.clone(), label.clone()));
             }
@@ -228,7 +229,7 @@ impl ControlState {
     /// Nodes that the operator stopped.
     #[must_use]
     pub fn stopped(&self) -> BTreeSet<String> {
-        let stopped = self.nodes.iter().filter(|(_, node)| node.wanted == Some(false));
+        let stopped = self.nodes.iter().filter(|(_, node)| node.desired == Some(false));
         stopped.map(|(name, _)| name.clone()).collect()
     }
 
@@ -325,7 +326,7 @@ mod tests {
         assert_eq!(kept.paused, Some(pause), "a snapshot holds it");
         state.apply(&at(6_000, Entry::Resumed)).unwrap();
         assert_eq!(state.paused, None);
-        let told: Vec<&str> = state.events.iter().map(|event| event.what.as_str()).collect();
-        assert_eq!(told, ["paused", "paused", "resumed"]);
+        let reported: Vec<&str> = state.events.iter().map(|event| event.what.as_str()).collect();
+        assert_eq!(reported, ["paused", "paused", "resumed"]);
     }
 }

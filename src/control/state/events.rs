@@ -6,7 +6,7 @@ use spec::Goal;
 
 use crate::{
     backup::BackupEntry,
-    entry::{Entry, Envelope, GoalOutcome, TrialEnd},
+    entry::{Entry, Envelope, GoalOutcome, RestartOutcome},
     recovery::RecoveryEntry,
     state::{ControlState, Rejected, lineage::describe_archive},
 };
@@ -65,9 +65,9 @@ impl ControlState {
             Entry::Spec { source, .. } => {
                 ("spec", format!("revision {} from {source}", self.spec_revision() + 1), "done")
             }
-            Entry::Goal(goal) => ("request", wanted(goal), "begun"),
+            Entry::Goal(goal) => ("request", desired(goal), "begun"),
             Entry::Settled { outcome, .. } => {
-                ("settled", wanted(self.goal.as_ref()?), outcome_word(*outcome))
+                ("settled", desired(self.goal.as_ref()?), outcome_word(*outcome))
             }
             Entry::Intent { step, .. } => ("step", step.clone(), "begun"),
             Entry::Outcome { done, .. } => {
@@ -88,17 +88,19 @@ impl ControlState {
             }
             Entry::Promoted { .. } => ("member", "promoted to voter".to_owned(), "done"),
             Entry::Left { .. } => ("member", "removed from the cluster".to_owned(), "done"),
-            Entry::PutAway { .. } => ("member", "data archived".to_owned(), "done"),
+            Entry::Archived { .. } => ("member", "data archived".to_owned(), "done"),
             Entry::LineageEnded => ("lineage", "destroyed the cluster".to_owned(), "done"),
-            Entry::Happened { text, .. } if envelope.requester.is_some() => {
+            Entry::Event { text, .. } if envelope.requester.is_some() => {
                 ("request", text.clone(), "begun")
             }
-            Entry::Happened { text, .. } => ("node", text.clone(), "done"),
+            Entry::Event { text, .. } => ("node", text.clone(), "done"),
             Entry::Paused { .. } => ("pause", "paused".to_owned(), "done"),
             Entry::Resumed => ("pause", "resumed".to_owned(), "done"),
-            Entry::Trial { .. } => ("node", "trying a new configuration".to_owned(), "begun"),
-            Entry::TrialEnded { end, .. } => {
-                let (what, outcome) = trial_end(end);
+            Entry::UnconfirmedRestart { .. } => {
+                ("node", "trying a new configuration".to_owned(), "begun")
+            }
+            Entry::RestartConcluded { end, .. } => {
+                let (what, outcome) = restart_outcome(end);
                 ("node", what.to_owned(), outcome)
             }
             Entry::Recovery(entry) => ("recovery", self.recovery_line(entry)?, outcome_of(entry)),
@@ -109,7 +111,7 @@ impl ControlState {
                 ("leader", format!("became the leader agent in term {term}"), "done")
             }
             Entry::AutoReplaced { .. } => ("recovery", "automatic replacement".to_owned(), "begun"),
-            Entry::GroupGivenUp { group, .. } => {
+            Entry::GroupAbandoned { group, .. } => {
                 ("agent", format!("replaced control group {group:x} with a new group"), "done")
             }
             Entry::Agent { address, build, .. } => {
@@ -138,17 +140,16 @@ impl ControlState {
             Entry::Outcome { text, .. } => (self.intent_reason.clone(), text.clone()),
             Entry::Settled { reason, .. }
             | Entry::Paused { reason }
-            | Entry::GroupGivenUp { reason, .. }
+            | Entry::GroupAbandoned { reason, .. }
             | Entry::Backup(BackupEntry::Failed { reason, .. })
             | Entry::AutoReplaced { why: reason, .. } => (reason.clone(), none()),
-            Entry::TrialEnded {
-                end: TrialEnd::Failed { reason } | TrialEnd::TakenBack { reason },
+            Entry::RestartConcluded {
+                end: RestartOutcome::Failed { reason } | RestartOutcome::TakenBack { reason },
                 ..
             } => (reason.clone(), none()),
-            Entry::Left { archived, .. } | Entry::PutAway { archived, .. } => (
-                none(),
-                archived.as_deref().map_or_else(none, |place| describe_archive(Some(place))),
-            ),
+            Entry::Left { archived, .. } | Entry::Archived { archived, .. } => {
+                (none(), archived.as_deref().map_or_else(none, |path| describe_archive(Some(path))))
+            }
             _ => (none(), none()),
         }
     }
@@ -156,7 +157,7 @@ impl ControlState {
     fn host_of(&self, entry: &Entry) -> String {
         let host = match entry {
             Entry::Agent { host, .. } => Some(host.clone()),
-            Entry::Happened { node, .. } => self.node(node).and_then(|record| record.host.clone()),
+            Entry::Event { node, .. } => self.node(node).and_then(|record| record.host.clone()),
             Entry::LeaderElected { member, .. } => self.host_of_agent(*member),
             _ => self.group.leader.and_then(|leader| self.host_of_agent(leader.member)),
         };
@@ -168,25 +169,27 @@ impl ControlState {
     }
 }
 
-fn wanted(goal: &Goal) -> String {
+fn desired(goal: &Goal) -> String {
     let list = |nodes: &std::collections::BTreeSet<String>| {
         nodes.iter().map(String::as_str).collect::<Vec<_>>().join(", ")
     };
     match goal {
-        Goal::Converge(_) => goal.word().to_owned(),
-        Goal::Stop { nodes } | Goal::Start { nodes } => format!("{} {}", goal.word(), list(nodes)),
-        Goal::Restart { node, .. } => format!("{} {node}", goal.word()),
-        Goal::Destroy { cluster } => format!("{} {cluster}", goal.word()),
+        Goal::Converge(_) => goal.as_str().to_owned(),
+        Goal::Stop { nodes } | Goal::Start { nodes } => {
+            format!("{} {}", goal.as_str(), list(nodes))
+        }
+        Goal::Restart { node, .. } => format!("{} {node}", goal.as_str()),
+        Goal::Destroy { cluster } => format!("{} {cluster}", goal.as_str()),
     }
 }
 
 /// Returns the `what` and `outcome` fields of the event.
-const fn trial_end(end: &TrialEnd) -> (&'static str, &'static str) {
+const fn restart_outcome(end: &RestartOutcome) -> (&'static str, &'static str) {
     match end {
-        TrialEnd::Kept => ("new configuration confirmed", "done"),
-        TrialEnd::Failed { .. } => ("rolling back to the previous configuration", "begun"),
-        TrialEnd::TakenBack { .. } => ("rolled back to the previous configuration", "failed"),
-        TrialEnd::Void => ("new configuration not tried", "done"),
+        RestartOutcome::Kept => ("new configuration confirmed", "done"),
+        RestartOutcome::Failed { .. } => ("rolling back to the previous configuration", "begun"),
+        RestartOutcome::TakenBack { .. } => ("rolled back to the previous configuration", "failed"),
+        RestartOutcome::Void => ("new configuration not tried", "done"),
     }
 }
 
@@ -195,7 +198,7 @@ const fn outcome_of(entry: &RecoveryEntry) -> &'static str {
         RecoveryEntry::Begin { .. } => "begun",
         RecoveryEntry::Abort { .. }
         | RecoveryEntry::Failed { .. }
-        | RecoveryEntry::Silent { .. } => "failed",
+        | RecoveryEntry::Unreachable { .. } => "failed",
         _ => "done",
     }
 }
@@ -218,10 +221,10 @@ fn node_of(entry: &Entry) -> String {
         | Entry::Divergence { node, .. }
         | Entry::Promoted { node }
         | Entry::Left { node, .. }
-        | Entry::PutAway { node, .. }
-        | Entry::Trial { node, .. }
-        | Entry::TrialEnded { node, .. }
-        | Entry::Happened { node, .. } => node.clone(),
+        | Entry::Archived { node, .. }
+        | Entry::UnconfirmedRestart { node, .. }
+        | Entry::RestartConcluded { node, .. }
+        | Entry::Event { node, .. } => node.clone(),
         _ => String::new(),
     }
 }

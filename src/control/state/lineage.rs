@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use spec::{Goal, Launch};
 
 use crate::{
-    entry::{Entry, Envelope, GoalOutcome, Trial, TrialEnd},
+    entry::{Entry, Envelope, GoalOutcome, RestartOutcome, UnconfirmedRestart},
     state::{BootstrapPhase, ControlState, LineageRecord, NodeRecord, Rejected},
 };
 
@@ -72,10 +72,10 @@ pub const NOT_ARCHIVED: &str = ", which is unreachable";
 pub(super) fn describe_archive(archived: Option<&str>) -> String {
     match archived {
         None => "no data to archive".to_owned(),
-        Some(place) if place.ends_with(NOT_ARCHIVED) => {
-            format!("data not archived: it remains in {place}. The node may still be running there")
+        Some(path) if path.ends_with(NOT_ARCHIVED) => {
+            format!("data not archived: it remains in {path}. The node may still be running there")
         }
-        Some(place) => format!("data archived in {place}"),
+        Some(path) => format!("data archived in {path}"),
     }
 }
 
@@ -110,7 +110,7 @@ impl ControlState {
         let record = self.node_mut(node);
         *record = NodeRecord {
             ended_run: record.ended_run,
-            wanted: Some(false),
+            desired: Some(false),
             ..NodeRecord::default()
         };
         self.log(envelope, node, format!("cluster destroyed; {}", describe_archive(archived)));
@@ -141,7 +141,7 @@ impl ControlState {
             self.nodes.clear();
         }
         for node in self.nodes.values_mut() {
-            node.wanted = None;
+            node.desired = None;
         }
         Ok(())
     }
@@ -150,12 +150,12 @@ impl ControlState {
     fn destroyed_whole(&self) -> Result<String, Rejected> {
         let cluster = self.destroying()?;
         let left = self.nodes.iter().find(|(_, node)| {
-            node.data_dir.is_some() || node.member.is_some() || node.wanted == Some(true)
+            node.data_dir.is_some() || node.member.is_some() || node.desired == Some(true)
         });
         if let Some((node, _)) = left {
             return Err(Rejected::NotOver(format!("the data of {node} has not been archived")));
         }
-        match self.orders.keys().next() {
+        match self.tasks.keys().next() {
             Some(node) => Err(Rejected::NotOver(format!("a task for {node} is still running"))),
             None => Ok(cluster),
         }
@@ -166,7 +166,7 @@ impl ControlState {
         let lineage = self.lineage().ok_or(Rejected::NotPrepared)?;
         let is_changed =
             !lineage.left.is_empty() || lineage.joined.len() != lineage.initial_cluster.len();
-        let is_busy = self.goal.is_some() || self.recovery.is_some() || !self.orders.is_empty();
+        let is_busy = self.goal.is_some() || self.recovery.is_some() || !self.tasks.is_empty();
         let obstacle = if lineage.adopted.is_none() {
             "it was created or recovered by etcd-manager, so there is no previous setup to return \
              it to"
@@ -248,12 +248,12 @@ impl ControlState {
         }
     }
 
-    /// Advances `begun_revision`: a step has started, so the plan was not refused.
-    pub(crate) fn note_begun(&mut self) {
+    /// Advances `started_revision`: a step has started, so the plan was not refused.
+    pub(crate) fn note_started(&mut self) {
         if let Some(Goal::Converge(options)) = &self.goal
             && !options.keeps_settings
         {
-            self.begun_revision = self.begun_revision.max(options.revision);
+            self.started_revision = self.started_revision.max(options.revision);
         }
     }
 
@@ -266,8 +266,8 @@ impl ControlState {
                 Goal::Restart { node, .. } => node == name,
                 Goal::Stop { .. } | Goal::Destroy { .. } => false,
             };
-            if taken_back && node.wanted == Some(false) {
-                node.wanted = None;
+            if taken_back && node.desired == Some(false) {
+                node.desired = None;
             }
         }
     }
@@ -275,46 +275,51 @@ impl ControlState {
 
 impl ControlState {
     /// Returns the nodes that have an unconfirmed restart, ordered by name.
-    pub fn trials(&self) -> impl Iterator<Item = (&str, &Trial)> {
+    pub fn unconfirmed_restarts(&self) -> impl Iterator<Item = (&str, &UnconfirmedRestart)> {
         let nodes = self.nodes.iter();
-        nodes.filter_map(|(name, node)| Some((name.as_str(), node.trial.as_ref()?)))
+        nodes.filter_map(|(name, node)| Some((name.as_str(), node.unconfirmed.as_ref()?)))
     }
 
     /// Returns the configuration to roll `node` back to, if its restart failed under the current
     /// spec. This holds across leader changes.
     pub fn goes_back_to(&self, node: &str) -> Option<&Launch> {
-        let trial = self.node(node)?.trial.as_ref()?;
-        let has_failed = trial.failure.is_some() && trial.revision == self.spec_revision();
-        has_failed.then_some(&trial.before)
+        let unconfirmed = self.node(node)?.unconfirmed.as_ref()?;
+        let has_failed =
+            unconfirmed.failure.is_some() && unconfirmed.revision == self.spec_revision();
+        has_failed.then_some(&unconfirmed.before)
     }
 
-    pub(crate) fn apply_trial(&mut self, envelope: &Envelope) {
+    pub(crate) fn apply_restart(&mut self, envelope: &Envelope) {
         match &envelope.entry {
-            Entry::Trial { node, trial } => {
-                let trial = Trial { since_ms: envelope.at_ms, ..trial.clone() };
-                self.node_mut(node).trial = Some(trial);
+            Entry::UnconfirmedRestart { node, unconfirmed } => {
+                let unconfirmed =
+                    UnconfirmedRestart { since_ms: envelope.at_ms, ..unconfirmed.clone() };
+                self.node_mut(node).unconfirmed = Some(unconfirmed);
             }
-            Entry::TrialEnded { node, end } => self.end_trial(node, end),
+            Entry::RestartConcluded { node, end } => self.conclude_restart(node, end),
             _ => {}
         }
     }
 
     /// Records the outcome of a trial. A completed rollback fails the goal in the same entry, so
     /// that the next leader does not retry it.
-    fn end_trial(&mut self, node: &str, end: &TrialEnd) {
+    fn conclude_restart(&mut self, node: &str, end: &RestartOutcome) {
         // Ignore a late entry for a node that has no trial.
-        let Some(trial) = self.nodes.get_mut(node).and_then(|record| record.trial.take()) else {
+        let Some(unconfirmed) =
+            self.nodes.get_mut(node).and_then(|record| record.unconfirmed.take())
+        else {
             return;
         };
         match end {
-            TrialEnd::Failed { reason } => {
+            RestartOutcome::Failed { reason } => {
                 let failure = Some(reason.clone());
-                self.node_mut(node).trial = Some(Trial { failure, ..trial });
+                self.node_mut(node).unconfirmed =
+                    Some(UnconfirmedRestart { failure, ..unconfirmed });
             }
-            TrialEnd::TakenBack { reason } => {
+            RestartOutcome::TakenBack { reason } => {
                 self.settle(GoalOutcome::Failed, reason, Some(node));
             }
-            TrialEnd::Kept | TrialEnd::Void => {}
+            RestartOutcome::Kept | RestartOutcome::Void => {}
         }
     }
 }
@@ -369,13 +374,13 @@ mod tests {
     fn only_destroy_ends_a_generation_and_only_after_all_nodes_are_archived() {
         let mut state = ControlState::default();
         let task = Task::Start { data_dir: "/d/n1".into(), wal_dir: None, epoch: 1, launch: None };
-        let started = Entry::Order { node: "n1".into(), host: String::new(), task };
+        let started = Entry::Task { node: "n1".into(), host: String::new(), task };
         let (node, text) = ("n1".to_owned(), "pid 7".to_owned());
-        let runs = Entry::OrderDone { node, id: 1, done: true, text, untouched: false };
+        let runs = Entry::TaskDone { node, id: 1, done: true, text, untouched: false };
         for entry in [spec(0), prepared(7, 1), Entry::LineageFormed, started, runs] {
             add(&mut state, entry).unwrap();
         }
-        let gone = || Entry::PutAway { node: "n1".into(), archived: Some("/a/n1".into()) };
+        let gone = || Entry::Archived { node: "n1".into(), archived: Some("/a/n1".into()) };
         let refused = |result: Result<(), Rejected>| result.unwrap_err().to_string();
         assert!(refused(add(&mut state, gone())).contains("no `destroy` request"));
         assert!(refused(add(&mut state, Entry::LineageEnded)).contains("no `destroy` request"));
@@ -412,42 +417,50 @@ mod tests {
         }
     }
 
-    fn on_trial() -> ControlState {
+    fn unconfirmed_restart() -> ControlState {
         let before = Launch { binary: "/good".into(), user: None, environment: BTreeMap::new() };
-        let trial = Trial { before, soak_ms: Some(9), revision: 1, since_ms: 0, failure: None };
+        let unconfirmed = UnconfirmedRestart {
+            before,
+            soak_ms: Some(9),
+            revision: 1,
+            since_ms: 0,
+            failure: None,
+        };
         let mut state = ControlState::default();
         state.apply(&at(1, Entry::Goal(Goal::Converge(ApplyOptions::default())))).unwrap();
-        state.apply(&at(7, Entry::Trial { node: "n1".to_owned(), trial })).unwrap();
+        state
+            .apply(&at(7, Entry::UnconfirmedRestart { node: "n1".to_owned(), unconfirmed }))
+            .unwrap();
         state
     }
 
-    fn end(state: &mut ControlState, end: TrialEnd) {
-        state.apply(&at(9, Entry::TrialEnded { node: "n1".to_owned(), end })).unwrap();
+    fn end(state: &mut ControlState, end: RestartOutcome) {
+        state.apply(&at(9, Entry::RestartConcluded { node: "n1".to_owned(), end })).unwrap();
     }
 
     #[test]
     fn a_trial_survives_a_snapshot_and_ends_when_kept() {
-        let state = on_trial();
+        let state = unconfirmed_restart();
         let text = serde_json::to_string(&state).unwrap();
         let mut kept: ControlState = serde_json::from_str(&text).unwrap();
         assert_eq!(kept, state);
-        assert_eq!(kept.trials().next().unwrap().1.since_ms, 7);
-        end(&mut kept, TrialEnd::Kept);
-        assert_eq!(kept.trials().count(), 0);
+        assert_eq!(kept.unconfirmed_restarts().next().unwrap().1.since_ms, 7);
+        end(&mut kept, RestartOutcome::Kept);
+        assert_eq!(kept.unconfirmed_restarts().count(), 0);
         assert!(kept.goal.is_some(), "the others follow");
     }
 
     #[test]
     fn a_failed_node_is_rolled_back_until_the_spec_changes() {
-        let mut state = on_trial();
+        let mut state = unconfirmed_restart();
         let spec = |base| {
             let (text, digest, source) = ("x".into(), "d".into(), "/c.toml".into());
             at(8, Entry::Spec { base, text, digest, source, needs: 1 })
         };
         state.apply(&spec(0)).unwrap();
         assert_eq!(state.goes_back_to("n1"), None, "it has not failed");
-        end(&mut state, TrialEnd::Failed { reason: "ended".to_owned() });
-        let before = state.trials().next().unwrap().1.before.clone();
+        end(&mut state, RestartOutcome::Failed { reason: "ended".to_owned() });
+        let before = state.unconfirmed_restarts().next().unwrap().1.before.clone();
         assert_eq!(state.goes_back_to("n1"), Some(&before));
         state.apply(&spec(1)).unwrap();
         assert_eq!(state.goes_back_to("n1"), None);
@@ -455,12 +468,18 @@ mod tests {
 
     #[test]
     fn a_completed_rollback_fails_its_goal_in_the_same_entry() {
-        let mut state = on_trial();
-        end(&mut state, TrialEnd::Failed { reason: "ended".to_owned() });
-        assert_eq!(state.trials().next().unwrap().1.failure.as_deref(), Some("ended"));
+        let mut state = unconfirmed_restart();
+        end(&mut state, RestartOutcome::Failed { reason: "ended".to_owned() });
+        assert_eq!(
+            state.unconfirmed_restarts().next().unwrap().1.failure.as_deref(),
+            Some("ended")
+        );
         assert!(state.goal.is_some());
-        end(&mut state, TrialEnd::TakenBack { reason: "rolled back".to_owned() });
-        assert_eq!((state.trials().count(), &state.goal, &state.deferred), (0, &None, &None));
+        end(&mut state, RestartOutcome::TakenBack { reason: "rolled back".to_owned() });
+        assert_eq!(
+            (state.unconfirmed_restarts().count(), &state.goal, &state.deferred),
+            (0, &None, &None)
+        );
         let settled = state.settled.clone().unwrap();
         assert_eq!(
             (settled.outcome, settled.reason.as_str()),
@@ -469,7 +488,7 @@ mod tests {
         assert_eq!(settled.rolled_back.as_deref(), Some("n1"));
         // A late entry does not fail a later goal.
         state.apply(&at(10, Entry::Goal(Goal::Converge(ApplyOptions::default())))).unwrap();
-        end(&mut state, TrialEnd::TakenBack { reason: "again".to_owned() });
+        end(&mut state, RestartOutcome::TakenBack { reason: "again".to_owned() });
         assert!(state.goal.is_some());
     }
 }

@@ -12,7 +12,7 @@ use spec::{ApplyOptions, Goal, Lineage};
 
 use crate::{
     entry::Envelope,
-    recovery::{Built, Chosen, Phase, Recovery, RecoveryEntry, RecoveryRequest, Told},
+    recovery::{Built, Phase, Recovery, RecoveryEntry, RecoveryRequest, SeedChoice, TimelineEvent},
     state::{BootstrapPhase, ControlState, LineageRecord, NodeRecord, Rejected},
 };
 
@@ -31,7 +31,7 @@ impl ControlState {
     /// Whether `attempt` is known to have finished without a new cluster generation, so that hosts
     /// may lift its fence.
     #[must_use]
-    pub fn has_given_up(&self, attempt: Attempt) -> bool {
+    pub fn has_abandoned(&self, attempt: Attempt) -> bool {
         let is_open = self.recovery.as_ref().is_some_and(|it| it.attempt == attempt);
         let is_known = attempt.epoch.get() <= self.recovery_epoch;
         let in_force = self.lineage().map(|lineage| lineage.epoch);
@@ -49,8 +49,8 @@ impl ControlState {
     /// Returns the event text for `entry`, or `None` if the entry belongs to another attempt or
     /// adds nothing new.
     pub(crate) fn recovery_line(&self, entry: &RecoveryEntry) -> Option<String> {
-        if let RecoveryEntry::Begin { attempt, question } = entry {
-            return Some(format!("recovery to epoch {}: {}", attempt.epoch, question.why));
+        if let RecoveryEntry::Begin { attempt, request } = entry {
+            return Some(format!("recovery to epoch {}: {}", attempt.epoch, request.why));
         }
         timeline_text(self.recovery.as_ref().filter(|it| it.attempt == entry.attempt())?, entry)
     }
@@ -60,8 +60,8 @@ impl ControlState {
         envelope: &Envelope,
         entry: &RecoveryEntry,
     ) -> Result<(), Rejected> {
-        if let RecoveryEntry::Begin { attempt, question } = entry {
-            return self.begin_recovery(envelope.at_ms, *attempt, question);
+        if let RecoveryEntry::Begin { attempt, request } = entry {
+            return self.begin_recovery(envelope.at_ms, *attempt, request);
         }
         let recovery = self.in_phase(entry.attempt(), phases_of(entry))?;
         let is_unverified = recovery.image.as_ref().is_some_and(|image| image.is_unverified);
@@ -74,13 +74,13 @@ impl ControlState {
             if recovery.timeline.len() == TIMELINE_MAX {
                 recovery.timeline.remove(0);
             }
-            recovery.timeline.push(Told { at_ms: envelope.at_ms, text });
+            recovery.timeline.push(TimelineEvent { at_ms: envelope.at_ms, text });
         }
         note(recovery, entry);
-        let lost = recovery.question.confirmed.iter();
-        let lost = lost.filter_map(|member| recovery.question.voters.get(member));
+        let lost = recovery.request.confirmed.iter();
+        let lost = lost.filter_map(|member| recovery.request.voters.get(member));
         let lost: BTreeMap<String, String> =
-            lost.map(|asked| (asked.node.clone(), asked.host.clone())).collect();
+            lost.map(|location| (location.node.clone(), location.host.clone())).collect();
         let is_of_snapshot = recovery.choice().is_some_and(lineage::Choice::is_of_snapshot);
         if recovery.phase.is_over() {
             recovery.ended_ms = Some(envelope.at_ms);
@@ -100,14 +100,14 @@ impl ControlState {
         &mut self,
         at_ms: u64,
         attempt: Attempt,
-        question: &RecoveryRequest,
+        request: &RecoveryRequest,
     ) -> Result<(), Rejected> {
         if let Some(open) = &self.recovery {
             return Err(Rejected::NotNow(format!("recovery {} is in progress", open.id)));
         }
         let record = self.lineage.as_ref().filter(|record| record.phase == BootstrapPhase::Formed);
         let lineage = &record.ok_or(Rejected::NotFormed)?.lineage;
-        if lineage.epoch != question.replaces || lineage.uuid != question.cluster {
+        if lineage.epoch != request.replaces || lineage.uuid != request.cluster {
             let text = format!(
                 "the cluster has changed since the request and is now at epoch {}",
                 lineage.epoch
@@ -119,18 +119,18 @@ impl ControlState {
         }
         self.recovery_epoch = attempt.epoch.get();
         self.recovery_number += 1;
-        let by = if question.by_hand { "an operator" } else { "the fence program" }.to_owned();
-        let words = question
+        let by = if request.manual { "an operator" } else { "the fence program" }.to_owned();
+        let words = request
             .confirmed
             .iter()
             .map(|member| (*member, VoterReport::Confirmed { by: by.clone(), attempt }));
-        let asked =
-            if question.by_hand { "requested by an operator" } else { "started automatically" };
+        let location =
+            if request.manual { "requested by an operator" } else { "started automatically" };
         self.recovery = Some(Recovery {
             id: self.recovery_number,
             attempt,
-            question: question.clone(),
-            begun_ms: at_ms,
+            request: request.clone(),
+            started_ms: at_ms,
             phase: Phase::Gathering,
             words: words.collect(),
             chosen: None,
@@ -139,7 +139,7 @@ impl ControlState {
             salvage: None,
             image: None,
             built: [].into(),
-            timeline: vec![Told { at_ms, text: format!("{asked}: {}", question.why) }],
+            timeline: vec![TimelineEvent { at_ms, text: format!("{location}: {}", request.why) }],
             ended_ms: None,
         });
         Ok(())
@@ -155,7 +155,7 @@ impl ControlState {
         }
         let text = format!(
             "this step is not possible while the recovery to epoch {epoch} is in phase `{}`",
-            recovery.phase.word()
+            recovery.phase.as_str()
         );
         Err(Rejected::NotNow(text))
     }
@@ -173,7 +173,7 @@ impl ControlState {
             if lost.contains_key(name) {
                 *record = NodeRecord { ended_run: record.ended_run, ..NodeRecord::default() };
             }
-            record.trial = None;
+            record.unconfirmed = None;
             if lineage.member(name).is_some() {
                 record.member = None;
                 record.moving = None;
@@ -194,7 +194,7 @@ const fn phases_of(entry: &RecoveryEntry) -> &'static [Phase] {
     match entry {
         RecoveryEntry::Begin { .. } => &[],
         RecoveryEntry::Attested { .. }
-        | RecoveryEntry::Silent { .. }
+        | RecoveryEntry::Unreachable { .. }
         | RecoveryEntry::Chosen { .. } => &[Phase::Gathering],
         RecoveryEntry::Accepted { .. }
         | RecoveryEntry::Salvaged { .. }
@@ -208,24 +208,24 @@ const fn phases_of(entry: &RecoveryEntry) -> &'static [Phase] {
         RecoveryEntry::Flushed { .. } | RecoveryEntry::Abort { .. } => {
             &[Phase::Gathering, Phase::Chosen]
         }
-        RecoveryEntry::Told { .. } => &[Phase::Gathering, Phase::Chosen, Phase::Opened],
+        RecoveryEntry::TimelineEvent { .. } => &[Phase::Gathering, Phase::Chosen, Phase::Opened],
     }
 }
 
 fn note(recovery: &mut Recovery, entry: &RecoveryEntry) {
     match entry {
-        RecoveryEntry::Begin { .. } | RecoveryEntry::Told { .. } => {}
+        RecoveryEntry::Begin { .. } | RecoveryEntry::TimelineEvent { .. } => {}
         RecoveryEntry::Attested { member, attestation, .. } => {
             recovery.words.insert(*member, VoterReport::Attested(attestation.clone()));
         }
-        RecoveryEntry::Silent { member, reason, .. } => {
+        RecoveryEntry::Unreachable { member, reason, .. } => {
             if !recovery.has_heard(*member) {
-                recovery.words.insert(*member, VoterReport::Silent { reason: reason.clone() });
+                recovery.words.insert(*member, VoterReport::Unreachable { reason: reason.clone() });
             }
         }
         RecoveryEntry::Chosen { choice, loss, is_adopted, .. } => {
             let (choice, loss, is_adopted) = (choice.clone(), *loss, *is_adopted);
-            recovery.chosen = Some(Chosen { choice, loss, is_adopted });
+            recovery.chosen = Some(SeedChoice { choice, loss, is_adopted });
             recovery.phase = Phase::Chosen;
         }
         RecoveryEntry::Accepted { member, .. } => {
@@ -257,8 +257,8 @@ fn note(recovery: &mut Recovery, entry: &RecoveryEntry) {
 /// Returns the timeline text for `entry`, or `None` if it adds nothing new.
 fn timeline_text(recovery: &Recovery, entry: &RecoveryEntry) -> Option<String> {
     let name = |member: &MemberId| {
-        let asked = recovery.question.voters.get(member);
-        asked.map_or_else(|| member.to_string(), |asked| asked.node.clone())
+        let location = recovery.request.voters.get(member);
+        location.map_or_else(|| member.to_string(), |location| location.node.clone())
     };
     Some(match entry {
         RecoveryEntry::Begin { .. } | RecoveryEntry::Flushed { .. } => return None,
@@ -275,7 +275,7 @@ fn timeline_text(recovery: &Recovery, entry: &RecoveryEntry) -> Option<String> {
             };
             format!("{} is stopped and fenced: {evidence}", name(member))
         }
-        RecoveryEntry::Silent { member, reason, .. } => match recovery.words.get(member) {
+        RecoveryEntry::Unreachable { member, reason, .. } => match recovery.words.get(member) {
             Some(_) => return None,
             None => format!("{} is unreachable: {reason}", name(member)),
         },
@@ -283,8 +283,8 @@ fn timeline_text(recovery: &Recovery, entry: &RecoveryEntry) -> Option<String> {
             let how =
                 if *is_adopted { "source reused from an earlier attempt" } else { "source chosen" };
             let (seed, epoch) = (name(&choice.seed), choice.lineage.epoch);
-            let loss = recovery.question.loss_words(*loss);
-            match &recovery.question.snapshot {
+            let loss = recovery.request.loss_words(*loss);
+            match &recovery.request.snapshot {
                 Some(file) if choice.is_of_snapshot() => {
                     format!("{how}: epoch {epoch} starts from snapshot {file}; loss: {loss}")
                 }
@@ -318,7 +318,7 @@ fn timeline_text(recovery: &Recovery, entry: &RecoveryEntry) -> Option<String> {
         }
         RecoveryEntry::Closed { text, .. } => format!("finished: {text}"),
         RecoveryEntry::Abort { reason, .. } => format!("aborted: {reason}"),
-        RecoveryEntry::Told { text, .. } | RecoveryEntry::Failed { reason: text, .. } => {
+        RecoveryEntry::TimelineEvent { text, .. } | RecoveryEntry::Failed { reason: text, .. } => {
             text.clone()
         }
     })

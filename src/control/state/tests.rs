@@ -116,12 +116,7 @@ fn state_and_entries_round_trip_through_json() {
         Entry::Outcome { done: true, text: "pid 3".into() },
         Entry::MemberSeen { node: "n1".into(), cluster: 5.into(), member: u64::MAX.into() },
         started("n1", "/d"),
-        Entry::Happened {
-            node: "n1".into(),
-            text: "ended".into(),
-            restarts: 2,
-            ended_run: Some(4),
-        },
+        Entry::Event { node: "n1".into(), text: "ended".into(), restarts: 2, ended_run: Some(4) },
     ];
     for entry in &entries {
         let written = serde_json::to_vec(&envelope(entry.clone())).unwrap();
@@ -139,8 +134,8 @@ fn the_journal_keeps_the_newest_lines_only() {
     let mut state = ControlState::default();
     for number in 0..(JOURNAL_MAX + 5) {
         let text = number.to_string();
-        let happened = Entry::Happened { node: String::new(), text, restarts: 0, ended_run: None };
-        state.apply(&envelope(happened)).unwrap();
+        let event = Entry::Event { node: String::new(), text, restarts: 0, ended_run: None };
+        state.apply(&envelope(event)).unwrap();
     }
     assert_eq!(state.journal.len(), JOURNAL_MAX);
     assert_eq!(state.journal.back().unwrap().text, (JOURNAL_MAX + 4).to_string());
@@ -156,7 +151,7 @@ fn a_stopped_node_stays_stopped_until_a_goal_includes_it() {
     assert_eq!(state.stopped(), ["n1".to_owned()].into());
     state.apply(&envelope(Entry::Goal(Goal::Converge(Default::default())))).unwrap();
     assert!(state.stopped().is_empty());
-    assert!(state.is_wanted("n2") && !state.is_wanted("n1"));
+    assert!(state.is_desired("n2") && !state.is_desired("n1"));
 }
 
 fn formed() -> Vec<Entry> {
@@ -202,7 +197,7 @@ fn a_removed_members_id_is_never_reused() {
 
 #[test]
 fn data_on_an_unreachable_host_is_not_reported_as_archived() {
-    let text = |place| lineage::describe_archive(Some(place));
+    let text = |path| lineage::describe_archive(Some(path));
     assert!(text("/archive/n1").starts_with("data archived in /archive/n1"));
     assert!(text("/data/n1 on h1, which is unreachable").starts_with("data not archived"));
 }
@@ -234,11 +229,11 @@ fn an_agent_that_does_not_understand_an_entry_is_named_with_its_build() {
     };
     let agents = [(1, agent("a", "0.1.0", 3)), (2, agent("b", "0.2.0", 9)), (3, agent("c", "", 0))];
     let mut group = GroupRecord { agents: agents.into(), ..GroupRecord::default() };
-    assert!(group.understands(3) && !group.is_told());
+    assert!(group.understands(3) && !group.is_reported());
     assert_eq!(group.lacking(4), ["a (0.1.0)", "c (build unknown)"]);
     group.agents.remove(&1);
     group.agents.remove(&3);
-    assert!(group.understands(9) && group.is_told());
+    assert!(group.understands(9) && group.is_reported());
 }
 
 /// Covers safety rule R2 (docs/internals/invariants.md).
@@ -252,29 +247,29 @@ fn no_node_joins_a_cluster_that_has_not_formed() {
 /// without it.
 #[test]
 fn a_data_move_stays_pending_until_resolved() {
-    let place = |root: &str| DataPlace { data_dir: format!("{root}/n1").into(), wal_dir: None };
-    let relocation = Relocation { from: place("/old"), to: place("/new") };
+    let path = |root: &str| DataPaths { data_dir: format!("{root}/n1").into(), wal_dir: None };
+    let relocation = Relocation { from: path("/old"), to: path("/new") };
     let task = Task::Move { relocation, label: "n1-moved".into() };
     let order = |task| order("n1", task);
     let end = |state: &mut ControlState, done, untouched| {
-        let id = state.orders["n1"].id;
+        let id = state.tasks["n1"].id;
         let (node, text) = ("n1".into(), "so".into());
-        state.apply(&envelope(Entry::OrderDone { node, id, done, text, untouched })).unwrap();
+        state.apply(&envelope(Entry::TaskDone { node, id, done, text, untouched })).unwrap();
         let record = state.node("n1").unwrap();
-        (record.place(), record.moving.is_some())
+        (record.paths(), record.moving.is_some())
     };
     let mut state = fold(&[started("n1", "/old/n1"), order(task.clone())]);
-    assert_eq!(end(&mut state, false, false), (Some(place("/old")), true), "it may be anywhere");
+    assert_eq!(end(&mut state, false, false), (Some(path("/old")), true), "it may be anywhere");
     state.apply(&envelope(order(task.clone()))).unwrap();
-    assert_eq!(end(&mut state, false, true), (Some(place("/old")), false), "not started");
+    assert_eq!(end(&mut state, false, true), (Some(path("/old")), false), "not started");
     state.apply(&envelope(order(task.clone()))).unwrap();
-    assert_eq!(end(&mut state, true, false), (Some(place("/new")), false));
+    assert_eq!(end(&mut state, true, false), (Some(path("/new")), false));
     let state = fold(&[started("n1", "/old/n1"), order(task), started("n1", "/old/n1")]);
     assert!(state.node("n1").unwrap().moving.is_none());
 }
 
 fn order(node: &str, task: Task) -> Entry {
-    Entry::Order { node: node.into(), host: String::new(), task }
+    Entry::Task { node: node.into(), host: String::new(), task }
 }
 
 fn started(node: &str, data_dir: &str) -> Entry {

@@ -210,8 +210,8 @@ impl<'a> Client<'a> {
             let exchange = async {
                 send(address, stream, self.request(call).map_err(std::io::Error::other)?).await
             };
-            let patience = if is_read && !call.is_watch { limit } else { Duration::MAX };
-            match timeout(patience, Box::pin(exchange))
+            let allowed = if is_read && !call.is_watch { limit } else { Duration::MAX };
+            match timeout(allowed, Box::pin(exchange))
                 .await
                 .unwrap_or_else(|elapsed| Err(elapsed.into()))
             {

@@ -82,7 +82,7 @@ impl Arguments {
         let mut rest = arguments.iter();
         while let Some(argument) = rest.next() {
             let (name, given) = split_flag(argument)?;
-            let place = match name {
+            let path = match name {
                 "data-dir" => &mut data_dir,
                 "wal-dir" => &mut wal,
                 "out" => &mut out,
@@ -93,7 +93,7 @@ impl Arguments {
             let next = || rest.next().map(String::as_str);
             let value = given.or_else(next).filter(|value| !value.is_empty());
             let value = value.ok_or_else(|| format!("--{name} needs a value"))?;
-            *place = Some(value.to_owned());
+            *path = Some(value.to_owned());
         }
         let data_dir = PathBuf::from(data_dir.ok_or("--data-dir is required")?);
         let wal = wal.map_or_else(|| data_dir.join("member").join("wal"), PathBuf::from);

@@ -97,8 +97,8 @@ impl Faults {
         match self.grow(grows, used) {
             Ok(()) => (bytes, Ok(())),
             Err(error) => {
-                let room = usize::try_from(self.free_bytes(used)).unwrap_or(bytes);
-                ((bytes - grows).saturating_add(room).min(bytes), Err(error))
+                let capacity = usize::try_from(self.free_bytes(used)).unwrap_or(bytes);
+                ((bytes - grows).saturating_add(capacity).min(bytes), Err(error))
             }
         }
     }

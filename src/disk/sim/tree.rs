@@ -28,7 +28,7 @@ pub(super) struct Tree {
 #[derive(Debug)]
 enum Node {
     File(Content),
-    Folder { now: BTreeMap<String, NodeId>, durable: BTreeMap<String, NodeId> },
+    Directory { now: BTreeMap<String, NodeId>, durable: BTreeMap<String, NodeId> },
 }
 
 /// A creation (`to` only), removal (`from` only) or rename (both).
@@ -47,12 +47,12 @@ impl NameChange {
 
 impl Default for Tree {
     fn default() -> Self {
-        Self { nodes: BTreeMap::from([(ROOT, new_folder())]), next: ROOT + 1, pending: Vec::new() }
+        Self { nodes: BTreeMap::from([(ROOT, new_dir())]), next: ROOT + 1, pending: Vec::new() }
     }
 }
 
-fn new_folder() -> Node {
-    Node::Folder { now: BTreeMap::new(), durable: BTreeMap::new() }
+fn new_dir() -> Node {
+    Node::Directory { now: BTreeMap::new(), durable: BTreeMap::new() }
 }
 
 /// Returns the parent directory, or the root if there is none.
@@ -69,14 +69,14 @@ impl Tree {
         let id = self.find(path)?.ok_or(ErrorKind::NotFound)?;
         match self.nodes[&id] {
             Node::File(_) => Ok(id),
-            Node::Folder { .. } => Err(Errno::EISDIR.into()),
+            Node::Directory { .. } => Err(Errno::EISDIR.into()),
         }
     }
 
-    pub(super) fn folder(&self, path: &Path) -> io::Result<NodeId> {
+    pub(super) fn dir(&self, path: &Path) -> io::Result<NodeId> {
         let id = self.find(path)?.ok_or(ErrorKind::NotFound)?;
         match self.nodes[&id] {
-            Node::Folder { .. } => Ok(id),
+            Node::Directory { .. } => Ok(id),
             Node::File(_) => Err(Errno::ENOTDIR.into()),
         }
     }
@@ -84,7 +84,9 @@ impl Tree {
     pub(super) fn content(&self, file: NodeId) -> &Content {
         match &self.nodes[&file] {
             Node::File(content) => content,
-            Node::Folder { .. } => unreachable!("ids of files come from file() and create_file()"),
+            Node::Directory { .. } => {
+                unreachable!("ids of files come from file() and create_file()")
+            }
         }
     }
 
@@ -101,7 +103,7 @@ impl Tree {
             .nodes
             .values()
             .filter_map(|node| match node {
-                Node::Folder { now, .. } => Some(now.values().copied()),
+                Node::Directory { now, .. } => Some(now.values().copied()),
                 Node::File(_) => None,
             })
             .flatten()
@@ -110,14 +112,14 @@ impl Tree {
     }
 
     pub(super) fn list(&self, path: &Path) -> io::Result<Vec<DirItem>> {
-        let folder = self.folder(path)?;
+        let dir = self.dir(path)?;
         Ok(self
-            .names(folder)
+            .names(dir)
             .iter()
             .map(|(name, id)| DirItem {
                 path: path.join(name),
                 name: name.clone(),
-                is_dir: matches!(self.nodes[id], Node::Folder { .. }),
+                is_dir: matches!(self.nodes[id], Node::Directory { .. }),
                 len: self.len_of(*id),
             })
             .collect())
@@ -127,8 +129,8 @@ impl Tree {
         self.create(path, Node::File(Content::default()))
     }
 
-    pub(super) fn create_folder(&mut self, path: &Path) -> io::Result<NodeId> {
-        self.create(path, new_folder())
+    pub(super) fn create_dir(&mut self, path: &Path) -> io::Result<NodeId> {
+        self.create(path, new_dir())
     }
 
     pub(super) fn link(&mut self, from: &Path, to: &Path) -> io::Result<()> {
@@ -136,24 +138,24 @@ impl Tree {
         if self.exists(to)? {
             return Err(ErrorKind::AlreadyExists.into());
         }
-        let to = Some(self.place(to)?);
+        let to = Some(self.locate(to)?);
         self.change(NameChange { node, from: None, to });
         Ok(())
     }
 
     pub(super) fn remove_file(&mut self, path: &Path) -> io::Result<()> {
         let node = self.file(path)?;
-        let from = Some(self.place(path)?);
+        let from = Some(self.locate(path)?);
         self.change(NameChange { node, from, to: None });
         Ok(())
     }
 
-    pub(super) fn remove_empty_folder(&mut self, path: &Path) -> io::Result<()> {
-        let node = self.folder(path)?;
+    pub(super) fn remove_empty_dir(&mut self, path: &Path) -> io::Result<()> {
+        let node = self.dir(path)?;
         if !self.names(node).is_empty() {
             return Err(ErrorKind::DirectoryNotEmpty.into());
         }
-        let from = Some(self.place(path)?);
+        let from = Some(self.locate(path)?);
         self.change(NameChange { node, from, to: None });
         Ok(())
     }
@@ -164,10 +166,10 @@ impl Tree {
         if there == Some(node) {
             return Ok(());
         }
-        if there.is_some_and(|id| matches!(self.nodes[&id], Node::Folder { .. })) {
+        if there.is_some_and(|id| matches!(self.nodes[&id], Node::Directory { .. })) {
             return Err(ErrorKind::AlreadyExists.into());
         }
-        let (from, to) = (self.place(from)?, self.place(to)?);
+        let (from, to) = (self.locate(from)?, self.locate(to)?);
         self.change(NameChange { node, from: Some(from), to: Some(to) });
         Ok(())
     }
@@ -175,21 +177,21 @@ impl Tree {
     /// Makes a directory's entries durable, along with those of directories linked to it by pending
     /// renames.
     pub(super) fn sync_dir(&mut self, path: &Path) -> io::Result<()> {
-        let mut folders = BTreeSet::from([self.folder(path)?]);
+        let mut dirs = BTreeSet::from([self.dir(path)?]);
         loop {
-            let before = folders.len();
+            let before = dirs.len();
             for change in &self.pending {
-                if change.names().any(|(folder, _)| folders.contains(folder)) {
-                    folders.extend(change.names().map(|(folder, _)| *folder));
+                if change.names().any(|(dir, _)| dirs.contains(dir)) {
+                    dirs.extend(change.names().map(|(dir, _)| *dir));
                 }
             }
-            if folders.len() == before {
+            if dirs.len() == before {
                 break;
             }
         }
         let pending = std::mem::take(&mut self.pending);
         for change in pending {
-            if change.names().any(|(folder, _)| folders.contains(folder)) {
+            if change.names().any(|(dir, _)| dirs.contains(dir)) {
                 self.keep(&change);
             } else {
                 self.pending.push(change);
@@ -211,7 +213,7 @@ impl Tree {
         for node in self.nodes.values_mut() {
             match node {
                 Node::File(content) => content.crash(random),
-                Node::Folder { now, durable } => now.clone_from(durable),
+                Node::Directory { now, durable } => now.clone_from(durable),
             }
         }
         self.drop_unreachable();
@@ -222,7 +224,7 @@ impl Tree {
         let mut next = vec![ROOT];
         while let Some(id) = next.pop() {
             if reachable.insert(id)
-                && let Node::Folder { now, .. } = &self.nodes[&id]
+                && let Node::Directory { now, .. } = &self.nodes[&id]
             {
                 next.extend(now.values());
             }
@@ -231,7 +233,7 @@ impl Tree {
     }
 
     fn create(&mut self, path: &Path, node: Node) -> io::Result<NodeId> {
-        let to = self.place(path)?;
+        let to = self.locate(path)?;
         let id = self.next;
         self.next += 1;
         self.nodes.insert(id, node);
@@ -240,34 +242,34 @@ impl Tree {
     }
 
     fn change(&mut self, change: NameChange) {
-        if let Some((folder, name)) = &change.from {
-            self.names_mut(*folder).0.remove(name);
+        if let Some((dir, name)) = &change.from {
+            self.names_mut(*dir).0.remove(name);
         }
-        if let Some((folder, name)) = &change.to {
-            self.names_mut(*folder).0.insert(name.clone(), change.node);
+        if let Some((dir, name)) = &change.to {
+            self.names_mut(*dir).0.insert(name.clone(), change.node);
         }
         self.pending.push(change);
     }
 
     fn keep(&mut self, change: &NameChange) {
-        if let Some((folder, name)) = &change.from {
-            self.names_mut(*folder).1.remove(name);
+        if let Some((dir, name)) = &change.from {
+            self.names_mut(*dir).1.remove(name);
         }
-        if let Some((folder, name)) = &change.to {
-            self.names_mut(*folder).1.insert(name.clone(), change.node);
+        if let Some((dir, name)) = &change.to {
+            self.names_mut(*dir).1.insert(name.clone(), change.node);
         }
     }
 
     fn len_of(&self, id: NodeId) -> u64 {
         match &self.nodes[&id] {
             Node::File(content) => u64::try_from(content.len()).expect("lengths fit in 64 bits"),
-            Node::Folder { .. } => 0,
+            Node::Directory { .. } => 0,
         }
     }
 
-    fn names(&self, folder: NodeId) -> &BTreeMap<String, NodeId> {
-        match &self.nodes[&folder] {
-            Node::Folder { now, .. } => now,
+    fn names(&self, dir: NodeId) -> &BTreeMap<String, NodeId> {
+        match &self.nodes[&dir] {
+            Node::Directory { now, .. } => now,
             Node::File(_) => unreachable!("directory IDs come from folder() and place()"),
         }
     }
@@ -275,19 +277,19 @@ impl Tree {
     /// Returns a directory's visible and durable entries.
     fn names_mut(
         &mut self,
-        folder: NodeId,
+        dir: NodeId,
     ) -> (&mut BTreeMap<String, NodeId>, &mut BTreeMap<String, NodeId>) {
-        match self.nodes.get_mut(&folder) {
-            Some(Node::Folder { now, durable }) => (now, durable),
+        match self.nodes.get_mut(&dir) {
+            Some(Node::Directory { now, durable }) => (now, durable),
             _ => unreachable!("directory IDs come from folder() and place()"),
         }
     }
 
     /// Splits a path into its parent directory, which must exist, and its file name.
-    fn place(&self, path: &Path) -> io::Result<(NodeId, String)> {
+    fn locate(&self, path: &Path) -> io::Result<(NodeId, String)> {
         let name =
             path.file_name().and_then(|name| name.to_str()).ok_or(ErrorKind::InvalidInput)?;
-        Ok((self.folder(parent(path))?, name.to_owned()))
+        Ok((self.dir(parent(path))?, name.to_owned()))
     }
 
     fn find(&self, path: &Path) -> io::Result<Option<NodeId>> {
@@ -300,7 +302,7 @@ impl Tree {
                     return Err(ErrorKind::InvalidInput.into());
                 }
             };
-            let Node::Folder { now, .. } = &self.nodes[&at] else {
+            let Node::Directory { now, .. } = &self.nodes[&at] else {
                 return Err(Errno::ENOTDIR.into());
             };
             match now.get(name) {

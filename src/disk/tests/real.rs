@@ -7,11 +7,11 @@ use crate::{Disk, Open, RealDisk, replace};
 #[test]
 fn directories_and_files_are_private_to_their_owner() {
     let root = tempfile::tempdir().unwrap();
-    let folder = root.path().join("a/b");
-    RealDisk.create_dir_all(&folder).unwrap();
-    replace(&RealDisk, &folder.join("replaced"), b"x").unwrap();
-    drop(RealDisk.open(&folder.join("created"), Open::Create).unwrap());
-    drop(RealDisk.lock(&folder.join("locked")).unwrap());
+    let dir = root.path().join("a/b");
+    RealDisk.create_dir_all(&dir).unwrap();
+    replace(&RealDisk, &dir.join("replaced"), b"x").unwrap();
+    drop(RealDisk.open(&dir.join("created"), Open::Create).unwrap());
+    drop(RealDisk.lock(&dir.join("locked")).unwrap());
     let mode = |path: &str| {
         std::fs::metadata(root.path().join(path)).unwrap().permissions().mode() & 0o777
     };

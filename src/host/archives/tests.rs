@@ -15,8 +15,8 @@ fn fill(path: &Path) {
     disk::replace(&RealDisk, path, &[0; 100]).unwrap();
 }
 
-fn put(folder: &Path, name: &str, at_ms: u64) {
-    let path = folder.join(name);
+fn put(dir: &Path, name: &str, at_ms: u64) {
+    let path = dir.join(name);
     fs::create_dir_all(path.join("member/wal")).unwrap();
     let (node, member) = of_label(name);
     let note = Note { at_ms, node, member, reason: "a test".to_owned(), ..Note::default() };
@@ -30,12 +30,12 @@ fn names(archives: &[Archive]) -> Vec<&str> {
 #[test]
 fn archives_are_listed_oldest_first_without_symlinks() {
     let root = tempfile::tempdir().unwrap();
-    let folder = root.path().join("data/archive");
-    put(&folder, "n1-ab", 3000);
-    put(&folder, "n-2-cd.1", 1000);
-    fs::create_dir_all(folder.join("by-hand")).unwrap();
-    std::os::unix::fs::symlink(root.path(), folder.join("alias")).unwrap();
-    let found = list(&folders(&spec(root.path(), "data/n1"))).unwrap();
+    let dir = root.path().join("data/archive");
+    put(&dir, "n1-ab", 3000);
+    put(&dir, "n-2-cd.1", 1000);
+    fs::create_dir_all(dir.join("by-hand")).unwrap();
+    std::os::unix::fs::symlink(root.path(), dir.join("alias")).unwrap();
+    let found = list(&dirs(&spec(root.path(), "data/n1"))).unwrap();
     assert_eq!(names(&found), ["n-2-cd.1", "n1-ab", "by-hand"]);
     assert_eq!((found[0].node.as_str(), found[0].member.as_str()), ("n-2", "cd"));
     assert!(found[2].at_is_about && !found[1].at_is_about);
@@ -45,11 +45,11 @@ fn archives_are_listed_oldest_first_without_symlinks() {
 #[test]
 fn age_and_count_limits_combine() {
     let root = tempfile::tempdir().unwrap();
-    let folder = root.path().join("data/archive");
+    let dir = root.path().join("data/archive");
     for (name, at_ms) in [("n1-a", 1000), ("n1-b", 2000), ("n1-c", 3000), ("n2-d", 1000)] {
-        put(&folder, name, at_ms);
+        put(&dir, name, at_ms);
     }
-    let found = list(&[folder].into()).unwrap();
+    let found = list(&[dir].into()).unwrap();
     let now = UNIX_EPOCH + Duration::from_secs(10);
     let chosen = |selection: &Selection| -> Vec<String> {
         select(&found, selection, now).into_iter().map(|it| it.name).collect()
@@ -67,51 +67,47 @@ fn age_and_count_limits_combine() {
 #[test]
 fn an_archive_that_the_spec_uses_is_protected() {
     let root = tempfile::tempdir().unwrap();
-    let folder = root.path().join("data/archive");
-    put(&folder, "n1-ab", 1000);
-    let found = list(&[folder.clone()].into()).unwrap();
+    let dir = root.path().join("data/archive");
+    put(&dir, "n1-ab", 1000);
+    let found = list(&[dir.clone()].into()).unwrap();
     for used in ["data/archive/n1-ab", "data/archive/n1-ab/member", "data/archive"] {
         assert!(in_use(&found[0], &spec(root.path(), used)).is_some(), "{used}");
     }
-    std::os::unix::fs::symlink(folder.join("n1-ab"), root.path().join("live")).unwrap();
+    std::os::unix::fs::symlink(dir.join("n1-ab"), root.path().join("live")).unwrap();
     assert!(in_use(&found[0], &spec(root.path(), "live")).is_some());
     assert!(in_use(&found[0], &spec(root.path(), "data/n1")).is_none());
     purge(&found[0]).unwrap();
-    assert_eq!(fs::read_dir(&folder).unwrap().count(), 0, "its metadata file is deleted too");
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 0, "its metadata file is deleted too");
 }
 
 #[test]
 fn an_archive_is_counted_once_and_forgotten_when_it_is_gone() {
     let root = tempfile::tempdir().unwrap();
-    let folder = root.path().join("archive");
-    put(&folder, "n1-a", 1000);
-    put(&folder, "n1-b", 2000);
-    fill(&folder.join("n1-a/member/wal/0.wal"));
-    let (mut sizes, folders) = (Sizes::default(), BTreeSet::from([folder.clone()]));
-    assert_eq!(sizes.total(&folders).unwrap(), (2, 100));
+    let dir = root.path().join("archive");
+    put(&dir, "n1-a", 1000);
+    put(&dir, "n1-b", 2000);
+    fill(&dir.join("n1-a/member/wal/0.wal"));
+    let (mut sizes, dirs) = (Sizes::default(), BTreeSet::from([dir.clone()]));
+    assert_eq!(sizes.total(&dirs).unwrap(), (2, 100));
     // Archives never change in practice. This write shows that the size is cached.
-    fill(&folder.join("n1-a/member/wal/1.wal"));
-    put(&folder, "n1-c", 3000);
-    assert_eq!(sizes.total(&folders).unwrap(), (3, 100));
-    disk::purge(&folder, "n1-a").unwrap();
-    assert_eq!(sizes.total(&folders).unwrap(), (2, 0));
+    fill(&dir.join("n1-a/member/wal/1.wal"));
+    put(&dir, "n1-c", 3000);
+    assert_eq!(sizes.total(&dirs).unwrap(), (3, 100));
+    disk::purge(&dir, "n1-a").unwrap();
+    assert_eq!(sizes.total(&dirs).unwrap(), (2, 0));
 }
 
 #[test]
 fn the_archive_of_an_interrupted_attempt_is_found_by_member() {
     let root = tempfile::tempdir().unwrap();
-    let folder = root.path().join("data/archive");
-    assert_eq!(
-        of_member(&RealDisk, &folder, "n1-ab").unwrap(),
-        None,
-        "the directory does not exist"
-    );
+    let dir = root.path().join("data/archive");
+    assert_eq!(of_member(&RealDisk, &dir, "n1-ab").unwrap(), None, "the directory does not exist");
     for name in ["n1-ab", "n1-ab.1", "n1-cd-wal", "n1-unknown"] {
-        put(&folder, name, 1000);
+        put(&dir, name, 1000);
     }
-    let found = |label: &str| of_member(&RealDisk, &folder, label).unwrap();
-    assert_eq!(found("n1-ab"), Some(folder.join("n1-ab.1")), "the newest");
-    assert_eq!(found("n1-cd-wal"), Some(folder.join("n1-cd-wal")));
+    let found = |label: &str| of_member(&RealDisk, &dir, label).unwrap();
+    assert_eq!(found("n1-ab"), Some(dir.join("n1-ab.1")), "the newest");
+    assert_eq!(found("n1-cd-wal"), Some(dir.join("n1-cd-wal")));
     assert_eq!(found("n1-cd"), None);
     assert_eq!(found("n1-unknown"), None, "anybody's");
 }

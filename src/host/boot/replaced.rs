@@ -11,7 +11,7 @@ use std::{
 
 use disk::{replace, replace_keeping};
 use serde::{Deserialize, Serialize};
-use spec::DataPlace;
+use spec::DataPaths;
 
 use crate::host::HostSettings;
 
@@ -30,7 +30,8 @@ pub(crate) struct Replaced {
     /// The node that the original file started.
     pub(crate) node: String,
     /// The node's directories at the time of the replacement.
-    pub(crate) place: DataPlace,
+    #[serde(rename = "place")]
+    pub(crate) paths: DataPaths,
     /// The node's binary at the time of the replacement.
     #[serde(default)]
     pub(crate) binary: PathBuf,
@@ -112,8 +113,8 @@ pub(crate) fn write_note(settings: &HostSettings, path: &Path, note: &Replaced) 
 pub(crate) fn all(state_dir: &Path) -> Vec<(PathBuf, Replaced)> {
     let root = state_dir.join(KEPT);
     let (mut found, mut open) = (Vec::new(), vec![root.clone()]);
-    while let Some(folder) = open.pop() {
-        for path in fs::read_dir(folder).into_iter().flatten().flatten().map(|item| item.path()) {
+    while let Some(dir) = open.pop() {
+        for path in fs::read_dir(dir).into_iter().flatten().flatten().map(|item| item.path()) {
             if path.is_dir() {
                 open.push(path);
             } else if let Some(copy) = path.to_str().and_then(|path| path.strip_suffix(NOTE))

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// Directories of init scripts. One is often a symlink to the other.
-const FOLDERS: [&str; 2] = ["/etc/init.d", "/etc/rc.d/init.d"];
+const DIRS: [&str; 2] = ["/etc/init.d", "/etc/rc.d/init.d"];
 /// Larger files are not read as init scripts.
 const SCRIPT_BYTES_MAX: u64 = 64 * 1024;
 /// The packaged script.
@@ -28,14 +28,14 @@ done
 /// one that is named `etcd` and mentions no other data directory.
 pub(crate) fn of_others(data_dir: &Path, may_guess: bool) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> =
-        FOLDERS.iter().flat_map(|folder| scripts(folder, data_dir, may_guess)).collect();
+        DIRS.iter().flat_map(|dir| scripts(dir, data_dir, may_guess)).collect();
     found.sort();
     found.dedup();
     found
 }
 
-fn scripts(folder: &str, data_dir: &Path, may_guess: bool) -> Vec<PathBuf> {
-    let Ok(items) = fs::read_dir(folder) else { return Vec::new() };
+fn scripts(directory: &str, data_dir: &Path, may_guess: bool) -> Vec<PathBuf> {
+    let Ok(items) = fs::read_dir(directory) else { return Vec::new() };
     let data_dir = data_dir.to_string_lossy();
     let is_meant = |path: &PathBuf| {
         let is_small =
@@ -80,7 +80,7 @@ pub(crate) fn is_agent_started() -> bool {
             fs::metadata(&path).is_ok_and(|it| it.is_file() && it.len() <= SCRIPT_BYTES_MAX);
         is_small && fs::read_to_string(path).is_ok_and(|text| text.contains(OWN_MARK))
     };
-    let scripts = FOLDERS.iter().filter_map(|folder| fs::read_dir(folder).ok()).flatten().flatten();
+    let scripts = DIRS.iter().filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
     scripts.map(|item| item.path()).any(is_own)
 }
 

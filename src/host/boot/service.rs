@@ -13,7 +13,7 @@ use crate::boot::replaced;
 const PREFIX: &str = "etcd-manager";
 const CONFIG_DIR: &str = "/etc/etcd-manager";
 /// The directories in which an adoption writes scripts and units.
-const FOLDERS: [&str; 3] = ["/etc/systemd/system", "/etc/init.d", "/etc/rc.d/init.d"];
+const DIRS: [&str; 3] = ["/etc/systemd/system", "/etc/init.d", "/etc/rc.d/init.d"];
 
 /// The names under which the init system runs an agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,7 +70,7 @@ impl Service {
 
     /// A script or unit of this service that starts the agent of another state directory.
     pub(crate) fn used_by_other(&self, state_dir: &Path) -> Option<PathBuf> {
-        let items = FOLDERS.iter().filter_map(|folder| fs::read_dir(folder).ok()).flatten();
+        let items = DIRS.iter().filter_map(|directory| fs::read_dir(directory).ok()).flatten();
         let mut files = items.flatten().map(|item| item.path()).filter(|it| replaced::is_own(it));
         files.find(|file| {
             let text = fs::read_to_string(file).unwrap_or_default();

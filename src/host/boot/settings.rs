@@ -60,7 +60,7 @@ struct Setting {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum SettingDisposition {
     BothUnits,
     NodesUnit,
     AgentUnit,
@@ -120,48 +120,55 @@ impl UnitSettings {
         self.last("Type") == Some("notify")
     }
 
-    fn fate(&self, Setting { section, key, value, .. }: &Setting) -> Fate {
+    fn disposition(&self, Setting { section, key, value, .. }: &Setting) -> SettingDisposition {
         let key = key.as_str();
         let is_condition = key.starts_with("Condition") || key.starts_with("Assert");
         let is_early = matches!(self.last("DefaultDependencies"), Some("no" | "false" | "0"));
         let is_low = value.split(':').any(|it| it.parse().is_ok_and(|it: u64| it <= FILES_MIN));
         match key {
             _ if DEPENDENCIES.contains(&key) || MOUNTS.contains(&key) || is_condition => {
-                Fate::BothUnits
+                SettingDisposition::BothUnits
             }
             // The replacement has default dependencies, so this could form a cycle.
-            "Before" if is_early => Fate::Dropped,
-            _ if RELATIONS.contains(&key) => Fate::NodesUnit,
-            "LimitNOFILE" if is_low => Fate::Superseded,
+            "Before" if is_early => SettingDisposition::Dropped,
+            _ if RELATIONS.contains(&key) => SettingDisposition::NodesUnit,
+            "LimitNOFILE" if is_low => SettingDisposition::Superseded,
             _ if section == "Service" && (INHERITED.contains(&key) || key.starts_with("Limit")) => {
-                Fate::AgentUnit
+                SettingDisposition::AgentUnit
             }
-            "TimeoutStartSec" if self.awaits_service() => Fate::NodesUnit,
-            "Group" if self.last("User") == Some(value.as_str()) => Fate::Superseded,
+            "TimeoutStartSec" if self.awaits_service() => SettingDisposition::NodesUnit,
+            "Group" if self.last("User") == Some(value.as_str()) => SettingDisposition::Superseded,
             // systemd generates these for an init script.
-            "ExecStop" if self.last("SourcePath").is_some() => Fate::Superseded,
-            "ExecStart" | "WorkingDirectory" => Fate::Superseded,
-            _ if SUPERSEDED.iter().any(|prefix| key.starts_with(prefix)) => Fate::Superseded,
-            _ => Fate::Dropped,
+            "ExecStop" if self.last("SourcePath").is_some() => SettingDisposition::Superseded,
+            "ExecStart" | "WorkingDirectory" => SettingDisposition::Superseded,
+            _ if SUPERSEDED.iter().any(|prefix| key.starts_with(prefix)) => {
+                SettingDisposition::Superseded
+            }
+            _ => SettingDisposition::Dropped,
         }
     }
 
-    fn with_fate<'a>(&'a self, fates: &'a [Fate]) -> impl Iterator<Item = &'a Setting> {
-        self.all.iter().filter(move |setting| fates.contains(&self.fate(setting)))
+    fn with_fate<'a>(
+        &'a self,
+        fates: &'a [SettingDisposition],
+    ) -> impl Iterator<Item = &'a Setting> {
+        self.all.iter().filter(move |setting| fates.contains(&self.disposition(setting)))
     }
 
     /// The drop-in for the agent's unit. `own_units` are ordered after the agent, so it must not
     /// depend on them.
     pub(crate) fn for_agent(&self, own_units: &[String]) -> Option<String> {
-        let kept = self.with_fate(&[Fate::BothUnits, Fate::AgentUnit]).filter_map(|setting| {
-            if !DEPENDENCIES.contains(&setting.key.as_str()) {
-                return Some(setting.clone());
-            }
-            let units = setting.value.split_whitespace();
-            let units: Vec<&str> =
-                units.filter(|it| !own_units.iter().any(|own| own == it)).collect();
-            (!units.is_empty()).then(|| Setting { value: units.join(" "), ..setting.clone() })
-        });
+        let kept = self
+            .with_fate(&[SettingDisposition::BothUnits, SettingDisposition::AgentUnit])
+            .filter_map(|setting| {
+                if !DEPENDENCIES.contains(&setting.key.as_str()) {
+                    return Some(setting.clone());
+                }
+                let units = setting.value.split_whitespace();
+                let units: Vec<&str> =
+                    units.filter(|it| !own_units.iter().any(|own| own == it)).collect();
+                (!units.is_empty()).then(|| Setting { value: units.join(" "), ..setting.clone() })
+            });
         // systemd implies this dependency for a working directory.
         let directory =
             self.last("WorkingDirectory").filter(|it| it.starts_with('/') && *it != "/");
@@ -179,20 +186,27 @@ impl UnitSettings {
              Restart=always\nRestartSec=1\n",
             manager.display()
         );
-        let kept: Vec<Setting> =
-            self.with_fate(&[Fate::BothUnits, Fate::NodesUnit]).cloned().collect();
+        let kept: Vec<Setting> = self
+            .with_fate(&[SettingDisposition::BothUnits, SettingDisposition::NodesUnit])
+            .cloned()
+            .collect();
         drop_in(&kept, if self.awaits_service() { &wait } else { "" })
     }
 
     /// Describes the fate of every setting. Values that are not kept may hold secrets, and are omitted.
     pub(crate) fn describe(&self) -> Vec<String> {
-        let kept = self.with_fate(&[Fate::BothUnits, Fate::NodesUnit, Fate::AgentUnit]);
+        let kept = self.with_fate(&[
+            SettingDisposition::BothUnits,
+            SettingDisposition::NodesUnit,
+            SettingDisposition::AgentUnit,
+        ]);
         let mut kept: Vec<String> = kept.map(|it| format!("{}={}", it.key, it.value)).collect();
         if self.awaits_service() {
             kept.push("dependent units wait until etcd serves".to_owned());
         }
-        let superseded = self.with_fate(&[Fate::Superseded]).map(|it| it.key.clone()).collect();
-        let dropped = self.with_fate(&[Fate::Dropped]);
+        let superseded =
+            self.with_fate(&[SettingDisposition::Superseded]).map(|it| it.key.clone()).collect();
+        let dropped = self.with_fate(&[SettingDisposition::Dropped]);
         let dropped = dropped.map(|it| format!("{} ({})", it.key, it.file.display()));
         let words = self.last("ExecStart").unwrap_or_default().split([' ', '"', '\'', '/']);
         let wrappers = words.filter(|word| WRAPPERS.contains(word));
@@ -202,12 +216,13 @@ impl UnitSettings {
             ("replaced by the spec and the agent", superseded),
             ("dropped", dropped),
         ];
-        let lines =
-            lists.into_iter().filter(|(_, list)| !list.is_empty()).map(|(fate, mut list)| {
+        let lines = lists.into_iter().filter(|(_, list)| !list.is_empty()).map(
+            |(disposition, mut list)| {
                 list.sort();
                 list.dedup();
-                format!("{}, {fate}: {}", self.unit, list.join(", "))
-            });
+                format!("{}, {disposition}: {}", self.unit, list.join(", "))
+            },
+        );
         lines.collect()
     }
 }

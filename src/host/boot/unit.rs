@@ -8,7 +8,7 @@ use std::{
 };
 
 use disk::replace;
-use supervise::{child, found::has_shim};
+use supervise::{child, discover::has_shim};
 
 use crate::{
     boot::{
@@ -72,8 +72,8 @@ pub(crate) fn of_others(scripts: &[PathBuf], data_dir: &Path, pid: Option<i32>) 
 /// Units with "etcd" in their name that pass `data_dir` to their process. They matter even if the
 /// running process was started by hand.
 fn for_data_dir(data_dir: &str) -> Vec<String> {
-    let folders = [ADMIN_UNITS].into_iter().chain(OTHERS);
-    let items = folders.filter_map(|folder| fs::read_dir(folder).ok()).flatten().flatten();
+    let dirs = [ADMIN_UNITS].into_iter().chain(OTHERS);
+    let items = dirs.filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
     let units = items.filter_map(|item| {
         let name = item.file_name().into_string().ok()?;
         let is_meant = name.contains("etcd") && name.ends_with(SERVICE);
@@ -85,19 +85,19 @@ fn for_data_dir(data_dir: &str) -> Vec<String> {
 
 /// The possible paths of a unit and then of its template, each followed by `suffix`, in order of
 /// precedence.
-fn places(unit: &str, suffix: &str) -> Vec<PathBuf> {
+fn paths(unit: &str, suffix: &str) -> Vec<PathBuf> {
     let template = unit.split_once('@').map(|(prefix, _)| format!("{prefix}@{SERVICE}"));
     let names = std::iter::once(unit.to_owned()).chain(template);
-    let in_folders = |name: String| {
-        let folders = [ADMIN_UNITS].into_iter().chain(OTHERS);
-        folders.map(move |folder| Path::new(folder).join(format!("{name}{suffix}")))
+    let in_dirs = |name: String| {
+        let dirs = [ADMIN_UNITS].into_iter().chain(OTHERS);
+        dirs.map(move |dir| Path::new(dir).join(format!("{name}{suffix}")))
     };
-    names.flat_map(in_folders).collect()
+    names.flat_map(in_dirs).collect()
 }
 
 /// The effective drop-ins of a unit that are not the manager's, by file name.
 fn drop_ins(unit: &str) -> BTreeMap<String, PathBuf> {
-    let items = places(unit, ".d").into_iter().filter_map(|folder| fs::read_dir(folder).ok());
+    let items = paths(unit, ".d").into_iter().filter_map(|dir| fs::read_dir(dir).ok());
     let mut files = BTreeMap::new();
     for item in items.flatten().flatten() {
         files.entry(item.file_name().to_string_lossy().into_owned()).or_insert_with(|| item.path());
@@ -108,7 +108,7 @@ fn drop_ins(unit: &str) -> BTreeMap<String, PathBuf> {
 
 /// The settings of a unit and its drop-ins, except those that the manager wrote.
 pub(crate) fn settings_of(unit: &str) -> UnitSettings {
-    let main = places(unit, "").into_iter().find(|file| file.exists());
+    let main = paths(unit, "").into_iter().find(|file| file.exists());
     let files = main.filter(|file| !is_own(file)).into_iter().chain(drop_ins(unit).into_values());
     let texts = files.filter_map(|file| fs::read_to_string(&file).ok().map(|text| (file, text)));
     UnitSettings::parse(unit, &texts.collect::<Vec<_>>())
@@ -140,7 +140,7 @@ fn is_ours(name: &str) -> bool {
     if path.symlink_metadata().is_ok() {
         return is_own(&path);
     }
-    let text = |folder: &&str| fs::read_to_string(Path::new(folder).join(name)).ok();
+    let text = |dir: &&str| fs::read_to_string(Path::new(dir).join(name)).ok();
     current_service().is_some()
         && OTHERS.iter().find_map(text).is_some_and(|it| it.contains(OWN_MARK))
 }
@@ -153,7 +153,7 @@ fn unit_of_process(pid: i32) -> Option<String> {
 
 /// Returns the reason if a process's unit cannot be replaced: it is a user unit, or may also start
 /// other programs.
-pub(crate) fn hindrance(pid: i32) -> Option<String> {
+pub(crate) fn blocker(pid: i32) -> Option<String> {
     let unit = unit_of_process(pid)?;
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     let is_users = groups.lines().any(|line| line.contains("/user@") && line.contains(&unit));
@@ -171,9 +171,9 @@ pub(crate) fn hindrance(pid: i32) -> Option<String> {
 /// process started by hand may be in the cgroup of sshd or cron.
 fn unit(pid: &str) -> Option<String> {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    let folders = || [ADMIN_UNITS].into_iter().chain(OTHERS);
+    let dirs = || [ADMIN_UNITS].into_iter().chain(OTHERS);
     let is_for_etcd = |unit: &&str| {
-        let texts = folders().map(|folder| fs::read_to_string(Path::new(folder).join(unit)));
+        let texts = dirs().map(|dir| fs::read_to_string(Path::new(dir).join(unit)));
         unit.contains("etcd") || texts.flatten().any(|text| text.contains("etcd"))
     };
     let mut parts = groups.lines().flat_map(|line| line.rsplit('/'));
@@ -197,14 +197,14 @@ pub(crate) fn detach_node(settings: &HostSettings, pid: Option<i32>) -> io::Resu
     if !is_main()? {
         return Ok(());
     }
-    let folder = Path::new(RUNNING).join(format!("{unit}.d"));
-    let file = folder.join("etcd-manager.conf");
-    settings.disk.create_dir_all(&folder)?;
+    let dir = Path::new(RUNNING).join(format!("{unit}.d"));
+    let file = dir.join("etcd-manager.conf");
+    settings.disk.create_dir_all(&dir)?;
     replace(&*settings.disk, &file, DETACH_DROP_IN.as_bytes())?;
     let parted = systemctl(&["daemon-reload"]).and_then(|_| systemctl(&["reload", &unit]));
     settings.disk.remove_file(&file)?;
     // The directory may hold other drop-ins.
-    drop(settings.disk.remove_empty_dir(&folder));
+    drop(settings.disk.remove_empty_dir(&dir));
     systemctl(&["daemon-reload"])?;
     parted?;
     if is_main()? {

@@ -14,8 +14,8 @@ use supervise::process::is_local_address;
 /// that cannot be resolved counts as remote.
 #[must_use]
 pub fn remote_hosts(spec: &ClusterSpec) -> Vec<String> {
-    let mut seen = BTreeSet::new();
-    let hosts = spec.nodes.iter().map(|node| &node.host).filter(|host| seen.insert(*host));
+    let mut observed = BTreeSet::new();
+    let hosts = spec.nodes.iter().map(|node| &node.host).filter(|host| observed.insert(*host));
     // Each lookup may wait for a silent name server.
     thread::scope(|scope| {
         let lookups: Vec<_> =

@@ -9,9 +9,9 @@ use serde::Deserialize;
 use spec::{AuthSpec, FoundNode, Launch, tls::MANAGER_TRUSTS};
 
 use crate::{
+    committed_spec,
     host::Host,
     member_client::{self, ConnectError},
-    wanted,
 };
 
 /// Timeout for a request to a member.
@@ -76,7 +76,7 @@ pub async fn check_login(
     trusted: Option<&PathBuf>,
     auth: Option<&AuthSpec>,
 ) -> Result<(), MemberListError> {
-    let credential = auth.map(|auth| wanted::credential(auth, host.wanted.rules()));
+    let credential = auth.map(|auth| committed_spec::credential(auth, host.desired.rules()));
     let client = client_of(node, host.name().unwrap_or("127.0.0.1"), trusted)?;
     client.with_credential(credential).member_list(true).await.map_err(Box::new)?;
     Ok(())

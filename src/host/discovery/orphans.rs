@@ -7,9 +7,9 @@ use std::{
 
 use base::ErrorChain;
 use lineage::Identity;
-use records::{BootstrapPhase, Charter, Marker, Record, RecordError, record_dir};
+use records::{BootstrapPhase, Marker, Record, RecordError, RecordHeader, record_dir};
 use spec::{ClusterSpec, NodeSpec};
-use supervise::found;
+use supervise::discover;
 
 use crate::{
     discovery::{FoundMember, Scope, find_members},
@@ -29,7 +29,7 @@ pub struct Orphans {
 /// Finds orphans by their shims and their records. Meaningful only while the control state has no cluster.
 pub async fn find_orphans(host: &Host) -> Orphans {
     let recorded = recorded_nodes(&host.settings);
-    let supervised = found::nodes_with_shim(&host.settings.state_dir);
+    let supervised = discover::nodes_with_shim(&host.settings.state_dir);
     if recorded.is_empty() && supervised.is_empty() {
         return Orphans::default();
     }
@@ -57,11 +57,11 @@ fn recorded_nodes(settings: &HostSettings) -> BTreeMap<String, PathBuf> {
     let children = |dir: &Path| disk.list(dir).unwrap_or_default();
     let dirs = children(records).into_iter().flat_map(|cluster| children(&cluster.path));
     let intact = dirs.filter_map(|dir| {
-        let charter: Charter = Record::look(disk.clone(), &dir.path).read().ok()??;
-        let marker = Marker::read(&**disk, &charter.data_dir).ok()??;
-        let is_intact =
-            charter.bootstrap == BootstrapPhase::Formed && marker.claim == charter.claim;
-        is_intact.then_some((charter.node, charter.data_dir))
+        let header: RecordHeader =
+            Record::open_read_only(disk.clone(), &dir.path).read().ok()??;
+        let marker = Marker::read(&**disk, &header.data_dir).ok()??;
+        let is_intact = header.bootstrap == BootstrapPhase::Formed && marker.claim == header.claim;
+        is_intact.then_some((header.node, header.data_dir))
     });
     intact.collect()
 }
@@ -78,7 +78,7 @@ pub(crate) fn identities(
     }
     let is_own = |node: &&NodeSpec| host.name().is_none_or(|own| node.host == own);
     let is_allowed = |node: &&NodeSpec| {
-        host.wanted.rules().is_none_or(|(allow, _)| allow.permits(spec, node).is_ok())
+        host.desired.rules().is_none_or(|(allow, _)| allow.permits(spec, node).is_ok())
     };
     let nodes = spec.nodes.iter().filter(is_own).filter(is_allowed);
     nodes

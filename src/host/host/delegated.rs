@@ -22,8 +22,8 @@ impl Host {
         if let Some(machine) = self.machine.get() {
             return machine.running_member(name);
         }
-        let place = self.node(name)?.state.borrow().phase.running()?.place();
-        data_dir::held(&*self.settings.disk, &place)
+        let paths = self.node(name)?.state.borrow().phase.running()?.paths();
+        data_dir::held(&*self.settings.disk, &paths)
     }
 
     /// Ends the restart back-off of every node.

@@ -2,7 +2,7 @@
 
 use base::{ClusterId, Epoch, MemberId};
 use control::Task;
-use lineage::{Attestation, FenceOrder};
+use lineage::{Attestation, FenceRequest};
 use spec::Launch;
 use uuid::Uuid;
 
@@ -17,7 +17,7 @@ pub trait Machine: std::fmt::Debug + Send + Sync {
     fn preview(
         &self,
         member: MemberId,
-        order: &FenceOrder,
+        order: &FenceRequest,
     ) -> (Result<Attestation, String>, Option<Epoch>);
     fn membership_client(&self, members: &[Launch]) -> Box<dyn MembershipClient>;
     fn node_names(&self) -> Vec<String>;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use spec::{Binary, InitialState};
-use supervise::{RestartLimits, RestartPolicy, RestartRefusal, ShimOrder};
+use supervise::{RestartLimits, RestartPolicy, RestartRefusal, ShimConfig};
 
 use super::{Host, HostSettings, awaited_restore};
 use crate::{
@@ -27,18 +27,18 @@ impl RestartPolicy for CommittedPolicy {
         })
     }
 
-    fn restart_order(&self, last: &ShimOrder) -> Result<ShimOrder, RestartRefusal> {
+    fn restart_config(&self, last: &ShimConfig) -> Result<ShimConfig, RestartRefusal> {
         let host = self.host.upgrade().ok_or(StartError::AgentStopping)?;
-        Ok(host.restart_order(last)?)
+        Ok(host.restart_config(last)?)
     }
 
-    fn is_data_missing(&self, last: &ShimOrder) -> bool {
-        let lost = |host: Arc<Host>| data_dir::lost(&*host.settings.disk, &last.place());
+    fn is_data_missing(&self, last: &ShimConfig) -> bool {
+        let lost = |host: Arc<Host>| data_dir::lost(&*host.settings.disk, &last.paths());
         self.host.upgrade().and_then(lost).is_some()
     }
 
-    fn is_wanted(&self, node: &str) -> bool {
-        self.host.upgrade().is_some_and(|host| host.control.state().is_wanted(node))
+    fn is_desired(&self, node: &str) -> bool {
+        self.host.upgrade().is_some_and(|host| host.control.state().is_desired(node))
     }
 
     fn is_adopted(&self) -> bool {
@@ -52,20 +52,20 @@ impl Host {
     ///
     /// A restart never uses initial state `new` once the cluster is formed (R2). It is refused if the data or WAL directory is missing,
     /// as after a lost disk or an interrupted move (R17), or if the member record forbids it.
-    pub(crate) fn restart_order(&self, last: &ShimOrder) -> Result<ShimOrder, StartError> {
+    pub(crate) fn restart_config(&self, last: &ShimConfig) -> Result<ShimConfig, StartError> {
         let state = self.control.state();
         if state.node(&last.node).and_then(|it| it.conversion).is_some_and(|it| it.awaits_start) {
             return Err(StartError::Unconverted);
         }
-        let mut order = ShimOrder { skips_initial_check: false, ..last.clone() };
+        let mut config = ShimConfig { skips_initial_check: false, ..last.clone() };
         let before = state.goes_back_to(&last.node).and_then(|it| it.again(&last.launch).ok());
-        order.launch = before.unwrap_or(order.launch);
-        self.permits(&order)?;
+        config.launch = before.unwrap_or(config.launch);
+        self.permits(&config)?;
         let lineage = state.lineage().ok_or(StartError::NotBootstrapped)?;
         let formed = state.node(&last.node).is_some_and(|node| node.member.is_some())
             || lineage.initial_state == InitialState::Existing;
         let HostSettings { disk, records, manager, .. } = &self.settings;
-        if let Some(path) = data_dir::lost(&**disk, &last.place()).filter(|_| formed) {
+        if let Some(path) = data_dir::lost(&**disk, &last.paths()).filter(|_| formed) {
             return Err(StartError::DataMissing { path });
         }
         // A restart needs no quorum of agents, so the host's own record must allow it (R3, R13, R17).
@@ -75,13 +75,13 @@ impl Host {
             return Err(refusal.into());
         }
         // An agent that was killed during a recovery may have installed a directory that has no record yet.
-        if order.launch.binary == Binary::InTree.resolve(manager) {
-            self.prepare_record(&order)?;
+        if config.launch.binary == Binary::InTree.resolve(manager) {
+            self.prepare_record(&config)?;
         }
-        self.admit(&order)?;
+        self.admit(&config)?;
         let variable = "ETCD_INITIAL_CLUSTER_STATE".to_owned();
-        order.launch.environment.insert(variable, lineage.initial_state.as_str().to_owned());
-        order.launch.environment.extend(awaited_restore(&state));
-        Ok(order)
+        config.launch.environment.insert(variable, lineage.initial_state.as_str().to_owned());
+        config.launch.environment.extend(awaited_restore(&state));
+        Ok(config)
     }
 }

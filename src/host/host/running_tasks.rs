@@ -9,19 +9,19 @@ pub(crate) struct RunningTasks(Mutex<BTreeMap<String, RunningTask>>);
 
 #[derive(Debug)]
 struct RunningTask {
-    order: u64,
+    task_id: u64,
     /// The work is finished, but its outcome may not be committed yet.
     is_done: bool,
 }
 
 impl RunningTasks {
     /// Claims the node for a task. Returns false if it already has one.
-    pub(crate) fn take(&self, node: &str, order: u64) -> bool {
+    pub(crate) fn take(&self, node: &str, task_id: u64) -> bool {
         let mut running_tasks = self.0.lock();
         if running_tasks.contains_key(node) {
             return false;
         }
-        running_tasks.insert(node.to_owned(), RunningTask { order, is_done: false });
+        running_tasks.insert(node.to_owned(), RunningTask { task_id, is_done: false });
         true
     }
 
@@ -42,7 +42,7 @@ impl RunningTasks {
     pub(crate) fn busy(&self) -> BTreeMap<String, u64> {
         let running_tasks = self.0.lock();
         let busy = running_tasks.iter().filter(|(_, task)| !task.is_done);
-        busy.map(|(node, task)| (node.clone(), task.order)).collect()
+        busy.map(|(node, task)| (node.clone(), task.task_id)).collect()
     }
 }
 

@@ -10,10 +10,10 @@ use supervise::{NodeDir, Record};
 use tls::ClientTls;
 
 use crate::{
+    committed_spec::credential,
     host::Host,
     member_client::{ConnectError, advertised_url, connect, files_of, first_usable, page_tls},
     membership::MembershipClient,
-    wanted::credential,
 };
 
 /// Creates an agent's client for these members, with the TLS files of its own host.
@@ -28,7 +28,7 @@ pub fn client_of(
     }
     let urls: Vec<String> = members.iter().filter_map(advertised_url).collect();
     let client = connect(&urls, tls_sources(host, members), options)?;
-    Ok(client.with_credential(host.wanted.credential()))
+    Ok(client.with_credential(host.desired.credential()))
 }
 
 /// Like [`client_of`], for membership changes only.
@@ -83,9 +83,9 @@ fn local_launches(host: &Host) -> Vec<Launch> {
         launches.extend(here.map(|it| spec::launch(&spec, it, lineage, &host.settings.manager)));
     }
     for name in state.nodes.keys() {
-        let last = NodeDir::of(&host.settings.state_dir, name).read_order(&*host.settings.disk);
-        if let Record::Known(order) = last {
-            launches.push(order.launch);
+        let last = NodeDir::of(&host.settings.state_dir, name).read_config(&*host.settings.disk);
+        if let Record::Known(config) = last {
+            launches.push(config.launch);
         }
     }
     launches

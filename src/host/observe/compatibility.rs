@@ -7,7 +7,7 @@ use base::versions::{NodeVersion, Program};
 use disk::Disk;
 use futures::future::join_all;
 use plan::{Compatibility, DataDir, Fact, NodeObservation, Process, V2Data};
-use spec::{Binary, ClusterSpec, DataPlace};
+use spec::{Binary, ClusterSpec, DataPaths};
 use supervise::{NodeDir, Record};
 
 use crate::{
@@ -20,12 +20,12 @@ use crate::{
 /// The facts that need no more than a probe result and two file lookups.
 pub(super) fn facts(
     disk: &dyn Disk,
-    place: Option<&DataPlace>,
+    paths: Option<&DataPaths>,
     probe: Option<&Probe>,
 ) -> Compatibility {
     let status = probe.and_then(|probe| probe.status.known());
     Compatibility {
-        format: place.and_then(|place| data_dir::format_of(disk, &place.data_dir)),
+        format: paths.and_then(|paths| data_dir::format_of(disk, &paths.data_dir)),
         storage_version: status.and_then(|status| status.storage_version.clone()),
         downgrade_to: status.and_then(|status| status.downgrade_to.clone()),
         v2: None,
@@ -63,12 +63,14 @@ pub(super) async fn add_conversions(
     spec: &ClusterSpec,
     asks: bool,
 ) {
-    for seen in nodes {
-        let Some(node) = spec.node(&seen.name).filter(|_| seen.changes_format()) else { continue };
+    for observed in nodes {
+        let Some(node) = spec.node(&observed.name).filter(|_| observed.changes_format()) else {
+            continue;
+        };
         let (next, user) = (node.binary.resolve(&settings.manager), spec.user.as_deref());
         let binary = converter(settings, programs, &node.name, (&next, user), asks).await;
         let program = programs.program(user, asks, &binary).await;
-        if let Some(facts) = &mut seen.compatibility {
+        if let Some(facts) = &mut observed.compatibility {
             facts.converts = program.is_some_and(|it| it.converts);
         }
     }
@@ -80,7 +82,7 @@ pub(super) async fn add_v2_data(
     settings: &HostSettings,
     nodes: &mut [NodeObservation],
     spec: &ClusterSpec,
-    place_of: impl Fn(&str) -> Option<DataPlace>,
+    paths_of: impl Fn(&str) -> Option<DataPaths>,
 ) {
     let version = spec.etcd_version.map(NodeVersion::release);
     let is_formed =
@@ -92,10 +94,10 @@ pub(super) async fn add_v2_data(
             _ => None,
         };
         let now = Moment { pid, applied: node.status.known().map(|status| status.applied) };
-        if let (Some(place), Some(facts)) = (place_of(&node.name), &mut node.compatibility) {
+        if let (Some(paths), Some(facts)) = (paths_of(&node.name), &mut node.compatibility) {
             reads.push(async move {
-                let read = v2_scan(settings, place.clone());
-                facts.v2 = Some(scans.of(&place.data_dir, read, now).await);
+                let read = v2_scan(settings, paths.clone());
+                facts.v2 = Some(scans.of(&paths.data_dir, read, now).await);
             });
         }
     }
@@ -105,8 +107,8 @@ pub(super) async fn add_v2_data(
 /// Returns a blocking function that reads a member's API v2 data.
 pub(crate) fn v2_scan(
     settings: &HostSettings,
-    place: DataPlace,
+    paths: DataPaths,
 ) -> impl FnOnce() -> Result<V2Data, ScanError> + Send + use<> {
     let (disk, program) = (settings.disk.clone(), Binary::InTree.resolve(&settings.manager));
-    move || v2_data::scan(&disk, &place, || v2_keys_in(&program, &place, None).ok())
+    move || v2_data::scan(&disk, &paths, || v2_keys_in(&program, &paths, None).ok())
 }

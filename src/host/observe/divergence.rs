@@ -67,10 +67,10 @@ pub async fn examine_store(
     node: &str,
     divergence: &Divergence,
 ) -> Result<Finding, ExamineError> {
-    let place = host.place_of(node).ok_or(ExamineError::NoDirectory)?;
+    let paths = host.paths_of(node).ok_or(ExamineError::NoDirectory)?;
     let inspector = Binary::InTree.resolve(&host.settings.manager);
     let revision = divergence.revision;
-    let inspect = move || child::inspect_with_hash(&inspector, &place, revision);
+    let inspect = move || child::inspect_with_hash(&inspector, &paths, revision);
     let document = tokio::task::spawn_blocking(inspect).await.map_err(std::io::Error::other)??;
     finding(serde_json::from_slice::<Report>(&document)?.backend, divergence)
 }

@@ -27,13 +27,13 @@ pub fn history(state: &ControlState) -> History {
         agents_calling_auth_status: state.group.lacking(SAFE_AUTH_STATUS_VERSION),
         agents_without_conversion: state.group.lacking(CONVERSION_VERSION),
         divergent: state.divergences().map(|(node, _)| node.clone()).collect(),
-        is_begun: state.spec.is_some() && state.begun_revision == state.spec_revision(),
+        is_started: state.spec.is_some() && state.started_revision == state.spec_revision(),
     }
 }
 
 /// Like [`history`] for any spec. Only the committed one can count as started.
 pub fn history_for(state: &ControlState, loaded: &Loaded) -> History {
-    let is_wanted = state.spec.as_ref().is_some_and(|spec| spec.digest == loaded.digest);
+    let is_desired = state.spec.as_ref().is_some_and(|spec| spec.digest == loaded.digest);
     let history = history(state);
-    History { is_begun: history.is_begun && is_wanted, ..history }
+    History { is_started: history.is_started && is_desired, ..history }
 }

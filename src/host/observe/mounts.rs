@@ -10,7 +10,7 @@ use control::{ControlState, NodeRecord};
 use disk::Disk;
 use plan::{DataDir, Fact, NodeObservation, Observation};
 use serde::{Deserialize, Serialize};
-use spec::{DataPlace, NodeSpec};
+use spec::{DataPaths, NodeSpec};
 use supervise::NodeDir;
 
 use crate::{
@@ -23,7 +23,8 @@ use crate::{
 struct Mounts {
     version: u32,
     member: MemberId,
-    place: DataPlace,
+    #[serde(rename = "place")]
+    paths: DataPaths,
     points: Vec<PathBuf>,
 }
 
@@ -34,7 +35,7 @@ impl Mounts {
     }
 
     fn added(&self, state_dir: &Path) -> Option<PathBuf> {
-        points_of(state_dir, &self.place).ok()?.into_iter().find(|it| !self.points.contains(it))
+        points_of(state_dir, &self.paths).ok()?.into_iter().find(|it| !self.points.contains(it))
     }
 }
 
@@ -46,9 +47,9 @@ fn read(disk: &dyn Disk, state_dir: &Path, node: &str) -> Option<Mounts> {
     serde_json::from_slice(&disk::read_checked(disk, &file(state_dir, node)).ok()??).ok()
 }
 
-fn points_of(state_dir: &Path, place: &DataPlace) -> io::Result<Vec<PathBuf>> {
+fn points_of(state_dir: &Path, paths: &DataPaths) -> io::Result<Vec<PathBuf>> {
     let (all, mut points) = (disk::mount_points()?, Vec::new());
-    for dir in std::iter::once(&place.data_dir).chain(&place.wal_dir) {
+    for dir in std::iter::once(&paths.data_dir).chain(&paths.wal_dir) {
         let dir = dir.canonicalize()?;
         let point = all.iter().filter(|point| dir.starts_with(point)).max();
         // The disk that holds the record is mounted whenever the record is read.
@@ -57,28 +58,28 @@ fn points_of(state_dir: &Path, place: &DataPlace) -> io::Result<Vec<PathBuf>> {
     Ok(points)
 }
 
-/// Records the mount points of a member that answers from `place`.
+/// Records the mount points of a member that answers from `paths`.
 pub(super) fn record(
     settings: &HostSettings,
-    seen: &NodeObservation,
-    place: DataPlace,
+    observed: &NodeObservation,
+    paths: DataPaths,
 ) -> io::Result<()> {
     let (Fact::Known(DataDir::Formed { member, .. }), Fact::Known(_)) =
-        (&seen.data_dir, &seen.status)
+        (&observed.data_dir, &observed.status)
     else {
         return Ok(());
     };
-    let points = points_of(&settings.state_dir, &place)?;
+    let points = points_of(&settings.state_dir, &paths)?;
     let (old, new) = (
-        read(&*settings.disk, &settings.state_dir, &seen.name),
-        Mounts { version: 1, member: *member, place, points },
+        read(&*settings.disk, &settings.state_dir, &observed.name),
+        Mounts { version: 1, member: *member, paths, points },
     );
     if old.as_ref() == Some(&new) {
         return Ok(());
     }
     disk::replace_checked(
         &*settings.disk,
-        &file(&settings.state_dir, &seen.name),
+        &file(&settings.state_dir, &observed.name),
         &serde_json::to_vec(&new)?,
     )
 }
@@ -89,19 +90,19 @@ pub(super) fn unmounted(
     settings: &HostSettings,
     state: &ControlState,
     node: &NodeSpec,
-    seen: &NodeObservation,
+    observed: &NodeObservation,
 ) -> Option<Fact<DataDir>> {
     let (_, member) = state.node(&node.name).and_then(NodeRecord::member)?;
-    let is_empty = match seen.data_dir.known() {
+    let is_empty = match observed.data_dir.known() {
         Some(DataDir::Fenced) => return None,
         Some(DataDir::Formed { member: found, .. }) if *found == member => return None,
         found => matches!(found, Some(DataDir::Empty | DataDir::Emptied)),
     };
-    if seen.process.known()?.is_alive() || is_renewed(state, node) {
+    if observed.process.known()?.is_alive() || is_renewed(state, node) {
         return None;
     }
     let mounts = read(&*settings.disk, &settings.state_dir, &node.name)
-        .filter(|it| it.member == member && it.place == DataPlace::of(node))?;
+        .filter(|it| it.member == member && it.paths == DataPaths::of(node))?;
     if let Some(point) = mounts.missing() {
         return Some(Fact::Unknown(format!("{UNMOUNTED}{}", point.display())));
     }
@@ -113,7 +114,7 @@ pub(super) fn unmounted(
 /// Describes how the mounts of a node's directories differ from those of its last run, if they do.
 #[must_use]
 pub fn changed_mount(disk: &dyn Disk, state_dir: &Path, node: &NodeSpec) -> Option<String> {
-    let mounts = read(disk, state_dir, &node.name).filter(|it| it.place == DataPlace::of(node))?;
+    let mounts = read(disk, state_dir, &node.name).filter(|it| it.paths == DataPaths::of(node))?;
     let hidden =
         || Some(format!("another disk is mounted at {}", mounts.added(state_dir)?.display()));
     mounts.missing().map(|point| format!("{UNMOUNTED}{}", point.display())).or_else(hidden)

@@ -13,7 +13,7 @@ use crate::{certificates, probe::Probe};
 
 /// Reports a removed member's exit as an ordinary stop once its data is archived. The removal does
 /// not apply to the node's next member.
-pub(crate) fn of_this_life(
+pub(crate) fn of_this_process(
     name: &str,
     found: Fact<Process>,
     state: &ControlState,

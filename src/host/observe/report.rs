@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf, time::SystemTime};
 
 use plan::{DataFormat, Fact, Health, Member, NodeObservation, Process, Role};
 use serde::{Deserialize, Serialize};
-use supervise::{NodeState, Phase, found, process::ProcessId};
+use supervise::{NodeState, Phase, discover, process::ProcessId};
 
 use crate::{
     certificates::{CertificateReport, first_certificate_to_expire},
@@ -48,7 +48,8 @@ pub struct HostFacts {
     pub identities: BTreeMap<String, Result<lineage::Identity, String>>,
     /// Warnings about the host or the agent itself.
     #[serde(default)]
-    pub trouble: Vec<String>,
+    #[serde(rename = "trouble")]
+    pub warnings: Vec<String>,
     /// The agent's background tasks that have missed their deadlines.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stalled_tasks: Vec<String>,
@@ -183,8 +184,8 @@ impl MemberReport {
 
 /// Whether a member's errors include etcd's NOSPACE alarm, which blocks writes on all members.
 #[must_use]
-pub fn tells_full_quota(complaints: &[String]) -> bool {
-    complaints.iter().any(|complaint| complaint.contains("NOSPACE"))
+pub fn reports_full_quota(warnings: &[String]) -> bool {
+    warnings.iter().any(|warning| warning.contains("NOSPACE"))
 }
 
 /// A node's most recent exit.
@@ -210,27 +211,27 @@ pub fn serde_word<T: Serialize>(value: &T) -> String {
 /// Builds the status reports from the same snapshots of state that the observations came from.
 pub(crate) fn reports_of(
     kept: &BTreeMap<String, (NodeState, Probe)>,
-    seen: &[NodeObservation],
+    observed: &[NodeObservation],
     now: SystemTime,
 ) -> Vec<MemberReport> {
-    let report = |seen: &NodeObservation| {
-        let (state, probe) = kept.get(&seen.name)?;
-        let mut member = processed(&seen.name, state, seen);
-        answered(&mut member, probe, seen);
+    let report = |observed: &NodeObservation| {
+        let (state, probe) = kept.get(&observed.name)?;
+        let mut member = processed(&observed.name, state, observed);
+        answered(&mut member, probe, observed);
         let run = state.phase.running();
         member.certificate = run.and_then(|run| first_certificate_to_expire(&run.launch, now));
-        if let (Some(shown), Some(bad)) = (&mut member.certificate, &seen.bad_certificates) {
+        if let (Some(shown), Some(bad)) = (&mut member.certificate, &observed.bad_certificates) {
             shown.warning = Some(bad.clone());
         }
         Some(member)
     };
-    seen.iter().filter_map(report).collect()
+    observed.iter().filter_map(report).collect()
 }
 
 /// A node's `health` value for the status, and the reason if it is not healthy.
 #[must_use]
-pub fn health_words(seen: &NodeObservation) -> (String, Option<String>) {
-    match &seen.health {
+pub fn health_words(observed: &NodeObservation) -> (String, Option<String>) {
+    match &observed.health {
         Fact::Known(Health::Healthy) => ("healthy".to_owned(), None),
         Fact::Known(Health::Unhealthy(reason)) => ("unhealthy".to_owned(), Some(reason.clone())),
         Fact::Unknown(reason) => ("unknown".to_owned(), Some(reason.clone())),
@@ -239,13 +240,13 @@ pub fn health_words(seen: &NodeObservation) -> (String, Option<String>) {
 
 /// An exited process has no output and so no shim, but that does not make it an adopted one.
 fn runs_without_shim(process: &ProcessId) -> bool {
-    !found::has_shim(process.pid) && process.is_alive().unwrap_or(true)
+    !discover::has_shim(process.pid) && process.is_alive().unwrap_or(true)
 }
 
 /// Fills in the fields that the supervisor knows.
-fn processed(name: &str, state: &NodeState, seen: &NodeObservation) -> MemberReport {
+fn processed(name: &str, state: &NodeState, observed: &NodeObservation) -> MemberReport {
     let run = state.phase.running();
-    let word = match (&state.phase, &seen.process) {
+    let word = match (&state.phase, &observed.process) {
         (_, Fact::Known(Process::Starting(_))) => "starting",
         (_, Fact::Known(Process::Removed)) => "removed",
         (Phase::Running(_), _) => "running",
@@ -257,7 +258,7 @@ fn processed(name: &str, state: &NodeState, seen: &NodeObservation) -> MemberRep
         (Phase::Foreign { .. }, _) => "foreign",
         (Phase::Unknown { .. }, _) => "unknown",
     };
-    let (health, reason) = health_words(seen);
+    let (health, reason) = health_words(observed);
     MemberReport {
         state: word.to_owned(),
         health,
@@ -265,7 +266,7 @@ fn processed(name: &str, state: &NodeState, seen: &NodeObservation) -> MemberRep
         pid: run.map(|run| run.process.pid),
         uptime_s: run.and_then(|run| run.process.uptime()).map(|uptime| uptime.as_secs()),
         restarts: state.restarts,
-        disk_free_bytes: seen.storage.as_ref().and_then(|storage| storage.free_bytes),
+        disk_free_bytes: observed.storage.as_ref().and_then(|storage| storage.free_bytes),
         last_exit: state.last_end.as_ref().map(|end| LastExit {
             cause: serde_word(&end.cause),
             text: end.text.clone(),
@@ -275,7 +276,7 @@ fn processed(name: &str, state: &NodeState, seen: &NodeObservation) -> MemberRep
         data_dir: run.map(|run| run.data_dir.display().to_string()),
         adopted: run.is_some_and(|run| runs_without_shim(&run.process)),
         log: run
-            .and_then(|run| found::log_file(run.process.pid))
+            .and_then(|run| discover::log_file(run.process.pid))
             .map(|file| file.display().to_string()),
         ..unknown_member(name)
     }
@@ -321,8 +322,8 @@ pub fn unknown_member(name: &str) -> MemberReport {
 }
 
 /// Fills in the fields that the member itself reports.
-fn answered(member: &mut MemberReport, probe: &Probe, seen: &NodeObservation) {
-    let Some(status) = seen.status.known() else { return };
+fn answered(member: &mut MemberReport, probe: &Probe, observed: &NodeObservation) {
+    let Some(status) = observed.status.known() else { return };
     member.id = Some(status.member.to_string());
     member.role = Some(
         match status.role {
@@ -338,7 +339,7 @@ fn answered(member: &mut MemberReport, probe: &Probe, seen: &NodeObservation) {
     member.revision = Some(status.revision.get());
     member.db_bytes = Some(status.db_bytes);
     member.version = Some(status.version.clone());
-    member.program = seen.compatibility.as_ref().and_then(|it| it.format).map(|format| {
+    member.program = observed.compatibility.as_ref().and_then(|it| it.format).map(|format| {
         match format {
             DataFormat::EtcdNode => ETCD_NODE,
             DataFormat::Stock => "etcd",

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use plan::{Fact, V2Data};
 use prost::Message as _;
 use serde::{Deserialize, de::IgnoredAny};
-use spec::DataPlace;
+use spec::DataPaths;
 use tokio::{sync::watch, time::Instant};
 use wal::{WalError, snap::SnapDir};
 use wire::{
@@ -60,7 +60,7 @@ pub(super) struct Moment {
 
 #[derive(Debug)]
 struct Scan {
-    begun: Moment,
+    started: Moment,
     /// The result and the time until which it may be reused; `None` while the scan runs.
     outcome: watch::Receiver<Option<(Fact<V2Data>, Instant)>>,
 }
@@ -101,10 +101,10 @@ impl V2Scans {
     ) -> watch::Receiver<Option<(Fact<V2Data>, Instant)>> {
         let mut scans = self.latest.lock();
         let is_current = |scan: &&Scan| match &*scan.outcome.borrow() {
-            _ if scan.begun.pid != now.pid => false,
+            _ if scan.started.pid != now.pid => false,
             None => scan.outcome.has_changed().is_ok(),
             Some((found, until)) => {
-                let is_idle = now.applied.is_some() && now.applied == scan.begun.applied;
+                let is_idle = now.applied.is_some() && now.applied == scan.started.applied;
                 Instant::now() < *until || is_idle && found.known().is_some_and(V2Data::is_empty)
             }
         };
@@ -112,12 +112,12 @@ impl V2Scans {
             return scan.outcome.clone();
         }
         let (publish, outcome) = watch::channel(None);
-        scans.insert(data_dir.to_owned(), Scan { begun: now, outcome: outcome.clone() });
+        scans.insert(data_dir.to_owned(), Scan { started: now, outcome: outcome.clone() });
         tokio::task::spawn_blocking(move || {
-            let begun = Instant::now();
+            let started = Instant::now();
             let found = read()
                 .map_or_else(|error| Fact::Unknown(ErrorChain(&error).to_string()), Fact::Known);
-            publish.send_replace(Some((found, Instant::now() + begun.elapsed() * REUSE_FACTOR)));
+            publish.send_replace(Some((found, Instant::now() + started.elapsed() * REUSE_FACTOR)));
         });
         outcome
     }
@@ -126,16 +126,16 @@ impl V2Scans {
 /// A read that races with the member's writes may fail. The next observation repeats it.
 pub(crate) fn scan(
     disk: &Arc<dyn Disk>,
-    place: &DataPlace,
+    paths: &DataPaths,
     replayed_keys: impl FnOnce() -> Option<V2Keys>,
 ) -> Result<V2Data, ScanError> {
-    let snapshots = SnapDir::new(disk.clone(), &place.data_dir.join("member/snap")).examine()?;
+    let snapshots = SnapDir::new(disk.clone(), &paths.data_dir.join("member/snap")).examine()?;
     let (mut mark, mut names) = (walpb::Snapshot::default(), Names::default());
     if let Some(newest) = snapshots.into_iter().rev().find_map(|file| file.content.ok()) {
         (mark.term, mark.index) = (newest.metadata.term, newest.metadata.index);
         names = stored_names(&newest.data.unwrap_or_default())?;
     }
-    let replay = wal::read_behind(&**disk, &place.log(), &mark)?;
+    let replay = wal::read_behind(&**disk, &paths.log(), &mark)?;
     let mut found = summarize(names, &replay.entries);
     // Only a replay shows which writes failed and which keys have expired. Without `etcd-node`, the
     // estimate stands.

@@ -16,7 +16,7 @@ use lineage::{EntryId, LogPosition};
 use parking_lot::Mutex;
 use plan::{DataDir, Fact};
 use serde::Deserialize;
-use spec::{Binary, DataPlace};
+use spec::{Binary, DataPaths};
 use supervise::{Cause, NodeState, Phase, child};
 use tokio::sync::watch;
 
@@ -97,7 +97,7 @@ impl Inspections {
         self: &Arc<Self>,
         name: &str,
         node: &NodeState,
-        DataPlace { data_dir, wal_dir }: DataPlace,
+        DataPaths { data_dir, wal_dir }: DataPaths,
     ) -> Option<Fact<DataDir>> {
         let run = suspicious(node)?;
         let files = files(&data_dir, wal_dir.as_deref());
@@ -189,8 +189,8 @@ fn evaluate(document: &[u8], is_stale: impl Fn(&LogPosition) -> bool) -> Outcome
 fn files(data_dir: &Path, wal_dir: Option<&Path>) -> Vec<File> {
     let member = data_dir.join("member");
     let wal = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
-    let folders = [wal, member.join("snap"), member.join("kv")];
-    let entries = folders.iter().filter_map(|folder| fs::read_dir(folder).ok()).flatten().flatten();
+    let dirs = [wal, member.join("snap"), member.join("kv")];
+    let entries = dirs.iter().filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
     let mut files: Vec<File> = entries
         .filter_map(|entry| {
             let about = entry.metadata().ok()?;

@@ -6,7 +6,7 @@ use std::{collections::VecDeque, time::Duration};
 use tokio::time::Instant;
 
 /// Minimum interval between retained samples.
-const PACE: Duration = Duration::from_secs(5 * 60);
+const POLL_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Minimum span of samples for a forecast.
 const LEAST: Duration = Duration::from_secs(60 * 60);
@@ -33,7 +33,7 @@ impl Growth {
         if self.0.back().is_some_and(|(_, last)| sample.revision < last.revision) {
             self.0.clear();
         }
-        if self.0.back().is_none_or(|(last, _)| at.duration_since(*last) >= PACE) {
+        if self.0.back().is_none_or(|(last, _)| at.duration_since(*last) >= POLL_INTERVAL) {
             self.0.push_back((at, sample));
         }
         // Keep one sample that is at least a day old, so that a full day is covered.
@@ -69,7 +69,7 @@ impl Growth {
     /// The number of retained revisions, if there have been writes but no compaction for a day.
     pub(crate) fn uncompacted(&self) -> Option<u64> {
         let ((first, oldest), (last, newest)) = self.0.front().zip(self.0.back())?;
-        let is_idle = last.duration_since(*first) >= DAY - PACE
+        let is_idle = last.duration_since(*first) >= DAY - POLL_INTERVAL
             && oldest.compacted == newest.compacted
             && oldest.revision < newest.revision;
         is_idle.then(|| newest.revision.saturating_sub(newest.compacted))
@@ -84,9 +84,9 @@ mod tests {
 
     /// Takes a sample every five minutes for `hours` hours.
     fn grown(hours: u32, sample: impl Fn(u32) -> Sample) -> Growth {
-        let (begun, mut growth) = (Instant::now(), Growth::default());
-        for look in 0..=hours * 12 {
-            growth.note(begun + PACE * look, sample(look));
+        let (started, mut growth) = (Instant::now(), Growth::default());
+        for observe in 0..=hours * 12 {
+            growth.note(started + POLL_INTERVAL * observe, sample(observe));
         }
         growth
     }
@@ -94,9 +94,9 @@ mod tests {
     #[test]
     fn steady_growth_yields_a_forecast() {
         // 12 MB an hour.
-        let growing = |look: u32| Sample {
-            in_use: u64::from(look) * 1_000_000,
-            revision: u64::from(look),
+        let growing = |observe: u32| Sample {
+            in_use: u64::from(observe) * 1_000_000,
+            revision: u64::from(observe),
             compacted: 0,
         };
         assert_eq!(grown(0, growing).reaches(1 << 30), None, "one sample shows no growth");
@@ -105,24 +105,26 @@ mod tests {
         assert_eq!(grown(10, growing).reaches(1 << 40), None, "too far ahead");
         let full = grown(10, growing).reaches(1_000_000);
         assert_eq!(full, Some(Duration::ZERO), "it is full already");
-        let steady = |look: u32| Sample { in_use: 5_000_000, ..growing(look) };
+        let steady = |observe: u32| Sample { in_use: 5_000_000, ..growing(observe) };
         assert_eq!(grown(10, steady).reaches(6_000_000), None);
         // A compaction every other hour.
-        let sawtooth = |look: u32| Sample {
-            in_use: 9_000_000 + u64::from(look % 24) * 10_000,
-            ..steady(look)
+        let sawtooth = |observe: u32| Sample {
+            in_use: 9_000_000 + u64::from(observe % 24) * 10_000,
+            ..steady(observe)
         };
         assert_eq!(grown(24, sawtooth).reaches(100_000_000), None);
     }
 
     #[test]
     fn a_day_without_compaction_is_noticed() {
-        let kept = |look: u32| Sample { in_use: 1, revision: 100 + u64::from(look), compacted: 40 };
+        let kept =
+            |observe: u32| Sample { in_use: 1, revision: 100 + u64::from(observe), compacted: 40 };
         assert_eq!(grown(20, kept).uncompacted(), None);
         assert_eq!(grown(30, kept).uncompacted(), Some(100 + 360 - 40));
-        let compacted = |look: u32| Sample { compacted: u64::from(look / 144), ..kept(look) };
+        let compacted =
+            |observe: u32| Sample { compacted: u64::from(observe / 144), ..kept(observe) };
         assert_eq!(grown(30, compacted).uncompacted(), None, "twice a day is enough");
-        let idle = |look: u32| Sample { revision: 100, ..kept(look) };
+        let idle = |observe: u32| Sample { revision: 100, ..kept(observe) };
         assert_eq!(grown(30, idle).uncompacted(), None, "nothing is written either");
         let mut restored = grown(30, kept);
         restored.note(Instant::now() + HOUR * 40, Sample { in_use: 1, revision: 2, compacted: 0 });

@@ -93,11 +93,11 @@ pub async fn read_counters(launch: &Launch, limit: Duration) -> Option<Counters>
 pub(crate) fn begin(mut node: watch::Receiver<NodeState>) -> watch::Receiver<Measures> {
     let (publish, measures) = watch::channel(Measures::default());
     tokio::spawn(async move {
-        let (mut last, mut seen, mut growth) = (None, None, Growth::default());
+        let (mut last, mut observed, mut growth) = (None, None, Growth::default());
         while !publish.is_closed() {
             let run = node.borrow_and_update().phase.running().cloned();
             let number = run.as_ref().map(|run| run.run);
-            if std::mem::replace(&mut seen, number) != number {
+            if std::mem::replace(&mut observed, number) != number {
                 // The new run may have a different quota.
                 publish.send_replace(Measures::default());
             }
@@ -212,7 +212,7 @@ mod tests {
         assert_eq!(sample_of(""), None);
     }
 
-    fn told(seconds: f64, count: f64) -> Option<Total> {
+    fn reported(seconds: f64, count: f64) -> Option<Total> {
         total_of(&format!(
             "# TYPE etcd_disk_wal_fsync_duration_seconds histogram\n\
              etcd_disk_wal_fsync_duration_seconds_bucket{{le=\"+Inf\"}} {count}\n\
@@ -224,15 +224,19 @@ mod tests {
     #[test]
     fn the_mean_is_that_of_the_newest_syncs() {
         assert_eq!(
-            mean_since(None, told(100.0, 10.0)),
+            mean_since(None, reported(100.0, 10.0)),
             None,
             "the first sample covers the whole uptime"
         );
-        let mean = mean_since(told(100.0, 10.0), told(101.0, 30.0));
+        let mean = mean_since(reported(100.0, 10.0), reported(101.0, 30.0));
         assert_eq!(mean, Some(Duration::from_millis(50)));
-        assert_eq!(mean_since(told(101.0, 30.0), told(101.0, 30.0)), None, "none since");
-        assert_eq!(mean_since(told(101.0, 30.0), told(0.5, 2.0)), None, "the node was restarted");
-        assert_eq!(mean_since(told(101.0, 30.0), None), None);
+        assert_eq!(mean_since(reported(101.0, 30.0), reported(101.0, 30.0)), None, "none since");
+        assert_eq!(
+            mean_since(reported(101.0, 30.0), reported(0.5, 2.0)),
+            None,
+            "the node was restarted"
+        );
+        assert_eq!(mean_since(reported(101.0, 30.0), None), None);
         assert_eq!(total_of("etcd_other 1\n"), None);
     }
 }

@@ -15,7 +15,7 @@ use plan::{DataFormat, Fact, NodeObservation, Process};
 use spec::{Allow, ClusterSpec, NodeSpec};
 use supervise::{
     child::{self, Account},
-    found::version_in,
+    discover::version_in,
     process::FileStamp,
 };
 use tokio::time::Instant;
@@ -63,12 +63,12 @@ impl Programs {
         allow: Option<&Allow>,
         asks: bool,
     ) {
-        for seen in nodes {
-            let Some(node) = spec.node(&seen.name) else { continue };
+        for observed in nodes {
+            let Some(node) = spec.node(&observed.name) else { continue };
             let binary = node.binary.resolve(manager);
-            self.correct_trust(&mut seen.process, asks).await;
+            self.correct_trust(&mut observed.process, asks).await;
             let permitted = allow.map_or(Ok(()), |allow| allow.permits(spec, node));
-            if let Some(storage) = &mut seen.storage
+            if let Some(storage) = &mut observed.storage
                 && let Some(wal_dir) = &node.wal_dir
                 && let Some(problem) =
                     stock_directories::check(&node.data_dir, wal_dir, spec.user.as_deref())
@@ -79,13 +79,14 @@ impl Programs {
             {
                 storage.unfit = Some(problem.to_string());
             }
-            if matches!(&seen.process, Fact::Known(Process::Running(run))
+            if matches!(&observed.process, Fact::Known(Process::Running(run))
                 if run.launch.binary == binary && !run.is_binary_replaced && run.launch.user == spec.user
                     && run.launch.etcd_version() == spec.etcd_version)
             {
-                if permitted.is_ok() && depends_on_build(node, seen) {
+                if permitted.is_ok() && depends_on_build(node, observed) {
                     let answer = self.ask(spec.user.as_deref(), asks, &binary).await;
-                    seen.reads_later_flags = answer.known().map(|it| it.program.reads_later_flags);
+                    observed.reads_later_flags =
+                        answer.known().map(|it| it.program.reads_later_flags);
                 }
                 continue;
             }
@@ -98,9 +99,9 @@ impl Programs {
                 (Ok(()), Ok(_)) => self.ask(spec.user.as_deref(), asks, &binary).await,
             };
             let ours = version_info.known().filter(|it| it.program.is_ours);
-            seen.reads_later_flags = ours.map(|it| it.program.reads_later_flags);
-            seen.has_version_setting = ours.is_some_and(|it| it.program.has_version_setting);
-            (seen.program, seen.is_program_ours) = match version_info {
+            observed.reads_later_flags = ours.map(|it| it.program.reads_later_flags);
+            observed.has_version_setting = ours.is_some_and(|it| it.program.has_version_setting);
+            (observed.program, observed.is_program_ours) = match version_info {
                 Fact::Known(version_info) => {
                     (Fact::Known(version_info.version), version_info.program.is_ours)
                 }
@@ -193,8 +194,8 @@ impl Programs {
 
 /// Whether a running node is `etcd-node`, and has a setting that only its later builds read.
 /// The version that it reports to clients does not identify the build.
-fn depends_on_build(node: &NodeSpec, seen: &NodeObservation) -> bool {
-    seen.compatibility.as_ref().is_some_and(|it| it.format == Some(DataFormat::EtcdNode))
+fn depends_on_build(node: &NodeSpec, observed: &NodeObservation) -> bool {
+    observed.compatibility.as_ref().is_some_and(|it| it.format == Some(DataFormat::EtcdNode))
         && node.flags.keys().any(|name| flags::find(name).is_none())
 }
 

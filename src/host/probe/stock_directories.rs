@@ -8,8 +8,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use disk::{Folder, GUARD, is_of_others};
-use supervise::{child::Account, folders::may_create_in};
+use disk::{Directory, GUARD, is_of_others};
+use supervise::{child::Account, dirs::may_create_in};
 
 /// Why stock etcd must not be started on a WAL directory that has no log yet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -42,7 +42,7 @@ pub(crate) fn check(data_dir: &Path, wal_dir: &Path, user: Option<&str>) -> Opti
     let parent = wal_dir.parent().unwrap_or(wal_dir);
     // A missing user is reported when the binary is run.
     let account = user.map(Account::find).transpose().ok()?;
-    let is_immovable = Folder::find(wal_dir).is_ok_and(|folder| folder.is_immovable());
+    let is_immovable = Directory::find(wal_dir).is_ok_and(|dir| dir.is_immovable());
     if is_immovable && may_create_in(parent, None) {
         return Some(WalDirProblem::MountPoint(wal_dir.to_owned()));
     }
@@ -64,9 +64,9 @@ pub(crate) fn check(data_dir: &Path, wal_dir: &Path, user: Option<&str>) -> Opti
         .map(WalDirProblem::WouldDelete)
 }
 
-fn first_entry(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> Option<PathBuf> {
+fn first_entry(dir: &Path, is_desired: impl Fn(&str) -> bool) -> Option<PathBuf> {
     let entries = fs::read_dir(dir).ok()?.flatten();
-    entries.filter(|it| is_wanted(&it.file_name().to_string_lossy())).map(|it| it.path()).min()
+    entries.filter(|it| is_desired(&it.file_name().to_string_lossy())).map(|it| it.path()).min()
 }
 
 #[cfg(test)]

@@ -6,20 +6,20 @@ use std::{collections::BTreeSet, io::ErrorKind, path::PathBuf, sync::Arc};
 use base::{Epoch, ErrorChain, Index, MemberId};
 use disk::Disk;
 use lineage::{
-    Attestation, Configuration, EntryId, Fence, FenceOrder, HighWater, LogPosition, LogState,
+    Attestation, Configuration, EntryId, Fence, FenceRequest, HighWater, LogPosition, LogState,
     RecordState, Reservation,
 };
-use records::{Charter, Marker, Part, Record, RecordError, StockRecord, record_dir};
-use spec::DataPlace;
+use records::{Marker, Part, Record, RecordError, RecordHeader, StockRecord, record_dir};
+use spec::DataPaths;
 use supervise::{child, process::data_dir_owner};
 
 use crate::{
     error::PathError,
     recovery::{
         error::RecoveryError,
-        evidence::{self, Own, Seen},
+        evidence::{self, DirEvidence, ExpectedIdentity},
     },
-    storage::stock_member::{log_position, place_guard},
+    storage::stock_member::{install_guard, log_position},
 };
 
 /// A stopped node, with everything needed to report on it from a blocking thread.
@@ -32,7 +32,7 @@ pub(crate) struct StoppedNode {
     pub(crate) inspector: PathBuf,
     pub(crate) node: String,
     pub(crate) member: MemberId,
-    pub(crate) place: DataPlace,
+    pub(crate) paths: DataPaths,
     /// Whether the node last ran in this data directory during the current boot.
     pub(crate) saw_the_end: bool,
     /// Whether a majority outvoted its data, which then must not seed a recovery (R7).
@@ -44,7 +44,7 @@ pub(crate) struct StoppedNode {
 /// The content of a member record.
 struct Remembered {
     state: RecordState,
-    charter: Option<Charter>,
+    header: Option<RecordHeader>,
     fence: Fence,
     configurations: Vec<Configuration>,
     mark: Option<HighWater>,
@@ -58,9 +58,9 @@ impl StoppedNode {
     ///
     /// # Errors
     /// The fence refuses, or the record cannot be locked or written.
-    pub(crate) fn attest(&self, order: &FenceOrder) -> Result<Attestation, RecoveryError> {
-        let folder = self.record_folder(order)?;
-        let record = Record::seize(self.disk.clone(), &folder)?;
+    pub(crate) fn attest(&self, order: &FenceRequest) -> Result<Attestation, RecoveryError> {
+        let dir = self.record_dir(order)?;
+        let record = Record::seize(self.disk.clone(), &dir)?;
         let remembered = self.remember(&record, order);
         // R13: never overwrite a record that cannot be read.
         let fence = if remembered.state == RecordState::Unreadable {
@@ -73,18 +73,18 @@ impl StoppedNode {
         if self.stock_voters.is_some() && remembered.state != RecordState::Unreadable {
             self.guard()?;
         }
-        let seen = self.inspect(remembered.charter.as_ref(), order);
-        Ok(self.attestation(remembered, fence, seen))
+        let observed = self.inspect(remembered.header.as_ref(), order);
+        Ok(self.attestation(remembered, fence, observed))
     }
 
     /// R3: stock etcd reads neither the fence nor the record's lock, so only the guard keeps it from
     /// starting. It is placed after the promise, whose release removes it.
     fn guard(&self) -> Result<(), RecoveryError> {
-        let dir = &self.place.data_dir;
-        if let Err(error) = place_guard(&*self.disk, &self.place) {
+        let dir = &self.paths.data_dir;
+        if let Err(error) = install_guard(&*self.disk, &self.paths) {
             // A failed disk must not block the recovery: etcd cannot write there either. The agent
             // places the guard once that is possible.
-            let has_log = wal::exists(&*self.disk, &self.place.log()).unwrap_or(false);
+            let has_log = wal::exists(&*self.disk, &self.paths.log()).unwrap_or(false);
             if has_log && error.kind() != ErrorKind::ReadOnlyFilesystem {
                 return Err(RecoveryError::CannotGuard(PathError::at(dir)(error)));
             }
@@ -101,7 +101,7 @@ impl StoppedNode {
     fn lower_bound(&self, mark: Option<HighWater>) -> Option<HighWater> {
         mark.or_else(|| {
             self.stock_voters.as_ref()?;
-            let log = log_position(&*self.disk, &self.place)?;
+            let log = log_position(&*self.disk, &self.paths)?;
             Some(HighWater { term: log.term, commit: log.last.index, ..HighWater::default() })
         })
     }
@@ -113,35 +113,35 @@ impl StoppedNode {
     /// The fence would refuse.
     pub(crate) fn preview(
         &self,
-        order: &FenceOrder,
-        running: Option<Seen>,
+        order: &FenceRequest,
+        running: Option<DirEvidence>,
     ) -> Result<Attestation, RecoveryError> {
-        let folder = self.record_folder(order)?;
-        let record = Record::look(self.disk.clone(), &folder);
+        let dir = self.record_dir(order)?;
+        let record = Record::open_read_only(self.disk.clone(), &dir);
         let remembered = self.remember(&record, order);
         let fence = match remembered.state {
             RecordState::Unreadable => remembered.fence.clone(),
             _ => remembered.fence.promise(order).map_err(RecoveryError::Fenced)?,
         };
-        let seen = match running {
-            Some(seen) if self.is_divergent => outvoted(seen),
-            Some(seen) => {
-                caught_up(seen, self.lower_bound(remembered.mark).as_ref(), order.replaces)
+        let observed = match running {
+            Some(observed) if self.is_divergent => outvoted(observed),
+            Some(observed) => {
+                caught_up(observed, self.lower_bound(remembered.mark).as_ref(), order.replaces)
             }
-            None => self.inspect(remembered.charter.as_ref(), order),
+            None => self.inspect(remembered.header.as_ref(), order),
         };
-        Ok(self.attestation(remembered, fence, seen))
+        Ok(self.attestation(remembered, fence, observed))
     }
 
     /// The higher of two epochs in the member's fence: the current one and the last promised one.
-    pub(crate) fn epoch(&self, order: &FenceOrder) -> Option<Epoch> {
-        let folder = self.record_folder(order).ok()?;
-        let fence = Record::look(self.disk.clone(), &folder).read::<Fence>().ok()??;
+    pub(crate) fn epoch(&self, order: &FenceRequest) -> Option<Epoch> {
+        let dir = self.record_dir(order).ok()?;
+        let fence = Record::open_read_only(self.disk.clone(), &dir).read::<Fence>().ok()??;
         Some(fence.promised.epoch.max(fence.lineage))
     }
 
-    fn record_folder(&self, order: &FenceOrder) -> Result<PathBuf, RecoveryError> {
-        let marker = Marker::read(&*self.disk, &self.place.data_dir);
+    fn record_dir(&self, order: &FenceRequest) -> Result<PathBuf, RecoveryError> {
+        let marker = Marker::read(&*self.disk, &self.paths.data_dir);
         match marker {
             Ok(Some(marker)) if marker.identity.cluster == order.cluster => Ok(marker.record),
             // The marker is missing, unreadable or another cluster's: use this host's default path.
@@ -149,13 +149,13 @@ impl StoppedNode {
         }
     }
 
-    fn remember(&self, record: &Record, order: &FenceOrder) -> Remembered {
+    fn remember(&self, record: &Record, order: &FenceRequest) -> Remembered {
         self.read(record, order).unwrap_or_else(|error| {
             let reason = ErrorChain(&error).to_string();
             tracing::warn!(node = self.node, "cannot read the member record: {reason}");
             Remembered {
                 state: RecordState::Unreadable,
-                charter: None,
+                header: None,
                 fence: Fence::new(order.cluster, order.replaces),
                 configurations: Vec::new(),
                 mark: None,
@@ -164,7 +164,7 @@ impl StoppedNode {
         })
     }
 
-    fn read(&self, record: &Record, order: &FenceOrder) -> Result<Remembered, RecordError> {
+    fn read(&self, record: &Record, order: &FenceRequest) -> Result<Remembered, RecordError> {
         fn part<P: Part + Default>(record: &Record) -> Result<P, RecordError> {
             Ok(record.read::<P>()?.unwrap_or_default())
         }
@@ -173,22 +173,22 @@ impl StoppedNode {
             let stock = record.read::<StockRecord>()?;
             return Ok(Remembered {
                 state: self.record_state(stock.is_some()),
-                charter: None,
+                header: None,
                 fence: fence.unwrap_or_else(|| Fence::new(order.cluster, order.replaces)),
                 configurations: Vec::new(),
                 mark: stock.and_then(|stock| stock.mark_of(self.member)),
                 reservation: None,
             });
         }
-        let charter = record.read::<Charter>()?;
-        if charter.is_some() && fence.is_none() {
+        let header = record.read::<RecordHeader>()?;
+        if header.is_some() && fence.is_none() {
             return Err(RecordError::NoFence { path: record.dir().to_owned() });
         }
         // A host that never installed its member still has the record of the previous generation.
-        let is_current = charter.as_ref().is_none_or(|it| it.identity.epoch >= order.replaces);
+        let is_current = header.as_ref().is_none_or(|it| it.identity.epoch >= order.replaces);
         Ok(Remembered {
-            state: self.record_state(charter.is_some()),
-            charter,
+            state: self.record_state(header.is_some()),
+            header,
             fence: fence.unwrap_or_else(|| Fence::new(order.cluster, order.replaces)),
             configurations: if is_current { part(record)? } else { Vec::new() },
             mark: record.read()?,
@@ -205,33 +205,40 @@ impl StoppedNode {
         }
     }
 
-    fn inspect(&self, charter: Option<&Charter>, order: &FenceOrder) -> Seen {
-        let DataPlace { data_dir, wal_dir } = &self.place;
-        let own = Own {
+    fn inspect(&self, header: Option<&RecordHeader>, order: &FenceRequest) -> DirEvidence {
+        let DataPaths { data_dir, wal_dir } = &self.paths;
+        let own = ExpectedIdentity {
             cluster: order.cluster,
             epoch: order.replaces,
             member: self.member,
-            claim: charter.map(|charter| charter.claim),
+            claim: header.map(|header| header.claim),
             is_stock: self.stock_voters.is_some(),
         };
         match child::inspect(&self.inspector, data_dir, wal_dir.as_deref()) {
             Ok(document) if self.is_divergent => outvoted(evidence::evaluate(&document, own)),
             Ok(document) => evidence::evaluate(&document, own),
-            Err(error) => Seen::unread(format!("cannot inspect the data directory: {error}")),
+            Err(error) => {
+                DirEvidence::unread(format!("cannot inspect the data directory: {error}"))
+            }
         }
     }
 
-    fn attestation(&self, remembered: Remembered, fence: Fence, seen: Seen) -> Attestation {
-        let mut configurations = seen.configurations;
+    fn attestation(
+        &self,
+        remembered: Remembered,
+        fence: Fence,
+        observed: DirEvidence,
+    ) -> Attestation {
+        let mut configurations = observed.configurations;
         configurations.extend(remembered.configurations);
         configurations.sort();
         configurations.dedup();
         Attestation {
             record: remembered.state,
             fence,
-            dir_lineage: seen.epoch,
-            log: seen.log,
-            applied: seen.applied,
+            dir_lineage: observed.epoch,
+            log: observed.log,
+            applied: observed.applied,
             configurations,
             mark: remembered.mark,
             reservation: remembered.reservation,
@@ -243,11 +250,11 @@ impl StoppedNode {
 
 /// Advances a running node's reported position to its high-water mark, which may be newer. A node
 /// that started without a quorum keeps its client port closed; then the mark is the only source.
-fn caught_up(seen: Seen, mark: Option<&HighWater>, epoch: Epoch) -> Seen {
-    let Some(mark) = mark else { return seen };
-    let (seen, mut log) = match seen.log {
-        LogState::Intact(log) => (seen, log),
-        LogState::Empty | LogState::Corrupt(_) | LogState::Foreign(_) => return seen,
+fn caught_up(observed: DirEvidence, mark: Option<&HighWater>, epoch: Epoch) -> DirEvidence {
+    let Some(mark) = mark else { return observed };
+    let (observed, mut log) = match observed.log {
+        LogState::Intact(log) => (observed, log),
+        LogState::Empty | LogState::Corrupt(_) | LogState::Foreign(_) => return observed,
         LogState::Unread(_) => {
             (running(mark.term, mark.commit, mark.commit, epoch), LogPosition::default())
         }
@@ -256,13 +263,13 @@ fn caught_up(seen: Seen, mark: Option<&HighWater>, epoch: Epoch) -> Seen {
     log.commit = log.commit.max(mark.commit);
     log.last.term = log.last.term.max(mark.term);
     log.last.index = log.last.index.max(mark.commit).max(mark.acknowledged);
-    Seen { log: LogState::Intact(log), ..seen }
+    DirEvidence { log: LogState::Intact(log), ..observed }
 }
 
 /// The evidence of a running member, as if it had just been stopped at this commit index.
-pub(crate) fn running(term: base::Term, index: Index, applied: Index, epoch: Epoch) -> Seen {
+pub(crate) fn running(term: base::Term, index: Index, applied: Index, epoch: Epoch) -> DirEvidence {
     let last = EntryId { term, index };
-    Seen {
+    DirEvidence {
         log: LogState::Intact(LogPosition { term, commit: index, last }),
         applied,
         configurations: Vec::new(),
@@ -271,8 +278,11 @@ pub(crate) fn running(term: base::Term, index: Index, applied: Index, epoch: Epo
 }
 
 /// R7: the data of an outvoted member never seeds a recovery.
-fn outvoted(seen: Seen) -> Seen {
-    Seen { log: LogState::Corrupt("its data differs from that of the majority".to_owned()), ..seen }
+fn outvoted(observed: DirEvidence) -> DirEvidence {
+    DirEvidence {
+        log: LogState::Corrupt("its data differs from that of the majority".to_owned()),
+        ..observed
+    }
 }
 
 #[cfg(test)]
@@ -288,22 +298,25 @@ mod tests {
         HighWater { term: Term::new(term), acknowledged, commit, revision: Revision::new(1) }
     }
 
-    fn end(seen: &Seen) -> Option<(u64, u64)> {
-        let LogState::Intact(log) = &seen.log else { return None };
+    fn end(observed: &DirEvidence) -> Option<(u64, u64)> {
+        let LogState::Intact(log) = &observed.log else { return None };
         Some((log.last.term.get(), log.last.index.get()))
     }
 
     #[test]
     fn an_unresponsive_node_is_assessed_by_its_high_water_mark() {
-        let silent = || Seen::unread("no answer".to_owned());
-        assert_eq!(end(&caught_up(silent(), None, EPOCH)), None);
-        let seen = caught_up(silent(), Some(&mark(2, 58)), EPOCH);
-        assert_eq!((end(&seen), seen.epoch), (Some((2, 58)), Some(EPOCH)));
+        let unreachable = || DirEvidence::unread("no answer".to_owned());
+        assert_eq!(end(&caught_up(unreachable(), None, EPOCH)), None);
+        let observed = caught_up(unreachable(), Some(&mark(2, 58)), EPOCH);
+        assert_eq!((end(&observed), observed.epoch), (Some((2, 58)), Some(EPOCH)));
         let said = || running(Term::new(2), Index::new(60), Index::new(60), EPOCH);
         assert_eq!(end(&caught_up(said(), Some(&mark(2, 58)), EPOCH)), Some((2, 60)));
         assert_eq!(end(&caught_up(said(), Some(&mark(3, 61)), EPOCH)), Some((3, 61)));
         // A high-water mark does not make a node without a database count as live.
-        let lost = Seen { log: LogState::Corrupt("its key space is lost".to_owned()), ..silent() };
+        let lost = DirEvidence {
+            log: LogState::Corrupt("its key space is lost".to_owned()),
+            ..unreachable()
+        };
         assert_eq!(end(&caught_up(lost, Some(&mark(2, 58)), EPOCH)), None);
     }
 }

@@ -71,8 +71,9 @@ impl Host {
         let HostSettings { disk, records, .. } = &self.settings;
         let promised = state.lineage().into_iter().flat_map(|lineage| {
             self.own_nodes().into_iter().filter_map(|name| {
-                let folder = record_dir(records, lineage.uuid, &name).ok()?;
-                let fence = NodeRecord::look(disk.clone(), &folder).read::<Fence>().ok()??;
+                let dir = record_dir(records, lineage.uuid, &name).ok()?;
+                let fence =
+                    NodeRecord::open_read_only(disk.clone(), &dir).read::<Fence>().ok()??;
                 Some(fence.promised.epoch.max(fence.lineage).get())
             })
         });

@@ -43,8 +43,8 @@ pub enum RecoveryError {
     #[error("the recovered cluster is not the current cluster generation")]
     GenerationNotOpen,
     /// R3: the host's fence is at another generation.
-    #[error("this host is at cluster generation {current}, not {wanted}")]
-    WrongGeneration { current: Epoch, wanted: Epoch },
+    #[error("this host is at cluster generation {current}, not {desired}")]
+    WrongGeneration { current: Epoch, desired: Epoch },
     #[error("{0}")]
     Fenced(lineage::Refusal),
     #[error(transparent)]

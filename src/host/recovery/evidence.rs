@@ -58,7 +58,7 @@ struct Integrity {
 
 /// The identity that the data directory must have.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Own {
+pub(crate) struct ExpectedIdentity {
     pub(crate) cluster: Uuid,
     pub(crate) epoch: Epoch,
     pub(crate) member: MemberId,
@@ -69,14 +69,14 @@ pub(crate) struct Own {
 
 /// The evidence from one data directory.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct DirEvidence {
     pub(crate) log: LogState,
     pub(crate) applied: Index,
     pub(crate) configurations: Vec<Configuration>,
     pub(crate) epoch: Option<Epoch>,
 }
 
-impl Seen {
+impl DirEvidence {
     /// Evidence for a directory that could not be read.
     pub(crate) const fn unread(reason: String) -> Self {
         Self {
@@ -89,12 +89,12 @@ impl Seen {
 }
 
 /// Parses the report, and checks the directory's integrity and identity.
-pub(crate) fn evaluate(document: &[u8], own: Own) -> Seen {
+pub(crate) fn evaluate(document: &[u8], own: ExpectedIdentity) -> DirEvidence {
     let is_outdated = stock_database::is_outdated(document);
     let document: Document = match serde_json::from_slice(document) {
         Ok(document) => document,
         Err(error) => {
-            return Seen::unread(format!(
+            return DirEvidence::unread(format!(
                 "cannot parse the output of `etcd-node inspect`: {error}"
             ));
         }
@@ -108,7 +108,7 @@ pub(crate) fn evaluate(document: &[u8], own: Own) -> Seen {
     };
     let is_own = matches!(log, LogState::Intact(_));
     let configurations = document.configurations.into_iter().filter(|_| is_own);
-    Seen {
+    DirEvidence {
         applied: document.applied.unwrap_or_default().max(start),
         configurations: configurations
             .map(|known| Configuration {
@@ -123,7 +123,7 @@ pub(crate) fn evaluate(document: &[u8], own: Own) -> Seen {
     }
 }
 
-fn log(document: &Document, own: Own, start: Index) -> LogState {
+fn log(document: &Document, own: ExpectedIdentity, start: Index) -> LogState {
     let integrity = &document.wal.integrity;
     let what = || integrity.what.clone().unwrap_or_default();
     match integrity.state.as_str() {
@@ -191,7 +191,7 @@ mod tests {
 
     use super::*;
 
-    const OWN: Own = Own {
+    const OWN: ExpectedIdentity = ExpectedIdentity {
         cluster: Uuid::from_u128(7),
         epoch: Epoch::new(1),
         member: MemberId::new(0xa),
@@ -215,7 +215,7 @@ mod tests {
         })
     }
 
-    fn judged(change: impl FnOnce(&mut Value)) -> Seen {
+    fn evaluated(change: impl FnOnce(&mut Value)) -> DirEvidence {
         let mut document = document();
         change(&mut document);
         evaluate(document.to_string().as_bytes(), OWN)
@@ -230,36 +230,41 @@ mod tests {
         let last = EntryId { term: Term::new(2), index: Index::new(8) };
         let log = LogPosition { term: Term::new(3), commit: Index::new(7), last };
         for torn in ["intact", "torn"] {
-            let seen = judged(state("wal", torn));
-            assert_eq!(seen.log, LogState::Intact(log), "{torn}");
-            assert_eq!((seen.applied, seen.epoch), (Index::new(6), Some(Epoch::new(1))));
-            assert_eq!(seen.configurations.len(), 1);
+            let observed = evaluated(state("wal", torn));
+            assert_eq!(observed.log, LogState::Intact(log), "{torn}");
+            assert_eq!((observed.applied, observed.epoch), (Index::new(6), Some(Epoch::new(1))));
+            assert_eq!(observed.configurations.len(), 1);
         }
     }
 
     #[test]
     fn wal_and_database_are_checked_separately() {
-        assert!(matches!(judged(state("wal", "corrupt")).log, LogState::Corrupt(_)));
-        assert!(matches!(judged(state("wal", "unreadable")).log, LogState::Unread(_)));
-        let seen = judged(state("backend", "corrupt"));
-        assert!(matches!(seen.log, LogState::Intact(_)), "its log has all of it");
-        let seen = judged(|document| {
+        assert!(matches!(evaluated(state("wal", "corrupt")).log, LogState::Corrupt(_)));
+        assert!(matches!(evaluated(state("wal", "unreadable")).log, LogState::Unread(_)));
+        let observed = evaluated(state("backend", "corrupt"));
+        assert!(matches!(observed.log, LogState::Intact(_)), "its log has all of it");
+        let observed = evaluated(|document| {
             state("backend", "corrupt")(document);
             document["start"] = json!({ "term": 1, "index": 5 });
         });
-        assert!(matches!(seen.log, LogState::Corrupt(_)), "its log has not: {:?}", seen.log);
+        assert!(
+            matches!(observed.log, LogState::Corrupt(_)),
+            "its log has not: {:?}",
+            observed.log
+        );
     }
 
     #[test]
     fn foreign_short_and_missing_logs_are_not_intact() {
-        let foreign = |change: fn(&mut Value)| matches!(judged(change).log, LogState::Foreign(_));
+        let foreign =
+            |change: fn(&mut Value)| matches!(evaluated(change).log, LogState::Foreign(_));
         assert!(foreign(|document| document["member_id"] = json!("b")));
         assert!(foreign(|document| document["managed"] = Value::Null));
         assert!(foreign(|document| document["managed"]["epoch"] = json!(2)));
         assert!(foreign(|document| document["managed"]["claim"] = json!(Uuid::nil())));
-        let shorter = judged(|document| document["applied"] = json!(9));
+        let shorter = evaluated(|document| document["applied"] = json!(9));
         assert!(matches!(shorter.log, LogState::Corrupt(_)), "R17");
-        let empty = judged(|document| {
+        let empty = evaluated(|document| {
             state("wal", "absent")(document);
             document["kind"] = json!("absent");
         });

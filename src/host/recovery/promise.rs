@@ -8,7 +8,7 @@ use control::{
     ControlState, Entry, NodeRecord,
     recovery::{Phase, Recovery, RecoveryEntry},
 };
-use lineage::{Attempt, Choice, EntryId, Fence, FenceOrder, Hold};
+use lineage::{Attempt, Choice, EntryId, Fence, FenceRequest, Hold};
 use records::{Record, record_dir};
 use spec::{Binary, Lineage};
 use supervise::{
@@ -28,9 +28,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(crate) async fn fence(
     host: &Arc<Host>,
     name: &str,
-    order: &FenceOrder,
+    order: &FenceRequest,
 ) -> Result<String, RecoveryError> {
-    let (member, kept) = asked(host, name, order.attempt, Phase::Gathering)?;
+    let (member, kept) = requested(host, name, order.attempt, Phase::Gathering)?;
     take_over_boot(host, name).await;
     kept.supervisor.stop().await?;
     // No other task can restart the node now, because only one runs per node.
@@ -47,11 +47,11 @@ pub(crate) async fn fence(
     let subject = subject(host, name, member)
         .await
         .ok_or_else(|| RecoveryError::DataDirUnknown { node: name.to_owned() })?;
-    if let Some(owner) = data_dir_owner(&subject.place.data_dir) {
+    if let Some(owner) = data_dir_owner(&subject.paths.data_dir) {
         return Err(RecoveryError::DataDirLocked { owner: owner.to_string() });
     }
     if subject.stock_voters.is_some() {
-        host.permits_archive(&subject.place.data_dir)?;
+        host.permits_archive(&subject.paths.data_dir)?;
     }
     let_go(host, name).await?;
     let order = *order;
@@ -69,14 +69,14 @@ pub(crate) async fn fence(
 async fn take_over_boot(host: &Host, name: &str) {
     let is_adopted = host.control.state().lineage().is_some_and(|it| it.adopted.is_some());
     let Some(spec) = host.spec().ok().flatten().filter(|_| is_adopted) else { return };
-    let last = NodeDir::of(&host.settings.state_dir, name).read_order(&*host.settings.disk);
+    let last = NodeDir::of(&host.settings.state_dir, name).read_config(&*host.settings.disk);
     let Kept::Known(order) = last else { return };
     if let Err(error) = boot::replace_with_agent(host, &order, &spec.source).await {
         let text = format!(
             "the boot sequence of {name} still starts etcd instead of the agent: {error}. Replace its init script or unit after the recovery"
         );
         tracing::warn!("{text}");
-        drop(host.control.commit(Entry::happened(text)).await);
+        drop(host.control.commit(Entry::event(text)).await);
     }
 }
 
@@ -87,18 +87,18 @@ pub(crate) async fn accept(
     attempt: Attempt,
     choice: &Choice,
 ) -> Result<String, RecoveryError> {
-    let (member, _) = asked(host, name, attempt, Phase::Chosen)?;
+    let (member, _) = requested(host, name, attempt, Phase::Chosen)?;
 
     // R3: a stock etcd may have been past its check of the directory when the guard was placed.
-    if let Some(place) = host.place_of(name)
+    if let Some(paths) = host.paths_of(name)
         && stock::is_stock(host, name).await
-        && let Some(owner) = data_dir_owner(&place.data_dir)
+        && let Some(owner) = data_dir_owner(&paths.data_dir)
     {
         return Err(RecoveryError::DataDirLocked { owner: owner.to_string() });
     }
     let settings = &host.settings;
-    let folder = record_dir(&settings.records, choice.lineage.cluster, name)?;
-    let record = Record::seize(settings.disk.clone(), &folder)?;
+    let dir = record_dir(&settings.records, choice.lineage.cluster, name)?;
+    let record = Record::seize(settings.disk.clone(), &dir)?;
     let fence = record.read::<Fence>()?.ok_or(RecoveryError::FenceMissing)?;
     let fence = fence.accept(attempt, choice).map_err(RecoveryError::Fenced)?;
     record.write(&fence)?;
@@ -109,7 +109,7 @@ pub(crate) async fn accept(
 
 /// Checks that `attempt` is in progress and in `phase`, and returns the node's member id and
 /// handles.
-pub(crate) fn asked(
+pub(crate) fn requested(
     host: &Host,
     name: &str,
     attempt: Attempt,
@@ -128,7 +128,7 @@ pub(crate) fn asked(
 /// Collects the inputs for examining a node's record and data directory. `None` if its directory is
 /// unknown.
 pub(crate) async fn subject(host: &Host, name: &str, member: MemberId) -> Option<StoppedNode> {
-    let place = host.place_of(name)?;
+    let paths = host.paths_of(name)?;
     let is_stock = stock::is_stock(host, name).await;
     // The agent may have been upgraded or started only a moment ago.
     if is_stock && let Err(error) = stock::enrol(host, name) {
@@ -141,7 +141,7 @@ pub(crate) async fn subject(host: &Host, name: &str, member: MemberId) -> Option
     let boot = i32::try_from(std::process::id()).ok().and_then(|pid| ProcessId::of(pid).ok());
     let saw_the_end = match (last, boot) {
         (Kept::Known(run), Some(own)) => {
-            run.process.boot == own.boot && run.data_dir == place.data_dir
+            run.process.boot == own.boot && run.data_dir == paths.data_dir
         }
         _ => false,
     };
@@ -151,7 +151,7 @@ pub(crate) async fn subject(host: &Host, name: &str, member: MemberId) -> Option
         inspector: Binary::InTree.resolve(&settings.manager),
         node: name.to_owned(),
         member,
-        place,
+        paths,
         saw_the_end,
         is_divergent: state.divergence(name).is_some(),
         stock_voters: is_stock.then(|| voters.collect()),
@@ -165,8 +165,8 @@ pub(crate) fn recorded_voters<'a>(
 ) -> impl Iterator<Item = (&'a str, MemberId)> {
     lineage.members().filter_map(move |node| {
         let is_learner = lineage.joined.get(node).is_some_and(|joined| !joined.votes);
-        let seen = state.node(node).and_then(NodeRecord::member);
-        let (_, member) = seen.or_else(|| lineage.member(node)).filter(|_| !is_learner)?;
+        let observed = state.node(node).and_then(NodeRecord::member);
+        let (_, member) = observed.or_else(|| lineage.member(node)).filter(|_| !is_learner)?;
         Some((node, member))
     })
 }
@@ -238,7 +238,7 @@ async fn follow_node(
     let settings = &host.settings;
 
     let dir = record_dir(&settings.records, lineage.uuid, name)?;
-    let look = Record::look(settings.disk.clone(), &dir);
+    let look = Record::open_read_only(settings.disk.clone(), &dir);
     let Some(fence) = look.read::<Fence>()? else { return Ok(()) };
     let Some(next) = next(&fence, state, lineage) else { return Ok(()) };
     // For a node that takes part in the recovery, `Task::Install` opens the fence.
@@ -259,7 +259,7 @@ async fn follow_node(
     // The guard goes first, so that its removal is repeated after a crash.
     if next.lineage == fence.lineage
         && next.hold == Hold::Free
-        && let Some(member) = host.place_of(name).and_then(|it| host.stock_member(state, name, it))
+        && let Some(member) = host.paths_of(name).and_then(|it| host.stock_member(state, name, it))
     {
         member.release()?;
     }
@@ -282,7 +282,7 @@ pub(crate) fn next(fence: &Fence, state: &ControlState, lineage: &Lineage) -> Op
     let next = if lineage.epoch > fence.lineage {
         let (seed, image_end) = (0.into(), EntryId::default());
         fence.open(&Choice { lineage: lineage.identity(), seed, image_end })
-    } else if fence.hold != Hold::Free && state.has_given_up(fence.promised) {
+    } else if fence.hold != Hold::Free && state.has_abandoned(fence.promised) {
         // An adopted choice stays held, because it may have been opened elsewhere.
         fence.abort(fence.promised)
     } else {
@@ -318,7 +318,7 @@ mod tests {
 
     fn promised(epoch: u64) -> Fence {
         let attempt = Attempt { epoch: Epoch::new(epoch), by: Uuid::from_u128(1) };
-        let order = FenceOrder { cluster: CLUSTER, replaces: Epoch::new(1), attempt };
+        let order = FenceRequest { cluster: CLUSTER, replaces: Epoch::new(1), attempt };
         Fence::new(CLUSTER, Epoch::new(1)).promise(&order).unwrap()
     }
 

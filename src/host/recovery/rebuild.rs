@@ -19,15 +19,15 @@ mod stage;
 use std::path::{Path, PathBuf};
 
 use base::Epoch;
-use disk::Folder;
+use disk::Directory;
 use lineage::{Accepted, Attempt, Choice, Fence, Hold};
 use records::{Record, record_dir};
-use spec::DataPlace;
+use spec::DataPaths;
 
 use crate::{error::PathError, host::Host, recovery::error::RecoveryError};
 
-pub(crate) use fetch::StageOrder;
-pub use fetch::image_pieces;
+pub(crate) use fetch::StageRequest;
+pub use fetch::image_chunks;
 pub(crate) use image::image;
 pub(crate) use install::install;
 pub(crate) use leftovers::remove_leftovers;
@@ -45,46 +45,46 @@ const SPARE_BYTES: u64 = 192 * 1024 * 1024;
 /// The paths of one node's part in a recovery. They are next to its data directory, or inside it if
 /// that is a mount point, so that installing needs only renames.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Site {
+pub(crate) struct RebuildPaths {
     /// The node's directories, before and after the recovery.
-    place: DataPlace,
-    /// The data directory of `place`.
-    home: Folder,
-    /// The WAL directory of `place`, if it is separate.
-    log: Option<Folder>,
+    paths: DataPaths,
+    /// The data directory of `paths`.
+    home: Directory,
+    /// The WAL directory of `paths`, if it is separate.
+    log: Option<Directory>,
     /// The directories in which the new member is built.
-    staged: DataPlace,
+    staged: DataPaths,
     /// The recovery image.
     image: PathBuf,
     /// The data directory of the temporary member that verifies the image.
     verified: PathBuf,
 }
 
-impl Site {
-    fn new(place: &DataPlace, home: Folder, log: Option<Folder>, epoch: Epoch) -> Self {
+impl RebuildPaths {
+    fn new(paths: &DataPaths, home: Directory, log: Option<Directory>, epoch: Epoch) -> Self {
         let ending = format!("e{epoch}");
-        let staged = DataPlace {
-            data_dir: home.beside(&ending),
-            wal_dir: log.as_ref().map(|log| log.beside(&ending)),
+        let staged = DataPaths {
+            data_dir: home.alongside(&ending),
+            wal_dir: log.as_ref().map(|log| log.alongside(&ending)),
         };
-        let image = home.beside(&format!("{ending}.image"));
-        let verified = home.beside(&format!("{ending}.verify"));
-        Self { place: place.clone(), home, log, staged, image, verified }
+        let image = home.alongside(&format!("{ending}.image"));
+        let verified = home.alongside(&format!("{ending}.verify"));
+        Self { paths: paths.clone(), home, log, staged, image, verified }
     }
 
     fn of(host: &Host, name: &str, choice: &Choice) -> Result<Self, RecoveryError> {
-        let place = host.place_of(name);
-        let place = place.ok_or_else(|| RecoveryError::DataDirUnknown { node: name.to_owned() })?;
-        let find = |dir: &Path| Folder::find(dir).map_err(PathError::at(dir));
-        let log = place.wal_dir.as_deref().map(find).transpose()?;
-        Ok(Self::new(&place, find(&place.data_dir)?, log, choice.lineage.epoch))
+        let paths = host.paths_of(name);
+        let paths = paths.ok_or_else(|| RecoveryError::DataDirUnknown { node: name.to_owned() })?;
+        let find = |dir: &Path| Directory::find(dir).map_err(PathError::at(dir));
+        let log = paths.wal_dir.as_deref().map(find).transpose()?;
+        Ok(Self::new(&paths, find(&paths.data_dir)?, log, choice.lineage.epoch))
     }
 
     /// Checks that `agent.toml` allows writing and archiving these directories.
     fn is_allowed(&self, host: &Host) -> Result<(), RecoveryError> {
-        let Self { place, staged, .. } = self;
-        let dirs = [&place.data_dir, &staged.data_dir].into_iter();
-        let mut dirs = dirs.chain(place.wal_dir.iter()).chain(staged.wal_dir.iter());
+        let Self { paths, staged, .. } = self;
+        let dirs = [&paths.data_dir, &staged.data_dir].into_iter();
+        let mut dirs = dirs.chain(paths.wal_dir.iter()).chain(staged.wal_dir.iter());
         Ok(dirs.try_for_each(|dir| host.permits_archive(dir))?)
     }
 }
@@ -97,11 +97,11 @@ fn is_accepted(
     attempt: Attempt,
     choice: &Choice,
 ) -> Result<(), RecoveryError> {
-    let folder = record_dir(&host.settings.records, choice.lineage.cluster, name)?;
-    let record = Record::look(host.settings.disk.clone(), &folder);
+    let dir = record_dir(&host.settings.records, choice.lineage.cluster, name)?;
+    let record = Record::open_read_only(host.settings.disk.clone(), &dir);
     let fence = record.read::<Fence>()?.ok_or(RecoveryError::FenceMissing)?;
-    let wanted = Hold::Accepted(Accepted { attempt, choice: choice.clone() });
-    if fence.hold == wanted && fence.promised == attempt {
+    let desired = Hold::Accepted(Accepted { attempt, choice: choice.clone() });
+    if fence.hold == desired && fence.promised == attempt {
         return Ok(());
     }
     Err(RecoveryError::NotAccepted)

@@ -21,7 +21,7 @@ use control::recovery::{Recovery, STOCK_VERSION};
 use disk::{Disk, Open, RealDisk};
 use nix::libc::SIGKILL;
 use serde::Deserialize;
-use spec::{Binary, DataPlace};
+use spec::{Binary, DataPaths};
 use supervise::child;
 use tokio::{
     runtime::Builder,
@@ -147,8 +147,8 @@ impl ScratchMember {
         self.with_data_dir(snapshot, || {
             let known = child::inspect(&self.program, &self.restored_dir(), None)?;
             let known: Inspected = serde_json::from_slice(&known)?;
-            let place = DataPlace { data_dir: self.restored_dir(), wal_dir: None };
-            let v2 = v2_keys_in(&self.program, &place, None)?;
+            let paths = DataPaths { data_dir: self.restored_dir(), wal_dir: None };
+            let v2 = v2_keys_in(&self.program, &paths, None)?;
             Ok((known.backend, v2, self.start_and_ask(snapshot, ask)?))
         })
     }
@@ -245,7 +245,7 @@ impl ScratchMember {
     /// Waits until the member serves. Failures that a slow or small machine may have caused are
     /// `TimedOut` or `Interrupted`.
     async fn serves(node: &mut Child, socket: &Path, limit: Duration) -> io::Result<()> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             let answer = timeout(ANSWER_MAX, write_and_read(socket)).await;
             let answer = answer.unwrap_or_else(|_elapsed| Err("no response".into()));
@@ -258,7 +258,7 @@ impl ScratchMember {
                 let kind = if killed { io::ErrorKind::Interrupted } else { io::ErrorKind::Other };
                 return Err(io::Error::new(kind, format!("the process exited: {status}")));
             }
-            if begun.elapsed() > limit {
+            if started.elapsed() > limit {
                 let text = format!("no response within {limit:?}: {reason}");
                 return Err(io::Error::new(io::ErrorKind::TimedOut, text));
             }
@@ -278,7 +278,7 @@ pub(crate) fn abandons_v2_keys(host: &Host) -> bool {
         && stages.any(|stage| stage == "write-only-skip-check")
 }
 
-/// Test-restores a backup's snapshot in `folder`, and counts and hashes its keys at `revision`. The
+/// Test-restores a backup's snapshot in `dir`, and counts and hashes its keys at `revision`. The
 /// member is first compacted to `compacted` if necessary, because the hash depends on that.
 ///
 /// # Errors
@@ -286,14 +286,13 @@ pub(crate) fn abandons_v2_keys(host: &Host) -> bool {
 pub async fn try_backup(
     host: &Arc<Host>,
     snapshot: PathBuf,
-    folder: PathBuf,
+    dir: PathBuf,
     revision: Revision,
     compacted: i64,
 ) -> io::Result<Restored> {
     // The socket carries no certificate, and the backup may have other passwords. Only the agent's
     // user can reach it.
-    let member =
-        ScratchMember { disables_auth: true, ..ScratchMember::new(host, folder, "backup") };
+    let member = ScratchMember { disables_auth: true, ..ScratchMember::new(host, dir, "backup") };
     let made = tokio::task::spawn_blocking(move || {
         let request_timeout = HASH_MAX + time_to_read(&snapshot)?;
         member.carry_out(&snapshot, async |socket: &Path| {

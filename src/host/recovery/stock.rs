@@ -11,8 +11,8 @@ use base::Index;
 use control::ControlState;
 use lineage::HighWater;
 use plan::DataFormat;
-use records::{Charter, MemberMark, Record, StockRecord, record_dir};
-use spec::{Binary, DataPlace};
+use records::{MemberMark, Record, RecordHeader, StockRecord, record_dir};
+use spec::{Binary, DataPaths};
 use supervise::{NodeDir, Record as Kept, process::data_dir_owner};
 use tokio::time::Instant;
 
@@ -38,8 +38,8 @@ struct Reported {
 /// Whether the node runs stock etcd, judged by the binary of its last run, or else of the spec.
 pub(crate) async fn is_stock(host: &Host, name: &str) -> bool {
     // R3: exported data needs a guard even before stock etcd has run on it.
-    let format = |place: DataPlace| data_dir::format_of(&*host.settings.disk, &place.data_dir);
-    if host.place_of(name).and_then(format) == Some(DataFormat::Stock)
+    let format = |paths: DataPaths| data_dir::format_of(&*host.settings.disk, &paths.data_dir);
+    if host.paths_of(name).and_then(format) == Some(DataFormat::Stock)
         && has_only_stock_record(host, name)
     {
         return true;
@@ -47,8 +47,8 @@ pub(crate) async fn is_stock(host: &Host, name: &str) -> bool {
     let launch = match NodeDir::of(&host.settings.state_dir, name).run(&*host.settings.disk) {
         Kept::Known(run) => Some(run.launch),
         Kept::Absent | Kept::Unreadable(_) => host.spec().ok().flatten().and_then(|spec| {
-            let order = host.shim_order(&spec, spec.node(name)?).ok()?;
-            host.permits(&order).is_ok().then_some(order.launch)
+            let config = host.shim_config(&spec, spec.node(name)?).ok()?;
+            host.permits(&config).is_ok().then_some(config.launch)
         }),
     };
     let in_tree = Binary::InTree.resolve(&host.settings.manager);
@@ -62,7 +62,7 @@ pub(crate) async fn is_stock(host: &Host, name: &str) -> bool {
 
 fn has_only_stock_record(host: &Host, name: &str) -> bool {
     record_of(host, name).is_some_and(|record| {
-        matches!(record.read::<Charter>(), Ok(None))
+        matches!(record.read::<RecordHeader>(), Ok(None))
             && matches!(record.read::<StockRecord>(), Ok(Some(_)))
     })
 }
@@ -70,7 +70,7 @@ fn has_only_stock_record(host: &Host, name: &str) -> bool {
 fn record_of(host: &Host, name: &str) -> Option<Record> {
     let cluster = host.control.state().lineage()?.uuid;
     let dir = record_dir(&host.settings.records, cluster, name).ok()?;
-    Some(Record::look(host.settings.disk.clone(), &dir))
+    Some(Record::open_read_only(host.settings.disk.clone(), &dir))
 }
 
 fn is_running(host: &Host, name: &str) -> bool {
@@ -83,7 +83,7 @@ pub(crate) fn enrol(host: &Host, name: &str) -> Result<(), UpkeepError> {
     let Kept::Known(run) = last else { return Ok(()) };
     let _lock = host.stock_lock.lock();
     let state = host.control.state();
-    let member = state.formed_lineage().and_then(|_| host.stock_member(&state, name, run.place()));
+    let member = state.formed_lineage().and_then(|_| host.stock_member(&state, name, run.paths()));
     member.map_or(Ok(()), |member| member.enrol(is_running(host, name)))
 }
 
@@ -123,12 +123,12 @@ async fn follow_node(
     }
     match guard_if_needed(host, name) {
         Ok(None) => {}
-        Ok(Some(place)) => {
+        Ok(Some(paths)) => {
             let is_foreign = !is_running(host, name) && host.control.state().recovery.is_none();
-            return data_dir_owner(&place.data_dir).filter(|_| is_foreign).map(|owner| {
+            return data_dir_owner(&paths.data_dir).filter(|_| is_foreign).map(|owner| {
                 format!(
                     "{owner} still runs on the replaced data of {name} in {}. Stop it, or clients may reach the old cluster",
-                    place.data_dir.display()
+                    paths.data_dir.display()
                 )
             });
         }
@@ -154,7 +154,7 @@ fn write_record(host: &Host, name: &str, mark: Option<MemberMark>) -> Result<(),
     enrol(host, name)?;
     let _lock = host.stock_lock.lock();
     let state = host.control.state();
-    let member = host.place_of(name).and_then(|place| host.stock_member(&state, name, place));
+    let member = host.paths_of(name).and_then(|paths| host.stock_member(&state, name, paths));
     // The generation may have been replaced since the mark was taken.
     match (member, mark) {
         (Some(member), Some(mark)) if state.recovery.is_none() => member.note(mark),
@@ -191,20 +191,20 @@ fn stored_mark(
 }
 
 /// The node's directories on this host, even if it has since moved to another one.
-fn place_here(host: &Host, name: &str) -> Option<DataPlace> {
+fn local_paths(host: &Host, name: &str) -> Option<DataPaths> {
     let recorded = || {
         let stock = record_of(host, name)?.read::<StockRecord>().ok()??;
-        Some(DataPlace { data_dir: stock.data_dir, wal_dir: stock.wal_dir })
+        Some(DataPaths { data_dir: stock.data_dir, wal_dir: stock.wal_dir })
     };
     let state = host.control.state();
     let is_here = host.node(name).is_some() && host.keeps(name);
-    let started = state.node(name).and_then(control::NodeRecord::place).filter(|_| is_here);
-    started.or_else(recorded).or_else(|| host.place_of(name).filter(|_| is_here))
+    let started = state.node(name).and_then(control::NodeRecord::paths).filter(|_| is_here);
+    started.or_else(recorded).or_else(|| host.paths_of(name).filter(|_| is_here))
 }
 
 fn is_replaced(host: &Host, name: &str) -> bool {
     let state = host.control.state();
-    let member = place_here(host, name).and_then(|place| host.stock_member(&state, name, place));
+    let member = local_paths(host, name).and_then(|paths| host.stock_member(&state, name, paths));
     member.is_some_and(|member| member.verdict() == Some(RecordVerdict::Older))
 }
 
@@ -226,17 +226,17 @@ pub(crate) fn guard_before_archiving(host: &Host, name: &str) {
 }
 
 /// Guards the node's data directory if it must not run, and then returns its directories.
-fn guard_if_needed(host: &Host, name: &str) -> Result<Option<DataPlace>, UpkeepError> {
+fn guard_if_needed(host: &Host, name: &str) -> Result<Option<DataPaths>, UpkeepError> {
     let _lock = host.stock_lock.lock();
     let state = host.control.state();
-    let Some(place) = place_here(host, name) else { return Ok(None) };
-    let member: Option<StockMember<'_>> = host.stock_member(&state, name, place.clone());
+    let Some(paths) = local_paths(host, name) else { return Ok(None) };
+    let member: Option<StockMember<'_>> = host.stock_member(&state, name, paths.clone());
     let Some(member) = member else { return Ok(None) };
     // An unreadable record keeps the node stopped, and is reported with its data directory.
     let is_needed = member.needs_guard().unwrap_or(false) || is_left_behind(host, &state, name);
-    if !is_needed || host.permits_archive(&place.data_dir).is_err() {
+    if !is_needed || host.permits_archive(&paths.data_dir).is_err() {
         return Ok(None);
     }
     member.guard()?;
-    Ok(Some(place))
+    Ok(Some(paths))
 }

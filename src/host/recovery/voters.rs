@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use base::{Epoch, MemberId};
-use control::recovery::{Asked, RecoveryRequest};
-use lineage::{Attempt, Attestation, FenceOrder, LogState};
+use control::recovery::{RecoveryRequest, VoterLocation};
+use lineage::{Attempt, Attestation, FenceRequest, LogState};
 use plan::Fact;
 use serde::{Deserialize, Serialize};
 use spec::ClusterSpec;
@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use crate::{
     host::{Host, Node},
-    recovery::{attest, error::RecoveryError, evidence::Seen, promise},
+    recovery::{attest, error::RecoveryError, evidence::DirEvidence, promise},
 };
 
 /// The epoch used in previews, higher than any real one.
@@ -25,7 +25,8 @@ const PREVIEW_EPOCH: Epoch = Epoch::new(u64::MAX / 2);
 pub struct VoterPreview {
     pub member: MemberId,
     /// The attestation, or why the host would refuse to promise.
-    pub word: Result<Attestation, String>,
+    #[serde(rename = "word")]
+    pub report: Result<Attestation, String>,
     /// The highest epoch that its host has promised or runs.
     pub epoch: Option<Epoch>,
     /// Whether the node is running.
@@ -42,10 +43,7 @@ pub struct VoterPreview {
 ///
 /// # Errors
 /// No cluster has been formed.
-pub fn recovery_question(
-    host: &Host,
-    spec: &ClusterSpec,
-) -> Result<RecoveryRequest, RecoveryError> {
+pub fn recovery_request(host: &Host, spec: &ClusterSpec) -> Result<RecoveryRequest, RecoveryError> {
     let state = host.control.state();
     let lineage = state.formed_lineage().ok_or(RecoveryError::NotFormed)?;
     let voters = promise::recorded_voters(&state, lineage).map(|(node, member)| {
@@ -55,13 +53,13 @@ pub fn recovery_question(
             None => recorded().map(|(_, urls)| urls.clone()).unwrap_or_default(),
         };
         let kept_by = host.host_of(node, Some(spec));
-        (member, Asked { node: node.to_owned(), host: kept_by, peer_urls })
+        (member, VoterLocation { node: node.to_owned(), host: kept_by, peer_urls })
     });
     Ok(RecoveryRequest {
         cluster: lineage.uuid,
         replaces: lineage.epoch,
         why: String::new(),
-        by_hand: true,
+        manual: true,
         loss_max: None,
         voters: voters.collect(),
         confirmed: [].into(),
@@ -91,19 +89,19 @@ pub fn attempt_author(host: &Host) -> Uuid {
 pub async fn preview_voters(host: &Arc<Host>) -> Result<Vec<VoterPreview>, RecoveryError> {
     let spec = host.spec()?.ok_or(RecoveryError::NoSpec)?;
     host.keep_nodes(Some(&spec)).await;
-    let question = recovery_question(host, &spec)?;
+    let request = recovery_request(host, &spec)?;
     let attempt = pretended_attempt(host);
-    let order = FenceOrder { cluster: question.cluster, replaces: question.replaces, attempt };
+    let order = FenceRequest { cluster: request.cluster, replaces: request.replaces, attempt };
     let own = host.name().unwrap_or_default();
     let mut voters = Vec::new();
-    for (member, asked) in question.voters.iter().filter(|(_, asked)| asked.host == own) {
+    for (member, location) in request.voters.iter().filter(|(_, location)| location.host == own) {
         #[cfg(feature = "simulation")]
         if let Some(machine) = host.machine.get() {
-            let (word, epoch) = machine.preview(*member, &order);
-            let runs = machine.running_member(&asked.node).is_some();
+            let (report, epoch) = machine.preview(*member, &order);
+            let runs = machine.running_member(&location.node).is_some();
             voters.push(VoterPreview {
                 member: *member,
-                word,
+                report,
                 epoch,
                 runs,
                 store_bytes: 0,
@@ -112,31 +110,31 @@ pub async fn preview_voters(host: &Arc<Host>) -> Result<Vec<VoterPreview>, Recov
             continue;
         }
         // After a reboot the node may have no supervisor yet, and then it is not running.
-        let kept = host.node(&asked.node);
+        let kept = host.node(&location.node);
         let kept = kept.filter(|kept| kept.state.borrow().phase.running().is_some());
-        let Some(subject) = promise::subject(host, &asked.node, *member).await else { continue };
+        let Some(subject) = promise::subject(host, &location.node, *member).await else { continue };
         let runs = kept.is_some();
-        let running = kept.map(|kept| running(host, &kept, question.replaces));
+        let running = kept.map(|kept| running(host, &kept, request.replaces));
         let elsewhere = host.others.as_ref().map_or(0, |others| others.epoch_elsewhere());
         let epoch = subject.epoch(&order).max((elsewhere > 0).then(|| Epoch::new(elsewhere)));
-        let word = tokio::task::spawn_blocking(move || subject.preview(&order, running)).await;
-        let word =
-            word.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.to_string());
+        let report = tokio::task::spawn_blocking(move || subject.preview(&order, running)).await;
+        let report =
+            report.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.to_string());
         // A member cannot be rebuilt for a binary that is missing or has an unknown format.
-        let stock = super::scratch_member::stock::StockEtcd::of(host, &asked.node).await;
+        let stock = super::scratch_member::stock::StockEtcd::of(host, &location.node).await;
         let store = if matches!(stock, Ok(Some(_))) { "member/snap" } else { "member/kv" };
-        let word = stock.map_err(|error| error.to_string()).and(word);
-        let store = host.place_of(&asked.node).map(|it| it.data_dir.join(store));
-        let store_bytes = store.and_then(|store| disk::folder_bytes(&store).ok()).unwrap_or(0);
+        let report = stock.map_err(|error| error.to_string()).and(report);
+        let store = host.paths_of(&location.node).map(|it| it.data_dir.join(store));
+        let store_bytes = store.and_then(|store| disk::dir_bytes(&store).ok()).unwrap_or(0);
         let version =
-            NodeDir::of(&host.settings.state_dir, &asked.node).version(&*host.settings.disk);
-        voters.push(VoterPreview { member: *member, word, epoch, runs, store_bytes, version });
+            NodeDir::of(&host.settings.state_dir, &location.node).version(&*host.settings.disk);
+        voters.push(VoterPreview { member: *member, report, epoch, runs, store_bytes, version });
     }
     Ok(voters)
 }
 
 /// The evidence of a running node, as if it had just been stopped.
-fn running(host: &Host, kept: &Node, epoch: Epoch) -> Seen {
+fn running(host: &Host, kept: &Node, epoch: Epoch) -> DirEvidence {
     let (state, probe) = (kept.state.borrow().clone(), kept.probe.borrow().clone());
     let last = state.last_end.as_ref().map(|end| end.cause);
     let is_lost = crate::probe::key_space::is_lost(&*host.settings.disk, &state, &probe);
@@ -144,10 +142,13 @@ fn running(host: &Host, kept: &Node, epoch: Epoch) -> Seen {
         Fact::Known(status) => attest::running(status.term, status.commit, status.applied, epoch),
         Fact::Unknown(_) if is_lost || last == Some(Cause::KeySpaceLost) => {
             let what = "the database is lost, and no other member has supplied a copy";
-            Seen { log: LogState::Corrupt(what.to_owned()), ..Seen::unread(String::new()) }
+            DirEvidence {
+                log: LogState::Corrupt(what.to_owned()),
+                ..DirEvidence::unread(String::new())
+            }
         }
         Fact::Unknown(reason) => {
-            Seen::unread(format!("the node is running but does not respond: {reason}"))
+            DirEvidence::unread(format!("the node is running but does not respond: {reason}"))
         }
     }
 }

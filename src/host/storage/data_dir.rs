@@ -4,9 +4,9 @@ use base::{ClusterId, MemberId};
 use std::path::{Path, PathBuf};
 
 use base::ErrorChain;
-use disk::{Disk, Folder, is_of_others};
+use disk::{Directory, Disk, is_of_others};
 use plan::{DataDir, DataFormat, Fact};
-use spec::DataPlace;
+use spec::DataPaths;
 use wal::WalError;
 
 /// A bbolt file has at least four pages. The guard file of `etcd-node` is far smaller.
@@ -36,7 +36,7 @@ pub(crate) fn read_data_dir(
         Ok(names) => names,
         Err(error) => return Fact::Unknown(format!("{}: {error}", data_dir.display())),
     };
-    if names.iter().any(|name| name == "member") && holds_more_than_folders(disk, data_dir) {
+    if names.iter().any(|name| name == "member") && holds_more_than_dirs(disk, data_dir) {
         return Fact::Known(DataDir::Damaged);
     }
     // Upstream etcd briefly creates `.touch` at each start.
@@ -64,19 +64,19 @@ pub(crate) fn put_aside(disk: &dyn Disk, data_dir: &Path) -> Vec<PathBuf> {
 
 /// Returns the data or WAL directory if it is certainly missing. A member without either has
 /// forgotten its votes or its state, and must not start (R17).
-pub(crate) fn lost(disk: &dyn Disk, place: &DataPlace) -> Option<PathBuf> {
+pub(crate) fn lost(disk: &dyn Disk, paths: &DataPaths) -> Option<PathBuf> {
     // Test for `member`, because a mount point remains when its content is gone.
-    if disk.exists(&place.data_dir.join("member")).is_ok_and(|is_there| !is_there) {
-        return Some(place.data_dir.clone());
+    if disk.exists(&paths.data_dir.join("member")).is_ok_and(|is_there| !is_there) {
+        return Some(paths.data_dir.clone());
     }
-    let log = place.log();
-    let is_leaving = Folder::find(&log).and_then(|log| log.is_leaving(disk));
+    let log = paths.log();
+    let is_leaving = Directory::find(&log).and_then(|log| log.is_leaving(disk));
     let is_gone = wal::exists(disk, &log).is_ok_and(|has_log| !has_log);
     (is_gone || is_leaving.is_ok_and(|it| it)).then_some(log)
 }
 
-fn names(disk: &dyn Disk, folder: &Path) -> std::io::Result<Vec<String>> {
-    match disk.list(folder) {
+fn names(disk: &dyn Disk, dir: &Path) -> std::io::Result<Vec<String>> {
+    match disk.list(dir) {
         Ok(items) => Ok(items.into_iter().map(|item| item.name).collect()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) => Err(error),
@@ -85,16 +85,16 @@ fn names(disk: &dyn Disk, folder: &Path) -> std::io::Result<Vec<String>> {
 
 /// Whether a database or snapshot exists, which without a WAL means that the WAL was removed. A
 /// first start that was killed early leaves only directories and a lock file.
-fn holds_more_than_folders(disk: &dyn Disk, data_dir: &Path) -> bool {
+fn holds_more_than_dirs(disk: &dyn Disk, data_dir: &Path) -> bool {
     let snap = names(disk, &data_dir.join("member/snap")).unwrap_or_default();
     let store = names(disk, &data_dir.join("member/kv")).unwrap_or_default();
     snap.iter().any(|name| Path::new(name).extension().is_some_and(|end| end == "snap"))
         || store.iter().any(|name| name == "state.redb")
 }
 
-/// The cluster and member id in the WAL at `place`.
-pub(crate) fn held(disk: &dyn Disk, place: &DataPlace) -> Option<(ClusterId, MemberId)> {
-    match read_data_dir(disk, &place.data_dir, place.wal_dir.as_deref()) {
+/// The cluster and member id in the WAL at `paths`.
+pub(crate) fn held(disk: &dyn Disk, paths: &DataPaths) -> Option<(ClusterId, MemberId)> {
+    match read_data_dir(disk, &paths.data_dir, paths.wal_dir.as_deref()) {
         Fact::Known(DataDir::Formed { cluster, member }) => Some((cluster, member)),
         _ => None,
     }
@@ -119,7 +119,7 @@ mod tests {
         dir
     }
 
-    fn look_at(dir: &Path) -> Fact<DataDir> {
+    fn inspect(dir: &Path) -> Fact<DataDir> {
         read_data_dir(&RealDisk, dir, None)
     }
 
@@ -131,7 +131,7 @@ mod tests {
         let log = dir.path().join("member/wal");
         drop(Wal::create(Arc::new(RealDisk), &log, metadata, config).unwrap());
         let formed = DataDir::Formed { cluster: u64::MAX.into(), member: 7.into() };
-        assert_eq!(look_at(dir.path()), Fact::Known(formed));
+        assert_eq!(inspect(dir.path()), Fact::Known(formed));
         let elsewhere = read_data_dir(&RealDisk, &dir.path().join("absent"), Some(&log));
         assert_eq!(elsewhere, Fact::Known(formed), "a WAL dir outside");
     }
@@ -140,44 +140,44 @@ mod tests {
     #[test]
     fn a_dir_without_its_log_and_a_log_without_its_dir_are_lost() {
         let dir = dir_with_log(b"log");
-        let place = |data_dir: &str, wal_dir: Option<&str>| DataPlace {
+        let paths = |data_dir: &str, wal_dir: Option<&str>| DataPaths {
             data_dir: dir.path().join(data_dir),
             wal_dir: wal_dir.map(|wal_dir| dir.path().join(wal_dir)),
         };
-        assert_eq!(lost(&RealDisk, &place("", None)), None);
-        assert_eq!(lost(&RealDisk, &place("", Some("member/wal"))), None);
-        let gone = place("absent", Some("member/wal"));
+        assert_eq!(lost(&RealDisk, &paths("", None)), None);
+        assert_eq!(lost(&RealDisk, &paths("", Some("member/wal"))), None);
+        let gone = paths("absent", Some("member/wal"));
         assert_eq!(lost(&RealDisk, &gone), Some(gone.data_dir.clone()));
-        let without_log = place("", Some("absent"));
+        let without_log = paths("", Some("absent"));
         assert_eq!(lost(&RealDisk, &without_log), without_log.wal_dir);
         fs::create_dir_all(dir.path().join("other/member")).unwrap();
-        let without_log = place("other", None);
+        let without_log = paths("other", None);
         assert_eq!(lost(&RealDisk, &without_log), Some(dir.path().join("other/member/wal")));
-        let emptied = place("member", Some("member/wal"));
+        let emptied = paths("member", Some("member/wal"));
         assert_eq!(lost(&RealDisk, &emptied), Some(dir.path().join("member")));
         let unreadable = dir.path().join("member/wal/0000000000000000-0000000000000000.wal");
-        let unreadable = DataPlace { data_dir: unreadable, wal_dir: None };
+        let unreadable = DataPaths { data_dir: unreadable, wal_dir: None };
         assert_eq!(lost(&RealDisk, &unreadable), None, "R13: cannot tell is not gone");
     }
 
     #[test]
     fn a_log_without_metadata_is_damaged() {
-        assert_eq!(look_at(dir_with_log(&[0xff; 64]).path()), Fact::Known(DataDir::Damaged));
-        assert_eq!(look_at(dir_with_log(&[]).path()), Fact::Known(DataDir::Damaged));
+        assert_eq!(inspect(dir_with_log(&[0xff; 64]).path()), Fact::Known(DataDir::Damaged));
+        assert_eq!(inspect(dir_with_log(&[]).path()), Fact::Known(DataDir::Damaged));
     }
 
     #[test]
     fn a_missing_dir_and_leftovers_of_a_first_start_are_empty() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(look_at(&dir.path().join("absent")), Fact::Known(DataDir::Empty));
-        assert_eq!(look_at(dir.path()), Fact::Known(DataDir::Empty));
+        assert_eq!(inspect(&dir.path().join("absent")), Fact::Known(DataDir::Empty));
+        assert_eq!(inspect(dir.path()), Fact::Known(DataDir::Empty));
         drop(fs::File::create(dir.path().join(".touch")).unwrap());
-        assert_eq!(look_at(dir.path()), Fact::Known(DataDir::Empty), "upstream etcd is starting");
+        assert_eq!(inspect(dir.path()), Fact::Known(DataDir::Empty), "upstream etcd is starting");
         fs::create_dir_all(dir.path().join("member/snap")).unwrap();
         for others in ["lost+found", ".snapshot/hourly.0", ".ssh", "archive/n1-ab"] {
             fs::create_dir_all(dir.path().join(others)).unwrap();
         }
-        assert_eq!(look_at(dir.path()), Fact::Known(DataDir::Empty));
+        assert_eq!(inspect(dir.path()), Fact::Known(DataDir::Empty));
     }
 
     #[test]
@@ -185,10 +185,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join("member/snap")).unwrap();
         drop(fs::File::create(dir.path().join("member/snap/1-2.snap")).unwrap());
-        assert_eq!(look_at(dir.path()), Fact::Known(DataDir::Damaged));
+        assert_eq!(inspect(dir.path()), Fact::Known(DataDir::Damaged));
         let other = tempfile::tempdir().unwrap();
         drop(fs::File::create(other.path().join("holiday.jpg")).unwrap());
-        assert_eq!(look_at(other.path()), Fact::Known(DataDir::Foreign));
+        assert_eq!(inspect(other.path()), Fact::Known(DataDir::Foreign));
     }
 
     #[test]
@@ -211,6 +211,6 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
         drop(fs::File::create(&file).unwrap());
-        assert!(matches!(look_at(&file), Fact::Unknown(_)));
+        assert!(matches!(inspect(&file), Fact::Unknown(_)));
     }
 }

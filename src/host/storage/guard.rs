@@ -22,7 +22,7 @@ pub(crate) fn is_placed(disk: &dyn Disk, data_dir: &Path) -> bool {
 }
 
 /// Places the guard durably in an existing directory. Repeating the call changes nothing.
-pub(crate) fn place(disk: &dyn Disk, data_dir: &Path) -> io::Result<()> {
+pub(crate) fn install(disk: &dyn Disk, data_dir: &Path) -> io::Result<()> {
     match disk.open(&data_dir.join(GUARD), Open::CreateNew) {
         Ok(file) => {
             // The text is only an explanation, and must not stand in the way on a full disk.
@@ -47,24 +47,25 @@ pub(crate) fn remove(disk: &dyn Disk, data_dir: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use disk::{Folder, sim::SimDisk};
+    use disk::{Directory, sim::SimDisk};
 
     use super::*;
 
-    /// R3: from the moment that `place` returns, no crash leaves the directory unguarded.
+    /// R3: from the moment that `install` returns, no crash leaves the directory unguarded.
     #[test]
     fn the_guard_outlasts_archiving_and_installation_wherever_power_goes_r3() {
         let home = Path::new("/disk");
-        let folder = Folder::mounted(home);
-        let staged = folder.beside("e2");
+        let directory = Directory::mounted(home);
+        let staged = directory.alongside("e2");
         for step in 1.. {
             let disk = SimDisk::new();
             for dir in [home.join("member/wal"), staged.join("member/new")] {
                 disk.create_dir_all(&dir).unwrap();
             }
             disk.power_off_after(step);
-            let was_placed = place(&disk, home).is_ok();
-            let replaced = folder.archive(&disk, "n1").and_then(|_| folder.fill(&disk, &staged));
+            let was_placed = install(&disk, home).is_ok();
+            let replaced =
+                directory.archive(&disk, "n1").and_then(|_| directory.fill(&disk, &staged));
             disk.crash(step);
             assert!(!was_placed || is_placed(&disk, home), "step {step}");
             if was_placed && replaced.is_ok() {

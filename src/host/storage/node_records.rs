@@ -15,9 +15,9 @@ use base::ErrorChain;
 use disk::Disk;
 use lineage::{Fence, HighWater, Hold, LogPosition};
 use plan::{DataDir, Fact};
-use records::{BootstrapPhase, Charter, Marker, NewCharter, Record, RecordError, record_dir};
+use records::{BootstrapPhase, Marker, NewHeader, Record, RecordError, RecordHeader, record_dir};
 use spec::Lineage;
-use supervise::{child::Account, folders::make_private};
+use supervise::{child::Account, dirs::make_private};
 
 use crate::{
     error::PathError,
@@ -31,12 +31,12 @@ const PASS: u32 = 0o011;
 pub(crate) fn prepare(
     disk: &Arc<dyn Disk>,
     root: &Path,
-    new: &NewCharter,
+    new: &NewHeader,
     user: Option<&str>,
 ) -> Result<(), StartError> {
     let account = user.map(Account::find).transpose().map_err(StartError::UnknownUser)?;
-    let folder = record_dir(root, new.identity.cluster, &new.node).map_err(StartError::Record)?;
-    for private in [&folder, &new.data_dir] {
+    let dir = record_dir(root, new.identity.cluster, &new.node).map_err(StartError::Record)?;
+    for private in [&dir, &new.data_dir] {
         if !disk.exists(private).map_err(PathError::at(private))? {
             make_private(&**disk, private).map_err(PathError::at(private))?;
         }
@@ -45,7 +45,7 @@ pub(crate) fn prepare(
     // Without root the start itself fails, with a clearer message.
     let may_give = nix::unistd::Uid::effective().is_root();
     if let Some(account) = account.filter(|account| may_give && !account.is_own()) {
-        for above in [folder.parent(), Some(root)].into_iter().flatten() {
+        for above in [dir.parent(), Some(root)].into_iter().flatten() {
             let_pass(above).map_err(PathError::at(above))?;
         }
         let marker = Marker::path(&new.data_dir);
@@ -53,33 +53,33 @@ pub(crate) fn prepare(
         let own = [record.dir(), &new.data_dir, above, &marker];
         let files = disk.list(record.dir()).map_err(PathError::at(record.dir()))?;
         let files = files.iter().map(|item| item.path.as_path());
-        for place in own.into_iter().chain(files) {
-            give(place, &account).map_err(PathError::at(place))?;
+        for path in own.into_iter().chain(files) {
+            give(path, &account).map_err(PathError::at(path))?;
         }
     }
     Ok(())
 }
 
-/// Lets the node's user traverse `folder` to reach its record. Read access is not granted, because
+/// Lets the node's user traverse `dir` to reach its record. Read access is not granted, because
 /// the agent's own high-water mark is there too.
-fn let_pass(folder: &Path) -> std::io::Result<()> {
-    let mut mode = std::fs::metadata(folder)?.permissions();
+fn let_pass(dir: &Path) -> std::io::Result<()> {
+    let mut mode = std::fs::metadata(dir)?.permissions();
     if mode.mode() & PASS == PASS {
         return Ok(());
     }
     mode.set_mode(mode.mode() | PASS);
-    std::fs::set_permissions(folder, mode)
+    std::fs::set_permissions(dir, mode)
 }
 
 /// Transfers a file or directory to the node's user.
-fn give(place: &Path, account: &Account) -> std::io::Result<()> {
+fn give(path: &Path, account: &Account) -> std::io::Result<()> {
     // Skip symlinks. The node's user may have chosen the target, and the link's owner shows who
     // created it.
-    let found = std::fs::symlink_metadata(place)?;
+    let found = std::fs::symlink_metadata(path)?;
     if found.is_symlink() || found.uid() == account.uid.as_raw() {
         return Ok(());
     }
-    account.chown(place)
+    account.chown(path)
 }
 
 /// The member record's verdict on a data directory.
@@ -119,13 +119,13 @@ fn read_verdict(
     data_dir: &Path,
 ) -> Result<Option<RecordVerdict>, RecordError> {
     let marker = Marker::read(&**disk, data_dir)?;
-    let Some((record, charter)) = chartered(disk, root, lineage, node, marker.as_ref())? else {
+    let Some((record, header)) = chartered(disk, root, lineage, node, marker.as_ref())? else {
         return Ok(None);
     };
     if let Some(marker) = &marker
-        && marker.claim != charter.claim
+        && marker.claim != header.claim
     {
-        let (claimed_by, found) = (charter.claim, marker.claim);
+        let (claimed_by, found) = (header.claim, marker.claim);
         return Err(RecordError::Claimed { path: record.dir().to_owned(), claimed_by, found });
     }
     let missing = || RecordError::NoFence { path: record.dir().to_owned() };
@@ -134,7 +134,7 @@ fn read_verdict(
         marker.identity.epoch < fence.lineage
             || lineage.is_some_and(|lineage| is_replaced(&marker.identity, &lineage.identity()))
     };
-    Ok(match (fence.hold, charter.bootstrap, &marker) {
+    Ok(match (fence.hold, header.bootstrap, &marker) {
         (Hold::Promised | Hold::Accepted(_), _, _) => Some(RecordVerdict::Fenced),
         (Hold::Free, _, Some(marker)) if is_over(marker) => Some(RecordVerdict::Older),
         (Hold::Free, BootstrapPhase::Prepared, _) => None,
@@ -158,14 +158,14 @@ fn chartered(
     lineage: Option<&Lineage>,
     node: &str,
     marker: Option<&Marker>,
-) -> Result<Option<(Record, Charter)>, RecordError> {
+) -> Result<Option<(Record, RecordHeader)>, RecordError> {
     let dir = match (marker, lineage) {
         (Some(marker), _) => marker.record.clone(),
         (None, Some(lineage)) => record_dir(root, lineage.uuid, node)?,
         (None, None) => return Ok(None),
     };
-    let record = Record::look(disk.clone(), &dir);
-    Ok(record.read::<Charter>()?.map(|charter| (record, charter)))
+    let record = Record::open_read_only(disk.clone(), &dir);
+    Ok(record.read::<RecordHeader>()?.map(|header| (record, header)))
 }
 
 impl RecordVerdict {
@@ -206,7 +206,7 @@ impl RecordVerdict {
 /// mark.
 pub(crate) fn is_stale(disk: &Arc<dyn Disk>, data_dir: &Path, log: &LogPosition) -> bool {
     let marker = Marker::read(&**disk, data_dir).ok().flatten();
-    let record = marker.map(|marker| Record::look(disk.clone(), &marker.record));
+    let record = marker.map(|marker| Record::open_read_only(disk.clone(), &marker.record));
     let mark = record.and_then(|record| record.read::<HighWater>().ok().flatten());
     lineage::staleness(log, mark.as_ref()).is_some()
 }

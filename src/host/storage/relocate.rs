@@ -12,10 +12,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use disk::{Disk, Folder, RealDisk};
+use disk::{Directory, Disk, RealDisk};
 use plan::{Fact, MoveTarget};
-use spec::{DataPlace, Relocation};
-use supervise::folders::make_private;
+use spec::{DataPaths, Relocation};
+use supervise::dirs::make_private;
 
 /// Suffix of a copy in progress.
 const COPYING: &str = "moving";
@@ -35,7 +35,7 @@ pub struct MoveError {
 
 /// Checks whether a move that has not started can succeed.
 pub(crate) fn check_move(disk: &dyn Disk, relocation: &Relocation) -> Fact<MoveTarget> {
-    for (from, to) in begun_from(relocation) {
+    for (from, to) in started_from(relocation) {
         match check_one(disk, &from, &to) {
             Ok(None) => {}
             Ok(Some(why)) => return Fact::Known(MoveTarget::Taken(why)),
@@ -47,14 +47,14 @@ pub(crate) fn check_move(disk: &dyn Disk, relocation: &Relocation) -> Fact<MoveT
 
 /// The source and target of each directory, as paths before any move. An internal WAL is still in
 /// the old data directory.
-fn begun_from(relocation: &Relocation) -> Vec<(PathBuf, PathBuf)> {
+fn started_from(relocation: &Relocation) -> Vec<(PathBuf, PathBuf)> {
     let Relocation { from, to } = relocation;
     let mut pairs = vec![(from.data_dir.clone(), to.data_dir.clone())];
     if from.wal_dir != to.wal_dir {
         // A WAL that moves into the data directory is checked against that directory's current
         // path.
         let inside = to.wal_dir.is_none();
-        let to_log = if inside { DataPlace::inside(&from.data_dir) } else { to.log() };
+        let to_log = if inside { DataPaths::inside(&from.data_dir) } else { to.log() };
         pairs.push((from.log(), to_log));
     }
     pairs.into_iter().filter(|(from, to)| from != to).collect()
@@ -66,7 +66,7 @@ fn check_one(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<Option<Strin
     if to.starts_with(from) {
         return why(format!("{shown} is inside {at}"));
     }
-    let target = match Folder::find_target(to) {
+    let target = match Directory::find_target(to) {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             return why(format!("{shown} or one of its parents is a file"));
         }
@@ -78,9 +78,9 @@ fn check_one(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<Option<Strin
     if !from.try_exists()? {
         return Err(io::ErrorKind::NotFound.into());
     }
-    let source = Folder::find(from)?;
-    if let Some(hindrance) = source.hindrance()? {
-        return why(format!("cannot archive {at}: {hindrance}"));
+    let source = Directory::find(from)?;
+    if let Some(blocker) = source.blocker()? {
+        return why(format!("cannot archive {at}: {blocker}"));
     }
     if let Some(obstacle) = target.obstacle()? {
         return why(format!("cannot create {shown}: {obstacle}"));
@@ -104,9 +104,9 @@ fn check_one(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<Option<Strin
     Ok(None)
 }
 
-/// Returns `place` if it exists, or else its nearest existing ancestor.
-pub(crate) fn nearest(place: &Path) -> io::Result<PathBuf> {
-    for above in place.ancestors() {
+/// Returns `path` if it exists, or else its nearest existing ancestor.
+pub(crate) fn nearest(path: &Path) -> io::Result<PathBuf> {
+    for above in path.ancestors() {
         if above.try_exists()? {
             return Ok(above.to_owned());
         }
@@ -117,15 +117,15 @@ pub(crate) fn nearest(place: &Path) -> io::Result<PathBuf> {
 /// Whether every directory is still complete at its source.
 pub(crate) fn is_untouched(disk: &dyn Disk, relocation: &Relocation) -> io::Result<bool> {
     let mut untouched = true;
-    for (from, _) in relocation.folders() {
+    for (from, _) in relocation.dirs() {
         // An internal WAL first moves along with its data directory.
         let goes_along = relocation.from.data_dir != relocation.to.data_dir
-            && from == DataPlace::inside(&relocation.to.data_dir);
+            && from == DataPaths::inside(&relocation.to.data_dir);
         if goes_along {
             continue;
         }
-        let folder = Folder::find(&from)?;
-        untouched &= folder.is_used(disk)? && !folder.is_leaving(disk)?;
+        let dir = Directory::find(&from)?;
+        untouched &= dir.is_used(disk)? && !dir.is_leaving(disk)?;
     }
     Ok(untouched)
 }
@@ -134,7 +134,7 @@ pub(crate) fn is_untouched(disk: &dyn Disk, relocation: &Relocation) -> io::Resu
 /// be stopped.
 pub(crate) fn move_dirs(relocation: &Relocation, label: &str) -> Result<Vec<PathBuf>, MoveError> {
     let mut archived = Vec::new();
-    for (at, (from, to)) in relocation.folders().into_iter().enumerate() {
+    for (at, (from, to)) in relocation.dirs().into_iter().enumerate() {
         let label = if at == 0 { label.to_owned() } else { format!("{label}-wal") };
         let moved = move_dir(&from, &to, &label);
 
@@ -145,8 +145,8 @@ pub(crate) fn move_dirs(relocation: &Relocation, label: &str) -> Result<Vec<Path
 
 fn move_dir(from: &Path, to: &Path, label: &str) -> io::Result<Option<PathBuf>> {
     let disk = &RealDisk;
-    let (source, target) = (Folder::find(from)?, Folder::find_target(to)?);
-    let copied = target.beside(COPIED);
+    let (source, target) = (Directory::find(from)?, Directory::find_target(to)?);
+    let copied = target.alongside(COPIED);
     let is_copied = disk.exists(&copied)?;
     if target.is_filling(disk, &copied)? {
         target.fill(disk, &copied)?;
@@ -189,9 +189,9 @@ fn move_dir(from: &Path, to: &Path, label: &str) -> io::Result<Option<PathBuf>> 
 
 /// Completes the copy, archives the source, and only then puts the copy in place, so that the data
 /// is never in both locations.
-fn copy_over(source: &Folder, target: &Folder, label: &str) -> io::Result<PathBuf> {
+fn copy_over(source: &Directory, target: &Directory, label: &str) -> io::Result<PathBuf> {
     let disk = &RealDisk;
-    let (copying, copied) = (target.beside(COPYING), target.beside(COPIED));
+    let (copying, copied) = (target.alongside(COPYING), target.alongside(COPIED));
     if disk.exists(&copied)? {
         // The source still exists and may have been used since, so refresh the copy.
         disk.rename(&copied, &copying)?;
@@ -202,10 +202,10 @@ fn copy_over(source: &Folder, target: &Folder, label: &str) -> io::Result<PathBu
 }
 
 /// Archives the source and renames the complete copy into place.
-fn replace(source: &Folder, target: &Folder, label: &str) -> io::Result<PathBuf> {
-    let place = source.archive(&RealDisk, label)?.ok_or(io::ErrorKind::NotFound)?; // R4
-    target.fill(&RealDisk, &target.beside(COPIED))?;
-    Ok(place)
+fn replace(source: &Directory, target: &Directory, label: &str) -> io::Result<PathBuf> {
+    let path = source.archive(&RealDisk, label)?.ok_or(io::ErrorKind::NotFound)?; // R4
+    target.fill(&RealDisk, &target.alongside(COPIED))?;
+    Ok(path)
 }
 
 /// Creates the parents of a data directory so that other users can traverse them.

@@ -14,8 +14,8 @@ use control::{ControlState, NodeRecord};
 use disk::Disk;
 use lineage::{EntryId, Fence, HighWater, Hold, LogPosition};
 use records::{Marker, MemberMark, Record, RecordError, StockRecord, record_dir};
-use spec::{DataPlace, Lineage};
-use supervise::folders::make_private;
+use spec::{DataPaths, Lineage};
+use supervise::dirs::make_private;
 
 use crate::{
     error::PathError,
@@ -46,7 +46,7 @@ pub(crate) struct StockMember<'a> {
     state: &'a ControlState,
     lineage: &'a Lineage,
     record: Record,
-    place: DataPlace,
+    paths: DataPaths,
     /// Whether the node's member of this generation has been seen with a WAL.
     has_run: bool,
 }
@@ -58,13 +58,14 @@ impl<'a> StockMember<'a> {
         root: &Path,
         state: &'a ControlState,
         node: &str,
-        place: DataPlace,
+        paths: DataPaths,
     ) -> Option<Self> {
         let lineage = state.lineage()?;
-        let record = Record::look(disk.clone(), &record_dir(root, lineage.uuid, node).ok()?);
-        let seen = state.node(node).and_then(NodeRecord::member);
-        let has_run = seen.is_some_and(|(cluster, _)| cluster == lineage.cluster_id());
-        Some(Self { disk, state, lineage, record, place, has_run })
+        let record =
+            Record::open_read_only(disk.clone(), &record_dir(root, lineage.uuid, node).ok()?);
+        let observed = state.node(node).and_then(NodeRecord::member);
+        let has_run = observed.is_some_and(|(cluster, _)| cluster == lineage.cluster_id());
+        Some(Self { disk, state, lineage, record, paths, has_run })
     }
 
     /// The verdict on the data directory; `None` if nothing speaks against it.
@@ -74,7 +75,7 @@ impl<'a> StockMember<'a> {
     }
 
     fn read_verdict(&self) -> Result<Option<RecordVerdict>, RecordError> {
-        let (disk, dir) = (&**self.disk, &self.place.data_dir);
+        let (disk, dir) = (&**self.disk, &self.paths.data_dir);
         let stock = self.record.read::<StockRecord>()?;
         if stock.is_none() && disk.exists(&Marker::path(dir)).unwrap_or(false) {
             return Ok(None);
@@ -104,12 +105,12 @@ impl<'a> StockMember<'a> {
     /// Whether a recovery replaced a cluster with this voter. This needs no record on this host.
     fn was_replaced(&self, member: MemberId) -> bool {
         self.state.recoveries.iter().chain(&self.state.recovery).any(|recovery| {
-            recovery.phase.has_opened() && recovery.question.voters.contains_key(&member)
+            recovery.phase.has_opened() && recovery.request.voters.contains_key(&member)
         })
     }
 
     fn held(&self) -> Option<(ClusterId, MemberId)> {
-        data_dir::held(&**self.disk, &self.place)
+        data_dir::held(&**self.disk, &self.paths)
     }
 
     fn holds_another_cluster(&self) -> bool {
@@ -118,7 +119,7 @@ impl<'a> StockMember<'a> {
 
     /// Identifies the WAL's content cheaply.
     fn log_stamp(&self) -> Option<String> {
-        let items = self.disk.list(&self.place.log()).ok()?.into_iter();
+        let items = self.disk.list(&self.paths.log()).ok()?.into_iter();
         let segments = items.filter(|item| item.path.extension().is_some_and(|end| end == "wal"));
         let last = segments.max_by(|one, other| one.name.cmp(&other.name))?;
         let changed = std::fs::metadata(&last.path).and_then(|found| found.modified()).ok()?;
@@ -129,8 +130,8 @@ impl<'a> StockMember<'a> {
         StockRecord {
             epoch: self.lineage.epoch,
             cluster: self.lineage.cluster_id(),
-            data_dir: self.place.data_dir.clone(),
-            wal_dir: self.place.wal_dir.clone(),
+            data_dir: self.paths.data_dir.clone(),
+            wal_dir: self.paths.wal_dir.clone(),
             mark: None,
             rolled_back: None,
             is_guarded: false,
@@ -146,7 +147,7 @@ impl<'a> StockMember<'a> {
             return Ok(());
         }
         let has_fence = self.record.read::<Fence>()?.is_some();
-        if !is_running && (has_fence || guard::is_placed(&**self.disk, &self.place.data_dir)) {
+        if !is_running && (has_fence || guard::is_placed(&**self.disk, &self.paths.data_dir)) {
             return Ok(());
         }
         let dir = self.record.dir();
@@ -162,7 +163,7 @@ impl<'a> StockMember<'a> {
     /// archives its record and removes its marker. The fence stays (R3). Can be repeated after a
     /// crash, because the marker goes last. `root` is the directory of all member records.
     pub(crate) fn inherit(&self, root: &Path, node: &str) -> Result<(), UpkeepError> {
-        let (disk, marker) = (&**self.disk, Marker::path(&self.place.data_dir));
+        let (disk, marker) = (&**self.disk, Marker::path(&self.paths.data_dir));
         if !disk.exists(&marker).map_err(PathError::at(&marker))? {
             return Ok(());
         }
@@ -179,7 +180,7 @@ impl<'a> StockMember<'a> {
         self.record.write(&StockRecord { mark, ..self.new_record() })?;
         Record::retire(disk, root, self.lineage.uuid, node, &format!("{node}-{member}-exported"))?;
         let removed = disk.remove_file(&marker);
-        let synced = removed.and_then(|()| disk.sync_dir(&self.place.data_dir.join("member")));
+        let synced = removed.and_then(|()| disk.sync_dir(&self.paths.data_dir.join("member")));
         Ok(synced.map_err(PathError::at(&marker))?)
     }
 
@@ -199,7 +200,7 @@ impl<'a> StockMember<'a> {
     /// The node is fenced, or its data is missing, belongs to a replaced generation or has been
     /// rolled back.
     pub(crate) fn admit(&self) -> Result<(), StartError> {
-        let (disk, dir) = (&**self.disk, &self.place.data_dir);
+        let (disk, dir) = (&**self.disk, &self.paths.data_dir);
         if let Some(refusal) = self.verdict().and_then(|verdict| verdict.forbids()) {
             return Err(refusal.into());
         }
@@ -207,7 +208,7 @@ impl<'a> StockMember<'a> {
             return Err(RecordRefusal::OldGeneration.into()); // R3
         }
         // R17: the disk may have failed since the start was planned.
-        if let Some(path) = data_dir::lost(disk, &self.place).filter(|_| self.has_run) {
+        if let Some(path) = data_dir::lost(disk, &self.paths).filter(|_| self.has_run) {
             return Err(StartError::DataVanished { path });
         }
         if let Some(stock) = self.record.read::<StockRecord>().map_err(StartError::Record)? {
@@ -224,7 +225,7 @@ impl<'a> StockMember<'a> {
         }
         let mark = self.held().and_then(|(_, member)| stock.mark_of(member));
         // A WAL that cannot be read is left to etcd, whose exit starts an inspection.
-        let Some(log) = mark.and_then(|_| log_position(&**self.disk, &self.place)) else {
+        let Some(log) = mark.and_then(|_| log_position(&**self.disk, &self.paths)) else {
             return Ok(Ok(()));
         };
         if lineage::staleness(&log, mark.as_ref()).is_none() {
@@ -242,7 +243,7 @@ impl<'a> StockMember<'a> {
     fn is_restored(&self, log: &LogPosition) -> bool {
         let snapshot = format!("member/snap/{:016x}-{:016x}.snap", 1, log.last.index.get());
         log.term.get() == 1
-            && self.disk.exists(&self.place.data_dir.join(snapshot)).unwrap_or(false)
+            && self.disk.exists(&self.paths.data_dir.join(snapshot)).unwrap_or(false)
     }
 
     /// Whether the data directory must have a guard: the node is fenced, or its generation has been
@@ -258,9 +259,9 @@ impl<'a> StockMember<'a> {
 
     /// Places the guard, and notes that in the record of a replaced generation.
     pub(crate) fn guard(&self) -> Result<(), UpkeepError> {
-        let dir = &self.place.data_dir;
+        let dir = &self.paths.data_dir;
         if !guard::is_placed(&**self.disk, dir) {
-            place_guard(&**self.disk, &self.place).map_err(PathError::at(dir))?;
+            install_guard(&**self.disk, &self.paths).map_err(PathError::at(dir))?;
         }
         let fence = self.record.read::<Fence>()?;
         let stock = self.record.read::<StockRecord>()?;
@@ -275,22 +276,22 @@ impl<'a> StockMember<'a> {
         if self.holds_another_cluster() {
             return Ok(());
         }
-        let dir = &self.place.data_dir;
+        let dir = &self.paths.data_dir;
         guard::remove(&**self.disk, dir).map_err(PathError::at(dir))
     }
 }
 
 /// Places the guard. A missing directory is created, because etcd would bootstrap in its place.
-pub(crate) fn place_guard(disk: &dyn Disk, place: &DataPlace) -> io::Result<()> {
-    if !disk.exists(&place.data_dir)? {
-        make_private(disk, &place.data_dir)?;
+pub(crate) fn install_guard(disk: &dyn Disk, paths: &DataPaths) -> io::Result<()> {
+    if !disk.exists(&paths.data_dir)? {
+        make_private(disk, &paths.data_dir)?;
     }
-    guard::place(disk, &place.data_dir)
+    guard::install(disk, &paths.data_dir)
 }
 
 /// The position of a WAL; `None` if it cannot be read.
-pub(crate) fn log_position(disk: &dyn Disk, place: &DataPlace) -> Option<LogPosition> {
-    let log = wal::scan_end(disk, &place.log()).ok()?;
+pub(crate) fn log_position(disk: &dyn Disk, paths: &DataPaths) -> Option<LogPosition> {
+    let log = wal::scan_end(disk, &paths.log()).ok()?;
     Some(LogPosition {
         term: Term::new(log.hard_state.term.max(log.last_term)),
         commit: Index::new(log.hard_state.commit),

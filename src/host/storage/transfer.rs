@@ -47,20 +47,20 @@ pub enum TransferError {
 }
 
 /// The chunks of a file.
-pub type Pieces = mpsc::Receiver<io::Result<Bytes>>;
+pub type Chunks = mpsc::Receiver<io::Result<Bytes>>;
 
 /// Reads a file in chunks on a blocking thread, with backpressure.
-pub fn read_pieces(file: Box<dyn DiskFile>) -> Pieces {
-    let (sender, pieces) = mpsc::channel(CHUNKS_AHEAD);
+pub fn read_chunks(file: Box<dyn DiskFile>) -> Chunks {
+    let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
     tokio::task::spawn_blocking(move || send(&*file, &sender));
-    pieces
+    chunks
 }
 
 fn send(file: &dyn DiskFile, to: &mpsc::Sender<io::Result<Bytes>>) {
     let mut offset = 0;
     loop {
-        let mut piece = vec![0; CHUNK_BYTES];
-        let count = match file.read_at(&mut piece, offset) {
+        let mut chunk = vec![0; CHUNK_BYTES];
+        let count = match file.read_at(&mut chunk, offset) {
             Ok(count) => count,
             Err(error) => {
                 // The receiver may be gone.
@@ -68,9 +68,9 @@ fn send(file: &dyn DiskFile, to: &mpsc::Sender<io::Result<Bytes>>) {
                 return;
             }
         };
-        piece.truncate(count);
+        chunk.truncate(count);
         offset += u64::try_from(count).unwrap_or(u64::MAX);
-        if count == 0 || to.blocking_send(Ok(piece.into())).is_err() {
+        if count == 0 || to.blocking_send(Ok(chunk.into())).is_err() {
             return;
         }
     }
@@ -78,19 +78,19 @@ fn send(file: &dyn DiskFile, to: &mpsc::Sender<io::Result<Bytes>>) {
 
 /// Writes a stream to `file`, replacing any content, and syncs it. `expected` is the SHA-256 and
 /// length to verify, if known.
-pub async fn write_pieces<E: Into<BoxError>>(
+pub async fn write_chunks<E: Into<BoxError>>(
     disk: Arc<dyn Disk>,
     file: PathBuf,
     mut incoming: impl Stream<Item = Result<Bytes, E>> + Unpin,
     expected: Option<(String, u64)>,
 ) -> Result<(), TransferError> {
-    let (pieces, written) = mpsc::channel(CHUNKS_AHEAD);
+    let (chunks, written) = mpsc::channel(CHUNKS_AHEAD);
     let writer = tokio::task::spawn_blocking(move || write(&*disk, &file, written, expected));
     let mut ended = Ok(());
     loop {
         match tokio::time::timeout(STALL, incoming.next()).await {
-            Ok(Some(Ok(piece))) => {
-                if pieces.send(piece).await.is_err() {
+            Ok(Some(Ok(chunk))) => {
+                if chunks.send(chunk).await.is_err() {
                     break;
                 }
             }
@@ -105,7 +105,7 @@ pub async fn write_pieces<E: Into<BoxError>>(
             }
         }
     }
-    drop(pieces);
+    drop(chunks);
     let written = writer.await?;
     // A stream error is more informative than the truncation that it caused.
     ended?;
@@ -116,22 +116,22 @@ pub async fn write_pieces<E: Into<BoxError>>(
 fn write(
     disk: &dyn Disk,
     file: &Path,
-    mut pieces: mpsc::Receiver<Bytes>,
+    mut chunks: mpsc::Receiver<Bytes>,
     expected: Option<(String, u64)>,
 ) -> Result<(), TransferError> {
     let file = disk.open(file, Open::Create)?;
     file.set_len(0)?;
     let longest = expected.as_ref().map_or(u64::MAX, |(_, bytes)| *bytes);
     let (mut hash, mut offset) = (Sha256::new(), 0_u64);
-    while let Some(piece) = pieces.blocking_recv() {
-        let end = offset.saturating_add(u64::try_from(piece.len()).unwrap_or(u64::MAX));
+    while let Some(chunk) = chunks.blocking_recv() {
+        let end = offset.saturating_add(u64::try_from(chunk.len()).unwrap_or(u64::MAX));
         if end > longest {
             return Err(TransferError::TooLong { expected: longest });
         }
         if expected.is_some() {
-            hash.update(&piece);
+            hash.update(&chunk);
         }
-        file.write_at(&piece, offset)?;
+        file.write_at(&chunk, offset)?;
         if end / SYNC_BYTES > offset / SYNC_BYTES {
             file.sync()?;
         }
@@ -151,13 +151,13 @@ fn write(
 /// SHA-256 of a file, hexadecimal.
 pub(crate) fn digest(file: &dyn DiskFile) -> io::Result<String> {
     let (mut hash, mut offset) = (Sha256::new(), 0);
-    let mut piece = vec![0; CHUNK_BYTES];
+    let mut chunk = vec![0; CHUNK_BYTES];
     loop {
-        let count = file.read_at(&mut piece, offset)?;
+        let count = file.read_at(&mut chunk, offset)?;
         if count == 0 {
             return Ok(hex(&hash.finalize()));
         }
-        hash.update(&piece[..count]);
+        hash.update(&chunk[..count]);
         offset += u64::try_from(count).map_err(io::Error::other)?;
     }
 }
@@ -178,14 +178,14 @@ mod tests {
             ([content.clone(), vec![7]].concat(), false),
             ([&content[1..], &[8]].concat(), false),
         ] {
-            let pieces: Vec<_> = sent
+            let chunks: Vec<_> = sent
                 .chunks(CHUNK_BYTES)
-                .map(|piece| Ok::<_, io::Error>(Bytes::copy_from_slice(piece)))
+                .map(|chunk| Ok::<_, io::Error>(Bytes::copy_from_slice(chunk)))
                 .collect();
-            let wanted = Some((sum.clone(), content.len() as u64));
+            let desired = Some((sum.clone(), content.len() as u64));
             let disk = Arc::new(SimDisk::new());
-            let incoming = futures::stream::iter(pieces);
-            let written = write_pieces(disk, "/image.part".into(), incoming, wanted).await;
+            let incoming = futures::stream::iter(chunks);
+            let written = write_chunks(disk, "/image.part".into(), incoming, desired).await;
             assert_eq!(written.is_ok(), right);
         }
     }

@@ -5,7 +5,7 @@ use std::{io, path::Path, time::Duration};
 use base::{ClusterId, v2::V2Keys};
 use client::MemberStatus;
 use disk::Disk;
-use spec::{Binary, DataPlace};
+use spec::{Binary, DataPaths};
 use supervise::child;
 
 use crate::{host::Host, storage::data_dir};
@@ -14,9 +14,9 @@ use crate::{host::Host, storage::data_dir};
 const TRIES: u32 = 4;
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 
-/// The cluster that wrote the WAL at `place`, if that can be read.
-pub fn cluster_in(disk: &dyn Disk, place: &DataPlace) -> Option<ClusterId> {
-    data_dir::held(disk, place).map(|(cluster, _)| cluster)
+/// The cluster that wrote the WAL at `paths`, if that can be read.
+pub fn cluster_in(disk: &dyn Disk, paths: &DataPaths) -> Option<ClusterId> {
+    data_dir::held(disk, paths).map(|(cluster, _)| cluster)
 }
 
 /// Reads the keys of a stopped member, or of a running one up to the commit index in `status`.
@@ -26,13 +26,13 @@ pub fn cluster_in(disk: &dyn Disk, place: &DataPlace) -> Option<ClusterId> {
 /// `program` cannot be run, or cannot read the files.
 pub fn v2_keys_in(
     program: &Path,
-    place: &DataPlace,
+    paths: &DataPaths,
     status: Option<&MemberStatus>,
 ) -> io::Result<V2Keys> {
     let mut arguments = vec![
         "v2-keys".to_owned(),
-        format!("--data-dir={}", place.data_dir.display()),
-        format!("--wal-dir={}", place.log().display()),
+        format!("--data-dir={}", paths.data_dir.display()),
+        format!("--wal-dir={}", paths.log().display()),
     ];
     arguments.extend(status.map(|it| format!("--commit={}/{}", it.term, it.commit)));
     Ok(serde_json::from_slice(&child::tool(program, &arguments)?)?)
@@ -44,13 +44,13 @@ pub fn v2_keys_in(
 /// The error of the last attempt.
 pub async fn running_v2_keys(
     program: &Path,
-    place: &DataPlace,
+    paths: &DataPaths,
     status: &MemberStatus,
 ) -> io::Result<V2Keys> {
     let mut tries = 1;
     loop {
-        let (program, place, status) = (program.to_owned(), place.clone(), status.clone());
-        let read = move || v2_keys_in(&program, &place, Some(&status));
+        let (program, paths, status) = (program.to_owned(), paths.clone(), status.clone());
+        let read = move || v2_keys_in(&program, &paths, Some(&status));
         match tokio::task::spawn_blocking(read).await.map_err(io::Error::other)? {
             Err(error) if tries < TRIES && error.kind() != io::ErrorKind::NotFound => tries += 1,
             result => return result,
@@ -64,7 +64,7 @@ pub async fn running_v2_keys(
 /// # Errors
 /// As [`running_v2_keys`].
 pub async fn node_v2_keys(host: &Host, node: &str, status: &MemberStatus) -> io::Result<V2Keys> {
-    let place = host.place_of(node);
-    let place = place.ok_or_else(|| io::Error::other("its data directory is not recorded"))?;
-    running_v2_keys(&Binary::InTree.resolve(&host.settings.manager), &place, status).await
+    let paths = host.paths_of(node);
+    let paths = paths.ok_or_else(|| io::Error::other("its data directory is not recorded"))?;
+    running_v2_keys(&Binary::InTree.resolve(&host.settings.manager), &paths, status).await
 }

@@ -11,9 +11,9 @@ use std::{
 
 use base::{Clock, ErrorChain, flags::parse_bool, versions::Program};
 use plan::DataFormat;
-use spec::{Binary, DataPlace};
+use spec::{Binary, DataPaths};
 use supervise::{
-    NodeDir, Record, ShimOrder,
+    NodeDir, Record, ShimConfig,
     child::{self, Account},
 };
 
@@ -33,24 +33,24 @@ const LOG: &str = "conversion.log";
 /// Limit on the output that is quoted in an error.
 const QUOTED_CHARS_MAX: usize = 1000;
 
-/// Converts the data for the binary of `order`. Changes nothing if it has that format already.
-pub(super) async fn convert(host: &Arc<Host>, order: &ShimOrder) -> Result<String, TaskError> {
-    let (name, launch, place) = (&order.node, &order.launch, order.place());
+/// Converts the data for the binary of `config`. Changes nothing if it has that format already.
+pub(super) async fn convert(host: &Arc<Host>, config: &ShimConfig) -> Result<String, TaskError> {
+    let (name, launch, paths) = (&config.node, &config.launch, config.paths());
     let next = host.programs.program(launch.user.as_deref(), true, &launch.binary).await;
     let next = next.ok_or_else(|| TaskError::UnknownProgram { binary: launch.binary.clone() })?;
     let node = host.node(name).ok_or_else(|| TaskError::NotSupervised { node: name.clone() })?;
     node.supervisor.stop().await?;
     let disk = &*host.settings.disk;
-    let wanted = if next.is_ours { DataFormat::EtcdNode } else { DataFormat::Stock };
-    if data_dir::format_of(disk, &place.data_dir) == Some(wanted) {
+    let desired = if next.is_ours { DataFormat::EtcdNode } else { DataFormat::Stock };
+    if data_dir::format_of(disk, &paths.data_dir) == Some(desired) {
         return Ok(format!("the data of {name} needs no conversion"));
     }
-    keep_record_for_stock(host, order)?;
+    keep_record_for_stock(host, config)?;
     // R3, R17: data that may not be started is not converted either.
-    host.admit(order)?;
+    host.admit(config)?;
     let enable_v2 = launch.environment.get("ETCD_ENABLE_V2");
     if next.is_ours && enable_v2.is_none_or(|value| parse_bool(value) != Ok(true)) {
-        refuse_v2_keys(host, &place).await?;
+        refuse_v2_keys(host, &paths).await?;
     }
     let files = NodeDir::of(&host.settings.state_dir, name);
     // The files belong to the user of the last run.
@@ -60,7 +60,7 @@ pub(super) async fn convert(host: &Arc<Host>, order: &ShimOrder) -> Result<Strin
     };
     let runs = (launch.binary.as_path(), launch.user.as_deref());
     let program = compatibility::converter(&host.settings, &host.programs, name, runs, true).await;
-    let mut arguments = arguments(next, &place);
+    let mut arguments = arguments(next, &paths);
     // Another `etcd-node` may be too old for this flag.
     if next.is_ours && program == Binary::InTree.resolve(&host.settings.manager) {
         let quota = launch.environment.get("ETCD_QUOTA_BACKEND_BYTES");
@@ -76,44 +76,44 @@ pub(super) async fn convert(host: &Arc<Host>, order: &ShimOrder) -> Result<Strin
     let clock = host.settings.clock.clone();
     let ran = tokio::task::spawn_blocking(move || command.run(&*clock)).await?;
     ran.map_err(|error| TaskError::Conversion { node: name.clone(), reason: error.to_string() })?;
-    keep_record_for_stock(host, order)?;
-    let archive = place.data_dir.join("member/archive");
+    keep_record_for_stock(host, config)?;
+    let archive = paths.data_dir.join("member/archive");
     Ok(format!("converted; the previous database of {name} is archived in {}", archive.display()))
 }
 
 /// Prepares a start on existing data: refuses a binary that would convert the data outside of a
 /// plan, and completes an export that was interrupted.
-pub(super) async fn before_start(host: &Host, order: &ShimOrder) -> Result<(), TaskError> {
-    if data_dir::format_of(&*host.settings.disk, &order.data_dir) != Some(DataFormat::Stock) {
+pub(super) async fn before_start(host: &Host, config: &ShimConfig) -> Result<(), TaskError> {
+    if data_dir::format_of(&*host.settings.disk, &config.data_dir) != Some(DataFormat::Stock) {
         return Ok(());
     }
-    let launch = &order.launch;
+    let launch = &config.launch;
     if host.programs.is_ours(launch.user.as_deref(), &launch.binary).await == Some(true) {
         return Err(StartError::Unconverted.into());
     }
-    keep_record_for_stock(host, order)
+    keep_record_for_stock(host, config)
 }
 
 /// Replaces the record of an `etcd-node` with that of a stock etcd, once its data has been exported.
-fn keep_record_for_stock(host: &Host, order: &ShimOrder) -> Result<(), TaskError> {
-    let (disk, root, dir) = (&host.settings.disk, &host.settings.records, &order.data_dir);
+fn keep_record_for_stock(host: &Host, config: &ShimConfig) -> Result<(), TaskError> {
+    let (disk, root, dir) = (&host.settings.disk, &host.settings.records, &config.data_dir);
     if data_dir::format_of(&**disk, dir) != Some(DataFormat::Stock) {
         return Ok(());
     }
     let _lock = host.stock_lock.lock();
     let state = host.control.state();
-    let verdict = node_records::record_verdict(disk, root, state.lineage(), &order.node, dir);
+    let verdict = node_records::record_verdict(disk, root, state.lineage(), &config.node, dir);
     if let Some(refusal) = verdict.and_then(|verdict| verdict.forbids()) {
         return Err(StartError::from(refusal).into()); // R3, R13, R17
     }
-    let member = host.stock_member(&state, &order.node, order.place());
+    let member = host.stock_member(&state, &config.node, config.paths());
     let member = member.ok_or(StartError::NotBootstrapped)?;
-    Ok(member.inherit(root, &order.node)?)
+    Ok(member.inherit(root, &config.node)?)
 }
 
 /// The plan has checked the running member, but a client may have written a key since.
-async fn refuse_v2_keys(host: &Host, place: &DataPlace) -> Result<(), TaskError> {
-    let scan = compatibility::v2_scan(&host.settings, place.clone());
+async fn refuse_v2_keys(host: &Host, paths: &DataPaths) -> Result<(), TaskError> {
+    let scan = compatibility::v2_scan(&host.settings, paths.clone());
     let found = tokio::task::spawn_blocking(scan).await?;
     let found = found.map_err(|error| TaskError::V2Unknown(ErrorChain(&error).to_string()))?;
     if found.keys > 0 {
@@ -122,15 +122,15 @@ async fn refuse_v2_keys(host: &Host, place: &DataPlace) -> Result<(), TaskError>
     Ok(())
 }
 
-fn arguments(next: Program, place: &DataPlace) -> Vec<String> {
+fn arguments(next: Program, paths: &DataPaths) -> Vec<String> {
     let mut arguments = if next.is_ours {
         // The plan stops a cluster of 3.3 as a whole. Later releases ignore the flag.
         vec!["convert".to_owned(), "--all-members-stopped".to_owned()]
     } else {
         vec!["export".to_owned(), format!("--for-etcd={}", next.version)]
     };
-    arguments.push(format!("--data-dir={}", place.data_dir.display()));
-    arguments.extend(place.wal_dir.iter().map(|dir| format!("--wal-dir={}", dir.display())));
+    arguments.push(format!("--data-dir={}", paths.data_dir.display()));
+    arguments.extend(paths.wal_dir.iter().map(|dir| format!("--wal-dir={}", dir.display())));
     arguments
 }
 

@@ -4,7 +4,7 @@ use std::{io, path::PathBuf};
 
 use base::ErrorChain;
 use records::RecordError;
-use spec::DataPlace;
+use spec::DataPaths;
 use supervise::{SupervisorError, hook::HookError};
 use tokio::task::JoinError;
 
@@ -62,8 +62,8 @@ pub enum TaskError {
     LastStartUnreadable,
     #[error("the data directory is locked by {owner}")]
     DataDirLocked { owner: String },
-    #[error("after the move, {place} does not contain the expected member")]
-    WrongMemberAfterMove { place: DataPlace },
+    #[error("after the move, {paths} does not contain the expected member")]
+    WrongMemberAfterMove { paths: DataPaths },
     #[error("{}", ErrorChain(.0))]
     ArchiveRecord(RecordError),
     #[error("cannot check the member for API v2 keys: {0}")]

@@ -23,11 +23,11 @@ pub async fn run_hook(
     spec: &ClusterSpec,
     call: &HookCall,
 ) -> Result<String, TaskError> {
-    let Some(wanted) = hook_of(spec, call) else {
+    let Some(desired) = hook_of(spec, call) else {
         return Ok("the hook was removed from the spec".to_owned());
     };
-    if let Some((allow, name)) = host.wanted.rules() {
-        allow.permits_hook(&wanted.program, name).map_err(NotAllowed)?;
+    if let Some((allow, name)) = host.desired.rules() {
+        allow.permits_hook(&desired.program, name).map_err(NotAllowed)?;
     }
     let file = if call.node.is_empty() {
         "hook.log".to_owned()
@@ -35,9 +35,9 @@ pub async fn run_hook(
         format!("hook-{}.log", call.node)
     };
     let hook = Hook {
-        program: wanted.program.clone(),
+        program: desired.program.clone(),
         environment: hook_environment(spec, call),
-        timeout: wanted.timeout,
+        timeout: desired.timeout,
         output: host.settings.state_dir.join(file),
     };
     hook::run(&hook).await?;

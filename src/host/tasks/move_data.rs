@@ -35,7 +35,7 @@ pub(crate) async fn move_data(
     label: &str,
 ) -> Result<String, TaskError> {
     let disk = &*host.settings.disk;
-    for (from, to) in relocation.folders() {
+    for (from, to) in relocation.dirs() {
         host.permits_archive(&from)?;
         host.permits_archive(&to)?;
     }
@@ -56,34 +56,34 @@ pub(crate) async fn move_data(
     if let Some(kept) = host.node(name) {
         kept.supervisor.stop().await?;
     }
-    let places = [&relocation.from, &relocation.to];
-    if let Some(owner) = places.iter().find_map(|place| data_dir_owner(&place.data_dir)) {
+    let paths = [&relocation.from, &relocation.to];
+    if let Some(owner) = paths.iter().find_map(|path| data_dir_owner(&path.data_dir)) {
         return Err(TaskError::DataDirLocked { owner: owner.to_string() });
     }
     let (work, label) = (relocation.clone(), label.to_owned());
     let carried = tokio::task::spawn_blocking(move || move_dirs(&work, &label));
     let archived = carried.await??;
-    for place in &archived {
-        note(host, name, relocation, place);
+    for path in &archived {
+        note(host, name, relocation, path);
     }
     let found = data_dir::held(disk, &relocation.to);
     let own = host.control.state().node(name).and_then(NodeRecord::member);
     if own.is_some() && found != own {
-        return Err(TaskError::WrongMemberAfterMove { place: relocation.to.clone() });
+        return Err(TaskError::WrongMemberAfterMove { paths: relocation.to.clone() });
     }
     Ok(match archived.first() {
-        Some(place) => {
+        Some(path) => {
             format!(
                 "moved the data to {}; the original is archived in {}",
                 relocation.to,
-                place.display()
+                path.display()
             )
         }
         None => format!("moved the data to {}", relocation.to),
     })
 }
 
-fn note(host: &Host, name: &str, relocation: &Relocation, place: &Path) {
+fn note(host: &Host, name: &str, relocation: &Relocation, path: &Path) {
     let note = Note {
         at_ms: base::unix_ms(host.settings.clock.wall()),
         node: name.to_owned(),
@@ -91,5 +91,5 @@ fn note(host: &Host, name: &str, relocation: &Relocation, place: &Path) {
         reason: format!("the data was moved to {}", relocation.to),
         ..Note::default()
     };
-    leave_note(&*host.settings.disk, place, note);
+    leave_note(&*host.settings.disk, path, note);
 }

@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 
 use base::Epoch;
 use lineage::{
-    Attempt, Candidates, Choice, Evidence, Fence, FenceOrder, Hold, Identity, Loss, RecordState,
+    Attempt, Candidates, Choice, Evidence, Fence, FenceRequest, Hold, Identity, Loss, RecordState,
     Verdict, authority, choose, decide, is_blocked, may_open, may_open_empty,
 };
 use uuid::Uuid;
 
 use crate::{
-    evidence::{Broken, Seen, Setting, evidence, host_of, member, position},
+    evidence::{Broken, Observed, Setting, evidence, host_of, member, position},
     salvage,
     world::{AtOpen, CLUSTER, Host, Hosts, OLD, Recorded, Truth, each, only},
 };
@@ -38,7 +38,7 @@ pub(crate) enum Phase {
 pub(crate) struct Coordinator {
     pub(crate) attempt: Attempt,
     pub(crate) phase: Phase,
-    pub(crate) seen: Vec<Seen>,
+    pub(crate) observed: Vec<Observed>,
     /// The voter set given with the last confirmation.
     pub(crate) listed: Option<Recorded>,
     /// Distinguishes the cluster tokens of the two control groups.
@@ -51,7 +51,7 @@ impl Coordinator {
             token,
             attempt: Attempt { epoch: OLD, by: Uuid::from_u128(u128::from(author) + 1) },
             phase: Phase::Idle,
-            seen: vec![Seen::Nothing; hosts],
+            observed: vec![Observed::Nothing; hosts],
             listed: None,
         }
     }
@@ -61,9 +61,9 @@ impl Coordinator {
     pub(crate) fn begin(&mut self, epoch: u64) {
         self.attempt.epoch = Epoch::new(epoch);
         self.phase = Phase::Gathering;
-        for seen in &mut self.seen {
-            if matches!(seen, Seen::Attested(_)) {
-                *seen = Seen::Nothing;
+        for observed in &mut self.observed {
+            if matches!(observed, Observed::Attested(_)) {
+                *observed = Observed::Nothing;
             }
         }
     }
@@ -71,18 +71,18 @@ impl Coordinator {
     /// Fences one host, which stops its node, promises and reports. Returns false if the host
     /// refuses.
     pub(crate) fn fence(&mut self, setting: &Setting, at: usize, host: &mut Host) -> bool {
-        let order = FenceOrder { cluster: CLUSTER, replaces: OLD, attempt: self.attempt };
+        let order = FenceRequest { cluster: CLUSTER, replaces: OLD, attempt: self.attempt };
         let Ok(fence) = host.fence.promise(&order) else { return false };
         host.fence = fence;
         host.up = false;
         host.leads = false;
         host.guarded = setting.stock && setting.broken != Broken::NoGuard;
-        self.seen[at] = Seen::Attested(Box::new(host.clone()));
+        self.observed[at] = Observed::Attested(Box::new(host.clone()));
         true
     }
 
     pub(crate) fn evidence(&self, setting: &Setting) -> Evidence {
-        evidence(setting, self.attempt, &self.seen, self.listed)
+        evidence(setting, self.attempt, &self.observed, self.listed)
     }
 
     /// Makes a choice if the evidence allows one.
@@ -222,7 +222,7 @@ impl Truth {
 }
 
 /// An agent that promised but accepted nothing times out and restarts its node.
-pub(crate) fn lose_patience(setting: &Setting, host: &mut Host) -> bool {
+pub(crate) fn time_out(setting: &Setting, host: &mut Host) -> bool {
     host.fence.hold == Hold::Promised && learn_abort(setting, host, host.fence.promised)
 }
 

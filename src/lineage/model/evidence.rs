@@ -69,7 +69,7 @@ pub(crate) enum Broken {
 
 /// A coordinator's information about one host in the current attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum Seen {
+pub(crate) enum Observed {
     Nothing,
     Attested(Box<Host>),
     Confirmed(Attempt),
@@ -118,23 +118,23 @@ pub(crate) fn configuration(recorded: Recorded) -> Configuration {
 pub(crate) fn evidence(
     setting: &Setting,
     attempt: Attempt,
-    seen: &[Seen],
+    observed: &[Observed],
     listed: Option<Recorded>,
 ) -> Evidence {
     let mut words = BTreeMap::new();
-    for (host, word) in seen.iter().enumerate() {
-        let word = match word {
-            Seen::Nothing if setting.broken == Broken::SilenceIsDeath => confirmed(attempt),
-            Seen::Nothing => continue,
-            Seen::Confirmed(said_for) => confirmed(*said_for),
-            Seen::Attested(host_seen) if setting.stock => {
+    for (host, report) in observed.iter().enumerate() {
+        let report = match report {
+            Observed::Nothing if setting.broken == Broken::SilenceIsDeath => confirmed(attempt),
+            Observed::Nothing => continue,
+            Observed::Confirmed(said_for) => confirmed(*said_for),
+            Observed::Attested(host_seen) if setting.stock => {
                 VoterReport::Attested(Box::new(attested_stock(setting, host_seen)))
             }
-            Seen::Attested(host_seen) => {
+            Observed::Attested(host_seen) => {
                 VoterReport::Attested(Box::new(attested(setting, host_seen)))
             }
         };
-        words.insert(member(host), word);
+        words.insert(member(host), report);
     }
     let needs_no_list = matches!(setting.broken, Broken::SilenceIsDeath | Broken::NoFreshnessProof);
     let first = Recorded { index: 0, term: 0, voters: setting.first };
@@ -190,18 +190,18 @@ fn attested(setting: &Setting, host: &Host) -> Attestation {
 
 /// The report about a stock etcd. Its agent knows only the initial voters and the commit index.
 fn attested_stock(setting: &Setting, host: &Host) -> Attestation {
-    let word = attested(setting, &Host { recorded: Vec::new(), ..host.clone() });
-    let mark = word.mark.map(|mark| HighWater { acknowledged: Index::default(), ..mark });
+    let report = attested(setting, &Host { recorded: Vec::new(), ..host.clone() });
+    let mark = report.mark.map(|mark| HighWater { acknowledged: Index::default(), ..mark });
     if setting.broken == Broken::MarkIsReservation {
         let reservation = mark.map(|mark| Reservation { term: mark.term, index: mark.commit });
-        return Attestation { mark, reservation, ..word };
+        return Attestation { mark, reservation, ..report };
     }
     Attestation {
         mark,
         reservation: None,
-        configurations: if host.disk { word.configurations.clone() } else { Vec::new() },
+        configurations: if host.disk { report.configurations.clone() } else { Vec::new() },
         stock_voters: Some(each(setting.first).map(member).collect()),
-        ..word
+        ..report
     }
 }
 

@@ -4,8 +4,8 @@ use lineage::{RecordState, RecordTrust};
 use stateright::{Model, Property};
 
 use crate::{
-    attempt::{Coordinator, Phase, learn_abort, learn_open, lose_patience},
-    evidence::{Broken, Seen, Setting},
+    attempt::{Coordinator, Phase, learn_abort, learn_open, time_out},
+    evidence::{Broken, Observed, Setting},
     progress::can_serve,
     world::{Budget, Host, Hosts, Kind, Raft, Truth, each, length, newest, only, quorum},
 };
@@ -111,7 +111,7 @@ pub(crate) enum Action {
         coordinator: usize,
         host: usize,
     },
-    LosePatience {
+    TimeOut {
         host: usize,
     },
     LearnOpen {
@@ -153,7 +153,7 @@ impl Model for Explorer {
                 actions.push(Action::StartByScript { host });
             }
             if self.setting.impatient && state.hosts[host].fence.promised.epoch.get() > 1 {
-                actions.push(Action::LosePatience { host });
+                actions.push(Action::TimeOut { host });
             }
         }
         for coordinator in 0..state.coordinators.len() {
@@ -232,8 +232,9 @@ impl Explorer {
         let behind = |follower: &usize| {
             let other = &state.hosts[*follower];
             let same = other.log == host.log && other.term == host.term;
-            let told = other.commit == host.commit && other.reach.acknowledged >= length(&host.log);
-            other.up && other.term <= host.term && !(same && told)
+            let reported =
+                other.commit == host.commit && other.reach.acknowledged >= length(&host.log);
+            other.up && other.term <= host.term && !(same && reported)
         };
         let followers = followers.filter(behind);
         actions.extend(followers.map(|follower| Action::Replicate { leader: at, follower }));
@@ -251,7 +252,7 @@ impl Explorer {
             }
             Phase::Gathering => {
                 for host in 0..state.hosts.len() {
-                    let unheard = !matches!(own.seen[host], Seen::Attested(_));
+                    let unheard = !matches!(own.observed[host], Observed::Attested(_));
                     if unheard && !state.hosts[host].off {
                         actions.push(Action::Fence { coordinator, host });
                     }
@@ -382,15 +383,15 @@ impl State {
             }
             Action::ConfirmOff { coordinator, host } => {
                 let own = &mut coordinators[coordinator];
-                let said = Seen::Confirmed(own.attempt);
-                if own.seen[host] == said {
+                let said = Observed::Confirmed(own.attempt);
+                if own.observed[host] == said {
                     return false;
                 }
                 if !hosts[host].off {
                     budget.confirmed_off -= 1;
                     hosts[host].turn_off();
                 }
-                own.seen[host] = said;
+                own.observed[host] = said;
                 own.listed = Some(newest(truth, setting.first));
             }
             Action::Choose { coordinator } => {
@@ -414,7 +415,7 @@ impl State {
                 let attempt = coordinators[coordinator].attempt;
                 return !hosts[host].off && learn_abort(setting, &mut hosts[host], attempt);
             }
-            Action::LosePatience { host } => return lose_patience(setting, &mut hosts[host]),
+            Action::TimeOut { host } => return time_out(setting, &mut hosts[host]),
             Action::LearnOpen { coordinator, host } => {
                 let token = coordinators[coordinator].token.to_string();
                 let choice = truth.opened.iter().find(|opened| opened.lineage.token == token);

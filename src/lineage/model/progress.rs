@@ -5,7 +5,7 @@ use lineage::{Candidates, RecordTrust, Verdict, decide, may_open, may_restore};
 
 use crate::{
     attempt::{Coordinator, learn_abort},
-    evidence::{Seen, Setting},
+    evidence::{Observed, Setting},
     world::{Host, Truth, newest},
 };
 
@@ -30,7 +30,7 @@ pub(crate) fn can_serve(
     }
     for (at, host) in hosts.iter_mut().enumerate() {
         if host.off {
-            coordinator.seen[at] = Seen::Confirmed(coordinator.attempt);
+            coordinator.observed[at] = Observed::Confirmed(coordinator.attempt);
         } else {
             learn_abort(setting, host, aborted);
             coordinator.fence(setting, at, host);

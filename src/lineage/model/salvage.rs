@@ -2,7 +2,7 @@
 //! image is built, so they need no state. When a generation opens, `combine` is checked against
 //! every set of files that could have survived.
 
-use lineage::{BackupReach, Base, Loss, Objection, Point, Recorded, SeedState, combine};
+use lineage::{BackupCoverage, Base, Loss, Objection, Point, Recorded, SeedState, combine};
 
 use crate::{
     evidence::{Broken, Setting},
@@ -24,7 +24,7 @@ impl Files {
         self.deltas >> (revision - 1) & 1 == 1
     }
 
-    fn reach(self, from: usize) -> usize {
+    fn restorable_to(self, from: usize) -> usize {
         (from..32).find(|revision| !self.has_delta(revision + 1)).expect("a short log")
     }
 
@@ -80,20 +80,26 @@ impl Case {
     /// log and at the backup.
     fn recorded(&self, files: Files, broken: Broken) -> Recorded {
         let backup = files.backup.filter(|revision| *revision >= self.known);
-        let from_backup = backup.into_iter().flat_map(|from| from.max(1)..=files.reach(from));
-        let compared = (self.known + 1..=files.reach(self.known)).chain(from_backup);
+        let from_backup =
+            backup.into_iter().flat_map(|from| from.max(1)..=files.restorable_to(from));
+        let compared = (self.known + 1..=files.restorable_to(self.known)).chain(from_backup);
         let differs = |revision: &usize| {
             self.log.get(revision - 1).is_some_and(|own| *own != self.committed[revision - 1])
         };
         let contradicted =
             compared.filter(differs).min().filter(|_| broken != Broken::TailBeatsDeltas);
-        let chain_end =
-            if broken == Broken::GapIgnored { files.highest() } else { files.reach(self.known) };
+        let chain_end = if broken == Broken::GapIgnored {
+            files.highest()
+        } else {
+            files.restorable_to(self.known)
+        };
         Recorded {
             chain_end: signed(chain_end),
             contradicted: contradicted.map(signed),
-            backup: backup
-                .map(|from| BackupReach { point: point(from), reach: signed(files.reach(from)) }),
+            backup: backup.map(|from| BackupCoverage {
+                point: point(from),
+                restorable_to: signed(files.restorable_to(from)),
+            }),
             highest: signed(files.highest()),
             access: Vec::new(),
         }
@@ -122,8 +128,8 @@ impl Case {
             writes.iter().zip(&self.committed).take_while(|(one, other)| one == other).count()
         };
         let kept = acknowledged(image);
-        let by_backup = files.backup.map_or(0, |from| files.reach(from));
-        let survives = acknowledged(&self.log).max(files.reach(self.known)).max(by_backup);
+        let by_backup = files.backup.map_or(0, |from| files.restorable_to(from));
+        let survives = acknowledged(&self.log).max(files.restorable_to(self.known)).max(by_backup);
         // The image is one history, never a mixture of two.
         let is_history = self.committed.starts_with(image) || self.log.starts_with(image);
         let lost = u64::try_from(self.committed.len() - kept).expect("a short log");

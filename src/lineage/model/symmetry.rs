@@ -4,7 +4,7 @@ use lineage::{Choice, Hold};
 
 use crate::{
     attempt::{Coordinator, Phase},
-    evidence::{Seen, host_of, member},
+    evidence::{Observed, host_of, member},
     explorer::State,
     world::{Entry, Host, Hosts, Kind, each, only},
 };
@@ -32,13 +32,13 @@ fn key(state: &State, at: usize) -> Key {
     parts.extend(plain(host));
     let mut words = Vec::new();
     for one in &state.coordinators {
-        words.push(match &one.seen[at] {
-            Seen::Nothing => 0,
-            Seen::Attested(_) => 1,
-            Seen::Confirmed(_) => 2,
+        words.push(match &one.observed[at] {
+            Observed::Nothing => 0,
+            Observed::Attested(_) => 1,
+            Observed::Confirmed(_) => 2,
         });
-        if let Seen::Attested(seen) = &one.seen[at] {
-            words.extend(plain(seen));
+        if let Observed::Attested(observed) = &one.observed[at] {
+            words.extend(plain(observed));
         }
         if let Phase::Chosen { choice, accepted, .. } = &one.phase {
             words.push(accepted >> at & 1);
@@ -143,11 +143,11 @@ impl Renaming {
     }
 
     fn coordinator(&self, one: &mut Coordinator) {
-        let seen = |old: &usize| match &one.seen[*old] {
-            Seen::Attested(host) => Seen::Attested(Box::new(self.host(host))),
+        let observed = |old: &usize| match &one.observed[*old] {
+            Observed::Attested(host) => Observed::Attested(Box::new(self.host(host))),
             other => other.clone(),
         };
-        one.seen = self.order.iter().map(seen).collect();
+        one.observed = self.order.iter().map(observed).collect();
         if let Some(listed) = &mut one.listed {
             listed.voters = self.hosts(listed.voters);
         }

@@ -231,19 +231,19 @@ impl Raft<'_> {
     pub(crate) fn elect(&mut self, leader: usize, others: Hosts, terms_max: u8) -> bool {
         let candidate = &self.hosts[leader];
         let voters = candidate.applied_voters(self.first);
-        let asked = others | only(leader);
+        let requested = others | only(leader);
         let last = candidate.last();
-        let term = each(asked).map(|host| self.hosts[host].term).max().unwrap_or(0) + 1;
+        let term = each(requested).map(|host| self.hosts[host].term).max().unwrap_or(0) + 1;
         let granted =
-            each(asked).all(|host| self.hosts[host].up && self.hosts[host].last() <= last);
+            each(requested).all(|host| self.hosts[host].up && self.hosts[host].last() <= last);
         if !granted
-            || asked & !voters != 0
-            || asked.count_ones() < quorum(voters)
+            || requested & !voters != 0
+            || requested.count_ones() < quorum(voters)
             || term > terms_max
         {
             return false;
         }
-        for host in each(asked) {
+        for host in each(requested) {
             self.hosts[host].enter(term);
             self.hosts[host].leads = host == leader;
         }

@@ -78,7 +78,7 @@ const LATCHED: &[Bootstrap] = &[Bootstrap::Formed];
 const SILENT: &[Bootstrap] = &[Bootstrap::Silent];
 
 const ANY: &[Spec] = Spec::ALL;
-const WANTED: &[Spec] = &[Spec::Wanted];
+const DESIRED: &[Spec] = &[Spec::Desired];
 const UNWANTED: &[Spec] = &[Spec::Unwanted];
 
 #[rustfmt::skip]
@@ -90,7 +90,7 @@ pub const ROWS: &[Row] = &[
 
     // The member has data and a record.
     row(RECORDED, FREE, OWN, NOT_OUT, ANY_BOOT, ANY, Action::Start),
-    row(RECORDED, FREE, OF_THE_LINEAGE, OUT, ANY_BOOT, WANTED, Action::AddLearner),
+    row(RECORDED, FREE, OF_THE_LINEAGE, OUT, ANY_BOOT, DESIRED, Action::AddLearner),
     row(RECORDED, FREE, OF_THE_LINEAGE, OUT, ANY_BOOT, UNWANTED, Action::Retire),
     row(RECORDED, FREE, GONE, EITHER_IN, ANY_BOOT, ANY, Action::Replace), // R17
     row(RECORDED, FREE, GONE, UNASKED, ANY_BOOT, ANY, Action::AttestLost),
@@ -103,7 +103,7 @@ pub const ROWS: &[Row] = &[
     row(FORMED, FREE, EMPTY, IN, ANY_BOOT, ANY, Action::Replace),
     row(FORMED, FREE, EMPTY, UNSTARTED, ANY_BOOT, ANY, Action::Join),
     row(FORMED, FREE, EMPTY, UNASKED, ANY_BOOT, ANY, Action::AttestLost), // R2
-    row(RECORDED, FREE, EMPTY, OUT, ANY_BOOT, WANTED, Action::AddLearner),
+    row(RECORDED, FREE, EMPTY, OUT, ANY_BOOT, DESIRED, Action::AddLearner),
     row(RECORDED, FREE, EMPTY, OUT, ANY_BOOT, UNWANTED, Action::Idle),
 
     // The directory is empty and a bootstrap is prepared: start as `new` only if no host has seen
@@ -117,11 +117,11 @@ pub const ROWS: &[Row] = &[
     // There is no record.
     row(ABSENT, FREE, ANY_DATA, ANY_LISTED, ANY_BOOT, ANY, Action::AskToAdopt),
     row(ABSENT, FREE, FOREIGN, ANY_LISTED, ANY_BOOT, ANY, Action::Alert),
-    row(ABSENT, FREE, EMPTY, EITHER_IN, ANY_BOOT, WANTED, Action::Replace),
+    row(ABSENT, FREE, EMPTY, EITHER_IN, ANY_BOOT, DESIRED, Action::Replace),
     row(ABSENT, FREE, EMPTY, EITHER_IN, ANY_BOOT, UNWANTED, Action::Idle),
-    row(ABSENT, FREE, EMPTY, OUT, ANY_BOOT, WANTED, Action::AddLearner),
+    row(ABSENT, FREE, EMPTY, OUT, ANY_BOOT, DESIRED, Action::AddLearner),
     row(ABSENT, FREE, EMPTY, &[Listed::Out, Listed::Unknown], ANY_BOOT, UNWANTED, Action::Idle),
-    row(ABSENT, FREE, EMPTY, UNASKED, UNANIMOUS, WANTED, Action::Prepare),
-    row(ABSENT, FREE, EMPTY, UNASKED, LATCHED, WANTED, Action::WaitForQuorum), // R2
-    row(ABSENT, FREE, EMPTY, UNASKED, SILENT, WANTED, Action::WaitForHosts), // R1
+    row(ABSENT, FREE, EMPTY, UNASKED, UNANIMOUS, DESIRED, Action::Prepare),
+    row(ABSENT, FREE, EMPTY, UNASKED, LATCHED, DESIRED, Action::WaitForQuorum), // R2
+    row(ABSENT, FREE, EMPTY, UNASKED, SILENT, DESIRED, Action::WaitForHosts), // R1
 ];

@@ -129,13 +129,13 @@ fn rendered() -> String {
     );
     for row in ROWS {
         let cells = [
-            words(row.record.iter().map(|one| one.word()).collect(), Record::ALL.len()),
-            words(row.dir.iter().map(|one| one.word()).collect(), Dir::ALL.len()),
-            words(row.listed.iter().map(|one| one.word()).collect(), Listed::ALL.len()),
-            words(row.held.iter().map(|one| one.word()).collect(), Held::ALL.len()),
-            words(row.bootstrap.iter().map(|one| one.word()).collect(), Bootstrap::ALL.len()),
-            words(row.spec.iter().map(|one| one.word()).collect(), Spec::ALL.len()),
-            row.action.word().to_owned(),
+            words(row.record.iter().map(|one| one.as_str()).collect(), Record::ALL.len()),
+            words(row.dir.iter().map(|one| one.as_str()).collect(), Dir::ALL.len()),
+            words(row.listed.iter().map(|one| one.as_str()).collect(), Listed::ALL.len()),
+            words(row.held.iter().map(|one| one.as_str()).collect(), Held::ALL.len()),
+            words(row.bootstrap.iter().map(|one| one.as_str()).collect(), Bootstrap::ALL.len()),
+            words(row.spec.iter().map(|one| one.as_str()).collect(), Spec::ALL.len()),
+            row.action.as_str().to_owned(),
         ];
         text.push_str(&format!("| {} |\n", cells.join(" | ")));
     }

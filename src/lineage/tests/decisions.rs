@@ -16,8 +16,10 @@ fn the_third_voter_is_the_seed_when_two_of_three_disks_are_lost() {
     let three = [configuration(1, &[1, 2, 3])];
     let mut gone = lost(&three);
     gone.reservation = Some(crate::Reservation { term: 1.into(), index: Index::new(12) });
-    let seen = evidence([(1, live(log(1, 10), &three)), (2, gone.clone()), (3, gone)]);
-    let Verdict::Choose { seed, loss, .. } = decide(&seen) else { panic!("{:?}", decide(&seen)) };
+    let observed = evidence([(1, live(log(1, 10), &three)), (2, gone.clone()), (3, gone)]);
+    let Verdict::Choose { seed, loss, .. } = decide(&observed) else {
+        panic!("{:?}", decide(&observed))
+    };
     assert_eq!(seed, member(1));
     assert_eq!(loss, Loss::AtMost { entries: 2, kept: Index::new(10) });
 }
@@ -25,22 +27,22 @@ fn the_third_voter_is_the_seed_when_two_of_three_disks_are_lost() {
 #[test]
 fn with_two_of_three_hosts_unreachable_either_one_unblocks_recovery() {
     let three = [configuration(1, &[1, 2, 3])];
-    let seen = evidence([(1, live(log(1, 10), &three))]);
-    let Verdict::Wait { missing } = decide(&seen) else { panic!("silence is not death (R1)") };
+    let observed = evidence([(1, live(log(1, 10), &three))]);
+    let Verdict::Wait { missing } = decide(&observed) else { panic!("silence is not death (R1)") };
     assert!(matches!(missing.as_slice(), [Missing::NotBlocked { .. }]), "{missing:?}");
     let single = [vec![Step::AnswerLost(member(2))], vec![Step::AnswerLost(member(3))]];
-    assert_eq!(unblocked_by(&seen), single);
+    assert_eq!(unblocked_by(&observed), single);
 }
 
 #[test]
 fn a_single_survivor_recovers_with_unknown_loss_once_the_others_are_confirmed_off() {
     let three = [configuration(1, &[1, 2, 3])];
-    let mut seen = evidence([(1, live(log(1, 10), &three))]);
-    seen.words.insert(member(2), confirmed());
-    seen.words.insert(member(3), confirmed());
-    assert!(matches!(decide(&seen), Verdict::Wait { .. }), "the voters might be others by now");
-    seen.listed = Some(three[0].clone());
-    let Verdict::Choose { loss, .. } = decide(&seen) else { panic!("{:?}", decide(&seen)) };
+    let mut observed = evidence([(1, live(log(1, 10), &three))]);
+    observed.words.insert(member(2), confirmed());
+    observed.words.insert(member(3), confirmed());
+    assert!(matches!(decide(&observed), Verdict::Wait { .. }), "the voters might be others by now");
+    observed.listed = Some(three[0].clone());
+    let Verdict::Choose { loss, .. } = decide(&observed) else { panic!("{:?}", decide(&observed)) };
     assert_eq!(loss, Loss::Unknown);
 }
 
@@ -59,8 +61,10 @@ fn half_of_an_even_number_blocks_and_may_not_decide() {
 #[test]
 fn an_agent_without_a_record_blocks_but_does_not_decide() {
     let three = [configuration(1, &[1, 2, 3])];
-    let seen = evidence([(1, live(log(1, 10), &three)), (2, amnesiac())]);
-    let Verdict::Wait { missing } = decide(&seen) else { panic!("one record of three decides") };
+    let observed = evidence([(1, live(log(1, 10), &three)), (2, amnesiac())]);
+    let Verdict::Wait { missing } = decide(&observed) else {
+        panic!("one record of three decides")
+    };
     assert!(matches!(missing.as_slice(), [Missing::NotWitnessed { .. }]), "{missing:?}");
 }
 
@@ -68,8 +72,8 @@ fn an_agent_without_a_record_blocks_but_does_not_decide() {
 fn a_quorum_of_intact_logs_is_restarted() {
     let three = [configuration(1, &[1, 2, 3])];
     let one = live(log(1, 10), &three);
-    let seen = evidence([(1, one.clone()), (2, one), (3, lost(&three))]);
-    assert_eq!(decide(&seen), Verdict::Restart);
+    let observed = evidence([(1, one.clone()), (2, one), (3, lost(&three))]);
+    assert_eq!(decide(&observed), Verdict::Restart);
 }
 
 #[test]
@@ -77,28 +81,28 @@ fn an_uncommitted_change_is_a_candidate() {
     let pending = [configuration(1, &[1, 2, 3]), configuration(9, &[1, 2, 3, 4])];
     let mut first = live(log(1, 10), &pending);
     first.applied = Index::new(8);
-    let mut seen = evidence([(1, first), (2, lost(&pending[..1]))]);
-    assert_eq!(Candidates::of(&seen).iter().count(), 2);
-    let Verdict::Wait { missing } = decide(&seen) else { panic!("4 may sit in a quorum") };
+    let mut observed = evidence([(1, first), (2, lost(&pending[..1]))]);
+    assert_eq!(Candidates::of(&observed).iter().count(), 2);
+    let Verdict::Wait { missing } = decide(&observed) else { panic!("4 may sit in a quorum") };
     assert!(missing.iter().all(|one| matches!(one, Missing::NoAuthority { need: 3, .. })));
-    seen.words.extend(evidence([(4, lost(&pending))]).words);
-    assert!(matches!(decide(&seen), Verdict::Choose { .. }), "{:?}", decide(&seen));
+    observed.words.extend(evidence([(4, lost(&pending))]).words);
+    assert!(matches!(decide(&observed), Verdict::Choose { .. }), "{:?}", decide(&observed));
 }
 
 #[test]
 fn the_seed_has_the_greatest_last_term_then_index_and_passed_its_check() {
     let four = [configuration(1, &[1, 2, 3, 4])];
     let broken = attested(LogState::Corrupt("a record fails its CRC".to_owned()), &four);
-    let seen = evidence([
+    let observed = evidence([
         (1, live(log(2, 30), &four)),
         (2, live(log(3, 20), &four)),
         (3, broken.clone()),
         (4, broken),
     ]);
-    assert!(matches!(decide(&seen), Verdict::Choose { seed, .. } if seed == member(2)), "R7");
-    let mut marked = seen;
-    if let Some(VoterReport::Attested(word)) = marked.words.get_mut(&member(2)) {
-        word.mark = Some(mark(3, 21, 1));
+    assert!(matches!(decide(&observed), Verdict::Choose { seed, .. } if seed == member(2)), "R7");
+    let mut marked = observed;
+    if let Some(VoterReport::Attested(report)) = marked.words.get_mut(&member(2)) {
+        report.mark = Some(mark(3, 21, 1));
     }
     assert!(matches!(decide(&marked), Verdict::Choose { seed, .. } if seed == member(1)), "R17");
 }
@@ -110,8 +114,8 @@ fn the_seeds_tail_counts_as_kept_only_if_no_member_reached_a_later_term() {
     gone.reservation = Some(crate::Reservation { term: 2.into(), index: Index::new(12) });
     let mut survivor = log(1, 10);
     survivor.commit = Index::new(7);
-    let seen = evidence([(1, live(survivor, &three)), (2, gone.clone()), (3, gone)]);
-    let Verdict::Choose { loss, .. } = decide(&seen) else { panic!("{:?}", decide(&seen)) };
+    let observed = evidence([(1, live(survivor, &three)), (2, gone.clone()), (3, gone)]);
+    let Verdict::Choose { loss, .. } = decide(&observed) else { panic!("{:?}", decide(&observed)) };
     assert_eq!(loss, Loss::AtMost { entries: 5, kept: Index::new(7) }, "R18");
 }
 
@@ -123,8 +127,8 @@ fn a_log_is_not_complete_unless_the_exit_was_seen() {
     booted.reservation = Some(crate::Reservation { term: 1.into(), index: Index::new(16) });
     let mut gone = lost(&two);
     gone.reservation = Some(crate::Reservation { term: 1.into(), index: Index::new(14) });
-    let seen = evidence([(1, booted), (2, gone)]);
-    let Verdict::Choose { loss, .. } = decide(&seen) else { panic!("{:?}", decide(&seen)) };
+    let observed = evidence([(1, booted), (2, gone)]);
+    let Verdict::Choose { loss, .. } = decide(&observed) else { panic!("{:?}", decide(&observed)) };
     assert_eq!(loss, Loss::AtMost { entries: 4, kept: Index::new(10) });
 }
 
@@ -134,8 +138,8 @@ fn an_accepted_choice_is_adopted() {
     let choice = Choice { lineage: identity(5), seed: member(3), image_end: log(1, 9).last };
     let mut first = lost(&three);
     first.fence = first.fence.accept(ATTEMPT, &choice).unwrap();
-    let seen = evidence([(1, first), (2, live(log(1, 10), &three))]);
-    assert_eq!(decide(&seen), Verdict::Adopt { choice, loss: Loss::Unknown });
+    let observed = evidence([(1, first), (2, live(log(1, 10), &three))]);
+    assert_eq!(decide(&observed), Verdict::Adopt { choice, loss: Loss::Unknown });
 }
 
 #[test]
@@ -143,8 +147,8 @@ fn a_newer_generation_blocks_recovery() {
     let three = [configuration(1, &[1, 2, 3])];
     let mut newer = amnesiac();
     newer.dir_lineage = Some(2.into());
-    let seen = evidence([(1, live(log(1, 10), &three)), (2, newer), (3, lost(&three))]);
-    let Verdict::Wait { missing } = decide(&seen) else { panic!("{:?}", decide(&seen)) };
+    let observed = evidence([(1, live(log(1, 10), &three)), (2, newer), (3, lost(&three))]);
+    let Verdict::Wait { missing } = decide(&observed) else { panic!("{:?}", decide(&observed)) };
     assert!(matches!(missing.as_slice(), [Missing::NewerLineage { .. }]), "{missing:?}");
 }
 
@@ -153,8 +157,8 @@ fn a_record_that_may_be_old_needs_the_others_to_vouch() {
     let three = [configuration(1, &[1, 2, 3])];
     let mut booted = lost(&three);
     booted.record = RecordState::Unproven;
-    let seen = evidence([(1, live(log(1, 10), &three)), (2, booted.clone())]);
-    assert!(matches!(decide(&seen), Verdict::Wait { .. }), "R17 for the agent's own state");
+    let observed = evidence([(1, live(log(1, 10), &three)), (2, booted.clone())]);
+    assert!(matches!(decide(&observed), Verdict::Wait { .. }), "R17 for the agent's own state");
     let all = evidence([(1, live(log(1, 10), &three)), (2, booted), (3, lost(&three))]);
     assert!(matches!(decide(&all), Verdict::Choose { .. }), "{:?}", decide(&all));
     let opens = |accepted: &[u64]| {
@@ -173,42 +177,42 @@ fn an_unreadable_record_is_unknown() {
     let three = [configuration(1, &[1, 2, 3])];
     let mut unreadable = lost(&three);
     unreadable.record = RecordState::Unreadable;
-    let seen = evidence([(1, live(log(1, 10), &three)), (2, unreadable)]);
-    let Verdict::Wait { missing } = decide(&seen) else { panic!("R13") };
+    let observed = evidence([(1, live(log(1, 10), &three)), (2, unreadable)]);
+    let Verdict::Wait { missing } = decide(&observed) else { panic!("R13") };
     assert!(matches!(missing.as_slice(), [Missing::NotBlocked { .. }]), "{missing:?}");
 }
 
 #[test]
 fn a_confirmation_for_another_attempt_counts_nothing() {
     let three = [configuration(1, &[1, 2, 3])];
-    let mut seen = evidence([(1, live(log(1, 10), &three)), (2, lost(&three))]);
-    seen.words.remove(&member(2));
+    let mut observed = evidence([(1, live(log(1, 10), &three)), (2, lost(&three))]);
+    observed.words.remove(&member(2));
     for id in [2, 3] {
         let earlier = crate::Attempt { epoch: 9.into(), ..ATTEMPT };
-        let word = VoterReport::Confirmed { by: "a person".to_owned(), attempt: earlier };
-        seen.words.insert(member(id), word);
+        let report = VoterReport::Confirmed { by: "a person".to_owned(), attempt: earlier };
+        observed.words.insert(member(id), report);
     }
-    seen.listed = Some(three[0].clone());
-    assert!(matches!(decide(&seen), Verdict::Wait { .. }));
+    observed.listed = Some(three[0].clone());
+    assert!(matches!(decide(&observed), Verdict::Wait { .. }));
 }
 
 #[test]
 fn a_backup_replaces_the_log_only_if_every_log_is_known_to_be_lost() {
     let three = [configuration(1, &[1, 2, 3])];
     let lost = || lost(&three);
-    let mut seen = evidence([(1, lost()), (2, lost()), (3, lost())]);
-    assert!(lacks_only_a_log(&seen));
-    seen.words.insert(member(3), VoterReport::Silent { reason: "it is off".to_owned() });
-    assert!(!lacks_only_a_log(&seen), "its log may be whole");
-    seen.words.insert(member(3), confirmed());
-    seen.listed = Some(three[0].clone());
-    assert!(lacks_only_a_log(&seen));
+    let mut observed = evidence([(1, lost()), (2, lost()), (3, lost())]);
+    assert!(lacks_only_a_log(&observed));
+    observed.words.insert(member(3), VoterReport::Unreachable { reason: "it is off".to_owned() });
+    assert!(!lacks_only_a_log(&observed), "its log may be whole");
+    observed.words.insert(member(3), confirmed());
+    observed.listed = Some(three[0].clone());
+    assert!(lacks_only_a_log(&observed));
     let forgotten = Attestation { log: LogState::Intact(log(1, 10)), ..amnesiac() };
-    let seen = evidence([(1, forgotten), (2, lost()), (3, lost())]);
-    assert!(!lacks_only_a_log(&seen), "only its record is gone");
+    let observed = evidence([(1, forgotten), (2, lost()), (3, lost())]);
+    assert!(!lacks_only_a_log(&observed), "only its record is gone");
     assert!(lacks_only_a_log(&evidence([(1, amnesiac()), (2, lost()), (3, lost())])));
-    let seen = evidence([(1, live(log(1, 10), &three)), (2, lost()), (3, lost())]);
-    assert!(!lacks_only_a_log(&seen), "a log is better");
+    let observed = evidence([(1, live(log(1, 10), &three)), (2, lost()), (3, lost())]);
+    assert!(!lacks_only_a_log(&observed), "a log is better");
 }
 
 /// Two of three hosts must have fenced their nodes, and no earlier choice may have been accepted
@@ -227,6 +231,6 @@ fn a_restore_requires_the_old_generation_to_be_blocked() {
     let choice = Choice { lineage: identity(5), seed: member(3), image_end: log(1, 9).last };
     let mut accepted = whole();
     accepted.fence = accepted.fence.accept(ATTEMPT, &choice).unwrap();
-    let seen = evidence([(1, accepted), (2, whole()), (3, whole())]);
-    assert!(!may_restore(&seen) && matches!(decide(&seen), Verdict::Adopt { .. }));
+    let observed = evidence([(1, accepted), (2, whole()), (3, whole())]);
+    assert!(!may_restore(&observed) && matches!(decide(&observed), Verdict::Adopt { .. }));
 }

@@ -4,7 +4,7 @@ use base::Epoch;
 use uuid::Uuid;
 
 use super::{ATTEMPT, CLUSTER, identity, log, member, order};
-use crate::{Attempt, Choice, Fence, FenceOrder, Hold, Refusal};
+use crate::{Attempt, Choice, Fence, FenceRequest, Hold, Refusal};
 
 fn fresh() -> Fence {
     Fence::new(CLUSTER, Epoch::new(1))
@@ -106,6 +106,6 @@ fn an_aborted_bootstrap_never_returns() {
     assert!(matches!(held.succeed(CLUSTER, Epoch::new(7)), Err(Refusal::Fenced { .. })));
 }
 
-fn order_of(replaces: u64, attempt: Attempt) -> FenceOrder {
-    FenceOrder { cluster: CLUSTER, replaces: Epoch::new(replaces), attempt }
+fn order_of(replaces: u64, attempt: Attempt) -> FenceRequest {
+    FenceRequest { cluster: CLUSTER, replaces: Epoch::new(replaces), attempt }
 }

@@ -13,7 +13,7 @@ const LOGINS_MAX: usize = 1024;
 /// Runs password hashing on at most half of the cores, so that logins cannot starve the member.
 #[derive(Debug)]
 pub(crate) struct Hasher {
-    under_way: Semaphore,
+    in_progress: Semaphore,
     running: Arc<Semaphore>,
 }
 
@@ -21,7 +21,7 @@ impl Hasher {
     pub(crate) fn new() -> Self {
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         Self {
-            under_way: Semaphore::new(LOGINS_MAX),
+            in_progress: Semaphore::new(LOGINS_MAX),
             running: Arc::new(Semaphore::new((cores / 2).max(1))),
         }
     }
@@ -34,12 +34,12 @@ impl Hasher {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ApiError> {
-        let _place = self.under_way.try_acquire().map_err(|_full| ApiError::TooManyRequests)?;
+        let _place = self.in_progress.try_acquire().map_err(|_full| ApiError::TooManyRequests)?;
         let turn = Arc::clone(&self.running).acquire_owned().await;
         let turn = turn.map_err(|_closed| ApiError::Stopped)?;
         let work = move || {
             // Hold the permit until the work finishes, even if the client disconnects.
-            let _turn = turn;
+            let _guard = turn;
             work()
         };
         let done = tokio::task::spawn_blocking(work).await;
@@ -61,11 +61,12 @@ mod tests {
 
     #[tokio::test]
     async fn hasher_returns_results_and_rejects_when_full() {
-        let hasher = Hasher { under_way: Semaphore::new(1), running: Arc::new(Semaphore::new(1)) };
+        let hasher =
+            Hasher { in_progress: Semaphore::new(1), running: Arc::new(Semaphore::new(1)) };
         assert_eq!(hasher.run(|| 7).await, Ok(7));
-        let place = hasher.under_way.acquire().await.unwrap();
+        let permit = hasher.in_progress.acquire().await.unwrap();
         assert_eq!(hasher.run(|| 7).await, Err(ApiError::TooManyRequests));
-        drop(place);
+        drop(permit);
         assert_eq!(hasher.run(|| 8).await, Ok(8));
     }
 

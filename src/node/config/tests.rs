@@ -139,14 +139,14 @@ fn every_flag_means_the_same_on_the_command_line_in_the_environment_and_in_a_fil
         .filter(|flag| !["config-file", "version", "advertise-client-urls"].contains(&flag.name))
     {
         let value = another_value(flag);
-        let beside = "--advertise-client-urls=http://127.0.0.1:7".to_owned();
-        let told = |outcome: Result<Command, Refusal>| match outcome {
+        let alongside = "--advertise-client-urls=http://127.0.0.1:7".to_owned();
+        let reported = |outcome: Result<Command, Refusal>| match outcome {
             Ok(Command::Run { config, .. }) => format!("{:?}", Ok::<_, Refusal>(*config)),
             other => format!("{other:?}"),
         };
-        let flagged = told(load(&[beside.clone(), format!("--{}={value}", flag.name)], &[]));
+        let flagged = reported(load(&[alongside.clone(), format!("--{}={value}", flag.name)], &[]));
         let variable = (flag.environment_name(), value.clone());
-        let by_environment = told(load(std::slice::from_ref(&beside), &[variable]));
+        let by_environment = reported(load(std::slice::from_ref(&alongside), &[variable]));
         assert_eq!(by_environment, flagged, "{}", flag.name);
         changed += usize::from(flagged != nothing);
         if nested(flag.name) {
@@ -154,7 +154,7 @@ fn every_flag_means_the_same_on_the_command_line_in_the_environment_and_in_a_fil
         }
         let yaml = format!("advertise-client-urls: http://127.0.0.1:7\n{}: {value:?}\n", flag.name);
         File::create(&path).unwrap().write_all(yaml.as_bytes()).unwrap();
-        let by_file = told(load(&[format!("--config-file={path}")], &[]));
+        let by_file = reported(load(&[format!("--config-file={path}")], &[]));
         assert_eq!(by_file, flagged, "{}", flag.name);
     }
     assert!(changed > 60, "{changed}");

@@ -109,8 +109,8 @@ impl Asker {
             uri.path_and_query().map_or("/", http::uri::PathAndQuery::as_str).to_owned()
         };
         let mut request = Request::builder().method(method).uri(target);
-        let place = uri.authority().map_or(authority.as_str(), http::uri::Authority::as_str);
-        request = request.header(header::HOST, place);
+        let host_header = uri.authority().map_or(authority.as_str(), http::uri::Authority::as_str);
+        request = request.header(header::HOST, host_header);
         if form.is_some() {
             request = request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
         }
@@ -121,9 +121,10 @@ impl Asker {
     }
 
     async fn dial(&self, authority: &str, secure: bool) -> Result<TlsIo, Unanswered> {
-        let place = self.proxy.as_deref().unwrap_or(authority);
-        let dialled = timeout(DIAL_LIMIT, TcpStream::connect(place)).await;
-        let mut io = dialled.map_err(|elapsed| unanswered(format!("{place}: {elapsed}")))??;
+        let host_header = self.proxy.as_deref().unwrap_or(authority);
+        let dialled = timeout(DIAL_LIMIT, TcpStream::connect(host_header)).await;
+        let mut io =
+            dialled.map_err(|elapsed| unanswered(format!("{host_header}: {elapsed}")))??;
         if !secure {
             return Ok(TlsIo::Plain(io));
         }
@@ -140,11 +141,11 @@ impl Asker {
 async fn pass(io: &mut TcpStream, authority: &str) -> Result<(), Unanswered> {
     let request = format!("CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n\r\n");
     io.write_all(request.as_bytes()).await?;
-    let mut greeting = Vec::new();
-    while !greeting.ends_with(b"\r\n\r\n") && greeting.len() < GREETING_BYTES_MAX {
-        greeting.push(io.read_u8().await?);
+    let mut handshake = Vec::new();
+    while !handshake.ends_with(b"\r\n\r\n") && handshake.len() < GREETING_BYTES_MAX {
+        handshake.push(io.read_u8().await?);
     }
-    let text = String::from_utf8_lossy(&greeting);
+    let text = String::from_utf8_lossy(&handshake);
     let status = text.split(' ').nth(1).unwrap_or_default();
     if status == "200" {
         return Ok(());

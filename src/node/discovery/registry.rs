@@ -21,7 +21,7 @@ use wire::{
 
 use super::{
     Members, parse,
-    service::{DOUBLINGS_MAX, ServiceError, Trouble},
+    service::{AttemptError, DOUBLINGS_MAX, ServiceError},
 };
 use crate::config::{Registry, RegistryEndpoint};
 
@@ -49,8 +49,8 @@ pub(super) async fn join(
             };
             match joined.await {
                 Ok(members) => return Ok(members),
-                Err(Trouble::End(error)) => return Err(error),
-                Err(Trouble::Again(error)) => {
+                Err(AttemptError::End(error)) => return Err(error),
+                Err(AttemptError::Again(error)) => {
                     let endpoint = endpoint.address.as_str();
                     tracing::warn!(endpoint, %error, "failed to use the discovery service");
                 }
@@ -75,7 +75,7 @@ impl<'a> Session<'a> {
         registry: &'a Registry,
         endpoint: &RegistryEndpoint,
         tls: Option<ClientTls>,
-    ) -> Result<Self, Trouble> {
+    ) -> Result<Self, AttemptError> {
         let channel = connect(registry, &endpoint.address, tls).await?;
         let mut session = Self { registry, channel, token: None };
         let Some(login) = &registry.login else { return Ok(session) };
@@ -93,7 +93,7 @@ impl<'a> Session<'a> {
         Ok(session)
     }
 
-    async fn join(&self, member: MemberId, own: &str) -> Result<Members, Trouble> {
+    async fn join(&self, member: MemberId, own: &str) -> Result<Members, AttemptError> {
         let root = format!("/_etcd/registry/{}", self.registry.token.trim_matches('/'));
         let key = format!("{root}/members/{:x}", member.get());
         let mut reported = 0;
@@ -120,14 +120,14 @@ impl<'a> Session<'a> {
         }
     }
 
-    async fn get(&self, key: String, end: String) -> Result<Vec<KeyValue>, Trouble> {
+    async fn get(&self, key: String, end: String) -> Result<Vec<KeyValue>, AttemptError> {
         let range = RangeRequest { key: key.into(), range_end: end.into(), ..Default::default() };
         let mut kv = KvClient::new(self.channel.clone());
         let response = self.within(kv.range(self.request(range))).await;
         response.map(|response| response.kvs).map_err(|status| failed(&status))
     }
 
-    async fn put(&self, key: &str, value: &str) -> Result<(), Trouble> {
+    async fn put(&self, key: &str, value: &str) -> Result<(), AttemptError> {
         let (key, value) = (key.to_owned().into(), value.to_owned().into());
         let put = PutRequest { key, value, ..Default::default() };
         let mut kv = KvClient::new(self.channel.clone());
@@ -156,7 +156,7 @@ async fn connect(
     registry: &Registry,
     address: &str,
     tls: Option<ClientTls>,
-) -> Result<Channel, Trouble> {
+) -> Result<Channel, AttemptError> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"));
     let mut endpoint = endpoint.map_err(|_parse| ServiceError::InvalidUrl)?;
     if !registry.keepalive_time.is_zero() {
@@ -167,8 +167,8 @@ async fn connect(
     let dialer = tower::service_fn(move |_uri: http::Uri| dial(address.clone(), tls.clone()));
     let limit = registry.dial_timeout;
     match timeout(limit, endpoint.connect_with_connector(dialer)).await {
-        Ok(connected) => connected.map_err(|error| Trouble::again(causes(&error))),
-        Err(_elapsed) => Err(Trouble::again(format!("no connection within {limit:?}"))),
+        Ok(connected) => connected.map_err(|error| AttemptError::again(causes(&error))),
+        Err(_elapsed) => Err(AttemptError::again(format!("no connection within {limit:?}"))),
     }
 }
 
@@ -181,8 +181,8 @@ async fn dial(address: String, tls: Option<ClientTls>) -> io::Result<TokioIo<Tls
     }))
 }
 
-fn failed(status: &Status) -> Trouble {
-    Trouble::again(format!("{:?}: {}", status.code(), status.message()))
+fn failed(status: &Status) -> AttemptError {
+    AttemptError::again(format!("{:?}: {}", status.code(), status.message()))
 }
 
 /// Formats an error and its sources.

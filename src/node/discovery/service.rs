@@ -99,24 +99,24 @@ const EXISTS: u64 = 105;
 
 /// A failure that is either retried or permanent.
 #[derive(Debug)]
-pub(super) enum Trouble {
+pub(super) enum AttemptError {
     Again(Unanswered),
     End(ServiceError),
 }
 
-impl Trouble {
+impl AttemptError {
     pub(super) fn again(cause: String) -> Self {
         Self::Again(Unanswered(cause))
     }
 }
 
-impl From<Unanswered> for Trouble {
+impl From<Unanswered> for AttemptError {
     fn from(unanswered: Unanswered) -> Self {
         Self::Again(unanswered)
     }
 }
 
-impl From<ServiceError> for Trouble {
+impl From<ServiceError> for AttemptError {
     fn from(error: ServiceError) -> Self {
         Self::End(error)
     }
@@ -169,13 +169,13 @@ impl Service {
     async fn patiently<T>(
         &self,
         tries: &mut u32,
-        ask: impl AsyncFn() -> Result<T, Trouble>,
+        ask: impl AsyncFn() -> Result<T, AttemptError>,
     ) -> Result<T, ServiceError> {
         loop {
             match ask().await {
                 Ok(answer) => return Ok(answer),
-                Err(Trouble::End(error)) => return Err(error),
-                Err(Trouble::Again(error)) => {
+                Err(AttemptError::End(error)) => return Err(error),
+                Err(AttemptError::Again(error)) => {
                     tracing::warn!(discovery_url = self.directory, %error, "failed to get from discovery server");
                     self.pause(tries).await;
                 }
@@ -190,7 +190,7 @@ impl Service {
         tokio::time::sleep(pause).await;
     }
 
-    async fn registered(&self) -> Result<Registered, Trouble> {
+    async fn registered(&self) -> Result<Registered, AttemptError> {
         let size = self.get("/_config/size", "", LIMIT).await?;
         let size = match event(&size) {
             Ok(event) => event.node.value,
@@ -234,11 +234,11 @@ impl Service {
     /// way.
     async fn wait_for_more(&self, tries: &mut u32, index: u64) {
         let query = format!("?wait=true&recursive=true&waitIndex={}", index.saturating_add(1));
-        let begun = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         match self.get("", &query, WAIT_MAX).await {
             Ok(answer) if answer.status.is_success() => *tries = 0,
             Ok(_) => self.pause(tries).await,
-            Err(_) if begun.elapsed() >= WAIT_MAX => {}
+            Err(_) if started.elapsed() >= WAIT_MAX => {}
             Err(error) => {
                 tracing::warn!(discovery_url = self.directory, %error, "error while waiting for peers");
                 self.pause(tries).await;

@@ -15,18 +15,18 @@ pub(super) const SOCKET: &str = "/run/systemd/journal/socket";
 #[derive(Debug)]
 pub(super) struct Journal {
     socket: UnixDatagram,
-    place: PathBuf,
+    path: PathBuf,
     identifier: String,
 }
 
 impl Journal {
     /// Fails if journald is not listening.
-    pub(super) fn open(place: &Path) -> io::Result<Self> {
+    pub(super) fn open(path: &Path) -> io::Result<Self> {
         let socket = UnixDatagram::unbound()?;
-        socket.connect(place)?;
+        socket.connect(path)?;
         let program = std::env::args_os().next().map(PathBuf::from).unwrap_or_default();
         let name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        Ok(Self { socket, place: place.to_owned(), identifier: name })
+        Ok(Self { socket, path: path.to_owned(), identifier: name })
     }
 
     /// Sends a line, reconnecting once in case journald restarted. Falls back to stderr, as etcd
@@ -38,7 +38,7 @@ impl Journal {
         if self.socket.send(&message).is_ok() {
             return Ok(());
         }
-        let again = self.socket.connect(&self.place).and_then(|()| self.socket.send(&message));
+        let again = self.socket.connect(&self.path).and_then(|()| self.socket.send(&message));
         if again.is_ok() {
             return Ok(());
         }
@@ -79,10 +79,10 @@ mod tests {
     #[test]
     fn a_line_is_a_message_with_its_priority_and_a_new_journald_is_found() {
         let directory = tempfile::tempdir().unwrap();
-        let place = directory.path().join("socket");
-        assert!(Journal::open(&place).is_err(), "there is no listener");
-        let journald = UnixDatagram::bind(&place).unwrap();
-        let mut journal = Journal::open(&place).unwrap();
+        let path = directory.path().join("socket");
+        assert!(Journal::open(&path).is_err(), "there is no listener");
+        let journald = UnixDatagram::bind(&path).unwrap();
+        let mut journal = Journal::open(&path).unwrap();
         journal.write(Level::WARN, "server/raft.rs", b"{\"msg\":\"a\"}\n").unwrap();
         let mut bytes = [0; 512];
         let count = journald.recv(&mut bytes).unwrap();
@@ -90,8 +90,8 @@ mod tests {
         assert!(text.starts_with("PRIORITY=4\nPACKAGE=server\nSYSLOG_IDENTIFIER="), "{text:?}");
         assert!(text.ends_with("\nMESSAGE\n\u{b}\0\0\0\0\0\0\0{\"msg\":\"a\"}\n"), "{text:?}");
         drop(journald);
-        nix::unistd::unlink(&place).unwrap();
-        let journald = UnixDatagram::bind(&place).unwrap();
+        nix::unistd::unlink(&path).unwrap();
+        let journald = UnixDatagram::bind(&path).unwrap();
         journal.write(Level::ERROR, "main.rs", b"b\n").unwrap();
         let count = journald.recv(&mut bytes).unwrap();
         assert!(bytes[..count].starts_with(b"PRIORITY=3\nPACKAGE=.\n"));

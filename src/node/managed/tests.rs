@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use base::Epoch;
 use disk::sim::{Fault, SimDisk};
-use lineage::{Attempt, FenceOrder, Hold, Identity, Reservation};
-use records::NewCharter;
+use lineage::{Attempt, FenceRequest, Hold, Identity, Reservation};
+use records::NewHeader;
 use uuid::Uuid;
 use wire::raftpb::ConfState;
 
@@ -26,7 +26,7 @@ fn identity() -> Identity {
 /// Makes the directory managed. In production the record is on a separate disk.
 fn manage(disk: &SimDisk) -> Record {
     let new =
-        NewCharter { identity: identity(), node: "a".to_owned(), data_dir: PathBuf::from(DATA) };
+        NewHeader { identity: identity(), node: "a".to_owned(), data_dir: PathBuf::from(DATA) };
     Record::create(Arc::new(disk.clone()), Path::new("/records"), &new).unwrap()
 }
 
@@ -49,7 +49,7 @@ async fn a_fenced_dir_is_not_run_r3() {
     end(start_on(&disk, &[]).await.unwrap());
     let fence: Fence = record.read().unwrap().unwrap();
     let attempt = Attempt { epoch: Epoch::new(2), by: Uuid::from_u128(1) };
-    let order = FenceOrder { cluster: identity().cluster, replaces: Epoch::new(1), attempt };
+    let order = FenceRequest { cluster: identity().cluster, replaces: Epoch::new(1), attempt };
     let promised = fence.promise(&order).unwrap();
     record.write(&promised).unwrap();
     let forbidden = refused(&disk).await;
@@ -112,9 +112,9 @@ async fn a_log_older_than_its_marks_is_not_run_r17() {
         assert!(matches!(forbidden, Forbidden::Stale(_)), "{forbidden}");
     }
     record.write(&mark(2, 5)).unwrap();
-    let charter: Charter = record.read().unwrap().unwrap();
+    let header: RecordHeader = record.read().unwrap().unwrap();
     let identity = Identity { cluster_id: Some(ClusterId::new(1)), ..identity() };
-    record.write(&Charter { identity, ..charter }).unwrap();
+    record.write(&RecordHeader { identity, ..header }).unwrap();
     assert!(matches!(refused(&disk).await, Forbidden::Foreign { .. }));
 }
 

@@ -62,7 +62,7 @@ fn is_of_etcdctl(disk: &dyn Disk, layout: &Layout) -> Result<bool, RestoreError>
     // read.
     let buckets = bolt::Reader::open(disk, &layout.guard).and_then(|reader| reader.buckets());
     let Ok(buckets) = buckets else { return Ok(false) };
-    let has = |wanted: &[u8]| buckets.iter().any(|name| name == wanted);
+    let has = |desired: &[u8]| buckets.iter().any(|name| name == desired);
     if !has(b"key") {
         let text = format!(
             "{} has only the keys of etcd's API v2: `etcdctl backup` includes the v3 keys only with --with-v3",

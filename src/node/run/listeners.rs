@@ -97,11 +97,12 @@ fn failed(
 }
 
 fn bind_address(listen: &Listen, address: &str) -> io::Result<TcpListener> {
-    let mut places: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
+    let mut addresses: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
     // Prefer the first IPv4 address, as Go does.
-    places.sort_by_key(SocketAddr::is_ipv6);
-    let place = places.first().ok_or_else(|| io::Error::other("the host name has no address"))?;
-    ::tls::listen(*place, listen.reuse_port)
+    addresses.sort_by_key(SocketAddr::is_ipv6);
+    let socket_address =
+        addresses.first().ok_or_else(|| io::Error::other("the host name has no address"))?;
+    ::tls::listen(*socket_address, listen.reuse_port)
 }
 
 #[cfg(test)]

@@ -69,9 +69,9 @@ impl Ports {
 
     pub(super) fn serve_peers(&self, server: &Arc<Server>) {
         let raft = server.transport().map(peer::Transport::router).unwrap_or_default();
-        let questions = api::peer::router(server);
-        let questions = peer::with_short_bodies(questions, server.config().peer_timeouts);
-        self.peer_routes.open(raft.merge(questions));
+        let requests = api::peer::router(server);
+        let requests = peer::with_short_bodies(requests, server.config().peer_timeouts);
+        self.peer_routes.open(raft.merge(requests));
     }
 
     pub(super) fn serve_clients(&self, server: &Arc<Server>, settings: &ClientPort) {

@@ -26,10 +26,10 @@ impl Tls {
     ) -> Result<Self, TlsError> {
         let mut prepared = Self::default();
         let (listen, tls) = (&config.listen, &config.tls);
-        let asked = |urls: &[String]| urls.iter().any(|url| is_https(url));
+        let requested = |urls: &[String]| urls.iter().any(|url| is_https(url));
         let work = Preparation { config, disk, clock };
         let urls = [&listen.client[..], &listen.client_http, &listen.metrics].concat();
-        if asked(&urls) {
+        if requested(&urls) {
             let identity = work.identity(&tls.client, "client", &urls)?;
             if let Some(identity) = identity {
                 let server = |own| ServerTls::new(tls.client.server(identity.clone(), own));
@@ -39,11 +39,11 @@ impl Tls {
         }
         let members = config.cluster.members.values().flatten();
         if tls.peer.serves() || members.into_iter().any(|url| is_https(url)) {
-            let identity = match asked(&listen.peer) {
+            let identity = match requested(&listen.peer) {
                 true => work.identity(&tls.peer, "peer", &listen.peer)?,
                 false => tls.peer.identity.clone(),
             };
-            if let (Some(identity), true) = (&identity, asked(&listen.peer)) {
+            if let (Some(identity), true) = (&identity, requested(&listen.peer)) {
                 let settings = tls.peer.server(identity.clone(), tls.peer.from_its_host);
                 prepared.peer = Some(ServerTls::new(settings)?);
             }

@@ -188,7 +188,7 @@ impl Applier {
         if compacted != self.compacted_revision {
             self.compacted_revision = compacted;
             // A full channel means that a wake-up is already pending.
-            self.server.compaction_wanted.try_send(()).unwrap_or_default();
+            self.server.compaction_desired.try_send(()).unwrap_or_default();
         }
         // Without the first entry, a new member gets a snapshot. Replaying history that the others
         // have compacted could take its database beyond the quota.

@@ -116,8 +116,8 @@ struct Cutter {
 impl Cutter {
     fn take(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            let room = BLOB_BYTES - self.pending.len();
-            let (now, rest) = bytes.split_at(room.min(bytes.len()));
+            let capacity = BLOB_BYTES - self.pending.len();
+            let (now, rest) = bytes.split_at(capacity.min(bytes.len()));
             self.pending.extend_from_slice(now);
             bytes = rest;
             let held = u64::try_from(self.pending.len()).unwrap_or(u64::MAX);

@@ -30,15 +30,15 @@ impl Server {
 }
 
 /// The worker thread.
-pub(super) fn run(server: &Arc<Server>, wanted: &Receiver<()>) {
+pub(super) fn run(server: &Arc<Server>, desired: &Receiver<()>) {
     let housekeeping = server.settings.housekeeping;
     // Start by resuming any compaction that a restart interrupted.
     let mut work = true;
-    let mut begun = server.clock.now();
+    let mut start = server.clock.now();
     while server.stop.borrow().is_none() {
         if !work {
-            work = wanted.recv_timeout(LOOK).is_ok();
-            begun = server.clock.now();
+            work = desired.recv_timeout(LOOK).is_ok();
+            start = server.clock.now();
             continue;
         }
         let started = server.clock.now();
@@ -55,7 +55,7 @@ pub(super) fn run(server: &Arc<Server>, wanted: &Receiver<()>) {
             Ok(CompactStep::More) => server.clock.sleep(housekeeping.compaction_pause),
             Ok(_) => {
                 work = false;
-                announce(server, begun);
+                announce(server, start);
             }
             Err(error) => {
                 let text = base::ErrorChain(&error).to_string();
@@ -66,7 +66,7 @@ pub(super) fn run(server: &Arc<Server>, wanted: &Receiver<()>) {
 }
 
 /// Flushes a finished compaction, then notifies its waiters.
-fn announce(server: &Server, begun: Instant) {
+fn announce(server: &Server, started: Instant) {
     let finished = server.kv.compaction_finished();
     if finished <= *server.compaction_finished.borrow() {
         return;
@@ -74,7 +74,7 @@ fn announce(server: &Server, begun: Instant) {
     match server.backend.load().flush() {
         Ok(()) => {
             server.compaction_finished.send_replace(finished);
-            let took = server.clock.now().saturating_duration_since(begun);
+            let took = server.clock.now().saturating_duration_since(started);
             server.metrics.compaction.observe(took);
             let wall = server.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
             let seconds = i64::try_from(wall.as_secs()).unwrap_or(i64::MAX);

@@ -56,12 +56,14 @@ pub async fn check_initial_hash(parts: &Parts, fetcher: &Fetcher) -> Result<(), 
     let voters = parts.machine.membership.voters();
     let mut differing = Vec::new();
     for peer in voters.iter().filter(|peer| peer.id != member) {
-        let Some(told) = ask(fetcher, parts.cluster, peer, revision, LIMIT).await else { continue };
-        if told.compact_revision != local.compact_revision {
+        let Some(reported) = ask(fetcher, parts.cluster, peer, revision, LIMIT).await else {
+            continue;
+        };
+        if reported.compact_revision != local.compact_revision {
             tracing::info!(member = %peer.id, "skipping hash comparison: the peer has a different compact revision");
-        } else if told.hash != ours {
-            tracing::warn!(peer = %peer.id, revision, ours, theirs = told.hash, "the peer's hash differs");
-            differing.push(told.hash);
+        } else if reported.hash != ours {
+            tracing::warn!(peer = %peer.id, revision, ours, theirs = reported.hash, "the peer's hash differs");
+            differing.push(reported.hash);
         }
     }
     if differing.is_empty() {
@@ -94,11 +96,11 @@ async fn ask(
     peer: &Member,
     revision: i64,
     limit: Duration,
-) -> Option<Told> {
+) -> Option<Reported> {
     for url in &peer.peer_urls {
         match fetcher.hash_kv(url, cluster, Revision::new(revision), limit).await {
             Ok(answer) => {
-                return Some(Told {
+                return Some(Reported {
                     hash: answer.hash,
                     compact_revision: answer.compact_revision.get(),
                     revision: answer.revision.get(),
@@ -152,7 +154,7 @@ async fn pause(every: Duration) {
 
 /// A peer's response to a hash request.
 #[derive(Debug, Clone, Copy)]
-struct Told {
+struct Reported {
     hash: u32,
     compact_revision: i64,
     /// The peer's current revision.
@@ -165,8 +167,8 @@ async fn check_current(server: &Server) -> Result<(), ApiError> {
     let first = server.hash_kv(0).await?;
     let mut answers = Vec::new();
     for peer in server.others() {
-        if let Some(told) = server.ask_hash(&peer, first.revision).await {
-            answers.push((peer.id, told));
+        if let Some(reported) = server.ask_hash(&peer, first.revision).await {
+            answers.push((peer.id, reported));
         }
     }
     server.linearizable_read().await?;
@@ -177,8 +179,8 @@ async fn check_current(server: &Server) -> Result<(), ApiError> {
     if is_same_cut && first.hash != second.hash {
         suspect = Some((server.member, "two hashes of one revision differ"));
     }
-    for (member, told) in &answers {
-        if let Some(why) = differs(&first, &second, told) {
+    for (member, reported) in &answers {
+        if let Some(why) = differs(&first, &second, reported) {
             suspect = suspect.or(Some((*member, why)));
         }
     }
@@ -198,12 +200,12 @@ async fn check_current(server: &Server) -> Result<(), ApiError> {
 }
 
 /// Returns the reason if a peer's data is inconsistent with the leader's.
-fn differs(first: &HashKv, second: &HashKv, told: &Told) -> Option<&'static str> {
-    if told.revision > second.revision {
+fn differs(first: &HashKv, second: &HashKv, reported: &Reported) -> Option<&'static str> {
+    if reported.revision > second.revision {
         Some("its revision is ahead of the leader's")
-    } else if told.compact_revision > second.compact_revision {
+    } else if reported.compact_revision > second.compact_revision {
         Some("its compaction is ahead of the leader's")
-    } else if told.compact_revision == first.compact_revision && told.hash != first.hash {
+    } else if reported.compact_revision == first.compact_revision && reported.hash != first.hash {
         Some("its hash of the same revision differs")
     } else {
         None
@@ -301,7 +303,7 @@ impl Server {
         members
     }
 
-    async fn ask_hash(&self, peer: &Member, revision: i64) -> Option<Told> {
+    async fn ask_hash(&self, peer: &Member, revision: i64) -> Option<Reported> {
         let limit = self.settings.request_timeout();
         ask(&self.fetcher, self.cluster, peer, revision, limit).await
     }
@@ -336,12 +338,15 @@ mod tests {
             revision,
             current: Revision::new(revision),
         };
-        let told = |revision, compact_revision, hash| Told { hash, compact_revision, revision };
+        let reported =
+            |revision, compact_revision, hash| Reported { hash, compact_revision, revision };
         let (first, second) = (at(10, 3, 7), at(12, 5, 8));
-        for equal in [told(10, 3, 7), told(12, 3, 7), told(11, 4, 9), told(12, 5, 9)] {
+        for equal in
+            [reported(10, 3, 7), reported(12, 3, 7), reported(11, 4, 9), reported(12, 5, 9)]
+        {
             assert_eq!(differs(&first, &second, &equal), None, "{equal:?}");
         }
-        for other in [told(10, 3, 8), told(13, 3, 7), told(12, 6, 7)] {
+        for other in [reported(10, 3, 8), reported(13, 3, 7), reported(12, 6, 7)] {
             assert!(differs(&first, &second, &other).is_some(), "{other:?}");
         }
     }

@@ -20,11 +20,11 @@ impl Server {
         let mut replaced = self.snapshot_taken.subscribe();
         let (backend, clock) = (self.backend(), Arc::clone(&self.clock));
         let duration = Arc::clone(&self.metrics.defrag);
-        let under_way = UnderWay::begin(&self.defragmenting);
+        let in_progress = InProgress::begin(&self.defragmenting);
         tracing::info!(before = ?backend.sizes(), "starting defragment");
         let copied = tokio::task::spawn_blocking(move || {
             // Defragmentation continues if the client disconnects.
-            let _under_way = under_way;
+            let _in_progress = in_progress;
             let started = clock.now();
             let copied = backend.defragment();
             if copied.is_ok() {
@@ -80,16 +80,16 @@ impl Server {
 }
 
 /// Counts a defragmentation as in progress until dropped.
-struct UnderWay(watch::Sender<usize>);
+struct InProgress(watch::Sender<usize>);
 
-impl UnderWay {
+impl InProgress {
     fn begin(counts: &watch::Sender<usize>) -> Self {
         counts.send_modify(|count| *count += 1);
         Self(counts.clone())
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for InProgress {
     fn drop(&mut self) {
         self.0.send_modify(|count| *count -= 1);
     }

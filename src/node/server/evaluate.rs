@@ -76,7 +76,7 @@ impl Server {
         let _cancel = CancelOnDrop(Arc::clone(&canceled));
         let kv = Arc::clone(&self.kv);
         let reading = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
+            let _guard = turn;
             read(&kv, &canceled)
         });
         reading.await.map_err(|error| ApiError::Other(error.to_string()))?

@@ -29,7 +29,7 @@ impl Heartbeats {
     }
 
     /// Checks a batch of outgoing messages.
-    pub(super) fn look_at(&mut self, messages: &[raftpb::Message]) {
+    pub(super) fn inspect(&mut self, messages: &[raftpb::Message]) {
         let heartbeat = i32::from(MessageType::MsgHeartbeat);
         for message in messages.iter().filter(|message| message.r#type == heartbeat) {
             self.left(message, self.clock.now());

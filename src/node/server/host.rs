@@ -29,7 +29,7 @@ pub(super) struct Outlets {
 
 impl Host for Outlets {
     fn send(&mut self, messages: Vec<raftpb::Message>) {
-        self.heartbeats.look_at(&messages);
+        self.heartbeats.inspect(&messages);
         if let Some(appends) = &self.appends {
             appends.count_sent(&messages);
         }
@@ -44,7 +44,7 @@ impl Host for Outlets {
         }
     }
 
-    fn has_room(&self) -> bool {
+    fn require_free_space(&self) -> bool {
         !self.apply.is_full()
     }
 

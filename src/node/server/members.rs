@@ -13,7 +13,7 @@ use super::Server;
 
 /// Whether a new member votes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum MemberKind {
     /// Votes immediately.
     Voter,
     /// Replicates the log without voting until it is promoted.
@@ -62,29 +62,29 @@ impl Server {
     pub async fn add_member(
         &self,
         peer_urls: &[String],
-        standing: Standing,
+        member_kind: MemberKind,
     ) -> Result<(Member, Vec<Member>), ApiError> {
         let since_1970 = self.clock.wall().duration_since(std::time::UNIX_EPOCH);
         let now = since_1970.unwrap_or_default().as_secs();
-        let is_learner = standing == Standing::Learner;
+        let is_learner = member_kind == MemberKind::Learner;
         let member = Member { is_learner, ..Member::new("", peer_urls, "", Some(now)) };
-        self.judge_add(standing).inspect_err(|error| {
+        self.evaluate_add(member_kind).inspect_err(|error| {
             tracing::warn!(member = %member.id, ?peer_urls, %error, "rejecting member add request");
         })?;
-        let kind = match standing {
-            Standing::Voter => ConfChangeType::ConfChangeAddNode,
-            Standing::Learner => ConfChangeType::ConfChangeAddLearnerNode,
+        let kind = match member_kind {
+            MemberKind::Voter => ConfChangeType::ConfChangeAddNode,
+            MemberKind::Learner => ConfChangeType::ConfChangeAddLearnerNode,
         };
         let members = self.change(kind, member.id, Some(member.to_json())).await?;
         Ok((member, members))
     }
 
-    fn judge_add(&self, standing: Standing) -> Result<(), ApiError> {
+    fn evaluate_add(&self, kind: MemberKind) -> Result<(), ApiError> {
         if !self.settings.strict_reconfig {
             return Ok(());
         }
         let voters = self.membership.voters();
-        if standing == Standing::Voter && !rules::may_add_voter(&voters) {
+        if kind == MemberKind::Voter && !rules::may_add_voter(&voters) {
             return Err(ApiError::NotEnoughStarted);
         }
         if rules::keeps_quorum_after_add(voters.len(), self.connected_long_enough(&voters)) {
@@ -99,13 +99,13 @@ impl Server {
     /// # Errors
     /// `NotEnoughStarted`, `Unhealthy`; `MemberNotFound`; as [`Server::propose`].
     pub async fn remove_member(&self, id: MemberId) -> Result<Vec<Member>, ApiError> {
-        self.judge_remove(id).inspect_err(|error| {
+        self.evaluate_remove(id).inspect_err(|error| {
             tracing::warn!(member = %id, %error, "rejecting member remove request");
         })?;
         self.change(ConfChangeType::ConfChangeRemoveNode, id, None).await
     }
 
-    fn judge_remove(&self, id: MemberId) -> Result<(), ApiError> {
+    fn evaluate_remove(&self, id: MemberId) -> Result<(), ApiError> {
         if !self.settings.strict_reconfig || self.membership.is_learner(id) {
             return Ok(());
         }

@@ -230,8 +230,8 @@ impl Server {
     pub(super) async fn wait_for_leader(&self, bytes: usize) -> Result<(), ApiError> {
         let bytes = bytes.clamp(WAITING_BYTES_LEAST, WAITING_BYTES_MAX);
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let room = self.leaderless.try_acquire_many(bytes);
-        let _room = room.map_err(|_full| ApiError::TooManyRequests)?;
+        let capacity = self.leaderless.try_acquire_many(bytes);
+        let _room = capacity.map_err(|_full| ApiError::TooManyRequests)?;
         let mut status = self.raft_status.clone();
         let known = status.wait_for(Status::has_responsive_leader).await;
         known.map(|_status| ()).map_err(|_gone| ApiError::Stopped)

@@ -103,7 +103,7 @@ async fn round(
         let context = Bytes::copy_from_slice(&server.ids.next().to_be_bytes());
         contexts.truncate(ATTEMPTS_MAX - 1);
         contexts.push_front(context.clone());
-        let asked = Leadership::of(server, &status.borrow_and_update());
+        let requested = Leadership::of(server, &status.borrow_and_update());
         if server.raft.read_index(context).is_err() {
             server.metrics.slow_read_indexes.add(1);
         }
@@ -111,7 +111,7 @@ async fn round(
             tokio::select! {
                 biased;
                 index = answer(answers, &contexts) => index,
-                () = asked.changed(server, &mut status) => None,
+                () = requested.changed(server, &mut status) => None,
             }
         };
         match tokio::time::timeout(RETRY, attempt).await {

@@ -110,7 +110,7 @@ pub struct Settings {
     pub peer_tls: Option<tls::ClientTls>,
     /// Maximum in-flight requests to the leader, separately for unbatched renewals and time-to-live
     /// requests. Each uses a connection.
-    pub lease_questions: usize,
+    pub lease_requests: usize,
     /// [`base::flags::AWAITS_RESTORE`].
     pub awaits_restore: Option<base::ClusterId>,
 }

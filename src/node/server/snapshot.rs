@@ -114,8 +114,8 @@ impl Applier {
 
 /// Removes received snapshot databases up to index `up_to`. They are installed already, or
 /// superseded by the log.
-fn remove_received(disk: &dyn Disk, folder: &Path, up_to: u64) {
-    let files = disk.list(folder).unwrap_or_default();
+fn remove_received(disk: &dyn Disk, dir: &Path, up_to: u64) {
+    let files = disk.list(dir).unwrap_or_default();
     for file in files {
         if received_index(&file.name).is_some_and(|index| index <= up_to)
             && let Err(error) = disk.remove_file(&file.path)
@@ -137,9 +137,9 @@ pub(super) fn save(applier: &mut Applier) -> Result<(), StateError> {
         conf_state: Some(metadata.conf_state.clone()),
     };
     let snapshot = raftpb::Snapshot { data: Some(applier.machine.v2_snapshot()?.into()), metadata };
-    let folder = SnapDir::new(Arc::clone(&server.disk), &server.snap_dir);
+    let dir = SnapDir::new(Arc::clone(&server.disk), &server.snap_dir);
     let started = server.clock.now();
-    folder.save(&snapshot).map_err(|error| {
+    dir.save(&snapshot).map_err(|error| {
         StateError::Damaged(format!("write a .snap file: {}", ErrorChain(&error)))
     })?;
     server.metrics.snap_fsync.observe(server.clock.now().saturating_duration_since(started));

@@ -105,7 +105,7 @@ impl Server {
         let (read_states, answers) = mpsc::channel(read::READ_STATES_MAX);
         let (readers, waiting) = mpsc::channel(read::READERS_MAX);
         let (renewals, to_renew) = mpsc::channel(leases::batch::WAITING_MAX);
-        let (compaction_wanted, compactions) = crossbeam_channel::bounded(1);
+        let (compaction_desired, compactions) = crossbeam_channel::bounded(1);
         let outlets = outlets(&settings, &parts, apply.clone(), read_states)?;
         let (stop, transport) = (outlets.stop.clone(), Arc::clone(&outlets.transport));
         let v2 = v2::V2::new(&parts.machine.v2, outlets.appends.clone(), &parts.clock);
@@ -119,7 +119,7 @@ impl Server {
             quota: Quota::new(settings.quota_backend_bytes),
             accounts: Accounts::new(&settings.auth, &machine.auth),
             expiry: Expiry::new(&machine.lessor, settings.lease_checkpoints.made),
-            lease_questions: leases::forward::Turns::new(settings.lease_questions),
+            lease_requests: leases::forward::Turns::new(settings.lease_requests),
             settings,
             ids: Ids::new(parts.member.get(), milliseconds(parts.clock.as_ref())),
             member: parts.member,
@@ -147,7 +147,7 @@ impl Server {
             applied_term: AtomicU64::new(0),
             snapshot_taken: watch::Sender::new(0),
             watches: Watches::new(&machine.kv),
-            compaction_wanted,
+            compaction_desired,
             compaction_finished: watch::Sender::new(machine.kv.compaction_finished()),
             leader_elected: Mutex::new(None),
             raising_nospace: false.into(),

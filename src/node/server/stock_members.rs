@@ -27,13 +27,13 @@ enum Implementation {
 #[derive(Debug)]
 pub(super) struct Survey {
     server: Arc<Server>,
-    asked: Option<Instant>,
+    requested: Option<Instant>,
     responses: BTreeMap<MemberId, Option<Implementation>>,
 }
 
 impl Survey {
     pub(super) fn new(server: &Arc<Server>) -> Self {
-        Self { server: Arc::clone(server), asked: None, responses: BTreeMap::new() }
+        Self { server: Arc::clone(server), requested: None, responses: BTreeMap::new() }
     }
 
     fn refresh(&mut self, members: &[Member]) {
@@ -50,7 +50,7 @@ impl Survey {
                 );
             }
         }
-        self.asked = Some(server.now());
+        self.requested = Some(server.now());
     }
 }
 
@@ -58,7 +58,7 @@ impl StockMembers for Survey {
     fn versions(&mut self) -> Vec<Version> {
         let members = self.server.others();
         let has_new_member = members.iter().any(|it| !self.responses.contains_key(&it.id));
-        if has_new_member || self.asked.is_none_or(|at| self.server.since(at) > INTERVAL) {
+        if has_new_member || self.requested.is_none_or(|at| self.server.since(at) > INTERVAL) {
             self.refresh(&members);
         }
         let stock_version = |member: &Member| match self.responses.get(&member.id)? {

@@ -11,7 +11,7 @@ use super::{Server, applier::Input};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StopReason {
     /// A signal requested the stop.
-    Asked,
+    Requested,
     /// This member was permanently removed from the cluster.
     Removed,
     /// Continuing could lose or fork data.
@@ -47,8 +47,8 @@ impl Server {
     pub async fn stopping(&self) -> StopReason {
         let mut stop = self.stop.subscribe();
         match stop.wait_for(Option::is_some).await {
-            Ok(reason) => reason.clone().unwrap_or(StopReason::Asked),
-            Err(_) => StopReason::Asked,
+            Ok(reason) => reason.clone().unwrap_or(StopReason::Requested),
+            Err(_) => StopReason::Requested,
         }
     }
 

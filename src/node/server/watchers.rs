@@ -14,7 +14,7 @@ use crate::watch::Hub;
 const LOOK: Duration = Duration::from_millis(500);
 /// As in etcd, streams that require a leader are closed after this many election timeouts without
 /// one.
-const LOOKS_WITHOUT_LEADER: u32 = 3;
+const POLLS_WITHOUT_LEADER: u32 = 3;
 
 /// A member's watch hub, and the signals that close its streams.
 #[derive(Debug)]
@@ -69,7 +69,7 @@ pub(super) async fn watch_for_leader(server: Arc<Server>) {
         }
         let known = server.raft_status.borrow().leader.is_some();
         without = if known { 0 } else { without + 1 };
-        server.watches.leader_lost.send_replace(without >= LOOKS_WITHOUT_LEADER);
+        server.watches.leader_lost.send_replace(without >= POLLS_WITHOUT_LEADER);
     }
 }
 

@@ -8,7 +8,7 @@ use state::membership::{Member, cluster_id};
 use wal::{Wal, snap::SnapDir};
 use wire::{raftpb, walpb};
 
-use super::{Begun, Start, StartupError, join::same_urls, store::Opened};
+use super::{Initialized, Start, StartupError, join::same_urls, store::Opened};
 use crate::config::Config;
 
 /// How long to wait for another member to report whether this one has run before.
@@ -75,8 +75,8 @@ pub(super) async fn check(start: &Start<'_>) -> Result<NewCluster, StartupError>
     let cluster = checked.map_err(|error| StartupError::Settings(error.to_string()))??;
     let others = cluster.members.iter().filter(|member| member.id != cluster.member);
     let urls = others.flat_map(|member| &member.peer_urls);
-    let asked = urls.map(|url| knows_us(start, url, cluster.member));
-    if futures::future::join_all(asked).await.contains(&true) {
+    let requests = urls.map(|url| knows_us(start, url, cluster.member));
+    if futures::future::join_all(requests).await.contains(&true) {
         return Err(StartupError::Cluster(format!(
             "member {} has already been bootstrapped",
             cluster.member
@@ -113,7 +113,7 @@ pub(super) fn begins(
 
 /// Creates the log and then the store. In that order, a store without a log always means a lost log
 /// rather than an interrupted start.
-pub(super) fn form(start: &Start<'_>, new: &NewCluster) -> Result<Begun, StartupError> {
+pub(super) fn form(start: &Start<'_>, new: &NewCluster) -> Result<Initialized, StartupError> {
     let metadata = walpb::Metadata { node_id: new.member.get(), cluster_id: new.cluster.get() };
     let disk = Arc::clone(&start.around.disk);
     let wal = Wal::create(disk, &start.layout.wal, metadata, start.wal_config())
@@ -123,7 +123,11 @@ pub(super) fn form(start: &Start<'_>, new: &NewCluster) -> Result<Begun, Startup
 }
 
 /// Writes the first entries to a log that is empty or has only some of them.
-pub(super) fn fill(start: &Start<'_>, mut wal: Wal, opened: Opened) -> Result<Begun, StartupError> {
+pub(super) fn fill(
+    start: &Start<'_>,
+    mut wal: Wal,
+    opened: Opened,
+) -> Result<Initialized, StartupError> {
     let new = NewCluster::compute(start.config)?;
     let (member, cluster) = (new.member, new.cluster);
     let (entries, hard_state) = new.first_entries();
@@ -144,5 +148,5 @@ pub(super) fn fill(start: &Start<'_>, mut wal: Wal, opened: Opened) -> Result<Be
         applied: Index::new(0),
     };
     let version = start.config.settings.etcd_version.unwrap_or(NodeVersion::V3_5);
-    Ok(Begun { member, cluster, version, durable, opened, remotes: Vec::new() })
+    Ok(Initialized { member, cluster, version, durable, opened, remotes: Vec::new() })
 }

@@ -17,7 +17,7 @@ use peer::fetch::{FetchedMember, FetchedMembers};
 use wal::{Wal, snap::SnapDir};
 use wire::{raftpb, walpb};
 
-use super::{Begun, Start, StartupError};
+use super::{Initialized, Start, StartupError};
 use crate::following::{self, Recorded};
 
 /// Time limit for fetching the member list from one member.
@@ -122,15 +122,15 @@ pub(super) fn same_urls(one: &[String], other: &[String]) -> bool {
 }
 
 fn resolve(urls: &[String]) -> Option<BTreeSet<(&str, SocketAddr)>> {
-    let mut places = BTreeSet::new();
+    let mut addresses = BTreeSet::new();
     for url in urls {
         let (scheme, address) = flags::parse_url(url).ok()?;
         let mut found: Vec<SocketAddr> = address.to_socket_addrs().ok()?.collect();
         // Use the first IPv4 address if there is one, as Go does.
         found.sort_unstable_by_key(SocketAddr::is_ipv6);
-        places.insert((scheme, *found.first()?));
+        addresses.insert((scheme, *found.first()?));
     }
-    Some(places)
+    Some(addresses)
 }
 
 /// Checks that at least one member responds, and that all which do have a compatible cluster
@@ -172,7 +172,7 @@ async fn cluster_version(start: &Start<'_>, member: &FetchedMember) -> Option<Re
 }
 
 /// Creates an empty log and then the store.
-pub(super) fn begin(start: &Start<'_>, joined: Joined) -> Result<Begun, StartupError> {
+pub(super) fn begin(start: &Start<'_>, joined: Joined) -> Result<Initialized, StartupError> {
     let Joined { member, cluster, version, remotes } = joined;
     let metadata = walpb::Metadata { node_id: member.get(), cluster_id: cluster.get() };
     let disk = Arc::clone(&start.around.disk);
@@ -188,5 +188,5 @@ pub(super) fn begin(start: &Start<'_>, joined: Joined) -> Result<Begun, StartupE
         entries: Vec::new(),
         applied: Index::new(0),
     };
-    Ok(Begun { member, cluster, version, durable, opened, remotes })
+    Ok(Initialized { member, cluster, version, durable, opened, remotes })
 }

@@ -8,14 +8,14 @@ use wal::Replay;
 use wire::raftpb::{self, Snapshot};
 
 use super::{
-    Begun, Start, StartupError, bootstrap, force, from_peer, log::Log, store::Opened, v2_data,
+    Initialized, Start, StartupError, bootstrap, force, from_peer, log::Log, store::Opened, v2_data,
 };
 use crate::{config::Config, following::Recorded, managed::Managed};
 
 pub(super) async fn restart(
     start: &Start<'_>,
     managed: Option<&Managed>,
-) -> Result<Begun, StartupError> {
+) -> Result<Initialized, StartupError> {
     let (log, verified) = start.verify_store_during(|| Log::open(start))?;
     let (member, cluster) = (log.member, log.cluster);
     if is_unfilled(&log.replay, log.newest.as_ref())
@@ -39,7 +39,7 @@ pub(super) async fn restart(
     resume(start, log, opened)
 }
 
-fn resume(start: &Start<'_>, log: Log, mut opened: Opened) -> Result<Begun, StartupError> {
+fn resume(start: &Start<'_>, log: Log, mut opened: Opened) -> Result<Initialized, StartupError> {
     start.note_key_space_lost(false);
     let from = log.begins();
     let Log { mut wal, mut replay, snaps, newest, member, cluster } = log;
@@ -88,7 +88,7 @@ fn resume(start: &Start<'_>, log: Log, mut opened: Opened) -> Result<Begun, Star
         entries: replay.entries,
         applied: Index::new(from),
     };
-    Ok(Begun { member, cluster, version, durable, opened, remotes: Vec::new() })
+    Ok(Initialized { member, cluster, version, durable, opened, remotes: Vec::new() })
 }
 
 /// Whether the log has no state: its bootstrap was interrupted, or the member joined and never

@@ -17,7 +17,7 @@ use super::{TracesConfig, text};
 /// Maximum spans per request.
 const BATCH_MAX: usize = 512;
 /// How long a span waits for its batch to fill.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for connecting to the collector, and for each request.
 const LIMIT: Duration = Duration::from_secs(10);
 /// On shutdown, the time for active calls to finish, and again for sending the last batch.
@@ -63,7 +63,7 @@ async fn collect(finished: &mut mpsc::Receiver<Span>, batch: &mut Vec<Span>) {
             batch.push(span);
         }
     };
-    drop(timeout(PATIENCE, rest).await);
+    drop(timeout(TIMEOUT, rest).await);
 }
 
 struct Exporter {

@@ -26,7 +26,7 @@ use std::{
 use port::admission::Charge;
 
 pub(crate) use self::watcher::WatchOptions;
-use self::watcher::{Place, Stream, Watcher};
+use self::watcher::{Stream, Watcher, WatcherState};
 use super::{
     keys::{KeyIndex, Number},
     outbox::{Outbox, Reply},
@@ -116,22 +116,22 @@ impl Groups {
 
     /// Creates a watcher and queues the response. `revision` is the store's current revision. A
     /// start revision of zero means the next revision.
-    pub(super) fn create(&mut self, stream: Number, wanted: Wanted, revision: i64) {
+    pub(super) fn create(&mut self, stream: Number, desired: NewWatch, revision: i64) {
         let number = self.number();
         let Some(entry) = self.streams.get_mut(&stream) else { return };
-        let Some(span) = wanted.span else {
+        let Some(span) = desired.span else {
             return entry.outbox.answer(Reply::Refused { reason: EMPTY_RANGE, revision });
         };
-        let Some(id) = entry.choose(wanted.id) else {
+        let Some(id) = entry.choose(desired.id) else {
             return entry.outbox.answer(Reply::Refused { reason: DUPLICATE_ID, revision });
         };
         entry.ids.insert(id, number);
         entry.charge.set(entry.charge.bytes() + WATCHER_BYTES + span.bytes());
-        if wanted.options.progress {
+        if desired.options.progress {
             entry.reporting.insert(number);
         }
         entry.outbox.answer(Reply::Created { watch_id: id, revision });
-        let next = if wanted.start == 0 { revision + 1 } else { wanted.start };
+        let next = if desired.start == 0 { revision + 1 } else { desired.start };
         if !self.is_listening() {
             // No watcher is synced, so the position can skip ahead.
             self.position = self.position.max(revision);
@@ -140,9 +140,9 @@ impl Groups {
             stream,
             id,
             span,
-            options: wanted.options,
+            options: desired.options,
             next,
-            place: Place::Ended,
+            state: WatcherState::Ended,
             quiet: true,
         };
         self.watchers.insert(number, watcher);
@@ -158,7 +158,7 @@ impl Groups {
     }
 
     fn forget(&mut self, number: Number) {
-        self.place(number, Place::Ended);
+        self.set_state(number, WatcherState::Ended);
         let Some(watcher) = self.watchers.remove(&number) else { return };
         if let Some(stream) = self.streams.get_mut(&watcher.stream) {
             stream.reporting.remove(&number);
@@ -169,41 +169,45 @@ impl Groups {
     /// Moves a watcher to the synced or unsynced group, according to its next revision.
     fn settle(&mut self, number: Number) {
         let Some(watcher) = self.watchers.get(&number) else { return };
-        let place = if watcher.next > self.position { Place::Synced } else { Place::Unsynced };
-        self.place(number, place);
+        let state = if watcher.next > self.position {
+            WatcherState::Synced
+        } else {
+            WatcherState::Unsynced
+        };
+        self.set_state(number, state);
     }
 
     /// Moves a watcher between groups; all moves go through here. `next` may change only while the
     /// watcher is in no group.
-    fn place(&mut self, number: Number, place: Place) {
+    fn set_state(&mut self, number: Number, state: WatcherState) {
         let Some(watcher) = self.watchers.get_mut(&number) else { return };
         let Some(stream) = self.streams.get_mut(&watcher.stream) else { return };
-        match watcher.place {
-            Place::Synced => self.synced.remove(&watcher.span, number),
-            Place::Unsynced => {
+        match watcher.state {
+            WatcherState::Synced => self.synced.remove(&watcher.span, number),
+            WatcherState::Unsynced => {
                 self.unsynced.remove(&(watcher.next, number));
             }
             // Stale entries in the blocked queue are skipped when they are dequeued.
-            Place::Blocked | Place::Ended => {}
+            WatcherState::Blocked | WatcherState::Ended => {}
         }
-        let lacks = |place| matches!(place, Place::Unsynced | Place::Blocked);
-        if lacks(watcher.place) {
+        let lacks = |state| matches!(state, WatcherState::Unsynced | WatcherState::Blocked);
+        if lacks(watcher.state) {
             stream.behind -= 1;
             self.slow -= 1;
         }
-        if lacks(place) {
+        if lacks(state) {
             stream.behind += 1;
             self.slow += 1;
         }
-        match place {
-            Place::Synced => self.synced.insert(&watcher.span, number),
-            Place::Unsynced => {
+        match state {
+            WatcherState::Synced => self.synced.insert(&watcher.span, number),
+            WatcherState::Unsynced => {
                 self.unsynced.insert((watcher.next, number));
             }
-            Place::Blocked => stream.blocked.push_back(number),
-            Place::Ended => {}
+            WatcherState::Blocked => stream.blocked.push_back(number),
+            WatcherState::Ended => {}
         }
-        watcher.place = place;
+        watcher.state = state;
     }
 
     /// Advances the position to `revision` if no watcher is synced.
@@ -215,7 +219,7 @@ impl Groups {
 
     /// Records that a watcher has all events before `next`, and regroups it.
     fn advance(&mut self, number: Number, next: i64) {
-        self.place(number, Place::Ended);
+        self.set_state(number, WatcherState::Ended);
         if let Some(watcher) = self.watchers.get_mut(&number) {
             watcher.next = watcher.next.max(next);
         }
@@ -224,16 +228,16 @@ impl Groups {
 
     /// Blocks a watcher whose stream is full, until the stream reports free space.
     fn block(&mut self, number: Number, next: i64) {
-        self.place(number, Place::Ended);
+        self.set_state(number, WatcherState::Ended);
         let Some(watcher) = self.watchers.get_mut(&number) else { return };
         watcher.next = next;
-        self.place(number, Place::Blocked);
+        self.set_state(number, WatcherState::Blocked);
     }
 }
 
 /// The parameters of a create request.
 #[derive(Debug)]
-pub(super) struct Wanted {
+pub(super) struct NewWatch {
     /// Zero lets the server choose.
     pub(super) id: i64,
     /// `None` if the range is empty.

@@ -64,7 +64,7 @@ pub(crate) struct Outbox {
     /// revision are never split here.
     bytes_max: usize,
     /// Notified when the queue is no longer full.
-    room: Notify,
+    capacity: Notify,
     tally: Arc<Tally>,
 }
 
@@ -93,7 +93,7 @@ pub(crate) enum End {
 impl Outbox {
     pub(super) fn new(bytes_max: usize, tally: Arc<Tally>, charge: Charge) -> Self {
         let inner = Mutex::new(Inner { charge, ..Inner::default() });
-        Self { inner, bytes_max, room: Notify::new(), tally }
+        Self { inner, bytes_max, capacity: Notify::new(), tally }
     }
 
     /// Queues a reply unless the queue is full. After a rejection, [`Outbox::pop`] reports when
@@ -110,7 +110,7 @@ impl Outbox {
     }
 
     /// Queues a response to a request, even if the queue is full. The request reader must await
-    /// [`Outbox::room`] before reading the next request.
+    /// [`Outbox::capacity`] before reading the next request.
     pub(super) fn answer(&self, reply: Reply) {
         self.push(&mut self.inner.lock(), reply);
     }
@@ -140,13 +140,13 @@ impl Outbox {
     }
 
     /// Resolves when the queue is not full.
-    pub(crate) async fn room(&self) {
+    pub(crate) async fn capacity(&self) {
         loop {
-            let told = self.room.notified();
+            let reported = self.capacity.notified();
             if self.inner.lock().bytes < self.bytes_max {
                 return;
             }
-            told.await;
+            reported.await;
         }
     }
 
@@ -171,7 +171,7 @@ impl Outbox {
             inner.stalled = false;
         }
         if was_full && left < self.bytes_max {
-            self.room.notify_one();
+            self.capacity.notify_one();
         }
         let events = events_in(&reply);
         self.tally.pending.fetch_sub(events, Ordering::Relaxed);
@@ -189,7 +189,7 @@ impl Outbox {
         let waiting = inner.replies.drain(..).map(|reply| events_in(&reply)).sum();
         self.tally.pending.fetch_sub(waiting, Ordering::Relaxed);
         self.set_bytes(&mut inner, 0);
-        self.room.notify_one();
+        self.capacity.notify_one();
         if let Some(waker) = inner.waker.take() {
             waker.wake();
         }

@@ -34,13 +34,13 @@ struct Bench {
     history: Vec<(i64, bool, String, String)>,
     revision: i64,
     streams: Vec<StreamHandle>,
-    watchers: BTreeMap<(usize, i64), Seen>,
+    watchers: BTreeMap<(usize, i64), Observed>,
     next_id: i64,
 }
 
 /// A watcher as its client sees it.
 #[derive(Debug, Default)]
-struct Seen {
+struct Observed {
     request: WatchCreateRequest,
     start: Option<i64>,
     events: Vec<(i64, bool, String, String)>,
@@ -224,7 +224,7 @@ impl Bench {
             return;
         }
         self.hub.create(&self.streams[stream], &request);
-        self.watchers.insert((stream, self.next_id), Seen { request, ..Seen::default() });
+        self.watchers.insert((stream, self.next_id), Observed { request, ..Observed::default() });
         self.next_id += 1;
     }
 
@@ -236,7 +236,7 @@ impl Bench {
             return false;
         };
         if freed {
-            self.hub.has_room(&handle);
+            self.hub.require_free_space(&handle);
         }
         match reply {
             Reply::Created { watch_id, revision } => {
@@ -262,7 +262,7 @@ impl Bench {
         true
     }
 
-    fn seen(&mut self, stream: usize, id: i64) -> &mut Seen {
+    fn seen(&mut self, stream: usize, id: i64) -> &mut Observed {
         self.watchers.get_mut(&(stream, id)).expect("a known watcher")
     }
 
@@ -292,7 +292,7 @@ fn plain(event: &Event) -> (i64, bool, String, String) {
     (kv.mod_revision, put, text(&kv.key), text(&kv.value))
 }
 
-impl Seen {
+impl Observed {
     fn take(&mut self, events: &Events) {
         assert!(self.start.is_some() && !self.canceled && self.compacted.is_none());
         let first = plain(&events.events[0]);

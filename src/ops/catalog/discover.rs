@@ -118,7 +118,7 @@ impl Listing {
         let mut names = BTreeMap::new();
         for Source { store, .. } in &self.sources {
             let choice =
-                if self.is_everywhere { store.directory_name().as_ref() } else { store.folder() };
+                if self.is_everywhere { store.directory_name().as_ref() } else { store.dir() };
             names.insert(store.directory_name(), choice.display().to_string());
         }
         if names.len() > 1 {
@@ -217,7 +217,7 @@ pub async fn list_cluster_backups(
     let (others, own): (Vec<_>, Vec<_>) =
         sources.into_iter().partition(|it| listing.is_earlier(it));
     if let (None, Some(Source { store, .. })) = (own.first(), others.first()) {
-        let (location, name) = (store.folder().display(), store.directory_name());
+        let (location, name) = (store.dir().display(), store.directory_name());
         reporter.error(&format!(
             "{location} has backups of an earlier cluster of this name; pass `--from {name}` to use them"
         ));
@@ -243,7 +243,7 @@ fn listed_in(
     let sources = sources?;
     let is_shared = |source: &&Source| {
         let mut directories = backup_spec.iter().flat_map(|backup_spec| &backup_spec.to);
-        directories.any(|to| source.store.folder().starts_with(to))
+        directories.any(|to| source.store.dir().starts_with(to))
     };
     if let Some(Source { store, .. }) = sources.iter().find(is_shared)
         && spec.as_ref().is_some_and(|spec| !remote_hosts(spec).is_empty())

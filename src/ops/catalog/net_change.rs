@@ -78,12 +78,12 @@ mod tests {
         };
         let mut old = [("ka", "1"), ("kc", "1"), ("kd", "1"), ("ke", "1")].map(pair).into_iter();
         let mut new = [("kb", "1"), ("kc", "2"), ("kd", "1")].map(pair).into_iter();
-        let mut seen = Vec::new();
+        let mut observed = Vec::new();
         let net = compare(&mut || Ok(old.next()), &mut || Ok(new.next()), &mut |change, _| {
-            seen.push(change);
+            observed.push(change);
         });
         assert_eq!(
-            seen,
+            observed,
             [Change::Deleted, Change::Created, Change::Changed, Change::Unchanged, Change::Deleted]
         );
         let deleted = KeyGroup { count: 2, prefix: b"k".to_vec() };

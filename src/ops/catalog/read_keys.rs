@@ -126,7 +126,7 @@ pub fn scratch(
     let (needed, mut causes) = (bytes.saturating_mul(SCRATCH_FACTOR), Vec::new());
     for directory in candidates {
         let usable = Scratch::new(environment.disk.clone(), directory.clone())
-            .and_then(|scratch| Ok((backup::room(&*environment.disk, &directory)?, scratch)));
+            .and_then(|scratch| Ok((backup::free_space(&*environment.disk, &directory)?, scratch)));
         match usable {
             Ok((free, scratch)) if free >= needed => return Ok(scratch),
             Ok((free, _)) => {

@@ -17,8 +17,8 @@ pub struct HeldSpec {
 
 impl HeldSpec {
     pub fn of(spec: &ClusterSpec, revision: u64) -> Self {
-        let mut seen = BTreeSet::new();
-        let hosts = spec.nodes.iter().map(|node| &node.host).filter(|host| seen.insert(*host));
+        let mut observed = BTreeSet::new();
+        let hosts = spec.nodes.iter().map(|node| &node.host).filter(|host| observed.insert(*host));
         let hosts = hosts.cloned().collect();
         Self { cluster: spec.name.clone(), revision, hosts, port: spec.agent.port }
     }

@@ -104,9 +104,9 @@ impl Contexts {
         })
     }
 
-    /// The first context that satisfies `is_wanted`, trying the current one first.
-    pub fn first(&self, is_wanted: impl Fn(&Context) -> bool) -> Option<&Context> {
-        self.current().into_iter().chain(&self.all).find(|context| is_wanted(context))
+    /// The first context that satisfies `is_desired`, trying the current one first.
+    pub fn first(&self, is_desired: impl Fn(&Context) -> bool) -> Option<&Context> {
+        self.current().into_iter().chain(&self.all).find(|context| is_desired(context))
     }
 
     fn insert(&mut self, context: Context) -> Result<(), Failure> {

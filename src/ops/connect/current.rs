@@ -52,7 +52,7 @@ pub async fn current_spec_despite_errors(
     if is_missing(file) {
         return Ok(from_agents(file, agent_options).await?.loaded.spec);
     }
-    let spec = spec::load_despite_mistakes(file)?;
+    let spec = spec::load_despite_errors(file)?;
     context_of(&spec, &agent_options.tls)?;
     Ok(spec)
 }
@@ -115,7 +115,7 @@ pub fn is_missing(file: &Path) -> bool {
 
 /// Whether the default spec file is absent, or `--context` selects another cluster.
 pub(super) fn is_unused(file: &Path, agent_options: &AgentOptions) -> bool {
-    let is_other = |name| !spec::load_despite_mistakes(file).is_ok_and(|spec| spec.name == name);
+    let is_other = |name| !spec::load_despite_errors(file).is_ok_and(|spec| spec.name == name);
     is_missing(file)
         || file == Path::new(DEFAULT) && agent_options.tls.context().is_some_and(is_other)
 }

@@ -30,7 +30,7 @@ pub fn is_stopped(disk: &Arc<dyn Disk>, state_dir: &Path) -> Result<bool, Failur
         let phase = left_behind(&NodeDir::of(state_dir, name), &**disk).phase;
         matches!(phase, Phase::Stopped | Phase::Held)
     };
-    Ok(state.nodes.keys().all(|name| !state.is_wanted(name) && is_down(name)))
+    Ok(state.nodes.keys().all(|name| !state.is_desired(name) && is_down(name)))
 }
 
 /// Plans an apply, starting with the agent. Also returns notes on the backup destinations.
@@ -63,7 +63,7 @@ pub(crate) async fn plan(
         notes += &agent::earlier_backups(&environment.disk, spec, &buckets(spec, environment));
     }
     // No step has been taken for a spec that exists only as a file.
-    let mut history = History { is_begun: false, ..host::history(&state) };
+    let mut history = History { is_started: false, ..host::history(&state) };
     history.stopped.clear();
     let plan = plan::plan(&Goal::Converge(ApplyOptions::default()), spec, &observation, &history);
     Ok((plan, observation, notes))

@@ -8,7 +8,7 @@ use std::{
 };
 
 use agent::SOCKET;
-use supervise::{child, folders::make_private, process::ProcessId};
+use supervise::{child, dirs::make_private, process::ProcessId};
 use tonic::transport::Channel;
 use wire::agentpb::agent_client::AgentClient;
 

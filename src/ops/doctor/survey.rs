@@ -92,7 +92,7 @@ impl<'a> Survey<'a> {
         let is_selected = |spec: &ClusterSpec| context.is_none_or(|name| *name == spec.name);
         let is_used = path.metadata().is_ok_and(|found| found.len() > 0)
             && (context.is_none()
-                || spec::load_despite_mistakes(path).is_ok_and(|it| is_selected(&it)));
+                || spec::load_despite_errors(path).is_ok_and(|it| is_selected(&it)));
         let file = (is_named || is_used).then(|| spec::load(path));
         let config =
             scope.config.clone().or_else(|| Some(PathBuf::from(PACKAGED)).filter(|it| it.exists()));
@@ -160,7 +160,7 @@ impl<'a> Survey<'a> {
     fn state_dir(&self) -> Option<PathBuf> {
         let of_spec = || {
             self.file.as_ref()?;
-            let spec = spec::load_despite_mistakes(&self.scope.spec_file).ok()?;
+            let spec = spec::load_despite_errors(&self.scope.spec_file).ok()?;
             remote_hosts(&spec).is_empty().then_some(spec.agent.state_dir)
         };
         self.own_file().map(|file| file.state_dir.clone()).or_else(of_spec)

@@ -194,7 +194,7 @@ pub(super) async fn await_restore(
 ) -> Result<bool, Failure> {
     let last = last_recovery(agent).await?;
     let Some(last) =
-        last.filter(|it| it.question.snapshot.as_ref().is_some_and(|it| it.path == path))
+        last.filter(|it| it.request.snapshot.as_ref().is_some_and(|it| it.path == path))
     else {
         return Ok(false);
     };
@@ -206,7 +206,7 @@ pub(super) async fn await_restore(
         return require(Box::pin(followed).await?, UNFINISHED).map(|()| true);
     }
     let lineage = connect::lineage(agent).await?;
-    Ok(lineage.is_some_and(|it| it.uuid == last.question.cluster && it.epoch == last.attempt.epoch))
+    Ok(lineage.is_some_and(|it| it.uuid == last.request.cluster && it.epoch == last.attempt.epoch))
 }
 
 /// Refuses a spec whose nodes would serve at one of the source's URLs.

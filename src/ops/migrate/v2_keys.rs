@@ -12,7 +12,7 @@ use base::{
 };
 use jiff::Timestamp;
 use serde::Deserialize;
-use spec::{Binary, DataPlace};
+use spec::{Binary, DataPaths};
 
 use super::{error::MigrateError, source::Source, v2_digest::V2Digest};
 use crate::{
@@ -127,9 +127,9 @@ impl V2Options {
         Ok(copied.change(&keys, now_ns(environment)))
     }
 
-    fn paths(&self, directory: &Path) -> io::Result<DataPlace> {
+    fn paths(&self, directory: &Path) -> io::Result<DataPaths> {
         let wal_dir = self.from_wal_dir.as_ref().map(std::path::absolute).transpose()?;
-        Ok(DataPlace { data_dir: std::path::absolute(directory)?, wal_dir })
+        Ok(DataPaths { data_dir: std::path::absolute(directory)?, wal_dir })
     }
 }
 

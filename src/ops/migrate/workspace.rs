@@ -122,7 +122,7 @@ impl Workspace {
         }
         let existing = directory.ancestors().find(|it| it.exists()).unwrap_or(directory);
         let needed = (2 * bytes).saturating_sub(self.copy_bytes().unwrap_or_default());
-        backup::has_room(disk, existing, needed).map_err(|error| {
+        backup::require_free_space(disk, existing, needed).map_err(|error| {
             Failure::failed(format!("{error}. Name another directory with --work-dir")).into()
         })
     }
@@ -138,7 +138,7 @@ impl Workspace {
             let text = format!("another `migrate` is using {directory}. Interrupt it first");
             Failure::new(REFUSED, text).into()
         })?;
-        self.disk.create_dir_all(self.deltas.folder())?;
+        self.disk.create_dir_all(self.deltas.dir())?;
         Ok(lock)
     }
 
@@ -185,7 +185,7 @@ impl Workspace {
     ) -> io::Result<Position> {
         let (disk, file, part) = (&*self.disk, self.copy(), self.directory.join(PART));
         drop(self.begin()?);
-        backup::has_room(disk, &self.directory, self.copy_bytes()?)?;
+        backup::require_free_space(disk, &self.directory, self.copy_bytes()?)?;
         let deltas = backup::Source::with_backups(self.deltas.clone(), Vec::new())?;
         let base = Base { file: &file, epoch: EPOCH, position };
         let catalog = Catalog::new(vec![deltas]);

@@ -17,7 +17,7 @@ use spec::{
     agent_file::{self, AgentFile},
     tls::{BUNDLE_FILE, HOSTS_DIR, bare},
 };
-use supervise::folders::make_private;
+use supervise::dirs::make_private;
 use wire::agentpb::{HelloRequest, agent_client::AgentClient};
 
 use self::system::{Service, cannot};

@@ -28,7 +28,7 @@ pub fn set_up_workstation(spec: &ClusterSpec, environment: &Environment) -> Resu
         name: OPERATOR.to_owned(),
         holder: Holder::Operator,
         hosts: Vec::new(),
-        lifetime: tls::authority::LEAF_LIFE,
+        lifetime: tls::authority::LEAF_LIFETIME,
         renew: false,
     })?;
     context::save(&context)

@@ -46,8 +46,8 @@ pub(super) async fn may_begin(
     if has_v2_keys && !found.has_v2_keys {
         return refused("the agent is too old to restore API v2 keys; upgrade it first".to_owned());
     }
-    if found.under_way != 0 {
-        let id = found.under_way;
+    if found.in_progress != 0 {
+        let id = found.in_progress;
         return refused(format!(
             "recovery {id} is in progress. Run `etcd-manager recover` to follow it"
         ));
@@ -64,7 +64,7 @@ pub(super) async fn running_restore(
     agent: &mut AgentClient<Channel>,
 ) -> Result<Option<u64>, Failure> {
     let last = last_recovery(agent).await?;
-    Ok(last.filter(|it| it.question.restores() && it.ended_ms.is_none()).map(|it| it.id))
+    Ok(last.filter(|it| it.request.restores() && it.ended_ms.is_none()).map(|it| it.id))
 }
 
 /// Follows a restore instead of starting another. Succeeds only if it restores the revision of `source`.

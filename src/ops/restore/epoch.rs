@@ -34,9 +34,9 @@ pub(super) fn check_epoch(
 pub(super) fn check_time(
     state: BackupId,
     at: Option<SystemTime>,
-    begun_ms: Option<u64>,
+    started_ms: Option<u64>,
 ) -> Result<(), Failure> {
-    if at.zip(begun_ms).is_none_or(|(at, begun_ms)| base::unix_ms(at) <= begun_ms) {
+    if at.zip(started_ms).is_none_or(|(at, started_ms)| base::unix_ms(at) <= started_ms) {
         return Ok(());
     }
     let text = format!(

@@ -7,12 +7,12 @@ use std::{
 };
 
 use backup::{
-    History, Packing, SavedFolder, SnapshotFacts, V2Facts, check_storage_version, copy_as_snapshot,
-    has_room, look_into, read_saved_file, room, seal_database, set_v2_keys,
+    History, Packing, SavedDir, SnapshotFacts, V2Facts, check_storage_version, copy_as_snapshot,
+    free_space, look_into, read_saved_file, require_free_space, seal_database, set_v2_keys,
 };
 use base::v2::V2Keys;
 use disk::{Disk, Open};
-use spec::{Binary, ClusterSpec, DataPlace};
+use spec::{Binary, ClusterSpec, DataPaths};
 use supervise::child;
 
 use crate::{
@@ -26,19 +26,8 @@ use crate::{
 
 /// A file or directory saved by etcd's tools, or a state from the backups.
 pub(super) enum Source<'a> {
-    File {
-        file: PathBuf,
-        facts: SnapshotFacts,
-        bytes: u64,
-        form: Form,
-    },
-    Dir {
-        dir: PathBuf,
-        saved: SavedFolder,
-        wal_dir: Option<PathBuf>,
-        bytes: u64,
-        v2: Option<V2Facts>,
-    },
+    File { file: PathBuf, facts: SnapshotFacts, bytes: u64, form: Form },
+    Dir { dir: PathBuf, saved: SavedDir, wal_dir: Option<PathBuf>, bytes: u64, v2: Option<V2Facts> },
     Backup(RestorePoint<'a>),
 }
 
@@ -138,7 +127,7 @@ impl Source<'_> {
         })?;
         match self {
             _ if discards_v2 => set_v2_keys(&*environment.disk, &made.file, &V2Keys::default())?,
-            Self::Dir { dir, saved: SavedFolder { has_log: false, .. }, .. } => {
+            Self::Dir { dir, saved: SavedDir { has_log: false, .. }, .. } => {
                 let keys = v2_keys(dir, None, environment).map_err(|error| {
                     let cause = error.to_string();
                     Failure::failed(format!("nothing was changed: cannot read the API v2 keys: {}. Pass --discard-v2-keys to restore without them", cause.trim_end()))
@@ -161,7 +150,7 @@ impl Source<'_> {
 
     /// For a dry run: checks that no member runs on a source directory, and that its WAL is readable.
     pub(super) fn check_member(&self, environment: &Environment) -> Result<(), Failure> {
-        let Self::Dir { dir, saved: SavedFolder { has_log: true, .. }, wal_dir, .. } = self else {
+        let Self::Dir { dir, saved: SavedDir { has_log: true, .. }, wal_dir, .. } = self else {
             return Ok(());
         };
         let program = Binary::InTree.resolve(&environment.manager);
@@ -185,13 +174,13 @@ impl Source<'_> {
 }
 
 fn extract(disk: &dyn Disk, packing: Packing, from: &Path, to: &Path) -> Result<(), Failure> {
-    let free = room(disk, to.parent().unwrap_or(to))?;
+    let free = free_space(disk, to.parent().unwrap_or(to))?;
     let extracted = packing.extract(disk, from, to, free);
     extracted.map_err(|error| Failure::new(USAGE, format!("{}: {error}", from.display())))
 }
 
 fn v2_keys(dir: &Path, wal_dir: Option<PathBuf>, environment: &Environment) -> io::Result<V2Keys> {
-    let paths = DataPlace { data_dir: dir.to_owned(), wal_dir };
+    let paths = DataPaths { data_dir: dir.to_owned(), wal_dir };
     host::v2_keys_in(&Binary::InTree.resolve(&environment.manager), &paths, None)
 }
 
@@ -224,7 +213,7 @@ fn outside_wal(
     let node = spec.nodes.iter().find(|node| is_source(&node.data_dir));
     let name = wal_archive(&dir.file_name().unwrap_or_default().to_string_lossy());
     let roots = dir.parent().map(Path::to_owned).into_iter();
-    let archived = roots.chain(host::archives::folders(spec)).map(|root| root.join(&name));
+    let archived = roots.chain(host::archives::dirs(spec)).map(|root| root.join(&name));
     let candidates: Vec<PathBuf> =
         node.map_or_else(|| archived.collect(), |node| node.wal_dir.iter().cloned().collect());
     let found = candidates.into_iter().find(|path| has_wal(disk, path).unwrap_or(false));
@@ -282,7 +271,7 @@ pub(super) fn check_free_space(
     for dir in scratch(spec) {
         let dir = std::path::absolute(dir)?;
         let existing = dir.ancestors().find(|it| it.exists()).unwrap_or(&dir);
-        match has_room(disk, existing, 2 * point.bytes) {
+        match require_free_space(disk, existing, 2 * point.bytes) {
             Ok(()) => return Ok(()),
             Err(error) => full.push(error.to_string()),
         }
@@ -311,7 +300,7 @@ fn in_scratch(
     let mut full = Vec::new();
     for dir in scratch(spec) {
         let dir = std::path::absolute(dir)?;
-        match has_room(disk, &dir, bytes) {
+        match require_free_space(disk, &dir, bytes) {
             Ok(()) => {
                 let start = clear(disk, &dir)?;
                 let file = dir.join(format!("{start}{}.db", std::process::id()));

@@ -113,9 +113,9 @@ impl AppendDecoder {
                     return Err(FrameError::TooManyEntries { count });
                 }
                 from.advance(1 + super::LENGTH_BYTES);
-                let room = usize::try_from(count)
+                let capacity = usize::try_from(count)
                     .map_or(ENTRIES_PREALLOCATED, |it| it.min(ENTRIES_PREALLOCATED));
-                let entries = Vec::with_capacity(room);
+                let entries = Vec::with_capacity(capacity);
                 self.partial = Some(Partial { missing: count, bytes: 0, entries });
                 self.decode_entries(from)
             }

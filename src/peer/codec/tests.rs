@@ -260,7 +260,7 @@ proptest! {
     #[test]
     fn both_ends_of_an_append_stream_stay_in_step(
         steps in prop::collection::vec(any_step(), 0..40),
-        pieces in prop::collection::vec(1_usize..200, 1..20),
+        chunks in prop::collection::vec(1_usize..200, 1..20),
     ) {
         let frames = frames_of(steps);
         let mut encoder = encoder();
@@ -274,7 +274,7 @@ proptest! {
         let mut decoder = decoder();
         let mut arrived = BytesMut::new();
         let mut decoded = Vec::new();
-        let mut sizes = pieces.iter().cycle();
+        let mut sizes = chunks.iter().cycle();
         while !wire.is_empty() {
             let size = (*sizes.next().unwrap()).min(wire.len());
             arrived.extend_from_slice(&wire.split_to(size));
@@ -300,8 +300,8 @@ proptest! {
         }
         let mut arrived = BytesMut::new();
         let mut decoded = Vec::new();
-        for piece in wire.chunks(step) {
-            arrived.extend_from_slice(piece);
+        for chunk in wire.chunks(step) {
+            arrived.extend_from_slice(chunk);
             while let Some(frame) = Decoder::Messages.decode(&mut arrived).unwrap() {
                 decoded.push(frame);
             }

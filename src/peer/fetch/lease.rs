@@ -74,8 +74,8 @@ impl Fetcher {
         keys: bool,
         limit: Duration,
     ) -> Result<LeaseTimeToLiveResponse, FetchError> {
-        let question = LeaseTimeToLiveRequest { id, keys };
-        let request = LeaseInternalRequest { lease_time_to_live_request: Some(question) };
+        let query = LeaseTimeToLiveRequest { id, keys };
+        let request = LeaseInternalRequest { lease_time_to_live_request: Some(query) };
         let answer: LeaseInternalResponse =
             self.post(url, "/leases/internal", &request, limit).await?;
         Ok(answer.lease_time_to_live_response.unwrap_or_default())
@@ -120,13 +120,13 @@ impl Fetcher {
         message: &impl Message,
         limit: Duration,
     ) -> Result<T, FetchError> {
-        let question = FetchRequest {
+        let request = FetchRequest {
             method: Method::POST,
             body: Bytes::from(message.encode_to_vec()),
             kind: "application/protobuf",
             ..FetchRequest::get(limit)
         };
-        let answer = self.ask(url, path, question).await?;
+        let answer = self.ask(url, path, request).await?;
         T::decode(answer.body.clone()).map_err(|error| answer.unexpected(&error.to_string()))
     }
 }

@@ -47,9 +47,9 @@ impl Fetcher {
         directory: &SnapshotDirectory,
     ) -> Result<raftpb::Snapshot, FetchError> {
         let url = PeerUrl::parse(url).map_err(FetchError::Url)?.join("/members/snapshot");
-        let begun =
+        let started =
             tokio::time::timeout(requester.begin_timeout, self.begin_snapshot(&url, requester));
-        let (bytes, mut body) = begun.await.map_err(|_elapsed| FetchError::Timeout {
+        let (bytes, mut body) = started.await.map_err(|_elapsed| FetchError::Timeout {
             url: url.clone(),
             limit: requester.begin_timeout,
         })??;

@@ -71,10 +71,10 @@ impl Puppet {
 
     /// Runs until the condition holds.
     pub(super) async fn play_until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
-        let patience = std::time::Duration::from_secs(60);
-        let deadline = tokio::time::Instant::now() + patience;
+        let timeout = std::time::Duration::from_secs(60);
+        let deadline = tokio::time::Instant::now() + timeout;
         while !holds(self) {
-            assert!(tokio::time::Instant::now() < deadline, "waited {patience:?} until {what}");
+            assert!(tokio::time::Instant::now() < deadline, "waited {timeout:?} until {what}");
             self.turn().await;
         }
     }

@@ -264,10 +264,10 @@ async fn lead_then_take_a_snapshot(version: Version) {
 
 /// Checks through etcd's client API that it applied all puts.
 async fn expect_content(real: &RealEtcd, puppet: &mut Puppet, versions: u64) {
-    let question = r#"{"key":"aw==","serializable":true}"#;
+    let request = r#"{"key":"aw==","serializable":true}"#;
     let versions = versions.to_string();
     for _ in 0..200 {
-        let answer = puppet.play_during(real.ask("/v3/kv/range", question.to_owned())).await;
+        let answer = puppet.play_during(real.ask("/v3/kv/range", request.to_owned())).await;
         if answer.is_some_and(|it| it["kvs"][0]["version"] == versions.as_str()) {
             return;
         }

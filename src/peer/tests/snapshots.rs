@@ -39,13 +39,13 @@ fn synthetic(bytes: u64, taken: Arc<AtomicU64>) -> Content {
         // The content repeats after this many bytes. Computing each byte is slow on a busy machine.
         let period: Vec<u8> = (0..4096 * 251).map(byte_at).collect();
         let mut left = usize::try_from(bytes).unwrap();
-        let mut pieces = period.chunks(100_000).cycle();
+        let mut chunks = period.chunks(100_000).cycle();
         while left > 0 {
-            let piece = pieces.next().unwrap();
-            let piece = &piece[..piece.len().min(left)];
-            sink(piece)?;
-            taken.fetch_add(codec::wide(piece.len()), Ordering::Relaxed);
-            left -= piece.len();
+            let chunk = chunks.next().unwrap();
+            let chunk = &chunk[..chunk.len().min(left)];
+            sink(chunk)?;
+            taken.fetch_add(codec::wide(chunk.len()), Ordering::Relaxed);
+            left -= chunk.len();
         }
         Ok(())
     })

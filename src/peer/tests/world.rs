@@ -30,7 +30,7 @@ use crate::{
 pub(super) const CLUSTER: ClusterId = ClusterId::new(0xc1);
 
 /// The time limit for steps whose timing is not under test.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Builds the snapshot a test wants sent.
 pub(super) type SnapshotSource =
@@ -197,10 +197,10 @@ impl Node {
     }
 
     pub(super) async fn stop(self) {
-        let stopped = tokio::time::timeout(PATIENCE, self.transport.stop()).await;
+        let stopped = tokio::time::timeout(TIMEOUT, self.transport.stop()).await;
         stopped.expect("the transport stops");
         self.serving.cancel();
-        let served = tokio::time::timeout(PATIENCE, self.server).await;
+        let served = tokio::time::timeout(TIMEOUT, self.server).await;
         served.expect("the listener stops").unwrap();
     }
 }
@@ -219,9 +219,9 @@ pub(super) async fn pair() -> (Node, Node) {
 
 /// Waits, for a bounded time, until the condition holds.
 pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     while !holds() {
-        assert!(tokio::time::Instant::now() < deadline, "waited {PATIENCE:?} until {what}");
+        assert!(tokio::time::Instant::now() < deadline, "waited {TIMEOUT:?} until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

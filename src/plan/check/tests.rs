@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     action::{Step, Tolerance},
-    fixture::Scene,
+    fixture::PlanFixture,
     observation::DataDir,
 };
 
@@ -27,13 +27,13 @@ fn restart(node: &str) -> Action {
     Action::RestartNode { node: node.to_owned(), changes: Vec::new(), soak_ms: None }
 }
 
-fn bootstrap(scene: &Scene) -> Action {
-    Action::Bootstrap { nodes: scene.names() }
+fn bootstrap(fixture: &PlanFixture) -> Action {
+    Action::Bootstrap { nodes: fixture.names() }
 }
 
 /// Numbers of the rules that the plan breaks.
-fn broken(scene: &Scene, actions: Vec<Action>) -> Vec<u8> {
-    let notes = check(&plan_of(actions), &scene.spec, &scene.observation, &scene.history);
+fn broken(fixture: &PlanFixture, actions: Vec<Action>) -> Vec<u8> {
+    let notes = check(&plan_of(actions), &fixture.spec, &fixture.observation, &fixture.history);
     assert!(notes.iter().all(|note| note.kind == NoteKind::Refused));
     notes.iter().filter_map(|note| note.rule).map(|rule| rule.0).collect()
 }
@@ -41,42 +41,42 @@ fn broken(scene: &Scene, actions: Vec<Action>) -> Vec<u8> {
 #[test]
 fn a_valid_plan_violates_no_rule() {
     let hand_over = Action::MoveLeader { from: "n1".to_owned(), to: "n2".to_owned() };
-    let scene = Scene::healthy(3);
+    let fixture = PlanFixture::healthy(3);
     let rolling = vec![restart("n2"), restart("n3"), hand_over, restart("n1")];
-    assert_eq!(broken(&scene, rolling), NONE);
-    assert_eq!(broken(&scene, vec![stop("n2"), stop("n3"), stop("n1")]), NONE);
-    let scene = Scene::virgin(3);
-    assert_eq!(broken(&scene, vec![bootstrap(&scene)]), NONE);
+    assert_eq!(broken(&fixture, rolling), NONE);
+    assert_eq!(broken(&fixture, vec![stop("n2"), stop("n3"), stop("n1")]), NONE);
+    let fixture = PlanFixture::virgin(3);
+    assert_eq!(broken(&fixture, vec![bootstrap(&fixture)]), NONE);
 }
 
 /// Covers safety rule R1 (docs/internals/invariants.md).
 #[test]
 fn no_bootstrap_while_a_cluster_responds() {
-    let mut scene = Scene::virgin(3);
-    scene.observation.members = Fact::Known(Vec::new());
-    assert_eq!(broken(&scene, vec![bootstrap(&scene)]), [1]);
+    let mut fixture = PlanFixture::virgin(3);
+    fixture.observation.members = Fact::Known(Vec::new());
+    assert_eq!(broken(&fixture, vec![bootstrap(&fixture)]), [1]);
 }
 
 /// Covers safety rule R2 (docs/internals/invariants.md).
 #[test]
 fn no_bootstrap_once_the_cluster_was_formed() {
-    let mut scene = Scene::virgin(3);
-    scene.history.lineage = Scene::healthy(3).history.lineage;
-    assert_eq!(broken(&scene, vec![bootstrap(&scene)]), [2]);
+    let mut fixture = PlanFixture::virgin(3);
+    fixture.history.lineage = PlanFixture::healthy(3).history.lineage;
+    assert_eq!(broken(&fixture, vec![bootstrap(&fixture)]), [2]);
 }
 
 /// Covers safety rule R2 (docs/internals/invariants.md).
 #[test]
 fn no_bootstrap_of_some_nodes_or_with_a_dir_that_is_not_known_to_be_empty() {
-    let mut scene = Scene::virgin(3);
+    let mut fixture = PlanFixture::virgin(3);
     let some = Action::Bootstrap { nodes: vec!["n1".to_owned(), "n2".to_owned()] };
-    assert_eq!(broken(&scene, vec![some]), [2]);
-    scene.see("n3").process = Fact::Unknown("its shim does not answer".to_owned());
-    assert_eq!(broken(&scene, vec![bootstrap(&scene)]), [2]);
+    assert_eq!(broken(&fixture, vec![some]), [2]);
+    fixture.see("n3").process = Fact::Unknown("its shim does not answer".to_owned());
+    assert_eq!(broken(&fixture, vec![bootstrap(&fixture)]), [2]);
 }
 
-fn remove(scene: &Scene, node: &str) -> Action {
-    let (_, member) = scene.identity(node);
+fn remove(fixture: &PlanFixture, node: &str) -> Action {
+    let (_, member) = fixture.identity(node);
     Action::RemoveMember { node: node.to_owned(), member: member.to_string() }
 }
 
@@ -95,78 +95,81 @@ fn promote(node: &str) -> Action {
 /// Covers safety rule R4 (docs/internals/invariants.md).
 #[test]
 fn a_members_data_is_not_archived() {
-    let mut scene = Scene::healthy(3);
-    assert_eq!(broken(&scene, vec![archive("n3")]), [4]);
-    assert_eq!(broken(&scene, vec![remove(&scene, "n3"), archive("n3")]), NONE);
-    scene.observation.members = Fact::Unknown("nobody answers".to_owned());
-    assert_eq!(broken(&scene, vec![archive("n3")]), [4], "its removal is unconfirmed");
+    let mut fixture = PlanFixture::healthy(3);
+    assert_eq!(broken(&fixture, vec![archive("n3")]), [4]);
+    assert_eq!(broken(&fixture, vec![remove(&fixture, "n3"), archive("n3")]), NONE);
+    fixture.observation.members = Fact::Unknown("nobody answers".to_owned());
+    assert_eq!(broken(&fixture, vec![archive("n3")]), [4], "its removal is unconfirmed");
 }
 
-fn put_away(node: &str) -> Action {
-    Action::PutAway { node: node.to_owned() }
+fn archived(node: &str) -> Action {
+    Action::Archived { node: node.to_owned() }
 }
 
 /// Covers safety rules R2 and R4 (docs/internals/invariants.md).
 #[test]
 fn destroy_archives_only_a_whole_stopped_cluster() {
-    let mut scene = Scene::healthy(2);
-    let all = || vec![put_away("n1"), put_away("n2"), Action::EndLineage];
-    assert_eq!(broken(&scene, all()), [4, 4, 4], "both run, and they answer");
+    let mut fixture = PlanFixture::healthy(2);
+    let all = || vec![archived("n1"), archived("n2"), Action::EndLineage];
+    assert_eq!(broken(&fixture, all()), [4, 4, 4], "both run, and they answer");
     for name in ["n1", "n2"] {
-        scene.down(name, "stopped");
+        fixture.down(name, "stopped");
     }
-    assert_eq!(broken(&scene, all()), [4], "a member still responds");
-    scene.observation.members = Fact::Unknown("nobody answers".to_owned());
-    assert_eq!(broken(&scene, all()), NONE);
-    assert_eq!(broken(&scene, vec![put_away("n1"), Action::EndLineage]), [2], "n2 is left");
+    assert_eq!(broken(&fixture, all()), [4], "a member still responds");
+    fixture.observation.members = Fact::Unknown("nobody answers".to_owned());
+    assert_eq!(broken(&fixture, all()), NONE);
+    assert_eq!(broken(&fixture, vec![archived("n1"), Action::EndLineage]), [2], "n2 is left");
     assert_eq!(
-        broken(&scene, vec![put_away("n1"), Action::EndLineage, put_away("n2")]),
+        broken(&fixture, vec![archived("n1"), Action::EndLineage, archived("n2")]),
         [2],
         "not the last step"
     );
     let start = Action::StartNode { node: "n2".to_owned() };
-    assert_eq!(broken(&scene, vec![put_away("n1"), start]), [2], "a start in the same plan");
-    scene.see("n1").data_dir = Fact::Known(DataDir::Foreign);
-    assert_eq!(broken(&scene, all()), [4], "not its own");
-    scene.see("n1").data_dir = Fact::Unknown("input/output error".to_owned());
-    assert_eq!(broken(&scene, all()), [4]);
+    assert_eq!(broken(&fixture, vec![archived("n1"), start]), [2], "a start in the same plan");
+    fixture.see("n1").data_dir = Fact::Known(DataDir::Foreign);
+    assert_eq!(broken(&fixture, all()), [4], "not its own");
+    fixture.see("n1").data_dir = Fact::Unknown("input/output error".to_owned());
+    assert_eq!(broken(&fixture, all()), [4]);
 }
 
 /// Covers safety rule R5 (docs/internals/invariants.md).
 #[test]
 fn no_membership_change_with_an_unhealthy_voter_or_another_change() {
-    let mut scene = Scene::healthy(3);
-    assert_eq!(broken(&scene, vec![add("n4"), promote("n4"), add("n5")]), NONE);
-    assert_eq!(broken(&scene, vec![add("n4"), add("n5")]), [5]);
-    scene.ill("n3", "deadline exceeded");
-    assert_eq!(broken(&scene, vec![add("n4")]), [5]);
-    assert_eq!(broken(&scene, vec![remove(&scene, "n2")]), [5, 6]);
-    assert_eq!(broken(&scene, vec![remove(&scene, "n3")]), NONE, "it is the ill one");
-    let mut five = Scene::healthy(5);
+    let mut fixture = PlanFixture::healthy(3);
+    assert_eq!(broken(&fixture, vec![add("n4"), promote("n4"), add("n5")]), NONE);
+    assert_eq!(broken(&fixture, vec![add("n4"), add("n5")]), [5]);
+    fixture.ill("n3", "deadline exceeded");
+    assert_eq!(broken(&fixture, vec![add("n4")]), [5]);
+    assert_eq!(broken(&fixture, vec![remove(&fixture, "n2")]), [5, 6]);
+    assert_eq!(broken(&fixture, vec![remove(&fixture, "n3")]), NONE, "it is the ill one");
+    let mut five = PlanFixture::healthy(5);
     five.ill("n3", "deadline exceeded");
     five.ill("n4", "deadline exceeded");
     assert_eq!(broken(&five, vec![remove(&five, "n3"), remove(&five, "n4"), add("n6")]), NONE);
     assert_eq!(broken(&five, vec![remove(&five, "n3"), add("n6")]), [5]);
     let moved = |node: &str| Action::UpdateMember {
         node: node.to_owned(),
-        member: scene.identity(node).1.to_string(),
+        member: fixture.identity(node).1.to_string(),
         peer_urls: vec!["http://127.0.0.1:9".to_owned()],
     };
-    assert_eq!(broken(&scene, vec![moved("n2")]), [5]);
+    assert_eq!(broken(&fixture, vec![moved("n2")]), [5]);
 }
 
 /// Covers safety rule R6 (docs/internals/invariants.md).
 #[test]
 fn no_removal_below_a_quorum() {
-    let mut scene = Scene::healthy(5);
+    let mut fixture = PlanFixture::healthy(5);
     for node in ["n3", "n4", "n5"] {
-        scene.ill(node, "deadline exceeded");
+        fixture.ill(node, "deadline exceeded");
     }
-    assert_eq!(broken(&scene, vec![remove(&scene, "n3")]), [6]);
-    let scene = Scene::healthy(3);
-    assert_eq!(broken(&scene, vec![remove(&scene, "n3"), remove(&scene, "n2")]), NONE);
+    assert_eq!(broken(&fixture, vec![remove(&fixture, "n3")]), [6]);
+    let fixture = PlanFixture::healthy(3);
+    assert_eq!(broken(&fixture, vec![remove(&fixture, "n3"), remove(&fixture, "n2")]), NONE);
     assert_eq!(
-        broken(&scene, vec![remove(&scene, "n3"), remove(&scene, "n2"), remove(&scene, "n1")]),
+        broken(
+            &fixture,
+            vec![remove(&fixture, "n3"), remove(&fixture, "n2"), remove(&fixture, "n1")]
+        ),
         [6]
     );
 }
@@ -180,71 +183,71 @@ fn no_start_on_a_foreign_or_damaged_directory() {
         Fact::Known(DataDir::Formed { cluster: 1.into(), member: 2.into() }),
         Fact::Unknown("unreadable".to_owned()),
     ] {
-        let mut scene = Scene::healthy(3);
-        scene.down("n2", "exit code 1");
-        scene.see("n2").data_dir = dir;
-        assert_eq!(broken(&scene, vec![start("n2")]), [3]);
+        let mut fixture = PlanFixture::healthy(3);
+        fixture.down("n2", "exit code 1");
+        fixture.see("n2").data_dir = dir;
+        assert_eq!(broken(&fixture, vec![start("n2")]), [3]);
     }
 }
 
 /// Covers safety rules R5 and R11 (docs/internals/invariants.md).
 #[test]
 fn no_restart_of_a_healthy_member_while_another_is_unhealthy() {
-    let mut scene = Scene::healthy(3);
-    scene.ill("n3", "deadline exceeded");
-    assert_eq!(broken(&scene, vec![restart("n2")]), [5, 11]);
-    assert_eq!(broken(&scene, vec![restart("n3")]), NONE);
+    let mut fixture = PlanFixture::healthy(3);
+    fixture.ill("n3", "deadline exceeded");
+    assert_eq!(broken(&fixture, vec![restart("n2")]), [5, 11]);
+    assert_eq!(broken(&fixture, vec![restart("n3")]), NONE);
 }
 
 /// Covers safety rule R10 (docs/internals/invariants.md).
 #[test]
 fn a_stop_plan_must_not_start_nodes() {
-    let scene = Scene::healthy(3);
-    assert_eq!(broken(&scene, vec![stop("n3"), start("n2")]), [10]);
+    let fixture = PlanFixture::healthy(3);
+    assert_eq!(broken(&fixture, vec![stop("n3"), start("n2")]), [10]);
 }
 
 /// Covers safety rule R11 (docs/internals/invariants.md).
 #[test]
 fn no_stop_or_restart_of_a_leader_that_was_not_asked_to_hand_over() {
-    let scene = Scene::healthy(3);
-    assert_eq!(broken(&scene, vec![restart("n1")]), [11]);
-    assert_eq!(broken(&scene, vec![stop("n1")]), [11]);
-    assert_eq!(broken(&Scene::healthy(1), vec![restart("n1")]), NONE);
+    let fixture = PlanFixture::healthy(3);
+    assert_eq!(broken(&fixture, vec![restart("n1")]), [11]);
+    assert_eq!(broken(&fixture, vec![stop("n1")]), [11]);
+    assert_eq!(broken(&PlanFixture::healthy(1), vec![restart("n1")]), NONE);
 }
 
 /// Covers safety rule R13 (docs/internals/invariants.md).
 #[test]
 fn no_start_by_an_unreadable_record() {
-    let mut scene = Scene::virgin(3);
-    scene.history.lineage = Fact::Unknown("checksum".to_owned());
-    assert_eq!(broken(&scene, vec![start("n1")]), [13]);
-    assert!(broken(&scene, vec![bootstrap(&scene)]).contains(&2));
+    let mut fixture = PlanFixture::virgin(3);
+    fixture.history.lineage = Fact::Unknown("checksum".to_owned());
+    assert_eq!(broken(&fixture, vec![start("n1")]), [13]);
+    assert!(broken(&fixture, vec![bootstrap(&fixture)]).contains(&2));
 }
 
 /// Covers safety rule R14 (docs/internals/invariants.md).
 #[test]
 fn no_stop_of_a_process_in_an_unknown_state() {
-    let mut scene = Scene::healthy(3);
-    scene.see("n2").process = Fact::Unknown("its shim does not answer".to_owned());
-    assert_eq!(broken(&scene, vec![restart("n2")]), [14]);
+    let mut fixture = PlanFixture::healthy(3);
+    fixture.see("n2").process = Fact::Unknown("its shim does not answer".to_owned());
+    assert_eq!(broken(&fixture, vec![restart("n2")]), [14]);
 }
 
 /// Covers safety rule R17 (docs/internals/invariants.md).
 #[test]
 fn no_start_of_a_lost_disk() {
-    let mut scene = Scene::healthy(3);
-    scene.down("n2", "exit code 1");
-    scene.see("n2").data_dir = Fact::Known(DataDir::Empty);
-    assert_eq!(broken(&scene, vec![start("n2")]), [17]);
+    let mut fixture = PlanFixture::healthy(3);
+    fixture.down("n2", "exit code 1");
+    fixture.see("n2").data_dir = Fact::Known(DataDir::Empty);
+    assert_eq!(broken(&fixture, vec![start("n2")]), [17]);
 }
 
 /// Changes a node's data directory in the spec, and returns the matching move.
-fn to_be_moved(scene: &mut Scene, node: &str) -> Action {
-    let place = |root: &str| DataPlace { data_dir: format!("{root}/{node}").into(), wal_dir: None };
-    let relocation = spec::Relocation { from: place("/srv"), to: place("/new") };
-    let wanted = scene.spec.nodes.iter_mut().find(|it| it.name == node).expect("a node");
-    wanted.data_dir.clone_from(&relocation.to.data_dir);
-    scene.see(node).target = Some(Fact::Known(MoveTarget::Free));
+fn to_be_moved(fixture: &mut PlanFixture, node: &str) -> Action {
+    let paths = |root: &str| DataPaths { data_dir: format!("{root}/{node}").into(), wal_dir: None };
+    let relocation = spec::Relocation { from: paths("/srv"), to: paths("/new") };
+    let desired = fixture.spec.nodes.iter_mut().find(|it| it.name == node).expect("a node");
+    desired.data_dir.clone_from(&relocation.to.data_dir);
+    fixture.see(node).target = Some(Fact::Known(MoveTarget::Free));
     Action::MoveData { node: node.to_owned(), relocation, changes: Vec::new(), soak_ms: None }
 }
 
@@ -252,50 +255,50 @@ fn to_be_moved(scene: &mut Scene, node: &str) -> Action {
 #[test]
 fn no_move_onto_existing_files_or_from_the_wrong_source() {
     use crate::observation::MoveTarget;
-    let mut scene = Scene::healthy(3);
-    let lawful = to_be_moved(&mut scene, "n3");
-    assert_eq!(broken(&scene, vec![lawful.clone()]), NONE);
+    let mut fixture = PlanFixture::healthy(3);
+    let lawful = to_be_moved(&mut fixture, "n3");
+    assert_eq!(broken(&fixture, vec![lawful.clone()]), NONE);
     let taken = Some(Fact::Known(MoveTarget::Taken("it is there".to_owned())));
     for target in [taken, Some(Fact::Unknown("EIO".to_owned())), None] {
-        scene.see("n3").target = target;
-        assert_eq!(broken(&scene, vec![lawful.clone()]), [4]);
+        fixture.see("n3").target = target;
+        assert_eq!(broken(&fixture, vec![lawful.clone()]), [4]);
     }
-    scene.see("n3").target = Some(Fact::Known(MoveTarget::Free));
+    fixture.see("n3").target = Some(Fact::Known(MoveTarget::Free));
     let Action::MoveData { node, relocation, .. } = lawful else { panic!("a move") };
     let other = |relocation| {
         vec![Action::MoveData { node: node.clone(), relocation, changes: vec![], soak_ms: None }]
     };
-    assert_eq!(broken(&scene, other(relocation.reversed())), [4]);
+    assert_eq!(broken(&fixture, other(relocation.reversed())), [4]);
     let mut elsewhere = relocation.clone();
     elsewhere.from.data_dir = "/else".into();
-    assert_eq!(broken(&scene, other(elsewhere)), [4]);
+    assert_eq!(broken(&fixture, other(elsewhere)), [4]);
     // An unfinished move can only be completed.
-    scene.down("n3", "stopped");
-    let record = scene.history.nodes.get_mut("n3").expect("a record");
+    fixture.down("n3", "stopped");
+    let record = fixture.history.nodes.get_mut("n3").expect("a record");
     record.moving = Some(relocation.clone());
-    assert_eq!(broken(&scene, other(relocation.clone())), NONE);
-    assert_eq!(broken(&scene, other(relocation.reversed())), [4]);
+    assert_eq!(broken(&fixture, other(relocation.clone())), NONE);
+    assert_eq!(broken(&fixture, other(relocation.reversed())), [4]);
 }
 
 /// Covers safety rule R17 (docs/internals/invariants.md).
 #[test]
 fn no_start_in_one_place_while_the_data_is_in_another() {
-    let mut scene = Scene::healthy(3);
-    let lawful = to_be_moved(&mut scene, "n3");
-    assert_eq!(broken(&scene, vec![restart("n3")]), [17]);
-    scene.down("n3", "stopped");
-    assert_eq!(broken(&scene, vec![start("n3")]), [17]);
-    assert_eq!(broken(&scene, vec![lawful]), NONE);
+    let mut fixture = PlanFixture::healthy(3);
+    let lawful = to_be_moved(&mut fixture, "n3");
+    assert_eq!(broken(&fixture, vec![restart("n3")]), [17]);
+    fixture.down("n3", "stopped");
+    assert_eq!(broken(&fixture, vec![start("n3")]), [17]);
+    assert_eq!(broken(&fixture, vec![lawful]), NONE);
 }
 
 /// Covers safety rules R5 and R11 (docs/internals/invariants.md).
 #[test]
 fn a_move_of_data_is_a_restart() {
-    let mut scene = Scene::healthy(3);
-    let leader = to_be_moved(&mut scene, "n1");
-    assert_eq!(broken(&scene, vec![leader]), [11]);
-    let mut scene = Scene::healthy(3);
-    let healthy = to_be_moved(&mut scene, "n2");
-    scene.ill("n3", "deadline exceeded");
-    assert_eq!(broken(&scene, vec![healthy]), [5, 11]);
+    let mut fixture = PlanFixture::healthy(3);
+    let leader = to_be_moved(&mut fixture, "n1");
+    assert_eq!(broken(&fixture, vec![leader]), [11]);
+    let mut fixture = PlanFixture::healthy(3);
+    let healthy = to_be_moved(&mut fixture, "n2");
+    fixture.ill("n3", "deadline exceeded");
+    assert_eq!(broken(&fixture, vec![healthy]), [5, 11]);
 }

@@ -7,7 +7,7 @@ use spec::Binary;
 use crate::{
     action::{Action, Note},
     check::{
-        Case,
+        CheckInput,
         versions::{refused, started, versions},
     },
     observation::{AgentState, DataFormat, Fact, NodeObservation},
@@ -45,10 +45,10 @@ const PATCHES: [Patch; 2] = [
 ];
 
 /// Members on the previous release must have the patch version that the upgrade requires.
-pub(crate) fn needed_patches_come_first(case: &Case<'_>) -> Vec<Note> {
-    let newest = upgraded(case).map(|(_, wanted)| wanted).max();
+pub(crate) fn needed_patches_come_first(case: &CheckInput<'_>) -> Vec<Note> {
+    let newest = upgraded(case).map(|(_, desired)| desired).max();
     let patch = PATCHES.iter().find(|patch| Some(patch.to) == newest.map(|it| it.release));
-    let Some((Patch { to, least, harm, source }, wanted)) = patch.zip(newest) else {
+    let Some((Patch { to, least, harm, source }, desired)) = patch.zip(newest) else {
         return Vec::new();
     };
     let lacking: Vec<(&str, Version)> = versions(case)
@@ -60,7 +60,7 @@ pub(crate) fn needed_patches_come_first(case: &Case<'_>) -> Vec<Note> {
     let named: Vec<String> =
         lacking.iter().map(|(name, version)| format!("{name} ({version})")).collect();
     let text =
-        format!("cannot start etcd {wanted} alongside {}: {harm} ({source})", named.join(", "));
+        format!("cannot start etcd {desired} alongside {}: {harm} ({source})", named.join(", "));
     let remedy = if lacking.iter().any(|(name, _)| is_ours(case, name)) {
         format!(
             "upgrade etcd-manager and etcd-node on all hosts, apply with the version left at {}, then upgrade to {to}",
@@ -78,19 +78,19 @@ pub(crate) fn needed_patches_come_first(case: &Case<'_>) -> Vec<Note> {
 }
 
 /// Whether the node's data was written by `etcd-node`.
-fn is_ours(case: &Case<'_>, node: &str) -> bool {
+fn is_ours(case: &CheckInput<'_>, node: &str) -> bool {
     case.observation.node(node).and_then(NodeObservation::format) == Some(DataFormat::EtcdNode)
 }
 
 /// Whether the spec runs `etcd-node` for this node.
-fn is_in_tree(case: &Case<'_>, node: &str) -> bool {
+fn is_in_tree(case: &CheckInput<'_>, node: &str) -> bool {
     case.spec.node(node).is_some_and(|node| node.binary == Binary::InTree)
 }
 
 /// A 3.4 member stores an empty password, which admits anyone, when a user is added or changed
 /// through upstream etcd 3.5. `etcd-node` sends the password in a form that 3.4 reads. An upgrade
 /// that has already started is allowed to finish.
-pub(crate) fn no_empty_passwords_on_the_way_to_3_5(case: &Case<'_>) -> Vec<Note> {
+pub(crate) fn no_empty_passwords_on_the_way_to_3_5(case: &CheckInput<'_>) -> Vec<Note> {
     let has_auth = case.observation.nodes.iter().any(|node| node.has_auth);
     let running: Vec<(&NodeObservation, Version)> = case
         .observation
@@ -100,25 +100,25 @@ pub(crate) fn no_empty_passwords_on_the_way_to_3_5(case: &Case<'_>) -> Vec<Note>
         .filter_map(|node| Some((node, node.version()?)))
         .collect();
     let is_old = |version: &Version| version.release < V3_5;
-    let is_begun =
+    let is_started =
         running.iter().any(|(node, version)| !is_old(version) && !is_in_tree(case, &node.name));
-    let is_beside_old = |(node, wanted): &(&NodeObservation, Version)| {
+    let is_alongside_old = |(node, desired): &(&NodeObservation, Version)| {
         let mut others = running.iter().filter(|(other, _)| other.name != node.name);
-        !is_old(wanted) && !node.is_program_ours && others.any(|(_, version)| is_old(version))
+        !is_old(desired) && !node.is_program_ours && others.any(|(_, version)| is_old(version))
     };
-    let Some((_, wanted)) = upgraded(case).find(is_beside_old) else { return Vec::new() };
+    let Some((_, desired)) = upgraded(case).find(is_alongside_old) else { return Vec::new() };
     let text = format!(
-        "cannot start etcd {wanted} alongside 3.4 members while authentication is enabled: a \
+        "cannot start etcd {desired} alongside 3.4 members while authentication is enabled: a \
          user added or changed during the upgrade would get an empty password on those members \
          ({TO_3_5})"
     );
     let remedy = "restrict access to the cluster's ports, run `etcdctl auth disable`, apply, and run `etcdctl auth enable` once all members are upgraded. Change no users in the meantime";
-    if has_auth && !is_begun { vec![refused(None, text, remedy)] } else { Vec::new() }
+    if has_auth && !is_started { vec![refused(None, text, remedy)] } else { Vec::new() }
 }
 
 /// Stock 3.5 logs each `AuthStatus` call, and a 3.4 member panics on that entry at every start. An
 /// upgrade that has already started is allowed to finish, which ends the risk.
-pub(crate) fn no_agent_crashes_3_4_members(case: &Case<'_>) -> Vec<Note> {
+pub(crate) fn no_agent_crashes_3_4_members(case: &CheckInput<'_>) -> Vec<Note> {
     let agents = &case.history.agents_calling_auth_status;
     let has_deltas = case.spec.backup.as_ref().is_some_and(|backup| backup.deltas.is_some());
     // An agent that the plan starts is of this build.
@@ -156,23 +156,23 @@ pub(crate) fn no_agent_crashes_3_4_members(case: &Case<'_>) -> Vec<Note> {
 }
 
 /// etcd 3.5 and later do not start with the `capnslog` logger.
-pub(crate) fn no_log_form_that_is_gone(case: &Case<'_>) -> Vec<Note> {
-    let judge = |(node, wanted): (&NodeObservation, Version)| {
+pub(crate) fn no_log_form_that_is_gone(case: &CheckInput<'_>) -> Vec<Note> {
+    let evaluate = |(node, desired): (&NodeObservation, Version)| {
         let logger = case.spec.node(&node.name)?.flags.get("logger")?;
-        let text = format!("etcd {wanted} does not start with `logger = {logger}` ({TO_3_5})");
+        let text = format!("etcd {desired} does not start with `logger = {logger}` ({TO_3_5})");
         let remedy = "set `logger = \"zap\"` in the spec's flags, or remove the flag";
-        (wanted.release >= V3_5 && logger == "capnslog")
+        (desired.release >= V3_5 && logger == "capnslog")
             .then(|| refused(Some(&node.name), text, remedy))
     };
-    started(case).into_iter().filter_map(judge).collect()
+    started(case).into_iter().filter_map(evaluate).collect()
 }
 
 /// The nodes that the plan starts on a newer release or for the first time, with their new
 /// versions.
-fn upgraded<'a>(case: &Case<'a>) -> impl Iterator<Item = (&'a NodeObservation, Version)> {
+fn upgraded<'a>(case: &CheckInput<'a>) -> impl Iterator<Item = (&'a NodeObservation, Version)> {
     started(case)
         .into_iter()
-        .filter(|(node, wanted)| node.version().is_none_or(|last| last.release < wanted.release))
+        .filter(|(node, desired)| node.version().is_none_or(|last| last.release < desired.release))
 }
 
 #[cfg(test)]
@@ -181,41 +181,41 @@ mod tests {
 
     use crate::{
         action::NoteKind,
-        fixture::Scene,
+        fixture::PlanFixture,
         observation::{DataDir, Fact, Process},
     };
 
-    /// Three nodes that run `running`, with a spec that asks for `wanted`.
-    fn scene(running: &str, wanted: &str) -> Scene {
-        let mut scene = Scene::healthy(3);
-        for name in scene.names() {
-            scene.status(&name).version = running.to_owned();
-            scene.see(&name).program = Fact::Known(wanted.to_owned());
+    /// Three nodes that run `running`, with a spec that asks for `desired`.
+    fn fixture(running: &str, desired: &str) -> PlanFixture {
+        let mut fixture = PlanFixture::healthy(3);
+        for name in fixture.names() {
+            fixture.status(&name).version = running.to_owned();
+            fixture.see(&name).program = Fact::Known(desired.to_owned());
         }
-        for node in &mut scene.spec.nodes {
+        for node in &mut fixture.spec.nodes {
             node.binary = Binary::Path("/opt/etcd".into());
         }
-        scene
+        fixture
     }
 
-    fn refusals(scene: &Scene) -> String {
-        let notes = scene.converge().notes;
+    fn refusals(fixture: &PlanFixture) -> String {
+        let notes = fixture.converge().notes;
         let refused = notes.into_iter().filter(|note| note.kind == NoteKind::Refused);
         refused.map(|note| note.to_string() + "\n").collect()
     }
 
     #[test]
     fn every_member_has_the_needed_patch_before_the_first_is_upgraded() {
-        assert_eq!(refusals(&scene("3.5.32", "3.6.14")), "");
-        assert_eq!(refusals(&scene("3.6.11", "3.7.1")), "");
-        assert_eq!(refusals(&scene("3.6.0", "3.6.14")), "", "within a release");
-        let said = refusals(&scene("3.5.31", "3.6.14"));
+        assert_eq!(refusals(&fixture("3.5.32", "3.6.14")), "");
+        assert_eq!(refusals(&fixture("3.6.11", "3.7.1")), "");
+        assert_eq!(refusals(&fixture("3.6.0", "3.6.14")), "", "within a release");
+        let said = refusals(&fixture("3.5.31", "3.6.14"));
         assert!(said.contains("n1 (3.5.31), n2 (3.5.31)") && said.contains("version 3.5.32"));
-        assert!(refusals(&scene("3.6.10", "3.7.0")).contains("version 3.6.11"));
-        let mut waived = scene("3.5.16", "3.6.14");
+        assert!(refusals(&fixture("3.6.10", "3.7.0")).contains("version 3.6.11"));
+        let mut waived = fixture("3.5.16", "3.6.14");
         waived.spec.update.skip_patch_check = true;
         assert_eq!(refusals(&waived), "");
-        let mut one = scene("3.5.33", "3.6.14");
+        let mut one = fixture("3.5.33", "3.6.14");
         one.status("n2").version = "3.5.1".to_owned();
         let said = refusals(&one);
         assert!(said.contains("alongside n2 (3.5.1): "), "{said}");
@@ -223,55 +223,55 @@ mod tests {
 
     #[test]
     fn a_stopped_cluster_is_checked_by_its_last_version() {
-        let mut scene = scene("3.5.1", "3.6.14");
-        for name in scene.names() {
-            let seen = scene.see(&name);
-            seen.last_version = Some("3.5.1".to_owned());
-            seen.status = Fact::Unknown("it does not run".to_owned());
-            seen.process = Fact::Known(Process::Stopped { ended: None });
+        let mut fixture = fixture("3.5.1", "3.6.14");
+        for name in fixture.names() {
+            let observed = fixture.see(&name);
+            observed.last_version = Some("3.5.1".to_owned());
+            observed.status = Fact::Unknown("it does not run".to_owned());
+            observed.process = Fact::Known(Process::Stopped { ended: None });
         }
-        scene.observation.members = Fact::Unknown("no member answers".to_owned());
-        assert!(refusals(&scene).contains("n1 (3.5.1)"));
-        for name in scene.names() {
-            scene.see(&name).data_dir = Fact::Known(DataDir::Empty);
+        fixture.observation.members = Fact::Unknown("no member answers".to_owned());
+        assert!(refusals(&fixture).contains("n1 (3.5.1)"));
+        for name in fixture.names() {
+            fixture.see(&name).data_dir = Fact::Known(DataDir::Empty);
         }
-        assert!(!refusals(&scene).contains("(3.5.1)"), "an empty member needs no patch");
+        assert!(!refusals(&fixture).contains("(3.5.1)"), "an empty member needs no patch");
     }
 
     #[test]
     fn a_member_that_was_upgraded_before_is_started_again() {
-        let mut scene = scene("3.5.1", "3.6.14");
+        let mut fixture = fixture("3.5.1", "3.6.14");
         for name in ["n1", "n2"] {
-            scene.see(name).program = Fact::Unknown("it was not asked".to_owned());
+            fixture.see(name).program = Fact::Unknown("it was not asked".to_owned());
         }
-        scene.status("n3").version = "3.6.0".to_owned();
-        assert!(!refusals(&scene).contains("n3:"), "{}", refusals(&scene));
+        fixture.status("n3").version = "3.6.0".to_owned();
+        assert!(!refusals(&fixture).contains("n3:"), "{}", refusals(&fixture));
     }
 
     #[test]
     fn a_rolling_upgrade_from_3_4_is_refused_with_authentication() {
-        let mut scene = scene("3.4.23", "3.5.33");
-        assert_eq!(refusals(&scene), "");
-        scene.see("n2").has_auth = true;
-        let said = refusals(&scene);
+        let mut fixture = fixture("3.4.23", "3.5.33");
+        assert_eq!(refusals(&fixture), "");
+        fixture.see("n2").has_auth = true;
+        let said = refusals(&fixture);
         assert!(said.contains("empty password") && said.contains("etcdctl auth disable"), "{said}");
-        for name in scene.names() {
-            scene.see(&name).is_program_ours = true;
+        for name in fixture.names() {
+            fixture.see(&name).is_program_ours = true;
         }
-        assert_eq!(refusals(&scene), "", "etcd-node sends them the password");
-        for name in scene.names() {
-            scene.see(&name).is_program_ours = false;
+        assert_eq!(refusals(&fixture), "", "etcd-node sends them the password");
+        for name in fixture.names() {
+            fixture.see(&name).is_program_ours = false;
         }
-        scene.status("n1").version = "3.5.33".to_owned();
-        assert_eq!(refusals(&scene), "", "half-way the end is near");
+        fixture.status("n1").version = "3.5.33".to_owned();
+        assert_eq!(refusals(&fixture), "", "half-way the end is near");
     }
 
     #[test]
     fn capnslog_is_refused_after_3_4() {
-        let capnslog = |running, wanted| {
-            let mut scene = scene(running, wanted);
-            scene.edit("logger", "capnslog");
-            refusals(&scene)
+        let capnslog = |running, desired| {
+            let mut fixture = fixture(running, desired);
+            fixture.edit("logger", "capnslog");
+            refusals(&fixture)
         };
         assert_eq!(capnslog("3.4.16", "3.4.23"), "");
         assert!(capnslog("3.4.23", "3.5.33").contains("logger = \"zap\""));
@@ -279,15 +279,15 @@ mod tests {
 
     #[test]
     fn the_v2_api_must_be_disabled_before_3_6() {
-        let mut scene = scene("3.5.33", "3.6.14");
-        scene.edit("enable-v2", "1");
-        assert!(refusals(&scene).contains("remove `enable-v2`"));
-        scene.edit("enable-v2", "false");
-        assert_eq!(refusals(&scene), "");
-        let Fact::Known(Process::Running(run)) = &mut scene.see("n1").process else {
+        let mut fixture = fixture("3.5.33", "3.6.14");
+        fixture.edit("enable-v2", "1");
+        assert!(refusals(&fixture).contains("remove `enable-v2`"));
+        fixture.edit("enable-v2", "false");
+        assert_eq!(refusals(&fixture), "");
+        let Fact::Known(Process::Running(run)) = &mut fixture.see("n1").process else {
             unreachable!("it runs")
         };
         run.launch.environment.insert("ETCD_ENABLE_V2".to_owned(), "true".to_owned());
-        assert!(refusals(&scene).contains("n1: it serves API v2"), "as it runs now");
+        assert!(refusals(&fixture).contains("n1: it serves API v2"), "as it runs now");
     }
 }

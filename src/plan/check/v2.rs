@@ -8,7 +8,7 @@ use base::{
 use crate::{
     action::{Action, Note},
     check::{
-        Case,
+        CheckInput,
         versions::{refused, started},
     },
     observation::{DataDir, DataFormat, NodeObservation, Process, V2Data},
@@ -20,8 +20,8 @@ const SKIP_CHECK: &str = "write-only-skip-check";
 const MIGRATE: &str = "on the current version with `enable-v2 = true`, run `etcd-manager migrate-v2 --prefix PREFIX --delete` to move them to API v3 (docs/guides/setup/migrate-v2.md), then remove `enable-v2`, apply, and repeat this change";
 
 /// One note at most, because all members hold the same keys.
-pub(crate) fn v2_data_is_not_left_behind(case: &Case<'_>) -> Vec<Note> {
-    let judge = |node: &NodeObservation| {
+pub(crate) fn v2_data_is_not_left_behind(case: &CheckInput<'_>) -> Vec<Note> {
+    let evaluate = |node: &NodeObservation| {
         let next = node.next_program()?;
         if next.is_ours && !node.has_version_setting && is_on(flag(case, node, "enable-v2")) {
             let host = &case.spec.node(&node.name)?.host;
@@ -45,10 +45,10 @@ pub(crate) fn v2_data_is_not_left_behind(case: &Case<'_>) -> Vec<Note> {
             .or_else(|| is_served(case, node, next))
             .or_else(|| requests_remain(case, node, next))
     };
-    started(case).into_iter().find_map(|(node, _)| judge(node)).into_iter().collect()
+    started(case).into_iter().find_map(|(node, _)| evaluate(node)).into_iter().collect()
 }
 
-fn flag<'a>(case: &Case<'a>, node: &NodeObservation, name: &str) -> Option<&'a String> {
+fn flag<'a>(case: &CheckInput<'a>, node: &NodeObservation, name: &str) -> Option<&'a String> {
     case.spec.node(&node.name)?.flags.get(name)
 }
 
@@ -59,7 +59,7 @@ fn described(found: &V2Data) -> String {
 }
 
 /// 3.3 serves API v2 by default, and 3.4 does not. The spec must decide if there are keys.
-fn default_changes(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
+fn default_changes(case: &CheckInput<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
     let holds = match node.v2().and_then(|fact| fact.known()) {
         _ if flag(case, node, "enable-v2").is_some() => return None,
         _ if node.data_dir.known() == Some(&DataDir::Empty) => return None,
@@ -72,7 +72,7 @@ fn default_changes(case: &Case<'_>, node: &NodeObservation, next: Program) -> Op
     Some(refused(Some(&node.name), text, remedy))
 }
 
-fn keys_remain(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
+fn keys_remain(case: &CheckInput<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
     let found = node.v2()?.known().filter(|found| found.keys > 0)?;
     let (cause, remedy) = if next.release() >= Release::V3_6 {
         if is_waived(case, node) {
@@ -103,7 +103,7 @@ fn keys_remain(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option
 }
 
 /// Whether the node does not answer, and a member that does has no v2 keys.
-fn has_missed_deletion(case: &Case<'_>, node: &NodeObservation) -> bool {
+fn has_missed_deletion(case: &CheckInput<'_>, node: &NodeObservation) -> bool {
     let has_none = |other: &NodeObservation| {
         other.status.known().is_some()
             && other.v2().and_then(|fact| fact.known()).is_some_and(|found| found.keys == 0)
@@ -115,12 +115,12 @@ fn is_on(value: Option<&String>) -> bool {
     value.is_some_and(|it| parse_bool(it) == Ok(true))
 }
 
-fn is_waived(case: &Case<'_>, node: &NodeObservation) -> bool {
+fn is_waived(case: &CheckInput<'_>, node: &NodeObservation) -> bool {
     flag(case, node, "v2-deprecation").is_some_and(|stage| stage == SKIP_CHECK)
 }
 
 /// etcd 3.6 does not start with v2 users or roles. `etcd-node` does as 3.5.
-fn accounts_remain(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
+fn accounts_remain(case: &CheckInput<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
     let accounts = &node.v2()?.known()?.accounts;
     if accounts.is_empty() || next.release() < Release::V3_6 || is_waived(case, node) {
         return None;
@@ -140,7 +140,7 @@ fn accounts_remain(case: &Case<'_>, node: &NodeObservation, next: Program) -> Op
 
 /// While any member serves API v2, clients can create v2 keys, and even health checks add v2
 /// requests to the log.
-fn is_served(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
+fn is_served(case: &CheckInput<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
     let runs_so = matches!(node.process.known(),
         Some(Process::Running(run)) if is_on(run.launch.environment.get("ETCD_ENABLE_V2")));
     let text =
@@ -152,7 +152,7 @@ fn is_served(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option<N
 }
 
 /// etcd 3.6 panics on a v2 request in the part of the WAL that it replays.
-fn requests_remain(case: &Case<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
+fn requests_remain(case: &CheckInput<'_>, node: &NodeObservation, next: Program) -> Option<Note> {
     node.v2_requests_in_the_way()?;
     let is_snapshot = |action: &Action| matches!(action, Action::TakeSnapshot { node: it, .. } if *it == node.name);
     if next.is_ours {

@@ -7,7 +7,7 @@ use spec::Binary;
 use crate::{
     action::{Action, Note, NoteKind},
     assessment::other_format,
-    check::{Case, conversions},
+    check::{CheckInput, conversions},
     downgrade,
     observation::{DataDir, Fact, NodeObservation, Process},
     release::note,
@@ -15,12 +15,12 @@ use crate::{
 
 /// Before a node is restarted with another binary or user, that binary must have reported its
 /// version when run as that user.
-pub(crate) fn a_new_program_is_known_before_it_is_started(case: &Case<'_>) -> Vec<Note> {
+pub(crate) fn a_new_program_is_known_before_it_is_started(case: &CheckInput<'_>) -> Vec<Note> {
     let changed = |node: &NodeObservation| {
-        let wanted = case.spec.node(&node.name)?.binary.resolve(&case.observation.manager);
+        let desired = case.spec.node(&node.name)?.binary.resolve(&case.observation.manager);
         let Process::Running(run) = node.process.known()? else { return None };
         Some(
-            run.launch.binary != wanted
+            run.launch.binary != desired
                 || run.is_binary_replaced
                 || run.launch.user != case.spec.user,
         )
@@ -41,26 +41,26 @@ pub(crate) fn a_new_program_is_known_before_it_is_started(case: &Case<'_>) -> Ve
 }
 
 /// etcd upgrades one minor version at a time.
-pub(crate) fn one_minor_version_at_a_time(case: &Case<'_>) -> Vec<Note> {
+pub(crate) fn one_minor_version_at_a_time(case: &CheckInput<'_>) -> Vec<Note> {
     let Some(oldest) = oldest(case) else { return Vec::new() };
     let next = Release { minor: oldest.minor + 1, ..oldest };
-    let judge = |(node, wanted): (&NodeObservation, Version)| {
-        let wanted = wanted.release;
+    let evaluate = |(node, desired): (&NodeObservation, Version)| {
+        let desired = desired.release;
         let text = format!(
-            "cannot run etcd {wanted} in a {oldest} cluster: etcd upgrades one minor version at a time"
+            "cannot run etcd {desired} in a {oldest} cluster: etcd upgrades one minor version at a time"
         );
         let remedy = format!("upgrade to {next} first, then to this version");
         // A cluster of 3.3 is converted as a whole, which has its own rule.
-        let is_converted = node.is_program_ours && wanted == Release::V3_5;
-        (wanted > next && !is_converted).then(|| refused(Some(&node.name), text, &remedy))
+        let is_converted = node.is_program_ours && desired == Release::V3_5;
+        (desired > next && !is_converted).then(|| refused(Some(&node.name), text, &remedy))
     };
-    started(case).into_iter().filter_map(judge).collect()
+    started(case).into_iter().filter_map(evaluate).collect()
 }
 
 /// A member older than the cluster version refuses to start and may be unable to read its data. The
 /// cluster version is that of the oldest member, so a rollback is possible until all members have
 /// been upgraded. After that, only the downgrade protocol lowers it.
-pub(crate) fn no_program_older_than_the_cluster(case: &Case<'_>) -> Vec<Note> {
+pub(crate) fn no_program_older_than_the_cluster(case: &CheckInput<'_>) -> Vec<Note> {
     let Some(oldest) = case.observation.oldest_release() else { return Vec::new() };
     let enabled =
         case.actions().fold(case.observation.downgrade_target(), |enabled, action| match action {
@@ -68,34 +68,34 @@ pub(crate) fn no_program_older_than_the_cluster(case: &Case<'_>) -> Vec<Note> {
             Action::CancelDowngrade => None,
             _ => enabled,
         });
-    let judge = |(node, wanted): (&NodeObservation, Version)| {
-        let wanted = wanted.release;
+    let evaluate = |(node, desired): (&NodeObservation, Version)| {
+        let desired = desired.release;
         // `etcd_version` refuses such a switch, and names the route.
         let is_switch = node.changes_format() && (node.is_program_ours || oldest > Release::V3_5);
         // A learner starts on the cluster's release instead.
         let is_promoted = |action: &Action| matches!(action, Action::Promote { node: name } if *name == node.name);
         let rejoins = case.actions().any(is_promoted)
             && downgrade::current_launch(case.observation, &node.name).is_some();
-        if wanted >= oldest || enabled == Some(wanted) || is_switch || rejoins {
+        if desired >= oldest || enabled == Some(desired) || is_switch || rejoins {
             return None;
         }
-        let (text, remedy) = downgrade::unsupported(oldest, wanted).unwrap_or_else(|| {
+        let (text, remedy) = downgrade::unsupported(oldest, desired).unwrap_or_else(|| {
             (
-                format!("cannot start {wanted} below the cluster version {oldest} before a downgrade is enabled"),
+                format!("cannot start {desired} below the cluster version {oldest} before a downgrade is enabled"),
                 format!("start all nodes on {oldest}, reinstalling it if it was replaced; then change `binary` and run `etcd-manager apply`"),
             )
         });
         Some(refused(Some(&node.name), text, &remedy))
     };
-    started(case).into_iter().filter_map(judge).collect()
+    started(case).into_iter().filter_map(evaluate).collect()
 }
 
 /// Stock etcd and `etcd-node` are never started on each other's data before it is converted.
-pub(crate) fn no_program_starts_on_the_other_format(case: &Case<'_>) -> Vec<Note> {
+pub(crate) fn no_program_starts_on_the_other_format(case: &CheckInput<'_>) -> Vec<Note> {
     let in_tree = Binary::InTree.resolve(&case.observation.manager);
     let restarted: Vec<&str> = case.actions().filter_map(Action::restarted).collect();
     let converted = conversions::converted(case);
-    let judge = |name: &str| {
+    let evaluate = |name: &str| {
         let node = case.observation.node(name).filter(|_| !converted.contains(name))?;
         let running = match node.process.known()? {
             // Such a start only takes over the running process.
@@ -108,30 +108,30 @@ pub(crate) fn no_program_starts_on_the_other_format(case: &Case<'_>) -> Vec<Note
             return Some(refused(Some(name), other_format(Some(node)), remedy));
         }
         // An older agent does not report the format, so the path of the binary must do.
-        let wanted = case.spec.node(name)?;
+        let desired = case.spec.node(name)?;
         let crosses = if *running? == in_tree {
             !node.next_program()?.is_ours
         } else {
             // Another host may have `etcd-node` in another directory.
-            wanted.binary == Binary::InTree && running?.file_name() != in_tree.file_name()
+            desired.binary == Binary::InTree && running?.file_name() != in_tree.file_name()
         };
         let text = format!(
             "cannot switch between stock etcd and `etcd-node`: the agent on {} is too old",
-            wanted.host
+            desired.host
         );
         (node.compatibility.is_none() && crosses)
             .then(|| refused(Some(name), text, "upgrade etcd-manager on that host"))
     };
-    case.started().into_iter().filter_map(judge).collect()
+    case.started().into_iter().filter_map(evaluate).collect()
 }
 
 /// The oldest release of any member, which the cluster version converges to.
-fn oldest(case: &Case<'_>) -> Option<Release> {
+fn oldest(case: &CheckInput<'_>) -> Option<Release> {
     versions(case).map(|(_, version)| version.release).min()
 }
 
 /// Each member with its running or last known version.
-pub(crate) fn versions<'a>(case: &Case<'a>) -> impl Iterator<Item = (&'a str, Version)> {
+pub(crate) fn versions<'a>(case: &CheckInput<'a>) -> impl Iterator<Item = (&'a str, Version)> {
     let is_member = |node: &NodeObservation| {
         let listed = case.observation.members.known();
         let own = case.member_of(&node.name);
@@ -144,7 +144,7 @@ pub(crate) fn versions<'a>(case: &Case<'a>) -> impl Iterator<Item = (&'a str, Ve
 }
 
 /// The nodes that the plan starts with a new binary, with that binary's version.
-pub(crate) fn started<'a>(case: &Case<'a>) -> Vec<(&'a NodeObservation, Version)> {
+pub(crate) fn started<'a>(case: &CheckInput<'a>) -> Vec<(&'a NodeObservation, Version)> {
     let nodes = case.actions().filter_map(|action| match action {
         Action::StartNode { node } => case.observation.node(node),
         Action::TakeSnapshot { .. } => None,
@@ -161,60 +161,60 @@ pub(crate) fn refused(node: Option<&str>, text: String, remedy: &str) -> Note {
 mod tests {
     use spec::Binary;
 
-    use crate::{action::NoteKind, fixture::Scene, observation::Fact};
+    use crate::{action::NoteKind, fixture::PlanFixture, observation::Fact};
 
-    /// Three nodes that run these versions, with a spec that asks for `wanted`.
-    fn scene(running: [&str; 3], wanted: &str) -> Scene {
-        let mut scene = Scene::healthy(3);
-        for (name, version) in scene.names().iter().zip(running) {
-            scene.status(name).version = version.to_owned();
-            scene.see(name).program = Fact::Known(wanted.to_owned());
+    /// Three nodes that run these versions, with a spec that asks for `desired`.
+    fn fixture(running: [&str; 3], desired: &str) -> PlanFixture {
+        let mut fixture = PlanFixture::healthy(3);
+        for (name, version) in fixture.names().iter().zip(running) {
+            fixture.status(name).version = version.to_owned();
+            fixture.see(name).program = Fact::Known(desired.to_owned());
         }
-        for node in &mut scene.spec.nodes {
+        for node in &mut fixture.spec.nodes {
             node.binary = Binary::Path("/opt/etcd".into());
         }
-        scene
+        fixture
     }
 
-    fn refusals(scene: &Scene) -> Vec<String> {
-        let notes = scene.converge().notes;
+    fn refusals(fixture: &PlanFixture) -> Vec<String> {
+        let notes = fixture.converge().notes;
         let refused = notes.into_iter().filter(|note| note.kind == NoteKind::Refused);
         refused.map(|note| format!("{}; {}", note.text, note.remedy)).collect()
     }
 
     #[test]
     fn minor_upgrades_and_patch_changes_are_allowed() {
-        assert_eq!(refusals(&scene(["3.4.23"; 3], "3.5.1")), Vec::<String>::new());
-        assert_eq!(refusals(&scene(["3.5.1"; 3], "3.5.21")), Vec::<String>::new());
-        assert_eq!(refusals(&scene(["3.5.21"; 3], "3.5.1")), Vec::<String>::new());
+        assert_eq!(refusals(&fixture(["3.4.23"; 3], "3.5.1")), Vec::<String>::new());
+        assert_eq!(refusals(&fixture(["3.5.1"; 3], "3.5.21")), Vec::<String>::new());
+        assert_eq!(refusals(&fixture(["3.5.21"; 3], "3.5.1")), Vec::<String>::new());
     }
 
     #[test]
     fn skipping_a_minor_version_is_refused() {
         for running in [["3.4.23"; 3], ["3.5.33", "3.4.23", "3.5.33"]] {
-            let said = refusals(&scene(running, "3.6.0"));
+            let said = refusals(&fixture(running, "3.6.0"));
             assert!(said.iter().all(|text| text.contains("upgrade to 3.5 first")), "{said:?}");
             assert!(!said.is_empty());
         }
-        assert!(!refusals(&scene(["3.3.10"; 3], "3.6.0")).is_empty());
+        assert!(!refusals(&fixture(["3.3.10"; 3], "3.6.0")).is_empty());
     }
 
     #[test]
     fn a_program_below_the_clusters_version_is_refused() {
-        let said = refusals(&scene(["3.5.1"; 3], "3.4.23"));
+        let said = refusals(&fixture(["3.5.1"; 3], "3.4.23"));
         assert!(
             said.first().is_some_and(|text| text.contains("below the cluster version")),
             "{said:?}"
         );
-        let half_way = scene(["3.5.1", "3.4.23", "3.4.23"], "3.4.23");
+        let half_way = fixture(["3.5.1", "3.4.23", "3.4.23"], "3.4.23");
         assert_eq!(refusals(&half_way), Vec::<String>::new(), "the cluster is still of 3.4");
     }
 
     #[test]
     fn a_binary_of_unknown_version_is_refused() {
-        let mut scene = scene(["3.5.1"; 3], "3.5.21");
-        scene.see("n2").program = Fact::Unknown("there is no program at /opt/etcd".to_owned());
-        let said = refusals(&scene);
+        let mut fixture = fixture(["3.5.1"; 3], "3.5.21");
+        fixture.see("n2").program = Fact::Unknown("there is no program at /opt/etcd".to_owned());
+        let said = refusals(&fixture);
         assert!(
             said.iter().any(|text| text.contains("there is no program at /opt/etcd")),
             "{said:?}"
@@ -223,8 +223,8 @@ mod tests {
 
     #[test]
     fn a_changed_flag_asks_for_no_version() {
-        let mut scene = Scene::healthy(3);
-        scene.edit("snapshot-count", "5");
-        assert_eq!(refusals(&scene), Vec::<String>::new());
+        let mut fixture = PlanFixture::healthy(3);
+        fixture.edit("snapshot-count", "5");
+        assert_eq!(refusals(&fixture), Vec::<String>::new());
     }
 }

@@ -6,7 +6,7 @@ use base::MemberId;
 
 use crate::{
     action::{Action, Note},
-    check::Case,
+    check::CheckInput,
     observation::{Fact, Member, NodeObservation, Role},
 };
 
@@ -24,7 +24,7 @@ pub(crate) struct Voters<'a> {
 impl<'a> Voters<'a> {
     /// Uses the member list. Without one, counts every node of the spec that does not report itself
     /// as a learner.
-    fn now(case: &Case<'a>) -> Self {
+    fn now(case: &CheckInput<'a>) -> Self {
         let (learners, count) = match case.observation.members.known() {
             Some(members) => listed(case, members),
             None => unlisted(case),
@@ -85,14 +85,14 @@ impl<'a> Voters<'a> {
 }
 
 /// The learners and the voter count from the member list.
-fn listed<'a>(case: &Case<'a>, members: &[Member]) -> (BTreeSet<&'a str>, usize) {
+fn listed<'a>(case: &CheckInput<'a>, members: &[Member]) -> (BTreeSet<&'a str>, usize) {
     let (learners, voters): (Vec<_>, Vec<_>) = members.iter().partition(|it| it.learner);
     let nodes = learners.into_iter().filter_map(|member| case.node_of(member.id));
     (nodes.collect(), voters.len())
 }
 
 /// The learners and the voter count from the spec and the nodes' own status.
-fn unlisted<'a>(case: &Case<'a>) -> (BTreeSet<&'a str>, usize) {
+fn unlisted<'a>(case: &CheckInput<'a>) -> (BTreeSet<&'a str>, usize) {
     let learns = |it: &&NodeObservation| {
         it.status.known().is_some_and(|status| status.role == Role::Learner)
     };
@@ -103,26 +103,26 @@ fn unlisted<'a>(case: &Case<'a>) -> (BTreeSet<&'a str>, usize) {
     (learners, count)
 }
 
-/// Calls `look` with each action, its position, and the membership just before it.
+/// Calls `observe` with each action, its position, and the membership just before it.
 fn walk<'a>(
-    case: &Case<'a>,
-    mut look: impl FnMut(usize, &'a Action, &Voters<'a>) -> Option<Note>,
+    case: &CheckInput<'a>,
+    mut observe: impl FnMut(usize, &'a Action, &Voters<'a>) -> Option<Note>,
 ) -> Vec<Note> {
     let mut voters = Voters::now(case);
     let mut notes = Vec::new();
     for (at, action) in case.actions().enumerate() {
-        notes.extend(look(at, action, &voters));
+        notes.extend(observe(at, action, &voters));
         voters.follow(action);
     }
     notes
 }
 
 /// R4: data that may still belong to a member is not archived.
-pub(crate) fn r4_only_what_is_no_member_is_archived(case: &Case<'_>) -> Vec<Note> {
+pub(crate) fn r4_only_what_is_no_member_is_archived(case: &CheckInput<'_>) -> Vec<Note> {
     walk(case, |_, action, voters| {
         let Action::Archive { node } = action else { return None };
         let Some(members) = case.observation.members.known() else {
-            return Some(Case::refuse(
+            return Some(CheckInput::refuse(
                 4,
                 Some(node),
                 "its data would be archived without checking the member list",
@@ -131,15 +131,15 @@ pub(crate) fn r4_only_what_is_no_member_is_archived(case: &Case<'_>) -> Vec<Note
         let own = case.member_of(node)?;
         let listed = members.iter().any(|member| member.id == own);
         (listed && !voters.removed.contains(&own))
-            .then(|| Case::refuse(4, Some(node), "a current member's data would be archived"))
+            .then(|| CheckInput::refuse(4, Some(node), "a current member's data would be archived"))
     })
 }
 
 /// R4: a member is not removed if its data cannot be archived to make way for its replacement. An
 /// unhealthy member that the spec drops has no replacement.
-pub(crate) fn r4_what_leaves_can_be_put_away(case: &Case<'_>) -> Vec<Note> {
+pub(crate) fn r4_what_leaves_can_be_put_away(case: &CheckInput<'_>) -> Vec<Note> {
     let healthy = case.healthy();
-    let judge = |action: &Action| {
+    let evaluate = |action: &Action| {
         let (Action::RemoveMember { node, .. } | Action::Archive { node }) = action else {
             return None;
         };
@@ -148,15 +148,15 @@ pub(crate) fn r4_what_leaves_can_be_put_away(case: &Case<'_>) -> Vec<Note> {
             return None;
         }
         let storage = case.observation.node(node)?.storage.as_ref()?;
-        let why = storage.hindrance.as_ref()?;
-        Some(Case::refuse(4, Some(node), format!("its data cannot be archived: {why}")))
+        let why = storage.blocker.as_ref()?;
+        Some(CheckInput::refuse(4, Some(node), format!("its data cannot be archived: {why}")))
     };
-    case.actions().filter_map(judge).collect()
+    case.actions().filter_map(evaluate).collect()
 }
 
 /// R5: one change at a time, and only while all voters are healthy, except to remove an unhealthy
 /// one.
-pub(crate) fn r5_one_change_at_a_time_beside_healthy_voters(case: &Case<'_>) -> Vec<Note> {
+pub(crate) fn r5_one_change_at_a_time_alongside_healthy_voters(case: &CheckInput<'_>) -> Vec<Note> {
     walk(case, |_, action, voters| {
         let (Action::AddLearner { node, .. }
         | Action::Promote { node }
@@ -179,12 +179,12 @@ pub(crate) fn r5_one_change_at_a_time_beside_healthy_voters(case: &Case<'_>) -> 
         } else {
             return None;
         };
-        Some(Case::refuse(5, Some(node), text))
+        Some(CheckInput::refuse(5, Some(node), text))
     })
 }
 
 /// R6: the remaining healthy voters form a quorum of the new configuration.
-pub(crate) fn r6_a_removal_leaves_a_quorum(case: &Case<'_>) -> Vec<Note> {
+pub(crate) fn r6_a_removal_leaves_a_quorum(case: &CheckInput<'_>) -> Vec<Note> {
     walk(case, |_, action, voters| {
         let Action::RemoveMember { node, .. } = action else { return None };
         if voters.learners.contains(node.as_str()) {
@@ -193,13 +193,13 @@ pub(crate) fn r6_a_removal_leaves_a_quorum(case: &Case<'_>) -> Vec<Note> {
         let stay = voters.healthy.iter().filter(|other| *other != node).count();
         let quorum = voters.count.saturating_sub(1) / 2 + 1;
         (stay < quorum)
-            .then(|| Case::refuse(6, Some(node), "its removal would leave no healthy quorum"))
+            .then(|| CheckInput::refuse(6, Some(node), "its removal would leave no healthy quorum"))
     })
 }
 
 /// R5: no healthy member is restarted while another is unhealthy.
-pub(crate) fn r5_no_healthy_member_is_restarted_beside_an_unhealthy_one(
-    case: &Case<'_>,
+pub(crate) fn r5_no_healthy_member_is_restarted_alongside_an_unhealthy_one(
+    case: &CheckInput<'_>,
 ) -> Vec<Note> {
     walk(case, |_, action, voters| {
         let node = action.restarted()?;
@@ -207,25 +207,25 @@ pub(crate) fn r5_no_healthy_member_is_restarted_beside_an_unhealthy_one(
         let nodes = case.spec.nodes.iter().map(|node| node.name.as_str());
         let mut members = nodes.filter(|other| *other != node && may_be_member(case, other));
         let ill = members.find(|other| !healthy.contains(other));
-        let beside = match ill {
+        let alongside = match ill {
             Some(ill) => ill,
             None if voters.count > healthy.len() => "a member that is not in the spec",
             None => return None,
         };
-        let text = format!("it would be restarted while {beside} is not healthy");
-        healthy.contains(node).then(|| Case::refuse(5, Some(node), text))
+        let text = format!("it would be restarted while {alongside} is not healthy");
+        healthy.contains(node).then(|| CheckInput::refuse(5, Some(node), text))
     })
 }
 
 /// Restarts need not wait for a node that is known not to be a member yet.
-fn may_be_member(case: &Case<'_>, node: &str) -> bool {
+fn may_be_member(case: &CheckInput<'_>, node: &str) -> bool {
     let Some(members) = case.observation.members.known() else { return true };
     let own = case.member_of(node);
     members.iter().any(|member| Some(member.id) == own)
 }
 
 /// R11: leadership is transferred before the leader stops, if another voter keeps running.
-pub(crate) fn r11_a_leader_is_asked_to_hand_over_first(case: &Case<'_>) -> Vec<Note> {
+pub(crate) fn r11_a_leader_is_asked_to_hand_over_first(case: &CheckInput<'_>) -> Vec<Note> {
     let stopped: BTreeSet<&str> = case
         .actions()
         .filter_map(|action| match action {
@@ -239,13 +239,13 @@ pub(crate) fn r11_a_leader_is_asked_to_hand_over_first(case: &Case<'_>) -> Vec<N
             other => other.restarted()?,
         };
         let stays = |other: &&str| *other != node && !stopped.contains(other);
-        let asked = case
+        let requested = case
             .actions()
             .take(at)
             .any(|earlier| matches!(earlier, Action::MoveLeader { from, .. } if from == node));
         let other = voters.healthy.iter().copied().find(stays)?;
-        (case.leads(node) && !asked).then(|| {
-            Case::refuse(
+        (case.leads(node) && !requested).then(|| {
+            CheckInput::refuse(
                 11,
                 Some(node),
                 format!("the leader would be stopped without transferring leadership to {other}"),
@@ -255,12 +255,12 @@ pub(crate) fn r11_a_leader_is_asked_to_hand_over_first(case: &Case<'_>) -> Vec<N
 }
 
 /// R11: a restart preserves an existing quorum in a cluster of three or more voters.
-pub(crate) fn r11_a_restart_keeps_the_quorum(case: &Case<'_>) -> Vec<Note> {
+pub(crate) fn r11_a_restart_keeps_the_quorum(case: &CheckInput<'_>) -> Vec<Note> {
     walk(case, |_, action, voters| {
         let node = action.restarted()?;
         let quorum = voters.count / 2 + 1;
         let after = voters.healthy.iter().filter(|other| **other != node).count();
         (voters.count > 2 && voters.healthy.len() >= quorum && after < quorum)
-            .then(|| Case::refuse(11, Some(node), "its restart would cause a loss of quorum"))
+            .then(|| CheckInput::refuse(11, Some(node), "its restart would cause a loss of quorum"))
     })
 }

@@ -2,118 +2,118 @@
 //! snapshots.
 
 use base::MemberId;
-use kept::same_as_kept;
+use golden::assert_golden;
 
 use crate::{
     action::NoteKind,
-    fixture::{Scene, spec, steps},
+    fixture::{PlanFixture, spec, steps},
     observation::{DataDir, Fact, Process, Storage},
     render,
 };
 
-fn keep(story: &str, scene: &Scene) {
-    same_as_kept(&format!("expect/{story}.txt"), &render::text(&scene.converge()));
+fn keep(story: &str, fixture: &PlanFixture) {
+    assert_golden(&format!("expect/{story}.txt"), &render::text(&fixture.converge()));
 }
 
 /// Changes the spec to `count` nodes.
-pub(crate) fn resize(scene: &mut Scene, count: usize) {
-    scene.spec = spec(count, "");
-    for fresh in Scene::virgin(count).observation.nodes {
-        if scene.observation.node(&fresh.name).is_none() {
-            scene.observation.nodes.push(fresh);
+pub(crate) fn resize(fixture: &mut PlanFixture, count: usize) {
+    fixture.spec = spec(count, "");
+    for fresh in PlanFixture::virgin(count).observation.nodes {
+        if fixture.observation.node(&fresh.name).is_none() {
+            fixture.observation.nodes.push(fresh);
         }
     }
 }
 
 #[test]
 fn a_node_that_missed_a_recovery_is_archived_once_the_spec_drops_it_r4() {
-    let mut before = Scene::healthy(4);
+    let mut before = PlanFixture::healthy(4);
     before.down("n4", "stopped");
     before.see("n4").data_dir = Fact::Known(DataDir::Stale);
-    let mut scene = Scene::healthy(3);
-    scene.history.nodes.insert("n4".to_owned(), before.history.nodes["n4"].clone());
-    assert!(scene.converge().steps.is_empty(), "its host does not answer");
-    scene.observation.nodes.push(before.see("n4").clone());
-    assert_eq!(steps(&scene.converge()), ["archive the data of n4"]);
-    scene.see("n4").data_dir = Fact::Unknown("permission denied".to_owned());
-    assert!(scene.converge().steps.is_empty(), "the data is not known to be replaced");
+    let mut fixture = PlanFixture::healthy(3);
+    fixture.history.nodes.insert("n4".to_owned(), before.history.nodes["n4"].clone());
+    assert!(fixture.converge().steps.is_empty(), "its host does not answer");
+    fixture.observation.nodes.push(before.see("n4").clone());
+    assert_eq!(steps(&fixture.converge()), ["archive the data of n4"]);
+    fixture.see("n4").data_dir = Fact::Unknown("permission denied".to_owned());
+    assert!(fixture.converge().steps.is_empty(), "the data is not known to be replaced");
 }
 
 /// R6: a node never joins as a voter.
 #[test]
 fn a_new_node_joins_as_a_learner_and_gets_its_vote_later() {
-    let mut scene = Scene::healthy(3);
-    resize(&mut scene, 4);
-    keep("member_added", &scene);
-    let mut scene = Scene::healthy(1);
-    resize(&mut scene, 3);
-    keep("grow_from_one", &scene);
+    let mut fixture = PlanFixture::healthy(3);
+    resize(&mut fixture, 4);
+    keep("member_added", &fixture);
+    let mut fixture = PlanFixture::healthy(1);
+    resize(&mut fixture, 3);
+    keep("grow_from_one", &fixture);
 }
 
 /// Peers use the URLs in the member list, so it must be updated even if the node was stopped or
 /// already uses the new ones.
 #[test]
 fn peer_urls_are_updated_even_if_the_node_was_down() {
-    let moved = |scene: &mut Scene| {
+    let moved = |fixture: &mut PlanFixture| {
         let urls = vec!["http://127.0.0.1:32381".to_owned()];
-        scene.spec.nodes[2].advertise_peer_urls = urls;
+        fixture.spec.nodes[2].advertise_peer_urls = urls;
     };
-    let told = "move the peer URLs of n3 to http://127.0.0.1:32381";
-    let mut scene = Scene::healthy(3);
-    moved(&mut scene);
-    scene.run("n3");
-    assert_eq!(steps(&scene.converge()), [told], "it serves them already");
-    scene.ill("n3", "its process does not run");
-    scene.see("n3").process = Fact::Known(Process::Stopped { ended: None });
-    assert_eq!(steps(&scene.converge())[..2], [told, "start n3"]);
-    scene.ill("n2", "deadline exceeded");
-    assert_eq!(steps(&scene.converge())[0], "start n3", "R5: a start waits for no other node");
+    let reported = "move the peer URLs of n3 to http://127.0.0.1:32381";
+    let mut fixture = PlanFixture::healthy(3);
+    moved(&mut fixture);
+    fixture.run("n3");
+    assert_eq!(steps(&fixture.converge()), [reported], "it serves them already");
+    fixture.ill("n3", "its process does not run");
+    fixture.see("n3").process = Fact::Known(Process::Stopped { ended: None });
+    assert_eq!(steps(&fixture.converge())[..2], [reported, "start n3"]);
+    fixture.ill("n2", "deadline exceeded");
+    assert_eq!(steps(&fixture.converge())[0], "start n3", "R5: a start waits for no other node");
 }
 
 #[test]
 fn a_node_that_cannot_restart_is_skipped() {
-    let mut scene = Scene::healthy(3);
-    scene.spec = spec(3, "[defaults.flags]\nsnapshot-count = 5000\n");
-    scene.see("n2").bad_certificates = Some("its certificates have expired".to_owned());
-    let plan = scene.converge();
+    let mut fixture = PlanFixture::healthy(3);
+    fixture.spec = spec(3, "[defaults.flags]\nsnapshot-count = 5000\n");
+    fixture.see("n2").bad_certificates = Some("its certificates have expired".to_owned());
+    let plan = fixture.converge();
     let restarted = steps(&plan).into_iter().filter(|step| step.starts_with("restart")).count();
     assert!(restarted == 2 && plan.has(NoteKind::Blocked) && !plan.is_refused(), "{plan:?}");
-    scene.down("n2", "exit code 1");
-    let plan = scene.converge();
+    fixture.down("n2", "exit code 1");
+    let plan = fixture.converge();
     assert!(plan.steps.is_empty() && plan.has(NoteKind::Blocked), "not tried in vain: {plan:?}");
-    let mut scene = Scene::healthy(3);
-    scene.spec = spec(3, "[defaults.flags]\nsnapshot-count = 5000\n");
-    scene.see("n2").bad_certificates = Some("peer.pem is gone".to_owned());
-    let moved = steps(&scene.converge()).into_iter().find(|step| step.starts_with("move"));
+    let mut fixture = PlanFixture::healthy(3);
+    fixture.spec = spec(3, "[defaults.flags]\nsnapshot-count = 5000\n");
+    fixture.see("n2").bad_certificates = Some("peer.pem is gone".to_owned());
+    let moved = steps(&fixture.converge()).into_iter().find(|step| step.starts_with("move"));
     assert_eq!(moved.expect("a leader last"), "move leadership from n1 to n3", "not to n2");
     // If one node cannot use the new files, only the others would switch to them.
-    let mut scene = Scene::healthy(3);
+    let mut fixture = PlanFixture::healthy(3);
     let files = "cert-file = \"/c.pem\"\nkey-file = \"/k.pem\"\ntrusted-ca-file = \"/ca.pem\"\n";
-    scene.spec = spec(3, &format!("[tls]\nmode = \"files\"\n{files}"));
-    scene.see("n2").bad_certificates = Some("/c.pem is not there".to_owned());
-    assert!(scene.converge().is_refused(), "{:?}", scene.converge());
-    scene.run("n1");
-    let plan = scene.converge();
+    fixture.spec = spec(3, &format!("[tls]\nmode = \"files\"\n{files}"));
+    fixture.see("n2").bad_certificates = Some("/c.pem is not there".to_owned());
+    assert!(fixture.converge().is_refused(), "{:?}", fixture.converge());
+    fixture.run("n1");
+    let plan = fixture.converge();
     assert!(!plan.is_refused() && plan.has(NoteKind::Blocked), "already in progress: {plan:?}");
 }
 
 /// R5: the failure tolerance is reduced until the unreachable member has been replaced.
 #[test]
 fn a_node_on_a_dead_host_leaves_before_any_other_goes_to_another_host() {
-    let mut scene = Scene::healthy(3);
-    for (at, name) in scene.names().iter().enumerate() {
-        let record = scene.history.nodes.get_mut(name).expect("a record");
+    let mut fixture = PlanFixture::healthy(3);
+    for (at, name) in fixture.names().iter().enumerate() {
+        let record = fixture.history.nodes.get_mut(name).expect("a record");
         record.host = Some("127.0.0.1".to_owned());
         if at > 0 {
-            scene.spec.nodes[at].host = format!("127.0.0.{at}1");
-            scene.spec.nodes[at].incarnation = 2;
+            fixture.spec.nodes[at].host = format!("127.0.0.{at}1");
+            fixture.spec.nodes[at].incarnation = 2;
         }
     }
-    let seen = scene.see("n3");
-    seen.process = Fact::Unknown("its agent does not answer".to_owned());
-    seen.data_dir = Fact::Unknown("its agent does not answer".to_owned());
-    seen.health = Fact::Unknown("its agent does not answer".to_owned());
-    let plan = scene.converge();
+    let observed = fixture.see("n3");
+    observed.process = Fact::Unknown("its agent does not answer".to_owned());
+    observed.data_dir = Fact::Unknown("its agent does not answer".to_owned());
+    observed.health = Fact::Unknown("its agent does not answer".to_owned());
+    let plan = fixture.converge();
     assert_eq!(steps(&plan), ["remove member n3"]);
     assert!(plan.has(NoteKind::Wait) && !plan.is_refused(), "{plan:?}");
 }
@@ -121,10 +121,10 @@ fn a_node_on_a_dead_host_leaves_before_any_other_goes_to_another_host() {
 /// Covers safety rule R5 (docs/internals/invariants.md).
 #[test]
 fn one_change_at_a_time() {
-    let mut scene = Scene::healthy(1);
-    resize(&mut scene, 3);
+    let mut fixture = PlanFixture::healthy(1);
+    resize(&mut fixture, 3);
     let adds = |plan: &[String]| plan.iter().filter(|step| step.starts_with("add")).count();
-    let plan = steps(&scene.converge());
+    let plan = steps(&fixture.converge());
     assert_eq!(adds(&plan), 2);
     let second = plan.iter().position(|step| step == "add n3 as a learner").expect("planned");
     assert!(plan[..second].contains(&"promote n2 to a voter".to_owned()), "{plan:?}");
@@ -133,47 +133,47 @@ fn one_change_at_a_time() {
 /// Covers safety rule R5 (docs/internals/invariants.md).
 #[test]
 fn membership_is_frozen_while_a_voter_is_unhealthy() {
-    let mut scene = Scene::healthy(3);
-    resize(&mut scene, 4);
-    scene.ill("n2", "deadline exceeded");
-    let plan = scene.converge();
+    let mut fixture = PlanFixture::healthy(3);
+    resize(&mut fixture, 4);
+    fixture.ill("n2", "deadline exceeded");
+    let plan = fixture.converge();
     assert!(plan.steps.is_empty() && plan.has(NoteKind::Wait), "{plan:?}");
-    let mut scene = Scene::healthy(5);
-    resize(&mut scene, 4);
-    scene.ill("n2", "deadline exceeded");
-    let plan = scene.converge();
+    let mut fixture = PlanFixture::healthy(5);
+    resize(&mut fixture, 4);
+    fixture.ill("n2", "deadline exceeded");
+    let plan = fixture.converge();
     assert!(plan.steps.is_empty() && plan.has(NoteKind::Wait), "{plan:?}");
 }
 
 /// Covers safety rules R5 and R6 (docs/internals/invariants.md).
 #[test]
 fn dropped_nodes_are_removed_one_at_a_time_and_the_leader_last() {
-    let mut scene = Scene::healthy(5);
-    scene.lead("n5");
-    resize(&mut scene, 3);
-    keep("member_dropped", &scene);
-    let mut scene = Scene::healthy(3);
-    resize(&mut scene, 1);
-    keep("shrink_to_one", &scene);
+    let mut fixture = PlanFixture::healthy(5);
+    fixture.lead("n5");
+    resize(&mut fixture, 3);
+    keep("member_dropped", &fixture);
+    let mut fixture = PlanFixture::healthy(3);
+    resize(&mut fixture, 1);
+    keep("shrink_to_one", &fixture);
 }
 
 #[test]
 fn an_unhealthy_dropped_member_is_removed_first() {
-    let mut scene = Scene::healthy(3);
-    scene.down("n3", "exit code 1");
-    scene.spec = spec(2, "");
-    resize(&mut scene, 2);
-    let plan = steps(&scene.converge());
+    let mut fixture = PlanFixture::healthy(3);
+    fixture.down("n3", "exit code 1");
+    fixture.spec = spec(2, "");
+    resize(&mut fixture, 2);
+    let plan = steps(&fixture.converge());
     assert_eq!(plan, ["remove member n3", "archive the data of n3"]);
 }
 
 /// Covers safety rule R6 (docs/internals/invariants.md).
 #[test]
 fn no_removal_breaks_the_quorum() {
-    let mut scene = Scene::healthy(3);
-    scene.down("n2", "exit code 1");
-    resize(&mut scene, 2);
-    let plan = scene.converge();
+    let mut fixture = PlanFixture::healthy(3);
+    fixture.down("n2", "exit code 1");
+    resize(&mut fixture, 2);
+    let plan = fixture.converge();
     let removes = steps(&plan).iter().any(|step| step.starts_with("remove"));
     assert!(!removes && plan.has(NoteKind::Wait) || steps(&plan)[0] == "start n2", "{plan:?}");
 }
@@ -181,48 +181,48 @@ fn no_removal_breaks_the_quorum() {
 /// Covers safety rule R6 (docs/internals/invariants.md).
 #[test]
 fn a_spec_that_replaces_most_voters_at_once_is_refused() {
-    let mut scene = Scene::healthy(3);
-    resize(&mut scene, 3);
-    for (at, node) in scene.spec.nodes.iter_mut().enumerate().skip(1) {
+    let mut fixture = PlanFixture::healthy(3);
+    resize(&mut fixture, 3);
+    for (at, node) in fixture.spec.nodes.iter_mut().enumerate().skip(1) {
         node.name = format!("m{at}");
         node.advertise_peer_urls = vec![format!("http://127.0.0.1:{at}")];
     }
-    let mut fresh = Scene::virgin(2).observation.nodes;
+    let mut fresh = PlanFixture::virgin(2).observation.nodes;
     for (node, name) in fresh.iter_mut().zip(["m1", "m2"]) {
         node.name = name.to_owned();
     }
-    scene.observation.nodes.extend(fresh);
-    keep("mass_replacement", &scene);
-    assert!(scene.converge().is_refused());
+    fixture.observation.nodes.extend(fresh);
+    keep("mass_replacement", &fixture);
+    assert!(fixture.converge().is_refused());
     // A spec that passed the check is not refused halfway.
-    scene.history.is_begun = true;
-    assert!(!scene.converge().is_refused());
+    fixture.history.is_started = true;
+    assert!(!fixture.converge().is_refused());
 }
 
 /// Covers safety rules R4 and R17 (docs/internals/invariants.md).
 #[test]
 fn a_member_with_a_lost_disk_is_replaced() {
-    let mut scene = Scene::healthy(3);
-    scene.down("n2", "exit code 1");
-    scene.see("n2").data_dir = Fact::Known(DataDir::Empty);
-    keep("replace_lost_disk", &scene);
-    scene.see("n2").data_dir = Fact::Known(DataDir::Damaged);
-    keep("replace_damaged", &scene);
+    let mut fixture = PlanFixture::healthy(3);
+    fixture.down("n2", "exit code 1");
+    fixture.see("n2").data_dir = Fact::Known(DataDir::Empty);
+    keep("replace_lost_disk", &fixture);
+    fixture.see("n2").data_dir = Fact::Known(DataDir::Damaged);
+    keep("replace_damaged", &fixture);
     // R5: only while the others are healthy.
-    scene.ill("n3", "deadline exceeded");
-    let plan = scene.converge();
+    fixture.ill("n3", "deadline exceeded");
+    let plan = fixture.converge();
     assert!(plan.steps.is_empty() && plan.has(NoteKind::Wait), "{plan:?}");
 }
 
 /// R5: otherwise each would wait for the other forever.
 #[test]
 fn two_of_five_lost_members_leave_before_the_first_of_them_joins() {
-    let mut scene = Scene::healthy(5);
+    let mut fixture = PlanFixture::healthy(5);
     for node in ["n2", "n4"] {
-        scene.down(node, "exit code 1");
-        scene.see(node).data_dir = Fact::Known(DataDir::Empty);
+        fixture.down(node, "exit code 1");
+        fixture.see(node).data_dir = Fact::Known(DataDir::Empty);
     }
-    let plan = scene.converge();
+    let plan = fixture.converge();
     let is_change = |step: &&String| !step.starts_with("start") && !step.starts_with("wait");
     let changes: Vec<String> = steps(&plan).iter().filter(is_change).cloned().collect();
     let leave = ["remove member n2", "archive the data of n2", "remove member n4"];
@@ -231,36 +231,36 @@ fn two_of_five_lost_members_leave_before_the_first_of_them_joins() {
     assert_eq!(changes[6..], ["add n4 as a learner", "promote n4 to a voter"], "{plan:?}");
     assert!(plan.steps.iter().all(|step| step.tolerance.during >= 0), "{plan:?}");
     // A member that is moving off an unreachable host does not block the other either.
-    let mut moved = Scene::healthy(5);
+    let mut moved = PlanFixture::healthy(5);
     moved.down("n2", "exit code 1");
     moved.see("n2").data_dir = Fact::Known(DataDir::Empty);
     for name in moved.names() {
         moved.history.nodes.get_mut(&name).expect("a record").host = Some("127.0.0.1".to_owned());
     }
     (moved.spec.nodes[3].host, moved.spec.nodes[3].incarnation) = ("127.0.0.41".to_owned(), 2);
-    let seen = moved.see("n4");
-    seen.process = Fact::Unknown("its agent does not answer".to_owned());
-    seen.data_dir = Fact::Unknown("its agent does not answer".to_owned());
-    seen.health = Fact::Unknown("its agent does not answer".to_owned());
+    let observed = moved.see("n4");
+    observed.process = Fact::Unknown("its agent does not answer".to_owned());
+    observed.data_dir = Fact::Unknown("its agent does not answer".to_owned());
+    observed.health = Fact::Unknown("its agent does not answer".to_owned());
     assert_eq!(steps(&moved.converge())[0], "remove member n4");
     // A member that may recover is waited for.
-    scene.see("n4").data_dir = scene.see("n1").data_dir.clone();
-    scene.ill("n4", "deadline exceeded");
-    let plan = scene.converge();
+    fixture.see("n4").data_dir = fixture.see("n1").data_dir.clone();
+    fixture.ill("n4", "deadline exceeded");
+    let plan = fixture.converge();
     assert!(!steps(&plan).iter().any(|step| step.starts_with("remove")), "{plan:?}");
 }
 
 #[test]
 fn a_learner_is_promoted_once_it_has_caught_up() {
-    let mut scene = Scene::healthy(3);
-    let mut members = scene.member_list();
+    let mut fixture = PlanFixture::healthy(3);
+    let mut members = fixture.member_list();
     members[2].learner = true;
-    scene.observation.members = Fact::Known(members);
-    scene.status("n3").role = crate::observation::Role::Learner;
-    assert_eq!(steps(&scene.converge()), ["promote n3 to a voter"]);
+    fixture.observation.members = Fact::Known(members);
+    fixture.status("n3").role = crate::observation::Role::Learner;
+    assert_eq!(steps(&fixture.converge()), ["promote n3 to a voter"]);
     // The promotion step has its own time limit, and nothing else changes meanwhile.
-    scene.ill("n3", "5000 entries behind");
-    let plan = scene.converge();
+    fixture.ill("n3", "5000 entries behind");
+    let plan = fixture.converge();
     assert_eq!(steps(&plan)[0], "promote n3 to a voter");
     assert!(plan.has(NoteKind::Wait), "{plan:?}");
 }
@@ -268,9 +268,9 @@ fn a_learner_is_promoted_once_it_has_caught_up() {
 /// Covers safety rule R5 (docs/internals/invariants.md).
 #[test]
 fn an_external_membership_change_is_waited_for() {
-    let mut scene = Scene::healthy(3);
-    resize(&mut scene, 4);
-    let mut members = Scene::healthy(3).member_list();
+    let mut fixture = PlanFixture::healthy(3);
+    resize(&mut fixture, 4);
+    let mut members = PlanFixture::healthy(3).member_list();
     members.push(crate::observation::Member {
         id: MemberId::new(0xabc),
         name: String::new(),
@@ -278,40 +278,40 @@ fn an_external_membership_change_is_waited_for() {
         client_urls: Vec::new(),
         learner: true,
     });
-    scene.observation.members = Fact::Known(members);
-    let plan = scene.converge();
+    fixture.observation.members = Fact::Known(members);
+    let plan = fixture.converge();
     assert!(plan.steps.is_empty() && plan.has(NoteKind::Wait), "{plan:?}");
 }
 
 #[test]
 fn peer_urls_are_updated_before_the_restart() {
-    let mut scene = Scene::healthy(3);
-    scene.spec.nodes[0].advertise_peer_urls = vec!["http://127.0.0.1:9".to_owned()];
-    scene.spec.nodes[0].listen_peer_urls = vec!["http://127.0.0.1:9".to_owned()];
-    keep("peer_url_changed", &scene);
+    let mut fixture = PlanFixture::healthy(3);
+    fixture.spec.nodes[0].advertise_peer_urls = vec!["http://127.0.0.1:9".to_owned()];
+    fixture.spec.nodes[0].listen_peer_urls = vec!["http://127.0.0.1:9".to_owned()];
+    keep("peer_url_changed", &fixture);
 }
 
 /// R11: at most one member may be unreachable.
 #[test]
 fn an_updated_member_restarts_before_the_next_update() {
-    let mut scene = Scene::healthy(3);
-    for (at, node) in scene.spec.nodes.iter_mut().enumerate() {
+    let mut fixture = PlanFixture::healthy(3);
+    for (at, node) in fixture.spec.nodes.iter_mut().enumerate() {
         node.advertise_peer_urls = vec![format!("http://127.0.0.1:{}", at + 7)];
         node.listen_peer_urls.clone_from(&node.advertise_peer_urls);
     }
-    let told = |scene: &mut Scene, at: usize| {
-        let mut members = scene.observation.members.known().cloned().unwrap();
-        members[at].peer_urls.clone_from(&scene.spec.nodes[at].advertise_peer_urls);
-        scene.observation.members = Fact::Known(members);
+    let reported = |fixture: &mut PlanFixture, at: usize| {
+        let mut members = fixture.observation.members.known().cloned().unwrap();
+        members[at].peer_urls.clone_from(&fixture.spec.nodes[at].advertise_peer_urls);
+        fixture.observation.members = Fact::Known(members);
     };
-    let first = steps(&scene.converge());
+    let first = steps(&fixture.converge());
     assert_eq!(first[..2], ["move the peer URLs of n2 to http://127.0.0.1:8", "restart n2"]);
-    told(&mut scene, 1);
-    let next = steps(&scene.converge());
+    reported(&mut fixture, 1);
+    let next = steps(&fixture.converge());
     assert_eq!(next[..2], ["restart n2", "move the peer URLs of n3 to http://127.0.0.1:9"]);
     // While that restart must wait, only an unhealthy member may change its URLs.
-    scene.ill("n3", "deadline exceeded");
-    let next = steps(&scene.converge());
+    fixture.ill("n3", "deadline exceeded");
+    let next = steps(&fixture.converge());
     assert_eq!(next[..2], ["move the peer URLs of n3 to http://127.0.0.1:9", "restart n3"]);
     assert!(
         !next.contains(&"move the peer URLs of n1 to http://127.0.0.1:7".to_owned()),
@@ -323,80 +323,80 @@ fn an_updated_member_restarts_before_the_next_update() {
 /// member.
 #[test]
 fn a_removed_member_still_in_the_spec_rejoins() {
-    let mut scene = Scene::healthy(3);
-    let mut members = scene.member_list();
+    let mut fixture = PlanFixture::healthy(3);
+    let mut members = fixture.member_list();
     members.truncate(2);
-    scene.observation.members = Fact::Known(members);
-    scene.down("n3", "exit code 0");
-    scene.see("n3").process = Fact::Known(Process::Removed);
-    keep("removed_and_wanted", &scene);
+    fixture.observation.members = Fact::Known(members);
+    fixture.down("n3", "exit code 0");
+    fixture.see("n3").process = Fact::Known(Process::Removed);
+    keep("removed_and_wanted", &fixture);
 }
 
 /// Covers safety rules R4, R5 and R6 (docs/internals/invariants.md).
 #[test]
 fn a_higher_incarnation_replaces_a_healthy_member() {
-    let mut scene = Scene::healthy(3);
-    scene.spec.nodes[0].incarnation = 2;
-    keep("renewed", &scene);
-    scene.down("n1", "exit code 1");
-    assert_eq!(steps(&scene.converge())[0], "remove member n1");
+    let mut fixture = PlanFixture::healthy(3);
+    fixture.spec.nodes[0].incarnation = 2;
+    keep("renewed", &fixture);
+    fixture.down("n1", "exit code 1");
+    assert_eq!(steps(&fixture.converge())[0], "remove member n1");
     // R5: only while the others are healthy.
-    scene.ill("n3", "deadline exceeded");
-    let plan = scene.converge();
+    fixture.ill("n3", "deadline exceeded");
+    let plan = fixture.converge();
     assert!(plan.steps.is_empty() && plan.has(NoteKind::Wait), "{plan:?}");
 }
 
 #[test]
 fn a_member_is_replaced_once_per_incarnation() {
-    let mut scene = Scene::healthy(3);
-    scene.spec.nodes[2].incarnation = 2;
-    let mut lineage = scene.lineage();
+    let mut fixture = PlanFixture::healthy(3);
+    fixture.spec.nodes[2].incarnation = 2;
+    let mut lineage = fixture.lineage();
     lineage.incarnations.insert("n3".to_owned(), 2);
-    scene.history.lineage = Fact::Known(Some(lineage));
-    assert!(scene.converge().is_converged());
+    fixture.history.lineage = Fact::Known(Some(lineage));
+    assert!(fixture.converge().is_converged());
 }
 
 /// The cluster may have no leader just after a removal. That must not count as converged.
 #[test]
 fn a_replacement_is_unfinished_without_a_member_list() {
-    let mut scene = Scene::healthy(2);
-    scene.spec.nodes[0].incarnation = 2;
-    scene.observation.members = Fact::Unknown("no leader".to_owned());
-    let plan = scene.converge();
+    let mut fixture = PlanFixture::healthy(2);
+    fixture.spec.nodes[0].incarnation = 2;
+    fixture.observation.members = Fact::Unknown("no leader".to_owned());
+    let plan = fixture.converge();
     assert!(plan.steps.is_empty() && plan.has(NoteKind::Wait) && !plan.is_converged(), "{plan:?}");
 }
 
 #[test]
 fn renewing_is_refused_for_the_only_voter_and_for_a_past_incarnation() {
-    let mut scene = Scene::healthy(1);
-    scene.spec.nodes[0].incarnation = 2;
-    assert!(scene.converge().is_refused());
-    let mut scene = Scene::healthy(3);
-    let mut lineage = scene.lineage();
+    let mut fixture = PlanFixture::healthy(1);
+    fixture.spec.nodes[0].incarnation = 2;
+    assert!(fixture.converge().is_refused());
+    let mut fixture = PlanFixture::healthy(3);
+    let mut lineage = fixture.lineage();
     lineage.incarnations.insert("n2".to_owned(), 3);
-    scene.history.lineage = Fact::Known(Some(lineage));
-    assert!(scene.converge().is_refused());
+    fixture.history.lineage = Fact::Known(Some(lineage));
+    assert!(fixture.converge().is_refused());
 }
 
 /// A rename: a new node has the URLs of one that the spec dropped.
 #[test]
 fn a_renamed_node_takes_the_place_of_the_old_one() {
-    let mut scene = Scene::healthy(3);
-    scene.spec.nodes[2].name = "m3".to_owned();
-    let mut fresh = Scene::virgin(1).observation.nodes.remove(0);
+    let mut fixture = PlanFixture::healthy(3);
+    fixture.spec.nodes[2].name = "m3".to_owned();
+    let mut fresh = PlanFixture::virgin(1).observation.nodes.remove(0);
     fresh.name = "m3".to_owned();
-    scene.observation.nodes.push(fresh);
-    keep("renamed", &scene);
+    fixture.observation.nodes.push(fresh);
+    keep("renamed", &fixture);
 }
 
 /// R6: a node that cannot join must not reduce the failure tolerance.
 #[test]
 fn a_healthy_member_stays_while_a_node_is_kept_from_joining() {
-    let mut scene = Scene::healthy(3);
-    resize(&mut scene, 4);
-    scene.spec.nodes.remove(2);
-    scene.see("n4").data_dir = Fact::Known(DataDir::Foreign);
-    let plan = scene.converge();
+    let mut fixture = PlanFixture::healthy(3);
+    resize(&mut fixture, 4);
+    fixture.spec.nodes.remove(2);
+    fixture.see("n4").data_dir = Fact::Known(DataDir::Foreign);
+    let plan = fixture.converge();
     let waits = plan.notes.iter().find(|note| note.kind == NoteKind::Wait).expect("a wait");
     assert!(plan.steps.is_empty() && waits.text.contains("all 3 nodes of the spec"), "{plan:?}");
 }
@@ -404,10 +404,10 @@ fn a_healthy_member_stays_while_a_node_is_kept_from_joining() {
 /// Covers safety rule R11 (docs/internals/invariants.md).
 #[test]
 fn a_leader_hands_over_to_a_node_that_has_just_got_its_vote() {
-    let mut scene = Scene::healthy(1);
-    resize(&mut scene, 2);
-    scene.edit("snapshot-count", "1");
-    let plan = steps(&scene.converge());
+    let mut fixture = PlanFixture::healthy(1);
+    resize(&mut fixture, 2);
+    fixture.edit("snapshot-count", "1");
+    let plan = steps(&fixture.converge());
     let last = plan.len() - 2;
     assert_eq!(plan[last..], ["move leadership from n1 to n2", "restart n1"]);
 }
@@ -415,11 +415,11 @@ fn a_leader_hands_over_to_a_node_that_has_just_got_its_vote() {
 /// R5: a node that is not a member yet does not block a rolling restart.
 #[test]
 fn a_node_kept_from_joining_does_not_hold_up_restarts() {
-    let mut scene = Scene::healthy(3);
-    resize(&mut scene, 4);
-    scene.edit("snapshot-count", "1");
-    scene.see("n4").data_dir = Fact::Known(DataDir::Foreign);
-    let plan = scene.converge();
+    let mut fixture = PlanFixture::healthy(3);
+    resize(&mut fixture, 4);
+    fixture.edit("snapshot-count", "1");
+    fixture.see("n4").data_dir = Fact::Known(DataDir::Foreign);
+    let plan = fixture.converge();
     assert_eq!(
         steps(&plan),
         ["restart n2", "restart n3", "move leadership from n1 to n2", "restart n1"]
@@ -431,14 +431,14 @@ fn a_node_kept_from_joining_does_not_hold_up_restarts() {
 #[test]
 fn no_member_is_replaced_on_an_unusable_disk() {
     let lost = || {
-        let mut scene = Scene::healthy(3);
-        scene.down("n2", "exit code 10");
-        scene.see("n2").data_dir = Fact::Known(DataDir::Emptied);
-        scene
+        let mut fixture = PlanFixture::healthy(3);
+        fixture.down("n2", "exit code 10");
+        fixture.see("n2").data_dir = Fact::Known(DataDir::Emptied);
+        fixture
     };
     assert!(steps(&lost().converge()).iter().any(|step| step.contains("remove")));
     let read_only = Storage {
-        hindrance: Some("/srv cannot be written to: Read-only file system".to_owned()),
+        blocker: Some("/srv cannot be written to: Read-only file system".to_owned()),
         ..Storage::default()
     };
     let full = Storage { free_bytes: Some(1024), ..Storage::default() };
@@ -451,9 +451,9 @@ fn no_member_is_replaced_on_an_unusable_disk() {
         (mounted, "/srv/n2/member/wal"),
         (unfit, "a mount point"),
     ] {
-        let mut scene = lost();
-        scene.see("n2").storage = Some(storage);
-        let plan = scene.converge();
+        let mut fixture = lost();
+        fixture.see("n2").storage = Some(storage);
+        let plan = fixture.converge();
         assert_eq!(steps(&plan), Vec::<String>::new());
         let says =
             |note: &crate::action::Note| note.kind == NoteKind::Blocked && note.text.contains(why);
@@ -464,14 +464,14 @@ fn no_member_is_replaced_on_an_unusable_disk() {
 #[test]
 fn a_new_etcd_node_needs_space_for_the_snapshot_and_its_import() {
     for (free_gib, is_replaced) in [(6, false), (9, true)] {
-        let mut scene = Scene::healthy(3);
-        let Fact::Known(status) = &mut scene.see("n1").status else { unreachable!() };
+        let mut fixture = PlanFixture::healthy(3);
+        let Fact::Known(status) = &mut fixture.see("n1").status else { unreachable!() };
         status.db_bytes = 4 << 30;
-        scene.down("n2", "exit code 10");
-        scene.see("n2").data_dir = Fact::Known(DataDir::Emptied);
-        scene.see("n2").storage =
+        fixture.down("n2", "exit code 10");
+        fixture.see("n2").data_dir = Fact::Known(DataDir::Emptied);
+        fixture.see("n2").storage =
             Some(Storage { free_bytes: Some(free_gib << 30), ..Storage::default() });
-        assert_eq!(!steps(&scene.converge()).is_empty(), is_replaced, "{free_gib} GiB");
+        assert_eq!(!steps(&fixture.converge()).is_empty(), is_replaced, "{free_gib} GiB");
     }
 }
 
@@ -480,18 +480,18 @@ fn a_new_etcd_node_needs_space_for_the_snapshot_and_its_import() {
 #[test]
 fn a_dead_member_is_removed_even_with_a_broken_disk() {
     let broken = || {
-        let hindrance = Some("/srv cannot be written to: Input/output error".to_owned());
-        Some(Storage { hindrance, ..Storage::default() })
+        let blocker = Some("/srv cannot be written to: Input/output error".to_owned());
+        Some(Storage { blocker, ..Storage::default() })
     };
-    let mut scene = Scene::healthy(3);
-    scene.see("n3").storage = broken();
-    resize(&mut scene, 2);
-    assert_eq!(steps(&scene.converge()), Vec::<String>::new(), "it is well");
-    let mut scene = Scene::healthy(3);
-    scene.down("n3", "Input/output error");
-    scene.see("n3").storage = broken();
-    resize(&mut scene, 2);
-    let plan = scene.converge();
+    let mut fixture = PlanFixture::healthy(3);
+    fixture.see("n3").storage = broken();
+    resize(&mut fixture, 2);
+    assert_eq!(steps(&fixture.converge()), Vec::<String>::new(), "it is well");
+    let mut fixture = PlanFixture::healthy(3);
+    fixture.down("n3", "Input/output error");
+    fixture.see("n3").storage = broken();
+    resize(&mut fixture, 2);
+    let plan = fixture.converge();
     assert_eq!(steps(&plan).len(), 1, "it leaves, and its data stays where it is: {plan:?}");
     assert!(plan.has(NoteKind::Blocked) && !plan.is_refused(), "{:?}", plan.notes);
 }

@@ -7,7 +7,7 @@ use spec::Goal;
 
 use crate::{
     Answer, Digest, Verdict,
-    fixture::{Scene, steps},
+    fixture::{PlanFixture, steps},
 };
 
 fn named(answers: &[Answer]) -> BTreeMap<String, Answer> {
@@ -18,7 +18,7 @@ fn hash(compacted: i64, hash: u32) -> Answer {
     Answer::Hash(Digest { compacted, hash })
 }
 
-fn silent() -> Answer {
+fn unreachable() -> Answer {
     Answer::Unavailable(String::new())
 }
 
@@ -26,7 +26,7 @@ fn any_answer() -> impl Strategy<Value = Answer> {
     prop_oneof![
         6 => (0..2_i64, 0..3_u32).prop_map(|(compacted, value)| hash(compacted, value)),
         1 => Just(Answer::Behind),
-        1 => Just(silent()),
+        1 => Just(unreachable()),
     ]
 }
 
@@ -35,7 +35,7 @@ fn two_of_three_outvote_the_third_but_two_of_five_are_no_majority() {
     let answers = named(&[hash(0, 1), hash(0, 2), hash(0, 1)]);
     assert_eq!(Verdict::of(3, &answers).majority().unwrap().outvoted, ["n1"]);
     assert_eq!(Verdict::of(5, &answers), Verdict::Disputed);
-    assert_eq!(Verdict::of(3, &named(&[hash(0, 1), hash(0, 2), silent()])), Verdict::Disputed);
+    assert_eq!(Verdict::of(3, &named(&[hash(0, 1), hash(0, 2), unreachable()])), Verdict::Disputed);
     assert_eq!(Verdict::of(3, &named(&[hash(0, 1), hash(4, 2)])), Verdict::Inconclusive);
 }
 
@@ -47,7 +47,7 @@ proptest! {
         faulty in prop::collection::vec(any_answer(), 0..5),
     ) {
         let faulty = &faulty[..faulty.len().min(intact.len())];
-        let honest = intact.iter().map(|it| it.map_or_else(silent, |compacted| hash(compacted, 0)));
+        let honest = intact.iter().map(|it| it.map_or_else(unreachable, |compacted| hash(compacted, 0)));
         let answers: Vec<Answer> = honest.chain(faulty.iter().cloned()).collect();
         let verdict = Verdict::of(answers.len(), &named(&answers));
         if let Some(majority) = verdict.majority() {
@@ -91,13 +91,13 @@ proptest! {
     }
 }
 
-fn diverge(scene: &mut Scene, node: &str) {
-    scene.history.divergent.insert(node.to_owned());
-    scene.ill(node, "its data differs");
+fn diverge(fixture: &mut PlanFixture, node: &str) {
+    fixture.history.divergent.insert(node.to_owned());
+    fixture.ill(node, "its data differs");
 }
 
-fn removals(scene: &Scene) -> usize {
-    let plan = scene.converge();
+fn removals(fixture: &PlanFixture) -> usize {
+    let plan = fixture.converge();
     assert!(!plan.is_refused(), "{plan:?}");
     let is_removal =
         |step: &&crate::action::Step| matches!(step.action, crate::Action::RemoveMember { .. });
@@ -107,21 +107,21 @@ fn removals(scene: &Scene) -> usize {
 /// Covers safety rule R5 (docs/internals/invariants.md).
 #[test]
 fn divergent_members_are_replaced_only_with_a_healthy_majority() {
-    let mut scene = Scene::healthy(5);
-    diverge(&mut scene, "n1");
-    assert_eq!(steps(&scene.converge())[0], "move leadership from n1 to n2");
-    assert_eq!(removals(&scene), 1);
-    scene.ill("n4", "alarm:CORRUPT");
-    assert_eq!(removals(&scene), 0, "n4 is not known to agree with the majority");
-    diverge(&mut scene, "n4");
-    assert_eq!(removals(&scene), 2, "two divergent members do not block each other");
+    let mut fixture = PlanFixture::healthy(5);
+    diverge(&mut fixture, "n1");
+    assert_eq!(steps(&fixture.converge())[0], "move leadership from n1 to n2");
+    assert_eq!(removals(&fixture), 1);
+    fixture.ill("n4", "alarm:CORRUPT");
+    assert_eq!(removals(&fixture), 0, "n4 is not known to agree with the majority");
+    diverge(&mut fixture, "n4");
+    assert_eq!(removals(&fixture), 2, "two divergent members do not block each other");
 }
 
 #[test]
 fn a_divergent_member_is_not_started_while_the_others_have_a_quorum() {
-    let mut scene = Scene::healthy(3);
-    diverge(&mut scene, "n3");
-    scene.down("n3", "stopped");
-    let plan = scene.plan(&Goal::Start { nodes: ["n3".to_owned()].into() });
+    let mut fixture = PlanFixture::healthy(3);
+    diverge(&mut fixture, "n3");
+    fixture.down("n3", "stopped");
+    let plan = fixture.plan(&Goal::Start { nodes: ["n3".to_owned()].into() });
     assert!(plan.steps.is_empty() && !plan.is_converged(), "{plan:?}");
 }

@@ -9,7 +9,7 @@ use spec::{ApplyOptions, Goal};
 use crate::{
     action::{self, NoteKind, Plan},
     check::check,
-    fixture::Scene,
+    fixture::PlanFixture,
     observation::{DataDir, Fact, Health, Process},
     planner, render,
     tests::model::{Model, Nature},
@@ -21,8 +21,9 @@ const STEPS_MAX: usize = 100;
 const NODES: usize = 6;
 
 /// Healthy clusters of one to five nodes.
-static SCENES: LazyLock<Vec<Scene>> = LazyLock::new(|| (1..=5).map(Scene::healthy).collect());
-static VIRGIN: LazyLock<Scene> = LazyLock::new(|| Scene::virgin(NODES));
+static SCENES: LazyLock<Vec<PlanFixture>> =
+    LazyLock::new(|| (1..=5).map(PlanFixture::healthy).collect());
+static VIRGIN: LazyLock<PlanFixture> = LazyLock::new(|| PlanFixture::virgin(NODES));
 
 /// A fault of a node before the spec is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +53,7 @@ enum Edit {
 }
 
 #[derive(Debug, Clone)]
-struct Life {
+struct Lifetime {
     /// The initial number of members.
     members: usize,
     leader: usize,
@@ -86,7 +87,7 @@ fn edit() -> impl Strategy<Value = Edit> {
     ]
 }
 
-fn lives() -> impl Strategy<Value = Life> {
+fn lives() -> impl Strategy<Value = Lifetime> {
     let mishaps = prop::collection::vec(mishap(), NODES);
     let edits = prop::collection::vec(edit(), NODES);
     (1..=5_usize, 0..5_usize, mishaps, edits, any::<bool>()).prop_map(
@@ -94,47 +95,47 @@ fn lives() -> impl Strategy<Value = Life> {
             if edits.iter().all(|edit| *edit == Edit::Dropped) {
                 edits[0] = Edit::Kept;
             }
-            Life { members, leader: leader % members, mishaps, edits, renames }
+            Lifetime { members, leader: leader % members, mishaps, edits, renames }
         },
     )
 }
 
 /// Cases with spec changes but no faults.
-fn calm_lives() -> impl Strategy<Value = Life> {
-    lives().prop_map(|life| Life { mishaps: vec![Mishap::None; NODES], ..life })
+fn calm_lives() -> impl Strategy<Value = Lifetime> {
+    lives().prop_map(|lifetime| Lifetime { mishaps: vec![Mishap::None; NODES], ..lifetime })
 }
 
-fn model_of(life: &Life) -> Model {
-    let mut scene = SCENES[life.members - 1].clone();
-    scene.lead(&format!("n{}", life.leader + 1));
+fn model_of(lifetime: &Lifetime) -> Model {
+    let mut fixture = SCENES[lifetime.members - 1].clone();
+    fixture.lead(&format!("n{}", lifetime.leader + 1));
     let mut natures = BTreeMap::new();
     for fresh in VIRGIN.observation.nodes.clone() {
-        if scene.observation.node(&fresh.name).is_none() {
-            scene.observation.nodes.push(fresh);
+        if fixture.observation.node(&fresh.name).is_none() {
+            fixture.observation.nodes.push(fresh);
         }
     }
-    for (at, mishap) in life.mishaps.iter().enumerate() {
+    for (at, mishap) in lifetime.mishaps.iter().enumerate() {
         let name = format!("n{}", at + 1);
-        befall(&mut scene, &mut natures, &name, *mishap, at < life.members);
+        befall(&mut fixture, &mut natures, &name, *mishap, at < lifetime.members);
     }
-    scene.spec = wanted(life);
+    fixture.spec = desired(lifetime);
     // Nodes that are neither in the spec nor recorded are not observed.
-    let named = |name: &str| scene.spec.node(name).is_some();
-    let recorded = scene.history.nodes.clone();
-    scene.observation.nodes.retain(|it| named(&it.name) || recorded.contains_key(&it.name));
-    Model::new(scene, natures)
+    let named = |name: &str| fixture.spec.node(name).is_some();
+    let recorded = fixture.history.nodes.clone();
+    fixture.observation.nodes.retain(|it| named(&it.name) || recorded.contains_key(&it.name));
+    Model::new(fixture, natures)
 }
 
-fn wanted(life: &Life) -> spec::ClusterSpec {
-    let mut wanted = VIRGIN.spec.clone();
-    let dropped = (0..life.members).find(|at| life.edits[*at] == Edit::Dropped);
-    let fresh = (life.members..NODES).find(|at| life.edits[*at] != Edit::Dropped);
-    if let (true, Some(dropped), Some(fresh)) = (life.renames, dropped, fresh) {
-        let old = wanted.nodes[dropped].clone();
-        wanted.nodes[fresh].advertise_peer_urls = old.advertise_peer_urls;
-        wanted.nodes[fresh].listen_peer_urls = old.listen_peer_urls;
+fn desired(lifetime: &Lifetime) -> spec::ClusterSpec {
+    let mut desired = VIRGIN.spec.clone();
+    let dropped = (0..lifetime.members).find(|at| lifetime.edits[*at] == Edit::Dropped);
+    let fresh = (lifetime.members..NODES).find(|at| lifetime.edits[*at] != Edit::Dropped);
+    if let (true, Some(dropped), Some(fresh)) = (lifetime.renames, dropped, fresh) {
+        let old = desired.nodes[dropped].clone();
+        desired.nodes[fresh].advertise_peer_urls = old.advertise_peer_urls;
+        desired.nodes[fresh].listen_peer_urls = old.listen_peer_urls;
     }
-    for (node, edit) in wanted.nodes.iter_mut().zip(&life.edits) {
+    for (node, edit) in desired.nodes.iter_mut().zip(&lifetime.edits) {
         if matches!(edit, Edit::Moved | Edit::MovedAndFlagged) {
             let moved = format!("http://127.0.0.9:{}", node.name.trim_start_matches('n'));
             node.advertise_peer_urls = vec![moved.clone()];
@@ -147,13 +148,13 @@ fn wanted(life: &Life) -> spec::ClusterSpec {
             node.incarnation += 1;
         }
     }
-    let mut edits = life.edits.iter();
-    wanted.nodes.retain(|_| edits.next().is_some_and(|edit| *edit != Edit::Dropped));
-    wanted
+    let mut edits = lifetime.edits.iter();
+    desired.nodes.retain(|_| edits.next().is_some_and(|edit| *edit != Edit::Dropped));
+    desired
 }
 
 fn befall(
-    scene: &mut Scene,
+    fixture: &mut PlanFixture,
     natures: &mut BTreeMap<String, Nature>,
     name: &str,
     mishap: Mishap,
@@ -172,21 +173,21 @@ fn befall(
     }
     if !is_member {
         if mishap == Mishap::Foreign {
-            scene.see(name).data_dir = Fact::Known(DataDir::Foreign);
+            fixture.see(name).data_dir = Fact::Known(DataDir::Foreign);
         }
         return;
     }
-    let launch = scene.launch(name);
-    scene.down(name, "exit code 1");
-    let seen = scene.see(name);
+    let launch = fixture.launch(name);
+    fixture.down(name, "exit code 1");
+    let observed = fixture.see(name);
     match mishap {
         Mishap::Looping => {
             let ended = "exit code 1".to_owned();
-            seen.process = Fact::Known(Process::CrashLoop { launch, ended });
+            observed.process = Fact::Known(Process::CrashLoop { launch, ended });
         }
-        Mishap::Emptied => seen.data_dir = Fact::Known(DataDir::Empty),
-        Mishap::Damaged => seen.data_dir = Fact::Known(DataDir::Damaged),
-        Mishap::Foreign => seen.data_dir = Fact::Known(DataDir::Foreign),
+        Mishap::Emptied => observed.data_dir = Fact::Known(DataDir::Empty),
+        Mishap::Damaged => observed.data_dir = Fact::Known(DataDir::Damaged),
+        Mishap::Foreign => observed.data_dir = Fact::Known(DataDir::Foreign),
         _ => {}
     }
 }
@@ -196,7 +197,7 @@ fn befall(
 enum End {
     Converged,
     /// The plan reports an obstacle.
-    Told(Plan),
+    Reported(Plan),
     /// A step had no effect.
     Failed(String),
 }
@@ -204,7 +205,7 @@ enum End {
 /// Plans, and asserts that the plan passes the safety checks and does not depend on the order of
 /// the facts.
 fn planned(model: &Model) -> Result<Plan, TestCaseError> {
-    let Scene { spec, observation, history } = &model.scene;
+    let PlanFixture { spec, observation, history } = &model.fixture;
     let plan = planner::draft(&Goal::Converge(ApplyOptions::default()), spec, observation, history);
     let verdicts = check(&plan, spec, observation, history);
     prop_assert!(verdicts.is_empty(), "{verdicts:#?}\n{}", render::text(&plan));
@@ -226,12 +227,12 @@ fn live(model: &mut Model) -> Result<(End, Vec<String>), TestCaseError> {
             return Ok((End::Converged, done));
         }
         let Some(step) = plan.steps.first().filter(|_| !plan.is_refused()) else {
-            return Ok((End::Told(plan), done));
+            return Ok((End::Reported(plan), done));
         };
         let before = model.tolerance();
         prop_assert_eq!(step.tolerance.before, before, "{}", &step.action);
         done.push(step.action.to_string());
-        model.scene.history.is_begun = true;
+        model.fixture.history.is_started = true;
         let decision = model.apply(&step.action);
         let after = model.tolerance();
         // The tolerance after a successful step is at least the predicted one.
@@ -257,17 +258,17 @@ proptest! {
 
     /// R4, R5, R6 and R17 hold at every step.
     #[test]
-    fn every_run_converges_or_reports_an_obstacle(life in lives()) {
-        let mut model = model_of(&life);
+    fn every_run_converges_or_reports_an_obstacle(lifetime in lives()) {
+        let mut model = model_of(&lifetime);
         let (end, done) = live(&mut model)?;
         match end {
             End::Converged => {
-                let spec = &model.scene.spec;
+                let spec = &model.fixture.spec;
                 prop_assert_eq!(model.members.len(), spec.nodes.len(), "{:#?}", done);
                 prop_assert!(model.members.iter().all(|member| !member.learner), "{done:#?}");
                 prop_assert!(spec.nodes.iter().all(|node| model.is_healthy(&node.name)));
             }
-            End::Told(plan) => {
+            End::Reported(plan) => {
                 let said = |note: &&action::Note| note.kind != NoteKind::Drift;
                 let notes: Vec<_> = plan.notes.iter().filter(said).collect();
                 prop_assert!(!notes.is_empty(), "{done:#?}");
@@ -277,14 +278,14 @@ proptest! {
                     prop_assert!(waits || !note.remedy.is_empty(), "{note:?}");
                 }
                 // A plan stalls only if it is refused or some node is unhealthy.
-                let nodes = &model.scene.observation.nodes;
+                let nodes = &model.fixture.observation.nodes;
                 let ill = nodes.iter().any(|it| it.health != Fact::Known(Health::Healthy));
                 prop_assert!(ill || plan.is_refused(), "{done:#?}\n{}", render::text(&plan));
             }
             End::Failed(reason) => {
                 let at_fault = model.natures.keys().any(|node| reason.contains(node.as_str()));
                 // No node becomes healthy without a quorum.
-                let quorum = model.scene.observation.members.known().is_some();
+                let quorum = model.fixture.observation.members.known().is_some();
                 prop_assert!(at_fault || !quorum, "{reason}: {done:#?}");
             }
         }
@@ -292,12 +293,12 @@ proptest! {
 
     /// Without faults, the spec is either reached or refused before the first step.
     #[test]
-    fn a_healthy_cluster_converges(life in calm_lives()) {
-        let mut model = model_of(&life);
+    fn a_healthy_cluster_converges(lifetime in calm_lives()) {
+        let mut model = model_of(&lifetime);
         let (end, done) = live(&mut model)?;
         match end {
             End::Converged => {}
-            End::Told(plan) if plan.is_refused() => prop_assert!(done.is_empty(), "{done:#?}"),
+            End::Reported(plan) if plan.is_refused() => prop_assert!(done.is_empty(), "{done:#?}"),
             end => return Err(TestCaseError::fail(format!("{end:#?} after {done:#?}"))),
         }
     }

@@ -7,7 +7,7 @@ use spec::{InitialState, Joined, Lineage};
 
 use crate::{
     action::Action,
-    fixture::{MANAGER, Scene},
+    fixture::{MANAGER, PlanFixture},
     observation::{
         AgentState, DataDir, Fact, Health, Member, MemberStatus, MoveTarget, PastNode, Process,
         Role, RunningProcess,
@@ -28,7 +28,7 @@ pub(crate) enum Nature {
 /// The observable facts and the true state behind them.
 #[derive(Debug, Clone)]
 pub(crate) struct Model {
-    pub(crate) scene: Scene,
+    pub(crate) fixture: PlanFixture,
     /// The nodes that are not `Sound`.
     pub(crate) natures: BTreeMap<String, Nature>,
     /// The true member list, even without a quorum.
@@ -38,14 +38,14 @@ pub(crate) struct Model {
 }
 
 impl Model {
-    pub(crate) fn new(scene: Scene, natures: BTreeMap<String, Nature>) -> Self {
-        let members = scene.observation.members.known().cloned().unwrap_or_default();
+    pub(crate) fn new(fixture: PlanFixture, natures: BTreeMap<String, Nature>) -> Self {
+        let members = fixture.observation.members.known().cloned().unwrap_or_default();
         let leads = |node: &&crate::observation::NodeObservation| {
             node.status.known().is_some_and(|status| status.role == Role::Leader)
         };
-        let leader = scene.observation.nodes.iter().find(leads);
+        let leader = fixture.observation.nodes.iter().find(leads);
         let leader = leader.and_then(|node| node.status.known()).map(|status| status.member);
-        let mut model = Self { scene, natures, members, leader, next_id: 0xabc0 };
+        let mut model = Self { fixture, natures, members, leader, next_id: 0xabc0 };
         model.settle();
         model
     }
@@ -57,16 +57,17 @@ impl Model {
         for member in voters {
             all += 1;
             let node = self.node_of(member.id);
-            let seen = node.and_then(|node| self.scene.observation.node(&node));
-            healthy += i64::from(seen.is_some_and(|it| it.health == Fact::Known(Health::Healthy)));
+            let observed = node.and_then(|node| self.fixture.observation.node(&node));
+            healthy +=
+                i64::from(observed.is_some_and(|it| it.health == Fact::Known(Health::Healthy)));
         }
         healthy - (all / 2 + 1)
     }
 
     /// Whether it runs, answers and is in the member list.
     pub(crate) fn is_healthy(&self, node: &str) -> bool {
-        let seen = self.scene.observation.node(node);
-        seen.is_some_and(|it| it.health == Fact::Known(Health::Healthy))
+        let observed = self.fixture.observation.node(node);
+        observed.is_some_and(|it| it.health == Fact::Known(Health::Healthy))
     }
 
     /// Applies an action and lets the cluster settle. Fails if the action did not take effect.
@@ -87,7 +88,7 @@ impl Model {
     fn act(&mut self, action: &Action) -> Result<(), String> {
         match action {
             Action::StartAgent => {
-                self.scene.observation.agent = Fact::Known(AgentState::Running);
+                self.fixture.observation.agent = Fact::Known(AgentState::Running);
             }
             Action::Bootstrap { nodes } => self.bootstrap(nodes),
             Action::SealBootstrap => self.edit_lineage(|lineage| *lineage = lineage.sealed()),
@@ -95,15 +96,19 @@ impl Model {
             | Action::RestartNode { node, .. }
             | Action::Relaunch { node, .. } => self.start(node),
             Action::MoveData { node, relocation, .. } => {
-                let record = self.scene.history.nodes.get(node).expect("a recorded node");
-                assert_eq!(record.place(), relocation.from, "R17: {node}");
-                let seen = self.scene.see(node);
-                assert_eq!(seen.target.take(), Some(Fact::Known(MoveTarget::Free)), "R4: {node}");
+                let record = self.fixture.history.nodes.get(node).expect("a recorded node");
+                assert_eq!(record.paths(), relocation.from, "R17: {node}");
+                let observed = self.fixture.see(node);
+                assert_eq!(
+                    observed.target.take(),
+                    Some(Fact::Known(MoveTarget::Free)),
+                    "R4: {node}"
+                );
                 self.start(node);
             }
             Action::StopNode { node } => {
-                self.scene.down(node, "exit code 0");
-                self.scene.history.stopped.insert(node.clone());
+                self.fixture.down(node, "exit code 0");
+                self.fixture.history.stopped.insert(node.clone());
             }
             Action::AwaitHealthy { .. } => {}
             Action::MoveLeader { to, .. } => self.leader = self.id_of(to),
@@ -126,25 +131,25 @@ impl Model {
                 return Err(format!("the model has one version only: {action}"));
             }
             Action::Archive { node } => self.archive(node),
-            Action::PutAway { node } => self.put_away(node),
+            Action::Archived { node } => self.archived(node),
             Action::EndLineage => {
-                assert!(self.scene.history.nodes.is_empty(), "R2: something is left");
-                self.scene.history.lineage = Fact::Known(None);
-                self.scene.history.stopped.clear();
+                assert!(self.fixture.history.nodes.is_empty(), "R2: something is left");
+                self.fixture.history.lineage = Fact::Known(None);
+                self.fixture.history.stopped.clear();
             }
         }
         Ok(())
     }
 
     fn bootstrap(&mut self, nodes: &[String]) {
-        let known = self.scene.history.lineage.known().cloned().flatten();
+        let known = self.fixture.history.lineage.known().cloned().flatten();
         let lineage = match known {
-            None => Lineage::first(&self.scene.spec, uuid::Uuid::nil()),
-            Some(aborted) => aborted.after_abort(&self.scene.spec),
+            None => Lineage::first(&self.fixture.spec, uuid::Uuid::nil()),
+            Some(aborted) => aborted.after_abort(&self.fixture.spec),
         };
-        assert_eq!(nodes.len(), self.scene.spec.nodes.len(), "R2");
+        assert_eq!(nodes.len(), self.fixture.spec.nodes.len(), "R2");
         self.members = self
-            .scene
+            .fixture
             .spec
             .nodes
             .iter()
@@ -156,7 +161,7 @@ impl Model {
                 learner: false,
             })
             .collect();
-        self.scene.history.lineage = Fact::Known(Some(lineage));
+        self.fixture.history.lineage = Fact::Known(Some(lineage));
         for node in nodes {
             self.start(node);
         }
@@ -165,11 +170,12 @@ impl Model {
     /// Starts a node. An empty directory gets the recorded member, and any other must already hold
     /// it.
     fn start(&mut self, name: &str) {
-        let lineage = self.scene.lineage();
-        let node = self.scene.spec.node(name).expect("a node of the spec").clone();
+        let lineage = self.fixture.lineage();
+        let node = self.fixture.spec.node(name).expect("a node of the spec").clone();
         let own = lineage.member(name).expect("a recorded member");
         let formed = DataDir::Formed { cluster: own.0, member: own.1 };
-        let launch = spec::launch(&self.scene.spec, &node, &lineage, std::path::Path::new(MANAGER));
+        let launch =
+            spec::launch(&self.fixture.spec, &node, &lineage, std::path::Path::new(MANAGER));
         let record = PastNode {
             formed: Some(own),
             host: None,
@@ -177,17 +183,17 @@ impl Model {
             wal_dir: node.wal_dir,
             moving: None,
         };
-        let before = self.scene.history.nodes.insert(name.to_owned(), record);
+        let before = self.fixture.history.nodes.insert(name.to_owned(), record);
         let nature = self.nature(name);
         let may_be_new = lineage.initial_state == InitialState::New
             || lineage.joined.contains_key(name) && before.is_none_or(|it| it.formed.is_none());
-        let seen = self.scene.see(name);
-        match &seen.data_dir {
+        let observed = self.fixture.see(name);
+        match &observed.data_dir {
             Fact::Known(DataDir::Empty) => assert!(may_be_new, "R17: {name} starts empty"),
             found => assert_eq!(*found, Fact::Known(formed), "R3: {name}"),
         }
-        seen.data_dir = Fact::Known(formed);
-        seen.process = Fact::Known(match nature {
+        observed.data_dir = Fact::Known(formed);
+        observed.process = Fact::Known(match nature {
             Nature::Crashing => Process::CrashLoop { launch, ended: "exit code 1".to_owned() },
             Nature::Sound | Nature::Mute => Process::Running(RunningProcess {
                 pid: 200,
@@ -199,7 +205,7 @@ impl Model {
     }
 
     fn add_learner(&mut self, node: &str, peer_urls: &[String]) -> Result<(), String> {
-        if self.scene.observation.members.known().is_none() {
+        if self.fixture.observation.members.known().is_none() {
             return Err("no quorum".to_owned());
         }
         let taken = |member: &Member| member.peer_urls.iter().any(|url| peer_urls.contains(url));
@@ -214,13 +220,13 @@ impl Model {
             client_urls: Vec::new(),
             learner: true,
         });
-        let incarnation = self.scene.spec.node(node).expect("a node of the spec").incarnation;
+        let incarnation = self.fixture.spec.node(node).expect("a node of the spec").incarnation;
         let joined =
             Joined { member: self.next_id, votes: false, incarnation, initial_cluster: Vec::new() };
         self.edit_lineage(|lineage| {
             lineage.joined.insert(node.to_owned(), joined);
         });
-        if let Some(record) = self.scene.history.nodes.get_mut(node) {
+        if let Some(record) = self.fixture.history.nodes.get_mut(node) {
             record.formed = None;
         }
         Ok(())
@@ -248,25 +254,25 @@ impl Model {
             lineage.joined.remove(node);
             lineage.left.insert(node.to_owned());
         });
-        self.scene.history.nodes.remove(node);
-        self.scene.down(node, "exit code 0");
-        self.scene.see(node).data_dir = Fact::Known(DataDir::Empty);
+        self.fixture.history.nodes.remove(node);
+        self.fixture.down(node, "exit code 0");
+        self.fixture.see(node).data_dir = Fact::Known(DataDir::Empty);
     }
 
-    fn put_away(&mut self, node: &str) {
+    fn archived(&mut self, node: &str) {
         let down = Fact::Known(Process::Stopped { ended: Some("exit code 0".to_owned()) });
-        let stands = |seen: &crate::observation::NodeObservation| seen.process == down;
-        assert!(self.scene.observation.nodes.iter().all(stands), "R4: something runs");
+        let stands = |observed: &crate::observation::NodeObservation| observed.process == down;
+        assert!(self.fixture.observation.nodes.iter().all(stands), "R4: something runs");
         let id = self.id_of(node);
         self.members.retain(|member| Some(member.id) != id);
-        self.scene.history.nodes.remove(node);
-        self.scene.see(node).data_dir = Fact::Known(DataDir::Empty);
+        self.fixture.history.nodes.remove(node);
+        self.fixture.see(node).data_dir = Fact::Known(DataDir::Empty);
     }
 
     fn edit_lineage(&mut self, edit: impl FnOnce(&mut Lineage)) {
-        let mut lineage = self.scene.lineage();
+        let mut lineage = self.fixture.lineage();
         edit(&mut lineage);
-        self.scene.history.lineage = Fact::Known(Some(lineage));
+        self.fixture.history.lineage = Fact::Known(Some(lineage));
     }
 
     fn nature(&self, node: &str) -> Nature {
@@ -275,28 +281,28 @@ impl Model {
 
     /// The node's member ID according to the record.
     fn id_of(&self, node: &str) -> Option<MemberId> {
-        let lineage = self.scene.history.lineage.known()?.as_ref()?;
+        let lineage = self.fixture.history.lineage.known()?.as_ref()?;
         lineage.member(node).map(|(_, id)| id)
     }
 
     fn node_of(&self, id: MemberId) -> Option<String> {
-        let mut nodes = self.scene.observation.nodes.iter().map(|node| &node.name);
+        let mut nodes = self.fixture.observation.nodes.iter().map(|node| &node.name);
         nodes.find(|name| self.id_of(name) == Some(id)).cloned()
     }
 
     /// The nodes that can answer if there is a quorum: members that run on their own data.
     fn able(&self) -> Vec<(String, MemberId)> {
-        let nodes = self.scene.observation.nodes.iter();
-        let able = nodes.filter_map(|seen| {
-            let id = self.id_of(&seen.name)?;
+        let nodes = self.fixture.observation.nodes.iter();
+        let able = nodes.filter_map(|observed| {
+            let id = self.id_of(&observed.name)?;
             let runs = matches!(
-                seen.process.known()?,
+                observed.process.known()?,
                 Process::Running(_) | Process::Starting(_)
             );
-            let own = matches!(seen.data_dir, Fact::Known(DataDir::Formed { member, .. }) if member == id);
+            let own = matches!(observed.data_dir, Fact::Known(DataDir::Formed { member, .. }) if member == id);
             let is_in = self.members.iter().any(|member| member.id == id);
-            let sound = self.nature(&seen.name) == Nature::Sound;
-            (runs && own && is_in && sound).then(|| (seen.name.clone(), id))
+            let sound = self.nature(&observed.name) == Nature::Sound;
+            (runs && own && is_in && sound).then(|| (observed.name.clone(), id))
         });
         able.collect()
     }
@@ -317,13 +323,13 @@ impl Model {
                 member.client_urls = vec![format!("http://{name}")];
             }
         }
-        self.scene.observation.members = if quorum {
+        self.fixture.observation.members = if quorum {
             Fact::Known(self.members.clone())
         } else {
             Fact::Unknown("no member answers".to_owned())
         };
         for name in
-            self.scene.observation.nodes.iter().map(|it| it.name.clone()).collect::<Vec<_>>()
+            self.fixture.observation.nodes.iter().map(|it| it.name.clone()).collect::<Vec<_>>()
         {
             let is_able = able.iter().any(|(node, _)| *node == name);
             self.settle_node(&name, is_able);
@@ -331,29 +337,32 @@ impl Model {
     }
 
     fn settle_node(&mut self, name: &str, able: bool) {
-        let quorum = self.scene.observation.members.known().is_some();
+        let quorum = self.fixture.observation.members.known().is_some();
         let answers = able && quorum;
         let id = self.id_of(name);
         let is_in = self.members.iter().any(|member| Some(member.id) == id);
         let learner = self.members.iter().any(|it| Some(it.id) == id && it.learner);
         let leader = self.leader;
-        let seen = self.scene.see(name);
-        if let Fact::Known(Process::Starting(running)) = &seen.process {
-            seen.process = Fact::Known(Process::Running(running.clone()));
+        let observed = self.fixture.see(name);
+        if let Fact::Known(Process::Starting(running)) = &observed.process {
+            observed.process = Fact::Known(Process::Running(running.clone()));
         }
-        let runs = matches!(seen.process, Fact::Known(Process::Running(_)));
-        if runs && quorum && !is_in && matches!(seen.data_dir, Fact::Known(DataDir::Formed { .. }))
+        let runs = matches!(observed.process, Fact::Known(Process::Running(_)));
+        if runs
+            && quorum
+            && !is_in
+            && matches!(observed.data_dir, Fact::Known(DataDir::Formed { .. }))
         {
-            seen.process = Fact::Known(Process::Removed);
+            observed.process = Fact::Known(Process::Removed);
         }
-        let Fact::Known(DataDir::Formed { cluster, member }) = seen.data_dir else {
-            seen.health = Fact::Known(Health::Unhealthy("it has no data".to_owned()));
-            seen.status = Fact::Unknown("it does not answer".to_owned());
+        let Fact::Known(DataDir::Formed { cluster, member }) = observed.data_dir else {
+            observed.health = Fact::Known(Health::Unhealthy("it has no data".to_owned()));
+            observed.status = Fact::Unknown("it does not answer".to_owned());
             return;
         };
         if !answers {
-            seen.health = Fact::Known(Health::Unhealthy("it does not answer".to_owned()));
-            seen.status = Fact::Unknown("it does not answer".to_owned());
+            observed.health = Fact::Known(Health::Unhealthy("it does not answer".to_owned()));
+            observed.status = Fact::Unknown("it does not answer".to_owned());
             return;
         }
         let role = match (Some(member) == leader, learner) {
@@ -361,8 +370,8 @@ impl Model {
             (false, true) => Role::Learner,
             (false, false) => Role::Follower,
         };
-        seen.health = Fact::Known(Health::Healthy);
-        seen.status = Fact::Known(MemberStatus {
+        observed.health = Fact::Known(Health::Healthy);
+        observed.status = Fact::Known(MemberStatus {
             member,
             cluster,
             role,

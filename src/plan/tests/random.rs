@@ -4,12 +4,12 @@ use std::{collections::BTreeSet, sync::LazyLock};
 
 use base::{ClusterId, Index, MemberId};
 use proptest::prelude::*;
-use spec::{ApplyOptions, DataPlace, Goal, InitialState, Relocation};
+use spec::{ApplyOptions, DataPaths, Goal, InitialState, Relocation};
 
 use crate::{
     action::{Action, NoteKind},
     check::check,
-    fixture::Scene,
+    fixture::PlanFixture,
     observation::{
         DataDir, Fact, Health, MoveTarget, NodeObservation, Process, Role, RunningProcess, Storage,
     },
@@ -17,7 +17,8 @@ use crate::{
 };
 
 /// Healthy clusters of one to five nodes.
-static SCENES: LazyLock<Vec<Scene>> = LazyLock::new(|| (1..=5).map(Scene::healthy).collect());
+static SCENES: LazyLock<Vec<PlanFixture>> =
+    LazyLock::new(|| (1..=5).map(PlanFixture::healthy).collect());
 
 /// The state of one node, encoded as small numbers.
 #[derive(Debug, Clone)]
@@ -56,36 +57,36 @@ fn fate() -> impl Strategy<Value = Fate> {
     )
 }
 
-fn scenes() -> impl Strategy<Value = (Scene, Goal)> {
-    let wanted = prop::option::weighted(0.4, 1..=5_usize);
-    (prop::collection::vec(fate(), 1..6), 0..4_u8, 0..4_u8, 0..6_u8, (any::<u8>(), wanted))
-        .prop_map(|(fates, lineage, members, goal, (pick, wanted))| {
-            let mut scene = SCENES[fates.len() - 1].clone();
-            let names = scene.names();
+fn scenes() -> impl Strategy<Value = (PlanFixture, Goal)> {
+    let desired = prop::option::weighted(0.4, 1..=5_usize);
+    (prop::collection::vec(fate(), 1..6), 0..4_u8, 0..4_u8, 0..6_u8, (any::<u8>(), desired))
+        .prop_map(|(fates, lineage, members, goal, (pick, desired))| {
+            let mut fixture = SCENES[fates.len() - 1].clone();
+            let names = fixture.names();
             for (name, fate) in names.iter().zip(&fates) {
-                befall(&mut scene, name, fate);
+                befall(&mut fixture, name, fate);
             }
-            let mut record = scene.lineage();
+            let mut record = fixture.lineage();
             if lineage == 1 {
                 record.initial_state = InitialState::New;
             }
-            scene.history.lineage = match lineage {
+            fixture.history.lineage = match lineage {
                 2 => Fact::Unknown("checksum".to_owned()),
                 3 => Fact::Known(None),
                 _ => Fact::Known(Some(record)),
             };
             match members {
                 0 => {}
-                1 => scene.observation.members = Fact::Unknown("nobody answers".to_owned()),
+                1 => fixture.observation.members = Fact::Unknown("nobody answers".to_owned()),
                 picked => {
-                    if let Fact::Known(members) = &mut scene.observation.members {
+                    if let Fact::Known(members) = &mut fixture.observation.members {
                         let at = usize::from(pick) % members.len();
                         members[at].client_urls.clear();
                         members[at].learner = picked == 3 && members.len() > 1;
                     }
                 }
             }
-            resize(&mut scene, wanted);
+            resize(&mut fixture, desired);
             let one = names[usize::from(pick) % names.len()].clone();
             let goal = match goal {
                 0 => Goal::Stop { nodes: names.into_iter().collect() },
@@ -94,17 +95,17 @@ fn scenes() -> impl Strategy<Value = (Scene, Goal)> {
                 3 => Goal::Restart { node: one, pid: Some(100 + u32::from(pick) % 5) },
                 _ => Goal::Converge(ApplyOptions::default()),
             };
-            (scene, goal)
+            (fixture, goal)
         })
 }
 
-/// Changes the spec to `wanted` nodes.
-fn resize(scene: &mut Scene, wanted: Option<usize>) {
-    let Some(wanted) = wanted else { return };
-    scene.spec = SCENES[wanted - 1].spec.clone();
-    for node in &scene.spec.nodes {
-        if scene.observation.node(&node.name).is_none() {
-            scene.observation.nodes.push(NodeObservation {
+/// Changes the spec to `desired` nodes.
+fn resize(fixture: &mut PlanFixture, desired: Option<usize>) {
+    let Some(desired) = desired else { return };
+    fixture.spec = SCENES[desired - 1].spec.clone();
+    for node in &fixture.spec.nodes {
+        if fixture.observation.node(&node.name).is_none() {
+            fixture.observation.nodes.push(NodeObservation {
                 name: node.name.clone(),
                 process: Fact::Known(Process::Stopped { ended: None }),
                 data_dir: Fact::Known(DataDir::Empty),
@@ -128,21 +129,21 @@ fn resize(scene: &mut Scene, wanted: Option<usize>) {
     }
 }
 
-fn befall(scene: &mut Scene, name: &str, fate: &Fate) {
-    let mut launch = scene.launch(name);
+fn befall(fixture: &mut PlanFixture, name: &str, fate: &Fate) {
+    let mut launch = fixture.launch(name);
     if fate.changed & 1 != 0 {
         launch.environment.insert("ETCD_SNAPSHOT_COUNT".to_owned(), "1".to_owned());
     }
-    let (cluster, member) = scene.identity(name);
+    let (cluster, member) = fixture.identity(name);
     if !fate.recorded {
-        scene.history.nodes.remove(name);
+        fixture.history.nodes.remove(name);
     }
     let pid = 100;
     let is_binary_replaced = fate.changed & 2 != 0;
     let is_trust_replaced = fate.changed & 4 != 0;
-    let seen = scene.see(name);
+    let observed = fixture.see(name);
     let ended = "exit code 1".to_owned();
-    seen.process = match fate.process {
+    observed.process = match fate.process {
         0 => Fact::Known(Process::Running(RunningProcess {
             pid,
             launch,
@@ -163,7 +164,7 @@ fn befall(scene: &mut Scene, name: &str, fate: &Fate) {
         7 => Fact::Known(Process::Foreign { owner: "pid 1".to_owned() }),
         _ => Fact::Unknown("its shim does not answer".to_owned()),
     };
-    seen.data_dir = match fate.dir {
+    observed.data_dir = match fate.dir {
         0 => Fact::Known(DataDir::Formed { cluster, member }),
         1 => Fact::Known(DataDir::Empty),
         2 => Fact::Known(DataDir::Formed { cluster: ClusterId::new(1), member: MemberId::new(2) }),
@@ -175,44 +176,44 @@ fn befall(scene: &mut Scene, name: &str, fate: &Fate) {
         _ => Fact::Unknown("Permission denied".to_owned()),
     };
     let runs = fate.process < 2;
-    seen.health = match fate.health {
+    observed.health = match fate.health {
         0 if runs => Fact::Known(Health::Healthy),
         2 if runs => Fact::Unknown("not asked".to_owned()),
         _ => Fact::Known(Health::Unhealthy("it does not answer".to_owned())),
     };
-    if let Fact::Known(status) = &mut seen.status {
+    if let Fact::Known(status) = &mut observed.status {
         status.applied = Index::new(u64::from(fate.status) * 100);
         if fate.status == 1 {
             status.role = Role::Follower;
         }
     }
     if fate.status == 2 || !runs {
-        seen.status = Fact::Unknown("it does not answer".to_owned());
+        observed.status = Fact::Unknown("it does not answer".to_owned());
     }
-    seen.storage = (fate.disk != 0).then(|| Storage {
-        hindrance: (fate.disk == 1).then(|| "Read-only file system".to_owned()),
+    observed.storage = (fate.disk != 0).then(|| Storage {
+        blocker: (fate.disk == 1).then(|| "Read-only file system".to_owned()),
         mounted_inside: (fate.disk == 3).then(|| "/srv/n/member/wal".into()),
         unfit: (fate.disk == 4).then(|| "its WAL dir is a mount point".to_owned()),
         free_bytes: (fate.disk == 2).then_some(0),
     });
-    relocate(scene, name, fate.moved);
+    relocate(fixture, name, fate.moved);
 }
 
-fn relocate(scene: &mut Scene, name: &str, moved: u8) {
+fn relocate(fixture: &mut PlanFixture, name: &str, moved: u8) {
     if moved == 0 {
         return;
     }
-    scene.see(name).target = match moved {
+    fixture.see(name).target = match moved {
         1 => Some(Fact::Known(MoveTarget::Free)),
         2 => Some(Fact::Known(MoveTarget::Taken("it is there".to_owned()))),
         3 => Some(Fact::Unknown("EIO".to_owned())),
         _ => None,
     };
-    let place = |root| DataPlace { data_dir: format!("{root}/{name}").into(), wal_dir: None };
-    let relocation = Relocation { from: place("/srv"), to: place("/new") };
-    let node = scene.spec.nodes.iter_mut().find(|node| node.name == name);
+    let paths = |root| DataPaths { data_dir: format!("{root}/{name}").into(), wal_dir: None };
+    let relocation = Relocation { from: paths("/srv"), to: paths("/new") };
+    let node = fixture.spec.nodes.iter_mut().find(|node| node.name == name);
     node.expect("a node").data_dir.clone_from(&relocation.to.data_dir);
-    if let Some(record) = scene.history.nodes.get_mut(name).filter(|_| moved == 4) {
+    if let Some(record) = fixture.history.nodes.get_mut(name).filter(|_| moved == 4) {
         record.moving = Some(relocation);
     }
 }
@@ -222,25 +223,25 @@ proptest! {
 
     /// R1, R2, R3, R5, R10, R11, R13, R14, R17: the independent checks find no violation.
     #[test]
-    fn no_plan_breaks_a_rule_and_the_same_facts_give_the_same_plan((scene, goal) in scenes()) {
-        let plan = planner::draft(&goal, &scene.spec, &scene.observation, &scene.history);
-        let verdicts = check(&plan, &scene.spec, &scene.observation, &scene.history);
+    fn no_plan_breaks_a_rule_and_the_same_facts_give_the_same_plan((fixture, goal) in scenes()) {
+        let plan = planner::draft(&goal, &fixture.spec, &fixture.observation, &fixture.history);
+        let verdicts = check(&plan, &fixture.spec, &fixture.observation, &fixture.history);
         prop_assert!(verdicts.is_empty(), "{verdicts:#?}\n{plan:#?}");
-        let mut shuffled = scene.observation.clone();
+        let mut shuffled = fixture.observation.clone();
         shuffled.nodes.reverse();
-        let again = planner::draft(&goal, &scene.spec, &shuffled, &scene.history);
+        let again = planner::draft(&goal, &fixture.spec, &shuffled, &fixture.history);
         prop_assert_eq!(plan, again);
     }
 
     #[test]
-    fn a_plan_without_steps_gives_a_reason_or_is_converged((scene, goal) in scenes()) {
-        let plan = planner::draft(&goal, &scene.spec, &scene.observation, &scene.history);
+    fn a_plan_without_steps_gives_a_reason_or_is_converged((fixture, goal) in scenes()) {
+        let plan = planner::draft(&goal, &fixture.spec, &fixture.observation, &fixture.history);
         let is_well = |name: &str| {
-            scene.observation.node(name).is_some_and(|it| it.health == Fact::Known(Health::Healthy))
+            fixture.observation.node(name).is_some_and(|it| it.health == Fact::Known(Health::Healthy))
         };
-        let all_well = scene.spec.nodes.iter().all(|node| is_well(&node.name));
+        let all_well = fixture.spec.nodes.iter().all(|node| is_well(&node.name));
         if goal == Goal::Converge(ApplyOptions::default()) && plan.is_converged() {
-            prop_assert!(all_well, "converged without health: {scene:#?}");
+            prop_assert!(all_well, "converged without health: {fixture:#?}");
         }
         if plan.steps.is_empty() && !plan.is_converged() {
             prop_assert!(plan.notes.iter().any(|note| note.kind != NoteKind::Drift));
@@ -249,8 +250,8 @@ proptest! {
 
     /// R11: each step's tolerance continues from that of the previous step.
     #[test]
-    fn tolerance_is_continuous_across_steps((scene, goal) in scenes()) {
-        let plan = planner::draft(&goal, &scene.spec, &scene.observation, &scene.history);
+    fn tolerance_is_continuous_across_steps((fixture, goal) in scenes()) {
+        let plan = planner::draft(&goal, &fixture.spec, &fixture.observation, &fixture.history);
         for pair in plan.steps.windows(2) {
             let agent = pair[0].action == Action::StartAgent;
             prop_assert!(agent || pair[0].tolerance.after == pair[1].tolerance.before);

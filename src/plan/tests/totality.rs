@@ -61,9 +61,9 @@ fn exactly_one_row_matches_every_combination() {
 fn replacement_needs_a_member_list_and_the_nodes_own_directory() {
     for condition in all() {
         assert!(RENEWED.iter().filter(|row| row.matches(condition)).count() < 2, "{condition:?}");
-        let given_up = table::decision_renewed(condition);
+        let abandoned = table::decision_renewed(condition);
         let kept = table::decision(condition);
-        if given_up != kept {
+        if abandoned != kept {
             assert_eq!(condition.record, LineageState::Formed, "{condition:?}");
             assert_ne!(condition.listed, Listed::Unknown, "{condition:?}");
             assert!(
@@ -73,7 +73,7 @@ fn replacement_needs_a_member_list_and_the_nodes_own_directory() {
             let alien = [DirState::Unknown, DirState::Other, DirState::Foreign, DirState::Fenced];
             assert!(!alien.contains(&condition.dir), "{condition:?}");
             assert!(
-                [NodeDecision::Replace, NodeDecision::Rejoin].contains(&given_up),
+                [NodeDecision::Replace, NodeDecision::Rejoin].contains(&abandoned),
                 "{condition:?}"
             );
         }
@@ -137,8 +137,8 @@ fn only_its_own_data_is_ever_started() {
                 decision,
                 NodeDecision::Keep | NodeDecision::Wait(_) | NodeDecision::Block(_)
             );
-            let anew = matches!(decision, NodeDecision::Rejoin | NodeDecision::Replace);
-            assert!(waits || anew, "{condition:?}: {decision:?}");
+            let again = matches!(decision, NodeDecision::Rejoin | NodeDecision::Replace);
+            assert!(waits || again, "{condition:?}: {decision:?}");
         }
     }
 }
@@ -148,9 +148,9 @@ fn only_its_own_data_is_ever_started() {
 fn a_member_that_a_quorum_does_not_list_is_never_started_or_restarted() {
     for condition in all().into_iter().filter(|condition| condition.listed == Listed::Out) {
         let decision = table::decision(condition);
-        let anew = matches!(decision, NodeDecision::Join | NodeDecision::Rejoin);
+        let again = matches!(decision, NodeDecision::Join | NodeDecision::Rejoin);
         assert!(
-            anew || matches!(decision, NodeDecision::Wait(_) | NodeDecision::Block(_)),
+            again || matches!(decision, NodeDecision::Wait(_) | NodeDecision::Block(_)),
             "{condition:?}: {decision:?}"
         );
     }
@@ -219,12 +219,12 @@ fn a_fenced_directory_waits_and_a_stale_one_is_replaced() {
             assert_eq!(decision, NodeDecision::Wait(WaitReason::Fenced), "{condition:?}");
         }
         if condition.dir == DirState::Stale && condition.record == LineageState::Formed {
-            let wanted = match condition.listed {
+            let desired = match condition.listed {
                 Listed::In | Listed::Unstarted => NodeDecision::Replace,
                 Listed::Out => NodeDecision::Rejoin,
                 Listed::Unknown => NodeDecision::Block(BlockReason::Stale),
             };
-            assert_eq!(decision, wanted, "{condition:?}");
+            assert_eq!(decision, desired, "{condition:?}");
         }
     }
 }

@@ -1,24 +1,24 @@
 //! Failure domains and the canary in the order of changes.
 
 use crate::{
-    fixture::{Scene, spec, steps},
+    fixture::{PlanFixture, spec, steps},
     observation::Health,
 };
 
 /// Assigns zones to n1, n2 and so on. An empty name means no zone.
-fn place(scene: &mut Scene, zones: &[&str]) {
-    for (node, zone) in scene.spec.nodes.iter_mut().zip(zones) {
+fn set_zones(fixture: &mut PlanFixture, zones: &[&str]) {
+    for (node, zone) in fixture.spec.nodes.iter_mut().zip(zones) {
         node.zone = Some((*zone).to_owned()).filter(|zone| !zone.is_empty());
     }
 }
 
 fn grown(from: usize, to: usize, zones: &[&str]) -> Vec<String> {
-    let mut scene = Scene::healthy(from);
-    scene.spec = spec(to, "");
-    let fresh = Scene::virgin(to).observation.nodes.into_iter().skip(from);
-    scene.observation.nodes.extend(fresh);
-    place(&mut scene, zones);
-    let plan = steps(&scene.converge());
+    let mut fixture = PlanFixture::healthy(from);
+    fixture.spec = spec(to, "");
+    let fresh = PlanFixture::virgin(to).observation.nodes.into_iter().skip(from);
+    fixture.observation.nodes.extend(fresh);
+    set_zones(&mut fixture, zones);
+    let plan = steps(&fixture.converge());
     plan.into_iter().filter(|step| step.starts_with("add")).collect()
 }
 
@@ -33,35 +33,35 @@ fn new_nodes_join_the_smallest_zone_first() {
 
 #[test]
 fn a_rolling_restart_finishes_one_zone_at_a_time_with_the_leaders_zone_last() {
-    let mut scene = Scene::healthy(5);
-    place(&mut scene, &["a", "b", "c", "b", "a"]);
-    scene.edit("snapshot-count", "1");
-    let restarts = |scene: &Scene| -> Vec<String> {
-        let plan = steps(&scene.converge());
+    let mut fixture = PlanFixture::healthy(5);
+    set_zones(&mut fixture, &["a", "b", "c", "b", "a"]);
+    fixture.edit("snapshot-count", "1");
+    let restarts = |fixture: &PlanFixture| -> Vec<String> {
+        let plan = steps(&fixture.converge());
         let restarts = plan.iter().filter_map(|step| step.strip_prefix("restart "));
         restarts.map(ToOwned::to_owned).collect()
     };
-    assert_eq!(restarts(&scene), ["n2", "n4", "n3", "n5", "n1"]);
+    assert_eq!(restarts(&fixture), ["n2", "n4", "n3", "n5", "n1"]);
     // Zones c and b are partly restarted, so they are finished first.
-    let mut scene = Scene::healthy(5);
-    place(&mut scene, &["a", "c", "b", "b", "c"]);
-    scene.edit("snapshot-count", "1");
-    scene.run("n4");
-    assert_eq!(restarts(&scene), ["n3", "n2", "n5", "n1"]);
+    let mut fixture = PlanFixture::healthy(5);
+    set_zones(&mut fixture, &["a", "c", "b", "b", "c"]);
+    fixture.edit("snapshot-count", "1");
+    fixture.run("n4");
+    assert_eq!(restarts(&fixture), ["n3", "n2", "n5", "n1"]);
     // An unhealthy node comes first, whatever its zone.
-    scene.ill("n5", "deadline exceeded");
-    assert!(matches!(scene.see("n5").health.known(), Some(Health::Unhealthy(_))));
-    assert_eq!(restarts(&scene)[0], "n5");
+    fixture.ill("n5", "deadline exceeded");
+    assert!(matches!(fixture.see("n5").health.known(), Some(Health::Unhealthy(_))));
+    assert_eq!(restarts(&fixture)[0], "n5");
 }
 
 #[test]
 fn the_canary_is_first_and_watched_before_others_follow() {
-    let mut scene = Scene::healthy(3);
-    scene.spec.update.canary = Some("n3".to_owned());
-    scene.spec.update.soak = Some(std::time::Duration::from_secs(30));
-    scene.edit("snapshot-count", "1");
+    let mut fixture = PlanFixture::healthy(3);
+    fixture.spec.update.canary = Some("n3".to_owned());
+    fixture.spec.update.soak = Some(std::time::Duration::from_secs(30));
+    fixture.edit("snapshot-count", "1");
     assert_eq!(
-        steps(&scene.converge()),
+        steps(&fixture.converge()),
         [
             "restart n3, and watch it for 30s",
             "restart n2",
@@ -70,11 +70,11 @@ fn the_canary_is_first_and_watched_before_others_follow() {
         ]
     );
     // The canary has been restarted successfully.
-    scene.run("n3");
-    assert_eq!(steps(&scene.converge())[0], "restart n2");
+    fixture.run("n3");
+    assert_eq!(steps(&fixture.converge())[0], "restart n2");
     // Without a canary, the first node is watched, unless another already runs the new settings.
-    scene.spec.update.canary = None;
-    assert_eq!(steps(&scene.converge())[0], "restart n2");
-    scene.edit("snapshot-count", "2");
-    assert_eq!(steps(&scene.converge())[0], "restart n2, and watch it for 30s");
+    fixture.spec.update.canary = None;
+    assert_eq!(steps(&fixture.converge())[0], "restart n2");
+    fixture.edit("snapshot-count", "2");
+    assert_eq!(steps(&fixture.converge())[0], "restart n2, and watch it for 30s");
 }

@@ -25,15 +25,15 @@ const BYTES_MIN: usize = 256 * 1024 * 1024;
 const CONNECTION_BYTES: usize = 128 * 1024;
 /// Minimum number of connections to the leader for each of the two kinds of forwarded lease
 /// request. This many are covered by [`RESERVED`].
-pub const LEASE_QUESTIONS_MIN: usize = 16;
-const LEASE_QUESTIONS_MAX: usize = 512;
+pub const LEASE_REQUESTS_MIN: usize = 16;
+const LEASE_REQUESTS_MAX: usize = 512;
 
 /// How descriptors and memory are divided.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shares {
     pub clients: Limits,
     /// Connections to the leader for each kind of forwarded lease request.
-    pub lease_questions: usize,
+    pub lease_requests: usize,
 }
 
 /// The open file limit leaves no descriptors for clients.
@@ -56,10 +56,10 @@ pub fn shares_of_machine(given: Option<usize>) -> Result<Shares, TooFewDescripto
 fn shares(open_files: u64, bytes: usize) -> Result<Shares, TooFewDescriptors> {
     let left = open_files.checked_sub(RESERVED).filter(|left| *left > 0);
     let left = usize::try_from(left.ok_or(TooFewDescriptors(open_files))?).unwrap_or(usize::MAX);
-    let lease_questions = (left / 64).clamp(LEASE_QUESTIONS_MIN, LEASE_QUESTIONS_MAX);
-    let left = left - 2 * (lease_questions - LEASE_QUESTIONS_MIN);
+    let lease_requests = (left / 64).clamp(LEASE_REQUESTS_MIN, LEASE_REQUESTS_MAX);
+    let left = left - 2 * (lease_requests - LEASE_REQUESTS_MIN);
     let clients = Limits { connections: left.min(bytes / CONNECTION_BYTES), bytes };
-    Ok(Shares { clients, lease_questions })
+    Ok(Shares { clients, lease_requests })
 }
 
 /// Raises the soft open file limit if possible, and returns the resulting limit.
@@ -110,7 +110,7 @@ mod tests {
     fn clients_get_the_descriptors_that_are_left_and_that_memory_suffices_for() {
         let of = |open_files, bytes| {
             let shares = shares(open_files, bytes).unwrap();
-            (shares.clients.connections, shares.lease_questions)
+            (shares.clients.connections, shares.lease_requests)
         };
         assert_eq!(of(151, GIB), (1, 16));
         assert_eq!(of(1024, GIB), (874, 16));

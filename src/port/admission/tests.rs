@@ -34,7 +34,7 @@ fn closed(accounts: &[Account]) -> Vec<usize> {
 async fn the_longest_idle_connection_of_the_largest_address_is_evicted() {
     let pool = pool(5, usize::MAX);
     let accounts = connect_all(&pool, &[1, 2, 2, 2, 2]).await;
-    let _under_way = accounts[1].charge(CALL_BYTES);
+    let _in_progress = accounts[1].charge(CALL_BYTES);
     drop(accounts[2].charge(CALL_BYTES));
     assert!(connect(&pool, 3).await.is_some());
     assert_eq!(closed(&accounts), [3]);

@@ -28,9 +28,9 @@ enum Item {
 pub(crate) fn check(frames: &[u8]) -> Outcome {
     let sent = [PREFACE, frames].concat();
     let onward = rewritten([&sent[..]]);
-    assert_eq!(rewritten(fuzzer::pieces(&sent)), onward, "the cuts matter");
+    assert_eq!(rewritten(fuzzer::chunks(&sent)), onward, "the cuts matter");
     if !frames.starts_with(PREFACE) {
-        assert_eq!(rewritten(fuzzer::pieces(frames)), frames, "non-HTTP/2 input was changed");
+        assert_eq!(rewritten(fuzzer::chunks(frames)), frames, "non-HTTP/2 input was changed");
     }
 
     let (mut ours, mut theirs) = (Decoder::new(), loona_hpack::Decoder::new());
@@ -65,13 +65,13 @@ pub(crate) fn check(frames: &[u8]) -> Outcome {
     outcome
 }
 
-fn rewritten<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
+fn rewritten<'a>(chunks: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
     let (mut rewriter, mut onward) = (AuthorityRewriter::new(), Vec::new());
-    for mut piece in pieces {
-        while !piece.is_empty() {
-            let taken = rewriter.push(piece, &mut onward);
+    for mut chunk in chunks {
+        while !chunk.is_empty() {
+            let taken = rewriter.push(chunk, &mut onward);
             assert!(taken > 0, "the rewriter stands still");
-            piece = &piece[taken..];
+            chunk = &chunk[taken..];
         }
     }
     rewriter.end(&mut onward);

@@ -135,11 +135,11 @@ impl Decoder {
     }
 
     fn entry(&self, index: usize) -> Result<Field, HpackError> {
-        let place = index.checked_sub(1).ok_or(HpackError::NoSuchIndex(index))?;
-        if let Some((name, value)) = table::STATIC.get(place) {
+        let position = index.checked_sub(1).ok_or(HpackError::NoSuchIndex(index))?;
+        if let Some((name, value)) = table::STATIC.get(position) {
             return Ok(Field { name: name.to_vec(), value: value.to_vec() });
         }
-        let entry = self.entries.get(place - table::STATIC.len());
+        let entry = self.entries.get(position - table::STATIC.len());
         entry.cloned().ok_or(HpackError::NoSuchIndex(index))
     }
 
@@ -194,9 +194,9 @@ impl<'a> Reader<'a> {
         if value < prefix_max {
             return Ok(value);
         }
-        for place in 0..INTEGER_OCTETS_MAX {
+        for index in 0..INTEGER_OCTETS_MAX {
             let octet = usize::from(self.octet()?);
-            value += (octet & 0x7f) << (7 * place);
+            value += (octet & 0x7f) << (7 * index);
             if octet & 0x80 == 0 {
                 return Ok(value);
             }

@@ -49,11 +49,11 @@ fn connection(authorities: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Pushes `sent` in pieces. Returns the output and the rewriter.
-fn pushed(sent: &[u8], piece_bytes: usize) -> (Vec<u8>, AuthorityRewriter) {
+fn pushed(sent: &[u8], chunk_bytes: usize) -> (Vec<u8>, AuthorityRewriter) {
     let (mut rewriter, mut onward) = (AuthorityRewriter::new(), Vec::new());
-    for mut piece in sent.chunks(piece_bytes) {
-        while !piece.is_empty() {
-            piece = &piece[rewriter.push(piece, &mut onward)..];
+    for mut chunk in sent.chunks(chunk_bytes) {
+        while !chunk.is_empty() {
+            chunk = &chunk[rewriter.push(chunk, &mut onward)..];
         }
     }
     (onward, rewriter)
@@ -97,8 +97,8 @@ fn http_1_passes_untouched() {
     for sent in
         [&b"POST /v3/kv/put HTTP/1.1\r\nHost: http://a\r\n\r\n"[..], b"PRI * HTTP/1.1\r\n", b"P"]
     {
-        for piece_bytes in 1..=sent.len() {
-            assert_eq!(pushed(sent, piece_bytes).0, sent);
+        for chunk_bytes in 1..=sent.len() {
+            assert_eq!(pushed(sent, chunk_bytes).0, sent);
         }
     }
 }
@@ -107,8 +107,8 @@ fn http_1_passes_untouched() {
 fn a_valid_authority_passes_unchanged_and_ends_the_rewriting() {
     for authority in [&b"127.0.0.1:2379"[..], b"[::1]:2379", b"db.example"] {
         let sent = connection(&[authority, authority]);
-        for piece_bytes in 1..=sent.len() {
-            let (onward, rewriter) = pushed(&sent, piece_bytes);
+        for chunk_bytes in 1..=sent.len() {
+            let (onward, rewriter) = pushed(&sent, chunk_bytes);
             assert_eq!(onward, sent);
             assert!(rewriter.is_through());
         }
@@ -126,19 +126,19 @@ fn every_malformed_authority_becomes_a_host() {
         (b"unix:///run/etcd", "localhost"),
         (b"\xff\xfe", "localhost"),
     ];
-    for (sent, wanted) in cases {
-        assert_eq!(authorities(&pushed(&connection(&[sent]), 1000).0), [wanted], "{sent:?}");
+    for (sent, desired) in cases {
+        assert_eq!(authorities(&pushed(&connection(&[sent]), 1000).0), [desired], "{sent:?}");
     }
 }
 
 #[test]
 fn where_the_bytes_are_cut_changes_nothing() {
     let sent = connection(&[b"http://a:1", b"http://a:1", b"b:2", b"http://a:1/"]);
-    let (wanted, rewriter) = pushed(&sent, sent.len());
+    let (desired, rewriter) = pushed(&sent, sent.len());
     assert!(!rewriter.is_through());
-    assert_eq!(authorities(&wanted), ["a:1", "a:1", "b:2", "a:1"]);
-    for piece_bytes in 1..sent.len() {
-        assert_eq!(pushed(&sent, piece_bytes).0, wanted, "{piece_bytes}");
+    assert_eq!(authorities(&desired), ["a:1", "a:1", "b:2", "a:1"]);
+    for chunk_bytes in 1..sent.len() {
+        assert_eq!(pushed(&sent, chunk_bytes).0, desired, "{chunk_bytes}");
     }
 }
 
@@ -151,8 +151,8 @@ fn padding_is_removed_and_the_priority_and_end_stream_flags_are_kept() {
     sent.extend(frame(HEADERS, PADDED | PRIORITY | END_STREAM, 1, &payload));
     sent.extend(frame(CONTINUATION, 0, 1, &[]));
     sent.extend(frame(CONTINUATION, END_HEADERS, 1, rest));
-    for piece_bytes in 1..=sent.len() {
-        let (onward, _) = pushed(&sent, piece_bytes);
+    for chunk_bytes in 1..=sent.len() {
+        let (onward, _) = pushed(&sent, chunk_bytes);
         let frames = frames(&onward);
         let [_, (head, payload)] = &frames[..] else { panic!("{frames:?}") };
         assert_eq!(onward[PREFACE.len() + 9 + 4], END_STREAM | END_HEADERS | PRIORITY);
@@ -307,9 +307,9 @@ proptest! {
             sent.extend(frame(*kind, *flags, *stream, payload));
         }
         sent.extend(tail);
-        let (wanted, _) = pushed(&sent, sent.len());
-        for piece_bytes in [1, 10, 100] {
-            prop_assert_eq!(&pushed(&sent, piece_bytes).0, &wanted);
+        let (desired, _) = pushed(&sent, sent.len());
+        for chunk_bytes in [1, 10, 100] {
+            prop_assert_eq!(&pushed(&sent, chunk_bytes).0, &desired);
         }
     }
 

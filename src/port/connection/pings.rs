@@ -30,14 +30,22 @@ pub(super) struct Pings {
     sent: bool,
     /// Calls started and finished. A reset stream may be counted as finished twice, which only
     /// makes the idle rule apply sooner.
-    begun: u64,
+    started: u64,
     ended: u64,
     newest_stream: u32,
 }
 
 impl Pings {
     pub(super) const fn new(interval: Duration) -> Self {
-        Self { interval, last: None, strikes: 0, sent: false, begun: 0, ended: 0, newest_stream: 0 }
+        Self {
+            interval,
+            last: None,
+            strikes: 0,
+            sent: false,
+            started: 0,
+            ended: 0,
+            newest_stream: 0,
+        }
     }
 
     /// Records a frame from the client.
@@ -45,7 +53,7 @@ impl Pings {
         match frame.kind {
             HEADERS if frame.stream > self.newest_stream => {
                 self.newest_stream = frame.stream;
-                self.begun += 1;
+                self.started += 1;
             }
             RST_STREAM => self.ended += 1,
             PING if frame.flags & FLAG_ACK == 0 => self.pinged(now),
@@ -59,7 +67,7 @@ impl Pings {
             self.strikes = 0;
             return;
         }
-        let interval = if self.begun > self.ended { self.interval } else { IDLE_INTERVAL };
+        let interval = if self.started > self.ended { self.interval } else { IDLE_INTERVAL };
         if last.is_some_and(|last| now.duration_since(last) < interval) {
             self.strikes += 1;
         }

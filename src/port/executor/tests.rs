@@ -21,8 +21,8 @@ async fn no_wake_from_another_thread_is_lost() {
 }
 
 async fn ask_another_thread(count: usize, exchanges: usize) {
-    let (asks, asked) = std::sync::mpsc::channel::<oneshot::Sender<()>>();
-    let answerer = std::thread::spawn(move || asked.iter().for_each(|ask| ask.send(()).unwrap()));
+    let (asks, request) = std::sync::mpsc::channel::<oneshot::Sender<()>>();
+    let answerer = std::thread::spawn(move || request.iter().for_each(|ask| ask.send(()).unwrap()));
     let calls = Calls::default();
     let executor = calls.executor();
     let connection = async move {
@@ -90,7 +90,7 @@ async fn slow_calls_take_one_turn_each() {
 
 #[tokio::test]
 async fn calls_are_dropped_with_their_connection_whether_started_or_not() {
-    for have_begun in [false, true] {
+    for have_started in [false, true] {
         let held = Arc::new(());
         let calls = Calls::default();
         let executor = calls.executor();
@@ -100,11 +100,11 @@ async fn calls_are_dropped_with_their_connection_whether_started_or_not() {
                 let _kept = (held, own);
                 pending::<()>().await;
             });
-            if have_begun {
+            if have_started {
                 tokio::task::yield_now().await;
             }
         };
         calls.run(connection).await;
-        assert_eq!(Arc::strong_count(&held), 1, "started: {have_begun}");
+        assert_eq!(Arc::strong_count(&held), 1, "started: {have_started}");
     }
 }

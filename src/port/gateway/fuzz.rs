@@ -32,7 +32,7 @@ fn target(input: &[u8]) -> Outcome {
         assert_eq!(scan::check(&text).is_ok(), is_json(&text), "serde_json disagrees");
     }
     let (values, error) = split([body]);
-    assert_eq!(split(fuzzer::pieces(body)), (values.clone(), error.clone()), "the cuts matter");
+    assert_eq!(split(fuzzer::chunks(body)), (values.clone(), error.clone()), "the cuts matter");
     for value in &values {
         assert!(is_json(value), "{value}");
         is_accepted &= check_message(Dialect::V1, &method.input, value)
@@ -62,9 +62,9 @@ fn is_json(text: &str) -> bool {
 }
 
 /// Returns the JSON values of a body, and the error that ended them, if any.
-fn split<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<String>, Option<String>) {
-    let pieces = pieces.into_iter().map(|piece| Ok::<_, Infallible>(Bytes::copy_from_slice(piece)));
-    let mut body = Values::new(stream::iter(pieces), VALUE_BYTES_MAX);
+fn split<'a>(chunks: impl IntoIterator<Item = &'a [u8]>) -> (Vec<String>, Option<String>) {
+    let chunks = chunks.into_iter().map(|chunk| Ok::<_, Infallible>(Bytes::copy_from_slice(chunk)));
+    let mut body = Values::new(stream::iter(chunks), VALUE_BYTES_MAX);
     let mut values = Vec::new();
     loop {
         match body.next().now_or_never().expect("all pieces are there") {

@@ -3,11 +3,11 @@
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum SyntaxError {
-    #[error("invalid character {} {place}", quoted(*byte))]
+    #[error("invalid character {} {location}", quoted(*byte))]
     Byte {
         byte: u8,
         /// Go's description of the context, such as "in string literal".
-        place: String,
+        location: String,
     },
     #[error("exceeded max depth")]
     Depth,
@@ -69,22 +69,22 @@ pub(super) struct Scanner {
     nested: Vec<Nested>,
     state: State,
     /// Whether a byte other than whitespace has been read.
-    begun: bool,
+    started: bool,
 }
 
 impl Scanner {
     pub(super) const fn new() -> Self {
-        Self { nested: Vec::new(), state: State::Value, begun: false }
+        Self { nested: Vec::new(), state: State::Value, started: false }
     }
 
-    pub(super) const fn has_begun(&self) -> bool {
-        self.begun
+    pub(super) const fn has_started(&self) -> bool {
+        self.started
     }
 
     /// Whether the value is complete if the input ends here. Only a top-level number, literal or
     /// string can be.
     pub(super) fn is_whole_at_end(&mut self) -> bool {
-        self.begun && matches!(self.push(b' '), Ok(Step::Before | Step::With))
+        self.started && matches!(self.push(b' '), Ok(Step::Before | Step::With))
     }
 
     /// Consumes the next byte.
@@ -92,7 +92,7 @@ impl Scanner {
     /// # Errors
     /// If the byte is invalid at this position.
     pub(super) fn push(&mut self, byte: u8) -> Result<Step, SyntaxError> {
-        self.begun |= !is_space(byte);
+        self.started |= !is_space(byte);
         match self.state {
             State::Value | State::ValueOrEnd | State::KeyOrEnd | State::Key => self.before(byte),
             State::After => self.after(byte),
@@ -186,8 +186,8 @@ impl Scanner {
     fn word(&mut self, byte: u8, word: &'static str, at: usize) -> Result<Step, SyntaxError> {
         let expected = word.as_bytes()[at];
         if byte != expected {
-            let place = format!("in literal {word} (expecting '{}')", char::from(expected));
-            return wrong(byte, &place);
+            let location = format!("in literal {word} (expecting '{}')", char::from(expected));
+            return wrong(byte, &location);
         }
         self.go(if at + 1 == word.len() { State::After } else { State::Word(word, at + 1) })
     }
@@ -242,8 +242,8 @@ pub(super) fn check(text: &str) -> Result<&str, String> {
     Err("unexpected end of JSON input".to_owned())
 }
 
-fn wrong(byte: u8, place: &str) -> Result<Step, SyntaxError> {
-    Err(SyntaxError::Byte { byte, place: place.to_owned() })
+fn wrong(byte: u8, location: &str) -> Result<Step, SyntaxError> {
+    Err(SyntaxError::Byte { byte, location: location.to_owned() })
 }
 
 const fn is_space(byte: u8) -> bool {

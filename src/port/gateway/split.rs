@@ -56,7 +56,7 @@ where
                     Step::With => return Ok(Some(self.take(at + 1))),
                     Step::Before => return Ok(Some(self.take(at))),
                 }
-                if !scanner.has_begun() {
+                if !scanner.has_started() {
                     self.read.advance(at);
                     at = 0;
                 }
@@ -68,7 +68,7 @@ where
                 Some(Ok(part)) => self.read.extend_from_slice(&part),
                 Some(Err(error)) => return Err(SplitError::Body(error.to_string())),
                 None if scanner.is_whole_at_end() => return Ok(Some(self.take(at))),
-                None if scanner.has_begun() => return Err(SplitError::Unfinished),
+                None if scanner.has_started() => return Err(SplitError::Unfinished),
                 None => return Ok(None),
             }
         }

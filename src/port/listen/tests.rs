@@ -112,8 +112,8 @@ async fn settings_frames_and_headers_that_are_not_finished_end_the_connection() 
 async fn a_message_that_is_not_finished_ends_the_connection() {
     assert_eq!(closed_after(&call(UNARY, END_HEADERS), b"").await, Some(60));
     for path in [UNARY, STREAM] {
-        let begun = [call(path, END_HEADERS), frame(DATA, 0, &[0, 0, 0, 1, 0])].concat();
-        assert_eq!(closed_after(&begun, &frame(DATA, 0, b"a")).await, Some(60), "{path}");
+        let started = [call(path, END_HEADERS), frame(DATA, 0, &[0, 0, 0, 1, 0])].concat();
+        assert_eq!(closed_after(&started, &frame(DATA, 0, b"a")).await, Some(60), "{path}");
     }
 }
 
@@ -122,6 +122,6 @@ async fn idle_connections_and_streams_stay() {
     assert_eq!(closed_after(&hello(), b"").await, None);
     assert_eq!(closed_after(&call(STREAM, END_HEADERS), b"").await, None);
     // Each piece ends one message and begins the next.
-    let begun = [call(STREAM, END_HEADERS), frame(DATA, 0, &[0, 0, 0, 0, 1])].concat();
-    assert_eq!(closed_after(&begun, &frame(DATA, 0, &[7, 0, 0, 0, 0, 1])).await, None);
+    let started = [call(STREAM, END_HEADERS), frame(DATA, 0, &[0, 0, 0, 0, 1])].concat();
+    assert_eq!(closed_after(&started, &frame(DATA, 0, &[7, 0, 0, 0, 0, 1])).await, None);
 }

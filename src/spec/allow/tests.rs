@@ -17,8 +17,8 @@ struct Host {
 impl Host {
     fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
-        for folder in ["srv", "pki", "agent", "else"] {
-            fs::create_dir_all(root.path().join(folder)).unwrap();
+        for dir in ["srv", "pki", "agent", "else"] {
+            fs::create_dir_all(root.path().join(dir)).unwrap();
         }
         let at = |name: &str| root.path().join(name);
         let allow = Allow {
@@ -62,9 +62,9 @@ impl Host {
         let manager = Path::new("/usr/bin/etcd-manager");
         let lineage = Lineage::first(&spec, uuid::Uuid::nil());
         let started = launch(&spec, &node, &lineage, manager);
-        let (place, log) = (DataPlace::of(&node), spec.log.dir.join("n1.log"));
+        let (paths, log) = (DataPaths::of(&node), spec.log.dir.join("n1.log"));
         let in_tree = Binary::InTree.resolve(manager);
-        let by_order = self.allow.permits_start(&started, &place, &log, &in_tree, &node.host);
+        let by_order = self.allow.permits_start(&started, &paths, &log, &in_tree, &node.host);
         assert_eq!(by_spec.is_ok(), by_order.is_ok(), "{by_spec:?} {by_order:?}");
         by_order
     }
@@ -81,8 +81,8 @@ fn a_spec_may_only_choose_among_what_the_host_allows() {
     assert_eq!(host.check(|_, node| node.binary = Binary::Path("/usr/bin/etcd".into())), Ok(()));
     let refused = host.check(|_, node| node.binary = Binary::Path("/tmp/etcd".into())).unwrap_err();
     assert!(refused.contains("/tmp/etcd is not among the `binaries`"), "{refused}");
-    let beside = host.text("srvx/n1");
-    let refused = host.check(|_, node| node.data_dir = beside.clone().into()).unwrap_err();
+    let alongside = host.text("srvx/n1");
+    let refused = host.check(|_, node| node.data_dir = alongside.clone().into()).unwrap_err();
     assert!(refused.contains("data-roots"), "{refused}");
     assert!(host.check(|_, node| node.wal_dir = Some("/var/w".into())).is_err());
     assert!(host.check(|spec, _| spec.log.dir = "/var/log".into()).is_err());
@@ -189,11 +189,11 @@ fn unix_sockets_are_not_listened_on() {
 #[test]
 fn a_node_runs_as_a_user_of_the_hosts_list() {
     let (root, other) = (Uid::from_raw(0), Uid::from_raw(12345));
-    let check = |users: Option<&[&str]>, wanted: Option<&str>, agent: Uid| {
+    let check = |users: Option<&[&str]>, desired: Option<&str>, agent: Uid| {
         let users = users.map(|users| users.iter().map(|&user| user.to_owned()).collect());
-        Allow { users, ..Allow::default() }.check_user(wanted, agent, "h").is_ok()
+        Allow { users, ..Allow::default() }.check_user(desired, agent, "h").is_ok()
     };
-    for (users, wanted, agent, allowed) in [
+    for (users, desired, agent, allowed) in [
         (None, None, root, true),
         (None, Some("root"), root, true),
         (None, Some("nobody"), root, true),
@@ -206,7 +206,7 @@ fn a_node_runs_as_a_user_of_the_hosts_list() {
         (Some(&["etcd"][..]), Some("etcd"), root, true),
         (Some(&["12345"][..]), None, other, true),
     ] {
-        assert_eq!(check(users, wanted, agent), allowed, "{users:?} {wanted:?} {agent}");
+        assert_eq!(check(users, desired, agent), allowed, "{users:?} {desired:?} {agent}");
     }
 }
 
@@ -219,35 +219,35 @@ fn a_hook_is_run_only_if_it_is_allowed() {
     assert!(allow.permits_hook(Path::new("/hx/b"), "h1").is_err());
 }
 
-/// Fails if a new path flag is added to the flag table but not to `asked`.
+/// Fails if a new path flag is added to the flag table but not to `required`.
 #[test]
 fn every_path_flag_is_checked() {
     for flag in ALL {
-        let judged = asked::DIRS.contains(&flag.name)
-            || asked::READ.contains(&flag.name)
-            || asked::LISTEN.contains(&flag.name)
-            || [asked::OUTPUTS, asked::TOKEN].contains(&flag.name);
+        let evaluated = required::DIRS.contains(&flag.name)
+            || required::READ.contains(&flag.name)
+            || required::LISTEN.contains(&flag.name)
+            || [required::OUTPUTS, required::TOKEN].contains(&flag.name);
         let listens = matches!(flag.kind, Kind::Urls) && flag.name.starts_with("listen");
         let names = matches!(flag.kind, Kind::Path) || listens;
-        assert!(judged || !names, "{}", flag.name);
+        assert!(evaluated || !names, "{}", flag.name);
     }
 }
 
 #[test]
 fn archive_directories_must_be_under_data_roots() {
     let host = Host::new();
-    let check = |folder: &str| host.allow.permits_archive_folder(&host.at(folder), "h1");
+    let check = |dir: &str| host.allow.permits_archive_dir(&host.at(dir), "h1");
     check("srv/archive").unwrap();
     check("srv/deep/archive").unwrap();
-    for (folder, why) in [
+    for (dir, why) in [
         ("srv", "is not named"),
         ("srv/archive/..", "is not named"),
         ("else/archive", "data-roots"),
         ("srv/../else/archive", "without `..`"),
         ("agent/archive", "reserved for the agent"),
     ] {
-        let said = check(folder).unwrap_err();
-        assert!(said.contains(why), "{folder}: {said}");
+        let said = check(dir).unwrap_err();
+        assert!(said.contains(why), "{dir}: {said}");
     }
     fs::create_dir_all(host.at("else/archive")).unwrap();
     symlink(host.at("srv"), host.at("srv/x")).unwrap();

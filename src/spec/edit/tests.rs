@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kept::same_as_kept;
+use golden::assert_golden;
 
 use crate::edit::{Edit, EditError, Setting, edit};
 
@@ -32,7 +32,7 @@ fn add(name: &str) -> Edit {
 #[test]
 fn a_new_node_stands_after_the_others_and_all_comments_stay() {
     let after = changed(COMMENTED, &add("n4")).unwrap();
-    same_as_kept("edit/tests/added.toml", &after);
+    assert_golden("edit/tests/added.toml", &after);
     for line in COMMENTED.lines() {
         assert!(after.contains(line), "{line}");
     }
@@ -42,7 +42,7 @@ fn a_new_node_stands_after_the_others_and_all_comments_stay() {
 fn removing_a_node_removes_only_its_own_comment() {
     for name in ["n1", "n2", "n3"] {
         let after = changed(COMMENTED, &remove(name)).unwrap();
-        same_as_kept(&format!("edit/tests/removed_{name}.toml"), &after);
+        assert_golden(&format!("edit/tests/removed_{name}.toml"), &after);
         assert!(after.starts_with("# The cluster of the lab."), "{after}");
         assert!(after.trim_end().ends_with("# The end."), "{after}");
     }
@@ -56,7 +56,7 @@ fn a_changed_value_keeps_the_comment_behind_it() {
         ("advertise-peer-urls", Setting::List(vec!["http://10.0.0.2:9380".to_owned()])),
     ];
     let after = changed(COMMENTED, &Edit::Set { name: "n2".to_owned(), keys }).unwrap();
-    same_as_kept("edit/tests/set.toml", &after);
+    assert_golden("edit/tests/set.toml", &after);
     assert!(after.contains("peer-port = 9380     # beside the old one"), "{after}");
 }
 
@@ -75,7 +75,7 @@ fn adding_and_removing_a_node_restores_the_text() {
 fn nodes_written_as_an_inline_array_stay_one() {
     let text = "cluster = { name = \"c\" }\nnode = [\n    # the first\n    { name = \"a\", host = \"10.0.0.1\" },\n    { name = \"b\", host = \"10.0.0.2\" }, # the second\n]\n";
     let grown = changed(text, &add("c")).unwrap();
-    same_as_kept("edit/tests/inline_added.toml", &grown);
+    assert_golden("edit/tests/inline_added.toml", &grown);
     let keys = vec![("host", Setting::Text("10.0.0.7".to_owned()))];
     let moved = changed(text, &Edit::Set { name: "a".to_owned(), keys }).unwrap();
     assert!(moved.contains("# the first") && moved.contains("10.0.0.7"), "{moved}");
@@ -124,5 +124,5 @@ fn a_tls_switch_is_added_once_in_any_layout() {
         assert_eq!(added.text.contains("# kept"), tls.contains("# kept"));
         assert_eq!(add(&added.text, false).unwrap().text, added.text);
     }
-    assert!(matches!(add(rest, true), Err(EditError::ByHand(_))));
+    assert!(matches!(add(rest, true), Err(EditError::Manual(_))));
 }

@@ -35,11 +35,11 @@ impl Launch {
     }
 
     /// This launch as it was before [`Self::hide_from_clients`]. `None` if it is not hidden, or if
-    /// `wanted` is of the restored cluster, in which a hidden member must be restarted.
-    pub(super) fn unhidden(&self, wanted: &Self) -> Option<Self> {
+    /// `desired` is of the restored cluster, in which a hidden member must be restarted.
+    pub(super) fn unhidden(&self, desired: &Self) -> Option<Self> {
         let is_hidden = |it: &Self| it.environment.contains_key(&format!("{SPECIFIED}{LISTEN}"));
-        let is_restored = self.environment.get(TOKEN) != wanted.environment.get(TOKEN);
-        if !is_hidden(self) || is_hidden(wanted) || is_restored {
+        let is_restored = self.environment.get(TOKEN) != desired.environment.get(TOKEN);
+        if !is_hidden(self) || is_hidden(desired) || is_restored {
             return None;
         }
         let mut launch = self.clone();

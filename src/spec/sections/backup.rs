@@ -9,8 +9,8 @@ use std::{
 use crate::{
     backup::{BackupSpec, BackupTimes, Jitter, Retention},
     diagnostic::{Code, Report},
-    places::{path, resolve},
-    raw::{Section, Spot},
+    paths::{path, resolve},
+    raw::{Located, Section},
     schedule::{next_time, spelled_out},
     secrets::AGE_KEY,
     store_url::StoreUrl,
@@ -30,12 +30,12 @@ pub(crate) fn read(
     base: &Path,
     dir: &Path,
     report: &mut Report<'_>,
-) -> Option<(BackupSpec, Vec<Spot<PathBuf>>)> {
-    let (mut folders, stores) = destinations(section, base, report);
-    let staging = store_span(section).filter(|_| folders.is_empty());
+) -> Option<(BackupSpec, Vec<Located<PathBuf>>)> {
+    let (mut dirs, stores) = destinations(section, base, report);
+    let staging = store_span(section).filter(|_| dirs.is_empty());
     let is_staging = staging.is_some();
-    folders.extend(staging.map(|span| Spot::new(dir.join(STAGING), span)));
-    let to: Vec<PathBuf> = folders.iter().map(|folder| folder.value.clone()).collect();
+    dirs.extend(staging.map(|span| Located::new(dir.join(STAGING), span)));
+    let to: Vec<PathBuf> = dirs.iter().map(|directory| directory.value.clone()).collect();
     if to.is_empty() {
         let span = section.given("to").unwrap_or(&section.span);
         if !span.is_empty() {
@@ -51,7 +51,7 @@ pub(crate) fn read(
         whole(key).and_then(|given| u32::try_from(given).ok()).unwrap_or(default)
     };
     // Scratch files are unencrypted, so they must not be in a destination of encrypted backups.
-    let local = section.given("key-file").map(|span| Spot::new(dir.join(SCRATCH), span.clone()));
+    let local = section.given("key-file").map(|span| Located::new(dir.join(SCRATCH), span.clone()));
     let scratch = path(section, "scratch", base).or(local);
     let spec = BackupSpec {
         times: times(section, own_number(cluster), report),
@@ -80,10 +80,11 @@ pub(crate) fn read(
         key_file: path(section, "key-file", base).map(|file| file.value),
         recipients: recipients(section, report),
     };
-    let is_apart =
-        |scratch: &Spot<PathBuf>| !spec.to.iter().any(|folder| scratch.value.starts_with(folder));
-    folders.extend(scratch.filter(is_apart));
-    Some((spec, folders))
+    let is_apart = |scratch: &Located<PathBuf>| {
+        !spec.to.iter().any(|directory| scratch.value.starts_with(directory))
+    };
+    dirs.extend(scratch.filter(is_apart));
+    Some((spec, dirs))
 }
 
 /// Whether the table uses object stores or encryption.
@@ -102,11 +103,11 @@ fn destinations(
     section: &Section,
     base: &Path,
     report: &mut Report<'_>,
-) -> (Vec<Spot<PathBuf>>, Vec<StoreUrl>) {
-    let (mut folders, mut stores) = (Vec::new(), Vec::new());
-    for Spot { value, span } in section.urls("to").iter().flat_map(|given| given.value) {
+) -> (Vec<Located<PathBuf>>, Vec<StoreUrl>) {
+    let (mut dirs, mut stores) = (Vec::new(), Vec::new());
+    for Located { value, span } in section.urls("to").iter().flat_map(|given| given.value) {
         if !StoreUrl::is_meant(value) {
-            folders.push(Spot::new(resolve(base, value), span.clone()));
+            dirs.push(Located::new(resolve(base, value), span.clone()));
             continue;
         }
         match value.parse() {
@@ -125,7 +126,7 @@ fn destinations(
             }
         }
     }
-    (folders, stores)
+    (dirs, stores)
 }
 
 /// Reads `recipients` and checks their prefix. The encryption code validates them fully.
@@ -216,9 +217,9 @@ mod tests {
         };
         let alone = read("to = \"s3://b/etcd\"");
         assert_eq!(alone.to, [PathBuf::from("/c/data/backups")]);
-        assert_eq!((alone.keep.daily, alone.for_folders().keep.daily), (7, 0));
+        assert_eq!((alone.keep.daily, alone.for_dirs().keep.daily), (7, 0));
         let both = read("to = [\"gs://b\", \"b\"]");
-        assert_eq!((both.to.len(), both.stores.len(), both.for_folders().keep.daily), (1, 1, 7));
+        assert_eq!((both.to.len(), both.stores.len(), both.for_dirs().keep.daily), (1, 1, 7));
         assert_eq!(
             read("to = \"b\"\nkey-file = \"k\"").scratch,
             Some("/c/data/backup-scratch".into())
@@ -286,9 +287,9 @@ mod tests {
             ("to = \"b\"\nrecipients = \"age1x\"", Code::MissingKey),
             ("to = \"b\"\nkey-file = \"k\"\nrecipients = \"AGE-SECRET-KEY-1X\"", Code::OutOfRange),
             ("to = \"b\"\nkeep-last = 0", Code::OutOfRange),
-            ("to = \"data/n1/backups\"", Code::FoldersOverlap),
-            ("to = \"data\"", Code::FoldersOverlap),
-            ("to = [\"b\", \"b/c\"]", Code::FoldersOverlap),
+            ("to = \"data/n1/backups\"", Code::DirsOverlap),
+            ("to = \"data\"", Code::DirsOverlap),
+            ("to = [\"b\", \"b/c\"]", Code::DirsOverlap),
         ] {
             let text = format!("{SPEC}[backup]\n{lines}\n");
             let errors = parse("/c/cluster.toml".as_ref(), &text).unwrap_err();

@@ -167,17 +167,17 @@ mod tests {
         #[test]
         fn unified_ranges_answer_as_the_list_they_came_from(
             granted in prop::collection::vec((key(), end()), 0..8),
-            asked in key(),
+            requested in key(),
             asked_end in end(),
         ) {
             let unified = KeyRanges::unify(granted.iter().map(|(key, end)| (key.as_slice(), end.as_slice())));
-            let inverted = asked_end != [0] && asked_end <= asked;
+            let inverted = asked_end != [0] && asked_end <= requested;
             let expected = if inverted {
-                holds(&granted, &asked)
+                holds(&granted, &requested)
             } else {
-                all_inside(&granted, &asked, &asked_end)
+                all_inside(&granted, &requested, &asked_end)
             };
-            prop_assert_eq!(unified.contain(&asked, &asked_end), expected);
+            prop_assert_eq!(unified.contain(&requested, &asked_end), expected);
             for pair in unified.ranges.windows(2) {
                 prop_assert!(pair[0].end < End::Before(pair[1].begin.clone()), "apart and in order");
             }

@@ -85,7 +85,7 @@ impl View<'_> {
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
         let order = Order::of(request);
         // Fetch one extra key to learn whether there are more.
-        let wanted = match limit {
+        let desired = match limit {
             Some(limit) if limits_first(request) => limit.saturating_add(1),
             _ => usize::MAX,
         };
@@ -94,9 +94,9 @@ impl View<'_> {
             if passes(request, key) {
                 found.push(key);
             }
-            if found.len() < wanted { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            if found.len() < desired { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
-        response.count = if found.len() < wanted { passed } else { self.count(span, at)? };
+        response.count = if found.len() < desired { passed } else { self.count(span, at)? };
         let by_value = matches!(order, Order::Sorted { by: SortTarget::Value, .. });
         if !by_value {
             sort_found(&mut found, order);

@@ -108,7 +108,7 @@ impl Writer {
         &mut self,
         request: &PutRequest,
         lessor: &Lessor,
-        wanted: bool,
+        desired: bool,
     ) -> Result<Result<PutResponse, ApiError>, StateError> {
         if request.lease != 0 && lessor.lookup(request.lease).is_none() {
             return Ok(Err(ApiError::LeaseNotFound));
@@ -118,7 +118,7 @@ impl Writer {
         {
             return Ok(Err(ApiError::KeyNotFound));
         }
-        let mut transaction = Transaction::begin(self, lessor, wanted);
+        let mut transaction = Transaction::begin(self, lessor, desired);
         let answer = refusal(transaction.put(request));
         transaction.end();
         answer
@@ -133,9 +133,9 @@ impl Writer {
         &mut self,
         request: &DeleteRangeRequest,
         lessor: &Lessor,
-        wanted: bool,
+        desired: bool,
     ) -> Result<Result<DeleteRangeResponse, ApiError>, StateError> {
-        let mut transaction = Transaction::begin(self, lessor, wanted);
+        let mut transaction = Transaction::begin(self, lessor, desired);
         let answer = refusal(transaction.delete_range(request));
         transaction.end();
         answer
@@ -155,7 +155,7 @@ impl Writer {
         request: &TxnRequest,
         lessor: &Lessor,
         order: CheckOrder,
-        wanted: bool,
+        desired: bool,
     ) -> Result<Result<TxnResponse, ApiError>, StateError> {
         let path = match refusal(self.view().path(request))? {
             Ok(path) => path,
@@ -164,7 +164,7 @@ impl Writer {
         if let Err(error) = self.view().check(request, &path, lessor, order) {
             return Ok(Err(error));
         }
-        let mut transaction = Transaction::begin(self, lessor, wanted);
+        let mut transaction = Transaction::begin(self, lessor, desired);
         let answer = transaction.run_checked(request, &path);
         transaction.end();
         let mut answer = refusal(answer)?;
@@ -196,16 +196,16 @@ struct Transaction<'w> {
     lessor: &'w Lessor,
     /// Whether a client is waiting for the response. If not, reads that only serve the response are
     /// skipped.
-    wanted: bool,
+    desired: bool,
     /// Revision before the transaction.
     before: i64,
     changes: i64,
 }
 
 impl<'w> Transaction<'w> {
-    fn begin(writer: &'w mut Writer, lessor: &'w Lessor, wanted: bool) -> Self {
+    fn begin(writer: &'w mut Writer, lessor: &'w Lessor, desired: bool) -> Self {
         let before = writer.revision;
-        Self { writer, lessor, wanted, before, changes: 0 }
+        Self { writer, lessor, desired, before, changes: 0 }
     }
 
     /// Finishes the transaction. Readers see none of it before the batch is published.
@@ -235,7 +235,7 @@ impl<'w> Transaction<'w> {
         let mut responses = Vec::with_capacity(ops.len());
         for op in ops {
             let response = match &op.request {
-                Some(Request::RequestRange(_)) if !self.wanted => None,
+                Some(Request::RequestRange(_)) if !self.desired => None,
                 Some(Request::RequestRange(range)) => {
                     Some(Response::ResponseRange(self.writer.view().range(range)?))
                 }
@@ -257,8 +257,8 @@ impl<'w> Transaction<'w> {
     fn put(&mut self, request: &PutRequest) -> Result<PutResponse, ReadError> {
         let (mut value, mut lease) = (request.value.clone(), request.lease);
         let mut prev_kv = None;
-        let prev_wanted = request.prev_kv && self.wanted;
-        if prev_wanted || request.ignore_value || request.ignore_lease {
+        let prev_desired = request.prev_kv && self.desired;
+        if prev_desired || request.ignore_value || request.ignore_lease {
             let current = self.writer.view().current(&request.key)?;
             // The key existed when the transaction was checked. If the transaction has since
             // deleted it, use an empty value and no lease. A Go member would panic.
@@ -268,7 +268,7 @@ impl<'w> Transaction<'w> {
             if request.ignore_lease {
                 lease = current.as_ref().map_or(0, |kv| kv.lease);
             }
-            if prev_wanted {
+            if prev_desired {
                 prev_kv = current;
             }
         }
@@ -301,7 +301,7 @@ impl<'w> Transaction<'w> {
             ControlFlow::Continue(())
         })?;
         let mut prev_kvs = Vec::new();
-        if request.prev_kv && self.wanted {
+        if request.prev_kv && self.desired {
             for found in &found {
                 prev_kvs.push(view.record(found, view.revision)?);
             }

@@ -22,7 +22,7 @@ use crate::{
 /// The outer error stops the node; the inner result goes to the client.
 pub(super) type Outcome = Result<Result<Response, ApiError>, StateError>;
 
-const ATTRIBUTES_FOLDER: &str = "/0/members/";
+const ATTRIBUTES_DIR: &str = "/0/members/";
 const VERSION_PATH: &str = "/0/version";
 
 impl Machine {
@@ -53,10 +53,10 @@ impl Machine {
             Command::DeepTxn(_) => (0, Ok(Response::None), false),
             Command::V3(request) => {
                 let id = entry::request_id(&request);
-                let wanted = interest(id);
+                let desired = interest(id);
                 match self.apply_cluster(entry, &request, unseen)? {
                     Some(response) => (id, Ok(response), true),
-                    None if unseen => (id, self.apply_v3(entry, &request, wanted)?, false),
+                    None if unseen => (id, self.apply_v3(entry, &request, desired)?, false),
                     None => (id, Ok(Response::None), false),
                 }
             }
@@ -166,7 +166,7 @@ impl Machine {
         &mut self,
         entry: &Entry,
         request: &InternalRaftRequest,
-        wanted: bool,
+        desired: bool,
     ) -> Outcome {
         if let Some(error) = self.alarms.forbid(request)
             && (error != ApiError::NoSpace || self.is_refused_without_space(request))
@@ -177,15 +177,15 @@ impl Machine {
             return Ok(Err(error));
         }
         let fits = self.quota.allows(self.size_bytes, quota::cost(request));
-        let answer = self.execute(entry, request, wanted)?;
+        let answer = self.execute(entry, request, desired)?;
         // A request over the quota is still applied, to keep members consistent. Only the response
         // differs.
         Ok(if fits { answer } else { answer.and(Err(ApiError::NoSpace)) })
     }
 
-    fn execute(&mut self, entry: &Entry, request: &InternalRaftRequest, wanted: bool) -> Outcome {
+    fn execute(&mut self, entry: &Entry, request: &InternalRaftRequest, desired: bool) -> Outcome {
         if let Some(put) = &request.put {
-            let answer = self.writer.put(put, &self.lessor, wanted)?;
+            let answer = self.writer.put(put, &self.lessor, desired)?;
             return Ok(answer.map(|mut response| {
                 self.kv.tally.put();
                 self.kv.tally.put_bytes(self.writer.take_put_bytes());
@@ -195,7 +195,7 @@ impl Machine {
         }
         if let Some(txn) = &request.txn {
             let order = CheckOrder::of(self.roster.release());
-            let answer = self.writer.txn(txn, &self.lessor, order, wanted)?;
+            let answer = self.writer.txn(txn, &self.lessor, order, desired)?;
             return Ok(answer.map(|mut response| {
                 self.kv.tally.txn(&response);
                 self.kv.tally.put_bytes(self.writer.take_put_bytes());
@@ -204,7 +204,7 @@ impl Machine {
             }));
         }
         if let Some(delete) = &request.delete_range {
-            let answer = self.writer.delete_range(delete, &self.lessor, wanted)?;
+            let answer = self.writer.delete_range(delete, &self.lessor, desired)?;
             return Ok(answer.map(|mut response| {
                 self.kv.tally.delete(response.deleted);
                 self.complete(&mut response.header);
@@ -222,7 +222,7 @@ impl Machine {
             return Ok(Ok(Response::Alarm(response)));
         }
         if entry::only_reads(request) {
-            return self.read(request, wanted);
+            return self.read(request, desired);
         }
         if let Some(answer) = self.execute_auth(entry, request) {
             return Ok(answer);
@@ -276,8 +276,8 @@ impl Machine {
     }
 
     /// Evaluates a logged read, if a client is waiting for it.
-    fn read(&self, request: &InternalRaftRequest, wanted: bool) -> Outcome {
-        let Some(range) = request.range.as_ref().filter(|_| wanted) else {
+    fn read(&self, request: &InternalRaftRequest, desired: bool) -> Outcome {
+        let Some(range) = request.range.as_ref().filter(|_| desired) else {
             return Ok(Ok(Response::None));
         };
         let answer = self.writer.range(range)?;
@@ -295,7 +295,7 @@ impl Machine {
 
 /// The member of a path `/0/members/<hex>/attributes`.
 fn attributes_member(path: &str) -> Option<MemberId> {
-    let name = path.strip_prefix(ATTRIBUTES_FOLDER)?.strip_suffix("/attributes")?;
+    let name = path.strip_prefix(ATTRIBUTES_DIR)?.strip_suffix("/attributes")?;
     let is_id = (1..=16).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_hexdigit());
     is_id.then(|| name.parse().ok()).flatten()
 }

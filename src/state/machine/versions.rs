@@ -60,18 +60,18 @@ impl Machine {
         };
         let batch = &mut self.writer.batch;
         let is_repaired = self.roster.repair_rows(&Roster::from_backend(&self.backend)?, batch);
-        let wanted = Some(cluster).filter(|it| *it >= Release::V3_6);
-        if !is_repaired && wanted == self.membership.storage_version() {
+        let desired = Some(cluster).filter(|it| *it >= Release::V3_6);
+        if !is_repaired && desired == self.membership.storage_version() {
             return Ok(());
         }
-        match wanted {
+        match desired {
             Some(release) => batch.put(Bucket::Meta, STORAGE_VERSION, format!("{release}.0")),
             None => batch.delete(Bucket::Meta, STORAGE_VERSION),
         }
         self.finish_batch()?;
         // An operator restarts this member as a lower version as soon as it reports that version.
         self.backend.flush()?;
-        self.membership.publish_storage_version(wanted);
+        self.membership.publish_storage_version(desired);
         Ok(())
     }
 

@@ -99,18 +99,18 @@ impl Roster {
         if self.members.is_empty() {
             return false;
         }
-        let mut wanted = self.clone();
-        wanted.complete_from(stored);
-        for id in stored.members.keys().filter(|id| !wanted.members.contains_key(id)) {
+        let mut desired = self.clone();
+        desired.complete_from(stored);
+        for id in stored.members.keys().filter(|id| !desired.members.contains_key(id)) {
             batch.delete(Bucket::Members, id.to_string());
         }
-        for member in wanted.members.values().filter(|it| stored.members.get(&it.id) != Some(it)) {
+        for member in desired.members.values().filter(|it| stored.members.get(&it.id) != Some(it)) {
             batch.put(Bucket::Members, member.id.to_string(), member.to_json());
         }
-        for id in wanted.removed.difference(&stored.removed) {
+        for id in desired.removed.difference(&stored.removed) {
             batch.put(Bucket::MembersRemoved, id.to_string(), "removed");
         }
-        wanted.members != stored.members || !wanted.removed.is_subset(&stored.removed)
+        desired.members != stored.members || !desired.removed.is_subset(&stored.removed)
     }
 
     /// Fills in missing names, client URLs and the cluster version from `other`.

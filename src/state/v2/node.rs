@@ -17,7 +17,7 @@ pub(super) struct Node {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Content {
     File(String),
-    Folder(BTreeMap<String, Node>),
+    Directory(BTreeMap<String, Node>),
 }
 
 impl Node {
@@ -25,24 +25,24 @@ impl Node {
         Self { created: index, modified: index, expires: None, content }
     }
 
-    pub(super) fn folder(index: u64) -> Self {
-        Self::new(index, Content::Folder(BTreeMap::new()))
+    pub(super) fn dir(index: u64) -> Self {
+        Self::new(index, Content::Directory(BTreeMap::new()))
     }
 
-    pub(super) fn is_folder(&self) -> bool {
-        matches!(self.content, Content::Folder(_))
+    pub(super) fn is_dir(&self) -> bool {
+        matches!(self.content, Content::Directory(_))
     }
 
     pub(super) fn children(&self) -> Option<&BTreeMap<String, Self>> {
         match &self.content {
-            Content::Folder(children) => Some(children),
+            Content::Directory(children) => Some(children),
             Content::File(_) => None,
         }
     }
 
     pub(super) fn children_mut(&mut self) -> Option<&mut BTreeMap<String, Self>> {
         match &mut self.content {
-            Content::Folder(children) => Some(children),
+            Content::Directory(children) => Some(children),
             Content::File(_) => None,
         }
     }
@@ -56,7 +56,7 @@ impl Node {
     pub(super) fn value(&self) -> &str {
         match &self.content {
             Content::File(value) => value,
-            Content::Folder(_) => "",
+            Content::Directory(_) => "",
         }
     }
 
@@ -64,7 +64,7 @@ impl Node {
     pub(super) fn view(&self, path: &str) -> NodeView {
         let value = match &self.content {
             Content::File(value) => Some(value.clone()),
-            Content::Folder(_) => None,
+            Content::Directory(_) => None,
         };
         NodeView {
             key: path.to_owned(),
@@ -108,9 +108,9 @@ impl Node {
 }
 
 /// Appends `name` to a directory's path.
-pub(super) fn join(folder: &str, name: &str) -> String {
-    let separator = if folder.ends_with('/') { "" } else { "/" };
-    format!("{folder}{separator}{name}")
+pub(super) fn join(dir: &str, name: &str) -> String {
+    let separator = if dir.ends_with('/') { "" } else { "/" };
+    format!("{dir}{separator}{name}")
 }
 
 /// Returns the canonical absolute form of a path, resolving `.`, `..` and double slashes.
@@ -153,9 +153,9 @@ mod tests {
 
     #[test]
     fn hidden_names_are_not_listed() {
-        let mut root = Node::folder(0);
+        let mut root = Node::dir(0);
         let children = root.children_mut().unwrap();
-        children.insert("_h".to_owned(), Node::folder(1));
+        children.insert("_h".to_owned(), Node::dir(1));
         children.insert("v".to_owned(), Node::new(2, Content::File("x".to_owned())));
         let view = root.view_with_children("/", true);
         assert_eq!(view.nodes.iter().map(|node| node.key.as_str()).collect::<Vec<_>>(), ["/v"]);

@@ -58,7 +58,7 @@ fn flatten(directory: &Node, path: &str, nodes: &mut Vec<V2Node>) {
         let key = join(path, name);
         nodes.push(V2Node {
             key: key.clone(),
-            value: (!child.is_folder()).then(|| child.value().to_owned()),
+            value: (!child.is_dir()).then(|| child.value().to_owned()),
             created_index: child.created,
             modified_index: child.modified,
             expires_ns: child.expires,
@@ -68,7 +68,7 @@ fn flatten(directory: &Node, path: &str, nodes: &mut Vec<V2Node>) {
 }
 
 fn tree(nodes: &[V2Node]) -> Result<Node, StateError> {
-    let mut root = Node::folder(0);
+    let mut root = Node::dir(0);
     for node in nodes {
         insert(&mut root, node).ok_or_else(|| {
             StateError::Snapshot(format!("v2 key {:?} has no directory, or is too deep", node.key))
@@ -82,7 +82,7 @@ fn insert(root: &mut Node, node: &V2Node) -> Option<()> {
     let (name, above) = path.split_last().filter(|_| path.len() <= DEPTH_MAX)?;
     let parent =
         above.iter().try_fold(root, |parent, name| parent.children_mut()?.get_mut(*name))?;
-    let content = node.value.clone().map_or_else(|| Node::folder(0).content, Content::File);
+    let content = node.value.clone().map_or_else(|| Node::dir(0).content, Content::File);
     let (created, modified) = (node.created_index, node.modified_index);
     let child = Node { created, modified, expires: node.expires_ns, content };
     parent.children_mut()?.insert((*name).to_owned(), child);

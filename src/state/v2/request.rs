@@ -93,7 +93,7 @@ impl Request {
     fn removal(&self) -> Removal {
         match (self.dir, self.recursive) {
             (_, true) => Removal::Tree,
-            (true, false) => Removal::EmptyFolder,
+            (true, false) => Removal::EmptyDir,
             (false, false) => Removal::File,
         }
     }

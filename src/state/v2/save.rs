@@ -171,7 +171,7 @@ impl Store {
             .and_then(|loaded| deserializer.end().map(|()| loaded))
             .map_err(|error| StateError::Snapshot(error.to_string()))?;
         let root = loaded.root.into_node()?;
-        if !root.is_folder() {
+        if !root.is_dir() {
             return Err(StateError::Snapshot("the root is not a directory".to_owned()));
         }
         let bytes = size::of_tree("/", &root);
@@ -192,7 +192,7 @@ impl LoadedNode {
             .ok_or_else(|| StateError::Snapshot(format!("bad time {:?}", self.expire_time)))?;
         let content = match self.children {
             None => Content::File(self.value),
-            Some(children) => Content::Folder(
+            Some(children) => Content::Directory(
                 children
                     .into_iter()
                     .map(|(name, child)| Ok((name, child.into_node()?)))

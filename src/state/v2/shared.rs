@@ -73,7 +73,7 @@ impl V2Store {
     }
 
     pub fn is_directory(&self, path: &str) -> bool {
-        self.read().find(&clean(path)).is_ok_and(super::Node::is_folder)
+        self.read().find(&clean(path)).is_ok_and(super::Node::is_dir)
     }
 
     /// Whether v2 authentication is enabled.

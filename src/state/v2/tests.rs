@@ -37,7 +37,7 @@ fn every_successful_change_counts_one_and_failures_none() {
     assert!(store.update("/0/version", "3.5.1", Ttl::default()).is_ok());
     assert_eq!(store.update("/0/members", "x", Ttl::default()).unwrap_err().code, 102);
     assert_eq!(store.delete("/0/members/1", Removal::File).unwrap_err().code, 102);
-    assert_eq!(store.delete("/0/members/1", Removal::EmptyFolder).unwrap_err().code, 108);
+    assert_eq!(store.delete("/0/members/1", Removal::EmptyDir).unwrap_err().code, 108);
     assert!(store.delete("/0/members/1", Removal::Tree).is_ok());
     assert!(store.get("/0", true).is_ok() && store.get("/9", true).is_err());
     assert_eq!(store.index(), 4);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{
-    COMPARE_FAILED, Change, Creation, EXISTS, NOT_EMPTY, NOT_FILE, NOT_FOLDER, NOT_FOUND, Previous,
+    COMPARE_FAILED, Change, Creation, EXISTS, NOT_DIR, NOT_EMPTY, NOT_FILE, NOT_FOUND, Previous,
     READ_ONLY, ROOT, Removal, Store, Ttl, V2Error,
     event::{Action, Event, NodeView},
     node::{Content, Node, clean, join, names},
@@ -24,7 +24,7 @@ impl Store {
         let mut seen = String::from("/");
         for name in names(path) {
             let Some(children) = node.children() else {
-                return Err(self.error(NOT_FOLDER, &seen));
+                return Err(self.error(NOT_DIR, &seen));
             };
             seen = join(&seen, name);
             node = children.get(name).ok_or_else(|| self.error(NOT_FOUND, &seen))?;
@@ -48,13 +48,17 @@ impl Store {
     }
 
     /// Creates a node. The caller records the returned event.
-    pub(super) fn place(&mut self, path: &str, creation: &Creation<'_>) -> Result<Event, V2Error> {
+    pub(super) fn add_node(
+        &mut self,
+        path: &str,
+        creation: &Creation<'_>,
+    ) -> Result<Event, V2Error> {
         let path = clean(path);
         self.check_writable(&path)?;
         let next = self.index + 1;
         let prev_node = match self.find(&path) {
             Ok(_) if !creation.replace => return Err(self.error(EXISTS, &path)),
-            Ok(node) if node.is_folder() => return Err(self.error(NOT_FILE, &path)),
+            Ok(node) if node.is_dir() => return Err(self.error(NOT_FILE, &path)),
             Ok(node) => Some(node.view(&path)),
             Err(error) if error.code == NOT_FOUND.0 => None,
             Err(error) => return Err(error),
@@ -64,7 +68,7 @@ impl Store {
         }
         let content = match creation.content {
             Some(value) => Content::File(value.to_owned()),
-            None => Node::folder(next).content,
+            None => Node::dir(next).content,
         };
         let mut node = Node::new(next, content);
         node.expires = creation.expires.filter(|at| *at >= time::EXPIRATION_MIN);
@@ -83,11 +87,11 @@ impl Store {
     /// file.
     fn insert(&mut self, path: &str, node: Node) {
         let next = self.index + 1;
-        let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
+        let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
         let mut at = &mut self.root;
-        for name in names(folder) {
+        for name in names(dir) {
             let Some(children) = at.children_mut() else { return };
-            at = children.entry(name.to_owned()).or_insert_with(|| Node::folder(next));
+            at = children.entry(name.to_owned()).or_insert_with(|| Node::dir(next));
         }
         if let Some(children) = at.children_mut() {
             children.insert(name.to_owned(), node);
@@ -108,7 +112,7 @@ impl Store {
         let value = if ttl.refresh { node.value() } else { value }.to_owned();
         self.bytes = self.bytes + size::escaped(&value) - size::escaped(node.value());
         let Some(node) = self.find_mut(path) else { return Err(self.error(NOT_FOUND, path)) };
-        if !node.is_folder() {
+        if !node.is_dir() {
             node.content = Content::File(value);
             node.modified = next;
         }
@@ -159,8 +163,8 @@ impl Store {
 
     /// Detaches a subtree and removes its nodes from `expiries`.
     fn take(&mut self, path: &str) -> Option<Node> {
-        let (folder, name) = path.rsplit_once('/')?;
-        let node = self.find_mut(folder)?.children_mut()?.remove(name)?;
+        let (dir, name) = path.rsplit_once('/')?;
+        let node = self.find_mut(dir)?.children_mut()?.remove(name)?;
         self.bytes -= size::of_tree(path, &node);
         let expiries = &mut self.expiries;
         node.each_expiring(path, &mut |at, path| {
@@ -171,7 +175,7 @@ impl Store {
 
     pub(super) fn compare(&self, path: &str, previous: Previous<'_>) -> Result<(), V2Error> {
         let node = self.find(path)?;
-        if node.is_folder() {
+        if node.is_dir() {
             return Err(self.error(NOT_FILE, path));
         }
         let index_differs = previous.index != 0 && previous.index != node.modified;

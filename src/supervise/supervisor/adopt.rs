@@ -13,16 +13,16 @@ use spec::{FoundNode, Launch};
 
 use crate::{
     child::Account,
+    discover::{self, read_environment},
     error::SupervisorError,
-    found::{self, read_environment},
     process::{FileStamp, ProcessId, ProcessWatch},
-    record::{Record, RunRecord, ShimOrder},
+    record::{Record, RunRecord, ShimConfig},
     state::Phase,
     supervisor::{Live, Task},
 };
 
 /// How long to wait for an earlier agent's shim to write its first record.
-const SHIM_PATIENCE: Duration = Duration::from_secs(30);
+const SHIM_TIMEOUT: Duration = Duration::from_secs(30);
 const SHIM_PAUSE: Duration = Duration::from_millis(20);
 /// The variables that distinguish this node and cluster generation from any other process on its
 /// data directory.
@@ -98,11 +98,11 @@ impl Task {
     /// the previous agent was killed right after spawning it. The first check waits for the record.
     async fn is_shim_unrecorded(&mut self) -> bool {
         let is_first = !self.publish.borrow().is_looked_at;
-        let patience = if is_first { SHIM_PATIENCE } else { Duration::ZERO };
-        let deadline = tokio::time::Instant::now() + patience;
+        let timeout = if is_first { SHIM_TIMEOUT } else { Duration::ZERO };
+        let deadline = tokio::time::Instant::now() + timeout;
         loop {
             let disk = &*self.context.disk;
-            let Record::Known(ShimOrder { run: ordered, .. }) = self.dir.read_order(disk) else {
+            let Record::Known(ShimConfig { run: ordered, .. }) = self.dir.read_config(disk) else {
                 return false;
             };
             let recorded = matches!(self.dir.run(disk), Record::Known(run) if run.run >= ordered)
@@ -131,21 +131,21 @@ pub(crate) struct Stray {
 impl Stray {
     /// Checks whether `pid` has the node's identity. In an adopted cluster, any etcd that holds the
     /// node's data under its name qualifies.
-    pub(crate) async fn of(order: &ShimOrder, pid: i32, is_adopted: bool) -> Option<Self> {
+    pub(crate) async fn of(config: &ShimConfig, pid: i32, is_adopted: bool) -> Option<Self> {
         let process = ProcessId::of(pid).ok()?;
         let environment = read_environment(&fs::read(format!("/proc/{pid}/environ")).ok()?);
         // An etcd that its own unit configures through variables may have the same three, but its
         // environment is not a launch.
-        let is_foreign = is_adopted && !found::has_shim(pid);
-        if is_foreign || !is_same_node(&environment, &order.launch.environment) {
-            let found = if is_adopted { found::read(pid).await.ok()? } else { return None };
-            let is_it = found.process == process && found.node.name == order.node;
-            return is_it.then(|| Self { process, launch: beside(&found.node, &order.launch) });
+        let is_foreign = is_adopted && !discover::has_shim(pid);
+        if is_foreign || !is_same_node(&environment, &config.launch.environment) {
+            let found = if is_adopted { discover::read(pid).await.ok()? } else { return None };
+            let is_it = found.process == process && found.node.name == config.node;
+            return is_it.then(|| Self { process, launch: alongside(&found.node, &config.launch) });
         }
-        let binary = program(&order.launch.binary, &exe(pid))?;
+        let binary = program(&config.launch.binary, &exe(pid))?;
         // The pid must not have been reused between the reads.
         let is_still = process.is_alive().unwrap_or(false);
-        let user = order.launch.user.clone();
+        let user = config.launch.user.clone();
         let environment = crate::translation::canonical(environment);
         is_still.then_some(Self { process, launch: Launch { binary, user, environment } })
     }
@@ -156,34 +156,34 @@ impl Task {
     /// it continues to write the log.
     pub(crate) async fn reclaim(
         &mut self,
-        mut order: ShimOrder,
+        mut config: ShimConfig,
         stray: Stray,
     ) -> Result<(), SupervisorError> {
         let Stray { process, launch } = stray;
-        order.launch = launch;
+        config.launch = launch;
         let run = RunRecord {
-            run: order.run,
+            run: config.run,
             // A placeholder that matches no process, until the new shim records itself.
             shim: ProcessId { start_ticks: 0, ..process.clone() },
-            digest: order.launch.digest(),
-            launch: order.launch.clone(),
+            digest: config.launch.digest(),
+            launch: config.launch.clone(),
             binary: FileStamp::of(&exe(process.pid)),
             // It is unknown which CA bundles the process loaded.
             bundles: None,
-            data_dir: order.data_dir.clone(),
-            wal_dir: order.wal_dir.clone(),
+            data_dir: config.data_dir.clone(),
+            wal_dir: config.wal_dir.clone(),
             started_at_ms: base::unix_ms(self.context.clock.wall()),
             process,
         };
         let disk = &*self.context.disk;
         let written = disk.create_dir_all(self.dir.root()).map_err(anyhow::Error::from);
         let written = written
-            .and_then(|()| self.dir.write_order(disk, &order))
+            .and_then(|()| self.dir.write_config(disk, &config))
             .and_then(|()| self.dir.write_run(disk, &run));
         if let Err(error) = written {
             let obstacle = SupervisorError::RecordAdoption { pid: run.process.pid, error };
             let phase = Phase::BackingOff { launch: run.launch, crash_loop: false };
-            self.retry_later(order, phase, obstacle.to_string());
+            self.retry_later(config, phase, obstacle.to_string());
             return Err(obstacle);
         }
         self.event(format!(
@@ -205,37 +205,38 @@ fn exe(pid: i32) -> PathBuf {
     PathBuf::from(format!("/proc/{pid}/exe"))
 }
 
-/// The running binary's path: `wanted` if that is the same file, otherwise the path that it was
+/// The running binary's path: `desired` if that is the same file, otherwise the path that it was
 /// started from.
-fn program(wanted: &Path, exe: &Path) -> Option<PathBuf> {
+fn program(desired: &Path, exe: &Path) -> Option<PathBuf> {
     let running = fs::read_link(exe).ok()?;
-    if fs::canonicalize(wanted).is_ok_and(|wanted| wanted == running) {
-        return Some(wanted.to_owned());
+    if fs::canonicalize(desired).is_ok_and(|desired| desired == running) {
+        return Some(desired.to_owned());
     }
     let text = running.to_string_lossy().into_owned();
     let was = PathBuf::from(text.strip_suffix(" (deleted)").unwrap_or(&text));
-    Some(if was == wanted { wanted.to_owned() } else { was })
+    Some(if was == desired { desired.to_owned() } else { was })
 }
 
-/// The launch of an externally started node, spelled like `wanted` wherever the two are equivalent.
-fn beside(found: &FoundNode, wanted: &Launch) -> Launch {
-    let launch = found.launch_beside(wanted);
+/// The launch of an externally started node, spelled like `desired` wherever the two are equivalent.
+fn alongside(found: &FoundNode, desired: &Launch) -> Launch {
+    let launch = found.launch_alongside(desired);
     let same_file = |path: &Path| fs::canonicalize(path).ok();
-    let is_same = same_file(&launch.binary).is_some_and(|it| Some(it) == same_file(&wanted.binary));
-    let binary = if is_same { wanted.binary.clone() } else { launch.binary };
+    let is_same =
+        same_file(&launch.binary).is_some_and(|it| Some(it) == same_file(&desired.binary));
+    let binary = if is_same { desired.binary.clone() } else { launch.binary };
     // Naming the agent's own user is equivalent to naming none.
     let is_own = |user: &str| Account::find(user).is_ok_and(|account| account.is_own());
-    let user = match (&launch.user, &wanted.user) {
-        (None, Some(user)) if is_own(user) => wanted.user.clone(),
+    let user = match (&launch.user, &desired.user) {
+        (None, Some(user)) if is_own(user) => desired.user.clone(),
         _ => launch.user,
     };
     Launch { binary, user, ..launch }
 }
 
-fn is_same_node(running: &BTreeMap<String, String>, wanted: &BTreeMap<String, String>) -> bool {
+fn is_same_node(running: &BTreeMap<String, String>, desired: &BTreeMap<String, String>) -> bool {
     IDENTITY
         .iter()
-        .all(|name| running.get(*name).is_some() && running.get(*name) == wanted.get(*name))
+        .all(|name| running.get(*name).is_some() && running.get(*name) == desired.get(*name))
 }
 
 #[cfg(test)]

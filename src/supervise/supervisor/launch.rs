@@ -6,14 +6,14 @@ use crate::{
     child,
     error::SupervisorError,
     process::{ProcessId, ProcessWatch, data_dir_owner},
-    record::{ExitRecord, Record, RunRecord, ShimOrder},
+    record::{ExitRecord, Record, RunRecord, ShimConfig},
     state::Phase,
     supervisor::{Live, Task, adopt::Stray},
 };
 
 /// How long a shim may take to record a start. Two syncs and an exec normally take milliseconds,
 /// but the disk may be overloaded.
-const RECORD_PATIENCE: Duration = Duration::from_secs(30);
+const RECORD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between checks for the record.
 const RECORD_PAUSE: Duration = Duration::from_millis(3);
 
@@ -27,24 +27,24 @@ enum FirstRecord {
 
 impl Task {
     /// Starts the node with this order, as the next run.
-    pub(crate) async fn launch(&mut self, mut order: ShimOrder) -> Result<(), SupervisorError> {
+    pub(crate) async fn launch(&mut self, mut config: ShimConfig) -> Result<(), SupervisorError> {
         self.live = Live::Idle;
         self.publish.send_modify(|state| state.obstacle = None);
-        let owner = data_dir_owner(&order.data_dir);
-        order.run = self.last_run() + 1;
+        let owner = data_dir_owner(&config.data_dir);
+        config.run = self.last_run() + 1;
         if let Some(owner) = owner {
             if let Some(stray) =
-                Stray::of(&order, owner.pid, self.context.policy.is_adopted()).await
+                Stray::of(&config, owner.pid, self.context.policy.is_adopted()).await
             {
-                return self.reclaim(order, stray).await;
+                return self.reclaim(config, stray).await;
             }
             let phase = Phase::Foreign { owner: owner.to_string() };
-            let refused = SupervisorError::DataDirLocked { path: order.data_dir.clone(), owner };
-            self.retry_later(order, phase, refused.to_string());
+            let refused = SupervisorError::DataDirLocked { path: config.data_dir.clone(), owner };
+            self.retry_later(config, phase, refused.to_string());
             return Err(refused);
         }
-        let first = match self.begin(&order) {
-            Ok(()) => self.first_record(order.run).await,
+        let first = match self.begin(&config) {
+            Ok(()) => self.first_record(config.run).await,
             Err(obstacle) => Ok(FirstRecord::None(obstacle)),
         };
         match first {
@@ -52,9 +52,9 @@ impl Task {
                 if self.shim_has_ended() {
                     self.reap();
                 }
-                let launch = order.launch.clone();
+                let launch = config.launch.clone();
                 let phase = Phase::BackingOff { launch, crash_loop: false };
-                self.retry_later(order, phase, obstacle.to_string());
+                self.retry_later(config, phase, obstacle.to_string());
                 Err(obstacle)
             }
             Ok(FirstRecord::Run(run)) => {
@@ -76,20 +76,20 @@ impl Task {
         }
     }
 
-    fn begin(&mut self, order: &ShimOrder) -> Result<(), SupervisorError> {
+    fn begin(&mut self, config: &ShimConfig) -> Result<(), SupervisorError> {
         let disk = &*self.context.disk;
         let written = disk.create_dir_all(self.dir.root()).map_err(anyhow::Error::from);
         written
-            .and_then(|()| self.dir.write_order(disk, order))
-            .map_err(|error| SupervisorError::WriteOrder { run: order.run, error })?;
+            .and_then(|()| self.dir.write_config(disk, config))
+            .map_err(|error| SupervisorError::WriteOrder { run: config.run, error })?;
         self.spawn_shim(&[])
     }
 
     /// The highest run number in any record.
     fn last_run(&self) -> u64 {
         let disk = &*self.context.disk;
-        let ordered = match self.dir.read_order(disk) {
-            Record::Known(order) => order.run,
+        let ordered = match self.dir.read_config(disk) {
+            Record::Known(config) => config.run,
             Record::Absent | Record::Unreadable(_) => 0,
         };
         // A shim that outlived the loss of the state directory records its exit under its own, higher number.
@@ -132,8 +132,8 @@ impl Task {
     }
 
     fn spawn_shim(&mut self, extra: &[&str]) -> Result<(), SupervisorError> {
-        let folder = self.dir.root().to_string_lossy().into_owned();
-        let mut arguments = vec!["shim", &folder];
+        let dir = self.dir.root().to_string_lossy().into_owned();
+        let mut arguments = vec!["shim", &dir];
         arguments.extend(extra);
         let log = self.dir.shim_log();
         let shim = child::spawn_manager(&self.context.manager, &arguments, &log)
@@ -143,7 +143,7 @@ impl Task {
     }
 
     async fn first_record(&mut self, run: u64) -> Result<FirstRecord, SupervisorError> {
-        let deadline = tokio::time::Instant::now() + RECORD_PATIENCE;
+        let deadline = tokio::time::Instant::now() + RECORD_TIMEOUT;
         loop {
             // Check before reading the records, because a shim writes them before it exits.
             let shim_ended = self.shim_has_ended();
@@ -164,14 +164,14 @@ impl Task {
                 return Ok(FirstRecord::None(failed));
             }
             if tokio::time::Instant::now() >= deadline {
-                return Err(SupervisorError::RecordTimeout { run, limit: RECORD_PATIENCE });
+                return Err(SupervisorError::RecordTimeout { run, limit: RECORD_TIMEOUT });
             }
             tokio::time::sleep(RECORD_PAUSE).await;
         }
     }
 
     async fn new_shim_of(&mut self, orphan: &RunRecord) -> Result<RunRecord, SupervisorError> {
-        let deadline = tokio::time::Instant::now() + RECORD_PATIENCE;
+        let deadline = tokio::time::Instant::now() + RECORD_TIMEOUT;
         loop {
             let shim_ended = self.shim_has_ended();
             if let Record::Known(run) = self.dir.run(&*self.context.disk)

@@ -11,7 +11,7 @@ use crate::{
     compat,
     exits::{Cause, Decision, End, ExitAction},
     process::port_owner,
-    record::{ExitRecord, Record, RunRecord, ShimOrder, StopRecord},
+    record::{ExitRecord, Record, RunRecord, ShimConfig, StopRecord},
     state::{EndSeen, Phase},
     supervisor::{Live, Task},
 };
@@ -21,17 +21,17 @@ const DATA_POLL: Duration = Duration::from_secs(1);
 
 impl Task {
     pub(super) async fn on_pause_over(&mut self) {
-        let Live::Pausing { order, .. } = std::mem::replace(&mut self.live, Live::Idle) else {
+        let Live::Pausing { config, .. } = std::mem::replace(&mut self.live, Live::Idle) else {
             return;
         };
         // Checked first, so that data which appears between the two checks is not missed.
-        let is_data_missing = self.context.policy.is_data_missing(&order);
-        match self.context.policy.restart_order(&order) {
+        let is_data_missing = self.context.policy.is_data_missing(&config);
+        match self.context.policy.restart_config(&config) {
             // The start that was being retried is no longer wanted.
-            Ok(_) if !self.context.policy.is_wanted(&self.node) => self.set_phase(Phase::Stopped),
-            Ok(order) => {
+            Ok(_) if !self.context.policy.is_desired(&self.node) => self.set_phase(Phase::Stopped),
+            Ok(config) => {
                 self.publish.send_modify(|state| state.restarts += 1);
-                if let Err(error) = self.launch(order).await {
+                if let Err(error) = self.launch(config).await {
                     tracing::warn!(node = self.node, "cannot restart the node: {error}");
                 }
             }
@@ -46,7 +46,7 @@ impl Task {
                 }
                 if is_data_missing {
                     let until = tokio::time::Instant::now() + DATA_POLL;
-                    self.live = Live::Pausing { until, order };
+                    self.live = Live::Pausing { until, config };
                 }
             }
         }
@@ -74,26 +74,27 @@ impl Task {
 
     /// Publishes an exit and schedules the restart, if one is due.
     pub(super) fn on_node_end(&mut self, exit: &ExitRecord) {
-        let mut seen = EndSeen::of(exit);
+        let mut observed = EndSeen::of(exit);
         let port = exit.facts().port_refused();
         if let Some(owner) = port.and_then(|port| Some((port, port_owner(port)?))) {
             // The node's last message only repeats this.
-            seen.text = format!("port {} is in use by {}", owner.0, owner.1);
+            observed.text = format!("port {} is in use by {}", owner.0, owner.1);
         }
-        let text = seen.text.clone();
-        let asked = !self.stop_answers.is_empty() || !self.context.policy.is_wanted(&self.node);
-        let (live, phase, then) = if asked {
+        let text = observed.text.clone();
+        let requested =
+            !self.stop_answers.is_empty() || !self.context.policy.is_desired(&self.node);
+        let (live, phase, then) = if requested {
             (Live::Idle, Phase::Stopped, String::new())
-        } else if seen.cause == Cause::Stopped {
+        } else if observed.cause == Cause::Stopped {
             // Something else signalled the shim, usually a system shutdown.
             self.decide(ExitAction::Retry, exit)
         } else {
-            self.decide(seen.action, exit)
+            self.decide(observed.action, exit)
         };
         self.live = live;
         self.publish.send_modify(|state| {
             state.phase = phase;
-            state.last_end = Some(seen);
+            state.last_end = Some(observed);
             state.obstacle = None;
         });
         for answer in self.stop_answers.drain(..) {
@@ -106,13 +107,13 @@ impl Task {
     }
 
     /// Schedules another attempt after a start that failed before spawning the node.
-    pub(super) fn retry_later(&mut self, order: ShimOrder, phase: Phase, obstacle: String) {
+    pub(super) fn retry_later(&mut self, config: ShimConfig, phase: Phase, obstacle: String) {
         let after = match self.next_pause(ExitAction::Retry, Duration::ZERO) {
             Decision::Restart { after } | Decision::CrashLoop { after, .. } => after,
             Decision::StayDown => return,
         };
         let until = tokio::time::Instant::now() + after;
-        self.live = Live::Pausing { until, order: Box::new(order) };
+        self.live = Live::Pausing { until, config: Box::new(config) };
         self.publish.send_modify(|state| {
             state.phase = phase;
             state.obstacle = Some(obstacle);
@@ -137,22 +138,22 @@ impl Task {
             Decision::Restart { after } => (after, false),
             Decision::CrashLoop { after, .. } => (after, true),
         };
-        let Record::Known(order) = self.dir.read_order(&*self.context.disk) else {
+        let Record::Known(config) = self.dir.read_config(&*self.context.disk) else {
             let reason = "cannot read the configuration of the node's last start".to_owned();
             let then = format!("; {reason}");
             return (Live::unknown(), Phase::Unknown { reason }, then);
         };
-        let phase = Phase::BackingOff { launch: order.launch.clone(), crash_loop };
+        let phase = Phase::BackingOff { launch: config.launch.clone(), crash_loop };
         let until = tokio::time::Instant::now() + after;
         let looping = if crash_loop { "; crash loop" } else { "" };
         let then = format!("{looping}; restarting in {after:.1?}");
-        (Live::Pausing { until, order: Box::new(order) }, phase, then)
+        (Live::Pausing { until, config: Box::new(config) }, phase, then)
     }
 
     /// Synthesises the exit record that the shim could not write, usually because the disk was
     /// full.
     pub(super) fn unseen_end(&self, run: &RunRecord) -> ExitRecord {
-        let free = |place: &Path| self.context.disk.free_bytes(place).ok();
+        let free = |path: &Path| self.context.disk.free_bytes(path).ok();
         ExitRecord {
             run: run.run,
             code: None,

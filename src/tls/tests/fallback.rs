@@ -42,7 +42,7 @@ struct Pair {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
     files: CertificateFiles,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 fn draft(kind: Kind, name: &str) -> Draft {
@@ -76,11 +76,11 @@ impl Draft {
             Kind::Version1 => sign_version_1(&fields[1..7], signer.key()),
             Kind::Version1WithExtensions => sign_version_1(&fields[1..], signer.key()),
         };
-        let folder = tempfile::tempdir().unwrap();
-        let (certificate, key) = (folder.path().join("cert.pem"), folder.path().join("key.pem"));
+        let dir = tempfile::tempdir().unwrap();
+        let (certificate, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
         put(&certificate, &pem);
         put(&key, &issuer.key().serialize_pem());
-        Pair { issuer, pem, files: CertificateFiles { certificate, key }, _folder: folder }
+        Pair { issuer, pem, files: CertificateFiles { certificate, key }, _dir: dir }
     }
 }
 

@@ -11,7 +11,7 @@ use crate::{
 };
 
 const HOST: &str = "10.0.0.1";
-const LIFE: Duration = Duration::from_secs(60);
+const LIFETIME: Duration = Duration::from_secs(60);
 
 fn signed(pki: &Pki, dir: &Path, host: &str) -> String {
     let request = issuer::request(&RealDisk, dir).unwrap();
@@ -19,7 +19,7 @@ fn signed(pki: &Pki, dir: &Path, host: &str) -> String {
 }
 
 fn install(pki: &Pki, dir: &Path, text: &str) -> Result<(), TlsError> {
-    issuer::install(&RealDisk, dir, HOST, text, &pki.authority.bundle(), LIFE, now())
+    issuer::install(&RealDisk, dir, HOST, text, &pki.authority.bundle(), LIFETIME, now())
 }
 
 fn enrolled(pki: &Pki) -> PathBuf {
@@ -39,7 +39,10 @@ fn an_installed_issuer_gives_the_host_valid_certificates_and_private_keys() {
     let dir = enrolled(&pki);
     let names = [HOST, "db.example", "localhost", "::1"].map(str::to_owned);
     let agent = check(&files(&dir, "agent"), &pki.bundle(), Usage::Both, &names, now()).unwrap();
-    assert_eq!((agent.role(), agent.host(), agent.life()), (Some(Role::Agent), Some(HOST), LIFE));
+    assert_eq!(
+        (agent.role(), agent.host(), agent.lifetime()),
+        (Some(Role::Agent), Some(HOST), LIFETIME)
+    );
     let mode = |name: &str| fs::metadata(dir.join(name)).unwrap().permissions().mode() & 0o777;
     assert_eq!([ISSUER_KEY_FILE, "agent-key.pem", "peer-key.pem"].map(mode), [0o600; 3]);
     assert_eq!(["ca.pem", "peer.pem", CRL_FILE].map(mode), [0o644; 3]);
@@ -51,7 +54,7 @@ fn an_installed_issuer_gives_the_host_valid_certificates_and_private_keys() {
 fn an_issuer_has_no_name_constraint_on_addresses() {
     let pki = Pki::new();
     assert!(!issuer::installed(&enrolled(&pki)).unwrap().unwrap().constrains_addresses);
-    let mut params = authority::params("old", now(), LIFE).unwrap();
+    let mut params = authority::params("old", now(), LIFETIME).unwrap();
     let subnet = rcgen::CidrSubnet::from_v4_prefix([127, 0, 0, 1], 32);
     params.name_constraints = Some(rcgen::NameConstraints {
         permitted_subtrees: vec![rcgen::GeneralSubtree::IpAddress(subnet)],
@@ -77,13 +80,13 @@ fn renewal_keeps_the_key_and_a_new_issuer_replaces_it() {
     let pki = Pki::new();
     let dir = enrolled(&pki);
     let key = || fs::read(dir.join("peer-key.pem")).unwrap();
-    let renewed = |life, at| issuer::renew(&RealDisk, &dir, life, at).unwrap().len();
+    let renewed = |lifetime, at| issuer::renew(&RealDisk, &dir, lifetime, at).unwrap().len();
     let (first_key, first) = (key(), issuer::installed(&dir).unwrap().unwrap());
-    assert_eq!(renewed(None, now() + LIFE / 4), 0);
-    assert_eq!(renewed(None, now() + LIFE * 3 / 4), 4);
-    assert_eq!(renewed(None, now() + LIFE * 1000), 4, "after expiry");
+    assert_eq!(renewed(None, now() + LIFETIME / 4), 0);
+    assert_eq!(renewed(None, now() + LIFETIME * 3 / 4), 4);
+    assert_eq!(renewed(None, now() + LIFETIME * 1000), 4, "after expiry");
     assert_eq!(renewed(None, now()), 4, "after the clock was corrected");
-    assert_eq!(renewed(Some(LIFE * 2), now()), 4, "for another lifetime");
+    assert_eq!(renewed(Some(LIFETIME * 2), now()), 4, "for another lifetime");
     assert_eq!(key(), first_key);
     let text = signed(&pki, &dir, HOST);
     install(&pki, &dir, &text).unwrap();
@@ -117,7 +120,7 @@ fn an_issuer_cannot_sign_for_an_operator_or_another_host() {
         (Purpose::Peer, "other.example", false),
     ] {
         let hosts = vec![name.to_owned()];
-        let request = Request { common_name: "x".to_owned(), hosts, purpose, life: LIFE };
+        let request = Request { common_name: "x".to_owned(), hosts, purpose, lifetime: LIFETIME };
         let (key, pair) = (KeyPair::generate().unwrap(), files(&dir, "sample"));
         let leaf = authority::leaf_params(&request, now()).unwrap().signed_by(&key, &signer);
         put(&pair.certificate, &(leaf.unwrap().pem() + &text));

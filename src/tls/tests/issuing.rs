@@ -9,19 +9,19 @@ use crate::authority::{BUNDLE_FILE, KEY_FILE};
 
 #[test]
 fn a_ca_is_saved_privately_and_loaded_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let place = folder.path().join("pki");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("pki");
     let authority = Authority::create("c1", now()).unwrap();
-    authority.save(&RealDisk, &place).unwrap();
+    authority.save(&RealDisk, &path).unwrap();
     for file in [KEY_FILE, BUNDLE_FILE] {
-        let mode = fs::metadata(place.join(file)).unwrap().permissions().mode() & 0o777;
+        let mode = fs::metadata(path.join(file)).unwrap().permissions().mode() & 0o777;
         assert_eq!(mode, 0o600, "{file}");
     }
-    let found = Authority::load(&place).unwrap();
+    let found = Authority::load(&path).unwrap();
     assert_eq!(found.bundle(), authority.bundle());
     let other = Authority::create("c2", now()).unwrap();
-    put(&place.join(BUNDLE_FILE), &other.bundle());
-    let error = Authority::load(&place).unwrap_err();
+    put(&path.join(BUNDLE_FILE), &other.bundle());
+    let error = Authority::load(&path).unwrap_err();
     assert!(matches!(error, TlsError::KeyMismatch { .. }), "{error}");
 }
 
@@ -83,10 +83,10 @@ async fn both_cas_are_trusted_during_a_rotation() {
 
 #[test]
 fn a_self_signed_certificate_is_made_once_and_again_when_it_expired() {
-    let folder = tempfile::tempdir().unwrap();
-    let place = folder.path().join("fixtures/client");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("fixtures/client");
     let hosts = ["127.0.0.1".to_owned(), "localhost".to_owned()];
-    let ensure = |at| self_signed::ensure(&RealDisk, &place, &hosts, 1, at).unwrap();
+    let ensure = |at| self_signed::ensure(&RealDisk, &path, &hosts, 1, at).unwrap();
     let files = ensure(now());
     let read = || authority::inspect(&files.certificate).unwrap().remove(0);
     let first = read();
@@ -97,7 +97,7 @@ fn a_self_signed_certificate_is_made_once_and_again_when_it_expired() {
     assert_eq!(read(), first);
     ensure(now() + Duration::from_secs(366 * 24 * 3600));
     assert_ne!(read(), first);
-    let none = self_signed::ensure(&RealDisk, &place, &hosts, 0, now()).unwrap_err();
+    let none = self_signed::ensure(&RealDisk, &path, &hosts, 0, now()).unwrap_err();
     assert!(none.to_string().contains("selfSignedCertValidity"));
 }
 

@@ -19,8 +19,9 @@ fn unrestricted(pki: &Pki) -> CertificateFiles {
     pki.authority.save(&disk::RealDisk, &pki.path("ca")).unwrap();
     let signer = KeyPair::from_pem(&fs::read_to_string(pki.path("ca/ca-key.pem")).unwrap());
     let signer = Issuer::from_ca_cert_pem(pki.authority.certificate(), signer.unwrap()).unwrap();
-    let life = Duration::from_secs(3600);
-    let request = Request { common_name: "old".to_owned(), hosts: vec![], purpose: READER, life };
+    let lifetime = Duration::from_secs(3600);
+    let request =
+        Request { common_name: "old".to_owned(), hosts: vec![], purpose: READER, lifetime };
     let mut params = authority::leaf_params(&request, now()).unwrap();
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     let key = KeyPair::generate().unwrap();

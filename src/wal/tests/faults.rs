@@ -100,7 +100,7 @@ fn a_failed_creation_leaves_no_log() {
 fn each_batch_has_one_timed_sync() {
     let (disk, wal) = new_wal(1 << 20);
     drop(wal);
-    let (report, told) = std::sync::mpsc::channel();
+    let (report, reported) = std::sync::mpsc::channel();
     let report = std::sync::Mutex::new(report);
     let mut config = config(1 << 20);
     config.on_sync = Some(Arc::new(move |_| report.lock().unwrap().send(()).unwrap()));
@@ -108,11 +108,11 @@ fn each_batch_has_one_timed_sync() {
     let (mut wal, _) = Wal::open(shared, dir(), &mark(0, 0), config).unwrap();
     let before = disk.operations();
     wal.append(&entries(1..=500), Some(&state(1, 3)), true).unwrap();
-    assert_eq!(told.try_iter().count(), 1);
+    assert_eq!(reported.try_iter().count(), 1);
     assert_eq!(disk.operations() - before, 2, "a write and a sync");
     wal.append(&[], Some(&state(1, 4)), false).unwrap();
     assert_eq!(disk.operations() - before, 3, "a commit index alone is not synced");
     wal.append(&[], None, true).unwrap();
     wal.append(&[], None, true).unwrap();
-    assert_eq!(told.try_iter().count(), 1, "what was not synced is, once");
+    assert_eq!(reported.try_iter().count(), 1, "what was not synced is, once");
 }

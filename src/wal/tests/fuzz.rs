@@ -103,10 +103,10 @@ fn check_snap_file(bytes: &[u8]) {
     let sealed = snappb::Snapshot { crc: crc32c::crc32c(bytes), data: Some(bytes.to_vec().into()) };
     let marks = [walpb::Snapshot { index: 2, term: 1, conf_state: None }];
     for file in [bytes, &sealed.encode_to_vec()] {
-        let (disk, folder) = (SimDisk::new(), Path::new("/snap"));
-        disk.create_dir_all(folder).unwrap();
-        disk::replace(&disk, &folder.join(format!("{:016x}-{:016x}.snap", 1, 2)), file).unwrap();
-        let snapshots = SnapDir::new(Arc::new(disk), folder);
+        let (disk, dir) = (SimDisk::new(), Path::new("/snap"));
+        disk.create_dir_all(dir).unwrap();
+        disk::replace(&disk, &dir.join(format!("{:016x}-{:016x}.snap", 1, 2)), file).unwrap();
+        let snapshots = SnapDir::new(Arc::new(disk), dir);
         let examined = snapshots.examine().unwrap().remove(0).content.ok();
         assert_eq!(snapshots.newest(&marks).unwrap(), examined);
         if let Some(snapshot) = &examined {

@@ -11,8 +11,8 @@ use crate::{Summary, Wal, scan, snap::SnapDir, snapshot_marks};
 
 const VERSIONS: [&str; 2] = ["3.4.23", "3.5.1"];
 
-fn fixture(version: &str, folder: &str) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("fixtures/etcd-{version}/{folder}"))
+fn fixture(version: &str, dir: &str) -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("fixtures/etcd-{version}/{dir}"))
 }
 
 /// A copy that may be written to.
@@ -36,8 +36,8 @@ fn logs_of_real_etcds_are_understood() {
         assert!(summary.last_index >= 12, "{version}: {summary:?}");
         assert_eq!(summary.last_term, 2);
         assert_eq!((hard_state.term, hard_state.vote), (2, summary.metadata.node_id));
-        let places: Vec<_> = marks.iter().map(|mark| (mark.index, mark.term)).collect();
-        assert_eq!(places, [(0, 0), (6, 2), (12, 2)], "{version}");
+        let offsets: Vec<_> = marks.iter().map(|mark| (mark.index, mark.term)).collect();
+        assert_eq!(offsets, [(0, 0), (6, 2), (12, 2)], "{version}");
         let with_members = version != "3.4.23";
         assert!(marks[1..].iter().all(|mark| mark.conf_state.is_some() == with_members));
         assert_eq!(conf_changes[0].index, 1);

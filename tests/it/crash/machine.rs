@@ -14,7 +14,7 @@ use rand::RngExt;
 use serde_json::Value;
 
 use crate::harness::{
-    ctl, lossy::LossyDisk, manager::Managed, note, oracle::Version, promise::ensure_kept, soak,
+    ctl, lossy::LossyDisk, manager::Managed, note, oracle::Version, safety::ensure_safety, soak,
     wait,
 };
 
@@ -79,15 +79,15 @@ impl Machine {
     fn check(&self, known: &Acknowledged) -> Result<()> {
         let status = self.managed.status()?;
         let revision = status["spec_revision"].as_u64().context("spec_revision")?;
-        ensure_kept!(revision >= known.spec_revision, "{known:?} was acknowledged: {status}");
-        ensure_kept!(status["uuid"] == known.uuid, "another cluster, {known:?}: {status}");
+        ensure_safety!(revision >= known.spec_revision, "{known:?} was acknowledged: {status}");
+        ensure_safety!(status["uuid"] == known.uuid, "another cluster, {known:?}: {status}");
         let listed = ctl::ok(
             Version::V35,
             &self.managed.endpoints(),
             &["get", "--prefix", "k", "--keys-only"],
         )?;
         let keys = listed.lines().filter(|line| !line.is_empty()).count();
-        ensure_kept!(keys == known.keys, "{} keys were acknowledged: {listed}", known.keys);
+        ensure_safety!(keys == known.keys, "{} keys were acknowledged: {listed}", known.keys);
         Ok(())
     }
 
@@ -96,7 +96,7 @@ impl Machine {
         self.succeeds(&["apply", "cluster.toml"])?;
         let status = self.managed.status()?;
         let revision = status["spec_revision"].as_u64().context("spec_revision")?;
-        ensure_kept!(revision >= known.spec_revision, "{known:?} was acknowledged: {status}");
+        ensure_safety!(revision >= known.spec_revision, "{known:?} was acknowledged: {status}");
         known.spec_revision = revision;
         known.uuid = status["uuid"].clone();
         let key = format!("k{}", known.keys);

@@ -13,7 +13,7 @@ use std::{
 use anyhow::{Result, ensure};
 use tokio::task::JoinHandle;
 
-use crate::harness::{api::Api, promise::ensure_kept};
+use crate::harness::{api::Api, safety::ensure_safety};
 
 const KEY: &str = "register";
 /// The clients of a register.
@@ -27,7 +27,7 @@ pub(crate) struct Register {
 struct Shared {
     stop: AtomicBool,
     /// The highest number whose write has started.
-    begun: AtomicU64,
+    started: AtomicU64,
     /// The highest acknowledged revision.
     acknowledged: AtomicI64,
     reads: AtomicU64,
@@ -70,7 +70,7 @@ async fn write(mut apis: Vec<Api>, shared: Arc<Shared>, pause: Duration) -> Resu
         if shared.stop.load(Ordering::Relaxed) {
             break;
         }
-        shared.begun.store(number, Ordering::SeqCst);
+        shared.started.store(number, Ordering::SeqCst);
         let member = usize::try_from(number)? % apis.len();
         // A write without a response may take effect later, at a later revision.
         if let Ok(revision) = apis[member].put(KEY, &number.to_string()).await {
@@ -96,18 +96,18 @@ async fn read(
         if let Ok(answer) = apis[member].get(KEY).await {
             let found = answer.kvs.first();
             let revision = found.map_or(0, |found| found.mod_revision);
-            ensure_kept!(revision >= floor, "reader {reader}: revision {revision} after {floor}");
-            ensure_kept!(
+            ensure_safety!(revision >= floor, "reader {reader}: revision {revision} after {floor}");
+            ensure_safety!(
                 revision >= seen,
                 "reader {reader}: revision {revision} after {seen} was read"
             );
             seen = revision;
             let number: u64 =
                 found.map_or(Ok(0), |it| String::from_utf8_lossy(&it.value).parse())?;
-            let begun = shared.begun.load(Ordering::SeqCst);
-            ensure_kept!(
-                number <= begun,
-                "reader {reader}: {number} was read, {begun} was started"
+            let started = shared.started.load(Ordering::SeqCst);
+            ensure_safety!(
+                number <= started,
+                "reader {reader}: {number} was read, {started} was started"
             );
             shared.reads.fetch_add(1, Ordering::Relaxed);
         }

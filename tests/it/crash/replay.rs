@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 
-use crate::harness::{cluster::Cluster, oracle::Kind, promise::ensure_kept};
+use crate::harness::{cluster::Cluster, oracle::Kind, safety::ensure_safety};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_is_saved_after_64_mib_of_entries() -> Result<()> {
@@ -27,7 +27,7 @@ async fn a_snapshot_is_saved_after_64_mib_of_entries() -> Result<()> {
     let mut api = cluster.nodes[0].api()?;
     for key in ["k0", "k67"] {
         let found = api.get(key).await?;
-        ensure_kept!(
+        ensure_safety!(
             found.kvs.len() == 1 && found.kvs[0].value == value.as_bytes(),
             "{key} is lost"
         );

@@ -16,7 +16,7 @@ use crate::harness::{
     note,
     oracle::Kind,
     panics, phrases,
-    promise::{broken, ensure_kept},
+    safety::{broken, ensure_safety},
     soak, wait,
 };
 
@@ -26,7 +26,7 @@ const FIRST_STEPS: u64 = 60;
 const LATER_STEPS: u64 = 20;
 /// Number of runs under load, and the maximum steps of each. One segment takes about 300 steps.
 const LIVES: usize = 6;
-const LIFE_STEPS: u64 = 700;
+const LIFETIME_STEPS: u64 = 700;
 
 /// Kills a single member at a random step of its first start, and of later starts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -53,7 +53,7 @@ async fn a_member_starts_after_a_power_cut_at_any_step_of_a_start() -> Result<()
             api.put(&keys[keys.len() - 1], "v").await?;
             for key in &keys {
                 let found = api.get(key).await?.kvs;
-                ensure_kept!(found.len() == 1, "{}: {key} is lost", context());
+                ensure_safety!(found.len() == 1, "{}: {key} is lost", context());
             }
             lost += node.cut_power(random.random())?;
         }
@@ -116,9 +116,9 @@ async fn no_acknowledged_write_is_lost_by_a_power_cut_at_any_step() -> Result<()
     let mut cluster = Cluster::prepare(&[Kind::Ours], &FLAGS)?;
     cluster.nodes[0].make_disk_lossy()?;
     let (mut newest, mut number) = (Newest::new(), 0);
-    for life in 0..LIVES {
-        let steps = random.random_range(100..=LIFE_STEPS);
-        let context = || format!("seed {seed}, life {life}, step {steps}");
+    for lifetime in 0..LIVES {
+        let steps = random.random_range(100..=LIFETIME_STEPS);
+        let context = || format!("seed {seed}, life {lifetime}, step {steps}");
         let node = &mut cluster.nodes[0];
         node.start_to_die_at(steps)?;
         write_until_it_dies(node, &mut newest, &mut number).await.with_context(context)?;
@@ -162,12 +162,12 @@ async fn check(api: &mut Api, newest: &Newest) -> Result<()> {
         let found_number: u64 = text.split(' ').next().unwrap_or_default().parse()?;
         let same = (found_number, found.mod_revision) == (*number, *revision);
         let later = found_number > *number && found.mod_revision > *revision;
-        ensure_kept!(
+        ensure_safety!(
             same || later,
             "{key}: acknowledged {number} at {revision}, found {found_number} at {}",
             found.mod_revision
         );
-        ensure_kept!(found.value.len() > BULK_BYTES, "{key} is cut short");
+        ensure_safety!(found.value.len() > BULK_BYTES, "{key} is cut short");
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use wire::{etcdserverpb::RangeRequest, mvccpb::KeyValue};
 
 use crate::harness::{
     api::Api,
-    promise::{broken, ensure_kept},
+    safety::{broken, ensure_safety},
     wait,
 };
 
@@ -66,13 +66,13 @@ pub(crate) struct Progress(Arc<Shared>);
 impl Progress {
     /// Waits until `more` further writes were acknowledged.
     pub(crate) async fn acknowledged_more(&self, more: u64) -> Result<()> {
-        let wanted = self.0.count.load(Ordering::Relaxed) + more;
+        let desired = self.0.count.load(Ordering::Relaxed) + more;
         wait::until(Duration::from_secs(60), "writes are acknowledged", || async {
             let now = self.0.count.load(Ordering::Relaxed);
-            if now >= wanted || self.0.stop.load(Ordering::Relaxed) {
+            if now >= desired || self.0.stop.load(Ordering::Relaxed) {
                 Ok(())
             } else {
-                Err(format!("{now} of {wanted}"))
+                Err(format!("{now} of {desired}"))
             }
         })
         .await
@@ -144,7 +144,7 @@ impl Writers {
             })
             .await?;
             let revision = now.header.map_or(0, |header| header.revision);
-            ensure_kept!(
+            ensure_safety!(
                 revision >= floor,
                 "{url} is at revision {revision}, {floor} was acknowledged"
             );
@@ -177,7 +177,7 @@ async fn write(
         let value = format!("value-{number}-{}", "x".repeat(200));
         match apis[member].put(&key, &value).await {
             Ok(revision) => {
-                ensure_kept!(
+                ensure_safety!(
                     revision > last_revision,
                     "writer {writer}: revision {revision} after {last_revision}"
                 );
@@ -223,8 +223,11 @@ pub(crate) async fn all_there(urls: &[String], acknowledged: &Acknowledged) -> R
                 let what = format!("{url}: {key}, acknowledged at revision {revision}, is lost");
                 return Err(broken(&what));
             };
-            ensure_kept!(found.value == value.as_bytes(), "{url}: {key} has another value");
-            ensure_kept!(found.mod_revision == *revision, "{url}: {key} moved to another revision");
+            ensure_safety!(found.value == value.as_bytes(), "{url}: {key} has another value");
+            ensure_safety!(
+                found.mod_revision == *revision,
+                "{url}: {key} moved to another revision"
+            );
         }
     }
     Ok(())

@@ -57,14 +57,14 @@ pub(super) fn of_round(round: usize) -> [Step; 6] {
 pub(super) fn run(cluster: &mut Cluster, step: Step) -> Result<()> {
     let host = cluster.restarted;
     match step {
-        Step::Status => cluster.hosts.numbers.iter().try_for_each(|asked| {
-            command(cluster, &["status", "--agent", &agent(cluster, *asked)])
+        Step::Status => cluster.hosts.numbers.iter().try_for_each(|requested| {
+            command(cluster, &["status", "--agent", &agent(cluster, *requested)])
         }),
         Step::MoveLeader => wait::until_blocking(WAIT_MAX, "leadership is transferred", || {
             clients::as_root(&cluster.hosts, clients::move_leader)
         }),
         Step::AbandonStreams => {
-            cluster.stable_hosts().try_for_each(|asked| abandon_streams(cluster, asked))
+            cluster.stable_hosts().try_for_each(|requested| abandon_streams(cluster, requested))
         }
         Step::Defragment => command(cluster, &["defrag"]),
         Step::Compact => command(cluster, &["defrag", "--compact"]),
@@ -122,9 +122,10 @@ fn abandon_streams(cluster: &Cluster, host: u8) -> Result<()> {
 }
 
 fn await_leader_other_than(cluster: &Cluster, previous: u8) -> Result<()> {
-    let asked = cluster.stable_hosts().find(|host| *host != previous).context("no other host")?;
+    let requested =
+        cluster.stable_hosts().find(|host| *host != previous).context("no other host")?;
     wait::until_blocking(WAIT_MAX, "another agent is the leader", || {
-        let status = cluster.hosts.status_of(asked)?;
+        let status = cluster.hosts.status_of(requested)?;
         let mut agents = status["hosts"].as_array().into_iter().flatten();
         let leader = agents.find(|agent| agent["role"] == "leader").context("no leader")?;
         ensure!(leader["host"] != cluster.hosts.host(previous), "{leader}");

@@ -20,9 +20,9 @@ use super::{
     lossy::LossyDisk,
     oracle::{self, Kind},
     ports::Port,
-    promise::ensure_kept,
     reference,
     release::Release,
+    safety::ensure_safety,
     wait,
 };
 
@@ -306,7 +306,7 @@ impl Cluster {
                 let is_sure = other.is_some_and(|other| {
                     [at, other].iter().all(|&at| self.nodes[at].kind == Kind::Ours)
                 });
-                ensure_kept!(!is_sure, "{other:?} and {at} both lead in term {term}");
+                ensure_safety!(!is_sure, "{other:?} and {at} both lead in term {term}");
             }
             // Pick the first in member order. A deposed leader that has not noticed yet counts too.
             leaders.into_values().min().context("no member reports itself as the leader")

@@ -68,7 +68,7 @@ pub(crate) fn run(version: Version, endpoints: &str, arguments: &[&str]) -> Resu
 
 /// Runs `etcdctl backup` (3.3, 3.4) or `etcdutl backup` (3.5) on the data directory of a stopped member.
 #[expect(clippy::disallowed_methods, reason = "the tests start the programs under test")]
-pub(crate) fn save_folder(version: Version, arguments: &[&str]) -> Result<()> {
+pub(crate) fn save_dir(version: Version, arguments: &[&str]) -> Result<()> {
     let name = if matches!(version, Version::V33 | Version::V34) { "etcdctl" } else { "etcdutl" };
     let mut tool = Command::new(oracle::tool(version, name)?);
     let output = tool.env_clear().env("ETCDCTL_API", "2").args(arguments).output()?;
@@ -80,13 +80,13 @@ pub(crate) fn save_folder(version: Version, arguments: &[&str]) -> Result<()> {
 #[expect(clippy::disallowed_methods, reason = "the tests run the documented commands")]
 pub(crate) fn shell(version: Version, endpoints: &str, lines: &str) -> Result<String> {
     let tool = oracle::tool(version, "etcdctl")?;
-    let folder = tool.parent().context("the path has no parent directory")?;
+    let dir = tool.parent().context("the path has no parent directory")?;
     let output = Command::new("/bin/bash")
         .args(["-euo", "pipefail", "-c", lines])
         .env_clear()
         .env("ETCDCTL_API", "3")
         .env("ETCDCTL_ENDPOINTS", endpoints)
-        .env("PATH", format!("{}:/usr/bin:/bin", folder.display()))
+        .env("PATH", format!("{}:/usr/bin:/bin", dir.display()))
         .output()?;
     let printed = Said::from(output);
     ensure!(printed.code == 0, "{printed:?}");
@@ -129,18 +129,18 @@ pub(crate) fn ok(version: Version, endpoints: &str, arguments: &[&str]) -> Resul
 #[derive(Debug)]
 pub(crate) struct Running {
     child: Child,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Running {
     pub(crate) fn start(version: Version, endpoints: &str, arguments: &[&str]) -> Result<Self> {
-        let folder = tempfile::tempdir()?;
+        let dir = tempfile::tempdir()?;
         let child = command(version, endpoints, arguments)?
-            .stdout(File::create(folder.path().join("out"))?)
-            .stderr(File::create(folder.path().join("err"))?)
+            .stdout(File::create(dir.path().join("out"))?)
+            .stderr(File::create(dir.path().join("err"))?)
             .spawn()
             .context("start etcdctl")?;
-        Ok(Self { child, folder })
+        Ok(Self { child, dir })
     }
 
     /// Writes a line to its standard input.
@@ -150,13 +150,13 @@ impl Running {
 
     /// Its standard output so far.
     pub(crate) fn out(&self) -> String {
-        String::from_utf8_lossy(&fs::read(self.folder.path().join("out")).unwrap_or_default())
+        String::from_utf8_lossy(&fs::read(self.dir.path().join("out")).unwrap_or_default())
             .into_owned()
     }
 
     /// Its standard error so far.
     pub(crate) fn err(&self) -> String {
-        fs::read_to_string(self.folder.path().join("err")).unwrap_or_default()
+        fs::read_to_string(self.dir.path().join("err")).unwrap_or_default()
     }
 
     /// Waits until its standard output contains `words`, and returns the output.

@@ -20,7 +20,7 @@ use super::{
 
 /// Whether a new member votes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum MemberKind {
     Voter,
     Learner,
 }
@@ -33,28 +33,28 @@ impl Cluster {
         Ok(self.nodes.len() - 1)
     }
 
-    /// Adds a reserved node as a member through node `asked`, and sets its flags for joining.
+    /// Adds a reserved node as a member through node `via`, and sets its flags for joining.
     ///
     /// # Errors
     /// If the cluster rejects the change for a reason other than its health.
     pub(crate) async fn announce(
         &mut self,
-        asked: usize,
-        place: usize,
-        standing: Standing,
+        via: usize,
+        index: usize,
+        kind: MemberKind,
     ) -> Result<()> {
         let request = MemberAddRequest {
-            peer_ur_ls: vec![self.nodes[place].peer_url()],
-            is_learner: standing == Standing::Learner,
+            peer_ur_ls: vec![self.nodes[index].peer_url()],
+            is_learner: kind == MemberKind::Learner,
         };
-        let api = self.nodes[asked].api()?;
+        let api = self.nodes[via].api()?;
         let added = patiently("the member is added", || {
             let (mut api, request) = (api.clone(), request.clone());
             async move { api.cluster.member_add(request).await }
         })
         .await?;
         let mine = added.member.context("the new member")?.id;
-        let node = &mut self.nodes[place];
+        let node = &mut self.nodes[index];
         let pairs: Vec<String> = added
             .members
             .iter()
@@ -73,28 +73,23 @@ impl Cluster {
     /// # Errors
     /// If the cluster rejects the change for a reason other than its health, or the member does not
     /// start.
-    pub(crate) async fn join(
-        &mut self,
-        asked: usize,
-        place: usize,
-        standing: Standing,
-    ) -> Result<()> {
-        self.announce(asked, place, standing).await?;
+    pub(crate) async fn join(&mut self, via: usize, index: usize, kind: MemberKind) -> Result<()> {
+        self.announce(via, index, kind).await?;
         // As in etcd, a new member exits if the peer that it asks has not applied the change yet.
         // A linearizable read waits for that. It may fail on a node that a test has cut off.
         for node in self.nodes.iter().filter(|node| node.process.is_some()) {
             let read = RangeRequest { key: "any".into(), ..RangeRequest::default() };
             drop(timeout(Duration::from_secs(2), node.api()?.kv.range(read)).await);
         }
-        self.nodes[place].start()?;
-        let api = self.nodes[place].api()?;
+        self.nodes[index].start()?;
+        let api = self.nodes[index].api()?;
         let answer = wait::until(READY, "the new member answers", || {
             let mut api = api.clone();
             async move { api.maintenance.status(StatusRequest {}).await }
         });
-        let log = || self.nodes[place].process.as_ref().map(Process::log_tail).unwrap_or_default();
+        let log = || self.nodes[index].process.as_ref().map(Process::log_tail).unwrap_or_default();
         let status = answer.await.with_context(log)?.into_inner();
-        ensure!(status.is_learner == (standing == Standing::Learner), "{status:?}");
+        ensure!(status.is_learner == (kind == MemberKind::Learner), "{status:?}");
         Ok(())
     }
 
@@ -102,29 +97,29 @@ impl Cluster {
     ///
     /// # Errors
     /// If the node is not the leader afterwards.
-    pub(crate) async fn lead(&self, place: usize) -> Result<()> {
-        let target_id = self.id_of(place, place).await?;
+    pub(crate) async fn lead(&self, index: usize) -> Result<()> {
+        let target_id = self.id_of(index, index).await?;
         let leader = self.leader().await?;
-        if leader != place {
+        if leader != index {
             let mut api = self.nodes[leader].api()?;
             api.maintenance.move_leader(MoveLeaderRequest { target_id }).await?;
         }
-        ensure!(self.leader().await? == place, "the member is not the leader");
+        ensure!(self.leader().await? == index, "the member is not the leader");
         Ok(())
     }
 
-    /// The member ID of a node, according to node `asked`.
-    pub(crate) async fn id_of(&self, asked: usize, place: usize) -> Result<u64> {
-        let members = self.nodes[asked].api()?.members().await?;
-        let url = self.nodes[place].peer_url();
+    /// The member ID of a node, according to node `via`.
+    pub(crate) async fn id_of(&self, via: usize, index: usize) -> Result<u64> {
+        let members = self.nodes[via].api()?.members().await?;
+        let url = self.nodes[index].peer_url();
         let found = members.iter().find(|member| member.peer_ur_ls.contains(&url));
         Ok(found.context("the node is not a member")?.id)
     }
 
-    /// Promotes a learner through node `asked` once it is in sync, and waits until it serves.
-    pub(crate) async fn promote(&self, asked: usize, place: usize) -> Result<()> {
-        let id = self.id_of(asked, place).await?;
-        let api = self.nodes[asked].api()?;
+    /// Promotes a learner through node `via` once it is in sync, and waits until it serves.
+    pub(crate) async fn promote(&self, via: usize, index: usize) -> Result<()> {
+        let id = self.id_of(via, index).await?;
+        let api = self.nodes[via].api()?;
         patiently("the learner is promoted", || {
             let mut api = api.clone();
             async move { api.cluster.member_promote(MemberPromoteRequest { id }).await }
@@ -133,24 +128,24 @@ impl Cluster {
         self.ready().await
     }
 
-    /// Removes a member through node `asked`. Then waits until its process exits with status 0 and
+    /// Removes a member through node `via`. Then waits until its process exits with status 0 and
     /// logs the reason.
     ///
     /// # Errors
     /// If the cluster rejects the change for a reason other than its health, or the process does
     /// not exit that way.
-    pub(crate) async fn leave(&mut self, asked: usize, place: usize) -> Result<()> {
-        let id = self.id_of(asked, place).await?;
-        self.remove(asked, id).await?;
-        self.ends_as_removed(place)
+    pub(crate) async fn leave(&mut self, via: usize, index: usize) -> Result<()> {
+        let id = self.id_of(via, index).await?;
+        self.remove(via, id).await?;
+        self.ends_as_removed(index)
     }
 
-    /// Removes a member by ID through node `asked`.
+    /// Removes a member by ID through node `via`.
     ///
     /// # Errors
     /// If the cluster rejects the change for a reason other than its health.
-    pub(crate) async fn remove(&self, asked: usize, id: u64) -> Result<()> {
-        let api = self.nodes[asked].api()?;
+    pub(crate) async fn remove(&self, via: usize, id: u64) -> Result<()> {
+        let api = self.nodes[via].api()?;
         patiently("the member is removed", || {
             let mut api = api.clone();
             async move { api.cluster.member_remove(MemberRemoveRequest { id }).await }
@@ -160,12 +155,12 @@ impl Cluster {
     }
 
     /// Waits until a removed member's process exits, and checks its status and log.
-    pub(crate) fn ends_as_removed(&mut self, place: usize) -> Result<()> {
-        let mut process = self.nodes[place].process.take().context("it runs")?;
+    pub(crate) fn ends_as_removed(&mut self, index: usize) -> Result<()> {
+        let mut process = self.nodes[index].process.take().context("it runs")?;
         let ended = process.wait(READY)?;
         let log = process.log();
         // Stock 3.5 may report its own shutdown as a listener failure.
-        let is_stock_race = self.nodes[place].kind == Kind::Real35
+        let is_stock_race = self.nodes[index].kind == Kind::Real35
             && ended.code() == Some(1)
             && log.contains("server is stopping");
         ensure!(ended.success() || is_stock_race, "{ended}: {}", process.log_tail());
@@ -186,9 +181,9 @@ where
     Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 {
     let answer = wait::until(READY, what, || {
-        let asked = ask();
+        let via = ask();
         async move {
-            match asked.await {
+            match via.await {
                 Ok(answer) => Ok(Ok(answer.into_inner())),
                 Err(status) if is_passing(&status) => Err(status),
                 Err(status) => Ok(Err(status)),

@@ -14,10 +14,10 @@ pub(crate) use self::{clients::Clients, leases::Leases, watches::Watches};
 /// The result of checking a history. The error describes a violated guarantee.
 pub(crate) type Verdict = Result<(), String>;
 
-/// A completed call. `begun` and `ended` are logical times from a counter that all clients share.
+/// A completed call. `started` and `ended` are logical times from a counter that all clients share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Call {
-    begun: u64,
+    started: u64,
     ended: u64,
     /// The cluster ID in the response. A recovery changes it.
     cluster: u64,
@@ -33,10 +33,10 @@ enum What {
     Added(Key),
     /// Wrote the next number to the register, which has one writer.
     Set,
-    /// Read the register. `written` is its modification revision, and `begun` the highest number
+    /// Read the register. `written` is its modification revision, and `started` the highest number
     /// whose write had started by the time of the response. An unacknowledged write may apply late,
     /// so numbers may decrease but revisions may not.
-    Got { written: i64, number: u64, begun: u64 },
+    Got { written: i64, number: u64, started: u64 },
 }
 
 /// A writer and its sequence number.

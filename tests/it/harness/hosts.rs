@@ -69,7 +69,7 @@ pub(crate) struct Hosts {
     /// The nodes' program. `None` means etcd-node.
     binary: Option<PathBuf>,
     /// The parent directory of the data directories.
-    pub(crate) data_folder: &'static str,
+    pub(crate) data_dir: &'static str,
     pub(crate) peer_port: u16,
     /// Whether the operator passes the certificate in environment variables instead of options.
     pub(crate) shows_by_variables: bool,
@@ -153,7 +153,7 @@ impl Hosts {
             agents_have: AgentsHave::default(),
             shows: None,
             binary: None,
-            data_folder: "data",
+            data_dir: "data",
             peer_port: 2380,
             shows_by_variables: false,
             allow: String::new(),
@@ -204,7 +204,7 @@ impl Hosts {
             write!(
                 spec,
                 "\n[[node]]\nname = \"n{number}\"\nhost = \"{host}\"\npeer-port = {port}\ndata-dir = \"{root}/{}/n{number}\"\n",
-                self.data_folder
+                self.data_dir
             )?;
         }
         Ok(spec)
@@ -228,7 +228,7 @@ impl Hosts {
         if self.production.is_some() {
             return self.file(number, self.data_dir_on_host(number));
         }
-        self.root.path().join(format!("{}/n{number}", self.data_folder))
+        self.root.path().join(format!("{}/n{number}", self.data_dir))
     }
 
     /// The name of a host's node. `init` numbers the nodes from 1.
@@ -236,7 +236,7 @@ impl Hosts {
         format!("n{}", if self.production.is_some() { number - 14 } else { number })
     }
 
-    fn place(&self, number: u8) -> usize {
+    fn index(&self, number: u8) -> usize {
         self.all.iter().position(|known| *known == number).expect("the host belongs to this test")
     }
 
@@ -278,8 +278,8 @@ impl Hosts {
             Process::start(&program, &arguments, &environment, &log)
         });
         let process = joined(started)?;
-        let place = self.place(number);
-        self.agents[place] = Some(process);
+        let index = self.index(number);
+        self.agents[index] = Some(process);
         Ok(())
     }
 
@@ -313,15 +313,15 @@ impl Hosts {
 
     /// Sends SIGKILL to a host's agent. Its node keeps running.
     pub(crate) fn kill_agent(&mut self, number: u8) {
-        let place = self.place(number);
-        if let Some(mut agent) = self.agents[place].take() {
+        let index = self.index(number);
+        if let Some(mut agent) = self.agents[index].take() {
             agent.kill();
         }
     }
 
     /// Sends a signal to a host's agent.
     pub(crate) fn signal_agent(&self, number: u8, signal: Signal) -> Result<()> {
-        let agent = self.agents[self.place(number)].as_ref();
+        let agent = self.agents[self.index(number)].as_ref();
         agent.context("no agent runs")?.signal(signal)
     }
 
@@ -335,7 +335,7 @@ impl Hosts {
     /// Copies a host's control state. Its agent must not be running.
     pub(crate) fn copy_control_state(&self, number: u8) -> Result<PathBuf> {
         let keep = self.root.path().join(format!("control{number}"));
-        copy_folder(&self.state_dir(number).join("control"), &keep)?;
+        copy_dir(&self.state_dir(number).join("control"), &keep)?;
         Ok(keep)
     }
 
@@ -425,13 +425,13 @@ pub(crate) fn joined<T>(thread: JoinHandle<Result<T>>) -> Result<T> {
 }
 
 /// Copies a directory recursively.
-pub(crate) fn copy_folder(from: &Path, to: &Path) -> Result<()> {
+pub(crate) fn copy_dir(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let target = to.join(entry.file_name());
         if entry.path().is_dir() {
-            copy_folder(&entry.path(), &target)?;
+            copy_dir(&entry.path(), &target)?;
         } else {
             fs::copy(entry.path(), &target)?;
         }

@@ -156,9 +156,9 @@ pub(crate) fn with_own(dirs: &[(&Path, &Path)]) -> Result<()> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
     mount(None::<&str>, "/", None::<&str>, private, None::<&str>)?;
-    for (own, place) in dirs {
-        mount(Some(*own), *place, None::<&str>, MsFlags::MS_BIND, None::<&str>)
-            .with_context(|| format!("{} on {}", own.display(), place.display()))?;
+    for (own, path) in dirs {
+        mount(Some(*own), *path, None::<&str>, MsFlags::MS_BIND, None::<&str>)
+            .with_context(|| format!("{} on {}", own.display(), path.display()))?;
     }
     Ok(())
 }

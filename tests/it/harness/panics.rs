@@ -8,7 +8,7 @@ use std::{fs, path::Path};
 
 use parking_lot::Mutex;
 
-use super::{note, promise};
+use super::{note, safety};
 
 /// What Rust's runtime prints for a panic and for a stack overflow.
 const SIGNS: [&str; 2] = [" panicked at ", " has overflowed its stack"];
@@ -45,7 +45,7 @@ pub(crate) fn check_output(source: &str, output: &str) {
     let is_declared =
         |panic: &str| declared.iter().any(|parts| parts.iter().all(|part| panic.contains(part)));
     if let Some(panic) = panics.find(|panic| !is_declared(panic)) {
-        let violation = promise::broken(&format!("undeclared panic in {source}: {panic}"));
+        let violation = safety::broken(&format!("undeclared panic in {source}: {panic}"));
         note(&format!("{violation:#}"));
     }
 }

@@ -47,8 +47,8 @@ impl Release {
 
     /// This release in the suite. In a soak, every release from `oldest` on.
     pub(crate) fn or_since_in_soak(self, oldest: Self) -> impl Iterator<Item = Self> {
-        let is_wanted = move |it: &Self| *it == self || (soak::is_soak() && *it >= oldest);
-        Self::ALL.into_iter().filter(is_wanted)
+        let is_desired = move |it: &Self| *it == self || (soak::is_soak() && *it >= oldest);
+        Self::ALL.into_iter().filter(is_desired)
     }
 
     /// Runs a scenario against this release in the suite, and against every release in a soak.

@@ -15,7 +15,7 @@ pub(crate) const SECRET: &str = "open-sesame";
 pub(crate) struct S3 {
     server: Process,
     pub(crate) endpoint: String,
-    folder: TempDir,
+    dir: TempDir,
     _port: Port,
 }
 
@@ -27,9 +27,9 @@ impl S3 {
 
     /// Like [`S3::start`], with the scheme `http` or `https`.
     pub(crate) fn with_scheme(scheme: &str, address: &str) -> Result<Self> {
-        let (folder, port) = (tempfile::tempdir()?, Port::take()?);
+        let (dir, port) = (tempfile::tempdir()?, Port::take()?);
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/harness/s3.py");
-        let (number, at) = (port.number().to_string(), folder.path().display().to_string());
+        let (number, at) = (port.number().to_string(), dir.path().display().to_string());
         let arguments = ["python3", script, scheme, address, &number, &at].map(str::to_owned);
         // Use the same Python as scripts/clients.
         let own = ["PATH", "HOME"].map(|name| (name, std::env::var_os(name).unwrap_or_default()));
@@ -40,14 +40,10 @@ impl S3 {
             Path::new("/usr/bin/env"),
             &arguments,
             &environment,
-            &folder.path().join("log"),
+            &dir.path().join("log"),
         )?;
-        let started = Self {
-            server,
-            endpoint: format!("{scheme}://{address}:{number}"),
-            folder,
-            _port: port,
-        };
+        let started =
+            Self { server, endpoint: format!("{scheme}://{address}:{number}"), dir, _port: port };
         started.fail("")?;
         started.write_credentials(SECRET)?;
         wait::until_blocking(Duration::from_secs(60), "S3 listens", || started.calls())
@@ -62,7 +58,7 @@ impl S3 {
 
     /// The path of one of its files.
     pub(crate) fn file(&self, name: &str) -> String {
-        self.folder.path().join(name).display().to_string()
+        self.dir.path().join(name).display().to_string()
     }
 
     /// Rewrites the credentials file with this secret key.
@@ -87,11 +83,11 @@ impl S3 {
     /// (as with Object Lock), `archive PART_OF_KEY`, or empty for none. The bucket also has two
     /// keys under `shared/` that are not valid paths.
     pub(crate) fn fail(&self, how: &str) -> Result<()> {
-        Ok(disk::replace(&RealDisk, &self.folder.path().join("fault"), how.as_bytes())?)
+        Ok(disk::replace(&RealDisk, &self.dir.path().join("fault"), how.as_bytes())?)
     }
 
     /// A `CALL PATH` line for each request served.
     pub(crate) fn calls(&self) -> Result<String> {
-        Ok(fs::read_to_string(self.folder.path().join("calls"))?)
+        Ok(fs::read_to_string(self.dir.path().join("calls"))?)
     }
 }

@@ -29,7 +29,7 @@ where
 {
     let start = Instant::now();
     loop {
-        let asked = Instant::now();
+        let requested = Instant::now();
         let last = match ask().await {
             Ok(answer) => return Ok(answer),
             Err(error) => error,
@@ -37,7 +37,7 @@ where
         if start.elapsed() > limit {
             bail!("timed out after {limit:?} waiting until {what}; last: {last:?}");
         }
-        tokio::time::sleep(pause(asked.elapsed())).await;
+        tokio::time::sleep(pause(requested.elapsed())).await;
     }
 }
 
@@ -50,7 +50,7 @@ pub(crate) fn until_blocking<T, E: Debug>(
 ) -> Result<T> {
     let start = Instant::now();
     loop {
-        let asked = Instant::now();
+        let requested = Instant::now();
         let last = match ask() {
             Ok(answer) => return Ok(answer),
             Err(error) => error,
@@ -58,6 +58,6 @@ pub(crate) fn until_blocking<T, E: Debug>(
         if start.elapsed() > limit {
             bail!("timed out after {limit:?} waiting until {what}; last: {last:?}");
         }
-        std::thread::sleep(pause(asked.elapsed()));
+        std::thread::sleep(pause(requested.elapsed()));
     }
 }

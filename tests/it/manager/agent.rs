@@ -47,12 +47,12 @@ fn pid_of(member: &Value) -> Result<Pid> {
     Ok(Pid::from_raw(i32::try_from(pid)?))
 }
 
-/// Waits until node `at` is healthy and its status satisfies `wanted`. Returns that status.
-fn healthy_when(managed: &Managed, at: usize, wanted: impl Fn(&Value) -> bool) -> Result<Value> {
+/// Waits until node `at` is healthy and its status satisfies `desired`. Returns that status.
+fn healthy_when(managed: &Managed, at: usize, desired: impl Fn(&Value) -> bool) -> Result<Value> {
     wait::until_blocking(SOON, "the node is healthy", || {
         let status = managed.status()?;
         let member = &status["members"][at];
-        ensure!(member["health"] == "healthy" && wanted(member), "{member}");
+        ensure!(member["health"] == "healthy" && desired(member), "{member}");
         Ok::<_, anyhow::Error>(member.clone())
     })
 }

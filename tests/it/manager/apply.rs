@@ -13,7 +13,7 @@ use crate::harness::{
     manager::{Managed, pids},
     oracle::{self, Kind, Version},
     phrases,
-    promise::ensure_kept_eq,
+    safety::ensure_safety_eq,
 };
 
 fn members(status: &Value) -> Result<&Vec<Value>> {
@@ -156,7 +156,7 @@ fn stop_and_start_keep_members_and_data() -> Result<()> {
     let printed = managed.run(&["start"])?;
     ensure!(printed.code == 0, "{printed:?}");
     let kept = ctl::ok(Version::V35, &managed.endpoints(), &["get", "kept"])?;
-    ensure_kept_eq!(kept, "kept\n1\n");
+    ensure_safety_eq!(kept, "kept\n1\n");
     assert_eq!(list()?, before, "R10: membership stays");
     let before = pids(&managed.status()?)?;
     let printed = managed.run(&["restart", "n1"])?;
@@ -184,7 +184,7 @@ fn stock_etcd_is_supervised() -> Result<()> {
         let printed = managed.run(&["stop"])?;
         ensure!(printed.code == 0, "{printed:?}");
         applied(&managed)?;
-        ensure_kept_eq!(ctl::ok(Version::V34, &managed.endpoints(), &["get", "a"])?, "a\n1\n");
+        ensure_safety_eq!(ctl::ok(Version::V34, &managed.endpoints(), &["get", "a"])?, "a\n1\n");
     }
     Ok(())
 }

@@ -26,7 +26,7 @@ use crate::harness::{
     mount::SmallDisk,
     oracle::{self, Kind, Version},
     phrases,
-    promise::ensure_kept_eq,
+    safety::ensure_safety_eq,
     skip, wait,
 };
 
@@ -137,7 +137,7 @@ fn cluster_that_lost_all_data_is_restored_and_backed_up_again() -> Result<()> {
     let begin = ["recover", "--yes", "--accept-loss", "any", "--from-snapshot", "out.db"];
     managed.ended(&begin, 0)?;
     let found = ctl::ok(Version::V35, &managed.endpoints(), &["get", "k", "--prefix"])?;
-    ensure_kept_eq!(found.matches("kept").count(), 20, "{found}");
+    ensure_safety_eq!(found.matches("kept").count(), 20, "{found}");
     // The new epoch gets its own backup immediately.
     let next = wait::until_blocking(SOON, "the next backup", || {
         let next = list(&managed)?.into_iter().next().context("a backup")?;
@@ -149,7 +149,7 @@ fn cluster_that_lost_all_data_is_restored_and_backed_up_again() -> Result<()> {
     put(&managed, 20..25)?;
     managed.ended(&["restore", "--from-snapshot", "out.db", "--confirm", "it"], 0)?;
     let found = ctl::ok(Version::V35, &managed.endpoints(), &["get", "k", "--prefix"])?;
-    ensure_kept_eq!(found.matches("kept").count(), 20, "{found}");
+    ensure_safety_eq!(found.matches("kept").count(), 20, "{found}");
     ensure!(managed.root().join("out.db").exists(), "the operator's file must be kept");
     Ok(())
 }
@@ -271,7 +271,7 @@ fn restored_elsewhere(managed: &Managed, id: &str) -> Result<()> {
     let from = managed.root().join("backups").display().to_string();
     other.ended(&["restore", "--from", &from, "--id", id, "--confirm", "it"], 0)?;
     let found = ctl::ok(Version::V35, &other.endpoints(), &["get", "k", "--prefix"])?;
-    ensure_kept_eq!(found.matches("kept").count(), 20, "{found}");
+    ensure_safety_eq!(found.matches("kept").count(), 20, "{found}");
     Ok(())
 }
 

@@ -20,7 +20,7 @@ use crate::{
         oracle::{self, Kind, Version},
         phrases,
         ports::Port,
-        promise::ensure_kept,
+        safety::ensure_safety,
         wait,
     },
 };
@@ -246,7 +246,7 @@ fn without_a_majority_nothing_is_replaced_and_no_backup_is_verified() -> Result<
     // The operator decides.
     managed.ended(&["member", "replace", &format!("n{}", victim + 1)], 0)?;
     await_status(&managed, "the dispute is over", |status| status["converged"] == true)?;
-    ensure_kept!(
+    ensure_safety!(
         etcdctl(&managed, victim, &["get", "k"])?.contains(GOOD),
         "a written key is missing or has another value"
     );
@@ -317,6 +317,6 @@ async fn a_member_that_fails_its_scrub_stops_and_restarts_with_a_sound_key_space
     victim.start()?;
     cluster.ready().await?;
     let found = cluster.nodes[2].api()?.get("k").await?;
-    ensure_kept!(found.kvs[0].value == GOOD.as_bytes(), "{found:?}");
+    ensure_safety!(found.kvs[0].value == GOOD.as_bytes(), "{found:?}");
     same_hash_everywhere(&cluster).await
 }

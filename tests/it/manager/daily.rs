@@ -57,10 +57,10 @@ fn declined(managed: &Managed, arguments: &[&str]) -> Result<String> {
 }
 
 /// Checks that a command succeeds on a terminal after this number of questions.
-fn accepted(managed: &Managed, arguments: &[&str], questions: usize) -> Result<()> {
+fn accepted(managed: &Managed, arguments: &[&str], requests: usize) -> Result<()> {
     let (code, output) = on_terminal(managed, arguments, "yes\nyes\nyes\n")?;
-    let asked = output.matches(phrases::change::PROMPT).count();
-    ensure!(code == 0 && asked == questions, "{arguments:?}: {code}: {output}");
+    let requested = output.matches(phrases::change::PROMPT).count();
+    ensure!(code == 0 && requested == requests, "{arguments:?}: {code}: {output}");
     Ok(())
 }
 

@@ -20,9 +20,8 @@ use crate::harness::{
     http,
     manager::{Managed, kill_all, pids},
     oracle::{self, Version},
-    promise,
     release::Release,
-    wait,
+    safety, wait,
 };
 
 const BACKUP: &str = "[backup]\nto = \"backups\"\ndelta-every = \"1s\"\n";
@@ -80,9 +79,9 @@ fn check_access(url: &str) -> Result<()> {
     assert_eq!(http::request("GET", origin, &overview)?.code, 200);
     assert_eq!(http::request("POST", origin, &overview)?.code, 405);
     let foreign = http::request_as("GET", origin, &overview, "Host: other.example")?;
-    promise::check_access(foreign.refusal(), Some(403))?;
+    safety::check_access(foreign.refusal(), Some(403))?;
     for path in ["/", "/api/overview", "/main.js", &format!("/{token}0/api/overview")] {
-        promise::check_access(http::request("GET", origin, path)?.refusal(), Some(403))
+        safety::check_access(http::request("GET", origin, path)?.refusal(), Some(403))
             .context(path.to_owned())?;
     }
     Ok(())

@@ -34,7 +34,7 @@ use crate::harness::{
     manager::{Managed, kill_all},
     oracle::{self, Kind},
     phrases,
-    promise::ensure_kept,
+    safety::ensure_safety,
     wait,
 };
 
@@ -179,7 +179,7 @@ async fn any_revision_can_be_had_again(kind: Kind) -> Result<()> {
     };
     for (revision, keys) in &known {
         let found = export(&["--revision", &revision.to_string()])?;
-        ensure_kept!(
+        ensure_safety!(
             found == (*revision, keys.clone()),
             "{kind:?}, revision {revision}: {found:?}"
         );
@@ -231,10 +231,10 @@ async fn a_disaster_costs_nothing_that_was_recorded() -> Result<()> {
     await_recorded(&managed)?;
     let keys = had(&mut api, 0).await?;
     wait::until_blocking(SOON, "both directories have all files", || {
-        for folder in ["one", "two"] {
-            let arguments = ["backup", "list", "--from", folder, "--output", "json"];
+        for dir in ["one", "two"] {
+            let arguments = ["backup", "list", "--from", dir, "--output", "json"];
             let listed: Value = serde_json::from_str(&managed.ended(&arguments, 0)?)?;
-            ensure!(listed[0]["reaches_revision"] == last, "{folder}: {listed:#}");
+            ensure!(listed[0]["reaches_revision"] == last, "{dir}: {listed:#}");
         }
         Ok::<_, anyhow::Error>(())
     })?;

@@ -12,7 +12,7 @@ use crate::harness::{
     oracle::{self, Kind, Version},
     phrases,
     ports::Port,
-    promise::ensure_kept_eq,
+    safety::ensure_safety_eq,
 };
 
 const HEADER: &str = "# Kept by hand.\n[supervise]\nstop-timeout = \"20s\" # long enough\n";
@@ -92,7 +92,7 @@ fn a_cluster_grows_moves_and_shrinks_by_commands_and_its_comments_stay() -> Resu
     archives_are_listed_and_purged(&managed, &status)?;
     events_record_the_decisions(&managed)?;
     let kept = ctl::ok(Version::V35, &managed.endpoints(), &["get", "kept"])?;
-    ensure_kept_eq!(kept, "kept\n1\n");
+    ensure_safety_eq!(kept, "kept\n1\n");
     Ok(())
 }
 
@@ -175,7 +175,7 @@ fn replaced_member_is_archived_for_etcd_node_and_stock_etcd() -> Result<()> {
         let expected = format!("{leader}-{}", old.as_str().context("id")?);
         ensure!(names.iter().any(|name| *name == *expected), "R4: {expected} in {names:?}");
         let kept = ctl::ok(Version::V35, &managed.endpoints(), &["get", "kept"])?;
-        ensure_kept_eq!(kept, "kept\n1\n");
+        ensure_safety_eq!(kept, "kept\n1\n");
         let again = done(&managed, &["apply"])?;
         ensure!(!again.contains(phrases::change::REMOVE_MEMBER), "it is replaced once: {again}");
         assert_eq!(member(&managed.status()?, &leader)?["id"], *new);
@@ -240,6 +240,6 @@ fn both_members_of_two_are_replaced_in_one_apply() -> Result<()> {
         ensure!(member(&before, name)?["id"] != member(&after, name)?["id"], "{name}: {output}");
     }
     ensure!(voters(&managed)?.len() == 2, "{output}");
-    ensure_kept_eq!(ctl::ok(Version::V35, &managed.endpoints(), &["get", "kept"])?, "kept\n1\n");
+    ensure_safety_eq!(ctl::ok(Version::V35, &managed.endpoints(), &["get", "kept"])?, "kept\n1\n");
     documents::ensure_empty_plan(&managed)
 }

@@ -41,7 +41,7 @@ fn commands_without_a_cluster_match_their_snapshot() -> Result<()> {
         ("member remove n1", 5),
         ("destroy --confirm it", 0),
     ];
-    kept::same_as_kept("tests/it/expect/no_cluster.txt", &transcript(&managed, &commands)?);
+    golden::assert_golden("tests/it/expect/no_cluster.txt", &transcript(&managed, &commands)?);
     Ok(())
 }
 
@@ -67,6 +67,6 @@ fn commands_on_a_running_cluster_match_their_snapshot() -> Result<()> {
         ("archives list", 0),
         ("archives purge --keep 1 --yes", 0),
     ];
-    kept::same_as_kept("tests/it/expect/one_node.txt", &transcript(&managed, &commands)?);
+    golden::assert_golden("tests/it/expect/one_node.txt", &transcript(&managed, &commands)?);
     Ok(())
 }

@@ -16,7 +16,7 @@ use crate::harness::{
     manager::{Managed, kill_all, pids_or_null},
     oracle::{self, Kind, Version},
     phrases,
-    promise::{ensure_kept, ensure_kept_eq},
+    safety::{ensure_safety, ensure_safety_eq},
     wait,
 };
 
@@ -90,7 +90,7 @@ fn a_machine_that_lost_two_of_three_data_dirs_is_brought_back_by_one_command() -
     ensure!(output.contains(phrases::recovery::ALL_HEALTHY), "{output}");
     for endpoint in managed.urls() {
         let found = ctl::ok(Version::V35, &endpoint, &["get", "a"])?;
-        ensure_kept!(found.contains("kept"), "{endpoint}: {found}");
+        ensure_safety!(found.contains("kept"), "{endpoint}: {found}");
     }
     Ok(())
 }
@@ -175,7 +175,7 @@ fn same_command_resumes_a_recovery_killed_at_any_step() -> Result<()> {
         kill_agent_after(&managed, step)?;
         managed.ended(&ANY, 0)?;
         let found = ctl::ok(Version::V35, &managed.endpoints(), &["get", "k", "--prefix"])?;
-        ensure_kept_eq!(found.matches("kept").count(), round + 1, "after {step:?}: {found}");
+        ensure_safety_eq!(found.matches("kept").count(), round + 1, "after {step:?}: {found}");
     }
     Ok(())
 }
@@ -209,9 +209,9 @@ fn machine_that_lost_all_data_dirs_is_restored_from_a_backup() -> Result<()> {
     let found =
         ctl::ok(Version::V35, &managed.endpoints(), &["get", "", "--prefix", "-w", "json"])?;
     let found: Value = serde_json::from_str(&found)?;
-    ensure_kept_eq!(found["count"], 1, "writes after the backup are lost, as reported: {found}");
+    ensure_safety_eq!(found["count"], 1, "writes after the backup are lost, as reported: {found}");
     let revision = found["header"]["revision"].as_i64();
-    ensure_kept!(revision > Some(1_000_000_000), "no client sees it go back: {found}");
+    ensure_safety!(revision > Some(1_000_000_000), "no client sees it go back: {found}");
     Ok(())
 }
 
@@ -232,7 +232,7 @@ fn users_and_their_permissions_outlive_a_recovery_and_a_restore() -> Result<()> 
                 (["--user=", "get", "k"], "user name is empty"),
             ] {
                 let output = ctl::run(Version::V35, &url, &command)?;
-                ensure_kept!(
+                ensure_safety!(
                     output.code != 0 || output.out.contains(words),
                     "{url} {command:?}: {output:?}"
                 );

@@ -197,10 +197,10 @@ async fn ballast_is_released_on_a_full_disk_and_recreated_later() -> Result<()> 
     let _disk = SmallDisk::mount(&dir, "320m")?;
     managed.ended(&["apply"], 0)?;
     let ballast = dir.join(".ballast");
-    let is_there = |wanted: bool| {
+    let is_there = |desired: bool| {
         wait::until_blocking(SOON, "the ballast", || {
             let taken = std::fs::metadata(&ballast).map_or(0, |found| found.blocks() * 512);
-            ensure!(taken == if wanted { 64 << 20 } else { 0 }, "{taken} bytes");
+            ensure!(taken == if desired { 64 << 20 } else { 0 }, "{taken} bytes");
             Ok::<_, anyhow::Error>(())
         })
     };

@@ -127,8 +127,8 @@ fn first_of_two_concurrent_applies_reports_being_superseded() -> Result<()> {
         let first = scope.spawn(|| managed.run(&["apply"]));
         wait::until_blocking(Duration::from_secs(20), "the first apply is under way", || {
             let status = managed.status().map_err(|error| error.to_string())?;
-            let is_under_way = status["spec_revision"] == 2 && status["goal"] == "converge";
-            if is_under_way { Ok(()) } else { Err(status.to_string()) }
+            let is_in_progress = status["spec_revision"] == 2 && status["goal"] == "converge";
+            if is_in_progress { Ok(()) } else { Err(status.to_string()) }
         })?;
         managed.write_spec(&flags(6000))?;
         let second = managed.run(&["apply", "--expect", "2"])?;

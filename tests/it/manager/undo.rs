@@ -19,7 +19,7 @@ use crate::harness::{
     manager::{Managed, pids},
     oracle::{self, Kind, Version},
     phrases,
-    promise::ensure_kept_eq,
+    safety::ensure_safety_eq,
     wait,
 };
 
@@ -134,7 +134,7 @@ async fn a_deleted_prefix_is_found_and_restored(kind: Kind) -> Result<()> {
     put(&mut api, b"/app/live", b"1", live).await?;
     put(&mut api, b"/app/expired", b"1", expired).await?;
     let mut expected = keys(&mut api).await?;
-    let mistake = delete_app(&mut api).await?;
+    let error = delete_app(&mut api).await?;
     api.lease.lease_revoke(LeaseRevokeRequest { id: expired }).await?;
     expected.remove(&b"/app/expired"[..]);
     let mut last = 0;
@@ -147,16 +147,16 @@ async fn a_deleted_prefix_is_found_and_restored(kind: Kind) -> Result<()> {
 
     let diff = json_lines(
         &managed,
-        &format!("backup diff --prefix /app/ --keys --since {}", mistake - 1),
+        &format!("backup diff --prefix /app/ --keys --since {}", error - 1),
         0,
     )?;
     let net = first(&diff, "net")?;
     assert_eq!([&net["created"], &net["changed"], &net["deleted"]], [1, 1, 32]);
     assert_eq!(first(&diff, "key")?["key"], r"/app/\x1b\xff'");
     let deletion = first(&diff, "deletion")?;
-    assert_eq!([&deletion["keys"], &deletion["first_revision"]], [33, mistake]);
+    assert_eq!([&deletion["keys"], &deletion["first_revision"]], [33, error]);
 
-    let restore = format!("restore --prefix /app/ --revision {}", mistake - 1);
+    let restore = format!("restore --prefix /app/ --revision {}", error - 1);
     let preview = json_lines(&managed, &format!("{restore} --dry-run"), 0)?;
     assert_eq!(
         counts(first(&preview, "plan")?),
@@ -176,7 +176,7 @@ async fn a_deleted_prefix_is_found_and_restored(kind: Kind) -> Result<()> {
     assert_eq!([&end["created"]["count"], &end["remaining"]], [3, 28]);
     assert_eq!(keys(&mut api).await?.len(), damaged.len() + 3);
     assert_eq!(created_by(&managed, &deletion["command"])?, 28);
-    ensure_kept_eq!(keys(&mut api).await?, expected);
+    ensure_safety_eq!(keys(&mut api).await?, expected);
     assert_eq!(first(&json_lines(&managed, &restore, 0)?, "end")?["created"]["count"], 0);
 
     let overwritten = json_lines(&managed, &format!("{restore} --overwrite --confirm it"), 0)?;
@@ -185,7 +185,7 @@ async fn a_deleted_prefix_is_found_and_restored(kind: Kind) -> Result<()> {
         json!({ "overwritten": 1, "lease_expired": 1, "unchanged": 31 })
     );
     expected.insert("/app/20".into(), (vec![20; 5], 0));
-    ensure_kept_eq!(keys(&mut api).await?, expected);
+    ensure_safety_eq!(keys(&mut api).await?, expected);
     assert_eq!(pids(&managed.status()?)?, processes);
     Ok(())
 }

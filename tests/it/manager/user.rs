@@ -26,10 +26,10 @@ fn spec(kind: Kind, extra: &str) -> Result<String> {
 /// at any time.
 #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
 fn write_secret(path: &Path, text: &str, mode: u32) -> Result<()> {
-    let beside = path.with_extension("new");
-    fs::write(&beside, text)?;
-    fs::set_permissions(&beside, fs::Permissions::from_mode(mode)).context("chmod")?;
-    fs::rename(&beside, path).context("rename")
+    let alongside = path.with_extension("new");
+    fs::write(&alongside, text)?;
+    fs::set_permissions(&alongside, fs::Permissions::from_mode(mode)).context("chmod")?;
+    fs::rename(&alongside, path).context("rename")
 }
 
 fn done(managed: &Managed, arguments: &[&str]) -> Result<String> {

@@ -6,7 +6,7 @@ use std::{fs, os::unix::fs::symlink};
 use anyhow::{Result, ensure};
 
 use super::{SOON, pids};
-use crate::harness::{hosts::Hosts, promise::ensure_kept, wait};
+use crate::harness::{hosts::Hosts, safety::ensure_safety, wait};
 
 const APPLY: [&str; 4] = ["apply", "cluster.toml", "--timeout", "30s"];
 
@@ -33,7 +33,7 @@ fn spec_cannot_exceed_the_allow_list() -> Result<()> {
         let output = hosts.run(&APPLY)?;
         ensure!(output.code == code && output.err.contains(words), "{extra}: {output:?}");
     }
-    ensure_kept!(!outside.exists(), "a spec wrote outside the allowed directories");
+    ensure_safety!(!outside.exists(), "a spec wrote outside the allowed directories");
     // The spec is unchanged, but the directory is now a symlink. Its target is checked before every
     // start.
     hosts.write_spec("")?;

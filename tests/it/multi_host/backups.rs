@@ -13,8 +13,8 @@ use crate::harness::{
     http,
     manager::Managed,
     oracle, phrases,
-    promise::ensure_kept,
     s3::S3,
+    safety::ensure_safety,
     wait,
 };
 
@@ -103,7 +103,7 @@ fn restore_works_with_one_host_down_but_not_two() -> Result<()> {
         "{output:?}"
     );
     let value = etcdctl(&hosts, &["get", "kept"])?;
-    ensure_kept!(value == "kept\nyes\n", "the restored key is lost: {value:?}");
+    ensure_safety!(value == "kept\nyes\n", "the restored key is lost: {value:?}");
     hosts.start_agent(17)?;
     let status = hosts.await_converged(17)?;
     ensure!(status["quorum"]["voters"] == 3 && status["quorum"]["healthy"] == 3, "{status:#}");
@@ -139,7 +139,10 @@ fn cluster_is_restored_on_new_hosts() -> Result<()> {
     let output = joined(restore)?;
     ensure!(output.code == 0, "{output:?}");
     let first = first?;
-    ensure_kept!(first == "kept\nyes\n", "the cluster served without the restored key: {first:?}");
+    ensure_safety!(
+        first == "kept\nyes\n",
+        "the cluster served without the restored key: {first:?}"
+    );
     everywhere(&hosts, &hosts.numbers, "")?;
     let backups = on(&hosts, 16)?;
     ensure!(backups.iter().all(|it| it["keys"] == 1), "a backup is empty: {backups:#?}");

@@ -9,7 +9,7 @@ use serde_json::Value;
 use uuid::Uuid;
 
 use super::{SOON, flags};
-use crate::harness::{hosts::Hosts, phrases, promise::ensure_kept, wait};
+use crate::harness::{hosts::Hosts, phrases, safety::ensure_safety, wait};
 
 fn member<'a>(status: &'a Value, name: &str) -> Result<&'a Value> {
     let mut members = status["members"].as_array().context("members")?.iter();
@@ -73,7 +73,7 @@ fn a_host_that_promised_a_recovery_starts_nothing_after_a_power_cut() -> Result<
     let mut root = hosts.state_dir(15).into_os_string();
     root.push("-records");
     let dir = records::record_dir(root.as_ref(), cluster, "n15")?;
-    let record = Record::look(std::sync::Arc::new(RealDisk), &dir);
+    let record = Record::open_read_only(std::sync::Arc::new(RealDisk), &dir);
     let fence: Fence = record.read()?.context("a fence")?;
     let promised = Attempt { epoch: Epoch::new(2), by: Uuid::new_v4() };
     record.write(&Fence { promised, hold: Hold::Promised, ..fence })?;
@@ -92,7 +92,7 @@ fn a_host_that_promised_a_recovery_starts_nothing_after_a_power_cut() -> Result<
         Ok::<_, anyhow::Error>(())
     })?;
     let output = hosts.run(&["start", "n15", "--timeout", "3s"])?;
-    ensure_kept!(output.code != 0, "a fenced node was started: {output:?}");
+    ensure_safety!(output.code != 0, "a fenced node was started: {output:?}");
     ensure!(output.code == 1 && output.err.contains(phrases::recovery::FENCED), "R3: {output:?}");
     record.write(&fence)?;
     let output = hosts.run(&["start", "n15"])?;

@@ -48,17 +48,17 @@ fn exchange(hosts: &mut Hosts, number: u8, build: Build) -> Result<()> {
     })
 }
 
-/// Restarts the leader agent until host `wanted` leads.
-fn let_lead(hosts: &mut Hosts, wanted: u8) -> Result<()> {
+/// Restarts the leader agent until host `desired` leads.
+fn let_lead(hosts: &mut Hosts, desired: u8) -> Result<()> {
     for _ in 0..ELECTIONS_MAX {
         let leader = hosts.leader()?;
-        if leader == wanted {
+        if leader == desired {
             return Ok(());
         }
         hosts.kill_agent(leader);
         wait::until_blocking(SOON, "another agent is the leader", || {
-            let asked = if wanted == leader { 15 } else { wanted };
-            let status = hosts.status_of(asked)?;
+            let via = if desired == leader { 15 } else { desired };
+            let status = hosts.status_of(via)?;
             let hosts = status["hosts"].as_array().cloned().unwrap_or_default();
             let leads = hosts.iter().find(|host| host["role"] == "leader").context("no agent")?;
             ensure!(leads["host"] != netns::address(leader), "still {leads}");
@@ -66,7 +66,7 @@ fn let_lead(hosts: &mut Hosts, wanted: u8) -> Result<()> {
         })?;
         hosts.start_agent(leader)?;
     }
-    anyhow::bail!("{wanted} never became the leader")
+    anyhow::bail!("{desired} never became the leader")
 }
 
 fn ok(hosts: &Hosts, build: Build, arguments: &[&str]) -> Result<String> {
@@ -83,12 +83,12 @@ fn everything_works(
     count: u32,
 ) -> Result<()> {
     for (build, number) in [(released, this), (Build::This, earlier)] {
-        let asked = agent(number);
-        let out = ok(hosts, build, &["status", "--output", "json", "--agent", &asked])?;
+        let via = agent(number);
+        let out = ok(hosts, build, &["status", "--output", "json", "--agent", &via])?;
         let status: Value = serde_json::from_str(&out)?;
         let members = status["members"].as_array().context("members")?;
         ensure!(members.iter().all(|member| member["health"] == "healthy"), "{status:#}");
-        let out = ok(hosts, build, &["events", "--agent", &asked])?;
+        let out = ok(hosts, build, &["events", "--agent", &via])?;
         // Each build writes its own text for the events that it applies.
         ensure!(
             out.contains("leads from term") || out.contains(phrases::agent::LEADER_ELECTED),
@@ -99,7 +99,7 @@ fn everything_works(
             output.code == 0 && output.out.contains(&phrases::agent::of_agents(3)),
             "{output:?}"
         );
-        let out = ok(hosts, build, &["pause", "--reason", "two builds", "--agent", &asked])?;
+        let out = ok(hosts, build, &["pause", "--reason", "two builds", "--agent", &via])?;
         ensure!(out.contains("two builds"), "{out}");
         for other in [earlier, this] {
             let known = wait::until_blocking(SOON, "each agent knows of the pause", || {
@@ -109,7 +109,7 @@ fn everything_works(
             });
             known?;
         }
-        ok(hosts, build, &["resume", "--agent", &asked])?;
+        ok(hosts, build, &["resume", "--agent", &via])?;
     }
     for (build, number, count) in [(Build::This, earlier, count), (released, this, count + 1)] {
         hosts.write_spec(&flags(count))?;
@@ -127,7 +127,7 @@ fn everything_works(
 }
 
 /// An agent's report of the builds in the group, or `None` if they are all the same.
-fn told(hosts: &Hosts, number: u8) -> Result<Option<String>> {
+fn reported(hosts: &Hosts, number: u8) -> Result<Option<String>> {
     let status = hosts.status_of(number)?;
     Ok(status["builds"].as_str().map(str::to_owned))
 }
@@ -153,7 +153,7 @@ fn upgrade_one_after_another(release: Release) -> Result<()> {
     let_lead(&mut hosts, leader)?;
     everything_works(&hosts, released, (leader, first), 6000)?;
     if release == Release::Oldest {
-        let builds = told(&hosts, first)?.context("the group is mixed")?;
+        let builds = reported(&hosts, first)?.context("the group is mixed")?;
         ensure!(builds.contains(&format!("on {}", netns::address(first))), "{builds}");
         data_stays(&mut hosts, first)?;
     }
@@ -172,8 +172,8 @@ fn upgrade_one_after_another(release: Release) -> Result<()> {
         exchange(&mut hosts, number, Build::This)?;
     }
     wait::until_blocking(Duration::from_secs(30), "all agents are of one build", || {
-        let told = told(&hosts, first)?;
-        ensure!(told.is_none(), "{told:?}");
+        let reported = reported(&hosts, first)?;
+        ensure!(reported.is_none(), "{reported:?}");
         Ok::<_, anyhow::Error>(())
     })?;
     hosts.write_spec(&flags(7000))?;
@@ -251,18 +251,18 @@ fn refuses_what_is_new(hosts: &Hosts, (earlier, this): (u8, u8)) -> Result<()> {
 }
 
 /// The oldest release cannot move data, so a move is rejected before any change.
-fn data_stays(hosts: &mut Hosts, asked: u8) -> Result<()> {
-    hosts.data_folder = "moved";
+fn data_stays(hosts: &mut Hosts, via: u8) -> Result<()> {
+    hosts.data_dir = "moved";
     hosts.write_spec(&flags(5000))?;
-    let before = pids(&hosts.status_of(asked)?);
+    let before = pids(&hosts.status_of(via)?);
     for command in ["plan", "apply"] {
-        let output = hosts.run(&[command, "cluster.toml", "--agent", &agent(asked)])?;
+        let output = hosts.run(&[command, "cluster.toml", "--agent", &agent(via)])?;
         let is_named =
             output.err.contains(phrases::agent::UPGRADE_FIRST) && output.err.contains("10.0.34.");
         ensure!(output.code == 5 && is_named, "{command}: {output:?}");
     }
-    assert_eq!(pids(&hosts.status_of(asked)?), before, "nothing was touched");
-    hosts.data_folder = "data";
+    assert_eq!(pids(&hosts.status_of(via)?), before, "nothing was touched");
+    hosts.data_dir = "data";
     Ok(())
 }
 

@@ -15,7 +15,7 @@ use wire::{
 };
 
 use super::{SOON, flags};
-use crate::harness::{hosts::Hosts, phrases, promise::ensure_kept, wait};
+use crate::harness::{hosts::Hosts, phrases, safety::ensure_safety, wait};
 
 /// The outcome of a call.
 type Answer = Result<(), Status>;
@@ -70,7 +70,7 @@ fn denied(call: &str, answer: &Answer, words: &str) -> Result<()> {
     let is_denied = |status: &Status| {
         status.code() == Code::PermissionDenied && status.message().contains(words)
     };
-    ensure_kept!(answer.is_err(), "{call}: access was wrongly granted");
+    ensure_safety!(answer.is_err(), "{call}: access was wrongly granted");
     ensure!(answer.as_ref().err().is_some_and(is_denied), "{call}: {answer:?}");
     Ok(())
 }
@@ -81,13 +81,13 @@ fn agent_certificate_is_valid_only_for_its_own_host() -> Result<()> {
     hosts.apply()?;
     hosts.await_converged(15)?;
     let own = || (hosts.certificates_of(17), "agent");
-    let greeting = hosts.call(own(), 15, greet)?;
-    ensure!(greeting.agents.len() == 3, "a member must receive the list of agents: {greeting:?}");
-    let of = |host: &str| greeting.agents.iter().find(|it| it.host == host).map(|it| it.member);
+    let handshake = hosts.call(own(), 15, greet)?;
+    ensure!(handshake.agents.len() == 3, "a member must receive the list of agents: {handshake:?}");
+    let of = |host: &str| handshake.agents.iter().find(|it| it.host == host).map(|it| it.member);
     let (Some(sixteen), Some(seventeen)) = (of("10.0.34.16"), of("10.0.34.17")) else {
-        anyhow::bail!("{greeting:?}");
+        anyhow::bail!("{handshake:?}");
     };
-    let group = greeting.group;
+    let group = handshake.group;
     let answers = hosts.call(own(), 15, move |to| async move {
         Ok([
             ("post", post(to.clone(), group, sixteen).await),
@@ -104,12 +104,12 @@ fn agent_certificate_is_valid_only_for_its_own_host() -> Result<()> {
     for (call, answer) in &answers[1..] {
         denied(call, answer, &phrases::access::lists_other_hosts("10.0.34.17"))?;
     }
-    let (made_up, honest, looked) = hosts.call(own(), 15, move |to| async move {
+    let (made_up, honest, inspected) = hosts.call(own(), 15, move |to| async move {
         let made_up = post(to.clone(), group, 4711).await;
         Ok((made_up, post(to.clone(), group, seventeen).await, look(to, group).await))
     })?;
     denied("post", &made_up, phrases::access::NOT_IN_GROUP)?;
-    ensure!(honest.is_ok() && looked.is_ok(), "its own: {honest:?} {looked:?}");
+    ensure!(honest.is_ok() && inspected.is_ok(), "its own: {honest:?} {inspected:?}");
     // A user's certificate authorizes none of these calls.
     let person = (hosts.person("ann"), "client");
     let answer = hosts.call(person, 15, move |to| async move { Ok(look(to, group).await) })?;
@@ -149,7 +149,7 @@ fn agent_of_a_removed_host_learns_only_of_its_removal() -> Result<()> {
             ("look", look(to, group).await),
         ])
     })?;
-    let asked = hosts.call(gone, 15, |to| async move {
+    let requested = hosts.call(gone, 15, |to| async move {
         let mut agent = AgentClient::new(to);
         agent.hello(HelloRequest {}).await?;
         Ok([
@@ -158,7 +158,7 @@ fn agent_of_a_removed_host_learns_only_of_its_removal() -> Result<()> {
             ("shutdown", answer(agent.shutdown(ShutdownRequest::default()).await)),
         ])
     })?;
-    for (call, answer) in among.iter().chain(&asked) {
+    for (call, answer) in among.iter().chain(&requested) {
         denied(call, answer, &phrases::access::agent_not_in_group("10.0.34.18"))?;
     }
     hosts.await_converged(15)?;

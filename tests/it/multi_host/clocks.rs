@@ -19,10 +19,10 @@ fn a_clock_that_is_wrong_is_named_and_decides_nothing() -> Result<()> {
     let output = hosts.run(&["apply", "cluster.toml", "--timeout", "90s"])?;
     ensure!(output.code == 0, "{output:?}");
     let load = hosts.load();
-    for asked in [15, 16, 17] {
+    for via in [15, 16, 17] {
         let status =
             wait::until_blocking(SOON, "every agent reports the clock difference", || {
-                let status = hosts.status_of(asked)?;
+                let status = hosts.status_of(via)?;
                 let notes = status["notes"].to_string();
                 ensure!(
                     notes.contains(&phrases::agent::clock_differs("10.0.34.16", "2h", "behind")),
@@ -36,11 +36,11 @@ fn a_clock_that_is_wrong_is_named_and_decides_nothing() -> Result<()> {
             "{status:#}"
         );
         let ahead = |at: usize| status["hosts"][at]["clock_ahead_ms"].as_i64();
-        let own = usize::from(asked - 15);
-        ensure!(ahead(own).is_none(), "{asked}: {status:#}");
-        let seen = if asked == 16 { ahead(0) } else { ahead(1) };
+        let own = usize::from(via - 15);
+        ensure!(ahead(own).is_none(), "{via}: {status:#}");
+        let seen = if via == 16 { ahead(0) } else { ahead(1) };
         let of_two_hours = seen.is_some_and(|ms| (7_190_000..=7_210_000).contains(&ms.abs()));
-        ensure!(of_two_hours, "{asked}: {status:#}");
+        ensure!(of_two_hours, "{via}: {status:#}");
     }
     // `apply` reports it too.
     hosts.write_spec(&flags(6000))?;

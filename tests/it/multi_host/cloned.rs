@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::{SOON, flags, pids};
 use crate::harness::{
-    hosts::{Hosts, copy_folder},
+    hosts::{Hosts, copy_dir},
     phrases, wait,
 };
 
@@ -38,7 +38,7 @@ fn a_clone_is_refused_until_it_is_reset() -> Result<()> {
 
     // The clone starts while the original's agent is down, so it cannot detect that it is a clone.
     hosts.kill_agent(17);
-    copy_folder(&hosts.state_dir(17).join("control"), &hosts.state_dir(18).join("control"))?;
+    copy_dir(&hosts.state_dir(17).join("control"), &hosts.state_dir(18).join("control"))?;
     hosts.start_agent(18)?;
     hosts.numbers.push(18);
     hosts.write_spec(&flags(5000))?;

@@ -33,7 +33,7 @@ fn destroy_is_blocked_by_an_unreachable_host_but_not_by_killed_leaders() -> Resu
     hosts.start_agent(17)?;
     assert_eq!(pids(&hosts.await_converged(15)?), pids(&before), "nothing was touched");
 
-    let mut ending = hosts.run_beside(&destroy("120s"));
+    let mut ending = hosts.run_in_background(&destroy("120s"));
     for steps in [7, 12] {
         let leader =
             wait::until_blocking(SOON, "an agent is the leader", || hosts.leader_by_anyone())?;
@@ -48,7 +48,7 @@ fn destroy_is_blocked_by_an_unreachable_host_but_not_by_killed_leaders() -> Resu
             // resumed automatically.
             if ending.is_finished() && status["goal"].is_null() && status["destroyed"].is_null() {
                 note(&format!("destroy is repeated after {}", status["last"]));
-                ending = hosts.run_beside(&destroy("120s"));
+                ending = hosts.run_in_background(&destroy("120s"));
             }
             ensure!(status["destroyed"].is_object(), "{leader} lives: {status:#}");
             Ok::<_, anyhow::Error>(())

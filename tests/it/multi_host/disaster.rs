@@ -23,7 +23,7 @@ use crate::harness::{
     note,
     oracle::{self, Kind, Version},
     phrases,
-    promise::ensure_kept,
+    safety::ensure_safety,
     wait,
 };
 
@@ -34,7 +34,7 @@ fn auto(more: &str) -> String {
     )
 }
 
-fn asked() -> String {
+fn requested() -> String {
     "[supervise]\nbackoff-min = \"100ms\"\n[recovery]\nafter = \"2s\"\n".to_owned()
 }
 
@@ -44,11 +44,11 @@ pub(super) fn ask<T: Send + 'static>(
     number: u8,
     work: impl AsyncFnOnce(Client) -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    joined(ask_beside(hosts, number, work))
+    joined(ask_alongside(hosts, number, work))
 }
 
 /// Like [`ask`], in the background.
-pub(super) fn ask_beside<T: Send + 'static>(
+pub(super) fn ask_alongside<T: Send + 'static>(
     hosts: &Hosts,
     number: u8,
     work: impl AsyncFnOnce(Client) -> Result<T> + Send + 'static,
@@ -97,11 +97,11 @@ pub(super) fn read(hosts: &Hosts, number: u8) -> Result<(BTreeMap<String, String
 pub(super) fn check_kept(hosts: &Hosts, number: u8, count: u32) -> Result<i64> {
     let (pairs, revision) = read(hosts, number)?;
     let written = (0..count).map(|key| (format!("k{key}"), format!("v{key}"))).collect();
-    ensure_kept!(pairs == written, "host {number} should have {count} keys, but has {pairs:?}");
+    ensure_safety!(pairs == written, "host {number} should have {count} keys, but has {pairs:?}");
     Ok(revision)
 }
 
-fn place(hosts: &Hosts, number: u8) -> usize {
+fn path(hosts: &Hosts, number: u8) -> usize {
     hosts.numbers.iter().position(|known| *known == number).expect("a host of the spec")
 }
 
@@ -115,7 +115,7 @@ pub(super) fn strike(
     let status = hosts.status_of(hosts.numbers[0])?;
     let running = pids(&status);
     for number in victims {
-        let pid = running[place(hosts, *number)].as_i64().context("it runs")?;
+        let pid = running[path(hosts, *number)].as_i64().context("it runs")?;
         kill(Pid::from_raw(i32::try_from(pid)?), Signal::SIGKILL)?;
     }
     for number in victims {
@@ -172,8 +172,8 @@ fn backed_up(backup: &std::path::Path) -> Result<i64> {
     let tool = oracle::tool(Version::V35, "etcdutl")?;
     let output =
         Command::new(tool).args(["snapshot", "status", "-w", "json"]).arg(backup).output()?;
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{}: {complaint}", backup.display());
+    let warning = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{}: {warning}", backup.display());
     let status: Value = serde_json::from_slice(&output.stdout)?;
     status["revision"].as_i64().with_context(|| status.to_string())
 }
@@ -188,10 +188,10 @@ fn comes_back(hosts: &Hosts, before: i64) -> Result<()> {
     assert_eq!(status["quorum"]["healthy"], 3, "{status:#}");
     for number in [15, 16, 17] {
         let revision = check_kept(hosts, number, 50)?;
-        ensure_kept!(revision >= before + 1_000_000_000, "{revision} after {before}");
+        ensure_safety!(revision >= before + 1_000_000_000, "{revision} after {before}");
     }
-    let place = report["built"][hosts.node(15)]["installed"].as_str().unwrap_or_default();
-    let backup = place.rsplit(phrases::recovery::DATABASE_SAVED_IN).next().unwrap_or_default();
+    let path = report["built"][hosts.node(15)]["installed"].as_str().unwrap_or_default();
+    let backup = path.rsplit(phrases::recovery::DATABASE_SAVED_IN).next().unwrap_or_default();
     // The host may see its disk under another path than the test.
     let views = [hosts.file(15, backup), backup.into()];
     let backup = views.iter().find(|it| it.is_file()).with_context(|| report.to_string())?;
@@ -223,7 +223,7 @@ fn two_of_three_lost_disks_are_recovered_automatically() -> Result<()> {
     strike(&hosts, &[16, 17], |dir| wipe(dir.parent().context("the cluster's directory")?))?;
     comes_back(&hosts, before)?;
     let now = hosts.status_of(16)?;
-    ensure_kept!(now["cluster_id"] != status["cluster_id"], "R9: another cluster: {now:#}");
+    ensure_safety!(now["cluster_id"] != status["cluster_id"], "R9: another cluster: {now:#}");
     ensure!(now["uuid"] == status["uuid"], "the UUID must not change: {now:#}");
     Ok(())
 }
@@ -326,11 +326,11 @@ fn one_agent_of_three_changes_nothing_and_reports_the_remedy() -> Result<()> {
 fn unreachable_host_is_fenced_before_recovery() -> Result<()> {
     let mut hosts = Hosts::without_agents(3, 0)?;
     let root = hosts.spec().parent().context("the path has no parent directory")?.to_path_buf();
-    let (fence, switch, asked) = (root.join("fence"), root.join("switch"), root.join("asked"));
+    let (fence, switch, requested) = (root.join("fence"), root.join("switch"), root.join("asked"));
     let script = format!(
         "#!/bin/sh\necho \"$ETCD_MANAGER_HOST of $ETCD_MANAGER_CLUSTER\" >> {}\n\
          [ -e {} ] || {{ echo no switch; exit 3; }}\n",
-        asked.display(),
+        requested.display(),
         switch.display()
     );
     fs::write(&fence, script)?;
@@ -372,15 +372,18 @@ fn unreachable_host_is_fenced_before_recovery() -> Result<()> {
     let report = await_recovery(&hosts, 15)?;
     assert_eq!(report["question"]["by_hand"], false);
     check_kept(&hosts, 16, 50)?;
-    let asked = fs::read_to_string(&asked)?;
-    ensure!(asked.lines().all(|line| line == "10.0.34.17 of many"), "no other host: {asked}");
+    let requested = fs::read_to_string(&requested)?;
+    ensure!(
+        requested.lines().all(|line| line == "10.0.34.17 of many"),
+        "no other host: {requested}"
+    );
     Ok(())
 }
 
 /// By default the loss is only reported, and an operator recovers with one command.
 #[test]
 fn ask_mode_reports_the_loss_and_an_operator_recovers() -> Result<()> {
-    let hosts = Hosts::plaintext(3, &asked())?;
+    let hosts = Hosts::plaintext(3, &requested())?;
     hosts.apply()?;
     let before = put(&hosts, 15, 0..50)?;
     hosts.await_converged(15)?;
@@ -422,7 +425,7 @@ fn ask_mode_reports_the_loss_and_an_operator_recovers() -> Result<()> {
 /// cluster.
 #[test]
 fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
-    let mut hosts = Hosts::plaintext(3, &asked())?;
+    let mut hosts = Hosts::plaintext(3, &requested())?;
     hosts.apply()?;
     put(&hosts, 15, 0..50)?;
     hosts.await_converged(15)?;
@@ -459,7 +462,7 @@ fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
         Ok::<_, anyhow::Error>(status)
     })?;
     let revision = check_kept(&hosts, 17, 60)?;
-    ensure_kept!(revision >= before + 1_000_000_000, "{revision} after {before}");
+    ensure_safety!(revision >= before + 1_000_000_000, "{revision} after {before}");
     let list = ["archives", "list", "--output", "json", "--agent", &agent(17)];
     let archives = documents::rows(&hosts.run(&list)?, 0)?;
     ensure!(documents::has_archive(&archives, "n17"), "R4: {archives:?} {status:#}");

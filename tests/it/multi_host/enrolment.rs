@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::not_granted;
-use crate::harness::{hosts::OPERATOR, phrases, promise::ensure_kept, wait};
+use crate::harness::{hosts::OPERATOR, phrases, safety::ensure_safety, wait};
 use site::Site;
 
 const APPLY: &str = "etcd-manager apply --timeout 90s";
@@ -49,7 +49,7 @@ fn init_three_joins_and_apply_form_a_cluster() -> Result<()> {
     };
     ensure!(reads("server-key.pem")? && reads("peer-key.pem")? && reads("ca.pem")?);
     for key in ["agent-key.pem", "issuer-key.pem", "client-key.pem"] {
-        ensure_kept!(!reads(key)?, "the nodes' user can read {key}");
+        ensure_safety!(!reads(key)?, "the nodes' user can read {key}");
     }
     site.expect(1, 15, "grep -rq etcd-join- /etc /var/lib /var/log")?;
     site.expect(1, OPERATOR, "grep -rq secret pki/enrolment")?;

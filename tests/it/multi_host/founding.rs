@@ -205,7 +205,7 @@ fn of_two_edits_at_once_none_undoes_the_other(hosts: &Hosts) -> Result<()> {
             File::create(&file)?.write_all(newest.as_bytes())?;
             let (node, file) = (format!("n{number}"), file.display().to_string());
             let verb = ["member", "move", &node, "--zone", &zone, "--file", &file];
-            Ok((zone.clone(), hosts.run_beside(&verb)))
+            Ok((zone.clone(), hosts.run_in_background(&verb)))
         });
         for edit in running {
             let (zone, running) = edit?;

@@ -57,8 +57,8 @@ fn membership_hooks_run_on_the_leader_and_others_on_the_affected_host() -> Resul
             ("remove-member", &leads),
             ("archive", &own),
         ] {
-            let wanted = format!("{phase} {step} n17 {network}");
-            ensure!(lines.contains(&wanted.as_str()), "{wanted} is not in\n{reported}");
+            let desired = format!("{phase} {step} n17 {network}");
+            ensure!(lines.contains(&desired.as_str()), "{desired} is not in\n{reported}");
         }
     }
     Ok(())

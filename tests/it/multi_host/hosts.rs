@@ -18,11 +18,11 @@ fn agents(status: &Value) -> Vec<(String, String)> {
 }
 
 /// Waits until the control group consists of exactly these hosts, all voters.
-fn await_group(hosts: &Hosts, asked: u8, wanted: &[u8]) -> Result<()> {
+fn await_group(hosts: &Hosts, via: u8, desired: &[u8]) -> Result<()> {
     wait::until_blocking(SOON, "the agents of the spec's hosts are the group", || {
-        let status = hosts.status_of(asked)?;
+        let status = hosts.status_of(via)?;
         let agents = agents(&status);
-        let names: Vec<String> = wanted.iter().map(|host| format!("10.0.34.{host}")).collect();
+        let names: Vec<String> = desired.iter().map(|host| format!("10.0.34.{host}")).collect();
         let found: Vec<&String> = agents.iter().map(|(host, _)| host).collect();
         ensure!(found == names.iter().collect::<Vec<_>>(), "{agents:?}");
         let votes = |role: &str| role == "leader" || role == "follower";
@@ -50,12 +50,12 @@ fn moves_over_five_hosts(server: Kind) -> Result<()> {
     let status = hosts.await_converged(15)?;
     assert_eq!(status["quorum"]["voters"], 5, "{status:#}");
     await_group(&hosts, 16, &[15, 16, 17, 18, 19])?;
-    let asked = hosts.leader()?;
+    let via = hosts.leader()?;
     // Remove the leader agent's host and one other.
-    let other = if asked == 15 { 16 } else { 15 };
-    hosts.numbers.retain(|host| *host != asked && *host != other);
+    let other = if via == 15 { 16 } else { 15 };
+    hosts.numbers.retain(|host| *host != via && *host != other);
     hosts.write_spec("")?;
-    let agent = format!("10.0.34.{asked}:2378");
+    let agent = format!("10.0.34.{via}:2378");
     let output = hosts.run(&["apply", "cluster.toml", "--agent", &agent, "--timeout", "120s"])?;
     ensure!(output.code == 0, "{output:?}");
     let left = hosts.numbers.clone();
@@ -84,15 +84,15 @@ fn an_agent_that_lost_its_records_comes_back_as_another_and_its_node_runs_on() -
     let before = hosts.await_converged(15)?;
     let leader = hosts.leader()?;
     let lost = hosts.numbers.iter().copied().find(|host| *host != leader).unwrap_or(15);
-    let place = hosts.numbers.iter().position(|host| *host == lost).unwrap_or(0);
-    let agent_of = |status: &Value| status["hosts"][place]["agent"].clone();
+    let index = hosts.numbers.iter().position(|host| *host == lost).unwrap_or(0);
+    let agent_of = |status: &Value| status["hosts"][index]["agent"].clone();
     hosts.kill_agent(lost);
     hosts.lose_state(lost)?;
     hosts.start_agent(lost)?;
     wait::until_blocking(SOON, "the agent rejoins the group with a new identity", || {
         let status = hosts.status_of(leader)?;
         ensure!(agent_of(&status) != agent_of(&before), "{status:#}");
-        ensure!(status["hosts"][place]["role"] == "follower", "{status:#}");
+        ensure!(status["hosts"][index]["role"] == "follower", "{status:#}");
         Ok::<_, anyhow::Error>(())
     })?;
     let status = hosts.await_converged(leader)?;
@@ -100,7 +100,7 @@ fn an_agent_that_lost_its_records_comes_back_as_another_and_its_node_runs_on() -
     let output = hosts.run(&["restart", &format!("n{lost}")])?;
     ensure!(output.code == 0, "adopted nodes can be stopped and started: {output:?}");
     let after = pids(&hosts.await_converged(leader)?);
-    ensure!(after[place] != pids(&before)[place], "a new process: {after:?}");
+    ensure!(after[index] != pids(&before)[index], "a new process: {after:?}");
     load.check()?;
     Ok(())
 }
@@ -134,8 +134,8 @@ fn an_agent_whose_state_was_put_back_is_found_out_and_comes_back_as_another() ->
     let before = hosts.await_converged(15)?;
     let leader = hosts.leader()?;
     let old = hosts.numbers.iter().copied().find(|host| *host != leader).unwrap_or(15);
-    let place = hosts.numbers.iter().position(|host| *host == old).unwrap_or(0);
-    let agent_of = |status: &Value| status["hosts"][place]["agent"].clone();
+    let index = hosts.numbers.iter().position(|host| *host == old).unwrap_or(0);
+    let agent_of = |status: &Value| status["hosts"][index]["agent"].clone();
     hosts.kill_agent(old);
     let keep = hosts.copy_control_state(old)?;
     hosts.start_agent(old)?;
@@ -158,7 +158,7 @@ fn an_agent_whose_state_was_put_back_is_found_out_and_comes_back_as_another() ->
     wait::until_blocking(SOON, "the agent rejoins the group with a new identity", || {
         let status = hosts.status_of(leader)?;
         ensure!(agent_of(&status) != agent_of(&before), "{status:#}");
-        ensure!(status["hosts"][place]["role"] == "follower", "{status:#}");
+        ensure!(status["hosts"][index]["role"] == "follower", "{status:#}");
         Ok::<_, anyhow::Error>(())
     })?;
     let status = hosts.await_converged(old)?;

@@ -115,7 +115,7 @@ fn a_disaster_in_a_change_of_membership_is_recovered_from() -> Result<()> {
         let clients = begin(&hosts)?;
         hosts.numbers = vec![15, 16, 17, 18];
         hosts.write_spec(SPEC)?;
-        let apply = hosts.run_beside(&["apply", "cluster.toml", "--timeout", "5s"]);
+        let apply = hosts.run_in_background(&["apply", "cluster.toml", "--timeout", "5s"]);
         let_pass(random, 3_000)?;
         strike(&hosts, &[16, 17], wipe)?;
         drop(joined(apply)?);
@@ -140,7 +140,7 @@ fn conflicting_confirmations_produce_one_new_cluster() -> Result<()> {
     let recover = |from: u8, lost: &str| {
         let from = agent(from);
         let word = ["recover", "--yes", "--accept-loss", "any", "--timeout", "60s"];
-        hosts.run_beside(&[&word[..], &["--confirm-lost", lost, "--agent", &from]].concat())
+        hosts.run_in_background(&[&word[..], &["--confirm-lost", lost, "--agent", &from]].concat())
     };
     let output = wait::until_blocking(SOON * 2, "one of the agents recovers the cluster", || {
         let both = [recover(15, "10.0.34.18"), recover(16, "10.0.34.19")];

@@ -59,7 +59,7 @@ pub(super) fn change(
     let revision =
         1 + hosts.status_of(leader_now(hosts)?)?["spec_revision"].as_u64().context("revision")?;
     edit(hosts)?;
-    let apply = hosts.run_beside(&["apply", "cluster.toml", "--timeout", "150s"]);
+    let apply = hosts.run_in_background(&["apply", "cluster.toml", "--timeout", "150s"]);
     let mut ended = 0;
     for _ in 0..ends {
         let leader = leader_now(hosts)?;

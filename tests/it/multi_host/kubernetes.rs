@@ -17,7 +17,7 @@ use crate::{
         hosts::{Hosts, OPERATOR, Programs},
         netns,
         oracle::{self, Kind},
-        promise::ensure_kept,
+        safety::ensure_safety,
         wait,
     },
     packaging::manual::blocks,
@@ -58,7 +58,7 @@ fn watch_through(
     let (after, _) = plane.list()?;
     let written = after.iter().filter(|(name, _)| !before.contains_key(*name));
     let values: Vec<&str> = written.map(|(_, (_, value))| value.as_str()).collect();
-    ensure_kept!(values == ["second"; 13], "acknowledged changes are lost: {values:?}");
+    ensure_safety!(values == ["second"; 13], "acknowledged changes are lost: {values:?}");
     watch.check(before, 10 + 15 + 2, &after)
 }
 

@@ -7,7 +7,7 @@ use super::{SOON, agent, pids, succession::undecided};
 use crate::harness::{
     hosts::{Hosts, OPERATOR},
     note, phrases,
-    promise::ensure_kept,
+    safety::ensure_safety,
     wait,
 };
 
@@ -74,7 +74,7 @@ fn two_lost_hosts_powered_on_together_serve_no_clients_and_rejoin() -> Result<()
     clients.await_writes(5, SOON)?;
     // Checking against no recovery ensures that only one cluster responded.
     let outcome = clients.end()?.check(&[])?;
-    ensure_kept!(outcome.lost == 0, "acknowledged writes were lost: {outcome:?}");
+    ensure_safety!(outcome.lost == 0, "acknowledged writes were lost: {outcome:?}");
     Ok(())
 }
 

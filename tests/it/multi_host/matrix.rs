@@ -22,7 +22,7 @@ use crate::harness::{
     note,
     oracle::{self, Version},
     phrases,
-    promise::ensure_kept,
+    safety::ensure_safety,
     soak, wait,
 };
 
@@ -141,7 +141,7 @@ fn walk_on(stock: Option<Version>, case: &Case, random: &mut StdRng) -> Result<O
     // Stock etcd cannot copy a database from another member, so it loses its log with it.
     let is_unusable = |fault: &&Fault| stock.is_some() && **fault == Fault::StoreDamaged;
     if whole_logs(case) - case.iter().flatten().filter(is_unusable).count() >= quorum(case) {
-        ensure_kept!(lost == 0, "writes were lost although a quorum kept its logs: {outcome:?}");
+        ensure_safety!(lost == 0, "writes were lost although a quorum kept its logs: {outcome:?}");
         ensure!(recoveries == 0, "a quorum kept its logs, so no recovery is needed: {outcome:?}");
         ensure!(status["cluster_id"] == before["cluster_id"], "{status:#}");
     }
@@ -150,9 +150,9 @@ fn walk_on(stock: Option<Version>, case: &Case, random: &mut StdRng) -> Result<O
 
 /// Waits for a random time below `most_ms`.
 pub(super) fn let_pass(random: &mut StdRng, most_ms: u64) -> Result<()> {
-    let (begun, time) = (Instant::now(), Duration::from_millis(random.random_range(0..most_ms)));
+    let (started, time) = (Instant::now(), Duration::from_millis(random.random_range(0..most_ms)));
     wait::until_blocking(SOON, "the time has passed", || {
-        let is_over = begun.elapsed() >= time;
+        let is_over = started.elapsed() >= time;
         is_over.then_some(()).ok_or(time)
     })
 }
@@ -168,7 +168,7 @@ fn stays_down(hosts: &Hosts, before: &Value) -> Result<()> {
     let status = hosts.status_of(hosts.numbers[0])?;
     let cluster = &status["cluster_id"];
     let is_same = cluster.is_null() || *cluster == before["cluster_id"];
-    ensure_kept!(is_same, "a new cluster started without the data: {status:#}");
+    ensure_safety!(is_same, "a new cluster started without the data: {status:#}");
     ensure!(status["quorum"]["healthy"] == 0, "{status:#}");
     Ok(())
 }

@@ -33,9 +33,9 @@ fn before_a_roll() -> Result<(Hosts, Value, [u8; 2])> {
 }
 
 /// Waits until the first node was stopped or restarted.
-fn await_first_step(hosts: &Hosts, before: &Value, asked: u8) -> Result<()> {
+fn await_first_step(hosts: &Hosts, before: &Value, via: u8) -> Result<()> {
     wait::until_blocking(SOON, "the first node is touched", || {
-        let status = hosts.status_of(asked)?;
+        let status = hosts.status_of(via)?;
         ensure!(pids(&status) != pids(before), "{status:#}");
         Ok::<_, anyhow::Error>(())
     })
@@ -44,7 +44,7 @@ fn await_first_step(hosts: &Hosts, before: &Value, asked: u8) -> Result<()> {
 #[test]
 fn losing_a_forwarding_agent_does_not_interrupt_the_request() -> Result<()> {
     let (mut hosts, before, [leader, other]) = before_a_roll()?;
-    let apply = hosts.run_beside(&["apply", "cluster.toml", "--agent", &agent(other)]);
+    let apply = hosts.run_in_background(&["apply", "cluster.toml", "--agent", &agent(other)]);
     await_first_step(&hosts, &before, leader)?;
     hosts.kill_agent(other);
     let output = joined(apply)?;
@@ -63,7 +63,7 @@ fn losing_a_forwarding_agent_does_not_interrupt_the_request() -> Result<()> {
 fn ctrl_c_through_a_forwarding_agent_stops_after_the_current_step() -> Result<()> {
     let (hosts, before, [leader, other]) = before_a_roll()?;
     let spec = hosts.spec().display().to_string();
-    let apply = hosts.run_beside(&["apply", &spec, "--agent", &agent(other)]);
+    let apply = hosts.run_in_background(&["apply", &spec, "--agent", &agent(other)]);
     await_first_step(&hosts, &before, leader)?;
     let processes = processes_of(std::slice::from_ref(&spec))?;
     let [(pid, _)] = processes.as_slice() else { anyhow::bail!("one command: {processes:?}") };
@@ -92,7 +92,7 @@ fn ctrl_c_through_a_forwarding_agent_cancels_a_restore_that_has_not_started() ->
     let (spec, other) = (hosts.spec().display().to_string(), if leader == 15 { 16 } else { 15 });
     let restore =
         ["restore", "-f", &spec, "--yes", "--revision", &revision, "--agent", &agent(other)];
-    let restoring = hosts.run_beside(&restore);
+    let restoring = hosts.run_in_background(&restore);
     let await_log = |text: &str| {
         wait::until_blocking(SOON, text, || {
             ensure!(hosts.log_of(leader).contains(text), "{}", hosts.log_of(leader));

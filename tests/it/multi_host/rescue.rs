@@ -5,7 +5,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use lineage::{Attempt, Choice, EntryId, Fence, FenceOrder, Identity};
+use lineage::{Attempt, Choice, EntryId, Fence, FenceRequest, Identity};
 use nix::{
     sys::{
         signal::{Signal, kill},
@@ -169,7 +169,7 @@ fn soak_a_recovery_that_cannot_serve_gives_precedence_to_a_corrected_spec() -> R
     await_status(&hosts, "`recover` is advised", |it| {
         it["advice"]["command"] == "etcd-manager recover"
     })?;
-    let recovering = hosts.run_beside(&RECOVER);
+    let recovering = hosts.run_in_background(&RECOVER);
     await_status(&hosts, "the recovery has started", |it| it["rebuilding"].is_string())?;
     let cancelled = hosts.run(&["destroy", "--confirm", "many", "--timeout", "1s"])?;
     ensure!(cancelled.code == 1, "{cancelled:?}");
@@ -189,7 +189,7 @@ fn soak_a_rolling_restart_does_not_delay_an_automatic_recovery() -> Result<()> {
     let hosts = cluster(Kind::Ours, &format!("{AUTO_ANY}[supervise]\nready-timeout = \"1h\""))?;
     hosts.set("[update]\nsoak = \"30m\"\n[defaults.flags]\nmax-txn-ops = 256")?;
     let before = super::pids(&hosts.status_of(15)?);
-    let applying = hosts.run_beside(&["apply", "--timeout", "1h"]);
+    let applying = hosts.run_in_background(&["apply", "--timeout", "1h"]);
     let status = await_status(&hosts, "the first node has restarted", |it| {
         it["quorum"]["healthy"] == 3 && super::pids(it) != before
     })?;
@@ -259,13 +259,13 @@ fn soak_a_restore_whose_staged_directories_are_lost_can_be_repeated() -> Result<
     let archive = |number| hosts.data_dir(number).with_file_name("archive");
     let staged = |number| hosts.data_dir(number).with_extension("e2");
     let restore = ["restore", "--yes", "--revision", &revision, "--timeout", "90s"];
-    let restoring = hosts.run_beside(&restore);
+    let restoring = hosts.run_in_background(&restore);
     for number in [16, 17] {
         wait::until_blocking(SOON, "the directory is staged", || fs::metadata(staged(number)))?;
         fs::write(archive(number), "")?;
     }
     wait::until_blocking(SOON, "one member is installed", || fs::metadata(archive(15)))?;
-    let following = hosts.run_beside(&restore);
+    let following = hosts.run_in_background(&restore);
     for number in [16, 17] {
         [staged(number), hosts.data_dir(number)].iter().try_for_each(|dir| wipe(dir))?;
         fs::remove_file(archive(number))?;
@@ -288,7 +288,7 @@ fn soak_the_choice_of_an_earlier_group_whose_seed_is_gone_does_not_block_a_resto
     let lineage =
         Identity { cluster, epoch: attempt.epoch, token: "earlier".to_owned(), cluster_id: None };
     let choice = Choice { lineage, seed, image_end: EntryId { term: 2.into(), index: 40.into() } };
-    let order = FenceOrder { cluster, replaces: 1.into(), attempt };
+    let order = FenceRequest { cluster, replaces: 1.into(), attempt };
     let fence = Fence::new(cluster, order.replaces).promise(&order)?.accept(attempt, &choice)?;
     for number in ALL {
         hosts.power_off(number)?;

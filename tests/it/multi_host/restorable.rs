@@ -13,7 +13,7 @@ use crate::harness::{
     hosts::{Build, Hosts, OPERATOR, Profile, joined},
     oracle::{self, Kind, Version},
     phrases::{self, deltas},
-    promise::ensure_kept,
+    safety::ensure_safety,
     wait,
 };
 
@@ -74,7 +74,7 @@ fn ended(hosts: &Hosts, arguments: &[&str], code: i32) -> Result<String> {
 /// Checks that exactly `count` of the keys of [`write`] exist.
 fn check_restored(hosts: &Hosts, count: usize) -> Result<()> {
     let keys = hosts.etcdctl(&["get", "k", "--prefix"])?;
-    ensure_kept!(keys.matches("kept").count() == count, "expected {count} keys: {keys}");
+    ensure_safety!(keys.matches("kept").count() == count, "expected {count} keys: {keys}");
     Ok(())
 }
 
@@ -227,7 +227,7 @@ fn a_new_cluster_gets_the_latest_state_that_any_host_has() -> Result<()> {
     check_restored(&hosts, 2)?;
     hosts.succeed(&["pki", "issue", "stranger", "--for", "client"])?;
     let said = hosts.etcdctl_as("stranger", &[15], &["get", "k2"])?;
-    ensure_kept!(said.code != 0, "authentication is off: {said:?}");
+    ensure_safety!(said.code != 0, "authentication is off: {said:?}");
     ensure!(said.err.contains("permission denied"), "{said:?}");
     Ok(())
 }

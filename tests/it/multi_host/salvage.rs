@@ -25,9 +25,9 @@ use super::{
 use crate::harness::{
     hosts::{Build, Hosts, joined},
     note, phrases,
-    promise::ensure_kept,
     release::Release,
     s3::S3,
+    safety::ensure_safety,
     wait,
 };
 
@@ -113,7 +113,7 @@ fn remove_deltas(hosts: &Hosts, revisions: RangeInclusive<i64>) -> Result<()> {
 }
 
 /// Waits until the automatic recovery has stopped. Returns the reason, and the arguments of the command that it names.
-fn await_question(hosts: &Hosts) -> Result<(String, Vec<String>)> {
+fn await_request(hosts: &Hosts) -> Result<(String, Vec<String>)> {
     let reason = wait::until_blocking(SOON * 2, "the recovery asks", || {
         let events = hosts.run(&["events", "--agent", &agent(15)])?;
         let line = events.out.lines().find(|line| line.contains(phrases::recovery::NEEDS_DECISION));
@@ -193,8 +193,8 @@ fn committed_history_wins_over_the_uncommitted_tail_of_a_former_leader() -> Resu
     assert_eq!(report["outcome"]["recovered_revision"], last, "{report:#}");
     await_whole(&hosts)?;
     let (pairs, _) = read(&hosts, survivor)?;
-    ensure_kept!(pairs.len() == 20 && !pairs.contains_key("kghost"), "{pairs:?}");
-    ensure_kept!(pairs["k10"] == "committed" && pairs["k11"] == "v11", "{pairs:?}");
+    ensure_safety!(pairs.len() == 20 && !pairs.contains_key("kghost"), "{pairs:?}");
+    ensure_safety!(pairs["k10"] == "committed" && pairs["k11"] == "v11", "{pairs:?}");
     Ok(())
 }
 
@@ -208,7 +208,7 @@ fn a_gap_stops_the_automatic_recovery_and_the_printed_command_recovers_up_to_it(
     lose_data(&hosts, &[15, 16])?;
     remove_deltas(&hosts, before + 1..=missing)?;
     hosts.start_agent(17)?;
-    let (reason, command) = await_question(&hosts)?;
+    let (reason, command) = await_request(&hosts)?;
     ensure!(reason.contains(&phrases::recovery::gap_after(before)), "{reason}");
     let evidence = hosts.run(&["recover", "--dry-run", "--output", "json"])?;
     let evidence: Value = serde_json::from_str(&evidence.out)?;
@@ -364,7 +364,7 @@ fn a_user_deletion_that_the_survivor_missed_comes_from_a_backup_or_stops_the_rec
         }
         hosts.start_agent(17)?;
         let reason;
-        (reason, command) = await_question(&hosts)?;
+        (reason, command) = await_request(&hosts)?;
         ensure!(reason.contains(phrases::recovery::AUTH_CHANGED), "{reason}");
         let refused = hosts.run(&["recover", "--yes", "--accept-loss", "100000"])?;
         ensure!(refused.code == 5 && refused.err.contains("--accept-loss any"), "{refused:?}");
@@ -378,9 +378,9 @@ fn a_user_deletion_that_the_survivor_missed_comes_from_a_backup_or_stops_the_rec
     ensure!(report["salvage"]["backup"].is_string(), "{report:#}");
     assert_eq!(report["salvage"]["objections"], json!([]));
     let users = etcdctl(&hosts, "--user=root:secret user list")?;
-    ensure_kept!(users == "root\n", "a deleted user is back: {users}");
+    ensure_safety!(users == "root\n", "a deleted user is back: {users}");
     let value = etcdctl(&hosts, "--user=root:secret get k20 --print-value-only")?;
-    ensure_kept!(value == "v20\n", "a recorded write is lost: {value:?}");
+    ensure_safety!(value == "v20\n", "a recorded write is lost: {value:?}");
     Ok(())
 }
 
@@ -409,6 +409,6 @@ fn a_group_with_an_earlier_agent_recovers_from_the_log_alone_and_reports_why() -
     let report = hosts.run(&["report", "--agent", &from])?.out;
     ensure!(report.contains(phrases::recovery::DELTAS_UNUSED), "{report}");
     let revisions = [read(&hosts, 15)?, read(&hosts, 17)?];
-    ensure_kept!(revisions[0] == revisions[1] && revisions[0].0.len() == 10, "{revisions:?}");
+    ensure_safety!(revisions[0] == revisions[1] && revisions[0].0.len() == 10, "{revisions:?}");
     Ok(())
 }

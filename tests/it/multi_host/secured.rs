@@ -10,7 +10,7 @@ use tls::authority::{Authority, Purpose, Request};
 use tokio::sync::oneshot;
 
 use super::{SOON, callers::greet, flags, not_granted};
-use crate::harness::{hosts::Hosts, netns, phrases, promise::ensure_kept, wait};
+use crate::harness::{hosts::Hosts, netns, phrases, safety::ensure_safety, wait};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const STATUS: [&str; 4] = ["status", "cluster.toml", "--agent", "10.0.34.15:2378"];
@@ -94,7 +94,7 @@ fn a_node_is_started_whatever_the_certificate_of_its_agent() -> Result<()> {
         common_name: host.clone(),
         hosts: vec![host.clone()],
         purpose: Purpose::Agent(host.clone()),
-        life: DAY,
+        lifetime: DAY,
     };
     let expired = Authority::load(&hosts.pki().join("ca"))?.issue(&request, now - 2 * DAY)?;
     expired.save(&RealDisk, &lost, &own.join("agent-key.pem"))?;
@@ -178,9 +178,9 @@ fn drop_ca(hosts: &Hosts, held: PathBuf) -> Result<()> {
     std::thread::scope(|scope| {
         let holding = scope.spawn(|| {
             hosts.call((held, "client"), 17, async move |to| {
-                let asked = greet(to.clone()).await;
+                let requested = greet(to.clone()).await;
                 // Only agents may greet, so a permission error proves that the handshake succeeded.
-                connected.send(format!("{asked:?}").contains("does not have permission"))?;
+                connected.send(format!("{requested:?}").contains("does not have permission"))?;
                 released.await.unwrap_or_default();
                 drop(to);
                 Ok(())
@@ -241,7 +241,7 @@ fn a_draft_leaves_nothing_behind_and_a_readers_draft_starts_nothing() -> Result<
         (output.out + &output.err).contains(phrases::access::NEEDS_APPLY_PERMISSION),
         "versions are not probed for a reader"
     );
-    ensure_kept!(!root.join("ran").exists(), "a reader's plan ran a program");
+    ensure_safety!(!root.join("ran").exists(), "a reader's plan ran a program");
     hosts.shows = Some(hosts.person("ann"));
     let output = hosts.run(&plan)?;
     ensure!(output.out.contains("x16"), "{output:?}");

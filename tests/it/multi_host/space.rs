@@ -18,8 +18,8 @@ fn overwrite(hosts: &Hosts) -> Result<()> {
 }
 
 /// The nodes that were defragmented, in order.
-fn defragmented(hosts: &Hosts, asked: u8) -> Result<Vec<String>> {
-    let output = hosts.run(&["events", "--output", "json", "--agent", &agent(asked)])?;
+fn defragmented(hosts: &Hosts, via: u8) -> Result<Vec<String>> {
+    let output = hosts.run(&["events", "--output", "json", "--agent", &agent(via)])?;
     ensure!(output.code == 0, "{output:?}");
     let events = output.out.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;
     let is_done = |event: &&Value| {
@@ -29,8 +29,8 @@ fn defragmented(hosts: &Hosts, asked: u8) -> Result<Vec<String>> {
     Ok(nodes.map(str::to_owned).collect())
 }
 
-fn leader(hosts: &Hosts, asked: u8) -> Result<String> {
-    let status = hosts.status_of(asked)?;
+fn leader(hosts: &Hosts, via: u8) -> Result<String> {
+    let status = hosts.status_of(via)?;
     let members = status["members"].as_array().context("members")?;
     let leader = members.iter().find(|member| member["role"] == "leader").context("a leader")?;
     Ok(leader["name"].as_str().unwrap_or_default().to_owned())
@@ -42,11 +42,11 @@ fn defragmentation_works_through_any_agent_and_automatically_under_any_leader() 
     hosts.apply()?;
     overwrite(&hosts)?;
     let leading = hosts.leader()?;
-    let asked = *hosts.numbers.iter().find(|host| **host != leading).context("a follower")?;
-    let last = leader(&hosts, asked)?;
-    let output = hosts.run(&["defrag", "--compact", "--agent", &agent(asked)])?;
+    let via = *hosts.numbers.iter().find(|host| **host != leading).context("a follower")?;
+    let last = leader(&hosts, via)?;
+    let output = hosts.run(&["defrag", "--compact", "--agent", &agent(via)])?;
     ensure!(output.code == 0, "{output:?}");
-    let order = defragmented(&hosts, asked)?;
+    let order = defragmented(&hosts, via)?;
     ensure!(order.len() == 3 && order[2] == last, "{order:?}, and {last} led");
 
     overwrite(&hosts)?;
@@ -60,13 +60,13 @@ fn defragmentation_works_through_any_agent_and_automatically_under_any_leader() 
     let others =
         |order: &[String]| order.iter().skip(3).collect::<std::collections::BTreeSet<_>>().len();
     wait::until_blocking(SOON, "the two others", || {
-        let order = defragmented(&hosts, asked)?;
+        let order = defragmented(&hosts, via)?;
         ensure!(others(&order) == 2, "{order:?}");
         Ok::<_, anyhow::Error>(())
     })?;
     hosts.start_agent(leading)?;
     wait::until_blocking(SOON, "the last one, once its agent is back", || {
-        let order = defragmented(&hosts, asked)?;
+        let order = defragmented(&hosts, via)?;
         ensure!(others(&order) == 3, "{order:?}");
         Ok::<_, anyhow::Error>(())
     })
@@ -116,7 +116,7 @@ fn soak_a_new_leader_agent_waits_for_a_running_defragmentation() -> Result<()> {
         Ok(())
     });
     is_open.recv_timeout(SOON)?;
-    let defragmenting = hosts.run_beside(&["defrag"]);
+    let defragmenting = hosts.run_in_background(&["defrag"]);
     wait::until_blocking(SOON, "the member hangs", || {
         ensure!(hosts.status_of(slow)?["members"][usize::from(slow - 15)]["health"] == "unhealthy");
         Ok::<_, anyhow::Error>(())

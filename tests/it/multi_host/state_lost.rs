@@ -10,13 +10,13 @@ use crate::harness::{
     hosts::Hosts,
     oracle::{self, Version},
     phrases,
-    promise::ensure_kept,
+    safety::ensure_safety,
     wait,
 };
 
 fn key_is_kept(hosts: &Hosts) -> Result<()> {
     let value = etcdctl(hosts, &["get", "k", "--print-value-only"])?;
-    ensure_kept!(value.trim() == "v", "the acknowledged key is lost: {value:?}");
+    ensure_safety!(value.trim() == "v", "the acknowledged key is lost: {value:?}");
     Ok(())
 }
 

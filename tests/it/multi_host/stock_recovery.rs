@@ -20,10 +20,10 @@ use super::{
 };
 use crate::harness::{
     ctl::Said,
-    hosts::{Build, Hosts, Profile, copy_folder, joined},
+    hosts::{Build, Hosts, Profile, copy_dir, joined},
     oracle::{self, Kind, Version},
-    promise::ensure_kept,
     release::Release,
+    safety::ensure_safety,
     wait,
 };
 
@@ -79,7 +79,7 @@ fn check_recovered(hosts: &Hosts, before: &Value, revision: i64) -> Result<()> {
     assert_eq!(status["quorum"]["healthy"], hosts.numbers.len(), "{status:#}");
     for number in hosts.numbers.clone() {
         let now = check_kept(hosts, number, KEYS)?;
-        ensure_kept!(now >= revision + 1_000_000_000, "{now} after {revision}");
+        ensure_safety!(now >= revision + 1_000_000_000, "{now} after {revision}");
         ensure!(!is_guarded(hosts, number), "host {number} still has its guard");
     }
     // The initial corruption check would keep members that start together waiting for each other.
@@ -132,7 +132,7 @@ fn check_nothing_starts(hosts: &Hosts, number: u8) -> Result<()> {
     for version in VERSIONS {
         let said = run_init_script(hosts, number, version)?;
         let after = tree(&hosts.data_dir(number))?;
-        ensure_kept!(after == before, "R3: {version:?} ran in a guarded directory: {after:?}");
+        ensure_safety!(after == before, "R3: {version:?} ran in a guarded directory: {after:?}");
         ensure!([1, 2].contains(&said.code) && said.err.contains("proxy"), "{version:?}: {said:?}");
     }
     Ok(())
@@ -344,7 +344,7 @@ fn a_rolled_back_stock_member_is_replaced_instead_of_started_r17() -> Result<()>
     let (hosts, before, _) = formed(Version::V35, 3, ASK)?;
     let copy = hosts.spec().with_file_name("copy");
     assert_eq!(hosts.run(&["stop", "n17"])?.code, 0);
-    copy_folder(&hosts.data_dir(17), &copy)?;
+    copy_dir(&hosts.data_dir(17), &copy)?;
     assert_eq!(hosts.run(&["start", "n17"])?.code, 0);
     let revision = put(&hosts, 17, KEYS..KEYS + 5)?;
     let uuid = before["uuid"].as_str().context("the cluster's UUID")?;
@@ -356,10 +356,10 @@ fn a_rolled_back_stock_member_is_replaced_instead_of_started_r17() -> Result<()>
     })?;
     assert_eq!(hosts.run(&["stop", "n17"])?.code, 0);
     wipe(&hosts.data_dir(17))?;
-    copy_folder(&copy, &hosts.data_dir(17))?;
+    copy_dir(&copy, &hosts.data_dir(17))?;
     let files = tree(&hosts.data_dir(17))?;
     let said = hosts.run(&["start", "n17"])?;
-    ensure_kept!(tree(&hosts.data_dir(17))? == files, "R17: etcd ran on the old data: {said:?}");
+    ensure_safety!(tree(&hosts.data_dir(17))? == files, "R17: etcd ran on the old data: {said:?}");
     assert_ne!(said.code, 0);
     hosts.apply()?;
     let now = hosts.await_converged(15)?;
@@ -393,7 +393,7 @@ fn a_disk_lost_during_a_rolling_restart_is_replaced_instead_of_started_r17() -> 
     hosts.write_spec(&format!("{spec}[defaults.flags]\nmax-txn-ops = 256\n"))?;
     let said = hosts.run(&["apply", "--timeout", "60s"])?;
     ensure!(gone.is_dir(), "the hook did not run: {said:?}");
-    ensure_kept!(!data.join("member/wal").exists(), "R17: n17 ran without its log: {said:?}");
+    ensure_safety!(!data.join("member/wal").exists(), "R17: n17 ran without its log: {said:?}");
     ensure!(said.code == 1, "{said:?}");
     hosts.apply()?;
     let now = hosts.await_converged(15)?;

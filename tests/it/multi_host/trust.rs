@@ -32,10 +32,10 @@ fn certificate_of_another_host_is_rejected_and_reported() -> Result<()> {
         fs::copy(other.join(file), own.join(file))?;
     }
     let reported = &phrases::access::new_certificates_unusable("10.0.34.17");
-    let reports = |wanted: bool| {
+    let reports = |desired: bool| {
         wait::until_blocking(SOON, "the status reports the current certificates", || {
             let status = hosts.status_of(15)?;
-            ensure!(status["notes"].to_string().contains(reported) == wanted, "{status:#}");
+            ensure!(status["notes"].to_string().contains(reported) == desired, "{status:#}");
             Ok::<_, anyhow::Error>(())
         })
     };
@@ -67,7 +67,7 @@ fn expired_certificates_and_plain_text_get_specific_errors() -> Result<()> {
         common_name: "late".to_owned(),
         hosts: Vec::new(),
         purpose: Purpose::Person(Role::Operator),
-        life: day,
+        lifetime: day,
     };
     let issued = authority.issue(&request, now - 2 * day)?;
     issued.save(&RealDisk, &late.join("client.pem"), &late.join("client-key.pem"))?;

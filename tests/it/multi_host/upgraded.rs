@@ -82,14 +82,15 @@ fn exchange_during_changes(release: Release) -> Result<()> {
     builds.insert(first, Build::This);
     for (count, (what, edit)) in (5001..).zip(CHANGES) {
         let leader = hosts.leader()?;
-        let asked = *hosts.numbers.iter().find(|it| **it != leader).context("another")?;
-        let before = steps(&hosts, asked)?;
+        let via = *hosts.numbers.iter().find(|it| **it != leader).context("another")?;
+        let before = steps(&hosts, via)?;
         let words = edit(&mut hosts);
         if words == APPLY {
             hosts.write_spec(&flags(count))?;
         }
-        let asked = agent(asked);
-        let command = hosts.run_beside(&[words, &["--timeout", "90s", "--agent", &asked]].concat());
+        let via = agent(via);
+        let command =
+            hosts.run_in_background(&[words, &["--timeout", "90s", "--agent", &via]].concat());
         wait::until_blocking(SOON, "the change is in progress", || {
             let known = steps(&hosts, leader)?;
             ensure!(known > before || command.is_finished(), "{known} steps");

@@ -18,7 +18,7 @@ use crate::harness::{
     cluster::Cluster,
     ctl,
     oracle::{Kind, Version},
-    promise, reference,
+    reference, safety,
 };
 use calls::{Call, Step};
 use session::Session;
@@ -63,7 +63,7 @@ impl Pair {
                     let difference = format!("{at}: {step:?}{answers}\n after {:?}", &steps[..at]);
                     let is_denied = DENIALS.iter().any(|denial| expected.contains(denial));
                     verdict = Err(match is_denied && answer.starts_with("ok") {
-                        true => promise::broken(&difference).to_string(),
+                        true => safety::broken(&difference).to_string(),
                         false => difference,
                     });
                     break;
@@ -128,7 +128,7 @@ async fn with_its_flag_the_member_list_needs_a_user() -> Result<()> {
     for line in ["member list", "user add root:pw", "auth enable", "member list --user=root:pw"] {
         ctl::ok(Version::V35, &node.url(), &line.split(' ').collect::<Vec<_>>())?;
     }
-    let status = promise::refused("an anonymous MemberList", node.api()?.members().await)?;
+    let status = safety::refused("an anonymous MemberList", node.api()?.members().await)?;
     assert_eq!(status.message(), "etcdserver: user name is empty");
     Ok(())
 }

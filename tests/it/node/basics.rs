@@ -15,7 +15,7 @@ use crate::{
         ctl,
         oracle::{self, Kind, Version},
         ports::Port,
-        promise::ensure_kept_eq,
+        safety::ensure_safety_eq,
         wait,
     },
 };
@@ -114,7 +114,7 @@ async fn sigterm_exits_with_the_signal_and_keeps_the_data() -> Result<()> {
     assert_eq!(ended.signal(), Some(15), "{ended}");
     cluster.nodes[0].start()?;
     cluster.ready().await?;
-    ensure_kept_eq!(cluster.nodes[0].api()?.get("kept").await?.kvs.len(), 1);
+    ensure_safety_eq!(cluster.nodes[0].api()?.get("kept").await?.kvs.len(), 1);
     Ok(())
 }
 

@@ -22,7 +22,7 @@ use crate::{
         http,
         oracle::{self, Kind},
         phrases,
-        promise::ensure_kept_eq,
+        safety::ensure_safety_eq,
         wait,
     },
     node::restore::run,
@@ -105,9 +105,9 @@ fn database(node: &Node) -> PathBuf {
 }
 
 /// Starts a stopped node as another program, and waits until it serves.
-async fn start_as(cluster: &mut Cluster, place: usize, kind: Kind) -> Result<()> {
-    cluster.nodes[place].kind = kind;
-    cluster.nodes[place].start()?;
+async fn start_as(cluster: &mut Cluster, index: usize, kind: Kind) -> Result<()> {
+    cluster.nodes[index].kind = kind;
+    cluster.nodes[index].start()?;
     cluster.ready().await
 }
 
@@ -135,7 +135,7 @@ async fn there_and_back(from: Kind, back: Kind, version: &str) -> Result<()> {
 
     start_as(&mut cluster, 0, Kind::Ours).await?;
     let node = &mut cluster.nodes[0];
-    ensure_kept_eq!(visible(node).await?, before);
+    ensure_safety_eq!(visible(node).await?, before);
     ensure!(fs::read(node.data_dir().join("member/archive/db"))? == original, "the archive");
     let mut api = node.api()?;
     let reported = api.maintenance.status(StatusRequest {}).await?.into_inner().version;
@@ -156,13 +156,13 @@ async fn there_and_back(from: Kind, back: Kind, version: &str) -> Result<()> {
 
     start_as(&mut cluster, 0, back).await?;
     let mut api = cluster.nodes[0].api()?;
-    ensure_kept_eq!((visible(&cluster.nodes[0]).await?, api.hash_kv(0).await?), (before, hash));
+    ensure_safety_eq!((visible(&cluster.nodes[0]).await?, api.hash_kv(0).await?), (before, hash));
     api.put("stock", "again").await?;
     let before = visible(&cluster.nodes[0]).await?;
     cluster.nodes[0].stop()?;
     exits(0, &offline(&cluster.nodes[0], "convert", &[])?);
     start_as(&mut cluster, 0, Kind::Ours).await?;
-    ensure_kept_eq!(visible(&cluster.nodes[0]).await?, before);
+    ensure_safety_eq!(visible(&cluster.nodes[0]).await?, before);
     Ok(())
 }
 
@@ -238,7 +238,7 @@ async fn an_export_can_be_the_first_step_of_an_upgrade() -> Result<()> {
         exits(0, &offline(node, "export", &["--for-etcd", next])?);
         node.drop_flag("--etcd-version");
         start_as(&mut cluster, 0, kind).await?;
-        ensure_kept_eq!(visible(&cluster.nodes[0]).await?, before);
+        ensure_safety_eq!(visible(&cluster.nodes[0]).await?, before);
     }
     Ok(())
 }
@@ -294,7 +294,7 @@ async fn a_snapshot_that_stock_etcd_had_received_but_not_installed_is_used() -> 
         RealDisk.rename(&database(node), &received)?;
         disk::replace(&RealDisk, &database(node), &outdated)?;
         start_as(&mut cluster, 0, Kind::Ours).await?;
-        ensure_kept_eq!(visible(&cluster.nodes[0]).await?, before);
+        ensure_safety_eq!(visible(&cluster.nodes[0]).await?, before);
     }
     Ok(())
 }
@@ -324,6 +324,6 @@ async fn an_archived_database_that_is_copied_back_loses_no_write_r17() -> Result
     // The error advises this.
     fs::remove_file(database(node))?;
     start_as(&mut cluster, 0, Kind::Ours).await?;
-    ensure_kept_eq!(visible(&cluster.nodes[0]).await?, before);
+    ensure_safety_eq!(visible(&cluster.nodes[0]).await?, before);
     Ok(())
 }

@@ -15,14 +15,14 @@ use crate::harness::{
     ctl, http,
     oracle::{self, Kind, Version},
     ports::Port,
-    promise::ensure_kept_eq,
+    safety::ensure_safety_eq,
     wait,
 };
 
 /// Runs a server until it exits. Returns its exit status and output.
 fn run_to_end(kind: Kind, arguments: &[String]) -> Result<(Option<i32>, String)> {
-    let folder = tempfile::tempdir()?;
-    let log = folder.path().join("log");
+    let dir = tempfile::tempdir()?;
+    let log = dir.path().join("log");
     let mut process = Process::start(&oracle::server(kind)?, arguments, &[], &log)?;
     let status = process.wait(Duration::from_secs(20))?;
     Ok((status.code(), process.log()))
@@ -59,7 +59,7 @@ fn help_lists_every_stock_flag() -> Result<()> {
 
 #[test]
 fn invalid_values_exit_with_the_same_status_as_stock_etcd() -> Result<()> {
-    let folder = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
     let mut wrong = Vec::new();
     for flags in [
         &["--snapshot-count=many"][..],
@@ -85,10 +85,10 @@ fn invalid_values_exit_with_the_same_status_as_stock_etcd() -> Result<()> {
         &["--unknown"],
         &["--config-file=/nowhere"],
     ] {
-        let data = format!("--data-dir={}/data", folder.path().display());
+        let data = format!("--data-dir={}/data", dir.path().display());
         let arguments: Vec<String> = flags
             .iter()
-            .map(|flag| flag.replace("FOLDER", &folder.path().display().to_string()))
+            .map(|flag| flag.replace("FOLDER", &dir.path().display().to_string()))
             .chain([data])
             .collect();
         let (theirs, words) = run_to_end(Kind::Real35, &arguments)?;
@@ -123,7 +123,7 @@ async fn http_may_have_ports_of_its_own() -> Result<()> {
     ensure!(got.body.contains("\"value\":\"MQ==\""), "{}", got.body);
     let mut wrong = crate::harness::api::Api::lazy(&apart.url())?;
     ensure!(wrong.put("a", "2").await.is_err(), "gRPC on the port of HTTP");
-    ensure_kept_eq!(api.get("a").await?.kvs[0].value.as_ref(), b"1");
+    ensure_safety_eq!(api.get("a").await?.kvs[0].value.as_ref(), b"1");
     Ok(())
 }
 
@@ -138,7 +138,7 @@ async fn health_service_reports_not_serving_during_defragmentation() -> Result<(
     let first = watch.message().await?.context("a status")?;
     assert_eq!(first.status(), ServingStatus::Serving);
     // A status change that is reverted before it is sent is not reported.
-    let told = async {
+    let reported = async {
         let paused = watch.message().await?.context("a status")?;
         assert_eq!(paused.status(), ServingStatus::NotServing);
         let after = watch.message().await?.context("a status")?;
@@ -153,7 +153,7 @@ async fn health_service_reports_not_serving_during_defragmentation() -> Result<(
     };
     tokio::time::timeout(READY, async {
         tokio::select! {
-            told = told => told,
+            reported = reported => reported,
             failed = defragment => failed,
         }
     })
@@ -186,8 +186,8 @@ async fn memory_is_locked_or_the_member_does_not_start() -> Result<()> {
 
 #[tokio::test]
 async fn the_log_is_rotated_while_the_member_runs() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let path = folder.path().join("etcd.log");
+    let dir = tempfile::tempdir()?;
+    let path = dir.path().join("etcd.log");
     let flags = [
         format!("--log-outputs=stderr,{}", path.display()),
         "--enable-log-rotation".to_owned(),
@@ -199,7 +199,7 @@ async fn the_log_is_rotated_while_the_member_runs() -> Result<()> {
     fs::File::create(&path)?.set_len(1024 * 1024 - 300)?;
     let _cluster = Cluster::start(Kind::Ours, 1, &flags).await?;
     wait::until(READY, "one file is put aside and compressed", async || {
-        let names: Vec<String> = fs::read_dir(folder.path())?
+        let names: Vec<String> = fs::read_dir(dir.path())?
             .map(|item| Ok(item?.file_name().display().to_string()))
             .collect::<Result<_>>()?;
         ensure!(

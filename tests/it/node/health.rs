@@ -9,7 +9,7 @@ use wire::healthpb::{HealthCheckRequest, health_client::HealthClient};
 use crate::harness::{cluster::Cluster, oracle::Kind, reference};
 
 /// The result of Check for a service, and the first status from Watch.
-async fn asked(cluster: &Cluster, service: &str) -> Result<String> {
+async fn requested(cluster: &Cluster, service: &str) -> Result<String> {
     let channel = Endpoint::from_shared(cluster.nodes[0].url())?.connect().await?;
     let mut health = HealthClient::new(channel);
     let request = HealthCheckRequest { service: service.to_owned() };
@@ -28,7 +28,8 @@ async fn the_server_as_a_whole_serves_and_no_other_service_is_known() -> Result<
     for kind in [Kind::Real34, reference::kind()] {
         let real = Cluster::start(kind, 1, &[]).await?;
         for service in ["", "etcdserverpb.KV", "grpc.health.v1.Health"] {
-            let (mine, theirs) = (asked(&ours, service).await?, asked(&real, service).await?);
+            let (mine, theirs) =
+                (requested(&ours, service).await?, requested(&real, service).await?);
             assert_eq!(mine, theirs, "{kind:?} {service:?}");
         }
     }

@@ -18,7 +18,7 @@ use crate::{
         ctl, flip,
         oracle::{self, Kind, Version},
         phrases,
-        promise::ensure_kept_eq,
+        safety::ensure_safety_eq,
     },
     node::restore::{flags, inspect, ours, run},
 };
@@ -106,7 +106,8 @@ async fn entries_only_on_the_last_leader_survive_a_restore_from_its_image() -> R
 
     let dir = old.nodes[leader].data_dir();
     let seen = inspect(&dir)?;
-    let number = |place: &str| seen.pointer(place).and_then(Value::as_u64).context("a number");
+    let number =
+        |location: &str| seen.pointer(location).and_then(Value::as_u64).context("a number");
     let (term, last) = (number("/last/term")?, number("/last/index")?);
     ensure!(number("/hard_state/commit")? < last, "the log has a tail: {seen}");
     let (mut before, mut after) = (BTreeMap::new(), BTreeMap::new());
@@ -145,8 +146,8 @@ async fn come_up(file: &Path, revision: i64) -> Result<()> {
     new.ready().await?;
     let at = new.endpoints();
     let ctl = |arguments: &[&str]| ctl::ok(Version::V35, &at, arguments);
-    ensure_kept_eq!(ctl(&["get", "uncommitted", "--print-value-only"])?.trim(), "kept");
-    ensure_kept_eq!(ctl(&["get", "k29", "--print-value-only"])?.trim(), "29");
+    ensure_safety_eq!(ctl(&["get", "uncommitted", "--print-value-only"])?.trim(), "kept");
+    ensure_safety_eq!(ctl(&["get", "k29", "--print-value-only"])?.trim(), "29");
     ensure!(ctl(&["lease", "list"])?.contains("found 1 leases"));
     ensure!(ctl(&["user", "list"])?.contains("ann"));
     assert_eq!(new.nodes[1].api()?.put("after", "1").await?, revision + BUMP + 1);

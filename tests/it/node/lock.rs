@@ -17,7 +17,7 @@ use wire::{
 };
 
 use crate::{
-    harness::{api::Api, cluster::Cluster, http, oracle::Kind, promise, reference, wait},
+    harness::{api::Api, cluster::Cluster, http, oracle::Kind, reference, safety, wait},
     node::{
         auth::{CHEAP, checks::prepare, session::Session},
         lease::grant,
@@ -190,15 +190,15 @@ async fn locks_and_elections_require_write_permission() -> Result<()> {
         let mut api = session.api.clone();
         let request = session.call(who, LockRequest { name: name.into(), lease: 0 });
         let locked = api.lock.lock(request).await.err();
-        promise::check_access(locked.as_ref().map(Status::code), code)
+        safety::check_access(locked.as_ref().map(Status::code), code)
             .with_context(|| format!("user {who:?}"))?;
         let candidate = CampaignRequest { name: format!("{name}e").into(), ..Default::default() };
         let won = api.election.campaign(session.call(who, candidate)).await.err();
-        promise::check_access(won.map(|status| status.code()), code)
+        safety::check_access(won.map(|status| status.code()), code)
             .with_context(|| format!("user {who:?}"))?;
         let name = LeaderRequest { name: format!("{name}e").into() };
         let led = api.election.leader(session.call(who, name)).await.err();
-        promise::check_access(led.map(|status| status.code()), code)
+        safety::check_access(led.map(|status| status.code()), code)
             .with_context(|| format!("user {who:?}"))?;
     }
     Ok(())

@@ -12,7 +12,7 @@ use crate::{
         cluster::{Cluster, Node, READY},
         oracle::Kind,
         panics, phrases,
-        promise::ensure_kept,
+        safety::ensure_safety,
         wait,
     },
 };
@@ -154,7 +154,7 @@ async fn one_key_space_of_three_is_enough_while_the_logs_are_intact() -> Result<
     cluster.ready().await?;
     let mut api = cluster.nodes[0].api()?;
     let found = api.get("k119").await?;
-    ensure_kept!(found.kvs.len() == 1 && found.kvs[0].value == b"119"[..], "{found:?}");
+    ensure_safety!(found.kvs.len() == 1 && found.kvs[0].value == b"119"[..], "{found:?}");
     same_hash_everywhere(&cluster).await
 }
 

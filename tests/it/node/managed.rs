@@ -6,8 +6,8 @@ use std::{fs, path::Path, sync::Arc, time::Duration};
 use anyhow::{Context, Result, ensure};
 use base::Epoch;
 use disk::{Disk, RealDisk};
-use lineage::{Attempt, Configuration, Fence, FenceOrder, HighWater, Identity, Reservation};
-use records::{BootstrapPhase, Charter, NewCharter, Record};
+use lineage::{Attempt, Configuration, Fence, FenceRequest, HighWater, Identity, Reservation};
+use records::{BootstrapPhase, NewHeader, Record, RecordHeader};
 use uuid::Uuid;
 
 use crate::harness::{
@@ -23,7 +23,7 @@ fn manage(root: &Path, name: &str, data_dir: &Path) -> Result<Record> {
         token: "t".to_owned(),
         cluster_id: None,
     };
-    let new = NewCharter { identity, node: name.to_owned(), data_dir: data_dir.to_owned() };
+    let new = NewHeader { identity, node: name.to_owned(), data_dir: data_dir.to_owned() };
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     Ok(Record::create(disk, root, &new)?)
 }
@@ -43,8 +43,8 @@ async fn managed_node_records_acknowledged_writes_and_honours_its_fence() -> Res
     ensure!(reserved.index.get() > 50 && reserved.term.get() >= 1, "{reserved:?}");
     let all: Vec<Configuration> = record.read()?.context("configurations")?;
     ensure!(all.len() == 1 && all[0].voters.len() == 1, "{all:?}");
-    let charter: Charter = record.read()?.context("a member record header")?;
-    assert_eq!(charter.bootstrap, BootstrapPhase::Formed);
+    let header: RecordHeader = record.read()?.context("a member record header")?;
+    assert_eq!(header.bootstrap, BootstrapPhase::Formed);
     wait::until(READY, "the mark follows", || async {
         let mark: Option<HighWater> = record.read()?;
         mark.filter(|mark| mark.commit.get() >= 50 && mark.revision.get() > 50).context("a mark")
@@ -57,7 +57,7 @@ async fn managed_node_records_acknowledged_writes_and_honours_its_fence() -> Res
 
     let fence: Fence = record.read()?.context("a fence")?;
     let attempt = Attempt { epoch: Epoch::new(2), by: Uuid::new_v4() };
-    let order = FenceOrder { cluster: fence.cluster, replaces: Epoch::new(1), attempt };
+    let order = FenceRequest { cluster: fence.cluster, replaces: Epoch::new(1), attempt };
     record.write(&fence.promise(&order)?)?;
     refused(&mut cluster, 8, "E-NODE-02")?;
     export_is_refused(&dir, 8)?;

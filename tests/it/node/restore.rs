@@ -18,7 +18,7 @@ use crate::harness::{
     ctl::{self, Said},
     oracle::{self, Kind, Version},
     phrases,
-    promise::ensure_kept_eq,
+    safety::ensure_safety_eq,
     skip, wait,
 };
 
@@ -113,7 +113,7 @@ async fn members_restored_by_etcd_node_and_stock_tools_form_one_cluster() -> Res
         let at = cluster.endpoints();
         let ctl = |arguments: &[&str]| ctl::ok(Version::V35, &at, arguments);
         assert_eq!(cluster.nodes[0].api()?.put("after", "1").await?, revision + 1, "{saver:?}");
-        ensure_kept_eq!(ctl(&["get", "k5", "--print-value-only"])?.trim(), "45");
+        ensure_safety_eq!(ctl(&["get", "k5", "--print-value-only"])?.trim(), "45");
         assert_eq!(ctl(&["get", "k7"])?.trim(), "");
         let listed = ctl::ok(Version::V35, &cluster.nodes[1].url(), &["lease", "list"])?;
         ensure!(listed.contains("found 1 leases"), "{saver:?}: {listed}");
@@ -194,12 +194,12 @@ async fn stopped_members_dir_is_restored_including_its_wal() -> Result<()> {
         new.ready().await?;
         let at = new.endpoints();
         let ctl = |arguments: &[&str]| ctl::ok(Version::V35, &at, arguments);
-        ensure_kept_eq!(
+        ensure_safety_eq!(
             ctl(&["get", "uncommitted", "--print-value-only"])?.trim(),
             "kept",
             "{kind:?}"
         );
-        ensure_kept_eq!(ctl(&["get", "k19", "--print-value-only"])?.trim(), "69", "{kind:?}");
+        ensure_safety_eq!(ctl(&["get", "k19", "--print-value-only"])?.trim(), "69", "{kind:?}");
         ensure!(ctl(&["lease", "list"])?.contains("found 1 leases"), "{kind:?}");
         assert_eq!(new.nodes[1].api()?.put("after", "1").await?, 73, "{kind:?}: 71 puts before");
     }

@@ -100,7 +100,7 @@ fn traced<T>(message: T, flags: &str) -> Request<T> {
 }
 
 /// Makes a few calls, and returns the spans that the member exports.
-async fn told(kind: Kind, more: &[&str]) -> Result<Vec<String>> {
+async fn reported(kind: Kind, more: &[&str]) -> Result<Vec<String>> {
     let (collector, address) = Collector::start().await?;
     let address = format!("--experimental-distributed-tracing-address={address}");
     let mut flags = vec![
@@ -151,7 +151,7 @@ async fn told(kind: Kind, more: &[&str]) -> Result<Vec<String>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn spans_match_stock_etcd() -> Result<()> {
-    let (ours, real) = tokio::join!(told(Kind::Ours, &[]), told(Kind::Real35, &[]));
+    let (ours, real) = tokio::join!(reported(Kind::Ours, &[]), reported(Kind::Real35, &[]));
     let (ours, real) = (ours?, real?);
     assert_eq!(ours.len(), 2, "{ours:?}");
     assert_eq!(ours, real);

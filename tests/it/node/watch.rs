@@ -101,7 +101,7 @@ async fn progress_is_sent_on_request_and_periodically() -> Result<()> {
     let revision = api.put("ax", "3").await?;
     stream.send(RequestUnion::ProgressRequest(WatchProgressRequest {})).await?;
     let replies = stream.until("the answer", |replies| notified(replies, -1, revision)).await?;
-    let at = |wanted: &dyn Fn(&WatchResponse) -> bool| replies.iter().position(wanted);
+    let at = |desired: &dyn Fn(&WatchResponse) -> bool| replies.iter().position(desired);
     let event = at(&|reply| !reply.events.is_empty());
     let answer = at(&|reply| {
         reply.watch_id == -1 && reply.header.is_some_and(|header| header.revision == revision)

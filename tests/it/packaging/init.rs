@@ -118,15 +118,15 @@ impl Notified {
         Ok(Self { child, socket, heard: Vec::new() })
     }
 
-    /// Waits for the next notification that contains `wanted`.
-    fn await_notification(&mut self, wanted: &str) -> Result<String> {
+    /// Waits for the next notification that contains `desired`.
+    fn await_notification(&mut self, desired: &str) -> Result<String> {
         let (socket, heard) = (&self.socket, &mut self.heard);
-        wait::until_blocking(SOON, wanted, || {
+        wait::until_blocking(SOON, desired, || {
             let mut buffer = [0; 4096];
             let length = socket.recv(&mut buffer)?;
             let text = String::from_utf8_lossy(&buffer[..length]).into_owned();
             heard.push(text.clone());
-            ensure!(text.contains(wanted), "heard {text:?}");
+            ensure!(text.contains(desired), "heard {text:?}");
             Ok::<_, anyhow::Error>(text)
         })
         .with_context(|| format!("received so far: {:?}", self.heard))

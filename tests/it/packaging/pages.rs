@@ -14,7 +14,7 @@ use anyhow::{Context, Result, ensure};
 
 /// The output of `etcd-pages`, in a temporary directory.
 struct Pages {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
@@ -26,13 +26,13 @@ fn output_of(program: &Path, arguments: &[&str]) -> Result<String> {
 
 impl Pages {
     fn write() -> Result<Self> {
-        let folder = tempfile::tempdir()?;
-        generator::write(folder.path())?;
-        Ok(Self { folder })
+        let dir = tempfile::tempdir()?;
+        generator::write(dir.path())?;
+        Ok(Self { dir })
     }
 
     fn path(&self, file: &str) -> PathBuf {
-        self.folder.path().join(file)
+        self.dir.path().join(file)
     }
 
     fn read(&self, file: &str) -> Result<String> {
@@ -128,7 +128,7 @@ fn etcdctl_has_a_man_page_for_each_command_and_completions() -> Result<()> {
 /// bash's completions for the last word.
 fn offered(script: &Path, words: &[&str]) -> Result<Vec<String>> {
     let last = words.len() - 1;
-    let asked = format!(
+    let requested = format!(
         "source {}; COMP_WORDS=({}); COMP_CWORD={last}; _{} {} {} {}; printf '%s\\n' \"${{COMPREPLY[@]}}\"",
         script.display(),
         words.iter().map(|word| format!("'{word}'")).collect::<Vec<_>>().join(" "),
@@ -137,7 +137,7 @@ fn offered(script: &Path, words: &[&str]) -> Result<Vec<String>> {
         format_args!("'{}'", words[last]),
         format_args!("'{}'", words[last - 1]),
     );
-    let printed = output_of(Path::new("/bin/bash"), &["--norc", "-c", &asked])?;
+    let printed = output_of(Path::new("/bin/bash"), &["--norc", "-c", &requested])?;
     Ok(printed.lines().map(str::to_owned).collect())
 }
 

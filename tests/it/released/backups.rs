@@ -13,12 +13,12 @@ use crate::{
     harness::{
         api::Api,
         ctl,
-        hosts::copy_folder,
+        hosts::copy_dir,
         http,
         manager::Managed,
         oracle::Version,
-        promise::{ensure_kept, ensure_kept_eq},
         release::Release,
+        safety::{ensure_safety, ensure_safety_eq},
         wait,
     },
     node::lease,
@@ -88,7 +88,7 @@ fn list(managed: &Managed, options: &[&str]) -> Result<Vec<Value>> {
 /// Copies a golden backup directory to `golden`, and its key to `backup.key`.
 fn copy_golden(managed: &Managed, release: Release, directory: &str) -> Result<()> {
     let backups = Path::new(GOLDEN).join(release.commit()).join("backups");
-    copy_folder(&backups.join(directory), &managed.root().join("golden"))?;
+    copy_dir(&backups.join(directory), &managed.root().join("golden"))?;
     let key = fs::read(backups.join("backup.key"))?;
     Ok(disk::replace(&RealDisk, &managed.root().join("backup.key"), &key)?)
 }
@@ -110,20 +110,20 @@ fn restore_golden(release: Release, directory: &str, key_options: &[&str]) -> Re
         let (file, revision) = (format!("{revision}.db"), revision.to_string());
         let export = ["backup", "export", &file, "--revision", &revision];
         managed.ended(&[&export[..], &source].concat(), 0)?;
-        ensure_kept_eq!(keys_in(&managed.root().join(file))?, expected, "revision {revision}");
+        ensure_safety_eq!(keys_in(&managed.root().join(file))?, expected, "revision {revision}");
     }
 
     managed.ended(&[&["restore", "--confirm", "it"], &source[..]].concat(), 0)?;
     let root = ["--user=root:root-password"];
-    ensure_kept_eq!(keys_of(&managed, &root)?, GOLDEN_STATES[5].1);
+    ensure_safety_eq!(keys_of(&managed, &root)?, GOLDEN_STATES[5].1);
     // The lease of `sessions/bob` exists only in a delta, the one without keys only in the backup.
     let leases = [(7000, "sessions/bob"), (8000, ""), (9000, "sessions/ann")];
     assert_eq!(leases_of(&managed, &root)?, leases.map(|(ttl, key)| (ttl, key.to_owned())).into());
     assert_eq!(etcdctl(&managed, &["user", "list", root[0]])?, "ann\nroot\n");
     let ann = "--user=ann:ann-password";
-    ensure_kept_eq!(etcdctl(&managed, &["get", "config/colour", ann])?, "config/colour\nblue\n");
+    ensure_safety_eq!(etcdctl(&managed, &["get", "config/colour", ann])?, "config/colour\nblue\n");
     let denied = ctl::run(Version::V35, &managed.endpoints(), &["get", "orders/2", ann])?;
-    ensure_kept!(denied.code != 0, "a read without permission succeeded: {denied:?}");
+    ensure_safety!(denied.code != 0, "a read without permission succeeded: {denied:?}");
     ensure!(denied.err.contains("permission denied"), "{denied:?}");
     Ok(())
 }
@@ -148,7 +148,7 @@ fn golden_backups_restore_their_v2_keys() -> Result<()> {
         let managed = Managed::new(1, "[defaults.flags]\nenable-v2 = true\n")?;
         copy_golden(&managed, Release::Latest, directory)?;
         managed.ended(&[&["restore", "--confirm", "it", "--from", "golden"], key].concat(), 0)?;
-        ensure_kept_eq!(keys_of(&managed, &[])?, "v3=value", "{directory}");
+        ensure_safety_eq!(keys_of(&managed, &[])?, "v3=value", "{directory}");
         for (key, expected) in [
             ("app/plain", r#""value":"good""#),
             ("app/_hidden", r#""value":"secret""#),
@@ -157,7 +157,7 @@ fn golden_backups_restore_their_v2_keys() -> Result<()> {
             let path = format!("/v2/keys/{key}?quorum=true");
             let response = http::request("GET", &managed.urls()[0], &path)?;
             ensure!(response.code < 500, "{response:?}");
-            ensure_kept!(response.body.contains(expected), "{directory}: {key}: {response:?}");
+            ensure_safety!(response.body.contains(expected), "{directory}: {key}: {response:?}");
         }
     }
     Ok(())
@@ -202,7 +202,7 @@ async fn restores_across_an_upgrade(release: Release) -> Result<()> {
     let copy = Managed::new(1, "")?;
     let backups = managed.root().join("backups").display().to_string();
     copy.ended(&["restore", "--confirm", "it", "--from", &backups], 0)?;
-    ensure_kept_eq!(keys_of(&copy, &[])?, "leased= writer=released");
+    ensure_safety_eq!(keys_of(&copy, &[])?, "leased= writer=released");
     assert_eq!(leases_of(&copy, &[])?, [(9000, "leased".to_owned())].into());
 
     run_released(&["stop", "--agent"])?;
@@ -211,10 +211,10 @@ async fn restores_across_an_upgrade(release: Release) -> Result<()> {
     let revision = api.put("writer", "today").await?;
     await_recorded(&managed, revision)?;
     run_released(&["backup", "export", "latest.db"])?;
-    ensure_kept_eq!(keys_in(&managed.root().join("latest.db"))?, "leased= writer=today");
+    ensure_safety_eq!(keys_in(&managed.root().join("latest.db"))?, "leased= writer=today");
     api.put("writer", "mistake").await?;
     managed.ended(&["restore", "--confirm", "it", "--revision", &revision.to_string()], 0)?;
-    ensure_kept_eq!(keys_of(&managed, &[])?, "leased= writer=today");
+    ensure_safety_eq!(keys_of(&managed, &[])?, "leased= writer=today");
     assert_eq!(leases_of(&managed, &[])?, [(9000, "leased".to_owned())].into());
     Ok(())
 }

@@ -10,7 +10,7 @@ use crate::{
         cluster::{Cluster, Node},
         ctl, http,
         oracle::{self, Kind, Version},
-        promise::ensure_kept_eq,
+        safety::ensure_safety_eq,
         wait,
     },
     node::restore::{flags, inspect, ours, run},
@@ -86,7 +86,7 @@ async fn restored(file: &Path, kinds: &[Kind]) -> Result<Cluster> {
 async fn check_serves(node: &Node, lease: &str, revision: i64) -> Result<()> {
     let mut api = node.api()?;
     let found = api.get("k9").await?;
-    ensure_kept_eq!(found.kvs.first().context("k9")?.value, "29", "{:?}", node.kind);
+    ensure_safety_eq!(found.kvs.first().context("k9")?.value, "29", "{:?}", node.kind);
     assert_eq!(found.header.context("a header")?.revision, revision + BUMP, "{:?}", node.kind);
     let keys = etcdctl(node, &["get", "", "--from-key", "--keys-only"])?;
     assert_eq!(keys.split_whitespace().count(), 21, "{keys}");
@@ -113,7 +113,7 @@ async fn moves(from: Kind, targets: &[Kind]) -> Result<()> {
         new.nodes[0].start()?;
         new.ready().await?;
         let found = new.nodes[0].api()?.get("after").await?;
-        ensure_kept_eq!(found.kvs.first().map(|it| it.mod_revision), Some(written), "{target:?}");
+        ensure_safety_eq!(found.kvs.first().map(|it| it.mod_revision), Some(written), "{target:?}");
     }
     Ok(())
 }

@@ -27,7 +27,7 @@ use crate::harness::{
     ctl,
     manager::Managed,
     oracle::{self, Kind, Version},
-    promise::ensure_kept,
+    safety::ensure_safety,
     wait,
 };
 
@@ -99,9 +99,9 @@ async fn content(client: &Client) -> Result<(Vec<KeyValue>, Vec<(i64, Option<i64
 /// Also checks R9: the new cluster has another ID and a higher revision.
 async fn assert_migrated(source: &Client, target: &Client) -> Result<()> {
     let (copy, original) = (content(target).await?, content(source).await?);
-    ensure_kept!(copy == original, "the new cluster has {copy:?}, and the source {original:?}");
+    ensure_safety!(copy == original, "the new cluster has {copy:?}, and the source {original:?}");
     let (old, new) = (source.status().await?, target.status().await?);
-    ensure_kept!(new.cluster != old.cluster && new.revision > old.revision, "{old:?} {new:?}");
+    ensure_safety!(new.cluster != old.cluster && new.revision > old.revision, "{old:?} {new:?}");
     Ok(())
 }
 
@@ -171,7 +171,7 @@ async fn a_loaded_cluster_is_migrated_across_an_interruption_and_a_lost_member()
 
     let refused = migrate(&target, &from, OPEN, 5)?;
     ensure!(refused.has("resumed") && refused.has("verified") && !refused.has("snapshot"));
-    ensure_kept!(is_closed(&target).await?, "the new cluster serves before the cut-over");
+    ensure_safety!(is_closed(&target).await?, "the new cluster serves before the cut-over");
 
     // Of these changes, only the new key has a revision.
     writer.stop().await?;

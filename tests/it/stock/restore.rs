@@ -21,7 +21,7 @@ use crate::{
         manager::Managed,
         oracle::{self, Kind, Version},
         phrases,
-        promise::ensure_kept,
+        safety::ensure_safety,
         wait,
     },
     node::restore::run,
@@ -64,14 +64,14 @@ fn backed_up(kind: Kind, count: usize) -> Result<(Managed, Value)> {
 /// R9: compares the response headers from before and after a restore.
 fn check_new_generation(before: &Value, after: &Value) -> Result<()> {
     let is_above = after["revision"].as_i64() > before["revision"].as_i64().map(|it| it + 1000);
-    ensure_kept!(after["cluster_id"] != before["cluster_id"] && is_above, "R9: {before} {after}");
+    ensure_safety!(after["cluster_id"] != before["cluster_id"] && is_above, "R9: {before} {after}");
     Ok(())
 }
 
 /// Checks that the data is back, under a new cluster ID and above the revisions of `before`.
 fn check_restored(managed: &Managed, before: &Value) -> Result<()> {
     let restored = value(managed)?;
-    ensure_kept!(restored == "good", "the restored value is {restored:?}");
+    ensure_safety!(restored == "good", "the restored value is {restored:?}");
     check_new_generation(before, &put(managed, "good")?)?;
     wait::until_blocking(SOON, "the cluster has converged", || {
         let status = managed.status()?;
@@ -87,7 +87,7 @@ fn restores_running(kind: Kind, count: usize) -> Result<()> {
     let revision = good["revision"].to_string();
     let preview = managed.ended(&["restore", "--revision", &revision, "--dry-run"], 0)?;
     assert_eq!(preview.contains("API v2"), kind == Kind::Real33, "{preview}");
-    ensure_kept!(value(&managed)? == "bad", "the dry run has changed the key");
+    ensure_safety!(value(&managed)? == "bad", "the dry run has changed the key");
     let output = managed.ended(&[&RESTORE[..], &["--revision", &revision]].concat(), 0)?;
     ensure!(output.contains(phrases::restore::ARCHIVED_IN), "{output}");
     check_restored(&managed, &bad)?;
@@ -110,8 +110,8 @@ fn clients_log_in_again_after_a_restore() -> Result<()> {
     etcdctl(&managed, &["--user=root:secret", "put", "k", "bad"])?;
     managed.ended(&[&RESTORE[..], &["--revision", "2", "--timeout", "60s"]].concat(), 0)?;
     let pair = etcdctl(&managed, &["--user=root:secret", "get", "k"])?;
-    ensure_kept!(pair.contains("good"), "the restored key is {pair:?}");
-    ensure_kept!(value(&managed).is_err(), "authentication is off");
+    ensure_safety!(pair.contains("good"), "the restored key is {pair:?}");
+    ensure_safety!(value(&managed).is_err(), "authentication is off");
     Ok(())
 }
 
@@ -127,11 +127,11 @@ fn a_running_cluster_is_restored_r9() -> Result<()> {
     wait::until_blocking(SOON, "a backup is taken", || hosts.succeed(&["backup", "create"]))?;
     let before = put("bad")?;
     hosts.succeed(&["restore", "--revision", &revision, "--dry-run"])?;
-    ensure_kept!(value()? == "bad\n", "the dry run has changed the key");
+    ensure_safety!(value()? == "bad\n", "the dry run has changed the key");
     let output = hosts.succeed(&["restore", "--revision", &revision, "--confirm", "many"])?;
     ensure!(output.contains(phrases::restore::ARCHIVED_IN), "{output}");
     let restored = value()?;
-    ensure_kept!(restored == "good\n", "the restored value is {restored:?}");
+    ensure_safety!(restored == "good\n", "the restored value is {restored:?}");
     check_new_generation(&before, &put("good")?)?;
     assert_eq!(hosts.await_converged(15)?["quorum"]["healthy"], 3);
     hosts.succeed(&["backup", "create"]).map(drop)
@@ -192,7 +192,7 @@ fn restores_into_new_cluster(from: Kind, kind: Kind, count: usize) -> Result<()>
     new.ended(&["apply"], 0)?;
     let status = new.status()?;
     ensure!(status["awaits_restore"] == true && status["quorum"]["healthy"] == count, "{status:#}");
-    ensure_kept!(
+    ensure_safety!(
         TcpStream::connect(("127.0.0.1", client.number())).is_err(),
         "clients can connect"
     );
@@ -261,7 +261,7 @@ fn soak_a_member_forced_into_a_new_cluster_is_taken_back() -> Result<()> {
     forced.kill();
     managed.ended(&["start", "n1"], 0)?;
     managed.ended(&["apply"], 0)?;
-    ensure_kept!(value(&managed)? == "good", "the forced member has lost a write");
+    ensure_safety!(value(&managed)? == "good", "the forced member has lost a write");
     assert_eq!(managed.status()?["quorum"]["healthy"], 3);
     Ok(())
 }

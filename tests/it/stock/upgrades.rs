@@ -16,7 +16,7 @@ use crate::{
         manager::{self, Managed},
         oracle::{self, Kind, Version},
         phrases::{backup, update},
-        promise::ensure_kept_eq,
+        safety::ensure_safety_eq,
         wait,
     },
 };
@@ -165,7 +165,10 @@ fn soak_an_interrupted_downgrade_is_cancelled_or_resumed() -> Result<()> {
     let agents = managed.processes()?.into_iter().filter(|(_, line)| line.contains(" agent"));
     manager::kill_all(&agents.collect::<Vec<_>>());
     change(&managed, Kind::Real35, BACKUP)?;
-    ensure_kept_eq!(ctl::ok(Version::V35, &managed.endpoints(), &["get", "key"])?, "key\nvalue\n");
+    ensure_safety_eq!(
+        ctl::ok(Version::V35, &managed.endpoints(), &["get", "key"])?,
+        "key\nvalue\n"
+    );
     Ok(())
 }
 
@@ -195,7 +198,7 @@ fn a_second_apply_finishes_an_upgrade_that_crashed_the_3_4_members() -> Result<(
     managed.ended(&["apply"], 0)?;
     assert_eq!(running(&managed, Kind::Real35)?, 3);
     for url in managed.urls() {
-        ensure_kept_eq!(ctl::ok(Version::V35, &url, &["get", "key"])?, "key\nvalue\n");
+        ensure_safety_eq!(ctl::ok(Version::V35, &url, &["get", "key"])?, "key\nvalue\n");
     }
     Ok(())
 }

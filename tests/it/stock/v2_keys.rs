@@ -17,8 +17,8 @@ use crate::{
         manager::{Managed, kill_all, pids},
         oracle::{self, Kind, Version},
         phrases,
-        promise::ensure_kept_eq,
         release::Release,
+        safety::ensure_safety_eq,
         wait,
     },
     node::restore::ours,
@@ -101,7 +101,7 @@ fn restores_an_earlier_moment(kind: Kind, count: usize) -> Result<Managed> {
     let printed = managed.ended(&[&RESTORE[..], &["--at", &at]].concat(), 0)?;
     ensure!(printed.contains(phrases::restore::V2_AS_OF_BACKUP), "{printed}");
     for url in managed.urls() {
-        ensure_kept_eq!(all_nodes(&url)?, before, "{url}");
+        ensure_safety_eq!(all_nodes(&url)?, before, "{url}");
     }
     let seen = seen.context("an index")?;
     let wait = format!("/v2/keys/app/plain?wait=true&waitIndex={}", seen + 1);
@@ -121,7 +121,7 @@ fn v2_keys_are_restored_as_of_the_last_backup_before_a_moment() -> Result<()> {
     ensure!(printed.contains(phrases::backup::ETCDUTL_IGNORES_V2), "{printed}");
     let file = managed.root().join("state.db").display().to_string();
     let to = |name: &str| format!("--data-dir={}", managed.root().join(name).display());
-    ctl::save_folder(Version::V35, &["snapshot", "restore", &file, &to("upstream")])?;
+    ctl::save_dir(Version::V35, &["snapshot", "restore", &file, &to("upstream")])?;
     ensure!(
         printed.contains("restore --from-snapshot") && printed.contains("--for-etcd"),
         "{printed}"
@@ -203,7 +203,7 @@ fn v2_keys_outlive_a_recovery() -> Result<()> {
     lose(&managed, &pids(&managed.status()?)?, &[1, 2])?;
     recover(&managed)?;
     for url in managed.urls() {
-        ensure_kept_eq!(all_nodes(&url)?, before, "{url}");
+        ensure_safety_eq!(all_nodes(&url)?, before, "{url}");
     }
     Ok(())
 }
@@ -221,7 +221,7 @@ fn soak_a_recovery_takes_later_v2_keys_from_a_backup() -> Result<()> {
     managed.ended(&["backup", "create"], 0)?;
     lose(&managed, &running, &[1, 2])?;
     recover(&managed)?;
-    ensure_kept_eq!(all_nodes(&url)?, before);
+    ensure_safety_eq!(all_nodes(&url)?, before);
     Ok(())
 }
 
@@ -246,7 +246,7 @@ async fn migrate_copies_hidden_v2_keys_from_a_data_directory_or_warns() -> Resul
     complete.ended(&["migrate", "--from", &url, "--dry-run", &foreign], 2)?;
     let printed = migrate(&complete, &url, Some(&data_dir))?;
     ensure!(!printed.contains(phrases::restore::HIDDEN_V2_KEYS), "{printed}");
-    ensure_kept_eq!(all_nodes(&complete.urls()[0])?, all_nodes(&url)?);
+    ensure_safety_eq!(all_nodes(&complete.urls()[0])?, all_nodes(&url)?);
     Ok(())
 }
 
@@ -271,7 +271,7 @@ async fn migrate_copies_or_reports_v2_writes_after_the_first_copy() -> Result<()
     );
     target.ended(&["destroy", "--confirm", "it"], 0)?;
     migrate(&target, &url, Some(&data_dir))?;
-    ensure_kept_eq!(all_nodes(&target.urls()[0])?, all_nodes(&url)?);
+    ensure_safety_eq!(all_nodes(&target.urls()[0])?, all_nodes(&url)?);
 
     v2("DELETE", &url, HIDDEN)?;
     let files = format!("--from-data-dir={}", data_dir.display());
@@ -293,11 +293,11 @@ async fn soak_v2_keys_are_restored_from_directories() -> Result<()> {
     let data = old.nodes[0].data_dir().display().to_string();
     let saved = old.nodes[0].root().join("saved").display().to_string();
     let backup = ["backup", "--with-v3", "--data-dir", &data, "--backup-dir", &saved];
-    ctl::save_folder(Version::V33, &backup)?;
+    ctl::save_dir(Version::V33, &backup)?;
     for directory in [data, saved] {
         let new = Managed::new(1, &spec(Kind::Real34)?)?;
         new.ended(&[&RESTORE[..], &["--from-snapshot", &directory]].concat(), 0)?;
-        ensure_kept_eq!(values(&new.urls()[0])?, before, "{directory}");
+        ensure_safety_eq!(values(&new.urls()[0])?, before, "{directory}");
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use super::{pki::Pki, *};
 use crate::harness::{
     ctl,
     oracle::{Kind, Version},
-    promise::ensure_kept,
+    safety::ensure_safety,
 };
 
 /// A client's certificate and trust settings.
@@ -53,8 +53,8 @@ fn try_all(
     };
     // Run them concurrently, because a rejected etcdctl waits for its timeout.
     std::thread::scope(|scope| {
-        let asked: Vec<_> = callers.iter().map(|caller| scope.spawn(|| ask(caller))).collect();
-        asked.into_iter().map(|asked| asked.join().expect("no panic")).collect()
+        let requested: Vec<_> = callers.iter().map(|caller| scope.spawn(|| ask(caller))).collect();
+        requested.into_iter().map(|requested| requested.join().expect("no panic")).collect()
     })
 }
 
@@ -77,7 +77,7 @@ pub(super) async fn admits(
     for version in Version::ALL {
         let admitted = try_all(&url, version, callers)?;
         for (caller, (what, is_admitted)) in callers.iter().zip(&admitted) {
-            ensure_kept!(caller.good || !is_admitted, "{kind:?} admitted {what}");
+            ensure_safety!(caller.good || !is_admitted, "{kind:?} admitted {what}");
         }
         assert_eq!(admitted, expected, "{kind:?} with etcdctl {version:?}");
     }
@@ -158,14 +158,14 @@ async fn one_port_serves_grpc_and_http_and_no_plain_text() -> Result<()> {
         (0..64).filter_map(|_| std::net::TcpStream::connect(&authority).ok()).collect();
     serving(node, &connect(node, &pki.bundle(), Some(good.clone()))?).await?;
     drop(silent);
-    for (place, path, word) in [
+    for (location, path, word) in [
         (authority.as_str(), "/health", "\"health\":\"true\""),
         (&authority, "/version", "etcdserver"),
         (&authority, "/metrics", "etcd_server_has_leader 1"),
         (&scrape, "/metrics", "etcd_server_has_leader 1"),
         (&scrape, "/health", "\"health\":\"true\""),
     ] {
-        let answer = get(&pki, &good, place, path).await?;
+        let answer = get(&pki, &good, location, path).await?;
         assert!(answer.starts_with("HTTP/1.1 200") && answer.contains(word), "{path}: {answer}");
     }
     let mut plain = std::net::TcpStream::connect(&authority)?;
@@ -185,16 +185,16 @@ async fn one_port_serves_grpc_and_http_and_no_plain_text() -> Result<()> {
 }
 
 /// One request over TLS with HTTP/1.1.
-async fn get(pki: &Pki, files: &CertificateFiles, place: &str, path: &str) -> Result<String> {
+async fn get(pki: &Pki, files: &CertificateFiles, location: &str, path: &str) -> Result<String> {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let mut settings =
         tls::ClientSettings::new(Some(files.clone()), tls::Roots::File(pki.bundle()));
     settings.protocols = vec!["http/1.1".to_owned()];
     let tls = tls::ClientTls::new(settings)?;
-    let io = tokio::net::TcpStream::connect(place).await?;
+    let io = tokio::net::TcpStream::connect(location).await?;
     let mut io = tls.connect("127.0.0.1", io).await?;
     assert_eq!(io.protocol(), Some(&b"http/1.1"[..]));
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {place}\r\nConnection: close\r\n\r\n");
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {location}\r\nConnection: close\r\n\r\n");
     io.write_all(request.as_bytes()).await?;
     let mut answer = String::new();
     io.read_to_string(&mut answer).await?;

@@ -17,7 +17,7 @@ use super::{
     *,
 };
 use crate::harness::{
-    ctl, ctl::Said, manager::Managed, oracle, oracle::Version, phrases, promise::ensure_kept,
+    ctl, ctl::Said, manager::Managed, oracle, oracle::Version, phrases, safety::ensure_safety,
 };
 
 const MANAGED: &str = "[tls]\nmode = \"managed\"\n";
@@ -116,7 +116,7 @@ async fn managed_cluster_rotates_its_ca_under_write_load() -> Result<()> {
     for file in [&old.certificate, &old.key] {
         std::fs::copy(kept.join(file.file_name().context("a name")?), file)?;
     }
-    ensure_kept!(
+    ensure_safety!(
         etcdctl(&managed, "old", &["get", "k0"])?.code != 0,
         "the old CA is still trusted"
     );

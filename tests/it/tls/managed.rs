@@ -13,7 +13,7 @@ use crate::harness::{
     manager::{Managed, pids},
     oracle::Version,
     phrases,
-    promise::ensure_kept,
+    safety::ensure_safety,
 };
 
 const SOON: Duration = Duration::from_secs(30);
@@ -56,7 +56,7 @@ fn a_spec_with_tls_becomes_a_cluster_that_the_manager_reaches() -> Result<()> {
         let output = managed.run(&["restart", node])?;
         ensure!(output.code == 0, "{output:?}");
     }
-    ensure_kept!(run(&["get", "k"])?.contains('v'), "the key is gone");
+    ensure_safety!(run(&["get", "k"])?.contains('v'), "the key is gone");
     // The manager also loads a new CA without any restart.
     let before = managed.status()?;
     pki.authority = pki.authority.succeed("next", SystemClock.wall())?;
@@ -115,8 +115,8 @@ fn node_with_an_expired_certificate_is_unhealthy_until_renewal() -> Result<()> {
     for node in ["n1", "n3"] {
         pki.member(node)?;
     }
-    let life = Duration::from_secs(20);
-    let started = SystemClock.wall() + life - Duration::from_secs(3600);
+    let lifetime = Duration::from_secs(20);
+    let started = SystemClock.wall() + lifetime - Duration::from_secs(3600);
     pki.issue("n2", ("n2", &["127.0.0.1", "localhost"]), Purpose::Peer, started)?;
     let tls = format!(
         "[tls]\nmode = \"files\"\ncert-file = {:?}\nkey-file = {:?}\ntrusted-ca-file = {:?}\n",
@@ -127,7 +127,7 @@ fn node_with_an_expired_certificate_is_unhealthy_until_renewal() -> Result<()> {
     let managed = Managed::new(3, &tls)?;
     managed.ended(&["apply"], 0)?;
     let before = pids(&managed.status()?)?;
-    wait::until_blocking(life + SOON, "the node is unhealthy", || {
+    wait::until_blocking(lifetime + SOON, "the node is unhealthy", || {
         let member = managed.status()?["members"][1].clone();
         ensure!(member["health"] == "unhealthy", "{member:#}");
         ensure!(

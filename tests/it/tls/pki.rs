@@ -18,7 +18,7 @@ use tls::{
 
 /// A CA and a directory of the certificates that it issued.
 pub(super) struct Pki {
-    folder: TempDir,
+    dir: TempDir,
     pub(super) authority: Authority,
 }
 
@@ -34,14 +34,14 @@ pub(super) fn put(file: &Path, text: &str) -> Result<()> {
 
 impl Pki {
     pub(super) fn new(name: &str) -> Result<Self> {
-        let folder = tempfile::Builder::new().prefix("etcd-it-pki-").tempdir()?;
-        let pki = Self { folder, authority: Authority::create(name, SystemClock.wall())? };
+        let dir = tempfile::Builder::new().prefix("etcd-it-pki-").tempdir()?;
+        let pki = Self { dir, authority: Authority::create(name, SystemClock.wall())? };
         put(&pki.bundle(), &pki.authority.bundle())?;
         Ok(pki)
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     pub(super) fn bundle(&self) -> PathBuf {
@@ -76,7 +76,7 @@ impl Pki {
             common_name: common_name.to_owned(),
             hosts: hosts.iter().map(|&host| host.to_owned()).collect(),
             purpose,
-            life: Duration::from_secs(3600),
+            lifetime: Duration::from_secs(3600),
         };
         let issued = self.authority.issue(&request, now)?;
         self.save(file, &issued.certificate, &issued.key)
@@ -84,9 +84,9 @@ impl Pki {
 
     /// A client certificate whose subject has two common names.
     pub(super) fn two_names(&self, first: &str, last: &str) -> Result<CertificateFiles> {
-        let folder = self.path("authority");
-        self.authority.save(&RealDisk, &folder)?;
-        let signer = KeyPair::from_pem(&fs::read_to_string(folder.join(KEY_FILE))?)?;
+        let dir = self.path("authority");
+        self.authority.save(&RealDisk, &dir)?;
+        let signer = KeyPair::from_pem(&fs::read_to_string(dir.join(KEY_FILE))?)?;
         let issuer = Issuer::from_ca_cert_pem(self.authority.certificate(), signer)?;
         let (mut params, key) = (CertificateParams::default(), KeyPair::generate()?);
         params.distinguished_name.push(DnType::CommonName, first);

@@ -14,10 +14,10 @@ use serde_json::Value;
 use crate::{
     harness::{
         ctl::Said,
-        hosts::{Build, Hosts, OPERATOR, Profile, copy_folder, joined},
+        hosts::{Build, Hosts, OPERATOR, Profile, copy_dir, joined},
         oracle::Kind,
-        promise::ensure_kept,
         release::Release,
+        safety::ensure_safety,
         wait,
     },
     node::clients::Program,
@@ -60,12 +60,12 @@ fn check_purposes(hosts: &Hosts) -> Result<()> {
     for &number in &hosts.numbers {
         for (user, is_client) in [("app", true), ("admin", true), ("viewer", false)] {
             let dir = hosts.person(user);
-            ensure_kept!(
+            ensure_safety!(
                 !admits(hosts, number, 2380, &dir)?,
                 "{user} used the peer port of {number}"
             );
             let is_admitted = admits(hosts, number, 2379, &dir)?;
-            ensure_kept!(is_client || !is_admitted, "{user} used the client port of {number}");
+            ensure_safety!(is_client || !is_admitted, "{user} used the client port of {number}");
             ensure!(is_admitted == is_client, "{number} refused {user}");
         }
     }
@@ -128,7 +128,7 @@ fn a_released_cluster_is_corrected_under_load(server: Kind) -> Result<()> {
     let mut hosts = Hosts::new(Profile { build, settings, ..Profile::of(server) })?;
     hosts.succeed(&["pki", "issue", "viewer", "--for", "reader"])?;
     let old_reader = hosts.spec().with_file_name("old-viewer");
-    copy_folder(&hosts.person("viewer"), &old_reader)?;
+    copy_dir(&hosts.person("viewer"), &old_reader)?;
     ensure!(admits(&hosts, 15, 2380, &hosts.person("app"))?, "the release has no open peer port");
     ensure!(admits(&hosts, 15, 2379, &old_reader)?, "the release refuses readers");
     let certificate_of = |hosts: &Hosts, user| fs::read(hosts.person(user).join("client.pem"));
@@ -171,9 +171,12 @@ fn a_released_cluster_is_corrected_under_load(server: Kind) -> Result<()> {
     check_purposes(&hosts)?;
     check_client(&hosts, PYTHON, "written")?;
     for &number in &hosts.numbers {
-        ensure_kept!(!admits(&hosts, number, 2379, &old_reader)?, "{number} admits the old reader");
+        ensure_safety!(
+            !admits(&hosts, number, 2379, &old_reader)?,
+            "{number} admits the old reader"
+        );
     }
-    ensure_kept!(status_as(&hosts, &old_reader)?.code != 0, "an agent admits the old reader");
+    ensure_safety!(status_as(&hosts, &old_reader)?.code != 0, "an agent admits the old reader");
     let (local, applied) = (fs::read_to_string(hosts.spec())?, hosts.succeed(&["spec"])?);
     ensure!(local.contains("restrict-peers = true") && local.contains("\"2h\""), "{local}");
     ensure!(!applied.contains("\"2h\""), "{applied}");

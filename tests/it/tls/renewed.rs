@@ -21,11 +21,11 @@ use tls::{Certificate, CertificateFiles, authority};
 
 use crate::harness::{
     ctl,
-    hosts::{Hosts, OPERATOR, copy_folder, joined},
+    hosts::{Hosts, OPERATOR, copy_dir, joined},
     manager::pids_or_null as pids,
     netns,
     oracle::{self, Kind, Version},
-    promise::ensure_kept,
+    safety::ensure_safety,
     wait,
 };
 
@@ -61,7 +61,7 @@ fn chain(hosts: &Hosts, number: u8) -> Result<Vec<Certificate>> {
 
 fn copied(hosts: &Hosts, dir: &Path, name: &str) -> Result<PathBuf> {
     let copy = hosts.spec().with_file_name(name);
-    copy_folder(dir, &copy)?;
+    copy_dir(dir, &copy)?;
     Ok(copy)
 }
 
@@ -114,8 +114,8 @@ impl Handshakes {
         let thread = hosts.network.on(OPERATOR, move || {
             runtime()?.block_on(async {
                 let (mut written, mut failures) = (0, Vec::new());
-                let is_wanted = |_: &&u8| !stopped.load(Ordering::Relaxed);
-                for number in numbers.iter().cycle().take(20_000).take_while(is_wanted) {
+                let is_desired = |_: &&u8| !stopped.load(Ordering::Relaxed);
+                for number in numbers.iter().cycle().take(20_000).take_while(is_desired) {
                     match put(&dir, *number).await {
                         Ok(()) => written += 1,
                         Err(error) => failures.push(format!("{error:#}")),
@@ -138,7 +138,7 @@ impl Handshakes {
 }
 
 fn await_expiry(certificate: &Certificate) -> Result<()> {
-    wait::until_blocking(certificate.life() + SOON, "the certificate has expired", || {
+    wait::until_blocking(certificate.lifetime() + SOON, "the certificate has expired", || {
         let is_over = SystemClock.wall() > certificate.not_after + Duration::from_secs(1);
         is_over.then_some(()).context("still valid")
     })
@@ -252,7 +252,7 @@ fn soak_a_rotation_gives_hosts_with_offline_certificates_their_issuers() -> Resu
     exits(&hosts, &["pki", "rotate", "--carried"], 0)?;
     let status = hosts.await_converged(15)?;
     ensure!(certificate_warnings(&status).is_empty(), "{status:#}");
-    ensure!(chain(&hosts, 16)?[0].life() == Duration::from_secs(3600));
+    ensure!(chain(&hosts, 16)?[0].lifetime() == Duration::from_secs(3600));
     Ok(())
 }
 
@@ -291,7 +291,7 @@ fn revokes(kind: Kind) -> Result<()> {
     hosts.apply()?;
     hosts.await_converged(17)?;
     await_admission(&hosts, &removed, 17, false)?;
-    ensure_kept!(!agent_admits(&hosts, &removed, 15), "the host's old key is accepted again");
+    ensure_safety!(!agent_admits(&hosts, &removed, 15), "the host's old key is accepted again");
     ensure!(agent_admits(&hosts, &hosts.certificates_of(17), 15));
 
     // Host 15 is off while host 16 gets a new key.

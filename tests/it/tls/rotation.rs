@@ -13,7 +13,7 @@ use super::{
     pki::{Pki, put},
     *,
 };
-use crate::harness::{oracle::Kind, promise::ensure_kept};
+use crate::harness::{oracle::Kind, safety::ensure_safety};
 
 /// Uses a new connection per write, so that each handshake uses the current files.
 pub(super) async fn write_on(
@@ -88,7 +88,7 @@ async fn ca_is_rotated_under_load_without_a_restart_or_a_failed_write() -> Resul
     for node in &cluster.nodes {
         serving(node, &connect(node, &pki.bundle(), Some(fresh.clone()))?).await?;
         let refused = connect(node, &pki.bundle(), Some(old.clone()))?.health().await;
-        ensure_kept!(refused.is_err(), "{}: the old CA is still trusted", node.name);
+        ensure_safety!(refused.is_err(), "{}: the old CA is still trusted", node.name);
     }
     // Peers reconnect, trusting only the new CA.
     cluster.nodes[1].kill();

@@ -7,8 +7,8 @@ use super::{pki::Pki, *};
 use crate::harness::{
     ctl,
     oracle::{Kind, Version},
-    promise::ensure_kept,
     reference,
+    safety::ensure_safety,
 };
 
 /// The certificate's common names, and the command to run. With two names, the last one counts.
@@ -79,7 +79,7 @@ async fn certificate_users_match_stock_etcd() -> Result<()> {
     let (mine, expected) =
         (answers(Kind::Ours, &pki).await?, answers(reference::kind(), &pki).await?);
     for (at, (mine, expected)) in mine.iter().zip(&expected).enumerate() {
-        ensure_kept!(
+        ensure_safety!(
             mine.0 != 0 || !expected.2.contains("permission denied"),
             "granted: {:?}",
             COMMANDS[at]

@@ -133,11 +133,11 @@ pub(crate) fn watched_file(fd: c_int) -> Option<File> {
 }
 
 /// The path of `fd`, if it is a directory in the watched tree.
-pub(crate) fn folder_of_watched(fd: c_int) -> Option<PathBuf> {
+pub(crate) fn dir_of_watched(fd: c_int) -> Option<PathBuf> {
     let handle = handle(fd);
     let path = fs::read_link(&handle).ok()?;
-    let is_folder = tree()?.holds(&path) && fs::metadata(&handle).ok()?.is_dir();
-    if !is_folder {
+    let is_dir = tree()?.holds(&path) && fs::metadata(&handle).ok()?.is_dir();
+    if !is_dir {
         return None;
     }
     count();

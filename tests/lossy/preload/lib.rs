@@ -17,7 +17,7 @@ use std::{
 
 use libc::{AT_FDCWD, mode_t, off64_t, size_t, ssize_t};
 
-use crate::door::{answer, folder_of_watched, kernel, tree, watched_file};
+use crate::door::{answer, dir_of_watched, kernel, tree, watched_file};
 
 /// A path argument.
 ///
@@ -31,9 +31,9 @@ unsafe fn path_of<'a>(path: *const c_char) -> &'a Path {
 
 /// Resolves `path` and counts the change, if the path is in the watched tree.
 fn watched(path: &Path) -> Option<PathBuf> {
-    let place = tree()?.watched(path)?;
+    let location = tree()?.watched(path)?;
     door::count();
-    Some(place)
+    Some(location)
 }
 
 /// `open(2)`.
@@ -48,11 +48,11 @@ pub unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: mode_t)
     }
     // SAFETY: the caller passes a C string.
     let name = unsafe { path_of(path) };
-    let (Some(tree), Some(place)) = (tree(), watched(name)) else { return answer(call()) };
-    let truncated = std::fs::File::open(&place).ok().filter(|_| flags & libc::O_TRUNC != 0);
+    let (Some(tree), Some(location)) = (tree(), watched(name)) else { return answer(call()) };
+    let truncated = std::fs::File::open(&location).ok().filter(|_| flags & libc::O_TRUNC != 0);
     answer(match truncated {
         Some(file) => tree.set_len(&file, 0, call),
-        None => tree.create(&place, call),
+        None => tree.create(&location, call),
     })
 }
 
@@ -132,8 +132,8 @@ pub unsafe extern "C" fn ftruncate64(fd: c_int, bytes: off64_t) -> c_int {
 fn sync(fd: c_int, call: impl FnOnce() -> io::Result<i64>) -> c_int {
     door::delay_if_slow();
     let Some(tree) = tree() else { return answer(call()) };
-    if let Some(folder) = folder_of_watched(fd) {
-        return answer(tree.sync_folder(&folder, door::sync_takes_its_time));
+    if let Some(dir) = dir_of_watched(fd) {
+        return answer(tree.sync_dir(&dir, door::sync_takes_its_time));
     }
     answer(match watched_file(fd) {
         Some(file) => tree.sync_file(&file, door::sync_takes_its_time),
@@ -185,9 +185,9 @@ pub unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int
 pub unsafe extern "C" fn unlink(path: *const c_char) -> c_int {
     let call = || kernel!(libc::SYS_unlinkat, AT_FDCWD, path, 0);
     // SAFETY: the caller passes a C string.
-    let place = watched(unsafe { path_of(path) });
-    answer(match (tree(), place) {
-        (Some(tree), Some(place)) => tree.remove(&place, call),
+    let location = watched(unsafe { path_of(path) });
+    answer(match (tree(), location) {
+        (Some(tree), Some(location)) => tree.remove(&location, call),
         _ => call(),
     })
 }
@@ -200,9 +200,9 @@ pub unsafe extern "C" fn unlink(path: *const c_char) -> c_int {
 pub unsafe extern "C" fn mkdir(path: *const c_char, mode: mode_t) -> c_int {
     let call = || kernel!(libc::SYS_mkdirat, AT_FDCWD, path, mode);
     // SAFETY: the caller passes a C string.
-    let place = watched(unsafe { path_of(path) });
-    answer(match (tree(), place) {
-        (Some(tree), Some(place)) => tree.make_folder(&place, call),
+    let location = watched(unsafe { path_of(path) });
+    answer(match (tree(), location) {
+        (Some(tree), Some(location)) => tree.make_dir(&location, call),
         _ => call(),
     })
 }

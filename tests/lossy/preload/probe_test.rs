@@ -16,8 +16,8 @@ const SEEDS: u64 = 24;
 
 /// Runs the probe in a new directory, cuts the power, and lists the surviving files.
 fn after_a_cut(way: &str, seed: u64, prepare: fn(&Path)) -> (BTreeSet<String>, Loss) {
-    let folder = tempfile::tempdir().expect("set up the test's directory and probe");
-    let top = folder.path().canonicalize().expect("set up the test's directory and probe");
+    let dir = tempfile::tempdir().expect("set up the test's directory and probe");
+    let top = dir.path().canonicalize().expect("set up the test's directory and probe");
     let (root, notes) = (top.join("tree"), top.join("notes"));
     fs::create_dir_all(&root).expect("set up the test's directory and probe");
     prepare(&root);
@@ -50,8 +50,8 @@ fn library() -> PathBuf {
     library
 }
 
-fn list(root: &Path, folder: &Path, found: &mut BTreeSet<String>) {
-    for item in fs::read_dir(folder).expect("set up the test's directory and probe") {
+fn list(root: &Path, dir: &Path, found: &mut BTreeSet<String>) {
+    for item in fs::read_dir(dir).expect("set up the test's directory and probe") {
         let path = item.expect("set up the test's directory and probe").path();
         let name = path
             .strip_prefix(root)

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use spec::BackupSpec;
 
 use crate::{
-    cluster::{Cluster, delta_state::Gap},
+    cluster::{AgentContext, delta_state::Gap},
     status::{StatusReport, gather::gather, problems::certificate_warnings},
 };
 
@@ -36,7 +36,7 @@ const STATES: [&str; 10] = [
 ];
 
 /// Renders all metrics. `sizes` caches the sizes of archives between scrapes.
-pub(crate) async fn render(cluster: &Arc<Cluster>, sizes: &Arc<Mutex<Sizes>>) -> String {
+pub(crate) async fn render(cluster: &Arc<AgentContext>, sizes: &Arc<Mutex<Sizes>>) -> String {
     let report = gather(cluster).await;
     let state = cluster.control.state();
     let mut page = Page::with_prefix("etcd_manager_");
@@ -53,13 +53,13 @@ pub(crate) async fn render(cluster: &Arc<Cluster>, sizes: &Arc<Mutex<Sizes>>) ->
     events(&mut page, &state);
     tasks(&mut page, cluster);
     if let Ok(Some(spec)) = cluster.spec() {
-        if let Some((wanted, backup)) = spec.backup.as_ref().zip(report.backup.as_ref()) {
-            backup_schedule(&mut page, wanted, backup.at_ms);
+        if let Some((desired, backup)) = spec.backup.as_ref().zip(report.backup.as_ref()) {
+            backup_schedule(&mut page, desired, backup.at_ms);
             gap(&mut page, cluster.backups.deltas.lock().gap.as_ref(), base::unix_ms(now));
         }
         // Walking a large directory must not block the other tasks of this thread.
         let sizes = sizes.clone();
-        let count = move || sizes.lock().total(&archives::folders(&spec));
+        let count = move || sizes.lock().total(&archives::dirs(&spec));
         if let Ok(Ok((count, bytes))) = tokio::task::spawn_blocking(count).await {
             page.gauge("archives", "Number of archived data directories on this host.", count);
             page.gauge("archives_bytes", "Total size of the archives on this host.", bytes);
@@ -68,7 +68,7 @@ pub(crate) async fn render(cluster: &Arc<Cluster>, sizes: &Arc<Mutex<Sizes>>) ->
     page.into_text()
 }
 
-fn agents(page: &mut Page, cluster: &Cluster, state: &ControlState) {
+fn agents(page: &mut Page, cluster: &AgentContext, state: &ControlState) {
     page.gauge("up", "Always 1 while the agent is running.", 1_u8);
     page.head("build_info", "gauge", "The agent's build.");
     page.sample("build_info", &[("version", control::BUILD)], 1_u8);
@@ -88,7 +88,7 @@ fn agents(page: &mut Page, cluster: &Cluster, state: &ControlState) {
     page.gauge("paused", "Whether cluster changes are paused.", u8::from(state.paused.is_some()));
 }
 
-fn tasks(page: &mut Page, cluster: &Cluster) {
+fn tasks(page: &mut Page, cluster: &AgentContext) {
     let tasks = cluster.tasks.all();
     page.head("task_stalled", "gauge", "Whether a background task of this agent is overdue.");
     for (name, task) in &tasks {
@@ -217,7 +217,7 @@ fn databases(page: &mut Page, report: &StatusReport) {
     each(page, "node_quota_full_seconds", |it| it.quota_full_s);
     page.head("node_quota_exceeded", "gauge", "Whether the node reports the NOSPACE alarm.");
     each(page, "node_quota_exceeded", |it| {
-        it.db_bytes.map(|_| u64::from(host::tells_full_quota(&it.errors)))
+        it.db_bytes.map(|_| u64::from(host::reports_full_quota(&it.errors)))
     });
     page.head("node_disk_free_bytes", "gauge", "Free space on the node's data disk.");
     each(page, "node_disk_free_bytes", |it| it.disk_free_bytes);
@@ -276,8 +276,8 @@ fn requests(page: &mut Page, report: &StatusReport, state: &ControlState) {
 fn duration(state: &ControlState) -> Option<f64> {
     let mut newest = state.events.iter().rev();
     let ended = newest.find(|event| event.kind == "settled")?;
-    let begun = newest.find(|event| event.kind == "request")?;
-    let took = Duration::from_millis(ended.at_ms.saturating_sub(begun.at_ms));
+    let started = newest.find(|event| event.kind == "request")?;
+    let took = Duration::from_millis(ended.at_ms.saturating_sub(started.at_ms));
     Some(took.as_secs_f64())
 }
 
@@ -347,14 +347,14 @@ fn backups(page: &mut Page, report: &StatusReport, state: &ControlState) {
 }
 
 /// Lets alert rules follow the spec instead of assuming its defaults.
-fn backup_schedule(page: &mut Page, wanted: &BackupSpec, last_ms: Option<u64>) {
-    let due = last_ms.map(|at_ms| wanted.next_after(UNIX_EPOCH + Duration::from_millis(at_ms)));
+fn backup_schedule(page: &mut Page, desired: &BackupSpec, last_ms: Option<u64>) {
+    let due = last_ms.map(|at_ms| desired.next_after(UNIX_EPOCH + Duration::from_millis(at_ms)));
     page.gauge(
         "backup_due_timestamp_seconds",
         "Unix time at which the next backup is due; 0 before the first.",
         due.map_or(0, base::unix_ms) / 1000,
     );
-    if let Some(every) = wanted.deltas {
+    if let Some(every) = desired.deltas {
         page.gauge(
             "backup_delta_interval_seconds",
             "Interval at which deltas are stored.",

@@ -16,11 +16,11 @@ use wire::agentpb::{BackupDirectories, ReadBackupFileRequest, StoreListing};
 
 use crate::{
     backups::{
+        dirs::{CHECK_MAX, in_dir},
         error::BackupError,
-        places::{CHECK_MAX, in_folder},
         remote,
     },
-    cluster::{Cluster, summaries::summarise},
+    cluster::{AgentContext, summaries::summarise},
 };
 
 const READ_MAX: Duration = Duration::from_secs(60);
@@ -39,34 +39,34 @@ struct Scope {
     cluster: String,
     directories: Vec<PathBuf>,
     /// `None` if the directories come from the request.
-    wanted: Option<BackupSpec>,
+    desired: Option<BackupSpec>,
 }
 
 impl Scope {
     /// Uses the current spec. The caller's directories are used only if there is no spec.
-    fn of(cluster: &Cluster, given: Option<&BackupDirectories>) -> Option<Self> {
+    fn of(cluster: &AgentContext, given: Option<&BackupDirectories>) -> Option<Self> {
         let Some(spec) = cluster.spec().ok()? else {
             let directories = given?.paths.iter().map(PathBuf::from).collect();
-            return Some(Self { cluster: given?.cluster.clone(), directories, wanted: None });
+            return Some(Self { cluster: given?.cluster.clone(), directories, desired: None });
         };
-        let wanted = spec.backup.clone()?;
+        let desired = spec.backup.clone()?;
         Some(Self {
             cluster: spec.name.clone(),
-            directories: wanted.to.clone(),
-            wanted: Some(wanted),
+            directories: desired.to.clone(),
+            desired: Some(desired),
         })
     }
 
     fn stores(&self) -> Vec<(&BackupSpec, &StoreUrl)> {
-        let Some(wanted) = &self.wanted else { return Vec::new() };
-        wanted.stores.iter().map(|url| (wanted, url)).collect()
+        let Some(desired) = &self.desired else { return Vec::new() };
+        desired.stores.iter().map(|url| (desired, url)).collect()
     }
 }
 
 /// Lists the locations that have backups of a cluster with this name. Also returns the errors of
 /// locations that could not be listed.
 pub(super) async fn list(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     stores: StoreListing,
     detail: Detail,
     given: Option<&BackupDirectories>,
@@ -80,8 +80,8 @@ pub(super) async fn list(
         listed.map_err(|why| format!("cannot list {}{host}: {why}", to.display()))
     });
     let mut fresh = Vec::new();
-    for (wanted, url) in scope.stores().into_iter().filter(|_| stores == StoreListing::Fresh) {
-        let listed = list_store(cluster, wanted, url, &scope.cluster);
+    for (desired, url) in scope.stores().into_iter().filter(|_| stores == StoreListing::Fresh) {
+        let listed = list_store(cluster, desired, url, &scope.cluster);
         fresh.push(async move { listed.await.map_err(|why| format!("cannot list {url}: {why}")) });
     }
     let (directories, fresh) = tokio::join!(join_all(directories), join_all(fresh));
@@ -108,7 +108,7 @@ pub(super) async fn list(
 }
 
 async fn list_directory(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     to: &Path,
     name: &str,
     detail: Detail,
@@ -117,8 +117,8 @@ async fn list_directory(
     let uuid = cluster.control.state().formed_lineage().map(|it| it.uuid.to_string());
     let own = uuid.map(|uuid| Store::new(host.settings.disk.clone(), to, &name, &uuid));
     let summaries = cluster.backups.summaries.clone();
-    in_folder(cluster, to, CHECK_MAX, move || {
-        host.wanted.permits_backup(&directory).map_err(io::Error::other)?;
+    in_dir(cluster, to, CHECK_MAX, move || {
+        host.desired.permits_backup(&directory).map_err(io::Error::other)?;
         let now = host.settings.clock.now();
         if detail == Detail::Summary
             && let Some(cached) = own.and_then(|own| summaries.cached(own, now))
@@ -139,12 +139,12 @@ async fn list_directory(
 }
 
 async fn list_store(
-    cluster: &Cluster,
-    wanted: &BackupSpec,
+    cluster: &AgentContext,
+    desired: &BackupSpec,
     url: &StoreUrl,
     name: &str,
 ) -> Result<Vec<Source>, BackupError> {
-    let (bucket, _) = remote::open(cluster, wanted, url).await?;
+    let (bucket, _) = remote::open(cluster, desired, url).await?;
     let (disk, name) = (cluster.host.settings.disk.clone(), name.to_owned());
     remote::blocking(move || {
         let listed = stores_at(&disk, &bucket).and_then(|(stores, _)| list_named(stores, &name));
@@ -159,17 +159,17 @@ fn list_named(stores: Vec<Store>, name: &str) -> io::Result<Vec<Source>> {
 
 /// Reads a piece of a snapshot or delta. The location must be one that [`list`] could return.
 pub(super) async fn read(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     request: ReadBackupFileRequest,
 ) -> Result<Bytes, Status> {
     let ReadBackupFileRequest { location, name, offset, directories, .. } = request;
     let (store, to) = find(cluster, &location, directories.as_ref()).await?;
     let (host, directory) = (cluster.host.clone(), to.clone());
-    let read = in_folder(cluster, &to, READ_MAX, move || {
+    let read = in_dir(cluster, &to, READ_MAX, move || {
         if store.is_local() {
-            host.wanted.permits_backup(&directory).map_err(io::Error::other)?;
+            host.desired.permits_backup(&directory).map_err(io::Error::other)?;
         }
-        Ok(store.read_piece(&name, offset))
+        Ok(store.read_chunk(&name, offset))
     });
     read.await.map_err(|error| Status::unavailable(error.to_string()))?.map_err(|error| match error
         .kind()
@@ -182,7 +182,7 @@ pub(super) async fn read(
 
 /// The store at a location, and the entry of `[backup] to` that contains it.
 async fn find(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     location: &str,
     given: Option<&BackupDirectories>,
 ) -> Result<(Store, PathBuf), Status> {
@@ -191,18 +191,18 @@ async fn find(
     let digits = location.trim_end_matches('/').rsplit('-').next().unwrap_or_default();
     let disk = &cluster.host.settings.disk;
     let is_meant =
-        |store: &Store| store.folder() == Path::new(location) && store.is_named(&scope.cluster);
+        |store: &Store| store.dir() == Path::new(location) && store.is_named(&scope.cluster);
     for to in &scope.directories {
         let store = Store::new(disk.clone(), to, &scope.cluster, digits);
         if is_meant(&store) {
             return Ok((store, to.clone()));
         }
     }
-    for (wanted, url) in scope.stores() {
+    for (desired, url) in scope.stores() {
         if !location.starts_with(&url.to_string()) {
             continue;
         }
-        let (bucket, _) = remote::open(cluster, wanted, url)
+        let (bucket, _) = remote::open(cluster, desired, url)
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let store = Store::remote(disk.clone(), &bucket, &scope.cluster, digits);

@@ -7,7 +7,7 @@ use backup::BackupId;
 use tokio::time::Instant;
 
 use super::directories::coverage_of_each;
-use crate::{backups::places::Places, cluster::delta_state::Gap};
+use crate::{backups::dirs::BackupDirs, cluster::delta_state::Gap};
 
 const INTERVAL: Duration = Duration::from_secs(15);
 /// A shortfall must be seen again after this long: it may be refilled, and a listing can miss deltas that are being merged.
@@ -22,17 +22,17 @@ pub(super) struct Audit {
 
 impl Audit {
     /// Runs the check if it is due.
-    pub(super) async fn step(&mut self, places: &Places) {
-        let is_refilling = places.cluster.backups.turn.try_lock().is_err();
+    pub(super) async fn step(&mut self, dirs: &BackupDirs) {
+        let is_refilling = dirs.cluster.backups.lock.try_lock().is_err();
         if is_refilling || self.due.is_some_and(|due| Instant::now() < due) {
             return;
         }
         let was_suspicious = std::mem::take(&mut self.is_suspicious);
-        match shortfall(places).await {
-            Some(gap) if was_suspicious => places.cluster.backups.deltas.lock().open_gap(gap),
+        match shortfall(dirs).await {
+            Some(gap) if was_suspicious => dirs.cluster.backups.deltas.lock().open_gap(gap),
             Some(_) => {
                 self.is_suspicious = true;
-                places.cluster.backups.repair_now.notify_one();
+                dirs.cluster.backups.repair_now.notify_one();
             }
             None => {}
         }
@@ -41,19 +41,22 @@ impl Audit {
 }
 
 /// The gap between the files and the recorder's claim. A directory that cannot be listed proves nothing; it is reported elsewhere.
-async fn shortfall(places: &Places) -> Option<Gap> {
+async fn shortfall(dirs: &BackupDirs) -> Option<Gap> {
     let claimed = {
-        let state = places.cluster.backups.deltas.lock();
+        let state = dirs.cluster.backups.deltas.lock();
         state.until_ms.map(|_| state.revision)?
     };
-    let listed: Result<Vec<_>, _> = coverage_of_each(places).await.into_iter().collect();
-    let listed = listed.ok().filter(|all| !all.is_empty() && places.faults.is_empty())?;
-    let reach = listed.into_iter().flatten().map(|it| it.reach).max();
-    let (epoch, after, reason) = match reach.filter(|reach| reach.epoch >= places.epoch) {
-        Some(reach) if reach.revision >= claimed => return None,
-        Some(reach) => (reach.epoch, reach.revision, "a backup or delta file is missing"),
-        None => (places.epoch, 0, "the backup files are missing"),
-    };
-    let needs = BackupId { epoch, revision: claimed, at_s: places.cluster.now_ms() / 1000 };
+    let listed: Result<Vec<_>, _> = coverage_of_each(dirs).await.into_iter().collect();
+    let listed = listed.ok().filter(|all| !all.is_empty() && dirs.faults.is_empty())?;
+    let restorable_to = listed.into_iter().flatten().map(|it| it.restorable_to).max();
+    let (epoch, after, reason) =
+        match restorable_to.filter(|restorable_to| restorable_to.epoch >= dirs.epoch) {
+            Some(restorable_to) if restorable_to.revision >= claimed => return None,
+            Some(restorable_to) => {
+                (restorable_to.epoch, restorable_to.revision, "a backup or delta file is missing")
+            }
+            None => (dirs.epoch, 0, "the backup files are missing"),
+        };
+    let needs = BackupId { epoch, revision: claimed, at_s: dirs.cluster.now_ms() / 1000 };
     Some(Gap::new(after, needs, reason.to_owned()))
 }

@@ -16,8 +16,8 @@ use super::{
     saved,
 };
 use crate::{
-    backups::{PACE, error::BackupError},
-    cluster::{Cluster, delta_state::Failure},
+    backups::{POLL_INTERVAL, error::BackupError},
+    cluster::{AgentContext, delta_state::Failure},
 };
 
 /// The longest interval between polls. Each poll is an entry in etcd's raft log.
@@ -32,7 +32,10 @@ struct Observed {
 }
 
 /// The cluster's access control now or, if no member answers, when it was last observed.
-pub(crate) async fn auth_state(cluster: &Cluster, observation: &Observation) -> Option<AuthState> {
+pub(crate) async fn auth_state(
+    cluster: &AgentContext,
+    observation: &Observation,
+) -> Option<AuthState> {
     let last = last_observed(cluster);
     let launches = host::voter_launches(observation, "");
     for launch in &launches {
@@ -47,7 +50,7 @@ pub(crate) async fn auth_state(cluster: &Cluster, observation: &Observation) -> 
 }
 
 /// The access control that this agent last observed, possibly before its restart.
-pub(super) fn last_observed(cluster: &Cluster) -> Option<AuthState> {
+pub(super) fn last_observed(cluster: &AgentContext) -> Option<AuthState> {
     let current = cluster.backups.deltas.lock().auth;
     current.or_else(|| {
         saved::ACCESS
@@ -57,7 +60,7 @@ pub(super) fn last_observed(cluster: &Cluster) -> Option<AuthState> {
 }
 
 /// Polls while deltas are enabled, for the agent's lifetime.
-pub(super) async fn poll(cluster: &Cluster, endpoints: &Endpoints) {
+pub(super) async fn poll(cluster: &AgentContext, endpoints: &Endpoints) {
     let (mut member, mut failures) = (None::<(Launch, Client)>, 0);
     loop {
         let (activity, last) = {
@@ -67,7 +70,7 @@ pub(super) async fn poll(cluster: &Cluster, endpoints: &Endpoints) {
         let all = endpoints.all();
         let Some(activity) = activity.filter(|_| !all.is_empty()) else {
             member = None;
-            sleep(PACE).await;
+            sleep(POLL_INTERVAL).await;
             continue;
         };
         let launch = &all[failures % all.len()].launch;
@@ -86,17 +89,17 @@ pub(super) async fn poll(cluster: &Cluster, endpoints: &Endpoints) {
         let pause = if let Ok(Observed { state: AuthState { enabled, revision }, .. }) = observed {
             saved::ACCESS.store(cluster, Some(lineage::Access { revision, enabled })).await;
             member = client.ok().map(|client| (launch.clone(), client));
-            POLL.min(activity.every).max(PACE)
+            POLL.min(activity.every).max(POLL_INTERVAL)
         } else {
             failures += 1;
-            PACE
+            POLL_INTERVAL
         };
         publish(cluster, observed);
         sleep(pause).await;
     }
 }
 
-fn publish(cluster: &Cluster, observed: Result<Observed, BackupError>) {
+fn publish(cluster: &AgentContext, observed: Result<Observed, BackupError>) {
     let mut state = cluster.backups.deltas.lock();
     let reason = match observed {
         Ok(observed) => {
@@ -112,7 +115,7 @@ fn publish(cluster: &Cluster, observed: Result<Observed, BackupError>) {
 
 /// The release of the oldest member, or `None` if that is unknown. `client` is connected to `launch`.
 async fn oldest_release(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     client: &Client,
     launch: &Launch,
     all: &[Launch],
@@ -133,7 +136,7 @@ async fn oldest_release(
 }
 
 async fn observe(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     client: &Client,
     launch: &Launch,
     oldest: Option<Release>,

@@ -14,11 +14,11 @@ use tokio::{
 
 use crate::{
     backups::{
-        PACE,
+        POLL_INTERVAL,
         error::{BackupError, Transient},
         sources::sources,
     },
-    cluster::Cluster,
+    cluster::AgentContext,
 };
 
 /// The deadline of each call. After it, another member is tried.
@@ -31,7 +31,7 @@ const REFRESH_MIN: Duration = Duration::from_secs(3);
 
 /// The nodes of the spec that have been seen healthy.
 pub(super) struct Endpoints {
-    cluster: Arc<Cluster>,
+    cluster: Arc<AgentContext>,
     known: Mutex<Vec<Endpoint>>,
     stale: Notify,
 }
@@ -72,7 +72,7 @@ impl ConnectError {
 }
 
 impl Endpoints {
-    pub(super) fn new(cluster: Arc<Cluster>) -> Self {
+    pub(super) fn new(cluster: Arc<AgentContext>) -> Self {
         Self { cluster, known: Mutex::default(), stale: Notify::new() }
     }
 
@@ -148,11 +148,11 @@ impl Endpoints {
         loop {
             if self.cluster.backups.deltas.lock().activity.is_none() {
                 self.known.lock().clear();
-                sleep(PACE / 4).await;
+                sleep(POLL_INTERVAL / 4).await;
                 continue;
             }
             let is_complete = self.refresh().await;
-            let pause = if self.known.lock().is_empty() { PACE } else { REFRESH_MIN };
+            let pause = if self.known.lock().is_empty() { POLL_INTERVAL } else { REFRESH_MIN };
             sleep(pause).await;
             if is_complete {
                 drop(timeout(REFRESH, self.stale.notified()).await);
@@ -177,7 +177,7 @@ impl Endpoints {
 }
 
 /// A client of one member, with the recorder's deadline.
-pub(super) fn client_of(cluster: &Cluster, launch: &Launch) -> Result<Client, BackupError> {
+pub(super) fn client_of(cluster: &AgentContext, launch: &Launch) -> Result<Client, BackupError> {
     let options = ClientOptions { request_timeout: ANSWER_MAX, ..ClientOptions::default() };
     host::client_of(&cluster.host, std::slice::from_ref(launch), options)
         .map_err(BackupError::member)

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use wire::etcdserverpb::WatchResponse;
 
 use super::endpoints::{Connection, Endpoints};
-use crate::cluster::Cluster;
+use crate::cluster::AgentContext;
 
 /// The pause before an attempt. It doubles after each watch that does not catch up, because a watch from history is expensive.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
@@ -26,7 +26,7 @@ pub(super) struct Handover {
 }
 
 /// Withdraws the warning about failed attempts when they end.
-struct Warning<'a>(&'a Cluster);
+struct Warning<'a>(&'a AgentContext);
 
 impl Warning<'_> {
     fn set(&self, node: Option<String>) {
@@ -42,7 +42,7 @@ impl Drop for Warning<'_> {
 
 /// Returns once a watch on a member of this host has caught up. `recorded` returns the last revision that the current watch delivered.
 pub(super) async fn to_own_member(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     endpoints: &Endpoints,
     recorded: impl Fn() -> i64,
 ) -> (Connection, Handover) {

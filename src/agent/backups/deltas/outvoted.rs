@@ -4,20 +4,23 @@ use backup::BackupId;
 use tokio::time::{sleep, timeout};
 
 use super::saved::SUSPECT;
-use crate::{backups::PACE, cluster::Cluster};
+use crate::{backups::POLL_INTERVAL, cluster::AgentContext};
 
 /// Returns once the node's member is outvoted.
-pub(super) async fn until_outvoted(cluster: &Cluster, node: &str) {
+pub(super) async fn until_outvoted(cluster: &AgentContext, node: &str) {
     let mut states = cluster.control.watch();
     while states.wait_for(|state| state.divergence(node).is_some()).await.is_err() {
         // The agent is shutting down.
-        sleep(PACE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Marks the recorded deltas as suspect for each newly outvoted member, for the agent's lifetime.
 /// `flush` must store the recorder's buffer, which may hold events from that member too.
-pub(super) async fn mark_suspect<F: Future<Output = ()>>(cluster: &Cluster, flush: impl Fn() -> F) {
+pub(super) async fn mark_suspect<F: Future<Output = ()>>(
+    cluster: &AgentContext,
+    flush: impl Fn() -> F,
+) {
     let mut known = Vec::new();
     loop {
         let mut states = cluster.control.watch();
@@ -38,8 +41,8 @@ pub(super) async fn mark_suspect<F: Future<Output = ()>>(cluster: &Cluster, flus
             }
             known = found;
         }
-        if timeout(PACE, states.changed()).await.is_ok_and(|changed| changed.is_err()) {
-            sleep(PACE).await;
+        if timeout(POLL_INTERVAL, states.changed()).await.is_ok_and(|changed| changed.is_err()) {
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

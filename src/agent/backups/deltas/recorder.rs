@@ -16,9 +16,9 @@ use super::{
 use crate::{
     admission::Operation,
     backups::{
-        PACE,
+        POLL_INTERVAL,
+        dirs::BackupDirs,
         error::{BackupError, Failure},
-        places::Places,
         remote::blocking,
     },
 };
@@ -33,7 +33,7 @@ const STORE_RETRY: Duration = Duration::from_secs(3);
 const RECHECK: Duration = Duration::from_secs(5);
 
 pub(super) struct Recorder<'a> {
-    places: &'a Places,
+    dirs: &'a BackupDirs,
     epoch: u64,
     every: Duration,
     watcher: Watcher<'a>,
@@ -43,14 +43,14 @@ pub(super) struct Recorder<'a> {
 
 impl<'a> Recorder<'a> {
     pub(super) fn new(
-        places: &'a Places,
+        dirs: &'a BackupDirs,
         endpoints: &'a Endpoints,
         epoch: u64,
         recording: Recording,
     ) -> Self {
-        let every = places.spec.deltas.unwrap_or(PACE);
-        let watcher = Watcher::new(&places.cluster, endpoints, every, recording);
-        Self { places, epoch, every, watcher, stopped: CancellationToken::new() }
+        let every = dirs.spec.deltas.unwrap_or(POLL_INTERVAL);
+        let watcher = Watcher::new(&dirs.cluster, endpoints, every, recording);
+        Self { dirs, epoch, every, watcher, stopped: CancellationToken::new() }
     }
 
     /// The last revision received.
@@ -80,22 +80,21 @@ impl<'a> Recorder<'a> {
 
     /// Returns when the spec, the cluster generation, the keys or the set of usable directories has changed.
     async fn until_outdated(&self) {
-        let (places, mut checked) = (self.places, Instant::now());
-        while !is_outdated(places) {
-            let has_failed = places.cluster.backups.deltas.lock().partial_failure.is_some();
-            let may_change =
-                has_failed || !places.faults.is_empty() || places.spec.key_file.is_some();
+        let (dirs, mut checked) = (self.dirs, Instant::now());
+        while !is_outdated(dirs) {
+            let has_failed = dirs.cluster.backups.deltas.lock().partial_failure.is_some();
+            let may_change = has_failed || !dirs.faults.is_empty() || dirs.spec.key_file.is_some();
             if may_change && checked.elapsed() > RECHECK {
                 let differs =
-                    |now: Places| now.faults != places.faults || now.keyring != places.keyring;
-                if Places::of(&places.cluster).await.is_ok_and(differs) {
+                    |now: BackupDirs| now.faults != dirs.faults || now.keyring != dirs.keyring;
+                if BackupDirs::of(&dirs.cluster).await.is_ok_and(differs) {
                     return;
                 }
                 checked = Instant::now();
             }
             // A recovery waits for the buffer.
-            let mut states = places.cluster.control.watch();
-            drop(timeout(PACE, states.wait_for(|state| state.recovery.is_some())).await);
+            let mut states = dirs.cluster.control.watch();
+            drop(timeout(POLL_INTERVAL, states.wait_for(|state| state.recovery.is_some())).await);
         }
     }
 
@@ -119,7 +118,7 @@ impl<'a> Recorder<'a> {
     async fn store(&self) -> Result<(), BackupError> {
         loop {
             // The timeout covers a watch that is too far behind to signal that a delta is due.
-            let due = timeout(self.every + 2 * PACE, self.watcher.flush.notified());
+            let due = timeout(self.every + 2 * POLL_INTERVAL, self.watcher.flush.notified());
             self.stopped.run_until_cancelled(due).await;
             let is_last = self.stopped.is_cancelled();
             self.store_buffer().await?;
@@ -148,7 +147,7 @@ impl<'a> Recorder<'a> {
                 self.store_delta(&delta).await?;
             }
         }
-        let mut state = self.places.cluster.backups.deltas.lock();
+        let mut state = self.dirs.cluster.backups.deltas.lock();
         (state.revision, state.epoch) = (revision, Some(self.epoch));
         if let Some(complete_ms) = complete_ms {
             state.advance(complete_ms);
@@ -177,11 +176,11 @@ impl<'a> Recorder<'a> {
 
     /// Tries until at least one directory has the delta, or the recorder stops.
     async fn store_delta(&self, delta: &PackedDelta) -> Result<(), BackupError> {
-        let state = &self.places.cluster.backups.deltas;
+        let state = &self.dirs.cluster.backups.deltas;
         loop {
-            let errors = directories::add_to_all(self.places, delta).await;
+            let errors = directories::add_to_all(self.dirs, delta).await;
             let reason = errors.join("; ");
-            if errors.len() < self.places.stores.len() {
+            if errors.len() < self.dirs.stores.len() {
                 state.lock().partial_failure = (!errors.is_empty()).then_some(reason);
                 return Ok(());
             }
@@ -194,13 +193,13 @@ impl<'a> Recorder<'a> {
     }
 }
 
-/// Whether the spec or the generation has changed since `places` was determined, or a recovery has started.
-pub(super) fn is_outdated(places: &Places) -> bool {
-    let cluster = &places.cluster;
+/// Whether the spec or the generation has changed since `dirs` was determined, or a recovery has started.
+pub(super) fn is_outdated(dirs: &BackupDirs) -> bool {
+    let cluster = &dirs.cluster;
     let state = cluster.control.state();
-    let is_same = state.formed_lineage().is_some_and(|lineage| lineage.epoch.get() == places.epoch);
+    let is_same = state.formed_lineage().is_some_and(|lineage| lineage.epoch.get() == dirs.epoch);
     let spec = cluster.spec().ok().flatten();
     !is_same
         || cluster.admit(Operation::DataUpkeep).is_err()
-        || spec.is_none_or(|spec| spec.backup.as_ref() != Some(&places.spec))
+        || spec.is_none_or(|spec| spec.backup.as_ref() != Some(&dirs.spec))
 }

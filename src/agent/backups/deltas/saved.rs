@@ -9,7 +9,7 @@ use lineage::Access;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
-use crate::cluster::Cluster;
+use crate::cluster::AgentContext;
 
 /// The access control that was last observed.
 pub(crate) const ACCESS: Saved<Access> = Saved("recorder-access", PhantomData);
@@ -30,7 +30,7 @@ struct Content<T> {
 }
 
 impl<T: Serialize + DeserializeOwned + PartialEq + Send + Sync + 'static> Saved<T> {
-    pub(crate) fn load(&self, cluster: &Cluster) -> Option<T> {
+    pub(crate) fn load(&self, cluster: &AgentContext) -> Option<T> {
         let (settings, state) = (&cluster.host.settings, cluster.control.state());
         let bytes =
             disk::read_checked(&*settings.disk, &settings.state_dir.join(self.0)).ok()??;
@@ -40,7 +40,7 @@ impl<T: Serialize + DeserializeOwned + PartialEq + Send + Sync + 'static> Saved<
     }
 
     /// Stores a value if it has changed. A failure is a warning in `status`.
-    pub(crate) async fn store(&self, cluster: &Cluster, value: Option<T>) {
+    pub(crate) async fn store(&self, cluster: &AgentContext, value: Option<T>) {
         let (settings, state) = (&cluster.host.settings, cluster.control.state());
         let Some(lineage) = state.lineage().filter(|_| self.load(cluster) != value) else { return };
         let content =

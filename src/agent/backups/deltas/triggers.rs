@@ -14,9 +14,9 @@ use super::{
     directories::{Coverage, coverage},
 };
 use crate::{
-    backups::places::Places,
+    backups::dirs::BackupDirs,
     cluster::{
-        Cluster,
+        AgentContext,
         delta_state::{Closed, DeltaState},
     },
     hosts,
@@ -52,9 +52,9 @@ struct Trigger {
 
 impl Triggers {
     /// Compares the recorder's needs with the latest backup, and adds a new gap to the events.
-    pub(in crate::backups) async fn review(&mut self, places: &Places, record: &BackupRecord) {
-        let cluster = &places.cluster;
-        self.audit.step(places).await;
+    pub(in crate::backups) async fn review(&mut self, dirs: &BackupDirs, record: &BackupRecord) {
+        let cluster = &dirs.cluster;
+        self.audit.step(dirs).await;
         announce_gap(cluster).await;
         let (has_gap, auth) = {
             let state = cluster.backups.deltas.lock();
@@ -62,8 +62,8 @@ impl Triggers {
         };
         let auth = auth.map(|auth| (auth, record.clone()));
         if (has_gap || auth.is_some() && auth != self.captured)
-            && let Some(found) = coverage(places).await
-            && found.backup.id.epoch >= places.epoch
+            && let Some(found) = coverage(dirs).await
+            && found.backup.id.epoch >= dirs.epoch
         {
             let mut state = cluster.backups.deltas.lock();
             if close_gap(&mut state, &found, cluster.now_ms()) {
@@ -86,10 +86,10 @@ impl Triggers {
     /// because it gets a copy of every backup.
     pub(in crate::backups) async fn fires(
         &mut self,
-        places: &Places,
+        dirs: &BackupDirs,
         record: &BackupRecord,
     ) -> bool {
-        let (cluster, now) = (&places.cluster, Instant::now());
+        let (cluster, now) = (&dirs.cluster, Instant::now());
         let leads = cluster.leader_term().is_some();
         let delay = |leader, follower| Duration::from_secs(if leads { leader } else { follower });
         let triggers = [
@@ -128,7 +128,8 @@ impl Trigger {
 
 /// Closes the open gap if the files lead past it. Returns whether it did.
 fn close_gap(state: &mut DeltaState, found: &Coverage, now_ms: u64) -> bool {
-    let open = state.gap.as_mut().filter(|gap| gap.closed.is_none() && found.reach >= gap.needs);
+    let open =
+        state.gap.as_mut().filter(|gap| gap.closed.is_none() && found.restorable_to >= gap.needs);
     let Some(gap) = open else { return false };
     let by = found.backup.id;
     gap.closed = Some(Closed { by, at_ms: now_ms });
@@ -140,13 +141,13 @@ fn close_gap(state: &mut DeltaState, found: &Coverage, now_ms: u64) -> bool {
 }
 
 /// Adds the latest gap to the events, once. A failure is retried in the next round.
-async fn announce_gap(cluster: &Cluster) {
+async fn announce_gap(cluster: &AgentContext) {
     let gap = cluster.backups.deltas.lock().gap.clone();
     let Some(gap) = gap.filter(|gap| !gap.is_announced) else { return };
     let host = cluster.host.name().map(|host| format!(" of host {host}")).unwrap_or_default();
     let text = format!("the deltas{host} have a gap after revision {}: {}", gap.after, gap.reason);
     tracing::warn!("{text}");
-    let entry = Entry::Happened { node: String::new(), text, restarts: 0, ended_run: None };
+    let entry = Entry::Event { node: String::new(), text, restarts: 0, ended_run: None };
     if cluster.control.commit(entry).await.is_ok()
         && let Some(current) = cluster.backups.deltas.lock().gap.as_mut()
     {
@@ -155,7 +156,10 @@ async fn announce_gap(cluster: &Cluster) {
 }
 
 /// Whether another host is working on a backup, or has finished one since `record` was read.
-pub(in crate::backups) async fn is_copy_coming(cluster: &Cluster, record: &BackupRecord) -> bool {
+pub(in crate::backups) async fn is_copy_coming(
+    cluster: &AgentContext,
+    record: &BackupRecord,
+) -> bool {
     let Ok(Some(spec)) = cluster.spec() else { return false };
     let answers = hosts::ask_all_hosts(cluster, &spec, None).await;
     answers.iter().flat_map(|answer| &answer.facts).any(|facts| facts.takes_backup)

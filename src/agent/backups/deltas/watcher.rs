@@ -21,7 +21,7 @@ use super::{
     leases::LeaseTable,
     outvoted::until_outvoted,
 };
-use crate::{backups::PACE, cluster::Cluster};
+use crate::{backups::POLL_INTERVAL, cluster::AgentContext};
 
 /// A buffer of this size is stored before the next delta is due.
 const FLUSH_BYTES: usize = 8 << 20;
@@ -72,7 +72,7 @@ pub(super) struct Buffer {
 
 /// The receiving half of the recorder.
 pub(super) struct Watcher<'a> {
-    cluster: &'a Cluster,
+    cluster: &'a AgentContext,
     endpoints: &'a Endpoints,
     /// `delta-every` in the spec.
     every: Duration,
@@ -116,7 +116,7 @@ struct Checkpoint {
 
 impl<'a> Watcher<'a> {
     pub(super) fn new(
-        cluster: &'a Cluster,
+        cluster: &'a AgentContext,
         endpoints: &'a Endpoints,
         every: Duration,
         recording: Recording,
@@ -167,7 +167,7 @@ impl<'a> Watcher<'a> {
                 Interruption::Lost(reason) => {
                     self.fail(format!("{node}: {reason}"));
                     // A member may answer reads and still reject every watch.
-                    sleep(PACE.saturating_sub(started.elapsed())).await;
+                    sleep(POLL_INTERVAL.saturating_sub(started.elapsed())).await;
                     self.connect(Some(&node)).await
                 }
             };
@@ -341,7 +341,7 @@ impl<'a> Watcher<'a> {
                 return Interruption::Lost(format!("the watch is stuck at revision {revision}"));
             }
             let requested = self.cluster.backups.next_delta.notified();
-            if timeout(PACE.min(self.every), requested).await.is_ok() {
+            if timeout(POLL_INTERVAL.min(self.every), requested).await.is_ok() {
                 due = Instant::now();
             }
         }
@@ -365,7 +365,7 @@ impl<'a> Watcher<'a> {
     async fn reaches(&self, checkpoint: Checkpoint) -> bool {
         let mut received = self.received.subscribe();
         let reached = received.wait_for(|revision| *revision >= checkpoint.revision);
-        let is_reached = timeout(PACE, reached).await.is_ok();
+        let is_reached = timeout(POLL_INTERVAL, reached).await.is_ok();
         if is_reached {
             self.stall.lock().limit = STALL_MIN;
             let mut buffer = self.buffer.lock();

@@ -24,7 +24,7 @@ impl Step<'_> {
     ) -> Result<String, StepError> {
         let epoch = self.conversion_epoch()?;
         let before = self.observe_node(node).await.as_ref().and_then(way_back);
-        let stopped = self.order(node, Task::Stop { for_good: false }).await?;
+        let stopped = self.run_task(node, Task::Stop { for_good: false }).await?;
         let forward = async {
             let converted = self.convert_data(node, epoch, None).await?;
             // The conversion may have outlasted the request, and the node must not stay down.
@@ -32,7 +32,7 @@ impl Step<'_> {
             Ok::<_, Failure>(format!("{converted}; {healthy}"))
         };
         match Box::pin(forward).await {
-            Ok(told) => Ok(StopOutcome::decode(&stopped).annotate(told)),
+            Ok(reported) => Ok(StopOutcome::decode(&stopped).annotate(reported)),
             Err(Failure::Cut(reason)) => Err(reason),
             Err(Failure::Node(failure)) => {
                 let nodes: Vec<_> = before.map(|it| (node.to_owned(), it)).into_iter().collect();
@@ -50,7 +50,7 @@ impl Step<'_> {
             .filter_map(|node| Some((node.clone(), observation.node(node).and_then(way_back)?)))
             .collect();
         match Box::pin(self.stop_and_convert(nodes, epoch)).await {
-            Ok(told) => Ok(told.join("; ")),
+            Ok(reported) => Ok(reported.join("; ")),
             Err(Failure::Cut(reason)) => Err(reason),
             Err(Failure::Node(failure)) => {
                 Err(Box::pin(self.convert_back(&before, epoch, failure)).await)
@@ -60,7 +60,7 @@ impl Step<'_> {
 
     async fn stop_and_convert(&self, nodes: &[String], epoch: u64) -> Result<Vec<String>, Failure> {
         for node in nodes {
-            if let Err(error) = self.order(node, Task::Stop { for_good: false }).await {
+            if let Err(error) = self.run_task(node, Task::Stop { for_good: false }).await {
                 return Err(self.classify(node, error.into()).await);
             }
         }
@@ -85,8 +85,8 @@ impl Step<'_> {
         launch: Option<Launch>,
     ) -> Result<String, Failure> {
         self.progress.waiting(format!("converting the data of {node}"));
-        match self.order(node, Task::Convert { epoch, launch }).await {
-            Ok(told) => Ok(told),
+        match self.run_task(node, Task::Convert { epoch, launch }).await {
+            Ok(reported) => Ok(reported),
             Err(error) => Err(self.classify(node, error.into()).await),
         }
     }
@@ -103,7 +103,7 @@ impl Step<'_> {
         let names: Vec<String> = nodes.iter().map(|(node, _)| node.clone()).collect();
         let observation = hosts::observe(self.cluster, self.spec).await;
         let (own, others): (Vec<_>, Vec<_>) =
-            observation.nodes.iter().partition(|seen| names.contains(&seen.name));
+            observation.nodes.iter().partition(|observed| names.contains(&observed.name));
         // R5: do not stop a node that has become healthy while another one is unhealthy.
         if own.iter().any(|it| it.is_healthy()) && !others.iter().all(|it| it.is_healthy()) {
             return StepError::NotConverted { failure };
@@ -140,8 +140,8 @@ impl Step<'_> {
 }
 
 /// The configuration to return to: that of a healthy process whose binary still exists.
-fn way_back(seen: &NodeObservation) -> Option<Launch> {
+fn way_back(observed: &NodeObservation) -> Option<Launch> {
     let is_replaced =
-        matches!(seen.process.known(), Some(Process::Running(run)) if run.is_binary_replaced);
-    launch_of(seen).filter(|_| seen.is_healthy() && !is_replaced)
+        matches!(observed.process.known(), Some(Process::Running(run)) if run.is_binary_replaced);
+    launch_of(observed).filter(|_| observed.is_healthy() && !is_replaced)
 }

@@ -8,7 +8,7 @@ use control::ControlState;
 use plan::{Answer, Verdict};
 
 use super::poll::{Comparison, Scope, Voters};
-use crate::{cluster::Cluster, hosts};
+use crate::{cluster::AgentContext, hosts};
 
 /// Attempts that may fail through an election or a compaction.
 const ATTEMPTS: u32 = 4;
@@ -37,7 +37,7 @@ pub(crate) struct NotTheMajority {
 /// # Errors
 /// A majority agrees without this node.
 pub(crate) async fn confirm_source(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     node: &str,
     revision: i64,
 ) -> Result<Vec<String>, NotTheMajority> {

@@ -12,7 +12,7 @@ use super::poll::Comparison;
 
 /// The state of a voter's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum VoterProcess {
     /// It runs and answers.
     Answering {
         pid: u32,
@@ -32,10 +32,10 @@ pub(super) enum Standing {
 
 /// The cluster state that a comparison depends on. A change makes the last comparison obsolete.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Scene {
+pub(super) struct ComparisonInput {
     /// The number of all voters.
     pub(super) voters: usize,
-    pub(super) nodes: BTreeMap<String, Standing>,
+    pub(super) nodes: BTreeMap<String, VoterProcess>,
     /// Whether a member reports the CORRUPT alarm in its status. etcd 3.3 never does.
     pub(super) reports_alarm: bool,
     pub(super) has_learner: bool,
@@ -44,7 +44,7 @@ pub(super) struct Scene {
 /// A comparison and its circumstances.
 #[derive(Debug, Clone)]
 pub(super) struct Round {
-    pub(super) scene: Scene,
+    pub(super) input: ComparisonInput,
     pub(super) comparison: Comparison,
     /// Whether the CORRUPT alarm is raised; none if that could not be found out.
     pub(super) alarm: Option<bool>,
@@ -91,22 +91,24 @@ pub(super) enum Step {
 
 /// Everything a decision is based on.
 #[derive(Debug)]
-pub(super) struct Case<'a> {
-    pub(super) scene: &'a Scene,
+pub(super) struct DecisionInput<'a> {
+    pub(super) input: &'a ComparisonInput,
     pub(super) previous: Option<&'a Round>,
     pub(super) latest: Option<&'a Round>,
     pub(super) records: &'a BTreeMap<String, Record>,
     pub(super) mandate: Mandate,
 }
 
-impl Scene {
+impl ComparisonInput {
     pub(super) fn barred(&self) -> impl Iterator<Item = &String> {
-        let barred = self.nodes.iter().filter(|(_, it)| matches!(it, Standing::Barred { .. }));
+        let barred = self.nodes.iter().filter(|(_, it)| matches!(it, VoterProcess::Barred { .. }));
         barred.map(|(node, _)| node)
     }
 
-    fn running(&self) -> Vec<(&String, &Standing)> {
-        let runs = |it: &Standing| matches!(it, Standing::Answering { .. } | Standing::Starting);
+    fn running(&self) -> Vec<(&String, &VoterProcess)> {
+        let runs = |it: &VoterProcess| {
+            matches!(it, VoterProcess::Answering { .. } | VoterProcess::Starting)
+        };
         self.nodes.iter().filter(|(_, it)| runs(it)).collect()
     }
 }
@@ -125,7 +127,7 @@ impl Round {
             }
             (new, old) => new == old,
         };
-        same && self.scene.running() == previous.scene.running()
+        same && self.input.running() == previous.input.running()
     }
 
     fn agrees(&self, node: &str) -> bool {
@@ -134,17 +136,17 @@ impl Round {
 
     /// Whether every process that may answer a peer's initial check belongs to the majority.
     fn is_unanimous(&self) -> bool {
-        let is_down = |it: &Standing| {
-            matches!(it, Standing::Barred { .. } | Standing::Stopped | Standing::Lost)
+        let is_down = |it: &VoterProcess| {
+            matches!(it, VoterProcess::Barred { .. } | VoterProcess::Stopped | VoterProcess::Lost)
         };
-        let Scene { voters, nodes, has_learner, .. } = &self.scene;
+        let ComparisonInput { voters, nodes, has_learner, .. } = &self.input;
         !has_learner
             && nodes.len() == *voters
             && nodes.iter().all(|(node, it)| is_down(it) || self.agrees(node))
     }
 }
 
-impl Case<'_> {
+impl DecisionInput<'_> {
     pub(super) fn steps(&self) -> Vec<Step> {
         let mut steps = Vec::new();
         if let Some((previous, latest)) = self.repeated() {
@@ -153,7 +155,7 @@ impl Case<'_> {
         }
         steps.extend(self.records.iter().filter_map(|(node, it)| self.follow_up(node, *it)));
         if self.needs_the_barred() {
-            let unrecorded = self.scene.barred().filter(|node| !self.is_divergent(node));
+            let unrecorded = self.input.barred().filter(|node| !self.is_divergent(node));
             steps.extend(unrecorded.cloned().map(Step::StartUnchecked));
         }
         steps
@@ -162,7 +164,7 @@ impl Case<'_> {
     /// The last two rounds, if they have the same result and it still applies (R8).
     pub(super) fn repeated(&self) -> Option<(&Round, &Round)> {
         let (previous, latest) = self.previous.zip(self.latest)?;
-        (latest.scene == *self.scene && latest.repeats(previous)).then_some((previous, latest))
+        (latest.input == *self.input && latest.repeats(previous)).then_some((previous, latest))
     }
 
     fn is_divergent(&self, node: &str) -> bool {
@@ -172,13 +174,13 @@ impl Case<'_> {
     fn new_records(&self, previous: &Round, latest: &Round) -> Vec<Step> {
         let Some(majority) = latest.majority() else { return Vec::new() };
         let failed_again = |node: &&String| {
-            let before = previous.scene.nodes.get(*node);
-            matches!(before, Some(Standing::Barred { .. }))
-                && before != latest.scene.nodes.get(*node)
+            let before = previous.input.nodes.get(*node);
+            matches!(before, Some(VoterProcess::Barred { .. }))
+                && before != latest.input.nodes.get(*node)
                 && previous.is_unanimous()
                 && latest.is_unanimous()
         };
-        let barred = latest.scene.barred().filter(failed_again);
+        let barred = latest.input.barred().filter(failed_again);
         let outvoted = majority.outvoted.iter().map(|node| (node, None));
         outvoted
             .chain(barred.map(|node| (node, Some(Finding::FailsInitialCheck))))
@@ -192,17 +194,18 @@ impl Case<'_> {
         if latest.alarm != Some(true) || !is_agreed || self.mandate == Mandate::Paused {
             return None;
         }
-        let nodes = &self.scene.nodes;
+        let nodes = &self.input.nodes;
         if self.records.is_empty() {
-            let is_cleared =
-                |(node, it): (&String, &Standing)| *it == Standing::Lost || latest.agrees(node);
+            let is_cleared = |(node, it): (&String, &VoterProcess)| {
+                *it == VoterProcess::Lost || latest.agrees(node)
+            };
             let is_sound = latest.comparison.is_level && nodes.iter().all(is_cleared);
             return (is_sound && self.mandate == Mandate::Auto).then_some(Step::DisarmUnexplained);
         }
-        let is_harmless = |(node, standing): (&String, &Standing)| match standing {
-            Standing::Answering { .. } | Standing::Starting => latest.agrees(node),
-            Standing::Unknown => !self.is_divergent(node),
-            Standing::Barred { .. } | Standing::Stopped | Standing::Lost => true,
+        let is_harmless = |(node, process): (&String, &VoterProcess)| match process {
+            VoterProcess::Answering { .. } | VoterProcess::Starting => latest.agrees(node),
+            VoterProcess::Unknown => !self.is_divergent(node),
+            VoterProcess::Barred { .. } | VoterProcess::Stopped | VoterProcess::Lost => true,
         };
         nodes.iter().all(is_harmless).then_some(Step::Disarm)
     }
@@ -219,8 +222,12 @@ impl Case<'_> {
             return is_quiet.then_some(resolve);
         }
         let is_active = matches!(
-            self.scene.nodes.get(node),
-            Some(Standing::Answering { .. } | Standing::Starting | Standing::Barred { .. })
+            self.input.nodes.get(node),
+            Some(
+                VoterProcess::Answering { .. }
+                    | VoterProcess::Starting
+                    | VoterProcess::Barred { .. }
+            )
         );
         let may_stop = self.mandate == Mandate::Auto && majority_serves;
         (is_active && may_stop).then(|| Step::TakeOut(node.to_owned()))
@@ -230,11 +237,11 @@ impl Case<'_> {
     /// all the good ones. They skip that check if a correct majority is possible with them, unless
     /// the running members have already shown one.
     fn needs_the_barred(&self) -> bool {
-        let (running, quorum) = (self.scene.running().len(), self.scene.voters / 2 + 1);
+        let (running, quorum) = (self.input.running().len(), self.input.voters / 2 + 1);
         let disagree = self.latest.is_some_and(|it| {
-            it.scene.running() == self.scene.running() && it.comparison.verdict.has_disagreement()
+            it.input.running() == self.input.running() && it.comparison.verdict.has_disagreement()
         });
         // At least one of the running and barred members is wrong.
-        running + self.scene.barred().count() > quorum && (running < quorum || disagree)
+        running + self.input.barred().count() > quorum && (running < quorum || disagree)
     }
 }

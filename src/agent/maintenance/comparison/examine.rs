@@ -7,10 +7,10 @@ use control::{DivergenceEntry, Entry};
 
 use crate::{
     background::{BULK_LIMIT, Periodic, Round},
-    cluster::Cluster,
+    cluster::AgentContext,
 };
 
-const PACE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An examination reads the whole store.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
@@ -22,11 +22,11 @@ pub(crate) struct Examination {
 
 impl Periodic for Examination {
     const NAME: &'static str = "examination";
-    const PERIOD: Duration = PACE;
+    const PERIOD: Duration = POLL_INTERVAL;
     const RETRY: Duration = RETRY_PAUSE;
     const LIMIT: Duration = BULK_LIMIT;
 
-    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+    async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
         let state = cluster.control.state();
         let mut failure = None;
         for (node, divergence) in state.divergences().filter(|(_, it)| it.finding.is_none()) {
@@ -51,7 +51,7 @@ impl Periodic for Examination {
     }
 
     /// A failure is obsolete as soon as the member has been replaced.
-    async fn wake(&mut self, cluster: &Cluster) {
+    async fn wake(&mut self, cluster: &AgentContext) {
         let Some(node) = &self.failed else { return std::future::pending().await };
         cluster.until(|state| state.divergence(node).is_none()).await;
     }

@@ -10,7 +10,7 @@ use host::ConnectError;
 use plan::{Answer, Digest, Fact, NodeObservation, Observation, Process, Role, Verdict};
 use spec::Launch;
 
-use crate::cluster::Cluster;
+use crate::cluster::AgentContext;
 
 /// Time limit of calls that do not read the whole key space.
 const CALL_MAX: Duration = Duration::from_secs(5);
@@ -72,8 +72,10 @@ impl<'a> Voters<'a> {
         let lineage = state.lineage();
         let listed = observation.members.known();
         let votes = |node: &&NodeObservation| {
-            let seen = state.node(&node.name).and_then(NodeRecord::member);
-            let Some((_, id)) = seen.or_else(|| lineage?.member(&node.name)) else { return false };
+            let observed = state.node(&node.name).and_then(NodeRecord::member);
+            let Some((_, id)) = observed.or_else(|| lineage?.member(&node.name)) else {
+                return false;
+            };
             match listed {
                 Some(members) => members.iter().any(|it| it.id == id && !it.learner),
                 None => lineage.and_then(|it| it.joined.get(&node.name)).is_none_or(|it| it.votes),
@@ -86,7 +88,7 @@ impl<'a> Voters<'a> {
     }
 
     /// Hashes one voter at a time: stock etcd does not commit while it hashes.
-    pub(crate) async fn compare(&self, cluster: &Cluster, scope: Scope<'_>) -> Comparison {
+    pub(crate) async fn compare(&self, cluster: &AgentContext, scope: Scope<'_>) -> Comparison {
         let reached = self.nodes.iter().map(|node| async move {
             let voter = Voter::connect(cluster, node)?;
             let revision = voter.current_revision().await?;
@@ -98,9 +100,9 @@ impl<'a> Voters<'a> {
         revisions.sort_unstable_by(|a, b| b.cmp(a));
         let mut revision =
             revisions.get(self.count / 2).or_else(|| revisions.last()).copied().unwrap_or(0);
-        if let Scope::Confirm { node, revision: wanted } = scope {
-            reached.sort_by_key(|(seen, _)| seen.name != node);
-            revision = wanted.unwrap_or(revision);
+        if let Scope::Confirm { node, revision: desired } = scope {
+            reached.sort_by_key(|(observed, _)| observed.name != node);
+            revision = desired.unwrap_or(revision);
         }
         let (mut answers, mut verdict) = (BTreeMap::new(), Verdict::Inconclusive);
         for (node, voter) in &reached {
@@ -156,7 +158,7 @@ pub(super) fn answering(node: &NodeObservation) -> Option<&Launch> {
 }
 
 /// A client for short calls to these members.
-pub(super) fn client(cluster: &Cluster, members: &[Launch]) -> Result<Client, ConnectError> {
+pub(super) fn client(cluster: &AgentContext, members: &[Launch]) -> Result<Client, ConnectError> {
     let options = ClientOptions { request_timeout: CALL_MAX, ..ClientOptions::default() };
     host::client_of(&cluster.host, members, options)
 }
@@ -167,7 +169,7 @@ struct Voter {
 }
 
 impl Voter {
-    fn connect(cluster: &Cluster, node: &NodeObservation) -> Result<Self, PollError> {
+    fn connect(cluster: &AgentContext, node: &NodeObservation) -> Result<Self, PollError> {
         let cause = || match &node.missing_rights {
             Some(Fact::Known(reason)) => PollError::Denied(reason.clone()),
             _ => PollError::Unreachable,

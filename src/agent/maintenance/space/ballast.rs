@@ -12,18 +12,18 @@ use std::{
 
 use base::shown_bytes;
 use control::Entry;
-use disk::{Disk, Folder, Open};
+use disk::{Directory, Disk, Open};
 use spec::ClusterSpec;
 use supervise::Phase;
 use tokio::time::{Duration, Instant};
 
 use crate::{
     background::{Periodic, Round},
-    cluster::Cluster,
+    cluster::AgentContext,
 };
 
 /// The interval between disk checks.
-const PACE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A disk with less free space counts as full, because the next WAL segment would not fit.
 const FULL: u64 = 64 << 20;
 /// The pause after a ballast file could not be created.
@@ -46,14 +46,14 @@ enum Step {
 }
 
 /// `there` is the size of the existing file, or 0 if there is none.
-fn next_step(free: u64, there: u64, wanted: u64) -> Step {
+fn next_step(free: u64, there: u64, desired: u64) -> Step {
     match there {
-        0 if wanted == 0 => Step::Keep,
+        0 if desired == 0 => Step::Keep,
         // With less space, the new file would soon be deleted again.
-        0 if free < wanted.saturating_mul(2).saturating_add(FULL) => Step::Wait,
+        0 if free < desired.saturating_mul(2).saturating_add(FULL) => Step::Wait,
         0 => Step::Make,
         _ if free < FULL => Step::GiveUp,
-        _ if there != wanted => Step::Remove,
+        _ if there != desired => Step::Remove,
         _ => Step::Keep,
     }
 }
@@ -62,7 +62,7 @@ fn next_step(free: u64, there: u64, wanted: u64) -> Step {
 #[derive(Debug, Default)]
 struct Found {
     /// One event text for each disk that was full.
-    given_up: Vec<String>,
+    abandoned: Vec<String>,
     /// One warning for each disk without a ballast file, or with few inodes.
     missing: Vec<String>,
     /// Whether creating or removing a file failed.
@@ -78,9 +78,9 @@ pub(crate) struct Ballast {
 
 impl Periodic for Ballast {
     const NAME: &'static str = "ballast";
-    const PERIOD: Duration = PACE;
+    const PERIOD: Duration = POLL_INTERVAL;
 
-    async fn activate(&mut self, cluster: &Arc<Cluster>) -> Round {
+    async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
         let Ok(spec) = cluster.spec() else { return Round::Skipped };
         let may_make = self.failed.is_none_or(|at| at.elapsed() > RETRY);
         let shared = cluster.clone();
@@ -94,12 +94,12 @@ impl Periodic for Ballast {
         if may_make {
             self.failed = found.has_failed.then(Instant::now);
         }
-        for text in found.given_up {
+        for text in found.abandoned {
             tracing::warn!("{text}");
             start_again(cluster).await;
             let (node, restarts, ended_run) = (String::new(), 0, None);
             let committed =
-                cluster.control.commit(Entry::Happened { node, text, restarts, ended_run });
+                cluster.control.commit(Entry::Event { node, text, restarts, ended_run });
             if let Err(error) = committed.await {
                 tracing::warn!("cannot record an event: {}", base::ErrorChain(&error));
             }
@@ -111,7 +111,7 @@ impl Periodic for Ballast {
 }
 
 /// Restarts nodes that are backing off, because they may have failed for lack of space.
-async fn start_again(cluster: &Cluster) {
+async fn start_again(cluster: &AgentContext) {
     for (name, node) in cluster.host.nodes() {
         let is_waiting = matches!(node.state.borrow().phase, Phase::BackingOff { .. });
         if is_waiting && let Err(reason) = node.supervisor.retry_now().await {
@@ -120,7 +120,11 @@ async fn start_again(cluster: &Cluster) {
     }
 }
 
-fn check_disks(cluster: &Cluster, spec: Option<&ClusterSpec>, may_make: bool) -> io::Result<Found> {
+fn check_disks(
+    cluster: &AgentContext,
+    spec: Option<&ClusterSpec>,
+    may_make: bool,
+) -> io::Result<Found> {
     let settings = &cluster.host.settings;
     let disk = &*settings.disk;
     let size = spec.map_or(0, |spec| spec.space.ballast);
@@ -135,17 +139,17 @@ fn check_disks(cluster: &Cluster, spec: Option<&ClusterSpec>, may_make: bool) ->
         let size = size_of(disk, file);
         drop(size.and_then(|size| tend(disk, file, size, false, &mut found)));
     }
-    let wanted: BTreeMap<PathBuf, u64> = match spec {
-        Some(spec) if size > 0 => places(cluster, spec)?.map(|place| (place, size)).collect(),
+    let desired: BTreeMap<PathBuf, u64> = match spec {
+        Some(spec) if size > 0 => paths(cluster, spec)?.map(|path| (path, size)).collect(),
         _ => BTreeMap::new(),
     };
-    let all: BTreeSet<PathBuf> = known.iter().chain(wanted.keys()).cloned().collect();
+    let all: BTreeSet<PathBuf> = known.iter().chain(desired.keys()).cloned().collect();
     if all != known {
         disk::replace_checked(disk, &record, &serde_json::to_vec(&all)?)?;
     }
     let mut kept = BTreeSet::new();
     for file in all {
-        let size = wanted.get(&file).copied().unwrap_or(0);
+        let size = desired.get(&file).copied().unwrap_or(0);
         // One failing disk must not affect the others.
         let tended = tend(disk, &file, size, may_make, &mut found);
         if let Err(error) = &tended {
@@ -163,20 +167,20 @@ fn check_disks(cluster: &Cluster, spec: Option<&ClusterSpec>, may_make: bool) ->
 }
 
 /// The ballast paths: one on each disk that is written to.
-fn places(cluster: &Cluster, spec: &ClusterSpec) -> io::Result<impl Iterator<Item = PathBuf>> {
+fn paths(cluster: &AgentContext, spec: &ClusterSpec) -> io::Result<impl Iterator<Item = PathBuf>> {
     let settings = &cluster.host.settings;
     let mut disks =
         BTreeMap::from([(fs::metadata(&settings.state_dir)?.dev(), settings.state_dir.join(NAME))]);
     let nodes = spec.nodes.iter().filter(|node| cluster.host.keeps(&node.name));
-    let folders = nodes.flat_map(|node| [Some(&node.data_dir), node.wal_dir.as_ref()]);
-    for folder in folders.flatten().chain([&settings.records]) {
+    let dirs = nodes.flat_map(|node| [Some(&node.data_dir), node.wal_dir.as_ref()]);
+    for dir in dirs.flatten().chain([&settings.records]) {
         // A directory that does not exist yet is picked up later.
-        let Ok(found) = fs::metadata(folder) else { continue };
+        let Ok(found) = fs::metadata(dir) else { continue };
         if let std::collections::btree_map::Entry::Vacant(disk) = disks.entry(found.dev()) {
             // Skip a directory that cannot be inspected, so that the others still get a ballast
             // file.
-            let Ok(folder) = Folder::find(folder) else { continue };
-            disk.insert(folder.beside(NAME));
+            let Ok(dir) = Directory::find(dir) else { continue };
+            disk.insert(dir.alongside(NAME));
         }
     }
     Ok(disks.into_values())
@@ -198,17 +202,17 @@ fn tend(
     may_make: bool,
     found: &mut Found,
 ) -> io::Result<()> {
-    let folder = file.parent().unwrap_or(file);
-    let free = match disk.free_bytes(folder) {
+    let dir = file.parent().unwrap_or(file);
+    let free = match disk.free_bytes(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         free => free?,
     };
     let there = size_of(disk, file)?;
-    let place = folder.display();
+    let path = dir.display();
     let mut step = next_step(free, there, size);
-    if let Some(inodes) = disk.scarce_inodes(folder) {
+    if let Some(inodes) = disk.scarce_inodes(dir) {
         let warning = format!(
-            "the disk of {place} is running out of inodes. Delete files that you do not need (docs/guides/change/disks.md)"
+            "the disk of {path} is running out of inodes. Delete files that you do not need (docs/guides/change/disks.md)"
         );
         found.missing.retain(|earlier| *earlier != warning);
         found.missing.push(warning);
@@ -224,7 +228,7 @@ fn tend(
     match step {
         Step::Keep => {}
         Step::Wait => found.missing.push(format!(
-            "the disk of {place} has only {} free, too little for a ballast file of {}. Free disk space (docs/guides/change/disks.md)",
+            "the disk of {path} has only {} free, too little for a ballast file of {}. Free disk space (docs/guides/change/disks.md)",
             shown_bytes(free),
             shown_bytes(size)
         )),
@@ -240,8 +244,8 @@ fn tend(
         Step::GiveUp => {
             disk.remove_file(file)?;
             let there = shown_bytes(there);
-            found.given_up.push(format!(
-                "the disk of {place} is full: deleted its ballast file of {there}. Free disk space before it fills up again"
+            found.abandoned.push(format!(
+                "the disk of {path} is full: deleted its ballast file of {there}. Free disk space before it fills up again"
             ));
         }
     }
@@ -256,7 +260,7 @@ mod tests {
 
     #[test]
     fn the_ballast_is_deleted_on_a_full_disk_and_recreated_when_space_is_free() {
-        let wanted = 256 * MIB;
+        let desired = 256 * MIB;
         for (free, there, step) in [
             (1000, 0, Step::Make),
             (1000, 256, Step::Keep),
@@ -266,8 +270,8 @@ mod tests {
             (576, 0, Step::Make),
             (1000, 100, Step::Remove),
         ] {
-            let judged = next_step(free * MIB, there * MIB, wanted);
-            assert_eq!(judged, step, "{free} MiB free, {there} MiB there");
+            let evaluated = next_step(free * MIB, there * MIB, desired);
+            assert_eq!(evaluated, step, "{free} MiB free, {there} MiB there");
         }
         assert_eq!(next_step(MIB, 0, 0), Step::Keep, "no ballast is configured");
         assert_eq!(next_step(1000 * MIB, 5 * MIB, 0), Step::Remove);
@@ -275,13 +279,13 @@ mod tests {
 
     #[test]
     fn the_ballast_allocates_and_releases_disk_space() {
-        let folder = tempfile::tempdir().unwrap();
-        let (file, mut found) = (folder.path().join(NAME), Found::default());
+        let dir = tempfile::tempdir().unwrap();
+        let (file, mut found) = (dir.path().join(NAME), Found::default());
         tend(&disk::RealDisk, &file, MIB, true, &mut found).unwrap();
         let taken = disk::RealDisk.open(&file, Open::Read).unwrap();
         assert_eq!((taken.len().unwrap(), taken.allocated_bytes().unwrap()), (MIB, MIB));
         tend(&disk::RealDisk, &file, 0, true, &mut found).unwrap();
         assert!(!file.exists());
-        assert!(found.given_up.is_empty() && found.missing.is_empty(), "{found:?}");
+        assert!(found.abandoned.is_empty() && found.missing.is_empty(), "{found:?}");
     }
 }

@@ -5,11 +5,11 @@ use std::{path::Path, time::Duration};
 use base::MemberId;
 use client::ClientOptions;
 use futures::future::join_all;
-use host::{MemberReport, tells_full_quota};
+use host::{MemberReport, reports_full_quota};
 use plan::{Fact, NodeObservation, Process, Role};
 use spec::{Binary, ClusterSpec, Launch, SpaceSpec};
 
-use crate::{cluster::Cluster, hosts};
+use crate::{cluster::AgentContext, hosts};
 
 /// The variable that sets the quota of a node started by the manager.
 const QUOTA: &str = "ETCD_QUOTA_BACKEND_BYTES";
@@ -48,7 +48,7 @@ impl Member {
 
     /// Whether the member reports the NOSPACE alarm, which any member may have raised.
     pub(super) fn is_full(&self) -> bool {
-        tells_full_quota(&self.errors)
+        reports_full_quota(&self.errors)
     }
 
     fn free(&self) -> u64 {
@@ -63,31 +63,31 @@ impl Member {
 }
 
 /// All reachable voters, followers first.
-pub(super) async fn observe(cluster: &Cluster, spec: &ClusterSpec) -> Vec<Member> {
+pub(super) async fn observe(cluster: &AgentContext, spec: &ClusterSpec) -> Vec<Member> {
     let answers = hosts::ask_all_hosts(cluster, spec, None).await;
     let manager = &cluster.host.settings.manager;
     let observation = hosts::merge_answers(&answers, manager, spec);
     let own = Binary::InTree.resolve(manager);
     let reports = || answers.iter().flat_map(hosts::HostAnswer::reports);
-    let member = |seen: &NodeObservation| {
-        let report = reports().find(|report| report.name == seen.name)?;
-        member(seen, report, &own)
+    let member = |observed: &NodeObservation| {
+        let report = reports().find(|report| report.name == observed.name)?;
+        member(observed, report, &own)
     };
     let members = observation.nodes.iter().filter_map(member);
-    let asked = members.map(|member| async { refreshed(cluster, member).await });
-    let mut members = join_all(asked).await;
+    let requests = members.map(|member| async { refreshed(cluster, member).await });
+    let mut members = join_all(requests).await;
     members.sort_by_key(Member::leads);
     members
 }
 
 /// Whether any host's latest report shows the NOSPACE alarm.
-pub(super) async fn is_reported_full(cluster: &Cluster, spec: &ClusterSpec) -> bool {
+pub(super) async fn is_reported_full(cluster: &AgentContext, spec: &ClusterSpec) -> bool {
     let answers = hosts::ask_all_hosts(cluster, spec, None).await;
-    answers.iter().flat_map(hosts::HostAnswer::reports).any(|it| tells_full_quota(&it.errors))
+    answers.iter().flat_map(hosts::HostAnswer::reports).any(|it| reports_full_quota(&it.errors))
 }
 
 /// Another host whose agent is taking a backup.
-pub(super) async fn reader(cluster: &Cluster, spec: &ClusterSpec) -> Option<String> {
+pub(super) async fn reader(cluster: &AgentContext, spec: &ClusterSpec) -> Option<String> {
     let answers = hosts::ask_all_hosts(cluster, spec, None).await;
     let own = cluster.host.name().unwrap_or_default();
     let others = answers.into_iter().filter(|answer| answer.host != own);
@@ -99,7 +99,7 @@ pub(super) async fn reader(cluster: &Cluster, spec: &ClusterSpec) -> Option<Stri
 
 /// Updates a member from its own status. A host's report may be a second old, and so predate a
 /// defragmentation.
-async fn refreshed(cluster: &Cluster, member: Member) -> Member {
+async fn refreshed(cluster: &AgentContext, member: Member) -> Member {
     let options = ClientOptions { request_timeout: ANSWER_MAX, ..ClientOptions::default() };
     let launch = std::slice::from_ref(&member.launch);
     let Ok(client) = host::client_of(&cluster.host, launch, options) else { return member };
@@ -116,18 +116,18 @@ async fn refreshed(cluster: &Cluster, member: Member) -> Member {
     }
 }
 
-fn member(seen: &NodeObservation, report: &MemberReport, own: &Path) -> Option<Member> {
-    let Fact::Known(Process::Running(running)) = &seen.process else { return None };
-    let status = seen.status.known().filter(|status| status.role != Role::Learner)?;
+fn member(observed: &NodeObservation, report: &MemberReport, own: &Path) -> Option<Member> {
+    let Fact::Known(Process::Running(running)) = &observed.process else { return None };
+    let status = observed.status.known().filter(|status| status.role != Role::Learner)?;
     let given = running.launch.environment.get(QUOTA).and_then(|given| given.parse::<i64>().ok());
     // 0 selects etcd's default, and a negative value disables the quota.
     let given = given.filter(|given| *given != 0).map(|given| u64::try_from(given).unwrap_or(0));
     Some(Member {
-        name: seen.name.clone(),
+        name: observed.name.clone(),
         id: status.member,
         launch: running.launch.clone(),
         role: status.role,
-        is_healthy: seen.is_healthy() && !seen.runs_without_data(),
+        is_healthy: observed.is_healthy() && !observed.runs_without_data(),
         defragments_online: running.launch.binary == own,
         bytes: report.db_bytes?,
         in_use: report.db_in_use_bytes?,

@@ -5,14 +5,14 @@ use control::{ControlError, Defragmentation, Entry, recovery::REPAIR_VERSION};
 use plan::NodeObservation;
 use tokio::time::{Duration, Instant, sleep};
 
-use crate::{cluster::Cluster, hosts};
+use crate::{cluster::AgentContext, hosts};
 
 /// A member's health reflects a defragmentation after this long.
 const PAUSE: Duration = Duration::from_secs(5);
 
 /// Commits the record, unless an agent is too old for it.
 pub(super) async fn begin(
-    cluster: &Cluster,
+    cluster: &AgentContext,
     node: &str,
     limit: Duration,
 ) -> Result<(), ControlError> {
@@ -25,7 +25,7 @@ pub(super) async fn begin(
 }
 
 /// Ends the record. After a failure, the leader's [`await_abandoned`] does.
-pub(super) async fn end(cluster: &Cluster) {
+pub(super) async fn end(cluster: &AgentContext) {
     if cluster.control.state().defragmentation.is_some()
         && let Err(error) = cluster.commit_as_leader(Entry::Defragmentation { running: None }).await
     {
@@ -35,7 +35,7 @@ pub(super) async fn end(cluster: &Cluster) {
 
 /// Ends a record whose owner has gone, once its member is healthy or has exited, or after its time
 /// limit (R15). The caller holds `space.turn`.
-pub(super) async fn await_abandoned(cluster: &Cluster) {
+pub(super) async fn await_abandoned(cluster: &AgentContext) {
     let Some(record) = cluster.control.state().defragmentation.clone() else { return };
     let (term, limit) =
         (cluster.leader_term(), Instant::now() + Duration::from_millis(record.limit_ms));
@@ -57,7 +57,7 @@ pub(super) async fn await_abandoned(cluster: &Cluster) {
 }
 
 /// Returns the record's node once its state is unknown, after allowing for a restart of its agent.
-pub(super) async fn until_unobservable(cluster: &Cluster, spec: &spec::ClusterSpec) -> String {
+pub(super) async fn until_unobservable(cluster: &AgentContext, spec: &spec::ClusterSpec) -> String {
     loop {
         sleep(4 * PAUSE).await;
         let Some(record) = cluster.control.state().defragmentation.clone() else { continue };

@@ -15,7 +15,7 @@ use super::{
     record,
 };
 use crate::{
-    admission::Operation, cluster::Cluster, maintenance::has_corrupt_alarm,
+    admission::Operation, cluster::AgentContext, maintenance::has_corrupt_alarm,
     progress::ProgressSender,
 };
 
@@ -37,7 +37,7 @@ const SPARE: u64 = 64 << 20;
 
 /// The context of one maintenance run.
 pub(super) struct Work<'a> {
-    pub(super) cluster: &'a Arc<Cluster>,
+    pub(super) cluster: &'a Arc<AgentContext>,
     pub(super) spec: &'a ClusterSpec,
     pub(super) progress: &'a ProgressSender,
     /// The leader term in which the run started. The run stops if it changes.
@@ -45,7 +45,7 @@ pub(super) struct Work<'a> {
 }
 
 /// Prevents other members from being stopped until it is dropped.
-struct Hold<'a>(&'a Cluster);
+struct Hold<'a>(&'a AgentContext);
 
 impl Drop for Hold<'_> {
     fn drop(&mut self) {
@@ -148,9 +148,9 @@ impl Work<'_> {
             Err(error) if is_already_compacted(&error) => {}
             Err(error) => return Err(error.into()),
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut before = u64::MAX;
-        while begun.elapsed() < COMPACTED_MAX {
+        while started.elapsed() < COMPACTED_MAX {
             tokio::time::sleep(COMPACTED_PAUSE).await;
             let members = members::observe(self.cluster, self.spec).await;
             let in_use = members.iter().map(|member| member.in_use).sum();
@@ -167,10 +167,10 @@ impl Work<'_> {
     /// block until the backup has finished.
     pub(super) async fn defragment(&self, name: &str) -> Result<(), SpaceError> {
         Box::pin(record::await_abandoned(self.cluster)).await;
-        if self.cluster.backups.turn.try_lock().is_err() {
+        if self.cluster.backups.lock.try_lock().is_err() {
             self.progress.waiting("waiting for a backup to finish".to_owned());
         }
-        let _no_backup = self.cluster.backups.turn.lock().await;
+        let _no_backup = self.cluster.backups.lock.lock().await;
         *self.cluster.space.defragmenting.lock() = Some(name.to_owned());
         let _hold = Hold(self.cluster);
         // Any request that starts after this check sees the hold.
@@ -184,7 +184,7 @@ impl Work<'_> {
         if member.leads() && !member.defragments_online {
             self.hand_over(member, &members).await;
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         let client = self.client([member].into_iter(), long_call(member.bytes))?;
         record::begin(self.cluster, name, long_call(member.bytes))
             .await
@@ -199,7 +199,7 @@ impl Work<'_> {
             member: name.to_owned(),
             cause: error.into(),
         })?;
-        let (before, took) = (shown_bytes(member.bytes), begun.elapsed().as_secs_f64());
+        let (before, took) = (shown_bytes(member.bytes), started.elapsed().as_secs_f64());
         let now = shown_bytes(after?.bytes);
         let text = format!("defragmented in {took:.1} s: {before} before, {now} now");
         self.report(Some(member), text).await;
@@ -282,8 +282,8 @@ impl Work<'_> {
         for alarm in full {
             let is_seen = members.iter().any(|member| member.id == alarm.member);
             // If all nodes are reachable, an unknown ID belongs to a removed member.
-            if let Some(silent) = self.missing(&members).next().filter(|_| !is_seen) {
-                return Err(SpaceError::UsageUnknown(silent.to_owned()));
+            if let Some(unreachable) = self.missing(&members).next().filter(|_| !is_seen) {
+                return Err(SpaceError::UsageUnknown(unreachable.to_owned()));
             }
             client.disarm(alarm).await?;
         }
@@ -340,10 +340,10 @@ impl Work<'_> {
 }
 
 /// Records an event, or logs the failure to do so.
-pub(super) async fn note(cluster: &Cluster, member: Option<&Member>, text: String) {
+pub(super) async fn note(cluster: &AgentContext, member: Option<&Member>, text: String) {
     let node = member.map(|member| member.name.clone()).unwrap_or_default();
     let restarts = member.map_or(0, |member| member.restarts);
-    let entry = Entry::Happened { node, text: text.clone(), restarts, ended_run: None };
+    let entry = Entry::Event { node, text: text.clone(), restarts, ended_run: None };
     if let Err(error) = cluster.commit_as_leader(entry).await {
         tracing::warn!("cannot record the event {text:?}: {}", base::ErrorChain(&error));
     }

@@ -76,8 +76,8 @@ impl RecoveryDriver {
                 recovery.accepted.contains(member) && self.failures(&stage(node)) < TRIES_MAX
             })
             .filter_map(|(member, node)| {
-                let asked = recovery.question.voters.get(member)?;
-                Some(((*node).to_owned(), asked.peer_urls.clone()))
+                let location = recovery.request.voters.get(member)?;
+                Some(((*node).to_owned(), location.peer_urls.clone()))
             })
             .collect();
         if image.is_unverified && seed.is_none_or(|seed| !members.contains_key(seed)) {
@@ -109,15 +109,15 @@ impl RecoveryDriver {
         spec: &ClusterSpec,
         choice: &Choice,
     ) -> Result<Next, ControlError> {
-        let Recovery { question, accepted, attempt, .. } = recovery;
-        if !(question.by_hand
+        let Recovery { request, accepted, attempt, .. } = recovery;
+        if !(request.manual
             && self.cluster.control.state().group.understands(REPAIR_VERSION)
             && may_open_empty(&recovery.evidence(), choice, accepted))
         {
             let reason = "the source of an earlier attempt is gone. To end that attempt, run `etcd-manager recover` when every voter's host runs a current agent or is named in `--lost`";
             return self.abort(recovery, reason.to_owned()).await;
         }
-        let voters = question.voters.iter().filter(|(member, _)| accepted.contains(member));
+        let voters = request.voters.iter().filter(|(member, _)| accepted.contains(member));
         let members = voters.map(|(_, voter)| (voter.node.clone(), voter.peer_urls.clone()));
         self.open(recovery, spec, members.collect()).await?;
         let reason = SOURCE_GONE.to_owned();
@@ -133,15 +133,15 @@ impl RecoveryDriver {
     ) -> Result<(), ControlError> {
         let Some(choice) = recovery.choice() else { return Ok(()) };
         let attempt = recovery.attempt;
-        let orders = open.iter().map(|(_, node)| async {
+        let tasks = open.iter().map(|(_, node)| async {
             let task = Task::Accept { attempt, choice: choice.clone() };
-            (*node, self.order(spec, node, task).await)
+            (*node, self.run_task(spec, node, task).await)
         });
-        for (node, done) in join_all(orders).await {
+        for (node, done) in join_all(tasks).await {
             if let Err(error) = done {
                 let text =
                     format!("{node} did not accept the recovery source: {}", ErrorChain(&error));
-                self.tell(recovery, text).await?;
+                self.notify(recovery, text).await?;
             }
         }
         Ok(())
@@ -157,19 +157,19 @@ impl RecoveryDriver {
         let (attempt, Some(choice)) = (recovery.attempt, recovery.choice()) else {
             return Ok(Next::Again);
         };
-        let Some(asked) = recovery.question.voters.get(&choice.seed) else {
+        let Some(location) = recovery.request.voters.get(&choice.seed) else {
             let reason = "the recovery source is not a recorded voter".to_owned();
             return self.abort(recovery, reason).await;
         };
         let task = Task::Image { attempt, choice: choice.clone() };
-        let made = self.order(spec, &asked.node, task).await;
+        let made = self.run_task(spec, &location.node, task).await;
         let made = made.map_err(|error| ErrorChain(&error).to_string()).and_then(|text| {
             serde_json::from_str::<ImageFacts>(&text).map_err(|error| format!("{text}: {error}"))
         });
         let Some(renewed) = self.renewed(recovery) else { return Ok(Next::Again) };
         let refusal = match (&renewed.salvage, &renewed.chosen) {
             (Some(salvage), _) => renewed.refusal(salvage),
-            (None, Some(chosen)) if made.is_ok() => renewed.question.excess(chosen.loss),
+            (None, Some(chosen)) if made.is_ok() => renewed.request.excess(chosen.loss),
             (None, _) => None,
         };
         if let Some(reason) = refusal {
@@ -177,7 +177,7 @@ impl RecoveryDriver {
         }
         match made {
             Ok(ImageFacts { sha256, bytes, revision, is_unverified }) => {
-                let host = asked.host.clone();
+                let host = location.host.clone();
                 let clears_alarms = self.cluster.control.state().group.understands(STOCK_VERSION);
                 let image = Image { host, sha256, bytes, revision, is_unverified, clears_alarms };
                 self.commit_recovery(RecoveryEntry::Imaged { attempt, image }).await?;
@@ -185,11 +185,11 @@ impl RecoveryDriver {
             }
             Err(reason) => {
                 let reason =
-                    format!("{} cannot create the recovered database: {reason}", asked.node);
+                    format!("{} cannot create the recovered database: {reason}", location.node);
                 if self.failed("image") >= TRIES_MAX {
                     return self.abort(recovery, reason).await;
                 }
-                self.tell(recovery, reason).await?;
+                self.notify(recovery, reason).await?;
                 Ok(Next::Wait)
             }
         }
@@ -210,7 +210,7 @@ impl RecoveryDriver {
         let with: BTreeSet<String> = members.keys().cloned().collect();
         let staged = Built::Staged(with.clone());
         let is_open = |node: &&String| recovery.built.get(*node) != Some(&staged);
-        let orders = members.keys().filter(is_open).map(|node| async {
+        let tasks = members.keys().filter(is_open).map(|node| async {
             let task = Task::Stage {
                 attempt,
                 choice: choice.clone(),
@@ -219,15 +219,15 @@ impl RecoveryDriver {
                 bytes: image.bytes,
                 members: members.clone(),
             };
-            (node.clone(), self.order(spec, node, task).await)
+            (node.clone(), self.run_task(spec, node, task).await)
         });
         let mut next = Next::Again;
-        for (node, done) in join_all(orders).await {
+        for (node, done) in join_all(tasks).await {
             match done {
                 Ok(output) => {
                     // The lines after the summary are notes, which are the same on every host.
                     for note in output.lines().skip(1) {
-                        self.tell(recovery, note.to_owned()).await?;
+                        self.notify(recovery, note.to_owned()).await?;
                     }
                     let with = with.clone();
                     let entry = RecoveryEntry::Staged { attempt, node, with };
@@ -239,7 +239,7 @@ impl RecoveryDriver {
                         "cannot build the new data directory of {node}: {}",
                         ErrorChain(&error)
                     );
-                    self.tell(recovery, text).await?;
+                    self.notify(recovery, text).await?;
                     next = Next::Wait;
                 }
             }
@@ -260,8 +260,8 @@ impl RecoveryDriver {
         let state = self.cluster.control.state();
         let lives = |node: &String| {
             let before = state.lineage().and_then(|lineage| lineage.incarnation(node));
-            let wanted = spec.node(node).map(|node| node.incarnation);
-            before.or(wanted).filter(|life| *life != INCARNATION_FIRST)
+            let desired = spec.node(node).map(|node| node.incarnation);
+            before.or(desired).filter(|incarnation| *incarnation != INCARNATION_FIRST)
         };
         let incarnations = members.keys().filter_map(|node| Some((node.clone(), lives(node)?)));
         let lineage = Lineage {
@@ -283,7 +283,7 @@ impl RecoveryDriver {
 /// The adopted choice, if its image can no longer be made.
 fn lost_choice(recovery: &Recovery) -> Option<&Choice> {
     let choice = &recovery.chosen.as_ref().filter(|chosen| chosen.is_adopted)?.choice;
-    lacks_source(&recovery.question, &recovery.evidence(), choice).then_some(choice)
+    lacks_source(&recovery.request, &recovery.evidence(), choice).then_some(choice)
 }
 
 fn stage(node: &str) -> String {

@@ -7,13 +7,13 @@ use control::{
     recovery::{Recovery, RecoveryEntry},
 };
 use futures::future::join_all;
-use lineage::{Choice, EntryId, FenceOrder, Identity, Loss, Verdict, VoterReport, decide};
+use lineage::{Choice, EntryId, FenceRequest, Identity, Loss, Verdict, VoterReport, decide};
 use spec::ClusterSpec;
 use tokio::time::Duration;
 
 use crate::recovery::{
+    backup_evidence,
     driver::{Next, RecoveryDriver},
-    outlook,
     view::View,
 };
 
@@ -30,8 +30,8 @@ impl RecoveryDriver {
     ) -> Result<Next, ControlError> {
         self.fence(recovery, spec).await?;
         let Some(recovery) = self.renewed(recovery) else { return Ok(Next::Again) };
-        let silent = recovery.question.voters.keys().any(|member| !recovery.has_heard(*member));
-        if silent && self.lasted() < SILENCE {
+        let unreachable = recovery.request.voters.keys().any(|member| !recovery.has_heard(*member));
+        if unreachable && self.lasted() < SILENCE {
             return Ok(Next::Wait);
         }
         let evidence = recovery.evidence();
@@ -41,18 +41,18 @@ impl RecoveryDriver {
             token: host::recovery_token(&spec.token, &self.cluster.control.state(), &recovery),
             cluster_id: None,
         };
-        if let Some((_, seed)) = recovery.question.begins_with_snapshot(&evidence) {
+        if let Some((_, seed)) = recovery.request.begins_with_snapshot(&evidence) {
             let choice = Choice { lineage: lineage(), seed, image_end: EntryId::default() };
             return self.choose(&recovery, spec, choice, Loss::Unknown, false).await;
         }
         match decide(&evidence) {
             // A restore must wait until enough voters are fenced.
             Verdict::Restart | Verdict::Choose { .. }
-                if recovery.question.restores() && self.lasted() < GATHERING_MAX =>
+                if recovery.request.restores() && self.lasted() < GATHERING_MAX =>
             {
                 Ok(Next::Wait)
             }
-            Verdict::Restart | Verdict::Choose { .. } if recovery.question.restores() => {
+            Verdict::Restart | Verdict::Choose { .. } if recovery.request.restores() => {
                 let reason = "too few hosts confirmed that their nodes will stay stopped";
                 self.abort(&recovery, reason.to_owned()).await // R1
             }
@@ -69,7 +69,7 @@ impl RecoveryDriver {
                 self.choose(&recovery, spec, choice, loss, true).await
             }
             // A report is final, so only a voter that has not reported can change the verdict.
-            Verdict::Wait { .. } if silent && self.lasted() < GATHERING_MAX => Ok(Next::Wait),
+            Verdict::Wait { .. } if unreachable && self.lasted() < GATHERING_MAX => Ok(Next::Wait),
             Verdict::Wait { missing } => {
                 let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
                 let mut reason = missing.join("; ");
@@ -87,31 +87,33 @@ impl RecoveryDriver {
         let answering = self.answering(spec).await;
         let attempt = recovery.attempt;
         let is_open = |member: MemberId| !recovery.has_heard(member);
-        let asked = Self::reachable(recovery, &answering, is_open);
-        let order = FenceOrder {
-            cluster: recovery.question.cluster,
-            replaces: recovery.question.replaces,
+        let requests = Self::reachable(recovery, &answering, is_open);
+        let order = FenceRequest {
+            cluster: recovery.request.cluster,
+            replaces: recovery.request.replaces,
             attempt,
         };
-        let orders = asked.into_iter().map(|(member, node)| async move {
-            (member, self.order(spec, node, Task::Fence { order }).await)
+        let tasks = requests.into_iter().map(|(member, node)| async move {
+            (member, self.run_task(spec, node, Task::Fence { order }).await)
         });
-        let mut silent: Vec<(MemberId, String)> = Vec::new();
-        for (member, done) in join_all(orders).await {
-            silent.extend(done.err().map(|error| (member, ErrorChain(&error).to_string())));
+        let mut unreachable: Vec<(MemberId, String)> = Vec::new();
+        for (member, done) in join_all(tasks).await {
+            unreachable.extend(done.err().map(|error| (member, ErrorChain(&error).to_string())));
         }
-        for (member, asked) in &recovery.question.voters {
-            let away = match answering.get(&asked.host) {
+        for (member, requests) in &recovery.request.voters {
+            let away = match answering.get(&requests.host) {
                 Some(Ok(())) => continue,
                 Some(Err(reason)) => reason.clone(),
                 None => "the host is unknown".to_owned(),
             };
-            silent.push((*member, format!("the agent on {} is unreachable: {away}", asked.host)));
+            unreachable
+                .push((*member, format!("the agent on {} is unreachable: {away}", requests.host)));
         }
-        for (member, reason) in silent.into_iter().filter(|(member, _)| is_open(*member)) {
-            let is_told = matches!(recovery.words.get(&member), Some(VoterReport::Silent { reason: told }) if *told == reason);
-            if !is_told {
-                self.commit_recovery(RecoveryEntry::Silent { attempt, member, reason }).await?;
+        for (member, reason) in unreachable.into_iter().filter(|(member, _)| is_open(*member)) {
+            let is_reported = matches!(recovery.words.get(&member), Some(VoterReport::Unreachable { reason: reported }) if *reported == reason);
+            if !is_reported {
+                self.commit_recovery(RecoveryEntry::Unreachable { attempt, member, reason })
+                    .await?;
             }
         }
         Ok(())
@@ -127,15 +129,15 @@ impl RecoveryDriver {
         is_adopted: bool,
     ) -> Result<Next, ControlError> {
         let has_backups = spec.backup.is_some() && !choice.is_of_snapshot();
-        let unused = outlook::unused(&self.cluster.control.state()).filter(|_| has_backups);
+        let unused = backup_evidence::unused(&self.cluster.control.state()).filter(|_| has_backups);
         // Backups and deltas may reduce a bound. The limit is then checked when the content of the image is known.
         let may_shrink = has_backups && unused.is_none() && !is_adopted && loss != Loss::Unknown;
-        if let Some(reason) = recovery.question.excess(loss).filter(|_| !may_shrink) {
+        if let Some(reason) = recovery.request.excess(loss).filter(|_| !may_shrink) {
             return self.abort(recovery, reason).await; // R18
         }
         let attempt = recovery.attempt;
         if let Some(text) = unused {
-            self.commit_recovery(RecoveryEntry::Told { attempt, text }).await?;
+            self.commit_recovery(RecoveryEntry::TimelineEvent { attempt, text }).await?;
         }
         self.commit_recovery(RecoveryEntry::Chosen { attempt, choice, loss, is_adopted }).await?;
         Ok(Next::Again)

@@ -14,8 +14,8 @@ use tokio::time::{Duration, Instant};
 
 use crate::{
     admission::Operation,
-    cluster::Cluster,
-    group_membership::keep_group,
+    cluster::AgentContext,
+    group_membership::reconcile_group,
     hosts,
     quorum_loss::{self, Grounds},
     recovery::{
@@ -33,15 +33,15 @@ const ALERT: Duration = Duration::from_secs(10);
 /// Other work, which can take about this long without a quorum, is skipped so shortly before `after` ends.
 const IMMINENT: Duration = Duration::from_secs(1);
 /// After a longer gap between two checks, a condition is not known to have lasted.
-pub(crate) const LOOK_GAP_MAX: Duration = Duration::from_secs(30);
+pub(crate) const OBSERVATION_GAP_MAX: Duration = Duration::from_secs(30);
 
 /// Tracks how long the [`Grounds`] for a recovery have lasted.
 #[derive(Debug, Default)]
 pub(crate) struct Monitor {
     since: Option<Instant>,
     /// The voters whose hosts are unreachable, and since when.
-    silent: BTreeMap<String, Instant>,
-    looked: Option<Instant>,
+    unreachable: BTreeMap<String, Instant>,
+    inspected: Option<Instant>,
     /// The applied index of the control log and this host's change count at the last check. The
     /// exit of a node changes one of them.
     progress: (u64, u64),
@@ -51,7 +51,7 @@ pub(crate) struct Monitor {
     lacks_quorum: bool,
     /// When `[recovery] after` expires, while it is running.
     due: Option<Instant>,
-    told: Option<String>,
+    reported: Option<String>,
     /// The hosts that were powered off since they became unreachable.
     pub(crate) off: BTreeSet<String>,
     /// The time and the text of the fence program's last failure.
@@ -62,11 +62,11 @@ impl Monitor {
     /// Resets the timers, but remembers the last reported problem so that it is not repeated.
     fn forget(&mut self) {
         *self = Self {
-            looked: self.looked,
+            inspected: self.inspected,
             progress: self.progress,
             changed: self.changed,
             lacks_quorum: self.lacks_quorum,
-            told: self.told.take(),
+            reported: self.reported.take(),
             fence_failed: self.fence_failed.take(),
             ..Self::default()
         };
@@ -107,40 +107,45 @@ impl RecoveryDriver {
             self.monitor.changed = Some(Instant::now());
         }
         let is_calm = !has_changed && !self.monitor.is_alert();
-        if is_calm && self.monitor.looked.is_some_and(|looked| looked.elapsed() < IDLE) {
+        if is_calm && self.monitor.inspected.is_some_and(|inspected| inspected.elapsed() < IDLE) {
             return Ok(());
         }
         // After a gap in the checks, the loss is not known to have lasted.
-        let is_continued =
-            self.monitor.looked.is_some_and(|looked| looked.elapsed() < LOOK_GAP_MAX);
+        let is_continued = self
+            .monitor
+            .inspected
+            .is_some_and(|inspected| inspected.elapsed() < OBSERVATION_GAP_MAX);
         if !is_continued {
             self.monitor.forget();
         }
         let grounds = self.grounds(&spec).await;
-        self.monitor.looked = Some(Instant::now());
+        self.monitor.inspected = Some(Instant::now());
         let Some(grounds) = grounds else {
             self.monitor.forget();
             return Ok(());
         };
-        self.monitor.silent.retain(|node, _| grounds.silent.contains(node));
-        for node in &grounds.silent {
-            self.monitor.silent.entry(node.clone()).or_insert_with(Instant::now);
+        self.monitor.unreachable.retain(|node, _| grounds.unreachable.contains(node));
+        for node in &grounds.unreachable {
+            self.monitor.unreachable.entry(node.clone()).or_insert_with(Instant::now);
         }
         let since = *self.monitor.since.get_or_insert_with(Instant::now);
         // Each unreachable host gets the full `after` period, because it may only be rebooting.
-        let silent = self.monitor.silent.values().copied().filter(|_| grounds.depends_on_silent);
-        let left = spec.recovery.after.saturating_sub(silent.fold(since, Instant::max).elapsed());
-        self.monitor.due = (!left.is_zero()).then(|| Instant::now() + left.min(LOOK_GAP_MAX));
+        let unreachable =
+            self.monitor.unreachable.values().copied().filter(|_| grounds.depends_on_unreachable);
+        let left =
+            spec.recovery.after.saturating_sub(unreachable.fold(since, Instant::max).elapsed());
+        self.monitor.due =
+            (!left.is_zero()).then(|| Instant::now() + left.min(OBSERVATION_GAP_MAX));
         if self.monitor.due.is_some() {
             return Ok(());
         }
         let now = base::unix_ms(self.cluster.host.settings.clock.wall());
         let done = match quorum_loss::may_begin(&spec.recovery, &state.recoveries, now) {
             Ok(()) => self.start_automatically(&spec, &grounds).await,
-            Err(why_not) => self.complain(format!("{grounds}; {why_not}")).await,
+            Err(why_not) => self.warn(format!("{grounds}; {why_not}")).await,
         };
         // The attempt may have taken long, but does not count as a gap in the checks.
-        self.monitor.looked = Some(Instant::now());
+        self.monitor.inspected = Some(Instant::now());
         done
     }
 
@@ -156,9 +161,9 @@ impl RecoveryDriver {
 
     async fn grounds(&mut self, spec: &ClusterSpec) -> Option<Grounds> {
         self.monitor.lacks_quorum = false;
-        let question = host::recovery_question(&self.cluster.host, spec).ok()?;
+        let request = host::recovery_request(&self.cluster.host, spec).ok()?;
         let voters: Vec<String> =
-            question.voters.values().map(|asked| asked.node.clone()).collect();
+            request.voters.values().map(|location| location.node.clone()).collect();
         // A voter that an operator has stopped must not trigger a recovery.
         let stopped = self.cluster.control.state().stopped();
         if voters.iter().any(|voter| stopped.contains(voter)) {
@@ -176,21 +181,21 @@ impl RecoveryDriver {
     ) -> Result<(), ControlError> {
         let preview = match preview::ask_all_hosts(&self.cluster, spec).await {
             Ok(preview) => preview,
-            Err(reason) => return self.complain(reason.to_string()).await,
+            Err(reason) => return self.warn(reason.to_string()).await,
         };
         // R18: an attempt would stop the surviving nodes, only to abort.
         if stock::has_stock_voter(&preview) && spec.recovery.loss_max != ANY_AMOUNT {
-            return self.complain(format!("{grounds}; {}", stock::NEEDS_CONSENT)).await;
+            return self.warn(format!("{grounds}; {}", stock::NEEDS_CONSENT)).await;
         }
-        let preview = if grounds.depends_on_silent {
+        let preview = if grounds.depends_on_unreachable {
             match self.switch_off(spec, grounds, preview).await {
                 Ok(preview) => preview,
-                Err(reason) => return self.complain(format!("{grounds}; {reason}")).await,
+                Err(reason) => return self.warn(format!("{grounds}; {reason}")).await,
             }
         } else {
             preview
         };
-        let view = View::of_look(&preview, &hosts::observe(&self.cluster, spec).await);
+        let view = View::of_preview(&preview, &hosts::observe(&self.cluster, spec).await);
         // Check again: a disk may have come back, or an operator may have intervened.
         if matches!(view.verdict, Conclusion::Serves | Conclusion::Restart)
             || self.cluster.admit(Operation::AutoRecovery).is_err()
@@ -199,57 +204,55 @@ impl RecoveryDriver {
         }
         let old_agents = stock::old_agents(&self.cluster.control.state().group, spec, &preview);
         if let Some(reason) = old_agents {
-            return self.complain(format!("{grounds}; {reason}")).await;
+            return self.warn(format!("{grounds}; {reason}")).await;
         }
         if let (Some(seed), Conclusion::Wait) = (&view.seed, view.verdict) {
             let reasons = view.missing.join("; ");
-            return self
-                .complain(format!("{grounds}; cannot recover from {seed}: {reasons}"))
-                .await;
+            return self.warn(format!("{grounds}; cannot recover from {seed}: {reasons}")).await;
         }
         if view.seed.is_none() && self.cluster.control.state().divergences().next().is_some() {
             let cause = "the surviving data was outvoted as corrupt";
-            return self.complain(format!("{grounds}; {cause}. Run `etcd-manager status`")).await;
+            return self.warn(format!("{grounds}; {cause}. Run `etcd-manager status`")).await;
         }
         if let Some(advice) = view.needs_operator() {
-            return self.complain(format!("{grounds}; {advice}")).await;
+            return self.warn(format!("{grounds}; {advice}")).await;
         }
-        let question = RecoveryRequest {
+        let request = RecoveryRequest {
             why: grounds.to_string(),
-            by_hand: false,
+            manual: false,
             loss_max: Some(spec.recovery.loss_max),
-            ..preview.question.clone()
+            ..preview.request.clone()
         };
-        let confirmed = question.confirmed.iter().filter_map(|it| question.voters.get(it));
-        let lost: Vec<String> = confirmed.map(|asked| asked.host.clone()).collect();
-        if let Err(reason) = keep_group::dismiss(&self.cluster, &lost).await {
-            return self.complain(reason.to_string()).await;
+        let confirmed = request.confirmed.iter().filter_map(|it| request.voters.get(it));
+        let lost: Vec<String> = confirmed.map(|location| location.host.clone()).collect();
+        if let Err(reason) = reconcile_group::dismiss(&self.cluster, &lost).await {
+            return self.warn(reason.to_string()).await;
         }
         tracing::warn!("starting an automatic recovery: {grounds}");
-        match begin(&self.cluster, question, &preview).await {
+        match begin(&self.cluster, request, &preview).await {
             Ok(()) | Err(ControlError::Rejected(_)) => Ok(()),
-            Err(error @ ControlError::NotYet { .. }) => self.complain(error.to_string()).await,
+            Err(error @ ControlError::NotYet { .. }) => self.warn(error.to_string()).await,
             Err(error) => Err(error),
         }
     }
 
     /// Logs a problem and records it as an event, unless it is the same as the last one.
-    pub(crate) async fn complain(&mut self, text: String) -> Result<(), ControlError> {
-        if self.monitor.told.as_ref() == Some(&text) {
+    pub(crate) async fn warn(&mut self, text: String) -> Result<(), ControlError> {
+        if self.monitor.reported.as_ref() == Some(&text) {
             return Ok(());
         }
         tracing::error!("{text}");
         let (node, restarts, ended_run) = (String::new(), 0, None);
-        let told = Some(text.clone());
-        self.cluster.commit_as_leader(Entry::Happened { node, text, restarts, ended_run }).await?;
-        self.monitor.told = told;
+        let reported = Some(text.clone());
+        self.cluster.commit_as_leader(Entry::Event { node, text, restarts, ended_run }).await?;
+        self.monitor.reported = reported;
         Ok(())
     }
 }
 
 /// Observes the cluster, and starts over once if a node exits meanwhile. The first observation would wait for a quorum that has just
 /// been lost, and still show that node as running.
-async fn observe_afresh(cluster: &Cluster, spec: &ClusterSpec) -> Observation {
+async fn observe_afresh(cluster: &AgentContext, spec: &ClusterSpec) -> Observation {
     let exits =
         |state: &ControlState| state.nodes.values().map(|node| node.ended_run).collect::<Vec<_>>();
     let mut states = cluster.control.watch();
@@ -267,12 +270,12 @@ async fn observe_afresh(cluster: &Cluster, spec: &ClusterSpec) -> Observation {
 /// # Errors
 /// As `Control::commit`.
 pub(crate) async fn begin(
-    cluster: &Cluster,
-    question: RecoveryRequest,
+    cluster: &AgentContext,
+    request: RecoveryRequest,
     preview: &Preview,
 ) -> Result<(), ControlError> {
     let epoch = preview.next_epoch.max(cluster.control.state().next_epoch());
     let attempt = Attempt { epoch, by: host::attempt_author(&cluster.host) };
-    let entry = RecoveryEntry::Begin { attempt, question };
+    let entry = RecoveryEntry::Begin { attempt, request };
     cluster.commit_as_leader(Entry::Recovery(entry)).await.map(drop)
 }

@@ -9,7 +9,7 @@ use control::{
 };
 use futures::future::join_all;
 use plan::{DataDir, Fact, Health, Observation, Process};
-use spec::{ClusterSpec, DataPlace, Lineage};
+use spec::{ClusterSpec, DataPaths, Lineage};
 use tokio::time::{Duration, Instant};
 
 use crate::{
@@ -49,13 +49,13 @@ impl RecoveryDriver {
         let open = members.iter().copied().filter(|node| !is_placed(node) && answers(node));
         let label = |node: &str| {
             let member = recovery.member_of(node).unwrap_or_default();
-            format!("{node}-{member}-e{}", recovery.question.replaces)
+            format!("{node}-{member}-e{}", recovery.request.replaces)
         };
-        let orders = open.map(|node| async {
+        let tasks = open.map(|node| async {
             let task = Task::Install { choice: choice.clone(), label: label(node) };
-            (node.to_owned(), self.order(spec, node, task).await)
+            (node.to_owned(), self.run_task(spec, node, task).await)
         });
-        let done = join_all(orders).await;
+        let done = join_all(tasks).await;
         let mut next = Next::Wait;
         for (node, done) in done {
             match done {
@@ -71,7 +71,7 @@ impl RecoveryDriver {
                     if text.contains(host::NOT_STAGED) {
                         self.failed(&not_staged(&node));
                     }
-                    self.tell(recovery, text).await?;
+                    self.notify(recovery, text).await?;
                 }
             }
         }
@@ -117,12 +117,12 @@ impl RecoveryDriver {
             matches!(process, Some(Fact::Known(Process::Stopped { .. } | Process::Removed)))
         };
         let starts = placed.iter().filter(rests).filter_map(|node| {
-            let wanted = spec.node(node).map(DataPlace::of);
+            let desired = spec.node(node).map(DataPaths::of);
             let state = self.cluster.control.state();
-            let place = state.node(node).and_then(NodeRecord::place).or(wanted)?;
+            let paths = state.node(node).and_then(NodeRecord::paths).or(desired)?;
             let task = Task::Start {
-                data_dir: place.data_dir.to_string_lossy().into_owned(),
-                wal_dir: place.wal_dir.map(|dir| dir.to_string_lossy().into_owned()),
+                data_dir: paths.data_dir.to_string_lossy().into_owned(),
+                wal_dir: paths.wal_dir.map(|dir| dir.to_string_lossy().into_owned()),
                 epoch: lineage.epoch.get(),
                 launch: None,
             };
@@ -130,13 +130,13 @@ impl RecoveryDriver {
         });
         let starts: Vec<_> = starts.collect();
         let is_started = !starts.is_empty();
-        let orders = starts
+        let tasks = starts
             .into_iter()
-            .map(async |(node, task)| (node.to_owned(), self.order(spec, node, task).await));
-        for (node, done) in join_all(orders).await {
+            .map(async |(node, task)| (node.to_owned(), self.run_task(spec, node, task).await));
+        for (node, done) in join_all(tasks).await {
             if let Err(error) = done {
                 let text = format!("cannot start {node}: {}", ErrorChain(&error));
-                self.tell(recovery, text).await?;
+                self.notify(recovery, text).await?;
             }
         }
         let observation =
@@ -152,7 +152,7 @@ impl RecoveryDriver {
         }
         let lost = self.uninstallable(recovery, spec, lineage).len();
         if placed.len() + lost < members && self.lasted() < MISSING_MAX {
-            return Ok(Next::Beside);
+            return Ok(Next::Round);
         }
         let (attempt, epoch) = (recovery.attempt, lineage.epoch);
         let so_far = if healthy < members { " healthy so far" } else { "" };
@@ -207,7 +207,7 @@ impl RecoveryDriver {
         if !old_agents.is_empty() {
             let text =
                 format!("{reason}. To end this recovery, upgrade the agents on {old_agents}");
-            return self.tell(recovery, text).await.map(|()| Next::Wait);
+            return self.notify(recovery, text).await.map(|()| Next::Wait);
         }
         self.commit_recovery(RecoveryEntry::Failed { attempt: recovery.attempt, reason }).await?;
         Ok(Next::Again)

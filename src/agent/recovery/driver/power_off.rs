@@ -36,13 +36,13 @@ pub(crate) enum PowerOffError {
     HostReturned(String),
     #[error("the cluster's state changed during the check; checking again")]
     StateChanged,
-    #[error("`[recovery] fence` sets no program to power hosts off. {}", by_hand(hosts))]
+    #[error("`[recovery] fence` sets no program to power hosts off. {}", manual(hosts))]
     NoProgram { hosts: String },
     #[error("powering off {hosts} would not allow a recovery: {}", obstacles.join("; "))]
     Useless { hosts: String, obstacles: Vec<String> },
-    #[error("the possible data loss ({loss}) exceeds `max-loss` ({allowed}). {}", by_hand(hosts))]
+    #[error("the possible data loss ({loss}) exceeds `max-loss` ({allowed}). {}", manual(hosts))]
     LossTooLarge { hosts: String, loss: LossView, allowed: u64 },
-    #[error("{cause}. {}", by_hand(hosts))]
+    #[error("{cause}. {}", manual(hosts))]
     Program { hosts: String, cause: FenceError },
     #[error(transparent)]
     Unconfirmed(#[from] RecoveryError),
@@ -62,7 +62,7 @@ pub(crate) enum FenceError {
     Commit(Box<ControlError>),
 }
 
-fn by_hand(hosts: &str) -> String {
+fn manual(hosts: &str) -> String {
     format!(
         "If {hosts} is permanently lost, power it off and run `etcd-manager recover \
          --confirm-lost HOST`"
@@ -78,13 +78,14 @@ impl RecoveryDriver {
         grounds: &Grounds,
         preview: Preview,
     ) -> Result<Preview, PowerOffError> {
-        let silent =
-            preview.question.voters.iter().filter(|(_, it)| grounds.silent.contains(&it.node));
+        let unreachable =
+            preview.request.voters.iter().filter(|(_, it)| grounds.unreachable.contains(&it.node));
         let answers = |member| matches!(preview.words.get(member), Some(VoterReport::Attested(_)));
-        if let Some((_, asked)) = silent.clone().find(|(member, _)| answers(*member)) {
-            return Err(PowerOffError::HostReturned(asked.host.clone()));
+        if let Some((_, location)) = unreachable.clone().find(|(member, _)| answers(*member)) {
+            return Err(PowerOffError::HostReturned(location.host.clone()));
         }
-        let hosts: BTreeSet<String> = silent.map(|(_, asked)| asked.host.clone()).collect();
+        let hosts: BTreeSet<String> =
+            unreachable.map(|(_, location)| location.host.clone()).collect();
         let named = Vec::from_iter(hosts.iter().map(String::as_str)).join(", ");
 
         let Some(fence) = &spec.recovery.fence else {
@@ -95,12 +96,12 @@ impl RecoveryDriver {
         // host during a pause.
         let observation = hosts::observe(&self.cluster, spec).await;
         let voters: Vec<String> =
-            preview.question.voters.values().map(|asked| asked.node.clone()).collect();
+            preview.request.voters.values().map(|location| location.node.clone()).collect();
         let now = quorum_loss::grounds(&voters, &observation);
         if now.as_ref() != Some(grounds) || self.cluster.admit(Operation::AutoRecovery).is_err() {
             return Err(PowerOffError::StateChanged);
         }
-        let view = View::of_look(&supposed, &observation);
+        let view = View::of_preview(&supposed, &observation);
         if !matches!(view.verdict, Conclusion::Choose | Conclusion::Adopt) {
             return Err(PowerOffError::Useless { hosts: named, obstacles: view.missing });
         }
@@ -142,10 +143,10 @@ impl RecoveryDriver {
         let (node, restarts, ended_run) = (String::new(), 0, None);
         let named = Vec::from_iter(on.iter().map(String::as_str)).join(", ");
         let text = format!("{} reports that {named} is powered off", fence.program.display());
-        let entry = Entry::Happened { node, text, restarts, ended_run };
+        let entry = Entry::Event { node, text, restarts, ended_run };
         self.monitor.off.extend(on);
-        let told = self.cluster.commit_as_leader(entry).await;
-        told.map(drop).map_err(|error| FenceError::Commit(Box::new(error)))
+        let reported = self.cluster.commit_as_leader(entry).await;
+        reported.map(drop).map_err(|error| FenceError::Commit(Box::new(error)))
     }
 
     async fn run_fence(

@@ -70,7 +70,7 @@ impl FakeMachine {
             backup_key_error: None,
             without_key_space: Vec::new(),
             identities: [].into(),
-            trouble: Vec::new(),
+            warnings: Vec::new(),
             stalled_tasks: Vec::new(),
             certificate: None,
             issuer_warning: None,

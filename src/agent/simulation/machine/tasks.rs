@@ -8,8 +8,8 @@ use control::{
 use disk::Disk as _;
 use host::{BoxError, ImageFacts, RecoveryError};
 use lineage::{Attempt, Choice};
-use spec::DataPlace;
-use supervise::{NodeDir, ShimOrder};
+use spec::DataPaths;
+use supervise::{NodeDir, ShimConfig};
 
 use super::FakeMachine;
 use crate::simulation::{
@@ -30,15 +30,15 @@ impl FakeMachine {
         let (world, index) = (&mut *self.world.lock(), self.index);
         match task {
             Task::Start { data_dir, epoch, launch, .. } => {
-                let place = DataPlace { data_dir: data_dir.into(), wal_dir: None };
-                let order = host::simulation::start_order(
+                let paths = DataPaths { data_dir: data_dir.into(), wal_dir: None };
+                let config = host::simulation::start_config(
                     &self.host(),
                     &world.nodes[index].name,
-                    &place,
+                    &paths,
                     *epoch,
                     launch.as_ref(),
                 );
-                let is_unlisted = matches!(order, Err(host::TaskError::NotInSpec { .. }));
+                let is_unlisted = matches!(config, Err(host::TaskError::NotInSpec { .. }));
                 let is_recovering = self
                     .control
                     .state()
@@ -49,7 +49,7 @@ impl FakeMachine {
                     !(is_unlisted && is_recovering),
                     "R19: a recovery cannot start a voter that is not in the spec"
                 );
-                self.start(world, &order?)?;
+                self.start(world, &config?)?;
             }
             Task::Stop { for_good } => {
                 if !for_good {
@@ -76,18 +76,18 @@ impl FakeMachine {
         Ok(TaskOutput::default())
     }
 
-    fn start(&self, world: &mut World, order: &ShimOrder) -> Result<(), BoxError> {
+    fn start(&self, world: &mut World, config: &ShimConfig) -> Result<(), BoxError> {
         if world.nodes[self.index].is_alive() {
             return Ok(());
         }
         let state = self.control.state();
-        world.check_start(self.index, &order.launch, &state);
-        world.launch(self.index, order.launch.clone(), state.lineage().unwrap())?;
+        world.check_start(self.index, &config.launch, &state);
+        world.launch(self.index, config.launch.clone(), state.lineage().unwrap())?;
         let node = &mut world.nodes[self.index];
         node.exits = 0;
         let dir = NodeDir::of(STATE_DIR.as_ref(), &node.name);
         node.system_disk.create_dir_all(dir.root())?;
-        dir.write_order(&*node.system_disk, order)?;
+        dir.write_config(&*node.system_disk, config)?;
         Ok(())
     }
 

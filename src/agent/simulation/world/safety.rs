@@ -3,7 +3,7 @@
 
 use base::MemberId;
 use control::{
-    ControlState, Entry, TrialEnd,
+    ControlState, Entry, RestartOutcome,
     recovery::{Recovery, RecoveryEntry, RecoveryRequest},
 };
 use lineage::Loss;
@@ -69,11 +69,8 @@ impl World {
                 assert!(earlier < REPAIRS_PER_DAY, "R16: {node} is replaced too often");
                 self.check_not_paused("a replacement");
             }
-            Entry::Recovery(RecoveryEntry::Begin { question, .. }) => {
-                assert!(
-                    question.by_hand || self.is_automatic,
-                    "an automatic recovery in mode `ask`"
-                );
+            Entry::Recovery(RecoveryEntry::Begin { request, .. }) => {
+                assert!(request.manual || self.is_automatic, "an automatic recovery in mode `ask`");
                 self.check_not_paused("a recovery");
                 self.history.recovery_started = Some(Instant::now());
             }
@@ -91,7 +88,7 @@ impl World {
     }
 
     fn check_opening(&mut self, recovery: &Recovery, lineage: &Lineage) {
-        self.history.automatic_recoveries += usize::from(!recovery.question.by_hand);
+        self.history.automatic_recoveries += usize::from(!recovery.request.manual);
         assert!(self.history.automatic_recoveries <= REPAIRS_PER_DAY, "R16: too many recoveries");
         let (old, chosen) = (self.etcd(), recovery.chosen.as_ref().unwrap());
         let old_id = self.log.state().lineage().unwrap().cluster_id();
@@ -99,12 +96,12 @@ impl World {
             lineage.epoch > old.epoch && lineage.cluster_id() != old_id,
             "R9: an identity is reused"
         );
-        if recovery.question.restores() {
+        if recovery.request.restores() {
             return;
         }
         // An operator may recover without an unreachable voter, if the others are fenced.
         let intact = old.voters().filter(|voter| {
-            (recovery.has_heard(voter.id) || !recovery.question.by_hand)
+            (recovery.has_heard(voter.id) || !recovery.request.manual)
                 && self.nodes.iter().any(|node| node.holds(voter.id))
         });
         assert!(intact.count() < old.quorum(), "R1: a recovery replaces an intact quorum");
@@ -158,7 +155,7 @@ impl World {
     fn is_needed(&self, index: usize) -> bool {
         let node = &self.nodes[index];
         self.serving(index).is_some_and(|etcd| etcd.voters().any(|it| node.holds(it.id)))
-            && node.last_unhealthy.map(|at| at + crate::group::peers::LOOK_MAX)
+            && node.last_unhealthy.map(|at| at + crate::group::peers::OBSERVATION_MAX)
                 < self.history.step_started
             && !self.known_down().is_empty()
     }
@@ -187,7 +184,7 @@ impl World {
 }
 
 fn situation(entry: &Entry, state: &ControlState) -> Option<&'static str> {
-    let kind = |request: &RecoveryRequest| match (request.restores(), request.by_hand) {
+    let kind = |request: &RecoveryRequest| match (request.restores(), request.manual) {
         (true, _) => "restore",
         (false, true) => "manual recovery",
         (false, false) => "automatic recovery",
@@ -201,11 +198,11 @@ fn situation(entry: &Entry, state: &ControlState) -> Option<&'static str> {
             "replacement with pending settings"
         }
         Entry::AutoReplaced { .. } => "automatic replacement",
-        Entry::TrialEnded { end: TrialEnd::TakenBack { .. }, .. } => "rollback",
+        Entry::RestartConcluded { end: RestartOutcome::TakenBack { .. }, .. } => "rollback",
         Entry::Recovery(RecoveryEntry::Open { .. }) if state.has_pending_spec() => {
             "recovery with pending settings"
         }
-        Entry::Recovery(RecoveryEntry::Closed { .. }) => kind(&state.recovery.as_ref()?.question),
+        Entry::Recovery(RecoveryEntry::Closed { .. }) => kind(&state.recovery.as_ref()?.request),
         Entry::Recovery(RecoveryEntry::Failed { .. }) => "failed recovery",
         Entry::Recovery(RecoveryEntry::Abort { .. }) => "aborted recovery",
         _ => return None,

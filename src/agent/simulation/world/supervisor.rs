@@ -72,7 +72,7 @@ impl World {
         let node = &mut self.nodes[index];
         let state = self.log.state_at(node.applied).clone();
         node.process = ProcessState::Stopped;
-        if state.is_wanted(&node.name) && node.disk.member.is_some() {
+        if state.is_desired(&node.name) && node.disk.member.is_some() {
             let launch = state.goes_back_to(&node.name).or(node.launch.as_ref()).unwrap().clone();
             if let Err(refusal) = self.launch(index, launch, state.lineage().unwrap()) {
                 self.note(format_args!("n{} is not restarted: {refusal}", index + 1));

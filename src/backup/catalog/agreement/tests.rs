@@ -57,7 +57,7 @@ impl Hosts {
     fn delta_with(&self, host: usize, revision: i64) -> std::path::PathBuf {
         let deltas = self.stores[host].deltas().unwrap();
         let (id, _) = deltas.iter().find(|(id, _)| id.contains(1, revision)).unwrap();
-        self.stores[host].folder().join(id.to_string())
+        self.stores[host].dir().join(id.to_string())
     }
 
     fn refill<T>(&self, host: usize, work: impl FnOnce(&Refill<'_>) -> T) -> T {
@@ -83,7 +83,7 @@ impl Hosts {
 
     fn reach_alone(&self, host: usize) -> i64 {
         let alone = Catalog::new(vec![Source::list(self.stores[host].clone()).unwrap()]);
-        alone.reach_from(self.first.id).revision
+        alone.restorable_from(self.first.id).revision
     }
 }
 

@@ -90,7 +90,7 @@ impl Draft {
             text: self.loaded.text.clone(),
             source: self.file.to_string_lossy().into_owned(),
             timeout_ms: base::millis(arguments.timeout),
-            looks_only: false,
+            dry_run: false,
             release: false,
             stopped: arguments.stopped,
         }
@@ -195,7 +195,7 @@ fn generate(
 }
 
 fn has_overlap(errors: &SpecErrors) -> bool {
-    errors.diagnostics.iter().any(|it| it.code == Code::FoldersOverlap)
+    errors.diagnostics.iter().any(|it| it.code == Code::DirsOverlap)
 }
 
 /// The `[auth]` table of a generated spec.

@@ -88,10 +88,10 @@ async fn members(
     arguments: &Adopt,
     environment: &Environment,
 ) -> Result<Vec<Adoptee>, Failure> {
-    let asked = |reason: &String| {
+    let requested = |reason: &String| {
         Failure::failed(format!("cannot get the member list from {}: {reason}", first.node.name))
     };
-    let listed = first.members.as_ref().map_err(asked)?;
+    let listed = first.members.as_ref().map_err(requested)?;
     let (mut adoptees, mut missing) = (Vec::new(), Vec::new());
     for member in listed {
         if member.client_urls.is_empty() {
@@ -214,7 +214,7 @@ pub(super) fn named_port(arguments: &Adopt) -> Option<u16> {
     given.filter(|port| *port != 0).or_else(|| {
         let file = arguments.spec.file();
         // A pipe can be read only once.
-        let spec = file.is_file().then(|| spec::load_despite_mistakes(&file).ok()).flatten()?;
+        let spec = file.is_file().then(|| spec::load_despite_errors(&file).ok()).flatten()?;
         Some(spec.agent.port).filter(|port| *port != AGENT_PORT)
     })
 }
@@ -228,7 +228,8 @@ async fn inspect_host(
     environment: &Environment,
 ) -> Result<HostFound, String> {
     let trusted = arguments.trusted_ca_file.clone();
-    let asked = match connect::agent_at(host, named_port(arguments), &arguments.agent_options).await
+    let requested = match connect::agent_at(host, named_port(arguments), &arguments.agent_options)
+        .await
     {
         Ok(agent) => {
             let there = ask(host, agent, trusted.clone()).await?;
@@ -243,14 +244,14 @@ async fn inspect_host(
     let (direct, warnings) =
         host::find_members(&*environment.disk, None, trusted.clone(), scope).await;
     let (mut members, taken): (Vec<Sighting>, Vec<Sighting>) =
-        asked.into_iter().partition(|it| it.found.other_cluster.is_none());
+        requested.into_iter().partition(|it| it.found.other_cluster.is_none());
     for agent in Box::pin(related_agents(&direct, scope)).await {
         let there = ask(host, agent, trusted.clone()).await.map(|there| there.members);
         members.extend(there.into_iter().flatten().filter(|it| it.found.is_kept));
     }
     for mut found in direct {
-        let seen = taken.iter().find(|it| it.found.pid == found.pid);
-        found.other_cluster = seen.and_then(|it| it.found.other_cluster.clone());
+        let observed = taken.iter().find(|it| it.found.pid == found.pid);
+        found.other_cluster = observed.and_then(|it| it.found.other_cluster.clone());
         members.push(Sighting { host: host.to_owned(), agent: None, found });
     }
     let mut pids = BTreeSet::new();
@@ -293,5 +294,5 @@ async fn ask(
     let host = if name.is_empty() { host.to_owned() } else { name };
     let sighting = |found| Sighting { host: host.clone(), agent: Some(agent.clone()), found };
     let members = members.into_iter().map(sighting).collect();
-    Ok(HostFound { members, warnings: answer.trouble, has_agent: true })
+    Ok(HostFound { members, warnings: answer.warnings, has_agent: true })
 }

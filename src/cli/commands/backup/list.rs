@@ -41,7 +41,8 @@ pub(crate) struct List {
 #[derive(Debug, Serialize)]
 struct Row<'a> {
     id: BackupId,
-    folder: &'a Path,
+    #[serde(rename = "folder")]
+    dir: &'a Path,
     host: Option<&'a str>,
     at_ms: u64,
     epoch: u64,
@@ -115,7 +116,7 @@ fn rows(catalog: &Catalog) -> Vec<Row<'_>> {
             let fault = faults.iter().find(|fault| {
                 fault.is_damage
                     && fault.file == FileId::Backup(backup.id)
-                    && fault.location == source.store.folder()
+                    && fault.location == source.store.dir()
             });
             row.damage = row.damage.or_else(|| Some(fault?.reason.clone()));
             rows.push(row);
@@ -129,7 +130,7 @@ fn row<'a>(source: &'a Source, backup: &'a Backup, agent_options: BackupId) -> R
     let whole = manifest.ok();
     Row {
         id: backup.id,
-        folder: source.store.folder(),
+        dir: source.store.dir(),
         host: source.store.host(),
         at_ms: base::unix_ms(backup.id.taken()),
         epoch: backup.id.epoch,
@@ -152,7 +153,7 @@ fn row<'a>(source: &'a Source, backup: &'a Backup, agent_options: BackupId) -> R
 
 /// Prints one cluster's locations, backups, damaged copies and restorable states.
 fn print(catalog: &Catalog, now_ms: u64, ui: &mut Ui) {
-    let locations = catalog.sources().iter().map(|it| it.store.folder().display().to_string());
+    let locations = catalog.sources().iter().map(|it| it.store.dir().display().to_string());
     ui.line(&format!("{}:", locations.collect::<Vec<_>>().join("\n")));
     let (mut rows, routes) = (rows(catalog), catalog.routes());
     rows.sort_by_key(|row| (std::cmp::Reverse(row.id), row.damage.is_some()));
@@ -169,14 +170,14 @@ fn print(catalog: &Catalog, now_ms: u64, ui: &mut Ui) {
     if let count @ 1.. = backups.iter().filter(|it| it[0].v2_keys > Some(0)).count() {
         ui.line(&format!("{count} of {} with API v2 keys", backups.len()));
     }
-    for Row { id, folder, damage, .. } in &rows {
+    for Row { id, dir, damage, .. } in &rows {
         if let Some(damage) = damage {
-            ui.line(&format!("DAMAGED: {damage} ({id} in {})", folder.display()));
+            ui.line(&format!("DAMAGED: {damage} ({id} in {})", dir.display()));
         }
     }
     for Source { store, inventory } in catalog.sources() {
         for id in &inventory.quarantined {
-            ui.line(&format!("DAMAGED: delta {id} in {}", store.folder().display()));
+            ui.line(&format!("DAMAGED: delta {id} in {}", store.dir().display()));
         }
     }
     let ranges = catalog.ranges();

@@ -98,7 +98,7 @@ async fn history(State(backend): Shared, Query(Window { window_ms }): Query<Wind
         async { Ok(backend.agent()?.history(HistoryRequest { window_ms }).await?.into_inner()) };
     let answer = backend.bounded(call).await?;
     let History { interval_ms, nodes } = serde_json::from_str(&answer.json)?;
-    let problems = answer.silent.iter().map(|it| format!("{}: {}", it.host, it.reason));
+    let problems = answer.unreachable.iter().map(|it| format!("{}: {}", it.host, it.reason));
     let problems: Vec<String> = problems.collect();
     Ok(Json(json!({ "interval_ms": interval_ms, "nodes": nodes, "problems": problems })))
 }

@@ -56,7 +56,7 @@ impl PkiDirArgs {
 
     fn search(&self, uses_current: bool) -> Result<PkiLocation, Failure> {
         let given = self.spec.as_deref().map(spec::load).transpose()?.map(|loaded| loaded.spec);
-        let nearby = spec::load_despite_mistakes(Path::new(connect::DEFAULT)).ok();
+        let nearby = spec::load_despite_errors(Path::new(connect::DEFAULT)).ok();
         // An unreadable contexts file must not break a command that may not need it.
         let contexts = context::load().ok();
         let of_spec = |spec: &ClusterSpec| {
@@ -86,7 +86,7 @@ impl PkiDirArgs {
         let dir = candidates.iter().find(has_ca).or_else(in_use).unwrap_or(&candidates[0]).clone();
         let is_it = |other: &PathBuf| is_same(other, &dir);
         let context = contexts.as_ref().and_then(|all| all.first(|it| it.pki.iter().any(is_it)));
-        let saved = || spec::load_despite_mistakes(context?.spec.as_ref()?).ok();
+        let saved = || spec::load_despite_errors(context?.spec.as_ref()?).ok();
         let nearby = nearby.filter(|spec| of_spec(spec).iter().any(is_it));
         let (spec, context) = (given.or(nearby).or_else(saved), context.cloned());
         Ok(PkiLocation { dir, spec, context })

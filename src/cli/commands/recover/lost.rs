@@ -143,19 +143,19 @@ impl<'a> Run<'a> {
             plan: &found.plan,
             hosts: &self.lost.hosts,
             successor: self.broken_group().map(|group| group.found.successor_host.as_str()),
-            in_progress: Some(found.evidence.under_way).filter(|id| *id != 0),
+            in_progress: Some(found.evidence.in_progress).filter(|id| *id != 0),
         }
     }
 
     fn acts(&self, found: &Found) -> bool {
-        self.broken_group().is_some() || found.plan.recovers() || found.evidence.under_way != 0
+        self.broken_group().is_some() || found.plan.recovers() || found.evidence.in_progress != 0
     }
 
     /// Fails if a name contradicts the evidence, in which case no verdict is true. Otherwise returns whether anything blocks the plan.
     async fn check(&self, found: &Found) -> Result<Result<(), Failure>, Failure> {
         let Found { evidence, plan, agent } = found;
         let refused = |text: &str| Failure::new(REFUSED, format!("nothing was changed: {text}"));
-        if evidence.under_way != 0 && evidence.has_majority && self.broken_group().is_none() {
+        if evidence.in_progress != 0 && evidence.has_majority && self.broken_group().is_none() {
             return Ok(Ok(()));
         }
         let of_group = self.group.iter().map(|group| &group.found.refused);
@@ -169,7 +169,7 @@ impl<'a> Run<'a> {
                 return Err(refused(&reason));
             }
         }
-        if evidence.under_way == 0 {
+        if evidence.in_progress == 0 {
             snapshot_file(self.job.arguments)?;
         }
         let group = self.group.as_ref();
@@ -188,7 +188,7 @@ impl<'a> Run<'a> {
         }
         // An agent that has lost its state reports on its node only once it is in a group again.
         let may_clear = self.broken_group().is_some_and(Group::has_replaced_agents);
-        if plan.verdict == "wait" && evidence.under_way == 0 && !may_clear {
+        if plan.verdict == "wait" && evidence.in_progress == 0 && !may_clear {
             let has_log = plan.voters.iter().any(|it| !matches!(&*it.class, "LOST" | "FENCED"));
             let text = match self.job.spec.backup {
                 Some(_) if !has_log => format!("no member has usable data. {FROM_BACKUP}"),
@@ -231,11 +231,11 @@ impl<'a> Run<'a> {
         }
         // The evidence may have changed at the prompt, or with the new control group.
         let is_current = self.broken_group().is_none()
-            && (arguments.is_confirmed() || confirmed.evidence.under_way != 0);
+            && (arguments.is_confirmed() || confirmed.evidence.in_progress != 0);
         let shown = confirmed.plan.clone();
         let mut found = if is_current { confirmed } else { self.find_again(&shown).await? };
-        if found.evidence.under_way != 0 {
-            return self.job.resume(&mut found.agent, found.evidence.under_way, ui).await;
+        if found.evidence.in_progress != 0 {
+            return self.job.resume(&mut found.agent, found.evidence.in_progress, ui).await;
         }
         if found.plan.serves() {
             ui.error("the cluster has a quorum, so no node was stopped");
@@ -260,7 +260,7 @@ impl<'a> Run<'a> {
         loop {
             let found = self.find().await;
             let is_settled = found.as_ref().is_ok_and(|it| {
-                it.plan.serves() || it.evidence.under_way != 0 || self.limit(it, shown).is_ok()
+                it.plan.serves() || it.evidence.in_progress != 0 || self.limit(it, shown).is_ok()
             });
             if is_settled || self.broken_group().is_none() || Instant::now() >= deadline {
                 return found;

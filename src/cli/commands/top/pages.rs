@@ -6,7 +6,7 @@ use ratatui::text::{Line, Span};
 use serde_json::{Map, Value};
 
 use super::{
-    theme::{BOLD, DIM, PLAIN, labelled, pieces, span},
+    theme::{BOLD, DIM, PLAIN, chunks, labelled, span},
     view::{FrameData, Page, View},
 };
 use crate::overview::{
@@ -121,7 +121,7 @@ fn status(
     let text = text.split_once("\n\n").filter(|_| node.is_some()).map_or(&*text, |it| it.1);
     // A command keeps a long argument intact, which would otherwise be cut off.
     let rows = |line: &str| {
-        let rows: Vec<String> = pieces(line, width.into()).collect();
+        let rows: Vec<String> = chunks(line, width.into()).collect();
         if rows.is_empty() { vec![String::new()] } else { rows }
     };
     text.lines().flat_map(rows).map(|line| styled(&line)).collect()
@@ -185,7 +185,7 @@ fn log(frame_data: FrameData<'_>, width: u16) -> Lines<'_> {
         structured(&line, frame_data, width)
             .unwrap_or_else(|| {
                 let text = printable(&line);
-                pieces(&text, width.into()).map(|row| Line::from(span(&row, PLAIN))).collect()
+                chunks(&text, width.into()).map(|row| Line::from(span(&row, PLAIN))).collect()
             })
             .into_iter()
             .rev()

@@ -82,7 +82,7 @@ impl Theme {
         let mark = span(self.pick("…", "..."), DIM);
         let mut left = usize::from(width).saturating_sub(mark.width());
         for part in &mut line.spans {
-            let kept = pieces(&part.content, left).next().filter(|_| left > 0).unwrap_or_default();
+            let kept = chunks(&part.content, left).next().filter(|_| left > 0).unwrap_or_default();
             part.content = kept.into();
             left = left.saturating_sub(part.width());
         }
@@ -111,16 +111,16 @@ pub(super) fn labelled(label: &Span<'static>, text: &str, width: u16) -> Vec<Lin
 }
 
 /// Splits text into pieces of at most `width` columns, but at least one character each.
-pub(super) fn pieces(text: &str, width: usize) -> impl Iterator<Item = String> {
+pub(super) fn chunks(text: &str, width: usize) -> impl Iterator<Item = String> {
     let mut letters = text.chars().peekable();
     std::iter::from_fn(move || {
-        let (mut piece, mut used) = (String::new(), 0);
+        let (mut chunk, mut used) = (String::new(), 0);
         while let Some(letter) = letters.next_if(|letter| {
             used += Span::raw(&*letter.encode_utf8(&mut [0; 4])).width();
-            used <= width || piece.is_empty()
+            used <= width || chunk.is_empty()
         }) {
-            piece.push(letter);
+            chunk.push(letter);
         }
-        Some(piece).filter(|piece| !piece.is_empty())
+        Some(chunk).filter(|chunk| !chunk.is_empty())
     })
 }

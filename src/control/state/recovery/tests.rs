@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use base::{Index, Term};
 use lineage::{
-    Attestation, Choice, Configuration, EntryId, Fence, FenceOrder, LogPosition, LogState, Loss,
+    Attestation, Choice, Configuration, EntryId, Fence, FenceRequest, LogPosition, LogState, Loss,
     RecordState,
 };
 use spec::InitialState;
@@ -13,7 +13,7 @@ use uuid::Uuid;
 use super::*;
 use crate::{
     entry::{ENTRY_VERSION, Entry},
-    recovery::Asked,
+    recovery::VoterLocation,
 };
 
 const CLUSTER: Uuid = Uuid::from_u128(7);
@@ -67,17 +67,17 @@ fn formed() -> ControlState {
     state
 }
 
-fn question(state: &ControlState) -> RecoveryRequest {
+fn request(state: &ControlState) -> RecoveryRequest {
     let voters = ["n1", "n2", "n3"].into_iter().map(|node| {
         let (_, member) = state.lineage().unwrap().member(node).unwrap();
         let peer_urls = vec![format!("http://{node}:2380")];
-        (member, Asked { node: node.into(), host: node.into(), peer_urls })
+        (member, VoterLocation { node: node.into(), host: node.into(), peer_urls })
     });
     RecoveryRequest {
         cluster: CLUSTER,
         replaces: state.lineage().unwrap().epoch,
         why: "two disks are lost".into(),
-        by_hand: false,
+        manual: false,
         loss_max: Some(10),
         voters: voters.collect(),
         confirmed: [].into(),
@@ -89,8 +89,8 @@ fn question(state: &ControlState) -> RecoveryRequest {
 }
 
 fn begin(state: &mut ControlState, epoch: u64) -> Result<(), Rejected> {
-    let question = question(state);
-    step(state, RecoveryEntry::Begin { attempt: attempt(epoch), question })
+    let request = request(state);
+    step(state, RecoveryEntry::Begin { attempt: attempt(epoch), request })
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn no_generation_opens_before_its_image_is_verified() {
 }
 
 fn attestation(state: &ControlState, epoch: u64) -> Attestation {
-    let order = FenceOrder { cluster: CLUSTER, replaces: Epoch::new(1), attempt: attempt(epoch) };
+    let order = FenceRequest { cluster: CLUSTER, replaces: Epoch::new(1), attempt: attempt(epoch) };
     let last = EntryId { term: Term::new(1), index: Index::new(9) };
     Attestation {
         record: RecordState::Intact,
@@ -135,7 +135,7 @@ fn attestation(state: &ControlState, epoch: u64) -> Attestation {
         configurations: vec![Configuration {
             index: Index::new(3),
             term: Term::new(1),
-            voters: question(state).voters.into_keys().collect(),
+            voters: request(state).voters.into_keys().collect(),
             learners: BTreeSet::new(),
         }],
         mark: None,
@@ -146,7 +146,7 @@ fn attestation(state: &ControlState, epoch: u64) -> Attestation {
 }
 
 fn chosen(state: &mut ControlState, epoch: u64) -> Choice {
-    let seed = *question(state).voters.keys().next().unwrap();
+    let seed = *request(state).voters.keys().next().unwrap();
     let image_end = EntryId { term: Term::new(1), index: Index::new(9) };
     let choice = Choice { lineage: lineage(epoch, &["n1"]).identity(), seed, image_end };
     let (attempt, loss, is_adopted) = (attempt(epoch), Loss::None, false);
@@ -168,9 +168,9 @@ fn only_one_recovery_runs_at_a_time_and_no_epoch_is_reused() {
     let reason = "why not".to_owned();
     step(&mut state, RecoveryEntry::Abort { attempt: attempt(4), reason }).unwrap();
     assert!(refused(begin(&mut state, 4)).contains("epoch 4 was already used"));
-    assert!(state.has_given_up(attempt(4)) && !state.has_given_up(attempt(5)));
+    assert!(state.has_abandoned(attempt(4)) && !state.has_abandoned(attempt(5)));
     begin(&mut state, 5).unwrap();
-    assert!(!state.has_given_up(attempt(5)), "it is in progress");
+    assert!(!state.has_abandoned(attempt(5)), "it is in progress");
     assert_eq!((state.recoveries.len(), state.next_epoch()), (1, Epoch::new(6)));
     assert_eq!(ControlState::default().next_epoch(), Epoch::new(1));
     // Epochs used by another control group.
@@ -202,30 +202,32 @@ fn after_abort_nothing_opens_and_after_open_nothing_aborts() {
     step(&mut state, open(3)).unwrap();
     assert!(refused(step(&mut state, abort(3))).contains("in phase `opened`"));
     assert_eq!(state.lineage().unwrap().epoch, Epoch::new(3));
-    assert!(!state.has_given_up(attempt(3)));
+    assert!(!state.has_abandoned(attempt(3)));
 }
 
 #[test]
 fn a_report_applies_only_to_its_attempt_and_survives_unreachability() {
     let mut state = formed();
     begin(&mut state, 2).unwrap();
-    let member = *question(&state).voters.keys().next().unwrap();
-    let word = Box::new(attestation(&state, 2));
+    let member = *request(&state).voters.keys().next().unwrap();
+    let report = Box::new(attestation(&state, 2));
     let attested = |epoch| RecoveryEntry::Attested {
         attempt: attempt(epoch),
         member,
-        attestation: word.clone(),
+        attestation: report.clone(),
     };
-    let silent = || RecoveryEntry::Silent { attempt: attempt(2), member, reason: "late".into() };
-    step(&mut state, silent()).unwrap();
+    let unreachable =
+        || RecoveryEntry::Unreachable { attempt: attempt(2), member, reason: "late".into() };
+    step(&mut state, unreachable()).unwrap();
     assert!(refused(step(&mut state, attested(1))).contains("not in progress"));
     step(&mut state, attested(2)).unwrap();
-    step(&mut state, silent()).unwrap();
+    step(&mut state, unreachable()).unwrap();
     let recovery = state.recovery.as_ref().unwrap();
     assert!(matches!(recovery.evidence().class(member), Class::Live(_)));
-    let told: Vec<&str> = recovery.timeline.iter().map(|told| told.text.as_str()).collect();
-    assert_eq!(told.len(), 3, "{told:?}");
-    assert!(told[2].contains("is stopped and fenced:"), "{told:?}");
+    let reported: Vec<&str> =
+        recovery.timeline.iter().map(|reported| reported.text.as_str()).collect();
+    assert_eq!(reported.len(), 3, "{reported:?}");
+    assert!(reported[2].contains("is stopped and fenced:"), "{reported:?}");
     chosen(&mut state, 2);
     assert!(refused(step(&mut state, attested(2))).contains("in phase `chosen`"));
 }
@@ -257,10 +259,10 @@ fn a_new_generation_resets_only_its_own_nodes_member_ids() {
 #[test]
 fn a_confirmation_comes_with_the_voters_of_the_managers_record() {
     let mut state = formed();
-    let mut question = question(&state);
-    let member: MemberId = *question.voters.keys().next().unwrap();
-    question.confirmed.insert(member);
-    step(&mut state, RecoveryEntry::Begin { attempt: attempt(2), question }).unwrap();
+    let mut request = request(&state);
+    let member: MemberId = *request.voters.keys().next().unwrap();
+    request.confirmed.insert(member);
+    step(&mut state, RecoveryEntry::Begin { attempt: attempt(2), request }).unwrap();
     let evidence = state.recovery.as_ref().unwrap().evidence();
     assert_eq!(evidence.class(member), Class::Fenced);
     assert_eq!(evidence.listed.unwrap().voters.len(), 3);

@@ -13,9 +13,9 @@ use crate::{
     host::Host,
     recovery::{
         error::RecoveryError,
-        rebuild::{Site, is_accepted},
+        rebuild::{RebuildPaths, is_accepted},
     },
-    storage::transfer::{Pieces, TransferError, digest, read_pieces, write_pieces},
+    storage::transfer::{Chunks, TransferError, digest, read_chunks, write_chunks},
 };
 
 /// Suffix of an incomplete file.
@@ -23,7 +23,7 @@ pub(crate) const PART: &str = ".part";
 
 /// The parameters of `Task::Stage`.
 #[derive(Debug, Clone)]
-pub(crate) struct StageOrder {
+pub(crate) struct StageRequest {
     /// The host that has the image.
     pub(crate) from_host: String,
     /// The image's digest.
@@ -38,8 +38,8 @@ pub(crate) struct StageOrder {
 ///
 /// # Errors
 /// The attempt is not in progress, this host is not the seed's, or the file cannot be opened.
-pub fn image_pieces(host: &Host, attempt: Attempt) -> Result<Pieces, RecoveryError> {
-    open(host, attempt).map(read_pieces)
+pub fn image_chunks(host: &Host, attempt: Attempt) -> Result<Chunks, RecoveryError> {
+    open(host, attempt).map(read_chunks)
 }
 
 fn open(host: &Host, attempt: Attempt) -> Result<Box<dyn DiskFile>, RecoveryError> {
@@ -48,38 +48,38 @@ fn open(host: &Host, attempt: Attempt) -> Result<Box<dyn DiskFile>, RecoveryErro
     let recovery = recovery.filter(|it| it.phase == Phase::Chosen);
     let recovery = recovery.ok_or(RecoveryError::AttemptOver)?;
     let choice = recovery.choice().ok_or(RecoveryError::NoSeed)?;
-    let asked = recovery.question.voters.get(&choice.seed).ok_or(RecoveryError::SeedNotVoter)?;
-    if asked.host != host.name().unwrap_or_default() {
-        return Err(RecoveryError::SeedElsewhere { host: asked.host.clone() });
+    let location = recovery.request.voters.get(&choice.seed).ok_or(RecoveryError::SeedNotVoter)?;
+    if location.host != host.name().unwrap_or_default() {
+        return Err(RecoveryError::SeedElsewhere { host: location.host.clone() });
     }
-    is_accepted(host, &asked.node, attempt, choice)?;
-    let image = Site::of(host, &asked.node, choice)?.image;
+    is_accepted(host, &location.node, attempt, choice)?;
+    let image = RebuildPaths::of(host, &location.node, choice)?.image;
     Ok(host.settings.disk.open(&image, Open::Read).map_err(PathError::at(&image))?)
 }
 
 /// Returns the path of a verified local copy of the image, downloading it if necessary.
 pub(crate) async fn fetch(
     host: &Arc<Host>,
-    site: &Site,
+    rebuild: &RebuildPaths,
     attempt: Attempt,
     choice: &Choice,
-    wanted: &StageOrder,
+    desired: &StageRequest,
 ) -> Result<PathBuf, RecoveryError> {
     let disk = host.settings.disk.clone();
     let own = host.name().unwrap_or_default();
-    if wanted.from_host == own {
+    if desired.from_host == own {
         let state = host.control.state();
-        let voters = state.recovery.as_ref().map(|recovery| &recovery.question.voters);
+        let voters = state.recovery.as_ref().map(|recovery| &recovery.request.voters);
         let seed = voters.and_then(|voters| voters.get(&choice.seed));
         let seed = seed.ok_or(RecoveryError::SeedNotVoter)?;
-        let image = Site::of(host, &seed.node, choice)?.image;
-        return existing_image(disk, image, wanted).await?.ok_or(RecoveryError::ImageMissing);
+        let image = RebuildPaths::of(host, &seed.node, choice)?.image;
+        return existing_image(disk, image, desired).await?.ok_or(RecoveryError::ImageMissing);
     }
-    if let Some(image) = existing_image(disk.clone(), site.image.clone(), wanted).await? {
+    if let Some(image) = existing_image(disk.clone(), rebuild.image.clone(), desired).await? {
         return Ok(image);
     }
     let others = host.others.as_ref().ok_or(RecoveryError::NoPeers)?;
-    let from = &wanted.from_host;
+    let from = &desired.from_host;
     let spec = host.spec()?;
     let address =
         host.address_of(from, spec.as_deref()).ok_or(RecoveryError::SeedAddressUnknown)?;
@@ -91,25 +91,25 @@ pub(crate) async fn fetch(
     let failed = |error| RecoveryError::Fetch { host: from.clone(), error };
     let incoming = others.image(from.clone(), address, request).await;
     let incoming = incoming.map_err(|error| failed(TransferError::Interrupted(error)))?;
-    let mut part = site.image.clone().into_os_string();
+    let mut part = rebuild.image.clone().into_os_string();
     part.push(PART);
     let part = PathBuf::from(part);
-    let expected = (wanted.sha256.clone(), wanted.bytes);
-    write_pieces(disk.clone(), part.clone(), incoming, Some(expected)).await.map_err(failed)?;
-    let image = site.image.clone();
+    let expected = (desired.sha256.clone(), desired.bytes);
+    write_chunks(disk.clone(), part.clone(), incoming, Some(expected)).await.map_err(failed)?;
+    let image = rebuild.image.clone();
     let named = tokio::task::spawn_blocking(move || disk.rename(&part, &image)).await;
     named?.map_err(|error| failed(error.into()))?;
-    Ok(site.image.clone())
+    Ok(rebuild.image.clone())
 }
 
 /// Returns `path` if the file exists and has the expected length and digest.
 async fn existing_image(
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    wanted: &StageOrder,
+    desired: &StageRequest,
 ) -> Result<Option<PathBuf>, RecoveryError> {
-    let (sha256, bytes) = (wanted.sha256.clone(), wanted.bytes);
-    let looked = tokio::task::spawn_blocking(move || {
+    let (sha256, bytes) = (desired.sha256.clone(), desired.bytes);
+    let inspected = tokio::task::spawn_blocking(move || {
         let file = match disk.open(&path, Open::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             file => file?,
@@ -117,5 +117,5 @@ async fn existing_image(
         let right = file.len()? == bytes && digest(&*file)? == sha256;
         Ok::<_, io::Error>(right.then_some(path))
     });
-    looked.await?.map_err(RecoveryError::ImageUnreadable)
+    inspected.await?.map_err(RecoveryError::ImageUnreadable)
 }

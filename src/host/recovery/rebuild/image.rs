@@ -11,7 +11,7 @@ use control::{recovery::Phase, salvage::SALVAGE_VERSION};
 use disk::{Disk, Open, RealDisk};
 use lineage::{Attempt, Choice};
 use spec::Binary;
-use supervise::folders::make_parents;
+use supervise::dirs::make_parents;
 
 use crate::{
     error::PathError,
@@ -20,7 +20,7 @@ use crate::{
         error::RecoveryError,
         promise,
         rebuild::{
-            Site,
+            RebuildPaths,
             fetch::PART,
             is_accepted,
             seed_log::{ImageFacts, Salvager, SeedLog},
@@ -42,18 +42,18 @@ pub(crate) async fn image(
     choice: &Choice,
     salvager: &dyn Salvager,
 ) -> Result<String, RecoveryError> {
-    let (member, _) = promise::asked(host, name, attempt, Phase::Chosen)?;
+    let (member, _) = promise::requested(host, name, attempt, Phase::Chosen)?;
     if member != choice.seed {
         return Err(RecoveryError::NotSeed { node: name.to_owned(), member, seed: choice.seed });
     }
     is_accepted(host, name, attempt, choice)?;
-    let site = Site::of(host, name, choice)?;
-    site.is_allowed(host)?;
+    let rebuild = RebuildPaths::of(host, name, choice)?;
+    rebuild.is_allowed(host)?;
     let stock = StockEtcd::of(host, name).await?;
-    let member = ScratchMember::new(host, site.verified.clone(), "image").run_by(stock);
-    let made = match source(host, &site, choice) {
+    let member = ScratchMember::new(host, rebuild.verified.clone(), "image").run_by(stock);
+    let made = match source(host, &rebuild, choice) {
         Source::Snapshot(path) => tokio::task::spawn_blocking(move || {
-            take(&path, &site, &member)
+            take(&path, &rebuild, &member)
                 .map_err(|error| RecoveryError::Path(PathError { path: path.clone(), error }))
         }),
         Source::Log(log) => {
@@ -69,9 +69,9 @@ pub(crate) async fn image(
                     // The draft may not exist, and the first error is the one to report.
                     RealDisk.remove_file(log.draft()).unwrap_or_default();
                 })?;
-                RealDisk.rename(log.draft(), &site.image)?;
+                RealDisk.rename(log.draft(), &rebuild.image)?;
                 if !is_current {
-                    member.verify(&site.image)?;
+                    member.verify(&rebuild.image)?;
                 }
                 Ok(ImageFacts { is_unverified: is_current, ..facts })
             })
@@ -89,23 +89,23 @@ enum Source {
 }
 
 /// Verifies a snapshot file and copies it to the image's path.
-fn take(path: &Path, site: &Site, member: &ScratchMember) -> io::Result<ImageFacts> {
+fn take(path: &Path, rebuild: &RebuildPaths, member: &ScratchMember) -> io::Result<ImageFacts> {
     let bytes = RealDisk.open(path, Open::Read)?.len()?;
     // A replaced disk lacks the parent directories too.
-    make_parents(&RealDisk, &site.image)?;
-    check_space(site, bytes).map_err(io::Error::other)?;
+    make_parents(&RealDisk, &rebuild.image)?;
+    check_space(rebuild, bytes).map_err(io::Error::other)?;
     let revision = member.carry_out(path, async |_| ())?.0.revision;
-    if path != site.image {
-        let mut part = site.image.clone().into_os_string();
+    if path != rebuild.image {
+        let mut part = rebuild.image.clone().into_os_string();
         part.push(PART);
         disk::copy(&RealDisk, path, Path::new(&part))?;
-        RealDisk.rename(Path::new(&part), &site.image)?;
+        RealDisk.rename(Path::new(&part), &rebuild.image)?;
     }
-    let sha256 = digest(&*RealDisk.open(&site.image, Open::Read)?)?;
+    let sha256 = digest(&*RealDisk.open(&rebuild.image, Open::Read)?)?;
     Ok(ImageFacts { sha256, bytes, revision, is_unverified: false })
 }
 
-fn source(host: &Host, site: &Site, choice: &Choice) -> Source {
+fn source(host: &Host, rebuild: &RebuildPaths, choice: &Choice) -> Source {
     let state = host.control.state();
     if choice.is_of_snapshot() {
         // An attempt that adopted the choice uses the copy that the original attempt made.
@@ -113,25 +113,26 @@ fn source(host: &Host, site: &Site, choice: &Choice) -> Source {
             .recovery
             .as_ref()
             .filter(|recovery| recovery.chosen.as_ref().is_some_and(|chosen| !chosen.is_adopted));
-        let file = own.and_then(|recovery| recovery.question.snapshot.as_ref());
+        let file = own.and_then(|recovery| recovery.request.snapshot.as_ref());
         let file = file.map(|file| PathBuf::from(&file.path));
         // The task may run twice. If the file is gone by then, its copy exists.
-        let file = file.filter(|file| file.exists() || !site.image.exists());
-        return Source::Snapshot(file.unwrap_or_else(|| site.image.clone()));
+        let file = file.filter(|file| file.exists() || !rebuild.image.exists());
+        return Source::Snapshot(file.unwrap_or_else(|| rebuild.image.clone()));
     }
     // The earlier attempt may have installed its image somewhere. Other deltas may be reachable now, and all members must start equal.
     let chosen = state.recovery.as_ref().and_then(|recovery| recovery.chosen.as_ref());
-    if chosen.is_some_and(|chosen| chosen.is_adopted) && site.image.exists() {
-        return Source::Snapshot(site.image.clone());
+    if chosen.is_some_and(|chosen| chosen.is_adopted) && rebuild.image.exists() {
+        return Source::Snapshot(rebuild.image.clone());
     }
     let end = choice.image_end;
     let mut arguments = vec![
         "image".to_owned(),
-        format!("--data-dir={}", site.place.data_dir.display()),
+        format!("--data-dir={}", rebuild.paths.data_dir.display()),
         format!("--end={}/{}", end.term, end.index),
     ];
-    arguments.extend(site.place.wal_dir.iter().map(|dir| format!("--wal-dir={}", dir.display())));
-    let mut draft = site.image.clone().into_os_string();
+    arguments
+        .extend(rebuild.paths.wal_dir.iter().map(|dir| format!("--wal-dir={}", dir.display())));
+    let mut draft = rebuild.image.clone().into_os_string();
     draft.push(PART);
     let program = Binary::InTree.resolve(&host.settings.manager);
     Source::Log(SeedLog { program, arguments, draft: draft.into() })

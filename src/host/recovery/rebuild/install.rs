@@ -12,7 +12,7 @@ use std::{
 };
 
 use base::{ClusterId, MemberId};
-use disk::{Disk, Folder};
+use disk::{Directory, Disk};
 use lineage::{Choice, Fence};
 use records::{Record, record_dir};
 
@@ -20,7 +20,7 @@ use crate::{
     archives::{self, Note, has_note, leave_note},
     error::PathError,
     host::Host,
-    recovery::{error::RecoveryError, rebuild::Site},
+    recovery::{error::RecoveryError, rebuild::RebuildPaths},
 };
 
 /// File name under which the seed's archive keeps the image.
@@ -42,8 +42,8 @@ pub(crate) async fn install(
     });
     let opened = opened.ok_or(RecoveryError::GenerationNotOpen)?;
     let own = opened.member(name).ok_or(RecoveryError::NotNewMember)?;
-    let site = Site::of(host, name, choice)?;
-    site.is_allowed(host)?;
+    let rebuild = RebuildPaths::of(host, name, choice)?;
+    rebuild.is_allowed(host)?;
     let kept =
         host.node(name).ok_or_else(|| RecoveryError::NotSupervised { node: name.to_owned() })?;
     let settings = &host.settings;
@@ -55,7 +55,7 @@ pub(crate) async fn install(
         node: name.to_owned(),
         label: label.to_owned(),
         choice: choice.clone(),
-        site,
+        rebuild,
         own,
         keeps_image: is_seed && !choice.is_of_snapshot(),
         at_ms: base::unix_ms(settings.clock.wall()),
@@ -64,16 +64,17 @@ pub(crate) async fn install(
         kept.supervisor.stop().await?;
     }
     let done = tokio::task::spawn_blocking(move || work.carry_out()).await;
-    let places = done??;
-    let kept = places.first().map(|place| place.join(KEPT_IMAGE));
+    let paths = done??;
+    let kept = paths.first().map(|data_paths| data_paths.join(KEPT_IMAGE));
     let kept = kept.filter(|kept| settings.disk.exists(kept).unwrap_or(false));
-    let places: Vec<String> = places.iter().map(|place| place.display().to_string()).collect();
-    Ok(match (places.as_slice(), kept) {
+    let paths: Vec<String> =
+        paths.iter().map(|data_paths| data_paths.display().to_string()).collect();
+    Ok(match (paths.as_slice(), kept) {
         ([], _) => "there was no old data to archive".to_owned(),
-        (places, None) => format!("the old data is archived in {}", places.join(" and ")),
-        (places, Some(kept)) => format!(
+        (paths, None) => format!("the old data is archived in {}", paths.join(" and ")),
+        (paths, Some(kept)) => format!(
             "the old data is archived in {}; a snapshot of the recovered state is in {}",
-            places.join(" and "),
+            paths.join(" and "),
             kept.display()
         ),
     })
@@ -88,7 +89,7 @@ struct Installation {
     /// Name of the archive.
     label: String,
     choice: Choice,
-    site: Site,
+    rebuild: RebuildPaths,
     /// The ids that the staged WAL must have.
     own: (ClusterId, MemberId),
     /// Whether to keep the image as a backup of the new generation's initial state. Only the seed
@@ -100,16 +101,16 @@ struct Installation {
 impl Installation {
     /// Whether only the removal of the image remains.
     fn is_done(&self) -> Result<bool, RecoveryError> {
-        let beside = self.beside()?;
-        Ok(!beside.0 && !beside.1 && self.is_own(&self.site.place.log()))
+        let alongside = self.alongside()?;
+        Ok(!alongside.0 && !alongside.1 && self.is_own(&self.rebuild.paths.log()))
     }
 
     /// Whether the data directory and the separate WAL directory, respectively, are still at least
     /// partly staged.
-    fn beside(&self) -> Result<(bool, bool), RecoveryError> {
+    fn alongside(&self) -> Result<(bool, bool), RecoveryError> {
         let (is_home_filling, is_log_filling) = self.filling()?;
         let there = |path: &Path| self.disk.exists(path).map_err(PathError::at(path));
-        let staged = &self.site.staged;
+        let staged = &self.rebuild.staged;
         let has_log = staged.wal_dir.as_deref().map_or(Ok(false), there)?;
         Ok((is_home_filling || there(&staged.data_dir)?, is_log_filling || has_log))
     }
@@ -117,9 +118,9 @@ impl Installation {
     /// Whether their content is being moved into a directory that cannot be renamed, which is the
     /// last step for each.
     fn filling(&self) -> Result<(bool, bool), RecoveryError> {
-        let Site { home, log, staged, .. } = &self.site;
-        let is_filling = |folder: &Folder, from: &Path| {
-            folder.is_filling(&*self.disk, from).map_err(PathError::at(from))
+        let RebuildPaths { home, log, staged, .. } = &self.rebuild;
+        let is_filling = |dir: &Directory, from: &Path| {
+            dir.is_filling(&*self.disk, from).map_err(PathError::at(from))
         };
         let has_log = match (log, &staged.wal_dir) {
             (Some(log), Some(from)) => is_filling(log, from)?,
@@ -140,9 +141,9 @@ impl Installation {
             self.open_fence()?;
             self.retire()?;
         }
-        let places = self.put_in_place()?;
-        let image = &self.site.image;
-        let done = match places.first().filter(|_| self.keeps_image) {
+        let paths = self.put_in_place()?;
+        let image = &self.rebuild.image;
+        let done = match paths.first().filter(|_| self.keeps_image) {
             Some(archived) => self.disk.rename(image, &archived.join(KEPT_IMAGE)),
             // This is only a copy: other hosts fetch the image from the seed.
             None => self.disk.remove_file(image),
@@ -153,20 +154,20 @@ impl Installation {
             }
             _ => {}
         }
-        Ok(places)
+        Ok(paths)
     }
 
     /// Checks, before anything is archived, that the staged data exists and belongs to the expected
     /// member.
     fn check_staged(&self) -> Result<(), RecoveryError> {
-        let (data_dir, log) = self.beside()?;
-        let staged = &self.site.staged;
-        let place = &self.site.place;
+        let (data_dir, log) = self.alongside()?;
+        let staged = &self.rebuild.staged;
+        let paths = &self.rebuild.paths;
         let log = if log || (data_dir && staged.wal_dir.is_none()) {
             staged.log()
         } else {
             // The WAL was renamed into place before a crash.
-            place.log()
+            paths.log()
         };
         if data_dir && self.is_own(&log) {
             return Ok(());
@@ -177,13 +178,13 @@ impl Installation {
 
     /// R3: after this, the old generation can never run on this host.
     fn open_fence(&self) -> Result<(), RecoveryError> {
-        let folder = record_dir(&self.records, self.choice.lineage.cluster, &self.node)?;
-        let record = Record::seize(self.disk.clone(), &folder)?;
+        let dir = record_dir(&self.records, self.choice.lineage.cluster, &self.node)?;
+        let record = Record::seize(self.disk.clone(), &dir)?;
         let fence = record.read::<Fence>()?.ok_or(RecoveryError::FenceMissing)?;
         let opened = fence.open(&self.choice);
         if opened.lineage != self.choice.lineage.epoch {
-            let (current, wanted) = (opened.lineage, self.choice.lineage.epoch);
-            return Err(RecoveryError::WrongGeneration { current, wanted }); // R3
+            let (current, desired) = (opened.lineage, self.choice.lineage.epoch);
+            return Err(RecoveryError::WrongGeneration { current, desired }); // R3
         }
         if opened != fence {
             record.write(&opened)?;
@@ -201,41 +202,41 @@ impl Installation {
     /// Installs the data directory last, so that its presence in staging marks the work as
     /// unfinished.
     fn put_in_place(&self) -> Result<Vec<PathBuf>, RecoveryError> {
-        let Site { home, log, staged, .. } = &self.site;
-        let mut places = Vec::new();
-        places.extend(self.archive(home, &staged.data_dir, &self.label)?);
+        let RebuildPaths { home, log, staged, .. } = &self.rebuild;
+        let mut paths = Vec::new();
+        paths.extend(self.archive(home, &staged.data_dir, &self.label)?);
         if let (Some(log), Some(from)) = (log, &staged.wal_dir) {
-            places.extend(self.archive(log, from, &format!("{}-wal", self.label))?);
-            if self.beside()?.1 {
+            paths.extend(self.archive(log, from, &format!("{}-wal", self.label))?);
+            if self.alongside()?.1 {
                 log.fill(&*self.disk, from).map_err(PathError::at(log.path()))?;
             }
         }
-        if self.beside()?.0 {
+        if self.alongside()?.0 {
             let filled = home.fill(&*self.disk, &staged.data_dir);
             filled.map_err(PathError::at(home.path()))?;
         }
-        Ok(places)
+        Ok(paths)
     }
 
-    /// Archives `folder` if its replacement `new` is still staged. Returns the archive, also if an
+    /// Archives `dir` if its replacement `new` is still staged. Returns the archive, also if an
     /// earlier run created it.
     fn archive(
         &self,
-        folder: &Folder,
+        dir: &Directory,
         new: &Path,
         label: &str,
     ) -> Result<Option<PathBuf>, RecoveryError> {
         let disk = &*self.disk;
         let found = disk.exists(new).and_then(|waits| {
-            let old = if waits { folder.archive(disk, label)? } else { None }; // R4
+            let old = if waits { dir.archive(disk, label)? } else { None }; // R4
             match old {
                 Some(old) => Ok(Some(old)),
-                None => archives::of_member(disk, &folder.archive_root(), label),
+                None => archives::of_member(disk, &dir.archive_root(), label),
             }
         });
-        let old = found.map_err(PathError::at(folder.path()))?;
+        let old = found.map_err(PathError::at(dir.path()))?;
         if let Some(old) = &old {
-            self.note(old, folder.path());
+            self.note(old, dir.path());
         }
         Ok(old)
     }

@@ -10,12 +10,12 @@ use control::{
 use disk::{Disk, RealDisk};
 use lineage::{Choice, Fence, Hold};
 use records::{Record, record_dir};
-use spec::DataPlace;
+use spec::DataPaths;
 
 use crate::{
     error::PathError,
     host::Host,
-    recovery::{error::RecoveryError, rebuild::Site},
+    recovery::{error::RecoveryError, rebuild::RebuildPaths},
     storage::{
         scratch::{clear, clear_member},
         stock_member::log_position,
@@ -73,7 +73,7 @@ fn is_released(host: &Host, node: &str, choice: &Choice) -> bool {
         fence.lineage == choice.lineage.epoch
             || matches!(fence.hold, Hold::Accepted(accepted) if accepted.choice == *choice)
     };
-    let fence = Record::look(host.settings.disk.clone(), &dir).read::<Fence>();
+    let fence = Record::open_read_only(host.settings.disk.clone(), &dir).read::<Fence>();
     fence.is_ok_and(|fence| !fence.is_some_and(is_in_use))
 }
 
@@ -84,28 +84,28 @@ async fn remove_of_node(
 ) -> Result<(), RecoveryError> {
     let (host, node, choice) = (host.clone(), node.to_owned(), choice.clone());
     let removed = tokio::task::spawn_blocking(move || -> Result<(), RecoveryError> {
-        if host.place_of(&node).is_none() {
+        if host.paths_of(&node).is_none() {
             return Ok(());
         }
-        let site = Site::of(&host, &node, &choice)?;
-        site.is_allowed(&host)?;
-        let in_use: Vec<DataPlace> =
-            host.nodes().keys().filter_map(|name| host.place_of(name)).collect();
-        Ok(remove(&site, &in_use).map_err(PathError::at(&site.staged.data_dir))?)
+        let rebuild = RebuildPaths::of(&host, &node, &choice)?;
+        rebuild.is_allowed(&host)?;
+        let in_use: Vec<DataPaths> =
+            host.nodes().keys().filter_map(|name| host.paths_of(name)).collect();
+        Ok(remove(&rebuild, &in_use).map_err(PathError::at(&rebuild.staged.data_dir))?)
     });
     removed.await?
 }
 
 /// Deletes one node's files. Keeps directories that a node uses or that may have served (R4).
-fn remove(site: &Site, in_use: &[DataPlace]) -> io::Result<()> {
+fn remove(rebuild: &RebuildPaths, in_use: &[DataPaths]) -> io::Result<()> {
     for suffix in IMAGE_SUFFIXES {
-        let mut file = site.image.clone().into_os_string();
+        let mut file = rebuild.image.clone().into_os_string();
         file.push(suffix);
         if Path::new(&file).is_file() {
             RealDisk.remove_file(file.as_ref())?;
         }
     }
-    let Site { staged, verified, .. } = site;
+    let RebuildPaths { staged, verified, .. } = rebuild;
     let own = || [&staged.data_dir, verified].into_iter().chain(&staged.wal_dir);
     let mut used = in_use.iter().flat_map(|it| std::iter::once(&it.data_dir).chain(&it.wal_dir));
     if used.any(|used| own().any(|own| used.starts_with(own))) {
@@ -119,7 +119,7 @@ fn remove(site: &Site, in_use: &[DataPlace]) -> io::Result<()> {
 }
 
 /// A restore writes term 1, and a member serves only after an election has raised it.
-fn may_have_served(staged: &DataPlace) -> io::Result<bool> {
+fn may_have_served(staged: &DataPaths) -> io::Result<bool> {
     if !wal::exists(&RealDisk, &staged.log())? {
         return RealDisk.exists(&staged.data_dir.join("member"));
     }
@@ -129,24 +129,29 @@ fn may_have_served(staged: &DataPlace) -> io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use base::Epoch;
-    use disk::Folder;
+    use disk::Directory;
     use wal::{Wal, WalConfig};
     use wire::{raftpb::HardState, walpb};
 
     use super::*;
 
     /// The files of an attempt for epoch 2, whose staged WAL has reached `term`.
-    fn staged(root: &Path, term: u64) -> Site {
-        let place = DataPlace { data_dir: root.join("n1"), wal_dir: None };
-        let site = Site::new(&place, Folder::find(&place.data_dir).unwrap(), None, Epoch::new(2));
+    fn staged(root: &Path, term: u64) -> RebuildPaths {
+        let paths = DataPaths { data_dir: root.join("n1"), wal_dir: None };
+        let rebuild = RebuildPaths::new(
+            &paths,
+            Directory::find(&paths.data_dir).unwrap(),
+            None,
+            Epoch::new(2),
+        );
         let metadata = walpb::Metadata { node_id: 1, cluster_id: 2 };
         let config = WalConfig { background: false, ..WalConfig::default() };
         let mut log =
-            Wal::create(Arc::new(RealDisk), &site.staged.log(), metadata, config).unwrap();
+            Wal::create(Arc::new(RealDisk), &rebuild.staged.log(), metadata, config).unwrap();
         log.append(&[], Some(&HardState { term, vote: 0, commit: 0 }), true).unwrap();
-        RealDisk.create_dir_all(&site.verified.join("member")).unwrap();
-        disk::replace(&RealDisk, &site.image, b"image").unwrap();
-        site
+        RealDisk.create_dir_all(&rebuild.verified.join("member")).unwrap();
+        disk::replace(&RealDisk, &rebuild.image, b"image").unwrap();
+        rebuild
     }
 
     fn names(root: &Path) -> Vec<String> {
@@ -156,10 +161,10 @@ mod tests {
     #[test]
     fn leftovers_are_removed_unless_a_server_may_have_run_on_them_r4() {
         let root = tempfile::tempdir().unwrap();
-        let site = staged(root.path(), 1);
-        remove(&site, std::slice::from_ref(&site.staged)).unwrap_err();
-        assert!(site.staged.log().exists(), "another node's directory");
-        remove(&site, std::slice::from_ref(&site.place)).unwrap();
+        let rebuild = staged(root.path(), 1);
+        remove(&rebuild, std::slice::from_ref(&rebuild.staged)).unwrap_err();
+        assert!(rebuild.staged.log().exists(), "another node's directory");
+        remove(&rebuild, std::slice::from_ref(&rebuild.paths)).unwrap();
         assert_eq!(names(root.path()), [""; 0]);
         remove(&staged(root.path(), 2), &[]).unwrap_err();
         assert_eq!(names(root.path()), ["n1.e2"]);

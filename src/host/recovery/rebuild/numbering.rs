@@ -23,7 +23,7 @@ const ABOVE_SOURCE: &str = "-v14";
 /// the token also names the cluster and the control group.
 #[must_use]
 pub fn recovery_token(spec_token: &str, state: &ControlState, recovery: &Recovery) -> String {
-    let (cluster, attempt) = (recovery.question.cluster.simple(), recovery.attempt);
+    let (cluster, attempt) = (recovery.request.cluster.simple(), recovery.attempt);
     let rule = if state.group.lacking(STOCK_VERSION).is_empty() { ABOVE_SOURCE } else { "" };
     format!("{spec_token}-{}-{cluster}-{:x}{rule}", attempt.epoch, attempt.by.as_u128())
 }

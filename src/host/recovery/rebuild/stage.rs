@@ -9,10 +9,10 @@ use control::{
 };
 use disk::{Disk, RealDisk};
 use lineage::{Attempt, Choice, VoterReport};
-use spec::{Binary, DataPlace};
+use spec::{Binary, DataPaths};
 use supervise::{
     child::{self, Account},
-    folders::{give, make_parents},
+    dirs::{give, make_parents},
 };
 
 use crate::{
@@ -22,8 +22,8 @@ use crate::{
         error::RecoveryError,
         promise,
         rebuild::{
-            self, Site,
-            fetch::{StageOrder, fetch},
+            self, RebuildPaths,
+            fetch::{StageRequest, fetch},
             is_accepted,
             numbering::{self, BUMP},
         },
@@ -42,22 +42,22 @@ pub(crate) async fn stage(
     name: &str,
     attempt: Attempt,
     choice: &Choice,
-    wanted: &StageOrder,
+    desired: &StageRequest,
 ) -> Result<String, RecoveryError> {
-    let (member, _) = promise::asked(host, name, attempt, Phase::Chosen)?;
+    let (member, _) = promise::requested(host, name, attempt, Phase::Chosen)?;
     is_accepted(host, name, attempt, choice)?;
-    let site = Site::of(host, name, choice)?;
-    site.is_allowed(host)?;
+    let rebuild = RebuildPaths::of(host, name, choice)?;
+    rebuild.is_allowed(host)?;
     let state = host.control.state();
     let image = state.recovery.as_ref().and_then(|recovery| recovery.image.as_ref());
-    let built = Box::pin(build(host, name, site.clone(), attempt, choice, wanted));
+    let built = Box::pin(build(host, name, rebuild.clone(), attempt, choice, desired));
     if member != choice.seed || image.is_none_or(|image| !image.is_unverified) {
         return built.await;
     }
-    let verified = verify(host, name, &site, attempt);
+    let verified = verify(host, name, &rebuild, attempt);
     // Every member of this host may be built at the same time.
     let at_once = u64::try_from(host.nodes().len()).unwrap_or(u64::MAX).saturating_add(1);
-    if check_space(&site, wanted.bytes.saturating_mul(at_once)).is_err() {
+    if check_space(&rebuild, desired.bytes.saturating_mul(at_once)).is_err() {
         verified.await?;
         return built.await;
     }
@@ -69,12 +69,12 @@ pub(crate) async fn stage(
 async fn verify(
     host: &Host,
     name: &str,
-    site: &Site,
+    rebuild: &RebuildPaths,
     attempt: Attempt,
 ) -> Result<(), RecoveryError> {
     let stock = StockEtcd::of(host, name).await?;
-    let member = ScratchMember::new(host, site.verified.clone(), "image").run_by(stock);
-    serve(member, site.image.clone()).await?;
+    let member = ScratchMember::new(host, rebuild.verified.clone(), "image").run_by(stock);
+    serve(member, rebuild.image.clone()).await?;
     host.control.commit(Entry::Recovery(RecoveryEntry::Verified { attempt })).await?;
     Ok(())
 }
@@ -86,7 +86,7 @@ async fn serve(member: ScratchMember, image: PathBuf) -> Result<(), RecoveryErro
 /// Whether the node's binary is the seed's, with which the seed's host verifies the image.
 fn runs_as_seed(host: &Host, name: &str, choice: &Choice) -> Result<bool, RecoveryError> {
     let (state, spec) = (host.control.state(), host.spec()?.ok_or(RecoveryError::NoSpec)?);
-    let seed = state.recovery.as_ref().and_then(|it| it.question.voters.get(&choice.seed));
+    let seed = state.recovery.as_ref().and_then(|it| it.request.voters.get(&choice.seed));
     let binary = |name: &str| spec.node(name).map(|node| node.binary.clone());
     Ok(seed.is_some_and(|seed| binary(&seed.node) == binary(name)))
 }
@@ -94,22 +94,22 @@ fn runs_as_seed(host: &Host, name: &str, choice: &Choice) -> Result<bool, Recove
 async fn build(
     host: &Arc<Host>,
     name: &str,
-    site: Site,
+    rebuild: RebuildPaths,
     attempt: Attempt,
     choice: &Choice,
-    wanted: &StageOrder,
+    desired: &StageRequest,
 ) -> Result<String, RecoveryError> {
-    let own = wanted.members.get(name).ok_or(RecoveryError::NotNewMember)?;
+    let own = desired.members.get(name).ok_or(RecoveryError::NotNewMember)?;
     let user = host.spec()?.and_then(|spec| spec.user.clone());
     let account = user.as_deref().map(Account::find).transpose()?;
-    can_be_replaced(&site, wanted.bytes)?;
+    can_be_replaced(&rebuild, desired.bytes)?;
     let stock = StockEtcd::of(host, name).await?;
-    let image = fetch(host, &site, attempt, choice, wanted).await?;
+    let image = fetch(host, &rebuild, attempt, choice, desired).await?;
     if !runs_as_seed(host, name, choice)? {
-        let member = ScratchMember::new(host, site.verified.clone(), &format!("image-{name}"));
+        let member = ScratchMember::new(host, rebuild.verified.clone(), &format!("image-{name}"));
         serve(member.run_by(stock.clone()), image.clone()).await?;
     }
-    let urls: Vec<String> = wanted
+    let urls: Vec<String> = desired
         .members
         .iter()
         .flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")))
@@ -118,19 +118,20 @@ async fn build(
     let image_made = state.recovery.as_ref().and_then(|recovery| recovery.image.as_ref());
     let revision = image_made.map_or(0, |image| image.revision);
     let least = numbering::least_revision(choice, revision, numbering::earlier(&state));
-    let raise = bump(choice, revision, seen(host, choice, revision))
+    let raise = bump(choice, revision, observed(host, choice, revision))
         .max(least.saturating_sub(revision.unsigned_abs()));
     let mut arguments = vec![
         "restore".to_owned(),
         format!("--name={name}"),
-        format!("--data-dir={}", site.staged.data_dir.display()),
+        format!("--data-dir={}", rebuild.staged.data_dir.display()),
         format!("--initial-cluster={}", urls.join(",")),
         format!("--initial-cluster-token={}", choice.lineage.token),
         format!("--initial-advertise-peer-urls={}", own.join(",")),
         format!("--bump-revision={raise}"),
         "--mark-compacted".to_owned(),
     ];
-    arguments.extend(site.staged.wal_dir.iter().map(|dir| format!("--wal-dir={}", dir.display())));
+    arguments
+        .extend(rebuild.staged.wal_dir.iter().map(|dir| format!("--wal-dir={}", dir.display())));
     arguments.extend(version_flag(&state, stock.as_ref()));
     arguments.extend(index_bump(host, choice, least).map(|bump| format!("--bump-index={bump}")));
     if image_made.is_some_and(|image| image.clears_alarms) {
@@ -142,9 +143,9 @@ async fn build(
     arguments.push(image.display().to_string());
     let program = Binary::InTree.resolve(&host.settings.manager);
     let made = tokio::task::spawn_blocking(move || {
-        clear(&site.staged)?;
+        clear(&rebuild.staged)?;
         let output = child::tool(&program, &arguments)?;
-        give_staged(&site.staged, account.as_ref())?;
+        give_staged(&rebuild.staged, account.as_ref())?;
         Ok::<_, io::Error>(output)
     });
     let output = made.await??;
@@ -153,7 +154,7 @@ async fn build(
 
 /// The flag that sets the version of the staged directory. Without one, it is `etcd-node` as 3.5.
 fn version_flag(state: &ControlState, stock: Option<&StockEtcd>) -> Option<String> {
-    let kept = state.recovery.as_ref().and_then(|it| it.question.etcd_version.as_ref());
+    let kept = state.recovery.as_ref().and_then(|it| it.request.etcd_version.as_ref());
     let ours = || kept.map(|version| format!("--etcd-version={version}"));
     stock.map(StockEtcd::restore_flag).or_else(ours)
 }
@@ -167,16 +168,17 @@ fn version_flag(state: &ControlState, stock: Option<&StockEtcd>) -> Option<Strin
 fn index_bump(host: &Host, choice: &Choice, least_revision: u64) -> Option<u64> {
     let state = host.control.state();
     let mut words = state.recovery.as_ref()?.words.values();
-    let has_stock = words.any(|word| matches!(word, VoterReport::Attested(it) if it.is_stock()));
+    let has_stock =
+        words.any(|report| matches!(report, VoterReport::Attested(it) if it.is_stock()));
     has_stock
         .then(|| choice.lineage.epoch.get().saturating_mul(LINEAGE_INDEXES).max(least_revision))
 }
 
 /// The highest revision that clients may have seen, if the bump has to take it into account. Every host must compute the same value,
 /// and agents of earlier builds count it only in a restore.
-fn seen(host: &Host, choice: &Choice, revision: i64) -> i64 {
+fn observed(host: &Host, choice: &Choice, revision: i64) -> i64 {
     match &host.control.state().recovery {
-        Some(recovery) if recovery.question.restores() => recovery.highest_revision(),
+        Some(recovery) if recovery.request.restores() => recovery.highest_revision(),
         Some(recovery) if recovery.salvage.is_some() => {
             unreached(choice, revision, recovery.highest_revision())
         }
@@ -190,34 +192,34 @@ fn unreached(choice: &Choice, revision: i64, highest: i64) -> i64 {
     if highest.saturating_add_unsigned(BUMP / 2) > usual { highest } else { 0 }
 }
 
-/// Computes the revision bump, which must lead above the revision that clients may have `seen`. The
+/// Computes the revision bump, which must lead above the revision that clients may have `observed`. The
 /// target grows with the epoch, because an aborted generation may lie in between, and a backup may
 /// predate recoveries that bumped too.
-fn bump(choice: &Choice, revision: i64, seen: i64) -> u64 {
+fn bump(choice: &Choice, revision: i64, observed: i64) -> u64 {
     let from = choice.lineage.epoch.get().saturating_mul(numbering::stride(choice));
-    let above = u64::try_from(seen).unwrap_or(0).saturating_add(BUMP);
+    let above = u64::try_from(observed).unwrap_or(0).saturating_add(BUMP);
     from.max(above).saturating_sub(u64::try_from(revision).unwrap_or(0)).max(BUMP)
 }
 
 /// Detects a full disk, or a directory that cannot be archived, while the recovery can still be
 /// aborted.
-fn can_be_replaced(site: &Site, bytes: u64) -> Result<(), RecoveryError> {
-    for folder in std::iter::once(&site.home).chain(&site.log) {
-        let place = folder.path();
-        if let Some(reason) = folder.hindrance().map_err(PathError::at(place))? {
-            return Err(RecoveryError::CannotArchive { path: place.to_owned(), reason });
+fn can_be_replaced(rebuild: &RebuildPaths, bytes: u64) -> Result<(), RecoveryError> {
+    for dir in std::iter::once(&rebuild.home).chain(&rebuild.log) {
+        let paths = dir.path();
+        if let Some(reason) = dir.blocker().map_err(PathError::at(paths))? {
+            return Err(RecoveryError::CannotArchive { path: paths.to_owned(), reason });
         }
-        if let Some(reason) = folder.obstacle().map_err(PathError::at(place))? {
+        if let Some(reason) = dir.obstacle().map_err(PathError::at(paths))? {
             return Err(RecoveryError::CannotCreate { reason });
         }
-        make_parents(&RealDisk, place).map_err(PathError::at(place))?;
+        make_parents(&RealDisk, paths).map_err(PathError::at(paths))?;
     }
-    check_space(site, bytes)
+    check_space(rebuild, bytes)
 }
 
 /// Checks that there is disk space for an image of `bytes` and the member built from it.
-pub(crate) fn check_space(site: &Site, bytes: u64) -> Result<(), RecoveryError> {
-    let above = site.image.parent().unwrap_or(&site.image);
+pub(crate) fn check_space(rebuild: &RebuildPaths, bytes: u64) -> Result<(), RecoveryError> {
+    let above = rebuild.image.parent().unwrap_or(&rebuild.image);
     let free = RealDisk.free_bytes(above).map_err(PathError::at(above))?;
     let needed = rebuild::rebuild_bytes(bytes);
     if free < needed {
@@ -227,7 +229,7 @@ pub(crate) fn check_space(site: &Site, bytes: u64) -> Result<(), RecoveryError> 
 }
 
 /// Transfers the staged directories to the node's user.
-fn give_staged(staged: &DataPlace, account: Option<&Account>) -> io::Result<()> {
+fn give_staged(staged: &DataPaths, account: Option<&Account>) -> io::Result<()> {
     let may_give = nix::unistd::Uid::effective().is_root();
     let Some(account) = account.filter(|account| may_give && !account.is_own()) else {
         return Ok(());
@@ -278,8 +280,8 @@ mod tests {
             highest = next;
         }
         // A cluster with very high revisions, as after a manual restore with a bump.
-        let seen = 9_000_000_000_000;
-        assert!(bump(&choice(2, 0), 20, seen) > seen.unsigned_abs());
+        let observed = 9_000_000_000_000;
+        assert!(bump(&choice(2, 0), 20, observed) > observed.unsigned_abs());
         // Revisions that are recorded but not recovered.
         let log = choice(2, 100);
         assert_eq!(
@@ -287,6 +289,6 @@ mod tests {
             0,
             "an attempt that adopts the image computes the same bump"
         );
-        assert!(bump(&log, 20, unreached(&log, 20, seen)) > seen.unsigned_abs());
+        assert!(bump(&log, 20, unreached(&log, 20, observed)) > observed.unsigned_abs());
     }
 }

@@ -12,7 +12,7 @@ use plan::Fact;
 use spec::Binary;
 use supervise::{
     child::{self, Account},
-    folders::give,
+    dirs::give,
 };
 
 use crate::host::Host;
@@ -43,7 +43,7 @@ impl StockEtcd {
         // A voter that has left the spec is removed after the recovery.
         let node = spec.node(name).or_else(|| spec.nodes.first());
         let Some(node) = node.filter(|node| node.binary != Binary::InTree) else { return Ok(None) };
-        if let Some((allow, _)) = host.wanted.rules() {
+        if let Some((allow, _)) = host.desired.rules() {
             allow.permits(&spec, node).map_err(io::Error::other)?;
         }
         let (binary, user) = (node.binary.resolve(&host.settings.manager), spec.user.as_deref());

@@ -32,8 +32,8 @@ impl Host {
         self.root.path().join(name)
     }
 
-    fn charter(&self, dir: &str) -> NewCharter {
-        NewCharter {
+    fn header(&self, dir: &str) -> NewHeader {
+        NewHeader {
             identity: self.lineage.identity(),
             node: "n1".to_owned(),
             data_dir: self.dir(dir),
@@ -41,7 +41,7 @@ impl Host {
     }
 
     fn prepare(&self, dir: &str) -> Result<(), StartError> {
-        prepare(&self.disk, &self.records(), &self.charter(dir), None)
+        prepare(&self.disk, &self.records(), &self.header(dir), None)
     }
 
     fn record_verdict(&self, dir: &str) -> Option<RecordVerdict> {
@@ -50,12 +50,12 @@ impl Host {
 
     fn record(&self) -> Record {
         let dir = record_dir(&self.records(), self.lineage.uuid, "n1").unwrap();
-        Record::look(self.disk.clone(), &dir)
+        Record::open_read_only(self.disk.clone(), &dir)
     }
 
     fn form(&self) {
-        let charter: Charter = self.record().read().unwrap().unwrap();
-        self.record().write(&Charter { bootstrap: BootstrapPhase::Formed, ..charter }).unwrap();
+        let header: RecordHeader = self.record().read().unwrap().unwrap();
+        self.record().write(&RecordHeader { bootstrap: BootstrapPhase::Formed, ..header }).unwrap();
     }
 }
 
@@ -87,7 +87,7 @@ fn a_node_is_started_again_by_its_own_record_only() {
 fn an_aborted_bootstrap_starts_nothing_r3() {
     let mut host = Host::new();
     host.prepare("d").unwrap();
-    let first = host.charter("d");
+    let first = host.header("d");
     host.lineage = host.lineage.after_abort(&spec(1, ""));
     host.prepare("d").unwrap();
     assert!(prepare(&host.disk, &host.records(), &first, None).is_err());
@@ -193,20 +193,20 @@ fn a_record_and_its_marker_belong_to_the_nodes_user_who_can_reach_them() {
     // The agent of a multi-host cluster writes its own high-water mark before any record.
     let mark = control::ControlMark::of(1, 1, 1);
     control::Marks::new(host.disk.clone(), &host.records(), "h").write(&mark).unwrap();
-    prepare(&host.disk, &host.records(), &host.charter("d"), Some("nobody")).unwrap();
+    prepare(&host.disk, &host.records(), &host.header("d"), Some("nobody")).unwrap();
     let nobody = Account::find("nobody").unwrap().uid.as_raw();
     let record = host.record().dir().to_owned();
     let marker = Marker::path(&host.dir("d"));
     let own = [record.join("charter"), record.join("fence"), record.clone(), marker.clone()];
-    for place in own.iter().map(PathBuf::as_path).chain(marker.parent()) {
-        assert_eq!(std::fs::metadata(place).unwrap().uid(), nobody, "{}", place.display());
+    for path in own.iter().map(PathBuf::as_path).chain(marker.parent()) {
+        assert_eq!(std::fs::metadata(path).unwrap().uid(), nobody, "{}", path.display());
     }
     let parents = record.ancestors().skip(1).take_while(|it| it.starts_with(host.records()));
     for parent in parents {
         let mode = std::fs::metadata(parent).unwrap().mode();
         assert_eq!(mode & 0o011, 0o011, "{} can be passed", parent.display());
     }
-    prepare(&host.disk, &host.records(), &host.charter("d"), Some("nobody")).unwrap();
-    let unknown = prepare(&host.disk, &host.records(), &host.charter("e"), Some("no-such-user"));
+    prepare(&host.disk, &host.records(), &host.header("d"), Some("nobody")).unwrap();
+    let unknown = prepare(&host.disk, &host.records(), &host.header("e"), Some("no-such-user"));
     assert!(unknown.unwrap_err().to_string().contains("no-such-user"));
 }

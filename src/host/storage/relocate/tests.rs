@@ -23,21 +23,21 @@ impl Host {
         disk::replace(&RealDisk, &path, text.as_bytes()).unwrap();
     }
 
-    fn folders(&self) -> (Folder, Folder) {
-        let target = Folder::find_target(&self.at("new/deep/n1")).unwrap();
-        (Folder::find(&self.at("old/n1")).unwrap(), target)
+    fn dirs(&self) -> (Directory, Directory) {
+        let target = Directory::find_target(&self.at("new/deep/n1")).unwrap();
+        (Directory::find(&self.at("old/n1")).unwrap(), target)
     }
 
     fn holds(&self, path: &str, text: &str) -> bool {
         disk::read(&RealDisk, &self.at(path)).is_ok_and(|found| found == text.as_bytes())
     }
 
-    fn place(&self, data_dir: &str, wal_dir: Option<&str>) -> DataPlace {
-        DataPlace { data_dir: self.at(data_dir), wal_dir: wal_dir.map(|dir| self.at(dir)) }
+    fn paths(&self, data_dir: &str, wal_dir: Option<&str>) -> DataPaths {
+        DataPaths { data_dir: self.at(data_dir), wal_dir: wal_dir.map(|dir| self.at(dir)) }
     }
 
     fn relocation(&self) -> Relocation {
-        Relocation { from: self.place("old/n1", None), to: self.place("new/deep/n1", None) }
+        Relocation { from: self.paths("old/n1", None), to: self.paths("new/deep/n1", None) }
     }
 
     fn is_moved(&self) {
@@ -71,16 +71,16 @@ fn an_interrupted_copy_is_completed() {
     let host = Host::new();
     host.write("new/deep/n1.moving/member/wal/0.wal", "lo");
     host.write("new/deep/n1.moving/member/wal/7.wal", "gone since");
-    let (from, to) = host.folders();
-    let place = copy_over(&from, &to, "n1-moved").unwrap();
+    let (from, to) = host.dirs();
+    let paths = copy_over(&from, &to, "n1-moved").unwrap();
     host.is_moved();
     assert!(!host.at("new/deep/n1/member/wal/7.wal").exists());
-    assert_eq!(place, host.at("old/archive/n1-moved"));
+    assert_eq!(paths, host.at("old/archive/n1-moved"));
     assert!(host.holds("old/archive/n1-moved/member/wal/0.wal", "log"), "R4");
     // Copied but not archived: the node may have run on the source since.
     let host = Host::new();
     host.write("new/deep/n1.moved/member/wal/0.wal", "older");
-    let (from, to) = host.folders();
+    let (from, to) = host.dirs();
     copy_over(&from, &to, "n1-moved").unwrap();
     host.is_moved();
     // Archived, but the copy is not yet in place.
@@ -101,8 +101,8 @@ fn a_move_across_file_systems_copies_and_archives_the_source() {
     if disk::is_one_file_system(host.0.path(), shared.path()).unwrap() {
         return;
     }
-    let to = DataPlace { data_dir: shared.path().join("n1"), wal_dir: None };
-    let relocation = Relocation { from: host.place("old/n1", None), to };
+    let to = DataPaths { data_dir: shared.path().join("n1"), wal_dir: None };
+    let relocation = Relocation { from: host.paths("old/n1", None), to };
     assert_eq!(check_move(&RealDisk, &relocation), Fact::Known(MoveTarget::Free));
     let archived = move_dirs(&relocation, "n1-moved").unwrap();
     assert_eq!(archived, [host.at("old/archive/n1-moved")]);
@@ -113,7 +113,7 @@ fn a_move_across_file_systems_copies_and_archives_the_source() {
 #[test]
 fn a_log_goes_out_of_its_data_dir_and_in_again() {
     let host = Host::new();
-    let out = Relocation { to: host.place("new/deep/n1", Some("wal/n1")), ..host.relocation() };
+    let out = Relocation { to: host.paths("new/deep/n1", Some("wal/n1")), ..host.relocation() };
     assert_eq!(check_move(&RealDisk, &out), Fact::Known(MoveTarget::Free));
     assert!(is_untouched(&RealDisk, &out).unwrap());
     move_dirs(&out, "x").unwrap();
@@ -132,7 +132,7 @@ fn an_existing_target_is_filled_and_a_symlink_is_kept() {
     let (link, empty) = (host.at("link"), host.at("new/deep/n1"));
     std::os::unix::fs::symlink(host.at("old/n1"), &link).unwrap();
     host.write("new/deep/n1/lost+found/1", "the file system's");
-    let there = Relocation { from: host.place("link", None), ..host.relocation() };
+    let there = Relocation { from: host.paths("link", None), ..host.relocation() };
     assert_eq!(check_move(&RealDisk, &there), Fact::Known(MoveTarget::Free));
     let archived = move_dirs(&there, "n1-moved").unwrap();
     assert_eq!(archived, [host.at("old/archive/n1-moved").canonicalize().unwrap()]);
@@ -156,8 +156,8 @@ fn a_partly_archived_wal_is_never_copied_again() {
     host.write("disk/lost+found/1", "the file system's");
     fs::create_dir_all(host.at("disk/.leaving")).unwrap();
     RealDisk.rename(&host.at("disk/0.wal"), &host.at("disk/.leaving/0.wal")).unwrap();
-    let place = |wal_dir: &str| host.place("old/n1", Some(wal_dir));
-    let relocation = Relocation { from: place("disk"), to: place("new/wal") };
+    let paths = |wal_dir: &str| host.paths("old/n1", Some(wal_dir));
+    let relocation = Relocation { from: paths("disk"), to: paths("new/wal") };
     assert!(!is_untouched(&RealDisk, &relocation).unwrap());
     assert_eq!(move_dirs(&relocation, "n1").unwrap(), [host.at("archive/n1")]);
     for segment in ["0.wal", "1.wal", "2.wal"] {
@@ -170,15 +170,15 @@ fn a_partly_archived_wal_is_never_copied_again() {
 fn an_occupied_or_nested_target_is_refused() {
     let host = Host::new();
     let taken = |to: &str| {
-        let to = host.place(to, None);
-        let found = check_move(&RealDisk, &Relocation { from: host.place("old/n1", None), to });
+        let to = host.paths(to, None);
+        let found = check_move(&RealDisk, &Relocation { from: host.paths("old/n1", None), to });
         matches!(found, Fact::Known(MoveTarget::Taken(_)))
     };
     host.write("used/holiday.jpg", "");
     host.write("file", "");
     assert!(taken("used"), "a folder is never replaced");
     assert!(taken("old/n1/deeper") && taken("file") && taken("file/n1"));
-    let onto = Relocation { from: host.place("old/n1", None), to: host.place("used", None) };
+    let onto = Relocation { from: host.paths("old/n1", None), to: host.paths("used", None) };
     assert!(is_untouched(&RealDisk, &onto).unwrap(), "so it is judged before the node is stopped");
     assert!(
         move_dirs(&onto, "x")

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use base::Epoch;
 use control::{BootstrapPhase, LineageRecord};
 use disk::RealDisk;
-use lineage::{Attempt, FenceOrder};
+use lineage::{Attempt, FenceRequest};
 use tempfile::TempDir;
 use uuid::Uuid;
 use wal::{Wal, WalConfig};
@@ -48,9 +48,9 @@ impl Site {
     }
 
     fn member(&self) -> StockMember<'_> {
-        let place = DataPlace { data_dir: self.dir(), wal_dir: None };
+        let paths = DataPaths { data_dir: self.dir(), wal_dir: None };
         let records = self.root.path().join("records");
-        StockMember::new(&self.disk, &records, &self.state, "n1", place).unwrap()
+        StockMember::new(&self.disk, &records, &self.state, "n1", paths).unwrap()
     }
 
     fn is_guarded(&self) -> bool {
@@ -73,7 +73,7 @@ fn a_fenced_stock_member_is_guarded_until_the_attempt_is_aborted_r3() {
     member.enrol(false).unwrap();
     assert!(!member.needs_guard().unwrap());
     let attempt = Attempt { epoch: Epoch::new(2), by: CLUSTER };
-    let order = FenceOrder { cluster: CLUSTER, replaces: Epoch::new(1), attempt };
+    let order = FenceRequest { cluster: CLUSTER, replaces: Epoch::new(1), attempt };
     let fence = member.record.read::<Fence>().unwrap().unwrap().promise(&order).unwrap();
     member.record.write(&fence).unwrap();
     assert!(member.needs_guard().unwrap());
@@ -95,7 +95,7 @@ fn replaced_stock_data_stays_guarded_until_a_new_member_starts_r3() {
     member.guard().unwrap();
     member.release().unwrap();
     assert!(site.is_guarded(), "the abort of a later attempt does not release it");
-    disk::Folder::find(&site.dir()).unwrap().archive(&*site.disk, "n1").unwrap().unwrap();
+    disk::Directory::find(&site.dir()).unwrap().archive(&*site.disk, "n1").unwrap().unwrap();
     assert!(site.is_guarded());
     assert_eq!((site.refusal(), site.is_guarded()), (None, false));
     assert!(!member.needs_guard().unwrap());
@@ -113,7 +113,7 @@ fn a_member_that_lost_its_record_while_guarded_gets_no_new_one_r13() {
 #[test]
 fn a_stock_member_that_has_run_does_not_start_on_an_empty_directory_r17() {
     let mut site = Site::new();
-    disk::Folder::find(&site.dir()).unwrap().archive(&*site.disk, "n1").unwrap().unwrap();
+    disk::Directory::find(&site.dir()).unwrap().archive(&*site.disk, "n1").unwrap().unwrap();
     assert_eq!(site.refusal(), None, "a first start");
     let member = Some((site.state.lineage().unwrap().cluster_id().get(), MEMBER.get()));
     site.state.nodes.insert("n1".to_owned(), NodeRecord { member, ..NodeRecord::default() });
@@ -138,7 +138,7 @@ fn an_exported_member_keeps_the_mark_and_the_fence_of_its_etcd_node_r17() {
     let site = Site::new();
     let (member, root) = (site.member(), site.root.path().join("records"));
     let identity = site.state.lineage().unwrap().identity();
-    let new = records::NewCharter { identity, node: "n1".to_owned(), data_dir: site.dir() };
+    let new = records::NewHeader { identity, node: "n1".to_owned(), data_dir: site.dir() };
     let record = Record::create(site.disk.clone(), &root, &new).unwrap();
     record.write(&HighWater { commit: Index::new(5), ..HighWater::default() }).unwrap();
     let marker = Marker::read(&*site.disk, &site.dir()).unwrap().unwrap();
@@ -147,7 +147,7 @@ fn an_exported_member_keeps_the_mark_and_the_fence_of_its_etcd_node_r17() {
     marker.write(&*site.disk, &site.dir()).unwrap();
     member.inherit(&root, "n1").unwrap();
     assert_eq!(Marker::read(&*site.disk, &site.dir()).unwrap(), None);
-    assert_eq!(record.read::<records::Charter>().unwrap(), None);
+    assert_eq!(record.read::<records::RecordHeader>().unwrap(), None);
     assert!(record.read::<Fence>().unwrap().is_some());
     assert_eq!(site.refusal(), Some(RecordRefusal::RolledBack));
 }

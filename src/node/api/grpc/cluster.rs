@@ -15,7 +15,7 @@ use super::{
     guard::{OnLearner, admit_management, credentials, only_admin},
     status::refuse,
 };
-use crate::server::{Server, Standing, parse_peer_urls};
+use crate::server::{MemberKind, Server, parse_peer_urls};
 
 #[derive(Debug)]
 pub(super) struct ClusterService {
@@ -77,8 +77,8 @@ impl Cluster for ClusterService {
         only_admin(&self.server, &credentials(&request)).await?;
         let MemberAddRequest { peer_ur_ls, is_learner } = request.into_inner();
         let urls = checked_urls(&peer_ur_ls)?;
-        let standing = if is_learner { Standing::Learner } else { Standing::Voter };
-        let added = self.server.add_member(&urls, standing).await;
+        let kind = if is_learner { MemberKind::Learner } else { MemberKind::Voter };
+        let added = self.server.add_member(&urls, kind).await;
         let (member, members) = added.map_err(|error| refuse(&error))?;
         Ok(Response::new(MemberAddResponse {
             header: self.header(),

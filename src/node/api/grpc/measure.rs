@@ -29,18 +29,18 @@ pub(super) struct Measured(Option<End>);
 impl Measured {
     /// Counts the start of a call, and wraps its body to count request messages.
     pub(super) fn begin(server: &Arc<Server>, request: Request) -> (Self, Request) {
-        let Some(place) = GrpcMetrics::place(request.uri().path()) else {
+        let Some(index) = GrpcMetrics::index(request.uri().path()) else {
             return (Self(None), request);
         };
         let version = request.headers().get("client-api-version");
-        server.grpc().client(place, version.and_then(|version| version.to_str().ok()));
-        if let Some(counts) = server.grpc().method(place) {
+        server.grpc().client(index, version.and_then(|version| version.to_str().ok()));
+        if let Some(counts) = server.grpc().method(index) {
             counts.started.add(1);
         }
         let if_dropped = if server.version() >= NodeVersion::V3_6 { CANCELED } else { UNKNOWN };
         let (server, started) = (Arc::clone(server), server.now());
-        let request = request.map(|body| Counted::wrap(body, &server, place, Direction::Received));
-        (Self(Some(End { server, place, started, if_dropped, is_recorded: false })), request)
+        let request = request.map(|body| Counted::wrap(body, &server, index, Direction::Received));
+        (Self(Some(End { server, index, started, if_dropped, is_recorded: false })), request)
     }
 
     /// Wraps a response to count its messages and record its status.
@@ -51,8 +51,8 @@ impl Measured {
         if let Some(code) = code_of(response.headers()) {
             end.record(code);
         }
-        let (server, place) = (Arc::clone(&end.server), end.place);
-        response.map(|body| Counted::wrap(body, &server, place, Direction::Sent { end }))
+        let (server, index) = (Arc::clone(&end.server), end.index);
+        response.map(|body| Counted::wrap(body, &server, index, Direction::Sent { end }))
     }
 }
 
@@ -70,7 +70,7 @@ enum Direction {
 #[derive(Debug)]
 struct End {
     server: Arc<Server>,
-    place: usize,
+    index: usize,
     started: Instant,
     /// The code to record if no status was seen.
     if_dropped: usize,
@@ -83,12 +83,12 @@ impl End {
             return;
         }
         let took = self.server.now().saturating_duration_since(self.started);
-        if let Some(counts) = self.server.grpc().method(self.place) {
+        if let Some(counts) = self.server.grpc().method(self.index) {
             counts.handled(code, took);
         }
         let expected = self.server.config().slow_request;
         if took > expected
-            && let Some((service, method)) = GrpcMetrics::unary_method(self.place)
+            && let Some((service, method)) = GrpcMetrics::unary_method(self.index)
         {
             tracing::warn!(?took, ?expected, service, method, "request stats");
         }
@@ -106,21 +106,21 @@ impl Drop for End {
 struct Counted {
     body: Body,
     server: Arc<Server>,
-    place: usize,
+    index: usize,
     direction: Direction,
     messages: Messages,
 }
 
 impl Counted {
-    fn wrap(body: Body, server: &Arc<Server>, place: usize, direction: Direction) -> Body {
+    fn wrap(body: Body, server: &Arc<Server>, index: usize, direction: Direction) -> Body {
         let (server, messages) = (Arc::clone(server), Messages::default());
-        Body::new(Self { body, server, place, direction, messages })
+        Body::new(Self { body, server, index, direction, messages })
     }
 
-    fn count(&mut self, piece: &[u8]) {
-        let (messages, bytes) = self.messages.take(piece);
+    fn count(&mut self, chunk: &[u8]) {
+        let (messages, bytes) = self.messages.take(chunk);
         let grpc = self.server.grpc();
-        let Some(counts) = grpc.method(self.place) else { return };
+        let Some(counts) = grpc.method(self.index) else { return };
         match self.direction {
             Direction::Received => {
                 counts.messages_received.add(messages);
@@ -145,8 +145,8 @@ impl http_body::Body for Counted {
         let this = self.get_mut();
         let polled = Pin::new(&mut this.body).poll_frame(context);
         if let Poll::Ready(Some(Ok(frame))) = &polled {
-            if let Some(piece) = frame.data_ref() {
-                this.count(piece);
+            if let Some(chunk) = frame.data_ref() {
+                this.count(chunk);
             }
             if let (Some(trailers), Direction::Sent { end }) =
                 (frame.trailers_ref(), &mut this.direction)

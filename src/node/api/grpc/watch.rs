@@ -117,7 +117,7 @@ async fn read(
     caller: &Credentials,
 ) -> Status {
     loop {
-        stream.outbox.room().await;
+        stream.outbox.capacity().await;
         let request = match requests.message().await {
             Ok(Some(request)) => request,
             // The client has half-closed the stream but still wants events.

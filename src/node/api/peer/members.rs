@@ -90,7 +90,7 @@ async fn version(State(server): State<Arc<Server>>, method: Method) -> Response 
 }
 
 #[derive(Debug, Deserialize)]
-struct HashKvQuestion {
+struct HashKvQuery {
     #[serde(default)]
     revision: i64,
 }
@@ -128,11 +128,11 @@ async fn hash_kv(
     if headers.get(CLUSTER_ID).is_some_and(|theirs| theirs.as_bytes() != cluster.as_bytes()) {
         return (StatusCode::PRECONDITION_FAILED, "cluster ID mismatch\n").into_response();
     }
-    let Ok(question) = serde_json::from_slice::<HashKvQuestion>(&body) else {
+    let Ok(request) = serde_json::from_slice::<HashKvQuery>(&body) else {
         return (StatusCode::BAD_REQUEST, "error unmarshalling request\n").into_response();
     };
     let kv = Arc::clone(server.kv());
-    let hashed = tokio::task::spawn_blocking(move || kv.hash_kv(question.revision)).await;
+    let hashed = tokio::task::spawn_blocking(move || kv.hash_kv(request.revision)).await;
     let hash = match hashed {
         Ok(Ok(hash)) => hash,
         Ok(Err(error)) => {

@@ -104,7 +104,7 @@ async fn read(server: Arc<Server>, request: v2pb::Request) -> Result<Response, V
     }
     let turn = LISTINGS.acquire().await;
     let listed = tokio::task::spawn_blocking(move || {
-        let _turn = turn;
+        let _guard = turn;
         get()
     });
     listed.await.map_err(|error| V2Error::internal(error.to_string()))?

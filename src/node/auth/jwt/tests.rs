@@ -84,10 +84,10 @@ fn each_method_verifies_its_tokens_with_either_key() {
 
 #[test]
 fn certificate_is_accepted_as_public_key() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let hosts = ["localhost".to_owned()];
     let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_700_000_000);
-    let files = tls::self_signed::ensure(&RealDisk, folder.path(), &hosts, 1, now).unwrap();
+    let files = tls::self_signed::ensure(&RealDisk, dir.path(), &hosts, 1, now).unwrap();
     let read = |file| std::fs::read(file).unwrap();
     let (certificate, private) = (read(files.certificate), read(files.key));
     let signer = Jwt::new(method("ES256"), Some(&certificate), Some(&private), TTL).unwrap();

@@ -31,9 +31,9 @@ impl Server {
     /// Returns the renewed TTL, or 0 if the lease does not exist. `None` means that the renewal
     /// must be sent individually.
     pub(super) async fn renew_in_batch(&self, id: i64) -> Option<i64> {
-        let (ttl, told) = oneshot::channel();
+        let (ttl, reported) = oneshot::channel();
         self.renewals.send(Waiting { id, ttl }).await.ok()?;
-        told.await.ok()
+        reported.await.ok()
     }
 }
 
@@ -73,7 +73,7 @@ pub(in crate::server) async fn run(server: Arc<Server>, mut waiting: mpsc::Recei
 async fn ask_leader(server: &Server, ids: &[i64]) -> Result<HashMap<i64, i64>, Unsupported> {
     let leader = server.lease_leader();
     let member = leader.and_then(|leader| server.membership.member(leader));
-    let asked = async {
+    let request = async {
         for url in member.iter().flat_map(|member| &member.peer_urls) {
             match server.fetcher.renew_leases(url, ids, server.settings.election).await {
                 Ok(renewed) => return Ok(renewed),
@@ -86,7 +86,7 @@ async fn ask_leader(server: &Server, ids: &[i64]) -> Result<HashMap<i64, i64>, U
         Ok(HashMap::new())
     };
     tokio::select! {
-        renewed = asked => renewed,
+        renewed = request => renewed,
         () = server.lease_leader_changed(leader) => Ok(HashMap::new()),
     }
 }

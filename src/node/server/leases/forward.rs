@@ -17,7 +17,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// A lease request that only the leader can serve.
 #[derive(Debug, Clone, Copy)]
-enum Question {
+enum LeaseRequest {
     /// Resets the TTL, which the response returns in `ttl`.
     Renew,
     /// Reads the remaining TTL, and optionally the attached keys.
@@ -37,10 +37,10 @@ impl Turns {
         Self { renew: Semaphore::new(each), time_to_live: Semaphore::new(each) }
     }
 
-    const fn of(&self, question: Question) -> &Semaphore {
-        match question {
-            Question::Renew => &self.renew,
-            Question::TimeToLive { .. } => &self.time_to_live,
+    const fn of(&self, request: LeaseRequest) -> &Semaphore {
+        match request {
+            LeaseRequest::Renew => &self.renew,
+            LeaseRequest::TimeToLive { .. } => &self.time_to_live,
         }
     }
 }
@@ -51,7 +51,7 @@ impl Server {
     /// # Errors
     /// `LeaseNotFound`, `Timeout`.
     pub(crate) async fn renew_lease(&self, id: i64) -> Result<i64, ApiError> {
-        self.by_the_leader(id, Question::Renew).await.map(|answer| answer.ttl)
+        self.by_the_leader(id, LeaseRequest::Renew).await.map(|answer| answer.ttl)
     }
 
     /// Gets a lease's remaining TTL from the leader.
@@ -63,21 +63,21 @@ impl Server {
         id: i64,
         keys: bool,
     ) -> Result<LeaseTimeToLiveResponse, ApiError> {
-        self.by_the_leader(id, Question::TimeToLive { keys }).await
+        self.by_the_leader(id, LeaseRequest::TimeToLive { keys }).await
     }
 
     /// Retries against the current leader until it responds or the request times out.
     async fn by_the_leader(
         &self,
         id: i64,
-        question: Question,
+        request: LeaseRequest,
     ) -> Result<LeaseTimeToLiveResponse, ApiError> {
-        let asked = async {
+        let call = async {
             loop {
                 let leader = self.lease_leader();
                 let response = tokio::select! {
                     biased;
-                    response = self.ask_leader(leader, id, question) => response,
+                    response = self.ask_leader(leader, id, request) => response,
                     () = self.lease_leader_changed(leader) => continue,
                 };
                 match response {
@@ -92,17 +92,17 @@ impl Server {
             }
         };
         let limit = self.settings.request_timeout();
-        tokio::time::timeout(limit, asked).await.unwrap_or(Err(ApiError::Timeout))
+        tokio::time::timeout(limit, call).await.unwrap_or(Err(ApiError::Timeout))
     }
 
     async fn answer_as_leader(
         &self,
         id: i64,
-        question: Question,
+        request: LeaseRequest,
     ) -> Result<LeaseTimeToLiveResponse, LeaseError> {
-        match question {
-            Question::Renew => self.renew_as_leader(id).await.map(renewed),
-            Question::TimeToLive { keys } => self.time_to_live_as_leader(id, keys).await,
+        match request {
+            LeaseRequest::Renew => self.renew_as_leader(id).await.map(renewed),
+            LeaseRequest::TimeToLive { keys } => self.time_to_live_as_leader(id, keys).await,
         }
     }
 
@@ -130,22 +130,22 @@ impl Server {
         &self,
         leader: Option<MemberId>,
         id: i64,
-        question: Question,
+        request: LeaseRequest,
     ) -> Result<LeaseTimeToLiveResponse, LeaseError> {
         if leader == Some(self.member) {
-            return self.answer_as_leader(id, question).await;
+            return self.answer_as_leader(id, request).await;
         }
         let Some(member) = leader.and_then(|leader| self.membership.member(leader)) else {
             return Err(LeaseError::NotPrimary);
         };
-        if let Question::Renew = question
+        if let LeaseRequest::Renew = request
             && let Some(ttl) = self.renew_in_batch(id).await
         {
             return if ttl == 0 { Err(LeaseError::NotFound) } else { Ok(renewed(ttl)) };
         }
-        let _turn = self.lease_questions.of(question).acquire().await;
+        let _guard = self.lease_requests.of(request).acquire().await;
         for url in &member.peer_urls {
-            match self.ask_at(url, id, question).await {
+            match self.ask_at(url, id, request).await {
                 Ok(answer) => return Ok(answer),
                 // A 404 with an empty body means an unknown path: the leader is an older build.
                 Err(FetchError::Status { status, text, .. })
@@ -163,12 +163,12 @@ impl Server {
         &self,
         url: &str,
         id: i64,
-        question: Question,
+        request: LeaseRequest,
     ) -> Result<LeaseTimeToLiveResponse, FetchError> {
         let limit = self.settings.request_timeout();
-        match question {
-            Question::Renew => self.fetcher.renew_lease(url, id, limit).await.map(renewed),
-            Question::TimeToLive { keys } => {
+        match request {
+            LeaseRequest::Renew => self.fetcher.renew_lease(url, id, limit).await.map(renewed),
+            LeaseRequest::TimeToLive { keys } => {
                 self.fetcher.lease_time_to_live(url, id, keys, limit).await
             }
         }

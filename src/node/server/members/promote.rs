@@ -49,8 +49,8 @@ impl Server {
     /// # Errors
     /// `NotLeader`; as [`Server::promote_member`].
     pub async fn promote_as_leader(&self, id: MemberId) -> Result<Vec<Member>, ApiError> {
-        let judged = self.judge_promotion(id).await;
-        judged.inspect_err(|error| {
+        let evaluated = self.evaluate_promotion(id).await;
+        evaluated.inspect_err(|error| {
             if *error != ApiError::NotLeader {
                 tracing::warn!(member = %id, %error, "rejecting member promote request");
             }
@@ -59,7 +59,7 @@ impl Server {
         self.change(ConfChangeType::ConfChangeAddNode, id, context).await
     }
 
-    async fn judge_promotion(&self, id: MemberId) -> Result<(), ApiError> {
+    async fn evaluate_promotion(&self, id: MemberId) -> Result<(), ApiError> {
         self.wait_until_applied().await?;
         let (learner, leader) = self.positions(id).await?;
         let Some(learner) = learner else {

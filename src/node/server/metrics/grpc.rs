@@ -135,25 +135,25 @@ impl Default for GrpcMetrics {
 
 impl GrpcMetrics {
     /// The index of a method, given a path such as `/etcdserverpb.KV/Put`.
-    pub(crate) fn place(path: &str) -> Option<usize> {
+    pub(crate) fn index(path: &str) -> Option<usize> {
         let (service, method) = path.trim_start_matches('/').split_once('/')?;
         METHODS.iter().position(|(known, name, _)| *known == service && *name == method)
     }
 
-    /// The service and name of the method at index `place`, unless it streams.
-    pub(crate) fn unary_method(place: usize) -> Option<(&'static str, &'static str)> {
-        let (service, method, kind) = *METHODS.get(place)?;
+    /// The service and name of the method at index `index`, unless it streams.
+    pub(crate) fn unary_method(index: usize) -> Option<(&'static str, &'static str)> {
+        let (service, method, kind) = *METHODS.get(index)?;
         (kind == "unary").then_some((service, method))
     }
 
-    /// The counters of the method at index `place`.
-    pub(crate) fn method(&self, place: usize) -> Option<&MethodCounts> {
-        self.methods.get(place)
+    /// The counters of the method at index `index`.
+    pub(crate) fn method(&self, index: usize) -> Option<&MethodCounts> {
+        self.methods.get(index)
     }
 
     /// Counts a request under the version that its client reports.
-    pub(crate) fn client(&self, place: usize, version: Option<&str>) {
-        let Some((_, _, kind)) = METHODS.get(place) else { return };
+    pub(crate) fn client(&self, index: usize, version: Option<&str>) {
+        let Some((_, _, kind)) = METHODS.get(index) else { return };
         let kind = if *kind == "unary" { "unary" } else { "stream" };
         let mut clients = self.clients.lock();
         let is_full = clients.len() >= VERSIONS_MAX;
@@ -203,8 +203,8 @@ impl MethodCounts {
 impl Latency {
     fn observe(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let place = BOUNDS_MICROS.iter().position(|bound| micros <= *bound);
-        let slot = place.and_then(|place| self.buckets.get(place)).unwrap_or(&self.above);
+        let index = BOUNDS_MICROS.iter().position(|bound| micros <= *bound);
+        let slot = index.and_then(|index| self.buckets.get(index)).unwrap_or(&self.above);
         slot.fetch_add(1, Ordering::Relaxed);
         self.sum_micros.fetch_add(micros, Ordering::Relaxed);
     }
@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn client_version_labels_are_bounded() {
         let metrics = GrpcMetrics::default();
-        let put = GrpcMetrics::place("/etcdserverpb.KV/Put").unwrap();
+        let put = GrpcMetrics::index("/etcdserverpb.KV/Put").unwrap();
         for number in 0..1000 {
             metrics.client(put, Some(&format!("3.{number}")));
         }
@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn unknown_methods_are_ignored_and_invalid_codes_count_as_unknown() {
-        assert_eq!(GrpcMetrics::place("/etcdserverpb.KV/Nothing"), None);
+        assert_eq!(GrpcMetrics::index("/etcdserverpb.KV/Nothing"), None);
         let counts = MethodCounts::default();
         counts.handled(99, Duration::from_millis(7));
         assert_eq!(counts.handled[2].get(), 1);

@@ -262,8 +262,8 @@ const HELP: &[(&str, &str)] = &[
 ];
 
 pub(super) fn of(name: &str) -> Option<&'static str> {
-    let place = HELP.binary_search_by_key(&name, |(known, _)| known).ok()?;
-    HELP.get(place).map(|(_, help)| *help)
+    let index = HELP.binary_search_by_key(&name, |(known, _)| known).ok()?;
+    HELP.get(index).map(|(_, help)| *help)
 }
 
 #[cfg(test)]

@@ -91,8 +91,8 @@ fn make_until(
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let data_dir = Path::new(DATA);
     let layout = Layout::new(data_dir, &data_dir.join("member/wal"));
-    let wanted = EntryId { term: term.into(), index: index.into() };
-    image(&disk, &layout, Extent { end: Some(wanted), until_revision }, Path::new(OUT))
+    let desired = EntryId { term: term.into(), index: index.into() };
+    image(&disk, &layout, Extent { end: Some(desired), until_revision }, Path::new(OUT))
 }
 
 fn rows(disk: &SimDisk, bucket: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
@@ -168,10 +168,10 @@ async fn a_tail_is_cut_before_a_revision_and_committed_entries_never_are() {
 #[tokio::test]
 async fn a_log_that_ends_elsewhere_or_is_shorter_than_what_was_committed_is_refused() {
     let disk = member(&[put(2, "a", 0), put(3, "b", 0)], 2).await;
-    for wanted in [(3, 2), (2, 3), (3, 4)] {
+    for desired in [(3, 2), (2, 3), (3, 4)] {
         assert!(
-            matches!(make(&disk, wanted.0, wanted.1), Err(ImageError::OtherEnd { .. })),
-            "{wanted:?}"
+            matches!(make(&disk, desired.0, desired.1), Err(ImageError::OtherEnd { .. })),
+            "{desired:?}"
         );
     }
     assert!(!disk.exists(Path::new(OUT)).unwrap());

@@ -1,6 +1,6 @@
 //! Progress notifications, both requested and periodic.
 
-use super::{Groups, watcher::Place};
+use super::{Groups, watcher::WatcherState};
 use crate::watch::{keys::Number, outbox::Reply};
 
 impl Groups {
@@ -41,7 +41,7 @@ impl Groups {
         for number in &stream.reporting {
             let Some(watcher) = self.watchers.get_mut(number) else { continue };
             if watcher.quiet
-                && watcher.place == Place::Synced
+                && watcher.state == WatcherState::Synced
                 && !watcher.starts_after(self.position)
             {
                 let (watch_id, revision) = (watcher.id, self.position);

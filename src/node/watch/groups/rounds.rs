@@ -5,7 +5,7 @@ use state::EventPage;
 
 use super::{
     Groups,
-    watcher::{Place, Watcher, matching},
+    watcher::{Watcher, WatcherState, matching},
 };
 use crate::watch::{
     keys::{KeyIndex, Number},
@@ -37,7 +37,8 @@ impl Groups {
     /// Handles a gap after the position, left by a leader's snapshot. Synced watchers become
     /// unsynced and catch up individually.
     pub(in crate::watch) fn lose_history(&mut self, revision: i64) {
-        let synced = self.watchers.iter().filter(|(_, watcher)| watcher.place == Place::Synced);
+        let synced =
+            self.watchers.iter().filter(|(_, watcher)| watcher.state == WatcherState::Synced);
         let synced: Vec<Number> = synced.map(|(number, _)| *number).collect();
         let first = self.position + 1;
         self.position = self.position.max(revision);
@@ -72,7 +73,7 @@ impl Groups {
                 self.retrying.insert(key);
             }
             for number in turn {
-                let blocked = |watcher: &Watcher| watcher.place == Place::Blocked;
+                let blocked = |watcher: &Watcher| watcher.state == WatcherState::Blocked;
                 if self.watchers.get(&number).is_some_and(blocked) {
                     self.settle(number);
                 }
@@ -89,13 +90,13 @@ impl Groups {
             let Some(watcher) = self.watchers.get(number) else { continue };
             let Some(stream) = self.streams.get_mut(&watcher.stream) else { continue };
             let reply = Reply::Compacted { watch_id: watcher.id, compact_revision: compacted };
-            let place = if stream.outbox.offer(reply) {
+            let state = if stream.outbox.offer(reply) {
                 stream.reporting.remove(number);
-                Place::Ended
+                WatcherState::Ended
             } else {
-                Place::Blocked
+                WatcherState::Blocked
             };
-            self.place(*number, place);
+            self.set_state(*number, state);
         }
         ended.len() == CATCH_UP_WATCHERS
     }

@@ -28,7 +28,7 @@ pub(crate) struct WatchOptions {
 
 /// Which group a watcher is in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum WatcherState {
     Synced,
     Unsynced,
     Blocked,
@@ -46,7 +46,7 @@ pub(super) struct Watcher {
     /// The first revision that the watcher still needs. For a synced watcher, the groups' position
     /// may be later.
     pub(super) next: i64,
-    pub(super) place: Place,
+    pub(super) state: WatcherState,
     /// No events were sent since the stream's last progress tick.
     pub(super) quiet: bool,
 }
@@ -90,9 +90,9 @@ impl Stream {
     }
 
     /// Assigns the ID of a new watcher. Returns `None` if the requested ID is in use.
-    pub(super) fn choose(&mut self, asked: i64) -> Option<i64> {
-        if asked != 0 {
-            return (!self.ids.contains_key(&asked)).then_some(asked);
+    pub(super) fn choose(&mut self, requested: i64) -> Option<i64> {
+        if requested != 0 {
+            return (!self.ids.contains_key(&requested)).then_some(requested);
         }
         while self.ids.contains_key(&self.next_id) {
             self.next_id += 1;

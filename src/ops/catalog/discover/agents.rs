@@ -59,7 +59,7 @@ pub(super) async fn extend(
             Ok(source) => {
                 let is_here = listed.host.is_empty() || is_local(&listed.host);
                 let is_same = |own: &&mut Source| {
-                    is_here && own.store.is_local() && *own.store.folder() == *listed.location
+                    is_here && own.store.is_local() && *own.store.dir() == *listed.location
                 };
                 // The agent's listing is newer, and includes what its recorder has stored.
                 match listing.sources.iter_mut().find(is_same) {

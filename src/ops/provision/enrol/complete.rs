@@ -307,7 +307,7 @@ impl<'a> Enroller<'a> {
     fn sign(&self, host: &str, application: &Application) -> Result<Grant, Failure> {
         let store = self.store()?;
         let names = names_of_host(self.spec, host).unwrap_or_default();
-        let lifetime = self.spec.renewal.unwrap_or(tls::issuer::DEFAULT_LIFE);
+        let lifetime = self.spec.renewal.unwrap_or(tls::issuer::DEFAULT_LIFETIME);
         Ok(Grant {
             issuer: store.sign_issuer(&application.request, host, &names)?,
             ca: store.trusted()?,

@@ -10,7 +10,7 @@ use std::{
 use disk::Disk;
 use supervise::{
     child::{self, Account},
-    folders::make_private,
+    dirs::make_private,
 };
 
 use super::config;

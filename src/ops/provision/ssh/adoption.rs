@@ -121,7 +121,7 @@ impl Adoption<'_> {
             return Err([vec![missing.to_owned()], answer.errors].concat().join("\n"));
         };
         // Once the host has an agent, that agent decides whether the member can be adopted.
-        found.hindrance.clone().filter(|_| survey.running.is_none()).map_or(Ok(found), Err)
+        found.blocker.clone().filter(|_| survey.running.is_none()).map_or(Ok(found), Err)
     }
 
     /// A spec that describes the hosts for their checks and join tokens. It is never applied.

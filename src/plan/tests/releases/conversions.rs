@@ -7,31 +7,31 @@ use crate::{
     Action, DataFormat, Fact, NoteKind, Plan, Storage,
     action::{Step, Tolerance},
     check::check,
-    fixture::{Scene, steps},
+    fixture::{PlanFixture, steps},
 };
 
 const STOP_ALL: &str = "stop n2, n3, n1 and convert the data to etcd-node";
 
-/// Like [`super::scene`], on hosts that can convert.
-fn scene(count: usize, running: &str, wanted: &str) -> Scene {
-    let mut scene = super::scene(count, running, wanted);
-    scene.names().iter().for_each(|name| facts(&mut scene, name).converts = true);
-    scene
+/// Like [`super::fixture`], on hosts that can convert.
+fn fixture(count: usize, running: &str, desired: &str) -> PlanFixture {
+    let mut fixture = super::fixture(count, running, desired);
+    fixture.names().iter().for_each(|name| facts(&mut fixture, name).converts = true);
+    fixture
 }
 
-fn changed(scene: &Scene, change: impl Fn(&mut Scene)) -> Scene {
-    let mut scene = scene.clone();
-    change(&mut scene);
-    scene
+fn changed(fixture: &PlanFixture, change: impl Fn(&mut PlanFixture)) -> PlanFixture {
+    let mut fixture = fixture.clone();
+    change(&mut fixture);
+    fixture
 }
 
-fn stop_all(scene: &mut Scene) {
-    scene.names().iter().for_each(|name| scene.down(name, "stopped"));
-    scene.observation.members = Fact::Unknown("no member answers".to_owned());
+fn stop_all(fixture: &mut PlanFixture) {
+    fixture.names().iter().for_each(|name| fixture.down(name, "stopped"));
+    fixture.observation.members = Fact::Unknown("no member answers".to_owned());
 }
 
-fn start(scene: &Scene, node: &str) -> Plan {
-    scene.plan(&Goal::Start { nodes: [node.to_owned()].into() })
+fn start(fixture: &PlanFixture, node: &str) -> Plan {
+    fixture.plan(&Goal::Start { nodes: [node.to_owned()].into() })
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn members_are_converted_one_at_a_time_and_the_leader_last_r11() {
     for (from, to, name) in
         [("3.5.33", OURS, OURS), ("3.4.23", OURS, OURS), (OURS, "3.5.33", "etcd 3.5.33")]
     {
-        let plan = scene(3, from, to).converge();
+        let plan = fixture(3, from, to).converge();
         assert!(
             matches!(&plan.notes[..], [mix] if mix.text.contains("can diverge")),
             "{:?}",
@@ -54,42 +54,42 @@ fn members_are_converted_one_at_a_time_and_the_leader_last_r11() {
 
 #[test]
 fn a_single_member_is_converted() {
-    assert_eq!(planned(&scene(1, "3.5.33", OURS)), ["convert n1 to etcd-node"]);
-    assert_eq!(planned(&scene(1, OURS, "3.5.33")), ["convert n1 to etcd 3.5.33"]);
+    assert_eq!(planned(&fixture(1, "3.5.33", OURS)), ["convert n1 to etcd-node"]);
+    assert_eq!(planned(&fixture(1, OURS, "3.5.33")), ["convert n1 to etcd 3.5.33"]);
 }
 
 #[test]
 fn editing_back_converts_only_the_switched_members() {
-    let mut scene = scene(3, "3.4.23", OURS);
-    runs(&mut scene, "n2", OURS);
-    wants(&mut scene, "3.4.23");
-    assert_eq!(planned(&scene), ["convert n2 to etcd 3.4.23"]);
+    let mut fixture = fixture(3, "3.4.23", OURS);
+    runs(&mut fixture, "n2", OURS);
+    wants(&mut fixture, "3.4.23");
+    assert_eq!(planned(&fixture), ["convert n2 to etcd 3.4.23"]);
 }
 
 #[test]
 fn an_interrupted_conversion_continues_from_the_format_of_the_data() {
-    let mut scene = scene(1, "3.5.33", OURS);
-    stop_all(&mut scene);
+    let mut fixture = fixture(1, "3.5.33", OURS);
+    stop_all(&mut fixture);
     let convert = "stop n1 and convert the data to etcd-node";
-    assert_eq!(planned(&scene), [convert, "start n1", "wait until healthy: n1"]);
-    let blocked = start(&scene, "n1");
+    assert_eq!(planned(&fixture), [convert, "start n1", "wait until healthy: n1"]);
+    let blocked = start(&fixture, "n1");
     assert!(blocked.steps.is_empty() && blocked.has(NoteKind::Blocked), "only `apply` converts");
-    facts(&mut scene, "n1").format = Some(DataFormat::EtcdNode);
-    assert_eq!(planned(&scene)[0], "start n1");
-    wants(&mut scene, "3.5.33");
-    assert_eq!(planned(&scene)[..2], ["stop n1 and convert the data to etcd 3.5.33", "start n1"]);
+    facts(&mut fixture, "n1").format = Some(DataFormat::EtcdNode);
+    assert_eq!(planned(&fixture)[0], "start n1");
+    wants(&mut fixture, "3.5.33");
+    assert_eq!(planned(&fixture)[..2], ["stop n1 and convert the data to etcd 3.5.33", "start n1"]);
 }
 
 #[test]
 fn a_healthy_member_waits_for_the_others_and_for_the_member_list_r5() {
-    let good = scene(3, "3.5.33", OURS);
+    let good = fixture(3, "3.5.33", OURS);
     let unreachable = changed(&good, |it| {
         it.down("n3", "killed");
         it.see("n3").process = Fact::Unknown("no answer".to_owned());
     });
     let unlisted = changed(&good, |it| it.observation.members = Fact::Unknown("slow".to_owned()));
-    for scene in [unreachable, unlisted] {
-        assert!(planned(&scene).is_empty() && scene.converge().has(NoteKind::Wait));
+    for fixture in [unreachable, unlisted] {
+        assert!(planned(&fixture).is_empty() && fixture.converge().has(NoteKind::Wait));
     }
     let restart = good.plan(&Goal::Restart { node: "n2".to_owned(), pid: Some(101) });
     assert!(restart.is_refused(), "`restart` does not bypass the comparison");
@@ -97,26 +97,27 @@ fn a_healthy_member_waits_for_the_others_and_for_the_member_list_r5() {
 
 #[test]
 fn members_that_cannot_be_converted_are_replaced() {
-    let good = scene(3, "3.5.33", OURS);
-    let old_agent = |it: &mut Scene| it.history.agents_without_conversion = vec!["h3".to_owned()];
-    for (scene, cause) in [
+    let good = fixture(3, "3.5.33", OURS);
+    let old_agent =
+        |it: &mut PlanFixture| it.history.agents_without_conversion = vec!["h3".to_owned()];
+    for (fixture, cause) in [
         (changed(&good, old_agent), "the agent on h3"),
         (changed(&good, |it| facts(it, "n2").converts = false), "`etcd-node` is too old"),
         (changed(&good, |it| it.spec.nodes[1].data_dir = "/other".into()), "directories"),
     ] {
-        let first = &scene.converge().steps[0];
+        let first = &fixture.converge().steps[0];
         assert_eq!(first.action.to_string(), "remove member n2");
         assert!(first.reason.contains(cause), "{}", first.reason);
     }
-    assert_refused(&changed(&scene(1, "3.5.33", OURS), old_agent), "add a second [[node]]");
-    assert_refused(&changed(&scene(3, "3.3.15", OURS), old_agent), "upgrade to stock etcd 3.4");
+    assert_refused(&changed(&fixture(1, "3.5.33", OURS), old_agent), "add a second [[node]]");
+    assert_refused(&changed(&fixture(3, "3.3.15", OURS), old_agent), "upgrade to stock etcd 3.4");
 }
 
 #[test]
 fn a_switch_to_an_older_stock_release_names_only_routes_that_work() {
-    let mut scene = scene(3, OURS, "3.6.18");
-    scene.names().iter().for_each(|name| scene.status(name).version = "3.7.1".to_owned());
-    let plan = scene.converge();
+    let mut fixture = fixture(3, OURS, "3.6.18");
+    fixture.names().iter().for_each(|name| fixture.status(name).version = "3.7.1".to_owned());
+    let plan = fixture.converge();
     let mut refusals = plan.notes.iter().filter(|note| note.kind == NoteKind::Refused);
     let names_route = refusals.all(|it| it.remedy.contains("lower `etcd-version` to \"3.6\""));
     assert!(plan.is_refused() && names_route, "{:?}", plan.notes);
@@ -124,63 +125,67 @@ fn a_switch_to_an_older_stock_release_names_only_routes_that_work() {
 
 #[test]
 fn a_full_disk_or_v2_keys_refuse_the_conversion() {
-    let good = scene(3, "3.5.33", OURS);
+    let good = fixture(3, "3.5.33", OURS);
     let full = Storage { free_bytes: Some(1), ..Storage::default() };
     assert_refused(&changed(&good, |it| it.see("n1").storage = Some(full.clone())), "disk space");
-    for mut scene in [good.clone(), changed(&good, stop_all), scene(3, "3.3.15", OURS)] {
-        with_v2(&mut scene, 1, 0);
-        assert_refused(&scene, "\"/k\"");
-        with_v2(&mut scene, 0, 0);
-        facts(&mut scene, "n3").v2 = Some(Fact::Unknown("being read".to_owned()));
-        assert!(planned(&scene).is_empty());
+    for mut fixture in [good.clone(), changed(&good, stop_all), fixture(3, "3.3.15", OURS)] {
+        with_v2(&mut fixture, 1, 0);
+        assert_refused(&fixture, "\"/k\"");
+        with_v2(&mut fixture, 0, 0);
+        facts(&mut fixture, "n3").v2 = Some(Fact::Unknown("being read".to_owned()));
+        assert!(planned(&fixture).is_empty());
     }
 }
 
 #[test]
 fn a_cluster_of_3_3_is_converted_in_an_announced_outage() {
-    let scene = scene(3, "3.3.15", OURS);
+    let fixture = fixture(3, "3.3.15", OURS);
     let awaited = "wait until healthy: n1, n2, n3";
-    assert_eq!(planned(&scene), [STOP_ALL, "start n1", "start n2", "start n3", awaited]);
-    let first = &scene.converge().steps[0];
+    assert_eq!(planned(&fixture), [STOP_ALL, "start n1", "start n2", "start n3", awaited]);
+    let first = &fixture.converge().steps[0];
     assert!(first.reason.starts_with("OUTAGE") && first.tolerance.during < 0, "{first:?}");
-    assert!(first.action.is_disruptive(&scene.observation));
+    assert!(first.action.is_disruptive(&fixture.observation));
 }
 
 #[test]
 fn a_cluster_of_3_3_needs_a_backup_and_every_member_r12() {
-    let good = scene(3, "3.3.15", OURS);
+    let good = fixture(3, "3.3.15", OURS);
     assert_refused(&changed(&good, |it| it.spec.backup = None), "`[backup]`");
     assert_refused(&changed(&good, |it| it.down("n2", "stopped")), "this node is stopped");
     assert_refused(&changed(&good, |it| it.see("n2").is_program_ours = false), "in one edit");
     assert_refused(&changed(&good, |it| drop(it.spec.nodes.pop())), "members differ");
-    let unknown = |it: &mut Scene| it.see("n3").process = Fact::Unknown("no answer".to_owned());
-    for scene in [changed(&good, unknown), changed(&good, |it| it.ill("n3", "it hangs"))] {
-        assert!(planned(&scene).is_empty() && scene.converge().has(NoteKind::Wait));
+    let unknown =
+        |it: &mut PlanFixture| it.see("n3").process = Fact::Unknown("no answer".to_owned());
+    for fixture in [changed(&good, unknown), changed(&good, |it| it.ill("n3", "it hangs"))] {
+        assert!(planned(&fixture).is_empty() && fixture.converge().has(NoteKind::Wait));
     }
 }
 
 #[test]
 fn no_etcd_node_starts_before_all_members_of_3_3_are_converted() {
-    let mut scene = scene(3, "3.3.15", OURS);
-    stop_all(&mut scene);
-    facts(&mut scene, "n2").format = Some(DataFormat::EtcdNode);
-    assert!(start(&scene, "n2").is_refused());
-    assert_eq!(planned(&scene)[..2], ["stop n1, n3 and convert the data to etcd-node", "start n1"]);
-    let back = planned(&changed(&scene, |it| wants(it, "3.3.15")));
+    let mut fixture = fixture(3, "3.3.15", OURS);
+    stop_all(&mut fixture);
+    facts(&mut fixture, "n2").format = Some(DataFormat::EtcdNode);
+    assert!(start(&fixture, "n2").is_refused());
+    assert_eq!(
+        planned(&fixture)[..2],
+        ["stop n1, n3 and convert the data to etcd-node", "start n1"]
+    );
+    let back = planned(&changed(&fixture, |it| wants(it, "3.3.15")));
     assert_eq!(back[..3], ["start n1", "stop n2 and convert the data to etcd 3.3.15", "start n2"]);
     for name in ["n1", "n3"] {
-        facts(&mut scene, name).format = Some(DataFormat::EtcdNode);
+        facts(&mut fixture, name).format = Some(DataFormat::EtcdNode);
     }
-    assert_eq!(planned(&scene)[..3], ["start n1", "start n2", "start n3"]);
+    assert_eq!(planned(&fixture)[..3], ["start n1", "start n2", "start n3"]);
 }
 
 #[test]
 fn no_other_release_is_stopped_as_a_whole_r11() {
-    let scene = scene(3, "3.5.33", OURS);
-    let action = Action::ConvertStopped { nodes: scene.names(), to: OURS.to_owned() };
+    let fixture = fixture(3, "3.5.33", OURS);
+    let action = Action::ConvertStopped { nodes: fixture.names(), to: OURS.to_owned() };
     let tolerance = Tolerance { before: 1, during: -2, after: -2, full: 1 };
     let steps = vec![Step { action, reason: String::new(), tolerance }];
     let plan = Plan { steps, notes: Vec::new() };
-    let notes = check(&plan, &scene.spec, &scene.observation, &scene.history);
+    let notes = check(&plan, &fixture.spec, &fixture.observation, &fixture.history);
     assert!(notes.iter().any(|note| note.rule.is_some_and(|rule| rule.0 == 11)), "{notes:?}");
 }

@@ -33,8 +33,8 @@ pub(super) fn decode(coded: &[u8]) -> Result<Vec<u8>, HpackError> {
     let mut walk = Walk::default();
     for octet in coded {
         for shift in (0..8).rev() {
-            if let Some(place) = walk.step(usize::from(octet >> shift & 1)) {
-                plain.push(*SYMBOLS.get(place).ok_or(HpackError::Huffman)?);
+            if let Some(index) = walk.step(usize::from(octet >> shift & 1)) {
+                plain.push(*SYMBOLS.get(index).ok_or(HpackError::Huffman)?);
                 walk = Walk::default();
             }
         }
@@ -53,7 +53,7 @@ struct Walk {
     /// The smallest code of length `bits`.
     first: usize,
     /// The index of that code's symbol in [`SYMBOLS`].
-    place: usize,
+    index: usize,
 }
 
 impl Walk {
@@ -61,12 +61,12 @@ impl Walk {
     /// so that takes at most 30 bits.
     fn step(&mut self, bit: usize) -> Option<usize> {
         let shorter = COUNTS[self.bits];
-        self.place += shorter;
+        self.index += shorter;
         self.first = (self.first + shorter) << 1;
         self.code = self.code << 1 | bit;
         self.bits += 1;
         let above = self.code.checked_sub(self.first)?;
-        (above < COUNTS[self.bits]).then_some(self.place + above)
+        (above < COUNTS[self.bits]).then_some(self.index + above)
     }
 
     fn all_ones(&self) -> bool {

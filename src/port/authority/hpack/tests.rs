@@ -19,8 +19,8 @@ fn pairs(fields: Vec<Field>) -> Vec<(Vec<u8>, Vec<u8>)> {
 fn the_rfcs_requests_decode() {
     let mut decoder = Decoder::new();
     let first = b"\x82\x86\x84\x41\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
-    let wanted = [":method: GET", ":scheme: http", ":path: /", ":authority: www.example.com"];
-    assert_eq!(lines(&decoder.decode(first).unwrap()), wanted);
+    let desired = [":method: GET", ":scheme: http", ":path: /", ":authority: www.example.com"];
+    assert_eq!(lines(&decoder.decode(first).unwrap()), desired);
     let second = decoder.decode(b"\x82\x86\x84\xbe\x58\x86\xa8\xeb\x10\x64\x9c\xbf").unwrap();
     assert_eq!(lines(&second)[3..], [":authority: www.example.com", "cache-control: no-cache"]);
     let third = b"\x82\x87\x85\xbf\x40\x88\x25\xa8\x49\xe9\x5b\xa9\x7d\x7f\x89\x25\xa8\x49\xe9\x5b\xb8\xe8\xb4\xbf";
@@ -33,14 +33,14 @@ fn the_rfcs_requests_decode() {
 fn huffman_coded(plain: &[u8]) -> Vec<u8> {
     let mut bits = Vec::new();
     for octet in plain {
-        let place = huffman::SYMBOLS.iter().position(|symbol| symbol == octet).unwrap();
+        let index = huffman::SYMBOLS.iter().position(|symbol| symbol == octet).unwrap();
         let (mut first, mut before, mut length) = (0, 0, 0);
-        while place >= before + huffman::COUNTS[length] {
+        while index >= before + huffman::COUNTS[length] {
             before += huffman::COUNTS[length];
             first = (first + huffman::COUNTS[length]) << 1;
             length += 1;
         }
-        let code = first + place - before;
+        let code = first + index - before;
         bits.extend((0..length).rev().map(|shift| code >> shift & 1 == 1));
     }
     let octet = |bits: &[bool]| {
@@ -83,7 +83,7 @@ fn a_full_table_evicts_its_oldest_entries() {
 
 #[test]
 fn malformed_blocks_are_refused() {
-    for (block, wanted) in [
+    for (block, desired) in [
         (&b"\x80"[..], HpackError::NoSuchIndex(0)),
         (b"\xbe", HpackError::NoSuchIndex(62)),
         (b"\x41", HpackError::Truncated),
@@ -93,7 +93,7 @@ fn malformed_blocks_are_refused() {
         (b"\x3f\xe2\x1f\x82", HpackError::Resize),
         (b"\x82\x20", HpackError::Resize),
     ] {
-        assert_eq!(Decoder::new().decode(block), Err(wanted), "{block:?}");
+        assert_eq!(Decoder::new().decode(block), Err(desired), "{block:?}");
     }
 }
 

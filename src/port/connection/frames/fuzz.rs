@@ -14,15 +14,15 @@ fn http2_frames_are_followed_and_only_authorities_change() {
 fn target(input: &[u8]) -> Outcome {
     let expected = split(input);
     assert_eq!(walk([input]), expected);
-    assert_eq!(walk(fuzzer::pieces(input)), expected);
+    assert_eq!(walk(fuzzer::chunks(input)), expected);
     authority::fuzz::check(input)
 }
 
 /// Returns the frames, and whether the last one is complete.
-fn walk<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Frame>, bool) {
+fn walk<'a>(chunks: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Frame>, bool) {
     let (mut walker, mut frames) = (Walker::default(), Vec::new());
-    for piece in pieces {
-        walker.walk(piece, |frame| frames.push(frame));
+    for chunk in chunks {
+        walker.walk(chunk, |frame| frames.push(frame));
     }
     (frames, walker.is_between_frames())
 }

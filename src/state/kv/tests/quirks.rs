@@ -173,7 +173,7 @@ fn ignoring_the_value_of_a_key_that_the_transaction_deleted_keeps_nothing() {
 
 #[test]
 fn skipping_unwanted_responses_does_not_change_the_state() {
-    let (mut asked, mut unasked) = (Bench::new(), Bench::new());
+    let (mut requested, mut unasked) = (Bench::new(), Bench::new());
     let range = Request::RequestRange(RangeRequest { key: "a".into(), ..Default::default() });
     let put = PutRequest { prev_kv: true, ..put_request("a", "1") };
     let success = vec![op_of(Request::RequestPut(put)), op_of(range)];
@@ -181,12 +181,12 @@ fn skipping_unwanted_responses_does_not_change_the_state() {
     let request = InternalRaftRequest { id: 2, txn: Some(txn), ..Default::default() };
     let data = Some(request.encode_to_vec().into());
     let entry = Entry { term: 1, index: 2, data, ..Default::default() };
-    for (bench, waits) in [(&mut asked, true), (&mut unasked, false)] {
+    for (bench, waits) in [(&mut requested, true), (&mut unasked, false)] {
         bench.machine.apply(&entry, &|id| waits && id == 2).unwrap();
         bench.finish();
     }
-    assert_eq!(asked.machine.kv.hash_kv(0), unasked.machine.kv.hash_kv(0));
-    assert_eq!(asked.machine.kv.hash_all(), unasked.machine.kv.hash_all());
+    assert_eq!(requested.machine.kv.hash_kv(0), unasked.machine.kv.hash_kv(0));
+    assert_eq!(requested.machine.kv.hash_all(), unasked.machine.kv.hash_all());
 }
 
 #[test]

@@ -7,7 +7,7 @@ use wire::etcdserverpb::{
 
 use super::*;
 
-fn beside(stock: &[&str], disk: &Arc<SimDisk>) -> Machine {
+fn alongside(stock: &[&str], disk: &Arc<SimDisk>) -> Machine {
     let versions: Vec<Version> = stock.iter().map(|it| Version::parse(it).unwrap()).collect();
     open(disk).with_stock_members(versions)
 }
@@ -51,7 +51,7 @@ fn a_nested_put_under_nospace_is_refused_if_the_stock_members_refuse_it() {
     for (stock, is_refused) in
         [(&[][..], false), (&["3.5.32"], false), (&["3.5.33"], true), (&["3.7.0"], false)]
     {
-        let mut machine = beside(stock, &Arc::new(SimDisk::new()));
+        let mut machine = alongside(stock, &Arc::new(SimDisk::new()));
         feed(&mut machine, &v3(1, &InternalRaftRequest { alarm, ..Default::default() }));
         let error = feed(&mut machine, &v3(2, &nested)).response.err();
         assert_eq!(error, is_refused.then_some(ApiError::NoSpace), "{stock:?}");
@@ -67,7 +67,7 @@ fn a_learner_that_was_admitted_after_an_old_update_survives_a_replay() {
         member_entry(4, ConfChangeType::ConfChangeAddLearnerNode, 3),
     ];
     for (stock, members) in [("3.5.30", 3), ("3.5.31", 2)] {
-        let mut machine = beside(&[stock], &Arc::new(SimDisk::new()));
+        let mut machine = alongside(&[stock], &Arc::new(SimDisk::new()));
         for pass in ["first", "replay"] {
             log.iter().for_each(|entry| drop(feed(&mut machine, entry)));
             machine.finish_batch().unwrap();

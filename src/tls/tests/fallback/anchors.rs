@@ -124,9 +124,9 @@ async fn an_ordinary_leaf_in_the_bundle_is_accepted_regardless_of_its_issuer() {
 
 #[tokio::test]
 async fn a_generated_certificate_is_accepted_by_a_client_that_trusts_it() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let hosts = [HOST.to_owned()];
-    let files = self_signed::ensure(&disk::RealDisk, folder.path(), &hosts, 1, now()).unwrap();
+    let files = self_signed::ensure(&disk::RealDisk, dir.path(), &hosts, 1, now()).unwrap();
     let client = ClientSettings::new(None, Roots::File(files.certificate.clone()));
     let server =
         ServerSettings { identity: files, clients: Clients::Anonymous, ..root().listener() };

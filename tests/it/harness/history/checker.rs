@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, ensure};
 
 use super::{Account, Call, Declared, History, Key, Outcome, What};
-use crate::harness::promise::broken;
+use crate::harness::safety::broken;
 
 impl History {
     /// Checks the history against the declared loss of each recovery, in order.
@@ -28,7 +28,7 @@ impl History {
         for call in &self.calls {
             let next = lineage(call).and_then(|at| openings.get(at + 1));
             ensure!(
-                next.is_none_or(|(_, opened)| call.begun < *opened),
+                next.is_none_or(|(_, opened)| call.started < *opened),
                 "the old generation answered a call that started after the new one opened: {call:?}, {openings:?}"
             );
         }
@@ -46,8 +46,8 @@ impl History {
             never_back(part, register, register)?;
         }
         for call in &self.calls {
-            if let What::Got { number, begun, .. } = call.what {
-                ensure!(number <= begun, "{number} was read before it was written: {call:?}");
+            if let What::Got { number, started, .. } = call.what {
+                ensure!(number <= started, "{number} was read before it was written: {call:?}");
             }
         }
         let mut lost = 0;
@@ -150,10 +150,10 @@ fn never_back(
         calls.iter().filter_map(|call| Some((call, reported(call)?))).collect();
     by_end.sort_unstable_by_key(|(call, _)| call.ended);
     let mut by_begin: Vec<&Call> = calls.iter().collect();
-    by_begin.sort_unstable_by_key(|call| call.begun);
+    by_begin.sort_unstable_by_key(|call| call.started);
     let (mut next, mut floor, mut teller) = (0, 0, None);
     for call in by_begin {
-        while by_end.get(next).is_some_and(|(earlier, _)| earlier.ended < call.begun) {
+        while by_end.get(next).is_some_and(|(earlier, _)| earlier.ended < call.started) {
             let (earlier, value) = by_end[next];
             if value > floor {
                 (floor, teller) = (value, Some(earlier));
@@ -171,11 +171,11 @@ mod tests {
     use super::*;
 
     fn call(time: u64, cluster: u64, revision: i64, what: What) -> Call {
-        Call { begun: time * 2, ended: time * 2 + 1, cluster, revision, what }
+        Call { started: time * 2, ended: time * 2 + 1, cluster, revision, what }
     }
 
     fn got(written: i64) -> What {
-        What::Got { written, number: 4, begun: 100 }
+        What::Got { written, number: 4, started: 100 }
     }
 
     /// A history across one recovery. The second write before the recovery may be lost.
@@ -240,7 +240,7 @@ mod tests {
             (call(7, 1, 13, What::Set), Declared::Unknown),
             (call(7, 2, 1009, got(8)), Declared::Unknown),
             (call(7, 2, 1010, got(7)), Declared::Unknown),
-            (call(7, 2, 1010, What::Got { written: 9, number: 9, begun: 8 }), Declared::Unknown),
+            (call(7, 2, 1010, What::Got { written: 9, number: 9, started: 8 }), Declared::Unknown),
             (call(4, 1, 12, got(11)), Declared::Unknown),
             (call(7, 2, 1010, got(11)), Declared::Nothing),
         ] {

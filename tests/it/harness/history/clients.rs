@@ -45,7 +45,7 @@ struct Shared {
     is_lost: AtomicBool,
     time: AtomicU64,
     /// The highest register number whose write has started.
-    begun: AtomicU64,
+    started: AtomicU64,
     calls: Mutex<Vec<Call>>,
     /// When writes were acknowledged.
     writes: Mutex<Vec<Instant>>,
@@ -76,10 +76,10 @@ impl Clients {
 
     /// Waits for `more` further acknowledged writes.
     pub(crate) fn await_writes(&self, more: usize, limit: Duration) -> Result<()> {
-        let wanted = self.written() + more;
+        let desired = self.written() + more;
         wait::until_blocking(limit, "writes are acknowledged", || {
             let now = self.written();
-            ensure!(now >= wanted, "{now} of {wanted}");
+            ensure!(now >= desired, "{now} of {desired}");
             Ok::<_, anyhow::Error>(())
         })
     }
@@ -137,13 +137,13 @@ impl Shared {
     }
 
     /// Records a response.
-    fn note(&self, begun: u64, header: Option<ResponseHeader>, what: What) {
+    fn note(&self, started: u64, header: Option<ResponseHeader>, what: What) {
         let Some(header) = header else { return };
         let (cluster, revision) = (header.cluster_id, header.revision);
         if !matches!(what, What::Got { .. }) {
             self.writes.lock().push(Instant::now());
         }
-        let call = Call { begun, ended: self.now(), cluster, revision, what };
+        let call = Call { started, ended: self.now(), cluster, revision, what };
         self.calls.lock().push(call);
     }
 
@@ -169,10 +169,10 @@ async fn add(writer: u8, shared: Arc<Shared>, mut apis: Vec<Api>) {
         if !shared.goes_on() {
             return;
         }
-        let begun = shared.now();
+        let started = shared.now();
         let api = &mut apis[(usize::from(writer) + number as usize) % count];
         let header = put(api, &format!("s{writer}/{number}"), number.into()).await;
-        shared.note(begun, header, What::Added((writer, number)));
+        shared.note(started, header, What::Added((writer, number)));
         tokio::time::sleep(PAUSE).await;
     }
 }
@@ -182,11 +182,11 @@ async fn set(shared: Arc<Shared>, mut apis: Vec<Api>) {
         if !shared.goes_on() {
             return;
         }
-        shared.begun.store(number, Ordering::SeqCst);
-        let begun = shared.now();
+        shared.started.store(number, Ordering::SeqCst);
+        let started = shared.now();
         let member = usize::try_from(number).unwrap_or_default() % apis.len();
         let header = put(&mut apis[member], REGISTER, number).await;
-        shared.note(begun, header, What::Set);
+        shared.note(started, header, What::Set);
         tokio::time::sleep(PAUSE).await;
     }
 }
@@ -196,15 +196,15 @@ async fn get(reader: usize, shared: Arc<Shared>, mut apis: Vec<Api>) {
         if !shared.goes_on() {
             return;
         }
-        let begun = shared.now();
+        let started = shared.now();
         let member = turn % apis.len();
         if let Ok(answer) = apis[member].get(REGISTER).await {
             let found = answer.kvs.first();
             let value = found.map(|pair| String::from_utf8_lossy(&pair.value));
             let number = value.map_or(0, |value| value.parse().unwrap_or(u64::MAX));
             let written = found.map_or(0, |pair| pair.mod_revision);
-            let greatest = shared.begun.load(Ordering::SeqCst);
-            shared.note(begun, answer.header, What::Got { written, number, begun: greatest });
+            let greatest = shared.started.load(Ordering::SeqCst);
+            shared.note(started, answer.header, What::Got { written, number, started: greatest });
         }
         tokio::time::sleep(PAUSE).await;
     }

@@ -123,8 +123,8 @@ impl Hosts {
     /// # Errors
     /// If the agent does not exit successfully.
     pub(crate) fn end_agent(&mut self, number: u8) -> Result<()> {
-        let place = self.place(number);
-        let mut agent = self.agents[place].take().context("it runs")?;
+        let index = self.index(number);
+        let mut agent = self.agents[index].take().context("it runs")?;
         agent.signal(Signal::SIGTERM)?;
         let status = agent.wait(Duration::from_secs(20))?;
         ensure!(status.success(), "{status}: {}", agent.log_tail());
@@ -142,8 +142,8 @@ impl Hosts {
         let before = self.log_of(number).len();
         // It may serve briefly before it has read its log.
         drop(self.start_agent(number));
-        let place = self.place(number);
-        let mut agent = self.agents[place].take().context("it was started")?;
+        let index = self.index(number);
+        let mut agent = self.agents[index].take().context("it was started")?;
         let status = agent.wait(Duration::from_secs(30))?;
         let code = status.code().ok_or_else(|| anyhow!("{status}"))?;
         Ok((code, self.log_of(number).split_off(before)))
@@ -158,8 +158,8 @@ impl Hosts {
         arguments: &[&str],
     ) -> Result<Said> {
         let spec = self.root.path().join(format!("at{number}.toml"));
-        let place = format!("[agent]\nstate-dir = \"{}\"\n", self.state_dir(number).display());
-        fs::write(&spec, fs::read_to_string(self.spec())? + &place)?;
+        let index = format!("[agent]\nstate-dir = \"{}\"\n", self.state_dir(number).display());
+        fs::write(&spec, fs::read_to_string(self.spec())? + &index)?;
         let spec = spec.display().to_string();
         let [program, _] = build.programs()?;
         joined(self.run_on(number, program, &[arguments, &["--file", &spec]].concat()))

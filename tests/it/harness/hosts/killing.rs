@@ -37,15 +37,15 @@ impl Hosts {
 
     /// Whether a host's agent has exited.
     pub(crate) fn is_dead(&mut self, number: u8) -> bool {
-        let place = self.place(number);
-        self.agents[place].as_mut().is_none_or(|agent| !agent.is_alive())
+        let index = self.index(number);
+        self.agents[index].as_mut().is_none_or(|agent| !agent.is_alive())
     }
 
     /// Waits until a host's node runs, and returns its pid from /proc.
     pub(crate) fn node_pid(&self, number: u8) -> Result<i32> {
-        let folder = [self.data_dir_on_host(number)];
+        let dir = [self.data_dir_on_host(number)];
         wait::until_blocking(Duration::from_secs(20), "its node runs", || {
-            let mut found = crate::harness::manager::processes_of(&folder)?;
+            let mut found = crate::harness::manager::processes_of(&dir)?;
             if self.production.is_some() {
                 // The nodes of other tests have the same paths.
                 let own = self.network.processes(number)?;

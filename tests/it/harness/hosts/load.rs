@@ -42,7 +42,7 @@ impl Hosts {
         let stop = Arc::new(AtomicBool::new(false));
         let members = Arc::new(Mutex::new(self.urls()));
         let progress = Arc::new(Mutex::new(None));
-        let (asked, at_the_end, told) = (stop.clone(), members.clone(), progress.clone());
+        let (requested, at_the_end, reported) = (stop.clone(), members.clone(), progress.clone());
         let urls: Vec<String> =
             self.numbers.iter().chain(self.spare_numbers()).map(|it| self.url(*it)).collect();
         // These calls would otherwise dominate the test's CPU use.
@@ -51,10 +51,10 @@ impl Hosts {
         let thread = self.as_user("app", async move || {
             let writers = Writers::with_pause(&urls, 2, pause)?;
             let register = Register::start(&urls, 2, pause)?;
-            *told.lock() = Some(writers.progress());
+            *reported.lock() = Some(writers.progress());
             writers.acknowledged_more(20).await?;
             wait::until(TEST_MAX, "the test is over", || async {
-                if asked.load(Ordering::Relaxed) { Ok(()) } else { Err("still running") }
+                if requested.load(Ordering::Relaxed) { Ok(()) } else { Err("still running") }
             })
             .await?;
             writers.acknowledged_more(20).await?;

@@ -24,9 +24,9 @@ impl Machine {
         if self.0.is_empty() {
             return Ok(());
         }
-        let folders: Vec<(&Path, &Path)> =
-            self.0.iter().map(|(own, place)| (own.as_path(), place.as_path())).collect();
-        netns::with_own(&folders)
+        let dirs: Vec<(&Path, &Path)> =
+            self.0.iter().map(|(own, path)| (own.as_path(), path.as_path())).collect();
+        netns::with_own(&dirs)
     }
 }
 
@@ -118,10 +118,10 @@ impl Hosts {
         if !self.are_apart {
             return Ok(Machine::default());
         }
-        let (place, own) = (self.root.path().join("data"), self.disk_of(number));
-        fs::create_dir_all(&place)?;
+        let (path, own) = (self.root.path().join("data"), self.disk_of(number));
+        fs::create_dir_all(&path)?;
         fs::create_dir_all(&own)?;
-        let mut own = vec![(self.own_etc(number)?, "/etc".into()), (own, place)];
+        let mut own = vec![(self.own_etc(number)?, "/etc".into()), (own, path)];
         // Hide the real machine's systemd from the simulated ones.
         let systemd = Path::new("/run/systemd");
         if systemd.exists() {

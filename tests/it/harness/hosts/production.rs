@@ -80,7 +80,7 @@ impl Hosts {
     pub(crate) fn before_apply(profile: Profile<'_>) -> Result<Self> {
         let mut hosts = Self::without_agents(profile.hosts, profile.spare)?;
         hosts.agents_have = AgentsHave::OwnPrograms;
-        hosts.data_folder = NAME;
+        hosts.data_dir = NAME;
         hosts.production = Some(Production { initial: Table::new(), server: profile.server });
         hosts.install_on_workstation(profile.build)?;
 
@@ -176,7 +176,7 @@ impl Hosts {
             if self.peer_port != 2380 {
                 node.insert("peer-port".to_owned(), i64::from(self.peer_port).into());
             }
-            if self.data_folder != NAME {
+            if self.data_dir != NAME {
                 node.insert("data-dir".to_owned(), self.data_dir_on_host(*number).into());
             }
             Value::Table(node)
@@ -191,7 +191,7 @@ impl Hosts {
         if self.production.is_none() {
             return self.data_dir(number).display().to_string();
         }
-        format!("{STATE_ROOT}/{}/{}", self.data_folder, self.node(number))
+        format!("{STATE_ROOT}/{}/{}", self.data_dir, self.node(number))
     }
 }
 

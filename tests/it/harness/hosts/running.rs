@@ -13,7 +13,7 @@ impl Hosts {
     /// # Errors
     /// If it cannot be started. A non-zero exit status is not an error.
     pub(crate) fn run(&self, arguments: &[&str]) -> Result<Said> {
-        joined(self.run_beside(arguments))
+        joined(self.run_in_background(arguments))
     }
 
     /// Like [`Hosts::run`], for a command that must succeed. Returns its standard output.
@@ -24,7 +24,7 @@ impl Hosts {
     }
 
     /// Like [`Hosts::run`], in the background.
-    pub(crate) fn run_beside(&self, arguments: &[&str]) -> JoinHandle<Result<Said>> {
+    pub(crate) fn run_in_background(&self, arguments: &[&str]) -> JoinHandle<Result<Said>> {
         self.run_on(OPERATOR, self.manager(), arguments)
     }
 
@@ -53,14 +53,14 @@ impl Hosts {
                 arguments.extend(shown.flat_map(|(option, file)| [format!("--{option}"), file]));
             }
         }
-        let folder = self.root.path().to_owned();
+        let dir = self.root.path().to_owned();
         let apart = self.machine(machine);
         self.network.on(machine, move || {
             apart?.enter()?;
             let output = Command::new(program)
                 .args(arguments)
                 .envs(variables)
-                .current_dir(folder)
+                .current_dir(dir)
                 .output()
                 .context("run etcd-manager")?;
             Ok(output.into())

@@ -63,16 +63,16 @@ impl Hosts {
     /// If the certificate cannot be loaded, or `work` fails.
     pub(crate) fn call<T: Send + 'static, F: Future<Output = Result<T>>>(
         &self,
-        (folder, name): (PathBuf, &str),
+        (dir, name): (PathBuf, &str),
         number: u8,
         work: impl FnOnce(Channel) -> F + Send + 'static,
     ) -> Result<T> {
         let pair = CertificateFiles {
-            certificate: folder.join(format!("{name}.pem")),
-            key: folder.join(format!("{name}-key.pem")),
+            certificate: dir.join(format!("{name}.pem")),
+            key: dir.join(format!("{name}-key.pem")),
         };
         let called = self.network.on(super::OPERATOR, move || {
-            let mut settings = ClientSettings::new(Some(pair), Roots::File(folder.join("ca.pem")));
+            let mut settings = ClientSettings::new(Some(pair), Roots::File(dir.join("ca.pem")));
             settings.protocols = vec!["h2".to_owned()];
             let tls = ClientTls::new(settings)?;
             let host = netns::address(number);
@@ -118,8 +118,8 @@ impl Hosts {
 
     /// The client certificate options, without dashes, and their files.
     pub(super) fn shown(&self) -> Vec<(&'static str, String)> {
-        let Some(folder) = &self.shows else { return Vec::new() };
-        let file = |name: &str| folder.join(name).display().to_string();
+        let Some(dir) = &self.shows else { return Vec::new() };
+        let file = |name: &str| dir.join(name).display().to_string();
         let words = [("cert", "client.pem"), ("key", "client-key.pem"), ("cacert", "ca.pem")];
         words.map(|(option, name)| (option, file(name))).into()
     }

@@ -5,7 +5,7 @@ use std::{os::unix::fs::MetadataExt, process::Command, sync::Arc};
 use anyhow::{Context, Result, ensure};
 use disk::RealDisk;
 use lineage::Fence;
-use records::{Charter, Record};
+use records::{Record, RecordHeader};
 
 use super::{agent_pid, pid_of};
 use crate::harness::{
@@ -14,7 +14,7 @@ use crate::harness::{
     oracle::{self, Kind, Version},
     phrases,
     ports::Port,
-    promise::ensure_kept_eq,
+    safety::ensure_safety_eq,
     skip,
 };
 
@@ -70,7 +70,7 @@ fn a_node_and_its_files_belong_to_the_user_of_the_spec() -> Result<()> {
     ctl::ok(Version::V35, &managed.endpoints(), &["put", "a", "1"])?;
     let output = managed.run(&["restart", "n1"])?;
     assert_eq!(output.code, 0, "{output:?}");
-    ensure_kept_eq!(ctl::ok(Version::V35, &managed.endpoints(), &["get", "a"])?, "a\n1\n");
+    ensure_safety_eq!(ctl::ok(Version::V35, &managed.endpoints(), &["get", "a"])?, "a\n1\n");
     Ok(())
 }
 
@@ -148,10 +148,10 @@ fn failed_bootstrap_is_replaced_at_a_higher_epoch() -> Result<()> {
     let uuid = managed.status()?["uuid"].as_str().context("uuid")?.to_owned();
     let records = managed.root().join("data/agent-records").join(&uuid);
     let epochs = |node: &str| -> Result<(u64, u64)> {
-        let record = Record::look(Arc::new(RealDisk), &records.join(node));
-        let charter: Charter = record.read()?.context("a member record header")?;
+        let record = Record::open_read_only(Arc::new(RealDisk), &records.join(node));
+        let header: RecordHeader = record.read()?.context("a member record header")?;
         let fence: Fence = record.read()?.context("a fence")?;
-        Ok((charter.identity.epoch.get(), fence.lineage.get()))
+        Ok((header.identity.epoch.get(), fence.lineage.get()))
     };
     assert_eq!(epochs("n1")?, (1, 1));
     managed.ports.push((Port::take()?, Port::take()?));

@@ -24,8 +24,8 @@ fn install(program: &Path, path: &Path) -> Result<()> {
 #[test]
 fn a_replaced_binary_is_rolled_out_by_the_next_apply() -> Result<()> {
     for (first, second) in [(Kind::Ours, Kind::Ours), (Kind::Real34, Kind::Real35)] {
-        let place = tempfile::Builder::new().prefix("em-bin-").tempdir()?;
-        let path = place.path().join("etcd");
+        let location = tempfile::Builder::new().prefix("em-bin-").tempdir()?;
+        let path = location.path().join("etcd");
         install(&oracle::server(first)?, &path)?;
         let managed = Managed::new(3, &format!("[defaults]\nbinary = \"{}\"\n", path.display()))?;
         apply(&managed)?;
@@ -58,8 +58,8 @@ fn a_replaced_binary_is_rolled_out_by_the_next_apply() -> Result<()> {
 
 #[test]
 fn binary_is_accepted_once_it_is_executable() -> Result<()> {
-    let place = tempfile::Builder::new().prefix("em-bin-").tempdir()?;
-    let path = place.path().join("etcd");
+    let location = tempfile::Builder::new().prefix("em-bin-").tempdir()?;
+    let path = location.path().join("etcd");
     let managed = Managed::new(1, "")?;
     apply(&managed)?;
     install(&oracle::server(Kind::Ours)?, &path)?;

@@ -62,8 +62,8 @@ fn a_first_apply_that_was_interrupted_is_completed_by_the_next() -> Result<()> {
     ] {
         let managed = Managed::new(3, "")?;
         let (code, log) = interrupted(&managed, signal, when)?;
-        let wanted = if signal == Signal::SIGINT { Some(6) } else { None };
-        assert_eq!(code, wanted, "{signal} {when}: {log}");
+        let desired = if signal == Signal::SIGINT { Some(6) } else { None };
+        assert_eq!(code, desired, "{signal} {when}: {log}");
         ensure!(
             code.is_none() || log.contains(phrases::change::INTERRUPTED),
             "the log must report the interrupt: {log}"

@@ -53,8 +53,8 @@ fn follow_continues_across_rotation_and_restart() -> Result<()> {
         .lines()
         .filter_map(|line| line.strip_prefix("line ")?.split_whitespace().next())
         .collect();
-    let wanted: Vec<String> = (0..900).chain(0..900).map(|at: u32| at.to_string()).collect();
-    assert_eq!(numbers, wanted, "each line once and in order");
+    let desired: Vec<String> = (0..900).chain(0..900).map(|at: u32| at.to_string()).collect();
+    assert_eq!(numbers, desired, "each line once and in order");
     let dir = managed.run(&["status", "--output", "json"])?;
     ensure!(dir.out.contains("n1.log"), "{dir:?}");
     follower.signal(Signal::SIGINT)?;

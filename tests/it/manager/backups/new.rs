@@ -14,7 +14,7 @@ use crate::harness::{
     manager::Managed,
     oracle::{Kind, Version},
     phrases,
-    promise::{ensure_kept, ensure_kept_eq},
+    safety::{ensure_safety, ensure_safety_eq},
     wait,
 };
 
@@ -44,7 +44,7 @@ async fn new_cluster_is_restored_from_an_etcdctl_backup_directory() -> Result<()
             let data = old.nodes[0].data_dir().display().to_string();
             let to = new.root().join(directory).display().to_string();
             let arguments = ["backup", "--data-dir", &data, "--backup-dir", &to];
-            ctl::save_folder(version, &[&arguments, with].concat())
+            ctl::save_dir(version, &[&arguments, with].concat())
         };
         save("saved", &["--with-v3"])?;
         save("empty", if version == Version::V34 { &[] } else { &["--with-v3=false"] })?;
@@ -65,7 +65,7 @@ async fn new_cluster_is_restored_from_an_etcdctl_backup_directory() -> Result<()
             "no agent is needed: {printed}"
         );
         new.ended(&["restore", "--from-snapshot", "saved", "--confirm", "it"], 0)?;
-        ensure_kept_eq!(kept(&new)?, 20, "{version:?}");
+        ensure_safety_eq!(kept(&new)?, 20, "{version:?}");
     }
     Ok(())
 }
@@ -81,7 +81,7 @@ async fn restore_from_a_killed_members_directory_replays_its_wal() -> Result<()>
     let dir = old.nodes[0].data_dir().display().to_string();
     let printed = new.ended(&["restore", "--from-snapshot", &dir, "--confirm", "it"], 0)?;
     ensure!(printed.contains(phrases::restore::APPLIES_WAL), "{printed}");
-    ensure_kept_eq!(kept(&new)?, 20);
+    ensure_safety_eq!(kept(&new)?, 20);
     Ok(())
 }
 
@@ -136,7 +136,7 @@ async fn new_cluster_rejects_clients_until_its_restore_completes() -> Result<()>
         "{printed:?}"
     );
     new.ended(&["restore", "--confirm", "it"], 0)?;
-    ensure_kept_eq!(kept(&new)?, 20);
+    ensure_safety_eq!(kept(&new)?, 20);
     assert_eq!(new.status()?["awaits_restore"], false);
     new.ended(&["backup", "create"], 0).map(drop)
 }
@@ -147,7 +147,7 @@ fn destroy_abandons_a_pending_restore() -> Result<()> {
     new.ended(&["destroy", "--confirm", "it"], 0)?;
     new.ended(&["apply"], 0)?;
     put(&new, 0..1)?;
-    ensure_kept_eq!(kept(&new)?, 1);
+    ensure_safety_eq!(kept(&new)?, 1);
     Ok(())
 }
 
@@ -159,7 +159,7 @@ fn a_node_serves_every_cluster_but_the_one_that_awaits_a_restore() -> Result<()>
     let log = managed.ended(&["logs", "n1"], 0)?;
     ensure!(log.contains(&phrases::node::restore_is_for("c0ffee")), "{log}");
     put(&managed, 0..1)?;
-    ensure_kept_eq!(kept(&managed)?, 1);
+    ensure_safety_eq!(kept(&managed)?, 1);
     Ok(())
 }
 
@@ -183,9 +183,9 @@ fn the_same_restore_is_not_done_twice_unless_that_is_asked_for() -> Result<()> {
     put(&new, 20..25)?;
     let printed = new.ended(&restore, 5)?;
     ensure!(printed.contains(phrases::restore::ALREADY_RESTORED), "{printed}");
-    ensure_kept_eq!(kept(&new)?, 25);
+    ensure_safety_eq!(kept(&new)?, 25);
     new.ended(&[&restore[..], &["--again"]].concat(), 0)?;
-    ensure_kept_eq!(kept(&new)?, 20);
+    ensure_safety_eq!(kept(&new)?, 20);
     Ok(())
 }
 
@@ -205,8 +205,8 @@ async fn restore_completes_without_credentials_for_the_restored_cluster() -> Res
     }
     new.ended(&["restore", "--from-snapshot", &file, "--confirm", "it", "--timeout", "60s"], 0)?;
     let found = ctl::ok(Version::V35, &new.endpoints(), &["--user=root:secret", "get", "k"])?;
-    ensure_kept!(found.contains("kept"), "{found}");
-    ensure_kept!(kept(&new).is_err(), "authentication is on");
+    ensure_safety!(found.contains("kept"), "{found}");
+    ensure_safety!(kept(&new).is_err(), "authentication is on");
     Ok(())
 }
 
@@ -228,7 +228,7 @@ fn a_first_apply_names_the_backups_of_an_earlier_cluster() -> Result<()> {
     let planned = advice(&new.ended(&["plan"], 0)?)?;
     assert_eq!(advice(&new.ended(&["apply"], 0)?)?, planned);
     new.ended(&[planned.split(' ').collect(), vec!["--confirm", "it"]].concat(), 0)?;
-    ensure_kept_eq!(kept(&new)?, 3);
+    ensure_safety_eq!(kept(&new)?, 3);
     Ok(())
 }
 

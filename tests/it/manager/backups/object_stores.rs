@@ -16,8 +16,8 @@ use crate::harness::{
     netns::Network,
     oracle::Version,
     phrases,
-    promise::ensure_kept_eq,
     s3::{S3, SECRET},
+    safety::ensure_safety_eq,
     skip, wait,
 };
 
@@ -78,7 +78,7 @@ fn store_credentials_and_key_suffice_to_restore_elsewhere() -> Result<()> {
     s3.fail("")?;
     new.ended(&restore, 0)?;
     let found = ctl::ok(Version::V35, &new.endpoints(), &["get", "k", "--prefix"])?;
-    ensure_kept_eq!(found.matches("kept").count(), 9);
+    ensure_safety_eq!(found.matches("kept").count(), 9);
     Ok(())
 }
 

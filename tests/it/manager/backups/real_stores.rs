@@ -14,7 +14,7 @@ use crate::harness::{
     netns::Network,
     oracle::Version,
     phrases,
-    promise::ensure_kept_eq,
+    safety::ensure_safety_eq,
     skip,
     store_servers::{Azurite, S3_DOMAIN, SeaweedFs},
     wait,
@@ -45,7 +45,7 @@ fn round_trip(url: &str, credentials: &str) -> Result<(Managed, String)> {
     let output =
         new.ended(&["restore", "--from", url, "--credentials-file", &file, "--confirm", "it"], 0)?;
     let found = ctl::ok(Version::V35, &new.endpoints(), &["get", "k", "--prefix"])?;
-    ensure_kept_eq!(found.matches("kept").count(), 3);
+    ensure_safety_eq!(found.matches("kept").count(), 3);
     Ok((old, output))
 }
 

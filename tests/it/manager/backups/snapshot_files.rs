@@ -12,7 +12,7 @@ use crate::{
         manager::Managed,
         oracle::{Kind, Version},
         phrases,
-        promise::ensure_kept,
+        safety::ensure_safety,
     },
     node::restore::{inspect, ours, run},
 };
@@ -54,7 +54,7 @@ async fn packed_snapshots_and_copied_databases_are_restored() -> Result<()> {
     ] {
         managed.ended(&[&["restore", "--confirm", "it", "--from-snapshot"], source].concat(), 0)?;
         let found = ctl::ok(Version::V35, &managed.endpoints(), &["get", "k"])?;
-        ensure_kept!(found.contains(value), "{found}");
+        ensure_safety!(found.contains(value), "{found}");
     }
     let mut left = fs::read_dir(path("data"))?.flatten();
     ensure!(!left.any(|it| it.file_name().to_string_lossy().starts_with("restore-")));

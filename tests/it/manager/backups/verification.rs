@@ -17,7 +17,7 @@ use crate::{
         oracle::{self, Kind, Version},
         phrases,
         ports::Port,
-        promise::{ensure_kept, ensure_kept_eq},
+        safety::{ensure_safety, ensure_safety_eq},
         skip, wait,
     },
     node::restore::restore,
@@ -43,7 +43,7 @@ fn verifies_and_restores(kind: Kind) -> Result<()> {
     let (new, from) = (Managed::new(1, "")?, old.root().join("backups").display().to_string());
     new.ended(&["restore", "--from", &from, "--confirm", "it"], 0)?;
     let found = ctl::ok(Version::V35, &new.endpoints(), &["get", "k", "--prefix"])?;
-    ensure_kept_eq!(found.matches("kept").count(), 4, "{found}");
+    ensure_safety_eq!(found.matches("kept").count(), 4, "{found}");
     Ok(())
 }
 
@@ -74,7 +74,7 @@ async fn node_restores(kind: Kind) -> Result<()> {
         new.nodes[0].start()?;
         new.ready().await?;
         let found = ctl::ok(Version::V35, &new.endpoints(), &["get", "k"])?;
-        ensure_kept!(found.contains("kept"), "{kind:?}, {}: {found}", source.display());
+        ensure_safety!(found.contains("kept"), "{kind:?}, {}: {found}", source.display());
     }
     Ok(())
 }

@@ -28,8 +28,8 @@ fn a_forwarded_request_keeps_its_requester_and_every_agent_serves_metrics() -> R
         let output = hosts.run(&[command, &["--agent", &agent]].concat())?;
         ensure!(output.code == 0, "{command:?}: {output:?}");
     }
-    let asked = format!("{}:2378", hosts.host(leader));
-    let events = events(&hosts.run(&["events", "--output", "json", "--agent", &asked])?)?;
+    let requested = format!("{}:2378", hosts.host(leader));
+    let events = events(&hosts.run(&["events", "--output", "json", "--agent", &requested])?)?;
     for what in
         ["revision 1", "converge", &phrases::change::move_leadership("n15", "n16"), "paused"]
     {
@@ -38,10 +38,10 @@ fn a_forwarded_request_keeps_its_requester_and_every_agent_serves_metrics() -> R
         ensure!(requester.starts_with("certificate") && requester.contains("ann"), "{event:?}");
     }
 
-    let await_warning = |is_wanted: bool| {
+    let await_warning = |is_desired: bool| {
         wait::until_blocking(SOON, "status follows the metrics port", || {
             let notes = hosts.status_of(leader)?["notes"].to_string();
-            ensure!(notes.contains(":2377") == is_wanted, "{notes}");
+            ensure!(notes.contains(":2377") == is_desired, "{notes}");
             anyhow::Ok(())
         })
     };

@@ -143,7 +143,7 @@ fn soak_top_follows_a_partition_a_lost_quorum_and_the_recovery() -> Result<()> {
     }
     tmux.shows(&[NO_QUORUM, "via 10.0.34.15"])?;
     let recover = "recover --lost n16,n17 --yes --accept-loss any --agent 10.0.34.15";
-    let recover = hosts.run_beside(&recover.split(' ').collect::<Vec<_>>());
+    let recover = hosts.run_in_background(&recover.split(' ').collect::<Vec<_>>());
     // The control group is recovered first, which can take most of one wait.
     let shown = tmux.shows(&[live::RECOVERING]).or_else(|_| tmux.shows(&[live::RECOVERING]));
     let output = joined(recover)?;

@@ -18,7 +18,7 @@ use crate::harness::{
     manager::Managed,
     oracle::{self, Kind, Version},
     phrases::{self, restore::DISABLES_AUTH},
-    promise::ensure_kept,
+    safety::ensure_safety,
     wait,
 };
 
@@ -120,7 +120,10 @@ async fn a_locked_out_recorder_warns_and_so_does_a_restore_that_disables_auth() 
 
     let declined = at_terminal(&managed, &restore, "no\n")?;
     ensure!(declined.code == 5 && declined.err.contains("--allow-weaker-auth"), "{declined:?}");
-    ensure_kept!(Api::lazy(&managed.urls()[0])?.get("key").await.is_err(), "authentication is off");
+    ensure_safety!(
+        Api::lazy(&managed.urls()[0])?.get("key").await.is_err(),
+        "authentication is off"
+    );
 
     // The agent remembers the state of a cluster that no longer answers, and a script is not asked.
     managed.ended(&["stop"], 0)?;

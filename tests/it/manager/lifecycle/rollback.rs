@@ -14,11 +14,11 @@ use crate::{
     harness::{
         cluster::READY,
         documents,
-        hosts::copy_folder,
+        hosts::copy_dir,
         manager::Managed,
         oracle::{self, Kind},
         phrases::health,
-        promise::ensure_kept,
+        safety::ensure_safety,
         wait,
     },
 };
@@ -36,7 +36,7 @@ async fn a_rolled_back_disk_never_votes_again() -> Result<()> {
     let before = id(&managed.status()?);
     ok(&managed, &["stop", "n2"])?;
     let (live, old) = (managed.root().join("data/n2"), managed.root().join("old"));
-    copy_folder(&live, &old)?;
+    copy_dir(&live, &old)?;
     ok(&managed, &["start", "n2"])?;
     writers.acknowledged_more(200).await?;
     await_mark(&managed, "n2").await?;
@@ -45,7 +45,7 @@ async fn a_rolled_back_disk_never_votes_again() -> Result<()> {
     fs::rename(&old, &live)?;
 
     let refused = managed.run(&["start", "n2"])?;
-    ensure_kept!(
+    ensure_safety!(
         refused.code != 0,
         "a member that lost acknowledged entries was started: {refused:?}"
     );
@@ -89,7 +89,7 @@ async fn a_damaged_record_blocks_its_node_and_a_lost_one_is_rebuilt() -> Result<
     ok(&managed, &["stop", "n2"])?;
     let records = managed.root().join("data/agent-records");
     let own = find(&records, "charter")?;
-    let own = own.iter().filter_map(|charter| charter.parent()).find(|it| it.ends_with("n2"));
+    let own = own.iter().filter_map(|header| header.parent()).find(|it| it.ends_with("n2"));
     let own = own.context("the record of n2")?;
     let fence = fs::read(own.join("fence"))?;
     fs::write(own.join("fence"), &fence[..fence.len() / 2])?;
@@ -136,10 +136,10 @@ async fn await_mark(managed: &Managed, node: &str) -> Result<()> {
     Ok(())
 }
 
-/// All files called `name` under `folder`.
-fn find(folder: &Path, name: &str) -> Result<Vec<PathBuf>> {
+/// All files called `name` under `dir`.
+fn find(dir: &Path, name: &str) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         if path.is_dir() {
             found.extend(find(&path, name)?);

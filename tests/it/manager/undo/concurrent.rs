@@ -91,9 +91,9 @@ async fn lose_ten_keys(managed: &Managed, api: &mut Api, lease_of_last: i64) -> 
         )
         .await?;
     }
-    let mistake = delete_app(api).await?;
-    await_revision(managed, mistake)?;
-    Ok(format!("restore --prefix /app/ --revision {}", mistake - 1))
+    let error = delete_app(api).await?;
+    await_revision(managed, error)?;
+    Ok(format!("restore --prefix /app/ --revision {}", error - 1))
 }
 
 async fn concurrent_writers_win(kind: Kind) -> Result<()> {

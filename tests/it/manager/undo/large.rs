@@ -7,7 +7,7 @@ use wire::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, reques
 
 use super::{BACKUP, await_revision, counts, delete_app, first, json_lines, run, start};
 use crate::{
-    harness::{note, oracle::Kind, promise::ensure_kept, soak},
+    harness::{note, oracle::Kind, safety::ensure_safety, soak},
     manager::deltas::mass_delete::AgentMemory,
 };
 
@@ -47,22 +47,22 @@ async fn many_keys_are_compared_and_restored_in_bounded_memory() -> Result<()> {
         });
         api.kv.txn(TxnRequest { success: puts.collect(), ..Default::default() }).await?;
     }
-    let mistake = api.put("/other", "kept").await? + 1;
+    let diagnostic = api.put("/other", "kept").await? + 1;
     run(&managed, "backup create", 0)?;
     let agent_memory = AgentMemory::of(&managed)?;
     // Deleting a million keys can outlast etcd's request timeout, and is applied anyway.
     if let Err(error) = delete_app(&mut api).await {
         note(&format!("the deletion was not acknowledged: {error:#}"));
     }
-    await_revision(&managed, mistake)?;
+    await_revision(&managed, diagnostic)?;
     agent_memory.ensure_bounded()?;
 
-    let diff = json_lines(&managed, &format!("backup diff --since {}", mistake - 1), 0)?;
+    let diff = json_lines(&managed, &format!("backup diff --since {}", diagnostic - 1), 0)?;
     assert_eq!(first(&diff, "net")?["deleted"], count);
     note(&format!("backup diff took {} ms", first(&diff, "end")?["elapsed_ms"]));
     check_peak_memory("backup diff")?;
 
-    let restore = format!("restore --prefix /app/ --revision {}", mistake - 1);
+    let restore = format!("restore --prefix /app/ --revision {}", diagnostic - 1);
     let restored = json_lines(&managed, &format!("{restore} --confirm it"), 0)?;
     assert_eq!(counts(first(&restored, "end")?), json!({ "created": count }));
     note(&format!("restore --prefix took {} ms", first(&restored, "end")?["elapsed_ms"]));
@@ -78,7 +78,7 @@ async fn many_keys_are_compared_and_restored_in_bounded_memory() -> Result<()> {
     };
     let sample = api.kv.range(sample).await?.into_inner();
     assert_eq!(usize::try_from(sample.count)?, count);
-    ensure_kept!(
+    ensure_safety!(
         sample.kvs.iter().all(|pair| pair.value == value(&pair.key)),
         "a written key is missing or has another value"
     );

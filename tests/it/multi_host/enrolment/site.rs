@@ -53,13 +53,13 @@ impl Site {
     #[expect(clippy::disallowed_methods, reason = "the tests run the program under test")]
     pub(super) fn run(&self, machine: u8, script: &str) -> Result<Said> {
         let mut mounts = vec![(self.hosts.own_etc(machine)?, "/etc")];
-        for place in PRIVATE.into_iter().filter(|place| Path::new(place).exists()) {
-            fs::create_dir_all(self.file(machine, place))?;
-            mounts.push((self.file(machine, place), place));
+        for path in PRIVATE.into_iter().filter(|path| Path::new(path).exists()) {
+            fs::create_dir_all(self.file(machine, path))?;
+            mounts.push((self.file(machine, path), path));
         }
         let (root, script) = (self.root.clone(), script.to_owned());
         joined(self.hosts.network.on(machine, move || {
-            let mounts = mounts.iter().map(|(own, place)| (own.as_path(), Path::new(place)));
+            let mounts = mounts.iter().map(|(own, path)| (own.as_path(), Path::new(path)));
             netns::with_own(&mounts.collect::<Vec<_>>())?;
             let output = Command::new("/bin/sh")
                 .args(["-c", &script])

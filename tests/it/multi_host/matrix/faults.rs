@@ -131,9 +131,9 @@ fn damage_stock_store(dir: &Path) -> Result<()> {
 
 fn fill(dir: &Path) -> Result<()> {
     let file = fs::File::create(dir.join(FILLER))?;
-    let piece = vec![1; 64 * 1024];
+    let chunk = vec![1; 64 * 1024];
     let mut at = 0;
-    while file.write_at(&piece, at).is_ok_and(|written| written == piece.len()) {
+    while file.write_at(&chunk, at).is_ok_and(|written| written == chunk.len()) {
         at += 64 * 1024;
     }
     Ok(())

@@ -25,7 +25,7 @@ const BOOT_ORDERS: [[u8; 3]; 6] =
 
 /// The file in which the bit flips.
 #[derive(Debug, Clone, Copy)]
-enum Place {
+enum Location {
     Store,
     Log,
     Snapshot,
@@ -54,7 +54,7 @@ fn boot(hosts: &mut Hosts, host: u8) -> Result<()> {
     })
 }
 
-fn survives(kind: Kind, place: Place, order: [u8; 3]) -> Result<()> {
+fn survives(kind: Kind, location: Location, order: [u8; 3]) -> Result<()> {
     let mut hosts = Hosts::new(Profile { settings: SPEC, ..Profile::of(kind) })?;
     etcdctl(&hosts, &["put", "k", GOOD])?;
     for number in 0..25 {
@@ -65,10 +65,10 @@ fn survives(kind: Kind, place: Place, order: [u8; 3]) -> Result<()> {
         hosts.power_off(host)?;
     }
     let dir = hosts.data_dir(VICTIM);
-    match place {
-        Place::Store => flip::value(&flip::store(kind, &dir))?,
-        Place::Log => flip::value(&flip::newest(&dir, "wal")?)?,
-        Place::Snapshot => flip::bit(&flip::newest(&dir, "snap")?, 100)?,
+    match location {
+        Location::Store => flip::value(&flip::store(kind, &dir))?,
+        Location::Log => flip::value(&flip::newest(&dir, "wal")?)?,
+        Location::Snapshot => flip::bit(&flip::newest(&dir, "snap")?, 100)?,
     }
     for host in order {
         boot(&mut hosts, host)?;
@@ -84,56 +84,56 @@ fn survives(kind: Kind, place: Place, order: [u8; 3]) -> Result<()> {
     assert_eq!(after["cluster_id"], before["cluster_id"]);
     let is_kept = |host| member(&after, host)["id"] == member(&before, host)["id"];
     ensure!(is_kept(15) && is_kept(16), "a good member was replaced: {after:#}");
-    if matches!((kind, place), (Kind::Ours, Place::Store)) {
+    if matches!((kind, location), (Kind::Ours, Location::Store)) {
         ensure!(is_kept(VICTIM), "its log is intact, so it needs only a key space: {after:#}");
         ensure!(dir.join("member/kv/state.redb.damaged-1").exists(), "the damaged file is kept");
     }
-    note(&format!("{kind:?} {place:?} {order:?}: member kept: {}", is_kept(VICTIM)));
+    note(&format!("{kind:?} {location:?} {order:?}: member kept: {}", is_kept(VICTIM)));
     Ok(())
 }
 
-fn survives_every_boot_order(kind: Kind, place: Place) -> Result<()> {
+fn survives_every_boot_order(kind: Kind, location: Location) -> Result<()> {
     BOOT_ORDERS
         .into_iter()
-        .try_for_each(|order| survives(kind, place, order).with_context(|| format!("{order:?}")))
+        .try_for_each(|order| survives(kind, location, order).with_context(|| format!("{order:?}")))
 }
 
 #[test]
 fn a_member_with_a_flipped_bit_that_boots_first_takes_another_key_space() -> Result<()> {
-    survives(Kind::Ours, Place::Store, BOOT_ORDERS[0])
+    survives(Kind::Ours, Location::Store, BOOT_ORDERS[0])
 }
 
 #[test]
 fn a_stock_member_with_a_flipped_bit_that_boots_first_does_not_bar_the_majority() -> Result<()> {
-    survives(Kind::Real35, Place::Store, BOOT_ORDERS[0])
+    survives(Kind::Real35, Location::Store, BOOT_ORDERS[0])
 }
 
 #[test]
 fn soak_a_flip_in_the_store() -> Result<()> {
-    survives_every_boot_order(Kind::Ours, Place::Store)
+    survives_every_boot_order(Kind::Ours, Location::Store)
 }
 
 #[test]
 fn soak_a_flip_in_the_log() -> Result<()> {
-    survives_every_boot_order(Kind::Ours, Place::Log)
+    survives_every_boot_order(Kind::Ours, Location::Log)
 }
 
 #[test]
 fn soak_a_flip_in_a_snapshot() -> Result<()> {
-    survives_every_boot_order(Kind::Ours, Place::Snapshot)
+    survives_every_boot_order(Kind::Ours, Location::Snapshot)
 }
 
 #[test]
 fn soak_a_flip_in_a_stock_store() -> Result<()> {
-    survives_every_boot_order(Kind::Real35, Place::Store)
+    survives_every_boot_order(Kind::Real35, Location::Store)
 }
 
 #[test]
 fn soak_a_flip_in_a_stock_log() -> Result<()> {
-    survives_every_boot_order(Kind::Real35, Place::Log)
+    survives_every_boot_order(Kind::Real35, Location::Log)
 }
 
 #[test]
 fn soak_a_flip_in_a_stock_snapshot() -> Result<()> {
-    survives_every_boot_order(Kind::Real35, Place::Snapshot)
+    survives_every_boot_order(Kind::Real35, Location::Snapshot)
 }

@@ -17,7 +17,7 @@ use crate::harness::{
     ctl::Said,
     hosts::{Hosts, OPERATOR, joined},
     note, oracle, phrases,
-    promise::ensure_kept,
+    safety::ensure_safety,
     wait,
 };
 
@@ -73,7 +73,7 @@ fn one_confirmation_recovers_the_control_group_and_the_cluster() -> Result<()> {
     ensure!(output.err.contains(phrases::agent::NEW_GROUP), "{output:?}");
     ensure!(output.out.contains("member move n16 --host"), "{output:?}");
     let kept = read(&hosts, 17)?.0;
-    ensure_kept!(kept.len() == 10, "the survivor lost acknowledged keys: {kept:?}");
+    ensure_safety!(kept.len() == 10, "the survivor lost acknowledged keys: {kept:?}");
     let report = hosts.run_at(17, &["report", "--output", "json"])?;
     assert_eq!(serde_json::from_str::<Value>(&report.out)?["phase"], "closed", "{report:?}");
     Ok(())
@@ -129,7 +129,7 @@ fn soak_a_second_run_finishes_the_recovery_and_its_commands_restore_the_size() -
         Ok(())
     })?;
     let kept = read(&hosts, 17)?.0;
-    ensure_kept!(kept.len() == 10, "the survivor lost acknowledged keys: {kept:?}");
+    ensure_safety!(kept.len() == 10, "the survivor lost acknowledged keys: {kept:?}");
     wait::until_blocking(SOON, "a backup is taken", || expect("backup create", 0))?;
     expect("backup export saved.db", 0)?;
     expect("restore --from-snapshot saved.db --dry-run", 0).map(drop)

@@ -92,7 +92,7 @@ impl<'a> Site<'a> {
     }
 
     fn spawn(&mut self, command: String) {
-        let running = self.hosts.run_beside(&operator::arguments(&command, TIMEOUT));
+        let running = self.hosts.run_in_background(&operator::arguments(&command, TIMEOUT));
         self.commands.push((command, running));
     }
 

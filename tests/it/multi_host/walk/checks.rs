@@ -13,12 +13,12 @@ use crate::{
         documents,
         hosts::{Hosts, joined},
         note,
-        promise::{ensure_kept, ensure_kept_eq},
+        safety::{ensure_safety, ensure_safety_eq},
         wait,
     },
     multi_host::{
         SOON,
-        disaster::{ask, ask_beside},
+        disaster::{ask, ask_alongside},
     },
 };
 
@@ -46,7 +46,7 @@ impl Ledger {
         let step = self.checks;
         let start = |number: u8| {
             let (stop, mut stopped) = oneshot::channel();
-            let thread = ask_beside(hosts, number, async move |client| {
+            let thread = ask_alongside(hosts, number, async move |client| {
                 let (mut writes, mut count) = (Writes::new(), 0);
                 while timeout(Duration::from_millis(600), &mut stopped).await.is_err() {
                     count += 1;
@@ -83,7 +83,7 @@ impl Ledger {
             let is_earlier = |lost: i64| revision - lost > 900_000_000;
             lost.retain(|lost| !(is_earlier(*lost) && (kept + 1..=limit).contains(lost)));
         }
-        ensure_kept!(lost.is_empty(), "no report covers the loss of revisions {lost:?}");
+        ensure_safety!(lost.is_empty(), "no report covers the loss of revisions {lost:?}");
         self.writes = stored;
         check_access(hosts)?;
         // This includes a test restore.
@@ -102,7 +102,7 @@ impl Ledger {
         self.write(hosts)?;
         let restore = ["restore", "--yes", "--no-backup", "--revision", &revision.to_string()];
         hosts.succeed(&restore)?;
-        ensure_kept_eq!(read_all(hosts, 0)?, expected);
+        ensure_safety_eq!(read_all(hosts, 0)?, expected);
         check_access(hosts)
     }
 
@@ -157,17 +157,17 @@ fn read_all(hosts: &Hosts, revision: i64) -> Result<Writes> {
     let read = |number| wait::until_blocking(SOON, "a read succeeds", || read(number));
     let first = read(15)?;
     for number in &hosts.numbers[1..] {
-        ensure_kept_eq!(read(*number)?, first, "host {number}");
+        ensure_safety_eq!(read(*number)?, first, "host {number}");
     }
     Ok(first.1)
 }
 
 fn check_access(hosts: &Hosts) -> Result<()> {
     let users = hosts.etcdctl(&["user", "list"])?;
-    ensure_kept_eq!(users, "app\nroot\n");
+    ensure_safety_eq!(users, "app\nroot\n");
     for number in &hosts.numbers {
         let output = hosts.etcdctl_as("app", &[*number], &["user", "list"])?;
-        ensure_kept!(output.code != 0, "host {number} treats `app` as an administrator");
+        ensure_safety!(output.code != 0, "host {number} treats `app` as an administrator");
         ensure!(output.err.contains("PermissionDenied"), "{output:?}");
     }
     Ok(())

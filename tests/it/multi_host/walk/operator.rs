@@ -15,7 +15,7 @@ use crate::harness::{ctl::Said, hosts::Hosts, note};
 const LIMIT: Duration = Duration::from_secs(150);
 const POLL: Duration = Duration::from_secs(1);
 /// Advice without a single command usually says to wait first.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Follows the advice of `status` until the cluster is healthy.
 pub(crate) fn follow_advice(hosts: &Hosts) -> Result<()> {
@@ -32,7 +32,7 @@ pub(crate) fn follow_advice(hosts: &Hosts) -> Result<()> {
         if text == last {
             let exact = status["advice"]["command"].as_str();
             let exact = exact.and_then(|it| it.strip_prefix("etcd-manager "));
-            let mentioned = first_command(text).filter(|_| since.elapsed() > PATIENCE);
+            let mentioned = first_command(text).filter(|_| since.elapsed() > TIMEOUT);
             if let Some(command) = exact.or(mentioned) {
                 run(hosts, command)?;
                 last.clear();

@@ -11,7 +11,7 @@ use wire::etcdserverpb::{
 };
 
 use super::{CHEAP, session::Session};
-use crate::harness::{cluster::Cluster, http, oracle::Kind, promise};
+use crate::harness::{cluster::Cluster, http, oracle::Kind, safety};
 
 /// Creates `root`, and `ann` with access to `k`. Then enables auth and logs both in.
 pub(crate) async fn prepare(session: &mut Session) -> Result<()> {
@@ -64,44 +64,44 @@ async fn calls_need_a_user_and_maintenance_is_for_root() -> Result<()> {
     {
         let unmapped = Some((Code::Unknown, unmapped.to_owned()));
         let compaction = CompactionRequest { revision: 1, physical: false };
-        promise::check_access(refusal!(session, who, kv.compact(compaction)), expected.clone())?;
-        promise::check_access(refusal!(session, who, maintenance.alarm(raise)), expected.clone())?;
-        promise::check_access(
+        safety::check_access(refusal!(session, who, kv.compact(compaction)), expected.clone())?;
+        safety::check_access(refusal!(session, who, maintenance.alarm(raise)), expected.clone())?;
+        safety::check_access(
             refusal!(session, who, maintenance.hash(HashRequest {})),
             unmapped.clone(),
         )?;
         let target = MoveLeaderRequest { target_id: 1 };
-        promise::check_access(
+        safety::check_access(
             refusal!(session, who, maintenance.move_leader(target)),
             expected.clone(),
         )?;
-        promise::check_access(
+        safety::check_access(
             refusal!(session, who, maintenance.defragment(DefragmentRequest {})),
             unmapped.clone(),
         )?;
-        promise::check_access(
+        safety::check_access(
             refusal!(session, who, maintenance.snapshot(SnapshotRequest {})),
             unmapped,
         )?;
         let downgrade = DowngradeRequest::default();
-        promise::check_access(refusal!(session, who, maintenance.downgrade(downgrade)), expected)?;
+        safety::check_access(refusal!(session, who, maintenance.downgrade(downgrade)), expected)?;
     }
     let list = MemberListRequest { linearizable: true };
     for (who, expected) in [("", nobody()), ("ann", None), ("root", None)] {
         assert_eq!(refusal!(session, who, cluster.member_list(list)), None);
-        promise::check_access(
+        safety::check_access(
             refusal!(session, who, maintenance.status(StatusRequest {})),
             expected.clone(),
         )?;
         let look = AlarmRequest::default();
-        promise::check_access(refusal!(session, who, maintenance.alarm(look)), expected)?;
+        safety::check_access(refusal!(session, who, maintenance.alarm(look)), expected)?;
     }
     assert_eq!(refusal!(session, "root", maintenance.hash(HashRequest {})), None);
     for (method, path) in
         [("GET", "/v2/members"), ("GET", "/v2/members/leader"), ("DELETE", "/v2/members/1")]
     {
         let answer = http::request(method, &cluster.nodes[0].url(), path)?;
-        promise::check_access(answer.refusal(), Some(401))?;
+        safety::check_access(answer.refusal(), Some(401))?;
         assert_eq!(answer.body.trim(), r#"{"message":"Insufficient credentials"}"#);
     }
     Ok(())
@@ -119,8 +119,8 @@ async fn a_nested_transaction_is_checked() -> Result<()> {
         TxnRequest { success: op(Request::RequestTxn(inner)), ..Default::default() }
     };
     assert_eq!(refusal!(session, "ann", kv.txn(nested("k1"))), None);
-    promise::check_access(refusal!(session, "ann", kv.txn(nested("other"))), denied())?;
-    promise::check_access(refusal!(session, "", kv.txn(nested("k1"))), nobody())?;
+    safety::check_access(refusal!(session, "ann", kv.txn(nested("other"))), denied())?;
+    safety::check_access(refusal!(session, "", kv.txn(nested("k1"))), nobody())?;
     assert_eq!(refusal!(session, "root", kv.txn(nested("other"))), None);
     Ok(())
 }
@@ -143,14 +143,14 @@ async fn restarts_keep_users_and_invalidate_simple_tokens() -> Result<()> {
     let again = ready.await?;
     session.api = cluster.nodes[0].api()?;
     let old = refusal!(session, "ann", kv.put(put("k")));
-    promise::check_access(
+    safety::check_access(
         old,
         Some((Code::Unauthenticated, "etcdserver: invalid auth token".to_owned())),
     )?;
     session = again;
     assert_eq!(refusal!(session, "ann", kv.put(put("k"))), None);
-    promise::check_access(refusal!(session, "ann", kv.put(put("z"))), denied())?;
-    promise::check_access(refusal!(session, "", kv.put(put("k"))), nobody())?;
+    safety::check_access(refusal!(session, "ann", kv.put(put("z"))), denied())?;
+    safety::check_access(refusal!(session, "", kv.put(put("k"))), nobody())?;
     let log = std::fs::read_to_string(cluster.nodes[0].root().join("m0.log"))?;
     assert!(!log.contains("$2a$"), "no hash is logged");
     Ok(())
@@ -167,10 +167,10 @@ async fn unauthenticated_client_adds_nothing_to_the_raft_log() -> Result<()> {
     };
     let before = index(&mut session).await?;
     let role = AuthRoleAddRequest { name: "mine".to_owned() };
-    promise::check_access(refusal!(session, "", auth.role_add(role)), nobody())?;
-    promise::check_access(refusal!(session, "", auth.auth_enable(AuthEnableRequest {})), nobody())?;
+    safety::check_access(refusal!(session, "", auth.role_add(role)), nobody())?;
+    safety::check_access(refusal!(session, "", auth.auth_enable(AuthEnableRequest {})), nobody())?;
     let put = PutRequest { key: "k".into(), ..Default::default() };
-    promise::check_access(refusal!(session, "", kv.put(put)), nobody())?;
+    safety::check_access(refusal!(session, "", kv.put(put)), nobody())?;
     assert_eq!(index(&mut session).await?, before);
     Ok(())
 }
@@ -193,12 +193,12 @@ async fn the_most_verbose_log_has_no_password_hash_or_token() -> Result<()> {
             ..Default::default()
         };
         assert_eq!(refusal!(session, "root", auth.user_add(add)), None);
-        promise::refused("a login with a wrong password", session.login("ann", password).await)?;
+        safety::refused("a login with a wrong password", session.login("ann", password).await)?;
         let token = session.login("bob", password).await?;
         for (token, code) in [(token.clone(), 403), (format!("x{token}"), 401)] {
             let rest = format!("Authorization: {token}\r\n\r\n{{\"key\":\"aw==\"}}");
             let response = http::request_with("POST", &node.url(), "/v3/kv/put", &rest)?;
-            promise::check_access(response.refusal(), Some(code))?;
+            safety::check_access(response.refusal(), Some(code))?;
         }
         node.stop()?;
         let log = std::fs::read_to_string(node.root().join("m0.log"))?;

@@ -10,8 +10,8 @@ use crate::{
         cluster::Cluster,
         ctl::{self, Said},
         oracle::{Kind, Version},
-        promise::ensure_kept,
         reference,
+        safety::ensure_safety,
     },
 };
 
@@ -122,7 +122,7 @@ async fn auth_command_output_matches_stock_etcd() -> Result<()> {
                 .get(at)
                 .map_or_else(|| "auth status".to_owned(), |(words, _)| words.join(" "));
             let is_denied = expected.err.contains("permission denied");
-            ensure_kept!(mine.code != 0 || !is_denied, "granted: etcdctl {version:?} {command}");
+            ensure_safety!(mine.code != 0 || !is_denied, "granted: etcdctl {version:?} {command}");
             assert_eq!(
                 masked(mine, &ours),
                 masked(expected, &real),

@@ -10,7 +10,7 @@ use super::{CHEAP, checks::prepare, session::Session};
 use crate::harness::{
     cluster::{Cluster, Node, READY},
     oracle::Kind,
-    promise, reference, wait,
+    reference, safety, wait,
 };
 
 fn put(key: &str) -> PutRequest {
@@ -27,11 +27,10 @@ async fn knows(node: &Node, user: &str, password: &str) -> Result<Session> {
     })
     .await?;
     let refused = session.call(user, put("z"));
-    let refused =
-        promise::refused("a write without permission", session.api.kv.put(refused).await)?;
+    let refused = safety::refused("a write without permission", session.api.kv.put(refused).await)?;
     ensure!(refused.code() == Code::PermissionDenied, "{refused}");
     let nobody = session.call("", put("k"));
-    let refused = promise::refused("a write without a user", session.api.kv.put(nobody).await)?;
+    let refused = safety::refused("a write without a user", session.api.kv.put(nobody).await)?;
     ensure!(refused.message() == "etcdserver: user name is empty", "{refused}");
     Ok(session)
 }

@@ -10,7 +10,7 @@ use super::{
 use crate::harness::{
     cluster::{Cluster, Node, READY},
     ctl,
-    grow::Standing,
+    grow::MemberKind,
     oracle::{Kind, Version},
     phrases, wait,
 };
@@ -38,16 +38,16 @@ async fn rolling(kind: Kind, version: &str) -> Result<()> {
     fill(&cluster.nodes[0]).await?;
     // A learner that never starts puts a configuration change after the newest snapshot.
     let learner = cluster.reserve(kind)?;
-    cluster.announce(0, learner, Standing::Learner).await?;
+    cluster.announce(0, learner, MemberKind::Learner).await?;
     for program in [Kind::Ours, kind] {
-        for place in 0..2 {
-            let before = visible(&cluster.nodes[place]).await?;
-            cluster.nodes[place].kill();
+        for index in 0..2 {
+            let before = visible(&cluster.nodes[index]).await?;
+            cluster.nodes[index].kill();
             if program == kind {
-                exits(0, &offline(&cluster.nodes[place], "export", &["--for-etcd", version])?);
+                exits(0, &offline(&cluster.nodes[index], "export", &["--for-etcd", version])?);
             }
-            start_as(&mut cluster, place, program).await?;
-            assert_eq!(visible(&cluster.nodes[place]).await?, before);
+            start_as(&mut cluster, index, program).await?;
+            assert_eq!(visible(&cluster.nodes[index]).await?, before);
         }
         // Two members are a quorum only if they know that the fourth does not vote.
         cluster.nodes[2].kill();

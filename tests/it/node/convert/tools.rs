@@ -68,7 +68,7 @@ async fn a_directory_from_etcdctl_backup_is_served_as_a_forced_cluster() -> Resu
         node.stop()?;
         let backup = node.root().join("backup").display().to_string();
         let from = format!("--data-dir={}", node.data_dir().display());
-        ctl::save_folder(version, &["backup", "--with-v3", &from, "--backup-dir", &backup])?;
+        ctl::save_dir(version, &["backup", "--with-v3", &from, "--backup-dir", &backup])?;
         node.set_flag("--data-dir", &backup);
         node.set_flag("--force-new-cluster", "true");
         start_as(&mut cluster, 0, Kind::Ours).await?;

@@ -34,8 +34,8 @@ const DOMAIN: &str = "cluster.test";
 /// Ports by service. Member N's host is `mN.cluster.test`, which resolves to 127.0.0.1.
 type Services = BTreeMap<&'static str, Vec<u16>>;
 
-fn answers(asked: &Name, kind: RecordType, services: &Services) -> Vec<Record> {
-    let text = asked.to_ascii();
+fn answers(requested: &Name, kind: RecordType, services: &Services) -> Vec<Record> {
+    let text = requested.to_ascii();
     let text = text.trim_end_matches('.');
     let host = |at: usize| Name::from_ascii(format!("m{at}.{DOMAIN}.")).expect("a name");
     match kind {
@@ -45,12 +45,12 @@ fn answers(asked: &Name, kind: RecordType, services: &Services) -> Vec<Record> {
             let ports = found.map(|(_, ports)| ports.as_slice()).unwrap_or_default();
             let records = ports.iter().enumerate().map(|(at, port)| {
                 let target = SRV::new(0, 0, *port, host(at));
-                Record::from_rdata(asked.clone(), 60, RData::SRV(target))
+                Record::from_rdata(requested.clone(), 60, RData::SRV(target))
             });
             records.collect()
         }
         RecordType::A if text.ends_with(DOMAIN) && !text.starts_with('_') => {
-            vec![Record::from_rdata(asked.clone(), 60, RData::A(A(Ipv4Addr::LOCALHOST)))]
+            vec![Record::from_rdata(requested.clone(), 60, RData::A(A(Ipv4Addr::LOCALHOST)))]
         }
         _ => Vec::new(),
     }
@@ -61,10 +61,10 @@ fn serve(socket: &UdpSocket, services: &Services) {
     let mut bytes = [0; 1500];
     while let Ok((count, from)) = socket.recv_from(&mut bytes) {
         let Ok(mut message) = Message::from_vec(&bytes[..count]) else { continue };
-        let Some(question) = message.queries.first().cloned() else { continue };
+        let Some(request) = message.queries.first().cloned() else { continue };
         message.metadata.message_type = MessageType::Response;
-        let records = answers(question.name(), question.query_type(), services);
-        if records.is_empty() && question.query_type() == RecordType::SRV {
+        let records = answers(request.name(), request.query_type(), services);
+        if records.is_empty() && request.query_type() == RecordType::SRV {
             message.metadata.response_code = ResponseCode::NXDomain;
         }
         message.additionals.clear();
@@ -83,8 +83,8 @@ fn ask_only_ours(dir: &Path) -> Result<()> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     let none: Option<&Path> = None;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
-    let place = std::fs::canonicalize("/etc/resolv.conf")?;
-    mount(Some(&file), &place, none, MsFlags::MS_BIND, none).context("bind resolv.conf")
+    let host_header = std::fs::canonicalize("/etc/resolv.conf")?;
+    mount(Some(&file), &host_header, none, MsFlags::MS_BIND, none).context("bind resolv.conf")
 }
 
 /// Configures a node to discover its peers through the SRV records of `service`.

@@ -73,15 +73,15 @@ pub(super) fn post(cluster: &Cluster, path: &str, body: &str) -> Result<()> {
 }
 
 /// Makes a few changes, and returns the responses that the watchers receive.
-fn told(cluster: &Cluster) -> Result<Vec<String>> {
-    let mut told = Vec::new();
+fn reported(cluster: &Cluster) -> Result<Vec<String>> {
+    let mut reported = Vec::new();
     let mut lines = Lines::begin(
         cluster,
         "/v3/watch",
         r#"{"create_request":{"key":"dw==","prev_kv":true}} {"createRequest":{"key":"eA==","rangeEnd":"eg==","filters":["NOPUT"],"watch_id":"7"}}"#,
     )?;
-    told.push(lines.next()?);
-    told.push(lines.next()?);
+    reported.push(lines.next()?);
+    reported.push(lines.next()?);
     for (path, body) in [
         ("/v3/kv/put", r#"{"key":"dw==","value":"MQ=="}"#),
         ("/v3/kv/put", r#"{"key":"dw==","value":"Mg=="}"#),
@@ -91,7 +91,7 @@ fn told(cluster: &Cluster) -> Result<Vec<String>> {
     ] {
         post(cluster, path, body)?;
         if !body.contains("eQ==\",") {
-            told.push(lines.next()?);
+            reported.push(lines.next()?);
         }
     }
     // Watch from a past revision, before and after it is compacted.
@@ -100,26 +100,26 @@ fn told(cluster: &Cluster) -> Result<Vec<String>> {
         "/v3beta/watch",
         r#"{"create_request":{"key":"dw==","start_revision":"2","progress_notify":true}}"#,
     )?;
-    told.push(old.next()?);
-    told.push(old.next()?);
+    reported.push(old.next()?);
+    reported.push(old.next()?);
     post(cluster, "/v3/kv/compaction", r#"{"revision":"4"}"#)?;
     let mut gone = Lines::begin(
         cluster,
         "/v3/watch",
         r#"{"create_request":{"key":"dw==","start_revision":3}}"#,
     )?;
-    told.push(gone.next()?);
-    told.push(gone.next()?);
-    Ok(told)
+    reported.push(gone.next()?);
+    reported.push(gone.next()?);
+    Ok(reported)
 }
 
 #[tokio::test]
 async fn watches_match_stock_etcd_and_close_with_their_connection() -> Result<()> {
     let ours = Cluster::start(Kind::Ours, 1, &[]).await?;
-    let mine = told(&ours)?;
+    let mine = reported(&ours)?;
     for kind in reference::kinds() {
         let real = Cluster::start(kind, 1, &[]).await?;
-        let theirs = told(&real)?;
+        let theirs = reported(&real)?;
         assert_eq!(mine, theirs, "{kind:?}");
     }
     wait::until(READY, "no watcher is left", async || {

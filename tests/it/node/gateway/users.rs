@@ -13,8 +13,8 @@ use crate::{
         cluster::Cluster,
         http::{self, Answer},
         oracle::Kind,
-        promise::ensure_kept,
         reference,
+        safety::ensure_safety,
     },
     node::auth::{CHEAP, checks::prepare, session::Session},
 };
@@ -78,7 +78,7 @@ async fn permission_checks_match_stock_etcd() -> Result<()> {
                 let has_code = *call == "maintenance/snapshot" && is_second_gateway(kind);
                 let expected = if has_code { 403 } else { *code };
                 let may_succeed = is_user && expected == 200;
-                ensure_kept!(may_succeed || answer.code != 200, "granted: {what}: {answer:?}");
+                ensure_safety!(may_succeed || answer.code != 200, "granted: {what}: {answer:?}");
                 ensure!(!is_user || answer.code == expected, "{what}: {answer:?}");
                 same(&answer, &ask(&real, theirs, call, body)?, kind, &what)?;
             }

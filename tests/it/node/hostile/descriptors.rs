@@ -99,7 +99,7 @@ async fn one_address_cannot_keep_all_connections() -> Result<()> {
 }
 
 /// A follower forwards lease requests to the leader's peer port.
-async fn questions_about_leases_take_few_descriptors(leader: Kind) -> Result<()> {
+async fn requests_about_leases_take_few_descriptors(leader: Kind) -> Result<()> {
     let cluster = with_few_files(&[leader, Kind::Ours]).await?;
     wait::until(READY, "the member is the leader", || cluster.lead(0)).await?;
     let api = Api::with_timeout(&cluster.nodes[1].url(), READY)?;
@@ -127,10 +127,10 @@ async fn questions_about_leases_take_few_descriptors(leader: Kind) -> Result<()>
 
 #[tokio::test]
 async fn forwarded_lease_requests_use_few_descriptors() -> Result<()> {
-    questions_about_leases_take_few_descriptors(Kind::Ours).await
+    requests_about_leases_take_few_descriptors(Kind::Ours).await
 }
 
 #[tokio::test]
 async fn forwarded_lease_requests_use_few_descriptors_with_a_stock_leader() -> Result<()> {
-    questions_about_leases_take_few_descriptors(Kind::Real35).await
+    requests_about_leases_take_few_descriptors(Kind::Real35).await
 }

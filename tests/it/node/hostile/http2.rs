@@ -53,11 +53,11 @@ async fn hundreds_of_cancelled_calls_do_not_close_the_connection() -> Result<()>
     others_are_served(&[], async |url: String| {
         let mut stream = hello(&url).await?;
         let block = raw::call_of(RANGE);
-        let given_up = streams(200).flat_map(|id| {
+        let abandoned = streams(200).flat_map(|id| {
             let begin = frame(raw::HEADERS, raw::END_HEADERS, id, &block);
             [begin, frame(raw::RST_STREAM, 0, id, &[0, 0, 0, 8])].concat()
         });
-        let mut frames: Vec<u8> = given_up.collect();
+        let mut frames: Vec<u8> = abandoned.collect();
         frames.extend(frame(raw::HEADERS, raw::END_HEADERS, 401, &block));
         frames.extend(frame(raw::DATA, raw::END_STREAM, 401, &[0; 5]));
         stream.write_all(&frames).await?;

@@ -161,10 +161,10 @@ async fn a_burst_of_renewals_is_no_attack() -> Result<()> {
     let (answer, mut requests) = client.calls.pop().context("the call")?;
     requests.send_data(Bytes::new(), true)?;
     let (mut body, mut answers) = (answer.await?.into_body(), Vec::new());
-    while let Some(piece) = tokio::time::timeout(Duration::from_secs(40), body.data()).await? {
-        let piece = piece?;
-        body.flow_control().release_capacity(piece.len())?;
-        answers.extend_from_slice(&piece);
+    while let Some(chunk) = tokio::time::timeout(Duration::from_secs(40), body.data()).await? {
+        let chunk = chunk?;
+        body.flow_control().release_capacity(chunk.len())?;
+        answers.extend_from_slice(&chunk);
     }
     // All responses are identical, and shorter than 256 bytes.
     assert_eq!(answers.len(), RENEWALS * (5 + usize::from(answers[4])));

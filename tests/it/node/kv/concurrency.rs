@@ -20,9 +20,9 @@ const COUNTS: usize = 15;
 
 /// The results that must not depend on ordering.
 #[derive(Debug, PartialEq)]
-struct Seen {
+struct Observed {
     answers: Vec<Vec<String>>,
-    told: Vec<Vec<String>>,
+    reported: Vec<Vec<String>>,
     left: Vec<String>,
     /// Total number of revisions created.
     revisions: i64,
@@ -153,22 +153,26 @@ async fn watcher(mut api: Api, number: usize) -> Result<Vec<String>> {
     let requests =
         tokio_stream::StreamExt::chain(tokio_stream::once(request), tokio_stream::pending());
     let mut stream = api.watch.watch(requests).await?.into_inner();
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     while let Some(answer) = stream.message().await? {
         ensure!(!answer.canceled, "{answer:?}");
         for event in &answer.events {
             let kv = event.kv.as_ref().context("an event has its key")?;
             if kv.key.ends_with(b"end") {
-                return Ok(told);
+                return Ok(reported);
             }
             let what = if event.r#type() == EventType::Put { "put" } else { "delete" };
-            told.push(format!("{what} {} before {:?}", row(kv), event.prev_kv.as_ref().map(row)));
+            reported.push(format!(
+                "{what} {} before {:?}",
+                row(kv),
+                event.prev_kv.as_ref().map(row)
+            ));
         }
     }
     anyhow::bail!("the stream ended")
 }
 
-async fn seen(kinds: &[Kind]) -> Result<Seen> {
+async fn seen(kinds: &[Kind]) -> Result<Observed> {
     let cluster = Cluster::start_mixed(kinds, &[]).await?;
     // The call timeout also applies to watches.
     let limit = std::time::Duration::from_secs(120);
@@ -182,18 +186,23 @@ async fn seen(kinds: &[Kind]) -> Result<Seen> {
     for number in 0..CLIENTS {
         clients.push(tokio::spawn(client(api(number)?, number)));
     }
-    let (mut answers, mut told) = (Vec::new(), Vec::new());
+    let (mut answers, mut reported) = (Vec::new(), Vec::new());
     for client in clients {
         answers.push(client.await??);
     }
     for watcher in watchers {
-        told.push(watcher.await??);
+        reported.push(watcher.await??);
     }
     let all =
         RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..RangeRequest::default() };
     let all = api(2)?.kv.range(all).await?.into_inner();
     let after = all.header.context("a header")?.revision;
-    Ok(Seen { answers, told, left: all.kvs.iter().map(row).collect(), revisions: after - before })
+    Ok(Observed {
+        answers,
+        reported,
+        left: all.kvs.iter().map(row).collect(),
+        revisions: after - before,
+    })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

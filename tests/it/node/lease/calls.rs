@@ -13,7 +13,7 @@ use crate::{
         cluster::Cluster,
         ctl,
         oracle::{Kind, Version},
-        promise, reference,
+        reference, safety,
     },
     node::auth::{CHEAP, checks::prepare, session::Session},
 };
@@ -170,21 +170,21 @@ async fn lease_access_requires_write_permission_on_its_keys() -> Result<()> {
         let renewal = wire::etcdserverpb::LeaseKeepAliveRequest { id };
         let request = session.call(who, tokio_stream::once(renewal));
         let renewed = async { lease.lease_keep_alive(request).await?.into_inner().message().await };
-        promise::check_access(renewed.await.err().map(|status| status.code()), expected)
+        safety::check_access(renewed.await.err().map(|status| status.code()), expected)
             .with_context(|| format!("user {who:?}"))?;
         let request = session.call(who, LeaseTimeToLiveRequest { id, keys: true });
         let known = lease.lease_time_to_live(request).await;
-        promise::check_access(known.err().map(|status| status.code()), expected)
+        safety::check_access(known.err().map(|status| status.code()), expected)
             .with_context(|| format!("user {who:?}"))?;
     }
     for (who, expected) in [("", empty), ("ann", denied), ("root", None)] {
         let mut lease = session.api.lease.clone();
         let listed = lease.lease_leases(session.call(who, LeaseLeasesRequest {})).await;
-        promise::check_access(listed.err().map(|status| status.code()), expected)
+        safety::check_access(listed.err().map(|status| status.code()), expected)
             .with_context(|| format!("user {who:?}"))?;
         let request = session.call(who, LeaseRevokeRequest { id: 2 });
         let revoked = lease.lease_revoke(request).await;
-        promise::check_access(revoked.err().map(|status| status.code()), expected)
+        safety::check_access(revoked.err().map(|status| status.code()), expected)
             .with_context(|| format!("user {who:?}"))?;
     }
     let grant = session.call("", LeaseGrantRequest { ttl: 100, id: 3 });

@@ -10,7 +10,7 @@ use super::{grant, put, renew, time_to_live};
 use crate::harness::{
     cluster::{Cluster, READY},
     oracle::Kind,
-    promise::ensure_kept,
+    safety::ensure_safety,
     wait,
 };
 
@@ -50,11 +50,11 @@ async fn every_member_leads_once(kinds: &[Kind]) -> Result<()> {
     let api = cluster.nodes[0].api()?;
     grant(&api, 1, 300).await?;
     put(&api, "kept", 1).await?;
-    for place in 0..kinds.len() {
-        wait::until(READY, "the member is the leader", || cluster.lead(place)).await?;
+    for index in 0..kinds.len() {
+        wait::until(READY, "the member is the leader", || cluster.lead(index)).await?;
         all_members_answer(&cluster, 1).await?;
-        let (id, key) = (100 + i64::try_from(place)?, format!("short{place}"));
-        grant(&cluster.nodes[(place + 1) % kinds.len()].api()?, id, 2).await?;
+        let (id, key) = (100 + i64::try_from(index)?, format!("short{index}"));
+        grant(&cluster.nodes[(index + 1) % kinds.len()].api()?, id, 2).await?;
         put(&api, &key, id).await?;
         is_gone(&cluster, &key, id).await?;
     }
@@ -103,7 +103,7 @@ async fn leases_survive_a_killed_leader_and_still_expire() -> Result<()> {
     .await?;
     // The new leader reset the lease to its full TTL.
     ensure!(killed.elapsed() >= Duration::from_secs(5), "{:?}", killed.elapsed());
-    ensure_kept!(
+    ensure_safety!(
         api.clone().get("renewed").await?.count == 1,
         "a written key is missing or has another value"
     );
@@ -143,7 +143,7 @@ async fn resumed_leader_does_not_expire_a_renewed_lease() -> Result<()> {
         Ok(())
     })
     .await?;
-    ensure_kept!(
+    ensure_safety!(
         api.clone().get("k").await?.count == 1,
         "a written key is missing or has another value"
     );

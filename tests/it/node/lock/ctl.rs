@@ -7,7 +7,7 @@ use crate::harness::{
     cluster::Cluster,
     ctl::{self, Running},
     oracle::{Kind, Version},
-    promise::ensure_kept,
+    safety::ensure_safety,
     wait,
 };
 
@@ -26,7 +26,7 @@ async fn etcdctl_locks_and_elects_in_turn() -> Result<()> {
             Ok::<_, anyhow::Error>(())
         })
         .await?;
-        ensure_kept!(next.out().is_empty(), "two hold it");
+        ensure_safety!(next.out().is_empty(), "two hold it");
         holder.interrupt()?;
         ensure!(next.until("mine/").await? != held);
         drop(next);
@@ -44,7 +44,7 @@ async fn etcdctl_locks_and_elects_in_turn() -> Result<()> {
             Ok::<_, anyhow::Error>(())
         })
         .await?;
-        ensure_kept!(second.out().is_empty(), "two lead");
+        ensure_safety!(second.out().is_empty(), "two lead");
         first.interrupt()?;
         second.until("two").await?;
         listener.until("two").await?;

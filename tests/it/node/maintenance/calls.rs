@@ -12,13 +12,13 @@ use crate::harness::{
     api::Api,
     cluster::{Cluster, READY},
     ctl,
-    grow::Standing,
+    grow::MemberKind,
     oracle::{Kind, Version},
     reference, wait,
 };
 
 /// A result in comparable form.
-fn told<T: std::fmt::Debug>(outcome: Result<T, Status>) -> Result<String, (Code, String)> {
+fn describe<T: std::fmt::Debug>(outcome: Result<T, Status>) -> Result<String, (Code, String)> {
     outcome
         .map(|answer| format!("{answer:?}"))
         .map_err(|status| (status.code(), status.message().to_owned()))
@@ -30,7 +30,7 @@ async fn downgrade(api: &mut Api, action: DowngradeAction, version: &str) -> Str
         let answer = answer.into_inner();
         (answer.version, answer.header.is_some_and(|header| header.member_id != 0))
     });
-    format!("{action:?} {version}: {:?}", told(outcome))
+    format!("{action:?} {version}: {:?}", describe(outcome))
 }
 
 #[tokio::test]
@@ -72,11 +72,11 @@ async fn downgrades_are_validated_enabled_and_cancelled_as_3_5_does() -> Result<
         answers.push(output);
     }
     // Stock etcd performs these requests but times out (docs/etcd-node/compatibility.md).
-    for told in &effective[..2] {
-        ensure!(told.contains("3.5.0"), "{told}");
+    for describe in &effective[..2] {
+        ensure!(describe.contains("3.5.0"), "{describe}");
     }
-    for told in &effective[2..] {
-        ensure!(told.contains("request timed out"), "{told}");
+    for describe in &effective[2..] {
+        ensure!(describe.contains("request timed out"), "{describe}");
     }
     assert_eq!(answers[0], answers[1]);
     ensure!(answers[0].iter().any(|line| line.contains("downgrade job in progress")));
@@ -109,7 +109,7 @@ async fn alarm(api: &mut Api, action: AlarmAction, member: u64, kind: AlarmType)
         let answer = answer.into_inner();
         (answer.header.is_some_and(|header| header.member_id != 0), answer.alarms)
     });
-    format!("{action:?} {member} {kind:?}: {:?}", told(outcome))
+    format!("{action:?} {member} {kind:?}: {:?}", describe(outcome))
 }
 
 /// Makes every kind of call while an alarm is active.
@@ -158,7 +158,7 @@ async fn alarms_match_stock_etcd() -> Result<()> {
             output.push(alarm(&mut api, AlarmAction::Deactivate, 5, raised).await);
             output.push(alarm(&mut api, AlarmAction::Get, 0, AlarmType::None).await);
         }
-        output.push(format!("{:?}", told(api.put("k", "3").await)));
+        output.push(format!("{:?}", describe(api.put("k", "3").await)));
         answers.push(output);
     }
     for (mine, real) in answers[0].iter().zip(&answers[1]) {
@@ -208,16 +208,16 @@ async fn learner_responses_match_stock_etcd() -> Result<()> {
     for kind in [Kind::Ours, reference::kind()] {
         let mut cluster = Cluster::start(kind, 1, &[]).await?;
         let learner = cluster.reserve(kind)?;
-        cluster.join(0, learner, Standing::Learner).await?;
+        cluster.join(0, learner, MemberKind::Learner).await?;
         let mut api = cluster.nodes[learner].api()?;
         let maintenance = &mut api.maintenance;
         let mut output = vec![
-            told(maintenance.defragment(DefragmentRequest {}).await.map(|_| ())),
-            told(maintenance.hash(HashRequest {}).await.map(|_| ())),
-            told(maintenance.hash_kv(HashKvRequest { revision: 0 }).await.map(|_| ())),
-            told(maintenance.move_leader(MoveLeaderRequest { target_id: 1 }).await.map(|_| ())),
-            told(maintenance.alarm(AlarmRequest::default()).await.map(|_| ())),
-            told(maintenance.downgrade(DowngradeRequest::default()).await.map(|_| ())),
+            describe(maintenance.defragment(DefragmentRequest {}).await.map(|_| ())),
+            describe(maintenance.hash(HashRequest {}).await.map(|_| ())),
+            describe(maintenance.hash_kv(HashKvRequest { revision: 0 }).await.map(|_| ())),
+            describe(maintenance.move_leader(MoveLeaderRequest { target_id: 1 }).await.map(|_| ())),
+            describe(maintenance.alarm(AlarmRequest::default()).await.map(|_| ())),
+            describe(maintenance.downgrade(DowngradeRequest::default()).await.map(|_| ())),
         ];
         let status = maintenance.status(StatusRequest {}).await?.into_inner();
         output.push(Ok(format!("{} {:?}", status.is_learner, status.errors)));

@@ -17,10 +17,10 @@ use crate::{
         api::Api,
         child::Process,
         cluster::{Cluster, Node, READY},
-        grow::Standing,
+        grow::MemberKind,
         oracle::Kind,
         phrases,
-        promise::ensure_kept,
+        safety::ensure_safety,
         soak, wait,
     },
 };
@@ -92,7 +92,7 @@ async fn acknowledged_changes_hold_when_nodes_are_killed() -> Result<()> {
     for round in 0..soak::rounds(8, 20) {
         let change = Change::draw(&mut random, &members, round);
         let api = Api::with_timeout(&urls[random.random_range(0..3)], Duration::from_secs(3))?;
-        let asked = tokio::spawn({
+        let requested = tokio::spawn({
             let change = change.clone();
             async move { change.ask(api).await }
         });
@@ -103,7 +103,7 @@ async fn acknowledged_changes_hold_when_nodes_are_killed() -> Result<()> {
             _ => vec![random.random_range(0..3)],
         };
         victims.iter().for_each(|&at| cluster.nodes[at].kill());
-        let answer = asked.await?;
+        let answer = requested.await?;
         for &at in &victims {
             cluster.nodes[at].start()?;
         }
@@ -112,7 +112,7 @@ async fn acknowledged_changes_hold_when_nodes_are_killed() -> Result<()> {
         let story = || format!("seed {seed}, round {round}: {change:?} {answer:?}: {members:?}");
         match (&change, answer.is_ok()) {
             (Change::Add(url), true) => {
-                ensure_kept!(
+                ensure_safety!(
                     members.iter().any(|member| member.peer_ur_ls.contains(url)),
                     "{}",
                     story()
@@ -123,7 +123,7 @@ async fn acknowledged_changes_hold_when_nodes_are_killed() -> Result<()> {
             }
             _ => {}
         }
-        ensure_kept!(members.iter().all(|member| !removed.contains(&member.id)), "{}", story());
+        ensure_safety!(members.iter().all(|member| !removed.contains(&member.id)), "{}", story());
         ensure!(members.iter().filter(|member| !member.is_learner).count() == 3, story());
     }
     let acknowledged = writers.stop().await?;
@@ -153,20 +153,20 @@ async fn a_joining_member_may_be_killed_at_any_moment() -> Result<()> {
         api.put(&format!("k/{number}"), "v").await?;
     }
     for moment in MOMENTS {
-        let place = cluster.reserve(Kind::Ours)?;
-        cluster.announce(0, place, Standing::Learner).await?;
-        cluster.nodes[place].start()?;
-        let process = cluster.nodes[place].process.as_ref().context("started")?;
+        let index = cluster.reserve(Kind::Ours)?;
+        cluster.announce(0, index, MemberKind::Learner).await?;
+        cluster.nodes[index].start()?;
+        let process = cluster.nodes[index].process.as_ref().context("started")?;
         wait::until_blocking(READY, moment, || {
             let log = process.log();
             if log.contains(moment) { Ok(()) } else { Err(Process::log_tail(process)) }
         })?;
-        cluster.nodes[place].kill();
-        cluster.nodes[place].start()?;
-        cluster.promote(0, place).await?;
+        cluster.nodes[index].kill();
+        cluster.nodes[index].start()?;
+        cluster.promote(0, index).await?;
         same_hash_everywhere(&cluster).await.with_context(|| moment.to_owned())?;
-        cluster.nodes[place].kill();
-        cluster.nodes[place].start()?;
+        cluster.nodes[index].kill();
+        cluster.nodes[index].start()?;
         cluster.ready().await?;
     }
     same_hash_everywhere(&cluster).await

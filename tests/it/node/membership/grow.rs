@@ -12,17 +12,17 @@ use crate::{
     },
     harness::{
         cluster::{Cluster, Node},
-        grow::Standing,
+        grow::MemberKind,
         oracle::Kind,
     },
 };
 
 /// Kills and restarts the running members in turn.
 async fn restart_each(cluster: &mut Cluster) -> Result<()> {
-    for place in 0..cluster.nodes.len() {
-        if cluster.nodes[place].process.is_some() {
-            cluster.nodes[place].kill();
-            cluster.nodes[place].start()?;
+    for index in 0..cluster.nodes.len() {
+        if cluster.nodes[index].process.is_some() {
+            cluster.nodes[index].kill();
+            cluster.nodes[index].start()?;
             cluster.ready().await?;
         }
     }
@@ -56,8 +56,8 @@ async fn come_and_go(go: Kind) -> Result<()> {
     for kind in [go, Kind::Ours, Kind::Ours, Kind::Ours] {
         cluster.reserve(kind)?;
     }
-    for place in [0, 2, 3, 4] {
-        cluster.nodes[place].set_flag("--experimental-snapshot-catchup-entries", "100");
+    for index in [0, 2, 3, 4] {
+        cluster.nodes[index].set_flag("--experimental-snapshot-catchup-entries", "100");
     }
     cluster.nodes[0].start()?;
     cluster.ready().await?;
@@ -65,12 +65,12 @@ async fn come_and_go(go: Kind) -> Result<()> {
     let writers = Writers::start(&urls[..4], 4)?;
     // Write enough that a new member needs a snapshot.
     writers.acknowledged_more(400).await?;
-    cluster.join(0, 1, Standing::Learner).await?;
+    cluster.join(0, 1, MemberKind::Learner).await?;
     behaves_as_learner(&cluster.nodes[1]).await?;
     cluster.promote(0, 1).await?;
     writers.acknowledged_more(20).await?;
     // The stock member forwards a promotion to an etcd-node leader.
-    cluster.join(1, 2, Standing::Learner).await?;
+    cluster.join(1, 2, MemberKind::Learner).await?;
     cluster.lead(0).await?;
     cluster.promote(1, 2).await?;
     writers.acknowledged_more(20).await?;
@@ -79,10 +79,10 @@ async fn come_and_go(go: Kind) -> Result<()> {
     cluster.lead(0).await?;
     cluster.leave(1, 0).await?;
     writers.acknowledged_more(20).await?;
-    cluster.join(1, 3, Standing::Voter).await?;
+    cluster.join(1, 3, MemberKind::Voter).await?;
     writers.acknowledged_more(20).await?;
     // etcd-node forwards a promotion to a stock leader.
-    cluster.join(1, 4, Standing::Learner).await?;
+    cluster.join(1, 4, MemberKind::Learner).await?;
     behaves_as_learner(&cluster.nodes[4]).await?;
     cluster.lead(1).await?;
     cluster.promote(2, 4).await?;
@@ -95,9 +95,9 @@ async fn come_and_go(go: Kind) -> Result<()> {
     writers::all_there(&urls[2..4], &acknowledged).await?;
     same_hash_everywhere(&cluster).await?;
     // A removed member that restarts learns of its removal and exits.
-    for place in [0, 1] {
-        cluster.nodes[place].start()?;
-        cluster.ends_as_removed(place)?;
+    for index in [0, 1] {
+        cluster.nodes[index].start()?;
+        cluster.ends_as_removed(index)?;
     }
     Ok(())
 }
@@ -129,22 +129,22 @@ async fn member_learns_of_its_removal_from_the_other_implementation() -> Result<
 /// etcd-node takes over a one-member stock cluster, using only the log.
 async fn take_over(go: Kind) -> Result<()> {
     let mut cluster = Cluster::start(go, 1, &[]).await?;
-    let place = cluster.reserve(Kind::Ours)?;
+    let index = cluster.reserve(Kind::Ours)?;
     let urls: Vec<String> = cluster.nodes.iter().map(Node::url).collect();
     let writers = Writers::start(&urls, 2)?;
     writers.acknowledged_more(50).await?;
-    cluster.join(0, place, Standing::Learner).await?;
-    behaves_as_learner(&cluster.nodes[place]).await?;
+    cluster.join(0, index, MemberKind::Learner).await?;
+    behaves_as_learner(&cluster.nodes[index]).await?;
     // A learner does not serve its own promotion, so ask the leader.
-    cluster.promote(0, place).await?;
-    cluster.lead(place).await?;
-    cluster.leave(place, 0).await?;
+    cluster.promote(0, index).await?;
+    cluster.lead(index).await?;
+    cluster.leave(index, 0).await?;
     writers.acknowledged_more(20).await?;
-    cluster.nodes[place].kill();
-    cluster.nodes[place].start()?;
+    cluster.nodes[index].kill();
+    cluster.nodes[index].start()?;
     writers.acknowledged_more(20).await?;
     let acknowledged = writers.stop().await?;
-    writers::all_there(&urls[place..], &acknowledged).await
+    writers::all_there(&urls[index..], &acknowledged).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

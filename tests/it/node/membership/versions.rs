@@ -11,12 +11,12 @@ use crate::{
     harness::{
         cluster::{Cluster, Node, READY},
         ctl,
-        grow::Standing,
+        grow::MemberKind,
         http,
         oracle::{Kind, Version},
         ports::Port,
-        promise::ensure_kept_eq,
         release::Release,
+        safety::ensure_safety_eq,
         wait,
     },
 };
@@ -43,20 +43,20 @@ fn await_versions(nodes: &[Node], expected: &str) -> Result<()> {
 }
 
 /// Restarts one member with this setting, where empty means none, and writes through it.
-async fn restart(cluster: &mut Cluster, place: usize, version: &str) -> Result<()> {
-    let node = &mut cluster.nodes[place];
+async fn restart(cluster: &mut Cluster, index: usize, version: &str) -> Result<()> {
+    let node = &mut cluster.nodes[index];
     node.stop()?;
     node.set_flag(FLAG, version);
     node.start()?;
     cluster.ready().await?;
-    write_through(cluster, place).await
+    write_through(cluster, index).await
 }
 
-async fn write_through(cluster: &Cluster, place: usize) -> Result<()> {
-    let api = cluster.nodes[place].api()?;
+async fn write_through(cluster: &Cluster, index: usize) -> Result<()> {
+    let api = cluster.nodes[index].api()?;
     wait::until(READY, "a write succeeds", || {
         let mut api = api.clone();
-        async move { api.put(&format!("through/{place}"), "1").await }
+        async move { api.put(&format!("through/{index}"), "1").await }
     })
     .await?;
     same_hash_everywhere(cluster).await
@@ -100,10 +100,10 @@ async fn a_cluster_is_upgraded_to_3_7_and_downgraded_to_3_5_one_member_at_a_time
     cluster.nodes[0].api()?.put("first", "kept").await?;
     let steps = [("3.5", "3.5.37", "3.6", "3.6.18"), ("3.6", "3.6.18", "3.7", "3.7.5")];
     for (lower, _, higher, higher_full) in steps {
-        for place in 0..3 {
+        for index in 0..3 {
             let reported = versions(&cluster.nodes[0])?;
             ensure!(reported.ends_with(&format!("{lower}.0 {lower}.0")), "{reported}");
-            restart(&mut cluster, place, higher).await?;
+            restart(&mut cluster, index, higher).await?;
         }
         await_versions(&cluster.nodes, &format!("{higher_full} {higher}.0 {higher}.0"))?;
     }
@@ -120,15 +120,15 @@ async fn a_cluster_is_upgraded_to_3_7_and_downgraded_to_3_5_one_member_at_a_time
         assert_eq!(downgrade(&cluster.nodes[1], DowngradeAction::Enable, lower).await?, higher);
         await_versions(&cluster.nodes, &format!("{higher_full} {lower}.0 {lower}.0"))?;
         // Members without the setting take the lowered cluster version when they restart.
-        for (place, setting) in [lower, "", lower].into_iter().enumerate() {
-            ensure!(is_downgrading(&cluster.nodes[0]).await?, "it ended before member {place}");
-            restart(&mut cluster, place, setting).await?;
+        for (index, setting) in [lower, "", lower].into_iter().enumerate() {
+            ensure!(is_downgrading(&cluster.nodes[0]).await?, "it ended before member {index}");
+            restart(&mut cluster, index, setting).await?;
         }
         await_end_of_downgrade(&cluster.nodes[0]).await?;
         await_versions(&cluster.nodes, &format!("{lower_full} {lower}.0 {lower}.0"))?;
     }
     let first = cluster.nodes[2].api()?.get("first").await?;
-    ensure_kept_eq!(first.kvs[0].value, "kept");
+    ensure_safety_eq!(first.kvs[0].value, "kept");
     Ok(())
 }
 
@@ -138,7 +138,7 @@ async fn members_without_the_setting_follow_the_cluster_and_its_learner_limit() 
     restart(&mut cluster, 0, "3.5").await?;
     let first = cluster.reserve(Kind::Ours)?;
     cluster.nodes[first].set_flag(FLAG, "3.7");
-    cluster.join(0, first, Standing::Learner).await?;
+    cluster.join(0, first, MemberKind::Learner).await?;
     await_versions(&cluster.nodes[first..], "3.7.5 3.5.0 3.5.0")?;
     refuses_a_learner(&cluster.nodes[0]).await?;
 
@@ -152,7 +152,7 @@ async fn members_without_the_setting_follow_the_cluster_and_its_learner_limit() 
     await_versions(&cluster.nodes, "3.7.5 3.7.0 3.7.0")?;
 
     let second = cluster.reserve(Kind::Ours)?;
-    cluster.announce(0, second, Standing::Learner).await?;
+    cluster.announce(0, second, MemberKind::Learner).await?;
     refuses_a_learner(&cluster.nodes[0]).await?;
     let node = &mut cluster.nodes[second];
     node.set_flag(FLAG, "3.6");
@@ -216,7 +216,7 @@ async fn a_promotion_reaches_a_stock_leader_with_the_token_of_the_caller() -> Re
     let mut cluster = Cluster::start_mixed(&[Kind::Real36, Kind::Ours], &[]).await?;
     cluster.lead(0).await?;
     let learner = cluster.reserve(Kind::Ours)?;
-    cluster.join(0, learner, Standing::Learner).await?;
+    cluster.join(0, learner, MemberKind::Learner).await?;
     let id = format!("{:x}", cluster.id_of(0, learner).await?);
     let run = |arguments: &[&str]| ctl::ok(Version::V36, &cluster.nodes[1].url(), arguments);
     run(&["user", "add", "root:secret"])?;
@@ -237,7 +237,7 @@ async fn stock_3_7_joins_a_cluster_that_a_released_build_created() -> Result<()>
     await_versions(&cluster.nodes, "3.6.18 3.6.0 3.6.0")?;
     let stock = cluster.reserve(Kind::Real37)?;
     cluster.nodes[stock].drop_flag("--experimental-downgrade-check-time");
-    cluster.join(0, stock, Standing::Learner).await?;
+    cluster.join(0, stock, MemberKind::Learner).await?;
     cluster.promote(0, stock).await?;
     write_through(&cluster, stock).await?;
     ensure!(cluster.nodes[stock].snapshots_received()? > 0, "it replayed the log");
@@ -253,7 +253,7 @@ async fn stock_3_7_joins_a_cluster_that_a_released_build_created() -> Result<()>
     node.release = Some(Release::Second);
     node.start()?;
     cluster.ready().await?;
-    ensure_kept_eq!(cluster.nodes[0].api()?.get(&format!("through/{stock}")).await?.count, 1);
+    ensure_safety_eq!(cluster.nodes[0].api()?.get(&format!("through/{stock}")).await?.count, 1);
     Ok(())
 }
 
@@ -270,12 +270,12 @@ async fn released_builds_share_a_cluster_with_this_build_at_3_5() -> Result<()> 
     // This member now publishes its new name in a v3 entry, and a later setting raises nothing.
     cluster.nodes[0].set_flag("--name", "renamed");
     restart(&mut cluster, 0, "3.6").await?;
-    for place in [1, 2] {
-        cluster.nodes[place].kill();
-        cluster.nodes[place].start()?;
+    for index in [1, 2] {
+        cluster.nodes[index].kill();
+        cluster.nodes[index].start()?;
         cluster.ready().await?;
-        write_through(&cluster, place).await?;
-        let members = cluster.nodes[place].api()?.members().await?;
+        write_through(&cluster, index).await?;
+        let members = cluster.nodes[index].api()?.members().await?;
         ensure!(members.iter().any(|member| member.name == "renamed"), "{members:?}");
     }
     await_versions(&cluster.nodes[1..], "3.5.21 3.5.0 -")?;

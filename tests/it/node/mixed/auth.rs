@@ -9,7 +9,7 @@ use crate::harness::{
     cluster::{Node, READY},
     ctl,
     oracle::Version,
-    promise::ensure_kept,
+    safety::ensure_safety,
     wait,
 };
 
@@ -60,7 +60,7 @@ async fn check_tokens(nodes: &[Node]) -> Result<()> {
             wait::until(READY, &what, async || anyhow::Ok(put("allowed").await??)).await?;
             let refusal = put("forbidden").await?.err().map(|status| status.code());
             let is_refused = refusal.is_some();
-            ensure_kept!(is_refused, "{} ignored a permission", node.name);
+            ensure_safety!(is_refused, "{} ignored a permission", node.name);
             ensure!(refusal == Some(Code::PermissionDenied), "{}: {refusal:?}", node.name);
         }
     }

@@ -23,7 +23,7 @@ use crate::{
         history::Clients,
         http, note,
         oracle::Kind,
-        promise::ensure_kept,
+        safety::ensure_safety,
         wait,
     },
 };
@@ -137,7 +137,7 @@ async fn a_read_in_flight_is_retried_and_a_write_fails_without_being_repeated() 
     cluster.nodes[0].start()?;
     cluster.ready().await?;
     api.put("later", "1").await?;
-    ensure_kept!(api.get("lost").await?.count == 0, "the write was proposed again");
+    ensure_safety!(api.get("lost").await?.count == 0, "the write was proposed again");
     Ok(())
 }
 
@@ -160,7 +160,7 @@ async fn cut_off_the_leader_under_traffic(leader: Side) -> Result<()> {
     clients.await_writes(10, READY)?;
     ensure!(term(&cluster.nodes[1]).await? > first_term, "the leader was not replaced");
     let mut old = Api::with_timeout(&cluster.nodes[0].url(), Duration::from_secs(1))?;
-    ensure_kept!(old.get("key").await.is_err(), "the old leader served a linearizable read");
+    ensure_safety!(old.get("key").await.is_err(), "the old leader served a linearizable read");
     ensure!(term(&cluster.nodes[0]).await? == first_term, "the old leader was not cut off");
 
     outbound.heal();

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::harness::{
     cluster::{Node, READY},
-    grow::Standing,
+    grow::MemberKind,
     note,
     oracle::Kind,
     release::Release,
@@ -179,7 +179,7 @@ impl Run {
         rig::install(node, side, self.stock);
         // A joining etcd-node needs no setting: it follows the cluster's version.
         node.drop_flag("--etcd-version");
-        self.rig.cluster.join(self.random.random_range(0..3), learner, Standing::Learner).await?;
+        self.rig.cluster.join(self.random.random_range(0..3), learner, MemberKind::Learner).await?;
         self.await_snapshot(learner, leader).await?;
         rig::await_version(&self.rig.cluster.nodes[learner], self.stock)?;
         self.by_log(learner, leader).await?;

@@ -25,7 +25,7 @@ use crate::harness::{
     api::Api,
     cluster::{Cluster, READY},
     ctl,
-    grow::Standing,
+    grow::MemberKind,
     note,
     oracle::{Kind, Version},
     ports::Port,
@@ -217,7 +217,7 @@ impl Run {
         }
         let learner = self.cluster.reserve(self.stock)?;
         rig::install(&mut self.cluster.nodes[learner], Side::Ours, self.stock);
-        self.cluster.join(0, learner, Standing::Learner).await?;
+        self.cluster.join(0, learner, MemberKind::Learner).await?;
         self.play(Phase { has_auth: true, ..PLAIN }).await?;
         self.cluster.promote(0, learner).await
     }

@@ -14,8 +14,8 @@ use crate::{
         cluster::{Cluster, Node, READY},
         http,
         oracle::{self, Kind},
-        promise::ensure_kept,
         release::Release,
+        safety::ensure_safety,
     },
     node::restore::{inspect, run},
 };
@@ -110,7 +110,7 @@ async fn members_agree_on_a_nested_put_under_nospace() -> Result<()> {
             }
             for node in &cluster.nodes {
                 let found = (has_key(node, 1).await?, has_key(node, 2).await?);
-                ensure_kept!(
+                ensure_safety!(
                     found == (false, is_applied),
                     "beside {other:?}, {} has {found:?}",
                     node.name
@@ -128,7 +128,7 @@ async fn transactions_from_a_stock_member_are_applied_up_to_the_limit() -> Resul
     for depth in [49, 127, 2000] {
         put_nested(&cluster.nodes[1], depth).await??;
         let is_applied = has_key(&cluster.nodes[0], depth).await?;
-        ensure_kept!(is_applied, "the write at depth {depth} is lost");
+        ensure_safety!(is_applied, "the write at depth {depth} is lost");
     }
     same_hash_everywhere(&cluster).await?;
 

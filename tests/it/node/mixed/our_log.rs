@@ -17,7 +17,7 @@ use crate::{
         api::Api,
         cluster::{Cluster, Node},
         oracle::Kind,
-        promise::ensure_kept_eq,
+        safety::ensure_safety_eq,
     },
 };
 
@@ -138,7 +138,7 @@ async fn served_by_3_5(cluster: &mut Cluster, keys: RangeResponse, hash: (u32, i
     cluster.nodes[0].kill();
     cluster.nodes[0].start()?;
     cluster.ready().await?;
-    ensure_kept_eq!(cluster.nodes[0].api()?.get("more").await?.kvs.len(), 1);
+    ensure_safety_eq!(cluster.nodes[0].api()?.get("more").await?.kvs.len(), 1);
     Ok(())
 }
 

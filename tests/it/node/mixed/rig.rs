@@ -12,7 +12,7 @@ use crate::harness::{
     history::{Clients, Leases, Watches},
     http, note,
     oracle::Kind,
-    promise::broken,
+    safety::broken,
     wait,
 };
 

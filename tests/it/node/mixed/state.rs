@@ -10,7 +10,7 @@ use wire::etcdserverpb::{
 use crate::harness::{
     api::Api,
     cluster::{Cluster, Node, READY},
-    promise::ensure_kept,
+    safety::ensure_safety,
     wait,
 };
 
@@ -29,7 +29,7 @@ pub(super) async fn agree(cluster: &Cluster) -> Result<()> {
         anyhow::Ok(states)
     });
     let hashes: Vec<u32> = states.await?.iter().map(|(hash, _)| *hash).collect();
-    ensure_kept!(hashes.iter().all(|hash| *hash == hashes[0]), "HashKV differs: {hashes:?}");
+    ensure_safety!(hashes.iter().all(|hash| *hash == hashes[0]), "HashKV differs: {hashes:?}");
     Ok(())
 }
 

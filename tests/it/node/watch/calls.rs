@@ -60,20 +60,20 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// One item that a watcher received, independent of batching.
 #[derive(Debug, PartialEq, Clone)]
-enum Told {
+enum Reported {
     Control { created: bool, canceled: bool, compacted: i64, reason: String, revision: i64 },
     Event(String),
 }
 
 /// The replies that each watcher received.
-fn told(replies: &[WatchResponse]) -> BTreeMap<i64, Vec<Told>> {
-    let mut all: BTreeMap<i64, Vec<Told>> = BTreeMap::new();
+fn reported(replies: &[WatchResponse]) -> BTreeMap<i64, Vec<Reported>> {
+    let mut all: BTreeMap<i64, Vec<Reported>> = BTreeMap::new();
     for reply in replies {
         let list = all.entry(reply.watch_id).or_default();
         let header = reply.header.unwrap_or_default();
         assert!(header.cluster_id != 0 && header.member_id != 0 && header.raft_term != 0);
         if reply.events.is_empty() {
-            list.push(Told::Control {
+            list.push(Reported::Control {
                 created: reply.created,
                 canceled: reply.canceled,
                 compacted: reply.compact_revision,
@@ -83,7 +83,7 @@ fn told(replies: &[WatchResponse]) -> BTreeMap<i64, Vec<Told>> {
         }
         let last = reply.events.last().and_then(|event| event.kv.as_ref());
         assert!(last.is_none_or(|last| last.mod_revision <= header.revision));
-        list.extend(reply.events.iter().map(|event| Told::Event(format!("{event:?}"))));
+        list.extend(reply.events.iter().map(|event| Reported::Event(format!("{event:?}"))));
     }
     all
 }
@@ -115,8 +115,8 @@ impl Side {
         self.stream.create(request).await?;
         self.creates += 1;
         let created = |reply: &&WatchResponse| reply.created;
-        let wanted = self.creates;
-        let until = |replies: &[WatchResponse]| replies.iter().filter(created).count() == wanted;
+        let desired = self.creates;
+        let until = |replies: &[WatchResponse]| replies.iter().filter(created).count() == desired;
         self.stream.until("the watcher is created", until).await?;
         Ok(())
     }
@@ -190,13 +190,13 @@ async fn settled(ours: &Side, real: &Side, start: i64) -> Result<()> {
             let slow = metric(&side.url, "etcd_debugging_mvcc_slow_watcher_total")?;
             ensure!(slow == 0, "{slow} watchers lack events");
         }
-        let [mine, expected] = [ours, real].map(|side| told(&side.stream.replies()));
+        let [mine, expected] = [ours, real].map(|side| reported(&side.stream.replies()));
         for id in expected.keys().chain(mine.keys()) {
             let (mine, expected) = (mine.get(id), expected.get(id));
             ensure!(mine == expected, "watcher {id}\n ours: {mine:?}\n real: {expected:?}");
         }
         let newest = format!("mod_revision: {}", real.revision);
-        let arrived = |told: &Told| matches!(told, Told::Event(text) if text.contains(&newest));
+        let arrived = |reported: &Reported| matches!(reported, Reported::Event(text) if text.contains(&newest));
         ensure!(real.revision == start || expected[&100].iter().any(arrived), "events are missing");
         Ok(())
     })
@@ -341,7 +341,7 @@ async fn a_negative_start_revision_is_refused_as_by_stock_etcd() -> Result<()> {
         }
         side.step(&Step::Put("a", 1)).await?;
     }
-    assert_eq!(told(&ours.stream.replies())[&-1].len(), 3);
+    assert_eq!(reported(&ours.stream.replies())[&-1].len(), 3);
     settled(&ours, &real, 0).await
 }
 

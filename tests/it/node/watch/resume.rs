@@ -66,15 +66,15 @@ impl Resuming {
         Ok(())
     }
 
-    async fn until_revision(&mut self, wanted: i64) -> Result<()> {
+    async fn until_revision(&mut self, desired: i64) -> Result<()> {
         for _ in 0..1500 {
             self.look().await?;
-            if self.next() > wanted {
+            if self.next() > desired {
                 return Ok(());
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        anyhow::bail!("revision {wanted} never came; last {}", self.next() - 1)
+        anyhow::bail!("revision {desired} never came; last {}", self.next() - 1)
     }
 }
 

@@ -20,12 +20,12 @@ const LIMIT: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub(super) struct Watching {
     requests: Option<mpsc::Sender<WatchRequest>>,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<Observed>>,
     reader: JoinHandle<()>,
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct Observed {
     replies: Vec<WatchResponse>,
     end: Option<Status>,
 }
@@ -34,7 +34,7 @@ impl Watching {
     /// Opens a stream, with or without `hasleader`.
     pub(super) fn open(api: &Api, has_leader: bool) -> Self {
         let (requests, sent) = mpsc::channel(64);
-        let seen = Arc::new(Mutex::new(Seen::default()));
+        let seen = Arc::new(Mutex::new(Observed::default()));
         let (mut client, noted) = (api.watch.clone(), Arc::clone(&seen));
         let reader = tokio::spawn(async move {
             let mut request = Request::new(ReceiverStream::new(sent));
@@ -77,15 +77,15 @@ impl Watching {
         self.seen.lock().end.clone()
     }
 
-    /// Waits until the replies satisfy `wanted`.
+    /// Waits until the replies satisfy `desired`.
     pub(super) async fn until(
         &self,
         what: &str,
-        mut wanted: impl FnMut(&[WatchResponse]) -> bool,
+        mut desired: impl FnMut(&[WatchResponse]) -> bool,
     ) -> Result<Vec<WatchResponse>> {
         wait::until(LIMIT, what, || {
             let replies = self.replies();
-            let found = wanted(&replies);
+            let found = desired(&replies);
             let end = self.end();
             async move {
                 ensure!(found, "{replies:?}, ended {end:?}");

@@ -9,7 +9,7 @@ use crate::harness::{
     cluster::Cluster,
     hosts::{Hosts, OPERATOR, Profile, joined},
     oracle::Kind,
-    promise::ensure_kept,
+    safety::ensure_safety,
 };
 
 #[test]
@@ -44,7 +44,7 @@ fn migrates_from(hosts: &Hosts, url: &str) -> Result<()> {
     let output = migrate(OPEN, 0)?;
     ensure!(output.contains("enrolled 10."), "the dry run must not enrol: {output}");
     let pair = hosts.etcdctl(&["get", "k"])?;
-    ensure_kept!(pair == "k\nkept\n", "the new cluster has {pair:?}");
+    ensure_safety!(pair == "k\nkept\n", "the new cluster has {pair:?}");
 
     // The workstation has none of the host's certificates to list the leases with.
     hosts.succeed(&["destroy", "--confirm", "many"])?;

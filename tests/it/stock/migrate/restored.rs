@@ -9,7 +9,7 @@ use crate::harness::{
     ctl,
     manager::Managed,
     oracle::{self, Kind, Version},
-    promise::ensure_kept,
+    safety::ensure_safety,
 };
 
 /// Restores the only member from `old.db` into a new directory. The cluster keeps its ID.
@@ -58,7 +58,7 @@ async fn a_restored_source_is_copied_again_and_a_late_deletion_is_reported() -> 
         old.put(key, value).await?;
     }
     ensure!(migrate(&target, &url, OPEN, 1)?.has("resumed"));
-    ensure_kept!(is_closed(&target).await?, "the new cluster serves before the cut-over");
+    ensure_safety!(is_closed(&target).await?, "the new cluster serves before the cut-over");
 
     restore(&mut source, "bumped", "--bump-revision 1000 --mark-compacted").await?;
     let old = connect(&url)?;

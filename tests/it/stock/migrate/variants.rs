@@ -19,7 +19,7 @@ use crate::harness::{
     manager::Managed,
     oracle::{self, Kind, Version},
     phrases,
-    promise::ensure_kept,
+    safety::ensure_safety,
     wait,
 };
 
@@ -56,7 +56,7 @@ async fn migrates_with_authentication(from: Kind, to: Kind, count: usize) -> Res
     let writer = Writer::start(old.clone());
     migrate(&target, &url, "--dry-run", 1)?;
     migrate(&target, &url, LOGIN, 6)?;
-    ensure_kept!(is_closed(&target).await?, "the new cluster serves before the cut-over");
+    ensure_safety!(is_closed(&target).await?, "the new cluster serves before the cut-over");
     ensure!(!migrate(&target, &url, LOGIN, 6)?.has("snapshot"));
     writer.stop().await?;
     let passwd = "echo new | etcdctl --dial-timeout 30s --command-timeout 30s --user root:secret user passwd app --interactive=false";
@@ -65,9 +65,9 @@ async fn migrates_with_authentication(from: Kind, to: Kind, count: usize) -> Res
     let new = &target.urls()[0];
     assert_migrated(&old, &login(new, "root", "secret")?).await?;
     login(new, "app", "new")?.get("key/1").await?;
-    ensure_kept!(login(new, "app", "new")?.get("kept").await.is_err(), "app reads any key");
-    ensure_kept!(login(new, "app", "old")?.get("key/1").await.is_err(), "the old password works");
-    ensure_kept!(connect(new)?.get("key/1").await.is_err(), "authentication is off");
+    ensure_safety!(login(new, "app", "new")?.get("kept").await.is_err(), "app reads any key");
+    ensure_safety!(login(new, "app", "old")?.get("key/1").await.is_err(), "the old password works");
+    ensure_safety!(connect(new)?.get("key/1").await.is_err(), "authentication is off");
     target.ended(&["apply"], 0).map(drop)
 }
 
@@ -142,7 +142,7 @@ async fn soak_a_source_with_the_same_id_and_another_history_is_never_opened() ->
     migrate(&target, &url, OPEN, 1)?;
     connect(&url)?.put("b", "other").await?;
     migrate(&target, &url, &format!("{OPEN} --work-dir second"), 5)?;
-    ensure_kept!(is_closed(&target).await?, "the new cluster serves before the cut-over");
+    ensure_safety!(is_closed(&target).await?, "the new cluster serves before the cut-over");
     Ok(())
 }
 
@@ -202,7 +202,7 @@ async fn soak_at_a_terminal_only_a_true_confirmation_opens_the_cluster() -> Resu
     await_prompt(2)?;
     keyboard.write_all(b"\nyes\n")?;
     await_prompt(3)?;
-    ensure_kept!(is_closed(&target).await?, "the new cluster serves before the cut-over");
+    ensure_safety!(is_closed(&target).await?, "the new cluster serves before the cut-over");
     writer.stop().await?;
     keyboard.write_all(b"\nyes\n")?;
     let status = wait::until_blocking(READY, "the command exits", || {

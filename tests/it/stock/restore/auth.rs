@@ -19,7 +19,7 @@ use crate::harness::{
     hosts::{Hosts, OPERATOR, joined},
     manager::Managed,
     oracle::{self, Kind, Version},
-    promise::ensure_kept,
+    safety::ensure_safety,
     wait,
 };
 
@@ -123,16 +123,16 @@ impl Secured {
         assert_eq!(status["quorum"]["healthy"], 3, "{status:#}");
         for number in [15, 16, 17] {
             let found = self.accounts(number)?;
-            ensure_kept!(found == accounts, "host {number} has {found:?}, not {accounts:?}");
+            ensure_safety!(found == accounts, "host {number} has {found:?}, not {accounts:?}");
             let pair = self.ok(number, "alice", "get app/key")?;
-            ensure_kept!(pair == "app/key\ngood\n", "host {number} has {pair:?}");
+            ensure_safety!(pair == "app/key\ngood\n", "host {number} has {pair:?}");
             for (user, command) in
                 [("alice", "get private"), ("alice", "put app/key x"), ("stranger", "get app/key")]
             {
                 let said = self.etcdctl(number, user, command)?;
                 let reasons = ["permission denied", "user name is empty"];
                 let is_denied = reasons.iter().any(|reason| said.err.contains(reason));
-                ensure_kept!(said.code != 0, "{user} on {number} may {command}: {said:?}");
+                ensure_safety!(said.code != 0, "{user} on {number} may {command}: {said:?}");
                 ensure!(is_denied, "{user} on {number}: {command}: {said:?}");
             }
         }

@@ -17,7 +17,7 @@ use crate::harness::{
     manager::{self, Managed},
     oracle::{self, Kind},
     phrases,
-    promise::ensure_kept,
+    safety::ensure_safety,
     wait,
 };
 
@@ -108,7 +108,7 @@ fn soak_an_archive_is_restored_with_its_separate_wal() -> Result<()> {
     managed.ended(&["backup", "create"], 0)?;
     let before = put(&managed, "good")?;
     managed.ended(&[&RESTORE[..], &["--revision", "2"]].concat(), 0)?;
-    ensure_kept!(value(&managed)? == "early", "the restore has missed its revision");
+    ensure_safety!(value(&managed)? == "early", "the restore has missed its revision");
 
     let archive = only_archive(managed.root().join("data/archive"))?.display().to_string();
     let (wal, aside) =

@@ -14,7 +14,7 @@ use wire::etcdserverpb::RangeRequest;
 use super::{BACKUP, apply, await_cluster_version, change, running, spec, started, v2};
 use crate::{
     crash::writers::{self, Writers},
-    harness::{http, manager::Managed, oracle::Kind, phrases::update, promise::ensure_kept_eq},
+    harness::{http, manager::Managed, oracle::Kind, phrases::update, safety::ensure_safety_eq},
 };
 
 const FAST: &str = "[defaults.flags]\nheartbeat-interval = 50\nelection-timeout = 500\n";
@@ -67,7 +67,7 @@ async fn expect_copies(client: &Client, others: usize) -> Result<()> {
     assert_eq!(copies.len(), KEYS.len() + others);
     for (_, key, value) in KEYS {
         let (found, lease) = copies.get(key).context(key)?;
-        ensure_kept_eq!(found, value);
+        ensure_safety_eq!(found, value);
         match [("/leader", 3000), ("/session/id", 2000)].iter().find(|(name, _)| *name == key) {
             Some((_, ttl)) => {
                 let granted = client.lease_ttl(*lease).await?.context(key)?;

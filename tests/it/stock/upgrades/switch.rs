@@ -20,7 +20,7 @@ use crate::harness::{
     oracle::{self, Kind, Version},
     phrases::{backup, update},
     ports::Port,
-    promise::ensure_kept_eq,
+    safety::ensure_safety_eq,
     wait,
 };
 
@@ -37,7 +37,7 @@ fn put(url: &str, value: &str) -> Result<()> {
 
 fn expect(urls: &[String], value: &str) -> Result<()> {
     for url in urls {
-        ensure_kept_eq!(ctl::ok(Version::V35, url, &["get", "key"])?, format!("key\n{value}\n"));
+        ensure_safety_eq!(ctl::ok(Version::V35, url, &["get", "key"])?, format!("key\n{value}\n"));
     }
     Ok(())
 }
@@ -255,7 +255,7 @@ fn soak_a_switch_of_three_hosts_survives_a_power_cut_and_can_be_recovered() -> R
     for (spec, is_ours) in [(ours, true), (stock, false)] {
         let leader = hosts.leader()?;
         fs::write(hosts.spec(), spec)?;
-        let apply = hosts.run_beside(&["apply", "cluster.toml"]);
+        let apply = hosts.run_in_background(&["apply", "cluster.toml"]);
         let is_switched =
             |number: &u8| hosts.data_dir(*number).join("member/kv/state.redb").exists() == is_ours;
         let first = || (15..18).find(is_switched).context("none yet");
@@ -268,7 +268,7 @@ fn soak_a_switch_of_three_hosts_survives_a_power_cut_and_can_be_recovered() -> R
         hosts.apply()?;
         assert_eq!(ids(&hosts.await_converged(15)?)?, before);
         for number in 15..18 {
-            ensure_kept_eq!(etcdctl_on(&hosts, number, &["get", "key"])?, "key\nvalue\n");
+            ensure_safety_eq!(etcdctl_on(&hosts, number, &["get", "key"])?, "key\nvalue\n");
             assert_eq!(hosts.data_dir(number).join("member/managed").exists(), is_ours);
         }
     }
@@ -283,7 +283,7 @@ fn soak_a_switch_of_three_hosts_survives_a_power_cut_and_can_be_recovered() -> R
         Ok(())
     })?;
     hosts.await_converged(15)?;
-    ensure_kept_eq!(etcdctl_on(&hosts, 17, &["get", "key"])?, "key\nvalue\n");
+    ensure_safety_eq!(etcdctl_on(&hosts, 17, &["get", "key"])?, "key\nvalue\n");
     Ok(())
 }
 

@@ -31,7 +31,7 @@ pub(super) fn certificates(directory: &Path) -> Result<()> {
         common_name: "member".to_owned(),
         hosts: vec!["127.0.0.1".to_owned()],
         purpose: Purpose::Peer,
-        life: Duration::from_secs(3600),
+        lifetime: Duration::from_secs(3600),
     };
     let issued = authority.issue(&request, SystemClock.wall())?;
     Ok(issued.save(&RealDisk, &directory.join("member.pem"), &directory.join("member.key"))?)

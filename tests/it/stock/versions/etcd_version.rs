@@ -15,8 +15,8 @@ use crate::{
         oracle::{self, Kind, Version},
         phrases::update,
         ports::Port,
-        promise::ensure_kept_eq,
         release::Release,
+        safety::ensure_safety_eq,
         wait,
     },
 };
@@ -74,7 +74,7 @@ fn etcdctl(managed: &Managed, arguments: &[&str]) -> Result<String> {
 
 fn assert_value(managed: &Managed, value: &str) -> Result<()> {
     for url in managed.urls() {
-        ensure_kept_eq!(ctl::ok(Version::V37, &url, &["get", "k"])?, format!("k\n{value}\n"));
+        ensure_safety_eq!(ctl::ok(Version::V37, &url, &["get", "k"])?, format!("k\n{value}\n"));
     }
     Ok(())
 }

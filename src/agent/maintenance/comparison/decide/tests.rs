@@ -4,12 +4,12 @@ use plan::{Answer, Digest};
 
 use super::*;
 
-const UP: Standing = Standing::Answering { pid: 1 };
-const BARRED: Standing = Standing::Barred { ended_ms: 1 };
+const UP: VoterProcess = VoterProcess::Answering { pid: 1 };
+const BARRED: VoterProcess = VoterProcess::Barred { ended_ms: 1 };
 const OUTVOTED: Record = Record::Current { finding: None, majority_serves: true };
 
 /// A hash of 0 stands for no answer.
-fn round(standings: [Standing; 3], hashes: [u32; 3], alarm: bool) -> Round {
+fn round(standings: [VoterProcess; 3], hashes: [u32; 3], alarm: bool) -> Round {
     let names = || ["n1", "n2", "n3"].map(str::to_owned).into_iter();
     let answer = |hash| match hash {
         0 => Answer::Unavailable(String::new()),
@@ -19,7 +19,7 @@ fn round(standings: [Standing; 3], hashes: [u32; 3], alarm: bool) -> Round {
     let verdict = Verdict::of(3, &answers);
     let nodes = names().zip(standings).collect();
     Round {
-        scene: Scene { voters: 3, nodes, reports_alarm: alarm, has_learner: false },
+        input: ComparisonInput { voters: 3, nodes, reports_alarm: alarm, has_learner: false },
         comparison: Comparison { revision: 9, answers, verdict, is_level: true },
         alarm: Some(alarm),
     }
@@ -28,7 +28,7 @@ fn round(standings: [Standing; 3], hashes: [u32; 3], alarm: bool) -> Round {
 fn steps(rounds: [&Round; 2], n3: Option<Record>, mandate: Mandate) -> Vec<Step> {
     let records = &n3.map(|record| ("n3".to_owned(), record)).into_iter().collect();
     let [previous, latest] = rounds.map(Some);
-    Case { scene: &rounds[1].scene, previous, latest, records, mandate }.steps()
+    DecisionInput { input: &rounds[1].input, previous, latest, records, mandate }.steps()
 }
 
 fn record(finding: Option<Finding>) -> Step {
@@ -41,7 +41,7 @@ fn a_member_is_recorded_only_after_a_repeated_majority_verdict() {
     let (agreed, outvoted) = (round([UP; 3], [1, 1, 1], false), round([UP; 3], [1, 1, 2], false));
     assert_eq!(steps([&agreed, &outvoted], None, Mandate::Auto), []);
     assert_eq!(steps([&outvoted, &outvoted], None, Mandate::Auto), [record(None)]);
-    let restarted = round([UP, UP, Standing::Answering { pid: 2 }], [1, 1, 2], false);
+    let restarted = round([UP, UP, VoterProcess::Answering { pid: 2 }], [1, 1, 2], false);
     assert_eq!(steps([&outvoted, &restarted], None, Mandate::Auto), []);
     for hashes in [[1, 2, 3], [1, 0, 2]] {
         let disputed = round([UP; 3], hashes, true);
@@ -65,12 +65,12 @@ fn only_auto_mode_stops_a_member_and_only_while_the_majority_serves() {
 #[test]
 fn the_alarm_is_cleared_once_the_outvoted_member_cannot_serve() {
     let with = |n3| round([UP, UP, n3], [1, 1, 0], true);
-    let stopped = &with(Standing::Stopped);
+    let stopped = &with(VoterProcess::Stopped);
     assert_eq!(steps([stopped; 2], Some(OUTVOTED), Mandate::Report), [Step::Disarm]);
     assert_eq!(steps([stopped; 2], Some(Record::Replaced), Mandate::Report), [Step::Disarm]);
     assert_eq!(steps([stopped; 2], Some(OUTVOTED), Mandate::Paused), []);
     assert_eq!(steps([stopped; 2], None, Mandate::Auto), [], "n3 was never compared");
-    for may_serve in [UP, Standing::Starting, Standing::Unknown] {
+    for may_serve in [UP, VoterProcess::Starting, VoterProcess::Unknown] {
         assert_eq!(steps([&with(may_serve); 2], Some(OUTVOTED), Mandate::Report), []);
     }
     let agreed = &round([UP; 3], [1, 1, 1], true);
@@ -90,9 +90,9 @@ fn barred_members_skip_their_check_only_if_a_correct_majority_needs_them() {
         let all = steps([&round(standings, hashes, false); 2], None, Mandate::Report);
         all.iter().filter(|step| matches!(step, Step::StartUnchecked(_))).count()
     };
-    assert_eq!(unchecked([BARRED, BARRED, Standing::Starting], [0, 0, 0]), 2);
+    assert_eq!(unchecked([BARRED, BARRED, VoterProcess::Starting], [0, 0, 0]), 2);
     assert_eq!(unchecked([BARRED, UP, UP], [0, 1, 2]), 1);
-    assert_eq!(unchecked([BARRED, Standing::Unknown, Standing::Starting], [0, 0, 0]), 0);
+    assert_eq!(unchecked([BARRED, VoterProcess::Unknown, VoterProcess::Starting], [0, 0, 0]), 0);
     assert_eq!(unchecked([UP, UP, BARRED], [1, 1, 0]), 0);
     assert_eq!(unchecked([UP, UP, BARRED], [0, 0, 0]), 0, "a failed comparison shows nothing");
 }
@@ -100,7 +100,7 @@ fn barred_members_skip_their_check_only_if_a_correct_majority_needs_them() {
 #[test]
 fn a_member_that_an_agreeing_majority_bars_twice_is_recorded() {
     let first = &round([UP, UP, BARRED], [1, 1, 0], false);
-    let second = &round([UP, UP, Standing::Barred { ended_ms: 2 }], [1, 1, 0], false);
+    let second = &round([UP, UP, VoterProcess::Barred { ended_ms: 2 }], [1, 1, 0], false);
     assert_eq!(steps([first, first], None, Mandate::Auto), []);
     assert_eq!(
         steps([first, second], None, Mandate::Auto),

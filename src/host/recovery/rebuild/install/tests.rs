@@ -2,9 +2,9 @@
 
 use base::Epoch;
 use disk::{Open, sim::SimDisk};
-use lineage::{Attempt, EntryId, FenceOrder, Hold, Identity};
-use records::{Charter, Marker, NewCharter};
-use spec::DataPlace;
+use lineage::{Attempt, EntryId, FenceRequest, Hold, Identity};
+use records::{Marker, NewHeader, RecordHeader};
+use spec::DataPaths;
 use uuid::Uuid;
 use wire::walpb;
 
@@ -33,15 +33,15 @@ enum Layout {
 
 const LAYOUTS: [Layout; 3] = [Layout::Inside, Layout::Outside, Layout::Mounted];
 
-fn site(layout: Layout) -> Site {
+fn rebuild(layout: Layout) -> RebuildPaths {
     let wal_dir = (layout != Layout::Inside).then(|| PathBuf::from("/w/n1"));
-    let place = DataPlace { data_dir: PathBuf::from("/d/n1"), wal_dir };
-    let folder = |path: &Path| match layout {
-        Layout::Mounted => Folder::mounted(path),
-        Layout::Inside | Layout::Outside => Folder::find(path).unwrap(),
+    let paths = DataPaths { data_dir: PathBuf::from("/d/n1"), wal_dir };
+    let dir = |path: &Path| match layout {
+        Layout::Mounted => Directory::mounted(path),
+        Layout::Inside | Layout::Outside => Directory::find(path).unwrap(),
     };
-    let (home, log) = (folder(&place.data_dir), place.wal_dir.as_deref().map(folder));
-    Site::new(&place, home, log, Epoch::new(2))
+    let (home, log) = (dir(&paths.data_dir), paths.wal_dir.as_deref().map(dir));
+    RebuildPaths::new(&paths, home, log, Epoch::new(2))
 }
 
 fn write(disk: &SimDisk, path: &Path, content: &[u8]) {
@@ -56,28 +56,28 @@ fn write(disk: &SimDisk, path: &Path, content: &[u8]) {
 fn host(layout: Layout, built: (ClusterId, MemberId)) -> (SimDisk, Installation) {
     let disk = SimDisk::new();
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    let site = site(layout);
-    let place = site.place.clone();
-    let new = NewCharter {
+    let rebuild = rebuild(layout);
+    let paths = rebuild.paths.clone();
+    let new = NewHeader {
         identity: identity(1),
         node: "n1".to_owned(),
-        data_dir: place.data_dir.clone(),
+        data_dir: paths.data_dir.clone(),
     };
     let record = Record::create(shared.clone(), Path::new(RECORDS), &new).unwrap();
     let attempt = Attempt { epoch: Epoch::new(2), by: Uuid::from_u128(1) };
-    let order = FenceOrder { cluster: CLUSTER, replaces: Epoch::new(1), attempt };
+    let order = FenceRequest { cluster: CLUSTER, replaces: Epoch::new(1), attempt };
     let choice =
         Choice { lineage: identity(2), seed: MemberId::new(1), image_end: EntryId::default() };
     let fence = Fence::new(CLUSTER, Epoch::new(1)).promise(&order).unwrap();
     record.write(&fence.accept(attempt, &choice).unwrap()).unwrap();
-    write(&disk, &place.data_dir.join("member/kv"), b"old");
-    write(&disk, &place.log().join("old"), b"old log");
-    write(&disk, &site.staged.data_dir.join("member/kv"), b"new");
-    write(&disk, &site.image, b"image");
+    write(&disk, &paths.data_dir.join("member/kv"), b"old");
+    write(&disk, &paths.log().join("old"), b"old log");
+    write(&disk, &rebuild.staged.data_dir.join("member/kv"), b"new");
+    write(&disk, &rebuild.image, b"image");
     let ids = walpb::Metadata { cluster_id: built.0.get(), node_id: built.1.get() };
     drop(wal::Wal::create(
         shared.clone(),
-        &site.staged.log(),
+        &rebuild.staged.log(),
         ids,
         wal::WalConfig { segment_bytes: 4096, ..<_>::default() },
     ));
@@ -87,7 +87,7 @@ fn host(layout: Layout, built: (ClusterId, MemberId)) -> (SimDisk, Installation)
         node: "n1".to_owned(),
         label: "n1-a-e1".to_owned(),
         choice,
-        site,
+        rebuild,
         own: OWN,
         keeps_image: true,
         at_ms: 1,
@@ -114,12 +114,12 @@ fn nothing_is_lost(disk: &SimDisk, layout: Layout) {
     let old = |path: &str| disk::read(disk, Path::new(path)).is_ok_and(|found| found == b"old");
     let found = ["/d/n1", "/d/n1/.leaving", data]
         .into_iter()
-        .filter(|place| old(&format!("{place}/member/kv")));
+        .filter(|paths| old(&format!("{paths}/member/kv")));
     assert_eq!(found.count(), 1, "the old store is in one place (R4)");
     let live = if layout == Layout::Inside { "/d/n1/member/wal" } else { "/w/n1" };
     let found = [live, "/w/n1/.leaving", log]
         .into_iter()
-        .filter(|place| disk.exists(Path::new(&format!("{place}/old"))).unwrap());
+        .filter(|paths| disk.exists(Path::new(&format!("{paths}/old"))).unwrap());
     assert_eq!(found.count(), 1, "the old log is in one place (R4)");
 }
 
@@ -131,21 +131,21 @@ fn is_in_place(disk: &SimDisk, work: &Installation, layout: Layout) {
     assert_eq!(content(disk, &format!("{data}/snapshot.db")), b"image");
     assert!(disk.exists(Path::new(&format!("{data}.json"))).unwrap(), "a note tells why");
     nothing_is_lost(disk, layout);
-    let staged = [Some(&work.site.staged.data_dir), work.site.staged.wal_dir.as_ref()];
-    for gone in staged.into_iter().flatten().chain([&work.site.image]) {
+    let staged = [Some(&work.rebuild.staged.data_dir), work.rebuild.staged.wal_dir.as_ref()];
+    for gone in staged.into_iter().flatten().chain([&work.rebuild.image]) {
         assert!(!disk.exists(gone).unwrap(), "{}", gone.display());
     }
-    let folder = record_dir(&work.records, CLUSTER, "n1").unwrap();
-    let record = Record::look(work.disk.clone(), &folder);
+    let dir = record_dir(&work.records, CLUSTER, "n1").unwrap();
+    let record = Record::open_read_only(work.disk.clone(), &dir);
     let fence = record.read::<Fence>().unwrap().unwrap();
     assert_eq!((fence.lineage, fence.hold), (Epoch::new(2), Hold::Free));
-    assert_eq!(record.read::<Charter>().unwrap(), None, "the next start makes its own");
-    assert_eq!(Marker::read(disk, &work.site.place.data_dir).unwrap(), None);
+    assert_eq!(record.read::<RecordHeader>().unwrap(), None, "the next start makes its own");
+    assert_eq!(Marker::read(disk, &work.rebuild.paths.data_dir).unwrap(), None);
     // Create the record, as a start would.
-    let new = NewCharter {
+    let new = NewHeader {
         identity: identity(2),
         node: "n1".to_owned(),
-        data_dir: work.site.place.data_dir.clone(),
+        data_dir: work.rebuild.paths.data_dir.clone(),
     };
     Record::create(work.disk.clone(), &work.records, &new).unwrap();
 }
@@ -192,8 +192,8 @@ fn nothing_is_archived_until_the_staged_member_is_complete() {
     assert!(nothing.carry_out().is_err());
     for disk in [disk, gone] {
         assert_eq!(content(&disk, "/d/n1/member/kv"), b"old");
-        let folder = record_dir(Path::new(RECORDS), CLUSTER, "n1").unwrap();
-        let record = Record::look(Arc::new(disk), &folder);
+        let dir = record_dir(Path::new(RECORDS), CLUSTER, "n1").unwrap();
+        let record = Record::open_read_only(Arc::new(disk), &dir);
         assert_eq!(record.read::<Fence>().unwrap().unwrap().lineage, Epoch::new(1));
     }
 }
@@ -201,8 +201,8 @@ fn nothing_is_archived_until_the_staged_member_is_complete() {
 #[test]
 fn a_host_fenced_at_a_later_generation_installs_nothing_r3() {
     let (disk, work) = host(Layout::Inside, OWN);
-    let folder = record_dir(&work.records, CLUSTER, "n1").unwrap();
-    let record = Record::look(work.disk.clone(), &folder);
+    let dir = record_dir(&work.records, CLUSTER, "n1").unwrap();
+    let record = Record::open_read_only(work.disk.clone(), &dir);
     record.write(&Fence::new(CLUSTER, Epoch::new(3))).unwrap();
     let refused = work.carry_out().unwrap_err();
     assert!(

@@ -9,7 +9,7 @@ use serde_json::Value;
 use state::ApiError;
 
 use super::{MemberV2, cluster_header, message, success};
-use crate::server::{Server, Standing, parse_peer_urls};
+use crate::server::{MemberKind, Server, parse_peer_urls};
 
 /// The status and text for an invalid request.
 struct Unfit(StatusCode, String);
@@ -20,7 +20,7 @@ pub(super) async fn add(server: &Server, headers: &HeaderMap, body: &[u8]) -> Re
         Ok(urls) => urls,
         Err(Unfit(code, text)) => return message(server, code, &text),
     };
-    match server.add_member(&urls, Standing::Voter).await {
+    match server.add_member(&urls, MemberKind::Voter).await {
         Ok((member, _)) => success(server, StatusCode::CREATED, &MemberV2::from(member)),
         Err(ApiError::PeerUrlExists) => conflict(server, "membership: peerURL exists"),
         Err(ApiError::MemberExists) => conflict(server, "membership: ID exists"),

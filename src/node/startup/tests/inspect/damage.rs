@@ -150,7 +150,7 @@ proptest! {
     #[test]
     fn damage_neither_fails_an_inspection_nor_is_repaired_by_it(
         which in 0..3_usize,
-        place in 0..40_000_usize,
+        offset in 0..40_000_usize,
         bit in 0..8_u32,
         cut in proptest::option::of(0..40_000_usize),
     ) {
@@ -163,7 +163,7 @@ proptest! {
                 bytes.truncate(cut % bytes.len());
             }
             let end = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
-            if let Some(byte) = bytes.get_mut(place % (end + 1)) {
+            if let Some(byte) = bytes.get_mut(offset % (end + 1)) {
                 *byte ^= 1 << bit;
             }
         });

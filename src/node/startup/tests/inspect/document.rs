@@ -35,7 +35,7 @@ async fn every_field_is_documented() {
         token: "t".to_owned(),
         cluster_id: None,
     };
-    let new = records::NewCharter { identity, node: "a".to_owned(), data_dir: PathBuf::from(DATA) };
+    let new = records::NewHeader { identity, node: "a".to_owned(), data_dir: PathBuf::from(DATA) };
     drop(records::Record::create(Arc::new(disk.clone()), Path::new("/r"), &new).unwrap());
     let report = inspect_unchanged(&disk);
     let filled = [

@@ -1,0 +1,278 @@
+//! This host's backup directories, and bounded I/O in them.
+//!
+//! Each directory is checked separately. One that is full, forbidden, unmounted or hanging does not
+//! keep the backup from the others, and never blocks the agent's async threads.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use backup::{Keyring, Manifest, Store};
+use disk::Disk;
+use futures::future::join_all;
+use spec::BackupSpec;
+use tokio::{sync::Semaphore, time::timeout};
+
+use super::error::{BackupError, Failure, Refusal, Transient};
+use crate::cluster::AgentContext;
+
+/// The timeout for a quick check. A slower directory is probably on an unreachable file server.
+pub(super) const CHECK_MAX: Duration = Duration::from_secs(5);
+/// The interval between quick checks of a directory in which work is waiting.
+const HUNG_PAUSE: Duration = Duration::from_secs(1);
+/// The timeout for an operation in a directory, plus one second for every `BYTES_A_SECOND`
+/// transferred.
+const WORK_MAX: Duration = Duration::from_secs(2 * 60);
+const BYTES_A_SECOND: u64 = 1 << 20;
+/// The most concurrent operations per directory, which limits the threads that a hanging one can
+/// occupy.
+const AT_ONCE: usize = 3;
+/// The default scratch directory, under the first usable backup directory.
+const SCRATCH: &str = "scratch";
+/// The file in the state directory that lists the directories that have held a backup.
+const KNOWN: &str = "backup-folders";
+
+/// This host's usable backup directories, with the settings and cluster identity they were resolved
+/// for.
+#[derive(Debug, Clone)]
+pub(super) struct BackupDirs {
+    pub(super) cluster: Arc<AgentContext>,
+    pub(super) spec: BackupSpec,
+    pub(super) name: String,
+    pub(super) uuid: String,
+    pub(super) epoch: u64,
+    /// The stores in the usable directories.
+    pub(super) stores: Vec<Store>,
+    pub(super) keyring: Keyring,
+    /// Why the other directories cannot be used.
+    pub(super) faults: Vec<String>,
+    /// The directory for temporary snapshots and test members.
+    pub(super) scratch: PathBuf,
+    /// Distinguishes this host's temporary files in a shared directory.
+    pub(super) host: String,
+}
+
+impl BackupDirs {
+    /// Resolves the directories of the current spec.
+    ///
+    /// # Errors
+    /// Backups are not configured, there is no cluster, or the key file or every directory is
+    /// unusable.
+    pub(super) async fn of(cluster: &Arc<AgentContext>) -> Result<Self, BackupError> {
+        let spec = cluster.spec().map_err(BackupError::invalid_spec)?.ok_or(Refusal::NoSpec)?;
+        let desired = spec.backup.clone().ok_or(Refusal::NotConfigured)?;
+        let state = cluster.control.state();
+        let none = if state.awaits_restore { Refusal::AwaitsRestore } else { Refusal::NoCluster };
+        let lineage = state.serving_lineage().ok_or(none)?;
+        let (uuid, disk) = (lineage.uuid.to_string(), &cluster.host.settings.disk);
+        let keyring = keyring(cluster, &desired).await?;
+        let evaluated = desired.to.iter().map(|to| async {
+            let store =
+                Store::new(disk.clone(), to, &spec.name, &uuid).with_keyring(keyring.clone());
+            // A staging directory has no disk of its own that could be unmounted.
+            let mounted = Some(store.dir()).filter(|_| !desired.is_staging);
+            let usable = is_usable(cluster, to, mounted).await;
+            usable.map(|()| (to.clone(), store))
+        });
+        let (mut dirs, mut faults) = (Vec::new(), Vec::new());
+        for dir in join_all(evaluated).await {
+            match dir {
+                Ok(dir) => dirs.push(dir),
+                Err(fault) => faults.push(fault.to_string()),
+            }
+        }
+        let (first, _) = dirs.first().ok_or_else(|| Failure::Directories(faults.clone()))?;
+        let scratch = desired.scratch.clone().unwrap_or_else(|| first.join(SCRATCH));
+        is_usable(cluster, &scratch, None).await?;
+        Ok(Self {
+            cluster: cluster.clone(),
+            spec: desired,
+            name: spec.name.clone(),
+            uuid,
+            epoch: lineage.epoch.get(),
+            stores: dirs.into_iter().map(|(_, store)| store).collect(),
+            keyring,
+            faults,
+            scratch,
+            host: cluster.host.name().unwrap_or("local").to_owned(),
+        })
+    }
+
+    pub(super) fn disk(&self) -> Arc<dyn Disk> {
+        self.cluster.host.settings.disk.clone()
+    }
+
+    /// Runs blocking work in a directory, with a timeout.
+    pub(super) async fn work<T: Send + 'static>(
+        &self,
+        dir: &Path,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> Result<T, BackupError> {
+        self.work_on(dir, 0, work).await
+    }
+
+    /// Like [`BackupDirs::work`], with the timeout extended for transferring `bytes`.
+    pub(super) async fn work_on<T: Send + 'static>(
+        &self,
+        dir: &Path,
+        bytes: u64,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> Result<T, BackupError> {
+        let limit = WORK_MAX + Duration::from_secs(bytes / BYTES_A_SECOND);
+        in_dir(&self.cluster, dir, limit, work).await
+    }
+
+    /// Returns once the directory of `store` no longer answers a quick check. Work in a directory
+    /// that is only slow continues.
+    pub(super) async fn until_hung(&self, store: &Store) -> BackupError {
+        let directory = store.dir().parent().unwrap_or_else(|| store.dir());
+        loop {
+            tokio::time::sleep(HUNG_PAUSE).await;
+            if let Err(error @ BackupError::Transient(Transient::PathTimeout { .. })) =
+                is_usable(&self.cluster, directory, None).await
+            {
+                return error;
+            }
+        }
+    }
+
+    /// The manifests of the intact local backups, the latest state first. Unreadable directories
+    /// are skipped; the tasks that write to them report the error.
+    pub(super) async fn manifests(&self) -> Vec<Manifest> {
+        let results = self.stores.iter().map(|store| {
+            let owned = store.clone();
+            self.work(store.dir(), move || owned.list())
+        });
+        let all = join_all(results).await.into_iter().flatten().flatten();
+        let mut all: Vec<Manifest> = all.filter_map(|backup| backup.whole().cloned()).collect();
+        all.sort_by_key(|manifest| std::cmp::Reverse(manifest.id));
+        all
+    }
+
+    /// A temporary path that is unique to this host and cluster.
+    pub(super) fn temporary(&self, name: &str) -> PathBuf {
+        let cluster: String = self.uuid.chars().take(8).collect();
+        self.scratch.join(format!("{}-{cluster}-{name}", self.host))
+    }
+
+    /// Removes the temporary files of an earlier attempt. The caller must hold `backups.turn`.
+    pub(super) async fn clear_temporary(&self) -> Result<(), BackupError> {
+        let files =
+            ["snapshot.db", "snapshot.db.v2", "verified.db"].map(|name| self.temporary(name));
+        let (disk, member) = (self.disk(), self.temporary("verified"));
+        self.work(&self.scratch, move || {
+            for file in &files {
+                match disk.remove_file(file) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    removed => removed?,
+                }
+            }
+            host::clear_member(&member)
+        })
+        .await
+    }
+
+    /// Records that a directory holds a backup. If it disappears later, its disk is assumed to be
+    /// unmounted.
+    pub(super) async fn remember(&self, store: &Store) {
+        let (disk, file) = (self.disk(), self.cluster.host.settings.state_dir.join(KNOWN));
+        let dir = store.dir().to_owned();
+        let noted = tokio::task::spawn_blocking(move || {
+            let mut known = known(&*disk, &file)?;
+            if !known.insert(dir) {
+                return Ok(());
+            }
+            disk::replace_checked(&*disk, &file, &serde_json::to_vec(&known)?)
+        });
+        if let Ok(Err(error)) = noted.await {
+            tracing::warn!("cannot save the list of backup directories: {error}");
+        }
+    }
+}
+
+fn known(disk: &dyn Disk, file: &Path) -> io::Result<BTreeSet<PathBuf>> {
+    let content = disk::read_checked(disk, file).map_err(io::Error::other)?;
+    Ok(content.map(|content| serde_json::from_slice(&content)).transpose()?.unwrap_or_default())
+}
+
+/// Checks that a directory is allowed and writable. `backups` is this cluster's subdirectory, which
+/// must exist if it has held a backup before.
+pub(super) async fn is_usable(
+    cluster: &Arc<AgentContext>,
+    dir: &Path,
+    backups: Option<&Path>,
+) -> Result<(), BackupError> {
+    let (host, to, backups) = (cluster.host.clone(), dir.to_owned(), backups.map(Path::to_owned));
+    let work = move || {
+        if let Err(why) = host.desired.permits_backup(&to) {
+            return Ok(Err(BackupError::not_allowed(why)));
+        }
+        let settings = &host.settings;
+        let known = known(&*settings.disk, &settings.state_dir.join(KNOWN))?;
+        let gone = backups.filter(|it| known.contains(it) && !it.exists());
+        let failure = gone
+            .map(Failure::DirectoryGone)
+            .or_else(|| disk::not_writable(&to).map(Failure::NotWritable));
+        Ok(failure.map_or(Ok(()), |failure| Err(failure.into())))
+    };
+    in_dir(cluster, dir, CHECK_MAX, work).await?
+}
+
+/// Loads the key file. The keyring is empty if backups are not encrypted.
+pub(super) async fn keyring(
+    cluster: &AgentContext,
+    desired: &BackupSpec,
+) -> Result<Keyring, BackupError> {
+    let Some(file) = &desired.key_file else { return Ok(Keyring::default()) };
+    let recipients = desired.recipients.clone();
+    let keyring = read_secret(cluster, file, move |disk, file| {
+        Ok(Keyring::load(disk, file, &recipients).map_err(Refusal::KeyFile)?)
+    })
+    .await;
+    *cluster.backups.key_error.lock() = keyring.as_ref().err().map(ToString::to_string);
+    keyring
+}
+
+/// Reads a file that the spec names, if this host allows it.
+pub(super) async fn read_secret<T: Send + 'static>(
+    cluster: &AgentContext,
+    file: &Path,
+    read: impl FnOnce(&dyn Disk, &Path) -> Result<T, BackupError> + Send + 'static,
+) -> Result<T, BackupError> {
+    let (host, path) = (cluster.host.clone(), file.to_owned());
+    let work = move || {
+        let allowed = host.desired.permits_read(&path).map_err(BackupError::not_allowed);
+        Ok(allowed.and_then(|()| read(&*host.settings.disk, &path)))
+    };
+    in_dir(cluster, file, CHECK_MAX, work).await?
+}
+
+/// Runs blocking work for a directory on a separate thread. After a timeout the work continues, but
+/// its result is dropped.
+pub(super) async fn in_dir<T: Send + 'static>(
+    cluster: &AgentContext,
+    dir: &Path,
+    limit: Duration,
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, BackupError> {
+    let slots = {
+        let mut dirs = cluster.backups.dirs.lock();
+        let entry = dirs.entry(dir.to_owned());
+        entry.or_insert_with(|| Arc::new(Semaphore::new(AT_ONCE))).clone()
+    };
+    let done = async {
+        let permit = slots.acquire_owned().await.map_err(io::Error::other)?;
+        let done = tokio::task::spawn_blocking(move || {
+            let done = work();
+            drop(permit);
+            done
+        });
+        done.await.map_err(io::Error::other)?
+    };
+    let late = |_elapsed| Transient::PathTimeout { path: dir.to_owned(), limit };
+    Ok(timeout(limit, done).await.map_err(late)??)
+}

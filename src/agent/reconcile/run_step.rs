@@ -1,0 +1,231 @@
+//! Runs one step with its hooks and journal entries. Also takes the backup before a risky step, and
+//! resumes unconfirmed restarts.
+
+use std::collections::BTreeMap;
+
+use base::ErrorChain;
+use control::{ControlError, Entry, GoalOutcome, RestartOutcome};
+use plan::{Action, NodeObservation, NoteKind, Observation, Plan};
+use spec::{Goal, LaunchChange};
+use tokio::time::Instant;
+
+use crate::{
+    backups,
+    execute::{
+        Step,
+        error::{StepError, result_text},
+        execute,
+    },
+    reconcile::{Reconciler, StepOutcome, active::Active, switch::is_switched},
+};
+
+/// The final line of `destroy`.
+pub(crate) const DESTROYED: &str =
+    "destroyed; all data is archived (see `etcd-manager archives list --all-hosts`)";
+
+/// Commits the intent, runs the step between its hooks, and commits the outcome. The inner result
+/// is the step's.
+pub(crate) async fn carry_out(
+    step: &Step<'_>,
+    action: &Action,
+    description: &str,
+    reason: &str,
+) -> Result<Result<String, StepError>, ControlError> {
+    let cluster = step.cluster;
+    step.progress.step(format!("{description}: {reason}")).await;
+    let intent = Entry::Intent {
+        step: description.to_owned(),
+        reason: reason.to_owned(),
+        direct: action.is_direct(),
+    };
+    cluster.commit_as_leader(intent).await?;
+    let host = step.hook_host(action);
+    let permitted = step.before(action, description, reason).await;
+    let is_forbidden = permitted.is_err();
+    let result = match permitted {
+        // The interrupt arrived while the hook was running.
+        Ok(()) if step.is_interrupted() => Err(StepError::Interrupted),
+        Ok(()) => execute(step, action).await,
+        Err(error) => Err(error),
+    };
+    let (has_worked, text) = (result.is_ok(), result_text(&result));
+    cluster.commit_as_leader(Entry::Outcome { done: has_worked, text: text.clone() }).await?;
+    let verb = if has_worked { "" } else { "failed: " };
+    step.progress.step_done(format!("{description}: {verb}{text}")).await;
+    if !is_forbidden
+        && let Err(error) = step.after(action, description, reason, host, &result).await
+    {
+        let text = format!("the `after` hook failed for {description}: {}", ErrorChain(&error));
+        step.progress.note(text.clone()).await;
+        let (node, restarts, ended_run) = (String::new(), 0, None);
+        cluster.commit_as_leader(Entry::Event { node, text, restarts, ended_run }).await?;
+    }
+    Ok(result)
+}
+
+/// `lost` holds the nodes on lost hosts, which the final line names.
+pub(crate) fn without_steps(
+    goal: &Goal,
+    plan: &Plan,
+    lost: &BTreeMap<String, String>,
+    late: bool,
+) -> StepOutcome {
+    if plan.is_converged() {
+        let reached = match goal {
+            Goal::Converge(_) => "converged",
+            Goal::Stop { .. } => "stopped; membership and data are unchanged",
+            Goal::Start { .. } => "started",
+            Goal::Restart { .. } => "restarted",
+            Goal::Destroy { .. } => DESTROYED,
+        };
+        let stranded = plan
+            .notes
+            .iter()
+            .filter(|note| note.node.as_ref().is_some_and(|node| lost.contains_key(node)));
+        let text = stranded.fold(reached.to_owned(), |text, note| format!("{text}; except {note}"));
+        return StepOutcome::Over(GoalOutcome::Reached, text);
+    }
+    if plan.has(NoteKind::Blocked) {
+        return StepOutcome::Over(GoalOutcome::Failed, plan.notes_of(NoteKind::Blocked));
+    }
+    let waiting = plan.notes_of(NoteKind::Wait);
+    if late {
+        return StepOutcome::Over(GoalOutcome::Failed, format!("timed out: {waiting}"));
+    }
+    StepOutcome::Wait(waiting)
+}
+
+/// Ignores all errors except those that make the agent exit.
+pub(crate) fn only_fatal(error: ControlError) -> Result<(), ControlError> {
+    match error {
+        // The client has received the error, and the next round checks leadership again.
+        error if !error.is_fatal() => Ok(()),
+        fatal => Err(fatal),
+    }
+}
+
+impl Reconciler {
+    /// Takes a backup before a change of binary or a destroy and, if no deltas are recorded, before a
+    /// member is removed or moved. Returns `None` if no backup is due. A failed backup blocks only
+    /// a change of binary, because the other steps may be repairs.
+    pub(crate) async fn back_up_first(
+        &self,
+        active: &mut Active,
+        goal: &Goal,
+        action: &Action,
+        observation: &Observation,
+    ) -> Option<StepOutcome> {
+        let ends = matches!(goal, Goal::Destroy { .. });
+        let is_upgrade = match action {
+            Action::RestartNode { changes, .. } => changes.iter().any(LaunchChange::is_of_program),
+            Action::TakeSnapshot { .. } | Action::EnableDowngrade { .. } => true,
+            Action::RemoveMember { node, .. } => {
+                is_switched(observation, node) && action.is_disruptive(observation)
+            }
+            // A backup may be impossible until a member that is down has been converted.
+            other => other
+                .converted()
+                .iter()
+                .any(|node| observation.node(node).is_some_and(NodeObservation::is_healthy)),
+        };
+        let is_risky =
+            matches!(
+                action,
+                Action::RemoveMember { .. } | Action::UpdateMember { .. } | Action::MoveData { .. }
+            ) && self.cluster.spec().ok()??.backup.as_ref().is_some_and(|it| it.deltas.is_none());
+        let is_due = active
+            .backed_up
+            .map_or(ends || is_upgrade || is_risky, |is_taken| is_upgrade && !is_taken);
+        if !is_due {
+            return None;
+        }
+        let started = Instant::now();
+        let is_required =
+            matches!(action, Action::EnableDowngrade { .. } | Action::ConvertStopped { .. });
+        let taken =
+            Box::pin(backups::take_first(&self.cluster, is_required, &active.progress)).await;
+        active.backed_up = Some(taken.is_ok());
+        if ends && taken.is_ok() {
+            Box::pin(backups::upload_last(&self.cluster, &active.progress)).await;
+        }
+        // The backup does not count against the request's timeout.
+        active.deadline += started.elapsed();
+        if let Err(why) = taken {
+            if is_required {
+                let reason = format!(
+                    "{action}: not started because the backup failed: {why}. Fix the cause, then apply again"
+                );
+                return Some(StepOutcome::Over(GoalOutcome::Failed, reason));
+            }
+            if is_upgrade {
+                let reason = format!(
+                    "{action}: not started because the pre-upgrade backup failed: {why}. Fix the \
+                     cause, or remove `[backup]` from the spec"
+                );
+                return Some(StepOutcome::Over(GoalOutcome::Failed, reason));
+            }
+            active.progress.note(format!("no backup was taken before this step: {why}")).await;
+        }
+        // The backup took time, so plan again.
+        Some(StepOutcome::Again)
+    }
+
+    /// Resumes an unconfirmed restart. Returns `None` if there is none.
+    pub(crate) async fn resume_unconfirmed_restart(
+        &self,
+        active: &Active,
+    ) -> Result<Option<StepOutcome>, ControlError> {
+        let state = self.cluster.control.state();
+        let (Some(goal @ Goal::Converge(_)), Ok(Some(spec))) = (&state.goal, self.cluster.spec())
+        else {
+            return Ok(None);
+        };
+        let Some((node, unconfirmed)) = state.unconfirmed_restarts().next() else {
+            return Ok(None);
+        };
+        if unconfirmed.revision != state.spec_revision() || spec.node(node).is_none() {
+            let entry =
+                Entry::RestartConcluded { node: node.to_owned(), end: RestartOutcome::Void };
+            self.cluster.commit_as_leader(entry).await?;
+            return Ok(Some(StepOutcome::Again));
+        }
+        if self.is_interrupted(active) || self.must_stop(&state, goal).is_some() {
+            return Ok(None);
+        }
+        if Instant::now() >= active.deadline {
+            let turn = StepOutcome::Over(
+                GoalOutcome::Failed,
+                format!("timed out before the restart of {node} was confirmed"),
+            );
+            return Ok(Some(self.defer(goal, turn).await));
+        }
+        let description = format!("resume the restart of {node}");
+        let reason = unconfirmed.failure.clone().map_or_else(
+            || "its new configuration has not been confirmed yet".to_owned(),
+            |failure| format!("rolling back to the previous configuration: {failure}"),
+        );
+        active.progress.step(format!("{description}: {reason}")).await;
+        let intent = Entry::Intent { step: description.clone(), reason, direct: false };
+        self.cluster.commit_as_leader(intent).await?;
+        let is_superseded = || !self.requests.is_empty();
+        let step = Step {
+            cluster: &self.cluster,
+            spec: &spec,
+            progress: &active.progress,
+            deadline: active.deadline,
+            is_superseded: &is_superseded,
+        };
+        let result = step.resume_restart(node, unconfirmed).await;
+        let (done, text) = (result.is_ok(), result_text(&result));
+        self.cluster.commit_as_leader(Entry::Outcome { done, text: text.clone() }).await?;
+        active.progress.step_done(format!("{description}: {text}")).await;
+        let is_left = !self.requests.is_empty() || self.is_interrupted(active);
+        Ok(Some(match result {
+            Err(_) if !is_left => {
+                let turn = StepOutcome::Over(GoalOutcome::Failed, format!("{description}: {text}"));
+                self.defer(goal, turn).await
+            }
+            _ => StepOutcome::Again,
+        }))
+    }
+}
