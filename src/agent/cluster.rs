@@ -197,7 +197,8 @@ impl AgentContext {
     /// Whether the current goal was interrupted.
     pub(crate) fn is_interrupted(&self) -> bool {
         let interrupted = self.interrupted.load(Ordering::Acquire);
-        interrupted != 0 && interrupted == self.control.state().goal_number
+        let state = self.control.state();
+        interrupted != 0 && interrupted == state.goal_number && state.goal.is_some()
     }
 }
 

@@ -23,6 +23,7 @@ const EMPTY: &str =
     "its data directory is missing or empty; if its disk is only unmounted, mount it instead";
 const DAMAGED: &str = "its data is damaged or outdated, and the other members are healthy";
 const DIVERGENT: &str = "its data differs from that of the majority";
+const BLOCKS_LEARNER: &str = "it must be replaced and holds up the learner; it rejoins afterwards";
 const RENEWED: &str = "the spec increments its incarnation, so the member is replaced";
 
 /// Plans all membership changes, stopping at the first that must wait.
@@ -226,6 +227,9 @@ fn in_flight(
             return None;
         }
     }
+    if assessment.observation.members.known()?.iter().any(|member| member.learner) {
+        remove_lost_voters(assessment, forecast, dropped)?;
+    }
     for it in dropped.iter().filter(|it| it.listed.is_some_and(|member| member.learner)) {
         remove(assessment, forecast, it)?;
     }
@@ -253,6 +257,39 @@ fn in_flight(
         promote(assessment, forecast, node)?;
     }
     Some(())
+}
+
+/// R19: a learner can neither be promoted nor removed while a voter is unhealthy, so voters that will
+/// not recover leave first. Returns `None` if there are any; the next plan continues without them.
+fn remove_lost_voters(
+    assessment: &Assessment<'_>,
+    forecast: &mut Forecast,
+    dropped: &[DroppedMember<'_>],
+) -> Option<()> {
+    let is_down = |node: &str| {
+        !forecast.is_healthy(node)
+            && membership::listed(assessment, node).is_some_and(|it| !it.learner)
+    };
+    let dropped: Vec<_> = dropped.iter().filter(|it| is_down(it.node)).collect();
+    let down = assessment.spec.nodes.iter().filter(|node| is_down(&node.name));
+    let (moved, mut lost): (Vec<_>, Vec<_>) =
+        down.partition(|node| assessment.is_left_behind(node));
+    lost.retain(|node| {
+        assessment.decision(&node.name) == Some(NodeDecision::Replace)
+            && !switches_in_turn(assessment, node)
+    });
+    if dropped.is_empty() && moved.is_empty() && lost.is_empty() {
+        return Some(());
+    }
+    let names = moved.iter().chain(&lost).map(|node| node.name.clone());
+    forecast.leave_together(names.chain(dropped.iter().map(|it| it.node.to_owned())));
+    dropped.iter().try_for_each(|it| remove(assessment, forecast, it))?;
+    moved.iter().try_for_each(|node| leave_behind(assessment, forecast, node))?;
+    for node in lost {
+        let member = replaceable(assessment, forecast, node)?;
+        leave(assessment, forecast, &member, BLOCKS_LEARNER)?;
+    }
+    None
 }
 
 fn promote(assessment: &Assessment<'_>, forecast: &mut Forecast, node: &NodeSpec) -> Option<()> {
