@@ -3,6 +3,7 @@
 mod changes;
 mod comparison;
 mod destroy;
+mod learners;
 mod lifetimes;
 mod model;
 mod paths;

@@ -46,7 +46,7 @@ const DESCRIBERS: &[&str] = &[
     "bail",
     "context",
     "ensure",
-    "ensure_kept",
+    "ensure_safety",
     "expect_err",
     "unavailable",
     "until",

@@ -76,7 +76,7 @@ fn a_generated_spec_matches_the_processes() {
     let nodes = [node(1, &[]), node(2, &[("snapshot-count", "5000")]), node(3, &[])];
     let text =
         describe(&nodes, &Surroundings { dir: Some("/var/lib/etcd-manager".into()), ..around() });
-    assert_golden("found/expect/three.toml", &text.unwrap());
+    assert_golden("adoption/expect/three.toml", &text.unwrap());
     let spec = spec_of(&nodes, &around());
     assert_eq!(spec.nodes[1].flags["snapshot-count"], "5000");
     assert_eq!(spec.nodes[0].flags["snapshot-count"], "100000");
