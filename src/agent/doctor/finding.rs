@@ -107,6 +107,10 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
     let Problems { members, warnings, differences, .. } = Problems::of(report);
     let (healthy, voters) = (report.quorum.healthy, report.quorum.voters);
     let mut summary = format!("{healthy} of {voters} voters are healthy");
+    let unknown = report.members.iter().filter(|member| member.health == "unknown").count();
+    if unknown > 0 {
+        summary += &format!(" ({unknown} unknown)");
+    }
     if report.quorum.tolerance < 0 {
         summary += ", so the cluster has no quorum";
     }

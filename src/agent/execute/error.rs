@@ -77,7 +77,7 @@ pub(crate) enum StepError {
     #[error("the node is healthy, but monitoring stopped {0:?} early")]
     SoakAbandoned(Duration),
     #[error(
-        "not promoted: {reason}. Apply again to continue. Unless the learner catches up within \
+        "not promoted before the request ended: {reason}. Apply again to continue. Unless the learner catches up within \
          {left:?}, the next apply after that removes it"
     )]
     NotPromotedYet { reason: String, left: Duration },

@@ -71,7 +71,7 @@ impl TimeLimit {
         let next = if self.cancels {
             "If `etcd-manager status` shows the restore in progress, it continues. Otherwise check `etcd-manager report`, and repeat the command with a longer --timeout"
         } else {
-            "The agents are still working on the request; `etcd-manager status` shows how it ends"
+            "The current step continues in the background; `etcd-manager status` shows the result and what remains"
         };
         Progress {
             kind: Kind::End.into(),

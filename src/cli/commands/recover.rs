@@ -368,7 +368,7 @@ fn consent(arguments: &Recover, plan: &Plan, ui: &Ui) -> Result<Option<u64>, Fai
     limit.map_err(|reason| {
         let enough = plan.enough();
         let text = format!(
-            "nothing was changed: {reason}. Pass `--yes --accept-loss {enough}` to recover"
+            "nothing was changed: {reason}. Pass `--yes --accept-loss {enough}` to recover; `--confirm NAME` may replace `--yes`"
         );
         Failure::new(REFUSED, text)
     })

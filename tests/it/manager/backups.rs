@@ -323,7 +323,8 @@ fn damaged_backup_is_reported_and_never_used() -> Result<()> {
 
 #[test]
 fn prune_works_without_an_agent() -> Result<()> {
-    let times = "[backup]\nto = \"backups\"\nevery = \"1s\"\n";
+    // With deltas, a scheduled backup that precedes the manual one would be kept as their base.
+    let times = "[backup]\nto = \"backups\"\nevery = \"1s\"\ndeltas = false\n";
     let managed = Managed::new(1, &format!("{times}verify = false\nkeep-last = 9\n"))?;
     managed.ended(&["apply"], 0)?;
     managed.ended(&["backup", "create"], 0)?;
@@ -363,10 +364,11 @@ fn a_full_or_unwritable_directory_is_reported_and_others_get_the_backup() -> Res
     ensure!(list(&managed)?.iter().all(|it| it["damage"].is_null()));
     drop(small);
     managed.ended(&["backup", "create"], 0)?;
-    ensure!(
-        managed.status()?["warnings"] == serde_json::json!([]),
-        "a later success clears the warning"
-    );
+    wait::until_blocking(SOON, "a later success clears the warning", || {
+        let warnings = &managed.status()?["warnings"];
+        ensure!(*warnings == serde_json::json!([]), "{warnings}");
+        Ok(())
+    })?;
     // Without the directory, a scheduled backup fails and a restore does not start.
     managed.write_spec("[backup]\nto = \"backups\"\nevery = \"1s\"\n")?;
     managed.ended(&["apply"], 0)?;

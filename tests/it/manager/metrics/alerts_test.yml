@@ -1,7 +1,7 @@
 # Unit tests of the alert rules, for `promtool test rules`. Samples are one minute apart, and time starts at 0.
 # Most checks compare the whole set of firing alerts, so an alert that fires for another's cause fails them.
 
-rule_files: [../../../config/monitoring/alerts.yml]
+rule_files: [../../../../config/monitoring/alerts.yml]
 evaluation_interval: 1m
 group_eval_order: [etcd-manager-availability, etcd-manager-space, etcd-manager-backups, etcd-manager-agents]
 
