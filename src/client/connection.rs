@@ -320,7 +320,7 @@ mod tests {
             ClientOptions { request_timeout: Duration::from_millis(50), ..Default::default() };
         let error = Client::new(&[&url], options).unwrap().put("k", "v").await.unwrap_err();
         assert!(matches!(error, ClientError::Deadline { .. }), "{error:?}");
-        assert_eq!(error.advice(), Advice::ObservationTarget);
+        assert_eq!(error.advice(), Advice::Observe);
     }
 
     #[tokio::test]

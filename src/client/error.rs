@@ -92,7 +92,7 @@ pub enum Advice {
     /// The request had no effect. It can be sent again, to any member.
     Retry,
     /// A write may have taken effect. Check the cluster's state before sending it again.
-    ObservationTarget,
+    Observe,
     /// The request or the configuration is wrong. A retry would fail in the same way.
     Correct,
 }
@@ -111,7 +111,7 @@ impl ClientError {
             | Self::NotRoot { .. }
             | Self::Malformed { .. } => Advice::Correct,
             Self::Unreachable { .. } => Advice::Retry,
-            Self::Deadline { .. } | Self::Lost { .. } => Advice::ObservationTarget,
+            Self::Deadline { .. } | Self::Lost { .. } => Advice::Observe,
             Self::Refused { code, message, .. } => advice_on_refusal(*code, message),
         }
     }
@@ -119,11 +119,9 @@ impl ClientError {
 
 fn advice_on_refusal(code: Code, message: &str) -> Advice {
     match code {
-        Code::Unavailable if message.contains("timed out") => Advice::ObservationTarget,
+        Code::Unavailable if message.contains("timed out") => Advice::Observe,
         Code::Unavailable | Code::ResourceExhausted => Advice::Retry,
-        Code::DeadlineExceeded | Code::Cancelled | Code::Aborted | Code::Unknown => {
-            Advice::ObservationTarget
-        }
+        Code::DeadlineExceeded | Code::Cancelled | Code::Aborted | Code::Unknown => Advice::Observe,
         _ => Advice::Correct,
     }
 }
@@ -177,7 +175,7 @@ mod tests {
     fn a_proposal_that_timed_out_may_have_happened() {
         let status = tonic::Status::unavailable("etcdserver: request timed out");
         let error = from_status("put", "http://h:1", Duration::from_secs(1), &status);
-        assert_eq!(error.advice(), Advice::ObservationTarget);
+        assert_eq!(error.advice(), Advice::Observe);
     }
 
     #[test]

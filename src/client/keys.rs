@@ -12,7 +12,7 @@ impl Client {
     /// Writes one key.
     ///
     /// # Errors
-    /// After an error with [`crate::Advice::ObservationTarget`], the key may have been written.
+    /// After an error with [`crate::Advice::Observe`], the key may have been written.
     pub async fn put(
         &self,
         key: impl Into<Bytes>,
@@ -59,7 +59,7 @@ impl Client {
     /// Deletes one key.
     ///
     /// # Errors
-    /// After an error with [`crate::Advice::ObservationTarget`], the key may have been deleted.
+    /// After an error with [`crate::Advice::Observe`], the key may have been deleted.
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<DeleteRangeResponse, ClientError> {
         let request = DeleteRangeRequest { key: key.into(), ..Default::default() };
         let answer = self.call("delete", |to| {
@@ -72,7 +72,7 @@ impl Client {
     /// Executes a transaction.
     ///
     /// # Errors
-    /// After an error with [`crate::Advice::ObservationTarget`], the transaction may have been applied.
+    /// After an error with [`crate::Advice::Observe`], the transaction may have been applied.
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, ClientError> {
         let answer = self.call("txn", |to| {
             let request = request.clone();

@@ -264,7 +264,7 @@ impl Directory {
         archive(disk, &leaving, &root, label).map(Some)
     }
 
-    /// Moves `from`, a directory created [beside](Self::beside) this one, into its place. This
+    /// Moves `from`, a directory created [beside](Self::alongside) this one, into its place. This
     /// directory must already be archived. If interrupted, calling it again completes the work.
     pub fn fill(&self, disk: &dyn Disk, from: &Path) -> io::Result<()> {
         if !self.stays {

@@ -5,7 +5,7 @@
 //! The task takes start and stop commands from a bounded channel, publishes a [`NodeState`] on a watch channel, sends [`NodeEvent`]s
 //! to its owner, and consults a [`RestartPolicy`] before every restart. It never deletes data.
 //!
-//! [`child`] is the only module of the manager that spawns processes, [`hook`] runs operator hooks, and [`found`] and [`process`] read
+//! [`child`] is the only module of the manager that spawns processes, [`hook`] runs operator hooks, and [`discover`] and [`process`] read
 //! `/proc`.
 
 pub mod child;
