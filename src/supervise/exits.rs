@@ -402,7 +402,7 @@ impl fmt::Display for Cause {
             Self::DataLost => "acknowledged data is missing from the data directory",
             Self::RecordUnwritable => "cannot write the member record",
             Self::DataDirRefused => "cannot access its files",
-            Self::OutOfMemory => "killed, probably for lack of memory (confirm it with `dmesg`)",
+            Self::OutOfMemory => "probably OOM-killed for lack of memory (confirm it with `dmesg`)",
             Self::Panicked => "panicked",
             Self::Killed => "killed by an external signal",
             Self::LeftQuietly => "exited unexpectedly",
