@@ -229,7 +229,9 @@ fn none(faults: &[String]) {
 
 /// Code of a file without its test module.
 fn code(text: &str) -> &str {
-    text.find("#[cfg(test)]\nmod").and_then(|at| text.get(..at)).unwrap_or(text)
+    let mut modules = text.match_indices("#[cfg(test)]\nmod").map(|(at, _)| text.split_at(at));
+    let is_inline = |module: &str| module.lines().nth(1).is_some_and(|line| line.ends_with('{'));
+    modules.find(|(_, module)| is_inline(module)).map_or(text, |(code, _)| code)
 }
 
 #[test]
@@ -338,8 +340,6 @@ fn imports_of(name: &str) -> Imports {
     let imports = files.iter().map(|path| {
         let own = module(path);
         let text = read(path);
-        // Unlike `code`, this keeps the imports that follow a `mod tests;` declaration.
-        let text = text.replace("#[cfg(test)]\nmod tests;", "");
         let lines = code(&text).lines().map(|line| line.split("//").next().unwrap_or_default());
         let text = lines.collect::<Vec<_>>().join("\n");
         let above = own.get(..own.len() - 1).unwrap_or_default();

@@ -32,7 +32,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use backup::{Backup, BackupId, Keyring, Verdict, Verified};
+use backup::{Backup, BackupId, Keyring, RetentionVerdict, Verified};
 use control::{BackupEntry, BackupRecord, ControlError, Entry};
 use spec::{BackupSpec, Retention};
 use tokio::time::{Instant, timeout};
@@ -422,7 +422,7 @@ async fn prune(dirs: &BackupDirs, record: &BackupRecord) -> Result<(), BackupErr
             let deltas = store.deltas()?;
             let evaluated = backup::evaluate(&listed, &deltas, &desired, now_s);
             for (candidate, verdict) in evaluated.backups {
-                if let Verdict::Delete(reason) = verdict {
+                if let RetentionVerdict::Delete(reason) = verdict {
                     tracing::info!("deleting backup {}: {reason}", candidate.id);
                     store.remove(candidate.id)?;
                 }

@@ -237,7 +237,7 @@ pub(crate) struct Backups {
     /// The upload state of each object store.
     pub(crate) uploads: Mutex<BTreeMap<spec::StoreUrl, host::UploadReport>>,
     /// The files in each object store, while this agent uploads to it.
-    pub(crate) store_listings: Mutex<BTreeMap<spec::StoreUrl, backup::Source>>,
+    pub(crate) store_listings: Mutex<BTreeMap<spec::StoreUrl, backup::ListedLocation>>,
     /// Counts the checks of the object stores. Each makes the uploaders list them again.
     pub(crate) store_checks: Mutex<u64>,
     /// Asks for the directories to be checked and refilled now.

@@ -23,7 +23,7 @@ use spec::{
 
 pub use self::{
     collect::{CollectedFile, FileKind, HostFiles, collect},
-    finding::{Check, Finding, Verdict, cluster_findings},
+    finding::{Check, CheckStatus, Finding, cluster_findings},
     ports::{Connection, Endpoint, Probe},
 };
 use crate::enrol::Pending;
@@ -163,10 +163,10 @@ fn agent_settings(subject: &Subject) -> Vec<Finding> {
     let (file, warnings) = match agent_file::load(running.source()) {
         Ok(loaded) => loaded,
         Err(errors) => {
-            return Finding::of_diagnostics(&path, &errors.diagnostics, Verdict::Problem);
+            return Finding::of_diagnostics(&path, &errors.diagnostics, CheckStatus::Problem);
         }
     };
-    let mut findings = Finding::of_diagnostics(&path, &warnings, Verdict::Warning);
+    let mut findings = Finding::of_diagnostics(&path, &warnings, CheckStatus::Warning);
     if file != *running {
         let text =
             format!("{path} has changed since the agent started, so the edits have no effect");

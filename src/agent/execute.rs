@@ -144,9 +144,10 @@ impl Step<'_> {
         };
         let entry = Entry::Task { node: name.to_owned(), host: host.clone(), task };
         let ordered = self.commit(entry).await?;
-        let id = ordered.tasks.get(name).map(|order| order.id).ok_or(TaskError::Dropped)?;
-        let is_over =
-            |state: &Arc<ControlState>| state.tasks.get(name).is_none_or(|order| order.id != id);
+        let id = ordered.tasks.get(name).map(|pending| pending.id).ok_or(TaskError::Dropped)?;
+        let is_over = |state: &Arc<ControlState>| {
+            state.tasks.get(name).is_none_or(|pending| pending.id != id)
+        };
         let mut states = self.cluster.control.watch();
         // The reconcile loop is blocked until the task ends.
         self.cluster.extend_round(limit);
@@ -164,7 +165,7 @@ impl Step<'_> {
             self.commit(Entry::TaskDone { node, id, done: false, text, untouched: false }).await?;
         }
         let state = self.cluster.control.state();
-        let end = state.node(name).and_then(|record| record.order.clone());
+        let end = state.node(name).and_then(|record| record.last_task.clone());
         match end.filter(|end| end.id == id) {
             Some(end) if end.done => Ok(end.text),
             Some(end) => Err(TaskError::Failed(end.text)),
@@ -178,7 +179,7 @@ impl Step<'_> {
         while heard.elapsed() < SILENCE_MAX {
             tokio::time::sleep(SILENCE_PAUSE).await;
             let is_own = host == self.cluster.host.name().unwrap_or_default();
-            if is_own || self.cluster.greet_host(host, self.spec).await.is_some() {
+            if is_own || self.cluster.handshake_host(host, self.spec).await.is_some() {
                 heard = Instant::now();
             }
         }

@@ -46,18 +46,18 @@ pub(crate) type VouchedAgent = (String, Option<u64>);
 pub(crate) struct Vouchers(parking_lot::Mutex<BTreeMap<VouchedAgent, (Instant, bool)>>);
 
 impl Vouchers {
-    pub(crate) fn word(&self, subject: &VouchedAgent, now: Instant) -> Option<bool> {
-        let mut words = self.0.lock();
-        words.retain(|_, (said, word)| {
-            now.duration_since(*said) < if *word { VOUCHED } else { REFUSED }
+    pub(crate) fn verdict(&self, subject: &VouchedAgent, now: Instant) -> Option<bool> {
+        let mut verdicts = self.0.lock();
+        verdicts.retain(|_, (said, verdict)| {
+            now.duration_since(*said) < if *verdict { VOUCHED } else { REFUSED }
         });
         // While the cache is full, further agents are refused without asking.
-        let flood = (words.len() >= CACHE_MAX).then_some(false);
-        words.get(subject).map(|(_, word)| *word).or(flood)
+        let flood = (verdicts.len() >= CACHE_MAX).then_some(false);
+        verdicts.get(subject).map(|(_, verdict)| *verdict).or(flood)
     }
 
-    pub(crate) fn keep(&self, subject: VouchedAgent, now: Instant, word: bool) {
-        self.0.lock().insert(subject, (now, word));
+    pub(crate) fn keep(&self, subject: VouchedAgent, now: Instant, verdict: bool) {
+        self.0.lock().insert(subject, (now, verdict));
     }
 }
 
@@ -271,14 +271,14 @@ mod tests {
     fn a_cached_refusal_expires_sooner_than_a_confirmation() {
         let vouchers = Vouchers::default();
         let (now, subject) = (Instant::now(), ("h4".to_owned(), Some(4)));
-        assert_eq!(vouchers.word(&subject, now), None);
+        assert_eq!(vouchers.verdict(&subject, now), None);
         vouchers.keep(subject.clone(), now, true);
-        assert_eq!(vouchers.word(&subject, now + REFUSED), Some(true));
-        assert_eq!(vouchers.word(&subject, now + VOUCHED), None);
+        assert_eq!(vouchers.verdict(&subject, now + REFUSED), Some(true));
+        assert_eq!(vouchers.verdict(&subject, now + VOUCHED), None);
         vouchers.keep(subject.clone(), now, false);
-        assert_eq!(vouchers.word(&subject, now), Some(false));
-        assert_eq!(vouchers.word(&subject, now + REFUSED), None);
-        assert_eq!(vouchers.word(&("h4".to_owned(), Some(5)), now), None, "of that member only");
+        assert_eq!(vouchers.verdict(&subject, now), Some(false));
+        assert_eq!(vouchers.verdict(&subject, now + REFUSED), None);
+        assert_eq!(vouchers.verdict(&("h4".to_owned(), Some(5)), now), None, "of that member only");
     }
 
     #[test]
@@ -288,12 +288,12 @@ mod tests {
         let of = |member| ("h4".to_owned(), Some(member));
         let mut requested = 0;
         for member in 0..1000 {
-            if vouchers.word(&of(member), now).is_none() {
+            if vouchers.verdict(&of(member), now).is_none() {
                 requested += 1;
                 vouchers.keep(of(member), now, false);
             }
         }
         assert_eq!(requested, CACHE_MAX);
-        assert_eq!(vouchers.word(&of(5000), now + REFUSED), None, "and later they are again");
+        assert_eq!(vouchers.verdict(&of(5000), now + REFUSED), None, "and later they are again");
     }
 }

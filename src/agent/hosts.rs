@@ -306,10 +306,14 @@ fn count_lag(nodes: &mut [NodeObservation]) {
 
 impl AgentContext {
     /// The greeting of another host's agent, or `None` if it is unreachable.
-    pub(crate) async fn greet_host(&self, host: &str, spec: &ClusterSpec) -> Option<GreetResponse> {
+    pub(crate) async fn handshake_host(
+        &self,
+        host: &str,
+        spec: &ClusterSpec,
+    ) -> Option<GreetResponse> {
         let address = self.host.address_of(host, Some(spec))?;
         let peers = &self.group.as_ref()?.peers;
-        peers.greet(Target { host, address: &address }).await.ok()
+        peers.handshake(Target { host, address: &address }).await.ok()
     }
 
     /// Fetches the facts of another host. If this agent leads, that host first applies everything
@@ -371,14 +375,14 @@ impl AgentContext {
             dry_run: draft.is_some_and(|draft| !draft.asks_programs),
         };
         let clock = &*self.host.settings.clock;
-        let (requested, asked_at) = (clock.now(), clock.wall());
-        let target = peers.look(Target { host, address: &address }, request);
+        let (requested, requested_at) = (clock.now(), clock.wall());
+        let target = peers.observe(Target { host, address: &address }, request);
         let answer = tokio::time::timeout(OBSERVATION_MAX, target).await;
         let (facts, (received_ms, answered_ms)) =
             answer.map_err(|_elapsed| PeerError::Timeout(OBSERVATION_MAX))??;
         let took = clock.now().saturating_duration_since(requested);
         let reading =
-            Reading { requested_ms: base::unix_ms(asked_at), took, received_ms, answered_ms };
+            Reading { requested_ms: base::unix_ms(requested_at), took, received_ms, answered_ms };
         self.clocks.note(host, clock.now(), reading.ahead_ms());
         Ok(facts)
     }
@@ -387,7 +391,7 @@ impl AgentContext {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixture::{MANAGER, PlanFixture, spec};
+    use plan::fixture::{MANAGER, PlanFixture, spec};
 
     fn facts(fixture: &PlanFixture) -> HostFacts {
         HostFacts {
@@ -441,7 +445,7 @@ mod tests {
         assert!(unreachable.nodes[2].is_healthy() && unreachable.nodes.len() == 3);
         assert!(unfit(&unreachable).unwrap().contains("127.0.0.9 is unreachable: timed out"));
         let answering = merge_answers(
-            &[here, next(Ok(facts(&PlanFixture::virgin(3))))],
+            &[here, next(Ok(facts(&PlanFixture::unformed(3))))],
             Path::new(MANAGER),
             &fixture.spec,
         );

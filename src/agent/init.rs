@@ -31,7 +31,7 @@ pub(crate) fn notify(state: NotifyState<'_>) {
 /// Reports the nodes' state to systemd, and pings its watchdog (`WatchdogSec=`) while the reconcile
 /// loop is on time. If the loop is stuck, systemd restarts the agent; the nodes keep running.
 pub(crate) async fn report(cluster: Arc<AgentContext>) {
-    let pace = pace();
+    let poll_interval = poll_interval();
     let mut reported = String::new();
     let mut is_late = false;
     loop {
@@ -50,26 +50,26 @@ pub(crate) async fn report(cluster: Arc<AgentContext>) {
             notify(NotifyState::Status(&text));
             reported = text;
         }
-        tokio::time::sleep(pace).await;
+        tokio::time::sleep(poll_interval).await;
     }
 }
 
 /// The interval between notifications, which is well within the watchdog's limit.
-pub(crate) fn pace() -> Duration {
+pub(crate) fn poll_interval() -> Duration {
     sd_notify::watchdog_enabled()
         .map_or(POLL_INTERVAL_MAX, |limit| POLL_INTERVAL_MAX.min(limit / 3))
 }
 
 fn status(nodes: impl Iterator<Item = (String, NodeState)>) -> String {
     let each: Vec<String> =
-        nodes.map(|(name, state)| format!("{name} {}", word(&state.phase))).collect();
+        nodes.map(|(name, state)| format!("{name} {}", describe_phase(&state.phase))).collect();
     if each.is_empty() {
         return "agent up; no nodes on this host yet".to_owned();
     }
     format!("agent up; {}", each.join(", "))
 }
 
-fn word(phase: &Phase) -> String {
+fn describe_phase(phase: &Phase) -> String {
     match phase {
         Phase::Stopped => "is down".to_owned(),
         Phase::Running(run) => format!("runs (pid {})", run.process.pid),

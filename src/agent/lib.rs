@@ -49,10 +49,6 @@ mod status;
 mod task_set;
 
 #[cfg(test)]
-#[path = "../plan/fixture.rs"]
-#[expect(dead_code, reason = "tests of the plan use the rest")]
-mod fixture;
-#[cfg(test)]
 mod simulation;
 
 pub use backups::{

@@ -204,12 +204,12 @@ impl Reconciler {
     /// Takes one turn towards the goal, and returns the delay before the next, if any.
     async fn advance_goal(&mut self) -> Result<Option<Duration>, ControlError> {
         let Some(mut active) = self.active.take() else { return Ok(None) };
-        let turn = match self.resume_unconfirmed_restart(&active).await? {
-            Some(turn) => turn,
-            None => self.turn(&mut active).await?,
+        let step_outcome = match self.resume_unconfirmed_restart(&active).await? {
+            Some(step_outcome) => step_outcome,
+            None => self.run_round(&mut active).await?,
         };
-        let turn = self.end_if_past_deadline(turn);
-        match turn {
+        let step_outcome = self.end_if_past_deadline(step_outcome);
+        match step_outcome {
             StepOutcome::Again => {
                 self.active = Some(active);
                 Ok(None)
@@ -248,7 +248,7 @@ impl Reconciler {
         active.progress.has_hung_up() || self.cluster.is_interrupted()
     }
 
-    async fn turn(&mut self, active: &mut Active) -> Result<StepOutcome, ControlError> {
+    async fn run_round(&mut self, active: &mut Active) -> Result<StepOutcome, ControlError> {
         let state = self.cluster.control.state();
         let Some(goal) = state.goal.clone() else {
             return Ok(StepOutcome::Over(GoalOutcome::Reached, "nothing to do".to_owned()));
@@ -274,8 +274,8 @@ impl Reconciler {
         if let Some(over) = disaster::without_majority(&state, &goal, &plan, &observation) {
             return Ok(over);
         }
-        if let Some(turn) = self.compare_for_switch(active, &goal, &plan, &observation).await {
-            return Ok(turn);
+        if let Some(outcome) = self.compare_for_switch(active, &goal, &plan, &observation).await {
+            return Ok(outcome);
         }
         let late = Instant::now() >= active.deadline;
         let Some(first) = plan.steps.first() else {
@@ -285,8 +285,8 @@ impl Reconciler {
         };
         if late {
             let reason = format!("timed out before this step: {}", first.action);
-            let turn = StepOutcome::Over(GoalOutcome::Failed, reason);
-            return Ok(self.defer(&goal, turn).await);
+            let outcome = StepOutcome::Over(GoalOutcome::Failed, reason);
+            return Ok(self.defer(&goal, outcome).await);
         }
         // R11: after one failed transfer, the leader is restarted anyway.
         let skip = matches!(first.action, Action::MoveLeader { .. }) && self.moves_tried > 0;
@@ -299,11 +299,12 @@ impl Reconciler {
             return Ok(StepOutcome::Again);
         }
         let prospect = Prospect { plan: &again, observation: &observation, chosen: &chosen.action };
-        if let Some(turn) = self.not_now(&goal, &spec, prospect, active) {
-            return Ok(turn);
+        if let Some(outcome) = self.not_now(&goal, &spec, prospect, active) {
+            return Ok(outcome);
         }
-        if let Some(turn) = self.back_up_first(active, &goal, &chosen.action, &observation).await {
-            return Ok(turn);
+        if let Some(outcome) = self.back_up_first(active, &goal, &chosen.action, &observation).await
+        {
+            return Ok(outcome);
         }
         if let Err(reason) = active.count(&chosen.action, &observation) {
             return Ok(StepOutcome::Over(
@@ -344,9 +345,9 @@ impl Reconciler {
             Err(_) if is_left => StepOutcome::Again,
             Err(error) if !tried_move || matches!(error, StepError::Vetoed(_)) => {
                 let reason = base::ErrorChain(&error).to_string();
-                let turn =
+                let outcome =
                     StepOutcome::Over(GoalOutcome::Failed, format!("{description}: {reason}"));
-                self.defer(goal, turn).await
+                self.defer(goal, outcome).await
             }
             _ => StepOutcome::Again,
         })
@@ -371,16 +372,16 @@ impl Reconciler {
                 active.progress.note(drift.to_string()).await;
             }
         }
-        let turn = match without_steps(goal, plan, &self.cluster.control.state().lost, late) {
+        let outcome = match without_steps(goal, plan, &self.cluster.control.state().lost, late) {
             StepOutcome::Over(GoalOutcome::Reached, line) if matches!(goal, Goal::Converge(_)) => {
                 let pending = Box::pin(self.await_cluster_version(active, observation)).await;
                 let line = line + pending.as_deref().unwrap_or_default();
                 let line = line + space::alarm_warning(&self.cluster, spec).await;
                 StepOutcome::Over(GoalOutcome::Reached, active.exits.annotate(line))
             }
-            turn => turn,
+            outcome => outcome,
         };
-        self.defer(goal, turn).await
+        self.defer(goal, outcome).await
     }
 
     fn spec_for(&self, goal: &Goal) -> Result<Arc<ClusterSpec>, StepOutcome> {

@@ -98,21 +98,21 @@ pub(crate) async fn run(router: RequestRouter) {
         let mut last_seen = SpecFileState::begin(&cluster, &source);
         let mut again = None;
         let mut metadata = fingerprint(&source);
-        let mut next_look = Instant::now() + POLL_INTERVAL;
+        let mut next_check = Instant::now() + POLL_INTERVAL;
         let mut is_due = cluster.group.is_some();
         while source_of(&states.borrow_and_update()).as_ref() == Some(&source) {
             if is_due {
                 metadata = fingerprint(&source);
                 again = on_touch(&router, &source, &mut last_seen).await;
-                next_look = Instant::now() + again.map_or(POLL_INTERVAL, Again::pause);
+                next_check = Instant::now() + again.map_or(POLL_INTERVAL, Again::pause);
             }
             is_due = tokio::select! {
                 Some(()) = touches.recv() => {
                     settle(&mut touches, &cluster, &mut last_seen).await;
                     true
                 }
-                () = tokio::time::sleep_until(next_look) => {
-                    next_look = Instant::now() + POLL_INTERVAL;
+                () = tokio::time::sleep_until(next_check) => {
+                    next_check = Instant::now() + POLL_INTERVAL;
                     again.is_some() || fingerprint(&source) != metadata
                 }
                 changed = states.changed() => {

@@ -144,12 +144,14 @@ mod tests {
 
     use super::*;
     use crate::{
-        Source,
+        ListedLocation,
         fixture::{history, recorded},
     };
 
     fn catalog(stores: &[&Store]) -> Catalog {
-        Catalog::new(stores.iter().map(|store| Source::list((*store).clone()).unwrap()).collect())
+        Catalog::new(
+            stores.iter().map(|store| ListedLocation::list((*store).clone()).unwrap()).collect(),
+        )
     }
 
     fn all(stores: &[&Store], window: Window<'_>) -> Vec<Activity> {

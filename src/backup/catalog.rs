@@ -36,7 +36,7 @@ use crate::{
     chain::{chain_bytes, restorable_to},
     delta::{DeltaId, Position},
     id::BackupId,
-    inventory::{FileId, Source},
+    inventory::{FileId, ListedLocation},
     manifest::Manifest,
     store::Backup,
 };
@@ -45,7 +45,7 @@ use crate::{
 #[derive(Debug)]
 pub struct Catalog {
     /// In order of preference.
-    sources: Vec<Source>,
+    sources: Vec<ListedLocation>,
     findings: Mutex<Findings>,
 }
 
@@ -105,7 +105,7 @@ pub struct Route<'a> {
 impl Catalog {
     /// The sources must belong to one cluster. Earlier ones are read first.
     #[must_use]
-    pub fn new(sources: Vec<Source>) -> Self {
+    pub fn new(sources: Vec<ListedLocation>) -> Self {
         let deltas = vec![BTreeMap::new(); sources.len()];
         let mut findings = Findings { deltas, ..Findings::default() };
         for (index, source) in sources.iter().enumerate() {
@@ -122,7 +122,7 @@ impl Catalog {
 
     /// The sources, with their original listings.
     #[must_use]
-    pub fn sources(&self) -> &[Source] {
+    pub fn sources(&self) -> &[ListedLocation] {
         &self.sources
     }
 
@@ -248,7 +248,7 @@ impl Catalog {
     }
 
     fn listed_deltas(&self) -> impl Iterator<Item = DeltaId> + '_ {
-        self.sources.iter().flat_map(|Source { inventory, .. }| {
+        self.sources.iter().flat_map(|ListedLocation { inventory, .. }| {
             inventory.deltas.iter().map(|(id, _)| *id).chain(inventory.quarantined.iter().copied())
         })
     }

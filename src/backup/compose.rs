@@ -21,7 +21,7 @@ use crate::{
     catalog::Catalog,
     delta::{Position, is_deletion, revision_of, row_of},
     delta_stream::Item,
-    inventory::Source,
+    inventory::ListedLocation,
     leases::UNKNOWN_TTL,
     manifest::Manifest,
     packed_delta::PackedDelta,
@@ -49,7 +49,7 @@ impl Store {
         to: &Path,
     ) -> io::Result<()> {
         let backup = Backup::unverified(manifest.clone());
-        let source = Source::with_backups(self.clone(), vec![backup])?;
+        let source = ListedLocation::with_backups(self.clone(), vec![backup])?;
         Catalog::new(vec![source]).unpack_at(&*self.disk, manifest, revision, history, to)
     }
 }
@@ -495,7 +495,8 @@ mod tests {
         let disk = SimDisk::new();
         let (store, manifest) = recorded(&disk, &puts(150), 5, 1);
         let before = store.deltas().unwrap();
-        let state_at = || Catalog::new(vec![Source::list(store.clone()).unwrap()]).state_at(20_000);
+        let state_at =
+            || Catalog::new(vec![ListedLocation::list(store.clone()).unwrap()]).state_at(20_000);
         let at = state_at().unwrap();
         assert!(at.state.revision > 30, "{at:?}");
         store.unpack_at(&manifest, 151, History::Kept, "/scratch/before".as_ref()).unwrap();

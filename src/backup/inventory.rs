@@ -48,12 +48,12 @@ impl fmt::Display for FileId {
 
 /// A backup location and its listing.
 #[derive(Debug, Clone)]
-pub struct Source {
+pub struct ListedLocation {
     pub store: Store,
     pub inventory: Inventory,
 }
 
-impl Source {
+impl ListedLocation {
     /// Lists a store.
     ///
     /// # Errors

@@ -57,7 +57,7 @@ pub use delta::{Delta, DeltaId, Position, Recording, RecordingError};
 pub use delta_stream::TimeSpan;
 pub use free_space::{free_space, no_space, require_free_space};
 pub use id::{BackupId, IdError, find};
-pub use inventory::{FileId, Inventory, Source};
+pub use inventory::{FileId, Inventory, ListedLocation};
 pub use keyring::{KeyFileError, Keyring, MissingKey, generate_key};
 pub use leases::{UNKNOWN_TTL, leases_of_unknown_ttl};
 pub use live_keys::{KeyDigest, LiveKeys};
@@ -66,10 +66,10 @@ pub use manifest::{Content, KeysHash, Manifest, Verified};
 pub use packed_delta::PackedDelta;
 pub use repair::{Refill, Refilled, Replaced};
 pub use replay::{KeyQuery, ReplayError, SortedKeys};
-pub use retention::{Candidate, Evaluated, Verdict, evaluate};
+pub use retention::{Candidate, Evaluated, RetentionVerdict, evaluate};
 pub use scratch::{Scratch, Spool, SpoolReader};
 pub use snapshot::{
-    SavedDir, SnapshotFacts, copy_as_snapshot, look_into, read_saved_file, read_snapshot,
+    SavedDir, SnapshotFacts, copy_as_snapshot, inspect_dir, read_saved_file, read_snapshot,
     seal_database,
 };
 pub use storage_version::check_storage_version;

@@ -126,7 +126,7 @@ impl Catalog {
     #[must_use]
     pub fn follow_log(&self, epoch: u64, tail: &LogTail, until: i64) -> Chain {
         let revision = *tail.revisions.start();
-        let until = self.agreed_reach(epoch, revision, until);
+        let until = self.agreed_restorable_to(epoch, revision, until);
         let anchor = tail.position(revision);
         let (from, mut is_foreign) = (anchor.unwrap_or(Position { revision, puts: 0 }), false);
         let first = self.read_next(epoch, from, |store, id| {
@@ -153,7 +153,7 @@ impl Catalog {
         let Some(from) = manifest.position() else {
             return Chain { end: revision, contradicted: None };
         };
-        let until = self.agreed_reach(manifest.id.epoch, revision, i64::MAX);
+        let until = self.agreed_restorable_to(manifest.id.epoch, revision, i64::MAX);
         let chain = self.follow(manifest.id.epoch, from, tail, until);
         let differs = tail.position(revision).is_some_and(|own| own != from);
         Chain { contradicted: differs.then_some(revision).or(chain.contradicted), ..chain }
@@ -192,7 +192,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        Source, Store,
+        ListedLocation, Store,
         fixture::{history, recorded, snapshot},
     };
 
@@ -210,7 +210,7 @@ mod tests {
     }
 
     fn catalog(store: &Store) -> Catalog {
-        Catalog::new(vec![Source::list(store.clone()).unwrap()])
+        Catalog::new(vec![ListedLocation::list(store.clone()).unwrap()])
     }
 
     #[test]

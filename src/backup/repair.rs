@@ -17,11 +17,11 @@ use crate::{
     delta::{DeltaId, Position},
     free_space::require_free_space,
     id::BackupId,
-    inventory::{FileId, Source},
+    inventory::{FileId, ListedLocation},
     manifest::{Manifest, Verified},
     packed_delta::PackedDelta,
     packing::{Hashed, Sequential},
-    retention::{Verdict, evaluate},
+    retention::{RetentionVerdict, evaluate},
     snapshot::damaged,
     store::{Backup, Store, if_found, set_aside_in},
 };
@@ -30,7 +30,7 @@ use crate::{
 #[derive(Debug, Clone, Copy)]
 pub struct Refill<'a> {
     /// The directory to refill.
-    pub target: &'a Source,
+    pub target: &'a ListedLocation,
     /// All copies. It may include the target.
     pub catalog: &'a Catalog,
     /// The directory's retention rules. Files that they would prune are not fetched.
@@ -54,7 +54,7 @@ pub struct Refilled {
     pub errors: Vec<String>,
 }
 
-impl Source {
+impl ListedLocation {
     /// Reads a listed file and verifies its checksums.
     ///
     /// # Errors
@@ -179,7 +179,7 @@ impl Refill<'_> {
             }
         }
         let evaluated = evaluate(&all, &own.deltas, self.rules, self.now_s).backups.into_iter();
-        let kept = evaluated.filter(|(_, verdict)| matches!(verdict, Verdict::Keep(_)));
+        let kept = evaluated.filter(|(_, verdict)| matches!(verdict, RetentionVerdict::Keep(_)));
         kept.map(|(backup, _)| backup.id).filter(|id| missing.contains(id)).collect()
     }
 
@@ -222,7 +222,7 @@ impl Refill<'_> {
     }
 
     fn refill_deltas(&self, refilled: &mut Refilled) -> io::Result<()> {
-        let target = Source::list(self.target.store.clone())?;
+        let target = ListedLocation::list(self.target.store.clone())?;
         // Deltas that were set aside did not lead to the next backup. Other copies of them are no better.
         let rejected: Vec<DeltaId> = set_aside_in(&target.store.files()?).collect();
         for gap in target.gaps(self.recorded).into_iter().rev() {
@@ -241,7 +241,7 @@ impl Refill<'_> {
     }
 
     /// The parts of a hole that other sources have and that the retention rules would keep.
-    fn available(&self, target: &Source, gap: DeltaId) -> Vec<DeltaId> {
+    fn available(&self, target: &ListedLocation, gap: DeltaId) -> Vec<DeltaId> {
         let offered = self.catalog.sources().iter().flat_map(|source| &source.inventory.deltas);
         let mut offered: Vec<(DeltaId, u64)> =
             offered.filter(|(id, _)| id.overlaps(&gap)).copied().collect();
@@ -300,7 +300,7 @@ impl Refill<'_> {
 
     /// Deletes the damaged deltas that have been replaced, or that no backup here precedes any more.
     fn clear_quarantine(&self) -> io::Result<()> {
-        let target = Source::list(self.target.store.clone())?;
+        let target = ListedLocation::list(self.target.store.clone())?;
         let gaps = target.gaps(None);
         let oldest_s = self.now_s.saturating_sub(self.rules.keep.deltas.as_secs());
         let is_needed =

@@ -247,7 +247,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        Source,
+        ListedLocation,
         fixture::{backup, history, recorded},
     };
 
@@ -261,7 +261,7 @@ mod tests {
             Scratch::new(Arc::new(RealDisk), std::env::temp_dir()).map_err(ReplayError::Scratch)?;
         let query = KeyQuery { revision, prefix, scratch: &scratch };
         let catalog =
-            Catalog::new(vec![Source::list(store.clone()).map_err(ReplayError::Scratch)?]);
+            Catalog::new(vec![ListedLocation::list(store.clone()).map_err(ReplayError::Scratch)?]);
         let mut keys = catalog.keys_at(manifest, query, &mut |_| ())?;
         Ok(std::iter::from_fn(|| keys.next_pair().unwrap()).collect())
     }

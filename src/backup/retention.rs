@@ -31,12 +31,12 @@ pub struct Candidate {
 
 /// Whether a backup is kept, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub enum RetentionVerdict {
     Keep(Vec<&'static str>),
     Delete(&'static str),
 }
 
-impl fmt::Display for Verdict {
+impl fmt::Display for RetentionVerdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Keep(reasons) => write!(f, "keep: {}", reasons.join(", ")),
@@ -56,7 +56,7 @@ type Spans = (&'static str, u32, fn(u64) -> String);
 pub struct Evaluated {
     /// The intact backups, the latest state first. Damaged backups are left to the operator: they
     /// are neither deleted nor counted.
-    pub backups: Vec<(Candidate, Verdict)>,
+    pub backups: Vec<(Candidate, RetentionVerdict)>,
     /// The deltas to delete, the earliest first, with the reason.
     pub deltas: Vec<(DeltaId, &'static str)>,
 }
@@ -86,7 +86,7 @@ pub fn evaluate(
 
 /// Keeps each recent backup that starts a chain of deltas which no earlier kept backup reaches.
 fn keep_delta_bases(
-    evaluated: &mut [(Candidate, Verdict)],
+    evaluated: &mut [(Candidate, RetentionVerdict)],
     deltas: &[(DeltaId, u64)],
     rules: &Retention,
     now_s: u64,
@@ -98,10 +98,10 @@ fn keep_delta_bases(
         let next = restorable_to(candidate.id, &deltas);
         let begins =
             next > candidate.id && (next.epoch, next.revision) > (reached.epoch, reached.revision);
-        if *verdict == Verdict::Delete(NO_RULE) && begins && candidate.id.at_s >= oldest {
-            *verdict = Verdict::Keep(vec!["base for recent deltas"]);
+        if *verdict == RetentionVerdict::Delete(NO_RULE) && begins && candidate.id.at_s >= oldest {
+            *verdict = RetentionVerdict::Keep(vec!["base for recent deltas"]);
         }
-        if matches!(verdict, Verdict::Keep(_)) {
+        if matches!(verdict, RetentionVerdict::Keep(_)) {
             reached = reached.max(next);
         }
     }
@@ -111,7 +111,7 @@ fn evaluate_all(
     mut candidates: Vec<Candidate>,
     rules: &Retention,
     now_s: u64,
-) -> Vec<(Candidate, Verdict)> {
+) -> Vec<(Candidate, RetentionVerdict)> {
     candidates.sort_by_key(|candidate| std::cmp::Reverse(candidate.id));
     let spans: [Spans; 4] = [
         ("hourly", rules.hourly, |at| (at / HOUR).to_string()),
@@ -151,17 +151,17 @@ fn evaluate_all(
         let is_too_large = candidate.bytes > free_space;
         let verdict = if !always.is_empty() {
             always.extend(by_time);
-            Verdict::Keep(always)
+            RetentionVerdict::Keep(always)
         } else if by_time.is_empty() {
-            Verdict::Delete(NO_RULE)
+            RetentionVerdict::Delete(NO_RULE)
         } else if candidate.id.at_s < oldest {
-            Verdict::Delete("older than `max-age`")
+            RetentionVerdict::Delete("older than `max-age`")
         } else if is_too_large {
-            Verdict::Delete("exceeds `max-bytes`")
+            RetentionVerdict::Delete("exceeds `max-bytes`")
         } else {
-            Verdict::Keep(by_time)
+            RetentionVerdict::Keep(by_time)
         };
-        if matches!(verdict, Verdict::Keep(_)) {
+        if matches!(verdict, RetentionVerdict::Keep(_)) {
             free_space = free_space.saturating_sub(candidate.bytes);
         }
         evaluated.push((candidate, verdict));
@@ -172,12 +172,12 @@ fn evaluate_all(
 /// Returns the deltas to delete, the earliest first.
 fn evaluate_deltas(
     deltas: &[(DeltaId, u64)],
-    evaluated: &[(Candidate, Verdict)],
+    evaluated: &[(Candidate, RetentionVerdict)],
     rules: &Retention,
     verifies: bool,
     now_s: u64,
 ) -> Vec<(DeltaId, &'static str)> {
-    let kept = evaluated.iter().filter(|(_, verdict)| matches!(verdict, Verdict::Keep(_)));
+    let kept = evaluated.iter().filter(|(_, verdict)| matches!(verdict, RetentionVerdict::Keep(_)));
     let kept: Vec<&Candidate> = kept.map(|(candidate, _)| candidate).collect();
     let newest = |is_meant: &dyn Fn(&Candidate) -> bool| {
         kept.iter().filter(|it| is_meant(it)).map(|it| it.id).max()
@@ -239,7 +239,8 @@ mod tests {
 
     fn kept(candidates: Vec<Candidate>, rules: &Retention, now_s: u64) -> Vec<i64> {
         let evaluated = evaluate_all(candidates, rules, now_s);
-        let kept = evaluated.iter().filter(|(_, verdict)| matches!(verdict, Verdict::Keep(_)));
+        let kept =
+            evaluated.iter().filter(|(_, verdict)| matches!(verdict, RetentionVerdict::Keep(_)));
         kept.map(|(candidate, _)| candidate.id.revision).collect()
     }
 
@@ -334,7 +335,9 @@ mod tests {
         let stay = |deltas: &[(DeltaId, u64)]| {
             let mut evaluated = evaluate_all(all.clone(), &rules, 600);
             keep_delta_bases(&mut evaluated, deltas, &rules, 600);
-            let stay = evaluated.iter().filter(|(_, verdict)| matches!(verdict, Verdict::Keep(_)));
+            let stay = evaluated
+                .iter()
+                .filter(|(_, verdict)| matches!(verdict, RetentionVerdict::Keep(_)));
             stay.map(|(it, _)| it.id.revision).collect::<Vec<_>>()
         };
         assert_eq!(stay(&[]), [90]);
@@ -375,14 +378,14 @@ mod tests {
             let evaluated = evaluate_all(all.clone(), &rules, now);
             prop_assert_eq!(evaluated.len(), all.len());
             let stays: Vec<_> = evaluated.iter()
-                .filter(|(_, verdict)| matches!(verdict, Verdict::Keep(_)))
+                .filter(|(_, verdict)| matches!(verdict, RetentionVerdict::Keep(_)))
                 .map(|(candidate, _)| *candidate).collect();
             let newest = |of: &dyn Fn(&&Candidate) -> bool| all.iter().filter(of).map(|it| it.id).max();
             prop_assert!(stays.iter().any(|it| Some(it.id) == newest(&|_| true)));
             let verified = newest(&|it| it.is_verified);
             prop_assert!(verified.is_none() || stays.iter().any(|it| Some(it.id) == verified));
             let again = evaluate_all(stays, &rules, now);
-            prop_assert!(again.iter().all(|(_, verdict)| matches!(verdict, Verdict::Keep(_))), "{again:?}");
+            prop_assert!(again.iter().all(|(_, verdict)| matches!(verdict, RetentionVerdict::Keep(_))), "{again:?}");
             // The deltas after that backup are kept too.
             let deltas: Vec<_> = (0..60).map(|after| {
                 let end = BackupId { epoch: 1, revision: after + 1, at_s: now / 2 };

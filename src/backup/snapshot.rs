@@ -114,7 +114,7 @@ pub struct SavedDir {
 ///
 /// # Errors
 /// `InvalidData` if it has no usable database, for example one with only v2 keys.
-pub fn look_into(disk: &dyn Disk, dir: &Path) -> io::Result<SavedDir> {
+pub fn inspect_dir(disk: &dyn Disk, dir: &Path) -> io::Result<SavedDir> {
     let database = dir.join("member/kv/state.redb");
     if disk.exists(&database)? {
         return Ok(SavedDir { database, facts: None, has_log: true });

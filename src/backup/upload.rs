@@ -24,7 +24,7 @@ use crate::{
     id::BackupId,
     inventory::Inventory,
     manifest::{Manifest, Verified},
-    retention::{Verdict, evaluate},
+    retention::{RetentionVerdict, evaluate},
     store::{Backup, Store, deltas_in, ids, if_found, quarantined_in, set_aside_in, was_tried},
 };
 
@@ -374,7 +374,7 @@ impl Uploader {
         let deltas: Vec<_> = self.deltas.clone().into_iter().collect();
         let evaluated = evaluate(&backups, &deltas, &self.desired, now_s);
         for (candidate, verdict) in evaluated.backups {
-            if matches!(verdict, Verdict::Delete(_)) {
+            if matches!(verdict, RetentionVerdict::Delete(_)) {
                 self.store.remove(candidate.id)?;
                 self.backups.remove(&candidate.id);
                 self.pruned.insert(candidate.id);

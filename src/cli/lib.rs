@@ -20,11 +20,6 @@ mod run;
 mod ui;
 mod variables;
 
-#[cfg(test)]
-#[path = "../plan/fixture.rs"]
-#[expect(dead_code, reason = "tests of the plan use the rest")]
-mod fixture;
-
 pub use arguments::command;
 pub use ops::{environment::Environment, outcome::exit_codes};
 pub use run::run;

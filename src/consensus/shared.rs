@@ -57,7 +57,7 @@ pub(crate) struct Shared {
     /// Written by the owner.
     commit: AtomicU64,
     /// Whether the owner is waiting for space in the apply queue.
-    wants_room: AtomicBool,
+    needs_space: AtomicBool,
     stopping: AtomicBool,
     errands: Mutex<Errands>,
     /// The size of the peers' messages in the inbox.
@@ -100,7 +100,7 @@ impl Shared {
     /// wake-up.
     pub(crate) fn set_applied(&self, index: u64) -> bool {
         self.applied.fetch_max(index, Ordering::AcqRel);
-        self.wants_room.load(Ordering::Acquire) && self.wants_room.swap(false, Ordering::AcqRel)
+        self.needs_space.load(Ordering::Acquire) && self.needs_space.swap(false, Ordering::AcqRel)
     }
 
     pub(crate) fn commit(&self) -> u64 {
@@ -111,8 +111,8 @@ impl Shared {
         self.commit.store(index, Ordering::Release);
     }
 
-    pub(crate) fn want_room(&self) {
-        self.wants_room.store(true, Ordering::Release);
+    pub(crate) fn request_space(&self) {
+        self.needs_space.store(true, Ordering::Release);
     }
 
     pub(crate) fn stop(&self) {

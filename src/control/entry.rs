@@ -335,7 +335,10 @@ pub enum Task {
     },
     /// Stop the node, fence it for a recovery attempt and report the state of its data. Since
     /// version 7.
-    Fence { order: FenceRequest },
+    Fence {
+        #[serde(rename = "order")]
+        request: FenceRequest,
+    },
     /// Durably accept the seed chosen by the attempt that fenced this node. Since version 7.
     Accept { attempt: Attempt, choice: Choice },
     /// Build a snapshot file from the seed's data directory and its entire log, without modifying

@@ -35,7 +35,7 @@ pub enum Voter {
 
 /// The action that the group needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub enum GroupAction {
     /// None: enough voters respond to elect a leader.
     Majority,
     /// The agent with this member ID starts a new group from its log.
@@ -54,7 +54,10 @@ pub enum Verdict {
 /// Every unreachable voter must be confirmed lost (R1). A majority of confirmations is not enough:
 /// if one of three hosts is dead and the other two are partitioned, both could count the dead host
 /// and start separate groups.
-pub fn evaluate(voters: &BTreeMap<u64, (String, Voter)>, further: &[(String, Voter)]) -> Verdict {
+pub fn evaluate(
+    voters: &BTreeMap<u64, (String, Voter)>,
+    further: &[(String, Voter)],
+) -> GroupAction {
     let answering = voters.iter().filter_map(|(member, (_, voter))| match voter {
         // An agent with an empty log cannot continue the group.
         Voter::Answers { last } if last.1 > 0 => Some((*last, *member)),
@@ -62,14 +65,14 @@ pub fn evaluate(voters: &BTreeMap<u64, (String, Voter)>, further: &[(String, Vot
     });
     let answering: Vec<_> = answering.collect();
     if answering.len() > voters.len() / 2 {
-        return Verdict::Majority;
+        return GroupAction::Majority;
     }
     let all = voters.values().chain(further);
     let mut obstacles: Vec<String> =
         all.filter_map(|(host, voter)| obstacle(host, voter)).collect();
     obstacles.sort();
     match answering.into_iter().max() {
-        Some((_, member)) if obstacles.is_empty() => return Verdict::Successor(member),
+        Some((_, member)) if obstacles.is_empty() => return GroupAction::Successor(member),
         Some(_) => {}
         None => {
             obstacles.push(
@@ -79,7 +82,7 @@ pub fn evaluate(voters: &BTreeMap<u64, (String, Voter)>, further: &[(String, Vot
             );
         }
     }
-    Verdict::Wait(obstacles)
+    GroupAction::Wait(obstacles)
 }
 
 fn obstacle(host: &str, voter: &Voter) -> Option<String> {
@@ -118,7 +121,7 @@ mod tests {
 
     const LAST: Voter = Voter::Answers { last: (2, 9) };
 
-    fn evaluated(voters: &[Voter]) -> Verdict {
+    fn evaluated(voters: &[Voter]) -> GroupAction {
         let named =
             |(member, voter): (u64, &Voter)| (member, (format!("h{member}"), voter.clone()));
         evaluate(&(1..).zip(voters).map(named).collect(), &[])
@@ -130,21 +133,21 @@ mod tests {
 
     #[test]
     fn a_responding_majority_needs_no_recovery() {
-        assert_eq!(evaluated(&[LAST, LAST, unreachable()]), Verdict::Majority);
-        assert_eq!(evaluated(&[LAST]), Verdict::Majority);
+        assert_eq!(evaluated(&[LAST, LAST, unreachable()]), GroupAction::Majority);
+        assert_eq!(evaluated(&[LAST]), GroupAction::Majority);
         let half = evaluated(&[LAST, LAST, unreachable(), unreachable()]);
-        assert!(matches!(half, Verdict::Wait(_)), "half of them is none");
+        assert!(matches!(half, GroupAction::Wait(_)), "half of them is none");
     }
 
     #[test]
     fn an_unreachable_agent_is_not_assumed_dead() {
-        let Verdict::Wait(missing) = evaluated(&[LAST, Voter::Lost, unreachable()]) else {
+        let GroupAction::Wait(missing) = evaluated(&[LAST, Voter::Lost, unreachable()]) else {
             panic!("the third may have done the same");
         };
         assert_eq!(missing.len(), 1);
         assert!(missing[0].contains("--confirm-lost h3"), "{missing:?}");
         for gone in [Voter::Lost, Voter::Replaced] {
-            assert_eq!(evaluated(&[LAST, Voter::Replaced, gone]), Verdict::Successor(1));
+            assert_eq!(evaluated(&[LAST, Voter::Replaced, gone]), GroupAction::Successor(1));
         }
     }
 
@@ -152,9 +155,9 @@ mod tests {
     fn the_agent_with_the_newest_log_starts_the_new_group() {
         let (older, newer) = (Voter::Answers { last: (2, 90) }, Voter::Answers { last: (3, 9) });
         let voters = [older, newer, Voter::Lost, Voter::Lost, Voter::Replaced];
-        assert_eq!(evaluated(&voters), Verdict::Successor(2));
+        assert_eq!(evaluated(&voters), GroupAction::Successor(2));
         let nothing = Voter::Answers { last: (0, 0) };
-        let Verdict::Wait(missing) = evaluated(&[nothing, Voter::Lost, Voter::Lost]) else {
+        let GroupAction::Wait(missing) = evaluated(&[nothing, Voter::Lost, Voter::Lost]) else {
             panic!("it knows nothing");
         };
         assert!(missing[0].contains("no voting agent"), "{missing:?}");
@@ -169,13 +172,13 @@ mod tests {
             (Voter::Readmitted, "under a new ID"),
             (Voter::Outdated { build: "0.1".to_owned() }, "Upgrade it"),
         ] {
-            let Verdict::Wait(missing) = evaluated(&[LAST, voter.clone(), Voter::Lost]) else {
+            let GroupAction::Wait(missing) = evaluated(&[LAST, voter.clone(), Voter::Lost]) else {
                 panic!("{voter:?}");
             };
             assert!(missing[0].contains(word), "{missing:?}");
             let voters = [(1, ("h1".to_owned(), LAST)), (2, ("h3".to_owned(), Voter::Lost))].into();
             let further = [("h2".to_owned(), voter)];
-            assert!(matches!(evaluate(&voters, &further), Verdict::Wait(_)), "{further:?}");
+            assert!(matches!(evaluate(&voters, &further), GroupAction::Wait(_)), "{further:?}");
         }
     }
 }

@@ -49,7 +49,8 @@ pub struct Recovery {
     pub started_ms: u64,
     pub phase: Phase,
     /// The report about each voter.
-    pub words: BTreeMap<MemberId, VoterReport>,
+    #[serde(rename = "words")]
+    pub reports: BTreeMap<MemberId, VoterReport>,
     /// The chosen seed and the possible data loss.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chosen: Option<SeedChoice>,
@@ -240,7 +241,7 @@ impl Recovery {
     /// Returns the evidence gathered so far.
     #[must_use]
     pub fn evidence(&self) -> Evidence {
-        evidence(&self.request, self.attempt, self.words.clone())
+        evidence(&self.request, self.attempt, self.reports.clone())
     }
 
     /// Returns the chosen seed and generation, if any.
@@ -252,14 +253,16 @@ impl Recovery {
     /// Whether the voter's host has reported or is confirmed lost.
     #[must_use]
     pub fn has_heard(&self, member: MemberId) -> bool {
-        self.words.get(&member).is_some_and(|word| !matches!(word, VoterReport::Unreachable { .. }))
+        self.reports
+            .get(&member)
+            .is_some_and(|report| !matches!(report, VoterReport::Unreachable { .. }))
     }
 
     /// The highest revision that is known to have been committed, by the voters' high-water marks and by backups and deltas.
     #[must_use]
     pub fn highest_revision(&self) -> i64 {
-        let marks = self.words.values().filter_map(|word| match word {
-            VoterReport::Attested(word) => word.mark.map(|mark| mark.revision.get()),
+        let marks = self.reports.values().filter_map(|report| match report {
+            VoterReport::Attested(report) => report.mark.map(|mark| mark.revision.get()),
             VoterReport::Confirmed { .. } | VoterReport::Unreachable { .. } => None,
         });
         marks.chain(self.salvage.as_ref().map(Salvage::highest)).max().unwrap_or_default()
@@ -282,7 +285,7 @@ impl RecoveryRequest {
 
     /// Describes the possible data loss.
     #[must_use]
-    pub fn loss_words(&self, loss: Loss) -> String {
+    pub fn describe_loss(&self, loss: Loss) -> String {
         if self.restores() {
             "all changes made after the backup".to_owned()
         } else {
@@ -319,7 +322,7 @@ impl fmt::Display for SnapshotFile {
 pub fn evidence(
     request: &RecoveryRequest,
     attempt: Attempt,
-    words: BTreeMap<MemberId, VoterReport>,
+    reports: BTreeMap<MemberId, VoterReport>,
 ) -> Evidence {
     let is_confirmed = !request.confirmed.is_empty() || request.trust == RecordTrust::Confirmed;
     let listed = is_confirmed.then(|| Configuration {
@@ -328,8 +331,8 @@ pub fn evidence(
         voters: request.voters.keys().copied().collect(),
         learners: BTreeSet::new(),
     });
-    let newest = words.values().filter_map(|word| match word {
-        VoterReport::Attested(word) => word.configurations.iter().max(),
+    let newest = reports.values().filter_map(|report| match report {
+        VoterReport::Attested(report) => report.configurations.iter().max(),
         VoterReport::Confirmed { .. } | VoterReport::Unreachable { .. } => None,
     });
     // The manager's list is at least as recent as any configuration that a voter reported.
@@ -341,7 +344,7 @@ pub fn evidence(
         cluster: request.cluster,
         replaces: request.replaces,
         attempt,
-        words,
+        reports,
         listed,
         restart_failed: request.restart_failed,
         trust: request.trust,

@@ -6,6 +6,7 @@ mod divergence;
 pub(crate) mod events;
 pub(crate) mod lineage;
 mod recovery;
+mod rejected;
 
 #[cfg(test)]
 mod tests;
@@ -19,6 +20,7 @@ use base::{ClusterId, MemberId};
 use serde::{Deserialize, Serialize};
 use spec::{Ancestry, ApplyOptions, DataPaths, Goal, Lineage, Relocation};
 
+pub(crate) use self::rejected::Rejected;
 use crate::{
     backup::{BackupEntry, BackupRecord},
     divergence::Divergence,
@@ -213,7 +215,8 @@ pub struct NodeRecord {
     /// The host that the node was last started on; `None` for an embedded agent.
     pub host: Option<String>,
     /// The result of the node's last task.
-    pub order: Option<TaskEnd>,
+    #[serde(rename = "order")]
+    pub last_task: Option<TaskEnd>,
     /// The node's unconfirmed restart, if any. Since version 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "trial")]
@@ -253,51 +256,6 @@ pub struct JournalLine {
     /// Empty if the line concerns no particular node.
     pub node: String,
     pub text: String,
-}
-
-/// The reason why a committed entry had no effect. It is returned to the proposer.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Rejected {
-    /// A newer build wrote the entry.
-    #[error(
-        "the control log entry has version {0}, but this build supports only up to {ENTRY_VERSION}"
-    )]
-    TooNew(u32),
-    /// Another spec was committed first.
-    #[error("the spec was changed concurrently: it is at revision {actual}, not {base}")]
-    SpecChanged {
-        /// The revision that the proposer expected.
-        base: u64,
-        /// The current revision.
-        actual: u64,
-    },
-    /// A cluster is bootstrapped only once (R2).
-    #[error("cannot bootstrap a new cluster: cluster {0} already exists")]
-    AlreadyFormed(uuid::Uuid),
-    /// An epoch is never used twice.
-    #[error("epoch {0} was already used")]
-    EpochUsed(base::Epoch),
-    /// No cluster generation is recorded.
-    #[error("no cluster has been created yet")]
-    NotPrepared,
-    /// A cluster is destroyed only at an operator's request and after all its nodes are archived
-    /// (R2). Also covers a refused release.
-    #[error("cannot destroy or release the cluster: {0}")]
-    NotOver(String),
-    /// The entry needs a formed cluster.
-    #[error("the cluster has not formed yet")]
-    NotFormed,
-    /// The entry does not fit the current state of a recovery.
-    #[error("{0}")]
-    NotNow(String),
-    /// The leader changed after the proposer made its decision.
-    #[error("the leader agent has changed (term {actual}, expected {term})")]
-    Deposed {
-        /// The proposer's term.
-        term: u64,
-        /// The current term.
-        actual: u64,
-    },
 }
 
 impl ControlState {

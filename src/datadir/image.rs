@@ -114,7 +114,7 @@ pub fn image(
     out: &Path,
 ) -> Result<Image, ImageError> {
     let Extent { end, until_revision } = extent;
-    let source = Source::open(disk, layout)?;
+    let source = StoppedMember::open(disk, layout)?;
     if let Some(desired) = end.filter(|end| *end != source.log.end()) {
         return Err(ImageError::OtherEnd { found: source.log.end(), desired });
     }
@@ -150,13 +150,13 @@ fn remove(disk: &dyn Disk, path: &Path) -> Result<(), ImageError> {
 
 /// A stopped member's data directory. It holds locks that keep the member from starting.
 #[derive(Debug)]
-pub struct Source {
+pub struct StoppedMember {
     layout: Layout,
     _locks: Vec<Box<dyn DiskLock>>,
     log: StoppedLog,
 }
 
-impl Source {
+impl StoppedMember {
     /// Locks the directory and reads its log.
     ///
     /// # Errors

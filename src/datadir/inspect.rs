@@ -21,12 +21,12 @@ use disk::{Disk, DiskLock};
 use records::Marker;
 use wal::WalError;
 
-use self::{history::Reach, log::Found, store::Facts};
+use self::{history::LogExtent, log::LogFindings, store::Facts};
 pub use self::{
     report::{
-        Alarm, Condition, Configuration, Engine, HardState, INSPECT_SCHEMA, Integrity, Kind, Log,
-        Managed, Member, Membership, OtherFile, PendingChange, Position, Report, Segment, SnapFile,
-        Snapshots, Store, Verdict,
+        Alarm, Condition, Configuration, DataDirVerdict, Engine, HardState, INSPECT_SCHEMA,
+        Integrity, Kind, Log, Managed, Member, Membership, OtherFile, PendingChange, Position,
+        Report, Segment, SnapFile, Snapshots, Store,
     },
     table::table,
 };
@@ -77,7 +77,7 @@ pub fn inspect(
             report
                 .findings
                 .insert(0, format!("the marker of the managed directory is unusable: {text}"));
-            report.verdict = Verdict::Damaged;
+            report.verdict = DataDirVerdict::Damaged;
         }
     }
     Ok(report)
@@ -145,20 +145,20 @@ fn kind(disk: &dyn Disk, layout: &Layout) -> Result<Kind, InspectError> {
 fn assemble(
     layout: &Layout,
     kind: Kind,
-    found: Found,
+    found: LogFindings,
     backend: Store,
     facts: Option<Facts>,
 ) -> Report {
-    let Found { examined, log, snapshots, start } = found;
+    let LogFindings { examined, log, snapshots, start } = found;
     let commit = examined.hard_state.as_ref().map_or(0, |state| state.commit);
     let applied = facts.as_ref().and_then(Facts::consistent_index);
-    let history = history::follow(&examined, start.as_ref(), Reach { applied, commit }, kind);
+    let history = history::follow(&examined, start.as_ref(), LogExtent { applied, commit }, kind);
     let mut report = Report {
         schema: INSPECT_SCHEMA,
         data_dir: layout.data.display().to_string(),
         wal_dir: layout.wal.display().to_string(),
         kind,
-        verdict: Verdict::Intact,
+        verdict: DataDirVerdict::Intact,
         member_id: examined.metadata.map(|by| base::MemberId::new(by.node_id).to_string()),
         cluster_id: examined.metadata.map(|by| base::ClusterId::new(by.cluster_id).to_string()),
         managed: None,
@@ -177,8 +177,8 @@ fn assemble(
     };
     let contradictions = contradictions(&report);
     let parts = [&report.wal.integrity, &report.snapshots.integrity, &report.backend.integrity];
-    let worst = parts.into_iter().map(Integrity::verdict).max().unwrap_or(Verdict::Intact);
-    report.verdict = if contradictions.is_empty() { worst } else { Verdict::Damaged };
+    let worst = parts.into_iter().map(Integrity::verdict).max().unwrap_or(DataDirVerdict::Intact);
+    report.verdict = if contradictions.is_empty() { worst } else { DataDirVerdict::Damaged };
     report.findings.splice(0..0, contradictions);
     report
 }

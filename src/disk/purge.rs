@@ -127,7 +127,7 @@ mod tests {
 
     /// Covers safety rule R4 (docs/internals/invariants.md).
     #[test]
-    fn links_and_other_places_are_refused() {
+    fn links_and_other_paths_are_refused() {
         let (root, archive) = archived();
         fs::create_dir_all(root.path().join("live")).unwrap();
         symlink(root.path().join("live"), archive.join("alias")).unwrap();

@@ -28,11 +28,6 @@ mod start_error;
 mod storage;
 mod tasks;
 
-#[cfg(test)]
-#[path = "../plan/fixture.rs"]
-#[expect(dead_code, reason = "tests of the plan use the rest")]
-mod fixture;
-
 pub use boot::{BootError, service::agent_pid_file};
 pub use certificates::{
     CertificateError, CertificateReport, check_certificates, first_certificate_to_expire,
@@ -51,8 +46,8 @@ pub use observe::divergence::{ExamineError, examine_store};
 pub use observe::history::{history, history_for};
 pub use observe::mounts::{changed_mount, mount_problems};
 pub use observe::report::{
-    ComparisonReport, HostFacts, LastExit, MemberReport, UploadReport, health_words,
-    reports_full_quota, serde_word, unknown_member,
+    ComparisonReport, HostFacts, LastExit, MemberReport, UploadReport, describe_health,
+    reports_full_quota, serde_name, unknown_member,
 };
 pub use observe::{ObservationTarget, observe_host, observe_left_behind};
 pub use probe::Probe;

@@ -56,7 +56,7 @@ const NOT_ASKED: &str = "the user's permissions have not been checked yet";
 
 /// Whether a change to the cluster is in progress, which calls for fresher results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Pace {
+enum ProbeSchedule {
     Idle,
     Hot,
 }
@@ -82,11 +82,12 @@ impl Rights {
         credential: Option<Arc<Credential>>,
         refusal: Option<ClientError>,
         is_secure: bool,
-        pace: Pace,
+        schedule: ProbeSchedule,
     ) -> Self {
         let is_same = self.is_of(credential.as_ref());
         let is_recent = |(at, holds): (Instant, Duration)| {
-            at.elapsed() < if pace == Pace::Hot { holds.min(RIGHTS_PAUSE_HOT) } else { holds }
+            at.elapsed()
+                < if schedule == ProbeSchedule::Hot { holds.min(RIGHTS_PAUSE_HOT) } else { holds }
         };
         if refusal.is_none() && is_same && self.requested.is_some_and(is_recent) {
             return self.clone();
@@ -209,7 +210,7 @@ pub(crate) fn begin(subject: Subject) -> watch::Receiver<Probe> {
 async fn run(mut subject: Subject, publish: watch::Sender<Probe>) {
     let mut connection: Option<(u64, Client)> = None;
     let mut warning = String::new();
-    let (mut observed, mut looks) = (0, 0u32);
+    let (mut observed, mut probes) = (0, 0u32);
     let mut failures = 0u32;
     let mut connected_at = Instant::now();
     let measures = measures::begin(subject.node.clone());
@@ -232,7 +233,7 @@ async fn run(mut subject: Subject, publish: watch::Sender<Probe>) {
                 Err(reason) => (connection, warning) = (None, reason.to_string()),
             }
             if run.run != observed {
-                (observed, looks, failures) = (run.run, 0, 0);
+                (observed, probes, failures) = (run.run, 0, 0);
                 announce(&subject, &publish, first_probe(&run));
             }
         }
@@ -244,14 +245,15 @@ async fn run(mut subject: Subject, publish: watch::Sender<Probe>) {
         let probe = match &connection {
             Some((_, client)) => {
                 let credential = subject.desired.upgrade().and_then(|it| it.credential());
-                let pace = if *subject.hot.borrow() { Pace::Hot } else { Pace::Idle };
-                probe_once(client, credential, &run, pace, &last, &mut failures).await
+                let schedule =
+                    if *subject.hot.borrow() { ProbeSchedule::Hot } else { ProbeSchedule::Idle };
+                probe_once(client, credential, &run, schedule, &last, &mut failures).await
             }
             None => Probe { run: Some(run.run), ..Probe::none(&warning) },
         };
         let probe = Probe { measures: *measures.borrow(), ..probe };
-        let pause = pause(&probe, looks, *subject.hot.borrow());
-        looks = looks.saturating_add(1);
+        let pause = pause(&probe, probes, *subject.hot.borrow());
+        probes = probes.saturating_add(1);
         announce(&subject, &publish, probe);
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
@@ -266,7 +268,8 @@ pub(crate) async fn once(run: Option<&RunRecord>, credential: Option<Arc<Credent
     let Some(run) = run else { return Probe::none("the process is not running") };
     match connect(run, &[]) {
         Ok((_, client)) => {
-            probe_once(&client, credential, run, Pace::Hot, &first_probe(run), &mut 0).await
+            probe_once(&client, credential, run, ProbeSchedule::Hot, &first_probe(run), &mut 0)
+                .await
         }
         Err(reason) => Probe { run: Some(run.run), ..Probe::none(&reason.to_string()) },
     }
@@ -287,7 +290,7 @@ async fn probe_once(
     client: &Client,
     credential: Option<Arc<Credential>>,
     run: &RunRecord,
-    pace: Pace,
+    schedule: ProbeSchedule,
     last: &Probe,
     failures: &mut u32,
 ) -> Probe {
@@ -307,7 +310,7 @@ async fn probe_once(
             read_at = Some(started);
 
             rights =
-                rights.observe(&client, credential, health.refusal, is_secure(run), pace).await;
+                rights.observe(&client, credential, health.refusal, is_secure(run), schedule).await;
             Ok(())
         }
         Err(error) => {
@@ -334,9 +337,9 @@ fn is_secure(run: &RunRecord) -> bool {
     client_url(&run.launch).is_some_and(|url| url.starts_with("https://"))
 }
 
-fn pause(probe: &Probe, looks: u32, hot: bool) -> Duration {
+fn pause(probe: &Probe, probes: u32, hot: bool) -> Duration {
     match (probe.was_ready, hot) {
-        (false, _) if looks < FAST_POLLS => PAUSE_STARTING,
+        (false, _) if probes < FAST_POLLS => PAUSE_STARTING,
         (false, true) => PAUSE_SLOW_START,
         (false, false) => PAUSE_IDLE,
         (true, true) => PAUSE_HOT,

@@ -185,7 +185,7 @@ async fn perform(
             Ok(rebuild::stage(host, name, *attempt, choice, &desired).await?)
         }
         Task::Install { choice, label } => Ok(rebuild::install(host, name, choice, label).await?),
-        Task::Fence { order } => Ok(promise::fence(host, name, order).await?),
+        Task::Fence { request } => Ok(promise::fence(host, name, request).await?),
         Task::Accept { attempt, choice } => {
             Ok(promise::accept(host, name, *attempt, choice).await?)
         }

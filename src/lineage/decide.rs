@@ -16,7 +16,7 @@ use crate::{
 /// The result of [`decide`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Verdict {
+pub enum RecoveryVerdict {
     /// Abort the attempt and start the members, because their intact logs may form a quorum (R1).
     Restart,
     /// Continue with a choice that an agent accepted in an earlier attempt, because it may already
@@ -47,11 +47,11 @@ pub enum Step {
 
 /// Decides how to recover, given the evidence of one attempt.
 #[must_use]
-pub fn decide(evidence: &Evidence) -> Verdict {
+pub fn decide(evidence: &Evidence) -> RecoveryVerdict {
     let candidates = Candidates::of(evidence);
     let missing = missing(&candidates, evidence);
     if let Some(newer) = missing.iter().find(|one| matches!(one, Missing::NewerLineage { .. })) {
-        return Verdict::Wait { missing: vec![newer.clone()] };
+        return RecoveryVerdict::Wait { missing: vec![newer.clone()] };
     }
     if let Some(accepted) = accepted_last(evidence) {
         // The choice has been made, so it does not matter which logs remain.
@@ -67,20 +67,20 @@ pub fn decide(evidence: &Evidence) -> Verdict {
                 | Class::Amnesiac
                 | Class::Unknown(_) => Loss::Unknown,
             };
-            Verdict::Adopt { choice, loss }
+            RecoveryVerdict::Adopt { choice, loss }
         } else {
-            Verdict::Wait { missing }
+            RecoveryVerdict::Wait { missing }
         };
     }
     if can_restart(&candidates, evidence) {
-        return Verdict::Restart;
+        return RecoveryVerdict::Restart;
     }
     match choose(&candidates, evidence) {
         Some((seed, log)) if missing.is_empty() => {
             let loss = bound(&candidates, evidence, &log);
-            Verdict::Choose { seed, log, loss }
+            RecoveryVerdict::Choose { seed, log, loss }
         }
-        Some(_) | None => Verdict::Wait { missing },
+        Some(_) | None => RecoveryVerdict::Wait { missing },
     }
 }
 
@@ -88,8 +88,8 @@ pub fn decide(evidence: &Evidence) -> Verdict {
 /// voter's log is known to be lost. The operator then accepts an unknown loss.
 #[must_use]
 pub fn lacks_only_a_log(evidence: &Evidence) -> bool {
-    let is_only_that = decide(evidence) == Verdict::Wait { missing: vec![Missing::NoLog] };
-    let is_lost = |voter: &MemberId| match (evidence.class(*voter), evidence.words.get(voter)) {
+    let is_only_that = decide(evidence) == RecoveryVerdict::Wait { missing: vec![Missing::NoLog] };
+    let is_lost = |voter: &MemberId| match (evidence.class(*voter), evidence.reports.get(voter)) {
         (Class::Lost(_) | Class::Fenced, _) => true,
         // The member record is gone, but the log may still be the best one.
         (Class::Amnesiac, Some(VoterReport::Attested(word))) => {
@@ -112,7 +112,7 @@ pub fn may_restore(evidence: &Evidence) -> bool {
 /// Whether the log or snapshot that an earlier attempt chose is known to be unavailable.
 #[must_use]
 pub fn has_lost_source(evidence: &Evidence, choice: &Choice) -> bool {
-    match evidence.words.get(&choice.seed) {
+    match evidence.reports.get(&choice.seed) {
         Some(VoterReport::Attested(word)) => match &word.log {
             LogState::Intact(log) => !choice.is_image(log),
             LogState::Unread(_) => false,
@@ -204,13 +204,13 @@ fn without_weaker(found: &[Vec<Step>]) -> Vec<Vec<Step>> {
 fn ends_the_waiting(evidence: &Evidence, steps: &[Step]) -> bool {
     let mut after = evidence.clone();
     for step in steps {
-        after.words.insert(step.member(), step.word(evidence));
+        after.reports.insert(step.member(), step.word(evidence));
         if matches!(step, Step::Confirm(_)) && after.listed.is_none() {
             // A confirmation includes the list of voters.
             after.listed = newest(evidence);
         }
     }
-    !matches!(decide(&after), Verdict::Wait { .. })
+    !matches!(decide(&after), RecoveryVerdict::Wait { .. })
 }
 
 fn newest(evidence: &Evidence) -> Option<Configuration> {
@@ -259,7 +259,7 @@ impl Step {
 
 /// A log position that satisfies every reported high-water mark.
 fn assumed_log(evidence: &Evidence) -> LogPosition {
-    let marks = evidence.words.values().filter_map(|word| match word {
+    let marks = evidence.reports.values().filter_map(|word| match word {
         VoterReport::Attested(word) => word.mark.as_ref(),
         VoterReport::Confirmed { .. } | VoterReport::Unreachable { .. } => None,
     });

@@ -24,7 +24,8 @@ pub struct Evidence {
     /// The attempt under which the promises were made.
     pub attempt: Attempt,
     /// The report from or about each member. A member without one is unreachable.
-    pub words: BTreeMap<MemberId, VoterReport>,
+    #[serde(rename = "words")]
+    pub reports: BTreeMap<MemberId, VoterReport>,
     /// The newest voter set according to an outside source: the operator, or the manager's own
     /// record of changes. It must be no older than the last confirmation. Needed only if the
     /// witnesses do not suffice.
@@ -172,12 +173,12 @@ pub enum LostBecause {
 impl Evidence {
     /// Classifies every member that has a report.
     pub fn classes(&self) -> BTreeMap<MemberId, Class> {
-        self.words.keys().map(|member| (*member, self.class(*member))).collect()
+        self.reports.keys().map(|member| (*member, self.class(*member))).collect()
     }
 
     #[must_use]
     pub fn class(&self, member: MemberId) -> Class {
-        match self.words.get(&member) {
+        match self.reports.get(&member) {
             None => Class::Unknown("its agent has not reported".to_owned()),
             Some(VoterReport::Unreachable { reason }) => Class::Unknown(reason.clone()),
             Some(VoterReport::Confirmed { attempt, .. }) if *attempt == self.attempt => {
@@ -222,7 +223,7 @@ impl Evidence {
 
     /// The witnesses: members whose agent promised this attempt and still has the member record.
     pub fn witnesses(&self) -> impl Iterator<Item = (MemberId, &Attestation)> {
-        self.words.iter().filter_map(|(member, report)| {
+        self.reports.iter().filter_map(|(member, report)| {
             let VoterReport::Attested(attestation) = report else { return None };
             match self.class(*member) {
                 Class::Live(_) | Class::Lost(_) => Some((*member, attestation.as_ref())),
@@ -234,7 +235,7 @@ impl Evidence {
     /// A member's reservation, provided that its record is certainly the latest one written.
     #[must_use]
     pub fn reservation_of(&self, member: MemberId) -> Option<Reservation> {
-        match self.words.get(&member) {
+        match self.reports.get(&member) {
             Some(VoterReport::Attested(report)) if report.record == RecordState::Intact => {
                 report.reservation
             }

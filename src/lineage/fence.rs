@@ -162,22 +162,22 @@ impl Fence {
     /// # Errors
     /// The request is for another cluster or generation, or its epoch is not higher than the last
     /// one promised.
-    pub fn promise(&self, order: &FenceRequest) -> Result<Self, Refusal> {
-        self.is_own(order.cluster)?;
-        if order.replaces != self.lineage {
-            return Err(Refusal::OtherLineage { found: order.replaces, own: self.lineage });
+    pub fn promise(&self, request: &FenceRequest) -> Result<Self, Refusal> {
+        self.is_own(request.cluster)?;
+        if request.replaces != self.lineage {
+            return Err(Refusal::OtherLineage { found: request.replaces, own: self.lineage });
         }
-        if order.attempt == self.promised && self.hold != Hold::Free {
+        if request.attempt == self.promised && self.hold != Hold::Free {
             return Ok(self.clone());
         }
-        if order.attempt.epoch <= self.promised.epoch {
-            return Err(self.spent(order.attempt));
+        if request.attempt.epoch <= self.promised.epoch {
+            return Err(self.spent(request.attempt));
         }
         let hold = match &self.hold {
             Hold::Free | Hold::Promised => Hold::Promised,
             Hold::Accepted(accepted) => Hold::Accepted(accepted.clone()),
         };
-        Ok(Self { promised: order.attempt, hold, ..self.clone() })
+        Ok(Self { promised: request.attempt, hold, ..self.clone() })
     }
 
     /// Returns the fence after accepting `choice` under the promised attempt. It must be made

@@ -32,7 +32,7 @@ pub use barrier::{Authority, authority, is_blocked, is_witnessed, may_open};
 pub use candidates::Candidates;
 pub use configuration::Configuration;
 pub use decide::{
-    Step, Verdict, decide, has_lost_source, lacks_only_a_log, may_open_empty, may_restore,
+    RecoveryVerdict, Step, decide, has_lost_source, lacks_only_a_log, may_open_empty, may_restore,
     unblocked_by,
 };
 pub use evidence::{

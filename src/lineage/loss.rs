@@ -64,7 +64,7 @@ pub fn bound(candidates: &Candidates, evidence: &Evidence, seed: &LogPosition) -
 }
 
 fn bound_in(candidate: &Configuration, evidence: &Evidence, seed: &LogPosition) -> Loss {
-    let reaches = candidate.voters.iter().map(|voter| reach(evidence, *voter, seed));
+    let reaches = candidate.voters.iter().map(|voter| extent(evidence, *voter, seed));
     let mut reserved: Vec<Reservation> = reaches.flatten().collect();
     if reserved.len() < candidate.quorum() {
         return Loss::None;
@@ -90,7 +90,7 @@ fn highest_reservation(
     seed: &LogPosition,
 ) -> Option<Reservation> {
     let mut ahead = evidence.witnesses().filter(|(voter, _)| {
-        candidate.voters.contains(voter) && reach(evidence, *voter, seed).is_some()
+        candidate.voters.contains(voter) && extent(evidence, *voter, seed).is_some()
     });
     ahead.try_fold(Reservation::default(), |highest, (_, report)| {
         let Reservation { term, index } = report.reservation?;
@@ -115,7 +115,7 @@ const FAR_INDEX: Index = Index::new(u64::MAX);
 
 /// Upper bound on what a voter acknowledged beyond the seed's log. `None` if its log is complete
 /// and not ahead of the seed's.
-fn reach(evidence: &Evidence, voter: MemberId, seed: &LogPosition) -> Option<Reservation> {
+fn extent(evidence: &Evidence, voter: MemberId, seed: &LogPosition) -> Option<Reservation> {
     match complete_log(evidence, voter) {
         Some(log) if log.last <= seed.last => None,
         Some(log) => Some(Reservation { term: log.term, index: log.last.index }),

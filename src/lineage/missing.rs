@@ -85,12 +85,12 @@ fn forbids(candidate: &Configuration, evidence: &Evidence) -> Option<Missing> {
 
 /// Finds a data directory or fence of a generation newer than the one to be replaced.
 fn newer_lineage(evidence: &Evidence) -> Option<Missing> {
-    let words = evidence.words.values().filter_map(|report| match report {
+    let reports = evidence.reports.values().filter_map(|report| match report {
         crate::VoterReport::Attested(report) => Some(report),
         crate::VoterReport::Confirmed { .. } | crate::VoterReport::Unreachable { .. } => None,
     });
     let observed =
-        words.flat_map(|report| [Some(report.fence.lineage), report.dir_lineage]).flatten();
+        reports.flat_map(|report| [Some(report.fence.lineage), report.dir_lineage]).flatten();
     let newest = observed.max().filter(|newest| *newest > evidence.replaces)?;
     Some(Missing::NewerLineage { epoch: newest })
 }

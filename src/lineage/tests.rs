@@ -38,13 +38,13 @@ pub(super) fn identity(epoch: u64) -> Identity {
     Identity { cluster: CLUSTER, epoch: Epoch::new(epoch), token, cluster_id: None }
 }
 
-pub(super) const fn order(attempt: Attempt) -> FenceRequest {
+pub(super) const fn fence_request(attempt: Attempt) -> FenceRequest {
     FenceRequest { cluster: CLUSTER, replaces: Epoch::new(1), attempt }
 }
 
 /// The report of an agent that has promised [`ATTEMPT`] and found `log`.
 pub(super) fn attested(log: LogState, configurations: &[Configuration]) -> Attestation {
-    let fence = Fence::new(CLUSTER, Epoch::new(1)).promise(&order(ATTEMPT));
+    let fence = Fence::new(CLUSTER, Epoch::new(1)).promise(&fence_request(ATTEMPT));
     let applied = configurations.iter().map(|known| known.index).max().unwrap_or_default();
     Attestation {
         record: RecordState::Intact,
@@ -77,12 +77,12 @@ pub(super) fn confirmed() -> VoterReport {
     VoterReport::Confirmed { by: "a test".to_owned(), attempt: ATTEMPT }
 }
 
-pub(super) fn evidence(words: impl IntoIterator<Item = (u64, Attestation)>) -> Evidence {
+pub(super) fn evidence(reports: impl IntoIterator<Item = (u64, Attestation)>) -> Evidence {
     Evidence {
         cluster: CLUSTER,
         replaces: Epoch::new(1),
         attempt: ATTEMPT,
-        words: words
+        reports: reports
             .into_iter()
             .map(|(id, report)| (MemberId::new(id), VoterReport::Attested(Box::new(report))))
             .collect(),

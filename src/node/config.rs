@@ -32,7 +32,7 @@ use state::membership::LEARNERS_MAX;
 pub(crate) use self::traces::endpoint as traces_endpoint;
 pub use self::{
     client_port::{Access, ClientPort},
-    cluster::{InitialCluster, InitialState, Source},
+    cluster::{InitialCluster, InitialState, MemberSource},
     command::command,
     disposition::{Disposition, of as disposition_of},
     help::{help, version},

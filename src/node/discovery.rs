@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use base::{MemberId, flags};
 
-use crate::config::{InitialCluster, Source};
+use crate::config::{InitialCluster, MemberSource};
 
 /// Peer URLs by member name.
 type Members = BTreeMap<String, Vec<String>>;
@@ -42,15 +42,17 @@ pub(crate) async fn resolve(
     has_registered: bool,
 ) -> Result<InitialCluster, DiscoveryError> {
     let members = match &cluster.source {
-        Source::Named => cluster.members.clone(),
-        Source::Service { url, proxy } => {
+        MemberSource::Named => cluster.members.clone(),
+        MemberSource::Service { url, proxy } => {
             let own = (!has_registered).then(|| cluster.to_string());
             service::Service::new(url, proxy, member)?.join(own.as_deref()).await?
         }
-        Source::Registry(settings) => {
+        MemberSource::Registry(settings) => {
             Box::pin(registry::join(settings, member, &cluster.to_string())).await?
         }
-        Source::Srv { domain, service } => srv::members(domain, service, name, peer_urls).await?,
+        MemberSource::Srv { domain, service } => {
+            srv::members(domain, service, name, peer_urls).await?
+        }
     };
     Ok(InitialCluster { members, ..cluster.clone() })
 }

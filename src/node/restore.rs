@@ -42,7 +42,7 @@ use wire::{
 
 pub use self::alarms::Alarms;
 use self::{owner::Owner, source::Checked, staging::Staging, unpacked::Unpacked};
-pub use self::{source::Source, stock::StockVersion};
+pub use self::{source::RestoreSource, stock::StockVersion};
 use crate::{
     config::Config,
     startup::{NewCluster, StartupError},
@@ -138,7 +138,7 @@ pub struct Restored {
 /// See [`RestoreError`].
 pub fn restore(
     disk: &Arc<dyn Disk>,
-    source: &Source,
+    source: &RestoreSource,
     config: &Config,
     options: RestoreOptions,
 ) -> Result<Restored, RestoreError> {

@@ -34,10 +34,10 @@ use wal::WalConfig;
 use wire::raftpb;
 
 pub(crate) use self::bootstrap::NewCluster;
-use self::data_dir::Found;
+use self::data_dir::DataDirState;
 pub use self::{damage::note_clean_stop, error::StartupError, store::store_options};
 use crate::{
-    config::{Config, InitialState, Source},
+    config::{Config, InitialState, MemberSource},
     discovery,
     managed::Managed,
     server::{Metrics, Parts},
@@ -124,25 +124,25 @@ pub async fn start(config: &Config, around: &Surroundings) -> Result<Started, St
     if data_dir::is_of_stock(&layout, &*around.disk)? {
         convert::convert(config, &layout, around, managed.as_ref()).await?;
     }
-    if let (Found::Nothing, Some(managed)) = (found, &managed) {
+    if let (DataDirState::Nothing, Some(managed)) = (found, &managed) {
         managed.may_begin(&layout.wal)?;
     }
-    if found == Found::Nothing {
+    if found == DataDirState::Nothing {
         data_dir::require_no_store(&layout, &*around.disk)?;
     }
     let config = &discovered(config, found, &layout, &around.disk).await?;
     let start = Start { config, layout: &layout, around };
     let (started, lock) = match (found, config.cluster.state) {
-        (Found::Formed, _) => {
+        (DataDirState::Formed, _) => {
             let lock = data_dir::acquire(&layout, &*around.disk)?;
             (restart::restart(&start, managed.as_ref()).await?, lock)
         }
-        (Found::Nothing, InitialState::New) => {
+        (DataDirState::Nothing, InitialState::New) => {
             let cluster = bootstrap::check(&start).await?;
             let lock = data_dir::acquire(&layout, &*around.disk)?;
             (bootstrap::form(&start, &cluster)?, lock)
         }
-        (Found::Nothing, InitialState::Existing) => {
+        (DataDirState::Nothing, InitialState::Existing) => {
             let joined = join::check(&start).await?;
             let lock = data_dir::acquire(&layout, &*around.disk)?;
             (join::begin(&start, joined)?, lock)
@@ -175,22 +175,22 @@ pub async fn start(config: &Config, around: &Surroundings) -> Result<Started, St
 /// Returns the settings with the members found by discovery, if a new log needs them.
 async fn discovered<'a>(
     config: &'a Config,
-    found: Found,
+    found: DataDirState,
     layout: &Layout,
     disk: &Arc<dyn Disk>,
 ) -> Result<Cow<'a, Config>, StartupError> {
     let cluster = &config.cluster;
     let is_new = cluster.state == InitialState::New;
     // An interrupted first start has already registered with the discovery service.
-    let is_cut_short = found == Found::Formed && is_new && {
+    let is_cut_short = found == DataDirState::Formed && is_new && {
         let scanned = wal::scan(&**disk, &layout.wal);
         scanned.map_err(StartupError::log("read"))?.last_index == 0
     };
     let asks = match (&cluster.source, found) {
-        (Source::Named, _) => false,
-        (_, Found::Formed) => is_cut_short,
-        (Source::Srv { .. }, Found::Nothing) => true,
-        (Source::Service { .. } | Source::Registry(_), Found::Nothing) => is_new,
+        (MemberSource::Named, _) => false,
+        (_, DataDirState::Formed) => is_cut_short,
+        (MemberSource::Srv { .. }, DataDirState::Nothing) => true,
+        (MemberSource::Service { .. } | MemberSource::Registry(_), DataDirState::Nothing) => is_new,
     };
     if !asks {
         return Ok(Cow::Borrowed(config));

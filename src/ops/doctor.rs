@@ -6,7 +6,7 @@ mod print;
 mod settings;
 pub mod survey;
 
-use agent::doctor::{Check, ENROL, Finding, HostDiagnosis, Verdict, cluster_findings};
+use agent::doctor::{Check, CheckStatus, ENROL, Finding, HostDiagnosis, cluster_findings};
 use futures::future::join_all;
 use serde::Serialize;
 
@@ -32,7 +32,7 @@ pub struct Diagnosis {
     /// The hosts to check; empty for a single machine.
     hosts: Vec<String>,
     /// The worst result of any finding.
-    pub result: Verdict,
+    pub result: CheckStatus,
     findings: Vec<Finding>,
 }
 
@@ -77,7 +77,7 @@ pub async fn diagnose(survey: &Survey<'_>) -> Diagnosis {
         schema: 1,
         cluster: survey.spec().map(|spec| spec.name.clone()),
         hosts: survey.hosts.iter().filter(|host| !host.is_empty()).cloned().collect(),
-        result: findings.iter().map(|it| it.result).max().unwrap_or(Verdict::NotChecked),
+        result: findings.iter().map(|it| it.result).max().unwrap_or(CheckStatus::NotChecked),
         findings,
     }
 }

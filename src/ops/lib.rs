@@ -16,8 +16,3 @@ pub mod planning;
 pub mod provision;
 pub mod reporter;
 pub mod restore;
-
-#[cfg(test)]
-#[path = "../plan/fixture.rs"]
-#[expect(dead_code, reason = "tests of the plan use the rest")]
-mod fixture;

@@ -29,7 +29,7 @@ use self::{
     endpoints::{Endpoints, SourceOptions},
     error::MigrateError,
     session::{Round, Session},
-    source::Source,
+    source::SourceCluster,
     survey::Survey,
     target::Target,
     v2_keys::V2Options,
@@ -139,7 +139,7 @@ impl Job<'_> {
         {
             let _lock = workspace.lock()?;
             drop(Destination::clear(&mut agent).await);
-            let source = Source::connect(endpoints, Some(state.source), self.reporter).await;
+            let source = SourceCluster::connect(endpoints, Some(state.source), self.reporter).await;
             return Box::pin(self.finish(source, opening, &workspace)).await;
         }
         let expected = state.map(|state| state.source);
@@ -157,7 +157,7 @@ impl Job<'_> {
     ) -> Result<String, MigrateError> {
         let (arguments, environment) = (self.arguments, self.environment);
         target::refuse_shared_urls(&loaded.spec, &endpoints.urls())?;
-        let mut source = Source::connect(endpoints, expected, self.reporter).await?;
+        let mut source = SourceCluster::connect(endpoints, expected, self.reporter).await?;
         let survey = Box::pin(Survey::of(&mut source, &arguments.v2, environment)).await?;
         survey.report(&loaded.spec, self.reporter);
         survey.check(&loaded.spec)?;
@@ -269,7 +269,7 @@ impl Job<'_> {
     /// Removes the copy, and checks whether the source changed while the new cluster opened.
     async fn finish(
         &mut self,
-        source: Result<Source, MigrateError>,
+        source: Result<SourceCluster, MigrateError>,
         opening: &Opening,
         workspace: &Workspace,
     ) -> Result<String, MigrateError> {
@@ -302,7 +302,7 @@ impl Job<'_> {
     }
 
     /// Describes the clients' changes to the source since the cut-over, through either API.
-    async fn late_changes(&mut self, source: &mut Source, opening: &Opening) -> Vec<String> {
+    async fn late_changes(&mut self, source: &mut SourceCluster, opening: &Opening) -> Vec<String> {
         let (revision, mut changes) = (opening.source.revision, Vec::new());
         match Box::pin(source.since(&opening.source)).await {
             Ok((_, Activity::None)) => {}

@@ -18,7 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::{
     delete::Deleter,
     plan::{Action, Pair, Policy, Summary, listed},
-    source::Source,
+    source::V2Source,
 };
 use crate::{
     catalog::key_text::{Prefix, escape, key_count},
@@ -92,7 +92,7 @@ pub async fn run(
     let result = Box::pin(async {
         let (file, agent_options) = (&arguments.spec_file, &arguments.agent_options);
         let cluster = Cluster::connect(file, agent_options, environment).await?;
-        let source = Source::connect(file, agent_options).await?;
+        let source = V2Source::connect(file, agent_options).await?;
         let report = &mut report;
         Box::pin(Job { arguments, environment, cluster, source, reporter, report }.run()).await
     });
@@ -113,7 +113,7 @@ struct Job<'a> {
     arguments: &'a MigrateV2Request,
     environment: &'a Environment,
     cluster: Cluster,
-    source: Source,
+    source: V2Source,
     reporter: &'a mut dyn Reporter,
     report: &'a mut Report,
 }

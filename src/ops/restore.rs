@@ -33,7 +33,7 @@ use self::{
     admission::{is_needed, may_begin, may_form},
     announce::{Target, announcement, assumption, unknown_voters},
     epoch::{check_epoch, check_time},
-    source::{Readable, Source, check_free_space},
+    source::{Readable, RestoreSource, check_free_space},
     warnings::{confirm_weaker_auth, weaker_auth, weaker_auth_than_cluster},
 };
 use crate::{
@@ -215,25 +215,25 @@ impl<'a> Job<'a> {
     }
 
     /// Selects the state to restore, without reading any backup.
-    fn select(&self) -> Result<Source<'a>, Failure> {
+    fn select(&self) -> Result<RestoreSource<'a>, Failure> {
         let Self { arguments, spec, backups, environment, .. } = *self;
         let source = match &arguments.from_snapshot {
-            Some(file) => Source::saved(file, arguments.skip_hash_check, spec, environment)?,
-            None => Source::Backup(choose(backups, self.request())?),
+            Some(file) => RestoreSource::saved(file, arguments.skip_hash_check, spec, environment)?,
+            None => RestoreSource::Backup(choose(backups, self.request())?),
         };
         v2_keys::check_version(self.v2(&source), spec)?;
         Ok(source)
     }
 
     /// The content of API v2 that is to be restored.
-    fn v2(&self, source: &Source<'_>) -> Option<V2Facts> {
+    fn v2(&self, source: &RestoreSource<'_>) -> Option<V2Facts> {
         source.v2().filter(|_| !self.arguments.discard_v2_keys)
     }
 
     /// The dry run for a new cluster whose agents cannot be asked yet.
     fn announce_without_agent(
         &self,
-        source: Source<'a>,
+        source: RestoreSource<'a>,
         reporter: &mut dyn Reporter,
     ) -> Result<(), Failure> {
         let (source, _) = self.read(source, reporter)?;
@@ -247,10 +247,10 @@ impl<'a> Job<'a> {
     /// Checks the cluster, reads the files and shows what will happen.
     async fn prepare(
         &self,
-        source: Source<'a>,
+        source: RestoreSource<'a>,
         agent: &mut AgentClient<Channel>,
         reporter: &mut dyn Reporter,
-    ) -> Result<(Source<'a>, Option<Readable>), Failure> {
+    ) -> Result<(RestoreSource<'a>, Option<Readable>), Failure> {
         let Self { arguments, spec, backups, is_new, environment } = *self;
         let lineage = connect::lineage(agent).await?.filter(|_| !is_new);
         let is_latest = arguments.selector.is_latest() && arguments.source.from.is_none();
@@ -260,7 +260,7 @@ impl<'a> Job<'a> {
             may_begin(agent, source.bytes(), self.v2(&source).is_some(), Some(arguments))
                 .await
                 .and_then(|found| {
-                    if found.serves && is_latest && matches!(source, Source::Backup(_)) {
+                    if found.serves && is_latest && matches!(source, RestoreSource::Backup(_)) {
                         return Err(Failure::new(USAGE, HAS_LATEST));
                     }
                     Ok(Some(found))
@@ -269,7 +269,7 @@ impl<'a> Job<'a> {
         // A restore that is refused anyway is announced without reading its files.
         let (source, file) =
             if found.is_ok() { self.read(source, reporter)? } else { (source, None) };
-        if let (Source::Backup(point), None, Some(lineage)) =
+        if let (RestoreSource::Backup(point), None, Some(lineage)) =
             (&source, &arguments.source.from, &lineage)
             && let Some(text) = check_epoch(point.manifest.id, lineage, is_latest)?
         {
@@ -305,19 +305,19 @@ impl<'a> Job<'a> {
     /// snapshot. Other sources have been read already.
     fn read(
         &self,
-        source: Source<'a>,
+        source: RestoreSource<'a>,
         reporter: &mut dyn Reporter,
-    ) -> Result<(Source<'a>, Option<Readable>), Failure> {
+    ) -> Result<(RestoreSource<'a>, Option<Readable>), Failure> {
         if self.arguments.dry_run {
             source.check_member(self.environment)?;
         }
-        if !matches!(source, Source::Backup(_)) {
+        if !matches!(source, RestoreSource::Backup(_)) {
             return Ok((source, None));
         }
         let Self { arguments, spec, backups, environment, .. } = *self;
         let read = |point: &RestorePoint<'a>| {
             if !arguments.dry_run {
-                let source = Source::Backup(point.clone());
+                let source = RestoreSource::Backup(point.clone());
                 return source
                     .as_file(backups, spec, arguments.discard_v2_keys, environment)
                     .map(Some);
@@ -341,11 +341,15 @@ impl<'a> Job<'a> {
         for fault in fault_lines(&backups.catalog) {
             reporter.error(&format!("warning: used other files because of {fault}"));
         }
-        Ok((Source::Backup(point), file))
+        Ok((RestoreSource::Backup(point), file))
     }
 
     /// Turns a file or directory of `--from-snapshot` into a plain snapshot.
-    fn write(&self, source: &Source<'_>, reporter: &mut dyn Reporter) -> Result<Readable, Failure> {
+    fn write(
+        &self,
+        source: &RestoreSource<'_>,
+        reporter: &mut dyn Reporter,
+    ) -> Result<Readable, Failure> {
         let file = source.as_file(
             self.backups,
             self.spec,

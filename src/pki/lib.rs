@@ -10,8 +10,3 @@ pub mod store;
 
 #[cfg(test)]
 mod tests;
-
-#[cfg(test)]
-#[path = "../plan/fixture.rs"]
-#[expect(dead_code, reason = "tests of the plan use the rest")]
-mod fixture;

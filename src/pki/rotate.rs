@@ -33,7 +33,7 @@ pub enum RotationState {
 }
 
 impl RotationState {
-    pub(crate) const fn word(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Idle => "none",
             Self::Trusting => "trust",

@@ -47,7 +47,7 @@ impl Store {
     /// Inspects all certificates. An unreadable file is part of the result, not an error.
     pub fn show(&self) -> Result<CertificateListing, PkiError> {
         let has_authority = self.exists(&self.dir.join(AUTHORITY))?;
-        let rotation = if has_authority { Some(self.state()?.word()) } else { None };
+        let rotation = if has_authority { Some(self.state()?.as_str()) } else { None };
         let mut certificates = Vec::new();
         for dir in [AUTHORITY, NEXT] {
             let file = self.dir.join(dir).join(BUNDLE_FILE);

@@ -59,7 +59,7 @@ impl Fixture {
 
     fn spec(&self, more: &str) -> ClusterSpec {
         let dir = self.0.path().display();
-        crate::fixture::spec(
+        plan::fixture::spec(
             1,
             &format!("[tls]\nmode = \"managed\"\ndir = {:?}\n{more}", dir.to_string()),
         )
@@ -372,7 +372,7 @@ fn a_certificate_that_lacks_its_host_is_found_before_a_start() {
 
 #[test]
 fn the_names_of_a_host_come_from_all_its_urls() {
-    let mut spec = crate::fixture::spec(1, "");
+    let mut spec = plan::fixture::spec(1, "");
     spec.nodes[0].host = "[fd00::1]".to_owned();
     spec.nodes[0].advertise_client_urls = vec!["https://db.example:2379".to_owned()];
     spec.nodes[0].listen_peer_urls = vec!["https://[::]:2380".to_owned()];

@@ -355,14 +355,14 @@ mod tests {
         {
             assert_eq!(action.is_disruptive(&fixture.observation), expected, "{action}");
         }
-        fixture.ill("n1", "it hangs");
+        fixture.make_unhealthy("n1", "it hangs");
         assert!(
             !restart.is_disruptive(&fixture.observation)
                 && !remove.is_disruptive(&fixture.observation)
                 && !urls.is_disruptive(&fixture.observation),
             "it is ill"
         );
-        fixture.see("n1").health = Fact::Unknown("no answer".into());
+        fixture.observed_mut("n1").health = Fact::Unknown("no answer".into());
         assert!(restart.is_disruptive(&fixture.observation), "it may serve");
     }
 }

@@ -307,7 +307,9 @@ pub(crate) fn wait_note(
             (format!("its health is unknown: {why}"), "")
         }
         WaitReason::Starting => ("it is starting and is not ready yet".to_owned(), ""),
-        WaitReason::NotHealthy => (format!("it is running but unhealthy: {}", ill(observed)), ""),
+        WaitReason::NotHealthy => {
+            (format!("it is running but unhealthy: {}", make_unhealthy(observed)), "")
+        }
         WaitReason::Pausing => {
             (format!("it exited and will be restarted: {}", ended(observed)), "")
         }
@@ -432,7 +434,7 @@ fn unknown<T>(fact: &Fact<T>) -> Option<&str> {
     }
 }
 
-fn ill(observed: Option<&NodeObservation>) -> &str {
+fn make_unhealthy(observed: Option<&NodeObservation>) -> &str {
     match observed.map(|observed| &observed.health) {
         Some(Fact::Known(Health::Unhealthy(reason))) => reason,
         _ => "it does not answer",

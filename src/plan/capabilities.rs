@@ -141,7 +141,7 @@ mod tests {
         let mut fixture = PlanFixture::healthy(3);
         for name in fixture.names() {
             fixture.status(&name).version = version.to_owned();
-            fixture.see(&name).program = Fact::Known(version.to_owned());
+            fixture.observed_mut(&name).program = Fact::Known(version.to_owned());
         }
         fixture
     }
@@ -171,7 +171,7 @@ mod tests {
 
             let mut lost = running(version);
             lost.down("n3", "killed");
-            lost.see("n3").data_dir = Fact::Known(DataDir::Empty);
+            lost.observed_mut("n3").data_dir = Fact::Known(DataDir::Empty);
             let plan = lost.converge();
             assert_eq!((changes_members(&plan), plan.is_refused()), (has_learners, false));
             let is_noted = plan.notes.iter().any(|note| note.text.contains("no learners"));
@@ -184,9 +184,9 @@ mod tests {
         for is_waiting in [false, true] {
             let mut fixture = running("3.3.15");
             fixture.spec = spec(4, "");
-            fixture.observation.nodes.push(PlanFixture::virgin(4).observation.nodes[3].clone());
+            fixture.observation.nodes.push(PlanFixture::unformed(4).observation.nodes[3].clone());
             if is_waiting {
-                fixture.ill("n2", "it hangs");
+                fixture.make_unhealthy("n2", "it hangs");
             }
             let notes = fixture.converge().notes;
             let refusals = notes.iter().filter(|note| note.text.contains("no learners"));

@@ -13,7 +13,7 @@ pub struct Digest {
 
 /// A voter's answer to the request for its hash.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum HashResponse {
     Hash(Digest),
     /// It has applied everything that was committed, and still lacks the revision.
     Behind,
@@ -23,7 +23,7 @@ pub enum Answer {
 
 /// The result of a comparison.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub enum HashVerdict {
     /// More than half of all voters have the same hash.
     Majority(Majority),
     /// Some voters contradict each other, and no hash has a majority.
@@ -43,7 +43,7 @@ pub struct Majority {
     pub outvoted: Vec<String>,
 }
 
-impl Answer {
+impl HashResponse {
     fn contradicts(&self, digest: Digest) -> bool {
         match self {
             Self::Hash(own) => own.compacted == digest.compacted && own.hash != digest.hash,
@@ -53,7 +53,7 @@ impl Answer {
     }
 }
 
-impl fmt::Display for Answer {
+impl fmt::Display for HashResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Hash(Digest { compacted: 0, hash }) => write!(f, "hash {hash}"),
@@ -66,17 +66,17 @@ impl fmt::Display for Answer {
     }
 }
 
-impl Verdict {
+impl HashVerdict {
     /// The verdict on the answers by node. `voters` counts all voters, including those that did not answer (R8).
     #[must_use]
-    pub fn of(voters: usize, answers: &BTreeMap<String, Answer>) -> Self {
-        let nodes = |desired: &dyn Fn(&Answer) -> bool| -> Vec<String> {
+    pub fn of(voters: usize, answers: &BTreeMap<String, HashResponse>) -> Self {
+        let nodes = |desired: &dyn Fn(&HashResponse) -> bool| -> Vec<String> {
             let matching = answers.iter().filter(|(_, answer)| desired(answer));
             matching.map(|(node, _)| node.clone()).collect()
         };
         let mut verdict = Self::Inconclusive;
         for answer in answers.values() {
-            let Answer::Hash(digest) = *answer else { continue };
+            let HashResponse::Hash(digest) = *answer else { continue };
             let agreeing = nodes(&|other| other == answer);
             let outvoted = nodes(&|other| other.contradicts(digest));
             if agreeing.len() > voters.max(answers.len()) / 2 {

@@ -3,25 +3,26 @@
 use std::path::{Path, PathBuf};
 
 use base::{ClusterId, Index, MemberId, Revision, Term};
-use plan::{
-    AgentState, DataDir, Fact, Health, History, Member, MemberStatus, NodeObservation, Observation,
-    PastNode, Plan, Process, Role, RunningProcess,
-};
 use spec::{ApplyOptions, ClusterSpec, Goal, Launch, Lineage};
 use uuid::Uuid;
 
-pub(crate) const MANAGER: &str = "/opt/etcd-manager";
+use crate::{
+    AgentState, DataDir, Fact, Health, History, Member, MemberStatus, NodeObservation, Observation,
+    PastNode, Plan, Process, Role, RunningProcess,
+};
+
+pub const MANAGER: &str = "/opt/etcd-manager";
 
 /// The inputs of one plan.
 #[derive(Debug, Clone)]
-pub(crate) struct PlanFixture {
-    pub(crate) spec: ClusterSpec,
-    pub(crate) observation: Observation,
-    pub(crate) history: History,
+pub struct PlanFixture {
+    pub spec: ClusterSpec,
+    pub observation: Observation,
+    pub history: History,
 }
 
 /// A spec with nodes n1 to n`count`. `extra` is inserted before the nodes.
-pub(crate) fn spec(count: usize, extra: &str) -> ClusterSpec {
+pub fn spec(count: usize, extra: &str) -> ClusterSpec {
     let mut text = format!("[cluster]\nname = \"c\"\ndir = \"/srv\"\n{extra}\n");
     for at in 1..=count {
         text += &format!(
@@ -33,7 +34,7 @@ pub(crate) fn spec(count: usize, extra: &str) -> ClusterSpec {
 
 impl PlanFixture {
     /// A cluster that has never been started.
-    pub(crate) fn virgin(count: usize) -> Self {
+    pub fn unformed(count: usize) -> Self {
         let spec = spec(count, "");
         let nodes = spec.nodes.iter().map(|node| NodeObservation {
             name: node.name.clone(),
@@ -53,7 +54,7 @@ impl PlanFixture {
             is_program_ours: false,
             reads_later_flags: None,
             has_version_setting: false,
-            compatibility: Some(plan::Compatibility::default()),
+            compatibility: Some(crate::Compatibility::default()),
         });
         let observation = Observation {
             agent: Fact::Known(AgentState::Running),
@@ -76,8 +77,8 @@ impl PlanFixture {
     }
 
     /// A formed, healthy cluster led by n1.
-    pub(crate) fn healthy(count: usize) -> Self {
-        let mut fixture = Self::virgin(count);
+    pub fn healthy(count: usize) -> Self {
+        let mut fixture = Self::unformed(count);
         let lineage = Lineage::first(&fixture.spec, Uuid::nil()).sealed();
         fixture.history.lineage = Fact::Known(Some(lineage));
         fixture.observation.members = Fact::Known(fixture.member_list());
@@ -88,33 +89,33 @@ impl PlanFixture {
     }
 
     /// A prepared bootstrap in which no node has data or answers yet.
-    pub(crate) fn prepared(count: usize) -> Self {
-        let mut fixture = Self::virgin(count);
+    pub fn prepared(count: usize) -> Self {
+        let mut fixture = Self::unformed(count);
         let lineage = Lineage::first(&fixture.spec, Uuid::nil());
         fixture.history.lineage = Fact::Known(Some(lineage));
         fixture
     }
 
-    pub(crate) fn names(&self) -> Vec<String> {
+    pub fn names(&self) -> Vec<String> {
         self.spec.nodes.iter().map(|node| node.name.clone()).collect()
     }
 
-    pub(crate) fn lineage(&self) -> Lineage {
+    pub fn lineage(&self) -> Lineage {
         self.history.lineage.known().cloned().flatten().expect("a lineage")
     }
 
-    pub(crate) fn identity(&self, name: &str) -> (ClusterId, MemberId) {
+    pub fn identity(&self, name: &str) -> (ClusterId, MemberId) {
         self.lineage().bootstrap_member(name).expect("a recorded node")
     }
 
-    /// The node's launch settings under this scene's spec.
-    pub(crate) fn launch(&self, name: &str) -> Launch {
+    /// The node's launch settings under this fixture's spec.
+    pub fn launch(&self, name: &str) -> Launch {
         let node = self.spec.node(name).expect("a node");
         spec::launch(&self.spec, node, &self.lineage(), Path::new(MANAGER))
     }
 
     /// Makes a node a healthy, recorded member that runs with the spec's settings.
-    pub(crate) fn run(&mut self, name: &str) {
+    pub fn run(&mut self, name: &str) {
         let (cluster, member) = self.identity(name);
         let position = self.spec.nodes.iter().position(|node| node.name == name).expect("a node");
         let leader = self.identity("n1").1;
@@ -129,7 +130,7 @@ impl PlanFixture {
             moving: None,
         };
         self.history.nodes.insert(name.to_owned(), record);
-        let observed = self.see(name);
+        let observed = self.observed_mut(name);
         observed.process = Fact::Known(Process::Running(RunningProcess {
             pid,
             launch,
@@ -152,32 +153,33 @@ impl PlanFixture {
         });
     }
 
-    pub(crate) fn see(&mut self, name: &str) -> &mut NodeObservation {
+    pub fn observed_mut(&mut self, name: &str) -> &mut NodeObservation {
         let observed = self.observation.nodes.iter_mut().find(|node| node.name == name);
         observed.expect("an observed node")
     }
 
     /// Stops a node and keeps its data.
-    pub(crate) fn down(&mut self, name: &str, ended: &str) {
-        let observed = self.see(name);
+    pub fn down(&mut self, name: &str, ended: &str) {
+        let observed = self.observed_mut(name);
         observed.process = Fact::Known(Process::Stopped { ended: Some(ended.to_owned()) });
         observed.health = Fact::Known(Health::Unhealthy("its process does not run".to_owned()));
         observed.status = Fact::Unknown("it does not answer".to_owned());
     }
 
-    pub(crate) fn ill(&mut self, name: &str, why: &str) {
-        self.see(name).health = Fact::Known(Health::Unhealthy(why.to_owned()));
+    pub fn make_unhealthy(&mut self, name: &str, why: &str) {
+        self.observed_mut(name).health = Fact::Known(Health::Unhealthy(why.to_owned()));
     }
 
-    pub(crate) fn status(&mut self, name: &str) -> &mut MemberStatus {
-        match &mut self.see(name).status {
+    #[expect(clippy::panic, reason = "only tests use it")]
+    pub fn status(&mut self, name: &str) -> &mut MemberStatus {
+        match &mut self.observed_mut(name).status {
             Fact::Known(status) => status,
             Fact::Unknown(reason) => panic!("{name} has no status: {reason}"),
         }
     }
 
     /// Makes this node the leader.
-    pub(crate) fn lead(&mut self, leader: &str) {
+    pub fn lead(&mut self, leader: &str) {
         let id = self.identity(leader).1;
         for name in self.names() {
             let status = self.status(&name);
@@ -187,13 +189,13 @@ impl PlanFixture {
     }
 
     /// Sets a flag for all nodes in the spec.
-    pub(crate) fn edit(&mut self, flag: &str, value: &str) {
+    pub fn edit(&mut self, flag: &str, value: &str) {
         for node in &mut self.spec.nodes {
             node.flags.insert(flag.to_owned(), value.to_owned());
         }
     }
 
-    pub(crate) fn member_list(&self) -> Vec<Member> {
+    pub fn member_list(&self) -> Vec<Member> {
         let member = |node: &spec::NodeSpec| Member {
             id: self.identity(&node.name).1,
             name: node.name.clone(),
@@ -205,16 +207,16 @@ impl PlanFixture {
     }
 
     /// Plans a goal, including the safety checks.
-    pub(crate) fn plan(&self, goal: &Goal) -> Plan {
-        plan::plan(goal, &self.spec, &self.observation, &self.history)
+    pub fn plan(&self, goal: &Goal) -> Plan {
+        crate::plan(goal, &self.spec, &self.observation, &self.history)
     }
 
-    pub(crate) fn converge(&self) -> Plan {
+    pub fn converge(&self) -> Plan {
         self.plan(&Goal::Converge(ApplyOptions::default()))
     }
 }
 
 /// The description of each step.
-pub(crate) fn steps(plan: &Plan) -> Vec<String> {
+pub fn steps(plan: &Plan) -> Vec<String> {
     plan.steps.iter().map(|step| step.action.to_string()).collect()
 }

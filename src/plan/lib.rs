@@ -1,7 +1,7 @@
 //! Decides the next steps for a cluster. [`plan()`] takes a goal, the spec, an [`Observation`] of
 //! the nodes and the recorded [`History`], and returns a [`Plan`]: ordered steps, and notes on
 //! anything that is refused, blocked or waiting. The agent executes the first step, observes the
-//! cluster again and asks for a new plan. [`render`] formats plans, and [`Verdict`] compares the
+//! cluster again and asks for a new plan. [`render`] formats plans, and [`HashVerdict`] compares the
 //! members' data hashes.
 //!
 //! Planning has four stages. `condition` reduces the facts about each node to a few states, `table`
@@ -37,13 +37,13 @@ mod route;
 mod switch;
 mod table;
 
-#[cfg(test)]
-mod fixture;
+#[cfg(any(test, feature = "testing"))]
+pub mod fixture;
 #[cfg(test)]
 mod tests;
 
 pub use action::{Action, NoteKind, Plan};
-pub use comparison::{Answer, Digest, Majority, Verdict};
+pub use comparison::{Digest, HashResponse, HashVerdict, Majority};
 pub use downgrade::spec_for_learner;
 pub use observation::{
     AgentState, Compatibility, DataDir, DataFormat, Fact, Health, History, Member, MemberStatus,
@@ -51,8 +51,3 @@ pub use observation::{
     V2Data, program_not_asked,
 };
 pub use planner::plan;
-
-// Tests of other crates also include `fixture.rs`, which must therefore refer to this crate by
-// name.
-#[cfg(test)]
-extern crate self as plan;

@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn other_values_and_places_are_rejected() {
+    fn other_values_and_locations_are_rejected() {
         for value in ["'3.4'", "'3.8'", "'3.7.1'", "''", "3.7"] {
             let errors = draft(&format!("etcd-version = {value}")).unwrap_err();
             assert_eq!(errors.diagnostics[0].line, 3, "{errors}");

@@ -91,7 +91,7 @@ fn an_unreadable_file_is_named_with_the_reason() {
 }
 
 #[test]
-fn the_state_dir_of_a_spec_with_mistakes_is_still_found() {
+fn the_state_dir_of_an_invalid_spec_is_still_found() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("cluster.toml");
     let text = "[cluster]\nname = \"c\"\ndir = \"/srv\"\ntypo = 1\n[[node]]\nname = \"n1\"\nhost = \"h\"\n";

@@ -1,10 +1,9 @@
-//! Classifies a node's exit by its status, signal and last log lines, and computes the restart
-//! backoff.
+//! Classifies a node's exit by its status, signal and last log lines.
 
 #[cfg(test)]
 mod tests;
 
-use std::{collections::VecDeque, fmt, time::Duration};
+use std::fmt;
 
 use crate::{compat::node_log, stack_trace::is_trace_head};
 
@@ -16,7 +15,7 @@ pub(crate) struct ExitFacts {
     /// Set if the process could not be spawned.
     pub spawn_error: Option<String>,
     /// Whether the shim had been asked to stop the node.
-    pub stop_asked: bool,
+    pub stop_requested: bool,
     /// Whether the kernel's out-of-memory counter rose during the run.
     pub oom_counter_rose: bool,
     /// Free bytes in the data directory's file system.
@@ -113,7 +112,7 @@ pub const EXIT_TABLE: [Row; 21] = [
         cause: Cause::Stopped,
         action: ExitAction::StayDown,
         remedy: "run `etcd-manager start`",
-        matches: |facts| facts.stop_asked,
+        matches: |facts| facts.stop_requested,
     },
     Row {
         cause: Cause::CannotStart,
@@ -410,102 +409,4 @@ impl fmt::Display for Cause {
             Self::Unknown => "exit not observed",
         })
     }
-}
-
-/// Limits of the restart policy, from `[supervise]` of the spec.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RestartLimits {
-    /// The first backoff.
-    pub backoff_min: Duration,
-    /// The longest backoff. A run that lasts this long resets the backoff.
-    pub backoff_max: Duration,
-    /// Number of strikes within `restart_window` that make a crash loop.
-    pub restart_limit: u32,
-    pub restart_window: Duration,
-}
-
-/// The limits that apply until the agent has a spec.
-impl Default for RestartLimits {
-    fn default() -> Self {
-        Self {
-            backoff_min: Duration::from_millis(500),
-            backoff_max: Duration::from_secs(30),
-            restart_limit: 5,
-            restart_window: Duration::from_secs(600),
-        }
-    }
-}
-
-/// One exit, as input for [`RestartHistory::decide`].
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct End {
-    pub action: ExitAction,
-    /// How long the run lasted.
-    pub lasted: Duration,
-    /// Monotonic time of the exit, from any fixed origin.
-    pub at: Duration,
-    /// Jitter, uniform in 0..1.
-    pub random: f64,
-}
-
-/// Whether and when to restart.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Decision {
-    StayDown,
-    Restart {
-        after: Duration,
-    },
-    /// The node keeps exiting: restart after the longest backoff, and report the loop.
-    CrashLoop {
-        after: Duration,
-        /// Strikes within the window.
-        strikes: u32,
-    },
-}
-
-/// A node's recent exits.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct RestartHistory {
-    strikes: VecDeque<Duration>,
-    short_runs: u32,
-}
-
-impl RestartHistory {
-    /// Records an exit and decides whether and when to restart.
-    pub(crate) fn decide(&mut self, limits: &RestartLimits, end: End) -> Decision {
-        if end.action == ExitAction::StayDown {
-            *self = Self::default();
-            return Decision::StayDown;
-        }
-        if end.lasted >= limits.backoff_max {
-            self.short_runs = 0;
-        }
-        let pause = pause(limits, self.short_runs, end.random);
-        self.short_runs = self.short_runs.saturating_add(1);
-        if end.action == ExitAction::Strike {
-            self.strikes.push_back(end.at);
-        }
-        while self.strikes.front().is_some_and(|at| *at + limits.restart_window < end.at) {
-            self.strikes.pop_front();
-        }
-        let strikes = u32::try_from(self.strikes.len()).unwrap_or(u32::MAX);
-        if strikes >= limits.restart_limit {
-            // Bounds the queue: the newest strikes suffice to stay at the limit.
-            self.strikes.pop_front();
-            return Decision::CrashLoop { after: limits.backoff_max, strikes };
-        }
-        Decision::Restart { after: pause }
-    }
-
-    /// Resets the backoff, after an operator's start or a new configuration.
-    pub(crate) fn forget(&mut self) {
-        *self = Self::default();
-    }
-}
-
-/// Doubles with each short run, up to the maximum. Jitter of 50 to 100% keeps nodes that failed
-/// together from restarting together.
-fn pause(limits: &RestartLimits, short_runs: u32, random: f64) -> Duration {
-    let full = base::Backoff::new(limits.backoff_min, limits.backoff_max).nth(short_runs);
-    full.mul_f64(0.5 + random.clamp(0.0, 1.0) / 2.0)
 }

@@ -1,6 +1,6 @@
 //! The interface through which a supervisor asks its owner whether, and how, a node may be restarted.
 
-use crate::{exits::RestartLimits, record::ShimConfig};
+use crate::{record::ShimConfig, restarts::RestartLimits};
 
 /// The owner's reason for not restarting a node. The supervisor only reports it.
 pub type RestartRefusal = Box<dyn std::error::Error + Send + Sync>;

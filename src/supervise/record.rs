@@ -140,7 +140,7 @@ impl ExitRecord {
             code: self.code,
             signal: self.signal,
             spawn_error: self.spawn_error.clone(),
-            stop_asked: self.stop != StopRecord::NotAsked,
+            stop_requested: self.stop != StopRecord::NotAsked,
             oom_counter_rose: self.oom_counter_rose,
             free_bytes: self.free_bytes,
             tail: self.tail.clone(),

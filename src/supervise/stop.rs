@@ -12,10 +12,10 @@ use disk::Disk;
 use tokio::{sync::mpsc, task::JoinSet};
 
 use crate::{
-    exits::RestartLimits,
     policy::{RestartPolicy, RestartRefusal},
     process::data_dir_owner,
     record::{NodeDir, Record, ShimConfig},
+    restarts::RestartLimits,
     state::{Phase, left_behind},
     supervisor::{RecordedRuns, Supervisor, SupervisorContext},
 };

@@ -26,10 +26,10 @@ use tokio::sync::{
 
 use crate::{
     error::SupervisorError,
-    exits::RestartHistory,
     policy::RestartPolicy,
     process::ProcessWatch,
     record::{NodeDir, RunRecord, ShimConfig},
+    restarts::RestartHistory,
     state::{NodeEvent, NodeState, Phase},
 };
 

@@ -17,7 +17,7 @@ use crate::{
     certificate::{Certificate, shown},
     error::TlsError,
     fallback, pem,
-    settings::{CertificateFiles, Own},
+    settings::{CertificateFiles, ExpectedIdentity},
 };
 
 /// A certificate chain and its private key, to present in handshakes.
@@ -58,7 +58,7 @@ impl Identity {
     /// As [`Identity::load`], and [`TlsError::NotOwn`].
     pub(crate) fn load_own(
         files: &CertificateFiles,
-        own: Option<&Own>,
+        own: Option<&ExpectedIdentity>,
         provider: &CryptoProvider,
     ) -> Result<Self, TlsError> {
         let identity = Self::load(files, provider)?;

@@ -52,7 +52,7 @@ pub use self::{
     role::{HOST_URN, ROLE_URN, Role},
     server::{HANDSHAKE_LIMIT, HandshakeError, ServerTls, admit},
     settings::{
-        Allowed, CertificateFiles, ClientSettings, Clients, Own, Roots, ServerSettings, Suites,
-        Version,
+        Allowed, CertificateFiles, ClientSettings, Clients, ExpectedIdentity, Roots,
+        ServerSettings, Suites, Version,
     },
 };

@@ -63,7 +63,7 @@ pub enum Clients {
 
 /// The role and host that the local certificate must have. Checked at each reload.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Own {
+pub struct ExpectedIdentity {
     pub role: Role,
     /// The host, without brackets.
     pub host: String,
@@ -75,7 +75,7 @@ pub struct ServerSettings {
     /// The server's certificate and key.
     pub identity: CertificateFiles,
     /// The role and host required of `identity`, if any.
-    pub own: Option<Own>,
+    pub own: Option<ExpectedIdentity>,
     pub clients: Clients,
     /// Suites for TLS 1.2.
     pub suites: Suites,
@@ -102,7 +102,7 @@ pub struct ClientSettings {
     /// The client certificate and key, if any.
     pub identity: Option<CertificateFiles>,
     /// The role and host required of `identity`, if any.
-    pub own: Option<Own>,
+    pub own: Option<ExpectedIdentity>,
     /// A revocation list. Only serial numbers are compared.
     pub revoked: Option<PathBuf>,
     pub roots: Roots,

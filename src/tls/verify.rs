@@ -29,7 +29,7 @@ use crate::{
     fallback::{self, verify_tls12_signature, verify_tls13_signature},
     reader,
     roots::Bundle,
-    settings::{Allowed, Own},
+    settings::{Allowed, ExpectedIdentity},
 };
 
 /// The text is etcd's.
@@ -128,7 +128,7 @@ pub(crate) fn other(error: impl std::error::Error + Send + Sync + 'static) -> Er
 pub(crate) fn clients(
     roots: Bundle,
     allowed: Allowed,
-    own: Option<&Own>,
+    own: Option<&ExpectedIdentity>,
     provider: Arc<CryptoProvider>,
 ) -> Arc<dyn ClientCertVerifier> {
     let leaves = if own.is_some() { Leaves::Strict } else { Leaves::AsGo };

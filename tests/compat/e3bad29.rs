@@ -71,7 +71,7 @@ fn the_state_of_three_hosts_has_its_recoveries_backups_and_members() {
     assert_eq!(closed.choice().map(|choice| choice.seed), closed.member_of("n15"));
     assert!(matches!(closed.chosen.as_ref().unwrap().loss, Loss::AtMost { .. }));
     assert!(matches!(
-        closed.words[&closed.member_of("n17").unwrap()],
+        closed.reports[&closed.member_of("n17").unwrap()],
         VoterReport::Unreachable { .. }
     ));
     assert_eq!(closed.built.keys().collect::<Vec<_>>(), ["n15", "n16"]);

@@ -5,7 +5,7 @@ mod remote;
 
 use std::{sync::Arc, time::Duration};
 
-use backup::{Catalog, Source};
+use backup::{Catalog, ListedLocation};
 use futures::future::join_all;
 use tokio::{runtime::Handle, time::timeout};
 use tonic::{Code, Request, Status, metadata::MetadataValue, transport::Channel};
@@ -95,8 +95,9 @@ pub(crate) async fn gather_from(
     let identity = spec.as_ref().zip(uuid.as_deref()).map(|(spec, uuid)| (&*spec.name, uuid));
     sources.retain(|source| identity.is_some_and(|(name, uuid)| source.store.is_of(name, uuid)));
     sources.sort_by_key(|source| (!source.store.is_local(), source.store.host().is_none()));
-    Source::merge_shared(&mut sources);
-    let with_keys = |it: Source| Source { store: it.store.with_keyring(keys.clone()), ..it };
+    ListedLocation::merge_shared(&mut sources);
+    let with_keys =
+        |it: ListedLocation| ListedLocation { store: it.store.with_keyring(keys.clone()), ..it };
     Gathered { catalog: Catalog::new(sources.into_iter().map(with_keys).collect()), problems }
 }
 
@@ -125,7 +126,7 @@ pub(crate) async fn list(
     );
     let (sources, mut problems) = own;
     let mut locations = Vec::new();
-    for Source { store, inventory } in &sources {
+    for ListedLocation { store, inventory } in &sources {
         locations.push(BackupLocation {
             host: own_name.to_owned(),
             location: store.dir().display().to_string(),

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backup::{BackupId, Catalog, FileId, Source};
+use backup::{BackupId, Catalog, FileId, ListedLocation};
 
 use futures::future::join_all;
 use tokio::time::timeout;
@@ -130,7 +130,7 @@ fn follow_deltas(catalog: &Catalog, id: BackupId) -> Result<String, BackupError>
     }
 }
 
-fn later_deltas(source: &Source, id: BackupId) -> impl Iterator<Item = FileId> {
+fn later_deltas(source: &ListedLocation, id: BackupId) -> impl Iterator<Item = FileId> {
     let deltas = source.inventory.deltas.iter().map(|(delta, _)| *delta);
     let later = deltas.filter(move |it| it.end.epoch == id.epoch && it.end.revision > id.revision);
     later.map(FileId::Delta)
@@ -180,7 +180,7 @@ async fn check_here(dirs: &BackupDirs, id: BackupId) -> CheckBackupsResponse {
     for store in &dirs.stores {
         let checked = async {
             let listed = store.clone();
-            let source = dirs.work(store.dir(), move || Source::list(listed)).await?;
+            let source = dirs.work(store.dir(), move || ListedLocation::list(listed)).await?;
             let backups = source.inventory.backups.iter().filter_map(|backup| backup.whole());
             let backup = backups.filter(|it| it.id == id).map(|it| FileId::Backup(it.id));
             let report = scrub(dirs, &source, backup.chain(later_deltas(&source, id)).collect());

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use backup::{Catalog, Source, stores_at, stores_in};
+use backup::{Catalog, ListedLocation, stores_at, stores_in};
 use base::flags::parse_bool;
 use bucket::Bucket;
 use disk::Disk;
@@ -18,8 +18,8 @@ pub fn earlier_backups(disk: &Arc<dyn Disk>, spec: &ClusterSpec, buckets: &[Buck
     let directories = directories.flat_map(|to| stores_in(disk, to).unwrap_or_default());
     let objects = buckets.iter().flat_map(|bucket| stores_at(disk, bucket).unwrap_or_default().0);
     let stores = directories.chain(objects).filter(|store| store.is_named(&spec.name));
-    let mut clusters: BTreeMap<String, Vec<Source>> = BTreeMap::new();
-    for source in stores.filter_map(|store| Source::list(store).ok()) {
+    let mut clusters: BTreeMap<String, Vec<ListedLocation>> = BTreeMap::new();
+    for source in stores.filter_map(|store| ListedLocation::list(store).ok()) {
         clusters.entry(source.store.directory_name().to_owned()).or_default().push(source);
     }
     let lines = clusters.into_iter().filter_map(|(name, sources)| {

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use backup::{BackupId, Catalog, DeltaId, FileId, Refill, Refilled, Source, Store};
+use backup::{BackupId, Catalog, DeltaId, FileId, ListedLocation, Refill, Refilled, Store};
 use control::Entry;
 use tokio::time::Instant;
 use wire::agentpb::StoreListing;
@@ -98,7 +98,7 @@ impl Periodic for Repair {
 }
 
 impl Directory {
-    fn track_losses(&mut self, dirs: &BackupDirs, source: &Source) {
+    fn track_losses(&mut self, dirs: &BackupDirs, source: &ListedLocation) {
         let earlier = std::mem::replace(&mut self.deltas, source.inventory.deltas.clone());
         let lost = source.lost_since(&earlier, &dirs.spec.for_dirs(), dirs.cluster.now_ms() / 1000);
         self.lost.extend(lost.into_iter().map(|id| (id, Instant::now())));
@@ -168,7 +168,7 @@ pub(super) struct ScrubReport {
 /// Reads files, takes the damaged ones out of use, and adds those to the events.
 pub(super) async fn scrub(
     dirs: &BackupDirs,
-    source: &Source,
+    source: &ListedLocation,
     files: Vec<FileId>,
 ) -> Result<ScrubReport, BackupError> {
     if files.is_empty() {
@@ -251,7 +251,7 @@ pub(super) async fn with_refill<T: Send + 'static>(
     let now_s = dirs.cluster.now_ms() / 1000;
     let bytes = catalog.sources().iter().map(total_bytes).max().unwrap_or_default();
     let done = dirs.work_on(store.dir(), bytes, move || {
-        let target = Source::list(listed)?;
+        let target = ListedLocation::list(listed)?;
         Ok(work(&Refill {
             target: &target,
             catalog: &catalog,
@@ -270,7 +270,7 @@ async fn forget_filled_gap(dirs: &BackupDirs, store: &Store, refilled: &[DeltaId
     let is_refilled = |after: i64, epoch| refilled.iter().any(|run| run.contains(epoch, after + 1));
     let Some(gap) = gap.filter(|gap| is_refilled(gap.after, gap.needs.epoch)) else { return };
     let listed = store.clone();
-    let Ok(source) = dirs.work(store.dir(), move || Source::list(listed)).await else {
+    let Ok(source) = dirs.work(store.dir(), move || ListedLocation::list(listed)).await else {
         return;
     };
     let start = BackupId { revision: gap.after, ..gap.needs };
@@ -289,7 +289,7 @@ async fn verify_replaced(dirs: &BackupDirs, copied: &[BackupId]) {
     }
 }
 
-fn total_bytes(source: &Source) -> u64 {
+fn total_bytes(source: &ListedLocation) -> u64 {
     let backups = source.inventory.backups.iter().filter_map(|backup| backup.whole());
     let deltas = source.inventory.deltas.iter().map(|(_, bytes)| *bytes);
     backups.map(|manifest| manifest.snapshot.bytes).chain(deltas).sum()

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use backup::{FileId, Source};
+use backup::{FileId, ListedLocation};
 use tokio::time::Instant;
 
 /// Every file is read at least this often, as far as the rate allows.
@@ -35,7 +35,7 @@ pub(super) struct Scrub {
 }
 
 /// The stamps of all files that are not known to be damaged.
-pub(super) fn stamps(source: &Source) -> io::Result<BTreeMap<FileId, Stamp>> {
+pub(super) fn stamps(source: &ListedLocation) -> io::Result<BTreeMap<FileId, Stamp>> {
     let backups = source.inventory.backups.iter().filter_map(|backup| backup.whole());
     let backups = backups.map(|manifest| (FileId::Backup(manifest.id), manifest.file_name()));
     let deltas = source.inventory.deltas.iter().map(|(id, _)| (FileId::Delta(*id), id.to_string()));

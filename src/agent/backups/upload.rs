@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use backup::{BackupId, Source, Step, Uploader};
+use backup::{BackupId, ListedLocation, Step, Uploader};
 use bucket::{Bucket, Credentials};
 use host::UploadReport;
 use sha2::{Digest, Sha256};
@@ -95,7 +95,7 @@ impl Task {
     }
 
     /// Publishes the files of the store for catalogs; none while the store fails.
-    fn publish_listing(&self, source: Option<Source>) {
+    fn publish_listing(&self, source: Option<ListedLocation>) {
         let mut listings = self.cluster.backups.store_listings.lock();
         listings.remove(&self.url);
         listings.extend(source.map(|source| (self.url.clone(), source)));
@@ -156,7 +156,8 @@ impl Task {
                 Ok(step) => started + least_time(*step, desired.rate),
                 Err(_) => Instant::now() + pause.unwrap_or(POLL_INTERVAL),
             };
-            let listing = || Source { store: store.clone(), inventory: uploader.inventory() };
+            let listing =
+                || ListedLocation { store: store.clone(), inventory: uploader.inventory() };
             self.publish_listing(step.is_ok().then(listing));
             let has = uploader.uploaded();
             if has.restorable_to < std::mem::replace(&mut restorable_to, has.restorable_to) {

@@ -49,10 +49,10 @@ impl Periodic for Renewal {
 
     async fn wake(&mut self, cluster: &AgentContext) {
         let lifetime = cluster.spec().ok().flatten().and_then(|spec| spec.renewal);
-        let pace =
+        let poll_interval =
             lifetime.map_or(POLL_INTERVAL_MAX, |lifetime| (lifetime / 20).max(POLL_INTERVAL_MIN));
         let changed = cluster.until(|state| Some(inputs(state)) != self.observed);
-        tokio::time::timeout(pace, changed).await.unwrap_or_default();
+        tokio::time::timeout(poll_interval, changed).await.unwrap_or_default();
     }
 }
 

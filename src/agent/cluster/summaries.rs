@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use backup::{DeltaId, Inventory, Source, Store};
+use backup::{DeltaId, Inventory, ListedLocation, Store};
 use parking_lot::Mutex;
 
 /// A directory with fewer deltas is cheap to list, and is not cached.
@@ -49,19 +49,19 @@ impl Stamp {
 
 impl Summaries {
     /// The cached summary of a directory, if it is current. Blocks.
-    pub(crate) fn cached(&self, store: Store, now: Instant) -> Option<Source> {
+    pub(crate) fn cached(&self, store: Store, now: Instant) -> Option<ListedLocation> {
         let stamp = Stamp::of(store.dir())?;
         let all = self.0.lock();
         let cached = all.get(store.dir())?;
         let is_current = cached.stamp == stamp && now.duration_since(cached.listed) < AGE_MAX;
-        is_current.then(|| Source { store, inventory: cached.inventory.clone() })
+        is_current.then(|| ListedLocation { store, inventory: cached.inventory.clone() })
     }
 
     /// Lists all files of a directory, and renews its summary. Blocks.
-    pub(crate) fn list(&self, store: Store, now: Instant) -> io::Result<Source> {
+    pub(crate) fn list(&self, store: Store, now: Instant) -> io::Result<ListedLocation> {
         // Read the stamp first, so that a change during the listing invalidates the summary.
         let (directory, stamp) = (store.dir().to_owned(), Stamp::of(store.dir()));
-        let listed = Source::list(store);
+        let listed = ListedLocation::list(store);
         let large =
             listed.as_ref().ok().filter(|it| it.inventory.deltas.len() >= CACHED_DELTAS_MIN);
         let renewed = large.zip(stamp).map(|(source, stamp)| Cached {
@@ -100,11 +100,11 @@ impl Summaries {
 }
 
 /// Replaces each unbroken run of deltas with one entry, which names no file. The same states are restorable.
-pub(crate) fn summarise(source: &Source) -> Source {
+pub(crate) fn summarise(source: &ListedLocation) -> ListedLocation {
     let mut inventory = source.inventory.clone();
     inventory.deltas.dedup_by(|next, run| extend(run, *next));
     inventory.deltas.shrink_to_fit();
-    Source { store: source.store.clone(), inventory }
+    ListedLocation { store: source.store.clone(), inventory }
 }
 
 /// Adds a delta to a run if it continues the run. An empty file continues nothing.
@@ -167,7 +167,7 @@ mod tests {
         write(&store, delta(120, 180), "merged").unwrap();
         write(&store, DeltaId { end: BackupId { epoch: 2, ..state(310) }, ..delta(300, 310) }, "x")
             .unwrap();
-        let source = Source::list(store).unwrap();
+        let source = ListedLocation::list(store).unwrap();
         let summary = summarise(&source);
         assert_eq!(summary.inventory.deltas.len(), 7);
         let (full, short) = (Catalog::new(vec![source]), Catalog::new(vec![summary]));

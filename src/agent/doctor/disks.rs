@@ -149,14 +149,14 @@ fn median_sync(mut file: File, clock: &dyn Clock) -> io::Result<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::Verdict, *};
+    use super::{super::CheckStatus, *};
 
     #[test]
     fn low_space_and_slow_syncs_are_reported() {
         let dir = Path::new("/d");
         let results = [1 << 20, 200 << 20, 1 << 30].map(|free| space(dir, free).result);
-        assert_eq!(results, [Verdict::Problem, Verdict::Warning, Verdict::Passed]);
+        assert_eq!(results, [CheckStatus::Problem, CheckStatus::Warning, CheckStatus::Passed]);
         let results = [2, 40].map(|ms| latency(dir, Duration::from_millis(ms)).result);
-        assert_eq!(results, [Verdict::Passed, Verdict::Warning]);
+        assert_eq!(results, [CheckStatus::Passed, CheckStatus::Warning]);
     }
 }

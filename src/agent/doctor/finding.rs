@@ -28,7 +28,7 @@ pub enum Check {
 /// The outcome of a check, from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Verdict {
+pub enum CheckStatus {
     Passed,
     NotChecked,
     Warning,
@@ -38,7 +38,7 @@ pub enum Verdict {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
     pub check: Check,
-    pub result: Verdict,
+    pub result: CheckStatus,
     /// The host concerned; empty for the whole cluster and for a single machine.
     pub host: String,
     pub text: String,
@@ -51,7 +51,7 @@ impl Finding {
     pub fn passed(check: Check, text: impl Into<String>) -> Self {
         Self {
             check,
-            result: Verdict::Passed,
+            result: CheckStatus::Passed,
             host: String::new(),
             text: text.into(),
             remedy: None,
@@ -60,17 +60,21 @@ impl Finding {
 
     #[must_use]
     pub fn not_checked(check: Check, text: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { result: Verdict::NotChecked, ..Self::problem(check, text, remedy) }
+        Self { result: CheckStatus::NotChecked, ..Self::problem(check, text, remedy) }
     }
 
     #[must_use]
     pub fn warning(check: Check, text: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { result: Verdict::Warning, ..Self::problem(check, text, remedy) }
+        Self { result: CheckStatus::Warning, ..Self::problem(check, text, remedy) }
     }
 
     #[must_use]
     pub fn problem(check: Check, text: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { result: Verdict::Problem, remedy: Some(remedy.into()), ..Self::passed(check, text) }
+        Self {
+            result: CheckStatus::Problem,
+            remedy: Some(remedy.into()),
+            ..Self::passed(check, text)
+        }
     }
 
     /// The same finding, about one host.
@@ -81,7 +85,11 @@ impl Finding {
 
     /// One finding for each error or warning in a configuration file.
     #[must_use]
-    pub fn of_diagnostics(file: &dyn Display, all: &[Diagnostic], result: Verdict) -> Vec<Self> {
+    pub fn of_diagnostics(
+        file: &dyn Display,
+        all: &[Diagnostic],
+        result: CheckStatus,
+    ) -> Vec<Self> {
         let finding = |it: &Diagnostic| {
             let line = if it.line > 0 { format!(":{}", it.line) } else { String::new() };
             let text = format!("{file}{line}: {} ({})", it.reason, it.code);

@@ -269,7 +269,7 @@ fn exposure(step: &Path, found: &Metadata, is_secret: bool) -> Option<Finding> {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use super::{super::Verdict, *};
+    use super::{super::CheckStatus, *};
 
     #[test]
     fn the_component_at_fault_is_named_even_behind_a_link() {
@@ -290,10 +290,10 @@ mod tests {
             assert_eq!(remedy, format!("run `chmod a+x {}`", outer.display()));
         }
         let result = |how, is_certain| inspect(&key, how, &other, is_certain).map(|it| it.result);
-        assert_eq!(result(Use::Read, false), Some(Verdict::NotChecked));
+        assert_eq!(result(Use::Read, false), Some(CheckStatus::NotChecked));
         chmod(&outer, 0o711).unwrap();
         assert_eq!(result(Use::Read, true), None);
-        assert_eq!(result(Use::Secret, true), Some(Verdict::Warning));
-        assert_eq!(result(Use::Run, true), Some(Verdict::Problem));
+        assert_eq!(result(Use::Secret, true), Some(CheckStatus::Warning));
+        assert_eq!(result(Use::Run, true), Some(CheckStatus::Problem));
     }
 }

@@ -24,11 +24,11 @@ pub(super) async fn serve(
         async move {
             let response: http::Response<Body> = match answer {
                 Ok(hello) => {
-                    let greet = service_fn(move |_: tonic::Request<HelloRequest>| {
+                    let connector = service_fn(move |_: tonic::Request<HelloRequest>| {
                         ready(Ok::<_, Status>(Response::new(hello.clone())))
                     });
                     let codec = ProstCodec::<HelloResponse, HelloRequest>::default();
-                    Grpc::new(codec).unary(greet, request).await
+                    Grpc::new(codec).unary(connector, request).await
                 }
                 Err(status) => status.into_http(),
             };

@@ -114,7 +114,7 @@ async fn report(describe: impl Fn() -> String) {
             init::notify(NotifyState::Status(&text));
             reported = text;
         }
-        tokio::time::sleep(init::pace()).await;
+        tokio::time::sleep(init::poll_interval()).await;
     }
 }
 

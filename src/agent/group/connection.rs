@@ -21,8 +21,8 @@ use spec::{
     tls::bare,
 };
 use tls::{
-    Certificate, CertificateFiles, ClientSettings, ClientTls, Own, Role, Roots, TlsError, TlsIo,
-    resolver,
+    Certificate, CertificateFiles, ClientSettings, ClientTls, ExpectedIdentity, Role, Roots,
+    TlsError, TlsIo, resolver,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -317,8 +317,8 @@ pub(crate) fn pair(tls: &AgentTls) -> CertificateFiles {
 }
 
 /// The identity that an agent's own certificate must have, also after a reload.
-pub(crate) fn own(host: &str) -> Own {
-    Own { role: Role::Agent, host: bare(host).to_owned() }
+pub(crate) fn own(host: &str) -> ExpectedIdentity {
+    ExpectedIdentity { role: Role::Agent, host: bare(host).to_owned() }
 }
 
 /// Client settings that present `pair` and trust the CA bundle `trusted`.

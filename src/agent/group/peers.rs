@@ -32,7 +32,7 @@ const POST_MAX: Duration = Duration::from_secs(20);
 /// Connect timeout for a host that was unreachable before.
 const CONNECT_MAX: Duration = Duration::from_millis(500);
 /// Every n-th call to an unreachable host gets the full timeout.
-const PATIENT_LOOK: u32 = 8;
+const SLOW_OBSERVATION_TIMEOUT: u32 = 8;
 
 /// A call to another agent did not succeed. The text is complete without a source.
 #[derive(Debug, thiserror::Error)]
@@ -93,8 +93,8 @@ impl From<Status> for PeerError {
 #[cfg(test)]
 #[tonic::async_trait]
 pub(crate) trait Network: std::fmt::Debug + Send + Sync {
-    async fn greet(&self, host: &str) -> Result<GreetResponse, PeerError>;
-    async fn look(
+    async fn handshake(&self, host: &str) -> Result<GreetResponse, PeerError>;
+    async fn observe(
         &self,
         host: &str,
         request: LookRequest,
@@ -166,10 +166,10 @@ impl Peers {
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    pub(crate) async fn greet(&self, target: Target<'_>) -> Result<GreetResponse, PeerError> {
+    pub(crate) async fn handshake(&self, target: Target<'_>) -> Result<GreetResponse, PeerError> {
         #[cfg(test)]
         if let Some(network) = &self.network {
-            return network.greet(target.host).await;
+            return network.handshake(target.host).await;
         }
         bounded(ANSWER_MAX, self.client(target)?.greet(GreetRequest {})).await
     }
@@ -279,18 +279,18 @@ impl Peers {
 
     /// Returns a host's facts, and the times by its clock at which it received and answered the
     /// call.
-    pub(crate) async fn look(
+    pub(crate) async fn observe(
         &self,
         target: Target<'_>,
         request: LookRequest,
     ) -> Result<(HostFacts, (u64, u64)), PeerError> {
         #[cfg(test)]
         if let Some(network) = &self.network {
-            return network.look(target.host, request).await;
+            return network.observe(target.host, request).await;
         }
         let failed = self.unreachable.lock().get(target.address).copied().unwrap_or(0);
         // The short timeout is not enough if DNS is slow or the host's first address is dead.
-        let answer = if failed.is_multiple_of(PATIENT_LOOK) {
+        let answer = if failed.is_multiple_of(SLOW_OBSERVATION_TIMEOUT) {
             bounded(OBSERVATION_MAX, self.client(target)?.look(request)).await
         } else {
             let mut client = self.client(target)?;

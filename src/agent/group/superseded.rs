@@ -404,7 +404,7 @@ mod tests {
 
     /// A cluster generation with the given epoch and number of members.
     fn lineage(epoch: u64, members: usize) -> Lineage {
-        let spec = crate::fixture::spec(members, "");
+        let spec = plan::fixture::spec(members, "");
         Lineage { epoch: epoch.into(), ..Lineage::first(&spec, Uuid::from_u128(1)) }
     }
 

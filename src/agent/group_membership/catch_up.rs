@@ -33,7 +33,7 @@ async fn is_unlisted(cluster: &AgentContext) -> bool {
     let Some(group) = &cluster.group else { return false };
     let state = cluster.control.state();
     let others = state.group.agents.iter().filter(|(member, _)| **member != own);
-    let handshakes = others.map(|(_, agent)| group.peers.greet(Target::of_record(agent)));
+    let handshakes = others.map(|(_, agent)| group.peers.handshake(Target::of_record(agent)));
     let answers = join_all(handshakes).await.into_iter().flatten();
     let mut newer = answers
         .filter(|it| it.group == number && it.applied > state.applied && !it.agents.is_empty());
@@ -57,7 +57,7 @@ pub(crate) async fn catch_up(cluster: &AgentContext) -> Result<(), StaleState> {
     let (Some(agent), Some(group)) = (state.group.agents.get(&leader), &cluster.group) else {
         return Err(old("it does not know the leader agent yet"));
     };
-    let handshake = group.peers.greet(Target::of_record(agent)).await;
+    let handshake = group.peers.handshake(Target::of_record(agent)).await;
     let handshake = handshake.map_err(|reason| {
         old(&format!("the leader agent on {} is unreachable: {reason}", agent.host))
     })?;

@@ -76,7 +76,7 @@ async fn check_self(cluster: &AgentContext, group: &AgentGroup) {
     if is_local.unwrap_or(true) {
         return;
     }
-    let answer = group.peers.greet(Target::of_record(recorded)).await.ok();
+    let answer = group.peers.handshake(Target::of_record(recorded)).await.ok();
     if Occupant::of(answer.as_ref(), member, cluster.control.process_nonce()) == Occupant::Twin {
         let refusal = refusal(cluster, &state, &recorded.host);
         tracing::error!("{refusal}");
@@ -111,7 +111,7 @@ pub(crate) async fn check_moved(
     let answer = if cluster.control.membership().is_some_and(|(own, _)| own == claimant.member) {
         Some(crate::group_membership::form_group::handshake(cluster, group, false).await)
     } else {
-        group.peers.greet(Target::of_record(recorded)).await.ok()
+        group.peers.handshake(Target::of_record(recorded)).await.ok()
     };
     let (host, original) = (claimant.host.clone(), recorded.host.clone());
     match Occupant::of(answer.as_ref(), claimant.member, claimant.process_nonce) {

@@ -91,7 +91,7 @@ async fn founders(
         let hosts = Vec::from_iter(hosts).join(", ");
         return Err(FormError::HostNotInSpec { own: own.clone(), hosts });
     }
-    let handshakes = greet_all(cluster, group, spec, &hosts, purpose).await?;
+    let handshakes = handshake_all(cluster, group, spec, &hosts, purpose).await?;
     let member =
         handshakes.iter().find(|(_, handshake)| handshake.membership() == AgentMembership::Seated);
     if let Some((address, handshake)) = member {
@@ -165,7 +165,7 @@ pub(crate) fn hosts(spec: &ClusterSpec) -> BTreeSet<String> {
 }
 
 /// Greets all hosts. Each must answer with the host name that the spec gives it.
-async fn greet_all(
+async fn handshake_all(
     cluster: &AgentContext,
     group: &AgentGroup,
     spec: &ClusterSpec,
@@ -179,7 +179,7 @@ async fn greet_all(
             return (host, group.address(), Ok(handshake));
         }
         let address = format!("{host}:{}", spec.agent.port);
-        let handshake = group.peers.greet(Target { host, address: &address }).await;
+        let handshake = group.peers.handshake(Target { host, address: &address }).await;
         (host, address, handshake)
     });
     let mut handshakes = Vec::new();

@@ -72,7 +72,7 @@ impl Periodic for GroupMembership {
             keep_group(cluster, group, &spec, &mut self.unreachable, &mut suspects).await;
             if self.inspected.get_or_insert_with(Instant::now).elapsed() > RETURN_INTERVAL {
                 self.inspected = Some(Instant::now());
-                look_for_returned(cluster, group, &spec).await;
+                find_returned(cluster, group, &spec).await;
             }
         }
         *group.clones.suspects.lock() = suspects;
@@ -82,7 +82,7 @@ impl Periodic for GroupMembership {
 
 /// Warns about agents that are still in an abandoned group. Usually a host that was confirmed as
 /// lost has come back.
-async fn look_for_returned(cluster: &AgentContext, group: &AgentGroup, spec: &ClusterSpec) {
+async fn find_returned(cluster: &AgentContext, group: &AgentGroup, spec: &ClusterSpec) {
     let state = cluster.control.state();
     let mut hosts: BTreeSet<&str> = state.lost.values().map(String::as_str).collect();
     if !state.group.former.is_empty() {
@@ -90,9 +90,9 @@ async fn look_for_returned(cluster: &AgentContext, group: &AgentGroup, spec: &Cl
         hosts.retain(|host| state.group.of_host(host).is_none());
     }
     let state = &*state;
-    let looks = hosts.into_iter().map(|host| async move {
+    let probes = hosts.into_iter().map(|host| async move {
         let address = format!("{host}:{}", spec.agent.port);
-        let handshake = group.peers.greet(Target { host, address: &address }).await.ok()?;
+        let handshake = group.peers.handshake(Target { host, address: &address }).await.ok()?;
         let is_former = state.group.former.contains(&handshake.group)
             || state.lost.values().any(|it| it == host);
         let is_named = spec.nodes.iter().any(|node| node.host == host);
@@ -100,7 +100,7 @@ async fn look_for_returned(cluster: &AgentContext, group: &AgentGroup, spec: &Cl
         (handshake.membership() == AgentMembership::Seated && is_former)
             .then(|| (host.to_owned(), text))
     });
-    let returned: BTreeMap<String, String> = join_all(looks).await.into_iter().flatten().collect();
+    let returned: BTreeMap<String, String> = join_all(probes).await.into_iter().flatten().collect();
     let mut known = group.returned.lock();
     for (_, text) in returned.iter().filter(|(host, text)| known.get(*host) != Some(text)) {
         tracing::error!("{text}");
@@ -182,7 +182,7 @@ async fn keep_group(
         if known.is_some_and(|(member, _)| member == own) {
             continue;
         }
-        let Ok(handshake) = group.peers.greet(Target { host, address: &address }).await else {
+        let Ok(handshake) = group.peers.handshake(Target { host, address: &address }).await else {
             continue;
         };
         if handshake.host != *host {

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, io::ErrorKind, sync::Arc, time::Duration};
 use base::ErrorChain;
 use control::{
     AbandonedGroup, ControlError, Leadership,
-    majority::{Verdict, Voter, evaluate},
+    majority::{GroupAction, Voter, evaluate},
     recovery::RECOVERY_VERSION,
 };
 use futures::future::join_all;
@@ -55,13 +55,13 @@ impl From<ReformError> for Status {
 
 /// The result of polling all agents.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct AgentPoll {
     own: u64,
     group: u64,
     /// `HOST:PORT` by host name, including agents that only the client's spec lists.
     addresses: BTreeMap<String, String>,
     voters: BTreeMap<u64, (String, Voter)>,
-    verdict: Verdict,
+    verdict: GroupAction,
     awaited: Vec<String>,
 }
 
@@ -72,27 +72,23 @@ pub(crate) struct Found {
 pub(crate) async fn observe(
     cluster: &AgentContext,
     request: &MajorityRequest,
-) -> Result<Found, Status> {
+) -> Result<AgentPoll, Status> {
     let group = cluster.group.as_ref().ok_or(ReformError::Embedded)?;
     if let Some(refusal) = group.clones.refusal() {
         return Err(Status::failed_precondition(refusal));
     }
     let none = || GroupRefusal::NoGroup.status(Code::FailedPrecondition, str::to_owned);
     let (own, number) = cluster.control.membership().ok_or_else(none)?;
-    if let Some((why, host)) = group.superseded.choice() {
-        let address = cluster.host.address_of(&host, cluster.spec().ok().flatten().as_deref());
-        let address = address.unwrap_or_default();
-        let answer = group.peers.greet(Target { host: &host, address: &address }).await;
-        let verdict = match answer {
-            Ok(_) => Verdict::Join(why),
-            Err(unreachable) => Verdict::Wait(vec![format!(
-                "the agent on {host}, which has the recovered cluster, is unreachable \
-                 ({unreachable}). Start it to join that side. To keep this side instead, keep {host} \
-                 powered off and restart the agents here"
-            )]),
-        };
+    if let Some(verdict) = action_if_superseded(cluster).await {
         let (addresses, voters) = (BTreeMap::new(), BTreeMap::new());
-        return Ok(Found { own, group: number, addresses, voters, verdict, awaited: Vec::new() });
+        return Ok(AgentPoll {
+            own,
+            group: number,
+            addresses,
+            voters,
+            verdict,
+            awaited: Vec::new(),
+        });
     }
     let members = authorize::members(cluster, group);
     let by_spec = request
@@ -135,12 +131,29 @@ pub(crate) async fn observe(
     let (voters, further) = tokio::join!(join_all(voters), join_all(further));
     let voters: BTreeMap<u64, (String, Voter)> = voters.into_iter().collect();
     let verdict =
-        if is_led(cluster).await { Verdict::Majority } else { evaluate(&voters, &further) };
+        if is_led(cluster).await { GroupAction::Majority } else { evaluate(&voters, &further) };
     let spec = cluster.spec().ok().flatten();
     let mut awaited: Vec<String> =
         spec.map(|spec| form_group::hosts(&spec).into_iter().collect()).unwrap_or_default();
     awaited.retain(|host| !voters.values().any(|(known, _)| known == host));
-    Ok(Found { own, group: number, addresses, voters, verdict, awaited })
+    Ok(AgentPoll { own, group: number, addresses, voters, verdict, awaited })
+}
+
+/// The action for a group that a recovery on other hosts has superseded.
+async fn action_if_superseded(cluster: &AgentContext) -> Option<GroupAction> {
+    let group = cluster.group.as_ref()?;
+    let (why, host) = group.superseded.choice()?;
+    let address = cluster.host.address_of(&host, cluster.spec().ok().flatten().as_deref());
+    let address = address.unwrap_or_default();
+    let answer = group.peers.handshake(Target { host: &host, address: &address }).await;
+    Some(match answer {
+        Ok(_) => GroupAction::Join(why),
+        Err(unreachable) => GroupAction::Wait(vec![format!(
+            "the agent on {host}, which has the recovered cluster, is unreachable \
+                 ({unreachable}). Start it to join that side. To keep this side instead, keep {host} \
+                 powered off and restart the agents here"
+        )]),
+    })
 }
 
 /// Classifies one agent. `number` is this group, `known` is the agent's recorded member ID, and
@@ -152,7 +165,7 @@ async fn ask(
     known: Option<u64>,
     lineage: &(String, u64),
 ) -> Voter {
-    let reported = match group.peers.greet(target).await {
+    let reported = match group.peers.handshake(target).await {
         Ok(reported) => reported,
         Err(error) => return Voter::Unreachable { reason: error.to_string() },
     };
@@ -189,7 +202,7 @@ async fn is_led(cluster: &AgentContext) -> bool {
 /// Rejects a host that was confirmed as lost but responds. A refused connection counts as a
 /// response.
 pub(crate) async fn check_lost_hosts(
-    found: &Found,
+    found: &AgentPoll,
     request: &MajorityRequest,
 ) -> Result<(), ReformError> {
     let is_unreachable = |(_, voter): &(String, Voter)| matches!(voter, Voter::Lost);
@@ -198,13 +211,13 @@ pub(crate) async fn check_lost_hosts(
     if let Some(host) = request.confirm_lost.iter().find(|host| answers(host)) {
         return Err(ReformError::AgentReachable(host.clone()));
     }
-    let looks = request.confirm_lost.iter().map(|host| async move {
+    let probes = request.confirm_lost.iter().map(|host| async move {
         let address = found.addresses.get(host)?;
         is_up(address)
             .await
             .then(|| ReformError::HostReachable { host: host.clone(), address: address.clone() })
     });
-    join_all(looks).await.into_iter().flatten().next().map_or(Ok(()), Err)
+    join_all(probes).await.into_iter().flatten().next().map_or(Ok(()), Err)
 }
 
 /// Whether a machine responds at this address, even by refusing the connection.
@@ -215,7 +228,7 @@ pub(crate) async fn is_up(address: &str) -> bool {
     }
 }
 
-impl Found {
+impl AgentPoll {
     /// The response for the command line.
     ///
     /// # Errors
@@ -225,8 +238,8 @@ impl Found {
         let json =
             serde_json::to_string(&view).map_err(|error| Status::internal(error.to_string()))?;
         let successor = match &self.verdict {
-            Verdict::Successor(member) => Some(*member),
-            Verdict::Majority | Verdict::Join(_) | Verdict::Wait(_) => None,
+            GroupAction::Successor(member) => Some(*member),
+            GroupAction::Majority | GroupAction::Join(_) | GroupAction::Wait(_) => None,
         };
         let successor_host = successor.and_then(|member| self.host_of(member)).unwrap_or_default();
         let successor_address = self.addresses.get(&successor_host).cloned().unwrap_or_default();
@@ -271,10 +284,10 @@ impl Found {
         let mut agents: Vec<AgentView> = agents.collect();
         agents.sort_by(|one, other| one.host.cmp(&other.host));
         let (verdict, successor, unblocked_by) = match &self.verdict {
-            Verdict::Majority => ("majority", None, Vec::new()),
-            Verdict::Successor(member) => ("successor", self.host_of(*member), Vec::new()),
-            Verdict::Join(why) => ("join", None, vec![why.clone()]),
-            Verdict::Wait(obstacles) => ("wait", None, obstacles.clone()),
+            GroupAction::Majority => ("majority", None, Vec::new()),
+            GroupAction::Successor(member) => ("successor", self.host_of(*member), Vec::new()),
+            GroupAction::Join(why) => ("join", None, vec![why.clone()]),
+            GroupAction::Wait(obstacles) => ("wait", None, obstacles.clone()),
         };
         View {
             schema: 1,
@@ -306,8 +319,8 @@ struct AgentView {
 }
 
 impl View {
-    fn text(&self, verdict: &Verdict) -> String {
-        if matches!(verdict, Verdict::Join(_)) {
+    fn text(&self, verdict: &GroupAction) -> String {
+        if matches!(verdict, GroupAction::Join(_)) {
             return self.unblocked_by.join("\n");
         }
         let agents = self
@@ -319,7 +332,7 @@ impl View {
                 "Plan: the agent on {host} starts a new control group from its log, and the \
                  other reachable agents join it."
             ),
-            None if matches!(verdict, Verdict::Majority) => {
+            None if matches!(verdict, GroupAction::Majority) => {
                 "The control group has a quorum; there is nothing to recover.".to_owned()
             }
             None => format!(
@@ -346,7 +359,7 @@ pub(crate) async fn begin(
     check_lost_hosts(&found, request).await?;
     let group = cluster.group.as_ref().ok_or(ReformError::Embedded)?;
     match &found.verdict {
-        Verdict::Join(_) => {
+        GroupAction::Join(_) => {
             let reason = "an operator chose to join the recovered control group".to_owned();
             let others = authorize::members(cluster, group);
             let others = others.iter().filter(|other| other.member != found.own);
@@ -354,7 +367,7 @@ pub(crate) async fn begin(
             // group are skipped.
             let reported = others.map(|other| async {
                 let target = Target::of(other);
-                match group.peers.greet(target).await {
+                match group.peers.handshake(target).await {
                     Ok(reported) if reported.group != found.group => Ok(()),
                     _ => group.peers.give_up(target, found.group, &reason, true).await,
                 }
@@ -366,12 +379,12 @@ pub(crate) async fn begin(
             }
             return decide(cluster, group, found.group, false, reason).map_err(Status::from);
         }
-        Verdict::Successor(member) if *member == found.own => {}
-        Verdict::Successor(_) => {
+        GroupAction::Successor(member) if *member == found.own => {}
+        GroupAction::Successor(_) => {
             return Err(ReformError::NewerLogElsewhere.into());
         }
-        Verdict::Majority => return Err(ReformError::HasQuorum.into()),
-        Verdict::Wait(obstacles) => return Err(ReformError::Blocked(obstacles.clone()).into()),
+        GroupAction::Majority => return Err(ReformError::HasQuorum.into()),
+        GroupAction::Wait(obstacles) => return Err(ReformError::Blocked(obstacles.clone()).into()),
     }
     let reason = match request.confirm_lost.as_slice() {
         [] => "most of its agents have lost their control state".to_owned(),
@@ -392,7 +405,7 @@ pub(crate) async fn leave(
     reason: String,
     is_chosen: bool,
 ) -> Result<(), ReformError> {
-    superseded_check::look_again(cluster, group).await;
+    superseded_check::check_again(cluster, group).await;
     // If this host were cut off again, its nodes could keep serving with no group to record it. An
     // operator must choose a side.
     if !is_chosen && group.superseded.has_served_alone() && is_led(cluster).await {

@@ -37,7 +37,7 @@ const BOOT_MAX: Duration = Duration::from_secs(3);
 pub(crate) async fn run(cluster: Arc<AgentContext>, group: Arc<AgentGroup>) {
     let own = &group.superseded;
     own.runs_on.store(cluster.host.runs_a_node(), Ordering::Release);
-    first_look(&cluster, &group).await;
+    first_check(&cluster, &group).await;
     let mut before = None;
     loop {
         cluster.tasks.expect("newer groups", PAUSE + ROUND_LIMIT);
@@ -64,7 +64,7 @@ pub(crate) async fn run(cluster: Arc<AgentContext>, group: Arc<AgentGroup>) {
 }
 
 /// Polls and acts immediately.
-pub(crate) async fn look_again(cluster: &Arc<AgentContext>, group: &AgentGroup) {
+pub(crate) async fn check_again(cluster: &Arc<AgentContext>, group: &AgentGroup) {
     observe(cluster, group, None).await;
     evaluate(cluster, group).await;
 }
@@ -120,7 +120,7 @@ async fn stop_nodes(cluster: &Arc<AgentContext>) {
 }
 
 /// The poll before any node starts. It is retried only on the first run after a boot.
-async fn first_look(cluster: &AgentContext, group: &AgentGroup) {
+async fn first_check(cluster: &AgentContext, group: &AgentGroup) {
     let started = Instant::now();
     let has_time = cluster.host.has_run_since_boot() == Some(false);
     while !observe(cluster, group, Some(FIRST_MAX)).await.is_empty()
@@ -150,7 +150,7 @@ async fn observe(
     }
     let before = Heard { at: Instant::now(), log: cluster.control.state().applied };
     let reported = join_all(others.iter().map(|other| async move {
-        let handshake = group.peers.greet(Target::of(other));
+        let handshake = group.peers.handshake(Target::of(other));
         match limit {
             Some(limit) => timeout(limit, handshake).await.ok()?.ok(),
             None => handshake.await.ok(),

@@ -21,8 +21,8 @@ impl AgentGroup {
         member: Option<u64>,
     ) -> bool {
         let subject = (host.to_owned(), member);
-        if let Some(word) = self.vouchers.word(&subject, Instant::now()) {
-            return word;
+        if let Some(verdict) = self.vouchers.verdict(&subject, Instant::now()) {
+            return verdict;
         }
         let Some((own, number)) = cluster.control.membership() else { return false };
         let requests: Vec<_> = members(cluster, self)
@@ -30,19 +30,19 @@ impl AgentGroup {
             .filter(|known| known.member != own && bare(&known.host) != host)
             .collect();
         let handshakes = requests.iter().map(|known| async move {
-            let handshake = self.peers.greet(Target::of(known)).await.ok()?;
+            let handshake = self.peers.handshake(Target::of(known)).await.ok()?;
             (handshake.host == known.host).then_some(handshake)
         });
         let applied = cluster.control.state().applied;
         let mut handshakes: FuturesUnordered<_> = handshakes.collect();
-        let mut word = false;
+        let mut verdict = false;
         // One confirmation is enough, so unreachable agents are not waited for.
-        while !word && let Some(handshake) = handshakes.next().await {
-            word =
+        while !verdict && let Some(handshake) = handshakes.next().await {
+            verdict =
                 handshake.is_some_and(|handshake| vouches(&handshake, number, applied, &subject));
         }
-        self.vouchers.keep(subject, Instant::now(), word);
-        word
+        self.vouchers.keep(subject, Instant::now(), verdict);
+        verdict
     }
 }
 

@@ -16,7 +16,7 @@ use control::{
     ControlError, ControlState, Divergence, DivergenceEntry, Entry, Finding, NodeRecord, Task,
 };
 use host::ComparisonReport;
-use plan::{Answer, Verdict};
+use plan::{HashResponse, HashVerdict};
 use spec::{ClusterSpec, Launch, RecoveryMode};
 use tokio::time::{Duration, Instant};
 use wire::etcdserverpb::AlarmType;
@@ -266,9 +266,9 @@ impl Comparer {
         let outvoted = latest.majority().into_iter().flat_map(|it| &it.outvoted);
         let is_unrecorded = outvoted.into_iter().any(|node| state.divergence(node).is_none());
         let was_disputed =
-            self.previous.as_ref().is_some_and(|it| it.comparison.verdict == Verdict::Disputed);
-        report.disputed =
-            was_disputed && comparison.verdict == Verdict::Disputed || is_repeated && is_unrecorded;
+            self.previous.as_ref().is_some_and(|it| it.comparison.verdict == HashVerdict::Disputed);
+        report.disputed = was_disputed && comparison.verdict == HashVerdict::Disputed
+            || is_repeated && is_unrecorded;
         let barred: Vec<&str> = input
             .barred()
             .filter(|it| state.divergence(it).is_none())
@@ -331,7 +331,7 @@ impl Pass<'_> {
 fn coverage(round: &Round, state: &ControlState) -> Coverage {
     let Some(majority) = round.majority() else {
         // A dispute is a result, and has its own warning.
-        return if round.comparison.verdict == Verdict::Disputed {
+        return if round.comparison.verdict == HashVerdict::Disputed {
             Coverage::AllRunning
         } else {
             Coverage::Partial
@@ -363,7 +363,7 @@ fn divergence(
     let (cluster, member) = state.node(node).and_then(NodeRecord::member)?;
     let majority = round.majority()?;
     let answer = match round.comparison.answers.get(node)? {
-        Answer::Unavailable(_) => "does not start".to_owned(),
+        HashResponse::Unavailable(_) => "does not start".to_owned(),
         answer => answer.to_string(),
     };
     Some(Divergence {

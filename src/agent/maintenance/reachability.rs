@@ -32,7 +32,7 @@ impl Periodic for Reachability {
             let lost = format!("the leader agent has lost contact with {host}");
             let back = format!("the leader agent is in contact with {host} again");
             let answers = cluster.host.name() == Some(&host)
-                || cluster.greet_host(&host, &spec).await.is_some();
+                || cluster.handshake_host(&host, &spec).await.is_some();
             let state = cluster.control.state();
             let last = state.journal.iter().rfind(|line| line.text == lost || line.text == back);
             let was_lost = last.is_some_and(|line| line.text == lost);

@@ -121,7 +121,7 @@ impl Active {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixture::PlanFixture;
+    use plan::fixture::PlanFixture;
 
     #[tokio::test(start_paused = true)]
     async fn only_progress_extends_only_a_default_timeout() {

@@ -24,7 +24,7 @@ impl Reconciler {
         let idle = RecoveryDriver::new(self.cluster.clone());
         let mut driver = std::mem::replace(&mut self.recovery, idle);
         let (running, mut ended) = oneshot::channel::<()>();
-        let turn = async {
+        let outcome = async {
             let _running = running;
             driver.advance().await
         };
@@ -37,7 +37,7 @@ impl Reconciler {
             }
             Ok(())
         };
-        let (pause, served) = tokio::join!(Box::pin(turn), Box::pin(requests));
+        let (pause, served) = tokio::join!(Box::pin(outcome), Box::pin(requests));
         self.recovery = driver;
         let pause = pause.and_then(|pause| served.map(|()| pause))?;
         if pause.is_some() {

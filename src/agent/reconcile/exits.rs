@@ -66,7 +66,7 @@ impl Exits {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixture::PlanFixture;
+    use plan::fixture::PlanFixture;
 
     #[test]
     fn only_an_exit_that_no_step_caused_is_reported() {

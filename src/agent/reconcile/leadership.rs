@@ -125,7 +125,7 @@ impl Reconciler {
         let state = control.state();
         let Some(agent) = state.group.agents.get(&member) else { return 0 };
         let Some(group) = &self.cluster.group else { return 0 };
-        let handshake = group.peers.greet(Target::of_record(agent)).await;
+        let handshake = group.peers.handshake(Target::of_record(agent)).await;
         handshake.ok().filter(|it| it.member == member).map_or(0, |it| it.process_nonce)
     }
 }

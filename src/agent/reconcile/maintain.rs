@@ -43,8 +43,8 @@ impl Restarts {
 
 impl Reconciler {
     /// Defers an apply that failed while a host is unreachable. It resumes automatically.
-    pub(crate) async fn defer(&self, goal: &Goal, turn: StepOutcome) -> StepOutcome {
-        let StepOutcome::Over(GoalOutcome::Failed, reason) = turn else { return turn };
+    pub(crate) async fn defer(&self, goal: &Goal, outcome: StepOutcome) -> StepOutcome {
+        let StepOutcome::Over(GoalOutcome::Failed, reason) = outcome else { return outcome };
         // A rollback has already failed the goal, and a retry would fail again.
         if self.cluster.control.state().goal.is_none() {
             return StepOutcome::Over(GoalOutcome::Failed, reason);

@@ -247,9 +247,9 @@ impl Reconciler {
 
     /// Ends a wait that has outlasted the apply's deadline. Also replaces `Postponed` with
     /// `Deferred` for agents that are too old to know it.
-    pub(crate) fn end_if_past_deadline(&self, turn: StepOutcome) -> StepOutcome {
+    pub(crate) fn end_if_past_deadline(&self, outcome: StepOutcome) -> StepOutcome {
         let state = self.cluster.control.state();
-        match (turn, &state.goal) {
+        match (outcome, &state.goal) {
             (StepOutcome::Wait(reason), Some(Goal::Converge(options))) if self.is_past(options) => {
                 StepOutcome::Over(
                     GoalOutcome::Interrupted,
@@ -261,7 +261,7 @@ impl Reconciler {
             {
                 StepOutcome::Over(GoalOutcome::Deferred, reason)
             }
-            (turn, _) => turn,
+            (outcome, _) => outcome,
         }
     }
 

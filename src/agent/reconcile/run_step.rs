@@ -193,11 +193,11 @@ impl Reconciler {
             return Ok(None);
         }
         if Instant::now() >= active.deadline {
-            let turn = StepOutcome::Over(
+            let outcome = StepOutcome::Over(
                 GoalOutcome::Failed,
                 format!("timed out before the restart of {node} was confirmed"),
             );
-            return Ok(Some(self.defer(goal, turn).await));
+            return Ok(Some(self.defer(goal, outcome).await));
         }
         let description = format!("resume the restart of {node}");
         let reason = unconfirmed.failure.clone().map_or_else(
@@ -222,8 +222,9 @@ impl Reconciler {
         let is_left = !self.requests.is_empty() || self.is_interrupted(active);
         Ok(Some(match result {
             Err(_) if !is_left => {
-                let turn = StepOutcome::Over(GoalOutcome::Failed, format!("{description}: {text}"));
-                self.defer(goal, turn).await
+                let outcome =
+                    StepOutcome::Over(GoalOutcome::Failed, format!("{description}: {text}"));
+                self.defer(goal, outcome).await
             }
             _ => StepOutcome::Again,
         }))

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use base::MemberId;
 use control::{ControlState, GoalOutcome};
-use plan::{Action, Answer, Digest, NodeObservation, Observation, Plan};
+use plan::{Action, Digest, HashResponse, NodeObservation, Observation, Plan};
 use spec::Goal;
 use tokio::time::{Duration, Instant};
 
@@ -110,9 +110,11 @@ fn next_to_switch<'a>(plan: &'a Plan, observation: &Observation) -> &'a [String]
 /// then makes them incomparable.
 fn has_changed(original: Digest, after: &Comparison) -> Option<bool> {
     after.answers.values().find_map(|answer| match answer {
-        Answer::Hash(now) if now.compacted == original.compacted => Some(now.hash != original.hash),
-        Answer::Behind => Some(true),
-        Answer::Hash(_) | Answer::Unavailable(_) => None,
+        HashResponse::Hash(now) if now.compacted == original.compacted => {
+            Some(now.hash != original.hash)
+        }
+        HashResponse::Behind => Some(true),
+        HashResponse::Hash(_) | HashResponse::Unavailable(_) => None,
     })
 }
 
@@ -139,7 +141,11 @@ impl Reconciler {
         let now = Stage {
             goal: state.goal_number,
             members: members.iter().map(|member| member.id).collect(),
-            conversion: state.nodes.values().filter_map(|node| Some(node.conversion?.order)).max(),
+            conversion: state
+                .nodes
+                .values()
+                .filter_map(|node| Some(node.conversion?.task_number))
+                .max(),
         };
         let voters = Voters::of(observation, &state);
         let next = next_to_switch(plan, observation);
@@ -195,7 +201,7 @@ impl Reconciler {
             self.switch.original.filter(|(converted_in, _)| *converted_in == spec_revision)?;
         let scope = Scope::Confirm { node: &voters.nodes.first()?.name, revision: Some(revision) };
         let after = voters.compare(&self.cluster, scope).await;
-        let (before, answers) = (Answer::Hash(digest), after.lines().join(", "));
+        let (before, answers) = (HashResponse::Hash(digest), after.lines().join(", "));
         let note = match has_changed(digest, &after) {
             Some(true) => {
                 return Some(format!(
@@ -218,18 +224,18 @@ impl Reconciler {
 mod tests {
     use std::collections::BTreeMap;
 
-    use plan::Verdict;
+    use plan::HashVerdict;
 
     use super::*;
 
     fn comparison(hashes: [Option<u32>; 3]) -> Comparison {
         let answer = |hash: Option<u32>| match hash {
-            Some(hash) => Answer::Hash(Digest { compacted: 0, hash }),
-            None => Answer::Unavailable("unreachable".to_owned()),
+            Some(hash) => HashResponse::Hash(Digest { compacted: 0, hash }),
+            None => HashResponse::Unavailable("unreachable".to_owned()),
         };
         let names = ["n1", "n2", "n3"].map(str::to_owned);
         let answers: BTreeMap<_, _> = names.into_iter().zip(hashes.map(answer)).collect();
-        Comparison { revision: 9, verdict: Verdict::of(3, &answers), answers, is_level: true }
+        Comparison { revision: 9, verdict: HashVerdict::of(3, &answers), answers, is_level: true }
     }
 
     #[test]
@@ -249,7 +255,7 @@ mod tests {
         assert_eq!(has_changed(before(0, 2), &after), Some(true));
         assert_eq!(has_changed(before(5, 2), &after), None, "compacted at another revision");
         let mut shorter = comparison([None; 3]);
-        shorter.answers.insert("n1".to_owned(), Answer::Behind);
+        shorter.answers.insert("n1".to_owned(), HashResponse::Behind);
         assert_eq!(has_changed(before(0, 1), &shorter), Some(true));
     }
 }

@@ -174,8 +174,8 @@ pub(crate) fn unused(state: &ControlState) -> Option<String> {
 
 /// The highest high-water mark of a voter whose log is lost.
 fn lost_revision(preview: &Preview) -> Option<i64> {
-    let evidence = evidence(&preview.request, preview.attempt, preview.words.clone());
-    let marks = preview.words.iter().filter_map(|(member, report)| {
+    let evidence = evidence(&preview.request, preview.attempt, preview.reports.clone());
+    let marks = preview.reports.iter().filter_map(|(member, report)| {
         match (evidence.class(*member), report) {
             (Class::Lost(_), VoterReport::Attested(report)) => Some(report.mark?.revision.get()),
             _ => None,
@@ -187,6 +187,6 @@ fn lost_revision(preview: &Preview) -> Option<i64> {
 fn marked_revision(preview: &Preview, seed: Seed<'_>) -> Option<i64> {
     let mut voters = preview.request.voters.iter();
     let (member, _) = voters.find(|(_, location)| location.node == seed.node)?;
-    let VoterReport::Attested(report) = preview.words.get(member)? else { return None };
+    let VoterReport::Attested(report) = preview.reports.get(member)? else { return None };
     Some(report.mark?.revision.get())
 }

@@ -67,7 +67,7 @@ async fn ask(cluster: &Arc<AgentContext>) -> Result<(), Undecided> {
     let here = request.voters.values().filter(|location| location.host == own).count();
     let others = request.voters.values().filter(|location| location.host != own);
     let others: Vec<&str> = others.map(|location| location.host.as_str()).collect();
-    let reported = join_all(others.iter().map(|host| cluster.greet_host(host, &spec))).await;
+    let reported = join_all(others.iter().map(|host| cluster.handshake_host(host, &spec))).await;
     let known = cluster.host.known_epoch();
     let uuid = request.cluster.to_string();
     if reported.iter().flatten().any(|reported| reported.cluster == uuid && reported.epoch > known)

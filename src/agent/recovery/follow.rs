@@ -159,7 +159,7 @@ fn abandoned(recovery: &Recovery) -> String {
 fn late(cluster: &AgentContext, id: u64, timeout: Duration) -> String {
     let state = cluster.control.state();
     let Some(recovery) = state.recovery_of(id) else { return "timed out".to_owned() };
-    let attested = |member| matches!(recovery.words.get(member), Some(VoterReport::Attested(_)));
+    let attested = |member| matches!(recovery.reports.get(member), Some(VoterReport::Attested(_)));
     let held = recovery.request.voters.iter().filter(|(member, _)| attested(*member));
     let held: Vec<&str> = held.map(|(_, location)| location.node.as_str()).collect();
     let command =

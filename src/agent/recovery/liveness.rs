@@ -28,8 +28,8 @@ pub(crate) async fn confirm(
     hosts: &[String],
 ) -> Result<Preview, RecoveryError> {
     // Probe concurrently, because each probe of a dead host runs into its timeout.
-    let looks = hosts.iter().map(|host| sign_of_life(cluster, spec, &preview, host));
-    if let Some(answers) = join_all(looks).await.into_iter().flatten().next() {
+    let probes = hosts.iter().map(|host| sign_of_life(cluster, spec, &preview, host));
+    if let Some(answers) = join_all(probes).await.into_iter().flatten().next() {
         return Err(RecoveryError::HostIsUp(answers));
     }
     Ok(hosts.iter().fold(preview, |preview, host| preview.without(host)))
@@ -54,7 +54,7 @@ async fn sign_of_life(
         voters.map(|(member, location)| (*member, location)).collect();
     if voters
         .iter()
-        .any(|(member, _)| matches!(preview.words.get(member), Some(VoterReport::Attested(_))))
+        .any(|(member, _)| matches!(preview.reports.get(member), Some(VoterReport::Attested(_))))
     {
         return Some(format!("the agent on {host} is reachable"));
     }

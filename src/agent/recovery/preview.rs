@@ -28,7 +28,7 @@ const MIB: u64 = 1024 * 1024;
 pub(crate) struct Preview {
     pub(crate) request: RecoveryRequest,
     pub(crate) attempt: Attempt,
-    pub(crate) words: BTreeMap<MemberId, VoterReport>,
+    pub(crate) reports: BTreeMap<MemberId, VoterReport>,
     /// The voters whose process is running.
     pub(crate) running: Vec<MemberId>,
     /// The size of the largest database, or of the backup if that is larger.
@@ -42,7 +42,7 @@ impl Preview {
     pub(crate) fn without(mut self, host: &str) -> Self {
         let voters = self.request.voters.iter().filter(|(_, location)| location.host == host);
         for member in voters.map(|(member, _)| *member) {
-            self.words.insert(
+            self.reports.insert(
                 member,
                 VoterReport::Confirmed { by: "a dry run".to_owned(), attempt: self.attempt },
             );
@@ -126,7 +126,7 @@ pub(crate) async fn ask_all_hosts(
     let attempt = host::pretended_attempt(&cluster.host);
     let mut next_epoch = cluster.control.state().next_epoch();
     let mut running = Vec::new();
-    let mut words = BTreeMap::new();
+    let mut reports = BTreeMap::new();
     for (member, location) in &request.voters {
         let report = match reported.get(&location.host) {
             Some(Ok(voters)) => match voters.iter().find(|it| it.member == *member) {
@@ -150,16 +150,16 @@ pub(crate) async fn ask_all_hosts(
             },
             None => continue,
         };
-        words.insert(*member, report);
+        reports.insert(*member, report);
     }
     let store_bytes = reported.values().flatten().flatten().map(|voter| voter.store_bytes).max();
     let store_bytes = store_bytes.unwrap_or(0);
     let etcd_version = kept_version(spec, reported.values().flatten().flatten());
     let mut request = RecoveryRequest { etcd_version, ..request };
     if !spec.recovery.boot_check && cluster.control.state().group.understands(REPAIR_VERSION) {
-        request.trust = records::default_trust(&request, attempt, &words);
+        request.trust = records::default_trust(&request, attempt, &reports);
     }
-    Ok(Preview { request, attempt, words, running, store_bytes, next_epoch })
+    Ok(Preview { request, attempt, reports, running, store_bytes, next_epoch })
 }
 
 /// The value of [`RecoveryRequest::etcd_version`]: the spec's, or else the oldest voter's.

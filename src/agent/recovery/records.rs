@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use base::MemberId;
 use control::recovery::{RecoveryRequest, evidence};
-use lineage::{Attempt, RecordState, RecordTrust, Verdict, VoterReport, decide};
+use lineage::{Attempt, RecordState, RecordTrust, RecoveryVerdict, VoterReport, decide};
 
 type Reports = BTreeMap<MemberId, VoterReport>;
 
@@ -37,7 +37,8 @@ pub(super) fn confirmation(
     let is_possible = |trust| {
         let evidence =
             evidence(&RecoveryRequest { trust, ..request.clone() }, attempt, reports.clone());
-        lineage::may_restore(&evidence) || matches!(decide(&evidence), Verdict::Adopt { .. })
+        lineage::may_restore(&evidence)
+            || matches!(decide(&evidence), RecoveryVerdict::Adopt { .. })
     };
     (!is_possible(request.trust) && is_possible(RecordTrust::Confirmed)).then(|| {
         let cause = match unproven(request, reports).as_str() {

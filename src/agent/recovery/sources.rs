@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use backup::{BackupId, Catalog, Manifest, Route, Source};
+use backup::{BackupId, Catalog, ListedLocation, Manifest, Route};
 use base::Epoch;
 use control::salvage::{Dated, SourceCoverage};
 use lineage::{Access, BackupCoverage, Combination, Point, Recorded, SeedState, combine};
@@ -113,7 +113,7 @@ pub(crate) fn point_of(Manifest { facts, .. }: &Manifest) -> Point {
     Point { revision: facts.revision, access }
 }
 
-fn reach_of(source: &Source, epoch: u64, own_host: Option<&str>) -> SourceCoverage {
+fn reach_of(source: &ListedLocation, epoch: u64, own_host: Option<&str>) -> SourceCoverage {
     let location = source.store.dir().display();
     let own_host = own_host.filter(|_| source.store.is_local());
     let catalog = Catalog::new(vec![source.clone()]);

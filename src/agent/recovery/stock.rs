@@ -12,8 +12,8 @@ pub(crate) const NEEDS_CONSENT: &str = "stock etcd cannot bound the possible dat
 
 /// Whether a voter's agent reports that it runs stock etcd.
 pub(crate) fn has_stock_voter(preview: &Preview) -> bool {
-    let mut words = preview.words.values();
-    words.any(|report| matches!(report, VoterReport::Attested(report) if report.is_stock()))
+    let mut reports = preview.reports.values();
+    reports.any(|report| matches!(report, VoterReport::Attested(report) if report.is_stock()))
 }
 
 /// A refusal that names the agents that are too old to fence stock etcd (R3), if any voter runs it.
@@ -32,7 +32,7 @@ pub(crate) fn old_agents(
     let looks_stock = request.voters.iter().any(|(member, location)| {
         let is_old =
             group.of_host(&location.host).is_some_and(|it| it.1.entry_version < STOCK_VERSION);
-        let has_no_record = matches!(preview.words.get(member),
+        let has_no_record = matches!(preview.reports.get(member),
             Some(VoterReport::Attested(report)) if report.record == RecordState::Absent);
         let is_ours = spec.node(&location.node).is_some_and(|node| node.binary == Binary::InTree);
         is_old && has_no_record && !is_ours

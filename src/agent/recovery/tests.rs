@@ -13,12 +13,12 @@ use control::{
     salvage::{Dated, Salvage, SourceCoverage},
 };
 use lineage::{Access, Attempt, Choice, EntryId, Identity, Loss, Objection};
+use plan::fixture::PlanFixture;
 use plan::{DataDir, Fact, Storage};
 use spec::{RecoveryMode, RecoverySpec};
 use uuid::Uuid;
 
 use crate::{
-    fixture::PlanFixture,
     quorum_loss::{PolicyRefusal, grounds, may_begin, may_replace, misses_nothing},
     recovery::{backup_evidence::Outlook, follow::is_healthy_voter, outcome, preview, render},
 };
@@ -151,7 +151,7 @@ fn past(id: u64, phase: Phase, ended_ms: u64, manual: bool) -> Recovery {
         },
         started_ms: ended_ms,
         phase,
-        words: [].into(),
+        reports: [].into(),
         chosen: None,
         accepted: [].into(),
         recorders: [].into(),
@@ -345,7 +345,9 @@ fn the_preview_names_full_disks_and_data_that_cannot_be_archived() {
 #[test]
 fn a_recovery_is_not_complete_while_a_node_is_a_learner() {
     let mut fixture = PlanFixture::healthy(3);
-    assert!(is_healthy_voter(fixture.see("n3")));
+    assert!(is_healthy_voter(fixture.observed_mut("n3")));
     fixture.status("n3").role = plan::Role::Learner;
-    assert!(fixture.see("n3").is_healthy() && !is_healthy_voter(fixture.see("n3")));
+    assert!(
+        fixture.observed_mut("n3").is_healthy() && !is_healthy_voter(fixture.observed_mut("n3"))
+    );
 }

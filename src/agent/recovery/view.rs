@@ -6,8 +6,8 @@ use std::{collections::BTreeSet, fmt};
 use base::MemberId;
 use control::recovery::{Recovery, RecoveryRequest, evidence};
 use lineage::{
-    Authority, Candidates, Class, Evidence, Loss, Step, Verdict, VoterReport, authority, decide,
-    is_blocked, is_witnessed, unblocked_by,
+    Authority, Candidates, Class, Evidence, Loss, RecoveryVerdict, Step, VoterReport, authority,
+    decide, is_blocked, is_witnessed, unblocked_by,
 };
 use plan::{DataDir, NodeObservation, Observation};
 use serde::{Deserialize, Serialize};
@@ -58,7 +58,7 @@ pub(crate) struct View {
     pub(crate) outlook: Outlook,
 }
 
-/// The `verdict` of the JSON document: [`Verdict`] without its data, and one more case.
+/// The `verdict` of the JSON document: [`RecoveryVerdict`] without its data, and one more case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Conclusion {
@@ -181,8 +181,8 @@ pub(crate) struct ConfigurationView {
 impl View {
     /// Builds the plan from a preview and a current observation.
     pub(crate) fn of_preview(preview: &Preview, observation: &Observation) -> Self {
-        let Preview { request, attempt, words, running, .. } = preview;
-        let mut view = Self::new(request, &evidence(request, *attempt, words.clone()), running);
+        let Preview { request, attempt, reports, running, .. } = preview;
+        let mut view = Self::new(request, &evidence(request, *attempt, reports.clone()), running);
         view.mark_missing_logs(observation);
         if observation.members.known().is_some() && !request.restores() {
             view.verdict = Conclusion::Serves; // R1
@@ -297,8 +297,8 @@ impl View {
             missing: Vec::new(),
             left_out: Vec::new(),
             unblocked_by: Vec::new(),
-            confirmation: records::confirmation(request, evidence.attempt, &evidence.words),
-            assumption: records::assumption(request, &evidence.words),
+            confirmation: records::confirmation(request, evidence.attempt, &evidence.reports),
+            assumption: records::assumption(request, &evidence.reports),
             outlook: Outlook::default(),
         };
         view.voters.sort_by(|one, other| one.node.cmp(&other.node));
@@ -316,14 +316,14 @@ impl View {
             return;
         }
         match decide(evidence) {
-            Verdict::Restart => {}
-            Verdict::Choose { seed, log, loss } => {
+            RecoveryVerdict::Restart => {}
+            RecoveryVerdict::Choose { seed, log, loss } => {
                 self.verdict = Conclusion::Choose;
                 self.seed = Some(name(seed));
                 self.seed_end = Some(log.last.index.get());
                 self.loss = Some(loss.into());
             }
-            Verdict::Adopt { choice, loss } => {
+            RecoveryVerdict::Adopt { choice, loss } => {
                 self.verdict = Conclusion::Adopt;
                 if lacks_source(request, evidence, &choice) {
                     self.outlook.warnings.push(format!("{SOURCE_GONE}."));
@@ -332,7 +332,7 @@ impl View {
                 self.seed_end = Some(choice.image_end.index.get());
                 self.loss = Some(loss.into());
             }
-            Verdict::Wait { missing } => {
+            RecoveryVerdict::Wait { missing } => {
                 self.verdict = Conclusion::Wait;
                 self.missing = missing.iter().map(|one| named(request, &one.to_string())).collect();
                 self.unblocked_by = steps(request, evidence);
@@ -398,7 +398,7 @@ fn voter(
     // The text repeats the class before the reason.
     let reason = text.split_once(": ").map_or("", |(_, reason)| reason);
     let location = request.voters.get(&member);
-    let reserved = match evidence.words.get(&member) {
+    let reserved = match evidence.reports.get(&member) {
         Some(VoterReport::Attested(report)) => report.reservation.map(|it| it.index.get()),
         _ => None,
     };

@@ -106,7 +106,7 @@ async fn is_same_machine(
         form_group::handshake(cluster, group, false).await
     } else {
         let address = format!("{host}:{}", spec.agent.port);
-        group.peers.greet(Target { host, address: &address }).await?
+        group.peers.handshake(Target { host, address: &address }).await?
     };
     if handshake.host != *host {
         return Err(IdentifyError::OtherHost(handshake.host));

@@ -55,11 +55,11 @@ impl Machine for FakeMachine {
     fn preview(
         &self,
         member: MemberId,
-        order: &FenceRequest,
+        request: &FenceRequest,
     ) -> (Result<Attestation, String>, Option<Epoch>) {
         let node = &self.world.lock().nodes[self.index];
         let epoch = node.fence.as_ref().map(|it| it.promised.epoch.max(it.lineage));
-        (node.attest(member, order).map_err(|refusal| refusal.to_string()), epoch)
+        (node.attest(member, request).map_err(|refusal| refusal.to_string()), epoch)
     }
 
     fn membership_client(&self, members: &[Launch]) -> Box<dyn MembershipClient> {

@@ -56,14 +56,14 @@ impl AgentNetwork {
 
 #[tonic::async_trait]
 impl Network for AgentNetwork {
-    async fn greet(&self, host: &str) -> Result<GreetResponse, PeerError> {
+    async fn handshake(&self, host: &str) -> Result<GreetResponse, PeerError> {
         self.call(host, |peer| async move {
             Ok(form_group::handshake(&peer.cluster, &peer.group, false).await)
         })
         .await
     }
 
-    async fn look(
+    async fn observe(
         &self,
         host: &str,
         request: LookRequest,

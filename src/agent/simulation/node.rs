@@ -156,17 +156,18 @@ impl Node {
     pub(super) fn attest(
         &self,
         member: MemberId,
-        order: &FenceRequest,
+        request: &FenceRequest,
     ) -> Result<Attestation, Refusal> {
-        let fence = self.fence.clone().unwrap_or_else(|| Fence::new(order.cluster, order.replaces));
-        let record = self.record.as_ref().filter(|it| it.epoch >= order.replaces);
+        let fence =
+            self.fence.clone().unwrap_or_else(|| Fence::new(request.cluster, request.replaces));
+        let record = self.record.as_ref().filter(|it| it.epoch >= request.replaces);
         Ok(Attestation {
             record: match (&self.record, self.has_run_since_boot) {
                 (None, _) => RecordState::Absent,
                 (Some(_), true) => RecordState::Intact,
                 (Some(_), false) => RecordState::Unproven,
             },
-            fence: fence.promise(order)?,
+            fence: fence.promise(request)?,
             dir_lineage: self.disk.member.map(|it| it.epoch),
             log: match self.disk.member {
                 None => LogState::Empty,

@@ -77,7 +77,7 @@ async fn all_have_it(group: &AgentGroup, loaded: &Loaded) -> Result<(), Mismatch
             return Ok(());
         }
         let address = format!("{host}:{}", loaded.spec.agent.port);
-        let handshake = group.peers.greet(Target { host: &host, address: &address }).await;
+        let handshake = group.peers.handshake(Target { host: &host, address: &address }).await;
         match handshake {
             Ok(handshake) if handshake.spec_digest == loaded.digest => Ok(()),
             Ok(handshake) if handshake.spec_digest.is_empty() => Err(Mismatch::NoFile(host)),

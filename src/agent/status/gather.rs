@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use control::ControlState;
-use host::{MemberReport, health_words, serde_word, unknown_member};
+use host::{MemberReport, describe_health, serde_name, unknown_member};
 use plan::{Fact, Member, NodeObservation, NoteKind, Observation, Plan, Process, Role};
 use spec::{ApplyOptions, BackupSpec, ClusterSpec, Goal, NodeSpec};
 use wire::agentpb::StoreListing;
@@ -205,7 +205,7 @@ fn frame(cluster: &AgentContext, state: &ControlState) -> StatusReport {
         cluster: String::new(),
         cluster_id: None,
         uuid: state.lineage().map(|lineage| lineage.uuid.to_string()),
-        bootstrap: state.lineage.as_ref().map(|record| serde_word(&record.phase)),
+        bootstrap: state.lineage.as_ref().map(|record| serde_name(&record.phase)),
         awaits_restore: state.awaits_restore,
         spec_revision: state.spec_revision(),
         spec_source: state.spec.as_ref().map(|spec| spec.source.clone()),
@@ -217,7 +217,7 @@ fn frame(cluster: &AgentContext, state: &ControlState) -> StatusReport {
             .map(|it| if it.request.restores() { "restore" } else { "recovery" }.to_owned()),
         last: state.settled.as_ref().map(|settled| LastRequest {
             goal: settled.goal.as_str().to_owned(),
-            outcome: serde_word(&settled.outcome),
+            outcome: serde_name(&settled.outcome),
             reason: settled.reason.clone(),
             rolled_back: settled.rolled_back.clone(),
         }),
@@ -363,7 +363,7 @@ fn members(
                 Some(report) => (*report).clone(),
                 None => unknown_member(name),
             };
-            (member.health, member.reason) = health_words(observed);
+            (member.health, member.reason) = describe_health(observed);
             if member.pid.is_some() && answers.iter().any(|answer| answer.lacks_key_space(name)) {
                 member.reason = Some(
                     "its key space is lost; waiting for a snapshot from another member".to_owned(),

@@ -53,7 +53,7 @@ pub(super) fn mark_full_quota(report: &mut StatusReport) {
 
 /// Returns one warning per problem, however many members share it. `is_automatic` is `[space] auto`.
 pub(super) fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Vec<String> {
-    let room = if members.iter().any(|member| reports_full_quota(&member.errors)) {
+    let free_space = if members.iter().any(|member| reports_full_quota(&member.errors)) {
         let (cause, command) = if require_free_space(members) {
             ("the space quota has room, but the NOSPACE alarm is still raised", "defrag")
         } else if can_reclaim(members) {
@@ -70,7 +70,7 @@ pub(super) fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Ve
     } else {
         near(members).or_else(|| soon(members))
     };
-    room.into_iter().chain(uncompacted(members)).collect()
+    free_space.into_iter().chain(uncompacted(members)).collect()
 }
 
 fn near(members: &[MemberReport]) -> Option<String> {

@@ -116,7 +116,7 @@ async fn host_with_state(cluster: &AgentContext, members: &[Member]) -> Option<S
     let others = hosts.into_iter().filter(|host| *host != group.file.host);
     let handshakes = others.map(|host| async move {
         let address = format!("{host}:{}", group.file.listen.port());
-        let handshake = group.peers.greet(Target { host, address: &address }).await.ok()?;
+        let handshake = group.peers.handshake(Target { host, address: &address }).await.ok()?;
         (!handshake.cluster.is_empty()).then_some(handshake.host)
     });
     join_all(handshakes).await.into_iter().flatten().next()

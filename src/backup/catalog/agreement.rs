@@ -112,7 +112,7 @@ impl Catalog {
 
     /// The last revision, at most `until`, that the listed deltas lead to from `after` without a
     /// gap or a conflict.
-    pub(crate) fn agreed_reach(&self, epoch: u64, after: i64, until: i64) -> i64 {
+    pub(crate) fn agreed_restorable_to(&self, epoch: u64, after: i64, until: i64) -> i64 {
         let restorable_to = self.restorable_from(BackupId { epoch, revision: after, at_s: 0 });
         let until = until.min(restorable_to.revision);
         self.first_conflict(epoch, after, until).map_or(until, |it| it.revision - 1)

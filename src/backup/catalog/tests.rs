@@ -66,8 +66,8 @@ impl Hosts {
         }
     }
 
-    fn source(&self, host: usize) -> Source {
-        Source::list(self.stores[host].clone()).unwrap()
+    fn source(&self, host: usize) -> ListedLocation {
+        ListedLocation::list(self.stores[host].clone()).unwrap()
     }
 
     fn catalog(&self) -> Catalog {
@@ -273,9 +273,12 @@ fn a_delta_that_the_keys_of_its_backups_do_not_open_is_damaged() {
         (hosts.stores[0].clone().with_keyring(key()), hosts.stores[0].clone().with_keyring(key()));
     let delta = own.read_delta(own.deltas().unwrap()[0].0).unwrap();
     let file = FileId::Delta(other.write_delta(&delta, 1, "h").unwrap().0);
-    assert!(Source::list(own.clone()).unwrap().scrub(file, 0).is_err(), "its key may be missing");
+    assert!(
+        ListedLocation::list(own.clone()).unwrap().scrub(file, 0).is_err(),
+        "its key may be missing"
+    );
     backup(&hosts.disk, &own, &hosts.history, 3);
-    assert!(Source::list(own).unwrap().scrub(file, 0).unwrap().is_some());
+    assert!(ListedLocation::list(own).unwrap().scrub(file, 0).unwrap().is_some());
 }
 
 #[test]

@@ -16,7 +16,7 @@ use crate::{
     delta::DeltaId,
     free_space::require_free_space,
     id::BackupId,
-    inventory::{FileId, Source},
+    inventory::{FileId, ListedLocation},
     manifest::Manifest,
     scratch::Scratch,
     snapshot::{bolt_error, damaged, is_tombstone},
@@ -59,7 +59,7 @@ impl Refill<'_> {
 
         // This includes deltas that a failed verification or an interrupted call has set aside.
         let wrong: Vec<DeltaId> = set_aside_in(&store.files()?).collect();
-        let target = Source::list(store.clone())?;
+        let target = ListedLocation::list(store.clone())?;
         let mut gaps = target.gaps(self.recorded);
         gaps.retain(|gap| gap.end.epoch == id.epoch && wrong.iter().any(|it| it.overlaps(gap)));
         for gap in gaps {
@@ -81,7 +81,7 @@ impl Refill<'_> {
 
     fn set_aside(&self, reference: &Reference) -> io::Result<Vec<DeltaId>> {
         let (store, BackupId { epoch, revision, .. }) = (&self.target.store, reference.id);
-        let own = Catalog::new(vec![Source::list(store.clone())?]);
+        let own = Catalog::new(vec![ListedLocation::list(store.clone())?]);
         let wrong = reference.contradicted(&own, own.copies_between(epoch, 0, revision))?;
         wrong.into_iter().map(|(_, id)| store.set_delta_aside(id).map(|()| id)).collect()
     }

@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn no_client_is_made_without_credentials_or_with_a_mistake_in_them() {
+    fn missing_or_invalid_credentials_create_no_client() {
         let (id, secret) = (("AWS_ACCESS_KEY_ID", "i"), ("AWS_SECRET_ACCESS_KEY", "s"));
         let account = ("AZURE_STORAGE_ACCOUNT_NAME", "a");
         assert_eq!(built("s3://b", &[id, secret]), Ok(()));

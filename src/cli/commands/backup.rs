@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use backup::{History, Source, Verdict};
+use backup::{History, ListedLocation, RetentionVerdict};
 use clap::{Args, Subcommand};
 use disk::{Disk, Open};
 use ops::{
@@ -226,7 +226,7 @@ async fn delete(prune: &Prune, environment: &Environment, ui: &mut Ui) -> Result
     if own.is_empty() {
         ui.line("this machine has no backups to prune");
     }
-    for Source { store, inventory } in own {
+    for ListedLocation { store, inventory } in own {
         ui.line(&format!("{}:", store.dir().display()));
         let rules = if store.bucket().is_some() { backup_spec } else { &backup_spec.for_dirs() };
         let verdicts = backup::evaluate(&inventory.backups, &inventory.deltas, rules, now_s);
@@ -234,10 +234,10 @@ async fn delete(prune: &Prune, environment: &Environment, ui: &mut Ui) -> Result
             if !prune.dry_run {
                 store.remove_delta(delta)?;
             }
-            ui.line(&format!("{delta}  {}", Verdict::Delete(reason)));
+            ui.line(&format!("{delta}  {}", RetentionVerdict::Delete(reason)));
         }
         for (candidate, verdict) in verdicts.backups {
-            if matches!(verdict, Verdict::Delete(_)) && !prune.dry_run {
+            if matches!(verdict, RetentionVerdict::Delete(_)) && !prune.dry_run {
                 store.remove(candidate.id)?;
             }
             ui.line(&format!("{}  {verdict}", candidate.id));

@@ -1,7 +1,7 @@
 //! `doctor`: checks every host and prints the findings.
 
 use agent::{
-    doctor::Verdict,
+    doctor::CheckStatus,
     layout::{Page, WIDTH},
 };
 use clap::Args;
@@ -42,7 +42,7 @@ pub(crate) async fn run(
         }
     }
     Ok(match diagnosis.result {
-        Verdict::Problem => Outcome::Verdict(progress::Outcome::Failed),
+        CheckStatus::Problem => Outcome::Verdict(progress::Outcome::Failed),
         _ => Outcome::Done,
     })
 }

@@ -403,7 +403,7 @@ mod tests {
     use spec::Joined;
 
     use super::*;
-    use crate::fixture;
+    use plan::fixture;
 
     #[test]
     fn a_membership_change_is_complete_only_once_the_record_shows_it() {

@@ -17,13 +17,13 @@ const UNSAVED_WARNED_MAX_MS: u64 = 30 * 1000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Answers {
-    pub(crate) health: Answer,
-    pub(crate) activity: Answer,
-    pub(crate) loss: Answer,
+    pub(crate) health: AgentResponse,
+    pub(crate) activity: AgentResponse,
+    pub(crate) loss: AgentResponse,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Answer {
+pub(crate) struct AgentResponse {
     pub(crate) level: Level,
     /// One or two words in capitals, or a duration. Conveys the level without colour.
     pub(crate) label: String,
@@ -61,7 +61,7 @@ impl Answers {
     }
 
     /// Each answer with its heading.
-    pub(crate) fn headed(&self) -> [(&'static str, &Answer); 3] {
+    pub(crate) fn headed(&self) -> [(&'static str, &AgentResponse); 3] {
         [("Health", &self.health), ("Activity", &self.activity), ("At risk", &self.loss)]
     }
 }
@@ -77,12 +77,12 @@ impl Level {
     }
 }
 
-fn answer(level: Level, label: &str, text: impl Into<String>) -> Answer {
-    Answer { level, label: label.to_owned(), text: text.into() }
+fn answer(level: Level, label: &str, text: impl Into<String>) -> AgentResponse {
+    AgentResponse { level, label: label.to_owned(), text: text.into() }
 }
 
 /// The answer to every question if the agent cannot describe a cluster.
-fn without_cluster(report: &StatusReport) -> Option<Answer> {
+fn without_cluster(report: &StatusReport) -> Option<AgentResponse> {
     if report.removed {
         return Some(answer(Level::Unknown, "UNKNOWN", "this agent was removed from the cluster"));
     }
@@ -94,7 +94,7 @@ fn without_cluster(report: &StatusReport) -> Option<Answer> {
     report.members.is_empty().then(|| answer(Level::Unknown, "NO CLUSTER", text))
 }
 
-pub(super) fn health(report: &StatusReport, operation: Option<&Operation>) -> Answer {
+pub(super) fn health(report: &StatusReport, operation: Option<&Operation>) -> AgentResponse {
     if let Some(answer) = without_cluster(report) {
         return answer;
     }
@@ -148,7 +148,7 @@ pub(super) fn activity(
     report: &StatusReport,
     operation: Option<&Operation>,
     now_ms: u64,
-) -> Answer {
+) -> AgentResponse {
     if let Some(answer) = without_cluster(report) {
         return answer;
     }
@@ -190,7 +190,7 @@ pub(super) fn activity(
 
 /// The writes that a restore would lack if every member lost its data. `epoch` is the cluster's
 /// generation, and `observed_ms` is the time of the report.
-pub(super) fn loss(report: &StatusReport, epoch: Option<u64>, observed_ms: u64) -> Answer {
+pub(super) fn loss(report: &StatusReport, epoch: Option<u64>, observed_ms: u64) -> AgentResponse {
     if let Some(answer) = without_cluster(report) {
         return answer;
     }

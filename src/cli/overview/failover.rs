@@ -28,7 +28,7 @@ pub(super) struct Selection {
 
 /// An agent and its response to a status call.
 #[derive(Debug)]
-pub(super) struct Source {
+pub(super) struct PolledAgent {
     pub(super) agent: AgentClient<Channel>,
     pub(super) report: StatusReport,
     pub(super) epoch: Option<u64>,
@@ -36,22 +36,22 @@ pub(super) struct Source {
 
 impl Selection {
     /// Connects to the agent at `address`, else to the one that the options select.
-    pub(super) async fn connect(&self, address: Option<String>) -> Result<Source, Failure> {
+    pub(super) async fn connect(&self, address: Option<String>) -> Result<PolledAgent, Failure> {
         let agent = address.or_else(|| self.agent_options.agent.clone());
         let agent_options = AgentOptions { agent, tls: self.agent_options.tls.clone() };
-        Source::ask(Box::pin(connect::agent_for(&self.file, &agent_options)).await?).await
+        PolledAgent::ask(Box::pin(connect::agent_for(&self.file, &agent_options)).await?).await
     }
 
     /// Asks all agents concurrently for a successor to the one that sent `last`. Prefers the first
     /// that is in touch with a quorum of agents.
-    pub(super) async fn replace(&self, last: &StatusReport) -> Result<Source, Failure> {
+    pub(super) async fn replace(&self, last: &StatusReport) -> Result<PolledAgent, Failure> {
         let addresses = last.hosts.iter().map(|host| Some(host.address.clone()));
         self.first_of(last, addresses.chain([None]).collect()).await
     }
 
     /// Looks for an agent with a quorum among those that the sender of `last` cannot reach. That
     /// agent may be on the minority side of a partition, or may have been removed.
-    pub(super) async fn find_majority(&self, last: &StatusReport) -> Option<Source> {
+    pub(super) async fn find_majority(&self, last: &StatusReport) -> Option<PolledAgent> {
         let others = last.hosts.iter().filter(|host| !host.answers || last.removed);
         let addresses = others.map(|host| Some(host.address.clone())).collect();
         self.first_of(last, addresses).await.ok().filter(|source| has_majority(&source.report))
@@ -61,7 +61,7 @@ impl Selection {
         &self,
         last: &StatusReport,
         addresses: Vec<Option<String>>,
-    ) -> Result<Source, Failure> {
+    ) -> Result<PolledAgent, Failure> {
         // An agent has no address until it has joined the control group.
         let addresses = addresses.into_iter().filter(|it| it.as_deref() != Some(""));
         let mut pending: FuturesUnordered<_> = addresses.map(|it| self.connect(it)).collect();
@@ -86,7 +86,7 @@ impl Selection {
     }
 }
 
-impl Source {
+impl PolledAgent {
     pub(super) async fn ask(mut agent: AgentClient<Channel>) -> Result<Self, Failure> {
         let answer = within(STATUS_MAX, agent.status(StatusRequest {})).await?;
         let report = parse(&answer.json, "status")?;

@@ -19,7 +19,7 @@ use wire::agentpb::{EventsRequest, HistoryRequest, ReportRequest, agent_client::
 
 use super::{
     Collected, Fetched, Moment,
-    failover::{Selection, Source, agent_host, has_majority, parse, within},
+    failover::{PolledAgent, Selection, agent_host, has_majority, parse, within},
 };
 
 const EVENTS_PAUSE: Duration = Duration::from_secs(1);
@@ -90,7 +90,7 @@ impl Poller {
     }
 
     /// Polls one agent until it fails, or a better one is found.
-    async fn follow(&self, agent: AgentClient<Channel>) -> Result<Source, Failure> {
+    async fn follow(&self, agent: AgentClient<Channel>) -> Result<PolledAgent, Failure> {
         let has_news = Notify::new();
         tokio::select! {
             Err(failure) = self.poll_status(agent.clone(), &has_news) => Err(failure),
@@ -100,7 +100,7 @@ impl Poller {
         }
     }
 
-    async fn fail_over(&self, mut failure: Failure) -> Source {
+    async fn fail_over(&self, mut failure: Failure) -> PolledAgent {
         let last = self.last_report();
         failure.text = format!("lost the agent on {}: {}", agent_host(&last), failure.text);
         let mut pause = RETRY_PAUSE_MIN;
@@ -119,7 +119,7 @@ impl Poller {
         }
     }
 
-    async fn await_majority(&self) -> Source {
+    async fn await_majority(&self) -> PolledAgent {
         loop {
             sleep(MAJORITY_PAUSE).await;
             let last = self.last_report();
@@ -148,7 +148,8 @@ impl Poller {
                         last.fresh_for.min(requested_at.since(last.at) + lateness(&last.value));
                 }
             });
-            let source = Source::ask(agent.clone()).await?.of_same_cluster(&self.last_report())?;
+            let source =
+                PolledAgent::ask(agent.clone()).await?.of_same_cluster(&self.last_report())?;
             // In a degraded cluster, the duration is mostly time spent waiting.
             if is_healthy(&source.report) {
                 durations.truncate(STATUS_CALLS_KEPT - 1);
@@ -215,8 +216,8 @@ impl Poller {
     }
 
     /// Publishes a status whose successor is requested after `pause`, and returns its agent.
-    fn publish(&self, source: Source, pause: Duration) -> AgentClient<Channel> {
-        let Source { agent, report, epoch } = source;
+    fn publish(&self, source: PolledAgent, pause: Duration) -> AgentClient<Channel> {
+        let PolledAgent { agent, report, epoch } = source;
         let fresh_for = pause + lateness(&report);
         let fetched = self.fetched(report, fresh_for);
         self.collected.send_modify(|collected| {

@@ -135,7 +135,7 @@ impl<H: Host> Owner<H> {
         if self.host.require_free_space() {
             return false;
         }
-        self.shared.want_room();
+        self.shared.request_space();
         !self.host.require_free_space()
     }
 

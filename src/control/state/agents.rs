@@ -67,7 +67,8 @@ pub struct TaskRecord {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conversion {
     /// The task's sequence number.
-    pub order: u64,
+    #[serde(rename = "order")]
+    pub task_number: u64,
     /// The spec revision at that time. Hashes are compared before that revision counts as reached.
     pub revision: u64,
     /// Whether no start has been assigned since. The last binary may not fit the data meanwhile.
@@ -176,7 +177,7 @@ impl ControlState {
         };
         self.tasks.remove(node);
         let record = self.node_mut(node);
-        record.order = Some(end);
+        record.last_task = Some(end);
         if let Some(path) = path {
             record.set_paths(&path);
         }
@@ -186,11 +187,11 @@ impl ControlState {
         self.task_number += 1;
         let record = TaskRecord { id: self.task_number, host: host.to_owned(), task: task.clone() };
         self.tasks.insert(node.to_owned(), record);
-        let (order, revision) = (self.task_number, self.spec_revision());
+        let (task_number, revision) = (self.task_number, self.spec_revision());
         let record = self.node_mut(node);
         match task {
             Task::Convert { .. } => {
-                record.conversion = Some(Conversion { order, revision, awaits_start: true });
+                record.conversion = Some(Conversion { task_number, revision, awaits_start: true });
             }
             Task::Start { data_dir, wal_dir, .. } => {
                 if let Some(conversion) = &mut record.conversion {

@@ -67,7 +67,7 @@ impl ControlState {
             }
             Entry::Goal(goal) => ("request", desired(goal), "begun"),
             Entry::Settled { outcome, .. } => {
-                ("settled", desired(self.goal.as_ref()?), outcome_word(*outcome))
+                ("settled", desired(self.goal.as_ref()?), outcome_label(*outcome))
             }
             Entry::Intent { step, .. } => ("step", step.clone(), "begun"),
             Entry::Outcome { done, .. } => {
@@ -203,7 +203,7 @@ const fn outcome_of(entry: &RecoveryEntry) -> &'static str {
     }
 }
 
-const fn outcome_word(outcome: GoalOutcome) -> &'static str {
+const fn outcome_label(outcome: GoalOutcome) -> &'static str {
     match outcome {
         GoalOutcome::Reached => "reached",
         GoalOutcome::Failed => "failed",

@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trial_survives_a_snapshot_and_ends_when_kept() {
+    fn an_unconfirmed_restart_survives_a_snapshot_and_ends_when_confirmed() {
         let state = unconfirmed_restart();
         let text = serde_json::to_string(&state).unwrap();
         let mut kept: ControlState = serde_json::from_str(&text).unwrap();

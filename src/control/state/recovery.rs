@@ -120,7 +120,7 @@ impl ControlState {
         self.recovery_epoch = attempt.epoch.get();
         self.recovery_number += 1;
         let by = if request.manual { "an operator" } else { "the fence program" }.to_owned();
-        let words = request
+        let reports = request
             .confirmed
             .iter()
             .map(|member| (*member, VoterReport::Confirmed { by: by.clone(), attempt }));
@@ -132,7 +132,7 @@ impl ControlState {
             request: request.clone(),
             started_ms: at_ms,
             phase: Phase::Gathering,
-            words: words.collect(),
+            reports: reports.collect(),
             chosen: None,
             accepted: [].into(),
             recorders: [].into(),
@@ -216,11 +216,13 @@ fn note(recovery: &mut Recovery, entry: &RecoveryEntry) {
     match entry {
         RecoveryEntry::Begin { .. } | RecoveryEntry::TimelineEvent { .. } => {}
         RecoveryEntry::Attested { member, attestation, .. } => {
-            recovery.words.insert(*member, VoterReport::Attested(attestation.clone()));
+            recovery.reports.insert(*member, VoterReport::Attested(attestation.clone()));
         }
         RecoveryEntry::Unreachable { member, reason, .. } => {
             if !recovery.has_heard(*member) {
-                recovery.words.insert(*member, VoterReport::Unreachable { reason: reason.clone() });
+                recovery
+                    .reports
+                    .insert(*member, VoterReport::Unreachable { reason: reason.clone() });
             }
         }
         RecoveryEntry::Chosen { choice, loss, is_adopted, .. } => {
@@ -263,9 +265,9 @@ fn timeline_text(recovery: &Recovery, entry: &RecoveryEntry) -> Option<String> {
     Some(match entry {
         RecoveryEntry::Begin { .. } | RecoveryEntry::Flushed { .. } => return None,
         RecoveryEntry::Attested { member, attestation, .. } => {
-            let mut words = recovery.words.clone();
-            words.insert(*member, VoterReport::Attested(attestation.clone()));
-            let after = Recovery { words, ..recovery.clone() }.evidence();
+            let mut reports = recovery.reports.clone();
+            reports.insert(*member, VoterReport::Attested(attestation.clone()));
+            let after = Recovery { reports, ..recovery.clone() }.evidence();
             let evidence = match after.class(*member) {
                 Class::Live(log) => {
                     let (term, index) = (log.last.term, log.last.index);
@@ -275,7 +277,7 @@ fn timeline_text(recovery: &Recovery, entry: &RecoveryEntry) -> Option<String> {
             };
             format!("{} is stopped and fenced: {evidence}", name(member))
         }
-        RecoveryEntry::Unreachable { member, reason, .. } => match recovery.words.get(member) {
+        RecoveryEntry::Unreachable { member, reason, .. } => match recovery.reports.get(member) {
             Some(_) => return None,
             None => format!("{} is unreachable: {reason}", name(member)),
         },
@@ -283,7 +285,7 @@ fn timeline_text(recovery: &Recovery, entry: &RecoveryEntry) -> Option<String> {
             let how =
                 if *is_adopted { "source reused from an earlier attempt" } else { "source chosen" };
             let (seed, epoch) = (name(&choice.seed), choice.lineage.epoch);
-            let loss = recovery.request.loss_words(*loss);
+            let loss = recovery.request.describe_loss(*loss);
             match &recovery.request.snapshot {
                 Some(file) if choice.is_of_snapshot() => {
                     format!("{how}: epoch {epoch} starts from snapshot {file}; loss: {loss}")

@@ -143,7 +143,7 @@ fn the_journal_keeps_the_newest_lines_only() {
 
 #[test]
 fn a_stopped_node_stays_stopped_until_a_goal_includes_it() {
-    let stop = order("n1", Task::Stop { for_good: true });
+    let stop = task_entry("n1", Task::Stop { for_good: true });
     let mut state = fold(&[stop, started("n2", "/d")]);
     assert_eq!(state.stopped(), ["n1".to_owned()].into());
     let other = Goal::Start { nodes: ["n2".to_owned()].into() };
@@ -250,7 +250,7 @@ fn a_data_move_stays_pending_until_resolved() {
     let path = |root: &str| DataPaths { data_dir: format!("{root}/n1").into(), wal_dir: None };
     let relocation = Relocation { from: path("/old"), to: path("/new") };
     let task = Task::Move { relocation, label: "n1-moved".into() };
-    let order = |task| order("n1", task);
+    let task_entry = |task| task_entry("n1", task);
     let end = |state: &mut ControlState, done, untouched| {
         let id = state.tasks["n1"].id;
         let (node, text) = ("n1".into(), "so".into());
@@ -258,21 +258,21 @@ fn a_data_move_stays_pending_until_resolved() {
         let record = state.node("n1").unwrap();
         (record.paths(), record.moving.is_some())
     };
-    let mut state = fold(&[started("n1", "/old/n1"), order(task.clone())]);
+    let mut state = fold(&[started("n1", "/old/n1"), task_entry(task.clone())]);
     assert_eq!(end(&mut state, false, false), (Some(path("/old")), true), "it may be anywhere");
-    state.apply(&envelope(order(task.clone()))).unwrap();
+    state.apply(&envelope(task_entry(task.clone()))).unwrap();
     assert_eq!(end(&mut state, false, true), (Some(path("/old")), false), "not started");
-    state.apply(&envelope(order(task.clone()))).unwrap();
+    state.apply(&envelope(task_entry(task.clone()))).unwrap();
     assert_eq!(end(&mut state, true, false), (Some(path("/new")), false));
-    let state = fold(&[started("n1", "/old/n1"), order(task), started("n1", "/old/n1")]);
+    let state = fold(&[started("n1", "/old/n1"), task_entry(task), started("n1", "/old/n1")]);
     assert!(state.node("n1").unwrap().moving.is_none());
 }
 
-fn order(node: &str, task: Task) -> Entry {
+fn task_entry(node: &str, task: Task) -> Entry {
     Entry::Task { node: node.into(), host: String::new(), task }
 }
 
 fn started(node: &str, data_dir: &str) -> Entry {
     let data_dir = data_dir.into();
-    order(node, Task::Start { data_dir, wal_dir: None, epoch: 1, launch: None })
+    task_entry(node, Task::Start { data_dir, wal_dir: None, epoch: 1, launch: None })
 }

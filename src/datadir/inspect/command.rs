@@ -5,7 +5,7 @@ use std::{path::PathBuf, sync::Arc};
 use base::ErrorChain;
 use disk::{Disk, RealDisk};
 
-use super::{InspectError, Verdict, hash, inspect, table};
+use super::{DataDirVerdict, InspectError, hash, inspect, table};
 
 pub const USAGE: &str = "\
 Usage:
@@ -106,7 +106,7 @@ pub fn run(arguments: &[String]) -> Outcome {
             } else {
                 table(&report)
             };
-            let exit = if report.verdict == Verdict::Damaged { 4 } else { 0 };
+            let exit = if report.verdict == DataDirVerdict::Damaged { 4 } else { 0 };
             Outcome { out, err: String::new(), exit }
         }
         Err(error @ InspectError::InUse { .. }) => {

@@ -10,7 +10,7 @@ use super::report::{Configuration, Kind, Member, Membership, PendingChange};
 
 /// How far the log is applied and committed.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Reach {
+pub(super) struct LogExtent {
     pub(super) applied: Option<u64>,
     pub(super) commit: u64,
 }
@@ -29,7 +29,7 @@ pub(super) struct History {
 pub(super) fn follow(
     examined: &Examination,
     start: Option<&SnapReport>,
-    reach: Reach,
+    extent: LogExtent,
     kind: Kind,
 ) -> History {
     let mut history = History {
@@ -39,12 +39,12 @@ pub(super) fn follow(
         findings: Vec::new(),
     };
     let from = start.map_or(0, |snapshot| snapshot.index);
-    let pending = |change: &&ConfChangeRecord| change.index > reach.applied.unwrap_or(from);
+    let pending = |change: &&ConfChangeRecord| change.index > extent.applied.unwrap_or(from);
     history.pending = examined
         .conf_changes
         .iter()
         .filter(pending)
-        .map(|one| pending_change(one, reach))
+        .map(|one| pending_change(one, extent))
         .collect();
     let mut projection = match base(examined, start) {
         Ok(Some(projection)) if kind == Kind::GoEtcd => projection.without_learner_limit(),
@@ -56,7 +56,7 @@ pub(super) fn follow(
         }
     };
     if let Some(snapshot) = start {
-        let configuration = configuration(&projection, (snapshot.term, snapshot.index), reach);
+        let configuration = configuration(&projection, (snapshot.term, snapshot.index), extent);
         history.configurations.push(configuration);
     }
     let mut committed = projection.clone();
@@ -69,7 +69,7 @@ pub(super) fn follow(
         match outcome {
             Ok(()) => {
                 let at = (record.term, record.index);
-                history.configurations.push(configuration(&projection, at, reach));
+                history.configurations.push(configuration(&projection, at, extent));
             }
             Err(why) => {
                 let finding =
@@ -77,7 +77,7 @@ pub(super) fn follow(
                 history.findings.push(finding);
             }
         }
-        if record.index <= reach.commit {
+        if record.index <= extent.commit {
             committed = projection.clone();
         }
     }
@@ -112,25 +112,25 @@ fn decode(record: &ConfChangeRecord) -> Option<ConfChange> {
     ConfChange::decode(record.entry.data.clone().unwrap_or_default()).ok()
 }
 
-fn configuration(projection: &Projection, at: (u64, u64), reach: Reach) -> Configuration {
+fn configuration(projection: &Projection, at: (u64, u64), extent: LogExtent) -> Configuration {
     let (term, index) = at;
-    let state = match reach.applied {
+    let state = match extent.applied {
         Some(applied) if index <= applied => "applied",
-        _ if index <= reach.commit => "committed",
+        _ if index <= extent.commit => "committed",
         _ => "uncommitted",
     };
     let texts = |learners| projection.ids(learners).iter().map(ToString::to_string).collect();
     Configuration { term, index, state, voters: texts(false), learners: texts(true) }
 }
 
-fn pending_change(record: &ConfChangeRecord, reach: Reach) -> PendingChange {
+fn pending_change(record: &ConfChangeRecord, extent: LogExtent) -> PendingChange {
     let change =
         decode(record).unwrap_or_else(|| ConfChange { r#type: -1, ..ConfChange::default() });
     let (word, peer_urls) = describe(&change);
     PendingChange {
         term: record.term,
         index: record.index,
-        committed: record.index <= reach.commit,
+        committed: record.index <= extent.commit,
         change: word,
         member_id: base::MemberId::new(change.node_id).to_string(),
         peer_urls,

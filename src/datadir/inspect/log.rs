@@ -18,7 +18,7 @@ use super::report::{HardState, Integrity, Log, OtherFile, Position, Segment, Sna
 
 /// The results for the WAL and the snapshots.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct LogFindings {
     pub(super) examined: Examination,
     pub(super) log: Log,
     pub(super) snapshots: Snapshots,
@@ -33,7 +33,7 @@ pub(super) fn examine(
     wal_dir: &Path,
     snap_dir: &Path,
     needs_snap_files: bool,
-) -> Found {
+) -> LogFindings {
     let examined = wal::examine(&**disk, wal_dir);
     let commit = examined.hard_state.as_ref().map_or(0, |state| state.commit);
     let is_marked = |term: u64, index: u64| {
@@ -78,7 +78,7 @@ pub(super) fn examine(
     {
         log.integrity = Integrity::corrupt(wal_dir, what);
     }
-    Found { examined, log, snapshots, start }
+    LogFindings { examined, log, snapshots, start }
 }
 
 /// The newest committed snapshot record after entry `from`, as a snapshot without a v2 store.

@@ -14,7 +14,7 @@ pub struct Report {
     pub wal_dir: String,
     pub kind: Kind,
     /// The worst of `wal`, `snapshots`, `backend` and their contradictions.
-    pub verdict: Verdict,
+    pub verdict: DataDirVerdict,
     /// From the WAL's metadata.
     pub member_id: Option<String>,
     /// From the WAL's metadata.
@@ -64,7 +64,7 @@ pub enum Kind {
 /// The overall integrity of a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Verdict {
+pub enum DataDirVerdict {
     Intact,
     /// The last write to the log is incomplete. A start repairs it, and nothing acknowledged is
     /// lost.
@@ -307,11 +307,11 @@ impl Integrity {
         }
     }
 
-    pub(super) fn verdict(&self) -> Verdict {
+    pub(super) fn verdict(&self) -> DataDirVerdict {
         match self.state {
-            Condition::Intact | Condition::Absent => Verdict::Intact,
-            Condition::Torn => Verdict::Torn,
-            Condition::Corrupt | Condition::Unreadable => Verdict::Damaged,
+            Condition::Intact | Condition::Absent => DataDirVerdict::Intact,
+            Condition::Torn => DataDirVerdict::Torn,
+            Condition::Corrupt | Condition::Unreadable => DataDirVerdict::Damaged,
         }
     }
 }

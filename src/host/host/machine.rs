@@ -17,7 +17,7 @@ pub trait Machine: std::fmt::Debug + Send + Sync {
     fn preview(
         &self,
         member: MemberId,
-        order: &FenceRequest,
+        request: &FenceRequest,
     ) -> (Result<Attestation, String>, Option<Epoch>);
     fn membership_client(&self, members: &[Launch]) -> Box<dyn MembershipClient>;
     fn node_names(&self) -> Vec<String>;

@@ -201,7 +201,7 @@ pub struct LastExit {
 }
 
 /// The serialized name of a unit enum variant; empty for other values.
-pub fn serde_word<T: Serialize>(value: &T) -> String {
+pub fn serde_name<T: Serialize>(value: &T) -> String {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(word)) => word,
         _ => String::new(),
@@ -230,7 +230,7 @@ pub(crate) fn reports_of(
 
 /// A node's `health` value for the status, and the reason if it is not healthy.
 #[must_use]
-pub fn health_words(observed: &NodeObservation) -> (String, Option<String>) {
+pub fn describe_health(observed: &NodeObservation) -> (String, Option<String>) {
     match &observed.health {
         Fact::Known(Health::Healthy) => ("healthy".to_owned(), None),
         Fact::Known(Health::Unhealthy(reason)) => ("unhealthy".to_owned(), Some(reason.clone())),
@@ -258,7 +258,7 @@ fn processed(name: &str, state: &NodeState, observed: &NodeObservation) -> Membe
         (Phase::Foreign { .. }, _) => "foreign",
         (Phase::Unknown { .. }, _) => "unknown",
     };
-    let (health, reason) = health_words(observed);
+    let (health, reason) = describe_health(observed);
     MemberReport {
         state: word.to_owned(),
         health,
@@ -268,7 +268,7 @@ fn processed(name: &str, state: &NodeState, observed: &NodeObservation) -> Membe
         restarts: state.restarts,
         disk_free_bytes: observed.storage.as_ref().and_then(|storage| storage.free_bytes),
         last_exit: state.last_end.as_ref().map(|end| LastExit {
-            cause: serde_word(&end.cause),
+            cause: serde_name(&end.cause),
             text: end.text.clone(),
             remedy: end.remedy.to_owned(),
             at_ms: end.at_ms,

@@ -58,22 +58,22 @@ impl StoppedNode {
     ///
     /// # Errors
     /// The fence refuses, or the record cannot be locked or written.
-    pub(crate) fn attest(&self, order: &FenceRequest) -> Result<Attestation, RecoveryError> {
-        let dir = self.record_dir(order)?;
+    pub(crate) fn attest(&self, request: &FenceRequest) -> Result<Attestation, RecoveryError> {
+        let dir = self.record_dir(request)?;
         let record = Record::seize(self.disk.clone(), &dir)?;
-        let remembered = self.remember(&record, order);
+        let remembered = self.remember(&record, request);
         // R13: never overwrite a record that cannot be read.
         let fence = if remembered.state == RecordState::Unreadable {
             remembered.fence.clone()
         } else {
-            let fence = remembered.fence.promise(order).map_err(RecoveryError::Fenced)?;
+            let fence = remembered.fence.promise(request).map_err(RecoveryError::Fenced)?;
             record.write(&fence)?;
             fence
         };
         if self.stock_voters.is_some() && remembered.state != RecordState::Unreadable {
             self.guard()?;
         }
-        let observed = self.inspect(remembered.header.as_ref(), order);
+        let observed = self.inspect(remembered.header.as_ref(), request);
         Ok(self.attestation(remembered, fence, observed))
     }
 
@@ -113,50 +113,50 @@ impl StoppedNode {
     /// The fence would refuse.
     pub(crate) fn preview(
         &self,
-        order: &FenceRequest,
+        request: &FenceRequest,
         running: Option<DirEvidence>,
     ) -> Result<Attestation, RecoveryError> {
-        let dir = self.record_dir(order)?;
+        let dir = self.record_dir(request)?;
         let record = Record::open_read_only(self.disk.clone(), &dir);
-        let remembered = self.remember(&record, order);
+        let remembered = self.remember(&record, request);
         let fence = match remembered.state {
             RecordState::Unreadable => remembered.fence.clone(),
-            _ => remembered.fence.promise(order).map_err(RecoveryError::Fenced)?,
+            _ => remembered.fence.promise(request).map_err(RecoveryError::Fenced)?,
         };
         let observed = match running {
             Some(observed) if self.is_divergent => outvoted(observed),
             Some(observed) => {
-                caught_up(observed, self.lower_bound(remembered.mark).as_ref(), order.replaces)
+                caught_up(observed, self.lower_bound(remembered.mark).as_ref(), request.replaces)
             }
-            None => self.inspect(remembered.header.as_ref(), order),
+            None => self.inspect(remembered.header.as_ref(), request),
         };
         Ok(self.attestation(remembered, fence, observed))
     }
 
     /// The higher of two epochs in the member's fence: the current one and the last promised one.
-    pub(crate) fn epoch(&self, order: &FenceRequest) -> Option<Epoch> {
-        let dir = self.record_dir(order).ok()?;
+    pub(crate) fn epoch(&self, request: &FenceRequest) -> Option<Epoch> {
+        let dir = self.record_dir(request).ok()?;
         let fence = Record::open_read_only(self.disk.clone(), &dir).read::<Fence>().ok()??;
         Some(fence.promised.epoch.max(fence.lineage))
     }
 
-    fn record_dir(&self, order: &FenceRequest) -> Result<PathBuf, RecoveryError> {
+    fn record_dir(&self, request: &FenceRequest) -> Result<PathBuf, RecoveryError> {
         let marker = Marker::read(&*self.disk, &self.paths.data_dir);
         match marker {
-            Ok(Some(marker)) if marker.identity.cluster == order.cluster => Ok(marker.record),
+            Ok(Some(marker)) if marker.identity.cluster == request.cluster => Ok(marker.record),
             // The marker is missing, unreadable or another cluster's: use this host's default path.
-            Ok(_) | Err(_) => Ok(record_dir(&self.root, order.cluster, &self.node)?),
+            Ok(_) | Err(_) => Ok(record_dir(&self.root, request.cluster, &self.node)?),
         }
     }
 
-    fn remember(&self, record: &Record, order: &FenceRequest) -> Remembered {
-        self.read(record, order).unwrap_or_else(|error| {
+    fn remember(&self, record: &Record, request: &FenceRequest) -> Remembered {
+        self.read(record, request).unwrap_or_else(|error| {
             let reason = ErrorChain(&error).to_string();
             tracing::warn!(node = self.node, "cannot read the member record: {reason}");
             Remembered {
                 state: RecordState::Unreadable,
                 header: None,
-                fence: Fence::new(order.cluster, order.replaces),
+                fence: Fence::new(request.cluster, request.replaces),
                 configurations: Vec::new(),
                 mark: None,
                 reservation: None,
@@ -164,7 +164,7 @@ impl StoppedNode {
         })
     }
 
-    fn read(&self, record: &Record, order: &FenceRequest) -> Result<Remembered, RecordError> {
+    fn read(&self, record: &Record, request: &FenceRequest) -> Result<Remembered, RecordError> {
         fn part<P: Part + Default>(record: &Record) -> Result<P, RecordError> {
             Ok(record.read::<P>()?.unwrap_or_default())
         }
@@ -174,7 +174,7 @@ impl StoppedNode {
             return Ok(Remembered {
                 state: self.record_state(stock.is_some()),
                 header: None,
-                fence: fence.unwrap_or_else(|| Fence::new(order.cluster, order.replaces)),
+                fence: fence.unwrap_or_else(|| Fence::new(request.cluster, request.replaces)),
                 configurations: Vec::new(),
                 mark: stock.and_then(|stock| stock.mark_of(self.member)),
                 reservation: None,
@@ -185,11 +185,11 @@ impl StoppedNode {
             return Err(RecordError::NoFence { path: record.dir().to_owned() });
         }
         // A host that never installed its member still has the record of the previous generation.
-        let is_current = header.as_ref().is_none_or(|it| it.identity.epoch >= order.replaces);
+        let is_current = header.as_ref().is_none_or(|it| it.identity.epoch >= request.replaces);
         Ok(Remembered {
             state: self.record_state(header.is_some()),
             header,
-            fence: fence.unwrap_or_else(|| Fence::new(order.cluster, order.replaces)),
+            fence: fence.unwrap_or_else(|| Fence::new(request.cluster, request.replaces)),
             configurations: if is_current { part(record)? } else { Vec::new() },
             mark: record.read()?,
             reservation: record.read()?.filter(|_| is_current),
@@ -205,11 +205,11 @@ impl StoppedNode {
         }
     }
 
-    fn inspect(&self, header: Option<&RecordHeader>, order: &FenceRequest) -> DirEvidence {
+    fn inspect(&self, header: Option<&RecordHeader>, request: &FenceRequest) -> DirEvidence {
         let DataPaths { data_dir, wal_dir } = &self.paths;
         let own = ExpectedIdentity {
-            cluster: order.cluster,
-            epoch: order.replaces,
+            cluster: request.cluster,
+            epoch: request.replaces,
             member: self.member,
             claim: header.map(|header| header.claim),
             is_stock: self.stock_voters.is_some(),

@@ -28,9 +28,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(crate) async fn fence(
     host: &Arc<Host>,
     name: &str,
-    order: &FenceRequest,
+    request: &FenceRequest,
 ) -> Result<String, RecoveryError> {
-    let (member, kept) = requested(host, name, order.attempt, Phase::Gathering)?;
+    let (member, kept) = requested(host, name, request.attempt, Phase::Gathering)?;
     take_over_boot(host, name).await;
     kept.supervisor.stop().await?;
     // No other task can restart the node now, because only one runs per node.
@@ -54,10 +54,10 @@ pub(crate) async fn fence(
         host.permits_archive(&subject.paths.data_dir)?;
     }
     let_go(host, name).await?;
-    let order = *order;
-    let attested = tokio::task::spawn_blocking(move || subject.attest(&order)).await;
+    let request = *request;
+    let attested = tokio::task::spawn_blocking(move || subject.attest(&request)).await;
     let attestation = Box::new(attested??);
-    let attempt = order.attempt;
+    let attempt = request.attempt;
     let entry = RecoveryEntry::Attested { attempt, member, attestation };
     host.control.commit(Entry::Recovery(entry)).await?;
     Ok(format!("stopped and fenced for cluster generation {}", attempt.epoch))
@@ -70,8 +70,8 @@ async fn take_over_boot(host: &Host, name: &str) {
     let is_adopted = host.control.state().lineage().is_some_and(|it| it.adopted.is_some());
     let Some(spec) = host.spec().ok().flatten().filter(|_| is_adopted) else { return };
     let last = NodeDir::of(&host.settings.state_dir, name).read_config(&*host.settings.disk);
-    let Kept::Known(order) = last else { return };
-    if let Err(error) = boot::replace_with_agent(host, &order, &spec.source).await {
+    let Kept::Known(request) = last else { return };
+    if let Err(error) = boot::replace_with_agent(host, &request, &spec.source).await {
         let text = format!(
             "the boot sequence of {name} still starts etcd instead of the agent: {error}. Replace its init script or unit after the recovery"
         );
@@ -238,8 +238,8 @@ async fn follow_node(
     let settings = &host.settings;
 
     let dir = record_dir(&settings.records, lineage.uuid, name)?;
-    let look = Record::open_read_only(settings.disk.clone(), &dir);
-    let Some(fence) = look.read::<Fence>()? else { return Ok(()) };
+    let read_only = Record::open_read_only(settings.disk.clone(), &dir);
+    let Some(fence) = read_only.read::<Fence>()? else { return Ok(()) };
     let Some(next) = next(&fence, state, lineage) else { return Ok(()) };
     // For a node that takes part in the recovery, `Task::Install` opens the fence.
     if next.lineage != fence.lineage && is_of(state, name) {
@@ -318,8 +318,8 @@ mod tests {
 
     fn promised(epoch: u64) -> Fence {
         let attempt = Attempt { epoch: Epoch::new(epoch), by: Uuid::from_u128(1) };
-        let order = FenceRequest { cluster: CLUSTER, replaces: Epoch::new(1), attempt };
-        Fence::new(CLUSTER, Epoch::new(1)).promise(&order).unwrap()
+        let request = FenceRequest { cluster: CLUSTER, replaces: Epoch::new(1), attempt };
+        Fence::new(CLUSTER, Epoch::new(1)).promise(&request).unwrap()
     }
 
     fn state(epoch: u64, recovery_epoch: u64) -> ControlState {

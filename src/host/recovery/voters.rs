@@ -91,13 +91,14 @@ pub async fn preview_voters(host: &Arc<Host>) -> Result<Vec<VoterPreview>, Recov
     host.keep_nodes(Some(&spec)).await;
     let request = recovery_request(host, &spec)?;
     let attempt = pretended_attempt(host);
-    let order = FenceRequest { cluster: request.cluster, replaces: request.replaces, attempt };
+    let fence_request =
+        FenceRequest { cluster: request.cluster, replaces: request.replaces, attempt };
     let own = host.name().unwrap_or_default();
     let mut voters = Vec::new();
     for (member, location) in request.voters.iter().filter(|(_, location)| location.host == own) {
         #[cfg(feature = "simulation")]
         if let Some(machine) = host.machine.get() {
-            let (report, epoch) = machine.preview(*member, &order);
+            let (report, epoch) = machine.preview(*member, &fence_request);
             let runs = machine.running_member(&location.node).is_some();
             voters.push(VoterPreview {
                 member: *member,
@@ -116,8 +117,10 @@ pub async fn preview_voters(host: &Arc<Host>) -> Result<Vec<VoterPreview>, Recov
         let runs = kept.is_some();
         let running = kept.map(|kept| running(host, &kept, request.replaces));
         let elsewhere = host.others.as_ref().map_or(0, |others| others.epoch_elsewhere());
-        let epoch = subject.epoch(&order).max((elsewhere > 0).then(|| Epoch::new(elsewhere)));
-        let report = tokio::task::spawn_blocking(move || subject.preview(&order, running)).await;
+        let epoch =
+            subject.epoch(&fence_request).max((elsewhere > 0).then(|| Epoch::new(elsewhere)));
+        let report =
+            tokio::task::spawn_blocking(move || subject.preview(&fence_request, running)).await;
         let report =
             report.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.to_string());
         // A member cannot be rebuilt for a binary that is missing or has an unknown format.

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use base::Epoch;
 use lineage::{
     Attempt, Candidates, Choice, Evidence, Fence, FenceRequest, Hold, Identity, Loss, RecordState,
-    Verdict, authority, choose, decide, is_blocked, may_open, may_open_empty,
+    RecoveryVerdict, authority, choose, decide, is_blocked, may_open, may_open_empty,
 };
 use uuid::Uuid;
 
@@ -71,8 +71,8 @@ impl Coordinator {
     /// Fences one host, which stops its node, promises and reports. Returns false if the host
     /// refuses.
     pub(crate) fn fence(&mut self, setting: &Setting, at: usize, host: &mut Host) -> bool {
-        let order = FenceRequest { cluster: CLUSTER, replaces: OLD, attempt: self.attempt };
-        let Ok(fence) = host.fence.promise(&order) else { return false };
+        let request = FenceRequest { cluster: CLUSTER, replaces: OLD, attempt: self.attempt };
+        let Ok(fence) = host.fence.promise(&request) else { return false };
         host.fence = fence;
         host.up = false;
         host.leads = false;
@@ -89,7 +89,7 @@ impl Coordinator {
     pub(crate) fn decide(&mut self, setting: &Setting, truth: &mut Truth) -> bool {
         let evidence = self.evidence(setting);
         let (choice, mut loss, adopted) = match verdict(setting, &evidence) {
-            Verdict::Choose { seed, log, loss } => {
+            RecoveryVerdict::Choose { seed, log, loss } => {
                 let epoch = self.attempt.epoch;
                 let lineage = Identity {
                     cluster: CLUSTER,
@@ -99,8 +99,8 @@ impl Coordinator {
                 };
                 (Choice { lineage, seed, image_end: log.last }, loss, false)
             }
-            Verdict::Adopt { choice, loss } => (choice, loss, true),
-            Verdict::Restart | Verdict::Wait { .. } => return false,
+            RecoveryVerdict::Adopt { choice, loss } => (choice, loss, true),
+            RecoveryVerdict::Restart | RecoveryVerdict::Wait { .. } => return false,
         };
         if setting.broken == Broken::AdoptedLossStands {
             let declared = truth.declared.iter().find(|(declared, _)| *declared == choice);
@@ -152,21 +152,21 @@ impl Coordinator {
 }
 
 /// The production decision, unless the scenario breaks a rule of the decision itself.
-fn verdict(setting: &Setting, evidence: &Evidence) -> Verdict {
+fn verdict(setting: &Setting, evidence: &Evidence) -> RecoveryVerdict {
     let verdict = decide(evidence);
     let candidates = Candidates::of(evidence);
     match (setting.broken, verdict) {
-        (Broken::BlockingIsEnough, Verdict::Wait { missing }) => {
+        (Broken::BlockingIsEnough, RecoveryVerdict::Wait { missing }) => {
             let blocked = candidates.iter().all(|candidate| is_blocked(candidate, evidence));
             match choose(&candidates, evidence) {
                 Some((seed, log)) if blocked && !candidates.is_empty() => {
                     let loss = lineage::bound(&candidates, evidence, &log);
-                    Verdict::Choose { seed, log, loss }
+                    RecoveryVerdict::Choose { seed, log, loss }
                 }
-                Some(_) | None => Verdict::Wait { missing },
+                Some(_) | None => RecoveryVerdict::Wait { missing },
             }
         }
-        (Broken::SeedByLength, Verdict::Choose { seed, log, loss }) => {
+        (Broken::SeedByLength, RecoveryVerdict::Choose { seed, log, loss }) => {
             let logs =
                 candidates.voters().into_iter().filter_map(|member| match evidence.class(member) {
                     lineage::Class::Live(log) => Some((member, log)),
@@ -174,13 +174,13 @@ fn verdict(setting: &Setting, evidence: &Evidence) -> Verdict {
                 });
             let longest = logs.max_by_key(|(_, log)| (log.last.index, log.last.term));
             let (seed, log) = longest.unwrap_or((seed, log));
-            Verdict::Choose { seed, log, loss }
+            RecoveryVerdict::Choose { seed, log, loss }
         }
-        (Broken::TailIsKept, Verdict::Choose { seed, log, .. }) => {
+        (Broken::TailIsKept, RecoveryVerdict::Choose { seed, log, .. }) => {
             let mut tail = log;
             tail.commit = tail.last.index;
             let loss = lineage::bound(&candidates, evidence, &tail);
-            Verdict::Choose { seed, log, loss }
+            RecoveryVerdict::Choose { seed, log, loss }
         }
         (_, verdict) => verdict,
     }

@@ -9,7 +9,7 @@ use lineage::{
     RecordState, RecordTrust, Reservation, VoterReport,
 };
 
-use crate::world::{CLUSTER, Host, Hosts, Kind, OLD, Reach, Recorded, each, length};
+use crate::world::{CLUSTER, Host, Hosts, Kind, LogExtent, OLD, Recorded, each, length};
 
 /// A safety rule broken on purpose. The model checker must then find a violation, which shows that
 /// the rule is needed.
@@ -121,7 +121,7 @@ pub(crate) fn evidence(
     observed: &[Observed],
     listed: Option<Recorded>,
 ) -> Evidence {
-    let mut words = BTreeMap::new();
+    let mut reports = BTreeMap::new();
     for (host, report) in observed.iter().enumerate() {
         let report = match report {
             Observed::Nothing if setting.broken == Broken::SilenceIsDeath => confirmed(attempt),
@@ -134,7 +134,7 @@ pub(crate) fn evidence(
                 VoterReport::Attested(Box::new(attested(setting, host_seen)))
             }
         };
-        words.insert(member(host), report);
+        reports.insert(member(host), report);
     }
     let needs_no_list = matches!(setting.broken, Broken::SilenceIsDeath | Broken::NoFreshnessProof);
     let first = Recorded { index: 0, term: 0, voters: setting.first };
@@ -143,7 +143,7 @@ pub(crate) fn evidence(
         cluster: CLUSTER,
         replaces: OLD,
         attempt,
-        words,
+        reports,
         listed,
         restart_failed: true,
         trust: setting.trust,
@@ -182,7 +182,7 @@ fn attested(setting: &Setting, host: &Host) -> Attestation {
         configurations: configurations(setting, host),
         mark: kept.then(|| mark(setting, host)).flatten(),
         reservation: (host.record != RecordState::Absent)
-            .then(|| reservation(if host.reverted { Reach::default() } else { host.reach })),
+            .then(|| reservation(if host.reverted { LogExtent::default() } else { host.extent })),
         saw_the_end: !host.booted || whole,
         stock_voters: None,
     }
@@ -232,19 +232,19 @@ fn configurations(setting: &Setting, host: &Host) -> Vec<Configuration> {
     all.into_iter().map(configuration).collect()
 }
 
-fn reservation(reach: Reach) -> Reservation {
+fn reservation(extent: LogExtent) -> Reservation {
     Reservation {
-        term: Term::new(u64::from(reach.term)),
-        index: Index::new(u64::from(reach.highest)),
+        term: Term::new(u64::from(extent.term)),
+        index: Index::new(u64::from(extent.highest)),
     }
 }
 
 fn mark(setting: &Setting, host: &Host) -> Option<HighWater> {
     let is_there = setting.marks && setting.broken != Broken::StaleLogCounts;
     is_there.then(|| HighWater {
-        term: Term::new(u64::from(host.reach.term)),
-        acknowledged: Index::new(u64::from(host.reach.acknowledged)),
-        commit: Index::new(u64::from(host.reach.commit)),
+        term: Term::new(u64::from(host.extent.term)),
+        acknowledged: Index::new(u64::from(host.extent.acknowledged)),
+        commit: Index::new(u64::from(host.extent.commit)),
         revision: Revision::default(),
     })
 }

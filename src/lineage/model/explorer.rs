@@ -233,7 +233,7 @@ impl Explorer {
             let other = &state.hosts[*follower];
             let same = other.log == host.log && other.term == host.term;
             let reported =
-                other.commit == host.commit && other.reach.acknowledged >= length(&host.log);
+                other.commit == host.commit && other.extent.acknowledged >= length(&host.log);
             other.up && other.term <= host.term && !(same && reported)
         };
         let followers = followers.filter(behind);

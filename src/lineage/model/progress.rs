@@ -1,7 +1,7 @@
 //! The progress check (R19): once failures stop, one more attempt of a single control group leads to
 //! a serving cluster.
 
-use lineage::{Candidates, RecordTrust, Verdict, decide, may_open, may_restore};
+use lineage::{Candidates, RecordTrust, RecoveryVerdict, decide, may_open, may_restore};
 
 use crate::{
     attempt::{Coordinator, learn_abort},
@@ -38,12 +38,12 @@ pub(crate) fn can_serve(
     }
     let evidence = coordinator.evidence(setting);
     match decide(&evidence) {
-        Verdict::Restart => true,
-        Verdict::Wait { .. } => {
+        RecoveryVerdict::Restart => true,
+        RecoveryVerdict::Wait { .. } => {
             let witnesses = evidence.witnesses().map(|(member, _)| member).collect();
             may_restore(&evidence) && may_open(&Candidates::of(&evidence), &evidence, &witnesses)
         }
-        Verdict::Choose { .. } | Verdict::Adopt { .. } => {
+        RecoveryVerdict::Choose { .. } | RecoveryVerdict::Adopt { .. } => {
             coordinator.decide(setting, &mut truth);
             for (at, host) in hosts.iter_mut().enumerate().filter(|(_, host)| !host.off) {
                 coordinator.accept(setting, at, host);

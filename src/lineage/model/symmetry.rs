@@ -72,11 +72,11 @@ fn plain(host: &Host) -> Vec<u8> {
         [promised.epoch.get(), host.fence.lineage.get()].map(|epoch| epoch.to_le_bytes()[0]);
     let by = promised.by.as_bytes()[15];
     let record = host.record as u8;
-    let reach = host.reach;
-    let reach = [reach.term, reach.acknowledged, reach.highest, reach.commit];
+    let extent = host.extent;
+    let extent = [extent.term, extent.acknowledged, extent.highest, extent.commit];
     let [promised, lineage] = epochs;
     let mut all = vec![flags, host.term, host.commit, record, held, promised, by, lineage];
-    all.extend(reach);
+    all.extend(extent);
     all.push(u8::try_from(host.recorded.len()).expect("a few changes"));
     all
 }

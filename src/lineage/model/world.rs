@@ -46,7 +46,7 @@ pub(crate) struct Entry {
 /// A node's progress: its highest term, the highest index acknowledged in that term and in any
 /// term, and its commit index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub(crate) struct Reach {
+pub(crate) struct LogExtent {
     pub(crate) term: u8,
     pub(crate) acknowledged: u8,
     pub(crate) highest: u8,
@@ -83,7 +83,7 @@ pub(crate) struct Host {
     pub(crate) fence: Fence,
     pub(crate) recorded: Vec<Recorded>,
     /// The high-water mark and the reservation, both without lag.
-    pub(crate) reach: Reach,
+    pub(crate) extent: LogExtent,
     // The machine.
     /// Whether the host has rebooted since its node last acknowledged an entry.
     pub(crate) booted: bool,
@@ -155,7 +155,7 @@ impl Host {
             reverted: false,
             fence: Fence::new(CLUSTER, OLD),
             recorded: Vec::new(),
-            reach: Reach { term: 1, ..Reach::default() },
+            extent: LogExtent { term: 1, ..LogExtent::default() },
             booted: false,
             off: false,
         }
@@ -174,16 +174,16 @@ impl Host {
     fn enter(&mut self, term: u8) {
         if term > self.term {
             self.term = term;
-            self.reach.term = term;
-            self.reach.acknowledged = 0;
+            self.extent.term = term;
+            self.extent.acknowledged = 0;
         }
     }
 
     fn acknowledge(&mut self) {
         let end = length(&self.log);
-        self.reach.acknowledged = self.reach.acknowledged.max(end);
-        self.reach.highest = self.reach.highest.max(end);
-        self.reach.commit = self.reach.commit.max(self.commit);
+        self.extent.acknowledged = self.extent.acknowledged.max(end);
+        self.extent.highest = self.extent.highest.max(end);
+        self.extent.commit = self.extent.commit.max(self.commit);
     }
 
     /// A node records configuration changes before it acknowledges them.
@@ -293,8 +293,8 @@ impl Raft<'_> {
             let term = host.term;
             let held = |index: u8| {
                 let holds = |voter: &usize| {
-                    let reach = &self.hosts[*voter].reach;
-                    reach.term == term && reach.acknowledged >= index
+                    let extent = &self.hosts[*voter].extent;
+                    extent.term == term && extent.acknowledged >= index
                 };
                 let count = each(voters).filter(holds).count();
                 u32::try_from(count).expect("a few hosts") >= quorum(voters)

@@ -7,7 +7,7 @@ use super::{
     mark, member,
 };
 use crate::{
-    Attestation, Candidates, Choice, LogState, Loss, Missing, RecordState, Step, Verdict,
+    Attestation, Candidates, Choice, LogState, Loss, Missing, RecordState, RecoveryVerdict, Step,
     VoterReport, decide, lacks_only_a_log, may_restore, unblocked_by,
 };
 
@@ -17,7 +17,7 @@ fn the_third_voter_is_the_seed_when_two_of_three_disks_are_lost() {
     let mut gone = lost(&three);
     gone.reservation = Some(crate::Reservation { term: 1.into(), index: Index::new(12) });
     let observed = evidence([(1, live(log(1, 10), &three)), (2, gone.clone()), (3, gone)]);
-    let Verdict::Choose { seed, loss, .. } = decide(&observed) else {
+    let RecoveryVerdict::Choose { seed, loss, .. } = decide(&observed) else {
         panic!("{:?}", decide(&observed))
     };
     assert_eq!(seed, member(1));
@@ -28,7 +28,9 @@ fn the_third_voter_is_the_seed_when_two_of_three_disks_are_lost() {
 fn with_two_of_three_hosts_unreachable_either_one_unblocks_recovery() {
     let three = [configuration(1, &[1, 2, 3])];
     let observed = evidence([(1, live(log(1, 10), &three))]);
-    let Verdict::Wait { missing } = decide(&observed) else { panic!("silence is not death (R1)") };
+    let RecoveryVerdict::Wait { missing } = decide(&observed) else {
+        panic!("silence is not death (R1)")
+    };
     assert!(matches!(missing.as_slice(), [Missing::NotBlocked { .. }]), "{missing:?}");
     let single = [vec![Step::AnswerLost(member(2))], vec![Step::AnswerLost(member(3))]];
     assert_eq!(unblocked_by(&observed), single);
@@ -38,11 +40,16 @@ fn with_two_of_three_hosts_unreachable_either_one_unblocks_recovery() {
 fn a_single_survivor_recovers_with_unknown_loss_once_the_others_are_confirmed_off() {
     let three = [configuration(1, &[1, 2, 3])];
     let mut observed = evidence([(1, live(log(1, 10), &three))]);
-    observed.words.insert(member(2), confirmed());
-    observed.words.insert(member(3), confirmed());
-    assert!(matches!(decide(&observed), Verdict::Wait { .. }), "the voters might be others by now");
+    observed.reports.insert(member(2), confirmed());
+    observed.reports.insert(member(3), confirmed());
+    assert!(
+        matches!(decide(&observed), RecoveryVerdict::Wait { .. }),
+        "the voters might be others by now"
+    );
     observed.listed = Some(three[0].clone());
-    let Verdict::Choose { loss, .. } = decide(&observed) else { panic!("{:?}", decide(&observed)) };
+    let RecoveryVerdict::Choose { loss, .. } = decide(&observed) else {
+        panic!("{:?}", decide(&observed))
+    };
     assert_eq!(loss, Loss::Unknown);
 }
 
@@ -50,11 +57,13 @@ fn a_single_survivor_recovers_with_unknown_loss_once_the_others_are_confirmed_of
 fn half_of_an_even_number_blocks_and_may_not_decide() {
     let four = [configuration(1, &[1, 2, 3, 4])];
     let half = evidence([(1, live(log(1, 10), &four)), (2, live(log(1, 9), &four))]);
-    let Verdict::Wait { missing } = decide(&half) else { panic!("two halves could both act") };
+    let RecoveryVerdict::Wait { missing } = decide(&half) else {
+        panic!("two halves could both act")
+    };
     assert!(matches!(missing.as_slice(), [Missing::NoAuthority { have: 2, need: 3, .. }]));
     let mut more = half;
-    more.words.extend(evidence([(3, lost(&four))]).words);
-    let Verdict::Choose { loss, .. } = decide(&more) else { panic!("{:?}", decide(&more)) };
+    more.reports.extend(evidence([(3, lost(&four))]).reports);
+    let RecoveryVerdict::Choose { loss, .. } = decide(&more) else { panic!("{:?}", decide(&more)) };
     assert_eq!(loss, Loss::None, "two whole logs of four meet every quorum");
 }
 
@@ -62,7 +71,7 @@ fn half_of_an_even_number_blocks_and_may_not_decide() {
 fn an_agent_without_a_record_blocks_but_does_not_decide() {
     let three = [configuration(1, &[1, 2, 3])];
     let observed = evidence([(1, live(log(1, 10), &three)), (2, amnesiac())]);
-    let Verdict::Wait { missing } = decide(&observed) else {
+    let RecoveryVerdict::Wait { missing } = decide(&observed) else {
         panic!("one record of three decides")
     };
     assert!(matches!(missing.as_slice(), [Missing::NotWitnessed { .. }]), "{missing:?}");
@@ -73,7 +82,7 @@ fn a_quorum_of_intact_logs_is_restarted() {
     let three = [configuration(1, &[1, 2, 3])];
     let one = live(log(1, 10), &three);
     let observed = evidence([(1, one.clone()), (2, one), (3, lost(&three))]);
-    assert_eq!(decide(&observed), Verdict::Restart);
+    assert_eq!(decide(&observed), RecoveryVerdict::Restart);
 }
 
 #[test]
@@ -83,10 +92,12 @@ fn an_uncommitted_change_is_a_candidate() {
     first.applied = Index::new(8);
     let mut observed = evidence([(1, first), (2, lost(&pending[..1]))]);
     assert_eq!(Candidates::of(&observed).iter().count(), 2);
-    let Verdict::Wait { missing } = decide(&observed) else { panic!("4 may sit in a quorum") };
+    let RecoveryVerdict::Wait { missing } = decide(&observed) else {
+        panic!("4 may sit in a quorum")
+    };
     assert!(missing.iter().all(|one| matches!(one, Missing::NoAuthority { need: 3, .. })));
-    observed.words.extend(evidence([(4, lost(&pending))]).words);
-    assert!(matches!(decide(&observed), Verdict::Choose { .. }), "{:?}", decide(&observed));
+    observed.reports.extend(evidence([(4, lost(&pending))]).reports);
+    assert!(matches!(decide(&observed), RecoveryVerdict::Choose { .. }), "{:?}", decide(&observed));
 }
 
 #[test]
@@ -99,12 +110,18 @@ fn the_seed_has_the_greatest_last_term_then_index_and_passed_its_check() {
         (3, broken.clone()),
         (4, broken),
     ]);
-    assert!(matches!(decide(&observed), Verdict::Choose { seed, .. } if seed == member(2)), "R7");
+    assert!(
+        matches!(decide(&observed), RecoveryVerdict::Choose { seed, .. } if seed == member(2)),
+        "R7"
+    );
     let mut marked = observed;
-    if let Some(VoterReport::Attested(report)) = marked.words.get_mut(&member(2)) {
+    if let Some(VoterReport::Attested(report)) = marked.reports.get_mut(&member(2)) {
         report.mark = Some(mark(3, 21, 1));
     }
-    assert!(matches!(decide(&marked), Verdict::Choose { seed, .. } if seed == member(1)), "R17");
+    assert!(
+        matches!(decide(&marked), RecoveryVerdict::Choose { seed, .. } if seed == member(1)),
+        "R17"
+    );
 }
 
 #[test]
@@ -115,7 +132,9 @@ fn the_seeds_tail_counts_as_kept_only_if_no_member_reached_a_later_term() {
     let mut survivor = log(1, 10);
     survivor.commit = Index::new(7);
     let observed = evidence([(1, live(survivor, &three)), (2, gone.clone()), (3, gone)]);
-    let Verdict::Choose { loss, .. } = decide(&observed) else { panic!("{:?}", decide(&observed)) };
+    let RecoveryVerdict::Choose { loss, .. } = decide(&observed) else {
+        panic!("{:?}", decide(&observed))
+    };
     assert_eq!(loss, Loss::AtMost { entries: 5, kept: Index::new(7) }, "R18");
 }
 
@@ -128,7 +147,9 @@ fn a_log_is_not_complete_unless_the_exit_was_seen() {
     let mut gone = lost(&two);
     gone.reservation = Some(crate::Reservation { term: 1.into(), index: Index::new(14) });
     let observed = evidence([(1, booted), (2, gone)]);
-    let Verdict::Choose { loss, .. } = decide(&observed) else { panic!("{:?}", decide(&observed)) };
+    let RecoveryVerdict::Choose { loss, .. } = decide(&observed) else {
+        panic!("{:?}", decide(&observed))
+    };
     assert_eq!(loss, Loss::AtMost { entries: 4, kept: Index::new(10) });
 }
 
@@ -139,7 +160,7 @@ fn an_accepted_choice_is_adopted() {
     let mut first = lost(&three);
     first.fence = first.fence.accept(ATTEMPT, &choice).unwrap();
     let observed = evidence([(1, first), (2, live(log(1, 10), &three))]);
-    assert_eq!(decide(&observed), Verdict::Adopt { choice, loss: Loss::Unknown });
+    assert_eq!(decide(&observed), RecoveryVerdict::Adopt { choice, loss: Loss::Unknown });
 }
 
 #[test]
@@ -148,7 +169,9 @@ fn a_newer_generation_blocks_recovery() {
     let mut newer = amnesiac();
     newer.dir_lineage = Some(2.into());
     let observed = evidence([(1, live(log(1, 10), &three)), (2, newer), (3, lost(&three))]);
-    let Verdict::Wait { missing } = decide(&observed) else { panic!("{:?}", decide(&observed)) };
+    let RecoveryVerdict::Wait { missing } = decide(&observed) else {
+        panic!("{:?}", decide(&observed))
+    };
     assert!(matches!(missing.as_slice(), [Missing::NewerLineage { .. }]), "{missing:?}");
 }
 
@@ -158,9 +181,12 @@ fn a_record_that_may_be_old_needs_the_others_to_vouch() {
     let mut booted = lost(&three);
     booted.record = RecordState::Unproven;
     let observed = evidence([(1, live(log(1, 10), &three)), (2, booted.clone())]);
-    assert!(matches!(decide(&observed), Verdict::Wait { .. }), "R17 for the agent's own state");
+    assert!(
+        matches!(decide(&observed), RecoveryVerdict::Wait { .. }),
+        "R17 for the agent's own state"
+    );
     let all = evidence([(1, live(log(1, 10), &three)), (2, booted), (3, lost(&three))]);
-    assert!(matches!(decide(&all), Verdict::Choose { .. }), "{:?}", decide(&all));
+    assert!(matches!(decide(&all), RecoveryVerdict::Choose { .. }), "{:?}", decide(&all));
     let opens = |accepted: &[u64]| {
         crate::may_open(
             &Candidates::of(&all),
@@ -178,7 +204,7 @@ fn an_unreadable_record_is_unknown() {
     let mut unreadable = lost(&three);
     unreadable.record = RecordState::Unreadable;
     let observed = evidence([(1, live(log(1, 10), &three)), (2, unreadable)]);
-    let Verdict::Wait { missing } = decide(&observed) else { panic!("R13") };
+    let RecoveryVerdict::Wait { missing } = decide(&observed) else { panic!("R13") };
     assert!(matches!(missing.as_slice(), [Missing::NotBlocked { .. }]), "{missing:?}");
 }
 
@@ -186,14 +212,14 @@ fn an_unreadable_record_is_unknown() {
 fn a_confirmation_for_another_attempt_counts_nothing() {
     let three = [configuration(1, &[1, 2, 3])];
     let mut observed = evidence([(1, live(log(1, 10), &three)), (2, lost(&three))]);
-    observed.words.remove(&member(2));
+    observed.reports.remove(&member(2));
     for id in [2, 3] {
         let earlier = crate::Attempt { epoch: 9.into(), ..ATTEMPT };
         let report = VoterReport::Confirmed { by: "a person".to_owned(), attempt: earlier };
-        observed.words.insert(member(id), report);
+        observed.reports.insert(member(id), report);
     }
     observed.listed = Some(three[0].clone());
-    assert!(matches!(decide(&observed), Verdict::Wait { .. }));
+    assert!(matches!(decide(&observed), RecoveryVerdict::Wait { .. }));
 }
 
 #[test]
@@ -202,9 +228,9 @@ fn a_backup_replaces_the_log_only_if_every_log_is_known_to_be_lost() {
     let lost = || lost(&three);
     let mut observed = evidence([(1, lost()), (2, lost()), (3, lost())]);
     assert!(lacks_only_a_log(&observed));
-    observed.words.insert(member(3), VoterReport::Unreachable { reason: "it is off".to_owned() });
+    observed.reports.insert(member(3), VoterReport::Unreachable { reason: "it is off".to_owned() });
     assert!(!lacks_only_a_log(&observed), "its log may be whole");
-    observed.words.insert(member(3), confirmed());
+    observed.reports.insert(member(3), confirmed());
     observed.listed = Some(three[0].clone());
     assert!(lacks_only_a_log(&observed));
     let forgotten = Attestation { log: LogState::Intact(log(1, 10)), ..amnesiac() };
@@ -232,5 +258,5 @@ fn a_restore_requires_the_old_generation_to_be_blocked() {
     let mut accepted = whole();
     accepted.fence = accepted.fence.accept(ATTEMPT, &choice).unwrap();
     let observed = evidence([(1, accepted), (2, whole()), (3, whole())]);
-    assert!(!may_restore(&observed) && matches!(decide(&observed), Verdict::Adopt { .. }));
+    assert!(!may_restore(&observed) && matches!(decide(&observed), RecoveryVerdict::Adopt { .. }));
 }

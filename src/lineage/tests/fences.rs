@@ -3,7 +3,7 @@
 use base::Epoch;
 use uuid::Uuid;
 
-use super::{ATTEMPT, CLUSTER, identity, log, member, order};
+use super::{ATTEMPT, CLUSTER, fence_request, identity, log, member};
 use crate::{Attempt, Choice, Fence, FenceRequest, Hold, Refusal};
 
 fn fresh() -> Fence {
@@ -22,7 +22,7 @@ fn choice(epoch: u64) -> Choice {
 fn a_promise_fences_the_generation_until_the_attempt_is_aborted_or_opened() {
     let fence = fresh();
     assert_eq!(fence.permits(&identity(1)), Ok(()));
-    let promised = fence.promise(&order(attempt(2))).unwrap();
+    let promised = fence.promise(&fence_request(attempt(2))).unwrap();
     assert!(matches!(promised.permits(&identity(1)), Err(Refusal::Fenced { .. })));
     assert_eq!(promised.abort(attempt(2)).permits(&identity(1)), Ok(()));
     let accepted = promised.accept(attempt(2), &choice(2)).unwrap();
@@ -35,29 +35,34 @@ fn a_promise_fences_the_generation_until_the_attempt_is_aborted_or_opened() {
 
 #[test]
 fn an_epoch_is_promised_once() {
-    let promised = fresh().promise(&order(attempt(3))).unwrap();
-    assert_eq!(promised.promise(&order(attempt(3))), Ok(promised.clone()), "asked again");
+    let promised = fresh().promise(&fence_request(attempt(3))).unwrap();
+    assert_eq!(promised.promise(&fence_request(attempt(3))), Ok(promised.clone()), "asked again");
     let rival = Attempt { epoch: Epoch::new(3), by: Uuid::from_u128(2) };
-    assert!(matches!(promised.promise(&order(rival)), Err(Refusal::Spent { .. })));
-    assert!(matches!(promised.promise(&order(attempt(2))), Err(Refusal::Spent { .. })));
+    assert!(matches!(promised.promise(&fence_request(rival)), Err(Refusal::Spent { .. })));
+    assert!(matches!(promised.promise(&fence_request(attempt(2))), Err(Refusal::Spent { .. })));
     let released = promised.abort(attempt(3));
-    assert!(matches!(released.promise(&order(attempt(3))), Err(Refusal::Spent { .. })));
-    assert!(released.promise(&order(attempt(4))).is_ok());
+    assert!(matches!(released.promise(&fence_request(attempt(3))), Err(Refusal::Spent { .. })));
+    assert!(released.promise(&fence_request(attempt(4))).is_ok());
 }
 
 #[test]
 fn an_aborted_attempt_cannot_be_accepted() {
-    let released = fresh().promise(&order(attempt(2))).unwrap().abort(attempt(2));
+    let released = fresh().promise(&fence_request(attempt(2))).unwrap().abort(attempt(2));
     let late = released.accept(attempt(2), &choice(2));
     assert!(matches!(late, Err(Refusal::Spent { .. })), "the lineage may have gone on since");
-    let newer = fresh().promise(&order(attempt(2))).unwrap().promise(&order(attempt(3))).unwrap();
+    let newer = fresh()
+        .promise(&fence_request(attempt(2)))
+        .unwrap()
+        .promise(&fence_request(attempt(3)))
+        .unwrap();
     assert!(newer.accept(attempt(2), &choice(2)).is_err());
 }
 
 #[test]
 fn an_accepted_choice_survives_later_promises_and_aborts() {
-    let accepted = fresh().promise(&order(attempt(2))).unwrap().accept(attempt(2), &choice(2));
-    let later = accepted.unwrap().promise(&order(attempt(3))).unwrap();
+    let accepted =
+        fresh().promise(&fence_request(attempt(2))).unwrap().accept(attempt(2), &choice(2));
+    let later = accepted.unwrap().promise(&fence_request(attempt(3))).unwrap();
     assert_eq!(later.accepted().map(|kept| &kept.choice), Some(&choice(2)));
     assert_eq!(later.abort(attempt(2)), later, "another attempt asks for it");
     assert_eq!(later.abort(attempt(3)), later, "attempt 2 may have been opened");
@@ -77,16 +82,17 @@ fn a_log_that_changed_since_is_not_the_image() {
 #[test]
 fn requests_for_another_cluster_or_generation_are_refused() {
     let other = Fence::new(Uuid::from_u128(99), Epoch::new(1));
-    assert!(matches!(other.promise(&order(attempt(2))), Err(Refusal::OtherCluster { .. })));
+    assert!(matches!(other.promise(&fence_request(attempt(2))), Err(Refusal::OtherCluster { .. })));
     assert!(matches!(other.permits(&identity(1)), Err(Refusal::OtherCluster { .. })));
     let later = Fence::new(CLUSTER, Epoch::new(5));
-    assert!(matches!(later.promise(&order(attempt(9))), Err(Refusal::OtherLineage { .. })));
+    assert!(matches!(later.promise(&fence_request(attempt(9))), Err(Refusal::OtherLineage { .. })));
     assert!(matches!(fresh().permits(&identity(2)), Err(Refusal::OtherLineage { .. })));
 }
 
 #[test]
 fn a_fence_round_trips_through_json() {
-    let accepted = fresh().promise(&order(attempt(2))).unwrap().accept(attempt(2), &choice(2));
+    let accepted =
+        fresh().promise(&fence_request(attempt(2))).unwrap().accept(attempt(2), &choice(2));
     for fence in [fresh(), accepted.unwrap()] {
         let text = serde_json::to_string(&fence).unwrap();
         assert_eq!(serde_json::from_str::<Fence>(&text).unwrap(), fence, "{text}");

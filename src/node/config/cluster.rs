@@ -21,7 +21,7 @@ pub enum InitialState {
 
 /// Where the initial members come from.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Source {
+pub enum MemberSource {
     /// `--initial-cluster`.
     Named,
     /// `--discovery`: a discovery service.
@@ -44,7 +44,7 @@ pub enum Source {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitialCluster {
     /// With discovery, `members` holds only this member until the source has been queried.
-    pub source: Source,
+    pub source: MemberSource,
     /// Sorted peer URLs by member name.
     pub members: BTreeMap<String, Vec<String>>,
     /// `--initial-cluster-token`.
@@ -68,14 +68,14 @@ pub(super) fn check_one_source(given: &Given) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn source(given: &Given) -> Source {
+fn source(given: &Given) -> MemberSource {
     let text = |name: &str| given.text(name).to_owned();
     if !given.text("discovery").is_empty() {
-        Source::Service { url: text("discovery"), proxy: text("discovery-proxy") }
+        MemberSource::Service { url: text("discovery"), proxy: text("discovery-proxy") }
     } else if !given.text("discovery-srv").is_empty() {
-        Source::Srv { domain: text("discovery-srv"), service: text("discovery-srv-name") }
+        MemberSource::Srv { domain: text("discovery-srv"), service: text("discovery-srv-name") }
     } else {
-        Source::Named
+        MemberSource::Named
     }
 }
 
@@ -101,13 +101,15 @@ impl InitialCluster {
             _ => InitialState::New,
         };
         let registry = registry::build(given)?.map(Box::new);
-        let source = registry.map_or_else(|| source(given), Source::Registry);
+        let source = registry.map_or_else(|| source(given), MemberSource::Registry);
         let token = match &source {
             // As in etcd, the discovery URL is the token, so different URLs give different
             // clusters.
-            Source::Service { url, .. } => url.clone(),
-            Source::Registry(registry) => registry.token.clone(),
-            Source::Named | Source::Srv { .. } => given.text("initial-cluster-token").to_owned(),
+            MemberSource::Service { url, .. } => url.clone(),
+            MemberSource::Registry(registry) => registry.token.clone(),
+            MemberSource::Named | MemberSource::Srv { .. } => {
+                given.text("initial-cluster-token").to_owned()
+            }
         };
         Ok(Self { source, members, token, state, is_forced: given.switch("force-new-cluster") })
     }

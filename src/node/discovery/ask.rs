@@ -36,7 +36,7 @@ fn unanswered(error: impl std::fmt::Display) -> Unanswered {
 }
 
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct HttpResponse {
     pub(super) status: StatusCode,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
@@ -70,7 +70,7 @@ impl Asker {
         uri: &str,
         form: Option<&str>,
         limit: Duration,
-    ) -> Result<Answer, Unanswered> {
+    ) -> Result<HttpResponse, Unanswered> {
         let all = async {
             let mut uri: Uri = uri.parse().map_err(unanswered)?;
             for _ in 0..REDIRECTS_MAX {
@@ -96,7 +96,7 @@ impl Asker {
         method: &Method,
         uri: &Uri,
         form: Option<&str>,
-    ) -> Result<Answer, Unanswered> {
+    ) -> Result<HttpResponse, Unanswered> {
         let secure = uri.scheme_str() == Some("https");
         let host = uri.host().ok_or_else(|| Unanswered(format!("{uri} has no host")))?;
         let authority =
@@ -117,7 +117,7 @@ impl Asker {
         let body = Bytes::from(form.unwrap_or_default().to_owned());
         let request = request.body(body).map_err(unanswered)?;
         let (head, body) = client.send(request, ANSWER_BYTES_MAX).await?.into_parts();
-        Ok(Answer { status: head.status, headers: head.headers, body })
+        Ok(HttpResponse { status: head.status, headers: head.headers, body })
     }
 
     async fn dial(&self, authority: &str, secure: bool) -> Result<TlsIo, Unanswered> {

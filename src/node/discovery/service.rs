@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use super::{
     Members,
-    ask::{Answer, Asker, Unanswered},
+    ask::{Asker, HttpResponse, Unanswered},
     parse,
 };
 
@@ -246,7 +246,12 @@ impl Service {
         }
     }
 
-    async fn get(&self, path: &str, query: &str, limit: Duration) -> Result<Answer, Unanswered> {
+    async fn get(
+        &self,
+        path: &str,
+        query: &str,
+        limit: Duration,
+    ) -> Result<HttpResponse, Unanswered> {
         let uri = format!("{}{path}{query}", self.directory);
         let answer = self.asker.ask(&Method::GET, &uri, None, limit).await?;
         if answer.status.is_server_error() {
@@ -258,7 +263,7 @@ impl Service {
 }
 
 /// Parses an API v2 response. The error is `None` if the body is not an API v2 error either.
-fn event(answer: &Answer) -> Result<Event, Option<Fault>> {
+fn event(answer: &HttpResponse) -> Result<Event, Option<Fault>> {
     if answer.status == StatusCode::OK || answer.status == StatusCode::CREATED {
         return serde_json::from_slice(&answer.body).map_err(|_no_event| None);
     }

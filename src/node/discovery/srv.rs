@@ -48,7 +48,7 @@ pub(super) async fn members(
     let resolver =
         TokioResolver::builder_tokio().and_then(hickory_resolver::ResolverBuilder::build);
     let resolver = resolver.map_err(|error| SrvError::Resolver(error.to_string()))?;
-    let (mut found, mut failures) = (Found::default(), Vec::new());
+    let (mut found, mut failures) = (DiscoveredMembers::default(), Vec::new());
     for (scheme, service) in [("https", "etcd-server-ssl"), ("http", "etcd-server")] {
         let service = format!("{service}{suffix}");
         match targets(&resolver, &service, domain).await {
@@ -72,13 +72,13 @@ pub(super) async fn members(
 
 /// The `name=url` pairs collected so far.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct DiscoveredMembers {
     pub(super) pairs: Vec<String>,
     pub(super) mismatches: Vec<String>,
     unnamed: usize,
 }
 
-impl Found {
+impl DiscoveredMembers {
     /// Adds records. Other members get numbers as names, which suffices because member IDs derive
     /// from URLs.
     pub(super) fn take(

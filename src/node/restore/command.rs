@@ -6,7 +6,7 @@ use base::{ErrorChain, versions::NodeVersion};
 use datadir::{Layout, inspect::command::Outcome};
 use disk::{Disk, RealDisk};
 
-use super::{RestoreOptions, Restored, Source, StockVersion, restore};
+use super::{RestoreOptions, RestoreSource, Restored, StockVersion, restore};
 use crate::config::{self, Command};
 
 pub const USAGE: &str = "\
@@ -210,9 +210,9 @@ impl Arguments {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let path = self.source.clone().unwrap_or_default();
         let source = match (disk.list(&path).is_ok(), &self.source_wal) {
-            (true, Some(wal)) => Source::Member(Layout::new(&path, wal)),
-            (true, None) => Source::Member(Layout::new(&path, &path.join("member/wal"))),
-            (false, None) => Source::Backup(path.clone()),
+            (true, Some(wal)) => RestoreSource::Member(Layout::new(&path, wal)),
+            (true, None) => RestoreSource::Member(Layout::new(&path, &path.join("member/wal"))),
+            (false, None) => RestoreSource::Backup(path.clone()),
             (false, Some(_)) => {
                 return Err(format!(
                     "--source-wal-dir: {} is not a data directory",

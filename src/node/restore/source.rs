@@ -13,22 +13,22 @@ use disk::Disk;
 use super::{RestoreError, file, version};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Source {
+pub enum RestoreSource {
     /// A file, as `etcdctl snapshot save` writes it.
     Backup(PathBuf),
     /// The data dir of a stopped member: its store, and its log to the last entry.
     Member(Layout),
 }
 
-/// A [`Source`] that has passed its checks.
+/// A [`RestoreSource`] that has passed its checks.
 pub(super) enum Checked<'a> {
     Backup(&'a Path),
     /// The output of `etcdctl backup` 3.4 or earlier.
     Etcdctl(&'a Layout),
-    Member(Box<image::Source>),
+    Member(Box<image::StoppedMember>),
 }
 
-impl Source {
+impl RestoreSource {
     pub(super) fn check(
         &self,
         disk: &Arc<dyn Disk>,
@@ -45,7 +45,7 @@ impl Source {
             }
             Self::Member(layout) if is_of_etcdctl(&**disk, layout)? => Ok(Checked::Etcdctl(layout)),
             Self::Member(layout) => {
-                Ok(Checked::Member(Box::new(image::Source::open(disk, layout)?)))
+                Ok(Checked::Member(Box::new(image::StoppedMember::open(disk, layout)?)))
             }
         }
     }

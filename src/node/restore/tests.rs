@@ -47,7 +47,7 @@ fn restore_with(
     let flags: Vec<String> = flags.iter().chain(more).map(|&flag| flag.to_owned()).collect();
     let Ok(Command::Run { config, .. }) = load(&flags, &[]) else { panic!("{flags:?}") };
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    restore(&disk, &Source::Backup("/backups/one".into()), &config, options)
+    restore(&disk, &RestoreSource::Backup("/backups/one".into()), &config, options)
 }
 
 /// Starts the member and returns all rows of its store.

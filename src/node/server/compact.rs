@@ -11,7 +11,7 @@ use state::{ApiError, CompactStep};
 use super::{Server, stop::StopReason};
 
 /// How often the worker checks for shutdown.
-const LOOK: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Server {
     /// Returns once the compaction of `revision` is complete and on disk.
@@ -37,7 +37,7 @@ pub(super) fn run(server: &Arc<Server>, desired: &Receiver<()>) {
     let mut start = server.clock.now();
     while server.stop.borrow().is_none() {
         if !work {
-            work = desired.recv_timeout(LOOK).is_ok();
+            work = desired.recv_timeout(CHECK_INTERVAL).is_ok();
             start = server.clock.now();
             continue;
         }

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use super::Server;
 
 /// Poll interval and overall timeout, as in etcd.
-const LOOK: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const GIVE_UP: Duration = Duration::from_secs(5);
 /// Ticks left for an existing leader to make contact before this member campaigns.
 const TICKS_LEFT: usize = 2;
@@ -18,7 +18,7 @@ pub(super) async fn run(server: Arc<Server>, election_ticks: usize) {
     let connected = async {
         // A single voter elects itself immediately.
         while server.membership.voters().len() < 2 || !server.reaches_quorum() {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     };
     tokio::select! {

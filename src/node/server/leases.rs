@@ -23,12 +23,12 @@ use super::{Server, propose::mismatch};
 use crate::expiry::Renewal;
 
 /// Interval between checks for expired leases, as in etcd.
-const LOOK: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum leases revoked per check, and concurrently.
-const ENDS_PER_LOOK: usize = 500;
+const EXPIRIES_PER_CHECK: usize = 500;
 const ENDS_AT_A_TIME: usize = 16;
 /// Maximum leases in one checkpoint entry.
-const CHECKPOINTS_PER_LOOK: usize = 500;
+const CHECKPOINTS_PER_CHECK: usize = 500;
 
 /// Why this member cannot renew a lease or report its TTL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -266,7 +266,7 @@ fn revocation(id: i64) -> InternalRaftRequest {
 
 /// Revokes expired leases and proposes checkpoints while this member leads.
 pub(super) async fn run(server: Arc<Server>) {
-    let mut looks = tokio::time::interval(LOOK);
+    let mut looks = tokio::time::interval(CHECK_INTERVAL);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut stop = server.stop.subscribe();
     loop {
@@ -275,8 +275,8 @@ pub(super) async fn run(server: Arc<Server>) {
             _ = stop.wait_for(Option::is_some) => return,
         }
         let Some(term) = server.expiry.term() else { continue };
-        let ended = server.expiry.ended(server.now(), ENDS_PER_LOOK);
-        let notes = server.expiry.checkpoints(server.now(), CHECKPOINTS_PER_LOOK);
+        let ended = server.expiry.ended(server.now(), EXPIRIES_PER_CHECK);
+        let notes = server.expiry.checkpoints(server.now(), CHECKPOINTS_PER_CHECK);
         if (ended.is_empty() && notes.is_empty()) || server.confirm_primary().await != Ok(term) {
             continue;
         }

@@ -40,7 +40,7 @@ impl StopReason {
 /// How long the apply thread may take to drain its queue.
 const APPLY_END: Duration = Duration::from_secs(10);
 /// Poll interval for peer connectivity.
-const LOOK: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Server {
     /// Resolves with the reason once the member has to stop.
@@ -96,7 +96,7 @@ impl Server {
     /// proposals then cannot commit soon, so shutdown need not wait for them.
     pub async fn quorum_lost(&self) {
         while self.reaches_quorum() {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 

@@ -11,7 +11,7 @@ use super::{Server, stop::StopReason};
 use crate::watch::Hub;
 
 /// How often the thread checks for shutdown.
-const LOOK: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// As in etcd, streams that require a leader are closed after this many election timeouts without
 /// one.
 const POLLS_WITHOUT_LEADER: u32 = 3;
@@ -42,7 +42,7 @@ pub(super) fn run(server: &Arc<Server>) {
         match server.watches().run_round() {
             Ok(true) => {}
             // A timeout is harmless, because an idle round is cheap.
-            Ok(false) => server.watches().wakes().recv_timeout(LOOK).unwrap_or_default(),
+            Ok(false) => server.watches().wakes().recv_timeout(CHECK_INTERVAL).unwrap_or_default(),
             // The store is closed during shutdown, so errors are expected.
             Err(_) if server.stop.borrow().is_some() => {}
             Err(error) => {

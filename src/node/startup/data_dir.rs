@@ -9,7 +9,7 @@ use super::StartupError;
 
 /// The state of a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum DataDirState {
     /// No log: the member never ran here.
     Nothing,
     /// A log, written by `etcd-node` or stock etcd.
@@ -17,7 +17,7 @@ pub(super) enum Found {
 }
 
 /// Determines the directory's state without modifying it.
-pub(super) fn examine(layout: &Layout, disk: &dyn Disk) -> Result<Found, StartupError> {
+pub(super) fn examine(layout: &Layout, disk: &dyn Disk) -> Result<DataDirState, StartupError> {
     let exists = |path: &Path| disk.exists(path).map_err(StartupError::disk("look for", path));
     let proxy = layout.data.join("proxy");
     if exists(&proxy)? {
@@ -52,7 +52,7 @@ pub(super) fn examine(layout: &Layout, disk: &dyn Disk) -> Result<Found, Startup
             layout.guard.display()
         )));
     }
-    Ok(if formed { Found::Formed } else { Found::Nothing })
+    Ok(if formed { DataDirState::Formed } else { DataDirState::Nothing })
 }
 
 /// Fails if there is a store. A first start creates the log before the store, so a store alone

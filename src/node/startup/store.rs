@@ -34,7 +34,7 @@ pub fn store_options(config: &Config, around: &Surroundings) -> Options {
 }
 
 /// The state of the store's file.
-enum Found {
+enum DataDirState {
     Intact(Box<Opened>),
     /// `what` describes the damage. The file moves to `aside` once a replacement exists.
     Damaged {
@@ -118,7 +118,7 @@ impl Start<'_> {
         let index = newest.map_or(0, |snapshot| snapshot.metadata.index);
         let store = self.layout.store.display();
         let (aside, why) = match self.check_store(member, cluster, verified)? {
-            Found::Intact(opened) => {
+            DataDirState::Intact(opened) => {
                 let consistent = opened.machine.consistent_index();
                 if consistent >= Index::new(index) {
                     return Ok(Ok(*opened));
@@ -129,13 +129,13 @@ impl Start<'_> {
                 );
                 (None, why)
             }
-            Found::Damaged { what, aside } => {
+            DataDirState::Damaged { what, aside } => {
                 let why = format!(
                     "the store {store} is damaged ({what}), and the log begins after entry {index}"
                 );
                 (Some(aside), why)
             }
-            Found::Nothing => {
+            DataDirState::Nothing => {
                 let why = format!(
                     "database file ({store}) of the backend is missing, and the log begins after entry {index}"
                 );
@@ -168,10 +168,10 @@ impl Start<'_> {
         member: MemberId,
         cluster: ClusterId,
         verified: Verified,
-    ) -> Result<Found, StartupError> {
+    ) -> Result<DataDirState, StartupError> {
         let store = &self.layout.store;
         if !self.around.disk.exists(store).map_err(StartupError::disk("look for", store))? {
-            return Ok(Found::Nothing);
+            return Ok(DataDirState::Nothing);
         }
         if let Some(what) = verified.damage {
             return self.damaged(what);
@@ -180,18 +180,18 @@ impl Start<'_> {
         let opened = self.open_store_with(member, cluster, verified.keys);
         self.end_reading();
         match opened {
-            Ok(opened) => Ok(Found::Intact(Box::new(opened))),
+            Ok(opened) => Ok(DataDirState::Intact(Box::new(opened))),
             Err(error) => self.damage().map_or(Err(error), |what| self.damaged(what)),
         }
     }
 
     /// Reports damage, and leaves the note so that the next start checks the store before reading
     /// it.
-    fn damaged(&self, what: String) -> Result<Found, StartupError> {
+    fn damaged(&self, what: String) -> Result<DataDirState, StartupError> {
         tracing::error!(what, store = %self.layout.store.display(), "the key space is damaged");
         self.begin_reading();
         let aside = self.aside(&what)?;
-        Ok(Found::Damaged { what, aside })
+        Ok(DataDirState::Damaged { what, aside })
     }
 
     /// Replaces the store with a received snapshot's database. A damaged store is moved aside

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use backup::{Catalog, Keyring, Source, Store};
+use backup::{Catalog, Keyring, ListedLocation, Store};
 use bucket::{Bucket, Credentials};
 use host::{is_local, remote_hosts};
 use spec::{BackupSpec, ClusterSpec, StoreUrl};
@@ -74,7 +74,7 @@ impl BackupSource {
 #[derive(Debug, Default)]
 pub struct Listing {
     /// This machine's directories first, object stores last.
-    pub sources: Vec<Source>,
+    pub sources: Vec<ListedLocation>,
     /// Errors from the locations that could not be listed.
     problems: Vec<Failure>,
     /// The hosts whose clocks the agents know to be wrong.
@@ -93,7 +93,7 @@ pub struct ClusterBackups {
     /// The hosts whose clocks the agents know to be wrong.
     pub clock_warnings: Vec<String>,
     /// The backups of earlier clusters with the same name.
-    pub(crate) of_other_clusters: Vec<Source>,
+    pub(crate) of_other_clusters: Vec<ListedLocation>,
     /// The spec's `keep-deltas`, if deltas are enabled and the listing was made from that spec.
     pub(crate) keep_deltas: Option<Duration>,
 }
@@ -109,14 +109,14 @@ impl Listing {
     }
 
     /// Whether a source belongs to a different cluster from the current one.
-    pub fn is_earlier(&self, source: &Source) -> bool {
+    pub fn is_earlier(&self, source: &ListedLocation) -> bool {
         self.current.as_ref().is_some_and(|(name, uuid)| !source.store.is_of(name, uuid))
     }
 
     /// Requires all backups to be of one cluster.
     pub(crate) fn only_cluster(self) -> Result<ClusterBackups, Failure> {
         let mut names = BTreeMap::new();
-        for Source { store, .. } in &self.sources {
+        for ListedLocation { store, .. } in &self.sources {
             let choice =
                 if self.is_everywhere { store.directory_name().as_ref() } else { store.dir() };
             names.insert(store.directory_name(), choice.display().to_string());
@@ -216,7 +216,7 @@ pub async fn list_cluster_backups(
     let sources = std::mem::take(&mut listing.sources);
     let (others, own): (Vec<_>, Vec<_>) =
         sources.into_iter().partition(|it| listing.is_earlier(it));
-    if let (None, Some(Source { store, .. })) = (own.first(), others.first()) {
+    if let (None, Some(ListedLocation { store, .. })) = (own.first(), others.first()) {
         let (location, name) = (store.dir().display(), store.directory_name());
         reporter.error(&format!(
             "{location} has backups of an earlier cluster of this name; pass `--from {name}` to use them"
@@ -241,11 +241,11 @@ fn listed_in(
         None => reader.dir(from),
     };
     let sources = sources?;
-    let is_shared = |source: &&Source| {
+    let is_shared = |source: &&ListedLocation| {
         let mut directories = backup_spec.iter().flat_map(|backup_spec| &backup_spec.to);
         directories.any(|to| source.store.dir().starts_with(to))
     };
-    if let Some(Source { store, .. }) = sources.iter().find(is_shared)
+    if let Some(ListedLocation { store, .. }) = sources.iter().find(is_shared)
         && spec.as_ref().is_some_and(|spec| !remote_hosts(spec).is_empty())
     {
         reporter.error(&format!(
@@ -296,7 +296,7 @@ async fn listed_everywhere(
         source.store = source.store.clone().with_keyring(reader.keyring.clone());
     }
     listing.sources.sort_by_key(|it| (!it.store.is_local(), it.store.host().is_none()));
-    Source::merge_shared(&mut listing.sources);
+    ListedLocation::merge_shared(&mut listing.sources);
     listing.keep_deltas = backup_spec.deltas.map(|_| backup_spec.keep.deltas);
     listing.report(reporter)
 }
@@ -377,7 +377,7 @@ impl<'a> Reader<'a> {
         Self { environment, credentials_file, keyring: keyring.unwrap_or_default(), cluster: None }
     }
 
-    fn dir(&self, to: &Path) -> Result<Vec<Source>, Failure> {
+    fn dir(&self, to: &Path) -> Result<Vec<ListedLocation>, Failure> {
         let found = backup::stores_in(&self.environment.disk, to)
             .and_then(|all| self.list(all, &mut Vec::new()));
         found.map_err(|error| Failure::failed(format!("{}: {error}", to.display())))
@@ -387,7 +387,7 @@ impl<'a> Reader<'a> {
         &self,
         url: &StoreUrl,
         reporter: &mut dyn Reporter,
-    ) -> Result<Vec<Source>, Failure> {
+    ) -> Result<Vec<ListedLocation>, Failure> {
         let Environment { disk, variables, .. } = self.environment;
         let to_failure = |why: String| Failure::failed(format!("{url}: {why}"));
         let credentials = Credentials::load(url, &**disk, self.credentials_file, variables);
@@ -406,7 +406,11 @@ impl<'a> Reader<'a> {
         Ok(found)
     }
 
-    fn list(&self, stores: Vec<Store>, warnings: &mut Vec<String>) -> io::Result<Vec<Source>> {
+    fn list(
+        &self,
+        stores: Vec<Store>,
+        warnings: &mut Vec<String>,
+    ) -> io::Result<Vec<ListedLocation>> {
         let selected =
             stores.into_iter().filter(|it| self.cluster.is_none_or(|name| it.is_named(name)));
         let mut has_unreadable = false;
@@ -414,7 +418,7 @@ impl<'a> Reader<'a> {
             let survey = store.survey()?;
             warnings.extend(survey.warnings);
             has_unreadable |= survey.has_unreadable;
-            Source::with_backups(store.with_keyring(self.keyring.clone()), survey.backups)
+            ListedLocation::with_backups(store.with_keyring(self.keyring.clone()), survey.backups)
         });
         let listed: Vec<_> = listed.collect::<io::Result<_>>()?;
         if has_unreadable && listed.iter().all(|it| it.inventory.backups.is_empty()) {

@@ -25,12 +25,12 @@ pub struct NetChange {
 }
 
 /// Yields pairs in ascending key order.
-pub type Source<'a> = dyn FnMut() -> io::Result<Option<KeyValue>> + 'a;
+pub type PairStream<'a> = dyn FnMut() -> io::Result<Option<KeyValue>> + 'a;
 
 /// Visits every key of either sequence, in order.
 pub fn compare(
-    old: &mut Source<'_>,
-    new: &mut Source<'_>,
+    old: &mut PairStream<'_>,
+    new: &mut PairStream<'_>,
     visit: &mut dyn FnMut(Change, &[u8]),
 ) -> io::Result<NetChange> {
     let mut net = NetChange::default();

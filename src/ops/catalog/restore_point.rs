@@ -5,7 +5,7 @@ mod refusal;
 
 use std::time::SystemTime;
 
-use backup::{BackupId, Catalog, Certainty, Manifest, Route, Source, TimeError};
+use backup::{BackupId, Catalog, Certainty, ListedLocation, Manifest, Route, TimeError};
 use base::{Clock, SystemClock};
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 
@@ -167,7 +167,7 @@ fn by_name<'a>(backups: &'a ClusterBackups, name: &str) -> Result<RestorePoint<'
     let catalog = &backups.catalog;
     let id = backup::find(catalog.listed_backups().map(|backup| backup.id), name);
     let id = id.map_err(|why| {
-        let is_there = |source: &&Source| {
+        let is_there = |source: &&ListedLocation| {
             backup::find(source.inventory.backups.iter().map(|backup| backup.id), name).is_ok()
         };
         let Some(other) = backups.of_other_clusters.iter().find(is_there) else {

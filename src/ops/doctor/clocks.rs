@@ -67,7 +67,7 @@ fn compare(reading: &Reading<'_>, median: &Reading<'_>) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use agent::doctor::Verdict;
+    use agent::doctor::CheckStatus;
 
     use super::*;
 
@@ -79,10 +79,10 @@ mod tests {
             let findings = evaluate(&[good("a"), good("b"), third], 3);
             findings.into_iter().find(|it| it.host == "c").unwrap().result
         };
-        assert_eq!(results(100, 200), Verdict::Passed);
-        assert_eq!(results(-5100, -5000), Verdict::Problem);
-        assert_eq!(results(-100, 3000), Verdict::NotChecked);
+        assert_eq!(results(100, 200), CheckStatus::Passed);
+        assert_eq!(results(-5100, -5000), CheckStatus::Problem);
+        assert_eq!(results(-100, 3000), CheckStatus::NotChecked);
         let alone = evaluate(&[Reading { host: "a", least: 0, most: 0 }], 3);
-        assert_eq!(alone[0].result, Verdict::NotChecked);
+        assert_eq!(alone[0].result, CheckStatus::NotChecked);
     }
 }

@@ -1,10 +1,10 @@
 //! Renders the findings of `doctor` as text. Pure.
 
 use agent::{
-    doctor::{Finding, Verdict},
+    doctor::{CheckStatus, Finding},
     layout::{Page, Tone},
 };
-use host::serde_word;
+use host::serde_name;
 
 use super::Diagnosis;
 
@@ -12,27 +12,27 @@ use super::Diagnosis;
 pub fn text(diagnosis: &Diagnosis, is_verbose: bool, mut page: Page) -> String {
     let findings = &diagnosis.findings;
     for group in findings.chunk_by(|a, b| a.check == b.check) {
-        let worst = group.iter().map(|it| it.result).max().unwrap_or(Verdict::NotChecked);
+        let worst = group.iter().map(|it| it.result).max().unwrap_or(CheckStatus::NotChecked);
         let (label, tone) = shown(worst);
         let has = |result| group.iter().any(|it| it.result == result);
-        let is_partial =
-            has(Verdict::NotChecked) && (has(Verdict::Passed) || worst > Verdict::NotChecked);
+        let is_partial = has(CheckStatus::NotChecked)
+            && (has(CheckStatus::Passed) || worst > CheckStatus::NotChecked);
         let label = match (is_partial, worst) {
             (false, _) => label.to_owned(),
-            (true, Verdict::NotChecked) => "partly checked".to_owned(),
+            (true, CheckStatus::NotChecked) => "partly checked".to_owned(),
             (true, _) => format!("{label}, partly checked"),
         };
-        page.line(&format!("{:14}{}", serde_word(&group[0].check), page.paint(&label, tone)));
+        page.line(&format!("{:14}{}", serde_name(&group[0].check), page.paint(&label, tone)));
     }
     let mut listed: Vec<&Finding> =
-        findings.iter().filter(|it| is_verbose || it.result != Verdict::Passed).collect();
+        findings.iter().filter(|it| is_verbose || it.result != CheckStatus::Passed).collect();
     listed.sort_by_key(|finding| std::cmp::Reverse(finding.result));
     while let Some(&first) = listed.first() {
         // Findings that differ only in their check or host are printed together.
         let is_alike = |it: &&Finding| (it.result, &it.text) == (first.result, &first.text);
         let (alike, rest): (Vec<&Finding>, _) = listed.iter().copied().partition(is_alike);
         listed = rest;
-        let checks = distinct(alike.iter().map(|it| serde_word(&it.check)));
+        let checks = distinct(alike.iter().map(|it| serde_name(&it.check)));
         let hosts = distinct(alike.iter().map(|it| it.host.clone()).filter(|it| !it.is_empty()));
         let location = if hosts.is_empty() { hosts } else { format!(" on {hosts}") };
         let (label, tone) = shown(first.result);
@@ -45,12 +45,12 @@ pub fn text(diagnosis: &Diagnosis, is_verbose: bool, mut page: Page) -> String {
     page.finish()
 }
 
-fn shown(result: Verdict) -> (&'static str, Tone) {
+fn shown(result: CheckStatus) -> (&'static str, Tone) {
     match result {
-        Verdict::Passed => ("passed", Tone::Good),
-        Verdict::NotChecked => ("not checked", Tone::Warning),
-        Verdict::Warning => ("warning", Tone::Warning),
-        Verdict::Problem => ("problem", Tone::Bad),
+        CheckStatus::Passed => ("passed", Tone::Good),
+        CheckStatus::NotChecked => ("not checked", Tone::Warning),
+        CheckStatus::Warning => ("warning", Tone::Warning),
+        CheckStatus::Problem => ("problem", Tone::Bad),
     }
 }
 
@@ -80,7 +80,7 @@ mod tests {
             Finding::problem(Check::Disks, "full", "free space").on("a"),
             Finding::passed(Check::Settings, "fine"),
         ];
-        let (hosts, result) = (Vec::new(), Verdict::Problem);
+        let (hosts, result) = (Vec::new(), CheckStatus::Problem);
         let diagnosis = Diagnosis { schema: 1, cluster: None, hosts, result, findings };
         let expected = "\
 ports         partly checked

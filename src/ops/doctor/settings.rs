@@ -1,6 +1,6 @@
 //! Finds errors in the configuration files, and settings that have no effect.
 
-use agent::doctor::{Check, Finding, Verdict};
+use agent::doctor::{Check, CheckStatus, Finding};
 use spec::{Binary, ClusterSpec, NodeSpec, RecoveryMode};
 
 use crate::doctor::survey::Survey;
@@ -14,12 +14,13 @@ pub(super) fn check(survey: &Survey<'_>) -> Vec<Finding> {
         findings.extend(Finding::of_diagnostics(
             &"the spec file",
             &errors.diagnostics,
-            Verdict::Problem,
+            CheckStatus::Problem,
         ));
     }
     if let Some((path, Err(errors))) = &survey.agent_file {
         // The packaged file is unused on a workstation, and whenever an agent answers.
-        let result = if survey.spec().is_some() { Verdict::Warning } else { Verdict::Problem };
+        let result =
+            if survey.spec().is_some() { CheckStatus::Warning } else { CheckStatus::Problem };
         findings.extend(Finding::of_diagnostics(&path.display(), &errors.diagnostics, result));
     }
     let Some(loaded) = &survey.loaded else {
@@ -31,7 +32,7 @@ pub(super) fn check(survey: &Survey<'_>) -> Vec<Finding> {
     findings.extend(Finding::of_diagnostics(
         &spec.source.display(),
         &loaded.warnings,
-        Verdict::Warning,
+        CheckStatus::Warning,
     ));
     // Parse the file as if it were in the applied spec's place, so that relative paths compare equal.
     if let Some(Ok(file)) = &survey.file

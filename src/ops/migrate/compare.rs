@@ -4,7 +4,7 @@ use backup::{KeyDigest, LiveKeys};
 use client::{Client, ClientError};
 use wire::{etcdserverpb::RangeRequest, mvccpb::KeyValue};
 
-use super::{error::MigrateError, source::Source};
+use super::{error::MigrateError, source::SourceCluster};
 use crate::reporter::Reporter;
 
 /// Limits of one range request, which the source builds in memory.
@@ -23,7 +23,7 @@ pub(super) async fn compare(
     mut keys: LiveKeys,
     revision: i64,
 
-    source: &mut Source,
+    source: &mut SourceCluster,
     reporter: &mut dyn Reporter,
 ) -> Result<u64, MigrateError> {
     let (mut start, mut next, mut count) = (UNBOUNDED.to_vec(), keys.next_key()?, 0_u64);

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, path::Path};
 
 use spec::{ClusterSpec, NodeSpec, tls::MANAGER_SHOWS};
 
-use super::{error::MigrateError, source::Source};
+use super::{error::MigrateError, source::SourceCluster};
 use crate::{
     outcome::{Failure, REFUSED},
     reporter::Reporter,
@@ -23,7 +23,7 @@ pub(super) fn reads_certificates(node: &NodeSpec) -> bool {
 pub(super) async fn check(
     spec: &ClusterSpec,
     users: &[String],
-    source: &mut Source,
+    source: &mut SourceCluster,
     reporter: &mut dyn Reporter,
 ) -> Result<(), MigrateError> {
     let local: Vec<&NodeSpec> = spec.nodes.iter().filter(|it| host::is_local(&it.host)).collect();
@@ -74,7 +74,7 @@ async fn require_root(
     user: &str,
     origin: &str,
     users: &[String],
-    source: &mut Source,
+    source: &mut SourceCluster,
 ) -> Result<(), MigrateError> {
     let roles = if users.iter().any(|it| it == user) {
         Some(source.read(async |member| Ok(member.roles_of(user).await?)).await?)

@@ -13,8 +13,8 @@ use super::{
     activity::Access,
     compare::compare,
     error::MigrateError,
-    source::{self, Source},
-    workspace::{Opening, State, Workspace},
+    source::{self, SourceCluster},
+    workspace::{MigrationState, Opening, Workspace},
 };
 use crate::reporter::Reporter;
 
@@ -55,10 +55,10 @@ pub(super) struct Verified {
 }
 
 pub(super) struct Session {
-    pub(super) source: Source,
+    pub(super) source: SourceCluster,
     pub(super) workspace: Workspace,
     clock: Arc<dyn Clock>,
-    state: State,
+    state: MigrationState,
     /// The position of the snapshot file; `None` until it has been loaded or taken.
     base: Option<Position>,
     backlog: Backlog,
@@ -70,11 +70,11 @@ pub(super) struct Session {
 impl Session {
     /// The work directory must be locked.
     pub(super) fn open(
-        source: Source,
+        source: SourceCluster,
         workspace: Workspace,
         clock: Arc<dyn Clock>,
     ) -> Result<Self, MigrateError> {
-        let mut state = workspace.state()?.unwrap_or_else(|| State::new(source.cluster()));
+        let mut state = workspace.state()?.unwrap_or_else(|| MigrationState::new(source.cluster()));
         state.opening = None;
         workspace.save(&state)?;
         let backlog = Backlog::new(Recording::unanchored(0, 0));
@@ -203,7 +203,7 @@ impl Session {
         self.current().await.map(drop)
     }
 
-    /// Like [`Source::current`], but refuses a source that is behind the copy.
+    /// Like [`SourceCluster::current`], but refuses a source that is behind the copy.
     async fn current(&mut self) -> Result<(i64, Client), MigrateError> {
         let copied = self.backlog.revision();
         let (current, member) = self.source.current().await?;

@@ -30,7 +30,7 @@ const PROBE_MAX: Duration = Duration::from_secs(8);
 const CONCURRENT_READS: usize = 32;
 const AUTH_REVISION_METRIC: &str = "etcd_debugging_auth_revision ";
 
-pub(super) struct Source {
+pub(super) struct SourceCluster {
     /// The first is in use.
     members: Vec<Client>,
     page_tls: Option<ClientTls>,
@@ -41,7 +41,7 @@ pub(super) struct Source {
     failing_since: Option<Instant>,
 }
 
-impl Source {
+impl SourceCluster {
     /// Contacts every URL once. Those that answer must belong to one cluster, and to `expected` if given.
     pub(super) async fn connect(
         endpoints: Endpoints,

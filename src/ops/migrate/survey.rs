@@ -6,7 +6,7 @@ use client::AlarmKind;
 use serde::Serialize;
 use spec::ClusterSpec;
 
-use super::{error::MigrateError, manager_user, source::Source, v2_keys::V2Options};
+use super::{error::MigrateError, manager_user, source::SourceCluster, v2_keys::V2Options};
 use crate::{
     environment::Environment,
     outcome::{Failure, REFUSED},
@@ -52,7 +52,7 @@ enum V2Keys {
 
 impl Survey {
     pub(super) async fn of(
-        source: &mut Source,
+        source: &mut SourceCluster,
         options: &V2Options,
         environment: &Environment,
     ) -> Result<Self, MigrateError> {
@@ -136,7 +136,7 @@ impl Survey {
     pub(super) async fn check_user(
         &self,
         spec: &ClusterSpec,
-        source: &mut Source,
+        source: &mut SourceCluster,
         reporter: &mut dyn Reporter,
     ) -> Result<(), MigrateError> {
         if !self.auth_enabled {
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_source_that_would_not_work_in_the_new_cluster_is_refused() {
-        let spec = crate::fixture::spec(3, "");
+        let spec = plan::fixture::spec(3, "");
         assert_eq!(survey().check(&spec), Ok(()));
         for unfit in [
             Survey { version: "3.2.26".to_owned(), ..survey() },

@@ -14,7 +14,7 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use spec::{Binary, DataPaths};
 
-use super::{error::MigrateError, source::Source, v2_digest::V2Digest};
+use super::{error::MigrateError, source::SourceCluster, v2_digest::V2Digest};
 use crate::{
     environment::Environment,
     outcome::{Failure, USAGE},
@@ -55,7 +55,7 @@ impl V2Options {
     /// The keys to migrate, including every write that was acknowledged before the call. `None` if the source does not list them.
     pub(super) async fn read(
         &self,
-        source: &mut Source,
+        source: &mut SourceCluster,
         environment: &Environment,
     ) -> Result<Option<V2Keys>, MigrateError> {
         if self.discard_v2_keys {
@@ -91,7 +91,7 @@ impl V2Options {
     /// Like [`Self::read`], for the cut-over. Fails if a source that `had_keys` no longer lists any.
     pub(super) async fn read_again(
         &self,
-        source: &mut Source,
+        source: &mut SourceCluster,
         had_keys: bool,
         environment: &Environment,
     ) -> Result<V2Keys, MigrateError> {
@@ -113,7 +113,7 @@ impl V2Options {
     pub(super) async fn change_since(
         &self,
         copied: Option<&V2Digest>,
-        source: &mut Source,
+        source: &mut SourceCluster,
         environment: &Environment,
     ) -> Result<Option<String>, MigrateError> {
         let Some(copied) = copied.filter(|_| !self.discard_v2_keys) else { return Ok(None) };
@@ -154,7 +154,7 @@ struct Listed {
     modified_index: u64,
 }
 
-async fn listed(source: &Source) -> Result<Option<V2Keys>, MigrateError> {
+async fn listed(source: &SourceCluster) -> Result<Option<V2Keys>, MigrateError> {
     let cause = match source.page("/v2/keys/?recursive=true").await {
         Ok((401 | 403 | 404, _)) => return Ok(None),
         Ok((200, body)) => match parse(&body) {

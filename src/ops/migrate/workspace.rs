@@ -36,7 +36,7 @@ const EPOCH: u64 = 1;
 const WRITER: &str = "migrate";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct State {
+pub(super) struct MigrationState {
     schema: u32,
     pub(super) source: ClusterId,
     /// The source's users and roles just before the snapshot. `None` while there is no usable copy.
@@ -57,7 +57,7 @@ pub(super) struct Opening {
     pub(super) v2: Option<V2Digest>,
 }
 
-impl State {
+impl MigrationState {
     pub(super) const fn new(source: ClusterId) -> Self {
         Self { schema: SCHEMA, source, access: None, opening: None }
     }
@@ -89,21 +89,21 @@ impl Workspace {
     }
 
     /// Returns `None` before the first run.
-    pub(super) fn state(&self) -> Result<Option<State>, Failure> {
+    pub(super) fn state(&self) -> Result<Option<MigrationState>, Failure> {
         let path = self.directory.join(STATE);
         let unusable = |cause: String| {
             Failure::failed(format!("cannot resume: {cause}. Start again with a new --work-dir"))
         };
         let content = disk::read_checked(&*self.disk, &path);
         let content = content.map_err(|error| unusable(ErrorChain(&error).to_string()))?;
-        let parse = |content: Vec<u8>| match serde_json::from_slice::<State>(&content) {
+        let parse = |content: Vec<u8>| match serde_json::from_slice::<MigrationState>(&content) {
             Ok(state) if state.schema == SCHEMA => Ok(state),
             _ => Err(unusable(format!("{} was written by another version", path.display()))),
         };
         content.map(parse).transpose()
     }
 
-    pub(super) fn save(&self, state: &State) -> io::Result<()> {
+    pub(super) fn save(&self, state: &MigrationState) -> io::Result<()> {
         disk::replace_checked(&*self.disk, &self.directory.join(STATE), &serde_json::to_vec(state)?)
     }
 
@@ -186,7 +186,7 @@ impl Workspace {
         let (disk, file, part) = (&*self.disk, self.copy(), self.directory.join(PART));
         drop(self.begin()?);
         backup::require_free_space(disk, &self.directory, self.copy_bytes()?)?;
-        let deltas = backup::Source::with_backups(self.deltas.clone(), Vec::new())?;
+        let deltas = backup::ListedLocation::with_backups(self.deltas.clone(), Vec::new())?;
         let base = Base { file: &file, epoch: EPOCH, position };
         let catalog = Catalog::new(vec![deltas]);
         catalog.advance_with_leases(disk, base, until, History::Dropped, Some(leases), &part)?;

@@ -18,9 +18,9 @@ use crate::{
     reporter::Reporter,
 };
 
-pub(super) struct Source(AgentClient<Channel>);
+pub(super) struct V2Source(AgentClient<Channel>);
 
-impl Source {
+impl V2Source {
     pub(super) async fn connect(
         file: &Path,
         agent_options: &AgentOptions,

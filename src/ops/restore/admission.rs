@@ -7,7 +7,7 @@ use wire::agentpb::{
     EvidenceRequest, EvidenceResponse, RecoverRequest, ReportRequest, agent_client::AgentClient,
 };
 
-use super::{RestoreRequest, form, source::Source};
+use super::{RestoreRequest, form, source::RestoreSource};
 use crate::{
     outcome::{Failure, NO_QUORUM, Outcome, REFUSED},
     reporter::Reporter,
@@ -71,7 +71,7 @@ pub(super) async fn running_restore(
 pub(super) async fn follow(
     agent: &mut AgentClient<Channel>,
     id: u64,
-    source: &Source<'_>,
+    source: &RestoreSource<'_>,
     arguments: &RestoreRequest,
     reporter: &mut dyn Reporter,
 ) -> Result<Outcome, Failure> {
@@ -82,9 +82,9 @@ pub(super) async fn follow(
     let interrupted = "interrupted; the restore continues. Run the same command to follow it";
     let outcome = reporter.follow_with_message(interrupted, lines, arguments.output).await?;
     let desired = match source {
-        Source::Backup(point) => Some(point.state.revision),
-        Source::File { facts, .. } => Some(facts.revision),
-        Source::Dir { .. } => None,
+        RestoreSource::Backup(point) => Some(point.state.revision),
+        RestoreSource::File { facts, .. } => Some(facts.revision),
+        RestoreSource::Dir { .. } => None,
     };
     let restored = last_recovery(agent).await?.filter(|it| it.id == id && it.phase.has_opened());
     match restored.and_then(|it| it.image).filter(|image| Some(image.revision) != desired) {

@@ -9,7 +9,7 @@ use backup::{Manifest, SnapshotFacts};
 use serde::Deserialize;
 use spec::ClusterSpec;
 
-use super::source::Source;
+use super::source::RestoreSource;
 use crate::{catalog::restore_point::RestorePoint, environment::Environment};
 
 /// The cluster that receives the restored state.
@@ -59,17 +59,17 @@ pub(super) fn assumption(evidence: &str) -> Option<String> {
 
 /// Describes the state that will be restored and the data that will be lost.
 pub(super) fn announcement(
-    source: &Source<'_>,
+    source: &RestoreSource<'_>,
     spec: &ClusterSpec,
     target: Target,
     left_out: &[Voter],
     environment: &Environment,
 ) -> Vec<String> {
     let (mut lines, since) = match source {
-        Source::File { file, facts, .. } => {
+        RestoreSource::File { file, facts, .. } => {
             (vec![what_is_in(file, facts)], "after that snapshot".to_owned())
         }
-        Source::Dir { dir, saved, .. } => {
+        RestoreSource::Dir { dir, saved, .. } => {
             let line = match &saved.facts {
                 Some(facts) => what_is_in(dir, facts),
                 None => format!("{}: all of the member's data", dir.display()),
@@ -77,7 +77,7 @@ pub(super) fn announcement(
             let more = if saved.has_log { ", plus later entries from its WAL" } else { "" };
             (vec![line + more], "after it was saved".to_owned())
         }
-        Source::Backup(point) => what_and_since(point, environment.clock.wall()),
+        RestoreSource::Backup(point) => what_and_since(point, environment.clock.wall()),
     };
     if target == Target::NewCluster {
         let nodes: Vec<&str> = spec.nodes.iter().map(|node| node.name.as_str()).collect();

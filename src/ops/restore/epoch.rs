@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn a_backup_of_an_earlier_epoch_must_be_selected_explicitly() {
-        let spec = crate::fixture::spec(3, "");
+        let spec = plan::fixture::spec(3, "");
         let lineage = Lineage { epoch: 2.into(), ..Lineage::first(&spec, uuid::Uuid::nil()) };
         let id = |epoch| BackupId { epoch, revision: 9, at_s: 5 };
         assert!(check_epoch(id(2), &lineage, true).unwrap().is_none());

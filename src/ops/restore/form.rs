@@ -1,7 +1,7 @@
 //! Restoring into a new cluster. The cluster is created empty and closed to clients, then restored
 //! like any other.
 
-use host::{remote_hosts, serde_word};
+use host::{remote_hosts, serde_name};
 use spec::{Binary, ClusterSpec, Loaded};
 use tonic::{Code, Status, transport::Channel};
 use wire::agentpb::{ApplyRequest, agent_client::AgentClient, progress::Outcome as Verdict};
@@ -65,7 +65,7 @@ pub(super) async fn is_new(
             (status.awaits_restore, status.bootstrap)
         } else {
             let state = offline::state(&environment.disk, &spec.agent.state_dir)?;
-            (state.awaits_restore, state.lineage.map(|record| serde_word(&record.phase)))
+            (state.awaits_restore, state.lineage.map(|record| serde_name(&record.phase)))
         };
     match bootstrap.as_deref().filter(|_| !awaits_restore) {
         Some("formed") => Ok(false),

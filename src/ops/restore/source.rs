@@ -8,7 +8,7 @@ use std::{
 
 use backup::{
     History, Packing, SavedDir, SnapshotFacts, V2Facts, check_storage_version, copy_as_snapshot,
-    free_space, look_into, read_saved_file, require_free_space, seal_database, set_v2_keys,
+    free_space, inspect_dir, read_saved_file, require_free_space, seal_database, set_v2_keys,
 };
 use base::v2::V2Keys;
 use disk::{Disk, Open};
@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// A file or directory saved by etcd's tools, or a state from the backups.
-pub(super) enum Source<'a> {
+pub(super) enum RestoreSource<'a> {
     File { file: PathBuf, facts: SnapshotFacts, bytes: u64, form: Form },
     Dir { dir: PathBuf, saved: SavedDir, wal_dir: Option<PathBuf>, bytes: u64, v2: Option<V2Facts> },
     Backup(RestorePoint<'a>),
@@ -38,7 +38,7 @@ pub(super) struct Form {
     skip_hash_check: bool,
 }
 
-impl Source<'_> {
+impl RestoreSource<'_> {
     /// Reads and validates the path given to `--from-snapshot`.
     pub(super) fn saved(
         path: &Path,
@@ -50,7 +50,7 @@ impl Source<'_> {
         let to_failure = |error| Failure::new(USAGE, format!("{}: {error}", path.display()));
         let path = fs::canonicalize(path).map_err(to_failure)?;
         if path.is_dir() {
-            let saved = look_into(disk, &path).map_err(to_failure)?;
+            let saved = inspect_dir(disk, &path).map_err(to_failure)?;
             check_storage_version(disk, &saved.database).map_err(to_failure)?;
             let bytes = disk.open(&saved.database, Open::Read)?.len()?;
             let wal_dir = if saved.has_log { outside_wal(disk, &path, spec)? } else { None };

@@ -6,7 +6,7 @@ use spec::ClusterSpec;
 use tonic::transport::Channel;
 use wire::agentpb::agent_client::AgentClient;
 
-use super::source::Source;
+use super::source::RestoreSource;
 use crate::{
     connect,
     outcome::{Failure, REFUSED},
@@ -15,17 +15,17 @@ use crate::{
 const NONE_IN_SOURCE: &str = "warning: this cluster serves API v2, and the restored state has no v2 keys. Any present v2 keys will be removed. A file from `etcdctl snapshot save` or a backup of an earlier build never has any.";
 
 /// The line for the announcement, if the source has v2 content.
-pub(super) fn announcement(source: &Source<'_>, discards: bool) -> Option<String> {
+pub(super) fn announcement(source: &RestoreSource<'_>, discards: bool) -> Option<String> {
     let content = source.v2()?;
     if discards {
         return Some(format!("warning: {content} will NOT be restored (--discard-v2-keys)."));
     }
     let age = match source {
-        Source::Backup(point) => format!(
+        RestoreSource::Backup(point) => format!(
             ", as of the full backup at {}: deltas do not record API v2",
             humantime::format_rfc3339_seconds(point.manifest.id.taken())
         ),
-        Source::File { .. } | Source::Dir { .. } => String::new(),
+        RestoreSource::File { .. } | RestoreSource::Dir { .. } => String::new(),
     };
     Some(format!(
         "Also restored: {content}{age}. etcd 3.3 serves them; 3.4, 3.5 and `etcd-node` as 3.5 do so with `enable-v2`."
@@ -44,7 +44,7 @@ pub(crate) fn check_version(content: Option<V2Facts>, spec: &ClusterSpec) -> Res
 
 /// A warning if the cluster may hold v2 keys and the source has none.
 pub(super) async fn removal_warning(
-    source: &Source<'_>,
+    source: &RestoreSource<'_>,
     agent: &mut AgentClient<Channel>,
     spec: &ClusterSpec,
 ) -> Option<&'static str> {

@@ -4,7 +4,7 @@ use backup::{Manifest, SnapshotFacts};
 use spec::Lineage;
 use wire::agentpb::EvidenceResponse;
 
-use super::{RestoreRequest, source::Source};
+use super::{RestoreRequest, source::RestoreSource};
 use crate::{
     catalog::discover::ClusterBackups,
     outcome::{Failure, REFUSED},
@@ -49,13 +49,13 @@ impl Access {
         Self { enabled: facts.auth_enabled, version: Some(version) }
     }
 
-    fn of_source(source: &Source<'_>) -> Self {
+    fn of_source(source: &RestoreSource<'_>) -> Self {
         let of_file = |facts: &SnapshotFacts| Self { enabled: facts.auth_enabled, version: None };
         match source {
-            Source::Backup(point) => Self::of_backup(point.manifest),
-            Source::File { facts, .. } => of_file(facts),
+            RestoreSource::Backup(point) => Self::of_backup(point.manifest),
+            RestoreSource::File { facts, .. } => of_file(facts),
             // A log may hold changes that the database lacks.
-            Source::Dir { saved, .. } => {
+            RestoreSource::Dir { saved, .. } => {
                 saved.facts.as_ref().filter(|_| !saved.has_log).map(of_file).unwrap_or_default()
             }
         }
@@ -64,7 +64,7 @@ impl Access {
 
 /// The same as [`weaker_auth`], for an existing cluster. While that serves, its latest backup may be out of date.
 pub(super) fn weaker_auth_than_cluster(
-    source: &Source<'_>,
+    source: &RestoreSource<'_>,
     found: &EvidenceResponse,
     lineage: Option<&Lineage>,
     cluster_backups: &ClusterBackups,
@@ -75,7 +75,7 @@ pub(super) fn weaker_auth_than_cluster(
 
 /// A warning if restoring `source` may weaken access control. Without `current`, the latest backup stands for the cluster.
 pub(super) fn weaker_auth(
-    source: &Source<'_>,
+    source: &RestoreSource<'_>,
     current: Option<Access>,
     cluster_backups: &ClusterBackups,
 ) -> Option<&'static str> {

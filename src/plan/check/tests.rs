@@ -45,14 +45,14 @@ fn a_valid_plan_violates_no_rule() {
     let rolling = vec![restart("n2"), restart("n3"), hand_over, restart("n1")];
     assert_eq!(broken(&fixture, rolling), NONE);
     assert_eq!(broken(&fixture, vec![stop("n2"), stop("n3"), stop("n1")]), NONE);
-    let fixture = PlanFixture::virgin(3);
+    let fixture = PlanFixture::unformed(3);
     assert_eq!(broken(&fixture, vec![bootstrap(&fixture)]), NONE);
 }
 
 /// Covers safety rule R1 (docs/internals/invariants.md).
 #[test]
 fn no_bootstrap_while_a_cluster_responds() {
-    let mut fixture = PlanFixture::virgin(3);
+    let mut fixture = PlanFixture::unformed(3);
     fixture.observation.members = Fact::Known(Vec::new());
     assert_eq!(broken(&fixture, vec![bootstrap(&fixture)]), [1]);
 }
@@ -60,7 +60,7 @@ fn no_bootstrap_while_a_cluster_responds() {
 /// Covers safety rule R2 (docs/internals/invariants.md).
 #[test]
 fn no_bootstrap_once_the_cluster_was_formed() {
-    let mut fixture = PlanFixture::virgin(3);
+    let mut fixture = PlanFixture::unformed(3);
     fixture.history.lineage = PlanFixture::healthy(3).history.lineage;
     assert_eq!(broken(&fixture, vec![bootstrap(&fixture)]), [2]);
 }
@@ -68,10 +68,10 @@ fn no_bootstrap_once_the_cluster_was_formed() {
 /// Covers safety rule R2 (docs/internals/invariants.md).
 #[test]
 fn no_bootstrap_of_some_nodes_or_with_a_dir_that_is_not_known_to_be_empty() {
-    let mut fixture = PlanFixture::virgin(3);
+    let mut fixture = PlanFixture::unformed(3);
     let some = Action::Bootstrap { nodes: vec!["n1".to_owned(), "n2".to_owned()] };
     assert_eq!(broken(&fixture, vec![some]), [2]);
-    fixture.see("n3").process = Fact::Unknown("its shim does not answer".to_owned());
+    fixture.observed_mut("n3").process = Fact::Unknown("its shim does not answer".to_owned());
     assert_eq!(broken(&fixture, vec![bootstrap(&fixture)]), [2]);
 }
 
@@ -126,9 +126,9 @@ fn destroy_archives_only_a_whole_stopped_cluster() {
     );
     let start = Action::StartNode { node: "n2".to_owned() };
     assert_eq!(broken(&fixture, vec![archived("n1"), start]), [2], "a start in the same plan");
-    fixture.see("n1").data_dir = Fact::Known(DataDir::Foreign);
+    fixture.observed_mut("n1").data_dir = Fact::Known(DataDir::Foreign);
     assert_eq!(broken(&fixture, all()), [4], "not its own");
-    fixture.see("n1").data_dir = Fact::Unknown("input/output error".to_owned());
+    fixture.observed_mut("n1").data_dir = Fact::Unknown("input/output error".to_owned());
     assert_eq!(broken(&fixture, all()), [4]);
 }
 
@@ -138,13 +138,13 @@ fn no_membership_change_with_an_unhealthy_voter_or_another_change() {
     let mut fixture = PlanFixture::healthy(3);
     assert_eq!(broken(&fixture, vec![add("n4"), promote("n4"), add("n5")]), NONE);
     assert_eq!(broken(&fixture, vec![add("n4"), add("n5")]), [5]);
-    fixture.ill("n3", "deadline exceeded");
+    fixture.make_unhealthy("n3", "deadline exceeded");
     assert_eq!(broken(&fixture, vec![add("n4")]), [5]);
     assert_eq!(broken(&fixture, vec![remove(&fixture, "n2")]), [5, 6]);
     assert_eq!(broken(&fixture, vec![remove(&fixture, "n3")]), NONE, "it is the ill one");
     let mut five = PlanFixture::healthy(5);
-    five.ill("n3", "deadline exceeded");
-    five.ill("n4", "deadline exceeded");
+    five.make_unhealthy("n3", "deadline exceeded");
+    five.make_unhealthy("n4", "deadline exceeded");
     assert_eq!(broken(&five, vec![remove(&five, "n3"), remove(&five, "n4"), add("n6")]), NONE);
     assert_eq!(broken(&five, vec![remove(&five, "n3"), add("n6")]), [5]);
     let moved = |node: &str| Action::UpdateMember {
@@ -160,7 +160,7 @@ fn no_membership_change_with_an_unhealthy_voter_or_another_change() {
 fn no_removal_below_a_quorum() {
     let mut fixture = PlanFixture::healthy(5);
     for node in ["n3", "n4", "n5"] {
-        fixture.ill(node, "deadline exceeded");
+        fixture.make_unhealthy(node, "deadline exceeded");
     }
     assert_eq!(broken(&fixture, vec![remove(&fixture, "n3")]), [6]);
     let fixture = PlanFixture::healthy(3);
@@ -185,7 +185,7 @@ fn no_start_on_a_foreign_or_damaged_directory() {
     ] {
         let mut fixture = PlanFixture::healthy(3);
         fixture.down("n2", "exit code 1");
-        fixture.see("n2").data_dir = dir;
+        fixture.observed_mut("n2").data_dir = dir;
         assert_eq!(broken(&fixture, vec![start("n2")]), [3]);
     }
 }
@@ -194,7 +194,7 @@ fn no_start_on_a_foreign_or_damaged_directory() {
 #[test]
 fn no_restart_of_a_healthy_member_while_another_is_unhealthy() {
     let mut fixture = PlanFixture::healthy(3);
-    fixture.ill("n3", "deadline exceeded");
+    fixture.make_unhealthy("n3", "deadline exceeded");
     assert_eq!(broken(&fixture, vec![restart("n2")]), [5, 11]);
     assert_eq!(broken(&fixture, vec![restart("n3")]), NONE);
 }
@@ -218,7 +218,7 @@ fn no_stop_or_restart_of_a_leader_that_was_not_asked_to_hand_over() {
 /// Covers safety rule R13 (docs/internals/invariants.md).
 #[test]
 fn no_start_by_an_unreadable_record() {
-    let mut fixture = PlanFixture::virgin(3);
+    let mut fixture = PlanFixture::unformed(3);
     fixture.history.lineage = Fact::Unknown("checksum".to_owned());
     assert_eq!(broken(&fixture, vec![start("n1")]), [13]);
     assert!(broken(&fixture, vec![bootstrap(&fixture)]).contains(&2));
@@ -228,7 +228,7 @@ fn no_start_by_an_unreadable_record() {
 #[test]
 fn no_stop_of_a_process_in_an_unknown_state() {
     let mut fixture = PlanFixture::healthy(3);
-    fixture.see("n2").process = Fact::Unknown("its shim does not answer".to_owned());
+    fixture.observed_mut("n2").process = Fact::Unknown("its shim does not answer".to_owned());
     assert_eq!(broken(&fixture, vec![restart("n2")]), [14]);
 }
 
@@ -237,7 +237,7 @@ fn no_stop_of_a_process_in_an_unknown_state() {
 fn no_start_of_a_lost_disk() {
     let mut fixture = PlanFixture::healthy(3);
     fixture.down("n2", "exit code 1");
-    fixture.see("n2").data_dir = Fact::Known(DataDir::Empty);
+    fixture.observed_mut("n2").data_dir = Fact::Known(DataDir::Empty);
     assert_eq!(broken(&fixture, vec![start("n2")]), [17]);
 }
 
@@ -247,7 +247,7 @@ fn to_be_moved(fixture: &mut PlanFixture, node: &str) -> Action {
     let relocation = spec::Relocation { from: paths("/srv"), to: paths("/new") };
     let desired = fixture.spec.nodes.iter_mut().find(|it| it.name == node).expect("a node");
     desired.data_dir.clone_from(&relocation.to.data_dir);
-    fixture.see(node).target = Some(Fact::Known(MoveTarget::Free));
+    fixture.observed_mut(node).target = Some(Fact::Known(MoveTarget::Free));
     Action::MoveData { node: node.to_owned(), relocation, changes: Vec::new(), soak_ms: None }
 }
 
@@ -260,10 +260,10 @@ fn no_move_onto_existing_files_or_from_the_wrong_source() {
     assert_eq!(broken(&fixture, vec![lawful.clone()]), NONE);
     let taken = Some(Fact::Known(MoveTarget::Taken("it is there".to_owned())));
     for target in [taken, Some(Fact::Unknown("EIO".to_owned())), None] {
-        fixture.see("n3").target = target;
+        fixture.observed_mut("n3").target = target;
         assert_eq!(broken(&fixture, vec![lawful.clone()]), [4]);
     }
-    fixture.see("n3").target = Some(Fact::Known(MoveTarget::Free));
+    fixture.observed_mut("n3").target = Some(Fact::Known(MoveTarget::Free));
     let Action::MoveData { node, relocation, .. } = lawful else { panic!("a move") };
     let other = |relocation| {
         vec![Action::MoveData { node: node.clone(), relocation, changes: vec![], soak_ms: None }]
@@ -282,7 +282,7 @@ fn no_move_onto_existing_files_or_from_the_wrong_source() {
 
 /// Covers safety rule R17 (docs/internals/invariants.md).
 #[test]
-fn no_start_in_one_place_while_the_data_is_in_another() {
+fn no_start_in_one_directory_while_the_data_is_in_another() {
     let mut fixture = PlanFixture::healthy(3);
     let lawful = to_be_moved(&mut fixture, "n3");
     assert_eq!(broken(&fixture, vec![restart("n3")]), [17]);
@@ -299,6 +299,6 @@ fn a_move_of_data_is_a_restart() {
     assert_eq!(broken(&fixture, vec![leader]), [11]);
     let mut fixture = PlanFixture::healthy(3);
     let healthy = to_be_moved(&mut fixture, "n2");
-    fixture.ill("n3", "deadline exceeded");
+    fixture.make_unhealthy("n3", "deadline exceeded");
     assert_eq!(broken(&fixture, vec![healthy]), [5, 11]);
 }

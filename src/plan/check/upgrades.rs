@@ -190,7 +190,7 @@ mod tests {
         let mut fixture = PlanFixture::healthy(3);
         for name in fixture.names() {
             fixture.status(&name).version = running.to_owned();
-            fixture.see(&name).program = Fact::Known(desired.to_owned());
+            fixture.observed_mut(&name).program = Fact::Known(desired.to_owned());
         }
         for node in &mut fixture.spec.nodes {
             node.binary = Binary::Path("/opt/etcd".into());
@@ -225,7 +225,7 @@ mod tests {
     fn a_stopped_cluster_is_checked_by_its_last_version() {
         let mut fixture = fixture("3.5.1", "3.6.14");
         for name in fixture.names() {
-            let observed = fixture.see(&name);
+            let observed = fixture.observed_mut(&name);
             observed.last_version = Some("3.5.1".to_owned());
             observed.status = Fact::Unknown("it does not run".to_owned());
             observed.process = Fact::Known(Process::Stopped { ended: None });
@@ -233,7 +233,7 @@ mod tests {
         fixture.observation.members = Fact::Unknown("no member answers".to_owned());
         assert!(refusals(&fixture).contains("n1 (3.5.1)"));
         for name in fixture.names() {
-            fixture.see(&name).data_dir = Fact::Known(DataDir::Empty);
+            fixture.observed_mut(&name).data_dir = Fact::Known(DataDir::Empty);
         }
         assert!(!refusals(&fixture).contains("(3.5.1)"), "an empty member needs no patch");
     }
@@ -242,7 +242,7 @@ mod tests {
     fn a_member_that_was_upgraded_before_is_started_again() {
         let mut fixture = fixture("3.5.1", "3.6.14");
         for name in ["n1", "n2"] {
-            fixture.see(name).program = Fact::Unknown("it was not asked".to_owned());
+            fixture.observed_mut(name).program = Fact::Unknown("it was not asked".to_owned());
         }
         fixture.status("n3").version = "3.6.0".to_owned();
         assert!(!refusals(&fixture).contains("n3:"), "{}", refusals(&fixture));
@@ -252,15 +252,15 @@ mod tests {
     fn a_rolling_upgrade_from_3_4_is_refused_with_authentication() {
         let mut fixture = fixture("3.4.23", "3.5.33");
         assert_eq!(refusals(&fixture), "");
-        fixture.see("n2").has_auth = true;
+        fixture.observed_mut("n2").has_auth = true;
         let said = refusals(&fixture);
         assert!(said.contains("empty password") && said.contains("etcdctl auth disable"), "{said}");
         for name in fixture.names() {
-            fixture.see(&name).is_program_ours = true;
+            fixture.observed_mut(&name).is_program_ours = true;
         }
         assert_eq!(refusals(&fixture), "", "etcd-node sends them the password");
         for name in fixture.names() {
-            fixture.see(&name).is_program_ours = false;
+            fixture.observed_mut(&name).is_program_ours = false;
         }
         fixture.status("n1").version = "3.5.33".to_owned();
         assert_eq!(refusals(&fixture), "", "half-way the end is near");
@@ -284,7 +284,7 @@ mod tests {
         assert!(refusals(&fixture).contains("remove `enable-v2`"));
         fixture.edit("enable-v2", "false");
         assert_eq!(refusals(&fixture), "");
-        let Fact::Known(Process::Running(run)) = &mut fixture.see("n1").process else {
+        let Fact::Known(Process::Running(run)) = &mut fixture.observed_mut("n1").process else {
             unreachable!("it runs")
         };
         run.launch.environment.insert("ETCD_ENABLE_V2".to_owned(), "true".to_owned());

@@ -168,7 +168,7 @@ mod tests {
         let mut fixture = PlanFixture::healthy(3);
         for (name, version) in fixture.names().iter().zip(running) {
             fixture.status(name).version = version.to_owned();
-            fixture.see(name).program = Fact::Known(desired.to_owned());
+            fixture.observed_mut(name).program = Fact::Known(desired.to_owned());
         }
         for node in &mut fixture.spec.nodes {
             node.binary = Binary::Path("/opt/etcd".into());
@@ -213,7 +213,8 @@ mod tests {
     #[test]
     fn a_binary_of_unknown_version_is_refused() {
         let mut fixture = fixture(["3.5.1"; 3], "3.5.21");
-        fixture.see("n2").program = Fact::Unknown("there is no program at /opt/etcd".to_owned());
+        fixture.observed_mut("n2").program =
+            Fact::Unknown("there is no program at /opt/etcd".to_owned());
         let said = refusals(&fixture);
         assert!(
             said.iter().any(|text| text.contains("there is no program at /opt/etcd")),

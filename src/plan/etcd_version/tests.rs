@@ -27,7 +27,7 @@ fn runs(fixture: &mut PlanFixture, name: &str, version: NodeVersion) {
     fixture.spec.etcd_version = Some(version);
     fixture.run(name);
     version.full().clone_into(&mut fixture.status(name).version);
-    fixture.see(name).last_version = Some(version.full().to_owned());
+    fixture.observed_mut(name).last_version = Some(version.full().to_owned());
     let facts = facts(fixture, name);
     facts.format = Some(DataFormat::EtcdNode);
     facts.storage_version = Some(format!("{version}.0"));
@@ -58,7 +58,7 @@ fn stock_to_ours(running: NodeVersion, desired: Option<NodeVersion>) -> PlanFixt
     let mut fixture = fixture(running, desired);
     for name in fixture.names() {
         facts(&mut fixture, &name).format = Some(DataFormat::Stock);
-        let observed = fixture.see(&name);
+        let observed = fixture.observed_mut(&name);
         if let Fact::Known(Process::Running(run)) = &mut observed.process {
             run.launch.binary = "/opt/etcd".into();
         }
@@ -69,7 +69,7 @@ fn stock_to_ours(running: NodeVersion, desired: Option<NodeVersion>) -> PlanFixt
 }
 
 fn facts<'a>(fixture: &'a mut PlanFixture, name: &str) -> &'a mut Compatibility {
-    fixture.see(name).compatibility.as_mut().expect("a current agent")
+    fixture.observed_mut(name).compatibility.as_mut().expect("a current agent")
 }
 
 fn enable_downgrade(fixture: &mut PlanFixture, to: NodeVersion) {
@@ -97,7 +97,11 @@ fn assert_refused(fixture: &PlanFixture, words: &str) {
 fn v2_data_is_examined_only_for_an_upgrade_from_3_5() {
     for (from, to, expected) in [(V3_5, V3_6, true), (V3_6, V3_7, false), (V3_6, V3_5, false)] {
         let mut fixture = fixture(from, Some(to));
-        assert_eq!(fixture.see("n1").leaves_v2(Some(to.release())), expected, "{from} to {to}");
+        assert_eq!(
+            fixture.observed_mut("n1").leaves_v2(Some(to.release())),
+            expected,
+            "{from} to {to}"
+        );
     }
 }
 
@@ -219,7 +223,7 @@ fn a_stopped_cluster_neither_skips_a_version_nor_is_downgraded() {
 
 #[test]
 fn a_stock_binary_must_have_the_version_of_the_key() {
-    let mut new = PlanFixture::virgin(3);
+    let mut new = PlanFixture::unformed(3);
     new.spec.etcd_version = Some(V3_7);
     wants_stock(&mut new, "3.6.18");
     assert_refused(&new, "the node's binary is etcd 3.6.18");
@@ -233,7 +237,7 @@ fn an_etcd_node_without_the_setting_runs_only_3_5() {
         [(V3_5, Some(V3_6), true), (V3_7, None, true), (V3_5, None, false)]
     {
         let mut fixture = fixture(running, desired);
-        fixture.see("n2").has_version_setting = false;
+        fixture.observed_mut("n2").has_version_setting = false;
         let refusals = fixture.converge().notes_of(NoteKind::Refused);
         assert_eq!(refusals.contains("on 127.0.0.1 is too old"), is_refused, "{refusals}");
         assert_eq!(refusals.is_empty(), !is_refused, "{refusals}");
@@ -246,8 +250,8 @@ fn an_etcd_node_without_the_setting_runs_only_3_5() {
 #[test]
 fn a_change_is_refused_if_the_binary_cannot_be_asked() {
     let mut fixture = fixture(V3_5, Some(V3_7));
-    fixture.see("n2").program = Fact::Unknown("permission denied".to_owned());
-    fixture.see("n2").has_version_setting = false;
+    fixture.observed_mut("n2").program = Fact::Unknown("permission denied".to_owned());
+    fixture.observed_mut("n2").has_version_setting = false;
     assert_refused(&fixture, "permission denied");
 }
 
@@ -275,7 +279,7 @@ fn a_member_is_replaced_at_the_version_of_the_cluster() {
     for key in [Some(V3_7), None] {
         let mut fixture = fixture(V3_7, None);
         fixture.down("n3", "killed");
-        fixture.see("n3").data_dir = Fact::Known(DataDir::Empty);
+        fixture.observed_mut("n3").data_dir = Fact::Known(DataDir::Empty);
         wants(&mut fixture, key);
         assert!(planned(&fixture).contains(&"start n3".to_owned()));
     }

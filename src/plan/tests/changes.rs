@@ -18,7 +18,7 @@ fn keep(story: &str, fixture: &PlanFixture) {
 /// Changes the spec to `count` nodes.
 pub(crate) fn resize(fixture: &mut PlanFixture, count: usize) {
     fixture.spec = spec(count, "");
-    for fresh in PlanFixture::virgin(count).observation.nodes {
+    for fresh in PlanFixture::unformed(count).observation.nodes {
         if fixture.observation.node(&fresh.name).is_none() {
             fixture.observation.nodes.push(fresh);
         }
@@ -29,13 +29,13 @@ pub(crate) fn resize(fixture: &mut PlanFixture, count: usize) {
 fn a_node_that_missed_a_recovery_is_archived_once_the_spec_drops_it_r4() {
     let mut before = PlanFixture::healthy(4);
     before.down("n4", "stopped");
-    before.see("n4").data_dir = Fact::Known(DataDir::Stale);
+    before.observed_mut("n4").data_dir = Fact::Known(DataDir::Stale);
     let mut fixture = PlanFixture::healthy(3);
     fixture.history.nodes.insert("n4".to_owned(), before.history.nodes["n4"].clone());
     assert!(fixture.converge().steps.is_empty(), "its host does not answer");
-    fixture.observation.nodes.push(before.see("n4").clone());
+    fixture.observation.nodes.push(before.observed_mut("n4").clone());
     assert_eq!(steps(&fixture.converge()), ["archive the data of n4"]);
-    fixture.see("n4").data_dir = Fact::Unknown("permission denied".to_owned());
+    fixture.observed_mut("n4").data_dir = Fact::Unknown("permission denied".to_owned());
     assert!(fixture.converge().steps.is_empty(), "the data is not known to be replaced");
 }
 
@@ -63,10 +63,10 @@ fn peer_urls_are_updated_even_if_the_node_was_down() {
     moved(&mut fixture);
     fixture.run("n3");
     assert_eq!(steps(&fixture.converge()), [reported], "it serves them already");
-    fixture.ill("n3", "its process does not run");
-    fixture.see("n3").process = Fact::Known(Process::Stopped { ended: None });
+    fixture.make_unhealthy("n3", "its process does not run");
+    fixture.observed_mut("n3").process = Fact::Known(Process::Stopped { ended: None });
     assert_eq!(steps(&fixture.converge())[..2], [reported, "start n3"]);
-    fixture.ill("n2", "deadline exceeded");
+    fixture.make_unhealthy("n2", "deadline exceeded");
     assert_eq!(steps(&fixture.converge())[0], "start n3", "R5: a start waits for no other node");
 }
 
@@ -74,7 +74,7 @@ fn peer_urls_are_updated_even_if_the_node_was_down() {
 fn a_node_that_cannot_restart_is_skipped() {
     let mut fixture = PlanFixture::healthy(3);
     fixture.spec = spec(3, "[defaults.flags]\nsnapshot-count = 5000\n");
-    fixture.see("n2").bad_certificates = Some("its certificates have expired".to_owned());
+    fixture.observed_mut("n2").bad_certificates = Some("its certificates have expired".to_owned());
     let plan = fixture.converge();
     let restarted = steps(&plan).into_iter().filter(|step| step.starts_with("restart")).count();
     assert!(restarted == 2 && plan.has(NoteKind::Blocked) && !plan.is_refused(), "{plan:?}");
@@ -83,14 +83,14 @@ fn a_node_that_cannot_restart_is_skipped() {
     assert!(plan.steps.is_empty() && plan.has(NoteKind::Blocked), "not tried in vain: {plan:?}");
     let mut fixture = PlanFixture::healthy(3);
     fixture.spec = spec(3, "[defaults.flags]\nsnapshot-count = 5000\n");
-    fixture.see("n2").bad_certificates = Some("peer.pem is gone".to_owned());
+    fixture.observed_mut("n2").bad_certificates = Some("peer.pem is gone".to_owned());
     let moved = steps(&fixture.converge()).into_iter().find(|step| step.starts_with("move"));
     assert_eq!(moved.expect("a leader last"), "move leadership from n1 to n3", "not to n2");
     // If one node cannot use the new files, only the others would switch to them.
     let mut fixture = PlanFixture::healthy(3);
     let files = "cert-file = \"/c.pem\"\nkey-file = \"/k.pem\"\ntrusted-ca-file = \"/ca.pem\"\n";
     fixture.spec = spec(3, &format!("[tls]\nmode = \"files\"\n{files}"));
-    fixture.see("n2").bad_certificates = Some("/c.pem is not there".to_owned());
+    fixture.observed_mut("n2").bad_certificates = Some("/c.pem is not there".to_owned());
     assert!(fixture.converge().is_refused(), "{:?}", fixture.converge());
     fixture.run("n1");
     let plan = fixture.converge();
@@ -109,7 +109,7 @@ fn a_node_on_a_dead_host_leaves_before_any_other_goes_to_another_host() {
             fixture.spec.nodes[at].incarnation = 2;
         }
     }
-    let observed = fixture.see("n3");
+    let observed = fixture.observed_mut("n3");
     observed.process = Fact::Unknown("its agent does not answer".to_owned());
     observed.data_dir = Fact::Unknown("its agent does not answer".to_owned());
     observed.health = Fact::Unknown("its agent does not answer".to_owned());
@@ -135,12 +135,12 @@ fn one_change_at_a_time() {
 fn membership_is_frozen_while_a_voter_is_unhealthy() {
     let mut fixture = PlanFixture::healthy(3);
     resize(&mut fixture, 4);
-    fixture.ill("n2", "deadline exceeded");
+    fixture.make_unhealthy("n2", "deadline exceeded");
     let plan = fixture.converge();
     assert!(plan.steps.is_empty() && plan.has(NoteKind::Wait), "{plan:?}");
     let mut fixture = PlanFixture::healthy(5);
     resize(&mut fixture, 4);
-    fixture.ill("n2", "deadline exceeded");
+    fixture.make_unhealthy("n2", "deadline exceeded");
     let plan = fixture.converge();
     assert!(plan.steps.is_empty() && plan.has(NoteKind::Wait), "{plan:?}");
 }
@@ -187,7 +187,7 @@ fn a_spec_that_replaces_most_voters_at_once_is_refused() {
         node.name = format!("m{at}");
         node.advertise_peer_urls = vec![format!("http://127.0.0.1:{at}")];
     }
-    let mut fresh = PlanFixture::virgin(2).observation.nodes;
+    let mut fresh = PlanFixture::unformed(2).observation.nodes;
     for (node, name) in fresh.iter_mut().zip(["m1", "m2"]) {
         node.name = name.to_owned();
     }
@@ -204,12 +204,12 @@ fn a_spec_that_replaces_most_voters_at_once_is_refused() {
 fn a_member_with_a_lost_disk_is_replaced() {
     let mut fixture = PlanFixture::healthy(3);
     fixture.down("n2", "exit code 1");
-    fixture.see("n2").data_dir = Fact::Known(DataDir::Empty);
+    fixture.observed_mut("n2").data_dir = Fact::Known(DataDir::Empty);
     keep("replace_lost_disk", &fixture);
-    fixture.see("n2").data_dir = Fact::Known(DataDir::Damaged);
+    fixture.observed_mut("n2").data_dir = Fact::Known(DataDir::Damaged);
     keep("replace_damaged", &fixture);
     // R5: only while the others are healthy.
-    fixture.ill("n3", "deadline exceeded");
+    fixture.make_unhealthy("n3", "deadline exceeded");
     let plan = fixture.converge();
     assert!(plan.steps.is_empty() && plan.has(NoteKind::Wait), "{plan:?}");
 }
@@ -220,7 +220,7 @@ fn two_of_five_lost_members_leave_before_the_first_of_them_joins() {
     let mut fixture = PlanFixture::healthy(5);
     for node in ["n2", "n4"] {
         fixture.down(node, "exit code 1");
-        fixture.see(node).data_dir = Fact::Known(DataDir::Empty);
+        fixture.observed_mut(node).data_dir = Fact::Known(DataDir::Empty);
     }
     let plan = fixture.converge();
     let is_change = |step: &&String| !step.starts_with("start") && !step.starts_with("wait");
@@ -233,19 +233,19 @@ fn two_of_five_lost_members_leave_before_the_first_of_them_joins() {
     // A member that is moving off an unreachable host does not block the other either.
     let mut moved = PlanFixture::healthy(5);
     moved.down("n2", "exit code 1");
-    moved.see("n2").data_dir = Fact::Known(DataDir::Empty);
+    moved.observed_mut("n2").data_dir = Fact::Known(DataDir::Empty);
     for name in moved.names() {
         moved.history.nodes.get_mut(&name).expect("a record").host = Some("127.0.0.1".to_owned());
     }
     (moved.spec.nodes[3].host, moved.spec.nodes[3].incarnation) = ("127.0.0.41".to_owned(), 2);
-    let observed = moved.see("n4");
+    let observed = moved.observed_mut("n4");
     observed.process = Fact::Unknown("its agent does not answer".to_owned());
     observed.data_dir = Fact::Unknown("its agent does not answer".to_owned());
     observed.health = Fact::Unknown("its agent does not answer".to_owned());
     assert_eq!(steps(&moved.converge())[0], "remove member n4");
     // A member that may recover is waited for.
-    fixture.see("n4").data_dir = fixture.see("n1").data_dir.clone();
-    fixture.ill("n4", "deadline exceeded");
+    fixture.observed_mut("n4").data_dir = fixture.observed_mut("n1").data_dir.clone();
+    fixture.make_unhealthy("n4", "deadline exceeded");
     let plan = fixture.converge();
     assert!(!steps(&plan).iter().any(|step| step.starts_with("remove")), "{plan:?}");
 }
@@ -259,7 +259,7 @@ fn a_learner_is_promoted_once_it_has_caught_up() {
     fixture.status("n3").role = crate::observation::Role::Learner;
     assert_eq!(steps(&fixture.converge()), ["promote n3 to a voter"]);
     // The promotion step has its own time limit, and nothing else changes meanwhile.
-    fixture.ill("n3", "5000 entries behind");
+    fixture.make_unhealthy("n3", "5000 entries behind");
     let plan = fixture.converge();
     assert_eq!(steps(&plan)[0], "promote n3 to a voter");
     assert!(plan.has(NoteKind::Wait), "{plan:?}");
@@ -310,7 +310,7 @@ fn an_updated_member_restarts_before_the_next_update() {
     let next = steps(&fixture.converge());
     assert_eq!(next[..2], ["restart n2", "move the peer URLs of n3 to http://127.0.0.1:9"]);
     // While that restart must wait, only an unhealthy member may change its URLs.
-    fixture.ill("n3", "deadline exceeded");
+    fixture.make_unhealthy("n3", "deadline exceeded");
     let next = steps(&fixture.converge());
     assert_eq!(next[..2], ["move the peer URLs of n3 to http://127.0.0.1:9", "restart n3"]);
     assert!(
@@ -328,7 +328,7 @@ fn a_removed_member_still_in_the_spec_rejoins() {
     members.truncate(2);
     fixture.observation.members = Fact::Known(members);
     fixture.down("n3", "exit code 0");
-    fixture.see("n3").process = Fact::Known(Process::Removed);
+    fixture.observed_mut("n3").process = Fact::Known(Process::Removed);
     keep("removed_and_wanted", &fixture);
 }
 
@@ -341,7 +341,7 @@ fn a_higher_incarnation_replaces_a_healthy_member() {
     fixture.down("n1", "exit code 1");
     assert_eq!(steps(&fixture.converge())[0], "remove member n1");
     // R5: only while the others are healthy.
-    fixture.ill("n3", "deadline exceeded");
+    fixture.make_unhealthy("n3", "deadline exceeded");
     let plan = fixture.converge();
     assert!(plan.steps.is_empty() && plan.has(NoteKind::Wait), "{plan:?}");
 }
@@ -383,7 +383,7 @@ fn renewing_is_refused_for_the_only_voter_and_for_a_past_incarnation() {
 fn a_renamed_node_takes_the_place_of_the_old_one() {
     let mut fixture = PlanFixture::healthy(3);
     fixture.spec.nodes[2].name = "m3".to_owned();
-    let mut fresh = PlanFixture::virgin(1).observation.nodes.remove(0);
+    let mut fresh = PlanFixture::unformed(1).observation.nodes.remove(0);
     fresh.name = "m3".to_owned();
     fixture.observation.nodes.push(fresh);
     keep("renamed", &fixture);
@@ -395,7 +395,7 @@ fn a_healthy_member_stays_while_a_node_is_kept_from_joining() {
     let mut fixture = PlanFixture::healthy(3);
     resize(&mut fixture, 4);
     fixture.spec.nodes.remove(2);
-    fixture.see("n4").data_dir = Fact::Known(DataDir::Foreign);
+    fixture.observed_mut("n4").data_dir = Fact::Known(DataDir::Foreign);
     let plan = fixture.converge();
     let waits = plan.notes.iter().find(|note| note.kind == NoteKind::Wait).expect("a wait");
     assert!(plan.steps.is_empty() && waits.text.contains("all 3 nodes of the spec"), "{plan:?}");
@@ -418,7 +418,7 @@ fn a_node_kept_from_joining_does_not_hold_up_restarts() {
     let mut fixture = PlanFixture::healthy(3);
     resize(&mut fixture, 4);
     fixture.edit("snapshot-count", "1");
-    fixture.see("n4").data_dir = Fact::Known(DataDir::Foreign);
+    fixture.observed_mut("n4").data_dir = Fact::Known(DataDir::Foreign);
     let plan = fixture.converge();
     assert_eq!(
         steps(&plan),
@@ -433,7 +433,7 @@ fn no_member_is_replaced_on_an_unusable_disk() {
     let lost = || {
         let mut fixture = PlanFixture::healthy(3);
         fixture.down("n2", "exit code 10");
-        fixture.see("n2").data_dir = Fact::Known(DataDir::Emptied);
+        fixture.observed_mut("n2").data_dir = Fact::Known(DataDir::Emptied);
         fixture
     };
     assert!(steps(&lost().converge()).iter().any(|step| step.contains("remove")));
@@ -452,7 +452,7 @@ fn no_member_is_replaced_on_an_unusable_disk() {
         (unfit, "a mount point"),
     ] {
         let mut fixture = lost();
-        fixture.see("n2").storage = Some(storage);
+        fixture.observed_mut("n2").storage = Some(storage);
         let plan = fixture.converge();
         assert_eq!(steps(&plan), Vec::<String>::new());
         let says =
@@ -465,11 +465,11 @@ fn no_member_is_replaced_on_an_unusable_disk() {
 fn a_new_etcd_node_needs_space_for_the_snapshot_and_its_import() {
     for (free_gib, is_replaced) in [(6, false), (9, true)] {
         let mut fixture = PlanFixture::healthy(3);
-        let Fact::Known(status) = &mut fixture.see("n1").status else { unreachable!() };
+        let Fact::Known(status) = &mut fixture.observed_mut("n1").status else { unreachable!() };
         status.db_bytes = 4 << 30;
         fixture.down("n2", "exit code 10");
-        fixture.see("n2").data_dir = Fact::Known(DataDir::Emptied);
-        fixture.see("n2").storage =
+        fixture.observed_mut("n2").data_dir = Fact::Known(DataDir::Emptied);
+        fixture.observed_mut("n2").storage =
             Some(Storage { free_bytes: Some(free_gib << 30), ..Storage::default() });
         assert_eq!(!steps(&fixture.converge()).is_empty(), is_replaced, "{free_gib} GiB");
     }
@@ -484,12 +484,12 @@ fn a_dead_member_is_removed_even_with_a_broken_disk() {
         Some(Storage { blocker, ..Storage::default() })
     };
     let mut fixture = PlanFixture::healthy(3);
-    fixture.see("n3").storage = broken();
+    fixture.observed_mut("n3").storage = broken();
     resize(&mut fixture, 2);
     assert_eq!(steps(&fixture.converge()), Vec::<String>::new(), "it is well");
     let mut fixture = PlanFixture::healthy(3);
     fixture.down("n3", "Input/output error");
-    fixture.see("n3").storage = broken();
+    fixture.observed_mut("n3").storage = broken();
     resize(&mut fixture, 2);
     let plan = fixture.converge();
     assert_eq!(steps(&plan).len(), 1, "it leaves, and its data stays where it is: {plan:?}");

@@ -6,26 +6,26 @@ use proptest::prelude::*;
 use spec::Goal;
 
 use crate::{
-    Answer, Digest, Verdict,
+    Digest, HashResponse, HashVerdict,
     fixture::{PlanFixture, steps},
 };
 
-fn named(answers: &[Answer]) -> BTreeMap<String, Answer> {
+fn named(answers: &[HashResponse]) -> BTreeMap<String, HashResponse> {
     answers.iter().enumerate().map(|(at, answer)| (format!("n{at}"), answer.clone())).collect()
 }
 
-fn hash(compacted: i64, hash: u32) -> Answer {
-    Answer::Hash(Digest { compacted, hash })
+fn hash(compacted: i64, hash: u32) -> HashResponse {
+    HashResponse::Hash(Digest { compacted, hash })
 }
 
-fn unreachable() -> Answer {
-    Answer::Unavailable(String::new())
+fn unreachable() -> HashResponse {
+    HashResponse::Unavailable(String::new())
 }
 
-fn any_answer() -> impl Strategy<Value = Answer> {
+fn any_answer() -> impl Strategy<Value = HashResponse> {
     prop_oneof![
         6 => (0..2_i64, 0..3_u32).prop_map(|(compacted, value)| hash(compacted, value)),
-        1 => Just(Answer::Behind),
+        1 => Just(HashResponse::Behind),
         1 => Just(unreachable()),
     ]
 }
@@ -33,10 +33,13 @@ fn any_answer() -> impl Strategy<Value = Answer> {
 #[test]
 fn two_of_three_outvote_the_third_but_two_of_five_are_no_majority() {
     let answers = named(&[hash(0, 1), hash(0, 2), hash(0, 1)]);
-    assert_eq!(Verdict::of(3, &answers).majority().unwrap().outvoted, ["n1"]);
-    assert_eq!(Verdict::of(5, &answers), Verdict::Disputed);
-    assert_eq!(Verdict::of(3, &named(&[hash(0, 1), hash(0, 2), unreachable()])), Verdict::Disputed);
-    assert_eq!(Verdict::of(3, &named(&[hash(0, 1), hash(4, 2)])), Verdict::Inconclusive);
+    assert_eq!(HashVerdict::of(3, &answers).majority().unwrap().outvoted, ["n1"]);
+    assert_eq!(HashVerdict::of(5, &answers), HashVerdict::Disputed);
+    assert_eq!(
+        HashVerdict::of(3, &named(&[hash(0, 1), hash(0, 2), unreachable()])),
+        HashVerdict::Disputed
+    );
+    assert_eq!(HashVerdict::of(3, &named(&[hash(0, 1), hash(4, 2)])), HashVerdict::Inconclusive);
 }
 
 proptest! {
@@ -48,8 +51,8 @@ proptest! {
     ) {
         let faulty = &faulty[..faulty.len().min(intact.len())];
         let honest = intact.iter().map(|it| it.map_or_else(unreachable, |compacted| hash(compacted, 0)));
-        let answers: Vec<Answer> = honest.chain(faulty.iter().cloned()).collect();
-        let verdict = Verdict::of(answers.len(), &named(&answers));
+        let answers: Vec<HashResponse> = honest.chain(faulty.iter().cloned()).collect();
+        let verdict = HashVerdict::of(answers.len(), &named(&answers));
         if let Some(majority) = verdict.majority() {
             prop_assert_eq!(majority.digest.hash, 0);
             for at in 0..intact.len() {
@@ -70,10 +73,10 @@ proptest! {
         let count = answers.len();
         answers.rotate_left(rotation % count);
         let answers = named(&answers);
-        let verdict = Verdict::of(count, &answers);
+        let verdict = HashVerdict::of(count, &answers);
         let majority = verdict.majority().unwrap();
         for (node, answer) in &answers {
-            let dissents = [Answer::Behind, hash(1, 1), hash(1, 2)].contains(answer);
+            let dissents = [HashResponse::Behind, hash(1, 1), hash(1, 2)].contains(answer);
             prop_assert_eq!(majority.outvoted.contains(node), dissents);
             prop_assert_eq!(majority.agreeing.contains(node), *answer == hash(1, 0));
         }
@@ -85,7 +88,7 @@ proptest! {
         missing in 0..4_usize,
     ) {
         let voters = answers.len() + missing;
-        if let Some(majority) = Verdict::of(voters, &named(&answers)).majority() {
+        if let Some(majority) = HashVerdict::of(voters, &named(&answers)).majority() {
             prop_assert!(2 * majority.agreeing.len() > voters);
         }
     }
@@ -93,7 +96,7 @@ proptest! {
 
 fn diverge(fixture: &mut PlanFixture, node: &str) {
     fixture.history.divergent.insert(node.to_owned());
-    fixture.ill(node, "its data differs");
+    fixture.make_unhealthy(node, "its data differs");
 }
 
 fn removals(fixture: &PlanFixture) -> usize {
@@ -111,7 +114,7 @@ fn divergent_members_are_replaced_only_with_a_healthy_majority() {
     diverge(&mut fixture, "n1");
     assert_eq!(steps(&fixture.converge())[0], "move leadership from n1 to n2");
     assert_eq!(removals(&fixture), 1);
-    fixture.ill("n4", "alarm:CORRUPT");
+    fixture.make_unhealthy("n4", "alarm:CORRUPT");
     assert_eq!(removals(&fixture), 0, "n4 is not known to agree with the majority");
     diverge(&mut fixture, "n4");
     assert_eq!(removals(&fixture), 2, "two divergent members do not block each other");

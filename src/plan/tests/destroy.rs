@@ -52,17 +52,17 @@ fn the_generation_ends_after_all_nodes_are_archived() {
 #[test]
 fn unknown_state_waits_and_foreign_data_blocks() {
     let mut fixture = down(3);
-    fixture.see("n3").process = Fact::Unknown("its agent does not answer".to_owned());
+    fixture.observed_mut("n3").process = Fact::Unknown("its agent does not answer".to_owned());
     let plan = fixture.plan(&destroy());
     assert!(plan.steps.is_empty() && plan.has(NoteKind::Wait), "{plan:?}");
     for dir in [DataDir::Foreign, DataDir::Fenced] {
         let mut fixture = down(3);
-        fixture.see("n1").data_dir = Fact::Known(dir);
+        fixture.observed_mut("n1").data_dir = Fact::Known(dir);
         let plan = fixture.plan(&destroy());
         assert!(plan.steps.is_empty() && plan.has(NoteKind::Blocked), "{plan:?}");
     }
     let mut fixture = down(3);
-    fixture.see("n1").data_dir = Fact::Unknown("input/output error".to_owned());
+    fixture.observed_mut("n1").data_dir = Fact::Unknown("input/output error".to_owned());
     assert!(fixture.plan(&destroy()).steps.is_empty());
     fixture = down(3);
     fixture.observation.members = Fact::Known(fixture.member_list());
@@ -74,7 +74,7 @@ fn unknown_state_waits_and_foreign_data_blocks() {
 fn a_damaged_or_lost_disk_does_not_keep_a_cluster_alive() {
     for dir in [DataDir::Damaged, DataDir::Stale, DataDir::Emptied, DataDir::Empty] {
         let mut fixture = down(3);
-        fixture.see("n2").data_dir = Fact::Known(dir);
+        fixture.observed_mut("n2").data_dir = Fact::Known(dir);
         assert_eq!(fixture.plan(&destroy()).steps.len(), 4);
     }
 }

@@ -13,7 +13,7 @@ fn a_voter_that_loses_its_disk_does_not_block_a_learner_forever() {
     fixture.observation.members = Fact::Known(members.clone());
     fixture.status("n4").role = Role::Learner;
     fixture.down("n2", "exit code 1");
-    fixture.see("n2").data_dir = Fact::Known(DataDir::Empty);
+    fixture.observed_mut("n2").data_dir = Fact::Known(DataDir::Empty);
     assert_eq!(steps(&fixture.converge()), ["remove member n2"]);
     members.remove(1);
     fixture.observation.members = Fact::Known(members);

@@ -23,7 +23,7 @@ const NODES: usize = 6;
 /// Healthy clusters of one to five nodes.
 static SCENES: LazyLock<Vec<PlanFixture>> =
     LazyLock::new(|| (1..=5).map(PlanFixture::healthy).collect());
-static VIRGIN: LazyLock<PlanFixture> = LazyLock::new(|| PlanFixture::virgin(NODES));
+static VIRGIN: LazyLock<PlanFixture> = LazyLock::new(|| PlanFixture::unformed(NODES));
 
 /// A fault of a node before the spec is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -173,13 +173,13 @@ fn befall(
     }
     if !is_member {
         if mishap == Mishap::Foreign {
-            fixture.see(name).data_dir = Fact::Known(DataDir::Foreign);
+            fixture.observed_mut(name).data_dir = Fact::Known(DataDir::Foreign);
         }
         return;
     }
     let launch = fixture.launch(name);
     fixture.down(name, "exit code 1");
-    let observed = fixture.see(name);
+    let observed = fixture.observed_mut(name);
     match mishap {
         Mishap::Looping => {
             let ended = "exit code 1".to_owned();

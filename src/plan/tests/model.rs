@@ -98,7 +98,7 @@ impl Model {
             Action::MoveData { node, relocation, .. } => {
                 let record = self.fixture.history.nodes.get(node).expect("a recorded node");
                 assert_eq!(record.paths(), relocation.from, "R17: {node}");
-                let observed = self.fixture.see(node);
+                let observed = self.fixture.observed_mut(node);
                 assert_eq!(
                     observed.target.take(),
                     Some(Fact::Known(MoveTarget::Free)),
@@ -187,7 +187,7 @@ impl Model {
         let nature = self.nature(name);
         let may_be_new = lineage.initial_state == InitialState::New
             || lineage.joined.contains_key(name) && before.is_none_or(|it| it.formed.is_none());
-        let observed = self.fixture.see(name);
+        let observed = self.fixture.observed_mut(name);
         match &observed.data_dir {
             Fact::Known(DataDir::Empty) => assert!(may_be_new, "R17: {name} starts empty"),
             found => assert_eq!(*found, Fact::Known(formed), "R3: {name}"),
@@ -256,7 +256,7 @@ impl Model {
         });
         self.fixture.history.nodes.remove(node);
         self.fixture.down(node, "exit code 0");
-        self.fixture.see(node).data_dir = Fact::Known(DataDir::Empty);
+        self.fixture.observed_mut(node).data_dir = Fact::Known(DataDir::Empty);
     }
 
     fn archived(&mut self, node: &str) {
@@ -266,7 +266,7 @@ impl Model {
         let id = self.id_of(node);
         self.members.retain(|member| Some(member.id) != id);
         self.fixture.history.nodes.remove(node);
-        self.fixture.see(node).data_dir = Fact::Known(DataDir::Empty);
+        self.fixture.observed_mut(node).data_dir = Fact::Known(DataDir::Empty);
     }
 
     fn edit_lineage(&mut self, edit: impl FnOnce(&mut Lineage)) {
@@ -343,7 +343,7 @@ impl Model {
         let is_in = self.members.iter().any(|member| Some(member.id) == id);
         let learner = self.members.iter().any(|it| Some(it.id) == id && it.learner);
         let leader = self.leader;
-        let observed = self.fixture.see(name);
+        let observed = self.fixture.observed_mut(name);
         if let Fact::Known(Process::Starting(running)) = &observed.process {
             observed.process = Fact::Known(Process::Running(running.clone()));
         }

@@ -19,7 +19,7 @@ fn moved(mut fixture: PlanFixture) -> PlanFixture {
         node.data_dir = PathBuf::from(format!("/new/{}", node.name));
     }
     for name in fixture.names() {
-        fixture.see(&name).target = Some(Fact::Known(MoveTarget::Free));
+        fixture.observed_mut(&name).target = Some(Fact::Known(MoveTarget::Free));
     }
     fixture
 }
@@ -34,7 +34,7 @@ fn in_the_middle(node: &str) -> PlanFixture {
     let mut fixture = moved(PlanFixture::healthy(3));
     fixture.down(node, "stopped");
     fixture.history.nodes.get_mut(node).expect("a record").moving = Some(relocation(node));
-    let observed = fixture.see(node);
+    let observed = fixture.observed_mut(node);
     observed.data_dir = Fact::Known(DataDir::Emptied);
     observed.target = None;
     fixture
@@ -69,12 +69,12 @@ fn data_moves_one_node_at_a_time_and_the_leaders_last() {
 #[test]
 fn no_healthy_node_moves_while_another_is_unhealthy() {
     let mut fixture = moved(PlanFixture::healthy(3));
-    fixture.ill("n2", "deadline exceeded");
+    fixture.make_unhealthy("n2", "deadline exceeded");
     let plan = fixture.converge();
     assert_eq!(steps(&plan)[0], "move the data of n2 from /srv/n2 to /new/n2", "the ill one");
     assert!(plan.steps.iter().all(|step| step.tolerance.after >= 0));
-    fixture.see("n2").process = Fact::Unknown("its shim does not answer".to_owned());
-    fixture.see("n2").health = Fact::Known(Health::Unhealthy("no answer".to_owned()));
+    fixture.observed_mut("n2").process = Fact::Unknown("its shim does not answer".to_owned());
+    fixture.observed_mut("n2").health = Fact::Known(Health::Unhealthy("no answer".to_owned()));
     assert!(fixture.converge().steps.is_empty(), "{:?}", fixture.converge());
 }
 
@@ -83,12 +83,12 @@ fn no_healthy_node_moves_while_another_is_unhealthy() {
 fn an_occupied_destination_is_refused_and_an_unknown_one_waits() {
     let mut fixture = moved(PlanFixture::healthy(3));
     let why = "/new/n2 is there already".to_owned();
-    fixture.see("n2").target = Some(Fact::Known(MoveTarget::Taken(why)));
+    fixture.observed_mut("n2").target = Some(Fact::Known(MoveTarget::Taken(why)));
     let plan = fixture.converge();
     assert_golden("expect/data_dir_taken.txt", &render::text(&plan));
     assert!(plan.is_refused());
     for target in [None, Some(Fact::Unknown("Permission denied".to_owned()))] {
-        fixture.see("n2").target = target;
+        fixture.observed_mut("n2").target = target;
         let plan = fixture.converge();
         assert!(plan.has(NoteKind::Wait) && !plan.is_refused(), "{plan:?}");
         let moves =
@@ -111,7 +111,7 @@ fn an_unfinished_move_is_completed_first() {
     // R3, R13: but not if the directory is fenced or unreadable.
     for dir in [Fact::Known(DataDir::Fenced), Fact::Unknown("EIO".to_owned())] {
         let mut fixture = in_the_middle("n3");
-        fixture.see("n3").data_dir = dir;
+        fixture.observed_mut("n3").data_dir = dir;
         assert!(!begins_with(&fixture, "n3"), "{:?}", fixture.converge());
     }
 }
@@ -121,6 +121,6 @@ fn a_stopped_node_is_started_where_an_operator_moved_its_data() {
     let mut fixture = moved(PlanFixture::healthy(3));
     fixture.down("n3", "stopped");
     assert!(steps(&fixture.converge())[0].starts_with("move the data of n3"));
-    fixture.see("n3").target = None;
+    fixture.observed_mut("n3").target = None;
     assert_eq!(steps(&fixture.converge())[0], "start n3");
 }

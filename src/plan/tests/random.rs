@@ -141,7 +141,7 @@ fn befall(fixture: &mut PlanFixture, name: &str, fate: &Fate) {
     let pid = 100;
     let is_binary_replaced = fate.changed & 2 != 0;
     let is_trust_replaced = fate.changed & 4 != 0;
-    let observed = fixture.see(name);
+    let observed = fixture.observed_mut(name);
     let ended = "exit code 1".to_owned();
     observed.process = match fate.process {
         0 => Fact::Known(Process::Running(RunningProcess {
@@ -203,7 +203,7 @@ fn relocate(fixture: &mut PlanFixture, name: &str, moved: u8) {
     if moved == 0 {
         return;
     }
-    fixture.see(name).target = match moved {
+    fixture.observed_mut(name).target = match moved {
         1 => Some(Fact::Known(MoveTarget::Free)),
         2 => Some(Fact::Known(MoveTarget::Taken("it is there".to_owned()))),
         3 => Some(Fact::Unknown("EIO".to_owned())),

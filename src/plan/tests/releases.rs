@@ -32,11 +32,11 @@ fn version(program: &str) -> String {
 
 fn runs(fixture: &mut PlanFixture, name: &str, program: &str) {
     fixture.status(name).version = version(program);
-    fixture.see(name).last_version = Some(version(program));
+    fixture.observed_mut(name).last_version = Some(version(program));
     let facts = facts(fixture, name);
     facts.format = Some(if program == OURS { DataFormat::EtcdNode } else { DataFormat::Stock });
     facts.storage_version = Some(version(program)).filter(|it| it.as_str() >= "3.6");
-    if let Fact::Known(Process::Running(run)) = &mut fixture.see(name).process {
+    if let Fact::Known(Process::Running(run)) = &mut fixture.observed_mut(name).process {
         run.launch.binary = Path::new("/opt").join(program);
     }
 }
@@ -53,7 +53,7 @@ fn wants(fixture: &mut PlanFixture, program: &str) {
 }
 
 fn facts<'a>(fixture: &'a mut PlanFixture, name: &str) -> &'a mut Compatibility {
-    fixture.see(name).compatibility.as_mut().expect("a current agent")
+    fixture.observed_mut(name).compatibility.as_mut().expect("a current agent")
 }
 
 fn enable(fixture: &mut PlanFixture, to: &str) {
@@ -113,7 +113,7 @@ fn a_member_that_is_lost_during_a_downgrade_rejoins_on_the_current_release() {
     let mut fixture = fixture(3, "3.6.14", "3.5.33");
     enable(&mut fixture, "3.5.0");
     fixture.down("n3", "its disk failed");
-    fixture.see("n3").data_dir = Fact::Known(crate::DataDir::Emptied);
+    fixture.observed_mut("n3").data_dir = Fact::Known(crate::DataDir::Emptied);
     let steps = planned(&fixture);
     assert_eq!(steps[..2], ["cancel the downgrade", "remove member n3"]);
     assert!(steps.last().unwrap().starts_with("promote n3"), "{steps:?}");
@@ -143,10 +143,16 @@ fn a_downgrade_needs_a_protocol_a_backup_and_every_member() {
         fixture
     };
     assert_refused(&changed(&|it| it.spec.backup = None), "`[backup]`"); // R12
-    assert_refused(&changed(&|it| it.see("n2").compatibility = None), "upgrade etcd-manager");
-    assert_refused(&changed(&|it| it.see("n2").program = program_not_asked()), "whole cluster");
+    assert_refused(
+        &changed(&|it| it.observed_mut("n2").compatibility = None),
+        "upgrade etcd-manager",
+    );
+    assert_refused(
+        &changed(&|it| it.observed_mut("n2").program = program_not_asked()),
+        "whole cluster",
+    );
     assert_refused(&changed(&|it| it.spec.nodes[2].incarnation += 1), "members differ");
-    assert!(planned(&changed(&|it| it.ill("n3", "it hangs"))).is_empty());
+    assert!(planned(&changed(&|it| it.make_unhealthy("n3", "it hangs"))).is_empty());
     let restart = good.plan(&Goal::Restart { node: "n2".to_owned(), pid: Some(101) });
     assert!(restart.is_refused(), "`restart` does not bypass the protocol");
 }
@@ -186,9 +192,9 @@ fn no_second_member_leaves_while_the_first_is_out() {
     fixture.observation.members = Fact::Known(members.collect());
     fixture.down("n2", "removed");
     assert_eq!(planned(&fixture)[0], "archive the data of n2");
-    fixture.see("n2").process = Fact::Unknown("it is stopping".to_owned());
+    fixture.observed_mut("n2").process = Fact::Unknown("it is stopping".to_owned());
     assert_eq!(planned(&fixture), Vec::<String>::new());
-    fixture.see("n2").process = Fact::Known(Process::Removed);
+    fixture.observed_mut("n2").process = Fact::Known(Process::Removed);
     fixture.observation.members = Fact::Unknown("no answer yet".to_owned());
     assert!(!fixture.converge().has(NoteKind::Blocked), "a late member list fails no switch");
 }
@@ -200,7 +206,8 @@ fn an_impossible_switch_is_refused_with_a_route() {
     assert_refused(&fixture(3, OURS, "3.6.14"), "switch to stock etcd 3.5 first");
     assert_refused(&fixture(3, OURS, "3.4.23"), "no downgrade protocol");
     let mut full = fixture(3, "3.5.33", OURS);
-    full.see("n1").storage = Some(crate::Storage { free_bytes: Some(1), ..Default::default() });
+    full.observed_mut("n1").storage =
+        Some(crate::Storage { free_bytes: Some(1), ..Default::default() });
     assert_refused(&full, "disk space");
 }
 
@@ -245,7 +252,10 @@ fn a_switch_keeps_v2_keys_if_etcd_node_will_serve_them() {
     let switch = |change: fn(&mut PlanFixture)| {
         let mut fixture = fixture(3, "3.5.33", OURS);
         with_v2(&mut fixture, 1, 3);
-        fixture.names().iter().for_each(|name| fixture.see(name).has_version_setting = true);
+        fixture
+            .names()
+            .iter()
+            .for_each(|name| fixture.observed_mut(name).has_version_setting = true);
         fixture.edit("enable-v2", "true");
         change(&mut fixture);
         fixture
@@ -253,8 +263,11 @@ fn a_switch_keeps_v2_keys_if_etcd_node_will_serve_them() {
     let plan = switch(|_| {}).converge();
     assert!(!plan.is_refused() && !plan.steps.is_empty(), "{:?}", plan.notes);
     assert_refused(&switch(|it| it.edit("enable-v2", "false")), "`enable-v2 = true` in the spec");
-    assert_refused(&switch(|it| it.see("n2").has_auth = true), "with authentication");
-    assert_refused(&switch(|it| it.see("n2").has_version_setting = false), "is an earlier build");
+    assert_refused(&switch(|it| it.observed_mut("n2").has_auth = true), "with authentication");
+    assert_refused(
+        &switch(|it| it.observed_mut("n2").has_version_setting = false),
+        "is an earlier build",
+    );
 }
 
 #[test]
@@ -270,7 +283,7 @@ fn v2_requests_are_put_behind_a_snapshot_before_3_6() {
 fn no_snapshot_is_planned_if_the_old_binary_was_replaced() {
     let mut fixture = fixture(3, "3.5.33", "3.6.14");
     with_v2(&mut fixture, 0, 2);
-    let Fact::Known(Process::Running(run)) = &mut fixture.see("n3").process else {
+    let Fact::Known(Process::Running(run)) = &mut fixture.observed_mut("n3").process else {
         unreachable!("it runs")
     };
     run.is_binary_replaced = true;
@@ -344,11 +357,11 @@ fn older_agents_prevent_stock_3_5_next_to_3_4_while_deltas_are_recorded() {
 
 /// Makes a running node one that keeps exiting: in a crash loop, or else just started again.
 fn crashes(fixture: &mut PlanFixture, name: &str, is_looping: bool) {
-    let Fact::Known(Process::Running(run)) = fixture.see(name).process.clone() else {
+    let Fact::Known(Process::Running(run)) = fixture.observed_mut(name).process.clone() else {
         unreachable!("it runs")
     };
     fixture.down(name, "panicked");
-    fixture.see(name).process = Fact::Known(if is_looping {
+    fixture.observed_mut(name).process = Fact::Known(if is_looping {
         Process::CrashLoop { launch: run.launch, ended: "panicked".to_owned() }
     } else {
         Process::Starting(run)
@@ -359,7 +372,7 @@ fn crashes(fixture: &mut PlanFixture, name: &str, is_looping: bool) {
 fn an_older_release_installed_in_place_must_be_replaced_again() {
     let mut fixture = fixture(3, "3.6.14", "3.6.14");
     for name in fixture.names() {
-        fixture.see(&name).program = Fact::Known("3.5.33".to_owned());
+        fixture.observed_mut(&name).program = Fact::Known("3.5.33".to_owned());
     }
     crashes(&mut fixture, "n2", true);
     assert_refused(&fixture, "reinstall etcd 3.6.14 at /opt/3.6.14");
@@ -371,7 +384,7 @@ fn outage() -> PlanFixture {
     let mut fixture = fixture(3, "3.4.23", "3.5.33");
     fixture.observation.members = Fact::Unknown("no quorum".to_owned());
     crashes(&mut fixture, "n1", true);
-    fixture.ill("n2", "no leader");
+    fixture.make_unhealthy("n2", "no leader");
     crashes(&mut fixture, "n3", false);
     fixture
 }
@@ -381,10 +394,11 @@ fn crashing_members_all_get_the_new_binary_before_any_is_awaited() {
     let mut fixture = outage();
     let (n2, n3) = ("restart n2 without waiting for it", "restart n3 without waiting for it");
     assert_eq!(planned(&fixture), [n2, n3, "start n1", "wait until healthy: n2, n3, n1"]);
-    fixture.see("n3").health = Fact::Unknown("it has just started".to_owned());
+    fixture.observed_mut("n3").health = Fact::Unknown("it has just started".to_owned());
     assert_eq!(planned(&fixture), [n2, "start n1"]);
-    fixture.see("n3").health = Fact::Known(Health::Unhealthy("it does not answer".to_owned()));
-    fixture.see("n1").data_dir = Fact::Unknown("it is being inspected".to_owned());
+    fixture.observed_mut("n3").health =
+        Fact::Known(Health::Unhealthy("it does not answer".to_owned()));
+    fixture.observed_mut("n1").data_dir = Fact::Unknown("it is being inspected".to_owned());
     assert_eq!(planned(&fixture), [n2, n3]);
 }
 
@@ -392,7 +406,7 @@ fn crashing_members_all_get_the_new_binary_before_any_is_awaited() {
 fn members_that_only_fail_their_health_checks_are_restarted_one_at_a_time() {
     let mut fixture = fixture(3, "3.4.23", "3.5.33");
     fixture.observation.members = Fact::Unknown("no answer".to_owned());
-    fixture.names().iter().for_each(|name| fixture.ill(name, "bad certificate"));
+    fixture.names().iter().for_each(|name| fixture.make_unhealthy(name, "bad certificate"));
     assert_eq!(planned(&fixture), ["restart n2"]);
 }
 

@@ -14,7 +14,7 @@ const NOBODY: &str = "there is no user for the manager";
 fn lacking(fixture: &mut PlanFixture, fact: &Fact<String>) {
     fixture.observation.missing_rights = Some(fact.clone());
     for name in fixture.names() {
-        fixture.see(&name).missing_rights = Some(fact.clone());
+        fixture.observed_mut(&name).missing_rights = Some(fact.clone());
     }
 }
 
@@ -47,7 +47,7 @@ fn without_rights_nodes_are_restarted_and_no_member_is_changed() {
     fixture.spec = spec(3, "[defaults.flags]\nsnapshot-count = 5000\n");
     fixture.observation.members = Fact::Unknown(NOBODY.to_owned());
     for name in fixture.names() {
-        fixture.see(&name).status = Fact::Unknown(NOBODY.to_owned());
+        fixture.observed_mut(&name).status = Fact::Unknown(NOBODY.to_owned());
     }
     let plan = fixture.converge();
     assert!(plan.steps.is_empty(), "{plan:?}");
@@ -79,10 +79,10 @@ fn a_password_that_is_missing_on_one_host_holds_up_no_change_elsewhere() {
         ClusterSpec { auth: Some(auth), ..spec(3, &extra) }
     };
     fixture.spec = named(10000);
-    fixture.see("n2").bad_password = Some(missing.to_owned());
+    fixture.observed_mut("n2").bad_password = Some(missing.to_owned());
     assert!(fixture.converge().is_converged(), "the password is not needed yet");
-    fixture.see("n1").missing_rights = Some(Fact::Known(missing.to_owned()));
-    fixture.see("n1").status = Fact::Unknown(missing.to_owned());
+    fixture.observed_mut("n1").missing_rights = Some(Fact::Known(missing.to_owned()));
+    fixture.observed_mut("n1").status = Fact::Unknown(missing.to_owned());
     assert!(says(&fixture.converge(), NoteKind::Blocked, missing), "{:?}", fixture.converge());
     fixture.spec = named(5000);
     let plan = fixture.converge();
@@ -99,9 +99,9 @@ fn a_password_that_is_missing_on_one_host_holds_up_no_change_elsewhere() {
 fn no_host_joins_without_the_password_once_authentication_is_on() {
     let mut fixture = PlanFixture::healthy(3);
     resize(&mut fixture, 4);
-    fixture.see("n4").bad_password = Some("/p: No such file".to_owned());
+    fixture.observed_mut("n4").bad_password = Some("/p: No such file".to_owned());
     assert_eq!(steps(&fixture.converge())[0], "add n4 as a learner", "authentication is off");
-    fixture.see("n1").has_auth = true;
+    fixture.observed_mut("n1").has_auth = true;
     let plan = fixture.converge();
     assert!(
         plan.steps.is_empty() && says(&plan, NoteKind::Blocked, "/p: No such file"),

@@ -20,7 +20,7 @@ fn keep(story: &str, fixture: &PlanFixture) {
 
 #[test]
 fn a_new_cluster_is_formed_by_all_nodes_of_the_first_spec() {
-    let mut fixture = PlanFixture::virgin(3);
+    let mut fixture = PlanFixture::unformed(3);
     fixture.observation.agent = Fact::Known(AgentState::Absent);
     keep("first_apply", &fixture);
     assert_golden("expect/first_apply.json", &render::json(&fixture.converge()));
@@ -36,13 +36,13 @@ fn a_healthy_cluster_needs_nothing() {
 /// Covers safety rule R2 (docs/internals/invariants.md).
 #[test]
 fn no_bootstrap_while_one_node_is_unknown_or_has_data() {
-    let mut fixture = PlanFixture::virgin(3);
-    fixture.see("n2").data_dir = Fact::Unknown("/srv/n2: Permission denied".to_owned());
+    let mut fixture = PlanFixture::unformed(3);
+    fixture.observed_mut("n2").data_dir = Fact::Unknown("/srv/n2: Permission denied".to_owned());
     keep("bootstrap_unknown_dir", &fixture);
     assert!(fixture.converge().steps.is_empty());
-    let mut fixture = PlanFixture::virgin(3);
+    let mut fixture = PlanFixture::unformed(3);
     let (cluster, member) = (ClusterId::new(7), MemberId::new(8));
-    fixture.see("n3").data_dir = Fact::Known(DataDir::Formed { cluster, member });
+    fixture.observed_mut("n3").data_dir = Fact::Known(DataDir::Formed { cluster, member });
     keep("bootstrap_foreign_data", &fixture);
     assert!(fixture.converge().steps.is_empty());
 }
@@ -50,7 +50,7 @@ fn no_bootstrap_while_one_node_is_unknown_or_has_data() {
 /// Covers safety rules R2 and R13 (docs/internals/invariants.md).
 #[test]
 fn an_unreadable_record_is_not_a_fresh_one() {
-    let mut fixture = PlanFixture::virgin(3);
+    let mut fixture = PlanFixture::unformed(3);
     fixture.history.lineage = Fact::Unknown("control log: checksum".to_owned());
     keep("record_unreadable", &fixture);
     assert!(fixture.converge().steps.is_empty());
@@ -61,7 +61,7 @@ fn an_interrupted_bootstrap_resumes_with_the_same_record() {
     let mut fixture = PlanFixture::prepared(3);
     let launch = fixture.launch("n1");
     let (cluster, member) = fixture.identity("n1");
-    let observed = fixture.see("n1");
+    let observed = fixture.observed_mut("n1");
     observed.process = Fact::Known(Process::Starting(RunningProcess {
         pid: 9,
         launch,
@@ -79,7 +79,7 @@ fn an_outdated_bootstrap_is_replaced_only_while_no_node_has_data() {
     fixture.spec.nodes[2].advertise_peer_urls = vec!["http://127.0.0.1:9".to_owned()];
     assert_eq!(steps(&fixture.converge())[0], "form a new cluster of n1, n2, n3");
     let (cluster, member) = fixture.identity("n1");
-    fixture.see("n1").data_dir = Fact::Known(DataDir::Formed { cluster, member });
+    fixture.observed_mut("n1").data_dir = Fact::Known(DataDir::Formed { cluster, member });
     let plan = fixture.converge();
     assert!(plan.is_refused(), "{plan:?}");
 }
@@ -120,7 +120,7 @@ fn a_replaced_binary_rolls_like_a_changed_flag() {
     let mut fixture = PlanFixture::healthy(3);
     fixture.lead("n2");
     for name in ["n2", "n3"] {
-        let Fact::Known(Process::Running(running)) = &mut fixture.see(name).process else {
+        let Fact::Known(Process::Running(running)) = &mut fixture.observed_mut(name).process else {
             panic!("{name} runs");
         };
         running.is_binary_replaced = true;
@@ -142,7 +142,7 @@ fn a_changed_ca_bundle_rolls_nodes_that_read_it_at_startup() {
     let mut fixture = PlanFixture::healthy(3);
     fixture.lead("n1");
     for name in ["n1", "n2", "n3"] {
-        let Fact::Known(Process::Running(running)) = &mut fixture.see(name).process else {
+        let Fact::Known(Process::Running(running)) = &mut fixture.observed_mut(name).process else {
             panic!("{name} runs");
         };
         running.is_trust_replaced = true;
@@ -171,13 +171,13 @@ fn no_healthy_node_is_restarted_while_another_is_unhealthy() {
     let mut fixture = PlanFixture::healthy(3);
     fixture.edit("snapshot-count", "50000");
     let launch = fixture.launch("n3");
-    fixture.see("n3").process = Fact::Known(Process::Running(RunningProcess {
+    fixture.observed_mut("n3").process = Fact::Known(Process::Running(RunningProcess {
         pid: 1,
         launch,
         is_binary_replaced: false,
         is_trust_replaced: false,
     }));
-    fixture.ill("n3", "deadline exceeded");
+    fixture.make_unhealthy("n3", "deadline exceeded");
     keep("restart_waits", &fixture);
     assert!(fixture.converge().steps.is_empty());
 }
@@ -186,7 +186,7 @@ fn no_healthy_node_is_restarted_while_another_is_unhealthy() {
 fn the_unhealthy_one_is_restarted_first_when_it_is_the_one_that_changed() {
     let mut fixture = PlanFixture::healthy(3);
     fixture.edit("snapshot-count", "50000");
-    fixture.ill("n3", "deadline exceeded");
+    fixture.make_unhealthy("n3", "deadline exceeded");
     let plan = fixture.converge();
     assert_eq!(
         steps(&plan),
@@ -206,7 +206,7 @@ fn a_starting_node_with_outdated_settings_is_restarted() {
     let mut fixture = PlanFixture::healthy(3);
     let launch = fixture.launch("n3");
     fixture.down("n3", "exit code 1");
-    fixture.see("n3").process = Fact::Known(Process::Starting(RunningProcess {
+    fixture.observed_mut("n3").process = Fact::Known(Process::Starting(RunningProcess {
         pid: 9,
         launch,
         is_binary_replaced: false,
@@ -222,7 +222,7 @@ fn a_restart_waits_until_the_leader_is_known() {
     let mut fixture = PlanFixture::healthy(3);
     fixture.edit("snapshot-count", "50000");
     for name in fixture.names() {
-        fixture.see(&name).status = Fact::Unknown("timeout".to_owned());
+        fixture.observed_mut(&name).status = Fact::Unknown("timeout".to_owned());
     }
     let plan = fixture.converge();
     assert!(plan.steps.is_empty() && plan.has(NoteKind::Wait), "{plan:?}");
@@ -234,7 +234,7 @@ fn a_crash_loop_does_not_keep_others_from_being_started() {
     let launch = fixture.launch("n3");
     fixture.down("n2", "exit code 2");
     fixture.down("n3", "");
-    fixture.see("n3").process =
+    fixture.observed_mut("n3").process =
         Fact::Known(Process::CrashLoop { launch, ended: "exit code 2: panic".to_owned() });
     keep("crash_loop", &fixture);
     assert_eq!(steps(&fixture.converge())[0], "start n2");
@@ -245,7 +245,7 @@ fn a_corrected_flag_ends_a_crash_loop() {
     let mut fixture = PlanFixture::healthy(3);
     let launch = fixture.launch("n3");
     fixture.down("n3", "");
-    fixture.see("n3").process =
+    fixture.observed_mut("n3").process =
         Fact::Known(Process::CrashLoop { launch, ended: "exit code 2: panic".to_owned() });
     fixture.edit("log-level", "debug");
     assert_eq!(steps(&fixture.converge())[0], "start n3");
@@ -256,7 +256,7 @@ fn a_corrected_flag_ends_a_crash_loop() {
 fn an_emptied_disk_is_not_started() {
     let mut fixture = PlanFixture::healthy(3);
     fixture.down("n2", "exit code 1");
-    fixture.see("n2").data_dir = Fact::Known(DataDir::Empty);
+    fixture.observed_mut("n2").data_dir = Fact::Known(DataDir::Empty);
     fixture.observation.members = Fact::Unknown("nobody answers".to_owned());
     keep("lost_disk", &fixture);
     assert!(fixture.converge().steps.is_empty());
@@ -269,7 +269,7 @@ fn a_data_dir_of_another_generation_is_not_started() {
     fixture.down("n2", "exit code 1");
     let cluster = ClusterId::new(0xbad);
     let member = fixture.identity("n2").1;
-    fixture.see("n2").data_dir = Fact::Known(DataDir::Formed { cluster, member });
+    fixture.observed_mut("n2").data_dir = Fact::Known(DataDir::Formed { cluster, member });
     keep("other_lineage", &fixture);
     assert!(fixture.converge().steps.is_empty());
 }
@@ -283,7 +283,7 @@ fn external_membership_changes_are_reported() {
     members[2].peer_urls = vec!["http://10.0.0.9:2380".to_owned()];
     fixture.observation.members = Fact::Known(members);
     fixture.down("n3", "exit code 0");
-    fixture.see("n3").process = Fact::Known(Process::Removed);
+    fixture.observed_mut("n3").process = Fact::Known(Process::Removed);
     keep("removed_behind_our_back", &fixture);
 }
 
@@ -292,7 +292,7 @@ fn unknown_processes_are_left_alone() {
     let mut fixture = PlanFixture::healthy(3);
     fixture.edit("snapshot-count", "50000");
     for name in fixture.names() {
-        let observed = fixture.see(&name);
+        let observed = fixture.observed_mut(&name);
         observed.process = Fact::Unknown("its shim does not answer".to_owned());
         observed.health = Fact::Unknown("not asked".to_owned());
     }
@@ -305,9 +305,9 @@ fn two_of_three_down_are_started_before_anything_is_restarted() {
     let mut fixture = PlanFixture::healthy(3);
     fixture.down("n2", "killed by SIGKILL");
     fixture.down("n3", "killed by SIGKILL");
-    fixture.ill("n1", "no leader");
+    fixture.make_unhealthy("n1", "no leader");
     fixture.edit("snapshot-count", "50000");
     fixture.status("n1").leader = None;
-    fixture.see("n1").health = Fact::Known(Health::Unhealthy("no leader".to_owned()));
+    fixture.observed_mut("n1").health = Fact::Known(Health::Unhealthy("no leader".to_owned()));
     keep("two_down_and_a_change", &fixture);
 }

@@ -49,7 +49,7 @@ fn stop_is_done_when_all_is_down_and_recorded_so() {
     assert_eq!(steps(&fixture.plan(&goal)), ["stop n1", "stop n2"]);
     fixture.history.stopped = names(&["n1", "n2"]);
     assert!(fixture.plan(&goal).is_converged());
-    assert!(PlanFixture::virgin(2).plan(&goal).is_converged());
+    assert!(PlanFixture::unformed(2).plan(&goal).is_converged());
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn stop_works_without_any_health_or_record() {
     let mut fixture = PlanFixture::healthy(3);
     fixture.history.lineage = Fact::Unknown("unreadable".to_owned());
     for name in fixture.names() {
-        fixture.ill(&name, "deadline exceeded");
+        fixture.make_unhealthy(&name, "deadline exceeded");
     }
     let plan = fixture.plan(&Goal::Stop { nodes: names(&["n1", "n2", "n3"]) });
     assert_eq!(plan.steps.len(), 3);
@@ -80,7 +80,7 @@ fn start_waits_for_an_unhealthy_node_whose_settings_are_outdated() {
     fixture.edit("snapshot-count", "50000");
     let start = Goal::Start { nodes: names(&["n3"]) };
     assert!(fixture.plan(&start).is_converged());
-    fixture.ill("n3", "deadline exceeded");
+    fixture.make_unhealthy("n3", "deadline exceeded");
     let plan = fixture.plan(&start);
     assert!(!plan.is_converged() && plan.has(NoteKind::Wait), "{plan:?}");
 }
@@ -88,7 +88,7 @@ fn start_waits_for_an_unhealthy_node_whose_settings_are_outdated() {
 /// Covers safety rule R2 (docs/internals/invariants.md).
 #[test]
 fn start_never_forms_a_cluster() {
-    let fixture = PlanFixture::virgin(3);
+    let fixture = PlanFixture::unformed(3);
     let plan = fixture.plan(&Goal::Start { nodes: names(&["n1", "n2", "n3"]) });
     assert!(plan.steps.is_empty() && plan.has(NoteKind::Blocked), "{plan:?}");
 }
@@ -126,7 +126,7 @@ fn restart_is_done_once_another_process_runs() {
 #[test]
 fn restart_waits_for_other_unhealthy_nodes_but_not_for_its_own() {
     let mut fixture = PlanFixture::healthy(3);
-    fixture.ill("n3", "deadline exceeded");
+    fixture.make_unhealthy("n3", "deadline exceeded");
     assert!(fixture.plan(&restart("n2", Some(101))).steps.is_empty());
     assert_eq!(steps(&fixture.plan(&restart("n3", Some(102)))), ["restart n3"]);
 }
@@ -138,7 +138,7 @@ fn restart_starts_stopped_nodes_and_clears_a_crash_loop() {
     let goal = restart("n3", None);
     assert_eq!(steps(&fixture.plan(&goal)), ["start n3", "wait until healthy: n3"]);
     let launch = fixture.launch("n3");
-    fixture.see("n3").process =
+    fixture.observed_mut("n3").process =
         Fact::Known(Process::CrashLoop { launch, ended: "exit code 2".to_owned() });
     assert_eq!(steps(&fixture.plan(&goal)), ["start n3", "wait until healthy: n3"]);
 }

@@ -12,7 +12,7 @@ use crate::{
 fn fixture() -> PlanFixture {
     let mut fixture = PlanFixture::healthy(3);
     for node in ["n1", "n2"] {
-        fixture.see(node).data_dir = Fact::Known(DataDir::Empty);
+        fixture.observed_mut(node).data_dir = Fact::Known(DataDir::Empty);
     }
     fixture
 }

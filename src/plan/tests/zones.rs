@@ -15,7 +15,7 @@ fn set_zones(fixture: &mut PlanFixture, zones: &[&str]) {
 fn grown(from: usize, to: usize, zones: &[&str]) -> Vec<String> {
     let mut fixture = PlanFixture::healthy(from);
     fixture.spec = spec(to, "");
-    let fresh = PlanFixture::virgin(to).observation.nodes.into_iter().skip(from);
+    let fresh = PlanFixture::unformed(to).observation.nodes.into_iter().skip(from);
     fixture.observation.nodes.extend(fresh);
     set_zones(&mut fixture, zones);
     let plan = steps(&fixture.converge());
@@ -49,8 +49,8 @@ fn a_rolling_restart_finishes_one_zone_at_a_time_with_the_leaders_zone_last() {
     fixture.run("n4");
     assert_eq!(restarts(&fixture), ["n3", "n2", "n5", "n1"]);
     // An unhealthy node comes first, whatever its zone.
-    fixture.ill("n5", "deadline exceeded");
-    assert!(matches!(fixture.see("n5").health.known(), Some(Health::Unhealthy(_))));
+    fixture.make_unhealthy("n5", "deadline exceeded");
+    assert!(matches!(fixture.observed_mut("n5").health.known(), Some(Health::Unhealthy(_))));
     assert_eq!(restarts(&fixture)[0], "n5");
 }
 

@@ -51,7 +51,7 @@ fn a_node_overrides_a_default_of_another_name() {
 }
 
 #[test]
-fn mistakes_with_new_names_are_errors() {
+fn invalid_uses_of_new_names_are_errors() {
     for (flags, code) in [
         ("memory-mlock = true\nexperimental-memory-mlock = false", Code::KeysConflict),
         (

@@ -43,7 +43,7 @@ impl View<'_> {
         keys_max: usize,
         bytes_max: usize,
     ) -> Result<RangePage, ReadError> {
-        let at = self.revision_asked(request.revision)?;
+        let at = self.requested_revision(request.revision)?;
         let mut found = Vec::new();
         // Find one extra key to learn whether there are more.
         self.walk(Span::new(&request.key, &request.range_end), at, &mut |_, key| {

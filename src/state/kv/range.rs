@@ -65,7 +65,7 @@ fn limits_first(request: &RangeRequest) -> bool {
 
 impl View<'_> {
     /// Resolves and validates the revision to read at.
-    pub(super) fn revision_asked(&self, revision: i64) -> Result<i64, ApiError> {
+    pub(super) fn requested_revision(&self, revision: i64) -> Result<i64, ApiError> {
         if revision > self.revision {
             return Err(ApiError::FutureRevision);
         }
@@ -74,7 +74,7 @@ impl View<'_> {
     }
 
     pub(crate) fn range(&self, request: &RangeRequest) -> Result<RangeResponse, ReadError> {
-        let at = self.revision_asked(request.revision)?;
+        let at = self.requested_revision(request.revision)?;
         let span = Span::new(&request.key, &request.range_end);
         let header = ResponseHeader { revision: self.revision, ..Default::default() };
         let mut response = RangeResponse { header: Some(header), ..Default::default() };

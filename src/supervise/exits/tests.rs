@@ -1,6 +1,4 @@
-//! Tests each row of the exit table, the precedence between rows, and the restart backoff.
-
-use proptest::prelude::*;
+//! Tests each row of the exit table, and the precedence between rows.
 
 use super::*;
 
@@ -22,8 +20,8 @@ fn examples() -> Vec<(ExitFacts, Cause, ExitAction)> {
         r#"{"level":"fatal","error":"listen tcp 127.0.0.1:2380: bind: address already in use"}"#;
     vec![
         (exited(0, &removed), Cause::Removed, ExitAction::StayDown),
-        (ExitFacts { stop_asked: true, ..killed(15) }, Cause::Stopped, ExitAction::StayDown),
-        (ExitFacts { stop_asked: true, ..killed(9) }, Cause::Stopped, ExitAction::StayDown),
+        (ExitFacts { stop_requested: true, ..killed(15) }, Cause::Stopped, ExitAction::StayDown),
+        (ExitFacts { stop_requested: true, ..killed(9) }, Cause::Stopped, ExitAction::StayDown),
         (
             ExitFacts { spawn_error: Some("/no/etcd: not found".into()), ..ExitFacts::default() },
             Cause::CannotStart,
@@ -121,7 +119,7 @@ fn a_cause_has_one_row() {
 #[test]
 fn a_removed_node_is_held_even_if_we_were_stopping_it() {
     let tail = vec!["the member has been permanently removed from the cluster".to_owned()];
-    let facts = ExitFacts { code: Some(0), stop_asked: true, tail, ..ExitFacts::default() };
+    let facts = ExitFacts { code: Some(0), stop_requested: true, tail, ..ExitFacts::default() };
     assert_eq!(classify(&facts).cause, Cause::Removed);
 }
 
@@ -200,85 +198,6 @@ fn the_last_message_is_the_msg_and_error_fields() {
     let of_go = ["flag provided but not defined: -x", "Usage:"];
     assert_eq!(exited(2, &of_go).refusal().unwrap(), of_go[0]);
     assert_eq!(exited(1, &[]).last_message(), None);
-}
-
-fn policy() -> RestartLimits {
-    RestartLimits {
-        backoff_min: Duration::from_millis(100),
-        backoff_max: Duration::from_secs(10),
-        restart_limit: 3,
-        restart_window: Duration::from_secs(60),
-    }
-}
-
-fn strike(at: u64) -> End {
-    End {
-        action: ExitAction::Strike,
-        lasted: Duration::from_millis(10),
-        at: Duration::from_secs(at),
-        random: 1.0,
-    }
-}
-
-#[test]
-fn pauses_double_up_to_the_maximum() {
-    let policy = RestartLimits { restart_limit: 100, ..policy() };
-    let mut history = RestartHistory::default();
-    let pauses: Vec<Decision> = (0..9).map(|at| history.decide(&policy, strike(at))).collect();
-    let expected = [100, 200, 400, 800, 1600, 3200, 6400, 10_000, 10_000];
-    let expected: Vec<Decision> = expected
-        .map(|ms| Decision::Restart { after: Duration::from_millis(ms) })
-        .into_iter()
-        .collect();
-    assert_eq!(pauses, expected);
-}
-
-#[test]
-fn as_many_strikes_as_the_limit_within_the_window_are_a_crash_loop() {
-    let mut history = RestartHistory::default();
-    for at in 0..2 {
-        assert!(matches!(history.decide(&policy(), strike(at)), Decision::Restart { .. }));
-    }
-    let looping = Decision::CrashLoop { after: Duration::from_secs(10), strikes: 3 };
-    assert_eq!(history.decide(&policy(), strike(2)), looping);
-    assert_eq!(history.decide(&policy(), strike(12)), looping);
-    let later = history.decide(&policy(), strike(1000));
-    assert!(matches!(later, Decision::Restart { .. }), "{later:?}");
-}
-
-#[test]
-fn a_good_run_starts_with_the_shortest_pause_again() {
-    let policy = RestartLimits { restart_limit: 100, ..policy() };
-    let mut history = RestartHistory::default();
-    history.decide(&policy, strike(0));
-    history.decide(&policy, strike(1));
-    let good = End { lasted: Duration::from_secs(10), ..strike(20) };
-    let shortest = Decision::Restart { after: Duration::from_millis(100) };
-    assert_eq!(history.decide(&policy, good), shortest);
-}
-
-#[test]
-fn retries_never_count_as_a_crash_loop() {
-    let mut history = RestartHistory::default();
-    for at in 0..50 {
-        let end = End { action: ExitAction::Retry, ..strike(at) };
-        assert!(matches!(history.decide(&policy(), end), Decision::Restart { .. }));
-    }
-}
-
-#[test]
-fn a_held_node_stays_down() {
-    let end = End { action: ExitAction::StayDown, ..strike(0) };
-    assert_eq!(RestartHistory::default().decide(&policy(), end), Decision::StayDown);
-}
-
-proptest! {
-    #[test]
-    fn a_pause_is_within_its_bounds(runs in 0u32..1000, random in 0.0f64..1.0) {
-        let pause = pause(&policy(), runs, random);
-        prop_assert!(pause >= policy().backoff_min / 2);
-        prop_assert!(pause <= policy().backoff_max);
-    }
 }
 
 #[test]

@@ -9,9 +9,10 @@ use nix::{
 
 use crate::{
     compat,
-    exits::{Cause, Decision, End, ExitAction},
+    exits::{Cause, ExitAction},
     process::port_owner,
     record::{ExitRecord, Record, RunRecord, ShimConfig, StopRecord},
+    restarts::{Decision, End},
     state::{EndSeen, Phase},
     supervisor::{Live, Task},
 };

@@ -371,7 +371,7 @@ async fn agents_have_no_fallback() {
     };
     assert_refused(&agent(Kind::CaTrue), &root, "CaUsedAsEndEntity").await;
     let agent = agent(Kind::Ordinary);
-    let own = Some(Own { role: Role::Agent, host: HOST.to_owned() });
+    let own = Some(ExpectedIdentity { role: Role::Agent, host: HOST.to_owned() });
     let listener = ServerSettings { identity: agent.files.clone(), own, ..root.listener() };
     for (kind, expected) in [
         (Kind::Ordinary, Ok(())),

@@ -10,7 +10,7 @@ const READER: Purpose = Purpose::Person(Role::Reader);
 fn agent(pki: &Pki) -> ServerTls {
     let identity = pki.issue("agent", &["127.0.0.1"], Purpose::Agent("h1".to_owned()));
     let mut settings = ServerSettings::mutual(identity, pki.bundle());
-    settings.own = Some(Own { role: Role::Agent, host: "h1".to_owned() });
+    settings.own = Some(ExpectedIdentity { role: Role::Agent, host: "h1".to_owned() });
     ServerTls::new(settings).unwrap()
 }
 

@@ -72,7 +72,7 @@ async fn no_session_is_resumed() {
 async fn a_certificate_for_another_host_or_role_is_not_reloaded() {
     let pki = Pki::new();
     let issue = |name: &str, purpose| pki.issue(name, &["127.0.0.1"], purpose);
-    let own = Own { role: Role::Agent, host: "h1".to_owned() };
+    let own = ExpectedIdentity { role: Role::Agent, host: "h1".to_owned() };
     let mut settings =
         ServerSettings::mutual(issue("own", Purpose::Agent("h1".to_owned())), pki.bundle());
     settings.own = Some(own.clone());

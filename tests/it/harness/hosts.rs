@@ -4,7 +4,6 @@
 //! would not create, so a new test that uses one states why.
 
 mod advice;
-mod asking;
 mod builds;
 mod files;
 mod killing;
@@ -12,6 +11,7 @@ mod load;
 mod machines;
 mod production;
 mod programs;
+mod queries;
 mod running;
 mod secured;
 mod workstation;

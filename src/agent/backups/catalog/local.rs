@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use backup::{Source, Store, stores_at, stores_in};
+use backup::{ListedLocation, Store, stores_at, stores_in};
 use bytes::Bytes;
 use futures::future::join_all;
 use spec::{BackupSpec, StoreUrl};
@@ -70,7 +70,7 @@ pub(super) async fn list(
     stores: StoreListing,
     detail: Detail,
     given: Option<&BackupDirectories>,
-) -> (Vec<Source>, Vec<String>) {
+) -> (Vec<ListedLocation>, Vec<String>) {
     let Some(scope) = Scope::of(cluster, given) else { return Default::default() };
     // Read the recorder's position before the files, so that it cannot be ahead of the listing.
     let recorded = cluster.backups.deltas.lock().recorded();
@@ -93,7 +93,7 @@ pub(super) async fn list(
         }
     }
     let uuid = cluster.control.state().formed_lineage().map(|it| it.uuid.to_string());
-    for Source { store, inventory } in &mut sources {
+    for ListedLocation { store, inventory } in &mut sources {
         let is_own = uuid.as_deref().is_some_and(|uuid| store.is_of(&scope.cluster, uuid));
         inventory.recorded = recorded.filter(|_| is_own && store.is_local());
     }
@@ -112,7 +112,7 @@ async fn list_directory(
     to: &Path,
     name: &str,
     detail: Detail,
-) -> Result<Vec<Source>, BackupError> {
+) -> Result<Vec<ListedLocation>, BackupError> {
     let (host, directory, name) = (cluster.host.clone(), to.to_owned(), name.to_owned());
     let uuid = cluster.control.state().formed_lineage().map(|it| it.uuid.to_string());
     let own = uuid.map(|uuid| Store::new(host.settings.disk.clone(), to, &name, &uuid));
@@ -143,7 +143,7 @@ async fn list_store(
     desired: &BackupSpec,
     url: &StoreUrl,
     name: &str,
-) -> Result<Vec<Source>, BackupError> {
+) -> Result<Vec<ListedLocation>, BackupError> {
     let (bucket, _) = remote::open(cluster, desired, url).await?;
     let (disk, name) = (cluster.host.settings.disk.clone(), name.to_owned());
     remote::blocking(move || {
@@ -153,8 +153,8 @@ async fn list_store(
     .await
 }
 
-fn list_named(stores: Vec<Store>, name: &str) -> io::Result<Vec<Source>> {
-    stores.into_iter().filter(|store| store.is_named(name)).map(Source::list).collect()
+fn list_named(stores: Vec<Store>, name: &str) -> io::Result<Vec<ListedLocation>> {
+    stores.into_iter().filter(|store| store.is_named(name)).map(ListedLocation::list).collect()
 }
 
 /// Reads a piece of a snapshot or delta. The location must be one that [`list`] could return.

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use backup::{Inventory, RemoteFiles, Source, Store};
+use backup::{Inventory, ListedLocation, RemoteFiles, Store};
 use bucket::{Refusal, StoreError};
 use bytes::Bytes;
 use disk::Disk;
@@ -48,11 +48,11 @@ impl AgentFiles {
         disk: Arc<dyn Disk>,
         listed: &BackupLocation,
         directories: Option<BackupDirectories>,
-    ) -> Result<Source, serde_json::Error> {
+    ) -> Result<ListedLocation, serde_json::Error> {
         let BackupLocation { host, location, is_store, inventory } = listed.clone();
         let inventory = serde_json::from_str(&inventory)?;
         let files = Arc::new(Self { agent, runtime, host, location, is_store, directories });
-        Ok(Source { store: Store::through_agent(disk, &listed.location, files), inventory })
+        Ok(ListedLocation { store: Store::through_agent(disk, &listed.location, files), inventory })
     }
 
     fn call<T: Send + 'static>(

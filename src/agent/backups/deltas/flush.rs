@@ -59,7 +59,7 @@ fn pending(state: &ControlState, attempt: Attempt) -> BTreeSet<String> {
     let Some(recovery) = state.recovery.as_ref().filter(|it| it.attempt == attempt) else {
         return BTreeSet::new();
     };
-    let attested = |member| matches!(recovery.words.get(member), Some(VoterReport::Attested(_)));
+    let attested = |member| matches!(recovery.reports.get(member), Some(VoterReport::Attested(_)));
     let voters = recovery.request.voters.iter().filter(|(member, _)| attested(*member));
     let hosts = voters.map(|(_, location)| location.host.clone());
     hosts.filter(|host| !recovery.recorders.contains_key(host)).collect()

@@ -23,7 +23,7 @@ pub(super) struct LeaseTable {
 }
 
 /// The result of a successful lookup.
-pub(super) struct Answer {
+pub(super) struct LeaseLookup {
     id: i64,
     /// `None` if the lease no longer exists.
     ttl: Option<i64>,
@@ -42,8 +42,8 @@ impl LeaseTable {
         self.pending.iter().copied().take(BATCH).collect()
     }
 
-    pub(super) fn resolve(&mut self, answers: &[Answer]) {
-        for Answer { id, ttl } in answers {
+    pub(super) fn resolve(&mut self, answers: &[LeaseLookup]) {
+        for LeaseLookup { id, ttl } in answers {
             if self.pending.remove(id) {
                 self.ttls.insert(*id, ttl.unwrap_or(UNKNOWN_TTL));
             }
@@ -57,13 +57,13 @@ impl LeaseTable {
 }
 
 /// Looks up leases concurrently. A lookup that fails has no answer.
-pub(super) async fn look_up(client: Option<Client>, ids: &[i64]) -> Vec<Answer> {
+pub(super) async fn look_up(client: Option<Client>, ids: &[i64]) -> Vec<LeaseLookup> {
     let Some(client) = client.map(|it| it.with_request_timeout(ANSWER_MAX)) else {
         return Vec::new();
     };
     let results = join_all(ids.iter().map(|id| client.lease_ttl(*id))).await;
     let answers = ids.iter().zip(results);
-    answers.filter_map(|(id, ttl)| Some(Answer { id: *id, ttl: ttl.ok()? })).collect()
+    answers.filter_map(|(id, ttl)| Some(LeaseLookup { id: *id, ttl: ttl.ok()? })).collect()
 }
 
 #[cfg(test)]
@@ -74,7 +74,7 @@ mod tests {
     fn a_lease_that_is_gone_or_was_not_looked_up_gets_the_longest_ttl() {
         let mut table = LeaseTable::default();
         assert!(table.note([1, 1, 2, 3]));
-        table.resolve(&[Answer { id: 1, ttl: Some(3600) }, Answer { id: 2, ttl: None }]);
+        table.resolve(&[LeaseLookup { id: 1, ttl: Some(3600) }, LeaseLookup { id: 2, ttl: None }]);
         assert!(!table.note([1, 2, 3]));
         assert_eq!(table.next_batch(), [3]);
         assert_eq!([1, 2, 3].map(|id| table.ttl(id)), [3600, UNKNOWN_TTL, UNKNOWN_TTL]);

@@ -5,7 +5,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use backup::Manifest;
 use control::ControlState;
-use plan::{Answer, Verdict};
+use plan::{HashResponse, HashVerdict};
 
 use super::poll::{Comparison, Scope, Voters};
 use crate::{cluster::AgentContext, hosts};
@@ -67,15 +67,15 @@ pub(crate) async fn confirm_source(
 
 fn confirmations(node: &str, comparison: &Comparison) -> Result<Vec<String>, NotTheMajority> {
     match &comparison.verdict {
-        Verdict::Majority(majority) if !majority.agreeing.iter().any(|it| it == node) => {
+        HashVerdict::Majority(majority) if !majority.agreeing.iter().any(|it| it == node) => {
             Err(NotTheMajority {
                 revision: comparison.revision,
                 answers: comparison.lines().join("; "),
             })
         }
-        Verdict::Disputed => Ok(Vec::new()),
-        Verdict::Majority(_) | Verdict::Inconclusive => {
-            let own = comparison.answers.get(node).filter(|it| matches!(it, Answer::Hash(_)));
+        HashVerdict::Disputed => Ok(Vec::new()),
+        HashVerdict::Majority(_) | HashVerdict::Inconclusive => {
+            let own = comparison.answers.get(node).filter(|it| matches!(it, HashResponse::Hash(_)));
             let same = comparison
                 .answers
                 .iter()
@@ -104,12 +104,12 @@ mod tests {
 
     fn confirmed(voters: usize, hashes: &[Option<u32>]) -> Option<Vec<String>> {
         let answer = |hash: &Option<u32>| match *hash {
-            Some(hash) => Answer::Hash(Digest { compacted: 0, hash }),
-            None => Answer::Unavailable(String::new()),
+            Some(hash) => HashResponse::Hash(Digest { compacted: 0, hash }),
+            None => HashResponse::Unavailable(String::new()),
         };
         let answers =
             hashes.iter().enumerate().map(|(at, it)| (format!("n{at}"), answer(it))).collect();
-        let verdict = Verdict::of(voters, &answers);
+        let verdict = HashVerdict::of(voters, &answers);
         confirmations("n0", &Comparison { revision: 9, answers, verdict, is_level: true }).ok()
     }
 

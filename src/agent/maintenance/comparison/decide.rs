@@ -6,7 +6,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use control::Finding;
-use plan::{Majority, Verdict};
+use plan::{HashVerdict, Majority};
 
 use super::poll::Comparison;
 
@@ -121,7 +121,7 @@ impl Round {
     /// Whether the same processes gave the same result at the same compaction revision.
     pub(super) fn repeats(&self, previous: &Self) -> bool {
         let same = match (&self.comparison.verdict, &previous.comparison.verdict) {
-            (Verdict::Majority(new), Verdict::Majority(old)) => {
+            (HashVerdict::Majority(new), HashVerdict::Majority(old)) => {
                 (&new.agreeing, &new.outvoted, new.digest.compacted)
                     == (&old.agreeing, &old.outvoted, old.digest.compacted)
             }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use control::ControlState;
-use host::{MemberReport, serde_word};
+use host::{MemberReport, serde_name};
 use plan::{Fact, NodeObservation, Observation, Process};
 use supervise::Cause;
 
@@ -46,7 +46,7 @@ fn process(
     lost: &BTreeSet<String>,
 ) -> VoterProcess {
     let exit = report.and_then(|it| it.last_exit.as_ref());
-    let barred = exit.filter(|it| it.cause == serde_word(&Cause::DataDiffers));
+    let barred = exit.filter(|it| it.cause == serde_name(&Cause::DataDiffers));
     let barred = barred.map(|it| VoterProcess::Barred { ended_ms: it.at_ms });
     let Fact::Known(process) = &node.process else { return VoterProcess::Unknown };
     match process {

@@ -7,7 +7,7 @@ use client::{Client, ClientError, ClientOptions};
 use control::{ControlState, NodeRecord};
 use futures::future::join_all;
 use host::ConnectError;
-use plan::{Answer, Digest, Fact, NodeObservation, Observation, Process, Role, Verdict};
+use plan::{Digest, Fact, HashResponse, HashVerdict, NodeObservation, Observation, Process, Role};
 use spec::Launch;
 
 use crate::cluster::AgentContext;
@@ -39,8 +39,8 @@ pub(crate) enum Scope<'a> {
 #[derive(Debug, Clone)]
 pub(crate) struct Comparison {
     pub(crate) revision: i64,
-    pub(crate) answers: BTreeMap<String, Answer>,
-    pub(crate) verdict: Verdict,
+    pub(crate) answers: BTreeMap<String, HashResponse>,
+    pub(crate) verdict: HashVerdict,
     /// Whether all voters that answered were at the same revision.
     pub(crate) is_level: bool,
 }
@@ -104,7 +104,7 @@ impl<'a> Voters<'a> {
             reached.sort_by_key(|(observed, _)| observed.name != node);
             revision = desired.unwrap_or(revision);
         }
-        let (mut answers, mut verdict) = (BTreeMap::new(), Verdict::Inconclusive);
+        let (mut answers, mut verdict) = (BTreeMap::new(), HashVerdict::Inconclusive);
         for (node, voter) in &reached {
             let answer = match voter {
                 Ok((voter, _)) => {
@@ -113,34 +113,34 @@ impl<'a> Voters<'a> {
                 Err(error) => unavailable(error),
             };
             answers.insert(node.name.clone(), answer);
-            verdict = Verdict::of(self.count, &answers);
+            verdict = HashVerdict::of(self.count, &answers);
             if matches!(scope, Scope::Confirm { .. }) && verdict.majority().is_some() {
                 break;
             }
         }
         let voters = reached.iter().filter_map(|(_, it)| Some(&it.as_ref().ok()?.0));
         if verdict.has_disagreement() && may_be_compacting(&answers, voters, revision).await {
-            verdict = Verdict::Inconclusive;
+            verdict = HashVerdict::Inconclusive;
         }
         Comparison { revision, answers, verdict, is_level: revisions.first() == revisions.last() }
     }
 }
 
-fn unavailable(error: &PollError) -> Answer {
-    Answer::Unavailable(error.to_string())
+fn unavailable(error: &PollError) -> HashResponse {
+    HashResponse::Unavailable(error.to_string())
 }
 
 /// etcd's hash skips the rows that a running compaction has yet to delete, unless no key exists at all. The API does not
 /// report a running compaction, so differing hashes of an empty, compacted key space prove nothing.
 async fn may_be_compacting(
-    answers: &BTreeMap<String, Answer>,
+    answers: &BTreeMap<String, HashResponse>,
     voters: impl Iterator<Item = &Voter>,
     revision: i64,
 ) -> bool {
-    let is_compacted = |answer: &Answer| match answer {
-        Answer::Hash(digest) => digest.compacted > 0,
-        Answer::Behind => false,
-        Answer::Unavailable(_) => true,
+    let is_compacted = |answer: &HashResponse| match answer {
+        HashResponse::Hash(digest) => digest.compacted > 0,
+        HashResponse::Behind => false,
+        HashResponse::Unavailable(_) => true,
     };
     if !answers.values().all(is_compacted) {
         return false;
@@ -191,10 +191,10 @@ impl Voter {
         Ok(self.quick.status().await?.revision.get())
     }
 
-    async fn answer(&self, revision: i64) -> Result<Answer, PollError> {
+    async fn answer(&self, revision: i64) -> Result<HashResponse, PollError> {
         let current = self.current_revision().await?;
         if current < revision {
-            return Ok(Answer::Behind);
+            return Ok(HashResponse::Behind);
         }
         // An idle cluster is often compacted at its current revision. Asked for that number, stock etcd refuses or returns a
         // cached hash; asked for 0, it reads the store.
@@ -207,6 +207,6 @@ impl Voter {
             Some(hash) => hash,
             None => self.slow.hash_kv(Revision::from(revision)).await?,
         };
-        Ok(Answer::Hash(Digest { compacted: hash.compact_revision.max(0), hash: hash.hash }))
+        Ok(HashResponse::Hash(Digest { compacted: hash.compact_revision.max(0), hash: hash.hash }))
     }
 }

@@ -37,7 +37,7 @@ impl RecoveryDriver {
     ) -> Result<Next, ControlError> {
         let answering = self.answering(spec).await;
         let attested = |member: MemberId| {
-            matches!(recovery.words.get(&member), Some(VoterReport::Attested(_)))
+            matches!(recovery.reports.get(&member), Some(VoterReport::Attested(_)))
         };
         let here = Self::reachable(recovery, &answering, attested);
         let open: Vec<_> =

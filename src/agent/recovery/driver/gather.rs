@@ -7,7 +7,9 @@ use control::{
     recovery::{Recovery, RecoveryEntry},
 };
 use futures::future::join_all;
-use lineage::{Choice, EntryId, FenceRequest, Identity, Loss, Verdict, VoterReport, decide};
+use lineage::{
+    Choice, EntryId, FenceRequest, Identity, Loss, RecoveryVerdict, VoterReport, decide,
+};
 use spec::ClusterSpec;
 use tokio::time::Duration;
 
@@ -47,30 +49,34 @@ impl RecoveryDriver {
         }
         match decide(&evidence) {
             // A restore must wait until enough voters are fenced.
-            Verdict::Restart | Verdict::Choose { .. }
+            RecoveryVerdict::Restart | RecoveryVerdict::Choose { .. }
                 if recovery.request.restores() && self.lasted() < GATHERING_MAX =>
             {
                 Ok(Next::Wait)
             }
-            Verdict::Restart | Verdict::Choose { .. } if recovery.request.restores() => {
+            RecoveryVerdict::Restart | RecoveryVerdict::Choose { .. }
+                if recovery.request.restores() =>
+            {
                 let reason = "too few hosts confirmed that their nodes will stay stopped";
                 self.abort(&recovery, reason.to_owned()).await // R1
             }
-            Verdict::Restart => {
+            RecoveryVerdict::Restart => {
                 let reason = "enough voters may have intact data to form a quorum, so restart the nodes \
                      instead";
                 self.abort(&recovery, reason.to_owned()).await // R1
             }
-            Verdict::Choose { seed, log, loss } => {
+            RecoveryVerdict::Choose { seed, log, loss } => {
                 let choice = Choice { lineage: lineage(), seed, image_end: log.last };
                 self.choose(&recovery, spec, choice, loss, false).await
             }
-            Verdict::Adopt { choice, loss } => {
+            RecoveryVerdict::Adopt { choice, loss } => {
                 self.choose(&recovery, spec, choice, loss, true).await
             }
             // A report is final, so only a voter that has not reported can change the verdict.
-            Verdict::Wait { .. } if unreachable && self.lasted() < GATHERING_MAX => Ok(Next::Wait),
-            Verdict::Wait { missing } => {
+            RecoveryVerdict::Wait { .. } if unreachable && self.lasted() < GATHERING_MAX => {
+                Ok(Next::Wait)
+            }
+            RecoveryVerdict::Wait { missing } => {
                 let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
                 let mut reason = missing.join("; ");
                 if let Some(step) = View::of(&recovery).unblocked_by.first() {
@@ -88,13 +94,13 @@ impl RecoveryDriver {
         let attempt = recovery.attempt;
         let is_open = |member: MemberId| !recovery.has_heard(member);
         let requests = Self::reachable(recovery, &answering, is_open);
-        let order = FenceRequest {
+        let request = FenceRequest {
             cluster: recovery.request.cluster,
             replaces: recovery.request.replaces,
             attempt,
         };
         let tasks = requests.into_iter().map(|(member, node)| async move {
-            (member, self.run_task(spec, node, Task::Fence { order }).await)
+            (member, self.run_task(spec, node, Task::Fence { request }).await)
         });
         let mut unreachable: Vec<(MemberId, String)> = Vec::new();
         for (member, done) in join_all(tasks).await {
@@ -110,7 +116,7 @@ impl RecoveryDriver {
                 .push((*member, format!("the agent on {} is unreachable: {away}", requests.host)));
         }
         for (member, reason) in unreachable.into_iter().filter(|(member, _)| is_open(*member)) {
-            let is_reported = matches!(recovery.words.get(&member), Some(VoterReport::Unreachable { reason: reported }) if *reported == reason);
+            let is_reported = matches!(recovery.reports.get(&member), Some(VoterReport::Unreachable { reason: reported }) if *reported == reason);
             if !is_reported {
                 self.commit_recovery(RecoveryEntry::Unreachable { attempt, member, reason })
                     .await?;

@@ -80,7 +80,8 @@ impl RecoveryDriver {
     ) -> Result<Preview, PowerOffError> {
         let unreachable =
             preview.request.voters.iter().filter(|(_, it)| grounds.unreachable.contains(&it.node));
-        let answers = |member| matches!(preview.words.get(member), Some(VoterReport::Attested(_)));
+        let answers =
+            |member| matches!(preview.reports.get(member), Some(VoterReport::Attested(_)));
         if let Some((_, location)) = unreachable.clone().find(|(member, _)| answers(*member)) {
             return Err(PowerOffError::HostReturned(location.host.clone()));
         }

@@ -50,7 +50,7 @@ impl FakeMachine {
             reads_later_flags: None,
             has_version_setting: false,
         };
-        let (health, reason) = host::health_words(&observation);
+        let (health, reason) = host::describe_health(&observation);
         let report = MemberReport {
             state: process_name.to_owned(),
             health,

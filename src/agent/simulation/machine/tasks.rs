@@ -95,13 +95,13 @@ impl FakeMachine {
         world.follow_fence(self.index);
         let (node, mut output) = (&mut world.nodes[self.index], TaskOutput::default());
         match task {
-            Task::Fence { order } => {
-                let member = self.voter(node, order.attempt, Phase::Gathering)?;
+            Task::Fence { request } => {
+                let member = self.voter(node, request.attempt, Phase::Gathering)?;
                 node.stop();
-                let attestation = Box::new(node.attest(member, order)?);
+                let attestation = Box::new(node.attest(member, request)?);
                 node.fence = Some(attestation.fence.clone());
                 output.entry =
-                    Some(RecoveryEntry::Attested { attempt: order.attempt, member, attestation });
+                    Some(RecoveryEntry::Attested { attempt: request.attempt, member, attestation });
             }
             Task::Accept { attempt, choice } => {
                 let member = self.voter(node, *attempt, Phase::Chosen)?;

@@ -6,8 +6,8 @@ use disk::{Disk as _, RealDisk, sim::SimDisk};
 use wire::mvccpb::Event;
 
 use crate::{
-    Activity, BackupId, Catalog, Chain, History, KeyQuery, LogTail, Manifest, Recording, Refill,
-    ReplayError, Scratch, Source, Store, Window,
+    Activity, BackupId, Catalog, Chain, History, KeyQuery, ListedLocation, LogTail, Manifest,
+    Recording, Refill, ReplayError, Scratch, Store, Window,
     fixture::{backup, history, snapshot},
 };
 
@@ -47,7 +47,9 @@ impl Hosts {
     }
 
     fn catalog(&self) -> Catalog {
-        Catalog::new(self.stores.iter().map(|it| Source::list(it.clone()).unwrap()).collect())
+        Catalog::new(
+            self.stores.iter().map(|it| ListedLocation::list(it.clone()).unwrap()).collect(),
+        )
     }
 
     fn conflict(&self) -> Option<i64> {
@@ -64,7 +66,7 @@ impl Hosts {
         let text = "[cluster]\nname = 'c'\n[[node]]\nname = 'n'\nhost = '127.0.0.1'\n[backup]\nto = '/b'\nkeep-last = 9\n";
         let rules = spec::parse("/c/cluster.toml".as_ref(), text).unwrap().spec.backup.unwrap();
         work(&Refill {
-            target: &Source::list(self.stores[host].clone()).unwrap(),
+            target: &ListedLocation::list(self.stores[host].clone()).unwrap(),
             catalog: &self.catalog(),
             rules: &rules,
             recorded: Some(BackupId { epoch: 1, revision: LAST, at_s: 0 }),
@@ -82,7 +84,7 @@ impl Hosts {
     }
 
     fn reach_alone(&self, host: usize) -> i64 {
-        let alone = Catalog::new(vec![Source::list(self.stores[host].clone()).unwrap()]);
+        let alone = Catalog::new(vec![ListedLocation::list(self.stores[host].clone()).unwrap()]);
         alone.restorable_from(self.first.id).revision
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
-use backup::{Backup, BackupId, Catalog, FileId, Source};
+use backup::{Backup, BackupId, Catalog, FileId, ListedLocation};
 use base::shown_bytes;
 use clap::Args;
 use ops::{
@@ -68,7 +68,7 @@ pub(super) async fn list(
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
     let listing = listed(&list.backup_source, environment, ui).await?;
-    let mut clusters: BTreeMap<_, Vec<Source>> = BTreeMap::new();
+    let mut clusters: BTreeMap<_, Vec<ListedLocation>> = BTreeMap::new();
     for source in &listing.sources {
         let key = (listing.is_earlier(source), source.store.directory_name());
         clusters.entry(key).or_default().push(source.clone());
@@ -96,10 +96,11 @@ pub(super) async fn list(
         }
     }
     let mut faults: Vec<String> = catalogs.iter().flat_map(fault_lines).collect();
-    let backups = catalogs.iter().flat_map(Catalog::sources).map(|Source { inventory, .. }| {
-        inventory.backups.iter().filter(|it| it.whole().is_none()).count()
-            + inventory.quarantined.len()
-    });
+    let backups =
+        catalogs.iter().flat_map(Catalog::sources).map(|ListedLocation { inventory, .. }| {
+            inventory.backups.iter().filter(|it| it.whole().is_none()).count()
+                + inventory.quarantined.len()
+        });
     if let (count @ 1.., true) = (backups.sum::<usize>(), list.read_data) {
         faults.push(format!("files that were already known to be damaged: {count}"));
     }
@@ -125,7 +126,7 @@ fn rows(catalog: &Catalog) -> Vec<Row<'_>> {
     rows
 }
 
-fn row<'a>(source: &'a Source, backup: &'a Backup, agent_options: BackupId) -> Row<'a> {
+fn row<'a>(source: &'a ListedLocation, backup: &'a Backup, agent_options: BackupId) -> Row<'a> {
     let manifest = backup.manifest.as_ref();
     let whole = manifest.ok();
     Row {
@@ -175,7 +176,7 @@ fn print(catalog: &Catalog, now_ms: u64, ui: &mut Ui) {
             ui.line(&format!("DAMAGED: {damage} ({id} in {})", dir.display()));
         }
     }
-    for Source { store, inventory } in catalog.sources() {
+    for ListedLocation { store, inventory } in catalog.sources() {
         for id in &inventory.quarantined {
             ui.line(&format!("DAMAGED: delta {id} in {}", store.dir().display()));
         }

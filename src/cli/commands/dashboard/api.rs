@@ -10,7 +10,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use backup::{Catalog, Source};
+use backup::{Catalog, ListedLocation};
 use disk::Disk;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -198,7 +198,7 @@ impl Backend {
                 sources.push(source);
             }
         }
-        Source::merge_shared(&mut sources);
+        ListedLocation::merge_shared(&mut sources);
         let problems = [answer.problems, answer.clock_warnings].concat();
         Ok(Listed { catalog: Catalog::new(sources), problems })
     }

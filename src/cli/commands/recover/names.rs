@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn a_node_stands_for_its_host_and_an_unknown_name_is_a_usage_error() {
-        let spec = crate::fixture::spec(3, "");
+        let spec = plan::fixture::spec(3, "");
         let (node, host) = (spec.nodes[0].name.clone(), spec.nodes[0].host.clone());
         let lost = Lost::resolve(&spec, &[node.clone(), host.clone()], &[]).unwrap();
         assert_eq!(lost, Lost { hosts: vec![host], nodes: vec![node] });

@@ -124,11 +124,12 @@ fn no_generation_opens_before_its_image_is_verified() {
 }
 
 fn attestation(state: &ControlState, epoch: u64) -> Attestation {
-    let order = FenceRequest { cluster: CLUSTER, replaces: Epoch::new(1), attempt: attempt(epoch) };
+    let fence_request =
+        FenceRequest { cluster: CLUSTER, replaces: Epoch::new(1), attempt: attempt(epoch) };
     let last = EntryId { term: Term::new(1), index: Index::new(9) };
     Attestation {
         record: RecordState::Intact,
-        fence: Fence::new(CLUSTER, Epoch::new(1)).promise(&order).unwrap(),
+        fence: Fence::new(CLUSTER, Epoch::new(1)).promise(&fence_request).unwrap(),
         dir_lineage: Some(Epoch::new(1)),
         log: LogState::Intact(LogPosition { term: Term::new(1), commit: Index::new(9), last }),
         applied: Index::new(9),

@@ -52,11 +52,11 @@ pub(crate) async fn image(
     let stock = StockEtcd::of(host, name).await?;
     let member = ScratchMember::new(host, rebuild.verified.clone(), "image").run_by(stock);
     let made = match source(host, &rebuild, choice) {
-        Source::Snapshot(path) => tokio::task::spawn_blocking(move || {
+        StoppedMember::Snapshot(path) => tokio::task::spawn_blocking(move || {
             take(&path, &rebuild, &member)
                 .map_err(|error| RecoveryError::Path(PathError { path: path.clone(), error }))
         }),
-        Source::Log(log) => {
+        StoppedMember::Log(log) => {
             // Older agents can neither read a salvage record nor wait for a deferred verification.
             let is_current = host.control.state().group.understands(SALVAGE_VERSION);
             let facts = if is_current {
@@ -81,7 +81,7 @@ pub(crate) async fn image(
 }
 
 /// The source of an image.
-enum Source {
+enum StoppedMember {
     /// The seed's log, converted by `etcd-node image`.
     Log(SeedLog),
     /// A snapshot file.
@@ -105,7 +105,7 @@ fn take(path: &Path, rebuild: &RebuildPaths, member: &ScratchMember) -> io::Resu
     Ok(ImageFacts { sha256, bytes, revision, is_unverified: false })
 }
 
-fn source(host: &Host, rebuild: &RebuildPaths, choice: &Choice) -> Source {
+fn source(host: &Host, rebuild: &RebuildPaths, choice: &Choice) -> StoppedMember {
     let state = host.control.state();
     if choice.is_of_snapshot() {
         // An attempt that adopted the choice uses the copy that the original attempt made.
@@ -117,12 +117,12 @@ fn source(host: &Host, rebuild: &RebuildPaths, choice: &Choice) -> Source {
         let file = file.map(|file| PathBuf::from(&file.path));
         // The task may run twice. If the file is gone by then, its copy exists.
         let file = file.filter(|file| file.exists() || !rebuild.image.exists());
-        return Source::Snapshot(file.unwrap_or_else(|| rebuild.image.clone()));
+        return StoppedMember::Snapshot(file.unwrap_or_else(|| rebuild.image.clone()));
     }
     // The earlier attempt may have installed its image somewhere. Other deltas may be reachable now, and all members must start equal.
     let chosen = state.recovery.as_ref().and_then(|recovery| recovery.chosen.as_ref());
     if chosen.is_some_and(|chosen| chosen.is_adopted) && rebuild.image.exists() {
-        return Source::Snapshot(rebuild.image.clone());
+        return StoppedMember::Snapshot(rebuild.image.clone());
     }
     let end = choice.image_end;
     let mut arguments = vec![
@@ -135,5 +135,5 @@ fn source(host: &Host, rebuild: &RebuildPaths, choice: &Choice) -> Source {
     let mut draft = rebuild.image.clone().into_os_string();
     draft.push(PART);
     let program = Binary::InTree.resolve(&host.settings.manager);
-    Source::Log(SeedLog { program, arguments, draft: draft.into() })
+    StoppedMember::Log(SeedLog { program, arguments, draft: draft.into() })
 }

@@ -167,9 +167,9 @@ fn version_flag(state: &ControlState, stock: Option<&StockEtcd>) -> Option<Strin
 /// the generations that came from another cluster's image.
 fn index_bump(host: &Host, choice: &Choice, least_revision: u64) -> Option<u64> {
     let state = host.control.state();
-    let mut words = state.recovery.as_ref()?.words.values();
+    let mut reports = state.recovery.as_ref()?.reports.values();
     let has_stock =
-        words.any(|report| matches!(report, VoterReport::Attested(it) if it.is_stock()));
+        reports.any(|report| matches!(report, VoterReport::Attested(it) if it.is_stock()));
     has_stock
         .then(|| choice.lineage.epoch.get().saturating_mul(LINEAGE_INDEXES).max(least_revision))
 }

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use uuid::Uuid;
 
 use super::*;
-use crate::fixture::spec;
+use plan::fixture::spec;
 
 struct Host {
     root: TempDir,

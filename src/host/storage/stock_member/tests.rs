@@ -12,7 +12,7 @@ use wal::{Wal, WalConfig};
 use wire::walpb;
 
 use super::*;
-use crate::fixture::spec;
+use plan::fixture::spec;
 
 const CLUSTER: Uuid = Uuid::from_u128(7);
 const MEMBER: MemberId = MemberId::new(9);
@@ -73,8 +73,8 @@ fn a_fenced_stock_member_is_guarded_until_the_attempt_is_aborted_r3() {
     member.enrol(false).unwrap();
     assert!(!member.needs_guard().unwrap());
     let attempt = Attempt { epoch: Epoch::new(2), by: CLUSTER };
-    let order = FenceRequest { cluster: CLUSTER, replaces: Epoch::new(1), attempt };
-    let fence = member.record.read::<Fence>().unwrap().unwrap().promise(&order).unwrap();
+    let request = FenceRequest { cluster: CLUSTER, replaces: Epoch::new(1), attempt };
+    let fence = member.record.read::<Fence>().unwrap().unwrap().promise(&request).unwrap();
     member.record.write(&fence).unwrap();
     assert!(member.needs_guard().unwrap());
     member.guard().unwrap();

@@ -180,7 +180,7 @@ async fn a_log_that_ends_elsewhere_or_is_shorter_than_what_was_committed_is_refu
 }
 
 #[tokio::test]
-async fn a_member_that_runs_and_a_log_with_a_hole_are_refused() {
+async fn a_running_member_and_a_log_with_a_gap_are_refused() {
     let disk = SimDisk::new();
     let started = start_on(&disk, &[]).await.unwrap();
     disk.create_dir_all(Path::new("/out")).unwrap();

@@ -14,8 +14,8 @@ use base::MemberId;
 use datadir::{
     Layout,
     inspect::{
-        Condition, Engine, InspectError, Kind, Position, Report, Verdict, command, inspect, lock,
-        table,
+        Condition, DataDirVerdict, Engine, InspectError, Kind, Position, Report, command, inspect,
+        lock, table,
     },
 };
 use disk::{Disk, sim::SimDisk};
@@ -91,7 +91,11 @@ async fn an_intact_directory_is_reported_with_its_pending_change() {
     let (member, cluster) = (started.parts.member, started.parts.cluster);
     end(started);
     let report = inspect_unchanged(&disk);
-    assert_eq!((report.kind, report.verdict), (Kind::EtcdNode, Verdict::Intact), "{report:?}");
+    assert_eq!(
+        (report.kind, report.verdict),
+        (Kind::EtcdNode, DataDirVerdict::Intact),
+        "{report:?}"
+    );
     assert_eq!(report.member_id, Some(member.to_string()));
     assert_eq!(report.cluster_id, Some(cluster.to_string()));
     assert_eq!(report.last, Some(Position { term: 3, index: 6 }));
@@ -145,7 +149,7 @@ fn dirs_that_hold_no_member_are_named() {
     assert_eq!(inspect_unchanged(&disk).kind, Kind::Absent);
     disk.create_dir_all(Path::new(DATA)).unwrap();
     let report = inspect_unchanged(&disk);
-    assert_eq!((report.kind, report.verdict), (Kind::Empty, Verdict::Intact));
+    assert_eq!((report.kind, report.verdict), (Kind::Empty, DataDirVerdict::Intact));
     assert_eq!(report.wal.integrity.state, Condition::Absent);
     assert_eq!(report.backend.integrity.state, Condition::Absent);
     disk.create_dir_all(Path::new("/data/proxy")).unwrap();
@@ -167,7 +171,11 @@ async fn the_backend_of_a_go_etcd_is_read_too() {
     disk.remove_file(Path::new("/data/member/snap/db")).unwrap();
     disk.remove_file(Path::new("/data/member/kv/state.redb")).unwrap();
     let report = inspect_unchanged(&disk);
-    assert_eq!((report.kind, report.verdict), (Kind::GoEtcd, Verdict::Damaged), "its db is lost");
+    assert_eq!(
+        (report.kind, report.verdict),
+        (Kind::GoEtcd, DataDirVerdict::Damaged),
+        "its db is lost"
+    );
     let mut writer = bolt::Writer::create(&disk, Path::new("/data/member/snap/db")).unwrap();
     for bucket in backend::Bucket::ALL {
         writer.bucket(bucket.name().as_bytes()).unwrap();
@@ -189,7 +197,7 @@ async fn the_backend_of_a_go_etcd_is_read_too() {
     }
     writer.finish().unwrap();
     let report = inspect_unchanged(&disk);
-    assert_eq!((report.kind, report.verdict), (Kind::GoEtcd, Verdict::Intact), "{report:?}");
+    assert_eq!((report.kind, report.verdict), (Kind::GoEtcd, DataDirVerdict::Intact), "{report:?}");
     assert_eq!(report.backend.engine, Engine::Bbolt);
     assert_eq!((report.applied, report.backend.revision), (Some(5), Some(9)));
     assert_eq!(report.backend.compacted_revision, Some(4));

@@ -3,7 +3,7 @@
 use std::{io, sync::OnceLock};
 
 use agent::AgentFiles;
-use backup::Source;
+use backup::ListedLocation;
 use host::{is_local, remote_hosts};
 use spec::ClusterSpec;
 use tokio::runtime::{Builder, Runtime};
@@ -58,7 +58,7 @@ pub(super) async fn extend(
         match AgentFiles::source(agent.clone(), runtime, disk, listed, directories.clone()) {
             Ok(source) => {
                 let is_here = listed.host.is_empty() || is_local(&listed.host);
-                let is_same = |own: &&mut Source| {
+                let is_same = |own: &&mut ListedLocation| {
                     is_here && own.store.is_local() && *own.store.dir() == *listed.location
                 };
                 // The agent's listing is newer, and includes what its recorder has stored.

@@ -85,7 +85,7 @@ fn a_healthy_member_waits_for_the_others_and_for_the_member_list_r5() {
     let good = fixture(3, "3.5.33", OURS);
     let unreachable = changed(&good, |it| {
         it.down("n3", "killed");
-        it.see("n3").process = Fact::Unknown("no answer".to_owned());
+        it.observed_mut("n3").process = Fact::Unknown("no answer".to_owned());
     });
     let unlisted = changed(&good, |it| it.observation.members = Fact::Unknown("slow".to_owned()));
     for fixture in [unreachable, unlisted] {
@@ -127,7 +127,10 @@ fn a_switch_to_an_older_stock_release_names_only_routes_that_work() {
 fn a_full_disk_or_v2_keys_refuse_the_conversion() {
     let good = fixture(3, "3.5.33", OURS);
     let full = Storage { free_bytes: Some(1), ..Storage::default() };
-    assert_refused(&changed(&good, |it| it.see("n1").storage = Some(full.clone())), "disk space");
+    assert_refused(
+        &changed(&good, |it| it.observed_mut("n1").storage = Some(full.clone())),
+        "disk space",
+    );
     for mut fixture in [good.clone(), changed(&good, stop_all), fixture(3, "3.3.15", OURS)] {
         with_v2(&mut fixture, 1, 0);
         assert_refused(&fixture, "\"/k\"");
@@ -152,11 +155,17 @@ fn a_cluster_of_3_3_needs_a_backup_and_every_member_r12() {
     let good = fixture(3, "3.3.15", OURS);
     assert_refused(&changed(&good, |it| it.spec.backup = None), "`[backup]`");
     assert_refused(&changed(&good, |it| it.down("n2", "stopped")), "this node is stopped");
-    assert_refused(&changed(&good, |it| it.see("n2").is_program_ours = false), "in one edit");
+    assert_refused(
+        &changed(&good, |it| it.observed_mut("n2").is_program_ours = false),
+        "in one edit",
+    );
     assert_refused(&changed(&good, |it| drop(it.spec.nodes.pop())), "members differ");
-    let unknown =
-        |it: &mut PlanFixture| it.see("n3").process = Fact::Unknown("no answer".to_owned());
-    for fixture in [changed(&good, unknown), changed(&good, |it| it.ill("n3", "it hangs"))] {
+    let unknown = |it: &mut PlanFixture| {
+        it.observed_mut("n3").process = Fact::Unknown("no answer".to_owned());
+    };
+    for fixture in
+        [changed(&good, unknown), changed(&good, |it| it.make_unhealthy("n3", "it hangs"))]
+    {
         assert!(planned(&fixture).is_empty() && fixture.converge().has(NoteKind::Wait));
     }
 }

@@ -1,6 +1,6 @@
 //! The steps that follow from comparisons of three voters.
 
-use plan::{Answer, Digest};
+use plan::{Digest, HashResponse};
 
 use super::*;
 
@@ -12,11 +12,11 @@ const OUTVOTED: Record = Record::Current { finding: None, majority_serves: true 
 fn round(standings: [VoterProcess; 3], hashes: [u32; 3], alarm: bool) -> Round {
     let names = || ["n1", "n2", "n3"].map(str::to_owned).into_iter();
     let answer = |hash| match hash {
-        0 => Answer::Unavailable(String::new()),
-        hash => Answer::Hash(Digest { compacted: 0, hash }),
+        0 => HashResponse::Unavailable(String::new()),
+        hash => HashResponse::Hash(Digest { compacted: 0, hash }),
     };
     let answers = names().zip(hashes.map(answer)).collect();
-    let verdict = Verdict::of(3, &answers);
+    let verdict = HashVerdict::of(3, &answers);
     let nodes = names().zip(standings).collect();
     Round {
         input: ComparisonInput { voters: 3, nodes, reports_alarm: alarm, has_learner: false },

@@ -65,10 +65,10 @@ fn host(layout: Layout, built: (ClusterId, MemberId)) -> (SimDisk, Installation)
     };
     let record = Record::create(shared.clone(), Path::new(RECORDS), &new).unwrap();
     let attempt = Attempt { epoch: Epoch::new(2), by: Uuid::from_u128(1) };
-    let order = FenceRequest { cluster: CLUSTER, replaces: Epoch::new(1), attempt };
+    let request = FenceRequest { cluster: CLUSTER, replaces: Epoch::new(1), attempt };
     let choice =
         Choice { lineage: identity(2), seed: MemberId::new(1), image_end: EntryId::default() };
-    let fence = Fence::new(CLUSTER, Epoch::new(1)).promise(&order).unwrap();
+    let fence = Fence::new(CLUSTER, Epoch::new(1)).promise(&request).unwrap();
     record.write(&fence.accept(attempt, &choice).unwrap()).unwrap();
     write(&disk, &paths.data_dir.join("member/kv"), b"old");
     write(&disk, &paths.log().join("old"), b"old log");

@@ -42,7 +42,7 @@ async fn a_torn_tail_is_reported_with_its_length() {
         bytes[(last - 1500) / 512 * 512..].fill(0);
     });
     let report = inspect_unchanged(&disk);
-    assert_eq!(report.verdict, Verdict::Torn, "{:?}", report.wal.integrity);
+    assert_eq!(report.verdict, DataDirVerdict::Torn, "{:?}", report.wal.integrity);
     assert_eq!((report.wal.integrity.state, report.last.unwrap().index), (Condition::Torn, 6));
     let used = report.wal.segments[0].used_bytes;
     assert_eq!(report.wal.integrity.offset, Some(used));
@@ -55,7 +55,7 @@ async fn a_torn_tail_is_reported_with_its_length() {
     );
     // A start repairs it.
     end(start_on(&disk, &[]).await.unwrap());
-    assert_eq!(inspect_unchanged(&disk).verdict, Verdict::Intact);
+    assert_eq!(inspect_unchanged(&disk).verdict, DataDirVerdict::Intact);
 }
 
 #[tokio::test]
@@ -65,7 +65,7 @@ async fn a_flipped_bit_in_the_log_is_reported_with_its_path_and_offset() {
     let report = inspect_unchanged(&disk);
     assert_eq!(
         (report.wal.integrity.state, report.verdict),
-        (Condition::Corrupt, Verdict::Damaged)
+        (Condition::Corrupt, DataDirVerdict::Damaged)
     );
     assert_eq!(report.wal.integrity.path.as_deref(), Some(FIRST_SEGMENT));
     assert!(report.wal.integrity.offset.is_some_and(|offset| offset <= 200), "{report:?}");
@@ -112,7 +112,7 @@ async fn snapshots_and_backend_are_checked_separately() {
     assert_eq!(report.snapshots.integrity.state, Condition::Corrupt);
     assert_eq!(report.snapshots.files[0].integrity.state, Condition::Corrupt);
     assert_eq!((report.wal.integrity.state, report.start), (Condition::Intact, None));
-    assert_eq!(report.verdict, Verdict::Damaged);
+    assert_eq!(report.verdict, DataDirVerdict::Damaged);
 
     let disk = stopped().await;
     // Damage every page except redb's header.
@@ -122,14 +122,14 @@ async fn snapshots_and_backend_are_checked_separately() {
         (report.backend.integrity.state, report.wal.integrity.state),
         (Condition::Corrupt, Condition::Intact)
     );
-    assert_eq!((report.applied, report.verdict), (None, Verdict::Damaged));
+    assert_eq!((report.applied, report.verdict), (None, DataDirVerdict::Damaged));
     assert_eq!(report.membership.unwrap().source, "log");
 
     disk.remove_file(Path::new(STORE)).unwrap();
     let report = inspect_unchanged(&disk);
     assert_eq!(
         (report.backend.integrity.state, report.verdict),
-        (Condition::Absent, Verdict::Damaged)
+        (Condition::Absent, DataDirVerdict::Damaged)
     );
     assert!(report.findings[0].contains("the backend is missing"), "{:?}", report.findings);
 }
@@ -141,7 +141,7 @@ async fn a_log_that_lost_applied_entries_is_reported() {
     end(started);
     let report = inspect_unchanged(&disk);
     // Covers safety rule R17 (docs/internals/invariants.md).
-    assert_eq!(report.verdict, Verdict::Damaged);
+    assert_eq!(report.verdict, DataDirVerdict::Damaged);
     assert!(report.findings[0].contains("acknowledged entries are missing"), "{report:?}");
 }
 

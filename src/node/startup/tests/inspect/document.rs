@@ -75,7 +75,7 @@ fn every_enum_value_is_documented() {
         Kind::Tombstone,
         Kind::Unknown,
     ];
-    let verdicts = [Verdict::Intact, Verdict::Torn, Verdict::Damaged];
+    let verdicts = [DataDirVerdict::Intact, DataDirVerdict::Torn, DataDirVerdict::Damaged];
     let words = kinds.iter().map(|kind| serde_json::to_value(kind).unwrap());
     for word in words.chain(verdicts.iter().map(|word| serde_json::to_value(word).unwrap())) {
         let word = word.as_str().unwrap().to_owned();
@@ -92,6 +92,6 @@ async fn a_marker_that_cannot_be_read_is_damage_r13() {
     end(started);
     write(&disk, "/data/member/managed", b"nonsense");
     let report = inspect_unchanged(&disk);
-    assert_eq!((report.verdict, report.managed), (Verdict::Damaged, None));
+    assert_eq!((report.verdict, report.managed), (DataDirVerdict::Damaged, None));
     assert!(report.findings[0].contains("marker"), "{:?}", report.findings);
 }
