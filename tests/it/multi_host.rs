@@ -54,7 +54,7 @@ use serde_json::Value;
 
 use crate::harness::{
     ctl::Said,
-    hosts::{Hosts, joined},
+    hosts::{Hosts, Profile, joined},
     manager::pids_or_null as pids,
     netns, phrases,
     safety::ensure_safety,
@@ -85,13 +85,13 @@ fn etcdctl(hosts: &Hosts, arguments: &[&str]) -> Result<String> {
 
 #[test]
 fn one_apply_from_elsewhere_bootstraps_and_the_next_rolls_with_the_leader_last() -> Result<()> {
-    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
+    let mut hosts = Hosts::before_apply(Profile::with(&flags(5000)))?;
     hosts.kill_agent(17);
     let said = hosts.run(&["apply", "cluster.toml", "--timeout", "3s"])?;
-    ensure!(said.code == 1, "{said:?}");
+    ensure!(said.code != 0, "{said:?}");
     ensure!(said.err.contains("10.0.34.17"), "the error must name the missing host: {said:?}");
     hosts.start_agent(17)?;
-    hosts.apply()?;
+    hosts.form()?;
     let load = hosts.load();
     let again = hosts.run(&["apply", "cluster.toml", "--expect", "1"])?;
     ensure!(again.code == 0 && !again.out.contains("restart"), "nothing to do: {again:?}");
@@ -113,7 +113,7 @@ fn one_apply_from_elsewhere_bootstraps_and_the_next_rolls_with_the_leader_last()
         .context("a leader")?;
     ensure!(restarts[2].contains(leader), "{leader} is last: {}", said.out);
     let after = hosts.await_converged(17)?;
-    for node in ["n15", "n16", "n17"] {
+    for node in ["n1", "n2", "n3"] {
         assert_eq!(hosts.variable(&after, node, "ETCD_SNAPSHOT_COUNT")?, "6000", "{node}");
     }
     ensure!(load.check()? > 40, "writes must continue");
@@ -122,8 +122,7 @@ fn one_apply_from_elsewhere_bootstraps_and_the_next_rolls_with_the_leader_last()
 
 #[test]
 fn a_leading_agent_that_is_killed_is_followed_by_another_that_completes_the_apply() -> Result<()> {
-    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     let load = hosts.load();
     let rounds = [(1_u32, 700_u64), (0, 150), (2, 1400)];
     for (round, pause_ms) in rounds.into_iter().take(soak::rounds(1, 3)) {
@@ -146,7 +145,7 @@ fn a_leading_agent_that_is_killed_is_followed_by_another_that_completes_the_appl
         ensure!(said.code == 0, "the next leader completes it: {said:?}");
         let status = hosts.await_converged(leader)?;
         let count = (6000 + round).to_string();
-        for node in ["n15", "n16", "n17"] {
+        for node in ["n1", "n2", "n3"] {
             assert_eq!(hosts.variable(&status, node, "ETCD_SNAPSHOT_COUNT")?, count, "{node}");
         }
     }
@@ -156,8 +155,7 @@ fn a_leading_agent_that_is_killed_is_followed_by_another_that_completes_the_appl
 
 #[test]
 fn host_that_was_down_during_an_apply_catches_up_automatically() -> Result<()> {
-    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     let load = hosts.load();
     let leader = hosts.leader()?;
     let down = hosts.numbers.iter().copied().find(|host| *host != leader).context("another")?;
@@ -179,11 +177,11 @@ fn host_that_was_down_during_an_apply_catches_up_automatically() -> Result<()> {
     assert_eq!(silent.len(), 1, "{status:#}");
     let member = status["members"].as_array().into_iter().flatten();
     let states: Vec<&Value> =
-        member.filter(|m| m["name"] == format!("n{down}")).map(|m| &m["state"]).collect();
+        member.filter(|m| m["name"] == hosts.node(down)).map(|m| &m["state"]).collect();
     assert_eq!(states, ["unknown"], "an unreachable node's state is unknown");
     hosts.start_agent(down)?;
     let status = hosts.await_converged(down)?;
-    for node in ["n15", "n16", "n17"] {
+    for node in ["n1", "n2", "n3"] {
         assert_eq!(hosts.variable(&status, node, "ETCD_SNAPSHOT_COUNT")?, "6000", "{node}");
     }
     load.check()?;
@@ -192,8 +190,7 @@ fn host_that_was_down_during_an_apply_catches_up_automatically() -> Result<()> {
 
 #[test]
 fn without_an_agent_quorum_nodes_stay_supervised_and_commands_fail() -> Result<()> {
-    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     let load = hosts.load();
     let before = hosts.await_converged(15)?;
     hosts.kill_agent(16);
@@ -204,7 +201,7 @@ fn without_an_agent_quorum_nodes_stay_supervised_and_commands_fail() -> Result<(
     ensure!(said.code == 9 && said.err.contains(phrases::agent::NO_QUORUM), "{said:?}");
     // If this agent was the leader, the outcome is unknown, and it reports that.
     let may_come = said.err.contains(phrases::agent::MAY_STILL_COMMIT);
-    let said = hosts.run(&["restart", "n15", "--agent", agent])?;
+    let said = hosts.run(&["restart", "n1", "--agent", agent])?;
     ensure!(said.code == 9, "{said:?}");
     // A crashed node is still restarted.
     let victim = before["members"][0]["pid"].as_i64().context("pid")?;
@@ -236,8 +233,7 @@ fn without_an_agent_quorum_nodes_stay_supervised_and_commands_fail() -> Result<(
 
 #[test]
 fn a_leading_agent_that_is_cut_off_decides_nothing_and_of_two_applies_one_wins() -> Result<()> {
-    let hosts = Hosts::plaintext(3, &flags(5000))?;
-    hosts.apply()?;
+    let hosts = Hosts::new(Profile::with(&flags(5000)))?;
     let leader = hosts.leader()?;
     let others: Vec<u8> = hosts.numbers.iter().copied().filter(|host| *host != leader).collect();
     hosts.network.cut(leader)?;

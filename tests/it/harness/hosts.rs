@@ -46,7 +46,7 @@ enum AgentsHave {
     /// Each agent watches its own spec file.
     OwnSpecs,
     /// The test can kill an agent at a chosen write to its journal.
-    AnEnd,
+    KillSwitch,
     /// Certificates.
     Tls,
     /// Each host has its own programs, from a release or the current build.
@@ -347,13 +347,14 @@ impl Hosts {
         fs::rename(keep, &live).context("restore the control state")
     }
 
+    /// The directory of a host's member records in the production profile.
+    pub(crate) fn records_dir(&self, number: u8) -> PathBuf {
+        self.state_dir(number).with_file_name("nodes")
+    }
+
     /// The high-water mark of a host's control member, which is stored outside its state directory.
     pub(crate) fn control_mark(&self, number: u8) -> Result<String> {
-        let records = match self.production {
-            Some(_) => self.state_dir(number).with_file_name("nodes"),
-            None => self.root.path().join(format!("agent{number}-records")),
-        };
-        let mark = records.join(format!("control-{}", netns::address(number)));
+        let mark = self.records_dir(number).join(format!("control-{}", netns::address(number)));
         fs::read_to_string(&mark).with_context(|| mark.display().to_string())
     }
 

@@ -157,7 +157,7 @@ pub(crate) fn with_own(dirs: &[(&Path, &Path)]) -> Result<()> {
     let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
     mount(None::<&str>, "/", None::<&str>, private, None::<&str>)?;
     for (own, path) in dirs {
-        mount(Some(*own), *path, None::<&str>, MsFlags::MS_BIND, None::<&str>)
+        mount(Some(*own), *path, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)
             .with_context(|| format!("{} on {}", own.display(), path.display()))?;
     }
     Ok(())

@@ -1,11 +1,13 @@
 //! Hosts addressed by name, hosts that change their address, and nodes that move to other hosts.
+//!
+//! Not the production profile: most tests need host names, IPv6 or a hand-written `agent.toml`.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::{SOON, agent, flags, pids};
 use crate::harness::{
-    hosts::{Hosts, joined},
+    hosts::{Hosts, Profile, joined},
     oracle, phrases, wait,
 };
 
@@ -187,27 +189,23 @@ fn a_move_onto_existing_data_is_refused_before_the_member_is_removed() -> Result
 /// Moves a node off a dead machine, and then off a healthy one.
 #[test]
 fn a_node_goes_to_a_new_machine_with_its_name() -> Result<()> {
-    let mut hosts = Hosts::apart(3, 2)?;
-    hosts.write_spec(&flags(5000))?;
-    for number in [15, 16, 17, 18] {
-        hosts.start_agent(number)?;
-    }
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile { spare: 2, ..Profile::with("") })?;
+    hosts.power_off(19)?;
     let load = hosts.load();
     hosts.power_off(17)?;
     let output =
-        hosts.run(&["member", "move", "n17", "--host", "10.0.34.19", "--timeout", "60s"])?;
+        hosts.run(&["member", "move", "n3", "--host", "10.0.34.19", "--timeout", "60s"])?;
     ensure!(
         output.code == 5 && output.err.contains(&phrases::change::unreachable("10.0.34.19")),
         "{output:?}"
     );
     let output =
-        hosts.run(&["member", "move", "n17", "--host", "10.0.34.18", "--timeout", "120s"])?;
+        hosts.run(&["member", "move", "n3", "--host", "10.0.34.18", "--timeout", "120s"])?;
     ensure!(output.code == 0, "{output:?}");
     are_healthy(&hosts.await_converged(15)?, 3)?;
     hosts.start_agent(17)?;
     let output =
-        hosts.run(&["member", "move", "n17", "--host", "10.0.34.17", "--timeout", "60s"])?;
+        hosts.run(&["member", "move", "n3", "--host", "10.0.34.17", "--timeout", "60s"])?;
     ensure!(
         output.code == 5 && output.err.contains(phrases::change::CANNOT_CREATE_MEMBER),
         "{output:?}"
@@ -215,18 +213,18 @@ fn a_node_goes_to_a_new_machine_with_its_name() -> Result<()> {
     hosts.kill_agent(17);
     hosts.start_agent(19)?;
     let output =
-        hosts.run(&["member", "move", "n16", "--host", "10.0.34.19", "--timeout", "120s"])?;
+        hosts.run(&["member", "move", "n2", "--host", "10.0.34.19", "--timeout", "120s"])?;
     ensure!(output.code == 0, "{output:?}");
     let status = hosts.await_converged(15)?;
     are_healthy(&status, 3)?;
-    for (node, host) in [("n16", 19), ("n17", 18)] {
+    for (node, host) in [("n2", 19), ("n3", 18)] {
         let urls = &member(&status, node)?["peer_urls"];
-        ensure!(urls[0] == format!("http://10.0.34.{host}:2380"), "{status:#}");
+        ensure!(urls[0] == format!("https://10.0.34.{host}:2380"), "{status:#}");
     }
-    let archives = hosts.spec().with_file_name("disk16").join("archive");
+    let archives = hosts.data_dir(16).with_file_name("archive");
     let left = std::fs::read_dir(&archives)?.flatten().filter(|entry| entry.path().is_dir());
     ensure!(left.count() == 1, "R4: the old data must be kept");
-    load.check_on(["15", "18", "19"].map(|host| format!("http://10.0.34.{host}:2379")).into())?;
+    load.check_on(["15", "18", "19"].map(|host| format!("https://10.0.34.{host}:2379")).into())?;
     Ok(())
 }
 

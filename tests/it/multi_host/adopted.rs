@@ -1,4 +1,6 @@
 //! A manually run cluster is adopted while it runs, restarted, and released again.
+//!
+//! Not the production profile: these clusters are started by hand.
 
 use std::{fs, path::PathBuf, time::Duration};
 

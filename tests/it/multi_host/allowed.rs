@@ -1,5 +1,7 @@
 //! A spec can do only what the host's `agent.toml` allows. This is checked by `apply` and at every
 //! start.
+//!
+//! Not the production profile: the test writes `agent.toml` by hand.
 
 use std::{fs, os::unix::fs::symlink};
 

@@ -6,7 +6,11 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::{SOON, flags, not_granted};
-use crate::harness::{documents, hosts::Hosts, phrases, wait};
+use crate::harness::{
+    documents,
+    hosts::{Hosts, Profile},
+    phrases, wait,
+};
 
 const AGENT: [&str; 2] = ["--agent", "10.0.34.16:2378"];
 
@@ -16,22 +20,10 @@ fn list(hosts: &Hosts) -> Result<Vec<Value>> {
     serde_json::from_str(&output.out).context("a list")
 }
 
-/// Three hosts with separate data directories, as if each had its own disk.
-#[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
-fn apart() -> Result<Hosts> {
-    let hosts = Hosts::with_tls(3, &flags(5000))?;
-    let mut text = fs::read_to_string(hosts.spec())?;
-    for host in &hosts.numbers {
-        text = text.replace(&format!("/data/n{host}\""), &format!("/host{host}/n{host}\""));
-    }
-    fs::write(hosts.spec(), text)?;
-    hosts.apply()?;
-    Ok(hosts)
-}
-
 #[test]
 fn archives_of_all_hosts_are_listed_and_purged_from_anywhere() -> Result<()> {
-    let mut hosts = apart()?;
+    let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
+    hosts.succeed(&["pki", "issue", "bob", "--for", "reader"])?;
     ensure!(list(&hosts)?.is_empty());
     let output = hosts.run(&["destroy", "cluster.toml", "--confirm", "many"])?;
     ensure!(output.code == 0, "{output:?}");
@@ -45,9 +37,12 @@ fn archives_of_all_hosts_are_listed_and_purged_from_anywhere() -> Result<()> {
         ensure!(archive["reason"] == phrases::storage::ARCHIVED_BY_DESTROY, "{archive}");
         let node = archive["node"].as_str().unwrap_or_default();
         let on = archive["host"].as_str().unwrap_or_default();
-        ensure!(on == node.replace('n', "10.0.34."), "{host}: {archive}");
+        ensure!(
+            (15..=17).any(|it| on == hosts.host(it) && node == hosts.node(it)),
+            "{host}: {archive}"
+        );
     }
-    let of_15 = found.iter().find(|archive| archive["node"] == "n15").context("n15's")?;
+    let of_15 = found.iter().find(|archive| archive["node"] == "n1").context("n1's")?;
     let text = |archive: &Value, key: &str| archive[key].as_str().unwrap_or_default().to_owned();
     let (name, path) = (text(of_15, "name"), text(of_15, "path"));
     let purge = [&["archives", "purge", &name, "--yes"][..], &AGENT].concat();
@@ -60,7 +55,7 @@ fn archives_of_all_hosts_are_listed_and_purged_from_anywhere() -> Result<()> {
         output.code == 5 && output.err.contains(&phrases::access::requires_role("operator")),
         "{output:?}"
     );
-    hosts.shows = Some(hosts.person("ann"));
+    hosts.shows = None;
     for dir in ["/etc", "/etc/archive/../../etc"] {
         let output = hosts.run(&[&["archives", "list", "--folder", dir][..], &AGENT].concat())?;
         not_granted(&output)?;
@@ -69,20 +64,20 @@ fn archives_of_all_hosts_are_listed_and_purged_from_anywhere() -> Result<()> {
             "{output:?}"
         );
     }
-    ensure!(fs::exists(&path)?);
+    ensure!(fs::exists(hosts.file(15, &path))?);
     let output = hosts.run(&purge)?;
     ensure!(output.code == 0 && output.out.contains(&path), "{output:?}");
     ensure!(output.out.contains("10.0.34.15"), "{output:?}");
-    ensure!(!fs::exists(&path)? && list(&hosts)?.len() == 2);
+    ensure!(!fs::exists(hosts.file(15, &path))? && list(&hosts)?.len() == 2);
 
     hosts.kill_agent(17);
     let output = hosts.run(&["archives", "list", "--all-hosts", "--output", "json"])?;
     ensure!(output.err.contains("10.0.34.17"), "{output:?}");
     let reached = documents::rows(&output, 4)?;
     let is_listed = |node| documents::has_archive(&reached, node);
-    ensure!(is_listed("n16") && !is_listed("n17"), "{output:?}");
+    ensure!(is_listed("n2") && !is_listed("n3"), "{output:?}");
     // On the host itself no agent is needed.
-    let local = documents::rows(&hosts.run(&["archives", "list", "--output", "json"])?, 0)?;
-    ensure!(documents::has_archive(&local, "n17"), "{local:#?}");
+    let local = documents::rows(&hosts.run_at(17, &["archives", "list", "--output", "json"])?, 0)?;
+    ensure!(documents::has_archive(&local, "n3"), "{local:#?}");
     Ok(())
 }

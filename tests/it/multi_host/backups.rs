@@ -84,8 +84,7 @@ fn every_host_gets_a_copy(server: oracle::Kind) -> Result<()> {
 /// down, because those could still form a quorum (R1).
 #[test]
 fn restore_works_with_one_host_down_but_not_two() -> Result<()> {
-    let backup = "[backup]\nto = \"data/backups\"\n";
-    let mut hosts = Hosts::formed_apart(3, 0, &format!("{}{backup}", flags(5000)))?;
+    let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     etcdctl(&hosts, &["put", "kept", "yes"])?;
     let first = everywhere(&hosts, &hosts.numbers, "")?;
     let output = hosts.run(&["backup", "create"])?;
@@ -94,7 +93,7 @@ fn restore_works_with_one_host_down_but_not_two() -> Result<()> {
     etcdctl(&hosts, &["del", "kept"])?;
     let restore = |hosts: &Hosts| {
         let arguments = ["restore", "--confirm", "many", "--id", &kept, "--timeout", "60s"];
-        joined(hosts.run_on(15, oracle::manager(), &arguments))
+        hosts.run_at(15, &arguments)
     };
     hosts.power_off(17)?;
     let output = restore(&hosts)?;
@@ -124,14 +123,10 @@ fn cluster_is_restored_on_new_hosts() -> Result<()> {
     ctl::ok(oracle::Version::V35, &old.endpoints(), &["put", "kept", "yes"])?;
     old.ended(&["backup", "create"], 0)?;
     old.ended(&["stop", "--agent"], 0)?;
-    let mut hosts = Hosts::apart(3, 0)?;
-    hosts.write_spec("[backup]\nto = \"data/backups\"\n")?;
-    for number in hosts.numbers.clone() {
-        hosts.start_agent(number)?;
-    }
+    let hosts = Hosts::before_apply(Profile::with(""))?;
     let from = old.root().join("backups").display().to_string();
     let arguments = ["restore", "--from", &from, "--confirm", "many", "--timeout", "90s"];
-    let restore = hosts.run_on(16, oracle::manager(), &arguments);
+    let restore = hosts.run_in_background(&arguments);
     // A client keeps retrying during the restore.
     let first = wait::until_blocking(2 * SOON, "an answer", || {
         etcdctl(&hosts, &["get", "kept", "--command-timeout=500ms"])
@@ -151,7 +146,7 @@ fn cluster_is_restored_on_new_hosts() -> Result<()> {
 
 #[test]
 fn next_leader_agent_continues_uploading() -> Result<()> {
-    let mut hosts = Hosts::formed_apart(3, 0, &flags(5000))?;
+    let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     let address = hosts.host(15);
     let s3 = joined(hosts.network.on(15, move || S3::start(&address)))?;
     let file = s3.credentials();
@@ -187,6 +182,7 @@ fn hidden_v2_key(hosts: &Hosts, number: u8, method: &'static str, query: &str) -
     })
 }
 
+/// API v2 needs etcd 3.5 and has its own authentication, so this is a plaintext cluster.
 fn v2_keys_are_restored_from_encrypted_copies(kind: oracle::Kind) -> Result<()> {
     let settings = flags(5000) + "enable-v2 = true\n";
     let hosts = match kind {

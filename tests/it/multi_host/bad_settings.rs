@@ -7,12 +7,14 @@ use anyhow::{Context, Result, ensure};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use super::{SOON, flags, pids};
-use crate::harness::{hosts::Hosts, phrases, wait};
+use crate::harness::{
+    hosts::{Hosts, Profile},
+    phrases, wait,
+};
 
 #[test]
 fn most_voters_at_once_are_not_replaced() -> Result<()> {
-    let mut hosts = Hosts::with_spare(3, 2, &flags(5000))?;
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile { spare: 2, ..Profile::with(&flags(5000)) })?;
     let before = pids(&hosts.await_converged(15)?);
     hosts.numbers = vec![15, 18, 19];
     hosts.write_spec(&flags(5000))?;
@@ -26,6 +28,7 @@ fn most_voters_at_once_are_not_replaced() -> Result<()> {
     Ok(())
 }
 
+/// Without TLS, no CA keeps the two clusters apart.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
 fn an_agent_of_another_cluster_is_left_alone() -> Result<()> {
@@ -106,13 +109,13 @@ impl Drop for SmallDisk {
 /// R13: an agent that cannot write makes no decisions. The nodes and the other agents keep running.
 #[test]
 fn full_state_disk_stops_only_its_agent() -> Result<()> {
-    let mut hosts = Hosts::without_agents(3, 0)?;
+    let mut hosts = Hosts::before_apply(Profile::with(&flags(5000)))?;
+    hosts.power_off(17)?;
+    hosts.lose_state(17)?;
     let disk = SmallDisk::new(hosts.state_dir(17))?;
-    hosts.write_spec(&flags(5000))?;
-    for number in hosts.numbers.clone() {
-        hosts.start_agent(number)?;
-    }
-    hosts.apply()?;
+    hosts.shell(17, "cp -a /var/lib/etcd-manager/agent.lost/. /var/lib/etcd-manager/agent")?;
+    hosts.start_agent(17)?;
+    hosts.form()?;
     let load = hosts.load();
     let before = pids(&hosts.await_converged(15)?);
     disk.fill();
@@ -144,7 +147,7 @@ fn full_state_disk_stops_only_its_agent() -> Result<()> {
     disk.free_space()?;
     hosts.start_agent(17)?;
     let status = hosts.await_converged(17)?;
-    for node in ["n15", "n16", "n17"] {
+    for node in ["n1", "n2", "n3"] {
         assert_eq!(hosts.variable(&status, node, "ETCD_SNAPSHOT_COUNT")?, count.to_string());
     }
     assert_eq!(pids(&status).len(), before.len());

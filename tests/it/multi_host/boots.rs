@@ -4,19 +4,22 @@ use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
 
 use super::SOON;
-use crate::harness::{hosts::Hosts, phrases, wait};
+use crate::harness::{
+    hosts::{Hosts, Profile},
+    phrases, wait,
+};
 
 /// R17: a machine that was rolled back as a whole cannot know what it missed.
 #[test]
 fn after_a_boot_nodes_start_once_no_recovery_can_have_been_missed() -> Result<()> {
     let checked = "[supervise]\nbackoff-min = \"100ms\"\n[recovery]\nboot-check = true\n";
-    let mut hosts = Hosts::formed_apart(3, 0, checked)?;
+    let mut hosts = Hosts::new(Profile::with(checked))?;
     hosts.await_converged(15)?;
-    hosts.reboot(16)?;
+    hosts.power_off(16)?;
     hosts.start_agent(16)?;
     hosts.await_converged(15)?;
     for number in 15..=17 {
-        hosts.reboot(number)?;
+        hosts.power_off(number)?;
     }
     for number in [15, 16] {
         hosts.start_agent(number)?;
@@ -37,7 +40,7 @@ fn after_a_boot_nodes_start_once_no_recovery_can_have_been_missed() -> Result<()
     hosts.await_converged(16)?;
     // The operator disables the check, so the nodes start without the third host.
     for number in 15..=17 {
-        hosts.reboot(number)?;
+        hosts.power_off(number)?;
     }
     for number in [15, 16] {
         hosts.start_agent(number)?;
@@ -59,7 +62,7 @@ fn after_a_boot_nodes_start_once_no_recovery_can_have_been_missed() -> Result<()
 /// unreachable host.
 #[test]
 fn an_agent_that_is_started_only_to_stop_its_node_does_so() -> Result<()> {
-    let mut hosts = Hosts::formed_apart(3, 0, "")?;
+    let mut hosts = Hosts::new(Profile::with(""))?;
     hosts.kill_agent(15);
     hosts.network.cut(16)?;
     hosts.start_agent(15)?;
@@ -69,6 +72,6 @@ fn an_agent_that_is_started_only_to_stop_its_node_does_so() -> Result<()> {
         Ok::<_, anyhow::Error>(())
     })?;
     let log = hosts.log_of(15);
-    ensure!(log.contains(&phrases::health::stopped_with_service("n15")), "{log}");
+    ensure!(log.contains(&phrases::health::stopped_with_service("n1")), "{log}");
     Ok(())
 }

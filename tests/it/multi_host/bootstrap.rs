@@ -1,4 +1,6 @@
 //! Agents form their control group and apply changes from local spec files, without an operator.
+//!
+//! Not the production profile: there is no workstation.
 
 use std::{
     fs::{File, Permissions},

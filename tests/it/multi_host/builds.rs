@@ -1,5 +1,7 @@
 //! A rolling upgrade of the agents from a release, under a running cluster. Every command works in
 //! the mixed group, whichever build leads.
+//!
+//! Not the production profile: the oldest releases have no `init`.
 
 use std::time::Duration;
 

@@ -5,7 +5,11 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 
 use super::flags;
-use crate::harness::{child::Process, hosts::Hosts, phrases};
+use crate::harness::{
+    child::Process,
+    hosts::{Hosts, Profile},
+    phrases,
+};
 
 /// Number of consecutive spec changes.
 const APPLIES: u32 = 20;
@@ -19,8 +23,7 @@ fn change(number: u32) -> String {
 
 #[test]
 fn leader_agent_stays_leader_and_completes_every_apply_under_cpu_load() -> Result<()> {
-    let hosts = Hosts::plaintext(3, &change(0))?;
-    hosts.apply()?;
+    let hosts = Hosts::new(Profile::with(&change(0)))?;
     let leader = hosts.leader()?;
     let dir = tempfile::tempdir()?;
     let endless_loop = ["-c".to_owned(), "while :; do :; done".to_owned()];

@@ -15,7 +15,12 @@ use wire::{
 };
 
 use super::{SOON, flags};
-use crate::harness::{hosts::Hosts, phrases, safety::ensure_safety, wait};
+use crate::harness::{
+    hosts::{Hosts, Profile},
+    phrases,
+    safety::ensure_safety,
+    wait,
+};
 
 /// The outcome of a call.
 type Answer = Result<(), Status>;
@@ -77,8 +82,7 @@ fn denied(call: &str, answer: &Answer, words: &str) -> Result<()> {
 
 #[test]
 fn agent_certificate_is_valid_only_for_its_own_host() -> Result<()> {
-    let hosts = Hosts::with_tls(3, &flags(5000))?;
-    hosts.apply()?;
+    let hosts = Hosts::new(Profile::with(&flags(5000)))?;
     hosts.await_converged(15)?;
     let own = || (hosts.certificates_of(17), "agent");
     let handshake = hosts.call(own(), 15, greet)?;
@@ -111,6 +115,7 @@ fn agent_certificate_is_valid_only_for_its_own_host() -> Result<()> {
     denied("post", &made_up, phrases::access::NOT_IN_GROUP)?;
     ensure!(honest.is_ok() && inspected.is_ok(), "its own: {honest:?} {inspected:?}");
     // A user's certificate authorizes none of these calls.
+    hosts.succeed(&["pki", "issue", "ann", "--for", "operator"])?;
     let person = (hosts.person("ann"), "client");
     let answer = hosts.call(person, 15, move |to| async move { Ok(look(to, group).await) })?;
     denied("look", &answer, &phrases::access::requires_role("agent"))?;
@@ -120,14 +125,13 @@ fn agent_certificate_is_valid_only_for_its_own_host() -> Result<()> {
 
 #[test]
 fn agent_of_a_removed_host_learns_only_of_its_removal() -> Result<()> {
-    let mut hosts = Hosts::with_tls(4, &flags(5000))?;
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile { hosts: 4, ..Profile::with(&flags(5000)) })?;
     hosts.await_converged(15)?;
     let gone = (hosts.certificates_of(18), "agent");
     let before = hosts.call(gone.clone(), 15, greet)?;
     let member = before.agents.iter().find(|it| it.host == "10.0.34.18").map_or(0, |it| it.member);
     hosts.numbers = vec![15, 16, 17];
-    hosts.write_managed_spec(&flags(5000))?;
+    hosts.write_spec(&flags(5000))?;
     hosts.apply()?;
     wait::until_blocking(
         SOON,

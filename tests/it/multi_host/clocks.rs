@@ -4,10 +4,14 @@
 use anyhow::{Result, ensure};
 
 use super::{SOON, flags};
-use crate::harness::{hosts::Hosts, phrases, wait};
+use crate::harness::{
+    hosts::{Hosts, Profile},
+    phrases, wait,
+};
 
 /// R15: agents whose clocks are hours apart create and change a cluster, and each reports which
 /// clock is wrong.
+/// It uses no TLS, because new certificates are not yet valid at that time.
 #[test]
 fn a_clock_that_is_wrong_is_named_and_decides_nothing() -> Result<()> {
     let mut hosts = Hosts::without_agents(3, 0)?;
@@ -63,8 +67,7 @@ fn a_clock_that_is_wrong_is_named_and_decides_nothing() -> Result<()> {
 /// R14: it keeps supervising its node.
 #[test]
 fn an_agent_whose_certificate_is_not_yet_valid_keeps_its_node_and_reports_it() -> Result<()> {
-    let mut hosts = Hosts::with_tls(3, &flags(5000))?;
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     let before = hosts.await_converged(15)?;
     hosts.kill_agent(17);
     hosts.wrong_clock = Some((17, -10 * 365 * 86_400));

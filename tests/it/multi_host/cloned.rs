@@ -1,4 +1,6 @@
 //! A machine that is a copy of a member, including its agent's state.
+//!
+//! Not the production profile: without TLS, nothing but its state identifies the clone.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;

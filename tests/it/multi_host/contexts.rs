@@ -1,5 +1,7 @@
 //! Commands find their cluster without a spec file or certificate options, on its hosts and on a
 //! workstation, and never end up at another cluster.
+//!
+//! Not the production profile: these contexts are created by hand.
 
 use std::fs;
 

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::{SOON, flags, pids};
 use crate::harness::{
-    hosts::{Hosts, joined},
+    hosts::{Hosts, Profile, joined},
     note, phrases, wait,
 };
 
@@ -16,8 +16,7 @@ fn destroy(limit: &str) -> Vec<&str> {
 
 #[test]
 fn destroy_is_blocked_by_an_unreachable_host_but_not_by_killed_leaders() -> Result<()> {
-    let mut hosts = Hosts::with_killable_agents(3, 0, &flags(5000))?;
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile { is_killable: true, ..Profile::with(&flags(5000)) })?;
     let before = wait::until_blocking(SOON, "all agents have reported their state", || {
         let status = hosts.await_converged(15)?;
         let agents = status["hosts"].as_array().context("hosts")?;

@@ -1,9 +1,7 @@
 //! Most voters lose their data. Tests automatic recovery, manual recovery, and the cases where
 //! recovery must not start.
 
-use std::{
-    collections::BTreeMap, fs, os::unix::fs::PermissionsExt, process::Command, time::Duration,
-};
+use std::{collections::BTreeMap, fs, process::Command, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use client::{Client, ClientOptions};
@@ -19,7 +17,6 @@ use super::{SOON, agent, pids};
 use crate::harness::{
     documents,
     hosts::{Hosts, OPERATOR, Profile, joined},
-    mount::SmallDisk,
     note,
     oracle::{self, Kind, Version},
     phrases,
@@ -192,10 +189,7 @@ fn comes_back(hosts: &Hosts, before: i64) -> Result<()> {
     }
     let path = report["built"][hosts.node(15)]["installed"].as_str().unwrap_or_default();
     let backup = path.rsplit(phrases::recovery::DATABASE_SAVED_IN).next().unwrap_or_default();
-    // The host may see its disk under another path than the test.
-    let views = [hosts.file(15, backup), backup.into()];
-    let backup = views.iter().find(|it| it.is_file()).with_context(|| report.to_string())?;
-    let revision = backed_up(backup).with_context(|| report.to_string())?;
+    let revision = backed_up(&hosts.file(15, backup)).with_context(|| report.to_string())?;
     ensure!(revision >= before, "the backup must be complete: {revision} of {before}");
     let after = put(hosts, 16, 100..101)?;
     ensure!(after > before + 1_000_000_000, "{after}");
@@ -232,10 +226,8 @@ fn two_of_three_lost_disks_are_recovered_automatically() -> Result<()> {
 /// member, and the epoch stays the same.
 #[test]
 fn two_of_three_lost_key_spaces_come_from_the_third_and_nothing_is_recovered() -> Result<()> {
-    let flags =
-        "[defaults.flags]\nsnapshot-count = 20\nexperimental-snapshot-catchup-entries = 5\n";
-    let hosts = Hosts::plaintext(3, &auto(flags))?;
-    hosts.apply()?;
+    let flags = "[defaults.flags]\nsnapshot-count = 20\nsnapshot-catchup-entries = 5\n";
+    let hosts = Hosts::new(Profile::with(&auto(flags)))?;
     put(&hosts, 15, 0..50)?;
     let before = hosts.await_converged(15)?;
     strike(&hosts, &[16], |dir| Ok(fs::remove_file(dir.join("member/kv/state.redb"))?))?;
@@ -249,33 +241,39 @@ fn two_of_three_lost_key_spaces_come_from_the_third_and_nothing_is_recovered() -
     assert_eq!(now["cluster_id"], before["cluster_id"], "the cluster ID must not change");
     let reported = now["notes"].to_string();
     ensure!(
-        reported.contains(&phrases::health::database_was_corrupt("n17")),
+        reported.contains(&phrases::health::database_was_corrupt("n3")),
         "its disk may fail: {reported}"
     );
-    ensure!(!reported.contains("n16"), "the database of n16 was removed, not damaged: {reported}");
+    ensure!(!reported.contains("n2"), "the database of n2 was removed, not damaged: {reported}");
     for number in [15, 16, 17] {
         check_kept(&hosts, number, 50)?;
     }
     let output = hosts.run(&["report", "--agent", &agent(15)])?;
     ensure!(output.code != 0, "no recovery may have started: {output:?}");
     let archives = hosts.run(&["archives", "list", "--all-hosts", "--agent", &agent(15)])?;
-    ensure!(!archives.out.contains("n1"), "no member was replaced: {archives:?}");
+    ensure!(
+        !["n2", "n3"].iter().any(|node| archives.out.contains(node)),
+        "no member was replaced: {archives:?}"
+    );
     Ok(())
 }
 
 /// The data directories are mount points, so they cannot be renamed.
 #[test]
 fn two_of_three_damaged_logs_are_recovered_from_the_third() -> Result<()> {
-    let hosts = Hosts::plaintext(3, &auto(""))?;
-    let disks = [15, 16, 17].map(|number| SmallDisk::mount(&hosts.data_dir(number), "2g"));
+    let mut hosts = Hosts::before_apply(Profile::with(&auto("")))?;
+    let disks = [15, 16, 17].map(|number| hosts.mount_data_disk(number, "2g"));
     let _disks = disks.into_iter().collect::<Result<Vec<_>>>()?;
-    hosts.apply()?;
+    hosts.form()?;
     let before = put(&hosts, 15, 0..50)?;
     hosts.await_converged(15)?;
     strike(&hosts, &[16, 17], damage)?;
     comes_back(&hosts, before)?;
     for number in [15, 16, 17] {
-        ensure!(hosts.data_dir(number).join("archive").is_dir(), "R4: on the disk of n{number}");
+        ensure!(
+            hosts.data_dir(number).join("archive").is_dir(),
+            "R4: on the disk of host {number}"
+        );
     }
     Ok(())
 }
@@ -283,8 +281,7 @@ fn two_of_three_damaged_logs_are_recovered_from_the_third() -> Result<()> {
 /// R1: an unreachable host may still be running, and one agent of three has no quorum.
 #[test]
 fn one_agent_of_three_changes_nothing_and_reports_the_remedy() -> Result<()> {
-    let mut hosts = Hosts::plaintext(3, &auto(""))?;
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile::with(&auto("")))?;
     put(&hosts, 15, 0..50)?;
     let before = hosts.await_converged(15)?;
     hosts.power_off(16)?;
@@ -322,25 +319,14 @@ fn one_agent_of_three_changes_nothing_and_reports_the_remedy() -> Result<()> {
 /// R1, R8: the third log could still form a quorum with the first, so its host must be confirmed
 /// off.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "simulates an operator writing a program")]
 fn unreachable_host_is_fenced_before_recovery() -> Result<()> {
-    let mut hosts = Hosts::without_agents(3, 0)?;
-    let root = hosts.spec().parent().context("the path has no parent directory")?.to_path_buf();
-    let (fence, switch, requested) = (root.join("fence"), root.join("switch"), root.join("asked"));
-    let script = format!(
-        "#!/bin/sh\necho \"$ETCD_MANAGER_HOST of $ETCD_MANAGER_CLUSTER\" >> {}\n\
-         [ -e {} ] || {{ echo no switch; exit 3; }}\n",
-        requested.display(),
-        switch.display()
-    );
-    fs::write(&fence, script)?;
-    fs::set_permissions(&fence, fs::Permissions::from_mode(0o755))?;
-    hosts.allow = format!("hooks = \"{}\"\n", fence.display());
-    hosts.write_spec(&auto(&format!("fence = \"{}\"\n", fence.display())))?;
-    for number in 15..=17 {
-        hosts.start_agent(number)?;
-    }
-    hosts.apply()?;
+    let mut hosts = Hosts::before_apply(Profile::of(Kind::Ours))?;
+    let fence = hosts.install_hook(
+        "echo \"$ETCD_MANAGER_HOST of $ETCD_MANAGER_CLUSTER\" >> /srv/requests\n\
+         [ -e /srv/switch ] || { echo no switch; exit 3; }",
+    )?;
+    hosts.write_spec(&auto(&format!("fence = \"{fence}\"\n")))?;
+    hosts.form()?;
     put(&hosts, 15, 0..50)?;
     hosts.await_converged(15)?;
     hosts.power_off(17)?;
@@ -348,10 +334,7 @@ fn unreachable_host_is_fenced_before_recovery() -> Result<()> {
     strike(&hosts, &[16], wipe)?;
     wait::until_blocking(SOON, "the program's failure is reported", || {
         let output = hosts.run(&["events", "--agent", &agent(15)])?;
-        ensure!(
-            output.out.contains(&phrases::recovery::quorum_needs_hosts_of("n17")),
-            "{output:?}"
-        );
+        ensure!(output.out.contains(&phrases::recovery::quorum_needs_hosts_of("n3")), "{output:?}");
         ensure!(
             output.out.contains(&phrases::recovery::power_off_unconfirmed("10.0.34.17")),
             "{output:?}"
@@ -361,9 +344,9 @@ fn unreachable_host_is_fenced_before_recovery() -> Result<()> {
     })?;
     let output = hosts.run(&["report", "--agent", &agent(15)])?;
     ensure!(output.code != 0, "no recovery may have started: {output:?}");
-    fs::write(&switch, "")?;
     // The next leader agent runs the fence hook immediately.
     for number in [15, 16] {
+        fs::File::create(hosts.file(number, "/srv/switch"))?;
         hosts.kill_agent(number);
     }
     for number in [15, 16] {
@@ -372,9 +355,11 @@ fn unreachable_host_is_fenced_before_recovery() -> Result<()> {
     let report = await_recovery(&hosts, 15)?;
     assert_eq!(report["question"]["by_hand"], false);
     check_kept(&hosts, 16, 50)?;
-    let requested = fs::read_to_string(&requested)?;
+    let requested = [15, 16]
+        .map(|it| fs::read_to_string(hosts.file(it, "/srv/requests")).unwrap_or_default())
+        .concat();
     ensure!(
-        requested.lines().all(|line| line == "10.0.34.17 of many"),
+        !requested.is_empty() && requested.lines().all(|line| line == "10.0.34.17 of many"),
         "no other host: {requested}"
     );
     Ok(())
@@ -383,8 +368,7 @@ fn unreachable_host_is_fenced_before_recovery() -> Result<()> {
 /// By default the loss is only reported, and an operator recovers with one command.
 #[test]
 fn ask_mode_reports_the_loss_and_an_operator_recovers() -> Result<()> {
-    let hosts = Hosts::plaintext(3, &requested())?;
-    hosts.apply()?;
+    let hosts = Hosts::new(Profile::with(&requested()))?;
     let before = put(&hosts, 15, 0..50)?;
     hosts.await_converged(15)?;
     strike(&hosts, &[16, 17], wipe)?;
@@ -396,7 +380,7 @@ fn ask_mode_reports_the_loss_and_an_operator_recovers() -> Result<()> {
     })?;
     let dry_run = ["recover", "--dry-run", "--output", "json", "--agent", &agent(16)];
     let plan = documents::parse(&hosts.run(&dry_run)?, 0)?;
-    ensure!(plan["verdict"] == "choose" && plan["seed"] == "n15", "{plan:#}");
+    ensure!(plan["verdict"] == "choose" && plan["seed"] == "n1", "{plan:#}");
     let lost = ["recover", "--confirm-lost", "10.0.34.16", "--yes"];
     let output = hosts.run(&lost)?;
     ensure!(output.code == 5 && output.err.contains(phrases::recovery::NOT_LOST), "{output:?}");
@@ -425,8 +409,7 @@ fn ask_mode_reports_the_loss_and_an_operator_recovers() -> Result<()> {
 /// cluster.
 #[test]
 fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
-    let mut hosts = Hosts::plaintext(3, &requested())?;
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile::with(&requested()))?;
     put(&hosts, 15, 0..50)?;
     hosts.await_converged(15)?;
     hosts.power_off(17)?;
@@ -452,7 +435,7 @@ fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
         );
         Ok::<_, anyhow::Error>(output)
     })?;
-    ensure!(output.out.contains(&phrases::change::unreachable("n17")), "{output:?}");
+    ensure!(output.out.contains(&phrases::change::unreachable("n3")), "{output:?}");
     check_kept(&hosts, 16, 60)?;
     hosts.start_agent(17)?;
     let status = wait::until_blocking(SOON * 2, "the third has come back", || {
@@ -465,6 +448,6 @@ fn a_host_that_took_no_part_comes_back_as_a_new_member() -> Result<()> {
     ensure_safety!(revision >= before + 1_000_000_000, "{revision} after {before}");
     let list = ["archives", "list", "--output", "json", "--agent", &agent(17)];
     let archives = documents::rows(&hosts.run(&list)?, 0)?;
-    ensure!(documents::has_archive(&archives, "n17"), "R4: {archives:?} {status:#}");
+    ensure!(documents::has_archive(&archives, "n3"), "R4: {archives:?} {status:#}");
     Ok(())
 }

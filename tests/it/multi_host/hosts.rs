@@ -70,16 +70,13 @@ fn moves_over_five_hosts(server: Kind) -> Result<()> {
 /// The data directory is a symlink, so the node's open files do not have the path in the spec.
 #[test]
 fn an_agent_that_lost_its_records_comes_back_as_another_and_its_node_runs_on() -> Result<()> {
-    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
+    let mut hosts = Hosts::before_apply(Profile::with(&flags(5000)))?;
     for number in &hosts.numbers {
         let link = hosts.data_dir(*number);
-        let (above, real) =
-            (link.with_file_name(""), hosts.spec().with_file_name(format!("big{number}")));
-        std::fs::create_dir_all(&above)?;
-        std::fs::create_dir_all(&real)?;
-        std::os::unix::fs::symlink(&real, &link)?;
+        std::fs::create_dir_all(link.with_file_name("big"))?;
+        std::os::unix::fs::symlink("big", &link)?;
     }
-    hosts.apply()?;
+    hosts.form()?;
     let load = hosts.load();
     let before = hosts.await_converged(15)?;
     let leader = hosts.leader()?;
@@ -97,7 +94,7 @@ fn an_agent_that_lost_its_records_comes_back_as_another_and_its_node_runs_on() -
     })?;
     let status = hosts.await_converged(leader)?;
     assert_eq!(pids(&status), pids(&before), "every node must keep its process");
-    let output = hosts.run(&["restart", &format!("n{lost}")])?;
+    let output = hosts.run(&["restart", &hosts.node(lost)])?;
     ensure!(output.code == 0, "adopted nodes can be stopped and started: {output:?}");
     let after = pids(&hosts.await_converged(leader)?);
     ensure!(after[index] != pids(&before)[index], "a new process: {after:?}");
@@ -108,7 +105,7 @@ fn an_agent_that_lost_its_records_comes_back_as_another_and_its_node_runs_on() -
 /// While replaying its log, an agent sees tasks that it already ran before the restart.
 #[test]
 fn agents_that_start_again_and_again_touch_no_node() -> Result<()> {
-    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
+    let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     for count in [5000, 6000, 7000] {
         hosts.write_spec(&flags(count))?;
         hosts.apply()?;
@@ -128,8 +125,7 @@ fn agents_that_start_again_and_again_touch_no_node() -> Result<()> {
 /// voter.
 #[test]
 fn an_agent_whose_state_was_put_back_is_found_out_and_comes_back_as_another() -> Result<()> {
-    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     let load = hosts.load();
     let before = hosts.await_converged(15)?;
     let leader = hosts.leader()?;

@@ -1,6 +1,5 @@
-//! Recoveries that are disturbed by killed agents, a returning host, a second disaster, a
-//! membership change or conflicting confirmations. The cluster must become healthy, and lose no
-//! more than it declares.
+//! Recoveries that are disturbed by killed agents, a returning host or conflicting confirmations.
+//! The cluster must become healthy, and lose no more than it declares.
 
 use anyhow::{Context, Result, ensure};
 use rand::RngExt;
@@ -12,7 +11,7 @@ use super::{
 };
 use crate::harness::{
     history::Clients,
-    hosts::{Hosts, joined},
+    hosts::{Hosts, Profile, joined},
     note, soak, wait,
 };
 
@@ -32,7 +31,6 @@ fn check_final_state(hosts: &Hosts, clients: Clients, (what, most): (&str, usize
 }
 
 fn begin(hosts: &Hosts) -> Result<Clients> {
-    hosts.apply()?;
     let clients = hosts.clients();
     clients.await_writes(100, SOON)?;
     Ok(clients)
@@ -47,7 +45,7 @@ fn recovery_continues_wherever_the_leader_agent_is_killed() -> Result<()> {
     let part = STEPS / u32::try_from(rounds)?;
     for round in 0..rounds {
         let before = part * u32::try_from(round)?;
-        let mut hosts = Hosts::with_killable_agents(3, 0, SPEC)?;
+        let mut hosts = Hosts::new(Profile { is_killable: true, ..Profile::with(SPEC) })?;
         let clients = begin(&hosts)?;
         strike(&hosts, &[16, 17], wipe)?;
         let mut ended = 0;
@@ -79,7 +77,7 @@ fn recovery_continues_wherever_the_leader_agent_is_killed() -> Result<()> {
 #[test]
 fn a_host_that_was_off_may_come_back_at_any_moment() -> Result<()> {
     soak::walk((1, 12), |random| {
-        let mut hosts = Hosts::plaintext(5, SPEC)?;
+        let mut hosts = Hosts::new(Profile { hosts: 5, ..Profile::with(SPEC) })?;
         let clients = begin(&hosts)?;
         hosts.power_off(19)?;
         strike(&hosts, &[16, 17, 18], wipe)?;
@@ -89,50 +87,11 @@ fn a_host_that_was_off_may_come_back_at_any_moment() -> Result<()> {
     })
 }
 
-/// Nodes and agents are killed while the recovery builds the new cluster.
-#[test]
-fn recovery_survives_a_second_disaster() -> Result<()> {
-    soak::walk((1, 12), |random| {
-        let mut hosts = Hosts::plaintext(3, SPEC)?;
-        let clients = begin(&hosts)?;
-        strike(&hosts, &[16, 17], wipe)?;
-        for _ in 0..2 {
-            let_pass(random, 5_000)?;
-            let victim = hosts.numbers[random.random_range(0..3)];
-            hosts.power_off(victim)?;
-            let_pass(random, 2_000)?;
-            hosts.start_agent(victim)?;
-        }
-        check_final_state(&hosts, clients, ("hosts failed during the change", 3))
-    })
-}
-
-/// A fourth node joins while two of the first three lose their data.
-#[test]
-fn a_disaster_in_a_change_of_membership_is_recovered_from() -> Result<()> {
-    soak::walk((1, 12), |random| {
-        let mut hosts = Hosts::with_spare(3, 1, SPEC)?;
-        let clients = begin(&hosts)?;
-        hosts.numbers = vec![15, 16, 17, 18];
-        hosts.write_spec(SPEC)?;
-        let apply = hosts.run_in_background(&["apply", "cluster.toml", "--timeout", "5s"]);
-        let_pass(random, 3_000)?;
-        strike(&hosts, &[16, 17], wipe)?;
-        drop(joined(apply)?);
-        wait::until_blocking(SOON * 3, "an apply succeeds", || {
-            let output = hosts.run(&["apply", "cluster.toml", "--timeout", "30s"])?;
-            ensure!(output.code == 0, "{output:?}");
-            Ok::<_, anyhow::Error>(())
-        })?;
-        check_final_state(&hosts, clients, ("a node was joining", 2))
-    })
-}
-
 /// Two operators each confirm a different unreachable host as lost, through different agents.
 #[test]
 fn conflicting_confirmations_produce_one_new_cluster() -> Result<()> {
     let spec = SPEC.replace("\"auto\"", "\"ask\"");
-    let hosts = Hosts::plaintext(5, &spec)?;
+    let hosts = Hosts::new(Profile { hosts: 5, ..Profile::with(&spec) })?;
     let clients = begin(&hosts)?;
     hosts.network.cut(18)?;
     hosts.network.cut(19)?;

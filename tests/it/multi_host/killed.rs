@@ -130,8 +130,8 @@ fn walk(
 #[test]
 fn change_completes_wherever_leader_agents_are_killed() -> Result<()> {
     let (_, mut random) = soak::random();
-    let mut hosts = Hosts::with_killable_agents(3, 1, &flags(5000))?;
-    hosts.apply()?;
+    let mut hosts =
+        Hosts::new(Profile { spare: 1, is_killable: true, ..Profile::with(&flags(5000)) })?;
     let load = hosts.load();
     let ends = u32::try_from(soak::rounds(1, 3))?;
     let changes = &CHANGES[..soak::rounds(2, CHANGES.len())];

@@ -5,14 +5,17 @@ use anyhow::{Context, Result, ensure};
 
 use super::{SOON, agent, pids, succession::undecided};
 use crate::harness::{
-    hosts::{Hosts, OPERATOR},
+    hosts::{Hosts, OPERATOR, Profile},
     note, phrases,
     safety::ensure_safety,
     wait,
 };
 
 fn formed(count: u8) -> Result<Hosts> {
-    let hosts = Hosts::formed_apart(count, 0, "[supervise]\nbackoff-min = \"100ms\"\n")?;
+    let hosts = Hosts::new(Profile {
+        hosts: count,
+        ..Profile::with("[supervise]\nbackoff-min = \"100ms\"\n")
+    })?;
     hosts.await_converged(15)?;
     Ok(hosts)
 }
@@ -40,7 +43,7 @@ fn report_lost(hosts: &Hosts, command: &[&str], lost: &[u8]) -> Result<()> {
 
 fn switch_off(hosts: &mut Hosts) -> Result<()> {
     for number in [16, 17] {
-        hosts.reboot(number)?;
+        hosts.power_off(number)?;
         hosts.network.cut(number)?;
     }
     Ok(())
@@ -122,7 +125,7 @@ fn older_of_two_clusters_stops_and_an_operator_chooses() -> Result<()> {
     );
     hosts.await_converged(15)?;
     let output = hosts.run(&["archives", "list", "--all-hosts", "--agent", &agent(15)])?;
-    ensure!(output.out.contains("n16") && output.out.contains("n17"), "{output:?}");
+    ensure!(output.out.contains("n2") && output.out.contains("n3"), "{output:?}");
     Ok(())
 }
 

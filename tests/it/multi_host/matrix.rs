@@ -18,9 +18,9 @@ use self::faults::{Fault, Injected};
 use super::{SOON, agent};
 use crate::harness::{
     history::{Declared, Outcome},
-    hosts::Hosts,
+    hosts::{Hosts, Profile},
     note,
-    oracle::{self, Version},
+    oracle::Kind,
     phrases,
     safety::ensure_safety,
     soak, wait,
@@ -30,7 +30,7 @@ use crate::harness::{
 /// cannot be rebuilt from them alone.
 pub(super) const SPEC: &str = "[supervise]\nbackoff-min = \"100ms\"\n\
     [recovery]\nmode = \"auto\"\nafter = \"2s\"\ncool-down = \"1s\"\nper-day = 24\n\
-    [defaults.flags]\nsnapshot-count = 100\nexperimental-snapshot-catchup-entries = 10\n";
+    [defaults.flags]\nsnapshot-count = 100\nsnapshot-catchup-entries = 10\n";
 /// The same for stock etcd, whose possible loss has no bound.
 const STOCK_SPEC: &str = "[supervise]\nbackoff-min = \"100ms\"\n\
     [recovery]\nmode = \"auto\"\nmax-loss = \"any\"\nafter = \"2s\"\ncool-down = \"1s\"\nper-day = 24\n\
@@ -98,21 +98,16 @@ pub(super) fn await_whole(hosts: &Hosts) -> Result<Value> {
 /// Runs one case on a new cluster. Transient faults last a random time. Returns the longest write
 /// gap, or `None` if writes never resume.
 fn walk(case: &Case, random: &mut StdRng) -> Result<Option<Duration>> {
-    walk_on(None, case, random)
+    walk_on(Kind::Ours, case, random)
 }
 
 /// Like [`walk`], on `etcd-node` or a release of stock etcd.
-fn walk_on(stock: Option<Version>, case: &Case, random: &mut StdRng) -> Result<Option<Duration>> {
-    let mut hosts = Hosts::without_agents(u8::try_from(case.len())?, 0)?;
-    let mut faults = Injected::prepare(&hosts, case)?;
-    if let Some(version) = stock {
-        hosts.use_binary(oracle::tool(version, "etcd")?);
-    }
-    hosts.write_spec(if stock.is_some() { STOCK_SPEC } else { SPEC })?;
-    for number in hosts.numbers.clone() {
-        hosts.start_agent(number)?;
-    }
-    hosts.apply()?;
+fn walk_on(server: Kind, case: &Case, random: &mut StdRng) -> Result<Option<Duration>> {
+    let settings = if server == Kind::Ours { SPEC } else { STOCK_SPEC };
+    let profile = Profile { server, hosts: u8::try_from(case.len())?, ..Profile::with(settings) };
+    let mut hosts = Hosts::before_apply(profile)?;
+    let mut faults = Injected::prepare(&mut hosts, case)?;
+    hosts.form()?;
     let clients = hosts.clients();
     clients.await_writes(random.random_range(150..300), SOON)?;
     let before = hosts.status_of(hosts.numbers[0])?;
@@ -139,7 +134,7 @@ fn walk_on(stock: Option<Version>, case: &Case, random: &mut StdRng) -> Result<O
     let Outcome { written, lost, recoveries } = outcome;
     note(&format!("{case:?}: {written} writes, {lost} lost, {recoveries} recoveries, {gap:.1?}"));
     // Stock etcd cannot copy a database from another member, so it loses its log with it.
-    let is_unusable = |fault: &&Fault| stock.is_some() && **fault == Fault::StoreDamaged;
+    let is_unusable = |fault: &&Fault| server != Kind::Ours && **fault == Fault::StoreDamaged;
     if whole_logs(case) - case.iter().flatten().filter(is_unusable).count() >= quorum(case) {
         ensure_safety!(lost == 0, "writes were lost although a quorum kept its logs: {outcome:?}");
         ensure!(recoveries == 0, "a quorum kept its logs, so no recovery is needed: {outcome:?}");

@@ -3,12 +3,14 @@
 use anyhow::{Result, ensure};
 
 use super::{SOON, flags, pids};
-use crate::harness::{hosts::Hosts, phrases, wait};
+use crate::harness::{
+    hosts::{Hosts, Profile},
+    phrases, wait,
+};
 
 #[test]
 fn pause_applies_to_all_hosts_and_survives_the_leader_agent() -> Result<()> {
-    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     let before = pids(&hosts.await_converged(15)?);
     let pause = ["pause", "--reason", "moving racks", "--agent", "10.0.34.16:2378"];
     let output = hosts.run(&pause)?;

@@ -23,8 +23,7 @@ use crate::harness::{
 /// Forms a cluster and writes a spec that needs a rolling restart. Also returns the status, the
 /// leader agent and another one.
 fn before_a_roll() -> Result<(Hosts, Value, [u8; 2])> {
-    let hosts = Hosts::plaintext(3, &flags(5000))?;
-    hosts.apply()?;
+    let hosts = Hosts::new(Profile::with(&flags(5000)))?;
     let before = hosts.await_converged(15)?;
     let leader = hosts.leader()?;
     let other = hosts.numbers.iter().copied().find(|host| *host != leader).context("another")?;

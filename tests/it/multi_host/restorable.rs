@@ -10,20 +10,20 @@ use serde_json::Value;
 use super::{SOON, disaster::wipe, etcdctl, flags};
 use crate::harness::{
     flip::{self, FLIPPED, GOOD},
-    hosts::{Build, Hosts, OPERATOR, Profile, joined},
-    oracle::{self, Kind, Version},
+    hosts::{Build, Hosts, Profile},
+    oracle::Kind,
     phrases::{self, deltas},
     safety::ensure_safety,
     wait,
 };
 
 fn spec(rest: &str) -> String {
-    format!("{}[backup]\nto = \"data/backups\"\ndelta-every = \"1s\"\n{rest}", flags(5000))
+    format!("{}[backup]\ndelta-every = \"1s\"\n{rest}", flags(5000))
 }
 
 /// The files on a host whose names end like this, in order.
 fn files(hosts: &Hosts, number: u8, ending: &str) -> Result<Vec<PathBuf>> {
-    let clusters = fs::read_dir(hosts.disk_of(number).join("backups"))?.flatten();
+    let clusters = fs::read_dir(hosts.backup_dir(number))?.flatten();
     let files = clusters.flat_map(|it| fs::read_dir(it.path())).flatten().flatten();
     let mut files: Vec<_> =
         files.map(|it| it.path()).filter(|it| it.to_string_lossy().ends_with(ending)).collect();
@@ -33,7 +33,7 @@ fn files(hosts: &Hosts, number: u8, ending: &str) -> Result<Vec<PathBuf>> {
 
 /// Waits until the files of one host alone are intact and lead from a verified backup of revision 1 to this revision.
 fn await_reach(hosts: &Hosts, number: u8, revision: usize) -> Result<()> {
-    let directory = hosts.disk_of(number).join("backups").display().to_string();
+    let directory = hosts.backup_dir(number).display().to_string();
     wait::until_blocking(SOON, "the host has every revision", || {
         let said = hosts.run(&[
             "backup",
@@ -80,7 +80,7 @@ fn check_restored(hosts: &Hosts, count: usize) -> Result<()> {
 
 #[test]
 fn lost_files_are_refilled_and_a_workstation_restores_from_all_hosts() -> Result<()> {
-    let mut hosts = Hosts::formed_apart(3, 0, &spec(""))?;
+    let mut hosts = Hosts::with_one_backup(Profile::with(&spec("")))?;
     write(&hosts, 5)?;
     // No host keeps a complete chain.
     fs::remove_file(&files(&hosts, 15, ".delta.zst")?[1])?;
@@ -119,11 +119,11 @@ fn lost_files_are_refilled_and_a_workstation_restores_from_all_hosts() -> Result
 
 #[test]
 fn after_a_disaster_the_hosts_files_are_combined_and_a_loss_is_refused() -> Result<()> {
-    let mut hosts = Hosts::formed_apart(3, 0, &spec(""))?;
+    let mut hosts = Hosts::with_one_backup(Profile::with(&spec("")))?;
     write(&hosts, 5)?;
     for number in hosts.numbers.clone() {
         hosts.power_off(number)?;
-        wipe(&hosts.disk_of(number).join(format!("n{number}")))?;
+        wipe(&hosts.data_dir(number))?;
     }
     for (at, number) in hosts.numbers.clone().into_iter().enumerate() {
         fs::remove_file(&files(&hosts, number, ".delta.zst")?[at])?;
@@ -139,7 +139,7 @@ fn after_a_disaster_the_hosts_files_are_combined_and_a_loss_is_refused() -> Resu
     hosts.leader()?;
     let restore = |options: &[&str]| {
         let arguments = [&["restore", "--confirm", "many", "--timeout", "90s"], options].concat();
-        joined(hosts.run_on(15, oracle::manager(), &arguments))
+        hosts.run_at(15, &arguments)
     };
     wait::until_blocking(SOON, "status admits the loss", || {
         let warnings = hosts.status_of(16)?["warnings"].to_string();
@@ -156,10 +156,10 @@ fn after_a_disaster_the_hosts_files_are_combined_and_a_loss_is_refused() -> Resu
 
 #[test]
 fn deleted_deltas_are_a_loss_while_an_agent_remembers_them() -> Result<()> {
-    let hosts = Hosts::formed_apart(3, 0, &spec(""))?;
+    let hosts = Hosts::with_one_backup(Profile::with(&spec("")))?;
     write(&hosts, 3)?;
     // Without a quorum the revisions cannot be recorded again, nor a backup be taken.
-    ended(&hosts, &["stop", "n16", "n17"], 0)?;
+    ended(&hosts, &["stop", "n2", "n3"], 0)?;
     wait::until_blocking(SOON, "no host has a delta", || {
         let mut deltas = Vec::new();
         for number in &hosts.numbers {
@@ -232,10 +232,11 @@ fn a_new_cluster_gets_the_latest_state_that_any_host_has() -> Result<()> {
     Ok(())
 }
 
+/// It uses no TLS, because new certificates are not yet valid at that time.
 #[test]
 fn a_host_whose_clock_is_behind_does_not_select_a_later_state() -> Result<()> {
     let mut hosts = Hosts::apart(3, 0)?;
-    hosts.write_spec(&spec(""))?;
+    hosts.write_spec(&spec("to = \"data/backups\"\n"))?;
     hosts.wrong_clock = Some((16, -7200));
     for number in hosts.numbers.clone() {
         hosts.start_agent(number)?;
@@ -249,10 +250,11 @@ fn a_host_whose_clock_is_behind_does_not_select_a_later_state() -> Result<()> {
     Ok(())
 }
 
+/// The hosts must share a directory, which those of the production profile cannot.
 #[test]
 fn a_shared_directory_is_one_copy_with_one_clock() -> Result<()> {
     let mut hosts = Hosts::apart(3, 0)?;
-    hosts.write_spec(&spec("").replace("data/backups", "shared"))?;
+    hosts.write_spec(&spec("to = \"shared\"\n"))?;
     hosts.wrong_clock = Some((16, -120));
     for number in hosts.numbers.clone() {
         hosts.start_agent(number)?;
@@ -274,11 +276,11 @@ fn a_shared_directory_is_one_copy_with_one_clock() -> Result<()> {
 
 #[test]
 fn another_host_takes_the_backups_that_the_leader_cannot() -> Result<()> {
-    let hosts = Hosts::formed_apart(3, 0, &spec("every = \"3s\"\n"))?;
+    let hosts = Hosts::with_one_backup(Profile::with(&spec("every = \"3s\"\n")))?;
     write(&hosts, 1)?;
     let leader = hosts.leader()?;
     // A file in place of the directory fails for root too.
-    let directory = hosts.disk_of(leader).join("backups");
+    let directory = hosts.backup_dir(leader);
     wait::until_blocking(SOON, "the directory is replaced", || {
         wipe(&directory)?;
         anyhow::Ok(disk::replace(&RealDisk, &directory, b"")?)
@@ -302,13 +304,14 @@ fn another_host_takes_the_backups_that_the_leader_cannot() -> Result<()> {
 fn records_from_own_member(hosts: &Hosts, number: u8) -> Result<()> {
     let log = hosts.log_of(number);
     let (_, rest) = log.rsplit_once(deltas::RECORDING_FROM).context("no watch yet")?;
-    ensure!(rest.starts_with(&format!("n{number},")), "{log}");
+    ensure!(rest.starts_with(&format!("{},", hosts.node(number))), "{log}");
     Ok(())
 }
 
 #[test]
 fn deltas_recorded_from_an_outvoted_member_are_replaced() -> Result<()> {
-    let mut hosts = Hosts::formed_apart_of(oracle::server(Kind::Real35)?, 3, &spec(""))?;
+    let mut hosts =
+        Hosts::with_one_backup(Profile { server: Kind::Real35, ..Profile::with(&spec("")) })?;
     write(&hosts, 1)?;
     // A restarted agent first watches another host's member, because it has not checked its own yet.
     hosts.kill_agent(17);
@@ -317,28 +320,26 @@ fn deltas_recorded_from_an_outvoted_member_are_replaced() -> Result<()> {
     etcdctl(&hosts, &["put", "padding", &"v".repeat(2000)])?;
     etcdctl(&hosts, &["put", "k", GOOD])?;
     hosts.numbers.iter().try_for_each(|number| await_reach(&hosts, *number, 3))?;
-    wait::until_blocking(SOON, "host 17 records from n17", || records_from_own_member(&hosts, 17))?;
-    flip::value(&flip::store(Kind::Real35, &hosts.disk_of(17).join("n17")))?;
-    wait::until_blocking(SOON, "n17 serves the flipped value", || {
+    wait::until_blocking(SOON, "host 17 records from n3", || records_from_own_member(&hosts, 17))?;
+    flip::value(&flip::store(Kind::Real35, &hosts.data_dir(17)))?;
+    wait::until_blocking(SOON, "n3 serves the flipped value", || {
         // etcd may serve a recent write from a cache until later writes. A lease makes no revision.
         etcdctl(&hosts, &["lease", "grant", "600"])?;
-        let endpoint = format!("--endpoints=http://{}:2379", hosts.host(17));
-        let get = [&*endpoint, "get", "k"];
-        let said = joined(hosts.run_on(OPERATOR, oracle::tool(Version::V35, "etcdctl")?, &get))?;
+        let said = hosts.etcdctl_as("app", &[17], &["get", "k"])?;
         ensure!(said.out.contains(FLIPPED), "{said:?}");
         Ok(())
     })?;
     // Each member writes its own value again, as revision 4.
     etcdctl(&hosts, &["put", "k", "--ignore-value"])?;
     hosts.numbers.iter().try_for_each(|number| await_reach(&hosts, *number, 4))?;
-    // The regular comparison may have outvoted n17 just before that write.
+    // The regular comparison may have outvoted n3 just before that write.
     let has_wrong_delta = records_from_own_member(&hosts, 17).is_ok();
     // The backup finds the wrong delta, so the leader agent compares the members. The regular comparison can be many minutes away
     // on a busy machine. The command fails if it replays the wrong delta.
     hosts.run(&["backup", "create", "--agent", &super::agent(hosts.leader()?)])?;
-    wait::until_blocking(SOON * 3, "n17 is outvoted, and all deltas agree", || {
+    wait::until_blocking(SOON * 3, "n3 is outvoted, and all deltas agree", || {
         let status = hosts.status_of(15)?;
-        ensure!(status["divergent"][0] == "n17", "{status:#}");
+        ensure!(status["divergent"][0] == "n3", "{status:#}");
         ended(&hosts, &["backup", "list", "--read-data"], 0)
     })?;
     ensure!(!has_wrong_delta || !files(&hosts, 17, ".wrong")?.is_empty(), "{}", hosts.log_of(17));

@@ -23,7 +23,7 @@ use super::{
     matrix::{await_whole, declared},
 };
 use crate::harness::{
-    hosts::{Build, Hosts, joined},
+    hosts::{Build, Hosts, Profile, joined},
     note, phrases,
     release::Release,
     s3::S3,
@@ -31,20 +31,20 @@ use crate::harness::{
     wait,
 };
 
-const BACKUP: &str = "[backup]\nto = \"data/backups\"\ndelta-every = \"1s\"\n";
+const BACKUP: &str = "[backup]\ndelta-every = \"1s\"\n";
 const AUTO: &str =
     "[supervise]\nbackoff-min = \"100ms\"\n[recovery]\nmode = \"auto\"\nafter = \"1s\"\n";
 
 /// Three hosts with a disk each, and a backup on every one.
 fn cluster(more: &str) -> Result<Hosts> {
-    let hosts = Hosts::formed_apart(3, 0, &format!("{AUTO}{BACKUP}{more}"))?;
+    let hosts = Hosts::with_one_backup(Profile::with(&format!("{AUTO}{BACKUP}{more}")))?;
     await_recorded(&hosts, &[15, 16, 17], put(&hosts, 15, 0..10)?)?;
     Ok(hosts)
 }
 
 /// The newest backup on a host's own disk, as `backup list` shows it.
 fn newest(hosts: &Hosts, number: u8) -> Result<Value> {
-    let directory = hosts.disk_of(number).join("backups").display().to_string();
+    let directory = hosts.backup_dir(number).display().to_string();
     let listed = hosts.run(&["backup", "list", "--output", "json", "--from", &directory])?;
     let listed: Value = serde_json::from_str(&listed.out).with_context(|| format!("{listed:?}"))?;
     Ok(listed[0].clone())
@@ -75,7 +75,7 @@ fn lose_data(hosts: &Hosts, numbers: &[u8]) -> Result<()> {
     let pids = pids.collect::<Result<Vec<_>>>()?;
     pids.iter().try_for_each(|pid| kill(*pid, Signal::SIGSTOP))?;
     for number in numbers {
-        let directory = hosts.disk_of(*number).join(format!("n{number}"));
+        let directory = hosts.data_dir(*number);
         ensure!(directory.exists(), "{} is missing", directory.display());
         wipe(&directory)?;
     }
@@ -86,7 +86,7 @@ fn lose_data(hosts: &Hosts, numbers: &[u8]) -> Result<()> {
 fn files(hosts: &Hosts) -> Result<Vec<(String, PathBuf)>> {
     let mut files = Vec::new();
     for number in [15, 16] {
-        for directory in fs::read_dir(hosts.disk_of(number).join("backups"))? {
+        for directory in fs::read_dir(hosts.backup_dir(number))? {
             for file in fs::read_dir(directory?.path())? {
                 let file = file?;
                 files.push((file.file_name().to_string_lossy().into_owned(), file.path()));
@@ -233,8 +233,10 @@ fn a_gap_stops_the_automatic_recovery_and_the_printed_command_recovers_up_to_it(
 
 #[test]
 fn a_missing_key_is_reported_in_advance_and_stops_a_manual_recovery() -> Result<()> {
-    let mut hosts = Hosts::formed_apart(3, 0, "")?;
-    let key = hosts.spec().with_file_name("backup.key");
+    let mut hosts = Hosts::with_one_backup(Profile::with(""))?;
+    // All machines see this directory.
+    let secrets = tempfile::tempdir()?;
+    let key = secrets.path().join("backup.key");
     run(&hosts, &["backup".to_owned(), "keygen".to_owned(), key.display().to_string()])?;
     hosts.write_spec(&format!("{BACKUP}key-file = \"{}\"\n", key.display()))?;
     hosts.apply()?;
@@ -271,11 +273,11 @@ fn a_missing_key_is_reported_in_advance_and_stops_a_manual_recovery() -> Result<
 
 #[test]
 fn deltas_that_only_an_object_store_has_are_used() -> Result<()> {
-    let mut hosts = Hosts::formed_apart(3, 0, AUTO)?;
+    let mut hosts = Hosts::with_one_backup(Profile::with(AUTO))?;
     let address = hosts.host(15);
     let s3 = joined(hosts.network.on(15, move || S3::start(&address)))?;
     let file = s3.credentials();
-    let backup = BACKUP.replace("\"data/backups\"", "[\"data/backups\", \"s3://one\"]");
+    let backup = format!("{BACKUP}to = [\"/var/backups/etcd\", \"s3://one\"]\n");
     hosts.write_spec(&format!("{AUTO}{backup}credentials-file = \"{file}\"\n"))?;
     hosts.apply()?;
     let first = put_recorded(&hosts, &[15, 16, 17], 0..10)?;
@@ -321,33 +323,19 @@ fn while_hidden(files: &[PathBuf], work: impl FnOnce() -> Result<()>) -> Result<
 #[test]
 fn a_user_deletion_that_the_survivor_missed_comes_from_a_backup_or_stops_the_recovery() -> Result<()>
 {
-    let secrets = tempfile::tempdir()?;
-    let file = secrets.path().join("password");
-    fs::File::options()
-        .create_new(true)
-        .write(true)
-        .mode(0o600)
-        .open(&file)?
-        .write_all(b"secret")?;
-    let mut hosts =
-        cluster(&format!("[auth]\nuser = \"root\"\npassword-file = \"{}\"\n", file.display()))?;
-    let etcdctl = |hosts: &Hosts, words: &str| {
-        let endpoints = format!("--endpoints={}", hosts.urls()[0]);
-        let words: Vec<&str> = words.split(' ').chain([&*endpoints]).collect();
-        wait::until_blocking(SOON, "etcdctl succeeds", || etcdctl(hosts, &words))
+    let mut hosts = cluster("")?;
+    let etcdctl = |hosts: &Hosts, line: &str| {
+        let arguments: Vec<&str> = line.split(' ').collect();
+        wait::until_blocking(SOON, "etcdctl succeeds", || etcdctl(hosts, &arguments))
     };
-    for words in
-        ["user add root:secret", "user grant-role root root", "user add alice:hers", "auth enable"]
-    {
-        etcdctl(&hosts, words)?;
-    }
+    etcdctl(&hosts, "user add alice:hers")?;
     let create = ["backup", "create"].map(str::to_owned);
     wait::until_blocking(SOON, "a backup has the users", || run(&hosts, &create))?;
     hosts.power_off(17)?;
-    etcdctl(&hosts, "--user=root:secret put k10 v10")?;
-    etcdctl(&hosts, "--user=root:secret user delete alice")?;
+    etcdctl(&hosts, "put k10 v10")?;
+    etcdctl(&hosts, "user delete alice")?;
     wait::until_blocking(SOON, "a backup has the deletion", || run(&hosts, &create))?;
-    let last = etcdctl(&hosts, "--user=root:secret put k20 v20 --write-out=json")?;
+    let last = etcdctl(&hosts, "put k20 v20 --write-out=json")?;
     let last = serde_json::from_str::<Value>(&last)?["header"]["revision"].as_i64();
     await_recorded(&hosts, &[15, 16], last.context("a revision")?)?;
     lose_data(&hosts, &[15, 16])?;
@@ -377,16 +365,16 @@ fn a_user_deletion_that_the_survivor_missed_comes_from_a_backup_or_stops_the_rec
     let report = await_recovery(&hosts, 15)?;
     ensure!(report["salvage"]["backup"].is_string(), "{report:#}");
     assert_eq!(report["salvage"]["objections"], json!([]));
-    let users = etcdctl(&hosts, "--user=root:secret user list")?;
-    ensure_safety!(users == "root\n", "a deleted user is back: {users}");
-    let value = etcdctl(&hosts, "--user=root:secret get k20 --print-value-only")?;
+    let users = etcdctl(&hosts, "user list")?;
+    ensure_safety!(users == "app\nroot\n", "a deleted user is back: {users}");
+    let value = etcdctl(&hosts, "get k20 --print-value-only")?;
     ensure_safety!(value == "v20\n", "a recorded write is lost: {value:?}");
     Ok(())
 }
 
 #[test]
 fn a_group_with_an_earlier_agent_recovers_from_the_log_alone_and_reports_why() -> Result<()> {
-    let spec = format!("[supervise]\nbackoff-min = \"100ms\"\n{BACKUP}");
+    let spec = format!("[supervise]\nbackoff-min = \"100ms\"\n{BACKUP}to = \"data/backups\"\n");
     let mut hosts = Hosts::of_release(Release::Second, 3, 0, &spec)?;
     hosts.apply()?;
     for number in [15, 16] {

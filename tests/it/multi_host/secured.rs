@@ -1,5 +1,7 @@
 //! Mutual TLS between agents and remote CLIs: the permissions of each role, and the errors for
 //! rejected callers.
+//!
+//! Not the production profile: these certificates are distributed by hand.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, sync::mpsc, time::Duration};
 

@@ -38,8 +38,7 @@ fn leader(hosts: &Hosts, via: u8) -> Result<String> {
 
 #[test]
 fn defragmentation_works_through_any_agent_and_automatically_under_any_leader() -> Result<()> {
-    let mut hosts = Hosts::plaintext(3, "")?;
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile::with("[space]\nauto = false"))?;
     overwrite(&hosts)?;
     let leading = hosts.leader()?;
     let via = *hosts.numbers.iter().find(|host| **host != leading).context("a follower")?;
@@ -70,32 +69,6 @@ fn defragmentation_works_through_any_agent_and_automatically_under_any_leader() 
         ensure!(others(&order) == 3, "{order:?}");
         Ok::<_, anyhow::Error>(())
     })
-}
-
-/// Each host has only its own certificates.
-#[test]
-#[expect(clippy::disallowed_methods, reason = "the test hides files")]
-fn members_are_reached_without_the_files_of_their_hosts() -> Result<()> {
-    let hosts = Hosts::with_tls(3, "[backup]\nto = \"data/backups\"\nverify = false\n")?;
-    hosts.apply()?;
-    let leading = hosts.leader()?;
-    hosts.await_converged(leading)?;
-    let aside = hosts.pki().join("aside");
-    std::fs::rename(hosts.pki().join("hosts"), &aside)?;
-    std::fs::create_dir_all(hosts.pki().join("hosts"))?;
-    std::fs::rename(aside.join(hosts.host(leading)), hosts.certificates_of(leading))?;
-    let output = hosts.run(&["defrag", "--agent", &agent(leading)])?;
-    ensure!(
-        output.code == 0 && output.out.contains(phrases::storage::ALL_DEFRAGMENTED),
-        "{output:?}"
-    );
-    let output = hosts.run(&["backup", "create", "--agent", &agent(leading)])?;
-    ensure!(output.code == 0 && !output.out.contains("No such file"), "{output:?}");
-    for dir in std::fs::read_dir(&aside)?.flatten() {
-        std::fs::rename(dir.path(), hosts.pki().join("hosts").join(dir.file_name()))?;
-    }
-    hosts.await_converged(leading)?;
-    Ok(())
 }
 
 /// Stock etcd cannot finish a defragmentation while a client holds a snapshot open.

@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use super::{SOON, disaster, etcdctl, flags, pids};
 use crate::harness::{
-    hosts::Hosts,
-    oracle::{self, Version},
+    hosts::{Hosts, Profile},
+    oracle::Kind,
     phrases,
     safety::ensure_safety,
     wait,
@@ -47,21 +47,15 @@ fn readopt(hosts: &Hosts, before: &Value) -> Result<Value> {
 
 #[test]
 fn adopt_takes_the_running_cluster_back_and_it_can_still_be_recovered() -> Result<()> {
-    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     etcdctl(&hosts, &["put", "k", "v"])?;
-    let snapshot = hosts.spec().with_file_name("saved.db").display().to_string();
-    let endpoint = format!("--endpoints={}", hosts.urls()[0]);
-    let tool = oracle::tool(Version::V35, "etcdctl")?;
-    crate::harness::hosts::joined(hosts.run_on(
-        15,
-        tool,
-        &[&endpoint, "snapshot", "save", &snapshot],
-    ))?;
+    let snapshot = hosts.file(15, "/srv/saved.db").display().to_string();
+    hosts.etcdctl_as("root", &[15], &["snapshot", "save", &snapshot])?;
     let before = hosts.await_converged(15)?;
     lose_all(&mut hosts, |hosts, number| hosts.lose_state(number))?;
 
-    let restore = hosts.run_at(15, &["restore", "--from-snapshot", &snapshot, "--dry-run"])?;
+    let restore =
+        hosts.run_at(15, &["restore", "--from-snapshot", "/srv/saved.db", "--dry-run"])?;
     ensure!(restore.code == 5 && restore.err.contains("etcd-manager adopt"), "{restore:?}");
     // This forms a control group and records the spec, which must not block the adoption.
     let apply = hosts.run(&["apply", "--timeout", "20s"])?;
@@ -75,7 +69,7 @@ fn adopt_takes_the_running_cluster_back_and_it_can_still_be_recovered() -> Resul
     let after = readopt(&hosts, &before)?;
     assert_eq!((pids(&after), &after["uuid"]), (pids(&before), &before["uuid"]));
 
-    let restart = hosts.run(&["restart", "n15", "--timeout", "60s"])?;
+    let restart = hosts.run(&["restart", "n1", "--timeout", "60s"])?;
     ensure!(restart.code == 0, "{restart:?}");
     disaster::strike(&hosts, &[16, 17], disaster::wipe)?;
     wait::until_blocking(SOON, "the quorum is lost", || {
@@ -92,24 +86,20 @@ fn adopt_takes_the_running_cluster_back_and_it_can_still_be_recovered() -> Resul
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the test loses a directory")]
 fn stock_etcd_with_tls_is_readopted_after_the_control_logs_are_lost() -> Result<()> {
-    let mut hosts = Hosts::with_tls_of(oracle::tool(Version::V35, "etcd")?, 3, "")?;
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile::of(Kind::Real35))?;
     let before = hosts.await_converged(15)?;
     lose_all(&mut hosts, |hosts, number| {
         Ok(fs::remove_dir_all(hosts.state_dir(number).join("control"))?)
     })?;
     assert_eq!(pids(&readopt(&hosts, &before)?), pids(&before));
-    let restart = hosts.run(&["restart", "n16", "--timeout", "60s"])?;
+    let restart = hosts.run(&["restart", "n2", "--timeout", "60s"])?;
     ensure!(restart.code == 0, "{restart:?}");
     Ok(())
 }
 
 #[test]
 fn a_stopped_cluster_is_readopted_and_started() -> Result<()> {
-    let stock = oracle::tool(Version::V35, "etcd")?;
-    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
-    hosts.allow = format!("binaries = \"{}\"", stock.display());
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     etcdctl(&hosts, &["put", "k", "v"])?;
     let before = hosts.await_converged(15)?;
     lose_all(&mut hosts, |hosts, number| {
@@ -119,12 +109,13 @@ fn a_stopped_cluster_is_readopted_and_started() -> Result<()> {
     let dry_run = hosts.run(&["adopt", "--stopped", "--dry-run"])?;
     ensure!(dry_run.code == 5 && dry_run.err.contains("10.0.34.17"), "{dry_run:?}");
     hosts.start_agent(17)?;
-    hosts.write_spec(&format!("[defaults]\nbinary = \"{}\"\n", stock.display()))?;
+    hosts.use_server(Kind::Real37)?;
     let dry_run = hosts.run(&["adopt", "--stopped", "--dry-run"])?;
     ensure!(
         dry_run.code == 5 && dry_run.err.contains(phrases::change::WRONG_KIND_OF_ETCD),
         "{dry_run:?}"
     );
+    hosts.use_server(Kind::Ours)?;
     hosts.write_spec(&flags(5000))?;
     assert_eq!(readopt(&hosts, &before)?["uuid"], before["uuid"]);
     key_is_kept(&hosts)?;
@@ -133,8 +124,7 @@ fn a_stopped_cluster_is_readopted_and_started() -> Result<()> {
 
 #[test]
 fn while_one_agent_has_its_state_the_control_group_is_recovered_instead() -> Result<()> {
-    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     let before = hosts.await_converged(15)?;
     lose_all(
         &mut hosts,
@@ -151,8 +141,7 @@ fn while_one_agent_has_its_state_the_control_group_is_recovered_instead() -> Res
 /// Otherwise it would supervise the same node as the agent that the operator starts next.
 #[test]
 fn an_agent_whose_state_directory_disappears_exits_and_leaves_its_node_running() -> Result<()> {
-    let mut hosts = Hosts::plaintext(3, &flags(5000))?;
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     let before = hosts.await_converged(15)?;
     hosts.lose_state(17)?;
     wait::until_blocking(SOON, "the agent exits", || {

@@ -1,5 +1,7 @@
 //! Adoption of installations as they are found in practice: every version of stock etcd, several
 //! clusters on the same hosts, per-node certificates, and processes that cannot be adopted.
+//!
+//! Not the production profile: these clusters are started by hand.
 
 use std::path::PathBuf;
 

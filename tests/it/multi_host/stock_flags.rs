@@ -1,4 +1,6 @@
 //! The flag names of etcd 3.6 are refused while any agent is too old to read them.
+//!
+//! Not the production profile: the old agents have no `init`.
 
 use anyhow::{Result, ensure};
 

@@ -3,7 +3,6 @@
 
 use std::{
     fs,
-    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
@@ -20,7 +19,7 @@ use super::{
 };
 use crate::harness::{
     ctl::Said,
-    hosts::{Build, Hosts, Profile, copy_dir, joined},
+    hosts::{Build, Hosts, Profile, joined},
     oracle::{self, Kind, Version},
     release::Release,
     safety::ensure_safety,
@@ -34,8 +33,8 @@ const ANY_LOSS: [&str; 4] = ["recover", "--yes", "--accept-loss", "any"];
 const KEYS: u32 = 20;
 
 /// A cluster with some keys. Returns it with its status and revision.
-fn formed(version: Version, count: u8, spec: &str) -> Result<(Hosts, Value, i64)> {
-    filled(Hosts::of_binary(oracle::tool(version, "etcd")?, (count, 0), spec)?)
+fn formed(server: Kind, count: u8, spec: &str) -> Result<(Hosts, Value, i64)> {
+    filled(Hosts::new(Profile { server, hosts: count, ..Profile::with(spec) })?)
 }
 
 fn filled(hosts: Hosts) -> Result<(Hosts, Value, i64)> {
@@ -106,7 +105,7 @@ fn run_init_script(hosts: &Hosts, number: u8, version: Version) -> Result<Said> 
          --listen-peer-urls http://{host}:2380 --initial-advertise-peer-urls http://{host}:2380 \
          --listen-client-urls http://{host}:2379 --advertise-client-urls http://{host}:2379",
         etcd.display(),
-        hosts.data_dir(number).display()
+        hosts.data_dir_on_host(number)
     );
     joined(hosts.run_on(number, "timeout".into(), &arguments.split(' ').collect::<Vec<_>>()))
 }
@@ -154,8 +153,8 @@ fn recovers_by_command(server: Kind) -> Result<()> {
     let settings = format!("{ASK}mode = \"auto\"\n");
     let (hosts, before, revision) = match server {
         // etcd 3.3 cannot run the spec that `init` writes.
-        Kind::Real33 => formed(Version::V33, 3, &settings)?,
-        _ => filled(Hosts::new(Profile { settings: &settings, ..Profile::of(server) })?)?,
+        Kind::Real33 => filled(Hosts::of_binary(oracle::server(server)?, (3, 0), &settings)?)?,
+        _ => formed(server, 3, &settings)?,
     };
     ensure!(before["warnings"].to_string().contains("max-loss"), "{before:#}");
     lose_disks(&hosts, &[16, 17])?;
@@ -224,20 +223,19 @@ fn soak_recover_etcd_3_7() -> Result<()> {
 }
 
 /// Host 15 survives, and the hosts in `stock` run stock 3.5 instead of `etcd-node`.
-#[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
 fn recovers_mixed(stock: &[u8]) -> Result<()> {
-    let etcd = oracle::tool(Version::V35, "etcd")?;
-    let mut hosts = Hosts::without_agents(3, 0)?;
-    hosts.allow = format!("binaries = \"{}\"", etcd.display());
-    hosts.write_spec(&format!("{ASK}mode = \"auto\"\nmax-loss = \"any\"\n"))?;
-    let spec = stock.iter().fold(fs::read_to_string(hosts.spec())?, |spec, number| {
-        let name = format!("name = \"n{number}\"\n");
-        spec.replace(&name, &format!("{name}binary = \"{}\"\n", etcd.display()))
-    });
-    fs::write(hosts.spec(), spec)?;
-    for number in [15, 16, 17] {
-        hosts.start_agent(number)?;
-    }
+    let settings = &format!("{ASK}mode = \"auto\"\nmax-loss = \"any\"\n");
+    let hosts = Hosts::before_apply(Profile { settings, ..Profile::of(Kind::Real35) })?;
+    hosts.edit_spec(|spec| {
+        let defaults = spec["defaults"].as_table_mut().context("[defaults]")?;
+        let binary = defaults.remove("binary").context("binary")?;
+        for number in stock {
+            let node = spec["node"][usize::from(number - 15)].as_table_mut().context("a node")?;
+            node.insert("binary".to_owned(), binary.clone());
+        }
+        Ok(())
+    })?;
+    hosts.form()?;
     let (hosts, before, revision) = filled(hosts)?;
     lose_disks(&hosts, &[16, 17])?;
     check_recovered(&hosts, &before, revision)
@@ -256,7 +254,7 @@ fn soak_a_mixed_cluster_recovers_from_an_etcd_node() -> Result<()> {
 /// The survivor's WAL is damaged while it runs, which only the attempt itself finds.
 #[test]
 fn soak_an_aborted_recovery_removes_the_guards() -> Result<()> {
-    let (hosts, _, _) = formed(Version::V35, 3, ASK)?;
+    let (hosts, _, _) = formed(Kind::Real35, 3, ASK)?;
     lose_disks(&hosts, &[16, 17])?;
     await_plan(&hosts)?;
     damage(&hosts.data_dir(15))?;
@@ -272,7 +270,7 @@ fn soak_an_aborted_recovery_removes_the_guards() -> Result<()> {
 
 /// The last host is off, and only the first keeps its data.
 fn guards_the_host_that_missed_the_recovery(count: u8) -> Result<()> {
-    let (mut hosts, before, revision) = formed(Version::V37, count, ASK)?;
+    let (mut hosts, before, revision) = formed(Kind::Real37, count, ASK)?;
     let absent = 14 + count;
     hosts.power_off(absent)?;
     lose_disks(&hosts, &(16..absent).collect::<Vec<_>>())?;
@@ -305,7 +303,7 @@ fn soak_one_of_five_hosts_is_guarded_until_it_rejoins_r3() -> Result<()> {
 
 #[test]
 fn soak_a_node_that_is_not_recreated_keeps_its_guard_r3() -> Result<()> {
-    let (mut hosts, _, _) = formed(Version::V35, 5, ASK)?;
+    let (mut hosts, _, _) = formed(Kind::Real35, 5, ASK)?;
     hosts.power_off(19)?;
     lose_disks(&hosts, &[16, 17, 18])?;
     await_plan(&hosts)?;
@@ -326,13 +324,13 @@ fn soak_a_node_that_is_not_recreated_keeps_its_guard_r3() -> Result<()> {
 
 #[test]
 fn soak_lost_hosts_of_stock_etcd_are_recovered_with_one_command() -> Result<()> {
-    let (mut hosts, before, _) = formed(Version::V36, 3, ASK)?;
+    let (mut hosts, before, _) = formed(Kind::Real36, 3, ASK)?;
     for number in [16, 17] {
         hosts.network.cut(number)?;
         hosts.power_off(number)?;
     }
     let from = agent(15);
-    let said = hosts.run(&[&ANY_LOSS[..], &["--lost", "n16,n17", "--agent", &from]].concat())?;
+    let said = hosts.run(&[&ANY_LOSS[..], &["--lost", "n2,n3", "--agent", &from]].concat())?;
     ensure!(said.code == 0, "{said:?}");
     check_kept(&hosts, 15, KEYS)?;
     assert_ne!(hosts.status_of(15)?["cluster_id"], before["cluster_id"]);
@@ -341,24 +339,24 @@ fn soak_lost_hosts_of_stock_etcd_are_recovered_with_one_command() -> Result<()> 
 
 #[test]
 fn a_rolled_back_stock_member_is_replaced_instead_of_started_r17() -> Result<()> {
-    let (hosts, before, _) = formed(Version::V35, 3, ASK)?;
-    let copy = hosts.spec().with_file_name("copy");
-    assert_eq!(hosts.run(&["stop", "n17"])?.code, 0);
-    copy_dir(&hosts.data_dir(17), &copy)?;
-    assert_eq!(hosts.run(&["start", "n17"])?.code, 0);
+    let (hosts, before, _) = formed(Kind::Real35, 3, ASK)?;
+    let data = hosts.data_dir_on_host(17);
+    assert_eq!(hosts.run(&["stop", "n3"])?.code, 0);
+    hosts.shell(17, &format!("cp -a {data} /srv/copy"))?;
+    assert_eq!(hosts.run(&["start", "n3"])?.code, 0);
     let revision = put(&hosts, 17, KEYS..KEYS + 5)?;
     let uuid = before["uuid"].as_str().context("the cluster's UUID")?;
-    let record = hosts.spec().with_file_name("agent17-records").join(uuid).join("n17/stock");
+    let record = hosts.records_dir(17).join(uuid).join("n3/stock");
     wait::until_blocking(SOON, "the mark has the last write", || {
         let text = String::from_utf8_lossy(&fs::read(&record)?).into_owned();
         ensure!(text.contains(&format!("\"revision\":{revision}")), "{text}");
         Ok::<_, anyhow::Error>(())
     })?;
-    assert_eq!(hosts.run(&["stop", "n17"])?.code, 0);
+    assert_eq!(hosts.run(&["stop", "n3"])?.code, 0);
     wipe(&hosts.data_dir(17))?;
-    copy_dir(&copy, &hosts.data_dir(17))?;
+    hosts.shell(17, &format!("cp -a /srv/copy {data}"))?;
     let files = tree(&hosts.data_dir(17))?;
-    let said = hosts.run(&["start", "n17"])?;
+    let said = hosts.run(&["start", "n3"])?;
     ensure_safety!(tree(&hosts.data_dir(17))? == files, "R17: etcd ran on the old data: {said:?}");
     assert_ne!(said.code, 0);
     hosts.apply()?;
@@ -369,31 +367,21 @@ fn a_rolled_back_stock_member_is_replaced_instead_of_started_r17() -> Result<()>
 
 /// The disk fails after the restart was planned, so only the check before the start can notice.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "simulates an operator writing a hook")]
 fn a_disk_lost_during_a_rolling_restart_is_replaced_instead_of_started_r17() -> Result<()> {
-    let etcd = oracle::tool(Version::V37, "etcd")?;
-    let mut hosts = Hosts::without_agents(3, 0)?;
-    let (hook, data) = (hosts.spec().with_file_name("hook"), hosts.data_dir(17));
-    let gone = data.with_file_name("gone");
-    let script = format!(
-        "#!/bin/sh\n[ \"$ETCD_MANAGER_STEP $ETCD_MANAGER_NODE\" != 'restart-node n17' ] || mv {} {}\n",
-        data.display(),
-        gone.display()
-    );
-    fs::write(&hook, script)?;
-    fs::set_permissions(&hook, fs::Permissions::from_mode(0o755))?;
-    hosts.use_binary(etcd);
-    hosts.allow = format!("hooks = \"{}\"\n", hook.display());
-    let spec = format!("{ASK}[hooks]\nbefore = \"{}\"\n", hook.display());
+    let mut hosts = Hosts::before_apply(Profile::of(Kind::Real37))?;
+    let (data, gone) = (hosts.data_dir(17), hosts.data_dir(17).with_extension("gone"));
+    let hook = hosts.install_hook(&format!(
+        "[ \"$ETCD_MANAGER_STEP $ETCD_MANAGER_NODE\" != 'restart-node n3' ] || mv {0} {0}.gone",
+        hosts.data_dir_on_host(17)
+    ))?;
+    let spec = format!("{ASK}[hooks]\nbefore = \"{hook}\"\n");
     hosts.write_spec(&spec)?;
-    for number in [15, 16, 17] {
-        hosts.start_agent(number)?;
-    }
+    hosts.form()?;
     let (hosts, before, _) = filled(hosts)?;
     hosts.write_spec(&format!("{spec}[defaults.flags]\nmax-txn-ops = 256\n"))?;
     let said = hosts.run(&["apply", "--timeout", "60s"])?;
     ensure!(gone.is_dir(), "the hook did not run: {said:?}");
-    ensure_safety!(!data.join("member/wal").exists(), "R17: n17 ran without its log: {said:?}");
+    ensure_safety!(!data.join("member/wal").exists(), "R17: n3 ran without its log: {said:?}");
     ensure!(said.code == 1, "{said:?}");
     hosts.apply()?;
     let now = hosts.await_converged(15)?;

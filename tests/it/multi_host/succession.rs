@@ -6,7 +6,11 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::{SOON, agent, flags, pids};
-use crate::harness::{ctl::Said, hosts::Hosts, note, phrases, wait};
+use crate::harness::{
+    ctl::Said,
+    hosts::{Hosts, Profile},
+    note, phrases, wait,
+};
 
 /// Waits until the given agent reports that there is no majority.
 pub(super) fn undecided(hosts: &Hosts, number: u8) -> Result<()> {
@@ -49,8 +53,7 @@ fn recover_group(hosts: &Hosts, options: &[&str]) -> Result<Said> {
 /// The hosts' system disks were replaced, but their data disks were kept.
 #[test]
 fn agents_that_lost_most_state_dirs_decide_again_and_touch_no_node() -> Result<()> {
-    let mut hosts = Hosts::plaintext(5, &flags(5000))?;
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile { hosts: 5, ..Profile::with(&flags(5000)) })?;
     let before = pids(&hosts.await_converged(15)?);
     let load = hosts.load();
     for number in [16, 17, 18] {
@@ -88,7 +91,10 @@ fn agents_that_lost_most_state_dirs_decide_again_and_touch_no_node() -> Result<(
 /// Two of three machines are lost permanently. The third has the control state and all the data.
 #[test]
 fn last_host_of_three_continues_after_confirmation() -> Result<()> {
-    let mut hosts = Hosts::formed_apart(3, 1, "[supervise]\nbackoff-min = \"100ms\"\n")?;
+    let mut hosts = Hosts::new(Profile {
+        spare: 1,
+        ..Profile::with("[supervise]\nbackoff-min = \"100ms\"\n")
+    })?;
     hosts.await_converged(15)?;
     hosts.power_off(16)?;
     hosts.power_off(17)?;
@@ -126,13 +132,13 @@ fn last_host_of_three_continues_after_confirmation() -> Result<()> {
 /// The move does not wait for the other lost host.
 fn spare_host_replaces_a_lost_one(hosts: &Hosts) -> Result<()> {
     let own = agent(15);
-    let moved = ["member", "move", "n16", "--host", "10.0.34.18", "--agent", &own];
+    let moved = ["member", "move", "n2", "--host", "10.0.34.18", "--agent", &own];
     let output = hosts.run(&[&moved[..], &["--timeout", "60s"]].concat())?;
     note(&format!("{}{}", output.out, output.err));
     ensure!(output.code == 0, "{output:?}");
     let status = hosts.status_of(18)?;
     ensure!(status["quorum"]["voters"] == 2 && status["quorum"]["healthy"] == 2, "{status:#}");
-    ensure!(status["converged"] == false, "n17 is still missing: {status:#}");
+    ensure!(status["converged"] == false, "n3 is still missing: {status:#}");
     Ok(())
 }
 
@@ -159,12 +165,10 @@ fn an_old_machine_comes_back(hosts: &mut Hosts) -> Result<()> {
     })
 }
 
-/// The same with TLS. The command goes to an agent that lost its state, and reaches the surviving
-/// one.
+/// The command goes to an agent that lost its state, and reaches the surviving one.
 #[test]
-fn with_tls_agents_that_lost_most_state_dirs_decide_again() -> Result<()> {
-    let mut hosts = Hosts::with_tls(3, "")?;
-    hosts.apply()?;
+fn a_group_is_recovered_through_an_agent_that_lost_its_state() -> Result<()> {
+    let mut hosts = Hosts::new(Profile::with(""))?;
     let before = pids(&hosts.await_converged(15)?);
     // Both are stopped first. Otherwise the remaining majority may readmit the first one.
     for number in [15, 16] {
@@ -184,9 +188,8 @@ fn with_tls_agents_that_lost_most_state_dirs_decide_again() -> Result<()> {
 /// The other agents receive the log in several messages. The first one ends before the survivor's admission, and no other agent can
 /// vouch for the survivor.
 #[test]
-fn soak_with_tls_a_survivor_that_joined_late_readmits_the_others() -> Result<()> {
-    let mut hosts = Hosts::with_tls(3, "")?;
-    hosts.apply()?;
+fn soak_a_survivor_that_joined_late_readmits_the_others() -> Result<()> {
+    let mut hosts = Hosts::new(Profile::with(""))?;
     for letter in 'a'..='l' {
         let output = hosts.run(&["pause", "--reason", &letter.to_string().repeat(100_000)])?;
         ensure!(output.code == 0, "{}", output.err);
@@ -217,21 +220,11 @@ fn await_all_voting(hosts: &Hosts) -> Result<()> {
     })
 }
 
-#[test]
-fn soak_a_group_is_recovered_at_any_step_of_a_readmission() -> Result<()> {
-    recover_at_each_step_of_a_readmission(Hosts::plaintext(3, "")?)
-}
-
-/// With TLS, each call is also authorized against a control log that may be incomplete.
-#[test]
-fn soak_with_tls_a_group_is_recovered_at_any_step_of_a_readmission() -> Result<()> {
-    recover_at_each_step_of_a_readmission(Hosts::with_tls(3, "")?)
-}
-
 /// The second agent loses its state at each step of the readmission of the first.
+#[test]
 #[expect(clippy::disallowed_methods, reason = "the delay is the test's input")]
-fn recover_at_each_step_of_a_readmission(mut hosts: Hosts) -> Result<()> {
-    hosts.apply()?;
+fn soak_a_group_is_recovered_at_any_step_of_a_readmission() -> Result<()> {
+    let mut hosts = Hosts::new(Profile::with(""))?;
     for round in 0..12 {
         hosts.await_converged(17)?;
         await_all_voting(&hosts)?;

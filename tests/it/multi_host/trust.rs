@@ -1,4 +1,6 @@
 //! Changed, expired and unsuitable certificates, at the agents' port and on stock etcd nodes.
+//!
+//! Not the production profile: these certificates are distributed by hand.
 
 use std::{fs, time::Duration};
 

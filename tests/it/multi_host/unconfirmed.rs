@@ -8,31 +8,31 @@ use serde_json::Value;
 
 use super::{SOON, flags, pids};
 use crate::harness::{
-    hosts::{Hosts, joined},
+    hosts::{Hosts, Profile, joined},
     manager::kill_all,
     phrases, wait,
 };
 
 fn update(canary: u8, count: u32, soak: &str) -> String {
-    format!("[update]\ncanary = \"n{canary}\"\nsoak = \"{soak}\"\n{}", flags(count))
+    format!("[update]\ncanary = \"n{}\"\nsoak = \"{soak}\"\n{}", canary - 14, flags(count))
 }
 
 /// The `snapshot-count` that a host's node currently runs with.
 fn runs_with(hosts: &Hosts, number: u8) -> Result<String> {
-    hosts.variable(&hosts.status_of(number)?, &format!("n{number}"), "ETCD_SNAPSHOT_COUNT")
+    hosts.variable(&hosts.status_of(number)?, &hosts.node(number), "ETCD_SNAPSHOT_COUNT")
 }
 
 /// Kills the node if it runs with the new setting. Uses a single status, because the next process
 /// may already be rolled back.
 fn kill_while_unconfirmed(hosts: &Hosts, number: u8) -> Result<()> {
     let status = hosts.status_of(number)?;
-    if hosts.variable(&status, &format!("n{number}"), "ETCD_SNAPSHOT_COUNT")? == "5000" {
+    if hosts.variable(&status, &hosts.node(number), "ETCD_SNAPSHOT_COUNT")? == "5000" {
         return Ok(());
     }
     let members = status["members"].as_array().context("members")?;
-    let own = members.iter().find(|member| member["name"] == format!("n{number}"));
+    let own = members.iter().find(|member| member["name"] == hosts.node(number));
     let pid = own.and_then(|member| member["pid"].as_i64()).context("its pid")?;
-    kill_all(&[(i32::try_from(pid)?, format!("n{number}"))]);
+    kill_all(&[(i32::try_from(pid)?, hosts.node(number))]);
     Ok(())
 }
 
@@ -41,7 +41,7 @@ fn kill_while_unconfirmed(hosts: &Hosts, number: u8) -> Result<()> {
 fn is_taken_back(hosts: &Hosts, canary: u8, before: &Value) -> Result<()> {
     let status = wait::until_blocking(SOON, "the change has failed", || {
         let status = hosts.status_of(canary)?;
-        ensure!(status["last"]["rolled_back"] == format!("n{canary}"), "{:#}", status["last"]);
+        ensure!(status["last"]["rolled_back"] == hosts.node(canary), "{:#}", status["last"]);
         Ok::<_, anyhow::Error>(status)
     })?;
     assert_eq!(runs_with(hosts, canary)?, "5000", "{status:#}");
@@ -68,8 +68,7 @@ struct Unconfirmed {
 
 impl Unconfirmed {
     fn watched_for(soak: &str) -> Result<Self> {
-        let hosts = Hosts::plaintext(3, &flags(5000))?;
-        hosts.apply()?;
+        let hosts = Hosts::new(Profile::with(&flags(5000)))?;
         let before = hosts.await_converged(15)?;
         let leader = hosts.leader()?;
         let canary = hosts.numbers.iter().copied().find(|it| *it != leader).context("another")?;
@@ -82,7 +81,7 @@ impl Unconfirmed {
             let members = status["members"].as_array().context("members")?;
             ensure!(members.iter().all(|member| member["health"] == "healthy"), "{status:#}");
             let unconfirmed = hosts.status_of(canary)?["trials"][0].clone();
-            ensure!(unconfirmed["node"] == format!("n{canary}"), "{unconfirmed:#}");
+            ensure!(unconfirmed["node"] == hosts.node(canary), "{unconfirmed:#}");
             Ok::<_, anyhow::Error>(unconfirmed)
         })?;
         ensure!(unconfirmed["failure"].is_null(), "{unconfirmed:#}");
@@ -94,7 +93,7 @@ impl Unconfirmed {
         self.hosts.kill_agent(self.leader);
         wait::until_blocking(SOON, "the next leader agent continues", || {
             let output = self.hosts.run(&["events"])?;
-            let continues = phrases::change::resume_restart(format!("n{}", self.canary));
+            let continues = phrases::change::resume_restart(self.hosts.node(self.canary));
             ensure!(output.out.contains(&continues), "{output:?}");
             Ok::<_, anyhow::Error>(())
         })
@@ -129,7 +128,7 @@ fn next_leader_agent_confirms_a_successful_restart_and_updates_the_others() -> R
     let status = hosts.await_converged(canary)?;
     ensure!(status["trials"].as_array().is_some_and(Vec::is_empty), "{:#}", status["trials"]);
     for number in hosts.numbers.clone() {
-        assert_eq!(runs_with(&hosts, number)?, "6000", "n{number}");
+        assert_eq!(runs_with(&hosts, number)?, "6000", "host {number}");
     }
     let kept = hosts.run(&["events"])?;
     ensure!(kept.out.contains(phrases::change::CONFIRMED), "{kept:?}");
@@ -144,7 +143,7 @@ fn node_is_rolled_back_if_its_host_was_off_during_the_soak_period() -> Result<()
     wait::until_blocking(SOON, "the leader has seen the node healthy for a while", || {
         let status = hosts.status_of(leader)?;
         let uptime = status["members"].as_array().context("members")?.iter();
-        let mut uptime = uptime.filter(|it| it["name"] == format!("n{canary}"));
+        let mut uptime = uptime.filter(|it| it["name"] == hosts.node(canary));
         let uptime = uptime.next().and_then(|it| it["uptime_s"].as_u64());
         ensure!(uptime >= Some(5), "{uptime:?}");
         Ok::<_, anyhow::Error>(())

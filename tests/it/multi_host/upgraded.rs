@@ -1,5 +1,7 @@
 //! The leader agent is replaced by another build during each kind of change. The change completes
 //! normally.
+//!
+//! Not the production profile: the oldest releases have no `init`.
 
 use std::collections::BTreeMap;
 

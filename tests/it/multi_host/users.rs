@@ -1,4 +1,6 @@
 //! A multi-host cluster with authentication enabled.
+//!
+//! Not the production profile: the manager logs in with a password.
 
 use std::{fs::OpenOptions, io::Write, os::unix::fs::OpenOptionsExt};
 

@@ -3,12 +3,14 @@
 
 use std::{
     fs::{self, File},
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context, Result};
 
-use super::{Hosts, OPERATOR, builds::PROGRAMS};
+use super::{Hosts, OPERATOR, builds::PROGRAMS, production::AGENT_CONFIG};
+use crate::harness::mount::SmallDisk;
 
 /// The directories that every machine has to itself. A host also has its own `/etc` and programs.
 const PRIVATE: [&str; 5] = ["/run", "/srv", "/var/backups", "/var/lib", "/var/log"];
@@ -70,6 +72,32 @@ impl Hosts {
         }
         mounts.push((home, self.root.path().to_owned()));
         Ok(mounts)
+    }
+
+    /// Mounts a disk on a host's data directory, and reboots the host so that it sees the disk.
+    pub(crate) fn mount_data_disk(&mut self, number: u8, size: &str) -> Result<SmallDisk> {
+        self.power_off(number)?;
+        let disk = SmallDisk::mount(&self.data_dir(number), size)?;
+        self.start_agent(number)?;
+        Ok(disk)
+    }
+
+    /// Installs a shell script on every host and allows it as a hook. Returns its path there.
+    /// It may write to `/srv`.
+    #[expect(clippy::disallowed_methods, reason = "simulates an operator writing a hook")]
+    pub(crate) fn install_hook(&mut self, script: &str) -> Result<String> {
+        let hook = format!("{PROGRAMS}/hook");
+        for number in self.all.clone() {
+            self.kill_agent(number);
+            fs::write(self.file(number, &hook), format!("#!/bin/sh\n{script}\n"))?;
+            fs::set_permissions(self.file(number, &hook), fs::Permissions::from_mode(0o755))?;
+            fs::set_permissions(self.file(number, "/srv"), fs::Permissions::from_mode(0o777))?;
+            let config = self.file(number, AGENT_CONFIG);
+            let allowed = format!("hooks = \"{hook}\"\nbinaries = [");
+            fs::write(&config, fs::read_to_string(&config)?.replace("binaries = [", &allowed))?;
+            self.start_agent(number)?;
+        }
+        Ok(hook)
     }
 
     /// Powers a host off and empties all its disks. [`Hosts::join`] sets it up again.

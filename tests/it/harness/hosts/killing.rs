@@ -5,33 +5,26 @@ use std::{fs, path::PathBuf, time::Duration};
 use anyhow::{Context, Result, anyhow};
 use lossy::UndoLog;
 
-use super::{AgentsHave, Hosts};
+use super::{AgentsHave, Hosts, production::STATE_ROOT};
 use crate::harness::wait;
 
-impl Hosts {
-    /// Like [`Hosts::with_spare`], with agents that support [`Hosts::kill_at`].
-    pub(crate) fn with_killable_agents(count: u8, spare: u8, extra: &str) -> Result<Self> {
-        let mut hosts = Self::without_agents(count, spare)?;
-        hosts.agents_have = AgentsHave::AnEnd;
-        hosts.write_spec(extra)?;
-        for number in hosts.all.clone() {
-            hosts.start_agent(number)?;
-        }
-        Ok(hosts)
-    }
+/// The file in a host's home directory that holds the number of steps.
+const KILL_REQUEST: &str = "kill-request";
 
+impl Hosts {
     /// Kills a host's agent after `step` more writes and syncs of its journal.
     #[expect(clippy::disallowed_methods, reason = "the rename makes the file appear atomically")]
     pub(crate) fn kill_at(&self, number: u8, step: u32) -> Result<()> {
-        let order = self.order(number);
-        let new = order.with_extension("new");
+        let request = self.home(number)?.join(KILL_REQUEST);
+        let new = request.with_extension("new");
         fs::write(&new, step.to_string())?;
-        fs::rename(&new, &order).context("write the kill request for an agent")
+        fs::rename(&new, &request).context("write the kill request for an agent")
     }
 
     /// Cancels a pending kill. Returns true if the agent was already killed and needs a restart.
     pub(crate) fn spare(&mut self, number: u8) -> Result<bool> {
-        fs::remove_file(self.order(number)).context("remove the kill request")?;
+        fs::remove_file(self.home(number)?.join(KILL_REQUEST))
+            .context("remove the kill request")?;
         Ok(self.is_dead(number))
     }
 
@@ -70,10 +63,6 @@ impl Hosts {
         })
     }
 
-    fn order(&self, number: u8) -> PathBuf {
-        self.root.path().join(format!("end-of-agent{number}"))
-    }
-
     /// The environment of a host's agent.
     pub(super) fn environment_of(&self, number: u8) -> Result<Vec<(String, String)>> {
         let library = std::env::current_exe()?.with_file_name("liblossy_preload.so");
@@ -84,18 +73,18 @@ impl Hosts {
                 (lossy::CLOCK_AHEAD.to_owned(), ahead.to_string()),
             ]);
         }
-        if self.agents_have != AgentsHave::AnEnd {
+        if self.agents_have != AgentsHave::KillSwitch {
             return Ok(Vec::new());
         }
-        let top = self.root.path().canonicalize()?;
-        let journal = top.join(format!("agent{number}/control"));
-        let notes = top.join(format!("agent{number}.unsynced"));
-        UndoLog::new(journal.clone(), notes.clone()).prepare()?;
+        let notes = self.home(number)?.join("unsynced");
+        UndoLog::new(self.state_dir(number).join("control"), notes).prepare()?;
+        // The host sees its home directory at this path.
+        let home = self.root.path().canonicalize()?;
         Ok(vec![
             ("LD_PRELOAD".to_owned(), text(library)),
-            (lossy::ROOT.to_owned(), text(journal)),
-            (lossy::NOTES.to_owned(), text(notes)),
-            (lossy::KILL_ORDER.to_owned(), text(self.order(number))),
+            (lossy::ROOT.to_owned(), format!("{STATE_ROOT}/agent/control")),
+            (lossy::NOTES.to_owned(), text(home.join("unsynced"))),
+            (lossy::KILL_ORDER.to_owned(), text(home.join(KILL_REQUEST))),
         ])
     }
 }

@@ -129,21 +129,11 @@ impl Hosts {
             fs::create_dir_all(&none)?;
             own.push((none, systemd.into()));
         }
-        let boot = self.boot_id(number);
-        if boot.exists() {
-            own.push((boot, BOOT_ID.into()));
-        }
         Ok(Machine(own))
     }
 
     pub(super) fn boot_id(&self, number: u8) -> PathBuf {
         self.root.path().join(format!("boot{number}"))
-    }
-
-    /// Powers off a machine of [`Hosts::apart`], and gives it a new boot ID.
-    pub(crate) fn reboot(&mut self, number: u8) -> Result<()> {
-        self.power_off(number)?;
-        self.new_boot_id(number)
     }
 
     #[expect(clippy::disallowed_methods, reason = "simulates the kernel")]

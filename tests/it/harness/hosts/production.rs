@@ -46,12 +46,19 @@ pub(crate) struct Profile<'a> {
     pub(crate) build: Build,
     /// TOML that is merged into the spec: the setting under test.
     pub(crate) settings: &'a str,
+    /// Whether the agents support [`Hosts::kill_at`].
+    pub(crate) is_killable: bool,
 }
 
-impl Profile<'_> {
+impl<'a> Profile<'a> {
     /// Three hosts with this server and the programs under test.
     pub(crate) const fn of(server: Kind) -> Self {
-        Self { server, hosts: 3, spare: 0, build: Build::This, settings: "" }
+        Self { server, hosts: 3, spare: 0, build: Build::This, settings: "", is_killable: false }
+    }
+
+    /// Three hosts with `etcd-node` and these settings.
+    pub(crate) const fn with(settings: &'a str) -> Self {
+        Self { settings, ..Self::of(Kind::Ours) }
     }
 }
 
@@ -70,16 +77,32 @@ impl Hosts {
     /// If namespaces cannot be created, or a command fails.
     pub(crate) fn new(profile: Profile<'_>) -> Result<Self> {
         let hosts = Self::before_apply(profile)?;
-        hosts.apply()?;
-        hosts.enable_authentication()?;
+        hosts.form()?;
         Ok(hosts)
+    }
+
+    /// Like [`Hosts::new`], but backups start last, so that the first one has the users.
+    pub(crate) fn with_one_backup(profile: Profile<'_>) -> Result<Self> {
+        let hosts = Self::before_apply(profile)?;
+        hosts.disable_backups()?;
+        hosts.form()?;
+        hosts.write_spec(profile.settings)?;
+        hosts.apply()?;
+        Ok(hosts)
+    }
+
+    /// Creates the cluster after [`Hosts::before_apply`], and enables authentication.
+    pub(crate) fn form(&self) -> Result<()> {
+        self.apply()?;
+        self.enable_authentication()
     }
 
     /// Like [`Hosts::new`], but stops once every host has joined. The test may then edit the spec
     /// or the hosts' files, and creates the cluster itself.
     pub(crate) fn before_apply(profile: Profile<'_>) -> Result<Self> {
         let mut hosts = Self::without_agents(profile.hosts, profile.spare)?;
-        hosts.agents_have = AgentsHave::OwnPrograms;
+        hosts.agents_have =
+            if profile.is_killable { AgentsHave::KillSwitch } else { AgentsHave::OwnPrograms };
         hosts.data_dir = NAME;
         hosts.production = Some(Production { initial: Table::new(), server: profile.server });
         hosts.install_on_workstation(profile.build)?;
@@ -150,6 +173,11 @@ impl Hosts {
         fs::write(self.spec(), toml::to_string(&spec)?).context("write cluster.toml")
     }
 
+    /// Removes the backups that `init` configures from the spec, without applying it.
+    pub(crate) fn disable_backups(&self) -> Result<()> {
+        self.edit_spec(|spec| spec.remove("backup").map(drop).context("[backup]"))
+    }
+
     fn read_spec(&self) -> Result<Table> {
         Ok(fs::read_to_string(self.spec())?.parse()?)
     }
@@ -187,7 +215,7 @@ impl Hosts {
     }
 
     /// A node's data directory, as its host sees it.
-    pub(super) fn data_dir_on_host(&self, number: u8) -> String {
+    pub(crate) fn data_dir_on_host(&self, number: u8) -> String {
         if self.production.is_none() {
             return self.data_dir(number).display().to_string();
         }

@@ -23,6 +23,13 @@ impl Hosts {
         Ok(output.out)
     }
 
+    /// Runs a shell command as root on a host. It must succeed.
+    pub(crate) fn shell(&self, number: u8, command: &str) -> Result<()> {
+        let output = joined(self.run_on(number, "/bin/sh".into(), &["-c", command]))?;
+        ensure!(output.code == 0, "{command}: {output:?}");
+        Ok(())
+    }
+
     /// Like [`Hosts::run`], in the background.
     pub(crate) fn run_in_background(&self, arguments: &[&str]) -> JoinHandle<Result<Said>> {
         self.run_on(OPERATOR, self.manager(), arguments)

@@ -95,7 +95,11 @@ impl Hosts {
 
     /// The certificates of a host.
     pub(crate) fn certificates_of(&self, number: u8) -> PathBuf {
-        self.pki().join("hosts").join(self.host(number))
+        let pki = match self.production {
+            Some(_) => self.file(number, "/etc/etcd-manager/pki"),
+            None => self.pki(),
+        };
+        pki.join("hosts").join(self.host(number))
     }
 
     /// The PKI directory, which all hosts of the test share.

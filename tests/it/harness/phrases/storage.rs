@@ -18,7 +18,6 @@ pub(crate) const FOREIGN_DIRECTORY: &str = "is not named";
 pub(crate) const DEFRAGMENTED: &str = "defragmented";
 pub(crate) const DEFRAGMENTED_IN: &str = "defragmented in ";
 pub(crate) const BEING_DEFRAGMENTED: &str = "is being defragmented";
-pub(crate) const ALL_DEFRAGMENTED: &str = "all members are defragmented";
 pub(crate) const COMPACTED: &str = "compacted to revision";
 pub(crate) const NOSPACE_CLEARED: &str = "cleared the NOSPACE alarm";
 pub(crate) const LIVE_KEYS_FILL_QUOTA: &str = "Live keys fill the quota";

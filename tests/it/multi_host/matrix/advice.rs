@@ -7,27 +7,29 @@ use super::{
     faults::{Fault, Injected},
 };
 use crate::{
-    harness::{hosts::Hosts, note, phrases, soak, wait},
+    harness::{
+        hosts::{Hosts, Profile},
+        note, phrases, soak, wait,
+    },
     multi_host::SOON,
 };
 
 /// Logs are cut early, so that a lost key space cannot be rebuilt from them alone.
 const SPEC: &str = "[supervise]\nbackoff-min = \"100ms\"\n[recovery]\nmode = \"ask\"\n\
-    [defaults.flags]\nsnapshot-count = 100\nexperimental-snapshot-catchup-entries = 10\n";
-const BACKUP: &str = "[backup]\nto = \"data/backups\"\nevery = \"1h\"\n";
+    [defaults.flags]\nsnapshot-count = 100\nsnapshot-catchup-entries = 10\n";
 /// The states of a host once its transient faults are over.
 const LASTING: [Option<Fault>; 4] =
     [None, Some(Fault::Wiped), Some(Fault::LogDamaged), Some(Fault::StoreDamaged)];
 
 /// Runs one case on a cluster of its own, and returns the commands that were needed.
 fn walk(case: &Case, has_backup: bool) -> Result<Vec<String>> {
-    let mut hosts = Hosts::without_agents(u8::try_from(case.len())?, 0)?;
-    let mut faults = Injected::prepare(&hosts, case)?;
-    hosts.write_spec(&format!("{SPEC}{}", if has_backup { BACKUP } else { "" }))?;
-    for number in hosts.numbers.clone() {
-        hosts.start_agent(number)?;
+    let mut hosts =
+        Hosts::before_apply(Profile { hosts: u8::try_from(case.len())?, ..Profile::with(SPEC) })?;
+    let mut faults = Injected::prepare(&mut hosts, case)?;
+    if !has_backup {
+        hosts.disable_backups()?;
     }
-    hosts.apply()?;
+    hosts.form()?;
     let clients = hosts.clients();
     clients.await_writes(150, SOON)?;
     wait::until_blocking(SOON, "a backup is verified, if one is wanted", || {

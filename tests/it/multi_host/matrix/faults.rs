@@ -60,12 +60,12 @@ pub(super) struct Injected {
 
 impl Injected {
     /// Mounts a small disk for each host that gets a `DiskFull` fault.
-    pub(super) fn prepare(hosts: &Hosts, case: &Case) -> Result<Self> {
+    pub(super) fn prepare(hosts: &mut Hosts, case: &Case) -> Result<Self> {
         let victims =
             hosts.numbers.iter().zip(case).filter_map(|(number, fault)| Some((*number, (*fault)?)));
         let victims: Vec<(u8, Fault)> = victims.collect();
         let full = victims.iter().filter(|(_, fault)| *fault == Fault::DiskFull);
-        let disks = full.map(|(number, _)| SmallDisk::mount(&hosts.data_dir(*number), DISK));
+        let disks = full.map(|(number, _)| hosts.mount_data_disk(*number, DISK));
         let disks = disks.collect::<Result<_>>()?;
         Ok(Self { victims, frozen: Vec::new(), _disks: disks })
     }

@@ -7,17 +7,17 @@ use super::{
     faults::Fault::{self, Cut, DiskFull, Frozen, Killed, LogDamaged, Off, StoreDamaged, Wiped},
     walk_on,
 };
-use crate::harness::{oracle::Version, soak};
+use crate::harness::{oracle::Kind, soak};
 
-fn run(version: Version, case: &[Option<Fault>]) -> Result<()> {
+fn run(server: Kind, case: &[Option<Fault>]) -> Result<()> {
     let (_, mut random) = soak::random();
-    walk_on(Some(version), &case.to_vec(), &mut random).map(drop)
+    walk_on(server, &case.to_vec(), &mut random).map(drop)
 }
 
-fn run_random(version: Version) -> Result<()> {
+fn run_random(server: Kind) -> Result<()> {
     soak::walk((1, 12), |random| {
         let case = draw(random);
-        walk_on(Some(version), &case, random).with_context(|| format!("{case:?}")).map(drop)
+        walk_on(server, &case, random).with_context(|| format!("{case:?}")).map(drop)
     })
 }
 
@@ -25,12 +25,12 @@ macro_rules! scenarios {
     ($($on_3_5:ident, $on_3_7:ident: $case:expr;)*) => {
         $(#[test]
         fn $on_3_5() -> Result<()> {
-            run(Version::V35, &$case)
+            run(Kind::Real35, &$case)
         }
 
         #[test]
         fn $on_3_7() -> Result<()> {
-            run(Version::V37, &$case)
+            run(Kind::Real37, &$case)
         })*
     };
 }
@@ -48,10 +48,10 @@ scenarios! {
 
 #[test]
 fn soak_3_5_random() -> Result<()> {
-    run_random(Version::V35)
+    run_random(Kind::Real35)
 }
 
 #[test]
 fn soak_3_7_random() -> Result<()> {
-    run_random(Version::V37)
+    run_random(Kind::Real37)
 }

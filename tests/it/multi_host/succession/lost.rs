@@ -15,7 +15,7 @@ use super::super::{
 };
 use crate::harness::{
     ctl::Said,
-    hosts::{Hosts, OPERATOR, joined},
+    hosts::{Hosts, OPERATOR, Profile, joined},
     note, oracle, phrases,
     safety::ensure_safety,
     wait,
@@ -29,23 +29,15 @@ fn at_terminal(hosts: &Hosts, arguments: &[&str], typed: &str) -> Result<Said> {
     // A second question would read the empty line, and fail.
     keyboard.write_all(format!("{typed}\n\n").as_bytes())?;
     let mut command = Command::new(oracle::manager());
+    command.env("ETCD_MANAGER_CONTEXTS", hosts.contexts_of(OPERATOR));
     command.args(arguments).current_dir(directory.path()).stdin(terminal.slave);
     joined(hosts.network.on(OPERATOR, move || Ok(command.output()?.into())))
 }
 
-/// Sets a host up as a package does, and removes the only spec file.
-fn without_spec_file(hosts: &Hosts, number: u8) -> Result<()> {
-    let directory = hosts.own_etc(number)?.join("etcd-manager");
-    fs::create_dir_all(&directory)?;
-    let config = hosts.spec().with_file_name(format!("agent{number}.toml"));
-    fs::copy(config, directory.join("agent.toml"))?;
-    Ok(fs::remove_file(hosts.spec())?)
-}
-
-/// Whether the line that reports convergence names n15 and n16 as nodes that remain to be moved.
+/// Whether the line that reports convergence names n1 and n2 as nodes that remain to be moved.
 fn stranded(output: &Said) -> [bool; 2] {
     let end = output.out.lines().rfind(|line| line.contains(phrases::change::CONVERGED));
-    ["n15", "n16"].map(|node| end.is_some_and(|end| end.contains(&format!("member move {node}"))))
+    ["n1", "n2"].map(|node| end.is_some_and(|end| end.contains(&format!("member move {node}"))))
 }
 
 fn lose(hosts: &mut Hosts, number: u8) -> Result<()> {
@@ -55,23 +47,23 @@ fn lose(hosts: &mut Hosts, number: u8) -> Result<()> {
 
 #[test]
 fn one_confirmation_recovers_the_control_group_and_the_cluster() -> Result<()> {
-    let mut hosts = Hosts::formed_apart(3, 0, "")?;
+    let mut hosts = Hosts::new(Profile::with(""))?;
     put(&hosts, 17, 0..10)?;
-    without_spec_file(&hosts, 17)?;
+    fs::remove_file(hosts.spec())?;
     let run = |hosts: &Hosts, more: &[&str]| hosts.run_at(17, &[&["recover"], more].concat());
-    assert_eq!(run(&hosts, &["--lost", "n15,n99"])?.code, 2);
-    for name in ["n15", "10.0.34.15"] {
+    assert_eq!(run(&hosts, &["--lost", "n1,n99"])?.code, 2);
+    for name in ["n1", "10.0.34.15"] {
         let output = run(&hosts, &["--lost", name, "--yes", "--accept-loss", "any"])?;
         ensure!(output.code == 5 && output.err.contains(phrases::recovery::NOT_LOST), "{output:?}");
     }
     lose(&mut hosts, 15)?;
     lose(&mut hosts, 16)?;
     let own = agent(17);
-    let output = at_terminal(&hosts, &["recover", "--lost", "n15,n16", "--agent", &own], "many")?;
+    let output = at_terminal(&hosts, &["recover", "--lost", "n1,n2", "--agent", &own], "many")?;
     note(&format!("{}{}", output.out, output.err));
     ensure!(output.code == 0, "{output:?}");
     ensure!(output.err.contains(phrases::agent::NEW_GROUP), "{output:?}");
-    ensure!(output.out.contains("member move n16 --host"), "{output:?}");
+    ensure!(output.out.contains("member move n2 --host"), "{output:?}");
     let kept = read(&hosts, 17)?.0;
     ensure_safety!(kept.len() == 10, "the survivor lost acknowledged keys: {kept:?}");
     let report = hosts.run_at(17, &["report", "--output", "json"])?;
@@ -82,9 +74,9 @@ fn one_confirmation_recovers_the_control_group_and_the_cluster() -> Result<()> {
 /// The first run is replaced by `control recover`, which is where an interruption would leave it.
 #[test]
 fn soak_a_second_run_finishes_the_recovery_and_its_commands_restore_the_size() -> Result<()> {
-    let mut hosts = Hosts::formed_apart(3, 2, "[backup]\nto = \"data/backups\"\n")?;
+    let mut hosts = Hosts::new(Profile { spare: 2, ..Profile::with("") })?;
     put(&hosts, 17, 0..10)?;
-    without_spec_file(&hosts, 17)?;
+    fs::remove_file(hosts.spec())?;
     lose(&mut hosts, 15)?;
     lose(&mut hosts, 16)?;
     let expect = |words: &str, code: i32| {
@@ -93,26 +85,26 @@ fn soak_a_second_run_finishes_the_recovery_and_its_commands_restore_the_size() -
         ensure!(output.code == code, "{words}: {output:?}");
         Ok(output)
     };
-    let output = expect("recover --lost n15 --yes --accept-loss any", 5)?;
-    ensure!(output.err.contains("--lost 10.0.34.16"), "n16 may be running: {output:?}");
-    expect("recover --lost n15,n16 --dry-run --verbose", 0)?;
-    expect("recover --lost n15,n16", 5)?;
-    let output = expect("recover --lost n15 10.0.34.16 --yes --output json", 5)?;
+    let output = expect("recover --lost n1 --yes --accept-loss any", 5)?;
+    ensure!(output.err.contains("--lost 10.0.34.16"), "n2 may be running: {output:?}");
+    expect("recover --lost n1,n2 --dry-run --verbose", 0)?;
+    expect("recover --lost n1,n2", 5)?;
+    let output = expect("recover --lost n1 10.0.34.16 --yes --output json", 5)?;
     let plan: Value = serde_json::from_str(&output.out).with_context(|| format!("{output:?}"))?;
     assert_eq!(plan["lost_hosts"], json!(["10.0.34.15", "10.0.34.16"]), "{plan:#}");
     assert_eq!(plan["control_group"]["verdict"], "successor", "{plan:#}");
 
     let own = agent(17);
-    let declined = at_terminal(&hosts, &["recover", "--lost", "n15,n16", "--agent", &own], "no")?;
+    let declined = at_terminal(&hosts, &["recover", "--lost", "n1,n2", "--agent", &own], "no")?;
     ensure!(declined.code == 5, "{declined:?}");
     let output = expect("control recover --confirm-lost 10.0.34.15 10.0.34.16 --yes", 0)?;
     ensure!(
         output.err.contains(phrases::agent::STARTING_GROUP),
         "nothing changed before: {output:?}"
     );
-    let output = at_terminal(&hosts, &["recover", "--lost", "n15,n16", "--agent", &own], "many")?;
+    let output = at_terminal(&hosts, &["recover", "--lost", "n1,n2", "--agent", &own], "many")?;
     ensure!(output.code == 0 && !output.err.contains(phrases::agent::NEW_GROUP), "{output:?}");
-    let again = expect("recover --lost n15,n16 --yes --accept-loss any", 0)?;
+    let again = expect("recover --lost n1,n2 --yes --accept-loss any", 0)?;
     assert_eq!(expect("report 2", 2)?.out, "", "there was only one recovery");
     let applied = expect("apply", 0)?;
     assert_eq!(stranded(&applied), [true, true], "{applied:?}");
@@ -120,8 +112,10 @@ fn soak_a_second_run_finishes_the_recovery_and_its_commands_restore_the_size() -
         // The spare hosts already run an agent.
         let line = line.replace(" --ssh root", "");
         let line = line.replace("NEW-HOST-1", "10.0.34.18").replace("NEW-HOST-2", "10.0.34.19");
-        let moved = expect(&line, 0)?;
-        assert_eq!(stranded(&moved), [false, line.contains("move n15")], "{moved:?}");
+        // Only the workstation can enrol them.
+        let moved = hosts.run(&line.split(' ').collect::<Vec<_>>())?;
+        ensure!(moved.code == 0, "{line}: {moved:?}");
+        assert_eq!(stranded(&moved), [false, line.contains("move n1")], "{moved:?}");
     }
     wait::until_blocking(SOON, "the cluster has its full size", || {
         let status = hosts.status_of(17)?;
@@ -138,23 +132,19 @@ fn soak_a_second_run_finishes_the_recovery_and_its_commands_restore_the_size() -
 /// Two agents of three remain, but one of their nodes has lost its data.
 #[test]
 fn soak_a_lost_host_and_a_lost_disk_are_recovered_unattended() -> Result<()> {
-    let mut hosts = Hosts::with_tls(3, "")?;
-    hosts.apply()?;
+    let mut hosts = Hosts::new(Profile::with(""))?;
     lose(&mut hosts, 15)?;
     hosts.power_off(16)?;
     super::super::disaster::wipe(&hosts.data_dir(16))?;
     hosts.start_agent(16)?;
-    let recover = ["recover", "--lost", "n15,n16", "--yes", "--accept-loss", "10000"];
+    let recover = ["recover", "--lost", "n1,n2", "--yes", "--accept-loss", "10000"];
     let output = wait::until_blocking(SOON, "the cluster is recovered", || {
         let output = hosts.run(&recover)?;
         note(&format!("{}{}", output.out, output.err));
         ensure!(output.code == 0, "{output:?}");
         Ok(output)
     })?;
-    ensure!(
-        output.out.contains("member move n15") && !output.out.contains("move n16"),
-        "{output:?}"
-    );
+    ensure!(output.out.contains("member move n1") && !output.out.contains("move n2"), "{output:?}");
     assert_eq!(hosts.status_of(17)?["quorum"]["healthy"], 2);
     Ok(())
 }
