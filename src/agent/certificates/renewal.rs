@@ -119,8 +119,11 @@ fn renew(
     lifetime: Option<Duration>,
     now: SystemTime,
 ) -> Result<bool, TlsError> {
-    if issuer::installed(dir)?.is_none() {
-        return Ok(false);
+    let Some(installed) = issuer::installed(dir)? else { return Ok(false) };
+    // This clock is wrong, which the certificate checks report. Certificates dated by it could
+    // already be expired for the peers and clients that still accept the current ones.
+    if now < installed.not_before {
+        return Ok(true);
     }
     if !issuer::renew(disk, dir, lifetime, now)?.is_empty() {
         tracing::info!("renewed the certificates in {}", dir.display());

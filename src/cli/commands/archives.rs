@@ -31,8 +31,8 @@ pub(crate) struct Archives {
 pub(crate) enum ArchivesVerb {
     /// List archives with their age, member, cluster, size and reason
     ///
-    /// Lists the archives on this machine, which needs no agent. With `--all-hosts`, `--agent` or a
-    /// context, asks the agents for the archives on all hosts.
+    /// Lists the archives on this machine, which needs only a spec file. With `--all-hosts`, `--agent`
+    /// or a context, asks the agents for the archives on all hosts.
     List(ArchivesList),
     /// Delete archives permanently, after confirmation
     ///
