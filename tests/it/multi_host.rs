@@ -121,7 +121,8 @@ fn one_apply_from_elsewhere_bootstraps_and_the_next_rolls_with_the_leader_last()
 }
 
 #[test]
-fn a_leading_agent_that_is_killed_is_followed_by_another_that_completes_the_apply() -> Result<()> {
+fn soak_a_leading_agent_that_is_killed_is_followed_by_another_that_completes_the_apply()
+-> Result<()> {
     let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     let load = hosts.load();
     let rounds = [(1_u32, 700_u64), (0, 150), (2, 1400)];
@@ -154,7 +155,7 @@ fn a_leading_agent_that_is_killed_is_followed_by_another_that_completes_the_appl
 }
 
 #[test]
-fn host_that_was_down_during_an_apply_catches_up_automatically() -> Result<()> {
+fn soak_host_that_was_down_during_an_apply_catches_up_automatically() -> Result<()> {
     let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     let load = hosts.load();
     let leader = hosts.leader()?;

@@ -8,12 +8,11 @@ use std::{
 use anyhow::{Result, bail};
 
 const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_millis(300);
+const PAUSE_MAX: Duration = Duration::from_millis(600);
 
-/// The pause after a poll equals the poll's duration, within bounds, so that polling takes about
-/// half of the time at most.
-fn pause(took: Duration) -> Duration {
-    took.clamp(PAUSE_MIN, PAUSE_MAX)
+/// Polling takes at most half of the time, and a fifth once the wait has become long.
+fn pause(took: Duration, waited: Duration) -> Duration {
+    (waited / 10).clamp(took, took * 4).clamp(PAUSE_MIN, PAUSE_MAX)
 }
 
 /// Polls `ask` until it returns `Ok`.
@@ -37,7 +36,7 @@ where
         if start.elapsed() > limit {
             bail!("timed out after {limit:?} waiting until {what}; last: {last:?}");
         }
-        tokio::time::sleep(pause(requested.elapsed())).await;
+        tokio::time::sleep(pause(requested.elapsed(), start.elapsed())).await;
     }
 }
 
@@ -58,6 +57,6 @@ pub(crate) fn until_blocking<T, E: Debug>(
         if start.elapsed() > limit {
             bail!("timed out after {limit:?} waiting until {what}; last: {last:?}");
         }
-        std::thread::sleep(pause(requested.elapsed()));
+        std::thread::sleep(pause(requested.elapsed(), start.elapsed()));
     }
 }

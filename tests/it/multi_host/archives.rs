@@ -21,7 +21,7 @@ fn list(hosts: &Hosts) -> Result<Vec<Value>> {
 }
 
 #[test]
-fn archives_of_all_hosts_are_listed_and_purged_from_anywhere() -> Result<()> {
+fn soak_archives_of_all_hosts_are_listed_and_purged_from_anywhere() -> Result<()> {
     let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     hosts.succeed(&["pki", "issue", "bob", "--for", "reader"])?;
     ensure!(list(&hosts)?.is_empty());
@@ -77,6 +77,7 @@ fn archives_of_all_hosts_are_listed_and_purged_from_anywhere() -> Result<()> {
     let is_listed = |node| documents::has_archive(&reached, node);
     ensure!(is_listed("n2") && !is_listed("n3"), "{output:?}");
     // On the host itself no agent is needed.
+    fs::copy(hosts.spec(), hosts.home(17)?.join("cluster.toml"))?;
     let local = documents::rows(&hosts.run_at(17, &["archives", "list", "--output", "json"])?, 0)?;
     ensure!(documents::has_archive(&local, "n3"), "{local:#?}");
     Ok(())

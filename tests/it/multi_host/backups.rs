@@ -47,7 +47,7 @@ fn every_host_gets_a_copy_from_any_leader_agent() -> Result<()> {
 }
 
 #[test]
-fn every_host_of_stock_etcd_gets_a_copy_from_any_leader_agent() -> Result<()> {
+fn soak_every_host_of_stock_etcd_gets_a_copy_from_any_leader_agent() -> Result<()> {
     every_host_gets_a_copy(oracle::Kind::Real37)
 }
 
@@ -117,7 +117,7 @@ fn restore_works_with_one_host_down_but_not_two() -> Result<()> {
 
 /// All hosts are lost, and only a backup directory remains.
 #[test]
-fn cluster_is_restored_on_new_hosts() -> Result<()> {
+fn soak_cluster_is_restored_on_new_hosts() -> Result<()> {
     let old = Managed::new(1, "[backup]\nto = \"backups\"\n")?;
     old.ended(&["apply"], 0)?;
     ctl::ok(oracle::Version::V35, &old.endpoints(), &["put", "kept", "yes"])?;
@@ -145,7 +145,7 @@ fn cluster_is_restored_on_new_hosts() -> Result<()> {
 }
 
 #[test]
-fn next_leader_agent_continues_uploading() -> Result<()> {
+fn soak_next_leader_agent_continues_uploading() -> Result<()> {
     let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     let address = hosts.host(15);
     let s3 = joined(hosts.network.on(15, move || S3::start(&address)))?;

@@ -61,7 +61,7 @@ fn after_a_boot_nodes_start_once_no_recovery_can_have_been_missed() -> Result<()
 /// `service etcd stop` after the agent was killed starts another agent, which must not wait for an
 /// unreachable host.
 #[test]
-fn an_agent_that_is_started_only_to_stop_its_node_does_so() -> Result<()> {
+fn soak_an_agent_that_is_started_only_to_stop_its_node_does_so() -> Result<()> {
     let mut hosts = Hosts::new(Profile::with(""))?;
     hosts.kill_agent(15);
     hosts.network.cut(16)?;

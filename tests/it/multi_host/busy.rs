@@ -22,7 +22,7 @@ fn change(number: u32) -> String {
 }
 
 #[test]
-fn leader_agent_stays_leader_and_completes_every_apply_under_cpu_load() -> Result<()> {
+fn soak_leader_agent_stays_leader_and_completes_every_apply_under_cpu_load() -> Result<()> {
     let hosts = Hosts::new(Profile::with(&change(0)))?;
     let leader = hosts.leader()?;
     let dir = tempfile::tempdir()?;

@@ -70,6 +70,8 @@ fn an_agent_whose_certificate_is_not_yet_valid_keeps_its_node_and_reports_it() -
     let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     let before = hosts.await_converged(15)?;
     hosts.kill_agent(17);
+    let certificate = hosts.certificates_of(17).join("peer.pem");
+    let issued = std::fs::read(&certificate)?;
     hosts.wrong_clock = Some((17, -10 * 365 * 86_400));
     hosts.start_agent(17)?;
     wait::until_blocking(SOON, "the cause is reported", || {
@@ -81,6 +83,7 @@ fn an_agent_whose_certificate_is_not_yet_valid_keeps_its_node_and_reports_it() -
         );
         Ok::<_, anyhow::Error>(())
     })?;
+    ensure!(std::fs::read(&certificate)? == issued, "a wrong clock must not date a certificate");
     let status = wait::until_blocking(SOON, "the others answer", || hosts.status_of(15))?;
     assert_eq!(
         status["members"][2]["state"], "unknown",

@@ -260,7 +260,7 @@ fn two_of_three_lost_key_spaces_come_from_the_third_and_nothing_is_recovered() -
 
 /// The data directories are mount points, so they cannot be renamed.
 #[test]
-fn two_of_three_damaged_logs_are_recovered_from_the_third() -> Result<()> {
+fn soak_two_of_three_damaged_logs_are_recovered_from_the_third() -> Result<()> {
     let mut hosts = Hosts::before_apply(Profile::with(&auto("")))?;
     let disks = [15, 16, 17].map(|number| hosts.mount_data_disk(number, "2g"));
     let _disks = disks.into_iter().collect::<Result<Vec<_>>>()?;

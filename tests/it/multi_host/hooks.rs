@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use crate::harness::hosts::{Hosts, Profile};
 
 #[test]
-fn membership_hooks_run_on_the_leader_and_others_on_the_affected_host() -> Result<()> {
+fn soak_membership_hooks_run_on_the_leader_and_others_on_the_affected_host() -> Result<()> {
     let mut hosts = Hosts::before_apply(Profile { hosts: 2, spare: 1, ..Profile::with("") })?;
     let hook = hosts.install_hook(
         "echo $ETCD_MANAGER_PHASE $ETCD_MANAGER_STEP $ETCD_MANAGER_NODE >> /srv/calls",

@@ -104,7 +104,7 @@ fn an_agent_that_lost_its_records_comes_back_as_another_and_its_node_runs_on() -
 
 /// While replaying its log, an agent sees tasks that it already ran before the restart.
 #[test]
-fn agents_that_start_again_and_again_touch_no_node() -> Result<()> {
+fn soak_agents_that_start_again_and_again_touch_no_node() -> Result<()> {
     let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     for count in [5000, 6000, 7000] {
         hosts.write_spec(&flags(count))?;

@@ -75,7 +75,7 @@ fn recovery_continues_wherever_the_leader_agent_is_killed() -> Result<()> {
 /// Three of five hosts lose their data while a fourth is off. It boots at a random moment of the
 /// recovery, with an older log.
 #[test]
-fn a_host_that_was_off_may_come_back_at_any_moment() -> Result<()> {
+fn soak_a_host_that_was_off_may_come_back_at_any_moment() -> Result<()> {
     soak::walk((1, 12), |random| {
         let mut hosts = Hosts::new(Profile { hosts: 5, ..Profile::with(SPEC) })?;
         let clients = begin(&hosts)?;

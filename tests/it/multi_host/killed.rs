@@ -175,7 +175,7 @@ fn a_change_that_goes_well_leaves_no_request_unanswered() -> Result<()> {
 
 /// The same changes with Debian's etcd, which may itself drop a request when it stops.
 #[test]
-fn cluster_of_3_4_survives_the_changes() -> Result<()> {
+fn soak_cluster_of_3_4_survives_the_changes() -> Result<()> {
     go_well(Kind::Real34, soak::rounds(1, CHANGES.len()))?;
     Ok(())
 }

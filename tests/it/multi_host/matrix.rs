@@ -181,7 +181,7 @@ fn draw(random: &mut StdRng) -> Case {
 }
 
 #[test]
-fn the_cluster_comes_back_from_any_faults_on_any_hosts() -> Result<()> {
+fn soak_the_cluster_comes_back_from_any_faults_on_any_hosts() -> Result<()> {
     soak::walk((2, 40), |random| {
         let case = draw(random);
         walk(&case, random).with_context(|| format!("{case:?}")).map(drop)
@@ -190,7 +190,7 @@ fn the_cluster_comes_back_from_any_faults_on_any_hosts() -> Result<()> {
 
 /// A quorum survives, so no recovery is needed. `walk` checks that.
 #[test]
-fn two_members_of_five_that_lost_their_data_are_replaced() -> Result<()> {
+fn soak_two_members_of_five_that_lost_their_data_are_replaced() -> Result<()> {
     let (_, mut random) = soak::random();
     let case = vec![None, None, Some(Fault::LogDamaged), None, Some(Fault::Wiped)];
     walk(&case, &mut random).map(drop)
@@ -206,7 +206,7 @@ const SCENARIOS: [(&str, [Option<Fault>; 3]); 4] = [
 
 /// Prints how long clients could not write. A soak runs each scenario ten times.
 #[test]
-fn clients_write_again_after_each_scenario() -> Result<()> {
+fn soak_clients_write_again_after_each_scenario() -> Result<()> {
     let (_, mut random) = soak::random();
     for (name, case) in &SCENARIOS[..soak::rounds(1, SCENARIOS.len())] {
         let mut gaps = Vec::new();

@@ -9,7 +9,7 @@ use crate::harness::{
 };
 
 #[test]
-fn pause_applies_to_all_hosts_and_survives_the_leader_agent() -> Result<()> {
+fn soak_pause_applies_to_all_hosts_and_survives_the_leader_agent() -> Result<()> {
     let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     let before = pids(&hosts.await_converged(15)?);
     let pause = ["pause", "--reason", "moving racks", "--agent", "10.0.34.16:2378"];

@@ -41,7 +41,7 @@ fn await_first_step(hosts: &Hosts, before: &Value, via: u8) -> Result<()> {
 }
 
 #[test]
-fn losing_a_forwarding_agent_does_not_interrupt_the_request() -> Result<()> {
+fn soak_losing_a_forwarding_agent_does_not_interrupt_the_request() -> Result<()> {
     let (mut hosts, before, [leader, other]) = before_a_roll()?;
     let apply = hosts.run_in_background(&["apply", "cluster.toml", "--agent", &agent(other)]);
     await_first_step(&hosts, &before, leader)?;
@@ -59,7 +59,7 @@ fn losing_a_forwarding_agent_does_not_interrupt_the_request() -> Result<()> {
 }
 
 #[test]
-fn ctrl_c_through_a_forwarding_agent_stops_after_the_current_step() -> Result<()> {
+fn soak_ctrl_c_through_a_forwarding_agent_stops_after_the_current_step() -> Result<()> {
     let (hosts, before, [leader, other]) = before_a_roll()?;
     let spec = hosts.spec().display().to_string();
     let apply = hosts.run_in_background(&["apply", &spec, "--agent", &agent(other)]);

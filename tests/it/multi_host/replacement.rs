@@ -71,6 +71,6 @@ fn a_member_is_replaced_on_request_and_automatically_once_a_day() -> Result<()> 
 }
 
 #[test]
-fn a_stock_member_is_replaced_on_request_and_automatically_once_a_day() -> Result<()> {
+fn soak_a_stock_member_is_replaced_on_request_and_automatically_once_a_day() -> Result<()> {
     is_replaced(Kind::Real37)
 }

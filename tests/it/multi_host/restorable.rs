@@ -155,7 +155,7 @@ fn after_a_disaster_the_hosts_files_are_combined_and_a_loss_is_refused() -> Resu
 }
 
 #[test]
-fn deleted_deltas_are_a_loss_while_an_agent_remembers_them() -> Result<()> {
+fn soak_deleted_deltas_are_a_loss_while_an_agent_remembers_them() -> Result<()> {
     let hosts = Hosts::with_one_backup(Profile::with(&spec("")))?;
     write(&hosts, 3)?;
     // Without a quorum the revisions cannot be recorded again, nor a backup be taken.
@@ -275,7 +275,7 @@ fn a_shared_directory_is_one_copy_with_one_clock() -> Result<()> {
 }
 
 #[test]
-fn another_host_takes_the_backups_that_the_leader_cannot() -> Result<()> {
+fn soak_another_host_takes_the_backups_that_the_leader_cannot() -> Result<()> {
     let hosts = Hosts::with_one_backup(Profile::with(&spec("every = \"3s\"\n")))?;
     write(&hosts, 1)?;
     let leader = hosts.leader()?;
@@ -309,7 +309,7 @@ fn records_from_own_member(hosts: &Hosts, number: u8) -> Result<()> {
 }
 
 #[test]
-fn deltas_recorded_from_an_outvoted_member_are_replaced() -> Result<()> {
+fn soak_deltas_recorded_from_an_outvoted_member_are_replaced() -> Result<()> {
     let mut hosts =
         Hosts::with_one_backup(Profile { server: Kind::Real35, ..Profile::with(&spec("")) })?;
     write(&hosts, 1)?;

@@ -232,7 +232,7 @@ fn a_gap_stops_the_automatic_recovery_and_the_printed_command_recovers_up_to_it(
 }
 
 #[test]
-fn a_missing_key_is_reported_in_advance_and_stops_a_manual_recovery() -> Result<()> {
+fn soak_a_missing_key_is_reported_in_advance_and_stops_a_manual_recovery() -> Result<()> {
     let mut hosts = Hosts::with_one_backup(Profile::with(""))?;
     // All machines see this directory.
     let secrets = tempfile::tempdir()?;
@@ -272,7 +272,7 @@ fn a_missing_key_is_reported_in_advance_and_stops_a_manual_recovery() -> Result<
 }
 
 #[test]
-fn deltas_that_only_an_object_store_has_are_used() -> Result<()> {
+fn soak_deltas_that_only_an_object_store_has_are_used() -> Result<()> {
     let mut hosts = Hosts::with_one_backup(Profile::with(AUTO))?;
     let address = hosts.host(15);
     let s3 = joined(hosts.network.on(15, move || S3::start(&address)))?;

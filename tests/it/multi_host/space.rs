@@ -37,7 +37,7 @@ fn leader(hosts: &Hosts, via: u8) -> Result<String> {
 }
 
 #[test]
-fn defragmentation_works_through_any_agent_and_automatically_under_any_leader() -> Result<()> {
+fn soak_defragmentation_works_through_any_agent_and_automatically_under_any_leader() -> Result<()> {
     let mut hosts = Hosts::new(Profile::with("[space]\nauto = false"))?;
     overwrite(&hosts)?;
     let leading = hosts.leader()?;

@@ -85,7 +85,7 @@ fn adopt_takes_the_running_cluster_back_and_it_can_still_be_recovered() -> Resul
 /// The agents detect that they lost their state, and do not form a group for a new cluster.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the test loses a directory")]
-fn stock_etcd_with_tls_is_readopted_after_the_control_logs_are_lost() -> Result<()> {
+fn soak_stock_etcd_with_tls_is_readopted_after_the_control_logs_are_lost() -> Result<()> {
     let mut hosts = Hosts::new(Profile::of(Kind::Real35))?;
     let before = hosts.await_converged(15)?;
     lose_all(&mut hosts, |hosts, number| {
@@ -98,7 +98,7 @@ fn stock_etcd_with_tls_is_readopted_after_the_control_logs_are_lost() -> Result<
 }
 
 #[test]
-fn a_stopped_cluster_is_readopted_and_started() -> Result<()> {
+fn soak_a_stopped_cluster_is_readopted_and_started() -> Result<()> {
     let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     etcdctl(&hosts, &["put", "k", "v"])?;
     let before = hosts.await_converged(15)?;
@@ -123,7 +123,7 @@ fn a_stopped_cluster_is_readopted_and_started() -> Result<()> {
 }
 
 #[test]
-fn while_one_agent_has_its_state_the_control_group_is_recovered_instead() -> Result<()> {
+fn soak_while_one_agent_has_its_state_the_control_group_is_recovered_instead() -> Result<()> {
     let mut hosts = Hosts::new(Profile::with(&flags(5000)))?;
     let before = hosts.await_converged(15)?;
     lose_all(

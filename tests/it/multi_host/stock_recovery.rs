@@ -368,7 +368,7 @@ fn a_rolled_back_stock_member_is_replaced_instead_of_started_r17() -> Result<()>
 /// The disk fails after the restart was planned, so only the check before the start can notice.
 #[test]
 fn a_disk_lost_during_a_rolling_restart_is_replaced_instead_of_started_r17() -> Result<()> {
-    let mut hosts = Hosts::before_apply(Profile::of(Kind::Real37))?;
+    let hosts = Hosts::before_apply(Profile::of(Kind::Real37))?;
     let (data, gone) = (hosts.data_dir(17), hosts.data_dir(17).with_extension("gone"));
     let hook = hosts.install_hook(&format!(
         "[ \"$ETCD_MANAGER_STEP $ETCD_MANAGER_NODE\" != 'restart-node n3' ] || mv {0} {0}.gone",

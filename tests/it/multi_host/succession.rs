@@ -52,7 +52,7 @@ fn recover_group(hosts: &Hosts, options: &[&str]) -> Result<Said> {
 
 /// The hosts' system disks were replaced, but their data disks were kept.
 #[test]
-fn agents_that_lost_most_state_dirs_decide_again_and_touch_no_node() -> Result<()> {
+fn soak_agents_that_lost_most_state_dirs_decide_again_and_touch_no_node() -> Result<()> {
     let mut hosts = Hosts::new(Profile { hosts: 5, ..Profile::with(&flags(5000)) })?;
     let before = pids(&hosts.await_converged(15)?);
     let load = hosts.load();
@@ -90,7 +90,7 @@ fn agents_that_lost_most_state_dirs_decide_again_and_touch_no_node() -> Result<(
 
 /// Two of three machines are lost permanently. The third has the control state and all the data.
 #[test]
-fn last_host_of_three_continues_after_confirmation() -> Result<()> {
+fn soak_last_host_of_three_continues_after_confirmation() -> Result<()> {
     let mut hosts = Hosts::new(Profile {
         spare: 1,
         ..Profile::with("[supervise]\nbackoff-min = \"100ms\"\n")

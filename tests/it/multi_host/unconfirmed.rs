@@ -119,7 +119,7 @@ fn next_leader_agent_rolls_back_a_failed_restart() -> Result<()> {
 }
 
 #[test]
-fn next_leader_agent_confirms_a_successful_restart_and_updates_the_others() -> Result<()> {
+fn soak_next_leader_agent_confirms_a_successful_restart_and_updates_the_others() -> Result<()> {
     let mut unconfirmed = Unconfirmed::watched_for("12s")?;
     let tried = pids(&unconfirmed.hosts.status_of(unconfirmed.canary)?);
     unconfirmed.exchange_leader()?;
@@ -138,7 +138,7 @@ fn next_leader_agent_confirms_a_successful_restart_and_updates_the_others() -> R
 }
 
 #[test]
-fn node_is_rolled_back_if_its_host_was_off_during_the_soak_period() -> Result<()> {
+fn soak_node_is_rolled_back_if_its_host_was_off_during_the_soak_period() -> Result<()> {
     let Unconfirmed { mut hosts, leader, canary, before, apply } = Unconfirmed::watched_for("20s")?;
     wait::until_blocking(SOON, "the leader has seen the node healthy for a while", || {
         let status = hosts.status_of(leader)?;

@@ -9,11 +9,13 @@ use std::{
 
 use anyhow::{Context, Result};
 
-use super::{Hosts, OPERATOR, builds::PROGRAMS, production::AGENT_CONFIG};
+use super::{Hosts, OPERATOR, builds::PROGRAMS};
 use crate::harness::mount::SmallDisk;
 
 /// The directories that every machine has to itself. A host also has its own `/etc` and programs.
 const PRIVATE: [&str; 5] = ["/run", "/srv", "/var/backups", "/var/lib", "/var/log"];
+/// The directory whose hooks `join` allows.
+const HOOKS: &str = "/etc/etcd-manager/hooks";
 
 impl Hosts {
     /// The path under which the test reaches a machine's file, such as `/var/backups/etcd`.
@@ -82,20 +84,16 @@ impl Hosts {
         Ok(disk)
     }
 
-    /// Installs a shell script on every host and allows it as a hook. Returns its path there.
+    /// Installs a shell script as a hook on every host. Returns its path there.
     /// It may write to `/srv`.
     #[expect(clippy::disallowed_methods, reason = "simulates an operator writing a hook")]
-    pub(crate) fn install_hook(&mut self, script: &str) -> Result<String> {
-        let hook = format!("{PROGRAMS}/hook");
+    pub(crate) fn install_hook(&self, script: &str) -> Result<String> {
+        let hook = format!("{HOOKS}/hook");
         for number in self.all.clone() {
-            self.kill_agent(number);
+            self.created(number, HOOKS)?;
             fs::write(self.file(number, &hook), format!("#!/bin/sh\n{script}\n"))?;
             fs::set_permissions(self.file(number, &hook), fs::Permissions::from_mode(0o755))?;
             fs::set_permissions(self.file(number, "/srv"), fs::Permissions::from_mode(0o777))?;
-            let config = self.file(number, AGENT_CONFIG);
-            let allowed = format!("hooks = \"{hook}\"\nbinaries = [");
-            fs::write(&config, fs::read_to_string(&config)?.replace("binaries = [", &allowed))?;
-            self.start_agent(number)?;
         }
         Ok(hook)
     }

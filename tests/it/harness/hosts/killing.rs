@@ -76,14 +76,16 @@ impl Hosts {
         if self.agents_have != AgentsHave::KillSwitch {
             return Ok(Vec::new());
         }
-        let notes = self.home(number)?.join("unsynced");
-        UndoLog::new(self.state_dir(number).join("control"), notes).prepare()?;
+        // The notes hold hard links, so they must be on the same mount as the journal.
+        let notes = format!("{STATE_ROOT}/unsynced");
+        UndoLog::new(self.state_dir(number).join("control"), self.file(number, &notes))
+            .prepare()?;
         // The host sees its home directory at this path.
         let home = self.root.path().canonicalize()?;
         Ok(vec![
             ("LD_PRELOAD".to_owned(), text(library)),
             (lossy::ROOT.to_owned(), format!("{STATE_ROOT}/agent/control")),
-            (lossy::NOTES.to_owned(), text(home.join("unsynced"))),
+            (lossy::NOTES.to_owned(), notes),
             (lossy::KILL_ORDER.to_owned(), text(home.join(KILL_REQUEST))),
         ])
     }

@@ -85,7 +85,7 @@ fn walk_all(cases: impl Iterator<Item = Case>, has_backup: bool) -> Result<()> {
 }
 
 #[test]
-fn status_leads_back_from_a_lost_quorum() -> Result<()> {
+fn soak_status_leads_back_from_a_lost_quorum() -> Result<()> {
     let commands = walk(&vec![None, Some(Fault::Wiped), Some(Fault::LogDamaged)], false)?;
     ensure!(commands == ["recover"], "{commands:?}");
     Ok(())
