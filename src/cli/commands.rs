@@ -63,7 +63,7 @@ pub(crate) enum Command {
     ///
     /// The cluster is added to your contexts file, and becomes the current context.
     ///
-    /// For a trial on one machine, see docs/start/first-cluster.md instead.
+    /// See docs/start/three-hosts.md, or docs/start/first-cluster.md for a trial on one machine.
     Init(init::Init),
     /// Prepare this machine as a host of a cluster, using a join token
     ///
@@ -182,7 +182,7 @@ pub(crate) enum Command {
     /// Recover from permanent loss of quorum
     ///
     /// Shows the state of each voter, which log the recovered cluster would start from, and how
-    /// much data may be lost. Then asks you to type the cluster's name. See docs/reference/recovery.md.
+    /// much data may be lost. Then asks you to type the cluster's name. See docs/guides/repair/recover.md.
     Recover(recover::Recover),
     /// Manage the control group, which the agents form among themselves
     Control(control::Control),
@@ -191,13 +191,13 @@ pub(crate) enum Command {
     /// Create, list, verify and export backups
     ///
     /// If the spec has a `[backup]` section, the agents create backups automatically. See
-    /// docs/reference/backups.md.
+    /// docs/guides/backup/backup.md.
     Backup(backup::Backup),
     /// Restore the cluster from a backup or to a point in time
     ///
     /// Works on a running cluster and on one that has lost all its data. Shows the state that will
     /// be restored and asks you to type the cluster's name. The current data directories are
-    /// archived. See docs/reference/backups.md.
+    /// archived. See docs/guides/backup/restore.md.
     ///
     /// With --prefix, only those keys are written back and the cluster keeps running. See
     /// docs/guides/backup/undo.md.

@@ -56,7 +56,7 @@ pub(crate) struct SpecOption {
 /// The options shared by commands that send a request and follow its progress.
 #[derive(Debug, Args)]
 pub(crate) struct RequestArgs {
-    /// Time limit [default: 5m; a change of the spec gets that for each step]
+    /// Time limit [default: 5m, or 5m per step when the spec changes]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Option<Duration>,
     /// Output format

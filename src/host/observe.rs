@@ -284,7 +284,9 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         let observation = NodeObservation {
             name: name.clone(),
             process: match sources.busy.get(name) {
-                Some(task_id) => Fact::Unknown(format!("task {task_id} is in progress")),
+                Some(task_id) => {
+                    Fact::Unknown(format!("a step or its hook is in progress (task {task_id})"))
+                }
                 None => of_this_process(
                     name,
                     process_fact(process, probe, spec, sources.manager),

@@ -370,7 +370,7 @@ pub(super) fn lacks_source(
 /// The advice if the data exists only in the open files of running nodes, such as `node`.
 pub(crate) fn save_last_copy(node: &str) -> String {
     format!(
-        "no member has data on disk, so do not stop {node}. Unless a mount only hides its data, stop all writes, run \
+        "no member has data on disk, so do not stop {node}. Unless its disk is only unmounted or hidden by another mount, stop all writes, run \
          `etcdctl snapshot save PATH` against {node} now, then `etcd-manager restore --from-snapshot PATH`"
     )
 }

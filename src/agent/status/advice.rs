@@ -338,7 +338,7 @@ fn with_quorum(report: &StatusReport, situation: &Situation) -> Option<Advice> {
     if let Some(node) =
         situation.running_without_data.as_ref().filter(|_| report.quorum.tolerance >= 0)
     {
-        let text = "do not stop any node. Unless a mount only hides its data, replace each member that runs without data now, one at a time";
+        let text = "do not stop any node. Unless its disk is only unmounted or hidden by another mount, replace each member that runs without data now, one at a time";
         return Some(Advice::run(text, &format!("member replace {node}{now}")));
     }
     if let Some(node) = situation.on_lost_host.as_ref().filter(|_| !is_quota_full(report)) {

@@ -64,11 +64,15 @@ pub(super) async fn describe(
             "control recover",
         ),
         (None, Some(url)) => Advice::run(
-            format!("{situation}. Adopt it again with its spec file; no member is restarted"),
+            format!(
+                "{situation}. Adopt it again from the workstation that has its spec file; no member is restarted"
+            ),
             &format!("adopt cluster.toml --endpoints {url}"),
         ),
         (None, None) => Advice::run(
-            format!("{situation}. Adopt it again with its spec file; stopped members are started"),
+            format!(
+                "{situation}. Adopt it again from the workstation that has its spec file; stopped members are started"
+            ),
             "adopt cluster.toml --stopped",
         ),
     });

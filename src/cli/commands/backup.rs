@@ -52,7 +52,7 @@ pub(crate) enum BackupVerb {
     /// Show what changed between two points, to find the moment of a mistake
     ///
     /// Lists revisions with their times and the largest deletions, each with the `restore --prefix` command that undoes it. Values are
-    /// never printed. docs/guides/backup/undo.md
+    /// never printed. See docs/guides/backup/undo.md
     Diff(Diff),
     /// Verify a backup and its later deltas
     ///

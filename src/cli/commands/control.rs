@@ -37,7 +37,7 @@ pub(crate) enum ControlCommand {
     /// If `status` reports a split control group, this command makes the local group join the newer
     /// one.
     ///
-    /// Asks you to type the cluster's name. See docs/reference/recovery.md.
+    /// Asks you to type the cluster's name. See docs/guides/repair/recover-control-group.md.
     Recover(Recover),
 }
 

@@ -367,9 +367,11 @@ fn consent(arguments: &Recover, plan: &Plan, ui: &Ui) -> Result<Option<u64>, Fai
     };
     limit.map_err(|reason| {
         let enough = plan.enough();
-        let text = format!(
-            "nothing was changed: {reason}. Pass `--yes --accept-loss {enough}` to recover; `--confirm NAME` may replace `--yes`"
-        );
+        let advice = match arguments.confirm {
+            Some(_) => format!("Add `--accept-loss {enough}` to recover"),
+            None => format!("Pass `--yes --accept-loss {enough}` to recover; `--confirm NAME` may replace `--yes`"),
+        };
+        let text = format!("nothing was changed: {reason}. {advice}");
         Failure::new(REFUSED, text)
     })
 }

@@ -204,7 +204,9 @@ fn soak_a_node_goes_to_a_new_machine_with_its_name() -> Result<()> {
     let output =
         hosts.run(&["member", "move", "n3", "--host", "10.0.34.17", "--timeout", "60s"])?;
     ensure!(
-        output.code == 5 && output.err.contains(phrases::change::CANNOT_CREATE_MEMBER),
+        output.code == 5
+            && output.err.matches("etcd-manager join").count() == 1
+            && output.err.contains("--again"),
         "{output:?}"
     );
     hosts.kill_agent(17);
@@ -301,6 +303,11 @@ fn soak_a_node_goes_back_to_a_machine_that_was_dead() -> Result<()> {
                 ensure!(!notes.contains("member remove"), "{notes}");
                 Ok::<_, anyhow::Error>(())
             })?;
+            let output = hosts.run(&["member", "move", "n17", "--host", "10.0.34.17"])?;
+            ensure!(
+                output.code == 5 && output.err.contains(phrases::change::CANNOT_CREATE_MEMBER),
+                "{output:?}"
+            );
             hosts.power_off(17)?;
             let root = hosts.spec().with_file_name("");
             hosts.lose_state(17)?;

@@ -1,7 +1,7 @@
 //! Operator mistakes and full disks on several hosts give a clear error, and leave no partial
 //! change.
 
-use std::{fs, path::PathBuf};
+use std::{fs, io::Write as _, path::PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -124,7 +124,12 @@ fn full_state_disk_stops_only_its_agent() -> Result<()> {
     wait::until_blocking(SOON * 2, "the agent cannot write any more", || {
         count += 1;
         // Use long specs to fill the space quickly.
-        hosts.write_spec(&format!("# {}\n{}", "x".repeat(100_000), flags(count)))?;
+        hosts.write_spec(&flags(count))?;
+        writeln!(
+            fs::File::options().append(true).open(hosts.spec())?,
+            "# {}",
+            "x".repeat(100_000)
+        )?;
         let output = hosts.run(&[
             "apply",
             "cluster.toml",

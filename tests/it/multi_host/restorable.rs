@@ -101,7 +101,8 @@ fn lost_files_are_refilled_and_a_workstation_restores_from_all_hosts() -> Result
     ensure!(listed.contains("10.0.34.17:/") && listed.contains(&deltas::up_to(5)), "{listed}");
     ensure!(ended(&hosts, &["backup", "verify"], 0)?.contains(&deltas::intact_up_to(5)));
     etcdctl(&hosts, &["del", "k", "--prefix"])?;
-    ended(&hosts, &["restore", "--prefix", "k", "--revision", "5", "--confirm", "many"], 0)?;
+    hosts
+        .shell(16, "/usr/local/bin/etcd-manager restore --prefix k --revision 5 --confirm many")?;
     check_restored(&hosts, 4)?;
     hosts.kill_agent(15);
     let restore = ["restore", "--revision", "4", "--confirm", "many", "--timeout", "90s"];

@@ -54,6 +54,7 @@ fn adopt_takes_the_running_cluster_back_and_it_can_still_be_recovered() -> Resul
     let before = hosts.await_converged(15)?;
     lose_all(&mut hosts, |hosts, number| hosts.lose_state(number))?;
 
+    fs::copy(hosts.spec(), hosts.home(15)?.join("cluster.toml"))?;
     let restore =
         hosts.run_at(15, &["restore", "--from-snapshot", "/srv/saved.db", "--dry-run"])?;
     ensure!(restore.code == 5 && restore.err.contains("etcd-manager adopt"), "{restore:?}");
@@ -130,7 +131,10 @@ fn soak_while_one_agent_has_its_state_the_control_group_is_recovered_instead() -
         &mut hosts,
         |hosts, number| if number == 17 { Ok(()) } else { hosts.lose_state(number) },
     )?;
-    let adopt = hosts.run_at(15, &["adopt", "--dry-run", "--endpoints", &hosts.urls()[0]])?;
+    let command = ["adopt", "cluster.toml", "--dry-run", "--endpoints", &hosts.url(15)];
+    let on_host = hosts.run_at(15, &command)?;
+    ensure!(on_host.code == 4 && on_host.err.contains("workstation"), "{on_host:?}");
+    let adopt = hosts.run(&command)?;
     ensure!(adopt.code == 5 && adopt.err.contains("control recover"), "{adopt:?}");
     let followed = hosts.follow_advice(15)?;
     ensure!(followed.commands.iter().all(|command| command == "control"), "{followed:?}");

@@ -283,7 +283,13 @@ async fn ask(
         if status.code() == tonic::Code::Unimplemented {
             return format!("the agent on {host} is too old to adopt a cluster; upgrade it first");
         }
-        format!("agent on {host}: {}", status.message())
+        let advice = match status.code() {
+            tonic::Code::PermissionDenied => {
+                ". Run `adopt` on the workstation, or pass an operator's certificate with --cert, --key and --cacert"
+            }
+            _ => "",
+        };
+        format!("agent on {host}: {}{advice}", status.message())
     };
     let name = agent.hello(HelloRequest {}).await.map_err(describe)?.into_inner().host;
     let trusted = trusted.map(|file| file.to_string_lossy().into_owned()).unwrap_or_default();

@@ -44,7 +44,9 @@ pub fn invite(
 ) -> Result<(), Failure> {
     let Some(ledger) = Ledger::find(spec)?.filter(Ledger::is_in_use) else { return Ok(()) };
     let host = normal(host)?;
-    if ensure_file(&ledger, spec, &host, environment)? {
+    // A former member may need `join --again`. Enrolment asks the host, and prints the right command.
+    let is_new = ledger.read(&*environment.disk, &host)?.is_none_or(|it| it.issuer.is_none());
+    if ensure_file(&ledger, spec, &host, environment)? && is_new {
         let file = shown(&ledger.token_file(&host));
         let join = join_over_ssh(&host);
         reporter

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-use super::{Hosts, joined};
+use super::{Hosts, OPERATOR, joined};
 use crate::harness::{ctl::Said, note, phrases::recovery::DATA_GONE, wait};
 
 /// How long the cluster may take to become healthy.
@@ -40,9 +40,11 @@ impl Hosts {
             let command = advice["command"].as_str().with_context(|| format!("{status:#}"))?;
             let words: Vec<&str> = command.split(' ').skip(1).collect();
             let (dry_run, real_run) = variants(&words);
-            let predicted = self.run_at(number, &dry_run)?;
+            let is_remote = advice["text"].to_string().contains("workstation");
+            let machine = if is_remote { OPERATOR } else { number };
+            let predicted = self.run_at(machine, &dry_run)?;
             ensure!(predicted.code == 0, "{dry_run:?}: {predicted:?}\n{status:#}");
-            let result = self.run_at(number, &real_run)?;
+            let result = self.run_at(machine, &real_run)?;
             note(&format!("{command}: exit status {}", result.code));
             commands.push(words[0].to_owned());
             if result.code != 0 {

@@ -32,7 +32,6 @@ pub(crate) const JOINING_NEWER_GROUP: &str = "this agent is joining the newer gr
 pub(crate) const RECOVERED_WITHOUT_HOST: &str = "was recovered without this host";
 pub(crate) const MAY_HOLD_UNIQUE_CHANGES: &str = "It may hold changes that exist nowhere else";
 pub(crate) const BOTH_SIDES_SERVED: &str = "both sides have served clients";
-pub(crate) const OLD_GROUP_HARMLESS: &str = "It is harmless, and the spec does not list it";
 pub(crate) const NO_QUORUM: &str = "no quorum";
 pub(crate) const AGENTS_LACK_QUORUM: &str = "agents have no quorum";
 pub(crate) const MAY_STILL_COMMIT: &str = "may still be committed";

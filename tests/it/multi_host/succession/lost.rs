@@ -137,7 +137,8 @@ fn soak_a_lost_host_and_a_lost_disk_are_recovered_unattended() -> Result<()> {
     hosts.power_off(16)?;
     super::super::disaster::wipe(&hosts.data_dir(16))?;
     hosts.start_agent(16)?;
-    let recover = ["recover", "--lost", "n1,n2", "--yes", "--accept-loss", "10000"];
+    let recover =
+        ["recover", "--lost", "n1,n2", "--yes", "--trust-records", "--accept-loss", "10000"];
     let output = wait::until_blocking(SOON, "the cluster is recovered", || {
         let output = hosts.run(&recover)?;
         note(&format!("{}{}", output.out, output.err));

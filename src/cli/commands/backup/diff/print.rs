@@ -131,7 +131,8 @@ pub(super) fn deletion(
         return reporter.json_line("deletion", fields);
     }
     if rank == 0 {
-        reporter.line("\nLargest deletions, and the commands that undo them:");
+        reporter
+            .line("\nLargest deletions, and the commands that undo them on a host of the cluster:");
     }
     let (count, revisions) = (key_count(keys.count), revisions(*first_revision, *last_revision));
     reporter.line(&format!(
@@ -150,7 +151,7 @@ pub(super) fn undo_all(deleted: &KeyGroup, command: &str, reporter: &mut dyn Rep
         );
     } else {
         reporter.line(&format!(
-            "\nTo write back the {} of the earlier point that the later one lacks:\n    {command}",
+            "\nTo write back the {} of the earlier point that the later one lacks, run this on a host of the cluster:\n    {command}",
             key_count(deleted.count)
         ));
     }
