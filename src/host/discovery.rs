@@ -58,6 +58,9 @@ pub struct FoundMember {
     /// Whether a manager started it.
     #[serde(default)]
     pub was_managed: bool,
+    /// The agent's program, next to which is the host's default `etcd-node`.
+    #[serde(default)]
+    pub manager: Option<PathBuf>,
     /// The name of the cluster that this host's agent manages, or last managed.
     pub cluster: Option<String>,
     /// Whether this host's agent is started at boot.
@@ -278,6 +281,7 @@ async fn member(
             in_force.or_else(|| Some(host.control.state().destroyed.as_ref()?.cluster.clone()))
         }),
         was_managed: discover::has_shim(process.pid),
+        manager: host.map(|host| host.settings.manager.clone()),
         is_agent_started: boot::is_agent_started(),
         unit_settings: Some(boot::describe_units(&starters)),
         other_cluster: host.and_then(|host| other_cluster(host, cluster.get(), &node)),

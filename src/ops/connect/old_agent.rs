@@ -7,8 +7,8 @@ use wire::agentpb::{HelloRequest, agent_client::AgentClient};
 
 use crate::outcome::{BAD_SPEC, Failure, Outcome, REFUSED};
 
-/// A spec of this entry version or a later one has syntax that a supported release lacks.
-const RECENT_VERSION: u32 = 14;
+/// A spec of this entry version or a later one has syntax that release e3bad29 lacks.
+const RECENT_VERSION: u32 = 12;
 
 /// Turns an agent's verdict that `spec` is invalid into a refusal that names the agent's host.
 pub async fn explain(

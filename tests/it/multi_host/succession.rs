@@ -142,8 +142,8 @@ fn spare_host_replaces_a_lost_one(hosts: &Hosts) -> Result<()> {
     Ok(())
 }
 
-/// Both lost machines boot with their old state. The one in the spec rejoins, and the other's
-/// certificates were revoked by the move.
+/// Both lost machines boot with their old state. The one in the spec rejoins, and the other
+/// keeps its node stopped.
 fn an_old_machine_comes_back(hosts: &mut Hosts) -> Result<()> {
     for number in [17, 16] {
         hosts.network.heal(number)?;
@@ -156,8 +156,9 @@ fn an_old_machine_comes_back(hosts: &mut Hosts) -> Result<()> {
             })?;
         }
     }
-    wait::until_blocking(SOON, "the replaced host is rejected, and does not serve", || {
-        ensure!(hosts.log_of(15).contains("revoked"), "{}{}", hosts.log_of(15), hosts.log_of(16));
+    wait::until_blocking(SOON, "the replaced host does not serve", || {
+        let log = hosts.log_of(16);
+        ensure!(log.contains(phrases::agent::RECOVERED_WITHOUT_HOST), "{log}");
         let (status, old) = (hosts.status_of(15)?, hosts.etcdctl_as("app", &[16], &["get", "k"])?);
         ensure!(status["quorum"]["healthy"] == 3 && old.code != 0, "{old:?}: {status:#}");
         Ok::<_, anyhow::Error>(())

@@ -74,8 +74,10 @@ impl Draft {
             name,
             agent_port: named_port(arguments).unwrap_or_else(connect::agent_port),
             trusted: arguments.trusted_ca_file.clone(),
-            default_binary: was_managed(members)
-                .then(|| Binary::InTree.resolve(&environment.manager)),
+            default_binary: members
+                .first()
+                .filter(|_| was_managed(members))
+                .map(|it| Binary::InTree.resolve(manager_of(it, environment))),
         };
         let auth = auth_table(arguments, needs_login)?;
         let loaded =
@@ -159,8 +161,10 @@ impl Draft {
                 "cannot adopt: {file} has a node {name}, which is not a member of the cluster. Remove it from the spec"
             ));
         }
-        let nodes: Vec<&FoundNode> = members.iter().map(|member| &member.found.node).collect();
-        let changes = differences(&nodes, spec, &environment.manager);
+        let changes: Vec<_> = members
+            .iter()
+            .flat_map(|it| differences(&[&it.found.node], spec, manager_of(it, environment)))
+            .collect();
         let listed = changes.iter().map(|(node, change)| format!("{node}: {change}"));
         let listed = listed.collect::<Vec<_>>().join(", ");
         if changes.iter().any(|(_, change)| change.is_of_program()) {
@@ -175,6 +179,11 @@ impl Draft {
         }
         Ok(changes)
     }
+}
+
+/// The path of `etcd-manager` on a member's host, which may differ from that on the workstation.
+fn manager_of<'a>(member: &'a Adoptee, environment: &'a Environment) -> &'a Path {
+    member.found.manager.as_ref().unwrap_or(&environment.manager)
 }
 
 /// Generates and parses a spec. If a member uses the manager's default directory, `data` next to the

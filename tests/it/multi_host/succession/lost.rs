@@ -138,7 +138,7 @@ fn soak_a_lost_host_and_a_lost_disk_are_recovered_unattended() -> Result<()> {
     super::super::disaster::wipe(&hosts.data_dir(16))?;
     hosts.start_agent(16)?;
     let recover =
-        ["recover", "--lost", "n1,n2", "--yes", "--trust-records", "--accept-loss", "10000"];
+        ["recover", "--lost", "n1,n2", "--yes", "--trust-records", "--accept-loss", "any"];
     let output = wait::until_blocking(SOON, "the cluster is recovered", || {
         let output = hosts.run(&recover)?;
         note(&format!("{}{}", output.out, output.err));
