@@ -59,7 +59,7 @@ pub(super) async fn describe(
     report.advice = Some(match (host_with_state(cluster, members).await, endpoint) {
         (Some(host), _) => Advice::run(
             format!(
-                "{situation}. The agent on {host} still has the state, and a majority of agents admits this one automatically. If most have lost theirs, recover the control group"
+                "{situation}. The agent on {host} still has the state, and a majority of agents admits this one automatically. If most have lost theirs, recover the control group on that host or from the workstation"
             ),
             "control recover",
         ),

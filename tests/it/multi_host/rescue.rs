@@ -297,7 +297,9 @@ fn soak_the_choice_of_an_earlier_group_whose_seed_is_gone_does_not_block_a_resto
             cluster,
             &hosts.node(number),
         )?;
-        records::Record::seize(std::sync::Arc::new(disk::RealDisk), &dir)?.write(&fence)?;
+        let seize = || records::Record::seize(std::sync::Arc::new(disk::RealDisk), &dir);
+        wait::until_blocking(SOON, "the killed node has released its record", seize)?
+            .write(&fence)?;
     }
     power_failure(&mut hosts, &ALL, wipe)?;
     super::walk::operator::follow_advice(&hosts)?;
