@@ -32,36 +32,6 @@ pub(crate) fn changes(assessment: &Assessment<'_>, forecast: &mut Forecast) {
     let _: Option<()> = in_order(assessment, forecast);
 }
 
-/// Refuses a spec that replaces most voters at once, which probably means that it is the wrong
-/// file. Checked only before the first step: halfway through, the remaining removals can be a
-/// majority of a temporarily smaller cluster.
-pub(crate) fn refuse_mass_replacement(assessment: &Assessment<'_>) -> Option<Note> {
-    if assessment.history.is_started {
-        return None;
-    }
-    let members = assessment.observation.members.known()?;
-    let dropped = membership::dropped(assessment);
-    let voter = |it: &&DroppedMember<'_>| it.listed.is_some_and(|member| !member.learner);
-    let leaving = dropped.iter().filter(voter).count();
-    let voters = members.iter().filter(|member| !member.learner).count();
-    let joins = assessment.with(|decision| decision == NodeDecision::Join).len();
-    let kept = assessment
-        .spec
-        .nodes
-        .iter()
-        .any(|node| membership::listed(assessment, &node.name).is_some());
-    let most = leaving > voters / 2;
-    (leaving > 0 && ((most && joins > 0) || !kept)).then(|| Note {
-        kind: NoteKind::Refused,
-        rule: Some(Rule(6)),
-        node: None,
-        text: format!("the spec replaces {leaving} of {voters} voters at once"),
-        remedy:
-            "check that this is the right spec; replace fewer than half of the voters in each apply"
-                .to_owned(),
-    })
-}
-
 fn in_order(assessment: &Assessment<'_>, forecast: &mut Forecast) -> Option<()> {
     preconditions::note_changes(assessment, forecast);
     if assessment.observation.members.known().is_none() {
@@ -256,7 +226,21 @@ fn in_flight(
         }
         promote(assessment, forecast, node)?;
     }
+    if let Some(node) = unrecorded_learner(assessment) {
+        join(assessment, forecast, node)?;
+        // The next plan continues with the other changes.
+        return None;
+    }
     Some(())
+}
+
+/// A node whose learner was added by a leader agent that could no longer record it.
+fn unrecorded_learner<'a>(assessment: &'a Assessment<'_>) -> Option<&'a NodeSpec> {
+    let members = assessment.observation.members.known()?;
+    let learner = members.iter().find(|it| it.learner && it.client_urls.is_empty())?;
+    let is_dropped = membership::dropped(assessment).iter().any(|it| it.id == learner.id);
+    let mut joins = assessment.with(|decision| decision == NodeDecision::Join).into_iter();
+    joins.find(|node| !is_dropped && shares_url(learner, node))
 }
 
 /// R19: a learner can neither be promoted nor removed while a voter is unhealthy, so voters that will
@@ -461,6 +445,10 @@ fn archive_former_member(
             return;
         }
         Some(Fact::Unknown(reason)) => reason.as_str(),
+        // A learner that was never started has no recorded host, and no data to wait for.
+        None if !assessment.history.nodes.contains_key(node) => {
+            return archive(forecast, node, why);
+        }
         None => "its agent does not answer",
     };
     let text = format!(

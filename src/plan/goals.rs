@@ -32,7 +32,7 @@ pub(crate) fn converge(assessment: &Assessment<'_>) -> Forecast {
         );
         return forecast;
     }
-    forecast.notes.extend(change::refuse_mass_replacement(assessment));
+    forecast.notes.extend(membership::refuse_mass_replacement(assessment));
     forecast.notes.extend(membership::outgrown(assessment));
     forecast.notes.extend(membership::renewals(assessment));
     forecast.notes.extend(membership::drift(assessment));

@@ -9,6 +9,7 @@ use crate::{
     assessment::Assessment,
     forecast::Forecast,
     observation::{DataDir, Fact, Member, Process},
+    table::NodeDecision,
 };
 
 /// A recorded member whose node is no longer in the spec.
@@ -125,6 +126,32 @@ pub(crate) fn outgrown(assessment: &Assessment<'_>) -> Vec<Note> {
         refused(name, "the bootstrap in progress includes it".to_owned(), "restore its [[node]]")
     });
     changed.chain(dropped).collect()
+}
+
+/// Refuses a spec that replaces most voters at once, which probably means that it is the wrong
+/// file. Checked only before the first step: halfway through, the remaining removals can be a
+/// majority of a temporarily smaller cluster.
+pub(crate) fn refuse_mass_replacement(assessment: &Assessment<'_>) -> Option<Note> {
+    if assessment.history.is_started {
+        return None;
+    }
+    let members = assessment.observation.members.known()?;
+    let dropped = dropped(assessment);
+    let voter = |it: &&DroppedMember<'_>| it.listed.is_some_and(|member| !member.learner);
+    let leaving = dropped.iter().filter(voter).count();
+    let voters = members.iter().filter(|member| !member.learner).count();
+    let joins = assessment.with(|decision| decision == NodeDecision::Join).len();
+    let kept = assessment.spec.nodes.iter().any(|node| listed(assessment, &node.name).is_some());
+    let most = leaving > voters / 2;
+    (leaving > 0 && ((most && joins > 0) || !kept)).then(|| Note {
+        kind: NoteKind::Refused,
+        rule: Some(Rule(6)),
+        node: None,
+        text: format!("the spec replaces {leaving} of {voters} voters at once"),
+        remedy:
+            "check that this is the right spec; replace fewer than half of the voters in each apply"
+                .to_owned(),
+    })
 }
 
 /// Refuses an incarnation that is lower than the recorded one, or that would replace the only

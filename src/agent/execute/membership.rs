@@ -207,7 +207,10 @@ impl Step<'_> {
         let text = |dir: &Path| dir.to_string_lossy().into_owned();
         let data_dir = record.data_dir.or_else(|| Some(text(&spec?.data_dir)));
         let wal_dir = record.wal_dir.or_else(|| Some(text(spec?.wal_dir.as_deref()?)));
-        let path = self.run_task(node, Task::Archive { data_dir, wal_dir, label }).await?;
+        let path = match (&data_dir, &record.host) {
+            (None, None) => String::new(),
+            _ => self.run_task(node, Task::Archive { data_dir, wal_dir, label }).await?,
+        };
         let archived = Some(path).filter(|path| !path.is_empty());
         let reported = archived.clone().unwrap_or_else(|| "no data to archive".to_owned());
         Ok((archived, reported))
