@@ -15,18 +15,21 @@ use toml_edit::{Array, Value};
 use uuid::Uuid;
 
 use crate::{
-    ClusterSpec, Lineage,
+    ClusterSpec, Lineage, NodeSpec,
     address::host_and_port,
     etcd_version::ETCD_VERSION,
     flags::{PRODUCT_DEFAULTS, is_reserved},
     launch::{Launch, LaunchChange, launch},
     paths::{AGENT_PORT, name_from},
-    tls::{CLIENT_FLAGS, MANAGER_SHOWS, MANAGER_TRUSTS, PEER_FLAGS, bare, file_keys},
+    tls::{
+        CLIENT_CERT_USER, CLIENT_FLAGS, MANAGER_SHOWS, MANAGER_TRUSTS, PEER_FLAGS, bare, file_keys,
+    },
 };
 
 /// The cluster name if the processes have no usable `--initial-cluster-token`.
 const NAME_OTHERWISE: &str = "etcd";
 const ADVERTISED: &str = "advertise-client-urls";
+const PEER_CERT_AUTH: &str = "peer-client-cert-auth";
 
 /// Flags that are not compared: etcd ignores them once it has data, or they locate that data.
 const SETTLED: [&str; 7] = [
@@ -73,15 +76,6 @@ impl FoundNode {
 
     /// The effective value of a flag.
     fn value<'a>(&'a self, flag: &'a Flag) -> &'a str {
-        // etcd requires client certificates whenever a trusted CA file is set.
-        let authority = match flag.name {
-            "client-cert-auth" => "trusted-ca-file",
-            "peer-client-cert-auth" => "peer-trusted-ca-file",
-            _ => "",
-        };
-        if self.flags.get(authority).is_some_and(|file| !file.is_empty()) {
-            return "true";
-        }
         self.flags.get(flag.name).map_or_else(|| flag.default_of(&self.version), String::as_str)
     }
 
@@ -139,6 +133,43 @@ impl FoundNode {
         urls
     }
 
+    /// Whether the value only spells out the effect of a peer CA, which from etcd 3.4 requires
+    /// certificates by itself. The flag for clients does more: it takes the user from the certificate.
+    fn is_implied(&self, flag: &Flag, value: &str) -> bool {
+        flag.name == PEER_CERT_AUTH
+            && flag.is_same(value, "true")
+            && self.file("peer-trusted-ca-file").is_some()
+    }
+
+    /// The changes at the next restart that [`differences`] omits, because no spec can avoid them.
+    /// Each is a flag and its effect.
+    #[must_use]
+    pub fn unavoidable_changes(&self, node: &NodeSpec) -> Vec<String> {
+        let mut changes = Vec::new();
+        for flag in flags::settings() {
+            let (name, running) = (flag.name, self.value(flag));
+            let is_generated =
+                SETTLED.contains(&name) || name == ETCD_VERSION || name.ends_with("-urls");
+            if let Some(desired) = node.flags.get(name) {
+                if self.is_implied(flag, desired) && !flag.is_same(running, desired) {
+                    let effect = if self.program().release() < Release::V3_4 {
+                        "peers must then present a certificate"
+                    } else {
+                        "its peer CA already has this effect"
+                    };
+                    changes.push(format!("{name} {running} -> {desired} ({effect})"));
+                }
+            } else if is_reserved(name)
+                && !is_generated
+                && !flag.is_same(running, flag.default_of(&self.version))
+            {
+                // The value may be a discovery password.
+                changes.push(format!("{name} to unset (a spec cannot have this flag)"));
+            }
+        }
+        changes
+    }
+
     /// The process's settings as a [`Launch`]. Equivalent values take the spelling of `desired`, so
     /// any remaining difference is a reason to restart.
     #[must_use]
@@ -162,6 +193,7 @@ impl FoundNode {
             let is_unusable =
                 flag.name == ADVERTISED && Self::wildcard_in(&self.urls(ADVERTISED)).is_some();
             let is_same = SETTLED.contains(&flag.name)
+                || self.is_implied(flag, value)
                 || is_unusable
                 || !self.has(flag)
                 || flag.is_same(running, value);
@@ -389,7 +421,8 @@ fn tls(
         flag.is_some_and(|flag| flag.is_same(node.found.value(flag), "true"))
     };
     if !nodes.iter().any(asks) {
-        line(&mut text, "client-cert-auth", "false");
+        let has_ca = nodes.iter().any(|node| node.found.file("trusted-ca-file").is_some());
+        line(&mut text, if has_ca { CLIENT_CERT_USER } else { "client-cert-auth" }, "false");
     }
     Ok((Some(text), per_node))
 }
@@ -435,5 +468,7 @@ fn list(items: &[String]) -> String {
     Value::Array(items.iter().map(String::as_str).collect::<Array>()).to_string()
 }
 
+#[cfg(test)]
+mod properties;
 #[cfg(test)]
 mod tests;

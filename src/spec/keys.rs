@@ -290,6 +290,8 @@ pub(crate) const KEYS: &[Key] = &[
         "CA bundle that verifies node and client certificates."),
     key(Table::Tls, "client-cert-auth", Kind::Switch, "`true`",
         "Whether clients must present a certificate."),
+    key(Table::Tls, "client-cert-user", Kind::Switch, "`true`",
+        "With `client-cert-auth`: whether a certificate's common name is the client's etcd user. With `false`, etcd gets `--trusted-ca-file` without `--client-cert-auth`, and clients and the manager log in with passwords. etcd 3.3 then requires no certificate."),
     key(Table::Tls, "client-cert-file", Kind::Path, "`cert-file`",
         "Certificate that the manager presents to the nodes. Without this key, `cert-file` must also be valid for clients (clientAuth)."),
     key(Table::Tls, "client-key-file", Kind::Path, "`key-file`",

@@ -122,6 +122,7 @@ fn entry_version(raw: &RawSpec, nodes: &[&NodeSpec]) -> u32 {
         (14, raw.section(Table::Cluster).given(ETCD_VERSION).is_some()),
         (15, raw.section(Table::Tls).given(tls::RESTRICT_PEERS).is_some()),
         (15, nodes.iter().any(|node| node.flags.contains_key(flags::MEMBER_LIST_AUTH))),
+        (15, raw.section(Table::Tls).given(tls::CLIENT_CERT_USER).is_some()),
         (7, raw.has(Table::Recovery)),
         (14, crate::auto_recovery::unlimited_loss(raw.section(Table::Recovery)).is_some()),
         (14, flags::has_new(raw.nodes.iter().chain([raw.section(Table::Defaults)]))),

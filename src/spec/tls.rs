@@ -36,6 +36,30 @@ const LIFETIMES: std::ops::RangeInclusive<Duration> =
 /// The flags that `renew` sets to the agent's revocation list.
 const CRL_FLAGS: [&str; 2] = ["client-crl-file", "peer-crl-file"];
 
+/// The key that decides whether a client's certificate names its etcd user.
+pub(crate) const CLIENT_CERT_USER: &str = "client-cert-user";
+
+/// The use of client certificates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ClientCertificate {
+    NotRequired,
+    /// etcd's `--trusted-ca-file` alone.
+    Required,
+    /// With `--client-cert-auth`, the common name is also the etcd user.
+    NamesUser,
+}
+
+impl ClientCertificate {
+    fn read(section: &Section) -> Self {
+        let is_on = |key| section.switch(key).is_none_or(|on| *on.value);
+        match (is_on("client-cert-auth"), is_on(CLIENT_CERT_USER)) {
+            (false, _) => Self::NotRequired,
+            (true, false) => Self::Required,
+            (true, true) => Self::NamesUser,
+        }
+    }
+}
+
 /// TLS files by key, with `{node}` and `{host}` unexpanded.
 type Paths = BTreeMap<&'static str, String>;
 
@@ -49,7 +73,7 @@ pub(crate) struct Tls {
     /// The manager's client certificate and key, if they differ from the node's own.
     manager_shows: Option<[String; 2]>,
     /// The file keys and `client-cert-auth`, in `files` mode.
-    files: Option<(Paths, bool)>,
+    files: Option<(Paths, ClientCertificate)>,
     /// The PKI directory, in `managed` mode.
     pub(crate) managed: Option<PathBuf>,
     /// The lifetime of certificates, with `renew = true`.
@@ -103,7 +127,7 @@ impl Tls {
 
     /// The settings of one node, whose own file keys override those of `[tls]`.
     pub(crate) fn of_node(&self, node: &Section, base: &Path, report: &mut Report<'_>) -> Self {
-        let Some((shared, demanded)) = &self.files else {
+        let Some((shared, clients)) = &self.files else {
             for (key, span) in file_keys().filter_map(|key| Some((key, node.given(key)?))) {
                 let reason = format!("`{key}` requires [tls] mode \"files\"");
                 let remedy = "remove it, or set mode = \"files\" under [tls]";
@@ -112,7 +136,7 @@ impl Tls {
             return self.clone();
         };
         check_pairs(node, shared, report);
-        with_files(shared.clone().into_iter().chain(paths(node, base)).collect(), *demanded)
+        with_files(shared.clone().into_iter().chain(paths(node, base)).collect(), *clients)
     }
 
     /// The TLS flags of one node.
@@ -183,8 +207,7 @@ pub(crate) fn read(
         let remedy = "remove `dir`, or set mode = \"managed\"";
         report.error(Code::KeysConflict, span, "`dir` requires mode \"managed\"", remedy);
     }
-    let demanded = section.switch("client-cert-auth").is_none_or(|on| *on.value);
-    with_files(paths(section, base), demanded)
+    with_files(paths(section, base), ClientCertificate::read(section))
 }
 
 /// The keys that name TLS files, in `[tls]` and in a `[[node]]`.
@@ -213,22 +236,22 @@ fn check_pairs(section: &Section, inherited: &Paths, report: &mut Report<'_>) {
     }
 }
 
-/// The settings of `files` mode. `demanded` is `client-cert-auth`.
-fn with_files(paths: Paths, demanded: bool) -> Tls {
+/// The settings of `files` mode.
+fn with_files(paths: Paths, clients: ClientCertificate) -> Tls {
     let mut flags = paths.clone();
     for (key, flag, otherwise) in FILES {
         let path = paths.get(key).or_else(|| paths.get((*otherwise)?));
         flags.extend(path.map(|path| (*flag, path.clone())));
     }
     let mut manager_trusts = None;
-    if demanded {
+    if clients == ClientCertificate::NamesUser {
         flags.insert("client-cert-auth", "true".to_owned());
-    } else {
+    } else if clients == ClientCertificate::NotRequired {
         // etcd requires client certificates whenever a trusted CA file is set.
         manager_trusts = flags.remove("trusted-ca-file");
     }
     flags.insert("peer-client-cert-auth", "true".to_owned());
-    Tls { flags: Some(flags), manager_trusts, files: Some((paths, demanded)), ..Tls::default() }
+    Tls { flags: Some(flags), manager_trusts, files: Some((paths, clients)), ..Tls::default() }
 }
 
 /// Reads `renew` and `lifetime`.
@@ -273,9 +296,12 @@ fn managed(
         ("peer-trusted-ca-file", bundle.clone()),
         ("peer-client-cert-auth", "true".to_owned()),
     ]);
-    let demanded = section.switch("client-cert-auth").is_none_or(|on| *on.value);
+    let clients = ClientCertificate::read(section);
+    let demanded = clients != ClientCertificate::NotRequired;
     if demanded {
         flags.insert("trusted-ca-file", bundle.clone());
+    }
+    if clients == ClientCertificate::NamesUser {
         flags.insert("client-cert-auth", "true".to_owned());
     }
     if renewal.is_some() {

@@ -123,7 +123,11 @@ impl Draft {
         let mut text = format!("cluster {}: {becomes}; all data is kept", self.loaded.spec.name);
         for member in members {
             text.push_str(&about(member));
-            for (_, change) in changes.iter().filter(|(node, _)| *node == member.listed.name) {
+            let own = changes.iter().filter(|(node, _)| *node == member.listed.name);
+            let node = self.loaded.spec.node(&member.listed.name);
+            let unavoidable =
+                node.into_iter().flat_map(|it| member.found.node.unavoidable_changes(it));
+            for change in own.map(|(_, change)| change.to_string()).chain(unavoidable) {
                 text.push_str(&format!("\n    its next restart changes {change}"));
             }
         }

@@ -116,7 +116,7 @@ impl Rotation<'_> {
         let mut clients = self.store.people()?;
         clients.retain(|dir| *dir != self.agents.operator);
         let nodes = &self.agents.spec.nodes;
-        let admits_anyone = nodes.iter().any(|node| !node.flags.contains_key("client-cert-auth"));
+        let admits_anyone = nodes.iter().any(|node| !node.flags.contains_key("trusted-ca-file"));
         let is_new = |dir: &PathBuf| reissued.iter().any(|file| file.starts_with(dir));
         if (clients.is_empty() && !admits_anyone)
             || (self.distributed && !clients.iter().any(is_new))
