@@ -65,23 +65,28 @@ pub(crate) fn listed(member: client::Member) -> Member {
 /// The node's first TCP client URL, with a wildcard address replaced by loopback. With TLS a
 /// wildcard is replaced by the advertised URL instead, because the host must match the certificate.
 pub(crate) fn client_url(launch: &Launch) -> Option<String> {
-    let first = |variable: &str| {
-        let listed = launch.environment.get(variable)?;
-        listed.split(',').find(|url| url.starts_with("http://") || url.starts_with("https://"))
-    };
-    let url = first("ETCD_LISTEN_CLIENT_URLS")?;
+    let url = first_tcp_url(launch, "ETCD_LISTEN_CLIENT_URLS")?;
     let any = ["https://0.0.0.0:", "https://[::]:"].iter().any(|start| url.starts_with(start));
-    if any && let Some(advertised) = first("ETCD_ADVERTISE_CLIENT_URLS") {
-        return Some(advertised.to_owned());
+    if any && let Some(advertised) = advertised_url(launch) {
+        return Some(advertised);
     }
     Some(url.replacen("//0.0.0.0:", "//127.0.0.1:", 1).replacen("//[::]:", "//[::1]:", 1))
 }
 
-/// The node's first advertised TCP client URL.
+/// The node's first advertised TCP client URL. If the port serves both protocols the manager uses TLS,
+/// because its certificate may be its only identity.
 pub(crate) fn advertised_url(launch: &Launch) -> Option<String> {
-    let listed = launch.environment.get("ETCD_ADVERTISE_CLIENT_URLS")?;
-    let is_tcp = |url: &&str| url.starts_with("http://") || url.starts_with("https://");
-    listed.split(',').find(is_tcp).map(str::to_owned)
+    let url = first_tcp_url(launch, "ETCD_ADVERTISE_CLIENT_URLS")?;
+    Some(if launch.is_in_tls_transition() {
+        url.replacen("http://", "https://", 1)
+    } else {
+        url.to_owned()
+    })
+}
+
+fn first_tcp_url<'a>(launch: &'a Launch, variable: &str) -> Option<&'a str> {
+    let mut listed = launch.environment.get(variable)?.split(',');
+    listed.find(|url| url.starts_with("http://") || url.starts_with("https://"))
 }
 
 /// The launches of all healthy voters except `without`. The leader comes first, because a follower
@@ -117,7 +122,7 @@ pub(crate) fn connect(
         .map_err(|error| ConnectError::Endpoint(error.into()))
 }
 
-/// Any launch will do, because all members trust the same CAs. The files of another host's node may
+/// Any launch with TLS will do, because all members trust the same CAs. The files of another host's node may
 /// not exist here.
 fn first_usable(
     launches: impl IntoIterator<Item: Borrow<Launch>>,
@@ -126,6 +131,7 @@ fn first_usable(
     let mut warning = None;
     for launch in launches {
         match settings(launch.borrow()) {
+            Ok(None) => {}
             Ok(tls) => return Ok(tls),
             Err(reason) => warning = warning.or(Some(reason)),
         }

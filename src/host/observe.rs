@@ -8,6 +8,7 @@ mod member_list;
 pub(crate) mod mounts;
 pub(crate) mod node;
 mod paths;
+mod peer_tls;
 pub(crate) mod report;
 pub(crate) mod v2_data;
 
@@ -100,7 +101,11 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, target: ObservationTa
     if let Some(machine) = host.machine.get() {
         return machine.observe().await;
     }
-    observe_nodes(host, spec, target).await
+    let mut facts = observe_nodes(host, spec, target).await;
+    if let Some(members) = facts.members.known().filter(|_| target == ObservationTarget::Desired) {
+        Box::pin(peer_tls::check(&mut facts.nodes, members, spec)).await;
+    }
+    facts
 }
 
 async fn observe_nodes(host: &Host, spec: &ClusterSpec, target: ObservationTarget) -> HostFacts {
@@ -166,7 +171,7 @@ async fn observe_nodes(host: &Host, spec: &ClusterSpec, target: ObservationTarge
     // Only when needed: with authentication on, each request adds a line to the member's log.
     let is_draft = target != ObservationTarget::Desired && asks;
     if is_draft || *host.hot.borrow() && facts.nodes.iter().any(is_upgrade) {
-        probe::ask_for_auth(&mut facts.nodes).await;
+        probe::ask_for_auth(&mut facts.nodes, spec).await;
     }
     note_versions(&host.settings, &mut facts.nodes);
     compatibility::add_conversions(&host.settings, &host.programs, &mut facts.nodes, spec, asks)
@@ -216,7 +221,7 @@ pub async fn observe_left_behind(
     let (scans, paths_of) =
         (v2_data::V2Scans::for_one_observation(), |name: &str| sources.paths_of(name, spec));
     compatibility::add_v2_data(&scans, settings, &mut facts.nodes, spec, paths_of).await;
-    probe::ask_for_auth(&mut facts.nodes).await;
+    probe::ask_for_auth(&mut facts.nodes, spec).await;
     facts
 }
 

@@ -355,17 +355,19 @@ fn announce(subject: &Subject, publish: &watch::Sender<Probe>, probe: Probe) {
     }
 }
 
-/// Asks whether authentication is on, before an upgrade from 3.4 or earlier, or a switch to `etcd-node`.
+/// Asks whether authentication is on, before an upgrade from 3.4 or earlier, a switch to `etcd-node`,
+/// or a change that leaves the manager without a user.
 /// Nothing else reveals this when the manager is identified by its certificate, or after the operator
 /// has disabled authentication for the upgrade.
-pub(crate) async fn ask_for_auth(nodes: &mut [NodeObservation]) {
+pub(crate) async fn ask_for_auth(nodes: &mut [NodeObservation], spec: &spec::ClusterSpec) {
     let matters = |node: &&mut NodeObservation| {
         let release = node.status.known().and_then(|status| Release::parse(&status.version));
         // With authentication, `etcd-node` would no longer serve the member's v2 keys.
         let switches = node.is_program_ours && node.changes_format();
-        release.is_some_and(|it| {
-            !it.can(Capability::AuthStatus) || switches && it.can(Capability::V2Keys)
-        })
+        node.loses_manager_user(spec)
+            || release.is_some_and(|it| {
+                !it.can(Capability::AuthStatus) || switches && it.can(Capability::V2Keys)
+            })
     };
     let requested = nodes.iter_mut().filter(matters).map(|node| async {
         let Fact::Known(Process::Running(run)) = &node.process else { return };

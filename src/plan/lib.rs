@@ -36,6 +36,7 @@ mod restart;
 mod route;
 mod switch;
 mod table;
+mod tls;
 
 #[cfg(any(test, feature = "testing"))]
 pub mod fixture;

@@ -5,15 +5,23 @@ use std::{
     net::SocketAddr,
     os::unix::fs::FileTypeExt,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use tls::{HandshakeError, ServerTls, TlsIo};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
+/// The first byte from a TLS client. No HTTP request starts with it.
+const TLS_HANDSHAKE: u8 = 0x16;
+/// A connection that sends nothing for this long is treated as TLS, whose handshake has a time limit.
+const FIRST_BYTE_MAX: Duration = Duration::from_secs(10);
+
 /// A bound listener.
 #[derive(Debug)]
 pub enum Listener {
     Tcp(TcpListener),
+    /// A TCP port with TLS that also accepts plaintext.
+    Mixed(TcpListener),
     Unix(SocketFile),
 }
 
@@ -28,6 +36,7 @@ pub struct SocketFile {
 #[derive(Debug)]
 pub(super) enum Caller {
     Tcp(TcpStream, SocketAddr),
+    Mixed(TcpStream, SocketAddr),
     Unix(UnixStream),
 }
 
@@ -58,6 +67,9 @@ impl Listener {
             Self::Tcp(listener) => {
                 tls::accept(listener).await.map(|(stream, from)| Caller::Tcp(stream, from))
             }
+            Self::Mixed(listener) => {
+                tls::accept(listener).await.map(|(stream, from)| Caller::Mixed(stream, from))
+            }
             Self::Unix(socket) => socket.listener.accept().await.map(|(io, _)| Caller::Unix(io)),
         }
     }
@@ -67,7 +79,7 @@ impl Caller {
     /// Returns the client's address, or `None` for a Unix socket.
     pub(super) const fn from(&self) -> Option<SocketAddr> {
         match self {
-            Self::Tcp(_, from) => Some(*from),
+            Self::Tcp(_, from) | Self::Mixed(_, from) => Some(*from),
             Self::Unix(_) => None,
         }
     }
@@ -76,6 +88,12 @@ impl Caller {
     pub(super) async fn admitted(self, tls: Option<&ServerTls>) -> Result<TlsIo, HandshakeError> {
         match self {
             Self::Tcp(stream, from) => tls::admit(tls, stream, from).await,
+            Self::Mixed(stream, from) => {
+                let mut first = [0];
+                let peeked = tokio::time::timeout(FIRST_BYTE_MAX, stream.peek(&mut first)).await;
+                let is_tls = peeked.is_err() || first == [TLS_HANDSHAKE];
+                tls::admit(tls.filter(|_| is_tls), stream, from).await
+            }
             Self::Unix(stream) => Ok(TlsIo::Unix(stream)),
         }
     }

@@ -46,6 +46,8 @@ pub struct ClusterSpec {
     /// Whether managed TLS admits users and applications to a peer port, because neither
     /// `restrict-peers` nor an allow-list is set.
     pub has_open_peer_port: bool,
+    /// `[tls] transition`: whether the client ports also serve plaintext.
+    pub is_tls_transition: bool,
     /// The file that this was read from.
     pub source: PathBuf,
     /// The control entry version that introduced the newest section or key in the file. Older

@@ -22,7 +22,7 @@ impl ClusterSpec {
         // Only `[tls]` sets this flag.
         let has_tls =
             |node: &&NodeSpec| node.flags.get("cert-file").is_some_and(|it| !it.is_empty());
-        for node in self.nodes.iter().filter(has_tls) {
+        for node in self.nodes.iter().filter(|node| has_tls(node) && !self.is_tls_transition) {
             warnings.extend(urls(node, "http").filter(|url| !is_loopback(url)).map(|url| {
                 format!(
                     "{} serves keys in plaintext on {url}, although [tls] is enabled. Use https in \

@@ -282,6 +282,8 @@ pub(crate) const KEYS: &[Key] = &[
         "With `renew`: the lifetime of the hosts' certificates, at least 10 s. They are renewed when half of it has passed."),
     key(Table::Tls, "restrict-peers", Kind::Switch, "`false`",
         "With `managed`: the peer port admits only the hosts' certificates, and not those of users and applications. It needs etcd 3.4 or later. `status` warns until this key or a peer allow-list is set."),
+    key(Table::Tls, "transition", Kind::Switch, "`false`",
+        "The step between plaintext and TLS in a running cluster: client ports serve both, and default peer URLs use http. `status` warns until it ends. See docs/guides/change/tls.md."),
     key(Table::Tls, "cert-file", Kind::Path, "required with `files`",
         "The node's certificate, followed by any intermediates. In all paths of this table, `{node}` is replaced by the node's name and `{host}` by its host."),
     key(Table::Tls, "key-file", Kind::Path, "required with `files`",

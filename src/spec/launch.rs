@@ -72,6 +72,15 @@ impl Launch {
         self.environment.get(VERSION_SETTING_VARIABLE)?.parse().ok()
     }
 
+    /// Whether a client port serves both TLS and plaintext.
+    #[must_use]
+    pub fn is_in_tls_transition(&self) -> bool {
+        let list = self.environment.get("ETCD_LISTEN_CLIENT_URLS").map_or("", String::as_str);
+        let with =
+            |scheme: &'static str| list.split(',').filter_map(move |url| url.strip_prefix(scheme));
+        with("https:").any(|address| with("http:").any(|other| other == address))
+    }
+
     /// This launch as a rollback from `desired`. Bootstrap variables come from `desired`, so the node
     /// never starts as `new` again (R2).
     ///
@@ -252,6 +261,9 @@ fn settings(spec: &ClusterSpec, node: &NodeSpec, lineage: &Lineage) -> BTreeMap<
     set("initial-cluster", initial_cluster(lineage.initial_cluster_of(&node.name)));
     set("initial-cluster-state", lineage.initial_state.as_str().to_owned());
     set("initial-cluster-token", lineage.token.clone());
+    if spec.is_tls_transition {
+        crate::tls::transition::admit_plaintext(&mut settings);
+    }
     settings
 }
 

@@ -79,7 +79,10 @@ pub(crate) fn draft(
         paths::legal_name("node name", &name, report).map(|text| Located::new(text, name.span))
     });
     let host = host(section, report);
-    let client = urls(CLIENT, section, context, host.as_ref(), report);
+    let mut client = urls(CLIENT, section, context, host.as_ref(), report);
+    if context.tls.is_transition {
+        client.listen.iter_mut().chain(&mut client.advertise).for_each(|url| url.value.tls = true);
+    }
     let peer = urls(PEER, section, context, host.as_ref(), report);
     let named = name.as_ref().map(|name| name.value.clone()).unwrap_or_default();
     let data_dir = paths::path(section, "data-dir", context.base).unwrap_or_else(|| {
@@ -117,7 +120,9 @@ pub(crate) fn draft(
         flag_keys: flags::keys(section, context.defaults),
         environment,
     };
-    http_urls::check(&spec, context.tls.is_on(), sections, report);
+    if !context.tls.is_transition {
+        http_urls::check(&spec, context.tls.is_on(), sections, report);
+    }
     node_limits::check(&spec, context.etcd_version, section, context.defaults, report);
     let flag_spans = section
         .pairs("flags")
@@ -165,7 +170,7 @@ fn urls(
         host.map_or_else(Vec::new, |host| {
             let span = location.clone().unwrap_or_else(|| host.span.clone());
             let urls = build(side, &host.value, port);
-            let tls = context.tls.is_on();
+            let tls = context.tls.is_on() && !(side == PEER && context.tls.is_transition);
             let urls = urls.into_iter().map(|url| Address { tls, ..url });
             urls.map(|url| Located::new(url, span.clone())).collect()
         })

@@ -83,6 +83,7 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
     metrics::check(raw.section(Table::Agent), has_several_hosts, report);
     let nodes: Vec<_> = drafts.iter().map(|draft| &draft.spec).collect();
     check_update(raw.section(Table::Update), raw, &nodes, report);
+    tls::transition::check_gateway(&tls, raw.section(Table::Tls), &nodes, report);
     let entry_version = entry_version(raw, &nodes);
     let has_open_peer_port = tls.leaves_peer_port_open(&nodes);
     let spec = ClusterSpec {
@@ -104,6 +105,7 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
         pki: tls.managed,
         renewal: tls.renewal,
         has_open_peer_port,
+        is_tls_transition: tls.is_transition,
         source: source.to_owned(),
         entry_version,
     };
@@ -123,6 +125,7 @@ fn entry_version(raw: &RawSpec, nodes: &[&NodeSpec]) -> u32 {
         (15, raw.section(Table::Tls).given(tls::RESTRICT_PEERS).is_some()),
         (15, nodes.iter().any(|node| node.flags.contains_key(flags::MEMBER_LIST_AUTH))),
         (15, raw.section(Table::Tls).given(tls::CLIENT_CERT_USER).is_some()),
+        (15, raw.section(Table::Tls).given(tls::transition::KEY).is_some()),
         (7, raw.has(Table::Recovery)),
         (14, crate::auto_recovery::unlimited_loss(raw.section(Table::Recovery)).is_some()),
         (14, flags::has_new(raw.nodes.iter().chain([raw.section(Table::Defaults)]))),

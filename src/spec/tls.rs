@@ -2,6 +2,7 @@
 //! lists the names that a host's certificates need.
 
 pub(crate) mod peers;
+pub(crate) mod transition;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -80,6 +81,8 @@ pub(crate) struct Tls {
     pub(crate) renewal: Option<Duration>,
     /// The value of `restrict-peers`, if it is set in `managed` mode.
     restricts_peers: Option<bool>,
+    /// The value of `transition`.
+    pub(crate) is_transition: bool,
 }
 
 /// Each key of `[tls]`, its flag, and the key that supplies its default.
@@ -166,6 +169,11 @@ pub(crate) fn read(
     base: &Path,
     report: &mut Report<'_>,
 ) -> Tls {
+    let tls = read_mode(section, nodes, base, report);
+    Tls { is_transition: transition::read(section, tls.is_on(), report), ..tls }
+}
+
+fn read_mode(section: &Section, nodes: &[Section], base: &Path, report: &mut Report<'_>) -> Tls {
     let is_managed = section.text("mode").is_some_and(|mode| mode.value == "managed");
     if let Some(on) = section.switch("renew").filter(|on| *on.value && !is_managed) {
         let remedy = "remove `renew`, or set mode = \"managed\"";
@@ -316,8 +324,8 @@ fn managed(
         flags: Some(flags),
         manager_trusts: (!demanded).then_some(bundle),
         manager_shows: demanded.then(|| [file("client.pem"), file("client-key.pem")]),
-        files: None,
         managed: Some(dir),
+        ..Tls::default()
     }
 }
 
@@ -332,7 +340,9 @@ pub(crate) fn check(
 ) {
     let all_peers = tls.is_on() || *binary == Binary::InTree;
     check_urls(tls, "client", urls.0, report);
-    if all_peers {
+    if tls.is_transition {
+        transition::check_peer_urls(urls.1, report);
+    } else if all_peers {
         check_urls(tls, "peer", urls.1, report);
     }
     for section in sections {

@@ -11,6 +11,7 @@ mod pki;
 mod purposes;
 mod renewed;
 mod rotation;
+mod transition;
 mod users;
 
 use std::{path::Path, time::Duration};

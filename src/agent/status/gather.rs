@@ -157,6 +157,7 @@ fn setup_warnings(
     let mut warnings = Vec::from_iter(spec.auto_recovery_obstacle().map(str::to_owned));
     warnings.extend(answers.iter().filter_map(warnings::stalled_tasks));
     warnings.extend(spec.plaintext_warnings());
+    warnings.extend(warnings::tls_transition(observation));
     warnings.extend(outdated::peer_port_warning(cluster, spec, observation));
     let of_issuers = answers.iter().filter_map(|it| it.facts.as_ref().ok()?.issuer_warning.clone());
     warnings.extend(of_issuers.collect::<BTreeSet<_>>());

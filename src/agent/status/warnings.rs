@@ -2,6 +2,7 @@
 
 use base::shown_bytes;
 use host::MemberReport;
+use plan::{Observation, Process};
 
 use crate::{hosts::HostAnswer, status::StatusReport};
 
@@ -69,6 +70,19 @@ fn adopted(report: &StatusReport) -> Option<String> {
             each.join(", ")
         )
     })
+}
+
+/// Names the members that serve both plaintext and TLS.
+pub(super) fn tls_transition(observation: &Observation) -> Option<String> {
+    let both = observation.nodes.iter().filter(|node| {
+        matches!(node.process.known(), Some(Process::Running(run) | Process::Starting(run))
+            if run.launch.is_in_tls_transition())
+    });
+    let names: Vec<&str> = both.map(|node| node.name.as_str()).collect();
+    (!names.is_empty()).then(|| format!(
+        "TLS transition: plaintext clients without a certificate are accepted by {}. Once all clients have switched, apply a spec without `transition` (docs/guides/change/tls.md)",
+        names.join(", ")
+    ))
 }
 
 fn full(member: &MemberReport) -> Option<String> {

@@ -46,6 +46,9 @@ pub fn membership_client(
 
 /// An agent's TLS settings for the HTTP/1.1 endpoints of a member on any host.
 pub(crate) fn page_tls_of(host: &Host, member: &Launch) -> Result<Option<ClientTls>, ConnectError> {
+    if files_of(member).is_none() {
+        return Ok(None);
+    }
     first_usable(tls_sources(host, std::slice::from_ref(member)), page_tls)
 }
 
@@ -65,7 +68,6 @@ fn tls_sources<'a>(host: &'a Host, members: &'a [Launch]) -> impl Iterator<Item 
         trusted.starts_with(issued) && !trusted.starts_with(issued.join(bare(own)))
     };
     let local = std::iter::once_with(|| local_launches(host)).flatten();
-    let local = local.filter(|launch| files_of(launch).is_some());
     members.iter().cloned().chain(local).filter(move |launch| !is_of_other_host(launch))
 }
 

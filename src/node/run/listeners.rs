@@ -27,7 +27,7 @@ pub(super) struct Listeners {
 #[derive(Debug)]
 pub(super) struct Port<L> {
     pub(super) listener: L,
-    /// Set if the URL is `https`. The port then accepts only TLS.
+    /// Set if the URL is `https`. The port then accepts only TLS, unless it is [`Listener::Mixed`].
     pub(super) tls: Option<ServerTls>,
 }
 
@@ -55,9 +55,20 @@ impl Listeners {
             Ok(Port { listener, tls: of(url, &tls.peer) })
         };
         let bind = |flag, urls: &[String], tls: &Option<ServerTls>| {
-            let port =
-                |url: &String| Ok(Port { listener: bind(listen, flag, url)?, tls: of(url, tls) });
-            urls.iter().map(port).collect::<Result<Vec<_>, _>>()
+            // As in etcd, an address that is listed with both schemes serves both.
+            let has_twin = |url: &str, own: &str, other: &str| {
+                url.strip_prefix(own).is_some_and(|rest| urls.contains(&format!("{other}{rest}")))
+            };
+            let port = |url: &String| {
+                let listener = if has_twin(url, "https:", "http:") {
+                    Listener::Mixed(bind_tcp(listen, flag, url)?)
+                } else {
+                    bind(listen, flag, url)?
+                };
+                Ok(Port { listener, tls: of(url, tls) })
+            };
+            let distinct = urls.iter().filter(|url| !has_twin(url, "http:", "https:"));
+            distinct.map(port).collect::<Result<Vec<_>, ListenError>>()
         };
         Ok(Self {
             peer: listen.peer.iter().map(peer).collect::<Result<_, _>>()?,

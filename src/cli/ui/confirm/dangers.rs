@@ -33,6 +33,10 @@ pub(crate) fn dangers(applied: &SpecResponse, next: &Loaded, plan_json: &str) ->
     if !plain.is_empty() {
         found.push(format!("turns off TLS on {}", plain.join(", ")));
     }
+    let has_client_tls = current.nodes.iter().any(|node| uses_tls(node)[0]);
+    if has_client_tls && !current.is_tls_transition && next.spec.is_tls_transition {
+        found.push("admits plaintext clients without a certificate".to_owned());
+    }
     if current.pki.is_some() && !current.has_open_peer_port && next.spec.has_open_peer_port {
         found.push("opens the peer port to every certificate of the CA".to_owned());
     }
