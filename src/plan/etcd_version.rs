@@ -2,7 +2,7 @@
 //! to the version that the node will report. The rules for upgrades and downgrades then treat it
 //! like a stock binary of that version.
 
-use base::versions::{NodeVersion, Program, Release};
+use base::versions::{NodeVersion, Program, Release, VERSION_SETTING_VARIABLE};
 use spec::{Binary, ClusterSpec, NodeSpec};
 
 use crate::{
@@ -24,7 +24,28 @@ pub(crate) fn resolve(spec: &ClusterSpec, observation: &Observation) -> Observat
             Program { has_version_setting: true, ..node.next_program().unwrap_or(Program::OURS) };
         node.program = Fact::Known(build.following(version).version.to_string());
     }
+    if observation.downgrade_target().is_none() {
+        resolved.nodes.iter_mut().for_each(|node| ignore_idle_change(spec, node));
+    }
     resolved
+}
+
+/// Treats a process as if it had the spec's key, if a restart with it would change nothing. Stock etcd
+/// never sees the key, and an `etcd-node` without it follows the cluster.
+fn ignore_idle_change(spec: &ClusterSpec, node: &mut NodeObservation) {
+    let Some((running, next)) = node.version().zip(node.next_program()) else { return };
+    if running.release != next.release() || node.changes_format() {
+        return;
+    }
+    if let Fact::Known(Process::Running(run) | Process::Starting(run)) = &mut node.process
+        && (!next.is_ours || run.launch.etcd_version().is_none())
+    {
+        let environment = &mut run.launch.environment;
+        environment.remove(VERSION_SETTING_VARIABLE);
+        environment.extend(
+            spec.etcd_version.map(|it| (VERSION_SETTING_VARIABLE.to_owned(), it.to_string())),
+        );
+    }
 }
 
 /// The reasons why the nodes cannot run the version that the spec asks for.

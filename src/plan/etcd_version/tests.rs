@@ -295,3 +295,14 @@ fn max_learners_is_honoured_from_3_6() {
         assert_eq!((plan.is_refused(), plan.notes.is_empty()), (is_refused, !is_refused));
     }
 }
+
+#[test]
+fn adding_the_running_version_restarts_nothing() {
+    let mut fixture = PlanFixture::healthy(3);
+    fixture.spec.etcd_version = Some(V3_5);
+    assert!(fixture.converge().is_converged(), "stock etcd");
+    wants(&mut fixture, Some(V3_5));
+    assert!(fixture.converge().is_converged(), "etcd-node");
+    wants(&mut fixture, Some(V3_6));
+    assert_eq!(steps(&fixture.converge()), ROLLING);
+}
