@@ -31,6 +31,7 @@ mod load;
 mod metrics;
 mod node_limits;
 mod nodes;
+mod odd_spaces;
 mod paths;
 mod raw;
 mod schedule;

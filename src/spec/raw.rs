@@ -123,6 +123,10 @@ pub(crate) fn read_tables(text: &str, tables: &[Table], report: &mut Report<'_>)
     let mut spec = RawSpec { broken: !errors.is_empty(), ..RawSpec::default() };
     for error in errors {
         let (message, span) = (error.message(), error.span().unwrap_or(0..0));
+        // The character becomes part of a key or value, so any further error would mislead.
+        if crate::odd_spaces::report(text, span.start, report) {
+            return spec;
+        }
         // The parser treats the rest of the file as array elements, so report only this error.
         if is_array_error(message)
             && let Some(array) = array_before(text, span.start)
