@@ -105,6 +105,9 @@ pub async fn observe_host(host: &Host, spec: &ClusterSpec, target: ObservationTa
     if let Some(members) = facts.members.known().filter(|_| target == ObservationTarget::Desired) {
         Box::pin(peer_tls::check(&mut facts.nodes, members, spec)).await;
     }
+    if spec.update.skip_patch_check && facts.members.known().is_some() {
+        Box::pin(member_list::add_own_lists(&mut facts.nodes, host.desired.credential())).await;
+    }
     facts
 }
 

@@ -49,6 +49,7 @@ const RULES: &[fn(&CheckInput<'_>) -> Vec<Note>] = &[
     versions::no_program_starts_on_the_other_format,
     conversions::etcd_node_never_runs_alongside_3_3,
     upgrades::needed_patches_come_first,
+    upgrades::upgraded_members_list_the_same_members,
     upgrades::no_empty_passwords_on_the_way_to_3_5,
     upgrades::no_agent_crashes_3_4_members,
     upgrades::no_log_form_that_is_gone,

@@ -137,6 +137,9 @@ pub struct Compatibility {
     /// Whether the data can be converted in place. Examined only if the spec's binary has the other
     /// format.
     pub converts: bool,
+    /// The member list according to this member. Requested only with `skip-patch-check`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub members: Option<Vec<Member>>,
 }
 
 /// The program that wrote a data directory. The other one needs a conversion to open it.

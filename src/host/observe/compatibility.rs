@@ -25,6 +25,7 @@ pub(super) fn facts(
 ) -> Compatibility {
     let status = probe.and_then(|probe| probe.status.known());
     Compatibility {
+        members: None,
         format: paths.and_then(|paths| data_dir::format_of(disk, &paths.data_dir)),
         storage_version: status.and_then(|status| status.storage_version.clone()),
         downgrade_to: status.and_then(|status| status.downgrade_to.clone()),

@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use base::versions::Release;
 use client::{ClientOptions, Credential};
-use plan::{Fact, Member};
+use plan::{Fact, Member, NodeObservation, Process};
 use spec::Launch;
 use supervise::NodeState;
 
@@ -36,8 +37,35 @@ pub(super) async fn members(
     if answering.is_empty() {
         return Fact::Unknown("no member answers a linearizable read".to_owned());
     }
+    fetch(&answering, limit, credential).await
+}
+
+/// Asks each healthy voter on etcd 3.5 or 3.6 for its own list. These read it from different stores.
+pub(super) async fn add_own_lists(
+    nodes: &mut [NodeObservation],
+    credential: Option<Arc<Credential>>,
+) {
+    let requests = nodes.iter_mut().filter(|node| node.is_healthy()).map(|node| async {
+        let release = node.status.known().and_then(|status| Release::parse(&status.version));
+        if let (Fact::Known(Process::Running(run)), Some(facts)) =
+            (&node.process, &mut node.compatibility)
+            && release.is_some_and(|it| (Release::V3_5..=Release::V3_6).contains(&it))
+        {
+            let listed =
+                fetch(std::slice::from_ref(&run.launch), MEMBERS_MAX, credential.clone()).await;
+            facts.members = listed.known().cloned();
+        }
+    });
+    futures::future::join_all(requests).await;
+}
+
+async fn fetch(
+    answering: &[Launch],
+    limit: Duration,
+    credential: Option<Arc<Credential>>,
+) -> Fact<Vec<Member>> {
     let options = ClientOptions { request_timeout: limit, ..ClientOptions::default() };
-    let client = member_client::node_client(&answering, options);
+    let client = member_client::node_client(answering, options);
     let listed = match client.map(|client| client.with_credential(credential)) {
         Ok(client) => client.member_list(true).await.map_err(|error| error.to_string()),
         Err(error) => Err(error.to_string()),

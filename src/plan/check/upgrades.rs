@@ -10,7 +10,7 @@ use crate::{
         CheckInput,
         versions::{refused, started, versions},
     },
-    observation::{AgentState, DataFormat, Fact, NodeObservation},
+    observation::{AgentState, DataFormat, Fact, Member, NodeObservation},
 };
 
 const V3_5: Release = Release::V3_5;
@@ -75,6 +75,43 @@ pub(crate) fn needed_patches_come_first(case: &CheckInput<'_>) -> Vec<Note> {
         )
     };
     vec![refused(None, text, &remedy)]
+}
+
+/// 3.6 reads the members from the database and 3.5 from the v2 store. If the two differ, the upgrade
+/// stops while it can still be rolled back.
+pub(crate) fn upgraded_members_list_the_same_members(case: &CheckInput<'_>) -> Vec<Note> {
+    let lists = |release: Release| {
+        case.observation.nodes.iter().filter_map(move |node| {
+            let members = node.compatibility.as_ref()?.members.as_ref()?;
+            (node.version()?.release == release).then_some((node.name.as_str(), members))
+        })
+    };
+    let continues = upgraded(case).any(|(_, desired)| desired.release == V3_6);
+    let Some((old, expected)) = lists(V3_5).next().filter(|_| continues) else { return Vec::new() };
+    let refusal = |(new, found): (&str, &Vec<Member>)| {
+        let differences = [only_at(new, found, expected), only_at(old, expected, found)].concat();
+        let text = format!(
+            "the upgrade cannot continue, because etcd 3.6 and 3.5 list different members: {}",
+            differences.join(", ")
+        );
+        let remedy = format!(
+            "set `binary` and any `etcd-version` back and apply, then upgrade to {} or a later 3.5 before 3.6 ({TO_3_6})",
+            PATCHES[0].least
+        );
+        (!differences.is_empty()).then(|| refused(None, text, &remedy))
+    };
+    lists(V3_6).filter_map(refusal).collect()
+}
+
+/// Describes the entries of `node`'s list that `other` lacks.
+fn only_at(node: &str, own: &[Member], other: &[Member]) -> Vec<String> {
+    let is_extra =
+        |it: &&Member| !other.iter().any(|to| (to.id, to.learner) == (it.id, it.learner));
+    let describe = |it: &Member| {
+        let role = if it.learner { "learner" } else { "voter" };
+        format!("{node} has the {role} {} {:?}", it.id, it.name)
+    };
+    own.iter().filter(is_extra).map(describe).collect()
 }
 
 /// Whether the node's data was written by `etcd-node`.

@@ -306,3 +306,21 @@ fn adding_the_running_version_restarts_nothing() {
     wants(&mut fixture, Some(V3_6));
     assert_eq!(steps(&fixture.converge()), ROLLING);
 }
+
+#[test]
+fn an_upgrade_stops_if_3_6_lists_other_members_and_can_be_rolled_back() {
+    let mut fixture = fixture(V3_5, None);
+    runs(&mut fixture, "n2", V3_6);
+    let members = fixture.member_list();
+    for name in fixture.names() {
+        let facts = facts(&mut fixture, &name);
+        (facts.members, facts.storage_version) = (Some(members.clone()), None);
+    }
+    wants(&mut fixture, Some(V3_6));
+    assert_eq!(planned(&fixture)[0], "restart n3");
+    let former = PlanFixture::healthy(4).member_list().pop();
+    facts(&mut fixture, "n2").members.as_mut().unwrap().extend(former);
+    assert_refused(&fixture, "n2 has the voter");
+    wants(&mut fixture, Some(V3_5));
+    assert_eq!(planned(&fixture), ["restart n2"]);
+}
