@@ -147,7 +147,7 @@ mod tests {
     fn the_manager_needs_a_password_before_it_loses_its_certificate() {
         for (auth, is_refused) in [("", true), ("[auth]\nuser = 'r'\npassword-file = 'p'", false)] {
             let mut fixture = cluster(&[BOTH; 3], auth);
-            fixture.see("n1").has_auth = true;
+            fixture.observed_mut("n1").has_auth = true;
             assert_eq!(fixture.converge().is_refused(), is_refused);
         }
     }

@@ -11,7 +11,7 @@ use crate::{
     status::{
         LEGACY_NO_QUORUM_NOTE, StatusReport,
         recovery::is_loss_warning,
-        warnings::{ADOPTED, THIN, flapping},
+        warnings::{ADOPTED, THIN, TLS_TRANSITION, flapping},
     },
 };
 
@@ -97,6 +97,7 @@ impl Problems {
             || warnings.iter().any(|warning| {
                 !is_loss_warning(warning)
                     && !warning.starts_with(ADOPTED)
+                    && !warning.starts_with(TLS_TRANSITION)
                     && !outdated::is_warning(warning)
             })
     }

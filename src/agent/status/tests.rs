@@ -317,6 +317,7 @@ fn a_finished_recovery_or_adoption_is_no_reason_to_run_doctor() {
     let text = shown(&report);
     assert!(text.contains("lost revision 7") && !text.contains("doctor"), "{text}");
     report.warnings.push(format!("{}: n1", warnings::ADOPTED));
+    report.warnings.push(format!("{}: n1", warnings::TLS_TRANSITION));
     assert!(!shown(&report).contains("doctor"), "{}", shown(&report));
     report.warnings.push("n1: low disk space".to_owned());
     assert!(shown(&report).ends_with("\n  etcd-manager doctor\n"), "{}", shown(&report));

@@ -72,6 +72,9 @@ fn adopted(report: &StatusReport) -> Option<String> {
     })
 }
 
+/// The start of the warning about `[tls] transition`.
+pub(super) const TLS_TRANSITION: &str = "TLS transition";
+
 /// Names the members that serve both plaintext and TLS.
 pub(super) fn tls_transition(observation: &Observation) -> Option<String> {
     let both = observation.nodes.iter().filter(|node| {
@@ -80,7 +83,7 @@ pub(super) fn tls_transition(observation: &Observation) -> Option<String> {
     });
     let names: Vec<&str> = both.map(|node| node.name.as_str()).collect();
     (!names.is_empty()).then(|| format!(
-        "TLS transition: plaintext clients without a certificate are accepted by {}. Once all clients have switched, apply a spec without `transition` (docs/guides/change/tls.md)",
+        "{TLS_TRANSITION}: plaintext clients without a certificate are accepted by {}. Once all clients have switched, apply a spec without `transition` (docs/guides/change/tls.md)",
         names.join(", ")
     ))
 }

@@ -89,7 +89,7 @@ fn a_node_that_cannot_restart_is_skipped() {
     // If one node cannot use the new files, only the others would switch to them.
     let mut fixture = PlanFixture::healthy(3);
     let files = "cert-file = \"/c.pem\"\nkey-file = \"/k.pem\"\ntrusted-ca-file = \"/ca.pem\"\n";
-    fixture.spec = spec(3, &format!("[tls]\nmode = \"files\"\n{files}"));
+    fixture.spec = spec(3, &format!("[tls]\nmode = \"files\"\ntransition = true\n{files}"));
     fixture.observed_mut("n2").bad_certificates = Some("/c.pem is not there".to_owned());
     assert!(fixture.converge().is_refused(), "{:?}", fixture.converge());
     fixture.run("n1");

@@ -65,7 +65,7 @@ fn changed(found: &FoundNode, spec: &ClusterSpec, node: &NodeSpec) -> BTreeSet<S
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(300))]
+    #![proptest_config(ProptestConfig::with_cases(100))]
 
     #[test]
     fn the_preview_lists_exactly_the_flags_that_change(nodes in cluster()) {

@@ -60,11 +60,13 @@ fn off_and_on_again(server: Kind) -> Result<()> {
     const PASSWORD: &str = "/etc/etcd-manager/root.password";
     let hosts = Hosts::new(Profile::of(server))?;
     let apply = || hosts.succeed(&["apply", "--yes"]);
-    hosts.etcdctl(&["put", "kept", "throughout"])?;
     let load = hosts.load();
     hosts.set("tls.transition = true")?;
     apply()?;
     load.check()?;
+    // The next load uses the same keys, and expects them to be absent.
+    hosts.etcdctl(&["del", "", "--prefix"])?;
+    hosts.etcdctl(&["put", "kept", "throughout"])?;
 
     hosts.edit_spec(|spec| {
         spec.remove("tls");
