@@ -50,9 +50,7 @@ fn tls_is_turned_on_once_a_wrong_allow_list_is_corrected() -> Result<()> {
 
 #[test]
 fn soak_stock_etcd_reverts_a_stopped_change_and_then_turns_tls_on() -> Result<()> {
-    [Kind::Real33, Kind::Real34, Kind::Real37]
-        .into_iter()
-        .try_for_each(a_rejected_peer_stops_the_change)
+    [Kind::Real35, Kind::Real37].into_iter().try_for_each(a_rejected_peer_stops_the_change)
 }
 
 #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
