@@ -7,6 +7,7 @@ mod credentials;
 mod disks;
 mod finding;
 mod names;
+mod other_etcd;
 mod permissions;
 mod ports;
 pub(crate) mod serve;
@@ -122,6 +123,7 @@ pub async fn examine(mut subject: Subject) -> HostDiagnosis {
         bounded(&subject, Check::Backups, credentials::backups),
     );
     findings.extend([disks, permissions, certificates, backups].into_iter().flatten().chain(names));
+    findings.extend(bounded(&subject, Check::Settings, other_etcd::check).await);
     for finding in &mut findings {
         finding.host.clone_from(&subject.host);
     }

@@ -1,6 +1,8 @@
 //! Integrates with the init system: systemd notifications (readiness, status, watchdog), the pid
 //! file, and stopping all nodes when the host shuts down.
 
+mod nodes;
+
 use std::{
     fs, io,
     os::unix::fs::PermissionsExt,
@@ -11,12 +13,14 @@ use std::{
 use base::ErrorChain;
 use disk::Disk;
 use sd_notify::NotifyState;
-use supervise::{NodeState, Phase, process::ProcessId};
+use supervise::process::ProcessId;
 use tokio::time::Duration;
 
 use crate::cluster::{AgentContext, RECONCILER};
 
-/// The longest interval between status updates.
+/// The interval between checks of the nodes' state.
+const NODES_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The longest interval between notifications.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// World-readable, so that any user can query the service's status.
 const PID_FILE_MODE: u32 = 0o644;
@@ -28,11 +32,10 @@ pub(crate) fn notify(state: NotifyState<'_>) {
     }
 }
 
-/// Reports the nodes' state to systemd, and pings its watchdog (`WatchdogSec=`) while the reconcile
+/// Pings systemd's watchdog (`WatchdogSec=`) while the reconcile
 /// loop is on time. If the loop is stuck, systemd restarts the agent; the nodes keep running.
-pub(crate) async fn report(cluster: Arc<AgentContext>) {
+pub(crate) async fn ping_watchdog(cluster: Arc<AgentContext>) {
     let poll_interval = poll_interval();
-    let mut reported = String::new();
     let mut is_late = false;
     loop {
         let is_alive = !cluster.tasks.get(RECONCILER).is_stalled();
@@ -44,12 +47,6 @@ pub(crate) async fn report(cluster: Arc<AgentContext>) {
             );
         }
         is_late = !is_alive;
-        let states = cluster.host.nodes().into_iter();
-        let text = status(states.map(|(name, node)| (name, node.state.borrow().clone())));
-        if text != reported {
-            notify(NotifyState::Status(&text));
-            reported = text;
-        }
         tokio::time::sleep(poll_interval).await;
     }
 }
@@ -60,24 +57,37 @@ pub(crate) fn poll_interval() -> Duration {
         .map_or(POLL_INTERVAL_MAX, |limit| POLL_INTERVAL_MAX.min(limit / 3))
 }
 
-fn status(nodes: impl Iterator<Item = (String, NodeState)>) -> String {
-    let each: Vec<String> =
-        nodes.map(|(name, state)| format!("{name} {}", describe_phase(&state.phase))).collect();
-    if each.is_empty() {
-        return "agent up; no nodes on this host yet".to_owned();
+/// Publishes the nodes' state now, so that it precedes readiness. The future publishes each change.
+pub(crate) fn report_nodes(
+    cluster: Arc<AgentContext>,
+    pid_file: Option<PathBuf>,
+) -> impl Future<Output = ()> {
+    let disk = cluster.host.settings.disk.clone();
+    let mut reported = nodes::describe_all(&cluster);
+    publish(&*disk, pid_file.as_deref(), &reported);
+    async move {
+        loop {
+            tokio::time::sleep(NODES_POLL_INTERVAL).await;
+            let lines = nodes::describe_all(&cluster);
+            if lines != reported {
+                publish(&*disk, pid_file.as_deref(), &lines);
+                reported = lines;
+            }
+        }
     }
-    format!("agent up; {}", each.join(", "))
 }
 
-fn describe_phase(phase: &Phase) -> String {
-    match phase {
-        Phase::Stopped => "is down".to_owned(),
-        Phase::Running(run) => format!("runs (pid {})", run.process.pid),
-        Phase::Stopping(run) => format!("is stopping (pid {})", run.process.pid),
-        Phase::BackingOff { .. } => "exited and will be restarted".to_owned(),
-        Phase::Held => "exited and will not be restarted (see `etcd-manager status`)".to_owned(),
-        Phase::Foreign { owner } => format!("is blocked by {owner}"),
-        Phase::Unknown { reason } => format!("is in an unknown state: {reason}"),
+/// Sends the lines to systemd, and writes them to `PID_FILE.nodes` for the init script.
+fn publish(disk: &dyn Disk, pid_file: Option<&Path>, lines: &[String]) {
+    let all = if lines.is_empty() { "no nodes on this host yet".into() } else { lines.join("; ") };
+    notify(NotifyState::Status(&format!("agent up; {all}")));
+    let Some(pid_file) = pid_file else { return };
+    let path = PathBuf::from(format!("{}.nodes", pid_file.display()));
+    let text = lines.iter().fold(format!("{}\n", std::process::id()), |all, it| all + it + "\n");
+    if let Err(error) = write_public(disk, &path, &text) {
+        tracing::warn!("cannot write {}: {}", path.display(), ErrorChain(&error));
+        // Outdated lines would be worse than none.
+        drop(disk.remove_file(&path));
     }
 }
 
@@ -100,6 +110,10 @@ fn write_pid_file(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     let pid = i32::try_from(std::process::id()).map_err(io::Error::other)?;
     let own = ProcessId::of(pid)?;
     let text = format!("{}\nstart={} boot={}\n", own.pid, own.start_ticks, own.boot);
+    write_public(disk, path, &text)
+}
+
+fn write_public(disk: &dyn Disk, path: &Path, text: &str) -> io::Result<()> {
     disk::replace(disk, path, text.as_bytes())?;
     fs::set_permissions(path, fs::Permissions::from_mode(PID_FILE_MODE))
 }
@@ -115,24 +129,6 @@ pub(crate) fn leave_pid_file(disk: &dyn Disk, path: Option<&PathBuf>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_status_names_each_node() {
-        let state = |phase| NodeState {
-            phase,
-            restarts: 0,
-            last_end: None,
-            obstacle: None,
-            is_looked_at: true,
-        };
-        let nodes =
-            [("n1".to_owned(), state(Phase::Stopped)), ("n2".to_owned(), state(Phase::Held))];
-        assert_eq!(
-            status(nodes.into_iter()),
-            "agent up; n1 is down, n2 exited and will not be restarted (see `etcd-manager status`)"
-        );
-        assert_eq!(status(std::iter::empty()), "agent up; no nodes on this host yet");
-    }
 
     #[test]
     fn a_pid_file_distinguishes_its_process_from_a_later_one() {

@@ -154,9 +154,10 @@ async fn run_locked(options: AgentOptions, state_dir: PathBuf) -> Result<(), Age
     tasks.spawn("control log", async move {
         Err(in_control(ControlError::Broken(broken.broken().await)))
     });
+    let reporting = init::report_nodes(cluster.clone(), options.pid_file.clone());
+    tasks.spawn_endless("service status", reporting);
     tasks.spawn_lasting("unix socket", serve(service, options.pid_file, ending));
-    let reporting = init::report(cluster.clone());
-    tasks.spawn_lasting("init notifications", reporting.map(Ok));
+    tasks.spawn_lasting("init notifications", init::ping_watchdog(cluster.clone()).map(Ok));
     let mut is_drained = false;
     let ended = tokio::select! {
         exit = tasks.first_exit() => exit,

@@ -74,6 +74,9 @@ pub struct FoundMember {
     /// drops them all.
     #[serde(default)]
     pub unit_settings: Option<Vec<String>>,
+    /// A warning that removing the distribution's package would harm it.
+    #[serde(default)]
+    pub package_warning: Option<String>,
     /// The name of a different cluster that the answering agent manages.
     #[serde(default)]
     pub other_cluster: Option<String>,
@@ -284,6 +287,12 @@ async fn member(
         manager: host.map(|host| host.settings.manager.clone()),
         is_agent_started: boot::is_agent_started(),
         unit_settings: Some(boot::describe_units(&starters)),
+        package_warning: boot::other_etcd::package(
+            &node.data_dir,
+            node.wal_dir.as_deref(),
+            node.user.as_deref(),
+        )
+        .map(|hazard| hazard.to_string()),
         other_cluster: host.and_then(|host| other_cluster(host, cluster.get(), &node)),
         neighbours: Vec::new(),
         is_binary_replaced: FileStamp::of(Path::new(&format!("/proc/{}/exe", process.pid)))

@@ -28,7 +28,7 @@ mod start_error;
 mod storage;
 mod tasks;
 
-pub use boot::{BootError, service::agent_pid_file};
+pub use boot::{BootError, other_etcd, service::agent_pid_file};
 pub use certificates::{
     CertificateError, CertificateReport, check_certificates, first_certificate_to_expire,
     needs_same_certificates, read_certificate, share_new_keys,

@@ -1,9 +1,9 @@
 #!/bin/bash
 # Tests adoption on one systemd host with two clusters. One has a tuned unit, a slow data mount and a dependent unit.
 #
-# Usage, as root: adopt-two.sh ROOT PACKAGE ETCD_DIR
+# Usage, as root: adopt-two.sh ROOT PACKAGE ETCD_DIR [template]
 #
-# The arguments are those of adopt.sh.
+# The arguments are those of adopt.sh. With `template`, the second agent runs as etcd-manager@events.
 set -u
 root=$(realpath "$1") package=$(realpath "$2") programs=$(realpath "$3")
 kind=${package##*.}
@@ -65,20 +65,39 @@ inside etcd-manager adopt /etc/etcd-manager/cluster.toml --dry-run >"$work/said"
 { grep -q 'kept: .*Nice=-10' "$work/said" && grep -q 'dropped: ExecStartPre' "$work/said"; } || failed "the dry run lists the settings"
 inside etcd-manager adopt /etc/etcd-manager/cluster.toml --restart >"$work/said" 2>&1 || failed "adopt the main cluster"
 is_tuned "$(pid_of etcd)" || failed "the restart lost the priorities"
-inside etcd-manager adopt /etc/etcd-manager/events.toml --endpoints http://127.0.0.1:2383 >"$work/said" 2>&1 || failed "adopt the events cluster"
+events=(/etc/etcd-manager/events.toml --endpoints http://127.0.0.1:2383) second=etcd-manager-etcd-events
+if [ "${4:-}" = template ]; then
+    events+=(--agent 127.0.0.1:2388) second=etcd-manager@events
+    cat >"$work/root/etc/etcd-manager/events-agent.toml" <<'END'
+[agent]
+host = "127.0.0.1"
+listen = "127.0.0.1:2388"
+state-dir = "/var/lib/etcd-manager/events-agent"
+record-dir = "/var/lib/etcd-manager/events-nodes"
+insecure = true
+[allow]
+binaries = ["/usr/local/bin/etcd"]
+END
+    run systemctl start $second
+fi
+inside etcd-manager adopt "${events[@]}" >"$work/said" 2>&1 || failed "adopt the events cluster"
 inside timeout 60 systemctl start etcd etcd-events || failed "hand the agents to systemd"
 
 reboot
 seen "the main cluster is back" has_key 2379; seen "the events cluster is back" has_key 2383
 inside systemctl -q is-active app || failed "the dependent unit started too early"
-for unit in etcd etcd-events etcd-manager etcd-manager-etcd-events; do seen "$unit is active" inside systemctl -q is-active $unit; done
+for unit in etcd etcd-events etcd-manager $second; do seen "$unit is active" inside systemctl -q is-active $unit; done
 main=$(pid_of etcd)
 { is_tuned "$main" && ! is_tuned "$(pid_of etcd-events)"; } || failed "each cluster keeps its own priorities"
 inside systemctl stop etcd-events
 { [ "$(inside pgrep -x etcd)" = "$main" ] && has_key 2379; } || failed "stopping one cluster's service stops exactly that cluster"
-inside systemctl start etcd-events && has_key 2383 || failed "start returns once etcd serves"
+run systemctl start etcd-events; seen "start brings it back" has_key 2383
+members=$(inside pgrep -x etcd) agent=$(inside systemctl show -p MainPID $second)
+install "$package"; run systemctl is-active $second
+[ "$(inside systemctl show -p MainPID $second)" != "$agent" ] || failed "an upgrade missed the second agent"
+[ "$(inside pgrep -x etcd)" = "$members" ] || failed "an upgrade touched etcd"
 
-inside etcd-manager adopt --undo /etc/etcd-manager/events.toml --endpoints http://127.0.0.1:2383 || failed "undo the events cluster"
+inside etcd-manager adopt --undo "${events[@]}" || failed "undo the events cluster"
 inside etcd-manager adopt --undo /etc/etcd-manager/cluster.toml || failed "undo the main cluster"
 { [ "$(originals)" = "$before" ] && ! ls "$units"/etcd-manager*.service 2>/dev/null; } || failed "undo restores the original units"
 echo "passed: adopt two $kind"

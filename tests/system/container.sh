@@ -65,6 +65,11 @@ expect() {
     inside timeout 100 service etcd "$2" >"$work/said" 2>&1; code=$?
     [ $code -eq "$1" ] || failed "service etcd $2 exited with status $code, expected $1"
 }
+run() { inside "$@" >"$work/said" 2>&1 || failed "$*"; }
+mentions() { grep -q -e "$1" "$work/said" || failed "the output lacks: $1"; }
+# reports SERVICE PATTERN: matches the current status, without the journal's older lines.
+reports() { inside service "$1" status | sed '/^$/q' | grep -q -e "$2"; }
+restart_host() { inside shutdown -r now; wait "$nspawn"; boot; }
 install() {
     cp "$1" "$work/root/pkg/"
     case $kind in

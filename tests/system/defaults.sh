@@ -11,22 +11,32 @@ kind=${package##*.}
 . "$(dirname "$0")/container.sh"
 etc=/etc/etcd-manager
 
-run() { inside "$@" >"$work/said" 2>&1 || failed "$*"; }
 listens() { [ -n "$(inside ss -Hltn "sport = :$1")" ]; }
 
 boot
 install "$package"
 { grep -q 'etcd-manager init' "$work/said" && grep -q 'etcd-manager join' "$work/said"; } || failed "the hint lacks init or join"
 
+# An unconfigured package does not make a workstation a host.
+as_user() { inside setpriv --reuid nobody --regid nogroup --clear-groups env -C /tmp HOME=/tmp XDG_CONFIG_HOME=/tmp etcd-manager "$@" >"$work/said" 2>&1; }
+as_user status; ! grep -q 'permission denied' "$work/said" || failed "the package hides the user's contexts"
+
 # A container cannot raise its limit on locked memory if this machine withholds CAP_SYS_RESOURCE. Then only root can
 # lock memory.
 locker=etcd
 inside sh -c 'ulimit -l unlimited' 2>/dev/null || { locker=root; echo "NOT TESTED: locking memory as etcd, because the limit cannot be raised here"; }
 [ "$(inside systemctl show -p LimitMEMLOCK --value etcd-manager)" = infinity ] || failed "the unit limits locked memory"
+# The manual's way for a hook to leave the sandbox.
+mkdir "$work/root$etc/hooks"
+sed -n '/^#!\/bin\/sh/,/^```/{/```/!p}' "$here/../../docs/guides/setup/service.md" >"$work/root$etc/hooks/before"
+printf '#!/bin/sh\necho "$ETCD_MANAGER_CLUSTER" >/etc/hooked\n' >"$work/root/usr/local/sbin/my-hook"
+run chmod +x $etc/hooks/before /usr/local/sbin/my-hook
 cat >"$work/root$etc/cluster.toml" <<END
 [cluster]
 name = "single"
 dir = "/var/lib/etcd-manager/single"
+[hooks]
+before = "$etc/hooks/before"
 [defaults]
 user = "$locker"
 [defaults.flags]
@@ -37,7 +47,9 @@ host = "127.0.0.1"
 END
 expect 0 start
 run etcd-manager apply $etc/cluster.toml
+as_user status; mentions 'sudo /usr/bin/etcd-manager'
 ! listens 2378 || failed "the agent is in multi-host mode, although agent.toml names no host"
+run grep -x single /etc/hooked
 locked=$(inside awk '$1 == "VmLck:" { print $2 }' "/proc/$(nodes)/status")
 [ "${locked:-0}" -gt 8192 ] || failed "the node has locked ${locked:-0} KiB, which is within the default limit"
 echo "ok: cluster.toml alone selects single-machine mode; a node of $locker locks $locked KiB"

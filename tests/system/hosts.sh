@@ -101,8 +101,11 @@ on 15 service etcd stop >"$work/said" 2>&1 || failed "service etcd stop"
 [ -z "$(node 15)" ] || failed "stop left the node"
 [ "$(node 16) $(node 17)" = "$others" ] || failed "stop on one host touched others"
 echo "ok: service etcd stop on one host stops its node only"
+for at in 16 17; do on $at service etcd stop >"$work/said" 2>&1 || failed "stop on $at"; done
 on 15 service etcd start >"$work/said" 2>&1 || failed "start after stop"
-seen "service etcd start brings it back" node 15
+seen "service etcd start brings it back without a quorum" on 15 sh -c 'service etcd status | grep "n15 runs (pid $(pgrep -x etcd-node))"'
+for at in 16 17; do on $at service etcd start >"$work/said" 2>&1 || failed "start on $at"; done
+seen "the cluster is back" on 16 sh -c 'etcd-manager status | grep converged'
 apply || failed "the cluster did not recover"
 on 16 etcd-manager status /etc/etcd-manager/cluster.toml
 echo "passed: hosts"

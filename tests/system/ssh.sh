@@ -143,7 +143,10 @@ refusals() {
 
     firewall 3 'ip saddr 10.0.0.2 tcp dport 2380 reject with tcp reset; ip saddr 10.0.0.9 tcp dport 2378 drop'
     on 2 systemd-run -q -u squatter systemd-socket-activate -a -l 127.0.0.1:2379 true
+    printf '[Service]\nExecStart=/bin/false\n[Install]\nWantedBy=multi-user.target\n' >"$work/2/root/usr/lib/systemd/system/etcd.service"
+    on 2 systemctl enable -q etcd
     expect 5 apply --ssh ann
+    mentions '^10.0.0.2: .*systemctl disable --now etcd'; on 2 systemctl disable -q --now etcd
     mentions '10.0.0.3:2380 .* from 10.0.0.2:'; mentions '10.0.0.3:2378 .* this machine'; mentions '^10.0.0.2: .*127.0.0.1:2379'
     firewall 3; on 2 systemctl stop squatter
 

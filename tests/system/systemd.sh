@@ -21,7 +21,7 @@ install "$first"
 [ "$(show ActiveState)" = inactive ] || failed "started without a spec"
 # An .rpm follows the distribution's presets.
 inside systemctl is-enabled -q etcd-manager etcd || [ "$kind" = rpm ] || failed "not enabled"
-inside systemd-analyze verify --man=no /lib/systemd/system/etcd-manager.service /lib/systemd/system/etcd.service || failed "systemd-analyze verify"
+inside systemd-analyze verify --man=no /lib/systemd/system/etcd-manager.service /etc/systemd/system/etcd.service || failed "systemd-analyze verify"
 inside service etcd start >"$work/said" 2>&1 && failed "start without a spec succeeded"
 write_spec sd
 inside systemctl start etcd || failed "start"
@@ -30,6 +30,9 @@ inside etcd-manager apply /etc/etcd-manager/cluster.toml | tail -n 2
 three || failed "expected three nodes"
 [ "$(inside ps -o user= -p "$(nodes | head -n 1)")" = etcd ] || failed "not run as etcd"
 seen "Status= names the nodes" named
+run etcd-manager stop n1
+seen "service etcd status names a stopped node" reports etcd 'n1 is down: .*etcd-manager start n1.*n2 runs'
+run etcd-manager start n1
 before=$(nodes)
 
 agent=$(show MainPID); inside systemctl restart etcd-manager || failed "restart"

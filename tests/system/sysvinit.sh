@@ -93,6 +93,6 @@ if [ "$kind" = deb ]; then
     [ -e "$work/root/etc/etcd-manager/cluster.toml" ] && [ -d "$work/root/var/lib/etcd-manager/sv" ] || failed "a purge deleted data"
     echo "ok: purge: conffiles gone, spec and data kept"
 else
-    [ -e "$work/root$options.rpmsave" ] || failed "an edited $options was not saved"
+    grep -q 'by hand' "$work/root$options" || failed "an edited $options was deleted"
 fi
 echo "passed: sysvinit $kind"

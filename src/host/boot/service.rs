@@ -18,7 +18,7 @@ const DIRS: [&str; 3] = ["/etc/systemd/system", "/etc/init.d", "/etc/rc.d/init.d
 /// The names under which the init system runs an agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Service {
-    /// `etcd-manager` or `etcd-manager-CLUSTER`.
+    /// `etcd-manager`, `etcd-manager-CLUSTER`, or `etcd-manager@NAME` from the template unit.
     stem: String,
 }
 
@@ -35,7 +35,7 @@ impl Service {
     pub(crate) fn of_unit(unit: &str) -> Option<Self> {
         let stem = unit.strip_suffix(".service")?;
         let rest = stem.strip_prefix(PREFIX)?;
-        (rest.is_empty() || rest.starts_with('-')).then(|| Self { stem: stem.to_owned() })
+        (rest.is_empty() || rest.starts_with(['-', '@'])).then(|| Self { stem: stem.to_owned() })
     }
 
     /// The service that a generated script or unit belongs to, by its PID file.

@@ -181,8 +181,10 @@ impl UnitSettings {
         let wait = format!(
             "[Service]\n\
              # Units that are ordered after this one start once the nodes serve clients.\n\
-             ExecStartPost={} agent $DAEMON_ARGS --await-nodes\n\
-             # After a timeout, the nodes keep running and this unit waits again.\n\
+             # If no unit is waiting to start, this one does not wait for a quorum.\n\
+             ExecStartPost=/bin/sh -c '! systemctl list-jobs | grep -q \"start  *waiting\" || \
+             exec {} agent $$DAEMON_ARGS --await-nodes'\n\
+             # After a timeout, the nodes keep running and this unit starts again.\n\
              Restart=always\nRestartSec=1\n",
             manager.display()
         );
@@ -279,7 +281,7 @@ mod tests {
         assert_eq!(agent, format!("{HEADER}{expected}"));
         let nodes = settings.for_nodes(Path::new("/m")).unwrap();
         assert!(nodes.contains("\nBefore=app.service\n") && !nodes.contains("Nice"), "{nodes}");
-        assert!(nodes.contains("\nExecStartPost=/m agent $DAEMON_ARGS --await-nodes\n"), "{nodes}");
+        assert!(nodes.contains("exec /m agent $$DAEMON_ARGS --await-nodes"), "{nodes}");
         let lines = settings.describe();
         assert!(lines[0].contains("Nice=-10, RequiresMountsFor=/srv/a"), "{lines:?}");
         assert!(lines[1].ends_with(": ExecStart, LimitNOFILE, Type"), "{lines:?}");

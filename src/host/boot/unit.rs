@@ -50,9 +50,10 @@ const SERVICE: &str = ".service";
 /// The replacement for a drop-in of the original unit.
 const NO_SETTINGS: &str = "# Emptied by etcd-manager, which replaced the unit that this drop-in belonged to. The settings\n\
      # that still apply are in the drop-ins named adopted*.conf of this unit and the agent's.\n";
-/// A temporary drop-in whose reload action makes `sleep` the unit's main process.
+/// A temporary drop-in whose reload action makes the replacement's status loop the unit's main process.
 const DETACH_DROP_IN: &str = "[Service]\nNotifyAccess=all\nExecReload=\n\
-    ExecReload=/bin/sh -c '/bin/sleep infinity & systemd-notify MAINPID=$$!; sleep 1'\n";
+    ExecReload=/bin/sh -c '(eval \"$$REPORT_NODES\"; exec sleep infinity) & \
+    systemd-notify MAINPID=$$!; sleep 1'\n";
 
 /// The paths at which to install replacements for the units of this process, these scripts and this
 /// data directory. Empty without systemd.
@@ -76,11 +77,32 @@ fn for_data_dir(data_dir: &str) -> Vec<String> {
     let items = dirs.filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
     let units = items.filter_map(|item| {
         let name = item.file_name().into_string().ok()?;
-        let is_meant = name.contains("etcd") && name.ends_with(SERVICE);
+        let is_meant = name.contains("etcd") && name.ends_with(SERVICE) && !is_alias(&item.path());
         let names = |value: &str| script::names(value, data_dir);
         (is_meant && settings_of(&name).may_start_member(names)).then_some(name)
     });
     units.collect()
+}
+
+/// Whether `path` only gives another name to a unit, as Debian's `etcd2.service` does.
+fn is_alias(path: &Path) -> bool {
+    let target = fs::read_link(path).unwrap_or_default();
+    let Some(name) = target.file_name().and_then(|name| name.to_str()) else { return false };
+    !path.ends_with(name) && !name.contains('@') && paths(name, "").iter().any(|it| it.exists())
+}
+
+/// The file of `etcd.service`, if that is another installation's and starts at boot.
+pub(crate) fn enabled_foreign_etcd() -> Option<PathBuf> {
+    let file = paths(NODES, "").into_iter().find(|file| file.exists())?;
+    let is_foreign = fs::read_to_string(&file).is_ok_and(|text| !text.contains(OWN_MARK));
+    let is_wanted = |dir: &str| Path::new(dir).join("multi-user.target.wants").join(NODES).exists();
+    // `is-enabled` does not report on a unit that was generated from an init script.
+    let is_enabled = || {
+        OTHERS.into_iter().any(is_wanted)
+            || systemctl(&["is-enabled", NODES]).is_ok_and(|state| state.trim() == "enabled")
+    };
+    // A masked unit is a link to /dev/null.
+    (Path::new(RUNNING).is_dir() && file.is_file() && is_foreign && is_enabled()).then_some(file)
 }
 
 /// The possible paths of a unit and then of its template, each followed by `suffix`, in order of
@@ -181,7 +203,7 @@ fn unit(pid: &str) -> Option<String> {
 }
 
 /// Detaches a running node from the unit that started it. systemd kills a unit's main process on
-/// every restart, so the unit is made to start `/bin/sleep` and use that as its main process.
+/// every restart, so the unit is made to start a shell and use that as its main process.
 ///
 /// # Errors
 /// The node is still attached: restarting the unit restarts it, until the manager next restarts the
@@ -300,6 +322,13 @@ mod tests {
     const AGENT: &str = "etcd-manager.service";
 
     #[test]
+    fn the_template_has_the_limits_and_sandbox_of_the_agents_unit() {
+        let template = include_str!("../../../systemd/etcd-manager@.service");
+        let [ours, theirs] = [template, OWN_AGENT].map(|it| it.split_once("Watchdog").unwrap().1);
+        assert_eq!(ours, theirs);
+    }
+
+    #[test]
     fn our_units_start_the_agent_that_runs() {
         let settings = settings_below(Path::new("/srv"));
         let path = |name: &str| Path::new(ADMIN_UNITS).join(name);
@@ -312,7 +341,7 @@ mod tests {
             assert_eq!((lines("/opt/em/etcd-manager agent"), lines("/usr/bin/etcd-m")), (1, 0));
         }
         assert!(
-            text(AGENT).contains("start etcd3.service") && !text(AGENT).contains(" etcd.service")
+            text(AGENT).contains("unit=etcd3.service") && !text(AGENT).contains("etcd.service")
         );
         assert!(text("etcd3.service.d/override.conf").lines().all(|line| line.starts_with('#')));
     }

@@ -140,7 +140,10 @@ pub fn file_denial(file: &Path) -> Option<String> {
 
 fn denial(path: &Path, mode: AccessFlags, action: &str) -> Option<String> {
     (access(path, mode) == Err(Errno::EACCES)).then(|| {
-        format!("cannot {action} {}: permission denied; run the command with sudo", path.display())
+        // Red Hat's sudo does not search /usr/local/bin.
+        let program = std::env::current_exe().unwrap_or_else(|_| "etcd-manager".into());
+        let (path, program) = (path.display(), program.display());
+        format!("cannot {action} {path}: permission denied; run the command with `sudo {program}`")
     })
 }
 

@@ -1,7 +1,8 @@
 //! The agent of a packaged installation on this machine (docs/reference/packages.md).
 
 use std::{
-    fs::File,
+    fs::{self, File},
+    io::ErrorKind,
     path::{Path, PathBuf},
 };
 
@@ -17,6 +18,8 @@ use crate::connect::options::TlsOptions;
 const AGENT_FILE: &str = "/etc/etcd-manager/agent.toml";
 /// The spec of a service that runs a whole cluster on this machine.
 const SPEC_FILE: &str = "/etc/etcd-manager/cluster.toml";
+const STATE_ROOT: &str = "/var/lib/etcd-manager";
+const PID_FILE: &str = "/var/run/etcd-manager.pid";
 
 /// This host's `agent.toml`, if it is valid. The package installs one that lacks `host`.
 pub(super) fn agent_file() -> Option<AgentFile> {
@@ -30,7 +33,7 @@ pub fn socket() -> Option<Result<PathBuf, String>> {
         return Some(Ok(file.state_dir.join(SOCKET)));
     }
     if let Some(denial) = denial() {
-        return Some(Err(denial));
+        return has_run_an_agent().then_some(Err(denial));
     }
     // An error in a file must not hide a running agent.
     let dirs = [agent_file::state_dir(AGENT_FILE.as_ref()), spec::state_dir(SPEC_FILE.as_ref())];
@@ -39,6 +42,16 @@ pub fn socket() -> Option<Result<PathBuf, String>> {
     // The package's own state directory is private even where no agent was set up.
     let hidden = || Some(dirs[1].as_ref().ok()?.join(SOCKET)).filter(|it| it.try_exists().is_err());
     running.or_else(hidden).map(Ok)
+}
+
+/// Tells a host from a workstation that only has the package, for a user who may not read
+/// `agent.toml`. The package creates its state directory empty and readable.
+fn has_run_an_agent() -> bool {
+    let has_state = match fs::read_dir(STATE_ROOT) {
+        Ok(mut entries) => entries.next().is_some(),
+        Err(error) => error.kind() != ErrorKind::NotFound,
+    };
+    has_state || Path::new(PID_FILE).exists()
 }
 
 /// The error message if this user may not read `agent.toml`.

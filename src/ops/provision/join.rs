@@ -86,6 +86,9 @@ pub async fn join(
         };
         service.start(is_changed || !is_enrolled, environment).map_err(in_log)?;
         await_agent(&file).await.map_err(in_log)?;
+        for warning in service.warnings() {
+            reporter.line(&format!("warning: {warning}"));
+        }
     }
     if is_enrolled {
         reporter.line(&format!("{host} is already enrolled in cluster {cluster}; to replace its certificates, pass --again with a new token"));

@@ -62,13 +62,13 @@ fn init_script_works_under_bash_with_red_hat_functions() -> Result<()> {
 fn the_scripts_are_plain_sh_and_clean_to_the_checkers() -> Result<()> {
     let repo = Path::new(env!("CARGO_MANIFEST_DIR"));
     let packages = ["deb", "rpm"].map(|kind| repo.join("scripts/package").join(kind));
-    let mut scripts = vec![repo.join("sysvinit/etcd")];
+    let mut scripts = vec![repo.join("sysvinit/etcd"), repo.join("scripts/package/service")];
     for dir in packages {
         for script in std::fs::read_dir(dir)? {
             scripts.push(script?.path());
         }
     }
-    ensure!(scripts.len() == 8, "{scripts:?}");
+    ensure!(scripts.len() == 10, "{scripts:?}");
     for checker in ["dash -n", "bash -n", "shellcheck -s sh", "checkbashisms -f"] {
         let mut words = checker.split(' ');
         let program = words.next().context("a program")?;

@@ -275,6 +275,9 @@ fn about(member: &Adoptee) -> String {
     for line in found.unit_settings.iter().flatten() {
         text.push_str(&format!("\n    {line}"));
     }
+    if let Some(warning) = &found.package_warning {
+        text.push_str(&format!("\n    warning: {warning}"));
+    }
     let is_unit = |file: &PathBuf| file.extension().is_some_and(|it| it == "service");
     if found.unit_settings.is_none() && found.starters.iter().any(is_unit) {
         text.push_str("\n    warning: this host's agent is older and drops all settings of the unit and its drop-ins; upgrade it first to keep them");

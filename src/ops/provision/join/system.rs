@@ -24,10 +24,13 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 const PACKAGED: &str = "/usr/bin/etcd-manager";
 const AGENT_UNIT: &str = "etcd-manager.service";
 const NODES_UNIT: &str = "etcd.service";
-const UNITS: [(&str, &str); 2] = [
+/// The nodes' unit on a host where another installation has [`NODES_UNIT`].
+const FALLBACK_UNIT: &str = "etcd-nodes.service";
+const AGENT_UNITS: [(&str, &str); 2] = [
     (AGENT_UNIT, include_str!("../../../../systemd/etcd-manager.service")),
-    (NODES_UNIT, include_str!("../../../../systemd/etcd.service")),
+    ("etcd-manager@.service", include_str!("../../../../systemd/etcd-manager@.service")),
 ];
+const NODES_UNIT_TEXT: &str = include_str!("../../../../systemd/etcd.service");
 /// systemd's unit directories, in order of precedence.
 const UNIT_DIRS: [&str; 4] = [
     "/etc/systemd/system",
@@ -213,16 +216,30 @@ impl Service {
             }
             return run(&[SCRIPT, action]);
         };
-        let units = &UNITS[..if owns_nodes_unit { 2 } else { 1 }];
-        for (unit, text) in units.iter().filter(|(unit, _)| unit_file(unit).is_none()) {
+        let nodes = (if owns_nodes_unit { NODES_UNIT } else { FALLBACK_UNIT }, NODES_UNIT_TEXT);
+        let units = AGENT_UNITS.into_iter().chain([nodes]);
+        for (unit, text) in units.filter(|(unit, _)| unit_file(unit).is_none()) {
             install(&Path::new(UNIT_DIRS[0]).join(unit), text, 0o644)?;
         }
         run(&["systemctl", "daemon-reload"])?;
-        for (unit, _) in units {
-            run(&["systemctl", "--quiet", "enable", unit])?;
+        run(&["systemctl", "--quiet", "enable", AGENT_UNIT])?;
+        // The fallback is not enabled, so that it falls out of use after an adoption.
+        if owns_nodes_unit {
+            run(&["systemctl", "--quiet", "enable", NODES_UNIT])?;
         }
         // The agent's unit starts that of the nodes.
         run(&["systemctl", action, AGENT_UNIT])
+    }
+
+    /// Warnings about another installation that has the service name.
+    pub(super) fn warnings(self) -> Vec<String> {
+        let Self::Systemd { owns_nodes_unit: false } = self else { return Vec::new() };
+        let renamed = format!(
+            "{NODES_UNIT} is masked or belongs to another installation, so use `service etcd-nodes` \
+             to start and stop this host's nodes"
+        );
+        let enabled = host::other_etcd::enabled_service().map(|hazard| hazard.to_string());
+        enabled.into_iter().chain([renamed]).collect()
     }
 
     /// Where to read the agent's log.
@@ -238,7 +255,12 @@ impl Service {
 pub(super) fn select_config(disk: &dyn Disk, config: &Path) -> Result<bool, Failure> {
     let mut texts = Vec::new();
     for file in SETTINGS {
-        texts.push(read(Path::new(file))?.unwrap_or_default());
+        let text = read(Path::new(file))?.unwrap_or_default();
+        // Another etcd's flags must be overridden, and not carried over to the agent.
+        let has_foreign_flags = file != SETTINGS[2]
+            && is_foreign(Path::new(file))
+            && text.lines().any(|line| line.trim().starts_with("DAEMON_ARGS="));
+        texts.push(if has_foreign_flags { "DAEMON_ARGS=".to_owned() } else { text });
     }
     let is_default = config.parent() == Some(Path::new(CONFIG_DIR));
     let Some(line) = config::daemon_args(&texts.join("\n"), plain(config)?, is_default) else {

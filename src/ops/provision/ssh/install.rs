@@ -54,6 +54,11 @@ const CONFIRM: &str = r#"rm -f "$1/.etcd-manager-unconfirmed""#;
 const RESTART: &str = r#"
 if [ -d /run/systemd/system ]; then
     timeout 150 systemctl restart etcd-manager || { journalctl -q --no-pager -n 6 -u etcd-manager >&2; exit 1; }
+    # The agents of further clusters use the same programs. Each unit has the name of its PID file.
+    for file in /run/etcd-manager[-@]*.pid; do
+        unit=$(basename "$file" .pid).service
+        if [ -e "$file" ] && systemctl -q is-active "$unit"; then timeout 150 systemctl restart "$unit"; fi
+    done
 else
     service etcd restart </dev/null >&2
 fi"#;
@@ -97,7 +102,7 @@ pub(super) async fn join(session: &Session, dir: &str, token: &str) -> Result<()
 /// The command that restores the previous programs on a host.
 pub(super) fn rollback_command(dir: &str) -> String {
     format!(
-        "cd {} && mv etcd-node.previous etcd-node && mv etcd-manager.previous etcd-manager && rm -f .etcd-manager-unconfirmed && service etcd restart",
+        "cd {} && mv etcd-node.previous etcd-node && mv etcd-manager.previous etcd-manager && rm -f .etcd-manager-unconfirmed && if [ -d /run/systemd/system ]; then systemctl restart etcd-manager; else service etcd restart; fi",
         base::shell::word(dir)
     )
 }

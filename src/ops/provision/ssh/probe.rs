@@ -87,6 +87,9 @@ pub async fn answer(
             Err(error) => drop(answer.cannot_listen.insert(address.clone(), error.to_string())),
         }
     }
+    if request.listen.iter().any(|address| host::other_etcd::has_default_port(address)) {
+        answer.errors.extend(host::other_etcd::enabled_service().map(|it| it.to_string()));
+    }
     let mut measure = |dirs: &[PathBuf], of: &dyn Fn(&Path) -> io::Result<u64>| {
         let mut results = BTreeMap::new();
         for dir in dirs {

@@ -139,7 +139,18 @@ expect 0 stop
 [ ! -e /var/run/etcd-manager.pid ] || failed "stop left the pid file"
 expect 3 status
 expect 0 start
-soon "the node is started again" runs
+grep -qxF "n1 runs (pid $(nodes))" /walk/said || failed "start does not name the running node"
+
+# A node that the operator stopped stays down, and both actions name the command that starts it.
+/walk/bin/etcd-manager stop n1 >/walk/said 2>&1 || failed "stop n1"
+names_remedy() { grep -q '^n1 is down: .*etcd-manager start n1' /walk/said; }
+is_reported_down() { service status; [ $? -eq 3 ] && names_remedy; }
+soon "status reports the stopped node" is_reported_down
+expect 0 stop
+expect 0 start
+{ names_remedy && ! runs; } || failed "start does not report the stopped node"
+/walk/bin/etcd-manager start n1 >/walk/said 2>&1 || failed "start n1"
+soon "status succeeds again" service status
 
 # stop also shuts down the node of a killed agent.
 kill_for_good

@@ -1,0 +1,78 @@
+//! Describes this host's nodes for `service etcd start` and `status`, from local state only. The
+//! init script matches the words `runs` and `is starting` after a node's name.
+
+use std::collections::BTreeSet;
+
+use supervise::{NodeState, Phase};
+
+use crate::cluster::AgentContext;
+
+const SEE_STATUS: &str = "Run `etcd-manager status` for the next step";
+
+/// One line for each node.
+pub(super) fn describe_all(cluster: &AgentContext) -> Vec<String> {
+    let (host, control) = (&cluster.host, cluster.control.state());
+    let (spec, supervised) = (host.spec().ok().flatten(), host.nodes());
+    let listed = spec.iter().flat_map(|spec| &spec.nodes).map(|node| &node.name);
+    let running = supervised.iter().filter(|(_, it)| it.state.borrow().phase.running().is_some());
+    let names: BTreeSet<&String> =
+        listed.filter(|name| host.keeps(name)).chain(running.map(|(name, _)| name)).collect();
+    let line = |name: &String| {
+        let desired = control.node(name).and_then(|record| record.desired);
+        let text = match supervised.get(name) {
+            Some(node) => describe(name, &node.state.borrow(), desired),
+            None => host
+                .held_back()
+                .map_or_else(|| "is starting".into(), |why| format!("is down: {why}")),
+        };
+        format!("{name} {}", text.replace(char::is_control, " "))
+    };
+    names.into_iter().map(line).collect()
+}
+
+/// `desired` is whether the last task started or stopped the node.
+fn describe(name: &str, state: &NodeState, desired: Option<bool>) -> String {
+    let last_exit = state.last_end.as_ref().map(|exit| exit.text.as_str());
+    let cause = state.obstacle.as_deref().or(last_exit).unwrap_or("it exited");
+    let reason = match &state.phase {
+        _ if !state.is_looked_at => return "is starting".to_owned(),
+        Phase::Running(run) => return format!("runs (pid {})", run.process.pid),
+        Phase::Stopping(run) => return format!("is stopping (pid {})", run.process.pid),
+        Phase::Unknown { reason } => return format!("is in an unknown state: {reason}"),
+        Phase::BackingOff { crash_loop: false, .. } if state.obstacle.is_none() => {
+            return format!("is starting again (last exit: {cause})");
+        }
+        Phase::BackingOff { .. } => {
+            format!("{cause}. The agent keeps trying; see `etcd-manager logs {name}`")
+        }
+        Phase::Stopped if desired == Some(false) => {
+            format!("it was stopped on request. Run `etcd-manager start {name}`")
+        }
+        Phase::Stopped => format!("the leader agent has not started it. {SEE_STATUS}"),
+        Phase::Held => format!("{cause}. {SEE_STATUS}"),
+        Phase::Foreign { owner } => format!("{owner} holds its data directory. Stop that process"),
+    };
+    format!("is down: {reason}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_is_down_has_a_reason_and_a_command() {
+        let mut state = NodeState {
+            phase: Phase::Stopped,
+            restarts: 0,
+            last_end: None,
+            obstacle: None,
+            is_looked_at: false,
+        };
+        assert_eq!(describe("n1", &state, Some(false)), "is starting");
+        state.is_looked_at = true;
+        assert!(describe("n1", &state, Some(false)).ends_with("`etcd-manager start n1`"));
+        assert!(describe("n1", &state, None).ends_with(SEE_STATUS));
+        (state.phase, state.obstacle) = (Phase::Held, Some("it is fenced".to_owned()));
+        assert!(describe("n1", &state, Some(true)).starts_with("is down: it is fenced. Run"));
+    }
+}
