@@ -25,7 +25,7 @@ const DEPARTURE_MAX: Duration = Duration::from_secs(15);
 
 /// Replaces the cluster's plan in a dry run with `--ssh`.
 pub(crate) const NOT_PLANNED: &str =
-    "then apply the spec; its steps can be listed only once these agents run";
+    "then apply the spec; its steps can be listed only once these hosts are prepared";
 
 #[derive(Debug)]
 pub(crate) struct ApplySettings<'a> {
@@ -138,7 +138,7 @@ pub(crate) async fn preview(
     Ok(plan.map_or(Outcome::Done, |plan| plan.outcome()))
 }
 
-/// Plans the work of `--ssh`, and the cluster's changes unless an agent has yet to be started.
+/// Plans the work of `--ssh`, and the cluster's changes unless a host has yet to be prepared.
 pub(crate) async fn plan_with_hosts(
     loaded: &Loaded,
     setup: Setup<'_>,
@@ -147,7 +147,7 @@ pub(crate) async fn plan_with_hosts(
 ) -> Result<(Prepared, Option<RenderedPlan>), Failure> {
     let setup = Setup { is_dry_run: true, ..setup };
     let prepared = Box::pin(ssh::prepare(setup, environment, ui)).await?;
-    if prepared.lacks_agents() {
+    if prepared.lacks_agents() || prepared.lacks_files() {
         return Ok((prepared, None));
     }
     Ok((prepared, Some(plan_of(loaded, setup.agent_options, environment).await?)))

@@ -43,6 +43,7 @@ mod stop;
 mod support_bundle;
 mod token;
 mod top;
+mod uninstall;
 mod version;
 
 use clap::Subcommand;
@@ -179,6 +180,11 @@ pub(crate) enum Command {
     /// Asks you to type the cluster's name. No data is deleted; use `archives purge` for that. The
     /// manager never starts this cluster again, and the next `apply` creates a new one.
     Destroy(destroy::Destroy),
+    /// Remove the programs, service and keys from hosts that have left their cluster
+    ///
+    /// Refuses a host that is still a member. Lists its steps and asks for confirmation. Data,
+    /// archives and backups are kept. See docs/guides/setup/ssh.md.
+    Uninstall(uninstall::Uninstall),
     /// Recover from permanent loss of quorum
     ///
     /// Shows the state of each voter, which log the recovered cluster would start from, and how
@@ -262,6 +268,7 @@ pub(crate) async fn dispatch(
         Command::Ctl(it) => ctl::run(&it, environment, ui).await,
         Command::Member(it) => Box::pin(member::run(it, environment, ui)).await,
         Command::Destroy(it) => destroy::run(&it, environment, ui).await,
+        Command::Uninstall(it) => Box::pin(uninstall::run(it, environment, ui)).await,
         Command::Recover(it) => recover::run(&it, environment, ui).await,
         Command::Control(it) => control::run(&it, ui).await,
         Command::Report(it) => report::run(&it, ui).await,

@@ -157,6 +157,10 @@ pub(crate) struct SshArgs {
     /// Also replace programs that are newer, or another build of the same version
     #[arg(long, requires = "ssh")]
     replace_programs: bool,
+    /// Copy a stock etcd, backup key, credentials or password file to the path that the spec has for
+    /// it; repeatable. PATH is needed unless the file's name identifies it
+    #[arg(long, value_name = "FILE[=PATH]", requires = "ssh")]
+    copy: Vec<String>,
 }
 
 impl Convert for SshArgs {
@@ -167,6 +171,7 @@ impl Convert for SshArgs {
             ssh: self.ssh,
             programs: self.programs,
             replace_programs: self.replace_programs,
+            copy: self.copy,
         }
     }
 }

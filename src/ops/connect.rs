@@ -11,10 +11,12 @@ mod current;
 mod dial;
 pub mod offline;
 pub mod old_agent;
+pub(crate) mod openssh;
 pub mod options;
 mod probe;
 mod start;
 mod this_host;
+pub mod tunnel;
 mod without_spec;
 
 use std::{
@@ -175,9 +177,14 @@ pub async fn answering(
     let tls = &credentials(spec, agent_options).unwrap_or_else(|_| agent_options.tls.clone());
     let probes = hosts.iter().map(|host| async move {
         let address = format!("{host}:{}", spec.agent.port);
-        tls::resolver::resolve(&address).await.ok()?;
+        let limit = if tunnel::user(&address).is_some() {
+            dial::HELLO_MAX
+        } else {
+            tls::resolver::resolve(&address).await.ok()?;
+            OFF_MAX
+        };
         let agent = dial(Target { host, address: &address }, tls);
-        let answer = tokio::time::timeout(OFF_MAX, agent).await;
+        let answer = tokio::time::timeout(limit, agent).await;
         matches!(answer, Ok(Ok(_))).then_some(host)
     });
     let host = join_all(probes).await.into_iter().flatten().next()?;

@@ -4,4 +4,5 @@
 pub mod enrol;
 pub mod join;
 pub mod ssh;
+mod uninstall;
 pub mod workstation;

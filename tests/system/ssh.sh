@@ -4,7 +4,7 @@
 #
 # Usage, as root: ssh.sh SCENARIO PROGRAMS ETCD [COMMANDS]
 #
-# SCENARIO is tutorial, faults or adopt. PROGRAMS is the directory of our three programs, and ETCD that of a stock
+# SCENARIO is tutorial, faults, jump or adopt. PROGRAMS is the directory of our three programs, and ETCD that of a stock
 # etcd and etcdctl. COMMANDS is the tutorial's script. The containers are removed on exit.
 set -u
 scenario=$1 programs=$(realpath "$2") etcd=$(realpath "$3") commands=${4:-}
@@ -142,6 +142,7 @@ refusals() {
     cp "$work/1/root/etc/sudoers.d/ann" "$work/3/root/etc/sudoers.d"
 
     firewall 3 'ip saddr 10.0.0.2 tcp dport 2380 reject with tcp reset; ip saddr 10.0.0.9 tcp dport 2378 drop'
+    sed -i 's/^/no-port-forwarding /' "$work/3/root/etc/ssh/authorized_keys"
     on 2 systemd-run -q -u squatter systemd-socket-activate -a -l 127.0.0.1:2379 true
     printf '[Service]\nExecStart=/bin/false\n[Install]\nWantedBy=multi-user.target\n' >"$work/2/root/usr/lib/systemd/system/etcd.service"
     on 2 systemctl enable -q etcd
@@ -149,6 +150,7 @@ refusals() {
     mentions '^10.0.0.2: .*systemctl disable --now etcd'; on 2 systemctl disable -q --now etcd
     mentions '10.0.0.3:2380 .* from 10.0.0.2:'; mentions '10.0.0.3:2378 .* this machine'; mentions '^10.0.0.2: .*127.0.0.1:2379'
     firewall 3; on 2 systemctl stop squatter
+    cp "$work/id_ed25519.pub" "$work/3/root/etc/ssh/authorized_keys"
 
     expect 0 apply --ssh ann --dry-run
     untouched 1 2 3
@@ -229,8 +231,93 @@ faults() {
     for part in refusals dropout members upgrades; do $part; echo "ok: $part, after $SECONDS s"; done
 }
 
+# uninstalled HOST...
+uninstalled() {
+    for at in "$@"; do
+        ! on "$at" find /usr/local /etc/systemd/system -name '*etcd*' | grep . || failed "files remain on host $at"
+        ! on "$at" grep -rl 'PRIVATE KEY' /etc --exclude-dir=ssh || failed "keys remain on host $at"
+        ! on "$at" pgrep etcd || failed "processes remain on host $at"
+        on "$at" find /var/lib/etcd-manager -path '*/archive/*.wal' | grep . || failed "host $at has no archive"
+    done
+}
+
+copies() {
+    cp "$etcd/etcd" "$home"
+    expect 0 backup keygen backup.key
+    sed -i -e 's|^user = .*|&\nbinary = "/opt/a/etcd"|' -e 's|^every = .*|&\nkey-file = "/etc/etcd-manager/backup.key"|' "$home/cluster.toml"
+    expect 2 apply --ssh root --copy cluster.toml
+    install -D "$etcd/etcd" "$work/3/root/opt/a/etcd"
+    expect 5 apply --ssh root --copy etcd --copy backup.key; mentions '^10.0.0.1: .*etcd-version'; mentions '^10.0.0.3: .*etcd-version'
+    untouched 1 2 3
+    sed -i 's|^etcd-version = .*|etcd-version = "3.5"|' "$home/cluster.toml"
+
+    # Host 1 cannot write its key. The next run uses another directory, outside the unit's writable ones.
+    mkdir "$work/1/root/etc/systemd/system/etcd-manager.service.d"
+    printf '[Service]\nReadOnlyPaths=/etc/etcd-manager/pki\n' >"$work/1/root/etc/systemd/system/etcd-manager.service.d/test.conf"
+    sed '/^host = "10.0.0.1"/q' "$home/cluster.toml" >"$home/first.toml"
+    expect 1 apply first.toml --ssh root --copy etcd --copy backup.key; mentions 'Read-only file system'
+    rm "$work/1/root/etc/systemd/system/etcd-manager.service.d/test.conf"
+    sed -i 's|/etc/etcd-manager/pki|/etc/etcd/pki|' "$home/cluster.toml"
+    expect 0 apply --ssh root --copy etcd --copy backup.key
+    eventually "the cluster is healthy" healthy 3
+    expect 0 backup create
+    [ "$(on 2 stat -c %a /etc/etcd-manager/backup.key)" = 600 ] || failed "the key is not private"
+
+    expect 0 backup keygen other.key
+    expect 5 apply --ssh root --copy other.key=/etc/etcd-manager/backup.key
+    sed -i 's|/opt/a/|/opt/b/|' "$home/cluster.toml"
+    expect 0 apply --ssh root --copy etcd
+    for at in 1 2 3; do on $at pgrep -f '^/opt/b/etcd' || failed "host $at runs the old binary"; done
+    expect 0 plan --ssh root --copy etcd --copy backup.key --output json
+    [ "$(grep -o '"actions":\[\]' "$work/output" | wc -l)" = 3 ] || failed "work remains"
+}
+
+removals() {
+    expect 5 uninstall 10.0.0.3 --ssh root --yes; mentions 'member remove'
+    # The host's own records suffice, with and without its agent.
+    expect 5 uninstall 10.0.0.3 --ssh root --yes --agent /missing; mentions 'member remove'
+    on 3 systemctl stop etcd etcd-manager
+    expect 5 uninstall 10.0.0.3 --ssh root --yes --agent /missing; mentions 'member remove'
+    expect 0 member remove n3
+    eventually "host 3 has left" on 9 etcd-manager uninstall 10.0.0.3 --ssh root --dry-run
+    expect 5 uninstall 10.0.0.3 10.0.0.2 --ssh root --yes
+    expect 5 uninstall 10.0.0.3 --ssh root; mentions --yes
+    on 3 systemctl -q is-enabled etcd-manager || failed "host 3 was changed"
+    expect 0 uninstall 10.0.0.3 --ssh root --yes
+    on 3 find /var/lib/etcd-manager/prod -name '*.wal' | grep . || failed "the data on host 3 is lost"
+    expect 0 destroy --confirm prod
+    for _ in 1 2; do expect 0 uninstall 10.0.0.1 10.0.0.2 --ssh root --yes; done
+    uninstalled 1 2
+    cmp "$home/backup.key" "$work/1/root/etc/etcd-manager/backup.key" || failed "the backup key is lost"
+}
+
+# The workstation reaches only host 4.
+jump() {
+    start 1 2 3 4
+    printf 'Host 10.0.0.* !10.0.0.4\nProxyJump 10.0.0.4\n' >"$home/.ssh/config"
+    firewall 1 'ip saddr 10.0.0.9 drop'; firewall 2 'ip saddr 10.0.0.9 reject'
+    firewall 3 'ip saddr 10.0.0.9 reject with icmp type host-unreachable'
+    printf '%s\n' "printf 'caf\\351\\n'" >"$work/2/root/root/.bashrc"
+    expect 0 init prod 10.0.0.1 10.0.0.2 10.0.0.3
+    sed -i 's/^/command="echo Log in as debian; exit 142" /' "$work/3/root/etc/ssh/authorized_keys"
+    expect 5 apply --ssh root; mentions 'Log in as debian'
+    cp "$work/id_ed25519.pub" "$work/3/root/etc/ssh/authorized_keys"
+    copies
+    expect 0 context remove prod
+    local admin=pki/people/admin
+    expect 0 context add --agent 10.0.0.2 --ssh root --dir pki --cert $admin/client.pem --key $admin/client-key.pem --cacert $admin/ca.pem
+    expect 0 pki issue 10.0.0.1 --renew
+    eventually "the cluster is healthy" healthy 3
+    removals
+    # The hosts can join another cluster.
+    on 9 mv pki old-pki; rm "$home/cluster.toml"
+    expect 0 init next 10.0.0.1 10.0.0.2 10.0.0.3
+    expect 0 apply --ssh root
+    eventually "the tunnels are closed" on 9 sh -c '! pgrep -x ssh'
+}
+
 adopt() {
-    start 1 2 3
+    start 1 2 3 4
     for at in 1 2 3; do
         mkdir "$work/$at/root/opt/etcd"; cp "$etcd/etcd" "$work/$at/root/opt/etcd"
         cat >"$work/$at/root/etc/systemd/system/etcd.service" <<END
@@ -257,6 +344,12 @@ END
     expect 0 apply --ssh root
     expect 0 restart m1
     [ "$(on 9 etcdctl --endpoints 10.0.0.1:2379 get key --print-value-only)" = value ] || failed "the key is lost"
+    cp "$etcd/etcd" "$home"
+    expect 0 member add m4 --host 10.0.0.4 --ssh root --copy etcd
+    eventually "the cluster has four voters" healthy 4
+    expect 0 member remove m4
+    expect 0 uninstall 10.0.0.4 --ssh root --yes
+    uninstalled 4
 }
 
 [ -d "$root" ] || { echo "$root is missing: run scripts/ssh-hosts" >&2; exit 1; }

@@ -14,6 +14,7 @@ use std::{
 };
 
 use control::{AgentRecord, Contact};
+use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use spec::{
@@ -153,6 +154,10 @@ impl AsyncWrite for HeldIo {
     }
 }
 
+/// Opens a TLS connection to `HOST:PORT` by other means than TCP, with its own time limit. Returns
+/// `None` for an address that is reached directly.
+pub type Tunnel = fn(&ClientTls, &str) -> Option<BoxFuture<'static, io::Result<TlsIo>>>;
+
 /// The TLS settings for outgoing connections, and the connections made with them. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Dialer {
@@ -160,12 +165,23 @@ pub struct Dialer {
     /// Set once all certificate files have been loaded.
     tls: Arc<OnceLock<ClientTls>>,
     pub(crate) open: Open,
+    tunnel: Option<Tunnel>,
 }
 
 impl Dialer {
     /// Creates a dialer without reading any file. Connections fail until all files can be loaded.
     pub fn new(settings: ClientSettings) -> Self {
-        Self { settings: Arc::new(settings), tls: Arc::default(), open: Open::default() }
+        Self {
+            settings: Arc::new(settings),
+            tls: Arc::default(),
+            open: Open::default(),
+            tunnel: None,
+        }
+    }
+
+    #[must_use]
+    pub fn with_tunnel(self, tunnel: Tunnel) -> Self {
+        Self { tunnel: Some(tunnel), ..self }
     }
 
     /// The dialer of an agent, or `None` if its `agent.toml` configures no certificates.
@@ -264,11 +280,15 @@ async fn dial(dialer: &Dialer, target: Target<'_>) -> io::Result<HeldIo> {
         io::Error::new(io::ErrorKind::TimedOut, format!("no {what} within {limit:?}"))
     };
     let tls = dialer.tls().map_err(|error| io::Error::other(error.to_string()))?;
-    let io = resolver::connect_within(target.address, CONNECT_MAX).await?;
     let name = target.address.rsplit_once(':').map_or(target.address, |(host, _)| host);
-    let io = timeout(HANDSHAKE_MAX, tls.connect(name, io)).await;
-    let io =
-        io.map_err(|_elapsed| late("TLS handshake", HANDSHAKE_MAX))?.map_err(explain_plain_text)?;
+    let io = if let Some(opening) = dialer.tunnel.and_then(|open| open(tls, target.address)) {
+        opening.await
+    } else {
+        let io = resolver::connect_within(target.address, CONNECT_MAX).await?;
+        let io = timeout(HANDSHAKE_MAX, tls.connect(name, io)).await;
+        io.map_err(|_elapsed| late("TLS handshake", HANDSHAKE_MAX))?
+    };
+    let io = io.map_err(explain_plain_text)?;
     let leaf = io.peer_certificates().first().and_then(|der| Certificate::parse(der).ok());
     let shown = leaf.ok_or_else(|| io::Error::other("the server presented no certificate"))?;
     check_identity(shown, target.host).map_err(io::Error::other)?;

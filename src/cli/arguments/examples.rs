@@ -10,6 +10,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("init", "Prepare a cluster named prod on three hosts", "init prod 10.0.0.1 10.0.0.2 10.0.0.3"),
     ("join", "Join with a token that was copied to this host", "join --token-file 10.0.0.1.token"),
     ("token", "Create a token that is valid for one hour", "token 10.0.0.4 --ttl 1h"),
+    ("uninstall", "Clean up a host after `member remove`", "uninstall 10.0.0.4 --ssh root"),
     ("apply", "Apply cluster.toml in the current directory", "apply"),
     ("apply", "First install or upgrade the programs on the hosts", "apply --ssh root"),
     ("apply", "Apply another spec, starting no new steps after ten minutes",

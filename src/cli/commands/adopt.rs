@@ -93,6 +93,7 @@ pub(crate) async fn run(
         file: &std::path::absolute(arguments.spec.file())?,
         endpoints: &arguments.endpoints,
         trusted: arguments.trusted_ca_file.as_deref(),
+        login: arguments.user.as_deref().zip(arguments.password_file.as_deref()),
         options: &arguments.ssh,
         agent_options: &arguments.agent_options,
         output: arguments.output,

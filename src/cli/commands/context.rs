@@ -9,6 +9,7 @@ use ops::{
         context::{Context, change, load, save},
     },
     outcome::{Failure, Outcome, REFUSED, USAGE},
+    provision::ssh::session::user_name,
     reporter::{Output, Reporter},
 };
 use serde::Serialize;
@@ -67,6 +68,9 @@ struct Add {
     /// The PKI directory, if it is on this machine [default: from the spec file]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
+    /// Reach the agents through SSH as this user, for example behind a jump host
+    #[arg(long, value_name = "USER", value_parser = user_name, requires = "cert")]
+    ssh: Option<String>,
     #[command(flatten)]
     spec: SpecOption,
 }
@@ -130,6 +134,7 @@ fn list(output: Output, ui: &mut Ui) -> Result<(), Failure> {
 
 async fn add(arguments: &Add, ui: &mut Ui) -> Result<(), Failure> {
     let mut context = draft(arguments)?;
+    context.agents.iter().for_each(|it| connect::tunnel::route(it, arguments.ssh.as_deref()));
     let names = [arguments.name.clone(), Some(context.name.clone()).filter(|it| !it.is_empty())];
     let mut names: Vec<String> = names.into_iter().flatten().collect();
     if let Some((cluster, agents)) = connect::identify(&context).await? {
@@ -163,6 +168,7 @@ fn draft(arguments: &Add) -> Result<Context, Failure> {
         key: arguments.key.clone(),
         cacert: arguments.cacert.clone(),
         pki: arguments.dir.clone(),
+        ssh: arguments.ssh.clone(),
         ..Context::default()
     };
     if arguments.agent.iter().any(|address| address.contains('/')) {

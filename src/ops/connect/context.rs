@@ -33,6 +33,9 @@ pub struct Context {
     pub pki: Option<PathBuf>,
     /// The spec file, if it is on this machine.
     pub spec: Option<PathBuf>,
+    /// The SSH user, if the agents are reached through SSH.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ssh: Option<String>,
 }
 
 impl Context {

@@ -16,7 +16,7 @@ use tls::{CertificateFiles, TlsError, Usage};
 use tonic::transport::Channel;
 use wire::agentpb::{HelloRequest, agent_client::AgentClient};
 
-use crate::connect::options::TlsOptions;
+use crate::connect::{options::TlsOptions, tunnel};
 
 /// Timeout of the `Hello` call.
 pub(super) const HELLO_MAX: Duration = Duration::from_secs(10);
@@ -56,7 +56,10 @@ pub(super) async fn dial(
     let tls = tls_options.tls().map_err(|error| unreachable(ErrorChain(&error).to_string()))?;
     let channel = connection::channel(target, tls.as_ref())
         .map_err(|error| unreachable(error.to_string()))?;
-    tls::resolver::resolve(target.address).await.map_err(|error| unreachable(error.to_string()))?;
+    if tunnel::user(target.address).is_none() {
+        let resolved = tls::resolver::resolve(target.address).await;
+        resolved.map_err(|error| unreachable(error.to_string()))?;
+    }
     let mut agent =
         AgentClient::new(channel).max_decoding_message_size(connection::MESSAGE_BYTES_MAX);
     match tokio::time::timeout(HELLO_MAX, agent.hello(HelloRequest {})).await {
@@ -73,6 +76,9 @@ pub(super) async fn dial(
 
 /// The likely cause of a closed connection. A TLS server may reject a client without a reason.
 fn advice(reason: &str, tls_options: &TlsOptions) -> String {
+    if reason.contains("no TLS handshake") {
+        return "the agent may be blocked, or the network may drop large packets".to_owned();
+    }
     let general = if tls_options.files().is_none() {
         "if the agent uses TLS, pass --cert, --key and --cacert (docs/pki.md), or save them with \
          `etcd-manager context add`"
@@ -90,10 +96,12 @@ fn is_expired_certificate(reason: &str) -> bool {
 }
 
 /// Whether the peer accepted the connection and then closed it, as a TLS server does with a
-/// plaintext client. Matches the operating system's error texts.
+/// plaintext client. Matches the error texts of the operating system and of the dialer.
 fn is_cut_off(status: &tonic::Status) -> bool {
     let reason = connection::reason(status);
-    !["refused", "timed out", "unreachable"].iter().any(|word| reason.contains(word))
+    let unconnected =
+        ["refused", "timed out", "unreachable", "no connection within", "No route to host"];
+    !unconnected.iter().any(|word| reason.contains(word))
 }
 
 impl TlsOptions {
@@ -105,7 +113,7 @@ impl TlsOptions {
 
     fn tls(&self) -> Result<Option<Dialer>, TlsError> {
         let Some((pair, trusted)) = self.files() else { return Ok(None) };
-        let dialer = Dialer::new(connection::settings(pair, trusted.to_owned()));
+        let dialer = tunnel::dialer(connection::settings(pair, trusted.to_owned()));
         dialer.tls()?;
         Ok(Some(dialer))
     }
@@ -150,6 +158,19 @@ fn denial(path: &Path, mode: AccessFlags, action: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_connection_timeout_is_not_blamed_on_credentials() {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        // The kernel ignores connection attempts while the queue is full.
+        let listener = socket.listen(0).unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let _queued = tokio::net::TcpStream::connect(&address).await.unwrap();
+        let target = Target { host: "", address: &address };
+        let failure = dial(target, &TlsOptions::default()).await.unwrap_err();
+        assert_eq!((&*failure.reason, failure.is_listening), ("no connection within 1s", false));
+    }
 
     #[test]
     fn the_port_is_optional() {

@@ -2,6 +2,7 @@
 //! be enrolled. Every check precedes the first change, and every step can be repeated.
 
 mod config;
+pub(super) mod sandbox;
 pub mod system;
 
 use std::{
@@ -53,7 +54,8 @@ pub async fn join(
     let Token { host, cluster, .. } = &token;
     let config = std::path::absolute(&join.config_dir)?.join("agent.toml");
     let before = system::read(&config)?;
-    let (text, file) = configuration(&config, before.as_deref(), &token)?;
+    let current = before.as_deref().map(|text| follow_token(&config, text, &token, environment));
+    let (text, file) = configuration(&config, current.as_deref(), &token)?;
     let certificates = token.setup.pki.join(HOSTS_DIR).join(bare(host));
     let pending = Pending::of(&file.state_dir);
     let was_waiting = pending.exists(disk).map_err(cannot("read", &file.state_dir))?;
@@ -80,6 +82,11 @@ pub async fn join(
     if service.is_some() || join.config_dir == Path::new(CONFIG_DIR) {
         is_changed |= system::select_config(disk, &config)?;
     }
+    if service.is_some_and(|service| service != Service::Sysvinit)
+        && let Some(text) = sandbox::drop_in(&token.setup.pki)
+    {
+        system::write(disk, Path::new(sandbox::DROP_IN), &text, 0o644)?;
+    }
     if let Some(service) = service {
         let in_log = |failure: Failure| {
             Failure::new(failure.code, format!("{}; see {}", failure.text, service.log()))
@@ -105,6 +112,21 @@ pub async fn join(
 fn refused(token: &Token, reason: &str) -> Failure {
     let Token { host, cluster, .. } = token;
     Failure::new(REFUSED, format!("cannot join cluster {cluster} as {host}: {reason}"))
+}
+
+/// Lets a host that still waits for its first certificate take another `[tls] dir` from the token.
+fn follow_token(config: &Path, text: &str, token: &Token, environment: &Environment) -> String {
+    let is_unused = |file: AgentFile| {
+        Pending::of(&file.state_dir).exists(&*environment.disk).unwrap_or(false)
+            && file.tls.is_some_and(|tls| !tls.certificate.exists())
+    };
+    if agent_file::parse(config, config, text).is_ok_and(|(file, _)| is_unused(file))
+        && let Ok(mut file) = text.parse::<toml_edit::DocumentMut>()
+    {
+        file["tls"]["dir"] = toml_edit::value(token.setup.pki.to_string_lossy().as_ref());
+        return file.to_string();
+    }
+    text.to_owned()
 }
 
 /// The new text of `agent.toml` and its content, checked against the token and this machine.

@@ -1,5 +1,5 @@
 //! `--ssh`: checks the hosts of a spec, installs or upgrades the programs on them, and enrols their
-//! agents. No host is changed unless all pass the checks. Nothing is recorded on this machine: each
+//! agents. No host is changed unless all pass the checks. No progress is recorded here: each
 //! run reads the state of the hosts again, so an interrupted run resumes.
 
 pub mod adoption;
@@ -7,14 +7,18 @@ mod agents;
 mod checks;
 mod decide;
 mod execute;
+mod files;
 mod inspect;
 mod install;
 pub mod probe;
 mod prober;
 mod programs;
+pub mod removal;
 mod report;
+mod route;
 pub mod session;
 mod survey;
+mod transfer;
 
 use std::path::PathBuf;
 
@@ -45,6 +49,8 @@ pub struct SshOptions {
     pub programs: Vec<PathBuf>,
     /// Also replace programs that are newer, or another build of the same version.
     pub replace_programs: bool,
+    /// The files to copy, as `FILE` or `FILE=PATH`.
+    pub copy: Vec<String>,
 }
 
 /// The hosts to set up, and how.
@@ -104,6 +110,11 @@ impl Prepared {
         self.has("enrol") || self.has("start")
     }
 
+    /// Whether some agent cannot use a file of the spec before the work.
+    pub fn lacks_files(&self) -> bool {
+        self.has("copy") || self.has("allow")
+    }
+
     /// After the apply, prints how to connect to a new cluster, or how to undo an upgrade.
     pub fn conclude(
         &self,
@@ -133,12 +144,14 @@ pub async fn prepare(
     let Setup { spec, options, agent_options, output, .. } = setup;
     let Some(user) = &options.ssh else { return Ok(Prepared::default()) };
     let sessions = sessions(spec, user, reporter.can_ask())?;
+    let uploads = &transfer::read(spec, &options.copy)?;
     let (programs, agents) =
         (read_programs(options, environment)?, Agents::new(spec, agent_options)?);
     if output == Output::Text {
         reporter.line("checking the hosts over SSH ...");
     }
-    let inspection = Inspection { setup, programs: &programs, agents: &agents, environment };
+    let inspection =
+        Inspection { setup, programs: &programs, uploads, agents: &agents, environment };
     let hosts = Box::pin(inspection.run(sessions)).await;
     let has_new = hosts.iter().any(Host::is_new);
     if has_new && !setup.is_adoption {
@@ -158,6 +171,10 @@ pub async fn prepare(
             output,
             &format!("{} holds the agents' CA; keep a safe copy", pki.display()),
         );
+    }
+    match route::save(spec, &agent_options.tls) {
+        Ok(change) => change.iter().for_each(|text| note(reporter, output, text)),
+        Err(failure) => reporter.error(&format!("warning: {}", failure.text)),
     }
     let agents = &Agents::new(spec, agent_options)?;
     Box::pin(Execution { spec, agents, environment, output }.run(&hosts, reporter)).await?;

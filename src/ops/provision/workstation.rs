@@ -44,6 +44,7 @@ fn context_of(spec: &ClusterSpec, pki: &Path) -> Context {
         cacert: Some(credentials.join(BUNDLE_FILE)),
         pki: Some(pki.to_owned()),
         spec: Some(spec.source.clone()),
+        ssh: None,
     }
 }
 

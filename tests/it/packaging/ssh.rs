@@ -53,6 +53,11 @@ fn soak_faults_are_reported_and_runs_resume() -> Result<()> {
 }
 
 #[test]
+fn soak_stock_etcd_is_installed_and_uninstalled_through_a_jump_host() -> Result<()> {
+    scenario("jump", "")
+}
+
+#[test]
 fn soak_a_running_cluster_is_adopted() -> Result<()> {
     scenario("adopt", "")
 }

@@ -6,6 +6,7 @@ use agent::enrol::protocol::{self, Application, Grant, Receipt};
 use base::ErrorChain;
 use futures::future::join_all;
 use pki::store::Store;
+use serde::Deserialize;
 use spec::{
     ClusterSpec,
     tls::{BUNDLE_FILE, HOSTS_DIR, bare, names_of_host},
@@ -19,7 +20,7 @@ use super::{
     tokens::{has_current_file, join_over_ssh, shown},
 };
 use crate::{
-    connect::{self, options::AgentOptions},
+    connect::{self, options::AgentOptions, tunnel},
     environment::Environment,
     outcome::{Failure, NO_AGENT, REFUSED},
     reporter::Reporter,
@@ -42,6 +43,17 @@ enum Port {
     /// Some other server, with the reason why it is not trusted.
     Foreign(String),
     Unreachable(String),
+}
+
+/// A waiting agent's first message.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Opening {
+    Application(Application),
+    /// The [`Receipt`] of an agent that could not create its application.
+    Failed {
+        error: String,
+    },
 }
 
 /// The operator's side of the enrolments of one cluster.
@@ -230,17 +242,29 @@ impl<'a> Enroller<'a> {
         if is_default { String::new() } else { format!(" --file {file}") }
     }
 
+    /// Fails with the state of a port that completes no TLS handshake.
+    async fn connect(&self, host: &str, limit: Duration) -> Result<TlsIo, Port> {
+        let port = self.spec.agent.port;
+        if let Some(opening) = tunnel::open(&self.dialer, &format!("{host}:{port}")) {
+            return opening.await.map_err(|error| match error.kind() {
+                io::ErrorKind::HostUnreachable => Port::Unreachable(error.to_string()),
+                _ => Port::Foreign(error.to_string()),
+            });
+        }
+        let io = timeout(limit, TcpStream::connect((bare(host), port)))
+            .await
+            .map_err(|_elapsed| Port::Unreachable(format!("no answer within {limit:?}")))?
+            .map_err(|error| Port::Unreachable(error.to_string()))?;
+        timeout(limit, self.dialer.connect(host, io))
+            .await
+            .map_err(|_elapsed| Port::Foreign(format!("no TLS handshake within {limit:?}")))?
+            .map_err(|error| Port::Foreign(error.to_string()))
+    }
+
     async fn probe(&self, host: &str, limit: Duration) -> Port {
-        let io = match timeout(limit, TcpStream::connect((bare(host), self.spec.agent.port))).await
-        {
-            Ok(Ok(io)) => io,
-            Ok(Err(error)) => return Port::Unreachable(error.to_string()),
-            Err(_elapsed) => return Port::Unreachable(format!("no answer within {limit:?}")),
-        };
-        let io = match timeout(limit, self.dialer.connect(host, io)).await {
-            Ok(Ok(io)) => io,
-            Ok(Err(error)) => return Port::Foreign(error.to_string()),
-            Err(_elapsed) => return Port::Foreign(format!("no TLS handshake within {limit:?}")),
+        let io = match self.connect(host, limit).await {
+            Ok(io) => io,
+            Err(port) => return port,
         };
         let chain = io.peer_certificates();
         let Some(Ok(leaf)) = chain.first().map(|der| Certificate::parse(der)) else {
@@ -265,13 +289,18 @@ impl<'a> Enroller<'a> {
             Failure::new(REFUSED, format!("cannot enrol {host}: {reason}. Run:\n    {command}"))
         };
         let failed = |reason: String| Failure::failed(format!("cannot enrol {host}: {reason}"));
-        let application: Application =
-            in_time(protocol::receive(&mut io)).await.map_err(|error| {
-                refused(format!(
-                    "it rejected your certificate ({error}). Either it joined with the token of \
+        let opening = in_time(protocol::receive(&mut io)).await.map_err(|error| {
+            refused(format!(
+                "it rejected your certificate ({error}). Either it joined with the token of \
                      another cluster, or its clock is wrong, or your certificate was revoked"
-                ))
-            })?;
+            ))
+        })?;
+        let application = match opening {
+            Opening::Application(application) => application,
+            Opening::Failed { error } => {
+                return Err(failed(format!("its agent cannot request a certificate: {error}")));
+            }
+        };
         let verified = record.verify(host, &application, self.environment.clock.wall());
         verified.map_err(|rejection| refused(rejection.to_string()))?;
         let grant = self.sign(host, &application).map_err(|failure| failed(failure.text))?;

@@ -11,7 +11,10 @@ use disk::Disk;
 use serde::{Deserialize, Serialize};
 use spec::{ClusterSpec, tls::bare};
 
-use crate::{connect::context, outcome::Failure};
+use crate::{
+    connect::{self, context, options::TlsOptions},
+    outcome::Failure,
+};
 
 const RECORDS: &str = "enrolment";
 const TOKENS: &str = "tokens";
@@ -119,12 +122,19 @@ impl Ledger {
         let has_ca = |pki: &PathBuf| pki.join("ca").is_dir();
 
         if spec.pki.is_none() {
-            return Ok(None);
+            return Ok(Self::of_agents(spec));
         }
         let of_context = context::for_cluster(&spec.name)?.and_then(|context| context.pki);
         let candidates = [of_context, Some(spec.source.with_file_name("pki")), spec.pki.clone()];
         let found = candidates.into_iter().flatten().filter(has_ca).map(|pki| Self { pki });
         Ok(found.min_by_key(|ledger| !ledger.is_in_use()))
+    }
+
+    /// The directory of a CA that secures only the agents, as `adopt --ssh` creates it.
+    pub(super) fn of_agents(spec: &ClusterSpec) -> Option<Self> {
+        let ledger = Self { pki: connect::context_of(spec, &TlsOptions::default()).ok()??.pki? };
+        let has_ca = ledger.pki.join("ca").is_dir();
+        (spec.pki.is_none() && has_ca && ledger.is_in_use()).then_some(ledger)
     }
 
     /// Whether any token was ever created in this directory.

@@ -19,6 +19,18 @@ use crate::{
 /// The default validity of a token.
 pub(crate) const TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// The directory of the hosts' certificates, unless the spec names one.
+pub(crate) const PKI_DIR: &str = "/etc/etcd-manager/pki";
+
+pub(crate) fn pki_dir(spec: &ClusterSpec) -> &Path {
+    spec.pki.as_deref().unwrap_or_else(|| Path::new(PKI_DIR))
+}
+
+/// Whether the cluster's hosts get their certificates by enrolment.
+pub(crate) fn enrols_hosts(spec: &ClusterSpec) -> bool {
+    spec.renewal.is_some() || Ledger::of_agents(spec).is_some()
+}
+
 /// Creates and records a token for a host that has no working agent. Its earlier tokens stay valid
 /// until it is enrolled.
 pub(crate) fn token_for(
@@ -138,7 +150,7 @@ pub fn normal(host: &str) -> Result<String, Failure> {
 /// others.
 fn setup(spec: &ClusterSpec, host: &str) -> HostSetup {
     let mut setup = HostSetup {
-        pki: spec.pki.clone().unwrap_or_default(),
+        pki: pki_dir(spec).to_owned(),
         user: spec.user.clone(),
         data_roots: vec![spec.dir.clone(), spec.log.dir.clone()],
         ..HostSetup::default()

@@ -82,12 +82,12 @@ pub(super) fn write(disk: &dyn Disk, path: &Path, text: &str, mode: u32) -> Resu
     written().map_err(cannot("write", path))
 }
 
-fn find(program: &str) -> Option<PathBuf> {
+pub(crate) fn find(program: &str) -> Option<PathBuf> {
     PATH.split(':').map(|dir| Path::new(dir).join(program)).find(|path| path.exists())
 }
 
 /// Runs a system program with a fixed `PATH` and no other environment.
-fn run(command: &[&str]) -> Result<(), Failure> {
+pub(crate) fn run(command: &[&str]) -> Result<(), Failure> {
     let words = command.iter().map(|&word| word.to_owned());
     let arguments: Vec<String> = std::iter::once(format!("PATH={PATH}")).chain(words).collect();
     child::tool(Path::new("/usr/bin/env"), &arguments)

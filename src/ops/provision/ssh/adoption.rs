@@ -14,14 +14,12 @@ use crate::{
     connect::options::AgentOptions,
     environment::Environment,
     outcome::{Failure, REFUSED, USAGE},
+    provision::enrol::tokens::PKI_DIR,
     reporter::{Output, Reporter},
 };
 
 /// The `[cluster] dir` of a generated spec that is stored under `/etc` or on a workstation.
 pub const PACKAGED_DIR: &str = "/var/lib/etcd-manager";
-
-/// The agents' certificates, as `init` places them.
-const PKI_DIR: &str = "/etc/etcd-manager/pki";
 
 /// The arguments of `adopt` that `--ssh` uses.
 #[derive(Debug)]
@@ -30,6 +28,8 @@ pub struct Adoption<'a> {
     pub file: &'a Path,
     pub endpoints: &'a [String],
     pub trusted: Option<&'a Path>,
+    /// The etcd user and its password file on the hosts.
+    pub login: Option<(&'a str, &'a Path)>,
     pub options: &'a SshOptions,
     pub agent_options: &'a AgentOptions,
     pub output: Output,
@@ -142,6 +142,10 @@ impl Adoption<'_> {
         let mut add = |line: String| writeln!(text, "{line}").unwrap_or_default();
         if let Some(user) = nodes().find_map(|node| node.user.as_deref()) {
             add(format!("[defaults]\nuser = {}", quoted(user)));
+        }
+        if let Some((user, file)) = self.login {
+            let file = path(&std::path::absolute(file)?);
+            add(format!("[auth]\nuser = {}\npassword-file = {file}", quoted(user)));
         }
         for (host, FoundMember { node, .. }) in members {
             add(format!("[[node]]\nname = {}\nhost = {}", quoted(&node.name), quoted(host)));

@@ -51,7 +51,7 @@ pub(super) fn agent_state(
         ),
         (None, Err(_), false) if can_enrol => Ok(AgentState::New),
         (None, Err(_), false) => Err(
-            "it has no agent, and --ssh can enrol a host only if the spec has `renew = true` under [tls], as `etcd-manager init` writes it. Set that, or set the host up manually (docs/guides/setup/manual-setup.md)".to_owned(),
+            "it has no agent, and --ssh can enrol a host only if the spec has `renew = true` under [tls], as `etcd-manager init` writes it, or on the machine that ran `adopt --ssh`. Set that key, or set the host up manually (docs/guides/setup/manual-setup.md)".to_owned(),
         ),
     }
 }
@@ -118,7 +118,9 @@ pub(super) fn work(
     work.restarts = match state {
         AgentState::New => false,
         AgentState::Stopped => true,
-        AgentState::Running => work.installs || is_stale || survey.is_unconfirmed,
+        AgentState::Running => {
+            work.installs || is_stale || survey.is_unconfirmed || survey.needs_restart
+        }
     };
     if work.restarts && !survey.has_service {
         return Err("its agent is not installed as a service, so --ssh cannot restart it. Install the service (docs/guides/setup/service.md), or run the command without --ssh".to_owned());
@@ -192,7 +194,8 @@ mod tests {
     fn an_interrupted_upgrade_resumes_with_a_restart() {
         let stale = Survey { running: Some("old".to_owned()), ..running("1.0.0") };
         let unconfirmed = Survey { is_unconfirmed: true, ..running("1.0.0") };
-        for survey in [stale, unconfirmed] {
+        let reconfigured = Survey { needs_restart: true, ..running("1.0.0") };
+        for survey in [stale, unconfirmed, reconfigured] {
             let resumed = work(&survey, Running, None, false).unwrap();
             assert!(resumed.restarts && !resumed.installs);
             assert!(work(&Survey { has_service: false, ..survey }, Running, None, false).is_err());

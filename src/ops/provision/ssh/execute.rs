@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use spec::ClusterSpec;
 
-use super::{agents::Agents, decide::AgentState, inspect::Host, install, report::note};
+use super::{agents::Agents, decide::AgentState, inspect::Host, install, report::note, transfer};
 use crate::{
     environment::Environment,
     outcome::Failure,
@@ -33,6 +33,20 @@ impl Execution<'_> {
         hosts: &[Host<'_>],
         reporter: &mut dyn Reporter,
     ) -> Result<(), Failure> {
+        let stopped = |host: &Host<'_>, cause: String| {
+            Failure::failed(format!(
+                "{}: {cause}\nStopped at this host. Fix the cause, then run the same command again to resume",
+                host.name()
+            ))
+        };
+        // The cluster may need these files to become healthy.
+        for host in hosts.iter().filter(|host| host.state.is_some()) {
+            let allowed = host.transfer.allow(&host.session).await;
+            allowed.map_err(|error| stopped(host, format!("cannot change agent.toml: {error}")))?;
+            if !host.is_new() {
+                self.copy(host, reporter).await.map_err(|cause| stopped(host, cause))?;
+            }
+        }
         for state in [AgentState::Stopped, AgentState::Running, AgentState::New] {
             for host in hosts.iter().filter(|host| host.state == Some(state)) {
                 let done = match state {
@@ -40,13 +54,18 @@ impl Execution<'_> {
                     _ if host.work.restarts => self.restart(host, reporter).await,
                     _ => Ok(()),
                 };
-                done.map_err(|cause| {
-                    Failure::failed(format!(
-                        "{}: {cause}\nStopped at this host. Fix the cause, then run the same command again to resume",
-                        host.name()
-                    ))
-                })?;
+                done.map_err(|cause| stopped(host, cause))?;
             }
+        }
+        Ok(())
+    }
+
+    async fn copy(&self, host: &Host<'_>, reporter: &mut dyn Reporter) -> Result<(), String> {
+        for (upload, replaced) in &host.transfer.copies {
+            let copied = transfer::copy(&host.session, upload, replaced.as_deref()).await;
+            let path = upload.path.display();
+            copied.map_err(|error| format!("cannot copy {path}: {error}"))?;
+            note(reporter, self.output, &format!("{}: copied {path}", host.name()));
         }
         Ok(())
     }
@@ -67,7 +86,7 @@ impl Execution<'_> {
         let joined = install::join(&host.session, &host.survey.dir, &token).await;
         joined.map_err(|error| format!("`etcd-manager join` failed: {error}"))?;
         note(reporter, self.output, &format!("{}: started the agent", host.name()));
-        Ok(())
+        self.copy(host, reporter).await
     }
 
     async fn restart(&self, host: &Host<'_>, reporter: &mut dyn Reporter) -> Result<(), String> {

@@ -1,6 +1,6 @@
 //! Checks every host and plans the work on it. Leaves nothing behind on any host.
 
-use std::{collections::BTreeSet, path::Path};
+use std::path::Path;
 
 use futures::future::join_all;
 use spec::tls::{HOSTS_DIR, bare};
@@ -10,18 +10,22 @@ use super::{
     agents::Agents,
     checks::{self, Failures, Findings},
     decide::{self, AgentState, Work},
+    files::Upload,
     probe::{self, ProbeRequest},
     prober::Prober,
     programs::Programs,
+    route,
     session::Session,
     survey::{Survey, survey},
+    transfer::Transfer,
 };
-use crate::environment::Environment;
+use crate::{connect::tunnel, environment::Environment, provision::enrol::tokens};
 
 /// The inputs of an inspection.
 pub(super) struct Inspection<'a> {
     pub(super) setup: Setup<'a>,
     pub(super) programs: &'a [Programs],
+    pub(super) uploads: &'a [Upload],
     pub(super) agents: &'a Agents<'a>,
     pub(super) environment: &'a Environment,
 }
@@ -37,6 +41,7 @@ pub(super) struct Host<'a> {
     /// The version of `programs`.
     pub(super) version: String,
     pub(super) work: Work,
+    pub(super) transfer: Transfer<'a>,
     pub(super) findings: Findings,
     prober: Option<Prober>,
     unreachable: Option<Failures>,
@@ -76,6 +81,10 @@ impl<'a> Inspection<'a> {
             self.check_ports(&mut hosts).await;
         }
         join_all(hosts.iter_mut().filter_map(|host| Some(host.prober.as_mut()?.stop()))).await;
+        for host in hosts.iter_mut().filter(|host| host.is_new() && self.is_target(host)) {
+            let problem = route::check(self.setup.spec, host.name()).await;
+            host.findings.problems.extend(problem);
+        }
         hosts.iter_mut().for_each(|host| self.plan(host));
         hosts
     }
@@ -86,7 +95,7 @@ impl<'a> Inspection<'a> {
     }
 
     async fn survey(&self, session: Session) -> Host<'a> {
-        let pki = self.setup.spec.pki.as_deref().unwrap_or_else(|| Path::new("/"));
+        let pki = tokens::pki_dir(self.setup.spec);
         let certificate = pki.join(HOSTS_DIR).join(bare(&session.host)).join("agent.pem");
         let surveyed = survey(&session, &certificate).await;
         let mut host = Host {
@@ -96,6 +105,7 @@ impl<'a> Inspection<'a> {
             programs: None,
             version: String::new(),
             work: Work::default(),
+            transfer: Transfer::default(),
             findings: Findings::default(),
             prober: None,
             unreachable: None,
@@ -110,10 +120,12 @@ impl<'a> Inspection<'a> {
         host
     }
 
-    async fn classify(&self, host: &mut Host<'a>, survey: Survey) -> Result<(), String> {
+    async fn classify(&self, host: &mut Host<'a>, mut survey: Survey) -> Result<(), String> {
+        let spec = self.setup.spec;
+        route::choose(spec, &host.session, survey.running.is_some()).await;
         let answer = self.agents.dial(host.name()).await;
         let answer = answer.as_ref().map(drop).map_err(String::as_str);
-        let can_enrol = self.setup.spec.renewal.is_some();
+        let can_enrol = tokens::enrols_hosts(spec);
         let mut state = decide::agent_state(host.name(), &survey, answer, can_enrol)?;
         // The certificates of a removed host are revoked.
         if can_enrol && self.setup.is_outside && self.is_target(host) {
@@ -130,6 +142,12 @@ impl<'a> Inspection<'a> {
             Err(_) if survey.installed.as_ref().is_some_and(|it| it.is_packaged && it.can_join) => {
             }
             Err(problem) => return Err(problem),
+        }
+        if self.is_target(host) {
+            let is_new = state == AgentState::New;
+            let planned = Transfer::plan(spec, self.uploads, &host.session, &survey, is_new);
+            host.transfer = Box::pin(planned).await.map_err(|error| error.to_string())?;
+            survey.needs_restart |= host.transfer.config.is_some();
         }
         (host.state, host.survey) = (Some(state), survey);
         Ok(())
@@ -150,6 +168,9 @@ impl<'a> Inspection<'a> {
         let mut request = ProbeRequest::default();
         if is_new {
             request = checks::request(self.setup.spec, host.name(), host.survey.running.is_some());
+            request
+                .files
+                .retain(|file| host.transfer.copies.iter().all(|(it, _)| it.path != *file));
             if self.setup.is_adoption {
                 let port = format!(":{}", self.setup.spec.agent.port);
                 request.listen.retain(|address| address.ends_with(&port));
@@ -211,11 +232,12 @@ impl<'a> Inspection<'a> {
             let all = checks::addresses(self.setup.spec, &name);
             let findings = &mut host.findings;
             findings.check_connectivity(&all, &own, &sources, true);
-            let (agent, here) =
-                (checks::agent_address(self.setup.spec, &name), [("this machine", &here)]);
-            findings.check_connectivity(&BTreeSet::from([agent]), &own, &here, true);
+            let agent = checks::agent_address(self.setup.spec, &name);
+            if here.contains_key(&agent) {
+                tunnel::route(&agent, Some(&host.session.user));
+            }
             let clients = checks::client_addresses(self.setup.spec, &name).into_iter().collect();
-            findings.check_connectivity(&clients, &own, &here, false);
+            findings.check_connectivity(&clients, &own, &[("this machine", &here)], false);
             let unusable = own.iter().filter(|(address, _)| is_new && all.contains(*address));
             findings.problems.extend(unusable.map(|(address, error)| {
                 format!("it cannot reach its own address {address}: {error}. Check its firewall, and the address in the spec")

@@ -5,16 +5,19 @@ use super::{
     session::{COPY_MAX, SCRIPT_MAX, Session, SshError},
 };
 
-/// Creates `$stage` in the directory `$1`, and defines `receive NAME BYTES SHA256 [ARGUMENT]`,
-/// which stores a program there and tries it. The stage is removed on exit.
+/// Creates `$stage` in the directory `$1`, and removes it on exit. `store NAME BYTES SHA256` reads a
+/// file into it, and `receive NAME BYTES SHA256 [ARGUMENT]` also tries to run that file.
 pub(super) const STAGE: &str = r#"
 stage=$1/.etcd-manager-stage.$$.$(date +%s)
 mkdir -m 700 "$stage"
 trap 'rm -rf "$stage"' EXIT
 trap 'exit 1' HUP INT PIPE TERM
-receive() {
+store() {
     timeout 900 head -c "$2" >"$stage/$1"
     [ "$(sha256sum <"$stage/$1")" = "$3  -" ] || { echo "the copy of $1 has a wrong checksum" >&2; exit 1; }
+}
+receive() {
+    store "$@"
     chmod 755 "$stage/$1"
     "$stage/$1" "${4:---version}" </dev/null >/dev/null || { echo "$1 does not run on this host" >&2; exit 1; }
 }"#;
@@ -61,9 +64,10 @@ if [ -d /run/systemd/system ]; then
     done
 else
     service etcd restart </dev/null >&2
-fi"#;
+fi
+rm -f /run/etcd-manager.restart"#;
 
-const JOIN: &str = r#"exec "$1/etcd-manager" join --again"#;
+const JOIN: &str = r#""$1/etcd-manager" join --again; rm -f /run/etcd-manager.restart"#;
 
 /// Copies the programs into `dir`, keeping any existing ones as `*.previous`. If the host has an
 /// agent, call [`confirm`] once it works with the new programs.
@@ -115,14 +119,11 @@ mod tests {
         process::{Command, Stdio},
     };
 
-    use sha2::{Digest, Sha256};
-
     use super::*;
     use crate::provision::ssh::programs::Program;
 
     fn script(body: &str) -> Program {
-        let bytes = format!("#!/bin/sh\n{body}\n").into_bytes();
-        Program { sha256: base::hex(&Sha256::digest(&bytes)), bytes }
+        Program::new(format!("#!/bin/sh\n{body}\n").into_bytes())
     }
 
     #[expect(clippy::disallowed_methods, reason = "the test runs the script without SSH")]

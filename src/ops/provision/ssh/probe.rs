@@ -1,4 +1,5 @@
-//! The checks that the internal `probe` command runs on a host. They leave nothing on it.
+//! The checks that the internal `probe` command runs on a host. They leave nothing on it. Only a
+//! request to uninstall changes the host.
 //!
 //! A firewall that rejects connections looks like a port without a listener, so the probe listens
 //! on the ports of the future agent and nodes while the other hosts connect to them.
@@ -18,7 +19,10 @@ use serde::{Deserialize, Serialize};
 use supervise::child::Account;
 use tokio::{net::TcpStream, time::timeout};
 
-use crate::environment::Environment;
+use crate::{
+    environment::Environment,
+    provision::uninstall::{UninstallRequest, uninstall},
+};
 
 /// Starts each answer, to separate it from the output of login scripts.
 pub const PREFIX: &str = "etcd-manager-probe ";
@@ -46,6 +50,7 @@ pub struct ProbeRequest {
     pub(super) finds_members: bool,
     /// The CA file for members that name none.
     pub trusted: Option<PathBuf>,
+    pub(super) uninstall: Option<UninstallRequest>,
 }
 
 /// The results of a [`ProbeRequest`].
@@ -63,6 +68,8 @@ pub struct ProbeResponse {
     pub members: Vec<FoundMember>,
     /// Unusable directories, missing files and users, and processes that cannot be examined.
     pub errors: Vec<String>,
+    /// The steps of an uninstallation, or the reason why it was refused or failed.
+    pub(super) uninstalled: Option<Result<Vec<String>, String>>,
 }
 
 pub async fn answer(
@@ -76,6 +83,10 @@ pub async fn answer(
         cannot_connect: connect(&request.connect).await,
         ..ProbeResponse::default()
     };
+    if let Some(request) = &request.uninstall {
+        let steps = Box::pin(uninstall(request, environment)).await;
+        answer.uninstalled = Some(steps.map_err(|failure| failure.text));
+    }
     if request.finds_members {
         let found =
             host::find_members(&*environment.disk, None, request.trusted.clone(), host::Scope::All);
@@ -107,7 +118,9 @@ pub async fn answer(
     answer.sync_ms = measure(&request.sync, &|dir| sync_ms(dir, environment));
     for file in request.files.iter().filter(|file| !file.exists()) {
         let file = file.display();
-        answer.errors.push(format!("the spec names {file}, which is missing. Copy it to the host"));
+        answer.errors.push(format!(
+            "the spec names {file}, which is missing. Pass `--copy FILE`, or copy it to the host"
+        ));
     }
     if let Some(Err(error)) = request.user.as_deref().map(Account::find) {
         answer.errors.push(format!("{error}. Create it, or change `user` in the spec"));

@@ -4,7 +4,7 @@ use std::{io, time::Duration};
 
 use base::Clock;
 use tokio::{
-    io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Split},
     process::{Child, ChildStdout},
     time::timeout,
 };
@@ -27,7 +27,9 @@ const COPIED: &str = r#"receive etcd-manager "$2" "$3"; "$stage/etcd-manager" pr
 pub(super) struct Prober {
     session: Session,
     child: Option<Child>,
-    lines: Lines<BufReader<ChildStdout>>,
+    lines: Split<BufReader<ChildStdout>>,
+    /// The output other than answers, which may explain a failure.
+    skipped: Vec<u8>,
 }
 
 impl Prober {
@@ -40,8 +42,9 @@ impl Prober {
         let mut child = session.spawn()?;
         let stdout = child.stdout.take();
         let stdout = stdout.ok_or_else(|| SshError::Spawn(io::ErrorKind::BrokenPipe.into()))?;
-        let lines = BufReader::new(stdout).lines();
-        let mut prober = Self { session: session.clone(), child: Some(child), lines };
+        let lines = BufReader::new(stdout).split(b'\n');
+        let mut prober =
+            Self { session: session.clone(), child: Some(child), lines, skipped: Vec::new() };
         let framed = match copy {
             None => frame(INSTALLED, &[dir]),
             Some(Program { bytes, sha256 }) => {
@@ -54,8 +57,16 @@ impl Prober {
     }
 
     pub(super) async fn ask(&mut self, request: &ProbeRequest) -> Result<ProbeResponse, SshError> {
+        self.ask_within(request, ANSWER_MAX).await
+    }
+
+    pub(super) async fn ask_within(
+        &mut self,
+        request: &ProbeRequest,
+        limit: Duration,
+    ) -> Result<ProbeResponse, SshError> {
         let line = serde_json::to_vec(request).map_err(|error| SshError::Script(error.to_string()));
-        self.exchange(&[&line?, b"\n"], ANSWER_MAX).await
+        self.exchange(&[&line?, b"\n"], limit).await
     }
 
     /// The smallest offset of the host's clock from this machine's that fits a round trip, in
@@ -73,17 +84,18 @@ impl Prober {
         parts: &[&[u8]],
         limit: Duration,
     ) -> Result<ProbeResponse, SshError> {
-        let (stdin, lines) =
-            (self.child.as_mut().and_then(|it| it.stdin.as_mut()), &mut self.lines);
-        let exchange = async move {
-            let stdin = stdin?;
+        let exchange = async {
+            let stdin = self.child.as_mut()?.stdin.as_mut()?;
             for part in parts {
-                stdin.write_all(part).await.ok()?;
+                // If sending fails, the remaining output gives the cause.
+                drop(stdin.write_all(part).await);
             }
             loop {
-                if let Some(json) = lines.next_line().await.ok()??.strip_prefix(PREFIX) {
-                    return serde_json::from_str(json).ok();
+                let line = self.lines.next_segment().await.ok()??;
+                if let Some(json) = line.strip_prefix(PREFIX.as_bytes()) {
+                    return serde_json::from_slice(json).ok();
                 }
+                self.skipped.extend(line.into_iter().chain([b'\n']));
             }
         };
         match timeout(limit, exchange).await {
@@ -98,7 +110,8 @@ impl Prober {
     pub(super) async fn stop(&mut self) -> Option<SshError> {
         let mut child = self.child.take()?;
         drop(child.stdin.take());
-        let output = timeout(EXIT_MAX, child.wait_with_output()).await.ok()?.ok()?;
+        let mut output = timeout(EXIT_MAX, child.wait_with_output()).await.ok()?.ok()?;
+        output.stdout = std::mem::take(&mut self.skipped);
         Some(self.session.explain(&output))
     }
 }

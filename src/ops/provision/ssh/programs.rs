@@ -31,12 +31,18 @@ impl fmt::Display for Glibc {
     }
 }
 
-/// One executable file.
+/// The content of a file to copy.
 #[derive(Default)]
 pub(super) struct Program {
     pub(super) bytes: Vec<u8>,
     /// In hexadecimal.
     pub(super) sha256: String,
+}
+
+impl Program {
+    pub(super) fn new(bytes: Vec<u8>) -> Self {
+        Self { sha256: base::hex(&Sha256::digest(&bytes)), bytes }
+    }
 }
 
 /// The programs of one installation.
@@ -99,8 +105,7 @@ fn read(file: &Path) -> Result<(Program, &'static str, Option<Glibc>), Failure> 
     let bytes = fs::read(file).map_err(|error| failure(&error))?;
     let machine = machine(&bytes).ok_or_else(|| failure(&"not a 64-bit Linux program"))?;
     let glibc = required_glibc(&bytes);
-    let sha256 = base::hex(&Sha256::digest(&bytes));
-    Ok((Program { bytes, sha256 }, machine, glibc))
+    Ok((Program::new(bytes), machine, glibc))
 }
 
 /// Reads a little-endian integer of `width` bytes at `base + offset`.
@@ -109,7 +114,7 @@ fn field(elf: &[u8], base: usize, offset: usize, width: usize) -> Option<usize> 
     Some(bytes.iter().rev().fold(0, |value, byte| (value << 8) | usize::from(*byte)))
 }
 
-fn machine(elf: &[u8]) -> Option<&'static str> {
+pub(super) fn machine(elf: &[u8]) -> Option<&'static str> {
     let number = field(elf, 0, 18, 2).filter(|_| elf.starts_with(b"\x7fELF\x02\x01"))?;
     MACHINES.iter().find(|(known, _)| *known == number).map(|(_, name)| *name)
 }

@@ -26,13 +26,21 @@ impl HostPlan {
             None => steps.push(("install", format!("install {version} in {dir}"))),
             Some(old) => steps.push(("replace", format!("replace {old} with {version} in {dir}"))),
         }
+        for (upload, replaced) in &host.transfer.copies {
+            let verb = if replaced.is_some() { "overwrite" } else { "copy" };
+            steps.push(("copy", format!("{verb} {}", upload.path.display())));
+        }
+        if host.transfer.config.is_some() {
+            steps.push(("allow", "extend [allow] in agent.toml".to_owned()));
+        }
         match host.state.filter(|_| host.is_new() || host.work.restarts) {
             Some(AgentState::New) => steps.push(("enrol", "start the agent, enrol it".to_owned())),
             Some(AgentState::Stopped) => steps.push(("start", "start the agent".to_owned())),
             Some(AgentState::Running) => steps.push(("restart", "restart the agent".to_owned())),
             None => {}
         }
-        let (actions, texts): (Vec<_>, Vec<_>) = steps.into_iter().unzip();
+        let (mut actions, texts): (Vec<_>, Vec<_>) = steps.into_iter().unzip();
+        actions.dedup();
         let is_skipped = host.findings.warnings.iter().any(|it| it.starts_with("not checked"));
         let idle = if is_skipped { "not checked, no change" } else { "no change" };
         let summary = if texts.is_empty() { idle.to_owned() } else { texts.join(", ") };

@@ -5,7 +5,7 @@
 
 use std::{
     io,
-    process::{Output, Stdio},
+    process::{ExitStatus, Output, Stdio},
     time::Duration,
 };
 
@@ -15,19 +15,15 @@ use tokio::{
     process::{Child, Command},
 };
 
+use crate::connect::openssh::{self, SSH_FAILED, last_lines};
+
 /// Reads a length and a script of that length, and leaves the rest of the input to the script.
 const LOADER: &str = r#"sh -c 'read -r n && eval "$(dd bs=1 count=$n 2>/dev/null)"'"#;
 const PRELUDE: &str = "set -eu; umask 022; cd /; \
     export LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// Bound the wait for a host that is unreachable or drops out. None affects authentication.
-const OPTIONS: [&str; 4] = [
-    "ConnectTimeout=15",
-    "ServerAliveInterval=5",
-    "ServerAliveCountMax=3",
-    "ClearAllForwardings=yes",
-];
-/// The exit status of `ssh` when it fails itself.
-const SSH_FAILED: i32 = 255;
+/// Enclose a script's own output, to separate it from that of login and logout scripts.
+const START: &str = "etcd-manager-output-start";
+const END: &str = "etcd-manager-output-end";
 /// The time limit of a script that copies no programs. It leaves time to answer a prompt of `ssh`.
 pub(super) const SCRIPT_MAX: Duration = Duration::from_secs(180);
 /// The time limit of a script that copies programs.
@@ -50,6 +46,10 @@ pub(super) enum SshError {
     Sudo { user: String, stderr: String },
     #[error("no result within {} s. Check the host and its network", .0.as_secs())]
     Timeout(Duration),
+    #[error(
+        "the login as {user} did not run the command ({status}). Pass `--ssh USER` with an account that has a shell\n{output}"
+    )]
+    Login { user: String, status: ExitStatus, output: String },
     #[error("a command failed on the host\n{0}")]
     Script(String),
 }
@@ -65,23 +65,16 @@ pub(super) struct Session {
 }
 
 impl Session {
-    fn arguments(&self) -> Vec<String> {
-        let batch = (!self.may_prompt).then_some("BatchMode=yes");
+    fn command(&self) -> Command {
         let sudo = if self.user == "root" { "" } else { "sudo -n -- " };
-        let command = format!("{sudo}{LOADER}");
-        let options = OPTIONS.into_iter().chain(batch).flat_map(|option| ["-o", option]);
-        let rest = ["-T", "-l", &self.user, "--", bare(&self.host), &command];
-        options.chain(rest).map(str::to_owned).collect()
+        let mut command = openssh::command(&self.user, self.may_prompt);
+        command.args(["--", bare(&self.host), &format!("{sudo}{LOADER}")]);
+        command
     }
 
     /// Starts `ssh` with all three streams piped. The caller must first send a [`frame`].
     pub(super) fn spawn(&self) -> Result<Child, SshError> {
-        let mut command = Command::new("ssh");
-        command.args(self.arguments()).kill_on_drop(true);
-        if !self.may_prompt {
-            // The `ssh` for a jump host inherits the environment, but not BatchMode.
-            command.env("SSH_ASKPASS_REQUIRE", "force").env("SSH_ASKPASS", "false");
-        }
+        let mut command = self.command();
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.spawn().map_err(SshError::Spawn)
     }
@@ -109,23 +102,18 @@ impl Session {
         let output = tokio::time::timeout(limit, both).await;
         let output = output.map_err(|_elapsed| SshError::Timeout(limit))?;
         let output = output.map_err(SshError::Spawn)?;
-        if output.status.success() {
-            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-        }
-        Err(self.explain(&output))
+        own_output(&output).ok_or_else(|| self.explain(&output))
     }
 
     /// Classifies a failed run.
     pub(super) fn explain(&self, output: &Output) -> SshError {
-        let text = String::from_utf8_lossy(&output.stderr);
-        let printable = |line: &str| line.replace(char::is_control, "");
-        let lines: Vec<String> = text.lines().map(printable).filter(|it| !it.is_empty()).collect();
-        let last = &lines[lines.len().saturating_sub(8)..];
-        let stderr = format!("    {}", last.join("\n    "));
+        let (text, lines) = (String::from_utf8_lossy(&output.stderr), last_lines(&output.stderr));
+        let indented = |lines: &[String]| format!("    {}", lines.join("\n    "));
+        let (stderr, status) = (indented(&lines), output.status);
         let login = format!("{}@{}", self.user, bare(&self.host));
         // sudo also warns, for example about an unresolvable host name, and then continues.
         let is_sudo = |line: &String| line.contains("sudo") && !line.contains("unable to resolve");
-        match output.status.code() {
+        match status.code() {
             Some(SSH_FAILED) if text.contains("Host key verification failed") => {
                 SshError::HostKey { login, stderr }
             }
@@ -133,16 +121,32 @@ impl Session {
             _ if self.user != "root" && lines.iter().any(is_sudo) => {
                 SshError::Sudo { user: self.user.clone(), stderr }
             }
+            _ if !String::from_utf8_lossy(&output.stdout).contains(START) => {
+                let output = indented(&[last_lines(&output.stdout), lines].concat());
+                SshError::Login { user: self.user.clone(), status, output }
+            }
+            _ if lines.is_empty() => SshError::Script(indented(&[status.to_string()])),
             _ => SshError::Script(stderr),
         }
     }
+}
+
+/// The output of a script that ran and succeeded.
+fn own_output(output: &Output) -> Option<String> {
+    let text = String::from_utf8_lossy(&output.stdout);
+    let (_, rest) = text.split_once(START).filter(|_| output.status.success())?;
+    // A script that ends with `exec` prints no end mark.
+    Some(rest.rsplit_once(END).map_or(rest, |(own, _)| own).to_owned())
 }
 
 /// Encodes a script for [`LOADER`]. The braces make a truncated script a syntax error.
 pub(super) fn frame(script: &str, arguments: &[&str]) -> String {
     let arguments: Vec<String> =
         arguments.iter().map(|argument| base::shell::word(argument)).collect();
-    let body = format!("{{ {PRELUDE}\nset -- {}\n{script}\n}}", arguments.join(" "));
+    let body = format!(
+        "{{ {PRELUDE}\nset -- {}\nprintf {START}\n{script}\nprintf {END}\n}}",
+        arguments.join(" ")
+    );
     format!("{}\n{body}", body.len())
 }
 
@@ -157,7 +161,7 @@ pub fn user_name(text: &str) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use std::{os::unix::process::ExitStatusExt, process::ExitStatus};
+    use std::os::unix::process::ExitStatusExt;
 
     use super::*;
 
@@ -165,10 +169,13 @@ mod tests {
         Session { user: user.to_owned(), host: host.to_owned(), may_prompt: false }
     }
 
-    /// Runs the remote command in a local shell, as sshd would.
+    /// Runs the remote command in a local shell, as sshd would, between login and logout messages.
     async fn load(input: &str) -> Output {
         let mut command = Command::new("sh");
-        command.args(["-c", LOADER]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command
+            .args(["-c", &format!("printf 'hello\\377'; {LOADER} && echo bye")])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
         let mut child = command.stderr(Stdio::null()).spawn().unwrap();
         child.stdin.take().unwrap().write_all(input.as_bytes()).await.unwrap();
         child.wait_with_output().await.unwrap()
@@ -178,25 +185,40 @@ mod tests {
     async fn arguments_and_input_reach_the_script_unchanged() {
         let words = ["a b", "it's", "$(echo x)`echo y`", "", "-n", "*", "one\ntwo", "é\\"];
         let output = load(&(frame(r#"printf '%s|' "$@"; cat"#, &words) + "input")).await;
-        assert_eq!(String::from_utf8(output.stdout).unwrap(), words.join("|") + "|input");
+        assert_eq!(own_output(&output).unwrap(), words.join("|") + "|input");
     }
 
     #[tokio::test]
     async fn a_truncated_script_does_not_run() {
         let framed = frame("echo one\necho two", &[]);
-        let output = load(framed.strip_suffix("two\n}").unwrap()).await;
+        let output = load(framed.split_once("two").unwrap().0).await;
         assert!(!output.status.success());
-        assert_eq!(output.stdout, b"");
+        assert_eq!(output.stdout, b"hello\xff");
     }
 
     #[test]
     fn the_host_is_never_an_option_and_only_other_users_need_sudo() {
-        let arguments = session("root", "[fd00::1]").arguments();
+        let of = |user, host| -> Vec<String> {
+            let command = session(user, host).command();
+            command.as_std().get_args().map(|it| it.to_str().unwrap().to_owned()).collect()
+        };
+        let arguments = of("root", "[fd00::1]");
         assert_eq!(arguments[arguments.len() - 3..], ["--", "fd00::1", LOADER]);
         assert!(arguments.contains(&"BatchMode=yes".to_owned()));
-        assert!(session("ann", "a").arguments().last().unwrap().starts_with("sudo -n -- sh"));
+        assert!(of("ann", "a").last().unwrap().starts_with("sudo -n -- sh"));
         for bad in ["", "-oProxyCommand=x", "a b", "a;b"] {
             assert!(user_name(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn the_message_of_a_forced_command_is_shown() {
+        for code in [0, 1, 142] {
+            let (status, stdout) =
+                (ExitStatus::from_raw(code << 8), b"\xff\nLog in as ann.".into());
+            let output = Output { status, stdout, stderr: vec![] };
+            assert_eq!(own_output(&output), None);
+            assert!(session("root", "a").explain(&output).to_string().ends_with("Log in as ann."));
         }
     }
 
@@ -204,7 +226,11 @@ mod tests {
     fn failures_are_classified() {
         let explain = |code: i32, stderr: &str| {
             let status = ExitStatus::from_raw(code << 8);
-            session("ann", "a").explain(&Output { status, stdout: vec![], stderr: stderr.into() })
+            session("ann", "a").explain(&Output {
+                status,
+                stdout: START.into(),
+                stderr: stderr.into(),
+            })
         };
         assert!(matches!(explain(255, "Host key verification failed."), SshError::HostKey { .. }));
         assert!(matches!(explain(255, "No route to host"), SshError::Connection { .. }));

@@ -39,6 +39,7 @@ if [ -d /run/systemd/system ]; then
 else
     grep -q etcd-manager /etc/init.d/etcd && report service yes
 fi
+[ -e /run/etcd-manager.restart ] && report restart yes
 report host "$(setting host)"
 [ -e "$1" ] && [ ! -e "$(setting state-dir)/enrolment/token" ] && report enrolled yes
 true"#;
@@ -69,6 +70,8 @@ pub(super) struct Survey {
     pub(super) is_unconfirmed: bool,
     /// The SHA-256 of the running agent's program.
     pub(super) running: Option<String>,
+    /// Whether `--copy` changes `agent.toml`, or has changed it since the agent started.
+    pub(super) needs_restart: bool,
     pub(super) has_systemd: bool,
     pub(super) has_service: bool,
     /// `host` in `agent.toml`.
@@ -103,6 +106,7 @@ fn parse(output: &str) -> Option<Survey> {
         }),
         is_unconfirmed: get("unconfirmed").is_some(),
         running: get("running"),
+        needs_restart: get("restart").is_some(),
         has_systemd: get("systemd").is_some(),
         has_service: get("service").is_some(),
         configured_as: get("host"),

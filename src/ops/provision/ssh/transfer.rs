@@ -1,0 +1,158 @@
+//! Examines the spec's files on a host, and copies those of `--copy` there.
+
+use std::{fs, path::Path};
+
+use base::versions;
+use spec::ClusterSpec;
+
+use super::{
+    files::{self, FileError, Kind, Upload},
+    install::STAGE,
+    programs::Program,
+    session::{COPY_MAX, SCRIPT_MAX, Session, SshError},
+    survey::Survey,
+};
+use crate::outcome::{Failure, USAGE};
+
+const CONFIG: &str = "/etc/etcd-manager/agent.toml";
+const CHECKSUM: &str = r#"[ ! -e "$1" ] || sha256sum <"$1""#;
+/// Runs a binary that is already on the host, without privileges. A failure is left to the agent.
+const VERSION: &str = r#"timeout 20 chroot --userspec=65534:65534 / "$1" --version || true"#;
+/// Runs a temporary copy of a binary. etcd before 3.5 needs the variable on aarch64.
+const TRY: &str = r#"
+export ETCD_UNSUPPORTED_ARCH=arm64
+receive etcd "$2" "$3"
+"$stage/etcd" --version"#;
+/// Takes the directory, path, size, checksum, mode, and the checksum of the file to replace. That
+/// file's owner and mode are kept.
+const PUT: &str = r#"
+store file "$3" "$4"
+if [ -e "$2" ]; then
+    [ "$(sha256sum <"$2")" = "$6  -" ] || { echo "$2 has changed since it was checked" >&2; exit 1; }
+    chown --reference="$2" "$stage/file"
+    chmod --reference="$2" "$stage/file"
+else
+    chmod "$5" "$stage/file"
+fi
+sync "$stage/file"
+mv -fT "$stage/file" "$(readlink -f "$2")"
+! command -v restorecon >/dev/null || restorecon "$2" || true
+sync "$1""#;
+/// Makes the next run restart the agent if this one is interrupted.
+const MARK_RESTART: &str = ": >/run/etcd-manager.restart";
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TransferError {
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    Ssh(#[from] SshError),
+}
+
+/// The changes to one host's files.
+#[derive(Default)]
+pub(super) struct Transfer<'a> {
+    /// Each file to copy, with the checksum of the one that it replaces.
+    pub(super) copies: Vec<(&'a Upload, Option<String>)>,
+    /// The new `agent.toml`, with the checksum of the present one.
+    pub(super) config: Option<(Program, String)>,
+}
+
+/// Reads the files that the values of `--copy` name.
+pub(super) fn read(spec: &ClusterSpec, arguments: &[String]) -> Result<Vec<Upload>, Failure> {
+    let read = |argument: &String| {
+        let unusable =
+            |cause: String| Failure::new(USAGE, format!("cannot copy {argument}: {cause}"));
+        let (local, path, kind) =
+            files::resolve(spec, argument).map_err(|error| unusable(error.to_string()))?;
+        let bytes = fs::read(local).map_err(|error| unusable(error.to_string()))?;
+        if bytes.is_empty() {
+            return Err(unusable("the file is empty".to_owned()));
+        }
+        Ok(Upload { path: path.to_owned(), kind, content: Program::new(bytes) })
+    };
+    arguments.iter().map(read).collect()
+}
+
+impl<'a> Transfer<'a> {
+    /// Changes nothing on the host.
+    pub(super) async fn plan(
+        spec: &ClusterSpec,
+        uploads: &'a [Upload],
+        session: &Session,
+        survey: &Survey,
+        is_new: bool,
+    ) -> Result<Self, TransferError> {
+        let (mut transfer, mut named) = (Self::default(), Vec::new());
+        for (path, kind) in files::expected(spec, Some(&session.host)) {
+            let name = path.to_string_lossy();
+            let mut program = None;
+            if let Some(upload) = files::select(uploads, path, &survey.machine)? {
+                named.push(upload);
+                let output = session.run(CHECKSUM, &[&name], &[], SCRIPT_MAX).await?;
+                let present = output.split_whitespace().next();
+                if upload.is_needed(present)? {
+                    transfer.copies.push((upload, present.map(str::to_owned)));
+                    if kind == Kind::Binary {
+                        program = Some(try_binary(session, &survey.dir, upload).await?);
+                    }
+                }
+            }
+            if program.is_none() && kind == Kind::Binary && is_new && spec.etcd_version.is_some() {
+                let output = session.run(VERSION, &[&name], &[], SCRIPT_MAX).await?;
+                program = versions::Program::from_version_output(&output);
+            }
+            program.map_or(Ok(()), |program| files::check_version(spec, path, program))?;
+        }
+        // `join` writes the lists of a host that is not configured yet.
+        if !named.is_empty() && survey.configured_as.is_some() {
+            let before = session.run(r#"cat "$1""#, &[CONFIG], &[], SCRIPT_MAX).await?;
+            let after = files::allow(&before, &named)?;
+            transfer.config =
+                after.map(|it| (Program::new(it.into()), Program::new(before.into()).sha256));
+        }
+        Ok(transfer)
+    }
+
+    /// Writes the new `agent.toml`, which the agent reads at its next start.
+    pub(super) async fn allow(&self, session: &Session) -> Result<(), SshError> {
+        let Some((config, before)) = &self.config else { return Ok(()) };
+        session.run(MARK_RESTART, &[], &[], SCRIPT_MAX).await?;
+        put(session, Path::new(CONFIG), config, "644", before).await
+    }
+}
+
+/// Copies one element of [`Transfer::copies`].
+pub(super) async fn copy(
+    session: &Session,
+    upload: &Upload,
+    replaced: Option<&str>,
+) -> Result<(), SshError> {
+    let mode = if upload.kind == Kind::Binary { "755" } else { "600" };
+    put(session, &upload.path, &upload.content, mode, replaced.unwrap_or_default()).await
+}
+
+async fn try_binary(
+    session: &Session,
+    dir: &str,
+    upload: &Upload,
+) -> Result<versions::Program, TransferError> {
+    let Program { bytes, sha256 } = &upload.content;
+    let arguments = [dir, &bytes.len().to_string(), sha256];
+    let output = session.run(&format!("{STAGE}{TRY}"), &arguments, &[bytes], COPY_MAX).await?;
+    let program = versions::Program::from_version_output(&output);
+    Ok(program.ok_or_else(|| FileError::NotEtcd(upload.path.clone()))?)
+}
+
+async fn put(
+    session: &Session,
+    path: &Path,
+    Program { bytes, sha256 }: &Program,
+    mode: &str,
+    replaced: &str,
+) -> Result<(), SshError> {
+    let (dir, path) = (path.parent().unwrap_or(path).to_string_lossy(), path.to_string_lossy());
+    let arguments = [&*dir, &*path, &bytes.len().to_string(), sha256, mode, replaced];
+    let script = format!("mkdir -p \"$1\"{STAGE}{PUT}");
+    session.run(&script, &arguments, &[bytes], COPY_MAX).await.map(drop)
+}

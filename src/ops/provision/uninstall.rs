@@ -1,0 +1,176 @@
+//! Removes from this machine what `--ssh` and `join` have installed. Data, archives and backups are
+//! never touched (R4), and neither is the membership (R10). Every step can be repeated.
+
+mod guard;
+
+use std::{
+    fmt, fs, io,
+    path::{Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+use spec::{
+    agent_file::{self, AgentFile},
+    tls::{HOSTS_DIR, bare},
+};
+
+use super::join::{
+    sandbox::DROP_IN,
+    system::{self, cannot},
+};
+use crate::{
+    environment::{CONFIG_DIR, Environment},
+    outcome::Failure,
+};
+
+const UNIT_DIR: &str = "/etc/systemd/system";
+const AGENT_UNIT: &str = "etcd-manager.service";
+const SCRIPT: &str = "/etc/init.d/etcd";
+/// Only the manager's units have this line, whatever their names. A user's may mention the program.
+const UNIT_MARK: &str = "Documentation=man:etcd-manager(1)";
+const SCRIPT_MARK: &str = "etcd-manager.pid";
+const PROGRAMS: [&str; 5] = [
+    ".etcd-manager-unconfirmed",
+    "etcd-node.previous",
+    "etcd-manager.previous",
+    "etcd-node",
+    "etcd-manager",
+];
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct UninstallRequest {
+    /// The directory of the programs.
+    pub(super) programs: PathBuf,
+    /// The UUID of a cluster whose agents confirm that this host is not among them.
+    pub(super) outside_of: Option<String>,
+    pub(super) is_dry_run: bool,
+}
+
+enum Step {
+    Run(Vec<String>),
+    Delete(PathBuf),
+    /// Appends a suffix, so that the host can join another cluster.
+    Rename(PathBuf),
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Run(words) => write!(formatter, "run {}", words.join(" ")),
+            Self::Delete(path) => write!(formatter, "delete {}", path.display()),
+            Self::Rename(path) => {
+                write!(formatter, "rename {} to *.uninstalled-TIME", path.display())
+            }
+        }
+    }
+}
+
+impl Step {
+    fn run(words: &[&str]) -> Self {
+        Self::Run(words.iter().map(|&word| word.to_owned()).collect())
+    }
+
+    fn execute(&self, suffix: &str, environment: &Environment) -> Result<(), Failure> {
+        match self {
+            Self::Run(words) => system::run(&words.iter().map(String::as_str).collect::<Vec<_>>()),
+            Self::Delete(path) => delete(path).map_err(cannot("delete", path)),
+            // It was inside a directory that has just been renamed.
+            Self::Rename(path) if !path.exists() => Ok(()),
+            Self::Rename(path) => {
+                let mut renamed = path.clone().into_os_string();
+                renamed.push(suffix);
+                environment.disk.rename(path, renamed.as_ref()).map_err(cannot("rename", path))
+            }
+        }
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the only directory is that of the certificates")]
+fn delete(path: &Path) -> io::Result<()> {
+    if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
+}
+
+/// Returns a description of each step.
+pub(super) async fn uninstall(
+    request: &UninstallRequest,
+    environment: &Environment,
+) -> Result<Vec<String>, Failure> {
+    let config = Path::new(CONFIG_DIR).join("agent.toml");
+    let loaded =
+        agent_file::names_a_host(&config).then(|| agent_file::load(&config)).transpose()?;
+    let file = loaded.map(|(file, _)| file);
+    let lib = request.programs.with_file_name("lib/etcd-manager");
+    let programs = PROGRAMS.map(|name| request.programs.join(name));
+    let mut deleted: Vec<PathBuf> = file.iter().filter_map(certificate_dir).collect();
+    deleted.extend([DROP_IN.into(), lib.join("etcdctl")].into_iter().chain(programs));
+    deleted.retain(|path| path.exists());
+    let units = units();
+    let checked = async {
+        if let Some(file) = &file {
+            guard::check_has_left(file, request.outside_of.as_ref(), environment).await?;
+        }
+        guard::check_is_unused(file.as_ref(), &deleted, &units).await
+    };
+    Box::pin(checked).await.map_err(|obstacle| Failure::failed(obstacle.to_string()))?;
+
+    let mut steps = service_steps(&units, file.as_ref().map(|_| &*config), environment);
+    steps.extend(deleted.into_iter().map(Step::Delete));
+    if let Some(AgentFile { state_dir, record_dir, .. }) = file {
+        let records = record_dir.unwrap_or_else(|| agent_file::default_record_dir(&state_dir));
+        // agent.toml comes last, because a repeated run finds the other paths through it.
+        let paths = [state_dir, records, config.with_file_name("service.conf"), config];
+        steps.extend(paths.into_iter().filter(|path| path.exists()).map(Step::Rename));
+    }
+    if !request.is_dry_run {
+        let suffix = format!(".uninstalled-{}", base::unix_ms(environment.clock.wall()) / 1000);
+        steps.iter().try_for_each(|step| step.execute(&suffix, environment))?;
+        for dir in Path::new(DROP_IN).parent().into_iter().chain([&*lib]) {
+            // It may be missing, or hold the user's files.
+            drop(environment.disk.remove_empty_dir(dir));
+        }
+    }
+    Ok(steps.iter().map(ToString::to_string).collect())
+}
+
+/// The host's own directory of keys, unless `agent.toml` names single files.
+fn certificate_dir(file: &AgentFile) -> Option<PathBuf> {
+    let dir = file.tls.as_ref()?.key.parent()?;
+    dir.ends_with(Path::new(HOSTS_DIR).join(bare(&file.host))).then(|| dir.to_owned())
+}
+
+fn has_mark(path: &Path, mark: &str) -> bool {
+    !path.is_symlink() && fs::read_to_string(path).is_ok_and(|text| text.contains(mark))
+}
+
+/// The names of the manager's units, with the agent's last.
+fn units() -> Vec<String> {
+    let items = fs::read_dir(UNIT_DIR).into_iter().flatten().flatten();
+    let own = items.filter(|item| {
+        let path = item.path();
+        path.extension().is_some_and(|it| it == "service") && has_mark(&path, UNIT_MARK)
+    });
+    let mut names: Vec<String> = own.filter_map(|it| it.file_name().into_string().ok()).collect();
+    names.sort_by_key(|name| (name == AGENT_UNIT, name.clone()));
+    names
+}
+
+/// Stops the agent, and removes its units or init script.
+fn service_steps(units: &[String], config: Option<&Path>, environment: &Environment) -> Vec<Step> {
+    let mut steps = Vec::new();
+    let has_systemd = !units.is_empty() && Path::new("/run/systemd/system").is_dir();
+    for unit in units.iter().filter(|unit| has_systemd && !unit.ends_with("@.service")) {
+        steps.extend(["stop", "disable"].map(|verb| Step::run(&["systemctl", verb, unit])));
+    }
+    if let Some(config) = config.filter(|_| !has_systemd) {
+        let (manager, config) = (environment.manager.to_string_lossy(), config.to_string_lossy());
+        steps.push(Step::run(&[&manager, "agent", "--config", &config, "--stop"]));
+    }
+    if has_mark(Path::new(SCRIPT), SCRIPT_MARK) {
+        let tools = [&["update-rc.d", "-f", "etcd", "remove"][..], &["chkconfig", "--del", "etcd"]];
+        steps.extend(tools.into_iter().find(|it| system::find(it[0]).is_some()).map(Step::run));
+        steps.push(Step::Delete(SCRIPT.into()));
+    }
+    steps.extend(units.iter().map(|unit| Step::Delete(Path::new(UNIT_DIR).join(unit))));
+    steps.extend(has_systemd.then(|| Step::run(&["systemctl", "daemon-reload"])));
+    steps
+}
