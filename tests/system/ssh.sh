@@ -334,6 +334,7 @@ END
     eventually "etcd serves" on 9 etcdctl --endpoints 10.0.0.1:2379 put key value
     members() { for at in 1 2 3; do on $at pgrep -x etcd; done; }
     local before; before=$(members)
+    firewall 2 'ip saddr 10.0.0.9 tcp dport != 22 reject'
     expect 0 adopt --endpoints http://10.0.0.2:2379 --ssh root --dry-run
     untouched 1 2 3; [ ! -e "$home/pki" ] || failed "the dry run created a CA"
     for _ in 1 2; do

@@ -210,8 +210,7 @@ impl Agents {
 fn client(operator: &Path, target: Target<'_>) -> Result<AgentClient<Channel>, Failure> {
     let (certificate, key) = pair(operator, "client");
     let files = CertificateFiles { certificate, key };
-    let dialer =
-        ops::connect::tunnel::dialer(connection::settings(files, operator.join(BUNDLE_FILE)));
+    let dialer = connect::tunnel::dialer(connection::settings(files, operator.join(BUNDLE_FILE)));
     let channel = connection::channel(target, Some(&dialer));
     let channel = channel.map_err(|error| Failure::failed(error.to_string()))?;
     Ok(AgentClient::new(channel).max_decoding_message_size(connection::MESSAGE_BYTES_MAX))

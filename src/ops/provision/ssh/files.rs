@@ -72,12 +72,14 @@ pub(super) fn resolve<'a>(
     spec: &'a ClusterSpec,
     argument: &'a str,
 ) -> Result<(&'a Path, &'a Path, Kind), FileError> {
-    let split = argument.rfind("=/");
-    let local = Path::new(split.map_or(argument, |at| &argument[..at]));
-    let named = split.map(|at| Path::new(&argument[at + 1..]));
+    let split = argument.rsplit_once("=/");
+    let local = Path::new(split.map_or(argument, |(local, _)| local));
+    let named = split.map(|(_, path)| Path::new("/").join(path));
     let all = expected(spec, None);
     let mut matches = all.iter().filter(|(path, _)| {
-        named.map_or_else(|| path.file_name() == local.file_name(), |named| named == **path)
+        named
+            .as_deref()
+            .map_or_else(|| path.file_name() == local.file_name(), |named| named == **path)
     });
     match (matches.next(), matches.next()) {
         (Some((path, kind)), None) => Ok((local, path, *kind)),
