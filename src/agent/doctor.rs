@@ -11,6 +11,7 @@ mod other_etcd;
 mod permissions;
 mod ports;
 pub(crate) mod serve;
+mod traffic;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -114,16 +115,19 @@ pub async fn examine(mut subject: Subject) -> HostDiagnosis {
     }
     let subject = Arc::new(subject);
     let endpoints = endpoints.unwrap_or_default();
-    let (probes, names, disks, permissions, certificates, backups) = tokio::join!(
+    let (probes, traffic, names, disks, permissions, certificates, backups) = tokio::join!(
         ports::probe(endpoints.clone()),
+        Box::pin(traffic::check(&subject, &endpoints)),
         names::check(&endpoints),
         bounded(&subject, Check::Disks, disks::check),
         bounded(&subject, Check::Permissions, permissions::check),
         bounded(&subject, Check::Certificates, credentials::certificates),
         bounded(&subject, Check::Backups, credentials::backups),
     );
-    findings.extend([disks, permissions, certificates, backups].into_iter().flatten().chain(names));
     findings.extend(bounded(&subject, Check::Settings, other_etcd::check).await);
+    findings.extend(
+        [traffic, disks, permissions, certificates, backups].into_iter().flatten().chain(names),
+    );
     for finding in &mut findings {
         finding.host.clone_from(&subject.host);
     }

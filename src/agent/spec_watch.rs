@@ -273,6 +273,22 @@ async fn on_touch(
     offer(router, source, state.spec_revision(), loaded, last_seen).await
 }
 
+/// If the watched file holds `text`, waits until it is known as a copy of `revision`. An edit that
+/// follows is then based on that revision.
+pub(crate) async fn await_copy(cluster: &AgentContext, text: &str, revision: u64) {
+    let Some(file) = cluster.group.as_ref().and_then(|group| group.file.spec.as_ref()) else {
+        return;
+    };
+    let deadline = Instant::now() + 2 * POLL_INTERVAL;
+    while std::fs::read_to_string(file).is_ok_and(|found| found == text)
+        && !observed::kept(cluster)
+            .is_some_and(|it| it.is_as_before() && it.revision() == Some(revision))
+        && Instant::now() < deadline
+    {
+        tokio::time::sleep(DEBOUNCE / 4).await;
+    }
+}
+
 /// Whether `text` is based on the current spec revision. With an embedded agent it always counts as
 /// such: there are no other copies, so an older revision was restored on purpose.
 pub(crate) fn ancestry(cluster: &AgentContext, text: &str) -> Ancestry {
@@ -381,8 +397,8 @@ fn outdated(source: &Path, before: Option<u64>, state: &ControlState) -> String 
         },
     );
     format!(
-        "the edit of {file} is not applied because it may undo newer changes: {before}. Replace \
-         the file with the output of `etcd-manager spec` and edit it again, or review \
+        "the edit of {file} is not applied because it may undo newer changes: {before}. Run \
+         `etcd-manager spec --write {file}` and edit it again, or review \
          `etcd-manager plan {file}` and apply it"
     )
 }

@@ -18,6 +18,10 @@ use disk::{Directory, Disk, PURGING, RealDisk};
 use serde::{Deserialize, Serialize};
 use spec::ClusterSpec;
 
+/// The files in `member/archive` that hold the database from before a conversion, and the suffixes
+/// of their archive names.
+const DATABASES: [(&str, &str); 2] = [("db", "stock-db"), ("state.redb", "etcd-node-db")];
+
 /// Metadata stored next to an archive, as `NAME.json`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Note {
@@ -33,7 +37,7 @@ pub struct Note {
     pub(crate) reason: String,
 }
 
-/// An archived data or WAL directory.
+/// An archived data or WAL directory, or the database that a conversion replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Archive {
     /// The host that reported it; empty in a listing of this machine only.
@@ -79,7 +83,7 @@ pub fn dirs(spec: &ClusterSpec) -> BTreeSet<PathBuf> {
         // Include the sibling too: the directory may have become a mount point later.
         dirs.extend(dir.parent().map(|parent| parent.join(ARCHIVE)));
         // A WAL that was moved out of the data directory left its archives there.
-        dirs.insert(dir.join("member").join(ARCHIVE));
+        dirs.insert(member_archive(&dir));
         dirs.extend(Directory::find(&dir).map(|directory| directory.archive_root()));
     }
     dirs
@@ -99,6 +103,54 @@ pub fn list(directories: &BTreeSet<PathBuf>) -> io::Result<Vec<Archive>> {
     }
     found.sort_by(|a, b| (a.at_ms, &a.path).cmp(&(b.at_ms, &b.path)));
     Ok(found)
+}
+
+/// Like [`list`], and includes the databases that conversions of these specs' nodes have replaced.
+pub fn list_with_databases(
+    directories: &BTreeSet<PathBuf>,
+    specs: &[ClusterSpec],
+) -> io::Result<Vec<Archive>> {
+    let mut found = list(directories)?;
+    let nodes = specs.iter().flat_map(|spec| &spec.nodes);
+    let nodes: BTreeMap<_, _> = nodes.map(|it| (member_archive(&it.data_dir), it)).collect();
+    for (dir, node) in nodes.iter().filter(|(dir, _)| directories.contains(*dir)) {
+        for (file, suffix) in DATABASES {
+            let path = dir.join(file);
+            let metadata = match fs::symlink_metadata(&path) {
+                Ok(metadata) if metadata.is_file() => metadata,
+                Err(error) if error.kind() != ErrorKind::NotFound => {
+                    return Err(with_path(&path, &error));
+                }
+                _ => continue,
+            };
+            let (cluster, member) = held(node.wal_dir.as_ref().unwrap_or(&node.data_dir));
+            found.push(Archive {
+                host: String::new(),
+                name: format!("{}-{suffix}", node.name),
+                path,
+                at_ms: base::unix_ms(metadata.modified()?),
+                at_is_about: true,
+                node: node.name.clone(),
+                member,
+                cluster,
+                bytes: metadata.len(),
+                reason: "replaced by a conversion".to_owned(),
+                stays: None,
+            });
+        }
+    }
+    found.sort_by_key(|archive| archive.at_ms);
+    Ok(found)
+}
+
+fn member_archive(data_dir: &Path) -> PathBuf {
+    data_dir.join("member").join(ARCHIVE)
+}
+
+fn is_database(archive: &Archive) -> bool {
+    DATABASES
+        .iter()
+        .any(|(file, _)| archive.path.ends_with(member_archive(Path::new("")).join(file)))
 }
 
 /// The path and name of each archive. Symlinks are skipped, because the manager never creates them.
@@ -155,10 +207,11 @@ fn describe(path: &Path, name: String) -> io::Result<Archive> {
 /// Applies a selection to `archives`, which must be sorted oldest first.
 #[must_use]
 pub fn select(archives: &[Archive], selection: &Selection, now: SystemTime) -> Vec<Archive> {
-    let mut newer: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut newer: BTreeMap<(&str, bool), usize> = BTreeMap::new();
     let mut chosen = Vec::new();
     for archive in archives.iter().rev() {
-        let rank = newer.entry(archive.node.as_str()).or_default();
+        // A database must not displace the last complete directory.
+        let rank = newer.entry((archive.node.as_str(), is_database(archive))).or_default();
         *rank += 1;
         let is_kept = selection.keep.is_some_and(|keep| *rank <= keep);
         let is_named = selection.names.is_empty() || selection.names.contains(&archive.name);
@@ -198,7 +251,8 @@ pub fn in_use(archive: &Archive, spec: &ClusterSpec) -> Option<String> {
     let others = [spec.agent.state_dir.clone(), spec.log.dir.clone()];
     let is_live = |dir: &PathBuf| {
         // The archives of a mount point are inside it.
-        overlap(&archive.path, dir) && !is_below(&archive.path, &dir.join(ARCHIVE))
+        let own = [dir.join(ARCHIVE), member_archive(dir)];
+        overlap(&archive.path, dir) && !own.iter().any(|own| is_below(&archive.path, own))
     };
     let live = live(spec).into_iter().filter(is_live);
     let used = live.chain(others.into_iter().filter(|dir| overlap(&archive.path, dir))).next();
@@ -225,6 +279,15 @@ fn is_below(path: &Path, dir: &Path) -> bool {
 /// Deletes an archive and its note. R4: call this only at an operator's request.
 pub fn purge(archive: &Archive) -> io::Result<()> {
     let Some(root) = archive.path.parent() else { return Err(ErrorKind::InvalidInput.into()) };
+    if is_database(archive) {
+        // Through a symbolic link, the file could be a live database.
+        let removed = if fs::symlink_metadata(root)?.is_dir() {
+            RealDisk.remove_file(&archive.path)
+        } else {
+            Err(io::Error::new(ErrorKind::InvalidInput, "its directory is a symbolic link"))
+        };
+        return removed.map_err(|error| with_path(&archive.path, &error));
+    }
     disk::purge(root, &archive.name).map_err(|error| with_path(&archive.path, &error))?;
     let label = archive.name.strip_suffix(PURGING).unwrap_or(&archive.name);
     match RealDisk.remove_file(&note_path(&root.join(label))) {

@@ -51,6 +51,7 @@ pub use observe::report::{
 };
 pub use observe::{ObservationTarget, observe_host, observe_left_behind};
 pub use probe::Probe;
+pub use probe::alarms::status_has_alarms;
 pub use probe::measures::{
     Counters, SLOW_FSYNC, auth_revision_metric, cluster_release, read_counters,
 };

@@ -3,6 +3,7 @@
 //!
 //! The submodules examine the node's metrics, its binary and, after a failed start, its files.
 
+pub(crate) mod alarms;
 pub(crate) mod failed_start;
 mod growth;
 pub(crate) mod key_space;
@@ -212,6 +213,7 @@ async fn run(mut subject: Subject, publish: watch::Sender<Probe>) {
     let mut warning = String::new();
     let (mut observed, mut probes) = (0, 0u32);
     let mut failures = 0u32;
+    let mut alarms = alarms::QuotaAlarms::default();
     let mut connected_at = Instant::now();
     let measures = measures::begin(subject.node.clone());
     while !publish.is_closed() {
@@ -247,7 +249,13 @@ async fn run(mut subject: Subject, publish: watch::Sender<Probe>) {
                 let credential = subject.desired.upgrade().and_then(|it| it.credential());
                 let schedule =
                     if *subject.hot.borrow() { ProbeSchedule::Hot } else { ProbeSchedule::Idle };
-                probe_once(client, credential, &run, schedule, &last, &mut failures).await
+                let client = client.clone().with_credential(credential.clone());
+                let mut probe =
+                    probe_once(&client, credential, &run, schedule, &last, &mut failures).await;
+                if let Fact::Known(status) = &mut probe.status {
+                    alarms.add_to(status, &client).await;
+                }
+                probe
             }
             None => Probe { run: Some(run.run), ..Probe::none(&warning) },
         };

@@ -4,6 +4,7 @@ mod directories;
 mod manual;
 mod migrate;
 mod mixed;
+mod quota;
 mod restore;
 mod upgrades;
 mod v2_keys;

@@ -168,6 +168,9 @@ impl Agent for Service {
         let state = cluster.control.state();
         let Some(spec) = &state.spec else { return Ok(Response::new(SpecResponse::default())) };
         let given = request.into_inner().text;
+        if given == spec.text {
+            spec_watch::await_copy(cluster, &given, spec.revision).await;
+        }
         let (copy_of, outdated) = match spec_watch::ancestry(cluster, &given) {
             Ancestry::Newest => (0, String::new()),
             Ancestry::CopyOf(revision) => (revision, String::new()),

@@ -111,7 +111,7 @@ async fn here(cluster: &AgentContext, request: &ArchivesRequest) -> Result<Vec<A
     let host = cluster.host.name().unwrap_or_default().to_owned();
     let state_dir = cluster.host.settings.state_dir.clone();
     blocking(move || {
-        let mut found = archives::list(&dirs)?;
+        let mut found = archives::list_with_databases(&dirs, &specs)?;
         for archive in &mut found {
             archive.host.clone_from(&host);
             archive.stays = specs

@@ -196,7 +196,7 @@ impl SpecFileState {
 
 /// The state that the previous run stored. Losing it only hides edits made while the agent was
 /// down.
-fn kept(cluster: &AgentContext) -> Option<SpecFileState> {
+pub(super) fn kept(cluster: &AgentContext) -> Option<SpecFileState> {
     cluster.group.as_ref()?;
     let bytes = disk::read_checked(&*cluster.host.settings.disk, &path(cluster)).ok()??;
     serde_json::from_slice(&bytes)

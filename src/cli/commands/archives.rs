@@ -144,7 +144,10 @@ fn on_this_machine(
     mut dirs: BTreeSet<PathBuf>,
 ) -> Result<Vec<Archive>, Failure> {
     dirs.extend(archives::dirs(spec));
-    let mut found = archives::list(&dirs)?;
+    // The nodes of other hosts may have the same paths. The last one gives the name.
+    let mut local = spec.clone();
+    local.nodes.sort_by_cached_key(|node| host::is_local(&node.host));
+    let mut found = archives::list_with_databases(&dirs, &[local])?;
     for archive in &mut found {
         archive.stays = archives::in_use(archive, spec);
     }

@@ -1,8 +1,8 @@
-//! `context list|use|add|remove`.
+//! `context list|use|add|rename|remove`.
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 use ops::{
     connect::{
         self,
@@ -42,6 +42,14 @@ enum Verb {
     ///
     /// Connects to the cluster to verify the credentials, and to learn its name and its agents.
     Add(Box<Add>),
+    /// Rename a context; the cluster keeps its name
+    Rename {
+        /// Context name
+        name: String,
+        /// The new name
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        new: String,
+    },
     /// Remove a context; the cluster and the certificate files are not changed
     Remove {
         /// Context name
@@ -53,6 +61,9 @@ enum Verb {
 struct Add {
     /// The cluster's name [default: as the agents report it]
     name: Option<String>,
+    /// The context's name [default: the cluster's]
+    #[arg(long = "as", value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    alias: Option<String>,
     /// Address of an agent; repeatable [default: the hosts in the spec file]
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', conflicts_with = "file")]
     agent: Vec<String>,
@@ -86,6 +97,20 @@ pub(crate) async fn run(command: &ContextCommand, ui: &mut Ui) -> Result<Outcome
             ui.line(&format!("the current context is {name}"));
         }
         Verb::Add(arguments) => add(arguments, ui).await?,
+        Verb::Rename { name, new } => {
+            change(|contexts| {
+                contexts.named(name)?;
+                if contexts.find(new).is_some() {
+                    return Err(Failure::new(REFUSED, format!("context {new:?} already exists")));
+                }
+                contexts.all.iter_mut().filter(|it| it.name == *name).for_each(|it| it.rename(new));
+                if contexts.current.as_ref() == Some(name) {
+                    contexts.current = Some(new.clone());
+                }
+                Ok(())
+            })?;
+            ui.line(&format!("renamed context {name} to {new}"));
+        }
         Verb::Remove { name } => {
             change(|contexts| {
                 contexts.named(name)?;
@@ -150,12 +175,15 @@ async fn add(arguments: &Add, ui: &mut Ui) -> Result<(), Failure> {
         }
         [given, .., actual] => {
             let text = format!(
-                "cannot add context {given:?}: the cluster is named {actual:?}, and a context has \
-                 the name of its cluster"
+                "cannot add context {given:?}: the cluster is named {actual:?}. To give the context \
+                 another name, pass `--as NAME`"
             );
             return Err(Failure::new(REFUSED, text));
         }
     };
+    if let Some(alias) = &arguments.alias {
+        context.rename(alias);
+    }
     save(&context)?;
     ui.line(&format!("the current context is {}: {}", context.name, context.agents.join(", ")));
     Ok(())

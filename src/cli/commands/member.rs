@@ -310,7 +310,7 @@ async fn newest(
         REFUSED,
         format!(
             "{shown} is not based on the applied revision {revision} and may undo newer changes: \
-             {outdated}. Replace it with the output of `etcd-manager spec` and try again, or \
+             {outdated}. Run `etcd-manager spec --write {shown}` and try again, or \
              apply the file as it is\nnothing was written"
         ),
     ))

@@ -73,5 +73,5 @@ fn spec_of_context(file: &Path, agent_options: &AgentOptions) -> Option<ClusterS
     let selected = context::selected(&agent_options.tls).ok()?;
     let context = selected.or_else(|| context::load().ok()?.current().cloned())?;
     let spec = spec::load(context.spec.as_ref()?).ok()?.spec;
-    (spec.name == context.name).then_some(spec)
+    (spec.name == context.cluster_name()).then_some(spec)
 }

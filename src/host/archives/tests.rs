@@ -111,3 +111,25 @@ fn the_archive_of_an_interrupted_attempt_is_found_by_member() {
     assert_eq!(found("n1-cd"), None);
     assert_eq!(found("n1-unknown"), None, "anybody's");
 }
+
+#[test]
+fn a_replaced_database_is_purged_without_the_live_one() {
+    let root = tempfile::tempdir().unwrap();
+    let (specs, member) = ([spec(root.path(), "live")], root.path().join("live/member"));
+    for dir in ["archive", "snap"] {
+        fs::create_dir_all(member.join(dir)).unwrap();
+        fill(&member.join(dir).join("db"));
+    }
+    put(&root.path().join("archive"), "n1-ab", 1000);
+    let found = list_with_databases(&dirs(&specs[0]), &specs).unwrap();
+    assert_eq!(names(&found), ["n1-ab", "n1-stock-db"]);
+    assert_eq!((found[1].bytes, in_use(&found[1], &specs[0])), (100, None));
+    let keep_one = Selection { keep: Some(1), ..Selection::default() };
+    assert_eq!(select(&found, &keep_one, UNIX_EPOCH), []);
+
+    purge(&found[1]).unwrap();
+    fs::remove_dir(member.join("archive")).unwrap();
+    std::os::unix::fs::symlink("snap", member.join("archive")).unwrap();
+    purge(&found[1]).unwrap_err();
+    assert!(member.join("snap/db").exists());
+}

@@ -8,6 +8,7 @@ use wire::agentpb::agent_client::AgentClient;
 
 use super::{
     ask::status,
+    choose::HeldSpec,
     dial::{Link, dial, on_socket, socket_denial, with_port},
     probe::Candidate,
     this_host,
@@ -25,21 +26,23 @@ use crate::{
 /// # Errors
 /// The user selected a context that does not exist or belongs to another cluster.
 pub fn context_of(spec: &ClusterSpec, tls: &TlsOptions) -> Result<Option<Context>, Failure> {
+    let held = HeldSpec::of(spec, 0);
     match context::selected(tls)? {
-        Some(context) if context.name == spec.name => Ok(Some(context)),
+        Some(context) if context::load()?.matches(&context, &held) => Ok(Some(context)),
         Some(context) => Err(Failure::new(
             REFUSED,
             format!(
-                "context {:?} is selected, but {} describes cluster {:?}; nothing was changed. \
+                "context {:?} is selected, but {} describes cluster {:?}{}; nothing was changed. \
                  Omit --context and unset ETCD_MANAGER_CONTEXT, or run the command without this \
                  spec file",
                 context.name,
                 spec.source.display(),
-                spec.name
+                spec.name,
+                if context.cluster_name() == spec.name { " with other agents" } else { "" }
             ),
         )),
         // An unreadable contexts file must not break a command that may not need it.
-        None => Ok(context::for_cluster(&spec.name)
+        None => Ok(context::for_cluster(&held)
             .ok()
             .flatten()
             .filter(|context| spec.pki.is_some() || shares_a_host(context, spec))),
@@ -153,7 +156,7 @@ pub(super) async fn verified(
         // An older agent names its cluster only in its status.
         None => status(&mut agent).await?.cluster,
     };
-    if cluster.is_empty() || cluster == context.name {
+    if cluster.is_empty() || cluster == context.cluster_name() {
         return Ok(agent);
     }
     let name = &context.name;

@@ -1,5 +1,5 @@
 //! The contexts file, which holds the agent addresses and the credentials of each cluster that the
-//! user works with. A context has the name of its cluster. See docs/guides/setup/contexts.md.
+//! user works with. See docs/guides/setup/contexts.md.
 
 use std::{
     ffi::OsString,
@@ -11,7 +11,7 @@ use disk::{Disk, RealDisk};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    connect::options::TlsOptions,
+    connect::{choose::HeldSpec, options::TlsOptions},
     outcome::{Failure, REFUSED, USAGE},
 };
 
@@ -22,8 +22,10 @@ const VERSION: u32 = 1;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Context {
-    /// The cluster's name.
     pub name: String,
+    /// The cluster's name, if it differs from the context's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
     /// The agents, as `HOST:PORT`.
     pub agents: Vec<String>,
     pub cert: Option<PathBuf>,
@@ -39,6 +41,16 @@ pub struct Context {
 }
 
 impl Context {
+    pub fn cluster_name(&self) -> &str {
+        self.cluster.as_ref().unwrap_or(&self.name)
+    }
+
+    /// Changes the context's name, but not the cluster that it belongs to.
+    pub fn rename(&mut self, name: &str) {
+        self.cluster = Some(self.cluster_name().to_owned()).filter(|cluster| cluster != name);
+        name.clone_into(&mut self.name);
+    }
+
     pub fn credentials(&self) -> TlsOptions {
         let Self { cert, key, cacert, .. } = self.clone();
         TlsOptions { cert, key, cacert, context: None }
@@ -90,7 +102,7 @@ impl Contexts {
         self.find(self.current.as_deref()?)
     }
 
-    fn find(&self, name: &str) -> Option<&Context> {
+    pub fn find(&self, name: &str) -> Option<&Context> {
         self.all.iter().find(|context| context.name == name)
     }
 
@@ -112,6 +124,19 @@ impl Contexts {
         self.current().into_iter().chain(&self.all).find(|context| is_desired(context))
     }
 
+    /// Whether a context belongs to the spec's cluster. If the cluster's name may be ambiguous, they
+    /// must also share an agent.
+    pub(crate) fn matches(&self, context: &Context, spec: &HeldSpec) -> bool {
+        let is_ambiguous = self.all.iter().any(|it| it.cluster.as_ref() == Some(&spec.cluster));
+        let shares_agent = || spec.addresses().iter().any(|it| context.agents.contains(it));
+        context.cluster_name() == spec.cluster && (!is_ambiguous || shares_agent())
+    }
+
+    /// The context of the spec's cluster.
+    pub fn of_cluster(&self, spec: &HeldSpec) -> Option<&Context> {
+        self.first(|context| self.matches(context, spec))
+    }
+
     fn insert(&mut self, context: Context) -> Result<(), Failure> {
         let name = context.name.clone();
         match self.all.iter_mut().find(|known| known.name == name) {
@@ -124,7 +149,8 @@ impl Contexts {
             Some(known) => {
                 let text = format!(
                     "context {name:?} already exists with other hosts ({}) or another CA; to \
-                     replace it, run `etcd-manager context remove {name}` first",
+                     replace it, run `etcd-manager context remove {name}` first. To keep both, pass \
+                     `--as NAME` to `context add`",
                     known.agents.join(", ")
                 );
                 return Err(Failure::new(REFUSED, text));
@@ -219,9 +245,9 @@ pub fn save(context: &Context) -> Result<(), Failure> {
     change(|contexts| contexts.insert(context))
 }
 
-/// The context of the cluster with this name.
-pub(crate) fn for_cluster(name: &str) -> Result<Option<Context>, Failure> {
-    Ok(load()?.find(name).cloned())
+/// The context of the spec's cluster.
+pub(crate) fn for_cluster(spec: &HeldSpec) -> Result<Option<Context>, Failure> {
+    Ok(load()?.of_cluster(spec).cloned())
 }
 
 /// The context that `--context` or its environment variable selects.
@@ -251,6 +277,23 @@ mod tests {
     fn context(name: &str, agents: &[&str]) -> Context {
         let agents = agents.iter().map(|&address| address.to_owned()).collect();
         Context { name: name.to_owned(), agents, ..Context::default() }
+    }
+
+    #[test]
+    fn clusters_with_one_name_are_distinguished_by_their_agents() {
+        let found = |contexts: &Contexts, host: &str| {
+            let (cluster, hosts) = ("prod".to_owned(), vec![host.to_owned()]);
+            let spec = HeldSpec { cluster, revision: 0, hosts, port: 1 };
+            contexts.of_cluster(&spec).map(|it| it.name.clone()).unwrap_or_default()
+        };
+        let mut contexts = Contexts::EMPTY;
+        contexts.insert(context("prod", &["a:1"])).unwrap();
+        assert_eq!(found(&contexts, "c"), "prod");
+        let mut west = context("prod", &["b:1"]);
+        west.rename("west");
+        contexts.insert(west).unwrap();
+        let contexts = Contexts::parse(&toml::to_string(&contexts).unwrap()).unwrap();
+        assert_eq!(["a", "b", "c"].map(|host| found(&contexts, host)), ["prod", "west", ""]);
     }
 
     #[test]

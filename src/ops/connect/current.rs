@@ -83,7 +83,9 @@ async fn from_agents(file: &Path, agent_options: &AgentOptions) -> Result<Curren
     }
     // Before the first apply, only the file that the context was created from describes the cluster.
     let saved = context.and_then(|context| {
-        spec::load(&context.spec?).ok().filter(|loaded| loaded.spec.name == context.name)
+        spec::load(context.spec.as_ref()?)
+            .ok()
+            .filter(|loaded| loaded.spec.name == context.cluster_name())
     });
     let loaded = saved.ok_or_else(|| {
         without_file(file, "The agent holds no spec, or is too old to report it; pass --file.")
@@ -115,7 +117,10 @@ pub fn is_missing(file: &Path) -> bool {
 
 /// Whether the default spec file is absent, or `--context` selects another cluster.
 pub(super) fn is_unused(file: &Path, agent_options: &AgentOptions) -> bool {
-    let is_other = |name| !spec::load_despite_errors(file).is_ok_and(|spec| spec.name == name);
+    let is_other = |_| {
+        !spec::load_despite_errors(file)
+            .is_ok_and(|spec| context_of(&spec, &agent_options.tls).is_ok())
+    };
     is_missing(file)
         || file == Path::new(DEFAULT) && agent_options.tls.context().is_some_and(is_other)
 }

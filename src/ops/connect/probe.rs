@@ -111,7 +111,7 @@ impl Probed {
 
     /// Updates the context's agent list.
     pub(super) fn refresh(&self, context: &Context) {
-        context::set_agents(context, &self.agents(&context.name, &context.agents));
+        context::set_agents(context, &self.agents(context.cluster_name(), &context.agents));
     }
 }
 

@@ -89,7 +89,7 @@ async fn after_removal(
 ) -> Option<AgentClient<Channel>> {
     static REPORTED: Once = Once::new();
     let cluster = &held.cluster;
-    let context = context::for_cluster(cluster).ok().flatten();
+    let context = context::for_cluster(held).ok().flatten();
     let own = || this_host::agent_file().and_then(this_host::credentials);
     let tls = given_or(tls, context.as_ref()).or_else(own).unwrap_or_default();
     let probed = probe(&routes_of(held), &tls, cluster).await;
@@ -136,7 +136,7 @@ fn routes_of(held: &HeldSpec) -> Vec<Route> {
 
 async fn probe_context(context: &Context, tls: &TlsOptions) -> Result<Probed, Failure> {
     let routes: Vec<Route> = context.agents.iter().map(|it| Route::to_address(it)).collect();
-    let probed = probe(&routes, tls, &context.name).await;
+    let probed = probe(&routes, tls, context.cluster_name()).await;
     if probed.answers.is_empty() {
         let of = Some(&context.name).filter(|name| !name.is_empty());
         let of = of.map(|name| format!(" of context {name:?}")).unwrap_or_default();
@@ -147,7 +147,7 @@ async fn probe_context(context: &Context, tls: &TlsOptions) -> Result<Probed, Fa
 }
 
 async fn by_context(context: Context, tls: &TlsOptions) -> Result<Reached, Failure> {
-    let (name, tls) = (&context.name, given_or(tls, Some(&context)).unwrap_or_default());
+    let (name, tls) = (context.cluster_name(), given_or(tls, Some(&context)).unwrap_or_default());
     let mut probed = probe_context(&context, &tls).await?;
     // A removed agent still knows the hosts that replaced it.
     if probed.member(name).is_none()
@@ -180,7 +180,7 @@ pub async fn refresh_context(agent: &mut AgentClient<Channel>) {
     }
     let Ok(hello) = agent.hello(HelloRequest {}).await else { return };
     let Some(held) = held_by(agent).await else { return };
-    let Ok(Some(context)) = context::for_cluster(&held.cluster) else { return };
+    let Ok(Some(context)) = context::for_cluster(&held) else { return };
     let host = hello.into_inner().host;
     // Another cluster may have the same name.
     if !host.is_empty() && held.hosts.iter().chain([&host]).any(|host| context.lists(host)) {

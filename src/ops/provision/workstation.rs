@@ -38,6 +38,7 @@ fn context_of(spec: &ClusterSpec, pki: &Path) -> Context {
     let credentials = pki.join(PEOPLE).join(OPERATOR);
     Context {
         name: spec.name.clone(),
+        cluster: None,
         agents: spec.nodes.iter().map(|it| format!("{}:{}", it.host, spec.agent.port)).collect(),
         cert: Some(credentials.join("client.pem")),
         key: Some(credentials.join("client-key.pem")),
@@ -65,12 +66,12 @@ fn check_context(new: &Context) -> Result<(), Failure> {
     let real = |pki: &Option<PathBuf>| {
         pki.as_ref().map(|pki| pki.canonicalize().unwrap_or_else(|_| pki.clone()))
     };
-    if context::for_cluster(&new.name)?.is_none_or(|old| real(&old.pki) == real(&new.pki)) {
+    if context::load()?.find(&new.name).is_none_or(|old| real(&old.pki) == real(&new.pki)) {
         return Ok(());
     }
     let text = format!(
         "you already have a context for another cluster named {0}, so nothing was written. Choose \
-         another name, or run `etcd-manager context remove {0}` first",
+         another name, or run `etcd-manager context rename {0} NEW` or `etcd-manager context remove {0}` first",
         new.name
     );
     Err(Failure::new(REFUSED, text))

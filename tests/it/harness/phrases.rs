@@ -15,6 +15,7 @@ pub(crate) mod change;
 pub(crate) mod deltas;
 pub(crate) mod health;
 pub(crate) mod live;
+pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod recovery;
 pub(crate) mod restore;

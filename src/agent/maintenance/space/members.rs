@@ -109,7 +109,7 @@ async fn refreshed(cluster: &AgentContext, member: Member) -> Member {
             role: if status.leader == Some(member.id) { Role::Leader } else { Role::Follower },
             bytes: status.db_bytes,
             in_use: status.db_in_use_bytes,
-            errors: status.errors,
+            errors: if host::status_has_alarms(&status) { status.errors } else { member.errors },
             ..member
         },
         Err(_) => member,

@@ -60,7 +60,8 @@ impl PkiDirArgs {
         // An unreadable contexts file must not break a command that may not need it.
         let contexts = context::load().ok();
         let of_spec = |spec: &ClusterSpec| {
-            let context = contexts.as_ref().and_then(|all| all.first(|it| it.name == spec.name));
+            let context =
+                contexts.as_ref().and_then(|all| all.of_cluster(&connect::HeldSpec::of(spec, 0)));
             candidate_dirs(spec, context)
         };
         let tls = TlsOptions { context: self.context.clone(), ..TlsOptions::default() };

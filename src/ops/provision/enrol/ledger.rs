@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use spec::{ClusterSpec, tls::bare};
 
 use crate::{
-    connect::{self, context, options::TlsOptions},
+    connect::{self, HeldSpec, context, options::TlsOptions},
     outcome::Failure,
 };
 
@@ -124,7 +124,8 @@ impl Ledger {
         if spec.pki.is_none() {
             return Ok(Self::of_agents(spec));
         }
-        let of_context = context::for_cluster(&spec.name)?.and_then(|context| context.pki);
+        let of_context =
+            context::for_cluster(&HeldSpec::of(spec, 0))?.and_then(|context| context.pki);
         let candidates = [of_context, Some(spec.source.with_file_name("pki")), spec.pki.clone()];
         let found = candidates.into_iter().flatten().filter(has_ca).map(|pki| Self { pki });
         Ok(found.min_by_key(|ledger| !ledger.is_in_use()))
