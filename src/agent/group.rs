@@ -7,6 +7,7 @@ pub(crate) mod clone_state;
 pub mod connection;
 pub(crate) mod joining;
 pub(crate) mod peers;
+pub(crate) mod readdressing;
 pub(crate) mod refusal;
 pub(crate) mod superseded;
 pub(crate) mod transport;
@@ -26,7 +27,7 @@ use wire::agentpb::ImageRequest;
 use crate::{
     group::{
         clone_state::Clones, connection::Target, joining::Joining, peers::Peers,
-        superseded::Superseded, transport::RaftTransport,
+        readdressing::Readdressing, superseded::Superseded, transport::RaftTransport,
     },
     runtime_thread::RuntimeThread,
 };
@@ -91,9 +92,10 @@ pub(crate) struct AgentGroup {
     pub(crate) vouchers: Vouchers,
     pub(crate) superseded: Superseded,
     pub(crate) clones: Clones,
+    pub(crate) readdressing: Readdressing,
     /// A warning for each host whose agent is still in an abandoned group.
     pub(crate) returned: parking_lot::Mutex<BTreeMap<String, String>>,
-    /// Notified when this agent has abandoned its group and must restart.
+    /// Notified when this agent has abandoned its group or changed its address, and must restart.
     pub(crate) requires_restart: Notify,
     /// Notified after an attempt to bind the agent port, successful or not.
     pub(crate) has_tried_port: Notify,
@@ -140,6 +142,7 @@ impl AgentGroup {
             vouchers,
             superseded,
             clones: Clones::default(),
+            readdressing: Readdressing::default(),
             returned: parking_lot::Mutex::default(),
             requires_restart: Notify::new(),
             has_tried_port: Notify::new(),
@@ -206,7 +209,8 @@ impl AgentGroup {
     pub(crate) async fn follow_addresses(self: Arc<Self>, control: Control) {
         let mut states = control.watch();
         loop {
-            let contacts = contacts(&states.borrow_and_update());
+            let state = states.borrow_and_update().clone();
+            let contacts = self.readdressing.redirect(&state, contacts(&state));
             let own = control.membership().map(|(own, _)| own);
             if contacts.iter().any(|contact| Some(contact.member) == own) {
                 self.joining.end();
@@ -225,7 +229,9 @@ impl OtherHosts for AgentGroup {
     }
 
     fn keeps_nodes_down(&self) -> Option<String> {
-        self.clones.refusal().or_else(|| self.superseded.keeps_nodes_down())
+        let moved =
+            || self.readdressing.is_unfinished().then(|| readdressing::UNFINISHED.to_owned());
+        self.clones.refusal().or_else(|| self.superseded.keeps_nodes_down()).or_else(moved)
     }
 
     fn epoch_elsewhere(&self) -> u64 {

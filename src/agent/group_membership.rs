@@ -3,6 +3,7 @@
 //!
 //! These modules use `Cluster`. The state that `Cluster` itself holds is in `group`.
 
+pub(crate) mod address_change;
 pub(crate) mod authorize;
 pub(crate) mod catch_up;
 pub(crate) mod clones;

@@ -58,7 +58,7 @@ pub use backups::{
 };
 pub use config_warnings::check_agent_file;
 pub use error::AgentError;
-pub use group::{blockage::BLOCKED, connection};
+pub use group::{blockage::BLOCKED, connection, readdressing::AddressChange};
 pub use hosts::observe_left_behind;
 pub use recovery::view::LossView;
 pub use run::{AgentOptions, run, stop_nodes};

@@ -181,7 +181,10 @@ impl Reconciler {
         if self.active.is_some() {
             return self.advance_goal().await;
         }
-        if is_superseded {
+        // No repair can succeed while the members have their old addresses.
+        let has_moved =
+            self.cluster.group.as_ref().is_some_and(|it| it.readdressing.is_unfinished());
+        if is_superseded || has_moved {
             return Ok(Some(TICK_MANY));
         }
         self.recovery.watch_quorum().await?;

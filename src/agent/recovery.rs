@@ -29,7 +29,7 @@ use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use control::{
     ControlError, ControlState, Leadership,
-    recovery::{REPAIR_VERSION, Recovery, RecoveryRequest},
+    recovery::{Addresses, REPAIR_VERSION, Recovery, RecoveryRequest},
 };
 
 use spec::ClusterSpec;
@@ -263,6 +263,7 @@ async fn carry_out(
     }
     let why = match hosts.as_slice() {
         [] if request.restores => "restore from a backup".to_owned(),
+        [] if preview.request.addresses == Addresses::Changed => "change of addresses".to_owned(),
         [] => "loss of quorum".to_owned(),
         hosts => format!("loss of quorum; {} confirmed as permanently lost", hosts.join(", ")),
     };

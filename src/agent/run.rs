@@ -32,10 +32,15 @@ use crate::{
     enrol::{self, Pending},
     error::AgentError,
     group::{
-        AgentGroup, blockage, connection::Dialer, joining::Joining, peers::Peers,
-        superseded::Superseded, transport::RaftTransport,
+        AgentGroup, blockage,
+        connection::Dialer,
+        joining::Joining,
+        peers::Peers,
+        readdressing::{AddressChange, Readdressing},
+        superseded::Superseded,
+        transport::RaftTransport,
     },
-    group_membership::{clones, reconcile_group, superseded_check},
+    group_membership::{address_change, clones, reconcile_group, superseded_check},
     init,
     maintenance::{
         comparison, elections, reachability::Reachability, sampling, slow_leader, space,
@@ -125,6 +130,9 @@ async fn run_locked(options: AgentOptions, state_dir: PathBuf) -> Result<(), Age
         disk: options.disk,
         clock: options.clock,
     };
+    if group.as_ref().is_some_and(|group| group.readdressing.is_unfinished()) {
+        Box::pin(address_change::stop_nodes(&settings)).await?;
+    }
     let (events_in, events) = mpsc::channel(EVENTS_MAX);
     let (requests_in, requests) = mpsc::channel(REQUESTS_MAX);
     let (shutdown, ending) = watch::channel(false);
@@ -234,6 +242,7 @@ fn spawn_group_tasks(
     tasks.drive::<reconcile_group::GroupMembership>(cluster);
     tasks.spawn_endless("newer groups", superseded_check::run(cluster.clone(), group.clone()));
     tasks.drive::<clones::CloneCheck>(cluster);
+    tasks.drive::<address_change::AddressWatch>(cluster);
     tasks.drive::<Reachability>(cluster);
     let abandoned = group.clone();
     tasks.spawn("group replacement", async move {
@@ -300,8 +309,10 @@ async fn open_control(
     let superseded =
         Superseded::new(control.clone(), raft_transport.clone(), options.disk.clone(), state_dir);
     let joining = Joining::read(options.disk.clone(), state_dir);
-    let group =
+    let mut group =
         AgentGroup::new(file, local_agent, transport, peers, raft_transport, superseded, joining);
+    group.readdressing =
+        Readdressing::new(AddressChange::read(&*options.disk, state_dir)?, &control);
     Ok((control, Some(Arc::new(group))))
 }
 

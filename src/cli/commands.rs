@@ -31,6 +31,7 @@ mod pause;
 pub(crate) mod pki;
 mod plan;
 pub(crate) mod probe;
+mod readdress;
 mod recover;
 mod report;
 mod restart;
@@ -175,6 +176,12 @@ pub(crate) enum Command {
     ///
     /// A change edits the spec file, preserving its comments, and applies it.
     Member(member::Members),
+    /// Move the cluster to new addresses after its hosts have lost the old ones
+    ///
+    /// Write the new addresses into the spec first. Reaches every host over SSH, issues certificates
+    /// and keeps the data. Refused while an old address answers. Run the same command to resume after
+    /// an interruption. See docs/guides/change/addresses.md.
+    Readdress(readdress::Readdress),
     /// Stop all nodes permanently and archive their data
     ///
     /// Asks you to type the cluster's name. No data is deleted; use `archives purge` for that. The
@@ -267,6 +274,7 @@ pub(crate) async fn dispatch(
         Command::Endpoints(it) => endpoints::run(&it, environment, ui).await,
         Command::Ctl(it) => ctl::run(&it, environment, ui).await,
         Command::Member(it) => Box::pin(member::run(it, environment, ui)).await,
+        Command::Readdress(it) => Box::pin(readdress::run(&it, environment, ui)).await,
         Command::Destroy(it) => destroy::run(&it, environment, ui).await,
         Command::Uninstall(it) => Box::pin(uninstall::run(it, environment, ui)).await,
         Command::Recover(it) => recover::run(&it, environment, ui).await,

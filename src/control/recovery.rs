@@ -9,8 +9,8 @@ use std::{
 
 use base::{Epoch, MemberId};
 use lineage::{
-    Access, Attempt, Attestation, Choice, Class, Configuration, Evidence, Loss, RecordTrust,
-    VoterReport,
+    Access, Attempt, Attestation, Candidates, Choice, Class, Configuration, Evidence, Loss,
+    RecordTrust, RecoveryVerdict, VoterReport,
 };
 use serde::{Deserialize, Serialize};
 use spec::Lineage;
@@ -108,6 +108,26 @@ pub struct RecoveryRequest {
     /// How far the member records of rebooted hosts are trusted. Since version 15.
     #[serde(default, skip_serializing_if = "RecordTrust::is_strict")]
     pub trust: RecordTrust,
+    /// Since version 15.
+    #[serde(default, skip_serializing_if = "Addresses::is_unchanged")]
+    pub addresses: Addresses,
+}
+
+/// Whether the voters still have the peer URLs that their logs record.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Addresses {
+    #[default]
+    Unchanged,
+    /// The voters cannot find each other, so even intact logs do not form a quorum.
+    Changed,
+}
+
+impl Addresses {
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's signature")]
+    const fn is_unchanged(&self) -> bool {
+        matches!(self, Self::Unchanged)
+    }
 }
 
 /// A snapshot file on a voter's host, in the format of `etcdctl snapshot save`.
@@ -277,6 +297,26 @@ impl Recovery {
 }
 
 impl RecoveryRequest {
+    /// [`lineage::decide`], except that a change of addresses replaces intact logs too. The old
+    /// generation must then be fenced as for a restore, and every voter accounted for (R1).
+    #[must_use]
+    pub fn decide(&self, evidence: &Evidence) -> RecoveryVerdict {
+        let verdict = lineage::decide(evidence);
+        let replaces = verdict == RecoveryVerdict::Restart
+            && self.addresses == Addresses::Changed
+            && evidence.unknown().is_empty()
+            && lineage::may_restore(evidence);
+        let candidates = Candidates::of(evidence);
+        match lineage::choose(&candidates, evidence) {
+            Some((seed, log)) if replaces => RecoveryVerdict::Choose {
+                seed,
+                log,
+                loss: lineage::bound(&candidates, evidence, &log),
+            },
+            _ => verdict,
+        }
+    }
+
     /// Whether this is a restore to an earlier state, regardless of intact logs.
     #[must_use]
     pub fn restores(&self) -> bool {
@@ -435,7 +475,7 @@ pub enum RecoveryEntry {
 impl RecoveryEntry {
     /// Whether only agents of [`REPAIR_VERSION`] understand it.
     pub(crate) const fn needs_repair_version(&self) -> bool {
-        matches!(self, Self::Begin { request, .. } if !request.trust.is_strict())
+        matches!(self, Self::Begin { request, .. } if !request.trust.is_strict() || !request.addresses.is_unchanged())
             || matches!(self, Self::Failed { .. })
     }
 

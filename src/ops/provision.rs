@@ -1,8 +1,10 @@
 //! Sets up machines: the CA and context on the `workstation`, the programs over `ssh`, and the two
-//! sides of enrolment, `join` on a host and `enrol` on the workstation.
+//! sides of enrolment, `join` on a host and `enrol` on the workstation. `readdress` moves them to
+//! new addresses.
 
 pub mod enrol;
 pub mod join;
+pub mod readdress;
 pub mod ssh;
 mod uninstall;
 pub mod workstation;

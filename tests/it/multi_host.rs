@@ -29,6 +29,7 @@ mod matrix;
 mod network_faults;
 mod paths;
 mod pause;
+mod readdress;
 mod relayed;
 mod replacement;
 mod rescue;

@@ -251,7 +251,7 @@ pub(crate) fn members(cluster: &AgentContext, group: &AgentGroup) -> Vec<Contact
             && !recorded.agents.contains_key(&contact.member)
     };
     members.extend(group.first_contacts().into_iter().filter(is_open));
-    members
+    group.readdressing.redirect(&state, members)
 }
 
 /// Authorizes a call from another agent. `member` is the control member ID that it claims, if any.

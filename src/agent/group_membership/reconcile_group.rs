@@ -67,6 +67,7 @@ impl Periodic for GroupMembership {
         form_group::begin_all(cluster, group).await;
         let mut suspects = BTreeMap::new();
         if cluster.leader_term().is_some()
+            && group.readdressing.uncommitted(&cluster.control.state()).is_none()
             && let Ok(Some(spec)) = cluster.spec()
         {
             keep_group(cluster, group, &spec, &mut self.unreachable, &mut suspects).await;
@@ -145,9 +146,10 @@ async fn register(cluster: &AgentContext, group: &AgentGroup) {
     // There is nothing to register before the log has reached this agent, or after its removal.
     let is_member = known.is_some() || state.group.voters.contains(&member);
     // A new host name takes effect only when the spec uses it. Until then the nodes belong to the
-    // old name.
+    // old name. With `readdress`, the names come first and the spec follows.
     if let (Some(known), Ok(Some(spec))) = (known, cluster.spec())
         && form_group::hosts(&spec).contains(&known.host)
+        && group.readdressing.uncommitted(&state).is_none()
     {
         own.host.clone_from(&known.host);
         own.address = format!("{}:{}", known.host, group.file.listen.port());

@@ -8,7 +8,7 @@ use base::{
     Epoch, MemberId,
     versions::{NodeVersion, Release},
 };
-use control::recovery::{REPAIR_VERSION, RecoveryRequest, SnapshotFile};
+use control::recovery::{Addresses, REPAIR_VERSION, RecoveryRequest, SnapshotFile};
 use futures::future::join_all;
 use host::{VoterPreview, rebuild_bytes};
 use lineage::{Attempt, RecordTrust, VoterReport};
@@ -156,6 +156,9 @@ pub(crate) async fn ask_all_hosts(
     let store_bytes = store_bytes.unwrap_or(0);
     let etcd_version = kept_version(spec, reported.values().flatten().flatten());
     let mut request = RecoveryRequest { etcd_version, ..request };
+    if cluster.group.as_ref().is_some_and(|group| group.readdressing.awaits_recovery()) {
+        request.addresses = Addresses::Changed;
+    }
     if !spec.recovery.boot_check && cluster.control.state().group.understands(REPAIR_VERSION) {
         request.trust = records::default_trust(&request, attempt, &reports);
     }

@@ -19,7 +19,7 @@ pub(super) fn default_trust(
     let outcome = |trust| {
         let request = RecoveryRequest { trust, ..request.clone() };
         let evidence = evidence(&request, attempt, reports.clone());
-        (decide(&evidence), lineage::may_restore(&evidence))
+        (request.decide(&evidence), lineage::may_restore(&evidence))
     };
     if outcome(RecordTrust::AllVoters) == outcome(RecordTrust::Strict) {
         RecordTrust::Strict

@@ -145,6 +145,7 @@ fn past(id: u64, phase: Phase, ended_ms: u64, manual: bool) -> Recovery {
             voters: [].into(),
             confirmed: [].into(),
             restart_failed: true,
+            addresses: control::recovery::Addresses::Unchanged,
             trust: lineage::RecordTrust::Strict,
             etcd_version: None,
             snapshot: None,

@@ -4,10 +4,10 @@
 use std::{collections::BTreeSet, fmt};
 
 use base::MemberId;
-use control::recovery::{Recovery, RecoveryRequest, evidence};
+use control::recovery::{Addresses, Recovery, RecoveryRequest, evidence};
 use lineage::{
     Authority, Candidates, Class, Evidence, Loss, RecoveryVerdict, Step, VoterReport, authority,
-    decide, is_blocked, is_witnessed, unblocked_by,
+    is_blocked, is_witnessed, unblocked_by,
 };
 use plan::{DataDir, NodeObservation, Observation};
 use serde::{Deserialize, Serialize};
@@ -315,7 +315,14 @@ impl View {
             self.loss = (!request.restores()).then(|| Loss::Unknown.into());
             return;
         }
-        match decide(evidence) {
+        match request.decide(evidence) {
+            RecoveryVerdict::Restart if request.addresses == Addresses::Changed => {
+                self.block(
+                    "a change of addresses needs a trusted report from every voter's host"
+                        .to_owned(),
+                );
+                self.unblocked_by.extend(self.confirmation.clone());
+            }
             RecoveryVerdict::Restart => {}
             RecoveryVerdict::Choose { seed, log, loss } => {
                 self.verdict = Conclusion::Choose;

@@ -89,6 +89,8 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
         "destroy staging.toml --confirm staging"),
     ("recover", "Show the recovery plan and the possible data loss", "recover --dry-run"),
     ("recover", "Recover when two hosts are permanently off", "recover --lost n1,n2"),
+    ("readdress", "Check the hosts at the new addresses in cluster.toml", "readdress --dry-run"),
+    ("readdress", "Move the cluster from a script", "readdress --ssh admin --confirm-old-hosts-gone"),
     ("control", "Check whether the control group needs recovery", "control recover --dry-run"),
     ("control recover", "Show which agents answer", "control recover --dry-run"),
     ("control recover", "Re-form the group when two hosts are permanently off",

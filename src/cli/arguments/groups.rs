@@ -8,7 +8,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 6] = [
     ("Change", &["plan", "apply", "edit", "check", "spec", "member", "migrate-v2", "destroy"]),
     ("Operate", &["start", "stop", "restart", "leader", "pause", "resume", "defrag"]),
     ("Observe", &["status", "top", "dashboard", "events", "logs", "doctor", "support-bundle"]),
-    ("Protect", &["backup", "restore", "recover", "report", "control", "archives"]),
+    ("Protect", &["backup", "restore", "recover", "readdress", "report", "control", "archives"]),
     ("Other", &["ctl", "endpoints", "env", "flags", "explain", "agent", "version", "help"]),
 ];
 

@@ -12,7 +12,10 @@ use spec::{ApplyOptions, Goal, Lineage};
 
 use crate::{
     entry::Envelope,
-    recovery::{Built, Phase, Recovery, RecoveryEntry, RecoveryRequest, SeedChoice, TimelineEvent},
+    recovery::{
+        Addresses, Built, Phase, Recovery, RecoveryEntry, RecoveryRequest, SeedChoice,
+        TimelineEvent,
+    },
     state::{BootstrapPhase, ControlState, LineageRecord, NodeRecord, Rejected},
 };
 
@@ -82,6 +85,7 @@ impl ControlState {
         let lost: BTreeMap<String, String> =
             lost.map(|location| (location.node.clone(), location.host.clone())).collect();
         let is_of_snapshot = recovery.choice().is_some_and(lineage::Choice::is_of_snapshot);
+        let has_moved = recovery.request.addresses == Addresses::Changed;
         if recovery.phase.is_over() {
             recovery.ended_ms = Some(envelope.at_ms);
             if self.recoveries.len() == PAST_MAX {
@@ -91,6 +95,10 @@ impl ControlState {
         }
         if let RecoveryEntry::Open { lineage, .. } = entry {
             self.awaits_restore &= !is_of_snapshot;
+            if has_moved {
+                // The nodes' previous settings have the old addresses, so they must not be kept.
+                self.reached_revision = self.spec_revision();
+            }
             self.open_lineage(lineage, lost);
         }
         Ok(())

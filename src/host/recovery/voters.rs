@@ -64,6 +64,7 @@ pub fn recovery_request(host: &Host, spec: &ClusterSpec) -> Result<RecoveryReque
         voters: voters.collect(),
         confirmed: [].into(),
         restart_failed: true,
+        addresses: control::recovery::Addresses::Unchanged,
         trust: lineage::RecordTrust::Strict,
         etcd_version: None,
         snapshot: None,

@@ -14,6 +14,7 @@ pub mod probe;
 mod prober;
 mod programs;
 pub mod removal;
+pub(super) mod remote;
 mod report;
 mod route;
 pub mod session;

@@ -4,12 +4,10 @@
 use base::{ErrorChain, MemberId};
 use control::{
     ControlError, Task,
-    recovery::{Recovery, RecoveryEntry},
+    recovery::{Addresses, Recovery, RecoveryEntry},
 };
 use futures::future::join_all;
-use lineage::{
-    Choice, EntryId, FenceRequest, Identity, Loss, RecoveryVerdict, VoterReport, decide,
-};
+use lineage::{Choice, EntryId, FenceRequest, Identity, Loss, RecoveryVerdict, VoterReport};
 use spec::ClusterSpec;
 use tokio::time::Duration;
 
@@ -47,7 +45,7 @@ impl RecoveryDriver {
             let choice = Choice { lineage: lineage(), seed, image_end: EntryId::default() };
             return self.choose(&recovery, spec, choice, Loss::Unknown, false).await;
         }
-        match decide(&evidence) {
+        match recovery.request.decide(&evidence) {
             // A restore must wait until enough voters are fenced.
             RecoveryVerdict::Restart | RecoveryVerdict::Choose { .. }
                 if recovery.request.restores() && self.lasted() < GATHERING_MAX =>
@@ -58,6 +56,13 @@ impl RecoveryDriver {
                 if recovery.request.restores() =>
             {
                 let reason = "too few hosts confirmed that their nodes will stay stopped";
+                self.abort(&recovery, reason.to_owned()).await // R1
+            }
+            RecoveryVerdict::Restart if recovery.request.addresses == Addresses::Changed => {
+                if unreachable && self.lasted() < GATHERING_MAX {
+                    return Ok(Next::Wait);
+                }
+                let reason = "a change of addresses needs a report from every voter's host";
                 self.abort(&recovery, reason.to_owned()).await // R1
             }
             RecoveryVerdict::Restart => {

@@ -82,6 +82,7 @@ fn request(state: &ControlState) -> RecoveryRequest {
         voters: voters.collect(),
         confirmed: [].into(),
         restart_failed: true,
+        addresses: crate::recovery::Addresses::Unchanged,
         trust: lineage::RecordTrust::Strict,
         etcd_version: None,
         snapshot: None,

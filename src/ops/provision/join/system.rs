@@ -62,7 +62,7 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, Failure> {
 }
 
 /// Writes a file atomically. An existing one keeps its owner and mode, and a new one gets `mode`.
-pub(super) fn write(disk: &dyn Disk, path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
+pub(crate) fn write(disk: &dyn Disk, path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     let written = || {
         if let Some(dir) = path.parent().filter(|dir| !dir.exists()) {
             make_private(disk, dir)?;
