@@ -130,9 +130,7 @@ async fn run_locked(options: AgentOptions, state_dir: PathBuf) -> Result<(), Age
         disk: options.disk,
         clock: options.clock,
     };
-    if group.as_ref().is_some_and(|group| group.readdressing.is_unfinished()) {
-        Box::pin(address_change::stop_nodes(&settings)).await?;
-    }
+    Box::pin(address_change::stop_nodes(group.as_deref(), &settings)).await?;
     let (events_in, events) = mpsc::channel(EVENTS_MAX);
     let (requests_in, requests) = mpsc::channel(REQUESTS_MAX);
     let (shutdown, ending) = watch::channel(false);

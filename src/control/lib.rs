@@ -16,6 +16,7 @@
 //!                                                  └─> answer to the proposer
 //! ```
 
+mod addresses;
 mod applier;
 mod backup;
 mod divergence;

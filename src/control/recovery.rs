@@ -9,8 +9,8 @@ use std::{
 
 use base::{Epoch, MemberId};
 use lineage::{
-    Access, Attempt, Attestation, Candidates, Choice, Class, Configuration, Evidence, Loss,
-    RecordTrust, RecoveryVerdict, VoterReport,
+    Access, Attempt, Attestation, Choice, Class, Configuration, Evidence, Loss, RecordTrust,
+    VoterReport,
 };
 use serde::{Deserialize, Serialize};
 use spec::Lineage;
@@ -121,13 +121,6 @@ pub enum Addresses {
     Unchanged,
     /// The voters cannot find each other, so even intact logs do not form a quorum.
     Changed,
-}
-
-impl Addresses {
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's signature")]
-    const fn is_unchanged(&self) -> bool {
-        matches!(self, Self::Unchanged)
-    }
 }
 
 /// A snapshot file on a voter's host, in the format of `etcdctl snapshot save`.
@@ -297,26 +290,6 @@ impl Recovery {
 }
 
 impl RecoveryRequest {
-    /// [`lineage::decide`], except that a change of addresses replaces intact logs too. The old
-    /// generation must then be fenced as for a restore, and every voter accounted for (R1).
-    #[must_use]
-    pub fn decide(&self, evidence: &Evidence) -> RecoveryVerdict {
-        let verdict = lineage::decide(evidence);
-        let replaces = verdict == RecoveryVerdict::Restart
-            && self.addresses == Addresses::Changed
-            && evidence.unknown().is_empty()
-            && lineage::may_restore(evidence);
-        let candidates = Candidates::of(evidence);
-        match lineage::choose(&candidates, evidence) {
-            Some((seed, log)) if replaces => RecoveryVerdict::Choose {
-                seed,
-                log,
-                loss: lineage::bound(&candidates, evidence, &log),
-            },
-            _ => verdict,
-        }
-    }
-
     /// Whether this is a restore to an earlier state, regardless of intact logs.
     #[must_use]
     pub fn restores(&self) -> bool {

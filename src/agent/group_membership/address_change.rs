@@ -11,12 +11,21 @@ use crate::{
     background::{Periodic, Round},
     cluster::AgentContext,
     error::AgentError,
-    group::readdressing::{AddressChange, UNFINISHED},
+    group::{
+        AgentGroup,
+        readdressing::{AddressChange, UNFINISHED},
+    },
 };
 
 /// Stops the nodes that still run with the old addresses. Under its new name, the agent would not
 /// recognise them as its own.
-pub(crate) async fn stop_nodes(settings: &HostSettings) -> Result<(), AgentError> {
+pub(crate) async fn stop_nodes(
+    group: Option<&AgentGroup>,
+    settings: &HostSettings,
+) -> Result<(), AgentError> {
+    if !group.is_some_and(|group| group.readdressing.is_unfinished()) {
+        return Ok(());
+    }
     let HostSettings { state_dir, manager, disk, clock, .. } = settings.clone();
     let failures = supervise::stop_left(&state_dir, manager, disk, clock).await;
     for failure in failures.map_err(|source| AgentError::StateDir { path: state_dir, source })? {

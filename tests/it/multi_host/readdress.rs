@@ -170,3 +170,20 @@ fn soak_a_move_needs_every_host_and_no_old_one_and_resumes_r1() -> Result<()> {
     ensure!(super::pids(&hosts.status_of(15)?) == pids, "a repeated command restarts nothing");
     Ok(())
 }
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "simulates a lost disk")]
+fn soak_after_a_lost_disk_the_operator_finishes_the_move_with_recover() -> Result<()> {
+    let mut hosts = Hosts::new(Profile::of(Kind::Real37))?;
+    hosts.etcdctl(&["put", "key", "kept"])?;
+    for number in [15, 16, 17] {
+        hosts.power_off(number)?;
+        relocate(&mut hosts, number, number + 10)?;
+    }
+    fs::remove_dir_all(hosts.data_dir(16))?;
+    reboot(&mut hosts)?;
+    readdress(&hosts, CONFIRM, 5)?;
+    hosts.succeed(&["recover", "--yes", "--accept-loss", "any"])?;
+    hosts.apply()?;
+    check_serves(&hosts, "kept")
+}

@@ -82,7 +82,7 @@ fn request(state: &ControlState) -> RecoveryRequest {
         voters: voters.collect(),
         confirmed: [].into(),
         restart_failed: true,
-        addresses: crate::recovery::Addresses::Unchanged,
+        addresses: Addresses::Unchanged,
         trust: lineage::RecordTrust::Strict,
         etcd_version: None,
         snapshot: None,
@@ -299,4 +299,19 @@ fn a_cluster_whose_nodes_may_have_served_awaits_no_restore() {
     add(&mut state, Entry::LineagePrepared { lineage: lineage(1, &["n1"]) }).unwrap();
     add(&mut state, Entry::LineageStarted).unwrap();
     assert_eq!(add(&mut state, Entry::RestoreAwaited), Err(Rejected::AlreadyFormed(CLUSTER)));
+}
+
+#[test]
+fn intact_logs_are_replaced_only_for_new_addresses_and_with_every_report_r1() {
+    let state = formed();
+    let replaces = |addresses, reports: usize| {
+        let request = RecoveryRequest { addresses, ..request(&state) };
+        let report = || VoterReport::Attested(Box::new(attestation(&state, 2)));
+        let reports = request.voters.keys().take(reports).map(|it| (*it, report())).collect();
+        let verdict = request.decide(&crate::recovery::evidence(&request, attempt(2), reports));
+        matches!(verdict, lineage::RecoveryVerdict::Choose { .. })
+    };
+    assert!(replaces(Addresses::Changed, 3));
+    assert!(!replaces(Addresses::Changed, 2));
+    assert!(!replaces(Addresses::Unchanged, 3));
 }

@@ -69,7 +69,7 @@ pub(super) async fn recover(
         if view["replaces"].as_u64() > Some(change.epoch.get()) {
             return Ok(Outcome::Done);
         }
-        // R18: no bound is needed if every voter's log is read. Otherwise the operator decides.
+        // R18: if every log is intact, the newest holds all that a restart would keep.
         let is_intact =
             view["voters"].as_array().is_some_and(|all| all.iter().all(|it| it["class"] == "LIVE"));
         if is_intact && evidence.verdict == "choose" {
