@@ -164,13 +164,9 @@ async fn run_locked(options: AgentOptions, state_dir: PathBuf) -> Result<(), Age
     tasks.spawn_endless("service status", reporting);
     tasks.spawn_lasting("unix socket", serve(service, options.pid_file, ending));
     tasks.spawn_lasting("init notifications", init::ping_watchdog(cluster.clone()).map(Ok));
-    let mut is_drained = false;
-    let ended = tokio::select! {
-        exit = tasks.first_exit() => exit,
-        drains = requested => {
-            is_drained = drains;
-            Ok(())
-        }
+    let (ended, is_drained) = tokio::select! {
+        exit = tasks.first_exit() => (exit, false),
+        drains = requested => (Ok(()), drains),
     };
     if ended.is_err() && cluster.control.leave_if_rolled_back()? {
         return Err(AgentError::RestartRequired);
