@@ -1,6 +1,6 @@
 //! The recovery decision after a change of addresses.
 
-use lineage::{Candidates, Evidence, RecoveryVerdict};
+use lineage::{Evidence, RecoveryVerdict};
 
 use crate::recovery::{Addresses, RecoveryRequest};
 
@@ -12,23 +12,12 @@ impl Addresses {
 }
 
 impl RecoveryRequest {
-    /// [`lineage::decide`], except that a change of addresses replaces intact logs too. The old
-    /// generation must then be fenced as for a restore, and every voter accounted for (R1).
+    /// The decision for this request.
     #[must_use]
     pub fn decide(&self, evidence: &Evidence) -> RecoveryVerdict {
-        let verdict = lineage::decide(evidence);
-        let replaces = verdict == RecoveryVerdict::Restart
-            && self.addresses == Addresses::Changed
-            && evidence.unknown().is_empty()
-            && lineage::may_restore(evidence);
-        let candidates = Candidates::of(evidence);
-        match lineage::choose(&candidates, evidence) {
-            Some((seed, log)) if replaces => RecoveryVerdict::Choose {
-                seed,
-                log,
-                loss: lineage::bound(&candidates, evidence, &log),
-            },
-            _ => verdict,
+        match self.addresses {
+            Addresses::Unchanged => lineage::decide(evidence),
+            Addresses::Changed => lineage::decide_after_move(evidence),
         }
     }
 }

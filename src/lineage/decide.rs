@@ -84,6 +84,22 @@ pub fn decide(evidence: &Evidence) -> RecoveryVerdict {
     }
 }
 
+/// [`decide`] after all addresses have changed, which replaces intact logs too. The old generation
+/// must then be fenced as for a restore, and every voter accounted for (R1).
+#[must_use]
+pub fn decide_after_move(evidence: &Evidence) -> RecoveryVerdict {
+    let (verdict, candidates) = (decide(evidence), Candidates::of(evidence));
+    let replaces = verdict == RecoveryVerdict::Restart
+        && evidence.unknown().is_empty()
+        && may_restore(evidence);
+    match choose(&candidates, evidence) {
+        Some((seed, log)) if replaces => {
+            RecoveryVerdict::Choose { seed, log, loss: bound(&candidates, evidence, &log) }
+        }
+        _ => verdict,
+    }
+}
+
 /// Whether a backup may replace the log: every other condition for a choice holds, and every
 /// voter's log is known to be lost. The operator then accepts an unknown loss.
 #[must_use]

@@ -32,8 +32,8 @@ pub use barrier::{Authority, authority, is_blocked, is_witnessed, may_open};
 pub use candidates::Candidates;
 pub use configuration::Configuration;
 pub use decide::{
-    RecoveryVerdict, Step, decide, has_lost_source, lacks_only_a_log, may_open_empty, may_restore,
-    unblocked_by,
+    RecoveryVerdict, Step, decide, decide_after_move, has_lost_source, lacks_only_a_log,
+    may_open_empty, may_restore, unblocked_by,
 };
 pub use evidence::{
     Attestation, Class, Evidence, LogState, LostBecause, RecordState, RecordTrust, VoterReport,

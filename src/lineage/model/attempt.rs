@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use base::Epoch;
 use lineage::{
     Attempt, Candidates, Choice, Evidence, Fence, FenceRequest, Hold, Identity, Loss, RecordState,
-    RecoveryVerdict, authority, choose, decide, is_blocked, may_open, may_open_empty,
+    RecoveryVerdict, authority, choose, decide, decide_after_move, is_blocked, may_open,
+    may_open_empty,
 };
 use uuid::Uuid;
 
@@ -153,7 +154,7 @@ impl Coordinator {
 
 /// The production decision, unless the scenario breaks a rule of the decision itself.
 fn verdict(setting: &Setting, evidence: &Evidence) -> RecoveryVerdict {
-    let verdict = decide(evidence);
+    let verdict = if setting.moved { decide_after_move(evidence) } else { decide(evidence) };
     let candidates = Candidates::of(evidence);
     match (setting.broken, verdict) {
         (Broken::BlockingIsEnough, RecoveryVerdict::Wait { missing }) => {

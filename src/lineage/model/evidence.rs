@@ -93,6 +93,9 @@ pub(crate) struct Setting {
     /// outside the data disk. An init script may start them at any time.
     pub(crate) stock: bool,
     pub(crate) trust: RecordTrust,
+    /// Whether the recovery follows a change of addresses. Members may still reach each other, so
+    /// safety does not depend on the old network being gone.
+    pub(crate) moved: bool,
     /// Whether R19 is checked in every state.
     pub(crate) checks_progress: bool,
 }

@@ -54,6 +54,7 @@ pub(crate) fn voters(first: Hosts, spare: usize, budget: Budget) -> Explorer {
             leader: 0,
             impatient: false,
             stock: false,
+            moved: false,
             trust: RecordTrust::Strict,
             checks_progress: false,
         },
@@ -100,6 +101,11 @@ impl Explorer {
         self
     }
 
+    pub(crate) fn moved(mut self) -> Self {
+        self.setting.moved = true;
+        self
+    }
+
     pub(crate) fn trusting(mut self, trust: RecordTrust) -> Self {
         self.setting.trust = trust;
         self
@@ -123,7 +129,25 @@ impl Explorer {
 
 /// The scenarios that are small enough for the test suite.
 pub(crate) fn small() -> Vec<Scenario> {
-    [with_strict_records(), with_trusted_records()].concat()
+    [with_strict_records(), with_trusted_records(), with_new_addresses()].concat()
+}
+
+fn with_new_addresses() -> Vec<Scenario> {
+    let scenario = |name, reached, explorer: Explorer| Scenario {
+        name,
+        explorer: explorer.moved().trusting(RecordTrust::AllVoters),
+        reached,
+    };
+    let three = |budget| voters(THREE, 0, Budget { aborts: 1, ..budget }).entries(1, 1);
+    vec![
+        scenario(
+            "moved",
+            &[NO_LOSS],
+            three(Budget { reboots: 1, lost_disks: 1, ..CALM }).entries(1, 2),
+        ),
+        scenario("moved-rivals", &[ADOPTED], three(CALM).rivals()),
+        scenario("moved-stock", &[ANY], three(CALM).entries(2, 2).stock()),
+    ]
 }
 
 fn with_trusted_records() -> Vec<Scenario> {

@@ -97,6 +97,9 @@ scenarios! {
     all_voters_together_remember_an_accepted_choice: "rivals-rebooted";
     confirmed_records_always_give_a_way_out_r19: "records-confirmed";
     a_rivals_choice_without_its_seed_has_a_way_out_r19: "rivals-seed-lost";
+    a_change_of_addresses_declares_any_loss: "moved";
+    two_changes_of_addresses_open_one_lineage: "moved-rivals";
+    moved_stock_members_never_split: "moved-stock";
     soak_progress_of_five: "progress-of-five";
     soak_progress_of_stock: "progress-of-stock";
     soak_progress_while_members_change: "progress-while-members-change";
