@@ -199,6 +199,11 @@ impl<'a> Readdress<'a> {
                 )
             })?;
         }
+        if self.context().is_some_and(|it| it.ssh.is_none())
+            && let Some(change) = self.login.choose_routes(self.spec, &self.options.tls).await?
+        {
+            reporter.line(&change);
+        }
         reporter.line("waiting for the agents at their new addresses ...");
         let mut agent = rebuild::await_agents(self.spec, &self.change, self.options).await?;
         rebuild::recover(&mut agent, &self.change, timeout, reporter).await

@@ -1,7 +1,15 @@
 //! Runs the `etcd-manager` that is installed on a host.
 
-use super::session::{SCRIPT_MAX, Session};
-use crate::outcome::{Failure, NO_AGENT};
+use spec::ClusterSpec;
+
+use super::{
+    route,
+    session::{SCRIPT_MAX, Session},
+};
+use crate::{
+    connect::{HeldSpec, options::TlsOptions},
+    outcome::{Failure, NO_AGENT},
+};
 
 const SCRIPT: &str = r#"
 etcd-manager help "$1" </dev/null >/dev/null 2>&1 || {
@@ -18,6 +26,22 @@ pub(crate) struct Login {
 }
 
 impl Login {
+    fn session(&self, host: &str) -> Session {
+        Session { user: self.user.clone(), host: host.to_owned(), may_prompt: self.may_prompt }
+    }
+
+    /// Tunnels to the agent ports that this machine cannot reach, and saves that in the context.
+    pub(crate) async fn choose_routes(
+        &self,
+        spec: &ClusterSpec,
+        tls: &TlsOptions,
+    ) -> Result<Option<String>, Failure> {
+        for host in HeldSpec::of(spec, 0).hosts {
+            route::choose(spec, &self.session(&host), false).await;
+        }
+        route::save(spec, tls)
+    }
+
     /// Runs a command as root, and returns its standard output.
     pub(crate) async fn run(
         &self,
@@ -25,9 +49,7 @@ impl Login {
         arguments: &[&str],
         input: &[u8],
     ) -> Result<String, Failure> {
-        let session =
-            Session { user: self.user.clone(), host: host.to_owned(), may_prompt: self.may_prompt };
-        let output = session.run(SCRIPT, arguments, &[input], SCRIPT_MAX).await;
+        let output = self.session(host).run(SCRIPT, arguments, &[input], SCRIPT_MAX).await;
         output.map_err(|error| Failure::new(NO_AGENT, format!("{host}: {error}")))
     }
 }
