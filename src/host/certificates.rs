@@ -67,6 +67,11 @@ pub fn check_certificates(
         faults.extend(unreadable(user, &account, &pairs(node)));
     }
     for pair in pairs(node) {
+        let files = [&pair.files.certificate, &pair.files.key];
+        if let Some(fault) = files.into_iter().chain(&pair.authorities).find_map(|it| not_pem(it)) {
+            faults.push(fault);
+            continue;
+        }
         let hosts: Vec<String> = pair.hosts.into_iter().collect();
         let checked = match &pair.authorities {
             Some(authorities) => tls::check(&pair.files, authorities, pair.usage, &hosts, now),
@@ -81,6 +86,18 @@ pub fn check_certificates(
         return Ok(());
     }
     Err(CertificateError { node: node.name.clone(), faults })
+}
+
+/// Rejects a file without opening it, because reading it could block the agent or exhaust its memory.
+fn not_pem(file: &Path) -> Option<String> {
+    const MAX_MIB: u64 = 4;
+    let metadata = fs::metadata(file).ok()?;
+    (!metadata.is_file() || metadata.len() > MAX_MIB << 20).then(|| {
+        format!(
+            "{} is not a regular file of at most {MAX_MIB} MiB; name a PEM file",
+            file.display()
+        )
+    })
 }
 
 /// Names every directory and file that keeps a node's user from its certificates, and the commands
@@ -375,6 +392,21 @@ mod tests {
         assert_eq!(warning(DAY * 400, Duration::from_secs(40)), None);
         assert!(warning(DAY * 400, Duration::from_secs(50)).unwrap().contains("peer.pem"));
         assert!(warning(DAY * 20, Duration::ZERO).unwrap().contains("ca.pem"));
+    }
+
+    #[test]
+    fn a_device_or_a_huge_file_is_rejected_unread() {
+        let huge = tempfile::NamedTempFile::new().unwrap();
+        huge.as_file().set_len(5 << 20).unwrap();
+        for file in [huge.path().to_str().unwrap(), "/dev/null"] {
+            let text = format!(
+                "[cluster]\nname = 'c'\n[[node]]\nname = 'n'\nhost = '127.0.0.2'\n[tls]\n\
+                 mode = 'files'\ncert-file = '{file}'\nkey-file = 'k'\ntrusted-ca-file = 'ca'"
+            );
+            let spec = spec::parse_draft("/c.toml".as_ref(), &text).unwrap().spec;
+            let error = check_certificates(&spec, &spec.nodes[0], SystemClock.wall()).unwrap_err();
+            assert!(error.faults[0].contains("at most 4 MiB"), "{error}");
+        }
     }
 
     #[test]
