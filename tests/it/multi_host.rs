@@ -28,6 +28,7 @@ mod left_behind;
 mod matrix;
 mod network_faults;
 mod paths;
+mod patroni;
 mod pause;
 mod readdress;
 mod relayed;

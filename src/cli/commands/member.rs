@@ -213,6 +213,7 @@ async fn apply_edit(
     let is_kept = |host: &str| desired.nodes.iter().any(|node| node.host == host);
     if code == OK && !before.spec.nodes.iter().all(|node| is_kept(&node.host)) {
         Box::pin(apply_spec::await_departures(&desired, agent_options, ui)).await;
+        ui.error("A client address is gone. Update clients that list the members, such as Patroni's `hosts`, from `etcd-manager endpoints`");
     }
     let Some(own) = own.filter(|own| own.text != text) else { return ended };
     if code == REFUSED && is_overtaken(&own, &text, revision, agent_options).await {

@@ -1,0 +1,149 @@
+//! Patroni and PostgreSQL on the production profile, with Patroni's default timeouts.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+use tempfile::TempDir;
+
+use crate::harness::{
+    child::Process,
+    hosts::{Hosts, OPERATOR, Profile, joined},
+    oracle::Kind,
+    wait::until_blocking,
+};
+
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+const WAIT_MAX: Duration = Duration::from_secs(180);
+/// Patroni logs this after each renewal of its leader lock.
+const RENEWED: &str = "the leader with the lock";
+/// PostgreSQL refuses to run as root. The PID namespace ends it together with Patroni.
+const LAUNCH: &str = "--pid --ipc --fork --kill-child --mount-proc \
+    setpriv --reuid 65534 --regid 65534 --clear-groups --pdeathsig keep python3 -m patroni";
+
+/// A primary that runs in the workstation's network.
+struct Patroni {
+    process: Process,
+    dir: TempDir,
+}
+
+#[expect(clippy::disallowed_methods, reason = "runs the database administrator's commands")]
+fn shell(dir: &Path, script: &str, argument: &Path) -> Result<String> {
+    let output =
+        Command::new("sh").args(["-ec", script, "sh"]).arg(argument).current_dir(dir).output()?;
+    ensure!(output.status.success(), "{script}: {output:?}");
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+fn cached(name: &str) -> Result<PathBuf> {
+    Ok(Path::new(ROOT).join(".cache/patroni").join(name).canonicalize()?)
+}
+
+fn copy_credentials(hosts: &Hosts, to: &Path) -> Result<()> {
+    shell(to, r#"cp "$1"/* .; chown 65534 . *"#, &hosts.person("patroni")).map(drop)
+}
+
+impl Patroni {
+    #[expect(clippy::disallowed_methods, reason = "simulates an administrator's editor")]
+    fn start(hosts: &Hosts) -> Result<Self> {
+        let dir = tempfile::tempdir()?;
+        let file = |name: &str| dir.path().join(name).display().to_string();
+        // The repository may be in a directory that only root can enter.
+        shell(dir.path(), r#"cp -r "$1" ."#, &cached("python")?)?;
+        copy_credentials(hosts, dir.path())?;
+        let config = json!({
+            "scope": "main",
+            "name": "pg1",
+            "restapi": { "listen": "127.0.0.1:8008" },
+            "watchdog": { "mode": "off" },
+            "bootstrap": { "dcs": {}, "initdb": ["no-sync"] },
+            "postgresql": {
+                "listen": "127.0.0.1:5432",
+                "bin_dir": cached("postgres")?,
+                "data_dir": file("data"),
+                "parameters": { "unix_socket_directories": dir.path(), "dynamic_shared_memory_type": "mmap" },
+                "authentication": { "superuser": { "username": "postgres" }, "replication": { "username": "replicator" } },
+            },
+            "etcd3": {
+                "hosts": hosts.urls().join(",").replace("https://", ""),
+                "protocol": "https",
+                "cacert": file("ca.pem"),
+                "cert": file("client.pem"),
+                "key": file("client-key.pem"),
+                "username": "app",
+                "password": "secret",
+            },
+        });
+        fs::write(file("patroni.yml"), config.to_string())?;
+        let mut arguments = vec!["--wd".to_owned(), file("")];
+        arguments.extend(LAUNCH.split(' ').map(str::to_owned).chain([file("patroni.yml")]));
+        let variables = [("PYTHONPATH".to_owned(), file("python")), ("HOME".to_owned(), file(""))];
+        let log = dir.path().join("log");
+        let start = move || Process::start(Path::new("unshare"), &arguments, &variables, &log);
+        Ok(Self { process: joined(hosts.network.on(OPERATOR, start))?, dir })
+    }
+
+    fn sql(&self, statement: &str) -> Result<String> {
+        let script = format!(r#""$1/psql" -XAtq -h "$PWD" -U postgres -c '{statement}'"#);
+        shell(self.dir.path(), &script, &cached("postgres")?)
+    }
+
+    /// Waits for two more renewals of the lock, and writes to the database. Returns the time at which
+    /// PostgreSQL started, which a demotion changes.
+    fn await_primary(&self) -> Result<String> {
+        let renewals = || self.process.log().matches(RENEWED).count();
+        let before = renewals();
+        until_blocking(WAIT_MAX, "Patroni renews its lock", || {
+            ensure!(renewals() >= before + 2, "{}", self.process.log_tail());
+            self.sql("create table t (); drop table t; select pg_postmaster_start_time()")
+        })
+    }
+}
+
+fn survives_maintenance_and_a_recovery(server: Kind) -> Result<()> {
+    shell(Path::new(ROOT), r#""$1""#, Path::new("scripts/patroni"))?;
+    let mut hosts = Hosts::new(Profile { spare: 1, ..Profile::of(server) })?;
+    hosts.succeed(&["pki", "issue", "patroni", "--for", "client", "--no-common-name"])?;
+    let patroni = Patroni::start(&hosts)?;
+    let started = patroni.await_primary()?;
+    let undisturbed_by = |command: &[&str]| {
+        hosts.succeed(command)?;
+        ensure!(patroni.await_primary()? == started, "{command:?}: {}", patroni.process.log());
+        Ok(())
+    };
+
+    let rotation = hosts.run(&["pki", "rotate"])?;
+    ensure!(rotation.code == 6, "{rotation:?}");
+    copy_credentials(&hosts, patroni.dir.path())?;
+    undisturbed_by(&["pki", "rotate", "--distributed"])?;
+    // This also closes the connections that predate the rotation.
+    undisturbed_by(&["restart", "--all"])?;
+    undisturbed_by(&["member", "replace", "n1", "--yes"])?;
+    undisturbed_by(&["member", "move", "n3", "--host", &hosts.host(18), "--yes"])?;
+
+    hosts.power_off(16)?;
+    hosts.power_off(18)?;
+    until_blocking(WAIT_MAX, "Patroni demotes the primary", || {
+        ensure!(patroni.sql("select pg_is_in_recovery()")?.trim() == "t");
+        Ok(())
+    })?;
+    hosts.succeed(&["recover", "--lost", "n2,n3", "--yes", "--accept-loss", "any"])?;
+    patroni.await_primary()?;
+    ensure!(hosts.etcdctl_as("root", &[15], &["get", "/service/main/leader"])?.out.contains("pg1"));
+    Ok(())
+}
+
+#[test]
+fn soak_the_primary_survives_maintenance_and_returns_after_a_recovery() -> Result<()> {
+    survives_maintenance_and_a_recovery(Kind::Ours)
+}
+
+#[test]
+fn soak_the_primary_survives_the_same_on_stock_etcd() -> Result<()> {
+    survives_maintenance_and_a_recovery(Kind::Real37)
+}
