@@ -9,6 +9,7 @@ mod growth;
 pub(crate) mod key_space;
 pub(crate) mod measures;
 pub(crate) mod programs;
+mod shared_port;
 pub(crate) mod stock_directories;
 
 use std::{
@@ -26,7 +27,7 @@ use tokio::{sync::watch, time::Instant};
 use crate::{
     committed_spec::CommittedSpec,
     member_client::{self, ConnectError, advertised_url, client_url},
-    probe::measures::Measures,
+    probe::{measures::Measures, shared_port::SharedPort},
 };
 
 /// Poll interval while a newly started node is not ready.
@@ -214,6 +215,7 @@ async fn run(mut subject: Subject, publish: watch::Sender<Probe>) {
     let (mut observed, mut probes) = (0, 0u32);
     let mut failures = 0u32;
     let mut alarms = alarms::QuotaAlarms::default();
+    let mut port = SharedPort::default();
     let mut connected_at = Instant::now();
     let measures = measures::begin(subject.node.clone());
     while !publish.is_closed() {
@@ -235,7 +237,7 @@ async fn run(mut subject: Subject, publish: watch::Sender<Probe>) {
                 Err(reason) => (connection, warning) = (None, reason.to_string()),
             }
             if run.run != observed {
-                (observed, probes, failures) = (run.run, 0, 0);
+                (observed, probes, failures, port) = (run.run, 0, 0, SharedPort::default());
                 announce(&subject, &publish, first_probe(&run));
             }
         }
@@ -255,6 +257,7 @@ async fn run(mut subject: Subject, publish: watch::Sender<Probe>) {
                 if let Fact::Known(status) = &mut probe.status {
                     alarms.add_to(status, &client).await;
                 }
+                Box::pin(port.check(&mut probe, &run)).await;
                 probe
             }
             None => Probe { run: Some(run.run), ..Probe::none(&warning) },

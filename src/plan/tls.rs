@@ -1,10 +1,7 @@
 //! Refuses the changes of `[tls]` that a rolling restart cannot make. Every member must be able to dial
 //! every other throughout, so TLS is turned on and off by way of `[tls] transition`.
 
-use base::{
-    flags::variable_of_name,
-    versions::{Release, Version},
-};
+use base::flags::variable_of_name;
 use spec::{ClusterSpec, NodeSpec};
 
 use crate::{
@@ -18,9 +15,6 @@ use crate::{
 const PEER_TLS: [&str; 2] = ["peer-cert-file", "peer-auto-tls"];
 /// Only `[tls]` sets this flag.
 const CLIENT_TLS: &str = "cert-file";
-/// The oldest stock etcd that is known to serve both protocols on one port. 3.3.15 and 3.4.23 have a
-/// race at startup, after which they reject every plaintext gRPC client.
-const SHARED_PORT_MIN: Version = Version { release: Release::V3_5, patch: 16 };
 const GUIDE: &str = "docs/guides/change/tls.md";
 
 impl NodeObservation {
@@ -54,24 +48,8 @@ fn is_https(url: &str) -> bool {
 }
 
 pub(crate) fn refused(assessment: &Assessment<'_>) -> Option<Note> {
-    let (text, remedy) = cannot_share_port(assessment)
-        .or_else(|| skips_transition(assessment))
-        .or_else(|| locks_manager_out(assessment))?;
+    let (text, remedy) = skips_transition(assessment).or_else(|| locks_manager_out(assessment))?;
     Some(note(NoteKind::Refused, None, text, &format!("{remedy} ({GUIDE})")))
-}
-
-fn cannot_share_port(assessment: &Assessment<'_>) -> Option<(String, &'static str)> {
-    if !assessment.spec.is_tls_transition {
-        return None;
-    }
-    assessment.spec.nodes.iter().find_map(|node| {
-        let name = &node.name;
-        let program = assessment.observed(name)?.spec_program(node, &assessment.observation.manager)?;
-        (!program.is_ours && program.version < SHARED_PORT_MIN).then(|| (
-            format!("`transition` needs etcd {SHARED_PORT_MIN} or later: {name} has {program}, which may reject plaintext clients on a port with TLS"),
-            "first upgrade etcd or switch to `etcd-node`",
-        ))
-    })
 }
 
 fn skips_transition(assessment: &Assessment<'_>) -> Option<(String, &'static str)> {
@@ -163,14 +141,6 @@ mod tests {
             assert!(!cluster(&[from], to).converge().is_refused());
         }
         assert!(!cluster(&[OFF, ON, OFF], BOTH).converge().is_refused());
-    }
-
-    #[test]
-    fn an_old_stock_etcd_cannot_serve_both_protocols() {
-        let mut fixture = cluster(&[OFF; 3], BOTH);
-        fixture.observed_mut("n2").program = Fact::Known("3.5.4".to_owned());
-        let refusal = fixture.converge().notes_of(NoteKind::Refused);
-        assert!(refusal.contains("needs etcd 3.5.16"), "{refusal}");
     }
 
     #[test]

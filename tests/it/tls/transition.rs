@@ -50,7 +50,31 @@ fn tls_is_turned_on_once_a_wrong_allow_list_is_corrected() -> Result<()> {
 
 #[test]
 fn soak_stock_etcd_reverts_a_stopped_change_and_then_turns_tls_on() -> Result<()> {
-    [Kind::Real35, Kind::Real37].into_iter().try_for_each(a_rejected_peer_stops_the_change)
+    [Kind::Real34, Kind::Real35, Kind::Real37]
+        .into_iter()
+        .try_for_each(a_rejected_peer_stops_the_change)
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "writes a faulty server")]
+fn an_old_etcd_that_starts_without_plaintext_is_restarted() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let program = dir.path().join("etcd");
+    let script = r#"#!/bin/sh
+        case $ETCD_LISTEN_CLIENT_URLS in https:*,http:*)
+            ! mkdir "$0.failed" || ETCD_LISTEN_CLIENT_URLS=${ETCD_LISTEN_CLIENT_URLS%%,*}
+        esac"#;
+    fs::write(&program, format!("{script}\nexec {:?} \"$@\"", oracle::server(Kind::Real34)?))?;
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;
+    let managed = Managed::new(1, ON)?;
+    managed.ended(&["pki", "init", "--file", "cluster.toml"], 0)?;
+    for tls in ["", BOTH] {
+        managed.write_spec(&format!("[defaults]\nbinary = {program:?}\n{tls}"))?;
+        managed.ended(&["apply", "--yes"], 0)?;
+    }
+    ensure!(program.with_extension("failed").exists());
+    ctl::ok(Version::V35, &managed.endpoints(), &["--command-timeout=2s", "put", "k", "v"])
+        .map(drop)
 }
 
 #[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
