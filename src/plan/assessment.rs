@@ -164,16 +164,15 @@ impl<'a> Assessment<'a> {
     /// The reason shown for starting a node.
     pub(crate) fn start_reason(&self, node: &NodeSpec) -> String {
         let ended = ended(self.observed(&node.name));
-        if self.is_newly_adopted(node) {
-            return "the cluster is being adopted; a running process is kept and supervised"
-                .to_owned();
-        }
         match self.decision(&node.name) {
             Some(NodeDecision::StartNew) => {
                 format!("it is an initial member and has no data yet ({ended})")
             }
             Some(NodeDecision::StartJoin) => {
                 "it has been added to the cluster and must start for the first time".to_owned()
+            }
+            _ if self.is_newly_adopted(node) => {
+                "the cluster is being adopted; a running process is kept and supervised".to_owned()
             }
             _ => format!("it is not running: {ended}"),
         }

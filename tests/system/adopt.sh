@@ -70,6 +70,8 @@ same || failed "the adoption touched etcd"
 if [ "$how" = unit ] && grep -q LimitNOFILE "$start_file.d/override.conf"; then failed "a drop-in of the old unit is still active"; fi
 expect 0 start; seen "service etcd start: systemd's agent supervises the process" is_kept; same || failed "start touched etcd"
 for verb in start restart reload force-reload condrestart try-restart; do
+    # Debian's `service` passes this verb only to an init script.
+    [ "$how $verb" != 'unit condrestart' ] || continue
     expect 0 $verb; seen "service etcd $verb" is_kept; same || failed "service etcd $verb touched etcd"
 done
 inside kill -9 "$before"

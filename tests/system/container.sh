@@ -69,6 +69,7 @@ run() { inside "$@" >"$work/said" 2>&1 || failed "$*"; }
 mentions() { grep -q -e "$1" "$work/said" || failed "the output lacks: $1"; }
 # reports SERVICE PATTERN: matches the current status, without the journal's older lines.
 reports() { inside service "$1" status | sed '/^$/q' | grep -q -e "$2"; }
+status_is() { inside service etcd status; [ $? -eq "$1" ]; }
 restart_host() { inside shutdown -r now; wait "$nspawn"; boot; }
 install() {
     cp "$1" "$work/root/pkg/"

@@ -32,9 +32,12 @@ scenario_adopt() {
     restart_host; seen "the data survives the purge and a reboot" has_key
 
     manager stop --yes
-    expect 0 stop; expect 0 start
-    seen "start does not wait for a node that is held down" reports etcd 'is down: .*etcd-manager start'
+    seen "status fails once the node is down" status_is 3
+    expect 0 stop
+    if [ -e "$root/etc/inittab" ]; then expect 0 start; mentions 'is down: '; else expect 1 start; fi
+    seen "status names the node that is held down" reports etcd 'is down: .*etcd-manager start'
     manager start; has_key || failed "the advice of status"
+    seen "status succeeds again" status_is 0
     remove; none || failed "a node is left after the removal"
 }
 

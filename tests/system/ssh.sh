@@ -347,6 +347,7 @@ END
     [ "$(on 9 etcdctl --endpoints 10.0.0.1:2379 get key --print-value-only)" = value ] || failed "the key is lost"
     cp "$etcd/etcd" "$home"
     expect 0 member add m4 --host 10.0.0.4 --ssh root --copy etcd
+    ! grep 'being adopted' "$work/output" || failed "a new member is described as adopted"
     eventually "the cluster has four voters" healthy 4
     expect 0 member remove m4
     expect 0 uninstall 10.0.0.4 --ssh root --yes

@@ -185,8 +185,10 @@ impl UnitSettings {
              ExecStartPost=/bin/sh -c '! systemctl list-jobs | grep -q \"start  *waiting\" || \
              exec {} agent $$DAEMON_ARGS --await-nodes'\n\
              # After a timeout, the nodes keep running and this unit starts again.\n\
-             Restart=always\nRestartSec=1\n",
-            manager.display()
+             Restart=always\nRestartSec=1\nTimeoutStartSec={}\n",
+            manager.display(),
+            // The replacement has no timeout of its own, and must not block the boot forever.
+            self.last("TimeoutStartSec").unwrap_or("90")
         );
         let kept: Vec<Setting> = self
             .with_fate(&[SettingDisposition::BothUnits, SettingDisposition::NodesUnit])
@@ -282,6 +284,7 @@ mod tests {
         let nodes = settings.for_nodes(Path::new("/m")).unwrap();
         assert!(nodes.contains("\nBefore=app.service\n") && !nodes.contains("Nice"), "{nodes}");
         assert!(nodes.contains("exec /m agent $$DAEMON_ARGS --await-nodes"), "{nodes}");
+        assert!(nodes.ends_with("\nTimeoutStartSec=90\n"), "{nodes}");
         let lines = settings.describe();
         assert!(lines[0].contains("Nice=-10, RequiresMountsFor=/srv/a"), "{lines:?}");
         assert!(lines[1].ends_with(": ExecStart, LimitNOFILE, Type"), "{lines:?}");
