@@ -178,7 +178,7 @@ pub async fn answering(
     let probes = hosts.iter().map(|host| async move {
         let address = format!("{host}:{}", spec.agent.port);
         let limit = if tunnel::user(&address).is_some() {
-            dial::HELLO_MAX
+            dial::HELLO_MAX + tunnel::OPEN_MAX
         } else {
             tls::resolver::resolve(&address).await.ok()?;
             OFF_MAX

@@ -70,7 +70,7 @@ run etcd-manager apply $spec
 before=$(nodes); [ -n "$before" ] || failed "the switch"
 run sh -ec "$(grep -o 'rpm -e [^`]*' "$here/../../docs/guides/setup/distribution-package.md")"
 { same && has_key && [ ! -e "$work/root/usr/bin/etcd" ]; } || failed "the removal"
-run systemctl is-enabled etcd
+run systemctl reenable etcd
 # The unit has been running since before the adoption.
 run etcd-manager stop --yes; seen "status fails once the node is down" status_is 3
 run etcd-manager start; seen "status succeeds again" status_is 0

@@ -27,6 +27,10 @@ scenario_adopt() {
     manager apply $spec
     before=$(nodes); [ -n "$before" ] || failed "the switch"
     run sh -ec "$(sed -n '/```sh/,/```/{/```/!p}' "$here/../../docs/guides/setup/distribution-package.md")"
+    if [ ! -e "$root/etc/inittab" ]; then
+        run systemctl reenable etcd
+        ! inside find /etc/systemd/system -name 'etcd*' -xtype l | grep . || failed "links to the purged unit remain"
+    fi
     { same && has_key && [ ! -e "$work/root/usr/bin/etcd" ]; } || failed "the purge"
     doctor; ! grep -q etcd-server "$work/said" || failed "doctor still names the package"
     restart_host; seen "the data survives the purge and a reboot" has_key

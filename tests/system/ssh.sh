@@ -237,7 +237,7 @@ uninstalled() {
         ! on "$at" find /usr/local /etc/systemd/system -name '*etcd*' | grep . || failed "files remain on host $at"
         ! on "$at" grep -rl 'PRIVATE KEY' /etc --exclude-dir=ssh || failed "keys remain on host $at"
         ! on "$at" pgrep etcd || failed "processes remain on host $at"
-        on "$at" find /var/lib/etcd-manager -path '*/archive/*.wal' | grep . || failed "host $at has no archive"
+        on "$at" find /var -path '*archive*/*.wal' | grep . || failed "host $at has no archive"
     done
 }
 
@@ -246,6 +246,7 @@ copies() {
     expect 0 backup keygen backup.key
     sed -i -e 's|^user = .*|&\nbinary = "/opt/a/etcd"|' -e 's|^every = .*|&\nkey-file = "/etc/etcd-manager/backup.key"|' "$home/cluster.toml"
     expect 2 apply --ssh root --copy cluster.toml
+    expect 2 apply --ssh root --copy cluster.toml=/etc/etcd-manager/backup.key; mentions 'not an age private key'
     install -D "$etcd/etcd" "$work/3/root/opt/a/etcd"
     expect 5 apply --ssh root --copy etcd --copy backup.key; mentions '^10.0.0.1: .*etcd-version'; mentions '^10.0.0.3: .*etcd-version'
     untouched 1 2 3
@@ -285,6 +286,7 @@ removals() {
     on 3 systemctl -q is-enabled etcd-manager || failed "host 3 was changed"
     expect 0 uninstall 10.0.0.3 --ssh root --yes
     on 3 find /var/lib/etcd-manager/prod -name '*.wal' | grep . || failed "the data on host 3 is lost"
+    on 2 systemctl -q is-active etcd-nodes || failed "host 2 has no unit for its nodes"
     expect 0 destroy --confirm prod
     for _ in 1 2; do expect 0 uninstall 10.0.0.1 10.0.0.2 --ssh root --yes; done
     uninstalled 1 2
@@ -298,6 +300,8 @@ jump() {
     firewall 1 'ip saddr 10.0.0.9 drop'; firewall 2 'ip saddr 10.0.0.9 reject'
     firewall 3 'ip saddr 10.0.0.9 reject with icmp type host-unreachable'
     printf '%s\n' "printf 'caf\\351\\n'" >"$work/2/root/root/.bashrc"
+    # With the name taken, the nodes' unit on host 2 is etcd-nodes.
+    printf '[Service]\nExecStart=/bin/false\n' >"$work/2/root/usr/lib/systemd/system/etcd.service"
     expect 0 init prod 10.0.0.1 10.0.0.2 10.0.0.3
     sed -i 's/^/command="echo Log in as debian; exit 142" /' "$work/3/root/etc/ssh/authorized_keys"
     expect 5 apply --ssh root; mentions 'Log in as debian'
@@ -306,6 +310,10 @@ jump() {
     expect 0 context remove prod
     local admin=pki/people/admin
     expect 0 context add --agent 10.0.0.2 --ssh root --dir pki --cert $admin/client.pem --key $admin/client-key.pem --cacert $admin/ca.pem
+    # A login may take longer than an agent's answer.
+    sed -i '1i Match exec "test %h = 10.0.0.4 || sleep 11"' "$home/.ssh/config"
+    expect 0 spec
+    sed -i 1d "$home/.ssh/config"
     expect 0 pki issue 10.0.0.1 --renew
     eventually "the cluster is healthy" healthy 3
     removals
@@ -321,6 +329,8 @@ adopt() {
     for at in 1 2 3; do
         mkdir "$work/$at/root/opt/etcd"; cp "$etcd/etcd" "$work/$at/root/opt/etcd"
         cat >"$work/$at/root/etc/systemd/system/etcd.service" <<END
+[Unit]
+After=network.target
 [Service]
 ExecStart=/opt/etcd/etcd --name m$at --data-dir /var/db/etcd/m$at --initial-cluster-token old \\
     --listen-client-urls http://10.0.0.$at:2379 --advertise-client-urls http://10.0.0.$at:2379 \\
@@ -350,8 +360,9 @@ END
     ! grep 'being adopted' "$work/output" || failed "a new member is described as adopted"
     eventually "the cluster has four voters" healthy 4
     expect 0 member remove m4
-    expect 0 uninstall 10.0.0.4 --ssh root --yes
-    uninstalled 4
+    expect 0 member remove m3
+    expect 0 uninstall 10.0.0.3 10.0.0.4 --ssh root --yes; mentions 'delete .*adopted.conf'
+    uninstalled 3 4
 }
 
 [ -d "$root" ] || { echo "$root is missing: run scripts/ssh-hosts" >&2; exit 1; }

@@ -48,7 +48,7 @@ fn describe(name: &str, state: &NodeState, desired: Option<bool>) -> String {
         Phase::Stopped if desired == Some(false) => {
             format!("it was stopped on request. Run `etcd-manager start {name}`")
         }
-        Phase::Stopped => format!("the leader agent has not started it. {SEE_STATUS}"),
+        Phase::Stopped => format!("the leader agent has not started it yet. {SEE_STATUS}"),
         Phase::Held => format!("{cause}. {SEE_STATUS}"),
         Phase::Foreign { owner } => format!("{owner} holds its data directory. Stop that process"),
     };

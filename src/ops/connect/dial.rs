@@ -56,13 +56,16 @@ pub(super) async fn dial(
     let tls = tls_options.tls().map_err(|error| unreachable(ErrorChain(&error).to_string()))?;
     let channel = connection::channel(target, tls.as_ref())
         .map_err(|error| unreachable(error.to_string()))?;
-    if tunnel::user(target.address).is_none() {
+    let is_direct = tunnel::user(target.address).is_none();
+    // The first call also opens the tunnel.
+    let limit = if is_direct { HELLO_MAX } else { HELLO_MAX + tunnel::OPEN_MAX };
+    if is_direct {
         let resolved = tls::resolver::resolve(target.address).await;
         resolved.map_err(|error| unreachable(error.to_string()))?;
     }
     let mut agent =
         AgentClient::new(channel).max_decoding_message_size(connection::MESSAGE_BYTES_MAX);
-    match tokio::time::timeout(HELLO_MAX, agent.hello(HelloRequest {})).await {
+    match tokio::time::timeout(limit, agent.hello(HelloRequest {})).await {
         Ok(Ok(hello)) => Ok(Link { agent, host: hello.into_inner().host }),
         Ok(Err(status)) if is_cut_off(&status) => {
             let reason = connection::reason(&status);
@@ -70,7 +73,7 @@ pub(super) async fn dial(
             Err(Unreachable { reason, is_listening: true })
         }
         Ok(Err(status)) => Err(unreachable(connection::reason(&status))),
-        Err(_elapsed) => Err(unreachable(format!("no answer within {HELLO_MAX:?}"))),
+        Err(_elapsed) => Err(unreachable(format!("no answer within {limit:?}"))),
     }
 }
 

@@ -21,7 +21,7 @@ use super::{
 };
 
 /// Timeout for the SSH login and the TLS handshake.
-const OPEN_MAX: Duration = Duration::from_secs(20);
+pub(super) const OPEN_MAX: Duration = Duration::from_secs(20);
 /// How long `ssh` may take to exit once its connection is closed.
 const EXIT_MAX: Duration = Duration::from_secs(2);
 

@@ -145,7 +145,7 @@ pub async fn prepare(
     let Setup { spec, options, agent_options, output, .. } = setup;
     let Some(user) = &options.ssh else { return Ok(Prepared::default()) };
     let sessions = sessions(spec, user, reporter.can_ask())?;
-    let uploads = &transfer::read(spec, &options.copy)?;
+    let uploads = &transfer::read(spec, &options.copy, &*environment.disk)?;
     let (programs, agents) =
         (read_programs(options, environment)?, Agents::new(spec, agent_options)?);
     if output == Output::Text {

@@ -28,6 +28,9 @@ const AGENT_UNIT: &str = "etcd-manager.service";
 const SCRIPT: &str = "/etc/init.d/etcd";
 /// Only the manager's units have this line, whatever their names. A user's may mention the program.
 const UNIT_MARK: &str = "Documentation=man:etcd-manager(1)";
+/// How the drop-ins of an adoption start.
+const DROP_IN_MARKS: [&str; 2] =
+    ["# Written by etcd-manager: settings of the adopted", "# Emptied by etcd-manager"];
 const SCRIPT_MARK: &str = "etcd-manager.pid";
 const PROGRAMS: [&str; 5] = [
     ".etcd-manager-unconfirmed",
@@ -102,7 +105,8 @@ pub(super) async fn uninstall(
     let lib = request.programs.with_file_name("lib/etcd-manager");
     let programs = PROGRAMS.map(|name| request.programs.join(name));
     let mut deleted: Vec<PathBuf> = file.iter().filter_map(certificate_dir).collect();
-    deleted.extend([DROP_IN.into(), lib.join("etcdctl")].into_iter().chain(programs));
+    let drop_ins = drop_ins();
+    deleted.extend(drop_ins.iter().cloned().chain([lib.join("etcdctl")]).chain(programs));
     deleted.retain(|path| path.exists());
     let units = units();
     let checked = async {
@@ -124,7 +128,7 @@ pub(super) async fn uninstall(
     if !request.is_dry_run {
         let suffix = format!(".uninstalled-{}", base::unix_ms(environment.clock.wall()) / 1000);
         steps.iter().try_for_each(|step| step.execute(&suffix, environment))?;
-        for dir in Path::new(DROP_IN).parent().into_iter().chain([&*lib]) {
+        for dir in drop_ins.iter().filter_map(|file| file.parent()).chain([&*lib]) {
             // It may be missing, or hold the user's files.
             drop(environment.disk.remove_empty_dir(dir));
         }
@@ -152,6 +156,14 @@ fn units() -> Vec<String> {
     let mut names: Vec<String> = own.filter_map(|it| it.file_name().into_string().ok()).collect();
     names.sort_by_key(|name| (name == AGENT_UNIT, name.clone()));
     names
+}
+
+/// The drop-ins that `join` and `adopt` wrote. A package may have removed their units already.
+fn drop_ins() -> Vec<PathBuf> {
+    let list = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.path());
+    let dirs = list(UNIT_DIR.into()).filter(|dir| dir.extension().is_some_and(|it| it == "d"));
+    let is_adoptions = |file: &PathBuf| DROP_IN_MARKS.iter().any(|mark| has_mark(file, mark));
+    dirs.flat_map(list).filter(is_adoptions).chain([DROP_IN.into()]).collect()
 }
 
 /// Stops the agent, and removes its units or init script.

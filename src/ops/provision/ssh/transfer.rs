@@ -3,6 +3,7 @@
 use std::{fs, path::Path};
 
 use base::versions;
+use disk::Disk;
 use spec::ClusterSpec;
 
 use super::{
@@ -21,8 +22,9 @@ const VERSION: &str = r#"timeout 20 chroot --userspec=65534:65534 / "$1" --versi
 /// Runs a temporary copy of a binary. etcd before 3.5 needs the variable on aarch64.
 const TRY: &str = r#"
 export ETCD_UNSUPPORTED_ARCH=arm64
-receive etcd "$2" "$3"
-"$stage/etcd" --version"#;
+store etcd "$2" "$3"
+chmod 755 "$stage/etcd"
+"$stage/etcd" --version </dev/null || { echo "the file for $4 does not run on this host" >&2; exit 1; }"#;
 /// Takes the directory, path, size, checksum, mode, and the checksum of the file to replace. That
 /// file's owner and mode are kept.
 const PUT: &str = r#"
@@ -59,7 +61,11 @@ pub(super) struct Transfer<'a> {
 }
 
 /// Reads the files that the values of `--copy` name.
-pub(super) fn read(spec: &ClusterSpec, arguments: &[String]) -> Result<Vec<Upload>, Failure> {
+pub(super) fn read(
+    spec: &ClusterSpec,
+    arguments: &[String],
+    disk: &dyn Disk,
+) -> Result<Vec<Upload>, Failure> {
     let read = |argument: &String| {
         let unusable =
             |cause: String| Failure::new(USAGE, format!("cannot copy {argument}: {cause}"));
@@ -68,6 +74,10 @@ pub(super) fn read(spec: &ClusterSpec, arguments: &[String]) -> Result<Vec<Uploa
         let bytes = fs::read(local).map_err(|error| unusable(error.to_string()))?;
         if bytes.is_empty() {
             return Err(unusable("the file is empty".to_owned()));
+        }
+        // A key file on a host is never replaced, so a wrong one must not get there.
+        if kind == Kind::BackupKey {
+            backup::Keyring::load(disk, local, &[]).map_err(|error| unusable(error.to_string()))?;
         }
         Ok(Upload { path: path.to_owned(), kind, content: Program::new(bytes) })
     };
@@ -138,7 +148,7 @@ async fn try_binary(
     upload: &Upload,
 ) -> Result<versions::Program, TransferError> {
     let Program { bytes, sha256 } = &upload.content;
-    let arguments = [dir, &bytes.len().to_string(), sha256];
+    let arguments = [dir, &bytes.len().to_string(), sha256, &upload.path.to_string_lossy()];
     let output = session.run(&format!("{STAGE}{TRY}"), &arguments, &[bytes], COPY_MAX).await?;
     let program = versions::Program::from_version_output(&output);
     Ok(program.ok_or_else(|| FileError::NotEtcd(upload.path.clone()))?)
