@@ -5,11 +5,13 @@ work=$(mktemp -d /var/tmp/em-container.XXXXXX)
 name=em$$
 leader='' nspawn=''
 here=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
+. "$here/cgroups.sh"
 
 finish() {
     # Killing init kills every process in its PID namespace.
     [ -z "$leader" ] || kill -9 "$leader" 2>/dev/null
     [ -z "$nspawn" ] || wait "$nspawn" 2>/dev/null
+    remove_cgroups
     umount "$work/root" && umount "$work" && rmdir "$work"
 }
 mount -t tmpfs -o size=1g tmpfs "$work"
@@ -35,7 +37,7 @@ is_up() {
     esac
 }
 boot() {
-    systemd-nspawn --quiet -D "$work/root" -M $name --register=no --keep-unit --private-network --boot \
+    in_own_cgroup systemd-nspawn --quiet -D "$work/root" -M $name --register=no --keep-unit --private-network --boot \
         --capability=CAP_IPC_LOCK --console=pipe </dev/null >>"$work/console" 2>&1 &
     nspawn=$!
     for _ in $(seq 150); do

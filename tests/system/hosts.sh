@@ -11,6 +11,7 @@ root=$(realpath "$1") first=$(realpath "$2") second=$(realpath "$3")
 work=$(mktemp -d /var/tmp/em-hosts.XXXXXX)
 switch=em$$
 declare -A nspawn leader
+. "$(dirname "$0")/cgroups.sh"
 
 on() { at=$1; shift; (cd / || exit; nsenter -t "${leader[$at]}" -m -u -i -n -p -C --wd=/ -- env PATH=/usr/sbin:/usr/bin:/sbin:/bin "$@"); }
 finish() {
@@ -19,6 +20,7 @@ finish() {
         [ -z "${nspawn[$at]:-}" ] || wait "${nspawn[$at]}" 2>/dev/null
         umount "$work/$at/root" 2>/dev/null; ip netns del "$switch-$at" 2>/dev/null
     done
+    remove_cgroups
     ip netns del $switch; umount "$work" && rmdir "$work"
 }
 failed() {
@@ -52,7 +54,7 @@ boot() {
     ip link add "e$at" netns "$switch-$at" type veth peer name "v$at" netns $switch
     ip -n $switch link set "v$at" master br0 up
     ip -n "$switch-$at" link set lo up; ip -n "$switch-$at" addr add "10.0.34.$at/24" dev "e$at"; ip -n "$switch-$at" link set "e$at" up
-    systemd-nspawn --quiet -D "$dir/root" -M "$switch-$at" --register=no --keep-unit \
+    in_own_cgroup systemd-nspawn --quiet -D "$dir/root" -M "$switch-$at" --register=no --keep-unit \
         --network-namespace-path="/run/netns/$switch-$at" --boot --console=pipe </dev/null >"$dir/console" 2>&1 &
     nspawn[$at]=$!
     for _ in $(seq 200); do

@@ -12,6 +12,7 @@ root=$(dirname "$(realpath "$0")")/../../.cache/trees/ssh
 work=$(mktemp -d /var/tmp/em-ssh.XXXXXX)
 switch=ems$$ lister='' cutter=''
 declare -A nspawn leader
+. "$(dirname "$0")/cgroups.sh"
 
 on() {
     local at=$1; shift
@@ -29,6 +30,7 @@ finish() {
         wait "${nspawn[$at]}"
         umount "$work/$at/root"; ip netns del "$switch-$at"
     done 2>/dev/null
+    remove_cgroups
     ip netns del $switch; umount -l "$work" && rmdir "$work"
 }
 failed() {
@@ -69,7 +71,7 @@ boot() {
     ip link add eth0 netns "$switch-$at" type veth peer name "v$at" netns $switch
     ip -n $switch link set "v$at" master br0 up
     ip -n "$switch-$at" link set lo up; ip -n "$switch-$at" addr add "10.0.0.$at/24" dev eth0; ip -n "$switch-$at" link set eth0 up
-    systemd-nspawn --quiet -D "$dir/root" -M "$switch-$at" --register=no --keep-unit --resolv-conf=off --link-journal=no \
+    in_own_cgroup systemd-nspawn --quiet -D "$dir/root" -M "$switch-$at" --register=no --keep-unit --resolv-conf=off --link-journal=no \
         --network-namespace-path="/run/netns/$switch-$at" --boot --console=pipe </dev/null >"$dir/console" 2>&1 &
     nspawn[$at]=$!
 }
