@@ -334,6 +334,7 @@ adopt() {
 [Unit]
 After=network.target
 [Service]
+OOMScoreAdjust=200
 ExecStart=/opt/etcd/etcd --name m$at --data-dir /var/db/etcd/m$at --initial-cluster-token old \\
     --listen-client-urls http://10.0.0.$at:2379 --advertise-client-urls http://10.0.0.$at:2379 \\
     --listen-peer-urls http://10.0.0.$at:2380 --initial-advertise-peer-urls http://10.0.0.$at:2380 \\
@@ -356,6 +357,7 @@ END
     done
     expect 0 apply --ssh root
     expect 0 restart m1
+    on 1 sh -c 'grep -qx 200 /proc/$(pgrep -ox etcd)/oom_score_adj' || failed "a setting of the adopted unit is lost"
     [ "$(on 9 etcdctl --endpoints 10.0.0.1:2379 get key --print-value-only)" = value ] || failed "the key is lost"
     cp "$etcd/etcd" "$home"
     expect 0 member add m4 --host 10.0.0.4 --ssh root --copy etcd
@@ -363,7 +365,8 @@ END
     eventually "the cluster has four voters" healthy 4
     expect 0 member remove m4
     expect 0 member remove m3
-    expect 0 uninstall 10.0.0.3 10.0.0.4 --ssh root --yes; mentions 'delete .*adopted.conf'
+    on 4 mkdir /etc/etcd-manager/pki/hosts/10.0.0.44
+    expect 0 uninstall 10.0.0.3 10.0.0.4 --ssh root --yes; mentions 'delete .*adopted.conf'; mentions 'keep .*10.0.0.44'
     uninstalled 3 4
 }
 

@@ -128,12 +128,23 @@ pub(crate) async fn run(
         if outcome.code() == 0 && draft::was_managed(&members) {
             outcome = confirm_spec(arguments, &draft, &mut agent, ui).await?;
         }
+        if outcome.code() == 0 {
+            let hosts = hosts_with_units(&members);
+            Box::pin(adoption.restart_agents(&draft.loaded.spec, &hosts, ui)).await?;
+        }
         (agent, outcome)
     };
     if !arguments.restart || outcome.code() != 0 {
         return Ok(outcome);
     }
     renew(arguments, &mut agent, ui).await
+}
+
+/// The hosts on which a systemd unit started a member.
+fn hosts_with_units(members: &[Adoptee]) -> BTreeSet<&str> {
+    let is_unit = |file: &PathBuf| file.extension().is_some_and(|it| it == "service");
+    let started = members.iter().filter(|member| member.found.starters.iter().any(is_unit));
+    started.map(|member| member.host.as_str()).collect()
 }
 
 /// Adopts the members that the spec file lists, identifying them by their data directories.

@@ -54,6 +54,8 @@ enum Step {
     Delete(PathBuf),
     /// Appends a suffix, so that the host can join another cluster.
     Rename(PathBuf),
+    /// Reports the keys of another address. They may be another host's, on shared storage.
+    Keep(PathBuf),
 }
 
 impl fmt::Display for Step {
@@ -61,6 +63,11 @@ impl fmt::Display for Step {
         match self {
             Self::Run(words) => write!(formatter, "run {}", words.join(" ")),
             Self::Delete(path) => write!(formatter, "delete {}", path.display()),
+            Self::Keep(path) => write!(
+                formatter,
+                "keep the private keys in {}; delete them yourself if that was this host's address",
+                path.display()
+            ),
             Self::Rename(path) => {
                 write!(formatter, "rename {} to *.uninstalled-TIME", path.display())
             }
@@ -77,6 +84,7 @@ impl Step {
         match self {
             Self::Run(words) => system::run(&words.iter().map(String::as_str).collect::<Vec<_>>()),
             Self::Delete(path) => delete(path).map_err(cannot("delete", path)),
+            Self::Keep(_) => Ok(()),
             // It was inside a directory that has just been renamed.
             Self::Rename(path) if !path.exists() => Ok(()),
             Self::Rename(path) => {
@@ -119,6 +127,10 @@ pub(super) async fn uninstall(
 
     let mut steps = service_steps(&units, file.as_ref().map(|_| &*config), environment);
     steps.extend(deleted.into_iter().map(Step::Delete));
+    if let Some(own) = file.as_ref().and_then(certificate_dir) {
+        let all = own.parent().into_iter().flat_map(list);
+        steps.extend(all.filter(|dir| *dir != own && dir.is_dir()).map(Step::Keep));
+    }
     if let Some(AgentFile { state_dir, record_dir, .. }) = file {
         let records = record_dir.unwrap_or_else(|| agent_file::default_record_dir(&state_dir));
         // agent.toml comes last, because a repeated run finds the other paths through it.
@@ -142,6 +154,10 @@ fn certificate_dir(file: &AgentFile) -> Option<PathBuf> {
     dir.ends_with(Path::new(HOSTS_DIR).join(bare(&file.host))).then(|| dir.to_owned())
 }
 
+fn list(dir: &Path) -> Vec<PathBuf> {
+    fs::read_dir(dir).into_iter().flatten().flatten().map(|item| item.path()).collect()
+}
+
 fn has_mark(path: &Path, mark: &str) -> bool {
     !path.is_symlink() && fs::read_to_string(path).is_ok_and(|text| text.contains(mark))
 }
@@ -160,10 +176,11 @@ fn units() -> Vec<String> {
 
 /// The drop-ins that `join` and `adopt` wrote. A package may have removed their units already.
 fn drop_ins() -> Vec<PathBuf> {
-    let list = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.path());
-    let dirs = list(UNIT_DIR.into()).filter(|dir| dir.extension().is_some_and(|it| it == "d"));
+    let dirs = list(Path::new(UNIT_DIR))
+        .into_iter()
+        .filter(|dir| dir.extension().is_some_and(|it| it == "d"));
     let is_adoptions = |file: &PathBuf| DROP_IN_MARKS.iter().any(|mark| has_mark(file, mark));
-    dirs.flat_map(list).filter(is_adoptions).chain([DROP_IN.into()]).collect()
+    dirs.flat_map(|dir| list(&dir)).filter(is_adoptions).chain([DROP_IN.into()]).collect()
 }
 
 /// Stops the agent, and removes its units or init script.

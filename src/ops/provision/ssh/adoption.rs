@@ -1,14 +1,15 @@
 //! `adopt --ssh`: finds the hosts of a running cluster, and gives each an enrolled agent. The agents
 //! use TLS with a new CA; the members' own TLS settings are not changed.
 
-use std::{fmt::Write as _, fs, path::Path};
+use std::{collections::BTreeSet, fmt::Write as _, fs, path::Path};
 
 use host::FoundMember;
 use spec::{ClusterSpec, host_and_port};
 
 use super::{
-    Prepared, Setup, SshOptions, decide, prepare, probe::ProbeRequest, prober::Prober,
-    programs::Programs, read_programs, session::Session, survey::survey,
+    Prepared, Setup, SshOptions, agents::Agents, decide, execute::AFTER_MAX, install, prepare,
+    probe::ProbeRequest, prober::Prober, programs::Programs, read_programs, report::note,
+    session::Session, survey::survey,
 };
 use crate::{
     connect::options::AgentOptions,
@@ -64,6 +65,34 @@ impl Adoption<'_> {
         let setup = Setup::new(&spec, self.options, self.agent_options, self.output);
         let setup = Setup { is_adoption: true, is_dry_run: self.is_dry_run, ..setup };
         Box::pin(prepare(setup, environment, reporter)).await
+    }
+
+    /// Restarts the agents on `hosts` one at a time, so that the nodes that they start inherit the
+    /// settings of the adopted units. Does nothing without `--ssh`.
+    pub async fn restart_agents(
+        &self,
+        spec: &ClusterSpec,
+        hosts: &BTreeSet<&str>,
+        reporter: &mut dyn Reporter,
+    ) -> Result<(), Failure> {
+        let Some(user) = &self.options.ssh else { return Ok(()) };
+        let agents = Agents::new(spec, self.agent_options)?;
+        for &host in hosts {
+            let failed = |cause: String| {
+                Failure::failed(format!(
+                    "{host}: the cluster is adopted, but the agent's restart failed: {cause}. Fix that, then run `systemctl restart etcd-manager` on one host at a time"
+                ))
+            };
+            let session = Session {
+                user: user.clone(),
+                host: host.to_owned(),
+                may_prompt: reporter.can_ask(),
+            };
+            install::restart(&session).await.map_err(|error| failed(error.to_string()))?;
+            agents.wait(host, true, AFTER_MAX).await.map_err(failed)?;
+            note(reporter, self.output, &format!("{host}: restarted the agent"));
+        }
+        Ok(())
     }
 
     /// Finds each member of the first endpoint's cluster on the host of its peer URL.

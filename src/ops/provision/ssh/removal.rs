@@ -121,7 +121,7 @@ async fn check(
         && hosts.iter().any(|it| bare(&it.host).eq_ignore_ascii_case(bare(name)))
     {
         return Err(format!(
-            "it is still a host of cluster {cluster}. Run `etcd-manager member remove` or `etcd-manager destroy` first"
+            "it is still a host of cluster {cluster}. Run `etcd-manager member remove` or `etcd-manager destroy` first, or `etcd-manager adopt --undo` to keep an adopted cluster running"
         ));
     }
     let is_settled = |report: &&StatusReport| {

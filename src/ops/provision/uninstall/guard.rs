@@ -20,13 +20,13 @@ const ENABLED_UNITS: &str = "/etc/systemd/system/multi-user.target.wants";
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Obstacle {
     #[error(
-        "it still belongs to a cluster, according to its own records. Run `etcd-manager member remove` or `etcd-manager destroy` first. If it was removed while it was down, select that cluster with --context or --file"
+        "it still belongs to a cluster, according to its own records. Run `etcd-manager member remove` or `etcd-manager destroy` first, or `etcd-manager adopt --undo` to keep an adopted cluster running. If it was removed while it was down, select that cluster with --context or --file"
     )]
     Member,
     #[error("cannot determine whether it belongs to a cluster: {0}")]
     Unknown(String),
     #[error(
-        "node {0} is still supervised there. If it has left its cluster, run `etcd-manager agent --auto --stop` on the host"
+        "node {0} is still supervised there. If it has left its cluster, run `etcd-manager agent --auto --stop` on the host. After `adopt --undo`, instead stop the etcd process and run `service etcd restart`, one host at a time"
     )]
     Node(String),
     #[error("etcd (pid {pid}) uses {}. Stop it first", path.display())]
