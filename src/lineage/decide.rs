@@ -89,8 +89,9 @@ pub fn decide(evidence: &Evidence) -> RecoveryVerdict {
 #[must_use]
 pub fn decide_after_move(evidence: &Evidence) -> RecoveryVerdict {
     let (verdict, candidates) = (decide(evidence), Candidates::of(evidence));
+    let is_known = |voter: &MemberId| !matches!(evidence.class(*voter), Class::Unknown(_));
     let replaces = verdict == RecoveryVerdict::Restart
-        && evidence.unknown().is_empty()
+        && candidates.voters().iter().all(is_known)
         && may_restore(evidence);
     match choose(&candidates, evidence) {
         Some((seed, log)) if replaces => {

@@ -12,7 +12,7 @@ use uuid::Uuid;
 /// The record's path in the state directory. It is archived together with the control log.
 const FILE: &str = "control/address-change";
 
-pub(crate) const UNFINISHED: &str = "the change of addresses is unfinished, so the nodes stay stopped. If `etcd-manager readdress` has exited, run it again";
+pub(crate) const UNFINISHED: &str = "the change of addresses is unfinished, so this host's nodes stay stopped. If `etcd-manager readdress` has exited, run it again";
 
 /// An operator's decision that the hosts have new addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -178,6 +178,16 @@ pub(crate) struct ConfigurationView {
     pub(crate) authority: Option<Authority>,
 }
 
+/// Why intact logs cannot be moved to new addresses yet.
+pub(crate) fn lacks_reports(request: &RecoveryRequest, evidence: &Evidence) -> String {
+    let causes = request.voters.iter().filter_map(|(member, voter)| match evidence.class(*member) {
+        Class::Unknown(cause) => Some(format!("; {} on {}: {cause}", voter.node, voter.host)),
+        _ => None,
+    });
+    let causes: String = causes.collect();
+    format!("a change of addresses needs a trusted report from every voter's host{causes}")
+}
+
 impl View {
     /// Builds the plan from a preview and a current observation.
     pub(crate) fn of_preview(preview: &Preview, observation: &Observation) -> Self {
@@ -317,10 +327,7 @@ impl View {
         }
         match request.decide(evidence) {
             RecoveryVerdict::Restart if request.addresses == Addresses::Changed => {
-                self.block(
-                    "a change of addresses needs a trusted report from every voter's host"
-                        .to_owned(),
-                );
+                self.block(lacks_reports(request, evidence));
                 self.unblocked_by.extend(self.confirmation.clone());
             }
             RecoveryVerdict::Restart => {}

@@ -73,7 +73,11 @@ pub(crate) async fn gather(cluster: &AgentContext) -> StatusReport {
     if report.advice.is_some() || unmanaged::describe(cluster, &state, &mut report).await {
         return report;
     }
-    Box::pin(gather_managed(cluster)).await
+    let mut report = Box::pin(gather_managed(cluster)).await;
+    if state.recovery.is_none() && cluster.group.as_ref().is_some_and(|it| it.readdressing.is_unfinished()) {
+        report.advice = Some(Advice::manual(crate::group::readdressing::UNFINISHED.to_owned()));
+    }
+    report
 }
 
 async fn gather_managed(cluster: &AgentContext) -> StatusReport {

@@ -22,7 +22,7 @@ use crate::{
         options::AgentOptions,
     },
     environment::Environment,
-    outcome::{Failure, Outcome, REFUSED},
+    outcome::{Failure, OK, Outcome, REFUSED},
     reporter::Reporter,
 };
 
@@ -206,6 +206,13 @@ impl<'a> Readdress<'a> {
         }
         reporter.line("waiting for the agents at their new addresses ...");
         let mut agent = rebuild::await_agents(self.spec, &self.change, self.options).await?;
-        rebuild::recover(&mut agent, &self.change, timeout, reporter).await
+        let outcome = rebuild::recover(&mut agent, &self.change, timeout, reporter).await?;
+        for (old, host) in self.change.hosts.iter().filter(|_| outcome.code() == OK) {
+            let step = Step::DeleteKeys { old: old.clone() };
+            if let Err(Failure { text, .. }) = call::<()>(&self.login, host, &step).await {
+                reporter.error(&format!("warning: {text}. To delete its old keys, run the same command again"));
+            }
+        }
+        Ok(outcome)
     }
 }

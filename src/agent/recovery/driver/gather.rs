@@ -62,8 +62,8 @@ impl RecoveryDriver {
                 if unreachable && self.lasted() < GATHERING_MAX {
                     return Ok(Next::Wait);
                 }
-                let reason = "a change of addresses needs a report from every voter's host";
-                self.abort(&recovery, reason.to_owned()).await // R1
+                let reason = crate::recovery::view::lacks_reports(&recovery.request, &evidence);
+                self.abort(&recovery, reason).await // R1
             }
             RecoveryVerdict::Restart => {
                 let reason = "enough voters may have intact data to form a quorum, so restart the nodes \

@@ -45,6 +45,8 @@ pub(super) enum Step {
     Request { host: String },
     /// Installs the issuer and the CA bundle, if any, and moves the agent to the new name.
     Switch { host: String, change: AddressChange, signed: Option<(String, String)> },
+    /// Deletes the issuer and the certificates of the machine's `old` name.
+    DeleteKeys { old: String },
 }
 
 /// A host's view of its cluster.
@@ -101,8 +103,16 @@ async fn run(request: &str, environment: &Environment) -> Result<serde_json::Val
             // Last, because it makes the agent restart.
             change.write(disk, &file.state_dir)?;
         }
+        Step::DeleteKeys { old } => delete_keys(&file, &old)?,
     }
     Ok(serde_json::Value::Null)
+}
+
+#[expect(clippy::disallowed_methods, reason = "the directory holds only certificates and keys")]
+fn delete_keys(file: &AgentFile, old: &str) -> std::io::Result<()> {
+    let current = certificate_dir(file).filter(|it| !it.ends_with(bare(old)));
+    let dir = current.map(|it| it.with_file_name(bare(old)));
+    dir.filter(|it| pki::issuers::has_issuer(it)).map_or(Ok(()), fs::remove_dir_all)
 }
 
 fn certificate_dir(file: &AgentFile) -> Option<&Path> {
