@@ -9,6 +9,7 @@ mod leadership;
 mod maintain;
 mod missing_members;
 pub(crate) mod requests;
+mod url_change;
 pub(crate) mod run_step;
 mod switch;
 
@@ -260,12 +261,8 @@ impl Reconciler {
             Ok(spec) => spec,
             Err(over) => return Ok(over),
         };
-        if self.is_interrupted(active) {
-            let reason = "interrupted; apply again to continue".to_owned();
-            return Ok(StepOutcome::Over(GoalOutcome::Interrupted, reason));
-        }
-        if let Some(over) = self.must_stop(&state, &goal) {
-            return Ok(over);
+        if let Some(outcome) = Box::pin(self.end_early(active, &state, &goal, &spec)).await? {
+            return Ok(outcome);
         }
         let (plan, observation) = self.observe_and_plan(&spec, &goal).await;
         active.exits.observe(&observation);
@@ -320,7 +317,20 @@ impl Reconciler {
         self.cluster.extend_round(active.deadline.saturating_duration_since(Instant::now()));
         active.exits.before_step(&chosen.action);
         self.switch.note(&chosen.action, &observation, &state);
+        active.updated = url_change::node_of(&chosen.action);
         self.run_step(active, &goal, &spec, &chosen.action, &chosen.reason).await
+    }
+
+    /// The result of the round if the request was interrupted or must stop.
+    async fn end_early(&mut self, active: &mut Active, state: &control::ControlState, goal: &Goal, spec: &ClusterSpec) -> Result<Option<StepOutcome>, ControlError> {
+        if let Some(outcome) = self.complete_url_change(active, goal, spec).await? {
+            return Ok(Some(outcome));
+        }
+        if self.is_interrupted(active) {
+            let reason = "interrupted; apply again to continue".to_owned();
+            return Ok(Some(StepOutcome::Over(GoalOutcome::Interrupted, reason)));
+        }
+        Ok(self.must_stop(state, goal))
     }
 
     async fn run_step(

@@ -17,6 +17,21 @@ const SERVES: &str = "it must restart to listen on its new peer URLs";
 /// The flag that holds a node's advertised peer URLs.
 const FLAG: &str = "initial-advertise-peer-urls";
 
+impl Action {
+    /// Whether this restart makes a node listen on peer URLs that the member list already has by then.
+    #[must_use]
+    pub fn completes_url_change(&self) -> bool {
+        matches!(self, Self::RestartNode { changes, .. } if changes.iter().any(|it| it.what == FLAG))
+    }
+}
+
+fn restart_reason(assessment: &Assessment<'_>) -> String {
+    if assessment.spec.is_tls_transition {
+        return format!("{SERVES}, and then admits plaintext clients without a certificate");
+    }
+    SERVES.to_owned()
+}
+
 /// Restarts the nodes whose member list entry has already been updated. Returns whether all of them
 /// could be planned.
 pub(crate) fn finish(assessment: &Assessment<'_>, forecast: &mut Forecast) -> bool {
@@ -27,7 +42,7 @@ pub(crate) fn finish(assessment: &Assessment<'_>, forecast: &mut Forecast) -> bo
             && !has_outdated_peer_urls(assessment, node);
         if is_updated {
             let before = forecast.steps.len();
-            let reason = SERVES.to_owned();
+            let reason = restart_reason(assessment);
             restart::one(
                 assessment,
                 forecast,
@@ -70,7 +85,7 @@ pub(crate) fn begin(
         restart::hand_over(assessment, forecast, &node.name, &|other| other != node.name);
         update_member(assessment, forecast, node);
         let changes = assessment.changes(&node.name);
-        forecast.step(restart::again(assessment, node, changes, None), SERVES);
+        forecast.step(restart::again(assessment, node, changes, None), restart_reason(assessment).as_str());
     }
     Some(())
 }

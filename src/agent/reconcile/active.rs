@@ -44,6 +44,8 @@ pub(crate) struct Active {
     /// The oldest release of any member when this request first observed one.
     pub(crate) first_release: Option<Release>,
     pub(crate) exits: Exits,
+    /// The node whose peer URLs the last step changed in the member list.
+    pub(crate) updated: Option<String>,
 }
 
 impl Active {
@@ -60,6 +62,7 @@ impl Active {
             backed_up: None,
             first_release: None,
             exits: Exits::default(),
+            updated: None,
         }
     }
 

@@ -141,6 +141,7 @@ async fn gather_managed(cluster: &AgentContext) -> StatusReport {
         add_backups(&mut report, cluster, desired, &answers).await;
     }
     report.warnings.extend(warnings::warnings(&report));
+    report.warnings.extend(warnings::unfinished_url_change(&plan).filter(|_| state.goal.is_none()));
     report.warnings.extend(space_warnings(&report.members, spec.space.auto));
     add_comparison(&mut report, &state, &spec, &answers);
     mark_full_quota(&mut report);

@@ -2,7 +2,7 @@
 
 use base::shown_bytes;
 use host::MemberReport;
-use plan::{Observation, Process};
+use plan::{Action, Observation, Plan, Process};
 
 use crate::{hosts::HostAnswer, status::StatusReport};
 
@@ -83,9 +83,17 @@ pub(super) fn tls_transition(observation: &Observation) -> Option<String> {
     });
     let names: Vec<&str> = both.map(|node| node.name.as_str()).collect();
     (!names.is_empty()).then(|| format!(
-        "{TLS_TRANSITION}: plaintext clients without a certificate are accepted by {}. Once all clients have switched, apply a spec without `transition` (docs/guides/change/tls.md)",
+        "{TLS_TRANSITION}: plaintext clients without a certificate are accepted by {}. Once all clients have switched, remove `transition` to require TLS, or remove [tls] to turn it off (docs/guides/change/tls.md)",
         names.join(", ")
     ))
+}
+
+/// Names a member that does not listen on the peer URLs in the member list.
+pub(super) fn unfinished_url_change(plan: &Plan) -> Option<String> {
+    let actions = plan.steps.iter().map(|step| &step.action);
+    let mut due = actions.take_while(|it| !matches!(it, Action::UpdateMember { .. }));
+    let (_, node) = due.find(|it| it.completes_url_change())?.subject()?;
+    Some(format!("{node} does not listen on its new peer URLs yet, so snapshots and lease renewals may not reach it. Run `etcd-manager apply --now`"))
 }
 
 fn full(member: &MemberReport) -> Option<String> {

@@ -51,9 +51,9 @@ async fn failure(member: &Member, tls: &ClientTls) -> Option<String> {
     let url = https(&member.peer_urls)?;
     let answer = tokio::time::timeout(ANSWER_MAX, client::page(url, "/version", Some(tls))).await;
     let error = answer.ok()?.err().filter(|it| it.kind() != ErrorKind::ConnectionRefused)?;
-    let name = &member.name;
-    Some(format!(
-        "a connection to {name} at {url} with its peer certificate failed: {}. See `etcd-manager logs {name}`, correct the certificates or the peer allow-list, and apply again",
-        ErrorChain(&error)
+    let (name, cause) = (&member.name, ErrorChain(&error).to_string());
+    // A member that answers in plaintext still awaits its restart, which the planner runs first.
+    (!cause.contains("InvalidContentType")).then(|| format!(
+        "a connection to {name} at {url} with its peer certificate failed: {cause}. See `etcd-manager logs {name}`, correct the certificates or the peer allow-list, and apply again"
     ))
 }
