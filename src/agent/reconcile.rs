@@ -9,9 +9,9 @@ mod leadership;
 mod maintain;
 mod missing_members;
 pub(crate) mod requests;
-mod url_change;
 pub(crate) mod run_step;
 mod switch;
+mod url_change;
 
 use std::sync::Arc;
 
@@ -322,7 +322,13 @@ impl Reconciler {
     }
 
     /// The result of the round if the request was interrupted or must stop.
-    async fn end_early(&mut self, active: &mut Active, state: &control::ControlState, goal: &Goal, spec: &ClusterSpec) -> Result<Option<StepOutcome>, ControlError> {
+    async fn end_early(
+        &mut self,
+        active: &mut Active,
+        state: &control::ControlState,
+        goal: &Goal,
+        spec: &ClusterSpec,
+    ) -> Result<Option<StepOutcome>, ControlError> {
         if let Some(outcome) = self.complete_url_change(active, goal, spec).await? {
             return Ok(Some(outcome));
         }

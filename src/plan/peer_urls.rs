@@ -85,7 +85,10 @@ pub(crate) fn begin(
         restart::hand_over(assessment, forecast, &node.name, &|other| other != node.name);
         update_member(assessment, forecast, node);
         let changes = assessment.changes(&node.name);
-        forecast.step(restart::again(assessment, node, changes, None), restart_reason(assessment).as_str());
+        forecast.step(
+            restart::again(assessment, node, changes, None),
+            restart_reason(assessment).as_str(),
+        );
     }
     Some(())
 }

@@ -44,7 +44,9 @@ pub(crate) async fn carry_out(
     let is_forbidden = permitted.is_err();
     let result = match permitted {
         // The interrupt arrived while the hook was running.
-        Ok(()) if step.is_interrupted() && !action.completes_url_change() => Err(StepError::Interrupted),
+        Ok(()) if step.is_interrupted() && !action.completes_url_change() => {
+            Err(StepError::Interrupted)
+        }
         Ok(()) => execute(step, action).await,
         Err(error) => Err(error),
     };

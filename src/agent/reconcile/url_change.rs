@@ -30,14 +30,22 @@ fn completes(action: &Action, updated: &str) -> bool {
 
 impl Reconciler {
     /// Runs the outstanding restart of a request that is about to end, if the planner allows it (R5).
-    pub(super) async fn complete_url_change(&mut self, active: &mut Active, goal: &Goal, spec: &ClusterSpec) -> Result<Option<StepOutcome>, ControlError> {
+    pub(super) async fn complete_url_change(
+        &mut self,
+        active: &mut Active,
+        goal: &Goal,
+        spec: &ClusterSpec,
+    ) -> Result<Option<StepOutcome>, ControlError> {
         let deadline = active.deadline;
         let is_ending = self.is_interrupted(active) || Instant::now() >= deadline;
         let Some(node) = active.updated.take_if(|_| is_ending) else { return Ok(None) };
         for _ in 0..POLLS_MAX {
             let (plan, _) = self.observe_and_plan(spec, goal).await;
             let state = self.cluster.control.state();
-            if plan.is_refused() || state.recovery.is_some() || self.must_stop(&state, goal).is_some() {
+            if plan.is_refused()
+                || state.recovery.is_some()
+                || self.must_stop(&state, goal).is_some()
+            {
                 break;
             }
             if let Some(step) = plan.steps.first().filter(|it| completes(&it.action, &node)) {

@@ -180,10 +180,11 @@ pub(crate) struct ConfigurationView {
 
 /// Why intact logs cannot be moved to new addresses yet.
 pub(crate) fn lacks_reports(request: &RecoveryRequest, evidence: &Evidence) -> String {
-    let causes = request.voters.iter().filter_map(|(member, voter)| match evidence.class(*member) {
-        Class::Unknown(cause) => Some(format!("; {} on {}: {cause}", voter.node, voter.host)),
-        _ => None,
-    });
+    let causes =
+        request.voters.iter().filter_map(|(member, voter)| match evidence.class(*member) {
+            Class::Unknown(cause) => Some(format!("; {} on {}: {cause}", voter.node, voter.host)),
+            _ => None,
+        });
     let causes: String = causes.collect();
     format!("a change of addresses needs a trusted report from every voter's host{causes}")
 }

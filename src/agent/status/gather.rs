@@ -74,7 +74,9 @@ pub(crate) async fn gather(cluster: &AgentContext) -> StatusReport {
         return report;
     }
     let mut report = Box::pin(gather_managed(cluster)).await;
-    if state.recovery.is_none() && cluster.group.as_ref().is_some_and(|it| it.readdressing.is_unfinished()) {
+    if state.recovery.is_none()
+        && cluster.group.as_ref().is_some_and(|it| it.readdressing.is_unfinished())
+    {
         report.advice = Some(Advice::manual(crate::group::readdressing::UNFINISHED.to_owned()));
     }
     report

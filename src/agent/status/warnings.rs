@@ -93,7 +93,9 @@ pub(super) fn unfinished_url_change(plan: &Plan) -> Option<String> {
     let actions = plan.steps.iter().map(|step| &step.action);
     let mut due = actions.take_while(|it| !matches!(it, Action::UpdateMember { .. }));
     let (_, node) = due.find(|it| it.completes_url_change())?.subject()?;
-    Some(format!("{node} does not listen on its new peer URLs yet, so snapshots and lease renewals may not reach it. Run `etcd-manager apply --now`"))
+    Some(format!(
+        "{node} does not listen on its new peer URLs yet, so snapshots and lease renewals may not reach it. Run `etcd-manager apply --now`"
+    ))
 }
 
 fn full(member: &MemberReport) -> Option<String> {

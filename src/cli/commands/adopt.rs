@@ -30,6 +30,7 @@ use crate::{
     ui::Ui,
 };
 
+const LOCAL_ENDPOINT: &str = "http://127.0.0.1:2379";
 /// How long `--undo` waits for a host to restore its original init files.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(20);
 const UNDO_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -44,7 +45,7 @@ pub(crate) struct Adopt {
         long,
         value_name = "URL",
         value_delimiter = ',',
-        default_value = "http://127.0.0.1:2379"
+        default_value = LOCAL_ENDPOINT
     )]
     endpoints: Vec<String>,
     /// Print the spec, describe the adoption on standard error, and change nothing
@@ -131,6 +132,9 @@ pub(crate) async fn run(
         if outcome.code() == 0 {
             let hosts = hosts_with_units(&members);
             Box::pin(adoption.restart_agents(&draft.loaded.spec, &hosts, ui)).await?;
+            if draft.is_new {
+                ui.error("The spec keeps the running settings. To add the protection of a cluster from `init`, see docs/guides/setup/adopt.md#after-the-adoption");
+            }
         }
         (agent, outcome)
     };

@@ -210,7 +210,9 @@ impl<'a> Readdress<'a> {
         for (old, host) in self.change.hosts.iter().filter(|_| outcome.code() == OK) {
             let step = Step::DeleteKeys { old: old.clone() };
             if let Err(Failure { text, .. }) = call::<()>(&self.login, host, &step).await {
-                reporter.error(&format!("warning: {text}. To delete its old keys, run the same command again"));
+                reporter.error(&format!(
+                    "warning: {text}. To delete its old keys, run the same command again"
+                ));
             }
         }
         Ok(outcome)

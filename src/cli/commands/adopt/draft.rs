@@ -131,6 +131,7 @@ impl Draft {
                 text.push_str(&format!("\n    its next restart changes {change}"));
             }
         }
+        text.push_str("\nenvironment variables that the spec does not list, such as TZ, are unset from a member's next start");
         if self.is_new && was_managed(members) {
             text.push_str(
                 "\nwarning: a manager ran this cluster before, and the new spec lacks its settings, such as [backup] and [recovery]. If you \

@@ -19,7 +19,7 @@ use spec::{AGENT_PORT, FoundNode, host_and_port};
 use tonic::transport::Channel;
 use wire::agentpb::{FoundRequest, HelloRequest, agent_client::AgentClient};
 
-use super::Adopt;
+use super::{Adopt, LOCAL_ENDPOINT};
 
 /// The advice for a host without an agent.
 const START_ONE: &str = "start an agent on that host (docs/guides/setup/adopt.md)";
@@ -54,6 +54,18 @@ pub(crate) struct Adoptee {
     pub(crate) found: FoundMember,
 }
 
+/// On a machine without a member, the spec file's client URLs replace the default endpoint.
+fn endpoints(arguments: &Adopt) -> Vec<String> {
+    if arguments.endpoints == [LOCAL_ENDPOINT]
+        && (arguments.restart || arguments.undo)
+        && let Ok(loaded) = spec::load(&arguments.spec.file())
+        && !loaded.spec.nodes.iter().any(|node| is_local(&node.host))
+    {
+        return loaded.spec.nodes.into_iter().flat_map(|node| node.advertise_client_urls).collect();
+    }
+    arguments.endpoints.clone()
+}
+
 /// Finds every member of the cluster, starting from the first endpoint whose host can be inspected.
 pub(crate) async fn gather(
     arguments: &Adopt,
@@ -61,7 +73,7 @@ pub(crate) async fn gather(
 ) -> Result<Vec<Adoptee>, Failure> {
     let mut hosts: BTreeMap<String, HostFound> = BTreeMap::new();
     let mut unreachable = Vec::new();
-    for endpoint in &arguments.endpoints {
+    for endpoint in &endpoints(arguments) {
         let Some((host, port)) = host_and_port(endpoint) else {
             let text = format!(
                 "invalid endpoint {endpoint:?}: expected a URL such as http://10.0.0.1:2379"
