@@ -93,9 +93,15 @@ pub(crate) fn is_harmless(name: &str) -> bool {
     HARMLESS.contains(&name)
 }
 
+/// The prefix under which a member that is hidden until a restore keeps the spec's listeners.
+pub(crate) const SPECIFIED: &str = "EM_AFTER_RESTORE_";
+
 /// Whether the manager generates this variable from validated keys and flags.
 pub(crate) fn is_generated(name: &str) -> bool {
-    name.starts_with("ETCD_") || name == base::flags::AWAITS_RESTORE || is_managers(name)
+    name.starts_with("ETCD_")
+        || name.starts_with(SPECIFIED)
+        || name == base::flags::AWAITS_RESTORE
+        || is_managers(name)
 }
 
 /// Whether this variable holds one of the manager's TLS files.

@@ -6,12 +6,11 @@
 use sha2::{Digest, Sha256};
 
 use super::Launch;
+use crate::variables::SPECIFIED;
 
 const LISTEN: &str = "ETCD_LISTEN_CLIENT_URLS";
 /// The variables that open ports for clients.
 const CLIENT_LISTENERS: [&str; 2] = [LISTEN, "ETCD_LISTEN_CLIENT_HTTP_URLS"];
-/// The prefix under which their values from the spec are kept.
-const SPECIFIED: &str = "EM_AFTER_RESTORE_";
 const TOKEN: &str = "ETCD_INITIAL_CLUSTER_TOKEN";
 const DEFAULT_PORT: u16 = 2379;
 
