@@ -356,7 +356,8 @@ END
         [ "$(members)" = "$before" ] || failed "a member was restarted"
     done
     expect 0 apply --ssh root
-    expect 0 restart m1
+    expect 0 adopt --restart
+    [ "$(members)" != "$before" ] || failed "no member was restarted"
     on 1 sh -c 'grep -qx 200 /proc/$(pgrep -ox etcd)/oom_score_adj' || failed "a setting of the adopted unit is lost"
     [ "$(on 9 etcdctl --endpoints 10.0.0.1:2379 get key --print-value-only)" = value ] || failed "the key is lost"
     cp "$etcd/etcd" "$home"

@@ -99,9 +99,8 @@ async fn gather_managed(cluster: &AgentContext) -> StatusReport {
     let current = if was_removed { Err(catch_up::StaleState::Removed) } else { current };
     let mut observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, &spec);
     let unknown = unmanaged::mark_unknown(&mut observation, &state, &answers);
-    let history = host::history(&state);
     let goal = Goal::Converge(ApplyOptions::default());
-    let plan = plan::plan(&goal, &spec, &observation, &history);
+    let plan = plan::plan(&goal, &spec, &observation, &host::history(&state));
     report.cluster.clone_from(&spec.name);
     let is_whole = !spec.nodes.iter().any(|node| state.lost.get(&node.name) == Some(&node.host));
     report.converged = plan.is_converged() && is_whole && state.goal.is_none() && current.is_ok();

@@ -230,3 +230,15 @@ fn soak_v2_keys_are_restored_from_encrypted_copies_on_every_host() -> Result<()>
     }
     Ok(())
 }
+
+#[test]
+fn soak_a_destroyed_cluster_of_stock_etcd_is_restored() -> Result<()> {
+    let hosts = Hosts::new(Profile::of(oracle::Kind::Real36))?;
+    hosts.etcdctl(&["put", "key", "kept"])?;
+    hosts.succeed(&["backup", "create"])?;
+    hosts.succeed(&["backup", "export", "old.db"])?;
+    hosts.succeed(&["destroy", "--confirm", "many"])?;
+    hosts.succeed(&["restore", "--from-snapshot", "old.db", "--confirm", "many"])?;
+    ensure!(hosts.etcdctl(&["get", "key"])?.contains("kept"));
+    Ok(())
+}

@@ -102,7 +102,10 @@ fn move_with_reboots_and_back(server: Kind) -> Result<()> {
     relocate(&mut hosts, 16, 26)?;
     relocate(&mut hosts, 17, 27)?;
     reboot(&mut hosts)?;
+    let old_keys = hosts.certificates_of(15).with_file_name(netns::address(15));
+    ensure!(old_keys.exists());
     readdress(&hosts, CONFIRM, 0)?;
+    ensure!(!old_keys.exists());
     check_serves(&hosts, "last")?;
     reboot(&mut hosts)?;
     check_serves(&hosts, "last")?;

@@ -75,6 +75,35 @@ fn a_first_apply_that_was_interrupted_is_completed_by_the_next() -> Result<()> {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator writing a hook")]
+fn an_interrupt_does_not_separate_new_peer_urls_from_the_restart() -> Result<()> {
+    let mut managed = Managed::new(2, "")?;
+    let spare = managed.ports.remove(1).1;
+    let hook = managed.root().join("hook");
+    std::fs::write(&hook, "#!/bin/sh\n[ $ETCD_MANAGER_STEP != update-member ] || sleep 2")?;
+    std::fs::set_permissions(&hook, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
+    let hooks = format!("[hooks]\nafter = {hook:?}");
+    managed.write_spec(&hooks)?;
+    completes(&managed)?;
+    let _old = std::mem::replace(&mut managed.ports[0].1, spare);
+    managed.write_spec(&hooks)?;
+
+    let arguments = ["apply".to_owned(), managed.spec().display().to_string()];
+    let apply = Process::start(&oracle::manager(), &arguments, &[], &managed.root().join("out"))?;
+    wait::until_blocking(SOON, "the member list has the new URL", || {
+        let list = ctl::ok(Version::V35, &managed.endpoints(), &["member", "list"])?;
+        ensure!(list.contains(&managed.ports[0].1.url()), "{}", apply.log());
+        Ok(())
+    })?;
+    apply.signal(Signal::SIGINT)?;
+    wait::until_blocking(SOON, "the node has restarted", || {
+        let status = managed.status()?;
+        ensure!(status["converged"] == true, "{status}");
+        Ok(())
+    })
+}
+
+#[test]
 fn an_interrupted_rolling_restart_finishes_its_step_and_then_holds() -> Result<()> {
     let managed = Managed::new(3, "")?;
     completes(&managed)?;
