@@ -117,14 +117,14 @@ fn survives_maintenance_and_a_recovery(server: Kind) -> Result<()> {
         Ok(())
     };
 
+    undisturbed_by(&["member", "replace", "n1", "--yes"])?;
+    undisturbed_by(&["member", "move", "n3", "--host", &hosts.host(18), "--yes"])?;
     let rotation = hosts.run(&["pki", "rotate"])?;
     ensure!(rotation.code == 6, "{rotation:?}");
     copy_credentials(&hosts, patroni.dir.path())?;
     undisturbed_by(&["pki", "rotate", "--distributed"])?;
     // This also closes the connections that predate the rotation.
     undisturbed_by(&["restart", "--all"])?;
-    undisturbed_by(&["member", "replace", "n1", "--yes"])?;
-    undisturbed_by(&["member", "move", "n3", "--host", &hosts.host(18), "--yes"])?;
 
     hosts.power_off(16)?;
     hosts.power_off(18)?;
