@@ -126,8 +126,10 @@ fn survives_maintenance_and_a_recovery(server: Kind) -> Result<()> {
     // This also closes the connections that predate the rotation.
     undisturbed_by(&["restart", "--all"])?;
 
-    hosts.power_off(16)?;
-    hosts.power_off(18)?;
+    for lost in [16, 18] {
+        hosts.network.cut(lost)?;
+        hosts.power_off(lost)?;
+    }
     until_blocking(WAIT_MAX, "Patroni demotes the primary", || {
         ensure!(patroni.sql("select pg_is_in_recovery()")?.trim() == "t");
         Ok(())
