@@ -32,3 +32,13 @@ pub(crate) fn all(cluster: &AgentContext, spec: Option<&ClusterSpec>) -> Vec<Pat
     all.dedup();
     all
 }
+
+/// The CA bundle of this host, as PEM. Empty without TLS, or if it cannot be read.
+pub(crate) fn bundle(cluster: &AgentContext, spec: &ClusterSpec) -> String {
+    let file = match &cluster.group {
+        Some(group) => group.file.tls.as_ref().map(|tls| tls.trusted.clone()),
+        None => all(cluster, Some(spec)).first().map(|dir| dir.join(BUNDLE_FILE)),
+    };
+    let content = file.and_then(|file| disk::read(&*cluster.host.settings.disk, &file).ok());
+    String::from_utf8_lossy(&content.unwrap_or_default()).into_owned()
+}

@@ -57,6 +57,8 @@ pub(crate) struct AgentContext {
     pub(crate) comparison: Comparisons,
     /// Recent samples of this host's nodes.
     pub(crate) history: Mutex<History>,
+    /// The serial number of the issuer that an operator last sent to this host, and that operator.
+    pub(crate) issuer_request: Mutex<Option<(String, String)>>,
     /// The latest panic in blocking work.
     pub(crate) panic_warning: Mutex<Option<String>>,
 }
@@ -89,6 +91,7 @@ impl AgentContext {
             space: Space::default(),
             comparison: Comparisons::default(),
             history: Mutex::default(),
+            issuer_request: Mutex::default(),
             panic_warning: Mutex::default(),
         })
     }

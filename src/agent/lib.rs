@@ -56,6 +56,7 @@ pub use backups::{
     notes::{earlier_backups, v2_warning},
     v2_keys::read_v2_keys,
 };
+pub use certificates::refusal::CERTIFICATE_REVOKED;
 pub use config_warnings::check_agent_file;
 pub use error::AgentError;
 pub use group::{blockage::BLOCKED, connection, readdressing::AddressChange};
@@ -64,7 +65,9 @@ pub use recovery::view::LossView;
 pub use run::{AgentOptions, run, stop_nodes};
 pub use state_dir::SOCKET;
 pub use status::{
-    HOST_IS_LEAVING, StatusReport, layout,
+    HOST_IS_LEAVING, StatusReport,
+    client_certificates::ClientCertificateReport,
+    layout,
     table::{StatusView, status_table},
 };
 pub use task_set::BLOCKING_THREAD;

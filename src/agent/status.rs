@@ -3,6 +3,7 @@
 
 mod advice;
 pub(crate) mod backups;
+pub(crate) mod client_certificates;
 mod comparison;
 pub(crate) mod gather;
 pub mod layout;
@@ -93,6 +94,9 @@ pub struct StatusReport {
     pub builds: Option<String>,
     /// The nodes of the spec in its order, then nodes that exist only in the control state.
     pub members: Vec<MemberReport>,
+    /// The newest recorded certificate of each user and application.
+    #[serde(default)]
+    pub client_certificates: Vec<client_certificates::ClientCertificateReport>,
     /// Differences from the spec, and obstacles to convergence.
     pub notes: Vec<String>,
     /// Problems that need attention before they cause an outage.

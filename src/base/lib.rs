@@ -5,6 +5,7 @@
 //! The crate does no file or network I/O and starts no threads or tasks.
 
 mod backoff;
+pub mod certificates;
 mod clock;
 mod error;
 pub mod flags;

@@ -3,6 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use ops::{
+    certificates::{self, Contact},
     connect::{self, CurrentSpec, old_agent, options::AgentOptions},
     environment::Environment,
     outcome::{Failure, OK, Outcome},
@@ -94,6 +95,14 @@ pub(crate) async fn apply_loaded(
     let outcome = ui.follow(lines, how.output).await?;
     if outcome.code() == OK {
         connect::refresh_context(&mut agent).await;
+        Box::pin(certificates::register(
+            &mut agent,
+            &loaded.spec.source,
+            Contact::Changing,
+            environment,
+            ui,
+        ))
+        .await;
     }
     old_agent::check(&mut agent, &loaded.spec, outcome).await
 }

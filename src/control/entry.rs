@@ -13,7 +13,7 @@ use crate::{
     divergence::DivergenceEntry,
     recovery::{REPAIR_VERSION, RecoveryEntry, STOCK_VERSION},
     salvage::SALVAGE_VERSION,
-    trust::{TRUST_VERSION, TrustEntry},
+    trust::TrustEntry,
 };
 
 /// The highest entry version that this build reads and writes.
@@ -176,7 +176,7 @@ pub enum Entry {
         /// The change to the node's divergence record.
         entry: DivergenceEntry,
     },
-    /// A host's issuer, or a revocation. Since version 13.
+    /// A host's issuer, issued certificates, or a revocation. Since version 13.
     Trust(TrustEntry),
     /// A member is being replaced automatically. Since version 7.
     AutoReplaced { node: String, why: String },
@@ -417,7 +417,7 @@ impl Entry {
             Self::Recovery(entry) if entry.needs_salvage_version() => SALVAGE_VERSION,
             Self::Task { task: Task::Convert { .. }, .. } => CONVERSION_VERSION,
             Self::Defragmentation { .. } => REPAIR_VERSION,
-            Self::Trust(_) => TRUST_VERSION,
+            Self::Trust(entry) => entry.version(),
             Self::RestoreAwaited => 10,
             Self::Backup(_) => 9,
             Self::Recovery(RecoveryEntry::Begin { request, .. }) if request.restores() => 9,

@@ -54,7 +54,7 @@ pub use state::{
     lineage::{NOT_ARCHIVED, Settled},
 };
 pub use storage::abandoned::AbandonedGroup;
-pub use trust::{TrustEntry, TrustRecord};
+pub use trust::{ISSUED_MAX, TrustEntry, TrustRecord};
 
 /// The name of this build: `ETCD_MANAGER_BUILD` if it was set at compile time, else the version.
 pub const BUILD: &str = match option_env!("ETCD_MANAGER_BUILD") {

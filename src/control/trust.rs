@@ -1,13 +1,20 @@
-//! The hosts' issuers and the revoked serial numbers. Every agent derives its revocation list from
-//! this record, so a host that was down learns of a revocation with the rest of the log. See
-//! docs/internals/decisions/0032.
+//! The hosts' issuers, the certificates of users and applications, and the revoked serial numbers.
+//! Every agent derives its revocation list from this record, so a host that was down learns of a
+//! revocation with the rest of the log. See docs/internals/decisions/0032.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::certificates::IssuedCertificate;
 use serde::{Deserialize, Serialize};
 
 /// The entry version that introduced [`TrustEntry`].
-pub(crate) const TRUST_VERSION: u32 = 13;
+const TRUST_VERSION: u32 = 13;
+/// The entry version that introduced the holders of certificates.
+const HOLDERS_VERSION: u32 = 15;
+/// The most certificates that agents register, because every snapshot includes them.
+pub const ISSUED_MAX: usize = 10_000;
+/// The most names or serial numbers that one event lists.
+const LISTED_MAX: usize = 5;
 
 /// A change to the [`TrustRecord`]. Serial numbers are hexadecimal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,17 +32,51 @@ pub enum TrustEntry {
     HostRemoved { host: String },
     /// Revokes a certificate at an operator's request.
     Revoked { serial: String },
+    /// Revokes the certificates of a user or application. Since version 15.
+    HolderRevoked { holder: String, serials: Vec<String> },
+    /// Copies revocations that the log lacks from a host's list. Since version 15.
+    RevocationsImported { host: String, serials: Vec<String> },
+    /// Records certificates, and forgets those that expired long before `now_ms`. Since version 15.
+    Registered { certificates: Vec<IssuedCertificate>, now_ms: u64 },
 }
 
 impl TrustEntry {
+    pub(crate) const fn version(&self) -> u32 {
+        match self {
+            Self::Issuer { .. } | Self::HostRemoved { .. } | Self::Revoked { .. } => TRUST_VERSION,
+            Self::HolderRevoked { .. }
+            | Self::RevocationsImported { .. }
+            | Self::Registered { .. } => HOLDERS_VERSION,
+        }
+    }
+
     /// The kind, description and outcome of the entry's event.
     pub(crate) fn event(&self) -> (&'static str, String, &'static str) {
         let what = match self {
             Self::Issuer { host, serial, .. } => format!("{host} uses the issuer {serial}"),
             Self::HostRemoved { host } => format!("revoked the certificates of {host}"),
             Self::Revoked { serial } => format!("revoked the certificate {serial}"),
+            Self::HolderRevoked { holder, serials } => {
+                format!("revoked the certificates of {holder}: {}", listed(serials.iter()))
+            }
+            Self::RevocationsImported { host, serials } => {
+                format!("imported revocations from {host}: {}", listed(serials.iter()))
+            }
+            Self::Registered { certificates, .. } => {
+                let holders = certificates.iter().map(|it| &it.holder);
+                format!("registered certificates of {}", listed(holders))
+            }
         };
         ("agent", what, "done")
+    }
+}
+
+fn listed<'a>(items: impl Iterator<Item = &'a String>) -> String {
+    let all: BTreeSet<&str> = items.map(String::as_str).collect();
+    let first = all.iter().copied().take(LISTED_MAX).collect::<Vec<_>>().join(", ");
+    match all.len().saturating_sub(LISTED_MAX) {
+        0 => first,
+        more => format!("{first} and {more} more"),
     }
 }
 
@@ -44,6 +85,9 @@ pub struct TrustRecord {
     /// The serial numbers of each host's issuers, by the subject of their CA.
     pub issuers: BTreeMap<String, BTreeMap<String, String>>,
     pub revoked: BTreeSet<String>,
+    /// The certificates of users and applications, by serial number. Since version 15.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub issued: BTreeMap<String, IssuedCertificate>,
 }
 
 impl TrustRecord {
@@ -54,7 +98,7 @@ impl TrustRecord {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.issuers.is_empty() && self.revoked.is_empty()
+        self.issuers.is_empty() && self.revoked.is_empty() && self.issued.is_empty()
     }
 
     pub(crate) fn apply(&mut self, entry: &TrustEntry) {
@@ -68,6 +112,14 @@ impl TrustRecord {
             }
             TrustEntry::HostRemoved { host } => {
                 self.revoked.extend(self.issuers.remove(host).unwrap_or_default().into_values());
+            }
+            TrustEntry::HolderRevoked { serials, .. }
+            | TrustEntry::RevocationsImported { serials, .. } => {
+                self.revoked.extend(serials.iter().cloned());
+            }
+            TrustEntry::Registered { certificates, now_ms } => {
+                self.issued.retain(|_, it| it.is_tracked(*now_ms));
+                self.issued.extend(certificates.iter().map(|it| (it.serial.clone(), it.clone())));
             }
             TrustEntry::Revoked { serial } => {
                 self.revoked.insert(serial.clone());

@@ -5,6 +5,7 @@
 //! its output and questions to a [`reporter::Reporter`], which the `cli` crate implements.
 
 pub mod catalog;
+pub mod certificates;
 pub mod connect;
 pub mod control_group;
 pub mod doctor;

@@ -75,6 +75,7 @@ pub async fn serve(
 ) {
     let tasks = TaskTracker::new();
     let refusals = Refusals::default();
+    let revocations = tls::RevocationWatch::start(tls.as_ref());
     let accept = async {
         loop {
             let (io, from) = match tls::accept(&listener).await {
@@ -88,10 +89,14 @@ pub async fn serve(
             let Some(ticket) = terms.admit(Some(from)).await else { continue };
             let (router, account, timeouts) =
                 (router.clone(), ticket.account().clone(), terms.timeouts);
-            let (tls, refusals) = (tls.clone(), refusals.clone());
+            let (tls, refusals, revocations) = (tls.clone(), refusals.clone(), revocations.clone());
             let served = async move {
                 match tls::admit(tls.as_ref(), io, from).await {
-                    Ok(io) => serve_connection(io, router, account, timeouts).await,
+                    Ok(io) => tokio::select! {
+                        biased;
+                        () = revocations.revoked(&io) => {}
+                        () = serve_connection(io, router, account, timeouts) => {}
+                    },
                     Err(error) => refusals.log_handshake(from, &error),
                 }
             };

@@ -127,6 +127,7 @@ impl Store {
         let lacking = request.hosts.iter().find(|host| !names.contains(host));
         let (lacks, what) = match lacking {
             Some(host) => (true, format!("is not valid for {host}")),
+            None if self.ledger()?.is_revoked(&certificate) => (true, "is revoked".to_owned()),
             None => (
                 purpose_of(&certificate, &stem_of(file)) != request.purpose
                     || certificate.common_name.is_empty() != request.common_name.is_empty(),
@@ -172,7 +173,7 @@ impl Store {
             let label = format!("{}-{stem}-key", dir.replace('/', "-"));
             self.move_to_archive(&format!("{dir}/{stem}-key.pem"), &label)?;
         }
-        authority.issue(&request, self.now)?.save(&*self.disk, &file, &key)?;
+        self.sign(authority, &request, &self.dir.join(dir), stem)?;
         Ok(IssuedFile {
             file,
             result: if is_there { IssueResult::Renewed } else { IssueResult::Made },
@@ -217,9 +218,23 @@ impl Store {
             purpose: purpose_of(&certificate, &stem),
             lifetime: lifetime.unwrap_or_else(|| certificate.lifetime()),
         };
-        let (file, key) = pair(file.parent().unwrap_or(&self.dir), &stem);
-        authority.issue(&request, self.now)?.save(&*self.disk, &file, &key)?;
-        Ok(())
+        self.sign(authority, &request, file.parent().unwrap_or(&self.dir), &stem)
+    }
+
+    /// Issues a certificate, records it, and writes it to its holder's directory.
+    fn sign(
+        &self,
+        authority: &Authority,
+        request: &Request,
+        dir: &Path,
+        stem: &str,
+    ) -> Result<(), PkiError> {
+        let issued = authority.issue(request, self.now)?;
+        let holder = dir.file_name().unwrap_or_default().to_string_lossy();
+        let is_host = dir.parent().is_some_and(|parent| parent.ends_with(HOSTS_DIR));
+        self.record(&issued.certificate, &holder, is_host)?;
+        let (file, key) = pair(dir, stem);
+        Ok(issued.save(&*self.disk, &file, &key)?)
     }
 
     /// The distinct directories that contain these files.
@@ -302,10 +317,7 @@ fn requests(requested: &IssueRequest, name: &str) -> Vec<(&'static str, Request)
 
 /// Validates a name for use as a directory name and in a certificate.
 fn check_name(name: &str) -> Result<(), PkiError> {
-    let legal = name.starts_with(|c: char| c.is_ascii_alphanumeric() || c == ':')
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || ['.', '_', '-', ':'].contains(&c))
-        && name.len() <= 253;
-    if legal {
+    if base::certificates::is_holder_name(name) {
         return Ok(());
     }
     Err(PkiError::Refused(format!(

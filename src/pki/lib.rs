@@ -4,6 +4,7 @@
 
 pub mod issue;
 pub mod issuers;
+pub mod ledger;
 pub mod rotate;
 pub mod show;
 pub mod store;

@@ -79,6 +79,7 @@ impl Store {
                  certificates and keys to their hosts, then run `pki rotate drop --distributed`",
             ),
             (RotationPhase::Reissue, RotationState::Trusting) => {
+                self.save_ledger_in(NEXT, &self.ledger()?)?;
                 self.move_to_archive(AUTHORITY, AUTHORITY)?;
                 self.rename(NEXT, AUTHORITY)?;
                 self.reissue()
@@ -121,6 +122,7 @@ impl Store {
             name = format!("{}+", current.common_name);
         }
         let next = self.authority()?.succeed(&name, self.now)?;
+        self.record_authority(next.certificate())?;
         next.save(&*self.disk, &self.dir.join(NEXT))?;
         self.spread_trust()
     }

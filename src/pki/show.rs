@@ -37,7 +37,7 @@ pub struct ListedCertificate {
     pub expires: Option<String>,
     /// Whole days; negative once it has expired.
     pub days_left: Option<i64>,
-    /// `good`, `expiring`, `expired` or `unusable`.
+    /// `good`, `expiring`, `expired`, `unusable` or `revoked`.
     pub state: &'static str,
     /// The problem and its fix.
     pub problem: Option<String>,
@@ -72,6 +72,14 @@ impl Store {
             }
             for file in self.leaves(&dir)? {
                 certificates.push(self.leaf_shown(&dir, &file));
+            }
+        }
+        if has_authority {
+            let ledger = self.ledger()?;
+            for listed in &mut certificates {
+                if leaf(&self.dir.join(&listed.file)).is_ok_and(|it| ledger.is_revoked(&it)) {
+                    (listed.state, listed.problem) = ("revoked", None);
+                }
             }
         }
         Ok(CertificateListing { schema: 1, rotation, certificates })

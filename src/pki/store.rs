@@ -81,6 +81,7 @@ impl Store {
         }
         let authority = Authority::create(&self.authority_name(name), self.now)?;
         authority.save(&*self.disk, &self.dir.join(DRAFT))?;
+        self.record_authority(authority.certificate())?;
         self.rename(DRAFT, AUTHORITY)?;
         Ok(true)
     }
@@ -123,6 +124,7 @@ impl Store {
         names: &[String],
     ) -> Result<String, PkiError> {
         let issuer = self.signing_authority()?.sign_issuer(request, host, names, self.now)?;
+        self.record(&issuer, bare(host), true)?;
         let path = self.dir.join(ISSUERS);
         self.disk.create_dir_all(&path).map_err(|source| PkiError::Disk { path, source })?;
         self.put_if_other(&self.issuer_file(host), &issuer)?;

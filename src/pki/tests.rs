@@ -390,3 +390,22 @@ fn a_renewal_as_a_client_removes_the_operator_role() {
     store.issue(&IssueRequest { renew: true, ..issue_request("ann", Holder::Client) }).unwrap();
     assert!(!store.is_operator("ann"));
 }
+
+#[test]
+fn the_ledger_is_complete_only_for_a_ca_that_never_signed_without_it() {
+    let fixture = Fixture::filled();
+    let store = fixture.open();
+    assert!(store.ledger().unwrap().is_complete());
+    // As if an earlier release had issued the first certificate.
+    fs::remove_file(fixture.path("ca/issued.json")).unwrap();
+    store.renew(&fixture.path("people/ann/client.pem"), None).unwrap();
+    for (phase, serials, is_complete) in [
+        (RotationPhase::Trust, 2, false),
+        (RotationPhase::Reissue, 3, false),
+        (RotationPhase::Drop, 1, true),
+    ] {
+        store.rotate(phase, true).unwrap();
+        let ledger = store.ledger().unwrap();
+        assert_eq!((ledger.serials_of("ann").len(), ledger.is_complete()), (serials, is_complete));
+    }
+}

@@ -15,7 +15,7 @@ use hyper_util::{
         graceful::{GracefulShutdown, Watcher},
     },
 };
-use tls::{Certificate, Refusals, ServerTls, TlsIo};
+use tls::{Certificate, Refusals, RevocationWatch, ServerTls, TlsIo};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::watch,
@@ -87,6 +87,7 @@ pub async fn serve<D: DirectServices>(
     let graceful = GracefulShutdown::new();
     let http = Arc::new(Http { routes, keep_alive: terms.keep_alive });
     let refusals = Refusals::default();
+    let revocations = RevocationWatch::start(tls.as_ref());
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -107,6 +108,7 @@ pub async fn serve<D: DirectServices>(
         let (http, tls, refusals) = (Arc::clone(&http), tls.clone(), refusals.clone());
         let (watcher, mut stop, account) =
             (graceful.watcher(), stop.clone(), ticket.account().clone());
+        let revocations = revocations.clone();
         let served = async move {
             let admitted = tokio::select! {
                 admitted = caller.admitted(tls.as_ref()) => admitted,
@@ -115,7 +117,12 @@ pub async fn serve<D: DirectServices>(
             match (admitted, from) {
                 (Ok(io), _) => {
                     let certified = certified_name(&io);
-                    http.serve(io, Client { account, certified }, watcher).await;
+                    let revoked = revocations.revoked(&io);
+                    tokio::select! {
+                        biased;
+                        () = revoked => {}
+                        () = http.serve(io, Client { account, certified }, watcher) => {}
+                    }
                 }
                 (Err(error), Some(from)) => refusals.log_handshake(from, &error),
                 (Err(_), None) => {}

@@ -28,6 +28,7 @@ mod reader;
 mod refusals;
 mod reload;
 pub mod resolver;
+mod revocation_watch;
 mod revoked;
 mod role;
 mod roots;
@@ -49,6 +50,7 @@ pub use self::{
     io::TlsIo,
     listen::{accept, listen},
     refusals::Refusals,
+    revocation_watch::RevocationWatch,
     role::{HOST_URN, ROLE_URN, Role},
     server::{HANDSHAKE_LIMIT, HandshakeError, ServerTls, admit},
     settings::{

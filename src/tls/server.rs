@@ -89,7 +89,7 @@ struct Parts {
 #[derive(Debug, Clone)]
 pub struct ServerTls {
     parts: Arc<Reloaded<Parts>>,
-    revoked: Option<Arc<Reloaded<Revoked>>>,
+    pub(crate) revoked: Option<Arc<Reloaded<Revoked>>>,
     from_its_host: bool,
 }
 

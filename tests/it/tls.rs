@@ -3,6 +3,7 @@
 
 mod admission;
 mod anchors;
+mod holders;
 mod issued;
 mod managed;
 mod members;

@@ -17,7 +17,7 @@ use wire::agentpb::{agent_server::AgentServer, peers_server::PeersServer};
 
 use crate::{
     api::{peer_service::PeerService, service::Service},
-    certificates::revocation,
+    certificates::{refusal, revocation},
     cluster::AgentContext,
     error::AgentError,
     group::{
@@ -146,12 +146,16 @@ async fn accept(
         let (tls, open, revocations) = (tls.clone(), open.clone(), revocations.clone());
         let (admitted, refusals) = (admitted.clone(), refusals.clone());
         tokio::spawn(async move {
-            let io = tls::admit(tls.as_ref(), io, from).await;
-            match io.and_then(|io| revocations.admits(io.peer_certificates()).map(|()| io)) {
-                // If the server has stopped, the connection is dropped.
-                Ok(io) => drop(admitted.send(Ok(hold(io, from, tls, revocations, &open))).await),
-                Err(error) => refusals.log_handshake(from, &error),
+            let io = match tls::admit(tls.as_ref(), io, from).await {
+                Ok(io) => io,
+                Err(error) => return refusals.log_handshake(from, &error),
+            };
+            if let Err(error) = revocations.admits(io.peer_certificates()) {
+                refusals.log_handshake(from, &error);
+                return Box::pin(refusal::explain(io)).await;
             }
+            // If the server has stopped, the connection is dropped.
+            drop(admitted.send(Ok(hold(io, from, tls, revocations, &open))).await);
         });
     }
 }

@@ -1,9 +1,10 @@
 //! The `Certificates` call, through which `etcd-manager pki` distributes a CA bundle, replaces this
-//! host's issuer and revokes certificates. The response reports the state that the files have.
+//! host's issuer and registers or revokes certificates. The response reports the state that the
+//! files have.
 
 use std::{path::Path, sync::Arc};
 
-use control::{Entry, TrustEntry};
+use control::TrustEntry;
 use host::ObservationTarget;
 use plan::{Fact, Process};
 use spec::tls::{BUNDLE_FILE, bare};
@@ -12,8 +13,14 @@ use tonic::{Request, Status};
 use wire::agentpb::{CertificatesRequest, CertificatesResponse};
 
 use crate::{
-    background::Periodic, certificate_dirs, certificates::renewal, cluster::AgentContext,
-    group_membership::authorize::Caller, hosts, progress::precondition,
+    background::Periodic,
+    certificate_dirs,
+    certificates::{registry, renewal, revocation},
+    cluster::AgentContext,
+    group_membership::{authorize::Caller, catch_up::catch_up},
+    hosts,
+    progress::precondition,
+    requests::requester,
 };
 
 pub(crate) async fn answer(
@@ -26,6 +33,10 @@ pub(crate) async fn answer(
             "changing certificates requires an operator's certificate, not an agent's",
         ));
     }
+    let requester = requester::of(cluster, &request);
+    if !request.get_ref().issued.is_empty() {
+        return registry::exchange(cluster, &requester, request.get_ref()).await;
+    }
     let file = cluster.group.as_ref().map(|group| &*group.file);
     let Some((file, dir)) = file.and_then(|file| Some((file, certificate_dirs::of_file(file)?)))
     else {
@@ -35,13 +46,12 @@ pub(crate) async fn answer(
     };
     let (call, host) = (request.into_inner(), bare(&file.host));
     let refused = |error: TlsError| Status::failed_precondition(error.to_string());
+    if let Some(new) = authority::parse_all(&call.issuer).first() {
+        *cluster.issuer_request.lock() = Some((base::hex(&new.serial), requester.clone()));
+    }
     let request = change_files(cluster, dir, host, &call).map_err(refused)?;
-    for serial in call.revoke {
-        if serial.len() > 64 || !serial.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-            return Err(Status::invalid_argument(format!("invalid serial number {serial:?}")));
-        }
-        let entry = Entry::Trust(TrustEntry::Revoked { serial: serial.to_lowercase() });
-        cluster.control.commit(entry).await.map_err(precondition)?;
+    if !call.revoke.is_empty() {
+        revoke(cluster, &requester, &call).await?;
     }
     let state = cluster.control.state();
     cluster.tasks.set_warning(renewal::Renewal::NAME, renewal::check_now(cluster).await);
@@ -62,7 +72,31 @@ pub(crate) async fn answer(
         is_issuer_in_use,
         stale_nodes: stale_nodes(cluster).await?,
         revoked: issuer::revoked_serials(dir),
+        issued: String::new(),
     })
+}
+
+/// Commits the revocations that the log lacks. The command line sends the same request to every host.
+async fn revoke(
+    cluster: &AgentContext,
+    requester: &str,
+    call: &CertificatesRequest,
+) -> Result<(), Status> {
+    call.revoke.iter().try_for_each(|serial| registry::check_serial(serial))?;
+    // An older command line names no holder.
+    let holder = Some(call.holder.clone()).filter(|holder| !holder.is_empty());
+    holder.as_deref().map(registry::check_holder).transpose()?;
+    // A stale state costs only a repeated event.
+    drop(catch_up(cluster).await);
+    let state = cluster.control.state();
+    let mut serials: Vec<String> = call.revoke.iter().map(|it| it.to_lowercase()).collect();
+    serials.retain(|serial| !state.trust.revoked.contains(serial));
+    let combined =
+        holder.map(|holder| TrustEntry::HolderRevoked { holder, serials: serials.clone() });
+    for entry in revocation::entries(&state, serials, combined) {
+        cluster.control.commit_for(requester, None, entry).await.map_err(precondition)?;
+    }
+    Ok(())
 }
 
 /// Returns the signing request, or an empty string if none is wanted.

@@ -1,10 +1,10 @@
-//! Records each host's issuer in the control log, revokes the issuers of hosts that have left, and
-//! refuses revoked callers on the agent port.
+//! Records each host's issuer in the control log, revokes the issuers of hosts that have left,
+//! imports the revocations that a new log lacks, and refuses revoked callers on the agent port.
 
 use std::{sync::Arc, time::Duration};
 
 use base::ErrorChain;
-use control::{ControlState, Entry, TrustEntry};
+use control::{ControlError, ControlState, Entry, TrustEntry};
 use spec::{ClusterSpec, tls::bare};
 use tls::{Certificate, HandshakeError, issuer};
 use tokio::time::Instant;
@@ -13,7 +13,10 @@ use crate::{
     background::{Periodic, Round},
     certificate_dirs,
     cluster::AgentContext,
-    group_membership::authorize::{Membership, MembershipOf},
+    group_membership::{
+        authorize::{Membership, MembershipOf},
+        catch_up::catch_up,
+    },
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,19 +35,84 @@ impl Periodic for Revocations {
 
     async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
         let state = cluster.control.state();
-        let mut committed = Ok(());
-        if let Some(entry) = announcement(cluster, &state) {
-            committed = cluster.control.commit(Entry::Trust(entry)).await.map(drop);
+        let committed = if let Some(entry) = announcement(cluster, &state) {
+            announce(cluster, entry).await
         } else if cluster.leader_term().is_some()
             && let Ok(Some(spec)) = cluster.spec()
             && let Some(host) = removed_host(&state, &spec)
         {
             let entry = Entry::Trust(TrustEntry::HostRemoved { host: host.to_owned() });
-            committed = cluster.commit_as_leader(entry).await.map(drop);
-        }
+            cluster.commit_as_leader(entry).await.map(drop)
+        } else {
+            import(cluster).await
+        };
         let failure = committed.err().map(|error| ErrorChain(&error).to_string());
         warning(failure, &mut self.failing_since, Instant::now()).into()
     }
+}
+
+/// Commits this host's issuer, in the name of the operator who installed it.
+async fn announce(cluster: &AgentContext, entry: TrustEntry) -> Result<(), ControlError> {
+    let request = cluster.issuer_request.lock().clone();
+    let committed = match (&entry, request) {
+        (TrustEntry::Issuer { serial, .. }, Some((requested, requester)))
+            if *serial == requested =>
+        {
+            cluster.control.commit_for(&requester, None, Entry::Trust(entry)).await
+        }
+        _ => cluster.control.commit(Entry::Trust(entry)).await,
+    };
+    committed.map(drop)
+}
+
+/// Copies this host's revocation list into a log that was created after the agents lost their state.
+async fn import(cluster: &AgentContext) -> Result<(), ControlError> {
+    let host = cluster.host.name().unwrap_or_default();
+    let missing = |state: &ControlState| {
+        // A list from an abandoned group must not revoke a host that this group has kept.
+        let issuers = || state.trust.issuers.values().flat_map(|all| all.values());
+        let mut serials = listed_here(cluster);
+        serials.retain(|it| !state.trust.revoked.contains(it) && !issuers().any(|own| own == it));
+        serials
+    };
+    let state = cluster.control.state();
+    // On a host without an issuer, the operator may maintain the list.
+    if !state.trust.issuers.contains_key(bare(host))
+        || missing(&state).is_empty()
+        || catch_up(cluster).await.is_err()
+    {
+        return Ok(());
+    }
+    let state = cluster.control.state();
+    let (host, serials) = (host.to_owned(), missing(&state));
+    let combined = TrustEntry::RevocationsImported { host, serials: serials.clone() };
+    for entry in entries(&state, serials, Some(combined)) {
+        cluster.control.commit(entry).await?;
+    }
+    Ok(())
+}
+
+/// The entries that revoke `serials`: `combined` if every agent understands it, or else one for each.
+/// A revocation must not wait for an upgrade.
+pub(super) fn entries(
+    state: &ControlState,
+    serials: Vec<String>,
+    combined: Option<TrustEntry>,
+) -> Vec<Entry> {
+    match combined.map(Entry::Trust) {
+        Some(entry) if !serials.is_empty() && state.group.understands(entry.version()) => {
+            vec![entry]
+        }
+        _ => {
+            serials.into_iter().map(|serial| Entry::Trust(TrustEntry::Revoked { serial })).collect()
+        }
+    }
+}
+
+/// The serial numbers in this host's revocation list, which outlives the agent's state.
+fn listed_here(cluster: &AgentContext) -> Vec<String> {
+    let dir = cluster.group.as_ref().and_then(|group| certificate_dirs::of_file(&group.file));
+    dir.map(issuer::revoked_serials).unwrap_or_default()
 }
 
 /// The warning for `status`, once commits have failed for [`FAILING_MAX`] without a success.
@@ -78,7 +146,7 @@ fn removed_host<'a>(state: &'a ControlState, spec: &ClusterSpec) -> Option<&'a s
     state.trust.issuers.keys().map(String::as_str).find(|host| !kept.contains(host))
 }
 
-/// Checks the callers of the agent port against the control log's revocations.
+/// Checks the callers of the agent port against the control log and this host's revocation list.
 #[derive(Clone)]
 pub(crate) struct Check {
     cluster: Arc<AgentContext>,
@@ -94,13 +162,15 @@ impl Check {
     /// connect: its calls are refused one by one, which is how it learns of its removal.
     pub(crate) fn admits(&self, chain: &[impl AsRef<[u8]>]) -> Result<(), HandshakeError> {
         let state = self.cluster.control.state();
-        if state.trust.revoked.is_empty() {
+        let listed = listed_here(&self.cluster);
+        if state.trust.revoked.is_empty() && listed.is_empty() {
             return Ok(());
         }
         let chain: Vec<_> =
             chain.iter().filter_map(|der| Certificate::parse(der.as_ref()).ok()).collect();
         let mut serials = chain.iter().map(|one| base::hex(&one.serial));
-        let Some(serial) = serials.find(|serial| state.trust.revoked.contains(serial)) else {
+        let is_revoked = |it: &String| state.trust.revoked.contains(it) || listed.contains(it);
+        let Some(serial) = serials.find(is_revoked) else {
             return Ok(());
         };
         match chain[0].host().map(|host| (self.membership_of)(host)) {

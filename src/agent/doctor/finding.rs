@@ -5,7 +5,9 @@ use std::fmt::Display;
 use serde::{Deserialize, Serialize};
 use spec::Diagnostic;
 
-use crate::status::{StatusReport, problems::Problems};
+use crate::status::{
+    StatusReport, client_certificates::ClientCertificateReport, problems::Problems,
+};
 
 /// A group of checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -144,6 +146,7 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
     let warnings =
         warnings.into_iter().filter(|it| report.warnings.contains(it) || report.notes.contains(it));
     findings.extend(warnings.map(|warning| of_warning(report, &warning)));
+    findings.extend(report.client_certificates.iter().map(of_client_certificate));
     if let Some(backup) = &report.backup {
         let create = "run `etcd-manager backup create`";
         findings.push(match &backup.id {
@@ -152,6 +155,16 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
         });
     }
     findings
+}
+
+fn of_client_certificate(certificate: &ClientCertificateReport) -> Finding {
+    let owner = certificate.owner();
+    let Some(warning) = &certificate.warning else {
+        let text = format!("{owner}: its certificate is valid until {}", certificate.expires);
+        return Finding::passed(Check::Certificates, text);
+    };
+    let (text, remedy) = warning.split_once(". ").unwrap_or((warning, "renew it"));
+    Finding::warning(Check::Certificates, format!("{owner}: {text}"), remedy)
 }
 
 /// Most warnings of `status` state their remedy in their last sentences.

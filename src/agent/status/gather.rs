@@ -13,6 +13,7 @@ use crate::{
         catalog::{self, Detail},
         upload_reports::uploads,
     },
+    certificate_dirs,
     cluster::AgentContext,
     config_warnings::outdated,
     group::refusal::GroupRefusal,
@@ -23,6 +24,7 @@ use crate::{
         Advice, AgentReport, DestroyedReport, HostReport, JournalReport, LastRequest, PauseReport,
         QuorumReport, STATUS_SCHEMA, StatusReport, UnconfirmedRestartReport, advice,
         backups::{backup_report, backup_warnings, recorder_warnings, upload_warnings},
+        client_certificates,
         comparison::add_comparison,
         recovery::{loss_warning, recovery_note},
         restorable::add_restorable,
@@ -74,6 +76,11 @@ pub(crate) async fn gather(cluster: &AgentContext) -> StatusReport {
         return report;
     }
     let mut report = Box::pin(gather_managed(cluster)).await;
+    if let Ok(Some(spec)) = cluster.spec() {
+        let (state, bundle) = (cluster.control.state(), certificate_dirs::bundle(cluster, &spec));
+        report.client_certificates =
+            client_certificates::recorded(&state.trust, &bundle, cluster.now_ms());
+    }
     if state.recovery.is_none()
         && cluster.group.as_ref().is_some_and(|it| it.readdressing.is_unfinished())
     {
@@ -261,6 +268,7 @@ fn frame(cluster: &AgentContext, state: &ControlState) -> StatusReport {
         notes: Vec::new(),
         warnings: Vec::new(),
         unmanaged: Vec::new(),
+        client_certificates: Vec::new(),
         advice: None,
         journal: state
             .journal

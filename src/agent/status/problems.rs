@@ -122,7 +122,9 @@ pub(crate) fn certificate_warnings(report: &StatusReport) -> Vec<(String, String
     let members = report.members.iter().map(|it| (it.name.clone(), &it.certificate));
     let agents = report.hosts.iter().map(|it| (format!("agent on {}", it.host), &it.certificate));
     let all = members.chain(agents);
-    all.filter_map(|(owner, found)| Some((owner, found.as_ref()?.warning.clone()?))).collect()
+    let own = all.filter_map(|(owner, found)| Some((owner, found.as_ref()?.warning.clone()?)));
+    let clients = report.client_certificates.iter();
+    own.chain(clients.filter_map(|it| Some((it.owner(), it.warning.clone()?)))).collect()
 }
 
 /// The last exit, unless the running process was started deliberately or long ago.

@@ -101,6 +101,7 @@ pub(crate) fn report() -> StatusReport {
         control_quorum_lost: false,
         removed: false,
         unmanaged: Vec::new(),
+        client_certificates: Vec::new(),
         advice: None,
         spec_revision: 1,
         spec_source: None,

@@ -6,6 +6,7 @@ use agent::{
 };
 use clap::Args;
 use ops::{
+    certificates::register_and_update,
     doctor::{diagnose, survey::Survey, text},
     environment::Environment,
     outcome::{Failure, Outcome},
@@ -32,7 +33,10 @@ pub(crate) async fn run(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let survey = Box::pin(Survey::start(&arguments.scope, environment)).await?;
+    let mut survey = Box::pin(Survey::start(&arguments.scope, environment)).await?;
+    if let (Ok((agent, _)), Ok(report)) = (&mut survey.entry, &mut survey.status) {
+        register_and_update(agent, report, &arguments.scope.spec_file, environment, ui).await;
+    }
     let diagnosis = Box::pin(diagnose(&survey)).await;
     match arguments.output {
         Output::Json => ui.json(&diagnosis)?,

@@ -5,6 +5,7 @@ mod agents;
 mod locate;
 mod online;
 pub(crate) mod operator;
+mod records;
 mod revoke;
 mod upgrade;
 
@@ -12,6 +13,7 @@ use std::{fmt::Write, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum};
 use ops::{
+    certificates::Contact,
     environment::Environment,
     outcome::{Failure, Outcome, REFUSED, USAGE},
     reporter::{Output, Reporter},
@@ -20,7 +22,7 @@ use pki::{
     issue::{IssueResult, IssuedFile},
     rotate::RotationPhase,
     show::CertificateListing,
-    store::{Holder, IssueRequest, Store},
+    store::{Holder, IssueRequest, Store, leaf},
 };
 use spec::tls::{bare, names_of_host};
 
@@ -53,13 +55,13 @@ pub(crate) enum PkiCommand {
     ///
     /// With `renew = true` under [tls], run this without a phase: the agents receive and confirm
     /// each phase, and running it again resumes it. It exits with status 6 while applications need
-    /// their new files.
+    /// their new files, or while unrecorded certificates may exist.
     ///
     /// Otherwise run the three phases. `trust` creates a new CA and trusts it alongside the old one. `reissue` signs all
     /// certificates with the new CA. `drop` stops trusting the old CA. After each phase, copy the
     /// changed files to the hosts. An interrupted phase can be run again.
     Rotate(Rotate),
-    /// Revoke the certificate of a user or application; requires `renew = true` under [tls]
+    /// Revoke all certificates of a user or application; requires `renew = true` under [tls]
     Revoke(Revoke),
     /// Correct the certificates of a cluster that an earlier release created
     ///
@@ -169,12 +171,12 @@ pub(crate) async fn run(
         PkiCommand::Init(init) => begin(init, environment, ui),
         PkiCommand::Issue(issue) => Box::pin(issued(issue, environment, ui)).await,
         PkiCommand::Rotate(rotate) => match rotate.step {
-            Some(step) => rotated(step, rotate, environment, ui),
+            Some(step) => Box::pin(rotated(step, rotate, environment, ui)).await,
             None => Box::pin(rotate_online(rotate, environment, ui)).await,
         },
         PkiCommand::Revoke(revoke) => Box::pin(revoke::run(revoke, environment, ui)).await,
         PkiCommand::Upgrade(upgrade) => Box::pin(upgrade::run(upgrade, environment, ui)).await,
-        PkiCommand::Show(show) => shown(show, environment, ui),
+        PkiCommand::Show(show) => Box::pin(shown(show, environment, ui)).await,
     }
 }
 
@@ -220,7 +222,9 @@ async fn issued(issue: &Issue, environment: &Environment, ui: &mut Ui) -> Result
     let store = found.open(environment)?;
     let days = |days: u32| Duration::from_secs(u64::from(days) * 24 * 60 * 60);
     let Some(name) = &issue.holder else {
-        return renewed(&store, issue.days.map(days), ui);
+        let outcome = renewed(&store, issue.days.map(days), ui);
+        records::exchange_if_reachable(&found, &store, Contact::Changing, ui).await;
+        return outcome;
     };
     let holder = match issue.kind {
         Kind::Client if issue.no_common_name => Holder::AnonymousClient,
@@ -241,6 +245,7 @@ async fn issued(issue: &Issue, environment: &Environment, ui: &mut Ui) -> Result
         }
         let was_operator = store.is_operator(name);
         print(&store.issue(&request)?, ui);
+        records::exchange_if_reachable(&found, &store, Contact::Changing, ui).await;
         if was_operator && holder != Holder::Operator {
             let after = if holder == Holder::Reader { "reader" } else { "client" };
             ui.error(&format!(
@@ -359,17 +364,19 @@ fn print(done: &[IssuedFile], ui: &mut Ui) {
             IssueResult::Kept => "kept",
             IssueResult::Renewed => "renewed",
         };
-        ui.line(&format!("{label:8} {}", file.display()));
+        let expiry = leaf(file).map(|it| format!(" (expires {})", it.expires()));
+        ui.line(&format!("{label:8} {}{}", file.display(), expiry.unwrap_or_default()));
     }
 }
 
-fn rotated(
+async fn rotated(
     step: Step,
     rotate: &Rotate,
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let store = rotate.location.find()?.open(environment)?;
+    let found = rotate.location.find()?;
+    let store = found.open(environment)?;
     store.check_offline_rotation()?;
     let (phase, next) = match step {
         Step::Trust => (
@@ -390,11 +397,15 @@ fn rotated(
     for file in &written {
         ui.line(&format!("written  {}", file.display()));
     }
+    if step == Step::Reissue {
+        records::exchange_if_reachable(&found, &store, Contact::Changing, ui).await;
+        records::print_missing(&store, records::gap(&store.ledger()?).as_deref(), ui)?;
+    }
     ui.line(if written.is_empty() { "nothing to do" } else { next });
     Ok(Outcome::Done)
 }
 
-fn shown(show: &Show, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
+async fn shown(show: &Show, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
     let found = show.location.find()?;
     let none = || {
         let dir = found.dir.display();
@@ -403,7 +414,9 @@ fn shown(show: &Show, environment: &Environment, ui: &mut Ui) -> Result<Outcome,
     if !found.dir.exists() {
         return Err(none());
     }
-    let shown = found.open(environment)?.show()?;
+    let store = found.open(environment)?;
+    records::exchange_if_reachable(&found, &store, Contact::Reading, ui).await;
+    let shown = store.show()?;
     match show.output {
         Output::Json => {
             let text = serde_json::to_string_pretty(&shown);

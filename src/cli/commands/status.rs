@@ -8,6 +8,7 @@ use agent::{StatusReport, StatusView};
 use clap::Args;
 use host::MemberReport;
 use ops::{
+    certificates::register_and_update,
     connect,
     environment::Environment,
     outcome::{Failure, Outcome, USAGE},
@@ -64,6 +65,7 @@ pub(crate) async fn run(
     let found = connect::agent_for(file, &status.agent_options).await;
     let mut agent = found.map_err(|failure| with_missing_data(failure, file))?;
     let mut report = connect::status(&mut agent).await?;
+    register_and_update(&mut agent, &mut report, file, environment, ui).await;
     let members = node.map(|name| members_named(&report, name)).transpose()?.unwrap_or_default();
     let view = StatusView {
         is_wide: status.wide,

@@ -138,6 +138,9 @@ fn missed(
     is_alone: bool,
     selected: Option<&Context>,
 ) -> Missed {
+    if let Some(failure) = probed.revocation() {
+        return failure.into();
+    }
     let socket = spec.agent.state_dir.join(SOCKET);
     let is_a_host = spec.nodes.iter().any(|node| is_local(&node.host));
     let denial = sockets(spec).iter().find_map(|socket| socket_denial(socket));

@@ -67,9 +67,14 @@ pub(super) async fn dial(
         AgentClient::new(channel).max_decoding_message_size(connection::MESSAGE_BYTES_MAX);
     match tokio::time::timeout(limit, agent.hello(HelloRequest {})).await {
         Ok(Ok(hello)) => Ok(Link { agent, host: hello.into_inner().host }),
+        Ok(Err(status)) if status.message() == agent::CERTIFICATE_REVOKED => {
+            Err(Unreachable { reason: status.message().to_owned(), is_listening: true })
+        }
         Ok(Err(status)) if is_cut_off(&status) => {
             let reason = connection::reason(&status);
-            let reason = format!("{reason}; {}", advice(&reason, tls_options));
+            // rustls appends a link to its manual.
+            let reason = reason.split(": https://docs.rs/").next().unwrap_or_default();
+            let reason = format!("{reason}; {}", advice(reason, tls_options));
             Err(Unreachable { reason, is_listening: true })
         }
         Ok(Err(status)) => Err(unreachable(connection::reason(&status))),

@@ -17,9 +17,12 @@ use super::{
     choose::{self, AgentMembership, HeldSpec},
     dial::{HELLO_MAX, Link, Unreachable, dial},
 };
-use crate::connect::{
-    context::{self, Context},
-    options::TlsOptions,
+use crate::{
+    connect::{
+        context::{self, Context},
+        options::TlsOptions,
+    },
+    outcome::{Failure, NO_AGENT},
 };
 
 /// How long to wait for the other agents after a member has answered.
@@ -79,6 +82,13 @@ impl Probed {
     /// The first agent that belongs to the cluster's control group.
     pub(super) fn member(&self, cluster: &str) -> Option<&Candidate> {
         Some(&self.answers[choose::first_member(cluster, &self.memberships())?].1)
+    }
+
+    /// The failure to report if an agent has refused the caller's certificate as revoked.
+    pub(super) fn revocation(&self) -> Option<Failure> {
+        let is_revoked =
+            self.failures.iter().any(|(_, it)| it.reason == agent::CERTIFICATE_REVOKED);
+        is_revoked.then(|| Failure::new(NO_AGENT, agent::CERTIFICATE_REVOKED))
     }
 
     /// Each address that failed, with the reason.

@@ -47,6 +47,7 @@ pub(crate) async fn render(cluster: &Arc<AgentContext>, sizes: &Arc<Mutex<Sizes>
     databases(&mut page, &report);
     comparison(&mut page, &report);
     agent_certificates(&mut page, &report, now);
+    client_certificates(&mut page, &report, now);
     clocks(&mut page, &report);
     requests(&mut page, &report, &state);
     backups(&mut page, &report, &state);
@@ -143,7 +144,7 @@ fn nodes(page: &mut Page, report: &StatusReport, now: SystemTime) {
     );
     page.gauge(
         "certificate_warnings",
-        "Number of those warnings that are about the certificate of a node or an agent.",
+        "Number of those warnings that are about a certificate.",
         certificate_warnings(report).len(),
     );
 }
@@ -232,6 +233,23 @@ fn agent_certificates(page: &mut Page, report: &StatusReport, now: SystemTime) {
     for host in &report.hosts {
         if let Some(seconds) = left(host.certificate.as_ref(), now) {
             page.sample("agent_certificate_expiry_seconds", &[("host", &host.host)], seconds);
+        }
+    }
+}
+
+fn client_certificates(page: &mut Page, report: &StatusReport, now: SystemTime) {
+    page.head(
+        "client_certificate_expiry_seconds",
+        "gauge",
+        "Time until a user's or application's newest certificate expires; negative if expired.",
+    );
+    for it in &report.client_certificates {
+        if let Some(seconds) = until(&it.expires, now) {
+            page.sample(
+                "client_certificate_expiry_seconds",
+                &[("holder", &it.holder), ("role", &it.role)],
+                seconds,
+            );
         }
     }
 }

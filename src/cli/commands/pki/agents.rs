@@ -79,6 +79,10 @@ impl Agents {
                     return Self::of(operator, spec, applied);
                 }
                 Ok(Ok(None)) => reasons.push(format!("{address}: no spec is applied")),
+                Ok(Err(failure)) if failure.text == agent::CERTIFICATE_REVOKED => {
+                    let text = format!("{}: {}", operator.display(), failure.text);
+                    return Err(Failure::new(NO_AGENT, text));
+                }
                 Ok(Err(failure)) => reasons.push(format!("{address}: {}", failure.text)),
                 Err(_elapsed) => reasons.push(format!("{address}: no answer")),
             }
@@ -143,16 +147,24 @@ impl Agents {
         self.call(host, CertificatesRequest::default()).await
     }
 
-    /// Revokes a serial number, and warns about each host that does not confirm it.
-    pub(crate) async fn revoke(&self, serial: &str, ui: &mut Ui) -> Result<(), Failure> {
+    /// Revokes a holder's certificates, and warns about each host that does not confirm that.
+    pub(crate) async fn revoke(
+        &self,
+        holder: &str,
+        serials: &[String],
+        ui: &mut Ui,
+    ) -> Result<(), Failure> {
         let request = CertificatesRequest {
-            revoke: vec![serial.to_owned()],
+            revoke: serials.to_vec(),
+            holder: holder.to_owned(),
             ..CertificatesRequest::default()
         };
         let mut is_committed = false;
         for host in &self.hosts {
             match self.call(host, request.clone()).await {
-                Ok(answer) if answer.revoked.iter().any(|it| it == serial) => is_committed = true,
+                Ok(answer) if serials.iter().all(|it| answer.revoked.contains(it)) => {
+                    is_committed = true;
+                }
                 Ok(_) => ui.error(&format!(
                     "warning: {host} has not updated its revocation list; see `etcd-manager status`"
                 )),
@@ -216,29 +228,39 @@ fn client(operator: &Path, target: Target<'_>) -> Result<AgentClient<Channel>, F
     Ok(AgentClient::new(channel).max_decoding_message_size(connection::MESSAGE_BYTES_MAX))
 }
 
-/// The context's operator, or else the first one. Renews its certificate if that is due.
-fn operator(found: &PkiLocation, store: &Store, except: Option<&Path>) -> Result<PathBuf, Failure> {
+/// The context's operator, or else the first one.
+pub(super) fn operator_dir(
+    found: &PkiLocation,
+    store: &Store,
+    except: Option<&Path>,
+) -> Result<PathBuf, Failure> {
     let saved = found.context.as_ref().and_then(|context| context.cert.as_ref()?.parent());
-    let mut all = store.people()?;
+    let (mut all, ledger) = (store.people()?, store.ledger().unwrap_or_default());
     all.retain(|dir| {
-        let is_operator =
-            leaf(&pair(dir, "client").0).is_ok_and(|it| it.role() == Some(Role::Operator));
+        let is_operator = leaf(&pair(dir, "client").0)
+            .is_ok_and(|it| it.role() == Some(Role::Operator) && !ledger.is_revoked(&it));
         is_operator && Some(dir.as_path()) != except
     });
     let chosen = all.iter().find(|dir| saved.is_some_and(|saved| is_same(dir, saved)));
     let Some(dir) = chosen.or_else(|| all.first()) else {
         let text = format!(
             "{} has no operator certificate to use for this. Create one with `etcd-manager pki \
-             issue NAME --for operator`",
+             issue NEW-NAME --for operator`",
             store.dir.display()
         );
         return Err(Failure::new(REFUSED, text));
     };
-    let (certificate, key) = pair(dir, "client");
+    Ok(dir.clone())
+}
+
+/// Like [`operator_dir`], and renews the certificate if that is due.
+fn operator(found: &PkiLocation, store: &Store, except: Option<&Path>) -> Result<PathBuf, Failure> {
+    let dir = operator_dir(found, store, except)?;
+    let (certificate, key) = pair(&dir, "client");
     let files = CertificateFiles { certificate, key };
     // An interrupted rotation can leave a new key with the old certificate.
     if leaf(&files.certificate)?.is_near_expiry(store.now) || !tls::is_pair(&files) {
         store.renew(&files.certificate, None)?;
     }
-    Ok(dir.clone())
+    Ok(dir)
 }

@@ -17,7 +17,7 @@ use spec::tls::{HOSTS_DIR, bare};
 use tls::authority::parse_all;
 use wire::agentpb::{CertificatesRequest, RestartRequest};
 
-use super::agents::Agents;
+use super::{agents::Agents, records};
 use crate::ui::Ui;
 
 /// Agents close the connections of a dropped CA within two seconds. A restart that is requested
@@ -60,7 +60,8 @@ impl Rotation<'_> {
             self.distribute(&store.trusted()?).await?;
         }
         let reissued = store.rotate(RotationPhase::Reissue, true)?;
-        self.await_clients(&reissued)?;
+        let gap = records::exchange(self.agents, store).await?;
+        self.await_clients(&reissued, gap.as_deref())?;
         self.ui.line("phase 2 of 3: replace each host's issuer and certificates");
         for host in &self.agents.hosts {
             self.replace_issuer(host).await?;
@@ -111,16 +112,17 @@ impl Rotation<'_> {
     }
 
     /// Stops the rotation until the operator confirms that the clients trust the new CA. The next
-    /// phase would otherwise cut them off.
-    fn await_clients(&mut self, reissued: &[PathBuf]) -> Result<(), Failure> {
+    /// phase would otherwise cut them off. `gap` is the reason why some clients may be unknown.
+    fn await_clients(&mut self, reissued: &[PathBuf], gap: Option<&str>) -> Result<(), Failure> {
         let mut clients = self.store.people()?;
         clients.retain(|dir| *dir != self.agents.operator);
         let nodes = &self.agents.spec.nodes;
         let admits_anyone = nodes.iter().any(|node| !node.flags.contains_key("trusted-ca-file"));
         let is_new = |dir: &PathBuf| reissued.iter().any(|file| file.starts_with(dir));
-        if (clients.is_empty() && !admits_anyone)
-            || (self.distributed && !clients.iter().any(is_new))
-        {
+        let is_alone = clients.is_empty() && !admits_anyone && gap.is_none();
+        let is_confirmed = self.distributed && !clients.iter().any(is_new);
+        let has_missing = records::print_missing(self.store, gap, self.ui)?;
+        if !has_missing && (is_alone || is_confirmed) {
             return Ok(());
         }
         for dir in &clients {
@@ -131,9 +133,16 @@ impl Rotation<'_> {
             let bundle = self.store.authority_file();
             self.ui.line(&format!("copy     {} to every client", bundle.display()));
         }
-        let text = "the rotation is waiting for the clients; their old and new files both work for \
-                    now. Copy the files listed above and reload each client, then run \
-                    `etcd-manager pki rotate --distributed`";
+        let reissue = if has_missing {
+            "Reissue each missing holder, or run `etcd-manager pki revoke NAME`. "
+        } else {
+            ""
+        };
+        let text = format!(
+            "the rotation is waiting for the clients; their old and new files both work for now. \
+             {reissue}Copy the new files and reload each client, then run `etcd-manager pki rotate \
+             --distributed`"
+        );
         Err(Failure::new(HELD, text))
     }
 

@@ -1,4 +1,4 @@
-//! `pki revoke`: revokes a user's or application's certificate through the agents.
+//! `pki revoke`: revokes all recorded certificates of a user or application through the agents.
 
 use clap::Args;
 use ops::{
@@ -6,12 +6,9 @@ use ops::{
     outcome::{Failure, Outcome, REFUSED},
     reporter::Reporter,
 };
-use pki::{
-    issue::pair,
-    store::{PEOPLE, leaf},
-};
+use pki::store::PEOPLE;
 
-use super::{agents::Agents, locate::PkiDirArgs};
+use super::{agents::Agents, locate::PkiDirArgs, records};
 use crate::ui::Ui;
 
 #[derive(Debug, Args)]
@@ -31,22 +28,41 @@ pub(crate) async fn run(
     let (found, name) = (revoke.location.find()?, &revoke.holder);
     let store = found.open(environment)?;
     let is_named = |dir: &std::path::PathBuf| dir.file_name() == Some(name.as_ref());
-    let Some(dir) = store.people()?.into_iter().find(is_named) else {
+    let dir = store.people()?.into_iter().find(is_named);
+    let agents = Agents::find(&found, &store, dir.as_deref()).await?;
+    let caveat = records::exchange(&agents, &store).await?.map(|gap| {
+        format!(
+            "{name} may have unrecorded certificates, because {gap}. Those stay valid until they \
+             expire or `etcd-manager pki rotate` drops their CA"
+        )
+    });
+    let mut ledger = store.ledger()?;
+    let serials = ledger.serials_of(name);
+    if serials.is_empty() {
         let text = format!(
-            "{} has no user or application named {name:?}; `etcd-manager pki show` lists them. To \
-             revoke a host, remove it from the cluster",
-            store.dir.display()
+            "no certificate is recorded for a user or application named {name:?}; `etcd-manager \
+             doctor --verbose` lists the holders. To revoke a host, remove it from the cluster"
         );
-        return Err(Failure::new(REFUSED, text));
-    };
-    let serial = base::hex(&leaf(&pair(&dir, "client").0)?.serial);
-    let agents = Agents::find(&found, &store, Some(&dir)).await?;
-    agents.revoke(&serial, ui).await?;
-    store.move_to_archive(&format!("{PEOPLE}/{name}"), &format!("{PEOPLE}-{name}"))?;
-    ui.line(&format!("revoked  {name} (serial {serial}); nodes refuse its new connections"));
-    ui.error(&format!(
-        "If {name} was renewed or reissued, its earlier certificates stay valid until they expire \
-         or `etcd-manager pki rotate` drops their CA"
-    ));
+        let caveat = caveat.map(|caveat| format!("\n{caveat}")).unwrap_or_default();
+        return Err(Failure::new(REFUSED, text + &caveat));
+    }
+    agents.revoke(name, &serials, ui).await?;
+    for serial in &serials {
+        ui.line(&format!("revoked  {name} (serial {serial})"));
+    }
+    ledger.merge([], serials);
+    store.save_ledger(&ledger)?;
+    if dir.is_some() {
+        store.move_to_archive(&format!("{PEOPLE}/{name}"), &format!("{PEOPLE}-{name}"))?;
+    }
+    if let Some(caveat) = caveat {
+        ui.error(&format!("warning: {caveat}"));
+    }
+    if agents.spec.nodes.iter().any(|node| node.binary != spec::Binary::InTree) {
+        ui.error(
+            "note: stock etcd refuses new connections, but keeps open ones. To close them, run \
+             `etcd-manager restart NODE` for each node",
+        );
+    }
     Ok(Outcome::Done)
 }

@@ -146,11 +146,11 @@ async fn reissue_readers(store: &Store, agents: &Agents, ui: &mut Ui) -> Result<
         if !old.is_unrestricted_reader() {
             continue;
         }
-        // Revoke first: the new file replaces the only record of the serial number.
+        // Revoke first: a second run would skip a reader that has its new file.
         let serial = base::hex(&old.serial);
-        agents.revoke(&serial, ui).await?;
-        store.renew(&file, None)?;
         let name = &old.common_name;
+        agents.revoke(name, std::slice::from_ref(&serial), ui).await?;
+        store.renew(&file, None)?;
         ui.line(&format!("revoked  the certificate of the reader {name} (serial {serial})"));
         ui.line(&format!("copy     {}/ to {name}, who has no access until then", dir.display()));
     }

@@ -24,6 +24,7 @@
  * @property {string} [program]
  * @property {Certificate | null} certificate
  */
+/** @typedef {Omit<Certificate, "file"> & {holder: string, role: string, serial: string}} ClientCertificate */
 /** @typedef {{host: string, answers: boolean, certificate: Certificate | null}} Host */
 /**
  * @typedef {object} Status
@@ -35,6 +36,7 @@
  * @property {{host: string}} agent
  * @property {Member[]} members
  * @property {Host[]} hosts
+ * @property {ClientCertificate[]} [client_certificates]
  * @property {{recorded_ms: number | null} | null} backup
  * @property {{text: string, command: string | null} | null} advice
  */

@@ -101,12 +101,13 @@ function describeOutcome({ recovered_revision, known_lost, possibly_lost_entries
 }
 
 /** @param {Status} status */
-export function renderCertificates({ members, hosts }) {
+export function renderCertificates({ members, hosts, client_certificates: clients = [] }) {
   /** @type {(owner: string, certificate: Certificate | null) => (Certificate & {owner: string})[]} */
   const owned = (owner, certificate) => (certificate ? [{ owner, ...certificate }] : []);
   const certificates = [
     ...members.flatMap((member) => owned(`Node ${member.name}`, member.certificate)),
     ...hosts.flatMap((host) => owned(`Agent on ${host.host}`, host.certificate)),
+    ...clients.flatMap((it) => owned(`${it.holder} (${it.role})`, { ...it, file: it.serial })),
   ].sort((one, other) => (one.expires ?? "").localeCompare(other.expires ?? ""));
   const rows = certificates.map(({ owner, file, expires, days_left: days, warning }) => {
     const level = days === null || days < 0 ? "bad" : warning ? "warning" : "good";

@@ -1,0 +1,79 @@
+//! Registers the certificates of users and applications in the control log.
+
+use base::certificates::{IssuedCertificate, is_holder_name};
+use control::{Entry, ISSUED_MAX, TrustEntry};
+use tls::issuer;
+use tonic::Status;
+use wire::agentpb::{CertificatesRequest, CertificatesResponse};
+
+use crate::{
+    certificate_dirs, cluster::AgentContext, group_membership::catch_up::catch_up,
+    progress::precondition,
+};
+
+/// Records the certificates of the request, and returns all recorded ones.
+pub(super) async fn exchange(
+    cluster: &AgentContext,
+    requester: &str,
+    request: &CertificatesRequest,
+) -> Result<CertificatesResponse, Status> {
+    let mut certificates: Vec<IssuedCertificate> = serde_json::from_str(&request.issued)
+        .map_err(|error| Status::invalid_argument(format!("invalid certificate list: {error}")))?;
+    for certificate in &certificates {
+        check_serial(&certificate.serial)?;
+        check_holder(&certificate.holder)?;
+    }
+    if catch_up(cluster).await.is_err() {
+        return Err(precondition("the agent is not in contact with a quorum of agents"));
+    }
+    let Some(spec) = cluster.spec().map_err(precondition)? else {
+        return Err(precondition("the agent has no cluster yet"));
+    };
+    let mut state = cluster.control.state();
+    let now_ms = cluster.now_ms();
+    let bundle = certificate_dirs::bundle(cluster, &spec);
+    let authorities = tls::authority::parse_all(&bundle);
+    certificates.retain(|it| {
+        it.is_tracked(now_ms)
+            && !state.trust.issued.contains_key(&it.serial)
+            && authorities.iter().any(|ca| ca.subject == it.authority)
+    });
+    if !certificates.is_empty() {
+        let kept = state.trust.issued.values().filter(|it| it.is_tracked(now_ms)).count();
+        if kept + certificates.len() > ISSUED_MAX {
+            return Err(precondition(format!(
+                "a cluster records at most {ISSUED_MAX} certificates"
+            )));
+        }
+        let entry = Entry::Trust(TrustEntry::Registered { certificates, now_ms });
+        if !request.keeps_log_version || entry.version() <= state.entry_version {
+            state =
+                cluster.control.commit_for(requester, None, entry).await.map_err(precondition)?;
+        }
+    }
+    let mut revoked = state.trust.revoked.clone();
+    for dir in certificate_dirs::all(cluster, Some(&spec)) {
+        revoked.extend(issuer::revoked_serials(&dir));
+    }
+    let issued: Vec<_> = state.trust.issued.values().collect();
+    Ok(CertificatesResponse {
+        bundle,
+        issued: serde_json::to_string(&issued).map_err(precondition)?,
+        revoked: revoked.into_iter().collect(),
+        ..CertificatesResponse::default()
+    })
+}
+
+pub(super) fn check_serial(serial: &str) -> Result<(), Status> {
+    if (1..=64).contains(&serial.len()) && serial.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!("invalid serial number {serial:?}")))
+}
+
+pub(super) fn check_holder(holder: &str) -> Result<(), Status> {
+    if is_holder_name(holder) {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!("invalid holder name {holder:?}")))
+}

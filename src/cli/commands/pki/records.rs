@@ -1,0 +1,117 @@
+//! Keeps the PKI directory's ledger and the cluster's records in step, and describes their gaps.
+
+use std::{path::Path, time::Duration};
+
+use ops::{
+    certificates::{self, Contact, ExchangeError},
+    connect::{
+        self,
+        options::{AgentOptions, TlsOptions},
+    },
+    outcome::Failure,
+    reporter::Reporter,
+};
+use pki::{issue::pair, ledger::Ledger, store::Store};
+use spec::tls::BUNDLE_FILE;
+use tonic::transport::Channel;
+use wire::agentpb::agent_client::AgentClient;
+
+use super::{
+    agents::{Agents, operator_dir},
+    locate::PkiLocation,
+};
+use crate::ui::Ui;
+
+/// How long a command that also works offline looks for an agent.
+const CONNECT_MAX: Duration = Duration::from_secs(5);
+
+/// Exchanges records for a command that also works offline. A failure is only a note.
+pub(super) async fn exchange_if_reachable(
+    found: &PkiLocation,
+    store: &Store,
+    contact: Contact,
+    ui: &mut Ui,
+) {
+    let is_known = found.context.is_some() || found.spec.iter().any(|spec| spec.pki.is_some());
+    let ledger = store.ledger().ok().filter(|it| is_known && it.may_have_cluster());
+    let Some(mut ledger) = ledger else { return };
+    let agent = tokio::time::timeout(CONNECT_MAX, Box::pin(any_agent(found, store))).await;
+    let (before, now_ms) = (ledger.clone(), base::unix_ms(store.now));
+    let exchanged = match agent.ok().flatten() {
+        Some(mut agent) => {
+            certificates::exchange(&mut agent, &store.dir, &mut ledger, now_ms, contact).await
+        }
+        None => Err(ExchangeError::NoAnswer),
+    };
+    if let Err(error) = exchanged {
+        ui.error(&format!(
+            "note: cannot exchange certificate records with the cluster: {error}. The next \
+             `apply` on this machine registers new certificates"
+        ));
+    }
+    if ledger != before
+        && let Err(error) = store.save_ledger(&ledger)
+    {
+        ui.error(&format!("warning: cannot save the cluster's certificate records: {error}"));
+    }
+}
+
+async fn any_agent(found: &PkiLocation, store: &Store) -> Option<AgentClient<Channel>> {
+    let mut tls = TlsOptions::default();
+    if let Ok(dir) = operator_dir(found, store, None) {
+        let (cert, key) = pair(&dir, "client");
+        (tls.cert, tls.key, tls.cacert) = (Some(cert), Some(key), Some(dir.join(BUNDLE_FILE)));
+    }
+    let mut options = AgentOptions { agent: None, tls };
+    if let Some(spec) = &found.spec {
+        return connect::find_agent(spec, &options).await;
+    }
+    options.tls.context = Some(found.context.as_ref()?.name.clone());
+    connect::known_agent(Path::new(connect::DEFAULT), &options).await.ok()?
+}
+
+/// Exchanges records with the first agent that can. Returns the reason why the ledger may still lack
+/// certificates, if there is one.
+pub(super) async fn exchange(agents: &Agents, store: &Store) -> Result<Option<String>, Failure> {
+    let (mut ledger, now_ms) = (store.ledger()?, base::unix_ms(store.now));
+    let mut failure = None;
+    for host in &agents.hosts {
+        let mut agent = agents.client(host)?;
+        let exchanged =
+            certificates::exchange(&mut agent, &store.dir, &mut ledger, now_ms, Contact::Changing);
+        failure = exchanged.await.err();
+        if failure.is_none() {
+            break;
+        }
+    }
+    store.save_ledger(&ledger)?;
+    let failure = failure.map(|error| format!("the cluster's records are unavailable ({error})"));
+    Ok(failure.or_else(|| gap(&ledger)))
+}
+
+/// The reason why the ledger may lack certificates, if there is one.
+pub(super) fn gap(ledger: &Ledger) -> Option<String> {
+    let reason = "the CA has also been used by an earlier release or from another directory";
+    (!ledger.is_complete()).then(|| reason.to_owned())
+}
+
+/// Prints the holders that a rotation has not reissued. Returns whether any are recorded.
+pub(super) fn print_missing(
+    store: &Store,
+    gap: Option<&str>,
+    ui: &mut Ui,
+) -> Result<bool, Failure> {
+    let ledger = store.ledger()?;
+    let missing = ledger.on_older_authority(base::unix_ms(store.now));
+    for it in &missing {
+        let (holder, command) = (&it.holder, it.renewal_command());
+        ui.line(&format!("missing  {holder} has no certificate from the new CA: `{command}`"));
+    }
+    if let Some(gap) = gap {
+        ui.error(&format!(
+            "warning: unrecorded certificates may exist, because {gap}. Their holders lose access \
+             unless you give them new ones with `etcd-manager pki issue`"
+        ));
+    }
+    Ok(!missing.is_empty())
+}

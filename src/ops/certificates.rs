@@ -1,0 +1,179 @@
+//! Exchanges the records of issued certificates between a PKI directory and its cluster.
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use agent::{ClientCertificateReport, StatusReport, connection};
+use base::certificates::IssuedCertificate;
+use pki::{ledger::Ledger, store::AUTHORITY};
+use spec::tls::BUNDLE_FILE;
+use tls::authority;
+use tonic::transport::Channel;
+use wire::agentpb::{
+    CertificatesRequest, CertificatesResponse, HelloRequest, agent_client::AgentClient,
+};
+
+use crate::{connect::context, environment::Environment, reporter::Reporter};
+
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// The most records in one call, and so in one control entry.
+const BATCH_MAX: usize = 500;
+
+/// The kind of command that contacts the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Contact {
+    /// It registers nothing if the agents could no longer be downgraded afterwards.
+    Reading,
+    Changing,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ExchangeError {
+    #[error("no agent answers")]
+    NoAnswer,
+    #[error("the agent on {0} is too old; upgrade it")]
+    TooOld(String),
+    #[error("the agent does not trust this CA")]
+    OtherAuthority,
+    #[error("{0}")]
+    Refused(String),
+    #[error("invalid certificate list: {0}")]
+    Format(#[from] serde_json::Error),
+}
+
+/// Adds the cluster's records to the ledger of `dir`, and registers those that the cluster lacks.
+/// The ledger may have gained records even after an error.
+pub async fn exchange(
+    agent: &mut AgentClient<Channel>,
+    dir: &Path,
+    ledger: &mut Ledger,
+    now_ms: u64,
+    contact: Contact,
+) -> Result<(), ExchangeError> {
+    let answer = call(agent, &[], contact).await?;
+    if !is_trusted(dir, &answer) {
+        return Err(ExchangeError::OtherAuthority);
+    }
+    merge(agent, answer, ledger, now_ms, contact).await
+}
+
+/// Registers the certificates in the cluster's PKI directory, and returns the combined records.
+/// Does nothing unless that directory is on this machine and the caller is an operator. It neither
+/// locks nor changes the directory, so it cannot disturb a `pki` command.
+pub async fn register(
+    agent: &mut AgentClient<Channel>,
+    spec_file: &Path,
+    contact: Contact,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) -> Option<Ledger> {
+    let dirs = local_dirs(spec_file);
+    if dirs.is_empty() {
+        return None;
+    }
+    let answer = call(agent, &[], contact).await.ok()?;
+    let dir = dirs.iter().find(|dir| is_trusted(dir, &answer))?;
+    let mut note = |error: &dyn std::error::Error| {
+        reporter.error(&format!(
+            "note: cannot register the certificates in {}: {error}",
+            dir.display()
+        ));
+    };
+    let mut ledger = Ledger::read(&*environment.disk, dir).inspect_err(|error| note(error)).ok()?;
+    let now_ms = base::unix_ms(environment.clock.wall());
+    if let Err(error) = merge(agent, answer, &mut ledger, now_ms, contact).await {
+        note(&error);
+    }
+    Some(ledger)
+}
+
+/// Like [`register`], and updates a report that was made before the registration.
+pub async fn register_and_update(
+    agent: &mut AgentClient<Channel>,
+    report: &mut StatusReport,
+    spec_file: &Path,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) {
+    if report.members.is_empty() || report.agents_lack_quorum() {
+        return;
+    }
+    let Some(ledger) =
+        Box::pin(register(agent, spec_file, Contact::Reading, environment, reporter)).await
+    else {
+        return;
+    };
+    let now_ms = base::unix_ms(environment.clock.wall());
+    let mut all = ClientCertificateReport::list(ledger.unrevoked(), now_ms);
+    // An old copy of the PKI directory does not know the certificates of a newer CA.
+    for reported in &report.client_certificates {
+        if !ledger.unrevoked().any(|it| it.serial == reported.serial) {
+            all.retain(|it| it.holder != reported.holder);
+            all.push(reported.clone());
+        }
+    }
+    report.client_certificates = all;
+}
+
+async fn merge(
+    agent: &mut AgentClient<Channel>,
+    answer: CertificatesResponse,
+    ledger: &mut Ledger,
+    now_ms: u64,
+    contact: Contact,
+) -> Result<(), ExchangeError> {
+    ledger.merge([], answer.revoked);
+    if answer.issued.is_empty() {
+        let hello = tokio::time::timeout(ANSWER_MAX, agent.hello(HelloRequest {})).await;
+        let hello = hello.ok().and_then(Result::ok).ok_or(ExchangeError::NoAnswer)?;
+        return Err(ExchangeError::TooOld(hello.into_inner().host));
+    }
+    let recorded: Vec<IssuedCertificate> = serde_json::from_str(&answer.issued)?;
+    let known: BTreeSet<String> = recorded.iter().map(|it| it.serial.clone()).collect();
+    ledger.merge(recorded, []);
+    let is_missing = |it: &&IssuedCertificate| it.is_tracked(now_ms) && !known.contains(&it.serial);
+    let missing: Vec<_> = ledger.unrevoked().filter(is_missing).collect();
+    for batch in missing.chunks(BATCH_MAX) {
+        call(agent, batch, contact).await?;
+    }
+    Ok(())
+}
+
+async fn call(
+    agent: &mut AgentClient<Channel>,
+    offered: &[&IssuedCertificate],
+    contact: Contact,
+) -> Result<CertificatesResponse, ExchangeError> {
+    let issued = serde_json::to_string(offered)?;
+    let request = CertificatesRequest {
+        issued,
+        keeps_log_version: contact == Contact::Reading,
+        ..CertificatesRequest::default()
+    };
+    match tokio::time::timeout(ANSWER_MAX, agent.certificates(request)).await {
+        Ok(Ok(answer)) => Ok(answer.into_inner()),
+        Ok(Err(status)) => Err(ExchangeError::Refused(connection::reason(&status))),
+        Err(_elapsed) => Err(ExchangeError::NoAnswer),
+    }
+}
+
+/// Whether the agent trusts the signing CA of this PKI directory.
+fn is_trusted(dir: &Path, answer: &CertificatesResponse) -> bool {
+    let own = pki::store::leaf(&dir.join(AUTHORITY).join(BUNDLE_FILE));
+    own.is_ok_and(|own| authority::parse_all(&answer.bundle).contains(&own))
+}
+
+/// The PKI directories with a CA that this machine knows, of any cluster.
+fn local_dirs(spec_file: &Path) -> Vec<PathBuf> {
+    let mut dirs = vec![PathBuf::from("pki"), spec_file.with_file_name("pki")];
+    dirs.extend(context::load().into_iter().flat_map(|it| it.all).filter_map(|it| it.pki));
+    // A pipe cannot be read a second time.
+    if spec_file.is_file() {
+        dirs.extend(spec::load_despite_errors(spec_file).ok().and_then(|spec| spec.pki));
+    }
+    dirs.retain(|dir| dir.join(AUTHORITY).exists());
+    dirs
+}

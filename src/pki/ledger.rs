@@ -1,0 +1,184 @@
+//! The list of the certificates that the CA has signed. It is stored with the CA's key, so that a
+//! copy of `ca/` includes it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::Path,
+};
+
+use base::certificates::{HolderRole, IssuedCertificate, is_holder_name, newest};
+use disk::Disk;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use spec::tls::BUNDLE_FILE;
+use tls::{Certificate, Role, authority};
+
+use crate::store::{AUTHORITY, PEOPLE, PkiError, Store, leaf};
+
+const LEDGER_FILE: &str = "issued.json";
+/// Lists the CAs that have signed only in this PKI directory, as far as is known. It is outside
+/// `ca/`, because a copy of that directory misses the certificates that were issued later.
+const ORIGIN_FILE: &str = "origin.json";
+
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ledger {
+    /// By serial number.
+    certificates: BTreeMap<String, IssuedCertificate>,
+    /// The serial numbers that the cluster has reported as revoked.
+    revoked: BTreeSet<String>,
+    /// The subjects of the trusted CAs, starting with the one that signs.
+    #[serde(skip)]
+    authorities: Vec<String>,
+    /// The content of [`ORIGIN_FILE`].
+    #[serde(skip)]
+    origin: BTreeSet<String>,
+}
+
+impl Ledger {
+    /// Reads the ledger of a PKI directory, which need not be locked. Adds the certificates in
+    /// `people/` that an earlier release issued.
+    pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Self, PkiError> {
+        let mut ledger: Self = read_json(disk, &dir.join(AUTHORITY).join(LEDGER_FILE))?;
+        ledger.origin = read_json(disk, &dir.join(ORIGIN_FILE))?;
+        let bundle = authority::inspect(&dir.join(AUTHORITY).join(BUNDLE_FILE))?;
+        ledger.authorities = bundle.into_iter().map(|ca| ca.subject).collect();
+        ledger.certificates.retain(|_, it| ledger.authorities.contains(&it.authority));
+        for item in disk.list(&dir.join(PEOPLE)).unwrap_or_default() {
+            // `pki show` reports an unreadable certificate.
+            let found = leaf(&item.path.join("client.pem")).ok();
+            ledger.merge(found.map(|it| describe(&it, &item.name)), []);
+        }
+        Ok(ledger)
+    }
+
+    /// Adds records from elsewhere. An unknown certificate proves that the CA has signed without
+    /// this ledger.
+    pub fn merge(
+        &mut self,
+        certificates: impl IntoIterator<Item = IssuedCertificate>,
+        revoked: impl IntoIterator<Item = String>,
+    ) {
+        for it in certificates {
+            if self.authorities.contains(&it.authority)
+                && is_holder_name(&it.holder)
+                && !self.certificates.contains_key(&it.serial)
+            {
+                self.origin.remove(&it.authority);
+                self.certificates.insert(it.serial.clone(), it);
+            }
+        }
+        self.revoked.extend(revoked);
+    }
+
+    /// Whether this directory created every trusted CA, and no other copy is known to have signed.
+    pub fn is_complete(&self) -> bool {
+        self.authorities.iter().all(|subject| self.origin.contains(subject))
+    }
+
+    /// False while no host has a certificate, so that no cluster can use this CA.
+    pub fn may_have_cluster(&self) -> bool {
+        !self.is_complete() || self.certificates.values().any(|it| it.role == HolderRole::Host)
+    }
+
+    pub fn is_revoked(&self, certificate: &Certificate) -> bool {
+        self.revoked.contains(&base::hex(&certificate.serial))
+    }
+
+    pub fn unrevoked(&self) -> impl Iterator<Item = &IssuedCertificate> {
+        self.certificates.values().filter(|it| !self.revoked.contains(&it.serial))
+    }
+
+    /// The serial numbers of all certificates of a user or application, including revoked ones.
+    pub fn serials_of(&self, holder: &str) -> Vec<String> {
+        let all = self.certificates.values();
+        let own = all.filter(|it| it.holder == holder && it.role != HolderRole::Host);
+        own.map(|it| it.serial.clone()).collect()
+    }
+
+    /// One valid certificate for each holder that has none from the signing CA.
+    pub fn on_older_authority(&self, now_ms: u64) -> Vec<&IssuedCertificate> {
+        let mut all = newest(self.unrevoked().filter(|it| now_ms <= it.expires_ms), now_ms);
+        all.retain(|it| self.authorities.first() != Some(&it.authority));
+        all
+    }
+}
+
+impl Store {
+    pub fn ledger(&self) -> Result<Ledger, PkiError> {
+        self.authority()?;
+        Ledger::read(&*self.disk, &self.dir)
+    }
+
+    pub fn save_ledger(&self, ledger: &Ledger) -> Result<(), PkiError> {
+        self.save_ledger_in(AUTHORITY, ledger)
+    }
+
+    pub(crate) fn save_ledger_in(&self, ca_dir: &str, ledger: &Ledger) -> Result<(), PkiError> {
+        // First, because a merged certificate is no longer recognised as unknown.
+        self.write_json(&self.dir.join(ORIGIN_FILE), &ledger.origin)?;
+        self.write_json(&self.dir.join(ca_dir).join(LEDGER_FILE), ledger)
+    }
+
+    /// Notes that this directory has created the CA whose certificate is `pem`.
+    pub(crate) fn record_authority(&self, pem: &str) -> Result<(), PkiError> {
+        let file = self.dir.join(ORIGIN_FILE);
+        let mut origin: BTreeSet<String> = read_json(&*self.disk, &file)?;
+        origin.extend(authority::parse_all(pem).into_iter().map(|ca| ca.subject));
+        self.write_json(&file, &origin)
+    }
+
+    /// Records a new certificate. It must not be written or sent anywhere before this succeeds.
+    pub(crate) fn record(&self, pem: &str, holder: &str, is_host: bool) -> Result<(), PkiError> {
+        let mut ledger = self.ledger()?;
+        for certificate in authority::parse_all(pem) {
+            let mut record = describe(&certificate, holder);
+            if is_host {
+                record.role = HolderRole::Host;
+            }
+            // A renewal must sort last even within one second, or after the clock was set back.
+            let earlier = ledger.certificates.values().filter(|it| it.holder == holder);
+            let earlier = earlier.map(|it| it.issued_ms.saturating_add(1));
+            record.issued_ms = earlier.fold(base::unix_ms(self.now), u64::max);
+            ledger.certificates.insert(record.serial.clone(), record);
+        }
+        self.save_ledger(&ledger)
+    }
+
+    fn write_json(&self, file: &Path, value: &impl Serialize) -> Result<(), PkiError> {
+        let text = serde_json::to_string_pretty(value)
+            .map_err(|error| PkiError::Disk { path: file.to_owned(), source: error.into() })?;
+        self.put_if_other(file, &text).map(drop)
+    }
+}
+
+fn describe(certificate: &Certificate, holder: &str) -> IssuedCertificate {
+    IssuedCertificate {
+        serial: base::hex(&certificate.serial),
+        holder: holder.to_owned(),
+        role: match certificate.role() {
+            Some(Role::Agent) => HolderRole::Host,
+            Some(Role::Operator) => HolderRole::Operator,
+            Some(Role::Reader) => HolderRole::Reader,
+            None => HolderRole::Client,
+        },
+        has_common_name: !certificate.common_name.is_empty(),
+        authority: certificate.issuer.clone(),
+        issued_ms: base::unix_ms(certificate.not_after - certificate.lifetime()),
+        expires_ms: base::unix_ms(certificate.not_after),
+    }
+}
+
+/// A missing file gives the default value.
+fn read_json<T: DeserializeOwned + Default>(disk: &dyn Disk, file: &Path) -> Result<T, PkiError> {
+    match disk::read(disk, file) {
+        Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
+            PkiError::Refused(format!(
+                "{} is damaged: {error}. Restore it, or delete it; the next `pki` command then \
+                 fetches the certificates that the cluster has recorded",
+                file.display()
+            ))
+        }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
+        Err(source) => Err(PkiError::Disk { path: file.to_owned(), source }),
+    }
+}
