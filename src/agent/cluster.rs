@@ -27,6 +27,7 @@ use tokio::{
 
 use crate::{
     admission::{Blocked, LocalState, Operation, admit},
+    audit::queue::AuditQueue,
     cluster::{delta_state::DeltaState, summaries::Summaries, task_board::TaskBoard},
     group::{AgentGroup, clocks::Clocks},
     history::History,
@@ -46,6 +47,7 @@ pub(crate) struct AgentContext {
     /// `None` for an embedded agent, which runs all nodes of its spec.
     pub(crate) group: Option<Arc<AgentGroup>>,
     pub(crate) tasks: TaskBoard,
+    pub(crate) audit: AuditQueue,
     /// The Raft term in which this agent acts as leader, or 0.
     leader_term: AtomicU64,
     /// The number of the most recently interrupted goal.
@@ -83,6 +85,7 @@ impl AgentContext {
             control,
             group,
             tasks: TaskBoard::default(),
+            audit: AuditQueue::default(),
             leader_term: AtomicU64::new(0),
             interrupted: AtomicU64::new(0),
             learners: Learners::default(),

@@ -19,6 +19,7 @@
 
 mod admission;
 mod api;
+pub mod audit;
 mod background;
 mod backups;
 mod certificate_dirs;
@@ -28,6 +29,7 @@ mod config_warnings;
 pub mod doctor;
 pub mod enrol;
 mod error;
+mod escape;
 mod execute;
 mod group;
 mod group_membership;
@@ -59,6 +61,7 @@ pub use backups::{
 pub use certificates::refusal::CERTIFICATE_REVOKED;
 pub use config_warnings::check_agent_file;
 pub use error::AgentError;
+pub use escape::escape_controls;
 pub use group::{blockage::BLOCKED, connection, readdressing::AddressChange};
 pub use hosts::observe_left_behind;
 pub use recovery::view::LossView;

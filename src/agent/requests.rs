@@ -2,9 +2,10 @@
 //! still gets the result, from the committed state.
 
 pub(crate) mod adopt;
+pub(crate) mod audited;
 mod call;
 pub(crate) mod error;
-mod follow;
+pub(crate) mod follow;
 pub(crate) mod key_writes;
 mod leader;
 pub(crate) mod moved_nodes;
@@ -97,7 +98,12 @@ impl RequestRouter {
         call: Call,
         origin: Origin,
     ) -> Result<Response<ProgressStream>, Status> {
-        Box::pin(self.route_for(call, origin, requester::own(&self.cluster))).await
+        let details = call.spec().map(|(source, text)| audited::spec_details(source, text));
+        let lines = Box::pin(self.route_for(call, origin, requester::own(&self.cluster))).await?;
+        Ok(match details {
+            Some(details) => lines.map(|it| audited::own_apply(self.cluster.clone(), details, it)),
+            None => lines,
+        })
     }
 
     /// Checks a request, and handles it here or forwards it. Returns the stream of its progress.
@@ -416,6 +422,10 @@ pub(crate) fn load_draft(
     text: &str,
 ) -> Result<Loaded, SpecRefusal> {
     let loaded = spec::parse_draft(source.as_ref(), text).map_err(SpecRefusal::Invalid)?;
+    let mut variables = loaded.spec.nodes.iter().flat_map(|node| &node.environment);
+    if let Some((name, _)) = variables.find(|(_, value)| *value == spec::redaction::REDACTED) {
+        return Err(SpecRefusal::Redacted(name.clone()));
+    }
     accepts(cluster, &loaded.spec)?;
     Ok(loaded)
 }

@@ -24,7 +24,7 @@ use tokio_stream::wrappers::UnixListenerStream;
 use wire::agentpb::agent_server::AgentServer;
 
 use crate::{
-    api::{listen, metrics, service::Service},
+    api::{audit::{Audit, writer::AuditWriter}, listen, metrics, service::Service},
     backups,
     certificates::{renewal::Renewal, revocation::Revocations},
     cluster::AgentContext,
@@ -152,7 +152,7 @@ async fn run_locked(options: AgentOptions, state_dir: PathBuf) -> Result<(), Age
     tasks.spawn("journal", async move { journal.await.map_err(in_control) });
     let reconciler = Reconciler::new(cluster.clone(), requests);
     tasks.spawn("reconciler", async move { reconciler.run().await.map_err(in_control) });
-    let service = Service { router: router.clone(), shutdown };
+    let service = Service { router: router.clone(), shutdown, relay: Arc::default() };
     if let Some(group) = cluster.group.clone() {
         spawn_group_tasks(&mut tasks, &router, group, service.clone(), ending.clone());
     }
@@ -210,6 +210,7 @@ fn spawn_background_tasks(tasks: &mut TaskSet, router: &RequestRouter) {
     tasks.drive::<comparison::examine::Examination>(cluster);
     tasks.drive::<slow_leader::SlowLeader>(cluster);
     tasks.drive::<elections::Elections>(cluster);
+    tasks.drive::<AuditWriter>(cluster);
     tasks.drive::<sampling::Sampling>(cluster);
     tasks.spawn("state directory", state_dir::watch_identity(cluster.clone()));
     tasks.drive::<space::SpaceTask>(cluster);
@@ -344,7 +345,9 @@ async fn serve(
     let stop = async move {
         drop(ending.wait_for(|ending| *ending).await);
     };
+    let audited = cluster.clone();
     let serving = tonic::transport::Server::builder()
+.layer(tower::layer::layer_fn(move |inner| Audit { inner, cluster: audited.clone() }))
         .add_service(AgentServer::new(service))
         .serve_with_incoming_shutdown(UnixListenerStream::new(listener), stop);
     let report_readiness = async {

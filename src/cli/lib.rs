@@ -13,6 +13,7 @@
 mod apply_spec;
 mod arguments;
 mod commands;
+mod local_audit;
 mod options;
 mod overview;
 mod requests;

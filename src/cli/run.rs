@@ -2,11 +2,11 @@
 
 use std::ffi::OsString;
 
-use clap::FromArgMatches;
-use ops::{
+use clap::{ArgMatches, FromArgMatches};
+use ops::{audit::{Audited, exit_status},
     connect,
     environment::Environment,
-    outcome::{self, Failure},
+    outcome::{self, Failure, Outcome},
     reporter::Reporter,
 };
 use supervise::shim::{self, ShimArguments};
@@ -14,6 +14,7 @@ use supervise::shim::{self, ShimArguments};
 use crate::{
     arguments::{Arguments, command},
     commands::{Command, dispatch, pki},
+    local_audit,
     options::selection,
     ui::{Ui, UiOptions},
 };
@@ -52,7 +53,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
         .build();
     let done = match runtime {
         Ok(runtime) => {
-            let done = runtime.block_on(dispatch(parsed.command, environment, &mut ui));
+            let done = runtime.block_on(audited(parsed.command, &matches, environment, &mut ui));
             // Do not wait for background threads such as file watchers.
             runtime.shutdown_background();
             done
@@ -66,6 +67,19 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
             failure.code
         }
     }
+}
+
+/// Runs a command, and records it on this machine if it works without an agent.
+async fn audited(command: Command, matches: &ArgMatches, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
+    let audited = match local_audit::describe(matches) {
+        Some((name, details)) => Some(Audited::start(None, name, details, environment, ui).await),
+        None => None,
+    };
+    let result = Box::pin(dispatch(command, environment, ui)).await;
+    if let Some(audited) = audited {
+        audited.end(exit_status(&result), "", ui).await;
+    }
+    result
 }
 
 /// Runs a shim without clap or Tokio, to keep its memory use small.

@@ -8,6 +8,7 @@ mod credentials;
 #[cfg(test)]
 mod fuzz;
 mod jwt;
+mod log;
 mod login;
 mod settings;
 mod simple;
@@ -22,7 +23,7 @@ use std::{sync::Arc, time::Instant};
 
 use state::{ApiError, Auth, AuthEvent, Identity};
 
-use self::{login::Hasher, simple::SimpleTokens};
+use self::{log::AccessLog, login::Hasher, simple::SimpleTokens};
 
 /// The server's authentication state: the auth store, the token provider and the password hasher.
 #[derive(Debug)]
@@ -30,12 +31,13 @@ pub(crate) struct Accounts {
     pub(crate) auth: Arc<Auth>,
     pub(crate) tokens: Tokens,
     pub(crate) hasher: Hasher,
+    pub(crate) log: AccessLog,
 }
 
 impl Accounts {
     pub(crate) fn new(settings: &AuthSettings, auth: &Arc<Auth>) -> Self {
         let (auth, tokens) = (Arc::clone(auth), Tokens::new(settings));
-        Self { auth, tokens, hasher: Hasher::new() }
+        Self { auth, tokens, hasher: Hasher::new(), log: AccessLog::default() }
     }
 }
 
@@ -70,11 +72,6 @@ impl Tokens {
 
     /// Updates the tokens after an auth entry is applied, before the client gets its response.
     pub(crate) fn follow(&self, event: &AuthEvent, now: Instant) {
-        match event {
-            AuthEvent::Enabled => tracing::info!("enabled authentication"),
-            AuthEvent::Disabled => tracing::info!("disabled authentication"),
-            AuthEvent::UserChanged(_) | AuthEvent::Authenticated { .. } => {}
-        }
         let Self::Simple(tokens) = self else { return };
         match event {
             AuthEvent::Enabled => {}

@@ -4,6 +4,7 @@
 //! This crate parses no arguments and uses no terminal. An operation takes a plain request, and sends
 //! its output and questions to a [`reporter::Reporter`], which the `cli` crate implements.
 
+pub mod audit;
 pub mod catalog;
 pub mod certificates;
 pub mod connect;

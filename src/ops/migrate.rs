@@ -35,7 +35,7 @@ use self::{
     v2_keys::V2Options,
     workspace::{Opening, Workspace},
 };
-use crate::{
+use crate::{audit::Audited,
     connect::{self, options::AgentOptions},
     environment::Environment,
     outcome::{FAILED, Failure, HELD, Outcome, REFUSED},
@@ -91,13 +91,17 @@ pub async fn migrate(
 ) -> Result<Outcome, Failure> {
     let mut interrupts = signal(SignalKind::interrupt())?;
     reporter.start_progress(arguments.output);
-    let mut job = Job { arguments, environment, reporter, report: Report::default() };
+    let mut job = Job { arguments, environment, reporter, audited: None, report: Report::default() };
     let result = tokio::select! {
         biased;
         _ = interrupts.recv() => Err(Failure::new(HELD, INTERRUPTED)),
         result = Box::pin(job.run()) => result.map_err(Failure::from),
     };
-    let Job { reporter, report, .. } = job;
+    let Job { reporter, report, audited, .. } = job;
+    if let Some(audited) = audited {
+        let summary = if report.opened { "opened" } else { "not known to have opened" };
+        audited.end(result.as_ref().map_or_else(|it| it.code, |_| 0), summary, reporter).await;
+    }
     if reporter.is_json() {
         let (exit_status, text) = match &result {
             Ok(text) => (0, text.clone()),
@@ -114,7 +118,8 @@ struct Job<'a> {
     arguments: &'a MigrateRequest,
     environment: &'a Environment,
     reporter: &'a mut dyn Reporter,
-
+    /// Set once the new cluster has an agent to report to.
+    audited: Option<Audited<'a>>,
     report: Report,
 }
 
@@ -176,6 +181,10 @@ impl Job<'_> {
         let Some(agent) = agent.filter(|_| !(is_new && arguments.dry_run)) else {
             return Ok("dry run: the source can be read, and the new cluster can be formed. Its disk space and versions are checked once it is formed, before you are asked to stop writers".to_owned());
         };
+        if !arguments.dry_run {
+            let (agent, details) = (Some(agent.clone()), format!("from cluster {}", source.cluster()));
+            self.audited = Some(Audited::start(agent, "migrate", details, environment, self.reporter).await);
+        }
         let mut target =
             Target::new(destination, agent, source.cluster(), environment.manager.clone());
         if !is_new {

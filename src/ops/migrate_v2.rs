@@ -20,11 +20,11 @@ use self::{
     plan::{Action, Pair, Policy, Summary, listed},
     source::V2Source,
 };
-use crate::{
+use crate::{audit::Audited,
     catalog::key_text::{Prefix, escape, key_count},
     connect::options::AgentOptions,
     environment::Environment,
-    outcome::{Failure, HELD, Outcome, REFUSED},
+    outcome::{Failure, HELD, OK, Outcome, REFUSED},
     reporter::{Output, Reporter},
     restore::prefix::{cluster::Cluster, plan::Tally},
 };
@@ -150,13 +150,18 @@ impl Job<'_> {
         let verb = if arguments.delete { "move" } else { "copy" };
         self.cluster.admit(format!("{verb} the keys of API v2 to v3")).await?;
         let mut interrupts = signal(SignalKind::interrupt())?;
-        tokio::select! {
+        let (agent, overwritten) = (Some(self.cluster.agent.clone()), summary.overwrite.count);
+        let details = format!("{verb} to prefix {}, {overwritten} to overwrite", arguments.prefix);
+        let audited = Audited::start(agent, "migrate-v2", details, self.environment, self.reporter).await;
+        let result = tokio::select! {
             _ = interrupts.recv() => Err(Failure::new(HELD, INTERRUPTED)),
             () = tokio::time::sleep(arguments.timeout) => {
                 Err(Failure::failed("reached --timeout. Run the same command to resume"))
             }
             result = Box::pin(self.execute(&keys, &pairs, &actions, deleter)) => result,
-        }
+        };
+        audited.end(result.as_ref().map_or_else(|it| it.code, |_| OK), "", self.reporter).await;
+        result
     }
 
     async fn compare(

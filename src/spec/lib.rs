@@ -34,6 +34,7 @@ mod nodes;
 mod odd_spaces;
 mod paths;
 mod raw;
+pub mod redaction;
 mod schedule;
 mod secrets;
 mod sections;

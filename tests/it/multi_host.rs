@@ -5,6 +5,7 @@ mod addresses;
 mod adopted;
 mod allowed;
 mod archives;
+mod audit;
 mod backups;
 mod bad_settings;
 mod blackout;

@@ -16,8 +16,8 @@ use tower::layer::layer_fn;
 use wire::agentpb::{agent_server::AgentServer, peers_server::PeersServer};
 
 use crate::{
-    api::{peer_service::PeerService, service::Service},
     certificates::{refusal, revocation},
+    api::{audit::Audit, peer_service::PeerService, service::Service},
     cluster::AgentContext,
     error::AgentError,
     group::{
@@ -57,6 +57,7 @@ pub(crate) async fn serve_others(
     };
     let revocations = revocation::Check::new(cluster.clone(), membership_of.clone());
     let blocked = group.blocked.subscribe();
+    let audited = cluster.clone();
     let peers = PeersServer::new(PeerService { cluster, group })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -66,6 +67,7 @@ pub(crate) async fn serve_others(
             main: main.clone(),
             blocked: blocked.clone(),
         }))
+        .layer(layer_fn(move |inner| Audit { inner, cluster: audited.clone() }))
         .layer(layer_fn(move |inner| Guard { inner, membership_of: membership_of.clone() }))
         .add_service(AgentServer::new(service))
         .add_service(peers)

@@ -1,11 +1,8 @@
 //! The gRPC service for the command line. It answers read-only calls itself and passes changes to
 //! the `RequestRouter`.
 
-use std::{path::PathBuf, pin::Pin};
+use std::{path::PathBuf, pin::Pin, sync::Arc};
 
-use control::Leadership;
-use plan::NoteKind;
-use spec::{Ancestry, ApplyOptions, ClusterSpec, Goal};
 use supervise::discover;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::{Stream, wrappers::ReceiverStream};
@@ -21,20 +18,19 @@ use wire::agentpb::{
     RecordDeltasResponse, RecoverRequest, ReportRequest, ReportResponse, RestartRequest,
     ShutdownRequest, ShutdownResponse, SpecRequest, SpecResponse, StageSnapshotRequest,
     StageSnapshotResponse, StartRequest, StatusRequest, StatusResponse, StopRequest,
-    VerifyBackupRequest, agent_server::Agent, progress::Outcome,
+    VerifyBackupRequest, agent_server::Agent,
 };
 
-use super::logs::send_log;
+use super::{audit, keys::KeyRelay, logs::send_log, readers, specs};
 use crate::{
     backups,
+    escape::escape_controls,
     group::connection::{self, Target},
-    group_membership::{authorize::Caller, catch_up, succession},
+    group_membership::{authorize::Caller, succession},
     maintenance::{archives, sampling},
-    progress::{self, Origin, ProgressStream, forwarded, precondition},
-    reconcile::requests::plan_draft,
+    progress::{self, Origin, ProgressStream, forwarded},
     recovery,
-    requests::{Call, RequestRouter, key_writes, load_draft, moved_nodes, requester},
-    spec_watch,
+    requests::{Call, RequestRouter, key_writes, load_draft, requester},
     status::gather,
 };
 
@@ -45,6 +41,7 @@ const LOG_CHUNKS_MAX: usize = 16;
 pub(crate) struct Service {
     pub(crate) router: RequestRouter,
     pub(crate) shutdown: watch::Sender<bool>,
+    pub(crate) relay: Arc<KeyRelay>,
 }
 
 type LogStream = Pin<Box<dyn Stream<Item = Result<LogChunk, Status>> + Send>>;
@@ -111,89 +108,17 @@ impl Agent for Service {
     }
 
     async fn plan(&self, request: Request<PlanRequest>) -> Result<Response<PlanResponse>, Status> {
-        let asks_programs =
-            Caller::of_request(&request).is_none_or(|caller| caller.may_change_things());
-        let PlanRequest { text, source } = request.into_inner();
-        let cluster = &self.router.cluster;
-        let loaded = load_draft(cluster, &source, &text).map_err(|error| match error.end() {
-            (Outcome::BadSpec, text) => Status::invalid_argument(text),
-            (_, text) => Status::failed_precondition(text),
-        })?;
-        let backups = backups::check(cluster, &loaded.spec, asks_programs).await;
-        let mut backup_notes = backups?;
-        if asks_programs {
-            backup_notes += &backups::earlier_backups(cluster, &loaded.spec).await;
-        }
-        let version = moved_nodes::check(cluster, &loaded).await;
-        let version = version.map_err(precondition)?;
-        let known = cluster.control.all_understand(version).await;
-        known.map_err(precondition)?;
-        let goal = Goal::Converge(ApplyOptions::default());
-        let (plan, observation) = plan_draft(cluster, &goal, &loaded, asks_programs).await;
-        let v2 = backups::notes::v2_warning(&loaded.spec, Some(&observation));
-        backup_notes
-            .extend(loaded.spec.backup.as_ref().and(v2).map(|it| format!("warning: {it}\n")));
-        let mut text = plan::render::text(&plan);
-        let current = cluster.spec().ok().flatten();
-        let is_new = |it: &ClusterSpec| {
-            *it != ClusterSpec { source: it.source.clone(), ..loaded.spec.clone() }
-        };
-        if plan.is_converged() && current.is_some_and(|current| is_new(&current)) {
-            text = "No node changes. The spec differs from the applied one, which `etcd-manager \
-                 spec` prints; `etcd-manager apply` replaces that with this one.\n"
-                .to_owned();
-        }
-        let now = cluster.host.settings.clock.wall();
-        if let Some(waits) = progress::waits(&plan, &observation, &loaded.spec.running.windows, now)
-        {
-            text = format!("{text}{waits}\n");
-        }
-        if let Some(pause) = &cluster.control.state().paused {
-            text = format!("{pause}: no step runs until `etcd-manager resume`\n{text}");
-        }
-        if cluster.control.leadership() == Leadership::Nobody {
-            text = format!("{}\n{text}", catch_up::NO_QUORUM);
-        }
-        Ok(Response::new(PlanResponse {
-            text: text + &backup_notes,
-            json: plan::render::json(&plan),
-            steps: u32::try_from(plan.steps.len()).unwrap_or(u32::MAX),
-            refused: plan.notes_of(NoteKind::Refused),
-            refusal_of_v2_keys: observation.refusal_of_v2_keys(&loaded.spec),
-        }))
-    }
+Box::pin(specs::plan(&self.router.cluster, request)).await.map(Response::new)
+}
 
     async fn spec(&self, request: Request<SpecRequest>) -> Result<Response<SpecResponse>, Status> {
-        let cluster = &self.router.cluster;
-        let state = cluster.control.state();
-        let Some(spec) = &state.spec else { return Ok(Response::new(SpecResponse::default())) };
-        let given = request.into_inner().text;
-        if given == spec.text {
-            spec_watch::await_copy(cluster, &given, spec.revision).await;
-        }
-        let (copy_of, outdated) = match spec_watch::ancestry(cluster, &given) {
-            Ancestry::Newest => (0, String::new()),
-            Ancestry::CopyOf(revision) => (revision, String::new()),
-            Ancestry::Outdated(why) => (0, why),
-        };
-        let earlier = state
-            .earlier_specs
-            .iter()
-            .map(|it| wire::agentpb::EarlierSpec { revision: it.revision, text: it.text.clone() });
-        Ok(Response::new(SpecResponse {
-            earlier: earlier.collect(),
-            text: spec.text.clone(),
-            revision: spec.revision,
-            source: spec.source.clone(),
-            copy_of,
-            outdated,
-        }))
-    }
+Ok(Response::new(specs::applied(&self.router.cluster, request).await))
+}
 
-    async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
+    async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         let cluster = &self.router.cluster;
         let report = gather::gather(cluster).await;
-        let json = serde_json::to_string(&report).map_err(|e| Status::internal(e.to_string()))?;
+        let json = readers::json_for(cluster, &request, &report)?;
         let state = cluster.control.state();
         let lineage_json = match state.lineage() {
             Some(lineage) => serde_json::to_string(lineage),
@@ -218,11 +143,24 @@ impl Agent for Service {
         &self,
         request: Request<EventsRequest>,
     ) -> Result<Response<EventsResponse>, Status> {
-        let after = request.into_inner().after;
+        let after = request.get_ref().after;
         let state = self.router.cluster.control.state();
         let newer: Vec<_> = state.events.iter().filter(|event| event.number > after).collect();
-        let json = serde_json::to_string(&newer).map_err(|e| Status::internal(e.to_string()))?;
+        let json = readers::json_for(&self.router.cluster, &request, &newer)?;
         Ok(Response::new(EventsResponse { json }))
+    }
+
+    async fn audit(&self, request: Request<wire::agentpb::AuditRequest>) -> Result<Response<wire::agentpb::AuditResponse>, Status> {
+        audit::serve::read(&self.router.cluster, &request.get_ref().host).await.map(Response::new)
+    }
+
+    async fn report_operation(&self, request: Request<wire::agentpb::ReportOperationRequest>) -> Result<Response<wire::agentpb::ReportOperationResponse>, Status> {
+        audit::serve::report(&self.router.cluster, request).await;
+        Ok(Response::new(wire::agentpb::ReportOperationResponse {}))
+    }
+
+    async fn keys(&self, request: Request<wire::agentpb::KeysRequest>) -> Result<Response<wire::agentpb::KeysResponse>, Status> {
+        self.relay.answer(&self.router.cluster, request.into_inner()).await.map(Response::new)
     }
 
     async fn history(
@@ -315,8 +253,9 @@ impl Agent for Service {
 
     async fn pause(
         &self,
-        request: Request<PauseRequest>,
+        mut request: Request<PauseRequest>,
     ) -> Result<Response<Self::PauseStream>, Status> {
+        request.get_mut().reason = escape_controls(&request.get_ref().reason);
         self.router.submit(request, Call::Pause).await
     }
 

@@ -14,6 +14,11 @@ use crate::{
 pub(crate) enum SpecRefusal {
     #[error("{0}")]
     Invalid(SpecErrors),
+    #[error(
+        "the value of {0} is redacted, because this is a reader's copy of the spec. Set the value; \
+         `etcd-manager spec` shows it to an operator"
+    )]
+    Redacted(String),
     /// `[allow]` in this host's agent.toml forbids a program, path or user.
     #[error("{0}")]
     NotAllowed(String),

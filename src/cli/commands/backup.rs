@@ -11,7 +11,7 @@ use std::{
 use backup::{History, ListedLocation, RetentionVerdict};
 use clap::{Args, Subcommand};
 use disk::{Disk, Open};
-use ops::{
+use ops::{audit::{self, Audited},
     catalog::{
         discover::{BackupSource, list_cluster_backups, spec_of},
         lease_warning::report_unknown_ttls,
@@ -19,7 +19,7 @@ use ops::{
     },
     connect,
     environment::Environment,
-    outcome::{Failure, Outcome, REFUSED},
+    outcome::{Failure, OK, Outcome, REFUSED},
     reporter::{Output, Reporter},
 };
 use tonic::{Code, Status};
@@ -140,11 +140,35 @@ pub(crate) async fn run(
             ui.follow_with_message(interrupted, lines.into_inner(), ask.output).await
         }
         BackupVerb::List(arguments) => list::list(arguments, environment, ui).await,
-        BackupVerb::Diff(arguments) => diff(arguments, environment, ui).await,
-        BackupVerb::Export(export) => write(export, environment, ui).await,
-        BackupVerb::Prune(prune) => delete(prune, environment, ui).await,
+        BackupVerb::Diff(arguments) => {
+            let work = async |ui: &mut Ui| diff(arguments, environment, ui).await.map(|_| String::new());
+            audited("backup-diff", arguments.details(), &arguments.source, environment, ui, work).await
+        }
+        BackupVerb::Export(export) => {
+            let details = std::path::absolute(&export.out)?.display().to_string();
+            let work = async |ui: &mut Ui| write(export, environment, ui).await;
+            audited("backup-export", details, &export.source, environment, ui, work).await
+        }
+        BackupVerb::Prune(prune) if prune.dry_run => delete(prune, environment, ui).await,
+        BackupVerb::Prune(prune) => {
+            let source = BackupSource::of_spec(prune.spec.file.clone(), prune.tls.clone());
+            let work = async |ui: &mut Ui| delete(prune, environment, ui).await.map(|_| String::new());
+            audited("backup-prune", String::new(), &source, environment, ui, work).await
+        }
         BackupVerb::Keygen { out } => keygen(out, &*environment.disk, ui),
     }
+}
+
+/// Records a command that accesses the files itself. `work` returns a summary for the audit log.
+async fn audited(operation: &str, details: String, source: &BackupSource, environment: &Environment, ui: &mut Ui, work: impl AsyncFnOnce(&mut Ui) -> Result<String, Failure>) -> Result<Outcome, Failure> {
+    // The backups in `--from` may be of any cluster, so the current context does not apply.
+    let has_cluster = source.from.is_none() || !connect::is_missing(&source.spec_file);
+    let agent = if has_cluster { audit::find_agent(&source.spec_file, &source.agent_options).await } else { None };
+    let audited = Audited::start(agent, operation, details, environment, ui).await;
+    let result = Box::pin(work(ui)).await;
+    let (status, summary) = result.as_deref().map_or_else(|it| (it.code, ""), |it| (OK, it));
+    audited.end(status, summary, ui).await;
+    result.map(|_| Outcome::Done)
 }
 
 fn keygen(out: &Path, disk: &dyn Disk, ui: &mut Ui) -> Result<Outcome, Failure> {
@@ -172,11 +196,12 @@ fn refused(status: Status) -> Failure {
     status.into()
 }
 
+/// Returns a description of the exported state.
 async fn write(
     export: &Export,
     environment: &Environment,
     ui: &mut Ui,
-) -> Result<Outcome, Failure> {
+) -> Result<String, Failure> {
     let backups = list_cluster_backups(&export.source, environment, ui).await?;
     let now = environment.clock.wall();
     let request = PointRequest {
@@ -210,7 +235,7 @@ async fn write(
     } else {
         format!("exported revision {revision} to {out}, from backup {id} and its deltas")
     });
-    Ok(Outcome::Done)
+    Ok(format!("revision {revision} from backup {id}"))
 }
 
 async fn delete(prune: &Prune, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {

@@ -1,6 +1,8 @@
 //! `events`: prints the event log from an agent, or from the state directory if no agent is
 //! running.
 
+mod audit;
+
 use std::time::Duration;
 
 use clap::Args;
@@ -31,6 +33,10 @@ pub(crate) struct Events {
     /// Keep printing new events
     #[arg(long)]
     pub(crate) follow: bool,
+    /// Print the audit log of all hosts instead: who changed the cluster or exported its data. See
+    /// docs/guides/monitor/audit.md
+    #[arg(long, conflicts_with = "follow")]
+    audit: bool,
     /// Only show events since this age or time, such as `10m` or `2026-11-23T10:00:00Z`
     #[arg(long, value_name = "TIME", value_parser = since)]
     pub(crate) since: Option<Since>,
@@ -79,6 +85,10 @@ pub(crate) async fn run(
             let spec =
                 spec.filter(|_| arguments.agent_options.agent.is_none() && !arguments.follow);
             let Some(spec) = spec else { return Err(unreachable) };
+            if arguments.audit {
+                let logs = [audit::read(&spec.agent.state_dir)];
+                return audit::print(&logs, from_ms, arguments.output, ui);
+            }
             let state = offline::state(&environment.disk, &spec.agent.state_dir)?;
             for event in state.events.iter().filter(|event| is_selected(event)) {
                 show(event, arguments.output, ui)?;
@@ -86,6 +96,9 @@ pub(crate) async fn run(
             return Ok(Outcome::Done);
         }
     };
+    if arguments.audit {
+        return audit::print(&audit::fetch(agent).await?, from_ms, arguments.output, ui);
+    }
     let mut after = 0;
     loop {
         for event in newer(&mut agent, after).await? {

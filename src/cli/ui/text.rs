@@ -32,7 +32,7 @@ pub(crate) fn event_line(event: &Event) -> String {
     if let Some(requester) = &event.requester {
         line += &format!("; requested by {requester}");
     }
-    line.replace('\n', " ")
+    agent::escape_controls(&line.replace('\n', " "))
 }
 
 /// A plain view whose suggested commands select the same cluster as `file` and `agent_options`.

@@ -105,6 +105,7 @@ impl Applier {
         let applied = self.machine.apply(entry, &|id| waiters.is_waiting(id))?;
         let took = self.server.clock.now().saturating_duration_since(started);
         self.measure(&applied, took);
+        self.server.accounts.log.applied(entry, &applied, started);
         for change in &applied.leases {
             self.server.follow_lease(*change);
         }

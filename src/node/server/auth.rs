@@ -87,6 +87,22 @@ impl Server {
         Ok(who)
     }
 
+    /// Logs a change that was rejected before it was proposed.
+    pub(crate) fn log_denial(&self, op: &str, who: Option<&Identity>, error: &ApiError) {
+        let requester = || who.map(|who| who.user.clone()).unwrap_or_default();
+        self.accounts.log.denied(op, requester, error, self.clock.now());
+    }
+
+    /// Checks that the caller may set a password, and logs a denial.
+    ///
+    /// # Errors
+    /// As [`Server::identify_admin`].
+    pub(crate) async fn may_set_password(&self, op: &str, credentials: &Credentials) -> Result<(), ApiError> {
+        let who = self.identify(credentials).await?;
+        let verdict = self.accounts.auth.is_admin(who.as_ref());
+        verdict.inspect_err(|error| self.log_denial(op, who.as_ref(), error))
+    }
+
     /// By default anyone may, because Patroni lists the members before it logs in.
     ///
     /// # Errors

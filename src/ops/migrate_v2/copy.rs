@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use backup::Spool;
-use client::{Client, ClientError};
+use client::ClientError;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use wire::{
     etcdserverpb::{
@@ -24,6 +24,7 @@ use crate::{
     restore::prefix::{
         self,
         cluster::{Cluster, ClusterError},
+        member::Member,
         report::Report,
         write::Writer,
     },
@@ -96,7 +97,7 @@ async fn existing(
 async fn for_each<T: Copy + Ord>(
     cluster: &mut Cluster,
     inputs: &BTreeSet<T>,
-    call: impl AsyncFn(&Client, T) -> Result<i64, ClientError>,
+    call: impl AsyncFn(&Member, T) -> Result<i64, ClientError>,
 ) -> Result<BTreeMap<T, i64>, ClusterError> {
     let call = &call;
     cluster

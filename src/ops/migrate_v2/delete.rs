@@ -36,6 +36,10 @@ impl Deleter {
         cluster: Cluster,
         environment: &Environment,
     ) -> Result<Self, Failure> {
+        if cluster.is_relayed() {
+            let text = "--delete needs the manager's certificate and password files; nothing was changed. Run the command on a host of the cluster, as a user who can read them";
+            return Err(Failure::new(REFUSED, text));
+        }
         let Cluster { spec, lineage, .. } = &cluster;
         let mut launches =
             spec.nodes.iter().map(|it| spec::launch(spec, it, lineage, &environment.manager));
@@ -84,7 +88,7 @@ impl Deleter {
     /// The top-level names that a member still serves.
     pub(super) async fn served(&mut self) -> Result<Vec<String>, Failure> {
         let member = self.cluster.member().await.map_err(|error| unavailable(&error))?;
-        let endpoint: String = member.endpoints().collect();
+        let endpoint = member.endpoint();
         let names =
             async { V2Connection::open(&endpoint, self.tls.as_ref()).await?.top_level().await };
         Box::pin(names).await.map_err(|error| unavailable(&error))
@@ -94,7 +98,7 @@ impl Deleter {
     async fn send(&mut self, batch: &[Deletion<'_>]) -> Result<(), Failure> {
         loop {
             let member = self.cluster.member().await.map_err(|error| unavailable(&error))?;
-            let endpoint: String = member.endpoints().collect();
+            let endpoint = member.endpoint();
             let reason = match self.send_to(&endpoint, batch).await {
                 Ok(()) => {
                     self.cluster.record_success();

@@ -2,6 +2,7 @@
 //! shows the plan, asks, and then writes the plan in guarded batches.
 
 pub(crate) mod cluster;
+pub(crate) mod member;
 pub(crate) mod plan;
 mod preview;
 pub(crate) mod report;
@@ -18,7 +19,7 @@ use self::{
     write::Writer,
 };
 use super::RestoreRequest;
-use crate::{
+use crate::{audit::{Audited, exit_status},
     catalog::{
         discover,
         key_text::{Prefix, escape},
@@ -66,9 +67,17 @@ pub(super) async fn restore(
     reporter.confirm_name(&cluster.spec.name, arguments.confirm.as_ref(), "restore these keys")?;
     // Readers can see events, but not the names of keys.
     cluster.admit(format!("restore a prefix from revision {}", state.revision)).await?;
+    let overwrite = if arguments.overwrite { ", --overwrite" } else { "" };
+    let details = format!("revision {}{overwrite}, prefix {prefix}", state.revision);
+    let agent = Some(cluster.agent.clone());
+    let audited = Audited::start(agent, "restore-prefix", details, environment, reporter).await;
     let mut writer = Writer::new(cluster, Report::new(&summary));
-    let ending = write(&mut writer, writes, arguments.timeout, reporter).await?;
-    Ok(report::print_end(&writer.into_report(), &ending, reporter))
+    let ending = write(&mut writer, writes, arguments.timeout, reporter).await;
+    let report = writer.into_report();
+    let result = ending.map(|ending| report::print_end(&report, &ending, reporter));
+    let counts = format!("{} created, {} overwritten, {} unconfirmed", report.created.count, report.overwritten.count, report.unknown.count);
+    audited.end(exit_status(&result), &counts, reporter).await;
+    result
 }
 
 fn origin(prefix: &Prefix, state: &ExactState<'_>, cluster: &Cluster) -> Origin {

@@ -54,7 +54,15 @@ pub(crate) struct Diff {
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
     #[command(flatten)]
-    source: Parsed<BackupSourceArgs>,
+    pub(super) source: Parsed<BackupSourceArgs>,
+}
+
+impl Diff {
+    /// Describes the command for the audit log.
+    pub(super) fn details(&self) -> String {
+        let scope = self.prefix.as_ref().map_or_else(|| "all keys".to_owned(), |it| format!("prefix {it}"));
+        if self.keys { format!("--keys, {scope}") } else { scope }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -44,7 +44,9 @@ impl AuthService {
         request: InternalRaftRequest,
     ) -> Result<Option<ResponseHeader>, Status> {
         let outcome = async {
-            let who = self.server.identify_somebody(caller).await?;
+            let who = self.server.identify_somebody(caller).await;
+let op = state::v3_op(&request).unwrap_or_default();
+let who = who.inspect_err(|error| self.server.log_denial(op, None, error))?;
             state::validate::names(&request)?;
             let enables = request.auth_enable.is_some() && !self.server.auth().is_enabled();
             self.server.all_know_users(enables).await?;
@@ -176,7 +178,7 @@ impl AuthService {
         let caller = credentials(&request);
         let mut add = request.into_inner();
         let hidden = async {
-            self.server.identify_admin(&caller).await?;
+            self.server.may_set_password("AuthUserAdd", &caller).await?;
             self.server.hide_password(&mut add).await
         };
         hidden.await.map_err(|error| refuse(&error))?;
@@ -193,7 +195,7 @@ impl AuthService {
         let caller = credentials(&request);
         let mut new = request.into_inner();
         let hidden = async {
-            self.server.identify_admin(&caller).await?;
+            self.server.may_set_password("AuthUserChangePassword", &caller).await?;
             self.server.hide_changed_password(&mut new).await
         };
         hidden.await.map_err(|error| refuse(&error))?;

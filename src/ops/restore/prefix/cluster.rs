@@ -1,16 +1,16 @@
 //! The connection of `restore --prefix` and `migrate-v2` to the running cluster. It uses the applied spec, checks the cluster ID of each member
 //! before using it, and moves to the next member after a transient error.
 
-use std::{collections::BTreeSet, path::Path, time::Duration};
+use std::{collections::BTreeSet, fs::File, path::Path, time::Duration};
 
-use client::{Advice, Client, ClientError, ClientOptions, Rejection};
+use client::{Advice, ClientError, ClientOptions, Rejection};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use spec::{ClusterSpec, Launch, Lineage};
 use tokio::time::Instant;
 use tonic::{Code, transport::Channel};
 use wire::agentpb::{AdmitWritesRequest, agent_client::AgentClient};
 
-use super::plan::BatchLimits;
+use super::{member::{Member, Relay}, plan::BatchLimits};
 use crate::{
     connect::{self, options::AgentOptions},
     environment::Environment,
@@ -38,10 +38,10 @@ pub(crate) struct Cluster {
     pub(crate) spec: ClusterSpec,
     pub(crate) lineage: Lineage,
     pub(crate) limits: BatchLimits,
-    agent: AgentClient<Channel>,
+    pub(crate) agent: AgentClient<Channel>,
     id: u64,
     /// One client per member. The first is in use.
-    members: Vec<Client>,
+    members: Vec<Member>,
     /// Whether the member in use has shown the right cluster ID.
     is_identified: bool,
     /// The time of the first error since the last success.
@@ -78,13 +78,7 @@ impl Cluster {
         let spec = spec::parse(applied_spec.source.as_ref(), &applied_spec.text)?.spec;
         let launch = |node| spec::launch(&spec, node, &lineage, &environment.manager);
         let launches: Vec<Launch> = spec.nodes.iter().map(launch).collect();
-        let options =
-            ClientOptions { request_timeout: REQUEST_TIMEOUT, ..ClientOptions::default() };
-        let members = host::member_clients(&launches, spec.auth.as_ref(), options).map_err(|why| {
-            Failure::failed(format!(
-                "cannot connect to the cluster: {why}. Run the command on a host of the cluster, as a user who can read the agent's files."
-            ))
-        })?;
+        let members = members(&spec, &launches, &agent);
         let limits = BatchLimits::of(&launches);
         let mut cluster = Self {
             spec,
@@ -117,7 +111,7 @@ impl Cluster {
     }
 
     /// The member to send the next request to.
-    pub(crate) async fn member(&mut self) -> Result<Client, ClusterError> {
+    pub(crate) async fn member(&mut self) -> Result<Member, ClusterError> {
         loop {
             let member = self.members.first().ok_or(ClientError::NoEndpoints)?.clone();
             if self.is_identified {
@@ -127,7 +121,7 @@ impl Cluster {
                 Ok(response) => {
                     let found = response.header.map_or(0, |header| header.cluster_id);
                     if found != self.id {
-                        let endpoint = member.endpoints().collect();
+                        let endpoint = member.endpoint();
                         return Err(ClusterError::WrongCluster {
                             endpoint,
                             found,
@@ -139,6 +133,11 @@ impl Cluster {
                 Err(error) => self.fail_over(error).await?,
             }
         }
+    }
+
+    /// Whether the members are called through the agent.
+    pub(crate) fn is_relayed(&self) -> bool {
+        matches!(self.members.first(), Some(Member::Relayed(_)))
     }
 
     /// Ends a series of errors.
@@ -166,7 +165,7 @@ impl Cluster {
     /// Makes a read-only call, with retries.
     pub(crate) async fn read<T>(
         &mut self,
-        call: impl AsyncFn(&Client) -> Result<T, ClientError>,
+        call: impl AsyncFn(&Member) -> Result<T, ClientError>,
     ) -> Result<T, ClusterError> {
         loop {
             match call(&self.member().await?).await {
@@ -192,6 +191,19 @@ impl Cluster {
             })
             .await?;
         Ok(ttls.into_iter().filter(|(_, ttl)| ttl.is_none()).map(|(id, _)| id).collect())
+    }
+}
+
+/// Calls the members directly if this machine has the manager's certificate and password.
+fn members(spec: &ClusterSpec, launches: &[Launch], agent: &AgentClient<Channel>) -> Vec<Member> {
+    let options = ClientOptions { request_timeout: REQUEST_TIMEOUT, ..ClientOptions::default() };
+    let has_password = spec.auth.as_ref().is_none_or(|it| File::open(&it.password_file).is_ok());
+    match host::member_clients(launches, spec.auth.as_ref(), options) {
+        Ok(clients) if has_password => clients.into_iter().map(Member::Direct).collect(),
+        _ => {
+            let relay = |node| Member::Relayed(Box::new(Relay { agent: agent.clone(), node }));
+            spec.nodes.iter().map(|node| relay(node.name.clone())).collect()
+        }
     }
 }
 

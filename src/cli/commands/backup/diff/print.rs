@@ -132,7 +132,7 @@ pub(super) fn deletion(
     }
     if rank == 0 {
         reporter
-            .line("\nLargest deletions, and the commands that undo them on a host of the cluster:");
+            .line("\nLargest deletions, and the commands that undo them:");
     }
     let (count, revisions) = (key_count(keys.count), revisions(*first_revision, *last_revision));
     reporter.line(&format!(
@@ -151,7 +151,7 @@ pub(super) fn undo_all(deleted: &KeyGroup, command: &str, reporter: &mut dyn Rep
         );
     } else {
         reporter.line(&format!(
-            "\nTo write back the {} of the earlier point that the later one lacks, run this on a host of the cluster:\n    {command}",
+            "\nTo write back the {} of the earlier point that the later one lacks, run:\n    {command}",
             key_count(deleted.count)
         ));
     }

@@ -1,0 +1,107 @@
+//! The calls to one member: direct, or through an agent if this machine lacks the manager's credentials.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{Client, ClientError};
+use tonic::{Code, transport::Channel};
+use wire::{
+    agentpb::{KeysRequest, KeysResponse, agent_client::AgentClient, keys_request::Call},
+    etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse},
+};
+
+const CALL: &str = "request through the agent";
+/// Longer than the agent's own timeout, so that the agent can report the cause.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(15);
+const OLD_AGENT: &str = "the agent is too old to relay it. Upgrade the agent, or run the command on a host of the cluster";
+
+#[derive(Clone)]
+pub(crate) enum Member {
+    Direct(Client),
+    Relayed(Box<Relay>),
+}
+
+#[derive(Clone)]
+pub(crate) struct Relay {
+    pub(super) agent: AgentClient<Channel>,
+    pub(super) node: String,
+}
+
+/// The methods behave like those of [`Client`].
+impl Member {
+    /// The member's URL, or its name if calls are relayed.
+    pub(crate) fn endpoint(&self) -> String {
+        match self {
+            Self::Direct(client) => client.endpoints().collect(),
+            Self::Relayed(relay) => relay.node.clone(),
+        }
+    }
+
+    pub(crate) async fn get(&self, key: impl Into<Bytes>) -> Result<RangeResponse, ClientError> {
+        self.range_within(RangeRequest { key: key.into(), ..Default::default() }, usize::MAX).await
+    }
+
+    /// An agent applies its own limit instead of `bytes_max`.
+    pub(crate) async fn range_within(
+        &self,
+        range: RangeRequest,
+        bytes_max: usize,
+    ) -> Result<RangeResponse, ClientError> {
+        match self {
+            Self::Direct(client) => client.range_within(range, bytes_max).await,
+            Self::Relayed(relay) => relay.call(Call::Range(range), |it| it.range).await,
+        }
+    }
+
+    pub(crate) async fn txn(&self, txn: TxnRequest) -> Result<TxnResponse, ClientError> {
+        match self {
+            Self::Direct(client) => client.txn(txn).await,
+            Self::Relayed(relay) => relay.call(Call::Txn(txn), |it| it.txn).await,
+        }
+    }
+
+    pub(crate) async fn lease_ttl(&self, id: i64) -> Result<Option<i64>, ClientError> {
+        match self {
+            Self::Direct(client) => client.lease_ttl(id).await,
+            Self::Relayed(relay) => relay.call(Call::LeaseTtl(id), |it| Some(it.number)).await,
+        }
+    }
+
+    pub(crate) async fn lease_remaining(&self, id: i64) -> Result<Option<i64>, ClientError> {
+        match self {
+            Self::Direct(client) => client.lease_remaining(id).await,
+            Self::Relayed(relay) => relay.call(Call::LeaseRemaining(id), |it| Some(it.number)).await,
+        }
+    }
+
+    pub(crate) async fn grant_lease(&self, ttl: i64) -> Result<i64, ClientError> {
+        match self {
+            Self::Direct(client) => client.grant_lease(ttl).await,
+            Self::Relayed(relay) => relay.call(Call::GrantLease(ttl), |it| it.number).await,
+        }
+    }
+}
+
+impl Relay {
+    async fn call<T>(
+        &self,
+        request: Call,
+        result: fn(KeysResponse) -> Option<T>,
+    ) -> Result<T, ClientError> {
+        let (mut agent, endpoint, call) = (self.agent.clone(), self.node.clone(), CALL);
+        let request = KeysRequest { node: self.node.clone(), call: Some(request) };
+        match tokio::time::timeout(RELAY_TIMEOUT, Box::pin(agent.keys(request))).await {
+            Ok(Ok(response)) => result(response.into_inner())
+                .ok_or(ClientError::Malformed { call, endpoint, field: "result" }),
+            Ok(Err(status)) if std::error::Error::source(&status).is_some() => {
+                Err(ClientError::Lost { call, endpoint, reason: agent::connection::reason(&status) })
+            }
+            Ok(Err(status)) => {
+                let code = status.code();
+                let message = if code == Code::Unimplemented { OLD_AGENT } else { status.message() };
+                Err(ClientError::Refused { call, endpoint, code, message: message.to_owned() })
+            }
+            Err(_) => Err(ClientError::Deadline { call, endpoint, limit: RELAY_TIMEOUT }),
+        }
+    }
+}
