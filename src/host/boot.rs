@@ -274,13 +274,21 @@ pub(crate) fn originals_to_restore(
     files.collect()
 }
 
+/// The files that have no original, such as drop-ins.
+pub(crate) fn added_files(host: &Host) -> Vec<PathBuf> {
+    let all = replaced::all(&host.settings.state_dir).into_iter();
+    all.filter(|(_, note)| note.before == Before::Nothing).map(|(file, _)| file).collect()
+}
+
 /// Restores the original scripts and units. `reported` holds the files whose failure is already in
 /// the event log.
 pub(crate) async fn restore_originals(host: &Host, reported: &mut BTreeSet<PathBuf>) {
     for (file, note) in replaced::all(&host.settings.state_dir) {
         let (settings, own) = (host.settings.clone(), file.clone());
+        let was_added = note.before == Before::Nothing;
         let done = spawn_blocking(move || restore_file(&settings, &own, &note)).await;
         let text = match done.map_err(io::Error::other).flatten() {
+            Ok(()) if was_added => format!("deleted {}, which the adoption added", file.display()),
             Ok(()) => format!("restored {} to its state before the adoption", file.display()),
             Err(_) if !reported.insert(file.clone()) => continue,
             Err(error) => format!(

@@ -53,6 +53,9 @@ pub struct FoundMember {
     pub starters: Vec<PathBuf>,
     /// The original scripts and units that a release would restore, or why they cannot be restored.
     pub kept_starters: Result<Vec<PathBuf>, String>,
+    /// The files that the adoption created on this host, and that a release therefore deletes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub added_starters: Vec<PathBuf>,
     /// Whether this host's agent already manages it.
     pub is_kept: bool,
     /// Whether a manager started it.
@@ -274,6 +277,7 @@ async fn member(
             Some(host) => kept_starters(host, &node).await.map_err(|error| error.to_string()),
             None => Ok(Vec::new()),
         },
+        added_starters: host.map(boot::added_files).unwrap_or_default(),
         is_kept: host.is_some_and(|host| {
             let state = host.control.state();
             let own = state.lineage().map(Lineage::cluster_id);

@@ -344,7 +344,8 @@ async fn undo(arguments: &Adopt, members: Vec<Adoptee>, ui: &mut Ui) -> Result<O
             tokio::time::sleep(UNDO_POLL_INTERVAL).await;
         }
         for file in starters {
-            ui.line(&format!("{host}: restored {}", file.display()));
+            let verb = if found.added_starters.contains(&file) { "deleted" } else { "restored" };
+ui.line(&format!("{host}: {verb} {}", file.display()));
         }
     }
     Ok(Outcome::Done)

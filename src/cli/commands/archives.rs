@@ -262,7 +262,8 @@ async fn remove(
             Some((agent, among)) => delete_there(agent, among, archive).await?,
             None => delete_here(archive)?,
         }
-        ui.line(&format!("deleted {}", archive.path.display()));
+        let on = if archive.host.is_empty() { "" } else { " on " };
+        ui.line(&format!("deleted {}{on}{}", archive.path.display(), archive.host));
     }
     found.outcome()
 }
