@@ -66,7 +66,7 @@ pub use group::{blockage::BLOCKED, connection, readdressing::AddressChange};
 pub use hosts::observe_left_behind;
 pub use recovery::view::LossView;
 pub use run::{AgentOptions, run, stop_nodes};
-pub use state_dir::SOCKET;
+pub use state_dir::{SOCKET, exclude_agent};
 pub use status::{
     HOST_IS_LEAVING, StatusReport,
     client_certificates::ClientCertificateReport,

@@ -83,6 +83,13 @@ pub(crate) async fn take(
     }
 }
 
+/// Ends the running agent, if any, but not its nodes. No agent starts while the lock is held.
+pub async fn exclude_agent(disk: &dyn Disk, state_dir: &Path) -> Result<Box<dyn DiskLock>, AgentError> {
+    let lock = take(disk, state_dir, Predecessor::Ends).await?;
+    wait_for_control_log(disk, &state_dir.join("control")).await;
+    Ok(lock)
+}
+
 /// Waits for an exiting agent to close the control log, which happens shortly after it releases the
 /// state directory. After a timeout, opening the log reports the error.
 pub(crate) async fn wait_for_control_log(disk: &dyn Disk, control_dir: &Path) {

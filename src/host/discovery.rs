@@ -64,7 +64,7 @@ pub struct FoundMember {
     /// The agent's program, next to which is the host's default `etcd-node`.
     #[serde(default)]
     pub manager: Option<PathBuf>,
-    /// The name of the cluster that this host's agent manages, or last managed.
+    /// The name of the cluster that this host's agent manages, is reserved for, or last managed.
     pub cluster: Option<String>,
     /// Whether this host's agent is started at boot.
     pub is_agent_started: bool,
@@ -285,7 +285,7 @@ async fn member(
         }),
         cluster: host.and_then(|host| {
             let in_force = host.spec().ok().flatten().map(|spec| spec.name.clone());
-            in_force.or_else(|| Some(host.control.state().destroyed.as_ref()?.cluster.clone()))
+            in_force.or_else(|| host.desired.rules()?.0.cluster.clone()).or_else(|| Some(host.control.state().destroyed.as_ref()?.cluster.clone()))
         }),
         was_managed: discover::has_shim(process.pid),
         manager: host.map(|host| host.settings.manager.clone()),

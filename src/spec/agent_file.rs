@@ -173,6 +173,7 @@ fn build(raw: &RawSpec, source: &Path, text: &str, report: &mut Report<'_>) -> O
         tls,
         metrics,
         allow: Allow {
+            cluster: allow.text("cluster").map(|name| name.value.to_owned()),
             binaries: paths(allow, "binaries", base).unwrap_or_default(),
             data_roots: paths(allow, "data-roots", base),
             hooks: paths(allow, "hooks", base).unwrap_or_default(),
@@ -405,6 +406,7 @@ mod tests {
         let (file, _) = read(&format!("{GOOD}{tls}{lists}")).unwrap();
         let dir = Path::new("/etc/etcd-manager/pki");
         let expected = Allow {
+            cluster: None,
             binaries: vec!["/usr/bin/etcd".into()],
             data_roots: Some(vec!["/srv".into()]),
             hooks: vec!["/h".into()],

@@ -9,13 +9,14 @@ mod required;
 mod tests;
 
 use std::{
-    fs, io,
+    fs, io::{self, ErrorKind::{NotADirectory, NotFound}},
     path::{Component, Path, PathBuf},
 };
 
 use disk::{ARCHIVE, Directory};
 use nix::unistd::{Uid, User};
 
+pub use self::required::{files_in_flags, files_read};
 use crate::{
     allow::required::RequiredResources,
     cluster::{ClusterSpec, DataPaths, NodeSpec},
@@ -26,6 +27,8 @@ use crate::{
 /// The limits on what a spec may use on this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Allow {
+    /// The name of the only cluster that this host serves. `None` allows any.
+    pub cluster: Option<String>,
     /// Allowed binaries, or directories of them, in addition to `etcd-node`.
     pub binaries: Vec<PathBuf>,
     /// The directories under which nodes may write data and logs. `None` allows any.
@@ -43,6 +46,15 @@ pub struct Allow {
 }
 
 impl Allow {
+    /// Checks that this host may serve the cluster with this name.
+    pub fn permits_cluster(&self, name: &str, host: &str) -> Result<(), String> {
+        let Some(own) = self.cluster.as_ref().filter(|own| *own != name) else { return Ok(()) };
+        Err(format!(
+            "{host} is reserved for cluster {own:?}. To use it for {name:?}, change `cluster` \
+             under [allow] in its agent.toml and restart that agent"
+        ))
+    }
+
     /// Checks that this host may run a hook.
     pub fn permits_hook(&self, hook: &Path, host: &str) -> Result<(), String> {
         if self.hooks.iter().any(|allowed| hook.starts_with(allowed)) {
@@ -53,6 +65,7 @@ impl Allow {
 
     /// Checks that this host may run a node of the spec.
     pub fn permits(&self, spec: &ClusterSpec, node: &NodeSpec) -> Result<(), String> {
+        self.permits_cluster(&spec.name, &node.host)?;
         self.check(&RequiredResources::of_spec(spec, node), &node.host)
     }
 
@@ -137,31 +150,38 @@ impl Allow {
 
     /// Checks a path that will be written, and returns it with links resolved.
     fn check_written(&self, path: &Path, host: &str) -> Result<PathBuf, String> {
-        let found = real(path)?;
-        self.check_not_reserved(path, &found)?;
-        if self.data_roots.as_ref().is_some_and(|roots| !is_below(&found, roots)) {
-            return Err(format!(
-                "{} is outside the `data-roots` that agent.toml on {host} allows",
-                with_target(path, &found)
-            ));
-        }
-        Ok(found)
+        self.resolve_within(path, self.data_roots.as_deref(), |path| {
+            format!("{path} is outside the `data-roots` that agent.toml on {host} allows")
+        })
     }
 
     fn check_read(&self, path: &Path, host: &str) -> Result<(), String> {
-        let found = real(path)?;
-        self.check_not_reserved(path, &found)?;
-        if self.files.as_ref().is_some_and(|files| !is_below(&found, files)) {
-            return Err(refusal(&with_target(path, &found), "files", host));
-        }
-        Ok(())
+        self.resolve_within(path, self.files.as_deref(), |path| refusal(path, "files", host)).map(drop)
     }
 
-    fn check_not_reserved(&self, path: &Path, found: &Path) -> Result<(), String> {
-        if is_below(found, &self.own) {
-            return Err(format!("{} is reserved for the agent", with_target(path, found)));
+    /// Resolves a path that must lead under one of `roots`. A reader can submit any path, so the
+    /// error for one outside the roots reveals neither its type nor its target.
+    fn resolve_within(
+        &self,
+        path: &Path,
+        roots: Option<&[PathBuf]>,
+        outside: impl Fn(&str) -> String,
+    ) -> Result<PathBuf, String> {
+        let resolved = real(path).and_then(|found| {
+            if is_below(&found, &self.own) {
+                return Err(format!("{} is reserved for the agent", with_target(path, &found)));
+            }
+            if roots.is_some_and(|roots| !is_below(&found, roots)) {
+                return Err(outside(&with_target(path, &found)));
+            }
+            Ok(found)
+        });
+        let is_unlisted =
+            |roots: &[PathBuf]| !roots.iter().chain(&self.own).any(|root| path.starts_with(root));
+        if resolved.is_err() && is_plain(path) && roots.is_some_and(is_unlisted) {
+            return Err(outside(&path.display().to_string()));
         }
-        Ok(())
+        resolved
     }
 
     fn check_user(&self, desired: Option<&str>, agent: Uid, host: &str) -> Result<(), String> {
@@ -202,6 +222,11 @@ fn with_target(path: &Path, found: &Path) -> String {
     format!("{} (which resolves to {})", path.display(), found.display())
 }
 
+/// Whether a path is absolute and has no `..`.
+fn is_plain(path: &Path) -> bool {
+    path.is_absolute() && path.components().all(|part| part != Component::ParentDir)
+}
+
 /// Resolves all links in a path. Components that do not exist yet are appended to the last one that
 /// does.
 ///
@@ -209,7 +234,7 @@ fn with_target(path: &Path, found: &Path) -> String {
 /// The path is relative, contains `..`, or has a dangling link, so its eventual target is unknown.
 pub(crate) fn real(path: &Path) -> Result<PathBuf, String> {
     let describe = |error: io::Error| format!("{}: {error}", path.display());
-    if !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
+    if !is_plain(path) {
         return Err(format!("{} must be an absolute path without `..`", path.display()));
     }
     let mut found = path;
@@ -221,7 +246,7 @@ pub(crate) fn real(path: &Path) -> Result<PathBuf, String> {
                 whole.extend(missing.iter().rev());
                 return Ok(whole);
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory) => {
                 let (Some(parent), Some(name)) = (found.parent(), found.file_name()) else {
                     return Err(describe(error));
                 };

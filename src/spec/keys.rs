@@ -460,6 +460,8 @@ pub(crate) const KEYS: &[Key] = &[
         "CA bundle that verifies the certificates of other agents and of operators."),
     key(Table::HostTls, "crl-file", Kind::Path, "none",
         "Certificate revocation list (PEM); its signer is not checked. Connections with a listed serial number are rejected, and open ones are closed."),
+    key(Table::HostAllow, "cluster", Kind::Text, "any cluster",
+        "Name of the only cluster that this host may serve. Set it if several clusters share a CA."),
     key(Table::HostAllow, "binaries", Kind::Paths, "only `etcd-node`",
         "Executables that a spec may use as `binary` on this host, as exact paths or directories."),
     key(Table::HostAllow, "hooks", Kind::Paths, "none",

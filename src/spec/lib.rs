@@ -52,7 +52,7 @@ mod tests;
 
 pub use address::host_and_port;
 pub use adoption::{FoundNode, ListedNode, Surroundings, describe, differences};
-pub use allow::Allow;
+pub use allow::{Allow, files_in_flags, files_read};
 pub use ancestry::{Ancestry, ancestry};
 pub use backup::{BackupSpec, Retention};
 pub use cluster::{

@@ -1,6 +1,7 @@
 //! Clusters on several hosts: an agent in each of three network namespaces, and an operator in a
 //! fourth. Writers run throughout, and no acknowledged write may be lost.
 
+mod access;
 mod addresses;
 mod adopted;
 mod allowed;

@@ -23,7 +23,7 @@ use wire::{
 use crate::{
     backups,
     cluster::AgentContext,
-    group::{AgentGroup, JoinError, refusal::GroupRefusal},
+    group::{AgentGroup, JoinError, peers::INVITING_CLUSTER, refusal::GroupRefusal},
     group_membership::{
         authorize::{self, Caller, Membership},
         form_group::{Purpose, handshake},
@@ -56,6 +56,9 @@ impl Peers for PeerService {
     ) -> Result<Response<GreetResponse>, Status> {
         let caller = Caller::of_request(&request);
         self.evaluate(caller.as_ref(), "Greet", None).await?;
+        if let Some(name) = request.metadata().get_bin(INVITING_CLUSTER) {
+            self.check_cluster(&String::from_utf8_lossy(&name.to_bytes().unwrap_or_default()))?;
+        }
         // A caller outside the group gets neither the member list nor the spec digest.
         let is_stranger =
             caller.as_ref().and_then(|caller| caller.host().ok()).is_some_and(|host| {
@@ -253,6 +256,7 @@ impl PeerService {
                 let hosts = loaded.spec.nodes.iter().map(|node| node.host.as_str());
                 authorize::speaks_for_itself(caller, hosts)?;
             }
+            self.check_cluster(&loaded.spec.name)?;
             // Only nodes of the committed spec are supervised, never those of a draft.
             self.cluster.host.keep_nodes(desired.ok().flatten().as_deref()).await;
             (Arc::new(loaded.spec), ObservationTarget::Draft { asks_programs: !dry_run })
@@ -270,6 +274,15 @@ impl PeerService {
         self.cluster
             .clone_refusal()
             .map_or(Ok(()), |refusal| Err(Status::failed_precondition(refusal)))
+    }
+
+    /// Keeps an agent that has no group from answering to a cluster that `agent.toml` excludes.
+    fn check_cluster(&self, name: &str) -> Result<(), Status> {
+        if self.cluster.control.membership().is_some() {
+            return Ok(());
+        }
+        let file = &self.group.file;
+        file.allow.permits_cluster(name, &file.host).map_err(Status::failed_precondition)
     }
 
     fn check_group(&self, group: u64) -> Result<(), Status> {

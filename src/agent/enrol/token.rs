@@ -50,6 +50,9 @@ pub struct HostSetup {
     pub binaries: Vec<PathBuf>,
     pub hooks: Vec<PathBuf>,
     pub environment: Vec<String>,
+    /// The files outside `pki`. `None` in the token of a release that did not list them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<Vec<PathBuf>>,
 }
 
 /// The reason why a text is not a usable token. No variant contains any of that text.

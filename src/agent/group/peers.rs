@@ -7,7 +7,7 @@ use control::{Contact, GroupProposal};
 use host::{HostFacts, VoterPreview};
 use parking_lot::Mutex;
 use tls::TlsError;
-use tonic::{Response, Status, Streaming, transport::Channel};
+use tonic::{Request, Response, Status, Streaming, metadata::MetadataValue, transport::Channel};
 use wire::agentpb::{
     BackupChunk, BackupRequest, BeginRequest, EnlistRequest, GiveUpRequest, GreetRequest,
     GreetResponse, ImageChunk, ImageRequest, InterruptRequest, LookRequest, PostRequest,
@@ -19,6 +19,8 @@ use crate::group::{
     refusal::GroupRefusal,
 };
 
+/// The metadata key of a greeting that names the cluster for which the caller wants the agent.
+pub(crate) const INVITING_CLUSTER: &str = "em-cluster-bin";
 /// Timeout for calls that do little work.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// Timeout for a host's facts, which may include etcd's member list.
@@ -167,11 +169,24 @@ impl Peers {
     }
 
     pub(crate) async fn handshake(&self, target: Target<'_>) -> Result<GreetResponse, PeerError> {
+        self.greet(target, Request::new(GreetRequest {})).await
+    }
+
+    /// The handshake before an agent is added to the group. A new agent refuses it if its host is
+    /// reserved for another cluster.
+    pub(crate) async fn invite(&self, target: Target<'_>, cluster: &str) -> Result<GreetResponse, PeerError> {
+        let mut request = Request::new(GreetRequest {});
+        let name = MetadataValue::from_bytes(cluster.as_bytes());
+        request.metadata_mut().insert_bin(INVITING_CLUSTER, name);
+        self.greet(target, request).await
+    }
+
+    async fn greet(&self, target: Target<'_>, request: Request<GreetRequest>) -> Result<GreetResponse, PeerError> {
         #[cfg(test)]
         if let Some(network) = &self.network {
             return network.handshake(target.host).await;
         }
-        bounded(ANSWER_MAX, self.client(target)?.greet(GreetRequest {})).await
+        bounded(ANSWER_MAX, self.client(target)?.greet(request)).await
     }
 
     /// Asks an agent to promise to a proposed group. A refusal is an error.

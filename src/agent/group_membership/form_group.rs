@@ -179,7 +179,7 @@ async fn handshake_all(
             return (host, group.address(), Ok(handshake));
         }
         let address = format!("{host}:{}", spec.agent.port);
-        let handshake = group.peers.handshake(Target { host, address: &address }).await;
+        let handshake = group.peers.invite(Target { host, address: &address }, &spec.name).await;
         (host, address, handshake)
     });
     let mut handshakes = Vec::new();

@@ -184,9 +184,8 @@ async fn keep_group(
         if known.is_some_and(|(member, _)| member == own) {
             continue;
         }
-        let Ok(handshake) = group.peers.handshake(Target { host, address: &address }).await else {
-            continue;
-        };
+        let target = Target { host, address: &address };
+        let Ok(handshake) = group.peers.invite(target, &spec.name).await else { continue };
         if handshake.host != *host {
             tracing::warn!(
                 "the agent at {address} has the host name {:?}, expected {host:?}",
@@ -201,7 +200,7 @@ async fn keep_group(
             // consent.
             let counts_on_loss = |recovery: &Recovery| recovery.counts_on_loss_of(host);
             if !cluster.control.state().recovery.as_ref().is_some_and(counts_on_loss) {
-                dissolve(group, Target { host, address: &address }, handshake.group, number).await;
+                dissolve(group, target, handshake.group, number).await;
             }
             continue;
         }
@@ -225,8 +224,7 @@ async fn keep_group(
             }
             Some((member, agent)) => {
                 if handshake.membership() != AgentMembership::Seated {
-                    let target = Target { host, address: &address };
-                    return enlist(cluster, group, target, number, member).await;
+return enlist(cluster, group, target, number, member).await;
                 }
                 if !state.group.voters.contains(&member) && is_caught_up(cluster, &state, member) {
                     let contact = Contact { member, host: agent.host.clone(), address };

@@ -2,6 +2,7 @@
 //! be enrolled. Every check precedes the first change, and every step can be repeated.
 
 mod config;
+mod former;
 pub(super) mod sandbox;
 pub mod system;
 
@@ -59,15 +60,24 @@ pub async fn join(
     let certificates = token.setup.pki.join(HOSTS_DIR).join(bare(host));
     let pending = Pending::of(&file.state_dir);
     let was_waiting = pending.exists(disk).map_err(cannot("read", &file.state_dir))?;
-    let is_enrolled = has_certificates(&certificates, &file, &token)?
+    let is_former = has_other_ca(&certificates, &token)?;
+    if is_former {
+        former::check(&file, &certificates, &token, join.again).map_err(|it| refused(&token, &it.to_string()))?;
+    }
+    file.allow.permits_cluster(cluster, host).map_err(|reason| refused(&token, &reason))?;
+    let is_enrolled = has_certificate(&file)
         && !was_waiting
         && !join.again
-        && !is_replaced(&certificates, &token);
+        && !former::is_replaced(&certificates, &token);
     if !is_enrolled {
         check_expiry(&token, environment.clock.wall())?;
     }
     let service = (!join.no_start).then(|| Service::detect(&config, environment)).transpose()?;
 
+    if is_former {
+        let archived = former::archive(&file, &certificates, environment, reporter).await;
+        archived.map_err(|obstacle| refused(&token, &obstacle.to_string()))?;
+    }
     let account = token.setup.user.as_deref().map(system::ensure_user).transpose()?;
     system::make_certificate_dir(disk, &certificates, account.as_ref())?;
     make_private(disk, &file.state_dir).map_err(cannot("create", &file.state_dir))?;
@@ -88,14 +98,7 @@ pub async fn join(
         system::write(disk, Path::new(sandbox::DROP_IN), &text, 0o644)?;
     }
     if let Some(service) = service {
-        let in_log = |failure: Failure| {
-            Failure::new(failure.code, format!("{}; see {}", failure.text, service.log()))
-        };
-        service.start(is_changed || !is_enrolled, environment).map_err(in_log)?;
-        await_agent(&file).await.map_err(in_log)?;
-        for warning in service.warnings() {
-            reporter.line(&format!("warning: {warning}"));
-        }
+        start(service, is_changed || !is_enrolled, &file, environment, reporter).await?;
     }
     if is_enrolled {
         reporter.line(&format!("{host} is already enrolled in cluster {cluster}; to replace its certificates, pass --again with a new token"));
@@ -109,24 +112,43 @@ pub async fn join(
     Ok(Outcome::Done)
 }
 
+/// Starts or restarts the service, and waits for its agent.
+async fn start(service: Service, restart: bool, file: &AgentFile, environment: &Environment, reporter: &mut dyn Reporter) -> Result<(), Failure> {
+    let in_log = |failure: Failure| {
+        Failure::new(failure.code, format!("{}; see {}", failure.text, service.log()))
+    };
+    service.start(restart, environment).map_err(in_log)?;
+    await_agent(file).await.map_err(in_log)?;
+    for warning in service.warnings() {
+        reporter.line(&format!("warning: {warning}"));
+    }
+    Ok(())
+}
+
 fn refused(token: &Token, reason: &str) -> Failure {
     let Token { host, cluster, .. } = token;
     Failure::new(REFUSED, format!("cannot join cluster {cluster} as {host}: {reason}"))
 }
 
-/// Lets a host that still waits for its first certificate take another `[tls] dir` from the token.
+fn has_certificate(file: &AgentFile) -> bool {
+    file.tls.as_ref().is_some_and(|tls| tls.certificate.exists())
+}
+
+/// Lets a host without a certificate take another cluster from the token and, if it is waiting to
+/// be enrolled, another `[tls] dir`.
 fn follow_token(config: &Path, text: &str, token: &Token, environment: &Environment) -> String {
-    let is_unused = |file: AgentFile| {
-        Pending::of(&file.state_dir).exists(&*environment.disk).unwrap_or(false)
-            && file.tls.is_some_and(|tls| !tls.certificate.exists())
-    };
-    if agent_file::parse(config, config, text).is_ok_and(|(file, _)| is_unused(file))
-        && let Ok(mut file) = text.parse::<toml_edit::DocumentMut>()
-    {
-        file["tls"]["dir"] = toml_edit::value(token.setup.pki.to_string_lossy().as_ref());
-        return file.to_string();
+    let parsed = (agent_file::parse(config, config, text), text.parse::<toml_edit::DocumentMut>());
+    let (Ok((file, _)), Ok(mut document)) = parsed else { return text.to_owned() };
+    if file.tls.is_none() || has_certificate(&file) {
+        return text.to_owned();
     }
-    text.to_owned()
+    if Pending::of(&file.state_dir).exists(&*environment.disk).unwrap_or(false) {
+        document["tls"]["dir"] = toml_edit::value(token.setup.pki.to_string_lossy().as_ref());
+    }
+    if file.allow.cluster.is_some_and(|name| name != token.cluster) {
+        document["allow"]["cluster"] = toml_edit::value(&token.cluster);
+    }
+    document.to_string()
 }
 
 /// The new text of `agent.toml` and its content, checked against the token and this machine.
@@ -168,8 +190,8 @@ fn configuration(
     Ok((text, file))
 }
 
-/// Whether the host has certificates of the token's cluster. Fails if it has those of another.
-fn has_certificates(dir: &Path, file: &AgentFile, token: &Token) -> Result<bool, Failure> {
+/// Whether the host has a CA bundle, and none of its CAs is in the token.
+fn has_other_ca(dir: &Path, token: &Token) -> Result<bool, Failure> {
     let Some(bundle) = system::read(&dir.join(BUNDLE_FILE))? else { return Ok(false) };
     // During a rotation, the bundles need only have one CA in common.
     let each = |pem: &str| -> Vec<String> {
@@ -177,26 +199,7 @@ fn has_certificates(dir: &Path, file: &AgentFile, token: &Token) -> Result<bool,
         blocks.map(|block| block.split_whitespace().collect()).collect()
     };
     let known = each(&bundle);
-    if each(&token.ca).iter().any(|ca| known.contains(ca)) {
-        return Ok(file.tls.as_ref().is_some_and(|tls| tls.certificate.exists()));
-    }
-    let records = file.record_dir.clone();
-    let records = records.unwrap_or_else(|| agent_file::default_record_dir(&file.state_dir));
-    let reason = format!(
-        "this host is enrolled in another cluster, or was removed from this one before its CA \
-         was replaced. If it no longer serves a cluster, run `service etcd stop`, move away {}, \
-         {}, {} and the nodes' data directories, and run `join` again",
-        dir.display(),
-        file.state_dir.display(),
-        records.display()
-    );
-    Err(refused(token, &reason))
-}
-
-/// Whether the host still has the issuer from before it left the cluster.
-fn is_replaced(dir: &Path, token: &Token) -> bool {
-    let issuer = tls::issuer::installed(dir).ok().flatten();
-    issuer.is_some_and(|issuer| token.replaces == Some(base::hex(&issuer.serial)))
+    Ok(!each(&token.ca).iter().any(|ca| known.contains(ca)))
 }
 
 fn check_expiry(token: &Token, now: SystemTime) -> Result<(), Failure> {

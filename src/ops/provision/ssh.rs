@@ -65,6 +65,8 @@ pub struct Setup<'a> {
     pub is_outside: bool,
     /// Whether the spec's nodes already run, and the CA has yet to be created.
     pub is_adoption: bool,
+    /// Files that new hosts allow in addition to those of the spec.
+    pub files: &'a [PathBuf],
     pub options: &'a SshOptions,
     pub agent_options: &'a AgentOptions,
     pub output: Output,
@@ -83,6 +85,7 @@ impl<'a> Setup<'a> {
         Self {
             spec,
             only: None,
+            files: &[],
             is_outside,
             is_adoption,
             options,
@@ -142,7 +145,7 @@ pub async fn prepare(
     environment: &Environment,
     reporter: &mut dyn Reporter,
 ) -> Result<Prepared, Failure> {
-    let Setup { spec, options, agent_options, output, .. } = setup;
+    let Setup { spec, is_outside, files, options, agent_options, output, .. } = setup;
     let Some(user) = &options.ssh else { return Ok(Prepared::default()) };
     let sessions = sessions(spec, user, reporter.can_ask())?;
     let uploads = &transfer::read(spec, &options.copy, &*environment.disk)?;
@@ -178,7 +181,8 @@ pub async fn prepare(
         Err(failure) => reporter.error(&format!("warning: {}", failure.text)),
     }
     let agents = &Agents::new(spec, agent_options)?;
-    Box::pin(Execution { spec, agents, environment, output }.run(&hosts, reporter)).await?;
+    let execution = Execution { spec, is_outside, files, agents, environment, output };
+Box::pin(execution.run(&hosts, reporter)).await?;
     Box::pin(enrol::complete(spec, agent_options, environment, reporter)).await?;
     for host in hosts.iter().filter(|host| host.is_new()) {
         agents.wait(host.name(), false, AFTER_MAX).await.map_err(|cause| {

@@ -129,6 +129,27 @@ impl RequiredResources {
     }
 }
 
+/// The files that `[allow] files` must cover on a node's host: the node's, and the agent's secrets.
+#[must_use]
+pub fn files_read(spec: &ClusterSpec, node: &NodeSpec) -> Vec<PathBuf> {
+    let mut files = RequiredResources::of_spec(spec, node).read;
+    if let Some(backup) = &spec.backup {
+        files.extend(backup.key_file.iter().chain(&backup.credentials_file).cloned());
+    }
+    files.extend(spec.auth.iter().map(|auth| auth.password_file.clone()));
+    files
+}
+
+/// The files that etcd reads because of these flags.
+#[must_use]
+pub fn files_in_flags(flags: &BTreeMap<String, String>) -> Vec<PathBuf> {
+    let mut required = RequiredResources::default();
+    for (flag, value) in flags {
+        required.add_flag(flag, value);
+    }
+    required.read
+}
+
 /// Accepts only plain absolute paths, because etcd's logger decodes anything that parses as a URL.
 fn output(output: &str) -> Result<PathBuf, String> {
     let is_plain = output.starts_with('/') && !output.contains(['%', '?', '#']);

@@ -67,7 +67,7 @@ fn soak_archives_of_all_hosts_are_listed_and_purged_from_anywhere() -> Result<()
     ensure!(fs::exists(hosts.file(15, &path))?);
     let output = hosts.run(&purge)?;
     ensure!(output.code == 0 && output.out.contains(&path), "{output:?}");
-    ensure!(output.out.contains("10.0.34.15"), "{output:?}");
+    ensure!(output.out.contains(&format!("deleted {path} on 10.0.34.15")), "{output:?}");
     ensure!(!fs::exists(hosts.file(15, &path))? && list(&hosts)?.len() == 2);
 
     hosts.kill_agent(17);

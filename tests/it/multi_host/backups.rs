@@ -150,8 +150,9 @@ fn soak_next_leader_agent_continues_uploading() -> Result<()> {
     let address = hosts.host(15);
     let s3 = joined(hosts.network.on(15, move || S3::start(&address)))?;
     let file = s3.credentials();
+    let installed = hosts.install_secret(&file)?;
     let backup = format!(
-        "[backup]\nto = \"s3://one\"\ncredentials-file = \"{file}\"\ndelta-every = \"1s\"\n"
+        "[backup]\nto = \"s3://one\"\ncredentials-file = \"{installed}\"\ndelta-every = \"1s\"\n"
     );
     hosts.write_spec(&(flags(5000) + &backup))?;
     hosts.apply()?;

@@ -105,7 +105,7 @@ fn soak_with_the_boot_check_a_restore_after_a_power_failure_needs_a_confirmation
 fn repairs_ignore_a_rolled_back_setting(server: Kind) -> Result<()> {
     let hosts = cluster(server, AUTO_ANY)?;
     hosts.set(
-        "[defaults.flags]\nauth-token = \"jwt,priv-key=/srv/missing.key,sign-method=RS256\"",
+        "[defaults.flags]\nauth-token = \"jwt,priv-key=/etc/etcd/missing.key,sign-method=RS256\"",
     )?;
     let failed = hosts.run(&["apply"])?;
     let before = all_serve(&hosts)?;
@@ -159,7 +159,7 @@ fn soak_a_pause_blocks_a_restore_and_its_dry_run_but_a_pending_setting_does_not(
 #[test]
 fn soak_a_recovery_that_cannot_serve_gives_precedence_to_a_corrected_spec() -> Result<()> {
     let hosts = cluster(Kind::Ours, "[supervise]\nready-timeout = \"20s\"")?;
-    let (good, key) = (fs::read(hosts.spec())?, "/etc/jwt.key");
+    let (good, key) = (fs::read(hosts.spec())?, "/etc/etcd-manager/jwt.key");
     ALL.into_iter().try_for_each(|number| fs::write(hosts.file(number, key), "secret"))?;
     hosts
         .set(&format!("[defaults.flags]\nauth-token = \"jwt,priv-key={key},sign-method=HS256\""))?;

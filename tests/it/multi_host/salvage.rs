@@ -2,9 +2,7 @@
 
 use std::{
     fs,
-    io::Write as _,
     ops::{Range, RangeInclusive},
-    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -234,19 +232,18 @@ fn a_gap_stops_the_automatic_recovery_and_the_printed_command_recovers_up_to_it(
 #[test]
 fn soak_a_missing_key_is_reported_in_advance_and_stops_a_manual_recovery() -> Result<()> {
     let mut hosts = Hosts::with_one_backup(Profile::with(""))?;
-    // All machines see this directory.
     let secrets = tempfile::tempdir()?;
     let key = secrets.path().join("backup.key");
     run(&hosts, &["backup".to_owned(), "keygen".to_owned(), key.display().to_string()])?;
-    hosts.write_spec(&format!("{BACKUP}key-file = \"{}\"\n", key.display()))?;
+    let installed = hosts.install_secret(&key)?;
+    hosts.write_spec(&format!("{BACKUP}key-file = \"{installed}\"\n"))?;
     hosts.apply()?;
     put_recorded(&hosts, &[15, 16, 17], 0..10)?;
     hosts.power_off(17)?;
     let last = put_recorded(&hosts, &[15, 16], 10..20)?;
     lose_data(&hosts, &[15, 16])?;
     hosts.start_agent(17)?;
-    let secret = fs::read(&key)?;
-    fs::remove_file(&key)?;
+    (15..=17).try_for_each(|number| fs::remove_file(hosts.file(number, &installed)))?;
     wait::until_blocking(SOON, "the dry run has an objection", || {
         let plan = hosts.run(&["recover", "--dry-run", "--output", "json"])?.out;
         let plan: Value = serde_json::from_str(&plan)?;
@@ -257,7 +254,7 @@ fn soak_a_missing_key_is_reported_in_advance_and_stops_a_manual_recovery() -> Re
     let recover = ["recover", "--yes", "--accept-loss", "100000"];
     let stopped = hosts.run(&recover)?;
     ensure!(stopped.code != 0 && stopped.err.contains("--accept-loss any"), "{stopped:?}");
-    fs::File::options().create_new(true).write(true).mode(0o600).open(&key)?.write_all(&secret)?;
+    hosts.install_secret(&key)?;
     wait::until_blocking(SOON, "the dry run has no objection", || {
         let plan = hosts.run(&["recover", "--dry-run", "--output", "json"])?.out;
         let plan: Value = serde_json::from_str(&plan)?;
@@ -277,8 +274,9 @@ fn soak_deltas_that_only_an_object_store_has_are_used() -> Result<()> {
     let address = hosts.host(15);
     let s3 = joined(hosts.network.on(15, move || S3::start(&address)))?;
     let file = s3.credentials();
+    let installed = hosts.install_secret(&file)?;
     let backup = format!("{BACKUP}to = [\"/var/backups/etcd\", \"s3://one\"]\n");
-    hosts.write_spec(&format!("{AUTO}{backup}credentials-file = \"{file}\"\n"))?;
+    hosts.write_spec(&format!("{AUTO}{backup}credentials-file = \"{installed}\"\n"))?;
     hosts.apply()?;
     let first = put_recorded(&hosts, &[15, 16, 17], 0..10)?;
     hosts.power_off(17)?;

@@ -40,6 +40,8 @@ enum Port {
     Enrolled(Option<String>),
     /// An agent in enrolment mode.
     Waiting(TlsIo),
+    /// The host's agent serves with a certificate that this CA does not accept.
+    Untrusted { issuer: Option<String>, reason: String },
     /// Some other server, with the reason why it is not trusted.
     Foreign(String),
     Unreachable(String),
@@ -192,13 +194,20 @@ impl<'a> Enroller<'a> {
                 );
                 Err(Failure::new(REFUSED, text))
             }
+            Port::Untrusted { issuer: Some(issuer), reason } if record.replaces(&issuer) => {
+                let text = format!(
+                    "{host} must join again, because its certificates are no longer trusted ({reason}). Run:\n    {}",
+                    self.join_command(host, " --again")
+                );
+                Err(Failure::new(REFUSED, text))
+            }
             Port::Enrolled(issuer) if record.has_open() || issuer != record.issuer => {
                 self.close(host, issuer).map(|()| None)
             }
             Port::Enrolled(_) => Ok(None),
             _ if !record.has_open() => Ok(None),
             // A host that is down must not block changes to a running cluster.
-            Port::Unreachable(reason) | Port::Foreign(reason) if !self.is_new(host, record) => {
+            Port::Unreachable(reason) | Port::Foreign(reason) | Port::Untrusted { reason, .. } if !self.is_new(host, record) => {
                 Ok(Some(format!("warning: {host} has a new token but has not joined ({reason})")))
             }
             Port::Unreachable(reason) => {
@@ -209,7 +218,7 @@ impl<'a> Enroller<'a> {
                 );
                 Err(Failure::new(NO_AGENT, text))
             }
-            Port::Foreign(reason) => {
+            Port::Foreign(reason) | Port::Untrusted { reason, .. } => {
                 let text = format!(
                     "cannot enrol {host}: the server on its port {} is not an agent of this \
                      cluster ({reason}). Stop it, then run:\n    {}",
@@ -273,13 +282,12 @@ impl<'a> Enroller<'a> {
         if leaf.subject == leaf.issuer {
             return Port::Waiting(io);
         }
+        let issuer = chain.get(1).and_then(|der| Certificate::parse(der).ok());
+        let issuer = issuer.map(|issuer| base::hex(&issuer.serial));
         match self.verifier.still_trusts(host, chain) {
-            Ok(()) if leaf.host() == Some(bare(host)) => {
-                let issuer = chain.get(1).and_then(|der| Certificate::parse(der).ok());
-                Port::Enrolled(issuer.map(|issuer| base::hex(&issuer.serial)))
-            }
+            Ok(()) if leaf.host() == Some(bare(host)) => Port::Enrolled(issuer),
             Ok(()) => Port::Foreign(format!("it has the certificate of {}", leaf.subject)),
-            Err(error) => Port::Foreign(error.to_string()),
+            Err(error) => Port::Untrusted { issuer, reason: error.to_string() },
         }
     }
 
@@ -292,7 +300,8 @@ impl<'a> Enroller<'a> {
         let opening = in_time(protocol::receive(&mut io)).await.map_err(|error| {
             refused(format!(
                 "it rejected your certificate ({error}). Either it joined with the token of \
-                     another cluster, or its clock is wrong, or your certificate was revoked"
+                 another cluster or from before a CA rotation, or its clock is wrong, or your \
+                 certificate was revoked"
             ))
         })?;
         let application = match opening {

@@ -32,13 +32,17 @@ pub(crate) fn enrols_hosts(spec: &ClusterSpec) -> bool {
 }
 
 /// Creates and records a token for a host that has no working agent. Its earlier tokens stay valid
-/// until it is enrolled.
+/// until it is enrolled. The host will allow `files` in addition to those of the spec.
 pub(crate) fn token_for(
     spec: &ClusterSpec,
     host: &str,
+    is_outside: bool,
+    files: &[PathBuf],
     environment: &Environment,
 ) -> Result<Token, Failure> {
-    create(&ledger(spec)?, spec, host, (TTL, true), environment)
+    let mut token = create(&ledger(spec)?, spec, host, (TTL, is_outside), environment)?;
+    token.setup.files.get_or_insert_default().extend_from_slice(files);
+    Ok(token)
 }
 
 /// Fails unless this machine can create tokens for the cluster.
@@ -87,7 +91,8 @@ pub fn ensure_file(
     Ok(true)
 }
 
-/// Whether the host's token file is still usable, and was not made obsolete by an edit of the spec.
+/// Whether the host's token file is still usable, and was not made obsolete by an edit of the spec
+/// or by a CA rotation.
 pub(super) fn has_current_file(
     ledger: &Ledger,
     spec: &ClusterSpec,
@@ -95,7 +100,13 @@ pub(super) fn has_current_file(
     environment: &Environment,
 ) -> bool {
     let token = ledger.usable_token(&*environment.disk, host, environment.clock.wall());
-    token.is_some_and(|token| token.port == spec.agent.port && token.setup == setup(spec, host))
+    let trusted = || Store::open(environment.disk.clone(), &ledger.pki, &*environment.clock)?.trusted();
+    token.is_some_and(|token| {
+        token.cluster == spec.name
+            && token.port == spec.agent.port
+            && token.setup == setup(spec, host)
+            && trusted().is_ok_and(|bundle| bundle == token.ca)
+    })
 }
 
 pub fn ledger(spec: &ClusterSpec) -> Result<Ledger, Failure> {
@@ -122,6 +133,9 @@ pub fn create(
     let store = Store::open(environment.disk.clone(), &ledger.pki, &*environment.clock)?;
     store.signing_authority()?;
     let last = ledger.read(&*environment.disk, &host)?.and_then(|record| record.issuer);
+    // A rotation or a renewal may have replaced the issuer since the host was last seen.
+    let signed = pki::store::leaf(&store.issuer_file(&host));
+    let last = last.map(|seen| signed.map_or(seen, |issuer| base::hex(&issuer.serial)));
     let token = Token {
         replaces: last.filter(|_| is_outside),
         cluster: spec.name.clone(),
@@ -155,6 +169,7 @@ fn setup(spec: &ClusterSpec, host: &str) -> HostSetup {
         data_roots: vec![spec.dir.clone(), spec.log.dir.clone()],
         ..HostSetup::default()
     };
+    let mut files = Vec::new();
     let is_known = spec.nodes.iter().any(|node| node.host == host);
     for node in spec.nodes.iter().filter(|node| !is_known || node.host == host) {
         // A data directory is archived alongside itself, so its parent must be allowed.
@@ -165,6 +180,7 @@ fn setup(spec: &ClusterSpec, host: &str) -> HostSetup {
         if let Binary::Path(binary) = &node.binary {
             setup.binaries.push(binary.clone());
         }
+        files.extend(spec::files_read(spec, node));
         let variables = node.environment.keys().filter(|name| !name.starts_with("EM_"));
         setup.environment.extend(variables.cloned());
     }
@@ -173,7 +189,8 @@ fn setup(spec: &ClusterSpec, host: &str) -> HostSetup {
     }
     let hooks = [&spec.running.before, &spec.running.after, &spec.recovery.fence];
     setup.hooks.extend(hooks.into_iter().flatten().map(|hook| hook.program.clone()));
-    for paths in [&mut setup.data_roots, &mut setup.binaries, &mut setup.hooks] {
+    files.retain(|file| !file.starts_with(&setup.pki));
+    for paths in [setup.files.insert(files), &mut setup.data_roots, &mut setup.binaries, &mut setup.hooks] {
         paths.sort();
         paths.dedup();
     }

@@ -27,6 +27,7 @@ const DATA_ROOTS: [&str; 7] = [
     "/srv",
 ];
 const BINARIES: [&str; 2] = ["/usr/bin/etcd", "/usr/local/bin/etcd"];
+const FILES: [&str; 2] = ["/etc/etcd-manager", "/etc/etcd"];
 const HOOKS: [&str; 1] = ["/etc/etcd-manager/hooks"];
 
 /// An existing `agent.toml` that `join` cannot complete.
@@ -81,12 +82,18 @@ pub(super) fn agent_toml(existing: Option<&str>, token: &Token) -> Result<String
     }
     add("tls", "dir", setup.pki.to_string_lossy().as_ref().into());
     if is_new {
+        add("allow", "cluster", token.cluster.as_str().into());
         add("allow", "users", Value::from_iter([setup.user.as_deref().unwrap_or("root")]));
         add("allow", "data-roots", paths(&DATA_ROOTS, &setup.data_roots));
         add("allow", "binaries", paths(&BINARIES, &setup.binaries));
         add("allow", "hooks", paths(&HOOKS, &setup.hooks));
         let names: std::collections::BTreeSet<&String> = setup.environment.iter().collect();
         add("allow", "environment", Value::from_iter(names));
+        if let Some(files) = &setup.files {
+            // A path under a default is listed too, because it may be a link that leads elsewhere.
+            let needed = std::iter::once(&setup.pki).chain(files).filter_map(|path| path.to_str());
+            add("allow", "files", FILES.into_iter().chain(needed).collect());
+        }
     }
     Ok(file.to_string())
 }
@@ -158,6 +165,17 @@ mod tests {
                 assert_eq!(agent_toml(Some(&text), &token), Ok(text));
             }
         }
+    }
+
+    #[test]
+    fn files_are_limited_only_if_the_token_lists_them_and_the_host_is_new() {
+        let mut token = token("10.0.0.1", 2378);
+        let earlier = agent_toml(None, &token).unwrap();
+        token.setup.files = Some(vec!["/keys/backup.key".into()]);
+        assert_eq!(load(&agent_toml(Some(&earlier), &token).unwrap()).allow.files, None);
+        let allow = load(&agent_toml(None, &token).unwrap()).allow;
+        assert_eq!(allow.permits_read("/keys/backup.key".as_ref(), "h"), Ok(()));
+        assert!(allow.permits_read("/keys/other.key".as_ref(), "h").is_err());
     }
 
     #[test]

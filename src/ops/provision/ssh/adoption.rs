@@ -1,7 +1,7 @@
 //! `adopt --ssh`: finds the hosts of a running cluster, and gives each an enrolled agent. The agents
 //! use TLS with a new CA; the members' own TLS settings are not changed.
 
-use std::{collections::BTreeSet, fmt::Write as _, fs, path::Path};
+use std::{collections::BTreeSet, fmt::Write as _, fs, path::{Path, PathBuf}};
 
 use host::FoundMember;
 use spec::{ClusterSpec, host_and_port};
@@ -63,7 +63,8 @@ impl Adoption<'_> {
         let members = self.discover(session, &read_programs(self.options, environment)?).await?;
         let spec = self.enrolment_spec(&members)?;
         let setup = Setup::new(&spec, self.options, self.agent_options, self.output);
-        let setup = Setup { is_adoption: true, is_dry_run: self.is_dry_run, ..setup };
+        let files = &self.files(&members)?;
+        let setup = Setup { files, is_adoption: true, is_dry_run: self.is_dry_run, ..setup };
         Box::pin(prepare(setup, environment, reporter)).await
     }
 
@@ -153,17 +154,30 @@ impl Adoption<'_> {
         found.blocker.clone().filter(|_| survey.running.is_none()).map_or(Ok(found), Err)
     }
 
+    /// The operator's spec file, if there is one yet.
+    fn existing_spec(&self) -> Result<Option<ClusterSpec>, Failure> {
+        let exists = fs::metadata(self.file).is_ok_and(|found| found.len() > 0);
+        Ok(exists.then(|| spec::load(self.file)).transpose()?.map(|loaded| loaded.spec))
+    }
+
+    /// The files that the members read, and those that the adopted spec will name.
+    fn files(&self, members: &[(String, FoundMember)]) -> Result<Vec<PathBuf>, Failure> {
+        let mut files = BTreeSet::from_iter(self.trusted.map(std::path::absolute).transpose()?);
+        files.extend(members.iter().flat_map(|(_, found)| spec::files_in_flags(&found.node.flags)));
+        if let Some(spec) = self.existing_spec()? {
+            files.extend(spec.nodes.iter().flat_map(|node| spec::files_read(&spec, node)));
+        }
+        Ok(files.into_iter().collect())
+    }
+
     /// A spec that describes the hosts for their checks and join tokens. It is never applied.
     fn enrolment_spec(&self, members: &[(String, FoundMember)]) -> Result<ClusterSpec, Failure> {
         // A JSON string is also a TOML string.
         let quoted = |text: &str| serde_json::json!(text);
         let path = |path: &Path| quoted(&path.to_string_lossy());
         let nodes = || members.iter().map(|(_, found)| &found.node);
-        let name = if fs::metadata(self.file).is_ok_and(|found| found.len() > 0) {
-            spec::load(self.file)?.spec.name
-        } else {
-            name_of(members.iter().map(|(_, found)| found))
-        };
+        let generated = || name_of(members.iter().map(|(_, found)| found));
+        let name = self.existing_spec()?.map_or_else(generated, |spec| spec.name);
         let mut text = format!(
             "[cluster]\nname = {}\ndir = \"{PACKAGED_DIR}\"\n[tls]\nmode = \"managed\"\ndir = \"{PKI_DIR}\"\nrenew = true\n",
             quoted(&name)

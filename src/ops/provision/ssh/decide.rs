@@ -43,7 +43,7 @@ pub(super) fn agent_state(
         (Some(_), Err(_), _) if is_waiting => Ok(AgentState::New),
         (_, Ok(()), _) => Ok(AgentState::Running),
         (Some(_), Err(reason), true) => Err(format!(
-            "its agent is running, but does not answer this machine ({reason}). Open the agent port to this machine, and check that the host belongs to this cluster. If it was removed before a CA rotation, reset it first (docs/guides/setup/join.md#reuse-a-removed-host)"
+            "its agent is running, but does not answer this machine ({reason}). Open the agent port to this machine, and check that the host belongs to this cluster. If it was removed before a CA rotation, first run `etcd-manager join --again` there with a new token (docs/guides/setup/join.md#reuse-a-removed-host)"
         )),
         (Some(_), Err(_), false) => Ok(AgentState::Stopped),
         (None, Err(_), true) => Err(

@@ -1,6 +1,6 @@
 //! Carries out the planned work, one host at a time, and stops at the first failure.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use spec::ClusterSpec;
 
@@ -20,6 +20,10 @@ pub(super) const AFTER_MAX: Duration = Duration::from_secs(90);
 /// The inputs of the changes.
 pub(super) struct Execution<'a> {
     pub(super) spec: &'a ClusterSpec,
+    /// Whether the host to enrol is not part of the cluster.
+    pub(super) is_outside: bool,
+    /// Files that new hosts allow in addition to those of the spec.
+    pub(super) files: &'a [PathBuf],
     pub(super) agents: &'a Agents<'a>,
     pub(super) environment: &'a Environment,
     pub(super) output: Output,
@@ -81,7 +85,7 @@ impl Execution<'_> {
 
     async fn join(&self, host: &Host<'_>, reporter: &mut dyn Reporter) -> Result<(), String> {
         self.install(host, reporter).await?;
-        let token = enrol::token_for(self.spec, host.name(), self.environment);
+        let token = enrol::token_for(self.spec, host.name(), self.is_outside, self.files, self.environment);
         let token = token.map_err(|failure| failure.text)?.text();
         let joined = install::join(&host.session, &host.survey.dir, &token).await;
         joined.map_err(|error| format!("`etcd-manager join` failed: {error}"))?;

@@ -98,6 +98,16 @@ impl Hosts {
         Ok(hook)
     }
 
+    /// Copies a file to every host, into a directory that `join` allows. Returns its path there.
+    pub(crate) fn install_secret(&self, file: impl AsRef<Path>) -> Result<String> {
+        let name = file.as_ref().file_name().context("a file name")?;
+        let path = format!("/etc/etcd-manager/{}", name.display());
+        for number in &self.all {
+            fs::copy(&file, self.file(*number, &path))?;
+        }
+        Ok(path)
+    }
+
     /// Powers a host off and empties all its disks. [`Hosts::join`] sets it up again.
     #[expect(clippy::disallowed_methods, reason = "simulates lost disks")]
     pub(crate) fn erase(&mut self, number: u8) -> Result<()> {

@@ -117,7 +117,7 @@ impl<'a> Site<'a> {
             }
             Accident::Interrupt => self.signal(OPERATOR, Signal::SIGINT)?,
             Accident::BadSetting => {
-                let token = "jwt,priv-key=/srv/missing.key,sign-method=RS256";
+                let token = "jwt,priv-key=/etc/etcd/missing.key,sign-method=RS256";
                 self.hosts.set(&format!("[defaults.flags]\nauth-token = \"{token}\""))?;
                 self.spawn("apply".to_owned());
             }
