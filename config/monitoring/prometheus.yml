@@ -21,9 +21,9 @@ scrape_configs:
   - job_name: etcd
     scrape_interval: 15s
     static_configs:
-      - targets: ["10.0.0.1:2379"]
+      - targets: ["10.0.0.1:2381"]
         labels: { cluster: prod, node: n1 }
-      - targets: ["10.0.0.2:2379"]
+      - targets: ["10.0.0.2:2381"]
         labels: { cluster: prod, node: n2 }
-      - targets: ["10.0.0.3:2379"]
+      - targets: ["10.0.0.3:2381"]
         labels: { cluster: prod, node: n3 }

@@ -57,6 +57,7 @@ pub(crate) struct AgentContext {
     pub(crate) backups: Backups,
     pub(crate) space: Space,
     pub(crate) comparison: Comparisons,
+    pub(crate) accounts: Mutex<Option<CachedAccounts>>,
     /// Recent samples of this host's nodes.
     pub(crate) history: Mutex<History>,
     /// The serial number of the issuer that an operator last sent to this host, and that operator.
@@ -93,6 +94,7 @@ impl AgentContext {
             backups: Backups { variables, ..Backups::default() },
             space: Space::default(),
             comparison: Comparisons::default(),
+            accounts: Mutex::default(),
             history: Mutex::default(),
             issuer_request: Mutex::default(),
             panic_warning: Mutex::default(),
@@ -206,6 +208,17 @@ impl AgentContext {
         let state = self.control.state();
         interrupted != 0 && interrupted == state.goal_number && state.goal.is_some()
     }
+}
+
+/// The users and roles as they were last read, and the values for which that reading holds.
+#[derive(Debug, Clone)]
+pub(crate) struct CachedAccounts {
+    pub(crate) state: plan::accounts::AccountState,
+    pub(crate) read_at: Instant,
+    /// The cluster's token, its auth revision and, without a revision, the latest event's number.
+    pub(crate) version: (Option<String>, Option<client::AuthState>, Option<u64>),
+    /// By user: the hash of the last password that was tested, and whether etcd accepted it.
+    pub(crate) logins: BTreeMap<String, ([u8; 32], bool)>,
 }
 
 /// When the leader started to wait for each learner, by its monotonic clock (R15). The

@@ -2,6 +2,7 @@
 //! waits for the committed result. Membership changes go directly to etcd. All decisions were made
 //! by the planner.
 
+mod accounts;
 mod crashes;
 mod downgrade;
 pub(crate) mod error;
@@ -94,6 +95,7 @@ pub(crate) async fn execute(step: &Step<'_>, action: &Action) -> Result<String, 
         Action::ConvertStopped { nodes, .. } => Box::pin(step.convert_stopped(nodes)).await,
         Action::EnableDowngrade { to } => Box::pin(step.enable_downgrade(to)).await,
         Action::CancelDowngrade => Box::pin(step.cancel_downgrade()).await,
+        Action::Auth(change) => Box::pin(step.change_accounts(change)).await,
         // R10: stops only the process. Membership and data stay.
         Action::StopNode { node } => Ok(step.run_task(node, Task::Stop { for_good: true }).await?),
         Action::AddLearner { node, peer_urls } => step.add_learner(node, peer_urls).await,
@@ -200,6 +202,9 @@ impl Step<'_> {
             (None, None) => Lineage::first(self.spec, uuid),
         };
         let uuid = lineage.uuid;
+        if self.spec.accounts.enabled == Some(true) && !state.awaits_restore {
+            self.commit(Entry::AuthAwaited { awaited: true }).await?;
+        }
         self.commit(Entry::LineagePrepared { lineage }).await?;
         self.commit(Entry::LineageStarted).await?;
         let started =

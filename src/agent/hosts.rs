@@ -95,6 +95,14 @@ pub(crate) async fn observe_here(
         facts.certificate = config_warnings::certificate(group, cluster.host.settings.clock.wall());
     }
     facts.issuer_warning = outdated::issuer_warning(cluster, spec);
+    if !spec.accounts.is_empty() || !cluster.control.state().accounts.declared.is_empty() {
+        // A draft can name any file, so a read-only caller learns only about those that are applied.
+        let is_reader = target == ObservationTarget::Draft { asks_programs: false };
+        let applied = cluster.spec().ok().flatten();
+        if let Some(spec) = if is_reader { applied.as_deref() } else { Some(spec) } {
+            facts.credentials = host::credentials(spec, cluster.host.desired.rules());
+        }
+    }
     // A defragmentation holds the turn too, to keep backups out.
     facts.takes_backup =
         cluster.backups.lock.try_lock().is_err() && cluster.space.defragmenting.lock().is_none();
@@ -150,7 +158,8 @@ pub async fn observe_left_behind(
     spec: &ClusterSpec,
     state: &ControlState,
 ) -> Observation {
-    let facts = host::observe_left_behind(settings, spec, state).await;
+    let mut facts = host::observe_left_behind(settings, spec, state).await;
+    facts.credentials = host::credentials(spec, None);
     let (host, elsewhere) = (String::new(), BTreeSet::new());
     let answer = HostAnswer { host, facts: Ok(facts), elsewhere, leads: true };
     let merged = merge_answers(&[answer], &settings.manager, spec);
@@ -194,7 +203,14 @@ pub(crate) fn merge_answers(
     count_lag(&mut nodes);
     let agent = Fact::Known(AgentState::Running);
     let missing_rights = missing_rights(answers);
-    Observation { agent, manager: manager.to_owned(), nodes, members, missing_rights }
+    let staying = answers
+        .iter()
+        .filter(|it| it.host.is_empty() || spec.nodes.iter().any(|node| node.host == it.host));
+    let credentials = staying
+        .map(|it| (it.host.clone(), it.facts.as_ref().ok().map(|it| it.credentials.clone())))
+        .filter(|(_, found)| *found != Some(plan::HostCredentials::default()))
+        .collect();
+    Observation { agent, manager: manager.to_owned(), nodes, members, missing_rights, credentials }
 }
 
 /// The etcd permissions that the leader agent lacks. The result comes from the healthy voters on its own
@@ -407,6 +423,7 @@ mod tests {
             recorder_warnings: Vec::new(),
             backup_key_error: None,
             issuer_warning: None,
+            credentials: plan::HostCredentials::default(),
             warnings: Vec::new(),
             stalled_tasks: Vec::new(),
             certificate: None,

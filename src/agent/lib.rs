@@ -17,6 +17,7 @@
 //! a bounded channel, and brings a second channel for the `progress` lines that go back to the
 //! client. Tasks otherwise communicate through the watch channel of the committed control state.
 
+mod accounts;
 mod admission;
 mod api;
 pub mod audit;
@@ -53,6 +54,10 @@ mod task_set;
 #[cfg(test)]
 mod simulation;
 
+pub use accounts::{
+    call::{UserList, UserRow},
+    change::random_password,
+};
 pub use backups::{
     catalog::{AgentFiles, for_summary},
     notes::{earlier_backups, v2_warning},

@@ -1,6 +1,7 @@
 //! The reconcile loop: observe, plan, execute one step, and repeat until the plan is empty. It is
 //! the only task that executes plans, and it pursues one goal at a time.
 
+mod account_steps;
 mod active;
 mod cluster_version;
 mod disaster;
@@ -24,6 +25,7 @@ use tokio::{
 };
 
 use crate::{
+    accounts::{self, read::Purpose},
     cluster::AgentContext,
     execute::{RESUMED_MAX, Step, error::StepError},
     group_membership::catch_up,
@@ -264,7 +266,7 @@ impl Reconciler {
         if let Some(outcome) = Box::pin(self.end_early(active, &state, &goal, &spec)).await? {
             return Ok(outcome);
         }
-        let (plan, observation) = self.observe_and_plan(&spec, &goal).await;
+        let (plan, observation) = Box::pin(self.plan_and_record(&spec, &goal)).await?;
         active.exits.observe(&observation);
         active.first_release = active.first_release.or_else(|| observation.oldest_release());
         active.report_clocks(&self.cluster).await;
@@ -318,6 +320,9 @@ impl Reconciler {
         active.exits.before_step(&chosen.action);
         self.switch.note(&chosen.action, &observation, &state);
         active.updated = url_change::node_of(&chosen.action);
+        if matches!(first.action, Action::Auth(_)) {
+            return Box::pin(self.run_account_steps(active, &goal, &spec, &again)).await;
+        }
         self.run_step(active, &goal, &spec, &chosen.action, &chosen.reason).await
     }
 
@@ -422,7 +427,9 @@ impl Reconciler {
     async fn observe_and_plan(&self, spec: &ClusterSpec, goal: &Goal) -> (Plan, Observation) {
         let observation = hosts::observe(&self.cluster, spec).await;
         let history = host::history(&self.cluster.control.state());
-        (plan::plan(goal, spec, &observation, &history), observation)
+        let planned =
+            accounts::plan(&self.cluster, goal, spec, &observation, &history, Purpose::Change);
+        (planned.await.0, observation)
     }
 
     /// Records which member each local data directory holds.

@@ -24,7 +24,11 @@ use tokio_stream::wrappers::UnixListenerStream;
 use wire::agentpb::agent_server::AgentServer;
 
 use crate::{
-    api::{audit::{Audit, writer::AuditWriter}, listen, metrics, service::Service},
+    api::{
+        audit::{Audit, writer::AuditWriter},
+        listen, metrics,
+        service::Service,
+    },
     backups,
     certificates::{renewal::Renewal, revocation::Revocations},
     cluster::AgentContext,
@@ -347,7 +351,7 @@ async fn serve(
     };
     let audited = cluster.clone();
     let serving = tonic::transport::Server::builder()
-.layer(tower::layer::layer_fn(move |inner| Audit { inner, cluster: audited.clone() }))
+        .layer(tower::layer::layer_fn(move |inner| Audit { inner, cluster: audited.clone() }))
         .add_service(AgentServer::new(service))
         .serve_with_incoming_shutdown(UnixListenerStream::new(listener), stop);
     let report_readiness = async {

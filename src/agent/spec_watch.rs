@@ -28,6 +28,7 @@ use wire::agentpb::{
 };
 
 use crate::{
+    accounts::{self, read::Purpose},
     cluster::AgentContext,
     group::WatchedEdit,
     hosts,
@@ -445,6 +446,7 @@ async fn show(cluster: &Arc<AgentContext>, loaded: &Loaded, source: &Path) {
     let observation = hosts::observe_draft(cluster, loaded, true).await;
     let history = host::history_for(&cluster.control.state(), loaded);
     let goal = Goal::Converge(ApplyOptions::default());
-    let plan = plan::plan(&goal, &loaded.spec, &observation, &history);
+    let (plan, _) =
+        accounts::plan(cluster, &goal, &loaded.spec, &observation, &history, Purpose::Change).await;
     tracing::info!("{} was edited; plan:\n{}", source.display(), plan::render::text(&plan));
 }

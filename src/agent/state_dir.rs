@@ -84,7 +84,10 @@ pub(crate) async fn take(
 }
 
 /// Ends the running agent, if any, but not its nodes. No agent starts while the lock is held.
-pub async fn exclude_agent(disk: &dyn Disk, state_dir: &Path) -> Result<Box<dyn DiskLock>, AgentError> {
+pub async fn exclude_agent(
+    disk: &dyn Disk,
+    state_dir: &Path,
+) -> Result<Box<dyn DiskLock>, AgentError> {
     let lock = take(disk, state_dir, Predecessor::Ends).await?;
     wait_for_control_log(disk, &state_dir.join("control")).await;
     Ok(lock)

@@ -1,6 +1,7 @@
 //! The output of `status`: a stable JSON document (docs/reference/status-json.md), and its rendering as a
 //! table. Fields that end in `_ms` are Unix times in milliseconds unless noted otherwise.
 
+mod accounts;
 mod advice;
 pub(crate) mod backups;
 pub(crate) mod client_certificates;

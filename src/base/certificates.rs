@@ -52,11 +52,12 @@ impl IssuedCertificate {
         self.role != HolderRole::Host && now_ms < self.expires_ms.saturating_add(WARNING_MS)
     }
 
-    /// Whether the last 30 days have begun, or the last third of the lifetime if that is shorter.
+    /// Whether the last 30 days have begun. A person's certificate must also be in its last third.
     #[must_use]
     pub fn is_due(&self, now_ms: u64) -> bool {
         let lifetime = self.expires_ms.saturating_sub(self.issued_ms);
-        now_ms >= self.expires_ms - WARNING_MS.min(lifetime / 3)
+        let limit = if self.role == HolderRole::Client { lifetime } else { lifetime / 3 };
+        now_ms >= self.expires_ms - WARNING_MS.min(limit)
     }
 
     /// Whole days until expiry; negative afterwards.
@@ -115,8 +116,10 @@ mod tests {
 
     #[test]
     fn renewal_is_due_in_the_last_thirty_days_or_the_last_third() {
+        assert!(valid(0, 9).is_due(0) && !valid(0, 31).is_due(0));
         for (lifetime, first) in [(365, 335), (9, 6)] {
-            let certificate = valid(0, lifetime);
+            let certificate =
+                IssuedCertificate { role: HolderRole::Operator, ..valid(0, lifetime) };
             assert!(!certificate.is_due(first * DAY_MS - 1) && certificate.is_due(first * DAY_MS));
         }
     }

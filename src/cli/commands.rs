@@ -45,6 +45,7 @@ mod support_bundle;
 mod token;
 mod top;
 mod uninstall;
+mod user;
 mod version;
 
 use clap::Subcommand;
@@ -176,6 +177,10 @@ pub(crate) enum Command {
     ///
     /// A change edits the spec file, preserving its comments, and applies it.
     Member(member::Members),
+    /// List, add or remove the etcd users of applications
+    ///
+    /// A change edits the spec file and applies it. See docs/guides/setup/authentication.md.
+    User(user::Users),
     /// Move the cluster to new addresses after its hosts have lost the old ones
     ///
     /// Write the new addresses into the spec first. Reaches every host over SSH, issues certificates
@@ -274,6 +279,7 @@ pub(crate) async fn dispatch(
         Command::Endpoints(it) => endpoints::run(&it, environment, ui).await,
         Command::Ctl(it) => ctl::run(&it, environment, ui).await,
         Command::Member(it) => Box::pin(member::run(it, environment, ui)).await,
+        Command::User(it) => Box::pin(user::run(&it, environment, ui)).await,
         Command::Readdress(it) => Box::pin(readdress::run(&it, environment, ui)).await,
         Command::Destroy(it) => destroy::run(&it, environment, ui).await,
         Command::Uninstall(it) => Box::pin(uninstall::run(it, environment, ui)).await,

@@ -12,7 +12,9 @@
 
 mod apply_spec;
 mod arguments;
+mod certificates;
 mod commands;
+mod edit_spec;
 mod local_audit;
 mod options;
 mod overview;

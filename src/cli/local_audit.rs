@@ -3,11 +3,12 @@
 use clap::ArgMatches;
 
 /// Each command's name in the log, and the arguments that are recorded. None of them is secret.
-const COMMANDS: [(&str, &[&str]); 9] = [
+const COMMANDS: [(&str, &[&str]); 10] = [
     ("token", &["host"]),
     ("join", &[]),
     ("readdress", &[]),
     ("uninstall", &["hosts"]),
+    ("user-add", &["name"]),
     ("pki-init", &["name"]),
     ("pki-issue", &["kind", "holder"]),
     ("pki-revoke", &["holder"]),

@@ -3,7 +3,8 @@
 use std::ffi::OsString;
 
 use clap::{ArgMatches, FromArgMatches};
-use ops::{audit::{Audited, exit_status},
+use ops::{
+    audit::{Audited, exit_status},
     connect,
     environment::Environment,
     outcome::{self, Failure, Outcome},
@@ -70,7 +71,12 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
 }
 
 /// Runs a command, and records it on this machine if it works without an agent.
-async fn audited(command: Command, matches: &ArgMatches, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
+async fn audited(
+    command: Command,
+    matches: &ArgMatches,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
     let audited = match local_audit::describe(matches) {
         Some((name, details)) => Some(Audited::start(None, name, details, environment, ui).await),
         None => None,

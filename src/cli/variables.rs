@@ -24,6 +24,9 @@ use self::identity::{Available, Situation};
 /// etcdctl's TLS variables, in the order of [`TlsFiles`].
 pub(crate) const TLS_VARIABLES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
 
+/// The file in which `user add` keeps a password, next to the user's certificate.
+pub(crate) const PASSWORD_FILE: &str = "password";
+
 pub(crate) fn node<'a>(spec: &'a ClusterSpec, name: &str) -> Result<&'a NodeSpec, Failure> {
     spec.node(name).ok_or_else(|| {
         let names: Vec<&str> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
@@ -73,7 +76,10 @@ pub(crate) fn set_identity(
     let is_usable = |name: &str| variables.get(name).is_none_or(|file| is_readable(file.as_ref()));
     let has_root = TLS_VARIABLES.into_iter().all(is_usable);
     let situation = Situation { has_root, has_auth: spec.auth.is_some() };
-    let (files, note) = identity::choose(&available, requested, situation)?;
+    let (files, note) = match available.personal(spec, has_root).filter(|_| requested.is_none()) {
+        Some(choice) => choice,
+        None => identity::choose(&available, requested, situation)?,
+    };
     for (name, file) in TLS_VARIABLES.into_iter().zip(files.into_iter().flatten()) {
         variables.insert(name.to_owned(), file.display().to_string());
     }

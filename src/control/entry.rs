@@ -88,6 +88,11 @@ pub enum Entry {
     /// Declares that the next cluster is formed only to receive a restored backup. Rejected if a
     /// cluster has already started without this entry. Since version 10.
     RestoreAwaited,
+    /// Replaces the record of declared users and roles. Since version 15.
+    Accounts { declared: spec::accounts::Declared },
+    /// The prepared cluster must not admit clients until its authentication is enabled, or now may.
+    /// Since version 15.
+    AuthAwaited { awaited: bool },
     /// The first node of the prepared cluster is about to start.
     LineageStarted,
     /// The cluster has responded, so no node is started as `new` again (R2).
@@ -416,8 +421,10 @@ impl Entry {
             Self::Recovery(entry) if entry.needs_stock_version() => STOCK_VERSION,
             Self::Recovery(entry) if entry.needs_salvage_version() => SALVAGE_VERSION,
             Self::Task { task: Task::Convert { .. }, .. } => CONVERSION_VERSION,
-            Self::Defragmentation { .. } => REPAIR_VERSION,
             Self::Trust(entry) => entry.version(),
+            Self::Defragmentation { .. } | Self::Accounts { .. } | Self::AuthAwaited { .. } => {
+                REPAIR_VERSION
+            }
             Self::RestoreAwaited => 10,
             Self::Backup(_) => 9,
             Self::Recovery(RecoveryEntry::Begin { request, .. }) if request.restores() => 9,

@@ -1,6 +1,7 @@
 //! The control state: a pure fold over the entries of the control log. Snapshots of the control
 //! group store it as JSON.
 
+mod accounts;
 pub(crate) mod agents;
 mod divergence;
 pub(crate) mod events;
@@ -27,6 +28,7 @@ use crate::{
     entry::{Defragmentation, ENTRY_VERSION, Entry, Envelope, UnconfirmedRestart, is_zero},
     recovery::Recovery,
     state::{
+        accounts::AccountRecord,
         agents::{Conversion, GroupRecord, Pause, TaskEnd, TaskRecord},
         events::Event,
         lineage::{Destroyed, Settled},
@@ -61,6 +63,9 @@ pub struct ControlState {
     /// 10.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_restore: bool,
+    /// The etcd users and roles. Since version 15.
+    #[serde(default, skip_serializing_if = "AccountRecord::is_empty")]
+    pub accounts: AccountRecord,
     /// The step that has started and has no recorded outcome yet.
     pub intent: Option<String>,
     /// Whether the leader executed that step itself. If so, its call to etcd may still be in
@@ -307,11 +312,11 @@ impl ControlState {
         self.lineage.as_ref().filter(is_formed).map(|record| &record.lineage)
     }
 
-    /// Returns the cluster generation, if it has formed and is not waiting for a restore. Only then
+    /// Returns the cluster generation, if it has formed and is open to clients. Only then
     /// is there data to back up.
     #[must_use]
     pub fn serving_lineage(&self) -> Option<&Lineage> {
-        self.formed_lineage().filter(|_| !self.awaits_restore)
+        self.formed_lineage().filter(|_| !self.awaits_restore && !self.accounts.is_opening)
     }
 
     #[must_use]
@@ -365,12 +370,7 @@ impl ControlState {
             | Entry::LineageFormed => self.advance_bootstrap(&envelope.entry)?,
             Entry::RestoreAwaited => self.await_restore()?,
             Entry::Intent { step, reason, direct } => {
-                self.intent = Some(step.clone());
-                self.intent_reason.clone_from(reason);
-                self.intent_is_direct = *direct;
-                self.intent_by = self.group.leader.map_or(0, |leader| leader.member);
-                self.intent_process = envelope.process_nonce;
-                self.note_started();
+                self.note_intent(envelope, step, reason, *direct)
             }
             Entry::Outcome { done, text } => self.note_outcome(envelope, *done, text),
             Entry::MemberSeen { .. }
@@ -388,6 +388,7 @@ impl ControlState {
             Entry::Recovery(entry) => self.apply_recovery(envelope, entry)?,
             Entry::Backup(entry) => self.note_backup(envelope.at_ms, entry),
             Entry::Defragmentation { running } => self.defragmentation.clone_from(running),
+            it @ (Entry::Accounts { .. } | Entry::AuthAwaited { .. }) => self.accounts.apply(it),
             Entry::Trust(entry) => self.trust.apply(entry),
             Entry::Divergence { node, entry } => self.apply_divergence(envelope, node, entry),
             Entry::LeaderElected { .. }
@@ -433,6 +434,15 @@ impl ControlState {
             _ => {}
         }
         Ok(())
+    }
+
+    fn note_intent(&mut self, envelope: &Envelope, step: &str, reason: &str, direct: bool) {
+        self.intent = Some(step.to_owned());
+        reason.clone_into(&mut self.intent_reason);
+        self.intent_is_direct = direct;
+        self.intent_by = self.group.leader.map_or(0, |leader| leader.member);
+        self.intent_process = envelope.process_nonce;
+        self.note_started();
     }
 
     fn note_outcome(&mut self, envelope: &Envelope, done: bool, text: &str) {

@@ -49,7 +49,7 @@ impl CommittedSpec {
 
     /// The rules of `agent.toml`, and the host name that refusals mention. `None` for an embedded
     /// agent.
-    pub(crate) fn rules(&self) -> Option<(&Allow, &str)> {
+    pub fn rules(&self) -> Option<(&Allow, &str)> {
         self.file.as_ref().map(|file| (&file.allow, file.host.as_str()))
     }
 
@@ -114,11 +114,16 @@ pub(crate) fn credential(auth: &AuthSpec, allow: Option<(&Allow, &str)>) -> Arc<
     let file = auth.password_file.clone();
     let allow = allow.map(|(allow, host)| (allow.clone(), host.to_owned()));
     Credential::new(auth.user.clone(), move || {
-        if let Some((allow, host)) = &allow {
-            allow.permits_read(&file, host)?;
-        }
-        password(&file).map_err(|error| format!("{}: {error}", file.display()))
+        read_password(&file, allow.as_ref().map(|(allow, host)| (allow, host.as_str())))
     })
+}
+
+/// Reads a password file, if the host's `[allow]` permits it.
+pub fn read_password(file: &Path, allow: Option<(&Allow, &str)>) -> Result<String, String> {
+    if let Some((allow, host)) = allow {
+        allow.permits_read(file, host)?;
+    }
+    password(file).map_err(|error| format!("{}: {error}", file.display()))
 }
 
 /// Why a password file is not used. No message contains the password.

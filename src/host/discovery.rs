@@ -285,7 +285,9 @@ async fn member(
         }),
         cluster: host.and_then(|host| {
             let in_force = host.spec().ok().flatten().map(|spec| spec.name.clone());
-            in_force.or_else(|| host.desired.rules()?.0.cluster.clone()).or_else(|| Some(host.control.state().destroyed.as_ref()?.cluster.clone()))
+            in_force
+                .or_else(|| host.desired.rules()?.0.cluster.clone())
+                .or_else(|| Some(host.control.state().destroyed.as_ref()?.cluster.clone()))
         }),
         was_managed: discover::has_shim(process.pid),
         manager: host.map(|host| host.settings.manager.clone()),

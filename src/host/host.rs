@@ -367,6 +367,8 @@ impl Host {
         launch.environment.extend(awaited_restore(&state));
         if state.awaits_restore && node.binary != Binary::InTree {
             launch.hide_from_clients();
+        } else if state.accounts.awaits_auth {
+            launch.confine(spec, &node.name);
         }
         Ok(ShimConfig {
             node: node.name.clone(),

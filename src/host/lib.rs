@@ -13,6 +13,7 @@ mod boot;
 mod certificates;
 mod committed_spec;
 mod compat;
+mod credentials;
 mod discovery;
 mod error;
 mod host;
@@ -33,13 +34,15 @@ pub use certificates::{
     CertificateError, CertificateReport, check_certificates, first_certificate_to_expire,
     needs_same_certificates, read_certificate, share_new_keys,
 };
+pub use committed_spec::read_password;
 pub use compat::{NOT_STAGED, StopOutcome, is_program_unasked};
+pub use credentials::{certificate_user, credentials};
 pub use discovery::local::{is_local, remote_hosts};
 pub use discovery::orphans::{Orphans, find_orphans};
 pub use discovery::{FoundMember, MemberListError, Neighbour, Scope, check_login, find_members};
 pub use error::{BoxError, FailureKind, InvalidSpec, NotAllowed, PathError};
 pub use host::{Host, HostSettings, ImageChunks, OtherHosts, commit_events, is_renewed};
-pub use member_client::cluster::{client_of, member_clients, membership_client};
+pub use member_client::cluster::{client_of, local_client, member_clients, membership_client};
 pub use member_client::{ConnectError, cluster_client, page_tls, voter_launches};
 pub use membership::MembershipClient;
 pub use observe::divergence::{ExamineError, examine_store};

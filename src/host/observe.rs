@@ -348,6 +348,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         recorder_warnings: Vec::new(),
         backup_key_error: None,
         issuer_warning: None,
+        credentials: plan::HostCredentials::default(),
         warnings: Vec::new(),
         stalled_tasks: Vec::new(),
         certificate: None,

@@ -35,7 +35,8 @@ use self::{
     v2_keys::V2Options,
     workspace::{Opening, Workspace},
 };
-use crate::{audit::Audited,
+use crate::{
+    audit::Audited,
     connect::{self, options::AgentOptions},
     environment::Environment,
     outcome::{FAILED, Failure, HELD, Outcome, REFUSED},
@@ -91,7 +92,8 @@ pub async fn migrate(
 ) -> Result<Outcome, Failure> {
     let mut interrupts = signal(SignalKind::interrupt())?;
     reporter.start_progress(arguments.output);
-    let mut job = Job { arguments, environment, reporter, audited: None, report: Report::default() };
+    let mut job =
+        Job { arguments, environment, reporter, audited: None, report: Report::default() };
     let result = tokio::select! {
         biased;
         _ = interrupts.recv() => Err(Failure::new(HELD, INTERRUPTED)),
@@ -182,8 +184,10 @@ impl Job<'_> {
             return Ok("dry run: the source can be read, and the new cluster can be formed. Its disk space and versions are checked once it is formed, before you are asked to stop writers".to_owned());
         };
         if !arguments.dry_run {
-            let (agent, details) = (Some(agent.clone()), format!("from cluster {}", source.cluster()));
-            self.audited = Some(Audited::start(agent, "migrate", details, environment, self.reporter).await);
+            let (agent, details) =
+                (Some(agent.clone()), format!("from cluster {}", source.cluster()));
+            self.audited =
+                Some(Audited::start(agent, "migrate", details, environment, self.reporter).await);
         }
         let mut target =
             Target::new(destination, agent, source.cluster(), environment.manager.clone());

@@ -20,7 +20,8 @@ use self::{
     plan::{Action, Pair, Policy, Summary, listed},
     source::V2Source,
 };
-use crate::{audit::Audited,
+use crate::{
+    audit::Audited,
     catalog::key_text::{Prefix, escape, key_count},
     connect::options::AgentOptions,
     environment::Environment,
@@ -152,7 +153,8 @@ impl Job<'_> {
         let mut interrupts = signal(SignalKind::interrupt())?;
         let (agent, overwritten) = (Some(self.cluster.agent.clone()), summary.overwrite.count);
         let details = format!("{verb} to prefix {}, {overwritten} to overwrite", arguments.prefix);
-        let audited = Audited::start(agent, "migrate-v2", details, self.environment, self.reporter).await;
+        let audited =
+            Audited::start(agent, "migrate-v2", details, self.environment, self.reporter).await;
         let result = tokio::select! {
             _ = interrupts.recv() => Err(Failure::new(HELD, INTERRUPTED)),
             () = tokio::time::sleep(arguments.timeout) => {

@@ -452,5 +452,8 @@ async fn run_restore(
     {
         reporter.error("warning: the restored cluster has exhausted its space quota and rejects writes. Run `etcd-manager defrag --compact` (docs/guides/repair/full-quota.md)");
     }
+    if matches!(done, Ok(Outcome::Verdict(Verdict::Converged))) {
+        warnings::account_drift(agent, reporter).await;
+    }
     done
 }

@@ -6,7 +6,10 @@ use std::fmt;
 use serde::Serialize;
 use spec::{LaunchChange, Relocation};
 
-use crate::observation::{Fact, Health, Observation};
+use crate::{
+    account_change::AccountChange,
+    observation::{Fact, Health, Observation},
+};
 
 /// One operation of a plan. It is complete once it has taken effect. Only `AwaitHealthy`,
 /// restarts, conversions, downgrade steps, `MoveLeader`, `Promote` and `Archive` wait.
@@ -86,6 +89,8 @@ pub enum Action {
     },
     /// Cancels the enabled downgrade, so that the cluster version can rise again.
     CancelDowngrade,
+    /// Changes a user, a role or the authentication switch.
+    Auth(AccountChange),
     /// Stops the process. Membership and data are unchanged (R10).
     StopNode { node: String },
     /// Adds the node as a learner. A node is never added as a voter (R6).
@@ -157,6 +162,7 @@ impl Action {
             },
             Self::EnableDowngrade { .. } => ("enable-downgrade", ""),
             Self::CancelDowngrade => ("cancel-downgrade", ""),
+            Self::Auth(_) => ("auth", ""),
             Self::StopNode { node } => ("stop-node", node),
             Self::AddLearner { node, .. } => ("add-learner", node),
             Self::Promote { node } => ("promote", node),
@@ -207,6 +213,7 @@ impl Action {
             Self::StartAgent
             | Self::Bootstrap { .. }
             | Self::SealBootstrap
+            | Self::Auth(_)
             | Self::CancelDowngrade
             | Self::StartNode { .. }
             | Self::AwaitHealthy { .. }

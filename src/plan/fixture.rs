@@ -62,6 +62,7 @@ impl PlanFixture {
             nodes: nodes.collect(),
             members: Fact::Unknown("no member answers".to_owned()),
             missing_rights: None,
+            credentials: [].into(),
         };
         let history = History {
             lineage: Fact::Known(None),

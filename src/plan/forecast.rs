@@ -147,7 +147,7 @@ impl Forecast {
             | Action::Bootstrap { .. }
             | Action::SealBootstrap
             | Action::EnableDowngrade { .. }
-            | Action::CancelDowngrade
+            | Action::CancelDowngrade | Action::Auth(_)
             | Action::StartNode { .. }
             | Action::AwaitHealthy { .. }
             | Action::MoveLeader { .. }
@@ -175,6 +175,7 @@ impl Forecast {
             | Action::SealBootstrap
             | Action::EnableDowngrade { .. }
             | Action::CancelDowngrade
+            | Action::Auth(_)
             | Action::StartNode { .. }
             | Action::Relaunch { .. }
             | Action::ConvertStopped { .. }

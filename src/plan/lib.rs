@@ -9,6 +9,8 @@
 //! `check` independently tests the result against the safety rules in docs/internals/invariants.md. The crate
 //! is pure: it has no I/O, clock, randomness, tasks or channels.
 
+mod account_change;
+pub mod accounts;
 mod action;
 mod assessment;
 mod capabilities;
@@ -43,12 +45,13 @@ pub mod fixture;
 #[cfg(test)]
 mod tests;
 
+pub use account_change::{AccountChange, KeyRange};
 pub use action::{Action, NoteKind, Plan};
 pub use comparison::{Digest, HashResponse, HashVerdict, Majority};
 pub use downgrade::spec_for_learner;
 pub use observation::{
-    AgentState, Compatibility, DataDir, DataFormat, Fact, Health, History, Member, MemberStatus,
-    MoveTarget, NodeObservation, Observation, PastNode, Process, Role, RunningProcess, Storage,
-    V2Data, program_not_asked,
+    AgentState, Compatibility, DataDir, DataFormat, Fact, Health, History, HostCredentials, Member,
+    MemberStatus, MoveTarget, NodeObservation, Observation, PastNode, Process, Role,
+    RunningProcess, Storage, V2Data, program_not_asked,
 };
 pub use planner::plan;

@@ -41,9 +41,31 @@ pub struct Observation {
     pub members: Fact<Vec<Member>>,
     /// Set if the executing agent lacks, or may lack, permission to change members.
     pub missing_rights: Option<Fact<String>>,
+    /// The credentials on each host, if the spec declares users. `None` for an unreachable host.
+    pub credentials: BTreeMap<String, Option<HostCredentials>>,
+}
+
+/// The credentials that the spec names on one host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostCredentials {
+    /// For each user with a password file: a short checksum, or why the file is unusable.
+    pub passwords: BTreeMap<String, Result<u32, String>>,
+    /// The etcd users that the manager's certificates name.
+    pub certificate_users: BTreeSet<String>,
 }
 
 impl Observation {
+    /// Whether a member of a new cluster still serves clients only on loopback.
+    #[must_use]
+    pub fn is_confined(&self, spec: &spec::ClusterSpec) -> bool {
+        self.nodes.iter().any(|node| match node.process.known() {
+            Some(Process::Running(run) | Process::Starting(run)) => {
+                run.launch.is_confined(spec, &node.name)
+            }
+            _ => false,
+        })
+    }
+
     /// The leader reported by the member with the highest term.
     #[must_use]
     pub(crate) fn leader(&self) -> Option<MemberId> {

@@ -75,6 +75,7 @@ const fn sign(action: &Action) -> char {
         | Action::Promote { .. }
         | Action::UpdateMember { .. } => '~',
         Action::AwaitHealthy { .. } => ' ',
+        Action::Auth(change) => change.sign(),
     }
 }
 
@@ -108,6 +109,7 @@ impl fmt::Display for Action {
             }
             Self::EnableDowngrade { to } => write!(f, "enable the downgrade to {to}"),
             Self::CancelDowngrade => f.write_str("cancel the downgrade"),
+            Self::Auth(change) => change.fmt(f),
             Self::StopNode { node } => write!(f, "stop {node}"),
             Self::AddLearner { node, .. } => write!(f, "add {node} as a learner"),
             Self::Promote { node } => write!(f, "promote {node} to a voter"),

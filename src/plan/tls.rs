@@ -19,7 +19,7 @@ const GUIDE: &str = "docs/guides/change/tls.md";
 
 impl NodeObservation {
     /// The value of a flag that is set in the running process.
-    fn running_flag(&self, flag: &str) -> Option<&String> {
+    pub(crate) fn running_flag(&self, flag: &str) -> Option<&String> {
         let (Process::Running(run) | Process::Starting(run)) = self.process.known()? else {
             return None;
         };

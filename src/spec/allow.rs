@@ -9,7 +9,11 @@ mod required;
 mod tests;
 
 use std::{
-    fs, io::{self, ErrorKind::{NotADirectory, NotFound}},
+    fs,
+    io::{
+        self,
+        ErrorKind::{NotADirectory, NotFound},
+    },
     path::{Component, Path, PathBuf},
 };
 
@@ -156,7 +160,8 @@ impl Allow {
     }
 
     fn check_read(&self, path: &Path, host: &str) -> Result<(), String> {
-        self.resolve_within(path, self.files.as_deref(), |path| refusal(path, "files", host)).map(drop)
+        self.resolve_within(path, self.files.as_deref(), |path| refusal(path, "files", host))
+            .map(drop)
     }
 
     /// Resolves a path that must lead under one of `roots`. A reader can submit any path, so the

@@ -11,7 +11,12 @@ use std::{
 use base::versions::NodeVersion;
 use serde::{Deserialize, Serialize};
 
-use crate::{backup::BackupSpec, metrics::MetricsAddress, window::Window};
+use crate::{
+    accounts::{Accounts, Login},
+    backup::BackupSpec,
+    metrics::MetricsAddress,
+    window::Window,
+};
 
 /// The desired state of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +44,7 @@ pub struct ClusterSpec {
     pub user: Option<String>,
     /// The manager's etcd user when authentication is enabled.
     pub auth: Option<AuthSpec>,
+    pub accounts: Accounts,
     /// The PKI directory, with `[tls] mode = "managed"`.
     pub pki: Option<PathBuf>,
     /// The lifetime of the certificates that agents renew, with `[tls] renew = true`.
@@ -65,6 +71,24 @@ impl ClusterSpec {
     #[must_use]
     pub fn node(&self, name: &str) -> Option<&NodeSpec> {
         self.nodes.iter().find(|node| node.name == name)
+    }
+
+    /// The password file of each user that has one, including the manager's user.
+    #[must_use]
+    pub fn password_files(&self) -> BTreeMap<&str, &PathBuf> {
+        let declared = self.accounts.users.iter().filter_map(|(name, user)| match &user.login {
+            Login::PasswordFile(file) => Some((name.as_str(), file)),
+            Login::Certificate | Login::Password => None,
+        });
+        declared.chain(self.auth.iter().map(|it| (it.user.as_str(), &it.password_file))).collect()
+    }
+
+    /// Whether every node takes the user from a client's certificate.
+    #[must_use]
+    pub fn has_certificate_users(&self) -> bool {
+        self.nodes
+            .iter()
+            .all(|node| node.flags.get("client-cert-auth").is_some_and(|it| it == "true"))
     }
 
     /// The names and advertised peer URLs in file order, as a first bootstrap records them.

@@ -60,19 +60,23 @@ fn check_names(drafts: &[Draft], report: &mut Report<'_>) {
 /// One listening address of a node.
 struct Listener<'a> {
     node: usize,
-    side: Side,
+    side: &'static str,
     machine: Option<&'a str>,
     url: &'a Located<Address>,
 }
 
 fn listeners(drafts: &[Draft]) -> Vec<Listener<'_>> {
     let sides = drafts.iter().enumerate().flat_map(|(node, draft)| {
-        [(node, draft, CLIENT, &draft.client), (node, draft, PEER, &draft.peer)]
+        [
+            (node, draft, CLIENT.name, &draft.client.listen[..]),
+            (node, draft, PEER.name, &draft.peer.listen[..]),
+            (node, draft, "metrics", draft.metrics.as_slice()),
+        ]
     });
     sides
         .flat_map(|(node, draft, side, urls)| {
             let machine = draft.machine.as_deref();
-            urls.listen.iter().map(move |url| Listener { node, side, machine, url })
+            urls.iter().map(move |url| Listener { node, side, machine, url })
         })
         .collect()
 }
@@ -90,14 +94,14 @@ fn check_listeners(drafts: &[Draft], report: &mut Report<'_>) {
                 && !(itself && earlier.url.span == later.url.span)
         });
         let Some(earlier) = clash else { continue };
-        let key = (later.node, later.side.name);
+        let key = (later.node, later.side);
         if reported.contains(&key) {
             continue;
         }
         reported.push(key);
         let owner = |listener: &Listener<'_>| {
             let name = drafts.get(listener.node).map(|draft| draft.spec.name.as_str());
-            format!("{} listener of node {}", listener.side.name, name.unwrap_or_default())
+            format!("{} listener of node {}", listener.side, name.unwrap_or_default())
         };
         report.push(
             Severity::Error,
@@ -111,8 +115,11 @@ fn check_listeners(drafts: &[Draft], report: &mut Report<'_>) {
                     owner(earlier),
                     earlier.url.value
                 ),
-                remedy: "give each listener a unique port with `client-port` and `peer-port`"
-                    .to_owned(),
+                remedy: match later.side {
+                    "metrics" => "give this node its own `metrics-port`",
+                    _ => "give each listener a unique port with `client-port` and `peer-port`",
+                }
+                .to_owned(),
                 also: Some((earlier.url.span.clone(), "first used here".to_owned())),
             },
         );

@@ -16,14 +16,14 @@ use crate::{
     load::{Loaded, parse},
 };
 
-/// A change to one node.
+/// A change to one `[[node]]`, `[[user]]` or `[[role]]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Edit {
-    /// Appends a `[[node]]`.
+    /// Appends the table.
     Add { name: String, keys: Vec<(&'static str, Setting)> },
-    /// Removes a `[[node]]`.
+    /// Removes the table.
     Remove { name: String },
-    /// Sets keys of a `[[node]]`.
+    /// Sets keys of the table.
     Set { name: String, keys: Vec<(&'static str, Setting)> },
 }
 
@@ -52,7 +52,7 @@ pub enum EditError {
 /// Applies an edit to the text of the spec at `source`, and returns the new spec. Writes nothing.
 pub fn edit(source: &Path, text: &str, edit: &Edit) -> Result<Loaded, EditError> {
     let before = parse(source, text)?;
-    let after = rewrite(source, text, |document| carry_out(document, edit))?;
+    let after = rewrite(source, text, |document| carry_out(document, "node", edit))?;
     let name = edit.name();
     let others = |loaded: &Loaded| -> Vec<NodeSpec> {
         loaded.spec.nodes.iter().filter(|node| node.name != name).cloned().collect()
@@ -61,6 +61,16 @@ pub fn edit(source: &Path, text: &str, edit: &Edit) -> Result<Loaded, EditError>
         return Err(EditError::Manual("the edit would change other nodes".to_owned()));
     }
     Ok(after)
+}
+
+/// Applies edits to the lists that they name, `user` or `role`. Writes nothing.
+pub fn edit_accounts(before: &Loaded, edits: &[(&str, Edit)]) -> Result<Loaded, EditError> {
+    rewrite(&before.spec.source, &before.text, |document| {
+        edits.iter().try_for_each(|(list, edit)| {
+            document.entry(list).or_insert_with(toml_edit::array);
+            carry_out(document, list, edit)
+        })
+    })
 }
 
 /// Sets a switch under `[tls]`, unless the spec sets it already. Writes nothing.
@@ -123,38 +133,39 @@ impl Edit {
     }
 }
 
-fn carry_out(document: &mut DocumentMut, edit: &Edit) -> Result<(), EditError> {
-    let names = names(document)?;
+fn carry_out(document: &mut DocumentMut, list: &str, edit: &Edit) -> Result<(), EditError> {
+    let names = names(document, list)?;
     let index = names.iter().position(|name| name == edit.name());
     match (edit, index) {
         (Edit::Add { name, .. }, Some(_)) => {
-            Err(EditError::Name(format!("node {name:?} already exists")))
+            Err(EditError::Name(format!("{list} {name:?} already exists")))
         }
         (Edit::Remove { name } | Edit::Set { name, .. }, None) => Err(EditError::Name(format!(
-            "node {name:?} not found; the nodes are {}",
+            "{list} {name:?} not found; the {list}s are {}",
             names.join(", ")
         ))),
-        (Edit::Add { name, keys }, None) => add(document, name, keys),
-        (Edit::Remove { name }, Some(at)) => remove(document, name, at),
-        (Edit::Set { keys, .. }, Some(at)) => set_at(document, at, keys),
+        (Edit::Add { name, keys }, None) => add(document, list, name, keys),
+        (Edit::Remove { name }, Some(at)) => remove(document, list, name, at),
+        (Edit::Set { keys, .. }, Some(at)) => set_at(document, list, at, keys),
     }
 }
 
-fn names(document: &DocumentMut) -> Result<Vec<String>, EditError> {
+fn names(document: &DocumentMut, list: &str) -> Result<Vec<String>, EditError> {
     let name = |node: &dyn TableLike| {
         node.get("name").and_then(Item::as_str).map(ToOwned::to_owned).unwrap_or_default()
     };
-    match document.get("node") {
+    match document.get(list) {
         Some(Item::ArrayOfTables(nodes)) => Ok(nodes.iter().map(|node| name(node)).collect()),
         Some(Item::Value(Value::Array(nodes))) => {
             Ok(nodes.iter().filter_map(Value::as_inline_table).map(|node| name(node)).collect())
         }
-        _ => Err(EditError::Manual("its nodes are not [[node]] tables".to_owned())),
+        _ => Err(not_tables(list)),
     }
 }
 
 fn add(
     document: &mut DocumentMut,
+    list: &str,
     name: &str,
     keys: &[(&'static str, Setting)],
 ) -> Result<(), EditError> {
@@ -163,36 +174,37 @@ fn add(
     for (key, setting) in keys {
         table.insert(key, Item::Value(setting.written()));
     }
-    match document.get_mut("node") {
+    match document.get_mut(list) {
         Some(Item::ArrayOfTables(nodes)) => {
             table.decor_mut().set_prefix("\n");
             nodes.push(table);
         }
         Some(Item::Value(Value::Array(nodes))) => push(nodes, table.into_inline_table()),
-        _ => return Err(EditError::Manual("its nodes are not [[node]] tables".to_owned())),
+        _ => return Err(not_tables(list)),
     }
     Ok(())
 }
 
-fn remove(document: &mut DocumentMut, name: &str, at: usize) -> Result<(), EditError> {
-    match document.get_mut("node") {
+fn remove(document: &mut DocumentMut, list: &str, name: &str, at: usize) -> Result<(), EditError> {
+    match document.get_mut(list) {
         Some(Item::ArrayOfTables(nodes)) => {
             let gone = nodes.remove(at);
             let kept = kept_comments(prefix(&gone), name, at == 0);
             give_to_next(document, gone.position(), &kept);
         }
         Some(Item::Value(Value::Array(nodes))) => take(nodes, at),
-        _ => return Err(EditError::Manual("its nodes are not [[node]] tables".to_owned())),
+        _ => return Err(not_tables(list)),
     }
     Ok(())
 }
 
 fn set_at(
     document: &mut DocumentMut,
+    list: &str,
     at: usize,
     keys: &[(&'static str, Setting)],
 ) -> Result<(), EditError> {
-    let node: Option<&mut dyn TableLike> = match document.get_mut("node") {
+    let node: Option<&mut dyn TableLike> = match document.get_mut(list) {
         Some(Item::ArrayOfTables(nodes)) => table_at(nodes, at),
         Some(Item::Value(Value::Array(nodes))) => nodes
             .get_mut(at)
@@ -201,7 +213,7 @@ fn set_at(
         _ => None,
     };
     let Some(node) = node else {
-        return Err(EditError::Manual("its nodes are not [[node]] tables".to_owned()));
+        return Err(not_tables(list));
     };
     for (key, setting) in keys {
         match node.get_mut(key) {
@@ -214,6 +226,10 @@ fn set_at(
         }
     }
     Ok(())
+}
+
+fn not_tables(list: &str) -> EditError {
+    EditError::Manual(format!("its {list}s are not [[{list}]] tables"))
 }
 
 fn table_at(nodes: &mut ArrayOfTables, at: usize) -> Option<&mut dyn TableLike> {

@@ -31,6 +31,7 @@ pub enum Goal {
 
 /// The scope and timing of an apply.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent options in a stored entry")]
 pub struct ApplyOptions {
     /// The spec revision to converge to. Zero in records from older builds.
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -47,6 +48,9 @@ pub struct ApplyOptions {
     /// Whether that repair leaves the revision's settings pending. Added in entry version 15.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_settings: bool,
+    /// Whether users and roles stay as they are, because no operator has asked for this apply.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_accounts: bool,
 }
 
 impl Goal {

@@ -1,6 +1,10 @@
 //! Every key of `cluster.toml` and `agent.toml`. This table drives the parser and generates the
 //! reference pages.
 
+mod kind;
+
+pub(crate) use self::kind::Kind;
+
 /// A table of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Table {
@@ -13,6 +17,8 @@ pub(crate) enum Table {
     Agent,
     Tls,
     Auth,
+    Role,
+    User,
     Maintenance,
     Apply,
     Hooks,
@@ -28,12 +34,14 @@ pub(crate) enum Table {
 }
 
 impl Table {
-    pub(crate) const ALL: [Self; 15] = [
+    pub(crate) const ALL: [Self; 17] = [
         Self::Cluster,
         Self::Defaults,
         Self::Node,
         Self::Tls,
         Self::Auth,
+        Self::Role,
+        Self::User,
         Self::Supervise,
         Self::Maintenance,
         Self::Apply,
@@ -62,6 +70,8 @@ impl Table {
             Self::HostAllow => "allow",
             Self::Tls | Self::HostTls => "tls",
             Self::Auth => "auth",
+            Self::Role => "role",
+            Self::User => "user",
             Self::Maintenance => "maintenance",
             Self::Apply => "apply",
             Self::Hooks => "hooks",
@@ -84,6 +94,8 @@ impl Table {
             Self::HostAllow => "[allow]",
             Self::Tls | Self::HostTls => "[tls]",
             Self::Auth => "[auth]",
+            Self::Role => "[[role]]",
+            Self::User => "[[user]]",
             Self::Maintenance => "[maintenance]",
             Self::Apply => "[apply]",
             Self::Hooks => "[hooks]",
@@ -96,88 +108,6 @@ impl Table {
     /// The keys it may hold.
     pub(crate) fn keys(self) -> impl Iterator<Item = &'static Key> {
         KEYS.iter().filter(move |key| key.table == self)
-    }
-}
-
-/// The type of a key's value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// A string.
-    Text,
-    /// A string: absolute, or relative to the spec file.
-    Path,
-    /// An integer from 1 to 65535.
-    Port,
-    /// An integer in this range.
-    Whole { min: i64, max: i64, unit: &'static str },
-    /// A number of bytes in this range: an integer, or a string with a unit.
-    Size { min: i64, max: i64 },
-    /// A boolean.
-    Switch,
-    /// A positive duration such as `"1m30s"`.
-    Duration,
-    /// A string or an array of strings.
-    Urls,
-    /// A path or an array of paths.
-    Paths,
-    /// A name or an array of names.
-    Words,
-    /// A maintenance window or an array of them.
-    Windows,
-    /// A table of etcd flags.
-    Flags,
-    /// A table of environment variables.
-    Environment,
-}
-
-impl Kind {
-    /// The type and unit, for the reference page.
-    #[cfg(test)]
-    pub(crate) fn describe(self) -> String {
-        match self {
-            Self::Text => "string".to_owned(),
-            Self::Path => "path (string)".to_owned(),
-            Self::Port => "port: integer from 1 to 65535".to_owned(),
-            Self::Whole { min, max, unit } => format!("{unit}: integer from {min} to {max}"),
-            Self::Size { min, max } => {
-                format!("size (integer, or string such as \"8GiB\") from {min} to {max} bytes")
-            }
-            Self::Switch => "boolean".to_owned(),
-            Self::Duration => "duration (string such as \"1m30s\" or \"7d\")".to_owned(),
-            Self::Urls => "URL or array of URLs (strings)".to_owned(),
-            Self::Paths => "path or array of paths (strings)".to_owned(),
-            Self::Words => "string or array of strings".to_owned(),
-            Self::Windows => "window or array of windows (strings)".to_owned(),
-            Self::Flags => "table: etcd flag = value".to_owned(),
-            Self::Environment => "table: variable = string".to_owned(),
-        }
-    }
-}
-
-impl Kind {
-    /// Describes the expected value, for a diagnostic.
-    pub(crate) fn desired(self) -> String {
-        match self {
-            Self::Text => "a string, in quotes".to_owned(),
-            Self::Path => "a path, in quotes".to_owned(),
-            Self::Port => "an integer from 1 to 65535".to_owned(),
-            Self::Whole { min, max, unit } => {
-                format!("a number of {unit}: an integer from {min} to {max}")
-            }
-            Self::Size { min, max } => {
-                format!("a size such as \"512MiB\" or \"8GB\", from {min} to {max} bytes")
-            }
-            Self::Switch => "true or false".to_owned(),
-            Self::Duration => "a duration in quotes, such as \"1m30s\"".to_owned(),
-            Self::Urls => "a URL in quotes, or an array of them".to_owned(),
-            Self::Paths => "a path in quotes, or an array of them".to_owned(),
-            Self::Words => "a name in quotes, or an array of them".to_owned(),
-            Self::Windows => {
-                "a window such as \"Sat 02:00-04:00 UTC\", or an array of them".to_owned()
-            }
-            Self::Flags => "a table of etcd flags: { snapshot-count = 10000 }".to_owned(),
-            Self::Environment => "a table of variables: { GOGC = \"50\" }".to_owned(),
-        }
     }
 }
 
@@ -238,6 +168,8 @@ pub(crate) const KEYS: &[Key] = &[
         "Default client port of all nodes."),
     key(Table::Defaults, "peer-port", Kind::Port, "`2380`",
         "Default peer port of all nodes."),
+    key(Table::Defaults, "metrics-port", Kind::Port, "none",
+        "Port on which each node serves only its metrics and health checks, over plain HTTP. The flag `listen-metrics-urls` overrides it."),
     key(Table::Defaults, "environment", Kind::Environment, "empty",
         "Additional environment variables for all nodes, such as `GOGC`. Set etcd's own options (`ETCD_*`) in `[defaults.flags]` instead."),
     key(Table::Defaults, "flags", Kind::Flags, "see below",
@@ -250,6 +182,8 @@ pub(crate) const KEYS: &[Key] = &[
         "Client port. Cannot be combined with `listen-client-urls`."),
     key(Table::Node, "peer-port", Kind::Port, "`[defaults] peer-port`",
         "Peer port. Cannot be combined with `listen-peer-urls`."),
+    key(Table::Node, "metrics-port", Kind::Port, "`[defaults] metrics-port`",
+        "Metrics port."),
     key(Table::Node, "listen-client-urls", Kind::Urls, "`http://HOST:CLIENT-PORT` (https with `[tls]`), and the same port on 127.0.0.1 unless `host` is a loopback address",
         "URLs to listen on for clients, with IP addresses or `localhost`. If `host` is a name, the default is all addresses (0.0.0.0)."),
     key(Table::Node, "advertise-client-urls", Kind::Urls, "`http://HOST:CLIENT-PORT`",
@@ -320,6 +254,8 @@ pub(crate) const KEYS: &[Key] = &[
         "Overrides that key for this node. Requires `[tls] mode = \"files\"`."),
     key(Table::Node, "peer-trusted-ca-file", Kind::Path, "`[tls] peer-trusted-ca-file`",
         "Overrides that key for this node. Requires `[tls] mode = \"files\"`."),
+    key(Table::Auth, "enabled", Kind::Switch, "left as it is",
+        "Whether etcd requires a user for each request. See docs/guides/setup/authentication.md."),
     key(Table::Auth, "user", Kind::Text, "none",
         "etcd user that the manager logs in as when authentication is enabled. It needs the `root` role. Not needed with client certificates (`[tls]`), where the manager's certificate names the user."),
     key(Table::Auth, "password-file", Kind::Path, "required with `user`",
@@ -336,6 +272,22 @@ pub(crate) const KEYS: &[Key] = &[
         "Time between SIGTERM and SIGKILL when a node is stopped."),
     key(Table::Supervise, "ready-timeout", Kind::Duration, "`\"60s\"`",
         "How long a started node may take to answer a linearizable read."),
+    key(Table::Role, "name", Kind::Text, "required",
+        "Name of an etcd role. `apply` gives it exactly the permissions below."),
+    key(Table::Role, "read-write", Kind::Words, "none",
+        "Key prefixes that the role may read and write. `\"\"` means all keys."),
+    key(Table::Role, "read", Kind::Words, "none",
+        "Key prefixes that the role may read and watch."),
+    key(Table::Role, "write", Kind::Words, "none",
+        "Key prefixes that the role may write and delete."),
+    key(Table::User, "name", Kind::Text, "required",
+        "Name of an etcd user, and the common name of its certificate."),
+    key(Table::User, "roles", Kind::Words, "none",
+        "All roles of the user: names of `[[role]]` tables, or `root`."),
+    key(Table::User, "login", Kind::Text, "`\"certificate\"`; with `password-file`, `\"password\"`",
+        "How the user logs in. With `\"password\"` and no `password-file`, `etcd-manager user add` sets the password, and the hosts keep only etcd's hash of it."),
+    key(Table::User, "password-file", Kind::Path, "none",
+        "File with the user's password. It must be the same on every host, with mode 0600."),
     key(Table::Maintenance, "windows", Kind::Windows, "any time",
         "When disruptive steps may start, as `DAYS HH:MM-HH:MM UTC`. DAYS is `daily`, a list such as `Sat` or `Mon,Wed`, or a range such as `Mon-Fri`. An end time before the start time means the next day."),
     key(Table::Apply, "deadline", Kind::Duration, "none",

@@ -4,6 +4,7 @@
 //!
 //! A launch has canonical flag names, whatever its binary. The shim translates them at the start.
 
+mod confined;
 mod interim;
 
 use std::{

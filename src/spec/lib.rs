@@ -8,6 +8,7 @@
 //! [`Goal`] of a request, the [`Lineage`] record of a cluster generation, and the [`Launch`] that a
 //! node process starts with. It is synchronous, starts no tasks and never writes files.
 
+pub mod accounts;
 mod address;
 mod adoption;
 pub mod agent_file;

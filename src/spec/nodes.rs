@@ -2,6 +2,7 @@
 //! need.
 
 use std::{
+    collections::BTreeMap,
     net::{IpAddr, Ipv4Addr},
     path::{Path, PathBuf},
 };
@@ -19,6 +20,8 @@ use crate::{
 
 /// The default `incarnation`.
 pub const INCARNATION_FIRST: u64 = 1;
+pub(crate) const METRICS_PORT: &str = "metrics-port";
+const METRICS_FLAG: &str = "listen-metrics-urls";
 pub(crate) const CLIENT: Side = Side {
     name: "client",
     port_key: "client-port",
@@ -42,6 +45,8 @@ pub(crate) struct Draft {
     pub(crate) machine: Option<String>,
     pub(crate) client: Urls,
     pub(crate) peer: Urls,
+    /// The listener that `metrics-port` adds.
+    pub(crate) metrics: Option<Located<Address>>,
     pub(crate) data_dir: Located<PathBuf>,
     pub(crate) wal_dir: Option<Located<PathBuf>>,
     /// The flags in the node's own table, with their spans.
@@ -66,15 +71,10 @@ pub(crate) fn draft(
     broken: bool,
     report: &mut Report<'_>,
 ) -> Draft {
-    let required = |key: &str, report: &mut Report<'_>| {
-        if !broken && section.given(key).is_none() {
-            let reason = format!("the node has no {key}");
-            let remedy = format!("add `{key} = \"...\"` to this [[node]]");
-            report.error(Code::MissingKey, &section.span, reason, remedy);
-        }
-    };
-    required("name", report);
-    required("host", report);
+    for key in ["name", "host"].into_iter().filter(|key| !broken && section.given(key).is_none()) {
+        let remedy = format!("add `{key} = \"...\"` to this [[node]]");
+        report.error(Code::MissingKey, &section.span, format!("the node has no {key}"), remedy);
+    }
     let name = section.text("name").and_then(|name| {
         paths::legal_name("node name", &name, report).map(|text| Located::new(text, name.span))
     });
@@ -98,6 +98,7 @@ pub(crate) fn draft(
     let mut environment = flags::environment(section, context.defaults, report);
     environment.extend(own_tls.environment_of(&named, &at));
     let sections = [section, context.defaults];
+    let metrics = add_metrics(sections, host.as_ref(), &mut resolved);
     tls::check(context.tls, sections, &binary, (&client, &peer), report);
     tls::peers::check_allow_lists(context.tls, sections, report);
     let texts = |urls: &[Located<Address>]| urls.iter().map(|url| url.value.to_string()).collect();
@@ -128,7 +129,20 @@ pub(crate) fn draft(
         .pairs("flags")
         .map_or_else(Vec::new, |pairs| pairs.value.iter().map(|(name, _)| name.clone()).collect());
     let machine = host.map(|host| host.value.machine());
-    Draft { spec, name, machine, client, peer, data_dir, wal_dir, flag_spans }
+    Draft { spec, name, machine, client, peer, metrics, data_dir, wal_dir, flag_spans }
+}
+
+/// Turns `metrics-port` into etcd's flag, unless the spec sets that flag.
+fn add_metrics(
+    sections: [&Section; 2],
+    host: Option<&Located<Host>>,
+    flags: &mut BTreeMap<String, String>,
+) -> Option<Located<Address>> {
+    let port = sections.into_iter().find_map(|section| section.whole(METRICS_PORT))?;
+    let host = host.filter(|_| !flags.contains_key(METRICS_FLAG))?;
+    let address = default_listen(PEER, &host.value, u16::try_from(*port.value).ok()?).pop()?;
+    flags.insert(METRICS_FLAG.to_owned(), address.to_string());
+    Some(Located::new(address, sections[0].given(METRICS_PORT).unwrap_or(&host.span).clone()))
 }
 
 fn host(section: &Section, report: &mut Report<'_>) -> Option<Located<Host>> {

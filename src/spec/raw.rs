@@ -90,6 +90,8 @@ impl Section {
 pub(crate) struct RawSpec {
     sections: BTreeMap<Table, Section>,
     pub(crate) nodes: Vec<Section>,
+    pub(crate) roles: Vec<Section>,
+    pub(crate) users: Vec<Section>,
     /// Whether parts of the file may be missing because they could not be parsed.
     pub(crate) broken: bool,
     none: Section,
@@ -146,7 +148,11 @@ pub(crate) fn read_tables(text: &str, tables: &[Table], report: &mut Report<'_>)
         let table = tables.iter().copied().find(|table| table.name() == name.get_ref());
         match table {
             None => unknown_table(name, tables, report),
-            Some(Table::Node) => read_nodes(value, &mut spec, report),
+            // This is the key of `[defaults]`, outside its table.
+            Some(Table::User) if value.get_ref().is_str() => unknown_table(name, tables, report),
+            Some(it @ Table::Node) => spec.nodes = read_list(it, value, &mut spec, report),
+            Some(it @ Table::Role) => spec.roles = read_list(it, value, &mut spec, report),
+            Some(it @ Table::User) => spec.users = read_list(it, value, &mut spec, report),
             Some(table) => {
                 if let Some(section) = read_section(table, value, report) {
                     spec.sections.insert(table, section);
@@ -199,19 +205,25 @@ fn unknown_table(
     report.error(Code::UnknownKey, &name.span(), format!("unknown key `{given}`"), remedy);
 }
 
-fn read_nodes(value: &Spanned<DeValue<'_>>, spec: &mut RawSpec, report: &mut Report<'_>) {
+/// Reads an array of tables.
+fn read_list(
+    table: Table,
+    value: &Spanned<DeValue<'_>>,
+    spec: &mut RawSpec,
+    report: &mut Report<'_>,
+) -> Vec<Section> {
     let Some(items) = value.get_ref().as_array() else {
         // After a syntax error, this may be the remains of a header.
-        if spec.broken {
-            return;
+        if !std::mem::replace(&mut spec.broken, true) {
+            let (name, header) = (table.name(), table.header());
+            let found = format!("`{name}` cannot be {}", describe(value.get_ref()));
+            let remedy = format!("give each {name} a `{header}` header, with double brackets");
+            report.error(Code::WrongType, &value.span(), found, remedy);
         }
-        let found = format!("`node` cannot be {}", describe(value.get_ref()));
-        let remedy = "give each node a `[[node]]` header, with double brackets";
-        report.error(Code::WrongType, &value.span(), found, remedy);
-        spec.broken = true;
-        return;
+        return Vec::new();
     };
-    spec.nodes = items.iter().filter_map(|item| read_section(Table::Node, item, report)).collect();
+    spec.sections.insert(table, Section::default());
+    items.iter().filter_map(|item| read_section(table, item, report)).collect()
 }
 
 fn read_section(

@@ -118,7 +118,8 @@ mod tests {
 
     #[test]
     fn every_form_of_table_is_redacted_and_completed() {
-        for text in [SPEC, "node = [{ name = 'n1', environment = { GOGC = '50', A = 'HUSH' } }]\n"] {
+        for text in [SPEC, "node = [{ name = 'n1', environment = { GOGC = '50', A = 'HUSH' } }]\n"]
+        {
             let redacted = redact(text);
             assert!(!redacted.contains("HUSH") && redacted.contains("GOGC = '50'"), "{redacted}");
             assert_eq!(complete(&redacted, text), text);

@@ -102,6 +102,7 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
         log: log_spec(raw.section(Table::Log), log.value),
         user,
         auth: read_auth(raw.section(Table::Auth), base, report),
+        accounts: crate::accounts::read(raw, base, report),
         pki: tls.managed,
         renewal: tls.renewal,
         has_open_peer_port,
@@ -126,6 +127,15 @@ fn entry_version(raw: &RawSpec, nodes: &[&NodeSpec]) -> u32 {
         (15, nodes.iter().any(|node| node.flags.contains_key(flags::MEMBER_LIST_AUTH))),
         (15, raw.section(Table::Tls).given(tls::CLIENT_CERT_USER).is_some()),
         (15, raw.section(Table::Tls).given(tls::transition::KEY).is_some()),
+        (15, raw.has(Table::User) || raw.has(Table::Role)),
+        (15, raw.section(Table::Auth).given("enabled").is_some()),
+        (
+            15,
+            raw.nodes
+                .iter()
+                .chain([raw.section(Table::Defaults)])
+                .any(|it| it.given(nodes::METRICS_PORT).is_some()),
+        ),
         (7, raw.has(Table::Recovery)),
         (14, crate::auto_recovery::unlimited_loss(raw.section(Table::Recovery)).is_some()),
         (14, flags::has_new(raw.nodes.iter().chain([raw.section(Table::Defaults)]))),

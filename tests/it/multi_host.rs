@@ -2,6 +2,7 @@
 //! fourth. Writers run throughout, and no acknowledged write may be lost.
 
 mod access;
+mod accounts;
 mod addresses;
 mod adopted;
 mod allowed;

@@ -41,7 +41,8 @@ impl KeyRelay {
         }
         let (state, spec) = (cluster.control.state(), cluster.spec().map_err(precondition)?);
         let (spec, lineage) = spec.zip(state.lineage()).ok_or_else(|| precondition(NO_SPEC))?;
-        let node = spec.node(&name).ok_or_else(|| precondition(format!("unknown node {name:?}")))?;
+        let node =
+            spec.node(&name).ok_or_else(|| precondition(format!("unknown node {name:?}")))?;
         let launch = spec::launch(&spec, node, lineage, &cluster.host.settings.manager);
         let options =
             ClientOptions { request_timeout: REQUEST_TIMEOUT, ..ClientOptions::default() };

@@ -16,8 +16,8 @@ use tower::layer::layer_fn;
 use wire::agentpb::{agent_server::AgentServer, peers_server::PeersServer};
 
 use crate::{
-    certificates::{refusal, revocation},
     api::{audit::Audit, peer_service::PeerService, service::Service},
+    certificates::{refusal, revocation},
     cluster::AgentContext,
     error::AgentError,
     group::{

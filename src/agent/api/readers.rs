@@ -32,7 +32,8 @@ pub(super) fn json_for<T>(
 }
 
 pub(super) fn redacted(filter: &ChangeFilter, document: &impl Serialize) -> Result<Value, Status> {
-    let mut value = serde_json::to_value(document).map_err(|it| Status::internal(it.to_string()))?;
+    let mut value =
+        serde_json::to_value(document).map_err(|it| Status::internal(it.to_string()))?;
     redact(filter, &mut value);
     Ok(value)
 }

@@ -23,7 +23,7 @@ use wire::agentpb::{
 
 use super::{audit, keys::KeyRelay, logs::send_log, readers, specs};
 use crate::{
-    backups,
+    accounts, backups,
     escape::escape_controls,
     group::connection::{self, Target},
     group_membership::{authorize::Caller, succession},
@@ -108,14 +108,17 @@ impl Agent for Service {
     }
 
     async fn plan(&self, request: Request<PlanRequest>) -> Result<Response<PlanResponse>, Status> {
-Box::pin(specs::plan(&self.router.cluster, request)).await.map(Response::new)
-}
+        Box::pin(specs::plan(&self.router.cluster, request)).await.map(Response::new)
+    }
 
     async fn spec(&self, request: Request<SpecRequest>) -> Result<Response<SpecResponse>, Status> {
-Ok(Response::new(specs::applied(&self.router.cluster, request).await))
-}
+        Ok(Response::new(specs::applied(&self.router.cluster, request).await))
+    }
 
-    async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
+    async fn status(
+        &self,
+        request: Request<StatusRequest>,
+    ) -> Result<Response<StatusResponse>, Status> {
         let cluster = &self.router.cluster;
         let report = gather::gather(cluster).await;
         let json = readers::json_for(cluster, &request, &report)?;
@@ -150,17 +153,41 @@ Ok(Response::new(specs::applied(&self.router.cluster, request).await))
         Ok(Response::new(EventsResponse { json }))
     }
 
-    async fn audit(&self, request: Request<wire::agentpb::AuditRequest>) -> Result<Response<wire::agentpb::AuditResponse>, Status> {
+    async fn audit(
+        &self,
+        request: Request<wire::agentpb::AuditRequest>,
+    ) -> Result<Response<wire::agentpb::AuditResponse>, Status> {
         audit::serve::read(&self.router.cluster, &request.get_ref().host).await.map(Response::new)
     }
 
-    async fn report_operation(&self, request: Request<wire::agentpb::ReportOperationRequest>) -> Result<Response<wire::agentpb::ReportOperationResponse>, Status> {
+    async fn report_operation(
+        &self,
+        request: Request<wire::agentpb::ReportOperationRequest>,
+    ) -> Result<Response<wire::agentpb::ReportOperationResponse>, Status> {
         audit::serve::report(&self.router.cluster, request).await;
         Ok(Response::new(wire::agentpb::ReportOperationResponse {}))
     }
 
-    async fn keys(&self, request: Request<wire::agentpb::KeysRequest>) -> Result<Response<wire::agentpb::KeysResponse>, Status> {
+    async fn keys(
+        &self,
+        request: Request<wire::agentpb::KeysRequest>,
+    ) -> Result<Response<wire::agentpb::KeysResponse>, Status> {
         self.relay.answer(&self.router.cluster, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn users(
+        &self,
+        _: Request<wire::agentpb::UsersRequest>,
+    ) -> Result<Response<wire::agentpb::UsersResponse>, Status> {
+        accounts::call::list(&self.router.cluster, &*self.router.spec()?).await.map(Response::new)
+    }
+
+    async fn set_password(
+        &self,
+        request: Request<wire::agentpb::SetPasswordRequest>,
+    ) -> Result<Response<wire::agentpb::SetPasswordResponse>, Status> {
+        let (cluster, spec) = (&self.router.cluster, self.router.spec()?);
+        accounts::call::set_password(cluster, &spec, request.get_ref()).await.map(Response::new)
     }
 
     async fn history(

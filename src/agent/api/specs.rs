@@ -4,70 +4,88 @@ use std::sync::Arc;
 
 use control::Leadership;
 use plan::{NoteKind, Plan};
-use spec::{Ancestry, ApplyOptions, ClusterSpec, Goal, redaction::{self, ChangeFilter}};
+use spec::{
+    Ancestry, ApplyOptions, ClusterSpec, Goal,
+    redaction::{self, ChangeFilter},
+};
 use tonic::{Request, Status};
-use wire::agentpb::{EarlierSpec, PlanRequest, PlanResponse, SpecRequest, SpecResponse, progress::Outcome};
+use wire::agentpb::{
+    EarlierSpec, PlanRequest, PlanResponse, SpecRequest, SpecResponse, progress::Outcome,
+};
 
 use super::readers;
-use crate::{backups, cluster::AgentContext, group_membership::catch_up, progress::{self, precondition}, reconcile::requests::plan_draft, requests::{load_draft, moved_nodes}, spec_watch};
+use crate::{
+    backups,
+    cluster::AgentContext,
+    group_membership::catch_up,
+    progress::{self, precondition},
+    reconcile::requests::plan_draft,
+    requests::{load_draft, moved_nodes},
+    spec_watch,
+};
 
-pub(super) async fn plan(cluster: &Arc<AgentContext>, request: Request<PlanRequest>) -> Result<PlanResponse, Status> {
-let is_reader = readers::is_reader(&request);
-let asks_programs = !is_reader;
-let PlanRequest { mut text, source } = request.into_inner();
-// Errors quote the text, so only a valid copy gets its redacted values back.
-if let Some(applied) = cluster.control.state().spec.as_ref().filter(|_| is_reader)
-  && spec::parse_draft(source.as_ref(), &text).is_ok() {
-  text = redaction::complete(&text, &applied.text);
-}
-        let loaded = load_draft(cluster, &source, &text).map_err(|error| match error.end() {
-            (Outcome::BadSpec, text) => Status::invalid_argument(text),
-            (_, text) => Status::failed_precondition(text),
-        })?;
-        let backups = backups::check(cluster, &loaded.spec, asks_programs).await;
-        let mut backup_notes = backups?;
-        if asks_programs {
-            backup_notes += &backups::earlier_backups(cluster, &loaded.spec).await;
-        }
-        let version = moved_nodes::check(cluster, &loaded).await;
-        let version = version.map_err(precondition)?;
-        let known = cluster.control.all_understand(version).await;
-        known.map_err(precondition)?;
-        let goal = Goal::Converge(ApplyOptions::default());
-        let (mut plan, observation) = plan_draft(cluster, &goal, &loaded, asks_programs).await;
-let json = if is_reader { redact_plan(&mut plan, &readers::filter(cluster, &text))? } else { plan::render::json(&plan) };
-let v2 = backups::notes::v2_warning(&loaded.spec, Some(&observation));
-        backup_notes
-            .extend(loaded.spec.backup.as_ref().and(v2).map(|it| format!("warning: {it}\n")));
-        let mut text = plan::render::text(&plan);
-        let current = cluster.spec().ok().flatten();
-        let is_new = |it: &ClusterSpec| {
-            *it != ClusterSpec { source: it.source.clone(), ..loaded.spec.clone() }
-        };
-        if plan.is_converged() && current.is_some_and(|current| is_new(&current)) {
-            text = "No node changes. The spec differs from the applied one, which `etcd-manager \
-             spec` prints; `etcd-manager apply` replaces that with this one.\n"
-                .to_owned();
-        }
-        let now = cluster.host.settings.clock.wall();
-        if let Some(waits) = progress::waits(&plan, &observation, &loaded.spec.running.windows, now)
-        {
-            text = format!("{text}{waits}\n");
-        }
-        if let Some(pause) = &cluster.control.state().paused {
-            text = format!("{pause}: no step runs until `etcd-manager resume`\n{text}");
-        }
-        if cluster.control.leadership() == Leadership::Nobody {
-            text = format!("{}\n{text}", catch_up::NO_QUORUM);
-        }
-        Ok(PlanResponse {
-            text: text + &backup_notes,
-            json,
-            steps: u32::try_from(plan.steps.len()).unwrap_or(u32::MAX),
-            refused: plan.notes_of(NoteKind::Refused),
-            refusal_of_v2_keys: observation.refusal_of_v2_keys(&loaded.spec),
-})
+pub(super) async fn plan(
+    cluster: &Arc<AgentContext>,
+    request: Request<PlanRequest>,
+) -> Result<PlanResponse, Status> {
+    let is_reader = readers::is_reader(&request);
+    let asks_programs = !is_reader;
+    let PlanRequest { mut text, source } = request.into_inner();
+    // Errors quote the text, so only a valid copy gets its redacted values back.
+    if let Some(applied) = cluster.control.state().spec.as_ref().filter(|_| is_reader)
+        && spec::parse_draft(source.as_ref(), &text).is_ok()
+    {
+        text = redaction::complete(&text, &applied.text);
     }
+    let loaded = load_draft(cluster, &source, &text).map_err(|error| match error.end() {
+        (Outcome::BadSpec, text) => Status::invalid_argument(text),
+        (_, text) => Status::failed_precondition(text),
+    })?;
+    let backups = backups::check(cluster, &loaded.spec, asks_programs).await;
+    let mut backup_notes = backups?;
+    if asks_programs {
+        backup_notes += &backups::earlier_backups(cluster, &loaded.spec).await;
+    }
+    let version = moved_nodes::check(cluster, &loaded).await;
+    let version = version.map_err(precondition)?;
+    let known = cluster.control.all_understand(version).await;
+    known.map_err(precondition)?;
+    let goal = Goal::Converge(ApplyOptions::default());
+    let (mut plan, observation) = plan_draft(cluster, &goal, &loaded, asks_programs).await;
+    let json = if is_reader {
+        redact_plan(&mut plan, &readers::filter(cluster, &text))?
+    } else {
+        plan::render::json(&plan)
+    };
+    let v2 = backups::notes::v2_warning(&loaded.spec, Some(&observation));
+    backup_notes.extend(loaded.spec.backup.as_ref().and(v2).map(|it| format!("warning: {it}\n")));
+    let mut text = plan::render::text(&plan);
+    let current = cluster.spec().ok().flatten();
+    let is_new =
+        |it: &ClusterSpec| *it != ClusterSpec { source: it.source.clone(), ..loaded.spec.clone() };
+    if plan.is_converged() && current.is_some_and(|current| is_new(&current)) {
+        text = "No node changes. The spec differs from the applied one, which `etcd-manager \
+             spec` prints; `etcd-manager apply` replaces that with this one.\n"
+            .to_owned();
+    }
+    let now = cluster.host.settings.clock.wall();
+    if let Some(waits) = progress::waits(&plan, &observation, &loaded.spec.running.windows, now) {
+        text = format!("{text}{waits}\n");
+    }
+    if let Some(pause) = &cluster.control.state().paused {
+        text = format!("{pause}: no step runs until `etcd-manager resume`\n{text}");
+    }
+    if cluster.control.leadership() == Leadership::Nobody {
+        text = format!("{}\n{text}", catch_up::NO_QUORUM);
+    }
+    Ok(PlanResponse {
+        text: text + &backup_notes,
+        json,
+        steps: u32::try_from(plan.steps.len()).unwrap_or(u32::MAX),
+        refused: plan.notes_of(NoteKind::Refused),
+        refusal_of_v2_keys: observation.refusal_of_v2_keys(&loaded.spec),
+    })
+}
 
 /// Redacts the messages of a plan, and returns its JSON.
 fn redact_plan(plan: &mut Plan, filter: &ChangeFilter) -> Result<String, Status> {
@@ -79,13 +97,17 @@ fn redact_plan(plan: &mut Plan, filter: &ChangeFilter) -> Result<String, Status>
     Ok(format!("{:#}\n", readers::redacted(filter, plan)?))
 }
 
-pub(super) async fn applied(cluster: &Arc<AgentContext>, request: Request<SpecRequest>) -> SpecResponse {
+pub(super) async fn applied(
+    cluster: &Arc<AgentContext>,
+    request: Request<SpecRequest>,
+) -> SpecResponse {
     let state = cluster.control.state();
     let Some(spec) = &state.spec else { return SpecResponse::default() };
     let (is_reader, given) = (readers::is_reader(&request), request.into_inner().text);
     let shown = |text: &str| if is_reader { redaction::redact(text) } else { text.to_owned() };
     let earlier = state.earlier_specs.iter();
-    let earlier: Vec<_> = earlier.map(|it| EarlierSpec { revision: it.revision, text: shown(&it.text) }).collect();
+    let earlier: Vec<_> =
+        earlier.map(|it| EarlierSpec { revision: it.revision, text: shown(&it.text) }).collect();
     let text = shown(&spec.text);
     // The evidence that a copy is outdated quotes a line.
     let ancestry = if is_reader {

@@ -3,7 +3,7 @@
 use plan::{Fact, NodeObservation, Process, Role};
 use spec::Launch;
 
-use super::error::{BackupError, Refusal};
+use super::error::{BackupError, Refusal, Transient};
 use crate::{cluster::AgentContext, hosts};
 
 /// The healthy voters, in order of preference: followers before the leader, to spare it the load,
@@ -13,6 +13,10 @@ pub(super) async fn sources(cluster: &AgentContext) -> Result<Vec<(String, Launc
     let observation = hosts::observe(cluster, &spec).await;
     let mut nodes: Vec<(&NodeObservation, Role, &Launch)> =
         observation.nodes.iter().filter_map(source).collect();
+    // Members report their role only to a user.
+    if let (true, Some(Fact::Known(why))) = (nodes.is_empty(), &observation.missing_rights) {
+        return Err(Transient::Member(why.clone()).into());
+    }
     nodes.sort_by_key(|(node, role, _)| (*role == Role::Leader, !cluster.host.keeps(&node.name)));
     Ok(nodes.into_iter().map(|(node, _, launch)| (node.name.clone(), launch.clone())).collect())
 }

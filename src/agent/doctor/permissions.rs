@@ -75,7 +75,7 @@ impl Account {
 /// The secret files of the spec that the agent reads.
 pub(super) fn agent_secrets(spec: &ClusterSpec) -> Vec<&PathBuf> {
     let backup = spec.backup.iter().flat_map(|it| it.key_file.iter().chain(&it.credentials_file));
-    backup.chain(spec.auth.iter().map(|auth| &auth.password_file)).collect()
+    backup.chain(spec.password_files().into_values()).collect()
 }
 
 pub(super) fn check(subject: &Subject) -> Vec<Finding> {

@@ -56,6 +56,8 @@ pub(crate) enum StepError {
     ConversionUnsupported,
     #[error("member {0} has never started")]
     MemberNeverStarted(MemberId),
+    #[error(transparent)]
+    Accounts(Box<crate::accounts::read::AccountError>),
 
     // Undecided: nothing is known against the node, and the step can be repeated.
     #[error("no host reported the state of the node")]

@@ -174,14 +174,22 @@ impl Peers {
 
     /// The handshake before an agent is added to the group. A new agent refuses it if its host is
     /// reserved for another cluster.
-    pub(crate) async fn invite(&self, target: Target<'_>, cluster: &str) -> Result<GreetResponse, PeerError> {
+    pub(crate) async fn invite(
+        &self,
+        target: Target<'_>,
+        cluster: &str,
+    ) -> Result<GreetResponse, PeerError> {
         let mut request = Request::new(GreetRequest {});
         let name = MetadataValue::from_bytes(cluster.as_bytes());
         request.metadata_mut().insert_bin(INVITING_CLUSTER, name);
         self.greet(target, request).await
     }
 
-    async fn greet(&self, target: Target<'_>, request: Request<GreetRequest>) -> Result<GreetResponse, PeerError> {
+    async fn greet(
+        &self,
+        target: Target<'_>,
+        request: Request<GreetRequest>,
+    ) -> Result<GreetResponse, PeerError> {
         #[cfg(test)]
         if let Some(network) = &self.network {
             return network.handshake(target.host).await;

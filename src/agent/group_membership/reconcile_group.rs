@@ -224,7 +224,7 @@ async fn keep_group(
             }
             Some((member, agent)) => {
                 if handshake.membership() != AgentMembership::Seated {
-return enlist(cluster, group, target, number, member).await;
+                    return enlist(cluster, group, target, number, member).await;
                 }
                 if !state.group.voters.contains(&member) && is_caught_up(cluster, &state, member) {
                     let contact = Contact { member, host: agent.host.clone(), address };

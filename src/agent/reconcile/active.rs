@@ -39,6 +39,8 @@ pub(crate) struct Active {
     has_reported_clocks: bool,
     /// The number of starts of each node for this request.
     starts: BTreeMap<String, u32>,
+    /// How often this request has made each change of users and roles.
+    pub(crate) account_changes: BTreeMap<String, u32>,
     /// Whether the backup before the request succeeded; `None` if none was attempted.
     pub(crate) backed_up: Option<bool>,
     /// The oldest release of any member when this request first observed one.
@@ -59,6 +61,7 @@ impl Active {
             has_reported: false,
             has_reported_clocks: false,
             starts: BTreeMap::new(),
+            account_changes: BTreeMap::new(),
             backed_up: None,
             first_release: None,
             exits: Exits::default(),

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use wire::agentpb::progress::Outcome;
 
 use crate::{
+    accounts::{self, read::Purpose},
     admission::Operation,
     cluster::AgentContext,
     hosts,
@@ -216,7 +217,9 @@ impl Reconciler {
         }
         let now = self.cluster.host.settings.clock.wall();
         let until = closed_until(&spec.running.windows, now)?;
-        if options.at_once || !prospect.chosen.is_disruptive(prospect.observation) {
+        // A new cluster has no clients to disturb until these restarts open it.
+        let is_new = prospect.observation.is_confined(spec);
+        if options.at_once || is_new || !prospect.chosen.is_disruptive(prospect.observation) {
             return None;
         }
         let reason = waits_for_window(prospect.chosen, until);
@@ -285,7 +288,9 @@ pub(crate) async fn plan_draft(
         let mut history = host::history_for(&cluster.control.state(), loaded);
         // An apply also starts nodes that an operator has stopped.
         history.stopped.clear();
-        let plan = plan::plan(goal, &loaded.spec, &observation, &history);
+        let purpose = if asks_programs { Purpose::Change } else { Purpose::Status };
+        let (plan, _) =
+            accounts::plan(cluster, goal, &loaded.spec, &observation, &history, purpose).await;
         if observation.pending_v2_scan().is_none() || plan.is_refused() || Instant::now() >= limit {
             return (plan, observation);
         }

@@ -54,7 +54,10 @@ impl Operation {
 impl Drop for Operation {
     fn drop(&mut self) {
         if self.record.outcome == STARTED {
-            self.set_result("unknown", "the call ended without a result; see `etcd-manager events`");
+            self.set_result(
+                "unknown",
+                "the call ended without a result; see `etcd-manager events`",
+            );
         }
         if self.log == Log::Operations || !self.cluster.audit.is_repeated(&self.record) {
             push(&self.cluster, self.log, std::mem::take(&mut self.record));
@@ -84,7 +87,8 @@ pub(super) fn own_apply(
     let mut operation = None;
     Box::pin(lines.inspect(move |line| {
         let Ok(line) = line else { return };
-        if let Some(record) = record.take_if(|_| line.goal != 0 || line.outcome() == Outcome::Held) {
+        if let Some(record) = record.take_if(|_| line.goal != 0 || line.outcome() == Outcome::Held)
+        {
             operation = Some(Operation::start(&cluster, Log::Operations, record));
         }
         if let Some(operation) = operation.take_if(|_| line.kind() == Kind::End) {

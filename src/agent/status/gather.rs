@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use control::ControlState;
 use host::{MemberReport, describe_health, serde_name, unknown_member};
 use plan::{Fact, Member, NodeObservation, NoteKind, Observation, Plan, Process, Role};
-use spec::{ApplyOptions, BackupSpec, ClusterSpec, Goal, NodeSpec};
+use spec::{BackupSpec, ClusterSpec, Goal, NodeSpec};
 use wire::agentpb::StoreListing;
 
 use crate::{
@@ -106,8 +106,7 @@ async fn gather_managed(cluster: &AgentContext) -> StatusReport {
     let current = if was_removed { Err(catch_up::StaleState::Removed) } else { current };
     let mut observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, &spec);
     let unknown = unmanaged::mark_unknown(&mut observation, &state, &answers);
-    let goal = Goal::Converge(ApplyOptions::default());
-    let plan = plan::plan(&goal, &spec, &observation, &host::history(&state));
+    let (plan, unprotected) = super::accounts::plan(cluster, &state, &spec, &observation).await;
     report.cluster.clone_from(&spec.name);
     let is_whole = !spec.nodes.iter().any(|node| state.lost.get(&node.name) == Some(&node.host));
     report.converged = plan.is_converged() && is_whole && state.goal.is_none() && current.is_ok();
@@ -143,7 +142,7 @@ async fn gather_managed(cluster: &AgentContext) -> StatusReport {
     report.notes.extend(cluster.clock_warnings());
     report.notes.splice(0..0, recovery_note(&state, &spec, &observation, now_ms));
     report.quorum = quorum(&spec, &observation);
-    report.warnings = loss_warning(&state, now_ms).into_iter().collect();
+    report.warnings = loss_warning(&state, now_ms).into_iter().chain(unprotected).collect();
     report.warnings.extend(setup_warnings(cluster, &spec, &answers, &observation));
     if let Some(desired) = &spec.backup {
         add_backups(&mut report, cluster, desired, &answers).await;

@@ -5,7 +5,10 @@ use clap::Command;
 
 pub(super) const GROUPS: [(&str, &[&str]); 6] = [
     ("Set up", &["init", "join", "token", "adopt", "migrate", "context", "pki", "uninstall"]),
-    ("Change", &["plan", "apply", "edit", "check", "spec", "member", "migrate-v2", "destroy"]),
+    (
+        "Change",
+        &["plan", "apply", "edit", "check", "spec", "member", "user", "migrate-v2", "destroy"],
+    ),
     ("Operate", &["start", "stop", "restart", "leader", "pause", "resume", "defrag"]),
     ("Observe", &["status", "top", "dashboard", "events", "logs", "doctor", "support-bundle"]),
     ("Protect", &["backup", "restore", "recover", "readdress", "report", "control", "archives"]),

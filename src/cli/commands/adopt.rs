@@ -345,7 +345,7 @@ async fn undo(arguments: &Adopt, members: Vec<Adoptee>, ui: &mut Ui) -> Result<O
         }
         for file in starters {
             let verb = if found.added_starters.contains(&file) { "deleted" } else { "restored" };
-ui.line(&format!("{host}: {verb} {}", file.display()));
+            ui.line(&format!("{host}: {verb} {}", file.display()));
         }
     }
     Ok(Outcome::Done)

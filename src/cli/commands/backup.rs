@@ -11,7 +11,8 @@ use std::{
 use backup::{History, ListedLocation, RetentionVerdict};
 use clap::{Args, Subcommand};
 use disk::{Disk, Open};
-use ops::{audit::{self, Audited},
+use ops::{
+    audit::{self, Audited},
     catalog::{
         discover::{BackupSource, list_cluster_backups, spec_of},
         lease_warning::report_unknown_ttls,
@@ -141,8 +142,10 @@ pub(crate) async fn run(
         }
         BackupVerb::List(arguments) => list::list(arguments, environment, ui).await,
         BackupVerb::Diff(arguments) => {
-            let work = async |ui: &mut Ui| diff(arguments, environment, ui).await.map(|_| String::new());
-            audited("backup-diff", arguments.details(), &arguments.source, environment, ui, work).await
+            let work =
+                async |ui: &mut Ui| diff(arguments, environment, ui).await.map(|_| String::new());
+            audited("backup-diff", arguments.details(), &arguments.source, environment, ui, work)
+                .await
         }
         BackupVerb::Export(export) => {
             let details = std::path::absolute(&export.out)?.display().to_string();
@@ -152,7 +155,8 @@ pub(crate) async fn run(
         BackupVerb::Prune(prune) if prune.dry_run => delete(prune, environment, ui).await,
         BackupVerb::Prune(prune) => {
             let source = BackupSource::of_spec(prune.spec.file.clone(), prune.tls.clone());
-            let work = async |ui: &mut Ui| delete(prune, environment, ui).await.map(|_| String::new());
+            let work =
+                async |ui: &mut Ui| delete(prune, environment, ui).await.map(|_| String::new());
             audited("backup-prune", String::new(), &source, environment, ui, work).await
         }
         BackupVerb::Keygen { out } => keygen(out, &*environment.disk, ui),
@@ -160,10 +164,21 @@ pub(crate) async fn run(
 }
 
 /// Records a command that accesses the files itself. `work` returns a summary for the audit log.
-async fn audited(operation: &str, details: String, source: &BackupSource, environment: &Environment, ui: &mut Ui, work: impl AsyncFnOnce(&mut Ui) -> Result<String, Failure>) -> Result<Outcome, Failure> {
+async fn audited(
+    operation: &str,
+    details: String,
+    source: &BackupSource,
+    environment: &Environment,
+    ui: &mut Ui,
+    work: impl AsyncFnOnce(&mut Ui) -> Result<String, Failure>,
+) -> Result<Outcome, Failure> {
     // The backups in `--from` may be of any cluster, so the current context does not apply.
     let has_cluster = source.from.is_none() || !connect::is_missing(&source.spec_file);
-    let agent = if has_cluster { audit::find_agent(&source.spec_file, &source.agent_options).await } else { None };
+    let agent = if has_cluster {
+        audit::find_agent(&source.spec_file, &source.agent_options).await
+    } else {
+        None
+    };
     let audited = Audited::start(agent, operation, details, environment, ui).await;
     let result = Box::pin(work(ui)).await;
     let (status, summary) = result.as_deref().map_or_else(|it| (it.code, ""), |it| (OK, it));
@@ -197,11 +212,7 @@ fn refused(status: Status) -> Failure {
 }
 
 /// Returns a description of the exported state.
-async fn write(
-    export: &Export,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<String, Failure> {
+async fn write(export: &Export, environment: &Environment, ui: &mut Ui) -> Result<String, Failure> {
     let backups = list_cluster_backups(&export.source, environment, ui).await?;
     let now = environment.clock.wall();
     let request = PointRequest {

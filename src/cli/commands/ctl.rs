@@ -16,7 +16,7 @@ use ops::{
 use crate::{
     options::{AgentArgs, SpecOption, parsed::Parsed},
     ui::Ui,
-    variables::{TLS_VARIABLES, etcdctl_variables, is_readable, set_identity},
+    variables::{PASSWORD_FILE, TLS_VARIABLES, etcdctl_variables, is_readable, set_identity},
 };
 
 /// The options of etcdctl that choose a user.
@@ -24,7 +24,7 @@ const LOGIN_OPTIONS: [&str; 4] = ["user", "password", "password-file", "auth-jwt
 
 #[derive(Debug, Args)]
 pub(crate) struct Ctl {
-    /// Use the certificate from `pki issue NAME --for client` instead of the user in `[auth]`
+    /// Use the credentials from `user add NAME` or `pki issue NAME --for client` instead of your own
     #[arg(long, value_name = "NAME")]
     client: Option<String>,
     #[command(flatten)]
@@ -60,16 +60,21 @@ pub(crate) async fn run(
         &ctl.agent_options,
         environment,
     )?;
-    if let Some(note) = note.filter(|_| ui.is_verbose()) {
+    if let Some(note) = note.filter(|_| ui.is_verbose() || ctl.client.is_some()) {
         ui.error(&note);
     }
-    let has_login = ctl.client.is_some()
-        || LOGIN_OPTIONS.iter().any(|it| ctl.has(it) || std::env::var_os(variable(it)).is_some());
+    let has_login =
+        LOGIN_OPTIONS.iter().any(|it| ctl.has(it) || std::env::var_os(variable(it)).is_some());
+    let login = match &ctl.client {
+        Some(user) => variables
+            .get(&variable("cert"))
+            .map(|it| (user, Path::new(it).with_file_name(PASSWORD_FILE))),
+        None => spec.auth.as_ref().map(|auth| (&auth.user, auth.password_file.clone())),
+    };
     // etcdctl reads the file, so that the password is in no process's arguments or environment.
-    if let Some(auth) = spec.auth.as_ref().filter(|it| !has_login && is_readable(&it.password_file))
-    {
-        variables.insert(variable("user"), auth.user.clone());
-        variables.insert(variable("password-file"), auth.password_file.display().to_string());
+    if let Some((user, file)) = login.filter(|(_, file)| !has_login && is_readable(file)) {
+        variables.insert(variable("user"), user.clone());
+        variables.insert(variable("password-file"), file.display().to_string());
     }
     if std::env::var_os("ETCDCTL_API").is_some_and(|api| api == "2") {
         ui.error(

@@ -24,7 +24,7 @@ pub(crate) struct Endpoints {
     #[arg(long, value_enum, default_value_t)]
     pub(crate) output: EndpointsForm,
     /// Use the certificate from `pki issue NAME --for client`; `root` selects the host's [default:
-    /// the first such certificate on this machine]
+    /// your own if the spec declares users, else the first such certificate on this machine]
     #[arg(long, value_name = "NAME")]
     client: Option<String>,
     #[command(flatten)]

@@ -30,6 +30,17 @@ use crate::{options::SpecOption, ui::Ui};
 
 const HOW: &str = "for example: etcd-manager init prod 10.0.0.1 10.0.0.2 10.0.0.3";
 
+const AUTH: &str = r#"
+# Every client needs a user. Add one with `etcd-manager user add NAME --prefix PREFIX`.
+[auth]
+enabled = true
+
+# Your certificate in pki/people/admin, which `etcd-manager ctl` uses.
+[[user]]
+name = "admin"
+roles = ["root"]
+"#;
+
 #[derive(Debug, Args)]
 pub(crate) struct Init {
     /// Name of the cluster; asked for on a terminal if missing
@@ -39,6 +50,9 @@ pub(crate) struct Init {
     /// missing
     #[arg(value_name = "HOST")]
     hosts: Vec<String>,
+    /// Enable etcd's authentication, with your certificate as the administrator
+    #[arg(long)]
+    auth: bool,
     #[command(flatten)]
     spec: SpecOption,
 }
@@ -46,7 +60,7 @@ pub(crate) struct Init {
 pub(crate) fn run(init: &Init, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
     let (name, hosts) = name_and_hosts(init, ui)?;
     let file = std::path::absolute(&init.spec.file)?;
-    let text = spec_text(&name, &hosts);
+    let text = spec_text(&name, &hosts) + if init.auth { AUTH } else { "" };
     let loaded = spec::parse(&file, &text)?;
     let ledger = Ledger { pki: file.with_file_name("pki") };
 
@@ -137,6 +151,8 @@ dir = "/var/lib/etcd-manager/{name}{suffix}"
 
 [defaults]
 user = "etcd"
+# The nodes' metrics at http://HOST:2381/metrics, without authentication and without access to keys.
+metrics-port = 2381
 
 # Mutual TLS between clients, nodes and agents. Each host keeps its certificates in `dir` and renews
 # them automatically. The CA stays in ./pki, next to this file.
@@ -213,7 +229,8 @@ mod tests {
     fn the_generated_spec_is_valid_without_warnings() {
         let hosts = ["10.0.0.1", "[fd00::2]", "db3.example.org"].map(str::to_owned);
         for name in ["prod", "agent"] {
-            let loaded = spec::parse(Path::new("/w/cluster.toml"), &spec_text(name, &hosts));
+            let loaded =
+                spec::parse(Path::new("/w/cluster.toml"), &(spec_text(name, &hosts) + AUTH));
             let spec::Loaded { spec, warnings, .. } = loaded.unwrap();
             assert!(warnings.is_empty(), "{warnings:?}");
             assert_eq!(spec.etcd_version, base::versions::NodeVersion::ALL.last().copied());

@@ -6,33 +6,29 @@ mod edits;
 mod list;
 mod urls;
 
-use std::{io::ErrorKind, path::Path};
+use std::path::Path;
 
 use clap::{Args, Subcommand};
 use ops::{
-    connect::{self, CurrentSpec, options::AgentOptions},
+    connect::{self, options::AgentOptions},
     environment::Environment,
-    outcome::{Failure, OK, Outcome, REFUSED, USAGE},
+    outcome::{Failure, OK, Outcome, REFUSED},
     planning,
     provision::{
         enrol,
         ssh::{self, Setup, SshOptions},
     },
-    reporter::{Output, Reporter},
+    reporter::Reporter,
 };
-use similar::TextDiff;
 use spec::{
     ClusterSpec, Lineage, Loaded,
-    edit::{self, Edit, EditError},
+    edit::{self, Edit},
 };
-use wire::agentpb::SpecResponse;
 
-use self::{
-    arguments::{EditArgs, MemberVerb},
-    list::List,
-};
+use self::{arguments::MemberVerb, list::List};
 use crate::{
-    apply_spec::{self, ApplySettings},
+    apply_spec,
+    edit_spec::{self, Base, EditArgs},
     ui::Ui,
 };
 
@@ -73,23 +69,30 @@ async fn change(
         MemberVerb::Replace(replace) => (&replace.how, &no_ssh),
         MemberVerb::Move(change) => (&change.how, &*change.ssh),
     };
-    let (file, agent_options) = (&how.request.spec.file, &how.request.agent_options);
-    let base = base(how, ui).await?;
+    let agent_options = &how.request.agent_options;
+    let base = edit_spec::base(how, ui).await?;
     let edit = match verb {
         MemberVerb::Add(add) => edits::add(add)?,
         MemberVerb::Remove(remove) => edits::remove(remove, &base.before)?,
         MemberVerb::Replace(replace) => edits::replace(replace, &base.before)?,
         MemberVerb::Move(change) => edits::relocate(change, &base.before)?,
     };
-    let after = edited(&base.before, &edit)?;
+    let after = edit::edit(&base.before.spec.source, &base.before.text, &edit)
+        .map_err(edit_spec::failure)?;
     ui.warnings(&after.warnings);
-    let diff = diff(file, &base.own.as_ref().unwrap_or(&base.before).text, &after.text);
     let only = after.spec.node(edit.name()).map(|node| node.host.as_str());
     let is_outside = |host: &str| base.before.spec.nodes.iter().all(|node| node.host != host);
     let setup = Setup::new(&after.spec, ssh, agent_options, how.request.output);
     let setup = Setup { only, is_outside: only.is_some_and(is_outside), ..setup };
     if how.dry_run {
-        return Box::pin(dry_run(&diff, &after, setup, environment, ui)).await;
+        return Box::pin(edit_spec::dry_run(
+            &base.diff(&after, how),
+            &after,
+            setup,
+            environment,
+            ui,
+        ))
+        .await;
     }
     let keeps_machine = matches!(verb, MemberVerb::Move(change) if change.keep_data);
     if setup.is_outside && !keeps_machine && !how.no_apply {
@@ -104,50 +107,11 @@ async fn change(
         }
         crate::ui::confirm::before_edit(&after, &how.request.agent_options, ui).await?;
     }
-    show(&diff, how.request.output, ui);
-    if let Some(own) = &base.own {
-        write(file, &own.text, &after.text)?;
-    }
+    base.save(&after, how, ui)?;
     if how.no_apply {
-        if after.spec.agent.auto_apply {
-            let file = file.display();
-            ui.error(&format!(
-                "{file} enables `auto-apply`, so an agent that watches it will apply this edit"
-            ));
-        }
         return Ok(Outcome::Done);
     }
     Box::pin(apply_edit(base, &edit, after, how, environment, ui)).await
-}
-
-/// The starting point of an edit.
-struct Base {
-    /// The spec file. `None` if only the agents hold the spec.
-    own: Option<Loaded>,
-    /// The spec to edit.
-    before: Loaded,
-    /// The applied revision.
-    revision: Option<u64>,
-}
-
-async fn base(how: &EditArgs, ui: &mut Ui) -> Result<Base, Failure> {
-    let (file, agent_options) = (&how.request.spec.file, &how.request.agent_options);
-    if how.no_apply {
-        let before = spec::load(file)?;
-        return Ok(Base { own: Some(before.clone()), before, revision: None });
-    }
-    let CurrentSpec { loaded, revision, .. } = connect::current_spec(file, agent_options).await?;
-    if revision.is_some() {
-        return Ok(Base { own: None, before: loaded, revision });
-    }
-    if connect::is_missing(file) {
-        let source = loaded.spec.source.display();
-        let text =
-            format!("no spec has been applied yet; pass `--file {source}` to edit that file");
-        return Err(Failure::new(USAGE, text));
-    }
-    let (before, revision) = newest(file, loaded.clone(), agent_options, ui).await?;
-    Ok(Base { own: Some(loaded), before, revision })
 }
 
 /// Refuses a new host that has no agent if this machine cannot enrol it, because the apply would
@@ -197,29 +161,16 @@ async fn apply_edit(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let (file, Base { own, before, revision }) = (&how.request.spec.file, base);
-    let agent_options = &how.request.agent_options;
-    let how = ApplySettings {
-        timeout: how.request.timeout,
-        output: how.request.output,
-        agent_options,
-        expect: revision,
-        deadline: None,
-        now: how.now,
-    };
-    let (text, desired) = (after.text.clone(), after.spec.clone());
-    let ended = apply_spec::apply_loaded(after, how, environment, ui).await;
+    let (file, agent_options) = (&how.request.spec.file, &how.request.agent_options);
+    let (before, desired) = (&base.before, after.spec.clone());
+    let (ended, is_in_file) = Box::pin(base.apply(after, how, environment, ui)).await?;
     let code = ended.as_ref().map_or_else(|failure| failure.code, |outcome| outcome.code());
     let is_kept = |host: &str| desired.nodes.iter().any(|node| node.host == host);
     if code == OK && !before.spec.nodes.iter().all(|node| is_kept(&node.host)) {
         Box::pin(apply_spec::await_departures(&desired, agent_options, ui)).await;
         ui.error("A client address is gone. Update clients that list the members, such as Patroni's `hosts`, from `etcd-manager endpoints`");
     }
-    let Some(own) = own.filter(|own| own.text != text) else { return ended };
-    if code == REFUSED && is_overtaken(&own, &text, revision, agent_options).await {
-        write(file, &text, &own.text)?;
-        ui.error(&format!("another change was applied first, so the edit of {} was reverted; run the command again", file.display()));
-    } else if code != OK {
+    if is_in_file && code != OK {
         ui.error(&after_failure(file, edit, &before.spec, &desired, agent_options).await);
     }
     ended
@@ -273,130 +224,6 @@ fn completed(
         (None, Some(_)) => is_voter.then_some("added"),
         (Some(old), Some(new)) => (new > old && is_voter).then_some("replaced"),
     }
-}
-
-/// Returns the spec to edit and the applied revision. If the file is a copy of an earlier revision,
-/// the applied spec is used instead, so that edits from other hosts are not undone.
-async fn newest(
-    file: &Path,
-    own: Loaded,
-    agent_options: &AgentOptions,
-    ui: &mut Ui,
-) -> Result<(Loaded, Option<u64>), Failure> {
-    let Some(mut agent) = connect::find_agent(&own.spec, agent_options).await else {
-        return Ok((own, None));
-    };
-    let Some(newest) = connect::applied_spec(&mut agent, &own.text).await? else {
-        return Ok((own, None));
-    };
-    let SpecResponse { text, revision, copy_of, outdated, .. } = newest;
-    if text == own.text {
-        return Ok((own, Some(revision)));
-    }
-    let shown = file.display();
-    if copy_of > 0 {
-        ui.error(&format!(
-            "{shown} is at revision {copy_of}, but revision {revision} is applied; the file will be updated to that revision too"
-        ));
-        return Ok((spec::parse(&own.spec.source, &text)?, Some(revision)));
-    }
-    if outdated.is_empty() {
-        let others = diff(file, &text, &own.text);
-        ui.error(&format!(
-            "{shown} has unapplied edits, which will be applied together with this one:\n{others}"
-        ));
-        return Ok((own, Some(revision)));
-    }
-    Err(Failure::new(
-        REFUSED,
-        format!(
-            "{shown} is not based on the applied revision {revision} and may undo newer changes: \
-             {outdated}. Run `etcd-manager spec --write {shown}` and try again, or \
-             apply the file as it is\nnothing was written"
-        ),
-    ))
-}
-
-/// Whether a concurrent change was applied first, so that this edit was not recorded.
-async fn is_overtaken(
-    own: &Loaded,
-    text: &str,
-    revision: Option<u64>,
-    agent_options: &AgentOptions,
-) -> bool {
-    let Some(mut agent) = connect::find_agent(&own.spec, agent_options).await else { return false };
-    let newest = connect::applied_spec(&mut agent, "").await.ok().flatten();
-    newest.is_some_and(|newest| Some(newest.revision) != revision && newest.text != text)
-}
-
-fn edited(before: &Loaded, change: &Edit) -> Result<Loaded, Failure> {
-    edit::edit(&before.spec.source, &before.text, change).map_err(|error| match error {
-        EditError::Spec(errors) => {
-            let failure = Failure::from(errors);
-            Failure::new(failure.code, format!("{}\n\nnothing was written", failure.text))
-        }
-        EditError::Name(text) => Failure::new(USAGE, text),
-        EditError::Manual(_) => Failure::new(REFUSED, error.to_string()),
-    })
-}
-
-async fn dry_run(
-    diff: &str,
-    after: &Loaded,
-    setup: Setup<'_>,
-    environment: &Environment,
-    ui: &mut Ui,
-) -> Result<Outcome, Failure> {
-    let (prepared, plan) = apply_spec::plan_with_hosts(after, setup, environment, ui).await?;
-    match setup.output {
-        Output::Text => {
-            show(diff, setup.output, ui);
-            let text = plan.as_ref().map(|plan| plan.text_for(ui));
-            ui.line(text.as_deref().unwrap_or(apply_spec::NOT_PLANNED));
-        }
-        Output::Json => {
-            let plan = plan.as_ref().map(planning::RenderedPlan::value).transpose()?;
-            let mut json = serde_json::json!({ "diff": diff, "plan": plan });
-            if !prepared.hosts.is_empty() {
-                json["hosts"] = serde_json::json!(prepared.hosts);
-            }
-            ui.line(&json.to_string());
-        }
-    }
-    Ok(plan.map_or(Outcome::Done, |plan| plan.outcome()))
-}
-
-/// A unified diff.
-fn diff(file: &Path, before: &str, after: &str) -> String {
-    let shown = file.display().to_string();
-    TextDiff::from_lines(before, after).unified_diff().header(&shown, &shown).to_string()
-}
-
-fn show(diff: &str, output: Output, ui: &mut Ui) {
-    match (output, diff.is_empty()) {
-        (Output::Text, true) => ui.line("the spec already contains this change"),
-        (Output::Text, false) => ui.print(diff),
-        (Output::Json, _) => {
-            ui.line(&serde_json::json!({ "kind": "diff", "text": diff }).to_string());
-        }
-    }
-}
-
-fn write(file: &Path, before: &str, after: &str) -> Result<(), Failure> {
-    if before == after {
-        return Ok(());
-    }
-    disk::replace_keeping(file, before.as_bytes(), after.as_bytes()).map_err(|error| {
-        let file = file.display();
-        let text = if error.kind() == ErrorKind::AlreadyExists {
-            format!(
-                "{file}.edit exists, so another edit is running or was interrupted. If none is running, remove that file"
-            )
-        } else {
-            format!("cannot write {file}: {error}; the file is unchanged")
-        };
-        Failure::failed(text)
-    })
 }
 
 #[cfg(test)]

@@ -23,6 +23,9 @@ pub(crate) async fn run(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let request = PauseRequest { reason: agent::escape_controls(&arguments.reason), ..PauseRequest::default() };
+    let request = PauseRequest {
+        reason: agent::escape_controls(&arguments.reason),
+        ..PauseRequest::default()
+    };
     requests::pause(request, &arguments.request, environment, ui).await
 }

@@ -1,11 +1,8 @@
 //! `pki`: manages the directory of certificates. Most commands work on files only; those for
 //! hosts that renew their own certificates go through the agents.
 
-mod agents;
-mod locate;
 mod online;
 pub(crate) mod operator;
-mod records;
 mod revoke;
 mod upgrade;
 
@@ -26,14 +23,16 @@ use pki::{
 };
 use spec::tls::{bare, names_of_host};
 
-use self::{
-    agents::Agents,
-    locate::{PkiDirArgs, PkiLocation},
-    online::Rotation,
-    revoke::Revoke,
-    upgrade::Upgrade,
+use self::{online::Rotation, revoke::Revoke, upgrade::Upgrade};
+use crate::{
+    certificates::{
+        agents::Agents,
+        locate::{PkiDirArgs, PkiLocation},
+        records,
+    },
+    options::output_format,
+    ui::Ui,
 };
-use crate::{options::output_format, ui::Ui};
 
 const HEADING: [&str; 6] = ["FILE", "SUBJECT", "ROLE", "NAMES", "DAYS LEFT", "STATE"];
 

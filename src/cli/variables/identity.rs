@@ -28,6 +28,8 @@ pub(super) struct Available {
     clients: BTreeMap<String, Files>,
     /// The user's own certificate, from the context. Nodes refuse a reader's, so it is left out.
     own: Option<Files>,
+    /// The common name in it.
+    own_name: String,
 }
 
 impl Available {
@@ -40,7 +42,31 @@ impl Available {
         let client = |entry: fs::DirEntry| {
             Some((entry.file_name().into_string().ok()?, client_in(&entry.path(), now)?))
         };
-        Self { clients: people.flatten().flatten().filter_map(client).collect(), own }
+        let leaf =
+            own.as_ref().and_then(|it| tls::authority::inspect(&it[1]).ok()?.into_iter().next());
+        let own_name = leaf.map(|it| it.common_name).unwrap_or_default();
+        Self { clients: people.flatten().flatten().filter_map(client).collect(), own, own_name }
+    }
+
+    /// For a spec that declares users: the caller's own identity, which is never an application's.
+    pub(super) fn personal(&self, spec: &ClusterSpec, has_root: bool) -> Option<Choice<'_>> {
+        let name = &self.own_name;
+        let is_user = spec.accounts.users.contains_key(name);
+        let (files, what) = match &self.own {
+            Some(own) if is_user => (Some(own), format!("your own certificate, as user {name}")),
+            _ if spec.accounts.is_empty() => return None,
+            _ if has_root => (None, "a host's certificate, as user root".to_owned()),
+            _ if self.clients.contains_key(ROOT) => {
+                (self.clients.get(ROOT), "the certificate of user root".to_owned())
+            }
+            own => (
+                Some(own.as_ref()?),
+                format!(
+                    "your own certificate; `etcd-manager user add {name} --role root` gives it an etcd user"
+                ),
+            ),
+        };
+        Some((files, Some(format!("using {what}. --client selects an application's"))))
     }
 }
 
@@ -73,7 +99,7 @@ pub(super) fn choose<'a>(
     requested: Option<&str>,
     situation: Situation,
 ) -> Result<Choice<'a>, Failure> {
-    let Available { clients, own } = available;
+    let Available { clients, own, own_name } = available;
     let names = clients.keys().cloned().collect::<Vec<_>>().join(", ");
     let advice = if clients.is_empty() {
         format!("give each application its own with {ISSUE}")
@@ -82,6 +108,11 @@ pub(super) fn choose<'a>(
     };
     if let Some(name) = requested {
         return match clients.get(name) {
+            None if own.is_some() && name == own_name => Ok((own.as_ref(), None)),
+            None if name == ROOT && !situation.has_root => {
+                let note = "warning: a host's certificate is not readable here. To act as root from this machine, run `etcd-manager pki issue root --for client`";
+                Ok((None, Some(note.to_owned())))
+            }
             None if name != ROOT => {
                 let text =
                     format!("no valid client certificate {name:?} is on this machine; {advice}");
@@ -122,7 +153,8 @@ mod tests {
         (has_root, has_auth): (bool, bool),
     ) -> String {
         let clients = clients.iter().map(|&name| (name.to_owned(), files(name))).collect();
-        let available = Available { clients, own: Some(files("own")) };
+        let available =
+            Available { clients, own: Some(files("own")), own_name: "admin".to_owned() };
         match choose(&available, requested, Situation { has_root, has_auth }) {
             Ok((Some(files), _)) => files[1].display().to_string(),
             Ok((None, _)) => "host".to_owned(),
@@ -142,6 +174,7 @@ mod tests {
     fn a_name_selects_exactly_that_certificate() {
         assert_eq!(chosen(&["web", "api"], Some("web"), (true, true)), "web");
         assert_eq!(chosen(&["web"], Some("root"), (true, false)), "host");
+        assert_eq!(chosen(&["web"], Some("admin"), (false, false)), "own");
         assert_eq!(chosen(&["web"], Some("wbe"), (true, false)), "2");
     }
 }

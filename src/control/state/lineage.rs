@@ -137,6 +137,7 @@ impl ControlState {
         let last = self.spec.take();
         self.remember(last);
         (self.deferred, self.backup, self.awaits_restore) = (None, None, false);
+        self.accounts = super::AccountRecord::default();
         if is_released {
             self.nodes.clear();
         }
@@ -205,6 +206,7 @@ pub struct Settled {
 impl ControlState {
     pub(crate) fn settle(&mut self, outcome: GoalOutcome, reason: &str, rolled_back: Option<&str>) {
         let Some(goal) = self.goal.take() else { return };
+        self.accounts.is_opening = false;
         if !goal.keeps_settings() {
             self.note_reached(&goal, outcome);
         } else if outcome == GoalOutcome::Reached

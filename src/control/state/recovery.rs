@@ -192,8 +192,13 @@ impl ControlState {
         // Grow the cluster back to the spec, unless the spec's last apply was incomplete.
         let revision = self.spec_revision();
         if self.goal.is_none() && self.reached_revision == revision {
-            self.deferred =
-                Some(Goal::Converge(ApplyOptions { revision, ..ApplyOptions::default() }));
+            // Earlier versions have no users in the spec, and must reach the same state.
+            let keeps_accounts = self.entry_version >= crate::recovery::REPAIR_VERSION;
+            self.deferred = Some(Goal::Converge(ApplyOptions {
+                revision,
+                keeps_accounts,
+                ..ApplyOptions::default()
+            }));
         }
     }
 }

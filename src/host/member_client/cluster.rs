@@ -31,6 +31,12 @@ pub fn client_of(
     Ok(client.with_credential(host.desired.credential()))
 }
 
+/// Creates an agent's client for the nodes of its own host, at the addresses that they listen on.
+pub fn local_client(host: &Host, options: ClientOptions) -> Result<Client, ConnectError> {
+    let client = super::node_client(&local_launches(host), options)?;
+    Ok(client.with_credential(host.desired.credential()))
+}
+
 /// Like [`client_of`], for membership changes only.
 pub fn membership_client(
     host: &Host,

@@ -59,6 +59,8 @@ pub struct HostFacts {
     /// A warning if the host's issuer needs to be replaced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issuer_warning: Option<String>,
+    #[serde(default)]
+    pub credentials: plan::HostCredentials,
     /// The comparison of the members' data; only the leader agent has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub comparison: Option<ComparisonReport>,

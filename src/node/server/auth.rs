@@ -97,7 +97,11 @@ impl Server {
     ///
     /// # Errors
     /// As [`Server::identify_admin`].
-    pub(crate) async fn may_set_password(&self, op: &str, credentials: &Credentials) -> Result<(), ApiError> {
+    pub(crate) async fn may_set_password(
+        &self,
+        op: &str,
+        credentials: &Credentials,
+    ) -> Result<(), ApiError> {
         let who = self.identify(credentials).await?;
         let verdict = self.accounts.auth.is_admin(who.as_ref());
         verdict.inspect_err(|error| self.log_denial(op, who.as_ref(), error))

@@ -32,7 +32,9 @@ impl Server {
         self.linearizable_read().await?;
         let request = InternalRaftRequest { txn: Some(txn.clone()), ..Default::default() };
         self.alarms.forbid(&request).map_or(Ok(()), Err)?;
-        self.auth().may_txn(who, &txn, &self.lessor).inspect_err(|error| self.log_denial("Txn", who, error))?;
+        self.auth()
+            .may_txn(who, &txn, &self.lessor)
+            .inspect_err(|error| self.log_denial("Txn", who, error))?;
         let server = Arc::clone(self);
         let check =
             move || server.kv.check_txn(&txn, &server.lessor, server.membership.cluster_release());

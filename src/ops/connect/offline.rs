@@ -65,7 +65,20 @@ pub(crate) async fn plan(
     // No step has been taken for a spec that exists only as a file.
     let mut history = History { is_started: false, ..host::history(&state) };
     history.stopped.clear();
-    let plan = plan::plan(&Goal::Converge(ApplyOptions::default()), spec, &observation, &history);
+    let mut plan =
+        plan::plan(&Goal::Converge(ApplyOptions::default()), spec, &observation, &history);
+    let declared = &state.accounts.declared;
+    if !spec.accounts.is_empty() || !declared.is_empty() {
+        let state = &plan::Fact::Unknown("no agent is running".to_owned());
+        plan::accounts::Input {
+            spec,
+            observation: &observation,
+            history: &history,
+            declared,
+            state,
+        }
+        .extend(&mut plan);
+    }
     Ok((plan, observation, notes))
 }
 

@@ -2,22 +2,15 @@
 //!
 //! The spec names files on the new hosts. Only those of nodes on this machine can be read.
 
-use std::{collections::BTreeSet, path::Path};
+use std::collections::BTreeSet;
 
-use spec::{ClusterSpec, NodeSpec, tls::MANAGER_SHOWS};
+use spec::{ClusterSpec, NodeSpec, accounts::ROOT};
 
 use super::{error::MigrateError, source::SourceCluster};
 use crate::{
     outcome::{Failure, REFUSED},
     reporter::Reporter,
 };
-
-const ROOT: &str = "root";
-
-/// Whether a node takes the user from a client's certificate.
-pub(super) fn reads_certificates(node: &NodeSpec) -> bool {
-    node.flags.get("client-cert-auth").is_some_and(|it| it == "true")
-}
 
 /// For a source with authentication enabled, whose users are `users`.
 pub(super) async fn check(
@@ -46,12 +39,12 @@ pub(super) async fn check(
             "it rejects the password in {file} for user {user:?}. The new cluster gets the source's users, so write that user's password to the file on each new host"
         )));
     }
-    if !spec.nodes.iter().all(reads_certificates) {
+    if !spec.has_certificate_users() {
         return Ok(());
     }
     let names: BTreeSet<String> = match spec.pki {
         Some(_) => [ROOT.to_owned()].into(),
-        None => local.into_iter().filter_map(common_name).collect(),
+        None => local.into_iter().filter_map(host::certificate_user).collect(),
     };
     if names.is_empty() {
         reporter.note("note: the manager's certificate was not checked, because it cannot be read from here. Its common name must be a user of the source with the role `root`");
@@ -60,14 +53,6 @@ pub(super) async fn check(
         require_root(name, "the common name of the manager's certificate", users, source).await?;
     }
     Ok(())
-}
-
-/// The user in the certificate that the manager presents to this node.
-fn common_name(node: &NodeSpec) -> Option<String> {
-    let flags = ["client-cert-file", "cert-file"].map(|flag| node.flags.get(flag));
-    let files = [node.environment.get(MANAGER_SHOWS[0])].into_iter().chain(flags);
-    let file = files.flatten().find(|file| !file.is_empty())?;
-    Some(tls::authority::inspect(Path::new(file)).ok()?.into_iter().next()?.common_name)
 }
 
 async fn require_root(

@@ -100,8 +100,7 @@ impl Survey {
                 "source: cluster {cluster_id}, etcd {version}, {members} members, revision {revision}, {size}, authentication {auth}"
             ));
         }
-        let has_user =
-            spec.auth.is_some() || spec.nodes.iter().all(manager_user::reads_certificates);
+        let has_user = spec.auth.is_some() || spec.has_certificate_users();
         let mut ours = spec.nodes.iter().filter(|node| node.binary == spec::Binary::InTree);
         let notes = [
             (

@@ -20,6 +20,10 @@ struct Step {
 struct Action {
     kind: ActionKind,
     node: Option<String>,
+    /// The kind of a change of users and roles, and the names that it concerns.
+    change: Option<String>,
+    user: Option<String>,
+    role: Option<String>,
 }
 
 #[derive(Debug, PartialEq, Eq, Deserialize)]
@@ -59,6 +63,14 @@ impl PlanView {
         let removals =
             self.steps.iter().filter(|step| step.action.kind == ActionKind::RemoveMember);
         removals.filter_map(|step| step.action.node.as_deref())
+    }
+
+    /// The kind of each change of users and roles, with its user or else its role.
+    pub fn account_changes(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.steps.iter().filter_map(|Step { action }| {
+            let name = action.user.as_deref().or(action.role.as_deref());
+            Some((action.change.as_deref()?, name.unwrap_or_default()))
+        })
     }
 
     /// Whether this node is blocked and the plan has no step for it.

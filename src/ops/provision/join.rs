@@ -62,7 +62,8 @@ pub async fn join(
     let was_waiting = pending.exists(disk).map_err(cannot("read", &file.state_dir))?;
     let is_former = has_other_ca(&certificates, &token)?;
     if is_former {
-        former::check(&file, &certificates, &token, join.again).map_err(|it| refused(&token, &it.to_string()))?;
+        former::check(&file, &certificates, &token, join.again)
+            .map_err(|it| refused(&token, &it.to_string()))?;
     }
     file.allow.permits_cluster(cluster, host).map_err(|reason| refused(&token, &reason))?;
     let is_enrolled = has_certificate(&file)
@@ -113,7 +114,13 @@ pub async fn join(
 }
 
 /// Starts or restarts the service, and waits for its agent.
-async fn start(service: Service, restart: bool, file: &AgentFile, environment: &Environment, reporter: &mut dyn Reporter) -> Result<(), Failure> {
+async fn start(
+    service: Service,
+    restart: bool,
+    file: &AgentFile,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) -> Result<(), Failure> {
     let in_log = |failure: Failure| {
         Failure::new(failure.code, format!("{}; see {}", failure.text, service.log()))
     };

@@ -182,7 +182,7 @@ pub async fn prepare(
     }
     let agents = &Agents::new(spec, agent_options)?;
     let execution = Execution { spec, is_outside, files, agents, environment, output };
-Box::pin(execution.run(&hosts, reporter)).await?;
+    Box::pin(execution.run(&hosts, reporter)).await?;
     Box::pin(enrol::complete(spec, agent_options, environment, reporter)).await?;
     for host in hosts.iter().filter(|host| host.is_new()) {
         agents.wait(host.name(), false, AFTER_MAX).await.map_err(|cause| {

@@ -19,7 +19,8 @@ use self::{
     write::Writer,
 };
 use super::RestoreRequest;
-use crate::{audit::{Audited, exit_status},
+use crate::{
+    audit::{Audited, exit_status},
     catalog::{
         discover,
         key_text::{Prefix, escape},
@@ -75,7 +76,10 @@ pub(super) async fn restore(
     let ending = write(&mut writer, writes, arguments.timeout, reporter).await;
     let report = writer.into_report();
     let result = ending.map(|ending| report::print_end(&report, &ending, reporter));
-    let counts = format!("{} created, {} overwritten, {} unconfirmed", report.created.count, report.overwritten.count, report.unknown.count);
+    let counts = format!(
+        "{} created, {} overwritten, {} unconfirmed",
+        report.created.count, report.overwritten.count, report.unknown.count
+    );
     audited.end(exit_status(&result), &counts, reporter).await;
     result
 }

@@ -2,7 +2,9 @@
 
 use backup::{Manifest, SnapshotFacts};
 use spec::Lineage;
+use tonic::transport::Channel;
 use wire::agentpb::EvidenceResponse;
+use wire::agentpb::agent_client::AgentClient;
 
 use super::{RestoreRequest, source::RestoreSource};
 use crate::{
@@ -111,6 +113,16 @@ pub(super) fn confirm_weaker_auth(
         return Err(Failure::new(REFUSED, text));
     }
     Ok(())
+}
+
+/// Points out that a restore does not apply the spec's users and roles.
+pub(super) async fn account_drift(agent: &mut AgentClient<Channel>, reporter: &mut dyn Reporter) {
+    let Ok(Some(applied)) = crate::connect::applied_spec(agent, "").await else { return };
+    if spec::parse(applied.source.as_ref(), &applied.text)
+        .is_ok_and(|it| !it.spec.accounts.is_empty())
+    {
+        reporter.error("note: users, roles and whether authentication is enabled now come from the restored data. `etcd-manager plan` shows any difference from the spec, and `etcd-manager apply` corrects it");
+    }
 }
 
 #[cfg(test)]

@@ -125,6 +125,7 @@ impl Model {
             }
             Action::EnableDowngrade { .. }
             | Action::CancelDowngrade
+            | Action::Auth(_)
             | Action::Convert { .. }
             | Action::ConvertStopped { .. }
             | Action::TakeSnapshot { .. } => {

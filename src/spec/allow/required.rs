@@ -136,7 +136,7 @@ pub fn files_read(spec: &ClusterSpec, node: &NodeSpec) -> Vec<PathBuf> {
     if let Some(backup) = &spec.backup {
         files.extend(backup.key_file.iter().chain(&backup.credentials_file).cloned());
     }
-    files.extend(spec.auth.iter().map(|auth| auth.password_file.clone()));
+    files.extend(spec.password_files().into_values().cloned());
     files
 }
 

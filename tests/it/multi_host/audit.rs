@@ -91,7 +91,10 @@ fn undo_from_the_workstation(hosts: &Hosts) -> Result<()> {
     hosts.etcdctl(&["del", "--prefix", "/shop/"])?;
     let command = wait::until_blocking(SOON, "the deletion is recorded", || {
         let diff = run(hosts, "backup diff --output json")?;
-        json_lines(&diff).iter().find_map(|it| Some(it["command"].as_str()?.to_owned())).context(diff)
+        json_lines(&diff)
+            .iter()
+            .find_map(|it| Some(it["command"].as_str()?.to_owned()))
+            .context(diff)
     })?;
     run(hosts, &format!("{} --confirm many", command.trim_start_matches("etcd-manager ")))?;
     assert_eq!(hosts.etcdctl(&["get", "--prefix", "/shop/"])?.matches(SECRET).count(), 2);

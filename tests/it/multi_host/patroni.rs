@@ -52,6 +52,15 @@ impl Patroni {
     #[expect(clippy::disallowed_methods, reason = "simulates an administrator's editor")]
     fn start(hosts: &Hosts) -> Result<Self> {
         let dir = tempfile::tempdir()?;
+        let install_dir = format!("--install-dir={}", dir.path().display());
+        hosts.succeed(&[
+            "user",
+            "add",
+            "patroni",
+            "--prefix=/service/",
+            "--password",
+            &install_dir,
+        ])?;
         let file = |name: &str| dir.path().join(name).display().to_string();
         // The repository may be in a directory that only root can enter.
         shell(dir.path(), r#"cp -r "$1" ."#, &cached("python")?)?;
@@ -69,19 +78,11 @@ impl Patroni {
                 "parameters": { "unix_socket_directories": dir.path(), "dynamic_shared_memory_type": "mmap" },
                 "authentication": { "superuser": { "username": "postgres" }, "replication": { "username": "replicator" } },
             },
-            "etcd3": {
-                "hosts": hosts.urls().join(",").replace("https://", ""),
-                "protocol": "https",
-                "cacert": file("ca.pem"),
-                "cert": file("client.pem"),
-                "key": file("client-key.pem"),
-                "username": "app",
-                "password": "secret",
-            },
         });
-        fs::write(file("patroni.yml"), config.to_string())?;
+        // Patroni merges the YAML files of a directory.
+        fs::write(file("database.yml"), config.to_string())?;
         let mut arguments = vec!["--wd".to_owned(), file("")];
-        arguments.extend(LAUNCH.split(' ').map(str::to_owned).chain([file("patroni.yml")]));
+        arguments.extend(LAUNCH.split(' ').map(str::to_owned).chain([file("")]));
         let variables = [("PYTHONPATH".to_owned(), file("python")), ("HOME".to_owned(), file(""))];
         let log = dir.path().join("log");
         let start = move || Process::start(Path::new("unshare"), &arguments, &variables, &log);
@@ -107,8 +108,9 @@ impl Patroni {
 
 fn survives_maintenance_and_a_recovery(server: Kind) -> Result<()> {
     shell(Path::new(ROOT), r#""$1""#, Path::new("scripts/patroni"))?;
-    let mut hosts = Hosts::new(Profile { spare: 1, ..Profile::of(server) })?;
-    hosts.succeed(&["pki", "issue", "patroni", "--for", "client", "--no-common-name"])?;
+    let mut hosts =
+        Hosts::initialized_with(Profile { spare: 1, ..Profile::of(server) }, &["--auth"])?;
+    hosts.apply()?;
     let patroni = Patroni::start(&hosts)?;
     let started = patroni.await_primary()?;
     let undisturbed_by = |command: &[&str]| {

@@ -55,6 +55,7 @@ const CALLS: &[(&str, &str, Rule)] = &[
     ("BeginSuccessor", "control-recover", Operation(Status, |it| Some(lost(&decode::<pb::MajorityRequest>(it).confirm_lost)))),
     ("PurgeArchive", "archives-purge", Operation(Status, purge)),
     ("Certificates", "pki", Operation(Status, certificates)),
+    ("SetPassword", "user-password", Operation(Status, password)),
     ("Diagnose", "diagnose", Operation(Status, diagnose)),
     ("ReadV2Keys", "read-v2-keys", Operation(Status, no_details)),
     ("Shutdown", "agent-shutdown", Operation(Status, no_details)),
@@ -69,6 +70,7 @@ const CALLS: &[(&str, &str, Rule)] = &[
     ("Found", "found", Unrecorded),
     ("Plan", "plan", Unrecorded),
     ("Spec", "spec", Unrecorded),
+    ("Users", "user-list", Unrecorded),
     ("Status", "status", Unrecorded),
     ("ReadLogs", "logs", Unrecorded),
     ("Events", "events", Unrecorded),
@@ -151,7 +153,8 @@ fn purge(message: &[u8]) -> Option<String> {
 fn certificates(message: &[u8]) -> Option<String> {
     let request: pb::CertificatesRequest = decode(message);
     if !request.issued.is_empty() {
-        let issued: Vec<serde_json::Value> = serde_json::from_str(&request.issued).unwrap_or_default();
+        let issued: Vec<serde_json::Value> =
+            serde_json::from_str(&request.issued).unwrap_or_default();
         let holders: Vec<_> = issued.iter().filter_map(|it| it["holder"].as_str()).collect();
         // Read-only commands may offer the same certificates on every run.
         let is_routine = issued.is_empty() || request.keeps_log_version;
@@ -165,6 +168,11 @@ fn certificates(message: &[u8]) -> Option<String> {
         (!request.revoke.is_empty(), &format!("revoke {}", request.revoke.join(" "))),
     ]);
     (!message.is_empty()).then_some(details)
+}
+
+fn password(message: &[u8]) -> Option<String> {
+    let pb::SetPasswordRequest { user, replace, .. } = decode(message);
+    Some(list(&[(true, &user), (replace, "--reset-password")]))
 }
 
 fn diagnose(message: &[u8]) -> Option<String> {
@@ -215,7 +223,10 @@ mod tests {
         assert!(certificates(&[]).is_none() && certificates(&field_100).is_some());
         let describe = |holder: &str, issued: &str| {
             let (holder, issued, revoke) = (holder.into(), issued.into(), vec!["0a".into()]);
-            certificates(&pb::CertificatesRequest { holder, issued, revoke, ..Default::default() }.encode_to_vec())
+            certificates(
+                &pb::CertificatesRequest { holder, issued, revoke, ..Default::default() }
+                    .encode_to_vec(),
+            )
         };
         assert_eq!(describe("bob", "").unwrap(), "holder bob, revoke 0a");
         assert_eq!(describe("", r#"[{"holder":"ann"}]"#).unwrap(), "register ann");

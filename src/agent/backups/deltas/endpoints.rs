@@ -52,7 +52,7 @@ pub(super) struct Connection {
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectError {
-    #[error("{}", Transient::NoHealthyNode)]
+    #[error("{}, or the manager has no valid etcd user", Transient::NoHealthyNode)]
     NoEndpoint,
     #[error("{node}: {reason}")]
     Settings { node: String, reason: String },

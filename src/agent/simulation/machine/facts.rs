@@ -74,6 +74,7 @@ impl FakeMachine {
             stalled_tasks: Vec::new(),
             certificate: None,
             issuer_warning: None,
+            credentials: plan::HostCredentials::default(),
             comparison: None,
         }
     }

@@ -60,7 +60,8 @@ pub(crate) struct Diff {
 impl Diff {
     /// Describes the command for the audit log.
     pub(super) fn details(&self) -> String {
-        let scope = self.prefix.as_ref().map_or_else(|| "all keys".to_owned(), |it| format!("prefix {it}"));
+        let scope =
+            self.prefix.as_ref().map_or_else(|| "all keys".to_owned(), |it| format!("prefix {it}"));
         if self.keys { format!("--keys, {scope}") } else { scope }
     }
 }

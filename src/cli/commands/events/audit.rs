@@ -37,7 +37,10 @@ pub(super) async fn fetch(mut agent: AgentClient<Channel>) -> Result<Vec<AuditRe
 
 fn failure(status: Status) -> Failure {
     if status.code() == Code::Unimplemented {
-        return Failure::new(REFUSED, "the agent is too old to keep an audit log; upgrade it first");
+        return Failure::new(
+            REFUSED,
+            "the agent is too old to keep an audit log; upgrade it first",
+        );
     }
     status.into()
 }

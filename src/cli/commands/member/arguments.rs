@@ -4,7 +4,10 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::options::{RequestArgs, SshArgs, parsed::Parsed};
+use crate::{
+    edit_spec::EditArgs,
+    options::{SshArgs, parsed::Parsed},
+};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberVerb {
@@ -84,6 +87,9 @@ pub(crate) struct AddressArgs {
     /// Peer port
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) peer_port: Option<u16>,
+    /// Metrics port
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) metrics_port: Option<u16>,
     /// URL to advertise to clients. By default the node also listens on its port
     #[arg(long = "client-url", value_name = "URL")]
     pub(crate) client_urls: Vec<String>,
@@ -99,21 +105,4 @@ pub(crate) struct AddressArgs {
     /// Failure domain, such as a rack or availability zone
     #[arg(long)]
     pub(crate) zone: Option<String>,
-}
-
-/// The options shared by all `member` commands.
-#[derive(Debug, Args)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
-pub(crate) struct EditArgs {
-    /// Edit the spec file without applying it
-    #[arg(long, conflicts_with = "dry_run")]
-    pub(crate) no_apply: bool,
-    /// Show the edit and the plan, and change nothing
-    #[arg(long)]
-    pub(crate) dry_run: bool,
-    /// Do not wait for a maintenance window
-    #[arg(long)]
-    pub(crate) now: bool,
-    #[command(flatten)]
-    pub(crate) request: RequestArgs,
 }

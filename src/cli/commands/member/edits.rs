@@ -104,6 +104,7 @@ fn addresses(addresses: &AddressArgs, node: Option<(&NodeSpec, &BTreeSet<String>
             }
         }
     }
+    keys.extend(addresses.metrics_port.map(|port| ("metrics-port", Setting::Number(port.into()))));
     if let Some(zone) = &addresses.zone {
         keys.push(("zone", Setting::Text(zone.clone())));
     }

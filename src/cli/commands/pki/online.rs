@@ -17,8 +17,10 @@ use spec::tls::{HOSTS_DIR, bare};
 use tls::authority::parse_all;
 use wire::agentpb::{CertificatesRequest, RestartRequest};
 
-use super::{agents::Agents, records};
-use crate::ui::Ui;
+use crate::{
+    certificates::{agents::Agents, records},
+    ui::Ui,
+};
 
 /// Agents close the connections of a dropped CA within two seconds. A restart that is requested
 /// earlier could lose its connection.

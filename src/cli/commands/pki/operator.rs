@@ -10,7 +10,7 @@ use ops::{
 };
 use pki::store::{PEOPLE, Store, leaf};
 
-use super::locate::is_same;
+use crate::certificates::locate::is_same;
 use crate::ui::Ui;
 
 /// Runs before a command. Problems are only warnings, because the command may not need a context.

@@ -1,15 +1,16 @@
-//! `pki revoke`: revokes all recorded certificates of a user or application through the agents.
+//! `pki revoke`: revokes the certificates of a user or application.
 
 use clap::Args;
 use ops::{
     environment::Environment,
-    outcome::{Failure, Outcome, REFUSED},
+    outcome::{Failure, Outcome},
     reporter::Reporter,
 };
-use pki::store::PEOPLE;
 
-use super::{agents::Agents, locate::PkiDirArgs, records};
-use crate::ui::Ui;
+use crate::{
+    certificates::{locate::PkiDirArgs, revoke},
+    ui::Ui,
+};
 
 #[derive(Debug, Args)]
 pub(crate) struct Revoke {
@@ -21,48 +22,13 @@ pub(crate) struct Revoke {
 }
 
 pub(crate) async fn run(
-    revoke: &Revoke,
+    arguments: &Revoke,
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    let (found, name) = (revoke.location.find()?, &revoke.holder);
-    let store = found.open(environment)?;
-    let is_named = |dir: &std::path::PathBuf| dir.file_name() == Some(name.as_ref());
-    let dir = store.people()?.into_iter().find(is_named);
-    let agents = Agents::find(&found, &store, dir.as_deref()).await?;
-    let caveat = records::exchange(&agents, &store).await?.map(|gap| {
-        format!(
-            "{name} may have unrecorded certificates, because {gap}. Those stay valid until they \
-             expire or `etcd-manager pki rotate` drops their CA"
-        )
-    });
-    let mut ledger = store.ledger()?;
-    let serials = ledger.serials_of(name);
-    if serials.is_empty() {
-        let text = format!(
-            "no certificate is recorded for a user or application named {name:?}; `etcd-manager \
-             doctor --verbose` lists the holders. To revoke a host, remove it from the cluster"
-        );
-        let caveat = caveat.map(|caveat| format!("\n{caveat}")).unwrap_or_default();
-        return Err(Failure::new(REFUSED, text + &caveat));
-    }
-    agents.revoke(name, &serials, ui).await?;
-    for serial in &serials {
-        ui.line(&format!("revoked  {name} (serial {serial})"));
-    }
-    ledger.merge([], serials);
-    store.save_ledger(&ledger)?;
-    if dir.is_some() {
-        store.move_to_archive(&format!("{PEOPLE}/{name}"), &format!("{PEOPLE}-{name}"))?;
-    }
-    if let Some(caveat) = caveat {
-        ui.error(&format!("warning: {caveat}"));
-    }
-    if agents.spec.nodes.iter().any(|node| node.binary != spec::Binary::InTree) {
-        ui.error(
-            "note: stock etcd refuses new connections, but keeps open ones. To close them, run \
-             `etcd-manager restart NODE` for each node",
-        );
+    let (found, name) = (arguments.location.find()?, &arguments.holder);
+    for serial in revoke::revoke(&found, name, environment, ui).await? {
+        ui.line(&revoke::line(name, &serial));
     }
     Ok(Outcome::Done)
 }

@@ -26,12 +26,12 @@ use spec::{
 use tls::authority::parse_all;
 use wire::agentpb::PlanRequest;
 
-use super::{
-    agents::Agents,
-    locate::{PkiDirArgs, PkiLocation},
-};
 use crate::{
     apply_spec::{self, ApplySettings},
+    certificates::{
+        agents::Agents,
+        locate::{PkiDirArgs, PkiLocation},
+    },
     ui::Ui,
 };
 

@@ -21,6 +21,7 @@ pub(crate) fn dangers(applied: &SpecResponse, next: &Loaded, plan_json: &str) ->
         let verb = if next.spec.node(&node).is_some() { "replaces" } else { "removes" };
         found.push(format!("{verb} member {node} and archives its data"));
     }
+    found.extend(lost_access(&PlanView::parse(plan_json)));
     let Some(current) = current else { return found };
     if current.backup.is_some() && next.spec.backup.is_none() {
         found.push("turns off backups".to_owned());
@@ -41,6 +42,22 @@ pub(crate) fn dangers(applied: &SpecResponse, next: &Loaded, plan_json: &str) ->
         found.push("opens the peer port to every certificate of the CA".to_owned());
     }
     found
+}
+
+/// The changes of users and roles that can shut a client out, or let all of them in.
+fn lost_access(plan: &PlanView) -> BTreeSet<String> {
+    let dangers = plan.account_changes().filter_map(|(change, name)| {
+        Some(match change {
+            "delete-user" => format!("deletes user {name}"),
+            "set-password" => format!("changes the password of user {name}"),
+            "revoke-role" => format!("takes a role from user {name}"),
+            "revoke" | "restrict" => format!("reduces the access of role {name}"),
+            "enable" => "turns on authentication, which refuses clients without a user".to_owned(),
+            "disable" => "turns off authentication".to_owned(),
+            _ => return None,
+        })
+    });
+    dangers.collect()
 }
 
 /// For clients and for peers: whether any listener has TLS, and whether all have.

@@ -45,8 +45,8 @@ impl AuthService {
     ) -> Result<Option<ResponseHeader>, Status> {
         let outcome = async {
             let who = self.server.identify_somebody(caller).await;
-let op = state::v3_op(&request).unwrap_or_default();
-let who = who.inspect_err(|error| self.server.log_denial(op, None, error))?;
+            let op = state::v3_op(&request).unwrap_or_default();
+            let who = who.inspect_err(|error| self.server.log_denial(op, None, error))?;
             state::validate::names(&request)?;
             let enables = request.auth_enable.is_some() && !self.server.auth().is_enabled();
             self.server.all_know_users(enables).await?;

@@ -40,7 +40,11 @@ impl KvService {
         caller: &Credentials,
         fill: impl FnOnce(&mut InternalRaftRequest),
     ) -> Result<Applied, ApiError> {
-        let who = self.server.identify_somebody(caller).await.inspect_err(|error| self.server.log_denial("Write", None, error))?;
+        let who = self
+            .server
+            .identify_somebody(caller)
+            .await
+            .inspect_err(|error| self.server.log_denial("Write", None, error))?;
         let (cost, doubtful, proposal) = {
             let mut request = InternalRaftRequest::default();
             fill(&mut request);

@@ -41,7 +41,10 @@ enum Port {
     /// An agent in enrolment mode.
     Waiting(TlsIo),
     /// The host's agent serves with a certificate that this CA does not accept.
-    Untrusted { issuer: Option<String>, reason: String },
+    Untrusted {
+        issuer: Option<String>,
+        reason: String,
+    },
     /// Some other server, with the reason why it is not trusted.
     Foreign(String),
     Unreachable(String),
@@ -207,7 +210,9 @@ impl<'a> Enroller<'a> {
             Port::Enrolled(_) => Ok(None),
             _ if !record.has_open() => Ok(None),
             // A host that is down must not block changes to a running cluster.
-            Port::Unreachable(reason) | Port::Foreign(reason) | Port::Untrusted { reason, .. } if !self.is_new(host, record) => {
+            Port::Unreachable(reason) | Port::Foreign(reason) | Port::Untrusted { reason, .. }
+                if !self.is_new(host, record) =>
+            {
                 Ok(Some(format!("warning: {host} has a new token but has not joined ({reason})")))
             }
             Port::Unreachable(reason) => {

@@ -100,7 +100,8 @@ pub(super) fn has_current_file(
     environment: &Environment,
 ) -> bool {
     let token = ledger.usable_token(&*environment.disk, host, environment.clock.wall());
-    let trusted = || Store::open(environment.disk.clone(), &ledger.pki, &*environment.clock)?.trusted();
+    let trusted =
+        || Store::open(environment.disk.clone(), &ledger.pki, &*environment.clock)?.trusted();
     token.is_some_and(|token| {
         token.cluster == spec.name
             && token.port == spec.agent.port
@@ -190,7 +191,9 @@ fn setup(spec: &ClusterSpec, host: &str) -> HostSetup {
     let hooks = [&spec.running.before, &spec.running.after, &spec.recovery.fence];
     setup.hooks.extend(hooks.into_iter().flatten().map(|hook| hook.program.clone()));
     files.retain(|file| !file.starts_with(&setup.pki));
-    for paths in [setup.files.insert(files), &mut setup.data_roots, &mut setup.binaries, &mut setup.hooks] {
+    for paths in
+        [setup.files.insert(files), &mut setup.data_roots, &mut setup.binaries, &mut setup.hooks]
+    {
         paths.sort();
         paths.dedup();
     }

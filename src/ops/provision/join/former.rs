@@ -45,7 +45,12 @@ pub(super) fn is_replaced(certificates: &Path, token: &Token) -> bool {
 
 /// Checks that a host that shares no CA with the token has left the token's cluster. Neither another
 /// cluster's token nor one from before a rotation can name the host's current issuer.
-pub(super) fn check(file: &AgentFile, certificates: &Path, token: &Token, again: bool) -> Result<(), Obstacle> {
+pub(super) fn check(
+    file: &AgentFile,
+    certificates: &Path,
+    token: &Token,
+    again: bool,
+) -> Result<(), Obstacle> {
     if !is_replaced(certificates, token) {
         return Err(Obstacle::MayBeMember(agent_dirs(file, certificates)));
     }

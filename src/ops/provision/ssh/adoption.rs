@@ -1,7 +1,12 @@
 //! `adopt --ssh`: finds the hosts of a running cluster, and gives each an enrolled agent. The agents
 //! use TLS with a new CA; the members' own TLS settings are not changed.
 
-use std::{collections::BTreeSet, fmt::Write as _, fs, path::{Path, PathBuf}};
+use std::{
+    collections::BTreeSet,
+    fmt::Write as _,
+    fs,
+    path::{Path, PathBuf},
+};
 
 use host::FoundMember;
 use spec::{ClusterSpec, host_and_port};

@@ -85,7 +85,8 @@ impl Execution<'_> {
 
     async fn join(&self, host: &Host<'_>, reporter: &mut dyn Reporter) -> Result<(), String> {
         self.install(host, reporter).await?;
-        let token = enrol::token_for(self.spec, host.name(), self.is_outside, self.files, self.environment);
+        let token =
+            enrol::token_for(self.spec, host.name(), self.is_outside, self.files, self.environment);
         let token = token.map_err(|failure| failure.text)?.text();
         let joined = install::join(&host.session, &host.survey.dir, &token).await;
         joined.map_err(|error| format!("`etcd-manager join` failed: {error}"))?;

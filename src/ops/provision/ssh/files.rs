@@ -63,7 +63,9 @@ pub(super) fn expected<'a>(spec: &'a ClusterSpec, host: Option<&str>) -> BTreeMa
         files.extend(backup.key_file.as_deref().map(|path| (path, Kind::BackupKey)));
         files.extend(backup.credentials_file.as_deref().map(|path| (path, Kind::Credentials)));
     }
-    files.extend(spec.auth.iter().map(|auth| (auth.password_file.as_path(), Kind::Credentials)));
+    files.extend(
+        spec.password_files().into_values().map(|file| (file.as_path(), Kind::Credentials)),
+    );
     files
 }
 

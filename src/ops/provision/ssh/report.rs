@@ -55,7 +55,9 @@ pub(super) fn how_to_connect(spec: &ClusterSpec) -> String {
     let mut text = format!("\nCluster {} serves clients at\n  {}\n\n", spec.name, urls.join(","));
     let mut add = |command: &str, purpose: &str| text += &format!("  {command:42}# {purpose}\n");
     add("etcd-manager status", "check its health");
-    if spec.pki.is_some() {
+    if spec.accounts.enabled == Some(true) {
+        add("etcd-manager user add app --prefix /app/", "give an application access");
+    } else if spec.pki.is_some() {
         add("etcd-manager pki issue app --for client", "create a client certificate");
     }
     add("eval \"$(etcd-manager endpoints)\"", "configure etcdctl");

@@ -10,7 +10,10 @@ use tokio::time::Instant;
 use tonic::{Code, transport::Channel};
 use wire::agentpb::{AdmitWritesRequest, agent_client::AgentClient};
 
-use super::{member::{Member, Relay}, plan::BatchLimits};
+use super::{
+    member::{Member, Relay},
+    plan::BatchLimits,
+};
 use crate::{
     connect::{self, options::AgentOptions},
     environment::Environment,

@@ -70,7 +70,9 @@ impl Member {
     pub(crate) async fn lease_remaining(&self, id: i64) -> Result<Option<i64>, ClientError> {
         match self {
             Self::Direct(client) => client.lease_remaining(id).await,
-            Self::Relayed(relay) => relay.call(Call::LeaseRemaining(id), |it| Some(it.number)).await,
+            Self::Relayed(relay) => {
+                relay.call(Call::LeaseRemaining(id), |it| Some(it.number)).await
+            }
         }
     }
 
@@ -91,14 +93,22 @@ impl Relay {
         let (mut agent, endpoint, call) = (self.agent.clone(), self.node.clone(), CALL);
         let request = KeysRequest { node: self.node.clone(), call: Some(request) };
         match tokio::time::timeout(RELAY_TIMEOUT, Box::pin(agent.keys(request))).await {
-            Ok(Ok(response)) => result(response.into_inner())
-                .ok_or(ClientError::Malformed { call, endpoint, field: "result" }),
+            Ok(Ok(response)) => result(response.into_inner()).ok_or(ClientError::Malformed {
+                call,
+                endpoint,
+                field: "result",
+            }),
             Ok(Err(status)) if std::error::Error::source(&status).is_some() => {
-                Err(ClientError::Lost { call, endpoint, reason: agent::connection::reason(&status) })
+                Err(ClientError::Lost {
+                    call,
+                    endpoint,
+                    reason: agent::connection::reason(&status),
+                })
             }
             Ok(Err(status)) => {
                 let code = status.code();
-                let message = if code == Code::Unimplemented { OLD_AGENT } else { status.message() };
+                let message =
+                    if code == Code::Unimplemented { OLD_AGENT } else { status.message() };
                 Err(ClientError::Refused { call, endpoint, code, message: message.to_owned() })
             }
             Err(_) => Err(ClientError::Deadline { call, endpoint, limit: RELAY_TIMEOUT }),

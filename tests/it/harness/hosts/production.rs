@@ -100,6 +100,11 @@ impl Hosts {
     /// Like [`Hosts::new`], but stops once every host has joined. The test may then edit the spec
     /// or the hosts' files, and creates the cluster itself.
     pub(crate) fn before_apply(profile: Profile<'_>) -> Result<Self> {
+        Self::initialized_with(profile, &[])
+    }
+
+    /// Like [`Hosts::before_apply`], with these options of `init`.
+    pub(crate) fn initialized_with(profile: Profile<'_>, options: &[&str]) -> Result<Self> {
         let mut hosts = Self::without_agents(profile.hosts, profile.spare)?;
         hosts.agents_have =
             if profile.is_killable { AgentsHave::KillSwitch } else { AgentsHave::OwnPrograms };
@@ -108,7 +113,7 @@ impl Hosts {
         hosts.install_on_workstation(profile.build)?;
 
         let addresses: Vec<String> = hosts.numbers.iter().map(|it| hosts.host(*it)).collect();
-        let mut init = vec!["init", NAME];
+        let mut init = [&["init", NAME], options].concat();
         init.extend(addresses.iter().map(String::as_str));
         hosts.succeed(&init)?;
         hosts.production = Some(Production { initial: hosts.read_spec()?, server: profile.server });

@@ -64,7 +64,8 @@ impl Prometheus {
             std::os::unix::fs::symlink(hosts.person("prometheus"), directory.join("etcd"))?;
             name = "prometheus-tls.yml";
         }
-        let mut config = fs::read_to_string(shipped(name))?;
+        // These clusters have no `metrics-port`.
+        let mut config = fs::read_to_string(shipped(name))?.replace(":2381", ":2379");
         for (number, example) in hosts.numbers.iter().zip(1..) {
             config = config
                 .replace(&format!("10.0.0.{example}:"), &format!("{}:", hosts.host(*number)))

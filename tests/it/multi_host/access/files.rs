@@ -13,7 +13,9 @@ const NAMES: [&str; 4] = ["file", "missing", "link", "file/below"];
 /// Why the agent refuses to plan a spec with this certificate file, whose path becomes `FILE`.
 fn refusal(hosts: &Hosts, user: &str, file: &str) -> Result<String> {
     let mut spec: toml::Table = fs::read_to_string(hosts.spec())?.parse()?;
-    let tls = format!("mode = 'files'\ncert-file = '{file}'\nkey-file = '{file}'\ntrusted-ca-file = '{file}'");
+    let tls = format!(
+        "mode = 'files'\ncert-file = '{file}'\nkey-file = '{file}'\ntrusted-ca-file = '{file}'"
+    );
     spec.insert("tls".to_owned(), tls.parse::<toml::Table>()?.into());
     let (text, source) = (toml::to_string(&spec)?, hosts.spec().display().to_string());
     let status = hosts.call((hosts.person(user), "client"), 15, |channel| async move {
@@ -25,7 +27,8 @@ fn refusal(hosts: &Hosts, user: &str, file: &str) -> Result<String> {
 /// Checks that a reader gets the same refusal for each of [`NAMES`] in a directory that only root can
 /// read. Returns that refusal.
 fn refusal_for_reader(hosts: &Hosts, dir: &str) -> Result<String> {
-    hosts.shell(15, &format!("mkdir -m 700 {dir} && cd {dir} && echo x >file && ln -s file link"))?;
+    hosts
+        .shell(15, &format!("mkdir -m 700 {dir} && cd {dir} && echo x >file && ln -s file link"))?;
     let all = NAMES.iter().map(|name| refusal(hosts, "viewer", &format!("{dir}/{name}")));
     let mut all = all.collect::<Result<Vec<_>>>()?;
     all.dedup();
@@ -43,7 +46,9 @@ pub(super) fn check_limits(hosts: &Hosts) -> Result<()> {
     for number in [15, 16] {
         hosts.shell(number, &format!("umask 077 && echo secret >{password}"))?;
     }
-    hosts.set(&format!("[auth]\nuser = 'root'\npassword-file = '{password}'\n[backup]\nkey-file = '{key}'"))?;
+    hosts.set(&format!(
+        "[auth]\nuser = 'root'\npassword-file = '{password}'\n[backup]\nkey-file = '{key}'"
+    ))?;
     hosts.apply()?;
     hosts.succeed(&["backup", "create"])?;
 

@@ -52,7 +52,8 @@ impl Caller<'_> {
             "Peer" => self.http(2380, "members", None)?,
             "Agent: read" => self.grpc(2378, "agentpb.Agent/Spec", &())?,
             "Agent: change" => {
-                let resume = PauseRequest { resume: true, timeout_ms: 10_000, ..PauseRequest::default() };
+                let resume =
+                    PauseRequest { resume: true, timeout_ms: 10_000, ..PauseRequest::default() };
                 self.grpc(2378, "agentpb.Agent/Pause", &resume)?
             }
             "Agent to agent" => {
@@ -113,7 +114,13 @@ impl Caller<'_> {
         let length = u32::try_from(request.encoded_len())?.to_be_bytes();
         let frame = [&[0][..], &length, &request.encode_to_vec()].concat();
         fs::write(self.hosts.home(OPERATOR)?.join("request"), frame)?;
-        let options = ["--http2", "-Hcontent-type: application/grpc", "-Hte: trailers", "--data-binary", "@request"];
+        let options = [
+            "--http2",
+            "-Hcontent-type: application/grpc",
+            "-Hte: trailers",
+            "--data-binary",
+            "@request",
+        ];
         let Some(Response { head, .. }) = self.curl(port, path, &options)? else {
             return Ok(Answer::Disconnected);
         };
@@ -135,7 +142,8 @@ impl Caller<'_> {
         own.extend(self.token.iter().map(|token| format!("-Hauthorization: {token}")));
         let common = "-sS -m 20 --noproxy * --cacert pki/ca/ca.pem -D - -o response".split(' ');
         let arguments: Vec<&str> = common.chain(own.iter().map(String::as_str)).collect();
-        let output = joined(self.hosts.run_on(OPERATOR, "curl".into(), &[&arguments, options].concat()))?;
+        let output =
+            joined(self.hosts.run_on(OPERATOR, "curl".into(), &[&arguments, options].concat()))?;
         if output.out.is_empty() {
             ensure!(REFUSED_BY_TLS.contains(&output.code), "{path}: {output:?}");
             return Ok(None);
@@ -150,7 +158,9 @@ fn is_denial(text: &str) -> bool {
 }
 
 /// Reads and writes both [`KEYS`], and classifies the answers.
-fn key_access(call: impl Fn(&str, (&'static str, &'static str)) -> Result<Answer>) -> Result<&'static str> {
+fn key_access(
+    call: impl Fn(&str, (&'static str, &'static str)) -> Result<Answer>,
+) -> Result<&'static str> {
     use Answer::{Denied, Disconnected, Served};
     let [own, other] = KEYS;
     Ok(match [call("Range", own)?, call("Put", own)?, call("Range", other)?, call("Put", other)?] {

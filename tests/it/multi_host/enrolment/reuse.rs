@@ -3,7 +3,10 @@
 use anyhow::{Context, Result, ensure};
 
 use super::{APPLY, THREE, site::Site};
-use crate::{harness::{ctl::Said, hosts::OPERATOR, safety::ensure_safety, wait}, multi_host::SOON};
+use crate::{
+    harness::{ctl::Said, hosts::OPERATOR, safety::ensure_safety, wait},
+    multi_host::SOON,
+};
 
 const ADD: &str = "etcd-manager member add n4 --host 10.0.34.18 --timeout 60s";
 const ROTATE: &str = "etcd-manager pki rotate";
@@ -103,7 +106,8 @@ fn soak_a_new_agent_does_not_follow_another_cluster_with_the_same_ca() -> Result
     }
     let release = "sed -i 's/^cluster = .*/cluster = \"prod\"/' /etc/etcd-manager/agent.toml && \
         /etc/init.d/etcd restart";
-    for (machine, command, voters) in [(17, "apply", 3), (18, "member add n4 --host 10.0.34.18", 4)] {
+    for (machine, command, voters) in [(17, "apply", 3), (18, "member add n4 --host 10.0.34.18", 4)]
+    {
         let output = site.run(OPERATOR, &format!("etcd-manager {command} --timeout 8s"))?;
         ensure_safety!(output.code != 0, "{output:?}");
         ensure!(format!("{output:?}").contains("is reserved for cluster"), "{output:?}");

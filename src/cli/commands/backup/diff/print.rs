@@ -131,8 +131,7 @@ pub(super) fn deletion(
         return reporter.json_line("deletion", fields);
     }
     if rank == 0 {
-        reporter
-            .line("\nLargest deletions, and the commands that undo them:");
+        reporter.line("\nLargest deletions, and the commands that undo them:");
     }
     let (count, revisions) = (key_count(keys.count), revisions(*first_revision, *last_revision));
     reporter.line(&format!(

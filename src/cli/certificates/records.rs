@@ -26,7 +26,7 @@ use crate::ui::Ui;
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 
 /// Exchanges records for a command that also works offline. A failure is only a note.
-pub(super) async fn exchange_if_reachable(
+pub(crate) async fn exchange_if_reachable(
     found: &PkiLocation,
     store: &Store,
     contact: Contact,
@@ -72,7 +72,7 @@ async fn any_agent(found: &PkiLocation, store: &Store) -> Option<AgentClient<Cha
 
 /// Exchanges records with the first agent that can. Returns the reason why the ledger may still lack
 /// certificates, if there is one.
-pub(super) async fn exchange(agents: &Agents, store: &Store) -> Result<Option<String>, Failure> {
+pub(crate) async fn exchange(agents: &Agents, store: &Store) -> Result<Option<String>, Failure> {
     let (mut ledger, now_ms) = (store.ledger()?, base::unix_ms(store.now));
     let mut failure = None;
     for host in &agents.hosts {
@@ -90,13 +90,13 @@ pub(super) async fn exchange(agents: &Agents, store: &Store) -> Result<Option<St
 }
 
 /// The reason why the ledger may lack certificates, if there is one.
-pub(super) fn gap(ledger: &Ledger) -> Option<String> {
+pub(crate) fn gap(ledger: &Ledger) -> Option<String> {
     let reason = "the CA has also been used by an earlier release or from another directory";
     (!ledger.is_complete()).then(|| reason.to_owned())
 }
 
 /// Prints the holders that a rotation has not reissued. Returns whether any are recorded.
-pub(super) fn print_missing(
+pub(crate) fn print_missing(
     store: &Store,
     gap: Option<&str>,
     ui: &mut Ui,

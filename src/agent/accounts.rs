@@ -1,0 +1,67 @@
+//! etcd's users and roles: reads them for the planner, records which ones the spec has declared, and
+//! changes them.
+
+pub(crate) mod call;
+pub(crate) mod change;
+pub(crate) mod read;
+
+use base::ErrorChain;
+use control::{ControlError, ControlState, Entry};
+use plan::{
+    Fact, History, Observation, Plan,
+    accounts::{AccountState, Input},
+};
+use spec::{ClusterSpec, Goal};
+
+use self::read::Purpose;
+use crate::cluster::AgentContext;
+
+/// Whether the goal includes users and roles. An automatic repair never changes them.
+fn are_managed(state: &ControlState, goal: &Goal, spec: &ClusterSpec) -> bool {
+    matches!(goal, Goal::Converge(options) if options.only.is_empty() && !options.keeps_settings && !options.keeps_accounts)
+        && (!spec.accounts.is_empty() || !state.accounts.declared.is_empty())
+        && !state.awaits_restore
+        && state.recovery.is_none()
+}
+
+/// Plans a goal including its users and roles. Also returns those, if they were read.
+pub(crate) async fn plan(
+    cluster: &AgentContext,
+    goal: &Goal,
+    spec: &ClusterSpec,
+    observation: &Observation,
+    history: &History,
+    purpose: Purpose,
+) -> (Plan, Option<AccountState>) {
+    let mut plan = plan::plan(goal, spec, observation, history);
+    let control = cluster.control.state();
+    if !are_managed(&control, goal, spec) {
+        return (plan, None);
+    }
+    let state = match Box::pin(read::read(cluster, spec, observation, purpose)).await {
+        Ok(state) => Fact::Known(state),
+        Err(error) => Fact::Unknown(ErrorChain(&error).to_string()),
+    };
+    let declared = &control.accounts.declared;
+    Input { spec, observation, history, declared, state: &state }.extend(&mut plan);
+    (plan, state.known().cloned())
+}
+
+/// Updates the control state before a step runs, so that no user is created without a record.
+pub(crate) async fn record(
+    cluster: &AgentContext,
+    spec: &ClusterSpec,
+    accounts: Option<&AccountState>,
+) -> Result<(), ControlError> {
+    let state = cluster.control.state();
+    let is_enabled = accounts.is_some_and(|it| it.enabled);
+    if state.accounts.awaits_auth && (is_enabled || spec.accounts.enabled != Some(true)) {
+        cluster.commit_as_leader(Entry::AuthAwaited { awaited: false }).await?;
+    }
+    let Some((accounts, lineage)) = accounts.zip(state.lineage()) else { return Ok(()) };
+    let declared = accounts.declared(&state.accounts.declared, &spec.accounts, lineage.epoch.get());
+    if declared != state.accounts.declared {
+        cluster.commit_as_leader(Entry::Accounts { declared }).await?;
+    }
+    Ok(())
+}

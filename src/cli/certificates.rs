@@ -1,0 +1,6 @@
+//! The work on certificates that `pki` and `user` share.
+
+pub(crate) mod agents;
+pub(crate) mod locate;
+pub(crate) mod records;
+pub(crate) mod revoke;

@@ -1,0 +1,61 @@
+//! Revokes all recorded certificates of a user or application through the agents.
+
+use ops::{
+    environment::Environment,
+    outcome::{Failure, REFUSED},
+    reporter::Reporter,
+};
+use pki::store::PEOPLE;
+
+use super::{agents::Agents, locate::PkiLocation, records};
+use crate::ui::Ui;
+
+/// The output for one revoked certificate.
+pub(crate) fn line(name: &str, serial: &str) -> String {
+    format!("revoked  {name} (serial {serial})")
+}
+
+/// Archives the holder's directory too, and returns the serial numbers.
+pub(crate) async fn revoke(
+    found: &PkiLocation,
+    name: &str,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Vec<String>, Failure> {
+    let store = found.open(environment)?;
+    let is_named = |dir: &std::path::PathBuf| dir.file_name() == Some(name.as_ref());
+    let dir = store.people()?.into_iter().find(is_named);
+    let agents = Agents::find(found, &store, dir.as_deref()).await?;
+    let caveat = records::exchange(&agents, &store).await?.map(|gap| {
+        format!(
+            "{name} may have unrecorded certificates, because {gap}. Those stay valid until they \
+             expire or `etcd-manager pki rotate` drops their CA"
+        )
+    });
+    let mut ledger = store.ledger()?;
+    let serials = ledger.serials_of(name);
+    if serials.is_empty() {
+        let text = format!(
+            "no certificate is recorded for a user or application named {name:?}; `etcd-manager \
+             doctor --verbose` lists the holders. To revoke a host, remove it from the cluster"
+        );
+        let caveat = caveat.map(|caveat| format!("\n{caveat}")).unwrap_or_default();
+        return Err(Failure::new(REFUSED, text + &caveat));
+    }
+    agents.revoke(name, &serials, ui).await?;
+    ledger.merge([], serials.clone());
+    store.save_ledger(&ledger)?;
+    if dir.is_some() {
+        store.move_to_archive(&format!("{PEOPLE}/{name}"), &format!("{PEOPLE}-{name}"))?;
+    }
+    if let Some(caveat) = caveat {
+        ui.error(&format!("warning: {caveat}"));
+    }
+    if agents.spec.nodes.iter().any(|node| node.binary != spec::Binary::InTree) {
+        ui.error(
+            "note: stock etcd refuses new connections, but keeps open ones. To close them, run \
+             `etcd-manager restart --all`",
+        );
+    }
+    Ok(serials)
+}

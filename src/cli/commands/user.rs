@@ -1,0 +1,45 @@
+//! `user add|list|remove`: manages an application's user, role and credentials.
+
+mod add;
+mod change;
+mod credentials;
+mod list;
+mod remove;
+
+use clap::{Args, Subcommand};
+use ops::{
+    environment::Environment,
+    outcome::{Failure, Outcome},
+};
+
+use crate::ui::Ui;
+
+#[derive(Debug, Args)]
+pub(crate) struct Users {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// Add a user with access to some prefixes, and write its credentials and connection settings
+    ///
+    /// Run this on the machine that has the CA. It is safe to run again, also with only the name.
+    Add(add::Add),
+    /// List the users in etcd and in the spec, with their access
+    List(list::List),
+    /// Delete a user and its own role, and revoke an application's certificates. Its keys are kept
+    Remove(remove::Remove),
+}
+
+pub(crate) async fn run(
+    users: &Users,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    match &users.verb {
+        Verb::Add(it) => Box::pin(add::run(it, environment, ui)).await,
+        Verb::List(it) => list::run(it, ui).await,
+        Verb::Remove(it) => Box::pin(remove::run(it, environment, ui)).await,
+    }
+}

@@ -1,0 +1,185 @@
+//! `user add`: declares a user and its role, writes its credentials and applies the spec.
+
+use std::path::PathBuf;
+
+use agent::UserList;
+use clap::Args;
+use ops::{
+    connect,
+    environment::Environment,
+    outcome::{Failure, Outcome, REFUSED, USAGE},
+    reporter::Reporter,
+};
+use spec::{
+    ClusterSpec, Loaded,
+    accounts::{Access, Login},
+    edit::{self, Edit, Setting},
+};
+use wire::agentpb::SetPasswordRequest;
+
+use super::{change::Change, credentials::Credentials, list};
+use crate::{
+    edit_spec::{self, EditArgs},
+    ui::Ui,
+};
+
+#[derive(Debug, Args)]
+pub(super) struct Add {
+    /// Name of the user, and of the role that holds its prefixes
+    name: String,
+    /// Allow reading and writing the keys that start with this. Repeatable
+    #[arg(long = "prefix", value_name = "PREFIX", value_parser = prefix)]
+    prefixes: Vec<String>,
+    /// Allow only reading the keys that start with this. Repeatable
+    #[arg(long = "read-prefix", value_name = "PREFIX", value_parser = prefix)]
+    read_prefixes: Vec<String>,
+    /// Grant a role of the spec, or `root`. Repeatable
+    #[arg(long = "role", value_name = "ROLE")]
+    roles: Vec<String>,
+    /// Log in with a generated password, as Patroni and other clients of the JSON gateway must.
+    /// Implied if certificates do not name users in this cluster
+    #[arg(long)]
+    password: bool,
+    /// Replace the password in etcd with the one in the user's directory, or with a new one if there
+    /// is none
+    #[arg(long, conflicts_with = "no_apply")]
+    reset_password: bool,
+    /// Directory of the credentials on the application's machine, for the connection settings
+    /// [default: /etc/NAME/etcd]
+    #[arg(long, value_name = "DIR")]
+    install_dir: Option<PathBuf>,
+    #[command(flatten)]
+    how: EditArgs,
+}
+
+/// An unset shell variable must not grant all keys.
+fn prefix(text: &str) -> Result<String, &'static str> {
+    let all = "an empty prefix means all keys; if you intend that, declare the role in the spec";
+    if text.is_empty() { Err(all) } else { Ok(text.to_owned()) }
+}
+
+pub(super) async fn run(
+    add: &Add,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let (name, how) = (&add.name, &add.how);
+    let base = edit_spec::base(how, ui).await?;
+    let after = &edited(add, &base.before)?;
+    let change = Change { base: &base, after, how, environment };
+    let has_password = after.spec.accounts.users[name].login == Login::Password;
+    if add.reset_password && !has_password {
+        let text = format!(
+            "--reset-password needs `login = \"password\"` and no `password-file` in the [[user]] of {name}"
+        );
+        return Err(Failure::new(USAGE, text));
+    }
+    let credentials = Credentials::find(&after.spec, name, how, environment)?;
+    credentials.check()?;
+    let install_dir = add.install_dir.clone().unwrap_or_else(|| format!("/etc/{name}/etcd").into());
+    if how.no_apply {
+        change.save(ui).await?;
+        credentials.write(&install_dir)?;
+        credentials.describe(&install_dir, how.request.output, ui);
+        ui.error(&format!("To create the user, run `etcd-manager user add {name}`"));
+        return Ok(Outcome::Done);
+    }
+    let mut agent = connect::require_agent(&after.spec, &how.request.agent_options).await?;
+    let existing = match list::fetch(&mut agent).await {
+        Ok(existing) => existing,
+        Err(failure) => {
+            return Err(connect::old_agent::explain(&mut agent, &after.spec, failure).await);
+        }
+    };
+    check_unused(name, &base.before.spec, &after.spec, &existing)?;
+    let exists = existing.users.iter().any(|user| user.name == *name && user.exists);
+    if has_password && exists && !add.reset_password && !credentials.has_password() {
+        let text = format!(
+            "user {name} exists, and its password is not on this machine. To replace it, pass --reset-password"
+        );
+        return Err(Failure::new(REFUSED, text));
+    }
+    if how.dry_run {
+        let outcome = change.dry_run(ui).await?;
+        if has_password && !exists {
+            ui.error(&format!("Without --dry-run, this command first creates {name}, and then also grants its roles"));
+        }
+        return Ok(outcome);
+    }
+    change.save(ui).await?;
+    if let Some(password) = credentials.write(&install_dir)? {
+        agent
+            .set_password(SetPasswordRequest {
+                user: name.clone(),
+                password,
+                replace: add.reset_password,
+            })
+            .await?;
+    }
+    let outcome = change.apply(ui).await?;
+    credentials.describe(&install_dir, how.request.output, ui);
+    if !after.spec.accounts.enabled.unwrap_or(existing.enabled) {
+        ui.error(list::NOT_ENFORCED);
+    }
+    Ok(outcome)
+}
+
+/// Refuses to take over a user or role that was created by other means, and whose access would change.
+fn check_unused(
+    name: &str,
+    before: &ClusterSpec,
+    after: &ClusterSpec,
+    existing: &UserList,
+) -> Result<(), Failure> {
+    let has_user = existing.users.iter().any(|user| user.name == name && !user.roles.is_empty());
+    let kind = if has_user && before.accounts.users != after.accounts.users {
+        "user"
+    } else if existing.roles.contains(name) && before.accounts.roles != after.accounts.roles {
+        "role"
+    } else {
+        return Ok(());
+    };
+    let text = format!(
+        "{kind} {name} exists in etcd but not in the spec, so nothing was changed. Choose another name, or declare it in a [[{kind}]] table and review `etcd-manager plan`"
+    );
+    Err(Failure::new(REFUSED, text))
+}
+
+/// The spec with this user. If it has the user already, the options must agree with it.
+fn edited(add: &Add, before: &Loaded) -> Result<Loaded, Failure> {
+    let (name, accounts) = (&add.name, &before.spec.accounts);
+    let list =
+        |key, items: &[String]| (!items.is_empty()).then(|| (key, Setting::List(items.to_vec())));
+    let access = Vec::from_iter(
+        list("read-write", &add.prefixes).into_iter().chain(list("read", &add.read_prefixes)),
+    );
+    let own_role = (!access.is_empty()).then(|| name.clone());
+    let roles = Vec::from_iter(own_role.into_iter().chain(add.roles.clone()));
+    if let Some(user) = accounts.users.get(name) {
+        let mut requested = std::collections::BTreeMap::new();
+        for (access, prefixes) in
+            [(Access::ReadWrite, &add.prefixes), (Access::Read, &add.read_prefixes)]
+        {
+            prefixes.iter().for_each(|prefix| access.add_to(&mut requested, prefix.clone()));
+        }
+        let agrees = (requested.is_empty() || accounts.roles.get(name) == Some(&requested))
+            && (roles.is_empty() || user.roles == roles.into_iter().collect())
+            && !(add.password && user.login == Login::Certificate);
+        let text = format!(
+            "the spec already has user {name}, with other settings. Change its [[user]] or [[role]] table, and run `etcd-manager apply`"
+        );
+        return if agrees { Ok(before.clone()) } else { Err(Failure::new(USAGE, text)) };
+    }
+    let Some(roles) = list("roles", &roles) else {
+        return Err(Failure::new(
+            USAGE,
+            format!("user {name} would have no access: pass --prefix, --read-prefix or --role"),
+        ));
+    };
+    let has_password = add.password || !before.spec.has_certificate_users();
+    let login = has_password.then(|| ("login", Setting::Text("password".to_owned())));
+    let tables = [("role", access), ("user", [roles].into_iter().chain(login).collect())];
+    let tables = tables.into_iter().filter(|(_, keys)| !keys.is_empty());
+    let edits = tables.map(|(list, keys)| (list, Edit::Add { name: name.clone(), keys }));
+    edit::edit_accounts(before, &Vec::from_iter(edits)).map_err(edit_spec::failure)
+}

@@ -1,0 +1,254 @@
+//! An application's directory on this machine: its certificate, password and connection settings.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use ops::{
+    connect,
+    environment::Environment,
+    outcome::{Failure, REFUSED},
+    provision::enrol::tokens::shown,
+    reporter::{Output, Reporter},
+};
+use pki::store::{Holder, IssueRequest, PEOPLE, leaf};
+use serde_json::json;
+use spec::{ClusterSpec, accounts::Login, tls::BUNDLE_FILE};
+use tls::{Certificate, Role};
+
+use crate::{
+    certificates::{
+        locate::{PkiDirArgs, PkiLocation},
+        revoke,
+    },
+    edit_spec::EditArgs,
+    ui::Ui,
+    variables::{self, PASSWORD_FILE, TLS_VARIABLES},
+};
+
+const CERTIFICATE: &str = "client.pem";
+const TLS_FILES: [&str; 3] = [BUNDLE_FILE, CERTIFICATE, "client-key.pem"];
+const VARIABLES_FILE: &str = "etcdctl.env";
+const PATRONI_FILE: &str = "patroni.yml";
+
+pub(super) struct Credentials<'a> {
+    spec: &'a ClusterSpec,
+    name: &'a str,
+    environment: &'a Environment,
+    /// Set with managed TLS.
+    pki: Option<PkiLocation>,
+    dir: PathBuf,
+}
+
+impl<'a> Credentials<'a> {
+    pub(super) fn find(
+        spec: &'a ClusterSpec,
+        name: &'a str,
+        how: &EditArgs,
+        environment: &'a Environment,
+    ) -> Result<Self, Failure> {
+        let (file, tls) = (&how.request.spec.file, &how.request.agent_options.tls);
+        let given = (!connect::is_missing(file)).then(|| file.clone());
+        let location = PkiDirArgs { dir: None, spec: given, context: tls.context.clone() };
+        let pki = spec.pki.as_ref().map(|_| location.find()).transpose()?;
+        let parent = pki
+            .as_ref()
+            .map_or_else(|| file.with_file_name("credentials"), |it| it.dir.join(PEOPLE));
+        Ok(Self { spec, name, environment, pki, dir: parent.join(name) })
+    }
+
+    fn login(&self) -> &Login {
+        &self.spec.accounts.users[self.name].login
+    }
+
+    fn certificate(&self) -> Option<Certificate> {
+        leaf(&self.dir.join(CERTIFICATE)).ok()
+    }
+
+    pub(super) fn has_password(&self) -> bool {
+        self.dir.join(PASSWORD_FILE).exists()
+    }
+
+    pub(super) fn were_written(&self) -> bool {
+        self.dir.join(VARIABLES_FILE).exists()
+    }
+
+    /// Checks that a suitable certificate exists or can be issued.
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        let Some(pki) = &self.pki else { return Ok(()) };
+        let Some(certificate) = self.certificate() else {
+            return Ok(pki.open(self.environment)?.signing_authority().map(drop)?);
+        };
+        let (name, needs_name) = (self.name, *self.login() == Login::Certificate);
+        let fault = if certificate.role() == Some(Role::Reader) {
+            "belongs to a reader, whom the nodes refuse"
+        } else if certificate.not_after <= self.environment.clock.wall() {
+            "has expired"
+        } else if needs_name && certificate.common_name != name {
+            "does not name the user"
+        } else if !needs_name && !certificate.common_name.is_empty() {
+            "has a common name, which stock etcd's gateway refuses"
+        } else {
+            return Ok(());
+        };
+        let kind = match certificate.role() {
+            Some(Role::Operator) if needs_name => "operator",
+            Some(_) => {
+                return Err(Failure::new(
+                    REFUSED,
+                    format!("the certificate of {name} {fault}. Choose another name"),
+                ));
+            }
+            None if needs_name => "client",
+            None => "client --no-common-name",
+        };
+        let text = format!(
+            "the certificate of {name} {fault}. Replace it with `etcd-manager pki issue {name} --renew --for {kind}`, and try again"
+        );
+        Err(Failure::new(REFUSED, text))
+    }
+
+    /// Creates the certificate and the password if they are missing, and writes the settings. Returns the
+    /// password that etcd should have.
+    pub(super) fn write(&self, install_dir: &Path) -> Result<Option<String>, Failure> {
+        if let (Some(pki), None) = (&self.pki, self.certificate()) {
+            let holder = if *self.login() == Login::Certificate {
+                Holder::Client
+            } else {
+                Holder::AnonymousClient
+            };
+            let (name, lifetime) = (self.name.to_owned(), tls::authority::LEAF_LIFETIME);
+            pki.open(self.environment)?.issue(&IssueRequest {
+                name,
+                holder,
+                hosts: Vec::new(),
+                lifetime,
+                renew: false,
+            })?;
+        }
+        let mut password = None;
+        if *self.login() == Login::Password {
+            if !self.has_password() {
+                self.put(PASSWORD_FILE, &(agent::random_password() + "\n"))?;
+            }
+            password = Some(
+                host::read_password(&self.dir.join(PASSWORD_FILE), None)
+                    .map_err(Failure::failed)?,
+            );
+        }
+        self.write_settings(install_dir, password.as_deref())?;
+        Ok(password)
+    }
+
+    fn has_tls(&self) -> bool {
+        variables::client_urls(self.spec).iter().any(|url| url.starts_with("https://"))
+    }
+
+    fn write_settings(&self, install_dir: &Path, password: Option<&str>) -> Result<(), Failure> {
+        let urls = variables::client_urls(self.spec).join(",");
+        let files = TLS_FILES
+            .iter()
+            .filter(|_| self.has_tls())
+            .map(|it| install_dir.join(it).display().to_string());
+        let mut all =
+            BTreeMap::from_iter(TLS_VARIABLES.map(str::to_owned).into_iter().zip(files.clone()));
+        all.insert("ETCDCTL_ENDPOINTS".to_owned(), urls.clone());
+        if *self.login() != Login::Certificate {
+            all.insert("ETCDCTL_USER".to_owned(), self.name.to_owned());
+        }
+        all.extend(password.map(|it| ("ETCDCTL_PASSWORD".to_owned(), it.to_owned())));
+        self.put(VARIABLES_FILE, &variables::shell(&all))?;
+        let Some(password) = password else { return Ok(()) };
+        let hosts = urls.replace("https://", "").replace("http://", "");
+        let protocol = if self.has_tls() { "https" } else { "http" };
+        let settings = [
+            ("hosts", &*hosts),
+            ("protocol", protocol),
+            ("username", self.name),
+            ("password", password),
+        ];
+        let settings = settings
+            .map(|(key, value)| (key, value.to_owned()))
+            .into_iter()
+            .chain(["cacert", "cert", "key"].into_iter().zip(files));
+        // A JSON string is also a YAML string.
+        let lines: String =
+            settings.map(|(key, value)| format!("  {key}: {}\n", json!(value))).collect();
+        self.put(PATRONI_FILE, &format!("etcd3:\n{lines}"))
+    }
+
+    fn put(&self, name: &str, text: &str) -> Result<(), Failure> {
+        let (disk, file) = (&*self.environment.disk, self.dir.join(name));
+        let written = disk
+            .create_dir_all(&self.dir)
+            .and_then(|()| disk::replace(disk, &file, text.as_bytes()));
+        written
+            .map_err(|error| Failure::failed(format!("cannot write {}: {error}", file.display())))
+    }
+
+    pub(super) fn describe(&self, install_dir: &Path, output: Output, ui: &mut Ui) {
+        let (name, expires) = (self.name, self.certificate().map(|it| it.expires()));
+        if output == Output::Json {
+            return ui.line(&json!({ "kind": "credentials", "user": name, "dir": self.dir, "expires": expires }).to_string());
+        }
+        ui.line(&format!(
+            "\nCopy {} to {} on the application's machine, readable only by its user:",
+            shown(&self.dir),
+            install_dir.display()
+        ));
+        let mut add = |files: &str, what: &str| ui.line(&format!("  {files:36}{what}"));
+        match expires {
+            Some(expires) => {
+                add(&TLS_FILES.join(", "), &format!("the certificate; it expires {expires}"))
+            }
+            None if !self.has_tls() => {}
+            None if *self.login() == Login::Certificate => add(
+                &TLS_FILES.join(", "),
+                &format!("add these from your CA, with the common name {name}"),
+            ),
+            None => add(&TLS_FILES.join(", "), "add these from your CA, without a common name"),
+        }
+        add(VARIABLES_FILE, "the connection settings, as variables for etcdctl");
+        if *self.login() == Login::Password {
+            add(PATRONI_FILE, "the same settings for Patroni");
+            add(PASSWORD_FILE, "the password; keep it, because etcd has only its hash");
+        }
+    }
+
+    /// Revokes the certificates of a deleted user, or says why they stay valid.
+    pub(super) async fn revoke(&self, output: Output, ui: &mut Ui) -> Result<(), Failure> {
+        let name = self.name;
+        let why = match (&self.pki, self.certificate()) {
+            (None, _) => return self.discard(),
+            _ if self.spec.renewal.is_none() => {
+                "that requires `renew = true` under [tls]".to_owned()
+            }
+            (Some(pki), Some(certificate)) if certificate.role().is_none() => {
+                for serial in revoke::revoke(pki, name, self.environment, ui).await? {
+                    ui.line(&match output {
+                        Output::Text => revoke::line(name, &serial),
+                        Output::Json => {
+                            json!({ "kind": "revoked", "user": name, "serial": serial }).to_string()
+                        }
+                    });
+                }
+                return Ok(());
+            }
+            (_, Some(_)) => format!(
+                "it also gives access to the agents. To end that, run `etcd-manager pki revoke {name}`"
+            ),
+            (_, None) => format!(
+                "this machine has none. If there is one, run `etcd-manager pki revoke {name}` on the machine with the CA"
+            ),
+        };
+        ui.error(&format!("warning: no certificate of {name} was revoked: {why}"));
+        self.discard()
+    }
+
+    /// Removes the password and the settings, so that a new user of this name does not inherit them.
+    fn discard(&self) -> Result<(), Failure> {
+        let files = [PASSWORD_FILE, PATRONI_FILE, VARIABLES_FILE].map(|name| self.dir.join(name));
+        Ok(files.iter().filter(|file| file.exists()).try_for_each(std::fs::remove_file)?)
+    }
+}

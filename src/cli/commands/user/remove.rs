@@ -1,0 +1,92 @@
+//! `user remove`: deletes a user and its own role, and revokes an application's certificates.
+
+use clap::Args;
+use ops::{
+    connect,
+    environment::Environment,
+    outcome::{Failure, OK, Outcome, REFUSED, USAGE},
+    reporter::Reporter,
+};
+use spec::{
+    Loaded,
+    accounts::ROOT,
+    edit::{self, Edit},
+};
+
+use super::{change::Change, credentials::Credentials, list};
+use crate::{
+    edit_spec::{self, EditArgs},
+    ui::Ui,
+};
+
+#[derive(Debug, Args)]
+pub(super) struct Remove {
+    /// Name of the user
+    name: String,
+    #[command(flatten)]
+    how: EditArgs,
+}
+
+pub(super) async fn run(
+    remove: &Remove,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let Remove { name, how } = remove;
+    let base = edit_spec::base(how, ui).await?;
+    let spec = &base.before.spec;
+    // R20
+    if name == ROOT || spec.auth.as_ref().is_some_and(|auth| auth.user == *name) {
+        return Err(Failure::new(
+            REFUSED,
+            format!("cannot remove {name}: the manager needs this user"),
+        ));
+    }
+    let after = &edited(name, &base.before)?;
+    let change = Change { base: &base, after, how, environment };
+    let credentials = Credentials::find(spec, name, how, environment)?;
+    // An earlier run may have stopped after the edit.
+    if !spec.accounts.users.contains_key(name) && !credentials.were_written() {
+        let text = format!(
+            "the spec has no user {name:?}; see `etcd-manager user list`. `etcd-manager apply` completes an earlier removal, and `etcd-manager ctl user delete` deletes an undeclared user"
+        );
+        return Err(Failure::new(USAGE, text));
+    }
+    if how.dry_run {
+        return change.dry_run(ui).await;
+    }
+    change.save(ui).await?;
+    if how.no_apply {
+        return Ok(Outcome::Done);
+    }
+    let outcome = change.apply(ui).await?;
+    // The apply can also fail because of a node, after it has deleted the user.
+    let mut agent = connect::require_agent(spec, &how.request.agent_options).await?;
+    let remaining = list::fetch(&mut agent).await?;
+    if remaining.users.iter().any(|user| user.name == *name && user.exists) {
+        let text =
+            format!("user {name} still exists in etcd, and its certificates were not revoked");
+        if outcome.code() == OK {
+            return Err(Failure::failed(format!(
+                "{text}: the manager needs it, or no applied spec has declared it"
+            )));
+        }
+        ui.error(&text);
+        return Ok(outcome);
+    }
+    Box::pin(credentials.revoke(how.request.output, ui)).await?;
+    if !remaining.enabled {
+        ui.error(list::NOT_ENFORCED);
+    }
+    Ok(outcome)
+}
+
+/// The spec without the user, and without the role of that name unless another user has it.
+fn edited(name: &str, before: &Loaded) -> Result<Loaded, Failure> {
+    let users = &before.spec.accounts.users;
+    let holders = users.iter().filter(|(_, user)| user.roles.contains(name)).map(|(user, _)| user);
+    let lists = [("user", users.contains_key(name)), ("role", holders.eq([name]))];
+    let lists = lists.into_iter().filter(|(_, is_removed)| *is_removed);
+    let edits = lists.map(|(list, _)| (list, Edit::Remove { name: name.to_owned() }));
+    edit::edit_accounts(before, &Vec::from_iter(edits)).map_err(edit_spec::failure)
+}

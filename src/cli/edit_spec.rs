@@ -1,0 +1,248 @@
+//! The steps that `member` and `user` share: find the spec to edit, show the edit, save it and apply it.
+
+use std::{io::ErrorKind, path::Path};
+
+use clap::Args;
+use ops::{
+    connect::{self, CurrentSpec, options::AgentOptions},
+    environment::Environment,
+    outcome::{Failure, Outcome, REFUSED, USAGE},
+    planning,
+    provision::ssh::Setup,
+    reporter::{Output, Reporter},
+};
+use similar::TextDiff;
+use spec::{Loaded, edit::EditError};
+use wire::agentpb::SpecResponse;
+
+use crate::{
+    apply_spec::{self, ApplySettings},
+    options::RequestArgs,
+    ui::Ui,
+};
+
+/// The options shared by the commands that edit the spec.
+#[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
+pub(crate) struct EditArgs {
+    /// Edit the spec file without applying it
+    #[arg(long, conflicts_with = "dry_run")]
+    pub(crate) no_apply: bool,
+    /// Show the edit and the plan, and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Do not wait for a maintenance window
+    #[arg(long)]
+    pub(crate) now: bool,
+    #[command(flatten)]
+    pub(crate) request: RequestArgs,
+}
+
+/// The starting point of an edit.
+pub(crate) struct Base {
+    /// The spec file. `None` if only the agents hold the spec.
+    own: Option<Loaded>,
+    /// The spec to edit.
+    pub(crate) before: Loaded,
+    /// The applied revision.
+    revision: Option<u64>,
+}
+
+impl Base {
+    pub(crate) fn diff(&self, after: &Loaded, how: &EditArgs) -> String {
+        diff(&how.request.spec.file, &self.own.as_ref().unwrap_or(&self.before).text, &after.text)
+    }
+
+    /// Shows the edit, and writes it to the spec file if there is one.
+    pub(crate) fn save(&self, after: &Loaded, how: &EditArgs, ui: &mut Ui) -> Result<(), Failure> {
+        let file = &how.request.spec.file;
+        show(&self.diff(after, how), how.request.output, ui);
+        if let Some(own) = &self.own {
+            write(file, &own.text, &after.text)?;
+        }
+        if how.no_apply && after.spec.agent.auto_apply {
+            let file = file.display();
+            ui.error(&format!(
+                "{file} enables `auto-apply`, so an agent that watches it will apply this edit"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Applies a saved edit. Returns the result, and whether the file has the edit: it is reverted if a
+    /// concurrent change was applied first.
+    pub(crate) async fn apply(
+        &self,
+        after: Loaded,
+        how: &EditArgs,
+        environment: &Environment,
+        ui: &mut Ui,
+    ) -> Result<(Result<Outcome, Failure>, bool), Failure> {
+        let (file, agent_options) = (&how.request.spec.file, &how.request.agent_options);
+        let how = ApplySettings {
+            timeout: how.request.timeout,
+            output: how.request.output,
+            agent_options,
+            expect: self.revision,
+            deadline: None,
+            now: how.now,
+        };
+        let text = after.text.clone();
+        let ended = apply_spec::apply_loaded(after, how, environment, ui).await;
+        let code = ended.as_ref().map_or_else(|failure| failure.code, |outcome| outcome.code());
+        let Some(own) = self.own.as_ref().filter(|own| own.text != text) else {
+            return Ok((ended, false));
+        };
+        let reverts =
+            code == REFUSED && is_overtaken(own, &text, self.revision, agent_options).await;
+        if reverts {
+            write(file, &text, &own.text)?;
+            ui.error(&format!("another change was applied first, so the edit of {} was reverted; run the command again", file.display()));
+        }
+        Ok((ended, !reverts))
+    }
+}
+
+pub(crate) async fn base(how: &EditArgs, ui: &mut Ui) -> Result<Base, Failure> {
+    let (file, agent_options) = (&how.request.spec.file, &how.request.agent_options);
+    if how.no_apply {
+        let before = spec::load(file)?;
+        return Ok(Base { own: Some(before.clone()), before, revision: None });
+    }
+    let CurrentSpec { loaded, revision, .. } = connect::current_spec(file, agent_options).await?;
+    if revision.is_some() {
+        return Ok(Base { own: None, before: loaded, revision });
+    }
+    if connect::is_missing(file) {
+        let source = loaded.spec.source.display();
+        let text =
+            format!("no spec has been applied yet; pass `--file {source}` to edit that file");
+        return Err(Failure::new(USAGE, text));
+    }
+    let (before, revision) = newest(file, loaded.clone(), agent_options, ui).await?;
+    Ok(Base { own: Some(loaded), before, revision })
+}
+
+/// Returns the spec to edit and the applied revision. If the file is a copy of an earlier revision,
+/// the applied spec is used instead, so that edits from other hosts are not undone.
+async fn newest(
+    file: &Path,
+    own: Loaded,
+    agent_options: &AgentOptions,
+    ui: &mut Ui,
+) -> Result<(Loaded, Option<u64>), Failure> {
+    let Some(mut agent) = connect::find_agent(&own.spec, agent_options).await else {
+        return Ok((own, None));
+    };
+    let Some(newest) = connect::applied_spec(&mut agent, &own.text).await? else {
+        return Ok((own, None));
+    };
+    let SpecResponse { text, revision, copy_of, outdated, .. } = newest;
+    if text == own.text {
+        return Ok((own, Some(revision)));
+    }
+    let shown = file.display();
+    if copy_of > 0 {
+        ui.error(&format!(
+            "{shown} is at revision {copy_of}, but revision {revision} is applied; the file will be updated to that revision too"
+        ));
+        return Ok((spec::parse(&own.spec.source, &text)?, Some(revision)));
+    }
+    if outdated.is_empty() {
+        let others = diff(file, &text, &own.text);
+        ui.error(&format!(
+            "{shown} has unapplied edits, which will be applied together with this one:\n{others}"
+        ));
+        return Ok((own, Some(revision)));
+    }
+    Err(Failure::new(
+        REFUSED,
+        format!(
+            "{shown} is not based on the applied revision {revision} and may undo newer changes: \
+             {outdated}. Run `etcd-manager spec --write {shown}` and try again, or \
+             apply the file as it is\nnothing was written"
+        ),
+    ))
+}
+
+/// Whether a concurrent change was applied first, so that this edit was not recorded.
+async fn is_overtaken(
+    own: &Loaded,
+    text: &str,
+    revision: Option<u64>,
+    agent_options: &AgentOptions,
+) -> bool {
+    let Some(mut agent) = connect::find_agent(&own.spec, agent_options).await else { return false };
+    let newest = connect::applied_spec(&mut agent, "").await.ok().flatten();
+    newest.is_some_and(|newest| Some(newest.revision) != revision && newest.text != text)
+}
+
+pub(crate) fn failure(error: EditError) -> Failure {
+    match error {
+        EditError::Spec(errors) => {
+            let failure = Failure::from(errors);
+            Failure::new(failure.code, format!("{}\n\nnothing was written", failure.text))
+        }
+        EditError::Name(text) => Failure::new(USAGE, text),
+        EditError::Manual(_) => Failure::new(REFUSED, error.to_string()),
+    }
+}
+
+pub(crate) async fn dry_run(
+    diff: &str,
+    after: &Loaded,
+    setup: Setup<'_>,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let (prepared, plan) = apply_spec::plan_with_hosts(after, setup, environment, ui).await?;
+    match setup.output {
+        Output::Text => {
+            show(diff, setup.output, ui);
+            let text = plan.as_ref().map(|plan| plan.text_for(ui));
+            ui.line(text.as_deref().unwrap_or(apply_spec::NOT_PLANNED));
+        }
+        Output::Json => {
+            let plan = plan.as_ref().map(planning::RenderedPlan::value).transpose()?;
+            let mut json = serde_json::json!({ "diff": diff, "plan": plan });
+            if !prepared.hosts.is_empty() {
+                json["hosts"] = serde_json::json!(prepared.hosts);
+            }
+            ui.line(&json.to_string());
+        }
+    }
+    Ok(plan.map_or(Outcome::Done, |plan| plan.outcome()))
+}
+
+/// A unified diff.
+fn diff(file: &Path, before: &str, after: &str) -> String {
+    let shown = file.display().to_string();
+    TextDiff::from_lines(before, after).unified_diff().header(&shown, &shown).to_string()
+}
+
+fn show(diff: &str, output: Output, ui: &mut Ui) {
+    match (output, diff.is_empty()) {
+        (Output::Text, true) => ui.line("the spec already contains this change"),
+        (Output::Text, false) => ui.print(diff),
+        (Output::Json, _) => {
+            ui.line(&serde_json::json!({ "kind": "diff", "text": diff }).to_string());
+        }
+    }
+}
+
+fn write(file: &Path, before: &str, after: &str) -> Result<(), Failure> {
+    if before == after {
+        return Ok(());
+    }
+    disk::replace_keeping(file, before.as_bytes(), after.as_bytes()).map_err(|error| {
+        let file = file.display();
+        let text = if error.kind() == ErrorKind::AlreadyExists {
+            format!(
+                "{file}.edit exists, so another edit is running or was interrupted. If none is running, remove that file"
+            )
+        } else {
+            format!("cannot write {file}: {error}; the file is unchanged")
+        };
+        Failure::failed(text)
+    })
+}

@@ -1,0 +1,165 @@
+//! etcd's users and roles on the cluster that `init --auth` creates.
+
+use std::{fs, time::Duration};
+
+use anyhow::{Result, ensure};
+
+use crate::harness::{
+    hosts::{Hosts, Profile, joined},
+    oracle::Kind,
+    wait::until_blocking,
+};
+
+const SOON: Duration = Duration::from_secs(90);
+const FILE_USER: &str =
+    "\n[[user]]\nname = 'job'\nroles = 'web'\npassword-file = '/etc/etcd-manager/job.password'\n";
+
+/// Runs a command, and checks its exit status and a part of its output.
+fn expect(hosts: &Hosts, command: &str, code: i32, text: &str) -> Result<()> {
+    let output = hosts.run(&Vec::from_iter(command.split(' ')))?;
+    ensure!(
+        output.code == code && [&output.out, &output.err].iter().any(|it| it.contains(text)),
+        "{command}: {output:?}"
+    );
+    Ok(())
+}
+
+#[expect(clippy::disallowed_methods, reason = "simulates an operator's editor")]
+fn append(hosts: &Hosts, tables: &str) -> Result<()> {
+    Ok(fs::write(hosts.spec(), fs::read_to_string(hosts.spec())? + tables)?)
+}
+
+/// Creates the cluster while a client with a certificate but no user keeps trying to write.
+fn create(server: Kind) -> Result<Hosts> {
+    let hosts = Hosts::initialized_with(Profile::of(server), &["--auth"])?;
+    let applying = hosts.run_in_background(&["apply"]);
+    while !applying.is_finished() {
+        let put = hosts.etcdctl_as(
+            "app",
+            &[15, 16, 17],
+            &["put", "early", "x", "--command-timeout=300ms"],
+        )?;
+        ensure!(put.code != 0, "a client without a user could write");
+    }
+    let applied = joined(applying)?;
+    ensure!(applied.code == 0, "{applied:?}");
+    ensure!(hosts.succeed(&["ctl", "get", "early"])?.is_empty());
+    expect(&hosts, "user add web --prefix /web/", 0, "grant read-write on prefix \"/web/\"")?;
+    Ok(hosts)
+}
+
+fn applications_are_confined(server: Kind) -> Result<()> {
+    let hosts = create(server)?;
+    let ok = |command: &str, text: &str| expect(&hosts, command, 0, text);
+    ok("user add db --prefix /db/ --read-prefix /web/ --password", "patroni.yml")?;
+    ok("ctl --client web put /web/a one", "OK")?;
+    ok("ctl --client db get /web/a", "one")?;
+    expect(&hosts, "ctl --client db put /web/a two", 1, "permission denied")?;
+    expect(&hosts, "ctl --client web get /db/a", 1, "permission denied")?;
+    ok("user list", "read on prefix \"/web/\"")?;
+
+    // Drift in declared names is corrected. Other users stay.
+    ok("ctl user add guest:secret", "created")?;
+    ok("ctl role grant-permission web read /db/a", "updated")?;
+    until_blocking(SOON, "status shows the drift", || {
+        let status = hosts.run(&["status"])?;
+        ensure!(status.out.contains("revoke read on key"), "{status:?}");
+        Ok(())
+    })?;
+    append(&hosts, FILE_USER)?;
+    expect(&hosts, "apply", 5, "cannot read the password of user job")?;
+    let write = |host, password: &str| {
+        hosts.shell(host, &format!("umask 77; echo {password} >/etc/etcd-manager/job.password"))
+    };
+    [(15, "first"), (16, "first"), (17, "other")]
+        .into_iter()
+        .try_for_each(|(host, it)| write(host, it))?;
+    expect(&hosts, "apply", 5, "differ")?;
+    ok("ctl --client web get /db/a", "")?;
+    for (password, step) in [("hush-1", "add user job"), ("hush-2", "set the password of user job")]
+    {
+        (15..=17).try_for_each(|host| write(host, password))?;
+        ok("apply", step)?;
+        ok(&format!("ctl --client app --user job:{password} get /web/a"), "one")?;
+    }
+    expect(&hosts, "ctl --client web get /db/a", 1, "permission denied")?;
+    ok("ctl user get guest", "guest")?;
+
+    // etcd 3.4 does not report its auth revision.
+    let revision = || hosts.run(&["ctl", "auth", "status"]).map(|it| it.out);
+    let before = revision()?;
+    ok("plan", "Nothing to do")?;
+    ok("user add db --prefix /db/ --read-prefix /web/ --password", "already contains")?;
+    ensure!(revision()? == before && (server == Kind::Real34 || before.contains("AuthRevision")));
+
+    let password = fs::read_to_string(hosts.person("db").join("password"))?;
+    for host in 15..=17 {
+        let dir = "/var/lib/etcd-manager/agent";
+        hosts
+            .shell(host, &format!("grep -rq -e hush- -e {} {dir}; [ $? = 1 ]", password.trim()))?;
+    }
+    ok("user remove db", "revoked  db")?;
+    expect(&hosts, "ctl role get db", 1, "not found")?;
+    expect(&hosts, "user remove root", 5, "the manager needs")?;
+    hosts.shell(
+        15,
+        &format!("curl -fsS http://{}:2381/metrics | grep etcd_server_has_leader", hosts.host(16)),
+    )
+}
+
+#[test]
+fn applications_are_confined_from_the_first_request() -> Result<()> {
+    applications_are_confined(Kind::Ours)
+}
+
+#[test]
+fn soak_applications_are_confined_on_stock_etcd() -> Result<()> {
+    [Kind::Real34, Kind::Real35, Kind::Real36, Kind::Real37]
+        .into_iter()
+        .try_for_each(applications_are_confined)
+}
+
+#[test]
+fn soak_restored_users_are_reported_and_corrected() -> Result<()> {
+    for server in [Kind::Ours, Kind::Real37] {
+        let hosts = create(server)?;
+        let ok = |command: &str, text: &str| expect(&hosts, command, 0, text);
+        ok("ctl snapshot save old.db --endpoints https://10.0.34.15:2379", "")?;
+        ok("user remove web", "delete user web")?;
+        ok("user add db --prefix /db/ --password", "converged")?;
+        ok("restore --from-snapshot old.db --yes", "come from the restored data")?;
+        until_blocking(SOON, "the plan shows the drift", || ok("plan", "is back after a restore"))?;
+        expect(&hosts, "apply", 1, "etcd-manager user add db")?;
+        expect(&hosts, "ctl user get web", 1, "not found")?;
+        ok("user add db", "converged")?;
+        ok("ctl --client db put /db/a one", "OK")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn soak_authentication_is_turned_on_and_off_with_a_password_for_the_manager_r20() -> Result<()> {
+    for server in [Kind::Ours, Kind::Real37] {
+        let hosts = Hosts::before_apply(Profile {
+            settings: "[tls]\nclient-cert-user = false",
+            ..Profile::of(server)
+        })?;
+        let ok = |command: &str, text: &str| expect(&hosts, command, 0, text);
+        hosts.apply()?;
+        ok("user add web --prefix /web/", "not enforced")?;
+        ok("ctl user add root --no-password", "created")?;
+        hosts.set("[auth]\nenabled = true")?;
+        expect(&hosts, "apply", 5, "no user with the role `root`")?;
+        hosts.set("[auth]\nuser = 'root'\npassword-file = '/etc/etcd-manager/root.password'")?;
+        (15..=17).try_for_each(|it| {
+            hosts.shell(it, "umask 77; echo hush >/etc/etcd-manager/root.password")
+        })?;
+        ok("apply", "enable authentication")?;
+        ok("ctl --client web put /web/a one", "OK")?;
+        expect(&hosts, "ctl get /web/a", 1, "user name is empty")?;
+        hosts.set("[auth]\nenabled = false")?;
+        ok("apply", "disable authentication")?;
+        ok("ctl get /web/a", "one")?;
+    }
+    Ok(())
+}
