@@ -370,7 +370,7 @@ impl ControlState {
             | Entry::LineageFormed => self.advance_bootstrap(&envelope.entry)?,
             Entry::RestoreAwaited => self.await_restore()?,
             Entry::Intent { step, reason, direct } => {
-                self.note_intent(envelope, step, reason, *direct)
+                self.note_intent(envelope, step, reason, *direct);
             }
             Entry::Outcome { done, text } => self.note_outcome(envelope, *done, text),
             Entry::MemberSeen { .. }

@@ -328,8 +328,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         observed.push(without_impostor(observation, recorded_member(sources.state, name)));
     }
     let is_own = |node: &&NodeSpec| sources.own.is_none_or(|host| node.host == host);
-    let own: Vec<&NodeSpec> = spec.nodes.iter().filter(is_own).collect();
-    let new = own.iter().filter(|node| !nodes.contains_key(&node.name));
+    let new = spec.nodes.iter().filter(is_own).filter(|node| !nodes.contains_key(&node.name));
     observed.extend(new.map(|node| never_started(sources, spec, node)));
     // Whether too few voters run is known locally, or from the other hosts' exit events.
     let recorded = sources.state.lineage().map_or(0, Lineage::voters);

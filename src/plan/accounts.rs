@@ -55,7 +55,8 @@ impl Input<'_> {
             )
         });
         let empty = AccountState::default();
-        let state = self.state.known().or_else(|| is_new.then_some(&empty));
+        let state =
+            self.state.known().or_else(|| (is_new && !plan.steps.is_empty()).then_some(&empty));
         let is_confined = self.observation.is_confined(self.spec);
         if is_confined {
             open_if(state.is_some_and(|it| it.enabled), plan);

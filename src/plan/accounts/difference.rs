@@ -131,7 +131,7 @@ impl Difference {
         {
             match owned.users.get(user).filter(|_| !administrators.contains(user.as_str())) {
                 Some(deleted) => {
-                    self.changes.push((Change::DeleteUser { user: user.clone() }, reason(deleted)))
+                    self.changes.push((Change::DeleteUser { user: user.clone() }, reason(deleted)));
                 }
                 None => others.push((user, roles)),
             }

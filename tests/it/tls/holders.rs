@@ -182,7 +182,7 @@ fn revocations_outlive_the_agents_state(hosts: &mut Hosts) -> Result<()> {
 /// The workstation is lost. The copy of the CA predates the certificate of `patroni`.
 fn the_saved_ca_revokes_and_rotates(hosts: &Hosts) -> Result<()> {
     RealDisk.rename(&hosts.pki(), &hosts.spec().with_file_name("lost"))?;
-    fs::create_dir(hosts.pki())?;
+    fs::create_dir_all(hosts.pki())?;
     RealDisk.rename(&hosts.spec().with_file_name("saved-ca"), &hosts.pki().join("ca"))?;
     fs::remove_file(hosts.contexts_of(OPERATOR))?;
     exits(hosts, "pki issue bob --for operator", 0)?;

@@ -70,7 +70,8 @@ pub(super) fn follow(
     // A new incarnation runs on another machine, which cannot bind to the old address.
     for flag in LISTEN_FLAGS.into_iter().filter(|_| value("incarnation").is_some()) {
         // A flag that comes from `metrics-port` follows the host.
-        let urls = node.flag_keys.get(flag).and(node.flags.get(flag)).map_or("", String::as_str);
+        let urls =
+            node.flag_keys.get(flag).and_then(|_| node.flags.get(flag)).map_or("", String::as_str);
         let mut hosts = urls.split(',').filter_map(host_and_port).map(|(host, _)| host);
         if hosts.any(|host| is_same(host, &node.host) && !is_loopback(host)) {
             needed.push(format!("first change the flag `{flag}` in the spec (it is {urls})"));

@@ -200,7 +200,7 @@ impl<'a> Credentials<'a> {
         let mut add = |files: &str, what: &str| ui.line(&format!("  {files:36}{what}"));
         match expires {
             Some(expires) => {
-                add(&TLS_FILES.join(", "), &format!("the certificate; it expires {expires}"))
+                add(&TLS_FILES.join(", "), &format!("the certificate; it expires {expires}"));
             }
             None if !self.has_tls() => {}
             None if *self.login() == Login::Certificate => add(

@@ -30,8 +30,8 @@ pub(super) struct Origin {
 /// The result for every key of the earlier state. Each key is in exactly one tally, or counted in `remaining`.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Report {
-    created: Tally,
-    overwritten: Tally,
+    pub(super) created: Tally,
+    pub(super) overwritten: Tally,
     /// Another client wrote the key after the preview.
     pub(super) conflicts: Tally,
     kept_changed: Tally,
