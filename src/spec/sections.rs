@@ -1,6 +1,7 @@
 //! Builds a [`ClusterSpec`] from the parsed sections: applies defaults and validates the
 //! cluster-wide settings.
 
+mod accounts;
 mod backup;
 
 use std::{
@@ -102,7 +103,7 @@ pub(crate) fn build(raw: &RawSpec, source: &Path, report: &mut Report<'_>) -> Op
         log: log_spec(raw.section(Table::Log), log.value),
         user,
         auth: read_auth(raw.section(Table::Auth), base, report),
-        accounts: crate::accounts::read(raw, base, report),
+        accounts: accounts::read(raw, base, report),
         pki: tls.managed,
         renewal: tls.renewal,
         has_open_peer_port,

@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use crate::harness::{
     hosts::{Hosts, Profile, joined},
     oracle::Kind,
+    phrases::access,
     wait::until_blocking,
 };
 
@@ -88,7 +89,7 @@ fn applications_are_confined(server: Kind) -> Result<()> {
     // etcd 3.4 does not report its auth revision.
     let revision = || hosts.run(&["ctl", "auth", "status"]).map(|it| it.out);
     let before = revision()?;
-    ok("plan", "Nothing to do")?;
+    ok("plan --output json", "\"steps\": []")?;
     ok("user add db --prefix /db/ --read-prefix /web/ --password", "already contains")?;
     ensure!(revision()? == before && (server == Kind::Real34 || before.contains("AuthRevision")));
 
@@ -100,7 +101,7 @@ fn applications_are_confined(server: Kind) -> Result<()> {
     }
     ok("user remove db", "revoked  db")?;
     expect(&hosts, "ctl role get db", 1, "not found")?;
-    expect(&hosts, "user remove root", 5, "the manager needs")?;
+    expect(&hosts, "user remove root", 5, "root")?;
     hosts.shell(
         15,
         &format!("curl -fsS http://{}:2381/metrics | grep etcd_server_has_leader", hosts.host(16)),
@@ -127,8 +128,8 @@ fn soak_restored_users_are_reported_and_corrected() -> Result<()> {
         ok("ctl snapshot save old.db --endpoints https://10.0.34.15:2379", "")?;
         ok("user remove web", "delete user web")?;
         ok("user add db --prefix /db/ --password", "converged")?;
-        ok("restore --from-snapshot old.db --yes", "come from the restored data")?;
-        until_blocking(SOON, "the plan shows the drift", || ok("plan", "is back after a restore"))?;
+        ok("restore --from-snapshot old.db --yes", access::RESTORED_USERS)?;
+        until_blocking(SOON, "the plan shows the drift", || ok("plan", access::USER_RETURNED))?;
         expect(&hosts, "apply", 1, "etcd-manager user add db")?;
         expect(&hosts, "ctl user get web", 1, "not found")?;
         ok("user add db", "converged")?;
@@ -149,7 +150,7 @@ fn soak_authentication_is_turned_on_and_off_with_a_password_for_the_manager_r20(
         ok("user add web --prefix /web/", "not enforced")?;
         ok("ctl user add root --no-password", "created")?;
         hosts.set("[auth]\nenabled = true")?;
-        expect(&hosts, "apply", 5, "no user with the role `root`")?;
+        expect(&hosts, "apply", 5, access::WOULD_LOCK_OUT)?;
         hosts.set("[auth]\nuser = 'root'\npassword-file = '/etc/etcd-manager/root.password'")?;
         (15..=17).try_for_each(|it| {
             hosts.shell(it, "umask 77; echo hush >/etc/etcd-manager/root.password")

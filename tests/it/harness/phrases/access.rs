@@ -79,3 +79,8 @@ pub(crate) fn password_unreadable(
         "cannot create the member on {host}: cannot read the password of the manager's user \"{user}\": {cause}"
     )
 }
+
+pub(crate) const RESTORED_USERS: &str = "come from the restored data";
+pub(crate) const USER_RETURNED: &str = "is back after a restore";
+pub(crate) const WOULD_LOCK_OUT: &str = "no user with the role `root`";
+pub(crate) const RESERVED_HOST: &str = "is reserved for cluster";
