@@ -105,7 +105,9 @@ impl Condition {
     fn message(self, state: &ControlState, local: &LocalState) -> Option<String> {
         Some(match self {
             Self::Superseded => local.superseded.clone()?,
-            Self::NoCluster if state.formed_lineage().is_none() => NO_CLUSTER.to_owned(),
+            Self::NoCluster if state.formed_lineage().is_none() || state.accounts.is_opening => {
+                NO_CLUSTER.to_owned()
+            }
             Self::AwaitsRestore if state.awaits_restore => AWAITS_RESTORE.to_owned(),
             Self::Recovery => format!(
                 "recovery {} is already in progress; run `etcd-manager recover` to follow it",

@@ -1,6 +1,6 @@
 //! The steps that `member` and `user` share: find the spec to edit, show the edit, save it and apply it.
 
-use std::{io::ErrorKind, path::Path};
+use std::{io::ErrorKind, path::Path, time::Duration};
 
 use clap::Args;
 use ops::{
@@ -75,12 +75,13 @@ impl Base {
         &self,
         after: Loaded,
         how: &EditArgs,
+        timeout: Option<Duration>,
         environment: &Environment,
         ui: &mut Ui,
     ) -> Result<(Result<Outcome, Failure>, bool), Failure> {
         let (file, agent_options) = (&how.request.spec.file, &how.request.agent_options);
         let how = ApplySettings {
-            timeout: how.request.timeout,
+            timeout,
             output: how.request.output,
             agent_options,
             expect: self.revision,

@@ -43,6 +43,8 @@ pub(crate) struct Ui {
     options: UiOptions,
     /// The digest of a spec that the operator has confirmed, and the revision that it replaces.
     confirmed_spec: Option<(String, u64)>,
+    /// The digest of a spec that this command has derived from the applied one.
+    edited_spec: Option<String>,
     progress_format: Output,
     started: Instant,
     last_update: Instant,
@@ -63,6 +65,7 @@ impl Ui {
             err: io::stderr(),
             options,
             confirmed_spec: None,
+            edited_spec: None,
             progress_format: Output::Text,
             started,
             last_update: started,

@@ -86,6 +86,14 @@ pub(crate) fn set_identity(
     Ok(note)
 }
 
+/// A reminder that a client's certificate alone does not log it in.
+pub(crate) fn password_note(spec: &ClusterSpec, client: Option<&str>) -> Option<String> {
+    let (name, user) = spec.accounts.users.get_key_value(client?)?;
+    (user.login != spec::accounts::Login::Certificate).then(|| {
+        format!("note: {name} logs in with a password, so etcdctl also needs `--user {name}`")
+    })
+}
+
 /// The distinct advertised client URLs, in node order.
 #[must_use]
 pub(crate) fn client_urls(spec: &ClusterSpec) -> Vec<String> {

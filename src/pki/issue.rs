@@ -180,6 +180,13 @@ impl Store {
         })
     }
 
+    /// Whether a certificate should be renewed. An application's is due when the cluster warns about it.
+    pub(crate) fn is_due(&self, file: &Path, certificate: &Certificate) -> bool {
+        certificate.is_near_expiry(self.now)
+            || file.starts_with(self.dir.join(PEOPLE))
+                && crate::ledger::describe(certificate, "").is_due(base::unix_ms(self.now))
+    }
+
     /// The certificates that have expired, expire soon, or do not match their key after an
     /// interrupted run.
     pub fn expiring(&self) -> Result<Vec<PathBuf>, PkiError> {
@@ -187,7 +194,7 @@ impl Store {
         // Agents renew the certificates of an issuer.
         for dir in self.holder_dirs()?.into_iter().filter(|dir| !has_issuer(dir)) {
             for file in self.leaves(&dir)? {
-                let is_due = leaf(&file)?.is_near_expiry(self.now);
+                let is_due = self.is_due(&file, &leaf(&file)?);
                 let (certificate, key) = pair(&dir, &stem_of(&file));
                 if is_due || !tls::is_pair(&CertificateFiles { certificate, key }) {
                     due.push(file);

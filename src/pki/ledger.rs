@@ -151,7 +151,7 @@ impl Store {
     }
 }
 
-fn describe(certificate: &Certificate, holder: &str) -> IssuedCertificate {
+pub(crate) fn describe(certificate: &Certificate, holder: &str) -> IssuedCertificate {
     IssuedCertificate {
         serial: base::hex(&certificate.serial),
         holder: holder.to_owned(),

@@ -120,7 +120,7 @@ impl Store {
         let is_due = if file.parent().is_some_and(has_issuer) && !certificate.is_authority {
             certificate.is_overdue(self.now)
         } else {
-            certificate.is_near_expiry(self.now)
+            self.is_due(file, certificate)
         };
         let state = if self.now > certificate.not_after {
             "expired"

@@ -76,7 +76,10 @@ where
 /// Whether another agent makes the call, for its own work or for a request that it has recorded.
 fn is_from_agent(request: &Request<Body>) -> bool {
     let over_tcp = request.extensions().get::<Option<Caller>>();
-    request.headers().contains_key(FORWARDED)
+    // An agent reads other hosts' backups through the same client as the command line.
+    let reads_backup =
+        request.uri().path().ends_with("/ReadBackupFile") && over_tcp.is_some_and(Option::is_some);
+    (reads_backup || request.headers().contains_key(FORWARDED))
         && over_tcp.is_some_and(|caller| caller.as_ref().is_none_or(|it| it.host().is_ok()))
 }
 

@@ -6,6 +6,9 @@ use base::certificates::{IssuedCertificate, newest};
 use control::TrustRecord;
 use serde::{Deserialize, Serialize};
 
+/// The end of each warning.
+pub(super) const INSTALL: &str = "install the new files";
+
 /// The newest certificate of a user or application.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientCertificateReport {
@@ -42,7 +45,7 @@ impl ClientCertificateReport {
             };
             format!(
                 "its certificate {when} {expires}. Run `{}` on the machine with the CA, and \
-                 install the new files",
+                 {INSTALL}",
                 certificate.renewal_command()
             )
         });

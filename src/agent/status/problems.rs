@@ -99,6 +99,7 @@ impl Problems {
                     && !warning.starts_with(ADOPTED)
                     && !warning.starts_with(TLS_TRANSITION)
                     && !outdated::is_warning(warning)
+                    && !warning.ends_with(super::client_certificates::INSTALL)
             })
     }
 }

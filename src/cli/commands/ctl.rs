@@ -75,6 +75,10 @@ pub(crate) async fn run(
     if let Some((user, file)) = login.filter(|(_, file)| !has_login && is_readable(file)) {
         variables.insert(variable("user"), user.clone());
         variables.insert(variable("password-file"), file.display().to_string());
+    } else if !has_login
+        && let Some(note) = crate::variables::password_note(&spec, ctl.client.as_deref())
+    {
+        ui.error(&note);
     }
     if std::env::var_os("ETCDCTL_API").is_some_and(|api| api == "2") {
         ui.error(

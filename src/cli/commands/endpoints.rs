@@ -59,7 +59,8 @@ pub(crate) async fn run(
             &arguments.agent_options,
             environment,
         )?;
-        note.iter().for_each(|note| ui.error(note));
+        let password = crate::variables::password_note(&spec, arguments.client.as_deref());
+        note.iter().chain(&password).for_each(|note| ui.error(note));
     }
     match arguments.output {
         EndpointsForm::Plain => ui.line(&client_urls(&spec).join(",")),

@@ -150,9 +150,9 @@ etcd-version = "3.7"
 dir = "/var/lib/etcd-manager/{name}{suffix}"
 
 [defaults]
-user = "etcd"
 # The nodes' metrics at http://HOST:2381/metrics, without authentication and without access to keys.
 metrics-port = 2381
+user = "etcd"
 
 # Mutual TLS between clients, nodes and agents. Each host keeps its certificates in `dir` and renews
 # them automatically. The CA stays in ./pki, next to this file.

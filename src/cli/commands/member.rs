@@ -163,7 +163,8 @@ async fn apply_edit(
 ) -> Result<Outcome, Failure> {
     let (file, agent_options) = (&how.request.spec.file, &how.request.agent_options);
     let (before, desired) = (&base.before, after.spec.clone());
-    let (ended, is_in_file) = Box::pin(base.apply(after, how, environment, ui)).await?;
+    let (ended, is_in_file) =
+        Box::pin(base.apply(after, how, how.request.timeout, environment, ui)).await?;
     let code = ended.as_ref().map_or_else(|failure| failure.code, |outcome| outcome.code());
     let is_kept = |host: &str| desired.nodes.iter().any(|node| node.host == host);
     if code == OK && !before.spec.nodes.iter().all(|node| is_kept(&node.host)) {

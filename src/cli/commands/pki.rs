@@ -32,6 +32,7 @@ use crate::{
     },
     options::output_format,
     ui::Ui,
+    variables::PASSWORD_FILE,
 };
 
 const HEADING: [&str; 6] = ["FILE", "SUBJECT", "ROLE", "NAMES", "DAYS LEFT", "STATE"];
@@ -225,8 +226,10 @@ async fn issued(issue: &Issue, environment: &Environment, ui: &mut Ui) -> Result
         records::exchange_if_reachable(&found, &store, Contact::Changing, ui).await;
         return outcome;
     };
+    // A renewal must not give a user of the gateway a common name.
+    let has_password = store.dir.join(pki::store::PEOPLE).join(name).join(PASSWORD_FILE).exists();
     let holder = match issue.kind {
-        Kind::Client if issue.no_common_name => Holder::AnonymousClient,
+        Kind::Client if issue.no_common_name || has_password => Holder::AnonymousClient,
         _ if issue.no_common_name => {
             return Err(Failure::new(USAGE, "--no-common-name requires --for client"));
         }
@@ -257,7 +260,7 @@ async fn issued(issue: &Issue, environment: &Environment, ui: &mut Ui) -> Result
     }
     if let Some(spec) = &found.spec {
         let known = names_of_host(spec, name);
-        if known.is_none() {
+        if known.is_none() && !store.dir.join(pki::store::PEOPLE).join(name).exists() {
             ui.error(&format!(
                 "note: {name} is not in the spec yet, and is treated as a host. If its URLs will \
                  use other names, add them with --san. For an application, pass `--for client`"

@@ -36,7 +36,13 @@ pub(crate) async fn before_apply(
     {
         return Ok(Some(*revision));
     }
-    let Some(applied) = connect::applied_spec(agent, &loaded.text).await? else { return Ok(None) };
+    let Some(mut applied) = connect::applied_spec(agent, &loaded.text).await? else {
+        return Ok(None);
+    };
+    // A removal can lead back to the text of an earlier revision.
+    if ui.edited_spec.as_ref() == Some(&loaded.digest) {
+        (applied.earlier, applied.copy_of) = (Vec::new(), 0);
+    }
     let source = loaded.spec.source.to_string_lossy().into_owned();
     let planned = agent.plan(PlanRequest { source, text: loaded.text.clone() }).await;
     let plan = match planned {
@@ -60,6 +66,7 @@ pub(crate) async fn before_edit(
     agent_options: &AgentOptions,
     ui: &mut Ui,
 ) -> Result<(), Failure> {
+    ui.edited_spec = Some(edited.digest.clone());
     if asks(ui)
         && let Some(mut agent) = connect::find_agent(&edited.spec, agent_options).await
     {

@@ -30,6 +30,8 @@ struct Action {
 #[serde(rename_all = "kebab-case")]
 enum ActionKind {
     RemoveMember,
+    Auth,
+    AwaitHealthy,
     #[serde(other)]
     Other,
 }
@@ -48,6 +50,7 @@ pub struct Note {
 pub enum NoteKind {
     Blocked,
     Wait,
+    Drift,
     #[serde(other)]
     Other,
 }
@@ -71,6 +74,17 @@ impl PlanView {
             let name = action.user.as_deref().or(action.role.as_deref());
             Some((action.change.as_deref()?, name.unwrap_or_default()))
         })
+    }
+
+    /// Whether the plan waits for some node, and changes nothing but users and roles.
+    pub fn only_awaits_nodes(&self) -> bool {
+        let steps =
+            self.steps.iter().map(|it| &it.action.kind).filter(|it| **it != ActionKind::Auth);
+        let notes = self.notes.iter().filter(|note| note.kind != NoteKind::Drift);
+        let waits = steps
+            .map(|kind| *kind == ActionKind::AwaitHealthy)
+            .chain(notes.map(|note| note.node.is_some() && note.kind != NoteKind::Other));
+        waits.min() == Some(true)
     }
 
     /// Whether this node is blocked and the plan has no step for it.

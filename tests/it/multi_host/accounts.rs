@@ -53,6 +53,7 @@ fn applications_are_confined(server: Kind) -> Result<()> {
     let hosts = create(server)?;
     let ok = |command: &str, text: &str| expect(&hosts, command, 0, text);
     ok("user add db --prefix /db/ --read-prefix /web/ --password", "patroni.yml")?;
+    ok("pki issue db --for client --renew", "renewed")?;
     ok("ctl --client web put /web/a one", "OK")?;
     ok("ctl --client db get /web/a", "one")?;
     expect(&hosts, "ctl --client db put /web/a two", 1, "permission denied")?;
@@ -123,7 +124,7 @@ fn soak_applications_are_confined_on_stock_etcd() -> Result<()> {
 #[test]
 fn soak_restored_users_are_reported_and_corrected() -> Result<()> {
     for server in [Kind::Ours, Kind::Real37] {
-        let hosts = create(server)?;
+        let mut hosts = create(server)?;
         let ok = |command: &str, text: &str| expect(&hosts, command, 0, text);
         ok("ctl snapshot save old.db --endpoints https://10.0.34.15:2379", "")?;
         ok("user remove web", "delete user web")?;
@@ -134,6 +135,11 @@ fn soak_restored_users_are_reported_and_corrected() -> Result<()> {
         expect(&hosts, "ctl user get web", 1, "not found")?;
         ok("user add db", "converged")?;
         ok("ctl --client db put /db/a one", "OK")?;
+
+        // A host that is down does not keep users from changing.
+        hosts.power_off(if hosts.leader()? == 17 { 16 } else { 17 })?;
+        until_blocking(SOON, "etcd has a leader", || expect(&hosts, "user list", 0, "db"))?;
+        expect(&hosts, "user remove db", 0, "revoked  db")?;
     }
     Ok(())
 }

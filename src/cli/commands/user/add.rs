@@ -45,7 +45,7 @@ pub(super) struct Add {
     #[arg(long, conflicts_with = "no_apply")]
     reset_password: bool,
     /// Directory of the credentials on the application's machine, for the connection settings
-    /// [default: /etc/NAME/etcd]
+    /// [default: as before, else /etc/NAME/etcd]
     #[arg(long, value_name = "DIR")]
     install_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -67,16 +67,10 @@ pub(super) async fn run(
     let base = edit_spec::base(how, ui).await?;
     let after = &edited(add, &base.before)?;
     let change = Change { base: &base, after, how, environment };
-    let has_password = after.spec.accounts.users[name].login == Login::Password;
-    if add.reset_password && !has_password {
-        let text = format!(
-            "--reset-password needs `login = \"password\"` and no `password-file` in the [[user]] of {name}"
-        );
-        return Err(Failure::new(USAGE, text));
-    }
+    let has_password = has_generated_password(add, &after.spec)?;
     let credentials = Credentials::find(&after.spec, name, how, environment)?;
     credentials.check()?;
-    let install_dir = add.install_dir.clone().unwrap_or_else(|| format!("/etc/{name}/etcd").into());
+    let install_dir = add.install_dir.clone().unwrap_or_else(|| credentials.install_dir());
     if how.no_apply {
         change.save(ui).await?;
         credentials.write(&install_dir)?;
@@ -85,15 +79,11 @@ pub(super) async fn run(
         return Ok(Outcome::Done);
     }
     let mut agent = connect::require_agent(&after.spec, &how.request.agent_options).await?;
-    let existing = match list::fetch(&mut agent).await {
-        Ok(existing) => existing,
-        Err(failure) => {
-            return Err(connect::old_agent::explain(&mut agent, &after.spec, failure).await);
-        }
-    };
+    let existing = list::fetch(&mut agent).await?;
     check_unused(name, &base.before.spec, &after.spec, &existing)?;
     let exists = existing.users.iter().any(|user| user.name == *name && user.exists);
-    if has_password && exists && !add.reset_password && !credentials.has_password() {
+    let had_password = credentials.has_password();
+    if has_password && exists && !add.reset_password && !had_password {
         let text = format!(
             "user {name} exists, and its password is not on this machine. To replace it, pass --reset-password"
         );
@@ -116,12 +106,28 @@ pub(super) async fn run(
             })
             .await?;
     }
+    if add.reset_password {
+        ui.error(&if had_password { format!("{name} has the password from its existing file. For a new one, delete that file and repeat this command") } else { format!("{name} has a new password") });
+    }
     let outcome = change.apply(ui).await?;
     credentials.describe(&install_dir, how.request.output, ui);
     if !after.spec.accounts.enabled.unwrap_or(existing.enabled) {
         ui.error(list::NOT_ENFORCED);
     }
     Ok(outcome)
+}
+
+/// Whether this command manages the user's password. `--reset-password` requires that.
+fn has_generated_password(add: &Add, spec: &ClusterSpec) -> Result<bool, Failure> {
+    let name = &add.name;
+    let has_password = spec.accounts.users[name].login == Login::Password;
+    if add.reset_password && !has_password {
+        let text = format!(
+            "{name} has no generated password. If it has a `password-file`, change that on every host and run `etcd-manager apply`. Otherwise set `login = \"password\"` in its [[user]]"
+        );
+        return Err(Failure::new(USAGE, text));
+    }
+    Ok(has_password)
 }
 
 /// Refuses to take over a user or role that was created by other means, and whose access would change.

@@ -1,10 +1,12 @@
 //! Reviews and applies an edit of the spec's users.
 
+use std::time::Duration;
+
 use ops::{
     connect::{self, old_agent},
     environment::Environment,
     outcome::{Failure, OK, Outcome, REFUSED},
-    planning,
+    planning::{self, RenderedPlan},
     provision::ssh::{Setup, SshOptions},
     reporter::Reporter,
 };
@@ -14,6 +16,9 @@ use crate::{
     edit_spec::{self, Base, EditArgs},
     ui::{Ui, confirm},
 };
+
+/// The default time limit while a member is down, for which a change of users need not wait.
+const DEGRADED_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) struct Change<'a> {
     pub(super) base: &'a Base,
@@ -34,14 +39,13 @@ impl Change<'_> {
     pub(super) async fn save(&self, ui: &mut Ui) -> Result<(), Failure> {
         let (spec, options) = (&self.after.spec, &self.how.request.agent_options);
         if !self.how.no_apply {
-            let plan =
-                match Box::pin(planning::plan_of(self.after, options, self.environment)).await {
-                    Ok(plan) => plan,
-                    Err(failure) => {
-                        let mut agent = connect::require_agent(spec, options).await?;
-                        return Err(old_agent::explain(&mut agent, spec, failure).await);
-                    }
-                };
+            let plan = match self.plan().await {
+                Ok(plan) => plan,
+                Err(failure) => {
+                    let mut agent = connect::require_agent(spec, options).await?;
+                    return Err(old_agent::explain(&mut agent, spec, failure).await);
+                }
+            };
             if plan.refused {
                 return Err(Failure::new(
                     REFUSED,
@@ -53,13 +57,41 @@ impl Change<'_> {
         self.base.save(self.after, self.how, ui)
     }
 
+    /// Succeeds once the users match the spec, even if a member that is down keeps the apply from converging.
     pub(super) async fn apply(&self, ui: &mut Ui) -> Result<Outcome, Failure> {
-        let applying = self.base.apply(self.after.clone(), self.how, self.environment, ui);
+        let request = &self.how.request;
+        let is_degraded = self.plan().await?.view().only_awaits_nodes();
+        let timeout = request.timeout.or_else(|| is_degraded.then_some(DEGRADED_TIMEOUT));
+        let applying = self.base.apply(self.after.clone(), self.how, timeout, self.environment, ui);
         let (ended, is_in_file) = Box::pin(applying).await?;
-        if is_in_file && !ended.as_ref().is_ok_and(|outcome| outcome.code() == OK) {
-            let file = self.how.request.spec.file.display();
+        if ended.as_ref().is_ok_and(|outcome| outcome.code() == OK) {
+            return ended;
+        }
+        if self.is_complete().await.unwrap_or(false) {
+            ui.error("the users and roles match the spec. The problem above concerns only a member; see `etcd-manager status`");
+            return Ok(Outcome::Done);
+        }
+        if is_in_file {
+            let file = request.spec.file.display();
             ui.error(&format!("{file} still contains this edit. `etcd-manager plan` shows any remaining steps, and the same command runs them"));
         }
         ended
+    }
+
+    async fn plan(&self) -> Result<RenderedPlan, Failure> {
+        Box::pin(planning::plan_of(self.after, &self.how.request.agent_options, self.environment))
+            .await
+    }
+
+    async fn is_complete(&self) -> Result<bool, Failure> {
+        let mut agent =
+            connect::require_agent(&self.after.spec, &self.how.request.agent_options).await?;
+        let applied = connect::applied_spec(&mut agent, "").await?;
+        // Without a quorum, the plan has no changes of users either.
+        super::list::fetch(&mut agent).await?;
+        let plan = self.plan().await?.view();
+        Ok(applied.is_some_and(|it| it.text == self.after.text)
+            && plan.only_awaits_nodes()
+            && plan.account_changes().next().is_none())
     }
 }

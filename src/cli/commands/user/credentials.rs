@@ -12,7 +12,7 @@ use ops::{
     provision::enrol::tokens::shown,
     reporter::{Output, Reporter},
 };
-use pki::store::{Holder, IssueRequest, PEOPLE, leaf};
+use pki::store::{AUTHORITY, Holder, IssueRequest, PEOPLE, leaf};
 use serde_json::json;
 use spec::{ClusterSpec, accounts::Login, tls::BUNDLE_FILE};
 use tls::{Certificate, Role};
@@ -31,6 +31,8 @@ const CERTIFICATE: &str = "client.pem";
 const TLS_FILES: [&str; 3] = [BUNDLE_FILE, CERTIFICATE, "client-key.pem"];
 const VARIABLES_FILE: &str = "etcdctl.env";
 const PATRONI_FILE: &str = "patroni.yml";
+/// The start of the comment in [`VARIABLES_FILE`] that records `--install-dir`, as a JSON string.
+const INSTALL_IN: &str = "# Install this directory as ";
 
 pub(super) struct Credentials<'a> {
     spec: &'a ClusterSpec,
@@ -74,10 +76,25 @@ impl<'a> Credentials<'a> {
         self.dir.join(VARIABLES_FILE).exists()
     }
 
+    /// The path for which the settings were last written, or else the default.
+    pub(super) fn install_dir(&self) -> PathBuf {
+        let text = std::fs::read_to_string(self.dir.join(VARIABLES_FILE)).unwrap_or_default();
+        let last =
+            text.lines().find_map(|line| serde_json::from_str(line.strip_prefix(INSTALL_IN)?).ok());
+        last.unwrap_or_else(|| format!("/etc/{}/etcd", self.name).into())
+    }
+
     /// Checks that a suitable certificate exists or can be issued.
     pub(super) fn check(&self) -> Result<(), Failure> {
         let Some(pki) = &self.pki else { return Ok(()) };
         let Some(certificate) = self.certificate() else {
+            if !pki.dir.join(AUTHORITY).exists() {
+                let text = format!(
+                    "cannot issue a certificate: {} has no CA. Run this command on the machine that has the cluster's CA",
+                    pki.dir.display()
+                );
+                return Err(Failure::new(REFUSED, text));
+            }
             return Ok(pki.open(self.environment)?.signing_authority().map(drop)?);
         };
         let (name, needs_name) = (self.name, *self.login() == Login::Certificate);
@@ -158,7 +175,14 @@ impl<'a> Credentials<'a> {
             all.insert("ETCDCTL_USER".to_owned(), self.name.to_owned());
         }
         all.extend(password.map(|it| ("ETCDCTL_PASSWORD".to_owned(), it.to_owned())));
-        self.put(VARIABLES_FILE, &variables::shell(&all))?;
+        self.put(
+            VARIABLES_FILE,
+            &format!(
+                "{INSTALL_IN}{}\n{}",
+                json!(install_dir.to_string_lossy()),
+                variables::shell(&all)
+            ),
+        )?;
         let Some(password) = password else { return Ok(()) };
         let hosts = urls.replace("https://", "").replace("http://", "");
         let protocol = if self.has_tls() { "https" } else { "http" };
@@ -192,6 +216,9 @@ impl<'a> Credentials<'a> {
         if output == Output::Json {
             return ui.line(&json!({ "kind": "credentials", "user": name, "dir": self.dir, "expires": expires }).to_string());
         }
+        if self.certificate().is_some_and(|it| it.role().is_some()) {
+            return ui.line(&format!("\n{name} logs in with the existing operator's certificate"));
+        }
         ui.line(&format!(
             "\nCopy {} to {} on the application's machine, readable only by its user:",
             shown(&self.dir),
@@ -213,6 +240,8 @@ impl<'a> Credentials<'a> {
         if *self.login() == Login::Password {
             add(PATRONI_FILE, "the same settings for Patroni");
             add(PASSWORD_FILE, "the password; keep it, because etcd has only its hash");
+        } else if let Login::PasswordFile(file) = self.login() {
+            add(PASSWORD_FILE, &format!("add this: a copy of {} on the hosts", file.display()));
         }
     }
 
@@ -236,7 +265,7 @@ impl<'a> Credentials<'a> {
                 return Ok(());
             }
             (_, Some(_)) => format!(
-                "it also gives access to the agents. To end that, run `etcd-manager pki revoke {name}`"
+                "it is an operator's, and still controls the cluster, though not through `ctl`. `etcd-manager pki revoke {name}` ends that; if it is your own, `etcd-manager user add {name} --role root` restores `ctl`"
             ),
             (_, None) => format!(
                 "this machine has none. If there is one, run `etcd-manager pki revoke {name}` on the machine with the CA"

@@ -8,7 +8,7 @@ use ops::{
     reporter::{Output, Reporter},
 };
 use tonic::{Code, transport::Channel};
-use wire::agentpb::{UsersRequest, agent_client::AgentClient};
+use wire::agentpb::{HelloRequest, UsersRequest, agent_client::AgentClient};
 
 use crate::{
     options::{AgentArgs, SpecOption, output_format, parsed::Parsed},
@@ -42,12 +42,17 @@ pub(super) async fn run(arguments: &List, ui: &mut Ui) -> Result<Outcome, Failur
 }
 
 pub(super) async fn fetch(agent: &mut AgentClient<Channel>) -> Result<UserList, Failure> {
-    let answer = agent.users(UsersRequest {}).await.map_err(|status| match status.code() {
-        Code::Unimplemented => {
-            Failure::new(REFUSED, "the agent is too old to manage users; upgrade all hosts first")
+    let answer = match agent.users(UsersRequest {}).await {
+        Err(status) if status.code() == Code::Unimplemented => {
+            let host = agent.hello(HelloRequest {}).await?.into_inner().host;
+            let host = if host.is_empty() { "this machine" } else { &host };
+            return Err(Failure::new(
+                REFUSED,
+                format!("the agent on {host} is too old to manage users; upgrade all hosts first"),
+            ));
         }
-        _ => status.into(),
-    })?;
+        answer => answer?,
+    };
     serde_json::from_str(&answer.into_inner().json)
         .map_err(|error| Failure::failed(format!("cannot parse the list of users: {error}")))
 }
