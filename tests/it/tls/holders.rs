@@ -92,7 +92,10 @@ fn issue_expiring(hosts: &Hosts, name: &str) -> Result<()> {
 }
 
 fn expiry_is_a_warning(hosts: &Hosts) -> Result<()> {
-    ensure!(metric(hosts, "client_certificate_expiry_seconds{holder=\"app\"")? > 364 * 86_400);
+    let left = wait::until_blocking(SOON, "`apply` has registered the application", || {
+        metric(hosts, "client_certificate_expiry_seconds{holder=\"app\"")
+    })?;
+    ensure!(left > 364 * 86_400, "{left} seconds");
     issue_expiring(hosts, "patroni")?;
     let status = exits(hosts, "status --wide", 0)?.out;
     let warning = status.lines().find(|it| it.contains("patroni") && it.contains("19 days"));
@@ -243,16 +246,25 @@ fn soak_registration_waits_for_an_upgrade_but_revocation_does_not() -> Result<()
     hosts.install_on_workstation(Build::This)?;
     hosts.exchange(15, Build::This)?;
     hosts.exchange(16, Build::This)?;
-    hosts.await_converged(15)?;
-    let output = exits(&hosts, "pki issue ann --for operator", 0)?;
-    ensure!(output.err.contains(&hosts.host(17)), "{output:?}");
+    wait::until_blocking(SOON, "`pki issue` names the host to upgrade", || {
+        let output = exits(&hosts, "pki issue ann --for operator", 0)?;
+        ensure!(
+            output.err.contains(&hosts.host(17)) && output.err.contains("upgrade"),
+            "{output:?}"
+        );
+        anyhow::Ok(())
+    })?;
     hand_over(&hosts, "ann", "ann")?;
     ensure!(exits(&hosts, "pki revoke ann", 0)?.err.contains(UNRECORDED));
     check_revoked(&hosts, "ann")?;
     // Commands that only read leave a downgrade possible.
     for build in [Build::This, build, Build::This] {
         hosts.exchange(17, build)?;
-        hosts.await_converged(17)?;
+        wait::until_blocking(SOON, "the agent has announced its build", || {
+            let status = hosts.status_of(17)?;
+            ensure!(status["builds"].is_null() == matches!(build, Build::This), "{status:#}");
+            anyhow::Ok(())
+        })?;
         exits(&hosts, "pki show", 0)?;
     }
     wait::until_blocking(SOON, "`apply` registers the release's certificates", || {
