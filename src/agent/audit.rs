@@ -13,6 +13,7 @@ pub const DIRECTORY: &str = "audit";
 pub const STARTED: &str = "started";
 /// Longer fields are cut.
 const FIELD_CHARS_MAX: usize = 500;
+const STEPS_MAX: usize = 100;
 
 /// One line of the audit log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +28,9 @@ pub struct Record {
     pub details: String,
     pub outcome: String,
     pub result: String,
+    /// The actions of the finished steps.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<String>,
     /// Whether the command described the operation itself, instead of an agent observing it.
     pub reported: bool,
 }
@@ -52,6 +56,11 @@ impl Record {
         for field in [id, operation, details, outcome, result] {
             shorten(field);
         }
+        if self.steps.len() > STEPS_MAX {
+            let omitted = self.steps.split_off(STEPS_MAX).len();
+            self.steps.push(format!("and {omitted} more"));
+        }
+        self.steps.iter_mut().for_each(shorten);
         serde_json::to_string(&self).expect("a struct of strings is valid JSON") + "\n"
     }
 }

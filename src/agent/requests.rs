@@ -5,7 +5,7 @@ pub(crate) mod adopt;
 pub(crate) mod audited;
 mod call;
 pub(crate) mod error;
-pub(crate) mod follow;
+mod follow;
 pub(crate) mod key_writes;
 mod leader;
 pub(crate) mod moved_nodes;

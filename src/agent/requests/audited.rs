@@ -2,23 +2,35 @@
 
 use std::sync::Arc;
 
+use control::ControlState;
 use futures::StreamExt as _;
 use sha2::{Digest as _, Sha256};
+use tokio::time::{Duration, timeout};
 use tonic::{Code, Status};
-use wire::agentpb::progress::{Kind, Outcome};
+use wire::agentpb::{
+    Progress,
+    progress::{Kind, Outcome},
+};
 
 use crate::{
     audit::{Record, STARTED, files::Log, outcome_name, without_quotes},
     cluster::AgentContext,
     progress::ProgressStream,
-    requests::requester,
+    requests::{follow::verdict, requester},
 };
+
+/// How long to wait for the result of work that outlasts its caller.
+pub(crate) const RESULT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// How long this agent may take to apply a result that the leader has reported.
+const LAG_MAX: Duration = Duration::from_secs(2);
 
 /// Records its result when it is dropped, so that a cancelled call also gets one.
 pub(crate) struct Operation {
     pub(crate) cluster: Arc<AgentContext>,
     record: Record,
     log: Log,
+    /// The number of the last event before the operation.
+    after_event: u64,
 }
 
 impl Operation {
@@ -27,7 +39,30 @@ impl Operation {
         if log == Log::Operations {
             push(cluster, log, record.clone());
         }
-        Self { cluster: cluster.clone(), record, log }
+        Self {
+            cluster: cluster.clone(),
+            record,
+            log,
+            after_event: cluster.control.state().event_number,
+        }
+    }
+
+    /// Waits until a goal is over. `last` is the final line, if the caller stayed for it.
+    pub(crate) async fn end_with_goal(mut self, goal: u64, last: Option<Progress>) {
+        let is_over = |state: &ControlState| {
+            state.goal_number > goal || state.goal_number == goal && state.goal.is_none()
+        };
+        // A failure may only be the caller's timeout, after which the work continues.
+        let last = last
+            .filter(|it| it.outcome() != Outcome::Failed || is_over(&self.cluster.control.state()));
+        let limit = if last.is_some() { LAG_MAX } else { RESULT_MAX };
+        let has_ended = timeout(limit, self.cluster.until(is_over)).await.is_ok();
+        let state = self.cluster.control.state();
+        self.record.steps = finished_steps(&state, goal, self.after_event);
+        let result = last.map(|it| (it.outcome(), it.text));
+        if let Some((outcome, text)) = result.or_else(|| has_ended.then(|| verdict(&state, goal))) {
+            self.end_with_outcome(outcome, &text);
+        }
     }
 
     pub(crate) fn end_with_outcome(mut self, outcome: Outcome, text: &str) {
@@ -65,6 +100,18 @@ impl Drop for Operation {
     }
 }
 
+/// The steps of a goal that has just ended. `settled` events separate them from those of other goals.
+fn finished_steps(state: &ControlState, goal: u64, after_event: u64) -> Vec<String> {
+    let events: Vec<_> = state.events.iter().filter(|it| it.number > after_event).collect();
+    let settled_since = state.settled.as_ref().map_or(0, |it| (it.number + 1).saturating_sub(goal));
+    let mut goals = events.rsplit(|it| it.kind == "settled");
+    let own = goals.nth(usize::try_from(settled_since).unwrap_or(usize::MAX)).unwrap_or_default();
+    own.iter()
+        .filter(|it| it.kind == "step" && it.outcome == "done")
+        .map(|it| it.what.clone())
+        .collect()
+}
+
 /// Queues a record, with this agent's host and time.
 pub(crate) fn push(cluster: &AgentContext, log: Log, record: Record) {
     let host = cluster.host.name().unwrap_or_default().to_owned();
@@ -92,7 +139,10 @@ pub(super) fn own_apply(
             operation = Some(Operation::start(&cluster, Log::Operations, record));
         }
         if let Some(operation) = operation.take_if(|_| line.kind() == Kind::End) {
-            operation.end_with_outcome(line.outcome(), &line.text);
+            match line.goal {
+                0 => operation.end_with_outcome(line.outcome(), &line.text),
+                goal => host::spawn(operation.end_with_goal(goal, Some(line.clone()))),
+            }
         }
     }))
 }

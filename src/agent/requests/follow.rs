@@ -196,7 +196,7 @@ async fn conclude(
 }
 
 /// The result of a goal that is over.
-pub(crate) fn verdict(state: &ControlState, goal: u64) -> (Outcome, String) {
+pub(super) fn verdict(state: &ControlState, goal: u64) -> (Outcome, String) {
     match state.settled.as_ref().filter(|settled| settled.number == goal) {
         Some(settled) => (outcome_of(settled.outcome), settled.reason.clone()),
         None => match &state.goal {

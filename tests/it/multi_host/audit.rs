@@ -28,7 +28,7 @@ fn operations_are_recorded_and_secrets_are_not() -> Result<()> {
     a_broken_log_only_warns(&hosts)?;
 
     run(&hosts, "pki revoke bob")?;
-    await_record(&hosts, "pki", "done", "revoke")?;
+    await_record(&hosts, "pki", "done", "holder bob")?;
     let text = run(&hosts, "events --audit")?;
     println!("{text}");
     ensure!(!text.contains(SECRET) && !text.contains('\x1b'));
@@ -51,8 +51,8 @@ fn soak_restores_of_stock_etcd_are_recorded() -> Result<()> {
     undo_from_the_workstation(&hosts)?;
     let manager = hosts.manager().display().to_string();
     let killed_restore = format!(
-        "{manager} restore --confirm many & \
-         for _ in $(seq 600); do {manager} report && break; sleep 0.1; done; kill -9 $!"
+        "{manager} restore --revision 3 --confirm many & \
+         while kill -0 $! && ! {manager} report 2>/dev/null; do sleep 0.1; done; kill -9 $!"
     );
     hosts.shell(OPERATOR, &killed_restore)?;
     await_record(&hosts, "recover", "done", "restore")?;
@@ -156,6 +156,8 @@ fn readers_see_no_values(hosts: &Hosts) -> Result<()> {
     hosts.set("[defaults.environment]\nAPI_PIN = \"HUSH two\"")?;
     ["plan", "plan --output json"].into_iter().try_for_each(compare)?;
     hosts.apply()?;
+    let steps = await_record(hosts, "apply", "done", "restart n2")?[0]["steps"].to_string();
+    ensure!(steps.contains("restart n1") && !steps.contains("cluster"), "{steps}");
     fs::remove_file(hosts.spec())?;
     ["events", "spec", "spec --revision 1", "env n1"].into_iter().try_for_each(compare)?;
     let status = as_reader(hosts, "status --output json")?;
@@ -199,7 +201,7 @@ fn a_broken_log_only_warns(hosts: &Hosts) -> Result<()> {
     fs::create_dir_all(&file)?;
     let await_warning = |is_expected| {
         wait::until_blocking(SOON, "the warning changes", || {
-            let warnings = hosts.status_of(15)?["warnings"].to_string();
+            let warnings = hosts.status_of(15)?["notes"].to_string();
             ensure!(warnings.contains("audit log") == is_expected, "{warnings}");
             Ok(())
         })

@@ -17,10 +17,8 @@ use wire::agentpb::{
 };
 
 use super::{PREFIX_BYTES, calls::Ending, first_message};
-use crate::requests::{audited::Operation, follow::verdict};
+use crate::requests::audited::{Operation, RESULT_MAX};
 
-/// How long to wait for the result of work that outlasts its caller.
-const RESULT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// How long a recovery may take to appear in the control log after its caller has left.
 const RECOVERY_START_MAX: Duration = Duration::from_secs(10);
 
@@ -101,19 +99,12 @@ impl Seen {
 }
 
 async fn conclude(operation: Operation, seen: Seen, ending: Ending, recovery: u64) {
-    let (cluster, goal) = (operation.cluster.clone(), seen.goal);
+    if seen.goal != 0 {
+        return operation.end_with_goal(seen.goal, seen.last).await;
+    }
+    let cluster = operation.cluster.clone();
     // A failure may only be the caller's timeout, after which the work continues.
     let may_continue = seen.last.as_ref().is_none_or(|last| last.outcome() == Outcome::Failed);
-    if may_continue && goal != 0 {
-        let is_over = |state: &ControlState| {
-            state.goal_number > goal || state.goal_number == goal && state.goal.is_none()
-        };
-        if seen.last.is_none() || !is_over(&cluster.control.state()) {
-            cluster.until(is_over).await;
-            let (outcome, text) = verdict(&cluster.control.state(), goal);
-            return operation.end_with_outcome(outcome, &text);
-        }
-    }
     if may_continue && ending == Ending::Recovery {
         let limit = if seen.last.is_none() { RECOVERY_START_MAX } else { Duration::ZERO };
         let started = cluster.until(|state| state.recovery_number >= recovery);

@@ -99,5 +99,8 @@ fn text(record: &Record) -> String {
     if !result.is_empty() {
         line += &format!(": {result}");
     }
+    if !record.steps.is_empty() {
+        line += &format!("; steps: {}", record.steps.join("; "));
+    }
     agent::escape_controls(&line)
 }
