@@ -75,12 +75,14 @@ where
 
 /// Whether another agent makes the call, for its own work or for a request that it has recorded.
 fn is_from_agent(request: &Request<Body>) -> bool {
-    let over_tcp = request.extensions().get::<Option<Caller>>();
-    // An agent reads other hosts' backups through the same client as the command line.
-    let reads_backup =
-        request.uri().path().ends_with("/ReadBackupFile") && over_tcp.is_some_and(Option::is_some);
-    (reads_backup || request.headers().contains_key(FORWARDED))
-        && over_tcp.is_some_and(|caller| caller.as_ref().is_none_or(|it| it.host().is_ok()))
+    let is_forwarded = request.headers().contains_key(FORWARDED);
+    // Agents read each other's backups all the time, and do not mark those calls.
+    let is_copy = request.uri().path().ends_with("/ReadBackupFile");
+    match request.extensions().get::<Option<Caller>>() {
+        Some(Some(caller)) => caller.host().is_ok() && (is_forwarded || is_copy),
+        Some(None) => is_forwarded,
+        None => false,
+    }
 }
 
 async fn record<S>(
