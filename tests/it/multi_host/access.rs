@@ -24,8 +24,6 @@ use crate::harness::{
 };
 
 const PAGE: &str = include_str!("../../../docs/reference/ports.md");
-const METRICS: &str = "[agent]\nmetrics = ':2377'\n\
-    [defaults.flags]\nlisten-metrics-urls = 'http://0.0.0.0:2381'\n";
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// The table's header and rows.
@@ -72,7 +70,7 @@ fn create_credentials(hosts: &Hosts) -> Result<()> {
         "pki issue viewer --for reader",
         "pki issue ann --for operator",
         "pki issue bob --for operator",
-        "member remove n17",
+        "member remove n3",
     ] {
         hosts.succeed(&words(command))?;
     }
@@ -128,7 +126,7 @@ fn caller<'a>(hosts: &'a Hosts, credential: &str, group: u64) -> Result<Caller<'
 }
 
 fn check_table(server: Kind) -> Result<Hosts> {
-    let hosts = Hosts::new(Profile { settings: METRICS, ..Profile::of(server) })?;
+    let hosts = Hosts::new(Profile::of(server))?;
     create_credentials(&hosts)?;
     let group = hosts.call((hosts.certificates_of(16), "agent"), 15, greet)?.group;
     let table = table();

@@ -9,7 +9,7 @@ use std::{
 use agent::{AgentError, enrol::Token};
 use disk::Directory;
 use spec::agent_file::{self, AgentFile};
-use supervise::{dirs::make_private, discover, process::data_dir_owner};
+use supervise::{NodeDir, dirs::make_private, discover, process::data_dir_owner};
 
 use crate::{connect::offline, environment::Environment, reporter::Reporter};
 
@@ -62,7 +62,13 @@ pub(super) fn check(
 
 fn check_no_node_runs(file: &AgentFile) -> Result<(), Obstacle> {
     let state_dir = file.state_dir.canonicalize().unwrap_or_else(|_| file.state_dir.clone());
-    discover::nodes_with_shim(&state_dir).pop_first().map(Obstacle::NodeRuns).map_or(Ok(()), Err)
+    // A container on this machine may run other nodes under the same path.
+    let is_here = |name: &String| NodeDir::of(&state_dir, name).root().exists();
+    discover::nodes_with_shim(&state_dir)
+        .into_iter()
+        .find(is_here)
+        .map(Obstacle::NodeRuns)
+        .map_or(Ok(()), Err)
 }
 
 /// The certificates come last: while they are in place, an interrupted command can be repeated.

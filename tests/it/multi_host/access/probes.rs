@@ -14,7 +14,7 @@ use wire::{
 use crate::harness::hosts::{Hosts, OPERATOR, joined};
 
 /// The exit statuses of curl when the server ends the handshake, or the connection after it.
-const REFUSED_BY_TLS: [i32; 5] = [16, 35, 52, 55, 56];
+const REFUSED_BY_TLS: [i32; 6] = [16, 18, 35, 52, 55, 56];
 /// A key that the user `billing` may use and one that it may not, each also in base64.
 const KEYS: [(&str, &str); 2] = [("/own", "L293bg=="), ("/other", "L290aGVy")];
 /// etcd's reasons for denying a request.

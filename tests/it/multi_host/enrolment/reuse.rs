@@ -114,7 +114,7 @@ fn soak_a_new_agent_does_not_follow_another_cluster_with_the_same_ca() -> Result
         let spec = site.run(machine, "cd / && etcd-manager spec")?;
         ensure_safety!(!spec.out.contains("[cluster]"), "the agent has joined: {spec:?}");
         site.expect(0, machine, release)?;
-        site.expect(0, OPERATOR, &format!("etcd-manager {command} --timeout 90s"))?;
+        site.expect(0, OPERATOR, APPLY)?;
         site.await_healthy(voters)?;
     }
     Ok(())
