@@ -224,9 +224,12 @@ impl Schedule {
         // Prune first, because a directory may be too full for the copy.
         let mut faults = dirs.faults.clone();
         faults.extend(prune(dirs, record).await.err().map(|it| it.to_string()));
-        match copy::fetch_last(dirs, record).await {
-            Ok(true) => faults.extend(prune(dirs, record).await.err().map(|it| it.to_string())),
-            Ok(false) => {}
+        let fetched = copy::fetch_last(dirs, record).await;
+        match &fetched {
+            Ok(copy::Fetched::Copied) => {
+                faults.extend(prune(dirs, record).await.err().map(|it| it.to_string()))
+            }
+            Ok(_) => {}
             Err(error) => faults.push(error.to_string()),
         }
         self.maintenance_failed = (!faults.is_empty()).then(Instant::now);
@@ -234,7 +237,8 @@ impl Schedule {
         let kept = dirs.manifests().await;
         let last = record.taken.as_ref().map(|(taken, _)| &taken.id);
         let last = kept.iter().find(|it| Some(&it.id.to_string()) == last);
-        self.has_other_keys = last.is_some_and(|it| it.recipients != dirs.keyring.recipients());
+        self.has_other_keys = matches!(fetched, Ok(copy::Fetched::SkippedPlain))
+            || last.is_some_and(|it| it.recipients != dirs.keyring.recipients());
         faults.extend(dirs.keyring.missing_key(&kept));
         dirs.cluster.tasks.set_warning(Self::NAME, (!faults.is_empty()).then(|| faults.join("; ")));
     }

@@ -162,15 +162,13 @@ impl Refill<'_> {
 
     /// The backups that another source has intact and the retention rules would keep here, the latest first.
     fn missing_backups(&self) -> Vec<BackupId> {
-        let (own, keyring) = (&self.target.inventory, self.target.store.keyring());
+        let own = &self.target.inventory;
         let mut all: Vec<Backup> =
             own.backups.iter().filter(|backup| backup.whole().is_some()).cloned().collect();
         let mut missing = BTreeSet::new();
         for route in self.catalog.routes() {
             let id = route.manifest.id;
-            // Do not spread backups taken before encryption was enabled.
-            let may_spread = !keyring.encrypts()
-                || !route.manifest.recipients.is_empty()
+            let may_spread = self.target.store.accepts_copy(route.manifest)
                 || own.backups.iter().any(|backup| backup.id == id);
             if may_spread && all.iter().all(|backup| backup.id != id) {
                 let verified = route.is_verified.then(|| Verified::new(0));

@@ -232,15 +232,13 @@ impl Uploader {
     ) -> io::Result<Option<(&'a Store, Manifest)>> {
         let all: BTreeSet<BackupId> = dirs.iter().flat_map(|(_, files)| ids(files)).collect();
         self.pruned.retain(|id| all.contains(id));
-        let encrypts = self.store.keyring().encrypts();
         for id in all.into_iter().rev().filter(|id| !self.pruned.contains(id)) {
             if self.backups.get(&id).and_then(Backup::whole).is_some() {
                 continue;
             }
             let copy = dirs.iter().find_map(|(dir, files)| {
                 let manifest = dir.backup(id, files).ok()??.whole()?.clone();
-                // Backups taken before encryption was enabled do not leave the host.
-                (!encrypts || !manifest.recipients.is_empty()).then_some((*dir, manifest))
+                self.store.accepts_copy(&manifest).then_some((*dir, manifest))
             });
             if copy.is_none() {
                 continue;

@@ -19,19 +19,27 @@ use crate::{cluster::AgentContext, group::connection::Target};
 /// The timeout for the first message of a transfer.
 const FIRST_MAX: Duration = Duration::from_secs(30);
 
-/// Fetches the last backup into each of this host's directories that lacks it. Returns whether any
-/// copy was fetched.
+/// The result of fetching a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fetched {
+    Nothing,
+    Copied,
+    /// The backup was taken before encryption was enabled.
+    SkippedPlain,
+}
+
+/// Fetches the last backup into each of this host's directories that lacks it.
 pub(super) async fn fetch_last(
     dirs: &BackupDirs,
     record: &BackupRecord,
-) -> Result<bool, BackupError> {
-    let Some((taken, _)) = &record.taken else { return Ok(false) };
+) -> Result<Fetched, BackupError> {
+    let Some((taken, _)) = &record.taken else { return Ok(Fetched::Nothing) };
     if taken.host == dirs.cluster.host.name().unwrap_or_default() {
-        return Ok(false);
+        return Ok(Fetched::Nothing);
     }
     let id: BackupId = taken.id.parse()?;
     let _guard = dirs.cluster.backups.lock.lock().await;
-    let (mut is_fetched, mut faults) = (false, Vec::new());
+    let (mut outcome, mut faults) = (Fetched::Nothing, Vec::new());
     for store in &dirs.stores {
         let (dir, owned) = (store.dir(), store.clone());
         let fetched = match dirs.work(dir, move || owned.find(id)).await {
@@ -39,11 +47,13 @@ pub(super) async fn fetch_last(
             Ok(None) => fetch(dirs, taken, id, store).await,
             Err(why) => Err(why),
         };
-        is_fetched |= fetched.is_ok();
-        faults.extend(fetched.err().map(|why| format!("{}: {why}", dir.display())));
+        match fetched {
+            Ok(fetched) => outcome = fetched,
+            Err(why) => faults.push(format!("{}: {why}", dir.display())),
+        }
     }
     if faults.is_empty() {
-        return Ok(is_fetched);
+        return Ok(outcome);
     }
     Err(Failure::NotCopied { id, directories: faults }.into())
 }
@@ -53,7 +63,7 @@ async fn fetch(
     taken: &TakenBackup,
     id: BackupId,
     store: &Store,
-) -> Result<(), BackupError> {
+) -> Result<Fetched, BackupError> {
     let cluster = &dirs.cluster;
     let group = cluster.group.as_ref().ok_or(Refusal::NoGroup)?;
     let spec = cluster.spec().map_err(BackupError::invalid_spec)?;
@@ -70,6 +80,9 @@ async fn fetch(
         .map_err(Failure::InvalidManifest)?;
     if manifest.id != id {
         return Err(Failure::WrongBackup { host: taken.host.clone(), id: manifest.id }.into());
+    }
+    if !store.accepts_copy(&manifest) {
+        return Ok(Fetched::SkippedPlain);
     }
     let dir = store.dir();
     let (started, disk, host) = (store.clone(), dirs.disk(), dirs.host.clone());
@@ -97,7 +110,7 @@ async fn fetch(
     finish.await?;
     dirs.remember(store).await;
     tracing::info!("copied backup {id} from {}", taken.host);
-    Ok(())
+    Ok(Fetched::Copied)
 }
 
 /// Streams a local backup to another host: first the manifest, then the stored snapshot.

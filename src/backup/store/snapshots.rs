@@ -51,6 +51,12 @@ impl Store {
         Ok(manifest)
     }
 
+    /// Whether a backup may be copied here. One taken before encryption was enabled must not spread.
+    #[must_use]
+    pub const fn accepts_copy(&self, manifest: &Manifest) -> bool {
+        !self.keyring.encrypts() || !manifest.recipients.is_empty()
+    }
+
     /// Returns the temporary path for a new backup, after removing this host's earlier unfinished
     /// files.
     pub fn begin(&self, id: BackupId, host: &str) -> io::Result<PathBuf> {

@@ -405,6 +405,7 @@ fn once_there_is_a_key_nothing_leaves_the_host_in_the_clear() {
     let mut host = Host::new(12, 3);
     host.dir = host.dir.with_keyring(Keyring::parse(&generate_key().0).unwrap());
     let encrypted = host.back_up(6);
+    assert!(host.dir.accepts_copy(&encrypted) && !host.dir.accepts_copy(&host.first));
     host.upload(&mut host.uploader()).unwrap();
     host.assert_restores(&encrypted);
     for (key, object) in &host.state().objects {
