@@ -95,10 +95,14 @@ fn keep_delta_bases(
     let oldest = now_s.saturating_sub(rules.deltas.as_secs());
     let mut reached = BackupId { epoch: 0, revision: 0, at_s: 0 };
     for (candidate, verdict) in evaluated.iter_mut().rev() {
+        // A store that denies deletion has hundreds of these, and each search reads all deltas.
+        if matches!(verdict, RetentionVerdict::Delete(_)) && candidate.id.at_s < oldest {
+            continue;
+        }
         let next = restorable_to(candidate.id, &deltas);
         let begins =
             next > candidate.id && (next.epoch, next.revision) > (reached.epoch, reached.revision);
-        if *verdict == RetentionVerdict::Delete(NO_RULE) && begins && candidate.id.at_s >= oldest {
+        if *verdict == RetentionVerdict::Delete(NO_RULE) && begins {
             *verdict = RetentionVerdict::Keep(vec!["base for recent deltas"]);
         }
         if matches!(verdict, RetentionVerdict::Keep(_)) {

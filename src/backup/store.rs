@@ -20,7 +20,7 @@ pub use discover::{stores_at, stores_in};
 pub use documents::Backup;
 pub(crate) use files::{NOT_READ_BACK, if_found};
 pub use names::cluster_of;
-pub(crate) use names::{ids, was_tried};
+pub(crate) use names::{id_of, ids, was_tried};
 pub use remote::{CHUNK_BYTES, RemoteFiles};
 pub use survey::Survey;
 

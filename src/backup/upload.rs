@@ -4,6 +4,7 @@
 //! Nothing is deleted because a local directory lacks it. The retention rules are applied to the
 //! store's own content.
 
+mod listing;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -12,12 +13,13 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, ErrorKind},
     path::PathBuf,
+    time::Duration,
 };
 
 use bucket::Refusal;
 use spec::BackupSpec;
 
-use self::transfer::Transfer;
+use self::{listing::PendingListing, transfer::Transfer};
 use crate::{
     chain::missing,
     delta::DeltaId,
@@ -25,11 +27,13 @@ use crate::{
     inventory::Inventory,
     manifest::{Manifest, Verified},
     retention::{RetentionVerdict, evaluate},
-    store::{Backup, Store, deltas_in, ids, if_found, quarantined_in, set_aside_in, was_tried},
+    store::{Backup, Store, deltas_in, ids, if_found, set_aside_in, was_tried},
 };
 
 /// The most deltas that one step sends or deletes.
 const DELTAS_A_STEP: usize = 20;
+/// A step waits this long for a listing that it has started, then continues without it.
+const LISTING_WAIT: Duration = Duration::from_secs(1);
 
 /// Uploads to one object store. It caches the store's content, because listings cost money and may
 /// be stale.
@@ -43,8 +47,12 @@ pub struct Uploader {
     deltas: BTreeMap<DeltaId, u64>,
     /// Damaged deltas. They are deleted once their revisions have been sent again or pruned.
     quarantined: Vec<DeltaId>,
-    /// Whether the cached listing is still valid.
-    is_listed: bool,
+    /// The files of backups at the last listing; `None` until the first one has finished.
+    backup_files: Option<BTreeMap<String, u64>>,
+    /// Whether another listing must be started.
+    is_stale: bool,
+    listing: Option<PendingListing>,
+    listing_wait: Duration,
     transfer: Option<Transfer>,
     /// Backups pruned from the store. They are not sent again while a directory still has them.
     pruned: BTreeSet<BackupId>,
@@ -64,8 +72,8 @@ pub struct Uploader {
     unpruned: Option<String>,
     /// How the store has refused the last deletion. If it is denied, pruning is left to lifecycle rules.
     deletion_refusal: Option<Refusal>,
-    /// A warning about objects that the last listing has skipped.
-    skipped: Option<String>,
+    /// Why the last listing failed, or which objects it skipped.
+    listing_warning: Option<String>,
 }
 
 /// The result of one step.
@@ -109,7 +117,10 @@ impl Uploader {
             backups: BTreeMap::new(),
             deltas: BTreeMap::new(),
             quarantined: Vec::new(),
-            is_listed: false,
+            backup_files: None,
+            is_stale: true,
+            listing: None,
+            listing_wait: LISTING_WAIT,
             transfer: None,
             pruned: BTreeSet::new(),
             pruned_deltas: None,
@@ -120,13 +131,13 @@ impl Uploader {
             has_changed: true,
             unpruned: None,
             deletion_refusal: None,
-            skipped: None,
+            listing_warning: None,
         }
     }
 
     /// Makes the next step list the store again, in case another host has changed it.
     pub const fn refresh(&mut self) {
-        self.is_listed = false;
+        self.is_stale = true;
     }
 
     #[must_use]
@@ -145,20 +156,20 @@ impl Uploader {
                 .keyring()
                 .missing_key(kept)
                 .or(unpruned)
-                .or_else(|| self.skipped.clone()),
+                .or_else(|| self.listing_warning.clone()),
             is_deletion_denied: self.is_deletion_denied(),
         }
     }
 
-    /// The files of the store as they were last listed or written.
+    /// The files of the store as they were last listed or written; `None` before the first listing.
     #[must_use]
-    pub fn inventory(&self) -> Inventory {
-        Inventory {
+    pub fn inventory(&self) -> Option<Inventory> {
+        self.is_listed().then(|| Inventory {
             backups: self.backups.values().rev().cloned().collect(),
             deltas: self.deltas.clone().into_iter().collect(),
             quarantined: self.quarantined.clone(),
             ..Inventory::default()
-        }
+        })
     }
 
     /// Sends some deltas and one part of a backup, the latest state first, and prunes. After an
@@ -168,28 +179,19 @@ impl Uploader {
     }
 
     fn try_step(&mut self, dirs: &[Store], now_s: u64) -> io::Result<Step> {
-        if !self.is_listed {
-            let survey = self.store.survey()?;
-            self.backups = survey.backups.into_iter().map(|it| (it.id, it)).collect();
-            self.skipped = survey.warnings.into_iter().next();
-            let files = self.store.files()?;
-            self.deltas = deltas_in(&files);
-            // Where deletion is denied, a damaged delta is emptied instead.
-            self.deltas.retain(|_, bytes| *bytes > 0);
-            self.quarantined = quarantined_in(&files).collect();
-            self.unreadable.clear();
-            (self.is_listed, self.has_changed, self.unpruned) = (true, true, None);
-        }
+        self.update_listing()?;
         // An unreadable directory is reported by the task that writes to it.
         let in_turn = dirs.iter().cycle().skip(self.read_failures).take(dirs.len());
         let dirs: Vec<_> = in_turn.filter_map(|it| Some((it, it.files().ok()?))).collect();
         let next = if self.transfer.is_none() { self.next_backup(&dirs)? } else { None };
         self.send_verifications(&dirs, now_s)?;
-        self.withdraw_deltas(&dirs)?;
+        if self.is_listed() {
+            self.withdraw_deltas(&dirs)?;
+        }
         let mut step = self.send_deltas(&dirs)?;
         // Prune only after the deltas are sent, because a backup may be kept just as their base.
-        if self.has_changed && self.unpruned.is_none() && self.transfer.is_none() && !step.has_more
-        {
+        let is_idle = self.listing.is_none() && self.transfer.is_none() && !step.has_more;
+        if self.has_changed && self.unpruned.is_none() && is_idle {
             let error = self.prune(now_s).err();
             if let Some(error) = &error {
                 self.deletion_refusal = Refusal::of(error);
@@ -211,6 +213,45 @@ impl Uploader {
             step = Step { bytes: step.bytes + sent?, has_more: true };
         }
         Ok(step)
+    }
+
+    /// Starts a listing if one is due, and updates the cache if one has finished.
+    fn update_listing(&mut self) -> io::Result<()> {
+        let was_stale = self.is_stale;
+        let (listing, wait) = match self.listing.take() {
+            Some(listing) => (listing, Duration::ZERO),
+            None if was_stale => {
+                self.is_stale = false;
+                let (backups, deltas) = (self.backups.clone(), self.deltas.clone());
+                (PendingListing::start(self.store.clone(), backups, deltas)?, self.listing_wait)
+            }
+            None => return Ok(()),
+        };
+        let Some(result) = listing.poll(wait, &self.backups, &self.deltas) else {
+            self.listing = Some(listing);
+            return if was_stale { self.check_reachable() } else { Ok(()) };
+        };
+        let content = result.inspect_err(|error| {
+            self.listing_warning = Some(format!("cannot list the backups: {error}"));
+        })?;
+        (self.backups, self.deltas) = (content.backups, content.deltas);
+        (self.quarantined, self.listing_warning) = (content.quarantined, content.warning);
+        self.backup_files = Some(content.backup_files);
+        self.unreadable.clear();
+        (self.has_changed, self.unpruned) = (true, None);
+        Ok(())
+    }
+
+    /// Distinguishes an outage from a long listing, by asking for a backup that cannot exist.
+    fn check_reachable(&self) -> io::Result<()> {
+        match self.store.find(BackupId { epoch: 0, revision: 0, at_s: 0 }) {
+            Err(error) if Refusal::of(&error).is_none() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    const fn is_listed(&self) -> bool {
+        self.backup_files.is_some()
     }
 
     fn is_deletion_denied(&self) -> bool {
@@ -250,10 +291,11 @@ impl Uploader {
                 Err(error) if Refusal::of(&error) == Some(Refusal::Denied) => None,
                 found => found?,
             };
-            match found.filter(|it| it.whole().is_some()) {
-                Some(there) => self.backups.insert(id, there),
-                None => return Ok(copy),
-            };
+            let is_intact = found.as_ref().is_some_and(|it| it.whole().is_some());
+            self.backups.extend(found.map(|it| (id, it)));
+            if !is_intact {
+                return Ok(copy);
+            }
         }
         Ok(None)
     }
@@ -342,11 +384,14 @@ impl Uploader {
         let base = |id: &DeltaId| {
             backups.iter().rposition(|it| it.epoch == id.end.epoch && it.revision < id.end.revision)
         };
+        // Before the first listing any delta may be a duplicate, so send only those that the latest
+        // state needs.
+        let first_base = if self.is_listed() { 0 } else { backups.len().saturating_sub(1) };
         for (dir, files) in dirs {
             let local: Vec<DeltaId> = deltas_in(files).into_keys().collect();
             let mut due = missing(&local, &self.delta_ids());
             due.retain(|(id, _)| {
-                base(id).is_some()
+                base(id) >= Some(first_base)
                     && Some(id.end) > self.pruned_deltas
                     && !self.unreadable.contains(&(dir.dir().to_owned(), *id))
             });
@@ -379,8 +424,10 @@ impl Uploader {
                 self.deletion_refusal = None;
             }
         }
-        if self.backups.len() < backups.len() {
-            self.store.clear()?;
+        if self.backups.len() < backups.len()
+            && let Some(files) = &self.backup_files
+        {
+            self.store.clear_among(files)?;
         }
         let gone: Vec<DeltaId> =
             evaluated.deltas.iter().take(DELTAS_A_STEP).map(|(id, _)| *id).collect();

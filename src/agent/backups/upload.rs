@@ -156,9 +156,10 @@ impl Task {
                 Ok(step) => started + least_time(*step, desired.rate),
                 Err(_) => Instant::now() + pause.unwrap_or(POLL_INTERVAL),
             };
-            let listing =
-                || ListedLocation { store: store.clone(), inventory: uploader.inventory() };
-            self.publish_listing(step.is_ok().then(listing));
+            let inventory = uploader.inventory().filter(|_| step.is_ok());
+            self.publish_listing(
+                inventory.map(|inventory| ListedLocation { store: store.clone(), inventory }),
+            );
             let has = uploader.uploaded();
             if has.restorable_to < std::mem::replace(&mut restorable_to, has.restorable_to) {
                 uploaded_ms = None;

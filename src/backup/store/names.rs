@@ -35,7 +35,7 @@ pub(crate) fn was_tried(names: &BTreeMap<String, u64>, id: BackupId) -> bool {
 }
 
 /// The backup that a file belongs to.
-pub(super) fn id_of(name: &str) -> Option<BackupId> {
+pub(crate) fn id_of(name: &str) -> Option<BackupId> {
     let (id, ending) = name.split_once('.')?;
     let is_known = ending == "json"
         || ending == "verified.json"

@@ -1,6 +1,7 @@
 //! Writes, reads and deletes the snapshot files of backups, in an order that is safe against crashes.
 
 use std::{
+    collections::BTreeMap,
     io,
     path::{Path, PathBuf},
 };
@@ -113,7 +114,11 @@ impl Store {
 
     /// Removes files that a crash left behind while a backup was being written or deleted.
     pub fn clear(&self) -> io::Result<()> {
-        let names = self.names()?;
+        self.clear_among(&self.names()?)
+    }
+
+    /// Like [`Store::clear`], with an earlier listing.
+    pub(crate) fn clear_among(&self, names: &BTreeMap<String, u64>) -> io::Result<()> {
         let whole = |id: BackupId| names.contains_key(&format!("{id}{MANIFEST}"));
         let ids = names.keys().filter_map(|name| id_of(name));
         let newest = ids.filter(|id| whole(*id)).map(|id| id.at_s).max().unwrap_or_default();

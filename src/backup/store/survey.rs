@@ -1,6 +1,6 @@
 //! Lists the backups of a store, skipping objects that cannot be named or read.
 
-use std::io;
+use std::{collections::BTreeMap, io};
 
 use bucket::Refusal;
 
@@ -23,12 +23,17 @@ impl Store {
     /// # Errors
     /// The directory cannot be read, or the object store fails.
     pub fn survey(&self) -> io::Result<Survey> {
+        Ok(self.survey_with_files()?.0)
+    }
+
+    /// Also returns the names and sizes of all files, from the same listing.
+    pub(crate) fn survey_with_files(&self) -> io::Result<(Survey, BTreeMap<String, u64>)> {
         let (names, foreign) = match self.bucket().map(bucket::Bucket::list).transpose()? {
             Some(listing) => {
                 let warning = listing.warning();
                 (listing.objects, warning)
             }
-            None => (self.names()?, None),
+            None => (self.files()?, None),
         };
         let (mut backups, mut unreadable) = (Vec::new(), Vec::new());
         for id in ids(&names).into_iter().rev() {
@@ -46,10 +51,7 @@ impl Store {
             more => format!("skipped backup {id} and {more} older, which cannot be read: {error}"),
         });
         let has_unreadable = skipped.is_some();
-        Ok(Survey {
-            backups,
-            has_unreadable,
-            warnings: skipped.into_iter().chain(foreign).collect(),
-        })
+        let warnings = skipped.into_iter().chain(foreign).collect();
+        Ok((Survey { backups, has_unreadable, warnings }, names))
     }
 }

@@ -6,7 +6,7 @@ use disk::{Open, sim::SimDisk};
 use sha2::{Digest, Sha256};
 
 use super::{
-    names::{MANIFEST, PART, id_of},
+    names::{MANIFEST, PART},
     snapshots::LEFT_OVER_S,
     *,
 };

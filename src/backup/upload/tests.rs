@@ -1,5 +1,7 @@
 //! Uploader tests against an in-memory store that fails, lags and flips bits.
 
+mod slow_listing;
+
 use std::{ops::Range, sync::Arc};
 
 use bucket::{Bucket, Listing, Objects, PART_BYTES, StoreError};
@@ -32,6 +34,8 @@ struct State {
     /// Objects whose keys contain this are in an archive tier.
     archived: Option<String>,
     flips: bool,
+    /// A listing returns only while this is unlocked.
+    listing_gate: Arc<Mutex<()>>,
 }
 
 #[derive(Debug, Default)]
@@ -61,7 +65,10 @@ impl Objects for Memory {
         let all = state.stale.as_ref().unwrap_or(&state.objects).iter();
         let below =
             all.filter_map(|(key, it)| Some((key.strip_prefix(prefix)?.into(), it.len() as u64)));
-        Ok(Listing { objects: below.collect(), ..Listing::default() })
+        let (objects, gate) = (below.collect(), state.listing_gate.clone());
+        drop(state);
+        drop(gate.lock());
+        Ok(Listing { objects, ..Listing::default() })
     }
 
     fn size(&self, key: &str) -> io::Result<u64> {
@@ -155,7 +162,8 @@ impl Host {
     fn uploader(&self) -> Uploader {
         let text = "[cluster]\nname = \"c\"\n[[node]]\nname = \"n\"\nhost = \"127.0.0.1\"\n[backup]\nto = \"s3://b\"\nkeep-last = 1\n";
         let desired = spec::parse("/c/c.toml".as_ref(), text).unwrap().spec.backup.unwrap();
-        Uploader::new(self.remote(), desired, "/scratch/checkpoint".into())
+        let uploader = Uploader::new(self.remote(), desired, "/scratch/checkpoint".into());
+        Uploader { listing_wait: Duration::MAX, ..uploader }
     }
 
     fn step(&self, uploader: &mut Uploader) -> io::Result<Step> {

@@ -1,0 +1,84 @@
+//! Uploads while a listing is blocked.
+
+use super::*;
+
+fn await_listing_call(host: &Host) {
+    while host.count("list") == 0 {
+        std::thread::yield_now();
+    }
+}
+
+fn finish_listing(uploader: &mut Uploader) {
+    while uploader.listing.is_some() {
+        uploader.update_listing().unwrap();
+        std::thread::yield_now();
+    }
+}
+
+#[test]
+fn one_step_sends_new_deltas_while_a_listing_is_blocked() {
+    for (is_restarted, old_deltas) in [(false, 3000), (true, 10)] {
+        let earlier = Host::new(12, 3);
+        let mut uploader = earlier.uploader();
+        earlier.upload(&mut uploader).unwrap();
+        let host = Host { memory: earlier.memory, ..Host::new(20, 3) };
+        if is_restarted {
+            uploader = host.uploader();
+        }
+        let old = (1..=old_deltas).map(|after| {
+            let end = BackupId { epoch: 0, revision: after + 1, at_s: 1 };
+            let id = DeltaId { end, after, is_encrypted: false };
+            (format!("c-0e88c01b/{id}"), Bytes::from_static(b"old"))
+        });
+        host.state().objects.extend(old);
+        host.state().calls.clear();
+        let gate = host.state().listing_gate.clone();
+        let blocked = gate.lock();
+        uploader.listing_wait = Duration::ZERO;
+        uploader.refresh();
+        uploader.update_listing().unwrap();
+        await_listing_call(&host);
+
+        host.step(&mut uploader).unwrap();
+        assert_eq!(uploader.uploaded().restorable_to.unwrap().revision, 20);
+        assert_eq!(uploader.inventory().is_none(), is_restarted);
+
+        let puts = host.count("put");
+        drop(blocked);
+        finish_listing(&mut uploader);
+        assert!(uploader.deltas.len() > usize::try_from(old_deltas).unwrap());
+        host.state().denied = "delete";
+        host.state().refusal = Some(Refusal::Denied);
+        host.step(&mut uploader).unwrap();
+        assert_eq!((host.count("list"), host.count("put")), (1, puts));
+        host.state().objects.retain(|_, content| *content != "old");
+        host.assert_restores(&host.first);
+    }
+}
+
+#[test]
+fn a_blocked_listing_defers_pruning_and_hides_no_outage() {
+    let host = Host::new(12, 3);
+    let mut uploader = host.uploader();
+    host.upload(&mut uploader).unwrap();
+    let second = host.back_up(8);
+    host.dir.note_verified(second.id, &Verified::new(2)).unwrap();
+    let gate = host.state().listing_gate.clone();
+    let blocked = gate.lock();
+    uploader.listing_wait = Duration::ZERO;
+    uploader.refresh();
+    host.upload(&mut uploader).unwrap();
+    assert_eq!((uploader.uploaded().verified, host.count("delete")), (Some(second.id), 0));
+
+    host.state().denied = "get";
+    uploader.refresh();
+    host.step(&mut uploader).unwrap_err();
+    host.step(&mut uploader).unwrap_err();
+
+    host.state().denied = "";
+    drop(blocked);
+    finish_listing(&mut uploader);
+    uploader.listing_wait = Duration::MAX;
+    host.upload(&mut uploader).unwrap();
+    assert_eq!(host.remote().list_ids().unwrap(), [second.id].into());
+}
