@@ -163,6 +163,7 @@ fn print(catalog: &Catalog, now_ms: u64, ui: &mut Ui) {
     table.extend(backups.iter().map(|copies| {
         cells(copies, routes.iter().any(|route| route.manifest.id == copies[0].id), now_ms)
     }));
+    add_v2_column(&mut table, &backups.iter().map(|it| it[0].v2_keys).collect::<Vec<_>>());
     ui.print(&base::table(&table));
     let encrypted = backups.iter().filter(|it| it[0].recipients.is_some_and(|it| !it.is_empty()));
     if let count @ 1.. = encrypted.count() {
@@ -223,8 +224,34 @@ fn cells(copies: &[Row<'_>], is_usable: bool, now_ms: u64) -> Vec<String> {
     ]
 }
 
+/// Adds each backup's number of API v2 keys, if any has some. The other columns keep their positions.
+fn add_v2_column(table: &mut [Vec<String>], counts: &[Option<u64>]) {
+    if let [header, rows @ ..] = table
+        && counts.iter().any(|count| *count > Some(0))
+    {
+        header.push("V2-KEYS".to_owned());
+        for (row, count) in rows.iter_mut().zip(counts) {
+            row.push(count.map_or_else(|| "-".to_owned(), |count| count.to_string()));
+        }
+    }
+}
+
 fn age(at_ms: u64, now_ms: u64) -> String {
     let seconds = now_ms.saturating_sub(at_ms) / 1000;
     let unit = if seconds < 3600 { 1 } else { 60 };
     humantime::format_duration(Duration::from_secs(seconds / unit * unit)).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn v2_keys_get_a_column_only_if_a_backup_has_some() {
+        let mut table = vec![Vec::new(); 4];
+        add_v2_column(&mut table, &[Some(0), Some(0), None]);
+        assert!(table.concat().is_empty());
+        add_v2_column(&mut table, &[Some(0), Some(7), None]);
+        assert_eq!(table, [["V2-KEYS"], ["0"], ["7"], ["-"]]);
+    }
 }
