@@ -227,7 +227,7 @@ impl Schedule {
         let fetched = copy::fetch_last(dirs, record).await;
         match &fetched {
             Ok(copy::Fetched::Copied) => {
-                faults.extend(prune(dirs, record).await.err().map(|it| it.to_string()))
+                faults.extend(prune(dirs, record).await.err().map(|it| it.to_string()));
             }
             Ok(_) => {}
             Err(error) => faults.push(error.to_string()),
