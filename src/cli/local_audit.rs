@@ -28,6 +28,9 @@ pub(crate) fn describe(mut matches: &ArgMatches) -> Option<(&'static str, String
     if is_set("dry_run") || is_set("on_host") {
         return None;
     }
+    if is_set("expiring") {
+        return Some((name, "--renew --expiring".to_owned()));
+    }
     let values = arguments.iter().filter_map(|id| matches.get_raw(id)).flatten();
     Some((name, values.map(|value| value.to_string_lossy()).collect::<Vec<_>>().join(" ")))
 }

@@ -113,7 +113,10 @@ impl Address {
 /// Adds the next step to the TLS errors that a wrong flag causes.
 pub(crate) fn with_advice(cause: impl Display) -> String {
     let cause = cause.to_string();
+    // rustls appends a link to its manual.
+    let cause = cause.split(": https://docs.rs/").next().unwrap_or_default().to_owned();
     let advice = [
+        ("close_notify", "The server has stopped, or has revoked the client certificate"),
         ("UnknownIssuer", "Pass the CA that signed the server's certificate"),
         ("CertificateRequired", "Pass a client certificate and its key"),
         ("InvalidContentType", "The server does not use TLS; connect without it"),

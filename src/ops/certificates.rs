@@ -118,6 +118,14 @@ pub async fn register_and_update(
     report.client_certificates = all;
 }
 
+/// The cluster's recorded certificates, and its revoked serial numbers.
+pub async fn recorded(
+    agent: &mut AgentClient<Channel>,
+) -> Result<(Vec<IssuedCertificate>, Vec<String>), ExchangeError> {
+    let answer = call(agent, &[], Contact::Reading).await?;
+    Ok((serde_json::from_str(&answer.issued)?, answer.revoked))
+}
+
 async fn merge(
     agent: &mut AgentClient<Channel>,
     answer: CertificatesResponse,

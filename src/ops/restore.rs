@@ -37,6 +37,7 @@ use self::{
     warnings::{confirm_weaker_auth, weaker_auth, weaker_auth_than_cluster},
 };
 use crate::{
+    audit::{Audited, exit_status},
     catalog::{
         discover::{self, BackupSource, ClusterBackups, Listing},
         key_text::Prefix,
@@ -165,7 +166,10 @@ async fn restore_cluster(
         _ = interrupts.recv() => Err(Failure::new(HELD, INTERRUPTED)),
         staged = Box::pin(staged) => staged,
     }?;
+    let audited =
+        Audited::start(Some(agent.clone()), "restore", source.name(), environment, reporter).await;
     let done = run_restore(&mut agent, &staged, arguments, reporter).await;
+    audited.end(exit_status(&done), "", reporter).await;
     clean_up(&mut agent, &done, file, &staged.path, is_remote, reporter).await;
     done
 }

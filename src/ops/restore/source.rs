@@ -165,6 +165,18 @@ impl RestoreSource<'_> {
         )))
     }
 
+    /// Identifies the source in the audit log.
+    pub(super) fn name(&self) -> String {
+        match self {
+            Self::File { file: path, .. } | Self::Dir { dir: path, .. } => {
+                path.display().to_string()
+            }
+            Self::Backup(point) => {
+                format!("backup {}, revision {}", point.manifest.id, point.state.revision)
+            }
+        }
+    }
+
     pub(super) const fn bytes(&self) -> u64 {
         match self {
             Self::File { bytes, .. } | Self::Dir { bytes, .. } => *bytes,

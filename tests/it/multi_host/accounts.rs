@@ -102,6 +102,10 @@ fn applications_are_confined(server: Kind) -> Result<()> {
     }
     ok("user remove db", "revoked  db")?;
     expect(&hosts, "ctl role get db", 1, "not found")?;
+    // A host has no CA, but knows the certificate.
+    let removed = hosts.run_at(15, &["user", "remove", "web"])?;
+    ensure!(removed.code == 0 && removed.out.contains("revoked  web"), "{removed:?}");
+    expect(&hosts, "user add web --role web", 5, "--renew")?;
     expect(&hosts, "user remove root", 5, "root")?;
     hosts.shell(
         15,

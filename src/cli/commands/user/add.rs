@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use agent::UserList;
 use clap::Args;
 use ops::{
-    connect,
+    certificates, connect,
     environment::Environment,
     outcome::{Failure, Outcome, REFUSED, USAGE},
     reporter::Reporter,
@@ -69,10 +69,10 @@ pub(super) async fn run(
     let change = Change { base: &base, after, how, environment };
     let has_password = has_generated_password(add, &after.spec)?;
     let credentials = Credentials::find(&after.spec, name, how, environment)?;
-    credentials.check()?;
     let install_dir = add.install_dir.clone().unwrap_or_else(|| credentials.install_dir());
     if how.no_apply {
-        change.save(ui).await?;
+        credentials.check(&[])?;
+        base.save(after, how, ui)?;
         credentials.write(&install_dir)?;
         credentials.describe(&install_dir, how.request.output, ui);
         ui.error(&format!("To create the user, run `etcd-manager user add {name}`"));
@@ -81,6 +81,7 @@ pub(super) async fn run(
     let mut agent = connect::require_agent(&after.spec, &how.request.agent_options).await?;
     let existing = list::fetch(&mut agent).await?;
     check_unused(name, &base.before.spec, &after.spec, &existing)?;
+    credentials.check(&certificates::recorded(&mut agent).await.unwrap_or_default().1)?;
     let exists = existing.users.iter().any(|user| user.name == *name && user.exists);
     let had_password = credentials.has_password();
     if has_password && exists && !add.reset_password && !had_password {
@@ -96,7 +97,7 @@ pub(super) async fn run(
         }
         return Ok(outcome);
     }
-    change.save(ui).await?;
+    change.review(ui).await?;
     if let Some(password) = credentials.write(&install_dir)? {
         agent
             .set_password(SetPasswordRequest {
@@ -109,6 +110,7 @@ pub(super) async fn run(
     if add.reset_password {
         ui.error(&if had_password { format!("{name} has the password from its existing file. For a new one, delete that file and repeat this command") } else { format!("{name} has a new password") });
     }
+    base.save(after, how, ui)?;
     let outcome = change.apply(ui).await?;
     credentials.describe(&install_dir, how.request.output, ui);
     if !after.spec.accounts.enabled.unwrap_or(existing.enabled) {

@@ -35,8 +35,8 @@ impl Change<'_> {
         Box::pin(edit_spec::dry_run(&diff, self.after, setup, self.environment, ui)).await
     }
 
-    /// Writes the edit, unless the planner refuses it or the operator declines.
-    pub(super) async fn save(&self, ui: &mut Ui) -> Result<(), Failure> {
+    /// Fails if the planner refuses the edit, or the operator declines it.
+    pub(super) async fn review(&self, ui: &mut Ui) -> Result<(), Failure> {
         let (spec, options) = (&self.after.spec, &self.how.request.agent_options);
         if !self.how.no_apply {
             let plan = match self.plan().await {
@@ -54,7 +54,7 @@ impl Change<'_> {
             }
             confirm::before_edit(self.after, options, ui).await?;
         }
-        self.base.save(self.after, self.how, ui)
+        Ok(())
     }
 
     /// Succeeds once the users match the spec, even if a member that is down keeps the apply from converging.

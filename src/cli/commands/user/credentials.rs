@@ -5,8 +5,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use base::certificates::HolderRole;
 use ops::{
-    connect,
+    certificates, connect,
     environment::Environment,
     outcome::{Failure, REFUSED},
     provision::enrol::tokens::shown,
@@ -16,6 +17,8 @@ use pki::store::{AUTHORITY, Holder, IssueRequest, PEOPLE, leaf};
 use serde_json::json;
 use spec::{ClusterSpec, accounts::Login, tls::BUNDLE_FILE};
 use tls::{Certificate, Role};
+use tonic::transport::Channel;
+use wire::agentpb::{CertificatesRequest, agent_client::AgentClient};
 
 use crate::{
     certificates::{
@@ -85,7 +88,7 @@ impl<'a> Credentials<'a> {
     }
 
     /// Checks that a suitable certificate exists or can be issued.
-    pub(super) fn check(&self) -> Result<(), Failure> {
+    pub(super) fn check(&self, revoked: &[String]) -> Result<(), Failure> {
         let Some(pki) = &self.pki else { return Ok(()) };
         let Some(certificate) = self.certificate() else {
             if !pki.dir.join(AUTHORITY).exists() {
@@ -102,6 +105,8 @@ impl<'a> Credentials<'a> {
             "belongs to a reader, whom the nodes refuse"
         } else if certificate.not_after <= self.environment.clock.wall() {
             "has expired"
+        } else if revoked.contains(&base::hex(&certificate.serial)) {
+            "is revoked"
         } else if needs_name && certificate.common_name != name {
             "does not name the user"
         } else if !needs_name && !certificate.common_name.is_empty() {
@@ -245,33 +250,51 @@ impl<'a> Credentials<'a> {
         }
     }
 
-    /// Revokes the certificates of a deleted user, or says why they stay valid.
-    pub(super) async fn revoke(&self, output: Output, ui: &mut Ui) -> Result<(), Failure> {
-        let name = self.name;
-        let why = match (&self.pki, self.certificate()) {
-            (None, _) => return self.discard(),
-            _ if self.spec.renewal.is_none() => {
-                "that requires `renew = true` under [tls]".to_owned()
-            }
-            (Some(pki), Some(certificate)) if certificate.role().is_none() => {
-                for serial in revoke::revoke(pki, name, self.environment, ui).await? {
-                    ui.line(&match output {
-                        Output::Text => revoke::line(name, &serial),
-                        Output::Json => {
-                            json!({ "kind": "revoked", "user": name, "serial": serial }).to_string()
-                        }
-                    });
+    /// Revokes the certificates of a deleted application, or says why they stay valid.
+    pub(super) async fn revoke(
+        &self,
+        agent: &mut AgentClient<Channel>,
+        output: Output,
+        ui: &mut Ui,
+    ) -> Result<(), Failure> {
+        let (name, Some(pki)) = (self.name, &self.pki) else { return self.discard() };
+        if self.spec.renewal.is_none() {
+            ui.error(&format!("warning: no certificate of {name} was revoked: that requires `renew = true` under [tls]"));
+            return self.discard();
+        }
+        let (mut issued, revoked) = certificates::recorded(agent).await.map_err(|error| {
+            Failure::failed(format!(
+                "cannot list the certificates: {error}. Run `etcd-manager pki revoke {name}`"
+            ))
+        })?;
+        issued.retain(|it| it.holder == name && !revoked.contains(&it.serial));
+        let local = self.certificate();
+        if issued.iter().any(|it| it.role != HolderRole::Client)
+            || local.iter().any(|it| it.role().is_some())
+        {
+            ui.error(&format!("warning: {name} can no longer use `ctl`, but keeps a certificate for the agents. `etcd-manager pki revoke {name}` revokes it. If it is your own, `etcd-manager user add {name} --role root` restores `ctl`"));
+            return self.discard();
+        }
+        let mut serials = Vec::from_iter(issued.into_iter().map(|it| it.serial));
+        if local.is_some() && pki.dir.join(AUTHORITY).exists() {
+            serials = revoke::revoke(pki, name, self.environment, ui).await?;
+        } else {
+            let (revoke, holder) = (serials.clone(), name.to_owned());
+            agent
+                .certificates(CertificatesRequest { revoke, holder, ..Default::default() })
+                .await?;
+            ui.error(&format!(
+                "note: this revokes only the certificates of {name} that the cluster has recorded"
+            ));
+        }
+        for serial in serials {
+            ui.line(&match output {
+                Output::Text => revoke::line(name, &serial),
+                Output::Json => {
+                    json!({ "kind": "revoked", "user": name, "serial": serial }).to_string()
                 }
-                return Ok(());
-            }
-            (_, Some(_)) => format!(
-                "it is an operator's, and still controls the cluster, though not through `ctl`. `etcd-manager pki revoke {name}` ends that; if it is your own, `etcd-manager user add {name} --role root` restores `ctl`"
-            ),
-            (_, None) => format!(
-                "this machine has none. If there is one, run `etcd-manager pki revoke {name}` on the machine with the CA"
-            ),
-        };
-        ui.error(&format!("warning: no certificate of {name} was revoked: {why}"));
+            });
+        }
         self.discard()
     }
 

@@ -55,7 +55,8 @@ pub(super) async fn run(
     if how.dry_run {
         return change.dry_run(ui).await;
     }
-    change.save(ui).await?;
+    change.review(ui).await?;
+    base.save(after, how, ui)?;
     if how.no_apply {
         return Ok(Outcome::Done);
     }
@@ -74,7 +75,7 @@ pub(super) async fn run(
         ui.error(&text);
         return Ok(outcome);
     }
-    Box::pin(credentials.revoke(how.request.output, ui)).await?;
+    Box::pin(credentials.revoke(&mut agent, how.request.output, ui)).await?;
     if !remaining.enabled {
         ui.error(list::NOT_ENFORCED);
     }

@@ -55,5 +55,10 @@ pub(super) fn check_limits(hosts: &Hosts) -> Result<()> {
     hosts.set("[backup]\nkey-file = '/etc/private/file'")?;
     let output = hosts.run(&["apply"])?;
     ensure!(output.code == 5 && output.err.contains("`files`"), "{output:?}");
+
+    let allowed = refusal_for_reader(hosts, "/etc/etcd-manager/private")?;
+    ensure!(allowed.contains("an operator's plan"), "{allowed}");
+    let detailed = refusal(hosts, "ann", "/etc/etcd-manager/private/missing")?;
+    ensure!(detailed.contains("FILE"), "{detailed}");
     Ok(())
 }

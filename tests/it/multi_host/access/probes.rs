@@ -126,7 +126,7 @@ impl Caller<'_> {
         };
         Ok(match head.lines().find_map(|line| line.strip_prefix("grpc-status: ")) {
             Some("0") => Answer::Served,
-            Some("7") => Answer::Denied,
+            Some("7" | "16") => Answer::Denied,
             _ if is_denial(&head.replace("%20", " ")) => Answer::Denied,
             _ => bail!("{path}: {head}"),
         })

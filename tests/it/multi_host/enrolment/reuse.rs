@@ -110,7 +110,10 @@ fn soak_a_new_agent_does_not_follow_another_cluster_with_the_same_ca() -> Result
     {
         let output = site.run(OPERATOR, &format!("etcd-manager {command} --timeout 8s"))?;
         ensure_safety!(output.code != 0, "{output:?}");
-        ensure!(format!("{output:?}").contains("is reserved for cluster"), "{output:?}");
+        ensure!(
+            format!("{output:?}").contains(crate::harness::phrases::access::RESERVED_HOST),
+            "{output:?}"
+        );
         let spec = site.run(machine, "cd / && etcd-manager spec")?;
         ensure_safety!(!spec.out.contains("[cluster]"), "the agent has joined: {spec:?}");
         site.expect(0, machine, release)?;
