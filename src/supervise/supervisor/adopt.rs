@@ -168,8 +168,8 @@ impl Task {
             digest: config.launch.digest(),
             launch: config.launch.clone(),
             binary: FileStamp::of(&exe(process.pid)),
-            // It is unknown which CA bundles the process loaded.
-            bundles: None,
+            // The bundles that the process loaded are unknown, but a later change needs a restart.
+            bundles: crate::process::bundles_digest(&config.launch),
             data_dir: config.data_dir.clone(),
             wal_dir: config.wal_dir.clone(),
             started_at_ms: base::unix_ms(self.context.clock.wall()),
