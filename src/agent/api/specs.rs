@@ -20,7 +20,7 @@ use crate::{
     group_membership::catch_up,
     progress::{self, precondition},
     reconcile::requests::plan_draft,
-    requests::{load_draft, moved_nodes},
+    requests::{error::SpecRefusal, load_draft, moved_nodes},
     spec_watch,
 };
 
@@ -39,6 +39,12 @@ pub(super) async fn plan(
     }
     let loaded = load_draft(cluster, &source, &text).map_err(|error| match error.end() {
         (Outcome::BadSpec, text) => Status::invalid_argument(text),
+        // A draft can name any file, so a reader must not learn what is wrong with one.
+        _ if is_reader && matches!(error, SpecRefusal::Certificates(_)) => {
+            Status::failed_precondition(
+                "a node's certificates cannot be used; an operator's plan shows the cause",
+            )
+        }
         (_, text) => Status::failed_precondition(text),
     })?;
     let backups = backups::check(cluster, &loaded.spec, asks_programs).await;

@@ -17,7 +17,7 @@ use tls::{
 use self::probes::Caller;
 use super::{SOON, callers::greet};
 use crate::harness::{
-    hosts::{Hosts, Profile, copy_dir},
+    hosts::{Hosts, OPERATOR, Profile, copy_dir},
     oracle::Kind,
     safety::ensure_safety,
     wait,
@@ -33,10 +33,11 @@ fn table() -> Vec<Vec<&'static str>> {
     rows.map(|row| row.trim_matches('|').split('|').map(str::trim).collect()).collect()
 }
 
-/// A cell is `RESULT` or `RESULT (stock: RESULT)`.
+/// A cell is `RESULT` or `RESULT (etcd 3.7: RESULT)`.
 fn expected(cell: &str, server: Kind) -> &str {
-    let (ours, stock) = cell.trim_end_matches(')').split_once(" (stock: ").unwrap_or((cell, cell));
-    if server == Kind::Ours { ours } else { stock }
+    let (usual, newest) =
+        cell.trim_end_matches(')').split_once(" (etcd 3.7: ").unwrap_or((cell, cell));
+    if server == Kind::Real37 { newest } else { usual }
 }
 
 /// Issues a one-day certificate that would give full access if it were accepted.
@@ -87,7 +88,8 @@ fn create_credentials(hosts: &Hosts) -> Result<()> {
     // The agent and the node load a changed list within seconds.
     wait::until_blocking(SOON, "the revocations are in force", || {
         for dir in &revoked {
-            let caller = Caller { hosts, pair: Some(dir.join("client")), token: None, group: 0 };
+            let caller =
+                Caller { hosts, pair: Some(dir.join("client")), from: 17, token: None, group: 0 };
             for column in ["Client gRPC", "Peer", "Agent: read"] {
                 ensure!(caller.probe(column)? == "no", "{column} admits {}", dir.display());
             }
@@ -119,10 +121,15 @@ fn caller<'a>(hosts: &'a Hosts, credential: &str, group: u64) -> Result<Caller<'
         "Expired operator" => kept("expired"),
         _ => bail!("the table has an unknown credential: {credential}"),
     };
-    let nameless = Caller { hosts, pair: person("nameless"), token: None, group };
+    let nameless = Caller { hosts, pair: person("nameless"), from: OPERATOR, token: None, group };
     let has_password = credential.to_lowercase().contains("password");
     let token = has_password.then(|| nameless.log_in("billing", "secret")).transpose()?;
-    Ok(Caller { hosts, pair, token, group })
+    let from = match credential.split_once("'s ") {
+        Some(("Host", _)) => 16,
+        Some(("Removed host", _)) => 17,
+        _ => OPERATOR,
+    };
+    Ok(Caller { hosts, pair, from, token, group })
 }
 
 fn check_table(server: Kind) -> Result<Hosts> {

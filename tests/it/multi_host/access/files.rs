@@ -57,7 +57,7 @@ pub(super) fn check_limits(hosts: &Hosts) -> Result<()> {
     ensure!(output.code == 5 && output.err.contains("`files`"), "{output:?}");
 
     let allowed = refusal_for_reader(hosts, "/etc/etcd-manager/private")?;
-    ensure!(allowed.contains("an operator's plan"), "{allowed}");
+    ensure!(allowed.contains(crate::harness::phrases::access::CAUSE_HIDDEN), "{allowed}");
     let detailed = refusal(hosts, "ann", "/etc/etcd-manager/private/missing")?;
     ensure!(detailed.contains("FILE"), "{detailed}");
     Ok(())

@@ -1,7 +1,7 @@
 //! Finds out what one credential can do on the ports of host 15. It uses curl, which sends any
 //! certificate without validating it first. Anything but a definite answer is an error.
 
-use std::{fs, path::PathBuf};
+use std::{fs, path::PathBuf, process::Command};
 
 use anyhow::{Context, Result, bail, ensure};
 use prost::Message;
@@ -11,14 +11,26 @@ use wire::{
     etcdserverpb::RangeRequest,
 };
 
-use crate::harness::hosts::{Hosts, OPERATOR, joined};
+use crate::harness::{
+    ctl::Said,
+    hosts::{Hosts, OPERATOR, joined},
+};
 
 /// The exit statuses of curl when the server ends the handshake, or the connection after it.
 const REFUSED_BY_TLS: [i32; 6] = [16, 18, 35, 52, 55, 56];
+/// The exit status of curl when it discards an answer that arrived before the request was complete.
+const STREAM_RESET: i32 = 92;
+const ATTEMPTS: u32 = 20;
 /// A key that the user `billing` may use and one that it may not, each also in base64.
 const KEYS: [(&str, &str); 2] = [("/own", "L293bg=="), ("/other", "L290aGVy")];
 /// etcd's reasons for denying a request.
-const DENIALS: [&str; 3] = ["permission denied", "user name is empty", "CommonName of client"];
+const DENIALS: [&str; 5] = [
+    "permission denied",
+    "user not found",
+    "user name not found",
+    "user name is empty",
+    "CommonName of client",
+];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Answer {
@@ -37,6 +49,8 @@ pub(super) struct Caller<'a> {
     pub(super) hosts: &'a Hosts,
     /// The path of the certificate and its key, without `.pem` and `-key.pem`.
     pub(super) pair: Option<PathBuf>,
+    /// The machine to connect from. The peer port compares its address with the certificate.
+    pub(super) from: u8,
     /// The token of a login with a password.
     pub(super) token: Option<String>,
     /// The ID of the control group.
@@ -132,6 +146,22 @@ impl Caller<'_> {
         })
     }
 
+    /// Runs curl with the workstation's files, in the network of [`Caller::from`].
+    #[expect(clippy::disallowed_methods, reason = "the test runs a client")]
+    fn run_curl(&self, arguments: &[&str]) -> Result<Said> {
+        for _ in 0..ATTEMPTS {
+            let mut command = Command::new("curl");
+            command.args(arguments).current_dir(self.hosts.home(OPERATOR)?);
+            let output = joined(
+                self.hosts.network.on(self.from, move || Ok(Said::from(command.output()?))),
+            )?;
+            if output.code != STREAM_RESET || output.out.contains("grpc-status: ") {
+                return Ok(output);
+            }
+        }
+        bail!("every stream was reset: {arguments:?}")
+    }
+
     /// Returns `None` if the server refuses the certificate.
     fn curl(&self, port: u16, path: &str, options: &[&str]) -> Result<Option<Response>> {
         let scheme = if matches!(port, 2377 | 2381) { "http" } else { "https" };
@@ -142,8 +172,7 @@ impl Caller<'_> {
         own.extend(self.token.iter().map(|token| format!("-Hauthorization: {token}")));
         let common = "-sS -m 20 --noproxy * --cacert pki/ca/ca.pem -D - -o response".split(' ');
         let arguments: Vec<&str> = common.chain(own.iter().map(String::as_str)).collect();
-        let output =
-            joined(self.hosts.run_on(OPERATOR, "curl".into(), &[&arguments, options].concat()))?;
+        let output = self.run_curl(&[&arguments, options].concat())?;
         if output.out.is_empty() {
             ensure!(REFUSED_BY_TLS.contains(&output.code), "{path}: {output:?}");
             return Ok(None);
