@@ -208,6 +208,7 @@ fn the_documented_defaults_are_the_real_ones() {
         spelled += match table {
             Table::Cluster => "name = \"c\"\n",
             Table::Backup => "to = \"/b\"\n",
+            Table::Role | Table::User => "name = 'a'\n",
             _ => "",
         };
         // `lifetime` is valid only with `renew`, which is off by default.
@@ -223,7 +224,9 @@ fn the_documented_defaults_are_the_real_ones() {
             }
         }
     }
-    let bare = format!("[cluster]\nname = \"c\"\n[backup]\nto = \"/b\"\n{node}");
+    let bare = format!(
+        "[cluster]\nname = \"c\"\n[backup]\nto = \"/b\"\n[[role]]\nname = 'a'\n[[user]]\nname = 'a'\n{node}"
+    );
     let bare = parse(Path::new("/etc/c.toml"), &bare);
     let spelled = parse(Path::new("/etc/c.toml"), &(spelled + node)).expect("a good spec");
     let (bare, mut spelled) = (bare.expect("a good spec").spec, spelled.spec);

@@ -296,9 +296,10 @@ fn messages_between_agents_keep_all_released_fields() {
         ".reports.quota_full_s",
         ".reports.uncompacted",
     ];
-    let more_of_agents = [".certificate", running, ".takes_backup", ".trouble", ".uploads"]
-        .into_iter()
-        .chain(reports);
+    let more_of_agents =
+        [".certificate", ".credentials", running, ".takes_backup", ".trouble", ".uploads"]
+            .into_iter()
+            .chain(reports);
     assert_eq!(more, more_of_agents.map(str::to_owned).collect());
 }
 
@@ -309,6 +310,7 @@ fn json_output_keeps_all_released_fields() {
         ".awaits_restore",
         ".backup",
         ".builds",
+        ".client_certificates",
         ".comparison",
         ".divergent",
         ".hosts.certificate",

@@ -32,7 +32,7 @@ const FIXED_TEXTS: &[&str] = &[
     "no space left",
     "server is stopping",
     "the copy does not serve",
-    "user add app:pw",
+    "user add app",
     "watch was canceled",
     "which only a newer build understands",
 ];

@@ -22,6 +22,7 @@ use crate::harness::{
     hosts::{Build, Hosts, OPERATOR, Profile, copy_dir, joined},
     http,
     oracle::Kind,
+    phrases::access,
     release::Release,
     safety::ensure_safety,
     wait,
@@ -156,7 +157,7 @@ fn revocation_covers_a_name(hosts: &Hosts, server: Kind) -> Result<()> {
     ensure!(!watch.is_finished(), "another holder's revocation closed the watch");
     let output = exits(hosts, "pki revoke app", 0)?;
     let is_ours = server == Kind::Ours;
-    ensure!(output.err.contains("keeps open ones") != is_ours, "{output:?}");
+    ensure!(output.err.contains(access::KEEPS_CONNECTIONS) != is_ours, "{output:?}");
     ensure!(joined(watch)? == is_ours, "only etcd-node closes the watch");
     Ok(())
 }
@@ -205,7 +206,7 @@ fn the_saved_ca_revokes_and_rotates(hosts: &Hosts) -> Result<()> {
     let output = exits(hosts, "pki rotate", 6)?;
     ensure!(output.err.contains(UNRECORDED), "{output:?}");
     exits(hosts, "pki rotate --distributed", 0)?;
-    check_event(hosts, &format!("{} uses the issuer", hosts.host(15)), "bob")
+    check_event(hosts, &format!("{} {}", hosts.host(15), access::USES_ISSUER), "bob")
 }
 
 fn a_removed_issuer_is_shown_as_revoked(hosts: &Hosts) -> Result<()> {
