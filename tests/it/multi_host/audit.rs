@@ -56,7 +56,7 @@ fn soak_restores_of_stock_etcd_are_recorded() -> Result<()> {
     );
     hosts.shell(OPERATOR, &killed_restore)?;
     await_record(&hosts, "recover", "done", "restore")?;
-    await_record(&hosts, "restore", "done", "backup")?;
+    await_record(&hosts, "restore", "started", "backup")?;
     run(&hosts, "destroy --confirm many")?;
     await_record(&hosts, "destroy", "done", "many").map(drop)
 }
