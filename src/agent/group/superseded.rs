@@ -50,15 +50,23 @@ pub(crate) struct Superseded {
 #[derive(Debug, Default)]
 pub(crate) struct Reported(Mutex<BTreeMap<String, GreetResponse>>);
 
-/// For each host, when it last answered as a member of this group (or was first missed), and the
-/// length of its control log then.
+/// For each host, what is known from its last response as a member of this group.
 #[derive(Debug, Default)]
 pub(crate) struct LastHeard(Mutex<BTreeMap<String, Heard>>);
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Heard {
-    pub(crate) at: Instant,
+struct Heard {
+    /// The start of the first poll that the host has missed since then.
+    missed_at: Option<Instant>,
     /// The index of the last entry in the host's control log.
+    log: u64,
+}
+
+/// The start of a poll.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Poll {
+    pub(crate) at: Instant,
+    /// The index of the last control entry that this agent had applied.
     pub(crate) log: u64,
 }
 
@@ -101,22 +109,26 @@ impl Default for Findings {
 }
 
 impl LastHeard {
-    pub(crate) fn note(&self, host: &str, heard: Heard) {
-        self.0.lock().insert(host.to_owned(), heard);
+    pub(crate) fn note(&self, host: &str, log: u64) {
+        self.0.lock().insert(host.to_owned(), Heard { missed_at: None, log });
     }
 
-    /// Returns whether, since `host` last answered, this side has served a read, and whether it has
-    /// applied entries that the host may lack. A host that never answered counts as heard at
-    /// `first`.
+    /// Records that `host` missed `poll`. Returns whether this side has served a read without it,
+    /// and whether it has applied entries that the host may lack.
+    ///
+    /// A read before the first missed poll does not count: the host may still have been reachable,
+    /// and even a member that is cut off alone has usually served one.
     pub(crate) fn went_on_without(
         &self,
         host: &str,
-        first: Heard,
+        poll: Poll,
         read_at: Option<Instant>,
         applied: u64,
     ) -> (bool, bool) {
-        let heard = *self.0.lock().entry(host.to_owned()).or_insert(first);
-        (read_at.is_some_and(|read_at| read_at > heard.at), applied > heard.log)
+        let mut all = self.0.lock();
+        let heard = all.entry(host.to_owned()).or_insert(Heard { missed_at: None, log: poll.log });
+        let missed_at = *heard.missed_at.get_or_insert(poll.at);
+        (read_at.is_some_and(|read_at| read_at > missed_at), applied > heard.log)
     }
 }
 
@@ -473,15 +485,17 @@ mod tests {
     fn an_unreachable_host_lacks_the_changes_since_its_last_response() {
         let (last_heard, start) = (LastHeard::default(), Instant::now());
         let after = |seconds| start + Duration::from_secs(seconds);
-        let heard_at = |seconds, log| Heard { at: after(seconds), log };
-        last_heard.note("h2", heard_at(5, 40));
-        let lacks =
-            |host, read, applied| last_heard.went_on_without(host, heard_at(10, 40), read, applied);
-        assert_eq!(lacks("h2", Some(after(4)), 40), (false, false), "it answered after that");
-        assert_eq!(lacks("h2", Some(after(6)), 40), (true, false));
-        assert_eq!(lacks("h2", None, 41), (false, true));
-        assert_eq!(lacks("h3", Some(after(9)), 40), (false, false), "missed for the first time");
-        assert_eq!(lacks("h3", Some(after(11)), 41), (true, true));
+        let lacks = |host, polled, read, applied| {
+            let poll = Poll { at: after(polled), log: 40 };
+            last_heard.went_on_without(host, poll, Some(after(read)), applied)
+        };
+        last_heard.note("h2", 40);
+        assert_eq!(lacks("h2", 10, 9, 40), (false, false), "it may have been reachable");
+        assert_eq!(lacks("h2", 12, 11, 40), (true, false));
+        last_heard.note("h2", 39);
+        assert_eq!(lacks("h2", 20, 11, 40), (false, true), "it answered after that read");
+        assert_eq!(lacks("h3", 10, 9, 40), (false, false), "it never answered");
+        assert_eq!(lacks("h3", 12, 11, 41), (true, true));
     }
 
     #[test]

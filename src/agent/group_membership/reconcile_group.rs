@@ -86,15 +86,14 @@ impl Periodic for GroupMembership {
 async fn find_returned(cluster: &AgentContext, group: &AgentGroup, spec: &ClusterSpec) {
     let state = cluster.control.state();
     let mut hosts: BTreeSet<&str> = state.lost.values().map(String::as_str).collect();
-    if !state.group.former.is_empty() {
-        hosts.extend(spec.nodes.iter().map(|node| node.host.as_str()));
-        hosts.retain(|host| state.group.of_host(host).is_none());
-    }
+    hosts.extend(spec.nodes.iter().map(|node| node.host.as_str()));
+    hosts.retain(|host| state.group.of_host(host).is_none());
     let state = &*state;
     let probes = hosts.into_iter().map(|host| async move {
         let address = format!("{host}:{}", spec.agent.port);
         let handshake = group.peers.handshake(Target { host, address: &address }).await.ok()?;
         let is_former = state.group.former.contains(&handshake.group)
+            || handshake.must_choose
             || state.lost.values().any(|it| it == host);
         let is_named = spec.nodes.iter().any(|node| node.host == host);
         let text = of_returned(state.lineage(), &handshake, is_named);

@@ -19,7 +19,7 @@ use crate::{
     group::{
         AgentGroup,
         connection::Target,
-        superseded::{Heard, Successor, Superseded},
+        superseded::{Poll, Successor, Superseded},
     },
     group_membership::authorize,
 };
@@ -148,7 +148,7 @@ async fn observe(
             others.push(Contact { member: 0, host: node.host.clone(), address });
         }
     }
-    let before = Heard { at: Instant::now(), log: cluster.control.state().applied };
+    let before = Poll { at: Instant::now(), log: cluster.control.state().applied };
     let reported = join_all(others.iter().map(|other| async move {
         let handshake = group.peers.handshake(Target::of(other));
         match limit {
@@ -163,7 +163,7 @@ async fn observe(
     let mut lagging = BTreeSet::new();
     for reported in reported {
         if reported.group == number {
-            own.heard.note(&reported.host, Heard { log: reported.log_index, ..before });
+            own.heard.note(&reported.host, reported.log_index);
             lagging.extend((reported.log_index < before.log).then(|| reported.host.clone()));
         }
         own.reported.hear(reported);
