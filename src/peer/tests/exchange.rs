@@ -169,9 +169,11 @@ async fn probes_measure_the_round_trip_and_the_clocks() {
     let (a, b) = pair().await;
     until("a probe was answered", || a.counters(b.id).round_trip.read().count > 0).await;
     assert!(a.counters(b.id).round_trip.read().sum_seconds < 4.0);
+    // The difference is stored after the round trip, and one probe may measure exactly 0.
+    let difference = || a.counters(b.id).clock_difference_micros.get();
+    until("the clocks were compared", || difference() != 0).await;
     // Both read the same clock, so the difference is at most the round trip.
-    assert!(a.counters(b.id).clock_difference_micros.get().abs() < 4_000_000);
-    assert_ne!(a.counters(b.id).clock_difference_micros.get(), 0);
+    assert!(difference().abs() < 4_000_000);
     a.stop().await;
     b.stop().await;
 }
