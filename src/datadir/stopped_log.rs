@@ -1,6 +1,9 @@
 //! Reads a stopped member's log from the snapshot that a start would use, without modifying it.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use backend::Backend;
 use base::{ClusterId, MemberId};
@@ -30,13 +33,21 @@ pub(crate) struct StoppedLog {
 impl StoppedLog {
     /// The caller must hold a lock that keeps the member from starting.
     pub(crate) fn read(disk: &Arc<dyn Disk>, layout: &Layout) -> Result<Self, WalError> {
+        Self::read_with(disk, layout, wal::read_behind)
+    }
+
+    fn read_with(
+        disk: &Arc<dyn Disk>,
+        layout: &Layout,
+        read: impl Fn(&dyn Disk, &Path, &walpb::Snapshot) -> Result<Replay, WalError>,
+    ) -> Result<Self, WalError> {
         let marks = wal::snapshot_marks(&**disk, &layout.wal)?;
         let snapshot = if stock::ignores_snap_files(&**disk, &layout.guard) {
             newest_marked(&marks)
         } else {
             newest(disk, layout, &marks)?
         };
-        let replay = wal::read_behind(&**disk, &layout.wal, &mark_of(snapshot.as_ref()))?;
+        let replay = read(&**disk, &layout.wal, &mark_of(snapshot.as_ref()))?;
         Ok(Self { snapshot, replay, dir: layout.wal.clone() })
     }
 
@@ -45,9 +56,9 @@ impl StoppedLog {
     pub(crate) fn read_unlocked(disk: &Arc<dyn Disk>, layout: &Layout) -> Result<Self, WalError> {
         let reports = SnapDir::new(Arc::clone(disk), &layout.snap).examine()?;
         let snapshot = reports.into_iter().rev().find_map(|report| report.content.ok());
-        match wal::read_behind(&**disk, &layout.wal, &mark_of(snapshot.as_ref())) {
+        match wal::read_live(&**disk, &layout.wal, &mark_of(snapshot.as_ref())) {
             Ok(replay) => Ok(Self { snapshot, replay, dir: layout.wal.clone() }),
-            Err(_) => Self::read(disk, layout),
+            Err(_) => Self::read_with(disk, layout, wal::read_live),
         }
     }
 

@@ -37,5 +37,5 @@ pub use identity::identity;
 pub use name::exists;
 pub use replay::Replay;
 pub use scan::{ConfChangeRecord, Summary, scan, scan_end, snapshot_marks};
-pub use tail::read_behind;
+pub use tail::{read_behind, read_live};
 pub use writer::Wal;

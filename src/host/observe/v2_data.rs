@@ -135,7 +135,7 @@ pub(crate) fn scan(
         (mark.term, mark.index) = (newest.metadata.term, newest.metadata.index);
         names = stored_names(&newest.data.unwrap_or_default())?;
     }
-    let replay = wal::read_behind(&**disk, &paths.log(), &mark)?;
+    let replay = wal::read_live(&**disk, &paths.log(), &mark)?;
     let mut found = summarize(names, &replay.entries);
     // Only a replay shows which writes failed and which keys have expired. Without `etcd-node`, the
     // estimate stands.

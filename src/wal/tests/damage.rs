@@ -9,7 +9,7 @@ use super::{config, dir, entries, entry, mark, names, new_wal, open, state};
 use crate::{
     Wal, WalError,
     frames::{Frame, Frames},
-    scan,
+    read_live, scan,
 };
 
 const SEGMENT_BYTES: u64 = 16 * 1024;
@@ -138,6 +138,25 @@ fn lost_records_before_synced_ones_are_not_taken_for_a_torn_tail() {
     let (_, offset, what) = corrupt_at(&disk);
     assert_eq!(offset, ends[0] as u64);
     assert!(what.starts_with("synced records are missing"), "{what}");
+    assert!(matches!(read_live(&disk, dir(), &mark(0, 0)), Err(WalError::Corrupt { .. })));
+}
+
+#[test]
+fn records_appended_during_a_read_are_not_taken_for_damage() {
+    let (disk, mut wal) = new_wal(4 * 1024 * 1024);
+    let count = || read_live(&disk, dir(), &mark(0, 0)).unwrap().entries.len();
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(move || {
+            for index in 1..=200 {
+                let batch = [entry(index, 1, &[1; 15_000])];
+                wal.append(&batch, Some(&state(1, index)), true).unwrap();
+            }
+        });
+        while !writer.is_finished() {
+            count();
+        }
+    });
+    assert_eq!(count(), 200);
 }
 
 #[test]
