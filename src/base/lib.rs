@@ -17,6 +17,7 @@ pub mod shell;
 mod size;
 mod table;
 pub mod v2;
+mod verification;
 pub mod versions;
 
 pub use backoff::Backoff;
@@ -26,3 +27,4 @@ pub use hex::hex;
 pub use ids::{ClusterId, Epoch, Index, MemberId, ParseIdError, Revision, Term};
 pub use size::shown_bytes;
 pub use table::table;
+pub use verification::VerificationLevel;
