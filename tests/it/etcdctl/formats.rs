@@ -145,6 +145,6 @@ async fn etcdctl_3_5_prints_the_same_in_every_format() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn etcdctl_3_4_prints_the_same_in_every_format() -> Result<()> {
+async fn soak_etcdctl_3_4_prints_the_same_in_every_format() -> Result<()> {
     compare(Version::V34).await
 }

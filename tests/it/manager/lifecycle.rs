@@ -96,7 +96,7 @@ async fn a_cluster_of_3_5_grows_and_shrinks_by_its_spec() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_of_3_4_grows_and_shrinks_by_its_spec() -> Result<()> {
+async fn soak_a_cluster_of_3_4_grows_and_shrinks_by_its_spec() -> Result<()> {
     grows_and_shrinks(Kind::Real34).await
 }
 

@@ -198,7 +198,7 @@ fn all_changes_work_on_3_5_with_authentication() -> Result<()> {
 }
 
 #[test]
-fn all_changes_work_on_3_4_with_authentication() -> Result<()> {
+fn soak_all_changes_work_on_3_4_with_authentication() -> Result<()> {
     survives_all(Kind::Real34, Version::V34)
 }
 

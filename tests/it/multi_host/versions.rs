@@ -83,7 +83,7 @@ fn etcd_node_is_upgraded_to_3_7_and_downgraded_under_writes() -> Result<()> {
 }
 
 #[test]
-fn a_stock_upgrade_ends_only_after_the_cluster_version_has_risen() -> Result<()> {
+fn soak_a_stock_upgrade_ends_only_after_the_cluster_version_has_risen() -> Result<()> {
     let mut hosts = Hosts::new(Profile::of(Kind::Real36))?;
     let load = hosts.load();
     hosts.use_server(Kind::Real37)?;

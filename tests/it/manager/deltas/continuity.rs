@@ -136,7 +136,7 @@ async fn routine_events_leave_no_gap_on_etcd_node() -> Result<()> {
 }
 
 #[tokio::test]
-async fn routine_events_leave_no_gap_on_3_4_and_3_5() -> Result<()> {
+async fn soak_routine_events_leave_no_gap_on_3_4_and_3_5() -> Result<()> {
     routine_events_leave_no_gap(Kind::Real34).await?;
     routine_events_leave_no_gap(Kind::Real35).await
 }

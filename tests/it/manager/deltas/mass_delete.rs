@@ -142,7 +142,7 @@ async fn a_huge_deletion_is_recorded_restored_and_read_by_the_latest_release() -
 }
 
 #[tokio::test]
-async fn a_huge_deletion_is_recorded_on_3_4_and_3_7() -> Result<()> {
+async fn soak_a_huge_deletion_is_recorded_on_3_4_and_3_7() -> Result<()> {
     is_recorded(Kind::Real34, 3500, 10 << 10).await?;
     is_recorded(Kind::Real37, 3500, 10 << 10).await.map(drop)
 }

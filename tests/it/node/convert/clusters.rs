@@ -59,7 +59,7 @@ async fn rolling(kind: Kind, version: &str) -> Result<()> {
 }
 
 #[tokio::test]
-async fn members_of_a_running_3_4_cluster_go_there_and_back() -> Result<()> {
+async fn soak_members_of_a_running_3_4_cluster_go_there_and_back() -> Result<()> {
     rolling(Kind::Real34, "3.4").await
 }
 

@@ -75,7 +75,7 @@ async fn leases_work_under_any_leader_in_a_cluster_with_3_5() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leases_work_under_any_leader_in_a_cluster_with_3_4() -> Result<()> {
+async fn soak_leases_work_under_any_leader_in_a_cluster_with_3_4() -> Result<()> {
     every_member_leads_once(&[Kind::Ours, Kind::Real34, Kind::Ours]).await
 }
 

@@ -153,6 +153,6 @@ async fn etcd_node_takes_over_from_3_5() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcd_node_takes_over_from_3_4() -> Result<()> {
+async fn soak_etcd_node_takes_over_from_3_4() -> Result<()> {
     take_over(Kind::Real34).await
 }

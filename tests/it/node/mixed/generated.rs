@@ -266,7 +266,7 @@ async fn etcd_node_alone_survives_every_request() -> Result<()> {
 }
 
 #[tokio::test]
-async fn etcd_node_agrees_with_3_5() -> Result<()> {
+async fn soak_etcd_node_agrees_with_3_5() -> Result<()> {
     Box::pin(run(Kind::Real35, Side::Stock)).await
 }
 
