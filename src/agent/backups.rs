@@ -13,6 +13,7 @@ mod deltas;
 mod dirs;
 pub(crate) mod error;
 mod inspect;
+pub(crate) mod kit;
 pub(crate) mod notes;
 mod remote;
 mod repair;

@@ -6,3 +6,4 @@ pub(crate) mod refusal;
 mod registry;
 pub(crate) mod renewal;
 pub(crate) mod revocation;
+pub(crate) mod store_ca;

@@ -100,6 +100,47 @@ impl Keyring {
             .unwrap_or_else(|error| Self { fault: Some(error.to_string()), ..Self::default() })
     }
 
+    /// A keyring that encrypts to these public keys, and decrypts nothing.
+    #[must_use]
+    pub fn for_recipients(recipients: &[String]) -> Self {
+        let mut recipients = recipients.to_vec();
+        recipients.sort_unstable();
+        recipients.dedup();
+        Self { recipients, ..Self::default() }
+    }
+
+    /// The public keys whose private keys this keyring has.
+    #[must_use]
+    pub fn public_keys(&self) -> &[String] {
+        &self.own
+    }
+
+    /// Returns `plain` as an age file.
+    ///
+    /// # Errors
+    /// A recipient is invalid, or there is none.
+    pub fn encrypt_bytes(&self, plain: &[u8]) -> io::Result<Vec<u8>> {
+        if !self.encrypts() {
+            return Err(io::Error::new(NO_KEY, "there is no public key to encrypt to"));
+        }
+        let mut file = Vec::new();
+        self.encrypt(&mut file, |to| to.write_all(plain))?;
+        Ok(file)
+    }
+
+    /// Decrypts an age file.
+    ///
+    /// # Errors
+    /// `InvalidInput` if no key fits, and `InvalidData` if the file is damaged.
+    pub fn decrypt_bytes(&self, file: &[u8]) -> io::Result<Vec<u8>> {
+        let mut plain = Vec::new();
+        match self.decrypt(Box::new(file)).and_then(|mut from| from.read_to_end(&mut plain)) {
+            Ok(_) => Ok(plain),
+            Err(error) if error.kind() == NO_KEY => Err(error),
+            Err(error) => Err(damaged(error.to_string())),
+        }
+    }
+
     pub(crate) fn parse(text: &str) -> Result<Self, KeyFileFault> {
         let mut keyring = Self::default();
         for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim))

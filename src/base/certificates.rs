@@ -75,6 +75,44 @@ impl IssuedCertificate {
     }
 }
 
+/// The CA and the other secrets of a workstation, encrypted there to offline keys. Hosts store it
+/// with the backups, and cannot read it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EncryptedCa {
+    /// The signing CA's certificate, as `tls::authority::fingerprints` identifies it.
+    pub fingerprint: String,
+    /// The age public keys that `data` is encrypted to.
+    pub recipients: Vec<String>,
+    /// Identifies the plain content, so that an unchanged archive is not stored again.
+    pub digest: String,
+    /// An age file.
+    #[serde(serialize_with = "to_hex", deserialize_with = "from_hex")]
+    pub data: Vec<u8>,
+}
+
+impl EncryptedCa {
+    /// The limit on `data`, because every snapshot of the control state includes it.
+    pub const BYTES_MAX: usize = 3 << 20;
+
+    /// Whether it is encrypted to exactly these keys.
+    #[must_use]
+    pub fn is_encrypted_to(&self, recipients: &[String]) -> bool {
+        self.recipients.iter().all(|key| recipients.contains(key))
+            && recipients.iter().all(|key| self.recipients.contains(key))
+    }
+}
+
+fn to_hex<S: serde::Serializer>(data: &[u8], to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_str(&crate::hex(data))
+}
+
+fn from_hex<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
+    let text = String::deserialize(from)?;
+    let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
+    let data: Option<Vec<u8>> = (0..text.len()).step_by(2).map(byte).collect();
+    data.ok_or_else(|| serde::de::Error::custom("invalid hexadecimal data"))
+}
+
 /// The newest tracked certificate of each holder, sorted by holder.
 pub fn newest<'a>(
     all: impl Iterator<Item = &'a IssuedCertificate>,

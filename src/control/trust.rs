@@ -4,13 +4,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::certificates::IssuedCertificate;
+use base::certificates::{EncryptedCa, IssuedCertificate};
 use serde::{Deserialize, Serialize};
 
 /// The entry version that introduced [`TrustEntry`].
 const TRUST_VERSION: u32 = 13;
 /// The entry version that introduced the holders of certificates.
 const HOLDERS_VERSION: u32 = 15;
+/// The entry version that introduced the stored CA.
+const STORED_CA_VERSION: u32 = 16;
 /// The most certificates that agents register, because every snapshot includes them.
 pub const ISSUED_MAX: usize = 10_000;
 /// The most names or serial numbers that one event lists.
@@ -38,6 +40,8 @@ pub enum TrustEntry {
     RevocationsImported { host: String, serials: Vec<String> },
     /// Records certificates, and forgets those that expired long before `now_ms`. Since version 15.
     Registered { certificates: Vec<IssuedCertificate>, now_ms: u64 },
+    /// Replaces the encrypted CA that is stored with the backups. Since version 16.
+    CaStored { ca: EncryptedCa },
 }
 
 impl TrustEntry {
@@ -47,6 +51,7 @@ impl TrustEntry {
             Self::HolderRevoked { .. }
             | Self::RevocationsImported { .. }
             | Self::Registered { .. } => HOLDERS_VERSION,
+            Self::CaStored { .. } => STORED_CA_VERSION,
         }
     }
 
@@ -62,6 +67,7 @@ impl TrustEntry {
             Self::RevocationsImported { host, serials } => {
                 format!("imported revocations from {host}: {}", listed(serials.iter()))
             }
+            Self::CaStored { ca } => format!("stored the encrypted CA {}", ca.fingerprint),
             Self::Registered { certificates, .. } => {
                 let holders = certificates.iter().map(|it| &it.holder);
                 format!("registered certificates of {}", listed(holders))
@@ -88,6 +94,9 @@ pub struct TrustRecord {
     /// The certificates of users and applications, by serial number. Since version 15.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub issued: BTreeMap<String, IssuedCertificate>,
+    /// The CA for the rebuild kit. Since version 16.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca: Option<EncryptedCa>,
 }
 
 impl TrustRecord {
@@ -98,7 +107,10 @@ impl TrustRecord {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.issuers.is_empty() && self.revoked.is_empty() && self.issued.is_empty()
+        self.issuers.is_empty()
+            && self.revoked.is_empty()
+            && self.issued.is_empty()
+            && self.ca.is_none()
     }
 
     pub(crate) fn apply(&mut self, entry: &TrustEntry) {
@@ -121,6 +133,7 @@ impl TrustRecord {
                 self.issued.retain(|_, it| it.is_tracked(*now_ms));
                 self.issued.extend(certificates.iter().map(|it| (it.serial.clone(), it.clone())));
             }
+            TrustEntry::CaStored { ca } => self.ca = Some(ca.clone()),
             TrustEntry::Revoked { serial } => {
                 self.revoked.insert(serial.clone());
             }

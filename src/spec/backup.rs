@@ -23,6 +23,8 @@ pub struct BackupSpec {
     pub key_file: Option<PathBuf>,
     /// Additional public keys that backups are encrypted to.
     pub recipients: Vec<String>,
+    /// Whether the rebuild kit includes the CA, encrypted only to `recipients`.
+    pub include_ca: bool,
     pub times: BackupTimes,
     pub jitter: Jitter,
     /// Whether each backup is verified by a test restore.

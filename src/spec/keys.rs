@@ -334,6 +334,8 @@ pub(crate) const KEYS: &[Key] = &[
         "File on each host with age private keys. Backups and deltas are encrypted to the last key; the others decrypt older backups."),
     key(Table::Backup, "recipients", Kind::Words, "none",
         "age public keys (`age1…`) whose private keys are stored outside the cluster's hosts. Any one of them can decrypt a backup."),
+    key(Table::Backup, "include-ca", Kind::Switch, "`false`",
+        "Store the CA with the backups, so that the cluster can be rebuilt without the workstation. The CA is encrypted only to `recipients`, so the hosts cannot read it."),
     key(Table::Backup, "every", Kind::Duration, "`\"1h\"`",
         "Interval between backups."),
     key(Table::Backup, "schedule", Kind::Text, "none",

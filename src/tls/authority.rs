@@ -260,6 +260,16 @@ pub fn parse_all(text: &str) -> Vec<Certificate> {
     all.filter_map(|der| Certificate::parse(&der).ok()).collect()
 }
 
+/// The SHA-256 fingerprint of every certificate in PEM text, in lower-case hexadecimal.
+#[must_use]
+pub fn fingerprints(text: &str) -> Vec<String> {
+    use rustls::pki_types::{CertificateDer, pem::PemObject};
+    // rustls exposes its hash functions only through cipher suites.
+    let suite = rustls::crypto::aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256.tls13();
+    let all = CertificateDer::pem_slice_iter(text.as_bytes()).flatten();
+    all.filter_map(|der| Some(base::hex(suite?.common.hash_provider.hash(&der).as_ref()))).collect()
+}
+
 fn path_length(der: &[u8]) -> Option<u32> {
     let (_, parsed) = X509Certificate::from_der(der).ok()?;
     parsed.basic_constraints().ok()??.value.path_len_constraint

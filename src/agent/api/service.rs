@@ -440,6 +440,15 @@ impl Agent for Service {
         crate::certificates::call::answer(&self.router.cluster, request).await.map(Response::new)
     }
 
+    async fn store_ca(
+        &self,
+        request: Request<wire::agentpb::StoreCaRequest>,
+    ) -> Result<Response<wire::agentpb::StoreCaResponse>, Status> {
+        crate::certificates::store_ca::answer(&self.router.cluster, request)
+            .await
+            .map(Response::new)
+    }
+
     async fn hello(&self, _: Request<HelloRequest>) -> Result<Response<HelloResponse>, Status> {
         Ok(Response::new(HelloResponse {
             pid: i32::try_from(std::process::id()).unwrap_or(0),

@@ -138,6 +138,7 @@ impl ControlState {
         self.remember(last);
         (self.deferred, self.backup, self.awaits_restore) = (None, None, false);
         self.accounts = super::AccountRecord::default();
+        self.trust.ca = None;
         if is_released {
             self.nodes.clear();
         }

@@ -79,6 +79,7 @@ pub(crate) fn read(
         credentials_file: path(section, "credentials-file", base).map(|file| file.value),
         key_file: path(section, "key-file", base).map(|file| file.value),
         recipients: recipients(section, report),
+        include_ca: include_ca(section, report),
     };
     let is_apart = |scratch: &Located<PathBuf>| {
         !spec.to.iter().any(|directory| scratch.value.starts_with(directory))
@@ -127,6 +128,19 @@ fn destinations(
         }
     }
     (dirs, stores)
+}
+
+fn include_ca(section: &Section, report: &mut Report<'_>) -> bool {
+    let Some(on) = section.switch("include-ca").filter(|on| *on.value) else { return false };
+    if section.urls("recipients").is_none_or(|given| given.value.is_empty()) {
+        report.error(
+            Code::MissingKey,
+            &on.span,
+            "`include-ca` requires `recipients`: the CA is encrypted only to keys that the hosts lack",
+            "create an offline key with `etcd-manager backup keygen FILE`, and add its public key to `recipients`",
+        );
+    }
+    true
 }
 
 /// Reads `recipients` and checks their prefix. The encryption code validates them fully.
@@ -282,6 +296,7 @@ mod tests {
             ("every = \"1h\"", Code::MissingKey),
             ("", Code::MissingKey),
             ("to = []", Code::MissingKey),
+            ("to = \"b\"\ninclude-ca = true", Code::MissingKey),
             ("to = \"ftp://host/etcd\"", Code::OutOfRange),
             ("to = [\"s3://b\", \"s3://b/\"]", Code::OutOfRange),
             ("to = \"b\"\nrecipients = \"age1x\"", Code::MissingKey),

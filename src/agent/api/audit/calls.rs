@@ -55,6 +55,7 @@ const CALLS: &[(&str, &str, Rule)] = &[
     ("BeginSuccessor", "control-recover", Operation(Status, |it| Some(lost(&decode::<pb::MajorityRequest>(it).confirm_lost)))),
     ("PurgeArchive", "archives-purge", Operation(Status, purge)),
     ("Certificates", "pki", Operation(Status, certificates)),
+    ("StoreCa", "store-ca", Operation(Status, |it| Some(decode::<pb::StoreCaRequest>(it)).filter(|call| !call.data.is_empty()).map(|call| call.fingerprint))),
     ("SetPassword", "user-password", Operation(Status, password)),
     ("Diagnose", "diagnose", Operation(Status, diagnose)),
     ("ReadV2Keys", "read-v2-keys", Operation(Status, no_details)),
