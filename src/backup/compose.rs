@@ -1,6 +1,7 @@
 //! Builds the snapshot of a later revision from a backup and its deltas. The result has the format
 //! of `etcdctl snapshot save` and the same rows as the cluster had.
 
+mod revocations;
 mod superseded;
 
 use std::{
@@ -16,13 +17,13 @@ use disk::{Disk, Open};
 use prost::Message;
 use wire::{leasepb::Lease, mvccpb::KeyValue};
 
-use self::superseded::{Origin, RowKeys, Superseded};
+use self::{revocations::Revocations, superseded::{Origin, RowKeys, Superseded}};
 use crate::{
-    catalog::Catalog,
+    catalog::{Catalog, Route},
     delta::{Position, is_deletion, revision_of, row_of},
     delta_stream::Item,
     inventory::ListedLocation,
-    leases::UNKNOWN_TTL,
+    leases::{UNKNOWN_TTL, leases_in},
     manifest::Manifest,
     packed_delta::PackedDelta,
     snapshot::{COMPACTION, append_digest, bolt_error, damaged},
@@ -140,9 +141,27 @@ impl Catalog {
             History::Dropped => Some(self.superseded(disk, base, until, to)?),
         };
         let (position, leases) = (base.position, leases.map(<[Lease]>::to_vec));
-        let mut changes = Changes { until, position, leased: BTreeMap::new(), leases, superseded };
+        let revocations =
+            if leases.is_some() { Revocations::default() } else { leased_keys(disk, base.file)? };
+        let mut changes = Changes { until, position, leased: BTreeMap::new(), leases, revocations, superseded };
         self.rewrite(disk, base, to, &mut changes)?;
         append_digest(disk, to)
+    }
+
+    /// Whether the snapshot of a state can have a lease with [`UNKNOWN_TTL`]. Writes nothing.
+    pub fn may_have_unknown_ttls(&self, route: &Route<'_>) -> io::Result<bool> {
+        let mut found = route.manifest.facts.leases > 0;
+        if let Some(position) = route.manifest.position().filter(|_| !found) {
+            self.for_each_delta(route.manifest.id.epoch, position, route.state.revision, |delta, _| {
+                let mut stream = delta.stream()?;
+                while let Some(item) = stream.next_item()? {
+                    found |= matches!(item, Item::Span(_))
+                        && stream.leases().iter().any(|it| it.ttl == UNKNOWN_TTL);
+                }
+                Ok(())
+            })?;
+        }
+        Ok(found)
     }
 
     /// The rows that [`History::Dropped`] leaves out. Temporary files are created next to `to`.
@@ -163,7 +182,7 @@ impl Catalog {
         });
         scanned.map_err(bolt_error)?;
         pushed?;
-        self.for_each_delta(base, until, |delta, from| {
+        self.for_each_delta(base.epoch, base.position, until, |delta, from| {
             let mut stream = delta.stream()?;
             while let Some(event) = stream.next_event()? {
                 if (from + 1..=until).contains(&revision_of(&event)) {
@@ -179,13 +198,13 @@ impl Catalog {
     /// Visits a chain of deltas, each with the revision that has been reached before it.
     fn for_each_delta(
         &self,
-        base: Base<'_>,
+        epoch: u64,
+        mut position: Position,
         until: i64,
         mut visit: impl FnMut(&PackedDelta, i64) -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut position = base.position;
         while position.revision < until {
-            let delta = self.read_next(base.epoch, position, |store, id| {
+            let delta = self.read_next(epoch, position, |store, id| {
                 store.load_delta(id)?.following(position)
             });
             let reached = position.revision;
@@ -234,6 +253,7 @@ impl Catalog {
                     b"lease" if changes.leases.is_some() => {
                         new.map_or(ControlFlow::Continue(()), |row| put(key, &row))
                     }
+                    b"lease" if changes.revocations.contains(key) => ControlFlow::Continue(()),
                     // Keep an existing lease, because its row has the remaining TTL.
                     _ => put(key, value),
                 }
@@ -247,11 +267,28 @@ impl Catalog {
             }
             if bucket == b"key" {
                 let until = changes.until;
-                self.for_each_delta(base, until, |delta, _| changes.append(delta, &mut writer))?;
+                self.for_each_delta(base.epoch, base.position, until, |delta, _| changes.append(delta, &mut writer))?;
             }
         }
         writer.finish().map(drop).map_err(bolt_error)
     }
+}
+
+/// Reads which keys are attached to the leases of a snapshot.
+fn leased_keys(disk: &dyn Disk, snapshot: &Path) -> io::Result<Revocations> {
+    let mut revocations = Revocations::new(leases_in(disk, snapshot)?.iter().map(|it| it.id));
+    if !revocations.has_leases() {
+        return Ok(revocations);
+    }
+    let reader = bolt::Reader::open(disk, snapshot).map_err(bolt_error)?;
+    let mut decoded = Ok(None);
+    let scanned = reader.scan(b"key", &mut |_, row| {
+        decoded = KeyValue::decode(row).map(|pair| revocations.attach(&pair.key, pair.lease));
+        if decoded.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
+    scanned.map_err(bolt_error)?;
+    decoded?;
+    Ok(revocations)
 }
 
 /// The deltas end before the requested revision.
@@ -277,6 +314,7 @@ struct Changes {
     leased: BTreeMap<Bytes, Lease>,
     /// If set, these replace all other leases.
     leases: Option<Vec<Lease>>,
+    revocations: Revocations,
     /// Set with [`History::Dropped`].
     superseded: Option<Superseded>,
 }
@@ -308,6 +346,7 @@ impl Changes {
                 writer.put(&key, &value).map_err(bolt_error)?;
             }
             let kv = event.kv.unwrap_or_default();
+            self.revocations.apply(&kv, is_deletion);
             self.leased.remove(&kv.key);
             attached.remove(&kv.key);
             if !is_deletion && kv.lease != 0 {
@@ -378,7 +417,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// The rows are identical, except that leases of the backup remain until they expire.
+        /// The rows are identical, except that leases without keys may remain.
         #[test]
         fn a_backup_and_its_deltas_are_the_snapshot_of_each_later_revision(
             transactions in prop::collection::vec(prop::collection::vec((0_u8..6, any::<u8>(), prop::bool::weighted(0.3)), 1..5), 2..40),
@@ -416,6 +455,30 @@ mod tests {
                 prop_assert_eq!(read_snapshot(&disk, ours).unwrap().0.revision, revision);
                 disk.remove_file(ours).unwrap();
             }
+        }
+    }
+
+    #[test]
+    fn a_lease_is_dropped_only_after_a_revision_that_looks_like_its_revocation() {
+        let delete = |key| (key, 0, true);
+        for (later, expected) in [
+            (vec![vec![delete(1), delete(2)]], vec![2]),
+            (vec![vec![delete(1)], vec![delete(2)], vec![delete(3)]], vec![]),
+            (vec![vec![delete(1)]], vec![1, 2]),
+            (vec![vec![delete(1), delete(2), delete(3)]], vec![1, 2]),
+            (vec![vec![delete(3), (4, 0, false)]], vec![1, 2]),
+            (vec![vec![(3, 0, false)], vec![delete(3)]], vec![1, 2]),
+            (vec![vec![delete(3)], vec![(4, 2, false)]], vec![1, 2]),
+            (vec![vec![(4, 2, false)], vec![delete(3)]], vec![1, 2]),
+        ] {
+            let (disk, out) = (SimDisk::new(), Path::new("/scratch/out"));
+            let mut all = vec![vec![(1, 1, false), (2, 1, false), (3, 2, false)]];
+            all.extend(later);
+            let (store, manifest) = recorded(&disk, &history(&all), 2, 1);
+            let last = i64::try_from(all.len()).unwrap() + 1;
+            store.unpack_at(&manifest, last, History::Dropped, out).unwrap();
+            let ids: Vec<i64> = leases_in(&disk, out).unwrap().iter().map(|it| it.id).collect();
+            assert_eq!(ids, expected, "{all:?}");
         }
     }
 
