@@ -72,7 +72,7 @@ pub use retention::{Candidate, Evaluated, RetentionVerdict, evaluate};
 pub use scratch::{Scratch, Spool, SpoolReader};
 pub use snapshot::{
     SavedDir, SnapshotFacts, copy_as_snapshot, inspect_dir, read_saved_file, read_snapshot,
-    seal_database,
+    seal_database, write_empty_snapshot,
 };
 pub use storage_version::check_storage_version;
 pub use store::{

@@ -141,6 +141,16 @@ pub fn copy_as_snapshot(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<(
     append_digest(disk, to)
 }
 
+/// Writes a snapshot that has no keys, leases or users.
+pub fn write_empty_snapshot(disk: &dyn Disk, to: &Path) -> io::Result<()> {
+    let mut writer = bolt::Writer::create(disk, to).map_err(bolt_error)?;
+    for bucket in ["key", "lease", "meta"] {
+        writer.bucket(bucket.as_bytes()).map_err(bolt_error)?;
+    }
+    writer.finish().map_err(bolt_error)?;
+    append_digest(disk, to)
+}
+
 fn read_database(disk: &dyn Disk, path: &Path) -> io::Result<SnapshotFacts> {
     let reader = bolt::Reader::open(disk, path).map_err(bolt_error)?;
     let mut facts = SnapshotFacts { auth_enabled: Some(false), ..SnapshotFacts::default() };
