@@ -109,7 +109,7 @@ pub(crate) fn backup(
         snapshot,
         stored: Content::default(),
         build: String::new(),
-        manual: false,
+        manual: false, pinned: false,
         recipients: Vec::new(),
     };
     store.put("/scratch/base".as_ref(), draft, "h1").unwrap()

@@ -49,6 +49,9 @@ pub struct Manifest {
     #[serde(default)]
     #[serde(rename = "by_hand")]
     pub manual: bool,
+    /// Whether only `max-age` prunes the backup. `migrate-v2` sets this before it deletes keys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pinned: bool,
     /// The public keys that the backup is encrypted to; empty if it is not encrypted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recipients: Vec<String>,

@@ -45,6 +45,7 @@ impl fmt::Display for RetentionVerdict {
     }
 }
 
+const PINNED: &str = "pinned by `migrate-v2`";
 const NO_RULE: &str = "no retention rule matches";
 
 /// A rule that keeps the newest backup in each of the latest periods: its name, the number of
@@ -78,9 +79,19 @@ pub fn evaluate(
         let (bytes, manual) = (manifest.stored.bytes, manifest.manual);
         Some(Candidate { id: backup.id, bytes, is_verified: backup.verified.is_some(), manual })
     });
+    let oldest = desired.keep.max_age.map_or(0, |age| now_s.saturating_sub(age.as_secs()));
+    let pinned = backups.iter().filter(|it| it.whole().is_some_and(|manifest| manifest.pinned));
+    let pinned: BTreeSet<BackupId> = pinned.map(|it| it.id).filter(|id| id.at_s >= oldest).collect();
     let mut backups = evaluate_all(whole.collect(), &desired.keep, now_s);
     keep_delta_bases(&mut backups, deltas, &desired.keep, now_s);
     let deltas = evaluate_deltas(deltas, &backups, &desired.keep, desired.verify, now_s);
+    // Pins come last, or an old pinned backup would keep all the deltas after it.
+    for (_, verdict) in backups.iter_mut().filter(|(it, _)| pinned.contains(&it.id)) {
+        match verdict {
+            RetentionVerdict::Keep(reasons) => reasons.push(PINNED),
+            RetentionVerdict::Delete(_) => *verdict = RetentionVerdict::Keep(vec![PINNED]),
+        }
+    }
     Evaluated { backups, deltas }
 }
 
@@ -246,6 +257,24 @@ mod tests {
         let kept =
             evaluated.iter().filter(|(_, verdict)| matches!(verdict, RetentionVerdict::Keep(_)));
         kept.map(|(candidate, _)| candidate.id.revision).collect()
+    }
+
+    #[test]
+    fn only_max_age_prunes_a_pinned_backup_and_it_keeps_no_deltas() {
+        let history = crate::fixture::history(&vec![vec![(1, 0, false)]; 9]);
+        let (store, mut old) = crate::fixture::recorded(&disk::sim::SimDisk::new(), &history, 2, 2);
+        let mut new = old.clone();
+        (old.pinned, new.id) = (true, backup(50, 400 * DAY).id);
+        let (backups, deltas) = ([new, old].map(Backup::unverified), store.deltas().unwrap());
+        let text = "[cluster]\nname = \"c\"\n[backup]\nto = \"/b\"\n[[node]]\nname = \"n\"\nhost = \"127.0.0.1\"\n";
+        let mut rules = spec::parse("/c.toml".as_ref(), text).unwrap().spec.backup.unwrap();
+        rules.keep = Retention { last: 1, hourly: 0, daily: 0, weekly: 0, monthly: 0, ..RULES };
+        let evaluated = evaluate(&backups, &deltas, &rules, 400 * DAY);
+        assert_eq!(evaluated.backups[1].1, RetentionVerdict::Keep(vec![PINNED]));
+        assert_eq!(evaluated.deltas.len(), deltas.len());
+        rules.keep.max_age = Some(Duration::from_secs(365 * DAY));
+        let evaluated = evaluate(&backups, &deltas, &rules, 400 * DAY);
+        assert_eq!(evaluated.backups[1].1, RetentionVerdict::Delete(NO_RULE));
     }
 
     #[test]

@@ -411,7 +411,7 @@ mod tests {
             snapshot: Content::default(),
             stored: Content::default(),
             build: String::new(),
-            manual: false,
+            manual: false, pinned: false,
             recipients: Vec::new(),
         };
         let store = StoreFacts { revision: 9, key_rows: 8, leases: 2 };
