@@ -17,7 +17,10 @@ use disk::{Disk, Open};
 use prost::Message;
 use wire::{leasepb::Lease, mvccpb::KeyValue};
 
-use self::{revocations::Revocations, superseded::{Origin, RowKeys, Superseded}};
+use self::{
+    revocations::Revocations,
+    superseded::{Origin, RowKeys, Superseded},
+};
 use crate::{
     catalog::{Catalog, Route},
     delta::{Position, is_deletion, revision_of, row_of},
@@ -143,7 +146,8 @@ impl Catalog {
         let (position, leases) = (base.position, leases.map(<[Lease]>::to_vec));
         let revocations =
             if leases.is_some() { Revocations::default() } else { leased_keys(disk, base.file)? };
-        let mut changes = Changes { until, position, leased: BTreeMap::new(), leases, revocations, superseded };
+        let mut changes =
+            Changes { until, position, leased: BTreeMap::new(), leases, revocations, superseded };
         self.rewrite(disk, base, to, &mut changes)?;
         append_digest(disk, to)
     }
@@ -152,14 +156,19 @@ impl Catalog {
     pub fn may_have_unknown_ttls(&self, route: &Route<'_>) -> io::Result<bool> {
         let mut found = route.manifest.facts.leases > 0;
         if let Some(position) = route.manifest.position().filter(|_| !found) {
-            self.for_each_delta(route.manifest.id.epoch, position, route.state.revision, |delta, _| {
-                let mut stream = delta.stream()?;
-                while let Some(item) = stream.next_item()? {
-                    found |= matches!(item, Item::Span(_))
-                        && stream.leases().iter().any(|it| it.ttl == UNKNOWN_TTL);
-                }
-                Ok(())
-            })?;
+            self.for_each_delta(
+                route.manifest.id.epoch,
+                position,
+                route.state.revision,
+                |delta, _| {
+                    let mut stream = delta.stream()?;
+                    while let Some(item) = stream.next_item()? {
+                        found |= matches!(item, Item::Span(_))
+                            && stream.leases().iter().any(|it| it.ttl == UNKNOWN_TTL);
+                    }
+                    Ok(())
+                },
+            )?;
         }
         Ok(found)
     }
@@ -204,9 +213,8 @@ impl Catalog {
         mut visit: impl FnMut(&PackedDelta, i64) -> io::Result<()>,
     ) -> io::Result<()> {
         while position.revision < until {
-            let delta = self.read_next(epoch, position, |store, id| {
-                store.load_delta(id)?.following(position)
-            });
+            let delta = self
+                .read_next(epoch, position, |store, id| store.load_delta(id)?.following(position));
             let reached = position.revision;
             let delta =
                 delta.map_err(|cause| io::Error::new(cause.kind(), ChainEnd { reached, cause }))?;
@@ -267,7 +275,9 @@ impl Catalog {
             }
             if bucket == b"key" {
                 let until = changes.until;
-                self.for_each_delta(base.epoch, base.position, until, |delta, _| changes.append(delta, &mut writer))?;
+                self.for_each_delta(base.epoch, base.position, until, |delta, _| {
+                    changes.append(delta, &mut writer)
+                })?;
             }
         }
         writer.finish().map(drop).map_err(bolt_error)

@@ -109,7 +109,8 @@ pub(crate) fn backup(
         snapshot,
         stored: Content::default(),
         build: String::new(),
-        manual: false, pinned: false,
+        manual: false,
+        pinned: false,
         recipients: Vec::new(),
     };
     store.put("/scratch/base".as_ref(), draft, "h1").unwrap()

@@ -81,7 +81,8 @@ pub fn evaluate(
     });
     let oldest = desired.keep.max_age.map_or(0, |age| now_s.saturating_sub(age.as_secs()));
     let pinned = backups.iter().filter(|it| it.whole().is_some_and(|manifest| manifest.pinned));
-    let pinned: BTreeSet<BackupId> = pinned.map(|it| it.id).filter(|id| id.at_s >= oldest).collect();
+    let pinned: BTreeSet<BackupId> =
+        pinned.map(|it| it.id).filter(|id| id.at_s >= oldest).collect();
     let mut backups = evaluate_all(whole.collect(), &desired.keep, now_s);
     keep_delta_bases(&mut backups, deltas, &desired.keep, now_s);
     let deltas = evaluate_deltas(deltas, &backups, &desired.keep, desired.verify, now_s);

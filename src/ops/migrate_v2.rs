@@ -1,12 +1,14 @@
 //! Copies the cluster's API v2 keys into v3, verifies the copies, and optionally deletes the
 //! v2 data after a backup.
 //!
-//! The command keeps no state. Each run reads the v2 keys (`source`), compares them with v3 (`copy`) and
+//! The only state is the v2 index of the last copy (`record`).
+//! Each run reads the v2 keys (`source`), compares them with v3 (`copy`) and
 //! does what is left (`plan`), so it can be interrupted and repeated at any point.
 
 mod copy;
 mod delete;
 mod plan;
+mod record;
 mod source;
 
 use std::{path::PathBuf, time::Duration};
@@ -44,7 +46,7 @@ pub struct MigrateV2Request {
     pub overwrite: bool,
     /// Verify the copies, take a backup, and then delete the v2 keys and directories.
     pub delete: bool,
-    /// The v2 index that an earlier run printed.
+    /// The v2 index that an earlier run printed. Overrides the recorded one.
     pub copied_at: Option<u64>,
     /// Accept `prefix` although at least half of the earlier copies have changed.
     pub accept_v3_changes: bool,
@@ -95,7 +97,9 @@ pub async fn run(
         let cluster = Cluster::connect(file, agent_options, environment).await?;
         let source = V2Source::connect(file, agent_options).await?;
         let report = &mut report;
-        Box::pin(Job { arguments, environment, cluster, source, reporter, report }.run()).await
+        let copied_at = arguments.copied_at;
+        Box::pin(Job { arguments, environment, cluster, source, copied_at, reporter, report }.run())
+            .await
     });
     let result = result.await;
     if reporter.is_json() {
@@ -115,6 +119,8 @@ struct Job<'a> {
     environment: &'a Environment,
     cluster: Cluster,
     source: V2Source,
+    /// The v2 index of an earlier copy, as given or recorded.
+    copied_at: Option<u64>,
     reporter: &'a mut dyn Reporter,
     report: &'a mut Report,
 }
@@ -128,12 +134,20 @@ impl Job<'_> {
         if !keys.auth.is_empty() {
             self.reporter.note(HAS_USERS);
         }
+        let outdated = Box::pin(self.load_record(keys.index)).await?;
         let pairs = plan::pairs(&keys.nodes, &arguments.prefix.0);
         let actions = self.compare("Comparing with v3", &pairs, arguments.overwrite).await?;
         let summary = Summary::of(&pairs, &actions);
         self.print_plan(pairs.len(), keys.nodes.len() - pairs.len(), &summary);
         if keys.nodes.is_empty() {
             return Ok("The cluster has no v2 keys.".to_owned());
+        }
+        if let Some(index) = outdated.filter(|_| summary.create.count > 0) {
+            let text = format!(
+                "the keys were copied up to v2 index {index} before a restore or recovery, and v3 now lacks {}; nothing was changed. If the v2 keys are still those of that copy, pass `--copied-at {index}` to keep the changes of v3 clients. To copy all keys again, pass `--copied-at 0`",
+                listed(&summary.create)
+            );
+            return Err(Failure::new(REFUSED, text));
         }
         self.check(&summary, keys.index)?;
         let deleter = if arguments.delete { Some(self.deleter().await?) } else { None };
@@ -166,6 +180,23 @@ impl Job<'_> {
         result
     }
 
+    /// Uses the recorded index unless one was given. Returns a recorded index that may be outdated.
+    async fn load_record(&mut self, v2_index: u64) -> Result<Option<u64>, Failure> {
+        if self.copied_at.is_some() {
+            return Ok(None);
+        }
+        let Some(record) = record::read(&mut self.cluster, &self.arguments.prefix.0).await? else {
+            return Ok(None);
+        };
+        let index = record.copied_at;
+        if !record.is_current(&self.cluster) || index > v2_index {
+            return Ok(Some(index));
+        }
+        self.reporter.note(&format!("An earlier run copied the keys up to v2 index {index}."));
+        self.copied_at = Some(index);
+        Ok(None)
+    }
+
     async fn compare(
         &mut self,
         step: &str,
@@ -173,7 +204,7 @@ impl Job<'_> {
         overwrite: bool,
     ) -> Result<Vec<Action>, Failure> {
         self.reporter.step(step.to_owned());
-        let policy = Policy { overwrite, copied_at: self.arguments.copied_at };
+        let policy = Policy { overwrite, copied_at: self.copied_at };
         copy::compare(&mut self.cluster, pairs, policy, self.environment, self.reporter).await
     }
 
@@ -227,7 +258,7 @@ impl Job<'_> {
             return Err(Failure::new(
                 REFUSED,
                 format!(
-                    "no copy from an earlier run exists under the prefix {}; nothing was changed. Pass the --prefix of that run, or leave out --copied-at to copy the keys again",
+                    "no copy from an earlier run exists under the prefix {}; nothing was changed. Pass the --prefix of that run, or `--copied-at 0` to copy the keys again",
                     self.arguments.prefix
                 ),
             ));
@@ -236,7 +267,7 @@ impl Job<'_> {
             return Err(Failure::new(
                 REFUSED,
                 format!(
-                    "at least half of the earlier run's copies are missing or different under the prefix {}; nothing was changed. Pass the --prefix of that run. If the prefix is correct and v3 clients have changed these keys, add --accept-v3-changes",
+                    "at least half of the earlier run's copies are missing or different under the prefix {}; nothing was changed. Pass the --prefix of that run. If the prefix is correct and v3 clients have changed these keys, add --accept-v3-changes. To copy all keys again, pass `--copied-at 0`",
                     self.arguments.prefix
                 ),
             ));
@@ -270,10 +301,11 @@ impl Job<'_> {
         }
         let copied_at = keys.index;
         self.report.copied_at = Some(copied_at);
+        Box::pin(record::write(&mut self.cluster, &self.arguments.prefix.0, copied_at)).await?;
         match deleter {
             Some(deleter) => Box::pin(self.delete(keys, pairs, &verified, deleter)).await,
             None => Ok(format!(
-                "The copy is complete and verified up to v2 index {copied_at}. To delete the v2 keys, run the command with `--delete --copied-at {copied_at}`."
+                "The copy is complete and verified up to v2 index {copied_at}. To delete the v2 keys, run the command with `--delete`."
             )),
         }
     }
@@ -317,6 +349,10 @@ impl Job<'_> {
                 "the cluster still serves {} in v2. Backup {backup} holds the keys that this run deleted. Stop the v2 clients and run the same command. If it finds no v2 keys, see \"Names that are not UTF-8\" in docs/guides/setup/migrate-v2.md",
                 listed(remaining)
             )));
+        }
+        let removed = Box::pin(record::remove(&mut self.cluster, &self.arguments.prefix.0)).await;
+        if let Err(failure) = removed {
+            self.reporter.note(&format!("warning: {}", failure.text));
         }
         Ok(format!(
             "The v2 keys are copied and deleted. Backup {backup} holds the {} that this run deleted. {NEXT_STEPS}.",

@@ -333,7 +333,7 @@ async fn store(
         stored: Content::default(),
         build: control::BUILD.to_owned(),
         manual,
- pinned: false,
+        pinned: false,
         recipients: Vec::new(),
     };
     let (mut stored, mut faults) = (None, dirs.faults.clone());

@@ -411,7 +411,8 @@ mod tests {
             snapshot: Content::default(),
             stored: Content::default(),
             build: String::new(),
-            manual: false, pinned: false,
+            manual: false,
+            pinned: false,
             recipients: Vec::new(),
         };
         let store = StoreFacts { revision: 9, key_rows: 8, leases: 2 };

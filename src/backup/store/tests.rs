@@ -53,7 +53,8 @@ fn draft(at_s: u64, taken: (SnapshotFacts, Content)) -> Manifest {
         snapshot,
         stored: Content::default(),
         build: "0.1.0".to_owned(),
-        manual: false, pinned: false,
+        manual: false,
+        pinned: false,
         recipients: Vec::new(),
     }
 }

@@ -29,12 +29,13 @@ pub(crate) struct MigrateV2 {
     #[arg(long)]
     delete: bool,
     /// The v2 index that an earlier run printed. Keys that are unchanged since then are not copied
-    /// again, whatever v3 clients have done with their copies
+    /// again, whatever v3 clients have done with their copies. Defaults to the index that the last
+    /// run recorded for this prefix; 0 copies all keys again
     #[arg(long, value_name = "INDEX")]
     copied_at: Option<u64>,
     /// Confirm that --prefix is that of the earlier run, although v3 clients have changed or
     /// deleted at least half of its copies
-    #[arg(long, requires = "copied_at")]
+    #[arg(long)]
     accept_v3_changes: bool,
     /// Show what would be copied and deleted, and change nothing
     #[arg(long)]
