@@ -1,5 +1,6 @@
 //! Installation, init systems, man pages and the tutorials.
 
+pub(crate) mod disasters;
 pub(crate) mod init;
 pub(crate) mod manual;
 pub(crate) mod pages;

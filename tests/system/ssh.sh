@@ -8,85 +8,8 @@
 # etcd and etcdctl. COMMANDS is the tutorial's script. The containers are removed on exit.
 set -u
 scenario=$1 programs=$(realpath "$2") etcd=$(realpath "$3") commands=${4:-}
-root=$(dirname "$(realpath "$0")")/../../.cache/trees/ssh
-work=$(mktemp -d /var/tmp/em-ssh.XXXXXX)
-switch=ems$$ lister='' cutter=''
-declare -A nspawn leader
-. "$(dirname "$0")/cgroups.sh"
+. "$(dirname "$0")/containers.sh"
 
-on() {
-    local at=$1; shift
-    nsenter -t "${leader[$at]}" -m -u -i -n -p -C -- env -i -C /root HOME=/root PATH=/usr/local/bin:/usr/sbin:/usr/bin "$@" </dev/null
-}
-finish() {
-    for job in $lister $cutter; do kill "$job"; wait "$job"; done 2>/dev/null
-    # The caller checks this script's output for panics.
-    for at in "${!leader[@]}"; do
-        on "$at" sh -c 'journalctl -q --no-pager; find /var/lib/etcd-manager -type f \( -name "*.log*" -o -name "*.err" \) -exec cat {} +'
-    done 2>/dev/null | grep -a -A 1 -e ' panicked at ' -e ' has overflowed its stack'
-    for at in "${!nspawn[@]}"; do
-        # Killing init kills every process in its PID namespace.
-        kill -9 "${leader[$at]:-${nspawn[$at]}}"
-        wait "${nspawn[$at]}"
-        umount "$work/$at/root"; ip netns del "$switch-$at"
-    done 2>/dev/null
-    remove_cgroups
-    ip netns del $switch; umount -l "$work" && rmdir "$work"
-}
-failed() {
-    for at in "${!leader[@]}"; do [ "$at" = 9 ] || { echo "== $at"; on "$at" journalctl -q --no-pager -n 6 -u etcd-manager; }; done
-    cat "$work/output"; echo "FAILED: $*"
-    exit 1
-}
-# eventually DESCRIPTION COMMAND...
-eventually() {
-    local what=$1 limit=$((SECONDS + 300)); shift
-    while [ $SECONDS -lt $limit ]; do "$@" >/dev/null 2>&1 && return; sleep 0.1; done
-    failed "$what"
-}
-# expect STATUS ARGUMENTS...: runs etcd-manager on the workstation.
-expect() {
-    local wanted=$1; shift
-    on 9 timeout 400 etcd-manager "$@" >"$work/output" 2>&1; local status=$?
-    { echo "\$ etcd-manager $*"; cat "$work/output"; } | tee -a "$work/transcript"
-    [ $status -eq "$wanted" ] || failed "etcd-manager $* exited with status $status, expected $wanted"
-}
-mentions() { grep -q -- "$1" "$work/output" || failed "the output does not mention $1"; }
-booted() {
-    local pid; read -r pid _ <"/proc/${nspawn[$1]}/task/${nspawn[$1]}/children"
-    leader[$1]=$pid
-    on "$1" systemctl is-active ssh
-}
-boot() {
-    local at=$1 dir=$work/$1
-    mkdir -p "$dir/up" "$dir/work" "$dir/root"
-    mount -t overlay overlay -o "lowerdir=$root,upperdir=$dir/up,workdir=$dir/work" "$dir/root"
-    printf '127.0.0.1 localhost host%s\n' "$at" >"$dir/root/etc/hosts"; echo "host$at" >"$dir/root/etc/hostname"
-    rm "$dir"/root/etc/ssh/ssh_host_*
-    ssh-keygen -q -t ed25519 -N '' -f "$dir/root/etc/ssh/ssh_host_ed25519_key"
-    echo "10.0.0.$at $(cat "$dir/root/etc/ssh/ssh_host_ed25519_key.pub")" >>"$work/known_hosts"
-    install -m 644 "$work/id_ed25519.pub" "$dir/root/etc/ssh/authorized_keys"
-    echo 'AuthorizedKeysFile /etc/ssh/authorized_keys' >"$dir/root/etc/ssh/sshd_config.d/test.conf"
-    ip netns add "$switch-$at"
-    ip link add eth0 netns "$switch-$at" type veth peer name "v$at" netns $switch
-    ip -n $switch link set "v$at" master br0 up
-    ip -n "$switch-$at" link set lo up; ip -n "$switch-$at" addr add "10.0.0.$at/24" dev eth0; ip -n "$switch-$at" link set eth0 up
-    in_own_cgroup systemd-nspawn --quiet -D "$dir/root" -M "$switch-$at" --register=no --keep-unit --resolv-conf=off --link-journal=no \
-        --network-namespace-path="/run/netns/$switch-$at" --boot --console=pipe </dev/null >"$dir/console" 2>&1 &
-    nspawn[$at]=$!
-}
-# start HOST...: boots these hosts and the workstation.
-start() {
-    ssh-keygen -q -t ed25519 -N '' -f "$work/id_ed25519"
-    ip netns add $switch; ip -n $switch link add br0 type bridge; ip -n $switch link set br0 up
-    for at in "$@" 9; do boot "$at"; done
-    for at in "$@" 9; do eventually "host $at boots" booted "$at"; done
-    home=$work/9/root/root bin=$work/9/root/usr/local/bin
-    install -D -m 600 -t "$home/.ssh" "$work/id_ed25519" "$work/known_hosts"
-    for name in etcd-manager etcd-node; do strip -o "$bin/$name" "$programs/$name"; done
-    mkdir -p "$bin/../lib/etcd-manager"; strip -o "$bin/../lib/etcd-manager/etcdctl" "$programs/etcdctl"
-    cp "$etcd/etcdctl" "$bin"
-}
 # build VERSION: copies the programs to /root/VERSION on the workstation, with that version number in them.
 build() {
     local own; own=$(version 9)
@@ -96,22 +19,6 @@ build() {
     done
 }
 version() { on "$1" etcd-manager --version | cut -d ' ' -f 2; }
-pids() { for at in "$@"; do on "$at" pgrep -f '^/usr/local/bin/etcd-(node$|manager agent)'; done; }
-# untouched HOST...
-untouched() {
-    for at in "$@"; do
-        [ -z "$(ls -A "$work/$at/root/usr/local/bin")" ] && [ ! -e "$work/$at/root/etc/etcd-manager" ] || failed "host $at was changed"
-    done
-}
-# healthy VOTERS
-healthy() {
-    on 9 etcd-manager status --output json | tr -d ' \n' | grep -q "\"converged\":true.*\"quorum\":{\"voters\":$1,\"healthy\":$1,"
-}
-# firewall HOST [RULE]: replaces the host's input rules.
-firewall() {
-    printf 'flush ruleset\ntable inet test {\nchain input {\ntype filter hook input priority 0;\n%s\n}\n}\n' "${2:-}" |
-        ip netns exec "$switch-$1" nft -f - || failed "nft"
-}
 
 tutorial() {
     start 1 2 3
@@ -163,15 +70,15 @@ is_copying_to() { [ -e "$work/1/root/etc/etcd-manager/agent.toml" ] && ls -d "$w
 # Also lists the processes of all containers throughout, and then searches that list and the logs for secrets.
 dropout() {
     while sleep 0.3; do for at in 1 2 3 9; do on $at ps axeww; done; done >"$work/processes" 2>&1 &
-    lister=$!
+    background=$! lister=$!
     (eventually "the copy to host 2 starts" is_copying_to 2; ip -n $switch link set v2 down) &
-    cutter=$!
+    background+=" $!" cutter=$!
     expect 1 apply --ssh ann; mentions '^10.0.0.2: '
     untouched 3
     cp "$work/1/root/var/lib/etcd-manager/agent/enrolment/token" "$work/token" || failed "host 1 is not waiting"
     ip -n $switch link set v2 up; on 9 ip neigh flush all
     expect 0 apply --ssh ann
-    kill $lister; wait $lister $cutter; lister='' cutter=''
+    kill $lister; wait $lister $cutter; background=''
     eventually "the cluster is healthy" healthy 3
 
     for at in 1 2 3; do on $at journalctl --no-pager --all; done >"$work/journals"
@@ -371,10 +278,5 @@ END
     uninstalled 3 4
 }
 
-[ -d "$root" ] || { echo "$root is missing: run scripts/ssh-hosts" >&2; exit 1; }
-mount -t tmpfs -o size=8g tmpfs "$work" || exit 1
-: >"$work/output"
-trap finish EXIT
-trap 'exit 1' TERM INT
 $scenario
 echo "passed: $scenario"

@@ -15,10 +15,15 @@ use crate::{
 };
 
 const TUTORIAL: &str = include_str!("../../../docs/start/three-hosts.md");
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/ssh.sh");
+const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system");
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 
 fn scenario(name: &str, commands: &str) -> Result<()> {
+    run_in_containers("ssh.sh", name, commands)
+}
+
+/// Runs a scenario of a script that uses tests/system/containers.sh. `input` is its last argument.
+pub(super) fn run_in_containers(script: &str, name: &str, input: &str) -> Result<()> {
     skip::unless_root()?;
     ::oracle::cached("trees/ssh", "ssh-hosts", "scripts/ssh-hosts")?;
     for tool in ["systemd-nspawn", "nft", "ssh-keygen", "strip"] {
@@ -32,7 +37,8 @@ fn scenario(name: &str, commands: &str) -> Result<()> {
     // The script's own limit, after which it removes its containers. It must be below nextest's.
     let longest = Duration::from_secs(if soak::is_soak() { 1500 } else { 240 });
     let limit = longest.as_secs().to_string();
-    let arguments = [&limit, SCRIPT, name, &programs, &etcd, commands].map(str::to_owned);
+    let file = format!("{SCRIPTS}/{script}");
+    let arguments = [limit.as_str(), &file, name, &programs, &etcd, input].map(str::to_owned);
     let dir = tempfile::tempdir()?;
     let (path, log) = ([("PATH".to_owned(), PATH.to_owned())], dir.path().join("log"));
     let mut script = Process::start(Path::new("timeout"), &arguments, &path, &log)?;

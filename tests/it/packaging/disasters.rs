@@ -1,0 +1,34 @@
+//! Disasters on clusters from `init`, up to the loss of every machine. The scenarios are in
+//! tests/system/disasters.sh.
+
+use anyhow::Result;
+
+use super::ssh::run_in_containers;
+
+const SCRIPT: &str = "disasters.sh";
+
+fn with_s3_server(scenario: &str) -> Result<()> {
+    let mark = "object-stores/seaweedfs/complete";
+    let installed = ::oracle::cached(mark, "seaweedfs", "scripts/object-stores")?;
+    run_in_containers(SCRIPT, scenario, &installed.with_file_name("bin/weed").to_string_lossy())
+}
+
+#[test]
+fn one_host_is_rebuilt_from_its_backups_and_the_offline_key() -> Result<()> {
+    run_in_containers(SCRIPT, "smoke", "")
+}
+
+#[test]
+fn soak_the_disaster_guide_works_as_written() -> Result<()> {
+    with_s3_server("guide")
+}
+
+#[test]
+fn soak_stock_etcd_opts_in_and_is_rebuilt_at_new_addresses() -> Result<()> {
+    run_in_containers(SCRIPT, "stock", "")
+}
+
+#[test]
+fn soak_refused_rebuilds_change_no_host() -> Result<()> {
+    run_in_containers(SCRIPT, "refusals", "")
+}

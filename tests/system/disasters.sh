@@ -1,0 +1,340 @@
+#!/bin/bash
+# Tests the commands of docs/guides/repair/disasters.md on clusters from `init`, in the containers of containers.sh.
+#
+# Usage, as root: disasters.sh SCENARIO PROGRAMS ETCD [WEED]
+#
+# SCENARIO is smoke, guide, stock or refusals. PROGRAMS is the directory of our three programs, and ETCD that of a stock
+# etcd and etcdctl. WEED is the SeaweedFS binary, which `guide` needs.
+set -u
+scenario=$1 programs=$(realpath "$2") etcd=$(realpath "$3") weed=${4:-}
+page=$(dirname "$0")/../../docs/guides/repair/disasters.md
+. "$(dirname "$0")/containers.sh"
+
+# The applications and the S3 server run at 10.0.0.100, and survive every disaster. So do the files in $safe.
+ip -n $switch addr add 10.0.0.100/24 dev br0; ip -n $switch link set lo up
+outside=(nsenter "--net=/run/netns/$switch" env -i) safe=$work/safe
+mkdir "$safe"
+from_nas=(--from /mnt/nas/etcd --key-file offline.key)
+
+create_bucket() {
+    echo 's3.bucket.create -name acme' | timeout 20 "${outside[@]}" "$weed" shell -master=127.0.0.1:9333 -filer=127.0.0.1:8888 |
+        grep 'created bucket'
+}
+start_s3() {
+    local dir=$work/s3 user
+    mkdir "$dir"
+    cat >"$dir/users" <<END
+{"identities": [
+  {"name": "store", "credentials": [{"accessKey": "store", "secretKey": "open-sesame"}], "actions": ["Read", "List", "Write"]},
+  {"name": "reader", "credentials": [{"accessKey": "reader", "secretKey": "open-sesame"}], "actions": ["Read", "List"]}
+]}
+END
+    for user in store reader; do
+        printf 'AWS_%s\n' ENDPOINT_URL=http://10.0.0.100:8333 REGION=us-east-1 ACCESS_KEY_ID=$user SECRET_ACCESS_KEY=open-sesame |
+            install -m 600 /dev/stdin "$safe/$user.env"
+    done
+    "${outside[@]}" "$weed" -logtostderr server -s3 -dir="$dir" -ip=127.0.0.1 -ip.bind=127.0.0.1 -s3.ip.bind=10.0.0.100 \
+        -master.telemetry=false -master.peers=none -master.volumeSizeLimitMB=64 -volume.max=100 -volume.minFreeSpace=0 \
+        -s3.config="$dir/users" -s3.port.iceberg=0 -s3.localSocket="$dir/s3.sock" -filer.localSocket="$dir/filer.sock" >"$dir/log" 2>&1 &
+    background+=" $!"
+    eventually "the S3 server listens" test -S "$dir/s3.sock"
+    eventually "the bucket is created" create_bucket
+}
+
+# Copies a terminal's output to $work/output, and prints the answer to each question in it.
+answer_questions() {
+    local line='' char
+    while IFS= read -r -N 1 char; do
+        printf %s "$char" >&3
+        line+=$char
+        case $line in
+            *$'\n') line='' ;;
+            *[Tt]ype*yes*': ') echo yes; line='' ;;
+            *[Tt]ype*': ') echo prod; line='' ;;
+        esac
+    done 3>"$work/output"
+}
+# follow HEADING: runs the commands of this section of the guide at a terminal on the workstation.
+follow() {
+    local command commands started status
+    mapfile -t commands < <(awk -v title="## $1" '/^## /{here = $0 == title} /^```$/{code = 0} here && code; /^```sh$/{code = 1}' "$page")
+    [ ${#commands[@]} -gt 0 ] || failed "the guide has no commands under \"$1\""
+    [ -p "$home/keyboard" ] || mkfifo "$home/keyboard"
+    for command in "${commands[@]}"; do
+        started=$SECONDS
+        on 9 env "revision=${revision:-}" sh -c 'timeout 400 script -qec "$0" /dev/null <keyboard' "$command" | answer_questions >"$home/keyboard"
+        status=${PIPESTATUS[0]}
+        [ "$status" = 0 ] || failed "$command exited with status $status"
+        echo "\$ $command"; cat "$work/output"; echo "ok: $command, in $((SECONDS - started)) s"
+    done
+    echo "## $1" >>"$work/followed"
+}
+
+# client NAME HOST ARGUMENTS...: runs etcdctl with the certificate that this application got before the disaster.
+client() {
+    local dir=$work/people/$1
+    "${outside[@]}" "$etcd/etcdctl" --endpoints "https://10.0.0.$2:2379" --command-timeout "${patience:-20s}" --dial-timeout "${patience:-20s}" \
+        --cacert "$dir/ca.pem" --cert "$dir/client.pem" --key "$dir/client-key.pem" "${@:3}"
+}
+# reads NAME HOST [OPTION...]
+reads() { [ "$(client "$1" "$2" get /app/greeting --print-value-only "${@:3}")" = "$greeting" ]; }
+# write HOST VALUE: sets the greeting, and notes its revision.
+write() {
+    greeting=$2
+    revision=$(client app "$1" put /app/greeting "$2" -w fields | awk '/"Revision"/ {print $3}')
+    [ -n "$revision" ] || failed "the application cannot write on host $1"
+}
+# `app` uses its certificate, `web` uses a password, and `reports` is revoked later.
+add_applications() {
+    expect 0 user add app --prefix /app/
+    expect 0 user add web --prefix /app/ --password
+    expect 0 user add reports --read-prefix /app/
+    cp -r "$home/pki/people" "$work"
+    write 1 hello
+    reads reports 1 || failed "the certificate does not work before its revocation"
+}
+# serves HOST...: these hosts form a healthy cluster, with the data and the access control from before the disaster.
+serves() {
+    local at
+    eventually "the cluster is healthy" healthy $#
+    for at in "$@"; do
+        reads app "$at" || failed "the application's certificate or data is lost on host $at"
+        client app "$at" get /other 2>&1 | grep -q 'permission denied' || failed "host $at has no access control"
+        ! patience=2s reads reports "$at" 2>/dev/null || failed "host $at admits a revoked certificate"
+    done
+    reads web "$1" --user "web:$(cat "$work/people/web/password")" || failed "the application's password is lost"
+}
+# Polls a host during a rebuild, and records every answer that an empty or unprotected cluster would give.
+start_probe() {
+    local patience=1s value
+    while [ ! -e "$work/rebuilt" ]; do
+        if value=$(client app "$1" get /app/greeting --print-value-only --consistency s); then
+            [ "$value" = "$greeting" ] || echo "a client read \"$value\""
+            ! client app "$1" get /other --consistency s || echo "a client read outside its prefix"
+            ! client reports "$1" get /app/greeting --consistency s || echo "a revoked client was admitted"
+            touch "$work/answered"
+        fi
+        sleep 0.2
+    done >"$work/exposed" 2>/dev/null &
+    probe=$!
+    background+=" $probe"
+}
+check_probe() {
+    eventually "the probe reaches the cluster" test -e "$work/answered"
+    touch "$work/rebuilt"; wait "$probe"; background=${background% *}
+    rm "$work/rebuilt" "$work/answered"
+    [ ! -s "$work/exposed" ] || failed "during the rebuild, $(cat "$work/exposed")"
+}
+
+# status_is_after FIELD MILLISECONDS
+status_is_after() {
+    sleep 1
+    [ "$(on 9 etcd-manager status --output json | grep -o "\"$1\": *[0-9]*" | grep -m 1 -o '[0-9]*$')" -gt "$2" ]
+}
+# await_deltas FIELD: waits until all writes so far are recorded (`recorded_ms`) or in the bucket (`uploaded_ms`).
+await_deltas() { eventually "$1 advances" status_is_after "$1" "$(date +%s%3N)"; }
+is_protected() { sleep 1; on 9 etcd-manager status --output json | tr -d ' \n' | grep -q '"rebuild":{[^}]*"ready":true'; }
+back_up() {
+    expect 0 backup create
+    eventually "the cluster would survive the loss of all hosts" is_protected
+}
+replace_workstation() { wipe 9; start; cp -p "$safe"/* "$home"; }
+# lose_data NODE...: node nN is on host N.
+lose_data() {
+    local node
+    expect 0 stop "$@"
+    for node in "$@"; do on "${node#n}" rm -r "/var/lib/etcd-manager/prod/$node" || failed "$node has no data"; done
+}
+# hosts_lack_secrets HOST...
+hosts_lack_secrets() {
+    local at
+    for at in "$@"; do
+        ! grep -rlF -D skip -e "$(grep ^AGE-SECRET "$safe/offline.key")" -e "$(sed -n 3p "$home/pki/ca/ca-key.pem")" "$work/$at/up"/{etc,var} "$work/nas" ||
+            failed "host $at can read the offline key or the CA's key"
+    done
+}
+
+# Creates a cluster on host 1 that backs up to the shared directory.
+single_host() {
+    expect 0 init prod 10.0.0.1 --auth --backup-to /mnt/nas/etcd; mentions offline.key
+    mv "$home/offline.key" "$safe"
+    expect 0 apply --ssh root
+    add_applications
+    expect 0 pki revoke reports
+    back_up
+}
+
+smoke() {
+    start 1
+    single_host
+    wipe 1; start 1; replace_workstation
+    expect 0 backup verify "${from_nas[@]}"
+    expect 0 init prod 10.0.0.1 "${from_nas[@]}"
+    expect 0 restore --ssh root --key-file offline.key --confirm-lost
+    serves 1
+    hosts_lack_secrets 1
+}
+
+lost_workstation() {
+    local before; before=$(pids 1 2 3)
+    replace_workstation
+    cp "$safe/reader.env" "$home/store.env"
+    follow "Rehearse"
+    cp "$safe/store.env" "$home"
+    follow "The workstation is lost"
+    expect 0 ctl get /app/greeting; mentions "$greeting"
+    expect 0 apply
+    expect 0 user add late --prefix /app/
+    cp -r "$home/pki/people/late" "$work/people"
+    reads late 1 || failed "the recovered CA's certificates are refused"
+    [ "$(pids 1 2 3)" = "$before" ] || failed "the repair restarted something"
+}
+
+lost_everything() {
+    back_up
+    write 1 only-in-a-delta; await_deltas uploaded_ms
+    cp -rL "$work/1/root/etc/etcd-manager/pki/hosts/10.0.0.1" "$work/people/old-host"
+    reads old-host 2 || failed "a host's certificate does not work before the loss"
+    wipe 1 2 3; start 1 2 3; replace_workstation
+    start_probe 2
+    follow "All hosts are lost"
+    check_probe
+    serves 1 2 3
+    hosts_lack_secrets 1 2 3
+    ! patience=2s reads old-host 2 2>/dev/null || failed "a lost host's certificate still works"
+    # The records of certificates from before the loss are back.
+    reads late 1 || failed "the second workstation's certificate is refused"
+    expect 0 pki revoke late
+    is_refused() { ! patience=5s reads late 1; }
+    eventually "the certificate is revoked" is_refused
+    write 1 rebuilt; back_up
+    follow "Rehearse"; mentions "$revision"
+}
+
+lost_data() {
+    client app 1 del /app/greeting; await_deltas recorded_ms
+    follow "Keys were deleted"; serves 1 2 3
+    write 1 good; client app 1 put /app/greeting bad; await_deltas recorded_ms
+    follow "Bad writes are everywhere"; serves 1 2 3
+    lose_data n2
+    follow "One member's data is lost"; serves 1 2 3
+    write 1 latest; await_deltas recorded_ms
+    lose_data n1 n2 n3
+    follow "Every member's data is lost"; serves 1 2 3
+}
+
+lost_hosts() {
+    wipe 3; start 4
+    follow "One host is lost"; serves 1 2 4
+    wipe 2 4; start 5 6
+    follow "Most hosts are lost"; serves 1 5 6
+    write 5 moved; back_up
+    follow "Rehearse"; mentions "$revision"
+}
+
+prepared() {
+    start_s3; start 1 2 3
+    cp -p "$safe/store.env" "$home"
+    follow "Prepare"
+    mv "$home/offline.key" "$safe"
+    add_applications
+    follow "A certificate has leaked"
+    back_up
+}
+
+# The lesser disasters come last, to show that a rebuilt cluster survives them.
+guide() {
+    for part in prepared lost_workstation lost_everything lost_data lost_hosts; do $part; echo "ok: $part, after $SECONDS s"; done
+    ! grep '^## ' "$page" | grep -vxFf "$work/followed" || failed "these sections of the guide were not run"
+}
+
+# An existing cluster of stock etcd opts in. Its workstation keeps the old context, and the rebuild is interrupted.
+stock() {
+    start 1 2 3
+    cp "$etcd/etcd" "$home"
+    expect 0 init prod 10.0.0.1 10.0.0.2 10.0.0.3 --auth
+    sed -i -e 's|^user = .*|&\nbinary = "/opt/etcd/etcd"|' -e 's|^etcd-version = .*|etcd-version = "3.5"|' "$home/cluster.toml"
+    expect 0 apply --ssh root --copy etcd
+    add_applications
+    expect 0 pki revoke reports
+    ! is_protected || failed "backups on the hosts count as protection"
+    expect 0 backup setup /mnt/nas/etcd --ssh root
+    back_up
+    wipe 1 2 3; start 4 5 6
+    on 9 sh -c 'mkdir old && mv cluster.toml pki old'
+    expect 0 backup verify "${from_nas[@]}"
+    expect 0 init prod 10.0.0.4 10.0.0.5 10.0.0.6 "${from_nas[@]}"; mentions /opt/etcd/etcd
+    local restore=(restore --ssh root --key-file offline.key --confirm-lost)
+    expect 5 "${restore[@]}"; mentions --copy
+    untouched 4 5 6
+    start_probe 4
+    on 9 systemd-run -q -d -u rebuild -E HOME=/root etcd-manager "${restore[@]}" --copy etcd
+    eventually "a host is enrolled" test -e "$work/4/root/etc/etcd-manager/pki/hosts/10.0.0.4/agent.pem"
+    on 9 systemctl kill -s KILL rebuild || failed "the rebuild finished before its interruption"
+    expect 5 apply --ssh root --copy etcd; mentions restore
+    expect 0 "${restore[@]}" --copy etcd
+    check_probe
+    serves 4 5 6
+    on 5 pgrep -f ^/opt/etcd/etcd || failed "the server has changed"
+    write 4 rebuilt; back_up
+    expect 0 backup verify "${from_nas[@]}"; mentions "$revision"
+}
+
+# unusable TEXT OPTION...: the drill and the rebuild both fail with this text, and the rebuild writes nothing.
+unusable() {
+    local command
+    for command in 'backup verify' 'init prod 10.0.0.2'; do
+        # shellcheck disable=SC2086
+        ! on 9 timeout 400 etcd-manager $command "${@:2}" >"$work/output" 2>&1 || failed "$command ${*:2} succeeded"
+        cat "$work/output"; mentions "$1"
+    done
+    [ ! -e "$home/cluster.toml" ] && [ ! -e "$home/pki" ] || failed "a refused rebuild left files"
+}
+# without PATTERN: copies the backups to /mnt/nas/partial, except for these files.
+without() { rm -rf "$work/nas/partial"; cp -r "$work/nas/etcd" "$work/nas/partial"; find "$work/nas/partial" -name "$1" -delete; }
+
+bad_inputs() {
+    expect 0 backup keygen wrong.key
+    unusable wrong.key --from /mnt/nas/etcd --key-file wrong.key
+    unusable missing.key --from /mnt/nas/etcd --key-file missing.key
+    unusable /mnt/nas/missing --from /mnt/nas/missing --key-file offline.key
+    cp "$work"/1/root/etc/etcd-manager/backup*.key "$home/hosts.key"
+    unusable CA --from /mnt/nas/etcd --key-file hosts.key
+    without rebuild.json.age; unusable rebuild.json.age --from /mnt/nas/partial --key-file offline.key
+    without '*.db.zst.age'; unusable backup --from /mnt/nas/partial --key-file offline.key
+}
+
+refusals() {
+    start 1 2 3
+    single_host
+    replace_workstation
+    bad_inputs
+
+    local before restore=(restore --ssh root --key-file offline.key); before=$(pids 1)
+    expect 0 init prod 10.0.0.2 "${from_nas[@]}"
+    expect 5 "${restore[@]}" --confirm-lost; mentions 10.0.0.1
+    [ "$(pids 1)" = "$before" ] || failed "the old cluster was disturbed"
+    # A node that answers is enough.
+    firewall 1 'tcp dport 2378 drop'
+    expect 5 "${restore[@]}" --confirm-lost; mentions 10.0.0.1
+    wipe 1
+    expect 5 "${restore[@]}" --yes; mentions --confirm-lost
+    expect 5 apply --ssh root; mentions restore
+    expect 0 "${restore[@]}" --dry-run
+    expect 1 backup verify "${from_nas[@]}" --max-age 1s
+    untouched 2
+    expect 0 "${restore[@]}" --confirm-lost
+    serves 2
+
+    # An unrelated cluster with the same name shares the directory.
+    replace_workstation; rm "$home/offline.key"
+    expect 0 init prod 10.0.0.3 --backup-to /mnt/nas/etcd
+    expect 0 apply --ssh root
+    back_up
+    cat "$home/offline.key" >>"$safe/offline.key"
+    replace_workstation
+    unusable /mnt/nas/etcd/prod- "${from_nas[@]}"
+}
+
+$scenario
+echo "passed: $scenario"
