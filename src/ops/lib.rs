@@ -16,5 +16,6 @@ pub mod migrate_v2;
 pub mod outcome;
 pub mod planning;
 pub mod provision;
+pub mod rebuild;
 pub mod reporter;
 pub mod restore;

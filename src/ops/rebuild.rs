@@ -1,0 +1,3 @@
+//! Rebuilds a cluster or its workstation from the backups and an offline key.
+
+pub mod source;

@@ -1,0 +1,341 @@
+//! Reads one cluster's backups and rebuild kit from a directory or an object store. It needs no
+//! agent and no spec, and writes nothing there.
+
+use std::{
+    collections::BTreeSet,
+    io::{self, ErrorKind},
+    path::{Path, PathBuf},
+    time::SystemTime,
+};
+
+use backup::{
+    BackupId, Catalog, History, KeyFileError, Keyring, ListedLocation, RebuildKit, Store,
+};
+use bucket::{Bucket, Credentials, StoreError};
+use spec::StoreUrl;
+
+use crate::{
+    catalog::{
+        discover::ClusterBackups,
+        restore_point::{
+            PointRequest, RestorePoint, RestorePointSelector, TimeRule, choose_and_read,
+        },
+    },
+    environment::Environment,
+    outcome::{FAILED, Failure, USAGE},
+};
+
+/// A restore raises the revision by at least this much.
+const RESTORE_BUMP: i64 = 1_000_000_000;
+
+/// The location of the backups, and the files that give access to them.
+#[derive(Debug, Clone, Copy)]
+pub struct SourceRequest<'a> {
+    /// A destination of `[backup]`, or one cluster's directory in it.
+    pub from: &'a Path,
+    pub key_file: &'a Path,
+    pub credentials_file: Option<&'a Path>,
+    /// Consider only clusters with this name.
+    pub cluster: Option<&'a str>,
+}
+
+/// The files of the selected cluster.
+#[derive(Debug)]
+pub struct RebuildSource {
+    /// The cluster's directory, with the keys of the key file.
+    pub store: Store,
+    pub backups: ClusterBackups,
+    /// Objects and earlier clusters that were skipped.
+    pub warnings: Vec<String>,
+    key_file: PathBuf,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum SourceError {
+    #[error("--from: {0}")]
+    InvalidUrl(String),
+    #[error("{0}. Pass the cluster's offline key to --key-file")]
+    KeyFile(#[from] KeyFileError),
+    #[error("cannot read {}: {cause}", location.display())]
+    Unreadable { location: PathBuf, cause: io::Error },
+    #[error(
+        "{} has no backups. Pass a destination of the cluster's `[backup]` section to --from",
+        .0.display()
+    )]
+    NoBackups(PathBuf),
+    #[error(
+        "{} has no backups of cluster {name:?}, only of: {}. Use one of these names, or change --from",
+        location.display(), found.join(", ")
+    )]
+    UnknownCluster { location: PathBuf, name: String, found: Vec<String> },
+    #[error("found backups of several clusters; select one with --from: {}", .0.join(", "))]
+    SeveralClusters(Vec<String>),
+    #[error(
+        "key file {} does not decrypt {object}: {cause}. Pass the cluster's offline key to --key-file",
+        key_file.display()
+    )]
+    WrongKey { key_file: PathBuf, object: String, cause: String },
+    #[error(
+        "{0} has no rebuild kit (rebuild.json.age), so the spec and the CA cannot be recovered. Agents write one only with encrypted backups. To get only the data back, create a new spec and run `etcd-manager restore --from {0}`"
+    )]
+    NoKit(String),
+    #[error(
+        "cannot use the rebuild kit in {}: {cause}. Pass another copy of the backups to --from",
+        location.display()
+    )]
+    InvalidKit { location: PathBuf, cause: String },
+}
+
+impl From<SourceError> for Failure {
+    fn from(error: SourceError) -> Self {
+        let code = match error {
+            SourceError::InvalidUrl(_)
+            | SourceError::KeyFile(_)
+            | SourceError::UnknownCluster { .. }
+            | SourceError::SeveralClusters(_)
+            | SourceError::WrongKey { .. } => USAGE,
+            SourceError::Unreadable { .. }
+            | SourceError::NoBackups(_)
+            | SourceError::NoKit(_)
+            | SourceError::InvalidKit { .. } => FAILED,
+        };
+        Self::new(code, error.to_string())
+    }
+}
+
+impl RebuildSource {
+    /// Lists the location, selects the cluster and checks the key against its latest backup. Blocks.
+    pub fn open(
+        request: &SourceRequest<'_>,
+        environment: &Environment,
+    ) -> Result<Self, SourceError> {
+        let keyring = Keyring::load(&*environment.disk, request.key_file, &[])?;
+        let (stores, skipped) = stores(request, environment)?;
+        let mut warnings = Vec::from_iter(skipped);
+        let (mut spans, mut listings, mut others) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let is_other = |name: &&str| request.cluster.is_some_and(|wanted| wanted != *name);
+        for store in stores {
+            if let Some(name) = backup::cluster_of(store.directory_name()).filter(is_other) {
+                others.insert(name.to_owned());
+                continue;
+            }
+            let location = store.dir().to_owned();
+            let listed = list(store.with_keyring(keyring.clone()), &mut warnings);
+            let listed = listed.map_err(|cause| SourceError::Unreadable { location, cause })?;
+            let Some(span) = Span::of(&listed) else { continue };
+            // A copy of a cluster's directory can have any name.
+            if is_other(&span.cluster.as_str()) {
+                others.insert(span.cluster);
+            } else {
+                spans.push(span);
+                listings.push(listed);
+            }
+        }
+        let Some(index) = select(&spans) else {
+            return Err(no_selection(request, &spans, others));
+        };
+        let (span, listed) = (spans.swap_remove(index), listings.swap_remove(index));
+        warnings.extend(spans.iter().map(|earlier| {
+            format!(
+                "using {}, which continues an earlier cluster of this name. To use that one, pass `--from {}`",
+                span.location, earlier.location
+            )
+        }));
+        let key_file = request.key_file.to_owned();
+        if let Err(cause) = keyring.opens(&span.recipients) {
+            let object = format!("the latest backup in {}", span.location);
+            return Err(SourceError::WrongKey { key_file, object, cause: cause.to_string() });
+        }
+        let store = listed.store.clone();
+        let backups = ClusterBackups {
+            catalog: Catalog::new(vec![listed]),
+            clock_warnings: Vec::new(),
+            of_other_clusters: listings,
+            keep_deltas: None,
+        };
+        Ok(Self { store, backups, warnings, key_file })
+    }
+
+    /// Reads the rebuild kit, and checks that it belongs to the same cluster as the backups.
+    pub fn kit(&self) -> Result<RebuildKit, SourceError> {
+        let kit = self.store.read_kit().map_err(|cause| self.kit_error(cause))?;
+        let kit = kit.ok_or_else(|| SourceError::NoKit(self.store.dir().display().to_string()))?;
+        let latest = self.backups.catalog.listed_backups().find_map(|it| it.manifest.as_ref().ok());
+        if latest.is_some_and(|manifest| manifest.uuid != kit.uuid) {
+            let cause = format!("it belongs to another cluster, {} ({})", kit.cluster, kit.uuid);
+            return Err(SourceError::InvalidKit { location: self.store.dir().to_owned(), cause });
+        }
+        Ok(kit)
+    }
+
+    fn kit_error(&self, cause: io::Error) -> SourceError {
+        let location = self.store.dir().to_owned();
+        match (cause.kind(), StoreError::caused(&cause)) {
+            (ErrorKind::InvalidInput, false) => SourceError::WrongKey {
+                key_file: self.key_file.clone(),
+                object: format!("the rebuild kit in {}", location.display()),
+                cause: cause.to_string(),
+            },
+            (ErrorKind::InvalidData, false) => {
+                SourceError::InvalidKit { location, cause: cause.to_string() }
+            }
+            _ => SourceError::Unreadable { location, cause },
+        }
+    }
+
+    /// The state that `restore` selects by default, based on the listing alone.
+    pub fn latest(&self, now: SystemTime) -> Result<RestorePoint<'_>, Failure> {
+        self.read_latest(now, |_| Ok(()))
+    }
+
+    /// Like [`Self::latest`], but reads the backup and its deltas.
+    pub fn check_latest(&self, now: SystemTime) -> Result<RestorePoint<'_>, Failure> {
+        self.read_latest(now, |point| self.backups.catalog.check(&point.route()))
+    }
+
+    /// Like [`Self::latest`], but writes the state to a new snapshot file.
+    pub fn unpack_latest(
+        &self,
+        environment: &Environment,
+        to: &Path,
+    ) -> Result<RestorePoint<'_>, Failure> {
+        let (disk, catalog) = (&*environment.disk, &self.backups.catalog);
+        self.read_latest(environment.clock.wall(), |point| {
+            catalog.unpack_at(disk, point.manifest, point.state.revision, History::Kept, to)
+        })
+    }
+
+    fn read_latest(
+        &self,
+        now: SystemTime,
+        read: impl Fn(&RestorePoint<'_>) -> io::Result<()>,
+    ) -> Result<RestorePoint<'_>, Failure> {
+        let selector = &RestorePointSelector::default();
+        let request =
+            PointRequest { selector, needs_verified: true, time: TimeRule::LastKnown, now };
+        Ok(choose_and_read(&self.backups, request, |point| Ok(read(point)?))?.0)
+    }
+}
+
+/// The directories of all clusters in the location, and a warning about skipped objects.
+fn stores(
+    request: &SourceRequest<'_>,
+    environment: &Environment,
+) -> Result<(Vec<Store>, Option<String>), SourceError> {
+    let Environment { disk, variables, .. } = environment;
+    let unreadable = |cause| SourceError::Unreadable { location: request.from.to_owned(), cause };
+    let Some(url) = request.from.to_str().filter(|from| StoreUrl::is_meant(from)) else {
+        let dir = std::path::absolute(request.from).map_err(unreadable)?;
+        return Ok((backup::stores_in(disk, &dir).map_err(unreadable)?, None));
+    };
+    let url = url.parse::<StoreUrl>().map_err(|why| SourceError::InvalidUrl(why.to_string()))?;
+    let bucket = Credentials::load(&url, &**disk, request.credentials_file, variables)
+        .and_then(|credentials| Bucket::open(&url, &credentials))
+        .map_err(|error| unreadable(io::Error::other(error.to_string())))?;
+    backup::stores_at(disk, &bucket).map_err(unreadable)
+}
+
+fn list(store: Store, warnings: &mut Vec<String>) -> io::Result<ListedLocation> {
+    let survey = store.survey()?;
+    if survey.has_unreadable && survey.backups.is_empty() {
+        return Err(io::Error::other(survey.warnings.join("; ")));
+    }
+    warnings.extend(survey.warnings);
+    ListedLocation::with_backups(store, survey.backups)
+}
+
+/// The period that one cluster's files cover.
+#[derive(Debug, Clone)]
+struct Span {
+    location: String,
+    cluster: String,
+    /// The oldest backup.
+    first: BackupId,
+    /// The last state in a backup or a delta.
+    last: BackupId,
+    /// The public keys of the latest backup.
+    recipients: Vec<String>,
+}
+
+impl Span {
+    /// `None` if there is no backup.
+    fn of(ListedLocation { store, inventory }: &ListedLocation) -> Option<Self> {
+        let ids = || inventory.backups.iter().map(|backup| backup.id);
+        let latest = inventory.backups.iter().find_map(|backup| backup.manifest.as_ref().ok());
+        let name = latest.map(|manifest| manifest.cluster.as_str());
+        Some(Self {
+            location: store.dir().display().to_string(),
+            cluster: name.or_else(|| backup::cluster_of(store.directory_name()))?.to_owned(),
+            first: ids().min()?,
+            last: ids().chain(inventory.deltas.iter().map(|(id, _)| id.end)).max()?,
+            recipients: latest.map(|manifest| manifest.recipients.clone()).unwrap_or_default(),
+        })
+    }
+
+    /// A rebuilt cluster has the same name and key, and starts later and at a far higher revision. A
+    /// cluster that was created empty, or that ran alongside, does not.
+    fn continues(&self, earlier: &Self) -> bool {
+        self.cluster == earlier.cluster
+            && self.recipients.iter().any(|key| earlier.recipients.contains(key))
+            && self.first.at_s >= earlier.last.at_s
+            && self.first.revision.saturating_sub(earlier.last.revision) >= RESTORE_BUMP
+    }
+}
+
+/// The index of the cluster that continues all others.
+fn select(spans: &[Span]) -> Option<usize> {
+    let continued = |span: &Span| spans.iter().filter(|other| span.continues(other)).count();
+    spans.iter().position(|span| continued(span) + 1 == spans.len())
+}
+
+fn no_selection(
+    request: &SourceRequest<'_>,
+    spans: &[Span],
+    others: BTreeSet<String>,
+) -> SourceError {
+    let location = request.from.to_owned();
+    let describe = |Span { location, last, .. }: &Span| {
+        let time = humantime::format_rfc3339_seconds(last.taken());
+        format!("{location} (revision {} at {time})", last.revision)
+    };
+    match request.cluster {
+        _ if !spans.is_empty() => {
+            SourceError::SeveralClusters(spans.iter().map(describe).collect())
+        }
+        Some(name) if !others.is_empty() => {
+            let (name, found) = (name.to_owned(), others.into_iter().collect());
+            SourceError::UnknownCluster { location, name, found }
+        }
+        _ => SourceError::NoBackups(location),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn span(times: [u64; 2], revisions: [i64; 2]) -> Span {
+        let [first, last] =
+            [0, 1].map(|end| BackupId { epoch: 1, revision: revisions[end], at_s: times[end] });
+        let (cluster, recipients) = ("prod".to_owned(), vec!["key".to_owned()]);
+        Span { location: String::new(), cluster, first, last, recipients }
+    }
+
+    #[test]
+    fn only_a_rebuilt_successor_is_selected_among_several_clusters() {
+        let (old, rebuilt) = (span([10, 20], [1, 50]), span([30, 40], [2 * RESTORE_BUMP; 2]));
+        assert_eq!(select(&[]), None);
+        assert_eq!(select(std::slice::from_ref(&old)), Some(0));
+        assert_eq!(select(&[old.clone(), rebuilt.clone()]), Some(1));
+        let rebuilt_again = span([50, 50], [4 * RESTORE_BUMP; 2]);
+        assert_eq!(select(&[rebuilt.clone(), rebuilt_again, old.clone()]), Some(1));
+        for (case, other) in [
+            ("created empty", span([30, 40], [60, 900])),
+            ("ran alongside", span([15, 40], [2 * RESTORE_BUMP; 2])),
+            ("another name", Span { cluster: "test".to_owned(), ..rebuilt.clone() }),
+            ("another key", Span { recipients: vec!["other".to_owned()], ..rebuilt }),
+        ] {
+            assert_eq!(select(&[old.clone(), other]), None, "{case}");
+        }
+    }
+}
