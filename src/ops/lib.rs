@@ -5,12 +5,14 @@
 //! its output and questions to a [`reporter::Reporter`], which the `cli` crate implements.
 
 pub mod audit;
+pub mod ca_archive;
 pub mod catalog;
 pub mod certificates;
 pub mod connect;
 pub mod control_group;
 pub mod doctor;
 pub mod environment;
+pub mod host_files;
 pub mod migrate;
 pub mod migrate_v2;
 pub mod outcome;

@@ -1,0 +1,101 @@
+//! Sends the encrypted CA archive to the agents, which store it with the backups.
+
+use std::{path::Path, time::Duration};
+
+use base::certificates::EncryptedCa;
+use pki::store::{PkiError, Store};
+use spec::ClusterSpec;
+use tonic::transport::Channel;
+use wire::agentpb::{StoreCaRequest, StoreCaResponse, agent_client::AgentClient};
+
+use super::{ArchiveError, CaArchive, hosts_keyring};
+use crate::{
+    environment::Environment, host_files::HostFiles, provision::enrol::ledger::Ledger,
+    reporter::Reporter,
+};
+
+const ANSWER_MAX: Duration = Duration::from_secs(20);
+
+#[derive(Debug, thiserror::Error)]
+pub enum SendError {
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error(transparent)]
+    Pki(#[from] PkiError),
+    #[error("no agent answers")]
+    NoAnswer,
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl SendError {
+    pub fn warning(&self) -> String {
+        format!(
+            "warning: cannot update the CA that is stored with the backups: {self}. To try again, run `etcd-manager apply` on this machine"
+        )
+    }
+}
+
+pub fn is_enabled(spec: &ClusterSpec) -> bool {
+    spec.backup.as_ref().is_some_and(|backup| backup.include_ca)
+}
+
+/// Updates the stored archive after `spec` was applied, if this machine has the spec file and the CA. A
+/// failure is only a warning, because the command's own work is done.
+pub async fn update(
+    agent: &mut AgentClient<Channel>,
+    spec: &ClusterSpec,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) {
+    // `spec` may have come from the agents, which must not choose the recipients.
+    if !is_enabled(spec) || !spec.source.is_file() {
+        return;
+    }
+    let own = spec::load(&spec.source).ok().map(|loaded| loaded.spec);
+    let Some(own) = own.filter(|own| own.name == spec.name && is_enabled(own)) else { return };
+    let Ok(Some(Ledger { pki })) = Ledger::find(&own) else { return };
+    if let Err(error) = Box::pin(send(agent, &pki, &own, environment, reporter)).await {
+        reporter.error(&error.warning());
+    }
+}
+
+/// Sends the archive unless the agents have it. `spec` must come from a file on this machine, and
+/// `pki` must not be locked.
+pub async fn send(
+    agent: &mut AgentClient<Channel>,
+    pki: &Path,
+    spec: &ClusterSpec,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) -> Result<(), SendError> {
+    let Environment { disk, clock, .. } = environment;
+    let archive = CaArchive::collect(&Store::open(disk.clone(), pki, &**clock)?, spec)?;
+    let recipients = spec.backup.as_ref().map_or(&[][..], |backup| &backup.recipients);
+    let encrypted = archive.encrypt(recipients, &hosts_keyring(&**disk, pki, spec)?)?;
+    for path in archive.missing_files(spec) {
+        reporter.error(&format!(
+            "warning: a rebuild needs {}, but this machine has no copy to store with the backups. Copy it from a host to {}, and run `etcd-manager apply`",
+            path.display(),
+            HostFiles::of(pki).source(spec, path).display()
+        ));
+    }
+    let stored = call(agent, StoreCaRequest::default()).await?;
+    if stored.digest == encrypted.digest && encrypted.is_encrypted_to(&stored.recipients) {
+        return Ok(());
+    }
+    let EncryptedCa { fingerprint, recipients, digest, data: content } = encrypted;
+    let request = StoreCaRequest { fingerprint, recipients, digest, data: content.into() };
+    call(agent, request).await.map(drop)
+}
+
+async fn call(
+    agent: &mut AgentClient<Channel>,
+    request: StoreCaRequest,
+) -> Result<StoreCaResponse, SendError> {
+    match tokio::time::timeout(ANSWER_MAX, agent.store_ca(request)).await {
+        Ok(Ok(answer)) => Ok(answer.into_inner()),
+        Ok(Err(status)) => Err(SendError::Refused(agent::connection::reason(&status))),
+        Err(_elapsed) => Err(SendError::NoAnswer),
+    }
+}

@@ -1,0 +1,104 @@
+//! The workstation's copies of the secrets that a spec expects on every host: the backup key, the
+//! store credentials and the password files. New hosts receive them, and the CA archive includes them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::{Component, Path, PathBuf},
+};
+
+use disk::Disk;
+use spec::ClusterSpec;
+
+use crate::outcome::Failure;
+
+/// The directory of the copies, in the PKI directory. It mirrors the hosts' root directory.
+pub(crate) const HOST_FILES: &str = "host-files";
+
+/// A file on this machine that cannot be read or written.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot {operation} {}: {cause}", path.display())]
+pub struct FileError {
+    pub(crate) operation: &'static str,
+    pub(crate) path: PathBuf,
+    pub(crate) cause: io::Error,
+}
+
+impl From<FileError> for Failure {
+    fn from(error: FileError) -> Self {
+        Self::failed(error.to_string())
+    }
+}
+
+/// The copies in one PKI directory. Every `path` is a path on the hosts.
+#[derive(Debug, Clone)]
+pub struct HostFiles {
+    dir: PathBuf,
+}
+
+impl HostFiles {
+    pub fn of(pki: &Path) -> Self {
+        Self { dir: pki.join(HOST_FILES) }
+    }
+
+    /// The path of the copy, which is always inside the directory.
+    pub fn local(&self, path: &Path) -> PathBuf {
+        let names = path.components().filter(|it| matches!(it, Component::Normal(_)));
+        self.dir.join(names.collect::<PathBuf>())
+    }
+
+    /// The file that stands for `path` here: the copy, or the original if there is no other host.
+    pub fn source(&self, spec: &ClusterSpec, path: &Path) -> PathBuf {
+        if is_single_machine(spec) { path.to_owned() } else { self.local(path) }
+    }
+
+    pub fn read(&self, disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, FileError> {
+        read_file(disk, &self.local(path))
+    }
+
+    pub fn write(&self, disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<(), FileError> {
+        write_file(disk, &self.local(path), content)
+    }
+
+    /// The spec's secrets that have a copy.
+    pub(crate) fn read_all(
+        &self,
+        disk: &dyn Disk,
+        spec: &ClusterSpec,
+    ) -> Result<BTreeMap<PathBuf, Vec<u8>>, FileError> {
+        let mut files = BTreeMap::new();
+        for path in secrets(spec) {
+            files.extend(self.read(disk, path)?.map(|content| (path.to_owned(), content)));
+        }
+        Ok(files)
+    }
+}
+
+/// The paths of the secrets that the spec expects on every host.
+pub fn secrets(spec: &ClusterSpec) -> BTreeSet<&Path> {
+    let backup = spec.backup.iter().flat_map(|it| it.key_file.iter().chain(&it.credentials_file));
+    backup.chain(spec.password_files().into_values()).map(PathBuf::as_path).collect()
+}
+
+/// Whether all nodes run on this machine, without enrolled agents.
+pub fn is_single_machine(spec: &ClusterSpec) -> bool {
+    spec.renewal.is_none() && host::remote_hosts(spec).is_empty()
+}
+
+pub(crate) fn read_file(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, FileError> {
+    match disk::read(disk, path) {
+        Ok(content) => Ok(Some(content)),
+        Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(cause) => Err(FileError { operation: "read", path: path.to_owned(), cause }),
+    }
+}
+
+/// Writes a file that only its owner can read, and creates its directory.
+pub(crate) fn write_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<(), FileError> {
+    let made = path.parent().map_or(Ok(()), |dir| disk.create_dir_all(dir));
+    made.and_then(|()| disk::replace(disk, path, content)).map_err(|cause| FileError {
+        operation: "write",
+        path: path.to_owned(),
+        cause,
+    })
+}
