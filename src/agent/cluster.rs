@@ -245,6 +245,8 @@ impl Learners {
 pub(crate) struct Backups {
     /// Held while a backup is taken, verified or fetched.
     pub(crate) lock: tokio::sync::Mutex<()>,
+    /// Held while a directory is refilled from other copies, which may be slow. Take it before `lock`.
+    pub(crate) refill_lock: tokio::sync::Mutex<()>,
     /// Limits concurrent operations on each backup directory.
     pub(crate) dirs: Mutex<BTreeMap<PathBuf, Arc<Semaphore>>>,
     /// The summaries of large backup directories.

@@ -33,7 +33,7 @@ pub(crate) use self::{
     reading::is_out_of_space,
 };
 use crate::{
-    chain::{chain_bytes, restorable_to},
+    chain::{chain_bytes, restorable_to, runs},
     delta::{DeltaId, Position},
     id::BackupId,
     inventory::{FileId, ListedLocation},
@@ -160,6 +160,7 @@ impl Catalog {
     pub fn routes(&self) -> Vec<Route<'_>> {
         let ids: BTreeSet<BackupId> = self.listed_backups().map(|backup| backup.id).collect();
         let deltas = self.usable_deltas();
+        let runs = runs(&deltas);
         let route = |id| {
             let copies = self.copies(id);
             let backups = self.listed_backups().filter(|backup| backup.id == id);
@@ -169,7 +170,11 @@ impl Catalog {
             }
             let manifest = copies.iter().find_map(|(_, backup)| backup.whole())?;
             let is_verified = backups.clone().any(|backup| backup.verified.is_some());
-            Some(Route { manifest, is_verified, state: self.restorable_to(manifest, &deltas) })
+            Some(Route {
+                manifest,
+                is_verified,
+                state: self.restorable_to(manifest, &deltas, &runs),
+            })
         };
         ids.into_iter().rev().filter_map(route).collect()
     }
@@ -253,12 +258,12 @@ impl Catalog {
         })
     }
 
-    fn restorable_to(&self, manifest: &Manifest, deltas: &[DeltaId]) -> BackupId {
+    fn restorable_to(&self, manifest: &Manifest, deltas: &[DeltaId], runs: &[DeltaId]) -> BackupId {
         // Backups from builds without deltas lack the checksum that deltas continue from.
         if manifest.facts.puts.is_none() {
             return manifest.id;
         }
-        let state = restorable_to(manifest.id, deltas);
+        let state = restorable_to(manifest.id, runs);
         match self.findings.lock().dead_ends.get(&manifest.id) {
             Some(revision) if *revision < state.revision => {
                 let ends = deltas.iter().map(|id| id.end).chain([manifest.id]);

@@ -18,10 +18,11 @@ const PACKED: u64 = 8;
 #[must_use]
 pub(crate) fn chain(from: BackupId, deltas: &[DeltaId], until: i64) -> Vec<DeltaId> {
     let (mut chain, mut reached) = (Vec::new(), from.revision);
+    let is_later = |it: &DeltaId| it.end.epoch == from.epoch && it.end.revision > from.revision;
+    let deltas: Vec<DeltaId> = deltas.iter().copied().filter(is_later).collect();
     while reached < until {
-        let next = deltas.iter().filter(|delta| {
-            delta.end.epoch == from.epoch && delta.after <= reached && delta.end.revision > reached
-        });
+        let next =
+            deltas.iter().filter(|delta| delta.after <= reached && delta.end.revision > reached);
         let Some(next) = next.max_by_key(|delta| delta.end.revision) else { break };
         reached = next.end.revision;
         chain.push(*next);
@@ -50,19 +51,24 @@ pub(crate) fn restorable_to(from: BackupId, deltas: &[DeltaId]) -> BackupId {
     })
 }
 
-/// Returns the local deltas that contain revisions missing from `remote`, each with the revision
-/// before the first missing one. Both inputs must be sorted.
-pub(crate) fn missing(local: &[DeltaId], remote: &[DeltaId]) -> Vec<(DeltaId, i64)> {
-    // Merge the remote deltas into contiguous runs.
-    let mut runs: Vec<DeltaId> = Vec::new();
-    for mut delta in remote.iter().copied() {
-        while let Some(run) =
-            runs.pop_if(|run| run.end.epoch == delta.end.epoch && delta.after <= run.end.revision)
-        {
-            delta.after = delta.after.min(run.after);
+/// Merges the deltas into unbroken runs, which name no file but reach the same states.
+pub(crate) fn runs(deltas: &[DeltaId]) -> Vec<DeltaId> {
+    let mut runs = deltas.to_vec();
+    runs.sort_by_key(|delta| (delta.end.epoch, delta.after));
+    runs.dedup_by(|next, run| {
+        let continues = next.end.epoch == run.end.epoch && next.after <= run.end.revision;
+        if continues && next.end.revision > run.end.revision {
+            run.end = next.end;
         }
-        runs.push(delta);
-    }
+        continues
+    });
+    runs
+}
+
+/// Returns the local deltas that contain revisions missing from `remote`, each with the revision
+/// before the first missing one.
+pub(crate) fn missing(local: &[DeltaId], remote: &[DeltaId]) -> Vec<(DeltaId, i64)> {
+    let runs = runs(remote);
     let lacking = local.iter().map(|delta| {
         let started = runs.iter().find(|run| run.overlaps(delta) && run.after <= delta.after);
         (*delta, started.map_or(delta.after, |run| run.end.revision))
@@ -141,6 +147,7 @@ mod tests {
         assert_eq!(chain(backup(60), &all, i64::MAX), []);
         assert_eq!(restorable_to(backup(60), &all), backup(60));
         assert_eq!(restorable_to(backup(70), &all).revision, 80);
+        assert_eq!(runs(&all), [delta(1, 60), delta(61, 80), other]);
     }
 
     #[test]

@@ -1,6 +1,10 @@
 //! The listing of one directory or object store, in the form in which agents exchange it.
 
-use std::{collections::BTreeSet, fmt, fs, io, os::unix::fs::MetadataExt as _};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt, fs, io,
+    os::unix::fs::MetadataExt as _,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +13,7 @@ use crate::{
     id::BackupId,
     keyring::NO_KEY,
     snapshot::damaged,
-    store::{Backup, Store, deltas_in, quarantined_in},
+    store::{Backup, Store, Survey, deltas_in, quarantined_in},
 };
 
 /// The files of one cluster in one location. It is based on names, sizes and manifests: no snapshot
@@ -59,13 +63,26 @@ impl ListedLocation {
     /// # Errors
     /// The directory cannot be read, or the object store fails.
     pub fn list(store: Store) -> io::Result<Self> {
-        let backups = store.list()?;
-        Self::with_backups(store, backups)
+        Ok(Self::survey(store)?.0)
+    }
+
+    /// Like [`ListedLocation::list`], and also reports the skipped objects. An object store is listed only once.
+    pub fn survey(store: Store) -> io::Result<(Self, Survey)> {
+        let (survey, files) = store.survey_with_files(|_, _| None)?;
+        Ok((Self::with_files(store, survey.backups.clone(), files)?, survey))
     }
 
     /// Lists the deltas of a store whose backups are already known.
     pub fn with_backups(store: Store, backups: Vec<Backup>) -> io::Result<Self> {
-        let mut files = store.files()?;
+        let files = store.files()?;
+        Self::with_files(store, backups, files)
+    }
+
+    fn with_files(
+        store: Store,
+        backups: Vec<Backup>,
+        mut files: BTreeMap<String, u64>,
+    ) -> io::Result<Self> {
         if store.is_local() {
             // A single listing can miss both the deltas that are being merged and the result.
             files.extend(store.files()?);

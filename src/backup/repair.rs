@@ -5,6 +5,7 @@ mod contradicted;
 use std::{
     collections::BTreeSet,
     io::{self, ErrorKind, Write as _},
+    path::PathBuf,
 };
 
 use disk::Open;
@@ -135,23 +136,29 @@ impl ListedLocation {
 }
 
 impl Refill<'_> {
-    /// Copies missing and damaged files from other sources, where possible.
-    #[must_use]
-    pub fn run(&self) -> Refilled {
+    /// Runs all stages of a refill, as the agent does.
+    #[cfg(test)]
+    pub(crate) fn run(&self) -> Refilled {
         let mut refilled = Refilled::default();
         for id in self.missing_backups() {
-            match self.copy_backup(id) {
+            match self.download(id).and_then(|manifest| self.install(&manifest)) {
                 Ok(()) => refilled.backups.push(id),
                 Err(error) => refilled.errors.push(format!("cannot copy backup {id}: {error}")),
             }
         }
+        self.copy_deltas(refilled)
+    }
+
+    /// Copies missing and damaged deltas from other sources, and adds the outcome to `refilled`.
+    #[must_use]
+    pub fn copy_deltas(&self, mut refilled: Refilled) -> Refilled {
         if let Err(error) = self.refill_deltas(&mut refilled) {
             refilled.errors.push(format!("cannot copy deltas: {error}"));
         }
         refilled
     }
 
-    /// Whether [`Refill::run`] has anything to do, based on the listings.
+    /// Whether any file can be refilled, based on the listings.
     #[must_use]
     pub fn has_work(&self) -> bool {
         let mut gaps = self.target.gaps(self.recorded).into_iter();
@@ -161,7 +168,8 @@ impl Refill<'_> {
     }
 
     /// The backups that another source has intact and the retention rules would keep here, the latest first.
-    fn missing_backups(&self) -> Vec<BackupId> {
+    #[must_use]
+    pub fn missing_backups(&self) -> Vec<BackupId> {
         let own = &self.target.inventory;
         let mut all: Vec<Backup> =
             own.backups.iter().filter(|backup| backup.whole().is_some()).cloned().collect();
@@ -181,9 +189,21 @@ impl Refill<'_> {
         kept.map(|(backup, _)| backup.id).filter(|id| missing.contains(id)).collect()
     }
 
-    fn copy_backup(&self, id: BackupId) -> io::Result<()> {
-        let to = &self.target.store;
-        let part = to.begin(id, self.host)?;
+    /// The name is not that of a backup's file, so taking and pruning backups leave it alone.
+    fn download_path(&self) -> PathBuf {
+        self.target.store.dir().join(format!("refill.part-{}", self.host))
+    }
+
+    /// Removes a download that was not installed.
+    pub fn discard_download(&self) -> io::Result<()> {
+        if_found(self.target.store.disk.remove_file(&self.download_path())).map(drop)
+    }
+
+    /// Copies a snapshot to a temporary file. Backups may be taken and pruned meanwhile.
+    pub fn download(&self, id: BackupId) -> io::Result<Manifest> {
+        let (to, part) = (&self.target.store, self.download_path());
+        to.disk.create_dir_all(to.dir())?;
+        self.discard_download()?;
         let bytes = self.catalog.route_of(id).map_or(0, |route| route.manifest.stored.bytes);
         require_free_space(&*to.disk, to.dir(), bytes)?;
         let copied = self.catalog.read_backup(id, |from, manifest| {
@@ -202,9 +222,18 @@ impl Refill<'_> {
             to.disk.open(&part, Open::Write)?.sync()?;
             Ok(manifest.clone())
         });
-        let manifest = copied.inspect_err(|_| to.disk.remove_file(&part).unwrap_or_default())?;
-        to.finish(&part, &manifest)?;
-        match self.verification_of(&manifest) {
+        copied.inspect_err(|_| self.discard_download().unwrap_or_default())
+    }
+
+    /// Turns the download into a backup, unless an intact copy has arrived since the target's damage or
+    /// loss was noticed. No other task may write a backup meanwhile.
+    pub fn install(&self, manifest: &Manifest) -> io::Result<()> {
+        let (to, id) = (&self.target.store, manifest.id);
+        if to.find(id)?.is_some_and(|it| it.whole().is_some()) {
+            return self.discard_download();
+        }
+        to.finish(&self.download_path(), manifest)?;
+        match self.verification_of(manifest) {
             Some(verified) => to.note_verified(id, verified),
             None => to.forget_verified(id),
         }

@@ -4,6 +4,7 @@
 //! Nothing is deleted because a local directory lacks it. The retention rules are applied to the
 //! store's own content.
 
+mod directories;
 mod listing;
 #[cfg(test)]
 mod tests;
@@ -19,7 +20,11 @@ use std::{
 use bucket::Refusal;
 use spec::BackupSpec;
 
-use self::{listing::PendingListing, transfer::Transfer};
+use self::{
+    directories::{CALL_MAX, Directories, Listed},
+    listing::{Manifests, PendingListing},
+    transfer::Transfer,
+};
 use crate::{
     chain::missing,
     delta::DeltaId,
@@ -40,7 +45,9 @@ const LISTING_WAIT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Uploader {
     store: Store,
-    desired: BackupSpec,
+    /// The retention rules; `None` if another host prunes.
+    desired: Option<BackupSpec>,
+    directories: Directories,
     /// The file that records the parts of the upload in progress.
     checkpoint: PathBuf,
     backups: BTreeMap<BackupId, Backup>,
@@ -49,8 +56,8 @@ pub struct Uploader {
     quarantined: Vec<DeltaId>,
     /// The files of backups at the last listing; `None` until the first one has finished.
     backup_files: Option<BTreeMap<String, u64>>,
-    /// Whether another listing must be started.
-    is_stale: bool,
+    /// Set if another listing must be started.
+    next_listing: Option<Manifests>,
     listing: Option<PendingListing>,
     listing_wait: Duration,
     transfer: Option<Transfer>,
@@ -102,23 +109,22 @@ pub struct Uploaded {
     pub is_deletion_denied: bool,
 }
 
-/// A directory with its file listing.
-type Listed<'a> = (&'a Store, BTreeMap<String, u64>);
-
 impl Uploader {
     /// Creates an uploader for a [`Store::remote`]. `checkpoint` is a local file, used only by this
-    /// uploader, from which an upload resumes after a restart.
+    /// uploader, from which an upload resumes after a restart. Without `desired`, it neither prunes
+    /// nor merges.
     #[must_use]
-    pub const fn new(store: Store, desired: BackupSpec, checkpoint: PathBuf) -> Self {
+    pub const fn new(store: Store, desired: Option<BackupSpec>, checkpoint: PathBuf) -> Self {
         Self {
             store,
             desired,
+            directories: Directories::new(CALL_MAX),
             checkpoint,
             backups: BTreeMap::new(),
             deltas: BTreeMap::new(),
             quarantined: Vec::new(),
             backup_files: None,
-            is_stale: true,
+            next_listing: Some(Manifests::Reread),
             listing: None,
             listing_wait: LISTING_WAIT,
             transfer: None,
@@ -136,8 +142,13 @@ impl Uploader {
     }
 
     /// Makes the next step list the store again, in case another host has changed it.
-    pub const fn refresh(&mut self) {
-        self.is_stale = true;
+    pub fn refresh(&mut self) {
+        self.next_listing.get_or_insert(Manifests::Cached);
+    }
+
+    /// Like [`Uploader::refresh`], and also reads the manifests that appear unchanged.
+    pub const fn reread(&mut self) {
+        self.next_listing = Some(Manifests::Reread);
     }
 
     #[must_use]
@@ -155,6 +166,7 @@ impl Uploader {
                 .store
                 .keyring()
                 .missing_key(kept)
+                .or_else(|| self.directories.warning())
                 .or(unpruned)
                 .or_else(|| self.listing_warning.clone()),
             is_deletion_denied: self.is_deletion_denied(),
@@ -180,9 +192,8 @@ impl Uploader {
 
     fn try_step(&mut self, dirs: &[Store], now_s: u64) -> io::Result<Step> {
         self.update_listing()?;
-        // An unreadable directory is reported by the task that writes to it.
         let in_turn = dirs.iter().cycle().skip(self.read_failures).take(dirs.len());
-        let dirs: Vec<_> = in_turn.filter_map(|it| Some((it, it.files().ok()?))).collect();
+        let dirs = self.directories.list(in_turn)?;
         let next = if self.transfer.is_none() { self.next_backup(&dirs)? } else { None };
         self.send_verifications(&dirs, now_s)?;
         if self.is_listed() {
@@ -204,7 +215,7 @@ impl Uploader {
             step.has_more = true;
         }
         if let Some(mut transfer) = self.transfer.take() {
-            let sent = transfer.step();
+            let sent = transfer.step(&mut self.directories);
             if transfer.is_done() {
                 self.publish(transfer.manifest())?;
             } else if !transfer.is_abandoned() {
@@ -217,13 +228,17 @@ impl Uploader {
 
     /// Starts a listing if one is due, and updates the cache if one has finished.
     fn update_listing(&mut self) -> io::Result<()> {
-        let was_stale = self.is_stale;
+        let was_stale = self.next_listing.is_some();
         let (listing, wait) = match self.listing.take() {
             Some(listing) => (listing, Duration::ZERO),
             None if was_stale => {
-                self.is_stale = false;
+                let is_cached = self.next_listing.take() == Some(Manifests::Cached);
+                let files = self.backup_files.clone().filter(|_| is_cached).unwrap_or_default();
                 let (backups, deltas) = (self.backups.clone(), self.deltas.clone());
-                (PendingListing::start(self.store.clone(), backups, deltas)?, self.listing_wait)
+                (
+                    PendingListing::start(self.store.clone(), backups, deltas, files)?,
+                    self.listing_wait,
+                )
             }
             None => return Ok(()),
         };
@@ -277,8 +292,8 @@ impl Uploader {
             if self.backups.get(&id).and_then(Backup::whole).is_some() {
                 continue;
             }
-            let copy = dirs.iter().find_map(|(dir, files)| {
-                let manifest = dir.backup(id, files).ok()??.whole()?.clone();
+            let copy = dirs.iter().find_map(|(dir, _)| {
+                let manifest = self.directories.backup(dir, id)?.whole()?.clone();
                 self.store.accepts_copy(&manifest).then_some((*dir, manifest))
             });
             if copy.is_none() {
@@ -303,9 +318,12 @@ impl Uploader {
     /// Starts an upload. A damaged local copy is marked as such and not sent.
     fn begin(&mut self, dir: &Store, manifest: Manifest, now_s: u64) -> io::Result<()> {
         let id = manifest.id;
-        match if_found(Transfer::begin(dir, &self.store, manifest, &self.checkpoint)) {
+        let started =
+            Transfer::begin(&mut self.directories, dir, &self.store, manifest, &self.checkpoint);
+        match if_found(started) {
             Err(error) if error.kind() == ErrorKind::InvalidData => {
-                dir.note_verified(id, &Verified::damaged(now_s * 1000, error.to_string()))
+                let damaged = Verified::damaged(now_s * 1000, error.to_string());
+                self.directories.call(dir, 0, move |dir| dir.note_verified(id, &damaged))
             }
             started => started.map(|started| self.transfer = started),
         }
@@ -329,7 +347,7 @@ impl Uploader {
             let Some(Manifest { id, snapshot, .. }) = backup.whole().cloned() else { continue };
             let tried = dirs.iter().filter(|(_, files)| was_tried(files, id));
             let mut copies: Vec<_> =
-                tried.filter_map(|(it, files)| Some((it, it.backup(id, files).ok()??))).collect();
+                tried.filter_map(|(it, _)| Some((it, self.directories.backup(it, id)?))).collect();
             copies
                 .retain(|(_, copy)| copy.manifest.as_ref().is_ok_and(|it| it.snapshot == snapshot));
             if let Some(verified) = copies.iter().find_map(|(_, copy)| copy.verified.clone()) {
@@ -340,14 +358,15 @@ impl Uploader {
                 && !self.examined.contains(&id)
             {
                 // Damage to the local file does not affect the copy in the store.
-                if dir.check(&manifest).is_ok() {
+                let bytes = manifest.snapshot.bytes;
+                if self.directories.call(dir, bytes, move |dir| dir.check(&manifest)).is_ok() {
                     let differs_from_cluster = copy.differs_from_cluster;
                     let damaged = Verified::damaged(now_s * 1000, fault.clone());
                     self.store.note_verified(id, &Verified { differs_from_cluster, ..damaged })?;
                     (backup.fault, backup.differs_from_cluster) =
                         (Some(fault), differs_from_cluster);
                 }
-                self.examined.insert(id);
+                self.examined.extend((!self.directories.is_hung(dir)).then_some(id));
             }
         }
         Ok(())
@@ -398,7 +417,12 @@ impl Uploader {
             due.sort_by_key(|(id, _)| std::cmp::Reverse(base(id)));
             step.has_more |= due.len() > DELTAS_A_STEP;
             for (id, after) in due.into_iter().take(DELTAS_A_STEP) {
-                let read = dir.load_delta(id).and_then(|it| it.between(after, i64::MAX));
+                let bytes = files.get(&id.to_string()).copied().unwrap_or_default();
+                let read = self.directories.call(dir, bytes, move |dir| dir.load_delta(id));
+                if read.as_ref().is_err_and(|error| error.kind() == ErrorKind::TimedOut) {
+                    break;
+                }
+                let read = read.and_then(|it| it.between(after, i64::MAX));
                 let Ok(Some(delta)) = read else {
                     self.unreadable.insert((dir.dir().to_owned(), id));
                     continue;
@@ -413,9 +437,13 @@ impl Uploader {
 
     /// Applies the retention rules, and merges small deltas.
     fn prune(&mut self, now_s: u64) -> io::Result<()> {
+        let Some(desired) = &self.desired else {
+            self.has_changed = false;
+            return Ok(());
+        };
         let backups: Vec<Backup> = self.backups.values().cloned().collect();
         let deltas: Vec<_> = self.deltas.clone().into_iter().collect();
-        let evaluated = evaluate(&backups, &deltas, &self.desired, now_s);
+        let evaluated = evaluate(&backups, &deltas, desired, now_s);
         for (candidate, verdict) in evaluated.backups {
             if matches!(verdict, RetentionVerdict::Delete(_)) {
                 self.store.remove(candidate.id)?;

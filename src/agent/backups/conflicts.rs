@@ -155,6 +155,7 @@ async fn replace_in(
 ) -> Result<Replaced, BackupError> {
     let catalog = Arc::new(catalog::gather(&dirs.cluster, StoreListing::Cached).await.catalog);
     let (disk, scratch, backup) = (dirs.disk(), dirs.scratch.clone(), backup.clone());
+    let _no_refill = dirs.cluster.backups.refill_lock.lock().await;
     let _guard = dirs.cluster.backups.lock.lock().await;
     let replaced = with_refill(dirs, store, &catalog, move |refill| {
         disk.create_dir_all(&scratch)?;

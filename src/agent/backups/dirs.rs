@@ -159,7 +159,7 @@ impl BackupDirs {
         self.scratch.join(format!("{}-{cluster}-{name}", self.host))
     }
 
-    /// Removes the temporary files of an earlier attempt. The caller must hold `backups.turn`.
+    /// Removes the temporary files of an earlier attempt. The caller must hold `backups.lock`.
     pub(super) async fn clear_temporary(&self) -> Result<(), BackupError> {
         let files =
             ["snapshot.db", "snapshot.db.v2", "verified.db"].map(|name| self.temporary(name));

@@ -203,7 +203,6 @@ pub(super) async fn scrub(
 /// Copies missing files into a directory from other sources. Returns the errors, and a summary of
 /// the lost files that were restored. Backups that are not in `had` are new, and are left out of
 /// the summary.
-#[expect(clippy::redundant_closure_for_method_calls, reason = "a method path fixes the lifetime")]
 pub(super) async fn refill(
     dirs: &BackupDirs,
     store: &Store,
@@ -211,13 +210,7 @@ pub(super) async fn refill(
 ) -> Result<(Vec<String>, Option<String>), BackupError> {
     let cluster = &dirs.cluster;
     let catalog = Arc::new(catalog::gather(cluster, StoreListing::Cached).await.catalog);
-    if !with_refill(dirs, store, &catalog, |refill| refill.has_work()).await? {
-        return Ok((Vec::new(), None));
-    }
-    let lock = cluster.backups.lock.lock().await;
-    let Refilled { backups, revisions, errors } =
-        with_refill(dirs, store, &catalog, |refill| refill.run()).await?;
-    drop(lock);
+    let Refilled { backups, revisions, errors } = copy_missing(dirs, store, &catalog).await?;
     if !backups.is_empty() {
         dirs.remember(store).await;
     }
@@ -238,6 +231,41 @@ pub(super) async fn refill(
     }
     verify_replaced(dirs, &backups).await;
     Ok((errors, summary))
+}
+
+/// Reads other sources without the backup lock, so that a slow one never delays a backup.
+#[expect(clippy::redundant_closure_for_method_calls, reason = "a method path fixes the lifetime")]
+async fn copy_missing(
+    dirs: &BackupDirs,
+    store: &Store,
+    catalog: &Arc<Catalog>,
+) -> Result<Refilled, BackupError> {
+    let (shared, mut refilled) = (&dirs.cluster.backups, Refilled::default());
+    let _refilling = shared.refill_lock.lock().await;
+    let has_work = with_refill(dirs, store, catalog, |refill| {
+        // A crash may have left one. The next download reports a file that cannot be removed.
+        refill.discard_download().unwrap_or_default();
+        refill.has_work()
+    });
+    if !has_work.await? {
+        return Ok(refilled);
+    }
+    // A backup that is being taken or fetched only appears to be missing.
+    drop(shared.lock.lock().await);
+    for id in with_refill(dirs, store, catalog, |refill| refill.missing_backups()).await? {
+        let copied = match with_refill(dirs, store, catalog, move |it| it.download(id)).await? {
+            Ok(manifest) => {
+                let _guard = shared.lock.lock().await;
+                with_refill(dirs, store, catalog, move |it| it.install(&manifest)).await?
+            }
+            Err(error) => Err(error),
+        };
+        match copied {
+            Ok(()) => refilled.backups.push(id),
+            Err(error) => refilled.errors.push(format!("cannot copy backup {id}: {error}")),
+        }
+    }
+    with_refill(dirs, store, catalog, move |refill| refill.copy_deltas(refilled)).await
 }
 
 pub(super) async fn with_refill<T: Send + 'static>(

@@ -1,15 +1,20 @@
 //! Uploads backups and deltas from the leader agent's directories to the object stores. Each store
 //! has its own task, so a slow store delays neither backups nor other stores. The other agents
-//! probe the stores, because any of them may become the leader.
+//! probe the stores, and one of them uploads while the leader cannot.
+
+mod failover;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use backup::{BackupId, ListedLocation, Step, Uploader};
+use backup::{BackupId, ListedLocation, Step, Uploaded, Uploader};
 use bucket::{Bucket, Credentials};
 use host::UploadReport;
 use sha2::{Digest, Sha256};
 use spec::{BackupSpec, StoreUrl};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
@@ -31,7 +36,11 @@ use crate::{
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The interval at which an idle store is listed again, or probed by a follower agent.
 const RECHECK: Duration = Duration::from_secs(60 * 60);
-/// The timeout of a step, because directory reads have none of their own.
+/// The interval at which cached manifests are read again.
+const REREAD: Duration = Duration::from_secs(24 * 60 * 60);
+/// A check of the setup takes seconds while a directory hangs. The next one waits this many times as long.
+const CHECK_SPACING: u32 = 4;
+/// The timeout of a whole step. Each of its calls has a shorter one.
 const STEP_MAX: Duration = Duration::from_secs(30 * 60);
 /// A caller that waits for an upload gives up after the store has failed for `FAILS_MAX`, or made
 /// no progress for `STALLS_MAX`.
@@ -105,34 +114,68 @@ impl Task {
         let dirs = BackupDirs::of(&self.cluster).await?;
         let (bucket, credentials) = remote::open(&self.cluster, &dirs.spec, &self.url).await?;
         let setup = Setup { dirs, credentials, term: self.cluster.leader_term() };
+        let (sender, duty) = watch::channel(setup.term.is_some());
         if setup.term.is_some() {
-            return self.lead(&setup, &bucket).await;
+            return self.upload(&setup, &bucket, &duty).await;
         }
-        let failure = remote::probe(bucket).await.err().map(|error| error.to_string());
-        let pause = if failure.is_some() { PAUSE_MAX } else { RECHECK };
+        tokio::select! {
+            done = self.follow(&setup, &bucket, &duty) => done,
+            () = Box::pin(failover::monitor(&self.cluster, &self.url, sender)) => Ok(()),
+        }
+    }
+
+    /// Probes the store, and uploads if the probe passed and `duty` becomes set.
+    async fn follow(
+        &self,
+        setup: &Setup,
+        bucket: &Bucket,
+        duty: &watch::Receiver<bool>,
+    ) -> Result<(), BackupError> {
+        let failure = remote::probe(bucket.clone()).await.err().map(|error| error.to_string());
+        let has_access = failure.is_none();
         self.publish(UploadReport { failure, ..UploadReport::default() });
-        let until = Instant::now() + pause;
-        while Instant::now() < until && self.unchanged(&setup).await.is_some() {
+        let until = Instant::now() + if has_access { RECHECK } else { PAUSE_MAX };
+        while Instant::now() < until && self.unchanged(setup).await.is_some() {
+            if has_access && *duty.borrow() {
+                tracing::info!("uploading to {} because the leader agent cannot", self.url);
+                self.upload(setup, bucket, duty).await?;
+                self.publish(UploadReport::default());
+                break;
+            }
             sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    async fn lead(&self, setup: &Setup, bucket: &Bucket) -> Result<(), BackupError> {
+    /// Uploads until the setup changes or `duty` is cleared. Only the leader agent prunes.
+    async fn upload(
+        &self,
+        setup: &Setup,
+        bucket: &Bucket,
+        duty: &watch::Receiver<bool>,
+    ) -> Result<(), BackupError> {
         let (cluster, desired) = (&self.cluster, &setup.dirs.spec);
         let name = format!("upload-{}", base::hex(&Sha256::digest(self.url.to_string())[..8]));
         let checkpoint = cluster.host.settings.state_dir.join(name);
         let store = remote::store(&setup.dirs, bucket);
-        let mut uploader = Uploader::new(store.clone(), desired.clone(), checkpoint);
-        let (mut pause, mut due, mut listed) = (None, Instant::now(), (Instant::now(), (None, 0)));
-        let (mut uploaded_ms, mut restorable_to) = (None, None);
-        while let Some(dirs) = self.unchanged(setup).await {
+        let rules = setup.term.map(|_| desired.clone());
+        let mut uploader = Uploader::new(store.clone(), rules, checkpoint);
+        let (mut pause, mut due) = (None, Instant::now());
+        let (mut listed, mut reread) = ((due, (None, 0)), due);
+        let (mut checked, mut reach) = ((due, setup.dirs.clone()), Reach::default());
+        // A stand-in finishes its transfer, so that no object is left without its manifest.
+        let mut is_sending = false;
+        while self.is_current(setup, &mut checked).await && (is_sending || *duty.borrow()) {
             let checks = *cluster.backups.store_checks.lock();
             let (started, record) =
                 (Instant::now(), (cluster.control.state().backup.clone(), checks));
             // List again after a new backup, which a caller may be waiting for, or after a check
             // that may have found damage.
             if record != listed.1 || started > listed.0 + RECHECK {
+                if checks != listed.1.1 || started > reread + REREAD {
+                    uploader.reread();
+                    reread = started;
+                }
                 uploader.refresh();
                 listed = (started, record);
                 due = if pause.is_some() { started } else { due };
@@ -145,10 +188,14 @@ impl Task {
                 let recorded = cluster.backups.deltas.lock();
                 (recorded.until_ms, recorded.revision)
             };
-            let (epoch, now_s) = (dirs.epoch, cluster.now_ms() / 1000);
-            let step;
-            let work = remote::blocking(move || Ok((uploader.step(&dirs.stores, now_s), uploader)));
-            (step, uploader) =
+            let (dirs, now_s) = (checked.1.stores.clone(), cluster.now_ms() / 1000);
+            let work = remote::blocking(move || {
+                let step = uploader.step(&dirs, now_s);
+                let inventory = uploader.inventory().filter(|_| step.is_ok());
+                Ok((step, inventory, uploader.uploaded(), uploader))
+            });
+            let (step, inventory, has);
+            (step, inventory, has, uploader) =
                 timeout(STEP_MAX, work).await.map_err(|_elapsed| Transient::UploadHangs)??;
             pause =
                 step.is_err().then(|| base::Backoff::new(POLL_INTERVAL, PAUSE_MAX).after(pause));
@@ -156,34 +203,31 @@ impl Task {
                 Ok(step) => started + least_time(*step, desired.rate),
                 Err(_) => Instant::now() + pause.unwrap_or(POLL_INTERVAL),
             };
-            let inventory = uploader.inventory().filter(|_| step.is_ok());
             self.publish_listing(
                 inventory.map(|inventory| ListedLocation { store: store.clone(), inventory }),
             );
-            let has = uploader.uploaded();
-            if has.restorable_to < std::mem::replace(&mut restorable_to, has.restorable_to) {
-                uploaded_ms = None;
-            }
-            let has_all =
-                has.restorable_to.is_some_and(|it| it.epoch >= epoch && it.revision >= revision);
-            // The time of a delta is rounded up, and that of a backup down.
-            let reach_ms = has.restorable_to.map(|it| {
-                it.at_s.saturating_sub(u64::from(has.restorable_to != has.backup)) * 1000
-            });
-            uploaded_ms =
-                uploaded_ms.max(reach_ms).max(until_ms.filter(|_| has_all && step.is_ok()));
-            self.publish(UploadReport {
-                backup: has.backup.map(String::from),
-                verified: has.verified.map(String::from),
-                uploaded_ms,
-                progress: has.progress,
-                failure: step.err().map(|error| error.to_string()),
-                warning: has.warning,
-                deletion_denied: has.is_deletion_denied,
-                ..UploadReport::default()
-            });
+            is_sending = step.is_ok() && has.progress.is_some();
+            let has_all = |it: BackupId| it.epoch >= checked.1.epoch && it.revision >= revision;
+            let is_complete = step.is_ok() && has.restorable_to.is_some_and(has_all);
+            let report = reach.report(has, until_ms.filter(|_| is_complete));
+            self.publish(UploadReport { failure: step.err().map(|it| it.to_string()), ..report });
         }
         Ok(())
+    }
+
+    /// Whether the setup still applies. Updates the time of the next full check, and the usable directories.
+    async fn is_current(&self, setup: &Setup, (due, dirs): &mut (Instant, BackupDirs)) -> bool {
+        let (cluster, started) = (&self.cluster, Instant::now());
+        let epoch = cluster.control.state().serving_lineage().map(|it| it.epoch.get());
+        if started < *due
+            && (cluster.leader_term(), epoch) == (setup.term, Some(dirs.epoch))
+            && desired(cluster).as_ref() == Some(&dirs.spec)
+        {
+            return true;
+        }
+        let Some(usable) = self.unchanged(setup).await else { return false };
+        (*due, *dirs) = (Instant::now() + CHECK_SPACING * started.elapsed(), usable);
+        true
     }
 
     /// The currently usable directories, or `None` if the setup has changed.
@@ -206,6 +250,35 @@ impl Task {
         }
         if let Some(id) = report.backup.filter(|id| before.backup.as_ref() != Some(id)) {
             tracing::info!("backup {id} uploaded to {}", self.url);
+        }
+    }
+}
+
+/// Tracks the time before which all writes are in the store.
+#[derive(Default)]
+struct Reach {
+    state: Option<BackupId>,
+    uploaded_ms: Option<u64>,
+}
+
+impl Reach {
+    /// `complete_ms` is the recorder's time, if the store has everything that was recorded.
+    fn report(&mut self, has: Uploaded, complete_ms: Option<u64>) -> UploadReport {
+        if has.restorable_to < std::mem::replace(&mut self.state, has.restorable_to) {
+            self.uploaded_ms = None;
+        }
+        // The time of a delta is rounded up, and that of a backup down.
+        let rounding = u64::from(has.restorable_to != has.backup);
+        let reach_ms = has.restorable_to.map(|it| it.at_s.saturating_sub(rounding) * 1000);
+        self.uploaded_ms = self.uploaded_ms.max(reach_ms).max(complete_ms);
+        UploadReport {
+            backup: has.backup.map(String::from),
+            verified: has.verified.map(String::from),
+            uploaded_ms: self.uploaded_ms,
+            progress: has.progress,
+            warning: has.warning,
+            deletion_denied: has.is_deletion_denied,
+            ..UploadReport::default()
         }
     }
 }

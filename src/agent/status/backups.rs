@@ -110,8 +110,12 @@ pub(crate) fn upload_warnings(
         for answer in answers {
             let own = uploads_of(answer).find(|it| it.url == *url);
             if let Some(why) = own.and_then(|it| it.failure.as_ref()) {
-                warnings
-                    .push(format!("host {} cannot access {url}, so uploads will fail if its agent becomes the leader: {why}", answer.host));
+                let host = &answer.host;
+                warnings.push(if answer.leads {
+format!("the leader agent on host {host} cannot upload to {url}, so another host uploads and the store is not pruned: {why}")
+} else {
+format!("host {host} cannot access {url}, so it cannot take over the uploads: {why}")
+});
             }
         }
     }

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, io};
 use bucket::Refusal;
 
 use super::{Backup, Store, ids};
+use crate::id::BackupId;
 
 /// The result of listing a store.
 #[derive(Debug, Default)]
@@ -23,11 +24,15 @@ impl Store {
     /// # Errors
     /// The directory cannot be read, or the object store fails.
     pub fn survey(&self) -> io::Result<Survey> {
-        Ok(self.survey_with_files()?.0)
+        Ok(self.survey_with_files(|_, _| None)?.0)
     }
 
-    /// Also returns the names and sizes of all files, from the same listing.
-    pub(crate) fn survey_with_files(&self) -> io::Result<(Survey, BTreeMap<String, u64>)> {
+    /// Also returns the names and sizes of all files, from the same listing. A backup that `cached`
+    /// returns for that listing is not read.
+    pub(crate) fn survey_with_files(
+        &self,
+        cached: impl Fn(BackupId, &BTreeMap<String, u64>) -> Option<Backup>,
+    ) -> io::Result<(Survey, BTreeMap<String, u64>)> {
         let (names, foreign) = match self.bucket().map(bucket::Bucket::list).transpose()? {
             Some(listing) => {
                 let warning = listing.warning();
@@ -37,7 +42,7 @@ impl Store {
         };
         let (mut backups, mut unreadable) = (Vec::new(), Vec::new());
         for id in ids(&names).into_iter().rev() {
-            match self.backup(id, &names) {
+            match cached(id, &names).map_or_else(|| self.backup(id, &names), |it| Ok(Some(it))) {
                 Err(error)
                     if matches!(Refusal::of(&error), Some(Refusal::Archived | Refusal::Denied)) =>
                 {

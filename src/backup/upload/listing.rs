@@ -16,6 +16,17 @@ use crate::{
 
 type Backups = BTreeMap<BackupId, Backup>;
 type Deltas = BTreeMap<DeltaId, u64>;
+type Files = BTreeMap<String, u64>;
+
+/// The manifests of this many latest backups are never cached, because pruning relies on them.
+const ALWAYS_READ: usize = 10;
+
+/// How a listing treats a known, intact backup whose files have the same names and sizes as before.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Manifests {
+    Cached,
+    Reread,
+}
 
 /// The result of a listing.
 #[derive(Debug)]
@@ -29,8 +40,13 @@ pub(super) struct StoreContent {
 }
 
 impl StoreContent {
-    fn read(store: &Store) -> io::Result<Self> {
-        let (survey, mut files) = store.survey_with_files()?;
+    fn read(store: &Store, known: &Backups, earlier: &Files) -> io::Result<Self> {
+        let (survey, mut files) = store.survey_with_files(|id, files| {
+            // `/` is the character after `.`.
+            let names = format!("{id}.")..format!("{id}/");
+            let is_same = files.range(names.clone()).eq(earlier.range(names));
+            known.get(&id).filter(|_| is_same).cloned()
+        })?;
         let mut deltas = deltas_in(&files);
         // Where deletion is denied, a damaged delta is emptied instead.
         deltas.retain(|_, bytes| *bytes > 0);
@@ -55,9 +71,17 @@ pub(super) struct PendingListing {
 }
 
 impl PendingListing {
-    pub(super) fn start(store: Store, backups: Backups, deltas: Deltas) -> io::Result<Self> {
+    /// `earlier` holds the files of backups at the last listing. If it is empty, all manifests are read.
+    pub(super) fn start(
+        store: Store,
+        backups: Backups,
+        deltas: Deltas,
+        earlier: Files,
+    ) -> io::Result<Self> {
+        let intact = backups.values().rev().filter(|it| it.whole().is_some());
+        let known: Backups = intact.skip(ALWAYS_READ).map(|it| (it.id, it.clone())).collect();
         let (sender, result) = sync_channel(1);
-        let list = move || drop(sender.send(StoreContent::read(&store)));
+        let list = move || drop(sender.send(StoreContent::read(&store, &known, &earlier)));
         std::thread::Builder::new().name("store-listing".to_owned()).spawn(list)?;
         Ok(Self { result, backups, deltas })
     }

@@ -162,7 +162,7 @@ impl Host {
     fn uploader(&self) -> Uploader {
         let text = "[cluster]\nname = \"c\"\n[[node]]\nname = \"n\"\nhost = \"127.0.0.1\"\n[backup]\nto = \"s3://b\"\nkeep-last = 1\n";
         let desired = spec::parse("/c/c.toml".as_ref(), text).unwrap().spec.backup.unwrap();
-        let uploader = Uploader::new(self.remote(), desired, "/scratch/checkpoint".into());
+        let uploader = Uploader::new(self.remote(), Some(desired), "/scratch/checkpoint".into());
         Uploader { listing_wait: Duration::MAX, ..uploader }
     }
 

@@ -8,11 +8,12 @@ use std::{
 };
 
 use base::shown_bytes;
-use bucket::{Bucket, PART_BYTES};
+use bucket::{Bucket, PART_BYTES, Refusal};
 use bytes::Bytes;
-use disk::{Disk, DiskFile};
+use disk::DiskFile;
 use serde::{Deserialize, Serialize};
 
+use super::directories::Directories;
 use crate::{
     manifest::Manifest,
     packing::Hashed,
@@ -49,10 +50,11 @@ enum Phase {
 pub(super) struct Transfer {
     manifest: Manifest,
     /// Kept open, so that a slow upload finishes even if the local file is pruned.
-    file: Box<dyn DiskFile>,
+    file: Arc<dyn DiskFile>,
+    from: Store,
+    to: Store,
     bucket: Bucket,
     key: String,
-    disk: Arc<dyn Disk>,
     checkpoint: PathBuf,
     phase: Phase,
     failures: u32,
@@ -62,15 +64,23 @@ impl Transfer {
     /// Starts an upload. An upload in the checkpoint is resumed if it is of the same file, and
     /// aborted otherwise. Fails with `InvalidData` if the local file is damaged.
     pub(super) fn begin(
+        directories: &mut Directories,
         from: &Store,
         to: &Store,
         manifest: Manifest,
         checkpoint: &Path,
     ) -> io::Result<Self> {
         let (name, bucket) = (manifest.file_name(), to.bucket().ok_or(ErrorKind::Unsupported)?);
-        let (file, key) = (from.open(&manifest)?, bucket.key(&name));
-        let mut stored = Hashed::new(from.reader(&name)?);
-        io::copy(&mut stored, &mut io::sink())?;
+        let (opened, key) = (manifest.clone(), bucket.key(&name));
+        let (length, file) = directories.call(from, 0, move |from| {
+            let file: Arc<dyn DiskFile> = from.open(&opened)?.into();
+            Ok((file.len()?, file))
+        })?;
+        let mut stored = Hashed::new(io::sink());
+        while stored.bytes < length {
+            let part = read_part(directories, from, file.clone(), stored.bytes, length)?;
+            stored.write_all(&part)?;
+        }
         if stored.content() != manifest.stored {
             return Err(damaged(format!(
                 "{} is damaged: the file's checksum does not match its manifest",
@@ -80,9 +90,19 @@ impl Transfer {
         // Without a readable checkpoint, the upload starts over.
         let noted = disk::read_checked(&*to.disk, checkpoint).ok().flatten();
         let noted = noted.and_then(|content| serde_json::from_slice::<Checkpoint>(&content).ok());
-        let (bucket, disk, checkpoint) = (bucket.clone(), to.disk.clone(), checkpoint.to_owned());
-        let mut new =
-            Self { manifest, file, bucket, key, disk, checkpoint, phase: Phase::New, failures: 0 };
+        let (bucket, checkpoint) = (bucket.clone(), checkpoint.to_owned());
+        let (from, to) = (from.clone(), to.clone());
+        let mut new = Self {
+            manifest,
+            file,
+            from,
+            to,
+            bucket,
+            key,
+            checkpoint,
+            phase: Phase::New,
+            failures: 0,
+        };
         match noted {
             Some(it) if (&it.key, &it.sha256) == (&new.key, &new.manifest.stored.sha256) => {
                 new.phase = Phase::Sending(it);
@@ -117,9 +137,19 @@ impl Transfer {
         format!("{id}: {} of {} {what}", shown_bytes(bytes), shown_bytes(total))
     }
 
-    /// Makes one call to the store. Returns the bytes transferred.
-    pub(super) fn step(&mut self) -> io::Result<u64> {
-        let done = self.try_step();
+    /// Sends or reads back one part. Returns the bytes transferred.
+    pub(super) fn step(&mut self, directories: &mut Directories) -> io::Result<u64> {
+        if self.is_superseded()? {
+            if let Phase::Sending(started) = std::mem::replace(&mut self.phase, Phase::Abandoned) {
+                self.abort(&started)?;
+            }
+            return Ok(0);
+        }
+        let done = self.try_step(directories);
+        if done.is_err() && directories.is_hung(&self.from) {
+            // The checkpoint stays, so that an identical copy in another directory resumes the upload.
+            self.phase = Phase::Abandoned;
+        }
         self.failures = match &done {
             Ok(_) => 0,
             Err(error) if error.kind() == ErrorKind::NotFound => FAILURES_MAX,
@@ -133,17 +163,27 @@ impl Transfer {
         done
     }
 
-    fn try_step(&mut self) -> io::Result<u64> {
+    /// Whether the next step would replace a backup that another host has published meanwhile. That
+    /// host's manifest may describe different bytes.
+    fn is_superseded(&self) -> io::Result<bool> {
+        let replaces = match &self.phase {
+            Phase::New => true,
+            Phase::Sending(it) => it.parts.len() as u64 * PART_BYTES >= self.manifest.stored.bytes,
+            _ => false,
+        };
+        if !replaces {
+            return Ok(false);
+        }
+        match self.to.find(self.manifest.id) {
+            Err(error) if Refusal::of(&error).is_some() => Ok(false),
+            found => Ok(found?.is_some_and(|it| it.whole().is_some())),
+        }
+    }
+
+    fn try_step(&mut self, directories: &mut Directories) -> io::Result<u64> {
         let (objects, key, total) = (self.bucket.objects(), &self.key, self.manifest.stored.bytes);
         let part_at = |at: u64| at..total.min(at + PART_BYTES);
-        let read = |at: u64| -> io::Result<Bytes> {
-            let mut part =
-                vec![0; usize::try_from(part_at(at).end - at).map_err(io::Error::other)?];
-            if self.file.read_at(&mut part, at)? < part.len() {
-                return Err(ErrorKind::UnexpectedEof.into());
-            }
-            Ok(part.into())
-        };
+        let mut read = |at: u64| read_part(directories, &self.from, self.file.clone(), at, total);
         match &mut self.phase {
             Phase::New if total <= PART_BYTES => {
                 objects.put(key, read(0)?)?;
@@ -167,13 +207,13 @@ impl Transfer {
                 )?);
                 // A full local disk must not block the upload.
                 let noted = serde_json::to_vec(started)?;
-                disk::replace_checked(&*self.disk, &self.checkpoint, &noted).unwrap_or_default();
+                disk::replace_checked(&*self.to.disk, &self.checkpoint, &noted).unwrap_or_default();
                 return Ok(bytes);
             }
             Phase::Sending(started) => {
                 objects.complete_upload(key, &started.upload, &started.parts)?;
                 self.phase = Phase::ReadingBack(Hashed::new(io::sink()));
-                if_found(self.disk.remove_file(&self.checkpoint))?;
+                if_found(self.to.disk.remove_file(&self.checkpoint))?;
             }
             Phase::ReadingBack(back) if back.bytes < total => {
                 let part = objects.get(key, Some(part_at(back.bytes)))?;
@@ -198,6 +238,24 @@ impl Transfer {
     fn abort(&self, started: &Checkpoint) -> io::Result<()> {
         // The store may have dropped it already.
         self.bucket.objects().abort_upload(&started.key, &started.upload).unwrap_or_default();
-        if_found(self.disk.remove_file(&self.checkpoint)).map(drop)
+        if_found(self.to.disk.remove_file(&self.checkpoint)).map(drop)
     }
+}
+
+/// Reads the part at offset `at` of a file in `dir` that has `total` bytes.
+fn read_part(
+    directories: &mut Directories,
+    dir: &Store,
+    file: Arc<dyn DiskFile>,
+    at: u64,
+    total: u64,
+) -> io::Result<Bytes> {
+    let bytes = PART_BYTES.min(total - at);
+    directories.call(dir, bytes, move |_| {
+        let mut part = vec![0; usize::try_from(bytes).map_err(io::Error::other)?];
+        if file.read_at(&mut part, at)? < part.len() {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        Ok(part.into())
+    })
 }

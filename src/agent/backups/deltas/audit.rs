@@ -23,7 +23,9 @@ pub(super) struct Audit {
 impl Audit {
     /// Runs the check if it is due.
     pub(super) async fn step(&mut self, dirs: &BackupDirs) {
-        let is_refilling = dirs.cluster.backups.lock.try_lock().is_err();
+        let backups = &dirs.cluster.backups;
+        let is_refilling =
+            backups.lock.try_lock().is_err() || backups.refill_lock.try_lock().is_err();
         if is_refilling || self.due.is_some_and(|due| Instant::now() < due) {
             return;
         }
