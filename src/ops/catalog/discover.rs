@@ -415,10 +415,11 @@ impl<'a> Reader<'a> {
             stores.into_iter().filter(|it| self.cluster.is_none_or(|name| it.is_named(name)));
         let mut has_unreadable = false;
         let listed = selected.map(|store| {
-            let survey = store.survey()?;
+            let (listed, survey) =
+                ListedLocation::survey(store.with_keyring(self.keyring.clone()))?;
             warnings.extend(survey.warnings);
             has_unreadable |= survey.has_unreadable;
-            ListedLocation::with_backups(store.with_keyring(self.keyring.clone()), survey.backups)
+            Ok(listed)
         });
         let listed: Vec<_> = listed.collect::<io::Result<_>>()?;
         if has_unreadable && listed.iter().all(|it| it.inventory.backups.is_empty()) {
