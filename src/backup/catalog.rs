@@ -21,6 +21,7 @@ use std::{
     path::PathBuf,
 };
 
+use base::VerificationLevel;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -245,6 +246,15 @@ impl Catalog {
         let deltas: Vec<_> = BTreeMap::from_iter(deltas).into_iter().collect();
         route.manifest.snapshot.bytes
             + chain_bytes(route.manifest.id, &deltas, route.state.revision)
+    }
+
+    /// The level of a backup's latest verification; `None` if no copy is verified.
+    #[must_use]
+    pub fn verification_level(&self, id: BackupId) -> Option<VerificationLevel> {
+        let copies = self.listed_backups().filter(|backup| backup.id == id);
+        let results = copies.filter_map(|backup| backup.verified.as_ref());
+        // An older agent drops the level when it copies a result.
+        results.max_by_key(|it| (!it.level.is_unknown(), it.at_ms)).map(|it| it.level)
     }
 
     /// Every listed copy of every backup.

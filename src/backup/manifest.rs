@@ -1,6 +1,7 @@
 //! The JSON documents stored with each backup: its manifest and its verification result. See
 //! docs/on-disk.md.
 
+use base::VerificationLevel;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 use crate::{delta::Position, id::BackupId, keyring::ENCRYPTED, snapshot::SnapshotFacts};
@@ -120,19 +121,34 @@ pub struct Verified {
     /// Whether the snapshot is intact but does not match what the cluster reported.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub differs_from_cluster: bool,
+    /// Absent in failed results and in those of earlier builds.
+    #[serde(default, skip_serializing_if = "VerificationLevel::is_unknown")]
+    pub level: VerificationLevel,
 }
 
 impl Verified {
     /// The result for a backup that passed.
     #[must_use]
     pub const fn new(at_ms: u64) -> Self {
-        Self { schema: SCHEMA, at_ms, fault: None, differs_from_cluster: false }
+        Self {
+            schema: SCHEMA,
+            at_ms,
+            fault: None,
+            differs_from_cluster: false,
+            level: VerificationLevel::Unknown,
+        }
     }
 
     /// The result for a damaged copy.
     #[must_use]
     pub const fn damaged(at_ms: u64, fault: String) -> Self {
-        Self { schema: SCHEMA, at_ms, fault: Some(fault), differs_from_cluster: false }
+        Self {
+            schema: SCHEMA,
+            at_ms,
+            fault: Some(fault),
+            differs_from_cluster: false,
+            level: VerificationLevel::Unknown,
+        }
     }
 
     /// Whether an earlier build recorded that its test member did not start. That is no evidence of
@@ -157,6 +173,19 @@ mod legacy {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_missing_or_newer_level_is_unknown() {
+        for (field, level) in [
+            ("", VerificationLevel::Unknown),
+            (r#","level":"newer""#, VerificationLevel::Unknown),
+            (r#","level":"full""#, VerificationLevel::Full),
+        ] {
+            let stored = format!(r#"{{"schema":1,"at_ms":5{field}}}"#);
+            let result: Verified = serde_json::from_str(&stored).unwrap();
+            assert_eq!(result, Verified { level, ..Verified::new(5) });
+        }
+    }
 
     #[test]
     fn results_without_codes_are_classified_by_their_text() {

@@ -71,7 +71,10 @@ pub use recovery::promise::follow_fences;
 pub use recovery::rebuild::{
     ImageFacts, LogImage, Salvager, SeedLog, image_chunks, rebuild_bytes, recovery_token,
 };
-pub use recovery::scratch_member::{Restored, StoreFacts, try_backup};
+pub use recovery::scratch_member::backups::{
+    ExpectedState, OwnServerError, SNAPSHOT_LOG, try_backup, try_own_server, try_snapshot,
+};
+pub use recovery::scratch_member::{Restored, StoreFacts};
 pub use recovery::voters::{
     VoterPreview, attempt_author, pretended_attempt, preview_voters, recovery_request,
 };

@@ -3,6 +3,8 @@
 //! afterwards. Used for recovery images and for backups. It is an `etcd-node`, or the stock etcd that
 //! will run on the image.
 
+pub(crate) mod backups;
+mod server;
 pub(crate) mod stock;
 
 use std::{
@@ -11,12 +13,11 @@ use std::{
     os::{fd::AsRawFd, unix::process::ExitStatusExt},
     path::{Path, PathBuf},
     process::Child,
-    sync::Arc,
     time::Duration,
 };
 
-use base::{Revision, limits::scan_time, v2::V2Keys};
-use client::{Client, ClientError, ClientOptions, KvHash};
+use base::{limits::scan_time, v2::V2Keys};
+use client::{ClientError, KvHash};
 use control::recovery::{Recovery, STOCK_VERSION};
 use disk::{Disk, Open, RealDisk};
 use nix::libc::SIGKILL;
@@ -30,7 +31,7 @@ use tokio::{
 use tonic::{Code, Status};
 use wire::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 
-use self::stock::StockEtcd;
+use self::{server::Server, stock::StockEtcd};
 use crate::{
     error::BoxError,
     host::Host,
@@ -62,7 +63,8 @@ struct CorruptAlarm;
 #[expect(clippy::struct_excessive_bools, reason = "switches of `etcd-node restore`")]
 pub(crate) struct ScratchMember {
     program: PathBuf,
-    stock: Option<StockEtcd>,
+    /// `None` runs `program` as the agent's user, on `socket`.
+    server: Option<Server>,
     /// Whether the snapshot's alarms are cleared, as a restore by these agents would clear them.
     clears_alarms: bool,
     discards_v2_keys: bool,
@@ -101,7 +103,7 @@ impl ScratchMember {
         let state_dir = &host.settings.state_dir;
         Self {
             program: Binary::InTree.resolve(&host.settings.manager),
-            stock: None,
+            server: None,
             clears_alarms: host.control.state().group.understands(STOCK_VERSION),
             discards_v2_keys: abandons_v2_keys(host),
             disables_auth: false,
@@ -113,18 +115,18 @@ impl ScratchMember {
 
     /// Makes stock etcd serve the snapshot, if there is one.
     pub(crate) fn run_by(self, stock: Option<StockEtcd>) -> Self {
-        Self { stock, ..self }
+        Self { server: stock.map(StockEtcd::into_server), ..self }
     }
 
-    /// The working directory of a stock member. It holds the data and the sockets.
-    fn stock_home(&self) -> PathBuf {
-        self.data_dir.join(stock::HOME)
+    /// The working directory of a [`Server`]. It holds the data and the sockets.
+    fn server_home(&self) -> PathBuf {
+        self.data_dir.join(server::HOME)
     }
 
     /// The directory that the snapshot is restored into.
     fn restored_dir(&self) -> PathBuf {
-        match self.stock {
-            Some(_) => self.stock_home().join(stock::DATA_DIR),
+        match self.server {
+            Some(_) => self.server_home().join(server::DATA_DIR),
             None => self.data_dir.clone(),
         }
     }
@@ -173,7 +175,7 @@ impl ScratchMember {
             format!("--initial-advertise-peer-urls={PEER_URL}"),
             snapshot.display().to_string(),
         ];
-        restore.extend(self.stock.as_ref().map(StockEtcd::restore_flag));
+        restore.extend(self.server.as_ref().and_then(Server::restore_flag));
         restore.extend(self.clears_alarms.then(|| "--clear-alarms".to_owned()));
         restore.extend(self.discards_v2_keys.then(|| DISCARD_V2_KEYS.to_owned()));
         restore.extend(self.disables_auth.then(|| "--disable-auth".to_owned()));
@@ -187,8 +189,8 @@ impl ScratchMember {
             format!("--advertise-client-urls={PEER_URL}"),
             "--quota-backend-bytes=-1".to_owned(),
         ];
-        if let Some(stock) = &self.stock {
-            return stock.spawn(&self.data_dir, &serve, &self.log);
+        if let Some(server) = &self.server {
+            return server.spawn(&self.data_dir, &serve, &self.log);
         }
         serve.extend([
             format!("--data-dir={}", self.data_dir.display()),
@@ -205,14 +207,14 @@ impl ScratchMember {
         ask: impl AsyncFnOnce(&Path) -> T,
     ) -> io::Result<T> {
         let limit = SERVES_MAX + time_to_read(snapshot)?;
-        // The full path of a stock member's socket may exceed the limit for socket addresses.
-        let home = self.stock.as_ref().map(|_| File::open(self.stock_home())).transpose()?;
+        // The full path of a server's socket may exceed the limit for socket addresses.
+        let home = self.server.as_ref().map(|_| File::open(self.server_home())).transpose()?;
         let socket = home.as_ref().map_or_else(
             || self.socket.clone(),
-            |home| format!("/proc/self/fd/{}/{}", home.as_raw_fd(), stock::SOCKET).into(),
+            |home| format!("/proc/self/fd/{}/{}", home.as_raw_fd(), server::SOCKET).into(),
         );
         let log = self.log.display();
-        let program = self.stock.as_ref().map_or(&self.program, |stock| &stock.binary).display();
+        let program = self.server.as_ref().map_or(&self.program, |it| &it.binary).display();
         // An exiting agent does not wait for this thread, and its runtime's timers would then panic.
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let mut node = self.spawn().map_err(|error| {
@@ -235,7 +237,7 @@ impl ScratchMember {
         };
         let answer =
             answer.map_err(|error| io::Error::new(error.kind(), text(error.to_string())))?;
-        if self.stock.is_none() {
+        if self.server.is_none() {
             RealDisk.remove_file(&self.socket)?;
         }
         RealDisk.remove_file(&self.log)?;
@@ -276,39 +278,6 @@ pub(crate) fn abandons_v2_keys(host: &Host) -> bool {
     let mut stages = spec.nodes.iter().filter_map(|node| node.flags.get("v2-deprecation"));
     choice.is_some_and(|choice| !choice.is_of_snapshot())
         && stages.any(|stage| stage == "write-only-skip-check")
-}
-
-/// Test-restores a backup's snapshot in `dir`, and counts and hashes its keys at `revision`. The
-/// member is first compacted to `compacted` if necessary, because the hash depends on that.
-///
-/// # Errors
-/// The snapshot cannot be restored, or the member does not serve.
-pub async fn try_backup(
-    host: &Arc<Host>,
-    snapshot: PathBuf,
-    dir: PathBuf,
-    revision: Revision,
-    compacted: i64,
-) -> io::Result<Restored> {
-    // The socket carries no certificate, and the backup may have other passwords. Only the agent's
-    // user can reach it.
-    let member = ScratchMember { disables_auth: true, ..ScratchMember::new(host, dir, "backup") };
-    let made = tokio::task::spawn_blocking(move || {
-        let request_timeout = HASH_MAX + time_to_read(&snapshot)?;
-        member.carry_out(&snapshot, async |socket: &Path| {
-            let options = ClientOptions { request_timeout, ..ClientOptions::default() };
-            let client = Client::on_socket(socket.to_owned(), options).await?;
-            let keys = client.count_keys(revision).await?;
-            let hash = client.hash_kv(revision).await?;
-            if hash.compact_revision >= compacted {
-                return Ok((keys, hash));
-            }
-            client.compact(Revision::from(compacted), false).await?;
-            Ok((keys, client.hash_kv(revision).await?))
-        })
-    });
-    let (store, v2, keys) = made.await.map_err(io::Error::other)??;
-    Ok(Restored { store, keys, v2 })
 }
 
 fn time_to_read(snapshot: &Path) -> io::Result<Duration> {

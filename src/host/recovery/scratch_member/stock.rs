@@ -1,34 +1,19 @@
-//! The stock etcd that a node's spec names: the format of its data directory, and how to run it as
-//! a temporary member.
+//! The stock etcd that a node's spec names, and the format of its data directory.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    process::Child,
-};
+use std::{io, path::PathBuf};
 
 use base::versions::Release;
 use plan::Fact;
 use spec::Binary;
-use supervise::{
-    child::{self, Account},
-    dirs::give,
-};
+use supervise::child::Account;
 
+use super::server::{Server, ServerKind};
 use crate::host::Host;
-
-/// The temporary member's client socket. Older versions accept only a name of the form HOST:PORT,
-/// which they create in the working directory.
-pub(super) const SOCKET: &str = "localhost:1";
-/// The temporary member's working directory, relative to its scratch directory.
-pub(super) const HOME: &str = "member";
-/// The temporary member's data directory, relative to its working directory.
-pub(super) const DATA_DIR: &str = "data";
 
 /// A stock etcd binary that this host may run.
 #[derive(Debug, Clone)]
 pub(crate) struct StockEtcd {
-    pub(super) binary: PathBuf,
+    binary: PathBuf,
     version: Release,
     account: Option<Account>,
 }
@@ -70,33 +55,8 @@ impl StockEtcd {
         format!("--for-etcd={}", self.version)
     }
 
-    /// Starts a temporary member as the node's user. `common` are the flags that it shares with
-    /// `etcd-node`.
-    ///
-    /// The user gets all of `scratch`, because etcd 3.5 and later open their data by its absolute path.
-    pub(super) fn spawn(&self, scratch: &Path, common: &[String], log: &Path) -> io::Result<Child> {
-        let account = self.account.clone().filter(|account| !account.is_own());
-        if let Some(account) = &account
-            && !give(scratch, account)?
-        {
-            let text = format!("cannot change the owner of {}", scratch.display());
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
-        }
-        let own = [
-            format!("--data-dir={DATA_DIR}"),
-            format!("--listen-client-urls=unix://{SOCKET}"),
-            "--listen-peer-urls=unix://localhost:2".to_owned(),
-            // A member that does not recognise the directory must fail, not start an empty cluster.
-            "--initial-cluster-state=existing".to_owned(),
-            "--heartbeat-interval=20".to_owned(),
-            "--election-timeout=200".to_owned(),
-        ];
-        child::spawn_tool_in(
-            &scratch.join(HOME),
-            account,
-            &self.binary,
-            &[common, &own].concat(),
-            log,
-        )
+    pub(super) fn into_server(self) -> Server {
+        let Self { binary, version, account } = self;
+        Server { binary, kind: ServerKind::Stock(version), account, has_private_parent: false }
     }
 }
