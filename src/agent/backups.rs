@@ -65,6 +65,7 @@ pub(crate) use deltas::{RecorderCheck, auth_state, flush, record_deltas, record_
 pub(crate) use inspect::{check_files, inspect};
 pub(crate) use repair::Repair;
 pub(crate) use stage::stage;
+pub(crate) use take::BackupKind;
 pub(crate) use upload::Uploads;
 
 /// The interval between rounds of the schedule.
@@ -147,7 +148,7 @@ impl Schedule {
         let progress = ProgressSender::to_log();
         if cluster.leader_term().is_none() {
             if self.triggers.fires(dirs, &record).await
-                && let Err(reason) = take::take(cluster, false, &progress).await
+                && let Err(reason) = take::take(cluster, BackupKind::Scheduled, &progress).await
             {
                 tracing::warn!("backups: {reason}");
             }
@@ -162,7 +163,7 @@ impl Schedule {
         if self.is_due(&record, dirs.epoch, &dirs.spec, now, wall)
             || !backs_off && self.triggers.fires(dirs, &record).await
         {
-            let taken = take::take(cluster, false, &progress).await;
+            let taken = take::take(cluster, BackupKind::Scheduled, &progress).await;
             self.has_other_keys &= taken.is_err();
             match taken.and_then(Taken::everywhere) {
                 Ok(_) => self.failed = None,
@@ -203,7 +204,7 @@ impl Schedule {
             return;
         }
         if duty == Duty::Take {
-            if let Err(reason) = take::take(cluster, false, &ProgressSender::to_log()).await {
+            if let Err(reason) = take::take(cluster, BackupKind::Scheduled, &ProgressSender::to_log()).await {
                 tracing::warn!("backups: {reason}");
                 return self.has_failed(Instant::now());
             }
@@ -308,10 +309,10 @@ pub(crate) async fn take_first(
     let verifies = must_verify && spec.backup.as_ref().is_some_and(|backup| backup.verify);
     cluster.extend_round(FIRST_MAX);
     let taken = timeout(FIRST_MAX, async {
-        let text = match take::take(cluster, true, progress).await {
+        let text = match take::take(cluster, BackupKind::Manual, progress).await {
             Ok(taken) => taken.somewhere(),
             // The other host verifies its own backup.
-            Err(cause) => return Box::pin(delegate(cluster, Job::Create, cause, progress)).await,
+            Err(cause) => return Box::pin(delegate(cluster, Job::Create(BackupKind::Manual), cause, progress)).await,
         };
         let record = cluster.control.state().backup.clone().and_then(|record| record.taken);
         let Some((last, _)) = record.filter(|_| verifies) else { return Ok(text) };
@@ -338,7 +339,7 @@ pub(crate) async fn upload_last(cluster: &AgentContext, progress: &ProgressSende
 
 /// Handles `backup create`. With `may_delegate`, another host is asked if this one fails.
 pub(crate) async fn create(
-    cluster: Arc<AgentContext>,
+    cluster: Arc<AgentContext>, kind: BackupKind,
     may_delegate: bool,
 ) -> Result<ProgressStream, Status> {
     let may_delegate = may_delegate && !catalog::other_hosts(&cluster).is_empty();
@@ -348,9 +349,9 @@ pub(crate) async fn create(
         Err(error) => return Err(error.into()),
     };
     Ok(in_task(move |progress| async move {
-        let taken = match take::take(&cluster, true, &progress).await {
+        let taken = match take::take(&cluster, kind, &progress).await {
             Err(cause) if may_delegate => {
-                let result = delegate(&cluster, Job::Create, cause, &progress).await;
+                let result = delegate(&cluster, Job::Create(kind), cause, &progress).await;
                 // Another host may have recorded a more exact cause.
                 if let Err(error) = &result
                     && cluster.control.state().backup.as_ref().is_none_or(|it| it.failure.is_none())

@@ -325,6 +325,12 @@ impl Job<'_> {
         self.reporter.note(&format!(
             "Note the name of backup {backup}. If you repeat the command, its next backup lacks the v2 keys that this run deletes."
         ));
+        if let Some(age) = self.cluster.spec.backup.as_ref().and_then(|it| it.keep.max_age) {
+            self.reporter.note(&format!(
+                "warning: `max-age` prunes this backup after {}. To keep it, run `etcd-manager backup export --id {backup} FILE`",
+                humantime::format_duration(age)
+            ));
+        }
         // A deletion's condition covers the key, but not the TTLs of its directories.
         let saved = plan::pairs(&self.source.current().await?.nodes, &self.arguments.prefix.0);
         self.reporter.step("Deleting the v2 keys".to_owned());

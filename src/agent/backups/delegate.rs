@@ -9,7 +9,7 @@ use wire::agentpb::{
 use super::{
     catalog::{agent_of, describe, other_hosts},
     error::{BackupError, Failure},
-};
+ take::BackupKind,};
 use crate::{
     cluster::AgentContext,
     progress::{ProgressSender, forwarded},
@@ -17,7 +17,7 @@ use crate::{
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Job<'a> {
-    Create,
+Create(BackupKind),
     /// The backup's ID, or a prefix of it.
     Verify(&'a str),
 }
@@ -37,7 +37,7 @@ pub(super) async fn delegate(
         let lines = async {
             let mut agent = agent_of(cluster, &host)?;
             let lines = match job {
-                Job::Create => agent.create_backup(forwarded(CreateBackupRequest {})).await,
+                Job::Create(kind) => agent.create_backup(forwarded(CreateBackupRequest { pin: kind == BackupKind::Pinned })).await,
                 Job::Verify(id) => {
                     agent.verify_backup(forwarded(VerifyBackupRequest { id: id.to_owned() })).await
                 }

@@ -83,10 +83,18 @@ impl Taken {
     }
 }
 
-/// Takes a backup now. `manual` marks it as manual, which keeps it longer.
+/// Determines how long a backup is kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BackupKind {
+    Scheduled,
+    Manual,
+    Pinned,
+}
+
+/// Takes a backup now.
 pub(super) async fn take(
     cluster: &Arc<AgentContext>,
-    manual: bool,
+    kind: BackupKind,
     progress: &ProgressSender,
 ) -> Result<Taken, BackupError> {
     let _guard = cluster.backups.lock.lock().await;
@@ -107,7 +115,7 @@ pub(super) async fn take(
             Err(cause) => (V2Keys::default(), Box::pin(v2_keys::fault(&dirs, &cause)).await),
         };
         let received = with_v2_keys(&dirs, received, v2).await?;
-        let (manifest, mut faults) = store(&dirs, received, last, manual, progress).await?;
+        let (manifest, mut faults) = store(&dirs, received, last, kind, progress).await?;
         faults.extend(fault);
         Ok::<_, BackupError>((manifest, faults))
     };
@@ -309,7 +317,7 @@ async fn store(
     dirs: &BackupDirs,
     received: Received,
     last: Option<BackupId>,
-    manual: bool,
+    kind: BackupKind,
     progress: &ProgressSender,
 ) -> Result<(Manifest, Vec<String>), BackupError> {
     let Received { at_s, file, node, facts, content, keys, hash, confirmed_by, now } = received;
@@ -332,8 +340,8 @@ async fn store(
         snapshot: content,
         stored: Content::default(),
         build: control::BUILD.to_owned(),
-        manual,
-        pinned: false,
+manual: kind != BackupKind::Scheduled,
+        pinned: kind == BackupKind::Pinned,
         recipients: Vec::new(),
     };
     let (mut stored, mut faults) = (None, dirs.faults.clone());

@@ -49,7 +49,8 @@ impl V2Source {
         lineage: &Lineage,
         reporter: &mut dyn Reporter,
     ) -> Result<BackupId, Failure> {
-        follow(self.0.create_backup(CreateBackupRequest {}).await?.into_inner(), reporter).await?;
+        let lines = self.0.create_backup(CreateBackupRequest { pin: true }).await?;
+follow(lines.into_inner(), reporter).await?;
         let locations = self.0.list_backups(ListBackupsRequest::default()).await?;
         let locations = locations.into_inner().locations.into_iter();
         let inventories =
@@ -62,7 +63,8 @@ impl V2Source {
             })
         };
         let backups = inventories.flat_map(|inventory| inventory.backups).filter(holds_keys);
-        let Some(backup) = backups.max_by_key(|it| (it.id, it.verified.is_some())) else {
+let is_pinned = |backup: &Backup| backup.whole().is_some_and(|manifest| manifest.pinned);
+        let Some(backup) = backups.max_by_key(|it| (is_pinned(it), it.id, it.verified.is_some())) else {
             return Err(not_backed_up(
                 "the new backup does not contain them. Check that every host runs this version of etcd-manager",
             ));
@@ -70,6 +72,12 @@ impl V2Source {
         if backup.verified.is_none() {
             let request = VerifyBackupRequest { id: backup.id.to_string() };
             follow(self.0.verify_backup(request).await?.into_inner(), reporter).await?;
+        }
+        if !is_pinned(&backup) {
+            reporter.note(&format!(
+                "warning: the agent is too old to pin backup {0}, so it will be pruned. To keep it, run `etcd-manager backup export --id {0} FILE`",
+                backup.id
+            ));
         }
         Ok(backup.id)
     }
