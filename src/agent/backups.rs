@@ -204,7 +204,9 @@ impl Schedule {
             return;
         }
         if duty == Duty::Take {
-            if let Err(reason) = take::take(cluster, BackupKind::Scheduled, &ProgressSender::to_log()).await {
+            if let Err(reason) =
+                take::take(cluster, BackupKind::Scheduled, &ProgressSender::to_log()).await
+            {
                 tracing::warn!("backups: {reason}");
                 return self.has_failed(Instant::now());
             }
@@ -312,7 +314,15 @@ pub(crate) async fn take_first(
         let text = match take::take(cluster, BackupKind::Manual, progress).await {
             Ok(taken) => taken.somewhere(),
             // The other host verifies its own backup.
-            Err(cause) => return Box::pin(delegate(cluster, Job::Create(BackupKind::Manual), cause, progress)).await,
+            Err(cause) => {
+                return Box::pin(delegate(
+                    cluster,
+                    Job::Create(BackupKind::Manual),
+                    cause,
+                    progress,
+                ))
+                .await;
+            }
         };
         let record = cluster.control.state().backup.clone().and_then(|record| record.taken);
         let Some((last, _)) = record.filter(|_| verifies) else { return Ok(text) };
@@ -339,7 +349,8 @@ pub(crate) async fn upload_last(cluster: &AgentContext, progress: &ProgressSende
 
 /// Handles `backup create`. With `may_delegate`, another host is asked if this one fails.
 pub(crate) async fn create(
-    cluster: Arc<AgentContext>, kind: BackupKind,
+    cluster: Arc<AgentContext>,
+    kind: BackupKind,
     may_delegate: bool,
 ) -> Result<ProgressStream, Status> {
     let may_delegate = may_delegate && !catalog::other_hosts(&cluster).is_empty();

@@ -351,8 +351,12 @@ impl Agent for Service {
         let may_delegate = Origin::of(&request) == Origin::Operator;
         let cluster = &self.router.cluster;
         let requester = requester::of(cluster, &request);
-        let kind = if request.get_ref().pin { backups::BackupKind::Pinned } else { backups::BackupKind::Manual };
-let progress = backups::create(cluster.clone(), kind, may_delegate).await?;
+        let kind = if request.get_ref().pin {
+            backups::BackupKind::Pinned
+        } else {
+            backups::BackupKind::Manual
+        };
+        let progress = backups::create(cluster.clone(), kind, may_delegate).await?;
         // A delegated backup was recorded by the agent that received the request.
         if may_delegate {
             requester::record_later(cluster, requester, "create a backup".to_owned());

@@ -9,7 +9,8 @@ use wire::agentpb::{
 use super::{
     catalog::{agent_of, describe, other_hosts},
     error::{BackupError, Failure},
- take::BackupKind,};
+    take::BackupKind,
+};
 use crate::{
     cluster::AgentContext,
     progress::{ProgressSender, forwarded},
@@ -17,7 +18,7 @@ use crate::{
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Job<'a> {
-Create(BackupKind),
+    Create(BackupKind),
     /// The backup's ID, or a prefix of it.
     Verify(&'a str),
 }
@@ -37,7 +38,13 @@ pub(super) async fn delegate(
         let lines = async {
             let mut agent = agent_of(cluster, &host)?;
             let lines = match job {
-                Job::Create(kind) => agent.create_backup(forwarded(CreateBackupRequest { pin: kind == BackupKind::Pinned })).await,
+                Job::Create(kind) => {
+                    agent
+                        .create_backup(forwarded(CreateBackupRequest {
+                            pin: kind == BackupKind::Pinned,
+                        }))
+                        .await
+                }
                 Job::Verify(id) => {
                     agent.verify_backup(forwarded(VerifyBackupRequest { id: id.to_owned() })).await
                 }

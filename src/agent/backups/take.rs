@@ -340,7 +340,7 @@ async fn store(
         snapshot: content,
         stored: Content::default(),
         build: control::BUILD.to_owned(),
-manual: kind != BackupKind::Scheduled,
+        manual: kind != BackupKind::Scheduled,
         pinned: kind == BackupKind::Pinned,
         recipients: Vec::new(),
     };

@@ -129,7 +129,8 @@ pub(crate) async fn run(
     match &arguments.verb {
         BackupVerb::Create(ask) => {
             let mut agent = connect::agent_for(&ask.spec.file, &ask.agent_options).await?;
-            let lines = agent.create_backup(CreateBackupRequest::default()).await.map_err(refused)?;
+            let lines =
+                agent.create_backup(CreateBackupRequest::default()).await.map_err(refused)?;
             let interrupted = "interrupted; the agent continues the backup";
             ui.follow_with_message(interrupted, lines.into_inner(), ask.output).await
         }

@@ -50,7 +50,7 @@ impl V2Source {
         reporter: &mut dyn Reporter,
     ) -> Result<BackupId, Failure> {
         let lines = self.0.create_backup(CreateBackupRequest { pin: true }).await?;
-follow(lines.into_inner(), reporter).await?;
+        follow(lines.into_inner(), reporter).await?;
         let locations = self.0.list_backups(ListBackupsRequest::default()).await?;
         let locations = locations.into_inner().locations.into_iter();
         let inventories =
@@ -63,8 +63,9 @@ follow(lines.into_inner(), reporter).await?;
             })
         };
         let backups = inventories.flat_map(|inventory| inventory.backups).filter(holds_keys);
-let is_pinned = |backup: &Backup| backup.whole().is_some_and(|manifest| manifest.pinned);
-        let Some(backup) = backups.max_by_key(|it| (is_pinned(it), it.id, it.verified.is_some())) else {
+        let is_pinned = |backup: &Backup| backup.whole().is_some_and(|manifest| manifest.pinned);
+        let Some(backup) = backups.max_by_key(|it| (is_pinned(it), it.id, it.verified.is_some()))
+        else {
             return Err(not_backed_up(
                 "the new backup does not contain them. Check that every host runs this version of etcd-manager",
             ));
