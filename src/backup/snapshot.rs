@@ -108,16 +108,18 @@ pub struct SavedDir {
     /// Whether the WAL continues from the database. `etcdctl backup` 3.4 removes entries and
     /// renumbers the rest, so it is unknown which of them the database contains.
     pub has_log: bool,
+    /// Whether `etcdctl backup` left out the v3 data.
+    pub is_v2_only: bool,
 }
 
 /// Inspects a data directory or the output of `etcdctl backup`.
 ///
 /// # Errors
-/// `InvalidData` if it has no usable database, for example one with only v2 keys.
+/// `InvalidData` if it has no usable database.
 pub fn inspect_dir(disk: &dyn Disk, dir: &Path) -> io::Result<SavedDir> {
     let database = dir.join("member/kv/state.redb");
     if disk.exists(&database)? {
-        return Ok(SavedDir { database, facts: None, has_log: true });
+        return Ok(SavedDir { database, facts: None, has_log: true, is_v2_only: false });
     }
     let database = dir.join("member/snap/db");
     if !disk.exists(&database)? {
@@ -127,12 +129,9 @@ pub fn inspect_dir(disk: &dyn Disk, dir: &Path) -> io::Result<SavedDir> {
     let buckets =
         bolt::Reader::open(disk, &database).and_then(|it| it.buckets()).map_err(bolt_error)?;
     let has = |desired: &[u8]| buckets.iter().any(|name| name == desired);
-    if !has(b"key") {
-        let text = "it contains only v2 keys, because `etcdctl backup` includes the v3 keys only with --with-v3. To restore it anyway, with no v3 keys, see \"Restore v2 keys\" in docs/etcd-node/api-v2.md";
-        return Err(damaged(text));
-    }
+    let is_v2_only = !has(b"key");
     let facts = Some(read_database(disk, &database)?);
-    Ok(SavedDir { database, facts, has_log: has(b"members") })
+    Ok(SavedDir { database, facts, has_log: has(b"members") && !is_v2_only, is_v2_only })
 }
 
 /// Copies a database and appends its checksum, which makes it a snapshot.

@@ -6,6 +6,7 @@ mod announce;
 pub(crate) mod destination;
 mod epoch;
 mod form;
+mod leases;
 pub(crate) mod prefix;
 mod source;
 mod upload;
@@ -41,7 +42,6 @@ use crate::{
     catalog::{
         discover::{self, BackupSource, ClusterBackups, Listing},
         key_text::Prefix,
-        lease_warning::report_unknown_ttls,
         restore_point::{
             PointRequest, RestorePoint, RestorePointSelector, TimeRule, choose, choose_and_read,
             fault_lines,
@@ -72,6 +72,10 @@ pub struct RestoreRequest {
     pub skip_hash_check: bool,
     /// Restore without the keys, users and roles of API v2.
     pub discard_v2_keys: bool,
+    /// Accept a `from_snapshot` directory that has no v3 data.
+    pub v2_only: bool,
+    /// The TTL in seconds for leases that have no recorded one.
+    pub unknown_lease_ttl: Option<i64>,
     /// Do not back up the current state first.
     pub no_backup: bool,
     /// Restore even if the previous restore was of the same state.
@@ -225,6 +229,7 @@ impl<'a> Job<'a> {
             Some(file) => RestoreSource::saved(file, arguments.skip_hash_check, spec, environment)?,
             None => RestoreSource::Backup(choose(backups, self.request())?),
         };
+        v2_keys::check_v2_only(&source, arguments.v2_only)?;
         v2_keys::check_version(self.v2(&source), spec)?;
         Ok(source)
     }
@@ -245,6 +250,7 @@ impl<'a> Job<'a> {
         lines.extend(v2_keys::announcement(&source, self.arguments.discard_v2_keys));
         let auth = weaker_auth(&source, None, self.backups);
         lines.iter().map(String::as_str).chain(auth).for_each(|line| reporter.error(line));
+self.preview_leases(&source, reporter);
         Ok(())
     }
 
@@ -300,7 +306,8 @@ impl<'a> Job<'a> {
         if !is_new && let Some(warning) = v2_keys::removal_warning(&source, agent, spec).await {
             reporter.error(warning);
         }
-        file.iter().for_each(|file| report_unknown_ttls(&*environment.disk, &file.file, reporter));
+        if arguments.dry_run { self.preview_leases(&source, reporter); }
+let file = file.map(|file| self.limit_leases(file, reporter)).transpose()?;
         confirm_weaker_auth(auth_warning, arguments, reporter)?;
         Ok((source, file))
     }
@@ -360,8 +367,7 @@ impl<'a> Job<'a> {
             self.arguments.discard_v2_keys,
             self.environment,
         )?;
-        report_unknown_ttls(&*self.environment.disk, &file.file, reporter);
-        Ok(file)
+        self.limit_leases(file, reporter)
     }
 }
 

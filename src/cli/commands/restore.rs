@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 use ops::{
-    catalog::key_text::Prefix,
+    catalog::{key_text::Prefix, lease_warning::parse_lease_ttl},
     environment::Environment,
     outcome::{Failure, Outcome},
     reporter::Output,
@@ -22,7 +22,7 @@ pub(crate) struct Restore {
     #[command(flatten)]
     selector: RestorePointArgs,
     /// Restore from this path on this machine instead of a backup: an `etcdctl snapshot save` file,
-    /// an `etcdctl backup --with-v3` directory, or the data directory of a stopped member
+    /// an `etcdctl backup` directory, or the data directory of a stopped member
     #[arg(long, value_name = "PATH", conflicts_with_all = ["id", "at", "revision", "from"])]
     from_snapshot: Option<PathBuf>,
     /// Write only the keys with this prefix back into the running cluster; nothing restarts. Requires --at, --revision or --id, and
@@ -39,6 +39,13 @@ pub(crate) struct Restore {
     /// Restore without the keys, users and roles of API v2. A cluster at 3.6 or later needs this if the state has any
     #[arg(long, conflicts_with = "prefix")]
     discard_v2_keys: bool,
+    /// Accept a --from-snapshot directory that `etcdctl backup` made without --with-v3. The
+    /// restored cluster has no v3 keys, users or roles
+    #[arg(long, requires = "from_snapshot", conflicts_with_all = ["discard_v2_keys", "prefix"])]
+    v2_only: bool,
+    /// The TTL for leases that have no recorded one, such as 10m. By default they do not expire
+    #[arg(long, value_name = "TIME", conflicts_with = "prefix", value_parser = parse_lease_ttl)]
+    unknown_lease_ttl: Option<i64>,
     /// Do not back up the current state first
     #[arg(long)]
     no_backup: bool,
@@ -79,7 +86,7 @@ impl Convert for Restore {
             prefix: self.prefix,
             overwrite: self.overwrite,
             skip_hash_check: self.skip_hash_check,
-            discard_v2_keys: self.discard_v2_keys,
+            discard_v2_keys: self.discard_v2_keys, v2_only: self.v2_only, unknown_lease_ttl: self.unknown_lease_ttl,
             no_backup: self.no_backup,
             again: self.again,
             trust_records: self.trust_records,

@@ -47,7 +47,7 @@ impl Destination {
             prefix: None,
             overwrite: false,
             skip_hash_check: false,
-            discard_v2_keys: false,
+            discard_v2_keys: false, v2_only: false, unknown_lease_ttl: None,
             no_backup: true,
             trust_records: false,
             again: false,

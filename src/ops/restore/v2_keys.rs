@@ -9,7 +9,7 @@ use wire::agentpb::agent_client::AgentClient;
 use super::source::RestoreSource;
 use crate::{
     connect,
-    outcome::{Failure, REFUSED},
+    outcome::{Failure, REFUSED, USAGE},
 };
 
 const NONE_IN_SOURCE: &str = "warning: this cluster serves API v2, and the restored state has no v2 keys. Any present v2 keys will be removed. A file from `etcdctl snapshot save` or a backup of an earlier build never has any.";
@@ -30,6 +30,22 @@ pub(super) fn announcement(source: &RestoreSource<'_>, discards: bool) -> Option
     Some(format!(
         "Also restored: {content}{age}. etcd 3.3 serves them; 3.4, 3.5 and `etcd-node` as 3.5 do so with `enable-v2`."
     ))
+}
+
+/// Requires `--v2-only` for a source without v3 data, and refuses it for any other.
+pub(super) fn check_v2_only(source: &RestoreSource<'_>, is_accepted: bool) -> Result<(), Failure> {
+    let is_v2_only = matches!(source, RestoreSource::Dir { saved, .. } if saved.is_v2_only);
+    let cause = match (is_v2_only, is_accepted) {
+        (true, _) if source.v2().is_none() => {
+            "it has no v2 keys, and `etcdctl backup` includes the v3 keys only with --with-v3. Use another backup"
+        }
+        (true, false) => {
+            "it contains only v2 keys, because `etcdctl backup` includes the v3 keys only with --with-v3. To restore a cluster with no v3 keys from it, pass --v2-only"
+        }
+        (false, true) => "it has v3 data, which is always restored. Leave out --v2-only",
+        (true, true) | (false, false) => return Ok(()),
+    };
+    Err(Failure::new(USAGE, format!("{}: {cause}", source.name())))
 }
 
 /// Refuses a spec whose `etcd-version` cannot hold the content. The agents check stock binaries.
