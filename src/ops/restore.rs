@@ -250,7 +250,7 @@ impl<'a> Job<'a> {
         lines.extend(v2_keys::announcement(&source, self.arguments.discard_v2_keys));
         let auth = weaker_auth(&source, None, self.backups);
         lines.iter().map(String::as_str).chain(auth).for_each(|line| reporter.error(line));
-self.preview_leases(&source, reporter);
+        self.preview_leases(&source, reporter);
         Ok(())
     }
 
@@ -306,8 +306,10 @@ self.preview_leases(&source, reporter);
         if !is_new && let Some(warning) = v2_keys::removal_warning(&source, agent, spec).await {
             reporter.error(warning);
         }
-        if arguments.dry_run { self.preview_leases(&source, reporter); }
-let file = file.map(|file| self.limit_leases(file, reporter)).transpose()?;
+        if arguments.dry_run {
+            self.preview_leases(&source, reporter);
+        }
+        let file = file.map(|file| self.limit_leases(file, reporter)).transpose()?;
         confirm_weaker_auth(auth_warning, arguments, reporter)?;
         Ok((source, file))
     }

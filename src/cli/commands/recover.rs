@@ -282,7 +282,9 @@ impl Job<'_> {
         let restore = RestoreRequest {
             selector: RestorePointSelector::latest_restorable(),
             from_snapshot: None,
-            discard_v2_keys: false, v2_only: false, unknown_lease_ttl: None,
+            discard_v2_keys: false,
+            v2_only: false,
+            unknown_lease_ttl: None,
             prefix: None,
             overwrite: false,
             skip_hash_check: false,

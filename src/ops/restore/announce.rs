@@ -71,7 +71,10 @@ pub(super) fn announcement(
         }
         RestoreSource::Dir { dir, saved, .. } => {
             let line = match &saved.facts {
-_ if saved.is_v2_only => format!("{}: only API v2 data. The restored cluster will have NO v3 keys, users or roles.", dir.display()),
+                _ if saved.is_v2_only => format!(
+                    "{}: only API v2 data. The restored cluster will have NO v3 keys, users or roles.",
+                    dir.display()
+                ),
                 Some(facts) => what_is_in(dir, facts),
                 None => format!("{}: all of the member's data", dir.display()),
             };

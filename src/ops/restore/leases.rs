@@ -2,12 +2,19 @@
 
 use backup::{leases_of_unknown_ttl, set_unknown_ttls};
 
-use super::{Job, source::{Readable, RestoreSource}};
+use super::{
+    Job,
+    source::{Readable, RestoreSource},
+};
 use crate::{catalog::lease_warning::report_restored_ttls, outcome::Failure, reporter::Reporter};
 
 impl Job<'_> {
     /// Lists the leases, and returns the snapshot in which they have the requested TTL.
-    pub(super) fn limit_leases(&self, file: Readable, reporter: &mut dyn Reporter) -> Result<Readable, Failure> {
+    pub(super) fn limit_leases(
+        &self,
+        file: Readable,
+        reporter: &mut dyn Reporter,
+    ) -> Result<Readable, Failure> {
         let (disk, ttl) = (&*self.environment.disk, self.arguments.unknown_lease_ttl);
         report_restored_ttls(disk, &file.file, ttl, reporter);
         let Some(ttl) = ttl else { return Ok(file) };
@@ -38,7 +45,9 @@ impl Job<'_> {
         }
         let (disk, arguments) = (&*self.environment.disk, self.arguments);
         match source.as_file(self.backups, self.spec, arguments.discard_v2_keys, self.environment) {
-            Ok(file) => report_restored_ttls(disk, &file.file, arguments.unknown_lease_ttl, reporter),
+            Ok(file) => {
+                report_restored_ttls(disk, &file.file, arguments.unknown_lease_ttl, reporter)
+            }
             Err(failure) => {
                 reporter.error(&format!("warning: cannot check the lease TTLs: {}", failure.text));
             }

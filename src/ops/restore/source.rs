@@ -9,7 +9,8 @@ use std::{
 use backup::{
     History, Packing, SavedDir, SnapshotFacts, V2Facts, check_storage_version, copy_as_snapshot,
     free_space, inspect_dir, read_saved_file, require_free_space, seal_database, set_v2_keys,
- write_empty_snapshot,};
+    write_empty_snapshot,
+};
 use base::v2::V2Keys;
 use disk::{Disk, Open};
 use spec::{Binary, ClusterSpec, DataPaths};
@@ -54,11 +55,11 @@ impl RestoreSource<'_> {
             check_storage_version(disk, &saved.database).map_err(to_failure)?;
             let bytes = disk.open(&saved.database, Open::Read)?.len()?;
             let wal_dir = if saved.has_log { outside_wal(disk, &path, spec)? } else { None };
-let v2 = match v2_keys(&path, wal_dir.clone(), environment) {
-Err(error) if saved.is_v2_only => return Err(to_failure(error)),
-// An unreadable log is reported when the snapshot is built.
-keys => keys.ok(),
-};
+            let v2 = match v2_keys(&path, wal_dir.clone(), environment) {
+                Err(error) if saved.is_v2_only => return Err(to_failure(error)),
+                // An unreadable log is reported when the snapshot is built.
+                keys => keys.ok(),
+            };
             let v2 = v2.as_ref().and_then(V2Facts::of);
             return Ok(Self::Dir { dir: path, saved, wal_dir, bytes, v2 });
         }
@@ -105,7 +106,9 @@ keys => keys.ok(),
             }),
             Self::Dir { dir, saved, wal_dir, bytes, .. } => {
                 in_scratch(spec, 3 * bytes, environment, |file| {
-if saved.is_v2_only { return Ok(write_empty_snapshot(&*environment.disk, file)?); }
+                    if saved.is_v2_only {
+                        return Ok(write_empty_snapshot(&*environment.disk, file)?);
+                    }
                     if saved.has_log {
                         return image(dir, wal_dir.as_deref(), file, environment);
                     }
@@ -264,13 +267,18 @@ pub(super) struct Readable {
 
 impl Readable {
     /// Copies the file if it is the operator's own.
-    pub(super) fn into_editable(self, spec: &ClusterSpec, environment: &Environment) -> Result<Self, Failure> {
+    pub(super) fn into_editable(
+        self,
+        spec: &ClusterSpec,
+        environment: &Environment,
+    ) -> Result<Self, Failure> {
         if self.owner.is_some() {
             return Ok(self);
         }
         let disk = &*environment.disk;
         let bytes = disk.open(&self.file, Open::Read)?.len()?;
-        let file = in_scratch(spec, 2 * bytes, environment, |to| Ok(disk::copy(disk, &self.file, to)?))?;
+        let file =
+            in_scratch(spec, 2 * bytes, environment, |to| Ok(disk::copy(disk, &self.file, to)?))?;
         Ok(Self { file, owner: Some(environment.disk.clone()) })
     }
 

@@ -181,7 +181,10 @@ fn readers_see_no_values(hosts: &Hosts) -> Result<()> {
 fn results_outlive_their_callers(hosts: &Hosts) -> Result<()> {
     let admin = || (hosts.person("admin"), "client");
     hosts.call(admin(), 16, async |channel| {
-        Ok(AgentClient::new(channel).create_backup(CreateBackupRequest {}).await.map(drop)?)
+        Ok(AgentClient::new(channel)
+            .create_backup(CreateBackupRequest::default())
+            .await
+            .map(drop)?)
     })?;
     await_record(hosts, "backup-create", "done", &format!("\"host\":\"{}\"", hosts.host(16)))?;
     hosts.call(admin(), 16, async |channel| {

@@ -301,3 +301,34 @@ async fn soak_v2_keys_are_restored_from_directories() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn soak_a_backup_without_v3_data_is_restored_only_with_v2_only() -> Result<()> {
+    for (from, version, to) in [
+        (Kind::Real33, Version::V33, Kind::Ours),
+        (Kind::Real34, Version::V34, Kind::Real34),
+        (Kind::Real35, Version::V35, Kind::Real35),
+    ] {
+        let mut old = Cluster::start(from, 1, &["--enable-v2", "--snapshot-count=20"]).await?;
+        fill(&old.nodes[0].url())?;
+        old.nodes[0].stop()?;
+        let data = old.nodes[0].data_dir().display().to_string();
+        let saved = old.nodes[0].root().join("saved").display().to_string();
+        ctl::save_dir(
+            version,
+            &["backup", "--with-v3=false", "--data-dir", &data, "--backup-dir", &saved],
+        )?;
+        let new = Managed::new(1, &(spec(to)? + BACKUP))?;
+        let restore = |options: &[&str], code| new.ended(&[&RESTORE[..], options].concat(), code);
+        ensure!(restore(&["--from-snapshot", &saved], 2)?.contains("--v2-only"));
+        restore(&["--from-snapshot", &data, "--v2-only"], 2)?;
+        restore(&["--from-snapshot", &saved, "--v2-only"], 0)?;
+        let found = nodes(&new.urls()[0], &["/app/plain", "/app/ttl", HIDDEN])?;
+        let values: Vec<Value> = found.iter().map(|node| node["value"].clone()).collect();
+        assert_eq!(values, ["good", "leased", "secret"], "{version:?}");
+        ctl::ok(Version::V35, &new.endpoints(), &["put", "k", "v"])?;
+        new.ended(&["backup", "create"], 0)?;
+        assert_eq!(backups(&new)?[0]["v2_keys"], 31);
+    }
+    Ok(())
+}

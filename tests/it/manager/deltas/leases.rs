@@ -49,6 +49,8 @@ async fn a_lease_is_never_restored_with_a_shorter_ttl() -> Result<()> {
     let revision = revision.to_string();
     let output = managed.ended(&["backup", "export", "at.db", "--revision", &revision], 0)?;
     ensure!(output.contains(&phrases::deltas::will_not_expire("0000000000000022")), "{output}");
+    let output = managed.ended(&["restore", "--revision", &revision, "--dry-run"], 0)?;
+    ensure!(output.contains(&phrases::deltas::will_not_expire("0000000000000022")), "{output}");
     let output = managed
         .ended(&["restore", "--revision", &revision, "--no-backup", "--confirm", "it"], 0)?;
     ensure!(output.contains(&phrases::deltas::will_not_expire("0000000000000022")), "{output}");
@@ -57,6 +59,50 @@ async fn a_lease_is_never_restored_with_a_shorter_ttl() -> Result<()> {
         let lease =
             api.lease.lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false }).await?;
         assert_eq!(lease.into_inner().granted_ttl, expected, "lease {id:x}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn soak_a_revoked_lease_stays_revoked_and_an_unknown_ttl_can_be_limited() -> Result<()> {
+    const REVOKED: i64 = 0x33;
+    for kind in [Kind::Ours, Kind::Real35] {
+        let managed = managed_with(kind, 1, "delta-every = \"1s\"")?;
+        let url = &managed.urls()[0];
+        let mut api = Api::lazy(url)?;
+        put_leased(&mut api, KNOWN).await?;
+        put_leased(&mut api, REVOKED).await?;
+        managed.ended(&["backup", "create"], 0)?;
+        kill_agent(&managed)?;
+        api.lease.lease_revoke(LeaseRevokeRequest { id: REVOKED }).await?;
+        let revision = put_leased(&mut api, UNKNOWN).await?.to_string();
+        api.lease.lease_revoke(LeaseRevokeRequest { id: UNKNOWN }).await?;
+        managed.ended(&["apply"], 0)?;
+        await_recorded(&managed)?;
+        managed.ended(&["backup", "export", "at.db", "--revision", &revision], 0)?;
+        let exported = std::fs::read(managed.root().join("at.db"))?;
+
+        for source in [["--revision", revision.as_str()], ["--from-snapshot", "at.db"]] {
+            let restore = |options: &[&str], code| {
+                managed.ended(&[&["restore", "--again"][..], &source, options].concat(), code)
+            };
+            let output = restore(&["--dry-run"], 0)?;
+            ensure!(
+                output.contains(&phrases::deltas::will_not_expire("0000000000000022")),
+                "{output}"
+            );
+            restore(&["--unknown-lease-ttl=0s", "--confirm=it"], 2)?;
+            restore(&["--unknown-lease-ttl=10m", "--confirm=it"], 0)?;
+            let mut api = Api::lazy(url)?;
+            for (id, expected) in [(KNOWN, 3600), (UNKNOWN, 600), (REVOKED, 0)] {
+                let lease = api
+                    .lease
+                    .lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false })
+                    .await?;
+                assert_eq!(lease.into_inner().granted_ttl, expected, "{source:?}: lease {id:x}");
+            }
+        }
+        ensure!(std::fs::read(managed.root().join("at.db"))? == exported, "the source has changed");
     }
     Ok(())
 }

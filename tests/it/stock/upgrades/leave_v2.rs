@@ -148,6 +148,36 @@ async fn migrate_v2_loses_neither_a_v3_value_nor_a_changed_v2_key() -> Result<()
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn soak_migrate_v2_records_its_index_and_pins_its_backup() -> Result<()> {
+    const RECORD: &str = "etcd-manager/migrate-v2:/old";
+    for kind in [Kind::Real35, Kind::Ours] {
+        let managed = started(1, kind, &format!("{}keep-last = 1\nmax-bytes = 1\n", flags(true)))?;
+        let client = Client::new(&managed.urls(), ClientOptions::default())?;
+        create_v2_keys(&managed)?;
+        let index = migrate(&managed, "--prefix /old", 0)?.1["copied_at"].clone();
+        assert_eq!(client.get(RECORD).await?.kvs.len(), 1);
+        client.delete("/old/_top").await?;
+        for (options, count) in [("/old/", 0), ("/old --copied-at 0", 1), ("/other", 6)] {
+            let (plan, _) = migrate(&managed, &format!("--dry-run --prefix {options}"), 0)?;
+            assert_eq!(plan["create"]["count"], count, "{options}");
+        }
+        let (_, result) = migrate(&managed, "--prefix /old --delete --confirm it", 0)?;
+        assert!(!copies(&client).await?.contains_key("/_top"));
+        assert!(client.get(RECORD).await?.kvs.is_empty());
+
+        managed.ended(&["backup", "create"], 0)?;
+        managed.ended(&["backup", "prune"], 0)?;
+        let backup = result["backup"].as_str().context("a backup")?;
+        managed.ended(&["restore", "--id", backup, "--confirm", "it"], 0)?;
+        assert_eq!(v2(&managed, "GET", "/_top")?, 200);
+        migrate(&managed, "--prefix /old", 5).context("the record predates the restore")?;
+        let (plan, _) = migrate(&managed, &format!("--prefix /old --copied-at {index}"), 0)?;
+        assert_eq!(plan["deleted_in_v3"]["count"], 1);
+    }
+    Ok(())
+}
+
 #[test]
 fn migrate_v2_reports_a_key_that_stock_etcd_did_not_delete() -> Result<()> {
     let managed = started(1, Kind::Real35, &flags(true))?;
