@@ -423,7 +423,7 @@ async fn prune(dirs: &BackupDirs, record: &BackupRecord) -> Result<(), BackupErr
     let mut faults = Vec::new();
     for store in dirs.stores.clone() {
         let (desired, verified) = (dirs.spec.for_dirs(), record.verified.clone());
-        let dir = store.dir().to_owned();
+        let (dir, level) = (store.dir().to_owned(), record.verification_level);
         let work = move || {
             let mut listed = store.list()?;
             if let Some((id, at_ms)) = &verified {
@@ -431,7 +431,7 @@ async fn prune(dirs: &BackupDirs, record: &BackupRecord) -> Result<(), BackupErr
                     it.verified.is_none() && it.fault.is_none() && it.id.to_string() == *id
                 };
                 if let Some(backup) = listed.iter_mut().find(is_new) {
-                    let verified = Verified::new(*at_ms);
+                    let verified = Verified { level, ..Verified::new(*at_ms) };
                     store.note_verified(backup.id, &verified)?;
                     backup.verified = Some(verified);
                 }

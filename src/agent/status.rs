@@ -190,6 +190,9 @@ pub struct BackupReport {
     /// The last verified backup.
     pub verified: Option<String>,
     pub verified_ms: Option<u64>,
+    /// The level of that verification. Older agents do not report it.
+    #[serde(default)]
+    pub verification_level: Option<base::VerificationLevel>,
     /// All writes before this time are stored on the reporting host; absent if deltas are disabled
     /// or have a gap.
     #[serde(default)]

@@ -1,6 +1,7 @@
 //! The control group's record of backups: the last one taken, the last one verified and the latest
 //! failure. The backup files are stored elsewhere.
 
+use base::VerificationLevel;
 use serde::{Deserialize, Serialize};
 
 /// Starts the reason of every inconclusive failure. Build e3bad29 drops the `is_inconclusive` field
@@ -15,6 +16,8 @@ pub enum BackupEntry {
     /// The backup passed a test restore.
     Verified {
         id: String,
+        #[serde(default, skip_serializing_if = "VerificationLevel::is_unknown")]
+        level: VerificationLevel,
     },
     /// A backup could not be taken, or did not pass its verification.
     Failed {
@@ -45,6 +48,9 @@ pub struct BackupRecord {
     pub taken: Option<(TakenBackup, u64)>,
     /// The ID of the last verified backup and the time of its verification.
     pub verified: Option<(String, u64)>,
+    /// The level of `verified`. Older builds drop it, so no decision may depend on it.
+    #[serde(default, skip_serializing_if = "VerificationLevel::is_unknown")]
+    pub verification_level: VerificationLevel,
     /// The latest failure, until the same operation succeeds.
     pub failure: Option<BackupFailure>,
 }
@@ -82,7 +88,8 @@ impl BackupRecord {
                 self.taken = Some((backup.clone(), at_ms));
                 self.failure.take_if(|failure| failure.id.is_none());
             }
-            BackupEntry::Verified { id } => {
+            BackupEntry::Verified { id, level } => {
+                self.verification_level = *level;
                 self.verified = Some((id.clone(), at_ms));
                 self.failure.take_if(|failure| failure.id.is_some());
             }
@@ -101,7 +108,7 @@ impl BackupEntry {
     pub(crate) fn event(&self) -> (&'static str, String, &'static str) {
         let (what, outcome) = match self {
             Self::Taken(TakenBackup { id, .. }) => (format!("backup {id} is taken"), "done"),
-            Self::Verified { id } => (format!("backup {id} is verified"), "done"),
+            Self::Verified { id, .. } => (format!("backup {id} is verified"), "done"),
             Self::Failed { id: Some(id), is_inconclusive: true, .. } => {
                 (format!("backup {id} could not be verified"), "failed")
             }
@@ -130,7 +137,7 @@ mod tests {
             reason: "no room".to_owned(),
             is_inconclusive: false,
         };
-        let mut record = BackupRecord::default();
+        let (mut record, level) = (BackupRecord::default(), VerificationLevel::Full);
         let mut has_failure_after = |entry: BackupEntry| {
             let (version, proposal, process_nonce, leader_term) = (ENTRY_VERSION, 1, 1, None);
             let envelope = Envelope {
@@ -151,9 +158,9 @@ mod tests {
         assert!(!has_failure_after(taken("a")));
         assert!(has_failure_after(failed(Some("a"))));
         assert!(has_failure_after(taken("b")), "b may not restore either");
-        assert!(!has_failure_after(BackupEntry::Verified { id: "b".to_owned() }));
+        assert!(!has_failure_after(BackupEntry::Verified { id: "b".to_owned(), level }));
         assert!(has_failure_after(failed(Some("a"))));
-        assert!(!has_failure_after(BackupEntry::Verified { id: "b".to_owned() }));
+        assert!(!has_failure_after(BackupEntry::Verified { id: "b".to_owned(), level }));
         assert!(has_failure_after(failed(Some("b"))), "it was damaged since");
         assert_eq!(record.verified, None);
     }

@@ -73,7 +73,7 @@ mod tests {
             at_ms: 0,
             is_inconclusive: false,
         });
-        let record = BackupRecord { taken: Some((taken, 0)), verified: None, failure };
+        let record = BackupRecord { taken: Some((taken, 0)), failure, ..BackupRecord::default() };
         let situation = Situation { record: &record, is_due, verifies: true, rank: 2 };
         let (mut standby, start) = (Standby::default(), Instant::now());
         (0..100).find_map(|seconds| {

@@ -1,5 +1,5 @@
 //! Verifies a backup: restores it into an isolated test member, and compares that member's data
-//! with the values recorded from the cluster.
+//! with the values recorded from the cluster. The cluster's own server then has to serve it too.
 
 use std::{
     io,
@@ -10,10 +10,10 @@ use std::{
 use backup::{
     BackupId, History, Manifest, Store, V2Facts, Verified, chain_bytes, require_free_space,
 };
-use base::Revision;
+use base::{Revision, VerificationLevel};
 use client::KvHash;
 use control::BackupEntry;
-use host::Restored;
+use host::{ExpectedState, Restored};
 use tokio::time::Instant;
 
 use super::{
@@ -72,7 +72,7 @@ pub(super) async fn verify(
     let at_ms = base::unix_ms(cluster.host.settings.clock.wall());
     let (mut served, mut damage) = (None, Vec::new());
     let (remote, mut faults) = copies.remote(&dirs).await;
-    let (mut has_compared_keys, mut needs_new_backup) = (false, false);
+    let (mut level, mut needs_new_backup) = (VerificationLevel::Unknown, false);
     for store in dirs.stores.iter().chain(&remote) {
         let (dir, owned) = (store.dir(), store.clone());
         let (found, known_damage) = match dirs.work(dir, move || owned.find(id)).await {
@@ -94,15 +94,16 @@ pub(super) async fn verify(
             }
             Ok(manifest) => {
                 let done = compare(&dirs, store, &manifest, progress).await;
-                done.map(|compared| {
-                    has_compared_keys |= compared;
+                cleared(&dirs, done).await.map(|reached| {
+                    level = reached;
                     served = Some(manifest.snapshot);
                 })
             }
             Err(fault) => Err(fault),
         };
+        let result = Verified { level, ..Verified::new(at_ms) };
         let tried = match tried {
-            Ok(()) => mark_verified(&dirs, store, id, at_ms, known_damage).await,
+            Ok(()) => mark_verified(&dirs, store, id, result, known_damage).await,
             failed => failed,
         };
         match tried {
@@ -128,9 +129,9 @@ pub(super) async fn verify(
             if faults.is_empty() { "this host has no copy of it" } else { &faults.join("; ") };
         return Err(note_inconclusive(cluster, id, why, needs_new_backup).await);
     }
-    note_verified(cluster, id).await?;
+    note_verified(cluster, id, level).await?;
     verify_deltas(&dirs, id, progress).await?;
-    Ok(verdict(id, has_compared_keys))
+    Ok(verdict(id, level))
 }
 
 /// Stores a successful result, unless a scrub has found new damage since the copy was read.
@@ -138,13 +139,13 @@ async fn mark_verified(
     dirs: &BackupDirs,
     store: &Store,
     id: BackupId,
-    at_ms: u64,
+    result: Verified,
     known_damage: Option<String>,
 ) -> Result<(), Fault> {
     let marked = store.clone();
     let mark = move || match marked.find(id)?.and_then(|backup| backup.fault) {
         Some(damage) if Some(&damage) != known_damage.as_ref() => Ok(Err(Fault::damaged(damage))),
-        _ => marked.note_verified(id, &Verified::new(at_ms)).map(Ok),
+        _ => marked.note_verified(id, &result).map(Ok),
     };
     dirs.work(store.dir(), mark).await.map_err(Fault::OfHost)?
 }
@@ -171,13 +172,13 @@ async fn recorded_failure(
     error
 }
 
-fn verdict(id: BackupId, has_compared_keys: bool) -> String {
-    let checked = if has_compared_keys {
+fn verdict(id: BackupId, level: VerificationLevel) -> String {
+    let checked = if level >= VerificationLevel::Data {
         "a member restored from it has the same keys as the cluster had"
     } else {
         "its checksums match and a member starts from it, but the hash of its keys was not compared with the cluster's"
     };
-    format!("backup {id} is verified: {checked}")
+    format!("backup {id} is verified: {checked} (level: {level})")
 }
 
 /// Returns the error of a verification that could not run. For the latest backup it is also recorded
@@ -206,13 +207,17 @@ async fn note_inconclusive(
 
 /// Records that a backup is verified. An earlier backup does not replace a later one, except to
 /// clear a verification failure.
-async fn note_verified(cluster: &Arc<AgentContext>, id: BackupId) -> Result<(), BackupError> {
+async fn note_verified(
+    cluster: &Arc<AgentContext>,
+    id: BackupId,
+    level: VerificationLevel,
+) -> Result<(), BackupError> {
     let record = cluster.control.state().backup.clone().unwrap_or_default();
     let last = record.verified.and_then(|(last, _)| last.parse::<BackupId>().ok());
     if last.is_some_and(|last| last > id) && record.failure.is_none_or(|it| it.id.is_none()) {
         return Ok(());
     }
-    let noted = note(cluster, BackupEntry::Verified { id: id.to_string() }).await;
+    let noted = note(cluster, BackupEntry::Verified { id: id.to_string(), level }).await;
     noted.map_err(|cause| Transient::VerificationNotRecorded { id, cause }.into())
 }
 
@@ -250,6 +255,7 @@ async fn verify_deltas(
     progress.step(format!("verifying the deltas from backup {} to {id}", base.id)).await;
     let compacted = this.hash.map_or(NOT_COMPACTED, |hash| hash.compact_revision);
     let restored = restored(dirs, store, &base, id.revision, compacted).await;
+    let restored = cleared(dirs, restored).await;
     let cause = match restored.map(|restored| difference(&this, &restored, false)) {
         Ok(None) => return Ok(()),
         Ok(Some(why)) => {
@@ -306,13 +312,13 @@ fn classify(read: Result<io::Result<()>, BackupError>) -> Result<(), Fault> {
     })
 }
 
-/// Compares a member restored from the backup with its manifest. Returns whether the hash of the keys could be compared too.
+/// Compares a member restored from the backup with its manifest. Returns the level that was reached.
 async fn compare(
     dirs: &BackupDirs,
     store: &Store,
     manifest: &Manifest,
     progress: &ProgressSender,
-) -> Result<bool, Fault> {
+) -> Result<VerificationLevel, Fault> {
     // A test restore only shows that a backup matches its source, which may itself be corrupt.
     if let Some(doubt) = confirm::doubt(manifest, &dirs.cluster.control.state()) {
         return Err(Fault::OfHost(Refusal::Unconfirmed(doubt).into()));
@@ -321,14 +327,35 @@ async fn compare(
     if let Err(error) = &restored.keys {
         progress.note(format!("cannot compare the backup's keys: {error}")).await;
     }
-    match difference(manifest, &restored, true) {
-        None => Ok(restored.keys.as_ref().is_ok_and(|(_, hash)| is_comparable(manifest, hash))),
-        Some(reason) => Err(Fault::OfBackup { reason, differs_from_cluster: true }),
+    if let Some(reason) = difference(manifest, &restored, true) {
+        return Err(Fault::OfBackup { reason, differs_from_cluster: true });
     }
+    if !restored.keys.is_ok_and(|(_, hash)| is_comparable(manifest, &hash)) {
+        return Ok(VerificationLevel::Checksums);
+    }
+    let Manifest { id, facts, keys, .. } = *manifest;
+    let revision = Revision::from(facts.revision);
+    let expected = ExpectedState { revision, keys, auth_enabled: facts.auth_enabled };
+    let (file, dir) = (dirs.temporary("verified.db"), dirs.temporary("verified"));
+    let Err(cause) = host::try_own_server(&dirs.cluster.host, file, dir, expected).await else {
+        return Ok(VerificationLevel::Full);
+    };
+    // The data is intact, so the backup stays eligible for a restore.
+    let warning = format!(
+        "warning: the test of backup {id} with the cluster's server, user and access control failed, so a restore may fail too: {cause}"
+    );
+    progress.note(warning).await;
+    Ok(VerificationLevel::Data)
+}
+
+/// Removes the files of a test restore, and returns its result.
+async fn cleared<T>(dirs: &BackupDirs, result: Result<T, Fault>) -> Result<T, Fault> {
+    let removed = dirs.clear_temporary().await.map_err(Fault::OfHost);
+    result.and_then(|value| removed.map(|()| value))
 }
 
 /// Restores a backup and its deltas up to `revision` into a test member. The member's keys are
-/// hashed with `compacted` as the compaction revision.
+/// hashed with `compacted` as the compaction revision. The snapshot stays until [`cleared`].
 async fn restored(
     dirs: &BackupDirs,
     store: &Store,
@@ -348,7 +375,6 @@ async fn restored(
     classify(unpack.await)?;
     let revision = Revision::from(revision);
     let restored = host::try_backup(&dirs.cluster.host, file, dir, revision, compacted).await;
-    dirs.clear_temporary().await.map_err(Fault::OfHost)?;
     // The snapshot has passed its checksums, so a node that fails on it is no evidence of damage.
     restored.map_err(|error| Fault::OfHost(BackupError::member(error)))
 }

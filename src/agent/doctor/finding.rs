@@ -150,6 +150,11 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
     if let Some(backup) = &report.backup {
         let create = "run `etcd-manager backup create`";
         findings.push(match &backup.id {
+            Some(id) if backup.verified == backup.id => {
+                let level = backup.verification_level.unwrap_or_default();
+                let text = format!("the last backup is {id}, verified (level: {level})");
+                Finding::passed(Check::Backups, text)
+            }
             Some(id) => Finding::passed(Check::Backups, format!("the last backup is {id}")),
             None => Finding::warning(Check::Backups, "no backup has been taken yet", create),
         });

@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use backup::BackupId;
+use base::VerificationLevel;
 use control::{BackupFailure, BackupRecord};
 use host::UploadReport;
 use spec::BackupSpec;
@@ -30,6 +31,7 @@ pub(crate) fn backup_report(
         bytes: taken.map(|(taken, _)| taken.bytes),
         verified: verified.map(|(id, _)| id.clone()),
         verified_ms: verified.map(|(_, at_ms)| *at_ms),
+        verification_level: verified.map(|_| record.verification_level),
         recorded_ms,
         restorable: None,
         uploads,
@@ -50,7 +52,8 @@ pub(crate) fn backup_warnings(
             format!("a backup has been overdue since {due}; the last one is {}", taken.id)
         })
     });
-    let unverified = unverified(record, now).filter(|_| spec.verify);
+    let unverified =
+        unverified(record, now).or_else(|| below_full_level(record)).filter(|_| spec.verify);
     record.failure.as_ref().map(describe).into_iter().chain(late).chain(unverified).collect()
 }
 
@@ -62,6 +65,18 @@ fn unverified(record: &BackupRecord, now: SystemTime) -> Option<String> {
     (!is_decided && base::unix_ms(now) > at_ms + base::millis(GRACE)).then(|| {
         format!("backup {} is not verified yet: run `etcd-manager backup verify`", taken.id)
     })
+}
+
+/// Warns if the last verification is known to have left out a check.
+fn below_full_level(record: &BackupRecord) -> Option<String> {
+    let ((id, _), level) = (record.verified.as_ref()?, record.verification_level);
+    let remedy = match level {
+        VerificationLevel::Unknown | VerificationLevel::Full => return None,
+        VerificationLevel::Checksums => "Run `etcd-manager backup create`",
+        VerificationLevel::Data => "Run `etcd-manager backup verify` to see the cause",
+    };
+    let limitation = level.limitation()?;
+    Some(format!("backup {id} is verified only at level {level}: {limitation}. {remedy}"))
 }
 
 /// The warnings of every host's delta recorder.

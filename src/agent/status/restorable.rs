@@ -53,6 +53,7 @@ pub(crate) fn add_restorable(
     }
     if is_complete && catalog.routes().iter().all(|route| route.manifest.id != latest) {
         report.verified.take_if(|verified| Some(&*verified) == report.id.as_ref());
+        report.verification_level.take_if(|_| report.verified.is_none());
         warnings
             .extend(restorable_to.map(|_| format!("backup {latest} has no intact copy. {advice}")));
     }

@@ -350,9 +350,10 @@ fn progress_line(report: &StatusReport, view: &StatusView) -> String {
 /// The lines about backups and uploads. The backup's ID includes its time.
 fn backup_lines(backup: &BackupReport) -> Vec<String> {
     let Some(id) = &backup.id else { return Vec::new() };
+    let level = backup.verification_level.unwrap_or_default();
     let mut line = match &backup.verified {
-        Some(verified) if verified == id => format!("last backup {id}, verified"),
-        Some(verified) => format!("last backup {id}; last verified {verified}"),
+        Some(verified) if verified == id => format!("last backup {id}, verified (level: {level})"),
+        Some(verified) => format!("last backup {id}; last verified {verified} (level: {level})"),
         None => format!("last backup {id}, not verified"),
     };
     if let Some(at_ms) = backup.recorded_ms {

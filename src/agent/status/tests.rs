@@ -76,6 +76,7 @@ fn backup() -> BackupReport {
         bytes: Some(700),
         verified: Some("20261223T021500Z-e1-r7".to_owned()),
         verified_ms: Some(4),
+        verification_level: Some(base::VerificationLevel::Full),
         recorded_ms: Some(1_798_000_500_000),
         restorable: Some(RestorableReport {
             epoch: 1,
@@ -375,7 +376,7 @@ cluster local: 1 of 2 voters healthy, NO QUORUM
 spec revision 1, not converged; 0 of 1 agents reachable
 paused since 1970-01-01T00:00:01Z (moving racks)
 n2 has an unfinished rollback: ended
-last backup 20261223T031500Z-e1-r9; last verified 20261223T021500Z-e1-r7
+last backup 20261223T031500Z-e1-r9; last verified 20261223T021500Z-e1-r7 (level: full)
 writes recorded until 2026-12-23T04:35:00Z
 restorable: revisions 7 (2026-12-23T02:15:00Z) to 12
 agents run different builds: 0.1.0 on 10.0.34.15; 0.2.0 on h

@@ -314,6 +314,11 @@ fn backups(page: &mut Page, report: &StatusReport, state: &ControlState) {
         seconds(backup.verified_ms),
     );
     page.gauge(
+        "backup_verification_level",
+        "Level of the last successful verification: 3 full, 2 data, 1 checksums, 0 none or unknown.",
+        backup.verification_level.unwrap_or_default() as u8,
+    );
+    page.gauge(
         "backup_recorded_timestamp_seconds",
         "Unix time up to which all writes are stored on this host; 0 if deltas have a gap or are disabled.",
         seconds(backup.recorded_ms),

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use backup::{Backup, BackupId, Catalog, FileId, ListedLocation};
-use base::shown_bytes;
+use base::{VerificationLevel, shown_bytes};
 use clap::Args;
 use ops::{
     catalog::{
@@ -59,6 +59,7 @@ struct Row<'a> {
     reaches_revision: i64,
     reaches_ms: u64,
     verified_ms: Option<u64>,
+    verification_level: Option<VerificationLevel>,
     damage: Option<String>,
 }
 
@@ -148,6 +149,7 @@ fn row<'a>(source: &'a ListedLocation, backup: &'a Backup, agent_options: Backup
         reaches_revision: agent_options.revision,
         reaches_ms: base::unix_ms(agent_options.taken()),
         verified_ms: backup.verified.as_ref().map(|it| it.at_ms),
+        verification_level: backup.verified.as_ref().map(|it| it.level),
         damage: manifest.err().or(backup.fault.as_ref()).cloned(),
     }
 }
@@ -161,7 +163,9 @@ fn print(catalog: &Catalog, now_ms: u64, ui: &mut Ui) {
     let backups: Vec<&[Row<'_>]> = rows.chunk_by(|one, other| one.id == other.id).collect();
     let mut table = vec![COLUMNS.map(str::to_owned).to_vec()];
     table.extend(backups.iter().map(|copies| {
-        cells(copies, routes.iter().any(|route| route.manifest.id == copies[0].id), now_ms)
+        let id = copies[0].id;
+        let level = catalog.verification_level(id).unwrap_or_default();
+        cells(copies, routes.iter().any(|route| route.manifest.id == id), level, now_ms)
     }));
     add_v2_column(&mut table, &backups.iter().map(|it| it[0].v2_keys).collect::<Vec<_>>());
     ui.print(&base::table(&table));
@@ -171,6 +175,12 @@ fn print(catalog: &Catalog, now_ms: u64, ui: &mut Ui) {
     }
     if let count @ 1.. = backups.iter().filter(|it| it[0].v2_keys > Some(0)).count() {
         ui.line(&format!("{count} of {} with API v2 keys", backups.len()));
+    }
+    if let Some(id) = routes.iter().find(|it| it.is_verified).map(|it| it.manifest.id)
+        && let Some(limitation) =
+            catalog.verification_level(id).and_then(VerificationLevel::limitation)
+    {
+        ui.error(&format!("warning: backup {id} is not fully verified: {limitation}"));
     }
     for Row { id, dir, damage, .. } in &rows {
         if let Some(damage) = damage {
@@ -203,7 +213,12 @@ fn print(catalog: &Catalog, now_ms: u64, ui: &mut Ui) {
 }
 
 /// The table row of one backup. `copies` must have the intact ones first.
-fn cells(copies: &[Row<'_>], is_usable: bool, now_ms: u64) -> Vec<String> {
+fn cells(
+    copies: &[Row<'_>],
+    is_usable: bool,
+    level: VerificationLevel,
+    now_ms: u64,
+) -> Vec<String> {
     let row = &copies[0];
     let intact = || copies.iter().filter(|copy| is_usable && copy.damage.is_none());
     let unknown = || "-".to_owned();
@@ -214,7 +229,7 @@ fn cells(copies: &[Row<'_>], is_usable: bool, now_ms: u64) -> Vec<String> {
         row.bytes.map_or_else(unknown, shown_bytes),
         age(row.at_ms, now_ms),
         match intact().filter_map(|copy| copy.verified_ms).max() {
-            Some(at_ms) => format!("{} ago", age(at_ms, now_ms)),
+            Some(at_ms) => format!("{} ago ({level})", age(at_ms, now_ms)),
             None if is_usable => "no".to_owned(),
             None if copies.iter().any(|copy| copy.damage.is_some()) => "DAMAGED".to_owned(),
             None => "UNREADABLE".to_owned(),

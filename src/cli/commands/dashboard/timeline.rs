@@ -48,6 +48,7 @@ struct Point {
     id: BackupId,
     at_ms: u64,
     is_verified: bool,
+    verification_level: Option<base::VerificationLevel>,
 }
 
 /// How to restore a selected moment.
@@ -66,6 +67,7 @@ impl Timeline {
             id: route.manifest.id,
             at_ms: time_ms(route.manifest.id),
             is_verified: route.is_verified,
+            verification_level: catalog.verification_level(route.manifest.id),
         });
         let range =
             |it: &StateRange| Range { first_ms: time_ms(it.first), last_ms: time_ms(it.last) };
@@ -152,8 +154,13 @@ fn exactly(catalog: &Catalog, state: BackupId, note: &str) -> Selection {
         // After a manual restore of stock etcd, a later epoch can reuse the revision.
         at(time_ms(state))
     };
-    let unverified = if route.is_verified { "" } else { " Its backup is not verified." };
-    Selection { option: Some(option), text: format!("Revision {revision} is {note}.{unverified}") }
+    let verified = catalog
+        .verification_level(route.manifest.id)
+        .map_or_else(|| "not verified".to_owned(), |level| format!("verified (level: {level})"));
+    Selection {
+        option: Some(option),
+        text: format!("Revision {revision} is {note}. Its backup is {verified}."),
+    }
 }
 
 fn at(at_ms: u64) -> [String; 2] {

@@ -144,7 +144,11 @@ fn backups(frame_data: FrameData<'_>, report: &StatusReport) -> Section {
             row("restorable", &format!("{from} to {until}, revisions {first} to {last}"))
         }));
         lines.extend(backup.at_ms.map(|at_ms| {
-            let verified = if backup.verified == backup.id { "verified" } else { "not verified" };
+            let verified = match backup.verification_level {
+                _ if backup.verified != backup.id => "not verified".to_owned(),
+                Some(level) => format!("verified ({level})"),
+                None => "verified".to_owned(),
+            };
             let size = backup.bytes.map(|it| format!(", {}", base::shown_bytes(it)));
             let mut text =
                 format!("{} ago{}, {verified}", elapsed(at_ms, now_ms), size.unwrap_or_default());

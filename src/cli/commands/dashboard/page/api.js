@@ -90,7 +90,7 @@
  * @typedef {object} Timeline
  * @property {{first_ms: number, last_ms: number}[]} ranges
  * @property {Gap[]} gaps
- * @property {{id: string, at_ms: number, is_verified: boolean}[]} backups
+ * @property {{id: string, at_ms: number, is_verified: boolean, verification_level: string | null}[]} backups
  */
 /**
  * @typedef {object} Recovery

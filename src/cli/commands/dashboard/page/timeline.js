@@ -97,7 +97,9 @@ function draw() {
     ),
     ...gaps.filter(isUnexpected).flatMap((gap) => mark("gap", "", gap.first_ms, gap.last_ms ?? endMs)),
     ...backups.flatMap((it) =>
-      mark(it.is_verified ? "point verified" : "point", `Backup ${it.id}`, it.at_ms),
+      it.is_verified
+        ? mark("point verified", `Backup ${it.id}, verified (level: ${it.verification_level})`, it.at_ms)
+        : mark("point", `Backup ${it.id}`, it.at_ms),
     ),
   );
   fill(byId("ticks"), ...ticks(startMs, endMs).flatMap(({ atMs, label }) => mark("tick", label, atMs)));
