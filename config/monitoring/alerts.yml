@@ -159,6 +159,14 @@ groups:
           summary: "Uploads from cluster {{ $labels.cluster }} to {{ $labels.store }} are failing or behind."
           runbook_url: file:///usr/share/doc/etcd-manager/docs/operations/runbooks.md#etcdbackupnotuploaded
 
+      - alert: EtcdRebuildNotReady
+        expr: max by (cluster) (etcd_manager_rebuild_ready) < max by (cluster) (etcd_manager_rebuild_configured)
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The backups of cluster {{ $labels.cluster }} lack something that a rebuild needs."
+          runbook_url: file:///usr/share/doc/etcd-manager/docs/operations/runbooks.md#etcdrebuildnotready
+
   - name: etcd-manager-agents
     rules:
       - alert: EtcdAgentDown

@@ -259,6 +259,8 @@ pub(crate) struct Backups {
     pub(crate) uploads: Mutex<BTreeMap<spec::StoreUrl, host::UploadReport>>,
     /// The files in each object store, while this agent uploads to it.
     pub(crate) store_listings: Mutex<BTreeMap<spec::StoreUrl, backup::ListedLocation>>,
+    /// The state of the rebuild kit in each destination.
+    pub(crate) kits: Mutex<BTreeMap<String, host::KitReport>>,
     /// Counts the checks of the object stores. Each makes the uploaders list them again.
     pub(crate) store_checks: Mutex<u64>,
     /// Asks for the directories to be checked and refilled now.

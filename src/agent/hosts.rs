@@ -107,6 +107,7 @@ pub(crate) async fn observe_here(
     facts.takes_backup =
         cluster.backups.lock.try_lock().is_err() && cluster.space.defragmenting.lock().is_none();
     facts.uploads = cluster.backups.uploads.lock().values().cloned().collect();
+    facts.kits.clone_from(&cluster.backups.kits.lock());
     facts.recorder_warnings = cluster.backups.deltas.lock().warnings(cluster.now_ms());
     facts.recorder_warnings.extend(cluster.backups.repair_warnings.lock().clone());
     if spec.backup.as_ref().is_some_and(|desired| desired.key_file.is_some()) {
@@ -412,6 +413,7 @@ mod tests {
     fn facts(fixture: &PlanFixture) -> HostFacts {
         HostFacts {
             uploads: Vec::new(),
+            kits: [].into(),
             manager: MANAGER.into(),
             identities: [].into(),
             without_key_space: Vec::new(),

@@ -72,6 +72,7 @@ pub use hosts::observe_left_behind;
 pub use recovery::view::LossView;
 pub use run::{AgentOptions, run, stop_nodes};
 pub use state_dir::{SOCKET, exclude_agent};
+pub use status::rebuild::RebuildReport;
 pub use status::{
     HOST_IS_LEAVING, StatusReport,
     client_certificates::ClientCertificateReport,

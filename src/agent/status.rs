@@ -10,6 +10,7 @@ pub(crate) mod gather;
 pub mod layout;
 mod manual_restore;
 pub(crate) mod problems;
+pub(crate) mod rebuild;
 mod recovery;
 mod restorable;
 mod space;
@@ -203,6 +204,9 @@ pub struct BackupReport {
     /// The state of each object store, as reported by the leader agent.
     #[serde(default)]
     pub uploads: Vec<host::UploadReport>,
+    /// Absent from older agents, and for a single machine whose spec lacks `include-ca`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rebuild: Option<rebuild::RebuildReport>,
     /// The latest failure, until the same operation succeeds.
     pub failure: Option<String>,
 }

@@ -49,7 +49,7 @@ pub use observe::divergence::{ExamineError, examine_store};
 pub use observe::history::{history, history_for};
 pub use observe::mounts::{changed_mount, mount_problems};
 pub use observe::report::{
-    ComparisonReport, HostFacts, LastExit, MemberReport, UploadReport, describe_health,
+    ComparisonReport, HostFacts, KitReport, LastExit, MemberReport, UploadReport, describe_health,
     reports_full_quota, serde_name, unknown_member,
 };
 pub use observe::{ObservationTarget, observe_host, observe_left_behind};

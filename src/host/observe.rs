@@ -344,6 +344,7 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
         takes_backup: false,
         lacks_cluster: sources.state.lineage().is_none(),
         uploads: Vec::new(),
+        kits: BTreeMap::new(),
         recorder_warnings: Vec::new(),
         backup_key_error: None,
         issuer_warning: None,

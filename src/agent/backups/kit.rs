@@ -1,9 +1,105 @@
 //! Keeps the rebuild kit current in every backup destination.
+//!
+//! Every agent checks every destination, so the kit does not depend on one host's access. An agent
+//! writes only after it has caught up with the leader agent, and only if the stored kit differs.
 
-use spec::BackupSpec;
+use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 
-use super::{dirs, error::BackupError};
-use crate::cluster::AgentContext;
+use backup::{KIT_VERSION, Keyring, RebuildKit, Store};
+use control::ControlState;
+use host::KitReport;
+use sha2::{Digest, Sha256};
+use spec::{BackupSpec, ClusterSpec, StoreUrl};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{POLL_INTERVAL, dirs, error::BackupError, remote};
+use crate::{
+    admission::Operation,
+    background::{Periodic, Round},
+    certificate_dirs,
+    cluster::AgentContext,
+    group_membership::catch_up::catch_up,
+};
+
+/// The interval at which an unchanged kit is read again.
+const RECHECK: Duration = Duration::from_secs(10 * 60);
+/// An older kit is rewritten, so that a bucket's lifecycle rules do not delete it.
+const AGE_MAX_MS: u64 = 24 * 60 * 60 * 1000;
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+const WRITE_MAX: Duration = Duration::from_secs(2 * 60);
+/// A follower agent leaves an object store to the leader agent for this long.
+const FOLLOWER_DELAY: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Destination {
+    Directory(PathBuf),
+    Store(StoreUrl),
+}
+
+impl Destination {
+    fn name(&self) -> String {
+        match self {
+            Self::Directory(path) => path.display().to_string(),
+            Self::Store(url) => url.to_string(),
+        }
+    }
+}
+
+/// Keeps one task running for each destination, so that a slow one does not delay the others.
+#[derive(Debug, Default)]
+pub(crate) struct Kits(BTreeMap<Destination, AbortOnDropHandle<()>>);
+
+impl Periodic for Kits {
+    const NAME: &'static str = "rebuild kit";
+    const PERIOD: Duration = POLL_INTERVAL;
+    const ADMISSION: Option<Operation> = Some(Operation::Upload);
+
+    async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
+        let desired = cluster.spec().ok().flatten().and_then(|spec| spec.backup.clone());
+        let Some(desired) = desired.filter(|it| it.key_file.is_some()) else {
+            self.suspend(cluster);
+            return Round::Done;
+        };
+        let stores = desired.stores.iter().cloned().map(Destination::Store);
+        let all: Vec<_> =
+            desired.to.iter().cloned().map(Destination::Directory).chain(stores).collect();
+        self.0.retain(|to, task| all.contains(to) && !task.is_finished());
+        cluster.backups.kits.lock().retain(|name, _| all.iter().any(|to| to.name() == *name));
+        for to in all {
+            self.0.entry(to.clone()).or_insert_with(|| {
+                AbortOnDropHandle::new(tokio::spawn(maintain(cluster.clone(), to)))
+            });
+        }
+        // The backup schedule reports an unreadable key file.
+        let own = host_keys(cluster, &desired).await.unwrap_or_default();
+        let state = cluster.control.state();
+        let exposed =
+            state.trust.ca.iter().flat_map(|ca| &ca.recipients).find(|it| own.contains(it));
+        cluster.tasks.set_warning(Self::NAME, exposed.map(|key| format!(
+            "this host can decrypt the stored CA, because its backup key file has the offline key {key}. Remove that key from the file"
+        )));
+        let is_failing = cluster.backups.kits.lock().values().any(|it| it.failure.is_some());
+        Round::Reported { is_failing }
+    }
+
+    fn suspend(&mut self, cluster: &AgentContext) {
+        self.0.clear();
+        cluster.backups.kits.lock().clear();
+    }
+}
+
+/// Identifies the part of the control state that a kit is made from.
+pub(crate) fn stamp(state: &ControlState) -> String {
+    let trust = &state.trust;
+    let content = (
+        state.lineage().map(|it| it.uuid),
+        (state.spec_revision(), state.reached_revision),
+        (&trust.issuers, &trust.revoked, trust.issued.keys().collect::<Vec<_>>()),
+        trust.ca.as_ref().map(|ca| (&ca.digest, &ca.recipients)),
+    );
+    base::hex(&Sha256::digest(serde_json::to_vec(&content).unwrap_or_default())[..16])
+}
 
 /// The public keys whose private keys are in this host's key file.
 pub(crate) async fn host_keys(
@@ -11,4 +107,148 @@ pub(crate) async fn host_keys(
     desired: &BackupSpec,
 ) -> Result<Vec<String>, BackupError> {
     Ok(dirs::keyring(cluster, desired).await?.public_keys().to_vec())
+}
+
+async fn maintain(cluster: Arc<AgentContext>, to: Destination) {
+    let (mut checked, mut due, mut pause) = (None, Instant::now(), None);
+    loop {
+        let state = cluster.control.state();
+        let spec = cluster.spec().ok().flatten();
+        let bundle = spec.map(|spec| certificate_dirs::bundle(&cluster, &spec));
+        // A new backup also causes a check, so that `backup create` replaces a deleted kit.
+        let inputs = Some((stamp(&state), bundle, state.backup.clone()));
+        if inputs != checked || Instant::now() >= due {
+            if matches!(to, Destination::Store(_)) && cluster.leader_term().is_none() {
+                sleep(FOLLOWER_DELAY).await;
+            }
+            if catch_up(&cluster).await.is_ok() {
+                let report = update(&cluster, &to).await.unwrap_or_else(|error| KitReport {
+                    failure: Some(error.to_string()),
+                    ..KitReport::default()
+                });
+                let backoff = base::Backoff::new(POLL_INTERVAL, PAUSE_MAX);
+                pause = report.stamp.is_none().then(|| backoff.after(pause));
+                (checked, due) = (inputs, Instant::now() + pause.unwrap_or(RECHECK));
+                cluster.backups.kits.lock().insert(to.name(), report);
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns an empty report if there is nothing to write yet, or another task reports the obstacle.
+async fn update(cluster: &Arc<AgentContext>, to: &Destination) -> Result<KitReport, BackupError> {
+    let state = cluster.control.state();
+    let spec = cluster.spec().map_err(BackupError::invalid_spec)?;
+    let found =
+        spec.as_deref().and_then(|spec| Some((spec, spec.backup.as_ref()?, kit_of(&state, spec)?)));
+    let Some((spec, desired, kit)) = found else { return Ok(KitReport::default()) };
+    let keyring: Keyring = dirs::keyring(cluster, desired).await.unwrap_or_default();
+    if keyring.recipients().is_empty() {
+        return Ok(KitReport::default());
+    }
+    let disk = cluster.host.settings.disk.clone();
+    let store = match to {
+        Destination::Directory(dir) if dirs::is_usable(cluster, dir, None).await.is_err() => {
+            return Ok(KitReport::default());
+        }
+        Destination::Directory(dir) => Store::new(disk, dir, &kit.cluster, &kit.uuid),
+        Destination::Store(url) => {
+            let (bucket, _) = remote::open(cluster, desired, url).await?;
+            Store::remote(disk, &bucket, &kit.cluster, &kit.uuid)
+        }
+    };
+    let ca_bundle = certificate_dirs::bundle(cluster, spec);
+    if ca_bundle.is_empty() && kit.ca.is_some() {
+        return Err(io::Error::other("this host's CA bundle cannot be read").into());
+    }
+    let kit = RebuildKit { ca_bundle, written_ms: cluster.now_ms(), ..kit };
+    let (dir, host) = (store.dir().to_owned(), cluster.host.name().unwrap_or("local").to_owned());
+    let work = move || refresh(&store.with_keyring(keyring), &kit, &host);
+    let is_stored = match to {
+        Destination::Directory(_) => dirs::in_dir(cluster, &dir, WRITE_MAX, work).await?,
+        Destination::Store(_) => {
+            let work = timeout(WRITE_MAX, remote::blocking(move || Ok(work()?)));
+            work.await.map_err(io::Error::from)??
+        }
+    };
+    let location = dir.display().to_string();
+    Ok(KitReport { location, stamp: is_stored.then(|| stamp(&state)), failure: None })
+}
+
+/// The kit of a serving cluster, without its time and CA bundle.
+fn kit_of(state: &ControlState, spec: &ClusterSpec) -> Option<RebuildKit> {
+    let (recorded, trust) = (state.spec.as_ref()?, &state.trust);
+    // The recorded spec may have been refused or rolled back. Its [backup] is in force regardless.
+    let reached = state.earlier_specs.iter().find(|it| it.revision == state.reached_revision);
+    let reached = reached.filter(|it| {
+        spec::parse(&spec.source, &it.text).is_ok_and(|it| it.spec.backup == spec.backup)
+    });
+    let (spec_revision, text) =
+        reached.map_or((recorded.revision, &recorded.text), |it| (it.revision, &it.text));
+    Some(RebuildKit {
+        version: KIT_VERSION,
+        cluster: spec.name.clone(),
+        uuid: state.serving_lineage()?.uuid.to_string(),
+        spec: text.clone(),
+        spec_source: recorded.source.clone(),
+        spec_revision,
+        issuers: trust.issuers.clone(),
+        revoked: trust.revoked.clone(),
+        issued: trust.issued.values().cloned().collect(),
+        ca: trust.ca.clone().filter(|_| spec.backup.as_ref().is_some_and(|it| it.include_ca)),
+        ..RebuildKit::default()
+    })
+}
+
+/// Writes the kit unless the store has a recent, equal one. Returns whether it was read from the
+/// store afterwards. Another host may have replaced it in between. Blocks.
+fn refresh(store: &Store, kit: &RebuildKit, host: &str) -> io::Result<bool> {
+    // Only a backup creates the directory, because its absence reveals an unmounted disk.
+    if store.is_local() && !store.dir().exists() {
+        return Ok(false);
+    }
+    let is_current = |found: RebuildKit| {
+        found.written_ms.abs_diff(kit.written_ms) < AGE_MAX_MS
+            && RebuildKit { written_ms: kit.written_ms, ..found } == *kit
+    };
+    match store.read_kit().map(|found| found.is_some_and(is_current)) {
+        Ok(true) => return Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => return Err(error),
+        Ok(false) | Err(_) => store.write_kit(kit, host)?,
+    }
+    Ok(store.read_kit()?.is_some_and(is_current))
+}
+
+#[cfg(test)]
+mod tests {
+    use disk::RealDisk;
+
+    use super::*;
+
+    #[test]
+    fn a_kit_is_rewritten_if_it_differs_is_damaged_or_is_a_day_old() {
+        let root = tempfile::tempdir().unwrap();
+        let key = root.path().join("key");
+        disk::replace(&RealDisk, &key, backup::generate_key().0.as_bytes()).unwrap();
+        let plain = Store::new(Arc::new(RealDisk), root.path(), "c", "01234567");
+        let store = plain.clone().with_keyring(Keyring::for_reading(&RealDisk, &key));
+        let mut kit = RebuildKit { version: KIT_VERSION, ..RebuildKit::default() };
+        assert!(!refresh(&store, &kit, "h").unwrap() && !store.dir().exists());
+        std::fs::DirBuilder::new().create(store.dir()).unwrap();
+        assert!(refresh(&plain, &kit, "h").is_err(), "a kit is never written unencrypted");
+        let written = |kit: &RebuildKit, written_ms| {
+            assert!(refresh(&store, &RebuildKit { written_ms, ..kit.clone() }, "h").unwrap());
+            store.read_kit().unwrap().unwrap().written_ms
+        };
+        assert_eq!([written(&kit, 1), written(&kit, 2)], [1, 1]);
+        assert_eq!(plain.read_kit().unwrap_err().kind(), io::ErrorKind::InvalidInput);
+        kit.revoked.insert("0a".to_owned());
+        assert_eq!(written(&kit, 3), 3);
+        disk::replace(&RealDisk, &store.dir().join(backup::KIT_FILE), b"age").unwrap();
+        assert_eq!(store.read_kit().unwrap_err().kind(), io::ErrorKind::InvalidData);
+        assert_eq!([written(&kit, 4), written(&kit, AGE_MAX_MS + 4)], [4, AGE_MAX_MS + 4]);
+        store.write_kit(&RebuildKit { version: KIT_VERSION + 1, ..kit.clone() }, "h").unwrap();
+        assert_eq!(refresh(&store, &kit, "h").unwrap_err().kind(), io::ErrorKind::Unsupported);
+    }
 }

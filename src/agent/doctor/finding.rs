@@ -7,6 +7,7 @@ use spec::Diagnostic;
 
 use crate::status::{
     StatusReport, client_certificates::ClientCertificateReport, problems::Problems,
+    rebuild::RebuildReport,
 };
 
 /// A group of checks.
@@ -158,8 +159,18 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
             Some(id) => Finding::passed(Check::Backups, format!("the last backup is {id}")),
             None => Finding::warning(Check::Backups, "no backup has been taken yet", create),
         });
+        findings.extend(backup.rebuild.as_ref().map(of_rebuild));
     }
     findings
+}
+
+fn of_rebuild(rebuild: &RebuildReport) -> Finding {
+    let drill = "run `etcd-manager backup verify --from DIRECTORY --key-file FILE` on a machine outside the cluster";
+    match &rebuild.remedy {
+        Some(remedy) => Finding::warning(Check::Backups, &rebuild.summary, remedy),
+        None if rebuild.off_host => Finding::passed(Check::Backups, &rebuild.summary),
+        None => Finding::not_checked(Check::Backups, &rebuild.summary, drill),
+    }
 }
 
 fn of_client_certificate(certificate: &ClientCertificateReport) -> Finding {

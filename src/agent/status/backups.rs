@@ -34,6 +34,7 @@ pub(crate) fn backup_report(
         verification_level: verified.map(|_| record.verification_level),
         recorded_ms,
         restorable: None,
+        rebuild: None,
         uploads,
         failure: record.failure.as_ref().map(describe),
     }

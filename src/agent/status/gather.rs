@@ -26,6 +26,7 @@ use crate::{
         backups::{backup_report, backup_warnings, recorder_warnings, upload_warnings},
         client_certificates,
         comparison::add_comparison,
+        rebuild::Evidence,
         recovery::{loss_warning, recovery_note},
         restorable::add_restorable,
         space::{mark_full_quota, space_warnings},
@@ -64,6 +65,12 @@ async fn add_backups(
         report.warnings.extend(found.problems);
     }
     report.warnings.extend(recorder_warnings(answers));
+    let (state, spec) = (cluster.control.state(), cluster.spec().ok().flatten());
+    let bundle = spec.map(|spec| certificate_dirs::bundle(cluster, &spec)).unwrap_or_default();
+    let rebuild = Evidence::of(desired, &state, &bundle, answers, found.catalog.sources());
+    let is_busy = state.goal.is_some() || state.serving_lineage().is_none();
+    report.warnings.extend(rebuild.warnings(&reported.uploads, is_busy));
+    reported.rebuild = (desired.include_ca || cluster.group.is_some()).then(|| rebuild.report());
     report.backup = Some(reported);
 }
 

@@ -376,5 +376,6 @@ fn backup_lines(backup: &BackupReport) -> Vec<String> {
         line.extend(store.progress.as_ref().map(|progress| format!("; uploading {progress}")));
         line.extend(store.deletion_denied.then(|| format!("; {}", bucket::Caveat::DeletionDenied)));
     }
+    line.extend(backup.rebuild.as_ref().map(|it| format!("\n{}", it.summary)));
     line.lines().map(str::to_owned).collect()
 }

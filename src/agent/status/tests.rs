@@ -69,6 +69,7 @@ fn fallen() -> MemberReport {
 fn backup() -> BackupReport {
     BackupReport {
         uploads: Vec::new(),
+        rebuild: None,
         id: Some("20261223T031500Z-e1-r9".to_owned()),
         host: Some("10.0.34.15".to_owned()),
         at_ms: Some(5),

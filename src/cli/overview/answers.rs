@@ -233,7 +233,14 @@ pub(super) fn loss(report: &StatusReport, epoch: Option<u64>, observed_ms: u64) 
         backup.failure.is_some() || backup.uploads.iter().any(|it| it.failure.is_some());
     let level =
         if is_late || is_failing || revision.is_none() { Level::Warning } else { Level::Good };
-    answer(level, &label, format!("{text}; {}", off_site(&backup.uploads, observed_ms)))
+    let loss = answer(level, &label, format!("{text}; {}", off_site(&backup.uploads, observed_ms)));
+    with_rebuild(loss, backup.rebuild.as_ref())
+}
+
+fn with_rebuild(loss: AgentResponse, rebuild: Option<&agent::RebuildReport>) -> AgentResponse {
+    let Some(rebuild) = rebuild else { return loss };
+    let level = if rebuild.configured && !rebuild.ready { Level::Warning } else { loss.level };
+    AgentResponse { level, text: format!("{}; {}", loss.text, rebuild.summary), ..loss }
 }
 
 /// The state of the copy that survives the loss of all hosts.

@@ -109,6 +109,12 @@ fn the_loss_is_measured_against_the_restorable_range() {
         format!("{:?} {}: {}", loss.level, loss.label, loss.text)
     };
     assert_eq!(loss(|_| {}), "Good LAST 4s: 10 revisions not saved; no object store");
+    let incomplete = loss(|it| {
+        let summary = "not ready".to_owned();
+        it.backup.as_mut().unwrap().rebuild =
+            Some(agent::RebuildReport { configured: true, summary, ..Default::default() });
+    });
+    assert!(incomplete.starts_with("Warning") && incomplete.ends_with("; not ready"));
     let saved = loss(|it| it.members.iter_mut().for_each(|it| it.revision = Some(40)));
     assert!(saved.starts_with("Good 0 REVISIONS"), "{saved}");
     let without_quorum = loss(|it| {

@@ -34,6 +34,9 @@ pub struct HostFacts {
     /// The object stores that the agent uploads to, or cannot use.
     #[serde(default)]
     pub uploads: Vec<UploadReport>,
+    /// The state of the rebuild kit, by backup destination.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub kits: BTreeMap<String, KitReport>,
     /// Warnings about the agent's delta recorder.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recorder_warnings: Vec<String>,
@@ -101,6 +104,16 @@ pub struct UploadReport {
     /// Whether the store denies deletion, so that pruning is left to its lifecycle rules.
     #[serde(default)]
     pub deletion_denied: bool,
+}
+
+/// The result of an agent's last check of the rebuild kit in one destination.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KitReport {
+    /// The path or URL of the cluster's directory.
+    pub location: String,
+    /// Identifies the control state that the kit was found to match.
+    pub stamp: Option<String>,
+    pub failure: Option<String>,
 }
 
 /// The status of one node.

@@ -51,6 +51,7 @@ pub(crate) async fn render(cluster: &Arc<AgentContext>, sizes: &Arc<Mutex<Sizes>
     clocks(&mut page, &report);
     requests(&mut page, &report, &state);
     backups(&mut page, &report, &state);
+    rebuild(&mut page, &report);
     events(&mut page, &state);
     tasks(&mut page, cluster);
     if let Ok(Some(spec)) = cluster.spec() {
@@ -367,6 +368,20 @@ fn backups(page: &mut Page, report: &StatusReport, state: &ControlState) {
             u8::from(store.failure.is_some()),
         );
     }
+}
+
+fn rebuild(page: &mut Page, report: &StatusReport) {
+    let Some(rebuild) = report.backup.as_ref().and_then(|it| it.rebuild.as_ref()) else { return };
+    page.gauge(
+        "rebuild_configured",
+        "Whether the spec sets `include-ca`.",
+        u8::from(rebuild.configured),
+    );
+    page.gauge(
+        "rebuild_ready",
+        "Whether a backup destination has everything that a rebuild needs.",
+        u8::from(rebuild.ready),
+    );
 }
 
 /// Lets alert rules follow the spec instead of assuming its defaults.

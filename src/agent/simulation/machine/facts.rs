@@ -66,6 +66,7 @@ impl FakeMachine {
             lacks_cluster: state.lineage().is_none(),
             takes_backup: false,
             uploads: Vec::new(),
+            kits: [].into(),
             recorder_warnings: Vec::new(),
             backup_key_error: None,
             without_key_space: Vec::new(),

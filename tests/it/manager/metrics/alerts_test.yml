@@ -450,6 +450,23 @@ tests:
           - { labels: '{alertname="EtcdBackupNotUploaded", store="failing"}', value: 1 }
           - { labels: '{alertname="EtcdBackupNotUploaded", store="slow"}', value: 1 }
 
+  - name: a rebuild is configured but not ready
+    interval: 1m
+    input_series:
+      - *up
+      - *control
+      - *tolerance
+      - *voters
+      - { series: 'etcd_manager_rebuild_configured{job="etcd-manager", cluster="c", instance="a"}', values: 0+0x39 1+0x50 }
+      - { series: 'etcd_manager_rebuild_ready{job="etcd-manager", cluster="c", instance="a"}', values: 0+0x79 1+0x10 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 69m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - { labels: '{alertname="EtcdRebuildNotReady"}', value: 1 }
+      - { expr: *firing, eval_time: 81m, exp_samples: [] }
+
   - name: a certificate expires and a clock is behind
     interval: 1m
     input_series:

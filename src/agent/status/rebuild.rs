@@ -1,0 +1,197 @@
+//! Decides whether the cluster could be rebuilt after the loss of all hosts. Pure.
+
+use backup::{Backup, ListedLocation};
+use base::certificates::EncryptedCa;
+use control::ControlState;
+use host::{KitReport, UploadReport};
+use serde::{Deserialize, Serialize};
+use spec::BackupSpec;
+
+use crate::{backups::kit::stamp, hosts::HostAnswer};
+
+const SET_UP: &str = "Run `etcd-manager backup setup URL --ssh USER` on the workstation";
+const SEND_CA: &str = "Run `etcd-manager apply` on the workstation that has the CA";
+const CREATE: &str = "Run `etcd-manager backup create`";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RebuildReport {
+    /// Whether the spec sets `include-ca`.
+    pub configured: bool,
+    /// Whether one destination has a backup, the current kit and the current CA.
+    pub ready: bool,
+    /// Whether that destination is an object store. A directory may be on a host's own disk.
+    pub off_host: bool,
+    pub summary: String,
+    /// The next step, unless it is ready.
+    pub remedy: Option<String>,
+}
+
+pub(super) struct Evidence<'a> {
+    spec: &'a BackupSpec,
+    ca: Option<&'a EncryptedCa>,
+    /// The fingerprints of the CAs that this host trusts.
+    trusted: Vec<String>,
+    /// The stamp of a current kit.
+    stamp: String,
+    epoch: u64,
+    /// The host, the destination and the report of each kit.
+    kits: Vec<(&'a str, &'a str, &'a KitReport)>,
+    listings: &'a [ListedLocation],
+}
+
+impl<'a> Evidence<'a> {
+    pub(super) fn of(
+        spec: &'a BackupSpec,
+        state: &'a ControlState,
+        bundle: &str,
+        answers: &'a [HostAnswer],
+        listings: &'a [ListedLocation],
+    ) -> Self {
+        let kits = answers.iter().flat_map(|answer| {
+            let own = answer.facts.iter().flat_map(|facts| &facts.kits);
+            own.map(|(to, kit)| (answer.host.as_str(), to.as_str(), kit))
+        });
+        Self {
+            spec,
+            ca: state.trust.ca.as_ref(),
+            trusted: tls::authority::fingerprints(bundle),
+            stamp: stamp(state),
+            epoch: state.lineage().map_or(0, |it| it.epoch.get()),
+            kits: kits.collect(),
+            listings,
+        }
+    }
+
+    pub(super) fn report(&self) -> RebuildReport {
+        let base = RebuildReport { configured: self.spec.include_ca, ..RebuildReport::default() };
+        let off_host = !self.spec.stores.is_empty();
+        match self.complete_destination() {
+            Ok(to) => {
+                let summary = if off_host {
+                    format!("can be rebuilt from {to} after the loss of all hosts")
+                } else {
+                    format!(
+                        "can be rebuilt from {to} if that directory survives the loss of all hosts"
+                    )
+                };
+                RebuildReport { ready: true, off_host, summary, ..base }
+            }
+            Err((cause, remedy)) => RebuildReport {
+                summary: format!("not ready for the loss of all hosts: {cause}"),
+                remedy: Some(remedy.to_owned()),
+                ..base
+            },
+        }
+    }
+
+    /// The workstation sends the CA after an apply, so a missing one is expected while `is_busy`.
+    pub(super) fn warnings(&self, uploads: &[UploadReport], is_busy: bool) -> Vec<String> {
+        let ca = self.ca_fault().filter(|_| self.spec.include_ca && !is_busy);
+        let mut warnings = Vec::from_iter(ca.map(|cause| format!("{cause}. {SEND_CA}")));
+        for (host, to, kit) in &self.kits {
+            let is_covered = |it: &UploadReport| {
+                it.url == *to && (it.failure.is_some() || self.current(to).is_some())
+            };
+            if let Some(why) = kit.failure.as_ref().filter(|_| !uploads.iter().any(is_covered)) {
+                let host = if host.is_empty() { "this host" } else { host };
+                warnings.push(format!(
+                    "{host} cannot store the rebuild kit with the backups in {to}: {why}"
+                ));
+            }
+        }
+        warnings
+    }
+
+    /// Returns a destination that has everything, or else a cause and its remedy.
+    fn complete_destination(&self) -> Result<String, (String, &'static str)> {
+        if !self.spec.include_ca {
+            return Err(("the backups do not include the CA".to_owned(), SET_UP));
+        }
+        if let Some(cause) = self.ca_fault() {
+            return Err((cause.to_owned(), SEND_CA));
+        }
+        // A directory must not hide an incomplete object store.
+        let mut all: Vec<String> = self.spec.stores.iter().map(ToString::to_string).collect();
+        if all.is_empty() {
+            all.extend(self.spec.to.iter().map(|dir| dir.display().to_string()));
+        }
+        let mut causes = Vec::new();
+        for to in all {
+            causes.push(match self.current(&to) {
+                Some(kit) if self.has_backup(&kit.location) => return Ok(to),
+                Some(_) => format!("no usable backup for the offline key is confirmed in {to}"),
+                None => format!("no current rebuild kit is confirmed in {to}"),
+            });
+        }
+        Err((causes.join("; "), CREATE))
+    }
+
+    fn ca_fault(&self) -> Option<&'static str> {
+        let Some(ca) = self.ca else { return Some("the CA is not stored with the backups yet") };
+        if !self.trusted.contains(&ca.fingerprint) {
+            return Some("the CA that is stored with the backups is outdated");
+        }
+        (!ca.is_encrypted_to(&self.spec.recipients))
+            .then_some("the CA that is stored with the backups is encrypted to earlier recipients")
+    }
+
+    fn current(&self, destination: &str) -> Option<&KitReport> {
+        let mut there = self.kits.iter().filter(|it| it.1 == destination).map(|it| it.2);
+        there.find(|kit| kit.stamp.as_ref() == Some(&self.stamp))
+    }
+
+    fn has_backup(&self, location: &str) -> bool {
+        let is_usable = |backup: &Backup| {
+            backup.id.epoch == self.epoch
+                && (backup.verified.is_some() || !self.spec.verify)
+                && backup.whole().is_some_and(|manifest| {
+                    self.spec.recipients.iter().all(|key| manifest.recipients.contains(key))
+                })
+        };
+        // The location of another host's directory starts with `HOST:`.
+        let there =
+            self.listings.iter().filter(|it| it.store.dir().to_string_lossy().ends_with(location));
+        there.flat_map(|it| &it.inventory.backups).any(is_usable)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_missing_or_outdated_part_is_named() {
+        let text = "[cluster]\nname = 'c'\n[[node]]\nname = 'n'\nhost = '127.0.0.1'\n[backup]\n\
+                    to = 's3://b'\nkey-file = '/k'\nrecipients = 'age1a'\ninclude-ca = true";
+        let spec = spec::parse("/c/cluster.toml".as_ref(), text).unwrap().spec.backup.unwrap();
+        let ca = |fingerprint: &str, recipient: &str| EncryptedCa {
+            fingerprint: fingerprint.to_owned(),
+            recipients: vec![recipient.to_owned()],
+            digest: String::new(),
+            data: Vec::new(),
+        };
+        let kit = |stamp: &str| KitReport { stamp: Some(stamp.to_owned()), ..KitReport::default() };
+        let failed = KitReport { failure: Some("denied".to_owned()), ..KitReport::default() };
+        for (ca, kit, cause, warnings) in [
+            (None, kit("new"), "not stored", 1),
+            (Some(ca("f0", "age1a")), kit("new"), "is outdated", 1),
+            (Some(ca("f1", "age1b")), kit("new"), "earlier recipients", 1),
+            (Some(ca("f1", "age1a")), kit("old"), "no current rebuild kit", 0),
+            (Some(ca("f1", "age1a")), failed, "no current rebuild kit", 1),
+            (Some(ca("f1", "age1a")), kit("new"), "no usable backup", 0),
+        ] {
+            let evidence = Evidence {
+                spec: &spec,
+                ca: ca.as_ref(),
+                trusted: vec!["f1".to_owned()],
+                stamp: "new".to_owned(),
+                epoch: 1,
+                kits: vec![("h", "s3://b", &kit)],
+                listings: &[],
+            };
+            let report = evidence.report();
+            assert!(!report.ready && report.summary.contains(cause), "{report:?}");
+            assert_eq!(evidence.warnings(&[], false).len(), warnings, "{cause}");
+        }
+    }
+}
