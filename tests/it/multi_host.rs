@@ -50,6 +50,7 @@ mod succession;
 mod trust;
 mod unconfirmed;
 mod upgraded;
+mod uploads;
 mod users;
 mod versions;
 mod walk;

@@ -1,5 +1,6 @@
 //! Uploader tests against an in-memory store that fails, lags and flips bits.
 
+mod failover;
 mod slow_listing;
 
 use std::{ops::Range, sync::Arc};

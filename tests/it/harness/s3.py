@@ -5,10 +5,14 @@ Usage: s3.py SCHEME ADDRESS PORT FOLDER
 FOLDER/fault selects a fault for bucket `one`. FOLDER/calls logs each request that reaches moto. For HTTPS, clients must trust
 FOLDER/cert.pem. The server also accepts tokens of the service account FOLDER/google.json, because Google's XML API mirrors S3,
 and it serves its credentials in the format of the EC2 metadata service.
+
+FOLDER/old/listing adds a `NAME SIZE` line for each extra object under any prefix, because moto is too slow for large buckets.
+Those that can be read are files in FOLDER/old.
 """
 
 import base64
 import datetime
+import functools
 import ipaddress
 import json
 import pathlib
@@ -74,6 +78,34 @@ def refusal(request, status, code):
     return Response(f"<Error><Code>{code}</Code></Error>", status)
 
 
+@functools.cache
+def old_objects():
+    return (folder / "old/listing").read_text().splitlines()
+
+
+def serve_old(request, call):
+    """Answers with a cloud's latency. Returns None for moto's objects, which form the last page of a listing."""
+    file, prefix = folder / "old" / request.path.split("/")[-1], request.args.get("prefix")
+    if call in ("get", "head") and file.is_file():
+        time.sleep(0.02)
+        with open(folder / "calls", "a") as calls:
+            print(call, request.path, file=calls)
+        answer = Response(file.read_bytes(), headers={"ETag": '"old"', "Last-Modified": "Wed, 01 Jan 2020 00:00:00 GMT"})
+        return answer.make_conditional(request, accept_ranges=True, complete_length=file.stat().st_size)
+    if call != "list" or not prefix:
+        return None
+    start = int(request.args.get("continuation-token", 0))
+    if start >= len(old_objects()):
+        request.environ["QUERY_STRING"] = f"list-type=2&delimiter=/&prefix={prefix}"
+        with open(folder / "calls", "a") as calls:
+            print("list old", file=calls)
+        return None
+    time.sleep(0.1)
+    entry = "<Contents><Key>{}{}</Key><Size>{}</Size><LastModified>2020-01-01T00:00:00Z</LastModified></Contents>"
+    page = "".join(entry.format(prefix, *line.split()) for line in old_objects()[start : start + 1000])
+    return Response(f"<ListBucketResult>{page}<NextContinuationToken>{start + 1000}</NextContinuationToken></ListBucketResult>")
+
+
 @Request.application
 def serve(request):
     if request.path in metadata:
@@ -85,6 +117,9 @@ def serve(request):
         call = f"part {request.args['partNumber']}"
     while fault(request) in ("hang", f"hang {call}"):
         time.sleep(0.05)
+    while (how := fault(request)).startswith("stall ") and how.split()[1] in request.path:
+        (folder / "stalled").touch()
+        time.sleep(0.05)
     if not is_signed(request):
         return refusal(request, 403, "SignatureDoesNotMatch")
     if fault(request) == "down":
@@ -95,6 +130,8 @@ def serve(request):
         return refusal(request, 400, "InvalidRequest")
     if fault(request).startswith("archive ") and call == "get" and fault(request).split()[1] in request.path:
         return refusal(request, 403, "InvalidObjectState")
+    if (folder / "old/listing").exists() and (answer := serve_old(request, call)):
+        return answer
     with turn, open(folder / "calls", "a") as calls:
         answer = Response.from_app(moto, request.environ, buffered=True)
         print(call, request.path, file=calls)

@@ -82,3 +82,34 @@ fn a_blocked_listing_defers_pruning_and_hides_no_outage() {
     host.upload(&mut uploader).unwrap();
     assert_eq!(host.remote().list_ids().unwrap(), [second.id].into());
 }
+
+#[test]
+fn a_listing_reads_only_the_latest_and_the_changed_manifests() {
+    let host = Host::new(12, 3);
+    let mut uploader = Uploader { desired: None, ..host.uploader() };
+    for at_s in 100..114 {
+        let draft = Manifest { id: BackupId { at_s, ..host.first.id }, ..host.first.clone() };
+        host.dir.put("/scratch/base".as_ref(), draft, "h1").unwrap();
+    }
+    host.upload(&mut uploader).unwrap();
+    let mut backups_read = |start: fn(&mut Uploader)| {
+        host.state().calls.clear();
+        start(&mut uploader);
+        uploader.update_listing().unwrap();
+        host.count("get") / 2
+    };
+    assert_eq!(backups_read(Uploader::refresh), 15);
+    assert_eq!(backups_read(Uploader::refresh), 10);
+    assert_eq!(backups_read(Uploader::reread), 15);
+    let old = BackupId { at_s: 100, ..host.first.id };
+    host.remote().note_verified(old, &Verified::damaged(1, "flipped".to_owned())).unwrap();
+    assert_eq!(backups_read(Uploader::refresh), 11);
+    assert!(uploader.backups[&old].fault.is_some());
+}
+
+#[test]
+fn an_inventory_takes_one_listing() {
+    let host = Host::new(12, 3);
+    crate::ListedLocation::list(host.remote()).unwrap();
+    assert_eq!(host.count("list"), 1);
+}
