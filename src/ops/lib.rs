@@ -11,6 +11,7 @@ pub mod certificates;
 pub mod connect;
 pub mod control_group;
 pub mod doctor;
+pub mod drill;
 pub mod environment;
 pub mod host_files;
 pub mod migrate;

@@ -111,6 +111,8 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("backup diff", "Show the changes under /app/ in the last 30 minutes",
         "backup diff --since 30m --prefix /app/"),
     ("backup verify", "Verify the latest backup", "backup verify"),
+    ("backup verify", "Rehearse a rebuild from the bucket",
+        "backup verify --from s3://acme/etcd --key-file offline.key --max-age 2h"),
     ("backup export", "Export the latest state", "backup export snapshot.db"),
     ("backup export", "Export an earlier revision", "backup export snapshot.db --revision 1200"),
     ("backup prune", "Show which backups would be deleted", "backup prune --dry-run"),

@@ -1,6 +1,7 @@
 //! The `backup` commands. `create` and `verify` are carried out by an agent; the others read the files themselves.
 
 mod diff;
+mod drill;
 mod list;
 
 use std::{
@@ -59,6 +60,9 @@ pub(crate) enum BackupVerb {
     ///
     /// Reads every copy, repairs damaged copies from intact ones, and compares a test restore with
     /// the state that the cluster had.
+    ///
+    /// With --from, runs a drill on this machine instead: restores the latest state into a temporary
+    /// member, and checks the files that a rebuild needs. See docs/guides/backup/drill.md
     Verify(Verify),
     /// Export a backup or a point in time as an `etcdctl snapshot save` file
     ///
@@ -95,6 +99,8 @@ pub(crate) struct Verify {
     /// Backup name or a prefix of it [default: the latest backup]
     #[arg(default_value = "", hide_default_value = true)]
     backup: String,
+    #[command(flatten)]
+    drill: drill::DrillArgs,
     #[command(flatten)]
     ask: Ask,
 }
@@ -134,7 +140,10 @@ pub(crate) async fn run(
             let interrupted = "interrupted; the agent continues the backup";
             ui.follow_with_message(interrupted, lines.into_inner(), ask.output).await
         }
-        BackupVerb::Verify(Verify { backup, ask }) => {
+        BackupVerb::Verify(Verify { backup, drill, ask }) => {
+            if let Some(request) = drill.request() {
+                return drill::run(request, ask.output, environment, ui).await;
+            }
             let mut agent = connect::agent_for(&ask.spec.file, &ask.agent_options).await?;
             let request = VerifyBackupRequest { id: backup.clone() };
             let lines = agent.verify_backup(request).await.map_err(refused)?;

@@ -236,12 +236,12 @@ fn stores(
 }
 
 fn list(store: Store, warnings: &mut Vec<String>) -> io::Result<ListedLocation> {
-    let survey = store.survey()?;
+    let (listed, survey) = ListedLocation::survey(store)?;
     if survey.has_unreadable && survey.backups.is_empty() {
         return Err(io::Error::other(survey.warnings.join("; ")));
     }
     warnings.extend(survey.warnings);
-    ListedLocation::with_backups(store, survey.backups)
+    Ok(listed)
 }
 
 /// The period that one cluster's files cover.

@@ -1,0 +1,92 @@
+//! `backup verify --from`: the arguments and the output of a drill.
+
+use std::{
+    path::PathBuf,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use clap::Args;
+use ops::{
+    drill::{DrillReport, DrillRequest, KitReport, RestoredReport},
+    environment::Environment,
+    outcome::{Failure, Outcome},
+    reporter::{Output, Reporter},
+};
+
+use crate::ui::Ui;
+
+#[derive(Debug, Args)]
+pub(crate) struct DrillArgs {
+    /// Rehearse a rebuild from this directory or object store, without an agent
+    #[arg(long, value_name = "URL", requires = "key_file", conflicts_with_all = ["backup", "agent"])]
+    from: Option<PathBuf>,
+    /// With --from: the cluster's offline key
+    #[arg(long, value_name = "FILE", requires = "from")]
+    key_file: Option<PathBuf>,
+    /// With --from: the object store's credentials; read access is enough
+    #[arg(long, value_name = "FILE", requires = "from")]
+    credentials_file: Option<PathBuf>,
+    /// With --from: fail if the restored data is older than this
+    #[arg(long, value_name = "TIME", requires = "from", value_parser = humantime::parse_duration)]
+    max_age: Option<Duration>,
+}
+
+impl DrillArgs {
+    /// `None` without `--from`.
+    pub(super) fn request(&self) -> Option<DrillRequest> {
+        Some(DrillRequest {
+            from: self.from.clone()?,
+            key_file: self.key_file.clone()?,
+            credentials_file: self.credentials_file.clone(),
+            max_age: self.max_age,
+        })
+    }
+}
+
+pub(super) async fn run(
+    request: DrillRequest,
+    output: Output,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    if output == Output::Text {
+        ui.line("Restoring the latest state into a temporary member ...");
+    }
+    let (report, status) = ops::drill::drill(request, environment).await;
+    if output == Output::Json {
+        ui.line(&serde_json::to_string(&report).map_err(std::io::Error::from)?);
+    } else {
+        print(&report, ui);
+    }
+    if report.passed {
+        Ok(Outcome::Done)
+    } else {
+        Err(Failure::new(status, report.problems.join("\n")))
+    }
+}
+
+fn print(report: &DrillReport, ui: &mut Ui) {
+    let time = |ms| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms));
+    let Some(location) = &report.location else { return };
+    ui.line(&format!("location  {location}"));
+    if let Some(restored) = &report.restored {
+        let RestoredReport { backup, backup_keys, verification_level, revision, .. } = restored;
+        let age = humantime::format_duration(Duration::from_secs(restored.age_ms / 1000));
+        ui.line(&format!("backup    {backup}, keys: {backup_keys}, verified by the cluster (level: {verification_level})"));
+        ui.line(&format!("restored  revision {revision} of {}, {age} old", time(restored.at_ms)));
+    }
+    if let Some(KitReport { written_ms, spec_revision, revocations, ca_fingerprint }) = &report.kit
+    {
+        let written = time(*written_ms);
+        ui.line(&format!(
+            "kit       written {written}, spec revision {spec_revision}, revocations: {revocations}"
+        ));
+        ui.line(&format!("CA        {}", ca_fingerprint.as_deref().unwrap_or("not available")));
+    }
+    for warning in &report.warnings {
+        ui.error(&format!("warning: {warning}"));
+    }
+    let verdict = if report.passed { "passed" } else { "FAILED" };
+    let seconds = Duration::from_millis(report.elapsed_ms).as_secs_f64();
+    ui.line(&format!("The drill {verdict} in {seconds:.1} s."));
+}

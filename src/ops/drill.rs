@@ -1,0 +1,311 @@
+//! Rehearses a rebuild: checks the rebuild kit, and restores the latest state into a temporary
+//! member. It only reads the backups, and never runs a program that the stored spec names.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use backup::{BackupId, Keyring, Manifest, RebuildKit, V2Facts};
+use base::{Revision, VerificationLevel};
+use host::Restored;
+use serde::Serialize;
+use spec::Binary;
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    sync::oneshot,
+};
+
+use crate::{
+    ca_archive::CaArchive,
+    catalog::restore_point::fault_lines,
+    environment::Environment,
+    outcome::{FAILED, Failure},
+    rebuild::source::{RebuildSource, SourceRequest},
+};
+
+/// Agents rewrite the kit daily, so one that is this much older than the data is not maintained.
+const KIT_LAG_MAX: Duration = Duration::from_secs(48 * 60 * 60);
+/// The difference between two clocks that is not reported.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(5 * 60);
+
+#[derive(Debug, Clone)]
+pub struct DrillRequest {
+    pub from: PathBuf,
+    pub key_file: PathBuf,
+    pub credentials_file: Option<PathBuf>,
+    pub max_age: Option<Duration>,
+}
+
+/// The result of a drill, as `--output json` prints it.
+#[derive(Debug, Default, Serialize)]
+pub struct DrillReport {
+    pub passed: bool,
+    /// The selected cluster's directory.
+    pub location: Option<String>,
+    pub restored: Option<RestoredReport>,
+    pub kit: Option<KitReport>,
+    pub problems: Vec<String>,
+    pub warnings: Vec<String>,
+    pub elapsed_ms: u64,
+}
+
+#[derive(Debug, Serialize)]
+pub struct RestoredReport {
+    pub backup: BackupId,
+    /// The number of keys in the backup, before the deltas.
+    pub backup_keys: u64,
+    pub hash_compared: bool,
+    /// The level at which the cluster itself verified the backup.
+    pub verification_level: VerificationLevel,
+    pub revision: i64,
+    pub at_ms: u64,
+    pub age_ms: u64,
+}
+
+#[derive(Debug, Serialize)]
+pub struct KitReport {
+    pub written_ms: u64,
+    pub spec_revision: u64,
+    pub revocations: usize,
+    /// Set if the CA was decrypted.
+    pub ca_fingerprint: Option<String>,
+}
+
+/// Runs a drill. Returns its report, and the exit status in case it has not passed.
+pub async fn drill(request: DrillRequest, environment: &Environment) -> (DrillReport, u8) {
+    let started = tokio::time::Instant::now();
+    let (report, status) = match in_temporary_dir(request, environment).await {
+        Ok(report) => (report, FAILED),
+        Err(Failure { code, text }) => {
+            (DrillReport { problems: vec![text], ..DrillReport::default() }, code)
+        }
+    };
+    let (passed, elapsed_ms) = (report.problems.is_empty(), base::millis(started.elapsed()));
+    (DrillReport { passed, elapsed_ms, ..report }, status)
+}
+
+/// The directory holds decrypted data, so it is also removed after a signal.
+async fn in_temporary_dir(
+    request: DrillRequest,
+    environment: &Environment,
+) -> Result<DrillReport, Failure> {
+    let (mut interrupt, mut terminate) =
+        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let parent = std::env::temp_dir();
+    let dir = parent.join(format!("etcd-manager-drill-{}", uuid::Uuid::new_v4().simple()));
+    let dir = environment.disk.create_dir_all(&dir).and_then(|()| dir.canonicalize());
+    let dir = dir.map_err(|error| {
+        Failure::failed(format!(
+            "cannot create a directory in {}: {error}. Set TMPDIR to a writable directory",
+            parent.display()
+        ))
+    })?;
+    let (sender, finished) = oneshot::channel();
+    let (environment, scratch) = (environment.clone(), dir.clone());
+    // Unlike a blocking task, a thread does not delay the exit. Its child processes die with it.
+    std::thread::spawn(move || drop(sender.send(run(&request, &scratch, &environment))));
+    let result = tokio::select! {
+        result = finished => result.ok(),
+        _ = interrupt.recv() => None,
+        _ = terminate.recv() => None,
+    };
+    #[expect(clippy::disallowed_methods, reason = "a test member may still hold its lock")]
+    let remove = || std::fs::remove_dir_all(&dir);
+    // The first attempt can race with a writer.
+    remove().or_else(|_| remove()).map_err(|error| {
+        let dir = dir.display();
+        Failure::failed(format!("cannot remove {dir}: {error}. Delete it: it has decrypted data"))
+    })?;
+    result.unwrap_or_else(|| Err(Failure::failed("the drill was interrupted")))
+}
+
+fn run(
+    request: &DrillRequest,
+    scratch: &Path,
+    environment: &Environment,
+) -> Result<DrillReport, Failure> {
+    let DrillRequest { from, key_file, credentials_file, max_age } = request;
+    let credentials_file = credentials_file.as_deref();
+    let wanted = SourceRequest { from, key_file, credentials_file, cluster: None };
+    let source = RebuildSource::open(&wanted, environment)?;
+    let mut report = DrillReport {
+        location: Some(source.store.dir().display().to_string()),
+        warnings: source.warnings.clone(),
+        ..DrillReport::default()
+    };
+    match source.kit() {
+        Ok(kit) => report.kit = Some(check_kit(&kit, source.store.keyring(), &mut report.problems)),
+        Err(error) => report.problems.push(error.to_string()),
+    }
+    match restore(&source, scratch, environment, &mut report.warnings) {
+        Ok(restored) => {
+            let kit_ms = report.kit.as_ref().map(|kit| kit.written_ms);
+            let now_ms = base::unix_ms(environment.clock.wall());
+            report.problems.extend(age_problems(restored.at_ms, kit_ms, *max_age, now_ms));
+            report.restored = Some(restored);
+        }
+        Err(failure) => report.problems.push(failure.text),
+    }
+    Ok(report)
+}
+
+fn check_kit(kit: &RebuildKit, keyring: &Keyring, problems: &mut Vec<String>) -> KitReport {
+    let spec = spec::parse(Path::new(&kit.spec_source), &kit.spec).inspect_err(|errors| {
+        problems.push(format!(
+            "cannot read the stored spec; use the cluster's version of etcd-manager: {errors}"
+        ));
+    });
+    if kit.ca.is_none() {
+        problems.push("the rebuild kit has no CA. Set `include-ca = true` under [backup], and run `etcd-manager apply` on the machine that has the CA".to_owned());
+    }
+    let archive = kit.ca.as_ref().and_then(|ca| {
+        CaArchive::decrypt(ca, keyring).inspect_err(|error| problems.push(error.to_string())).ok()
+    });
+    if let (Ok(loaded), Some(archive)) = (&spec, &archive) {
+        if !tls::authority::fingerprints(&kit.ca_bundle).contains(&archive.fingerprint()) {
+            problems.push("the stored CA is outdated: the hosts no longer trust it. Run `etcd-manager apply` on the machine that has the CA".to_owned());
+        }
+        problems.extend(archive.missing_files(&loaded.spec).iter().map(|file| {
+            format!(
+                "the rebuild kit lacks {0}, which the hosts need. Copy it from a host to pki/host-files{0} on the machine that has the CA, and run `etcd-manager apply`",
+                file.display()
+            )
+        }));
+    }
+    KitReport {
+        written_ms: kit.written_ms,
+        spec_revision: kit.spec_revision,
+        revocations: kit.revoked.len(),
+        ca_fingerprint: archive.map(|archive| archive.fingerprint()),
+    }
+}
+
+/// Restores the state that `restore` would select, and compares it with the backup's manifest.
+fn restore(
+    source: &RebuildSource,
+    scratch: &Path,
+    environment: &Environment,
+    warnings: &mut Vec<String>,
+) -> Result<RestoredReport, Failure> {
+    let (program, catalog) =
+        (Binary::InTree.resolve(&environment.manager), &source.backups.catalog);
+    if !program.is_file() {
+        let program = program.display();
+        return Err(Failure::failed(format!(
+            "cannot start a test member: {program} is missing. Install etcd-node next to etcd-manager"
+        )));
+    }
+    let bytes = host::rebuild_bytes(source.latest(environment.clock.wall())?.bytes);
+    backup::require_free_space(&*environment.disk, scratch, bytes)
+        .map_err(|error| Failure::failed(format!("{error}. Set TMPDIR to another directory")))?;
+    let snapshot = scratch.join("snapshot.db");
+    let point = source.unpack_latest(environment, &snapshot)?;
+    let (manifest, id, revision) = (point.manifest, point.manifest.id, point.state.revision);
+    warnings.extend(point.note);
+    warnings
+        .extend(fault_lines(catalog).iter().map(|it| format!("used other files because of {it}")));
+    let restored = host::try_snapshot(&program, &snapshot, scratch, Revision::from(id.revision))
+        .map_err(|error| member_failure(&error, scratch, environment))?;
+    let (backup_keys, hash_compared) = compare(manifest, revision, restored)?;
+    if !hash_compared {
+        warnings.push(format!("backup {id} has no hash that its keys can be compared with"));
+    }
+    let verification_level = catalog.verification_level(id).unwrap_or_default();
+    warnings.extend(
+        verification_level.limitation().map(|limitation| {
+            format!("the cluster has not fully verified backup {id}: {limitation}")
+        }),
+    );
+    let at_ms = base::unix_ms(point.state.taken());
+    let age_ms = base::unix_ms(environment.clock.wall()).saturating_sub(at_ms);
+    Ok(RestoredReport {
+        backup: id,
+        backup_keys,
+        hash_compared,
+        verification_level,
+        revision,
+        at_ms,
+        age_ms,
+    })
+}
+
+/// Quotes the end of the member's log, which is about to be removed.
+fn member_failure(error: &io::Error, scratch: &Path, environment: &Environment) -> Failure {
+    let log = disk::read(&*environment.disk, &scratch.join(host::SNAPSHOT_LOG)).unwrap_or_default();
+    let log = String::from_utf8_lossy(&log);
+    let last = log.lines().next_back().map(|line| format!(", which ended with: {line}"));
+    Failure::failed(format!("the test restore failed: {error}{}", last.unwrap_or_default()))
+}
+
+/// Returns the backup's number of keys, and whether their hash was compared.
+fn compare(manifest: &Manifest, revision: i64, restored: Restored) -> Result<(u64, bool), Failure> {
+    let unreadable = |error| Failure::failed(format!("cannot read the restored keys: {error}"));
+    let (keys, hash) = restored.keys.map_err(unreadable)?;
+    let expected = manifest.hash.filter(|it| it.compact_revision == hash.compact_revision);
+    let v2 = V2Facts::of(&restored.v2).map(|it| it.hash);
+    let checks = [
+        ("revision", restored.store.revision == revision),
+        ("number of keys", manifest.keys.is_none_or(|it| it == keys)),
+        ("hash of the keys", expected.is_none_or(|it| it.hash == hash.hash)),
+        ("API v2 content", v2 == manifest.facts.v2.map(|it| it.hash)),
+    ];
+    if let Some((what, _)) = checks.into_iter().find(|(_, matches)| !matches) {
+        return Err(Failure::failed(format!(
+            "backup {} does not restore: its {what} differs from the cluster's. Run `etcd-manager backup create`",
+            manifest.id
+        )));
+    }
+    Ok((keys, expected.is_some()))
+}
+
+/// Checks the times of the restored state and of the kit.
+fn age_problems(
+    state_ms: u64,
+    kit_ms: Option<u64>,
+    max_age: Option<Duration>,
+    now_ms: u64,
+) -> Vec<String> {
+    let between = |from: u64, to: u64| Duration::from_millis(to.saturating_sub(from));
+    let shown = |it: Duration| humantime::format_duration(Duration::from_secs(it.as_secs()));
+    let (age, ahead) = (between(state_ms, now_ms), between(now_ms, state_ms));
+    let mut problems = Vec::new();
+    if let Some(limit) = max_age.filter(|limit| age > *limit).map(humantime::format_duration) {
+        problems.push(format!(
+            "the data is {} old, which exceeds --max-age {limit}. Check the backups with `etcd-manager status`",
+            shown(age)
+        ));
+    }
+    if max_age.is_some() && ahead > CLOCK_TOLERANCE {
+        problems.push(format!(
+            "cannot check --max-age: the data is dated {} in the future. Correct the clock of this machine or of the hosts",
+            shown(ahead)
+        ));
+    }
+    if let Some(lag) = kit_ms.map(|it| between(it, state_ms)).filter(|lag| *lag > KIT_LAG_MAX) {
+        problems.push(format!(
+            "the rebuild kit is {} older than the data, and may lack revocations. Run `etcd-manager status` to see why it is not updated",
+            shown(lag)
+        ));
+    }
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_data_a_stale_kit_and_a_wrong_clock_fail_the_drill() {
+        let problems = |state: u64, kit: u64, limit: Option<u64>| {
+            let ms = |hours: u64| hours * 3_600_000;
+            let limit = limit.map(|hours| Duration::from_millis(ms(hours)));
+            age_problems(ms(state), Some(ms(kit)), limit, ms(100)).concat()
+        };
+        assert_eq!([problems(98, 74, Some(2)), problems(1, 1, None)], ["", ""]);
+        assert!(problems(97, 97, Some(2)).contains("3h old"));
+        assert!(problems(101, 101, Some(2)).contains("1h in the future"));
+        assert!(problems(100, 28, None).contains("3days older"));
+    }
+}
