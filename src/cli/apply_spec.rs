@@ -3,6 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use ops::{
+    ca_archive,
     certificates::{self, Contact},
     connect::{self, CurrentSpec, old_agent, options::AgentOptions},
     environment::Environment,
@@ -103,6 +104,7 @@ pub(crate) async fn apply_loaded(
             ui,
         ))
         .await;
+        Box::pin(ca_archive::send::update(&mut agent, &loaded.spec, environment, ui)).await;
     }
     old_agent::check(&mut agent, &loaded.spec, outcome).await
 }

@@ -1,9 +1,10 @@
-//! The steps that `member` and `user` share: find the spec to edit, show the edit, save it and apply it.
+//! The steps that `member`, `user` and `backup setup` share: find the spec to edit, show the edit, save it and apply it.
 
 use std::{io::ErrorKind, path::Path, time::Duration};
 
 use clap::Args;
 use ops::{
+    ca_archive::send::added_recipient,
     connect::{self, CurrentSpec, options::AgentOptions},
     environment::Environment,
     outcome::{Failure, Outcome, REFUSED, USAGE},
@@ -49,6 +50,10 @@ pub(crate) struct Base {
 }
 
 impl Base {
+    pub(crate) const fn has_file(&self) -> bool {
+        self.own.is_some()
+    }
+
     pub(crate) fn diff(&self, after: &Loaded, how: &EditArgs) -> String {
         diff(&how.request.spec.file, &self.own.as_ref().unwrap_or(&self.before).text, &after.text)
     }
@@ -144,10 +149,17 @@ async fn newest(
     }
     let shown = file.display();
     if copy_of > 0 {
+        let applied = spec::parse(&own.spec.source, &text)?;
+        if let Some(key) = added_recipient(&own.spec, &applied.spec) {
+            let text = format!(
+                "the applied revision {revision} lets the key {key} decrypt the CA, but {shown} does not. If that is your offline key, run `etcd-manager spec --write {shown}` and try again\nnothing was written"
+            );
+            return Err(Failure::new(REFUSED, text));
+        }
         ui.error(&format!(
             "{shown} is at revision {copy_of}, but revision {revision} is applied; the file will be updated to that revision too"
         ));
-        return Ok((spec::parse(&own.spec.source, &text)?, Some(revision)));
+        return Ok((applied, Some(revision)));
     }
     if outdated.is_empty() {
         let others = diff(file, &text, &own.text);
@@ -221,7 +233,7 @@ fn diff(file: &Path, before: &str, after: &str) -> String {
     TextDiff::from_lines(before, after).unified_diff().header(&shown, &shown).to_string()
 }
 
-fn show(diff: &str, output: Output, ui: &mut Ui) {
+pub(crate) fn show(diff: &str, output: Output, ui: &mut Ui) {
     match (output, diff.is_empty()) {
         (Output::Text, true) => ui.line("the spec already contains this change"),
         (Output::Text, false) => ui.print(diff),

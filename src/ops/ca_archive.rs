@@ -3,6 +3,8 @@
 //! users and applications are not part of it.
 
 pub mod send;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::BTreeMap,

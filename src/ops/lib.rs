@@ -5,6 +5,7 @@
 //! its output and questions to a [`reporter::Reporter`], which the `cli` crate implements.
 
 pub mod audit;
+pub mod backup_setup;
 pub mod ca_archive;
 pub mod catalog;
 pub mod certificates;

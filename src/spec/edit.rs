@@ -86,7 +86,7 @@ pub fn add_tls_switch(source: &Path, text: &str, key: &str, on: bool) -> Result<
 }
 
 /// Changes the document, keeping its line endings and byte order mark, and validates the result.
-fn rewrite(
+pub fn rewrite(
     source: &Path,
     text: &str,
     change: impl FnOnce(&mut DocumentMut) -> Result<(), EditError>,

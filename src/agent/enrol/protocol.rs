@@ -4,7 +4,7 @@
 //! [`Application`], whose proof authenticates its key. The operator replies with a [`Grant`], and
 //! the host confirms it with a [`Receipt`].
 
-use std::io;
+use std::{collections::BTreeMap, fmt, io, path::PathBuf};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
@@ -31,6 +31,18 @@ pub struct Grant {
     pub ca: String,
     /// The lifetime of the host's certificates.
     pub lifetime_seconds: u64,
+    #[serde(default)]
+    pub files: SecretFiles,
+}
+
+/// The backup key, store credentials and password files of the spec, by their paths on the host.
+#[derive(Default, Serialize, Deserialize)]
+pub struct SecretFiles(pub BTreeMap<PathBuf, Vec<u8>>);
+
+impl fmt::Debug for SecretFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.0.keys()).finish()
+    }
 }
 
 /// The result of installing a grant.

@@ -25,8 +25,9 @@ use tokio::{
 use crate::{
     enrol::{
         pending::Pending,
-        protocol::{self, Application, Grant, Receipt},
+        protocol::{self, Application, Grant, Receipt, SecretFiles},
         socket,
+        token::HostSetup,
     },
     error::AgentError,
     init,
@@ -184,6 +185,7 @@ impl Applicant<'_> {
     }
 
     fn install(&self, dir: &Path, grant: &Grant) -> io::Result<()> {
+        install_files(self.disk, &grant.files, &self.pending.token(self.disk)?.setup)?;
         let (lifetime, now) = (Duration::from_secs(grant.lifetime_seconds), self.clock.wall());
         issuer::install(self.disk, dir, self.host, &grant.issuer, &grant.ca, lifetime, now)
             .map_err(|error| described(&error))?;
@@ -191,6 +193,50 @@ impl Applicant<'_> {
     }
 }
 
+/// Creates the missing files, readable only by the agent. Only the paths in the token are accepted,
+/// because the host's administrator has agreed to those.
+fn install_files(disk: &dyn Disk, files: &SecretFiles, setup: &HostSetup) -> io::Result<()> {
+    for (path, content) in &files.0 {
+        let name = path.display();
+        if disk.exists(path)? {
+            continue;
+        }
+        let is_in_pki = path.starts_with(&setup.pki) && path.iter().all(|name| name != "..");
+        if !is_in_pki && !setup.files.iter().any(|listed| listed.contains(path)) {
+            return Err(io::Error::other(format!(
+                "the spec needs {name}, which the host's token does not list. Copy that file to the host from pki/host-files, or join with a new token from `etcd-manager token`"
+            )));
+        }
+        let made = path.parent().map_or(Ok(()), |dir| disk.create_dir_all(dir));
+        made.and_then(|()| disk::replace(disk, path, content)).map_err(|error| {
+            io::Error::other(format!(
+                "cannot write {name}: {error}. Copy that file to the host from pki/host-files"
+            ))
+        })?;
+    }
+    Ok(())
+}
+
 fn described(error: &tls::TlsError) -> io::Error {
     io::Error::other(ErrorChain(error).to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use disk::RealDisk;
+
+    use super::*;
+
+    #[test]
+    fn only_missing_files_that_the_token_lists_are_written() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, pki) = (dir.path().join("keys/backup.key"), dir.path().join("pki"));
+        let files = |content: &[u8]| SecretFiles([(file.clone(), content.to_vec())].into());
+        let mut setup = HostSetup { pki, ..HostSetup::default() };
+        assert!(install_files(&RealDisk, &files(b"unlisted"), &setup).is_err());
+        setup.files = Some(vec![file.clone()]);
+        install_files(&RealDisk, &files(b"first"), &setup).unwrap();
+        install_files(&RealDisk, &files(b"second"), &setup).unwrap();
+        assert_eq!(disk::read(&RealDisk, &file).unwrap(), b"first");
+    }
 }

@@ -104,6 +104,8 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("report", "Print the report of recovery 2 as JSON", "report 2 --output json"),
     ("backup", "Create a backup now", "backup create"),
     ("backup", "List the backups", "backup list"),
+    ("backup setup", "Keep encrypted backups and the CA in a bucket",
+        "backup setup s3://backups/etcd --credentials-file store.env --ssh root"),
     ("backup create", "Back up before a risky change", "backup create"),
     ("backup list", "List the backups in the spec's destinations", "backup list"),
     ("backup list", "Read and check every file in an object store",

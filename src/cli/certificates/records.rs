@@ -3,11 +3,13 @@
 use std::{path::Path, time::Duration};
 
 use ops::{
+    ca_archive::send::{self, SendError},
     certificates::{self, Contact, ExchangeError},
     connect::{
         self,
         options::{AgentOptions, TlsOptions},
     },
+    environment::Environment,
     outcome::Failure,
     reporter::Reporter,
 };
@@ -53,6 +55,25 @@ pub(crate) async fn exchange_if_reachable(
         && let Err(error) = store.save_ledger(&ledger)
     {
         ui.error(&format!("warning: cannot save the cluster's certificate records: {error}"));
+    }
+}
+
+/// Updates the CA that is stored with the backups, if the spec file asks for that. The PKI directory
+/// must not be locked.
+pub(crate) async fn update_stored_ca(found: &PkiLocation, environment: &Environment, ui: &mut Ui) {
+    let Some(spec) = found.spec.as_ref().filter(|spec| send::is_enabled(spec)) else { return };
+    let Ok(store) = found.open(environment) else { return };
+    if !store.ledger().is_ok_and(|ledger| ledger.may_have_cluster()) {
+        return;
+    }
+    let agent = tokio::time::timeout(CONNECT_MAX, Box::pin(any_agent(found, &store))).await;
+    drop(store);
+    let sent = match agent.ok().flatten() {
+        Some(mut agent) => send::send(&mut agent, &found.dir, spec, environment, ui).await,
+        None => Err(SendError::NoAnswer),
+    };
+    if let Err(error) = sent {
+        ui.error(&error.warning());
     }
 }
 

@@ -3,6 +3,7 @@
 mod diff;
 mod drill;
 mod list;
+mod setup;
 
 use std::{
     io,
@@ -47,6 +48,12 @@ pub(crate) struct Backup {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupVerb {
+    /// Set up encrypted off-host backups, from which the whole cluster can be rebuilt
+    ///
+    /// Writes offline.key, adds the destination and the keys to the spec, applies it and takes a
+    /// backup. The spec and the encrypted CA are then stored with the backups. See
+    /// docs/guides/backup/backup.md
+    Setup(Box<setup::SetupArgs>),
     /// Create a backup now, in the directories and object stores that the spec names
     Create(Ask),
     /// List the backups on all hosts and in the object stores, and the states that can be restored
@@ -133,6 +140,7 @@ pub(crate) async fn run(
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
     match &arguments.verb {
+        BackupVerb::Setup(arguments) => Box::pin(setup::run(arguments, environment, ui)).await,
         BackupVerb::Create(ask) => {
             let mut agent = connect::agent_for(&ask.spec.file, &ask.agent_options).await?;
             let lines =

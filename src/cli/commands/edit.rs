@@ -11,6 +11,7 @@ use std::{
 
 use clap::Args;
 use ops::{
+    ca_archive::send::added_recipient,
     connect::{self, old_agent},
     environment::Environment,
     outcome::{Failure, Outcome, REFUSED},
@@ -222,8 +223,13 @@ impl Session<'_> {
         for file in files.iter().filter(|file| name(file) == cluster) {
             let Ok(text) = fs::read_to_string(file) else { continue };
             let is_copy = text == self.base.text || newest.earlier.iter().any(|it| it.text == text);
+            let both =
+                spec::load_despite_errors(file).ok().zip(spec::parse(file, &newest.text).ok());
+            let added = both.as_ref().and_then(|(old, new)| added_recipient(old, &new.spec));
             let updated = if text == newest.text {
                 continue;
+            } else if let Some(key) = added {
+                Err(format!("that would let the key {key} decrypt the CA"))
             } else if is_copy {
                 disk::replace_keeping(file, text.as_bytes(), newest.text.as_bytes())
                     .map_err(|error| error.to_string())

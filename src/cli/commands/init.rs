@@ -6,11 +6,12 @@ use std::{
     fs::{self, Permissions},
     io,
     os::unix::fs::PermissionsExt,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use clap::Args;
 use ops::{
+    backup_setup::{BackupSetup, SetupRequest},
     connect::context,
     environment::Environment,
     outcome::{Failure, Outcome, REFUSED, USAGE},
@@ -29,6 +30,10 @@ use spec::tls::bare;
 use crate::{options::SpecOption, ui::Ui};
 
 const HOW: &str = "for example: etcd-manager init prod 10.0.0.1 10.0.0.2 10.0.0.3";
+
+const LOCAL_BACKUPS: &str =
+    "`etcd-manager backup setup` adds a destination that survives the loss of all hosts.";
+const OFF_HOST_BACKUPS: &str = "`recipients` has the public key of offline.key. The hosts get their files from ./pki/host-files.";
 
 const AUTH: &str = r#"
 # Every client needs a user. Add one with `etcd-manager user add NAME --prefix PREFIX`.
@@ -53,6 +58,13 @@ pub(crate) struct Init {
     /// Enable etcd's authentication, with your certificate as the administrator
     #[arg(long)]
     auth: bool,
+    /// Keep encrypted backups, the spec and the CA in this object store (s3://BUCKET/PREFIX) or
+    /// mounted directory, and write the key for a rebuild to offline.key
+    #[arg(long, value_name = "URL|DIR", group = "backups")]
+    backup_to: Option<String>,
+    /// File with the object store's credentials, region and endpoint
+    #[arg(long, value_name = "FILE", requires = "backups")]
+    credentials_file: Option<PathBuf>,
     #[command(flatten)]
     spec: SpecOption,
 }
@@ -61,8 +73,10 @@ pub(crate) fn run(init: &Init, environment: &Environment, ui: &mut Ui) -> Result
     let (name, hosts) = name_and_hosts(init, ui)?;
     let file = std::path::absolute(&init.spec.file)?;
     let text = spec_text(&name, &hosts) + if init.auth { AUTH } else { "" };
-    let loaded = spec::parse(&file, &text)?;
     let ledger = Ledger { pki: file.with_file_name("pki") };
+    let backups = plan_backups(init, &file, &text, &ledger, environment)?;
+    let text = backups.as_ref().map_or(text, |setup| setup.after.text.clone());
+    let loaded = spec::parse(&file, &text)?;
 
     let is_resumed = check_spec_file(&file, &text, environment)?;
 
@@ -75,12 +89,16 @@ pub(crate) fn run(init: &Init, environment: &Environment, ui: &mut Ui) -> Result
     let (ca, credentials) = (ledger.pki.join(AUTHORITY), ledger.pki.join(PEOPLE).join(OPERATOR));
     let (had_ca, had_credentials) = (ca.exists(), credentials.join("client.pem").exists());
     set_up_workstation(&loaded.spec, environment)?;
+    backups.iter().try_for_each(|setup| setup.write(&*environment.disk))?;
     if !is_resumed {
         write_spec(&file, &text, environment)?;
     }
     report(!is_resumed, &file, "the spec");
-    report(!had_ca, &ca, "the CA; keep a safe copy");
+    report(!had_ca, &ca, if backups.is_some() { "the CA" } else { "the CA; keep a safe copy" });
     report(!had_credentials, &credentials, "your credentials");
+    for file in backups.iter().flat_map(|setup| &setup.files) {
+        report(file.is_new(), &file.local, file.description);
+    }
     for host in &hosts {
         if !ledger.read(&*environment.disk, host)?.is_some_and(|record| record.was_enrolled) {
             let is_new = tokens::ensure_file(&ledger, &loaded.spec, host, environment)?;
@@ -92,8 +110,30 @@ pub(crate) fn run(init: &Init, environment: &Environment, ui: &mut Ui) -> Result
         ui.line(&format!("{:8} {:32} your contexts", "updated", shown(&contexts)));
     }
 
+    backups.iter().for_each(|setup| ui.line(&setup.advice()));
     ui.line(&next_steps(&name, &hosts[0], &init.spec.file, &ledger));
     Ok(Outcome::Done)
+}
+
+/// Adds the destination of `--backup-to` to the spec. Writes nothing.
+fn plan_backups(
+    init: &Init,
+    file: &Path,
+    text: &str,
+    ledger: &Ledger,
+    environment: &Environment,
+) -> Result<Option<BackupSetup>, Failure> {
+    let Some(destination) = &init.backup_to else { return Ok(None) };
+    let before = spec::parse(file, &text.replace(LOCAL_BACKUPS, OFF_HOST_BACKUPS))?;
+    if before.spec.backup.iter().flat_map(|it| &it.to).any(|it| it == Path::new(destination)) {
+        let text = format!(
+            "{destination} holds each host's own backups. Pass --backup-to an object store, or a directory that is mounted from another machine"
+        );
+        return Err(Failure::new(USAGE, text));
+    }
+    let credentials_file = init.credentials_file.as_deref();
+    let request = SetupRequest { destination, credentials_file, pki: &ledger.pki, has_ca: true };
+    Ok(Some(BackupSetup::plan(&before, request, &*environment.disk)?))
 }
 
 /// Takes the name and hosts from the arguments, or from the terminal, and validates them.
@@ -163,8 +203,8 @@ renew = true
 # Only the hosts may use the peer port.
 restrict-peers = true
 
-# Each backup is verified by a test restore and copied to every host. To survive the loss of all
-# hosts, add an object store: to = ["/var/backups/etcd", "s3://BUCKET/PREFIX"]
+# Each backup is verified by a test restore and copied to every host.
+# {LOCAL_BACKUPS}
 [backup]
 to = "/var/backups/etcd"
 every = "1h"

@@ -167,7 +167,7 @@ pub(crate) async fn run(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
-    match &pki.command {
+    let result = match &pki.command {
         PkiCommand::Init(init) => begin(init, environment, ui),
         PkiCommand::Issue(issue) => Box::pin(issued(issue, environment, ui)).await,
         PkiCommand::Rotate(rotate) => match rotate.step {
@@ -177,7 +177,19 @@ pub(crate) async fn run(
         PkiCommand::Revoke(revoke) => Box::pin(revoke::run(revoke, environment, ui)).await,
         PkiCommand::Upgrade(upgrade) => Box::pin(upgrade::run(upgrade, environment, ui)).await,
         PkiCommand::Show(show) => Box::pin(shown(show, environment, ui)).await,
+    };
+    let changed = match &pki.command {
+        // A rotation that stops part of the way has changed the CA too.
+        PkiCommand::Rotate(rotate) => Some(&rotate.location),
+        PkiCommand::Issue(issue) if result.is_ok() => Some(&issue.location),
+        PkiCommand::Revoke(revoke) if result.is_ok() => Some(&revoke.location),
+        PkiCommand::Upgrade(upgrade) if result.is_ok() => Some(&upgrade.location),
+        _ => None,
+    };
+    if let Some(found) = changed.and_then(|location| location.find().ok()) {
+        Box::pin(records::update_stored_ca(&found, environment, ui)).await;
     }
+    result
 }
 
 fn begin(init: &Init, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {

@@ -40,6 +40,14 @@ pub fn is_enabled(spec: &ClusterSpec) -> bool {
     spec.backup.as_ref().is_some_and(|backup| backup.include_ca)
 }
 
+/// A key that `new` would have the CA encrypted to, and `old` would not. A spec from the agents that
+/// adds one must not replace the spec file automatically, because a host could then obtain the CA.
+pub fn added_recipient<'a>(old: &ClusterSpec, new: &'a ClusterSpec) -> Option<&'a String> {
+    let known = old.backup.as_ref().filter(|it| it.include_ca);
+    let mut keys = new.backup.iter().filter(|it| it.include_ca).flat_map(|it| &it.recipients);
+    keys.find(|key| known.is_none_or(|it| !it.recipients.contains(key)))
+}
+
 /// Updates the stored archive after `spec` was applied, if this machine has the spec file and the CA. A
 /// failure is only a warning, because the command's own work is done.
 pub async fn update(

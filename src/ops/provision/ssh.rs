@@ -176,6 +176,7 @@ pub async fn prepare(
             &format!("{} holds the agents' CA; keep a safe copy", pki.display()),
         );
     }
+    transfer::keep(spec, uploads, &*environment.disk)?;
     match route::save(spec, &agent_options.tls) {
         Ok(change) => change.iter().for_each(|text| note(reporter, output, text)),
         Err(failure) => reporter.error(&format!("warning: {}", failure.text)),

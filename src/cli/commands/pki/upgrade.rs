@@ -44,7 +44,7 @@ pub(crate) struct Upgrade {
     #[arg(long)]
     now: bool,
     #[command(flatten)]
-    location: PkiDirArgs,
+    pub(super) location: PkiDirArgs,
 }
 
 pub(crate) async fn run(

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, io, path::Path, time::Duration};
 
-use agent::enrol::protocol::{self, Application, Grant, Receipt};
+use agent::enrol::protocol::{self, Application, Grant, Receipt, SecretFiles};
 use base::ErrorChain;
 use futures::future::join_all;
 use pki::store::Store;
@@ -22,6 +22,7 @@ use super::{
 use crate::{
     connect::{self, options::AgentOptions, tunnel},
     environment::Environment,
+    host_files::HostFiles,
     outcome::{Failure, NO_AGENT, REFUSED},
     reporter::Reporter,
 };
@@ -352,6 +353,7 @@ impl<'a> Enroller<'a> {
         let names = names_of_host(self.spec, host).unwrap_or_default();
         let lifetime = self.spec.renewal.unwrap_or(tls::issuer::DEFAULT_LIFETIME);
         Ok(Grant {
+            files: SecretFiles(HostFiles::of(&store.dir).read_all(&*store.disk, self.spec)?),
             issuer: store.sign_issuer(&application.request, host, &names)?,
             ca: store.trusted()?,
             lifetime_seconds: lifetime.as_secs(),

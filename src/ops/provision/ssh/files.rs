@@ -20,12 +20,14 @@ pub(super) enum Kind {
     Credentials,
 }
 
-/// A file of `--copy`.
+/// A file of `--copy`, or a secret from the PKI directory.
 pub(super) struct Upload {
     /// Its path on the hosts.
     pub(super) path: PathBuf,
     pub(super) kind: Kind,
     pub(super) content: Program,
+    /// The copy in the PKI directory that it was read from. Such a file never replaces a host's.
+    pub(super) stored: Option<PathBuf>,
 }
 
 /// The reason why a file is not copied or not used.
@@ -112,6 +114,7 @@ impl Upload {
     pub(super) fn is_needed(&self, present: Option<&str>) -> Result<bool, FileError> {
         match (present, self.kind) {
             (Some(sum), _) if sum == self.content.sha256 => Ok(false),
+            (Some(_), _) if self.stored.is_some() => Ok(false),
             (None, _) | (_, Kind::Credentials) => Ok(true),
             (_, Kind::Binary) => Err(FileError::OtherBinary(self.path.clone())),
             (_, Kind::BackupKey) => Err(FileError::OtherKey(self.path.clone())),
@@ -165,7 +168,7 @@ mod tests {
     use super::*;
 
     fn upload(path: &str, kind: Kind, bytes: &[u8]) -> Upload {
-        Upload { path: path.into(), kind, content: Program::new(bytes.to_vec()) }
+        Upload { path: path.into(), kind, content: Program::new(bytes.to_vec()), stored: None }
     }
 
     #[test]
@@ -190,6 +193,14 @@ mod tests {
                 file.is_needed(Some("old")).ok(),
                 (kind == Kind::Credentials).then_some(true)
             );
+        }
+    }
+
+    #[test]
+    fn a_stored_secret_is_copied_only_to_a_host_that_lacks_it() {
+        for kind in [Kind::BackupKey, Kind::Credentials] {
+            let file = Upload { stored: Some("/pki/a".into()), ..upload("/a", kind, b"new") };
+            assert_eq!([file.is_needed(None), file.is_needed(Some("old"))], [Ok(true), Ok(false)]);
         }
     }
 

@@ -147,6 +147,7 @@ impl<'a> Inspection<'a> {
             let is_new = state == AgentState::New;
             let planned = Transfer::plan(spec, self.uploads, &host.session, &survey, is_new);
             host.transfer = Box::pin(planned).await.map_err(|error| error.to_string())?;
+            host.findings.warnings.append(&mut host.transfer.warnings);
             survey.needs_restart |= host.transfer.config.is_some();
         }
         (host.state, host.survey) = (Some(state), survey);

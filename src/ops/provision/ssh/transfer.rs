@@ -13,7 +13,11 @@ use super::{
     session::{COPY_MAX, SCRIPT_MAX, Session, SshError},
     survey::Survey,
 };
-use crate::outcome::{Failure, USAGE};
+use crate::{
+    host_files::HostFiles,
+    outcome::{Failure, USAGE},
+    provision::enrol::{ledger::Ledger, tokens::shown},
+};
 
 const CONFIG: &str = "/etc/etcd-manager/agent.toml";
 const CHECKSUM: &str = r#"[ ! -e "$1" ] || sha256sum <"$1""#;
@@ -58,9 +62,10 @@ pub(super) struct Transfer<'a> {
     pub(super) copies: Vec<(&'a Upload, Option<String>)>,
     /// The new `agent.toml`, with the checksum of the present one.
     pub(super) config: Option<(Program, String)>,
+    pub(super) warnings: Vec<String>,
 }
 
-/// Reads the files that the values of `--copy` name.
+/// Reads the files that the values of `--copy` name, and this machine's copies of the other secrets.
 pub(super) fn read(
     spec: &ClusterSpec,
     arguments: &[String],
@@ -79,9 +84,52 @@ pub(super) fn read(
         if kind == Kind::BackupKey {
             backup::Keyring::load(disk, local, &[]).map_err(|error| unusable(error.to_string()))?;
         }
-        Ok(Upload { path: path.to_owned(), kind, content: Program::new(bytes) })
+        Ok(Upload { path: path.to_owned(), kind, content: Program::new(bytes), stored: None })
     };
-    arguments.iter().map(read).collect()
+    let mut uploads = arguments.iter().map(read).collect::<Result<Vec<Upload>, Failure>>()?;
+    let copies = host_files(spec)?;
+    for (path, kind) in files::expected(spec, None) {
+        if kind != Kind::Binary
+            && uploads.iter().all(|upload| upload.path != path)
+            && let Some(bytes) = copies.read(disk, path)?
+        {
+            let (content, stored) = (Program::new(bytes), Some(copies.local(path)));
+            uploads.push(Upload { path: path.to_owned(), kind, content, stored });
+        }
+    }
+    Ok(uploads)
+}
+
+/// Saves the secrets of `--copy` in the PKI directory, if the CA archive needs them or if they
+/// replace a copy there.
+pub(super) fn keep(spec: &ClusterSpec, uploads: &[Upload], disk: &dyn Disk) -> Result<(), Failure> {
+    let has_archive = spec.backup.iter().any(|it| it.include_ca) && Ledger::find(spec)?.is_some();
+    let copies = host_files(spec)?;
+    for upload in uploads.iter().filter(|it| it.kind != Kind::Binary && it.stored.is_none()) {
+        if has_archive || copies.local(&upload.path).exists() {
+            copies.write(disk, &upload.path, &upload.content.bytes)?;
+        }
+    }
+    Ok(())
+}
+
+fn host_files(spec: &ClusterSpec) -> Result<HostFiles, Failure> {
+    let pki = Ledger::find(spec)?.map_or_else(|| spec.source.with_file_name("pki"), |it| it.pki);
+    Ok(HostFiles::of(&pki))
+}
+
+/// The warning for a host whose file differs from this machine's copy.
+fn differs(upload: &Upload, local: &Path) -> String {
+    let (path, local) = (upload.path.display(), shown(local));
+    let text = format!(
+        "{path} differs from {local}, which new hosts receive. Update that copy from the host"
+    );
+    match upload.kind {
+        Kind::Credentials => {
+            format!("{text}, or replace the host's file with `--copy {local}={path}`")
+        }
+        Kind::BackupKey | Kind::Binary => text,
+    }
 }
 
 impl<'a> Transfer<'a> {
@@ -101,6 +149,9 @@ impl<'a> Transfer<'a> {
                 named.push(upload);
                 let output = session.run(CHECKSUM, &[&name], &[], SCRIPT_MAX).await?;
                 let present = output.split_whitespace().next();
+                if present.is_some_and(|sum| sum != upload.content.sha256) {
+                    transfer.warnings.extend(upload.stored.iter().map(|it| differs(upload, it)));
+                }
                 if upload.is_needed(present)? {
                     transfer.copies.push((upload, present.map(str::to_owned)));
                     if kind == Kind::Binary {

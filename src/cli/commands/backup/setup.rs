@@ -1,0 +1,162 @@
+//! `backup setup`: adds encrypted off-host backups, with everything that a rebuild needs, to a running
+//! cluster.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use ops::{
+    backup_setup::{BackupSetup, SetupRequest},
+    ca_archive::send,
+    connect,
+    environment::Environment,
+    host_files::is_single_machine,
+    outcome::{Failure, OK, Outcome, REFUSED},
+    planning,
+    provision::{
+        enrol::{ledger::Ledger, tokens::shown},
+        ssh::{self, Setup, SshOptions},
+    },
+    reporter::{Output, Reporter},
+};
+use wire::agentpb::CreateBackupRequest;
+
+use crate::{
+    edit_spec::{self, EditArgs},
+    options::{SshArgs, parsed::Parsed},
+    ui::{Ui, confirm},
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct SetupArgs {
+    /// Object store (s3://BUCKET/PREFIX), or a directory that every host mounts from another machine
+    #[arg(value_name = "URL|DIR")]
+    destination: String,
+    /// File with the object store's credentials, region and endpoint, for the hosts
+    #[arg(long, value_name = "FILE")]
+    credentials_file: Option<PathBuf>,
+    #[command(flatten)]
+    ssh: Parsed<SshArgs>,
+    #[command(flatten)]
+    how: EditArgs,
+}
+
+pub(super) async fn run(
+    arguments: &SetupArgs,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let how = &arguments.how;
+    let (agent_options, output) = (&how.request.agent_options, how.request.output);
+    let base = edit_spec::base(how, ui).await?;
+    let ca = Ledger::find(&base.before.spec)?.map(|ledger| ledger.pki);
+    if !base.has_file() || ca.is_none() && base.before.spec.pki.is_some() {
+        let text = "cannot set up backups here: run this command in the directory with the cluster's spec file and CA, or pass --file";
+        return Err(Failure::new(REFUSED, text));
+    }
+    let pki = ca.clone().unwrap_or_else(|| base.before.spec.source.with_file_name("pki"));
+    let request = SetupRequest {
+        destination: &arguments.destination,
+        credentials_file: arguments.credentials_file.as_deref(),
+        pki: &pki,
+        has_ca: ca.is_some(),
+    };
+    let setup = BackupSetup::plan(&base.before, request, &*environment.disk)?;
+    let after = &setup.after;
+    if how.dry_run {
+        edit_spec::show(&base.diff(after, how), output, ui);
+        report_files(&setup, "would write", output, ui);
+        return Ok(Outcome::Done);
+    }
+    setup.write(&*environment.disk)?;
+    report_files(&setup, "wrote", output, ui);
+    if how.no_apply {
+        base.save(after, how, ui)?;
+        note(&setup.advice(), output, ui);
+        manual_copies(&setup)
+            .iter()
+            .for_each(|it| ui.error(&format!("Before you apply the spec: {it}")));
+        return Ok(Outcome::Done);
+    }
+    Box::pin(prepare_hosts(&setup, arguments, environment, ui)).await?;
+    confirm::before_edit(after, agent_options, ui).await?;
+    base.save(after, how, ui)?;
+    // Printed first, because backups are encrypted to the key even if a later step fails.
+    note(&(setup.advice() + "\n"), output, ui);
+    let outcome =
+        Box::pin(base.apply(after.clone(), how, how.request.timeout, environment, ui)).await?.0?;
+    if outcome.code() != OK {
+        return Ok(outcome);
+    }
+    let mut agent = connect::require_agent(&after.spec, agent_options).await?;
+    if let Some(pki) = &ca {
+        // The apply only warns if it cannot store the CA.
+        let sent = Box::pin(send::send(&mut agent, pki, &after.spec, environment, ui)).await;
+        sent.map_err(|error| {
+            Failure::failed(format!("cannot store the CA with the backups: {error}"))
+        })?;
+    }
+    let lines = agent.create_backup(CreateBackupRequest {}).await?.into_inner();
+    ui.follow_with_message("interrupted; the agent continues the backup", lines, output).await
+}
+
+/// Copies the secrets to the hosts, and checks that the cluster accepts the edited spec.
+async fn prepare_hosts(
+    setup: &BackupSetup,
+    arguments: &SetupArgs,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<(), Failure> {
+    let (request, after) = (&arguments.how.request, &setup.after);
+    let refused = |text: String| {
+        Failure::new(
+            REFUSED,
+            format!("{text}\nThe spec was not changed. Afterwards, run this command again"),
+        )
+    };
+    let manual = manual_copies(setup).filter(|_| arguments.ssh.ssh.is_none());
+    if let Some(text) = &manual
+        && setup.files.iter().any(|it| it.is_new() && it.on_hosts.is_some())
+    {
+        return Err(refused(text.clone()));
+    }
+    // Only a file of `--copy` replaces the one on a host, as corrected credentials must.
+    let mut options = SshOptions::clone(&arguments.ssh);
+    for file in &setup.files {
+        options.copy.extend(
+            file.on_hosts.iter().map(|to| format!("{}={}", file.local.display(), to.display())),
+        );
+    }
+    let hosts = Setup::new(&after.spec, &options, &request.agent_options, request.output);
+    Box::pin(ssh::prepare(hosts, environment, ui)).await?;
+    let text = match planning::plan_of(after, &request.agent_options, environment).await {
+        Ok(plan) if plan.refused => plan.text_for(ui),
+        Err(failure) if failure.code == REFUSED => failure.text,
+        planned => return planned.map(drop),
+    };
+    Err(refused(format!("{text}\n{}", manual.unwrap_or_default()).trim_end().to_owned()))
+}
+
+/// Instructions for an operator who does not use SSH, if the hosts need any files.
+fn manual_copies(setup: &BackupSetup) -> Option<String> {
+    let lines = setup.files.iter().filter_map(|it| {
+        Some(format!("\n    {} to {}", shown(&it.local), it.on_hosts.as_ref()?.display()))
+    });
+    let lines: String = lines.collect();
+    (!lines.is_empty() && !is_single_machine(&setup.after.spec)).then(|| {
+        format!("every host needs these files. Pass --ssh USER, or copy them yourself, with mode 0600:{lines}")
+    })
+}
+
+fn report_files(setup: &BackupSetup, verb: &str, output: Output, ui: &mut Ui) {
+    for file in &setup.files {
+        let verb = if file.is_new() { verb } else { "kept" };
+        note(&format!("{verb} {}: {}", shown(&file.local), file.description), output, ui);
+    }
+}
+
+fn note(text: &str, output: Output, ui: &mut Ui) {
+    match output {
+        Output::Text => ui.line(text),
+        Output::Json => ui.error(text),
+    }
+}

@@ -1,0 +1,272 @@
+//! Prepares encrypted off-host backups, for `init --backup-to` and `backup setup`: the edit of
+//! `[backup]`, the offline key and the hosts' secrets. It contacts neither a host nor the store. Existing
+//! keys are reused, so that a repeated command produces the same spec.
+
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+
+use backup::{KeyFileError, Keyring};
+use bucket::{Bucket, ConfigError, Credentials, Variables};
+use disk::Disk;
+use spec::{
+    ClusterSpec, Loaded, StoreUrl,
+    edit::{self, EditError},
+};
+use toml_edit::{Array, Item, TableLike, Value, value};
+
+use crate::{
+    ca_archive::{self, ArchiveError},
+    environment::CONFIG_DIR,
+    host_files::{FileError, HostFiles, is_single_machine, read_file, write_file},
+    outcome::{Failure, USAGE},
+    provision::enrol::tokens::shown,
+};
+
+/// The name of the offline key's file, next to the spec.
+const OFFLINE_KEY: &str = "offline.key";
+/// The number of letters of the offline public key in the name of the hosts' key file. They keep a key
+/// that an earlier cluster left on a host from being used.
+const KEY_NAME_LETTERS: usize = 8;
+
+#[derive(Debug, Clone, Copy)]
+pub struct SetupRequest<'a> {
+    /// An object store's URL, or a directory on the hosts.
+    pub destination: &'a str,
+    /// The store's credentials, on this machine.
+    pub credentials_file: Option<&'a Path>,
+    pub pki: &'a Path,
+    /// Whether `pki` has, or is about to get, the cluster's CA.
+    pub has_ca: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum SetupError {
+    #[error(
+        "invalid backup destination: {0}. Use s3://BUCKET/PREFIX, or the absolute path of a directory that every host mounts"
+    )]
+    Destination(&'static str),
+    #[error(
+        "--credentials-file applies only to an object store, but {0} is a directory. Omit the option"
+    )]
+    NeedlessCredentials(String),
+    #[error(transparent)]
+    Credentials(Box<ConfigError>),
+    #[error("{0}. Restore that file, or move it away to get a new key")]
+    Key(#[from] KeyFileError),
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    Edit(#[from] EditError),
+}
+
+impl From<SetupError> for Failure {
+    fn from(error: SetupError) -> Self {
+        let Self { code, text } = match error {
+            SetupError::Archive(error) => error.into(),
+            SetupError::Edit(EditError::Spec(errors)) => errors.into(),
+            other => Self::new(USAGE, other.to_string()),
+        };
+        Self::new(code, format!("{text}\nnothing was written"))
+    }
+}
+
+/// A secret on this machine.
+pub struct SecretFile {
+    pub local: PathBuf,
+    /// `None` for the offline key.
+    pub on_hosts: Option<PathBuf>,
+    pub description: &'static str,
+    /// `None` if the existing file is kept.
+    content: Option<Vec<u8>>,
+}
+
+impl SecretFile {
+    pub const fn is_new(&self) -> bool {
+        self.content.is_some()
+    }
+}
+
+impl std::fmt::Debug for SecretFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SecretFile").field("local", &self.local).finish_non_exhaustive()
+    }
+}
+
+/// The edited spec and its secrets.
+#[derive(Debug)]
+pub struct BackupSetup {
+    pub after: Loaded,
+    pub files: Vec<SecretFile>,
+    destination: String,
+    credentials_file: Option<PathBuf>,
+}
+
+impl BackupSetup {
+    /// Validates the request, and generates the missing keys in memory. Writes nothing.
+    pub fn plan(
+        before: &Loaded,
+        request: SetupRequest<'_>,
+        disk: &dyn Disk,
+    ) -> Result<Self, SetupError> {
+        let (spec, backup) = (&before.spec, before.spec.backup.as_ref());
+        let (destination, is_listed) = destination(spec, request)?;
+        let (mut files, mut keys) = (Vec::new(), Vec::<(&str, Value)>::new());
+        let local = |path: &Path| HostFiles::of(request.pki).source(spec, path);
+
+        let mut recipients = backup.map(|it| it.recipients.clone()).unwrap_or_default();
+        if recipients.is_empty() {
+            let local = spec.source.with_file_name(OFFLINE_KEY);
+            let (content, public) = key(disk, &local)?;
+            files.push(SecretFile {
+                local,
+                on_hosts: None,
+                description: "the offline key",
+                content,
+            });
+            recipients = public;
+            keys.push(("recipients", recipients.iter().collect()));
+        }
+        let hosts = ca_archive::hosts_keyring(disk, request.pki, spec)?;
+        ca_archive::check_recipients(&recipients, &hosts)?;
+        if backup.is_none_or(|it| it.key_file.is_none()) {
+            let letters = recipients[0].chars().rev().filter(char::is_ascii_alphanumeric);
+            let letters: String = letters.take(KEY_NAME_LETTERS).collect();
+            let path = path_on_hosts(spec, &format!("backup-{letters}.key"));
+            keys.push(("key-file", path.to_string_lossy().as_ref().into()));
+            let (local, description) = (local(&path), "the hosts' backup key");
+            let (content, _) = key(disk, &local)?;
+            files.push(SecretFile { local, on_hosts: Some(path), description, content });
+        }
+        if let Some(file) = request.credentials_file {
+            let stores = backup.into_iter().flat_map(|it| it.stores.clone());
+            for url in stores.chain(destination.parse::<StoreUrl>().ok()) {
+                check_credentials(&url, file, disk)?;
+            }
+            let path = backup.and_then(|it| it.credentials_file.clone()).unwrap_or_else(|| {
+                let path = path_on_hosts(spec, &format!("{}-store.env", spec.name));
+                keys.push(("credentials-file", path.to_string_lossy().as_ref().into()));
+                path
+            });
+            let (local, description) = (local(&path), "the hosts' store credentials");
+            let present = read_file(disk, &local)?;
+            let content = read_file(disk, file)?.filter(|it| Some(it) != present.as_ref());
+            files.push(SecretFile { local, on_hosts: Some(path), description, content });
+        }
+        if request.has_ca && backup.is_none_or(|it| !it.include_ca) {
+            keys.push(("include-ca", true.into()));
+        }
+        let after = edited(before, (!is_listed).then_some(destination.as_str()), keys)?;
+        let credentials_file = request.credentials_file.map(Path::to_owned);
+        Ok(Self { after, files, destination, credentials_file })
+    }
+
+    /// Writes the secrets. Call it before the spec is saved, so that no spec names a lost key.
+    pub fn write(&self, disk: &dyn Disk) -> Result<(), FileError> {
+        let mut new = self.files.iter().filter_map(|it| Some((&it.local, it.content.as_ref()?)));
+        new.try_for_each(|(path, content)| write_file(disk, path, content))
+    }
+
+    /// Lists the things that the operator must keep for a rebuild.
+    pub fn advice(&self) -> String {
+        let offline = self.files.iter().find(|it| it.on_hosts.is_none()).map(|it| shown(&it.local));
+        let key = offline.as_deref().unwrap_or("the private key of one of `recipients`");
+        let key_file = offline.as_deref().unwrap_or(OFFLINE_KEY);
+        let from = base::shell::word(&self.destination);
+        let credentials = self.credentials_file.as_deref().map(shown);
+        let option = credentials.map(|it| format!(" --credentials-file {it}")).unwrap_or_default();
+        let has_credentials = self.after.spec.backup.iter().any(|it| it.credentials_file.is_some());
+        let (access, condition) = match (StoreUrl::is_meant(&self.destination), has_credentials) {
+            (true, true) => (", and credentials that can read it", ""),
+            (true, false) => (
+                ", and credentials that can read it",
+                "Without --credentials-file, each host needs its own access to the store, such as an instance role.\n",
+            ),
+            (false, _) => ("", "Every host must mount that directory from another machine.\n"),
+        };
+        format!(
+            "\nTo survive the loss of all hosts and this machine, keep these elsewhere, such as in a password manager:\n\n  \
+             - {key}. It decrypts the backups and any CA stored with them, so never put it on a host\n  \
+             - the location {from}{access}\n\n\
+             {condition}Once a backup exists, check your copies on any machine:\n\n    \
+             etcd-manager backup verify --from {from} --key-file {key_file}{option}"
+        )
+    }
+}
+
+/// The normalised destination, and whether the spec has it already.
+fn destination(
+    spec: &ClusterSpec,
+    request: SetupRequest<'_>,
+) -> Result<(String, bool), SetupError> {
+    let text = request.destination;
+    if StoreUrl::is_meant(text) {
+        let url: StoreUrl = text.parse().map_err(SetupError::Destination)?;
+        return Ok((url.to_string(), spec.backup.iter().any(|it| it.stores.contains(&url))));
+    }
+    if !Path::new(text).is_absolute() {
+        return Err(SetupError::Destination("it is neither a URL nor an absolute path"));
+    }
+    if request.credentials_file.is_some() {
+        return Err(SetupError::NeedlessCredentials(text.to_owned()));
+    }
+    Ok((text.to_owned(), spec.backup.iter().flat_map(|it| &it.to).any(|it| it == Path::new(text))))
+}
+
+/// Checks the file without this machine's environment, which the hosts do not have.
+fn check_credentials(url: &StoreUrl, file: &Path, disk: &dyn Disk) -> Result<(), SetupError> {
+    let credentials = Credentials::load(url, disk, Some(file), &Variables::default());
+    let bucket = credentials.and_then(|it| Bucket::open(url, &it));
+    bucket.map(drop).map_err(|error| SetupError::Credentials(Box::new(error)))
+}
+
+/// The content for a key file that does not exist yet, and the public key that encrypts.
+fn key(disk: &dyn Disk, file: &Path) -> Result<(Option<Vec<u8>>, Vec<String>), SetupError> {
+    if file.is_symlink() || read_file(disk, file)?.is_some() {
+        return Ok((None, Keyring::load(disk, file, &[])?.recipients().to_vec()));
+    }
+    let (text, public) = backup::generate_key();
+    Ok((Some(text.into_bytes()), vec![public]))
+}
+
+fn path_on_hosts(spec: &ClusterSpec, name: &str) -> PathBuf {
+    if is_single_machine(spec) {
+        spec.source.with_file_name(name)
+    } else {
+        Path::new(CONFIG_DIR).join(name)
+    }
+}
+
+fn edited(
+    before: &Loaded,
+    destination: Option<&str>,
+    keys: Vec<(&str, Value)>,
+) -> Result<Loaded, EditError> {
+    edit::rewrite(&before.spec.source, &before.text, |document| {
+        let table = document.entry("backup").or_insert_with(toml_edit::table).as_table_like_mut();
+        let table = table.ok_or_else(|| EditError::Manual("`backup` is not a table".to_owned()))?;
+        if let Some(destination) = destination {
+            let mut all: Array = match table.get("to").and_then(Item::as_value) {
+                Some(Value::Array(all)) => all.clone(),
+                single => single.and_then(Value::as_str).into_iter().collect(),
+            };
+            all.push(destination);
+            set(table, "to", all.into());
+        }
+        keys.into_iter().for_each(|(key, new)| set(table, key, new));
+        Ok(())
+    })
+}
+
+/// Sets a key, and keeps its comments.
+fn set(table: &mut dyn TableLike, key: &str, mut new: Value) {
+    if let Some(Item::Value(old)) = table.get_mut(key) {
+        *new.decor_mut() = old.decor().clone();
+        *old = new;
+    } else {
+        table.insert(key, value(new));
+    }
+}

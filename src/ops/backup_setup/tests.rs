@@ -1,0 +1,61 @@
+//! Tests of the edit of `[backup]` and its keys.
+
+use disk::RealDisk;
+use tempfile::TempDir;
+
+use super::*;
+
+const SPEC: &str = "[cluster]\nname = 'a'\ndir = '/d'\n[[node]]\nname = 'n'\nhost = '127.0.0.1'\n\
+    [tls]\nmode = 'managed'\ndir = '/p'\nrenew = true\n";
+
+fn plan(dir: &TempDir, text: &str, destination: &str) -> Result<BackupSetup, SetupError> {
+    let before = spec::parse(&dir.path().join("cluster.toml"), text).unwrap();
+    let pki = &dir.path().join("pki");
+    let request = SetupRequest { destination, credentials_file: None, pki, has_ca: true };
+    BackupSetup::plan(&before, request, &RealDisk)
+}
+
+#[test]
+fn a_repeated_setup_keeps_its_keys_and_its_spec() {
+    for backup in ["", "[backup]\nto = '/b' # mine\n", "[backup]\nto = ['/b', 's3://b/x/']\n"] {
+        let (dir, text) = (TempDir::new().unwrap(), format!("{SPEC}{backup}"));
+        let first = plan(&dir, &text, "s3://b/x").unwrap();
+        assert!(RealDisk.list(dir.path()).unwrap().is_empty());
+        let after = first.after.spec.backup.as_ref().unwrap();
+        assert!(
+            after.include_ca && after.stores.len() == 1 && after.is_staging == backup.is_empty()
+        );
+        assert_eq!(first.after.text.contains("# mine"), backup.contains("# mine"));
+        first.write(&RealDisk).unwrap();
+        for text in [&text, &first.after.text] {
+            let again = plan(&dir, text, "s3://b/x").unwrap();
+            assert_eq!(again.after.text, first.after.text);
+            assert!(!again.files.iter().any(SecretFile::is_new));
+        }
+    }
+}
+
+#[test]
+fn an_existing_key_of_the_hosts_is_required_and_is_no_offline_key() {
+    let (dir, (key, public)) = (TempDir::new().unwrap(), backup::generate_key());
+    let text = format!("{SPEC}[backup]\nto = '/b'\nkey-file = '/k'\n");
+    let Err(SetupError::Archive(ArchiveError::NoHostKey { local, .. })) = plan(&dir, &text, "/m")
+    else {
+        panic!("the missing key was not reported");
+    };
+    write_file(&RealDisk, &local, key.as_bytes()).unwrap();
+    let after = plan(&dir, &text, "/m").unwrap().after.spec.backup.unwrap();
+    assert_eq!(after.key_file, Some("/k".into()));
+    let shared = plan(&dir, &format!("{text}recipients = '{public}'\n"), "/m");
+    assert!(matches!(shared, Err(SetupError::Archive(ArchiveError::HostsHaveKey(_)))));
+}
+
+#[test]
+fn bad_destinations_and_a_damaged_offline_key_are_refused() {
+    let dir = TempDir::new().unwrap();
+    for destination in ["", "bucket/x", "https://b", "s3://key:secret@b"] {
+        assert!(matches!(plan(&dir, SPEC, destination), Err(SetupError::Destination(_))));
+    }
+    write_file(&RealDisk, &dir.path().join(OFFLINE_KEY), b"other").unwrap();
+    assert!(matches!(plan(&dir, SPEC, "/m"), Err(SetupError::Key(_))));
+}

@@ -1,0 +1,97 @@
+//! Tests of the CA archive on real PKI directories.
+
+use std::sync::Arc;
+
+use base::SystemClock;
+use disk::RealDisk;
+use pki::rotate::RotationPhase;
+use tempfile::TempDir;
+
+use super::*;
+
+fn spec(recipients: &str) -> ClusterSpec {
+    let text = format!(
+        "[cluster]\nname = 'a'\ndir = '/d'\n[tls]\nmode = 'managed'\ndir = '/p'\nrenew = true\n\
+         [backup]\nto = 's3://b'\nkey-file = '/k/key'\ncredentials-file = '/k/env'\n{recipients}\n\
+         [[node]]\nname = 'n'\nhost = '127.0.0.1'\n"
+    );
+    spec::parse("/cluster.toml".as_ref(), &text).unwrap().spec
+}
+
+fn store(dir: &TempDir, name: &str) -> Store {
+    Store::open(Arc::new(RealDisk), &dir.path().join(name), &SystemClock).unwrap()
+}
+
+fn keyring(dir: &TempDir) -> Keyring {
+    let file = dir.path().join("key");
+    write_file(&RealDisk, &file, backup::generate_key().0.as_bytes()).unwrap();
+    Keyring::load(&RealDisk, &file, &[]).unwrap()
+}
+
+/// The archive of the directory `old`, in the first phase of a rotation.
+fn archive(dir: &TempDir) -> CaArchive {
+    let old = store(dir, "old");
+    old.create("a").unwrap();
+    old.rotate(RotationPhase::Trust, true).unwrap();
+    for name in ["host-files/k/key", "enrolment/h.json", "people/app/client-key.pem"] {
+        write_file(&RealDisk, &old.dir.join(name), b"text").unwrap();
+    }
+    CaArchive::collect(&old, &spec("")).unwrap()
+}
+
+#[test]
+fn an_unfinished_rotation_and_the_hosts_secrets_are_written_back() {
+    let dir = TempDir::new().unwrap();
+    let (archive, new) = (archive(&dir), store(&dir, "new"));
+    assert_eq!(archive.missing_files(&spec("")), [Path::new("/k/env")]);
+    archive.write_back(&new, Hosts::Lost).unwrap();
+    assert_eq!(new.trusted().unwrap(), store(&dir, "old").trusted().unwrap());
+    assert!(!new.dir.join("enrolment").exists() && !new.dir.join("people").exists());
+    archive.write_back(&new, Hosts::Running).unwrap();
+    assert_eq!(CaArchive::collect(&new, &spec("")).unwrap(), archive);
+
+    let other = store(&dir, "other");
+    other.create("a").unwrap();
+    let refused = archive.write_back(&other, Hosts::Lost);
+    assert!(matches!(refused, Err(ArchiveError::OtherAuthority(_))));
+    assert!(!other.dir.join(NEXT).exists());
+}
+
+#[test]
+fn only_the_offline_key_decrypts() {
+    let dir = TempDir::new().unwrap();
+    let (archive, offline, hosts) = (archive(&dir), keyring(&dir), keyring(&dir));
+    let encrypted = archive.encrypt(offline.recipients(), &hosts).unwrap();
+    assert_eq!(CaArchive::decrypt(&encrypted, &offline).unwrap(), archive);
+    assert!(hosts.decrypt_bytes(&encrypted.data).is_err());
+    assert!(matches!(CaArchive::decrypt(&encrypted, &hosts), Err(ArchiveError::WrongKey(_))));
+    let both = [offline.recipients(), hosts.recipients()].concat();
+    assert!(matches!(archive.encrypt(&both, &hosts), Err(ArchiveError::HostsHaveKey(_))));
+    assert!(matches!(archive.encrypt(&[], &hosts), Err(ArchiveError::NoRecipients)));
+}
+
+#[test]
+fn foreign_paths_and_newer_formats_are_rejected() {
+    let dir = TempDir::new().unwrap();
+    let (good, offline) = (archive(&dir), keyring(&dir));
+    let sent = |archive: &CaArchive| {
+        let encrypted = archive.encrypt(offline.recipients(), &Keyring::default()).unwrap();
+        CaArchive::decrypt(&encrypted, &offline)
+    };
+    for name in ["/ca/x", "ca/../../x", "people/x", "next"] {
+        let mut bad = good.clone();
+        bad.files.insert(name.into(), String::new());
+        assert!(matches!(sent(&bad), Err(ArchiveError::Damaged)), "{name}");
+    }
+    assert!(matches!(sent(&CaArchive { version: 2, ..good }), Err(ArchiveError::Newer(2))));
+}
+
+#[test]
+fn a_new_key_and_opting_in_both_add_a_recipient_of_the_ca() {
+    let off = spec("recipients = 'age1a'");
+    let one = spec("recipients = 'age1a'\ninclude-ca = true");
+    let two = spec("recipients = ['age1a', 'age1b']\ninclude-ca = true");
+    let added = |old, new| send::added_recipient(old, new).map(String::as_str);
+    assert_eq!([added(&off, &one), added(&one, &two)], [Some("age1a"), Some("age1b")]);
+    assert_eq!([added(&two, &one), added(&off, &off)], [None, None]);
+}
