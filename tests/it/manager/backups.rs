@@ -1,8 +1,10 @@
 //! Backups of a single-host cluster: scheduling, verification, restore, and the errors for damaged
 //! files and unusable directories.
 
+mod drill;
 mod encrypted;
 mod identity;
+mod levels;
 mod load;
 mod new;
 mod object_stores;

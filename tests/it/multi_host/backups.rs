@@ -76,6 +76,7 @@ fn every_host_gets_a_copy(server: oracle::Kind) -> Result<()> {
         ensure!(output.code == 0 && output.out.contains(phrases::backup::VERIFIED), "{output:?}");
         // The manager has only a certificate, which a test member cannot take.
         ensure!(output.out.contains(phrases::backup::SAME_KEYS), "{output:?}");
+        ensure!(output.out.contains("(level: full)"), "{output:?}");
     }
     Ok(())
 }

@@ -15,19 +15,21 @@ use ops::{
 
 use crate::ui::Ui;
 
+const AGENT_ONLY: [&str; 2] = ["backup", "agent"];
+
 #[derive(Debug, Args)]
 pub(crate) struct DrillArgs {
     /// Rehearse a rebuild from this directory or object store, without an agent
-    #[arg(long, value_name = "URL", requires = "key_file", conflicts_with_all = ["backup", "agent"])]
+    #[arg(long, value_name = "URL", requires = "key_file", conflicts_with_all = AGENT_ONLY)]
     from: Option<PathBuf>,
     /// With --from: the cluster's offline key
-    #[arg(long, value_name = "FILE", requires = "from")]
+    #[arg(long, value_name = "FILE", requires = "from", conflicts_with_all = AGENT_ONLY)]
     key_file: Option<PathBuf>,
     /// With --from: the object store's credentials; read access is enough
-    #[arg(long, value_name = "FILE", requires = "from")]
+    #[arg(long, value_name = "FILE", requires = "from", conflicts_with_all = AGENT_ONLY)]
     credentials_file: Option<PathBuf>,
     /// With --from: fail if the restored data is older than this
-    #[arg(long, value_name = "TIME", requires = "from", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", requires = "from", conflicts_with_all = AGENT_ONLY, value_parser = humantime::parse_duration)]
     max_age: Option<Duration>,
 }
 
