@@ -1,5 +1,6 @@
 //! `init`, `join`, `token` and enrolment, on machines that have only the programs.
 
+mod backups;
 mod reuse;
 mod site;
 

@@ -1,0 +1,102 @@
+//! `init --backup-to` and `backup setup` on hosts that join with a token, without SSH.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+
+use super::{APPLY, site::Site};
+use crate::{
+    harness::{hosts::OPERATOR, wait},
+    multi_host::SOON,
+};
+
+/// All machines see the working directory.
+const NAS: &str = "$PWD/nas/etcd";
+const NO_BALLAST: &str = "sed -i 's/^auto = true/&\\nballast = 0/' cluster.toml";
+
+/// Waits until a new workstation gets the present CA and secrets from the backups.
+fn await_stored_ca(site: &Site) -> Result<()> {
+    let script = format!(
+        "from={NAS} && rm -rf new && mkdir new && cd new && \
+         HOME=$PWD etcd-manager init prod 10.0.34.15 --from $from --key-file ../offline.key --yes && \
+         diff -r -x issued.json pki/ca ../pki/ca && diff -r pki/host-files ../pki/host-files"
+    );
+    wait::until_blocking(SOON, "the backups have the current CA", || {
+        site.expect(0, OPERATOR, &script).map(drop)
+    })
+}
+
+#[test]
+fn init_writes_nothing_for_bad_backup_options_and_keeps_its_keys() -> Result<()> {
+    let site = Site::new(1)?;
+    let init = |code, options: &str| {
+        site.expect(code, OPERATOR, &format!("etcd-manager init prod 10.0.34.15 {options}"))
+    };
+    for options in [
+        "--backup-to bucket/prefix",
+        "--backup-to /var/backups/etcd/",
+        "--backup-to s3://bucket --credentials-file missing.env",
+        "--backup-to /mnt/nas --credentials-file missing.env",
+        "--credentials-file missing.env",
+    ] {
+        init(2, options)?;
+        ensure!(fs::read_dir(site.root.join("work"))?.next().is_none(), "{options} wrote files");
+    }
+    init(0, "--backup-to /mnt/nas")?;
+    let key = site.expect(0, OPERATOR, "stat -c %a offline.key && cat offline.key")?.out;
+    ensure!(key.starts_with("600\n"));
+    init(0, "--backup-to /mnt/nas")?;
+    ensure!(key.ends_with(&site.expect(0, OPERATOR, "cat offline.key && rm offline.key")?.out));
+    // A second offline key would not decrypt this spec's backups.
+    init(5, "--backup-to /mnt/nas")?;
+    ensure!(!site.root.join("work/offline.key").exists());
+    Ok(())
+}
+
+#[test]
+fn soak_a_joined_host_gets_its_key_and_the_stored_ca_follows_a_rotation() -> Result<()> {
+    let site = Site::new(1)?;
+    let run = |code, script: &str| site.expect(code, OPERATOR, script);
+    run(0, &format!("etcd-manager init prod 10.0.34.15 --auth --backup-to {NAS} && {NO_BALLAST}"))?;
+    site.join(0, 15)?;
+    run(0, APPLY)?;
+    let key = site.expect(0, 15, "stat -c '%a %u' /etc/etcd-manager/backup-*.key")?;
+    ensure!(key.out.trim() == "600 0", "{key:?}");
+    run(0, "etcd-manager user add app --prefix /app/ && etcd-manager backup create")?;
+    await_stored_ca(&site)?;
+    run(6, "etcd-manager pki rotate")?;
+    await_stored_ca(&site)?;
+    run(0, "etcd-manager pki rotate --distributed")?;
+    await_stored_ca(&site)?;
+
+    // A recipient that was added on a host does not reach the workstation's spec file unnoticed.
+    let add = "key=$(etcd-manager backup keygen other.key) && \
+        sed \"s/^recipients = ./&'$key', /\" cluster.toml >/var/lib/cluster.toml && cd /var/lib";
+    site.expect(0, 15, &format!("{add} && {APPLY}"))?;
+    let refused = run(5, "etcd-manager user add web --prefix /web/")?;
+    ensure!(refused.err.contains("age1"), "{refused:?}");
+    run(0, "etcd-manager spec --write cluster.toml && etcd-manager user add web --prefix /web/")?;
+    run(0, "mv other.key offline.key && etcd-manager backup create")?;
+    await_stored_ca(&site)
+}
+
+#[test]
+fn soak_a_running_cluster_opts_in_without_ssh() -> Result<()> {
+    let site = Site::new(1)?;
+    let run = |code, script: &str| site.expect(code, OPERATOR, script);
+    site.init("10.0.34.15 --auth")?;
+    site.join(0, 15)?;
+    let allow = "sed -i \"s|^data-roots = .|&'$PWD/nas', |\" /etc/etcd-manager/agent.toml";
+    site.expect(0, 15, &format!("{allow} && /etc/init.d/etcd restart"))?;
+    run(0, &format!("{APPLY} && cp cluster.toml before"))?;
+    let setup = format!("etcd-manager backup setup {NAS}");
+    run(0, &format!("{setup} --dry-run && ! test -e offline.key"))?;
+    for _ in 0..2 {
+        let refused = run(5, &setup)?;
+        ensure!(refused.err.contains("pki/host-files/etc/"), "{refused:?}");
+        run(0, "cmp before cluster.toml")?;
+    }
+    site.expect(0, 15, "cp -p pki/host-files/etc/etcd-manager/* /etc/etcd-manager")?;
+    run(0, &format!("{setup} && cp cluster.toml before && {setup} && cmp before cluster.toml"))?;
+    await_stored_ca(&site)
+}
