@@ -10,7 +10,7 @@ use ops::{
     outcome::{Failure, OK, Outcome},
     planning::{RenderedPlan, plan_of, source},
     provision::{
-        enrol,
+        enrol, pending_rebuild,
         ssh::{self, Prepared, Setup},
     },
     reporter::{Output, Reporter},
@@ -64,6 +64,7 @@ pub(crate) async fn apply_loaded(
     environment: &Environment,
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
+    pending_rebuild::check_none(&loaded.spec, &*environment.disk)?;
     Box::pin(enrol::complete(&loaded.spec, how.agent_options, environment, ui)).await?;
     let mut agent =
         connect::find_or_start_agent(&loaded.spec, how.agent_options, environment).await?;

@@ -248,7 +248,7 @@ pub(crate) async fn dispatch(
     ui: &mut Ui,
 ) -> Result<Outcome, Failure> {
     match command {
-        Command::Init(it) => init::run(&it, environment, ui),
+        Command::Init(it) => Box::pin(init::run(&it, environment, ui)).await,
         Command::Join(it) => Box::pin(join::run(&it, environment, ui)).await,
         Command::Token(it) => Box::pin(token::run(&it, environment, ui)).await,
         Command::Apply(it) => apply::run(&it, environment, ui).await,

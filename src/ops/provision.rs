@@ -4,6 +4,7 @@
 
 pub mod enrol;
 pub mod join;
+pub mod pending_rebuild;
 pub mod readdress;
 pub mod ssh;
 mod uninstall;

@@ -7,38 +7,32 @@ pub(crate) mod destination;
 mod epoch;
 mod form;
 mod leases;
+mod perform;
 pub(crate) mod prefix;
+mod rebuild;
 mod source;
 mod upload;
 pub(crate) mod v2_keys;
 mod warnings;
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{path::PathBuf, time::Duration};
 
 use backup::V2Facts;
-use control::recovery::{Phase, Recovery};
-use disk::Open;
 use spec::ClusterSpec;
-use tokio::signal::unix::{SignalKind, signal};
 use tonic::transport::Channel;
 use wire::agentpb::{
-    EvidenceResponse, HelloRequest, RecoverRequest, agent_client::AgentClient,
-    progress::Outcome as Verdict,
+    HelloRequest, RecoverRequest, agent_client::AgentClient, progress::Outcome as Verdict,
 };
 
 pub use self::admission::last_recovery;
 use self::{
-    admission::{is_needed, may_begin, may_form},
+    admission::{may_begin, may_form},
     announce::{Target, announcement, assumption, unknown_voters},
     epoch::{check_epoch, check_time},
     source::{Readable, RestoreSource, check_free_space},
     warnings::{confirm_weaker_auth, weaker_auth, weaker_auth_than_cluster},
 };
 use crate::{
-    audit::{Audited, exit_status},
     catalog::{
         discover::{self, BackupSource, ClusterBackups, Listing},
         key_text::Prefix,
@@ -49,13 +43,12 @@ use crate::{
     },
     connect,
     environment::Environment,
-    outcome::{Failure, HELD, Outcome, REFUSED, USAGE},
+    outcome::{Failure, HELD, Outcome, USAGE},
+    provision::{pending_rebuild::PendingRebuild, ssh::SshOptions},
     reporter::{Output, Reporter},
 };
 
 const HAS_LATEST: &str = "nothing was changed: the cluster is running and already has the latest state of its v3 keys. Select an earlier one with --at, --revision or --id. To get v2 keys back, name a backup with --id";
-const INTERRUPTED: &str =
-    "interrupted before anything was restored; run the same command to resume";
 
 /// The state to restore, and how to restore it.
 #[derive(Debug)]
@@ -88,6 +81,10 @@ pub struct RestoreRequest {
     pub dry_run: bool,
     /// Confirm with the cluster's name instead of at a prompt.
     pub confirm: Option<String>,
+    /// For a rebuild: the operator confirms that the old hosts are permanently off.
+    pub confirm_lost: bool,
+    /// For a rebuild: how to set up the new hosts.
+    pub ssh: SshOptions,
     /// How long to follow the restore.
     pub timeout: Duration,
     pub output: Output,
@@ -113,6 +110,13 @@ async fn restore_cluster(
     let BackupSource { spec_file, agent_options, .. } = &arguments.source;
     let loaded = Box::pin(connect::current_spec(spec_file, agent_options)).await?.loaded;
     let spec = loaded.spec.clone();
+    if let Some(pending) = PendingRebuild::find(&spec, &*environment.disk)? {
+        let rebuild = rebuild::Rebuild { pending, arguments, spec: &spec, environment };
+        return Box::pin(rebuild.run(loaded, reporter)).await;
+    }
+    if arguments.confirm_lost || arguments.ssh.ssh.is_some() {
+        return Err(rebuild::Refusal::NotPending.into());
+    }
     let is_enrolled = Box::pin(form::enrol(&spec, arguments, environment, reporter)).await?;
     let is_new = !is_enrolled
         || form::is_new_and_formable(&loaded, agent_options, arguments, environment).await?;
@@ -124,7 +128,7 @@ async fn restore_cluster(
     }
     let found = form::find_agent(&spec, agent_options, arguments.dry_run, environment);
     let Some(mut agent) = (if is_enrolled { found.await? } else { None }) else {
-        return job.announce_without_agent(source, reporter).map(|()| Outcome::Done);
+        return job.announce_without_agent(source, reporter).map(|_| Outcome::Done);
     };
     if let Some(id) = admission::running_restore(&mut agent).await?.filter(|_| !arguments.dry_run) {
         return Box::pin(admission::follow(&mut agent, id, &source, arguments, reporter)).await;
@@ -143,59 +147,8 @@ async fn restore_cluster(
     }
     reporter.confirm_name(&spec.name, arguments.confirm.as_ref(), "restore it")?;
     let file = file.map_or_else(|| job.write(&source, reporter), Ok)?;
-    // Once a SIGINT handler is installed, Ctrl-C no longer kills the process, so listen between
-    // steps too.
-    let mut interrupts = signal(SignalKind::interrupt())?;
-    if is_new {
-        let formed =
-            form::form(&mut agent, agent_options, loaded, arguments, environment, reporter).await?;
-        if formed != Outcome::Verdict(Verdict::Converged) {
-            return Ok(formed);
-        }
-    }
-    let staged = async {
-        let found =
-            last_check(&mut agent, &file.file, source.bytes(), arguments, environment).await?;
-        let mut path = file.file.display().to_string();
-        if is_remote {
-            reporter.error(&format!("sending the snapshot to {host}"));
-            let number = base::unix_ms(environment.clock.wall());
-            path = upload::upload(&mut agent, &*environment.disk, &file.file, number).await?;
-        }
-        let bytes = environment.disk.open(&file.file, Open::Read)?.len()?;
-        Ok(Staged { host: found.host, path, bytes })
-    };
-    let staged = tokio::select! {
-        biased;
-        _ = interrupts.recv() => Err(Failure::new(HELD, INTERRUPTED)),
-        staged = Box::pin(staged) => staged,
-    }?;
-    let audited =
-        Audited::start(Some(agent.clone()), "restore", source.name(), environment, reporter).await;
-    let done = run_restore(&mut agent, &staged, arguments, reporter).await;
-    audited.end(exit_status(&done), "", reporter).await;
-    clean_up(&mut agent, &done, file, &staged.path, is_remote, reporter).await;
-    done
-}
-
-/// Removes the snapshot, unless the restore may still need it.
-async fn clean_up(
-    agent: &mut AgentClient<Channel>,
-    done: &Result<Outcome, Failure>,
-    file: Readable,
-    path: &str,
-    is_remote: bool,
-    reporter: &mut dyn Reporter,
-) {
-    // Without a final result, the recovery may be about to begin.
-    let is_over = matches!(done, Ok(Outcome::Verdict(verdict)) if *verdict != Verdict::Held);
-    let may_remove = is_over && !is_needed(agent).await;
-    let is_removed = may_remove && (!is_remote || upload::clear(agent).await.is_ok());
-    if !is_removed && (is_remote || file.keep().is_some()) {
-        reporter.error(&format!(
-            "keeping {path} because the restore may still need it; the next restore removes it"
-        ));
-    }
+    let (upload_to, nothing) = (is_remote.then_some(host), std::future::ready(Ok(())));
+    Box::pin(job.perform(&mut agent, loaded, (&source, file), upload_to, nothing, reporter)).await
 }
 
 /// The snapshot on the agent's host.
@@ -239,19 +192,21 @@ impl<'a> Job<'a> {
         source.v2().filter(|_| !self.arguments.discard_v2_keys)
     }
 
-    /// The dry run for a new cluster whose agents cannot be asked yet.
+    /// Reads and announces the state for a new cluster whose agents cannot be asked yet.
     fn announce_without_agent(
         &self,
         source: RestoreSource<'a>,
         reporter: &mut dyn Reporter,
-    ) -> Result<(), Failure> {
-        let (source, _) = self.read(source, reporter)?;
+    ) -> Result<(RestoreSource<'a>, Option<Readable>), Failure> {
+        let (source, file) = self.read(source, reporter)?;
         let mut lines = announcement(&source, self.spec, Target::NewCluster, &[], self.environment);
         lines.extend(v2_keys::announcement(&source, self.arguments.discard_v2_keys));
         let auth = weaker_auth(&source, None, self.backups);
         lines.iter().map(String::as_str).chain(auth).for_each(|line| reporter.error(line));
-        self.preview_leases(&source, reporter);
-        Ok(())
+        if self.arguments.dry_run {
+            self.preview_leases(&source, reporter);
+        }
+        Ok((source, file.map(|file| self.limit_leases(file, reporter)).transpose()?))
     }
 
     /// Checks the cluster, reads the files and shows what will happen.
@@ -387,45 +342,6 @@ async fn list_backups(
     } else {
         discover::list_cluster_backups(&arguments.source, environment, reporter).await
     }
-}
-
-/// Repeats the checks once the snapshot has been written to a file.
-async fn last_check(
-    agent: &mut AgentClient<Channel>,
-    file: &Path,
-    bytes: u64,
-    arguments: &RestoreRequest,
-    environment: &Environment,
-) -> Result<EvidenceResponse, Failure> {
-    if !arguments.again {
-        refuse_repetition(agent, file, environment).await?;
-    }
-    let has_v2_keys = backup::read_v2_keys(&*environment.disk, file)?.is_some();
-    may_begin(agent, bytes, has_v2_keys, Some(arguments)).await
-}
-
-/// Refuses to restore the same snapshot twice. The agents finish a restore whose command was
-/// interrupted, so rerunning that command would discard later writes.
-async fn refuse_repetition(
-    agent: &mut AgentClient<Channel>,
-    file: &Path,
-    environment: &Environment,
-) -> Result<(), Failure> {
-    let current_epoch = connect::lineage(agent).await?.map(|lineage| lineage.epoch);
-    let last = last_recovery(agent).await?;
-    let last = last.filter(|last| {
-        last.request.restores()
-            && last.phase != Phase::Failed
-            && Some(last.attempt.epoch) == current_epoch
-    });
-    let Some(Recovery { id, image: Some(image), .. }) = last else { return Ok(()) };
-    if backup::read_snapshot(&*environment.disk, file)?.1.sha256 != image.sha256 {
-        return Ok(());
-    }
-    let text = format!(
-        "nothing was changed: this state has already been restored (see `etcd-manager report {id}`). Pass `--again` to restore it again and discard all later writes"
-    );
-    Err(Failure::new(REFUSED, text))
 }
 
 /// Asks the agents to restore the snapshot, and follows their progress.

@@ -88,6 +88,17 @@ impl Ledger {
         self.certificates.values().filter(|it| !self.revoked.contains(&it.serial))
     }
 
+    /// The issuers and certificates of hosts that are not revoked.
+    pub fn of_hosts(&self) -> impl Iterator<Item = &IssuedCertificate> {
+        self.unrevoked().filter(|it| it.role == HolderRole::Host)
+    }
+
+    /// The serial numbers of the revoked certificates of users and applications.
+    pub fn revoked_of_people(&self) -> Vec<String> {
+        let known = self.revoked.iter().filter_map(|serial| self.certificates.get(serial));
+        known.filter(|it| it.role != HolderRole::Host).map(|it| it.serial.clone()).collect()
+    }
+
     /// The serial numbers of all certificates of a user or application, including revoked ones.
     pub fn serials_of(&self, holder: &str) -> Vec<String> {
         let all = self.certificates.values();

@@ -33,6 +33,9 @@ pub struct Grant {
     pub lifetime_seconds: u64,
     #[serde(default)]
     pub files: SecretFiles,
+    /// Serial numbers that the host rejects from its first connection on.
+    #[serde(default)]
+    pub revoked: Vec<String>,
 }
 
 /// The backup key, store credentials and password files of the spec, by their paths on the host.

@@ -187,6 +187,7 @@ impl Applicant<'_> {
     fn install(&self, dir: &Path, grant: &Grant) -> io::Result<()> {
         install_files(self.disk, &grant.files, &self.pending.token(self.disk)?.setup)?;
         let (lifetime, now) = (Duration::from_secs(grant.lifetime_seconds), self.clock.wall());
+        issuer::revoke(self.disk, dir, &grant.revoked, now).map_err(|error| described(&error))?;
         issuer::install(self.disk, dir, self.host, &grant.issuer, &grant.ca, lifetime, now)
             .map_err(|error| described(&error))?;
         self.pending.finish(self.disk)

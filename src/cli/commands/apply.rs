@@ -8,7 +8,10 @@ use ops::{
     environment::Environment,
     outcome::{Failure, OK, Outcome, REFUSED},
     planning::source,
-    provision::ssh::{self, Setup},
+    provision::{
+        pending_rebuild,
+        ssh::{self, Setup},
+    },
     reporter::Output,
 };
 use spec::Loaded;
@@ -57,6 +60,7 @@ pub(crate) async fn run(
 ) -> Result<Outcome, Failure> {
     let CurrentSpec { loaded, revision, .. } =
         current(&apply.spec.file(), &apply.agent_options, ui).await?;
+    pending_rebuild::check_none(&loaded.spec, &*environment.disk)?;
     let setup = Setup::new(&loaded.spec, &apply.ssh, &apply.agent_options, apply.output);
     if apply.dry_run {
         return Box::pin(preview(&loaded, setup, environment, ui)).await;

@@ -1,5 +1,7 @@
 //! `init`: creates a new cluster's spec, CA, operator credentials, context and join tokens. It
-//! contacts no host.
+//! changes no host.
+
+mod from;
 
 use std::{
     fmt::Write as _,
@@ -22,6 +24,7 @@ use ops::{
         },
         workstation::{OPERATOR, set_up_workstation},
     },
+    rebuild::source::SourceRequest,
     reporter::Reporter,
 };
 use pki::store::{AUTHORITY, PEOPLE};
@@ -62,6 +65,14 @@ pub(crate) struct Init {
     /// mounted directory, and write the key for a rebuild to offline.key
     #[arg(long, value_name = "URL|DIR", group = "backups")]
     backup_to: Option<String>,
+    /// Recover the spec and the CA from the backups in this object store or directory. With hosts,
+    /// prepare a rebuild on them; without, manage the running cluster from this machine
+    #[arg(long, value_name = "URL|DIR", group = "backups", requires = "key_file")]
+    #[arg(conflicts_with = "auth")]
+    from: Option<PathBuf>,
+    /// With --from: the cluster's offline key
+    #[arg(long, value_name = "FILE", requires = "from", conflicts_with_all = ["backup_to", "auth"])]
+    key_file: Option<PathBuf>,
     /// File with the object store's credentials, region and endpoint
     #[arg(long, value_name = "FILE", requires = "backups")]
     credentials_file: Option<PathBuf>,
@@ -69,8 +80,17 @@ pub(crate) struct Init {
     spec: SpecOption,
 }
 
-pub(crate) fn run(init: &Init, environment: &Environment, ui: &mut Ui) -> Result<Outcome, Failure> {
+pub(crate) async fn run(
+    init: &Init,
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
     let (name, hosts) = name_and_hosts(init, ui)?;
+    if let (Some(from), Some(key_file)) = (&init.from, &init.key_file) {
+        let credentials_file = init.credentials_file.as_deref();
+        let request = SourceRequest { from, key_file, credentials_file, cluster: Some(&name) };
+        return Box::pin(from::run(&request, &init.spec.file, &hosts, environment, ui)).await;
+    }
     let file = std::path::absolute(&init.spec.file)?;
     let text = spec_text(&name, &hosts) + if init.auth { AUTH } else { "" };
     let ledger = Ledger { pki: file.with_file_name("pki") };
@@ -155,6 +175,9 @@ fn name_and_hosts(init: &Init, ui: &mut Ui) -> Result<(String, Vec<String>), Fai
             "invalid cluster name {name:?}: use letters, digits, `.`, `_` and `-`, and start with \
              a letter or digit"
         )));
+    }
+    if init.from.is_some() && init.hosts.is_empty() {
+        return Ok((name, Vec::new()));
     }
     let given = if init.hosts.is_empty() {
         ui.ask("Hosts (addresses or names, separated by spaces): ")?.unwrap_or_default()

@@ -18,6 +18,7 @@ use ops::{
     connect,
     environment::Environment,
     outcome::{Failure, NO_QUORUM, Outcome, REFUSED, USAGE},
+    provision::ssh::SshOptions,
     reporter::{Output, Reporter},
     restore::{self, RestoreRequest},
 };
@@ -280,6 +281,8 @@ impl Job<'_> {
         let verb = if arguments.dry_run { "would restore" } else { "will restore" };
         ui.error(&format!("{NO_LOG}. `recover` {verb} this backup instead:"));
         let restore = RestoreRequest {
+            confirm_lost: false,
+            ssh: SshOptions::default(),
             selector: RestorePointSelector::latest_restorable(),
             from_snapshot: None,
             discard_v2_keys: false,

@@ -12,7 +12,7 @@ use ops::{
 };
 
 use crate::{
-    options::{BackupSourceArgs, RestorePointArgs, output_format, parsed::Convert},
+    options::{BackupSourceArgs, RestorePointArgs, SshArgs, output_format, parsed::Convert},
     ui::Ui,
 };
 
@@ -28,7 +28,7 @@ pub(crate) struct Restore {
     /// Write only the keys with this prefix back into the running cluster; nothing restarts. Requires --at, --revision or --id, and
     /// refuses a state that is not recorded exactly. Write a byte as \xNN and a backslash as \\
     #[arg(long, value_name = "PREFIX", requires = "RestorePointArgs", value_parser = Prefix::parse)]
-    #[arg(conflicts_with_all = ["from_snapshot", "no_backup", "again"])]
+    #[arg(conflicts_with_all = ["from_snapshot", "no_backup", "again", "ssh", "confirm_lost"])]
     prefix: Option<Prefix>,
     /// With --prefix: also replace keys that have changed since
     #[arg(long, requires = "prefix", conflicts_with_all = ["from_snapshot", "no_backup", "again"])]
@@ -65,6 +65,10 @@ pub(crate) struct Restore {
     /// Confirm with the cluster's name instead of at a prompt
     #[arg(long, value_name = "NAME")]
     confirm: Option<String>,
+    /// For a rebuild after `init --from`: confirm that all old hosts are wiped or permanently off.
+    /// --yes does not imply this
+    #[arg(long)]
+    confirm_lost: bool,
     /// How long to follow the restore; it continues afterwards. With --prefix: stop writing after
     /// this long
     #[arg(long, value_name = "TIME", default_value = "15m", value_parser = humantime::parse_duration)]
@@ -72,6 +76,8 @@ pub(crate) struct Restore {
     /// Output format
     #[arg(long, value_parser = output_format(), default_value = "text")]
     output: Output,
+    #[command(flatten)]
+    ssh: SshArgs,
     #[command(flatten)]
     source: BackupSourceArgs,
 }
@@ -95,6 +101,8 @@ impl Convert for Restore {
             allow_weaker_auth: self.allow_weaker_auth,
             dry_run: self.dry_run,
             confirm: self.confirm,
+            confirm_lost: self.confirm_lost,
+            ssh: self.ssh.convert(),
             timeout: self.timeout,
             output: self.output,
             source: self.source.convert(),

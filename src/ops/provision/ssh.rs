@@ -37,7 +37,7 @@ use crate::{
     connect::options::AgentOptions,
     environment::Environment,
     outcome::{Failure, REFUSED},
-    provision::{enrol, workstation},
+    provision::{enrol, pending_rebuild, workstation},
     reporter::{Output, Reporter},
 };
 
@@ -163,6 +163,8 @@ pub async fn prepare(
     }
     let mut prepared = Prepared::default();
     prepared.hosts.extend(hosts.iter().map(HostPlan::of));
+    let enrolled = hosts.iter().filter(|host| host.survey.is_enrolled).map(Host::name);
+    pending_rebuild::check_hosts(spec, enrolled, &*environment.disk)?;
     show(&prepared.hosts, setup, reporter)?;
     if setup.is_dry_run {
         return Ok(prepared);

@@ -13,6 +13,8 @@ use crate::{
     reporter::Reporter,
 };
 
+pub(super) const CONTINUES: &str =
+    "interrupted; the restore continues. Run the same command to follow it";
 const IN_PROGRESS: &str = "nothing was changed: a restore is already in progress. Run `etcd-manager recover` to follow it";
 
 /// Checks that a new cluster can be formed for the restore.
@@ -79,8 +81,7 @@ pub(super) async fn follow(
     let timeout_ms = base::millis(arguments.timeout);
     let request = RecoverRequest { follow: id, timeout_ms, ..RecoverRequest::default() };
     let lines = agent.recover(request).await?.into_inner();
-    let interrupted = "interrupted; the restore continues. Run the same command to follow it";
-    let outcome = reporter.follow_with_message(interrupted, lines, arguments.output).await?;
+    let outcome = reporter.follow_with_message(CONTINUES, lines, arguments.output).await?;
     let desired = match source {
         RestoreSource::Backup(point) => Some(point.state.revision),
         RestoreSource::File { facts, .. } => Some(facts.revision),

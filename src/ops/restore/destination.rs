@@ -15,6 +15,7 @@ use crate::{
     connect::options::AgentOptions,
     environment::Environment,
     outcome::{Failure, Outcome},
+    provision::{pending_rebuild, ssh::SshOptions},
     reporter::{Output, Reporter},
 };
 
@@ -56,6 +57,8 @@ impl Destination {
             allow_weaker_auth: false,
             dry_run,
             confirm: None,
+            confirm_lost: false,
+            ssh: SshOptions::default(),
             timeout,
             output,
             source,
@@ -73,6 +76,7 @@ impl Destination {
         environment: &Environment,
         reporter: &mut dyn Reporter,
     ) -> Result<bool, Failure> {
+        pending_rebuild::check_none(spec, &*environment.disk)?;
         Box::pin(form::enrol(spec, &self.0, environment, reporter)).await
     }
 

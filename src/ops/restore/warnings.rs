@@ -64,6 +64,11 @@ impl Access {
     }
 }
 
+/// Whether the state is known to have authentication enabled.
+pub(super) fn has_auth(source: &RestoreSource<'_>) -> bool {
+    Access::of_source(source).enabled == Some(true)
+}
+
 /// The same as [`weaker_auth`], for an existing cluster. While that serves, its latest backup may be out of date.
 pub(super) fn weaker_auth_than_cluster(
     source: &RestoreSource<'_>,

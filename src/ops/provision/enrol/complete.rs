@@ -24,6 +24,7 @@ use crate::{
     environment::Environment,
     host_files::HostFiles,
     outcome::{Failure, NO_AGENT, REFUSED},
+    provision::pending_rebuild::PendingRebuild,
     reporter::Reporter,
 };
 
@@ -33,6 +34,8 @@ const CONNECT_MAX: Duration = Duration::from_secs(5);
 const GLANCE_MAX: Duration = Duration::from_millis(500);
 /// Timeout for each message, and for the agent to start with its new certificates.
 const STEP_MAX: Duration = Duration::from_secs(30);
+/// The most serial numbers that fit in a grant. The host learns any others from the control log.
+const REVOKED_MAX: usize = 10_000;
 const POLL: Duration = Duration::from_millis(100);
 
 /// The state of a host's agent port.
@@ -352,7 +355,13 @@ impl<'a> Enroller<'a> {
         let store = self.store()?;
         let names = names_of_host(self.spec, host).unwrap_or_default();
         let lifetime = self.spec.renewal.unwrap_or(tls::issuer::DEFAULT_LIFETIME);
+        let mut revoked = match PendingRebuild::read(&store.dir, &*store.disk)? {
+            Some(pending) => Vec::from_iter(pending.revoked),
+            None => store.ledger()?.revoked_of_people(),
+        };
+        revoked.truncate(REVOKED_MAX);
         Ok(Grant {
+            revoked,
             files: SecretFiles(HostFiles::of(&store.dir).read_all(&*store.disk, self.spec)?),
             issuer: store.sign_issuer(&application.request, host, &names)?,
             ca: store.trusted()?,

@@ -1,0 +1,105 @@
+//! `init --from`: recovers a cluster's spec and CA from its backups. With hosts, it prepares a rebuild.
+
+use std::path::Path;
+
+use ops::{
+    certificates::{self, Contact},
+    connect::{
+        self,
+        options::{AgentOptions, TlsOptions},
+    },
+    environment::Environment,
+    outcome::{Failure, Outcome, REFUSED},
+    provision::{enrol::tokens::shown, workstation::OPERATOR},
+    rebuild::{source::SourceRequest, workstation::Recovered},
+    reporter::Reporter,
+};
+use pki::store::{AUTHORITY, PEOPLE};
+use spec::Loaded;
+
+use super::{check_spec_file, write_spec};
+use crate::ui::Ui;
+
+pub(super) async fn run(
+    request: &SourceRequest<'_>,
+    file: &Path,
+    hosts: &[String],
+    environment: &Environment,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
+    let is_default = file == Path::new(connect::DEFAULT);
+    let file = std::path::absolute(file)?;
+    let mut recovered = Recovered::read(request, &file, hosts, environment)?;
+    check_spec_file(&file, &recovered.loaded.text, environment).map_err(|_exists| {
+        let text = format!(
+            "{} already exists, so nothing was written. Run the command in an empty directory",
+            shown(&file)
+        );
+        Failure::new(REFUSED, text)
+    })?;
+    recovered.source.warnings.iter().for_each(|text| ui.error(&format!("warning: {text}")));
+    ui.warnings(&recovered.loaded.warnings);
+    review(&recovered, ui)?;
+    recovered.write(environment).await?;
+    // The spec comes last, so that `apply` cannot find it without the record of the rebuild.
+    write_spec(&file, &recovered.loaded.text, environment)?;
+    let mut report =
+        |path: &Path, what: &str| ui.line(&format!("wrote    {:32} {what}", shown(path)));
+    report(&file, "the spec");
+    if recovered.fingerprint.is_some() {
+        report(&recovered.pki.join(AUTHORITY), "the CA and its records");
+        report(&recovered.pki.join(PEOPLE).join(OPERATOR), "your credentials");
+        connect::context::path().iter().for_each(|path| report(path, "your contexts"));
+    }
+    recovered.gaps(environment)?.iter().for_each(|text| ui.error(&format!("warning: {text}")));
+    if hosts.is_empty() {
+        Box::pin(check_cluster(&recovered.loaded, environment, ui)).await;
+        return Ok(Outcome::Done);
+    }
+    let option = if is_default { String::new() } else { format!(" --file {}", shown(&file)) };
+    ui.line(&format!(
+        "\nNo host has been changed. Review the spec, then rebuild the cluster:\n\n    \
+         etcd-manager restore{option} --ssh root --key-file {}\n\n\
+         Without SSH, run `etcd-manager join` on each host with its token from {}, and omit --ssh.",
+        shown(request.key_file),
+        shown(&recovered.pki.join("tokens"))
+    ));
+    Ok(Outcome::Done)
+}
+
+/// Shows the stored settings, and asks for confirmation on a terminal.
+fn review(recovered: &Recovered, ui: &mut Ui) -> Result<(), Failure> {
+    let spec = &recovered.loaded.spec;
+    ui.line(&format!("Found cluster {} in {}:", spec.name, recovered.source.store.dir().display()));
+    recovered.review().iter().for_each(|(name, value)| ui.line(&format!("  {name:17} {value}")));
+    ui.line("Anyone with write access to the backups could have changed these settings.\n");
+    // A host could obtain the CA by adding its own recipient to the stored spec.
+    let shares_ca = recovered.fingerprint.is_some() && !recovered.other_recipients().is_empty();
+    let refusal = if ui.assumes_yes() {
+        None
+    } else if ui.can_ask() {
+        (!ui.confirm("Are they yours?")?).then_some("not confirmed; nothing was written")
+    } else {
+        shares_ca.then_some("nothing was written: the spec has other recipients, which could decrypt the CA. If they are yours, pass --yes")
+    };
+    refusal.map_or(Ok(()), |text| Err(Failure::new(REFUSED, text)))
+}
+
+/// Compares the recovered spec with the running cluster's, and registers the new operator certificate.
+async fn check_cluster(loaded: &Loaded, environment: &Environment, ui: &mut Ui) {
+    let options = AgentOptions { agent: None, tls: TlsOptions::default() };
+    let Loaded { spec, text, .. } = loaded;
+    if let Some(mut agent) = connect::find_agent(spec, &options).await
+        && let Ok(Some(applied)) = connect::applied_spec(&mut agent, "").await
+    {
+        certificates::register(&mut agent, &spec.source, Contact::Reading, environment, ui).await;
+        if applied.text != *text {
+            ui.error("warning: the cluster has a newer spec than its backups. Replace the file with the output of `etcd-manager spec` before the next `apply`");
+        }
+        return ui.line(&format!(
+            "\nThis machine manages cluster {} again. The lost machine's credentials are still valid; if it was stolen, see docs/guides/repair/rebuild.md#stolen-machines.",
+            spec.name
+        ));
+    }
+    ui.error("warning: no agent of the cluster answers; `etcd-manager status` shows why. If the hosts are lost too, do not run `apply`, which creates an empty cluster. Follow docs/guides/repair/rebuild.md instead");
+}

@@ -1,0 +1,68 @@
+//! Looks for agents and nodes of a cluster that is presumed lost (R1). They are recognised by their
+//! certificates, because new hosts may have the same addresses.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use futures::future::join_all;
+use spec::ClusterSpec;
+use tls::{Certificate, ClientSettings, ClientTls, Roots};
+
+use crate::{
+    connect::{context::host_of, tunnel},
+    outcome::{Failure, REFUSED},
+};
+
+/// Leaves time for one lost packet.
+const CONNECT_MAX: Duration = Duration::from_millis(2500);
+const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+
+/// The agent, client and peer ports of the spec, as `HOST:PORT`.
+pub(crate) fn addresses(spec: &ClusterSpec) -> BTreeSet<String> {
+    let mut addresses = BTreeSet::new();
+    for node in &spec.nodes {
+        addresses.insert(format!("{}:{}", node.host, spec.agent.port));
+        let urls = node.advertise_client_urls.iter().chain(&node.advertise_peer_urls);
+        let ports = urls.filter_map(|url| spec::host_and_port(url));
+        addresses.extend(ports.map(|(host, port)| format!("{host}:{port}")));
+    }
+    addresses
+}
+
+/// Fails if a server has a certificate from one of the `authorities`, unless it comes from one of
+/// the `new_issuers`. Success does not prove that the cluster is lost.
+pub(crate) async fn check(
+    cluster: &str,
+    addresses: &BTreeSet<String>,
+    authorities: &[Certificate],
+    new_issuers: &[String],
+) -> Result<(), Failure> {
+    // Nothing is sent, and a server with an expired certificate counts too.
+    let tls = ClientTls::new(ClientSettings::new(None, Roots::Anyone));
+    let tls = tls.map_err(|error| Failure::failed(error.to_string()))?;
+    let chains = join_all(addresses.iter().map(|address| chain_at(&tls, address))).await;
+    let is_old = |chain: &Vec<Certificate>| {
+        chain.iter().any(|it| authorities.iter().any(|ca| ca.subject == it.issuer))
+            && !chain.iter().any(|it| new_issuers.contains(&base::hex(&it.serial)))
+    };
+    let found = addresses.iter().zip(chains).filter(|(_, it)| it.as_ref().is_some_and(is_old));
+    let found: Vec<&str> = found.map(|(address, _)| address.as_str()).collect();
+    if found.is_empty() {
+        return Ok(());
+    }
+    let text = format!(
+        "cluster {cluster} is not lost: it still answers on {}. A rebuild would create a second cluster that accepts writes. Repair the existing one (docs/guides/repair/disasters.md), or power its hosts off permanently and run the same command again",
+        found.join(", ")
+    );
+    Err(Failure::new(REFUSED, text))
+}
+
+async fn chain_at(tls: &ClientTls, address: &str) -> Option<Vec<Certificate>> {
+    let io = if let Some(opening) = tunnel::open(tls, address) {
+        opening.await.ok()?
+    } else {
+        let stream = tls::resolver::connect_within(address, CONNECT_MAX).await.ok()?;
+        let handshake = tls.connect(host_of(address), stream);
+        tokio::time::timeout(HANDSHAKE_MAX, handshake).await.ok()?.ok()?
+    };
+    Some(io.peer_certificates().iter().filter_map(|der| Certificate::parse(der).ok()).collect())
+}

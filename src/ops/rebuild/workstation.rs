@@ -1,0 +1,287 @@
+//! Recreates the spec, the PKI directory and the context from a rebuild kit. It changes no host.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf, absolute},
+};
+
+use backup::RebuildKit;
+use pki::store::{AUTHORITY, Store};
+use spec::{Binary, ClusterSpec, Loaded, StoreUrl, tls::BUNDLE_FILE};
+use tls::authority::{fingerprints, parse_all};
+
+use super::{
+    hosts::{hosts_of, substitute},
+    source::{RebuildSource, SourceRequest},
+    survivors,
+};
+use crate::{
+    ca_archive::{CaArchive, Hosts},
+    connect::context,
+    environment::Environment,
+    host_files::{self, HostFiles},
+    outcome::{Failure, REFUSED},
+    provision::{
+        enrol::{
+            ledger::Ledger,
+            tokens::{self, shown},
+        },
+        pending_rebuild::PendingRebuild,
+        workstation::set_up_workstation,
+    },
+};
+
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error(
+        "the stored spec is for cluster {found:?}, not {expected:?}. Use another copy of the backups"
+    )]
+    OtherCluster { found: String, expected: String },
+    #[error(
+        "the backups do not include the CA that the cluster trusts. Copy the directory pki/ca of the cluster to {0}, and run the command again. Without the CA, only the data can be restored (docs/guides/backup/restore.md#restore-into-a-new-cluster)"
+    )]
+    NoAuthority(String),
+    #[error(
+        "the stored spec lacks `renew = true` under [tls], so new hosts cannot be enrolled. Run this command without hosts to recover the spec, then follow docs/guides/backup/restore.md#restore-into-a-new-cluster"
+    )]
+    NoEnrolment,
+    #[error(
+        "{0} is already in use for a cluster or another rebuild. Run the command in an empty directory"
+    )]
+    InUse(String),
+    #[error(
+        "you already have a context for another cluster named {0}. Run `etcd-manager context rename {0} NEW` or `etcd-manager context remove {0}` first"
+    )]
+    OtherContext(String),
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        Self::new(REFUSED, format!("nothing was written: {refusal}"))
+    }
+}
+
+/// The decrypted and validated content of a kit.
+#[derive(Debug)]
+pub struct Recovered {
+    /// The stored spec with the new hosts.
+    pub loaded: Loaded,
+    pub source: RebuildSource,
+    pub pki: PathBuf,
+    /// The fingerprint of the signing CA. `None` if the cluster has no managed CA.
+    pub fingerprint: Option<String>,
+    /// The spec as the agents understood it.
+    stored: ClusterSpec,
+    kit: RebuildKit,
+    archive: Option<CaArchive>,
+    /// `None` if only the workstation is lost.
+    pending: Option<PendingRebuild>,
+}
+
+impl Recovered {
+    /// Reads the kit for a spec at the absolute path `file`. Without `hosts`, the cluster is assumed
+    /// to run. Writes nothing.
+    pub fn read(
+        request: &SourceRequest<'_>,
+        file: &Path,
+        hosts: &[String],
+        environment: &Environment,
+    ) -> Result<Self, Failure> {
+        let source = RebuildSource::open(request, environment)?;
+        let kit = source.kit()?;
+        let mut loaded = spec::parse(file, &kit.spec)?;
+        let stored = spec::parse(kit.spec_source.as_ref(), &kit.spec)?.spec;
+        if let Some(name) = request.cluster.filter(|name| *name != stored.name) {
+            return Err(Refusal::OtherCluster { found: stored.name, expected: name.into() }.into());
+        }
+        let (pki, trusted) = (file.with_file_name("pki"), fingerprints(&kit.ca_bundle));
+        let current = kit.ca.as_ref().filter(|ca| trusted.contains(&ca.fingerprint));
+        let archive =
+            current.map(|ca| CaArchive::decrypt(ca, source.store.keyring())).transpose()?;
+        let local = fs::read_to_string(pki.join(AUTHORITY).join(BUNDLE_FILE)).unwrap_or_default();
+        let local = fingerprints(&local).into_iter().next();
+        let fingerprint = archive.as_ref().map(CaArchive::fingerprint);
+        let fingerprint = fingerprint.or_else(|| local.clone().filter(|it| trusted.contains(it)));
+        if fingerprint.is_none() && stored.pki.is_some() {
+            return Err(Refusal::NoAuthority(shown(&pki.join(AUTHORITY))).into());
+        }
+        let mut pending = PendingRebuild::read(&pki, &*environment.disk)?;
+        let is_in_use = match &pending {
+            Some(pending) => hosts.is_empty() || pending.uuid != kit.uuid,
+            None => !hosts.is_empty() && Ledger { pki: pki.clone() }.is_in_use(),
+        };
+        if is_in_use || local.is_some() && local != fingerprint {
+            return Err(Refusal::InUse(shown(&pki)).into());
+        }
+        if !hosts.is_empty() {
+            stored.renewal.ok_or(Refusal::NoEnrolment)?;
+            loaded = substitute(&loaded, hosts)?;
+            let pending = pending.get_or_insert_with(|| PendingRebuild::new(&pki, &kit.uuid));
+            let is_url = request.from.to_str().is_some_and(StoreUrl::is_meant);
+            pending.from = if is_url { request.from.to_owned() } else { absolute(request.from)? };
+            pending.credentials_file = request.credentials_file.map(absolute).transpose()?;
+            pending.addresses.extend(survivors::addresses(&stored));
+            pending.add_revocations(&kit);
+        }
+        Ok(Self { loaded, source, pki, fingerprint, stored, kit, archive, pending })
+    }
+
+    /// The recipients of the spec whose private keys are not in the key file.
+    pub fn other_recipients(&self) -> Vec<String> {
+        let own = self.source.store.keyring().public_keys();
+        let all = self.stored.backup.iter().flat_map(|backup| &backup.recipients);
+        all.filter(|key| !own.contains(key)).cloned().collect()
+    }
+
+    /// The settings that the operator should recognise, because age does not authenticate writers.
+    pub fn review(&self) -> Vec<(&'static str, String)> {
+        let spec = &self.loaded.spec;
+        let moves = hosts_of(&self.stored).into_iter().zip(hosts_of(spec));
+        let moves =
+            moves.map(|(old, new)| if old == new { new } else { format!("{old} -> {new}") });
+        let programs = spec.nodes.iter().map(|node| match &node.binary {
+            Binary::InTree => "etcd-node".to_owned(),
+            Binary::Path(path) => path.display().to_string(),
+        });
+        let hooks = [&spec.running.before, &spec.running.after, &spec.recovery.fence];
+        let hooks = hooks.into_iter().flatten().map(|hook| hook.program.display().to_string());
+        let variables = spec.nodes.iter().flat_map(|node| node.environment.keys());
+        let destinations = spec.backup.iter().flat_map(|backup| {
+            let dirs = backup.to.iter().map(|dir| dir.display().to_string());
+            dirs.chain(backup.stores.iter().map(ToString::to_string))
+        });
+        vec![
+            ("spec revision", self.kit.spec_revision.to_string()),
+            ("CA fingerprint", listed(self.fingerprint.clone())),
+            ("hosts", listed(moves)),
+            ("programs", listed(programs)),
+            ("run as", listed([spec.user.clone().unwrap_or_else(|| "the agent's user".into())])),
+            ("hooks", listed(hooks)),
+            ("variables", listed(variables.filter(|name| !name.starts_with("EM_")).cloned())),
+            ("backups to", listed(destinations)),
+            ("other recipients", listed(self.other_recipients())),
+        ]
+    }
+
+    /// Writes everything but the spec. An interrupted call can be repeated.
+    pub async fn write(&mut self, environment: &Environment) -> Result<(), Failure> {
+        if self.fingerprint.is_none() {
+            return Ok(());
+        }
+        self.remove_old_context().await?;
+        let (disk, enrolments) = (&*environment.disk, Ledger { pki: self.pki.clone() });
+        let store = Store::open(environment.disk.clone(), &self.pki, &*environment.clock)?;
+        let hosts = if self.pending.is_some() { Hosts::Lost } else { Hosts::Running };
+        self.archive.iter().try_for_each(|archive| archive.write_back(&store, hosts))?;
+        let ledger = merge_records(&store, &self.kit)?;
+        drop(store);
+        if let Some(pending) = &mut self.pending {
+            // Before the first token, every issuer on record is an old host's.
+            if !enrolments.is_in_use() {
+                pending.revoked.extend(ledger.of_hosts().map(|it| it.serial.clone()));
+            }
+            pending.revoked.extend(ledger.revoked_of_people());
+            pending.save(disk)?;
+        }
+        let spec = &self.loaded.spec;
+        set_up_workstation(spec, environment)?;
+        for host in hosts_of(spec).iter().filter(|_| hosts == Hosts::Lost) {
+            if !enrolments.read(disk, host)?.is_some_and(|record| record.was_enrolled) {
+                tokens::ensure_file(&enrolments, spec, host, environment)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes this cluster's earlier context, unless that would redirect commands away from a
+    /// running cluster.
+    async fn remove_old_context(&self) -> Result<(), Failure> {
+        let (name, authorities) = (&self.stored.name, parse_all(&self.kit.ca_bundle));
+        let Some(old) = context::load()?.find(name).cloned() else { return Ok(()) };
+        let is_ours = |file: &PathBuf| {
+            let bundle = parse_all(&fs::read_to_string(file).unwrap_or_default());
+            !file.exists() || bundle.iter().any(|ca| authorities.contains(ca))
+        };
+        if !old.cacert.as_ref().is_some_and(is_ours) {
+            return Err(Refusal::OtherContext(name.clone()).into());
+        }
+        let is_elsewhere = old.pki.as_ref() != Some(&self.pki);
+        if let Some(pending) = self.pending.as_ref().filter(|_| is_elsewhere) {
+            survivors::check(name, &pending.addresses, &authorities, &[]).await?;
+        }
+        context::change(|contexts| {
+            contexts.all.retain(|context| context.name != *name);
+            Ok(())
+        })
+    }
+
+    /// The things that [`Self::write`] could not recover, each with the next step.
+    pub fn gaps(&self, environment: &Environment) -> Result<Vec<String>, Failure> {
+        let (spec, stored, mut gaps) = (&self.loaded.spec, &self.stored, Vec::new());
+        let locations = |spec: &ClusterSpec| {
+            let nodes = spec.nodes.iter().map(|it| (spec::DataPaths::of(it), it.binary.clone()));
+            (spec.dir.clone(), spec.pki.clone(), spec.backup.clone(), Vec::from_iter(nodes))
+        };
+        if locations(spec) != locations(stored) {
+            gaps.push(format!(
+                "the spec was applied as {}, and its relative paths now lead elsewhere. Make them absolute before you use it",
+                self.kit.spec_source
+            ));
+        }
+        if self.fingerprint.is_some() {
+            let store = Store::open(environment.disk.clone(), &self.pki, &*environment.clock)?;
+            let known = parse_all(&store.trusted()?);
+            let unknown =
+                parse_all(&self.kit.ca_bundle).into_iter().filter(|ca| !known.contains(ca));
+            gaps.extend(unknown.map(|ca| format!(
+                "the cluster also trusted the CA {:?}, which was not recovered. Replace its certificates with `etcd-manager pki issue`",
+                ca.common_name
+            )));
+        }
+        let Some(pending) = &self.pending else { return Ok(gaps) };
+        let copies = HostFiles::of(&self.pki);
+        let mut missing = host_files::secrets(spec);
+        missing.retain(|path| !copies.local(path).exists());
+        missing.extend(spec.nodes.iter().filter_map(|node| match &node.binary {
+            Binary::InTree => None,
+            Binary::Path(path) => Some(path.as_path()),
+        }));
+        gaps.extend(missing.into_iter().map(Path::display).map(|path| format!(
+            "the backups do not include {path}. Put it on each host, or pass `--copy FILE={path}` to `restore`"
+        )));
+        let on_hosts = spec.backup.as_ref().and_then(|backup| backup.credentials_file.as_ref());
+        if let Some((given, path)) = pending.credentials_file.as_ref().zip(on_hosts)
+            && copies
+                .read(&*environment.disk, path)?
+                .is_some_and(|it| Some(it) != fs::read(given).ok())
+        {
+            gaps.push(format!(
+                "the new hosts get the old hosts' store credentials, which differ from --credentials-file. If they are no longer valid, replace {} before `restore`",
+                shown(&copies.local(path))
+            ));
+        }
+        Ok(gaps)
+    }
+}
+
+/// Adds the kit's certificates and revocations to the ledger, and returns that.
+pub(crate) fn merge_records(
+    store: &Store,
+    kit: &RebuildKit,
+) -> Result<pki::ledger::Ledger, Failure> {
+    let mut ledger = store.ledger()?;
+    ledger.merge(kit.issued.iter().cloned(), kit.revoked.iter().cloned());
+    store.save_ledger(&ledger)?;
+    Ok(ledger)
+}
+
+/// Control characters are replaced, so that one value cannot hide another on a terminal.
+fn listed(items: impl IntoIterator<Item = String>) -> String {
+    let items = Vec::from_iter(BTreeSet::from_iter(items));
+    if items.is_empty() {
+        "none".to_owned()
+    } else {
+        items.join(", ").replace(char::is_control, "?")
+    }
+}

@@ -1,0 +1,139 @@
+//! The steps of a restore after its confirmation.
+
+use std::path::Path;
+
+use control::recovery::{Phase, Recovery};
+use disk::Open;
+use spec::Loaded;
+use tokio::signal::unix::{SignalKind, signal};
+use tonic::transport::Channel;
+use wire::agentpb::{EvidenceResponse, agent_client::AgentClient, progress::Outcome as Verdict};
+
+use super::{
+    Job, RestoreRequest, Staged,
+    admission::{is_needed, last_recovery, may_begin},
+    form, run_restore,
+    source::{Readable, RestoreSource},
+    upload,
+};
+use crate::{
+    audit::{Audited, exit_status},
+    connect,
+    environment::Environment,
+    outcome::{Failure, HELD, Outcome, REFUSED},
+    reporter::Reporter,
+};
+
+const INTERRUPTED: &str =
+    "interrupted before anything was restored; run the same command to resume";
+
+impl Job<'_> {
+    /// Forms the cluster if it is new, and restores the snapshot. `upload_to` is the agent's host,
+    /// unless the agent reads the file in place. `while_closed` runs before a new cluster gets its data.
+    pub(super) async fn perform(
+        &self,
+        agent: &mut AgentClient<Channel>,
+        loaded: Loaded,
+        (source, file): (&RestoreSource<'_>, Readable),
+        upload_to: Option<String>,
+        while_closed: impl Future<Output = Result<(), Failure>>,
+        reporter: &mut dyn Reporter,
+    ) -> Result<Outcome, Failure> {
+        let Self { arguments, is_new, environment, .. } = *self;
+        let agent_options = &arguments.source.agent_options;
+        // Once a SIGINT handler is installed, Ctrl-C no longer kills the process, so listen between
+        // steps too.
+        let mut interrupts = signal(SignalKind::interrupt())?;
+        if is_new {
+            let formed =
+                form::form(agent, agent_options, loaded, arguments, environment, reporter).await?;
+            if formed != Outcome::Verdict(Verdict::Converged) {
+                return Ok(formed);
+            }
+        }
+        let staged = async {
+            while_closed.await?;
+            let found =
+                last_check(agent, &file.file, source.bytes(), arguments, environment).await?;
+            let mut path = file.file.display().to_string();
+            if let Some(host) = &upload_to {
+                reporter.error(&format!("sending the snapshot to {host}"));
+                let number = base::unix_ms(environment.clock.wall());
+                path = upload::upload(agent, &*environment.disk, &file.file, number).await?;
+            }
+            let bytes = environment.disk.open(&file.file, Open::Read)?.len()?;
+            Ok(Staged { host: found.host, path, bytes })
+        };
+        let staged = tokio::select! {
+            biased;
+            _ = interrupts.recv() => Err(Failure::new(HELD, INTERRUPTED)),
+            staged = Box::pin(staged) => staged,
+        }?;
+        let audited =
+            Audited::start(Some(agent.clone()), "restore", source.name(), environment, reporter)
+                .await;
+        let done = run_restore(agent, &staged, arguments, reporter).await;
+        audited.end(exit_status(&done), "", reporter).await;
+        clean_up(agent, &done, file, &staged.path, upload_to.is_some(), reporter).await;
+        done
+    }
+}
+
+/// Removes the snapshot, unless the restore may still need it.
+async fn clean_up(
+    agent: &mut AgentClient<Channel>,
+    done: &Result<Outcome, Failure>,
+    file: Readable,
+    path: &str,
+    is_remote: bool,
+    reporter: &mut dyn Reporter,
+) {
+    // Without a final result, the recovery may be about to begin.
+    let is_over = matches!(done, Ok(Outcome::Verdict(verdict)) if *verdict != Verdict::Held);
+    let may_remove = is_over && !is_needed(agent).await;
+    let is_removed = may_remove && (!is_remote || upload::clear(agent).await.is_ok());
+    if !is_removed && (is_remote || file.keep().is_some()) {
+        reporter.error(&format!(
+            "keeping {path} because the restore may still need it; the next restore removes it"
+        ));
+    }
+}
+
+/// Repeats the checks once the snapshot has been written to a file.
+async fn last_check(
+    agent: &mut AgentClient<Channel>,
+    file: &Path,
+    bytes: u64,
+    arguments: &RestoreRequest,
+    environment: &Environment,
+) -> Result<EvidenceResponse, Failure> {
+    if !arguments.again {
+        refuse_repetition(agent, file, environment).await?;
+    }
+    let has_v2_keys = backup::read_v2_keys(&*environment.disk, file)?.is_some();
+    may_begin(agent, bytes, has_v2_keys, Some(arguments)).await
+}
+
+/// Refuses to restore the same snapshot twice. The agents finish a restore whose command was
+/// interrupted, so rerunning that command would discard later writes.
+async fn refuse_repetition(
+    agent: &mut AgentClient<Channel>,
+    file: &Path,
+    environment: &Environment,
+) -> Result<(), Failure> {
+    let current_epoch = connect::lineage(agent).await?.map(|lineage| lineage.epoch);
+    let last = last_recovery(agent).await?;
+    let last = last.filter(|last| {
+        last.request.restores()
+            && last.phase != Phase::Failed
+            && Some(last.attempt.epoch) == current_epoch
+    });
+    let Some(Recovery { id, image: Some(image), .. }) = last else { return Ok(()) };
+    if backup::read_snapshot(&*environment.disk, file)?.1.sha256 != image.sha256 {
+        return Ok(());
+    }
+    let text = format!(
+        "nothing was changed: this state has already been restored (see `etcd-manager report {id}`). Pass `--again` to restore it again and discard all later writes"
+    );
+    Err(Failure::new(REFUSED, text))
+}

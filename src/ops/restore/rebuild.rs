@@ -1,0 +1,329 @@
+//! Finishes the rebuild that `init --from` has prepared. No host changes until the backup has been
+//! read and the loss confirmed. The cluster stays closed until it has the data and the revocations.
+
+use std::time::Duration;
+
+use backup::RebuildKit;
+use futures::future::try_join_all;
+use pki::{
+    ledger::Ledger,
+    store::{AUTHORITY, Store},
+};
+use spec::{ClusterSpec, Loaded, tls::BUNDLE_FILE};
+use tonic::transport::Channel;
+use wire::agentpb::{CertificatesRequest, HelloRequest, RecoverRequest, agent_client::AgentClient};
+
+use super::{Job, RestoreRequest, admission, form, upload, warnings};
+use crate::{
+    ca_archive,
+    certificates::{self, Contact},
+    connect::{self, options::AgentOptions, tunnel},
+    environment::Environment,
+    outcome::{Failure, OK, Outcome, REFUSED, USAGE},
+    provision::{
+        enrol::tokens::shown,
+        pending_rebuild::PendingRebuild,
+        ssh::{self, Setup},
+    },
+    rebuild::{
+        hosts::hosts_of,
+        source::{RebuildSource, SourceRequest},
+        survivors,
+        workstation::merge_records,
+    },
+    reporter::Reporter,
+};
+
+/// How long a new agent may take to confirm the revocations or the certificate records.
+const TRUST_MAX: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// The most serial numbers in one call, and so in one control entry.
+const BATCH_MAX: usize = 1000;
+/// Stands for the holders of the revoked certificates in the event log.
+const HOLDER: &str = "the-lost-cluster";
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error(
+        "nothing was changed: --ssh and --confirm-lost are for a rebuild, and none is pending. If it has finished, check `etcd-manager status`. To start one, run `etcd-manager init NAME HOST... --from URL --key-file FILE` in an empty directory"
+    )]
+    NotPending,
+    #[error("a rebuild needs the offline key; pass --key-file")]
+    NoKey,
+    #[error(
+        "the backups in {0} belong to another cluster than the one that `init --from` selected. It may have been rebuilt already. Check --from, or run `init --from` again in an empty directory"
+    )]
+    OtherCluster(String),
+    #[error(
+        "no host was changed: the loss of the old hosts is not confirmed. Without a terminal, pass --confirm-lost"
+    )]
+    Unconfirmed,
+    #[error(
+        "no host was changed: the spec enables authentication, but this state is not known to have it enabled. Select another state, or pass --allow-weaker-auth and run `etcd-manager apply` afterwards"
+    )]
+    Unprotected,
+    #[error(
+        "nothing was restored: newer data has arrived in {0} while this command ran, so the old cluster may not be lost. Power its hosts off permanently, then run the same command again"
+    )]
+    StillWriting(String),
+    #[error(
+        "nothing was restored: the new hosts already have a cluster that no restore has created. Remove it with `etcd-manager destroy`, then run the same command again"
+    )]
+    Occupied,
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        let is_usage = matches!(refusal, Refusal::NotPending | Refusal::NoKey);
+        Self::new(if is_usage { USAGE } else { REFUSED }, refusal.to_string())
+    }
+}
+
+pub(super) struct Rebuild<'a> {
+    pub(super) pending: PendingRebuild,
+    pub(super) arguments: &'a RestoreRequest,
+    pub(super) spec: &'a ClusterSpec,
+    pub(super) environment: &'a Environment,
+}
+
+impl Rebuild<'_> {
+    pub(super) async fn run(
+        mut self,
+        loaded: Loaded,
+        reporter: &mut dyn Reporter,
+    ) -> Result<Outcome, Failure> {
+        let Self { arguments, spec, environment, .. } = self;
+        let agent_options = &arguments.source.agent_options;
+        if let Some(outcome) = Box::pin(self.resume(reporter)).await? {
+            return Ok(outcome);
+        }
+        let (stored, _) = self.open()?;
+        stored.warnings.iter().for_each(|text| reporter.error(&format!("warning: {text}")));
+        self.check_lost().await?;
+        let job = Job { arguments, spec, backups: &stored.backups, is_new: true, environment };
+        let (source, file) = job.announce_without_agent(job.select()?, reporter)?;
+        if spec.accounts.enabled == Some(true)
+            && !warnings::has_auth(&source)
+            && !arguments.allow_weaker_auth
+        {
+            return Err(Refusal::Unprotected.into());
+        }
+        let setup = Setup::new(spec, &arguments.ssh, agent_options, arguments.output);
+        if arguments.dry_run {
+            Box::pin(ssh::prepare(Setup { is_dry_run: true, ..setup }, environment, reporter))
+                .await?;
+            reporter.error("dry run: the backup is readable, and the old cluster does not answer. Run the command without --dry-run to rebuild it");
+            return Ok(Outcome::Done);
+        }
+        self.confirm(&stored, reporter)?;
+        let file = file.map_or_else(|| job.write(&source, reporter), Ok)?;
+        // Enrolment reads the revocations from the record.
+        self.pending.save(&*environment.disk)?;
+        let prepared = Box::pin(ssh::prepare(setup, environment, reporter)).await?;
+        Box::pin(form::enrol(spec, arguments, environment, reporter)).await?;
+        Box::pin(self.check_again(&stored)).await?;
+        if !form::is_new_and_formable(&loaded, agent_options, arguments, environment).await? {
+            return Err(Refusal::Occupied.into());
+        }
+        if job.v2(&source).is_some() {
+            form::check_v2_keys(&loaded, agent_options, environment).await?;
+        }
+        let mut agent = connect::require_agent(spec, agent_options).await?;
+        admission::may_form(&mut agent, spec).await?;
+        upload::clear(&mut agent).await?;
+        // A packaged agent may be unable to read the operator's files, even on this machine.
+        let host = agent.hello(HelloRequest {}).await?.into_inner().host;
+        let trust = Box::pin(self.restore_trust(agent.clone()));
+        let restored =
+            job.perform(&mut agent, loaded, (&source, file), Some(host), trust, reporter);
+        let outcome = Box::pin(restored).await?;
+        if outcome.code() == OK {
+            Box::pin(self.finish(&mut agent, reporter)).await?;
+            prepared.conclude(spec, true, arguments.output, reporter);
+        }
+        Ok(outcome)
+    }
+
+    /// Concludes a restore that an interrupted command has left to the agents, if there is one.
+    async fn resume(&self, reporter: &mut dyn Reporter) -> Result<Option<Outcome>, Failure> {
+        let Self { arguments, spec, environment, .. } = *self;
+        if self.pending.new_issuers(&*environment.disk)?.is_empty() {
+            return Ok(None);
+        }
+        let found = connect::find_agent(spec, &arguments.source.agent_options).await;
+        let Some(mut agent) = found else { return Ok(None) };
+        let lineage = connect::lineage(&mut agent).await?;
+        if lineage.is_none_or(|lineage| lineage.uuid.to_string() == self.pending.uuid) {
+            return Ok(None);
+        }
+        let last = admission::last_recovery(&mut agent).await?.filter(|it| it.request.restores());
+        let Some(last) = last else { return Ok(None) };
+        let (id, is_running) = (last.id, last.ended_ms.is_none());
+        if !is_running && connect::status(&mut agent).await?.awaits_restore {
+            return Ok(None);
+        }
+        reporter.error(&format!(
+            "an earlier command has started restore {id}, so no other state is restored"
+        ));
+        if arguments.dry_run {
+            return Ok(Some(Outcome::Done));
+        }
+        let timeout_ms = base::millis(arguments.timeout);
+        let request = RecoverRequest { follow: id, timeout_ms, ..RecoverRequest::default() };
+        let mut outcome = Outcome::Done;
+        if is_running {
+            let lines = agent.recover(request).await?.into_inner();
+            outcome =
+                reporter.follow_with_message(admission::CONTINUES, lines, arguments.output).await?;
+        }
+        if outcome.code() == OK {
+            if let Err(failure) = upload::clear(&mut agent).await {
+                reporter.error(&format!(
+                    "warning: cannot remove the uploaded snapshot: {}",
+                    failure.text
+                ));
+            }
+            Box::pin(self.finish(&mut agent, reporter)).await?;
+        }
+        Ok(Some(outcome))
+    }
+
+    /// Lists the backups, and takes over the hosts and revocations that are newer than `init --from`.
+    fn open(&mut self) -> Result<(RebuildSource, RebuildKit), Failure> {
+        let (given, pending) = (&self.arguments.source, &mut self.pending);
+        let request = SourceRequest {
+            from: given.from.as_ref().unwrap_or(&pending.from),
+            key_file: given.key_file.as_ref().ok_or(Refusal::NoKey)?,
+            credentials_file: given
+                .credentials_file
+                .as_deref()
+                .or(pending.credentials_file.as_deref()),
+            cluster: Some(&self.spec.name),
+        };
+        let source = RebuildSource::open(&request, self.environment)?;
+        let kit = source.kit()?;
+        if kit.uuid != pending.uuid {
+            return Err(Refusal::OtherCluster(source.store.dir().display().to_string()).into());
+        }
+        let old = spec::parse(kit.spec_source.as_ref(), &kit.spec)?.spec;
+        pending.addresses.extend(survivors::addresses(&old));
+        pending.add_revocations(&kit);
+        Ok((source, kit))
+    }
+
+    async fn check_lost(&self) -> Result<(), Failure> {
+        let disk = &*self.environment.disk;
+        let bundle = disk::read(disk, &self.pending.pki.join(AUTHORITY).join(BUNDLE_FILE))?;
+        let authorities = tls::authority::parse_all(&String::from_utf8_lossy(&bundle));
+        let new =
+            Vec::from_iter(self.pending.new_issuers(disk)?.into_iter().map(|(serial, _)| serial));
+        let addresses = &self.pending.addresses | &survivors::addresses(self.spec);
+        survivors::check(&self.spec.name, &addresses, &authorities, &new).await
+    }
+
+    /// Repeats the search for the old cluster once the hosts are set up, and saves its last records.
+    async fn check_again(&mut self, before: &RebuildSource) -> Result<(), Failure> {
+        let (now, kit) = self.open()?;
+        if now.backups.catalog.last_recorded() > before.backups.catalog.last_recorded() {
+            return Err(Refusal::StillWriting(now.store.dir().display().to_string()).into());
+        }
+        // If the new hosts are behind a jump host, the old ones probably are too.
+        let new = survivors::addresses(self.spec);
+        if let Some(user) = new.iter().find_map(|address| tunnel::user(address)) {
+            self.pending.addresses.difference(&new).for_each(|old| tunnel::route(old, Some(&user)));
+        }
+        self.check_lost().await?;
+        let Environment { disk, clock, .. } = self.environment;
+        merge_records(&Store::open(disk.clone(), &self.pending.pki, &**clock)?, &kit).map(drop)
+    }
+
+    fn confirm(&self, stored: &RebuildSource, reporter: &mut dyn Reporter) -> Result<(), Failure> {
+        if let Some(last) = stored.backups.catalog.last_recorded() {
+            let time = humantime::format_rfc3339_seconds(last.taken());
+            reporter.error(&format!(
+                "The backups end at {time}. Any later writes are lost; their number is unknown."
+            ));
+        }
+        reporter.error("The old cluster does not answer this machine, which does not prove that it has stopped. If it runs again, two clusters accept writes.");
+        if let Some(name) = &self.arguments.confirm {
+            reporter.confirm_name(&self.spec.name, Some(name), "rebuild it")?;
+        }
+        if self.arguments.confirm_lost
+            || reporter.confirm("Are all old hosts wiped or permanently off?")?
+        {
+            return Ok(());
+        }
+        Err(Refusal::Unconfirmed.into())
+    }
+
+    /// Has every host of the closed cluster confirm the revocations, and registers the certificates.
+    async fn restore_trust(&self, agent: AgentClient<Channel>) -> Result<(), Failure> {
+        let (pki, Environment { disk, clock, .. }) = (&self.pending.pki, self.environment);
+        let (hosts, serials) = (hosts_of(self.spec), Vec::from_iter(self.pending.revoked.clone()));
+        for batch in serials.chunks(BATCH_MAX) {
+            let calls = hosts.iter().map(|host| {
+                retry(format!("revoke the old certificates on {host}"), move || {
+                    self.revoke(host, batch)
+                })
+            });
+            try_join_all(calls).await?;
+        }
+        let register = || async {
+            let (mut agent, mut ledger) = (agent.clone(), Ledger::read(&**disk, pki)?);
+            let now_ms = base::unix_ms(clock.wall());
+            let exchanged =
+                certificates::exchange(&mut agent, pki, &mut ledger, now_ms, Contact::Changing);
+            exchanged.await.map_err(|error| Failure::failed(error.to_string()))
+        };
+        retry("register the certificates".to_owned(), register).await
+    }
+
+    async fn revoke(&self, host: &str, serials: &[String]) -> Result<(), Failure> {
+        let agent = Some(format!("{host}:{}", self.spec.agent.port));
+        let options = AgentOptions { agent, tls: self.arguments.source.agent_options.tls.clone() };
+        let (revoke, holder) = (serials.to_vec(), HOLDER.to_owned());
+        let request = CertificatesRequest { revoke, holder, ..CertificatesRequest::default() };
+        let mut agent = connect::require_agent(self.spec, &options).await?;
+        let listed = agent.certificates(request).await?.into_inner().revoked;
+        match serials.iter().find(|serial| !listed.contains(serial)) {
+            Some(serial) => Err(Failure::failed(format!("its revocation list lacks {serial}"))),
+            None => Ok(()),
+        }
+    }
+
+    async fn finish(
+        &self,
+        agent: &mut AgentClient<Channel>,
+        reporter: &mut dyn Reporter,
+    ) -> Result<(), Failure> {
+        connect::refresh_context(agent).await;
+        ca_archive::send::update(agent, self.spec, self.environment, reporter).await;
+        let file = self.pending.file();
+        self.environment.disk.remove_file(&file).map_err(|error| {
+            Failure::failed(format!("the cluster is rebuilt, but cannot remove {}: {error}. Delete it before the next `apply`", shown(&file)))
+        })?;
+        reporter.error(&format!(
+            "cluster {} is rebuilt. `etcd-manager status` shows when its first backup is stored",
+            self.spec.name
+        ));
+        Ok(())
+    }
+}
+
+/// Repeats `attempt` until it succeeds, because an agent may still be joining the control group.
+async fn retry<F: Future<Output = Result<(), Failure>>>(
+    action: String,
+    attempt: impl Fn() -> F,
+) -> Result<(), Failure> {
+    let mut cause = "no answer".to_owned();
+    let attempts = async {
+        while let Err(failure) = Box::pin(attempt()).await {
+            cause = failure.text;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let result = tokio::time::timeout(TRUST_MAX, attempts).await;
+    result.map_err(|_elapsed| Failure::failed(format!(
+        "cannot {action}: {cause}. The cluster stays closed to clients. Check `etcd-manager status`, then run the same command to resume"
+    )))
+}
