@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     ca_archive::{CaArchive, Hosts},
+    catalog::restore_point::{PointRequest, RestorePointSelector, TimeRule, choose_and_read},
     connect::context,
     environment::Environment,
     host_files::{self, HostFiles},
@@ -117,6 +118,7 @@ impl Recovered {
         if !hosts.is_empty() {
             stored.renewal.ok_or(Refusal::NoEnrolment)?;
             loaded = substitute(&loaded, hosts)?;
+            check_any_state(&source, environment)?;
             let pending = pending.get_or_insert_with(|| PendingRebuild::new(&pki, &kit.uuid));
             let is_url = request.from.to_str().is_some_and(StoreUrl::is_meant);
             pending.from = if is_url { request.from.to_owned() } else { absolute(request.from)? };
@@ -263,6 +265,14 @@ impl Recovered {
         }
         Ok(gaps)
     }
+}
+
+/// Fails unless some state is readable. It need not be the latest, because `restore` can select another.
+fn check_any_state(source: &RebuildSource, environment: &Environment) -> Result<(), Failure> {
+    let (selector, now) = (&RestorePointSelector::latest_restorable(), environment.clock.wall());
+    let request = PointRequest { selector, needs_verified: false, time: TimeRule::LastKnown, now };
+    let backups = &source.backups;
+    choose_and_read(backups, request, |point| Ok(backups.catalog.check(&point.route())?)).map(drop)
 }
 
 /// Adds the kit's certificates and revocations to the ledger, and returns that.
