@@ -95,7 +95,7 @@ pub(super) async fn run(
             Failure::failed(format!("cannot store the CA with the backups: {error}"))
         })?;
     }
-    let lines = agent.create_backup(CreateBackupRequest {}).await?.into_inner();
+    let lines = agent.create_backup(CreateBackupRequest::default()).await?.into_inner();
     ui.follow_with_message("interrupted; the agent continues the backup", lines, output).await
 }
 
