@@ -46,7 +46,7 @@ impl Job<'_> {
         let (disk, arguments) = (&*self.environment.disk, self.arguments);
         match source.as_file(self.backups, self.spec, arguments.discard_v2_keys, self.environment) {
             Ok(file) => {
-                report_restored_ttls(disk, &file.file, arguments.unknown_lease_ttl, reporter)
+                report_restored_ttls(disk, &file.file, arguments.unknown_lease_ttl, reporter);
             }
             Err(failure) => {
                 reporter.error(&format!("warning: cannot check the lease TTLs: {}", failure.text));

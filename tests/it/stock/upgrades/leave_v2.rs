@@ -152,7 +152,7 @@ async fn migrate_v2_loses_neither_a_v3_value_nor_a_changed_v2_key() -> Result<()
 async fn soak_migrate_v2_records_its_index_and_pins_its_backup() -> Result<()> {
     const RECORD: &str = "etcd-manager/migrate-v2:/old";
     for kind in [Kind::Real35, Kind::Ours] {
-        let managed = started(1, kind, &format!("{}keep-last = 1\nmax-bytes = 1\n", flags(true)))?;
+        let managed = started(1, kind, &flags(true))?;
         let client = Client::new(&managed.urls(), ClientOptions::default())?;
         create_v2_keys(&managed)?;
         let index = migrate(&managed, "--prefix /old", 0)?.1["copied_at"].clone();
@@ -167,8 +167,10 @@ async fn soak_migrate_v2_records_its_index_and_pins_its_backup() -> Result<()> {
         assert!(client.get(RECORD).await?.kvs.is_empty());
 
         managed.ended(&["backup", "create"], 0)?;
-        managed.ended(&["backup", "prune"], 0)?;
         let backup = result["backup"].as_str().context("a backup")?;
+        let verdicts = managed.ended(&["backup", "prune", "--dry-run"], 0)?;
+        let pinned: Vec<&str> = verdicts.lines().filter(|line| line.contains("pinned")).collect();
+        ensure!(pinned.len() == 1 && pinned[0].contains(backup), "{verdicts}");
         managed.ended(&["restore", "--id", backup, "--confirm", "it"], 0)?;
         assert_eq!(v2(&managed, "GET", "/_top")?, 200);
         migrate(&managed, "--prefix /old", 5).context("the record predates the restore")?;
