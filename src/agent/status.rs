@@ -204,7 +204,7 @@ pub struct BackupReport {
     /// The state of each object store, as reported by the leader agent.
     #[serde(default)]
     pub uploads: Vec<host::UploadReport>,
-    /// Absent from older agents, and for a single machine whose spec lacks `include-ca`.
+    /// Without `include-ca`, present only for a multi-host cluster with managed certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebuild: Option<rebuild::RebuildReport>,
     /// The latest failure, until the same operation succeeds.

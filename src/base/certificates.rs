@@ -102,15 +102,15 @@ impl EncryptedCa {
     }
 }
 
-fn to_hex<S: serde::Serializer>(data: &[u8], to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(&crate::hex(data))
+fn to_hex<S: serde::Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_str(&crate::hex(bytes))
 }
 
 fn from_hex<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
     let text = String::deserialize(from)?;
     let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-    let data: Option<Vec<u8>> = (0..text.len()).step_by(2).map(byte).collect();
-    data.ok_or_else(|| serde::de::Error::custom("invalid hexadecimal data"))
+    let bytes: Option<Vec<u8>> = (0..text.len()).step_by(2).map(byte).collect();
+    bytes.ok_or_else(|| serde::de::Error::custom("invalid hexadecimal data"))
 }
 
 /// The newest tracked certificate of each holder, sorted by holder.

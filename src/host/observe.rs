@@ -331,9 +331,8 @@ async fn facts_from(sources: &Sources<'_>, spec: &ClusterSpec) -> HostFacts {
     let new = spec.nodes.iter().filter(is_own).filter(|node| !nodes.contains_key(&node.name));
     observed.extend(new.map(|node| never_started(sources, spec, node)));
     // Whether too few voters run is known locally, or from the other hosts' exit events.
-    let recorded = sources.state.lineage().map_or(0, Lineage::voters);
     let is_known = sources.own.is_none() || exits::lacks_quorum(sources.state);
-    let recorded = if is_known { recorded } else { 1 };
+    let recorded = if is_known { sources.state.lineage().map_or(0, Lineage::voters) } else { 1 };
     HostFacts {
         manager: sources.manager.to_owned(),
         members: members(nodes, recorded, sources.credential.clone()).await,

@@ -9,6 +9,7 @@ use crate::{schedule::next_time, store_url::StoreUrl};
 
 /// `[backup]`
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub struct BackupSpec {
     /// The backup directories on each host. Never empty.
     pub to: Vec<PathBuf>,

@@ -63,8 +63,8 @@ pub(crate) async fn answer(
     let own = host_keys(cluster, desired).await.map_err(precondition)?;
     // A read is refused too, so that the caller learns of this before it sends anything.
     check_offline(&desired.recipients, &own).map_err(precondition)?;
-    let StoreCaRequest { fingerprint, recipients, digest, data } = request.into_inner();
-    let ca = EncryptedCa { fingerprint, recipients, digest, data: data.to_vec() };
+    let StoreCaRequest { fingerprint, recipients, digest, data: file } = request.into_inner();
+    let ca = EncryptedCa { fingerprint, recipients, digest, data: file.to_vec() };
     let mut state = cluster.control.state();
     let is_same = |it: &EncryptedCa| it.digest == ca.digest && it.is_encrypted_to(&ca.recipients);
     let changed = !ca.data.is_empty() && !state.trust.ca.as_ref().is_some_and(is_same);
@@ -105,11 +105,11 @@ mod tests {
     #[test]
     fn only_a_trusted_ca_that_is_encrypted_to_the_offline_keys_is_stored() {
         let (offline, trusted) = (["age1a".to_owned()], ["f1".to_owned()]);
-        let ca = |data: Vec<u8>| EncryptedCa {
+        let ca = |file: Vec<u8>| EncryptedCa {
             fingerprint: "f1".to_owned(),
             recipients: offline.to_vec(),
             digest: "d".to_owned(),
-            data,
+            data: file,
         };
         let good = ca(AGE_HEADER.to_vec());
         assert_eq!(check(&good, &offline, &trusted), Ok(()));

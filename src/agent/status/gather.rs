@@ -66,11 +66,12 @@ async fn add_backups(
     }
     report.warnings.extend(recorder_warnings(answers));
     let (state, spec) = (cluster.control.state(), cluster.spec().ok().flatten());
+    let can_opt_in = cluster.group.is_some() && spec.as_ref().is_some_and(|it| it.pki.is_some());
     let bundle = spec.map(|spec| certificate_dirs::bundle(cluster, &spec)).unwrap_or_default();
     let rebuild = Evidence::of(desired, &state, &bundle, answers, found.catalog.sources());
     let is_busy = state.goal.is_some() || state.serving_lineage().is_none();
     report.warnings.extend(rebuild.warnings(&reported.uploads, is_busy));
-    reported.rebuild = (desired.include_ca || cluster.group.is_some()).then(|| rebuild.report());
+    reported.rebuild = (desired.include_ca || can_opt_in).then(|| rebuild.report());
     report.backup = Some(reported);
 }
 

@@ -14,6 +14,7 @@ const SEND_CA: &str = "Run `etcd-manager apply` on the workstation that has the 
 const CREATE: &str = "Run `etcd-manager backup create`";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "the fields of a JSON document")]
 pub struct RebuildReport {
     /// Whether the spec sets `include-ca`.
     pub configured: bool,

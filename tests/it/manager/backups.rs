@@ -4,6 +4,7 @@
 mod drill;
 mod encrypted;
 mod identity;
+mod kit;
 mod levels;
 mod load;
 mod new;

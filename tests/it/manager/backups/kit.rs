@@ -1,0 +1,48 @@
+//! The rebuild kit, and the readiness that `status` and `doctor` report.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+
+use super::{SOON, encrypted::keygen, object_stores::status_has};
+use crate::harness::{manager::Managed, s3::S3, wait};
+
+const READY: &str = "/backup/rebuild/ready";
+
+#[test]
+fn soak_the_kit_follows_revocations_and_readiness_follows_the_kit() -> Result<()> {
+    let (s3, managed) = (S3::start("127.0.0.1")?, Managed::new(1, "")?);
+    keygen(&managed, "hosts.key")?;
+    let (offline, credentials) = (keygen(&managed, "offline.key")?, s3.credentials());
+    managed.write_spec(&format!(
+        "[tls]\nmode = 'managed'\nrenew = true\n[backup]\nto = ['backups', 's3://one']\n\
+         credentials-file = '{credentials}'\nkey-file = 'hosts.key'\nrecipients = '{offline}'\n\
+         include-ca = true\n"
+    ))?;
+    managed.ended(&["pki", "init", "--spec", "cluster.toml"], 0)?;
+    managed.ended(&["apply"], 0)?;
+    managed.ended(&["pki", "issue", "app", "--for", "client"], 0)?;
+    status_has(&managed, READY, "true")?;
+
+    let drill = |key| ["backup", "verify", "--from", "backups", "--key-file", key];
+    let await_drill = || {
+        wait::until_blocking(SOON, "the drill passes", || managed.ended(&drill("offline.key"), 0))
+    };
+    await_drill()?;
+    // The hosts' key decrypts the kit, but not the CA in it.
+    ensure!(managed.ended(&drill("hosts.key"), 1)?.contains(&offline));
+
+    s3.fail("deny put")?;
+    managed.ended(&["pki", "revoke", "app"], 0)?;
+    status_has(&managed, READY, "false")?;
+    status_has(&managed, "/warnings", "AccessDenied")?;
+    ensure!(managed.ended(&["doctor", "--output", "json"], 0)?.contains("rebuild"));
+
+    s3.fail("")?;
+    for store in fs::read_dir(managed.root().join("backups"))? {
+        fs::remove_file(store?.path().join("rebuild.json.age"))?;
+    }
+    managed.ended(&["backup", "create"], 0)?;
+    await_drill()?;
+    status_has(&managed, READY, "true")
+}
