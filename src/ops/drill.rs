@@ -57,8 +57,8 @@ pub struct RestoredReport {
     /// The number of keys in the backup, before the deltas.
     pub backup_keys: u64,
     pub hash_compared: bool,
-    /// The level at which the cluster itself verified the backup.
-    pub verification_level: VerificationLevel,
+    /// The level at which the cluster itself verified the backup, if it did.
+    pub verification_level: Option<VerificationLevel>,
     pub revision: i64,
     pub at_ms: u64,
     pub age_ms: u64,
@@ -212,9 +212,9 @@ fn restore(
     if !hash_compared {
         warnings.push(format!("backup {id} has no hash that its keys can be compared with"));
     }
-    let verification_level = catalog.verification_level(id).unwrap_or_default();
+    let verification_level = catalog.verification_level(id);
     warnings.extend(
-        verification_level.limitation().map(|limitation| {
+        verification_level.and_then(VerificationLevel::limitation).map(|limitation| {
             format!("the cluster has not fully verified backup {id}: {limitation}")
         }),
     );

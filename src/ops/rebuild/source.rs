@@ -183,7 +183,8 @@ impl RebuildSource {
         }
     }
 
-    /// The state that `restore` selects by default, based on the listing alone.
+    /// The state that `restore` selects by default, based on the listing alone. If no backup is
+    /// verified, as with `verify = false`, it is the latest state, and its note says how to select it.
     pub fn latest(&self, now: SystemTime) -> Result<RestorePoint<'_>, Failure> {
         self.read_latest(now, |_| Ok(()))
     }
@@ -211,9 +212,16 @@ impl RebuildSource {
         read: impl Fn(&RestorePoint<'_>) -> io::Result<()>,
     ) -> Result<RestorePoint<'_>, Failure> {
         let selector = &RestorePointSelector::default();
-        let request =
-            PointRequest { selector, needs_verified: true, time: TimeRule::LastKnown, now };
-        Ok(choose_and_read(&self.backups, request, |point| Ok(read(point)?))?.0)
+        let needs_verified = self.backups.catalog.listed_backups().any(|it| it.verified.is_some());
+        let request = PointRequest { selector, needs_verified, time: TimeRule::LastKnown, now };
+        let (mut point, ()) = choose_and_read(&self.backups, request, |point| Ok(read(point)?))?;
+        if !needs_verified {
+            let revision = point.state.revision;
+            point.note = Some(format!(
+                "the cluster has verified no backup, so `restore` needs `--revision {revision}`"
+            ));
+        }
+        Ok(point)
     }
 }
 

@@ -73,8 +73,12 @@ fn print(report: &DrillReport, ui: &mut Ui) {
     ui.line(&format!("location  {location}"));
     if let Some(restored) = &report.restored {
         let RestoredReport { backup, backup_keys, verification_level, revision, .. } = restored;
+        let verified = verification_level.map_or_else(
+            || "not verified by the cluster".to_owned(),
+            |level| format!("verified by the cluster (level: {level})"),
+        );
         let age = humantime::format_duration(Duration::from_secs(restored.age_ms / 1000));
-        ui.line(&format!("backup    {backup}, keys: {backup_keys}, verified by the cluster (level: {verification_level})"));
+        ui.line(&format!("backup    {backup}, keys: {backup_keys}, {verified}"));
         ui.line(&format!("restored  revision {revision} of {}, {age} old", time(restored.at_ms)));
     }
     if let Some(KitReport { written_ms, spec_revision, revocations, ca_fingerprint }) = &report.kit
