@@ -5,11 +5,10 @@ use std::{
     fmt::Write as _,
     fs,
     path::{Path, PathBuf},
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use anyhow::{Context, Result, ensure};
-use backup::{BackupId, DeltaId, Manifest};
 use serde_json::Value;
 
 use super::SOON;
@@ -55,11 +54,10 @@ fn cluster_dir(to: &Path) -> Result<PathBuf> {
     Ok(to.join(names(to)?.iter().find(|it| it.starts_with("many-")).context("a cluster")?))
 }
 
-fn latest(dir: &Path) -> Result<Manifest> {
-    let ids = names(dir)?.into_iter().filter_map(|it| it.strip_suffix(".json")?.parse().ok());
-    let id: BackupId = ids.max().context("a backup")?;
-    let content = disk::read_checked(&disk::RealDisk, &dir.join(format!("{id}.json")))?;
-    Ok(serde_json::from_slice(&content.context("a manifest")?)?)
+/// The ID of the latest backup.
+fn latest(dir: &Path) -> Result<String> {
+    let ids = names(dir)?.into_iter().filter_map(|it| Some(it.strip_suffix(".json")?.to_owned()));
+    ids.filter(|id| !id.contains('.')).max().context("a backup")
 }
 
 #[test]
@@ -112,10 +110,10 @@ fn soak_a_follower_uploads_while_the_leader_agents_directory_hangs() -> Result<(
 fn soak_a_backup_is_taken_while_a_refill_waits_for_the_store() -> Result<()> {
     let (hosts, s3) = uploading(Profile { hosts: 1, ..Profile::with("") }, "1s")?;
     let dir = cluster_dir(&hosts.backup_dir(15))?;
-    let lost = format!("{}.db.zst", latest(&dir)?.id);
+    let lost = format!("{}.db.zst", latest(&dir)?);
     upload_delay(&hosts, &s3)?;
     hosts.succeed(&["backup", "create"])?;
-    let before = latest(&dir)?.id;
+    let before = latest(&dir)?;
     upload_delay(&hosts, &s3)?;
     s3.fail(&format!("stall {lost}"))?;
     fs::remove_file(dir.join(&lost))?;
@@ -123,7 +121,7 @@ fn soak_a_backup_is_taken_while_a_refill_waits_for_the_store() -> Result<()> {
     let create = hosts.run_in_background(&["backup", "create"]);
     // The stalled request times out after 15 s.
     wait::until_blocking(Duration::from_secs(10), "a new backup", || {
-        ensure!(latest(&dir)?.id > before);
+        ensure!(latest(&dir)? > before);
         anyhow::Ok(())
     })?;
     s3.fail("")?;
@@ -133,20 +131,23 @@ fn soak_a_backup_is_taken_while_a_refill_waits_for_the_store() -> Result<()> {
 }
 
 /// Adds 35 days of hourly backups and of deltas every 10 s to the bucket. Returns the first backup.
-fn add_history(s3: &S3, dir: &Path) -> Result<BackupId> {
+fn add_history(s3: &S3, dir: &Path) -> Result<String> {
     let (model, old) = (latest(dir)?, PathBuf::from(s3.file("old")));
     fs::create_dir_all(&old)?;
-    let state = |revision: i64| {
-        let at_s = model.id.at_s - 38 * 86_400 + 10 * revision.unsigned_abs();
-        BackupId { epoch: 0, revision, at_s }
+    let manifest = disk::read_checked(&disk::RealDisk, &dir.join(format!("{model}.json")))?;
+    let manifest = String::from_utf8(manifest.context("a manifest")?)?;
+    let start = SystemTime::now() - Duration::from_secs(38 * 86_400);
+    let state = |revision: u64| {
+        let time = humantime::format_rfc3339_seconds(start + Duration::from_secs(10 * revision));
+        format!("{}-e0-r{revision}", time.to_string().replace(['-', ':'], ""))
     };
     let mut listing = String::new();
     for after in 1..=302_400 {
-        writeln!(listing, "{} 200", DeltaId { end: state(after + 1), after, is_encrypted: false })?;
+        writeln!(listing, "{}.after-{after}.delta.zst 200", state(after + 1))?;
         if after % 360 == 1 {
             let id = state(after);
-            let manifest = serde_json::to_vec(&Manifest { id, ..model.clone() })?;
-            let snapshot = fs::read(dir.join(format!("{}.db.zst", model.id)))?;
+            let manifest = manifest.replace(&model, &id).into_bytes();
+            let snapshot = fs::read(dir.join(format!("{model}.db.zst")))?;
             for (end, content) in [("json", disk::with_checksum(&manifest)), ("db.zst", snapshot)] {
                 writeln!(listing, "{id}.{end} {}", content.len())?;
                 fs::write(old.join(format!("{id}.{end}")), content)?;
