@@ -317,13 +317,28 @@ refusals() {
     # A node that answers is enough.
     firewall 1 'tcp dport 2378 drop'
     expect 5 "${restore[@]}" --confirm-lost; mentions 10.0.0.1
-    wipe 1
+    # An old host that is only stopped is not overwritten.
+    firewall 1; on 1 systemctl stop etcd etcd-manager
+    replace_workstation
+    expect 0 init prod 10.0.0.1 "${from_nas[@]}"
+    expect 5 "${restore[@]}" --confirm-lost; mentions empty
+
+    wipe 1; replace_workstation
+    expect 0 init prod 10.0.0.2 "${from_nas[@]}"
     expect 5 "${restore[@]}" --yes; mentions --confirm-lost
     expect 5 apply --ssh root; mentions restore
     expect 0 "${restore[@]}" --dry-run
     expect 1 backup verify "${from_nas[@]}" --max-age 1s
     untouched 2
+    cp -p "$home/pki/rebuild.json" "$work"
     expect 0 "${restore[@]}" --confirm-lost
+
+    # A command that died just before it finished must not restore again.
+    write 2 later; cp -p "$work/rebuild.json" "$home/pki"
+    expect 0 "${restore[@]}" --confirm-lost
+    expect 2 "${restore[@]}" --confirm-lost
+    expect 5 init prod 10.0.0.2 "${from_nas[@]}"
+    expect 0 apply
     serves 2
 
     # An unrelated cluster with the same name shares the directory.
