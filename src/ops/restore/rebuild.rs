@@ -241,7 +241,7 @@ impl Rebuild<'_> {
         if let Some(last) = stored.backups.catalog.last_recorded() {
             let time = humantime::format_rfc3339_seconds(last.taken());
             reporter.error(&format!(
-                "The backups end at {time}. Any later writes are lost; their number is unknown."
+                "The backups end at {time}. An unknown number of later changes will be missing."
             ));
         }
         reporter.error("The old cluster does not answer this machine, which does not prove that it has stopped. If it runs again, two clusters accept writes.");
