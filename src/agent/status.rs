@@ -7,6 +7,7 @@ pub(crate) mod backups;
 pub(crate) mod client_certificates;
 mod comparison;
 pub(crate) mod gather;
+mod gather_backups;
 pub mod layout;
 mod manual_restore;
 pub(crate) mod problems;

@@ -159,7 +159,12 @@ pub fn cluster_findings(report: &StatusReport) -> Vec<Finding> {
             Some(id) => Finding::passed(Check::Backups, format!("the last backup is {id}")),
             None => Finding::warning(Check::Backups, "no backup has been taken yet", create),
         });
-        findings.extend(backup.rebuild.as_ref().map(of_rebuild));
+        if let Some(rebuild) = &backup.rebuild {
+            // The summary may repeat a warning about the stored CA.
+            findings
+                .retain(|it| it.remedy != rebuild.remedy || !rebuild.summary.ends_with(&it.text));
+            findings.push(of_rebuild(rebuild));
+        }
     }
     findings
 }

@@ -5,14 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use control::ControlState;
 use host::{MemberReport, describe_health, serde_name, unknown_member};
 use plan::{Fact, Member, NodeObservation, NoteKind, Observation, Plan, Process, Role};
-use spec::{BackupSpec, ClusterSpec, Goal, NodeSpec};
-use wire::agentpb::StoreListing;
+use spec::{ClusterSpec, Goal, NodeSpec};
 
 use crate::{
-    backups::{
-        catalog::{self, Detail},
-        upload_reports::uploads,
-    },
     certificate_dirs,
     cluster::AgentContext,
     config_warnings::outdated,
@@ -23,12 +18,10 @@ use crate::{
     status::{
         Advice, AgentReport, DestroyedReport, HostReport, JournalReport, LastRequest, PauseReport,
         QuorumReport, STATUS_SCHEMA, StatusReport, UnconfirmedRestartReport, advice,
-        backups::{backup_report, backup_warnings, recorder_warnings, upload_warnings},
         client_certificates,
         comparison::add_comparison,
-        rebuild::Evidence,
+        gather_backups::add_backups,
         recovery::{loss_warning, recovery_note},
-        restorable::add_restorable,
         space::{mark_full_quota, space_warnings},
         unmanaged, warnings,
     },
@@ -36,44 +29,6 @@ use crate::{
 
 /// The number of journal lines in the document.
 const JOURNAL_SHOWN: usize = 20;
-
-async fn add_backups(
-    report: &mut StatusReport,
-    cluster: &AgentContext,
-    desired: &BackupSpec,
-    answers: &[HostAnswer],
-) {
-    // Read the recorded state before the files, so that it cannot be ahead of the listing.
-    let record = cluster.control.state().backup.clone().unwrap_or_default();
-    let (recorded_ms, revision) = {
-        let recorder = cluster.backups.deltas.lock();
-        (recorder.until_ms, recorder.revision)
-    };
-    let own = cluster.host.name().unwrap_or_default();
-    let others = answers.iter().filter(|answer| answer.host != own && answer.facts.is_ok());
-    let others: Vec<String> = others.map(|answer| answer.host.clone()).collect();
-    let found = catalog::gather_from(cluster, &others, StoreListing::Cached, Detail::Summary).await;
-    let is_complete = found.problems.is_empty() && answers.iter().all(|it| it.facts.is_ok());
-    let mut reported = backup_report(&record, recorded_ms, uploads(desired, answers));
-    let restorable = add_restorable(&mut reported, &record, &found.catalog, revision, is_complete);
-    let now = cluster.host.settings.clock.wall();
-    report.warnings.extend(upload_warnings(&reported, desired, answers, base::unix_ms(now)));
-    report.warnings.extend(backup_warnings(&record, desired, now));
-    report.warnings.extend(restorable);
-    if reported.restorable.is_none() {
-        // The backups may be intact in a location that could not be listed.
-        report.warnings.extend(found.problems);
-    }
-    report.warnings.extend(recorder_warnings(answers));
-    let (state, spec) = (cluster.control.state(), cluster.spec().ok().flatten());
-    let can_opt_in = cluster.group.is_some() && spec.as_ref().is_some_and(|it| it.pki.is_some());
-    let bundle = spec.map(|spec| certificate_dirs::bundle(cluster, &spec)).unwrap_or_default();
-    let rebuild = Evidence::of(desired, &state, &bundle, answers, found.catalog.sources());
-    let is_busy = state.goal.is_some() || state.serving_lineage().is_none();
-    report.warnings.extend(rebuild.warnings(&reported.uploads, is_busy));
-    reported.rebuild = (desired.include_ca || can_opt_in).then(|| rebuild.report());
-    report.backup = Some(reported);
-}
 
 /// Observes the cluster once and builds the status document.
 pub(crate) async fn gather(cluster: &AgentContext) -> StatusReport {

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use super::{SOON, encrypted::keygen, object_stores::status_has};
 use crate::harness::{manager::Managed, s3::S3, wait};
 
-const READY: &str = "/backup/rebuild/ready";
+const REBUILD: &str = "/backup/rebuild";
 
 #[test]
 fn soak_the_kit_follows_revocations_and_readiness_follows_the_kit() -> Result<()> {
@@ -22,7 +22,7 @@ fn soak_the_kit_follows_revocations_and_readiness_follows_the_kit() -> Result<()
     managed.ended(&["pki", "init", "--spec", "cluster.toml"], 0)?;
     managed.ended(&["apply"], 0)?;
     managed.ended(&["pki", "issue", "app", "--for", "client"], 0)?;
-    status_has(&managed, READY, "true")?;
+    status_has(&managed, REBUILD, r#""ready":true"#)?;
 
     let drill = |key| ["backup", "verify", "--from", "backups", "--key-file", key];
     let await_drill = || {
@@ -34,7 +34,7 @@ fn soak_the_kit_follows_revocations_and_readiness_follows_the_kit() -> Result<()
 
     s3.fail("deny put")?;
     managed.ended(&["pki", "revoke", "app"], 0)?;
-    status_has(&managed, READY, "false")?;
+    status_has(&managed, REBUILD, r#""ready":false"#)?;
     status_has(&managed, "/warnings", "AccessDenied")?;
     ensure!(managed.ended(&["doctor", "--output", "json"], 0)?.contains("rebuild"));
 
@@ -44,5 +44,5 @@ fn soak_the_kit_follows_revocations_and_readiness_follows_the_kit() -> Result<()
     }
     managed.ended(&["backup", "create"], 0)?;
     await_drill()?;
-    status_has(&managed, READY, "true")
+    status_has(&managed, REBUILD, r#""ready":true"#)
 }
