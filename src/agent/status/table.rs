@@ -353,7 +353,7 @@ fn backup_lines(backup: &BackupReport) -> Vec<String> {
     let level = backup.verification_level.unwrap_or_default();
     let mut line = match &backup.verified {
         Some(verified) if verified == id => format!("last backup {id}, verified (level: {level})"),
-        Some(verified) => format!("last backup {id}; last verified {verified} (level: {level})"),
+        Some(verified) => format!("last backup {id}; last verified {verified} ({level})"),
         None => format!("last backup {id}, not verified"),
     };
     if let Some(at_ms) = backup.recorded_ms {

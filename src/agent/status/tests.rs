@@ -377,7 +377,7 @@ cluster local: 1 of 2 voters healthy, NO QUORUM
 spec revision 1, not converged; 0 of 1 agents reachable
 paused since 1970-01-01T00:00:01Z (moving racks)
 n2 has an unfinished rollback: ended
-last backup 20261223T031500Z-e1-r9; last verified 20261223T021500Z-e1-r7 (level: full)
+last backup 20261223T031500Z-e1-r9; last verified 20261223T021500Z-e1-r7 (full)
 writes recorded until 2026-12-23T04:35:00Z
 restorable: revisions 7 (2026-12-23T02:15:00Z) to 12
 agents run different builds: 0.1.0 on 10.0.34.15; 0.2.0 on h

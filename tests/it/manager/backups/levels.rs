@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::PermissionsExt};
 use anyhow::{Context, Result, ensure};
 use disk::RealDisk;
 
-use super::{SOON, list, put};
+use super::{SOON, list, put, verified_with};
 use crate::harness::{
     ctl, http,
     manager::Managed,
@@ -27,6 +27,7 @@ fn unprivileged(kind: Kind, extra: &str) -> Result<Managed> {
         binary.display()
     ))?;
     managed.ended(&["apply"], 0)?;
+    verified_with(&managed, 0)?;
     put(&managed, 0..2)?;
     Ok(managed)
 }
