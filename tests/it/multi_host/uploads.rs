@@ -191,14 +191,16 @@ fn soak_deltas_upload_within_two_intervals_beside_300_000_objects() -> Result<()
 
 #[test]
 fn soak_a_directory_added_with_a_key_gets_nothing_unencrypted() -> Result<()> {
+    const OLD: &str = "/var/backups/etcd/old";
     const NEW: &str = "/var/backups/etcd/new";
-    let hosts = Hosts::new(Profile::with("[backup]\ndelta-every = '1s'\n"))?;
+    let hosts =
+        Hosts::new(Profile::with(&format!("[backup]\nto = '{OLD}'\ndelta-every = '1s'\n")))?;
     hosts.etcdctl(&["put", "secret", "1"])?;
     hosts.succeed(&["backup", "create"])?;
     hosts.etcdctl(&["put", "secret", "2"])?;
     hosts.succeed(&["backup", "keygen", "new.key"])?;
     let key = hosts.install_secret(hosts.spec().with_file_name("new.key"))?;
-    hosts.set(&format!("[backup]\nto = ['/var/backups/etcd', '{NEW}']\nkey-file = '{key}'"))?;
+    hosts.set(&format!("[backup]\nto = ['{OLD}', '{NEW}']\nkey-file = '{key}'"))?;
     hosts.apply()?;
     hosts.succeed(&["backup", "create"])?;
     hosts.etcdctl(&["put", "secret", "3"])?;
@@ -213,7 +215,7 @@ fn soak_a_directory_added_with_a_key_gets_nothing_unencrypted() -> Result<()> {
             ensure!(has(&new, ".db.zst.age")? && has(&new, ".delta.zst.age")?);
             anyhow::Ok(())
         })?;
-        ensure!(has(&hosts.backup_dir(*number), ".db.zst")?, "no plain backup could have spread");
+        ensure!(has(&hosts.file(*number, OLD), ".db.zst")?, "no plain backup could have spread");
         ensure!(!has(&new, ".zst")?, "{:?}", names(&cluster_dir(&new)?));
     }
     Ok(())
