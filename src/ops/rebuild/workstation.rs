@@ -40,7 +40,7 @@ enum Refusal {
     )]
     OtherCluster { found: String, expected: String },
     #[error(
-        "the backups do not include the CA that the cluster trusts. Copy the directory pki/ca of the cluster to {0}, and run the command again. Without the CA, only the data can be restored (docs/guides/backup/restore.md#restore-into-a-new-cluster)"
+        "the backups do not include the CA that the cluster trusts. Put your copy of the CA's directory at {0}, and run the command again. Without the CA, only the data can be restored (docs/guides/backup/restore.md#restore-into-a-new-cluster)"
     )]
     NoAuthority(String),
     #[error(

@@ -2,7 +2,11 @@
 //! like any other.
 
 use host::{remote_hosts, serde_name};
-use spec::{Binary, ClusterSpec, Loaded};
+use spec::{
+    Binary, ClusterSpec, Loaded,
+    accounts::Login,
+    edit::{Edit, edit_accounts},
+};
 use tonic::{Code, Status, transport::Channel};
 use wire::agentpb::{ApplyRequest, agent_client::AgentClient, progress::Outcome as Verdict};
 
@@ -103,15 +107,27 @@ async fn check_plan(
     if lineage.is_some() {
         return Ok(());
     }
+    let loaded = &without_password_users(loaded)?;
     let shown = planning::plan_of(loaded, agent_options, environment).await?;
     let plan = shown.view();
     // A real run waits for unreachable hosts. A dry run must not report success in that case.
     if shown.refused || plan.has(NoteKind::Blocked) || is_dry_run && plan.has(NoteKind::Wait) {
-        let text =
-            format!("nothing was changed: cannot create a new cluster.\n{}", shown.text.trim_end());
+        let text = format!(
+            "nothing was restored: cannot create a new cluster.\n{}",
+            shown.text.trim_end()
+        );
         return Err(Failure::new(REFUSED, text));
     }
     Ok(())
+}
+
+/// Removes the users whose passwords exist only in the restored data. They would block the plan for
+/// an empty cluster.
+fn without_password_users(loaded: &Loaded) -> Result<Loaded, Failure> {
+    let users = loaded.spec.accounts.users.iter().filter(|(_, user)| user.login == Login::Password);
+    let edits =
+        Vec::from_iter(users.map(|(name, _)| ("user", Edit::Remove { name: name.clone() })));
+    edit_accounts(loaded, &edits).map_err(|error| Failure::failed(error.to_string()))
 }
 
 /// Refuses to form a cluster whose binaries cannot hold API v2 keys.

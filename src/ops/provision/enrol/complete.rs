@@ -126,7 +126,11 @@ pub async fn complete(
     let Some(code) = failures.iter().map(|failure| failure.code).max() else { return Ok(()) };
     let texts: Vec<String> = failures.into_iter().map(|failure| failure.text).collect();
     let last = "The spec was not applied. Afterwards, run this command again.";
-    let ssh = if code == NO_AGENT { " `apply --ssh root` can also join the hosts." } else { "" };
+    let ssh = match (code, PendingRebuild::read(&ledger.pki, &*environment.disk)) {
+        (NO_AGENT, Ok(Some(_))) => " With `--ssh root`, it joins the hosts itself.",
+        (NO_AGENT, _) => " `apply --ssh root` can also join the hosts.",
+        _ => "",
+    };
     Err(Failure::new(code, format!("{}\n{last}{ssh}", texts.join("\n"))))
 }
 
