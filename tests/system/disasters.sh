@@ -3,8 +3,8 @@
 #
 # Usage, as root: disasters.sh SCENARIO PROGRAMS ETCD [WEED]
 #
-# SCENARIO is smoke, guide, stock or refusals. PROGRAMS is the directory of our three programs, and ETCD that of a stock
-# etcd and etcdctl. WEED is the SeaweedFS binary, which `guide` needs.
+# SCENARIO is smoke, guide, stock, joined or refusals. PROGRAMS is the directory of our three programs, and ETCD that of a
+# stock etcd and etcdctl. WEED is the SeaweedFS binary, which `guide` and `joined` need.
 set -u
 scenario=$1 programs=$(realpath "$2") etcd=$(realpath "$3") weed=${4:-}
 page=$(dirname "$0")/../../docs/guides/repair/disasters.md
@@ -280,6 +280,33 @@ stock() {
     expect 0 backup verify "${from_nas[@]}"; mentions "$revision"
 }
 
+join_host() {
+    cp "$bin"/etcd-{manager,node} "$work/$1/root/usr/local/bin"; cp "$home/pki/tokens/10.0.0.$1.token" "$work/$1/root/root/token"
+    on "$1" etcd-manager join --token-file token >"$work/output" 2>&1 || failed "join on host $1"
+}
+
+# Without SSH, a cluster whose CA was replaced is rebuilt twice.
+joined() {
+    local host
+    start_s3; start 1
+    cp -p "$safe/store.env" "$home"
+    expect 0 init prod 10.0.0.1 --auth --backup-to s3://acme/etcd --credentials-file store.env
+    mv "$home/offline.key" "$safe"
+    join_host 1
+    expect 0 apply
+    expect 0 pki rotate
+    add_applications
+    expect 0 pki revoke reports
+    for host in 2 3; do
+        write $((host - 1)) "for-$host"; back_up
+        wipe $((host - 1)); start $host; replace_workstation
+        expect 0 init prod 10.0.0.$host --from s3://acme/etcd --credentials-file store.env --key-file offline.key
+        join_host $host
+        expect 0 restore --key-file offline.key --confirm-lost
+        serves $host
+    done
+}
+
 # unusable TEXT OPTION...: the drill and the rebuild both fail with this text, and the rebuild writes nothing.
 unusable() {
     local command
@@ -299,9 +326,9 @@ bad_inputs() {
     unusable missing.key --from /mnt/nas/etcd --key-file missing.key
     unusable /mnt/nas/missing --from /mnt/nas/missing --key-file offline.key
     cp "$work"/1/root/etc/etcd-manager/backup*.key "$home/hosts.key"
-    unusable CA --from /mnt/nas/etcd --key-file hosts.key
+    unusable "stored CA" --from /mnt/nas/etcd --key-file hosts.key
     without rebuild.json.age; unusable rebuild.json.age --from /mnt/nas/partial --key-file offline.key
-    without '*.db.zst.age'; unusable backup --from /mnt/nas/partial --key-file offline.key
+    without '*.db.zst.age'; unusable damaged --from /mnt/nas/partial --key-file offline.key
 }
 
 refusals() {

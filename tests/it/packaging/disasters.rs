@@ -32,3 +32,8 @@ fn soak_stock_etcd_opts_in_and_is_rebuilt_at_new_addresses() -> Result<()> {
 fn soak_refused_rebuilds_change_no_host() -> Result<()> {
     run_in_containers(SCRIPT, "refusals", "")
 }
+
+#[test]
+fn soak_joined_hosts_are_rebuilt_twice_after_a_ca_rotation() -> Result<()> {
+    with_s3_server("joined")
+}
