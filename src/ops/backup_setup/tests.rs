@@ -9,7 +9,7 @@ const SPEC: &str = "[cluster]\nname = 'a'\ndir = '/d'\n[[node]]\nname = 'n'\nhos
     [tls]\nmode = 'managed'\ndir = '/p'\nrenew = true\n";
 
 fn plan(dir: &TempDir, text: &str, destination: &str) -> Result<BackupSetup, SetupError> {
-    let before = spec::parse(&dir.path().join("cluster.toml"), text).unwrap();
+    let before = spec::parse(&dir.path().join("cluster.toml"), text).map_err(EditError::Spec)?;
     let pki = &dir.path().join("pki");
     let request = SetupRequest { destination, credentials_file: None, pki, has_ca: true };
     BackupSetup::plan(&before, request, &RealDisk)
