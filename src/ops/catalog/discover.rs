@@ -12,7 +12,7 @@ use std::{
 use backup::{Catalog, Keyring, ListedLocation, Store};
 use bucket::{Bucket, Credentials};
 use host::{is_local, remote_hosts};
-use spec::{BackupSpec, ClusterSpec, StoreUrl};
+use spec::{ClusterSpec, StoreUrl};
 use tonic::transport::Channel;
 use wire::agentpb::{
     ListBackupsRequest, RecordDeltasRequest, StoreListing, agent_client::AgentClient,
@@ -25,6 +25,7 @@ use crate::{
     },
     environment::Environment,
     outcome::{Failure, USAGE},
+    provision::workstation::copies_of,
     reporter::Reporter,
 };
 
@@ -234,7 +235,7 @@ fn listed_in(
 ) -> Result<Listing, Failure> {
     let spec = spec::load(&backup_source.spec_file).ok().map(|loaded| loaded.spec);
     let backup_spec = spec.as_ref().and_then(|spec| spec.backup.as_ref());
-    let reader = Reader::new(backup_source, backup_spec, environment);
+    let reader = Reader::new(backup_source, spec.as_ref(), environment);
     let sources = match from.to_str().filter(|from| StoreUrl::is_meant(from)).map(str::parse) {
         Some(Ok(url)) => reader.object_store(&url, reporter),
         Some(Err(why)) => Err(Failure::new(USAGE, format!("--from: {why}"))),
@@ -265,10 +266,8 @@ async fn listed_everywhere(
 ) -> Result<Listing, Failure> {
     let mut listing = Listing { is_everywhere: true, ..Listing::default() };
     let Some(backup_spec) = &spec.backup else { return Ok(listing) };
-    let reader = Reader {
-        cluster: Some(&spec.name),
-        ..Reader::new(backup_source, Some(backup_spec), environment)
-    };
+    let reader =
+        Reader { cluster: Some(&spec.name), ..Reader::new(backup_source, Some(spec), environment) };
     let is_workstation = is_workstation(spec);
     for to in &backup_spec.to {
         if to.exists() {
@@ -355,7 +354,7 @@ pub async fn spec_of(backup_source: &BackupSource) -> Result<ClusterSpec, Failur
 /// Lists locations using the credentials and keys from the command line, or else from the spec.
 struct Reader<'a> {
     environment: &'a Environment,
-    credentials_file: Option<&'a Path>,
+    credentials_file: Option<PathBuf>,
     keyring: Keyring,
     /// Only list clusters with this name, if set.
     cluster: Option<&'a str>,
@@ -364,16 +363,24 @@ struct Reader<'a> {
 impl<'a> Reader<'a> {
     fn new(
         backup_source: &'a BackupSource,
-        backup_spec: Option<&'a BackupSpec>,
+        spec: Option<&ClusterSpec>,
         environment: &'a Environment,
     ) -> Self {
+        let backup_spec = spec.and_then(|spec| spec.backup.as_ref());
+        // A workstation has copies of the hosts' files.
+        let on_this_machine = |path: &PathBuf| {
+            let copy = spec.and_then(|spec| copies_of(spec).ok()).map(|it| it.local(path));
+            copy.filter(|copy| !path.exists() && copy.exists()).unwrap_or_else(|| path.clone())
+        };
         let credentials_file = backup_source
             .credentials_file
-            .as_deref()
-            .or_else(|| backup_spec?.credentials_file.as_deref());
-        let key_file =
-            backup_source.key_file.as_deref().or_else(|| backup_spec?.key_file.as_deref());
-        let keyring = key_file.map(|file| Keyring::for_reading(&*environment.disk, file));
+            .clone()
+            .or_else(|| backup_spec?.credentials_file.as_ref().map(on_this_machine));
+        let key_file = backup_source
+            .key_file
+            .clone()
+            .or_else(|| backup_spec?.key_file.as_ref().map(on_this_machine));
+        let keyring = key_file.map(|file| Keyring::for_reading(&*environment.disk, &file));
         Self { environment, credentials_file, keyring: keyring.unwrap_or_default(), cluster: None }
     }
 
@@ -390,7 +397,8 @@ impl<'a> Reader<'a> {
     ) -> Result<Vec<ListedLocation>, Failure> {
         let Environment { disk, variables, .. } = self.environment;
         let to_failure = |why: String| Failure::failed(format!("{url}: {why}"));
-        let credentials = Credentials::load(url, &**disk, self.credentials_file, variables);
+        let credentials =
+            Credentials::load(url, &**disk, self.credentials_file.as_deref(), variables);
         let bucket = credentials
             .and_then(|it| Bucket::open(url, &it))
             .map_err(|it| to_failure(it.to_string()))?;

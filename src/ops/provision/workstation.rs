@@ -8,8 +8,9 @@ use spec::{ClusterSpec, tls::BUNDLE_FILE};
 use crate::{
     connect::context::{self, Context},
     environment::Environment,
+    host_files::HostFiles,
     outcome::{Failure, REFUSED},
-    provision::enrol::tokens::shown,
+    provision::enrol::{ledger::Ledger, tokens::shown},
 };
 
 /// The name in the operator's certificate.
@@ -32,6 +33,12 @@ pub fn set_up_workstation(spec: &ClusterSpec, environment: &Environment) -> Resu
         renew: false,
     })?;
     context::save(&context)
+}
+
+/// Finds this machine's copies of the hosts' secrets.
+pub(crate) fn copies_of(spec: &ClusterSpec) -> Result<HostFiles, Failure> {
+    let pki = Ledger::find(spec)?.map_or_else(|| spec.source.with_file_name("pki"), |it| it.pki);
+    Ok(HostFiles::of(&pki))
 }
 
 fn context_of(spec: &ClusterSpec, pki: &Path) -> Context {

@@ -1,7 +1,7 @@
 //! `backup setup`: adds encrypted off-host backups, with everything that a rebuild needs, to a running
 //! cluster.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 use ops::{
@@ -18,13 +18,18 @@ use ops::{
     },
     reporter::{Output, Reporter},
 };
-use wire::agentpb::CreateBackupRequest;
+use tonic::transport::Channel;
+use wire::agentpb::{CreateBackupRequest, agent_client::AgentClient};
 
 use crate::{
     edit_spec::{self, EditArgs},
     options::{SshArgs, parsed::Parsed},
     ui::{Ui, confirm},
 };
+
+/// How long the agents may take to store the rebuild kit after the backup.
+const KIT_MAX: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
 pub(crate) struct SetupArgs {
@@ -95,8 +100,36 @@ pub(super) async fn run(
             Failure::failed(format!("cannot store the CA with the backups: {error}"))
         })?;
     }
+    Box::pin(back_up(&mut agent, output, ui)).await
+}
+
+/// Takes a backup, and waits until the agents confirm that a rebuild has everything it needs.
+async fn back_up(
+    agent: &mut AgentClient<Channel>,
+    output: Output,
+    ui: &mut Ui,
+) -> Result<Outcome, Failure> {
     let lines = agent.create_backup(CreateBackupRequest::default()).await?.into_inner();
-    ui.follow_with_message("interrupted; the agent continues the backup", lines, output).await
+    let interrupted = "interrupted; the agent continues the backup";
+    let outcome = ui.follow_with_message(interrupted, lines, output).await?;
+    if outcome.code() != OK {
+        return Ok(outcome);
+    }
+    let deadline = tokio::time::Instant::now() + KIT_MAX;
+    while let Some(report) = connect::status(agent).await?.backup.and_then(|it| it.rebuild)
+        && report.configured
+    {
+        if report.ready {
+            note(&format!("The cluster {}.", report.summary), output, ui);
+            break;
+        }
+        if tokio::time::Instant::now() >= deadline {
+            let text = format!("the cluster is {}. See `etcd-manager status`", report.summary);
+            return Err(Failure::failed(text));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    Ok(outcome)
 }
 
 /// Copies the secrets to the hosts, and checks that the cluster accepts the edited spec.
@@ -110,7 +143,7 @@ async fn prepare_hosts(
     let refused = |text: String| {
         Failure::new(
             REFUSED,
-            format!("{text}\nThe spec was not changed. Afterwards, run this command again"),
+            format!("{text}\nThe spec was not changed. Fix this, then run this command again"),
         )
     };
     let manual = manual_copies(setup).filter(|_| arguments.ssh.ssh.is_none());

@@ -14,9 +14,11 @@ use super::{
     survey::Survey,
 };
 use crate::{
-    host_files::HostFiles,
     outcome::{Failure, USAGE},
-    provision::enrol::{ledger::Ledger, tokens::shown},
+    provision::{
+        enrol::{ledger::Ledger, tokens::shown},
+        workstation::copies_of,
+    },
 };
 
 const CONFIG: &str = "/etc/etcd-manager/agent.toml";
@@ -87,7 +89,7 @@ pub(super) fn read(
         Ok(Upload { path: path.to_owned(), kind, content: Program::new(bytes), stored: None })
     };
     let mut uploads = arguments.iter().map(read).collect::<Result<Vec<Upload>, Failure>>()?;
-    let copies = host_files(spec)?;
+    let copies = copies_of(spec)?;
     for (path, kind) in files::expected(spec, None) {
         if kind != Kind::Binary
             && uploads.iter().all(|upload| upload.path != path)
@@ -104,18 +106,13 @@ pub(super) fn read(
 /// replace a copy there.
 pub(super) fn keep(spec: &ClusterSpec, uploads: &[Upload], disk: &dyn Disk) -> Result<(), Failure> {
     let has_archive = spec.backup.iter().any(|it| it.include_ca) && Ledger::find(spec)?.is_some();
-    let copies = host_files(spec)?;
+    let copies = copies_of(spec)?;
     for upload in uploads.iter().filter(|it| it.kind != Kind::Binary && it.stored.is_none()) {
         if has_archive || copies.local(&upload.path).exists() {
             copies.write(disk, &upload.path, &upload.content.bytes)?;
         }
     }
     Ok(())
-}
-
-fn host_files(spec: &ClusterSpec) -> Result<HostFiles, Failure> {
-    let pki = Ledger::find(spec)?.map_or_else(|| spec.source.with_file_name("pki"), |it| it.pki);
-    Ok(HostFiles::of(&pki))
 }
 
 /// The warning for a host whose file differs from this machine's copy.

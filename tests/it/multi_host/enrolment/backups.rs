@@ -64,6 +64,8 @@ fn soak_a_joined_host_gets_its_key_and_the_stored_ca_follows_a_rotation() -> Res
     ensure!(key.out.trim() == "600 0", "{key:?}");
     run(0, "etcd-manager user add app --prefix /app/ && etcd-manager backup create")?;
     await_stored_ca(&site)?;
+    // The workstation decrypts with its copy of the hosts' key, also through the context.
+    run(0, "etcd-manager backup export a.db && cd /var/lib && etcd-manager backup export b.db")?;
     run(6, "etcd-manager pki rotate")?;
     await_stored_ca(&site)?;
     run(0, "etcd-manager pki rotate --distributed")?;
@@ -97,6 +99,7 @@ fn soak_a_running_cluster_opts_in_without_ssh() -> Result<()> {
         run(0, "cmp before cluster.toml")?;
     }
     site.expect(0, 15, "cp -p pki/host-files/etc/etcd-manager/* /etc/etcd-manager")?;
-    run(0, &format!("{setup} && cp cluster.toml before && {setup} && cmp before cluster.toml"))?;
+    run(0, &format!("{setup} && etcd-manager backup verify --from {NAS} --key-file offline.key"))?;
+    run(0, &format!("cp cluster.toml before && {setup} && cmp before cluster.toml"))?;
     await_stored_ca(&site)
 }
