@@ -20,6 +20,12 @@ fn soak_the_kit_follows_revocations_and_readiness_follows_the_kit() -> Result<()
          include-ca = true\n"
     ))?;
     managed.ended(&["pki", "init", "--spec", "cluster.toml"], 0)?;
+    // With `renew`, the workstation needs its own copy of the hosts' secrets.
+    let copies = managed.root().join("pki/host-files");
+    fs::create_dir_all(&copies)?;
+    let mut copy = std::process::Command::new("cp");
+    copy.args(["--parents", &credentials]).args([managed.root().join("hosts.key"), copies]);
+    ensure!(copy.status()?.success());
     managed.ended(&["apply"], 0)?;
     managed.ended(&["pki", "issue", "app", "--for", "client"], 0)?;
     status_has(&managed, REBUILD, r#""ready":true"#)?;
