@@ -378,5 +378,53 @@ refusals() {
     unusable /mnt/nas/etcd/prod- "${from_nas[@]}"
 }
 
+# The CA comes from a copy, the host joins without SSH, and the agents finish an interrupted restore.
+variations() {
+    local restore=(restore --key-file offline.key --confirm-lost) open
+    start 1 2 3
+    expect 0 init prod 10.0.0.1 --backup-to /mnt/nas/etcd
+    mv "$home/offline.key" "$safe"
+    sed -i '/^include-ca/d' "$home/cluster.toml"
+    expect 0 apply --ssh root
+    expect 0 backup create
+    eventually "a backup is stored" compgen -G "$work/nas/etcd/*/*.db.zst.age"
+    open=$(basename "$(compgen -G "$work/nas/etcd/*/*.db.zst.age" | head -n 1)" .db.zst.age)
+    cp -r "$work/nas/etcd" "$work/nas/open"
+    printf '[auth]\nenabled = true\n' >>"$home/cluster.toml"
+    expect 0 apply
+    add_applications
+    expect 0 backup create
+    cp -r "$home/pki" "$work/kept"
+    expect 0 pki revoke reports
+
+    replace_workstation
+    expect 5 init prod 10.0.0.3 "${from_nas[@]}"; mentions pki/ca
+    mkdir "$home/pki"; cp -r "$work"/kept/{ca,host-files} "$home/pki"
+    expect 0 init prod 10.0.0.3 "${from_nas[@]}"
+    firewall 1 'ip saddr 10.0.0.9 drop'
+    expect 5 "${restore[@]}" --from /mnt/nas/open --id "$open"; mentions --allow-weaker-auth
+
+    # The old cluster is cut off from the workstation, but its backups give it away.
+    while sleep 1; do client app 1 put /app/clock $SECONDS; on 1 etcd-manager backup create; done >/dev/null 2>&1 &
+    background+=" $!"
+    expect 5 "${restore[@]}" --ssh root; mentions 'newer data'
+    kill $!; background=''
+    wipe 1 3
+
+    on 9 sh -c 'mkdir old && mv cluster.toml pki old'
+    mkdir "$home/pki"; cp -r "$work"/kept/{ca,host-files} "$home/pki"
+    expect 0 init prod 10.0.0.2 "${from_nas[@]}"
+    expect 4 "${restore[@]}"; mentions join
+    cp "$bin"/etcd-{manager,node} "$work/2/root/usr/local/bin"; cp "$home/pki/tokens/10.0.0.2.token" "$work/2/root/root/token"
+    on 2 etcd-manager join --token-file token || failed "the host cannot join"
+    on 9 systemd-run -q -d -u rebuild -E HOME=/root etcd-manager "${restore[@]}"
+    eventually "the agent starts the restore" on 9 etcd-manager report
+    on 9 systemctl kill -s KILL rebuild
+    # On a fast machine, the command may have finished.
+    [ ! -e "$home/pki/rebuild.json" ] || expect 0 "${restore[@]}"
+    serves 2
+    expect 0 apply
+}
+
 $scenario
 echo "passed: $scenario"

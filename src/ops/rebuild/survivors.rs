@@ -5,10 +5,10 @@ use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::join_all;
 use spec::ClusterSpec;
-use tls::{Certificate, ClientSettings, ClientTls, Roots};
+use tls::{Certificate, CertificateFiles, ClientSettings, ClientTls, Roots};
 
 use crate::{
-    connect::{context::host_of, tunnel},
+    connect::{context::host_of, options::TlsOptions, tunnel},
     outcome::{Failure, REFUSED},
 };
 
@@ -35,9 +35,13 @@ pub(crate) async fn check(
     addresses: &BTreeSet<String>,
     authorities: &[Certificate],
     new_issuers: &[String],
+    credentials: TlsOptions,
 ) -> Result<(), Failure> {
-    // Nothing is sent, and a server with an expired certificate counts too.
-    let tls = ClientTls::new(ClientSettings::new(None, Roots::Anyone));
+    // With TLS 1.2, which older releases of etcd use, the handshake needs a client certificate.
+    let pair = credentials.cert.zip(credentials.key).filter(|(_, key)| key.exists());
+    let pair = pair.map(|(certificate, key)| CertificateFiles { certificate, key });
+    // No request is sent, and a server with an expired certificate counts too.
+    let tls = ClientTls::new(ClientSettings::new(pair, Roots::Anyone));
     let tls = tls.map_err(|error| Failure::failed(error.to_string()))?;
     let chains = join_all(addresses.iter().map(|address| chain_at(&tls, address))).await;
     let is_old = |chain: &Vec<Certificate>| {

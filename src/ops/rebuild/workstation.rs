@@ -210,7 +210,8 @@ impl Recovered {
         }
         let is_elsewhere = old.pki.as_ref() != Some(&self.pki);
         if let Some(pending) = self.pending.as_ref().filter(|_| is_elsewhere) {
-            survivors::check(name, &pending.addresses, &authorities, &[]).await?;
+            survivors::check(name, &pending.addresses, &authorities, &[], old.credentials())
+                .await?;
         }
         context::change(|contexts| {
             contexts.all.retain(|context| context.name != *name);

@@ -218,7 +218,8 @@ impl Rebuild<'_> {
         let new =
             Vec::from_iter(self.pending.new_issuers(disk)?.into_iter().map(|(serial, _)| serial));
         let addresses = &self.pending.addresses | &survivors::addresses(self.spec);
-        survivors::check(&self.spec.name, &addresses, &authorities, &new).await
+        let credentials = connect::credentials(self.spec, &self.arguments.source.agent_options)?;
+        survivors::check(&self.spec.name, &addresses, &authorities, &new, credentials).await
     }
 
     /// Repeats the search for the old cluster once the hosts are set up, and saves its last records.

@@ -29,6 +29,11 @@ fn soak_stock_etcd_opts_in_and_is_rebuilt_at_new_addresses() -> Result<()> {
 }
 
 #[test]
+fn soak_a_rebuild_works_with_a_copied_ca_and_without_ssh() -> Result<()> {
+    run_in_containers(SCRIPT, "variations", "")
+}
+
+#[test]
 fn soak_refused_rebuilds_change_no_host() -> Result<()> {
     run_in_containers(SCRIPT, "refusals", "")
 }
