@@ -208,16 +208,31 @@ fn refresh(store: &Store, kit: &RebuildKit, host: &str) -> io::Result<bool> {
     if store.is_local() && !store.dir().exists() {
         return Ok(false);
     }
+    let stored = match store.read_kit() {
+        Err(error) if is_unusable(&error) => None,
+        read => read?,
+    };
+    // After `control recover` or a stale apply, the stored kit may be the only record of these.
+    let mut kit = kit.clone();
+    if let Some(stored) = &stored {
+        kit.ca = kit.ca.or_else(|| stored.ca.clone());
+        kit.revoked.extend(stored.revoked.iter().cloned());
+    }
     let is_current = |found: RebuildKit| {
         found.written_ms.abs_diff(kit.written_ms) < AGE_MAX_MS
-            && RebuildKit { written_ms: kit.written_ms, ..found } == *kit
+            && RebuildKit { written_ms: kit.written_ms, ..found } == kit
     };
-    match store.read_kit().map(|found| found.is_some_and(is_current)) {
-        Ok(true) => return Ok(true),
-        Err(error) if error.kind() == io::ErrorKind::Unsupported => return Err(error),
-        Ok(false) | Err(_) => store.write_kit(kit, host)?,
+    if stored.is_some_and(is_current) {
+        return Ok(true);
     }
+    store.write_kit(&kit, host)?;
     Ok(store.read_kit()?.is_some_and(is_current))
+}
+
+/// Whether the kit was read, but is damaged or encrypted to a key that this host no longer has.
+fn is_unusable(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput)
+        && !bucket::StoreError::caused(error)
 }
 
 #[cfg(test)]
@@ -244,7 +259,18 @@ mod tests {
         assert_eq!([written(&kit, 1), written(&kit, 2)], [1, 1]);
         assert_eq!(plain.read_kit().unwrap_err().kind(), io::ErrorKind::InvalidInput);
         kit.revoked.insert("0a".to_owned());
+        kit.ca = Some(base::certificates::EncryptedCa {
+            fingerprint: "f".to_owned(),
+            recipients: Vec::new(),
+            digest: "d".to_owned(),
+            data: vec![0, 255],
+        });
         assert_eq!(written(&kit, 3), 3);
+        let stale = RebuildKit { version: KIT_VERSION, spec_revision: 1, ..RebuildKit::default() };
+        assert_eq!(written(&stale, 9), 9);
+        let merged = store.read_kit().unwrap().unwrap();
+        assert_eq!((&merged.ca, &merged.revoked), (&kit.ca, &kit.revoked));
+        assert!(!is_unusable(&io::ErrorKind::TimedOut.into()));
         disk::replace(&RealDisk, &store.dir().join(backup::KIT_FILE), b"age").unwrap();
         assert_eq!(store.read_kit().unwrap_err().kind(), io::ErrorKind::InvalidData);
         assert_eq!([written(&kit, 4), written(&kit, AGE_MAX_MS + 4)], [4, AGE_MAX_MS + 4]);

@@ -18,7 +18,7 @@ const CREATE: &str = "Run `etcd-manager backup create`";
 pub struct RebuildReport {
     /// Whether the spec sets `include-ca`.
     pub configured: bool,
-    /// Whether one destination has a backup, the current kit and the current CA.
+    /// Whether one object store, or else every directory, has a backup, the current kit and the current CA.
     pub ready: bool,
     /// Whether that destination is an object store. A directory may be on a host's own disk.
     pub off_host: bool,
@@ -103,7 +103,7 @@ impl<'a> Evidence<'a> {
         warnings
     }
 
-    /// Returns a destination that has everything, or else a cause and its remedy.
+    /// Names the destinations that have everything, or else a cause and its remedy.
     fn complete_destination(&self) -> Result<String, (String, &'static str)> {
         if !self.spec.include_ca {
             return Err(("the backups do not include the CA".to_owned(), SET_UP));
@@ -116,13 +116,18 @@ impl<'a> Evidence<'a> {
         if all.is_empty() {
             all.extend(self.spec.to.iter().map(|dir| dir.display().to_string()));
         }
-        let mut causes = Vec::new();
+        let (mut complete, mut causes) = (Vec::new(), Vec::new());
         for to in all {
-            causes.push(match self.current(&to) {
-                Some(kit) if self.has_backup(&kit.location) => return Ok(to),
-                Some(_) => format!("no usable backup for the offline key is confirmed in {to}"),
-                None => format!("no current rebuild kit is confirmed in {to}"),
-            });
+            match self.current(&to) {
+                Some(kit) if self.has_backup(&kit.location) => complete.push(to),
+                Some(_) => causes
+                    .push(format!("no usable backup for the offline key is confirmed in {to}")),
+                None => causes.push(format!("no current rebuild kit is confirmed in {to}")),
+            }
+        }
+        // Any directory may be the only one that is off the hosts, so all must be complete.
+        if causes.is_empty() || !self.spec.stores.is_empty() && !complete.is_empty() {
+            return Ok(complete.join(" or "));
         }
         Err((causes.join("; "), CREATE))
     }
@@ -150,8 +155,10 @@ impl<'a> Evidence<'a> {
                 })
         };
         // The location of another host's directory starts with `HOST:`.
-        let there =
-            self.listings.iter().filter(|it| it.store.dir().to_string_lossy().ends_with(location));
+        let there = self.listings.iter().filter(|it| {
+            let label = it.store.dir().to_string_lossy();
+            label.strip_suffix(location).is_some_and(|host| host.is_empty() || host.ends_with(':'))
+        });
         there.flat_map(|it| &it.inventory.backups).any(is_usable)
     }
 }

@@ -21,11 +21,11 @@ fn soak_the_kit_follows_revocations_and_readiness_follows_the_kit() -> Result<()
     ))?;
     managed.ended(&["pki", "init", "--spec", "cluster.toml"], 0)?;
     // With `renew`, the workstation needs its own copy of the hosts' secrets.
-    let copies = managed.root().join("pki/host-files");
-    fs::create_dir_all(&copies)?;
-    let mut copy = std::process::Command::new("cp");
-    copy.args(["--parents", &credentials]).args([managed.root().join("hosts.key"), copies]);
-    ensure!(copy.status()?.success());
+    for file in [managed.root().join("hosts.key"), credentials.into()] {
+        let copy = managed.root().join("pki/host-files").join(file.strip_prefix("/")?);
+        fs::create_dir_all(copy.with_file_name(""))?;
+        fs::copy(file, copy)?;
+    }
     managed.ended(&["apply"], 0)?;
     managed.ended(&["pki", "issue", "app", "--for", "client"], 0)?;
     status_has(&managed, REBUILD, r#""ready":true"#)?;
