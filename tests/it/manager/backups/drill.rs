@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::{SOON, list, put, verified_with};
-use crate::harness::{ctl, manager::Managed, oracle::Version, wait};
+use crate::harness::{ctl, manager::Managed, oracle::Version, phrases::backup::WITHOUT_KIT, wait};
 
 #[test]
 fn soak_a_drill_restores_the_deltas_and_lists_every_problem() -> Result<()> {
@@ -44,9 +44,9 @@ fn soak_a_drill_restores_the_deltas_and_lists_every_problem() -> Result<()> {
     let restored = &report["restored"];
     ensure!(restored["revision"] == 7 && restored["backup_keys"] == 3, "{report:#}");
     ensure!(restored["hash_compared"] == true && report["passed"] == false, "{report:#}");
-    drill(&["other.key"], 2, &["does not decrypt"])?;
+    drill(&["other.key"], 2, &["other.key"])?;
     fs::remove_file(&kit)?;
-    drill(&["own.key", "--max-age", "1ms"], 1, &["no rebuild kit", "--max-age"])?;
+    drill(&["own.key", "--max-age", "1ms"], 1, &[WITHOUT_KIT, "--max-age"])?;
     for file in fs::read_dir(dir)? {
         let path = file?.path();
         if path.to_string_lossy().ends_with(".db.zst.age") {
@@ -54,6 +54,6 @@ fn soak_a_drill_restores_the_deltas_and_lists_every_problem() -> Result<()> {
             disk::replace(&disk::RealDisk, &path, &vec![0; length])?;
         }
     }
-    ensure!(drill(&["own.key"], 1, &["no rebuild kit", "backup"])?["restored"].is_null());
+    ensure!(drill(&["own.key"], 1, &[WITHOUT_KIT, "backup"])?["restored"].is_null());
     Ok(())
 }

@@ -10,6 +10,7 @@ use crate::harness::{
     ctl, http,
     manager::Managed,
     oracle::{self, Kind, Version},
+    phrases::backup::LOWER_LEVEL,
     ports::Port,
     skip, wait,
 };
@@ -67,7 +68,7 @@ fn soak_a_server_that_its_user_cannot_run_lowers_the_level_until_it_is_fixed() -
         for command in [&["status"][..], &["doctor", "--output", "json"]] {
             let said = managed.run(command)?;
             let text = said.out + &said.err;
-            ensure!(text.contains(&shown) && text.contains("only at level") == is_lower, "{text}");
+            ensure!(text.contains(&shown) && text.contains(LOWER_LEVEL) == is_lower, "{text}");
         }
         wait::until_blocking(SOON, "the metric has the level", || {
             let page = http::request("GET", &port.url(), "/metrics")?.body;
