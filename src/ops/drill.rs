@@ -136,7 +136,7 @@ fn run(
         ..DrillReport::default()
     };
     match source.kit() {
-        Ok(kit) => report.kit = Some(check_kit(&kit, source.store.keyring(), &mut report.problems)),
+        Ok(kit) => report.kit = Some(check_kit(&kit, source.store.keyring(), &mut report)),
         Err(error) => report.problems.push(error.to_string()),
     }
     match restore(&source, scratch, environment, &mut report.warnings) {
@@ -151,14 +151,18 @@ fn run(
     Ok(report)
 }
 
-fn check_kit(kit: &RebuildKit, keyring: &Keyring, problems: &mut Vec<String>) -> KitReport {
+fn check_kit(kit: &RebuildKit, keyring: &Keyring, report: &mut DrillReport) -> KitReport {
+    let DrillReport { problems, warnings, .. } = report;
     let spec = spec::parse(Path::new(&kit.spec_source), &kit.spec).inspect_err(|errors| {
         problems.push(format!(
             "cannot read the stored spec; use the cluster's version of etcd-manager: {errors}"
         ));
     });
+    if spec.as_ref().is_ok_and(|loaded| loaded.spec.renewal.is_none()) {
+        warnings.push("the spec lacks `renew = true` under [tls], so new hosts have to be set up manually (docs/guides/backup/restore.md#restore-into-a-new-cluster)".to_owned());
+    }
     if kit.ca.is_none() {
-        problems.push("the rebuild kit has no CA. Set `include-ca = true` under [backup], and run `etcd-manager apply` on the machine that has the CA".to_owned());
+        problems.push("the rebuild kit has no CA. Run `etcd-manager backup setup URL` on the machine that has the CA".to_owned());
     }
     let archive = kit.ca.as_ref().and_then(|ca| {
         CaArchive::decrypt(ca, keyring).inspect_err(|error| problems.push(error.to_string())).ok()

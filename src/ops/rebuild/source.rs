@@ -84,6 +84,11 @@ pub enum SourceError {
         location.display()
     )]
     InvalidKit { location: PathBuf, cause: String },
+    #[error(
+        "all backups are damaged in {} ({cause}). Pass another copy of the backups to --from",
+        location.display()
+    )]
+    AllDamaged { location: PathBuf, cause: String },
 }
 
 impl From<SourceError> for Failure {
@@ -97,6 +102,7 @@ impl From<SourceError> for Failure {
             SourceError::Unreadable { .. }
             | SourceError::NoBackups(_)
             | SourceError::NoKit(_)
+            | SourceError::AllDamaged { .. }
             | SourceError::InvalidKit { .. } => FAILED,
         };
         Self::new(code, error.to_string())
@@ -189,9 +195,17 @@ impl RebuildSource {
         self.read_latest(now, |_| Ok(()))
     }
 
-    /// Like [`Self::latest`], but reads the backup and its deltas.
-    pub fn check_latest(&self, now: SystemTime) -> Result<RestorePoint<'_>, Failure> {
-        self.read_latest(now, |point| self.backups.catalog.check(&point.route()))
+    /// Fails if the listing shows that every backup is damaged or incomplete.
+    pub fn require_intact_backup(&self) -> Result<(), SourceError> {
+        let mut backups = self.backups.catalog.listed_backups();
+        if backups.clone().any(|backup| backup.whole().is_some()) {
+            return Ok(());
+        }
+        let cause = backups.find_map(|it| {
+            Some(format!("{}: {}", it.id, it.manifest.as_ref().err().or(it.fault.as_ref())?))
+        });
+        let location = self.store.dir().to_owned();
+        Err(SourceError::AllDamaged { location, cause: cause.unwrap_or_default() })
     }
 
     /// Like [`Self::latest`], but writes the state to a new snapshot file.
@@ -211,6 +225,7 @@ impl RebuildSource {
         now: SystemTime,
         read: impl Fn(&RestorePoint<'_>) -> io::Result<()>,
     ) -> Result<RestorePoint<'_>, Failure> {
+        self.require_intact_backup()?;
         let selector = &RestorePointSelector::default();
         let needs_verified = self.backups.catalog.listed_backups().any(|it| it.verified.is_some());
         let request = PointRequest { selector, needs_verified, time: TimeRule::LastKnown, now };
