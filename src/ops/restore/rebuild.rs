@@ -98,7 +98,6 @@ impl Rebuild<'_> {
             return Ok(outcome);
         }
         let (stored, _) = self.open()?;
-        stored.warnings.iter().for_each(|text| reporter.error(&format!("warning: {text}")));
         self.check_lost().await?;
         let job = Job { arguments, spec, backups: &stored.backups, is_new: true, environment };
         let (source, file) = job.announce_without_agent(job.select()?, reporter)?;
