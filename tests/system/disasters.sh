@@ -364,6 +364,7 @@ refusals() {
     write 2 later; cp -p "$work/rebuild.json" "$home/pki"
     expect 0 "${restore[@]}" --confirm-lost
     expect 2 "${restore[@]}" --confirm-lost
+    back_up
     expect 5 init prod 10.0.0.2 "${from_nas[@]}"
     expect 0 apply
     serves 2
