@@ -26,6 +26,8 @@ use crate::ui::Ui;
 
 /// How long a command that also works offline looks for an agent.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
+/// How long a command waits for its change to reach the backups.
+const KIT_MAX: Duration = Duration::from_secs(10);
 
 /// Exchanges records for a command that also works offline. A failure is only a note.
 pub(crate) async fn exchange_if_reachable(
@@ -68,12 +70,11 @@ pub(crate) async fn update_stored_ca(found: &PkiLocation, environment: &Environm
     }
     let agent = tokio::time::timeout(CONNECT_MAX, Box::pin(any_agent(found, &store))).await;
     drop(store);
-    let sent = match agent.ok().flatten() {
-        Some(mut agent) => send::send(&mut agent, &found.dir, spec, environment, ui).await,
-        None => Err(SendError::NoAnswer),
-    };
-    if let Err(error) = sent {
+    let Ok(Some(mut agent)) = agent else { return ui.error(&SendError::NoAnswer.warning()) };
+    if let Err(error) = send::send(&mut agent, &found.dir, spec, environment, ui).await {
         ui.error(&error.warning());
+    } else if let Err(Failure { text, .. }) = send::await_kit(&mut agent, KIT_MAX).await {
+        ui.error(&format!("warning: a rebuild from the backups may lack this change: {text}"));
     }
 }
 

@@ -10,11 +10,12 @@ use wire::agentpb::{StoreCaRequest, StoreCaResponse, agent_client::AgentClient};
 
 use super::{ArchiveError, CaArchive, hosts_keyring};
 use crate::{
-    environment::Environment, host_files::HostFiles, provision::enrol::ledger::Ledger,
-    reporter::Reporter,
+    connect, environment::Environment, host_files::HostFiles, outcome::Failure,
+    provision::enrol::ledger::Ledger, reporter::Reporter,
 };
 
 const ANSWER_MAX: Duration = Duration::from_secs(20);
+const POLL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, thiserror::Error)]
 pub enum SendError {
@@ -95,6 +96,28 @@ pub async fn send(
     let EncryptedCa { fingerprint, recipients, digest, data: content } = encrypted;
     let request = StoreCaRequest { fingerprint, recipients, digest, data: content.into() };
     call(agent, request).await.map(drop)
+}
+
+/// Waits until the agents confirm that the backups have the current rebuild kit. Returns their summary,
+/// or `None` without `include-ca`.
+pub async fn await_kit(
+    agent: &mut AgentClient<Channel>,
+    limit: Duration,
+) -> Result<Option<String>, Failure> {
+    let deadline = tokio::time::Instant::now() + limit;
+    while let Some(report) = connect::status(agent).await?.backup.and_then(|it| it.rebuild)
+        && report.configured
+    {
+        if report.ready {
+            return Ok(Some(report.summary));
+        }
+        if tokio::time::Instant::now() >= deadline {
+            let text = format!("the cluster is {}. See `etcd-manager status`", report.summary);
+            return Err(Failure::failed(text));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    Ok(None)
 }
 
 async fn call(

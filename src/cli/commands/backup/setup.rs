@@ -29,7 +29,6 @@ use crate::{
 
 /// How long the agents may take to store the rebuild kit after the backup.
 const KIT_MAX: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
 pub(crate) struct SetupArgs {
@@ -115,19 +114,8 @@ async fn back_up(
     if outcome.code() != OK {
         return Ok(outcome);
     }
-    let deadline = tokio::time::Instant::now() + KIT_MAX;
-    while let Some(report) = connect::status(agent).await?.backup.and_then(|it| it.rebuild)
-        && report.configured
-    {
-        if report.ready {
-            note(&format!("The cluster {}.", report.summary), output, ui);
-            break;
-        }
-        if tokio::time::Instant::now() >= deadline {
-            let text = format!("the cluster is {}. See `etcd-manager status`", report.summary);
-            return Err(Failure::failed(text));
-        }
-        tokio::time::sleep(POLL).await;
+    if let Some(summary) = send::await_kit(agent, KIT_MAX).await? {
+        note(&format!("The cluster {summary}."), output, ui);
     }
     Ok(outcome)
 }

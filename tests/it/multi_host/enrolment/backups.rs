@@ -79,7 +79,13 @@ fn soak_a_joined_host_gets_its_key_and_the_stored_ca_follows_a_rotation() -> Res
     ensure!(refused.err.contains("age1"), "{refused:?}");
     run(0, "etcd-manager spec --write cluster.toml && etcd-manager user add web --prefix /web/")?;
     run(0, "mv other.key offline.key && etcd-manager backup create")?;
-    await_stored_ca(&site)
+    await_stored_ca(&site)?;
+
+    let stored = run(0, "etcd-manager pki revoke app")?;
+    ensure!(!stored.err.contains("rebuild"), "{stored:?}");
+    let unstored = run(0, "mv nas gone && touch nas && etcd-manager pki revoke web")?;
+    ensure!(unstored.err.contains("rebuild"), "{unstored:?}");
+    Ok(())
 }
 
 #[test]
