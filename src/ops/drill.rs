@@ -29,6 +29,9 @@ use crate::{
 const KIT_LAG_MAX: Duration = Duration::from_secs(48 * 60 * 60);
 /// The difference between two clocks that is not reported.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(5 * 60);
+/// An interrupted drill waits this many times for its work to stop.
+const STOP_ROUNDS: u32 = 20;
+const STOP_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone)]
 pub struct DrillRequest {
@@ -102,23 +105,32 @@ async fn in_temporary_dir(
             parent.display()
         ))
     })?;
-    let (sender, finished) = oneshot::channel();
+    let (sender, mut finished) = oneshot::channel();
     let (environment, scratch) = (environment.clone(), dir.clone());
     // Unlike a blocking task, a thread does not delay the exit. Its child processes die with it.
     std::thread::spawn(move || drop(sender.send(run(&request, &scratch, &environment))));
     let result = tokio::select! {
-        result = finished => result.ok(),
+        result = &mut finished => Some(result),
         _ = interrupt.recv() => None,
         _ = terminate.recv() => None,
     };
     #[expect(clippy::disallowed_methods, reason = "a test member may still hold its lock")]
     let remove = || std::fs::remove_dir_all(&dir);
-    // The first attempt can race with a writer.
-    remove().or_else(|_| remove()).map_err(|error| {
+    if result.is_none() {
+        // The work still creates files. Removing them makes it fail, unless it is in a long step.
+        for _ in 0..STOP_ROUNDS {
+            drop(remove());
+            if tokio::time::timeout(STOP_INTERVAL, &mut finished).await.is_ok() {
+                break;
+            }
+        }
+    }
+    let removed = if dir.exists() { remove() } else { Ok(()) };
+    removed.map_err(|error| {
         let dir = dir.display();
         Failure::failed(format!("cannot remove {dir}: {error}. Delete it: it has decrypted data"))
     })?;
-    result.unwrap_or_else(|| Err(Failure::failed("the drill was interrupted")))
+    result.and_then(Result::ok).unwrap_or_else(|| Err(Failure::failed("the drill was interrupted")))
 }
 
 fn run(
