@@ -10,7 +10,7 @@ use crate::harness::{manager::Managed, s3::S3, wait};
 const REBUILD: &str = "/backup/rebuild";
 
 #[test]
-fn soak_the_kit_follows_revocations_and_readiness_follows_the_kit() -> Result<()> {
+fn soak_the_kit_follows_certificates_and_readiness_follows_the_kit() -> Result<()> {
     let (s3, managed) = (S3::start("127.0.0.1")?, Managed::new(1, "")?);
     keygen(&managed, "hosts.key")?;
     let (offline, credentials) = (keygen(&managed, "offline.key")?, s3.credentials());
@@ -27,7 +27,6 @@ fn soak_the_kit_follows_revocations_and_readiness_follows_the_kit() -> Result<()
         fs::copy(file, copy)?;
     }
     managed.ended(&["apply"], 0)?;
-    managed.ended(&["pki", "issue", "app", "--for", "client"], 0)?;
     status_has(&managed, REBUILD, r#""ready":true"#)?;
 
     let drill = |key| ["backup", "verify", "--from", "backups", "--key-file", key];
@@ -39,7 +38,8 @@ fn soak_the_kit_follows_revocations_and_readiness_follows_the_kit() -> Result<()
     ensure!(managed.ended(&drill("hosts.key"), 1)?.contains(&offline));
 
     s3.fail("deny put")?;
-    managed.ended(&["pki", "revoke", "app"], 0)?;
+    managed.ended(&["pki", "issue", "app", "--for", "client"], 0)?;
+    managed.ended(&["apply"], 0)?;
     status_has(&managed, REBUILD, r#""ready":false"#)?;
     status_has(&managed, "/warnings", "AccessDenied")?;
     ensure!(managed.ended(&["doctor", "--output", "json"], 0)?.contains("rebuild"));
