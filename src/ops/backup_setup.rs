@@ -1,5 +1,5 @@
 //! Prepares encrypted off-host backups, for `init --backup-to` and `backup setup`: the edit of
-//! `[backup]`, the offline key and the hosts' secrets. It contacts neither a host nor the store. Existing
+//! `[backup]`, the offline key and the hosts' secrets. It contacts no host. Existing
 //! keys are reused, so that a repeated command produces the same spec.
 
 #[cfg(test)]
@@ -20,7 +20,7 @@ use crate::{
     ca_archive::{self, ArchiveError},
     environment::CONFIG_DIR,
     host_files::{FileError, HostFiles, is_single_machine, read_file, write_file},
-    outcome::{Failure, USAGE},
+    outcome::{Failure, REFUSED, USAGE},
     provision::enrol::tokens::shown,
 };
 
@@ -144,7 +144,7 @@ impl BackupSetup {
         if let Some(file) = request.credentials_file {
             let stores = backup.into_iter().flat_map(|it| it.stores.clone());
             for url in stores.chain(destination.parse::<StoreUrl>().ok()) {
-                check_credentials(&url, file, disk)?;
+                open_store(&url, file, disk)?;
             }
             let path = backup.and_then(|it| it.credentials_file.clone()).unwrap_or_else(|| {
                 let path = path_on_hosts(spec, &format!("{}-store.env", spec.name));
@@ -162,6 +162,28 @@ impl BackupSetup {
         let after = edited(before, (!is_listed).then_some(destination.as_str()), keys)?;
         let credentials_file = request.credentials_file.map(Path::to_owned);
         Ok(Self { after, files, destination, credentials_file })
+    }
+
+    /// Tests new credentials on the stores that `before` uses, because replacing the hosts' file
+    /// takes effect without an apply, and so without the agents' test.
+    pub fn check_replacement(&self, before: &ClusterSpec, disk: &dyn Disk) -> Result<(), Failure> {
+        let (Some(file), Some(backup)) = (&self.credentials_file, &before.backup) else {
+            return Ok(());
+        };
+        let Some(path) = &backup.credentials_file else { return Ok(()) };
+        if !self.files.iter().any(|it| it.is_new() && it.on_hosts.as_ref() == Some(path)) {
+            return Ok(());
+        }
+        for url in &backup.stores {
+            if let Err(error) = open_store(url, file, disk)?.probe() {
+                let (file, path) = (shown(file), path.display());
+                let text = format!(
+                    "{file} does not work for {url}: {error}\nNothing was changed. Correct the file. If only the hosts can reach the store, install it untested with `etcd-manager apply --ssh root --copy {file}={path}`"
+                );
+                return Err(Failure::new(REFUSED, text));
+            }
+        }
+        Ok(())
     }
 
     /// Writes the secrets. Call it before the spec is saved, so that no spec names a lost key.
@@ -216,11 +238,11 @@ fn destination(
     Ok((text.to_owned(), spec.backup.iter().flat_map(|it| &it.to).any(|it| it == Path::new(text))))
 }
 
-/// Checks the file without this machine's environment, which the hosts do not have.
-fn check_credentials(url: &StoreUrl, file: &Path, disk: &dyn Disk) -> Result<(), SetupError> {
+/// Uses the file without this machine's environment, which the hosts do not have.
+fn open_store(url: &StoreUrl, file: &Path, disk: &dyn Disk) -> Result<Bucket, SetupError> {
     let credentials = Credentials::load(url, disk, Some(file), &Variables::default());
     let bucket = credentials.and_then(|it| Bucket::open(url, &it));
-    bucket.map(drop).map_err(|error| SetupError::Credentials(Box::new(error)))
+    bucket.map_err(|error| SetupError::Credentials(Box::new(error)))
 }
 
 /// The content for a key file that does not exist yet, and the public key that encrypts.

@@ -14,6 +14,7 @@ use ops::{
     planning,
     provision::{
         enrol::{ledger::Ledger, tokens::shown},
+        pending_rebuild,
         ssh::{self, Setup, SshOptions},
     },
     reporter::{Output, Reporter},
@@ -52,6 +53,7 @@ pub(super) async fn run(
     let how = &arguments.how;
     let (agent_options, output) = (&how.request.agent_options, how.request.output);
     let base = edit_spec::base(how, ui).await?;
+    pending_rebuild::check_none(&base.before.spec, &*environment.disk)?;
     let ca = Ledger::find(&base.before.spec)?.map(|ledger| ledger.pki);
     if !base.has_file() || ca.is_none() && base.before.spec.pki.is_some() {
         let text = "cannot set up backups here: run this command in the directory with the cluster's spec file and CA, or pass --file";
@@ -71,6 +73,7 @@ pub(super) async fn run(
         report_files(&setup, "would write", output, ui);
         return Ok(Outcome::Done);
     }
+    setup.check_replacement(&base.before.spec, &*environment.disk)?;
     setup.write(&*environment.disk)?;
     report_files(&setup, "wrote", output, ui);
     if how.no_apply {

@@ -23,7 +23,7 @@ use wire::agentpb::{CertificatesRequest, agent_client::AgentClient};
 use crate::{
     certificates::{
         locate::{PkiDirArgs, PkiLocation},
-        revoke,
+        records, revoke,
     },
     edit_spec::EditArgs,
     ui::Ui,
@@ -295,6 +295,7 @@ impl<'a> Credentials<'a> {
                 }
             });
         }
+        Box::pin(records::update_stored_ca(pki, self.environment, ui)).await;
         self.discard()
     }
 

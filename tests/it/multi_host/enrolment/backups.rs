@@ -83,7 +83,7 @@ fn soak_a_joined_host_gets_its_key_and_the_stored_ca_follows_a_rotation() -> Res
 
     let stored = run(0, "etcd-manager pki revoke app")?;
     ensure!(!stored.err.contains("rebuild"), "{stored:?}");
-    let unstored = run(0, "mv nas gone && touch nas && etcd-manager pki revoke web")?;
+    let unstored = run(0, "mv nas gone && touch nas && etcd-manager user remove web")?;
     ensure!(unstored.err.contains("rebuild"), "{unstored:?}");
     Ok(())
 }
