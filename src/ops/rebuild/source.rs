@@ -80,6 +80,10 @@ pub enum SourceError {
     )]
     NoKit(String),
     #[error(
+        "{location} has no rebuild kit (rebuild.json.age). It continues an earlier cluster: `--from {earlier}` uses that one, without the changes since"
+    )]
+    SuccessorWithoutKit { location: String, earlier: String },
+    #[error(
         "cannot use the rebuild kit in {}: {cause}. Pass another copy of the backups to --from",
         location.display()
     )]
@@ -102,6 +106,7 @@ impl From<SourceError> for Failure {
             SourceError::Unreadable { .. }
             | SourceError::NoBackups(_)
             | SourceError::NoKit(_)
+            | SourceError::SuccessorWithoutKit { .. }
             | SourceError::AllDamaged { .. }
             | SourceError::InvalidKit { .. } => FAILED,
         };
@@ -165,13 +170,22 @@ impl RebuildSource {
     /// Reads the rebuild kit, and checks that it belongs to the same cluster as the backups.
     pub fn kit(&self) -> Result<RebuildKit, SourceError> {
         let kit = self.store.read_kit().map_err(|cause| self.kit_error(cause))?;
-        let kit = kit.ok_or_else(|| SourceError::NoKit(self.store.dir().display().to_string()))?;
+        let kit = kit.ok_or_else(|| self.no_kit())?;
         let latest = self.backups.catalog.listed_backups().find_map(|it| it.manifest.as_ref().ok());
         if latest.is_some_and(|manifest| manifest.uuid != kit.uuid) {
             let cause = format!("it belongs to another cluster, {} ({})", kit.cluster, kit.uuid);
             return Err(SourceError::InvalidKit { location: self.store.dir().to_owned(), cause });
         }
         Ok(kit)
+    }
+
+    fn no_kit(&self) -> SourceError {
+        let location = self.store.dir().display().to_string();
+        let others = self.backups.of_other_clusters.iter().filter_map(Span::of);
+        match others.max_by_key(|span| span.last.at_s) {
+            Some(span) => SourceError::SuccessorWithoutKit { location, earlier: span.location },
+            None => SourceError::NoKit(location),
+        }
     }
 
     fn kit_error(&self, cause: io::Error) -> SourceError {
