@@ -3,7 +3,8 @@
 #
 # Usage, as root: disasters.sh SCENARIO PROGRAMS ETCD [WEED]
 #
-# SCENARIO is smoke, guide, stock, joined or refusals. PROGRAMS is the directory of our three programs, and ETCD that of a
+# SCENARIO is smoke, guide, stock, joined, variations or refusals.
+# PROGRAMS is the directory of our three programs, and ETCD that of a
 # stock etcd and etcdctl. WEED is the SeaweedFS binary, which `guide` and `joined` need.
 set -u
 scenario=$1 programs=$(realpath "$2") etcd=$(realpath "$3") weed=${4:-}
@@ -167,7 +168,9 @@ single_host() {
 smoke() {
     start 1
     single_host
-    wipe 1; start 1; replace_workstation
+    wipe 1; start 1
+    expect 5 apply --ssh root; mentions EMPTY; untouched 1
+    replace_workstation
     expect 0 backup verify "${from_nas[@]}"
     expect 0 init prod 10.0.0.1 "${from_nas[@]}"
     expect 0 restore --ssh root --key-file offline.key --confirm-lost

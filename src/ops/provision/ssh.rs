@@ -166,6 +166,9 @@ pub async fn prepare(
     let enrolled = hosts.iter().filter(|host| host.survey.is_enrolled).map(Host::name);
     pending_rebuild::check_hosts(spec, enrolled, &*environment.disk)?;
     show(&prepared.hosts, setup, reporter)?;
+    if setup.only.is_none() && !setup.is_adoption && hosts.iter().all(Host::is_new) {
+        pending_rebuild::check_first_hosts(spec, &*environment.disk)?;
+    }
     if setup.is_dry_run {
         return Ok(prepared);
     }

@@ -155,6 +155,7 @@ impl Recovered {
         });
         vec![
             ("spec revision", self.kit.spec_revision.to_string()),
+            ("revocations", self.kit.revoked.len().to_string()),
             ("CA fingerprint", listed(self.fingerprint.clone())),
             ("hosts", listed(moves)),
             ("programs", listed(programs)),
@@ -171,7 +172,11 @@ impl Recovered {
         if self.fingerprint.is_none() {
             return Ok(());
         }
+        let old_pki = context::load()?.find(&self.stored.name).and_then(|it| it.pki.clone());
         self.remove_old_context().await?;
+        // A surviving PKI directory may know of revocations that never reached the backups.
+        let old = old_pki.and_then(|dir| pki::ledger::Ledger::read(&*environment.disk, &dir).ok());
+        let revoked = old.map(|ledger| ledger.revoked_of_people()).unwrap_or_default();
         let (disk, enrolments) = (&*environment.disk, Ledger { pki: self.pki.clone() });
         let store = Store::open(environment.disk.clone(), &self.pki, &*environment.clock)?;
         let hosts = if self.pending.is_some() { Hosts::Lost } else { Hosts::Running };
@@ -183,7 +188,7 @@ impl Recovered {
             if !enrolments.is_in_use() {
                 pending.revoked.extend(ledger.of_hosts().map(|it| it.serial.clone()));
             }
-            pending.revoked.extend(ledger.revoked_of_people());
+            pending.revoked.extend([revoked, ledger.revoked_of_people()].concat());
             pending.save(disk)?;
         }
         let spec = &self.loaded.spec;
@@ -270,6 +275,7 @@ impl Recovered {
 
 /// Fails unless some state is readable. It need not be the latest, because `restore` can select another.
 fn check_any_state(source: &RebuildSource, environment: &Environment) -> Result<(), Failure> {
+    source.require_intact_backup()?;
     let (selector, now) = (&RestorePointSelector::latest_restorable(), environment.clock.wall());
     let request = PointRequest { selector, needs_verified: false, time: TimeRule::LastKnown, now };
     let backups = &source.backups;

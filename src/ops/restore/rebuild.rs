@@ -241,7 +241,7 @@ impl Rebuild<'_> {
         if let Some(last) = stored.backups.catalog.last_recorded() {
             let time = humantime::format_rfc3339_seconds(last.taken());
             reporter.error(&format!(
-                "The backups end at {time}. An unknown number of later changes will be missing."
+                "The backups end at {time}. All changes after the selected state will be missing, including an unknown number that were never uploaded."
             ));
         }
         reporter.error("The old cluster does not answer this machine, which does not prove that it has stopped. If it runs again, two clusters accept writes.");
