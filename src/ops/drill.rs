@@ -96,6 +96,7 @@ async fn in_temporary_dir(
 ) -> Result<DrillReport, Failure> {
     let (mut interrupt, mut terminate) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut hangup = signal(SignalKind::hangup())?;
     let parent = std::env::temp_dir();
     let dir = parent.join(format!("etcd-manager-drill-{}", uuid::Uuid::new_v4().simple()));
     let dir = environment.disk.create_dir_all(&dir).and_then(|()| dir.canonicalize());
@@ -113,6 +114,7 @@ async fn in_temporary_dir(
         result = &mut finished => Some(result),
         _ = interrupt.recv() => None,
         _ = terminate.recv() => None,
+        _ = hangup.recv() => None,
     };
     #[expect(clippy::disallowed_methods, reason = "a test member may still hold its lock")]
     let remove = || std::fs::remove_dir_all(&dir);
@@ -213,11 +215,12 @@ fn restore(
             "cannot start a test member: {program} is missing. Install etcd-node next to etcd-manager"
         )));
     }
-    let bytes = host::rebuild_bytes(source.latest(environment.clock.wall())?.bytes);
+    let bytes =
+        host::rebuild_bytes(source.latest(environment.clock.wall()).map_err(for_drill)?.bytes);
     backup::require_free_space(&*environment.disk, scratch, bytes)
         .map_err(|error| Failure::failed(format!("{error}. Set TMPDIR to another directory")))?;
     let snapshot = scratch.join("snapshot.db");
-    let point = source.unpack_latest(environment, &snapshot)?;
+    let point = source.unpack_latest(environment, &snapshot).map_err(for_drill)?;
     let (manifest, id, revision) = (point.manifest, point.manifest.id, point.state.revision);
     warnings.extend(point.note);
     warnings
@@ -245,6 +248,14 @@ fn restore(
         at_ms,
         age_ms,
     })
+}
+
+/// A refusal of the catalog can suggest options that the drill does not have.
+fn for_drill(mut failure: Failure) -> Failure {
+    if ["--revision", "--id"].iter().any(|option| failure.text.contains(option)) {
+        failure.text.push_str("\nThose options are for `etcd-manager restore`. If the cluster is running, run `etcd-manager backup create` and repeat the drill");
+    }
+    failure
 }
 
 /// Quotes the end of the member's log, which is about to be removed.

@@ -56,7 +56,12 @@ pub enum SourceError {
     InvalidUrl(String),
     #[error("{0}. Pass the cluster's offline key to --key-file")]
     KeyFile(#[from] KeyFileError),
-    #[error("cannot read {}: {cause}", location.display())]
+    #[error(
+        "key file {} is not a regular file. Save the key in a file with mode 0600, for example in /dev/shm, and pass that to --key-file",
+        .0.display()
+    )]
+    KeyNotAFile(PathBuf),
+    #[error("cannot read {}: {cause}. Check the location and, for an object store, its endpoint, the credentials and the network", location.display())]
     Unreadable { location: PathBuf, cause: io::Error },
     #[error(
         "{} has no backups. Pass a destination of the cluster's `[backup]` section to --from",
@@ -100,6 +105,7 @@ impl From<SourceError> for Failure {
         let code = match error {
             SourceError::InvalidUrl(_)
             | SourceError::KeyFile(_)
+            | SourceError::KeyNotAFile(_)
             | SourceError::UnknownCluster { .. }
             | SourceError::SeveralClusters(_)
             | SourceError::WrongKey { .. } => USAGE,
@@ -120,6 +126,9 @@ impl RebuildSource {
         request: &SourceRequest<'_>,
         environment: &Environment,
     ) -> Result<Self, SourceError> {
+        if request.key_file.metadata().is_ok_and(|it| !it.is_file()) {
+            return Err(SourceError::KeyNotAFile(request.key_file.to_owned()));
+        }
         let keyring = Keyring::load(&*environment.disk, request.key_file, &[])?;
         let (stores, skipped) = stores(request, environment)?;
         let mut warnings = Vec::from_iter(skipped);
@@ -142,16 +151,14 @@ impl RebuildSource {
                 listings.push(listed);
             }
         }
+        if spans.len() > 1 {
+            spans.iter_mut().zip(&listings).for_each(|(span, listed)| span.add_kit(&listed.store));
+        }
         let Some(index) = select(&spans) else {
             return Err(no_selection(request, &spans, others));
         };
         let (span, listed) = (spans.swap_remove(index), listings.swap_remove(index));
-        warnings.extend(spans.iter().map(|earlier| {
-            format!(
-                "using {}, which continues an earlier cluster of this name. To use that one, pass `--from {}`",
-                span.location, earlier.location
-            )
-        }));
+        warnings.extend(spans.iter().map(|earlier| span.warning_about(earlier)));
         let key_file = request.key_file.to_owned();
         if let Err(cause) = keyring.opens(&span.recipients) {
             let object = format!("the latest backup in {}", span.location);
@@ -286,12 +293,15 @@ fn list(store: Store, warnings: &mut Vec<String>) -> io::Result<ListedLocation> 
 struct Span {
     location: String,
     cluster: String,
-    /// The oldest backup.
+    /// The oldest backup since the last restore or recovery.
     first: BackupId,
     /// The last state in a backup or a delta.
     last: BackupId,
     /// The public keys of the latest backup.
     recipients: Vec<String>,
+    /// The serial numbers of the hosts' issuers, and the revoked ones, if the kit was read.
+    issuers: BTreeSet<String>,
+    revoked: BTreeSet<String>,
 }
 
 impl Span {
@@ -303,18 +313,41 @@ impl Span {
         Some(Self {
             location: store.dir().display().to_string(),
             cluster: name.or_else(|| backup::cluster_of(store.directory_name()))?.to_owned(),
-            first: ids().min()?,
+            first: ids().min_by_key(|id| (std::cmp::Reverse(id.epoch), *id))?,
+            issuers: BTreeSet::new(),
+            revoked: BTreeSet::new(),
             last: ids().chain(inventory.deltas.iter().map(|(id, _)| id.end)).max()?,
             recipients: latest.map(|manifest| manifest.recipients.clone()).unwrap_or_default(),
         })
     }
 
-    /// A rebuilt cluster has the same name and key, and starts later and at a far higher revision. A
-    /// cluster that was created empty, or that ran alongside, does not.
+    /// An unreadable kit adds no evidence. It is reported if its cluster is selected.
+    fn add_kit(&mut self, store: &Store) {
+        if let Ok(Some(kit)) = store.read_kit() {
+            self.issuers = kit.issuers.values().flat_map(|it| it.values().cloned()).collect();
+            self.revoked = kit.revoked;
+        }
+    }
+
+    fn warning_about(&self, earlier: &Self) -> String {
+        let (own, other) = (&self.location, &earlier.location);
+        if earlier.last.at_s <= self.first.at_s {
+            return format!(
+                "using {own}, which continues an earlier cluster of this name. Pass `--from {other}` to use that one, or delete it once it is no longer needed"
+            );
+        }
+        let time = humantime::format_rfc3339_seconds(earlier.last.taken());
+        format!(
+            "using {own}, but the cluster that it replaced HAS RUN SINCE THE REBUILD: {other} has a state of {time}. Its later writes are not included. Stop and wipe its hosts"
+        )
+    }
+
+    /// A rebuilt cluster has the same name and key, and starts at a far higher revision. If the two
+    /// ran at the same time, it must also have revoked the earlier hosts, which a mere copy has not.
     fn continues(&self, earlier: &Self) -> bool {
         self.cluster == earlier.cluster
             && self.recipients.iter().any(|key| earlier.recipients.contains(key))
-            && self.first.at_s >= earlier.last.at_s
+            && (self.first.at_s >= earlier.last.at_s || !self.revoked.is_disjoint(&earlier.issuers))
             && self.first.revision.saturating_sub(earlier.last.revision) >= RESTORE_BUMP
     }
 }
@@ -355,7 +388,25 @@ mod tests {
         let [first, last] =
             [0, 1].map(|end| BackupId { epoch: 1, revision: revisions[end], at_s: times[end] });
         let (cluster, recipients) = ("prod".to_owned(), vec!["key".to_owned()]);
-        Span { location: String::new(), cluster, first, last, recipients }
+        Span {
+            location: String::new(),
+            cluster,
+            first,
+            last,
+            recipients,
+            issuers: BTreeSet::new(),
+            revoked: BTreeSet::new(),
+        }
+    }
+
+    #[test]
+    fn a_replaced_cluster_that_runs_again_is_reported_and_not_selected() {
+        let serials = || BTreeSet::from(["0a".to_owned()]);
+        let old = Span { issuers: serials(), ..span([10, 50], [1, 50]) };
+        let rebuilt = Span { revoked: serials(), ..span([30, 40], [2 * RESTORE_BUMP; 2]) };
+        assert!(rebuilt.warning_about(&old).contains("HAS RUN"));
+        assert!(!rebuilt.warning_about(&span([10, 20], [1, 50])).contains("HAS RUN"));
+        assert_eq!(select(&[old, rebuilt]), Some(1));
     }
 
     #[test]

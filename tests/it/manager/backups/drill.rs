@@ -45,6 +45,7 @@ fn soak_a_drill_restores_the_deltas_and_lists_every_problem() -> Result<()> {
     ensure!(restored["revision"] == 7 && restored["backup_keys"] == 3, "{report:#}");
     ensure!(restored["hash_compared"] == true && report["passed"] == false, "{report:#}");
     drill(&["other.key"], 2, &["other.key"])?;
+    drill(&["/dev/null"], 2, &["regular"])?;
     fs::remove_file(&kit)?;
     drill(&["own.key", "--max-age", "1ms"], 1, &[WITHOUT_KIT, "--max-age"])?;
     for file in fs::read_dir(dir)? {
