@@ -10,7 +10,7 @@ use ops::{
     outcome::{Failure, OK, Outcome},
     planning::{RenderedPlan, plan_of, source},
     provision::{
-        enrol, pending_rebuild,
+        enrol, lost_cluster, pending_rebuild,
         ssh::{self, Prepared, Setup},
     },
     reporter::{Output, Reporter},
@@ -81,6 +81,13 @@ pub(crate) async fn apply_loaded(
             hello.version,
             control::BUILD
         ));
+    }
+    if let Some(refusal) = lost_cluster::refusal(&loaded.spec)?
+        && let Ok(status) = connect::status(&mut agent).await
+        && status.cluster.is_empty()
+        && status.destroyed.is_none()
+    {
+        return Err(refusal);
     }
     let reviewed = confirm::before_apply(&mut agent, &loaded, ui).await?;
     let default = how.deadline.unwrap_or_default().saturating_add(TIMEOUT_DEFAULT);

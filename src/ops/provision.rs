@@ -4,6 +4,7 @@
 
 pub mod enrol;
 pub mod join;
+pub mod lost_cluster;
 pub mod pending_rebuild;
 pub mod readdress;
 pub mod ssh;

@@ -308,6 +308,14 @@ joined() {
         expect 0 restore --key-file offline.key --confirm-lost
         serves $host
     done
+    # A host that joins again does not get an empty cluster unasked.
+    wipe 3; start 3
+    expect 0 token 10.0.0.3
+    join_host 3
+    expect 5 apply; mentions EMPTY
+    rm "$home/pki/enrolment/@created.json"
+    sed -i '/^\[auth\]/,$d' "$home/cluster.toml"
+    expect 0 apply
 }
 
 # unusable TEXT OPTION...: the drill and the rebuild both fail with this text, and the rebuild writes nothing.

@@ -83,7 +83,7 @@ pub fn status_table(report: &StatusReport, view: &StatusView) -> String {
 /// The next step if the agent names none.
 fn default_advice(report: &StatusReport, problems: &Problems) -> Option<Advice> {
     if report.cluster.is_empty() {
-        let text = "to take over a running cluster, use `etcd-manager adopt`. To create one";
+        let text = "to take over a running cluster, use `etcd-manager adopt`. To get a lost one back, use `etcd-manager restore`. To create an empty one";
         return report.destroyed.is_none().then(|| Advice::run(text, "apply"));
     }
     if report.goal.is_some() || (report.rebuilding.is_some() && problems.agents.is_empty()) {

@@ -10,8 +10,12 @@ use wire::agentpb::{StoreCaRequest, StoreCaResponse, agent_client::AgentClient};
 
 use super::{ArchiveError, CaArchive, hosts_keyring};
 use crate::{
-    connect, environment::Environment, host_files::HostFiles, outcome::Failure,
-    provision::enrol::ledger::Ledger, reporter::Reporter,
+    connect,
+    environment::Environment,
+    host_files::HostFiles,
+    outcome::Failure,
+    provision::{enrol::ledger::Ledger, lost_cluster},
+    reporter::Reporter,
 };
 
 const ANSWER_MAX: Duration = Duration::from_secs(20);
@@ -79,6 +83,7 @@ pub async fn send(
     reporter: &mut dyn Reporter,
 ) -> Result<(), SendError> {
     let Environment { disk, clock, .. } = environment;
+    lost_cluster::mark_created(pki, &**disk).map_err(ArchiveError::from)?;
     let archive = CaArchive::collect(&Store::open(disk.clone(), pki, &**clock)?, spec)?;
     let recipients = spec.backup.as_ref().map_or(&[][..], |backup| &backup.recipients);
     let encrypted = archive.encrypt(recipients, &hosts_keyring(&**disk, pki, spec)?)?;

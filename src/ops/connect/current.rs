@@ -97,7 +97,8 @@ async fn from_agents(file: &Path, agent_options: &AgentOptions) -> Result<Curren
 pub(super) fn no_cluster(file: &Path) -> Failure {
     let advice = "This machine has no agent and no current context. To use a running cluster, \
                   pass `--agent HOST` or run `etcd-manager context add --agent HOST`. To select \
-                  a saved context, run `etcd-manager context use NAME`.";
+                  a saved context, run `etcd-manager context use NAME`. To replace a lost \
+                  workstation, see docs/guides/repair/disasters.md.";
     without_file(file, advice)
 }
 

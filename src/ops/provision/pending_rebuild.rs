@@ -96,26 +96,6 @@ pub fn check_none(spec: &ClusterSpec, disk: &dyn Disk) -> Result<(), Failure> {
     Err(Failure::new(REFUSED, text))
 }
 
-/// Call this if all hosts of the spec are empty. Fails if they replace those of a cluster that keeps
-/// its CA with its backups, because its applications would trust the empty cluster.
-pub(super) fn check_first_hosts(spec: &ClusterSpec, disk: &dyn Disk) -> Result<(), Failure> {
-    let is_rebuildable = spec.backup.as_ref().is_some_and(|backup| backup.include_ca);
-    if !is_rebuildable || PendingRebuild::find(spec, disk)?.is_some() {
-        return Ok(());
-    }
-    let Some(enrolments) = Ledger::find(spec)? else { return Ok(()) };
-    for issuer in pki::ledger::Ledger::read(disk, &enrolments.pki)?.of_hosts() {
-        if enrolments.read(disk, &issuer.holder)?.is_some_and(|record| record.was_enrolled) {
-            let text = format!(
-                "no host was changed: cluster {0} had enrolled hosts, but all hosts of the spec are empty, so this would create an EMPTY cluster. To get the data back, run `etcd-manager init {0} HOST... --from URL --key-file FILE` in an empty directory (docs/guides/repair/rebuild.md). To start again without data, run `etcd-manager context remove {0}`, then `init` there without --from",
-                spec.name
-            );
-            return Err(Failure::new(REFUSED, text));
-        }
-    }
-    Ok(())
-}
-
 /// During a rebuild, fails if one of the `enrolled` hosts was enrolled earlier. Starting its agent
 /// would revive the old cluster.
 pub(super) fn check_hosts<'a>(

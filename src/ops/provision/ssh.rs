@@ -37,7 +37,7 @@ use crate::{
     connect::options::AgentOptions,
     environment::Environment,
     outcome::{Failure, REFUSED},
-    provision::{enrol, pending_rebuild, workstation},
+    provision::{enrol, lost_cluster, pending_rebuild, workstation},
     reporter::{Output, Reporter},
 };
 
@@ -161,14 +161,18 @@ pub async fn prepare(
     if has_new && !setup.is_adoption {
         enrol::check_can_enrol(spec)?;
     }
+    if setup.only.is_none()
+        && !setup.is_adoption
+        && hosts.iter().all(Host::is_new)
+        && let Some(refusal) = lost_cluster::refusal(spec)?
+    {
+        return Err(refusal);
+    }
     let mut prepared = Prepared::default();
     prepared.hosts.extend(hosts.iter().map(HostPlan::of));
     let enrolled = hosts.iter().filter(|host| host.survey.is_enrolled).map(Host::name);
     pending_rebuild::check_hosts(spec, enrolled, &*environment.disk)?;
     show(&prepared.hosts, setup, reporter)?;
-    if setup.only.is_none() && !setup.is_adoption && hosts.iter().all(Host::is_new) {
-        pending_rebuild::check_first_hosts(spec, &*environment.disk)?;
-    }
     if setup.is_dry_run {
         return Ok(prepared);
     }
