@@ -3,7 +3,14 @@
 //! Every agent checks every destination, so the kit does not depend on one host's access. An agent
 //! writes only after it has caught up with the leader agent, and only if the stored kit differs.
 
-use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use backup::{KIT_VERSION, Keyring, RebuildKit, Store};
 use control::ControlState;
@@ -23,7 +30,9 @@ use crate::{
 };
 
 /// The interval at which an unchanged kit is read again.
-const RECHECK: Duration = Duration::from_secs(10 * 60);
+const RECHECK: Duration = Duration::from_secs(60);
+/// The time that `doctor` waits for an object store.
+const READ_MAX: Duration = Duration::from_secs(10);
 /// An older kit is rewritten, so that a bucket's lifecycle rules do not delete it.
 const AGE_MAX_MS: u64 = 24 * 60 * 60 * 1000;
 const PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -164,6 +173,20 @@ async fn update(cluster: &Arc<AgentContext>, to: &Destination) -> Result<KitRepo
     }
     let kit = RebuildKit { ca_bundle, written_ms: cluster.now_ms(), ..kit };
     let (dir, host) = (store.dir().to_owned(), cluster.host.name().unwrap_or("local").to_owned());
+    let is_on_host = match to {
+        Destination::Directory(to) => {
+            let mut own: Vec<PathBuf> = spec.nodes.iter().map(|it| it.data_dir.clone()).collect();
+            own.extend(["/".into(), cluster.host.settings.state_dir.clone()]);
+            let path = to.clone();
+            dirs::in_dir(cluster, &dir, WRITE_MAX, move || Ok(shares_file_system(&path, &own)))
+                .await?
+        }
+        Destination::Store(url) => {
+            // The kit's own read reports a store that fails.
+            drop(timeout(READ_MAX, has_listed_backup(cluster, url)).await);
+            false
+        }
+    };
     let work = move || refresh(&store.with_keyring(keyring), &kit, &host);
     let is_stored = match to {
         Destination::Directory(_) => dirs::in_dir(cluster, &dir, WRITE_MAX, work).await?,
@@ -173,7 +196,61 @@ async fn update(cluster: &Arc<AgentContext>, to: &Destination) -> Result<KitRepo
         }
     };
     let location = dir.display().to_string();
-    Ok(KitReport { location, stamp: is_stored.then(|| stamp(&state)), failure: None })
+    Ok(KitReport {
+        location,
+        stamp: is_stored.then(|| stamp(&state)),
+        checked_ms: cluster.now_ms(),
+        is_on_host,
+        failure: None,
+    })
+}
+
+fn shares_file_system(dir: &Path, others: &[PathBuf]) -> bool {
+    let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
+    let own = dir.ancestors().find_map(device);
+    others.iter().any(|other| device(other) == own)
+}
+
+/// Checks the newest backup in this agent's cached listing of a store, if it has one. A lost backup
+/// makes the uploader list the store again, and refill it.
+async fn has_listed_backup(cluster: &AgentContext, url: &StoreUrl) -> Result<bool, BackupError> {
+    let newest = cluster.backups.store_listings.lock().get(url).and_then(|listing| {
+        Some((
+            listing.store.clone(),
+            listing.inventory.backups.iter().find_map(backup::Backup::whole)?.id,
+        ))
+    });
+    let Some((store, id)) = newest else { return Ok(true) };
+    let found = remote::blocking(move || Ok(store.find(id)?)).await?;
+    let is_there = found.is_some_and(|it| it.whole().is_some());
+    *cluster.backups.store_checks.lock() += u64::from(!is_there);
+    Ok(is_there)
+}
+
+/// Reads the kit and the newest manifest from each object store now. Returns the faults.
+pub(crate) async fn check_stores(cluster: &AgentContext) -> Vec<String> {
+    let uuid = cluster.control.state().serving_lineage().map(|it| it.uuid.to_string());
+    let (Some(uuid), Ok(Some(spec))) = (uuid, cluster.spec()) else { return Vec::new() };
+    let Some(desired) = spec.backup.as_ref().filter(|it| it.include_ca) else { return Vec::new() };
+    let (name, uuid) = (&spec.name, &uuid);
+    let checks = desired.stores.iter().map(|url| async move {
+        let read = async {
+            let (bucket, _) = remote::open(cluster, desired, url).await?;
+            let store = Store::remote(cluster.host.settings.disk.clone(), &bucket, name, uuid)
+                .with_keyring(dirs::keyring(cluster, desired).await?);
+            let has_kit = remote::blocking(move || Ok(store.read_kit()?.is_some())).await?;
+            Ok::<_, BackupError>((has_kit, has_listed_backup(cluster, url).await?))
+        };
+        let cause = match timeout(READ_MAX, Box::pin(read)).await {
+            Ok(Ok((true, true))) => return None,
+            Ok(Ok((false, _))) => format!("{} is missing", backup::KIT_FILE),
+            Ok(Ok((true, false))) => "its latest backup is missing or damaged".to_owned(),
+            Ok(Err(error)) => error.to_string(),
+            Err(_elapsed) => format!("no answer within {READ_MAX:?}"),
+        };
+        Some(format!("cannot confirm a rebuild from {url}: {cause}"))
+    });
+    futures::future::join_all(checks).await.into_iter().flatten().collect()
 }
 
 /// The kit of a serving cluster, without its time and CA bundle.

@@ -6,8 +6,9 @@ use spec::ClusterSpec;
 use tonic::{Code, Status};
 use wire::agentpb::{DiagnoseRequest, DiagnoseResponse};
 
-use super::{Subject, collect, examine};
+use super::{Check, Finding, Subject, collect, examine};
 use crate::{
+    backups::kit::check_stores,
     cluster::AgentContext,
     group::connection::{self, Target},
     progress::{forwarded, precondition},
@@ -40,7 +41,13 @@ pub(crate) async fn answer(
         let files = tokio::task::spawn_blocking(move || collect(&subject)).await;
         serde_json::to_string(&files.map_err(|error| Status::internal(error.to_string()))?)
     } else {
-        serde_json::to_string(&Box::pin(examine(subject)).await)
+        let (mut diagnosis, faults) =
+            tokio::join!(Box::pin(examine(subject)), Box::pin(check_stores(cluster)));
+        let remedy = "check the object store, then run `etcd-manager backup create`";
+        let finding = |text| Finding::warning(Check::Backups, text, remedy).on(own);
+        diagnosis.findings.extend(faults.into_iter().map(finding));
+        diagnosis.answered_ms = cluster.now_ms();
+        serde_json::to_string(&diagnosis)
     };
     Ok(DiagnoseResponse { json: json.map_err(|error| Status::internal(error.to_string()))? })
 }

@@ -1,5 +1,7 @@
 //! Decides whether the cluster could be rebuilt after the loss of all hosts. Pure.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use backup::{Backup, ListedLocation};
 use base::certificates::EncryptedCa;
 use control::ControlState;
@@ -9,8 +11,12 @@ use spec::BackupSpec;
 
 use crate::{backups::kit::stamp, hosts::HostAnswer};
 
-const SET_UP: &str = "Run `etcd-manager backup setup URL --ssh USER` on the workstation";
+const SET_UP: &str = "Run `etcd-manager backup setup URL --ssh USER` on the workstation, with `--credentials-file FILE` if the store needs credentials";
 const SEND_CA: &str = "Run `etcd-manager apply` on the workstation that has the CA";
+const ON_HOSTS: &str = "every backup directory is on a host's root or data file system";
+const MOUNT: &str = "Mount storage from another machine there, or add an object store with `etcd-manager backup setup`";
+const WAIT: &str =
+    "Check again in a few seconds. The agents update it automatically while they have a quorum";
 const CREATE: &str = "Run `etcd-manager backup create`";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,7 +24,7 @@ const CREATE: &str = "Run `etcd-manager backup create`";
 pub struct RebuildReport {
     /// Whether the spec sets `include-ca`.
     pub configured: bool,
-    /// Whether one object store, or else every directory, has a backup, the current kit and the current CA.
+    /// Whether one object store, or else every mounted directory, has a backup, the current kit and the current CA.
     pub ready: bool,
     /// Whether that destination is an object store. A directory may be on a host's own disk.
     pub off_host: bool,
@@ -89,6 +95,9 @@ impl<'a> Evidence<'a> {
     pub(super) fn warnings(&self, uploads: &[UploadReport], is_busy: bool) -> Vec<String> {
         let ca = self.ca_fault().filter(|_| self.spec.include_ca && !is_busy);
         let mut warnings = Vec::from_iter(ca.map(|cause| format!("{cause}. {SEND_CA}")));
+        if self.spec.include_ca && self.destinations().is_empty() {
+            warnings.push(format!("{ON_HOSTS}. {MOUNT}"));
+        }
         for (host, to, kit) in &self.kits {
             let is_covered = |it: &UploadReport| {
                 it.url == *to && (it.failure.is_some() || self.current(to).is_some())
@@ -106,22 +115,35 @@ impl<'a> Evidence<'a> {
     /// Names the destinations that have everything, or else a cause and its remedy.
     fn complete_destination(&self) -> Result<String, (String, &'static str)> {
         if !self.spec.include_ca {
-            return Err(("the backups do not include the CA".to_owned(), SET_UP));
+            let cause = if self.spec.stores.is_empty() {
+                "off-host backups are not set up"
+            } else {
+                "the backups do not include the CA"
+            };
+            return Err((format!("{cause} (see `backup setup`)"), SET_UP));
         }
         if let Some(cause) = self.ca_fault() {
             return Err((cause.to_owned(), SEND_CA));
         }
-        // A directory must not hide an incomplete object store.
-        let mut all: Vec<String> = self.spec.stores.iter().map(ToString::to_string).collect();
+        let all = self.destinations();
         if all.is_empty() {
-            all.extend(self.spec.to.iter().map(|dir| dir.display().to_string()));
+            return Err((ON_HOSTS.to_owned(), MOUNT));
         }
+        let mut remedy = CREATE;
         let (mut complete, mut causes) = (Vec::new(), Vec::new());
         for to in all {
             match self.current(&to) {
-                Some(kit) if self.has_backup(&kit.location) => complete.push(to),
+                Some(kit) if self.has_backup(&kit.location) => {
+                    let at = UNIX_EPOCH + Duration::from_millis(kit.checked_ms);
+                    complete
+                        .push(format!("{to} (checked {})", humantime::format_rfc3339_seconds(at)));
+                }
                 Some(_) => causes
                     .push(format!("no usable backup for the offline key is confirmed in {to}")),
+                None if self.kits.iter().any(|it| it.1 == to && it.2.stamp.is_some()) => {
+                    causes.push(format!("the rebuild kit in {to} is being updated"));
+                    remedy = WAIT;
+                }
                 None => causes.push(format!("no current rebuild kit is confirmed in {to}")),
             }
         }
@@ -129,7 +151,16 @@ impl<'a> Evidence<'a> {
         if causes.is_empty() || !self.spec.stores.is_empty() && !complete.is_empty() {
             return Ok(complete.join(" or "));
         }
-        Err((causes.join("; "), CREATE))
+        Err((causes.join("; "), remedy))
+    }
+
+    /// The object stores, or else the directories that no host has on its own file system.
+    fn destinations(&self) -> Vec<String> {
+        if !self.spec.stores.is_empty() {
+            return self.spec.stores.iter().map(ToString::to_string).collect();
+        }
+        let all = self.spec.to.iter().map(|dir| dir.display().to_string());
+        all.filter(|to| !self.kits.iter().any(|it| it.1 == to && it.2.is_on_host)).collect()
     }
 
     fn ca_fault(&self) -> Option<&'static str> {
@@ -184,7 +215,7 @@ mod tests {
             (None, kit("new"), "not stored", 1),
             (Some(ca("f0", "age1a")), kit("new"), "is outdated", 1),
             (Some(ca("f1", "age1b")), kit("new"), "earlier recipients", 1),
-            (Some(ca("f1", "age1a")), kit("old"), "no current rebuild kit", 0),
+            (Some(ca("f1", "age1a")), kit("old"), "being updated", 0),
             (Some(ca("f1", "age1a")), failed, "no current rebuild kit", 1),
             (Some(ca("f1", "age1a")), kit("new"), "no usable backup", 0),
         ] {

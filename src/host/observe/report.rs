@@ -113,6 +113,10 @@ pub struct KitReport {
     pub location: String,
     /// Identifies the control state that the kit was found to match.
     pub stamp: Option<String>,
+    /// When the kit was read, in milliseconds since 1970.
+    pub checked_ms: u64,
+    /// Whether it is a directory on the host's root or data file system.
+    pub is_on_host: bool,
     pub failure: Option<String>,
 }
 

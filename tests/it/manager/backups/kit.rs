@@ -14,11 +14,12 @@ fn soak_the_kit_follows_certificates_and_readiness_follows_the_kit() -> Result<(
     let (s3, managed) = (S3::start("127.0.0.1")?, Managed::new(1, "")?);
     keygen(&managed, "hosts.key")?;
     let (offline, credentials) = (keygen(&managed, "offline.key")?, s3.credentials());
-    managed.write_spec(&format!(
+    let spec = format!(
         "[tls]\nmode = 'managed'\nrenew = true\n[backup]\nto = ['backups', 's3://one']\n\
          credentials-file = '{credentials}'\nkey-file = 'hosts.key'\nrecipients = '{offline}'\n\
          include-ca = true\n"
-    ))?;
+    );
+    managed.write_spec(&spec)?;
     managed.ended(&["pki", "init", "--spec", "cluster.toml"], 0)?;
     // With `renew`, the workstation needs its own copy of the hosts' secrets.
     for file in [managed.root().join("hosts.key"), credentials.into()] {
@@ -50,5 +51,16 @@ fn soak_the_kit_follows_certificates_and_readiness_follows_the_kit() -> Result<(
     }
     managed.ended(&["backup", "create"], 0)?;
     await_drill()?;
-    status_has(&managed, REBUILD, r#""ready":true"#)
+    status_has(&managed, REBUILD, r#""ready":true"#)?;
+
+    // `doctor` reads the store itself.
+    s3.fail("deny get")?;
+    let findings = managed.ended(&["doctor", "--output", "json"], 0)?;
+    ensure!(findings.contains("from s3://one: "), "{findings}");
+    s3.fail("")?;
+
+    // A directory next to the data does not count.
+    managed.write_spec(&spec.replace(", 's3://one'", ""))?;
+    managed.ended(&["apply"], 0)?;
+    status_has(&managed, "/backup/rebuild/remedy", "Mount")
 }
