@@ -34,7 +34,9 @@ END
         printf 'AWS_%s\n' ENDPOINT_URL=http://10.0.0.100:8333 REGION=us-east-1 ACCESS_KEY_ID=$user SECRET_ACCESS_KEY=open-sesame |
             install -m 600 /dev/stdin "$safe/$user.env"
     done
-    "${outside[@]}" "$weed" -logtostderr server -s3 -dir="$dir" -ip=127.0.0.1 -ip.bind=127.0.0.1 -s3.ip.bind=10.0.0.100 \
+    # SeaweedFS names sockets in /tmp after its ports, so concurrent tests need their own /tmp.
+    env -C "${weed%/*}" unshare -m sh -c 'mount -t tmpfs tmpfs /tmp && exec "$@"' sh \
+        "${outside[@]}" ./weed -logtostderr server -s3 -dir="$dir" -ip=127.0.0.1 -ip.bind=127.0.0.1 -s3.ip.bind=10.0.0.100 \
         -master.telemetry=false -master.peers=none -master.volumeSizeLimitMB=64 -volume.max=100 -volume.minFreeSpace=0 \
         -s3.config="$dir/users" -s3.port.iceberg=0 -s3.localSocket="$dir/s3.sock" -filer.localSocket="$dir/filer.sock" >"$dir/log" 2>&1 &
     background+=" $!"
