@@ -306,6 +306,9 @@ joined() {
         write $((host - 1)) "for-$host"; back_up
         wipe $((host - 1)); start $host; replace_workstation
         expect 0 init prod 10.0.0.$host --from s3://acme/etcd --credentials-file store.env --key-file offline.key
+        cp "$safe/reader.env" "$home/pki/host-files/etc/etcd-manager/prod-store.env"
+        expect 5 restore --key-file offline.key --dry-run; mentions prod-store.env
+        cp "$safe/store.env" "$home/pki/host-files/etc/etcd-manager/prod-store.env"
         join_host $host
         expect 0 restore --key-file offline.key --confirm-lost
         serves $host

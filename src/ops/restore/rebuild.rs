@@ -1,7 +1,7 @@
 //! Finishes the rebuild that `init --from` has prepared. No host changes until the backup has been
 //! read and the loss confirmed. The cluster stays closed until it has the data and the revocations.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use backup::RebuildKit;
 use futures::future::try_join_all;
@@ -15,7 +15,9 @@ use wire::agentpb::{CertificatesRequest, HelloRequest, RecoverRequest, agent_cli
 
 use super::{Job, RestoreRequest, admission, form, upload, warnings};
 use crate::{
+    backup_setup::open_store,
     ca_archive,
+    host_files::HostFiles,
     certificates::{self, Contact},
     connect::{self, options::AgentOptions, tunnel},
     environment::Environment,
@@ -70,6 +72,10 @@ pub(super) enum Refusal {
         "nothing was restored: the new hosts already have a cluster that no restore has created. Remove it with `etcd-manager destroy`, then run the same command again"
     )]
     Occupied,
+    #[error(
+        "no host was changed: the store credentials for the new hosts do not work for {url}: {cause}. Replace {file}, then run the same command again. If they work only from the hosts, pass `--ssh USER --copy {file}={path}`, or copy the file to each host and delete it here"
+    )]
+    StoreCredentials { url: String, cause: String, file: String, path: String },
 }
 
 impl From<Refusal> for Failure {
@@ -107,6 +113,7 @@ impl Rebuild<'_> {
         {
             return Err(Refusal::Unprotected.into());
         }
+        self.check_store_credentials()?;
         let setup = Setup::new(spec, &arguments.ssh, agent_options, arguments.output);
         if arguments.dry_run {
             Box::pin(ssh::prepare(Setup { is_dry_run: true, ..setup }, environment, reporter))
@@ -208,6 +215,29 @@ impl Rebuild<'_> {
         pending.addresses.extend(survivors::addresses(&old));
         pending.add_revocations(&kit);
         Ok((source, kit))
+    }
+
+    /// Tests the recovered credentials before the first host gets them, unless `--copy` replaces them.
+    fn check_store_credentials(&self) -> Result<(), Failure> {
+        let disk = &*self.environment.disk;
+        let Some(backup) = &self.spec.backup else { return Ok(()) };
+        let Some(on_hosts) = &backup.credentials_file else { return Ok(()) };
+        let local = HostFiles::of(&self.pending.pki).local(on_hosts);
+        let mut copied = self.arguments.ssh.copy.iter().filter_map(|it| it.rsplit('=').next());
+        if !local.exists()
+            || copied.any(|it| Path::new(it).file_name() == on_hosts.file_name())
+            || !self.pending.new_issuers(disk)?.is_empty()
+        {
+            return Ok(());
+        }
+        for url in &backup.stores {
+            if let Err(cause) = open_store(url, &local, disk)?.probe() {
+                let (url, cause) = (url.to_string(), cause.to_string());
+                let (file, path) = (shown(&local), on_hosts.display().to_string());
+                return Err(Refusal::StoreCredentials { url, cause, file, path }.into());
+            }
+        }
+        Ok(())
     }
 
     async fn check_lost(&self) -> Result<(), Failure> {
