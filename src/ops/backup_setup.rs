@@ -239,7 +239,11 @@ fn destination(
 }
 
 /// Uses the file without this machine's environment, which the hosts do not have.
-pub(crate) fn open_store(url: &StoreUrl, file: &Path, disk: &dyn Disk) -> Result<Bucket, SetupError> {
+pub(crate) fn open_store(
+    url: &StoreUrl,
+    file: &Path,
+    disk: &dyn Disk,
+) -> Result<Bucket, SetupError> {
     let credentials = Credentials::load(url, disk, Some(file), &Variables::default());
     let bucket = credentials.and_then(|it| Bucket::open(url, &it));
     bucket.map_err(|error| SetupError::Credentials(Box::new(error)))

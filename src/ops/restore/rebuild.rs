@@ -17,10 +17,10 @@ use super::{Job, RestoreRequest, admission, form, upload, warnings};
 use crate::{
     backup_setup::open_store,
     ca_archive,
-    host_files::HostFiles,
     certificates::{self, Contact},
     connect::{self, options::AgentOptions, tunnel},
     environment::Environment,
+    host_files::HostFiles,
     outcome::{Failure, OK, Outcome, REFUSED, USAGE},
     provision::{
         enrol::tokens::shown,
