@@ -47,7 +47,10 @@ fn soak_a_drill_restores_the_deltas_and_lists_every_problem() -> Result<()> {
     drill(&["other.key"], 2, &["other.key"])?;
     drill(&["/dev/null"], 2, &["regular"])?;
     fs::remove_file(&kit)?;
-    drill(&["own.key", "--max-age", "1ms"], 1, &[WITHOUT_KIT, "--max-age"])?;
+    // The time of a delta is rounded up to a second.
+    wait::until_blocking(SOON, "the data is too old", || {
+        drill(&["own.key", "--max-age", "1ms"], 1, &[WITHOUT_KIT, "--max-age"])
+    })?;
     for file in fs::read_dir(dir)? {
         let path = file?.path();
         if path.to_string_lossy().ends_with(".db.zst.age") {

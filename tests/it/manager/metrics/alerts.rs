@@ -206,7 +206,12 @@ fn soak_a_failing_object_store_fires_its_alert() -> Result<()> {
         format!("to = [\"backups\", \"s3://one\"]\ncredentials-file = \"{}\"", s3.credentials());
     hosts.write_spec(&format!("{SPEC}{store}\n"))?;
     let cluster = Monitored::of(hosts)?;
-    ensure_answered(&cluster.prometheus, &cluster.hosts, &["Next certificate expiry"])?;
+    let need_tls = [
+        "Next certificate expiry",
+        "etcd_manager_rebuild_configured",
+        "etcd_manager_rebuild_ready",
+    ];
+    ensure_answered(&cluster.prometheus, &cluster.hosts, &need_tls)?;
     s3.fail("down")?;
     let program = oracle::tool(Version::V35, "etcdctl")?;
     let put = ["--endpoints=http://10.0.34.15:2379", "put", "key", "value"];

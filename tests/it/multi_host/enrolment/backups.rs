@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 
 use super::{APPLY, site::Site};
 use crate::{
-    harness::{hosts::OPERATOR, wait},
+    harness::{hosts::OPERATOR, mount::SmallDisk, wait},
     multi_host::SOON,
 };
 
@@ -56,6 +56,7 @@ fn init_writes_nothing_for_bad_backup_options_and_keeps_its_keys() -> Result<()>
 #[test]
 fn soak_a_joined_host_gets_its_key_and_the_stored_ca_follows_a_rotation() -> Result<()> {
     let site = Site::new(1)?;
+    let _nas = SmallDisk::mount(&site.root.join("work/nas"), "4g")?;
     let run = |code, script: &str| site.expect(code, OPERATOR, script);
     run(0, &format!("etcd-manager init prod 10.0.34.15 --auth --backup-to {NAS} && {NO_BALLAST}"))?;
     site.join(0, 15)?;
@@ -83,7 +84,8 @@ fn soak_a_joined_host_gets_its_key_and_the_stored_ca_follows_a_rotation() -> Res
 
     let stored = run(0, "etcd-manager pki revoke app")?;
     ensure!(!stored.err.contains("rebuild"), "{stored:?}");
-    let unstored = run(0, "mv nas gone && touch nas && etcd-manager user remove web")?;
+    let unstored =
+        run(0, "mv nas/etcd nas/gone && touch nas/etcd && etcd-manager user remove web")?;
     ensure!(unstored.err.contains("rebuild"), "{unstored:?}");
     Ok(())
 }
@@ -91,6 +93,7 @@ fn soak_a_joined_host_gets_its_key_and_the_stored_ca_follows_a_rotation() -> Res
 #[test]
 fn soak_a_running_cluster_opts_in_without_ssh() -> Result<()> {
     let site = Site::new(1)?;
+    let _nas = SmallDisk::mount(&site.root.join("work/nas"), "4g")?;
     let run = |code, script: &str| site.expect(code, OPERATOR, script);
     site.init("10.0.34.15 --auth")?;
     site.join(0, 15)?;
