@@ -405,6 +405,7 @@ variations() {
     expect 0 apply --ssh root
     expect 0 backup create
     eventually "a backup is stored" compgen -G "$work/nas/etcd/*/*.db.zst.age"
+    eventually "the kit is stored" compgen -G "$work/nas/etcd/*/rebuild.json.age"
     open=$(basename "$(compgen -G "$work/nas/etcd/*/*.db.zst.age" | head -n 1)" .db.zst.age)
     cp -r "$work/nas/etcd" "$work/nas/open"
     printf '[auth]\nenabled = true\n' >>"$home/cluster.toml"
