@@ -143,6 +143,13 @@ fn lost_records_before_synced_ones_are_not_taken_for_a_torn_tail() {
 
 #[test]
 fn records_appended_during_a_read_are_not_taken_for_damage() {
+    // A single run often misses the race.
+    for _ in 0..10 {
+        read_during_appends();
+    }
+}
+
+fn read_during_appends() {
     let (disk, mut wal) = new_wal(4 * 1024 * 1024);
     let count = || read_live(&disk, dir(), &mark(0, 0)).unwrap().entries.len();
     std::thread::scope(|scope| {
