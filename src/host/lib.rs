@@ -65,7 +65,9 @@ pub use storage::scratch::clear_member;
 pub use storage::stock_member::UpkeepError;
 pub use tasks::convert::CONVERSION_MAX;
 pub use tasks::error::TaskError;
-pub use tasks::leader::{LeaderTransferError, MOVE_LEADER_MAX, MOVE_LEADER_PAUSE, hand_over};
+pub use tasks::leader::{
+    LeaderTransferError, MOVE_LEADER_MAX, MOVE_LEADER_PAUSE, hand_over, transfer_leadership,
+};
 
 pub use recovery::promise::follow_fences;
 pub use recovery::rebuild::{

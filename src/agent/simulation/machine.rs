@@ -67,6 +67,13 @@ impl Machine for FakeMachine {
         Box::new(EtcdClient { world: self.world.clone(), from: self.index, endpoints })
     }
 
+    fn transfer_leadership(&self, leader: &Launch, target: MemberId) -> Result<(), BoxError> {
+        let mut world = self.world.lock();
+        let from = world.nodes.iter().position(|it| it.name == leader.environment["ETCD_NAME"]);
+        let from = from.filter(|it| world.can_reach(self.index, *it)).ok_or("unreachable")?;
+        world.move_leader(from, target)
+    }
+
     fn node_names(&self) -> Vec<String> {
         let mut world = self.world.lock();
         // Each round of the reconciler calls this. A loop that never waits would stop simulated time.

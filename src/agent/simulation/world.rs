@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-use base::Epoch;
+use base::{Epoch, MemberId};
 use control::simulation::Replica;
 use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -126,6 +126,17 @@ impl World {
     pub(super) fn serving(&self, index: usize) -> Option<&Generation> {
         let stored = self.nodes[index].active_member()?;
         self.generations.get(&stored.epoch).filter(|it| it.leader.is_some())
+    }
+
+    pub(super) fn is_etcd_leader(&self, index: usize) -> bool {
+        self.serving(index).and_then(|it| it.leader).is_some_and(|id| self.nodes[index].holds(id))
+    }
+
+    pub(super) fn move_leader(&mut self, from: usize, to: MemberId) -> Result<(), host::BoxError> {
+        let etcd = self.serving(from).filter(|_| self.is_etcd_leader(from));
+        let epoch = etcd.ok_or("etcdserver: not leader")?.epoch;
+        self.generations.get_mut(&epoch).unwrap().leader = Some(to);
+        Ok(())
     }
 
     pub(super) fn crash_agent(&mut self, index: usize) {

@@ -20,6 +20,7 @@ pub trait Machine: std::fmt::Debug + Send + Sync {
         request: &FenceRequest,
     ) -> (Result<Attestation, String>, Option<Epoch>);
     fn membership_client(&self, members: &[Launch]) -> Box<dyn MembershipClient>;
+    fn transfer_leadership(&self, leader: &Launch, target: MemberId) -> Result<(), BoxError>;
     fn node_names(&self) -> Vec<String>;
     fn running_member(&self, node: &str) -> Option<(ClusterId, MemberId)>;
     fn reset_backoff(&self);

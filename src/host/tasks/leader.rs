@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use base::MemberId;
-use client::{Client, ClientError};
+use client::{Client, ClientError, ClientOptions};
+use spec::Launch;
 use tokio::time::Instant;
+
+use crate::{error::BoxError, host::Host, member_client::cluster::client_of};
 
 /// Longest wait for a leadership transfer.
 pub const MOVE_LEADER_MAX: Duration = Duration::from_secs(5);
@@ -38,4 +41,19 @@ pub async fn hand_over(client: &Client, target: MemberId) -> Result<String, Lead
         }
         tokio::time::sleep(MOVE_LEADER_PAUSE).await;
     }
+}
+
+/// Connects to the member that was started with `leader`, on any host, and calls [`hand_over`].
+pub async fn transfer_leadership(
+    host: &Host,
+    leader: &Launch,
+    target: MemberId,
+) -> Result<(), BoxError> {
+    #[cfg(feature = "simulation")]
+    if let Some(machine) = host.machine.get() {
+        return machine.transfer_leadership(leader, target);
+    }
+    let options = ClientOptions { request_timeout: MOVE_LEADER_MAX, ..ClientOptions::default() };
+    hand_over(&client_of(host, std::slice::from_ref(leader), options)?, target).await?;
+    Ok(())
 }

@@ -63,13 +63,7 @@ impl FakeMachine {
                 node.stop();
                 (node.disk.member, node.record) = (None, None);
             }
-            Task::MoveLeader { to } => {
-                let leads = world
-                    .serving(index)
-                    .filter(|it| it.leader.is_some_and(|id| world.nodes[index].holds(id)));
-                let epoch = leads.ok_or("etcdserver: not leader")?.epoch;
-                world.generations.get_mut(&epoch).unwrap().leader = Some(*to);
-            }
+            Task::MoveLeader { to } => world.move_leader(index, *to)?,
             Task::Install { choice, .. } => self.install(&mut world.nodes[index], choice)?,
             _ => return self.run_recovery_task(world, task),
         }
