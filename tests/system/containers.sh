@@ -78,6 +78,11 @@ boot() {
     ip link add eth0 address "$(printf 02:00:00:00:00:%02x "$at")" netns "$switch-$at" type veth peer name "v$at" netns $switch
     ip -n $switch link set "v$at" master br0 up
     ip -n "$switch-$at" link set lo up; ip -n "$switch-$at" addr add "10.0.0.$at/24" dev eth0; ip -n "$switch-$at" link set eth0 up
+    power_on "$at"
+}
+# A container exits when it reboots. This starts it again with the same disk and a new boot ID.
+power_on() {
+    local at=$1 dir=$work/$1
     in_own_cgroup systemd-nspawn --quiet -D "$dir/root" -M "$switch-$at" --register=no --keep-unit --resolv-conf=off --link-journal=no \
         --network-namespace-path="/run/netns/$switch-$at" --bind="$work/nas:/mnt/nas" --boot --console=pipe </dev/null >"$dir/console" 2>&1 &
     nspawn[$at]=$!
