@@ -68,13 +68,14 @@ pub use config_warnings::check_agent_file;
 pub use error::AgentError;
 pub use escape::escape_controls;
 pub use group::{blockage::BLOCKED, connection, readdressing::AddressChange};
+pub use group_membership::catch_up::STATE_IS_BEHIND;
 pub use hosts::observe_left_behind;
 pub use recovery::view::LossView;
 pub use run::{AgentOptions, run, stop_nodes};
 pub use state_dir::{SOCKET, exclude_agent};
 pub use status::rebuild::RebuildReport;
 pub use status::{
-    HOST_IS_LEAVING, StatusReport,
+    Advice, HOST_IS_LEAVING, StatusReport,
     client_certificates::ClientCertificateReport,
     layout,
     table::{StatusView, status_table},

@@ -39,7 +39,7 @@ mod restore;
 mod resume;
 mod spec;
 mod start;
-mod status;
+pub(crate) mod status;
 mod stop;
 mod support_bundle;
 mod token;

@@ -4,7 +4,7 @@
 //! if that one fails (`failover`). Readers never wait for the network. An [`Overview`] is built
 //! when it is read, so its data becomes stale even if the thread has stopped.
 
-mod answers;
+pub(crate) mod answers;
 mod failover;
 mod operation;
 mod poll;
@@ -21,7 +21,7 @@ use std::{
 };
 
 use agent::{
-    StatusReport,
+    Advice, StatusReport, StatusView,
     history::{History, Sample},
 };
 use base::Clock;
@@ -37,6 +37,7 @@ pub(crate) use self::{
     answers::{Answers, Level, Problem},
     operation::Operation,
 };
+use crate::ui::text::view_for;
 
 /// A handle to the polling thread, which stops when the last handle is dropped.
 #[derive(Debug, Clone)]
@@ -61,6 +62,8 @@ pub(crate) struct Overview {
     pub(crate) operation: Option<Operation>,
     /// The most serious first.
     pub(crate) problems: Vec<Problem>,
+    /// The next step that `status` prints.
+    pub(crate) next_step: Option<Advice>,
     pub(crate) answers: Answers,
 }
 
@@ -87,6 +90,8 @@ pub(crate) struct Rates {
 /// The responses that `poll` has received.
 #[derive(Debug, Default)]
 struct Collected {
+    /// Directs suggested commands at the same cluster.
+    view: StatusView,
     /// The agent in use; absent during a failover.
     agent: Option<AgentClient<Channel>>,
     connection_error: Option<String>,
@@ -123,7 +128,8 @@ impl Collector {
         environment: &Environment,
     ) -> Result<Self, Failure> {
         let clock = environment.clock.clone();
-        let (sender, collected) = watch::channel(Collected::default());
+        let view = view_for(file, agent_options);
+        let (sender, collected) = watch::channel(Collected { view, ..Collected::default() });
         let (started_in, started) = oneshot::channel();
         let selection =
             failover::Selection { file: file.to_owned(), agent_options: agent_options.clone() };
@@ -184,6 +190,7 @@ impl Collected {
             connection_error: self.connection_error.clone(),
             rates: self.part(self.history.as_ref(), now, rates),
             problems: report.map(answers::problems).unwrap_or_default(),
+            next_step: report.and_then(|it| self.view.next_step(it)),
             status,
             events,
             operation,

@@ -14,7 +14,10 @@ use supervise::shim::{self, ShimArguments};
 
 use crate::{
     arguments::{Arguments, command},
-    commands::{Command, dispatch, pki},
+    commands::{
+        Command, dispatch, pki,
+        status::{self, PluginOutput},
+    },
     local_audit,
     options::selection,
     ui::{Ui, UiOptions},
@@ -29,18 +32,29 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
     if arguments.len() == 2 && arguments[1] == "probe" {
         return crate::commands::probe::run(environment);
     }
-    let matches = command().try_get_matches_from(arguments);
+    let matches = command().try_get_matches_from(&arguments);
     let parse = |matches| Ok((Arguments::from_arg_matches(&matches)?, matches));
     let (parsed, matches) = match matches.and_then(parse) {
         Ok(parsed) => parsed,
         Err(error) => {
+            if let Some(output) = PluginOutput::of_usage_error(&arguments, &error) {
+                return print_plugin_output(&output);
+            }
             drop(error.print());
             return if error.use_stderr() { outcome::USAGE } else { outcome::OK };
         }
     };
     let mut ui =
         Ui::with_options(UiOptions { is_verbose: parsed.verbose, assumes_yes: parsed.yes });
-    if let Err(failure) = selection::check_selection(&command(), &matches) {
+    let selected = selection::check_selection(&command(), &matches);
+    // A monitoring plugin has its own exit statuses, and prints nothing but its result.
+    if let Command::Status(options) = &parsed.command
+        && options.check
+    {
+        let checked = selected.and_then(|()| status::check(options, environment));
+        return print_plugin_output(&checked.unwrap_or_else(|it| PluginOutput::unknown(&it.text)));
+    }
+    if let Err(failure) = selected {
         ui.error(&failure.text);
         return failure.code;
     }
@@ -68,6 +82,11 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: &Environm
             failure.code
         }
     }
+}
+
+fn print_plugin_output(output: &PluginOutput) -> u8 {
+    Ui::new().line(&output.line);
+    output.code
 }
 
 /// Runs a command, and records it on this machine if it works without an agent.

@@ -39,6 +39,27 @@ pub struct StatusView {
 }
 
 impl StatusView {
+    /// The next step with which `status` ends.
+    #[must_use]
+    pub fn next_step(&self, report: &StatusReport) -> Option<Advice> {
+        let advice = report.advice.clone().or_else(|| default_advice(report, &report.problems()));
+        advice.map(|advice| self.present(&advice))
+    }
+
+    /// Punctuates the text and completes the command.
+    fn present(&self, advice: &Advice) -> Advice {
+        // A command that needs the operator's decision is only in the text, at its end.
+        let conditional = || advice.text.strip_suffix('`')?.rsplit_once(" `");
+        let (text, command) = match (&advice.command, conditional()) {
+            (Some(command), _) => (format!("{}:", advice.text), Some(command.as_str())),
+            (None, Some((text, command))) if command.starts_with("etcd-manager ") => {
+                (format!("{text}:"), Some(command))
+            }
+            (None, _) => (format!("{}.", advice.text), None),
+        };
+        Advice { text, command: command.map(|command| self.with_options(command)) }
+    }
+
     /// Adds the options that direct a suggested command at the same cluster.
     #[must_use]
     pub fn with_options(&self, command: &str) -> String {
@@ -100,21 +121,13 @@ fn default_advice(report: &StatusReport, problems: &Problems) -> Option<Advice> 
 }
 
 fn add_advice(page: &mut Page, label: Option<&str>, advice: &Advice, view: &StatusView) {
-    // A command that needs the operator's decision is only in the text, at its end.
-    let conditional = || advice.text.strip_suffix('`')?.rsplit_once(" `");
-    let (text, command) = match (&advice.command, conditional()) {
-        (Some(command), _) => (format!("{}:", advice.text), Some(command.as_str())),
-        (None, Some((text, command))) if command.starts_with("etcd-manager ") => {
-            (format!("{text}:"), Some(command))
-        }
-        (None, _) => (format!("{}.", advice.text), None),
-    };
+    let Advice { text, command } = view.present(advice);
     match label {
         Some(label) => page.labelled(label, Tone::Strong, &text),
         None => page.paragraph(&text, Tone::Plain),
     }
     let Some(command) = command else { return };
-    page.command(&view.with_options(command));
+    page.command(&command);
 }
 
 fn add_summary(page: &mut Page, report: &StatusReport, view: &StatusView) {

@@ -35,6 +35,8 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("status", "Get the same information for a script", "status --output json"),
     ("status", "Show one node, with all columns", "status n1 --wide"),
     ("status", "Keep printing changes and events", "status --watch"),
+    ("status", "Report to Nagios or Icinga", "status --check"),
+    ("status", "Wait until the cluster is healthy", "status --wait --timeout 10m"),
     ("top", "Watch the cluster", "top"),
     ("top", "Watch a saved cluster from a workstation", "top --context prod"),
     ("dashboard", "Serve the page on a free port, and print its URL", "dashboard"),

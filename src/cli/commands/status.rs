@@ -1,8 +1,15 @@
 //! The `status` command.
 
+mod fetch;
+mod plugin;
+mod verdict;
+mod wait;
 mod watch;
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use agent::{StatusReport, StatusView};
 use clap::Args;
@@ -16,13 +23,17 @@ use ops::{
 };
 use spec::NodeSpec;
 
+pub(crate) use self::plugin::PluginOutput;
 use crate::{
-    options::{AgentArgs, output_format, parsed::Parsed},
+    options::{AgentArgs, TIMEOUT_DEFAULT, output_format, parsed::Parsed},
     overview::Collector,
     ui::{Ui, text::view_for},
 };
 
+const CHECK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);
+
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "command-line flags")]
 pub(crate) struct Status {
     /// A node or host to show in detail, or the spec file
     #[arg(value_name = "NODE|FILE")]
@@ -36,6 +47,17 @@ pub(crate) struct Status {
     /// Keep running, and print changes and events as plain text (docs/guides/monitor/top.md)
     #[arg(long)]
     watch: bool,
+    /// Act as a monitoring plugin: print one line, and exit with 0 (OK), 1 (WARNING), 2 (CRITICAL)
+    /// or 3 (UNKNOWN) (docs/guides/monitor/checks.md)
+    #[arg(long, group = "limited", conflicts_with_all = ["watch", "wide", "output"])]
+    pub(crate) check: bool,
+    /// Wait until all members and agents are healthy and no change is in progress
+    #[arg(long, group = "limited", conflicts_with = "watch")]
+    wait: bool,
+    /// Time limit [default: 20s for --check, 5m for --wait]
+    #[arg(long, value_name = "TIME", value_parser = time_limit)]
+    #[arg(requires = "limited", conflicts_with = "watch")]
+    timeout: Option<Duration>,
     #[command(flatten)]
     pub(crate) agent_options: Parsed<AgentArgs>,
     /// Output format; docs/reference/status-json.md describes the JSON
@@ -53,6 +75,36 @@ impl Status {
         }
         (Some(argument), None)
     }
+
+    /// The spec file, for an option that accepts no node.
+    fn file_for(&self, option: &str) -> Result<&Path, Failure> {
+        match self.file_and_node() {
+            (file, None) => Ok(file.unwrap_or_else(|| Path::new(connect::DEFAULT))),
+            (_, Some(node)) => {
+                let text =
+                    format!("{option} covers the whole cluster and takes no node; remove {node:?}");
+                Err(Failure::new(USAGE, text))
+            }
+        }
+    }
+}
+
+/// Parses `--timeout`. Monitoring systems pass a number of seconds without a unit.
+fn time_limit(text: &str) -> Result<Duration, &'static str> {
+    let seconds = text.parse().ok().map(Duration::from_secs);
+    let limit = seconds.or_else(|| humantime::parse_duration(text).ok());
+    limit.filter(|it| !it.is_zero()).ok_or("expected a positive duration, such as 30s or 5m")
+}
+
+/// Runs `status --check`.
+pub(crate) fn check(status: &Status, environment: &Environment) -> Result<PluginOutput, Failure> {
+    let limit = status.timeout.unwrap_or(CHECK_TIMEOUT_DEFAULT);
+    let report = fetch::status_within(limit, status.file_for("--check")?, &status.agent_options)?;
+    let report = report.ok_or_else(|| {
+        let limit = humantime::format_duration(limit);
+        Failure::failed(format!("no status within {limit}; check the agents, or raise --timeout"))
+    })?;
+    Ok(PluginOutput::of(&report, base::unix_ms(environment.clock.wall())))
 }
 
 pub(crate) async fn run(
@@ -62,10 +114,18 @@ pub(crate) async fn run(
 ) -> Result<Outcome, Failure> {
     let (file, node) = status.file_and_node();
     let file = file.unwrap_or_else(|| Path::new(connect::DEFAULT));
-    let found = connect::agent_for(file, &status.agent_options).await;
-    let mut agent = found.map_err(|failure| with_missing_data(failure, file))?;
-    let mut report = connect::status(&mut agent).await?;
-    register_and_update(&mut agent, &mut report, file, environment, ui).await;
+    let mut report = if status.wait {
+        let (file, timeout) =
+            (status.file_for("--wait")?, status.timeout.unwrap_or(TIMEOUT_DEFAULT));
+        let poll = |limit| fetch::status_within(limit, file, &status.agent_options);
+        wait::until_healthy(timeout, file, &*environment.clock, ui, poll)?
+    } else {
+        let found = connect::agent_for(file, &status.agent_options).await;
+        let mut agent = found.map_err(|failure| with_missing_data(failure, file))?;
+        let mut report = connect::status(&mut agent).await?;
+        register_and_update(&mut agent, &mut report, file, environment, ui).await;
+        report
+    };
     let members = node.map(|name| members_named(&report, name)).transpose()?.unwrap_or_default();
     let view = StatusView {
         is_wide: status.wide,

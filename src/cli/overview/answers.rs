@@ -94,7 +94,7 @@ fn without_cluster(report: &StatusReport) -> Option<AgentResponse> {
     report.members.is_empty().then(|| answer(Level::Unknown, "NO CLUSTER", text))
 }
 
-pub(super) fn health(report: &StatusReport, operation: Option<&Operation>) -> AgentResponse {
+pub(crate) fn health(report: &StatusReport, operation: Option<&Operation>) -> AgentResponse {
     if let Some(answer) = without_cluster(report) {
         return answer;
     }
@@ -252,7 +252,7 @@ fn off_site(uploads: &[UploadReport], observed_ms: u64) -> String {
     }
 }
 
-pub(super) fn problems(report: &StatusReport) -> Vec<Problem> {
+pub(crate) fn problems(report: &StatusReport) -> Vec<Problem> {
     let found = report.problems();
     // During an operation, the differences from the spec are its remaining work.
     let differences = found.differences.into_iter().filter(|_| report.goal.is_none());

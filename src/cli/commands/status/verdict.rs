@@ -1,0 +1,88 @@
+//! Rates a status document for `--check` and `--wait`. Pure.
+
+use agent::{StatusReport, layout::printable};
+use host::MemberReport;
+
+use crate::overview::{Level, answers};
+
+/// The states of a monitoring plugin. The values are its exit statuses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    Ok = 0,
+    Warning = 1,
+    Critical = 2,
+    Unknown = 3,
+}
+
+#[derive(Debug)]
+pub(super) struct Verdict {
+    pub(super) state: State,
+    /// Whether all members and agents are healthy, and no operation is about to change that.
+    pub(super) is_ready: bool,
+    /// The health, followed by the most serious problem.
+    pub(super) text: String,
+}
+
+impl Verdict {
+    pub(super) fn of(report: &StatusReport) -> Self {
+        let health = answers::health(report, None);
+        if health.level == Level::Unknown {
+            let cause = report.advice.as_ref().map(|it| &it.text).or_else(|| report.notes.first());
+            let cause = cause.map(|it| format!("; {it}")).unwrap_or_default();
+            return Self { state: State::Unknown, is_ready: false, text: health.text + &cause };
+        }
+        let (critical, unsettled) = (critical_fault(report), unsettled(report));
+        let mut problems: Vec<String> =
+            answers::problems(report).into_iter().map(|it| it.text).collect();
+        problems.retain(|it| !unsettled.contains(it));
+        problems.extend(report.paused.as_ref().map(|pause| pause.text.clone()));
+        if problems.is_empty() && unsettled.is_empty() && !report.converged && report.goal.is_none()
+        {
+            problems.push("the cluster does not match its spec".to_owned());
+        }
+        let is_down =
+            health.level == Level::Bad || report.awaits_restore || report.rebuilding.is_some();
+        let is_healthy = health.level == Level::Good && critical.is_none() && unsettled.is_empty();
+        let state = if is_down || critical.is_some() {
+            State::Critical
+        } else if is_healthy && problems.is_empty() {
+            State::Ok
+        } else {
+            State::Warning
+        };
+        let label = if is_down { format!("{}, ", health.label) } else { String::new() };
+        let mut parts = vec![format!("{}: {label}{}", report.cluster, health.text)];
+        parts.extend(critical.map(str::to_owned));
+        parts.extend(unsettled);
+        parts.extend(report.goal.as_ref().map(|goal| format!("{goal} in progress")));
+        parts.extend(problems.first().map(|first| match problems.len() {
+            1 => first.clone(),
+            count => format!("first of {count} problems: {first}"),
+        }));
+        Self { state, is_ready: is_healthy && report.goal.is_none(), text: parts.join("; ") }
+    }
+}
+
+/// A fault that is critical even if every member answers reads.
+fn critical_fault(report: &StatusReport) -> Option<&'static str> {
+    let has_alarm =
+        |member: &MemberReport| member.errors.iter().any(|it| it.contains("alarm:CORRUPT"));
+    if report.members.iter().any(has_alarm) {
+        Some("the CORRUPT alarm is raised")
+    } else if report.comparison.as_ref().is_some_and(|it| it.disputed) {
+        Some("the members' data differs")
+    } else {
+        report.agents_lack_quorum().then_some("the agents have no quorum")
+    }
+}
+
+/// The reasons not to rely on members that are healthy at this moment.
+fn unsettled(report: &StatusReport) -> Vec<String> {
+    let lagging = report.notes.iter().filter(|note| note.starts_with(agent::STATE_IS_BEHIND));
+    lagging.cloned().collect()
+}
+
+/// Joins the lines of a message, and removes its control characters.
+pub(super) fn one_line(text: &str) -> String {
+    printable(text).split_whitespace().collect::<Vec<_>>().join(" ")
+}
