@@ -20,6 +20,8 @@ fn has_same_members(applied: &ClusterSpec, spec: &ClusterSpec) -> bool {
         flags: [].into(),
         flag_keys: [].into(),
         environment: [].into(),
+        zone: None,
+        leader: spec::LeaderPreference::Any,
         ..node.clone()
     };
     (&applied.user, applied.etcd_version) == (&spec.user, spec.etcd_version)
@@ -31,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_flags_and_variables_count_as_settings() {
+    fn only_flags_variables_and_placement_count_as_settings() {
         let parse = |more: &str| {
             let text = format!(
                 "[cluster]\nname = \"c\"\n[[node]]\nname = \"n1\"\nhost = \"127.0.0.1\"\n{more}"
@@ -39,6 +41,7 @@ mod tests {
             spec::parse("/srv/cluster.toml".as_ref(), &text).unwrap().spec
         };
         assert!(has_same_members(&parse(""), &parse("[defaults.flags]\nmax-txn-ops = 256")));
+        assert!(has_same_members(&parse(""), &parse("zone = 'a'\nleader = 'avoid'")));
         for change in [
             "binary = \"/opt/etcd\"",
             "peer-port = 2480",

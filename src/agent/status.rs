@@ -18,6 +18,7 @@ mod space;
 pub(crate) mod table;
 mod unmanaged;
 mod warnings;
+mod zones;
 
 #[cfg(test)]
 mod tests;
@@ -82,6 +83,9 @@ pub struct StatusReport {
     #[serde(default)]
     pub divergent: Vec<String>,
     pub quorum: QuorumReport,
+    /// The zones and hosts whose loss would end the quorum. They raise no warning.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub weak_points: Vec<spec::WeakPoint>,
     /// Whether the agents have no quorum. Read it through [`StatusReport::agents_lack_quorum`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub control_quorum_lost: bool,

@@ -154,6 +154,13 @@ pub(crate) async fn preview(
         }
     };
     ui.line(shown.trim_end());
+    for point in loaded.spec.weak_points() {
+        let note = format!("note: {}", point.text);
+        match setup.output {
+            Output::Text => ui.line(&note),
+            Output::Json => ui.error(&note),
+        }
+    }
     Ok(plan.map_or(Outcome::Done, |plan| plan.outcome()))
 }
 

@@ -118,6 +118,7 @@ pub struct NodeSpec {
     pub wal_dir: Option<PathBuf>,
     /// Failure domain: nodes of one zone are expected to fail together.
     pub zone: Option<String>,
+    pub leader: LeaderPreference,
     /// A value higher than the recorded one replaces the member.
     pub incarnation: u64,
     pub binary: Binary,
@@ -128,6 +129,15 @@ pub struct NodeSpec {
     pub flag_keys: BTreeMap<String, String>,
     /// Additional environment variables. The node's own override those in `[defaults]`.
     pub environment: BTreeMap<String, String>,
+}
+
+/// `[[node]] leader`, from the least to the most wanted.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LeaderPreference {
+    Avoid,
+    #[default]
+    Any,
+    Prefer,
 }
 
 /// The executable of a node.

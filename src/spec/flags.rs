@@ -88,9 +88,9 @@ const RISKY: &[(&str, &str, &str)] = &[
     ("strict-reconfig-check", "false", "a membership change can cause permanent loss of quorum"),
 ];
 
-const HEARTBEAT_MS: u64 = 100;
-const ELECTION_MS: u64 = 1000;
-const ELECTION_MS_MAX: u64 = 50_000;
+pub const HEARTBEAT_MS: u64 = 100;
+pub const ELECTION_MS: u64 = 1000;
+pub const ELECTION_MS_MAX: u64 = 50_000;
 
 /// Whether a spec may not set this flag.
 pub(crate) fn is_reserved(name: &str) -> bool {

@@ -34,6 +34,7 @@ mod node_limits;
 mod nodes;
 mod odd_spaces;
 mod paths;
+mod placement;
 mod raw;
 pub mod redaction;
 mod schedule;
@@ -57,10 +58,11 @@ pub use allow::{Allow, files_in_flags, files_read};
 pub use ancestry::{Ancestry, ancestry};
 pub use backup::{BackupSpec, Retention};
 pub use cluster::{
-    AuthSpec, Binary, ClusterSpec, DataPaths, HookSpec, NodeSpec, RecoveryMode, RecoverySpec,
-    Relocation, SpaceSpec,
+    AuthSpec, Binary, ClusterSpec, DataPaths, HookSpec, LeaderPreference, NodeSpec, RecoveryMode,
+    RecoverySpec, Relocation, SpaceSpec,
 };
 pub use diagnostic::{Code, Diagnostic, SpecErrors};
+pub use flags::{ELECTION_MS, ELECTION_MS_MAX, HEARTBEAT_MS};
 pub use goal::{ApplyOptions, Goal};
 pub use ignored::IgnoredSetting;
 pub use launch::{Launch, LaunchChange, command_line, environment, launch};
@@ -69,6 +71,7 @@ pub use load::{Loaded, load, load_despite_errors, parse, parse_draft, state_dir}
 pub use metrics::MetricsAddress;
 pub use nodes::INCARNATION_FIRST;
 pub use paths::AGENT_PORT;
+pub use placement::{Placement, WeakPoint, weak_points};
 pub use store_url::{StoreService, StoreUrl};
 pub use variables::UNSUPPORTED_ARCH;
 pub use window::{Window, closed_until};

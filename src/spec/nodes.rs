@@ -11,7 +11,7 @@ use base::versions::NodeVersion;
 
 use crate::{
     address::{Address, Host, Purpose, Urls},
-    cluster::{Binary, NodeSpec},
+    cluster::{Binary, LeaderPreference, NodeSpec},
     diagnostic::{Code, Report},
     flags, http_urls, node_limits, paths,
     raw::{Located, Section},
@@ -112,6 +112,7 @@ pub(crate) fn draft(
         data_dir: data_dir.value.clone(),
         wal_dir: wal_dir.as_ref().map(|dir| dir.value.clone()),
         zone: section.text("zone").map(|zone| zone.value.to_owned()),
+        leader: LeaderPreference::read(section, report),
         incarnation: section
             .whole("incarnation")
             .and_then(|given| u64::try_from(*given.value).ok())

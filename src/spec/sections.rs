@@ -147,6 +147,7 @@ fn entry_version(raw: &RawSpec, nodes: &[&NodeSpec]) -> u32 {
         (10, raw.section(Table::Backup).given("jitter").is_some()),
         (11, backup::has_stores_or_keys(raw.section(Table::Backup))),
         (16, raw.section(Table::Backup).given("include-ca").is_some()),
+        (17, raw.nodes.iter().any(|node| node.given(crate::placement::LEADER).is_some())),
         (13, raw.has_units() || metrics::has_only_a_port(raw.section(Table::Agent))),
     ];
     added.into_iter().filter_map(|(version, is_used)| is_used.then_some(version)).max().unwrap_or(1)

@@ -105,6 +105,7 @@ async fn gather_managed(cluster: &AgentContext) -> StatusReport {
     report.notes.extend(cluster.clock_warnings());
     report.notes.splice(0..0, recovery_note(&state, &spec, &observation, now_ms));
     report.quorum = quorum(&spec, &observation);
+    report.weak_points = super::zones::weak_points(&report, &observation);
     report.warnings = loss_warning(&state, now_ms).into_iter().chain(unprotected).collect();
     report.warnings.extend(setup_warnings(cluster, &spec, &answers, &observation));
     if let Some(desired) = &spec.backup {
@@ -228,6 +229,7 @@ fn frame(cluster: &AgentContext, state: &ControlState) -> StatusReport {
         builds: None,
         members: Vec::new(),
         notes: Vec::new(),
+        weak_points: Vec::new(),
         warnings: Vec::new(),
         unmanaged: Vec::new(),
         client_certificates: Vec::new(),

@@ -143,6 +143,9 @@ fn add_summary(page: &mut Page, report: &StatusReport, view: &StatusView) {
         Tone::Warning
     };
     page.paragraph(&heading(report, view), tone);
+    for point in &report.weak_points {
+        page.labelled("note:", Tone::Plain, &point.text);
+    }
     let mut lines = vec![progress_line(report, view)];
     lines.extend(report.paused.as_ref().map(|pause| pause.text.clone()));
     if let Some(last) = report.last.as_ref().filter(|_| !report.converged && report.goal.is_none())

@@ -155,6 +155,7 @@ pub(crate) fn report() -> StatusReport {
         }],
         builds: Some("agents run different builds: 0.1.0 on 10.0.34.15; 0.2.0 on h".to_owned()),
         members: vec![member("n1"), fallen()],
+        weak_points: Vec::new(),
         notes: vec!["n2: starts again".to_owned()],
         warnings: vec!["n2 was restarted 3 times".to_owned()],
         journal: vec![JournalReport { at_ms: 1, node: String::new(), text: "x".to_owned() }],
