@@ -26,6 +26,13 @@ async function main() {
     fill: (selector, text) => page.fill(selector, text),
     press: (selector, key) => page.press(selector, key),
     screenshot: (_selector, path) => page.screenshot({ path, fullPage: true }).then(() => null),
+    resize: (_selector, width) =>
+      page.setViewportSize({ width: Number(width), height: 900 }).then(() => null),
+    edges: (selector) =>
+      page
+        .locator(selector)
+        .filter({ visible: true })
+        .evaluateAll((all) => all.map((it) => it.getBoundingClientRect()).map((it) => [it.left, it.right])),
     faults: async () => faults,
   };
   for await (const line of createInterface({ input: process.stdin })) {

@@ -109,11 +109,32 @@ fn the_page_shows_a_cluster_and_its_restore_command_works() -> Result<()> {
     managed.ended(&["pause", "--reason", markup], 0)?;
     page.shows(1, &format!(".answer:has-text('{markup}')"))?;
     page.shows(0, "em")?;
+    let next = page.shows(1, ".next-command:has-text('resume')")?;
+    assert_eq!(next, [format!("etcd-manager resume --file {}", managed.spec().display())]);
 
     page.interrupt_server()?;
     page.shows(1, "#members.stale")?;
     page.shows(3, ".answer.unknown")?;
     page.check("stale")
+}
+
+#[test]
+fn soak_the_page_fits_a_phone() -> Result<()> {
+    let managed = with_backup("")?;
+    let mut page = Page::open(&managed.spec(), &[])?;
+    page.run("resize", "", "360")?;
+    page.shows(1, "#timeline")?;
+    let (start, end) = page.edges("#ticks")?[0];
+    // The labels are 30 s apart and move with time, so one reaches each end of the axis.
+    for _ in 0..30 {
+        pass_time(Duration::from_secs(1));
+        let labels = page.edges(".tick")?;
+        ensure!(labels.iter().all(|(left, right)| start <= *left && *right <= end), "{labels:?}");
+    }
+    ensure!(!page.edges(".tick")?.is_empty());
+    let (left, right) = page.edges("#event-list td:nth-child(3)")?[0];
+    ensure!(right - left > 280.0, "an event's text spans {left} to {right}");
+    page.check("phone")
 }
 
 #[test]

@@ -52,7 +52,7 @@ impl PluginOutput {
         // A vertical bar would start the performance data.
         let mut text = one_line(&text.replace('|', " "));
         if text.len() > TEXT_BYTES_MAX {
-            text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
+            text.truncate((0..=TEXT_BYTES_MAX).rfind(|at| text.is_char_boundary(*at)).unwrap_or(0));
             text += "...";
         }
         Self { code: state as u8, line: format!("ETCD {label} - {text}") }

@@ -76,6 +76,11 @@ impl Page {
         Ok(serde_json::from_value(self.run("texts", selector, "")?)?)
     }
 
+    /// The left and right edge of each visible element that matches, in pixels.
+    pub(super) fn edges(&mut self, selector: &str) -> Result<Vec<(f64, f64)>> {
+        Ok(serde_json::from_value(self.run("edges", selector, "")?)?)
+    }
+
     /// Waits until exactly `count` visible elements match, and returns their texts.
     pub(super) fn shows(&mut self, count: usize, selector: &str) -> Result<Vec<String>> {
         let found = wait::until_blocking(SOON, &format!("{count} of {selector}"), || {

@@ -38,7 +38,6 @@
  * @property {Host[]} hosts
  * @property {ClientCertificate[]} [client_certificates]
  * @property {{recorded_ms: number | null} | null} backup
- * @property {{text: string, command: string | null} | null} advice
  */
 /**
  * @typedef {object} ClusterEvent See docs/reference/events-json.md.
@@ -67,6 +66,7 @@
  * @property {Part<ClusterEvent[]>} events
  * @property {Operation | null} operation
  * @property {{level: Level, text: string}[]} problems
+ * @property {{text: string, command: string | null} | null} next_step
  * @property {{health: Answer, activity: Answer, loss: Answer}} answers
  */
 /**

@@ -58,7 +58,7 @@ export function renderCluster(overview, status) {
   ];
   fill(byId("name"), status.cluster || "No cluster");
   fill(byId("identity"), identity.filter(Boolean).join(" · "));
-  renderProblems(overview.problems, status.advice);
+  renderProblems(overview);
   renderOperation(overview.operation);
   // A restore or recovery stops every node, whatever the last status reported.
   const kind = status.rebuilding ?? overview.operation?.kind;
@@ -68,16 +68,23 @@ export function renderCluster(overview, status) {
 }
 
 /**
- * @param {Overview["problems"]} problems
- * @param {Status["advice"]} advice
+ * Shows the parts of a message that are in backticks as code.
+ * @param {string} text
  */
-function renderProblems(problems, advice) {
-  const items = problems.map(({ level, text }) => element("li", level, element("span", "icon"), text));
-  if (advice) {
-    const command = advice.command && element("code", "", advice.command);
-    const text = element("span", "", element("strong", "", "Next step: "), `${advice.text} `, command);
+function prose(text) {
+  const parts = text.split(/`([^`]+)`/);
+  return element("span", "", ...parts.map((part, index) => (index % 2 ? element("code", "", part) : part)));
+}
+
+/** @param {Overview} overview */
+function renderProblems({ problems, next_step: next }) {
+  const items = problems.map(({ level, text }) => element("li", level, element("span", "icon"), prose(text)));
+  if (next) {
+    const command = next.command && element("code", "next-command", next.command);
+    const text = element("span", "", element("strong", "", "Next step: "), prose(`${next.text} `), command);
     items.push(element("li", "busy", element("span", "icon"), text));
   }
+  fill(byId("attention-title"), problems.length ? "Needs attention" : "Advice");
   byId("attention").hidden = items.length === 0;
   fill(byId("problems"), ...items);
 }

@@ -11,7 +11,7 @@ const TICK_STEPS = [
   ...[1, 2, 3, 6, 12].map((hours) => hours * HOUR_MS),
   ...[1, 2, 7, 30, 90].map((days) => days * DAY_MS),
 ];
-const TICK_PIXELS = 110;
+const TICK_PIXELS = 80;
 /** The pause after the last input before the agent is asked. */
 const SETTLE_MS = 250;
 const GAPS_LISTED = 4;
@@ -103,6 +103,7 @@ function draw() {
     ),
   );
   fill(byId("ticks"), ...ticks(startMs, endMs).flatMap(({ atMs, label }) => mark("tick", label, atMs)));
+  hideOverhang(byId("ticks"));
   const listed = gaps.filter((gap) => isUnexpected(gap) && (gap.last_ms ?? endMs) >= startMs);
   const hidden = listed.length - GAPS_LISTED;
   fill(
@@ -114,6 +115,18 @@ function draw() {
   [slider.min, slider.max] = [String(Math.floor(startMs / 1000)), String(Math.floor(endMs / 1000))];
   slider.valueAsNumber = Math.floor((selectedMs ?? endMs) / 1000);
   slider.setAttribute("aria-valuetext", selectedMs === null ? "none" : dateTime(selectedMs));
+}
+
+/**
+ * Hides the labels that extend beyond either end of the axis. Moving them would misstate their time.
+ * @param {HTMLElement} axis
+ */
+function hideOverhang(axis) {
+  const bounds = axis.getBoundingClientRect();
+  for (const label of axis.children) {
+    const { left, right } = label.getBoundingClientRect();
+    label.toggleAttribute("hidden", left < bounds.left || right > bounds.right);
+  }
 }
 
 /**
