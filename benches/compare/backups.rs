@@ -15,10 +15,11 @@ use serde_json::Value;
 
 use crate::{
     fill::Contents,
-    load::{Load, drive},
+    load::Load,
     managed::Managed,
     report::{self, median},
     servers::{QUOTA_BYTES, READY_MAX},
+    target::Target,
     usage,
 };
 
@@ -76,7 +77,10 @@ async fn puts(backup: &str, length: Duration) -> Result<Puts> {
     cluster.apply()?;
     // Wait for the first backup to finish.
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let measured = drive(&urls(&status(&cluster)?), Load::named("put-100")?, length).await?;
+    let mut target = Target { urls: urls(&status(&cluster)?), credentials: None };
+    let load = Load::named("put-100")?;
+    let channels = load.prepare(&mut target).await?;
+    let measured = Box::pin(load.drive(&target, &channels, length)).await?;
     let after = status(&cluster)?;
     let now = base::unix_ms(SystemClock.wall());
     let operations = f64::from(u32::try_from(measured.operations)?);

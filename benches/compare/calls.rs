@@ -14,6 +14,8 @@ use wire::etcdserverpb::{
     request_op::Request,
 };
 
+use crate::repeat::Repeated;
+
 /// Number of keys that reads choose from.
 pub(crate) const KEYS: u64 = 1000;
 /// Long enough that no lease expires during a measurement.
@@ -82,8 +84,29 @@ impl Caller {
         Ok(Self { call, kv, lease, kept })
     }
 
-    /// Sends one request and checks the response.
-    pub(crate) async fn call(&mut self, number: u64) -> Result<()> {
+    async fn put_if_new(&mut self, key: Bytes) -> Result<()> {
+        let is_new = Compare {
+            result: CompareResult::Equal.into(),
+            target: CompareTarget::Create.into(),
+            key: key.clone(),
+            target_union: Some(TargetUnion::CreateRevision(0)),
+            ..Default::default()
+        };
+        let value = Bytes::from_static(VALUE);
+        let put = Request::RequestPut(PutRequest { key, value, ..Default::default() });
+        let request = TxnRequest {
+            compare: vec![is_new],
+            success: vec![RequestOp { request: Some(put) }],
+            failure: Vec::new(),
+        };
+        let answer = self.kv.txn(request).await?.into_inner();
+        ensure!(answer.succeeded, "the transaction failed because the key already exists");
+        Ok(())
+    }
+}
+
+impl Repeated for Caller {
+    async fn call(&mut self, number: u64) -> Result<()> {
         match self.call {
             Call::Put => {
                 let (key, value) = (key(number).into(), Bytes::from_static(VALUE));
@@ -114,26 +137,6 @@ impl Caller {
                 ensure!(answer.ttl == LEASE_SECONDS, "the lease has expired");
             }
         }
-        Ok(())
-    }
-
-    async fn put_if_new(&mut self, key: Bytes) -> Result<()> {
-        let is_new = Compare {
-            result: CompareResult::Equal.into(),
-            target: CompareTarget::Create.into(),
-            key: key.clone(),
-            target_union: Some(TargetUnion::CreateRevision(0)),
-            ..Default::default()
-        };
-        let value = Bytes::from_static(VALUE);
-        let put = Request::RequestPut(PutRequest { key, value, ..Default::default() });
-        let request = TxnRequest {
-            compare: vec![is_new],
-            success: vec![RequestOp { request: Some(put) }],
-            failure: Vec::new(),
-        };
-        let answer = self.kv.txn(request).await?.into_inner();
-        ensure!(answer.succeeded, "the transaction failed because the key already exists");
         Ok(())
     }
 }

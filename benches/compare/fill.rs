@@ -59,7 +59,7 @@ pub(crate) struct Contents {
 
 /// Value sizes are evenly distributed over this inclusive range.
 #[derive(Debug, Clone, Copy)]
-struct ValueBytes {
+pub(crate) struct ValueBytes {
     min: u64,
     max: u64,
 }
@@ -175,12 +175,15 @@ async fn compact(url: &str) -> Result<()> {
 }
 
 /// A pseudo-random number that depends only on `seed`, so that all servers get the same data.
-fn random(seed: impl Hash) -> u64 {
+pub(crate) fn random(seed: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(seed)
 }
 
 impl ValueBytes {
-    fn value(self, random: u64) -> Result<Bytes> {
+    /// The sizes of Kubernetes' objects.
+    pub(crate) const KUBERNETES: Self = Self { min: 1 << 10, max: 16 << 10 };
+
+    pub(crate) fn value(self, random: u64) -> Result<Bytes> {
         let length = self.min + (random >> 32) % (self.max - self.min + 1);
         let start = random % (NOISE_BYTES - self.max);
         Ok(NOISE.slice(usize::try_from(start)?..usize::try_from(start + length)?))

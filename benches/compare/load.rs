@@ -1,12 +1,6 @@
 //! Workload definitions: the request type, the number of clients and the number of connections.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use hdrhistogram::Histogram;
@@ -15,13 +9,15 @@ use tonic::transport::Channel;
 
 use crate::{
     calls::{Call, Caller, KEYS},
-    servers::{self, Servers},
+    kubernetes, patroni,
+    repeat::{self, Measured, Repeated as _},
+    target::Target,
     watch,
 };
 
-/// Connections of a load, at most. A fixed rate needs only one per member.
+/// Connections of a load, at most. Some loads use only one per member.
 const CONNECTIONS_MAX: usize = 100;
-const STEADY_CONNECTIONS: usize = 3;
+const MEMBERS: usize = 3;
 
 /// One workload.
 #[derive(Debug, Clone, Copy)]
@@ -44,17 +40,8 @@ enum What {
     Watchers,
     /// One client puts while the others watch unrelated keys. The puts are timed.
     Bystanders,
-}
-
-/// The results of one run.
-#[derive(Debug)]
-pub(crate) struct Measured {
-    /// Calls that succeeded.
-    pub(crate) operations: u64,
-    /// Wall time.
-    pub(crate) elapsed: Duration,
-    /// Latencies in microseconds.
-    pub(crate) latency_us: Histogram<u64>,
+    Patroni,
+    Kubernetes,
 }
 
 impl Load {
@@ -78,14 +65,16 @@ impl Load {
             "keepalive" => What::Calls(Call::KeepAlive),
             "watch" => What::Watchers,
             "bystanders" => What::Bystanders,
+            "patroni" => What::Patroni,
+            "kubernetes" => What::Kubernetes,
             other => bail!(
-                "unknown load {other:?}: use put, steady, txn, get, sget, range, grant, keepalive, watch or bystanders"
+                "unknown load {other:?}: use put, steady, txn, get, sget, range, grant, keepalive, watch, bystanders, patroni or kubernetes"
             ),
         };
         let clients: usize = clients.parse().with_context(|| format!("the number in {name:?}"))?;
         ensure!(clients > 0, "the number in {name:?} must be at least 1");
-        if what == What::Steady {
-            return Ok(Self { what, clients, connections: STEADY_CONNECTIONS, leader_only });
+        if matches!(what, What::Steady | What::Patroni | What::Kubernetes) {
+            return Ok(Self { what, clients, connections: MEMBERS, leader_only });
         }
         // A single client matches upstream's "1 client, leader" benchmark.
         let leader_only = leader_only || clients == 1;
@@ -97,63 +86,50 @@ impl Load {
         match self.what {
             What::Calls(call) => !matches!(call, Call::Txn | Call::RangeThousand),
             What::Steady => true,
-            What::Watchers | What::Bystanders => false,
+            What::Watchers | What::Bystanders | What::Patroni | What::Kubernetes => false,
         }
     }
 
-    /// Writes the keys that the load reads. Returns the URLs to send it to.
-    pub(crate) async fn prepare(self, servers: &Servers) -> Result<Vec<String>> {
+    /// Writes the keys that the load reads, and opens its connections.
+    pub(crate) async fn prepare(self, target: &mut Target) -> Result<Vec<Channel>> {
+        if self.leader_only {
+            target.urls.truncate(1);
+        }
+        let mut channels = Vec::new();
+        for number in 0..self.connections {
+            channels.push(target.channel(number).await?);
+        }
         if let What::Calls(Call::Get | Call::SerializableGet | Call::RangeThousand) = self.what {
-            let mut caller =
-                Caller::new(servers::connect(&servers.url()).await?, Call::Put).await?;
+            let mut caller = Caller::new(channels[0].clone(), Call::Put).await?;
             for number in 0..KEYS {
                 caller.call(number).await?;
             }
         }
-        Ok(if self.leader_only { vec![servers.leader().await?] } else { servers.urls() })
+        Ok(channels)
     }
-}
 
-/// Runs the workload against these members for `length`.
-pub(crate) async fn drive(urls: &[String], load: Load, length: Duration) -> Result<Measured> {
-    let mut channels = Vec::new();
-    for at in 0..load.connections {
-        channels.push(servers::connect(&urls[at % urls.len()]).await?);
+    /// Runs the workload for `length`, on the connections from [`Self::prepare`].
+    pub(crate) async fn drive(
+        self,
+        target: &Target,
+        channels: &[Channel],
+        length: Duration,
+    ) -> Result<Measured> {
+        match self.what {
+            What::Calls(call) => {
+                let mut callers = Vec::new();
+                for channel in channels.iter().cycle().take(self.clients) {
+                    callers.push(Caller::new(channel.clone(), call).await?);
+                }
+                repeat::run(callers, length).await
+            }
+            What::Steady => drive_steadily(channels, self.clients.try_into()?, length).await,
+            What::Watchers => watch::watchers(channels, self.clients, length).await,
+            What::Bystanders => watch::bystanders(channels, self.clients, length).await,
+            What::Patroni => Box::pin(patroni::drive(target, self.clients, length)).await,
+            What::Kubernetes => kubernetes::drive(channels, self.clients, length).await,
+        }
     }
-    match load.what {
-        What::Calls(call) => drive_calls(&channels, call, load, length).await,
-        What::Steady => drive_steadily(&channels, load.clients.try_into()?, length).await,
-        What::Watchers => watch::watchers(&channels, load.clients, length).await,
-        What::Bystanders => watch::bystanders(&channels, load.clients, length).await,
-    }
-}
-
-#[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
-async fn drive_calls(
-    channels: &[Channel],
-    call: Call,
-    load: Load,
-    length: Duration,
-) -> Result<Measured> {
-    let stop = Arc::new(AtomicBool::new(false));
-    let next = Arc::new(AtomicU64::new(0));
-    let mut callers = Vec::new();
-    for at in 0..load.clients {
-        let channel = channels[at % channels.len()].clone();
-        callers.push(Caller::new(channel, call).await?);
-    }
-    let start = Instant::now();
-    let clients: Vec<_> = callers
-        .into_iter()
-        .map(|caller| tokio::spawn(client(caller, Arc::clone(&stop), Arc::clone(&next))))
-        .collect();
-    tokio::time::sleep(length).await;
-    stop.store(true, Ordering::Relaxed);
-    let mut latency_us = Histogram::new(3)?;
-    for client in clients {
-        latency_us.add(client.await??)?;
-    }
-    Ok(Measured { operations: latency_us.len(), elapsed: start.elapsed(), latency_us })
 }
 
 /// Starts `rate` puts per second. A put's latency counts from the time at which it was due.
@@ -178,20 +154,4 @@ async fn drive_steadily(channels: &[Channel], rate: u32, length: Duration) -> Re
         latency_us.record(u64::try_from(latency??.as_micros())?.max(1))?;
     }
     Ok(Measured { operations: latency_us.len(), elapsed: start.elapsed().max(length), latency_us })
-}
-
-#[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
-async fn client(
-    mut caller: Caller,
-    stop: Arc<AtomicBool>,
-    next: Arc<AtomicU64>,
-) -> Result<Histogram<u64>> {
-    let mut latency_us = Histogram::new(3)?;
-    while !stop.load(Ordering::Relaxed) {
-        let number = next.fetch_add(1, Ordering::Relaxed);
-        let start = Instant::now();
-        caller.call(number).await?;
-        latency_us.record(u64::try_from(start.elapsed().as_micros())?.max(1))?;
-    }
-    Ok(latency_us)
 }

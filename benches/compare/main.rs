@@ -9,16 +9,21 @@ mod calls;
 mod failover;
 mod fill;
 mod floor;
+mod kubernetes;
 mod large;
 mod load;
 mod managed;
+mod patroni;
+mod production;
 mod recovery;
+mod repeat;
 mod report;
 mod servers;
+mod target;
 mod usage;
 mod watch;
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use anyhow::{Context, Result};
 use clap::Parser;
@@ -26,8 +31,10 @@ use oracle::Version;
 
 use large::Large;
 use load::Load;
+use production::Production;
 use report::Outcome;
 use servers::{Program, Servers};
+use target::Target;
 
 /// Compares etcd-node with stock etcd under the same load.
 #[derive(Debug, Parser)]
@@ -37,6 +44,7 @@ struct Options {
     #[arg(
         long,
         value_delimiter = ',',
+        default_value_if("production", "true", "put-100,get-100,patroni-100,kubernetes-100"),
         default_value = "put-1,put-100,put-1000,steady-100,steady-1000,txn-100,get-100,get-1000,\
             sget-100,sget-1000,range-10,grant-100,\
             keepalive-100,watch-1,watch-100,watch-1000,bystanders-1,bystanders-1000"
@@ -69,6 +77,9 @@ struct Options {
     /// Number of times that the leader is killed, for each server; 0 skips this.
     #[arg(long, default_value_t = 5)]
     failovers: usize,
+    /// Measure only the loads, on the cluster that `init --auth` creates. Needs root.
+    #[arg(long, conflicts_with = "floor")]
+    production: bool,
     /// Measure only the loads.
     #[arg(long)]
     only_loads: bool,
@@ -107,6 +118,9 @@ fn reference_version(text: &str) -> Result<Version> {
 
 fn main() -> Result<()> {
     let options = Options::parse();
+    if options.production {
+        production::isolate()?;
+    }
     // Two workers, like the client runtime of a node, which the floor must match.
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
@@ -119,6 +133,7 @@ fn main() -> Result<()> {
 async fn run(options: &Options) -> Result<()> {
     let Options { only_loads, only_large, only_failovers, only_recoveries, only_backups, .. } =
         *options;
+    let only_loads = only_loads || options.production;
     let all = !(only_loads || only_large || only_failovers || only_recoveries || only_backups);
     let (version, contents) = (options.against.number(), options.large.contents);
     let stock = || anyhow::Ok(Program::Stock { path: options.against.program("etcd")?, version });
@@ -162,7 +177,12 @@ async fn loads(options: &Options, stock: Option<Program>) -> Result<()> {
         for round in 0..options.rounds {
             report::progress(&format!("{name}: round {} of {}", round + 1, options.rounds));
             for (program, outcomes) in &mut rounds {
-                outcomes.push(one(program, load, length).await.with_context(|| program.name())?);
+                let outcome = if options.production {
+                    in_production(program, load, length).await
+                } else {
+                    unmanaged(program, load, length).await
+                };
+                outcomes.push(outcome.with_context(|| program.name())?);
             }
         }
         report::load(name, &rounds);
@@ -170,12 +190,34 @@ async fn loads(options: &Options, stock: Option<Program>) -> Result<()> {
     Ok(())
 }
 
-/// Runs one load on fresh servers, and measures their resource use.
-async fn one(program: &Program, load: Load, length: Duration) -> Result<Outcome> {
+/// Runs one load on fresh servers without a manager.
+async fn unmanaged(program: &Program, load: Load, length: Duration) -> Result<Outcome> {
     let servers = Servers::start(program, 3).await?;
-    let (urls, pids) = (load.prepare(&servers).await?, servers.pids());
-    let work = Box::pin(load::drive(&urls, load, length));
-    let (measured, used) = usage::during(&pids, servers.root(), work).await?;
-    let rss_bytes: Vec<u64> = pids.into_iter().map(usage::rss_bytes).collect::<Result<_>>()?;
+    let (mut urls, leader) = (servers.urls(), servers.leader().await?);
+    urls.sort_by_key(|url| *url != leader);
+    let target = Target { urls, credentials: None };
+    measure(load, length, target, (servers.pids(), Vec::new()), servers.root()).await
+}
+
+/// Runs one load on a fresh cluster from `init`, and checks that the deltas kept up.
+async fn in_production(program: &Program, load: Load, length: Duration) -> Result<Outcome> {
+    let cluster = Production::start(program).await?;
+    let outcome = measure(load, length, cluster.target()?, cluster.pids()?, cluster.root()).await?;
+    cluster.wait_for_deltas().await?;
+    Ok(outcome)
+}
+
+/// Runs a load, and measures the resource use of the servers and agents, whose data is in `root`.
+async fn measure(
+    load: Load,
+    length: Duration,
+    mut target: Target,
+    (servers, agents): (Vec<u32>, Vec<u32>),
+    root: &Path,
+) -> Result<Outcome> {
+    let channels = load.prepare(&mut target).await?;
+    let work = Box::pin(load.drive(&target, &channels, length));
+    let (measured, used) = usage::during(&servers, &agents, root, work).await?;
+    let rss_bytes: Vec<u64> = servers.into_iter().map(usage::rss_bytes).collect::<Result<_>>()?;
     Ok(Outcome::new(&measured, used, rss_bytes.into_iter().max().unwrap_or(0)))
 }

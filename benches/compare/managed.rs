@@ -89,23 +89,15 @@ impl Managed {
         self.root.path()
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the benchmark runs the manager")]
-    pub(crate) fn run(&self, arguments: &[&str]) -> Result<String> {
-        let output = Command::new(env!("CARGO_BIN_EXE_etcd-manager"))
-            .args(arguments)
-            .current_dir(self.root.path())
-            .output()?;
-        let out = String::from_utf8_lossy(&output.stdout).into_owned();
-        let err = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "etcd-manager {arguments:?}: {out}{err}");
-        Ok(out)
-    }
-
     #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
     pub(crate) fn apply(&self) -> Result<Duration> {
         let start = Instant::now();
         tokio::task::block_in_place(|| self.run(&["apply", "cluster.toml"]))?;
         Ok(start.elapsed())
+    }
+
+    pub(crate) fn run(&self, arguments: &[&str]) -> Result<String> {
+        run_in(self.root(), arguments)
     }
 
     /// The idle agent's RSS in bytes, and its CPU use as a percentage of one core.
@@ -127,4 +119,19 @@ impl Drop for Managed {
             report::progress(&format!("stop after the measurement: {error}"));
         }
     }
+}
+
+/// Runs the manager with its spec and its contexts in `root`, and returns its output.
+#[expect(clippy::disallowed_methods, reason = "the benchmark runs the manager")]
+pub(crate) fn run_in(root: &Path, arguments: &[&str]) -> Result<String> {
+    let output = Command::new(env!("CARGO_BIN_EXE_etcd-manager"))
+        .args(arguments)
+        .current_dir(root)
+        .env("XDG_CONFIG_HOME", root)
+        .env_remove("ETCD_MANAGER_CONTEXT")
+        .output()?;
+    let out = String::from_utf8_lossy(&output.stdout).into_owned();
+    let err = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "etcd-manager {arguments:?}: {out}{err}");
+    Ok(out)
 }

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use crate::{load::Measured, servers::Program, usage::Usage};
+use crate::{repeat::Measured, servers::Program, usage::Usage};
 
-const COLUMNS: [&str; 8] = [
+const COLUMNS: [&str; 9] = [
     "ops/s",
     "p50 ms",
     "p99 ms",
@@ -14,6 +14,7 @@ const COLUMNS: [&str; 8] = [
     "write_bytes/op",
     "device bytes/op",
     "RSS MiB (largest node)",
+    "agent CPU µs/op",
 ];
 
 /// One round's figures, in the order of [`COLUMNS`]. An unknown figure is NaN.
@@ -36,6 +37,7 @@ impl Outcome {
             each(usage.write_bytes),
             usage.device_bytes.map_or(f64::NAN, each),
             mib(rss_bytes),
+            usage.agent_cpu.map_or(f64::NAN, |cpu| cpu.as_secs_f64() * 1e6 / operations),
         ])
     }
 }

@@ -29,6 +29,8 @@ const SETTLE_PAUSES_MAX: usize = 25;
 pub(crate) struct Usage {
     /// User and system time.
     pub(crate) cpu: Duration,
+    /// The same for the agents, if there are any.
+    pub(crate) agent_cpu: Option<Duration>,
     /// Voluntary and involuntary context switches, except those of threads that exited.
     pub(crate) context_switches: u64,
     /// The processes' own `write_bytes`, which counts page cache as it becomes dirty.
@@ -43,20 +45,24 @@ pub(crate) struct Usage {
 /// those that `work` left pending.
 pub(crate) async fn during<T>(
     pids: &[u32],
+    agents: &[u32],
     directory: &Path,
     work: impl Future<Output = Result<T>>,
 ) -> Result<(T, Usage)> {
-    let cpu = || pids.iter().copied().map(cpu_time).sum::<Result<Duration>>();
+    let cpu = |pids: &[u32]| pids.iter().copied().map(cpu_time).sum::<Result<Duration>>();
     let written_before = settle(pids, directory).await?;
     let device_before = device_bytes(directory)?;
-    let (switches_before, cpu_before) = (context_switches(pids)?, cpu()?);
+    let (switches_before, cpu_before, agents_before) =
+        (context_switches(pids)?, cpu(pids)?, cpu(agents)?);
     let result = work.await?;
-    let (cpu_after, switches_after) = (cpu()?, context_switches(pids)?);
+    let (cpu_after, agents_after, switches_after) =
+        (cpu(pids)?, cpu(agents)?, context_switches(pids)?);
     let written_after = settle(pids, directory).await?;
     let device_after = device_bytes(directory)?;
     let added = |(thread, count): (&u32, &u64)| count - switches_before.get(thread).unwrap_or(&0);
     let usage = Usage {
         cpu: cpu_after - cpu_before,
+        agent_cpu: (!agents.is_empty()).then(|| agents_after - agents_before),
         context_switches: switches_after.iter().map(added).sum(),
         write_bytes: written_after - written_before,
         device_bytes: device_after.zip(device_before).map(|(after, before)| after - before),
@@ -143,6 +149,11 @@ pub(crate) fn peak_bytes(pid: u32) -> Result<u64> {
 #[expect(clippy::disallowed_methods, reason = "a command to the kernel needs no sync")]
 pub(crate) fn reset_peak(pid: u32) -> Result<()> {
     fs::write(format!("/proc/{pid}/clear_refs"), "5").context("reset the peak RSS")
+}
+
+/// The ID of a process's parent.
+pub(crate) fn parent(pid: u32) -> Result<u64> {
+    field(&format!("/proc/{pid}/status"), "PPid")
 }
 
 fn memory(pid: u32, name: &str) -> Result<u64> {

@@ -18,7 +18,7 @@ use wire::etcdserverpb::{
     watch_client::WatchClient, watch_request::RequestUnion,
 };
 
-use crate::{calls::VALUE, load::Measured};
+use crate::{calls::VALUE, repeat::Measured};
 
 /// The key that is put.
 const KEY: &[u8] = b"/compare/watched";
@@ -27,7 +27,7 @@ const EVENT_MAX: Duration = Duration::from_secs(10);
 
 /// A watcher with its own stream.
 #[derive(Debug)]
-struct Watcher {
+pub(crate) struct Watcher {
     /// Dropping this closes the stream.
     _asks: mpsc::Sender<WatchRequest>,
     events: Streaming<WatchResponse>,
@@ -35,12 +35,28 @@ struct Watcher {
 
 impl Watcher {
     async fn new(channel: Channel, key: Vec<u8>) -> Result<Self> {
+        Self::create(channel, WatchCreateRequest { key: key.into(), ..Default::default() }).await
+    }
+
+    /// Reads events until one for `key` arrives.
+    pub(crate) async fn until(mut self, key: &str) -> Result<()> {
+        loop {
+            let response = self.events.message().await?.context("the watch ended")?;
+            if response.events.iter().filter_map(|it| it.kv.as_ref()).any(|it| it.key == key) {
+                return Ok(());
+            }
+        }
+    }
+
+    pub(crate) async fn create(channel: Channel, create: WatchCreateRequest) -> Result<Self> {
         let (asks, queue) = mpsc::channel(1);
-        let create = WatchCreateRequest { key: key.into(), ..Default::default() };
         let request_union = Some(RequestUnion::CreateRequest(create));
         asks.send(WatchRequest { request_union }).await?;
-        let mut events =
-            WatchClient::new(channel).watch(ReceiverStream::new(queue)).await?.into_inner();
+        let mut events = WatchClient::new(channel)
+            .max_decoding_message_size(usize::MAX)
+            .watch(ReceiverStream::new(queue))
+            .await?
+            .into_inner();
         let created = events.message().await?.context("an answer")?;
         ensure!(created.created && !created.canceled, "{created:?}");
         Ok(Self { _asks: asks, events })
