@@ -11,6 +11,7 @@ pub(crate) mod destroy;
 pub(crate) mod doctor;
 pub(crate) mod endpoints;
 pub(crate) mod generated;
+pub(crate) mod health_check;
 pub(crate) mod hooks;
 pub(crate) mod late_disk;
 pub(crate) mod learner;

@@ -6,6 +6,9 @@ mod verdict;
 mod wait;
 mod watch;
 
+#[cfg(test)]
+mod tests;
+
 use std::{
     path::{Path, PathBuf},
     time::Duration,

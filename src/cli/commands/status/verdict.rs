@@ -5,6 +5,10 @@ use host::MemberReport;
 
 use crate::overview::{Level, answers};
 
+/// The start of a lagging agent's note, in this build and in builds e3bad29 and 23db566.
+const LAGGING: [&str; 2] =
+    [agent::STATE_IS_BEHIND, "what this agent knows may be of an earlier time"];
+
 /// The states of a monitoring plugin. The values are its exit statuses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
@@ -78,7 +82,7 @@ fn critical_fault(report: &StatusReport) -> Option<&'static str> {
 
 /// The reasons not to rely on members that are healthy at this moment.
 fn unsettled(report: &StatusReport) -> Vec<String> {
-    let lagging = report.notes.iter().filter(|note| note.starts_with(agent::STATE_IS_BEHIND));
+    let lagging = report.notes.iter().filter(|note| LAGGING.iter().any(|it| note.starts_with(it)));
     lagging.cloned().collect()
 }
 
