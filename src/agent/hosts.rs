@@ -202,6 +202,12 @@ pub(crate) fn merge_answers(
         }
     }
     count_lag(&mut nodes);
+    for report in answers.iter().flat_map(HostAnswer::reports) {
+        let node = nodes.iter_mut().find(|node| node.name == report.name);
+        if let Some(storage) = node.and_then(|node| node.storage.as_mut()) {
+            storage.is_slow = report.fsync_ms > Some(base::millis(host::SLOW_FSYNC));
+        }
+    }
     let agent = Fact::Known(AgentState::Running);
     let missing_rights = missing_rights(answers);
     let staying = answers

@@ -3,6 +3,7 @@
 mod clocks;
 mod ports;
 mod print;
+mod round_trip;
 mod settings;
 pub mod survey;
 
@@ -70,6 +71,7 @@ pub async fn diagnose(survey: &Survey<'_>) -> Diagnosis {
     }
     findings.extend(ports::evaluate(&examined, survey.is_applied));
     findings.extend(clocks::evaluate(&readings, survey.host_count()));
+    findings.extend(survey.spec().and_then(|spec| round_trip::evaluate(spec, &examined)));
     findings.extend(of_cluster(survey));
     findings.sort_by_key(|finding| (finding.check, std::cmp::Reverse(finding.result)));
     findings.dedup();

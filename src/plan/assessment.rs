@@ -240,20 +240,6 @@ impl<'a> Assessment<'a> {
         };
         own.map(|(name, _)| name).or_else(said)
     }
-
-    /// The candidate with the highest applied index, preferably one with data. Ties go to the first
-    /// in the spec. All candidates must be voters by then.
-    pub(crate) fn best_successor<'n>(
-        &self,
-        candidates: impl Iterator<Item = &'n str>,
-    ) -> Option<&'n str> {
-        let applied = |name: &str| self.status(name).map(|status| status.applied);
-        let position = |name: &str| self.spec.nodes.iter().position(|node| node.name == name);
-        let has_data =
-            |name: &str| !self.observed(name).is_some_and(NodeObservation::runs_without_data);
-        candidates
-            .max_by_key(|name| (has_data(name), applied(name), std::cmp::Reverse(position(name))))
-    }
 }
 
 /// The note for a node whose host was confirmed lost.

@@ -331,6 +331,9 @@ pub struct Storage {
     /// The free space, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub free_bytes: Option<u64>,
+    /// Whether recent WAL syncs were slow. Set when the hosts' reports are merged.
+    #[serde(skip)]
+    pub is_slow: bool,
 }
 
 /// The destination of a data move.

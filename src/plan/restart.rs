@@ -167,7 +167,7 @@ pub(crate) fn again(
     }
 }
 
-/// If `node` is the leader, transfers leadership to the most up-to-date healthy voter that keeps
+/// If `node` is the leader, transfers leadership to the most suitable healthy voter that keeps
 /// running.
 pub(crate) fn hand_over(
     assessment: &Assessment<'_>,
@@ -184,13 +184,34 @@ pub(crate) fn hand_over(
     };
     let staying = forecast.healthy().iter().map(String::as_str).filter(|other| stays(other));
     let staying = staying.filter(is_fit);
-    if let Some(to) = assessment.best_successor(staying) {
+    if let Some((to, quality)) = best_successor(assessment, &staying.collect::<Vec<_>>()) {
         let action = Action::MoveLeader { from: node.to_owned(), to: to.to_owned() };
         let reason = format!(
-            "{node} is the leader, and {to} is the most up-to-date voter that keeps running"
+            "{node} is the leader, and {to} is the most {quality} voter that keeps running"
         );
         forecast.step(action, reason);
     }
+}
+
+/// Ranks voters by intact data, disk speed, preference, applied index and position in the spec.
+/// Returns the best, and the quality that decided.
+fn best_successor<'n>(
+    assessment: &Assessment<'_>,
+    candidates: &[&'n str],
+) -> Option<(&'n str, &'static str)> {
+    let has_data = |name: &str| assessment.observed(name).is_none_or(|it| !it.runs_without_data());
+    let suitability = |name: &str| {
+        let storage = assessment.observed(name).and_then(|it| it.storage.as_ref());
+        let preference = assessment.spec.node(name).map(|it| it.leader).unwrap_or_default();
+        (storage.is_none_or(|it| !it.is_slow), preference)
+    };
+    let best = candidates.iter().copied().max_by_key(|&name| {
+        let applied = assessment.status(name).map(|status| status.applied);
+        let position = assessment.spec.nodes.iter().position(|node| node.name == name);
+        (has_data(name), suitability(name), applied, std::cmp::Reverse(position))
+    })?;
+    let is_tie = candidates.iter().all(|&name| suitability(name) == suitability(best));
+    Some((best, if is_tie { "up-to-date" } else { "suitable" }))
 }
 
 /// R5, R11: a healthy node is restarted only while all others are healthy. An unhealthy one is

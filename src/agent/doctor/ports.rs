@@ -5,8 +5,12 @@ use std::{io, net::IpAddr, time::Duration};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use spec::{ClusterSpec, host_and_port, tls::bare};
+use tokio::time::Instant;
 
 const CONNECT_MAX: Duration = Duration::from_secs(3);
+const ROUND_TRIP_SAMPLES: usize = 3;
+/// A round trip that is too short to be worth another sample.
+const NEARBY: Duration = Duration::from_millis(5);
 
 /// A port of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -34,6 +38,9 @@ pub enum Connection {
 pub struct Probe {
     pub endpoint: Endpoint,
     pub connection: Connection,
+    /// Measured for peer ports only. Older agents omit this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub round_trip_ms: Option<u64>,
 }
 
 /// The ports that the host `own` must reach. A single machine (`own` is empty) has no agent port.
@@ -72,6 +79,7 @@ fn is_loopback(host: &str) -> bool {
 
 pub(super) async fn probe(endpoints: Vec<Endpoint>) -> Vec<Probe> {
     let probes = endpoints.into_iter().map(|endpoint| async move {
+        let started = Instant::now();
         let attempt = tokio::time::timeout(CONNECT_MAX, tls::resolver::connect(&endpoint.address));
         let connection = match attempt.await {
             Ok(Ok(_)) => Connection::Open,
@@ -81,9 +89,33 @@ pub(super) async fn probe(endpoints: Vec<Endpoint>) -> Vec<Probe> {
             Ok(Err(error)) => Connection::Failed(error.to_string()),
             Err(_elapsed) => Connection::Failed(format!("no answer within {CONNECT_MAX:?}")),
         };
-        Probe { endpoint, connection }
+        let mut round_trip_ms = None;
+        if endpoint.purpose == "peer" && !matches!(connection, Connection::Failed(_)) {
+            let sampling = round_trip(&endpoint.address, started.elapsed());
+            let shortest = tokio::time::timeout(CONNECT_MAX, sampling).await;
+            round_trip_ms = shortest.ok().flatten().map(base::millis);
+        }
+        Probe { endpoint, connection, round_trip_ms }
     });
     join_all(probes).await
+}
+
+/// The shortest time until a connection is accepted or refused. The kernel answers, so the load of
+/// the server does not count. `first` may include a name lookup.
+async fn round_trip(address: &str, first: Duration) -> Option<Duration> {
+    if first <= NEARBY {
+        return Some(first);
+    }
+    let addresses = tls::resolver::resolve(address).await.ok()?;
+    let mut shortest = first;
+    for _ in 0..ROUND_TRIP_SAMPLES {
+        let started = Instant::now();
+        let error = tokio::net::TcpStream::connect(addresses.as_slice()).await.err();
+        if error.is_none_or(|it| it.kind() == io::ErrorKind::ConnectionRefused) {
+            shortest = shortest.min(started.elapsed());
+        }
+    }
+    Some(shortest)
 }
 
 #[cfg(test)]

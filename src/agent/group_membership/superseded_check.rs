@@ -26,8 +26,9 @@ use crate::{
 
 /// Poll interval.
 const PAUSE: Duration = Duration::from_secs(2);
-/// Timeout and retry delay of the first poll, which delays the start of nodes.
-const FIRST_MAX: Duration = Duration::from_millis(500);
+/// Timeout and retry delay of the first poll, which delays the start of nodes. A greeting on a new
+/// connection takes up to four round trips, and must also reach a distant site.
+const FIRST_MAX: Duration = Duration::from_millis(1200);
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 /// After a boot, unreachable hosts are retried for this long, because the network may come up after
 /// the agent.

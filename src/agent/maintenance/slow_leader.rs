@@ -1,5 +1,5 @@
 //! Moves etcd's leadership away from a member whose disk is slow. Every write waits for the leader's disk, but not for the slowest
-//! follower's.
+//! follower's. Among members with adequate disks, it follows the spec's leader preference.
 
 mod decide;
 
@@ -13,7 +13,7 @@ use plan::{Fact, NodeObservation, Process, Role};
 use spec::{ClusterSpec, Launch};
 use tokio::time::{Duration, Instant};
 
-use self::decide::{Detector, Transfer, Voter};
+use self::decide::{Cause, Detector, Transfer, Voter};
 use crate::{
     admission::Operation,
     background::{Periodic, Round},
@@ -35,21 +35,21 @@ impl Periodic for SlowLeader {
         let Some(spec) =
             cluster.spec().ok().flatten().filter(|spec| spec.nodes.len() > 1 && may_act(cluster))
         else {
-            self.0.reset();
+            self.0.suspend();
             return Round::Done;
         };
         let voters = observe(cluster, &spec).await;
         if let Some(transfer) = self.0.observe(&voters, Instant::now())
             && may_act(cluster)
         {
-            let succeeded = carry_out(cluster, transfer).await;
-            self.0.note_attempt(succeeded, Instant::now());
+            let succeeded = carry_out(cluster, &transfer).await;
+            self.0.note_attempt(&transfer, succeeded, Instant::now());
         }
         Round::Done
     }
 }
 
-/// False on a follower, and during a pause, a request, a recovery or a defragmentation.
+/// False on a follower, and during a pause, a request, a drain, a recovery or a defragmentation.
 fn may_act(cluster: &AgentContext) -> bool {
     cluster.leader_term().is_some() && cluster.admit(Operation::LeaderTransfer).is_ok()
 }
@@ -64,6 +64,7 @@ struct Contact {
 async fn observe(cluster: &AgentContext, spec: &ClusterSpec) -> Vec<Voter<Contact>> {
     let answers = hosts::ask_all_hosts(cluster, spec, None).await;
     let observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, spec);
+    let state = cluster.control.state();
     let voter = |node: &NodeObservation| {
         let status = node.status.known().filter(|status| status.role != Role::Learner)?;
         let Fact::Known(Process::Running(process)) = &node.process else { return None };
@@ -72,7 +73,12 @@ async fn observe(cluster: &AgentContext, spec: &ClusterSpec) -> Vec<Voter<Contac
         Some(Voter {
             name: node.name.clone(),
             is_leader: status.role == Role::Leader,
-            is_healthy: node.is_healthy() && !node.runs_without_data(),
+            is_healthy: node.is_healthy()
+                && !node.runs_without_data()
+                && state.divergences().all(|(name, _)| *name != node.name),
+            preference: spec.leader_preference(&node.name),
+            // etcd 3.3 does not report its applied index.
+            applied: if status.applied.get() == 0 { status.index } else { status.applied }.get(),
             fsync: report.fsync_ms.map(Duration::from_millis),
             contact: Contact { member: status.member, launch: process.launch.clone() },
         })
@@ -81,8 +87,8 @@ async fn observe(cluster: &AgentContext, spec: &ClusterSpec) -> Vec<Voter<Contac
 }
 
 /// Asks the leader to step down, records an event, and returns whether the target leads.
-async fn carry_out(cluster: &AgentContext, transfer: Transfer<'_, Contact>) -> bool {
-    let Transfer { from, to } = transfer;
+async fn carry_out(cluster: &AgentContext, transfer: &Transfer<'_, Contact>) -> bool {
+    let Transfer { from, to, cause } = *transfer;
     let options = ClientOptions { request_timeout: MOVE_LEADER_MAX, ..ClientOptions::default() };
     let leader = std::slice::from_ref(&from.contact.launch);
     let moved = match host::client_of(&cluster.host, leader, options) {
@@ -93,10 +99,16 @@ async fn carry_out(cluster: &AgentContext, transfer: Transfer<'_, Contact>) -> b
     };
     let millis = |voter: &Voter<Contact>| voter.fsync.map_or(0, base::millis);
     let (slow, fast) = (millis(from), millis(to));
-    let change = format!("from {} ({slow} ms per sync) to {} ({fast} ms)", from.name, to.name);
+    let (from, to) = (&from.name, &to.name);
+    let (cause, change) = match cause {
+        Cause::SlowDisk => {
+            ("slow disk", format!("from {from} ({slow} ms per sync) to {to} ({fast} ms)"))
+        }
+        Cause::Preference => ("leader preference", format!("from {from} to {to}")),
+    };
     let text = match &moved {
-        Ok(_) => format!("slow disk: moved leadership {change}"),
-        Err(reason) => format!("slow disk: failed to move leadership {change}: {reason}"),
+        Ok(_) => format!("{cause}: moved leadership {change}"),
+        Err(reason) => format!("{cause}: failed to move leadership {change}: {reason}"),
     };
     tracing::warn!("{text}");
     if let Err(error) = cluster.commit_as_leader(Entry::event(text)).await {

@@ -30,6 +30,16 @@ pub(crate) fn begin(
             Ok(text) => (Outcome::Converged, text),
             Err((outcome, why)) => (outcome, format!("cannot make {node} the leader: {why}")),
         };
+        let preferred = spec.nodes.iter().max_by_key(|other| other.leader);
+        if let Some(other) = preferred.filter(|it| it.leader > spec.leader_preference(&node))
+            && outcome == Outcome::Converged
+        {
+            let warning = format!(
+                "warning: {} has a higher leader preference, so the agents will move leadership away from {node} again. To keep it there, change `leader` in the spec, or run `etcd-manager pause`",
+                other.name
+            );
+            progress.note(warning).await;
+        }
         progress.end(outcome, text).await;
     })
 }

@@ -41,9 +41,9 @@ const PREVIEW_RESTORE: &str = "Run `etcd-manager recover --dry-run` without `--o
 pub(crate) struct Recover {
     #[command(flatten)]
     pub(crate) spec: SpecArgument,
-    /// The nodes or hosts that are permanently lost, separated by commas. Recovers the control group
+    /// The nodes, hosts or zones that are permanently lost, separated by commas. Recovers the control group
     /// too, if necessary. Refused if a named host answers
-    #[arg(long, value_name = "NODE|HOST", num_args = 1..)]
+    #[arg(long, value_name = "NODE|HOST|ZONE", num_args = 1..)]
     pub(crate) lost: Vec<String>,
     /// Show the state of each voter and the recovery plan, and change nothing
     ///

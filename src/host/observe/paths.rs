@@ -72,7 +72,7 @@ pub(crate) fn storage(
     }
     let free_bytes = relocate::nearest(next).and_then(|near| disk.free_bytes(&near));
     let unfit = node.map(DataPaths::of).as_ref().and_then(unfit);
-    Some(Storage { blocker, mounted_inside, unfit, free_bytes: free_bytes.ok() })
+    Some(Storage { blocker, mounted_inside, unfit, free_bytes: free_bytes.ok(), is_slow: false })
 }
 
 /// Returns a message with advice if a listen address does not exist on this host. An address that

@@ -8,7 +8,7 @@ use futures::{
     future::{BoxFuture, Fuse},
     stream::FuturesUnordered,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tonic::transport::Channel;
 use wire::agentpb::agent_client::AgentClient;
 
@@ -27,6 +27,9 @@ use crate::{
 
 /// How long to wait for the other agents after a member has answered.
 const GRACE: Duration = Duration::from_millis(500);
+/// The same until a majority confirms its spec. An agent at a distant site may hold a newer one, and
+/// needs about five round trips to answer.
+const GRACE_UNCONFIRMED: Duration = Duration::from_millis(1500);
 
 /// An address to try.
 #[derive(Debug, Clone)]
@@ -143,18 +146,22 @@ pub(super) async fn probe(routes: &[Route], tls: &TlsOptions, cluster: &str) -> 
         pending.push(attempt(at, route.clone(), tls.clone()));
     }
     let mut done: BTreeMap<usize, Attempt> = BTreeMap::new();
-    let (mut grace, mut has_member) = (Box::pin(Fuse::terminated()), false);
+    let (mut grace, mut first_member_at) = (Box::pin(Fuse::terminated()), None);
     while !is_settled(cluster, &done) {
         let next = tokio::select! {
             next = pending.next() => next,
             () = &mut grace => None,
         };
         let Some((at, result)) = next else { break };
-        if !has_member && result.as_ref().is_ok_and(|it| it.membership.is_member(cluster)) {
-            has_member = true;
-            grace.set(sleep(GRACE).fuse());
+        if result.as_ref().is_ok_and(|it| it.membership.is_member(cluster)) {
+            first_member_at.get_or_insert_with(Instant::now);
         }
         done.insert(at, result);
+        if let Some(since) = first_member_at {
+            let all: Vec<_> = done.values().flatten().map(|it| &it.membership).collect();
+            let limit = if choose::is_confirmed(cluster, &all) { GRACE } else { GRACE_UNCONFIRMED };
+            grace.set(sleep_until(since + limit).fuse());
+        }
     }
     let mut probed = Probed::default();
     for (at, result) in done {

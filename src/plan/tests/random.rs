@@ -195,6 +195,7 @@ fn befall(fixture: &mut PlanFixture, name: &str, fate: &Fate) {
         mounted_inside: (fate.disk == 3).then(|| "/srv/n/member/wal".into()),
         unfit: (fate.disk == 4).then(|| "its WAL dir is a mount point".to_owned()),
         free_bytes: (fate.disk == 2).then_some(0),
+        is_slow: false,
     });
     relocate(fixture, name, fate.moved);
 }

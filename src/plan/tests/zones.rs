@@ -1,5 +1,7 @@
 //! Failure domains and the canary in the order of changes.
 
+use ::spec::LeaderPreference;
+
 use crate::{
     fixture::{PlanFixture, spec, steps},
     observation::Health,
@@ -77,4 +79,15 @@ fn the_canary_is_first_and_watched_before_others_follow() {
     assert_eq!(steps(&fixture.converge())[0], "restart n2");
     fixture.edit("snapshot-count", "2");
     assert_eq!(steps(&fixture.converge())[0], "restart n2, and watch it for 30s");
+}
+
+#[test]
+fn the_successor_is_chosen_by_disk_speed_and_then_by_preference() {
+    let mut fixture = PlanFixture::healthy(3);
+    fixture.spec.nodes[1].leader = LeaderPreference::Avoid;
+    assert!(fixture.converge().is_converged(), "a preference restarts nothing");
+    fixture.edit("snapshot-count", "1");
+    assert_eq!(steps(&fixture.converge())[2], "move leadership from n1 to n3");
+    fixture.observed_mut("n3").storage.get_or_insert_default().is_slow = true;
+    assert_eq!(steps(&fixture.converge())[2], "move leadership from n1 to n2");
 }

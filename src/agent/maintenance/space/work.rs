@@ -238,7 +238,8 @@ impl Work<'_> {
 
     /// Tries to transfer leadership, because a leader that stops serving blocks all writes.
     async fn hand_over(&self, leader: &Member, all: &[Member]) {
-        let next = all.iter().find(|it| it.name != leader.name && it.is_healthy);
+        let others = all.iter().rev().filter(|it| it.name != leader.name && it.is_healthy);
+        let next = others.max_by_key(|it| self.spec.leader_preference(&it.name));
         let client = self.client([leader].into_iter(), MOVE_LEADER_MAX);
         let Some((next, client)) = next.zip(client.ok()) else { return };
         if let Err(error) = host::hand_over(&client, next.id).await {

@@ -55,8 +55,9 @@ pub(super) async fn recover(
     let spec = job.spec;
     let has_node = |host: &String| spec.nodes.iter().any(|node| node.host == *host);
     let (mut of_voters, mut of_agents) = (Vec::new(), Vec::new());
+    let is_zone = |name: &String| spec.nodes.iter().any(|node| node.zone.as_ref() == Some(name));
     // A host that has left the spec may still have a voter or an agent.
-    if names.iter().any(|name| spec.node(name).is_none() && !has_node(name)) {
+    if names.iter().any(|name| spec.node(name).is_none() && !has_node(name) && !is_zone(name)) {
         let mut agent = job.agent().await?;
         let voters = Plan::parse(&job.evidence(&mut agent).await?.json)?.voters;
         of_voters.extend(voters.into_iter().map(|voter| voter.host));

@@ -18,7 +18,7 @@ pub(super) struct Lost {
 }
 
 impl Lost {
-    /// Resolves node and host names, and refuses a host that responds (R1). `others` are known hosts that the spec may lack.
+    /// Resolves node, host and zone names, and refuses a host that responds (R1). `others` are known hosts that the spec may lack.
     pub(super) async fn find(
         spec: &ClusterSpec,
         names: &[String],
@@ -30,6 +30,12 @@ impl Lost {
         for (host, sign) in lost.hosts.into_iter().zip(signs) {
             match sign {
                 None => unreachable.push(host),
+                Some(sign) if names.iter().any(|it| hosts_of_zone(spec, it).contains(&host)) => {
+                    let text = format!(
+                        "nothing was changed: the zone of {host} is not lost: {sign}. Power that host off, or name only the lost hosts in `--lost`"
+                    );
+                    return Err(Failure::new(REFUSED, text));
+                }
                 Some(sign) if names.contains(&host) && spec.node(&host).is_none() => {
                     let text = format!(
                         "nothing was changed: {host} is not lost: {sign}. Start its agent and leave it out of `--lost`, or power it off"
@@ -52,10 +58,16 @@ impl Lost {
                 hosts.insert(node.host.clone());
             } else if spec.nodes.iter().any(|node| node.host == *name) || others.contains(name) {
                 hosts.insert(name.clone());
+            } else if !hosts_of_zone(spec, name).is_empty() {
+                hosts.extend(hosts_of_zone(spec, name));
             } else {
-                let known = spec.nodes.iter().map(|node| format!("{} on {}", node.name, node.host));
+                let known = spec.nodes.iter().map(|node| {
+                    let zone = node.zone.as_ref().map(|zone| format!(" in zone {zone}"));
+                    format!("{} on {}{}", node.name, node.host, zone.unwrap_or_default())
+                });
                 let known = known.collect::<Vec<_>>().join(", ");
-                let text = format!("--lost: unknown node or host {name:?}; the nodes are: {known}");
+                let text =
+                    format!("--lost: unknown node, host or zone {name:?}; the nodes are: {known}");
                 return Err(Failure::new(USAGE, text));
             }
         }
@@ -64,6 +76,16 @@ impl Lost {
         }
         Ok(Self { hosts: hosts.into_iter().collect(), nodes })
     }
+}
+
+/// The hosts that `name` abbreviates. The name of a node or host never means a zone, so that an
+/// ambiguous name declares the least.
+fn hosts_of_zone(spec: &ClusterSpec, name: &str) -> Vec<String> {
+    if spec.nodes.iter().any(|node| node.name == name || node.host == name) {
+        return Vec::new();
+    }
+    let nodes = spec.nodes.iter().filter(|node| node.zone.as_deref() == Some(name));
+    nodes.map(|node| node.host.clone()).collect()
 }
 
 /// Describes how a host responds to this machine, which may reach hosts that the agents cannot. A refused connection is left to the
@@ -108,6 +130,20 @@ mod tests {
             assert_eq!(split_names(&owned(&["a", given, "b"]), &mut file), ["a", "b"]);
             assert_eq!(file, Path::new(given));
         }
+    }
+
+    #[test]
+    fn a_zone_stands_for_its_hosts_unless_a_node_has_its_name() {
+        let mut spec = plan::fixture::spec(3, "");
+        for (node, (host, zone)) in
+            spec.nodes.iter_mut().zip([("h1", "a"), ("h2", "a"), ("h3", "n1")])
+        {
+            (node.host, node.zone) = (host.to_owned(), Some(zone.to_owned()));
+        }
+        let resolve = |name| Lost::resolve(&spec, &owned(&[name]), &[]);
+        assert_eq!(resolve("a").unwrap(), Lost { hosts: owned(&["h1", "h2"]), nodes: Vec::new() });
+        assert_eq!(resolve("n1").unwrap().hosts, ["h1"]);
+        assert!(resolve("b").unwrap_err().text.contains("n2 on h2 in zone a"));
     }
 
     #[test]
