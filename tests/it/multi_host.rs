@@ -21,6 +21,7 @@ mod cloned;
 mod contexts;
 mod destroy;
 mod disaster;
+mod drain;
 mod enrolment;
 mod hooks;
 mod hosts;

@@ -4,4 +4,5 @@ pub(crate) mod disasters;
 pub(crate) mod init;
 pub(crate) mod manual;
 pub(crate) mod pages;
+pub(crate) mod patching;
 pub(crate) mod ssh;

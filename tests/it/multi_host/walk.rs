@@ -79,6 +79,18 @@ fn the_advice_leads_out_of_a_fixed_series_of_accidents_r19() -> Result<()> {
 }
 
 #[test]
+fn soak_the_advice_leads_out_of_disturbed_drains() -> Result<()> {
+    let steps = [
+        (Operation::Drain(15), Accident::Second(Operation::Prefer(15))),
+        (Operation::Patch(16), Accident::PowerLoss),
+        (Operation::Drain(17), Accident::LostDisks(vec![15])),
+        (Operation::Drain(17), Accident::LostDisks(vec![15, 16])),
+    ];
+    let steps = steps.map(|(operation, it)| Step { operation, accidents: vec![(2000, it)] });
+    run(&Walk { server: Kind::Ours, hosts: 3, is_automatic: false, steps: steps.into() })
+}
+
+#[test]
 fn soak_the_advice_leads_out_of_random_accidents() -> Result<()> {
     let (seed, mut random) = soak::random();
     run(&Walk::generate(seed, &mut random)).with_context(|| format!("seed {seed}"))

@@ -36,19 +36,24 @@ impl Hosts {
 
     /// Waits until a host's node runs, and returns its pid from /proc.
     pub(crate) fn node_pid(&self, number: u8) -> Result<i32> {
-        let dir = [self.data_dir_on_host(number)];
         wait::until_blocking(Duration::from_secs(20), "its node runs", || {
-            let mut found = crate::harness::manager::processes_of(&dir)?;
-            if self.production.is_some() {
-                // The nodes of other tests have the same paths.
-                let own = self.network.processes(number)?;
-                found.retain(|(pid, _)| own.contains(pid));
-            }
-            let node = found
-                .into_iter()
-                .find(|(_, line)| line.contains("etcd-node") || line.trim_end().ends_with("/etcd"));
-            node.map(|(pid, _)| pid).context("the host runs no node")
+            self.running_node(number)?.context("the host runs no node")
         })
+    }
+
+    /// The pid of a host's node, if it runs now.
+    pub(crate) fn running_node(&self, number: u8) -> Result<Option<i32>> {
+        let dir = [self.data_dir_on_host(number)];
+        let mut found = crate::harness::manager::processes_of(&dir)?;
+        if self.production.is_some() {
+            // The nodes of other tests have the same paths.
+            let own = self.network.processes(number)?;
+            found.retain(|(pid, _)| own.contains(pid));
+        }
+        let node = found
+            .into_iter()
+            .find(|(_, line)| line.contains("etcd-node") || line.trim_end().ends_with("/etcd"));
+        Ok(node.map(|(pid, _)| pid))
     }
 
     /// Waits until all agents are running.

@@ -78,6 +78,15 @@ impl<'a> Site<'a> {
             Operation::Stop(number) => format!("stop {}", self.hosts.node(*number)),
             Operation::Replace(number) => format!("member replace {}", self.hosts.node(*number)),
             Operation::MoveLeader(number) => format!("leader move {}", self.hosts.node(*number)),
+            Operation::Drain(number) => format!("drain {}", self.hosts.host(*number)),
+            Operation::Patch(number) => patch_command(self.hosts, *number),
+            Operation::Undrain(number) => format!("undrain {}", self.hosts.host(*number)),
+            Operation::Prefer(number) => {
+                prefer(self.hosts, *number)?;
+                "apply".to_owned()
+            }
+            Operation::Usage => "backup usage".to_owned(),
+            Operation::Wait => format!("status --wait --timeout {TIMEOUT}"),
             Operation::Backup => "backup create".to_owned(),
             Operation::Defragment => "defrag".to_owned(),
             Operation::Restore => format!("restore --revision {}", self.revision),
@@ -167,13 +176,34 @@ impl<'a> Site<'a> {
         for (command, running) in commands {
             let has_returned = || running.is_finished().then_some(()).ok_or("it still runs");
             wait::until_blocking(COMMAND_MAX, &format!("`{command}` returns"), has_returned)?;
-            operator::show(&command, &joined(running)?);
+            let output = joined(running)?;
+            operator::show(&command, &output);
+            let patched = hosts.numbers.iter().find(|it| command == patch_command(hosts, **it));
+            if let Some(number) = patched.copied().filter(|_| output.code == 0) {
+                hosts.power_off(number)?;
+                hosts.begin_agent(number)?;
+            }
         }
         hosts.edit_spec(|spec| {
             spec["defaults"]["flags"].as_table_mut().context("flags")?.remove("auth-token");
             Ok(())
         })
     }
+}
+
+fn patch_command(hosts: &Hosts, number: u8) -> String {
+    format!("drain {} --until-reboot", hosts.host(number))
+}
+
+fn prefer(hosts: &Hosts, number: u8) -> Result<()> {
+    let name = hosts.node(number);
+    hosts.edit_spec(|spec| {
+        for node in spec["node"].as_array_mut().context("the nodes")? {
+            let value = if node["name"].as_str() == Some(&name) { "prefer" } else { "any" };
+            node.as_table_mut().context("a node")?.insert("leader".to_owned(), value.into());
+        }
+        Ok(())
+    })
 }
 
 /// Empties the cluster's directory: the data, and whatever is staged or archived next to it.

@@ -87,7 +87,13 @@ impl Ledger {
         self.writes = stored;
         check_access(hosts)?;
         // This includes a test restore.
-        hosts.succeed(&["backup", "create"]).map(drop)
+        hosts.succeed(&["backup", "create"])?;
+        hosts.succeed(&["backup", "usage"])?;
+        hosts.succeed(&["status", "--wait", "--timeout", "60s"])?;
+        // Warnings may outlast an accident.
+        let output = hosts.run(&["status", "--check"])?;
+        ensure!(matches!(output.code, 0 | 1) && output.out.lines().count() == 1, "{output:?}");
+        Ok(())
     }
 
     /// Restores a state after the last `backup create`.

@@ -49,13 +49,17 @@ pub(crate) fn follow_advice(hosts: &Hosts) -> Result<()> {
 fn is_healthy(status: &Value, size: usize) -> bool {
     let votes = |host: &&Value| host["role"] == "leader" || host["role"] == "follower";
     let agents = status["hosts"].as_array().into_iter().flatten().filter(votes);
-    status["converged"] == true && status["quorum"]["healthy"] == size && agents.count() == size
+    status["converged"] == true
+        && status["drain"].is_null()
+        && status["quorum"]["healthy"] == size
+        && agents.count() == size
 }
 
 /// The first command in a message that changes something, needs no placeholder filled in, and does not
 /// declare a host lost.
 fn first_command(text: &str) -> Option<&str> {
-    let verbs = ["apply", "start", "resume", "recover", "restore", "control", "member replace"];
+    let verbs =
+        ["apply", "start", "resume", "recover", "restore", "control", "undrain", "member replace"];
     text.split('`').filter_map(|quoted| quoted.strip_prefix("etcd-manager ")).find(|command| {
         verbs.iter().any(|verb| command.starts_with(verb))
             && !command.contains("-lost")
@@ -89,6 +93,7 @@ pub(super) fn arguments<'a>(command: &'a str, timeout: &'a str) -> Vec<&'a str> 
     let mut words: Vec<&str> = command.split(' ').filter(|word| *word != "--yes").collect();
     match words[0] {
         "backup" | "defrag" | "leader" | "status" => {}
+        "undrain" => words.extend(["--timeout", timeout]),
         "recover" if !command.contains("--accept-loss") => {
             words.extend(["--yes", "--timeout", timeout, "--accept-loss", "any"]);
         }

@@ -31,6 +31,16 @@ pub(super) enum Operation {
     Stop(u8),
     Replace(u8),
     MoveLeader(u8),
+    /// Drains the host, which the advice must undo.
+    Drain(u8),
+    /// Drains the host until its reboot, and reboots it if that succeeds.
+    Patch(u8),
+    Undrain(u8),
+    /// Applies a spec that prefers this host's node as the leader.
+    Prefer(u8),
+    Usage,
+    /// Runs `status --wait`.
+    Wait,
     Backup,
     Defragment,
     /// Returns to the state before the step.
@@ -112,7 +122,7 @@ impl Dice<'_> {
     }
 
     fn operation(&mut self) -> Operation {
-        match self.random.random_range(0..11) {
+        match self.random.random_range(0..18) {
             0 | 1 => Operation::Apply(self.random.random_range(129..10_000)),
             2 => Operation::RestartAll,
             3 => Operation::Stop(self.host()),
@@ -120,6 +130,12 @@ impl Dice<'_> {
             6 if self.hosts > 1 => Operation::MoveLeader(self.host()),
             7 => Operation::Backup,
             8 => Operation::Defragment,
+            9 => Operation::Drain(self.host()),
+            10 | 11 => Operation::Patch(self.host()),
+            12 => Operation::Undrain(self.host()),
+            13 => Operation::Prefer(self.host()),
+            14 => Operation::Usage,
+            15 => Operation::Wait,
             _ => Operation::Restore,
         }
     }
