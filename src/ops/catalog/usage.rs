@@ -1,0 +1,233 @@
+//! Measures the key space for `backup usage` and the dashboard. Keys come from backups and deltas.
+//! An agent's status adds the size of the members' databases and their last compaction.
+
+pub mod report;
+
+use std::{io, path::Path, time::Duration};
+
+use agent::StatusReport;
+use backup::{
+    Catalog, Certainty, KeyUsage, Moment, Packing, ReplayError, RevisionGap, Route, Scratch,
+    UsagePeriod, UsageQuery,
+};
+use base::{ErrorChain, unix_ms};
+use disk::Open;
+use spec::ClusterSpec;
+use tokio::time::timeout;
+use tonic::Code;
+use wire::agentpb::RecordDeltasRequest;
+
+use self::report::{Database, Point, UsageReport};
+use crate::{
+    catalog::{
+        discover::{BackupSource, list_cluster_backups},
+        read_keys,
+        restore_point::{
+            PointRequest, RestorePointSelector, TimeRule, choose_and_read, fault_lines,
+        },
+    },
+    connect,
+    environment::Environment,
+    outcome::{Failure, USAGE},
+    reporter::Reporter,
+};
+
+/// The default period of growth and writes. It is the default of `keep-deltas`.
+pub const DEFAULT_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
+/// The timeout of each call to the agent.
+const AGENT_MAX: Duration = Duration::from_secs(10);
+
+/// The state to measure, and the prefixes to list.
+#[derive(Debug)]
+pub struct UsageRequest {
+    /// A backup's name. The default is the latest recorded state.
+    pub id: Option<String>,
+    /// The period of growth and writes, which ends at that state.
+    pub period: Duration,
+    pub query: UsageQuery,
+}
+
+/// Measures a state in the backups. Blocks the thread while it reads them.
+pub async fn of_backups(
+    source: &BackupSource,
+    request: &UsageRequest,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) -> Result<UsageReport, Failure> {
+    let (spec, status) = Box::pin(ask_cluster(source)).await?;
+    let backups = Box::pin(list_cluster_backups(source, environment, reporter)).await?;
+    let (catalog, now) = (&backups.catalog, environment.clock.wall());
+    let selector =
+        RestorePointSelector { id: request.id.clone(), ..RestorePointSelector::latest_restorable() };
+    let wanted =
+        PointRequest { selector: &selector, needs_verified: false, time: TimeRule::Exact, now };
+    let members = status.as_ref().filter(|_| request.id.is_none()).and_then(Members::of);
+    let (point, mut report) = choose_and_read(&backups, wanted, |point| {
+        let (until, revision) = (point.route(), point.state.revision);
+        // The members' figures say nothing about a state that they have left behind.
+        let current = members.as_ref().filter(|it| it.revision <= revision);
+        let at_ms = unix_ms(if current.is_some() { now } else { point.state.taken() });
+        let start_ms = at_ms.saturating_sub(base::millis(request.period));
+        let (since, since_ms) = baseline(catalog, until, start_ms);
+        let compacted = current.and_then(|it| it.compacted);
+        let period = UsagePeriod { since, until, compacted: compacted.unwrap_or(0) };
+        let bytes = point.bytes.max(catalog.snapshot_bytes(&since));
+        let scratch = read_keys::scratch(spec.as_ref(), bytes, environment)?;
+        let (usage, gaps) = read(catalog, period, &request.query, &scratch, reporter)?;
+        let mut report = UsageReport::new(
+            usage,
+            &request.query,
+            Point { revision: since.state.revision, at_ms: Some(since_ms) },
+            Point { revision, at_ms: Some(at_ms) },
+        );
+        report.backup = Some(point.manifest.id.to_string());
+        report.age_ms = Some(unix_ms(now).saturating_sub(at_ms));
+        report.set_gaps(gaps);
+        if let Some(members) = &members {
+            report.set_database(members.database.clone(), members.revision);
+        }
+        if compacted.is_none() && revision > point.manifest.id.revision {
+            report.note("Old revisions may be overstated: compactions after the backup are unknown.");
+        }
+        Ok(report)
+    })?;
+    report.notes.extend(point.note);
+    report.notes.extend(fault_lines(catalog).iter().map(|fault| format!("warning: skipped {fault}")));
+    Ok(report)
+}
+
+fn read(
+    catalog: &Catalog,
+    period: UsagePeriod<'_>,
+    query: &UsageQuery,
+    scratch: &Scratch,
+    reporter: &mut dyn Reporter,
+) -> Result<(KeyUsage, Vec<RevisionGap>), Failure> {
+    reporter.step(format!("Reading backup {}", period.until.manifest.id));
+    let mut progress = |records| reporter.update(&|| format!("{records} records"));
+    catalog.usage(period, query, scratch, &mut progress).map_err(|error| match error {
+        ReplayError::Scratch(error) => read_keys::scratch_failed(scratch, &error),
+        error => Failure::failed(ErrorChain(&error).to_string()),
+    })
+}
+
+/// Finds the spec and checks the caller's role. Asks for the status before the backups are listed,
+/// so that the listing includes the revision in it.
+async fn ask_cluster(
+    source: &BackupSource,
+) -> Result<(Option<ClusterSpec>, Option<StatusReport>), Failure> {
+    if source.from.is_some() {
+        return Ok((spec::load(&source.spec_file).ok().map(|loaded| loaded.spec), None));
+    }
+    let (spec, _) = connect::spec_or_applied(&source.spec_file, &source.agent_options).await?;
+    if spec.backup.is_none() {
+        let text = "cannot measure the key space: the spec has no [backup] section. Run `etcd-manager ctl snapshot save FILE`, then `etcd-manager backup usage --from-snapshot FILE`";
+        return Err(Failure::new(USAGE, text));
+    }
+    let Some(mut agent) = connect::find_agent(&spec, &source.agent_options).await else {
+        return Ok((Some(spec), None));
+    };
+    let status = timeout(AGENT_MAX, connect::status(&mut agent)).await.ok().and_then(Result::ok);
+    if let Ok(Err(denied)) = timeout(AGENT_MAX, agent.record_deltas(RecordDeltasRequest {})).await
+        && denied.code() == Code::PermissionDenied
+    {
+        let text = "cannot measure the key space: reading key names requires the operator role. Use an operator's certificate";
+        return Err(Failure::new(Failure::from(denied).code, text));
+    }
+    Ok((Some(spec), status))
+}
+
+/// The running cluster, according to the agents' last health check.
+struct Members {
+    revision: i64,
+    compacted: Option<i64>,
+    /// The largest database.
+    database: Database,
+}
+
+impl Members {
+    fn of(status: &StatusReport) -> Option<Self> {
+        let databases = status.members.iter().filter_map(|member| {
+            let bytes = member.db_bytes?;
+            let in_use = member.db_in_use_bytes.filter(|bytes| *bytes > 0);
+            Some(Database {
+                member: member.name.clone(),
+                bytes,
+                quota_bytes: member.quota_bytes.filter(|bytes| *bytes > 0),
+                free_bytes: in_use.map(|in_use| bytes.saturating_sub(in_use)),
+            })
+        });
+        let compacted = status.members.iter().filter_map(|member| member.uncompacted.and(None::<u64>)).max();
+        Some(Self {
+            revision: status.members.iter().filter_map(|member| member.revision).max()?,
+            compacted: compacted.and_then(|it| i64::try_from(it).ok()),
+            database: databases.max_by_key(|it| it.bytes)?,
+        })
+    }
+}
+
+/// The state at `start_ms` if deltas show it, or else the nearest backup of the epoch. Also returns
+/// the time of that state.
+fn baseline<'a>(catalog: &'a Catalog, until: Route<'a>, start_ms: u64) -> (Route<'a>, u64) {
+    let end = until.state;
+    if let Ok(Moment { state, certainty, .. }) = catalog.state_at(start_ms)
+        && certainty != Certainty::LastBackup
+        && state.epoch == end.epoch
+        && let Some(route) = catalog.route_to(end.epoch, state.revision.min(end.revision))
+    {
+        return (route, start_ms);
+    }
+    let earlier = catalog.routes().into_iter().filter(|route| {
+        route.manifest.id.epoch == end.epoch && route.manifest.id.revision < end.revision
+    });
+    let taken_ms = |route: &Route<'_>| unix_ms(route.manifest.id.taken());
+    let nearest = earlier.min_by_key(|it| (taken_ms(it).abs_diff(start_ms), it.manifest.id));
+    let nearest = nearest.unwrap_or(until);
+    (Route { state: nearest.manifest.id, ..nearest }, taken_ms(&nearest))
+}
+
+/// Measures a snapshot file, which may be compressed or lack its checksum.
+pub fn of_snapshot(
+    path: &Path,
+    query: &UsageQuery,
+    environment: &Environment,
+    reporter: &mut dyn Reporter,
+) -> Result<UsageReport, Failure> {
+    let (disk, name) = (&*environment.disk, path.display());
+    let invalid = |error: io::Error| {
+        let cause = match error.kind() {
+            io::ErrorKind::InvalidData => "it is damaged, or not an etcd snapshot".to_owned(),
+            _ => error.to_string(),
+        };
+        let advice = "Pass a file from `etcdctl snapshot save`, or read backups with --from";
+        Failure::new(USAGE, format!("cannot read {name}: {cause}. {advice}"))
+    };
+    let packing = Packing::of(disk, path).map_err(invalid)?;
+    let scratch = read_keys::scratch(None, disk.open(path, Open::Read)?.len()?, environment)?;
+    reporter.step(format!("Reading {name}"));
+    let open = |path: &Path| -> io::Result<_> {
+        let file = disk.open(path, Open::Read)?;
+        let lacks_checksum = file.len()?.is_multiple_of(512);
+        Ok((backup::read_saved_file(disk, path, lacks_checksum)?, file))
+    };
+    let opened = if let Some(packing) = packing {
+        let plain = scratch.directory().join(format!("usage-{}.db", std::process::id()));
+        let free = backup::free_space(disk, scratch.directory())?;
+        let extracted = packing.extract(disk, path, &plain, free);
+        extracted.map_err(|error| Failure::new(USAGE, format!("cannot read {name}: {error}")))?;
+        let opened = open(&plain);
+        disk.remove_file(&plain)?;
+        opened
+    } else {
+        open(path)
+    };
+    let (facts, file) = opened.map_err(invalid)?;
+    let bytes = file.len()?;
+    let mut progress = |records| reporter.update(&|| format!("{records} records"));
+    let (usage, compacted) = backup::snapshot_usage(file, path, query, &scratch, &mut progress)
+        .map_err(|error| Failure::failed(format!("cannot measure {name}: {}", ErrorChain(&error))))?;
+    let [since, until] = [compacted, facts.revision].map(|revision| Point { revision, at_ms: None });
+    let mut report = UsageReport::new(usage, query, since, until);
+    report.other_bytes = bytes.checked_sub(report.current_bytes + report.old_bytes);
+    Ok(report)
+}

@@ -1,0 +1,123 @@
+//! The result of `backup usage`, which is also its JSON document (docs/guides/monitor/usage.md). Pure.
+
+use backup::{KeyUsage, RevisionGap, UsageCounts, UsageQuery, UsageRow};
+use serde::Serialize;
+
+use crate::catalog::key_text::escape;
+
+/// The usage of the key space. It holds key names, but no values.
+#[derive(Debug, Serialize)]
+pub struct UsageReport {
+    /// The backup that the state is read from; `None` for a snapshot file.
+    pub backup: Option<String>,
+    /// The start of the period of growth and writes.
+    pub since: Point,
+    /// The measured state.
+    pub until: Point,
+    pub age_ms: Option<u64>,
+    pub gaps: Vec<RevisionGap>,
+    pub database: Option<Database>,
+    /// This and the next two sizes cover the whole store, regardless of `prefix`.
+    pub current_bytes: u64,
+    pub old_bytes: u64,
+    /// The rest of the database or snapshot file, without the free space in `database`.
+    pub other_bytes: Option<u64>,
+    pub prefix: String,
+    /// The sum of `prefixes` and `unlisted`.
+    pub total: UsageCounts,
+    pub prefixes: Vec<Row>,
+    pub unlisted: UsageCounts,
+    pub unlisted_prefixes: u64,
+    pub largest_keys: Vec<Row>,
+    pub most_written_keys: Vec<Row>,
+    pub notes: Vec<String>,
+}
+
+/// A revision, and a time at which it was current.
+#[derive(Debug, Clone, Copy, Serialize)]
+pub struct Point {
+    pub revision: i64,
+    pub at_ms: Option<u64>,
+}
+
+/// A running member's database.
+#[derive(Debug, Clone, Serialize)]
+pub struct Database {
+    pub member: String,
+    pub bytes: u64,
+    pub quota_bytes: Option<u64>,
+    /// etcd 3.3 does not report it.
+    pub free_bytes: Option<u64>,
+}
+
+/// A [`UsageRow`] with a printable name.
+#[derive(Debug, Serialize)]
+pub struct Row {
+    pub name: String,
+    pub is_truncated: bool,
+    pub is_partial: bool,
+    #[serde(flatten)]
+    pub counts: UsageCounts,
+}
+
+impl UsageReport {
+    pub(super) fn new(usage: KeyUsage, query: &UsageQuery, since: Point, until: Point) -> Self {
+        let row = |UsageRow { name, is_truncated, is_partial, counts }| Row {
+            name: escape(&name),
+            is_truncated,
+            is_partial,
+            counts,
+        };
+        Self {
+            backup: None,
+            since,
+            until,
+            age_ms: None,
+            gaps: Vec::new(),
+            database: None,
+            current_bytes: usage.store.bytes,
+            old_bytes: usage.store.old_bytes,
+            other_bytes: None,
+            prefix: escape(&query.prefix),
+            total: usage.selected,
+            prefixes: usage.prefixes.into_iter().map(row).collect(),
+            unlisted: usage.unlisted,
+            unlisted_prefixes: usage.unlisted_prefixes,
+            largest_keys: usage.largest_keys.into_iter().map(row).collect(),
+            most_written_keys: usage.most_written_keys.into_iter().map(row).collect(),
+            notes: Vec::new(),
+        }
+    }
+
+    pub(super) fn note(&mut self, text: &str) {
+        self.notes.push(text.to_owned());
+    }
+
+    pub(super) fn set_gaps(&mut self, gaps: Vec<RevisionGap>) {
+        if let Some((start, end)) = gaps.first().zip(gaps.last()) {
+            let missing: i64 = gaps.iter().map(|gap| gap.last - gap.first + 1).sum();
+            self.note(&format!(
+                "Writes may be understated: the deltas lack {missing} of the revisions from {} to {}.",
+                start.first, end.last
+            ));
+        }
+        self.gaps = gaps;
+    }
+
+    /// Adds the database of a cluster that has reached `revision`.
+    pub(super) fn set_database(&mut self, database: Database, revision: i64) {
+        if revision > self.until.revision {
+            self.note(&format!(
+                "The cluster has reached revision {revision}; writes after revision {} are not included. Run `etcd-manager backup create` to include them.",
+                self.until.revision
+            ));
+        } else {
+            let known = self.current_bytes + self.old_bytes + database.free_bytes.unwrap_or(0);
+            self.other_bytes = database.bytes.checked_sub(known);
+            if self.other_bytes.is_none() {
+                self.note("The parts exceed the database's size, because the members' status lags behind recent writes or a compaction. Try again in a minute.");
+            }
+        }
+        self.database = Some(database);
+    }
+}
