@@ -3,7 +3,7 @@
 
 use std::io;
 
-use wire::mvccpb::event::EventType;
+use wire::mvccpb::{Event, event::EventType};
 
 use crate::{
     catalog::{Catalog, Fault},
@@ -79,6 +79,16 @@ impl KeyGroup {
 impl Catalog {
     /// Visits the activity in a window in revision order. Only verified deltas contribute.
     pub fn activity(&self, window: Window<'_>, visit: &mut dyn FnMut(Activity)) {
+        self.activity_with_events(window, visit, &mut |_| ());
+    }
+
+    /// Also passes each event to `observe`, before its delta is verified.
+    pub(crate) fn activity_with_events(
+        &self,
+        window: Window<'_>,
+        visit: &mut dyn FnMut(Activity),
+        observe: &mut dyn FnMut(&Event),
+    ) {
         let (epoch, mut after) = (window.epoch, window.after);
         while after < window.until {
             let conflict = self.first_conflict(epoch, after, window.until);
@@ -90,7 +100,7 @@ impl Catalog {
                 continue;
             }
             let read = self.read_next(epoch, Position { revision: after, puts: 0 }, |store, id| {
-                let revisions = summarise(store, id, Window { after, until, ..window })?;
+                let revisions = summarise(store, id, Window { after, until, ..window }, observe)?;
                 Ok(Some((revisions, id.end.revision.min(until))))
             });
             if let Ok((revisions, end)) = read {
@@ -107,7 +117,12 @@ impl Catalog {
     }
 }
 
-fn summarise(store: &Store, id: DeltaId, window: Window<'_>) -> io::Result<Vec<RevisionActivity>> {
+fn summarise(
+    store: &Store,
+    id: DeltaId,
+    window: Window<'_>,
+    observe: &mut dyn FnMut(&Event),
+) -> io::Result<Vec<RevisionActivity>> {
     let mut stream = store.stream_delta(id)?;
     let (mut revisions, mut timed) = (Vec::<RevisionActivity>::new(), 0);
     while let Some(item) = stream.next_item()? {
@@ -126,6 +141,7 @@ fn summarise(store: &Store, id: DeltaId, window: Window<'_>) -> io::Result<Vec<R
         if revision <= window.after || revision > window.until || !key.starts_with(window.prefix) {
             continue;
         }
+        observe(&event);
         let current = revisions.pop_if(|last| last.revision == revision);
         let mut entry =
             current.unwrap_or_else(|| RevisionActivity { revision, ..Default::default() });

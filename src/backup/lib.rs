@@ -44,6 +44,7 @@ mod snapshot;
 mod storage_version;
 mod store;
 mod upload;
+mod usage;
 mod v2_keys;
 
 pub use activity::{Activity, KeyGroup, RevisionActivity, Window};
@@ -79,4 +80,8 @@ pub use store::{
     Backup, CHUNK_BYTES, RemoteFiles, Store, Survey, cluster_of, stores_at, stores_in,
 };
 pub use upload::{Step, Uploaded, Uploader};
+pub use usage::{
+    KeyUsage, RevisionGap, UsageCounts, UsageOrder, UsagePeriod, UsageQuery, UsageRow,
+    snapshot_usage,
+};
 pub use v2_keys::{V2Facts, read_v2_keys, set_v2_keys};

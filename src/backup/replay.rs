@@ -3,6 +3,7 @@
 
 use std::{borrow::Cow, convert::Infallible, fmt, io, ops::ControlFlow, path::Path};
 
+use base::Revision;
 use grenad::{MergeFunction, MergerIter, Sorter};
 use prost::Message;
 use wire::mvccpb::{KeyValue, event::EventType};
@@ -130,7 +131,7 @@ impl Catalog {
         sorter.into_stream_merger_iter().map(|keys| Some(SortedKeys(keys))).map_err(scratch_failed)
     }
 
-    fn scan_snapshot(
+    pub(crate) fn scan_snapshot(
         &self,
         manifest: &Manifest,
         scratch: &Scratch,
@@ -144,20 +145,12 @@ impl Catalog {
         };
         let (name, file) = (manifest.file_name(), scratch.file().map_err(ReplayError::Scratch)?);
         self.read_snapshot(manifest.id, Some(&*file)).map_err(unreadable)?;
-        let mut visited = Ok(());
-        let scanned = bolt::Reader::from_file(file, Path::new(&name)).and_then(|reader| {
-            reader.scan(b"key", &mut |row, value| {
-                let pair = KeyValue::decode(value).map_err(|error| unreadable(error.into()));
-                visited = pair.and_then(|pair| visit(pair, is_tombstone(row)));
-                if visited.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            })
-        });
-        scanned.map_err(|error| unreadable(bolt_error(error)))?;
-        visited
+        let reader = bolt::Reader::from_file(file, Path::new(&name)).map_err(bolt_error);
+        reader.and_then(|reader| scan_keys(&reader, visit)).map_err(unreadable)?
     }
 
     /// Visits the changes after a backup, up to and including revision `until`.
-    fn replay(
+    pub(crate) fn replay(
         &self,
         manifest: &Manifest,
         until: i64,
@@ -222,7 +215,30 @@ impl Store {
 /// Receives a version of a key, and whether it is a deletion.
 pub(crate) type Visit<'a, E = ReplayError> = dyn FnMut(KeyValue, bool) -> Result<(), E> + 'a;
 
-fn scratch_failed(error: grenad::Error) -> ReplayError {
+/// Visits every version in a snapshot. The inner error is the visitor's.
+pub(crate) fn scan_keys(
+    reader: &bolt::Reader,
+    visit: &mut Visit<'_>,
+) -> io::Result<Result<(), ReplayError>> {
+    let mut visited = Ok(Ok(()));
+    let scanned = reader.scan(b"key", &mut |row, value| {
+        visited = KeyValue::decode(value).map_err(io::Error::from).map(|mut pair| {
+            if is_tombstone(row) {
+                pair.mod_revision = Revision::of_row(row).map_or(0, Revision::get);
+            }
+            visit(pair, is_tombstone(row))
+        });
+        if matches!(visited, Ok(Ok(()))) {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
+    });
+    scanned.map_err(bolt_error)?;
+    visited
+}
+
+pub(crate) fn scratch_failed(error: grenad::Error) -> ReplayError {
     ReplayError::Scratch(io::Error::other(error))
 }
 

@@ -183,7 +183,12 @@ impl<'a> Versions<'a> {
         self.sorter.insert(&self.sort_key, [source | kind, a, b, c, d]).map_err(scratch_failed)
     }
 
-    fn tally(self, query: &UsageQuery, since: i64, compacted: i64) -> Result<KeyUsage, ReplayError> {
+    fn tally(
+        self,
+        query: &UsageQuery,
+        since: i64,
+        compacted: i64,
+    ) -> Result<KeyUsage, ReplayError> {
         let mut sorted = self.sorter.into_stream_merger_iter().map_err(scratch_failed)?;
         let (mut tally, mut key, mut history) = (Tally::new(query), Vec::new(), None::<KeyHistory>);
         let mut finish = |key: &mut Vec<u8>, history: Option<KeyHistory>| {

@@ -1,5 +1,5 @@
 //! Reads backups: finds them (`discover`), selects a state (`restore_point`), reads its keys
-//! (`read_keys`) and compares two states (`net_change`, `deletions`).
+//! (`read_keys`), measures them (`usage`) and compares two states (`net_change`, `deletions`).
 
 pub mod deletions;
 pub mod discover;
@@ -8,3 +8,4 @@ pub mod lease_warning;
 pub mod net_change;
 pub mod read_keys;
 pub mod restore_point;
+pub mod usage;

@@ -11,6 +11,7 @@ const NEAR: u64 = 80;
 const SOON_S: u64 = 7 * 24 * 60 * 60;
 /// Fewer uncompacted revisions than this are harmless, however old.
 const REVISIONS_MIN: u64 = 10_000;
+const USAGE: &str = "`etcd-manager backup usage` shows what uses the space";
 
 /// Whether the cluster refuses writes because a quota is full.
 pub(super) fn is_quota_full(report: &StatusReport) -> bool {
@@ -66,7 +67,7 @@ pub(super) fn space_warnings(members: &[MemberReport], is_automatic: bool) -> Ve
         } else {
             format!("Run `etcd-manager {command}` (docs/guides/repair/full-quota.md)")
         };
-        Some(format!("{cause}, so the cluster rejects writes. {then}"))
+        Some(format!("{cause}, so the cluster rejects writes. {then}. {USAGE}"))
     } else {
         near(members).or_else(|| soon(members))
     };
@@ -88,7 +89,7 @@ fn near(members: &[MemberReport]) -> Option<String> {
     };
     (share >= NEAR).then(|| {
         format!(
-            "{}: the database is {} of its {} quota ({} in use). Writes fail at the quota. {remedy} (docs/guides/repair/full-quota.md)",
+            "{}: the database is {} of its {} quota ({} in use). Writes fail at the quota. {remedy}. {USAGE} (docs/guides/repair/full-quota.md)",
             member.name,
             shown_bytes(bytes),
             shown_bytes(quota),
@@ -104,7 +105,7 @@ fn soon(members: &[MemberReport]) -> Option<String> {
         let (days, hours) = (left / 86_400, left / 3600);
         let left = if days > 1 { format!("{days} days") } else { format!("{hours} hours") };
         format!(
-            "{}: at the last day's growth rate, the space quota will be full in {left} (docs/guides/repair/full-quota.md)",
+            "{}: at the last day's growth rate, the space quota will be full in {left}. {USAGE} (docs/guides/repair/full-quota.md)",
             member.name
         )
     })

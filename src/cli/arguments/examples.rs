@@ -113,6 +113,8 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("backup list", "List the backups in the spec's destinations", "backup list"),
     ("backup list", "Read and check every file in an object store",
         "backup list --from s3://backups/etcd --read-data"),
+    ("backup usage", "Show the prefixes under /app/ that grew most in the last hour",
+        "backup usage --prefix /app/ --since 1h --sort growth"),
     ("backup diff", "Show the changes under /app/ in the last 30 minutes",
         "backup diff --since 30m --prefix /app/"),
     ("backup verify", "Verify the latest backup", "backup verify"),

@@ -4,6 +4,7 @@ mod diff;
 mod drill;
 mod list;
 mod setup;
+mod usage;
 
 use std::{
     io,
@@ -63,6 +64,12 @@ pub(crate) enum BackupVerb {
     /// Lists revisions with their times and the largest deletions, each with the `restore --prefix` command that undoes it. Values are
     /// never printed. See docs/guides/backup/undo.md
     Diff(Diff),
+    /// Show what fills the space quota, by prefix
+    ///
+    /// Divides the store into current data, old revisions and free space, and lists size, growth and
+    /// writes by prefix. Reads the keys from backups and deltas, not from the members. Values are
+    /// never printed. See docs/guides/monitor/usage.md
+    Usage(usage::Usage),
     /// Verify a backup and its later deltas
     ///
     /// Reads every copy, repairs damaged copies from intact ones, and compares a test restore with
@@ -164,6 +171,15 @@ pub(crate) async fn run(
                 async |ui: &mut Ui| diff(arguments, environment, ui).await.map(|_| String::new());
             audited("backup-diff", arguments.details(), &arguments.source, environment, ui, work)
                 .await
+        }
+        BackupVerb::Usage(arguments) => {
+            let work = async |ui: &mut Ui| {
+                usage::run(arguments, environment, ui).await.map(|()| String::new())
+            };
+            if arguments.from_snapshot.is_some() {
+                return work(ui).await.map(|_| Outcome::Done);
+            }
+            audited("backup-usage", String::new(), &arguments.source, environment, ui, work).await
         }
         BackupVerb::Export(export) => {
             let details = std::path::absolute(&export.out)?.display().to_string();

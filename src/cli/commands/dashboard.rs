@@ -5,6 +5,7 @@ mod access;
 mod api;
 mod assets;
 mod timeline;
+mod usage;
 
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -57,6 +58,7 @@ pub(crate) async fn run(
     let token = Arc::new(Token::random());
     let root = format!("/{token}/");
     let routes = api::routes(&root, backend).merge(assets::routes(&root));
+    let routes = routes.merge(usage::routes(&root, source, environment.clone()));
     let routes: Router = routes.layer(middleware::from_fn_with_state(token, access::guard));
 
     let mut interrupts = signal(SignalKind::interrupt())?;

@@ -57,8 +57,10 @@ pub async fn of_backups(
     let (spec, status) = Box::pin(ask_cluster(source)).await?;
     let backups = Box::pin(list_cluster_backups(source, environment, reporter)).await?;
     let (catalog, now) = (&backups.catalog, environment.clock.wall());
-    let selector =
-        RestorePointSelector { id: request.id.clone(), ..RestorePointSelector::latest_restorable() };
+    let selector = RestorePointSelector {
+        id: request.id.clone(),
+        ..RestorePointSelector::latest_restorable()
+    };
     let wanted =
         PointRequest { selector: &selector, needs_verified: false, time: TimeRule::Exact, now };
     let members = status.as_ref().filter(|_| request.id.is_none()).and_then(Members::of);
@@ -87,12 +89,15 @@ pub async fn of_backups(
             report.set_database(members.database.clone(), members.revision);
         }
         if compacted.is_none() && revision > point.manifest.id.revision {
-            report.note("Old revisions may be overstated: compactions after the backup are unknown.");
+            report
+                .note("Old revisions may be overstated: compactions after the backup are unknown.");
         }
         Ok(report)
     })?;
     report.notes.extend(point.note);
-    report.notes.extend(fault_lines(catalog).iter().map(|fault| format!("warning: skipped {fault}")));
+    report
+        .notes
+        .extend(fault_lines(catalog).iter().map(|fault| format!("warning: skipped {fault}")));
     Ok(report)
 }
 
@@ -157,7 +162,8 @@ impl Members {
                 free_bytes: in_use.map(|in_use| bytes.saturating_sub(in_use)),
             })
         });
-        let compacted = status.members.iter().filter_map(|member| member.uncompacted.and(None::<u64>)).max();
+        let compacted =
+            status.members.iter().filter_map(|member| member.uncompacted.and(None::<u64>)).max();
         Some(Self {
             revision: status.members.iter().filter_map(|member| member.revision).max()?,
             compacted: compacted.and_then(|it| i64::try_from(it).ok()),
@@ -225,8 +231,11 @@ pub fn of_snapshot(
     let bytes = file.len()?;
     let mut progress = |records| reporter.update(&|| format!("{records} records"));
     let (usage, compacted) = backup::snapshot_usage(file, path, query, &scratch, &mut progress)
-        .map_err(|error| Failure::failed(format!("cannot measure {name}: {}", ErrorChain(&error))))?;
-    let [since, until] = [compacted, facts.revision].map(|revision| Point { revision, at_ms: None });
+        .map_err(|error| {
+            Failure::failed(format!("cannot measure {name}: {}", ErrorChain(&error)))
+        })?;
+    let [since, until] =
+        [compacted, facts.revision].map(|revision| Point { revision, at_ms: None });
     let mut report = UsageReport::new(usage, query, since, until);
     report.other_bytes = bytes.checked_sub(report.current_bytes + report.old_bytes);
     Ok(report)

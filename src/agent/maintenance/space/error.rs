@@ -74,7 +74,7 @@ pub(super) struct QuotaFull {
 impl QuotaFull {
     const fn remedy(&self) -> &'static str {
         if self.is_compacted {
-            "Live keys fill the quota: delete unused keys, or raise the quota in the spec and apply it"
+            "Live keys fill the quota: delete unused keys, or raise the quota in the spec and apply it. `etcd-manager backup usage` lists the largest prefixes"
         } else {
             "Run `etcd-manager defrag --compact` to remove old revisions"
         }

@@ -19,6 +19,8 @@ const FILES: &[(&str, &str, &str)] = &[
     ("format.js", SCRIPT, include_str!("page/format.js")),
     ("lists.js", SCRIPT, include_str!("page/lists.js")),
     ("timeline.js", SCRIPT, include_str!("page/timeline.js")),
+    ("usage.js", SCRIPT, include_str!("page/usage.js")),
+    ("usage.css", CSS, include_str!("page/usage.css")),
     ("vendor/uPlot.iife.min.js", SCRIPT, include_str!("page/vendor/uPlot.iife.min.js")),
     ("vendor/uPlot.min.css", CSS, include_str!("page/vendor/uPlot.min.css")),
     ("vendor/LICENSE", "text/plain; charset=utf-8", include_str!("page/vendor/LICENSE")),

@@ -56,9 +56,11 @@ struct Poll {
 
 /// Serves the panel's API below `root`, which ends with a slash.
 pub(super) fn routes(root: &str, source: BackupSource, environment: Environment) -> Router {
-    Router::new()
-        .route(&format!("{root}api/usage"), get(poll))
-        .with_state(Arc::new(Panel { source, environment, analysis: Mutex::default() }))
+    Router::new().route(&format!("{root}api/usage"), get(poll)).with_state(Arc::new(Panel {
+        source,
+        environment,
+        analysis: Mutex::default(),
+    }))
 }
 
 async fn poll(State(panel): State<Arc<Panel>>, Query(Poll { start }): Query<Poll>) -> Json<Value> {
@@ -83,10 +85,12 @@ async fn update(panel: Arc<Panel>) {
 }
 
 async fn measure(Panel { source, environment, .. }: &Panel) -> Result<UsageReport, Failure> {
-    let query = UsageQuery { prefix: Vec::new(), depth: 2, limit: PREFIXES, order: UsageOrder::Size };
+    let query =
+        UsageQuery { prefix: Vec::new(), depth: 2, limit: PREFIXES, order: UsageOrder::Size };
     let (request, ui) = (UsageRequest { id: None, period: DEFAULT_PERIOD, query }, &mut Ui::new());
     let agent = audit::find_agent(&source.spec_file, &source.agent_options).await;
-    let audited = Audited::start(agent, "backup-usage", "dashboard".to_owned(), environment, ui).await;
+    let audited =
+        Audited::start(agent, "backup-usage", "dashboard".to_owned(), environment, ui).await;
     let result = usage::of_backups(source, &request, environment, ui).await;
     audited.end(result.as_ref().map_or_else(|failure| failure.code, |_| OK), "", ui).await;
     result

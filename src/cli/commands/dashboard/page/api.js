@@ -108,6 +108,7 @@
  * @property {{timeline: Timeline, problems: string[]}} backups
  * @property {{command: string | null, text: string}} restore
  * @property {Recovery[]} recoveries
+ * @property {import("./usage.js").Analysis} usage
  */
 
 /** The overview comes from memory. For the rest, the server waits up to 12 s for an agent. */
