@@ -5,4 +5,5 @@ pub(crate) mod init;
 pub(crate) mod manual;
 pub(crate) mod pages;
 pub(crate) mod patching;
+pub(crate) mod sites;
 pub(crate) mod ssh;
