@@ -5,6 +5,7 @@ use std::{
     cell::Cell,
     collections::BTreeMap,
     fmt, io,
+    ops::Bound,
     panic::{AssertUnwindSafe, catch_unwind},
     path::Path,
     sync::{
@@ -18,10 +19,11 @@ use parking_lot::Mutex;
 use redb::{Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, RepairSession};
 
 use crate::{
-    Bucket, Visit,
+    Bucket, Format, Visit,
     error::from_io,
+    pieces::{self, StoredRows},
     read_ahead::ReadAhead,
-    store::{self, table},
+    store::{self, Usage, table},
 };
 
 /// The granularity of the overlay.
@@ -36,6 +38,7 @@ const CACHE_BYTES: usize = 256 * 1024;
 /// A backend file that passed all checks, open for reading.
 pub struct Inspection {
     database: Database,
+    usage: Usage,
     /// Whether the next start must rebuild the page allocator's state. The rows are intact.
     pub needs_repair: bool,
     /// Length of the file.
@@ -80,8 +83,15 @@ impl Inspection {
             return Err(InspectError::Corrupt("it is empty".to_owned()));
         }
         let opened = guarded(|| open(Box::new(ReadAhead::new(file))))?;
-        let (database, needs_repair, in_use_bytes) = opened.map_err(|error| fault(&error))?;
-        Ok(Self { database, needs_repair, file_bytes, used_bytes, in_use_bytes })
+        let (database, needs_repair, usage) = opened.map_err(|error| fault(&error))?;
+        let in_use_bytes = usage.in_use_bytes;
+        Ok(Self { database, usage, needs_repair, file_bytes, used_bytes, in_use_bytes })
+    }
+
+    /// Returns the format in which rows are written.
+    #[must_use]
+    pub const fn format(&self) -> Format {
+        self.usage.format
     }
 
     /// Visits all rows of a bucket in ascending order, until `visit` breaks.
@@ -99,8 +109,10 @@ impl Inspection {
     pub fn extent(&self, bucket: Bucket) -> Result<(u64, Option<Vec<u8>>), InspectError> {
         guarded(|| {
             let rows = self.database.begin_read()?.open_table(table(bucket))?;
-            let last = rows.last()?.map(|(key, _)| key.value().to_vec());
-            Ok::<_, redb::Error>((rows.len()?, last))
+            let last = rows.last()?.map(|(key, _)| pieces::row_key(bucket, key.value()).to_vec());
+            let Usage { pieces, split_rows, .. } = self.usage;
+            let extra = if bucket == Bucket::Key { pieces.saturating_sub(split_rows) } else { 0 };
+            Ok::<_, redb::Error>((rows.len()?.saturating_sub(extra), last))
         })?
         .map_err(|error| fault(&error))
     }
@@ -117,12 +129,26 @@ pub fn scan_unverified(
     bucket: Bucket,
     visit: &mut Visit<'_>,
 ) -> Result<(), InspectError> {
+    read_unverified(disk, path, |database| scan(database, bucket, visit))
+}
+
+/// Returns the format of a store without verifying it, or `None` if it is missing or unreadable.
+#[must_use]
+pub fn format_of(disk: &dyn Disk, path: &Path) -> Option<Format> {
+    read_unverified(disk, path, store::load_usage).ok().map(|usage| usage.format)
+}
+
+fn read_unverified<T>(
+    disk: &dyn Disk,
+    path: &Path,
+    read: impl FnOnce(&Database) -> Result<T, redb::Error>,
+) -> Result<T, InspectError> {
     let file = Box::new(ReadAhead::new(open_file(disk, path)?));
     let view = View::new(file).map_err(InspectError::Unreadable)?;
     guarded(|| {
         let mut builder = Database::builder();
         builder.set_cache_size(CACHE_BYTES).set_repair_callback(RepairSession::abort);
-        scan(&builder.create_with_backend(view)?, bucket, visit)
+        read(&builder.create_with_backend(view)?)
     })?
     .map_err(|error| fault(&error))
 }
@@ -136,9 +162,9 @@ fn open_file(disk: &dyn Disk, path: &Path) -> Result<Box<dyn DiskFile>, InspectE
 
 fn scan(database: &Database, bucket: Bucket, visit: &mut Visit<'_>) -> Result<(), redb::Error> {
     let rows = database.begin_read()?.open_table(table(bucket))?;
-    for row in rows.iter()? {
-        let (key, value) = row?;
-        if visit(key.value(), value.value()).is_break() {
+    let mut rows = StoredRows::new(&rows, bucket, Bound::Unbounded, Bound::Unbounded)?;
+    while let Some((key, value)) = rows.next_row()? {
+        if visit(key, value).is_break() {
             break;
         }
     }
@@ -150,7 +176,7 @@ pub(crate) fn verify(file: Box<dyn DiskFile>) -> Result<(), InspectError> {
     guarded(|| open(file).map(drop))?.map_err(|error| fault(&error))
 }
 
-fn open(file: Box<dyn DiskFile>) -> Result<(Database, bool, u64), redb::Error> {
+fn open(file: Box<dyn DiskFile>) -> Result<(Database, bool, Usage), redb::Error> {
     let repaired = Arc::new(AtomicBool::new(false));
     let seen = Arc::clone(&repaired);
     let view = View::new(file).map_err(from_io)?;
@@ -162,11 +188,11 @@ fn open(file: Box<dyn DiskFile>) -> Result<(Database, bool, u64), redb::Error> {
         let what = "pages do not match their checksums, or are not accounted for";
         return Err(redb::Error::Corrupted(what.to_owned()));
     }
-    let in_use = store::in_use_bytes(&database)?;
+    let usage = store::load_usage(&database)?;
     for bucket in Bucket::ALL {
         database.begin_read()?.open_table(table(bucket))?;
     }
-    Ok((database, repaired.load(Ordering::Relaxed), in_use))
+    Ok((database, repaired.load(Ordering::Relaxed), usage))
 }
 
 thread_local! {

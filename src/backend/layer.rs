@@ -94,10 +94,6 @@ impl BucketLayer {
         newest(run, others)
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.run.len() + self.others.len()
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
         self.run.is_empty() && self.others.is_empty()
     }

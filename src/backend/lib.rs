@@ -7,7 +7,8 @@
 //! ```
 //!
 //! [`Backend`] is the entry point. [`View`] gives a point-in-time view for snapshots and hashes,
-//! and [`Inspection`] reads a stopped member's file without modifying it.
+//! and [`Inspection`] reads a stopped member's file without modifying it. [`Loader`] builds a new
+//! file from sorted rows.
 //!
 //! One backend thread commits each flush interval's writes in a single durable transaction.
 //! Callers coordinate with it through a mutex and condition variables. A batch is never split, so
@@ -19,11 +20,14 @@ mod batch;
 mod bucket;
 mod error;
 mod footprint;
+mod format;
 mod frozen;
 mod inspection;
 mod layer;
 mod merge;
 mod options;
+mod pending;
+mod pieces;
 mod read_ahead;
 mod scrub;
 mod storage;
@@ -36,9 +40,10 @@ pub use backend::Backend;
 pub use batch::WriteBatch;
 pub use bucket::Bucket;
 pub use error::BackendError;
-pub use inspection::{InspectError, Inspection, is_inspecting, scan_unverified};
+pub use format::Format;
+pub use inspection::{InspectError, Inspection, format_of, is_inspecting, scan_unverified};
 pub use merge::Visit;
 pub use options::{CommitHook, FailureHook, Options, Sizes};
 pub use scrub::{ScrubError, Throttle};
-pub use store::row_bytes;
+pub use store::{Loader, row_bytes};
 pub use view::View;

@@ -5,7 +5,7 @@ use std::{
     ops::{Bound, ControlFlow},
 };
 
-use crate::{BackendError, layer::LayerRow, store::StoredRows};
+use crate::{BackendError, layer::LayerRow, pieces::StoredRows};
 
 /// A callback that receives each row's key and value. `Break` ends the scan.
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
@@ -18,11 +18,11 @@ pub(crate) fn visit<'a>(
 ) -> Result<(), BackendError> {
     let mut below = stored.next_row().map_err(BackendError::read)?;
     for (key, value) in buffered {
-        while let Some(row) = &below {
-            match row.key().cmp(key) {
+        while let Some((stored_key, stored_value)) = below {
+            match stored_key.cmp(key) {
                 Ordering::Greater => break,
                 Ordering::Less => {
-                    if visit(row.key(), row.value()).is_break() {
+                    if visit(stored_key, stored_value).is_break() {
                         return Ok(());
                     }
                 }
@@ -36,8 +36,8 @@ pub(crate) fn visit<'a>(
             return Ok(());
         }
     }
-    while let Some(row) = below {
-        if visit(row.key(), row.value()).is_break() {
+    while let Some((key, value)) = below {
+        if visit(key, value).is_break() {
             return Ok(());
         }
         below = stored.next_row().map_err(BackendError::read)?;

@@ -9,9 +9,9 @@ use std::{
 };
 
 use disk::DiskFile;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockUpgradableReadGuard};
 
-use crate::{footprint::Footprint, frozen::Frozen};
+use crate::{footprint::Footprint, frozen::Frozen, pending::Pending};
 
 /// The file that redb operates on. Clones share it.
 #[derive(Debug, Clone)]
@@ -25,12 +25,14 @@ pub(crate) struct Storage {
     /// Present while a scrub runs.
     frozen: Arc<Mutex<Option<Frozen>>>,
     footprint: Arc<Mutex<Footprint>>,
+    /// Written at the latest when redb syncs, which every commit does.
+    pending: Arc<RwLock<Pending>>,
 }
 
 impl Storage {
     pub(crate) fn new(file: Box<dyn DiskFile>, sync: bool) -> Self {
-        let (sealed, commits, frozen, footprint) = Default::default();
-        Self { file: file.into(), sealed, sync, commits, frozen, footprint }
+        let (sealed, commits, frozen, footprint, pending) = Default::default();
+        Self { file: file.into(), sealed, sync, commits, frozen, footprint, pending }
     }
 
     pub(crate) fn lock_commits(&self) -> MutexGuard<'_, ()> {
@@ -74,6 +76,30 @@ impl Storage {
         self.sealed.store(true, Ordering::SeqCst);
     }
 
+    /// Syncs the completed commits, even if they are not synced otherwise.
+    pub(crate) fn sync_file(&self) -> io::Result<()> {
+        self.file.sync()
+    }
+
+    /// Writes the pending pages and then adds `next`. Reads of other pages continue meanwhile.
+    fn write_pending(&self, next: Option<(u64, &[u8])>) -> io::Result<()> {
+        let pending = self.pending.upgradable_read();
+        self.check_open()?;
+        pending.write_runs(|offset, bytes| {
+            if let Some(frozen) = &mut *self.frozen.lock() {
+                frozen.before_write(&*self.file, offset, bytes.len());
+            }
+            self.footprint.lock().record_write(offset, bytes.len() as u64);
+            self.file.write_at(bytes, offset)
+        })?;
+        let mut pending = RwLockUpgradableReadGuard::upgrade(pending);
+        pending.clear();
+        if let Some((offset, bytes)) = next {
+            pending.push(offset, bytes);
+        }
+        Ok(())
+    }
+
     fn check_open(&self) -> io::Result<()> {
         if self.sealed.load(Ordering::SeqCst) {
             return Err(io::Error::other("the backend file was closed"));
@@ -88,6 +114,10 @@ impl redb::StorageBackend for Storage {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        let is_pending = self.pending.read().overlaps(offset, out.len());
+        if is_pending {
+            self.write_pending(None)?;
+        }
         if self.file.read_at(out, offset)? < out.len() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -95,7 +125,7 @@ impl redb::StorageBackend for Storage {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.check_open()?;
+        self.write_pending(None)?;
         if let Some(frozen) = &mut *self.frozen.lock() {
             frozen.before_set_len(len);
         }
@@ -104,16 +134,18 @@ impl redb::StorageBackend for Storage {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.check_open()?;
+        self.write_pending(None)?;
         if self.sync { self.file.sync() } else { Ok(()) }
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.check_open()?;
-        if let Some(frozen) = &mut *self.frozen.lock() {
-            frozen.before_write(&*self.file, offset, bytes.len());
+        let mut pending = self.pending.write();
+        if pending.accepts(offset, bytes.len()) {
+            pending.push(offset, bytes);
+            return Ok(());
         }
-        self.footprint.lock().record_write(offset, bytes.len() as u64);
-        self.file.write_at(bytes, offset)
+        drop(pending);
+        self.write_pending(Some((offset, bytes)))
     }
 }

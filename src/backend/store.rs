@@ -1,11 +1,13 @@
 //! The redb file: opening, durable commits, read transactions and defragmentation.
 
 mod compact;
+mod loader;
+mod rows;
 mod sizes;
 
 use std::{
     fmt,
-    io::ErrorKind,
+    io::{self, ErrorKind},
     ops::Bound,
     path::{Path, PathBuf},
     sync::Arc,
@@ -13,28 +15,24 @@ use std::{
 
 use bytes::Bytes;
 use disk::{Disk, Open};
-use redb::{
-    AccessGuard, Database, ReadOnlyTable, ReadableDatabase, ReadableTable, Table, TableDefinition,
-    WriteTransaction,
-};
+use redb::{Database, ReadableDatabase, TableDefinition, WriteTransaction};
 
-pub(crate) use self::compact::CompactFailure;
-use self::sizes::Usage;
-pub use self::sizes::row_bytes;
+use self::rows::RowWriter;
+pub(crate) use self::{
+    compact::CompactFailure,
+    sizes::{Usage, load as load_usage},
+};
+pub use self::{loader::Loader, sizes::row_bytes};
 use crate::{
-    BackendError, Bucket, Options, Sizes,
+    BackendError, Bucket, Format, Options, Sizes,
     error::from_io,
-    layer::{BucketLayer, Layer, LayerRow},
+    layer::Layer,
+    pieces::{self, ReadTable, StoredRows},
     storage::Storage,
 };
 
 pub(crate) type Definition = TableDefinition<'static, &'static [u8], &'static [u8]>;
-type ReadTable = ReadOnlyTable<&'static [u8], &'static [u8]>;
-type WriteTable<'a> = Table<'a, &'static [u8], &'static [u8]>;
 
-/// Fewer rows are inserted one by one. Each use of the cursor may leave a page half full, so small
-/// commits would waste space. Tests use the cursor sooner.
-const APPEND_ROWS_MIN: usize = if cfg!(test) { 8 } else { 256 };
 /// redb's header.
 const FIRST_PAGE_BYTES: u64 = 4096;
 
@@ -76,7 +74,7 @@ impl Store {
             // Create the database under a temporary name. An empty or partial file under the final
             // name is then always damage, never a fresh start.
             NewFile::make(&*disk, &new_path(path), options.cache_bytes, sync)?
-                .finish(Usage::default())?;
+                .finish(Usage { format: options.format.unwrap_or_default(), ..Usage::default() })?;
             disk.rename(&new_path(path), path).map_err(from_io)?;
         }
         let file = OpenFile::open(&*disk, path, cache_bytes, sync)?;
@@ -94,7 +92,7 @@ impl Store {
         for bucket in Bucket::ALL {
             let rows = layer.bucket(bucket);
             if !rows.is_empty() {
-                apply(&mut transaction.open_table(table(bucket))?, rows, &mut usage)?;
+                RowWriter::open(&transaction, bucket, &mut usage)?.apply(rows)?;
             }
         }
         sizes::save(&transaction, usage)?;
@@ -117,6 +115,10 @@ impl Store {
 
     pub(crate) fn sizes(&self) -> Sizes {
         self.sizes
+    }
+
+    pub(crate) const fn format(&self) -> Format {
+        self.file.usage.format
     }
 
     fn measure(&mut self) {
@@ -151,8 +153,12 @@ impl OpenFile {
     }
 }
 
-/// A redb file under construction, with a temporary name.
-struct NewFile(Database);
+/// A redb file under construction, with a temporary name. Its commits are not synced.
+struct NewFile {
+    database: Database,
+    storage: Storage,
+    sync: bool,
+}
 
 impl NewFile {
     fn make(
@@ -164,25 +170,28 @@ impl NewFile {
         let file = disk.open(path, Open::CreateNew).map_err(from_io)?;
         let mut builder = Database::builder();
         let builder = builder.set_cache_size(cache_bytes);
-        Ok(Self(builder.create_with_backend(Storage::new(file, sync))?))
+        let storage = Storage::new(file, false);
+        Ok(Self { database: builder.create_with_backend(storage.clone())?, storage, sync })
     }
 
-    /// Creates any missing tables and closes the file, so that it can be renamed.
+    fn sync(&self) -> io::Result<()> {
+        if self.sync { self.storage.sync_file() } else { Ok(()) }
+    }
+
+    /// Creates any missing tables, and closes and syncs the file, so that it can be renamed.
     fn finish(self, usage: Usage) -> Result<(), redb::Error> {
-        let transaction = begin(&self.0)?;
+        let transaction = begin(&self.database)?;
         for bucket in Bucket::ALL {
             transaction.open_table(table(bucket))?;
         }
         sizes::save(&transaction, usage)?;
         transaction.commit()?;
-        Ok(self.0.close()?)
+        self.database.close()?;
+        if self.sync {
+            self.storage.sync_file()?;
+        }
+        Ok(())
     }
-}
-
-/// Reads the space that the rows need from the file's size table. Fails if the file is not a
-/// backend.
-pub(crate) fn in_use_bytes(database: &Database) -> Result<u64, redb::Error> {
-    Ok(sizes::load(database)?.in_use_bytes)
 }
 
 fn new_path(path: &Path) -> PathBuf {
@@ -201,60 +210,6 @@ fn begin(database: &Database) -> Result<WriteTransaction, redb::Error> {
     let mut transaction = database.begin_write()?;
     transaction.set_quick_repair(true);
     Ok(transaction)
-}
-
-/// Puts a bucket's changed rows into its table.
-fn apply(
-    table: &mut WriteTable<'_>,
-    rows: &BucketLayer,
-    usage: &mut Usage,
-) -> Result<(), redb::Error> {
-    if rows.len() < APPEND_ROWS_MIN {
-        return update(table, rows.range(Bound::Unbounded, Bound::Unbounded), usage);
-    }
-    let Some(last) = table.last()?.map(|(key, _)| key.value().to_vec()) else {
-        return append(table, rows.range(Bound::Unbounded, Bound::Unbounded), usage);
-    };
-    update(table, rows.range(Bound::Unbounded, Bound::Included(&last)), usage)?;
-    append(table, rows.range(Bound::Excluded(&last), Bound::Unbounded), usage)
-}
-
-/// Adds rows that sort after all stored ones, as new revisions do. The cursor builds each page once,
-/// whereas an insert searches the tree and rewrites a page for every row.
-fn append<'a>(
-    table: &mut WriteTable<'_>,
-    rows: impl Iterator<Item = LayerRow<'a>>,
-    usage: &mut Usage,
-) -> Result<(), redb::Error> {
-    let mut end = table.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
-    for (key, value) in rows {
-        // This row was deleted before it was ever stored.
-        let Some(value) = value else { continue };
-        usage.add(key.len(), value.len());
-        end.insert_before(key.as_ref(), value.as_ref())?;
-    }
-    Ok(end.close()?)
-}
-
-/// Inserts, replaces or deletes rows anywhere in the table.
-fn update<'a>(
-    table: &mut WriteTable<'_>,
-    rows: impl Iterator<Item = LayerRow<'a>>,
-    usage: &mut Usage,
-) -> Result<(), redb::Error> {
-    for (key, value) in rows {
-        let replaced = match value {
-            Some(value) => {
-                usage.add(key.len(), value.len());
-                table.insert(key.as_ref(), value.as_ref())?
-            }
-            None => table.remove(key.as_ref())?,
-        };
-        if let Some(replaced) = replaced {
-            usage.subtract(key.len(), replaced.value().len());
-        }
-    }
-    Ok(())
 }
 
 /// A read transaction with all its tables open.
@@ -293,8 +248,16 @@ impl Stored {
     }
 
     pub(crate) fn get(&self, bucket: Bucket, key: &[u8]) -> Result<Option<Bytes>, BackendError> {
+        if pieces::is_piece(bucket, key) {
+            return Ok(None);
+        }
         let found = self.tables[bucket.position()].get(key).map_err(BackendError::read)?;
-        Ok(found.map(|value| Bytes::copy_from_slice(value.value())))
+        if found.is_some() || !pieces::is_revision(bucket, key) {
+            return Ok(found.map(|value| Bytes::copy_from_slice(value.value())));
+        }
+        let rows = self.range(bucket, Bound::Included(key), Bound::Included(key));
+        let joined = rows.and_then(StoredRows::into_first_value).map_err(BackendError::read)?;
+        Ok(joined.map(Bytes::from))
     }
 
     /// The rows between two bounds, which must not cross.
@@ -304,32 +267,6 @@ impl Stored {
         from: Bound<&[u8]>,
         to: Bound<&[u8]>,
     ) -> Result<StoredRows, redb::StorageError> {
-        Ok(StoredRows(self.tables[bucket.position()].range::<&[u8]>((from, to))?))
-    }
-}
-
-/// Stored rows, ascending.
-pub(crate) struct StoredRows(redb::Range<'static, &'static [u8], &'static [u8]>);
-
-impl StoredRows {
-    pub(crate) fn next_row(&mut self) -> Result<Option<StoredRow>, redb::StorageError> {
-        let row = self.0.next().transpose()?;
-        Ok(row.map(|(key, value)| StoredRow { key, value }))
-    }
-}
-
-/// A stored row that borrows from redb's page.
-pub(crate) struct StoredRow {
-    key: AccessGuard<'static, &'static [u8]>,
-    value: AccessGuard<'static, &'static [u8]>,
-}
-
-impl StoredRow {
-    pub(crate) fn key(&self) -> &[u8] {
-        self.key.value()
-    }
-
-    pub(crate) fn value(&self) -> &[u8] {
-        self.value.value()
+        StoredRows::new(&self.tables[bucket.position()], bucket, from, to)
     }
 }

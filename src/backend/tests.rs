@@ -2,6 +2,7 @@
 
 mod crash;
 mod footprint;
+mod formats;
 mod golden;
 mod inspection;
 mod killable;

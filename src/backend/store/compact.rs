@@ -1,22 +1,19 @@
 //! Defragmentation: copies all rows to a new file and renames it over the old one. Existing readers
-//! keep using the old file, whose space is freed with the last of them.
+//! keep using the old file, whose space is freed with the last of them. A change of format works the
+//! same way.
 
 use std::{
     io,
-    ops::Bound,
+    ops::ControlFlow,
     path::{Path, PathBuf},
 };
 
 use disk::{Disk, Open};
-use redb::{Database, WriteTransaction};
 
-use super::{NewFile, OpenFile, Store, Stored, StoredRows, begin, remove_if_there, table};
-use crate::{Bucket, InspectError, Inspection, error::from_io, footprint::Footprint};
-
-/// Rows are copied in transactions of about this size, to bound redb's memory.
-const CHUNK_BYTES: usize = 8 << 20;
-/// redb's cache for the copy, in addition to the cache of the live file.
-const COPY_CACHE_BYTES: usize = 4 << 20;
+use super::{Loader, OpenFile, Store, remove_if_there};
+use crate::{
+    Bucket, Format, InspectError, Inspection, error::from_io, footprint::Footprint, layer::Layer,
+};
 
 /// The state after a failed defragmentation.
 pub(crate) enum CompactFailure {
@@ -32,14 +29,38 @@ impl Store {
     /// Replaces the file with a compact copy of the committed rows. Keeps the old file if the copy
     /// is not smaller, which can happen without fragmentation.
     pub(crate) fn compact(&mut self) -> Result<(), CompactFailure> {
+        self.rewrite(self.format(), self.sizes.total_bytes)
+    }
+
+    /// Changes the format. Existing rows are valid in format 2, so only removing pieces needs a copy.
+    pub(crate) fn convert(&mut self, format: Format) -> Result<(), redb::Error> {
+        if format == self.format() {
+            return Ok(());
+        }
+        tracing::info!(from = %self.format(), to = %format, "changing the store format");
+        if self.file.usage.pieces == 0 {
+            self.file.usage.format = format;
+            return self.commit(&Layer::default());
+        }
+        self.rewrite(format, u64::MAX).map_err(|failure| match failure {
+            CompactFailure::Kept(error) | CompactFailure::Unknown(error) => error,
+            CompactFailure::Damaged(what) => redb::Error::Corrupted(what),
+        })
+    }
+
+    /// Replaces the file with a copy, if that is smaller than `limit_bytes`.
+    fn rewrite(&mut self, format: Format, limit_bytes: u64) -> Result<(), CompactFailure> {
         // The copy would give damaged rows valid checksums.
-        Inspection::open(&*self.disk, &self.path).map_err(|error| match error {
+        let source = Inspection::open(&*self.disk, &self.path).map_err(|error| match error {
             InspectError::Corrupt(what) => CompactFailure::Damaged(what),
             error => CompactFailure::Kept(from_io(io::Error::other(error))),
         })?;
         let copy_path = copy_path(&self.path);
-        let copied = self.copy_to(&copy_path).and_then(|()| self.size_of(&copy_path));
-        if !copied.as_ref().is_ok_and(|bytes| *bytes < self.sizes.total_bytes) {
+        let copied = self
+            .copy_to(&source, &copy_path, format)
+            .and_then(|in_use| self.size_of(&copy_path, in_use));
+        drop(source);
+        if !copied.as_ref().is_ok_and(|bytes| *bytes < limit_bytes) {
             // Best effort: the next open removes it anyway.
             if let Err(error) = remove_leftover(&*self.disk, &self.path) {
                 tracing::warn!(%error, "cannot remove the temporary file of a defragmentation");
@@ -57,54 +78,32 @@ impl Store {
         Ok(())
     }
 
-    fn size_of(&self, path: &Path) -> Result<u64, redb::Error> {
+    fn size_of(&self, path: &Path, in_use_bytes: u64) -> Result<u64, redb::Error> {
         let file = self.disk.open(path, Open::Read).map_err(from_io)?;
-        let footprint = Footprint::of(&*file, self.file.usage.in_use_bytes);
+        let footprint = Footprint::of(&*file, in_use_bytes);
         footprint.and_then(|it| it.bytes(&*file)).map_err(from_io)
     }
 
-    fn copy_to(&self, path: &Path) -> Result<(), redb::Error> {
+    /// Returns the space that the rows need in the copy.
+    fn copy_to(
+        &self,
+        source: &Inspection,
+        path: &Path,
+        format: Format,
+    ) -> Result<u64, redb::Error> {
         remove_leftover(&*self.disk, &self.path)?;
-        let cache_bytes = self.cache_bytes.min(COPY_CACHE_BYTES);
-        let copy = NewFile::make(&*self.disk, path, cache_bytes, self.sync)?;
-        let stored = self.stored()?;
+        let mut copy = Loader::start(&*self.disk, path, format, self.sync)?;
         for bucket in Bucket::ALL {
-            copy_bucket(&copy.0, &stored, bucket)?;
+            let mut written = Ok(());
+            let scanned = source.scan(bucket, &mut |key, value| {
+                written = copy.push(bucket, key, value);
+                if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            });
+            scanned.map_err(io::Error::other)?;
+            written?;
         }
-        copy.finish(self.file.usage)
+        Ok(copy.complete()?.in_use_bytes)
     }
-}
-
-fn copy_bucket(database: &Database, stored: &Stored, bucket: Bucket) -> Result<(), redb::Error> {
-    let mut rows = stored.range(bucket, Bound::Unbounded, Bound::Unbounded)?;
-    let mut more = true;
-    while more {
-        let transaction = begin(database)?;
-        more = copy_chunk(&transaction, &mut rows, bucket)?;
-        transaction.commit()?;
-    }
-    Ok(())
-}
-
-/// Copies up to one chunk of rows. Returns whether more may remain.
-fn copy_chunk(
-    transaction: &WriteTransaction,
-    rows: &mut StoredRows,
-    bucket: Bucket,
-) -> Result<bool, redb::Error> {
-    let mut table = transaction.open_table(table(bucket))?;
-    let mut end = table.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
-    let mut copied = 0;
-    while copied < CHUNK_BYTES {
-        let Some(row) = rows.next_row()? else {
-            end.close()?;
-            return Ok(false);
-        };
-        end.insert_before(row.key(), row.value())?;
-        copied += row.key().len() + row.value().len();
-    }
-    end.close()?;
-    Ok(true)
 }
 
 /// A store that is being imported beside `state.redb` must not remove that store's copy.

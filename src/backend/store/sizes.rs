@@ -3,8 +3,11 @@
 
 use redb::{Database, ReadableDatabase, TableDefinition, TableError, WriteTransaction};
 
-/// Format of the file. A later version must read this one.
-const FORMAT: u64 = 1;
+use crate::{
+    Format,
+    pieces::{self, LastLeaf},
+};
+
 const TABLE: TableDefinition<'static, &str, u64> = TableDefinition::new("backend");
 
 const PAGE_BYTES: u64 = 4096;
@@ -14,26 +17,57 @@ const ROW_HEADER_BYTES: u64 = 8;
 /// A leaf that fits at least this many rows is treated as full.
 const ROWS_PER_LEAF_MANY: u64 = 16;
 
-/// The space that the rows need.
+/// The store's format and counters.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Usage {
-    pub(super) in_use_bytes: u64,
+pub(crate) struct Usage {
+    /// The format of new rows.
+    pub(crate) format: Format,
+    /// The space that the rows need.
+    pub(crate) in_use_bytes: u64,
+    /// The number of rows that are stored in pieces, and of their pieces.
+    pub(crate) split_rows: u64,
+    pub(crate) pieces: u64,
+    /// The end of the key bucket. Not stored.
+    pub(super) last_leaf: LastLeaf,
 }
 
 impl Usage {
     pub(super) fn add(&mut self, key: usize, value: usize) {
-        self.in_use_bytes = self.in_use_bytes.saturating_add(row_bytes(key, value));
+        self.in_use_bytes = self.in_use_bytes.saturating_add(entry_bytes(key, value));
     }
 
     pub(super) fn subtract(&mut self, key: usize, value: usize) {
-        self.in_use_bytes = self.in_use_bytes.saturating_sub(row_bytes(key, value));
+        self.in_use_bytes = self.in_use_bytes.saturating_sub(entry_bytes(key, value));
+    }
+
+    pub(super) fn add_split(&mut self, value: usize, pieces: u64) {
+        self.in_use_bytes = self.in_use_bytes.saturating_add(split_bytes(value));
+        self.split_rows += 1;
+        self.pieces += pieces;
+    }
+
+    pub(super) fn subtract_split(&mut self, value: usize, pieces: u64) {
+        self.in_use_bytes = self.in_use_bytes.saturating_sub(split_bytes(value));
+        self.split_rows = self.split_rows.saturating_sub(1);
+        self.pieces = self.pieces.saturating_sub(pieces);
     }
 }
 
-/// Estimates a row's share of the tree's pages, with a few percent for branches. redb fills each
-/// page with as many rows as fit. A row larger than a page gets a power of two of pages.
+/// Estimates the space that a row with these lengths needs in the latest format.
 #[must_use]
 pub fn row_bytes(key: usize, value: usize) -> u64 {
+    if pieces::is_split(key, value) { split_bytes(value) } else { entry_bytes(key, value) }
+}
+
+/// Each page adds the key of a piece and an entry in a branch, which is 2% together.
+const fn split_bytes(value: usize) -> u64 {
+    let length = (value + pieces::PIECE_OVERHEAD_BYTES) as u64;
+    length + length / 50
+}
+
+/// Estimates an unsplit row's share of the tree's pages, with a few percent for branches. redb fills each
+/// page with as many rows as fit. A row larger than a page gets a power of two of pages.
+fn entry_bytes(key: usize, value: usize) -> u64 {
     let length = u64::try_from(key.saturating_add(value)).unwrap_or(u64::MAX / 4);
     let length = length + ROW_HEADER_BYTES;
     match (PAGE_BYTES - LEAF_HEADER_BYTES) / length {
@@ -43,7 +77,8 @@ pub fn row_bytes(key: usize, value: usize) -> u64 {
     }
 }
 
-pub(super) fn load(database: &Database) -> Result<Usage, redb::Error> {
+/// Fails if the file is not a backend of a known format.
+pub(crate) fn load(database: &Database) -> Result<Usage, redb::Error> {
     let table = match database.begin_read()?.open_table(TABLE) {
         Ok(table) => table,
         Err(TableError::TableDoesNotExist(_)) => {
@@ -57,18 +92,31 @@ pub(super) fn load(database: &Database) -> Result<Usage, redb::Error> {
             .map(|number| number.value())
             .ok_or_else(|| redb::Error::Corrupted(format!("{name} is missing")))
     };
-    let format = number("format")?;
-    if format != FORMAT {
-        let what = format!("the file has format {format}; this version reads {FORMAT}");
-        return Err(redb::Error::Corrupted(what));
-    }
-    Ok(Usage { in_use_bytes: number("in_use_bytes")? })
+    let known = |format: u64| {
+        Format::from_number(format).ok_or_else(|| {
+            redb::Error::Corrupted(format!(
+                "the file has format {format}; this version reads 1 and 2"
+            ))
+        })
+    };
+    let (split_rows, pieces) = match known(number("format")?)? {
+        Format::V1 => (0, 0),
+        Format::V2 => (number("split_rows")?, number("pieces")?),
+    };
+    let format = table.get("write_format")?.map_or(Ok(Format::V1), |it| known(it.value()))?;
+    let in_use_bytes = number("in_use_bytes")?;
+    Ok(Usage { format, in_use_bytes, split_rows, pieces, last_leaf: LastLeaf::default() })
 }
 
-/// Writes the table, with the current format.
+/// Writes the table. `format` is what a reader must know, so earlier builds can open any file that
+/// has no pieces.
 pub(super) fn save(transaction: &WriteTransaction, usage: Usage) -> Result<(), redb::Error> {
     let mut table = transaction.open_table(TABLE)?;
-    table.insert("format", FORMAT)?;
+    let required = if usage.pieces == 0 { Format::V1 } else { Format::V2 };
+    table.insert("format", required.number())?;
+    table.insert("write_format", usage.format.number())?;
     table.insert("in_use_bytes", usage.in_use_bytes)?;
+    table.insert("split_rows", usage.split_rows)?;
+    table.insert("pieces", usage.pieces)?;
     Ok(())
 }

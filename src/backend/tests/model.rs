@@ -5,7 +5,7 @@ use std::ops::Bound;
 use proptest::prelude::*;
 
 use super::{Rows, all_rows, empty_disk, open, patient};
-use crate::{Backend, Bucket, Options, View, WriteBatch};
+use crate::{Backend, Bucket, Format, Options, View, WriteBatch};
 
 #[derive(Debug, Clone)]
 enum Operation {
@@ -16,7 +16,7 @@ enum Operation {
     Flush,
     View,
     Defragment,
-    Reopen,
+    Reopen(Option<Format>),
     Scan(Bucket, Bound<u8>, Bound<u8>),
 }
 
@@ -40,17 +40,24 @@ fn operations() -> impl Strategy<Value = Operation> {
         2 => Just(Operation::Flush),
         1 => Just(Operation::View),
         1 => Just(Operation::Defragment),
-        1 => Just(Operation::Reopen),
+        1 => (0..3u64).prop_map(|number| Operation::Reopen(Format::from_number(number))),
         4 => (buckets(), bounds(), bounds()).prop_map(|(b, from, to)| Operation::Scan(b, from, to)),
     ]
 }
 
 fn key(number: u8) -> Vec<u8> {
-    vec![number / 7, number]
+    let revision = super::revision(u64::from(number / 4) * 2);
+    match number % 4 {
+        0 => revision,
+        1 => [&revision[..], b"t"].concat(),
+        2 => super::revision(u64::from(number / 4) * 2 + 1),
+        _ => vec![number / 7, number],
+    }
 }
 
 fn value(number: u8) -> Vec<u8> {
-    vec![number; usize::from(number) * 3]
+    let scale = if number.is_multiple_of(5) { 40 } else { 1 };
+    [number, 1, 2].repeat(usize::from(number) * scale)
 }
 
 fn batch(rows: &[(Bucket, u8, Option<u8>)], model: &mut Rows) -> WriteBatch {
@@ -156,13 +163,13 @@ proptest! {
                 Operation::Flush => backend.flush().unwrap(),
                 Operation::View => views.push((backend.view().unwrap(), model.clone())),
                 Operation::Defragment => backend.defragment().unwrap(),
-                Operation::Reopen => {
+                Operation::Reopen(format) => {
                     backend.close().unwrap();
                     // Drop the views first, because the next handle may reuse their pages.
                     for (view, then) in views.drain(..) {
                         check_view(&view, &then);
                     }
-                    backend = open(&disk, options()).unwrap();
+                    backend = open(&disk, Options { format: *format, ..options() }).unwrap();
                 }
                 Operation::Scan(bucket, from, to) => {
                     check_scan(&backend, &model, *bucket, &(*from, *to));
