@@ -20,7 +20,7 @@ use time::OffsetDateTime;
 use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 
 pub use crate::certificate::BACKDATED;
-use crate::{
+use crate::{file_cache::FileCache,
     certificate::{Certificate, shown},
     error::TlsError,
     identity, pem, reader,
@@ -312,8 +312,8 @@ pub(crate) fn leaf_params(
 /// # Errors
 /// Fails if the file cannot be read or a certificate is invalid.
 pub fn inspect(file: &Path) -> Result<Vec<Certificate>, TlsError> {
-    let all = pem::certificates(file)?;
-    all.iter().map(|der| identity::parse(file, der)).collect()
+    static PARSED: FileCache<Vec<Certificate>> = FileCache::new();
+    PARSED.get(&[file], || pem::certificates(file)?.iter().map(|der| identity::parse(file, der)).collect())
 }
 
 fn usages(purpose: &Purpose) -> Vec<ExtendedKeyUsagePurpose> {

@@ -36,6 +36,26 @@ impl Chain<'_> {
     /// Accepts a leaf that is in the bundle, or that chains to a bundle certificate that may issue
     /// at `now`. Callers check host names and revocation.
     pub(crate) fn verify(&self, bundle: &Bundle, now: UnixTime) -> Result<(), Error> {
+        let key = self.key();
+        if !bundle.has_accepted(&key, now) {
+            self.verify_uncached(bundle, now)?;
+            bundle.note_accepted(key, std::iter::once(self.leaf).chain(self.intermediates), now);
+        }
+        Ok(())
+    }
+
+    /// Encodes every input of a verification except the bundle and the time.
+    fn key(&self) -> Vec<u8> {
+        let Self { leaf, intermediates, usage, leaves } = *self;
+        let mut key = vec![usage as u8, leaves as u8];
+        for der in std::iter::once(leaf).chain(intermediates) {
+            key.extend(der.len().to_le_bytes());
+            key.extend_from_slice(der);
+        }
+        key
+    }
+
+    fn verify_uncached(&self, bundle: &Bundle, now: UnixTime) -> Result<(), Error> {
         scope::check(self.leaf, self.intermediates).map_err(other)?;
         if bundle.contains(self.leaf)
             && let Some(leaf) = self.fallback().or_else(|| Leaf::ordinary(self.leaf))

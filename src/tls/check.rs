@@ -41,8 +41,8 @@ pub fn check(
     hosts: &[String],
     now: SystemTime,
 ) -> Result<Certificate, TlsError> {
-    let chain = pem::certificates(&files.certificate)?;
     let identity = Identity::load(files, &provider::provider(&Suites::default()))?;
+    let chain = &identity.key.cert;
     let certificate = identity.certificate().clone();
     let (file, subject) = (files.certificate.clone(), certificate.subject.clone());
     if now > certificate.not_after {
@@ -51,7 +51,7 @@ pub fn check(
     if now < certificate.not_before {
         return Err(TlsError::NotYetValid { file, subject, from: shown(certificate.not_before) });
     }
-    let verified = chain_of(&chain, usage).verify(&roots::load(authorities)?, unix(now));
+    let verified = chain_of(chain, usage).verify(&roots::load(authorities)?, unix(now));
     verified.map_err(|error| TlsError::Untrusted {
         file: file.clone(),
         authorities: authorities.to_owned(),

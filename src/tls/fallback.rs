@@ -32,7 +32,7 @@ pub(crate) struct Leaf<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Validity {
     not_before: UnixTime,
-    not_after: UnixTime,
+    pub(crate) not_after: UnixTime,
 }
 
 /// A chain that Go might accept but this module does not support.

@@ -13,7 +13,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-use crate::{
+use crate::{file_cache::FileCache,
     certificate::{Certificate, shown},
     error::TlsError,
     fallback, pem,
@@ -35,6 +35,12 @@ impl Identity {
     /// # Errors
     /// Fails if a file cannot be read or the key does not match the certificate.
     pub fn load(files: &CertificateFiles, provider: &CryptoProvider) -> Result<Self, TlsError> {
+        // Our providers differ only in their suites, which a key does not depend on.
+        static PARSED: FileCache<Identity> = FileCache::new();
+        PARSED.get(&[&files.certificate, &files.key], || Self::read(files, provider))
+    }
+
+    fn read(files: &CertificateFiles, provider: &CryptoProvider) -> Result<Self, TlsError> {
         let chain = pem::certificates(&files.certificate)?;
         let certificate = parse(&files.certificate, &chain[0])?;
         let key = pem::key(&files.key)?;

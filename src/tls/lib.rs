@@ -13,6 +13,7 @@ mod check;
 mod client;
 mod error;
 mod fallback;
+mod file_cache;
 #[cfg(test)]
 mod fuzz;
 mod host_files;

@@ -1,15 +1,16 @@
 //! CA bundles, and the rules for which of their certificates may issue others. The rules are Go's;
 //! see docs/internals/decisions/0010.
 
-use std::path::{Path, PathBuf};
+use std::{ops::RangeInclusive, path::{Path, PathBuf}, sync::Arc};
 
+use parking_lot::Mutex;
 use rustls::{
     CertificateError, Error, RootCertStore,
     pki_types::{CertificateDer, TrustAnchor, UnixTime},
 };
 use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 
-use crate::{
+use crate::{file_cache::FileCache,
     error::TlsError,
     fallback::Validity,
     pem,
@@ -27,9 +28,24 @@ const SYSTEM_BUNDLES: &[&str] = &[
     "/etc/ssl/cert.pem",
 ];
 
-/// Trusted certificates.
+/// The most chains that a bundle remembers.
+const ACCEPTED_MAX: usize = 16;
+
+/// Trusted certificates. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct Bundle {
+    trusted: Arc<[Trusted]>,
+    /// The chains that were last verified against these certificates, the oldest first.
+    accepted: Arc<Mutex<Vec<Accepted>>>,
+}
+
 #[derive(Debug)]
-pub(crate) struct Bundle(Vec<Trusted>);
+struct Accepted {
+    /// The whole chain and its use.
+    key: Vec<u8>,
+    /// From the verification until any certificate of the chain or the bundle expires.
+    period: RangeInclusive<UnixTime>,
+}
 
 /// One certificate of a bundle.
 #[derive(Debug)]
@@ -57,22 +73,45 @@ enum IssuerFault {
 
 impl Bundle {
     pub(crate) fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Self, Error> {
-        certificates.into_iter().map(Trusted::parse).collect::<Result<_, _>>().map(Self)
+        certificates.into_iter().map(Trusted::parse).collect::<Result<_, _>>().map(Self::of)
+    }
+
+    fn of(trusted: Vec<Trusted>) -> Self {
+        Self { trusted: trusted.into(), accepted: Arc::default() }
+    }
+
+    /// Whether an earlier verification of the chain with this key still holds.
+    pub(crate) fn has_accepted(&self, key: &[u8], now: UnixTime) -> bool {
+        self.accepted.lock().iter().any(|it| it.key == key && it.period.contains(&now))
+    }
+
+    /// Remembers that the chain `shown` was verified at `now`.
+    pub(crate) fn note_accepted<'a>(&self, key: Vec<u8>, shown: impl Iterator<Item = &'a CertificateDer<'a>>, now: UnixTime) {
+        let shown = shown.map(|der| X509Certificate::from_der(der).map_or(now, |(_, it)| Validity::of(&it).not_after));
+        let expiries = shown.chain(self.trusted.iter().map(|it| it.validity.not_after));
+        // A certificate that had already expired was not needed.
+        let until = expiries.filter(|expiry| *expiry >= now).min().unwrap_or(now);
+        let mut accepted = self.accepted.lock();
+        accepted.retain(|it| it.key != key);
+        if accepted.len() == ACCEPTED_MAX {
+            accepted.remove(0);
+        }
+        accepted.push(Accepted { key, period: now..=until });
     }
 
     /// Whether the bundle contains exactly this certificate.
     pub(crate) fn contains(&self, der: &CertificateDer<'_>) -> bool {
-        self.0.iter().any(|trusted| trusted.der == *der)
+        self.trusted.iter().any(|trusted| trusted.der == *der)
     }
 
     /// All certificates as trust anchors, also those that may not issue.
     pub(crate) fn anchors(&self) -> RootCertStore {
-        self.0.iter().map(|trusted| trusted.anchor.clone()).collect()
+        self.trusted.iter().map(|trusted| trusted.anchor.clone()).collect()
     }
 
     /// The trust anchors that may issue at this time.
     pub(crate) fn issuers(&self, now: UnixTime) -> RootCertStore {
-        let issuers = self.0.iter().filter(|trusted| trusted.may_issue(now));
+        let issuers = self.trusted.iter().filter(|trusted| trusted.may_issue(now));
         issuers.map(|trusted| trusted.anchor.clone()).collect()
     }
 
@@ -84,7 +123,7 @@ impl Bundle {
     ) -> Option<Error> {
         let parsed = shown.filter_map(|der| X509Certificate::from_der(der).ok());
         let names: Vec<String> = parsed.map(|(_, one)| one.issuer().to_string()).collect();
-        let mut named = self.0.iter().filter(|trusted| names.contains(&trusted.subject));
+        let mut named = self.trusted.iter().filter(|trusted| names.contains(&trusted.subject));
         named.find_map(|trusted| trusted.fault(now)).map(other)
     }
 }
@@ -126,10 +165,11 @@ fn may_sign(certificate: &X509Certificate<'_>) -> bool {
 
 /// Loads a bundle. Fails if any certificate is invalid.
 pub(crate) fn load(file: &Path) -> Result<Bundle, TlsError> {
-    Bundle::new(pem::certificates(file)?).map_err(|error| TlsError::BadCertificate {
+    static PARSED: FileCache<Bundle> = FileCache::new();
+    PARSED.get(&[file], || Bundle::new(pem::certificates(file)?).map_err(|error| TlsError::BadCertificate {
         file: file.to_owned(),
         reason: error.to_string(),
-    })
+    }))
 }
 
 /// Returns the path of the bundle, or `None` if every certificate is trusted.
@@ -151,5 +191,5 @@ pub(crate) fn load_system(file: &Path) -> Result<Bundle, TlsError> {
     if trusted.is_empty() {
         return Err(TlsError::NoSystemRoots);
     }
-    Ok(Bundle(trusted))
+    Ok(Bundle::of(trusted))
 }

@@ -1,5 +1,6 @@
 //! Fixtures for tests with real files and real handshakes over loopback.
 
+mod cached;
 mod fallback;
 mod files;
 mod handshakes;
