@@ -55,14 +55,11 @@ impl FromStr for BackupId {
         let mut parts = text.splitn(3, '-');
         let mut next = |start: &str| parts.next()?.strip_prefix(start);
         let (time, epoch, revision) = (next(""), next("e"), next("r"));
-        let number = |part: Option<&str>| part.and_then(|part| part.parse().ok());
-        let id = Self {
-            epoch: number(epoch).ok_or_else(wrong)?,
-            revision: revision.and_then(|part| part.parse().ok()).ok_or_else(wrong)?,
+        Ok(Self {
+            epoch: epoch.and_then(number).ok_or_else(wrong)?,
+            revision: revision.and_then(number).ok_or_else(wrong)?,
             at_s: time.and_then(seconds).ok_or_else(wrong)?,
-        };
-        // Accept only the canonical spelling.
-        if id.to_string() == text { Ok(id) } else { Err(wrong()) }
+        })
     }
 }
 
@@ -91,14 +88,22 @@ pub fn find(ids: impl Iterator<Item = BackupId>, name: &str) -> Result<BackupId,
     }
 }
 
-/// Parses a time such as `20261223T031500Z` into Unix seconds.
+/// Parses a number in its canonical spelling only.
+fn number<T: FromStr>(text: &str) -> Option<T> {
+    let is_canonical = text == "0" || !text.trim_start_matches('-').starts_with(['0', '+']);
+    text.parse().ok().filter(|_| is_canonical)
+}
+
+/// Parses a time such as `20261223T031500Z` into Unix seconds. It does not allocate, because a
+/// listing parses thousands.
 fn seconds(time: &str) -> Option<u64> {
-    let part = |from: usize, to: usize| time.get(from..to);
-    let (date, clock) = (part(0, 8)?, part(9, 15)?);
-    let (year, month, day) = (date.get(..4)?, date.get(4..6)?, date.get(6..)?);
-    let (hour, minute, second) = (clock.get(..2)?, clock.get(2..4)?, clock.get(4..)?);
-    let whole = format!("{year}-{month}-{day}T{hour}:{minute}:{second}Z");
-    let at = humantime::parse_rfc3339(&whole).ok()?;
+    // A leap second would be another spelling of the second before it.
+    let [_, _, _, _, _, _, _, _, b'T', _, _, _, _, b'0'..=b'5', _, b'Z'] = time.as_bytes() else { return None };
+    let mut whole = *b"____-__-_____:__:___";
+    for (slot, byte) in whole.iter_mut().filter(|slot| **slot == b'_').zip(time.bytes()) {
+        *slot = byte;
+    }
+    let at = humantime::parse_rfc3339(std::str::from_utf8(&whole).ok()?).ok()?;
     at.duration_since(UNIX_EPOCH).ok().map(|since| since.as_secs())
 }
 
@@ -118,6 +123,11 @@ mod tests {
             "20261223T043500Z-e3-r",
             "20261223T043500Z-e3-r12345.json",
             "20261223T043500Z-e03-r12345",
+            "20261223T043500Z-e+3-r12345",
+            "20261223T043500Z-e3-r-0",
+            "20261223T043560Z-e3-r12345",
+            "20261223 043500Z-e3-r12345",
+            "20260230T043500Z-e3-r12345",
             "20261323T043500Z-e3-r12345",
             "2026-12-23T04:35:00Z-e3-r12345",
             "../../etc/passwd-e3-r12345",

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt, fs, io,
-    os::unix::fs::MetadataExt as _,
+    os::unix::fs::MetadataExt as _, time::SystemTime,
 };
 
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use crate::{
     id::BackupId,
     keyring::NO_KEY,
     snapshot::damaged,
-    store::{Backup, Store, Survey, deltas_in, quarantined_in},
+    store::{Backup, Store, Survey, deltas_in, ids, if_found, quarantined_in},
 };
 
 /// The files of one cluster in one location. It is based on names, sizes and manifests: no snapshot
@@ -72,6 +72,27 @@ impl ListedLocation {
         Ok((Self::with_files(store, survey.backups.clone(), files)?, survey))
     }
 
+    /// Lists a local directory that is polled, usually with one system call per file. `earlier` are
+    /// the deltas of its previous listing. Also returns each delta's modification time, in order.
+    ///
+    /// # Errors
+    /// The directory cannot be read.
+    pub fn poll(store: Store, earlier: &[(DeltaId, u64)]) -> io::Result<(Self, Vec<Option<SystemTime>>)> {
+        let mut scan = Scan::default();
+        scan.add(&store)?;
+        // A single listing can miss both the deltas that are being merged and the result.
+        let mut found = scan.deltas.iter();
+        if earlier.is_empty() || !earlier.iter().all(|(id, _)| found.any(|((it, _), _)| it == id)) {
+            scan.add(&store)?;
+        }
+        let mut backups = Vec::new();
+        for id in ids(&scan.others).into_iter().rev() {
+            backups.extend(store.backup(id, &scan.others)?);
+        }
+        let (deltas, modified) = scan.deltas.into_iter().unzip();
+        Ok((Self::from_parts(store, backups, deltas, &scan.others), modified))
+    }
+
     /// Lists the deltas of a store whose backups are already known.
     pub fn with_backups(store: Store, backups: Vec<Backup>) -> io::Result<Self> {
         let files = store.files()?;
@@ -88,10 +109,14 @@ impl ListedLocation {
             files.extend(store.files()?);
         }
         let deltas = deltas_in(&files).into_iter().collect();
-        let quarantined = quarantined_in(&files).collect();
+        Ok(Self::from_parts(store, backups, deltas, &files))
+    }
+
+    fn from_parts(store: Store, backups: Vec<Backup>, deltas: Vec<(DeltaId, u64)>, files: &BTreeMap<String, u64>) -> Self {
+        let quarantined = quarantined_in(files).collect();
         let directory_id = backups.last().and_then(|oldest| directory_id(&store, oldest.id));
         let inventory = Inventory { backups, deltas, quarantined, recorded: None, directory_id };
-        Ok(Self { store, inventory })
+        Self { store, inventory }
     }
 
     /// Removes all but the first listing of each shared directory, which is one copy and has one set of times.
@@ -113,6 +138,34 @@ impl ListedLocation {
             )),
             _ => error,
         }
+    }
+}
+
+/// The files of a local directory.
+#[derive(Default)]
+struct Scan {
+    /// In order, with their sizes and modification times.
+    deltas: Vec<((DeltaId, u64), Option<SystemTime>)>,
+    others: BTreeMap<String, u64>,
+}
+
+impl Scan {
+    /// Adds the files that exist now.
+    fn add(&mut self, store: &Store) -> io::Result<()> {
+        for entry in if_found(fs::read_dir(store.dir()))?.into_iter().flatten() {
+            let entry = entry?;
+            let found = entry.metadata().map(|it| if it.is_symlink() { fs::metadata(entry.path()).unwrap_or(it) } else { it });
+            let Some(found) = if_found(found)?.filter(|it| !it.is_dir()) else { continue };
+            let Ok(name) = entry.file_name().into_string() else { continue };
+            if let Ok(id) = name.parse() {
+                self.deltas.push(((id, found.len()), found.modified().ok()));
+            } else {
+                self.others.insert(name, found.len());
+            }
+        }
+        self.deltas.sort_unstable_by_key(|((id, _), _)| *id);
+        self.deltas.dedup_by_key(|((id, _), _)| *id);
+        Ok(())
     }
 }
 

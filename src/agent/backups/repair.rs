@@ -122,11 +122,12 @@ impl Directory {
 
     async fn round(&mut self, dirs: &BackupDirs, store: &Store) -> Result<(), BackupError> {
         let recorded = recorded(dirs);
-        let (listed, cluster) = (store.clone(), dirs.cluster.clone());
+        let (listed, cluster, earlier) = (store.clone(), dirs.cluster.clone(), self.deltas.clone());
         let listing = dirs.work(store.dir(), move || {
             let now = cluster.host.settings.clock.now();
-            let source = cluster.backups.summaries.list(listed, now)?;
-            Ok((stamps(&source)?, source))
+            let poll = |store| ListedLocation::poll(store, &earlier);
+let (source, modified) = cluster.backups.summaries.list_with(listed, now, poll)?;
+            Ok((stamps(&source, modified)?, source))
         });
         let (stamps, source) =
             listing.await.map_err(|error| error.context("cannot check the backup files"))?;

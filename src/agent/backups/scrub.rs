@@ -29,18 +29,18 @@ pub(super) struct Stamp {
 /// The state of one directory.
 #[derive(Debug, Default)]
 pub(super) struct Scrub {
-    /// The files, and when each was last read. `None` until the first listing.
-    files: Option<BTreeMap<FileId, (Stamp, Option<Instant>)>>,
+    /// The files in order, and when each was last read. `None` until the first listing.
+    files: Option<Vec<(FileId, Stamp, Option<Instant>)>>,
     paused_until: Option<Instant>,
 }
 
-/// The stamps of all files that are not known to be damaged.
-pub(super) fn stamps(source: &ListedLocation) -> io::Result<BTreeMap<FileId, Stamp>> {
+/// The stamps of all files that are not known to be damaged. `modified` has the times of the deltas.
+pub(super) fn stamps(source: &ListedLocation, modified: Vec<Option<SystemTime>>) -> io::Result<BTreeMap<FileId, Stamp>> {
     let backups = source.inventory.backups.iter().filter_map(|backup| backup.whole());
     let backups = backups.map(|manifest| (FileId::Backup(manifest.id), manifest.file_name()));
-    let deltas = source.inventory.deltas.iter().map(|(id, _)| (FileId::Delta(*id), id.to_string()));
-    let mut stamps = BTreeMap::new();
-    for (file, name) in backups.chain(deltas) {
+    let deltas = source.inventory.deltas.iter().zip(modified);
+    let mut stamps: BTreeMap<_, _> = deltas.map(|(&(id, bytes), modified)| (FileId::Delta(id), Stamp { bytes, modified })).collect();
+    for (file, name) in backups {
         match fs::metadata(source.store.dir().join(name)) {
             Ok(it) => stamps.insert(file, Stamp { bytes: it.len(), modified: it.modified().ok() }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -53,25 +53,29 @@ pub(super) fn stamps(source: &ListedLocation) -> io::Result<BTreeMap<FileId, Sta
 impl Scrub {
     /// Returns the files to read now, and counts them as read: all that were modified, small new ones, and those whose turn it is.
     pub(super) fn due(&mut self, stamps: &BTreeMap<FileId, Stamp>, now: Instant) -> Vec<FileId> {
-        let before = self.files.take();
-        let (mut files, mut due) = (BTreeMap::new(), Vec::new());
+        let mut before = self.files.take().map(|files| files.into_iter().peekable());
+        let (mut files, mut due) = (Vec::with_capacity(stamps.len()), Vec::new());
         for (file, stamp) in stamps {
-            let read_at = match before.as_ref().map(|before| before.get(file)) {
+            let known = before.as_mut().map(|before| {
+                while before.next_if(|(old, ..)| old < file).is_some() {}
+                before.next_if(|(old, ..)| old == file)
+            });
+            let read_at = match known {
                 None => None,
-                Some(Some((old, read_at))) if old == stamp => *read_at,
+                Some(Some((_, old, read_at))) if old == *stamp => read_at,
                 Some(known) => {
                     due.extend((known.is_some() || stamp.bytes < SMALL_BYTES).then_some(*file));
                     Some(now)
                 }
             };
-            files.insert(*file, (*stamp, read_at));
+            files.push((*file, *stamp, read_at));
         }
         if self.paused_until.is_none_or(|until| until <= now) {
             let mut routine: Vec<_> = files.iter_mut().rev().collect();
-            routine.retain(|(_, (_, read_at))| read_at.is_none_or(|at| at + PERIOD <= now));
-            routine.sort_by_key(|(_, (_, read_at))| *read_at);
+            routine.retain(|(_, _, read_at)| read_at.is_none_or(|at| at + PERIOD <= now));
+            routine.sort_by_key(|(_, _, read_at)| *read_at);
             let mut bytes = 0;
-            for (file, (stamp, read_at)) in routine {
+            for (file, stamp, read_at) in routine {
                 (bytes, *read_at) = (bytes + stamp.bytes, Some(now));
                 due.push(*file);
                 if bytes >= ROUND_BYTES {

@@ -59,12 +59,17 @@ impl Summaries {
 
     /// Lists all files of a directory, and renews its summary. Blocks.
     pub(crate) fn list(&self, store: Store, now: Instant) -> io::Result<ListedLocation> {
+        Ok(self.list_with(store, now, |store| Ok((ListedLocation::list(store)?, ())))?.0)
+    }
+
+    /// Like [`Self::list`], with the caller's way of listing all files.
+    pub(crate) fn list_with<T>(&self, store: Store, now: Instant, list: impl FnOnce(Store) -> io::Result<(ListedLocation, T)>) -> io::Result<(ListedLocation, T)> {
         // Read the stamp first, so that a change during the listing invalidates the summary.
         let (directory, stamp) = (store.dir().to_owned(), Stamp::of(store.dir()));
-        let listed = ListedLocation::list(store);
+        let listed = list(store);
         let large =
-            listed.as_ref().ok().filter(|it| it.inventory.deltas.len() >= CACHED_DELTAS_MIN);
-        let renewed = large.zip(stamp).map(|(source, stamp)| Cached {
+            listed.as_ref().ok().filter(|(it, _)| it.inventory.deltas.len() >= CACHED_DELTAS_MIN);
+        let renewed = large.zip(stamp).map(|((source, _), stamp)| Cached {
             inventory: summarise(source).inventory,
             stamp,
             listed: now,
@@ -76,14 +81,14 @@ impl Summaries {
     }
 
     /// Calls `write`, which stores `delta` in the directory, and adds the delta to the summary. Blocks.
-    pub(crate) fn add(
+    pub(crate) fn add<T>(
         &self,
         directory: &Path,
         delta: (DeltaId, u64),
-        write: impl FnOnce() -> io::Result<()>,
-    ) -> io::Result<()> {
+        write: impl FnOnce() -> io::Result<T>,
+    ) -> io::Result<T> {
         let before = Stamp::of(directory);
-        write()?;
+        let written = write()?;
         let after = Stamp::of(directory);
         let mut all = self.0.lock();
         if let Some((cached, after)) = all.get_mut(directory).zip(after)
@@ -95,7 +100,7 @@ impl Summaries {
         } else {
             all.remove(directory);
         }
-        Ok(())
+        Ok(written)
     }
 }
 
@@ -156,6 +161,28 @@ mod tests {
         let listed = || summarise(&summaries.list(store.clone(), now).unwrap());
         let deltas = summaries.cached(store.clone(), now).unwrap_or_else(listed).inventory.deltas;
         deltas.iter().filter(|it| it.1 > 0).map(|(id, _)| (id.after, id.end.revision)).collect()
+    }
+
+    #[test]
+    fn a_poll_finds_the_same_files_as_a_listing() {
+        let (_to, store) = directory();
+        let mut earlier = Vec::new();
+        let mut compare = || {
+            let (polled, modified) = ListedLocation::poll(store.clone(), &earlier).unwrap();
+            assert_eq!(polled.inventory, ListedLocation::list(store.clone()).unwrap().inventory);
+            earlier = polled.inventory.deltas;
+            modified.len()
+        };
+        assert_eq!(compare(), 300);
+        write(&store, delta(10, 11), "").unwrap();
+        write(&store, delta(300, 301), "x").unwrap();
+        fs::write(store.dir().join(format!("{}.json", state(1))), "damaged").unwrap();
+        assert_eq!(compare(), 301);
+        let file = store.dir().join(delta(20, 21).to_string());
+        fs::rename(&file, file.with_extension("zst.damaged")).unwrap();
+        assert_eq!(compare(), 300);
+        fs::remove_dir_all(store.dir()).unwrap();
+        assert_eq!(compare(), 0);
     }
 
     #[test]

@@ -113,19 +113,27 @@ impl Store {
     /// # Errors
     /// Also fails if the directory does not exist, because a backup must come first.
     pub fn add_packed(&self, delta: PackedDelta, host: &str) -> io::Result<()> {
-        let last = self.last_delta(delta.id().end.epoch)?;
+        self.add_and_list(delta, host).map(drop)
+    }
+
+    /// Like [`Store::add_packed`], and returns all deltas for [`Store::merge_among`].
+    pub fn add_and_list(&self, delta: PackedDelta, host: &str) -> io::Result<BTreeMap<DeltaId, u64>> {
+        let mut known = deltas_in(&self.files()?);
+        let last = known.keys().rfind(|id| id.end.epoch == delta.id().end.epoch);
         // Other hosts may write to a shared directory.
-        match delta.between(last.map_or(i64::MIN, |last| last.end.revision), i64::MAX)? {
-            Some(new) => self.write_packed(&new, host).map(drop),
-            None => Ok(()),
+        if let Some(new) = delta.between(last.map_or(i64::MIN, |last| last.end.revision), i64::MAX)? {
+            known.extend([self.write_packed(&new, host)?]);
         }
+        Ok(known)
     }
 
     /// Whether this store ends before revision `before`, so that another directory may have deltas
     /// to fill it.
     pub fn lacks_deltas(&self, epoch: u64, before: i64) -> io::Result<bool> {
-        let last = self.last_delta(epoch)?.map(|last| last.end);
-        let last = last.or(self.list_ids()?.last().copied().filter(|id| id.epoch == epoch));
+        let last = match self.last_delta(epoch)? {
+            Some(last) => Some(last.end),
+            None => self.list_ids()?.last().copied().filter(|id| id.epoch == epoch),
+        };
         Ok(last.is_none_or(|last| last.revision < before))
     }
 
@@ -204,14 +212,14 @@ impl Store {
     }
 
     /// Like [`Store::merge_deltas`], without listing the store. Updates `known`.
-    pub(crate) fn merge_among(
+    pub fn merge_among(
         &self,
         known: &mut BTreeMap<DeltaId, u64>,
         host: &str,
     ) -> io::Result<()> {
         // Without a key, encrypted deltas cannot be read and must stay encrypted.
         let is_open = |(id, _): &(DeltaId, u64)| !id.is_encrypted || self.keyring.encrypts();
-        let mut deltas: Vec<_> = known.clone().into_iter().filter(is_open).collect();
+        let mut deltas: Vec<_> = known.iter().map(|(id, bytes)| (*id, *bytes)).filter(is_open).collect();
         {
             let mut unmergeable = self.unmergeable.lock();
             unmergeable.retain(|id| known.contains_key(id));

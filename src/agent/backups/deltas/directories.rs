@@ -30,10 +30,15 @@ pub(super) async fn coverage_of_each(
     dirs: &BackupDirs,
 ) -> Vec<Result<Option<Coverage>, BackupError>> {
     let listings = dirs.stores.iter().map(|store| {
-        let listed = store.clone();
+        let (listed, cluster) = (store.clone(), dirs.cluster.clone());
         dirs.work(store.dir(), move || {
-            let deltas: Vec<_> = listed.deltas()?.into_iter().map(|(id, _)| id).collect();
-            Ok(listed.list()?.into_iter().find_map(|backup| {
+            let now = cluster.host.settings.clock.now();
+            let (deltas, backups) = match cluster.backups.summaries.cached(listed.clone(), now) {
+                Some(summary) => (summary.inventory.deltas, summary.inventory.backups),
+                None => (listed.deltas()?, listed.list()?),
+            };
+            let deltas: Vec<_> = deltas.into_iter().map(|(id, _)| id).collect();
+            Ok(backups.into_iter().find_map(|backup| {
                 let restorable_to = backup.restorable_to(&deltas);
                 let end = deltas.last().map_or(restorable_to, |last| last.end.max(restorable_to));
                 Some(Coverage { backup: backup.whole()?.clone(), restorable_to, end })
@@ -95,7 +100,7 @@ async fn fill(dirs: &BackupDirs, store: &Store, epoch: u64, until: i64) -> Resul
 /// Adds a delta to a directory, after any earlier deltas that it lacks.
 async fn add(dirs: &BackupDirs, store: &Store, delta: &PackedDelta) -> Result<(), BackupError> {
     let (owned, epoch, before) = (store.clone(), delta.id().end.epoch, delta.id().after);
-    if dirs.work(store.dir(), move || owned.lacks_deltas(epoch, before)).await? {
+    if dirs.stores.len() > 1 && dirs.work(store.dir(), move || owned.lacks_deltas(epoch, before)).await? {
         fill(dirs, store, epoch, before).await?;
     }
     let (to, new, host, disk) = (store.clone(), delta.clone(), dirs.host.clone(), dirs.disk());
@@ -108,8 +113,8 @@ async fn add(dirs: &BackupDirs, store: &Store, delta: &PackedDelta) -> Result<()
             return Err(io::Error::new(io::ErrorKind::NotFound, "the directory has no backup"));
         }
         require_free_space(&*disk, to.dir(), new.bytes() + next)?;
-        summaries.add(to.dir(), (new.id(), new.bytes()), || to.add_packed(new, &host))?;
-        if let Err(error) = to.merge_deltas(&host) {
+        let mut known = summaries.add(to.dir(), (new.id(), new.bytes()), || to.add_and_list(new, &host))?;
+        if let Err(error) = to.merge_among(&mut known, &host) {
             tracing::debug!("cannot merge the deltas in {}: {error}", to.dir().display());
         }
         Ok(())
