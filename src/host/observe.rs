@@ -133,7 +133,7 @@ async fn observe_nodes(host: &Host, spec: &ClusterSpec, target: ObservationTarge
         disk: &*host.settings.disk,
         state: &state,
         inspected: inspected.collect(),
-        records: record_verdicts(&host.settings.disk, &host.settings.records, spec, &state, &nodes),
+        records: record_verdicts(&host.settings, host.name(), spec, &state, &nodes),
         nodes,
         own: host.name(),
         busy: host.running_tasks.busy(),
@@ -193,7 +193,7 @@ pub async fn observe_left_behind(
     spec: &ClusterSpec,
     state: &ControlState,
 ) -> HostFacts {
-    let HostSettings { manager, state_dir, records, disk, clock } = settings;
+    let HostSettings { manager, state_dir, disk, clock, .. } = settings;
     let credential = spec.auth.as_ref().map(|auth| committed_spec::credential(auth, None));
     let mut nodes = BTreeMap::new();
     for name in spec.nodes.iter().map(|node| &node.name).chain(state.nodes.keys()) {
@@ -205,7 +205,7 @@ pub async fn observe_left_behind(
         manager,
         disk: &**disk,
         state,
-        records: record_verdicts(disk, records, spec, state, &nodes),
+        records: record_verdicts(settings, None, spec, state, &nodes),
         nodes,
         own: None,
         inspected: BTreeMap::new(),
@@ -458,13 +458,14 @@ fn supervised_dir_fact(
 
 /// The member records' verdicts on the directories of stopped nodes.
 fn record_verdicts(
-    disk: &Arc<dyn Disk>,
-    root: &Path,
+    HostSettings { disk, records: root, .. }: &HostSettings,
+    own: Option<&str>,
     spec: &ClusterSpec,
     state: &ControlState,
     nodes: &BTreeMap<String, (NodeState, Probe)>,
 ) -> BTreeMap<String, RecordVerdict> {
-    let names = nodes.keys().chain(spec.nodes.iter().map(|node| &node.name));
+    let here = spec.nodes.iter().filter(|node| own.is_none_or(|host| node.host == host));
+    let names = nodes.keys().chain(here.map(|node| &node.name));
     let verdicts = names.filter_map(|name| {
         let process = nodes.get(name).map(|(process, _)| process);
         if process.is_some_and(|process| process.phase.running().is_some()) {

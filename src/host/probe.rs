@@ -145,6 +145,8 @@ pub struct Probe {
     pub(crate) status: Fact<MemberStatus>,
     pub(crate) rights: Rights,
     pub(crate) measures: Measures,
+    /// The connection that has just answered. `None` during a change, which must also test new ones.
+    pub(crate) client: Option<Client>,
 }
 
 impl Probe {
@@ -164,6 +166,7 @@ impl Probe {
             status: Fact::Unknown(reason.to_owned()),
             rights: Rights::default(),
             measures: Measures::default(),
+ client: None,
         }
     }
 
@@ -341,6 +344,7 @@ async fn probe_once(
         },
         rights,
         measures: Measures::default(),
+ client: (*failures == 0 && schedule == ProbeSchedule::Idle).then_some(client),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use base::versions::Release;
-use client::{ClientOptions, Credential};
+use client::{Client, ClientOptions, Credential};
 use plan::{Fact, Member, NodeObservation, Process};
 use spec::Launch;
 use supervise::NodeState;
@@ -37,7 +37,15 @@ pub(super) async fn members(
     if answering.is_empty() {
         return Fact::Unknown("no member answers a linearizable read".to_owned());
     }
-    fetch(&answering, limit, credential).await
+    // With several voters, a new client can fail over between them.
+    let probed = nodes.values().filter(|_| running == 1).find_map(|(process, probe)| {
+        let run = process.phase.running()?.run;
+        probe.client.as_ref().filter(|_| probe.run == Some(run))
+    });
+    match probed {
+        Some(client) => list(client.with_request_timeout(limit).with_credential(credential)).await,
+        None => fetch(&answering, limit, credential).await,
+    }
 }
 
 /// Asks each healthy voter on etcd 3.5 or 3.6 for its own list. These read it from different stores.
@@ -65,13 +73,15 @@ async fn fetch(
     credential: Option<Arc<Credential>>,
 ) -> Fact<Vec<Member>> {
     let options = ClientOptions { request_timeout: limit, ..ClientOptions::default() };
-    let client = member_client::node_client(answering, options);
-    let listed = match client.map(|client| client.with_credential(credential)) {
-        Ok(client) => client.member_list(true).await.map_err(|error| error.to_string()),
-        Err(error) => Err(error.to_string()),
-    };
-    match listed {
-        Err(error) => Fact::Unknown(error),
+    match member_client::node_client(answering, options) {
+        Ok(client) => list(client.with_credential(credential)).await,
+        Err(error) => Fact::Unknown(error.to_string()),
+    }
+}
+
+async fn list(client: Client) -> Fact<Vec<Member>> {
+    match client.member_list(true).await {
+        Err(error) => Fact::Unknown(error.to_string()),
         Ok(members) => Fact::Known(members.into_iter().map(member_client::listed).collect()),
     }
 }

@@ -67,12 +67,13 @@ impl Programs {
             let Some(node) = spec.node(&observed.name) else { continue };
             let binary = node.binary.resolve(manager);
             self.correct_trust(&mut observed.process, asks).await;
-            let permitted = allow.map_or(Ok(()), |allow| allow.permits(spec, node));
+            // This resolves every path of the node, so it runs only when the binary may be run.
+            let permitted = || allow.map_or(Ok(()), |allow| allow.permits(spec, node));
             if let Some(storage) = &mut observed.storage
                 && let Some(wal_dir) = &node.wal_dir
                 && let Some(problem) =
                     stock_directories::check(&node.data_dir, wal_dir, spec.user.as_deref())
-                && permitted.is_ok()
+                && permitted().is_ok()
                 && let Fact::Known(version_info) =
                     self.ask(spec.user.as_deref(), asks, &binary).await
                 && !version_info.program.is_ours
@@ -83,7 +84,7 @@ impl Programs {
                 if run.launch.binary == binary && !run.is_binary_replaced && run.launch.user == spec.user
                     && run.launch.etcd_version() == spec.etcd_version)
             {
-                if permitted.is_ok() && depends_on_build(node, observed) {
+                if depends_on_build(node, observed) && permitted().is_ok() {
                     let answer = self.ask(spec.user.as_deref(), asks, &binary).await;
                     observed.reads_later_flags =
                         answer.known().map(|it| it.program.reads_later_flags);
@@ -93,7 +94,7 @@ impl Programs {
             // The cached version may come from another user, so check separately that this one
             // exists.
             let account = spec.user.as_deref().map(Account::find).transpose();
-            let version_info = match (permitted, account) {
+            let version_info = match (permitted(), account) {
                 (Err(reason), _) => Fact::Unknown(reason),
                 (Ok(()), Err(error)) => Fact::Unknown(error.to_string()),
                 (Ok(()), Ok(_)) => self.ask(spec.user.as_deref(), asks, &binary).await,
