@@ -38,7 +38,7 @@ impl From<Option<String>> for Round {
 pub(crate) trait Periodic: Send + 'static {
     /// The name in warnings and metrics.
     const NAME: &'static str;
-    /// The pause between rounds.
+    /// The longest pause between rounds. Short ones are trimmed, so that tasks wake together.
     const PERIOD: Duration;
     /// The pause after a failed round.
     const RETRY: Duration = Self::PERIOD;
@@ -72,7 +72,11 @@ pub(crate) async fn drive<T: Periodic>(mut task: T, cluster: Arc<AgentContext>) 
             task.suspend(&cluster);
             Round::Done
         };
-        pause = if matches!(round, Round::Failed(_)) { T::RETRY } else { T::PERIOD };
+        pause = if matches!(round, Round::Failed(_)) {
+            T::RETRY
+        } else {
+            cluster.cadence.pause(T::PERIOD)
+        };
         match round {
             Round::Skipped => {}
             Round::Done => {

@@ -1,6 +1,8 @@
 //! The state that all tasks of an agent share.
 
+mod cadence;
 pub(crate) mod delta_state;
+pub(crate) mod host_answer;
 pub(crate) mod summaries;
 pub(crate) mod task_board;
 
@@ -28,7 +30,13 @@ use tokio::{
 use crate::{
     admission::{Blocked, LocalState, Operation, admit},
     audit::queue::AuditQueue,
-    cluster::{delta_state::DeltaState, summaries::Summaries, task_board::TaskBoard},
+    cluster::{
+        cadence::{Cadence, SharedPoll},
+        delta_state::DeltaState,
+        host_answer::HostAnswer,
+        summaries::Summaries,
+        task_board::TaskBoard,
+    },
     group::{AgentGroup, clocks::Clocks},
     history::History,
 };
@@ -47,6 +55,9 @@ pub(crate) struct AgentContext {
     /// `None` for an embedded agent, which runs all nodes of its spec.
     pub(crate) group: Option<Arc<AgentGroup>>,
     pub(crate) tasks: TaskBoard,
+    pub(crate) cadence: Cadence,
+    /// The periodic tasks' poll of all hosts, by the applied index and this host's change count.
+    pub(crate) routine_poll: SharedPoll<(u64, u64), Vec<HostAnswer>>,
     pub(crate) audit: AuditQueue,
     /// The Raft term in which this agent acts as leader, or 0.
     leader_term: AtomicU64,
@@ -86,6 +97,8 @@ impl AgentContext {
             control,
             group,
             tasks: TaskBoard::default(),
+            cadence: Cadence::default(),
+            routine_poll: SharedPoll::default(),
             audit: AuditQueue::default(),
             leader_term: AtomicU64::new(0),
             interrupted: AtomicU64::new(0),

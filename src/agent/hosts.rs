@@ -5,9 +5,7 @@ use std::{collections::BTreeSet, path::Path};
 
 use control::ControlState;
 use futures::future::join_all;
-use host::{
-    HostFacts, HostSettings, MemberReport, ObservationTarget, is_program_unasked, observe_host,
-};
+use host::{HostFacts, HostSettings, ObservationTarget, is_program_unasked, observe_host};
 use plan::{
     AgentState, DataDir, Fact, Health, NodeObservation, Observation, Process, Role, RunningProcess,
     Storage,
@@ -15,6 +13,7 @@ use plan::{
 use spec::{Binary, ClusterSpec, Loaded, NodeSpec};
 use wire::agentpb::GreetResponse;
 
+pub(crate) use crate::cluster::host_answer::HostAnswer;
 use crate::{
     cluster::AgentContext,
     config_warnings::{self, outdated},
@@ -30,32 +29,6 @@ use crate::{
 const LAG_MAX: u64 = 1000;
 const ON_RECORD: &str = "that host still has the record of an earlier member of this node; move it aside \
      (docs/guides/change/addresses.md)";
-
-/// The result of polling one host.
-#[derive(Debug, Clone)]
-pub(crate) struct HostAnswer {
-    /// The host's name in the spec; empty for an embedded agent.
-    pub(crate) host: String,
-    /// The facts that its agent reported, or the reason why there are none.
-    pub(crate) facts: Result<HostFacts, String>,
-    /// The nodes that currently belong to other hosts, including those that are moving to this one.
-    pub(crate) elsewhere: BTreeSet<String>,
-    /// Whether its agent is the leader, which makes membership changes.
-    pub(crate) leads: bool,
-}
-
-impl HostAnswer {
-    /// Whether this host reports that the node has lost its key space.
-    pub(crate) fn lacks_key_space(&self, node: &str) -> bool {
-        self.facts.iter().flat_map(|facts| &facts.without_key_space).any(|name| name == node)
-    }
-
-    /// The status reports of the nodes on this host.
-    pub(crate) fn reports(&self) -> impl Iterator<Item = &MemberReport> {
-        let reports = self.facts.iter().flat_map(|facts| &facts.reports);
-        reports.filter(|report| !self.elsewhere.contains(&report.name))
-    }
-}
 
 /// A spec that is not committed yet, for hosts to evaluate.
 #[derive(Debug, Clone, Copy)]
@@ -120,6 +93,13 @@ pub(crate) async fn observe_here(
     }
     facts.warnings.extend(cluster.panic_warning.lock().clone());
     facts
+}
+
+/// Like [`ask_all_hosts`] for the committed spec, but periodic tasks that wake together share one
+/// poll. A caller that must see the effect of its own action cannot use this.
+pub(crate) async fn routine_poll(cluster: &AgentContext, spec: &ClusterSpec) -> Vec<HostAnswer> {
+    let inputs = (cluster.control.state().applied, *cluster.host.changes.borrow());
+    cluster.routine_poll.run(inputs, Box::pin(ask_all_hosts(cluster, spec, None))).await
 }
 
 /// Polls the agents on all hosts concurrently, each with a timeout.

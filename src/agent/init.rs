@@ -18,7 +18,7 @@ use tokio::time::Duration;
 
 use crate::cluster::{AgentContext, RECONCILER};
 
-/// The interval between checks of the nodes' state.
+/// The shortest interval between checks of the nodes' state.
 const NODES_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The longest interval between notifications.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
@@ -47,7 +47,7 @@ pub(crate) async fn ping_watchdog(cluster: Arc<AgentContext>) {
             );
         }
         is_late = !is_alive;
-        tokio::time::sleep(poll_interval).await;
+        tokio::time::sleep(cluster.cadence.pause(poll_interval)).await;
     }
 }
 
@@ -67,12 +67,16 @@ pub(crate) fn report_nodes(
     publish(&*disk, pid_file.as_deref(), &reported);
     async move {
         loop {
-            tokio::time::sleep(NODES_POLL_INTERVAL).await;
+            let changed = nodes::next_change(&cluster);
             let lines = nodes::describe_all(&cluster);
             if lines != reported {
                 publish(&*disk, pid_file.as_deref(), &lines);
                 reported = lines;
             }
+            let changed = tokio::time::timeout(cluster.cadence.pause(POLL_INTERVAL_MAX), changed);
+            let earliest = tokio::time::sleep(NODES_POLL_INTERVAL);
+            changed.await.unwrap_or_default();
+            earliest.await;
         }
     }
 }

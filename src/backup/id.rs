@@ -98,7 +98,9 @@ fn number<T: FromStr>(text: &str) -> Option<T> {
 /// listing parses thousands.
 fn seconds(time: &str) -> Option<u64> {
     // A leap second would be another spelling of the second before it.
-    let [_, _, _, _, _, _, _, _, b'T', _, _, _, _, b'0'..=b'5', _, b'Z'] = time.as_bytes() else { return None };
+    let [_, _, _, _, _, _, _, _, b'T', _, _, _, _, b'0'..=b'5', _, b'Z'] = time.as_bytes() else {
+        return None;
+    };
     let mut whole = *b"____-__-_____:__:___";
     for (slot, byte) in whole.iter_mut().filter(|slot| **slot == b'_').zip(time.bytes()) {
         *slot = byte;

@@ -3,7 +3,8 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt, fs, io,
-    os::unix::fs::MetadataExt as _, time::SystemTime,
+    os::unix::fs::MetadataExt as _,
+    time::SystemTime,
 };
 
 use serde::{Deserialize, Serialize};
@@ -77,7 +78,10 @@ impl ListedLocation {
     ///
     /// # Errors
     /// The directory cannot be read.
-    pub fn poll(store: Store, earlier: &[(DeltaId, u64)]) -> io::Result<(Self, Vec<Option<SystemTime>>)> {
+    pub fn poll(
+        store: Store,
+        earlier: &[(DeltaId, u64)],
+    ) -> io::Result<(Self, Vec<Option<SystemTime>>)> {
         let mut scan = Scan::default();
         scan.add(&store)?;
         // A single listing can miss both the deltas that are being merged and the result.
@@ -112,7 +116,12 @@ impl ListedLocation {
         Ok(Self::from_parts(store, backups, deltas, &files))
     }
 
-    fn from_parts(store: Store, backups: Vec<Backup>, deltas: Vec<(DeltaId, u64)>, files: &BTreeMap<String, u64>) -> Self {
+    fn from_parts(
+        store: Store,
+        backups: Vec<Backup>,
+        deltas: Vec<(DeltaId, u64)>,
+        files: &BTreeMap<String, u64>,
+    ) -> Self {
         let quarantined = quarantined_in(files).collect();
         let directory_id = backups.last().and_then(|oldest| directory_id(&store, oldest.id));
         let inventory = Inventory { backups, deltas, quarantined, recorded: None, directory_id };
@@ -154,7 +163,9 @@ impl Scan {
     fn add(&mut self, store: &Store) -> io::Result<()> {
         for entry in if_found(fs::read_dir(store.dir()))?.into_iter().flatten() {
             let entry = entry?;
-            let found = entry.metadata().map(|it| if it.is_symlink() { fs::metadata(entry.path()).unwrap_or(it) } else { it });
+            let found = entry.metadata().map(|it| {
+                if it.is_symlink() { fs::metadata(entry.path()).unwrap_or(it) } else { it }
+            });
             let Some(found) = if_found(found)?.filter(|it| !it.is_dir()) else { continue };
             let Ok(name) = entry.file_name().into_string() else { continue };
             if let Ok(id) = name.parse() {

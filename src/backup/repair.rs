@@ -122,8 +122,8 @@ impl ListedLocation {
     ) -> Vec<DeltaId> {
         let current = &self.inventory.deltas;
         if current.starts_with(earlier) {
- return Vec::new();
- }
+            return Vec::new();
+        }
         let gone: Vec<_> =
             earlier.iter().filter(|it| current.binary_search(it).is_err()).copied().collect();
         let gaps = self

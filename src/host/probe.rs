@@ -166,7 +166,7 @@ impl Probe {
             status: Fact::Unknown(reason.to_owned()),
             rights: Rights::default(),
             measures: Measures::default(),
- client: None,
+            client: None,
         }
     }
 
@@ -344,7 +344,7 @@ async fn probe_once(
         },
         rights,
         measures: Measures::default(),
- client: (*failures == 0 && schedule == ProbeSchedule::Idle).then_some(client),
+        client: (*failures == 0 && schedule == ProbeSchedule::Idle).then_some(client),
     }
 }
 

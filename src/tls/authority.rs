@@ -20,9 +20,10 @@ use time::OffsetDateTime;
 use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 
 pub use crate::certificate::BACKDATED;
-use crate::{file_cache::FileCache,
+use crate::{
     certificate::{Certificate, shown},
     error::TlsError,
+    file_cache::FileCache,
     identity, pem, reader,
     role::{HOST_URN, ISSUER_URN, ROLE_URN, Role},
 };
@@ -313,7 +314,9 @@ pub(crate) fn leaf_params(
 /// Fails if the file cannot be read or a certificate is invalid.
 pub fn inspect(file: &Path) -> Result<Vec<Certificate>, TlsError> {
     static PARSED: FileCache<Vec<Certificate>> = FileCache::new();
-    PARSED.get(&[file], || pem::certificates(file)?.iter().map(|der| identity::parse(file, der)).collect())
+    PARSED.get(&[file], || {
+        pem::certificates(file)?.iter().map(|der| identity::parse(file, der)).collect()
+    })
 }
 
 fn usages(purpose: &Purpose) -> Vec<ExtendedKeyUsagePurpose> {

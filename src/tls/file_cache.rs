@@ -32,15 +32,26 @@ impl<T: Clone> FileCache<T> {
     }
 
     /// Returns the result of `parse`, which must depend only on `files`.
-    pub(crate) fn get(&self, files: &[&Path], parse: impl FnOnce() -> Result<T, TlsError>) -> Result<T, TlsError> {
+    pub(crate) fn get(
+        &self,
+        files: &[&Path],
+        parse: impl FnOnce() -> Result<T, TlsError>,
+    ) -> Result<T, TlsError> {
         self.get_at(files, UnixTime::now().as_secs(), parse)
     }
 
-    fn get_at(&self, files: &[&Path], now_s: u64, parse: impl FnOnce() -> Result<T, TlsError>) -> Result<T, TlsError> {
+    fn get_at(
+        &self,
+        files: &[&Path],
+        now_s: u64,
+        parse: impl FnOnce() -> Result<T, TlsError>,
+    ) -> Result<T, TlsError> {
         let files: Vec<PathBuf> = files.iter().map(PathBuf::from).collect();
         // Take the stamps first, so that a write during the read invalidates the value.
         let stamps = stamps(&files);
-        if let Some(entry) = self.0.lock().iter().find(|it| it.stamps == stamps && it.files == files) {
+        if let Some(entry) =
+            self.0.lock().iter().find(|it| it.stamps == stamps && it.files == files)
+        {
             return Ok(entry.value.clone());
         }
         let parsed = parse();
@@ -73,7 +84,9 @@ mod tests {
     fn only_an_unchanged_and_settled_file_is_not_parsed_again() {
         let (dir, cache) = (tempfile::tempdir().unwrap(), FileCache::new());
         let (file, start) = (dir.path().join("ca.pem"), UnixTime::now().as_secs());
-        let get = |now_s, value| cache.get_at(&[&file], now_s, || crate::pem::read(&file).map(|_| value)).ok();
+        let get = |now_s, value| {
+            cache.get_at(&[&file], now_s, || crate::pem::read(&file).map(|_| value)).ok()
+        };
         fs::write(&file, "one").unwrap();
         assert_eq!([get(start, 1), get(start, 2)], [Some(1), Some(2)]);
         let later = start + 3600;

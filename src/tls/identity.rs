@@ -13,10 +13,12 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-use crate::{file_cache::FileCache,
+use crate::{
     certificate::{Certificate, shown},
     error::TlsError,
-    fallback, pem,
+    fallback,
+    file_cache::FileCache,
+    pem,
     settings::{CertificateFiles, ExpectedIdentity},
 };
 

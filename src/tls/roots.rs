@@ -1,7 +1,11 @@
 //! CA bundles, and the rules for which of their certificates may issue others. The rules are Go's;
 //! see docs/internals/decisions/0010.
 
-use std::{ops::RangeInclusive, path::{Path, PathBuf}, sync::Arc};
+use std::{
+    ops::RangeInclusive,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use parking_lot::Mutex;
 use rustls::{
@@ -10,9 +14,10 @@ use rustls::{
 };
 use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 
-use crate::{file_cache::FileCache,
+use crate::{
     error::TlsError,
     fallback::Validity,
+    file_cache::FileCache,
     pem,
     settings::Roots,
     verify::{other, untimely},
@@ -86,8 +91,15 @@ impl Bundle {
     }
 
     /// Remembers that the chain `shown` was verified at `now`.
-    pub(crate) fn note_accepted<'a>(&self, key: Vec<u8>, shown: impl Iterator<Item = &'a CertificateDer<'a>>, now: UnixTime) {
-        let shown = shown.map(|der| X509Certificate::from_der(der).map_or(now, |(_, it)| Validity::of(&it).not_after));
+    pub(crate) fn note_accepted<'a>(
+        &self,
+        key: Vec<u8>,
+        shown: impl Iterator<Item = &'a CertificateDer<'a>>,
+        now: UnixTime,
+    ) {
+        let shown = shown.map(|der| {
+            X509Certificate::from_der(der).map_or(now, |(_, it)| Validity::of(&it).not_after)
+        });
         let expiries = shown.chain(self.trusted.iter().map(|it| it.validity.not_after));
         // A certificate that had already expired was not needed.
         let until = expiries.filter(|expiry| *expiry >= now).min().unwrap_or(now);
@@ -166,10 +178,12 @@ fn may_sign(certificate: &X509Certificate<'_>) -> bool {
 /// Loads a bundle. Fails if any certificate is invalid.
 pub(crate) fn load(file: &Path) -> Result<Bundle, TlsError> {
     static PARSED: FileCache<Bundle> = FileCache::new();
-    PARSED.get(&[file], || Bundle::new(pem::certificates(file)?).map_err(|error| TlsError::BadCertificate {
-        file: file.to_owned(),
-        reason: error.to_string(),
-    }))
+    PARSED.get(&[file], || {
+        Bundle::new(pem::certificates(file)?).map_err(|error| TlsError::BadCertificate {
+            file: file.to_owned(),
+            reason: error.to_string(),
+        })
+    })
 }
 
 /// Returns the path of the bundle, or `None` if every certificate is trusted.

@@ -126,7 +126,7 @@ impl Directory {
         let listing = dirs.work(store.dir(), move || {
             let now = cluster.host.settings.clock.now();
             let poll = |store| ListedLocation::poll(store, &earlier);
-let (source, modified) = cluster.backups.summaries.list_with(listed, now, poll)?;
+            let (source, modified) = cluster.backups.summaries.list_with(listed, now, poll)?;
             Ok((stamps(&source, modified)?, source))
         });
         let (stamps, source) =

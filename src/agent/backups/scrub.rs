@@ -35,11 +35,16 @@ pub(super) struct Scrub {
 }
 
 /// The stamps of all files that are not known to be damaged. `modified` has the times of the deltas.
-pub(super) fn stamps(source: &ListedLocation, modified: Vec<Option<SystemTime>>) -> io::Result<BTreeMap<FileId, Stamp>> {
+pub(super) fn stamps(
+    source: &ListedLocation,
+    modified: Vec<Option<SystemTime>>,
+) -> io::Result<BTreeMap<FileId, Stamp>> {
     let backups = source.inventory.backups.iter().filter_map(|backup| backup.whole());
     let backups = backups.map(|manifest| (FileId::Backup(manifest.id), manifest.file_name()));
     let deltas = source.inventory.deltas.iter().zip(modified);
-    let mut stamps: BTreeMap<_, _> = deltas.map(|(&(id, bytes), modified)| (FileId::Delta(id), Stamp { bytes, modified })).collect();
+    let mut stamps: BTreeMap<_, _> = deltas
+        .map(|(&(id, bytes), modified)| (FileId::Delta(id), Stamp { bytes, modified }))
+        .collect();
     for (file, name) in backups {
         match fs::metadata(source.store.dir().join(name)) {
             Ok(it) => stamps.insert(file, Stamp { bytes: it.len(), modified: it.modified().ok() }),

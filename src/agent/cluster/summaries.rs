@@ -63,7 +63,12 @@ impl Summaries {
     }
 
     /// Like [`Self::list`], with the caller's way of listing all files.
-    pub(crate) fn list_with<T>(&self, store: Store, now: Instant, list: impl FnOnce(Store) -> io::Result<(ListedLocation, T)>) -> io::Result<(ListedLocation, T)> {
+    pub(crate) fn list_with<T>(
+        &self,
+        store: Store,
+        now: Instant,
+        list: impl FnOnce(Store) -> io::Result<(ListedLocation, T)>,
+    ) -> io::Result<(ListedLocation, T)> {
         // Read the stamp first, so that a change during the listing invalidates the summary.
         let (directory, stamp) = (store.dir().to_owned(), Stamp::of(store.dir()));
         let listed = list(store);

@@ -138,26 +138,35 @@ pub(crate) async fn form_group(
     };
     group.change_local_agent(&cluster.control, by_all).await?;
     tracing::info!("formed control group {:x} with {} agents", record.group, record.members.len());
-    begin_all(cluster, group).await;
+    begin_all(cluster, group, &mut BTreeSet::new()).await;
     // Skip the election timeout: all members are up and none leads yet.
     cluster.control.campaign();
     Ok(())
 }
 
 /// Tells the other founders to start the group. Any founder may repeat this at any time.
-pub(crate) async fn begin_all(cluster: &AgentContext, group: &AgentGroup) {
+/// Members that confirm are added to `informed`, and are not called again.
+pub(crate) async fn begin_all(
+    cluster: &AgentContext,
+    group: &AgentGroup,
+    informed: &mut BTreeSet<u64>,
+) {
     let GroupStatus::Founder { proposal } = group.local_agent().await.status else { return };
     let Some((own, _)) = cluster.control.membership() else { return };
-    let begins = proposal.members.iter().filter(|member| member.member != own).map(|member| {
+    let others =
+        proposal.members.iter().filter(|it| it.member != own && !informed.contains(&it.member));
+    let begins = others.map(|member| {
         let proposal = &proposal;
         async move {
             let started = group.peers.begin(Target::of(member), proposal).await;
-            if let Err(reason) = started {
+            if let Err(reason) = &started {
                 tracing::debug!("cannot tell {} that the group is formed: {reason}", member.host);
             }
+            started.is_ok().then_some(member.member)
         }
     });
-    join_all(begins).await;
+    let confirmed = join_all(begins).await;
+    informed.extend(confirmed.into_iter().flatten());
 }
 
 pub(crate) fn hosts(spec: &ClusterSpec) -> BTreeSet<String> {

@@ -55,6 +55,8 @@ pub(crate) struct GroupMembership {
     unreachable: BTreeMap<String, Instant>,
     /// When lost hosts were last looked for.
     inspected: Option<Instant>,
+    /// The other founders that know that the group is formed.
+    informed: BTreeSet<u64>,
 }
 
 impl Periodic for GroupMembership {
@@ -64,7 +66,7 @@ impl Periodic for GroupMembership {
     async fn activate(&mut self, cluster: &Arc<AgentContext>) -> Round {
         let Some(group) = &cluster.group else { return Round::Done };
         register(cluster, group).await;
-        form_group::begin_all(cluster, group).await;
+        form_group::begin_all(cluster, group, &mut self.informed).await;
         let mut suspects = BTreeMap::new();
         if cluster.leader_term().is_some()
             && group.readdressing.uncommitted(&cluster.control.state()).is_none()

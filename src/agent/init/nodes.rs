@@ -9,6 +9,28 @@ use crate::cluster::AgentContext;
 
 const SEE_STATUS: &str = "Run `etcd-manager status` for the next step";
 
+/// Resolves when the description may differ from the one at this call. Unless all nodes run, that
+/// is at once, because the reasons why a node is down have many sources.
+pub(super) fn next_change(cluster: &AgentContext) -> impl Future<Output = ()> + use<> {
+    let mut control = cluster.control.watch();
+    control.mark_unchanged();
+    let (spec, supervised) = (cluster.spec().ok().flatten(), cluster.host.nodes());
+    let mut listed = spec.iter().flat_map(|spec| &spec.nodes);
+    let is_complete =
+        listed.all(|it| supervised.contains_key(&it.name) || !cluster.host.keeps(&it.name));
+    let mut states: Vec<_> = supervised.into_values().map(|node| node.state).collect();
+    let all_run = states.iter_mut().all(|it| it.borrow_and_update().phase.running().is_some());
+    async move {
+        if is_complete && all_run && !states.is_empty() {
+            let changes: Vec<_> = states.iter_mut().map(|it| Box::pin(it.changed())).collect();
+            tokio::select! {
+                _ = futures::future::select_all(changes) => {}
+                _ = control.changed() => {}
+            }
+        }
+    }
+}
+
 /// One line for each node.
 pub(super) fn describe_all(cluster: &AgentContext) -> Vec<String> {
     let (host, control) = (&cluster.host, cluster.control.state());

@@ -123,7 +123,7 @@ impl Comparer {
     }
 
     async fn pass(&mut self, cluster: &AgentContext, spec: &ClusterSpec) -> ComparisonReport {
-        let answers = hosts::ask_all_hosts(cluster, spec, None).await;
+        let answers = hosts::routine_poll(cluster, spec).await;
         let observation = hosts::merge_answers(&answers, &cluster.host.settings.manager, spec);
         let reports: Vec<_> = answers.iter().flat_map(hosts::HostAnswer::reports).collect();
         let state = cluster.control.state();

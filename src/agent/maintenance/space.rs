@@ -40,6 +40,7 @@ const REST: Duration = Duration::from_secs(60 * 60);
 /// The leader agent's state between rounds.
 #[derive(Debug, Default)]
 pub(crate) struct SpaceTask {
+    connections: members::Connections,
     /// Members that were recently defragmented, or for which that failed.
     resting: BTreeMap<String, Rest>,
     /// The candidate of the previous round. A member must be selected twice in a row, because
@@ -119,7 +120,7 @@ impl SpaceTask {
     async fn round(&mut self, cluster: &Arc<AgentContext>, spec: &ClusterSpec) -> Option<String> {
         let before = || cluster.tasks.get(Self::NAME).warning;
         let Ok(_guard) = cluster.space.lock.try_lock() else { return before() };
-        let members = members::observe(cluster, spec).await;
+        let members = members::poll(cluster, spec, &self.connections).await;
         let (progress, term) = (ProgressSender::to_log(), cluster.leader_term());
         let work = Work { cluster, spec, progress: &progress, term };
         if members.iter().any(Member::is_full) {

@@ -117,11 +117,17 @@ impl Store {
     }
 
     /// Like [`Store::add_packed`], and returns all deltas for [`Store::merge_among`].
-    pub fn add_and_list(&self, delta: PackedDelta, host: &str) -> io::Result<BTreeMap<DeltaId, u64>> {
+    pub fn add_and_list(
+        &self,
+        delta: PackedDelta,
+        host: &str,
+    ) -> io::Result<BTreeMap<DeltaId, u64>> {
         let mut known = deltas_in(&self.files()?);
         let last = known.keys().rfind(|id| id.end.epoch == delta.id().end.epoch);
         // Other hosts may write to a shared directory.
-        if let Some(new) = delta.between(last.map_or(i64::MIN, |last| last.end.revision), i64::MAX)? {
+        if let Some(new) =
+            delta.between(last.map_or(i64::MIN, |last| last.end.revision), i64::MAX)?
+        {
             known.extend([self.write_packed(&new, host)?]);
         }
         Ok(known)
@@ -212,14 +218,11 @@ impl Store {
     }
 
     /// Like [`Store::merge_deltas`], without listing the store. Updates `known`.
-    pub fn merge_among(
-        &self,
-        known: &mut BTreeMap<DeltaId, u64>,
-        host: &str,
-    ) -> io::Result<()> {
+    pub fn merge_among(&self, known: &mut BTreeMap<DeltaId, u64>, host: &str) -> io::Result<()> {
         // Without a key, encrypted deltas cannot be read and must stay encrypted.
         let is_open = |(id, _): &(DeltaId, u64)| !id.is_encrypted || self.keyring.encrypts();
-        let mut deltas: Vec<_> = known.iter().map(|(id, bytes)| (*id, *bytes)).filter(is_open).collect();
+        let mut deltas: Vec<_> =
+            known.iter().map(|(id, bytes)| (*id, *bytes)).filter(is_open).collect();
         {
             let mut unmergeable = self.unmergeable.lock();
             unmergeable.retain(|id| known.contains_key(id));

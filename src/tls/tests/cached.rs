@@ -5,13 +5,21 @@ use std::time::{Duration, UNIX_EPOCH};
 use rustls::pki_types::UnixTime;
 
 use super::{Pki, now};
-use crate::{Role, Usage, authority::Purpose, chain::{Chain, Leaves}, pem, roots};
+use crate::{
+    Role, Usage,
+    authority::Purpose,
+    chain::{Chain, Leaves},
+    pem, roots,
+};
 
 #[test]
 fn an_accepted_chain_is_still_rejected_at_other_times_and_for_other_uses() {
     let (pki, other) = (Pki::new(), Pki::new());
     let bundle = roots::load(&pki.bundle()).unwrap();
-    let issue = |pki: &Pki| pem::certificates(&pki.issue("ann", &[], Purpose::Person(Role::Reader)).certificate).unwrap();
+    let issue = |pki: &Pki| {
+        pem::certificates(&pki.issue("ann", &[], Purpose::Person(Role::Reader)).certificate)
+            .unwrap()
+    };
     let (own, foreign) = (issue(&pki), issue(&other));
     let (start, day) = (now().duration_since(UNIX_EPOCH).unwrap(), Duration::from_secs(86_400));
     let accepts = |leaf, usage, time| {

@@ -100,7 +100,9 @@ async fn fill(dirs: &BackupDirs, store: &Store, epoch: u64, until: i64) -> Resul
 /// Adds a delta to a directory, after any earlier deltas that it lacks.
 async fn add(dirs: &BackupDirs, store: &Store, delta: &PackedDelta) -> Result<(), BackupError> {
     let (owned, epoch, before) = (store.clone(), delta.id().end.epoch, delta.id().after);
-    if dirs.stores.len() > 1 && dirs.work(store.dir(), move || owned.lacks_deltas(epoch, before)).await? {
+    if dirs.stores.len() > 1
+        && dirs.work(store.dir(), move || owned.lacks_deltas(epoch, before)).await?
+    {
         fill(dirs, store, epoch, before).await?;
     }
     let (to, new, host, disk) = (store.clone(), delta.clone(), dirs.host.clone(), dirs.disk());
@@ -113,7 +115,8 @@ async fn add(dirs: &BackupDirs, store: &Store, delta: &PackedDelta) -> Result<()
             return Err(io::Error::new(io::ErrorKind::NotFound, "the directory has no backup"));
         }
         require_free_space(&*disk, to.dir(), new.bytes() + next)?;
-        let mut known = summaries.add(to.dir(), (new.id(), new.bytes()), || to.add_and_list(new, &host))?;
+        let mut known =
+            summaries.add(to.dir(), (new.id(), new.bytes()), || to.add_and_list(new, &host))?;
         if let Err(error) = to.merge_among(&mut known, &host) {
             tracing::debug!("cannot merge the deltas in {}: {error}", to.dir().display());
         }

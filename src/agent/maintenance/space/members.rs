@@ -3,9 +3,10 @@
 use std::{path::Path, time::Duration};
 
 use base::MemberId;
-use client::ClientOptions;
+use client::{Client, ClientOptions};
 use futures::future::join_all;
 use host::{MemberReport, reports_full_quota};
+use parking_lot::Mutex;
 use plan::{Fact, NodeObservation, Process, Role};
 use spec::{Binary, ClusterSpec, Launch, SpaceSpec};
 
@@ -62,11 +63,34 @@ impl Member {
     }
 }
 
+/// The connections on which members have answered, so that the next round needs no handshakes.
+#[derive(Debug, Default)]
+pub(super) struct Connections(Mutex<Vec<(Launch, Client)>>);
+
 /// All reachable voters, followers first.
 pub(super) async fn observe(cluster: &AgentContext, spec: &ClusterSpec) -> Vec<Member> {
     let answers = hosts::ask_all_hosts(cluster, spec, None).await;
+    from_answers(cluster, spec, &answers, &Connections::default()).await
+}
+
+/// Like [`observe`], for the periodic round.
+pub(super) async fn poll(
+    cluster: &AgentContext,
+    spec: &ClusterSpec,
+    connections: &Connections,
+) -> Vec<Member> {
+    from_answers(cluster, spec, &hosts::routine_poll(cluster, spec).await, connections).await
+}
+
+async fn from_answers(
+    cluster: &AgentContext,
+    spec: &ClusterSpec,
+    answers: &[hosts::HostAnswer],
+    connections: &Connections,
+) -> Vec<Member> {
+    let open = std::mem::take(&mut *connections.0.lock());
     let manager = &cluster.host.settings.manager;
-    let observation = hosts::merge_answers(&answers, manager, spec);
+    let observation = hosts::merge_answers(answers, manager, spec);
     let own = Binary::InTree.resolve(manager);
     let reports = || answers.iter().flat_map(hosts::HostAnswer::reports);
     let member = |observed: &NodeObservation| {
@@ -74,7 +98,8 @@ pub(super) async fn observe(cluster: &AgentContext, spec: &ClusterSpec) -> Vec<M
         member(observed, report, &own)
     };
     let members = observation.nodes.iter().filter_map(member);
-    let requests = members.map(|member| async { refreshed(cluster, member).await });
+    let requests =
+        members.map(|member| async { refreshed(cluster, member, &open, connections).await });
     let mut members = join_all(requests).await;
     members.sort_by_key(Member::leads);
     members
@@ -99,11 +124,22 @@ pub(super) async fn reader(cluster: &AgentContext, spec: &ClusterSpec) -> Option
 
 /// Updates a member from its own status. A host's report may be a second old, and so predate a
 /// defragmentation.
-async fn refreshed(cluster: &AgentContext, member: Member) -> Member {
+async fn refreshed(
+    cluster: &AgentContext,
+    member: Member,
+    open: &[(Launch, Client)],
+    answered: &Connections,
+) -> Member {
     let options = ClientOptions { request_timeout: ANSWER_MAX, ..ClientOptions::default() };
     let launch = std::slice::from_ref(&member.launch);
-    let Ok(client) = host::client_of(&cluster.host, launch, options) else { return member };
-    match client.status().await {
+    let client = match open.iter().find(|(known, _)| *known == member.launch) {
+        Some((_, client)) => Ok(client.clone().with_credential(cluster.host.desired.credential())),
+        None => host::client_of(&cluster.host, launch, options),
+    };
+    let Ok(client) = client else { return member };
+    let status = client.status().await;
+    answered.0.lock().extend(status.is_ok().then(|| (member.launch.clone(), client)));
+    match status {
         Ok(status) => Member {
             // Leadership may have moved since the host's report.
             role: if status.leader == Some(member.id) { Role::Leader } else { Role::Follower },
